@@ -17,8 +17,8 @@ import (
 // Config.Group.WarnAfter. An OpTimeout must exceed the time of a write. So must JoinTimeout, if the job
 // is to survive the failure of another rank meanwhile.
 //
-// Save works after [ErrStopped]. If the job stopped because the rank with the embedded store has
-// left, it can no longer communicate. Then rank 0 writes without a check, and the others get an
+// Save works after [ErrStopped]. If the job stopped because the embedded store is
+// gone, it can no longer communicate. Then rank 0 writes without a check, and the others get an
 // error that wraps ErrStopped.
 //
 // Before the first [Job.Next], the most advanced rank writes without a check. A rank that is still

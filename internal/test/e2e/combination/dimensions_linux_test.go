@@ -88,6 +88,7 @@ var dimensions = table{
 		{name: "subgroup", set: func(s *scenario) { s.derive = (*rank).split }},
 		{name: "mesh", set: func(s *scenario) { s.derive = (*rank).mesh }},
 		{name: "shrunk", set: func(s *scenario) { s.derive = (*rank).shrink }},
+		{name: "store-moved", set: func(s *scenario) { s.derive = (*rank).outliveStoreHost }},
 		{name: "refilled", set: func(s *scenario) {
 			s.derive = (*rank).shrink
 			s.hasSpare = true

@@ -69,6 +69,7 @@ type point string
 
 const (
 	joined    point = "joined"
+	remaining point = "remaining" // rank 0 exits without reaching it
 	queried   point = "queried"   // the late rank has the status of the job
 	blocked   point = "blocked"   // the late rank is unreachable
 	withdrawn point = "withdrawn" // the pending receive can no longer match
@@ -263,6 +264,22 @@ func (r *rank) mesh(ctx context.Context) (*allreduce.Group, error) {
 
 	// The endings close only the group under test and the world.
 	return data, errors.Join(parent.Close(), pipeline.Close())
+}
+
+// outliveStoreHost returns a group that is formed after rank 0, which shares its host with the extra rank, has
+// closed the world and exited.
+func (r *rank) outliveStoreHost(ctx context.Context) (*allreduce.Group, error) {
+	if r.world.Rank() == 0 {
+		r.awaitOthers(remaining, 0)
+		return nil, nil
+	}
+	r.reach(remaining)
+	r.awaitOthers(remaining, 0)
+
+	g, err := r.world.Shrink(ctx)
+	err = errors.Join(err, r.world.Close())
+	r.world = nil
+	return g, err
 }
 
 // shrink kills the extra rank, and returns the group of the survivors and the spare, if there is one.
