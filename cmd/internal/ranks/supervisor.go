@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"slices"
 	"syscall"
 	"time"
 )
@@ -64,6 +65,7 @@ type Supervisor struct {
 
 	state    jobState
 	deadline time.Time // end of the grace period; zero unless the state is finishing, failing or terminating
+	finishBy time.Time // how far the state finishing may extend the deadline
 
 	local Local
 
@@ -119,8 +121,8 @@ func Notify(signals ...os.Signal) chan os.Signal {
 // killGrace is the delay between SIGTERM and SIGKILL after FailureGrace expires.
 const killGrace = 2 * time.Second
 
-// finishGrace is the time in which a waiting spare learns that the job has finished, or a process that
-// the last members have just admitted reports that.
+// finishGrace is the time in which a waiting spare learns that the job has finished. A process that may
+// still have work to do gets FailureGrace if that is longer; see mayBeWorking.
 const finishGrace = time.Second
 
 // recheckInterval is how often the Supervisor checks whether the job is over, besides after each exit. The
@@ -358,6 +360,7 @@ func (c *Supervisor) finishIfOver() {
 	if c.state == running && c.isOver() {
 		c.state = finishing
 		c.deadline = time.Now().Add(finishGrace)
+		c.finishBy = time.Now().Add(c.FailureGrace)
 		c.finished = true
 	}
 }
@@ -412,11 +415,21 @@ func (c *Supervisor) handleDeadline() {
 		c.state = running
 		c.deadline = time.Time{}
 		c.finished = false
+	case c.state == finishing && c.mayBeWorking() && time.Now().Before(c.finishBy):
+		c.deadline = time.Now().Add(recheckInterval)
 	case c.state == finishing, c.state == failing:
 		c.terminate(syscall.SIGTERM, killGrace)
 	default:
 		c.kill()
 	}
+}
+
+// mayBeWorking reports whether an extra process is doing more than waiting in Join: it has returned from there,
+// or may be the member that a successful group still lacks, and not have reported that yet.
+func (c *Supervisor) mayBeWorking() bool {
+	hasReturned := func(p *supervised) bool { return p != nil && p.Part().Finished }
+	lacksMember := len(c.roster.successes) > 0 && !c.roster.completed
+	return lacksMember || slices.ContainsFunc(c.processes, hasReturned)
 }
 
 // terminate sends s to the ranks and starts the grace period.

@@ -69,7 +69,7 @@ func Connect(layout Layout, processes int, config Config) (*Hosts, error) {
 
 		logins <- struct{}{}
 		if failed.Load() {
-			break // each further batch could take another loginTimeout
+			break // each further batch could take as long to fail
 		}
 		wg.Go(func() {
 			defer func() { <-logins }()

@@ -14,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
@@ -110,11 +111,9 @@ func (a *agent) fetchProgram(path string) error {
 	}
 }
 
-const (
-	connectTimeout = 5 * time.Second
-	// admitTimeout exceeds the 5 s after which rendezvous.Dial reports wrong credentials.
-	admitTimeout = 10 * time.Second
-)
+// minConnectTimeout is the shortest wait for a connection to the store. The login gets twice as long, which
+// exceeds the 5 s after which rendezvous.Dial reports wrong credentials.
+const minConnectTimeout = 5 * time.Second
 
 // findStore returns the first of addrs at which the store admits this host, and the IP address from which
 // the host has connected. It prefers the address from which the launcher has logged in.
@@ -176,6 +175,9 @@ func findStore(addrs []string) (storeAddr, ownAddress string, err error) {
 // tryStore logs in to the store at addr. It returns the IP address from which it has connected, even if
 // the login then fails.
 func tryStore(ctx context.Context, addr string, config rendezvous.ClientConfig) (ownAddress string, err error) {
+	peerTimeout, _ := env.Duration("RINGO_PEER_TIMEOUT") // the launcher has checked it
+	connectTimeout := max(minConnectTimeout, peerTimeout/2)
+
 	// rendezvous.Dial would keep retrying where nothing listens.
 	dialer := net.Dialer{Timeout: connectTimeout}
 	conn, err := dialer.DialContext(ctx, "tcp", addr)
@@ -185,7 +187,7 @@ func tryStore(ctx context.Context, addr string, config rendezvous.ClientConfig) 
 	ownAddress, _, _ = net.SplitHostPort(conn.LocalAddr().String()) // cannot fail for a TCP address
 	conn.Close()
 
-	ctx, cancel := context.WithTimeout(ctx, admitTimeout)
+	ctx, cancel := context.WithTimeout(ctx, 2*connectTimeout)
 	defer cancel()
 	store, err := rendezvous.Dial(ctx, addr, config)
 	if err != nil {

@@ -18,8 +18,8 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
 )
 
-// loginTimeout limits the login, and then each step of the copying and the start of the agent.
-const loginTimeout = 30 * time.Second
+// minLoginTimeout is the shortest session.timeout. A longer Config.Timeout replaces it.
+const minLoginTimeout = 30 * time.Second
 
 // bootstrap is the script that receives the agent and runs it. Its arguments are a new name for a
 // directory, the size of the agent, and the heartbeat interval.
@@ -73,6 +73,7 @@ type session struct {
 	stderr   tail
 	greeting tail // the standard output of the login
 	exited   chan struct{}
+	timeout  time.Duration // for the login, and then each step of the copying and the start of the agent
 }
 
 // startSession runs the bootstrap script on host. ssh is a shell command.
@@ -124,6 +125,7 @@ func startAgent(ssh, host string, agent *source, interval time.Duration, watchdo
 	if err != nil {
 		return nil, err
 	}
+	s.timeout = max(minLoginTimeout, agentPatience*interval)
 
 	system, err := s.awaitLine(name + " ")
 	if err != nil {
@@ -147,10 +149,10 @@ func startAgent(ssh, host string, agent *source, interval time.Duration, watchdo
 
 // sendAgent writes agent, and waits for its first output.
 func (s *session) sendAgent(agent *source) error {
-	if _, err := io.Copy(patientWriter{s.to}, agent.reader()); err != nil {
+	if _, err := io.Copy(patientWriter{s}, agent.reader()); err != nil {
 		return err
 	}
-	_ = s.from.SetReadDeadline(time.Now().Add(loginTimeout)) // pipes support deadlines
+	_ = s.from.SetReadDeadline(time.Now().Add(s.timeout)) // pipes support deadlines
 	_, err := s.reader.Peek(1)
 	return err
 }
@@ -171,7 +173,7 @@ func (s *session) copyError(err error) error {
 // awaitLine returns the rest of the first line of output that starts with prefix. Earlier lines go to
 // s.greeting.
 func (s *session) awaitLine(prefix string) (string, error) {
-	_ = s.from.SetReadDeadline(time.Now().Add(loginTimeout)) // pipes support deadlines
+	_ = s.from.SetReadDeadline(time.Now().Add(s.timeout)) // pipes support deadlines
 	for {
 		line, err := s.reader.ReadString('\n')
 		if rest, found := strings.CutPrefix(line, prefix); found && err == nil {
@@ -211,7 +213,7 @@ func (s *session) explain(err error) string {
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		s.kill()
 		s.close()
-		return fmt.Sprintf("no response for %v (last error output: %s)", loginTimeout, s.stderr.or("none"))
+		return fmt.Sprintf("no response for %v (last error output: %s)", s.timeout, s.stderr.or("none"))
 	}
 
 	s.close()
@@ -245,12 +247,12 @@ func (s *session) kill() {
 	}
 }
 
-// patientWriter allows loginTimeout for each write, so a copy may be slow but cannot stall.
-type patientWriter struct{ pipe *os.File }
+// patientWriter allows the session's timeout for each write, so a copy may be slow but cannot stall.
+type patientWriter struct{ *session }
 
 func (w patientWriter) Write(b []byte) (int, error) {
-	_ = w.pipe.SetWriteDeadline(time.Now().Add(loginTimeout)) // pipes support deadlines
-	return w.pipe.Write(b)
+	_ = w.to.SetWriteDeadline(time.Now().Add(w.timeout)) // pipes support deadlines
+	return w.to.Write(b)
 }
 
 // platformOf converts the output of "uname -sm" to the form GOOS/GOARCH.
