@@ -280,11 +280,12 @@ func (c *client) lose(err error) {
 	c.stop(err)
 }
 
-// Connected reports whether the client has a connection to the server.
+// Connected reports whether the client has a connection to the server, or is making its first attempt to follow
+// a handover, which is no sign of a failure.
 func (c *client) Connected() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.link != nil && c.ctx.Err() == nil
+	return (c.link != nil || errors.Is(c.lastErr, errMoving)) && c.ctx.Err() == nil
 }
 
 // retry calls do with the current connection until it returns something other than errRetry. action

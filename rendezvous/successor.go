@@ -3,6 +3,7 @@ package rendezvous
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -10,6 +11,8 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 )
+
+var errMoving = errors.New("the store is moving")
 
 // successor is the JSON message that locates the new server of a store; see handover.go.
 type successor struct {
@@ -140,7 +143,7 @@ func (c *client) follow(l *link, f frame) error {
 	next.locate(l.conn)
 	c.homes = next.endpoints(c.homes[0].token)
 	c.current.Store(&next.hello)
-	return fmt.Errorf("the store is moving to %s", next.label())
+	return fmt.Errorf("%w to %s", errMoving, next.label())
 }
 
 // closeWithServer closes c and then the server that this process runs, if any. See [Handle.CloseContext].

@@ -88,7 +88,8 @@ var dimensions = table{
 		{name: "subgroup", set: func(s *scenario) { s.derive = (*rank).split }},
 		{name: "mesh", set: func(s *scenario) { s.derive = (*rank).mesh }},
 		{name: "shrunk", set: func(s *scenario) { s.derive = (*rank).shrink }},
-		{name: "store-moved", set: func(s *scenario) { s.derive = (*rank).outliveStoreHost }},
+		// A query looks for the store at its original address.
+		{name: "store-moved", set: func(s *scenario) { s.derive = (*rank).outliveStoreHost }, excludes: "status=queried"},
 		{name: "refilled", set: func(s *scenario) {
 			s.derive = (*rank).shrink
 			s.hasSpare = true
