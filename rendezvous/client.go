@@ -74,7 +74,6 @@ func newClient(dialer storeDialer, a attempt) *client {
 	}
 	c.ctx, c.stop = context.WithCancelCause(context.Background())
 
-	c.current.Store(&c.server)
 	first := c.attach(a)
 
 	sendPulse := func(time.Duration) { c.socket.Load().pulse(0) }
@@ -103,6 +102,7 @@ func (c *client) attach(a attempt) *link {
 	home := a.endpoint
 	home.server = a.server.Server // no other server has this client's keys and leases
 	c.homes = []endpoint{home}
+	c.current.Store(&a.server) // a restarted server is another process
 
 	a.socket.onPulse = func() { c.signsOfLife.Add(1) }
 	c.socket.Store(a.socket)

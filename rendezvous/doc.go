@@ -17,7 +17,8 @@
 // it goes unrenewed for its TTL, or at once if its process is gone from the server's host. Neither
 // side counts time during which it was itself suspended. A process whose goroutines wait long for
 // their turn keeps its leases and its clients, on any host. On Linux, a directly connected process on the
-// same host does not time out while it waits for a CPU either.
+// same host does not time out while it waits for a CPU either, nor does any process on that host while a
+// debugger holds it.
 //
 // # Security
 //

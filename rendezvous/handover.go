@@ -119,7 +119,7 @@ func (s *Server) survey() (c census) {
 		}
 		switch {
 		case len(sess.candidacy.adopted) > 0: // it has declined
-		case isDone(sess.done):
+		case isDone(sess.done) && !sess.client.held():
 			c.disconnected++
 		case sess.candidacy.request.Load() == 0:
 			c.silent++

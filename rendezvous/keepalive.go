@@ -80,6 +80,10 @@ func (k *keepAlive) run(ctx context.Context) {
 		k.client.mu.Unlock()
 
 		k.advance(tick)
+		if unanswered := l == nil || k.waitingOn != nil; unanswered && k.client.current.Load().held() {
+			k.silent = 0
+			k.ticks = 0
+		}
 		redundant := k.lease == 0 && hasLeases // their renewals already test the connection
 		if l != nil && !redundant {
 			k.renewOrFail(l, late)

@@ -43,7 +43,7 @@ type holder interface {
 //
 //	grant --> 0 --period--> 1 --period--> 2 or more --period, and holder.overdue--> ended
 //
-//	any --> 0       a renewal (session.renew, MemoryClient.syncLease)
+//	any --> 0       a renewal (session.renew, MemoryClient.syncLease), or a debugger holds the client
 //	any --> ended   Revoke, the client's Close, the exit of its process, or table.close
 //
 // The TTL is divided into periods so that one that ends late can be left uncounted: this process was
@@ -148,6 +148,12 @@ func (t *table) endPeriod(id LeaseID, l *lease, fired time.Time) {
 	}
 	if tolerance := l.period()/4 + minTTL; delay > tolerance {
 		l.startPeriod(l.elapsed) // a late period does not count
+		return
+	}
+
+	// Checking in every period leaves a client that resumes most of the TTL to renew.
+	if sess, ok := l.holder.(*session); ok && sess.client.held() {
+		l.startPeriod(0)
 		return
 	}
 

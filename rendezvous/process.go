@@ -34,3 +34,12 @@ func (h hello) gone() bool { return !h.Durable && h.exited() }
 func (h hello) starved() bool {
 	return h.local && h.direct && hostinfo.HasRunnableThread(h.PID)
 }
+
+// held reports whether the peer is a process on this host that a debugger has stopped.
+func (h hello) held() bool {
+	if !h.local {
+		return false
+	}
+	_, held := hostinfo.Debugger(h.PID)
+	return held
+}

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"runtime"
+	"strconv"
 	"syscall"
 	"testing"
 	"time"
@@ -186,6 +188,42 @@ func TestStarvedClientIsNotDead(t *testing.T) {
 
 	require.NoError(t, busy.Signal(syscall.SIGSTOP))
 	lines.next(t, "lease expired", fmt.Sprint("pid ", busy.Pid))
+}
+
+// attachDebugger stops all threads of c as gdb does. They resume when the test ends.
+func (c *child) attachDebugger(t *testing.T) {
+	runtime.LockOSThread() // the tracer is a thread
+	threads, err := os.ReadDir(fmt.Sprintf("/proc/%d/task", c.Pid))
+	require.NoError(t, err)
+	for _, thread := range threads {
+		id, _ := strconv.Atoi(thread.Name())
+		require.NoError(t, syscall.PtraceAttach(id))
+		_, err := syscall.Wait4(id, nil, syscall.WALL, nil)
+		require.NoError(t, err)
+		t.Cleanup(func() { assert.NoError(t, syscall.PtraceDetach(id)) })
+	}
+}
+
+func TestClientInDebugger(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	s, _ := serveTest(t, ServerConfig{})
+	startChild(t, roleBusyClient, s.Addr()).attachDebugger(t)
+	staysHeld(t, s.Addr())
+}
+
+func TestServerInDebugger(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	server, addr := startServerChild(t)
+	lease := hold(t, dialTest(t, addr, ""), shortTTL)
+
+	server.attachDebugger(t)
+	select {
+	case <-lease.Expired:
+		t.Error("the client has given up its lease")
+	case <-time.After(2 * shortTTL):
+	}
 }
 
 func TestSuspension(t *testing.T) {
