@@ -22,7 +22,7 @@ func openVolunteers(t *testing.T, store string, n int) ([]*Handle, logLines) {
 		t.Cleanup(func() { assert.NoError(t, h.Close()) })
 		h.Store.(*client).Volunteer(func() bool { return true })
 
-		lease, err := h.Grant(t.Context(), time.Hour)
+		lease, err := h.Grant(t.Context(), time.Minute)
 		require.NoError(t, err)
 		_, err = h.Txn(t.Context(), nil, Put(fmt.Sprint("rank/", rank), nil, lease.ID))
 		require.NoError(t, err)

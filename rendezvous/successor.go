@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -154,6 +155,10 @@ func (c *client) closeWithServer(ctx context.Context) error {
 	alreadyClosing := e.closing
 	e.closing = true
 	e.mu.Unlock()
+
+	if e.config.embedded && c.Connected() {
+		c.revokeLeases()
+	}
 	if server == nil || alreadyClosing {
 		return c.Close()
 	}
@@ -175,6 +180,20 @@ func (c *client) closeWithServer(ctx context.Context) error {
 		}
 	}
 	return server.Close()
+}
+
+// revokeLeases ends the client's leases. Unlike opClose, it follows a handover, whose successor would otherwise
+// wait for this client to arrive.
+func (c *client) revokeLeases() {
+	c.mu.Lock()
+	ids := slices.Collect(maps.Keys(c.leases))
+	c.mu.Unlock()
+
+	ctx, cancel := WithRunningTimeout(context.Background(), closeTimeout)
+	defer cancel()
+	for _, id := range ids {
+		_ = c.Revoke(ctx, id) // or it expires
+	}
 }
 
 // awaitMove waits for the outcome of a handover that may be in progress, during which no server answers a ping.
