@@ -34,6 +34,7 @@ type agent struct {
 	link     *link
 	messages chan message  // from the launcher; closed at the end of the input
 	silence  chan struct{} // receives whenever the launcher has been silent for too long
+	timeout  time.Duration // see Config.Timeout
 
 	dir     string // private, and removed by the bootstrap script
 	program string // path
@@ -76,6 +77,7 @@ func RunAgent() error {
 		link:     newLink(os.Stdin, os.Stdout),
 		messages: make(chan message),
 		silence:  make(chan struct{}, 1),
+		timeout:  agentPatience * interval,
 		dir:      dir,
 		local:    ranks.Local{Watchdog: watchdog, TempDir: dir},
 		children: map[int]*child{},

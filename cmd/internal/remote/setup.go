@@ -14,7 +14,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
@@ -53,7 +52,7 @@ func (a *agent) prepare(s *setup, r *report) error {
 	}
 
 	if len(s.StoreAddrs) > 0 {
-		r.StoreAddr, r.Address, err = findStore(s.StoreAddrs)
+		r.StoreAddr, r.Address, err = findStore(s.StoreAddrs, max(minConnectTimeout, a.timeout/4))
 	} else {
 		r.Address, err = os.Hostname()
 	}
@@ -117,7 +116,7 @@ const minConnectTimeout = 5 * time.Second
 
 // findStore returns the first of addrs at which the store admits this host, and the IP address from which
 // the host has connected. It prefers the address from which the launcher has logged in.
-func findStore(addrs []string) (storeAddr, ownAddress string, err error) {
+func findStore(addrs []string, connectTimeout time.Duration) (storeAddr, ownAddress string, err error) {
 	launch, err := rendezvous.StoreFromEnv(os.Getenv, 0, 1) // only for the credentials, so any rank will do
 	if err != nil {
 		return "", "", err
@@ -144,7 +143,7 @@ func findStore(addrs []string) (storeAddr, ownAddress string, err error) {
 	for i, addr := range addrs {
 		results[i] = make(chan result, 1)
 		go func() {
-			ownAddress, err := tryStore(ctx, addr, config)
+			ownAddress, err := tryStore(ctx, addr, config, connectTimeout)
 			results[i] <- result{ownAddress, err}
 		}()
 	}
@@ -174,10 +173,9 @@ func findStore(addrs []string) (storeAddr, ownAddress string, err error) {
 
 // tryStore logs in to the store at addr. It returns the IP address from which it has connected, even if
 // the login then fails.
-func tryStore(ctx context.Context, addr string, config rendezvous.ClientConfig) (ownAddress string, err error) {
-	peerTimeout, _ := env.Duration("RINGO_PEER_TIMEOUT") // the launcher has checked it
-	connectTimeout := max(minConnectTimeout, peerTimeout/2)
-
+func tryStore(
+	ctx context.Context, addr string, config rendezvous.ClientConfig, connectTimeout time.Duration,
+) (ownAddress string, err error) {
 	// rendezvous.Dial would keep retrying where nothing listens.
 	dialer := net.Dialer{Timeout: connectTimeout}
 	conn, err := dialer.DialContext(ctx, "tcp", addr)
