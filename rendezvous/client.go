@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/net/connlimit"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 )
@@ -249,9 +250,10 @@ func redialTarget(ctx context.Context, dialer *storeDialer, home endpoint, tries
 	return target
 }
 
-// redialFailed records a failed attempt, and stops the client if it proves that the store is gone. Only
-// an answer that follows authentication does. Anyone can fail a handshake, such as a proxy or a server
-// that is briefly misconfigured, and an attempt can time out after the right server has accepted it.
+// redialFailed records a failed attempt, and stops the client if it proves that the store is gone. At its
+// original address, only an answer that follows authentication does. Anyone can fail a handshake, such as
+// a proxy or a server that is briefly misconfigured, and an attempt can time out after the right server
+// has accepted it.
 func (c *client) redialFailed(a attempt) {
 	_, refused := errors.AsType[*InUseError](a.err)
 	replaced := refused && a.server.Server != c.current.Load().Server
@@ -261,6 +263,8 @@ func (c *client) redialFailed(a attempt) {
 	case len(c.homes) > 1: // some of a successor's addresses, such as loopback, may lead to another host
 	case errors.Is(a.err, errShutdown):
 		c.lose(errShutdown)
+	case c.Moved() && errors.Is(a.err, connlimit.ErrRefused): // a successor has no proxy, and never restarts
+		c.lose(fmt.Errorf("%w: %s, which had taken it over, no longer listens", ErrLost, c.current.Load().label()))
 	case replaced:
 		c.lose(fmt.Errorf("%w: another store answers at its address, served by %s", ErrLost, a.server.label()))
 	case errors.Is(a.err, net.ErrClosed): // the attempt's timeout closed the connection

@@ -112,6 +112,26 @@ func TestHandoverDespiteSilentClient(t *testing.T) {
 	put(t, handles[2], "done")
 }
 
+// On another host, only the sockets show that a successor has exited.
+func TestSuccessorStopsListening(t *testing.T) {
+	t.Parallel()
+	handles, _ := openVolunteers(t, "tcp://"+freeAddr(t), 2)
+	require.NoError(t, handles[0].Close())
+	put(t, handles[1], "arrived")
+
+	c := handles[1].Store.(*client)
+	require.True(t, c.Serves())
+	server := c.embedding.server
+	server.mu.Lock()
+	for conn := range server.sessions { // without a last frame
+		conn.Close()
+	}
+	server.table.close()
+	server.mu.Unlock()
+	require.NoError(t, server.Close())
+	assert.ErrorIs(t, awaitKeys(t.Context(), c, "never", 1), ErrLost)
+}
+
 func TestSuccessorCannotListen(t *testing.T) {
 	t.Parallel()
 	handles, lines := openVolunteers(t, "tcp://"+freeAddr(t), 2)
