@@ -88,15 +88,23 @@ func TestSimulation(t *testing.T) {
 	t.Logf("%d schedules from seed %d: %d faults, %d generations", ran, first, injected.Load(), generations.Load())
 }
 
-// These schedules have failed in the past, and are too rare for TestSimulation to find them again.
-func TestRareSchedules(t *testing.T) {
-	for name, seed := range map[string]int{
-		"a spare is cut off with the embedded store":     392165330,
-		"an evicted candidate starts the next run":       392151830,
-		"an abandoned subgroup is deleted a round later": 392149180,
-	} {
-		if violation := simulate(seed, nil).violation; violation != "" {
-			t.Errorf("%s (seed %d): %s", name, seed, violation)
+// This schedule is too rare for TestSimulation to find. A seed would not keep it when the simulation changes.
+func TestSpareIsCutOffWithTheEmbeddedStore(t *testing.T) {
+	for seed := range 5 {
+		s := newSimulation(seed)
+		a, b, c := &simHost{name: "a"}, &simHost{name: "b"}, &simHost{name: "c"}
+		s.hosts = []*simHost{a, b, b, c, c, c, a}
+		s.size, s.spares, s.minSize = 6, 1, 0
+		s.embedded = true
+		s.recover() // starts the job
+
+		before := s.latest()
+		s.restarting = false
+		s.breakLinks(func(x, y *simProcess) bool { return x.host == a && y.host == b })
+		s.checkRecovery("the cut", costs(withinLinks, before.members[:1]), before, nil)
+		s.terminateAll()
+		if s.violation != "" {
+			t.Errorf("seed %d: %s", seed, s.violation)
 		}
 	}
 }
@@ -198,11 +206,7 @@ type trigger struct {
 func simulate(seed int, b bug) *simulation {
 	s := newSimulation(seed)
 	s.bug = b
-	defer func() {
-		for len(s.machines) > 0 {
-			s.machines[0].terminate()
-		}
-	}()
+	defer s.terminateAll()
 
 	s.startJob()
 	for range 1 + s.rand.IntN(2) {
@@ -232,6 +236,12 @@ func simulate(seed int, b bug) *simulation {
 		s.finishJob()
 	}
 	return s
+}
+
+func (s *simulation) terminateAll() {
+	for len(s.machines) > 0 {
+		s.machines[0].terminate()
+	}
 }
 
 func newSimulation(seed int) *simulation {
