@@ -215,7 +215,6 @@ func (t *Transport) Kill() {
 	}
 }
 
-
 // checkPeer calls Config.CheckPeer, if it is set.
 func (t *Transport) checkPeer(nc net.Conn, peer transport.Peer) error {
 	if t.cfg.CheckPeer == nil {
