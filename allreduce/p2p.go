@@ -226,10 +226,10 @@ func formatSelector(value int, wildcard string) string {
 // same way. A batch may contain other batches, but no collectives, and a receive buffer must not
 // overlap any other buffer in it. Tags and events belong on the requests in it, not on the batch.
 //
-// While all of its requests are unmatched receives, a batch is withdrawn or fails as a whole; see [Recv].
-// Otherwise a receive from a departed rank fails the batch after its other requests have completed. If the
-// context ends, a batch with a send aborts the group. One without completes its matched receives and gives up the
-// others, with an error that does not wrap [ErrWithdrawn]. To poll a batch, use [Group.Start] and [Work.Wait].
+// A batch can be withdrawn (see [Recv]) while all of its requests are unmatched receives. After the first match, a
+// batch of receives outlasts its deadline like a single one; canceling it gives up the unmatched receives, with an
+// error that does not wrap [ErrWithdrawn]. A batch with a send aborts the group when its context ends. If a
+// receive fails with [ErrPeerLeft], the batch returns that error once its other requests have completed.
 func Batch(requests ...Request) Request {
 	r := Request{kind: batchRequest, batch: make([]Request, 0, len(requests))}
 	for i := range requests {

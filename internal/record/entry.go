@@ -28,7 +28,7 @@ type entry struct {
 	stallPeer, stallStart, stallEnd uint64
 }
 
-// setCall makes e an untimed run of call. A program that repeats its calls stores nothing.
+// setCall makes e an untimed run of call. It stores only the fields that change.
 func (e *entry) setCall(call *Collective) {
 	if e.template.Load() != call.Template {
 		e.template.Store(call.Template)

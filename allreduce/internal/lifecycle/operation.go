@@ -43,8 +43,8 @@ type Operation struct {
 
 // An Owner is the scheduler's part of an operation.
 type Owner interface {
-	// Expire reports that the context of the running operation has ended with err. The Owner must make
-	// sure that the operation finishes soon. It is called with the lock held, and must not block.
+	// Expire reports that the context of the running operation has ended with err. The Owner ends the
+	// operation, unless that would lose a message. It is called with the lock held, and must not block.
 	Expire(err error)
 }
 

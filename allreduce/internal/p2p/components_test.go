@@ -53,6 +53,18 @@ func TestMatcherAgreesWithLinearSearch(t *testing.T) {
 	}
 }
 
+func TestSearchPassesOverEachOpOnce(t *testing.T) {
+	var q keyedQueue
+	ops := make([]op, 100)
+	for key := range ops {
+		q.push(&ops[key], key)
+	}
+	require.Same(t, &ops[99], q.find(99))
+
+	ops[0].key = 98 // misleads a search that starts over
+	assert.True(t, q.find(98) == &ops[98])
+}
+
 func TestWindowWrapsAround(t *testing.T) {
 	w := window{size: 1000, credited: math.MaxUint32 - 99, charged: 200}
 	assert.Equal(t, 700, w.credit())

@@ -7,7 +7,7 @@
 //
 // A connection carries packets (packet.go). Receives may take messages out of order, by tag, so a
 // message that nobody wants yet must not block the connection. The receiver stores it instead, and the
-// sender limits how much that can be:
+// sender limits how much data that can be:
 //
 //	eager                               rendezvous
 //

@@ -23,7 +23,7 @@ func (e *Engine) addReceive(o *op) {
 // awaitMessage adds o to the unmatched receives.
 func (e *Engine) awaitMessage(o *op) {
 	e.matcher.add(o)
-	e.reviewOrphans()
+	e.reviewOrphans(o.peer)
 
 	if o.peer == nil && e.matcher.anySource.waiting() == 1 {
 		for _, p := range e.connected {
@@ -38,7 +38,6 @@ func (e *Engine) withdraw(o *op, err error) {
 	o.transfer.unmatched--
 	e.detach(o, err)
 	e.recycle(o)
-	e.wakePoller() // it may be waiting for o, or have nothing left to wait for
 }
 
 // offer passes m, a new stored message or a send to this rank, to a receive. If there is none, it

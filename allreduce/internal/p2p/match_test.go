@@ -433,6 +433,18 @@ func TestContextEndsBetweenMessagesOfBatch(t *testing.T) {
 	})
 }
 
+func TestBatchOutlastsDeadlineAfterFirstMatch(t *testing.T) {
+	withPair(t, setup{}, func(t *testing.T, a, b *rank) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		receiving := b.doWith(ctx, allreduce.Batch(recv(nil, a), recv(nil, a)))
+		a.do(send(nil, b)).succeeds()
+		<-time.After(time.Minute)
+		a.do(send(nil, b)).succeeds()
+		receiving.succeeds()
+	})
+}
+
 func TestMatchedReceiveOutlastsDeadline(t *testing.T) {
 	slow := inproc.NewNetwork(inproc.Config{Latency: 2 * time.Second})
 	withPair(t, setup{driver: slow}, func(t *testing.T, a, b *rank) {

@@ -75,7 +75,7 @@ func (e *Engine) enterWait(t *Transfer) {
 
 	e.callers++
 	e.reportPeer(t)
-	e.reviewOrphans()
+	e.reviewOrphans(nil)
 }
 
 func (e *Engine) leaveWait(t *Transfer) {
@@ -228,7 +228,7 @@ func (e *Engine) step() (progressed bool) {
 	}
 	e.setError(postErr)
 
-	// A peer that has become silent in this step gets its answer in the next, before that can abort the group.
+	// A peer that has become silent in this step gets its answer in the next, before a caller can react.
 	if checkOrphans {
 		e.failOrphans()
 	}

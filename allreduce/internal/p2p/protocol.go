@@ -194,7 +194,7 @@ func (p *peer) readHeader(h *header, packet []byte) error {
 		return protocolError(p, "received a packet of %d bytes, want %d", len(packet), want)
 	}
 
-	// These checks bound the memory that a peer can make this rank allocate.
+	// These checks bound the data that a peer can make this rank store.
 	startsMessage := h.kind == messagePacket || h.kind == announcePacket
 	if startsMessage && h.charge() > p.window.peerCredit() {
 		return protocolError(p, "received a message of %d bytes without credit", h.length)

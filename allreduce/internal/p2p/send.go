@@ -219,6 +219,7 @@ func (e *Engine) sendToSelf(p *peer) error {
 
 		p.queued.pop()
 		p.arrived++
+		e.reviewOrphans(nil)
 		e.countActivity(p)
 		if err := e.offer(o); err != nil {
 			return err

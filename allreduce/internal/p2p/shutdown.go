@@ -249,9 +249,17 @@ func (e *Engine) stopReceiving(p *peer) {
 	}
 }
 
-// reviewOrphans makes the next step call failOrphans, if that can have an effect.
-func (e *Engine) reviewOrphans() {
-	if e.silent > 0 {
+// isSilent reports whether no more messages can come from p or, if p is nil, from any other rank.
+func (e *Engine) isSilent(p *peer) bool {
+	if p == nil {
+		return e.silent > 0 && e.silent == e.cfg.Size-1
+	}
+	return p.silent
+}
+
+// reviewOrphans makes the next step call failOrphans if source is silent. nil stands for any source.
+func (e *Engine) reviewOrphans(source *peer) {
+	if e.isSilent(source) {
 		e.checkOrphans = true
 		e.wakePoller()
 	}
@@ -265,16 +273,18 @@ func (e *Engine) failOrphans() {
 			e.failOrphan(o, e.departureError(p, o))
 		}
 	}
-	if alone := e.silent == e.cfg.Size-1; !alone || e.err != nil {
+
+	self := e.peers[e.cfg.Rank]
+	sendsToSelf := self != nil && !self.queued.empty()
+	if !e.isSilent(nil) || sendsToSelf || e.err != nil {
 		return
 	}
 
 	waiting := slices.Collect(e.matcher.anySource.receives.all())
 	waiting = slices.AppendSeq(waiting, e.matcher.anySource.probes.all())
 	for _, o := range waiting {
-		// t is nil if o has been withdrawn with its batch. Until the program waits for a started receive, it may
-		// well go on to send the message to itself.
-		if t := o.transfer; t != nil && (t.awaited() || o.Kind == poll) {
+		// Until the program waits for a started receive, it may well go on to send the message to itself.
+		if o.transfer.awaited() || o.Kind == poll {
 			e.refusedSelf = true
 			err := e.cfg.Health.PeerLeft(-1)
 			err.Op = o.Name()
@@ -286,11 +296,10 @@ func (e *Engine) failOrphans() {
 }
 
 // failOrphan ends o with err. That is no fault: a receive for a stop message may outlive its source in a healthy
-// job. The rest of a batch continues if it has begun, because peers may be waiting for it.
+// job. The rest of a batch continues as if o had never been part of it.
 func (e *Engine) failOrphan(o *op, err error) {
-	if withdrawn := o.transfer.withdraw(err); !withdrawn {
-		e.withdraw(o, err)
-	}
+	o.transfer.total--
+	e.withdraw(o, err)
 }
 
 // GiveUp implements [health.MessageEngine]. As after a peer's Close, a receive fails alone and a send aborts the group.

@@ -2,6 +2,7 @@ package p2p
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
@@ -57,7 +58,7 @@ func (t *Transfer) Done() <-chan struct{} {
 
 	if !t.op.Complete() {
 		t.requestWatch()
-		t.e.reviewOrphans()
+		t.e.reviewOrphans(nil)
 	}
 	return t.op.Done()
 }
@@ -76,8 +77,8 @@ func (t *Transfer) Cancel() bool {
 	return t.withdraw(errs.ErrWithdrawn)
 }
 
-// Expire implements [lifecycle.Owner]. A receive that has matched continues, since any deadline can coincide with
-// the arrival of a message. It depends only on the sender's library, not on its program.
+// Expire implements [lifecycle.Owner]. Any deadline can coincide with the arrival of a message, so a receive that
+// has matched continues. So does the rest of its batch, which could not be repeated, unless the caller cancels it.
 func (t *Transfer) Expire(err error) {
 	if t.withdraw(withdrawnBy(t.op.Context())) {
 		return
@@ -86,9 +87,8 @@ func (t *Transfer) Expire(err error) {
 	switch {
 	case t.sends:
 		t.e.setError(err)
-	case t.unmatched > 0 && t.e.err == nil:
-		t.withdrawUnmatched(fmt.Errorf("batch: %d of %d receives have not matched a message (to poll a batch, use Start and Wait): %w",
-			t.unmatched, t.total, err))
+	case errors.Is(err, context.Canceled) && t.e.err == nil:
+		t.withdrawUnmatched(fmt.Errorf("batch: %d of %d receives have not matched a message: %w", t.unmatched, t.total, err))
 	}
 }
 
@@ -116,6 +116,7 @@ func (t *Transfer) withdrawUnmatched(err error) {
 		}
 		o = next
 	}
+	t.e.wakePoller() // it may be waiting for t, or have nothing left to wait for
 }
 
 // awaited reports whether a caller waits for t, or may be doing so on a channel.

@@ -391,7 +391,7 @@ func (n *network) poll() (int, error) {
 			return 0, err
 		}
 	}
-	if completed > 0 && n.control.Log.CollectivePeer() >= 0 {
+	if completed > 0 {
 		n.control.Log.SetWaitingFor(-1)
 	}
 	return completed, n.flush() // a connection may have room again
