@@ -5,6 +5,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 )
@@ -14,7 +15,8 @@ type call struct {
 	job      *job.Job
 	sequence *program.Sequence
 	id       intranode.Call
-	alone    bool // it is the only call of its batch
+	alone    bool           // it is the only call of its batch
+	tracer   *record.Tracer // nil unless alone, because a span belongs to the running collective
 	isOldest bool
 
 	source, result, slots []byte

@@ -36,9 +36,9 @@ func (e *Engine) copy(c *call, s *program.Step, w window) (done bool, err error)
 		return true, e.copyLent(c, s, w)
 	}
 
-	e.tracer.Begin(observe.Fetching, 0, w.size)
+	c.tracer.Begin(observe.Fetching, 0, w.size)
 	lane.Copy(c.memory(s.To, w), data)
-	e.tracer.End(observe.Fetching, 0)
+	c.tracer.End(observe.Fetching, 0)
 	return true, e.consume(c, from.Message, w)
 }
 
@@ -52,13 +52,13 @@ func (e *Engine) copyLent(c *call, s *program.Step, w window) (err error) {
 	}
 
 	l := e.node.Lane(from.Peer, from.Lane)
-	e.tracer.Begin(observe.Fetching, 0, w.size)
+	c.tracer.Begin(observe.Fetching, 0, w.size)
 	if m.Data == nil {
 		err = l.ReadLent(c.memory(s.To, w), &m.Fragment, w.off)
 	} else {
 		c.copyLarge(c.memory(s.To, w), m.Data[w.off:][:w.size])
 	}
-	e.tracer.End(observe.Fetching, 0)
+	c.tracer.End(observe.Fetching, 0)
 
 	if err != nil {
 		return err
@@ -86,13 +86,13 @@ func (e *Engine) reduce(c *call, s *program.Step, w window) (done bool, err erro
 	if s.Finish {
 		ranks = c.job.NumInputs()
 	}
-	e.tracer.Begin(observe.Reducing, 0, w.size)
+	c.tracer.Begin(observe.Reducing, 0, w.size)
 	if c.job.Wire == nil {
 		c.job.Reducer.Reduce(c.memory(s.To, w), ranks, c.operands...)
 	} else {
 		err = e.reduceScaled(c, s, c.memory(s.To, w), ranks)
 	}
-	e.tracer.End(observe.Reducing, 0)
+	c.tracer.End(observe.Reducing, 0)
 	if err != nil {
 		return false, err
 	}
@@ -202,9 +202,9 @@ func (e *Engine) copyLocally(c *call, limit int) {
 		if n > minWindow && e.node != nil {
 			e.node.Notify()
 		}
-		e.tracer.Begin(observe.Copying, 0, n)
+		c.tracer.Begin(observe.Copying, 0, n)
 		c.copyLarge(dst[:n], src[:n])
-		e.tracer.End(observe.Copying, 0)
+		c.tracer.End(observe.Copying, 0)
 
 		c.copied += n
 		if c.copied < chunk.Len {

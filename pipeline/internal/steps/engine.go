@@ -130,6 +130,10 @@ func (e *Engine) begin(j *job.Job, alone bool) error {
 	}
 	c.reset(j, window)
 	c.alone = alone
+	c.tracer = nil
+	if alone {
+		c.tracer = e.tracer
+	}
 	if c.sequence.Slots > 0 {
 		c.slots = e.takeScratch(c.sequence.Slots * c.slotSize())
 	}

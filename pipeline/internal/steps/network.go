@@ -238,13 +238,12 @@ func (n *network) send(c *call, m *program.Message, data []byte) {
 		b.length += copy(b.bytes[b.length:], c.job.Fingerprint[:])
 	}
 
-	tracer := &n.control.Log.Tracer
-	tracer.Begin(observe.Copying, 0, len(data))
+	c.tracer.Begin(observe.Copying, 0, len(data))
 	b.length += copy(b.bytes[b.length:], data)
-	tracer.End(observe.Copying, 0)
+	c.tracer.End(observe.Copying, 0)
 
 	if c.alone { // a span belongs to the running collective
-		tracer.BeginPeer(observe.Sending, b.id, l.rank, len(data))
+		c.tracer.BeginPeer(observe.Sending, b.id, l.rank, len(data))
 		b.spans++
 	}
 }

@@ -57,9 +57,9 @@ func (e *Engine) send(c *call, s *program.Step, w window) (done bool, err error)
 	isInline := len(data) <= lane.MaxInline && c.job.Wire == nil
 	if reader != nil && !isInline {
 		var ok bool
-		e.tracer.Begin(observe.Copying, 0, len(data))
+		c.tracer.Begin(observe.Copying, 0, len(data))
 		offset, ok = reader.Stage(data)
-		e.tracer.End(observe.Copying, 0)
+		c.tracer.End(observe.Copying, 0)
 		if !ok {
 			c.blockOn(e.node.RingCondition())
 			return false, nil
