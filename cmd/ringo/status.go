@@ -20,9 +20,9 @@ import (
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	launchenv "github.com/ringo-ccl/ringo/internal/control/launcher"
+	"github.com/ringo-ccl/ringo/internal/diagnose"
 	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/observe"
-	"github.com/ringo-ccl/ringo/observe/diagnose"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 

@@ -6,8 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/ringo-ccl/ringo/internal/diagnose"
 	"github.com/ringo-ccl/ringo/observe"
-	"github.com/ringo-ccl/ringo/observe/diagnose"
 	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/sim/workload"
 )

@@ -7,7 +7,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/ringo-ccl/ringo/observe/diagnose"
+	"github.com/ringo-ccl/ringo/internal/diagnose"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 

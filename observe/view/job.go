@@ -6,8 +6,8 @@ import (
 	"math"
 	"slices"
 
+	"github.com/ringo-ccl/ringo/internal/diagnose"
 	"github.com/ringo-ccl/ringo/observe"
-	"github.com/ringo-ccl/ringo/observe/diagnose"
 )
 
 // maxJobOperations limits the operations in a job timeline. The latest are kept.

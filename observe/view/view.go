@@ -13,8 +13,8 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/ringo-ccl/ringo/internal/diagnose"
 	"github.com/ringo-ccl/ringo/observe"
-	"github.com/ringo-ccl/ringo/observe/diagnose"
 )
 
 // A Viewer holds the contents of the page. The zero value shows only the algorithms. Its methods are

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/ringo-ccl/ringo/observe/diagnose"
+	"github.com/ringo-ccl/ringo/internal/diagnose"
 	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/sim"

@@ -138,9 +138,9 @@ var allowedImports = map[string][]string{
 	"observe/prometheus":      {"observe"},
 	"observe/prometheus/test": {"allreduce", "observe/prometheus", "reduce", "rendezvous"},
 	"observe/view": {"internal/report/busbw", "internal/control/ranklist",
-		"observe", "rendezvous", "observe/diagnose", "internal/plan/schedule", "internal/plan/verify"},
+		"observe", "rendezvous", "internal/diagnose", "internal/plan/schedule", "internal/plan/verify"},
 	"internal/test/e2e/soak": {},
-	"observe/diagnose": {"internal/report/quantile", "observe", "rendezvous", "internal/control/membership",
+	"internal/diagnose": {"internal/report/quantile", "observe", "rendezvous", "internal/control/membership",
 		"internal/control/ranklist", "internal/report/plural", "internal/report/wrap"},
 
 	// Benchmarks and commands.
@@ -223,7 +223,7 @@ var allowedImports = map[string][]string{
 	"sim/policy":            {"sim", "sim/internal/allocate", "placement"},
 	"sim/describe":          {"sim", "placement"},
 	"sim/deploy": {"sim", "placement", "rendezvous", "internal/net/auth", "internal/control/launcher",
-		"internal/control/progress", "observe/diagnose"},
+		"internal/control/progress", "internal/diagnose"},
 	"sim/report":             {"internal/report/ticks", "sim"},
 	"sim/remote":             {"sim", "sim/internal/goodput", "sim/workload", "placement"},
 	"sim/kube":               {"sim", "sim/remote", "placement"},
@@ -297,7 +297,7 @@ var allowedTestImports = map[string][]string{
 	"internal/test/e2e/torchrun": {"allreduce", "reduce", "rendezvous"},
 	"transport/tcp":              {"mem", "internal/net/auth", "internal/net/wire"},
 	"transport/transporttest":    {"transport/inproc"},
-	"internal/test/e2e/status":   {"allreduce", "observe", "reduce", "observe/diagnose"},
+	"internal/test/e2e/status":   {"allreduce", "observe", "reduce", "internal/diagnose"},
 	"verbs":                      {"transport/tcp"},
 
 	"pipeline/internal/intranode": {"internal/plan/schedule", "transport/inproc"},
@@ -306,7 +306,7 @@ var allowedTestImports = map[string][]string{
 	"internal/test/e2e/cluster": {"internal/report/cause", "transport", "observe",
 		"allreduce", "cuda", "mem", "reduce"},
 	"internal/test/e2e/combination": {"allreduce", "mem", "reduce", "transport", "transport/shm", "transport/tcp", "internal/sys/sleep",
-		"cuda", "internal/report/cause", "observe", "rendezvous", "observe/diagnose"},
+		"cuda", "internal/report/cause", "observe", "rendezvous", "internal/diagnose"},
 }
 
 // testSupport lists the packages that any test may import.

@@ -14,9 +14,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/diagnose"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/observe"
-	"github.com/ringo-ccl/ringo/observe/diagnose"
 )
 
 var jobs = flag.Int("jobs", savedJobs, "number of jobs that TestGeneratedJobs runs")

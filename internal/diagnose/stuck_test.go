@@ -6,8 +6,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/ringo-ccl/ringo/internal/diagnose"
 	"github.com/ringo-ccl/ringo/observe"
-	"github.com/ringo-ccl/ringo/observe/diagnose"
 )
 
 // called returns a group in which rank r has completed collectives with the descriptions in calls[r].

@@ -9,8 +9,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/diagnose"
 	"github.com/ringo-ccl/ringo/observe"
-	"github.com/ringo-ccl/ringo/observe/diagnose"
 )
 
 const ms = observe.Time(1e6)
