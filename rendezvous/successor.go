@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"slices"
 	"sync"
 	"time"
@@ -64,7 +65,7 @@ func (c *client) answerVacancy(l *link) {
 			return
 		}
 		if askedAgain := r.op == opVacancy; !askedAgain {
-			l.send(frame{op: opAdopted, value: c.embedding.adopt(c.ctx, r, l.server.Loopback)})
+			l.send(frame{op: opAdopted, value: c.embedding.adopt(c.ctx, r, l)})
 			return
 		}
 	}
@@ -78,8 +79,8 @@ func (e *embedding) isWilling() bool {
 	return willing != nil && willing()
 }
 
-// adopt starts a server with the state in r, and returns the value of opAdopted.
-func (e *embedding) adopt(ctx context.Context, r response, loopback bool) []byte {
+// adopt starts a server with the state in r, which has arrived on l, and returns the value of opAdopted.
+func (e *embedding) adopt(ctx context.Context, r response, l *link) []byte {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.closing || e.server != nil {
@@ -88,7 +89,7 @@ func (e *embedding) adopt(ctx context.Context, r response, loopback bool) []byte
 
 	var next successor
 	var err error
-	next.addressFile, err = e.serve(ctx, r, loopback)
+	next.addressFile, err = e.serve(ctx, r, l)
 	if err != nil {
 		next.Error = err.Error()
 	}
@@ -97,12 +98,12 @@ func (e *embedding) adopt(ctx context.Context, r response, loopback bool) []byte
 }
 
 // serve sets e.server and returns its location. The caller holds mu.
-func (e *embedding) serve(ctx context.Context, r response, loopback bool) (addressFile, error) {
+func (e *embedding) serve(ctx context.Context, r response, l *link) (addressFile, error) {
 	state, err := decodeState(r)
 	if err != nil {
 		return addressFile{}, err
 	}
-	listener, addrs, err := listenOnFreePort(ctx, e.launch, loopback)
+	listener, addrs, err := listenOnFreePort(ctx, e.launch, l.server.Loopback)
 	if err != nil {
 		return addressFile{}, err
 	}
@@ -117,7 +118,18 @@ func (e *embedding) serve(ctx context.Context, r response, loopback bool) (addre
 			config.Log.Info("this process has taken over the rendezvous store", "store", "tcp://"+addrs[0])
 		}
 	})
-	return addressFile{hello: s.hello, Addrs: addrs}, nil
+	return addressFile{hello: s.hello, Addrs: withHostOf(addrs, l.conn.LocalAddr().String())}, nil
+}
+
+// withHostOf extends the addresses of a successor by the host of an address that has worked. A successor may be
+// unable to list its own, as in a sandbox without netlink.
+func withHostOf(addrs []string, known string) []string {
+	host, _, _ := net.SplitHostPort(known)
+	_, port, _ := net.SplitHostPort(addrs[0]) // if it is malformed, so is the result, and dialing fails
+	if addr := net.JoinHostPort(host, port); !slices.Contains(addrs, addr) {
+		return append(addrs, addr)
+	}
+	return addrs
 }
 
 // decodeState decodes the result of table.freeze. The state has no storage, and a new server ID.
@@ -142,6 +154,7 @@ func (c *client) follow(l *link, f frame) error {
 	}
 
 	next.locate(l.conn)
+	next.Addrs = withHostOf(next.Addrs, c.homes[0].addr) // in case the store stays on its host
 	c.homes = next.endpoints(c.homes[0].token)
 	c.current.Store(&next.hello)
 	return fmt.Errorf("%w to %s", errMoving, next.label())

@@ -200,6 +200,8 @@ var dimensions = table{
 
 // regressions lists defects that need more than two values to appear. Other dimensions have their first value.
 var regressions = []string{
+	// The next server of the store cannot list its addresses.
+	"layout=uneven,kernel=no-netlink,group=store-moved",
 	// Close returns before a late rank has the data.
 	"layout=one-per-host,operation=broadcast,size=4KB,root=last,late=unreachable",
 	"layout=one-per-host,operation=scatter,size=4KB,root=last,late=unreachable,security=tls",
