@@ -53,17 +53,24 @@ func TestProgramsInVirtualTime(t *testing.T) {
 
 			link := oneOf(r, []inproc.Config{{}, {Latency: 20 * time.Millisecond}, {Bandwidth: 200e3}})
 			p := generateProgram(r, pauses)
-			p.run(t, sameConfigs(len(p.threads), using(modeledNetwork(link))))
+			configs := sameConfigs(len(p.threads), using(modeledNetwork(link)))
+			for _, client := range attachStore(configs) {
+				defer client.Close()
+			}
+			p.run(t, configs)
 		})
 	})
 }
 
+// These programs use the embedded store, which moves whenever its rank closes.
 func TestProgramsOnRealTransports(t *testing.T) {
 	testenv.Long(t)
+	testenv.SetHome(t)
 	for name, configs := range sorted(topologies()) {
 		t.Run(name, func(t *testing.T) {
 			forEachProgram(t, 50, func(t *testing.T, r *rand.Rand) {
-				p := generateProgram(r, []time.Duration{time.Millisecond, 10 * time.Millisecond})
+				t.Setenv("RINGO_STORE", "file://"+t.TempDir())
+				p := generateProgram(r, []time.Duration{time.Millisecond, 10 * time.Millisecond, 100 * time.Millisecond})
 				p.run(t, configs(len(p.threads), allreduce.Config{}))
 			})
 		})
@@ -410,13 +417,22 @@ func (p *generatedProgram) run(t *testing.T, configs []allreduce.Config) {
 		}
 	}
 
-	requireNoErrors(t, runRanks(t, configs, func(_ context.Context, g *allreduce.Group) error {
-		m := p.world[g.Rank()]
+	requireNoErrors(t, concurrently(len(configs), func(rank int) error {
+		c := configs[rank]
+		c.Rank = rank
+		c.WorldSize = len(configs)
+		c.Logger = discard
+		g, err := allreduce.Join(ctx, c)
+		if err != nil {
+			return err
+		}
+
+		m := p.world[rank]
 		m.g = g
 		close(m.joined)
 
 		var threads sync.WaitGroup
-		for _, steps := range p.threads[g.Rank()] {
+		for _, steps := range p.threads[rank] {
 			threads.Go(func() { runThread(steps) })
 		}
 		threads.Wait()
