@@ -15,11 +15,12 @@ import (
 // at capacity, the Limiter evicts one from the address with the most pending connections. Addresses
 // that have authenticated before are evicted last. A Limiter is safe for concurrent use.
 type Limiter struct {
-	mu       sync.Mutex
 	capacity int
-	pending  []*PendingConn      // oldest first
-	perAddr  map[netip.Addr]int  // number of pending connections
-	trusted  map[netip.Addr]bool // addresses that have authenticated
+
+	mu      sync.Mutex
+	pending []*PendingConn      // oldest first
+	perAddr map[netip.Addr]int  // number of pending connections
+	trusted map[netip.Addr]bool // addresses that have authenticated
 }
 
 // PendingConn is a connection that has not yet authenticated. The handshake must read through it so
@@ -46,13 +47,6 @@ func New(capacity int) *Limiter {
 		perAddr:  make(map[netip.Addr]int),
 		trusted:  make(map[netip.Addr]bool),
 	}
-}
-
-// Grow raises the capacity, if it is lower.
-func (l *Limiter) Grow(capacity int) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.capacity = max(l.capacity, capacity)
 }
 
 // Add starts tracking conn. If evicted is not nil, the caller must close it.

@@ -22,10 +22,8 @@ import (
 )
 
 const (
-	// A mux allows minHandshakes unauthenticated connections, and handshakesPerRank for each rank of its largest
-	// group, because all of them may dial at once.
-	minHandshakes     = 256
-	handshakesPerRank = 8
+	// maxHandshakes limits the unauthenticated connections, which have no timeout.
+	maxHandshakes = 1024
 	// maxWaitingConns limits the connections whose target rank is not listening yet.
 	maxWaitingConns = 4096
 	// maxClosedRoutes limits the number of closed listeners that a mux remembers.
@@ -126,7 +124,7 @@ func newMux(key muxKey, name string, socket net.Listener) *mux {
 		socket:      socket,
 		socketID:    binary.LittleEndian.Uint64(id[:]),
 		quit:        make(chan struct{}),
-		limiter:     connlimit.New(minHandshakes),
+		limiter:     connlimit.New(maxHandshakes),
 		rejections:  connlimit.RejectionLog{Interval: 10 * time.Second},
 		handshaking: map[net.Conn]bool{},
 		listeners:   map[route]*listener{},
@@ -172,7 +170,6 @@ func (m *mux) register(l *listener) bool {
 		return false
 	}
 	m.listeners[r] = l
-	m.limiter.Grow(minHandshakes + handshakesPerRank*l.t.id.WorldSize)
 	delete(m.closed, r)
 
 	for nc, to := range m.waiting {

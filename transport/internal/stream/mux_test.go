@@ -32,10 +32,9 @@ func (l pipeListener) Close() error {
 	return nil
 }
 
-func TestAllRanksMayPauseInHandshake(t *testing.T) {
+func TestHandshakesAreLimitedInNumberButNotInTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const ranks = 2 * minHandshakes
-		tr := Open(Config{Name: "test", Purpose: "test"}, transport.Identity{WorldSize: ranks})
+		tr := Open(Config{Name: "test", Purpose: "test"}, transport.Identity{WorldSize: 1 << 30})
 		defer tr.Close()
 
 		socket := make(pipeListener)
@@ -44,14 +43,16 @@ func TestAllRanksMayPauseInHandshake(t *testing.T) {
 		require.NoError(t, err)
 
 		var dialers []net.Conn
-		for range ranks {
+		for range maxHandshakes + 1 {
 			dialer, acceptor := net.Pipe()
 			socket <- acceptor
 			dialers = append(dialers, dialer)
 		}
 		sleep.For(t.Context(), 5*time.Hour)
 
-		for _, nc := range dialers {
+		_, err = tr.Authenticate(t.Context(), dialers[0], 0)
+		require.Error(t, err, "the oldest connection has not been dropped")
+		for _, nc := range dialers[1:] {
 			_, err := tr.Authenticate(t.Context(), nc, 0)
 			require.NoError(t, err)
 		}
