@@ -315,7 +315,8 @@ func (a *applicant) probeHosts(ctx context.Context, r *Record) (reached, probed 
 			targets = append(targets, m)
 		}
 	}
-	if len(targets) == 0 { // this shows nothing about the network, but tells a live group from a crashed one
+	onlyLocal := len(targets) == 0
+	if onlyLocal { // this shows nothing about the network, but tells a live group from a crashed one
 		targets = local
 	}
 
@@ -333,6 +334,10 @@ func (a *applicant) probeHosts(ctx context.Context, r *Record) (reached, probed 
 		if probeErr != nil && err == nil {
 			err = fmt.Errorf("%v: %w", ranklist.Process{LaunchRank: targets[i].LaunchRank, Host: targets[i].Label()}, probeErr)
 		}
+	}
+
+	if onlyLocal { // a frozen member must not make a spare doubt its own network
+		return 0, 0, err
 	}
 
 	// A refusal shows that the member has exited and its host is reachable, unless this host's firewall
