@@ -139,14 +139,14 @@ type Config struct {
 	WarnAfter time.Duration
 
 	// Join derives these fields.
-	ledger       *record.Ledger    // shared by all groups that derive from one Join
-	launch       rendezvous.Launch // the launcher's settings, overridden by the fields above
-	location     string            // of this process in the cluster, or ""
-	dumpNames    *flight.DumpNames // set by Join
-	notifier     *notifier         // set by Join
-	algorithms   tuner.Selection   // parsed Tuning.Algorithm
-	private      bool              // the group is independent of the job in the environment
-	beaconDriver transport.Driver  // see selectBeaconDriver
+	ledger        *record.Ledger     // shared by all groups that derive from one Join
+	launch        rendezvous.Launch  // the launcher's settings, overridden by the fields above
+	location      string             // of this process in the cluster, or ""
+	dumpNames     *flight.DumpNames  // set by Join
+	notifier      *notifier          // set by Join
+	algorithms    tuner.Selection    // parsed Tuning.Algorithm
+	private       bool               // the group is independent of the job in the environment
+	beaconDrivers []transport.Driver // see selectBeaconDrivers
 
 	hookSlot // filled by package allreducetest
 }
@@ -277,7 +277,7 @@ func (c Config) complete() (Config, error) {
 	if err != nil {
 		return c, err
 	}
-	c.beaconDriver = c.selectBeaconDriver(allowed)
+	c.beaconDrivers = c.selectBeaconDrivers(allowed)
 	c.Drivers = allowed
 	return c, c.setDefaultToken() // last, because it may create a file
 }
@@ -567,21 +567,21 @@ func (c *Config) bootstrap() bootstrap.Config {
 			WarnAfter:   c.WarnAfter,
 			Logger:      c.Logger,
 		},
-		Drivers:      c.Drivers,
-		BeaconDriver: c.beaconDriver,
-		Device:       c.Device,
-		Token:        c.Token,
-		TLS:          c.launch.TLS,
-		Plaintext:    c.Plaintext,
-		Location:     c.location,
-		Settings:     c.sharedSettings(),
-		Pipeline:     c.pipeline(),
-		Profile:      c.Tuning.Profile,
-		RingOrder:    c.Tuning.RingOrder,
-		Conns:        c.Tuning.Conns,
-		MinSize:      c.MinSize,
-		PoolLimit:    PoolLimit,
-		Caches:       testhook.Caches(c.hookSlot),
+		Drivers:       c.Drivers,
+		BeaconDrivers: c.beaconDrivers,
+		Device:        c.Device,
+		Token:         c.Token,
+		TLS:           c.launch.TLS,
+		Plaintext:     c.Plaintext,
+		Location:      c.location,
+		Settings:      c.sharedSettings(),
+		Pipeline:      c.pipeline(),
+		Profile:       c.Tuning.Profile,
+		RingOrder:     c.Tuning.RingOrder,
+		Conns:         c.Tuning.Conns,
+		MinSize:       c.MinSize,
+		PoolLimit:     PoolLimit,
+		Caches:        testhook.Caches(c.hookSlot),
 	}
 }
 

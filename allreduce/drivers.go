@@ -58,27 +58,36 @@ func selectDrivers(drivers []transport.Driver, list string) ([]transport.Driver,
 	return selected, nil
 }
 
-// selectBeaconDriver returns the driver that carries the control channel between processes, or nil. That is TCP,
-// which RDMA needs too, or else the Unix socket of shared memory.
-func (c *Config) selectBeaconDriver(allowed []transport.Driver) transport.Driver {
+// selectBeaconDrivers returns the drivers that may carry the control channel between processes, best first: TCP,
+// which RDMA needs too, and then the Unix socket of shared memory.
+func (c *Config) selectBeaconDrivers(allowed []transport.Driver) []transport.Driver {
 	opensStore := c.Store == nil && c.launch.Store != ""
 	if oneProcess := !opensStore && (c.Store == nil || c.Store.InProcess()); oneProcess {
 		return nil
 	}
 
-	find := func(drivers []transport.Driver, name string) transport.Driver {
-		if i := slices.IndexFunc(drivers, func(d transport.Driver) bool { return d.Name() == name }); i >= 0 {
-			return drivers[i]
+	var network, control, local []transport.Driver
+	for _, d := range allowed {
+		switch d.Name() {
+		case tcp.Name:
+			network = append(network, d)
+		case shm.Name:
+			local = append(local, d)
 		}
-		return nil
+
+		switch d := d.(type) {
+		case *tcp.Driver, *shm.Driver, inproc.Local, *inproc.Network:
+		case *verbs.Driver:
+			if d.Control() != nil {
+				control = append(control, d.Control())
+			}
+		default: // a custom transport cannot carry it, but the ranks use TCP for the store anyway
+			if opensStore {
+				control = append(control, tcp.New(tcp.Config{Network: c.launch.Network}))
+			}
+		}
 	}
-	if d := find(allowed, tcp.Name); d != nil {
-		return d
-	}
-	if rdma, ok := find(allowed, verbs.Name).(*verbs.Driver); ok {
-		return rdma.Control()
-	}
-	return find(allowed, shm.Name)
+	return slices.Concat(network, control, local)
 }
 
 // driverNames validates the value of Config.Drivers and returns the name of each driver.

@@ -28,29 +28,25 @@ type beacon struct {
 // openBeacon returns nil if this rank has no use for a beacon, or cannot open one. The group's own transport
 // then has the same problem, and reports it.
 func openBeacon(ctx context.Context, cfg *Config, store *rendezvous.Handle, rank int, handle membership.Handler) membership.Beacon {
-	if cfg.BeaconDriver == nil {
-		return nil
-	}
-
 	job := fnv.New64a()
 	job.Write([]byte("beacon " + cfg.Name))
 
 	// A transport reaches only the ranks below its world size. The job may grow beyond the size with which this
 	// rank was launched, so use the largest world size.
 	const worldSize = math.MaxInt32
-	o, err := openDriver(ctx, cfg.BeaconDriver, cfg.identity(store, job.Sum64(), rank, worldSize))
-	if err != nil {
-		cfg.Logger.Debug("peers cannot ping this rank, so they rely on the store", "rank", rank, "cause", err)
-		return nil
-	}
-
-	c, ok := o.tr.(carrier)
-	if !ok {
+	for _, driver := range cfg.BeaconDrivers {
+		o, err := openDriver(ctx, driver, cfg.identity(store, job.Sum64(), rank, worldSize))
+		if err != nil {
+			cfg.Logger.Debug("cannot open the control channel", "rank", rank, "cause", err)
+			return nil
+		}
+		if c, ok := o.tr.(carrier); ok {
+			c.OnCall(handle)
+			return &beacon{openTransport: o, carrier: c, prefix: driver.Name() + ":"}
+		}
 		_ = o.close() // nothing has used it
-		return nil
 	}
-	c.OnCall(handle)
-	return &beacon{openTransport: o, carrier: c, prefix: cfg.BeaconDriver.Name() + ":"}
+	return nil
 }
 
 func (b *beacon) Addr() string { return b.prefix + b.listener.Addr() }

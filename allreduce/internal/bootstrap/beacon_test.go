@@ -30,7 +30,7 @@ func TestBeacon(t *testing.T) {
 			store := rendezvous.NewMemory()
 			defer store.Close()
 			open := func(rank int, token string) membership.Beacon {
-				cfg := &Config{BeaconDriver: driver, Token: []byte(token)}
+				cfg := &Config{BeaconDrivers: []transport.Driver{driver}, Token: []byte(token)}
 				cfg.Logger = slog.New(slog.DiscardHandler)
 				b := openBeacon(t.Context(), cfg, &rendezvous.Handle{Store: store}, rank, bytes.ToUpper)
 				require.NotNil(t, b)

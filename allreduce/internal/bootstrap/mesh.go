@@ -53,13 +53,13 @@ import (
 type Config struct {
 	health.Config
 	Drivers []transport.Driver
-	// BeaconDriver, if not nil, carries the control channel between processes; see membership.Beacon.
-	BeaconDriver transport.Driver
-	Device       mem.Device
-	Token        []byte
-	TLS          transport.TLSFiles
-	Plaintext    bool
-	Location     string // of this process in the cluster, or ""
+	// BeaconDrivers are the candidates for the control channel between processes; see membership.Beacon.
+	BeaconDrivers []transport.Driver
+	Device        mem.Device
+	Token         []byte
+	TLS           transport.TLSFiles
+	Plaintext     bool
+	Location      string // of this process in the cluster, or ""
 	// Settings holds "name=value" lines that must be the same on all ranks.
 	Settings string
 	// Pipeline is completed with the rank, the size, the host and the default depth.

@@ -166,7 +166,12 @@ func (e *Engine) addFarewells(t *Transfer) {
 func (e *Engine) signalAll() {
 	for _, p := range e.peers {
 		if p != nil && p.farewell != nil && !p.closing {
-			e.tasks.Go(func() { _ = e.cfg.Network.Signal(e.ctx, p.rank, true) }) // the connection reports a failure of p
+			e.tasks.Go(func() {
+				err := e.cfg.Network.Signal(e.ctx, p.rank, true)
+				if err != nil && !isDisconnect(err) { // which the connection reports
+					e.update(func() { e.setError(err) })
+				}
+			})
 		}
 	}
 }

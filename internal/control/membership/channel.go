@@ -147,8 +147,8 @@ func (g *Generation) Ping(ctx context.Context, rank int) error {
 	return err
 }
 
-// Signal adds this member to State.Signals of rank. It fails only if ctx is done, or with an error that wraps
-// transport.ErrPeerClosed if rank has disconnected from g.
+// Signal adds this member to State.Signals of rank. Its error wraps transport.ErrPeerClosed if rank has
+// disconnected from g. Otherwise it fails only if ctx is done, or there will never be a way to reach rank.
 //
 // A correct program depends on signals, so one that the control channel cannot deliver goes through the store.
 func (g *Generation) Signal(ctx context.Context, rank int, closing bool) error {
@@ -168,6 +168,8 @@ func (g *Generation) Signal(ctx context.Context, rank int, closing bool) error {
 			return nil
 		case classifyPing(err) == refused && !n.m.self.canObserve(to): // local ranks may do without a network
 			return err
+		case errors.Is(err, errNoChannel) && g.State().Lost != nil:
+			return fmt.Errorf("signal rank %d: %w, and the store is gone; add TCP to Config.Drivers", to.LaunchRank, err)
 		}
 
 		attempt, cancel = n.sys.withTimeout(ctx, patience)

@@ -6,7 +6,7 @@ import (
 	"io"
 )
 
-// MaxNotice is the largest length of a notice in bytes.
+// MaxNotice is the largest length in bytes of a notice, which is a request or a response of the control channel.
 const MaxNotice = 64 << 10
 
 // AppendNotice appends the encoding of notice, which must not exceed MaxNotice, to b.

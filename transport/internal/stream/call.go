@@ -38,13 +38,17 @@ func (t *Transport) CallOn(ctx context.Context, rank int, request []byte, dial f
 	if ctx.Err() == nil && notListening {
 		err = fmt.Errorf("%w: %w", transport.ErrPeerClosed, err)
 	}
-	return nil, t.OpError("ping", rank, err)
+	return nil, t.OpError("call", rank, err)
 }
 
 func (t *Transport) call(ctx context.Context, peer transport.Peer, request []byte, dial func() (net.Conn, error)) ([]byte, error) {
 	if len(request) > wire.MaxNotice {
 		return nil, fmt.Errorf("%w: request has %d bytes, want at most %d", transport.ErrInvalid, len(request), wire.MaxNotice)
 	}
+	if t.ended() {
+		return nil, transport.ErrClosed
+	}
+
 	nc, err := dial()
 	if err != nil {
 		return nil, err

@@ -274,3 +274,10 @@ func (t *Transport) OpError(op string, peer int, err error) error {
 
 // Identity returns the identity passed to Open, with defaults for PeerTimeout and Logger.
 func (t *Transport) Identity() transport.Identity { return t.id }
+
+// ended reports whether Close or Kill has been called.
+func (t *Transport) ended() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.closed || t.killed
+}
