@@ -14,7 +14,7 @@ import (
 )
 
 // TestFirstFailureIsNamed kills a rank of a job whose survivors exit as soon as they get an error, and whose
-// store is gone before or soon after. Most survivors lose a healthy peer before they could notice the victim.
+// store ends with one of them. Most survivors lose a healthy peer before they could notice the victim.
 func TestFirstFailureIsNamed(t *testing.T) {
 	testenv.NeedTimed(t) // a survivor waits only 250 ms for its peers to learn of the victim
 	h := newHosts(t, 3)
@@ -31,7 +31,7 @@ func TestFirstFailureIsNamed(t *testing.T) {
 		withoutRankZero bool
 		victim          func() int
 	}{
-		{name: "the store has ended", withoutRankZero: true, victim: func() int { return 1 + random.IntN(ranks-1) }},
+		{name: "the store has moved", withoutRankZero: true, victim: func() int { return 1 + random.IntN(ranks-1) }},
 		// In blocks, the hosts then have 2, 3 and 3 ranks, and this one sends large messages only within its host.
 		{name: "no connection shows the failure", withoutRankZero: true, victim: func() int { return 5 }},
 		{name: "the store's rank exits on the error", victim: func() int { return 1 + random.IntN(ranks-1) }},

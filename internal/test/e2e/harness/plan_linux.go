@@ -24,8 +24,8 @@ type Plan struct {
 	// Rounds is the number of times that the rank joins GroupsPerRound groups, trains with each and
 	// closes them. Both default to 1.
 	Rounds, GroupsPerRound int
-	// WithoutRankZero makes the other ranks train in a subgroup, while rank 0 finishes at once and takes
-	// the embedded store with it.
+	// WithoutRankZero makes the other ranks train in a subgroup, while rank 0 finishes at once and hands
+	// the embedded store over to one of them.
 	WithoutRankZero bool
 	// These timeouts are copied to allreduce.Config.
 	JoinTimeout, OpTimeout, PeerTimeout time.Duration

@@ -94,11 +94,6 @@ func dropRankZero(ctx context.Context, g *allreduce.Group) (*allreduce.Group, er
 	if err != nil {
 		return nil, err
 	}
-
-	// The other ranks need the store until they have left Split.
-	if err := g.Barrier(ctx); err != nil {
-		return nil, err
-	}
 	return others, g.Close()
 }
 
