@@ -56,6 +56,12 @@ func (g *Group) close(ctx context.Context) error {
 		}
 		return err
 	})
+
+	if g.cfg.OpTimeout > 0 { // limits the wait for the ranks that have to follow an embedded store
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, g.cfg.OpTimeout)
+		defer cancel()
+	}
 	meshErr := g.mesh.Close(ctx, g.releaseBuffers)
 	g.mu.Unlock()
 

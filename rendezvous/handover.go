@@ -42,9 +42,9 @@ type candidacy struct {
 }
 
 // handOver moves the store to another process if any needs it. The caller must then close s, which tells the
-// clients. waiting limits the wait for their answers, and ctx the transfer.
+// clients. waiting limits the wait for all their answers, and ctx that for the first volunteer and the transfer.
 func (s *Server) handOver(ctx, waiting context.Context) error {
-	volunteers := s.awaitVolunteers(waiting)
+	volunteers := s.awaitVolunteers(ctx, waiting)
 	if len(volunteers) == 0 {
 		return nil
 	}
@@ -52,6 +52,10 @@ func (s *Server) handOver(ctx, waiting context.Context) error {
 	state, followers := s.table.freeze()
 	var failure error
 	for _, sess := range volunteers {
+		if !slices.Contains(followers, sess) { // it has just ended its leases
+			continue
+		}
+
 		successor, err := sess.appoint(ctx, state)
 		if successor != nil {
 			for _, follower := range followers {
@@ -71,7 +75,7 @@ func (s *Server) handOver(ctx, waiting context.Context) error {
 
 // awaitVolunteers returns the clients that would serve the store, once all are ready to follow it and no more
 // are leaving. A client that has failed delays that until its lease expires.
-func (s *Server) awaitVolunteers(ctx context.Context) []*session {
+func (s *Server) awaitVolunteers(ctx, waiting context.Context) []*session {
 	warning := time.AfterFunc(idleTTL, func() {
 		s.config.Log.Warn("close is waiting to hand over the rendezvous store; a rank is very busy, stopped or held by a debugger")
 	})
@@ -81,12 +85,12 @@ func (s *Server) awaitVolunteers(ctx context.Context) []*session {
 	lastChange := time.Now()
 	for pause := time.Millisecond; ; pause = min(2*pause, departureGap/4) {
 		c := s.survey()
-		if n := len(c.volunteers) + c.silent + c.disconnected; n != remaining {
+		if n := len(c.volunteers) + c.silent; n != remaining {
 			remaining = n
 			lastChange = time.Now()
 		}
 
-		ready := c.silent == 0 || ctx.Err() != nil
+		ready := c.silent == 0 || ctx.Err() != nil || (waiting.Err() != nil && len(c.volunteers) > 0)
 		if remaining == 0 || (ready && time.Since(lastChange) >= departureGap) {
 			return c.volunteers
 		}
@@ -96,9 +100,8 @@ func (s *Server) awaitVolunteers(ctx context.Context) []*session {
 
 // A census sorts the holders of leases, except those that have declined to serve the store.
 type census struct {
-	volunteers   []*session // in random order, so that no order of closing moves the store many times
-	silent       int        // have not answered, or have yet to arrive from the previous server
-	disconnected int
+	volunteers []*session // in random order, so that no order of closing moves the store many times
+	silent     int        // have not answered, are reconnecting, or have yet to arrive from the previous server
 }
 
 // survey takes a census, and sends opVacancy to the clients that have not had it.
@@ -119,9 +122,7 @@ func (s *Server) survey() (c census) {
 		}
 		switch {
 		case len(sess.candidacy.adopted) > 0: // it has declined
-		case isDone(sess.done) && !sess.client.held():
-			c.disconnected++
-		case sess.candidacy.request.Load() == 0:
+		case isDone(sess.done), sess.candidacy.request.Load() == 0:
 			c.silent++
 		default:
 			c.volunteers = append(c.volunteers, sess)

@@ -112,6 +112,20 @@ func TestHandoverDespiteSilentClient(t *testing.T) {
 	put(t, handles[2], "done")
 }
 
+func TestHandoverWaitsForFirstVolunteer(t *testing.T) {
+	t.Parallel()
+	handles, _ := openVolunteers(t, "tcp://"+freeAddr(t), 2)
+	handles[1].Store.(*client).Volunteer(func() bool {
+		<-time.After(2 * departureGap)
+		return true
+	})
+
+	expired, cancel := context.WithCancel(t.Context())
+	cancel()
+	handles[0].Store.(*client).revokeLeases()
+	assert.Len(t, handles[0].server.awaitVolunteers(t.Context(), expired), 1)
+}
+
 // On another host, only the sockets show that a successor has exited.
 func TestSuccessorStopsListening(t *testing.T) {
 	t.Parallel()
