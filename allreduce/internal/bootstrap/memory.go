@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -93,14 +92,7 @@ func (m *Mesh) mapLocal(ctx context.Context, probe *pipeline.Probe) (outcome str
 func (m *Mesh) debuggerHolds(rank int) bool {
 	leaving := m.leaving.Load()
 	outOfTime := leaving != nil && (*leaving).Err() != nil
-	peer := &m.members[rank]
-	visible := peer.PIDNamespace != "" && peer.PIDNamespace == hostinfo.PIDNamespace()
-	if outOfTime || !visible || m.Health.Failure() != nil {
-		return false
-	}
-
-	_, held := hostinfo.Debugger(peer.PID)
-	return held
+	return !outOfTime && m.Health.Failure() == nil && m.Generation.IsHeld(rank)
 }
 
 // mapError describes a failure to share memory with ranks. After a timeout, it blames the rank that did

@@ -93,4 +93,8 @@ func (c *collectiveClock) sawQuery(text string) {
 type messageClock struct {
 	clock
 	collectives, activity uint64 // when it started
+
+	// Collectives do not reset these, because they say nothing about the peer.
+	quiet     time.Duration // since the peer was last active
+	shrinking time.Duration // the part of that in which it was known to be in Shrink
 }

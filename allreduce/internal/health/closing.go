@@ -114,6 +114,7 @@ func (c *closer) awaitDelivery(ctx context.Context, d *delivery) error {
 		if v.warn {
 			c.log.Warn(fmt.Sprintf("close has been waiting for %v: %s", roundWait(v.waited), c.undelivered(d)))
 		}
+		c.peers.need(c.awaitedBy(d), v.waited)
 		c.peers.check(v.waited, c.awaitedBy(d))
 	}
 }

@@ -36,18 +36,15 @@ func TestLatchShowsTheFirstErrorOnceReleased(t *testing.T) {
 	assert.Equal(t, first, context.Cause(l.ctx))
 }
 
-type idleDetector struct{ detector }
-
-func (idleDetector) Check(...int) {}
-
 func TestSilenceMattersOnlyDuringALongWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := &peers{blame: newTestBlamer(), detector: idleDetector{}}
+		p := &peers{blame: newTestBlamer()}
 		state := &membership.State{Findings: []membership.Finding{{Rank: 2, State: membership.Silent}}}
 
-		p.check(peerTimeout/2, 2)
+		p.need(2, peerTimeout/2)
+		p.need(1, peerTimeout)
 		assert.Nil(t, p.silence(state))
-		p.check(peerTimeout, 2)
+		p.need(2, peerTimeout)
 		assert.ErrorIs(t, p.silence(state), transport.ErrPeerLost)
 		<-time.After(peerTimeout / 4) // the operation has completed
 		assert.Nil(t, p.silence(state))
@@ -90,4 +87,14 @@ func TestInquiryPrefersAnUnresponsiveRank(t *testing.T) {
 
 	statuses[2] = statuses[0]
 	assert.Equal(t, 1, q.pickStraggler(5, statuses).rank)
+}
+
+func TestAnySourceNeedsOnlyTheLastSender(t *testing.T) {
+	w := &watchdog{blamer: newTestBlamer()}
+	_, ok := w.neededPeer(&membership.State{}, -1)
+	assert.False(t, ok)
+
+	rank, ok := w.neededPeer(&membership.State{Findings: []membership.Finding{{Rank: 1, State: membership.Silent}}}, -1)
+	assert.True(t, ok)
+	assert.Equal(t, 2, rank)
 }

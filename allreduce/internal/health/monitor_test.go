@@ -31,7 +31,7 @@ type job struct {
 	store    *rendezvous.Memory
 	nodes    []*membership.Node
 	monitors []*Monitor
-	handle   membership.Handler
+	handlers []membership.Handler  // by rank
 	fault    atomic.Pointer[fault] // of the control channel
 }
 
@@ -39,7 +39,7 @@ func (*job) Interrupt(error)     {}
 func (*job) PeerGone(int, error) {}
 
 func (j *job) openBeacon(_ context.Context, _ *rendezvous.Handle, handle membership.Handler) membership.Beacon {
-	j.handle = handle
+	j.handlers = append(j.handlers, handle)
 	return beacon{j}
 }
 
@@ -63,11 +63,11 @@ func (b beacon) Call(ctx context.Context, m *membership.Member, request []byte) 
 	f := b.fault.Load()
 	switch {
 	case f == nil || !slices.Contains(f.ranks, m.LaunchRank):
-		return b.handle(request), nil
+		return b.handlers[m.LaunchRank](request), nil
 	case f.delay > 0:
 		f.calls.Add(1)
 		if sleep.For(ctx, f.delay) {
-			return b.handle(request), nil
+			return b.handlers[m.LaunchRank](request), nil
 		}
 	case f.err != nil:
 		return nil, f.err
@@ -252,5 +252,14 @@ func TestSlowPeerWithoutStore(t *testing.T) {
 		m.AwaitAbort(opTimeout - time.Second)
 		assert.NoError(t, m.Err())
 		assert.LessOrEqual(t, int(overload.calls.Load()), 1+int(opTimeout/peerTimeout))
+	})
+}
+
+func TestRequestWithInvalidRankIsIgnored(t *testing.T) {
+	withJob(t, func(t *testing.T, j *job) {
+		for _, abort := range []membership.Abort{{Rank: 3}, {Rank: -2}, {Reporter: 3}} {
+			require.NoError(t, j.monitors[0].gen.Relay(t.Context(), 1, membership.Relayed{Abort: abort}))
+		}
+		assert.Nil(t, j.monitors[1].gen.State().Relayed)
 	})
 }

@@ -29,7 +29,7 @@ type peers struct {
 
 	mu        sync.Mutex
 	awaited   map[*context.CancelCauseFunc]int // the rank of each active call of Await
-	overdueAt time.Time                        // when an operation was last seen to have waited for about the peer timeout
+	overdueAt map[int]time.Time                // by rank; when an operation had last needed it for about the peer timeout
 }
 
 // Await returns a context that is canceled with a *errs.RankError if rank leaves. It is for a caller without a
@@ -104,7 +104,7 @@ func (p *peers) Absence(ctx context.Context, rank int) error {
 	if e := p.absence(&state, rank); e != nil {
 		return e
 	}
-	if state.StoreErr != nil && p.blame.impliedError(&state) == nil {
+	if state.Storeless() && p.blame.impliedError(&state) == nil {
 		return p.blame.Blame(rank, errGone)
 	}
 	return nil
@@ -120,23 +120,35 @@ func (p *peers) check(waited time.Duration, ranks ...int) {
 
 	p.mu.Lock()
 	ranks = slices.AppendSeq(ranks, maps.Values(p.awaited))
-	if waited >= timeout-timeout/pollsPerTimeout {
-		p.overdueAt = time.Now()
-	}
 	p.mu.Unlock()
 	p.detector.Check(ranks...)
 }
 
-// silence returns an error if a rank has been silent for as long as an operation has been waiting. Silence alone
+// need records that an operation, which has waited for the given time, cannot complete without rank. That is
+// membership.AnyRank if it may need all.
+func (p *peers) need(rank int, waited time.Duration) {
+	if timeout := p.blame.peerTimeout; waited < timeout-timeout/pollsPerTimeout {
+		return
+	}
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.overdueAt == nil {
+		p.overdueAt = map[int]time.Time{}
+	}
+	p.overdueAt[rank] = time.Now()
+}
+
+// silence returns an error if a rank has been silent for as long as an operation has needed it. Silence alone
 // is no fault: without the store, a rank cannot announce that it leaves, and its host may disappear afterward.
 func (p *peers) silence(state *membership.State) *errs.RankError {
 	timeout := p.blame.peerTimeout
 	p.mu.Lock()
-	overdue := time.Since(p.overdueAt) <= 2*timeout/pollsPerTimeout
-	p.mu.Unlock()
+	defer p.mu.Unlock()
+	isOverdue := func(rank int) bool { return time.Since(p.overdueAt[rank]) <= 2*timeout/pollsPerTimeout }
 
 	for _, f := range state.Findings {
-		if overdue && f.State == membership.Silent {
+		if f.State == membership.Silent && (isOverdue(f.Rank) || isOverdue(membership.AnyRank)) {
 			return p.blame.Blame(f.Rank, fmt.Errorf("%w: no response to pings for %v (RINGO_PEER_TIMEOUT)", transport.ErrPeerLost, timeout))
 		}
 	}

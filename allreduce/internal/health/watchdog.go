@@ -44,7 +44,7 @@ type watchdog struct {
 	collective collectiveClock
 
 	// These fields belong to run.
-	messages map[uint64]messageClock // by Wait.ID
+	messages map[uint64]*messageClock // by Wait.ID
 	reports  sync.WaitGroup
 }
 
@@ -110,7 +110,8 @@ func (w *watchdog) pollCollective(elapsed time.Duration) {
 		w.abort(e)
 		return
 	}
-	w.peers.check(v.waited, w.ops.WaitingFor(), membership.AnyRank) // a collective needs more ranks than one
+	w.peers.need(membership.AnyRank, v.waited)
+	w.peers.check(v.waited, w.ops.WaitingFor(), membership.AnyRank)
 
 	switch {
 	case v.expired > 0:
@@ -121,7 +122,7 @@ func (w *watchdog) pollCollective(elapsed time.Duration) {
 	}
 }
 
-// A stall is a wait whose clock has advanced.
+// A stall is a wait whose peer has not been active since the previous poll.
 type stall struct {
 	Wait
 	verdict
@@ -134,14 +135,19 @@ func (w *watchdog) advanceMessages(waits []Wait, elapsed time.Duration) (stalls 
 		return nil
 	}
 
-	clocks := map[uint64]messageClock{}
+	clocks := map[uint64]*messageClock{}
 	collectives := w.cfg.Related.collectives()
 	for _, wait := range waits {
 		c, known := w.messages[wait.ID]
-		if known && c.collectives == collectives && c.activity == wait.Activity {
+		switch {
+		case !known || c.activity != wait.Activity:
+			c = &messageClock{clock: newClock(w.cfg), collectives: collectives, activity: wait.Activity}
+		case c.collectives != collectives:
+			c.clock = newClock(w.cfg)
+			c.collectives = collectives
+			stalls = append(stalls, stall{Wait: wait})
+		default:
 			stalls = append(stalls, stall{wait, c.advance(elapsed, w.cfg.OpTimeout)})
-		} else {
-			c = messageClock{clock: newClock(w.cfg), collectives: collectives, activity: wait.Activity}
 		}
 		clocks[wait.ID] = c
 	}
@@ -162,15 +168,24 @@ func (w *watchdog) pollMessages(engine MessageEngine, elapsed time.Duration) {
 	var longest time.Duration
 	var awaited []int
 	for _, s := range stalls {
-		longest = max(longest, s.waited)
+		c := w.messages[s.ID]
+		c.quiet += elapsed
+		longest = max(longest, c.quiet)
 		awaited = append(awaited, s.Peer)
+		if rank, ok := w.neededPeer(&state, s.Peer); ok {
+			w.peers.need(rank, c.quiet)
+		}
+
 		if s.warn && !warned[s.Peer] {
 			warned[s.Peer] = true
 			w.warnOfWait(&state, s.Wait, s.waited)
 		}
 
-		if rank := w.shrinkingPeer(&state, s.Peer); rank >= 0 && s.waited >= w.peerTimeout/20 { // for its last messages to arrive
-			hopeless[s.ID] = w.waitError(s.Wait, rank, errShrinking)
+		if rank := w.shrinkingPeer(&state, s.Peer); rank >= 0 {
+			if c.shrinking >= w.peerTimeout/20 { // for its last messages to arrive
+				hopeless[s.ID] = w.waitError(s.Wait, rank, errShrinking)
+			}
+			c.shrinking += elapsed
 		}
 		// Leave the timeout to a running collective, whose error can name the straggler among all ranks.
 		if s.expired > 0 && w.ops.Running() == 0 {
@@ -183,6 +198,26 @@ func (w *watchdog) pollMessages(engine MessageEngine, elapsed time.Duration) {
 		engine.GiveUp(hopeless)
 	}
 	w.peers.check(longest, awaited...)
+}
+
+// neededPeer returns the rank without which a wait for peer cannot complete. A receive from any source needs only
+// the last rank that may still send, or membership.AnyRank if there is none.
+func (w *watchdog) neededPeer(state *membership.State, peer int) (needed int, ok bool) {
+	if peer >= 0 {
+		return peer, true
+	}
+
+	needed = membership.AnyRank
+	for rank := range w.members {
+		switch s := state.Peer(rank); {
+		case rank == w.rank, s == membership.Left, s == membership.Gone, s == membership.Silent:
+		case needed >= 0:
+			return 0, false
+		default:
+			needed = rank
+		}
+	}
+	return needed, true
 }
 
 // shrinkingPeer returns a rank whose call of Shrink leaves a wait for peer without a partner, or -1. Other ranks

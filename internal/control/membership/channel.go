@@ -79,14 +79,13 @@ func (r *response) code(c *codec) {
 	c.uints(&r.ended)
 }
 
-// handle is the Handler of all beacons of p.
-func (p *process) handle(encoded []byte) []byte {
+// handle is the Handler of f. It serves no other member, whose job may have other credentials.
+func (f *family) handle(encoded []byte) []byte {
 	var r request
 	if err := decode(encoded, &r); err != nil {
 		return nil // which the sender reports as malformed
 	}
-	f := p.family(r.to)
-	if f == nil {
+	if r.to != f.self.ID {
 		return encode(&response{})
 	}
 
@@ -166,7 +165,8 @@ func (g *Generation) Signal(ctx context.Context, rank int, closing bool) error {
 			return transport.ErrPeerClosed
 		case err == nil:
 			return nil
-		case classifyPing(err) == refused && !n.m.self.canObserve(to): // local ranks may do without a network
+		case classifyPing(err) == refused && !closing && !n.m.self.canObserve(to):
+			// A new connection would fail too. One that exists may outlast a firewall, and local ones need no network.
 			return err
 		case errors.Is(err, errNoChannel) && g.State().Lost != nil:
 			return fmt.Errorf("signal rank %d: %w, and the store is gone; add TCP to Config.Drivers", to.LaunchRank, err)

@@ -26,7 +26,7 @@ type family struct {
 func newFamily(ctx context.Context, s *session, c *Config, self Member) *family {
 	f := &family{session: s, self: self, ttl: c.PeerTimeout, log: c.Log}
 	if c.OpenBeacon != nil {
-		f.beacon = c.OpenBeacon(ctx, s.store, s.process.handle)
+		f.beacon = c.OpenBeacon(ctx, s.store, f.handle)
 	}
 	if f.beacon != nil {
 		f.self.Beacon = f.beacon.Addr()
@@ -89,7 +89,11 @@ func (f *family) call(ctx context.Context, m *Member, r request) (ended []uint64
 	case !f.reaches(m):
 		err = errNoChannel
 	case f.self.sharesProcess(m):
-		encoded = f.session.process.handle(encode(&r))
+		other := f.session.process.family(m.ID)
+		if other == nil {
+			return nil, transport.ErrPeerClosed
+		}
+		encoded = other.handle(encode(&r))
 	default:
 		encoded, err = f.beacon.Call(ctx, m, encode(&r))
 	}

@@ -82,7 +82,7 @@ func (s *session) grant(l *lease, expired bool) (granted rendezvous.Lease, err e
 		}
 
 		s.updateAll(func() { l.unreachable = fmt.Errorf("%w for %v", rendezvous.ErrUnreachable, l.ttl) })
-		if !s.store.Embedded { // whose end is an error, or else normal
+		if !s.store.Embedded { // whose end the affected calls report
 			s.log.Warn("this process has lost its lease in the rendezvous store; its groups continue, but cannot recover "+
 				"from a failure, and the job may be started again elsewhere", "unreachable for", l.ttl)
 		}

@@ -58,6 +58,11 @@ func (s *State) Peer(rank int) PeerState {
 	return state
 }
 
+// Storeless reports whether the store is lost or unreachable, as opposed to failing a request that is being retried.
+func (s *State) Storeless() bool {
+	return s.Lost != nil || errors.Is(s.StoreErr, rendezvous.ErrUnreachable)
+}
+
 // peerView is what a node knows about its current generation apart from the public keys.
 type peerView struct {
 	storeHost *Member // nil unless another process of the generation has started the embedded store
@@ -161,7 +166,7 @@ func (g *Generation) Check(awaited ...int) {
 
 	if becameStoreless {
 		level := slog.LevelWarn
-		if n.store.Embedded { // normal once its rank has finished
+		if n.store.Embedded { // its end is an error in the groups that contain its rank
 			level = slog.LevelInfo
 		}
 		n.family.log.Log(context.Background(), level, "the store is unavailable; pinging peers to detect failures",
@@ -228,7 +233,7 @@ func (n *Node) checkStore() {
 // storeCheckInterval is the interval at which a wait for the store calls checkStore.
 const storeCheckInterval = 10 * time.Millisecond
 
-// pollStore calls done whenever the state changes, until it returns true or ctx is done. It is for short waits
+// pollStore calls done whenever the state changes, until it returns true or ctx is done. It is for waits
 // for the store, which must not last for the peer timeout if that has ended with its rank.
 func (n *Node) pollStore(ctx context.Context, done func() bool) {
 	for ctx.Err() == nil {
@@ -284,7 +289,11 @@ func (g *Generation) Resolve(ctx context.Context, rank int) State {
 			}
 		})
 	})
-	return g.AwaitStore(ctx, func(s *State) bool { return s.Peer(rank) == Left })
+	n.pollStore(ctx, func() bool {
+		s := g.State()
+		return s.Storeless() || s.Peer(rank) == Left || s.Peer(rank) == Gone
+	})
+	return g.State()
 }
 
 // Disconnect records that this member has closed its connections, which it tells the members that ping it.
@@ -296,6 +305,9 @@ func (g *Generation) Disconnect() {
 		n.peers.disconnected = true
 	}
 }
+
+// IsHeld reports whether a debugger on this host holds rank.
+func (g *Generation) IsHeld(rank int) bool { return g.node.family.detector.isHeld(&g.Members[rank]) }
 
 // WithLimit is like context.WithTimeoutCause, but does not count the time in which this process is suspended, or
 // a debugger holds a local member of any related group.

@@ -57,14 +57,13 @@ type simProcess struct {
 	rejoined  bool
 	left      bool // has called Close
 	joined    bool
-	beacons   []string // the addresses of those that are open
-	handle    Handler
-	unclosed  *Node          // of an earlier Join
-	latest    *Generation    // of the root lineage
-	using     *Generation    // nil while it is joining or changing
-	subgroups [2]*Generation // likewise: a subgroup, and one of that
-	splits    int            // the number of those that it has not left
-	abandoned []uint64       // the records of the subgroups that it has given up during overlapping faults
+	beacons   map[string]Handler // those that are open, by address
+	unclosed  *Node              // of an earlier Join
+	latest    *Generation        // of the root lineage
+	using     *Generation        // nil while it is joining or changing
+	subgroups [2]*Generation     // likewise: a subgroup, and one of that
+	splits    int                // the number of those that it has not left
+	abandoned []uint64           // the records of the subgroups that it has given up during overlapping faults
 	warnings  int
 	result    error
 }
@@ -82,10 +81,10 @@ func (p *simProcess) run() {
 		Log:         slog.New(warningCounter{slog.DiscardHandler, &p.warnings}),
 	}
 	if s.beacons {
+		p.beacons = map[string]Handler{}
 		cfg.OpenBeacon = func(_ context.Context, _ *rendezvous.Handle, handle Handler) Beacon {
-			p.handle = handle
 			b := simBeacon{simProcess: p, addr: fmt.Sprint("beacon ", p.members)}
-			p.beacons = append(p.beacons, b.addr)
+			p.beacons[b.addr] = handle
 			return b
 		}
 	}
@@ -523,7 +522,7 @@ type simBeacon struct {
 func (b simBeacon) Addr() string { return b.addr }
 
 func (b simBeacon) Close() error {
-	b.beacons = slices.DeleteFunc(b.beacons, func(addr string) bool { return addr == b.addr })
+	delete(b.beacons, b.addr)
 	return nil
 }
 
@@ -539,11 +538,11 @@ func (b simBeacon) Call(ctx context.Context, m *Member, request []byte) ([]byte,
 		case broken && s.rejecting:
 			return nil, transport.ErrPeerClosed
 		case broken:
-		case peer.dead || !slices.Contains(peer.beacons, m.Beacon):
+		case peer.dead || peer.beacons[m.Beacon] == nil:
 			return nil, transport.ErrPeerClosed
 		case !peer.paused:
 			peer.poke()
-			return peer.handle(request), nil
+			return peer.beacons[m.Beacon](request), nil
 		}
 		sleep(ctx, p, simTimeout/16)
 	}
