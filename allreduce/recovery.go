@@ -105,6 +105,9 @@ func (g *Group) Shrink(ctx context.Context, exclude ...int) (*Group, error) {
 // Otherwise it returns a new group, ordered by launch rank, that replaces g; the caller must still close
 // g. Ranks that fail meanwhile are omitted as in [Group.Shrink]. After [ErrStoreLost], g may remain
 // usable. After other errors, call Shrink.
+//
+// An embedded store moves when its rank closes, and processes that start later cannot find it. To admit
+// those, use a standalone store.
 func (g *Group) Grow(ctx context.Context) (*Group, error) {
 	request, err := g.takeGrowRequest()
 	if err != nil {

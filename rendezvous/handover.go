@@ -162,7 +162,7 @@ func (s *session) handleAdopted(f frame) error {
 // appoint sends state to a volunteer, and returns the encoded successor once its server is reachable. It
 // returns neither that nor an error if the volunteer is closing too.
 func (s *session) appoint(ctx context.Context, state response) ([]byte, error) {
-	ctx, cancel := runclock.WithTimeout(ctx, time.Duration(s.candidacy.ttl.Load()), errSilent)
+	ctx, cancel := runclock.WithLimit(ctx, time.Duration(s.candidacy.ttl.Load()), errSilent, s.client.held)
 	defer cancel()
 
 	state.id = s.candidacy.request.Load()
