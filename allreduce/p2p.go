@@ -227,8 +227,8 @@ func formatSelector(value int, wildcard string) string {
 // overlap any other buffer in it. Tags and events belong on the requests in it, not on the batch.
 //
 // A batch can be withdrawn (see [Recv]) while all of its requests are unmatched receives. After the first match, a
-// batch of receives outlasts its deadline like a single one; canceling it gives up the unmatched receives, with an
-// error that does not wrap [ErrWithdrawn]. A batch with a send aborts the group when its context ends. If a
+// batch of receives outlasts its deadline like a single one; canceling it earlier gives up the unmatched receives, with
+// an error that does not wrap [ErrWithdrawn]. A batch with a send aborts the group when its context ends. If a
 // receive fails with [ErrPeerLeft], the batch returns that error once its other requests have completed.
 func Batch(requests ...Request) Request {
 	r := Request{kind: batchRequest, batch: make([]Request, 0, len(requests))}

@@ -471,6 +471,28 @@ func startNumbers(t testing.TB, g *allreduce.Group, to, n int) (sends []*allredu
 	return sends
 }
 
+// Most of these messages exceed the window. The receiver closes before it has cleared them all.
+func TestShortMessagesBehindFullWindowTakeNoRoundTrips(t *testing.T) {
+	testenv.Long(t)
+	const messages = 6000
+	withPair(t, setup{driver: inproc.NewNetwork(inproc.Config{Latency: time.Millisecond})}, func(t *testing.T, a, b *rank) {
+		sends := startNumbers(t, a.Group, b.Rank(), messages)
+		_, err := b.Probe(t.Context(), a.Rank(), messages-1)
+		require.NoError(t, err)
+
+		start := time.Now()
+		for tag := range messages {
+			require.NoError(t, allreduce.RecvTagged(t.Context(), b.Group, []int{0}, a.Rank(), tag))
+		}
+		assert.Zero(t, time.Since(start))
+
+		require.NoError(t, b.Close())
+		for _, w := range sends {
+			require.NoError(t, w.Wait(t.Context()))
+		}
+	})
+}
+
 func TestManyTagsInReverseOrder(t *testing.T) {
 	testenv.Long(t)
 	withPair(t, setup{}, func(t *testing.T, a, b *rank) {

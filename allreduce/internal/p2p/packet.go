@@ -26,6 +26,9 @@ const (
 	messageOverhead = 256
 	// maxInlineCharge is the credit below which a sender may have to hold back an inline message.
 	maxInlineCharge = MaxBuffered + messageOverhead
+	// maxAttached is the length of the longest message that travels whole with its announcement, free of charge.
+	// It takes no more memory than the announcement itself, and its receive then needs no round trip.
+	maxAttached = messageOverhead
 	// maxBurst is the most data in one data packet. Other packets can pass between two of them.
 	maxBurst = 4 << 20
 )
@@ -76,7 +79,7 @@ type packetKind uint8
 const (
 	statusPacket    packetKind = iota // only credit and flags
 	messagePacket                     // a whole message
-	announcePacket                    // a message, with none or some of its first bytes
+	announcePacket                    // a message whose send waits for the match
 	clearPacket                       // a receive has matched an announced message
 	dataPacket                        // the next bytes of the oldest cleared message that is incomplete
 	referencePacket                   // like a data packet, but the bytes are in the sender's GPU memory
@@ -119,8 +122,11 @@ type header struct {
 
 // charge returns the credit that a message or announce packet uses up.
 func (h *header) charge() int {
-	if h.kind == messagePacket {
+	switch {
+	case h.kind == messagePacket:
 		return h.length + messageOverhead
+	case h.size <= maxAttached:
+		return 0
 	}
 	return h.length
 }
@@ -184,7 +190,11 @@ func (h *header) consistent() bool {
 		return h.length == 0 && h.size > 0
 	case messagePacket:
 		return h.length == h.size
-	case announcePacket: // it never has the whole message, nor a part of an inline one
+	case announcePacket:
+		if h.size <= maxAttached {
+			return h.length == h.size
+		}
+		// It has neither the whole message, nor a part of an inline one.
 		return h.length == 0 || (h.length < h.size && h.size > MaxBuffered)
 	default:
 		return h.kind == dataPacket

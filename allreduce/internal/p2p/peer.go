@@ -41,7 +41,8 @@ type peer struct {
 	// Messages from the peer.
 	inbox                 *inbox
 	toClear, awaitingData fifo
-	arrived               uint64 // number of messages so far
+	toConfirm             []uint64 // numbers of the attached messages that have been received, but not cleared
+	arrived               uint64   // number of messages so far
 
 	// The end of the connection; see shutdown.go.
 	sentFlags packetFlags // of the latest packet to the peer

@@ -17,6 +17,9 @@ func (p *peer) planMessage(o *op) (header, bool) {
 		h.kind = messagePacket
 		h.length = o.size
 	case o.isInline(): // it waits for credit, unless p has asked for an announcement
+		if o.size <= maxAttached {
+			h.length = o.size
+		}
 		return h, p.starved
 	case !p.route.local: // within a host, a round trip costs less than splitting the copy
 		h.length = min(p.eagerLimit, credit, o.size-1)
@@ -30,7 +33,7 @@ func (p *peer) flags() packetFlags {
 	if p.window.isFull() && p.inbox.wantsMessage() { // p may be holding that message back
 		flags |= flagStarved
 	}
-	if p.leaving {
+	if p.leaving && len(p.toConfirm) == 0 { // the flag fails the sends that p still has
 		flags |= flagClosing
 	}
 	return flags
@@ -50,7 +53,7 @@ func (p *peer) needsStatus() bool {
 
 // hasPacket reports whether there is a packet for p other than the start of a message.
 func (p *peer) hasPacket() bool {
-	return !p.toClear.empty() || !p.cleared.empty() || p.needsStatus()
+	return len(p.toConfirm) > 0 || !p.toClear.empty() || !p.cleared.empty() || p.needsStatus()
 }
 
 // isEndDue reports whether the last packet to p can be sent.

@@ -148,8 +148,15 @@ func (e *Engine) requestRest(r *op, announced bool) {
 		e.release(r)
 		return
 	}
-	r.peer.toClear.push(r)
-	e.activate(r.peer)
+
+	p := r.peer
+	e.activate(p)
+	if r.size > maxAttached {
+		p.toClear.push(r)
+		return
+	}
+	p.toConfirm = append(p.toConfirm, r.number)
+	e.release(r)
 }
 
 // handleClear lets the announced send that h names continue.
@@ -159,8 +166,13 @@ func (e *Engine) handleClear(p *peer, h *header) error {
 		return protocolError(p, "message %d was cleared, but is not announced", h.number)
 	}
 
-	o.byReference = h.flags&flagPeerAccess != 0 && e.access.suits(o)
 	p.announced.remove(o)
+	if o.size <= maxAttached {
+		e.release(o)
+		return nil
+	}
+
+	o.byReference = h.flags&flagPeerAccess != 0 && e.access.suits(o)
 	p.cleared.push(o)
 	e.beginData(o)
 	return nil

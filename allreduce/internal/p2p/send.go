@@ -113,6 +113,11 @@ func (e *Engine) postSends(p *peer) error {
 
 // postPacket posts the header of the most urgent packet to p, and reports whether there was one.
 func (e *Engine) postPacket(p *peer) (posted bool, err error) {
+	if len(p.toConfirm) > 0 {
+		h := header{kind: clearPacket, number: p.toConfirm[0]}
+		p.toConfirm = p.toConfirm[1:]
+		return true, p.postHeader(&h, nil)
+	}
 	if !p.toClear.empty() {
 		o := p.toClear.pop()
 		p.awaitingData.push(o)
