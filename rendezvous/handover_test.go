@@ -68,6 +68,9 @@ func TestHandover(t *testing.T) {
 			openVolunteers(t, store, 2)
 			require.NoError(t, handles[0].Close())
 			assert.ErrorIs(t, awaitKeys(t.Context(), writer, "never", 1), ErrLost)
+			for rank := range 5 {
+				assert.False(t, writer.Store.(*client).MovedTo(rank), "an orderly end is nobody's failure")
+			}
 			assert.Empty(t, lines)
 		})
 	}
@@ -144,6 +147,8 @@ func TestSuccessorStopsListening(t *testing.T) {
 	server.mu.Unlock()
 	require.NoError(t, server.Close())
 	assert.ErrorIs(t, awaitKeys(t.Context(), c, "never", 1), ErrLost)
+	assert.True(t, c.MovedTo(1), "the successor is to blame")
+	assert.False(t, c.MovedTo(0))
 }
 
 func TestSuccessorCannotListen(t *testing.T) {

@@ -122,7 +122,7 @@ func newOpener(l Launch, log *slog.Logger) *opener {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
-	client := ClientConfig{Token: l.Token, TLS: l.TLS, Insecure: l.Insecure, Job: l.Job, Name: fmt.Sprint("rank ", l.Rank)}
+	client := ClientConfig{Token: l.Token, TLS: l.TLS, Insecure: l.Insecure, Job: l.Job, Name: rankName(l.Rank)}
 	return &opener{Launch: l, log: log, client: client}
 }
 
@@ -506,3 +506,6 @@ func isLoopbackOrUnspecified(text string) bool {
 	}
 	return ip.IsLoopback() || ip.IsUnspecified()
 }
+
+// rankName returns the name of a rank's client and server.
+func rankName(rank int) string { return fmt.Sprint("rank ", rank) }

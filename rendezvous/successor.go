@@ -49,6 +49,11 @@ func (c *client) Volunteer(willing func() bool) {
 // Moved reports whether the store has left the address at which new clients look for it.
 func (c *client) Moved() bool { return c.current.Load().Server != c.server.Server }
 
+// MovedTo reports whether the process with the given launch rank has taken over the store, and has not shut it down.
+func (c *client) MovedTo(rank int) bool {
+	return c.Moved() && c.current.Load().Name == rankName(rank) && !errors.Is(context.Cause(c.ctx), errShutdown)
+}
+
 // Serves implements [Handle.Serves].
 func (c *client) Serves() bool {
 	e := &c.embedding

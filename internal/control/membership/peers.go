@@ -108,7 +108,7 @@ func (n *Node) assess(s *State, rank int) PeerState {
 	switch {
 	case s.StoreErr == nil && !slices.Contains(s.Suspects, rank): // its lease vouches for it
 		return Alive
-	case storeEnded && m == n.peers.storeHost: // unlike the others, it could have announced its departure
+	case storeEnded && n.runsStore(m): // unlike the others, it could have announced its departure
 		return Failed
 	case slices.Contains(e.ended, n.m.current.ID):
 		return Gone
@@ -120,6 +120,14 @@ func (n *Node) assess(s *State, rank int) PeerState {
 		return Silent
 	}
 	return Alive
+}
+
+// runsStore reports whether m is another process that runs the embedded store. The caller holds n.mu.
+func (n *Node) runsStore(m *Member) bool {
+	if store, ok := n.store.Store.(movableStore); ok && store.Moved() {
+		return m.ID != n.m.self.ID && store.MovedTo(m.LaunchRank)
+	}
+	return m == n.peers.storeHost
 }
 
 // unreachable returns an error if the store has not answered for the peer timeout, or the process that ran it

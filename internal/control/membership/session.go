@@ -107,6 +107,8 @@ type movableStore interface {
 	Volunteer(willing func() bool)
 	// Moved reports whether the store has left the address at which new clients look for it.
 	Moved() bool
+	// MovedTo reports whether the given launch rank has taken over the store, and has not shut it down.
+	MovedTo(rank int) bool
 }
 
 // needsStore reports whether this process would take over an embedded store. One that only waits in Join does

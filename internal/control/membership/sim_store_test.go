@@ -194,6 +194,7 @@ type simClient struct {
 }
 
 func (c *simClient) Volunteer(willing func() bool) { c.willing = willing }
+func (c *simClient) MovedTo(int) bool              { return false } // a simulated store always ends in good order
 func (c *simClient) Moved() bool                   { return c.store.successor != nil }
 
 func (c *simClient) Serves() bool {
