@@ -76,6 +76,9 @@ func (g *Group) Lost() []Member { return slices.Clone(g.lost) }
 // and all get the same group even if more ranks fail meanwhile. The new group replaces g, which the caller
 // must still close.
 //
+// Receives from a rank that is in Shrink fail, but the other ranks can still exchange messages. A receive that
+// fails with [ErrPeerLeft] does not interrupt them either, so call [Group.Abort] first if they must follow at once.
+//
 // Shrink also evicts, without waiting for them, the ranks that any caller lists in exclude. Use this for
 // a rank that is alive but stuck, as named by an [ErrTimeout]. After a link failure, it tests the links in
 // parallel for most of Config.PeerTimeout, and keeps a large set of ranks that all reach each other. An

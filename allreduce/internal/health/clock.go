@@ -93,8 +93,12 @@ func (c *collectiveClock) sawQuery(text string) {
 type messageClock struct {
 	clock
 	collectives, activity uint64 // when it started
+}
 
-	// Collectives do not reset these, because they say nothing about the peer.
-	quiet     time.Duration // since the peer was last active
-	shrinking time.Duration // the part of that in which it was known to be in Shrink
+// A peerClock measures for how long the program has waited or polled for a peer in vain. It starts again only when
+// that peer is active.
+type peerClock struct {
+	activity  uint64 // when it started
+	quiet     time.Duration
+	shrinking time.Duration // the part of quiet in which the peer was known to be in Shrink
 }

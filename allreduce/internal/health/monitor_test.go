@@ -235,9 +235,10 @@ func TestWatchdogPoll(t *testing.T) {
 // A stuckReceive is an engine with a receive from any source that never completes.
 type stuckReceive struct{}
 
-func (stuckReceive) Waits() []Wait           { return []Wait{{Peer: -1}} }
-func (stuckReceive) HandleSignal(int, bool)  {}
-func (stuckReceive) GiveUp(map[uint64]error) {}
+func (stuckReceive) Waits() []Wait               { return []Wait{{Peer: -1}} }
+func (stuckReceive) HandleSignal(int, bool)      {}
+func (stuckReceive) GiveUp(int, *errs.RankError) {}
+func (stuckReceive) Wanted() map[int]uint64      { return map[int]uint64{-1: 0} }
 
 // An overloaded rank needs most of the peer timeout for each handshake. Pings must neither give it up nor add to its load.
 func TestSlowPeerWithoutStore(t *testing.T) {

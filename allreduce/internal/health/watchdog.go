@@ -26,8 +26,11 @@ type Wait struct {
 type MessageEngine interface {
 	// Waits returns the current waits.
 	Waits() []Wait
-	// GiveUp ends the waits with the given IDs, unless they have matched meanwhile. Their peers will make no more calls.
-	GiveUp(causes map[uint64]error)
+	// Wanted returns the Wait.Activity of each peer, or of -1 for any source, that a caller waits for or has polled
+	// since the previous call.
+	Wanted() map[int]uint64
+	// GiveUp ends the unmatched sends and receives of a peer that will make no more calls, and the later receives.
+	GiveUp(peer int, cause *errs.RankError)
 	// HandleSignal acts on a membership.Signal. It may be called more than once for each.
 	HandleSignal(rank int, closing bool)
 }
@@ -45,6 +48,7 @@ type watchdog struct {
 
 	// These fields belong to run.
 	messages map[uint64]*messageClock // by Wait.ID
+	wanted   map[int]*peerClock       // by Wait.Peer
 	reports  sync.WaitGroup
 }
 
@@ -70,6 +74,7 @@ func pollInterval(cfg *Config, host transport.Host) time.Duration {
 func (w *watchdog) run(ctx context.Context, interval time.Duration) {
 	defer w.reports.Wait()
 	w.collective.compareAfter = w.firstComparison() // needs no lock, because only this goroutine uses it
+	w.wanted = map[int]*peerClock{}
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
 
@@ -86,6 +91,7 @@ func (w *watchdog) run(ctx context.Context, interval time.Duration) {
 		w.pollCollective(elapsed)
 		if engine := w.engine.Load(); engine != nil {
 			w.pollMessages(*engine, elapsed)
+			w.pollPeers(*engine, elapsed)
 		}
 	}
 }
@@ -122,7 +128,7 @@ func (w *watchdog) pollCollective(elapsed time.Duration) {
 	}
 }
 
-// A stall is a wait whose peer has not been active since the previous poll.
+// A stall is a wait whose clock has advanced.
 type stall struct {
 	Wait
 	verdict
@@ -139,15 +145,10 @@ func (w *watchdog) advanceMessages(waits []Wait, elapsed time.Duration) (stalls 
 	collectives := w.cfg.Related.collectives()
 	for _, wait := range waits {
 		c, known := w.messages[wait.ID]
-		switch {
-		case !known || c.activity != wait.Activity:
-			c = &messageClock{clock: newClock(w.cfg), collectives: collectives, activity: wait.Activity}
-		case c.collectives != collectives:
-			c.clock = newClock(w.cfg)
-			c.collectives = collectives
-			stalls = append(stalls, stall{Wait: wait})
-		default:
+		if known && c.collectives == collectives && c.activity == wait.Activity {
 			stalls = append(stalls, stall{wait, c.advance(elapsed, w.cfg.OpTimeout)})
+		} else {
+			c = &messageClock{clock: newClock(w.cfg), collectives: collectives, activity: wait.Activity}
 		}
 		clocks[wait.ID] = c
 	}
@@ -164,38 +165,53 @@ func (w *watchdog) pollMessages(engine MessageEngine, elapsed time.Duration) {
 
 	state := w.peers.detector.State()
 	warned := map[int]bool{} // by peer, so that many receives from one rank give one warning
-	hopeless := map[uint64]error{}
-	var longest time.Duration
-	var awaited []int
 	for _, s := range stalls {
-		c := w.messages[s.ID]
-		c.quiet += elapsed
-		longest = max(longest, c.quiet)
-		awaited = append(awaited, s.Peer)
-		if rank, ok := w.neededPeer(&state, s.Peer); ok {
-			w.peers.need(rank, c.quiet)
-		}
-
 		if s.warn && !warned[s.Peer] {
 			warned[s.Peer] = true
 			w.warnOfWait(&state, s.Wait, s.waited)
 		}
 
-		if rank := w.shrinkingPeer(&state, s.Peer); rank >= 0 {
-			if c.shrinking >= w.peerTimeout/20 { // for its last messages to arrive
-				hopeless[s.ID] = w.waitError(s.Wait, rank, errShrinking)
-			}
-			c.shrinking += elapsed
-		}
 		// Leave the timeout to a running collective, whose error can name the straggler among all ranks.
 		if s.expired > 0 && w.ops.Running() == 0 {
-			w.abort(w.waitError(s.Wait, s.Peer, fmt.Errorf("%w after %v: %s", errs.ErrTimeout, s.expired, stallReason)))
+			e := w.rankError(s.Peer, w.waitingStage(s.Peer), fmt.Errorf("%w after %v: %s", errs.ErrTimeout, s.expired, stallReason))
+			e.Op = s.Name
+			e.Seq = s.Seq
+			w.abort(e)
 			return
 		}
 	}
+}
 
-	if len(hopeless) > 0 {
-		engine.GiveUp(hopeless)
+// pollPeers has the detector look after the quiet peers that engine wants, and gives up those that are in Shrink.
+func (w *watchdog) pollPeers(engine MessageEngine, elapsed time.Duration) {
+	var awaited []int
+	for peer, activity := range engine.Wanted() {
+		if c := w.wanted[peer]; c != nil && c.activity == activity {
+			awaited = append(awaited, peer)
+		} else {
+			w.wanted[peer] = &peerClock{activity: activity}
+		}
+	}
+	if len(awaited) == 0 {
+		return
+	}
+
+	state := w.peers.detector.State()
+	var longest time.Duration
+	for _, peer := range awaited {
+		c := w.wanted[peer]
+		c.quiet += elapsed
+		longest = max(longest, c.quiet)
+		if rank, ok := w.neededPeer(&state, peer); ok {
+			w.peers.need(rank, c.quiet)
+		}
+
+		if rank := w.shrinkingPeer(&state, peer); rank >= 0 {
+			if c.shrinking >= w.peerTimeout/20 { // for its last messages to arrive
+				engine.GiveUp(peer, w.rankError(rank, w.waitingStage(peer), errShrinking))
+			}
+			c.shrinking += elapsed
+		}
 	}
 	w.peers.check(longest, awaited...)
 }
@@ -241,14 +257,6 @@ func (w *watchdog) shrinkingPeer(state *membership.State, peer int) int {
 		}
 	}
 	return shrinking
-}
-
-// waitError returns an error that attributes the failure of wait to rank.
-func (w *watchdog) waitError(wait Wait, rank int, err error) *errs.RankError {
-	e := w.rankError(rank, w.waitingStage(wait.Peer), err)
-	e.Op = wait.Name
-	e.Seq = wait.Seq
-	return e
 }
 
 const stallReason = "the peer has not called the matching Send or Recv, or is waiting for another rank"

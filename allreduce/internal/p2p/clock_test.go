@@ -122,6 +122,22 @@ func TestBlockedReceiveEndsWhenPeerShrinks(t *testing.T) {
 	}
 }
 
+func TestPollingEndsWhenPeerShrinks(t *testing.T) {
+	for _, source := range []int{0, anySource} {
+		withPair(t, setup{}, func(t *testing.T, a, b *rank) {
+			shrinking := a.startShrink()
+			var err error
+			for polls := 0; err == nil && polls < 10; polls++ {
+				<-time.After(time.Second)
+				_, _, err = b.TryProbe(source, 0)
+			}
+			assertBlames(t, err, a)
+			b.startShrink().succeeds()
+			shrinking.succeeds()
+		})
+	}
+}
+
 // TestMessagesContinueWhileAnotherRankShrinks has two ranks that are late for Shrink. One listens to the early rank.
 func TestMessagesContinueWhileAnotherRankShrinks(t *testing.T) {
 	for _, first := range []int{0, 2} {

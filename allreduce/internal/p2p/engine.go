@@ -541,6 +541,36 @@ func (e *Engine) Waits() (waits []health.Wait) {
 	return waits
 }
 
+// Wanted implements [health.MessageEngine].
+func (e *Engine) Wanted() (wanted map[int]uint64) {
+	e.Lock()
+	defer e.Unlock()
+
+	for o := range e.live.all() {
+		if o.transfer != nil && o.transfer.awaited() && o.isRecorded() {
+			e.matcher.inbox(o.Peer).wanted = true
+		}
+	}
+
+	collect := func(in *inbox, rank int, activity uint64) {
+		if !in.wanted {
+			return
+		}
+		if wanted == nil { // an idle Engine allocates nothing
+			wanted = map[int]uint64{}
+		}
+		in.wanted = false
+		wanted[rank] = activity
+	}
+	collect(&e.matcher.anySource, -1, e.activity)
+	for _, p := range e.peers {
+		if p != nil {
+			collect(p.inbox, p.rank, p.activity)
+		}
+	}
+	return wanted
+}
+
 // Close fails the remaining transfers and frees all resources. The caller has already closed the
 // monitor and disconnected the network.
 func (e *Engine) Close() error {

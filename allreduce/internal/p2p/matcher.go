@@ -1,5 +1,7 @@
 package p2p
 
+import "github.com/ringo-ccl/ringo/allreduce/internal/errs"
+
 // A matcher holds the receives that wait for a message, and the messages that wait for a receive. It uses only
 // the Kind, Peer, Tag and id of an op.
 //
@@ -17,6 +19,9 @@ type inbox struct {
 	receives, probes, messages keyedQueue
 
 	anySource *inbox
+
+	wanted  bool            // see Engine.Wanted
+	givenUp *errs.RankError // see Engine.GiveUp
 }
 
 // inbox returns the inbox of source, which may be Any.

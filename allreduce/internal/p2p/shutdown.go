@@ -257,9 +257,9 @@ func (e *Engine) stopReceiving(p *peer) {
 // isSilent reports whether no more messages can come from p or, if p is nil, from any other rank.
 func (e *Engine) isSilent(p *peer) bool {
 	if p == nil {
-		return e.silent > 0 && e.silent == e.cfg.Size-1
+		return (e.silent > 0 && e.silent == e.cfg.Size-1) || e.matcher.anySource.givenUp != nil
 	}
-	return p.silent
+	return p.silent || p.inbox.givenUp != nil
 }
 
 // reviewOrphans makes the next step call failOrphans if source is silent. nil stands for any source.
@@ -273,7 +273,7 @@ func (e *Engine) reviewOrphans(source *peer) {
 // failOrphans ends the receives and probes that no message can match any more.
 func (e *Engine) failOrphans() {
 	for _, p := range e.peers {
-		for p != nil && p.silent && p.inbox.waiting() > 0 && e.err == nil {
+		for p != nil && e.isSilent(p) && p.inbox.waiting() > 0 && e.err == nil {
 			o := older(p.inbox.receives.head(), p.inbox.probes.head())
 			e.failOrphan(o, e.departureError(p, o))
 		}
@@ -292,9 +292,12 @@ func (e *Engine) failOrphans() {
 		if o.transfer.awaited() || o.Kind == poll {
 			e.refusedSelf = true
 			err := e.cfg.Health.PeerLeft(-1)
+			err.Err = fmt.Errorf("%w: all other ranks have closed the group", errs.ErrPeerLeft)
+			if cause := e.matcher.anySource.givenUp; cause != nil {
+				*err = *cause
+			}
 			err.Op = o.Name()
 			err.Seq = 0
-			err.Err = fmt.Errorf("%w: all other ranks have closed the group", errs.ErrPeerLeft)
 			e.failOrphan(o, err)
 		}
 	}
@@ -308,15 +311,17 @@ func (e *Engine) failOrphan(o *op, err error) {
 }
 
 // GiveUp implements [health.MessageEngine]. As after a peer's Close, a receive fails alone and a send aborts the group.
-func (e *Engine) GiveUp(causes map[uint64]error) {
+func (e *Engine) GiveUp(peer int, cause *errs.RankError) {
+	if peer < 0 {
+		peer = Any
+	}
+
 	e.update(func() {
-		for _, o := range slices.Collect(e.live.all()) {
-			switch cause := causes[o.id]; {
-			case cause == nil || o.transfer == nil || e.err != nil:
-			case o.isUnmatched():
-				e.failOrphan(o, cause)
-			case o.Kind == Send && !o.underway:
-				e.setError(cause)
+		e.matcher.inbox(peer).givenUp = cause
+		e.checkOrphans = true
+		for o := range e.live.all() {
+			if o.Peer == peer && o.Kind == Send && o.transfer != nil && o.transfer.awaited() && !o.underway {
+				e.setError(e.departureError(o.peer, o))
 			}
 		}
 	})
@@ -327,6 +332,8 @@ func (e *Engine) departureError(p *peer, o *op) error {
 	err := e.cfg.Health.PeerLeft(p.rank)
 	if cause, ok := errors.AsType[*errs.RankError](p.departure); ok {
 		err.Err = cause.Err
+	} else if p.inbox.givenUp != nil {
+		err.Err = p.inbox.givenUp.Err
 	}
 	if o.isUnmatched() && !p.inbox.messages.empty() { // the cause may be a wrong tag
 		err.Err = fmt.Errorf("%w; found a message with tag %d, but none with tag %d", err.Err, p.inbox.messages.head().Tag, o.Tag)

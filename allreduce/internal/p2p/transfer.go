@@ -112,6 +112,7 @@ func (t *Transfer) withdrawUnmatched(err error) {
 	for o := t.ops.head(); o != nil; {
 		next := t.after(o) // first, because o may be recycled
 		if o.isUnmatched() {
+			t.e.matcher.inbox(o.Peer).wanted = true
 			t.e.withdraw(o, err)
 		}
 		o = next
