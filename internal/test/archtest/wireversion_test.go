@@ -26,6 +26,8 @@ var (
 var protocolFiles = []string{
 	"allreduce/internal/bootstrap/member.go",
 	"allreduce/internal/p2p/packet.go",
+	"allreduce/internal/p2p/protocol.go",
+	"allreduce/internal/p2p/window.go",
 	"allreduce/internal/p2p/receive.go",
 	"allreduce/internal/p2p/send.go",
 	"allreduce/internal/p2p/transfer.go",
