@@ -3,9 +3,6 @@ package allreduce_test
 // The tests of this package run ranks as goroutines. This file forms their groups (start with
 // runRanks) and has the checks that many tests share. fakes_test.go has the drivers that inject faults,
 // virtual_test.go the setup for virtual time, and random_test.go the sampling that keeps -short fast.
-//
-// Package allreducetest is not used here, because it installs an Observer, and that turns off some of
-// the fast paths under test.
 
 import (
 	"context"
