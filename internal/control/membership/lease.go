@@ -62,8 +62,7 @@ func (s *session) keepLease(l *lease) {
 	}
 }
 
-// grant obtains a lease. After an expiry, a slow response means that the store is unreachable, rather
-// than that this process was suspended.
+// grant obtains a lease. After an expiry, it marks the store as unreachable once that has been silent for the TTL.
 func (s *session) grant(l *lease, expired bool) (granted rendezvous.Lease, err error) {
 	request := func(ctx context.Context) error {
 		return s.retry(ctx, func(func()) (err error) {
@@ -73,7 +72,14 @@ func (s *session) grant(l *lease, expired bool) (granted rendezvous.Lease, err e
 	}
 
 	if expired {
-		ctx, cancel := s.sys.withTimeout(s.ctx, l.ttl/10)
+		// A client gives up its lease after that much silence. But if that of an embedded store is still connected,
+		// the server has ended the lease, and any silence begins only now.
+		patience := l.ttl / 10
+		if s.store.Embedded && s.store.Connected() {
+			patience = l.ttl
+		}
+
+		ctx, cancel := s.sys.withRunTimeout(s.ctx, patience)
 		defer cancel()
 		err := request(ctx)
 		timedOut := err != nil && ctx.Err() != nil && s.ctx.Err() == nil

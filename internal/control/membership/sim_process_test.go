@@ -185,7 +185,7 @@ func (p *simProcess) runSubgroup(ctx context.Context, n *Node, using **Generatio
 	if isInBetween := p.sim.nested && using == &p.subgroups[0]; !isInBetween {
 		p.splits++
 		err := p.work(ctx, n, using) // the checks are in the store
-		if err != nil && p.sim.overlapping {
+		if p.sim.overlapping {       // its departure may never reach the store
 			p.abandoned = append(p.abandoned, n.latest.ID)
 		}
 		p.splits--

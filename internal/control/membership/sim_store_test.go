@@ -28,7 +28,8 @@ type simStore struct {
 	flaky bool // fails some calls of every kind
 	lost  bool // has ended with its rank
 
-	successor *simProcess // serves an embedded store in place of launch rank 0
+	grantDelay time.Duration
+	successor  *simProcess // serves an embedded store in place of launch rank 0
 }
 
 type simLease struct {
@@ -172,6 +173,12 @@ func (s *simStore) txn(conds []rendezvous.Cond, ops []rendezvous.Op) (bool, erro
 	return true, nil
 }
 
+// registers reports whether op creates the key by which others see the lease of a member.
+func (s *simStore) registers(op rendezvous.Op) bool {
+	_, key, _ := splitKey(op.Key)
+	return strings.HasPrefix(key, presencePrefix) && s.keys[op.Key].Revision == absent
+}
+
 func (s *simStore) list(prefix string) []rendezvous.KeyValue {
 	var kvs []rendezvous.KeyValue
 	for key, kv := range s.keys {
@@ -278,6 +285,9 @@ func (c *simClient) Txn(ctx context.Context, conds []rendezvous.Cond, ops ...ren
 			_, _ = s.txn(conds, ops)
 		}
 		ok, err = s.txn(conds, ops)
+		if errors.Is(err, errFull) && s.overlapping && s.registers(ops[0]) {
+			c.process.suspect = true // as in Grant
+		}
 		if s.chance(10) { // the first attempt was delayed instead
 			s.after(s.upTo(simTimeout>>s.rand.IntN(10)), func() { _, _ = s.txn(conds, ops) })
 		}
@@ -335,6 +345,10 @@ func (w *simWatch) collect(snapshot bool) rendezvous.Update {
 
 func (c *simClient) Grant(ctx context.Context, _ time.Duration) (lease rendezvous.Lease, err error) {
 	s := c.store
+	if s.grantDelay > 0 {
+		sleep(ctx, c.process, s.grantDelay)
+	}
+
 	l := &simLease{holder: c, expired: make(chan struct{})}
 	callErr := c.call(ctx, func() {
 		if s.full {

@@ -109,6 +109,22 @@ func TestSpareIsCutOffWithTheEmbeddedStore(t *testing.T) {
 	}
 }
 
+func TestSlowGrantDoesNotAccuseTheStoreHost(t *testing.T) {
+	s := newSimulation(0)
+	defer s.terminateAll()
+	s.embedded = true
+	s.beacons = true
+	s.recover() // starts the job
+
+	before := s.latest()
+	s.store.grantDelay = simTimeout / 2
+	s.store.revokeAll(before.members[1].client)
+	s.runFor(2 * simTimeout)
+	if s.violation != "" || before.abort != nil {
+		t.Errorf("violation %q, abort %+v; want neither", s.violation, before.abort)
+	}
+}
+
 func TestSimulationIsDeterministic(t *testing.T) {
 	testenv.Long(t)
 	start := firstSchedule(t)
