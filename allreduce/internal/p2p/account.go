@@ -1,7 +1,6 @@
 package p2p
 
 import (
-	"context"
 	"errors"
 	"time"
 
@@ -15,7 +14,7 @@ import (
 // completes at that moment. Of several, only the last ends the stall, so that the time goes to the latest peer.
 
 // isLong reports whether o needs both sides to take part after it has matched.
-func (e *Engine) isLong(o *op) bool { return o.size > e.eagerLimit && !o.isProbe() }
+func (o *op) isLong() bool { return o.peer != nil && o.size > o.peer.eagerLimit && !o.isProbe() }
 
 // openAccount prepares the accounting of t, which is incomplete, unless it is already awaited.
 func (t *Transfer) openAccount(now observe.Time) {
@@ -95,8 +94,8 @@ func (t *Transfer) oldestUnanswered(ended *op) *op {
 }
 
 // beginData records that the peer of o has made the matching call.
-func (e *Engine) beginData(o *op) {
-	if !e.isLong(o) {
+func (o *op) beginData() {
+	if !o.isLong() {
 		return
 	}
 
@@ -135,7 +134,7 @@ func (t *Transfer) endOp(o *op, now observe.Time) {
 	}
 
 	t.ended = now
-	if !t.e.isLong(o) { // t has waited for the peer of o the longest
+	if !o.isLong() { // t has waited for the peer of o the longest
 		t.endStall(o, now)
 	}
 }
@@ -150,30 +149,8 @@ func (t *Transfer) count(o *op, now observe.Time) {
 	if o.answered != 0 {
 		running = now.Sub(o.answered)
 	}
-	mode := record.Mode{Concurrent: !t.blocking || t.total > 1, Eager: !t.e.isLong(o)}
+	mode := record.Mode{Concurrent: !t.blocking || t.total > 1, Eager: !o.isLong()}
 	t.e.cfg.Log.CountMessage(o.Kind == Send, o.Peer, o.Data.Len(), mode, running)
-}
-
-// endUntimed records a blocking send or receive that has succeeded without a transfer.
-func (e *Engine) endUntimed(kind Kind, number uint64, peer, bytes int) {
-	name := observe.Recv
-	if kind == Send {
-		name = observe.Send
-	}
-	e.cfg.Log.CountMessage(kind == Send, peer, bytes, record.Mode{Eager: true}, 0)
-	e.cfg.Log.AddUntimedMessage(name, number, peer, bytes)
-}
-
-// endObserved replaces endUntimed if there is an observer. That receives both events now, because an attempt to skip
-// the queues may fail.
-func (e *Engine) endObserved(ctx context.Context, m *Message, number uint64, bytes int) {
-	e.lastID++
-	o := observe.Operation{Name: m.Name(), ID: e.lastID, Seq: number, Peer: m.Peer, Bytes: bytes, Start: e.attemptStart}
-	e.cfg.Log.BeginMessage(ctx, o)
-
-	o.End = observe.Now()
-	e.cfg.Log.CountMessage(m.Kind == Send, m.Peer, bytes, record.Mode{Eager: true}, 0)
-	e.cfg.Log.EndMessage(ctx, o, nil)
 }
 
 // redirectStall names a peer for which t is still waiting now that o has ended. The account may be read during the

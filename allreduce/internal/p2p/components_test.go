@@ -1,6 +1,7 @@
 package p2p
 
 import (
+	"io"
 	"math"
 	"slices"
 	"testing"
@@ -88,6 +89,63 @@ func TestPeerAsksForMessagesBehindFullWindow(t *testing.T) {
 		_, announces := sender.planMessage(&op{ready: true})
 		assert.Equal(t, starved, announces)
 	}
+}
+
+func TestOpEndsWithItsLastHold(t *testing.T) {
+	var ops opTable
+	message, receive := ops.add(), ops.add()
+	message.Kind = stored
+	receive.Kind = Recv
+	receive.source = message
+	receive.holds++
+
+	ops.release(receive)
+	assert.Equal(t, 2, ops.live.len)
+	ops.release(receive)
+	assert.Zero(t, ops.live.len)
+}
+
+func TestOpsOutlastAnError(t *testing.T) {
+	wakeups := 0
+	ops := opTable{wake: func() { wakeups++ }}
+	ops.setError(io.EOF)
+	ops.setError(io.ErrClosedPipe)
+	assert.Equal(t, io.EOF, ops.err)
+	assert.Equal(t, 1, wakeups)
+
+	ops.release(ops.add())
+	assert.Equal(t, 1, ops.live.len, "a transport may still be using its buffer")
+	ops.failAll(io.EOF)
+	assert.Zero(t, ops.live.len)
+}
+
+func newPeerTable(size int) *peerTable {
+	return &peerTable{
+		cfg:     &Config{Size: size},
+		matcher: &matcher{bySource: make([]*inbox, size)},
+		ops:     new(opTable),
+		byRank:  make([]*peer, size),
+	}
+}
+
+func TestLatePeerLearnsOfClosing(t *testing.T) {
+	peers := newPeerTable(3)
+	early := peers.get(1)
+	peers.leaveAll()
+
+	assert.Equal(t, flagClosing, early.flags())
+	assert.Equal(t, flagClosing, peers.get(2).flags())
+}
+
+func TestAnySourceIsSilentAfterTheLastDeparture(t *testing.T) {
+	peers := newPeerTable(3)
+	ds := departures{cfg: peers.cfg, matcher: peers.matcher, ops: peers.ops, peers: peers}
+
+	ds.stopReceiving(peers.get(1))
+	ds.stopReceiving(peers.get(1))
+	assert.False(t, ds.isSilent(nil))
+	ds.stopReceiving(peers.get(2))
+	assert.True(t, ds.isSilent(nil))
 }
 
 func BenchmarkMatchInReverseOrder(b *testing.B) {

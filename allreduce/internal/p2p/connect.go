@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
@@ -15,6 +16,22 @@ import (
 // Of two ranks, the lower one dials their connection. An Engine accepts in the background from its first
 // use on, but does not poll unless it has work. To get its attention, a peer sends a signal on the control channel:
 // a higher rank to have it dial, and a rank in Shutdown to have it read what that has sent.
+
+// A connector opens the transports and the connections. Whatever may block runs in its tasks, which do not hold the
+// lock.
+type connector struct {
+	cfg        *Config
+	ops        *opTable
+	peers      *peerTable
+	departures *departures
+	update     func(change func()) // see Engine.update
+
+	ctx       context.Context // done when the group is aborted or closed
+	cancel    context.CancelFunc
+	tasks     sync.WaitGroup
+	routes    []*route
+	listening bool // all routes are open, for receives from any source
+}
 
 // signalDelay is how long a peer has to act by itself, which saves a handshake.
 const signalDelay = 5 * time.Millisecond
@@ -46,19 +63,19 @@ func fragmentSize(caps transport.Caps, ranks int) int {
 }
 
 // routeTo returns the route to rank, and opens it on first use.
-func (e *Engine) routeTo(rank int) (*route, error) {
-	name := e.cfg.Network.P2PTransport(rank)
-	for _, r := range e.routes {
+func (c *connector) routeTo(rank int) (*route, error) {
+	name := c.cfg.Network.P2PTransport(rank)
+	for _, r := range c.routes {
 		if r.name == name {
 			return r, nil
 		}
 	}
 
-	tr, listener, err := e.cfg.Network.OpenP2P(e.ctx, name)
+	tr, listener, err := c.cfg.Network.OpenP2P(c.ctx, name)
 	if err != nil {
 		return nil, err
 	}
-	context.AfterFunc(e.ctx, tr.Wake)
+	context.AfterFunc(c.ctx, tr.Wake)
 
 	caps := tr.Caps()
 	_, local := tr.(transport.SharedMemory)
@@ -66,105 +83,83 @@ func (e *Engine) routeTo(rank int) (*route, error) {
 		name:         name,
 		tr:           tr,
 		caps:         caps,
-		domain:       e.cfg.Buffers.Attach(tr),
+		domain:       c.cfg.Buffers.Attach(tr),
 		local:        local,
 		depth:        min(depth, caps.QueueDepth),
-		fragmentSize: fragmentSize(caps, e.cfg.Size),
+		fragmentSize: fragmentSize(caps, c.cfg.Size),
 	}
-	e.routes = append(e.routes, r)
-	e.tasks.Go(func() { e.accept(r, listener) })
+	c.routes = append(c.routes, r)
+	c.tasks.Go(func() { c.accept(r, listener) })
 	return r, nil
 }
 
 // openRoutes opens the routes to all peers, so that each of them can connect.
-func (e *Engine) openRoutes() error {
-	for rank := range e.cfg.Size {
-		if rank == e.cfg.Rank {
+func (c *connector) openRoutes() error {
+	for rank := range c.cfg.Size {
+		if rank == c.cfg.Rank {
 			continue
 		}
-		if _, err := e.routeTo(rank); err != nil {
+		if _, err := c.routeTo(rank); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// HandleSignal implements [health.MessageEngine].
-func (e *Engine) HandleSignal(rank int, closing bool) {
-	e.update(func() {
-		e.open()
-		p := e.peer(rank)
-		p.signaled = p.signaled || closing
-		e.connect(p)
-		e.activate(p)
-	})
-}
-
 // listenToAll prepares for receives from any source. It leaves connecting to the senders, so that a rank
 // has connections only to those that send.
-func (e *Engine) listenToAll() {
-	if !e.listening {
-		e.listening = true
-		e.setError(e.openRoutes())
-		e.tasks.Go(e.followDepartures)
+func (c *connector) listenToAll() {
+	if !c.listening {
+		c.listening = true
+		c.ops.setError(c.openRoutes())
+		c.tasks.Go(c.followDepartures)
 	}
 }
 
 // followDepartures connects to each rank that begins to close the group, which tells whether it has any
 // messages left. That matters only once all of them are closing, so one at a time suffices.
-func (e *Engine) followDepartures() {
-	for rank := range e.cfg.Size {
-		if rank == e.cfg.Rank {
+func (c *connector) followDepartures() {
+	for rank := range c.cfg.Size {
+		if rank == c.cfg.Rank {
 			continue
 		}
-		e.cfg.Health.AwaitClosing(e.ctx, rank)
-		e.update(func() { e.connect(e.peer(rank)) })
-	}
-}
-
-// update calls change with the lock held, on behalf of a task. It does nothing once the group is aborted
-// or closed.
-func (e *Engine) update(change func()) {
-	e.Lock()
-	defer e.Unlock()
-	if !e.stopped && e.cfg.Health.Err() == nil {
-		change()
-		e.notify()
+		c.cfg.Health.AwaitClosing(c.ctx, rank)
+		c.update(func() { c.connect(c.peers.get(rank)) })
 	}
 }
 
 // connect starts to connect to p in the background, unless that has happened.
-func (e *Engine) connect(p *peer) {
-	if p.connecting != nil || p.rank == e.cfg.Rank || e.err != nil {
+func (c *connector) connect(p *peer) {
+	if p.connecting != nil || p.rank == c.cfg.Rank || c.ops.err != nil {
 		return
 	}
 
-	r, err := e.routeTo(p.rank)
+	r, err := c.routeTo(p.rank)
 	if err != nil {
-		e.setError(err)
+		c.ops.setError(err)
 		return
 	}
 	p.route = r
 	p.connecting = make(chan struct{})
 
-	e.tasks.Go(func() {
-		ctx, cancel := e.cfg.Health.Await(e.ctx, p.rank) // a peer that leaves may never have listened
+	c.tasks.Go(func() {
+		ctx, cancel := c.cfg.Health.Await(c.ctx, p.rank) // a peer that leaves may never have listened
 		defer cancel()
-		err := e.establish(ctx, p)
+		err := c.establish(ctx, p)
 		select {
 		case <-p.connecting: // the connection will report any failure
 		default:
-			e.explainAbsence(p, cmp.Or(context.Cause(ctx), err))
+			c.explainAbsence(p, cmp.Or(context.Cause(ctx), err))
 		}
 	})
 }
 
 // establish waits until p is connected.
-func (e *Engine) establish(ctx context.Context, p *peer) error {
-	if e.cfg.Rank < p.rank {
-		conn, err := e.cfg.Network.DialP2P(ctx, p.route.tr, transport.Peer{Rank: p.rank})
+func (c *connector) establish(ctx context.Context, p *peer) error {
+	if c.cfg.Rank < p.rank {
+		conn, err := c.cfg.Network.DialP2P(ctx, p.route.tr, transport.Peer{Rank: p.rank})
 		if err == nil {
-			e.update(func() { e.adopt(p, conn) })
+			c.update(func() { c.peers.adopt(p, conn) })
 		}
 		return err
 	}
@@ -176,7 +171,7 @@ func (e *Engine) establish(ctx context.Context, p *peer) error {
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-	if err := e.cfg.Network.Signal(ctx, p.rank, false); err != nil {
+	if err := c.cfg.Network.Signal(ctx, p.rank, false); err != nil {
 		return err
 	}
 
@@ -189,62 +184,52 @@ func (e *Engine) establish(ctx context.Context, p *peer) error {
 }
 
 // accept admits the connections of r until the group is aborted or closed.
-func (e *Engine) accept(r *route, listener transport.Listener) {
+func (c *connector) accept(r *route, listener transport.Listener) {
 	for {
-		conn, err := listener.Accept(e.ctx)
+		conn, err := listener.Accept(c.ctx)
 		if errors.Is(err, transport.ErrClosed) { // whoever has closed the transport reports why
 			return
 		}
 		if err != nil {
-			e.update(func() { e.setError(err) })
+			c.update(func() { c.ops.setError(err) })
 			return
 		}
-		e.update(func() { e.setError(e.admit(r, conn)) })
+		c.update(func() { c.ops.setError(c.admit(r, conn)) })
 	}
 }
 
 // admit acts on a connection that a peer has dialed.
-func (e *Engine) admit(r *route, conn transport.Conn) error {
+func (c *connector) admit(r *route, conn transport.Conn) error {
 	from := conn.Peer()
-	dials := from.Rank >= 0 && from.Rank < e.cfg.Rank && e.cfg.Network.P2PTransport(from.Rank) == r.name
-	if !dials || from.Lane != 0 || e.peer(from.Rank).conn != nil {
+	dials := from.Rank >= 0 && from.Rank < c.cfg.Rank && c.cfg.Network.P2PTransport(from.Rank) == r.name
+	if !dials || from.Lane != 0 || c.peers.get(from.Rank).conn != nil {
 		return fmt.Errorf("%w: unexpected connection from rank %d on lane %d",
-			transport.ErrProtocol, e.cfg.Health.LaunchRank(from.Rank), from.Lane)
+			transport.ErrProtocol, c.cfg.Health.LaunchRank(from.Rank), from.Lane)
 	}
 
-	p := e.peer(from.Rank)
+	p := c.peers.get(from.Rank)
 	if p.connecting == nil {
 		p.route = r
 		p.connecting = make(chan struct{})
 	}
-	e.adopt(p, conn)
+	c.peers.adopt(p, conn)
 	return nil
-}
-
-// adopt makes conn the connection to p.
-func (e *Engine) adopt(p *peer, conn transport.Conn) {
-	p.conn = conn
-	p.immediate, _ = conn.(transport.ImmediateConn)
-	close(p.connecting)
-
-	e.connected = append(e.connected, p)
-	e.activate(p)
 }
 
 // connectionFailed returns err, an error from a post or a completion for p, if it must abort the group.
 // err may be nil.
-func (e *Engine) connectionFailed(p *peer, err error) error {
+func (c *connector) connectionFailed(p *peer, err error) error {
 	if !isDisconnect(err) {
 		return err
 	}
 
 	switch {
 	case p.silent: // p has finished, and need not wait for the last packet to it
-		e.abandon(p)
+		c.departures.abandon(p)
 		return nil
 	case p.activity == 0: // p may have left without ever noticing the connection
 		p.broken = true
-		e.tasks.Go(func() { e.explainAbsence(p, err) })
+		c.tasks.Go(func() { c.explainAbsence(p, err) })
 		return nil
 	default:
 		return err
@@ -257,23 +242,48 @@ func isDisconnect(err error) bool {
 
 // explainAbsence acts on err, with which the connection to p failed before anything had arrived on it. If
 // p has left the group, that concerns only the operations that need it. The caller does not hold the lock.
-func (e *Engine) explainAbsence(p *peer, err error) {
+func (c *connector) explainAbsence(p *peer, err error) {
 	var departure error
 	switch {
 	case errors.Is(err, errs.ErrPeerLeft):
 		departure = err
 	case isDisconnect(err):
-		departure = e.cfg.Health.Absence(e.ctx, p.rank)
+		departure = c.cfg.Health.Absence(c.ctx, p.rank)
 	}
 
-	e.update(func() {
+	c.update(func() {
 		if departure == nil {
-			e.setError(err)
+			c.ops.setError(err)
 			return
 		}
-		e.stopSending(p, departure)
-		e.abandon(p)
-		e.stopReceiving(p)
-		e.activate(p)
+		c.departures.stopSending(p, departure)
+		c.departures.abandon(p)
+		c.departures.stopReceiving(p)
+		c.peers.activate(p)
 	})
+}
+
+// busyRoutes returns the routes that the latest step has polled. Either may be nil, but second first.
+func (c *connector) busyRoutes() (first, second *route) {
+	for _, r := range c.routes {
+		if r.busy {
+			second = first
+			first = r
+		}
+	}
+	return first, second
+}
+
+// signalAll asks the peers that have not answered to read their connections.
+func (c *connector) signalAll() {
+	for _, p := range c.peers.byRank {
+		if p != nil && p.farewell != nil && !p.closing {
+			c.tasks.Go(func() {
+				err := c.cfg.Network.Signal(c.ctx, p.rank, true)
+				if err != nil && !isDisconnect(err) { // which the connection reports
+					c.update(func() { c.ops.setError(err) })
+				}
+			})
+		}
+	}
 }

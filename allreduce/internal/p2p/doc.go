@@ -32,18 +32,23 @@
 // # Progress
 //
 // One goroutine at a time, the poller, drives the transports on behalf of all transfers. It is a caller
-// that waits for its own transfer or, if there is none, a background goroutine (progress.go). It reads
+// that waits for its own transfer or, if there is none, a background goroutine (poller.go). It reads
 // from a peer only while it expects something, because every connection that is read slows down a poll.
 //
 // # Reading order
 //
-// engine.go and transfer.go have the entry points, send.go and receive.go the two ends of the protocols,
-// match.go what happens when a message meets its receive, and shutdown.go the end of a connection. The Engine
-// moves ops between these components, none of which refers back to it:
+// engine.go, transfer.go and shutdown.go have the entry points. They use these components, from the top down:
 //
+//	poller      decides which goroutine makes progress, and how it waits
+//	fastPath    transfers a short message of an idle Engine without a poller
+//	dispatcher  runs the protocols, one step at a time
+//	connector   dials and accepts
+//	departures  ends the connections, and the ops that need a rank that has left
+//	peerTable   lists the peers that have work
+//	peer        decides which packets are due, posts them, and validates those that arrive
+//	opTable     gives a buffer back to its caller once nothing uses it
 //	matcher     finds the receive for a message, and the message for a receive
 //	window      counts the credit of one connection
-//	peer        decides which packets are due, posts them, and validates those that arrive
-//	copier      copies to and from GPUs
 //	peerAccess  moves data between the GPUs of a host
+//	copier      copies to and from GPUs
 package p2p

@@ -3,7 +3,6 @@ package p2p
 import (
 	"context"
 	"errors"
-	"sync"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
@@ -67,77 +66,71 @@ type Config struct {
 // An unmatched receive can end without affecting anything else. Any other
 // error aborts the group and fails all transfers, whose buffers are no longer accessed afterward.
 type Engine struct {
-	cfg        Config
-	eagerLimit int            // in bytes; see packet.go
-	tasks      sync.WaitGroup // the goroutines that connect and accept
+	cfg Config
 
 	// The Tracker's lock guards the fields below, and all transfers, ops and peers. Its holder owns the
-	// transports, unless blocked is set.
+	// transports, unless the poller is blocked.
 	lifecycle.Tracker
-	poller
-	err       error     // the first error, with which the poller will abort the group
-	closing   bool      // Shutdown has begun
-	farewells *Transfer // for which Shutdown waits or has waited, or nil
-	stopped   bool      // after a failure or Close; nothing is posted or polled any more
 
-	// These fields are set by open.
-	ctx    context.Context // done when the group is aborted or closed
-	cancel context.CancelFunc
-	peers  []*peer // by rank; nil until used
+	// Each component uses only those above it.
+	matcher    matcher
+	ops        opTable
+	peers      peerTable
+	departures departures
+	connector  connector
+	dispatcher dispatcher
+	poller     poller
+	fast       fastPath
 
-	routes      []*route
-	connected   []*peer // the peers that have a connection, and this rank if it has been used
-	active      []*peer // the peers that may be busy
-	silent      int     // the number of peers that will send no more messages
-	refusedSelf bool    // a receive from any source has failed when only this rank could still send
-	listening   bool    // all routes are open, for receives from any source
-
-	live     list // all ops
-	lastID   uint64
-	pending  int // incomplete transfers
-	matcher  matcher
-	deferred []deferral // see retry
-	retrying []deferral // scratch space of retryDeferred
-	activity uint64     // the sum of peer.activity
-
-	gpus         copier
-	access       peerAccess
-	eventPending bool // the latest step has found a WaitEvent incomplete
-
-	packetPlacer packetPlacer
-	bodyPlacer   bodyPlacer
-	unrecorded   unrecordedReceive
-	attemptStart observe.Time // of the latest message that may skip the queues, if there is an observer
-
-	pool         bufferPool
-	freeOps      freeList[op]
 	freeBlocking freeList[blockingTransfer]
 }
 
 // New returns an Engine, which acquires no resources before its first transfer.
 func New(cfg Config) *Engine {
-	e := &Engine{
-		cfg:        cfg,
-		eagerLimit: eagerLimit(cfg.Size),
-	}
-	e.access = peerAccess{table: cfg.Mappings, gpus: &e.gpus, rank: cfg.Rank, eagerLimit: e.eagerLimit}
+	e := &Engine{cfg: cfg}
 	e.Heap = cfg.Heap
-	e.OnHandoff = e.driveInBackground
+	e.OnHandoff = e.poller.driveInBackground
+
+	e.ops = opTable{wake: e.poller.wake}
+	e.peers = peerTable{cfg: &e.cfg, matcher: &e.matcher, ops: &e.ops}
+	e.departures = departures{cfg: &e.cfg, matcher: &e.matcher, ops: &e.ops, peers: &e.peers, wake: e.poller.wake}
+	e.connector = connector{cfg: &e.cfg, ops: &e.ops, peers: &e.peers, departures: &e.departures, update: e.update}
+	e.dispatcher = dispatcher{
+		cfg:        &e.cfg,
+		matcher:    &e.matcher,
+		ops:        &e.ops,
+		peers:      &e.peers,
+		departures: &e.departures,
+		connector:  &e.connector,
+		access:     peerAccess{table: cfg.Mappings, gpus: &e.ops.gpus, rank: cfg.Rank, eagerLimit: eagerLimit(cfg.Size)},
+	}
+	e.poller = poller{
+		cfg:        &e.cfg,
+		tracker:    &e.Tracker,
+		ops:        &e.ops,
+		peers:      &e.peers,
+		departures: &e.departures,
+		connector:  &e.connector,
+		dispatcher: &e.dispatcher,
+	}
+	e.fast = fastPath{cfg: &e.cfg, ops: &e.ops, peers: &e.peers, connector: &e.connector, dispatcher: &e.dispatcher}
 	return e
 }
 
+func (e *Engine) isOpen() bool { return len(e.peers.byRank) > 0 }
+
 // open prepares e for its first use.
 func (e *Engine) open() {
-	if e.peers != nil {
+	if e.isOpen() {
 		return
 	}
 
-	e.ctx, e.cancel = e.cfg.Health.Bind(context.Background())
-	e.peers = make([]*peer, e.cfg.Size)
 	e.matcher.bySource = make([]*inbox, e.cfg.Size)
-	e.completions = make([]transport.Completion, 2*depth)
-	e.wakeup = make(chan struct{}, 1)
-	e.spinner = spinwait.Spinner{
+	e.peers.byRank = make([]*peer, e.cfg.Size)
+	e.connector.ctx, e.connector.cancel = e.cfg.Health.Bind(context.Background())
+	e.dispatcher.completions = make([]transport.Completion, 2*depth)
+	e.poller.wakeup = make(chan struct{}, 1)
+	e.poller.spinner = spinwait.Spinner{
 		MaxSpin:        transport.SpinDuration / 4,
 		Oversubscribed: e.cfg.Host.Oversubscribed(),
 		YieldSuffices:  e.cfg.Host.YieldSuffices,
@@ -160,12 +153,12 @@ func (e *Engine) Do(ctx context.Context, messages []Message) (Status, error) {
 		m := &messages[0]
 		if p := e.immediatePeer(ctx, m); p != nil {
 			if e.cfg.Log.Observed() {
-				e.attemptStart = observe.Now()
+				e.fast.attemptStart = observe.Now()
 			}
-			if m.Kind == Send && e.trySend(p, m) {
+			if m.Kind == Send && e.fast.trySend(p, m) {
 				return Status{}, e.finishSend(ctx, p, m)
 			}
-			if m.Kind != Send && e.tryRecv(p, m) {
+			if m.Kind != Send && e.fast.tryRecv(p, m) {
 				return e.finishRecv(ctx, p, m)
 			}
 		}
@@ -196,10 +189,10 @@ func (e *Engine) beginBlocking(ctx context.Context) *blockingTransfer {
 
 // finishBlocking waits for t, which is from beginBlocking, and returns its error.
 func (e *Engine) finishBlocking(ctx context.Context, t *Transfer) error {
-	if completed := e.await(ctx, t); !completed {
+	if completed := e.poller.await(ctx, t); !completed {
 		// The transport may still be using the caller's buffers. Return only after it has released them.
 		t.op.Expire()
-		e.await(context.WithoutCancel(ctx), t)
+		e.poller.await(context.WithoutCancel(ctx), t)
 	}
 	return t.op.Collect()
 }
@@ -212,10 +205,10 @@ func (e *Engine) Start(ctx context.Context, t *Transfer, o *lifecycle.Operation,
 
 	e.begin(ctx, t, o, r)
 	e.submit(t, messages)
-	if !o.Complete() && e.ownsTransports() {
-		e.setError(e.post()) // so that a peer's NIC can deliver while the caller computes
+	if !o.Complete() && e.poller.ownsTransports() {
+		e.ops.setError(e.dispatcher.post()) // so that a peer's NIC can deliver while the caller computes
 	}
-	e.ensurePoller()
+	e.poller.ensure()
 }
 
 // TryProbe looks for a message from source with tag, either of which may be Any, without waiting.
@@ -231,18 +224,18 @@ func (e *Engine) TryProbe(source, tag int) (status Status, found bool, err error
 
 	// Each step reads at most one packet per peer, and the message may be behind others.
 	const maxSteps = 64
-	e.claim()
+	e.poller.claim()
 	for range maxSteps {
-		if t.op.Complete() || !e.ownsTransports() || !e.step() {
+		if t.op.Complete() || !e.poller.ownsTransports() || !e.dispatcher.step() {
 			break
 		}
 	}
 
-	if e.err == nil && t.withdraw(nil) {
-		e.ensurePoller()
+	if e.ops.err == nil && t.withdraw(nil) {
+		e.poller.ensure()
 		return Status{}, false, nil
 	}
-	e.await(context.Background(), t) // waits only if the group has to be aborted
+	e.poller.await(context.Background(), t) // waits only if the group has to be aborted
 	err = t.op.Collect()
 	return t.status, err == nil, err
 }
@@ -266,19 +259,19 @@ func (e *Engine) submit(t *Transfer, messages []Message) {
 			t.finish(withdrawnBy(t.op.Context()))
 			return
 		}
-		e.setError(err) // before any message can leave
+		e.ops.setError(err) // before any message can leave
 	}
 
 	for i := range messages {
-		e.addOp(t, &messages[i])
+		e.dispatcher.addOp(t, &messages[i])
 	}
 	if t.sends {
 		e.flushSends(t)
 	}
-	if t.op.Complete() && !e.polling { // or the next message could not skip the queues
-		e.dropIdlePeers()
+	if t.op.Complete() && !e.poller.polling { // or the next message could not skip the queues
+		e.dispatcher.dropIdlePeers()
 	}
-	e.wakePoller()
+	e.poller.wake()
 }
 
 // checkUsable returns the error for a new transfer, or nil.
@@ -286,189 +279,50 @@ func (e *Engine) checkUsable() error {
 	if err := e.cfg.Health.Err(); err != nil {
 		return err
 	}
-	if e.closing || e.stopped {
+	if e.peers.closing || e.dispatcher.stopped {
 		return errs.ErrClosed
 	}
 	return nil
 }
 
-// addOp starts m as a part of t.
-func (e *Engine) addOp(t *Transfer, m *Message) {
-	o := e.newOp()
-	o.Message = *m
-	t.attach(o)
-
-	if m.Peer == Any {
-		e.listenToAll()
-	} else {
-		o.peer = e.peer(m.Peer)
-		e.connect(o.peer)
-		e.activate(o.peer)
-	}
-	o.number = e.nextNumber(o)
-	if o.isRecorded() {
-		o.start = observe.Now()
-		e.cfg.Log.BeginMessage(t.op.Context(), o.describe())
+// flushSends tries to transmit the sends of t, which has just been submitted, and buffers those that
+// must not wait for their peers.
+func (e *Engine) flushSends(t *Transfer) {
+	e.poller.claim()
+	if e.poller.ownsTransports() {
+		e.dispatcher.step()
 	}
 
-	e.setError(o.findDevice())
-	switch {
-	case e.err != nil: // o stays where fail finds it
-	case o.Kind == Send:
-		e.addSend(o)
-	default:
-		e.addReceive(o)
+	o := t.ops.head()
+	for o != nil && e.ops.err == nil {
+		next := t.after(o) // first, because o may be detached
+		if o.Kind == Send && o.ready && o.Data.Device() == nil {
+			e.dispatcher.tryBuffer(o)
+		}
+		o = next
 	}
 }
 
-// nextNumber returns the number of a new send. For a receive it returns the number that its message will
-// have if messages match in order.
-func (e *Engine) nextNumber(o *op) uint64 {
-	p := o.peer
-	switch {
-	case p == nil:
-		return 0
-	case o.Kind == Send:
-		p.sent++
-		return p.sent
-	default:
-		return p.taken() + uint64(p.inbox.waiting()) + 1
+// update calls change with the lock held, on behalf of a task. It does nothing once the group is aborted
+// or closed.
+func (e *Engine) update(change func()) {
+	e.Lock()
+	defer e.Unlock()
+	if !e.dispatcher.stopped && e.cfg.Health.Err() == nil {
+		change()
+		e.poller.notify()
 	}
 }
 
-// newOp returns a live op with one hold.
-func (e *Engine) newOp() *op {
-	e.lastID++
-	o := e.freeOps.get()
-	o.id = e.lastID
-	o.holds = 1
-	e.live.link(&o.inLive, o)
-	return o
-}
-
-// release drops a hold on o, and ends o with the last.
-func (e *Engine) release(o *op) {
-	o.holds--
-	if o.holds == 0 {
-		e.end(o)
-	}
-}
-
-// end completes o, which has no holds, as soon as the GPU has copied its data.
-func (e *Engine) end(o *op) {
-	if o.unflushed {
-		e.setError(e.gpus.flushReceived(o))
-	}
-	if !o.copied.done() {
-		e.retry(o, (*Engine).end)
-		return
-	}
-
-	if o.bound {
-		e.setError(o.peer.route.domain.Check(&o.binding))
-	}
-	if ok := e.succeed(o); !ok {
-		return
-	}
-	if o.source != nil {
-		e.release(o.source)
-	}
-	e.recycle(o)
-}
-
-// succeed reports to o's transfer, if it has one, that o is done with the caller's buffer. If the Engine
-// has an error, succeed returns false and leaves o for fail.
-func (e *Engine) succeed(o *op) bool {
-	if o.DoneEvent != nil && o.transfer != nil && e.err == nil {
-		e.setError(e.gpus.recordEvent(o))
-	}
-	if e.err != nil {
-		return false
-	}
-
-	e.unbind(o)
-	e.detach(o, nil)
-	return true
-}
-
-// unbind ends the transport's access to the data of o.
-func (e *Engine) unbind(o *op) {
-	if o.bound {
-		o.peer.route.domain.Release(&o.binding)
-		o.bound = false
-	}
-}
-
-// detach reports the outcome of o to the flight recorder and its transfer, unless that has been done.
-func (e *Engine) detach(o *op, err error) {
-	t := o.transfer
-	if t == nil {
-		return
-	}
-
-	if o.isRecorded() {
-		t.logEnd(o, err)
-	}
-	t.detach(o, err)
-}
-
-// recycle frees o, which is detached and in no fifo.
-func (e *Engine) recycle(o *op) {
-	if o.Kind == Send {
-		o.peer.buffered -= o.charge
-	}
-	e.pool.put(o.buffer)
-	e.live.unlink(&o.inLive)
-
-	*o = op{}
-	e.freeOps.put(o)
-}
-
-// A deferral is an op that waits for something other than the transport.
-type deferral struct {
-	op     *op
-	resume func(*Engine, *op)
-}
-
-// retry makes the next step call resume for o.
-func (e *Engine) retry(o *op, resume func(*Engine, *op)) {
-	e.deferred = append(e.deferred, deferral{op: o, resume: resume})
-}
-
-// retryDeferred resumes the deferred ops. Those that still cannot go on call retry again.
-func (e *Engine) retryDeferred() {
-	e.eventPending = false
-	e.deferred, e.retrying = e.retrying[:0], e.deferred
-	for _, d := range e.retrying {
-		d.resume(e, d.op)
-	}
-}
-
-// eventCompleted reports whether o may access the caller's buffer.
-func (e *Engine) eventCompleted(o *op) bool {
-	if o.WaitEvent == nil {
-		return true
-	}
-
-	completed, err := o.device.QueryEvent(o.WaitEvent)
-	e.setError(err)
-	if !completed || err != nil {
-		e.eventPending = true
-		return false
-	}
-	o.WaitEvent = nil
-	return true
-}
-
-// awaitsDevice reports whether an op waits for a GPU, which cannot wake a sleeping poller.
-func (e *Engine) awaitsDevice() bool { return e.eventPending || e.gpus.busy() }
-
-// setError makes the poller abort the group, unless err is nil.
-func (e *Engine) setError(err error) {
-	if err != nil && e.err == nil {
-		e.err = err
-		e.wakePoller()
-	}
+// HandleSignal implements [health.MessageEngine].
+func (e *Engine) HandleSignal(rank int, closing bool) {
+	e.update(func() {
+		e.open()
+		p := e.peers.get(rank)
+		p.signaled = p.signaled || closing
+		e.connector.connect(p)
+		e.peers.activate(p)
+	})
 }
 
 // Pending returns one incomplete message of each peer and direction: the oldest that a caller is waiting
@@ -477,14 +331,14 @@ func (e *Engine) Pending() (operations []observe.Operation) {
 	e.Lock()
 	defer e.Unlock()
 
-	e.recordReceive() // the flight recorder reads its history next
+	e.fast.recordReceive() // the flight recorder reads its history next
 
 	type stream struct {
 		peer  int
 		sends bool
 	}
 	index := map[stream]int{} // in operations
-	for o := range e.live.all() {
+	for o := range e.ops.live.all() {
 		if o.transfer == nil || !o.isRecorded() {
 			continue
 		}
@@ -511,7 +365,7 @@ func (e *Engine) Balance() int64 {
 	defer e.Unlock()
 
 	var balance int64
-	for _, p := range e.peers {
+	for _, p := range e.peers.byRank {
 		if p != nil {
 			balance += int64(p.sent) - int64(p.taken())
 		}
@@ -525,13 +379,13 @@ func (e *Engine) Waits() (waits []health.Wait) {
 	e.Lock()
 	defer e.Unlock()
 
-	for o := range e.live.all() {
+	for o := range e.ops.live.all() {
 		t := o.transfer
 		if t == nil || t.ops.head() != o || !t.awaited() || !o.isRecorded() {
 			continue
 		}
 
-		wait := health.Wait{ID: o.id, Name: o.Name(), Seq: o.number, Peer: -1, Activity: e.activity}
+		wait := health.Wait{ID: o.id, Name: o.Name(), Seq: o.number, Peer: -1, Activity: e.peers.activity}
 		if o.peer != nil {
 			wait.Peer = o.peer.rank
 			wait.Activity = o.peer.activity
@@ -546,7 +400,7 @@ func (e *Engine) Wanted() (wanted map[int]uint64) {
 	e.Lock()
 	defer e.Unlock()
 
-	for o := range e.live.all() {
+	for o := range e.ops.live.all() {
 		if o.transfer != nil && o.transfer.awaited() && o.isRecorded() {
 			e.matcher.inbox(o.Peer).wanted = true
 		}
@@ -562,8 +416,8 @@ func (e *Engine) Wanted() (wanted map[int]uint64) {
 		in.wanted = false
 		wanted[rank] = activity
 	}
-	collect(&e.matcher.anySource, -1, e.activity)
-	for _, p := range e.peers {
+	collect(&e.matcher.anySource, -1, e.peers.activity)
+	for _, p := range e.peers.byRank {
 		if p != nil {
 			collect(p.inbox, p.rank, p.activity)
 		}
@@ -575,22 +429,22 @@ func (e *Engine) Wanted() (wanted map[int]uint64) {
 // monitor and disconnected the network.
 func (e *Engine) Close() error {
 	e.Lock()
-	defer e.tasks.Wait() // last, because the tasks need the lock
+	defer e.connector.tasks.Wait() // last, because the tasks need the lock
 	defer e.Unlock()
 
 	e.Stop()
-	e.recordReceive() // otherwise Pending could count it while the account, without this lock, is being closed
-	if e.peers == nil {
-		e.stopped = true
+	e.fast.recordReceive() // otherwise Pending could count it while the account, without this lock, is being closed
+	if !e.isOpen() {
+		e.dispatcher.stopped = true
 		return nil
 	}
 
-	e.cancel()
-	e.claim()
-	err := errors.Join(e.drain(e.cfg.Health.Err()), e.access.close(e.connected))
-	for _, p := range e.connected {
+	e.connector.cancel()
+	e.poller.claim()
+	err := errors.Join(e.dispatcher.drain(e.cfg.Health.Err()), e.dispatcher.access.close(e.peers.connected))
+	for _, p := range e.peers.connected {
 		err = errors.Join(err, p.close())
 	}
-	e.connected = nil
+	e.peers.connected = nil
 	return err
 }

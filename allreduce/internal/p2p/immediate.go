@@ -3,6 +3,7 @@ package p2p
 import (
 	"context"
 
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/observe"
 )
@@ -26,8 +27,8 @@ const bodyPolls = 256
 // finishSend completes m after trySend has succeeded.
 func (e *Engine) finishSend(ctx context.Context, p *peer, m *Message) error {
 	size := m.Data.Len()
-	if size > MaxBuffered && !e.tryShortBody(p, m, size) {
-		if o := e.newBodyOp(p, m, size, p.sent); !e.tryBody(o) {
+	if size > MaxBuffered && !e.fast.tryShortBody(p, m, size) {
+		if o := e.fast.newBodyOp(p, m, size, p.sent); !e.fast.tryBody(o) {
 			return e.awaitBody(ctx, o)
 		}
 	}
@@ -35,22 +36,22 @@ func (e *Engine) finishSend(ctx context.Context, p *peer, m *Message) error {
 	if p.active { // a request has been posted
 		e.settle()
 	}
-	e.recordReceive()
+	e.fast.recordReceive()
 	if e.cfg.Log.Observed() {
-		e.endObserved(ctx, m, p.sent, size)
+		e.fast.endObserved(ctx, m, p.sent, size)
 	} else {
-		e.endUntimed(Send, p.sent, p.rank, size)
+		e.fast.endUntimed(Send, p.sent, p.rank, size)
 	}
 	return nil
 }
 
 // finishRecv completes m after tryRecv has succeeded.
 func (e *Engine) finishRecv(ctx context.Context, p *peer, m *Message) (Status, error) {
-	h := &e.packetPlacer.header
+	h := &e.fast.packetPlacer.header
 	tag, datatype, size := h.tag, h.datatype, h.size // another goroutine may overwrite h during awaitBody
 
-	if size > MaxBuffered && !e.tryShortBody(p, m, size) {
-		if o := e.newBodyOp(p, m, size, p.arrived); !e.tryBody(o) {
+	if size > MaxBuffered && !e.fast.tryShortBody(p, m, size) {
+		if o := e.fast.newBodyOp(p, m, size, p.arrived); !e.fast.tryBody(o) {
 			if err := e.awaitBody(ctx, o); err != nil {
 				return Status{}, err
 			}
@@ -59,13 +60,13 @@ func (e *Engine) finishRecv(ctx context.Context, p *peer, m *Message) (Status, e
 	}
 
 	if e.cfg.Log.Observed() {
-		e.endObserved(ctx, m, p.arrived, size)
+		e.fast.endObserved(ctx, m, p.arrived, size)
 	} else {
-		e.unrecorded = unrecordedReceive{number: p.arrived, peer: p.rank, bytes: size}
+		e.fast.unrecorded = unrecordedReceive{number: p.arrived, peer: p.rank, bytes: size}
 	}
 
 	if p.window.isReportDue() && !p.inject(&header{kind: statusPacket}, nil) {
-		e.activate(p)
+		e.peers.activate(p)
 	}
 	if p.active {
 		e.settle()
@@ -75,16 +76,16 @@ func (e *Engine) finishRecv(ctx context.Context, p *peer, m *Message) (Status, e
 
 // immediatePeer returns the peer of m if m may skip the queues, and otherwise nil.
 func (e *Engine) immediatePeer(ctx context.Context, m *Message) *peer {
-	idle := len(e.active) == 0 && e.pending == 0 && !e.polling
-	if !idle || e.peers == nil || m.Peer == Any || m.Data.Device() != nil {
+	idle := len(e.peers.active) == 0 && e.ops.pending == 0 && !e.poller.polling
+	if !idle || !e.isOpen() || m.Peer == Any || m.Data.Device() != nil {
 		return nil
 	}
 
-	p := e.peers[m.Peer]
+	p := e.peers.byRank[m.Peer]
 	if p == nil || p.slotsRegion == nil || p.closing || p.broken {
 		return nil
 	}
-	if e.err != nil || e.checkUsable() != nil || ctx.Err() != nil {
+	if e.ops.err != nil || e.checkUsable() != nil || ctx.Err() != nil {
 		return nil
 	}
 	return p
@@ -92,17 +93,31 @@ func (e *Engine) immediatePeer(ctx context.Context, m *Message) *peer {
 
 // settle makes the Engine idle again if it can, so that the next message may skip the queues too.
 func (e *Engine) settle() {
-	e.dropIdlePeers()
-	if len(e.active) > 0 {
-		e.step()
-		e.ensurePoller()
+	e.dispatcher.dropIdlePeers()
+	if len(e.peers.active) > 0 {
+		e.dispatcher.step()
+		e.poller.ensure()
 	}
 }
 
+// A fastPath transfers and records the messages that skip the queues.
+type fastPath struct {
+	cfg        *Config
+	ops        *opTable
+	peers      *peerTable
+	connector  *connector
+	dispatcher *dispatcher
+
+	packetPlacer packetPlacer
+	bodyPlacer   bodyPlacer
+	unrecorded   unrecordedReceive
+	attemptStart observe.Time // of the latest message, if there is an observer
+}
+
 // trySend sends the header of m to p, with the data if that is inline, and reports whether it did.
-func (e *Engine) trySend(p *peer, m *Message) bool {
+func (f *fastPath) trySend(p *peer, m *Message) bool {
 	size := m.Data.Len()
-	if size > e.eagerLimit {
+	if size > p.eagerLimit {
 		return false
 	}
 
@@ -112,7 +127,7 @@ func (e *Engine) trySend(p *peer, m *Message) bool {
 		return false
 	}
 	if size+messageOverhead > p.window.credit() {
-		e.readPackets(p, false)
+		f.readPackets(p, false)
 		if size+messageOverhead > p.window.credit() {
 			return false
 		}
@@ -131,7 +146,7 @@ func (e *Engine) trySend(p *peer, m *Message) bool {
 			return false
 		}
 		p.sentApart = true
-	} else if !p.inject(&h, m.Data.Bytes()) && !e.postInline(p, &h, m.Data.Bytes()) {
+	} else if !p.inject(&h, m.Data.Bytes()) && !f.postInline(p, &h, m.Data.Bytes()) {
 		return false
 	}
 
@@ -141,16 +156,16 @@ func (e *Engine) trySend(p *peer, m *Message) bool {
 }
 
 // postInline is like inject, but posts a request.
-func (e *Engine) postInline(p *peer, h *header, inline []byte) bool {
+func (f *fastPath) postInline(p *peer, h *header, inline []byte) bool {
 	if err := p.postHeader(h, inline); err != nil {
 		return false
 	}
-	e.activate(p)
+	f.peers.activate(p)
 	return true
 }
 
 // A packetPlacer accepts status packets, and a message packet that matches its receive. It declines any packet
-// that is invalid or has flags. It is part of the Engine, because passing a local one would allocate.
+// that is invalid or has flags. It is part of the fastPath, because passing a local one would allocate.
 type packetPlacer struct {
 	peer      *peer
 	receive   Message // only Kind, Tag, Type and Data are set
@@ -181,18 +196,18 @@ func (pl *packetPlacer) Place(n int, seq uint32) (inline []byte, ok bool) {
 	return m.Data.Bytes()[:n], true
 }
 
-// readPackets receives packets from p while e.packetPlacer accepts them. It stops after a message packet, and
+// readPackets receives packets from p while f.packetPlacer accepts them. It stops after a message packet, and
 // reports whether there was one.
-func (e *Engine) readPackets(p *peer, wait bool) bool {
+func (f *fastPath) readPackets(p *peer, wait bool) bool {
 	if p.immediate == nil || p.in.outstanding() > 0 {
 		return false
 	}
 
-	pl := &e.packetPlacer
+	pl := &f.packetPlacer
 	pl.peer = p
 	for p.immediate.TryRecv(p.slots[incomingSlot:][:headerSize], pl, wait) {
 		p.in.skip()
-		e.noteReceived(p, &pl.header)
+		f.dispatcher.noteReceived(p, &pl.header)
 		if pl.header.kind == messagePacket {
 			return true
 		}
@@ -202,21 +217,21 @@ func (e *Engine) readPackets(p *peer, wait bool) bool {
 
 // tryRecv receives the next header from p, and any inline data, if its message matches m. It reports
 // whether it did.
-func (e *Engine) tryRecv(p *peer, m *Message) bool {
+func (f *fastPath) tryRecv(p *peer, m *Message) bool {
 	// For an announcement it is better to have submitted m by the time it arrives.
-	maySucceed := (m.Kind == Recv && m.Data.Len() <= e.eagerLimit) || (m.Kind == RecvUpTo && m.Alloc == nil)
+	maySucceed := (m.Kind == Recv && m.Data.Len() <= p.eagerLimit) || (m.Kind == RecvUpTo && m.Alloc == nil)
 	if !maySucceed || !p.inbox.messages.empty() {
 		return false
 	}
 
-	e.recordReceive()
-	pl := &e.packetPlacer
+	f.recordReceive()
+	pl := &f.packetPlacer
 	pl.receive.Kind = m.Kind
 	pl.receive.Tag = m.Tag
 	pl.receive.Type = m.Type
 	pl.receive.Data = m.Data
 	pl.receiving = true
-	matched := e.readPackets(p, true)
+	matched := f.readPackets(p, true)
 	pl.receiving = false
 	pl.receive.Data = mem.Memory{} // so that the caller's memory can be collected
 	if !matched {
@@ -241,7 +256,7 @@ func (pl *bodyPlacer) Place(_ int, seq uint32) ([]byte, bool) { return pl.data, 
 
 // tryShortBody sends or receives the size bytes that follow the header of m, if the connection can do that
 // without a request. It reports whether it did.
-func (e *Engine) tryShortBody(p *peer, m *Message, size int) bool {
+func (f *fastPath) tryShortBody(p *peer, m *Message, size int) bool {
 	if size > p.route.fragmentSize {
 		return false
 	}
@@ -253,22 +268,22 @@ func (e *Engine) tryShortBody(p *peer, m *Message, size int) bool {
 		}
 		p.out.skip()
 	} else {
-		e.bodyPlacer = bodyPlacer{data: data, seq: p.in.completed}
-		received := p.immediate.TryRecv(nil, &e.bodyPlacer, true)
-		e.bodyPlacer.data = nil
+		f.bodyPlacer = bodyPlacer{data: data, seq: p.in.completed}
+		received := p.immediate.TryRecv(nil, &f.bodyPlacer, true)
+		f.bodyPlacer.data = nil
 		if !received {
 			return false
 		}
 		p.in.skip()
 	}
 
-	e.countActivity(p)
+	f.peers.countActivity(p)
 	return true
 }
 
 // newBodyOp returns an op without a transfer for m, whose header has been sent or received.
-func (e *Engine) newBodyOp(p *peer, m *Message, size int, number uint64) *op {
-	o := e.newOp()
+func (f *fastPath) newBodyOp(p *peer, m *Message, size int, number uint64) *op {
+	o := f.ops.add()
 	o.Message = *m
 	o.Data = m.Data.Slice(0, size)
 	o.peer = p
@@ -281,7 +296,7 @@ func (e *Engine) newBodyOp(p *peer, m *Message, size int, number uint64) *op {
 
 // tryBody attempts to transfer the data of o, which must come from newBodyOp, without a long wait. It reports whether
 // o has completed.
-func (e *Engine) tryBody(o *op) bool {
+func (f *fastPath) tryBody(o *op) bool {
 	p := o.peer
 	c := &p.in
 	if o.Kind == Send {
@@ -290,20 +305,20 @@ func (e *Engine) tryBody(o *op) bool {
 
 	err := c.beginBody(o, o.size)
 	if err == nil {
-		err = e.connectionFailed(p, p.postBody(c))
+		err = f.connector.connectionFailed(p, p.postBody(c))
 	}
-	e.setError(err)
-	e.activate(p)
+	f.ops.setError(err)
+	f.peers.activate(p)
 
 	polls := bodyPolls
-	if e.cfg.Host.Oversubscribed() { // the peer may be waiting for this CPU
+	if f.cfg.Host.Oversubscribed() { // the peer may be waiting for this CPU
 		polls = 1
 	}
-	for ; polls > 0 && e.err == nil; polls-- {
-		e.pollRoute(p.route)
-		if o.holds == 1 && e.err == nil {
-			e.release(o)
-			return e.err == nil
+	for ; polls > 0 && f.ops.err == nil; polls-- {
+		f.dispatcher.pollRoute(p.route)
+		if o.holds == 1 && f.ops.err == nil {
+			f.ops.release(o)
+			return f.ops.err == nil
 		}
 	}
 	return false
@@ -321,7 +336,7 @@ func (e *Engine) awaitBody(ctx context.Context, o *op) error {
 	t.attach(o)
 	o.start = observe.Now()
 	e.cfg.Log.BeginMessage(ctx, o.describe())
-	e.release(o) // from now on, only its fragments hold it
+	e.ops.release(o) // from now on, only its fragments hold it
 
 	return e.finishBlocking(ctx, t)
 }
@@ -333,10 +348,32 @@ type unrecordedReceive struct {
 	peer, bytes int
 }
 
-// recordReceive records e.unrecorded.
-func (e *Engine) recordReceive() {
-	if r := &e.unrecorded; r.number != 0 {
-		e.endUntimed(Recv, r.number, r.peer, r.bytes)
+// recordReceive records f.unrecorded.
+func (f *fastPath) recordReceive() {
+	if r := &f.unrecorded; r.number != 0 {
+		f.endUntimed(Recv, r.number, r.peer, r.bytes)
 		r.number = 0
 	}
+}
+
+// endUntimed records a blocking send or receive that has succeeded without a transfer.
+func (f *fastPath) endUntimed(kind Kind, number uint64, peer, bytes int) {
+	name := observe.Recv
+	if kind == Send {
+		name = observe.Send
+	}
+	f.cfg.Log.CountMessage(kind == Send, peer, bytes, record.Mode{Eager: true}, 0)
+	f.cfg.Log.AddUntimedMessage(name, number, peer, bytes)
+}
+
+// endObserved replaces endUntimed if there is an observer. That receives both events now, because an attempt to skip
+// the queues may fail.
+func (f *fastPath) endObserved(ctx context.Context, m *Message, number uint64, bytes int) {
+	f.ops.lastID++
+	o := observe.Operation{Name: m.Name(), ID: f.ops.lastID, Seq: number, Peer: m.Peer, Bytes: bytes, Start: f.attemptStart}
+	f.cfg.Log.BeginMessage(ctx, o)
+
+	o.End = observe.Now()
+	f.cfg.Log.CountMessage(m.Kind == Send, m.Peer, bytes, record.Mode{Eager: true}, 0)
+	f.cfg.Log.EndMessage(ctx, o, nil)
 }

@@ -7,59 +7,51 @@ import (
 )
 
 // addReceive matches a new receive or probe with a stored message, or else lets it wait for one.
-func (e *Engine) addReceive(o *op) {
-	m := e.matcher.findMessage(o.Peer, o.Tag)
+func (d *dispatcher) addReceive(o *op) {
+	m := d.matcher.findMessage(o.Peer, o.Tag)
 	switch {
 	case m == nil:
-		e.awaitMessage(o)
+		d.awaitMessage(o)
 	case o.isProbe():
-		e.completeProbe(o, m)
+		d.completeProbe(o, m)
 	default:
-		e.matcher.remove(m)
-		e.setError(e.take(o, m))
+		d.matcher.remove(m)
+		d.ops.setError(d.take(o, m))
 	}
 }
 
 // awaitMessage adds o to the unmatched receives.
-func (e *Engine) awaitMessage(o *op) {
-	e.matcher.add(o)
-	e.reviewOrphans(o.peer)
+func (d *dispatcher) awaitMessage(o *op) {
+	d.matcher.add(o)
+	d.departures.reviewOrphans(o.peer)
 
-	if o.peer == nil && e.matcher.anySource.waiting() == 1 {
-		for _, p := range e.connected {
-			e.activate(p)
+	if o.peer == nil && d.matcher.anySource.waiting() == 1 {
+		for _, p := range d.peers.connected {
+			d.peers.activate(p)
 		}
 	}
 }
 
-// withdraw ends o, an unmatched receive or probe, with err. No peer knows of it.
-func (e *Engine) withdraw(o *op, err error) {
-	e.matcher.remove(o)
-	o.transfer.unmatched--
-	e.detach(o, err)
-	e.recycle(o)
-}
-
 // offer passes m, a new stored message or a send to this rank, to a receive. If there is none, it
 // keeps m and completes the probes that accept it.
-func (e *Engine) offer(m *op) error {
+func (d *dispatcher) offer(m *op) error {
 	p := m.peer
 	if r := p.inbox.findReceive(m.Tag); r != nil {
-		e.matcher.remove(r)
-		return e.take(r, m)
+		d.matcher.remove(r)
+		return d.take(r, m)
 	}
 
-	e.matcher.add(m)
+	d.matcher.add(m)
 	for probe := p.inbox.findProbe(m.Tag); probe != nil; probe = p.inbox.findProbe(m.Tag) {
-		e.matcher.remove(probe)
-		e.completeProbe(probe, m)
+		d.matcher.remove(probe)
+		d.completeProbe(probe, m)
 	}
 	return nil
 }
 
-func (e *Engine) completeProbe(o, m *op) {
-	e.assign(o, m.status(), m.number)
-	e.release(o)
+func (d *dispatcher) completeProbe(o, m *op) {
+	d.assign(o, m.status(), m.number)
+	d.ops.release(o)
 }
 
 // status describes o, a stored message or a send to this rank.
@@ -68,28 +60,28 @@ func (o *op) status() Status {
 }
 
 // take matches receive r with stored message m. Neither is in a list.
-func (e *Engine) take(r, m *op) error {
-	if err := e.match(r, m.status(), m.number); err != nil {
+func (d *dispatcher) take(r, m *op) error {
+	if err := d.match(r, m.status(), m.number); err != nil {
 		return err
 	}
 
 	p := m.peer
 	if m.Kind == stored {
 		p.window.matched += uint32(m.charge)
-		e.activate(p) // which may be owed credit now
+		d.peers.activate(p) // which may be owed credit now
 	}
 	m.ready = false // a send to this rank must keep its data from now on
 	r.source = m
-	e.deliver(r)
+	d.deliver(r)
 	return nil
 }
 
 // deliver copies the data of r.source to r, as soon as that has arrived and r's event has completed.
-func (e *Engine) deliver(r *op) {
+func (d *dispatcher) deliver(r *op) {
 	m := r.source
 	stillArriving := m.holds > 1
-	if stillArriving || !e.eventCompleted(r) {
-		e.retry(r, (*Engine).deliver)
+	if stillArriving || !d.eventCompleted(r) {
+		d.retry(r, (*dispatcher).deliver)
 		return
 	}
 
@@ -97,14 +89,14 @@ func (e *Engine) deliver(r *op) {
 		r.device = m.device // a send to this rank may be on a GPU although the receive is not
 	}
 	r.offset = m.Data.Len()
-	e.setError(e.gpus.copy(r, r.Data.Slice(0, r.offset), m.Data))
-	e.requestRest(r, m.announced)
+	d.ops.setError(d.ops.gpus.copy(r, r.Data.Slice(0, r.offset), m.Data))
+	d.requestRest(r, m.announced)
 }
 
 // assign makes the message with the given status and number that of o, a receive or probe.
-func (e *Engine) assign(o *op, s Status, number uint64) {
+func (d *dispatcher) assign(o *op, s Status, number uint64) {
 	o.matched = true
-	o.peer = e.peers[s.Source]
+	o.peer = d.peers.byRank[s.Source]
 	o.Peer = s.Source
 	o.Tag = s.Tag
 	o.number = number
@@ -112,14 +104,14 @@ func (e *Engine) assign(o *op, s Status, number uint64) {
 
 	o.transfer.unmatched--
 	o.transfer.status = s
-	e.beginData(o)
+	o.beginData()
 }
 
 // match assigns a message to receive r, and gives r a buffer of its exact length.
-func (e *Engine) match(r *op, s Status, number uint64) error {
-	e.assign(r, s, number)
+func (d *dispatcher) match(r *op, s Status, number uint64) error {
+	d.assign(r, s, number)
 	if !r.fits(s) {
-		return e.mismatchError(&r.Message, s, number)
+		return d.mismatchError(&r.Message, s, number)
 	}
 
 	if r.Alloc != nil {
@@ -153,7 +145,7 @@ func (m *Message) fits(s Status) bool {
 }
 
 // mismatchError describes how the message s differs from what receive m takes.
-func (e *Engine) mismatchError(m *Message, s Status, number uint64) error {
+func (d *dispatcher) mismatchError(m *Message, s Status, number uint64) error {
 	encode := func(s Status) []byte {
 		f := wire.Fingerprint{
 			Collective: wire.P2P,
@@ -168,7 +160,7 @@ func (e *Engine) mismatchError(m *Message, s Status, number uint64) error {
 	}
 
 	wanted := Status{Source: s.Source, Type: m.Type, Bytes: m.capacity()}
-	err := e.cfg.Health.CheckFingerprint(s.Source, encode(wanted), encode(s))
+	err := d.cfg.Health.CheckFingerprint(s.Source, encode(wanted), encode(s))
 
 	// MPI_Recv accepts a longer buffer, so programs that are ported from MPI expect Recv to do so too.
 	onlyShorter := s.Type == m.Type && s.Bytes < wanted.Bytes

@@ -87,7 +87,7 @@ type op struct {
 
 	binding   buffers.Message
 	bound     bool
-	buffer    []byte        // from Engine.pool, or nil
+	buffer    []byte        // from opTable.pool, or nil
 	device    reduce.Device // of the caller's buffer, or nil
 	copied    ticket        // of the latest copy on device
 	unflushed bool          // a NIC has written to Data, which is on the GPU
@@ -143,6 +143,42 @@ func (o *op) describe() observe.Operation {
 		operation.Peer = observe.AnyPeer
 	}
 	return operation
+}
+
+// nextNumber returns the number of a new send. For a receive it returns the number that its message will
+// have if messages match in order.
+func (o *op) nextNumber() uint64 {
+	p := o.peer
+	switch {
+	case p == nil:
+		return 0
+	case o.Kind == Send:
+		p.sent++
+		return p.sent
+	default:
+		return p.taken() + uint64(p.inbox.waiting()) + 1
+	}
+}
+
+// unbind ends the transport's access to the data of o.
+func (o *op) unbind() {
+	if o.bound {
+		o.peer.route.domain.Release(&o.binding)
+		o.bound = false
+	}
+}
+
+// detach reports the outcome of o to the flight recorder and its transfer, unless that has been done.
+func (o *op) detach(err error) {
+	t := o.transfer
+	if t == nil {
+		return
+	}
+
+	if o.isRecorded() {
+		t.logEnd(o, err)
+	}
+	t.detach(o, err)
 }
 
 // A freeList recycles objects. Unlike a sync.Pool, it keeps them across garbage collections.

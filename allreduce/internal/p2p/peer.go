@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -14,7 +13,7 @@ import (
 type peer struct {
 	rank     int
 	route    *route // nil until the connection is needed
-	active   bool   // in Engine.active
+	active   bool   // in peerTable.active
 	activity uint64 // counts the packets from the peer and the fragments in both directions
 
 	window     window
@@ -59,39 +58,8 @@ type peer struct {
 	imported importer
 }
 
-// peer returns the peer of the given rank.
-func (e *Engine) peer(rank int) *peer {
-	if p := e.peers[rank]; p != nil {
-		return p
-	}
-
-	p := &peer{
-		rank:       rank,
-		window:     window{size: windowSize(e.cfg.Size)},
-		eagerLimit: e.eagerLimit,
-		gpus:       &e.gpus,
-		inbox:      e.matcher.inbox(rank),
-		leaving:    e.closing,
-	}
-	p.out.id = sendID
-	p.in.id = recvID
-	e.peers[rank] = p
-	if rank == e.cfg.Rank {
-		e.connected = append(e.connected, p)
-	}
-	return p
-}
-
 // taken returns the number of messages from p that receives have matched.
 func (p *peer) taken() uint64 { return p.arrived - uint64(p.inbox.messages.len) }
-
-// activate makes the next step look at p.
-func (e *Engine) activate(p *peer) {
-	if !p.active {
-		p.active = true
-		e.active = append(e.active, p)
-	}
-}
 
 // isBusy reports whether p needs a poller.
 func (p *peer) isBusy() bool {
@@ -108,55 +76,6 @@ func (p *peer) isBusy() bool {
 	sending := p.out.outstanding() > 0 || p.out.body.op != nil || p.hasPacket()
 	receiving := p.in.body.op != nil || p.in.bytes > 0
 	return sending || receiving || p.expectsPacket()
-}
-
-// countActivity notes that p has made progress.
-func (e *Engine) countActivity(p *peer) {
-	p.activity++
-	e.activity++
-}
-
-// advance posts as many requests for p as possible.
-func (e *Engine) advance(p *peer) error {
-	switch {
-	case p.rank == e.cfg.Rank:
-		return e.sendToSelf(p)
-	case p.conn == nil || p.broken:
-		return nil
-	}
-
-	if p.slotsRegion == nil {
-		p.slots = make([]byte, (sendSlots+1)*slotSize)
-		region, err := p.route.tr.Register(mem.Bytes(p.slots))
-		if err != nil {
-			return err
-		}
-		p.slotsRegion = region
-	}
-
-	// The sends go first, because they can use up the credit, and postReceives then looks for more.
-	if err := e.postSends(p); err != nil {
-		return e.connectionFailed(p, err)
-	}
-	return e.connectionFailed(p, p.postReceives())
-}
-
-// complete handles the completion of a request.
-func (e *Engine) complete(c *transport.Completion) error {
-	p := e.peers[c.Peer.Rank]
-	switch {
-	case p.broken:
-		return nil
-	case c.Err != nil:
-		return e.connectionFailed(p, c.Err)
-	}
-
-	e.activate(p) // a header can arrive for a receive that has been withdrawn
-	if c.ID == sendID {
-		e.completeSend(p)
-		return nil
-	}
-	return e.completeReceive(p, c)
 }
 
 // protocolError returns the error for a packet from p that breaks the protocol.

@@ -10,33 +10,33 @@ import (
 const incomingSlot = sendSlots * slotSize
 
 // completeReceive handles c, the completion of the oldest request from p.
-func (e *Engine) completeReceive(p *peer, c *transport.Completion) error {
+func (d *dispatcher) completeReceive(p *peer, c *transport.Completion) error {
 	seq := p.in.completed
 	r := p.in.pop()
 	if c.Seq != seq {
 		return protocolError(p, "received request %d, want %d", c.Seq, seq)
 	}
 	if r.op == nil {
-		return e.handlePacket(p, p.slots[incomingSlot:][:c.N])
+		return d.handlePacket(p, p.slots[incomingSlot:][:c.N])
 	}
 
 	if c.N != r.n {
 		return protocolError(p, "received a fragment of %d bytes, want %d", c.N, r.n)
 	}
 	if r.bounce != nil {
-		if err := e.gpus.emptyBounce(&r); err != nil {
+		if err := d.ops.gpus.emptyBounce(&r); err != nil {
 			return err
 		}
 	} else if r.op.Data.Device() != nil {
 		r.op.unflushed = true
 	}
-	e.countActivity(p)
-	e.release(r.op)
+	d.peers.countActivity(p)
+	d.ops.release(r.op)
 	return nil
 }
 
 // handlePacket acts on a header from p, and on the inline data behind it.
-func (e *Engine) handlePacket(p *peer, packet []byte) error {
+func (d *dispatcher) handlePacket(p *peer, packet []byte) error {
 	var h header
 	if err := p.readHeader(&h, packet); err != nil {
 		return err
@@ -46,69 +46,69 @@ func (e *Engine) handlePacket(p *peer, packet []byte) error {
 	var err error
 	switch h.kind {
 	case messagePacket, announcePacket:
-		err = e.handleMessage(p, &h, inline)
+		err = d.handleMessage(p, &h, inline)
 	case clearPacket:
-		err = e.handleClear(p, &h)
+		err = d.handleClear(p, &h)
 	case dataPacket:
-		err = e.handleData(p, h.length, inline)
+		err = d.handleData(p, h.length, inline)
 	case referencePacket:
-		err = e.access.handleReference(p, h.size, inline)
+		err = d.access.handleReference(p, h.size, inline)
 	case copiedPacket, refusedPacket:
-		err = e.access.handleAnswer(p, h.kind)
+		err = d.access.handleAnswer(p, h.kind)
 		if err == nil {
-			e.popIfComplete(&p.cleared)
+			d.popIfComplete(&p.cleared)
 		}
 	}
 	if err != nil {
 		return err
 	}
 
-	e.noteReceived(p, &h)
+	d.noteReceived(p, &h)
 	return nil
 }
 
 // noteReceived acts on the credit and the flags of h.
-func (e *Engine) noteReceived(p *peer, h *header) {
-	e.countActivity(p)
+func (d *dispatcher) noteReceived(p *peer, h *header) {
+	d.peers.countActivity(p)
 	p.window.credited = h.matched
 	p.starved = h.flags&flagStarved != 0
 
 	if h.flags&flagClosing != 0 {
-		e.stopSending(p, nil)
+		d.departures.stopSending(p, nil)
 	}
 	if h.flags&flagEnd != 0 {
-		e.stopReceiving(p)
+		d.departures.stopReceiving(p)
 	}
 }
 
 // handleMessage passes a new message to the receive that waits for it, or else stores it.
-func (e *Engine) handleMessage(p *peer, h *header, inline []byte) error {
+func (d *dispatcher) handleMessage(p *peer, h *header, inline []byte) error {
 	p.arrived++
 	p.window.used += uint32(h.charge())
 
 	r := p.inbox.findReceive(h.tag)
-	if r == nil || !e.eventCompleted(r) {
-		return e.store(p, h, inline)
+	if r == nil || !d.eventCompleted(r) {
+		return d.store(p, h, inline)
 	}
 
-	e.matcher.remove(r)
+	d.matcher.remove(r)
 	status := Status{Source: p.rank, Tag: h.tag, Type: h.datatype, Bytes: h.size}
-	if err := e.match(r, status, p.arrived); err != nil {
+	if err := d.match(r, status, p.arrived); err != nil {
 		return err
 	}
 	p.window.matched += uint32(h.charge())
 
-	if err := e.receiveData(r, h.length, inline); err != nil {
+	if err := d.receiveData(r, h.length, inline); err != nil {
 		return err
 	}
-	e.requestRest(r, h.kind == announcePacket)
+	d.requestRest(r, h.kind == announcePacket)
 	return nil
 }
 
 // store keeps a new message in memory of the Engine.
-func (e *Engine) store(p *peer, h *header, inline []byte) error {
-	m := e.newOp()
-	m.buffer = e.pool.get(h.length) // readHeader has checked the length against the window
+func (d *dispatcher) store(p *peer, h *header, inline []byte) error {
+	m := d.ops.add()
+	m.buffer = d.ops.pool.get(h.length) // readHeader has checked the length against the window
 	m.Message = Message{Kind: stored, Peer: p.rank, Tag: h.tag, Type: h.datatype, Data: mem.Bytes(m.buffer)}
 	m.peer = p
 	m.number = p.arrived
@@ -116,14 +116,14 @@ func (e *Engine) store(p *peer, h *header, inline []byte) error {
 	m.announced = h.kind == announcePacket
 	m.charge = h.charge()
 
-	if err := e.receiveData(m, h.length, inline); err != nil {
+	if err := d.receiveData(m, h.length, inline); err != nil {
 		return err
 	}
-	return e.offer(m)
+	return d.offer(m)
 }
 
 // receiveData directs the n bytes of data of the current packet to o, a receive or a stored message.
-func (e *Engine) receiveData(o *op, n int, inline []byte) error {
+func (d *dispatcher) receiveData(o *op, n int, inline []byte) error {
 	switch {
 	case n == 0:
 		return nil
@@ -137,30 +137,30 @@ func (e *Engine) receiveData(o *op, n int, inline []byte) error {
 	}
 
 	// The next header overwrites the slot, and the GPU may not have read it by then.
-	o.buffer = e.pool.get(n)
+	o.buffer = d.ops.pool.get(n)
 	copy(o.buffer, inline)
-	return e.gpus.copy(o, o.Data, mem.Bytes(o.buffer))
+	return d.ops.gpus.copy(o, o.Data, mem.Bytes(o.buffer))
 }
 
 // requestRest continues a receive that has taken the first packet of its message.
-func (e *Engine) requestRest(r *op, announced bool) {
+func (d *dispatcher) requestRest(r *op, announced bool) {
 	if !announced {
-		e.release(r)
+		d.ops.release(r)
 		return
 	}
 
 	p := r.peer
-	e.activate(p)
+	d.peers.activate(p)
 	if r.size > maxAttached {
 		p.toClear.push(r)
 		return
 	}
 	p.toConfirm = append(p.toConfirm, r.number)
-	e.release(r)
+	d.ops.release(r)
 }
 
 // handleClear lets the announced send that h names continue.
-func (e *Engine) handleClear(p *peer, h *header) error {
+func (d *dispatcher) handleClear(p *peer, h *header) error {
 	o := p.announced.find(int(h.number))
 	if o == nil {
 		return protocolError(p, "message %d was cleared, but is not announced", h.number)
@@ -168,22 +168,22 @@ func (e *Engine) handleClear(p *peer, h *header) error {
 
 	p.announced.remove(o)
 	if o.size <= maxAttached {
-		e.release(o)
+		d.ops.release(o)
 		return nil
 	}
 
-	o.byReference = h.flags&flagPeerAccess != 0 && e.access.suits(o)
+	o.byReference = h.flags&flagPeerAccess != 0 && d.access.suits(o)
 	p.cleared.push(o)
-	e.beginData(o)
+	o.beginData()
 	return nil
 }
 
 // handleData passes a data packet with n bytes to the receive that was cleared first.
-func (e *Engine) handleData(p *peer, n int, inline []byte) error {
+func (d *dispatcher) handleData(p *peer, n int, inline []byte) error {
 	r := p.awaitingData.head()
-	if err := e.receiveData(r, n, inline); err != nil {
+	if err := d.receiveData(r, n, inline); err != nil {
 		return err
 	}
-	e.popIfComplete(&p.awaitingData)
+	d.popIfComplete(&p.awaitingData)
 	return nil
 }

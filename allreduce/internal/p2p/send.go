@@ -1,36 +1,34 @@
 package p2p
 
-import (
-	"github.com/ringo-ccl/ringo/mem"
-)
+import "github.com/ringo-ccl/ringo/mem"
 
 // addSend queues a new send.
-func (e *Engine) addSend(o *op) {
+func (d *dispatcher) addSend(o *op) {
 	p := o.peer
 	if p.closing {
-		e.setError(e.departureError(p, o))
+		d.ops.setError(d.departures.errorOf(p, o))
 		return
 	}
 
 	o.size = o.Data.Len()
 	p.queued.push(o)
-	e.prepareSend(o)
+	d.prepareSend(o)
 }
 
 // prepareSend makes o ready once its event has completed and, if it will travel inline, its data is in
 // host memory. The sends behind it wait meanwhile.
-func (e *Engine) prepareSend(o *op) {
-	if !e.eventCompleted(o) {
-		e.retry(o, (*Engine).prepareSend)
+func (d *dispatcher) prepareSend(o *op) {
+	if !d.eventCompleted(o) {
+		d.retry(o, (*dispatcher).prepareSend)
 		return
 	}
 
-	toSelf := o.Peer == e.cfg.Rank
+	toSelf := o.Peer == d.cfg.Rank
 	if o.Data.Device() != nil && o.isInline() && !toSelf {
-		e.stage(o)
+		d.stage(o)
 	}
 	if !o.copied.done() {
-		e.retry(o, (*Engine).prepareSend)
+		d.retry(o, (*dispatcher).prepareSend)
 		return
 	}
 
@@ -39,51 +37,33 @@ func (e *Engine) prepareSend(o *op) {
 	// flushSends may have skipped o while it was not ready.
 	stagedOrEmpty := o.device != nil && o.Data.Device() == nil
 	if stagedOrEmpty {
-		e.tryBuffer(o)
+		d.tryBuffer(o)
 	}
 }
 
 // stage replaces the data of a send with a copy in host memory. A copy from a GPU is asynchronous.
-func (e *Engine) stage(o *op) {
+func (d *dispatcher) stage(o *op) {
 	src := o.Data
-	o.buffer = e.pool.get(o.size)
+	o.buffer = d.ops.pool.get(o.size)
 	o.Data = mem.Bytes(o.buffer)
-	e.setError(e.gpus.copy(o, o.Data, src))
-}
-
-// flushSends tries to transmit the sends of t, which has just been submitted, and buffers those that
-// must not wait for their peers.
-func (e *Engine) flushSends(t *Transfer) {
-	e.claim()
-	if e.ownsTransports() {
-		e.step()
-	}
-
-	o := t.ops.head()
-	for o != nil && e.err == nil {
-		next := t.after(o) // first, because o may be detached
-		if o.Kind == Send && o.ready && o.Data.Device() == nil {
-			e.tryBuffer(o)
-		}
-		o = next
-	}
+	d.ops.setError(d.ops.gpus.copy(o, o.Data, src))
 }
 
 // tryBuffer completes o, a ready send from host memory, with a copy of its data, if it is eligible.
-func (e *Engine) tryBuffer(o *op) {
+func (d *dispatcher) tryBuffer(o *op) {
 	p := o.peer
 	charge := o.size + messageOverhead
 	fits := o.isInline() && p.buffered+charge <= p.window.size
 	// The caller of a blocking send to itself could not go on to receive the message.
-	mustBuffer := p.rank == e.cfg.Rank && o.transfer.blocking
+	mustBuffer := p.rank == d.cfg.Rank && o.transfer.blocking
 	if !fits && !mustBuffer {
 		return
 	}
 
 	if o.buffer == nil {
-		e.stage(o)
+		d.stage(o)
 	}
-	if ok := e.succeed(o); ok {
+	if ok := d.ops.succeed(o); ok {
 		o.charge = charge
 		p.buffered += charge
 	}
@@ -91,7 +71,7 @@ func (e *Engine) tryBuffer(o *op) {
 
 // postSends posts packets to p until it has none left or the connection is full. Clear packets and
 // answers go first, because the opposite direction is idle until they arrive.
-func (e *Engine) postSends(p *peer) error {
+func (d *dispatcher) postSends(p *peer) error {
 	out := &p.out
 	for {
 		if err := p.postBody(out); err != nil {
@@ -104,7 +84,7 @@ func (e *Engine) postSends(p *peer) error {
 			return nil
 		}
 
-		posted, err := e.postPacket(p)
+		posted, err := d.postPacket(p)
 		if !posted || err != nil {
 			return err
 		}
@@ -112,7 +92,7 @@ func (e *Engine) postSends(p *peer) error {
 }
 
 // postPacket posts the header of the most urgent packet to p, and reports whether there was one.
-func (e *Engine) postPacket(p *peer) (posted bool, err error) {
+func (d *dispatcher) postPacket(p *peer) (posted bool, err error) {
 	if len(p.toConfirm) > 0 {
 		h := header{kind: clearPacket, number: p.toConfirm[0]}
 		p.toConfirm = p.toConfirm[1:]
@@ -122,7 +102,7 @@ func (e *Engine) postPacket(p *peer) (posted bool, err error) {
 		o := p.toClear.pop()
 		p.awaitingData.push(o)
 		h := header{kind: clearPacket, number: o.number}
-		o.byReference = o.offset == 0 && e.access.suits(o)
+		o.byReference = o.offset == 0 && d.access.suits(o)
 		if o.byReference {
 			h.flags = flagPeerAccess
 		}
@@ -130,30 +110,30 @@ func (e *Engine) postPacket(p *peer) (posted bool, err error) {
 	}
 	if p.imported.length > 0 {
 		// The answer goes first, because the caller of a complete receive may close the group.
-		posted, err := e.access.postAnswer(p)
+		posted, err := d.access.postAnswer(p)
 		if err != nil {
 			return false, err
 		}
 		if posted {
-			e.popIfComplete(&p.awaitingData)
+			d.popIfComplete(&p.awaitingData)
 			return true, nil
 		}
 	}
 
 	if o := p.queued.head(); o != nil {
 		if h, ok := p.planMessage(o); ok {
-			return true, e.postMessage(p, &h)
+			return true, d.postMessage(p, &h)
 		}
 	}
 
 	if o := p.cleared.head(); o != nil && o.byReference {
-		if posted, err := e.access.postReference(o); posted || err != nil {
+		if posted, err := d.access.postReference(o); posted || err != nil {
 			return posted, err
 		}
 	}
 	// With a second burst queued the link stays busy, and more would delay the other packets.
 	if o := p.cleared.head(); o != nil && !o.byReference && p.out.bytes <= maxBurst {
-		return true, e.postData(p)
+		return true, d.postData(p)
 	}
 
 	if !p.needsStatus() {
@@ -167,7 +147,7 @@ func (e *Engine) postPacket(p *peer) (posted bool, err error) {
 }
 
 // postMessage starts the first queued send with h.
-func (e *Engine) postMessage(p *peer, h *header) error {
+func (d *dispatcher) postMessage(p *peer, h *header) error {
 	o := p.queued.head()
 	if err := p.postWithData(o, h); err != nil {
 		return err
@@ -179,54 +159,54 @@ func (e *Engine) postMessage(p *peer, h *header) error {
 	if h.kind == announcePacket {
 		p.announced.push(o, int(o.number))
 	} else {
-		e.release(o)
+		d.ops.release(o)
 	}
 	return nil
 }
 
 // postData posts the next data packet of the first cleared send.
-func (e *Engine) postData(p *peer) error {
+func (d *dispatcher) postData(p *peer) error {
 	o := p.cleared.head()
 	h := header{kind: dataPacket, length: min(o.size-o.offset, maxBurst)}
 	if err := p.postWithData(o, &h); err != nil {
 		return err
 	}
-	e.popIfComplete(&p.cleared)
+	d.popIfComplete(&p.cleared)
 	return nil
 }
 
 // popIfComplete releases the first op of f if all of its data has been assigned to packets.
-func (e *Engine) popIfComplete(f *fifo) {
+func (d *dispatcher) popIfComplete(f *fifo) {
 	if o := f.head(); o.offset == o.size {
-		e.release(f.pop())
+		d.ops.release(f.pop())
 	}
 }
 
 // completeSend handles the completion of the oldest request to p.
-func (e *Engine) completeSend(p *peer) {
+func (d *dispatcher) completeSend(p *peer) {
 	if r := p.out.pop(); r.op != nil {
-		e.countActivity(p)
-		e.release(r.op)
+		d.peers.countActivity(p)
+		d.ops.release(r.op)
 	}
 }
 
 // sendToSelf offers the queued sends of this rank to its own receives. Each send takes the place of a
 // stored message, and completes when it has been delivered, unless it is buffered earlier.
-func (e *Engine) sendToSelf(p *peer) error {
+func (d *dispatcher) sendToSelf(p *peer) error {
 	for !p.queued.empty() && p.queued.head().ready {
 		o := p.queued.head()
-		if e.needsHostCopy(o) {
+		if o.needsHostCopy() {
 			o.ready = false
-			e.stage(o)
-			e.retry(o, (*Engine).prepareSend)
+			d.stage(o)
+			d.retry(o, (*dispatcher).prepareSend)
 			return nil
 		}
 
 		p.queued.pop()
 		p.arrived++
-		e.reviewOrphans(nil)
-		e.countActivity(p)
-		if err := e.offer(o); err != nil {
+		d.departures.reviewOrphans(nil)
+		d.peers.countActivity(p)
+		if err := d.offer(o); err != nil {
 			return err
 		}
 	}
@@ -235,7 +215,7 @@ func (e *Engine) sendToSelf(p *peer) error {
 
 // needsHostCopy reports whether o, a send to this rank, is on a GPU and cannot be copied straight to a
 // receive.
-func (e *Engine) needsHostCopy(o *op) bool {
+func (o *op) needsHostCopy() bool {
 	if o.Data.Device() == nil {
 		return false
 	}

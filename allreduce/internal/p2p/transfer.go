@@ -37,18 +37,18 @@ type Transfer struct {
 
 // begin makes t an empty transfer that completes o.
 func (e *Engine) begin(ctx context.Context, t *Transfer, o *lifecycle.Operation, r lifecycle.Resources) {
-	e.recordReceive()
+	e.fast.recordReceive()
 
 	*t = Transfer{e: e, op: o}
 	e.Begin(ctx, o, t, r)
-	e.pending++
+	e.ops.pending++
 }
 
 // Await waits until t has completed or ctx is done, and reports whether t has completed.
 func (t *Transfer) Await(ctx context.Context) bool {
 	t.e.Lock()
 	defer t.e.Unlock()
-	return t.e.await(ctx, t)
+	return t.e.poller.await(ctx, t)
 }
 
 // Done returns a channel that is closed when t has completed. From now on, t counts as awaited.
@@ -58,7 +58,7 @@ func (t *Transfer) Done() <-chan struct{} {
 
 	if !t.op.Complete() {
 		t.requestWatch()
-		t.e.reviewOrphans(nil)
+		t.e.departures.reviewOrphans(nil)
 	}
 	return t.op.Done()
 }
@@ -86,8 +86,8 @@ func (t *Transfer) Expire(err error) {
 
 	switch {
 	case t.sends:
-		t.e.setError(err)
-	case errors.Is(err, context.Canceled) && t.e.err == nil:
+		t.e.ops.setError(err)
+	case errors.Is(err, context.Canceled) && t.e.ops.err == nil:
 		t.withdrawUnmatched(fmt.Errorf("batch: %d of %d receives have not matched a message: %w", t.unmatched, t.total, err))
 	}
 }
@@ -100,7 +100,7 @@ func withdrawnBy(ctx context.Context) error {
 // withdraw ends t with err, and reports whether it did. It does so only if all ops of t are unmatched
 // receives. Otherwise the caller could not tell which messages have been transferred.
 func (t *Transfer) withdraw(err error) bool {
-	if t.op.Complete() || t.unmatched < t.total || t.e.err != nil {
+	if t.op.Complete() || t.unmatched < t.total || t.e.ops.err != nil {
 		return false
 	}
 	t.withdrawUnmatched(err)
@@ -113,11 +113,19 @@ func (t *Transfer) withdrawUnmatched(err error) {
 		next := t.after(o) // first, because o may be recycled
 		if o.isUnmatched() {
 			t.e.matcher.inbox(o.Peer).wanted = true
-			t.e.withdraw(o, err)
+			t.withdrawOp(o, err)
 		}
 		o = next
 	}
-	t.e.wakePoller() // it may be waiting for t, or have nothing left to wait for
+	t.e.poller.wake() // it may be waiting for t, or have nothing left to wait for
+}
+
+// withdrawOp ends o, an unmatched receive or probe of t, with err. No peer knows of it.
+func (t *Transfer) withdrawOp(o *op, err error) {
+	t.e.matcher.remove(o)
+	t.unmatched--
+	o.detach(err)
+	t.e.ops.recycle(o)
 }
 
 // awaited reports whether a caller waits for t, or may be doing so on a channel.
@@ -159,6 +167,6 @@ func (t *Transfer) finish(err error) {
 	if t.watch.Begun() {
 		t.endWatch()
 	}
-	t.e.pending--
+	t.e.ops.pending--
 	t.op.Finish(err)
 }

@@ -1,0 +1,230 @@
+package p2p
+
+import (
+	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/observe"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// A dispatcher runs the protocols: it turns ops into packets (send.go), and packets into ops (receive.go and
+// match.go). It never blocks and never releases the lock.
+type dispatcher struct {
+	cfg        *Config
+	matcher    *matcher
+	ops        *opTable
+	peers      *peerTable
+	departures *departures
+	connector  *connector
+
+	stopped      bool       // after a failure or Close; nothing is posted or polled any more
+	deferred     []deferral // see retry
+	retrying     []deferral // scratch space of retryDeferred
+	eventPending bool       // the latest step has found a WaitEvent incomplete
+	completions  []transport.Completion
+	access       peerAccess
+}
+
+// A deferral is an op that waits for something other than the transport.
+type deferral struct {
+	op     *op
+	resume func(*dispatcher, *op)
+}
+
+// addOp starts m as a part of t.
+func (d *dispatcher) addOp(t *Transfer, m *Message) {
+	o := d.ops.add()
+	o.Message = *m
+	t.attach(o)
+
+	if m.Peer == Any {
+		d.connector.listenToAll()
+	} else {
+		o.peer = d.peers.get(m.Peer)
+		d.connector.connect(o.peer)
+		d.peers.activate(o.peer)
+	}
+	o.number = o.nextNumber()
+	if o.isRecorded() {
+		o.start = observe.Now()
+		d.cfg.Log.BeginMessage(t.op.Context(), o.describe())
+	}
+
+	d.ops.setError(o.findDevice())
+	switch {
+	case d.ops.err != nil: // o stays where fail finds it
+	case o.Kind == Send:
+		d.addSend(o)
+	default:
+		d.addReceive(o)
+	}
+}
+
+// retry makes the next step call resume for o.
+func (d *dispatcher) retry(o *op, resume func(*dispatcher, *op)) {
+	d.deferred = append(d.deferred, deferral{op: o, resume: resume})
+}
+
+// retryDeferred resumes the deferred ops. Those that still cannot go on call retry again.
+func (d *dispatcher) retryDeferred() {
+	d.eventPending = false
+	d.deferred, d.retrying = d.retrying[:0], d.deferred
+	for _, next := range d.retrying {
+		next.resume(d, next.op)
+	}
+}
+
+// eventCompleted reports whether o may access the caller's buffer.
+func (d *dispatcher) eventCompleted(o *op) bool {
+	if o.WaitEvent == nil {
+		return true
+	}
+
+	completed, err := o.device.QueryEvent(o.WaitEvent)
+	d.ops.setError(err)
+	if !completed || err != nil {
+		d.eventPending = true
+		return false
+	}
+	o.WaitEvent = nil
+	return true
+}
+
+// awaitsDevice reports whether an op waits for a GPU, which cannot wake a sleeping poller.
+func (d *dispatcher) awaitsDevice() bool { return d.eventPending || d.ops.gpus.busy() }
+
+// advance posts as many requests for p as possible.
+func (d *dispatcher) advance(p *peer) error {
+	switch {
+	case p.rank == d.cfg.Rank:
+		return d.sendToSelf(p)
+	case p.conn == nil || p.broken:
+		return nil
+	}
+
+	if p.slotsRegion == nil {
+		p.slots = make([]byte, (sendSlots+1)*slotSize)
+		region, err := p.route.tr.Register(mem.Bytes(p.slots))
+		if err != nil {
+			return err
+		}
+		p.slotsRegion = region
+	}
+
+	// The sends go first, because they can use up the credit, and postReceives then looks for more.
+	if err := d.postSends(p); err != nil {
+		return d.connector.connectionFailed(p, err)
+	}
+	return d.connector.connectionFailed(p, p.postReceives())
+}
+
+// complete handles the completion of a request.
+func (d *dispatcher) complete(c *transport.Completion) error {
+	p := d.peers.byRank[c.Peer.Rank]
+	switch {
+	case p.broken:
+		return nil
+	case c.Err != nil:
+		return d.connector.connectionFailed(p, c.Err)
+	}
+
+	d.peers.activate(p) // a header can arrive for a receive that has been withdrawn
+	if c.ID == sendID {
+		d.completeSend(p)
+		return nil
+	}
+	return d.completeReceive(p, c)
+}
+
+// needsPoller reports whether there is work that no call can finish by itself.
+func (d *dispatcher) needsPoller() bool {
+	return !d.stopped && (d.ops.pending > 0 || len(d.peers.active) > 0 || d.ops.err != nil)
+}
+
+// step posts requests and handles completions without blocking. It reports whether any request or
+// transfer completed, or the next step has something to do.
+func (d *dispatcher) step() (progressed bool) {
+	pending := d.ops.pending
+	checkOrphans := d.departures.checkOrphans
+	d.departures.checkOrphans = false
+
+	d.ops.pollCopies()
+	d.retryDeferred()
+
+	// A post fails when its connection does. The completions tell why, so their error goes first.
+	postErr := d.post()
+	for _, r := range d.connector.routes {
+		if r.busy && d.pollRoute(r) {
+			progressed = true
+		}
+	}
+	d.ops.setError(postErr)
+
+	// A peer that has become silent in this step gets its answer in the next, before a caller can react.
+	if checkOrphans {
+		d.departures.failOrphans()
+	}
+	d.dropIdlePeers()
+	return progressed || d.ops.pending < pending || d.departures.checkOrphans
+}
+
+// post posts as many requests as possible, and marks the routes that have to be polled.
+func (d *dispatcher) post() error {
+	for _, r := range d.connector.routes {
+		r.busy = false
+	}
+
+	// Advancing one peer can activate another, so the list may grow.
+	for i := 0; i < len(d.peers.active) && d.ops.err == nil; i++ {
+		p := d.peers.active[i]
+		if p.conn != nil {
+			p.route.busy = true
+		}
+		if err := d.advance(p); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// pollRoute handles the completions of r, and reports whether there were any.
+func (d *dispatcher) pollRoute(r *route) bool {
+	n, err := r.tr.Poll(d.completions)
+	d.ops.setError(err)
+	for i := 0; i < n && d.ops.err == nil; i++ {
+		d.ops.setError(d.complete(&d.completions[i]))
+	}
+	return n > 0
+}
+
+// dropIdlePeers removes the peers that need no poller from d.peers.active.
+func (d *dispatcher) dropIdlePeers() {
+	active := d.peers.active[:0]
+	for _, p := range d.peers.active {
+		d.departures.checkFarewell(p)
+		p.active = p.isBusy()
+		if p.active {
+			active = append(active, p)
+		}
+	}
+	d.peers.active = active
+}
+
+// drain stops the Engine and ends all ops with cause. The transports must be closed.
+func (d *dispatcher) drain(cause error) error {
+	d.stopped = true
+
+	// The buffers are free once the transports, the GPUs and the local peers have given them up.
+	for _, r := range d.connector.routes {
+		for {
+			n, err := r.tr.Poll(d.completions)
+			if n == 0 || err != nil {
+				break
+			}
+		}
+	}
+	err := d.ops.gpus.stop()
+	d.access.abort(d.peers.connected)
+
+	d.ops.failAll(cause)
+	return err
+}

@@ -1,0 +1,347 @@
+package p2p
+
+import (
+	"context"
+	"errors"
+	"runtime"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
+	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// A poller is the state of the goroutine that drives the transports.
+//
+//	            a caller waits, or the handoff is due
+//	no poller ----------------------------------------> polling <-----> blocked
+//	          <----------------------------------------
+//	            its transfer is done; or, in the background,
+//	            nothing is left to do or a caller waits
+//
+// The poller holds the Engine's lock, except between steps and while it is blocked. Other callers sleep.
+// Whoever stops polling calls ensure.
+type poller struct {
+	cfg        *Config
+	tracker    *lifecycle.Tracker
+	ops        *opTable
+	peers      *peerTable
+	departures *departures
+	connector  *connector
+	dispatcher *dispatcher
+
+	polling bool // there is a poller
+	blocked bool // the poller has released the lock but owns the transports
+	woken   bool // wake was called since the poller entered block
+	claims  int  // goroutines in claim
+	callers int  // goroutines in await
+
+	own      *Transfer     // for which the poller waits; nil in the background
+	sleepers []*Transfer   // one element for each caller that sleeps
+	wakeup   chan struct{} // wakes a poller that has no transport to block in
+
+	spinner spinwait.Spinner
+	dual    dualWait
+}
+
+const (
+	// maxIdleYields is the value of the Spinner field for a wait on two transports.
+	maxIdleYields = 8
+	// devicePollInterval is the time between polls of a GPU once the poller has stopped spinning.
+	devicePollInterval = 50 * time.Microsecond
+)
+
+// await waits until t has completed or ctx is done, and reports whether t has completed.
+func (p *poller) await(ctx context.Context, t *Transfer) bool {
+	defer p.ensure()
+	if t.op.Complete() {
+		return true
+	}
+
+	p.enterWait(t)
+	defer p.leaveWait(t)
+
+	waiting := func() bool { return !t.op.Complete() && ctx.Err() == nil }
+	for waiting() {
+		if p.polling {
+			p.sleep(ctx, t)
+		} else {
+			p.drive(ctx, t, waiting)
+		}
+	}
+	return t.op.Complete()
+}
+
+// enterWait tells the log that a caller waits for t, so that errors and status reports name its peer.
+func (p *poller) enterWait(t *Transfer) {
+	t.enterAccount()
+	t.callers++
+
+	p.callers++
+	p.reportPeer(t)
+	p.departures.reviewOrphans(nil)
+}
+
+func (p *poller) leaveWait(t *Transfer) {
+	t.callers--
+	t.leaveAccount()
+
+	p.callers--
+	if p.callers == 0 {
+		p.cfg.Log.EndMessageWait()
+	}
+}
+
+// reportPeer tells the log which rank and message the incomplete transfer t is waiting for.
+func (p *poller) reportPeer(t *Transfer) {
+	o := t.ops.head()
+	p.cfg.Log.AwaitMessage(o.peerRank(), o.number)
+}
+
+// sleep waits until t has completed, the poller has quit or ctx is done. It may return early.
+func (p *poller) sleep(ctx context.Context, t *Transfer) {
+	p.sleepers = append(p.sleepers, t)
+	if p.own == nil { // the poller is in the background, and leaves the polling to this caller
+		p.wake()
+	}
+
+	t.op.Sleep(ctx.Done())
+
+	i := slices.Index(p.sleepers, t)
+	p.sleepers = slices.Delete(p.sleepers, i, i+1)
+}
+
+// ensure arranges for a poller if one is needed.
+func (p *poller) ensure() {
+	if p.polling || !p.dispatcher.needsPoller() {
+		return
+	}
+	if len(p.sleepers) > 0 {
+		p.sleepers[0].op.Wake()
+	} else {
+		p.tracker.ScheduleHandoff()
+	}
+}
+
+// notify makes sure that a poller sees what a goroutine without a transfer has changed.
+func (p *poller) notify() {
+	p.wake()
+	p.ensure()
+}
+
+// wake makes a blocked poller look at the Engine again.
+func (p *poller) wake() {
+	if !p.blocked {
+		return
+	}
+
+	p.woken = true
+	for _, r := range p.connector.routes {
+		r.tr.Wake()
+	}
+	select {
+	case p.wakeup <- struct{}{}:
+	default:
+	}
+}
+
+// driveInBackground polls until there is nothing to do or a caller can take over.
+func (p *poller) driveInBackground() {
+	if p.polling {
+		return
+	}
+
+	p.drive(context.Background(), nil, func() bool { return p.dispatcher.needsPoller() && len(p.sleepers) == 0 })
+	p.ensure()
+}
+
+// drive makes progress on all transfers while more returns true, which it must not once own is complete.
+func (p *poller) drive(ctx context.Context, own *Transfer, more func() bool) {
+	p.polling = true
+	p.own = own
+	for more() {
+		if err := p.cfg.Health.Err(); err != nil && p.ops.err == nil {
+			if p.peers.closing { // a peer that aborts because this rank is closing confirms the messages first
+				p.dispatcher.step()
+			}
+			p.ops.setError(err)
+		}
+		if p.ops.err != nil {
+			p.fail(ctx)
+			break
+		}
+
+		progressed := p.dispatcher.step()
+		switch {
+		case !more() || p.ops.err != nil: // the next iteration ends the loop, so do not wait
+		case progressed || p.claims > 0:
+			p.admitOthers()
+		default:
+			p.block(ctx)
+		}
+	}
+	p.polling = false
+	p.own = nil
+}
+
+// admitOthers releases the lock briefly, and yields if another goroutine depends on this one.
+func (p *poller) admitOthers() {
+	yield := p.claims+len(p.sleepers) > 0
+	p.tracker.Unlock()
+	if yield {
+		runtime.Gosched()
+	}
+	p.tracker.Lock()
+}
+
+// claim waits until no poller is blocked in a transport. The caller holds the lock, which is released
+// meanwhile.
+func (p *poller) claim() {
+	p.claims++
+	for p.blocked {
+		p.wake()
+		p.admitOthers()
+	}
+	p.claims--
+}
+
+// ownsTransports reports whether the holder of the lock may post and poll.
+func (p *poller) ownsTransports() bool {
+	return !p.blocked && !p.dispatcher.stopped && p.ops.err == nil
+}
+
+// block waits for the transports, for a GPU or for a call of wake.
+func (p *poller) block(ctx context.Context) {
+	if p.own != nil { // a batch may have moved on to another peer
+		p.reportPeer(p.own)
+	}
+	p.woken = false
+
+	// Spinning on several sources is much cheaper than sleeping on them.
+	first, second := p.connector.busyRoutes()
+	if severalSources := second != nil || p.dispatcher.awaitsDevice(); severalSources {
+		if p.spin() {
+			return
+		}
+	}
+
+	pollsDevice := p.dispatcher.awaitsDevice()
+	p.blocked = true
+	p.tracker.Unlock()
+	var err error
+	switch {
+	case pollsDevice:
+		time.Sleep(devicePollInterval)
+	case first == nil:
+		p.awaitWakeup(ctx)
+	case second == nil:
+		err = first.tr.Wait(ctx)
+	default:
+		err = p.dual.wait(ctx, first.tr, second.tr)
+	}
+	p.tracker.Lock()
+	p.blocked = false
+
+	if ctx.Err() == nil {
+		p.ops.setError(err)
+	}
+}
+
+// awaitWakeup blocks a poller that has no connection to wait for.
+func (p *poller) awaitWakeup(ctx context.Context) {
+	select {
+	case <-p.wakeup:
+	case <-ctx.Done():
+	case <-p.connector.ctx.Done():
+	}
+}
+
+// spin makes steps for a bounded time. It reports whether the poller has to look at the Engine again
+// instead of blocking.
+func (p *poller) spin() bool {
+	awaitedDevice := p.dispatcher.awaitsDevice()
+	again := p.spinner.Begin()
+	defer p.spinner.End()
+
+	for again {
+		p.blocked = true
+		p.tracker.Unlock()
+		again = p.spinner.Yield()
+		p.tracker.Lock()
+		p.blocked = false
+
+		if p.ops.err != nil { // set by another goroutine while the lock was released
+			return true
+		}
+		progressed := p.dispatcher.step()
+		deviceChanged := p.dispatcher.awaitsDevice() != awaitedDevice // which can make another route busy
+		if progressed || deviceChanged || p.ops.err != nil || p.woken {
+			return true
+		}
+	}
+	return false
+}
+
+// A dualWait waits for two transports at once, for the second on another goroutine.
+type dualWait struct {
+	first, second transport.Transport
+	ended         atomic.Bool
+	result        chan error // of the second
+	helper        func()     // stored so that starting it does not allocate
+}
+
+// wait returns when either transport's Wait does. Neither is in use afterward.
+func (w *dualWait) wait(ctx context.Context, first, second transport.Transport) error {
+	if w.helper == nil {
+		w.result = make(chan error, 1)
+		w.helper = func() { w.result <- w.waitOne(context.Background(), w.second, w.first) }
+	}
+	w.first = first
+	w.second = second
+	w.ended.Store(false)
+
+	go w.helper()
+	firstErr := w.waitOne(ctx, first, second)
+	secondErr := <-w.result
+	if firstErr != nil {
+		return firstErr
+	}
+	return secondErr
+}
+
+func (w *dualWait) waitOne(ctx context.Context, tr, other transport.Transport) error {
+	err := tr.Wait(ctx)
+	if alreadyEnded := w.ended.Swap(true); !alreadyEnded { // a second Wake would end the next wait, and so on forever
+		other.Wake()
+	}
+	return err
+}
+
+// fail aborts the group because of p.ops.err and fails all transfers.
+func (p *poller) fail(ctx context.Context) {
+	err := p.ops.err
+	if errors.Is(err, transport.ErrFault) {
+		err = transport.ErrFault // so that the peer of the connection is not blamed
+	}
+
+	p.blocked = true
+	p.tracker.Unlock()
+	err = p.cfg.Health.Fail(ctx, err)
+	p.tracker.Lock()
+	p.blocked = false
+
+	// A closing rank may still be flushing its collectives, and must announce its departure before it
+	// disconnects. Leave that to it, unless a caller needs its buffers back.
+	if p.peers.closing && !p.ops.busy() {
+		p.dispatcher.stopped = true
+		p.departures.abandonFarewells(err)
+		if p.ops.pending == 0 {
+			return
+		}
+	}
+
+	p.cfg.Network.Disconnect()
+	_ = p.dispatcher.drain(err) // a GPU that cannot be stopped has caused err, or is of less interest
+}
