@@ -2,6 +2,7 @@ package bootstrap
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -94,6 +95,26 @@ func (m *Mesh) isOwnEarlyFailure(first, err error) bool {
 		return false
 	}
 	return strings.HasSuffix(e.Error(), ": "+err.Error())
+}
+
+// allGather exchanges one value per rank through the store, as JSON. what names the value in errors.
+func allGather[T any](ctx context.Context, m *Mesh, what string, own T) ([]T, error) {
+	encoded, err := json.Marshal(own)
+	if err != nil {
+		return nil, err
+	}
+	texts, err := m.Generation.AllGather(ctx, string(encoded))
+	if err != nil {
+		return nil, err
+	}
+
+	values := make([]T, len(texts))
+	for rank, text := range texts {
+		if err := json.Unmarshal([]byte(text), &values[rank]); err != nil {
+			return nil, fmt.Errorf("malformed %s from rank %d: %w", what, m.Health.LaunchRank(rank), err)
+		}
+	}
+	return values, nil
 }
 
 // exchangeMembers exchanges addresses and selects the transports. The result is the same on all ranks.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strconv"
 
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -29,16 +28,14 @@ func (m *Mesh) exchangeLanes(ctx context.Context) error {
 	if adviser, ok := m.Transport.(transport.LaneAdviser); ok {
 		own = min(max(adviser.Lanes(), 1), MaxConns)
 	}
-	texts, err := m.Generation.AllGather(ctx, strconv.Itoa(own))
+	advice, err := allGather(ctx, m, "number of connections", own)
 	if err != nil {
 		return err
 	}
 
-	advice := make([]int, len(texts))
-	for rank, text := range texts {
-		advice[rank], err = strconv.Atoi(text)
-		if err != nil || advice[rank] < 1 {
-			return fmt.Errorf("malformed number of connections from rank %d: %q", m.Health.LaunchRank(rank), text)
+	for rank, lanes := range advice {
+		if lanes < 1 {
+			return fmt.Errorf("malformed number of connections from rank %d: %d", m.Health.LaunchRank(rank), lanes)
 		}
 	}
 	m.advisedLanes = agreeOnLanes(advice, m.RingOrder, m.rank())

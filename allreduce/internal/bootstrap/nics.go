@@ -51,7 +51,16 @@ func (m *Mesh) assignNICs(ctx context.Context) error {
 		}
 		m.cfg.layout = layout
 	}
-	return m.exchangeNICs(ctx, m.cfg.layout.choose(m.Transport))
+
+	choices, err := allGather(ctx, m, "NIC description", m.cfg.layout.choose(m.Transport))
+	if err != nil {
+		return err
+	}
+	for _, choice := range choices {
+		m.NICs = append(m.NICs, choice.Actual)
+		m.unboundNICs = append(m.unboundNICs, choice.Unbound)
+	}
+	return nil
 }
 
 // A nicChoice is what a rank publishes about its NIC.
@@ -99,30 +108,6 @@ func (m *Mesh) assignNIC(tr transport.Transport) {
 	if assigner, ok := tr.(transport.NICAssigner); ok && m.cfg.layout != nil {
 		assigner.AssignNIC(m.cfg.layout.ranks, m.cfg.layout.self)
 	}
-}
-
-// exchangeNICs publishes this rank's choice and stores those of all ranks in m.
-func (m *Mesh) exchangeNICs(ctx context.Context, own nicChoice) error {
-	encoded, err := json.Marshal(own)
-	if err != nil {
-		return err
-	}
-	texts, err := m.Generation.AllGather(ctx, string(encoded))
-	if err != nil {
-		return err
-	}
-
-	choices := make([]nicChoice, len(texts))
-	for rank, text := range texts {
-		if err := json.Unmarshal([]byte(text), &choices[rank]); err != nil {
-			return fmt.Errorf("malformed NIC description from rank %d: %w", m.Health.LaunchRank(rank), err)
-		}
-	}
-	for _, choice := range choices {
-		m.NICs = append(m.NICs, choice.Actual)
-		m.unboundNICs = append(m.unboundNICs, choice.Unbound)
-	}
-	return nil
 }
 
 // lanesTo returns the number of connections between this rank and peer, which computes the same number.

@@ -2,7 +2,6 @@ package bootstrap
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
@@ -109,21 +108,11 @@ func (m *Mesh) tryTransport(ctx context.Context, peers []int) ([]trialReport, er
 	if err != nil {
 		return nil, err
 	}
-	encoded, err := json.Marshal(own)
-	if err != nil {
-		return nil, err
-	}
 
 	// A rank may have connected before another one failed, so every rank needs all outcomes.
-	texts, err := m.Generation.AllGather(ctx, string(encoded))
+	reports, err := allGather(ctx, m, "result of the transport test", own)
 	if err != nil {
 		return nil, err
-	}
-	reports := make([]trialReport, len(texts))
-	for rank, text := range texts {
-		if err := json.Unmarshal([]byte(text), &reports[rank]); err != nil {
-			return nil, fmt.Errorf("malformed result of the transport test from rank %d: %w", m.Health.LaunchRank(rank), err)
-		}
 	}
 	reports[m.rank()].err = own.err
 	return reports, nil
