@@ -120,6 +120,23 @@ func (m *Mesh) openTransports(ctx context.Context, self *member) error {
 	return nil
 }
 
+// openInstance opens another instance of the named transport, with a job ID of its own. If that has a choice
+// of NICs, it uses the same one as m.Transport.
+func (m *Mesh) openInstance(ctx context.Context, name string, job uint64) (openTransport, error) {
+	id := m.identity
+	id.Job = job
+	o, err := openDriver(ctx, m.cfg.driver(name), id)
+	if err != nil {
+		return openTransport{}, err
+	}
+
+	m.setHost(o.tr)
+	if assigner, ok := o.tr.(transport.NICAssigner); ok && m.cfg.layout != nil {
+		assigner.AssignNIC(m.cfg.layout.ranks, m.cfg.layout.self)
+	}
+	return o, nil
+}
+
 // openDrivers adds the available transports to opened, even if it fails, and describes them in self.
 func (c *Config) openDrivers(ctx context.Context, id transport.Identity, opened map[string]openTransport, self *member) error {
 	var failures []error

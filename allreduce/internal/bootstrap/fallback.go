@@ -96,15 +96,8 @@ func (m *Mesh) prepareTransport(ctx context.Context) error {
 	return nil
 }
 
-// hasFallback reports whether another transport could replace the one for messages. A transport that
-// also provides the shared memory is already in use, and so cannot be replaced.
-func (m *Mesh) hasFallback() bool {
-	if m.links.messages == m.links.memory {
-		return false
-	}
-	_, err := m.links.without(m.members, exclusion{transport: m.links.messages})
-	return err == nil
-}
+// hasFallback reports whether another transport could replace the one for messages.
+func (m *Mesh) hasFallback() bool { return m.lastResort() != m.links.messages }
 
 // giveUp returns the error for a failed test of the last transport. The ranks that saw the failure abort
 // the group, because only their errors tell which link is broken. The others wait for that.

@@ -22,14 +22,10 @@ const linkTestJob = 0x6c696e6b // "link"
 // need not be evicted. It uses a second instance, so that the unfinished connections end with the test.
 func (m *Mesh) locate(ctx context.Context) error {
 	name := m.lastResort()
-	id := m.identity
-	id.Job ^= linkTestJob
-	o, err := openDriver(ctx, m.cfg.driver(name), id)
+	o, err := m.openInstance(ctx, name, m.identity.Job^linkTestJob)
 	if err != nil {
 		return fmt.Errorf("open a transport to test the links: %w", err)
 	}
-	m.setHost(o.tr)
-	m.assignNIC(o.tr)
 
 	test := m.startLinkTest(ctx, o, name)
 	err = m.Generation.Locate(ctx, test.await)

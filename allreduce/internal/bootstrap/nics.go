@@ -103,13 +103,6 @@ func (m *Mesh) decodeLayout() (*hostLayout, error) {
 	return layout, nil
 }
 
-// assignNIC makes tr use the same NIC as m.Transport, if it has a choice of NICs.
-func (m *Mesh) assignNIC(tr transport.Transport) {
-	if assigner, ok := tr.(transport.NICAssigner); ok && m.cfg.layout != nil {
-		assigner.AssignNIC(m.cfg.layout.ranks, m.cfg.layout.self)
-	}
-}
-
 // lanesTo returns the number of connections between this rank and peer, which computes the same number.
 // By default, there are enough to use the ports of both evenly, or as many as their transports advise.
 func (m *Mesh) lanesTo(peer int) int {

@@ -36,15 +36,11 @@ func (m *Mesh) OpenP2P(ctx context.Context, name string) (transport.Transport, t
 		return nil, nil, transport.ErrClosed
 	}
 
-	id := m.identity
-	id.Job = ^id.Job // differs from that of the collectives, and is the same on all ranks
-	o, err := openDriver(ctx, m.cfg.driver(name), id)
+	job := ^m.identity.Job // differs from that of the collectives, and is the same on all ranks
+	o, err := m.openInstance(ctx, name, job)
 	if err != nil {
 		return nil, nil, fmt.Errorf("open a transport for Send and Recv: %w", err)
 	}
-	m.setHost(o.tr)
-	m.assignNIC(o.tr)
-
 	m.p2p.open = append(m.p2p.open, o)
 
 	// Striping lets several CPUs work on one message. RDMA needs only one CPU, and a rank that has a single
