@@ -192,18 +192,13 @@ func (m *Mesh) postFallback(ctx context.Context, prefix, failure string) error {
 // awaitFallback returns the rest of the first fallback notice with the given prefix, or "" if ctx is done
 // or the store is lost.
 func (m *Mesh) awaitFallback(ctx context.Context, prefix string) string {
-	for {
-		state := m.Generation.State()
-		if state.Lost != nil || ctx.Err() != nil {
-			return ""
+	for state := range m.Generation.States(ctx) {
+		if state.Lost != nil {
+			break
 		}
 		if failure, ok := strings.CutPrefix(state.Notices[membership.Fallback].Text, prefix); ok {
 			return failure
 		}
-
-		select {
-		case <-state.Changed:
-		case <-ctx.Done():
-		}
 	}
+	return ""
 }

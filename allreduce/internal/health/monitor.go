@@ -178,8 +178,7 @@ func (m *Monitor) Close() {
 func (m *Monitor) follow() {
 	var lastQuery, lastWarning membership.Notice
 	passed := 0 // the number of signals
-	for {
-		state := m.gen.State()
+	for state := range m.gen.States(m.ctx) {
 		m.adopt(&state)
 		if m.stopped() {
 			return
@@ -197,12 +196,6 @@ func (m *Monitor) follow() {
 		if warning := state.Notices[membership.Warning]; warning != lastWarning {
 			lastWarning = warning
 			m.log.Warn(warning.Text)
-		}
-
-		select {
-		case <-state.Changed:
-		case <-m.ctx.Done():
-			return
 		}
 	}
 }

@@ -3,6 +3,7 @@ package health
 import (
 	"context"
 	"fmt"
+	"iter"
 	"maps"
 	"slices"
 	"sync"
@@ -16,6 +17,7 @@ import (
 // A detector is what a group reads of the failure detector of its process; see membership.Generation.
 type detector interface {
 	State() membership.State
+	States(ctx context.Context) iter.Seq[membership.State]
 	Check(awaited ...int)
 	Resolve(ctx context.Context, rank int) membership.State
 	AwaitStore(ctx context.Context, done func(*membership.State) bool) membership.State
@@ -62,14 +64,9 @@ func (p *peers) AwaitClosing(ctx context.Context, rank int) {
 	ctx, cancel := p.Await(ctx, rank)
 	defer cancel()
 
-	for ctx.Err() == nil {
-		state := p.detector.State()
+	for state := range p.detector.States(ctx) {
 		if state.Peer(rank) == membership.Closing {
 			return
-		}
-		select {
-		case <-state.Changed:
-		case <-ctx.Done():
 		}
 	}
 }

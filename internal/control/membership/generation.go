@@ -3,6 +3,7 @@ package membership
 import (
 	"context"
 	"errors"
+	"iter"
 	"slices"
 	"strconv"
 	"time"
@@ -238,6 +239,19 @@ func (g *Generation) State() State {
 	s.Relayed = n.peers.relayed
 	s.Findings = n.findings(&s)
 	return s
+}
+
+// States yields the latest state, and again whenever it may have changed, until ctx is done.
+func (g *Generation) States(ctx context.Context) iter.Seq[State] {
+	return func(yield func(State) bool) {
+		for ctx.Err() == nil {
+			s := g.State()
+			if !yield(s) {
+				return
+			}
+			g.node.sys.wait(ctx, s.Changed, time.Time{})
+		}
+	}
 }
 
 // Store returns the store that holds the record.

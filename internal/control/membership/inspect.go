@@ -36,18 +36,12 @@ type Replier func(ctx context.Context, detailed bool) []byte
 func (g *Generation) ServeInspections(ctx context.Context, reply Replier) {
 	var seen Notice
 	var answered map[string]bool
-	for ctx.Err() == nil {
-		s := g.State()
+	for s := range g.States(ctx) {
 		notice := s.Notices[Inspection]
 		posted := notice.Text != "" // a notice disappears with its inspector's lease
 		if posted && notice != seen {
 			seen = notice
 			answered = g.answerInspections(ctx, answered, reply)
-		}
-
-		select {
-		case <-s.Changed:
-		case <-ctx.Done():
 		}
 	}
 }
