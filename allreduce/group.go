@@ -123,14 +123,15 @@ func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 	}
 	g.buffers = buffers.NewManager(memory)
 	messages := p2p.Config{
-		Rank:    g.rank,
-		Size:    g.size,
-		Host:    mesh.Host,
-		Network: mesh,
-		Health:  g.health,
-		Log:     g.log,
-		Heap:    &heap,
-		Buffers: g.buffers,
+		Rank:        g.rank,
+		Size:        g.size,
+		Host:        mesh.Host,
+		PeerTimeout: cfg.PeerTimeout,
+		Network:     mesh,
+		Health:      g.health,
+		Log:         g.log,
+		Heap:        &heap,
+		Buffers:     g.buffers,
 	}
 	if mesh.Runner != nil {
 		messages.Mappings = mesh.Runner.MessageMappings()

@@ -226,10 +226,12 @@ func formatSelector(value int, wildcard string) string {
 // same way. A batch may contain other batches, but no collectives, and a receive buffer must not
 // overlap any other buffer in it. Tags and events belong on the requests in it, not on the batch.
 //
-// A batch can be withdrawn (see [Recv]) while all of its requests are unmatched receives. After the first match, a
-// batch of receives outlasts its deadline like a single one; canceling it earlier gives up the unmatched receives, with
-// an error that does not wrap [ErrWithdrawn]. A batch with a send aborts the group when its context ends. If a
-// receive fails with [ErrPeerLeft], the batch returns that error once its other requests have completed.
+// A batch with a send aborts the group when its context ends. A batch of receives is withdrawn instead (see [Recv]),
+// unless one of them has matched. Canceling the context then gives up the others, with an error that does not wrap
+// [ErrWithdrawn]. After a deadline they have Config.PeerTimeout to match, or the group is aborted with [ErrTimeout].
+// To poll for messages that may be further apart, start the batch and pass the deadline to [Work.Wait].
+//
+// If a receive fails with [ErrPeerLeft], the batch returns that error once its other requests have completed.
 func Batch(requests ...Request) Request {
 	r := Request{kind: batchRequest, batch: make([]Request, 0, len(requests))}
 	for i := range requests {

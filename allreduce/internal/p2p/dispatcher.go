@@ -31,7 +31,7 @@ type deferral struct {
 }
 
 // addOp starts m as a part of t.
-func (d *dispatcher) addOp(t *Transfer, m *Message) {
+func (d *dispatcher) addOp(t *Transfer, m *Message, now observe.Time) {
 	o := d.ops.add()
 	o.Message = *m
 	t.attach(o)
@@ -44,8 +44,8 @@ func (d *dispatcher) addOp(t *Transfer, m *Message) {
 		d.peers.activate(o.peer)
 	}
 	o.number = o.nextNumber()
-	if o.isRecorded() {
-		o.start = observe.Now()
+	o.start = now
+	if o.isRecorded() && d.cfg.Log.Observed() {
 		d.cfg.Log.BeginMessage(t.op.Context(), o.describe())
 	}
 

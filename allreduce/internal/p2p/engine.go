@@ -3,6 +3,7 @@ package p2p
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
@@ -49,7 +50,8 @@ type Health interface {
 
 // Config describes the group of an Engine.
 type Config struct {
-	Rank, Size int
+	Rank, Size  int
+	PeerTimeout time.Duration
 	// Host says how the ranks of this host share its CPUs.
 	Host    transport.Host
 	Network Network
@@ -262,8 +264,9 @@ func (e *Engine) submit(t *Transfer, messages []Message) {
 		e.ops.setError(err) // before any message can leave
 	}
 
+	now := observe.Now()
 	for i := range messages {
-		e.dispatcher.addOp(t, &messages[i])
+		e.dispatcher.addOp(t, &messages[i], now)
 	}
 	if t.sends {
 		e.flushSends(t)

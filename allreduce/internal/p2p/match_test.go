@@ -15,6 +15,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
@@ -439,9 +440,24 @@ func TestBatchOutlastsDeadlineAfterFirstMatch(t *testing.T) {
 		defer cancel()
 		receiving := b.doWith(ctx, allreduce.Batch(recv(nil, a), recv(nil, a)))
 		a.do(send(nil, b)).succeeds()
-		<-time.After(time.Minute)
+		<-time.After(transport.DefaultPeerTimeout)
 		a.do(send(nil, b)).succeeds()
 		receiving.succeeds()
+	})
+}
+
+func TestDeadlineEndsBatchWithMissingMessage(t *testing.T) {
+	withPair(t, setup{}, func(t *testing.T, a, b *rank) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		receiving := b.doWith(ctx, allreduce.Batch(recv(nil, a), recv(nil, a)))
+		a.do(send(nil, b)).succeeds()
+		<-time.After(2 * transport.DefaultPeerTimeout)
+
+		err := receiving.result()
+		assert.ErrorIs(t, err, allreduce.ErrTimeout)
+		assert.Error(t, b.do(send(nil, a)).result(), "a polling loop would overwrite the first message")
+		assert.ErrorContains(t, err, "pass the deadline to Wait")
 	})
 }
 

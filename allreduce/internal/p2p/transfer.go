@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
@@ -31,6 +32,7 @@ type Transfer struct {
 	watch record.Watch // of Done
 	ended observe.Time // of the last op, or 0
 
+	limit  *time.Timer // see limitRest
 	status Status
 	err    error
 }
@@ -78,7 +80,7 @@ func (t *Transfer) Cancel() bool {
 }
 
 // Expire implements [lifecycle.Owner]. Any deadline can coincide with the arrival of a message, so a receive that
-// has matched continues. So does the rest of its batch, which could not be repeated, unless the caller cancels it.
+// has matched continues.
 func (t *Transfer) Expire(err error) {
 	if t.withdraw(withdrawnBy(t.op.Context())) {
 		return
@@ -87,9 +89,29 @@ func (t *Transfer) Expire(err error) {
 	switch {
 	case t.sends:
 		t.e.ops.setError(err)
-	case errors.Is(err, context.Canceled) && t.e.ops.err == nil:
+	case t.unmatched == 0 || t.e.ops.err != nil: // t ends by itself
+	case errors.Is(err, context.Canceled):
 		t.withdrawUnmatched(fmt.Errorf("batch: %d of %d receives have not matched a message: %w", t.unmatched, t.total, err))
+	default:
+		t.limitRest()
 	}
+}
+
+// limitRest gives a partly matched batch the peer timeout to match the rest, and then aborts the group. Merely
+// failing it would let a polling loop repeat it, and overwrite the messages that it has received.
+func (t *Transfer) limitRest() {
+	e := t.e
+	var limit *time.Timer
+	expire := func() {
+		if reused := t.limit != limit; reused || t.unmatched == 0 {
+			return
+		}
+		e.ops.setError(fmt.Errorf("%w: %d of %d receives of a batch have not matched %v after its deadline (RINGO_PEER_TIMEOUT); "+
+			"to poll a batch, start it and pass the deadline to Wait", errs.ErrTimeout, t.unmatched, t.total, e.cfg.PeerTimeout))
+	}
+
+	limit = time.AfterFunc(e.cfg.PeerTimeout, func() { e.update(expire) })
+	t.limit = limit
 }
 
 // withdrawnBy returns the error of a transfer that is withdrawn because ctx has ended.
@@ -167,6 +189,10 @@ func (t *Transfer) finish(err error) {
 	if t.watch.Begun() {
 		t.endWatch()
 	}
+	if t.limit != nil {
+		t.limit.Stop()
+	}
+
 	t.e.ops.pending--
 	t.op.Finish(err)
 }
