@@ -17,7 +17,7 @@ import (
 // use on, but does not poll unless it has work. To get its attention, a peer sends a signal on the control channel:
 // a higher rank to have it dial, and a rank in Shutdown to have it read what that has sent.
 
-// A connector opens the transports and the connections. Whatever may block runs in its tasks, which do not hold the
+// A connector opens the transports and the connections. It waits for peers only in its tasks, which do not hold the
 // lock.
 type connector struct {
 	cfg        *Config
@@ -261,17 +261,6 @@ func (c *connector) explainAbsence(p *peer, err error) {
 		c.departures.stopReceiving(p)
 		c.peers.activate(p)
 	})
-}
-
-// busyRoutes returns the routes that the latest step has polled. Either may be nil, but second first.
-func (c *connector) busyRoutes() (first, second *route) {
-	for _, r := range c.routes {
-		if r.busy {
-			second = first
-			first = r
-		}
-	}
-	return first, second
 }
 
 // signalAll asks the peers that have not answered to read their connections.

@@ -144,6 +144,13 @@ func (ds *departures) reviewOrphans(source *peer) {
 	}
 }
 
+// takeReview reports whether failOrphans has become due since the previous call.
+func (ds *departures) takeReview() bool {
+	due := ds.checkOrphans
+	ds.checkOrphans = false
+	return due
+}
+
 // failOrphans ends the receives and probes that no message can match any more.
 func (ds *departures) failOrphans() {
 	for _, p := range ds.peers.byRank {

@@ -7,7 +7,7 @@ import (
 )
 
 // A dispatcher runs the protocols: it turns ops into packets (send.go), and packets into ops (receive.go and
-// match.go). It never blocks and never releases the lock.
+// match.go). It never waits for a peer and never releases the lock.
 type dispatcher struct {
 	cfg        *Config
 	matcher    *matcher
@@ -22,12 +22,6 @@ type dispatcher struct {
 	eventPending bool       // the latest step has found a WaitEvent incomplete
 	completions  []transport.Completion
 	access       peerAccess
-}
-
-// A deferral is an op that waits for something other than the transport.
-type deferral struct {
-	op     *op
-	resume func(*dispatcher, *op)
 }
 
 // addOp starts m as a part of t.
@@ -51,12 +45,18 @@ func (d *dispatcher) addOp(t *Transfer, m *Message, now observe.Time) {
 
 	d.ops.setError(o.findDevice())
 	switch {
-	case d.ops.err != nil: // o stays where fail finds it
+	case d.ops.err != nil: // o stays where failAll finds it
 	case o.Kind == Send:
 		d.addSend(o)
 	default:
 		d.addReceive(o)
 	}
+}
+
+// A deferral is an op that waits for something other than the transport.
+type deferral struct {
+	op     *op
+	resume func(*dispatcher, *op)
 }
 
 // retry makes the next step call resume for o.
@@ -92,49 +92,6 @@ func (d *dispatcher) eventCompleted(o *op) bool {
 // awaitsDevice reports whether an op waits for a GPU, which cannot wake a sleeping poller.
 func (d *dispatcher) awaitsDevice() bool { return d.eventPending || d.ops.gpus.busy() }
 
-// advance posts as many requests for p as possible.
-func (d *dispatcher) advance(p *peer) error {
-	switch {
-	case p.rank == d.cfg.Rank:
-		return d.sendToSelf(p)
-	case p.conn == nil || p.broken:
-		return nil
-	}
-
-	if p.slotsRegion == nil {
-		p.slots = make([]byte, (sendSlots+1)*slotSize)
-		region, err := p.route.tr.Register(mem.Bytes(p.slots))
-		if err != nil {
-			return err
-		}
-		p.slotsRegion = region
-	}
-
-	// The sends go first, because they can use up the credit, and postReceives then looks for more.
-	if err := d.postSends(p); err != nil {
-		return d.connector.connectionFailed(p, err)
-	}
-	return d.connector.connectionFailed(p, p.postReceives())
-}
-
-// complete handles the completion of a request.
-func (d *dispatcher) complete(c *transport.Completion) error {
-	p := d.peers.byRank[c.Peer.Rank]
-	switch {
-	case p.broken:
-		return nil
-	case c.Err != nil:
-		return d.connector.connectionFailed(p, c.Err)
-	}
-
-	d.peers.activate(p) // a header can arrive for a receive that has been withdrawn
-	if c.ID == sendID {
-		d.completeSend(p)
-		return nil
-	}
-	return d.completeReceive(p, c)
-}
-
 // needsPoller reports whether there is work that no call can finish by itself.
 func (d *dispatcher) needsPoller() bool {
 	return !d.stopped && (d.ops.pending > 0 || len(d.peers.active) > 0 || d.ops.err != nil)
@@ -144,8 +101,7 @@ func (d *dispatcher) needsPoller() bool {
 // transfer completed, or the next step has something to do.
 func (d *dispatcher) step() (progressed bool) {
 	pending := d.ops.pending
-	checkOrphans := d.departures.checkOrphans
-	d.departures.checkOrphans = false
+	checkOrphans := d.departures.takeReview()
 
 	d.ops.pollCopies()
 	d.retryDeferred()
@@ -186,6 +142,31 @@ func (d *dispatcher) post() error {
 	return nil
 }
 
+// advance posts as many requests for p as possible.
+func (d *dispatcher) advance(p *peer) error {
+	switch {
+	case p.rank == d.cfg.Rank:
+		return d.sendToSelf(p)
+	case p.conn == nil || p.broken:
+		return nil
+	}
+
+	if p.slotsRegion == nil {
+		p.slots = make([]byte, (sendSlots+1)*slotSize)
+		region, err := p.route.tr.Register(mem.Bytes(p.slots))
+		if err != nil {
+			return err
+		}
+		p.slotsRegion = region
+	}
+
+	// The sends go first, because they can use up the credit, and postReceives then looks for more.
+	if err := d.postSends(p); err != nil {
+		return d.connector.connectionFailed(p, err)
+	}
+	return d.connector.connectionFailed(p, p.postReceives())
+}
+
 // pollRoute handles the completions of r, and reports whether there were any.
 func (d *dispatcher) pollRoute(r *route) bool {
 	n, err := r.tr.Poll(d.completions)
@@ -194,6 +175,35 @@ func (d *dispatcher) pollRoute(r *route) bool {
 		d.ops.setError(d.complete(&d.completions[i]))
 	}
 	return n > 0
+}
+
+// complete handles the completion of a request.
+func (d *dispatcher) complete(c *transport.Completion) error {
+	p := d.peers.byRank[c.Peer.Rank]
+	switch {
+	case p.broken:
+		return nil
+	case c.Err != nil:
+		return d.connector.connectionFailed(p, c.Err)
+	}
+
+	d.peers.activate(p) // a header can arrive for a receive that has been withdrawn
+	if c.ID == sendID {
+		d.completeSend(p)
+		return nil
+	}
+	return d.completeReceive(p, c)
+}
+
+// busyRoutes returns the routes that the latest step has polled. Either may be nil, but second first.
+func (d *dispatcher) busyRoutes() (first, second *route) {
+	for _, r := range d.connector.routes {
+		if r.busy {
+			second = first
+			first = r
+		}
+	}
+	return first, second
 }
 
 // dropIdlePeers removes the peers that need no poller from d.peers.active.
@@ -209,9 +219,12 @@ func (d *dispatcher) dropIdlePeers() {
 	d.peers.active = active
 }
 
+// stop ends all posting and polling.
+func (d *dispatcher) stop() { d.stopped = true }
+
 // drain stops the Engine and ends all ops with cause. The transports must be closed.
 func (d *dispatcher) drain(cause error) error {
-	d.stopped = true
+	d.stop()
 
 	// The buffers are free once the transports, the GPUs and the local peers have given them up.
 	for _, r := range d.connector.routes {

@@ -39,13 +39,13 @@
 //
 // engine.go, transfer.go and shutdown.go have the entry points. They use these components, from the top down:
 //
+//	fastPath    transfers an eager message of an idle Engine without a poller (immediate.go)
 //	poller      decides which goroutine makes progress, and how it waits
-//	fastPath    transfers a short message of an idle Engine without a poller
 //	dispatcher  runs the protocols, one step at a time
 //	connector   dials and accepts
 //	departures  ends the connections, and the ops that need a rank that has left
 //	peerTable   lists the peers that have work
-//	peer        decides which packets are due, posts them, and validates those that arrive
+//	peer        knows whether packets are due, posts them, and validates those that arrive
 //	opTable     gives a buffer back to its caller once nothing uses it
 //	matcher     finds the receive for a message, and the message for a receive
 //	window      counts the credit of one connection

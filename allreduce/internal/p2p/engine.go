@@ -74,7 +74,7 @@ type Engine struct {
 	// transports, unless the poller is blocked.
 	lifecycle.Tracker
 
-	// Each component uses only those above it.
+	// Each component calls only those above it, apart from the callbacks that New sets and the methods of Transfer.
 	matcher    matcher
 	ops        opTable
 	peers      peerTable
@@ -242,6 +242,15 @@ func (e *Engine) TryProbe(source, tag int) (status Status, found bool, err error
 	return t.status, err == nil, err
 }
 
+// begin makes t an empty transfer that completes o.
+func (e *Engine) begin(ctx context.Context, t *Transfer, o *lifecycle.Operation, r lifecycle.Resources) {
+	e.fast.recordReceive()
+
+	*t = Transfer{e: e, op: o}
+	e.Begin(ctx, o, t, r)
+	e.ops.pending++
+}
+
 // submit hands the messages of t, which has just begun, to their peers.
 func (e *Engine) submit(t *Transfer, messages []Message) {
 	if err := e.checkUsable(); err != nil || len(messages) == 0 {
@@ -282,7 +291,7 @@ func (e *Engine) checkUsable() error {
 	if err := e.cfg.Health.Err(); err != nil {
 		return err
 	}
-	if e.peers.closing || e.dispatcher.stopped {
+	if e.peers.leaving || e.dispatcher.stopped {
 		return errs.ErrClosed
 	}
 	return nil
@@ -306,8 +315,8 @@ func (e *Engine) flushSends(t *Transfer) {
 	}
 }
 
-// update calls change with the lock held, on behalf of a task. It does nothing once the group is aborted
-// or closed.
+// update calls change with the lock held, for a goroutine without a transfer. It does nothing once the group
+// is aborted or closed.
 func (e *Engine) update(change func()) {
 	e.Lock()
 	defer e.Unlock()
@@ -438,7 +447,7 @@ func (e *Engine) Close() error {
 	e.Stop()
 	e.fast.recordReceive() // otherwise Pending could count it while the account, without this lock, is being closed
 	if !e.isOpen() {
-		e.dispatcher.stopped = true
+		e.dispatcher.stop()
 		return nil
 	}
 

@@ -24,6 +24,23 @@ import (
 // microseconds, during which the Engine stays locked.
 const bodyPolls = 256
 
+// immediatePeer returns the peer of m if m may skip the queues, and otherwise nil.
+func (e *Engine) immediatePeer(ctx context.Context, m *Message) *peer {
+	idle := len(e.peers.active) == 0 && e.ops.pending == 0 && !e.poller.polling
+	if !idle || !e.isOpen() || m.Peer == Any || m.Data.Device() != nil {
+		return nil
+	}
+
+	p := e.peers.byRank[m.Peer]
+	if p == nil || p.slotsRegion == nil || p.closing || p.broken {
+		return nil
+	}
+	if e.ops.err != nil || e.checkUsable() != nil || ctx.Err() != nil {
+		return nil
+	}
+	return p
+}
+
 // finishSend completes m after trySend has succeeded.
 func (e *Engine) finishSend(ctx context.Context, p *peer, m *Message) error {
 	size := m.Data.Len()
@@ -36,12 +53,7 @@ func (e *Engine) finishSend(ctx context.Context, p *peer, m *Message) error {
 	if p.active { // a request has been posted
 		e.settle()
 	}
-	e.fast.recordReceive()
-	if e.cfg.Log.Observed() {
-		e.fast.endObserved(ctx, m, p.sent, size)
-	} else {
-		e.fast.endUntimed(Send, p.sent, p.rank, size)
-	}
+	e.fast.endSend(ctx, p, m)
 	return nil
 }
 
@@ -59,11 +71,7 @@ func (e *Engine) finishRecv(ctx context.Context, p *peer, m *Message) (Status, e
 		}
 	}
 
-	if e.cfg.Log.Observed() {
-		e.fast.endObserved(ctx, m, p.arrived, size)
-	} else {
-		e.fast.unrecorded = unrecordedReceive{number: p.arrived, peer: p.rank, bytes: size}
-	}
+	e.fast.endRecv(ctx, p, m, size)
 
 	if p.window.isReportDue() && !p.inject(&header{kind: statusPacket}, nil) {
 		e.peers.activate(p)
@@ -74,21 +82,21 @@ func (e *Engine) finishRecv(ctx context.Context, p *peer, m *Message) (Status, e
 	return Status{Source: p.rank, Tag: tag, Type: datatype, Bytes: size}, nil
 }
 
-// immediatePeer returns the peer of m if m may skip the queues, and otherwise nil.
-func (e *Engine) immediatePeer(ctx context.Context, m *Message) *peer {
-	idle := len(e.peers.active) == 0 && e.ops.pending == 0 && !e.poller.polling
-	if !idle || !e.isOpen() || m.Peer == Any || m.Data.Device() != nil {
-		return nil
-	}
+// awaitBody makes o, for which tryBody has failed, a blocking transfer and waits for it.
+func (e *Engine) awaitBody(ctx context.Context, o *op) error {
+	b := e.beginBlocking(ctx)
+	defer e.freeBlocking.put(b)
 
-	p := e.peers.byRank[m.Peer]
-	if p == nil || p.slotsRegion == nil || p.closing || p.broken {
-		return nil
-	}
-	if e.ops.err != nil || e.checkUsable() != nil || ctx.Err() != nil {
-		return nil
-	}
-	return p
+	t := &b.Transfer
+	t.total = 1
+	t.remaining = 1
+	t.sends = o.Kind == Send
+	t.attach(o)
+	o.start = observe.Now()
+	e.cfg.Log.BeginMessage(ctx, o.describe())
+	e.ops.release(o) // from now on, only its fragments hold it
+
+	return e.finishBlocking(ctx, t)
 }
 
 // settle makes the Engine idle again if it can, so that the next message may skip the queues too.
@@ -324,21 +332,23 @@ func (f *fastPath) tryBody(o *op) bool {
 	return false
 }
 
-// awaitBody makes o, for which tryBody has failed, a blocking transfer and waits for it.
-func (e *Engine) awaitBody(ctx context.Context, o *op) error {
-	b := e.beginBlocking(ctx)
-	defer e.freeBlocking.put(b)
+// endSend records that m, the latest send to p, has succeeded.
+func (f *fastPath) endSend(ctx context.Context, p *peer, m *Message) {
+	f.recordReceive()
+	if f.cfg.Log.Observed() {
+		f.endObserved(ctx, m, p.sent, m.Data.Len())
+	} else {
+		f.endUntimed(Send, p.sent, p.rank, m.Data.Len())
+	}
+}
 
-	t := &b.Transfer
-	t.total = 1
-	t.remaining = 1
-	t.sends = o.Kind == Send
-	t.attach(o)
-	o.start = observe.Now()
-	e.cfg.Log.BeginMessage(ctx, o.describe())
-	e.ops.release(o) // from now on, only its fragments hold it
-
-	return e.finishBlocking(ctx, t)
+// endRecv records that m has received the latest message from p, which has size bytes.
+func (f *fastPath) endRecv(ctx context.Context, p *peer, m *Message, size int) {
+	if f.cfg.Log.Observed() {
+		f.endObserved(ctx, m, p.arrived, size)
+	} else {
+		f.unrecorded = unrecordedReceive{number: p.arrived, peer: p.rank, bytes: size}
+	}
 }
 
 // An unrecordedReceive has completed, but is not in the flight record yet. Its caller may be about to
@@ -369,8 +379,7 @@ func (f *fastPath) endUntimed(kind Kind, number uint64, peer, bytes int) {
 // endObserved replaces endUntimed if there is an observer. That receives both events now, because an attempt to skip
 // the queues may fail.
 func (f *fastPath) endObserved(ctx context.Context, m *Message, number uint64, bytes int) {
-	f.ops.lastID++
-	o := observe.Operation{Name: m.Name(), ID: f.ops.lastID, Seq: number, Peer: m.Peer, Bytes: bytes, Start: f.attemptStart}
+	o := observe.Operation{Name: m.Name(), ID: f.ops.nextID(), Seq: number, Peer: m.Peer, Bytes: bytes, Start: f.attemptStart}
 	f.cfg.Log.BeginMessage(ctx, o)
 
 	o.End = observe.Now()

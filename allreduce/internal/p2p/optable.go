@@ -19,12 +19,16 @@ type opTable struct {
 
 // add returns a live op with one hold.
 func (ot *opTable) add() *op {
-	ot.lastID++
 	o := ot.free.get()
-	o.id = ot.lastID
+	o.id = ot.nextID()
 	o.holds = 1
 	ot.live.link(&o.inLive, o)
 	return o
+}
+
+func (ot *opTable) nextID() uint64 {
+	ot.lastID++
+	return ot.lastID
 }
 
 // release drops a hold on o, and ends o with the last.
@@ -66,7 +70,7 @@ func (ot *opTable) pollCopies() {
 }
 
 // succeed reports to o's transfer, if it has one, that o is done with the caller's buffer. If the Engine
-// has an error, succeed returns false and leaves o for fail.
+// has an error, succeed returns false and leaves o for failAll.
 func (ot *opTable) succeed(o *op) bool {
 	if o.DoneEvent != nil && o.transfer != nil && ot.err == nil {
 		ot.setError(ot.gpus.recordEvent(o))
@@ -110,7 +114,8 @@ func (ot *opTable) failAll(cause error) {
 	ot.live = list{}
 }
 
-func (ot *opTable) busy() bool {
+// holdsUpPeer reports whether a send or a matched receive is incomplete.
+func (ot *opTable) holdsUpPeer() bool {
 	for o := range ot.live.all() {
 		if o.transfer != nil && o.Kind != farewell && !o.isUnmatched() {
 			return true

@@ -43,7 +43,7 @@ type peer struct {
 	toConfirm             []uint64 // numbers of the attached messages that have been received, but not cleared
 	arrived               uint64   // number of messages so far
 
-	// The end of the connection; see shutdown.go.
+	// The end of the connection; see shutdown.go and departures.go.
 	sentFlags packetFlags // of the latest packet to the peer
 	leaving   bool        // this rank receives no more messages
 	closing   bool        // the peer receives no more messages

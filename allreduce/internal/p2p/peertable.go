@@ -12,7 +12,7 @@ type peerTable struct {
 	connected []*peer // the peers that have a connection, and this rank if it has been used
 	active    []*peer // the peers that may be busy
 	activity  uint64  // the sum of peer.activity
-	closing   bool    // Shutdown has begun
+	leaving   bool    // Shutdown has begun
 }
 
 // get returns the peer of the given rank.
@@ -27,7 +27,7 @@ func (pt *peerTable) get(rank int) *peer {
 		eagerLimit: eagerLimit(pt.cfg.Size),
 		gpus:       &pt.ops.gpus,
 		inbox:      pt.matcher.inbox(rank),
-		leaving:    pt.closing,
+		leaving:    pt.leaving,
 	}
 	p.out.id = sendID
 	p.in.id = recvID
@@ -40,7 +40,7 @@ func (pt *peerTable) get(rank int) *peer {
 
 // leaveAll notes that this rank receives no more messages.
 func (pt *peerTable) leaveAll() {
-	pt.closing = true
+	pt.leaving = true
 	for _, p := range pt.byRank {
 		if p != nil {
 			p.leaving = true

@@ -163,7 +163,7 @@ func (p *poller) drive(ctx context.Context, own *Transfer, more func() bool) {
 	p.own = own
 	for more() {
 		if err := p.cfg.Health.Err(); err != nil && p.ops.err == nil {
-			if p.peers.closing { // a peer that aborts because this rank is closing confirms the messages first
+			if p.peers.leaving { // a peer that aborts because this rank is closing confirms the messages first
 				p.dispatcher.step()
 			}
 			p.ops.setError(err)
@@ -220,7 +220,7 @@ func (p *poller) block(ctx context.Context) {
 	p.woken = false
 
 	// Spinning on several sources is much cheaper than sleeping on them.
-	first, second := p.connector.busyRoutes()
+	first, second := p.dispatcher.busyRoutes()
 	if severalSources := second != nil || p.dispatcher.awaitsDevice(); severalSources {
 		if p.spin() {
 			return
@@ -284,6 +284,33 @@ func (p *poller) spin() bool {
 	return false
 }
 
+// fail aborts the group because of p.ops.err and fails all transfers.
+func (p *poller) fail(ctx context.Context) {
+	err := p.ops.err
+	if errors.Is(err, transport.ErrFault) {
+		err = transport.ErrFault // so that the peer of the connection is not blamed
+	}
+
+	p.blocked = true
+	p.tracker.Unlock()
+	err = p.cfg.Health.Fail(ctx, err)
+	p.tracker.Lock()
+	p.blocked = false
+
+	// A closing rank may still be flushing its collectives, and must announce its departure before it
+	// disconnects. Leave that to it, unless a caller needs its buffers back.
+	if p.peers.leaving && !p.ops.holdsUpPeer() {
+		p.dispatcher.stop()
+		p.departures.abandonFarewells(err)
+		if p.ops.pending == 0 {
+			return
+		}
+	}
+
+	p.cfg.Network.Disconnect()
+	_ = p.dispatcher.drain(err) // a GPU that cannot be stopped has caused err, or is of less interest
+}
+
 // A dualWait waits for two transports at once, for the second on another goroutine.
 type dualWait struct {
 	first, second transport.Transport
@@ -317,31 +344,4 @@ func (w *dualWait) waitOne(ctx context.Context, tr, other transport.Transport) e
 		other.Wake()
 	}
 	return err
-}
-
-// fail aborts the group because of p.ops.err and fails all transfers.
-func (p *poller) fail(ctx context.Context) {
-	err := p.ops.err
-	if errors.Is(err, transport.ErrFault) {
-		err = transport.ErrFault // so that the peer of the connection is not blamed
-	}
-
-	p.blocked = true
-	p.tracker.Unlock()
-	err = p.cfg.Health.Fail(ctx, err)
-	p.tracker.Lock()
-	p.blocked = false
-
-	// A closing rank may still be flushing its collectives, and must announce its departure before it
-	// disconnects. Leave that to it, unless a caller needs its buffers back.
-	if p.peers.closing && !p.ops.busy() {
-		p.dispatcher.stopped = true
-		p.departures.abandonFarewells(err)
-		if p.ops.pending == 0 {
-			return
-		}
-	}
-
-	p.cfg.Network.Disconnect()
-	_ = p.dispatcher.drain(err) // a GPU that cannot be stopped has caused err, or is of less interest
 }

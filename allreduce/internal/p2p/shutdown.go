@@ -28,7 +28,7 @@ import (
 func (e *Engine) Busy() bool {
 	e.Lock()
 	defer e.Unlock()
-	return e.ops.busy()
+	return e.ops.holdsUpPeer()
 }
 
 // AnswerPeers tells the peers that wait for a message from this closing rank that none will come.
@@ -42,7 +42,7 @@ func (e *Engine) AnswerPeers() {
 
 // beginClosing rejects new transfers and withdraws the unmatched receives.
 func (e *Engine) beginClosing() {
-	if e.peers.closing {
+	if e.peers.leaving {
 		return
 	}
 	e.peers.leaveAll()
@@ -113,7 +113,7 @@ func (e *Engine) Flush(ctx context.Context) {
 	defer e.Unlock()
 
 	e.poller.claim()
-	e.dispatcher.stopped = true
+	e.dispatcher.stop()
 
 	for _, r := range e.connector.routes {
 		_ = transport.Flush(ctx, r.tr) // all messages have been confirmed

@@ -37,15 +37,6 @@ type Transfer struct {
 	err    error
 }
 
-// begin makes t an empty transfer that completes o.
-func (e *Engine) begin(ctx context.Context, t *Transfer, o *lifecycle.Operation, r lifecycle.Resources) {
-	e.fast.recordReceive()
-
-	*t = Transfer{e: e, op: o}
-	e.Begin(ctx, o, t, r)
-	e.ops.pending++
-}
-
 // Await waits until t has completed or ctx is done, and reports whether t has completed.
 func (t *Transfer) Await(ctx context.Context) bool {
 	t.e.Lock()

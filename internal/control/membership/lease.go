@@ -72,8 +72,8 @@ func (s *session) grant(l *lease, expired bool) (granted rendezvous.Lease, err e
 	}
 
 	if expired {
-		// A client gives up its lease after that much silence. But if that of an embedded store is still connected,
-		// the server has ended the lease, and any silence begins only now.
+		// The client has already waited for the TTL, unless it is still connected and the server has ended the lease.
+		// That matters for an embedded store, whose silence fails the rank that runs it.
 		patience := l.ttl / 10
 		if s.store.Embedded && s.store.Connected() {
 			patience = l.ttl
