@@ -118,8 +118,9 @@ type Config struct {
 	// ringo/dumps/JOB in [os.UserCacheDir], which keeps the last 20 jobs.
 	DumpDir string
 
-	// JoinTimeout limits Join, Shrink and Agree. It also limits Split, Sub and Grow, from the time when all
-	// ranks have called them. The default is RINGO_JOIN_TIMEOUT or 2 minutes. A negative value means no limit.
+	// JoinTimeout limits Join, Shrink and, after a failure, Agree. It also limits Split, Sub and Grow, from the
+	// time when all ranks have called them. The default is RINGO_JOIN_TIMEOUT or 2 minutes. A negative value
+	// means no limit.
 	JoinTimeout time.Duration
 	// OpTimeout limits each operation. When it expires, the group is aborted with an error that
 	// names the straggler. Failed ranks are detected without it. The default is RINGO_OP_TIMEOUT

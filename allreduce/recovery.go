@@ -225,13 +225,13 @@ func (g *Group) change(ctx context.Context, op string, vote membership.Vote) (*G
 // All ranks must call Agree, except those that have failed, left or called Shrink. It goes through the
 // store, so it is much slower than AllReduce and is not ordered with other operations. Its errors are
 // those of [Group.Shrink]. After a timeout, the next call resumes the agreement with the original flags.
+//
+// Agree waits for a late rank like a collective, and logs a warning after each Config.JoinTimeout. It times
+// out at that point only if the group is aborted, the store is unreachable or Config.OpTimeout has passed too.
 func (g *Group) Agree(ctx context.Context, flags uint64) (uint64, error) {
-	limited, cancel := g.cfg.joinContext(ctx)
-	defer cancel()
-
 	var agreed uint64
 	err := g.log.Control(ctx, observe.Agree, func() (err error) {
-		agreed, err = g.mesh.Agree(limited, flags)
+		agreed, err = g.mesh.Agree(ctx, flags, g.cfg.joinContext)
 		return err
 	})
 	if err != nil {

@@ -198,6 +198,39 @@ func TestShrinkExcludesStuckRank(t *testing.T) {
 	})
 }
 
+func TestAgreeWithLateRank(t *testing.T) {
+	for _, tc := range []struct {
+		name      string
+		opTimeout time.Duration
+		abort     bool
+		want      error
+	}{
+		{name: "healthy"},
+		{name: "within OpTimeout", opTimeout: time.Hour},
+		{name: "beyond OpTimeout", opTimeout: 3 * time.Minute, want: allreduce.ErrTimeout},
+		{name: "aborted", abort: true, want: allreduce.ErrTimeout},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+				cfg.OpTimeout = tc.opTimeout
+				c := newCluster(t, 2, cfg)
+				if tc.abort {
+					c.groups[0].Abort(errors.New("a failure"))
+				}
+
+				errs := c.on(func(rank int) error {
+					if rank == 1 {
+						time.Sleep(5 * time.Minute)
+					}
+					return errorOf(c.groups[rank].Agree(t.Context(), 1))
+				}, 0, 1)
+				assert.ErrorIs(t, errs[0], tc.want)
+				assert.NoError(t, errs[1])
+			})
+		})
+	}
+}
+
 // TestAgreeDespiteFailure checks that Agree works in an aborted group, and that Shrink respects MinSize.
 func TestAgreeDespiteFailure(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
@@ -165,18 +166,39 @@ func (m *Mesh) Split(ctx context.Context, s Subgroup) (*Mesh, error) {
 }
 
 // Agree implements allreduce.Group.Agree.
-func (m *Mesh) Agree(ctx context.Context, flags uint64) (uint64, error) {
+func (m *Mesh) Agree(ctx context.Context, flags uint64, limit membership.Limit) (uint64, error) {
 	ctx, end, err := m.begin(ctx)
 	if err != nil {
 		return 0, err
 	}
 	defer end()
 
-	flags, err = m.Generation.Agree(ctx, flags)
+	flags, err = m.awaitAgreement(ctx, flags, limit)
 	if errors.Is(err, membership.ErrSkipped) {
 		err = fmt.Errorf("%w: %w", errs.ErrMismatch, err)
 	}
 	return flags, m.nameMissing(err, "Agree", m.Generation)
+}
+
+// awaitAgreement resumes the agreement each time that limit expires only because ranks of a healthy group are late.
+func (m *Mesh) awaitAgreement(ctx context.Context, flags uint64, limit membership.Limit) (uint64, error) {
+	start := time.Now()
+	for {
+		limited, cancel := limit(ctx)
+		agreed, err := m.Generation.Agree(limited, flags)
+		cancel()
+
+		waited := time.Since(start)
+		expired := ctx.Err() != nil || (m.cfg.OpTimeout > 0 && waited >= m.cfg.OpTimeout)
+		late, ok := errors.AsType[*rendezvous.MissingError](err)
+		if !ok || late.WorldSize != len(m.Generation.Members) || expired || m.Health.Err() != nil {
+			return agreed, err
+		}
+		if len(late.Missing) > 0 { // or the last one has just arrived
+			ranks := m.Health.Phrase(late.Missing)
+			m.Health.Logger().Warn(fmt.Sprintf("agree has been waiting for %s for %v", ranks, waited.Round(time.Second)))
+		}
+	}
 }
 
 // Change votes for a successor of m and connects it. Unless the store is lost, an error aborts m, and
