@@ -223,15 +223,7 @@ func (e *Engine) TryProbe(source, tag int) (status Status, found bool, err error
 	t := &b.Transfer
 	e.begin(context.Background(), t, &b.op, lifecycle.Resources{})
 	e.submit(t, []Message{{Kind: poll, Peer: source, Tag: tag}})
-
-	// Each step reads at most one packet per peer, and the message may be behind others.
-	const maxSteps = 64
-	e.poller.claim()
-	for range maxSteps {
-		if t.op.Complete() || !e.poller.ownsTransports() || !e.dispatcher.step() {
-			break
-		}
-	}
+	e.readAhead(t)
 
 	if e.ops.err == nil && t.withdraw(nil) {
 		e.poller.ensure()
@@ -240,6 +232,26 @@ func (e *Engine) TryProbe(source, tag int) (status Status, found bool, err error
 	e.poller.await(context.Background(), t) // waits only if the group has to be aborted
 	err = t.op.Collect()
 	return t.status, err == nil, err
+}
+
+// readAhead makes steps until t has completed or nothing more has arrived. Each reads at most one packet per peer, and
+// the message may be behind thousands of others. The limits keep other traffic from holding up the caller.
+func (e *Engine) readAhead(t *Transfer) {
+	const maxRounds, stepsPerRound = 1024, 64
+
+	for range maxRounds {
+		e.poller.claim()
+		before := e.ops.live.len
+		for range stepsPerRound {
+			if t.op.Complete() || !e.poller.ownsTransports() || !e.dispatcher.step() {
+				return
+			}
+		}
+		if storedAny := e.ops.live.len > before; !storedAny {
+			return
+		}
+		e.poller.admitOthers()
+	}
 }
 
 // begin makes t an empty transfer that completes o.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
+	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
@@ -505,6 +506,29 @@ func TestShortMessagesBehindFullWindowTakeNoRoundTrips(t *testing.T) {
 		require.NoError(t, b.Close())
 		for _, w := range sends {
 			require.NoError(t, w.Wait(t.Context()))
+		}
+	})
+}
+
+func TestTryProbeReadsPastManyMessages(t *testing.T) {
+	const messages = 1000
+	withPair(t, setup{}, func(t *testing.T, a, b *rank) {
+		exchange(a, b, small)
+		startNumbers(t, a.Group, b.Rank(), messages)
+		settle()
+
+		// The network has no buffers, so the sender must keep pace.
+		b.spy.on(poll, func(mem.Memory) error {
+			synctest.Wait()
+			return nil
+		})
+		_, found, err := b.TryProbe(a.Rank(), messages-1)
+		b.spy.on(poll, nil)
+		require.NoError(t, err)
+		assert.True(t, found)
+
+		for tag := range messages {
+			require.NoError(t, allreduce.RecvTagged(t.Context(), b.Group, []int{0}, a.Rank(), tag))
 		}
 	})
 }
