@@ -220,7 +220,7 @@ func TestAgreeWithLateRank(t *testing.T) {
 
 				errs := c.on(func(rank int) error {
 					if rank == 1 {
-						time.Sleep(5 * time.Minute)
+						<-time.After(5 * time.Minute)
 					}
 					return errorOf(c.groups[rank].Agree(t.Context(), 1))
 				}, 0, 1)
