@@ -194,7 +194,12 @@ func (m *machine) storeRequest() *txn {
 
 	// Without the condition, a delayed copy of this request could overwrite a later one.
 	put := rendezvous.Put(m.presenceKey(), encode(&m.request), m.lease)
-	return write(put).when(m.presenceKey(), m.stored.revision)
+	tx := write(put).when(m.presenceKey(), m.stored.revision)
+	if !m.stored.exists() && m.request.isJoinRequest() {
+		// The key is absent again once this participant has joined and left, and its lease may live on.
+		return tx.when(recordKey, m.public.record.revision)
+	}
+	return tx
 }
 
 // shouldClaim reports whether the coordinator's role is vacant, or held by a participant that the

@@ -131,13 +131,13 @@ func (r *reviewer) investigate(t *tally, rank int, self *Member, missing bool) *
 		s.missingSince = now
 	}
 
-	// A live member on another host must answer for a refusal to count. A firewall that rejects this host's
-	// connections would otherwise make all members look as if they had exited.
+	// A live member on another host must answer for a refusal to count. A firewall that rejects the connections
+	// of this host or process would otherwise make all members look as if they had exited.
 	m := &t.record.value.Members[rank]
 	var control *Member
-	if refusalSuffices := missing || r.isLate(rank, 0) || m.Host == self.Host; !refusalSuffices {
+	if refusalSuffices := missing || r.isLate(rank, 0); !refusalSuffices {
 		control = t.liveMemberOutside(self.Host)
-		if control == nil && !t.hasHalfOfMembers(self.Host) {
+		if control == nil && m.Host != self.Host && !t.hasHalfOfMembers(self.Host) {
 			// If this host is the one that is cut off, it must not win. A reaction causes another review.
 			return s
 		}

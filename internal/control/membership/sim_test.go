@@ -125,6 +125,30 @@ func TestSlowGrantDoesNotAccuseTheStoreHost(t *testing.T) {
 	}
 }
 
+func TestRejectedCoordinatorKeepsItsSlowNeighbor(t *testing.T) {
+	s := newSimulation(0)
+	defer s.terminateAll()
+	a, b := &simHost{name: "a"}, &simHost{name: "b"}
+	s.hosts = []*simHost{a, a, b, b}
+	s.size, s.spares, s.minSize = 4, 0, 0
+	s.beacons = true
+	s.recover() // starts the job
+
+	before := s.latest()
+	victim, neighbor := before.members[2], before.members[3]
+	want := s.injectIsolatedRank(victim)
+	s.restarting = false
+	s.rejecting = true
+	s.dataOnly = false
+	s.reset = reset{from: victim, to: before.members[0], record: before.ID}
+	s.pause(neighbor, simTimeout/2)
+
+	s.checkRecovery("the isolation", want, before, nil)
+	if s.violation != "" {
+		t.Error(s.violation)
+	}
+}
+
 func TestSimulationIsDeterministic(t *testing.T) {
 	testenv.Long(t)
 	start := firstSchedule(t)
