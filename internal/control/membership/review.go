@@ -135,7 +135,8 @@ func (r *reviewer) investigate(t *tally, rank int, self *Member, missing bool) *
 	// of this host or process would otherwise make all members look as if they had exited.
 	m := &t.record.value.Members[rank]
 	var control *Member
-	if refusalSuffices := missing || r.isLate(rank, 0); !refusalSuffices {
+	refusalSuffices := missing || r.isLate(rank, 0)
+	if !refusalSuffices {
 		control = t.liveMemberOutside(self.Host)
 		if control == nil && m.Host != self.Host && !t.hasHalfOfMembers(self.Host) {
 			// If this host is the one that is cut off, it must not win. A reaction causes another review.
@@ -146,6 +147,8 @@ func (r *reviewer) investigate(t *tally, rank int, self *Member, missing bool) *
 	e := r.consult(m, s)
 	switch {
 	case e.result != refused:
+		s.exited = false
+	case !refusalSuffices && self.canObserve(m) && !r.family.detector.sys.exited(m.PID): // so it is a firewall
 		s.exited = false
 	case control == nil:
 		s.exited = true

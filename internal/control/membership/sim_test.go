@@ -126,10 +126,15 @@ func TestSlowGrantDoesNotAccuseTheStoreHost(t *testing.T) {
 }
 
 func TestRejectedCoordinatorKeepsItsSlowNeighbor(t *testing.T) {
+	a, b := &simHost{name: "a"}, &simHost{name: "b"}
+	t.Run("two hosts", func(t *testing.T) { testRejectedCoordinator(t, a, a, b, b) })
+	t.Run("one host", func(t *testing.T) { testRejectedCoordinator(t, a, a, a, a) })
+}
+
+func testRejectedCoordinator(t *testing.T, hosts ...*simHost) {
 	s := newSimulation(0)
 	defer s.terminateAll()
-	a, b := &simHost{name: "a"}, &simHost{name: "b"}
-	s.hosts = []*simHost{a, a, b, b}
+	s.hosts = hosts
 	s.size, s.spares, s.minSize = 4, 0, 0
 	s.beacons = true
 	s.recover() // starts the job
