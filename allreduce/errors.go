@@ -14,7 +14,8 @@ var (
 	// ErrMismatch means that the ranks' calls differ in the collective, count, element type,
 	// operator or root, or were made in a different order.
 	ErrMismatch = errs.ErrMismatch
-	// ErrTimeout means that Config.OpTimeout or Config.JoinTimeout expired, or the limit of a [Batch].
+	// ErrTimeout means that Config.OpTimeout, Config.JoinTimeout or the limit of a partly matched
+	// [Batch] expired.
 	ErrTimeout = errs.ErrTimeout
 	// ErrPeerLost means that a rank's process exited or its host became unreachable.
 	ErrPeerLost = transport.ErrPeerLost

@@ -30,7 +30,7 @@ func (t *Transfer) openAccount(now observe.Time) {
 func (t *Transfer) enterAccount() {
 	// Reading the clock would be a measurable part of a short message, so use the times of the flight record.
 	now := t.ops.head().start
-	if !t.blocking || now == 0 {
+	if !t.blocking {
 		now = observe.Now()
 	}
 	t.openAccount(now)

@@ -123,7 +123,6 @@ func newPeerTable(size int) *peerTable {
 	return &peerTable{
 		cfg:     &Config{Size: size},
 		matcher: &matcher{bySource: make([]*inbox, size)},
-		ops:     new(opTable),
 		byRank:  make([]*peer, size),
 	}
 }
@@ -139,7 +138,7 @@ func TestLatePeerLearnsOfClosing(t *testing.T) {
 
 func TestAnySourceIsSilentAfterTheLastDeparture(t *testing.T) {
 	peers := newPeerTable(3)
-	ds := departures{cfg: peers.cfg, matcher: peers.matcher, ops: peers.ops, peers: peers}
+	ds := departures{cfg: peers.cfg, matcher: peers.matcher, ops: new(opTable), peers: peers}
 
 	ds.stopReceiving(peers.get(1))
 	ds.stopReceiving(peers.get(1))

@@ -195,7 +195,7 @@ func (d *dispatcher) complete(c *transport.Completion) error {
 	return d.completeReceive(p, c)
 }
 
-// busyRoutes returns the routes that the latest step has polled. Either may be nil, but second first.
+// busyRoutes returns the routes that the latest step has polled. If there is only one, second is nil.
 func (d *dispatcher) busyRoutes() (first, second *route) {
 	for _, r := range d.connector.routes {
 		if r.busy {
@@ -226,7 +226,7 @@ func (d *dispatcher) stop() { d.stopped = true }
 func (d *dispatcher) drain(cause error) error {
 	d.stop()
 
-	// The buffers are free once the transports, the GPUs and the local peers have given them up.
+	// The buffers are free once the transports, the GPUs and the local peers have released them.
 	for _, r := range d.connector.routes {
 		for {
 			n, err := r.tr.Poll(d.completions)

@@ -94,7 +94,7 @@ func New(cfg Config) *Engine {
 	e.OnHandoff = e.poller.driveInBackground
 
 	e.ops = opTable{wake: e.poller.wake}
-	e.peers = peerTable{cfg: &e.cfg, matcher: &e.matcher, ops: &e.ops}
+	e.peers = peerTable{cfg: &e.cfg, matcher: &e.matcher, gpus: &e.ops.gpus}
 	e.departures = departures{cfg: &e.cfg, matcher: &e.matcher, ops: &e.ops, peers: &e.peers, wake: e.poller.wake}
 	e.connector = connector{cfg: &e.cfg, ops: &e.ops, peers: &e.peers, departures: &e.departures, update: e.update}
 	e.dispatcher = dispatcher{

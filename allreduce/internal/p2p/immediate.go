@@ -342,7 +342,7 @@ func (f *fastPath) endSend(ctx context.Context, p *peer, m *Message) {
 	}
 }
 
-// endRecv records that m has received the latest message from p, which has size bytes.
+// endRecv records that m has received the latest message from p. size is its length in bytes.
 func (f *fastPath) endRecv(ctx context.Context, p *peer, m *Message, size int) {
 	if f.cfg.Log.Observed() {
 		f.endObserved(ctx, m, p.arrived, size)

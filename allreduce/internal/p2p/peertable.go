@@ -6,7 +6,7 @@ import "github.com/ringo-ccl/ringo/transport"
 type peerTable struct {
 	cfg     *Config
 	matcher *matcher
-	ops     *opTable
+	gpus    *copier
 
 	byRank    []*peer // nil until used
 	connected []*peer // the peers that have a connection, and this rank if it has been used
@@ -25,7 +25,7 @@ func (pt *peerTable) get(rank int) *peer {
 		rank:       rank,
 		window:     window{size: windowSize(pt.cfg.Size)},
 		eagerLimit: eagerLimit(pt.cfg.Size),
-		gpus:       &pt.ops.gpus,
+		gpus:       pt.gpus,
 		inbox:      pt.matcher.inbox(rank),
 		leaving:    pt.leaving,
 	}

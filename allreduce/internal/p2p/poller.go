@@ -113,7 +113,7 @@ func (p *poller) sleep(ctx context.Context, t *Transfer) {
 	p.sleepers = slices.Delete(p.sleepers, i, i+1)
 }
 
-// ensure arranges for a poller if one is needed.
+// ensure wakes a sleeping caller or schedules background polling if there is work and no poller.
 func (p *poller) ensure() {
 	if p.polling || !p.dispatcher.needsPoller() {
 		return

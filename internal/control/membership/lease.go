@@ -62,7 +62,7 @@ func (s *session) keepLease(l *lease) {
 	}
 }
 
-// grant obtains a lease. After an expiry, it marks the store as unreachable once that has been silent for the TTL.
+// grant obtains a lease. After an expiry, it marks the store unreachable if there is no response for the TTL.
 func (s *session) grant(l *lease, expired bool) (granted rendezvous.Lease, err error) {
 	request := func(ctx context.Context) error {
 		return s.retry(ctx, func(func()) (err error) {

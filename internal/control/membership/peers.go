@@ -226,8 +226,8 @@ func (n *Node) check(m *Member, pause time.Duration) {
 	d.check(m, patience)
 }
 
-// checkStore is Check for the member that runs the store, for which every caller may be waiting. The store's
-// client cannot tell that this process has exited, because a proxy at the store's address may refuse connections too.
+// checkStore pings the member that runs the embedded store if the connection to the store is broken. A refusal at
+// the store's address does not prove that the member has exited, because it may come from a proxy.
 func (n *Node) checkStore() {
 	interrupted := n.store.Embedded && !n.store.Connected() && !n.hasStopped()
 

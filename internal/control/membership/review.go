@@ -12,7 +12,7 @@ import (
 //	no lease                           refused       failed
 //	no lease                           silent        failed, unless it has answered within the timeout
 //	no lease                           answered      suspect; failed after the timeout if all are needed
-//	no reaction to an abort or record  refused       failed, without waiting for its lease
+//	no reaction to an abort or record  refused       failed at once, unless a firewall may be the cause
 //
 // Without beacons, a missing lease is a failure. A member that a debugger holds never fails. The reviewer
 // also limits how long new members may keep the others from connecting.
@@ -148,7 +148,7 @@ func (r *reviewer) investigate(t *tally, rank int, self *Member, missing bool) *
 	switch {
 	case e.result != refused:
 		s.exited = false
-	case !refusalSuffices && self.canObserve(m) && !r.family.detector.sys.exited(m.PID): // so it is a firewall
+	case !refusalSuffices && self.canObserve(m) && !r.family.detector.sys.exited(m.PID): // a firewall has refused the ping
 		s.exited = false
 	case control == nil:
 		s.exited = true
