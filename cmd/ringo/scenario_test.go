@@ -8,7 +8,9 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"regexp"
 	"runtime"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -111,7 +113,8 @@ func printJoinAllocation() error {
 
 	var bytes int64
 	for _, r := range records[:count] {
-		if handlesRecords(r.Stack()) {
+		stack := libraryFunctions(r.Stack())
+		if len(stack) > 0 && recordFunction.MatchString(stack[0]) && !slices.ContainsFunc(stack, periodicFunction.MatchString) {
 			bytes += r.AllocBytes
 		}
 	}
@@ -119,18 +122,26 @@ func printJoinAllocation() error {
 	return g.Close()
 }
 
-// handlesRecords reports whether the innermost function of the library in stack belongs to package membership or
-// bootstrap. That omits the state for each local peer, of which there are at most 64.
-func handlesRecords(stack []uintptr) bool {
+var (
+	// Other packages allocate state for each local peer, of which there are at most 64.
+	recordFunction = regexp.MustCompile(`/(membership|bootstrap)\.`)
+
+	// What these functions allocate grows with the duration of Join, and so with the load of the machine.
+	periodicFunction = regexp.MustCompile(`\.(checkLiveness|keepLease|watchDebuggers|anyHeld)$`)
+)
+
+// libraryFunctions returns the names of the library's functions in stack, the innermost first.
+func libraryFunctions(stack []uintptr) []string {
+	var names []string
 	frames := runtime.CallersFrames(stack)
 	for more := true; more; {
 		var frame runtime.Frame
 		frame, more = frames.Next()
 		if strings.HasPrefix(frame.Function, "github.com/ringo-ccl/ringo/") {
-			return strings.Contains(frame.Function, "/membership.") || strings.Contains(frame.Function, "/bootstrap.")
+			names = append(names, frame.Function)
 		}
 	}
-	return false
+	return names
 }
 
 // failRank1 makes rank 1 exit with status 7, or kill itself, once the other two ranks are ready for
