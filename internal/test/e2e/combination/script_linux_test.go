@@ -1,7 +1,6 @@
 package combination
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -141,9 +140,11 @@ func (r *rank) runStagesInBatch(ctx context.Context, beforeWaiting func()) error
 	if err == nil {
 		err = r.runStages(ctx, beforeWaiting)
 	}
+
+	// If one of these has missed a deadline, only its error says so. The later calls found the group aborted.
 	for _, w := range started {
 		beforeWaiting()
-		err = cmp.Or(err, w.Wait(context.WithoutCancel(ctx)))
+		err = errors.Join(err, w.Wait(context.WithoutCancel(ctx)))
 	}
 
 	size := int32(r.g.Size())
