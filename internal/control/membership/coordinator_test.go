@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
 // A spare that arrives after the group has shrunk takes the vacant slot, whichever it is.
@@ -55,4 +57,17 @@ func TestNewRunWaitsForMissingSpare(t *testing.T) {
 
 	require.Equal(t, timeout, delay(restartedRank))
 	require.Zero(t, delay(restartedRank, restartedSpare))
+}
+
+// A copy of a join request arrives after its sender has joined and left. The sender's key is absent, as it was at first.
+func TestDelayedJoinRequestIsRejected(t *testing.T) {
+	m := newMachine(Member{ID: "joiner"}, Terms{})
+	request := m.storeRequest()
+
+	revisions := map[string]int64{}
+	fails := func(c rendezvous.Cond) bool { return revisions[c.Key] != c.Revision }
+	require.False(t, slices.ContainsFunc(request.conds, fails), "the original is rejected")
+
+	revisions[recordKey] = 1
+	require.True(t, slices.ContainsFunc(request.conds, fails), "the copy is accepted")
 }

@@ -20,8 +20,9 @@ const (
 )
 
 type simHost struct {
-	name string
-	down bool // reaches nothing, not even the store
+	name       string
+	down       bool // reaches nothing, not even the store
+	containers bool // each process has its own PID namespace
 }
 
 // A hang is the place at which a joining process gets stuck.

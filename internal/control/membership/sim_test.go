@@ -129,6 +129,9 @@ func TestRejectedCoordinatorKeepsItsSlowNeighbor(t *testing.T) {
 	a, b := &simHost{name: "a"}, &simHost{name: "b"}
 	t.Run("two hosts", func(t *testing.T) { testRejectedCoordinator(t, a, a, b, b) })
 	t.Run("one host", func(t *testing.T) { testRejectedCoordinator(t, a, a, a, a) })
+
+	c := &simHost{name: "c", containers: true}
+	t.Run("containers", func(t *testing.T) { testRejectedCoordinator(t, a, a, c, c) })
 }
 
 func testRejectedCoordinator(t *testing.T, hosts ...*simHost) {
@@ -354,6 +357,9 @@ func (s *simulation) start(rank int, host *simHost) *simProcess {
 		identity:  Member{Host: host.name, PID: len(s.processes), PIDNamespace: "shared"},
 		hasExited: func(pid int) bool { return s.processes[pid].dead },
 		isHeld:    func(pid int) bool { return s.processes[pid].held },
+	}
+	if host.containers {
+		p.identity.PIDNamespace = fmt.Sprint("container ", p.identity.PID)
 	}
 	s.processes = append(s.processes, p)
 	s.machines = append(s.machines, p.simSystem)
