@@ -15,6 +15,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
 	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
+	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/tcp"
@@ -127,6 +128,7 @@ func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 		Size:        g.size,
 		Host:        mesh.Host,
 		PeerTimeout: cfg.PeerTimeout,
+		Held:        membership.AnyHeld,
 		Network:     mesh,
 		Health:      g.health,
 		Log:         g.log,

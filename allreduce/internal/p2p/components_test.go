@@ -5,6 +5,8 @@ import (
 	"math"
 	"slices"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -159,4 +161,25 @@ func BenchmarkMatchInReverseOrder(b *testing.B) {
 			m.remove(m.findMessage(0, tag))
 		}
 	}
+}
+
+type healthyGroup struct{ Health }
+
+func (healthyGroup) Err() error { return nil }
+
+func TestLimitOfBatchWaitsForDebugger(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		resumes := time.Now().Add(time.Hour)
+		held := func() bool { return time.Now().Before(resumes) }
+		e := New(Config{Size: 2, PeerTimeout: time.Second, Held: held, Health: healthyGroup{}})
+		e.poller.polling = true // so that nothing acts on the error
+
+		failed := make(chan time.Time, 1)
+		e.ops.wake = func() { failed <- time.Now() }
+
+		batch := &Transfer{e: e, total: 2, unmatched: 1}
+		batch.limitRest()
+		defer batch.stopLimit()
+		assert.WithinRange(t, <-failed, resumes, resumes.Add(time.Second))
+	})
 }

@@ -52,6 +52,8 @@ type Health interface {
 type Config struct {
 	Rank, Size  int
 	PeerTimeout time.Duration
+	// Held reports whether a debugger holds a rank.
+	Held func() bool
 	// Host says how the ranks of this host share its CPUs.
 	Host    transport.Host
 	Network Network

@@ -4,12 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
+	"github.com/ringo-ccl/ringo/internal/sys/runclock"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -32,9 +32,9 @@ type Transfer struct {
 	watch record.Watch // of Done
 	ended observe.Time // of the last op, or 0
 
-	limit  *time.Timer // see limitRest
-	status Status
-	err    error
+	stopLimit context.CancelFunc // see limitRest
+	status    Status
+	err       error
 }
 
 // Await waits until t has completed or ctx is done, and reports whether t has completed.
@@ -83,7 +83,7 @@ func (t *Transfer) Expire(err error) {
 	case t.unmatched == 0 || t.e.ops.err != nil: // t ends by itself
 	case errors.Is(err, context.Canceled):
 		t.withdrawUnmatched(fmt.Errorf("batch: %d of %d receives have not matched a message: %w", t.unmatched, t.total, err))
-	default:
+	case t.stopLimit == nil:
 		t.limitRest()
 	}
 }
@@ -92,17 +92,19 @@ func (t *Transfer) Expire(err error) {
 // failing it would let a polling loop repeat it, and overwrite the messages that it has received.
 func (t *Transfer) limitRest() {
 	e := t.e
-	var limit *time.Timer
+	pending, stop := context.WithCancel(context.Background())
+	t.stopLimit = stop
+
 	expire := func() {
-		if reused := t.limit != limit; reused || t.unmatched == 0 {
+		if finished := pending.Err() != nil; finished || t.unmatched == 0 {
 			return
 		}
 		e.ops.setError(fmt.Errorf("%w: %d of %d receives of a batch have not matched %v after its deadline (RINGO_PEER_TIMEOUT); "+
 			"to poll a batch, start it and pass the deadline to Wait", errs.ErrTimeout, t.unmatched, t.total, e.cfg.PeerTimeout))
 	}
 
-	limit = time.AfterFunc(e.cfg.PeerTimeout, func() { e.update(expire) })
-	t.limit = limit
+	limit, _ := runclock.WithLimit(pending, e.cfg.PeerTimeout, nil, e.cfg.Held) // stop releases it
+	context.AfterFunc(limit, func() { e.update(expire) })
 }
 
 // withdrawnBy returns the error of a transfer that is withdrawn because ctx has ended.
@@ -180,8 +182,8 @@ func (t *Transfer) finish(err error) {
 	if t.watch.Begun() {
 		t.endWatch()
 	}
-	if t.limit != nil {
-		t.limit.Stop()
+	if t.stopLimit != nil {
+		t.stopLimit()
 	}
 
 	t.e.ops.pending--
