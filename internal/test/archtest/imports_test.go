@@ -122,7 +122,7 @@ var allowedImports = map[string][]string{
 	"allreduce/internal/lifecycle": {"allreduce/internal/buffers", "internal/sys/ctxerr"},
 	"allreduce/internal/p2p": {"allreduce/internal/buffers", "allreduce/internal/health", "mem", "reduce", "transport", "internal/engine/ipc",
 		"internal/sys/safecopy", "internal/sys/spinwait", "internal/net/wire", "internal/engine/staging", "internal/record",
-		"observe", "allreduce/internal/errs", "allreduce/internal/lifecycle", "internal/sys/ctxerr"},
+		"observe", "allreduce/internal/errs", "allreduce/internal/lifecycle", "internal/sys/ctxerr", "internal/sys/runclock"},
 	"allreduce": {"internal/sys/hostinfo", "internal/sys/runclock",
 		"mem", "internal/plan/schedule", "reduce", "transport", "rendezvous", "internal/control/membership",
 		"internal/plan/program", "pipeline", "internal/engine/job", "allreduce/internal/testhook",
