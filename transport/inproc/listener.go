@@ -2,6 +2,7 @@ package inproc
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 
@@ -58,6 +59,8 @@ func (l *Listener) Accept(ctx context.Context) (transport.Conn, error) {
 	}
 }
 
+var errListenerClosed = fmt.Errorf("%w: the listener is closed", transport.ErrPeerLost)
+
 // admit authenticates the dialer and creates both ends of the connection.
 func (l *Listener) admit(req dialRequest) (accepted, dialed *Conn, err error) {
 	acceptor, dialer := l.t, req.from
@@ -71,6 +74,9 @@ func (l *Listener) admit(req dialRequest) (accepted, dialed *Conn, err error) {
 	link := newLink(&acceptor.job.net.cfg, dialed, accepted)
 
 	if err := acceptor.addConn(accepted); err != nil {
+		if errors.Is(err, transport.ErrClosed) { // which would mean the dialer's own transport
+			err = errListenerClosed
+		}
 		return nil, nil, err
 	}
 	if err := dialer.addConn(dialed); err != nil {

@@ -106,7 +106,7 @@ func (t *Transport) dial(ctx context.Context, addr string, peer transport.Peer) 
 	select {
 	case l.dials <- req:
 	case <-l.closed:
-		return nil, fmt.Errorf("%w: the listener is closed", transport.ErrPeerLost)
+		return nil, errListenerClosed
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}

@@ -95,7 +95,8 @@ func (p *peers) absence(state *membership.State, rank int) *errs.RankError {
 }
 
 // Absence is for a rank that has refused or closed a connection before using it. It returns an error that wraps
-// errs.ErrPeerLeft if that rank has left, or if there is no store that could tell.
+// errs.ErrPeerLeft if that rank has left, or if there is no store that could tell. Unless the departure is
+// certain, the error also wraps transport.ErrPeerLost.
 func (p *peers) Absence(ctx context.Context, rank int) error {
 	state := p.detector.Resolve(ctx, rank)
 	if e := p.absence(&state, rank); e != nil {

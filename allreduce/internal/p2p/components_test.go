@@ -1,6 +1,8 @@
 package p2p
 
 import (
+	"context"
+	"errors"
 	"io"
 	"math"
 	"slices"
@@ -11,7 +13,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
+	"github.com/ringo-ccl/ringo/transport"
 )
 
 func TestMatcherAgreesWithLinearSearch(t *testing.T) {
@@ -182,4 +186,25 @@ func TestLimitOfBatchWaitsForDebugger(t *testing.T) {
 		defer batch.stopLimit()
 		assert.WithinRange(t, <-failed, resumes, resumes.Add(time.Second))
 	})
+}
+
+// absentPeers gives the same account of every rank.
+type absentPeers struct {
+	Health
+	absence error
+}
+
+func (h absentPeers) Absence(context.Context, int) error { return h.absence }
+
+func TestDepartureExplainsFailedHandshake(t *testing.T) {
+	gone := errors.Join(errs.ErrPeerLeft, transport.ErrPeerLost)
+	for name, test := range map[string]struct{ absence, dialErr, want error }{
+		"left":                  {errs.ErrPeerLeft, io.ErrUnexpectedEOF, errs.ErrPeerLeft},
+		"still a member":        {nil, transport.ErrPeerLost, nil},
+		"no store, refusal":     {gone, transport.ErrPeerLost, gone},
+		"no store, other error": {gone, transport.ErrProtocol, nil},
+	} {
+		c := connector{cfg: &Config{Health: absentPeers{absence: test.absence}}}
+		assert.Equal(t, test.want, c.departureBehind(&peer{}, test.dialErr), name)
+	}
 }

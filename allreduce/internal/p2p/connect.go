@@ -243,14 +243,7 @@ func isDisconnect(err error) bool {
 // explainAbsence acts on err, with which the connection to p failed before anything had arrived on it. If
 // p has left the group, that concerns only the operations that need it. The caller does not hold the lock.
 func (c *connector) explainAbsence(p *peer, err error) {
-	var departure error
-	switch {
-	case errors.Is(err, errs.ErrPeerLeft):
-		departure = err
-	case isDisconnect(err):
-		departure = c.cfg.Health.Absence(c.ctx, p.rank)
-	}
-
+	departure := c.departureBehind(p, err)
 	c.update(func() {
 		if departure == nil {
 			c.ops.setError(err)
@@ -261,6 +254,21 @@ func (c *connector) explainAbsence(p *peer, err error) {
 		c.departures.stopReceiving(p)
 		c.peers.activate(p)
 	})
+}
+
+// departureBehind returns the departure of p that explains err, or nil.
+func (c *connector) departureBehind(p *peer, err error) error {
+	if errors.Is(err, errs.ErrPeerLeft) {
+		return err
+	}
+
+	// A rank that leaves during a handshake can make that fail in any way. If it has not announced its departure,
+	// however, only a disconnect is a sign of one.
+	departure := c.cfg.Health.Absence(c.ctx, p.rank)
+	if unannounced := errors.Is(departure, transport.ErrPeerLost); unannounced && !isDisconnect(err) {
+		return nil
+	}
+	return departure
 }
 
 // signalAll asks the peers that have not answered to read their connections.
