@@ -46,7 +46,11 @@ func execute(t *testing.T, scenario string, flags ...string) *exec.Cmd {
 func TestRun(t *testing.T) {
 	r := cmdtest.Run(t, execute(t, "sum", "-np", "3"))
 	assert.Zero(t, r.Status, r.Stderr)
-	assert.NotContains(t, r.Stderr, "WARN ") // the race detector prints a WARNING if it cannot read /proc
+
+	// The race detector prints this message in a sandbox that denies readlink.
+	const raceWarning = "WARNING: reading executable name failed"
+	assert.NotContains(t, strings.ReplaceAll(r.Stderr, raceWarning, ""), "WARN")
+
 	for rank := range 3 {
 		assert.Contains(t, r.Stdout, fmt.Sprintf("[rank %d] the sum is 6\n", rank))
 		assert.Contains(t, r.Stdout, fmt.Sprintf("[rank %d] torchrun's: %d 3 %d 127.0.0.1\n", rank, rank, rank))

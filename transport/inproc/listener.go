@@ -74,7 +74,8 @@ func (l *Listener) admit(req dialRequest) (accepted, dialed *Conn, err error) {
 	link := newLink(&acceptor.job.net.cfg, dialed, accepted)
 
 	if err := acceptor.addConn(accepted); err != nil {
-		if errors.Is(err, transport.ErrClosed) { // which would mean the dialer's own transport
+		if errors.Is(err, transport.ErrClosed) {
+			// Dial returns this error, and reserves ErrClosed for the caller's own transport.
 			err = errListenerClosed
 		}
 		return nil, nil, err

@@ -94,9 +94,10 @@ func (p *peers) absence(state *membership.State, rank int) *errs.RankError {
 	}
 }
 
-// Absence is for a rank that has refused or closed a connection before using it. It returns an error that wraps
-// errs.ErrPeerLeft if that rank has left, or if there is no store that could tell. Unless the departure is
-// certain, the error also wraps transport.ErrPeerLost.
+// Absence checks whether rank has left the group, after a connection to it failed before its first use.
+// If rank has announced its departure, the error wraps errs.ErrPeerLeft. If it may have either left or
+// failed, as when the store is unavailable, the error also wraps transport.ErrPeerLost. Otherwise
+// Absence returns nil.
 func (p *peers) Absence(ctx context.Context, rank int) error {
 	state := p.detector.Resolve(ctx, rank)
 	if e := p.absence(&state, rank); e != nil {

@@ -167,15 +167,21 @@ func BenchmarkMatchInReverseOrder(b *testing.B) {
 	}
 }
 
-type healthyGroup struct{ Health }
+// fakeHealth is the Health of a group that has not been aborted.
+type fakeHealth struct {
+	Health
+	absence error // returned by Absence for every rank
+}
 
-func (healthyGroup) Err() error { return nil }
+func (fakeHealth) Err() error { return nil }
+
+func (h fakeHealth) Absence(context.Context, int) error { return h.absence }
 
 func TestLimitOfBatchWaitsForDebugger(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		resumes := time.Now().Add(time.Hour)
 		held := func() bool { return time.Now().Before(resumes) }
-		e := New(Config{Size: 2, PeerTimeout: time.Second, Held: held, Health: healthyGroup{}})
+		e := New(Config{Size: 2, PeerTimeout: time.Second, Held: held, Health: fakeHealth{}})
 		e.poller.polling = true // so that nothing acts on the error
 
 		failed := make(chan time.Time, 1)
@@ -188,14 +194,6 @@ func TestLimitOfBatchWaitsForDebugger(t *testing.T) {
 	})
 }
 
-// absentPeers gives the same account of every rank.
-type absentPeers struct {
-	Health
-	absence error
-}
-
-func (h absentPeers) Absence(context.Context, int) error { return h.absence }
-
 func TestDepartureExplainsFailedHandshake(t *testing.T) {
 	gone := errors.Join(errs.ErrPeerLeft, transport.ErrPeerLost)
 	for name, test := range map[string]struct{ absence, dialErr, want error }{
@@ -204,7 +202,7 @@ func TestDepartureExplainsFailedHandshake(t *testing.T) {
 		"no store, refusal":     {gone, transport.ErrPeerLost, gone},
 		"no store, other error": {gone, transport.ErrProtocol, nil},
 	} {
-		c := connector{cfg: &Config{Health: absentPeers{absence: test.absence}}}
-		assert.Equal(t, test.want, c.departureBehind(&peer{}, test.dialErr), name)
+		c := connector{cfg: &Config{Health: fakeHealth{absence: test.absence}}}
+		assert.Equal(t, test.want, c.departureError(&peer{}, test.dialErr), name)
 	}
 }

@@ -243,7 +243,7 @@ func isDisconnect(err error) bool {
 // explainAbsence acts on err, with which the connection to p failed before anything had arrived on it. If
 // p has left the group, that concerns only the operations that need it. The caller does not hold the lock.
 func (c *connector) explainAbsence(p *peer, err error) {
-	departure := c.departureBehind(p, err)
+	departure := c.departureError(p, err)
 	c.update(func() {
 		if departure == nil {
 			c.ops.setError(err)
@@ -256,14 +256,15 @@ func (c *connector) explainAbsence(p *peer, err error) {
 	})
 }
 
-// departureBehind returns the departure of p that explains err, or nil.
-func (c *connector) departureBehind(p *peer, err error) error {
+// departureError returns an error that wraps errs.ErrPeerLeft if the connection error err is due to p
+// leaving the group. Otherwise it returns nil.
+func (c *connector) departureError(p *peer, err error) error {
 	if errors.Is(err, errs.ErrPeerLeft) {
 		return err
 	}
 
-	// A rank that leaves during a handshake can make that fail in any way. If it has not announced its departure,
-	// however, only a disconnect is a sign of one.
+	// A rank that leaves during a handshake can cause any error, so an announced departure explains
+	// all errors. An unannounced one is only inferred, and must not hide errors other than a disconnect.
 	departure := c.cfg.Health.Absence(c.ctx, p.rank)
 	if unannounced := errors.Is(departure, transport.ErrPeerLost); unannounced && !isDisconnect(err) {
 		return nil

@@ -52,7 +52,7 @@ type Health interface {
 type Config struct {
 	Rank, Size  int
 	PeerTimeout time.Duration
-	// Held reports whether a debugger holds a rank.
+	// Held reports whether a rank on this host is stopped in a debugger, which pauses PeerTimeout.
 	Held func() bool
 	// Host says how the ranks of this host share its CPUs.
 	Host    transport.Host
