@@ -55,7 +55,8 @@ type Process interface {
 	Stop(s syscall.Signal)
 	// Part returns the last state that the process has reported.
 	Part() notify.State
-	// Wait waits until the process has exited and its output has been passed on. It must be called once.
+	// Wait passes on the output of the process, and returns when that has exited and the output has ended.
+	// It must be called once, soon after Start.
 	Wait() Outcome
 }
 
@@ -109,9 +110,9 @@ func (l *Local) Start(rank int, cmd *exec.Cmd, reporting Reporting) (Process, er
 		return nil, err
 	}
 
+	l.Watchdog.Add(cmd.Process.Pid) // first, because nothing would kill the rank's children until then
 	l.started = append(l.started, p)
 	l.lowerPriority(cmd.Process.Pid)
-	l.Watchdog.Add(cmd.Process.Pid)
 	return p, nil
 }
 

@@ -75,7 +75,7 @@ type process struct {
 	rank    int
 	cmd     *exec.Cmd
 	began   time.Time
-	output  []*os.File     // read ends of the output pipes
+	output  []outputPipe
 	lines   *LineWriter    // one of the writers of output, or nil
 	copying sync.WaitGroup // the goroutines that read output
 
@@ -87,6 +87,12 @@ type process struct {
 	mu      sync.Mutex
 	reaped  bool // the PID may have been reused
 	stopped bool // see Outcome.Stopped
+}
+
+// An outputPipe carries one output stream of a process.
+type outputPipe struct {
+	from *os.File // the read end
+	to   Output
 }
 
 // start starts p.cmd and closes the parent's copies of its ExtraFiles. The calling thread must
@@ -119,8 +125,7 @@ func (p *process) start() error {
 		*stream = childEnd
 		p.lines, _ = output.(*LineWriter)
 		childFiles = append(childFiles, childEnd)
-		p.output = append(p.output, parentEnd)
-		p.copying.Go(func() { p.copyOutput(output, parentEnd) })
+		p.output = append(p.output, outputPipe{from: parentEnd, to: output})
 	}
 
 	cmd.SysProcAttr = SysProcAttr()
@@ -132,8 +137,8 @@ func (p *process) start() error {
 }
 
 func (p *process) closeOutput() {
-	for _, f := range p.output {
-		f.Close()
+	for _, pipe := range p.output {
+		pipe.from.Close()
 	}
 }
 
@@ -188,6 +193,12 @@ func (p *process) Part() notify.State { return notify.Read(p.notifyFile) }
 
 // Wait implements Process. It also kills the rest of the process group.
 func (p *process) Wait() Outcome {
+	// Copying begins only here, after the watchdog and the launcher have been told the PID. Whoever kills
+	// this process in response to the rank's output would otherwise leave the rank's children running.
+	for _, pipe := range p.output {
+		p.copying.Go(func() { p.copyOutput(pipe.to, pipe.from) })
+	}
+
 	o := p.reap()
 	if p.host.OnReaped != nil {
 		p.host.OnReaped(o.PID)
@@ -229,8 +240,8 @@ func (p *process) reap() Outcome {
 // drainOutput lets copyOutput read what the exited process has left in its pipes, and closes them.
 func (p *process) drainOutput() {
 	p.markExited()
-	for _, f := range p.output {
-		_ = f.SetReadDeadline(time.Now().Add(outputGrace)) // pipes support deadlines
+	for _, pipe := range p.output {
+		_ = pipe.from.SetReadDeadline(time.Now().Add(outputGrace)) // pipes support deadlines
 	}
 	p.copying.Wait()
 	p.closeOutput()
