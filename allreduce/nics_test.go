@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -22,11 +23,13 @@ func (g namedGPU) String() string { return string(g) }
 // assigningDriver names a rank's NIC after the arguments of AssignNIC, and records each assignment.
 type assigningDriver struct {
 	transport.Driver
+	opened   atomic.Int32
 	mu       sync.Mutex
 	assigned []string
 }
 
 func (d *assigningDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
+	d.opened.Add(1)
 	tr, err := d.Driver.Open(ctx, id)
 	return assigningTransport{Transport: tr, driver: d, gpu: id.Device.String()}, err
 }
@@ -85,10 +88,14 @@ func TestNICAssignment(t *testing.T) {
 		return g.Barrier(ctx)
 	}))
 
-	// Each rank has opened four transports: in Join, for Send and Recv, in Split and in Shrink. All but
-	// the second were also asked for the NIC of an unbound rank.
+	// Each rank has opened a transport in Join, Split and Shrink, and also asked it for the NIC of an unbound
+	// rank. It has opened another for Send and Recv, and one in each subgroup whose Close had to wait.
+	const groups = 3
 	for rank, nic := range want {
-		assert.Equal(t, slices.Repeat([]string{nic.Name}, 7), assigners[rank].assigned)
+		opened := int(assigners[rank].opened.Load())
+		assert.Greater(t, opened, groups)
+		assert.LessOrEqual(t, opened, 2*groups)
+		assert.Equal(t, slices.Repeat([]string{nic.Name}, opened+groups), assigners[rank].assigned)
 	}
 }
 
