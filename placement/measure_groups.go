@@ -23,11 +23,11 @@ type measuredGroup struct {
 // A member is one process's view of a group.
 type member struct {
 	*observe.Traffic
-	seconds float64 // see process
+	steps float64 // see process.jobSteps
 }
 
-// collectGroups returns the groups of processes, ordered by name and members.
-func collectGroups(processes []*process) ([]*measuredGroup, error) {
+// collectGroups returns the groups of processes, ordered by name and members. The job's step is that of median.
+func collectGroups(processes []*process, median *process) ([]*measuredGroup, error) {
 	const maxMembers = 1 << 22 // of all groups; bounds the memory that a malformed record can demand
 
 	byKey := map[string]*measuredGroup{}
@@ -43,7 +43,7 @@ func collectGroups(processes []*process) ([]*measuredGroup, error) {
 				}
 				byKey[key] = &measuredGroup{name: phaseName(t.Group), launchRanks: launchRanks(t)}
 			}
-			byKey[key].members = append(byKey[key].members, member{Traffic: t, seconds: p.seconds})
+			byKey[key].members = append(byKey[key].members, member{Traffic: t, steps: p.jobSteps(median)})
 		}
 	}
 
@@ -183,7 +183,7 @@ func (p *process) mesh() (mesh Mesh, groups []*observe.Traffic) {
 }
 
 // describe returns the description of g, and the measured seconds of one call of each operation.
-func (g *measuredGroup) describe(step float64, rankOf map[int]int) (Group, []float64) {
+func (g *measuredGroup) describe(rankOf map[int]int) (Group, []float64) {
 	described := Group{Name: g.name}
 	for _, launchRank := range g.launchRanks {
 		described.Ranks = append(described.Ranks, rankOf[launchRank])
@@ -191,10 +191,10 @@ func (g *measuredGroup) describe(step float64, rankOf map[int]int) (Group, []flo
 	if len(described.Ranks) < 2 {
 		return described, nil
 	}
-	described.Overlap, described.WindowS = g.overlap(step)
+	described.Overlap, described.WindowS = g.overlap()
 
 	var seconds []float64
-	for _, o := range slices.Concat(g.collectives(step), g.messages(step)) {
+	for _, o := range slices.Concat(g.collectives(), g.messages()) {
 		described.Operations = append(described.Operations, o.Operation)
 		seconds = append(seconds, o.seconds)
 	}
@@ -209,11 +209,11 @@ func (g *measuredGroup) describe(step float64, rankOf map[int]int) (Group, []flo
 }
 
 // overlap returns Group.Overlap and Group.WindowS, as the means of the members.
-func (g *measuredGroup) overlap(step float64) (overlap, window float64) {
+func (g *measuredGroup) overlap() (overlap, window float64) {
 	var overlapped, bytes float64
 	for _, m := range g.members {
 		overlapped += float64(m.Overlapped)
-		windowPerStep := m.Window.Seconds() / m.seconds * step
+		windowPerStep := m.Window.Seconds() / m.steps
 		window += windowPerStep / float64(len(g.members))
 
 		// Overlapped covers only collectives and concurrent receives, so the total must do the same.
@@ -239,17 +239,16 @@ type measuredOperation struct {
 
 // callsPerStep returns how often m makes the calls of t. The totals can end within a step, and include calls outside
 // the loop, so a result that is close to a whole number stands for that number.
-func (m member) callsPerStep(t *observe.Tally, step float64) float64 {
+func (m member) callsPerStep(t *observe.Tally) float64 {
 	const (
 		minError   = 0.02 // relative, for a very long run
 		maxError   = 0.2  // relative, for a run of few steps
 		straySteps = 3    // the calls of so many steps may be missing or extra
 	)
 
-	steps := m.seconds / step
-	calls := float64(t.Calls) / steps
+	calls := float64(t.Calls) / m.steps
 	whole := math.Round(calls)
-	tolerance := whole * min(minError+straySteps/steps, maxError)
+	tolerance := whole * min(minError+straySteps/m.steps, maxError)
 	if whole > 0 && math.Abs(calls-whole) <= tolerance {
 		return whole
 	}
@@ -267,7 +266,7 @@ func secondsPerCall(t *observe.Tally) float64 {
 }
 
 // collectives returns the collectives of g, ordered by name and size.
-func (g *measuredGroup) collectives(step float64) (operations []measuredOperation) {
+func (g *measuredGroup) collectives() (operations []measuredOperation) {
 	type key struct {
 		name  string
 		class int
@@ -284,7 +283,7 @@ func (g *measuredGroup) collectives(step float64) (operations []measuredOperatio
 			k := key{t.Name, t.Class}
 			o, known := byKey[k]
 			if !known {
-				o.Operation = Operation{Name: t.Name, Calls: m.callsPerStep(t, step), Bytes: bytesPerCall(t)}
+				o.Operation = Operation{Name: t.Name, Calls: m.callsPerStep(t), Bytes: bytesPerCall(t)}
 				o.seconds = secondsPerCall(t)
 			}
 			o.seconds = min(o.seconds, secondsPerCall(t)) // the member that arrives last does not wait for the others
@@ -373,7 +372,7 @@ func (f *flow) blocks() string {
 }
 
 // flows returns the messages between the members of g, ordered by sender, receiver and size.
-func (g *measuredGroup) flows(step float64) []*flow {
+func (g *measuredGroup) flows() []*flow {
 	byKey := map[[3]int]*flow{}
 	for _, m := range g.members {
 		for i := range m.Tallies {
@@ -389,7 +388,7 @@ func (g *measuredGroup) flows(step float64) []*flow {
 			}
 			key := [3]int{from, to, t.Class}
 			if byKey[key] == nil {
-				byKey[key] = &flow{from: from, to: to, class: t.Class, calls: m.callsPerStep(t, step)}
+				byKey[key] = &flow{from: from, to: to, class: t.Class, calls: m.callsPerStep(t)}
 			}
 
 			if isSend {
@@ -404,10 +403,10 @@ func (g *measuredGroup) flows(step float64) []*flow {
 }
 
 // messages returns a send for each flow, except that the concurrent ones form one batch.
-func (g *measuredGroup) messages(step float64) (operations []measuredOperation) {
+func (g *measuredGroup) messages() (operations []measuredOperation) {
 	var concurrent []*flow
 	batch := measuredOperation{Operation: Operation{Name: opBatch}}
-	for _, f := range g.flows(step) {
+	for _, f := range g.flows() {
 		t := f.tally()
 		if f.isConcurrent() {
 			concurrent = append(concurrent, f)

@@ -67,6 +67,34 @@ func TestMeasureWithAnEarlyPause(t *testing.T) {
 	assert.InDelta(t, 1, job.StepS, 1e-9)
 }
 
+// A rank that stalls at the end of its steady interval has a longer period than its peer, but the same calls.
+func TestMeasureWithAStallOnOneRank(t *testing.T) {
+	for stalled := range 2 {
+		gradient := steady("allreduce", 1, 1e6, 0, 1e6)
+		tallies := [][]observe.Tally{{gradient}, {gradient}}
+		tallies[stalled][0].Steady.End += observe.Time(time.Minute)
+
+		job, err := placement.Measure(pairWith(tallies...))
+		require.NoError(t, err)
+		assert.Equal(t, []placement.Operation{{Name: "allreduce", Calls: 1, Bytes: 1e6}}, job.Groups[0].Operations)
+	}
+}
+
+// A rank that has replaced another has made fewer calls at the same pace.
+func TestMeasureWithALateRank(t *testing.T) {
+	for late := range 2 {
+		gradient := steady("allreduce", 1, 1e6, 0, 1e6)
+		tallies := [][]observe.Tally{{gradient}, {gradient}}
+		early := &tallies[1-late][0]
+		early.Calls *= 3
+		early.Bytes *= 3
+
+		job, err := placement.Measure(pairWith(tallies...))
+		require.NoError(t, err)
+		assert.Equal(t, []placement.Operation{{Name: "allreduce", Calls: 1, Bytes: 1e6}}, job.Groups[0].Operations)
+	}
+}
+
 func TestMeasureCountsIdleRanks(t *testing.T) {
 	tallies := []observe.Tally{steady("allreduce", 1, 1e6, 0, 1e6)}
 	world := observe.Traffic{Group: "world", Size: 4}
