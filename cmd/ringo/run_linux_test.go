@@ -6,7 +6,6 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"os/signal"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -31,11 +30,6 @@ const exitKilled = 128 + int(syscall.SIGKILL)
 
 // execute returns a "ringo run" command whose ranks run scenario.
 func execute(t *testing.T, scenario string, flags ...string) *exec.Cmd {
-	// Handle the signals, because children inherit ignored ones, as under nohup.
-	signals := make(chan os.Signal, 1)
-	signal.Notify(signals, syscall.SIGINT, syscall.SIGHUP)
-	t.Cleanup(func() { signal.Stop(signals) })
-
 	program := []string{os.Args[0], "-np", "3"} // ringo must leave this flag to the program
 	cmd := binary.Command(t, slices.Concat([]string{"run"}, flags, program)...)
 	cmd.Env = append(cmd.Env, scenarioVariable+"="+scenario)

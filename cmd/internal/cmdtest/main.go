@@ -3,7 +3,9 @@ package cmdtest
 import (
 	"fmt"
 	"os"
+	"os/signal"
 	"path/filepath"
+	"syscall"
 	"testing"
 
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
@@ -26,7 +28,19 @@ func (p *Program) Main(m *testing.M, name string) int {
 		return 1
 	}
 	*p = Program(path)
+
+	catchIgnoredSignals()
 	return m.Run()
+}
+
+// catchIgnoredSignals gives child processes the default actions of the signals that a shell's background job
+// or nohup ignores. A child inherits that a signal is ignored, but not that it is caught.
+func catchIgnoredSignals() {
+	for _, s := range []os.Signal{syscall.SIGINT, syscall.SIGHUP} {
+		if signal.Ignored(s) {
+			signal.Notify(make(chan os.Signal, 1), s)
+		}
+	}
 }
 
 // StartedAs reports whether this process was started as the command with the given name.
