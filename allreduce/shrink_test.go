@@ -159,25 +159,28 @@ func TestGrow(t *testing.T) {
 }
 
 // An absentDriver calls onOpen and reports that the hardware is missing.
-type absentDriver struct{ onOpen func() }
+type absentDriver struct{ onOpen func(context.Context) }
 
 func (*absentDriver) Name() string { return "absent" }
 
-func (d *absentDriver) Open(context.Context, transport.Identity) (transport.Transport, error) {
-	d.onOpen()
+func (d *absentDriver) Open(ctx context.Context, _ transport.Identity) (transport.Transport, error) {
+	d.onOpen(ctx)
 	return nil, transport.ErrNotSupported
 }
 
 // TestShrinkCanceledWhileConnecting cancels Shrink as it opens the transports. It must return the context's
 // error and cause, not the error of the transport that is missing anyway.
 func TestShrinkCanceledWhileConnecting(t *testing.T) {
-	absent := &absentDriver{onOpen: func() {}}
+	absent := &absentDriver{onOpen: func(context.Context) {}}
 	cause := errors.New("preempted")
 
 	errs := runGroup(t, 1, using(absent, tcpDriver()), func(ctx context.Context, g *allreduce.Group) error {
 		ctx, cancel := context.WithCancelCause(ctx)
 		defer cancel(nil)
-		absent.onOpen = func() { cancel(cause) }
+		absent.onOpen = func(derived context.Context) {
+			cancel(cause)
+			<-derived.Done() // the join timeout passes a cancellation on asynchronously
+		}
 		_, err := g.Shrink(ctx)
 		return err
 	})
