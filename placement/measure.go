@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math"
 	"slices"
 	"time"
 
@@ -29,16 +28,16 @@ func Measure(records []*observe.Record) (*Job, error) {
 	}
 
 	// A process whose step is a fraction of the others' has no part in the rarest operation.
-	byPeriod := slices.SortedStableFunc(slices.Values(processes), func(a, b *process) int { return cmp.Compare(a.period, b.period) })
-	median := byPeriod[len(byPeriod)/2]
-	step := median.period
-
+	var periods []float64
 	busiest := 0.0 // share of computing
 	for _, p := range processes {
+		periods = append(periods, p.period)
 		busiest = max(busiest, p.computing)
 	}
+	slices.Sort(periods)
+	step := periods[len(periods)/2]
 
-	groups, err := collectGroups(processes, median)
+	groups, err := collectGroups(processes)
 	if err != nil {
 		return nil, err
 	}
@@ -47,7 +46,7 @@ func Measure(records []*observe.Record) (*Job, error) {
 
 	var seconds [][]float64
 	for _, measured := range groups {
-		g, times := measured.describe(rankOf)
+		g, times := measured.describe(step, rankOf)
 		if len(g.Operations) > 0 {
 			j.Groups = append(j.Groups, g)
 			seconds = append(seconds, times)
@@ -128,7 +127,7 @@ type process struct {
 	traffic   []observe.Traffic // with only the regular tallies
 	steady    observe.Interval  // over which period is averaged
 	period    float64           // of its step, in seconds
-	steps     float64           // that the totals of its tallies cover
+	seconds   float64           // that the totals of its tallies would take at its steady pace
 	computing float64           // share of its time
 }
 
@@ -218,20 +217,11 @@ func (p *process) measureStep() {
 	p.computing = steady.Computing.Seconds() / steady.Duration().Seconds()
 
 	// The marker's total may include calls outside the loop, such as barriers. The bytes hardly do.
-	p.steps = float64(marker.Calls)
+	steps := float64(marker.Calls)
 	if bytes > 0 && steady.AllBytes > 0 {
-		p.steps = bytes / float64(steady.AllBytes) * float64(steady.Calls)
+		steps = bytes / float64(steady.AllBytes) * float64(steady.Calls)
 	}
-}
-
-// jobSteps returns how many steps of the job the totals of p cover. The job's step is that of median.
-func (p *process) jobSteps(median *process) float64 {
-	// Processes with the same number of steps have the same step. Their periods may still differ, because
-	// a stall can lie in the steady interval of only one. The totals can end within a step.
-	if math.Abs(p.steps-median.steps) <= 1 {
-		return p.steps
-	}
-	return p.steps * p.period / median.period
+	p.seconds = steps * p.period
 }
 
 // stepMarker returns the tally that has one call per step. bytes is the sum over all tallies.

@@ -23,11 +23,11 @@ type measuredGroup struct {
 // A member is one process's view of a group.
 type member struct {
 	*observe.Traffic
-	steps float64 // see process.jobSteps
+	period, seconds float64 // see process
 }
 
-// collectGroups returns the groups of processes, ordered by name and members. The job's step is that of median.
-func collectGroups(processes []*process, median *process) ([]*measuredGroup, error) {
+// collectGroups returns the groups of processes, ordered by name and members.
+func collectGroups(processes []*process) ([]*measuredGroup, error) {
 	const maxMembers = 1 << 22 // of all groups; bounds the memory that a malformed record can demand
 
 	byKey := map[string]*measuredGroup{}
@@ -43,7 +43,7 @@ func collectGroups(processes []*process, median *process) ([]*measuredGroup, err
 				}
 				byKey[key] = &measuredGroup{name: phaseName(t.Group), launchRanks: launchRanks(t)}
 			}
-			byKey[key].members = append(byKey[key].members, member{Traffic: t, steps: p.jobSteps(median)})
+			byKey[key].members = append(byKey[key].members, member{Traffic: t, period: p.period, seconds: p.seconds})
 		}
 	}
 
@@ -183,7 +183,7 @@ func (p *process) mesh() (mesh Mesh, groups []*observe.Traffic) {
 }
 
 // describe returns the description of g, and the measured seconds of one call of each operation.
-func (g *measuredGroup) describe(rankOf map[int]int) (Group, []float64) {
+func (g *measuredGroup) describe(step float64, rankOf map[int]int) (Group, []float64) {
 	described := Group{Name: g.name}
 	for _, launchRank := range g.launchRanks {
 		described.Ranks = append(described.Ranks, rankOf[launchRank])
@@ -191,10 +191,10 @@ func (g *measuredGroup) describe(rankOf map[int]int) (Group, []float64) {
 	if len(described.Ranks) < 2 {
 		return described, nil
 	}
-	described.Overlap, described.WindowS = g.overlap()
+	described.Overlap, described.WindowS = g.overlap(step)
 
 	var seconds []float64
-	for _, o := range slices.Concat(g.collectives(), g.messages()) {
+	for _, o := range slices.Concat(g.collectives(step), g.messages(step)) {
 		described.Operations = append(described.Operations, o.Operation)
 		seconds = append(seconds, o.seconds)
 	}
@@ -209,11 +209,11 @@ func (g *measuredGroup) describe(rankOf map[int]int) (Group, []float64) {
 }
 
 // overlap returns Group.Overlap and Group.WindowS, as the means of the members.
-func (g *measuredGroup) overlap() (overlap, window float64) {
+func (g *measuredGroup) overlap(step float64) (overlap, window float64) {
 	var overlapped, bytes float64
 	for _, m := range g.members {
 		overlapped += float64(m.Overlapped)
-		windowPerStep := m.Window.Seconds() / m.steps
+		windowPerStep := m.Window.Seconds() / m.seconds * step
 		window += windowPerStep / float64(len(g.members))
 
 		// Overlapped covers only collectives and concurrent receives, so the total must do the same.
@@ -239,16 +239,17 @@ type measuredOperation struct {
 
 // callsPerStep returns how often m makes the calls of t. The totals can end within a step, and include calls outside
 // the loop, so a result that is close to a whole number stands for that number.
-func (m member) callsPerStep(t *observe.Tally) float64 {
+func (m member) callsPerStep(t *observe.Tally, step float64) float64 {
 	const (
 		minError   = 0.02 // relative, for a very long run
 		maxError   = 0.2  // relative, for a run of few steps
 		straySteps = 3    // the calls of so many steps may be missing or extra
 	)
 
-	calls := float64(t.Calls) / m.steps
+	steps := m.seconds / step
+	calls := float64(t.Calls) / steps
 	whole := math.Round(calls)
-	tolerance := whole * min(minError+straySteps/m.steps, maxError)
+	tolerance := whole * min(minError+straySteps/steps, maxError)
 	if whole > 0 && math.Abs(calls-whole) <= tolerance {
 		return whole
 	}
@@ -266,14 +267,20 @@ func secondsPerCall(t *observe.Tally) float64 {
 }
 
 // collectives returns the collectives of g, ordered by name and size.
-func (g *measuredGroup) collectives() (operations []measuredOperation) {
+func (g *measuredGroup) collectives(step float64) (operations []measuredOperation) {
 	type key struct {
 		name  string
 		class int
 	}
 
+	// All members make the same calls, but a stall can lie in the steady interval of only some. Count the calls
+	// on the member whose period is closest to the job's step.
+	members := slices.SortedStableFunc(slices.Values(g.members), func(a, b member) int {
+		return cmp.Compare(math.Abs(a.period-step), math.Abs(b.period-step))
+	})
+
 	byKey := map[key]measuredOperation{}
-	for _, m := range g.members {
+	for _, m := range members {
 		for i := range m.Tallies {
 			t := &m.Tallies[i]
 			if isMessage(t) {
@@ -283,7 +290,7 @@ func (g *measuredGroup) collectives() (operations []measuredOperation) {
 			k := key{t.Name, t.Class}
 			o, known := byKey[k]
 			if !known {
-				o.Operation = Operation{Name: t.Name, Calls: m.callsPerStep(t), Bytes: bytesPerCall(t)}
+				o.Operation = Operation{Name: t.Name, Calls: m.callsPerStep(t, step), Bytes: bytesPerCall(t)}
 				o.seconds = secondsPerCall(t)
 			}
 			o.seconds = min(o.seconds, secondsPerCall(t)) // the member that arrives last does not wait for the others
@@ -372,7 +379,7 @@ func (f *flow) blocks() string {
 }
 
 // flows returns the messages between the members of g, ordered by sender, receiver and size.
-func (g *measuredGroup) flows() []*flow {
+func (g *measuredGroup) flows(step float64) []*flow {
 	byKey := map[[3]int]*flow{}
 	for _, m := range g.members {
 		for i := range m.Tallies {
@@ -388,7 +395,7 @@ func (g *measuredGroup) flows() []*flow {
 			}
 			key := [3]int{from, to, t.Class}
 			if byKey[key] == nil {
-				byKey[key] = &flow{from: from, to: to, class: t.Class, calls: m.callsPerStep(t)}
+				byKey[key] = &flow{from: from, to: to, class: t.Class, calls: m.callsPerStep(t, step)}
 			}
 
 			if isSend {
@@ -403,10 +410,10 @@ func (g *measuredGroup) flows() []*flow {
 }
 
 // messages returns a send for each flow, except that the concurrent ones form one batch.
-func (g *measuredGroup) messages() (operations []measuredOperation) {
+func (g *measuredGroup) messages(step float64) (operations []measuredOperation) {
 	var concurrent []*flow
 	batch := measuredOperation{Operation: Operation{Name: opBatch}}
-	for _, f := range g.flows() {
+	for _, f := range g.flows(step) {
 		t := f.tally()
 		if f.isConcurrent() {
 			concurrent = append(concurrent, f)

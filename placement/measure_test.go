@@ -67,12 +67,15 @@ func TestMeasureWithAnEarlyPause(t *testing.T) {
 	assert.InDelta(t, 1, job.StepS, 1e-9)
 }
 
-// A rank that stalls at the end of its steady interval has a longer period than its peer, but the same calls.
+// A rank that stalls at the end of its steady interval has a longer period than its peer, and may be a step behind.
 func TestMeasureWithAStallOnOneRank(t *testing.T) {
 	for stalled := range 2 {
 		gradient := steady("allreduce", 1, 1e6, 0, 1e6)
 		tallies := [][]observe.Tally{{gradient}, {gradient}}
 		tallies[stalled][0].Steady.End += observe.Time(time.Minute)
+		ahead := &tallies[1-stalled][0]
+		ahead.Calls++
+		ahead.Bytes += 1e6
 
 		job, err := placement.Measure(pairWith(tallies...))
 		require.NoError(t, err)
@@ -80,19 +83,28 @@ func TestMeasureWithAStallOnOneRank(t *testing.T) {
 	}
 }
 
-// A rank that has replaced another has made fewer calls at the same pace.
-func TestMeasureWithALateRank(t *testing.T) {
-	for late := range 2 {
-		gradient := steady("allreduce", 1, 1e6, 0, 1e6)
-		tallies := [][]observe.Tally{{gradient}, {gradient}}
-		early := &tallies[1-late][0]
-		early.Calls *= 3
-		early.Bytes *= 3
+// Independent groups can make the same number of calls at different paces.
+func TestMeasureGroupsWithDifferentPaces(t *testing.T) {
+	slow := steady("allreduce", 1, 1e6, 0, 1e6)
+	fast := slow
+	fast.Steady.Start /= 10
+	fast.Steady.End /= 10
+	fast.Steady.Computing /= 10
 
-		job, err := placement.Measure(pairWith(tallies...))
-		require.NoError(t, err)
-		assert.Equal(t, []placement.Operation{{Name: "allreduce", Calls: 1, Bytes: 1e6}}, job.Groups[0].Operations)
+	var records []*observe.Record
+	for i, tally := range []observe.Tally{fast, slow} {
+		first := 2 * i
+		pair := observe.Traffic{Group: "pair", Size: 2, LaunchRanks: []int{first, first + 1}, Tallies: []observe.Tally{tally}}
+		records = append(records, &observe.Record{
+			Group:   observe.Group{LaunchRank: first},
+			Account: &observe.Account{Traffic: []observe.Traffic{pair}},
+		})
 	}
+
+	job, err := placement.Measure(records)
+	require.NoError(t, err)
+	assert.EqualValues(t, 10, job.Groups[0].Operations[0].Calls)
+	assert.EqualValues(t, 1, job.Groups[1].Operations[0].Calls)
 }
 
 func TestMeasureCountsIdleRanks(t *testing.T) {
