@@ -61,7 +61,7 @@ func TestStatusAndSignals(t *testing.T) {
 	require.NoError(t, s.Unplug(s.Hosts[0]))
 	p.Signal(syscall.SIGTERM)
 	s.awaitLines(p, "got TERM", 2)
-	p.Signal(syscall.SIGHUP)
+	p.Signal(syscall.SIGINT) // SIGHUP would be ignored under nohup
 	assert.Equal(t, 255, s.wait(p))
 	assert.Contains(t, p.Output(), "lost with the host (no response to SIGKILL)")
 }
