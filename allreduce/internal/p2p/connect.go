@@ -257,7 +257,7 @@ func (c *connector) explainAbsence(p *peer, err error) {
 }
 
 // departureError returns an error that wraps errs.ErrPeerLeft if the connection error err is due to p
-// leaving the group. Otherwise it returns nil.
+// leaving the group. Otherwise it returns nil. It may wait for the store.
 func (c *connector) departureError(p *peer, err error) error {
 	if errors.Is(err, errs.ErrPeerLeft) {
 		return err

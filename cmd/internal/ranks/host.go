@@ -55,7 +55,7 @@ type Process interface {
 	Stop(s syscall.Signal)
 	// Part returns the last state that the process has reported.
 	Part() notify.State
-	// Wait passes on the output of the process, and returns when that has exited and the output has ended.
+	// Wait passes on the output of the process, and returns when both the process and its output have ended.
 	// It must be called once, soon after Start.
 	Wait() Outcome
 }

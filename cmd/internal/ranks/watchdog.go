@@ -15,6 +15,8 @@ import (
 
 // Watchdog is a helper process that kills the ranks' process groups when its parent exits for any
 // reason. Pdeathsig alone would kill the ranks but not their children.
+//
+// If the parent is killed between the start of a rank and Add, any children that the rank already has survive.
 type Watchdog struct {
 	cmd *exec.Cmd
 	to  *os.File // write end of the watchdog's standard input, which also ends if this process dies

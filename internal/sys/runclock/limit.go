@@ -24,6 +24,8 @@ type limitKey struct{}
 
 // WithLimit is like context.WithTimeoutCause, but counts neither suspensions of this process nor the time in
 // which paused reports true. It calls paused at intervals of d/8. The context has no deadline of its own.
+//
+// Err reports a cancellation of parent at once. Done and derived contexts follow asynchronously.
 func WithLimit(parent context.Context, d time.Duration, cause error, paused func() bool) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(parent)
 	if ctx.Err() != nil {
