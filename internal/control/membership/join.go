@@ -163,6 +163,7 @@ type applicant struct {
 	prepared      bool
 	finishedSince time.Time // when it first saw that the run had finished
 	failingSince  time.Time // since when it has been unable to reach the members of the same record
+	failingRecord uint64    // the ID of that record
 
 	// The node's lock guards these fields.
 	sawGroupAt time.Time // the last time that a group was running; zero if there was none
@@ -276,15 +277,18 @@ func (a *applicant) getReady(ctx context.Context, r *Record) (ready bool, err er
 		a.failingSince = time.Time{}
 		return probeErr == nil, nil
 	}
-	return false, a.noteUnreachable(probeErr)
+	return false, a.noteUnreachable(r, probeErr)
 }
 
 // noteUnreachable handles the failure to reach a group that seems healthy. It waits for as long as the
 // members would need to detect a failure of their own. The caller holds the node's lock.
-func (a *applicant) noteUnreachable(probeErr error) error {
+func (a *applicant) noteUnreachable(r *Record, probeErr error) error {
+	// After overlapping faults, the members may need several records to exclude all silent hosts. The
+	// wait begins again with each.
 	now := a.sys.now()
-	if a.failingSince.IsZero() {
+	if a.failingSince.IsZero() || a.failingRecord != r.ID {
 		a.failingSince = now
+		a.failingRecord = r.ID
 		a.family.log.Warn("cannot reach the running group; retrying", "rank", a.m.self.LaunchRank, "cause", probeErr)
 	}
 
