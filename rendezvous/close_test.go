@@ -77,6 +77,21 @@ func TestResponseBeforeCloseIsDelivered(t *testing.T) {
 	}
 }
 
+// A watcher can see a write and close the server before the writer's session has answered it.
+func TestCloseKeepsAnswerToAppliedWrite(t *testing.T) {
+	server, _ := serveTest(t, ServerConfig{})
+	sess := &session{server: server, out: make(chan response, 1)}
+	require.NoError(t, server.Close())
+
+	sess.reply(frame{id: 1}, errShutdown)
+	assert.Empty(t, sess.out, "answers to a write that missed the table")
+	sess.handleRevoke(frame{id: 2, lease: 1})
+	require.Empty(t, sess.out, "answers to a revocation that missed the table")
+
+	sess.reply(frame{id: 3, op: opOK, number: txnApplied}, nil)
+	assert.Len(t, sess.out, 1, "answers to an applied write")
+}
+
 // closeTimeout must bound all of Close, not its write and its read separately.
 func TestClientCloseTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -198,8 +198,7 @@ func (s *session) handle(ctx context.Context, f frame) error {
 	case opRenew:
 		s.handleRenew(f)
 	case opRevoke:
-		table.withLease(s.namespace, f.lease, table.revoke)
-		s.reply(frame{id: f.id, op: opOK}, nil)
+		s.handleRevoke(f)
 	case opVolunteer:
 		return s.handleVolunteer(f)
 	case opAdopted:
@@ -289,6 +288,15 @@ func (s *session) handleGrant(f frame) error {
 	return nil
 }
 
+func (s *session) handleRevoke(f frame) {
+	table := s.server.table
+	found := table.withLease(s.namespace, f.lease, table.revoke)
+	if !found && s.server.isClosing() {
+		return // the lease may have passed to the next server, where the client repeats the request
+	}
+	s.reply(frame{id: f.id, op: opOK}, nil)
+}
+
 // handleRenew renews a lease. Lease 0 only tests the connection.
 func (s *session) handleRenew(f frame) {
 	if f.lease != 0 {
@@ -373,7 +381,8 @@ func (s *session) leaseEnded(id LeaseID) {
 }
 
 // reply sends success if err is nil, and otherwise err, an error from the table, under the same ID. It
-// sends nothing for errShutdown, which opClosed reports.
+// sends nothing for errShutdown, which opClosed reports. A request that the table has executed is answered
+// even if the server has begun to close since, perhaps in reaction to that request.
 func (s *session) reply(success frame, err error) {
 	switch {
 	case err == nil:
@@ -396,9 +405,6 @@ func errorFrame(id uint32, op op, kind, err error) frame {
 // sendWhenSaved queues r once the state that it reflects would survive a crash, or an error if saving
 // fails. It does not wait for that, so that a slow disk does not delay renewals.
 func (s *session) sendWhenSaved(r response) {
-	if s.server.isClosing() {
-		return // the request may have missed the table; the client repeats it if there is a next server
-	}
 	pending := s.server.table.pendingSave()
 	if pending == nil {
 		s.sendResponse(r)
