@@ -349,7 +349,11 @@ func (p *simProcess) agree(ctx context.Context, gen *Generation, round int) erro
 // change calls Change until it succeeds or fails for good.
 func (p *simProcess) change(ctx context.Context, n *Node, vote Vote) error {
 	s := p.sim
-	impatient := s.overlapping && p.chance(8)
+
+	// A short deadline is a fault too, and must cease at some point. In a large group, nearly every attempt
+	// would otherwise have a member that gives up.
+	longRepaired := s.repairedAt > 0 && s.elapsed > s.repairedAt+simJoinTimeout
+	impatient := s.overlapping && !longRepaired && p.chance(8)
 	for {
 		timeout := simJoinTimeout
 		if impatient {

@@ -223,6 +223,7 @@ type simulation struct {
 
 	// The faults of this round.
 	overlapping bool
+	repairedAt  time.Duration                 // 0 until the faults are repaired
 	broken      func(a, b *simProcess) bool   // nil if all links work
 	wasBroken   []func(a, b *simProcess) bool // all values of broken
 	brokenAt    time.Duration
@@ -499,6 +500,7 @@ func (s *simulation) isWorking() bool {
 // recover repairs all faults and requires the job to return to its full size, with its spares.
 func (s *simulation) recover() {
 	s.logf("repair")
+	s.repairedAt = s.elapsed
 	s.triggers = nil
 	s.locating = nil
 	for _, repair := range s.repairs {
@@ -525,6 +527,7 @@ func (s *simulation) recover() {
 	}
 
 	s.overlapping = false
+	s.repairedAt = 0
 	s.wasBroken = nil
 	for _, p := range s.live() {
 		p.suspect = false
@@ -612,7 +615,7 @@ func (s *simulation) runSingleFault() {
 	if isWaiting := len(s.latest().members) < s.minSize; isWaiting && !s.overlapping && !s.store.lost && s.chance(8) {
 		waiting := s.latest()
 		tooFew := s.tooFew
-		s.runFor(simJoinTimeout)
+		s.runFor(simJoinTimeout + simTimeout/10) // Change may have just begun, and takes a moment to return
 		s.check(s.tooFew > tooFew || s.latest() != waiting || s.store.lost, "Change waits for replacements forever")
 	}
 	s.recover()
