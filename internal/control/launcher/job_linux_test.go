@@ -38,6 +38,10 @@ func launchRanks(t *testing.T, launcher ...string) string {
 		cmd.Env = append(cmd.Env, name+"="+os.Getenv(name))
 	}
 	cmd.Env = append(cmd.Env, "LAUNCHER_TEST_RANK=1")
+
+	// Keep the input open. MPICH's mpiexec dies of SIGPIPE if it forwards its end after the ranks have exited.
+	_, err := cmd.StdinPipe()
+	require.NoError(t, err)
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s", out)
 
