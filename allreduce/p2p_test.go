@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -323,15 +324,25 @@ func checkIndependentPatterns(ctx context.Context, t *testing.T, g *allreduce.Gr
 func TestP2PAllocations(t *testing.T) {
 	testenv.Long(t)
 	const (
-		warmUps = 100 // a new group finishes some handshakes in the background
-		runs    = 500
-		calls   = warmUps + 1 + runs // AllocsPerRun has one more warm-up
+		runs  = 500
+		calls = 2 * runs // AllocsPerRun warms up, while the new group finishes its handshakes
+
+		// While messages are pending, each rank's watchdog makes seven allocations four times a second.
+		watchdogAllocsPerSecond = 2 * 7 * 4
 	)
-	steadyAllocs := func(roundTrip func()) float64 {
-		for range warmUps {
-			roundTrip()
-		}
-		return testing.AllocsPerRun(runs, roundTrip)
+	steadyAllocs := func(roundTrip func()) int {
+		var elapsed time.Duration
+		total := testing.AllocsPerRun(1, func() {
+			start := time.Now()
+			for range runs {
+				roundTrip()
+			}
+			elapsed = time.Since(start)
+		})
+
+		// Rounding to the nearest integer tolerates an error of that estimate in both directions.
+		own := max(0, total-watchdogAllocsPerSecond*elapsed.Seconds())
+		return int(math.Round(own / runs))
 	}
 
 	for name, driver := range sorted(drivers()) {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	gotrace "runtime/trace"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -99,12 +100,16 @@ func TestExecutionTrace(t *testing.T) {
 }
 
 func TestRecordingDoesNotAllocate(t *testing.T) {
-	r := newRank(t).start()
-	assert.Zero(t, testing.AllocsPerRun(10, func() {
-		r.run(large, 1)
-		r.run(small, 1)
-		r.send(1)
-	}))
+	synctest.Test(t, func(t *testing.T) {
+		r := newRank(t).start()
+		synctest.Wait() // the background tasks allocate as they start
+
+		assert.Zero(t, testing.AllocsPerRun(1000, func() {
+			r.run(large, 1)
+			r.run(small, 1)
+			r.send(1)
+		}))
+	})
 }
 
 func TestRunningOperations(t *testing.T) {
