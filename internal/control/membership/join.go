@@ -162,8 +162,8 @@ type applicant struct {
 	// Only standBy uses these fields.
 	prepared      bool
 	finishedSince time.Time // when it first saw that the run had finished
-	failingSince  time.Time // since when it has been unable to reach the members of the same record
-	failingRecord uint64    // the ID of that record
+	failingSince  time.Time // since when it has been unable to reach the members; see noteUnreachable
+	failingRecord uint64    // the ID of the record at the latest failure
 
 	// The node's lock guards these fields.
 	sawGroupAt time.Time // the last time that a group was running; zero if there was none
@@ -283,14 +283,17 @@ func (a *applicant) getReady(ctx context.Context, r *Record) (ready bool, err er
 // noteUnreachable handles the failure to reach a group that seems healthy. It waits for as long as the
 // members would need to detect a failure of their own. The caller holds the node's lock.
 func (a *applicant) noteUnreachable(r *Record, probeErr error) error {
-	// After overlapping faults, the members may need several records to exclude all silent hosts. The
-	// wait begins again with each.
 	now := a.sys.now()
-	if a.failingSince.IsZero() || a.failingRecord != r.ID {
+	switch {
+	case a.failingSince.IsZero():
 		a.failingSince = now
-		a.failingRecord = r.ID
 		a.family.log.Warn("cannot reach the running group; retrying", "rank", a.m.self.LaunchRank, "cause", probeErr)
+	case a.failingRecord != r.ID && !auth.IsRejection(probeErr):
+		// After overlapping faults, the members may need several records to exclude all silent hosts. The
+		// wait begins again with each. No record cures the wrong credentials, however.
+		a.failingSince = now
 	}
+	a.failingRecord = r.ID
 
 	// A spare outlasts an outage, but not the wrong credentials.
 	failing := now.Sub(a.failingSince)
