@@ -3,7 +3,9 @@ package rendezvous
 import (
 	"context"
 	"io"
+	"maps"
 	"net"
+	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -80,16 +82,32 @@ func TestResponseBeforeCloseIsDelivered(t *testing.T) {
 // A watcher can see a write and close the server before the writer's session has answered it.
 func TestCloseKeepsAnswerToAppliedWrite(t *testing.T) {
 	server, _ := serveTest(t, ServerConfig{})
-	sess := &session{server: server, out: make(chan response, 1)}
-	require.NoError(t, server.Close())
+	writer := dialTest(t, server.Addr(), "")
+	writer.mu.Lock()
+	link := writer.link
+	writer.mu.Unlock()
+	server.mu.Lock()
+	sess := slices.Collect(maps.Values(server.sessions))[0]
+	server.mu.Unlock()
+	watcher := dialTest(t, server.Addr(), "")
 
-	sess.reply(frame{id: 1}, errShutdown)
-	assert.Empty(t, sess.out, "answers to a write that missed the table")
-	sess.handleRevoke(frame{id: 2, lease: 1})
-	require.Empty(t, sess.out, "answers to a revocation that missed the table")
+	// Take the steps of session.handle, with the shutdown between the write and its answer.
+	write := link.newStream()
+	sess.mu.Lock()
+	_, err := server.table.txn("", nil, []Op{Put("key", nil, 0)})
+	puts := countPutsUntilLost(t, watcher, func() { server.shutdown() })
+	assert.Equal(t, 1, puts)
+	sess.reply(frame{id: write.id, op: opOK, number: txnApplied}, err)
 
-	sess.reply(frame{id: 3, op: opOK, number: txnApplied}, nil)
-	assert.Len(t, sess.out, 1, "answers to an applied write")
+	// A request that has missed the table must not be confirmed.
+	revocation := link.newStream()
+	sess.handleRevoke(frame{id: revocation.id, lease: 1})
+	sess.mu.Unlock()
+
+	_, err = link.receive(t.Context(), write)
+	assert.NoError(t, err)
+	_, err = link.receive(t.Context(), revocation)
+	assert.ErrorIs(t, err, errRetry)
 }
 
 // closeTimeout must bound all of Close, not its write and its read separately.
