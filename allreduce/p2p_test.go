@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -324,25 +323,24 @@ func checkIndependentPatterns(ctx context.Context, t *testing.T, g *allreduce.Gr
 func TestP2PAllocations(t *testing.T) {
 	testenv.Long(t)
 	const (
-		runs  = 500
-		calls = 2 * runs // AllocsPerRun warms up, while the new group finishes its handshakes
-
-		// While messages are pending, each rank's watchdog makes seven allocations four times a second.
-		watchdogAllocsPerSecond = 2 * 7 * 4
+		warmUps = 100 // a new group finishes some handshakes in the background
+		windows = 50
+		runs    = 9
+		calls   = warmUps + windows*(1+runs) // AllocsPerRun has one more warm-up
 	)
-	steadyAllocs := func(roundTrip func()) int {
-		var elapsed time.Duration
-		total := testing.AllocsPerRun(1, func() {
-			start := time.Now()
-			for range runs {
-				roundTrip()
-			}
-			elapsed = time.Since(start)
-		})
 
-		// Rounding to the nearest integer tolerates an error of that estimate in both directions.
-		own := max(0, total-watchdogAllocsPerSecond*elapsed.Seconds())
-		return int(math.Round(own / runs))
+	// The watchdog allocates whenever it finds a pending message, a few times per second. An allocation per
+	// call shows in every window, so only the best one counts.
+	steadyAllocs := func(roundTrip func()) float64 {
+		for range warmUps {
+			roundTrip()
+		}
+
+		var counts [windows]float64
+		for i := range counts {
+			counts[i] = testing.AllocsPerRun(runs, roundTrip)
+		}
+		return slices.Min(counts[:])
 	}
 
 	for name, driver := range sorted(drivers()) {
