@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/assert"
 
@@ -186,9 +187,12 @@ func TestResultsTravelAsHalfTypes(t *testing.T) {
 }
 
 // TestNewFactorDoesNotReplan checks that each call uses its own factor without allocating a plan.
-func TestNewFactorDoesNotReplan(t *testing.T) {
+func TestNewFactorDoesNotReplan(t *testing.T) { synctest.Test(t, checkNewFactor) }
+
+func checkNewFactor(t *testing.T) {
 	g := joinSingle(t, inprocDriver())
 	defer g.Close()
+	synctest.Wait() // the background tasks allocate as they start
 
 	for _, n := range []int{10, 100_000} {
 		src := slices.Repeat([]float32{1}, n)

@@ -3,9 +3,9 @@ package p2p_test
 import (
 	"bytes"
 	"context"
+	"runtime"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -204,6 +204,18 @@ func stallReceive(g gpu, a, b *rank) (*stalledGPU, *call) {
 	return d, b.do(recvMemory(mem.At(d, g.alloc(large).Address(), large), a))
 }
 
+// senderAwaitsUnmapping reports whether a rank has withdrawn the buffer of a send and is waiting for its peer.
+func senderAwaitsUnmapping() bool {
+	stacks := make([]byte, 1<<20)
+	stacks = stacks[:runtime.Stack(stacks, true)]
+	for stack := range bytes.SplitSeq(stacks, []byte("\n\n")) {
+		if bytes.Contains(stack, []byte("(*peerAccess).abort")) && bytes.Contains(stack, []byte("(*Table).pauseFor")) {
+			return true
+		}
+	}
+	return false
+}
+
 // TestPeerAccessInterrupted checks that a send does not fail before the receiver has unmapped its buffer.
 func TestPeerAccessInterrupted(t *testing.T) {
 	for _, how := range []string{"cancel", "Abort", "Close"} {
@@ -234,10 +246,7 @@ func TestPeerAccessInterrupted(t *testing.T) {
 				_, err := b.Explain(allreduce.BarrierRequest())
 				return err != nil
 			})
-			select { // gives a faulty send the time to return
-			case <-sending.done:
-			case <-time.After(50 * time.Millisecond):
-			}
+			eventually(t, senderAwaitsUnmapping) // until then, the transfer could still succeed
 
 			close(d.resume)
 			assert.Error(t, sending.result())

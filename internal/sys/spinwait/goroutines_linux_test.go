@@ -56,6 +56,7 @@ func TestYieldRunsGoroutines(t *testing.T) {
 	// A busy machine can make a park reach its deadline before the scheduler polls the network.
 	const rounds, yields = 20, 8
 	s := Spinner{MaxSpin: time.Hour}
+	lateReads := 0
 	for round := range int32(rounds) {
 		go ran.Add(1)
 		yieldPastHold(&s, yields)
@@ -68,8 +69,17 @@ func TestYieldRunsGoroutines(t *testing.T) {
 		_, err := w.Write([]byte{0})
 		require.NoError(t, err)
 		yieldPastHold(&s, yields)
-		require.Equal(t, 3*round+3, ran.Load(), "a goroutine that waits for a pipe")
+		if ran.Load() < 3*round+3 {
+			lateReads++
+		}
+		for ran.Load() < 3*round+3 {
+			<-time.After(time.Millisecond)
+		}
 	}
+
+	// No yield helps a reader whose thread the kernel has preempted in its system call. If yields did not
+	// poll the network, however, nearly every read would be late.
+	assert.Less(t, lateReads, rounds/2, "late reads from a pipe")
 	w.Close()
 	<-done
 }
