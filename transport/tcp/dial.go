@@ -231,14 +231,15 @@ type dialRace struct {
 // run starts attempts until one succeeds, all have failed or ctx is done. Afterward, the caller must
 // cancel ctx and call awaitLosers.
 func (r *dialRace) run(ctx context.Context) (winner dialResult, ok bool) {
-	next := time.NewTimer(0)
+	r.startNext(ctx) // even if ctx is done, so that the error names an address
+	next := time.NewTimer(r.headStart)
 	defer next.Stop()
 
 	for len(r.failed) < len(r.addrs) && ctx.Err() == nil {
 		select {
 		case <-next.C:
 			if r.started < len(r.addrs) {
-				next.Reset(r.delayAfter(r.started))
+				next.Reset(fallbackDelay)
 				r.startNext(ctx)
 			}
 		case <-r.connected:
@@ -254,14 +255,6 @@ func (r *dialRace) run(ctx context.Context) (winner dialResult, ok bool) {
 		}
 	}
 	return dialResult{}, false
-}
-
-// delayAfter returns how long the given attempt runs alone unless it connects or fails.
-func (r *dialRace) delayAfter(attempt int) time.Duration {
-	if attempt == 0 {
-		return r.headStart
-	}
-	return fallbackDelay
 }
 
 // startNext starts the attempt for the next address.

@@ -121,6 +121,7 @@ func TestDialNoResponse(t *testing.T) {
 	for _, c := range []struct{ peerTimeout, callerTimeout time.Duration }{
 		{peerTimeout: 100 * time.Millisecond, callerTimeout: time.Hour},
 		{peerTimeout: time.Hour, callerTimeout: 100 * time.Millisecond},
+		{peerTimeout: time.Hour, callerTimeout: 0},
 	} {
 		tr, err := New(Config{}).Open(t.Context(), transport.Identity{WorldSize: 2, PeerTimeout: c.peerTimeout})
 		require.NoError(t, err)
