@@ -330,7 +330,7 @@ func TestP2PAllocations(t *testing.T) {
 	)
 
 	// The watchdog allocates whenever it finds a pending message, a few times per second. An allocation per
-	// call shows in every window, so only the best one counts.
+	// call appears in every window, so use the minimum.
 	steadyAllocs := func(roundTrip func()) float64 {
 		for range warmUps {
 			roundTrip()

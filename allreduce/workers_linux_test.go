@@ -3,7 +3,6 @@ package allreduce_test
 import (
 	"context"
 	"fmt"
-	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -54,9 +53,7 @@ func (t spareCPUTransport) SetHost(h transport.Host) {
 
 // hasWorkers reports whether a transport of this process has started a worker.
 func hasWorkers() bool {
-	stacks := make([]byte, 4<<20)
-	stacks = stacks[:runtime.Stack(stacks, true)]
-	return strings.Contains(string(stacks), "stream.(*Transport).work(")
+	return strings.Contains(leak.Stacks(), "stream.(*Transport).work(")
 }
 
 // assertWorkers checks whether a worker has been started. Its stack shows that only once it has run, and the caller

@@ -86,12 +86,13 @@ func TestCloseKeepsAnswerToAppliedWrite(t *testing.T) {
 	writer.mu.Lock()
 	link := writer.link
 	writer.mu.Unlock()
+
 	server.mu.Lock()
 	sess := slices.Collect(maps.Values(server.sessions))[0]
 	server.mu.Unlock()
 	watcher := dialTest(t, server.Addr(), "")
 
-	// Take the steps of session.handle, with the shutdown between the write and its answer.
+	// Simulate session.handle, and shut down the server between the write and its response.
 	write := link.newStream()
 	sess.mu.Lock()
 	_, err := server.table.txn("", nil, []Op{Put("key", nil, 0)})
@@ -99,7 +100,7 @@ func TestCloseKeepsAnswerToAppliedWrite(t *testing.T) {
 	assert.Equal(t, 1, puts)
 	sess.reply(frame{id: write.id, op: opOK, number: txnApplied}, err)
 
-	// A request that has missed the table must not be confirmed.
+	// A request that arrives after the table has closed must not be acknowledged.
 	revocation := link.newStream()
 	sess.handleRevoke(frame{id: revocation.id, lease: 1})
 	sess.mu.Unlock()

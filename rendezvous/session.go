@@ -381,9 +381,10 @@ func (s *session) leaseEnded(id LeaseID) {
 }
 
 // reply sends success if err is nil, and otherwise err, an error from the table, under the same ID. It
-// sends nothing for errShutdown, which opClosed reports. A request that the table has executed is answered
-// even if the server has begun to close since, perhaps in reaction to that request. A durable server
-// disconnects at once, however, and its clients repeat their requests after the restart.
+// sends nothing for errShutdown, which opClosed reports.
+//
+// An executed request is answered even while the server is closing. The exception is a durable server,
+// which disconnects immediately; its clients retry after the restart.
 func (s *session) reply(success frame, err error) {
 	switch {
 	case err == nil:

@@ -231,7 +231,8 @@ type dialRace struct {
 // run starts attempts until one succeeds, all have failed or ctx is done. Afterward, the caller must
 // cancel ctx and call awaitLosers.
 func (r *dialRace) run(ctx context.Context) (winner dialResult, ok bool) {
-	r.startNext(ctx) // even if ctx is done, so that the error names an address
+	// Start the first attempt even if ctx is done, so that the error includes an address.
+	r.startNext(ctx)
 	next := time.NewTimer(r.headStart)
 	defer next.Stop()
 

@@ -146,9 +146,7 @@ func (e *end) finish(t *testing.T, progressed func(completed int)) (first error)
 
 // countWorkers returns the number of workers in this process.
 func countWorkers() int {
-	stacks := make([]byte, 1<<20)
-	stacks = stacks[:runtime.Stack(stacks, true)]
-	return strings.Count(string(stacks), "(*Transport).work(")
+	return strings.Count(leak.Stacks(), "(*Transport).work(")
 }
 
 // TestWorkers checks that large messages, and only those, start workers.

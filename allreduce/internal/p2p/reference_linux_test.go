@@ -3,7 +3,7 @@ package p2p_test
 import (
 	"bytes"
 	"context"
-	"runtime"
+	"strings"
 	"sync/atomic"
 	"testing"
 
@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/internal/test/reducetest"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
@@ -206,10 +207,8 @@ func stallReceive(g gpu, a, b *rank) (*stalledGPU, *call) {
 
 // senderAwaitsUnmapping reports whether a rank has withdrawn the buffer of a send and is waiting for its peer.
 func senderAwaitsUnmapping() bool {
-	stacks := make([]byte, 1<<20)
-	stacks = stacks[:runtime.Stack(stacks, true)]
-	for stack := range bytes.SplitSeq(stacks, []byte("\n\n")) {
-		if bytes.Contains(stack, []byte("(*peerAccess).abort")) && bytes.Contains(stack, []byte("(*Table).pauseFor")) {
+	for stack := range strings.SplitSeq(leak.Stacks(), "\n\n") {
+		if strings.Contains(stack, "(*peerAccess).abort") && strings.Contains(stack, "(*Table).pauseFor") {
 			return true
 		}
 	}

@@ -39,7 +39,7 @@ func launchRanks(t *testing.T, launcher ...string) string {
 	}
 	cmd.Env = append(cmd.Env, "LAUNCHER_TEST_RANK=1")
 
-	// Keep the input open. MPICH's mpiexec dies of SIGPIPE if it forwards its end after the ranks have exited.
+	// Keep stdin open. MPICH's mpiexec gets SIGPIPE if it forwards EOF after the ranks have exited.
 	_, err := cmd.StdinPipe()
 	require.NoError(t, err)
 	out, err := cmd.CombinedOutput()

@@ -289,8 +289,8 @@ func (a *applicant) noteUnreachable(r *Record, probeErr error) error {
 		a.failingSince = now
 		a.family.log.Warn("cannot reach the running group; retrying", "rank", a.m.self.LaunchRank, "cause", probeErr)
 	case a.failingRecord != r.ID && !auth.IsRejection(probeErr):
-		// After overlapping faults, the members may need several records to exclude all silent hosts. The
-		// wait begins again with each. No record cures the wrong credentials, however.
+		// After overlapping faults, the members may need several records to exclude all silent hosts. Each
+		// new record therefore restarts the timeout, unless authentication has failed.
 		a.failingSince = now
 	}
 	a.failingRecord = r.ID

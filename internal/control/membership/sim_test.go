@@ -615,7 +615,7 @@ func (s *simulation) runSingleFault() {
 	if isWaiting := len(s.latest().members) < s.minSize; isWaiting && !s.overlapping && !s.store.lost && s.chance(8) {
 		waiting := s.latest()
 		tooFew := s.tooFew
-		s.runFor(simJoinTimeout + simTimeout/10) // Change may have just begun, and takes a moment to return
+		s.runFor(simJoinTimeout + simTimeout/10) // Change returns shortly after its deadline
 		s.check(s.tooFew > tooFew || s.latest() != waiting || s.store.lost, "Change waits for replacements forever")
 	}
 	s.recover()

@@ -77,8 +77,8 @@ func TestYieldRunsGoroutines(t *testing.T) {
 		}
 	}
 
-	// No yield helps a reader whose thread the kernel has preempted in its system call. If yields did not
-	// poll the network, however, nearly every read would be late.
+	// A read can be late because the kernel has preempted the reader's thread. If yields did not poll
+	// the network, nearly every read would be late.
 	assert.Less(t, lateReads, rounds/2, "late reads from a pipe")
 	w.Close()
 	<-done

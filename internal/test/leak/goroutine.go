@@ -17,7 +17,7 @@ var permanentFuncs = []string{
 
 // addGoroutines adds all goroutines except the permanent ones to s.
 func addGoroutines(s snapshot) {
-	for _, stack := range strings.Split(stacks(), "\n\n") {
+	for _, stack := range strings.Split(Stacks(), "\n\n") {
 		// The first line has the form "goroutine 18 [chan receive, 2 minutes]:".
 		id, frames, ok := strings.Cut(stack, " [")
 		if ok && !permanent(frames) {
@@ -35,8 +35,8 @@ func permanent(frames string) bool {
 	return false
 }
 
-// stacks returns the stacks of all goroutines.
-func stacks() string {
+// Stacks returns the stacks of all goroutines.
+func Stacks() string {
 	for size := 64 << 10; ; size *= 2 {
 		buf := make([]byte, size)
 		n := runtime.Stack(buf, true)
