@@ -24,3 +24,20 @@ func (r *Request) Check(maxMessage int, registered bool) error {
 	}
 	return nil
 }
+
+// Matches reports whether a send may be delivered to a receive. Each send takes the oldest receive that it matches.
+// Only Seq and Ahead matter, and Seq wraps around.
+//
+// Requests with the same Seq always match. Otherwise, the side with the later Seq can still post a partner for the
+// earlier request only if it is ahead. If it is not, the two match, so that the receiver sees the difference
+// instead of waiting. Without Ahead, requests therefore match in posting order.
+func Matches(send, recv *Request) bool {
+	switch lead := int32(send.Seq - recv.Seq); {
+	case lead > 0:
+		return !send.Ahead
+	case lead < 0:
+		return !recv.Ahead
+	default:
+		return true
+	}
+}

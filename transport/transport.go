@@ -184,9 +184,12 @@ type Request struct {
 	// The buffer is bytes [Off, Off+Len) of Region. Region may be nil if Len is 0.
 	Region   MemoryRegion
 	Off, Len int
-	// Seq and Tag are opaque values that a send delivers to the Completion of the matching receive.
-	// They do not affect matching and are ignored in a receive request.
+	// Seq and Tag are values that a send delivers to the Completion of the matching receive. Tag is ignored
+	// in a receive. Seq affects matching only together with Ahead.
 	Seq, Tag uint32
+	// Ahead marks a request that requests with an earlier Seq may still follow, in the same direction of the
+	// connection. It must not delay them; see [Matches]. It requires Caps.Overlaps.
+	Ahead bool
 	// ID is returned unchanged in the Completion.
 	ID uint64
 }
@@ -236,6 +239,9 @@ type Caps struct {
 	// PinsMemory is true if Register pins pages, which takes time per page and counts against
 	// RLIMIT_MEMLOCK. Otherwise registration is nearly free.
 	PinsMemory bool
+	// Overlaps is true if the transport supports Request.Ahead. Otherwise the started collectives that use
+	// it run one at a time.
+	Overlaps bool
 	// MaxMessage is the largest Len in bytes.
 	MaxMessage int
 	// QueueDepth is the maximum number of outstanding sends, and separately of receives, per Conn.
