@@ -37,6 +37,7 @@ type conn struct {
 	rail     *rail
 	cq       *sharedCQ
 	qp       *ibv.QP
+	queues   workQueues // of qp
 	recvBufs recvBuffers
 
 	established bool  // both QPs are connected
@@ -58,6 +59,12 @@ type conn struct {
 	// Scratch space for the next batch of WRs.
 	wrs        [maxBatch]ibv.WR
 	inlineData [maxBatch][messageSize]byte // inlineData[i] is the encoded message of wrs[i]
+}
+
+// workQueues is all that the credit protocol needs of a QP. Tests substitute a model that runs in virtual time.
+type workQueues interface {
+	PostSend(wrs []ibv.WR) error
+	PostRecv(id uint64, address uintptr, size int, lkey uint32, n int) error
 }
 
 // newConn starts QP setup over control and takes ownership of it. Setup finishes during later
@@ -228,6 +235,7 @@ func (c *conn) destroyQP() {
 	if c.qp != nil {
 		c.qp.Close()
 		c.qp = nil
+		c.queues = nil
 		c.cq.free++
 	}
 	c.recvBufs.close()

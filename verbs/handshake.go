@@ -199,6 +199,7 @@ func (c *conn) createQP(railIndex int) error {
 	if err != nil {
 		return c.t.addMemlockHint(err, unknownSize)
 	}
+	c.queues = c.qp
 	c.cq.free-- // together with c.qp, because destroyQP returns the place only if there is a QP
 
 	if c.qp.MaxInline < messageSize {

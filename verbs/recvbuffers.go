@@ -50,7 +50,7 @@ func (rb *recvBuffers) open(c *conn, pd *ibv.PD) error {
 func (rb *recvBuffers) post(c *conn, slot, count int) error {
 	firstID := c.requestID(wrRecv, slot)
 	address := rb.block.Memory().Address() + uintptr(slot*messageSize)
-	return c.qp.PostRecv(firstID, address, messageSize, rb.mr.LKey, count)
+	return c.queues.PostRecv(firstID, address, messageSize, rb.mr.LKey, count)
 }
 
 // take marks a slot as consumed and returns its message, which is valid until the slot is reposted.

@@ -132,7 +132,7 @@ func (c *conn) countSignaledWR() {
 
 // postWRs posts c.wrs[:n] to the QP.
 func (c *conn) postWRs(n int) {
-	if err := c.qp.PostSend(c.wrs[:n]); err != nil {
+	if err := c.queues.PostSend(c.wrs[:n]); err != nil {
 		c.fail("post", fmt.Errorf("%w: %w", transport.ErrPeerLost, err))
 	}
 	c.t.armWatchdog()

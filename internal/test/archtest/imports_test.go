@@ -298,7 +298,7 @@ var allowedTestImports = map[string][]string{
 	"transport/tcp":              {"mem", "internal/net/auth", "internal/net/wire"},
 	"transport/transporttest":    {"transport/inproc"},
 	"internal/test/e2e/status":   {"allreduce", "observe", "reduce", "internal/diagnose"},
-	"verbs":                      {"transport/tcp"},
+	"verbs":                      {"allreduce", "rendezvous", "transport/inproc", "transport/tcp"},
 
 	"pipeline/internal/intranode": {"internal/plan/schedule", "transport/inproc"},
 	"pipeline/internal/steps":     {"internal/plan/schedule", "transport/inproc"},
