@@ -4,6 +4,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/ringo-ccl/ringo/internal/sys/fifo"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -17,7 +18,7 @@ type completion struct {
 // completions is a Transport's completion queue. Any rank may push; only the owner takes.
 type completions struct {
 	mu    sync.Mutex
-	queue ring[completion]
+	queue fifo.Queue[completion]
 	ready atomic.Int64  // queue length, readable without mu
 	wake  chan struct{} // capacity 1; wakes Wait
 }
@@ -25,8 +26,8 @@ type completions struct {
 // push queues done and wakes the owner.
 func (c *completions) push(done completion) {
 	c.mu.Lock()
-	c.queue.push(done)
-	c.ready.Store(int64(c.queue.len()))
+	*c.queue.Push() = done
+	c.ready.Store(int64(c.queue.Len()))
 	c.mu.Unlock()
 
 	c.signal()
@@ -50,12 +51,12 @@ func (c *completions) take(done []transport.Completion) int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	n := min(len(done), c.queue.len())
+	n := min(len(done), c.queue.Len())
 	for i := range n {
-		oldest := c.queue.pop()
+		oldest := c.queue.Take(0)
 		oldest.conn.outstanding[oldest.opKind]--
 		done[i] = oldest.Completion
 	}
-	c.ready.Store(int64(c.queue.len()))
+	c.ready.Store(int64(c.queue.Len()))
 	return n
 }

@@ -49,7 +49,7 @@ func (c *Conn) post(kind opKind, req transport.Request) error {
 	if network.modeled() {
 		now = time.Now()
 	}
-	posted := request{buf: buf, region: reg, id: req.ID, seq: req.Seq, tag: req.Tag}
+	posted := request{Request: req, buf: buf, region: reg}
 	dir := c.link.direction(c.side, kind)
 	delayed, broke, err := dir.post(kind, posted, now)
 	if err != nil {

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/sys/fifo"
 	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
@@ -12,16 +13,18 @@ import (
 
 // request is a posted send or receive.
 type request struct {
-	buf      []byte
-	region   *region // nil for an empty request without a region
-	id       uint64
-	seq, tag uint32
-	arrival  time.Time // set for sends on a modeled network
+	transport.Request
+	buf     []byte
+	region  *region   // nil for an empty request without a region
+	arrival time.Time // set for sends on a modeled network
 }
+
+// pair is a send and the receive that it has matched, by opKind.
+type pair [2]request
 
 // direction is one direction of a link. It matches one end's sends with the other end's receives.
 //
-//	open ----- match: truncation or memory fault -----> failed
+//	open --- deliver: truncation or memory fault -----> failed
 //	     ----- fail: called by link.fail -------------->
 //
 // Either rank may make the transition, which completes all queued requests. A failed direction
@@ -30,15 +33,16 @@ type direction struct {
 	cfg  *Config
 	ends [2]*Conn // by opKind: the sender and the receiver
 
-	mu     sync.Mutex       // guards the fields below; held during the copy
-	queues [2]ring[request] // by opKind
-	errs   [2]error         // by opKind; both are set once the direction has failed
+	mu     sync.Mutex             // guards the fields below; held during the copy
+	queues [2]fifo.Queue[request] // by opKind: the unmatched requests
+	pairs  fifo.Queue[pair]       // in order of arrival
+	errs   [2]error               // by opKind; both are set once the direction has failed
 }
 
 // post queues req and matches requests. now is zero unless the network is modeled.
 //
 // delayed reports whether a matched pair is waiting for its modeled arrival time, and broke is the
-// result of match. If the direction had failed before, post queues nothing and returns the error.
+// result of deliver. If the direction had failed before, post queues nothing and returns the error.
 func (d *direction) post(kind opKind, req request, now time.Time) (delayed, broke bool, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -52,11 +56,40 @@ func (d *direction) post(kind opKind, req request, now time.Time) (delayed, brok
 	if req.region != nil {
 		req.region.users.Add(1) // until finish
 	}
-	d.queues[kind].push(req)
+	d.enqueue(kind, req)
 
-	broke = d.match(now)
-	delayed = d.paired() // match leaves a pair only if its message has not arrived
+	broke = d.deliver(now)
+	delayed = d.pairs.Len() > 0 // deliver leaves a pair only if its message has not arrived
 	return delayed, broke, nil
+}
+
+// enqueue pairs req with the oldest request of the other end that it matches, or else queues it. The
+// caller holds d.mu.
+func (d *direction) enqueue(kind opKind, req request) {
+	other := 1 - kind
+	var p pair
+	p[kind] = req
+	for i, candidate := range d.queues[other].All() {
+		p[other] = candidate
+		if transport.Matches(&p[opSend].Request, &p[opRecv].Request) {
+			d.queues[other].Remove(i)
+			d.schedule(p)
+			return
+		}
+	}
+	*d.queues[kind].Push() = req
+}
+
+// schedule inserts p into d.pairs, after those that arrive no later. The caller holds d.mu.
+func (d *direction) schedule(p pair) {
+	d.pairs.Push()
+	pairs := d.pairs.All()
+	i := len(pairs) - 1
+	for i > 0 && pairs[i-1][opSend].arrival.After(p[opSend].arrival) {
+		pairs[i] = pairs[i-1]
+		i--
+	}
+	pairs[i] = p
 }
 
 // transmit schedules the transmission of n bytes and returns their arrival time, by the formula in
@@ -73,24 +106,24 @@ func (d *direction) transmit(n int, now time.Time) time.Time {
 	return sender.busyUntil.Add(d.cfg.Latency)
 }
 
-// advance locks d and calls match.
+// advance locks d and calls deliver.
 func (d *direction) advance(now time.Time) (broke bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.match(now)
+	return d.deliver(now)
 }
 
-// match copies each send that has arrived into its receive. The caller holds d.mu.
+// deliver copies each send that has arrived into its receive. The caller holds d.mu.
 //
 // It reports whether a truncation or a memory fault broke the direction. The caller must then
 // release d.mu and fail the link, so that the opposite direction fails too.
-func (d *direction) match(now time.Time) (broke bool) {
-	for d.paired() {
-		if d.queues[opSend].front().arrival.After(now) {
-			break // still in transit, and later sends must not overtake it
+func (d *direction) deliver(now time.Time) (broke bool) {
+	for d.pairs.Len() > 0 {
+		if d.pairs.At(0)[opSend].arrival.After(now) {
+			break // still in transit
 		}
-		send := d.queues[opSend].pop()
-		recv := d.queues[opRecv].pop()
+		p := d.pairs.Take(0)
+		send, recv := p[opSend], p[opRecv]
 
 		if len(send.buf) > len(recv.buf) {
 			err := fmt.Errorf("%w: got %d bytes, want at most %d", transport.ErrTruncated, len(send.buf), len(recv.buf))
@@ -102,16 +135,11 @@ func (d *direction) match(now time.Time) (broke bool) {
 			return true
 		}
 
-		c := transport.Completion{Seq: send.seq, Tag: send.tag, N: len(send.buf)}
+		c := transport.Completion{Seq: send.Seq, Tag: send.Tag, N: len(send.buf)}
 		d.finish(opSend, send, c, nil)
 		d.finish(opRecv, recv, c, nil)
 	}
 	return false
-}
-
-// paired reports whether both a send and a receive are queued. The caller holds d.mu.
-func (d *direction) paired() bool {
-	return d.queues[opSend].len() > 0 && d.queues[opRecv].len() > 0
 }
 
 // finish queues the completion of req on the transport that posted it. The caller holds d.mu, which
@@ -123,7 +151,7 @@ func (d *direction) finish(kind opKind, req request, c transport.Completion, err
 	}
 
 	conn := d.ends[kind]
-	c.ID = req.id
+	c.ID = req.ID
 	c.Peer = conn.peer
 	if err != nil {
 		c.Err = opError(opNames[kind], conn.peer.Rank, err)
@@ -131,12 +159,12 @@ func (d *direction) finish(kind opKind, req request, c transport.Completion, err
 	conn.t.completions.push(completion{Completion: c, conn: conn, opKind: kind})
 }
 
-// failPair fails the direction with errs, starting with a pair that match has already dequeued. The
+// failPair fails the direction with errs, starting with a pair that deliver has already dequeued. The
 // caller holds d.mu.
 func (d *direction) failPair(send, recv request, errs [2]error) {
 	d.errs = errs
 
-	c := transport.Completion{Seq: send.seq, Tag: send.tag}
+	c := transport.Completion{Seq: send.Seq, Tag: send.Tag}
 	d.finish(opSend, send, c, errs[opSend])
 	d.finish(opRecv, recv, c, errs[opRecv])
 	d.drain()
@@ -156,22 +184,29 @@ func (d *direction) fail(senderErr, receiverErr error) {
 
 // drain completes all queued requests with the direction's errors. The caller holds d.mu.
 func (d *direction) drain() {
+	abort := func(kind opKind, req request) {
+		d.finish(kind, req, transport.Completion{Seq: req.Seq, Tag: req.Tag}, d.errs[kind])
+	}
+	for d.pairs.Len() > 0 {
+		p := d.pairs.Take(0)
+		abort(opSend, p[opSend])
+		abort(opRecv, p[opRecv])
+	}
 	for _, kind := range []opKind{opSend, opRecv} {
-		for d.queues[kind].len() > 0 {
-			req := d.queues[kind].pop()
-			d.finish(kind, req, transport.Completion{Seq: req.seq, Tag: req.tag}, d.errs[kind])
+		for d.queues[kind].Len() > 0 {
+			abort(kind, d.queues[kind].Take(0))
 		}
 	}
 }
 
-// nextArrival returns the arrival time of the oldest send, if its receive is posted.
+// nextArrival returns the earliest arrival time of a send whose receive is posted.
 func (d *direction) nextArrival() (at time.Time, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if !d.paired() {
+	if d.pairs.Len() == 0 {
 		return time.Time{}, false
 	}
-	return d.queues[opSend].front().arrival, true
+	return d.pairs.At(0)[opSend].arrival, true
 }
 
 // failed reports whether the direction has failed.

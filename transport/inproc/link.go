@@ -59,7 +59,7 @@ func (l *link) fail(side int, localErr, remoteErr error) {
 	}
 }
 
-// failTruncated fails both ends with ErrTruncated after match has broken one direction, even if the
+// failTruncated fails both ends with ErrTruncated after deliver has broken one direction, even if the
 // cause was a memory fault. That direction keeps its own errors.
 func (l *link) failTruncated() {
 	l.fail(0, transport.ErrTruncated, transport.ErrTruncated)

@@ -14,7 +14,7 @@ import (
 
 const (
 	driverName        = "inproc"
-	defaultQueueDepth = 64
+	defaultQueueDepth = 256
 	minQueueDepth     = 4 // required by the transport contract
 	maxMessage        = 1 << 30
 	noPeer            = -1 // OpError.Peer of an operation that involves no peer
@@ -28,7 +28,7 @@ type Config struct {
 	// they would share a NIC. Zero means unlimited.
 	Bandwidth float64
 	// QueueDepth is the maximum number of outstanding sends, and separately of receives, per Conn.
-	// The default is 64 and the minimum is 4.
+	// The default is 256 and the minimum is 4.
 	QueueDepth int
 }
 

@@ -47,6 +47,7 @@ func (t *Transport) Caps() transport.Caps {
 		Name:       driverName,
 		InProcess:  t.job.net == processNetwork, // other Networks may simulate separate hosts
 		Kinds:      []mem.Kind{mem.Host, mem.Pinned},
+		Overlaps:   true,
 		MaxMessage: maxMessage,
 		QueueDepth: t.job.net.cfg.QueueDepth,
 	}
