@@ -65,18 +65,14 @@ func (g *Group) do(ctx context.Context, r *Request) error {
 
 // A boundCall is a compiled call and the buffers it last ran on. It must not be copied.
 type boundCall struct {
-	compiled planner.CompiledCall
-	binding  buffers.Binding
-	dst, src uintptr // addresses of the buffers
+	compiled     planner.CompiledCall
+	binding      buffers.Binding
+	dst, src     uintptr // addresses of the buffers
+	keepsBinding bool    // after a run
 }
 
 // maxKeptBinding is the buffer size in bytes up to which binding is a measurable part of a call.
 const maxKeptBinding = 1 << 20
-
-func (b *boundCall) isSmall() bool {
-	job := &b.compiled.Job
-	return max(job.SourceLen, job.ResultLen) <= maxKeptBinding
-}
 
 // dispatch plans r, binds its buffers and runs it. The caller holds g.mu.
 func (g *Group) dispatch(ctx context.Context, r *Request) error {
@@ -116,10 +112,7 @@ func (g *Group) dispatch(ctx context.Context, r *Request) error {
 	}
 
 	err := g.runCollective(ctx, request, bound)
-
-	// A binding keeps the caller's memory reachable, so keep it only where that pays off.
-	worthKeeping := request.persistent != nil || (bound.isSmall() && !request.usesDevice())
-	if bound.binding.Temporary() || !worthKeeping {
+	if !bound.keepsBinding || bound.binding.Temporary() {
 		bound.binding.Release()
 	}
 	return err
@@ -128,7 +121,7 @@ func (g *Group) dispatch(ctx context.Context, r *Request) error {
 // bind checks the buffers and events of r, and sets them in the job of b.
 //
 // They need no new check while the binding is valid. The events of a persistent request never change, and any other
-// request with events is bound for one run only (see selectCall and dispatch).
+// request with events is bound for one run only (see also selectCall).
 func (g *Group) bind(b *boundCall, r *Request) error {
 	job := &b.compiled.Job
 	dst, src, err := r.checkBuffers(&job.Layout)
@@ -141,6 +134,10 @@ func (g *Group) bind(b *boundCall, r *Request) error {
 
 	job.WaitEvent = r.WaitEvent
 	job.DoneEvent = r.DoneEvent
+
+	// A binding keeps the caller's memory reachable, so keep it only where that pays off.
+	isSmall := max(job.SourceLen, job.ResultLen) <= maxKeptBinding
+	b.keepsBinding = r.persistent != nil || (isSmall && !r.usesDevice())
 	return nil
 }
 

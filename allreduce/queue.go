@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"sync"
-	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 	"github.com/ringo-ccl/ringo/internal/record"
@@ -24,7 +23,7 @@ import (
 // Group.mu is locked before the Tracker.
 type queue struct {
 	drain func()         // Group.drainQueue, stored so that starting it does not allocate
-	busy  atomic.Bool    // head is not nil
+	busy  lifecycle.Flag // head is not nil
 	tasks sync.WaitGroup // the worker, and the goroutines that abort the group for an expired context
 
 	// The Tracker's lock guards the following fields.

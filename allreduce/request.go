@@ -213,6 +213,10 @@ func (r *Request) checkBuffers(l *schedule.Layout) (dst, src mem.Memory, err err
 // checkEvents returns an error unless the events of r can be used with buffers on device, which is nil
 // for host memory.
 func (r *Request) checkEvents(device mem.Device) error {
+	if r.WaitEvent == nil && r.DoneEvent == nil {
+		return nil
+	}
+
 	for _, event := range [...]reduce.Event{r.WaitEvent, r.DoneEvent} {
 		if event == nil {
 			continue

@@ -30,7 +30,8 @@ type Operation struct {
 	resources Resources
 
 	err       error // constant once complete is set
-	complete  atomic.Bool
+	complete  Flag
+	reusable  bool // it is a run of a persistent request
 	collected atomic.Bool
 
 	// The channels are created on demand.
@@ -96,11 +97,13 @@ func (o *Operation) Complete() bool { return o.complete.Load() }
 // Collect returns the error of a complete operation, and allows its reuse. It needs no lock.
 func (o *Operation) Collect() error {
 	err := o.err
-	o.collected.Store(true)
+	if o.reusable {
+		o.collected.Store(true)
+	}
 	return err
 }
 
-// Reuse reports whether o has been collected since it began. It does so only once, and the caller may
+// Reuse reports whether o, a run of a persistent request, has been collected. It does so only once, and the caller may
 // then begin o again. It needs no lock.
 func (o *Operation) Reuse() bool { return o.collected.Swap(false) }
 

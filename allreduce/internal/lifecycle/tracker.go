@@ -34,6 +34,7 @@ func (t *Tracker) Begin(ctx context.Context, o *Operation, owner Owner, r Resour
 	o.ctx = ctx
 	o.owner = owner
 	o.resources = r
+	o.reusable = r.Runs != nil
 	o.done = nil
 	o.complete.Store(false)
 

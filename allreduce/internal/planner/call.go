@@ -31,7 +31,10 @@ type Call struct {
 
 // SameCounts is like slices.Equal, but distinguishes nil from empty.
 func SameCounts(a, b []int) bool {
-	return (a == nil) == (b == nil) && slices.Equal(a, b)
+	if a == nil {
+		return b == nil
+	}
+	return b != nil && slices.Equal(a, b)
 }
 
 // The parameters of 64-bit FNV.

@@ -120,7 +120,7 @@ var allowedImports = map[string][]string{
 		"pipeline", "internal/engine/job", "internal/engine/staging", "internal/sys/preempt", "internal/report/cause"},
 	"allreduce/internal/planner": {"allreduce/internal/errs", "mem", "reduce", "transport", "pipeline", "observe", "internal/record",
 		"internal/engine/job", "internal/plan/program", "internal/plan/schedule", "internal/plan/tuner", "internal/net/wire"},
-	"allreduce/internal/lifecycle": {"allreduce/internal/buffers", "internal/sys/ctxerr"},
+	"allreduce/internal/lifecycle": {"allreduce/internal/buffers", "internal/sys/ctxerr", "internal/sys/lane"},
 	"allreduce/internal/p2p": {"allreduce/internal/buffers", "allreduce/internal/health", "mem", "reduce", "transport", "internal/engine/ipc",
 		"internal/sys/safecopy", "internal/sys/spinwait", "internal/net/wire", "internal/engine/staging", "internal/record",
 		"observe", "allreduce/internal/errs", "allreduce/internal/lifecycle", "internal/sys/ctxerr", "internal/sys/runclock"},
