@@ -9,7 +9,8 @@
 //
 // Messages:
 //
-//  1. Order: on each Conn and in each direction, receives match sends in posting order.
+//  1. Order: on each Conn and in each direction, receives match sends in posting order, unless
+//     Request.Ahead is used.
 //  2. TagEcho: on both sides, a Completion has the ID of its request, the Peer of its Conn, and
 //     the Seq and Tag of the send.
 //  3. ZeroLength: a message may be empty, with or without a region. It is ordered like any other.
@@ -82,6 +83,20 @@
 //     they return false.
 //  33. Flush: once the Flush of a Flusher has returned nil, every completed send is delivered even if
 //     the sender dies. Flush succeeds after a peer that has received everything has closed.
-//  34. Memory: rules 1 to 5 hold for every kind of memory in Caps.Kinds. Register returns
+//
+// With Caps.Overlaps:
+//
+//  34. Ahead: each send takes the oldest receive that it [Matches]. An unmatched request with Ahead
+//     does not delay those with an earlier Seq. An unmatched send may delay those with a later Seq,
+//     and the failure of their receives. The sender must limit the bytes that it posts ahead of an
+//     earlier send, because the receiver may have to buffer them.
+//  35. AheadMismatch: requests with different Seq match if the later one is not Ahead, and rule 7
+//     also holds for a send that was passed.
+//  36. Overlap: however requests are interleaved, those with the same Seq match and complete in
+//     posting order.
+//
+// Memory kinds:
+//
+//  37. Memory: rules 1 to 5 hold for every kind of memory in Caps.Kinds. Register returns
 //     ErrNotSupported for other kinds.
 package transport

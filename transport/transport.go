@@ -106,8 +106,9 @@ type Transport interface {
 	Register(m mem.Memory) (MemoryRegion, error)
 
 	// Poll makes progress without blocking, stores up to len(done) completions in done and returns
-	// their number. Completions are in posting order for each connection and direction. An error
-	// from Poll concerns the whole transport; a failed request is reported in Completion.Err.
+	// their number. Completions are in posting order for each connection and direction; with
+	// Request.Ahead, only for each Seq. An error from Poll concerns the whole transport; a
+	// failed request is reported in Completion.Err.
 	Poll(done []Completion) (int, error)
 
 	// Wait blocks until a completion is available, Wake is called or ctx is done, in which case it
@@ -143,7 +144,7 @@ type Listener interface {
 }
 
 // Conn is a reliable, ordered, full-duplex connection between two ranks. In each direction,
-// receives match sends in posting order.
+// receives match sends in posting order, except as [Matches] says.
 type Conn interface {
 	// Peer returns the remote rank and the lane.
 	Peer() Peer

@@ -8,12 +8,13 @@ import (
 
 // operation tracks a posted request and its completion.
 type operation struct {
-	conn transport.Conn
-	rank *rank
-	kind string // "send" or "recv"
-	req  transport.Request
-	done bool
-	got  transport.Completion // valid once done
+	conn  transport.Conn
+	rank  *rank
+	kind  string // "send" or "recv"
+	req   transport.Request
+	done  bool
+	got   transport.Completion // valid once done
+	order int                  // position among the completions of the rank
 }
 
 func (op *operation) String() string {

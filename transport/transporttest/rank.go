@@ -11,15 +11,16 @@ import (
 // rank is a transport under test, with its requests and regions.
 type rank struct {
 	*fixture
-	number   int
-	tr       transport.Transport
-	listener transport.Listener    // nil before listen, or if a check has closed it
-	pending  map[uint64]*operation // outstanding, by ID
-	regions  []*region
-	posts    uint64 // attempts so far, from which request IDs are derived
-	closed   bool   // Close or Kill was called
-	killed   bool
-	scratch  [7]transport.Completion
+	number    int
+	tr        transport.Transport
+	listener  transport.Listener    // nil before listen, or if a check has closed it
+	pending   map[uint64]*operation // outstanding, by ID
+	regions   []*region
+	posts     uint64 // attempts so far, from which request IDs are derived
+	completed int    // requests so far
+	closed    bool   // Close or Kill was called
+	killed    bool
+	scratch   [7]transport.Completion
 }
 
 // listen returns the rank's listener, which it creates on first use.
@@ -82,6 +83,8 @@ func (r *rank) complete(c transport.Completion) {
 	delete(r.pending, c.ID)
 	op.done = true
 	op.got = c
+	op.order = r.completed
+	r.completed++
 	if c.Peer != op.conn.Peer() {
 		r.Errorf("%v: completed with peer %+v", op, c.Peer)
 	}

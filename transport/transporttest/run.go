@@ -105,6 +105,9 @@ var hostTests = []subtest{
 	{"SteadyStateAllocs", checkSteadyStateAllocs},
 	{"Immediate", checkImmediate},
 	{"Flush", checkFlush},
+	{"Ahead", checkAhead},
+	{"AheadMismatch", checkAheadMismatch},
+	{"Overlap", checkOverlap},
 }
 
 // kinds lists every mem.Kind.
@@ -143,7 +146,7 @@ func runAll(t *testing.T, cfg Config, kind mem.Kind, tests []subtest) {
 	}
 }
 
-// runMemory tests rule 34 (Memory): memoryTests pass if the transport supports kind, and otherwise
+// runMemory tests rule 37 (Memory): memoryTests pass if the transport supports kind, and otherwise
 // Register rejects it.
 func runMemory(t *testing.T, cfg Config, kind mem.Kind) {
 	m, free, err := cfg.Alloc(kind, 4096)

@@ -11,7 +11,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sort"
 
+	"github.com/ringo-ccl/ringo/internal/sys/fifo"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -27,6 +29,7 @@ const (
 type Transport struct {
 	transport.Transport
 	width func(rank int) int
+	depth int // Caps.QueueDepth
 
 	conns []*conn // by rank; set before Dial or Accept returns the connection
 	parts [32]transport.Completion
@@ -37,7 +40,7 @@ type Transport struct {
 // connections to one of the given number of ranks, which must compute the same. With a width of 1, that rank
 // need not use this package.
 func New(tr transport.Transport, l transport.Listener, ranks int, width func(rank int) int) (*Transport, transport.Listener) {
-	t := &Transport{Transport: tr, width: width, conns: make([]*conn, ranks)}
+	t := &Transport{Transport: tr, width: width, depth: tr.Caps().QueueDepth, conns: make([]*conn, ranks)}
 	return t, &listener{Listener: l, t: t, early: map[int][]transport.Conn{}}
 }
 
@@ -153,25 +156,44 @@ const (
 	receiving
 )
 
-// A queue holds the requests of one direction that have not completed. They complete in order, whatever the
-// order of their parts.
+// A queue holds the requests of one direction that have not completed.
 type queue struct {
-	requests          []request // by number, modulo the length
-	posted, completed uint64
+	fifo.Queue[request]
+	posted uint64
+	heldUp int // requests without outstanding parts
 }
 
-func (q *queue) at(number uint64) *request { return &q.requests[number%uint64(len(q.requests))] }
-
 type request struct {
+	number uint64
+	seq    uint32
+	ahead  bool
 	result transport.Completion // so far
 	parts  int                  // that are outstanding
 }
 
+// find returns the index of the request with the given number.
+func (q *queue) find(number uint64) int {
+	candidates := min(number-q.At(0).number, uint64(q.Len()))
+	return sort.Search(int(candidates), func(i int) bool { return q.At(i).number >= number })
+}
+
+// mayComplete reports whether the request at index i waits neither for a part nor for an older request.
+// Only Ahead lets requests complete out of order, whatever the order of their parts.
+func (q *queue) mayComplete(i int) bool {
+	r := q.At(i)
+	if r.parts > 0 {
+		return false
+	}
+	for j := range i {
+		if older := q.At(j); older.seq == r.seq || (!older.ahead && !r.ahead) {
+			return false
+		}
+	}
+	return true
+}
+
 func (t *Transport) newConn(first transport.Conn, further []transport.Conn) *conn {
 	c := &conn{t: t, lanes: append([]transport.Conn{first}, further...)}
-	for i := range c.queues {
-		c.queues[i].requests = make([]request, t.Caps().QueueDepth)
-	}
 	t.conns[first.Peer().Rank] = c
 	return c
 }
@@ -192,12 +214,11 @@ func (c *conn) post(direction uint64, postPart func(transport.Conn, transport.Re
 	if c.err != nil {
 		return c.err
 	}
-	if q.posted-q.completed == uint64(len(q.requests)) {
+	if q.Len() == c.t.depth {
 		return transport.ErrQueueFull
 	}
 
-	entry := q.at(q.posted)
-	*entry = request{result: transport.Completion{ID: r.ID, Peer: c.Peer()}}
+	entry := request{number: q.posted, seq: r.Seq, ahead: r.Ahead, result: transport.Completion{ID: r.ID, Peer: c.Peer()}}
 
 	parts := max(1, min(len(c.lanes), r.Len/minPart))
 	part := r
@@ -215,6 +236,7 @@ func (c *conn) post(direction uint64, postPart func(transport.Conn, transport.Re
 		entry.parts++
 		part.Off += part.Len
 	}
+	*q.Push() = entry
 	q.posted++
 	return nil
 }
@@ -222,21 +244,30 @@ func (c *conn) post(direction uint64, postPart func(transport.Conn, transport.Re
 // complete records the completion of a part, and completes the requests that it was holding up.
 func (c *conn) complete(part *transport.Completion) {
 	q := &c.queues[part.ID%2]
-	r := q.at(part.ID / 2)
+	i := q.find(part.ID / 2)
+	r := q.At(i)
 	r.parts--
 	r.result.Seq = part.Seq
 	r.result.Tag = part.Tag
 	r.result.N += part.N
 	r.result.Err = cmp.Or(r.result.Err, part.Err)
+	if r.parts > 0 {
+		return
+	}
 
-	for q.completed < q.posted && q.at(q.completed).parts == 0 {
-		result := q.at(q.completed).result
+	q.heldUp++
+	for q.heldUp > 0 && i < q.Len() {
+		if !q.mayComplete(i) {
+			i++
+			continue
+		}
+		result := q.Take(i).result
 		if result.Err != nil {
 			c.fail(result.Err)
 			result.Err = c.err
 		}
 		c.t.done.Add(result)
-		q.completed++
+		q.heldUp--
 	}
 }
 

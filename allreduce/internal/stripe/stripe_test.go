@@ -83,6 +83,24 @@ func TestOrder(t *testing.T) {
 	assert.Zero(t, in[off])
 }
 
+// TestAhead checks that requests pass those of a later Seq, but not those of their own.
+func TestAhead(t *testing.T) {
+	sender, receiver := connect(t)
+	const large = 30 * minPart
+	from, to := register(t, sender, make([]byte, large)), register(t, receiver, make([]byte, large))
+
+	require.NoError(t, receiver.PostRecv(transport.Request{Seq: 3, Ahead: true, ID: 3}))
+	require.NoError(t, sender.PostSend(transport.Request{Region: from, Len: large, Seq: 2, Ahead: true}))
+	require.NoError(t, sender.PostSend(transport.Request{Seq: 2, Ahead: true}))
+	require.NoError(t, sender.PostSend(transport.Request{Seq: 1}))
+	require.NoError(t, receiver.PostRecv(transport.Request{Seq: 1}))
+	assert.Equal(t, []transport.Completion{{Seq: 1}}, collect(t, sender, receiver, 1))
+
+	require.NoError(t, receiver.PostRecv(transport.Request{Region: to, Len: large, Seq: 2, ID: 1}))
+	require.NoError(t, receiver.PostRecv(transport.Request{Seq: 2, ID: 2}))
+	assert.Equal(t, []transport.Completion{{ID: 1, Seq: 2, N: large}, {ID: 2, Seq: 2}}, collect(t, sender, receiver, 2))
+}
+
 // TestLaneCloses checks that the loss of one lane fails all requests, with the same error.
 func TestLaneCloses(t *testing.T) {
 	sender, receiver := connect(t)

@@ -12,6 +12,7 @@ func TestFrameRoundTrip(t *testing.T) {
 	for _, f := range []Frame{
 		{Kind: Data, Job: 7, Seq: 1, Tag: 2, Len: 0},
 		{Kind: Data, Job: 7, Seq: 1<<32 - 1, Tag: 1<<32 - 1, Len: MaxPayload},
+		{Kind: Data, Ahead: true, Job: 7},
 		{Kind: Bye, Job: 7},
 		{Kind: Truncated, Job: 7, Tag: 9},
 	} {
@@ -89,8 +90,10 @@ func TestOpName(t *testing.T) {
 
 func FuzzParseFrame(f *testing.F) {
 	var b [FrameSize]byte
-	Frame{Kind: Data, Job: 7, Len: 5}.Put(b[:])
-	f.Add(b[:])
+	for _, ahead := range []bool{false, true} {
+		Frame{Kind: Data, Ahead: ahead, Job: 7, Len: 5}.Put(b[:])
+		f.Add(bytes.Clone(b[:]))
+	}
 	f.Fuzz(func(t *testing.T, in []byte) {
 		if len(in) < FrameSize {
 			return

@@ -43,6 +43,7 @@ type conn struct {
 	sent         int // bytes of the oldest send already written, including its header
 	written      int // bytes of the latest write that advanceSends has yet to add to sent
 	rx           receiver
+	unexpected   unexpectedQueue
 
 	link      Link // nil if the socket carries the messages or is closed
 	idlePolls uint // since the link last advanced
@@ -131,7 +132,7 @@ func (c *conn) openLink(nc net.Conn, dialer bool) error {
 }
 
 // busy reports whether c has an incomplete request.
-func (c *conn) busy() bool { return c.sends.n+c.recvs.n > 0 }
+func (c *conn) busy() bool { return c.sends.Len()+c.recvs.Len() > 0 }
 
 // released reports whether the socket has been closed.
 func (c *conn) released() bool { return c.fd < 0 }
@@ -142,15 +143,18 @@ func (c *conn) PostSend(r transport.Request) error { return c.post(&c.sends, "se
 
 func (c *conn) PostRecv(r transport.Request) error { return c.post(&c.recvs, "recv", r) }
 
-// post appends r to q, which is c.sends or c.recvs. It performs no I/O.
+// post appends r to q, which is c.sends or c.recvs. It performs no I/O, so that the requests that
+// are posted together share system calls.
 func (c *conn) post(q *queue, op string, r transport.Request) error {
 	c.t.mu.Lock()
 	defer c.t.mu.Unlock()
 
-	if c.err != nil {
+	// A graceful close does not take back the messages that preceded it.
+	hasUnexpected := q == &c.recvs && c.unexpected.arrived.Len() > 0
+	if c.err != nil && (!hasUnexpected || !errors.Is(c.err, transport.ErrPeerClosed)) {
 		return c.err
 	}
-	if q.n == queueDepth {
+	if q.Len() == queueDepth {
 		return c.errQueueFull
 	}
 	region := regionOf(r.Region)
@@ -159,34 +163,28 @@ func (c *conn) post(q *queue, op string, r transport.Request) error {
 		return c.t.OpError(op, c.peer.Rank, err)
 	}
 
-	p := q.at(q.n)
-	p.Request = r
-	p.region = region
-	if region != nil {
-		region.inUse++
+	if hasUnexpected {
+		if m := c.unexpected.take(&r); m != nil {
+			q.add(&r, region)
+			c.deliverUnexpected(m)
+			return nil
+		}
+		if c.err != nil {
+			return c.err
+		}
 	}
-	needsHeader := q == &c.sends && c.link == nil
-	if needsHeader {
+
+	if q == &c.sends && c.link == nil {
 		c.hasSent = true
-		wire.Frame{Kind: wire.Data, Job: c.t.id.Job, Seq: r.Seq, Tag: r.Tag, Len: r.Len}.Put(p.header[:])
 	}
-	q.push()
+	q.add(&r, region)
 	return nil
 }
 
-// complete removes the oldest request from q and queues its completion.
-func (c *conn) complete(q *queue, done transport.Completion) {
-	p := q.at(0)
-	done.ID = p.ID
+// complete removes the i-th oldest request from q and queues its completion.
+func (c *conn) complete(q *queue, i int, done transport.Completion) {
+	done.ID = q.remove(i)
 	done.Peer = c.peer
-
-	if p.region != nil {
-		p.region.inUse--
-	}
-	// The free entry must not keep the user's memory alive.
-	p.Region = nil
-	p.region = nil
-	q.pop()
 
 	c.t.budget.earn(done.N)
 	c.t.done.Add(done)
@@ -218,11 +216,11 @@ func (c *conn) failRequests(op string, err error) {
 		c.err = c.t.OpError(op, c.peer.Rank, err)
 	}
 
-	for c.sends.n > 0 {
-		c.complete(&c.sends, transport.Completion{Err: c.err})
+	for c.sends.Len() > 0 {
+		c.complete(&c.sends, 0, transport.Completion{Err: c.err})
 	}
-	for c.recvs.n > 0 {
-		c.complete(&c.recvs, transport.Completion{Err: c.err})
+	for c.recvs.Len() > 0 {
+		c.complete(&c.recvs, 0, transport.Completion{Err: c.err})
 	}
 }
 
@@ -265,6 +263,7 @@ func (c *conn) closeLocked() {
 
 	c.err = nil // lets ErrClosed replace an earlier error
 	c.fail("close", transport.ErrClosed)
+	c.discardUnexpected()
 
 	// The connection is absent if the transport closed during its handshake.
 	if i := slices.Index(c.t.conns, c); i >= 0 {
@@ -285,7 +284,7 @@ func (c *conn) drainInput() {
 // while a data frame is partially written. The caller must fail the connection next.
 func (c *conn) sendControlFrame(kind wire.FrameKind) {
 	c.awaitIO()
-	if !c.atFrameBoundary() {
+	if c.released() || !c.atFrameBoundary() {
 		return
 	}
 

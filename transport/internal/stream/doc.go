@@ -10,10 +10,11 @@
 //
 // # Moving data
 //
-// PostSend encodes a 32-byte frame header and queues the request (conn.go). Poll writes queued
-// frames with one sendmsg call (send.go) and reads each payload directly into the buffer of the
-// oldest posted receive (recv.go). Small messages are copied through an internal buffer instead,
-// which is cheaper. Encrypted connections add a layer between the frames and the socket (tls.go).
+// A post only queues the request (conn.go). Poll writes the queued sends, each after a 32-byte frame
+// header, with one system call (send.go), and reads each payload directly into the buffer of the
+// receive that it matches (recv.go). Small messages are copied through an internal buffer instead,
+// which is cheaper. So are those that run ahead of their receives (unexpected.go). Encrypted
+// connections add a layer between the frames and the socket (tls.go).
 //
 // If the rank has spare CPUs, workers share the large transfers with the owner (workers.go).
 //

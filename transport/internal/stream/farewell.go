@@ -85,7 +85,7 @@ func (f *farewell) appendInput(b []byte) {
 // endStream writes as much of the Bye as fits, and then the FIN. The next read reports a broken connection.
 func (c *conn) endStream() error {
 	f := &c.farewell
-	if withinFrame := c.sends.n > 0 && !c.atFrameBoundary(); !withinFrame {
+	if withinFrame := c.sends.Len() > 0 && !c.atFrameBoundary(); !withinFrame {
 		f.written += c.tryWrite(f.bye[f.written:])
 		if f.written < len(f.bye) {
 			return nil

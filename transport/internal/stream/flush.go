@@ -171,7 +171,7 @@ func (c *conn) readRaw(b []byte) (int, error) { return readPlain(c.fd, b) }
 func (c *conn) discardInput(maxReads int, read readerFunc) (int, error) {
 	total := 0
 	for range maxReads {
-		n, err := read(c.t.sendBuf[:])
+		n, err := read(c.t.discardBuf[:])
 		switch {
 		case err == unix.EAGAIN:
 			return total, nil

@@ -96,27 +96,27 @@ func (c *conn) failLink(sendErr, recvErr error, received bool) {
 
 // sendOnLink passes the queued sends to the link in order, until one does not complete.
 func (c *conn) sendOnLink() (advanced bool, err error) {
-	for c.sends.n > 0 {
-		p := c.sends.at(0)
+	for c.sends.Len() > 0 {
+		p := c.sends.At(0)
 		progress, err := c.link.Send(p.bytes(), p.Seq, p.Tag)
 		if progress != Done {
 			return advanced || progress == Advanced, err
 		}
 		advanced = true
-		c.complete(&c.sends, transport.Completion{Seq: p.Seq, Tag: p.Tag, N: p.Len})
+		c.complete(&c.sends, 0, transport.Completion{Seq: p.Seq, Tag: p.Tag, N: p.Len})
 	}
 	return advanced, nil
 }
 
 // recvOnLink is like sendOnLink for receives.
 func (c *conn) recvOnLink() (advanced bool, err error) {
-	for c.recvs.n > 0 {
-		envelope, progress, err := c.link.Recv(c.recvs.at(0).bytes())
+	for c.recvs.Len() > 0 {
+		envelope, progress, err := c.link.Recv(c.recvs.At(0).bytes())
 		if progress != Done {
 			return advanced || progress == Advanced, err
 		}
 		advanced = true
-		c.complete(&c.recvs, transport.Completion{Seq: envelope.Seq, Tag: envelope.Tag, N: envelope.Len})
+		c.complete(&c.recvs, 0, transport.Completion{Seq: envelope.Seq, Tag: envelope.Tag, N: envelope.Len})
 	}
 	return advanced, nil
 }
@@ -128,7 +128,7 @@ const immediatePolls = 4000
 // canBypass reports whether a message may go directly to or from the link, without overtaking a
 // request in q.
 func (c *conn) canBypass(q *queue) bool {
-	return c.link != nil && c.err == nil && q.n == 0
+	return c.link != nil && c.err == nil && q.Len() == 0
 }
 
 // TrySend implements [transport.ImmediateConn]. It succeeds only on a link.
@@ -161,7 +161,7 @@ func (t *Transport) requestWakeups() (idle bool) {
 
 	for _, c := range t.conns {
 		if c.link != nil && c.busy() {
-			c.link.RequestWakeup(c.sends.n > 0, c.recvs.n > 0)
+			c.link.RequestWakeup(c.sends.Len() > 0, c.recvs.Len() > 0)
 		}
 	}
 

@@ -3,18 +3,17 @@
 package stream
 
 import (
-	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/sys/fifo"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
 // queueDepth is the maximum number of outstanding requests per connection and direction.
-const queueDepth = 64
+const queueDepth = 256
 
 // pending is a queued request.
 type pending struct {
 	transport.Request
-	region *region              // Request.Region without its wrapper; may be nil if Len is 0
-	header [wire.FrameSize]byte // encoded frame header; only for a send without a link
+	region *region // Request.Region without its wrapper; may be nil if Len is 0
 }
 
 // bytes returns the request's buffer.
@@ -25,29 +24,32 @@ func (p *pending) bytes() []byte {
 	return p.region.m.Bytes()[p.Off : p.Off+p.Len]
 }
 
-// queue is a fixed-size FIFO of requests.
+// queue holds the requests of one direction in posting order.
 type queue struct {
-	ring  [queueDepth]pending
-	head  int // index in ring of the oldest request
-	n     int // number of requests
+	fifo.Queue[pending]
 	bytes int // their total length
-
-	vec vector // scratch space for the current system call
 	turn
 }
 
-// at returns the i-th oldest request. at(q.n) is the next free entry.
-func (q *queue) at(i int) *pending { return &q.ring[(q.head+i)%queueDepth] }
-
-// push appends the entry at(q.n), which the caller has filled.
-func (q *queue) push() {
-	q.bytes += q.at(q.n).Len
-	q.n++
+// add appends r, which keeps its region in use until remove.
+func (q *queue) add(r *transport.Request, region *region) {
+	p := q.Push()
+	p.Request = *r
+	p.region = region
+	if region != nil {
+		region.inUse++
+	}
+	q.bytes += r.Len
 }
 
-// pop removes the oldest request.
-func (q *queue) pop() {
-	q.bytes -= q.at(0).Len
-	q.head = (q.head + 1) % queueDepth
-	q.n--
+// remove removes the i-th oldest request and returns its ID.
+func (q *queue) remove(i int) (id uint64) {
+	p := q.At(i)
+	id = p.ID
+	if p.region != nil {
+		p.region.inUse--
+	}
+	q.bytes -= p.Len
+	q.Remove(i)
+	return id
 }

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/sys/safecopy"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -24,15 +25,25 @@ const maxBufferedRecv = 20 << 10
 // readAheadSize is the size of the read-ahead buffer.
 const readAheadSize = 32 << 10
 
-// receiver is the read state of a connection. Each frame goes to the oldest posted receive, and nothing
-// is read while there is none. Any read may end in the middle of a header or a payload.
+// A readState says where the next bytes of a connection go. Any read may end in the middle of a header
+// or a payload.
 //
-//	header ----- headerRead reaches FrameSize -----> payload
-//	  ^ |                                               |
-//	  | +-- Bye, Truncated, invalid or too long: fail   |
-//	  +------ payloadRead reaches frame.Len: complete --+
+//	inHeader --> unmatched --+-- a posted receive matches ------------------> matched --> inHeader
+//	                         +-- mayBuffer --> buffering --+-- one is posted ----^
+//	                                                       +-- the payload ends --------> inHeader
+type readState uint8
+
+const (
+	inHeader  readState = iota // to receiver.header
+	unmatched                  // nowhere yet
+	buffering                  // to an unexpected message
+	matched                    // to the receive at receiver.target
+)
+
+// receiver is the read state of a connection. Each frame goes to the oldest posted receive that it
+// matches, and nothing is read while no receive is posted.
 //
-// The size of the receive buffer selects how a new frame is read from the socket:
+// The size of the oldest receive selects how a new frame is read from the socket:
 //
 //	up to maxBufferedRecv     one read into readBuf, which may fetch many frames, and then copies
 //	up to maxSpeculativeRead  one read into header and the receive buffer together, unless encrypted
@@ -40,55 +51,237 @@ const readAheadSize = 32 << 10
 //
 // The first two can read beyond the frame. Those bytes are kept in buffered, and precede the socket's.
 type receiver struct {
+	state       readState
 	header      [wire.FrameSize]byte
 	headerRead  int        // bytes of header read
-	frame       wire.Frame // the decoded header; valid in the payload state
+	frame       wire.Frame // the decoded header; in the state inHeader, the previous one
+	target      int        // the receives before this index do not match frame
 	payloadRead int        // bytes of the payload read
 	readBuf     []byte     // read-ahead buffer, allocated on first use
 	buffered    []byte     // bytes read from the socket but not consumed yet
+	vec         vector     // scratch space for a speculative read
 }
 
-// progressRecvs reads until the socket is empty, no receive is posted or the burst is complete. It returns
-// the number of bytes consumed.
+// progressRecvs reads until the socket is empty, a receive has to be posted or the burst is complete. It
+// returns the number of bytes consumed.
 func (c *conn) progressRecvs() (moved int) {
-	drained := false // readAhead has emptied the socket
-	for c.recvs.n > 0 && moved < c.recvs.burst() {
-		if drained && len(c.rx.buffered) == 0 {
+	rx := &c.rx
+	more := true       // the socket may have input
+	completed := false // some receive
+
+	for c.recvs.Len() > 0 {
+		if needsRecv := rx.state == unmatched || rx.state == buffering; needsRecv && !c.placeFrame(completed) {
 			break
 		}
-		if c.shouldReadAhead() {
-			limit := c.readAheadLimit()
-			if ok := c.readAhead(limit); !ok {
-				break
-			}
-			drained = len(c.rx.buffered) < limit
+		if rx.state != inHeader && rx.payloadRead == rx.frame.Len {
+			completed = completed || rx.state == matched
+			c.finishFrame()
+			continue
 		}
 
-		n, more := c.readOnce()
-		moved += n
-		if !more || c.released() {
-			break
+		switch {
+		case moved >= c.recvs.burst():
+			return moved
+		case len(rx.buffered) > 0:
+			moved += c.consumeBuffered()
+		case more:
+			var n int
+			n, more = c.readSocket()
+			moved += n
+		default:
+			return moved
 		}
 	}
 	return moved
 }
 
-// shouldReadAhead reports whether the socket is at the start of a frame for a small receive.
-func (c *conn) shouldReadAhead() bool {
-	atFrameStart := len(c.rx.buffered) == 0 && c.rx.headerRead == 0
-	return atFrameStart && c.recvs.at(0).Len <= maxBufferedRecv
+// findRecv reports whether a posted receive matches the current frame, and moves rx.target to it.
+func (c *conn) findRecv() bool {
+	rx := &c.rx
+	send := transport.Request{Seq: rx.frame.Seq, Ahead: rx.frame.Ahead}
+	recvs := c.recvs.All()
+	i := rx.target
+	for i < len(recvs) && !transport.Matches(&send, &recvs[i].Request) {
+		i++
+	}
+	rx.target = i
+	return i < len(recvs)
+}
+
+// awaitsRecv reports whether nothing can be read until another receive is posted.
+func (c *conn) awaitsRecv() bool { return c.rx.state == unmatched && !c.findRecv() && !c.mayBuffer() }
+
+// placeFrame selects the destination of the current payload, and reports whether reading may continue.
+// justCompleted says that the owner has yet to see a completed receive.
+func (c *conn) placeFrame(justCompleted bool) bool {
+	rx := &c.rx
+	switch {
+	case c.findRecv():
+		return c.matchFrame()
+	case rx.state == buffering:
+		return true
+	case justCompleted && rx.frame.Len > maxBufferedRecv:
+		return false // the owner is likely to post this receive next, which saves a copy
+	case !c.mayBuffer():
+		return false
+	case c.unexpected.bytes+rx.frame.Len > maxUnexpected:
+		c.fail("recv", fmt.Errorf("%w: the peer has sent more than %d MiB ahead of their receives (operation %d)",
+			transport.ErrProtocol, maxUnexpected>>20, rx.frame.Seq))
+		return false
+	}
+
+	c.unexpected.arriving = c.newUnexpected(rx.frame)
+	rx.state = buffering
+	return true
+}
+
+// matchFrame directs the current frame, including any part that has been buffered, to the receive at
+// rx.target. It returns false if that fails the connection.
+func (c *conn) matchFrame() bool {
+	rx := &c.rx
+	p := c.recvs.At(rx.target)
+	ok := c.checkFits(&rx.frame, p)
+	if m := c.unexpected.arriving; m != nil {
+		ok = ok && c.copyPayload(p.bytes(), m.buf[:rx.payloadRead])
+		c.unexpected.arriving = nil
+		c.freeUnexpected(m)
+	}
+	rx.state = matched
+	return ok
+}
+
+// checkFits reports whether the payload of f fits receive p. Otherwise it fails the connection.
+func (c *conn) checkFits(f *wire.Frame, p *pending) bool {
+	if f.Len <= p.Len {
+		return true
+	}
+	c.sendControlFrame(wire.Truncated)
+	c.fail("recv", fmt.Errorf("%w: got %d bytes (operation %d, tag %#x), receive buffer holds %d",
+		transport.ErrTruncated, f.Len, f.Seq, f.Tag, p.Len))
+	return false
+}
+
+// copyPayload copies src to dst and reports whether dst was accessible. Otherwise it fails the connection.
+func (c *conn) copyPayload(dst, src []byte) bool {
+	fault := safecopy.Copy(dst, src)
+	if fault != nil {
+		c.failMemoryFault("recv")
+	}
+	return fault == nil
+}
+
+// finishFrame delivers the current frame, whose whole payload has been read.
+func (c *conn) finishFrame() {
+	rx := &c.rx
+	if rx.state == matched {
+		c.completeRecv(rx.target, &rx.frame)
+	} else {
+		*c.unexpected.arrived.Push() = c.unexpected.arriving
+		c.unexpected.arriving = nil
+	}
+
+	rx.state = inHeader
+	rx.headerRead = 0
+	rx.payloadRead = 0
+	rx.target = 0
+}
+
+// completeRecv completes the i-th oldest receive, which holds the payload of f.
+func (c *conn) completeRecv(i int, f *wire.Frame) {
+	c.complete(&c.recvs, i, transport.Completion{Seq: f.Seq, Tag: f.Tag, N: f.Len})
+}
+
+// destination returns the memory for the rest of the current header or payload.
+func (c *conn) destination() []byte {
+	rx := &c.rx
+	switch rx.state {
+	case inHeader:
+		return rx.header[rx.headerRead:]
+	case buffering:
+		return c.unexpected.arriving.buf[rx.payloadRead:rx.frame.Len]
+	default:
+		return c.recvs.At(rx.target).bytes()[rx.payloadRead:rx.frame.Len]
+	}
+}
+
+// advanceRead accounts for n bytes that were stored at the destination.
+func (c *conn) advanceRead(n int) {
+	rx := &c.rx
+	if rx.state != inHeader {
+		rx.payloadRead += n
+		return
+	}
+	rx.headerRead += n
+	if rx.headerRead == wire.FrameSize {
+		c.decodeHeader()
+	}
+}
+
+// decodeHeader sets rx.frame if the header just read announces data. Otherwise it fails the connection.
+func (c *conn) decodeHeader() {
+	f, err := wire.ParseFrame(c.rx.header[:], c.t.id.Job)
+	switch {
+	case err != nil:
+		c.fail("recv", fmt.Errorf("%w: %w", transport.ErrProtocol, err))
+	case f.Kind == wire.Bye:
+		c.fail("recv", transport.ErrPeerClosed)
+	case f.Kind == wire.Truncated: // a message from this rank did not fit the peer's buffer
+		c.fail("send", transport.ErrTruncated)
+	default:
+		c.rx.frame = f
+		c.rx.state = unmatched
+	}
+}
+
+// consumeBuffered moves bytes from rx.buffered to the destination, and returns their number.
+func (c *conn) consumeBuffered() int {
+	rx := &c.rx
+	dst := c.destination()
+	n := min(len(dst), len(rx.buffered))
+	if rx.state != matched {
+		copy(dst, rx.buffered)
+	} else if ok := c.copyPayload(dst, rx.buffered); !ok {
+		return 0
+	}
+
+	rx.buffered = rx.buffered[n:]
+	c.advanceRead(n)
+	return n
+}
+
+// readSocket performs one read while rx.buffered is empty. It returns the number of bytes that it has
+// consumed, and whether more may be available.
+func (c *conn) readSocket() (n int, more bool) {
+	rx := &c.rx
+	if rx.state != inHeader {
+		if rx.frame.Len <= maxCoalescedSend { // probably in the middle of a batch
+			return 0, c.readAhead(readAheadSize)
+		}
+		return c.readDirectly(nil)
+	}
+
+	oldest := c.recvs.At(0)
+	inOrder := !oldest.Ahead && !rx.frame.Ahead
+	switch {
+	case oldest.Len <= maxBufferedRecv:
+		return 0, c.readAhead(c.readAheadLimit())
+	case oldest.Len <= maxSpeculativeRead && inOrder && c.tls == nil:
+		return c.readDirectly(oldest.bytes())
+	default:
+		return c.readDirectly(nil)
+	}
 }
 
 // readAheadLimit returns the number of bytes to read ahead. If a large receive follows the small one, as data
 // follows a fingerprint, it stops where that payload should begin, which would otherwise be copied twice.
 func (c *conn) readAheadLimit() int {
-	if c.recvs.n > 1 && c.recvs.at(1).Len > maxBufferedRecv {
-		return wire.FrameSize + c.recvs.at(0).Len + wire.FrameSize
+	if c.recvs.Len() > 1 && c.recvs.At(1).Len > maxBufferedRecv {
+		return wire.FrameSize + c.recvs.At(0).Len + wire.FrameSize
 	}
 	return readAheadSize
 }
 
-// readAhead reads up to limit bytes into the empty rx.buffered and reports whether there were any.
+// readAhead reads up to limit bytes into the empty rx.buffered and reports whether more may be available.
 func (c *conn) readAhead(limit int) bool {
 	rx := &c.rx
 	if cap(rx.readBuf) < readAheadSize {
@@ -100,136 +293,46 @@ func (c *conn) readAhead(limit int) bool {
 		return false
 	}
 	rx.buffered = rx.readBuf[:n]
-	return true
+	return n == limit
 }
 
-// readOnce performs one read for the oldest receive. more reports whether more data may be available.
-func (c *conn) readOnce() (n int, more bool) {
-	if c.rx.headerRead < wire.FrameSize {
-		return c.readHeader()
-	}
-	return c.readPayload()
-}
-
-// readHeader reads the rest of the header and, if it speculates, the start of the payload.
-func (c *conn) readHeader() (n int, more bool) {
-	rx := &c.rx
-	p := c.recvs.at(0)
-
-	v := &c.recvs.vec
-	v.add(rx.header[rx.headerRead:])
-	// Speculating saves a system call, so it is pointless if the bytes come from a buffer.
-	direct := len(rx.buffered) == 0 && c.tls == nil
-	if direct && p.Len <= maxSpeculativeRead {
-		v.add(p.bytes())
-	}
-	n, more = c.readVector()
-	if n == 0 {
-		return 0, more
-	}
-
-	headerBytes := min(n, wire.FrameSize-rx.headerRead)
-	rx.headerRead += headerBytes
-	if rx.headerRead < wire.FrameSize {
-		return n, more
-	}
-	if ok := c.decodeHeader(p); !ok {
-		return n, false
-	}
-
-	rx.payloadRead = n - headerBytes
-	if rx.payloadRead > rx.frame.Len {
-		// The message is shorter than the receive buffer, which now also holds the start of the
-		// following frames. Copy them before the completion returns the buffer to the user. Only a
-		// speculative read gets here, so rx.buffered is empty.
-		excess := p.bytes()[rx.frame.Len:rx.payloadRead]
-		rx.readBuf = append(rx.readBuf[:0], excess...)
-		rx.buffered = rx.readBuf
-		rx.payloadRead = rx.frame.Len
-	}
-	c.completeIfDone()
-	return n, more || len(rx.buffered) > 0
-}
-
-// decodeHeader sets rx.frame and returns true if the header just read announces data that fits
-// receive p. Otherwise it fails the connection.
-func (c *conn) decodeHeader(p *pending) bool {
-	f, err := wire.ParseFrame(c.rx.header[:], c.t.id.Job)
-	switch {
-	case err != nil:
-		c.fail("recv", fmt.Errorf("%w: %w", transport.ErrProtocol, err))
-	case f.Kind == wire.Bye:
-		c.fail("recv", transport.ErrPeerClosed)
-	case f.Kind == wire.Truncated: // a message from this rank did not fit the peer's buffer
-		c.fail("send", transport.ErrTruncated)
-	case f.Len > p.Len:
-		c.sendControlFrame(wire.Truncated)
-		c.fail("recv", fmt.Errorf("%w: got %d bytes (operation %d, tag %#x), receive buffer holds %d",
-			transport.ErrTruncated, f.Len, f.Seq, f.Tag, p.Len))
-	default:
-		c.rx.frame = f
-		return true
-	}
-	return false
-}
-
-// readPayload reads the rest of the payload.
-func (c *conn) readPayload() (n int, more bool) {
-	rx := &c.rx
-	p := c.recvs.at(0)
-
-	c.recvs.vec.add(p.bytes()[rx.payloadRead:rx.frame.Len])
-	n, more = c.readVector()
-	if n == 0 {
-		return 0, more
-	}
-
-	rx.payloadRead += n
-	c.completeIfDone()
-	return n, more
-}
-
-// completeIfDone completes the oldest receive if its whole payload has been read.
-func (c *conn) completeIfDone() {
-	rx := &c.rx
-	if rx.payloadRead < rx.frame.Len {
-		return
-	}
-	rx.headerRead = 0
-	rx.payloadRead = 0
-	c.complete(&c.recvs, transport.Completion{Seq: rx.frame.Seq, Tag: rx.frame.Tag, N: rx.frame.Len})
-}
-
-// readVector reads into c.recvs.vec from rx.buffered or, if that is empty, from the socket, and resets
-// the vector. more reports whether more data may be available.
-func (c *conn) readVector() (n int, more bool) {
-	v := &c.recvs.vec
+// readDirectly is like readSocket, and reads into the destination. If speculative is not nil, it is the
+// buffer of the oldest receive, and gets the bytes that follow the header.
+func (c *conn) readDirectly(speculative []byte) (n int, more bool) {
+	dst := c.destination()
+	v := &c.rx.vec
+	v.add(dst)
+	v.add(speculative)
 	defer v.reset()
-
-	if len(c.rx.buffered) > 0 {
-		n = v.copyFrom(c.rx.buffered)
-		c.rx.buffered = c.rx.buffered[n:]
-		if len(c.rx.buffered) == 0 {
-			c.rx.buffered = nil // frees a copy made by readHeader
-		}
-		return n, true
-	}
 
 	var err error
 	c.beginIO(&c.recvs)
-	if c.tls != nil {
-		n, err = c.tls.read(v.at(0)) // the only range, because readHeader does not speculate
+	if speculative == nil {
+		n, err = c.readBytes(v.at(0))
 	} else {
 		n, err = v.read(c.fd)
 	}
 	more = n == v.bytes // a short read has emptied the socket
-	if ok := c.endIO(&c.recvs, !more); !ok {
+	if ok := c.endIO(&c.recvs, !more) && c.checkRead(n, err, v.bytes); !ok {
 		return 0, false
 	}
-	if ok := c.checkRead(n, err, v.bytes); !ok {
-		return 0, false
+
+	c.advanceRead(min(n, len(dst)))
+	if n > len(dst) && c.err == nil {
+		c.keepSpeculated(speculative[:n-len(dst)])
 	}
 	return n, more
+}
+
+// keepSpeculated accounts for the bytes that a speculative read has stored in the oldest receive. It moves
+// those that belong elsewhere to rx.buffered, before a completion returns their memory to the user.
+func (c *conn) keepSpeculated(b []byte) {
+	rx := &c.rx
+	if c.findRecv() && rx.target == 0 {
+		rx.payloadRead = min(len(b), rx.frame.Len)
+	}
+	rx.readBuf = append(rx.readBuf[:0], b[rx.payloadRead:]...)
+	rx.buffered = rx.readBuf
 }
 
 // readBytes is like read(2), and decrypts if necessary.

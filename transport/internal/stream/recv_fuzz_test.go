@@ -29,6 +29,7 @@ func FuzzReceiver(f *testing.F) {
 			return
 		}
 		tr, c, peerFD := socketPair(t)
+		c.countUnexpected(maxUnexpected - 1<<16) // keeps the allocations small
 		defer unix.Close(peerFD)
 		defer tr.Close()
 

@@ -12,19 +12,44 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/sys/preempt"
+	"github.com/ringo-ccl/ringo/internal/sys/safecopy"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
 const (
-	// gatherFrames is the maximum number of frames per system call.
-	gatherFrames = 8
 	// maxBurst limits the bytes that one Poll moves per connection and direction, so that no queue
 	// starves. It also bounds the raw system calls, which the runtime cannot preempt.
 	maxBurst = preempt.MaxBytes
 	// maxCoalescedSend is the largest payload that is copied next to its header to avoid a vectored
 	// write.
 	maxCoalescedSend = 4 << 10
+	// maxCoalescedBytes ends the copying for one write, which is in vain if the socket is full.
+	maxCoalescedBytes = 32 << 10
 )
+
+// A batch holds the frames of one write. Headers and small payloads are adjacent in buf, and the
+// other payloads are ranges of their own.
+type batch struct {
+	vector
+	buf [maxCoalescedBytes + queueDepth*wire.FrameSize]byte
+}
+
+// takeBatch returns an empty batch. The caller must hold t.mu.
+func (t *Transport) takeBatch() *batch {
+	last := len(t.batches) - 1
+	if last < 0 {
+		return &batch{vector: vector{iov: make([]unix.Iovec, 0, 2*queueDepth)}}
+	}
+	b := t.batches[last]
+	t.batches = t.batches[:last]
+	return b
+}
+
+// returnBatch undoes takeBatch.
+func (t *Transport) returnBatch(b *batch) {
+	b.reset()
+	t.batches = append(t.batches, b)
+}
 
 // progressSends writes queued frames until the socket buffer is full or the burst is complete. It returns
 // the number of bytes written.
@@ -37,7 +62,7 @@ const (
 //
 // A send completes when the kernel has its last byte, which does not mean that the peer has it.
 func (c *conn) progressSends() (moved int) {
-	for c.sends.n > 0 && moved < c.sends.burst() {
+	for c.sends.Len() > 0 && moved < c.sends.burst() {
 		more, err := c.write()
 		switch {
 		case err == unix.EAGAIN:
@@ -65,27 +90,24 @@ func (c *conn) progressSends() (moved int) {
 // write performs one write and stores the number of bytes written in c.written. more reports whether
 // the socket may accept more.
 func (c *conn) write() (more bool, err error) {
-	p := c.sends.at(0)
-	oneSmallFrame := c.sends.n == 1 && c.sent == 0 && p.Len <= maxCoalescedSend
-	if oneSmallFrame && c.tls == nil {
-		frame := c.t.sendBuf[:wire.FrameSize+p.Len]
-		copy(frame, p.header[:])
-		copy(frame[wire.FrameSize:], p.bytes())
-		c.written, err = writePlain(c.fd, frame)
-		return c.written == len(frame), err
+	b := c.t.takeBatch()
+	defer c.t.returnBatch(b)
+	if fault := safecopy.Do(func() { c.gather(b) }); fault != nil {
+		return false, unix.EFAULT
 	}
 
-	v := &c.sends.vec
-	c.gather(v)
 	c.beginIO(&c.sends)
-	if c.tls != nil {
-		c.written, err = c.tls.write(v)
+	switch {
+	case c.tls != nil:
+		c.written, err = c.tls.write(&b.vector)
 		more = err == nil // a short write means only that the batch was limited to maxSealed
-	} else {
-		c.written, err = v.write(c.fd)
-		more = c.written == v.bytes
+	case len(b.iov) == 1:
+		c.written, err = writePlain(c.fd, b.at(0))
+		more = c.written == b.bytes
+	default:
+		c.written, err = b.write(c.fd)
+		more = c.written == b.bytes
 	}
-	v.reset()
 
 	if ok := c.endIO(&c.sends, !more); !ok {
 		return false, nil
@@ -93,20 +115,28 @@ func (c *conn) write() (more bool, err error) {
 	return more, err
 }
 
-// gather fills the empty v with the unsent headers and payloads of the oldest frames.
-func (c *conn) gather(v *vector) {
-	frames := min(c.sends.n, gatherFrames)
-	skip := c.sent
-	for i := 0; i < frames && v.bytes < c.sends.burst(); i++ {
-		p := c.sends.at(i)
-		if skip < wire.FrameSize {
-			v.add(p.header[skip:])
-			v.add(p.bytes())
-		} else {
-			v.add(p.bytes()[skip-wire.FrameSize:])
+// gather fills the empty b with the unsent headers and payloads of the oldest frames.
+func (c *conn) gather(b *batch) {
+	// b.buf[start:end] is not in the vector yet. Only the oldest frame can be partially written.
+	start, end := min(c.sent, wire.FrameSize), 0
+	skip := c.sent - start
+
+	for i := 0; i < c.sends.Len() && b.bytes < c.sends.burst(); i++ {
+		p := c.sends.At(i)
+		wire.Frame{Kind: wire.Data, Ahead: p.Ahead, Job: c.t.id.Job, Seq: p.Seq, Tag: p.Tag, Len: p.Len}.Put(b.buf[end:])
+		end += wire.FrameSize
+
+		payload := p.bytes()[skip:]
+		skip = 0
+		if len(payload) <= maxCoalescedSend && end+len(payload) <= maxCoalescedBytes {
+			end += copy(b.buf[end:], payload)
+			continue
 		}
-		skip = 0 // only the oldest frame can be partially written
+		b.add(b.buf[start:end])
+		b.add(payload)
+		start = end
 	}
+	b.add(b.buf[start:end])
 }
 
 // advanceSends accounts for the latest write and completes the sends that it has finished.
@@ -114,14 +144,14 @@ func (c *conn) advanceSends() {
 	c.sent += c.written
 	c.written = 0
 
-	for c.sends.n > 0 {
-		p := c.sends.at(0)
+	for c.sends.Len() > 0 {
+		p := c.sends.At(0)
 		size := wire.FrameSize + p.Len
 		if c.sent < size {
 			return
 		}
 		c.sent -= size
-		c.complete(&c.sends, transport.Completion{Seq: p.Seq, Tag: p.Tag, N: p.Len})
+		c.complete(&c.sends, 0, transport.Completion{Seq: p.Seq, Tag: p.Tag, N: p.Len})
 	}
 }
 
@@ -144,13 +174,9 @@ func (c *conn) sendFailed(err error) {
 // deliverArrived advances the posted receives as far as possible. One call of progressRecvs is not
 // enough, because it stops at maxBurst.
 func (c *conn) deliverArrived() {
-	for c.recvs.n > 0 {
-		posted := c.recvs.n
-		payloadRead := c.rx.payloadRead
-		c.progressRecvs()
-
-		advanced := c.recvs.n != posted || c.rx.payloadRead != payloadRead
-		if !advanced {
+	for c.recvs.Len() > 0 {
+		posted := c.recvs.Len()
+		if moved := c.progressRecvs(); moved == 0 && c.recvs.Len() == posted {
 			return
 		}
 	}
@@ -159,11 +185,9 @@ func (c *conn) deliverArrived() {
 // closeReason returns the error for a pending Bye or Truncated frame, or fallback if there is none. It
 // discards the messages that precede the frame, for which no receive was posted.
 func (c *conn) closeReason(fallback error) error {
-	if c.rx.headerRead > 0 {
-		return fallback // not at a frame boundary
-	}
-
-	unread := io.MultiReader(bytes.NewReader(c.rx.buffered), readerFunc(c.readArrived))
+	rx := &c.rx
+	unread := io.MultiReader(bytes.NewReader(rx.header[:rx.headerRead]), bytes.NewReader(rx.buffered), readerFunc(c.readArrived))
+	payloadRead := rx.payloadRead // of the first frame
 	for {
 		var header [wire.FrameSize]byte
 		if _, err := io.ReadFull(unread, header[:]); err != nil {
@@ -180,9 +204,10 @@ func (c *conn) closeReason(fallback error) error {
 			return transport.ErrTruncated
 		}
 
-		if _, err := io.CopyN(io.Discard, unread, int64(f.Len)); err != nil {
+		if _, err := io.CopyN(io.Discard, unread, int64(f.Len-payloadRead)); err != nil {
 			return fallback
 		}
+		payloadRead = 0
 	}
 }
 

@@ -19,7 +19,7 @@ func TestSuspensionIsNotAStall(t *testing.T) {
 		neverAcknowledges := func(int) (acked uint64, unacked bool) { return 0, true }
 		tr := Open(Config{AckState: neverAcknowledges}, transport.Identity{PeerTimeout: time.Minute})
 		c := &conn{t: tr}
-		c.sends.n = 1 // only peers with outstanding requests are checked
+		c.sends.Push() // only peers with outstanding requests are checked
 		tr.conns = append(tr.conns, c)
 
 		tr.failStalledPeers()
@@ -37,7 +37,7 @@ func TestStallTimeout(t *testing.T) {
 	inFlight := false
 	tr := Open(Config{AckState: func(int) (uint64, bool) { return acked, inFlight }}, transport.Identity{})
 	c := &conn{t: tr}
-	c.sends.n = 1
+	c.sends.Push()
 	tr.conns = append(tr.conns, c)
 	interval := tr.stallInterval()
 

@@ -26,7 +26,7 @@ func (v *vector) read(fd int) (int, error) {
 // call performs sendmsg or recvmsg, and repeats it if a signal interrupts it.
 func (v *vector) call(trap uintptr, fd int, flags uintptr) (int, error) {
 	v.msg.hdr.Iov = &v.iov[0]
-	v.msg.hdr.SetIovlen(v.n)
+	v.msg.hdr.SetIovlen(len(v.iov))
 
 	for {
 		n, _, errno := syscall.RawSyscall(trap, uintptr(fd), uintptr(unsafe.Pointer(&v.msg.hdr)), flags)

@@ -134,7 +134,7 @@ func (s *tlsSocket) write(v *vector) (int, error) {
 
 // seal encrypts up to maxSealed bytes of v into s.out.
 func (s *tlsSocket) seal(v *vector) error {
-	for i := range v.n {
+	for i := range v.iov {
 		b := v.at(i)
 		fits := min(len(b), maxSealed-s.sealed)
 		n, _ := s.plaintext.Write(b[:fits]) // Flush returns the error

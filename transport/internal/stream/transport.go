@@ -65,7 +65,10 @@ type Transport struct {
 	flushing bool      // Flush has been called
 	listener *listener // closed with the transport
 	workers  workers
-	sendBuf  [wire.FrameSize + maxCoalescedSend]byte // scratch space for one small frame
+
+	batches         []*batch      // unused ones; each goroutine that writes needs its own
+	unexpectedBytes int           // the sum over all connections
+	discardBuf      [4 << 10]byte // see discardInput
 
 	spinner        spinwait.Spinner
 	budget         spinBudget     // guarded by mu; applies only if remote is set
@@ -115,6 +118,7 @@ func (t *Transport) Caps() transport.Caps {
 	return transport.Caps{
 		Name:       t.cfg.Name,
 		Kinds:      []mem.Kind{mem.Host, mem.Pinned},
+		Overlaps:   t.cfg.OpenLink == nil,
 		MaxMessage: wire.MaxPayload,
 		QueueDepth: queueDepth,
 	}
@@ -146,10 +150,10 @@ func (t *Transport) progress() (advanced bool) {
 			continue
 		}
 
-		if c.sends.n > 0 && !c.shared(&c.sends) {
+		if c.sends.Len() > 0 && !c.shared(&c.sends) {
 			c.progressSends()
 		}
-		if c.recvs.n > 0 && !c.shared(&c.recvs) {
+		if c.recvs.Len() > 0 && !c.shared(&c.recvs) {
 			c.progressRecvs()
 		}
 	}
@@ -238,8 +242,8 @@ func (t *Transport) addConn(c *conn) error {
 	}
 
 	t.conns = append(t.conns, c)
-	// Reserve space for all possible completions so that the hot path never allocates.
-	t.done.Reserve(len(t.conns) * 2 * queueDepth)
+	const usualRequests = 64 // per connection; the queue grows if there are more
+	t.done.Reserve(len(t.conns) * usualRequests)
 	return nil
 }
 

@@ -185,7 +185,7 @@ func (t *Transport) buildPollSet() (maySleep bool) {
 		if !c.busy() || c.released() {
 			continue
 		}
-		if c.recvs.awaitsSocket() && c.mayHaveInput() {
+		if c.awaitsInput() && c.mayHaveInput() {
 			return false
 		}
 		if events := c.pollEvents(); events != 0 {
@@ -197,11 +197,14 @@ func (t *Transport) buildPollSet() (maySleep bool) {
 }
 
 // awaitsSocket reports whether q has requests that no worker is serving.
-func (q *queue) awaitsSocket() bool { return q.n > 0 && !q.claimed }
+func (q *queue) awaitsSocket() bool { return q.Len() > 0 && !q.claimed }
+
+// awaitsInput reports whether the owner would read the socket.
+func (c *conn) awaitsInput() bool { return c.recvs.awaitsSocket() && !c.awaitsRecv() }
 
 // mayHaveInput reports whether a receive might advance although the socket is empty.
 func (c *conn) mayHaveInput() bool {
-	return len(c.rx.buffered) > 0 || (c.tls != nil && !c.tls.starved)
+	return c.rx.state == unmatched || len(c.rx.buffered) > 0 || (c.tls != nil && !c.tls.starved)
 }
 
 // pollEvents returns the events on the socket that let the requests of a busy connection advance.
@@ -211,7 +214,7 @@ func (c *conn) pollEvents() int16 {
 	}
 
 	var events int16
-	if c.recvs.awaitsSocket() {
+	if c.awaitsInput() {
 		events |= unix.POLLIN
 	}
 	if c.sends.awaitsSocket() {

@@ -115,7 +115,7 @@ func (c *conn) takeTurn(q *queue) (moved bool) {
 }
 
 // beginIO releases t.mu if the caller has claimed q. Until endIO, the caller may use only the socket,
-// q.vec, the memory that q.vec describes, and q's direction of c.tls.
+// its vector, the memory to transfer, and q's direction of c.tls. A post may move the entries of q.
 func (c *conn) beginIO(q *queue) {
 	if !q.claimed {
 		return

@@ -1,0 +1,117 @@
+//go:build unix
+
+package stream
+
+import (
+	"math/bits"
+	"sync"
+
+	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/sys/fifo"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+const (
+	// maxOptionalUnexpected limits the bytes of unexpected messages in a Transport, unless they are in the
+	// way of an earlier Seq. Only the sender can limit those.
+	maxOptionalUnexpected = 16 << 20
+	// maxUnexpected limits the bytes per connection that a faulty peer can make this rank hold.
+	maxUnexpected = 256 << 20
+	// unexpectedOverhead is counted for each message, so that the limits also apply to empty ones.
+	unexpectedOverhead = 128
+)
+
+// An unexpectedMessage was sent with Request.Ahead, and is read before its receive is posted.
+type unexpectedMessage struct {
+	frame wire.Frame
+	buf   []byte // starts with the payload
+}
+
+// unexpectedPools[i] holds the unused messages whose buf has 2^i bytes.
+var unexpectedPools [32]sync.Pool
+
+// sizeClass returns the index in unexpectedPools for a payload of n bytes.
+func sizeClass(n int) int { return bits.Len(uint(max(n, 1) - 1)) }
+
+// unexpectedQueue holds the unexpected messages of a connection. None that has arrived matches a posted
+// receive.
+type unexpectedQueue struct {
+	arrived  fifo.Queue[*unexpectedMessage]
+	arriving *unexpectedMessage // the current frame, if it is unexpected
+	bytes    int                // of both, with their overhead
+}
+
+// take removes and returns the oldest message that has arrived and matches recv, or nil.
+func (q *unexpectedQueue) take(recv *transport.Request) *unexpectedMessage {
+	send := transport.Request{Ahead: true}
+	for i, m := range q.arrived.All() {
+		send.Seq = m.frame.Seq
+		if transport.Matches(&send, recv) {
+			return q.arrived.Take(i)
+		}
+	}
+	return nil
+}
+
+// mayBuffer reports whether the current frame, which matches no receive, may become an unexpected message.
+func (c *conn) mayBuffer() bool {
+	f := &c.rx.frame
+	if !f.Ahead {
+		return false // no earlier Seq follows it
+	}
+	if c.t.unexpectedBytes+f.Len <= maxOptionalUnexpected {
+		return true
+	}
+
+	for i := range c.recvs.Len() {
+		if isEarlier := int32(c.recvs.At(i).Seq-f.Seq) < 0; isEarlier {
+			return true
+		}
+	}
+	return false
+}
+
+// newUnexpected returns a message with space for the payload of f.
+func (c *conn) newUnexpected(f wire.Frame) *unexpectedMessage {
+	class := sizeClass(f.Len)
+	m, ok := unexpectedPools[class].Get().(*unexpectedMessage)
+	if !ok {
+		m = &unexpectedMessage{buf: make([]byte, 1<<class)}
+	}
+	m.frame = f
+	c.countUnexpected(f.Len + unexpectedOverhead)
+	return m
+}
+
+// freeUnexpected undoes newUnexpected.
+func (c *conn) freeUnexpected(m *unexpectedMessage) {
+	c.countUnexpected(-m.frame.Len - unexpectedOverhead)
+	unexpectedPools[sizeClass(m.frame.Len)].Put(m)
+}
+
+// discardUnexpected drops all unexpected messages of a connection that has failed.
+func (c *conn) discardUnexpected() {
+	c.countUnexpected(-c.unexpected.bytes)
+	c.unexpected = unexpectedQueue{}
+}
+
+func (c *conn) countUnexpected(bytes int) {
+	c.unexpected.bytes += bytes
+	c.t.unexpectedBytes += bytes
+}
+
+// deliverUnexpected completes the newest receive with m, and frees m.
+func (c *conn) deliverUnexpected(m *unexpectedMessage) {
+	defer c.freeUnexpected(m)
+
+	// If the peer has closed, a failure here replaces that error, and so ends the deliveries.
+	closed := c.err
+	c.err = nil
+
+	newest := c.recvs.Len() - 1
+	p := c.recvs.At(newest)
+	if c.checkFits(&m.frame, p) && c.copyPayload(p.bytes(), m.buf[:m.frame.Len]) {
+		c.completeRecv(newest, &m.frame)
+		c.err = closed
+	}
+}
