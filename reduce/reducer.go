@@ -123,12 +123,12 @@ func (r *Reducer) Reduce(dst []byte, ranks int, xs ...[]byte) {
 }
 
 // prefersPair reports whether r.pair is the fastest correct way to reduce two inputs of n bytes.
-// It handles a partial last block with a scalar loop, so r.simd is faster unless that is short.
+// It handles a partial last block with a scalar loop, which is slow for the half types.
 func (r *Reducer) prefersPair(n int) bool {
 	if r.pair == nil {
 		return false
 	}
-	return r.simd == nil || n%blockSize <= maxScalarTail
+	return r.simd == nil || n%blockSize <= maxScalarTail || (r.t != F16 && r.t != BF16)
 }
 
 // reduceTile reduces the tile at byte offset off of xs into dst, accumulating in the element type.
@@ -190,7 +190,7 @@ func (r *Reducer) String() string { return fmt.Sprintf("%v of %v", r.op, r.t) }
 const (
 	// blockSize is the granularity of the assembly kernels, in bytes.
 	blockSize = 64
-	// maxScalarTail is the longest partial block, in bytes, for which a scalar loop is faster than
+	// maxScalarTail is the longest partial block of a half type, in bytes, for which a scalar loop is faster than
 	// simdSum.tail.
 	maxScalarTail = 8
 )
