@@ -43,12 +43,16 @@ const (
 	fnvPrime  = 1099511628211
 )
 
-// hashInts is a word-wise variant of FNV-1a.
-func hashInts(values ...int) uint64 {
+// mix extends the hash h by a word, with a variant of FNV-1a.
+func mix(h, word uint64) uint64 {
+	h = (h ^ word) * fnvPrime
+	return h ^ h>>32 // multiplication carries only upward, so let the high bits affect the low ones
+}
+
+func hashCounts(counts []int) uint64 {
 	h := uint64(fnvOffset)
-	for _, v := range values {
-		h = (h ^ uint64(v)) * fnvPrime
-		h ^= h >> 32 // multiplication carries only upward, so let the high bits affect the low ones
+	for _, count := range counts {
+		h = mix(h, uint64(count))
 	}
 	return h
 }
@@ -81,7 +85,7 @@ func (c *Call) setLengths(f *wire.Fingerprint, l *schedule.Layout) {
 		f.CountsHash = 1
 	case c.Counts != nil:
 		f.Bytes = uint64(l.TotalLen())
-		f.CountsHash = uint32(hashInts(c.Counts...)) | 1
+		f.CountsHash = uint32(hashCounts(c.Counts)) | 1
 	}
 }
 
@@ -144,9 +148,6 @@ func (c *Call) checkArguments(l *schedule.Layout) error {
 		return c.invalidf("unknown element type %v", c.Type)
 	case l.Root < 0 || l.Root >= l.Ranks:
 		return c.invalidf("root is %d, want 0 to %d", c.Root, l.Ranks-1)
-	case l.HasSource(l.Rank) && c.SrcLen%l.Elem != 0,
-		l.HasResult(l.Rank) && c.DstLen%l.Elem != 0:
-		return c.invalidf("src has %d bytes and dst has %d, want multiples of %d (%v)", c.SrcLen, c.DstLen, l.Elem, c.Type)
 	case c.Collective.Reduces() && l.Elem > MaxReduceElem:
 		return c.invalidf("elements have %d bytes, want at most %d in a reduction", l.Elem, MaxReduceElem)
 	case c.RecvCounts != nil && (c.Counts == nil || !c.Collective.HasPairBlocks()):
@@ -157,16 +158,20 @@ func (c *Call) checkArguments(l *schedule.Layout) error {
 
 // checkLengths compares the buffers that this rank uses with the lengths that l requires.
 func (c *Call) checkLengths(l *schedule.Layout) error {
-	if want := l.SourceLen(l.Rank); l.HasSource(l.Rank) && c.SrcLen != want {
+	if want := l.SourceLen(l.Rank); c.SrcLen != want && l.HasSource(l.Rank) {
 		return c.lengthError(l, "src", c.SrcLen, want)
 	}
-	if want := l.ResultLen(l.Rank); l.HasResult(l.Rank) && c.DstLen != want {
+	if want := l.ResultLen(l.Rank); c.DstLen != want && l.HasResult(l.Rank) {
 		return c.lengthError(l, "dst", c.DstLen, want)
 	}
 	return nil
 }
 
 func (c *Call) lengthError(l *schedule.Layout, buffer string, haveBytes, wantBytes int) error {
+	if haveBytes%l.Elem != 0 {
+		return c.invalidf("src has %d bytes and dst has %d, want multiples of %d (%v)", c.SrcLen, c.DstLen, l.Elem, c.Type)
+	}
+
 	reason := "the length of src"
 	switch {
 	case c.Counts != nil:

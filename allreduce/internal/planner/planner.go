@@ -134,7 +134,7 @@ func (p *Planner) Compile(compiled *CompiledCall) error {
 	f := &compiled.Entry.Fingerprint
 	j.Fingerprint = t.encoded
 	wire.SetLengths(j.Fingerprint[:], f.Bytes, f.CountsHash)
-	j.Hash = hashInts(int(t.hash), int(t.hash>>32), int(f.Bytes), int(f.CountsHash))
+	j.Hash = mix(mix(t.hash, f.Bytes), uint64(f.CountsHash))
 	compiled.Entry.Hash = j.Hash
 	return nil
 }

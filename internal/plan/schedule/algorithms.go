@@ -202,7 +202,7 @@ func Lookup(c Collective, name string, s Shape) (*Schedule, error) {
 		return nil, fmt.Errorf("schedule: unknown %v algorithm %q, want one of %v", c, name, Names(c))
 	}
 
-	sch := &Schedule{Collective: c, Name: name, Shape: s, algorithm: a}
+	sch := &Schedule{Collective: c, Name: name, Shape: s, algorithm: a, direct: isDirect(name)}
 	if err := sch.normalizeShape(); err != nil {
 		return nil, err
 	}

@@ -54,11 +54,11 @@ var collectives = [math.MaxUint8 + 1]traits{
 	Scan:          {name: "scan", source: allChunks, result: allChunks, reduces: true, prefix: true},
 }
 
-// A chunkSet specifies which chunks a buffer holds.
+// A chunkSet specifies which chunks a buffer holds. Each is a bit, so that one test covers both buffers.
 type chunkSet uint8
 
 const (
-	allChunks chunkSet = iota + 1
+	allChunks chunkSet = 1 << iota
 	ownChunk           // chunk r on rank r
 	atRoot             // all on the root, none elsewhere
 	outbound           // AllToAll chunks sent by the rank
@@ -126,14 +126,14 @@ func (c Collective) NumInputs(rank, ranks int) int {
 // Rooted reports whether c has a root rank.
 func (c Collective) Rooted() bool {
 	t := c.traits()
-	return t.source == atRoot || t.result == atRoot
+	return (t.source|t.result)&atRoot != 0
 }
 
 // HasBlocks reports whether the data consists of per-rank blocks. If so, each block is one chunk,
 // unless the plan has a [Division].
 func (c Collective) HasBlocks() bool {
 	t := c.traits()
-	return t.source == ownChunk || t.result == ownChunk || c.HasPairBlocks()
+	return (t.source|t.result)&(ownChunk|outbound) != 0
 }
 
 // HasPairBlocks reports whether there is a block for each pair of ranks, as in AllToAll.

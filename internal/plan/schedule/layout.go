@@ -77,6 +77,18 @@ func (l *Layout) Result(rank, c int) (off int, ok bool) {
 	return l.at(l.Collective.traits().result, rank, c)
 }
 
+// Locate returns the size of chunk c, and its offsets in those of rank's buffers that contain it.
+func (l *Layout) Locate(rank, c int) (size, source, result int) {
+	if !l.Collective.HasBlocks() { // all buffers are divided alike
+		first, count := share(l.Count, l.Chunks, c)
+		return count * l.Elem, first * l.Elem, first * l.Elem
+	}
+
+	source, _ = l.Source(rank, c)
+	result, _ = l.Result(rank, c)
+	return l.Len(c), source, result
+}
+
 // at returns the offset of chunk c in rank's buffer that holds the set s.
 func (l *Layout) at(s chunkSet, rank, c int) (off int, ok bool) {
 	if l.Division != nil {
@@ -112,13 +124,13 @@ func (l *Layout) Offset(c int) int { return l.offset(l.BlockEnds, c) }
 // buffer consists of blocks of varying sizes.
 func (l *Layout) offset(ends []int, c int) int {
 	switch {
+	case c == 0:
+		return 0
 	case !l.Collective.HasBlocks():
 		first, _ := share(l.Count, l.Chunks, c)
 		return first * l.Elem
 	case ends == nil:
 		return c * l.Count * l.Elem
-	case c == 0:
-		return 0
 	}
 	return ends[c-1]
 }
@@ -213,33 +225,27 @@ func (l *Layout) ResultChunks(rank int) []int {
 }
 
 // SourceLen returns the size of rank's source, or 0 if it has none.
-func (l *Layout) SourceLen(rank int) int {
-	return l.length(l.Collective.traits().source, rank, l.BlockEnds)
-}
+func (l *Layout) SourceLen(rank int) int { return l.length(l.Collective.traits().source, rank) }
 
 // ResultLen returns the size of rank's result, or 0 if it has none.
-func (l *Layout) ResultLen(rank int) int {
-	ends := l.RecvBlockEnds
-	if ends == nil { // only AllToAll has different blocks in the source and the result
-		ends = l.BlockEnds
-	}
-	return l.length(l.Collective.traits().result, rank, ends)
-}
+func (l *Layout) ResultLen(rank int) int { return l.length(l.Collective.traits().result, rank) }
 
-// length returns the size of rank's buffer that holds the set s. ends is nil unless the buffer
-// consists of blocks of varying sizes.
-func (l *Layout) length(s chunkSet, rank int, ends []int) int {
+// length returns the size of rank's buffer that holds the set s.
+func (l *Layout) length(s chunkSet, rank int) int {
 	switch {
 	case s == atRoot && rank != l.Root:
 		return 0
-	case !l.Collective.HasBlocks():
-		return l.Count * l.Elem
-	case s == ownChunk:
-		return l.wholeLen(rank)
-	case ends == nil:
+	case l.BlockEnds == nil:
+		if s == ownChunk || !l.Collective.HasBlocks() {
+			return l.Count * l.Elem
+		}
 		return l.Ranks * l.Count * l.Elem
+	case s == ownChunk:
+		return blockLen(l.BlockEnds, rank)
+	case s == inbound && l.IsAllToAllV():
+		return l.RecvBlockEnds[len(l.RecvBlockEnds)-1]
 	}
-	return ends[len(ends)-1]
+	return l.BlockEnds[len(l.BlockEnds)-1]
 }
 
 // MaxChunkLen returns the size of the largest chunk, or of the largest block if blocks are divided.
@@ -259,7 +265,7 @@ func (l *Layout) MaxChunkLen() int {
 }
 
 // TotalLen returns the total size of all chunks or, for AllToAll, of those that one rank sends.
-func (l *Layout) TotalLen() int { return l.length(allChunks, 0, l.BlockEnds) }
+func (l *Layout) TotalLen() int { return l.length(allChunks, 0) }
 
 // MaxSourceLen returns the size of the largest source on any rank. For an AllToAll with varying
 // block sizes, where that is unknown, it returns math.MaxInt. All ranks get the same value.

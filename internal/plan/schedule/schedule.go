@@ -18,6 +18,7 @@ type Schedule struct {
 	Chunks   int      // number of chunks that the buffer is divided into
 	Division Division // nil unless some blocks consist of several chunks
 	algorithm
+	direct bool
 }
 
 // Steps returns the steps of rank without generating those of other ranks.
@@ -56,7 +57,9 @@ func (sch *Schedule) Hierarchical() bool { return sch.sharding != nil }
 
 // Direct reports whether the algorithm is meant for the ranks of one host, and requires that all of them
 // share memory.
-func (sch *Schedule) Direct() bool { return strings.HasPrefix(sch.Name, "direct") }
+func (sch *Schedule) Direct() bool { return sch.direct }
+
+func isDirect(name string) bool { return strings.HasPrefix(name, "direct") }
 
 // Grouped reports whether the algorithm follows a [GroupTree].
 func (sch *Schedule) Grouped() bool { return sch.grouped }
@@ -165,6 +168,7 @@ func (p Plan) Schedule() *Schedule {
 		Shape:      Shape{Ranks: p.Ranks, Root: p.Root},
 		Chunks:     p.Chunks,
 		Division:   p.Division,
+		direct:     isDirect(p.Name),
 		algorithm: algorithm{
 			version: int(textHash.Sum32()),
 			steps:   func(rank int, _ *Shape) []Step { return p.Steps[rank] },
