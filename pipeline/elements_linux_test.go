@@ -117,16 +117,16 @@ func (g *elementGroup) buffer(t *testing.T, rank, n int) (job.Buffer, []byte) {
 		t.Cleanup(func() { delete(g.cma.private, m.Address()) })
 	}
 	if kind == unregisteredMemory {
-		return job.Buffer{Region: &staging.Unregistered{M: m}}, m.Bytes()
+		return job.Buffer{Region: &staging.Unregistered{M: m}, Host: m.Bytes()}, m.Bytes()
 	}
 
 	region, err := g.transports[rank].Register(m)
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, region.Close()) })
 	if kind == sharedMemory {
-		return job.Buffer{Region: region, Shared: region}, m.Bytes()
+		return job.Buffer{Region: region, Shared: region, Host: m.Bytes()}, m.Bytes()
 	}
-	return job.Buffer{Region: region}, m.Bytes()
+	return job.Buffer{Region: region, Host: m.Bytes()}, m.Bytes()
 }
 
 // newJob returns rank's prepared job, without buffers.

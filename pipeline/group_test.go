@@ -259,8 +259,8 @@ func newJob(p *program.Program, reducer *reduce.Reducer, count int, source, resu
 		Program: p,
 		Layout:  p.Schedule.Layout(reduce.Float32.Size(), count),
 		Seq:     1,
-		Source:  job.Buffer{Region: source},
-		Result:  job.Buffer{Region: result},
+		Source:  job.Buffer{Region: source, Host: source.Memory().Bytes()},
+		Result:  job.Buffer{Region: result, Host: result.Memory().Bytes()},
 	}
 	if p.Schedule.Collective.Reduces() {
 		j.Reducer = reducer

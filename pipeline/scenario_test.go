@@ -187,7 +187,7 @@ func newFakeRank(t *testing.T, s *scenario, sched *schedule.Schedule, rank, coun
 	require.NoError(t, err)
 	reducer, err := reduce.Sum.Reducer(reduce.Float32)
 	require.NoError(t, err)
-	buffer := job.Buffer{Region: &fakeRegion{mem.Of(fr.data)}}
+	buffer := job.Buffer{Region: &fakeRegion{mem.Of(fr.data)}, Host: mem.Of(fr.data).Bytes()}
 	fr.job = &Job{Program: p, Layout: sched.Layout(float32Size, count), Reducer: reducer, Seq: 1, Source: buffer, Result: buffer}
 	fr.job.Prepare()
 

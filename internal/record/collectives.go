@@ -95,10 +95,10 @@ const (
 func (l *Log) Begin(ctx context.Context, call *Collective, onDevice bool) (seq uint64) {
 	c := &l.collectives
 	seq = l.Begun() + 1
-	c.entries[seq%entryCount].setCall(call)
-	lane.StoreRelease(&c.edges, 2*seq-1)
 	c.digest = c.digest*digestFactor + call.Hash
 	l.Tracer.seq = seq
+	c.entries[seq%entryCount].setCall(call)
+	lane.StoreRelease(&c.edges, 2*seq-1)
 
 	isLarge := call.Size >= minTimedWithinHost || (call.Size >= MinTimed && !call.WithinHost)
 	switch {

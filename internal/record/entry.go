@@ -8,8 +8,9 @@ import (
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-// entryCount exceeds RingSize, so that collectives can continue while a reader copies that many.
-const entryCount = RingSize + 64
+// entryCount exceeds RingSize, so that collectives can continue while a reader copies that many. It is a power of
+// two, which saves a division.
+const entryCount = 2 * RingSize
 
 // align64 aligns the following words on 32-bit systems. They are not atomic.Uint64, which has no cheap store.
 type align64 [0]atomic.Uint64

@@ -29,7 +29,7 @@ func (t *Transport) Notify() {
 		return // the usual case, whose cost does not depend on the number of peers
 	}
 
-	thisRank := waitingForRank(t.Identity().Rank)
+	thisRank := waitingForRank(t.local.rank)
 	for _, p := range t.local.peers {
 		h := p.header
 		if atomic.LoadUint64(&h.waitingFor) != thisRank || !t.local.hasSetFlagFor(p) {
@@ -53,9 +53,8 @@ func (g *localGroup) hasSetFlagFor(p *localPeer) bool {
 	off := atomic.LoadUint64(&p.header.flagOffset)
 	value := atomic.LoadUint64(&p.header.flagValue)
 
-	own := g.controls[g.t.Identity().Rank]
-	isValid := off%flagSize == 0 && off <= uint64(len(own)-flagSize)
-	return !isValid || atomic.LoadUint64(wordOf(own[off:])) >= value
+	isValid := off%flagSize == 0 && off/flagSize < uint64(len(g.flags))
+	return !isValid || atomic.LoadUint64(&g.flags[off/flagSize]) >= value
 }
 
 // Await implements [transport.SharedMemory]. Its states are drawn at [header].

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
+	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
@@ -29,9 +30,11 @@ import (
 // and leaves nothing to unmap.
 type localGroup struct {
 	t          *Transport
+	rank       int
 	peers      []*localPeer // sorted by rank
 	neighbor   int          // index in peers of the rank whose liveness this rank always checks
 	controls   [][]byte     // control segments by rank; nil before Map
+	flags      []uint64     // the control segment of this rank
 	sleepers   *uint64      // see header
 	spinner    spinwait.Spinner
 	firstSleep time.Duration // initial futex timeout
@@ -174,6 +177,7 @@ func (g *localGroup) attach(s *setup, controlSize int) error {
 	}
 
 	me := s.file.me
+	g.rank = s.ranks[me]
 	g.file = s.file
 	g.header = s.file.header(me)
 	g.sleepers = &s.file.header(0).sleepers
@@ -184,6 +188,7 @@ func (g *localGroup) attach(s *setup, controlSize int) error {
 	for i, rank := range s.ranks {
 		g.controls[rank] = s.file.control(i)[:controlSize:controlSize]
 		if i == me {
+			g.flags = mem.SliceOf[uint64](s.file.control(i))
 			continue
 		}
 		h := s.file.header(i)
@@ -310,6 +315,7 @@ func (t *Transport) Unmap() error {
 	g.header = nil
 	g.arena = nil
 	g.peers = nil
+	g.flags = nil
 	clear(g.controls)
 	return errors.Join(errs...)
 }

@@ -107,7 +107,7 @@ func touch(b []byte) {
 
 // futexWake wakes one thread that sleeps on w.
 func futexWake(w *uint32) {
-	syscall.RawSyscall(unix.SYS_FUTEX, uintptr(unsafe.Pointer(w)), futexWakeOp, 1)
+	syscall.RawSyscall6(unix.SYS_FUTEX, uintptr(unsafe.Pointer(w)), futexWakeOp, 1, 0, 0, 0)
 }
 
 // futexWakeOp is FUTEX_WAKE, without FUTEX_PRIVATE_FLAG because the words are shared between

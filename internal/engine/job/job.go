@@ -71,9 +71,8 @@ func (j *Job) Prepare() {
 		return
 	}
 	for _, number := range j.Program.Chunks {
-		source, _ := layout.Source(rank, number)
-		result, _ := layout.Result(rank, number)
-		j.Chunks = append(j.Chunks, Chunk{Len: layout.Len(number), Source: source, Result: result})
+		size, source, result := layout.Locate(rank, number)
+		j.Chunks = append(j.Chunks, Chunk{Len: size, Source: source, Result: result})
 	}
 }
 
@@ -192,7 +191,7 @@ type Buffer struct {
 	// Region contains the buffer at byte offset Off. It is nil if there is no buffer.
 	Region transport.MemoryRegion
 	Off    int
-	// Host, if not nil, is the buffer as a slice. It saves small calls a method of Region.
+	// Host is the buffer as a slice, which may extend beyond its end. It is nil for device memory.
 	Host []byte
 	// Shared is the same memory as Region, registered for access by local ranks. It is nil for
 	// non-shared memory.
@@ -213,12 +212,7 @@ func (b *Buffer) Memory(off, n int) mem.Memory {
 }
 
 // Bytes is like Memory but returns a slice. The buffer must be in host memory.
-func (b *Buffer) Bytes(off, n int) []byte {
-	if b.Host != nil {
-		return b.Host[off : off+n]
-	}
-	return b.Memory(off, n).Bytes()
-}
+func (b *Buffer) Bytes(off, n int) []byte { return b.Host[off : off+n] }
 
 // From returns the part of b that starts at byte off. b may be absent.
 func (b *Buffer) From(off int) Buffer {

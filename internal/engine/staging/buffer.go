@@ -43,10 +43,8 @@ func (b *Buffer) Stage(j *job.Job, d reduce.Device) (*job.Job, error) {
 
 	b.job = *j
 	staged := &b.job
-	staged.Source = whole
-	staged.Source.Off = sourceOff
-	staged.Result = whole
-	staged.Result.Off = resultOff
+	staged.Source = whole.From(sourceOff)
+	staged.Result = whole.From(resultOff)
 	staged.OnDevice = false
 	staged.WaitEvent = nil
 	staged.DoneEvent = nil
@@ -78,7 +76,7 @@ func (b *Buffer) Reserve(n int, d reduce.Device) (job.Buffer, error) {
 	if err := b.pin(d); err != nil {
 		return job.Buffer{}, err
 	}
-	return job.Buffer{Region: b.region, Shared: b.shared}, nil
+	return job.Buffer{Region: b.region, Host: b.memory.Bytes(), Shared: b.shared}, nil
 }
 
 // grow makes the memory at least n bytes long. It does not preserve the contents.

@@ -68,11 +68,19 @@ func NewWriter(slots []byte, consumed *uint64) Writer {
 
 // Next returns the slot for the next message, or nil if the lane is full. Only Publish uses the slot up.
 func (w *Writer) Next() *Slot {
-	if w.published-w.acknowledged >= SlotCount && !w.Consumed(w.RoomAt()) {
+	if !w.HasRoom() {
 		return nil
 	}
-	return &w.slots[w.published%SlotCount]
+	return w.Slot()
 }
+
+// HasRoom reports whether the lane has a free slot.
+func (w *Writer) HasRoom() bool {
+	return w.published-w.acknowledged < SlotCount || w.Consumed(w.RoomAt())
+}
+
+// Slot is like Next for a lane that is known to have room.
+func (w *Writer) Slot() *Slot { return &w.slots[w.published%SlotCount] }
 
 // RoomAt returns the value of the reader's counter at which a full lane has room again.
 func (w *Writer) RoomAt() uint64 { return w.published - SlotCount + 1 }

@@ -5,8 +5,10 @@ package lane
 // StoreRelease stores v in *p after all earlier loads and stores. Unlike atomic.StoreUint64, it does not wait
 // until the CPU owns the cache lines of those stores.
 //
-//go:noescape
-func StoreRelease(p *uint64, v uint64)
+// On amd64, every store has that order. The call keeps the compiler from changing it.
+//
+//go:noinline
+func StoreRelease(p *uint64, v uint64) { *p = v }
 
 // Fence orders the earlier calls of StoreRelease before later loads.
 func Fence()

@@ -76,6 +76,6 @@ func (n *Node) SourceOffset(rank, chunk int) (off int, ok bool) {
 	}
 
 	destination := chunk % layout.Ranks
-	off, _ = n.memberOf(rank).header.blocks.block(int(n.index[destination]))
+	off, _ = n.memberOf(rank).header.blocks.block(n.memberOf(destination).localRank)
 	return off, true
 }

@@ -37,16 +37,17 @@ const digestFactor = 0x9e3779b97f4a7c15
 func (n *Node) Enter(j *job.Job) Call {
 	n.forgetViews()
 	n.calls.check = j.Check
-
-	c := &n.calls.latest
-	c.number++
-	c.digest = c.digest*digestFactor + j.Hash
-
-	*n.own.fingerprint(c.number) = j.Fingerprint
-	lane.StoreRelease(n.own.digest(c.number), c.digest)
-	lane.StoreRelease(n.own.word(progressOffset), 2*c.number)
 	n.waiter.unannounced = true
-	return *c
+
+	previous := n.calls.latest
+	c := Call{number: previous.number + 1, digest: previous.digest*digestFactor + j.Hash}
+	n.calls.latest = c
+
+	h := n.own.history()
+	*h.fingerprint(c.number) = j.Fingerprint
+	lane.StoreRelease(h.digest(c.number), c.digest)
+	lane.StoreRelease(n.own.word(progressOffset), 2*c.number)
+	return c
 }
 
 // entered returns the number of operations that m has entered.
@@ -55,12 +56,12 @@ func (m *member) entered() uint64 { return atomic.LoadUint64(m.segment.word(prog
 // differs reports whether the calls of this rank and of peer are known to differ, up to the given operation.
 // Both must have entered it.
 func (n *Node) differs(peer *member, operation uint64) bool {
-	theirs := atomic.LoadUint64(peer.segment.digest(operation))
+	theirs := atomic.LoadUint64(peer.segment.history().digest(operation))
 
 	// Check only after the load that the peer has not reused the entry. It does that before it counts the call.
 	newest := max(peer.entered()+1, n.calls.latest.number)
 	isInHistory := operation > 0 && newest < operation+historyLength
-	return isInHistory && theirs != atomic.LoadUint64(n.own.digest(operation))
+	return isInHistory && theirs != atomic.LoadUint64(n.own.history().digest(operation))
 }
 
 // latestInCommon returns the latest operation that both this rank and peer have entered.
@@ -84,7 +85,9 @@ func (n *Node) explainMismatch(peer *member) error {
 		for n.differs(peer, first-1) {
 			first--
 		}
-		if err := n.calls.check(peer.rank, n.own.fingerprint(first)[:], peer.segment.fingerprint(first)[:]); err != nil {
+		want := n.own.history().fingerprint(first)
+		got := peer.segment.history().fingerprint(first)
+		if err := n.calls.check(peer.rank, want[:], got[:]); err != nil {
 			return err
 		}
 	}
@@ -95,7 +98,7 @@ func (n *Node) explainMismatch(peer *member) error {
 // The fingerprints cannot show that.
 func (n *Node) lengthMismatch(c Call, rank, sent, expected int) error {
 	if n.calls.check != nil {
-		want := *n.own.fingerprint(c.number)
+		want := *n.own.history().fingerprint(c.number)
 		got := want
 		wire.SetBlock(want[:], rank, expected)
 		wire.SetBlock(got[:], rank, sent)

@@ -186,7 +186,7 @@ func (n *Node) exchangeDescriptors(ctx context.Context, d Device, own *area) err
 	encoded = h.result.appendTo(encoded)
 
 	return n.exchangeHeaders(ctx, encoded, func(m *member, rest *decoder) error {
-		owner := int(n.index[m.rank])
+		owner := n.memberOf(m.rank).localRank
 		h := &m.header.devices
 		h.exported = rest.word() == 1
 		h.areaDescriptor = rest.descriptor(owner)

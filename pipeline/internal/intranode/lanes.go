@@ -88,7 +88,7 @@ func (n *Node) initLanes() {
 
 // Lane returns lane k to rank, or nil if that is not a local rank. n may be nil.
 func (n *Node) Lane(rank, k int) *Lane {
-	if n == nil || rank >= len(n.index) || n.index[rank] < 0 {
+	if n == nil || rank >= len(n.byRank) || n.byRank[rank] == nil {
 		return nil
 	}
 	return &n.memberOf(rank).lanes[k]
@@ -105,7 +105,7 @@ func (n *Node) RingSize() int { return n.ring.Size() }
 func (l *Lane) IsFar(n int) bool { return l.n.ring.IsFar(l.index, n) }
 
 // HasRoom reports whether l has a free slot, which each of the methods that send requires.
-func (l *Lane) HasRoom() bool { return l.out.Next() != nil }
+func (l *Lane) HasRoom() bool { return l.out.HasRoom() }
 
 // RoomCondition returns what to wait for after HasRoom has returned false.
 func (l *Lane) RoomCondition() Condition { return l.consumedCondition(l.out.RoomAt()) }
@@ -117,9 +117,8 @@ func (l *Lane) consumedCondition(count uint64) Condition {
 
 // SendInline sends a fragment of at most lane.MaxInline bytes.
 func (l *Lane) SendInline(e Envelope, data []byte) {
-	s := l.out.Next()
-	copy(s.Data[:], data)
-	l.publish(s, e, inline)
+	copy(l.nextSlot(e, inline).Data[:], data)
+	l.out.Publish()
 }
 
 // Stage copies a fragment to the ring and returns its offset, or false if there is no room. The caller must
@@ -143,45 +142,43 @@ func (n *Node) RingCondition() Condition {
 func (l *Lane) SendStaged(e Envelope, offset int, factor float64) {
 	l.n.ring.Hold(offset, l.index)
 
-	s := l.out.Next()
-	r := referenceIn(s)
+	r := referenceIn(l.nextSlot(e, staged))
 	r.address.Offset = uint64(offset)
 	r.factor = factor
-	l.publish(s, e, staged)
+	l.out.Publish()
 }
 
-func (l *Lane) publish(s *lane.Slot, e Envelope, f form) {
-	s.Header = e.header(f)
-	l.out.Publish()
+// nextSlot returns the slot for the next fragment, with its header. The caller fills and publishes it.
+func (l *Lane) nextSlot(e Envelope, f form) *lane.Slot {
 	l.n.waiter.unannounced = true
+	s := l.out.Slot()
+	s.Header = e.header(f)
+	return s
 }
 
 // Send sends data as the single fragment of the given messages, and waits for room if necessary.
 func (n *Node) Send(ctx context.Context, messages []*program.Message, e Envelope, data []byte) error {
+	offset := -1 // in the ring, once the data is there
 	for _, m := range messages {
-		for l := n.LaneOf(m); !l.HasRoom(); {
+		l := n.LaneOf(m)
+		for !l.HasRoom() {
 			if err := n.Wait(ctx, l.RoomCondition()); err != nil {
 				return err
 			}
 		}
-	}
-
-	if len(data) <= lane.MaxInline {
-		for _, m := range messages {
-			n.LaneOf(m).SendInline(e, data)
+		if len(data) <= lane.MaxInline {
+			l.SendInline(e, data)
+			continue
 		}
-		return nil
-	}
 
-	offset, ok := n.LaneOf(messages[0]).Stage(data)
-	for !ok {
-		if err := n.Wait(ctx, n.RingCondition()); err != nil {
-			return err
+		for offset < 0 {
+			if start, ok := l.Stage(data); ok {
+				offset = start
+			} else if err := n.Wait(ctx, n.RingCondition()); err != nil {
+				return err
+			}
 		}
-		offset, ok = n.LaneOf(messages[0]).Stage(data)
-	}
-	for _, m := range messages {
-		n.LaneOf(m).SendStaged(e, offset, 0)
+		l.SendStaged(e, offset, 0)
 	}
 	return nil
 }

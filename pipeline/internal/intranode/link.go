@@ -24,7 +24,7 @@ type Link struct {
 
 // Link returns this rank's end of the local route rt, on which it sends if sending is set.
 func (n *Node) Link(rt *program.Route, sending bool) Link {
-	self, peer := n.localRank, int(n.index[rt.Peer])
+	self, peer := n.localRank, n.memberOf(rt.Peer).localRank
 	lane := 0
 	if rt.Inputs {
 		lane = 1

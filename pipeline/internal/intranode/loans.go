@@ -69,13 +69,12 @@ func (l *Lane) Lend(e Envelope, j *job.Job, loan Loan) {
 	}
 	l.peer.lent++
 
-	s := l.out.Next()
-	*referenceIn(s) = reference{address: loan.Address, factor: loan.Factor, reply: loan.Reply}
-	if loan.Address.Segment != 0 {
-		l.publish(s, e, lentMapped)
-	} else {
-		l.publish(s, e, lentPrivate)
+	form := lentMapped
+	if loan.Address.Segment == 0 {
+		form = lentPrivate
 	}
+	*referenceIn(l.nextSlot(e, form)) = reference{address: loan.Address, factor: loan.Factor, reply: loan.Reply}
+	l.out.Publish()
 }
 
 // AwaitLoans blocks until the peers have returned all that this rank has lent.
@@ -153,7 +152,7 @@ func (l *Lane) ReturnLoan(f *Fragment) {
 
 	n := l.n
 	l.peer.returned++
-	lane.StoreRelease(n.own.word(returnedOffset+wordSize*int(n.index[l.peer.rank])), l.peer.returned)
+	lane.StoreRelease(n.own.word(returnedOffset+wordSize*l.peer.localRank), l.peer.returned)
 	n.waiter.unannounced = true
 	n.endBorrowing()
 }

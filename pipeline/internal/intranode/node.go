@@ -52,9 +52,9 @@ type Node struct {
 	Config
 	control *job.Control
 
-	members   []member // by local rank
-	localRank int      // index of this rank in Ranks
-	index     []int16  // maps a rank to its local rank, or -1
+	members   []member  // by local rank
+	localRank int       // index of this rank in Ranks
+	byRank    []*member // nil for a rank that is not local
 	own       segment
 	ring      *lane.Ring
 
@@ -67,9 +67,10 @@ type Node struct {
 
 // A member is a local rank, which may be this one.
 type member struct {
-	rank    int
-	segment segment
-	lanes   [program.Lanes]Lane
+	rank      int
+	localRank int
+	segment   segment
+	lanes     [program.Lanes]Lane
 
 	lent     uint64 // loans that this rank has made to the member
 	returned uint64 // loans of the member that this rank has returned
@@ -91,14 +92,14 @@ func New(g LocalGroup, c Config, control *job.Control) (*Node, error) {
 	}
 
 	size := SegmentSize(len(g.Ranks))
-	n.index = slices.Repeat([]int16{-1}, slices.Max(g.Ranks)+1)
+	n.byRank = make([]*member, slices.Max(g.Ranks)+1)
 	for i, rank := range g.Ranks {
 		s := g.SharedMemory.ControlSegment(rank)
 		if len(s) < size {
 			return nil, fmt.Errorf("intranode: control segment of rank %d has %d bytes, want %d", rank, len(s), size)
 		}
-		n.index[rank] = int16(i)
-		n.members[i] = member{rank: rank, segment: s[:size]}
+		n.byRank[rank] = &n.members[i]
+		n.members[i] = member{rank: rank, localRank: i, segment: s[:size]}
 		if rank != g.Rank {
 			n.flow.toPeers = append(n.flow.toPeers, &program.Message{Peer: rank})
 		}
@@ -112,7 +113,7 @@ func New(g LocalGroup, c Config, control *job.Control) (*Node, error) {
 }
 
 // memberOf returns the member for a local rank.
-func (n *Node) memberOf(rank int) *member { return &n.members[n.index[rank]] }
+func (n *Node) memberOf(rank int) *member { return n.byRank[rank] }
 
 // Close releases the mappings of device memory.
 func (n *Node) Close() error {

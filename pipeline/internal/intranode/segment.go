@@ -23,12 +23,11 @@ const (
 	readOffset     = 3072 // messages read on each Link
 	returnedOffset = 4096 // loans returned, by local rank
 
-	// The latest operations, by number modulo historyLength.
-	digestsOffset      = 5120
-	fingerprintsOffset = 8192
+	historyOffset = 5120
+	historySize   = historyLength * (wordSize + job.FingerprintSize)
 
 	// The bits of two ipc.Tables, for collectives and for messages.
-	exportsOffset = fingerprintsOffset + historyLength*job.FingerprintSize
+	exportsOffset = historyOffset + historySize
 
 	// The slots of the outgoing lanes, by lane and local rank, are followed by the ring.
 	slotsOffset = (exportsOffset + 2*ipc.BitsSize + pageSize - 1) &^ (pageSize - 1)
@@ -65,12 +64,14 @@ type segment []byte
 // counterOffset returns the offset of the word for lane k of local rank i, in an array that starts at base.
 func counterOffset(base, i, k int) int { return base + wordSize*(program.Lanes*i+k) }
 
-// digest returns the word for the digest of an operation.
-func (s segment) digest(operation uint64) *uint64 {
-	return s.word(digestsOffset + wordSize*int(operation%historyLength))
+// A history holds a rank's latest operations, by number modulo historyLength.
+type history struct {
+	digests      [historyLength]uint64
+	fingerprints [historyLength][job.FingerprintSize]byte
 }
 
-// fingerprint returns the memory for the fingerprint of an operation.
-func (s segment) fingerprint(operation uint64) *[job.FingerprintSize]byte {
-	return (*[job.FingerprintSize]byte)(s[fingerprintsOffset+job.FingerprintSize*(operation%historyLength):])
+func (h *history) digest(operation uint64) *uint64 { return &h.digests[operation%historyLength] }
+
+func (h *history) fingerprint(operation uint64) *[job.FingerprintSize]byte {
+	return &h.fingerprints[operation%historyLength]
 }

@@ -6,6 +6,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
+	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 )
@@ -21,19 +22,17 @@ func (e *Engine) isShort(j *job.Job) bool {
 // runShort runs j by itself, with the same messages as a call. Without windows, loans or other calls, a step can simply
 // wait for what it needs. Keeping a call's position would take a third of the time of the shortest ones.
 func (e *Engine) runShort(ctx context.Context, j *job.Job) error {
-	node := e.node
+	id := e.node.Enter(j)
 	sequence := j.Program.Sequence
-	id := node.Enter(j)
-	own := buffers{source: j.Source.Bytes(0, j.SourceLen), result: j.Result.Bytes(0, j.ResultLen)}
-	copies := sequence.Copies
+	isInPlace := mem.Bytes(j.Source.Host).Address() == mem.Bytes(j.Result.Host).Address()
+	mustCopy := !isInPlace && len(sequence.Copies) > 0
 
 	for i := range sequence.Steps {
 		s := &sequence.Steps[i]
 		chunk := &j.Chunks[s.Chunk]
-		envelope := intranode.Envelope{Call: id, Length: chunk.Len}
 		if s.Kind == program.Send {
 			e.tracer.Begin(observe.Copying, 0, chunk.Len)
-			if err := node.Send(ctx, s.Messages, envelope, own.memory(s.From[0].In, chunk)); err != nil {
+			if err := e.node.Send(ctx, s.Messages, intranode.Envelope{Call: id, Length: chunk.Len}, chunkIn(j, s.From[0].In, chunk)); err != nil {
 				return err
 			}
 			e.tracer.End(observe.Copying, 0)
@@ -41,28 +40,30 @@ func (e *Engine) runShort(ctx context.Context, j *job.Job) error {
 		}
 
 		// The local copies fill the time until the first message arrives.
-		if len(copies) > 0 {
-			own.copyLocally(j, copies)
-			copies = nil
+		if mustCopy {
+			copyChunks(j)
+			mustCopy = false
 		}
-		if err := e.computeShort(ctx, j, s, envelope, &own); err != nil {
+		if err := e.computeShort(ctx, j, s, id, chunk); err != nil {
 			return err
 		}
 	}
 
-	own.copyLocally(j, copies)
-	node.Notify()
+	if mustCopy {
+		copyChunks(j)
+	}
+	e.node.Notify()
 	return nil
 }
 
 // computeShort runs the Copy or Reduce s.
-func (e *Engine) computeShort(ctx context.Context, j *job.Job, s *program.Step, envelope intranode.Envelope, own *buffers) error {
-	chunk := &j.Chunks[s.Chunk]
+func (e *Engine) computeShort(ctx context.Context, j *job.Job, s *program.Step, id intranode.Call, chunk *job.Chunk) error {
+	envelope := intranode.Envelope{Call: id, Length: chunk.Len}
 	operands := e.operands[:len(s.From)]
 	for i := range s.From {
 		from := &s.From[i]
 		if from.Message == nil {
-			operands[i] = own.memory(from.In, chunk)
+			operands[i] = chunkIn(j, from.In, chunk)
 			continue
 		}
 
@@ -72,7 +73,7 @@ func (e *Engine) computeShort(ctx context.Context, j *job.Job, s *program.Step, 
 		}
 	}
 
-	dst := own.memory(program.Result, chunk)
+	dst := chunkIn(j, program.Result, chunk)
 	stage := observe.Reducing
 	if s.Kind == program.Copy {
 		stage = observe.Fetching
@@ -98,24 +99,18 @@ func (e *Engine) computeShort(ctx context.Context, j *job.Job, s *program.Step, 
 	return nil
 }
 
-// buffers holds this rank's buffers.
-type buffers struct{ source, result []byte }
-
-// memory returns a chunk in the source or the result.
-func (b *buffers) memory(in program.Storage, chunk *job.Chunk) []byte {
+// chunkIn returns a chunk in the source or the result of j.
+func chunkIn(j *job.Job, in program.Storage, chunk *job.Chunk) []byte {
 	if in == program.Source {
-		return b.source[chunk.Source:][:chunk.Len]
+		return j.Source.Bytes(chunk.Source, chunk.Len)
 	}
-	return b.result[chunk.Result:][:chunk.Len]
+	return j.Result.Bytes(chunk.Result, chunk.Len)
 }
 
-// copyLocally copies the given chunks of j from the source to the result.
-func (b *buffers) copyLocally(j *job.Job, chunks []int32) {
-	for _, i := range chunks {
-		dst := b.memory(program.Result, &j.Chunks[i])
-		src := b.memory(program.Source, &j.Chunks[i])
-		if len(src) > 0 && &dst[0] != &src[0] {
-			copy(dst, src)
-		}
+// copyChunks makes the local copies of j, from the source to the result.
+func copyChunks(j *job.Job) {
+	for _, i := range j.Program.Sequence.Copies {
+		chunk := &j.Chunks[i]
+		copy(chunkIn(j, program.Result, chunk), chunkIn(j, program.Source, chunk))
 	}
 }
