@@ -5,6 +5,7 @@ package verbs
 import (
 	"errors"
 
+	"github.com/ringo-ccl/ringo/internal/sys/fifo"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/verbs/internal/ibv"
 )
@@ -44,17 +45,20 @@ type conn struct {
 	controlErr  error // error from the control connection, deferred until the CQs are drained
 	err         error // sticky error, returned for all later requests
 
-	sends      requestQueue
-	posted     int // number of sends, oldest first, posted to the QP
+	unmatched  requestQueue // sends without a credit, in posting order
+	sends      requestQueue // those with one, in the order of matching
+	posted     int          // number of sends, oldest first, posted to the QP
 	recvs      requestQueue
-	advertised int         // number of receives, oldest first, for which a credit was sent
-	credits    creditQueue // from the peer, not used yet
+	advertised int                 // number of receives, oldest first, for which a credit was sent
+	credits    fifo.Queue[message] // from the peer, not used yet
 
 	// The work requests (WRs) in the QP's send queue. Only a signaled WR generates a completion.
-	signaled   int  // signaled WRs that have not completed
-	unsignaled int  // messages posted since the last signaled WR
-	idleChecks int  // checks by the watchdog since a signaled WR completed
-	probing    bool // a wrProbe is outstanding
+	issued     uint16 // number of the latest WR; wraps around
+	retired    uint16 // number of the latest WR that has completed
+	signaled   int    // signaled WRs that have not completed
+	unsignaled int    // messages posted since the last signaled WR
+	idleChecks int    // checks by the watchdog since a signaled WR completed
+	probing    bool   // a wrProbe is outstanding
 
 	// Scratch space for the next batch of WRs.
 	wrs        [maxBatch]ibv.WR
@@ -96,9 +100,8 @@ func (t *Transport) newConn(control transport.Conn) (transport.Conn, error) {
 		return nil, c.err
 	}
 
-	// Reserve space for all possible completions so that the hot path never allocates.
-	const requestsPerConn = 2 * queueDepth // sends and receives
-	t.done.Reserve(len(t.conns) * requestsPerConn)
+	const usualRequests = 64 // per connection; the queue grows if there are more
+	t.done.Reserve(len(t.conns) * usualRequests)
 	return c, nil
 }
 
@@ -115,7 +118,7 @@ func (c *conn) NIC() string {
 	return c.rail.port.String()
 }
 
-func (c *conn) PostSend(r transport.Request) error { return c.post(&c.sends, "send", r) }
+func (c *conn) PostSend(r transport.Request) error { return c.post(&c.unmatched, "send", r) }
 
 func (c *conn) PostRecv(r transport.Request) error { return c.post(&c.recvs, "recv", r) }
 
@@ -127,7 +130,12 @@ func (c *conn) post(q *requestQueue, op string, r transport.Request) error {
 	if c.err != nil {
 		return c.err
 	}
-	if q.n == queueDepth {
+	isSend := q == &c.unmatched
+	outstanding := q.Len()
+	if isSend {
+		outstanding += c.sends.Len()
+	}
+	if outstanding == queueDepth {
 		return c.errQueueFull
 	}
 	reg, _ := r.Region.(*region) // nil for no region or a foreign one; Check decides whether that is valid
@@ -140,12 +148,18 @@ func (c *conn) post(q *requestQueue, op string, r transport.Request) error {
 	if reg != nil {
 		reg.inUse++
 	}
-	p := q.push(pending{Request: r, region: reg})
+	p := q.Push()
+	p.Request = r
+	p.region = reg
 
 	if c.rail != nil { // otherwise createQP registers the buffer
 		if err := c.register(p); err != nil {
 			c.fail(op, err)
+			return nil
 		}
+	}
+	if isSend {
+		c.matchSend()
 	}
 	c.advance()
 	return nil
@@ -159,17 +173,17 @@ func (c *conn) register(p *pending) error {
 	return p.region.registerOn(c.rail)
 }
 
-// complete removes the oldest request from q and queues its completion. It fills in done.ID and
+// complete removes the i-th oldest request from q and queues its completion. It fills in done.ID and
 // done.Peer.
-func (c *conn) complete(q *requestQueue, done transport.Completion) {
-	p := q.oldest()
+func (c *conn) complete(q *requestQueue, i int, done transport.Completion) {
+	p := q.At(i)
 	if p.region != nil {
 		p.region.inUse--
 	}
 	done.ID = p.ID
 	done.Peer = c.peer
 
-	q.removeOldest()
+	q.Remove(i)
 	c.t.done.Add(done)
 }
 
@@ -197,11 +211,10 @@ func (c *conn) fail(op string, err error) {
 	if errors.Is(err, transport.ErrPeerClosed) {
 		c.completePostedSends()
 	}
-	for c.sends.n > 0 {
-		c.complete(&c.sends, transport.Completion{Err: c.err})
-	}
-	for c.recvs.n > 0 {
-		c.complete(&c.recvs, transport.Completion{Err: c.err})
+	for _, q := range []*requestQueue{&c.sends, &c.unmatched, &c.recvs} {
+		for q.Len() > 0 {
+			c.complete(q, 0, transport.Completion{Err: c.err})
+		}
 	}
 
 	// Closing the control connection without a reason would look like a graceful close to the peer.
@@ -215,16 +228,16 @@ func (c *conn) fail(op string, err error) {
 // send means only that the buffer can be reused. It stops at a truncated send, whose payload was never
 // written.
 func (c *conn) completePostedSends() {
-	for c.posted > 0 && !c.sends.oldest().truncated {
+	for c.posted > 0 && !c.sends.At(0).truncated() {
 		c.completeOldestSend()
 	}
 }
 
 // completeOldestSend reports success for the oldest send, which must have been posted to the QP.
 func (c *conn) completeOldestSend() {
-	p := c.sends.oldest()
+	p := c.sends.At(0)
 	c.posted--
-	c.complete(&c.sends, transport.Completion{Seq: p.Seq, Tag: p.Tag, N: p.Len})
+	c.complete(&c.sends, 0, transport.Completion{Seq: p.Seq, Tag: p.Tag, N: p.Len})
 }
 
 // destroyQP releases the QP and its receive buffers.

@@ -113,7 +113,7 @@ func TestLostAck(t *testing.T) {
 	for _, cause := range []error{transport.ErrPeerClosed, transport.ErrPeerLost} {
 		c := &conn{t: &Transport{}, control: stubConn{}, posted: posted}
 		for i := range queued {
-			c.sends.push(pending{Request: transport.Request{ID: uint64(i)}})
+			c.sends.Push().ID = uint64(i)
 		}
 
 		c.fail("use", cause)
@@ -188,7 +188,7 @@ func TestUnresponsivePeer(t *testing.T) {
 	for _, peer := range peers {
 		require.NoError(t, far[peer].PostRecv(newRequest(t, ranks[peer])))
 		credits := &near[peer].(*conn).credits
-		pollUntil(t, ranks, func() bool { return credits.n > 0 })
+		pollUntil(t, ranks, func() bool { return credits.Len() > 0 })
 	}
 
 	// Destroy one QP without telling anyone. Its control connection stays open.

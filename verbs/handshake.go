@@ -218,9 +218,9 @@ func (c *conn) createQP(railIndex int) error {
 
 // registerQueuedRequests registers the buffers of requests that were posted before the rail was known.
 func (c *conn) registerQueuedRequests() error {
-	for _, q := range []*requestQueue{&c.sends, &c.recvs} {
-		for i := range q.n {
-			if err := c.register(q.at(i)); err != nil {
+	for _, q := range []*requestQueue{&c.unmatched, &c.recvs} {
+		for i := range q.Len() {
+			if err := c.register(q.At(i)); err != nil {
 				return err
 			}
 		}

@@ -9,12 +9,13 @@ import (
 
 // message is a credit or a notification, sent over the QP. See docs/WIRE.md for the layout.
 type message struct {
-	kind messageKind
-	seq  uint32
-	tag  uint32
-	n    uint32 // payload length, or buffer length for a credit, in bytes
-	rkey uint32 // remote key of the buffer (credits only)
-	addr uint64 // address of the buffer (credits only)
+	kind  messageKind
+	ahead bool
+	seq   uint32
+	tag   uint32
+	n     uint32 // payload length, or buffer length for a credit, in bytes
+	rkey  uint32 // remote key of the buffer (credits only)
+	addr  uint64 // address of the buffer (credits only)
 }
 
 type messageKind uint8
@@ -28,6 +29,7 @@ const (
 const (
 	messageSize  = 32       // length of an encoded message in bytes
 	messageMagic = 0x566e52 // "RnV", in the three bytes after the kind
+	flagAhead    = 1
 )
 
 func (m message) put(b *[messageSize]byte) {
@@ -38,7 +40,12 @@ func (m message) put(b *[messageSize]byte) {
 	le.PutUint32(b[12:], m.n)
 	le.PutUint64(b[16:], m.addr)
 	le.PutUint32(b[24:], m.rkey)
-	le.PutUint32(b[28:], 0) // reserved
+
+	var flags uint32
+	if m.ahead {
+		flags = flagAhead
+	}
+	le.PutUint32(b[28:], flags)
 }
 
 func parseMessage(b []byte) (message, error) {
@@ -56,10 +63,11 @@ func parseMessage(b []byte) (message, error) {
 		rkey: le.Uint32(b[24:]),
 	}
 	magic := le.Uint32(b[0:]) >> 8
-	reserved := le.Uint32(b[28:])
+	flags := le.Uint32(b[28:])
+	m.ahead = flags == flagAhead
 
 	knownKind := m.kind >= msgCredit && m.kind <= msgTruncated
-	if magic != messageMagic || !knownKind || reserved != 0 {
+	if magic != messageMagic || !knownKind || flags&^flagAhead != 0 {
 		return message{}, fmt.Errorf("%w: malformed message %x", transport.ErrProtocol, b)
 	}
 	return m, nil

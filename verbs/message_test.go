@@ -8,7 +8,7 @@ import (
 // A message that parses must encode to the same bytes, so the parser ignores none of them.
 func FuzzMessage(f *testing.F) {
 	var b [messageSize]byte
-	seed := message{kind: msgCredit, seq: 1, tag: 2, n: 3, rkey: 4, addr: 5}
+	seed := message{kind: msgCredit, ahead: true, seq: 1, tag: 2, n: 3, rkey: 4, addr: 5}
 	seed.put(&b)
 	f.Add(b[:])
 

@@ -2,16 +2,19 @@
 
 package verbs
 
-import "github.com/ringo-ccl/ringo/transport"
+import (
+	"github.com/ringo-ccl/ringo/internal/sys/fifo"
+	"github.com/ringo-ccl/ringo/transport"
+)
 
 // queueDepth is the maximum number of outstanding requests per connection and direction.
-const queueDepth = 64
+const queueDepth = 256
 
 // pending is a request that has not completed.
 type pending struct {
 	transport.Request
-	region    *region // Request.Region; may be nil if Len is 0
-	truncated bool    // the send exceeds the peer's receive buffer
+	region *region // Request.Region; may be nil if Len is 0
+	credit message // of a send that has matched
 }
 
 // address returns the address of the request's buffer, which must not be empty.
@@ -19,51 +22,52 @@ func (p *pending) address() uint64 {
 	return uint64(p.region.m.Address()) + uint64(p.Off)
 }
 
-// A requestQueue is a FIFO of up to queueDepth requests.
-type requestQueue struct {
-	ring [queueDepth]pending
-	head int // index in ring of the oldest request
-	n    int
+// truncated reports whether a send that has matched exceeds the peer's receive buffer.
+func (p *pending) truncated() bool { return p.Len > int(p.credit.n) }
+
+type requestQueue = fifo.Queue[pending]
+
+// matchSend gives the newest send the oldest credit that it matches, if there is one.
+func (c *conn) matchSend() {
+	newest := c.unmatched.Len() - 1
+	send := &c.unmatched.At(newest).Request
+	for i := range c.credits.Len() {
+		if recv := c.credits.At(i).request(); transport.Matches(send, &recv) {
+			c.grant(newest, c.credits.Take(i))
+			return
+		}
+	}
 }
 
-// at returns the request at position i, where 0 is the oldest.
-func (q *requestQueue) at(i int) *pending {
-	return &q.ring[(q.head+i)%queueDepth]
+// matchCredit gives a new credit to the oldest send that it matches, or else keeps it.
+func (c *conn) matchCredit(credit message) {
+	recv := credit.request()
+	for i := range c.unmatched.Len() {
+		if transport.Matches(&c.unmatched.At(i).Request, &recv) {
+			c.grant(i, credit)
+			return
+		}
+	}
+	*c.credits.Push() = credit
 }
 
-func (q *requestQueue) oldest() *pending { return &q.ring[q.head] }
-
-// push appends p and returns its entry. The queue must not be full.
-func (q *requestQueue) push(p pending) *pending {
-	entry := q.at(q.n)
-	*entry = p
-	q.n++
-	return entry
+// grant makes the i-th unmatched send ready for the QP.
+func (c *conn) grant(i int, credit message) {
+	p := c.sends.Push()
+	*p = c.unmatched.Take(i)
+	p.credit = credit
 }
 
-func (q *requestQueue) removeOldest() {
-	q.ring[q.head] = pending{} // do not keep the region alive
-	q.head = (q.head + 1) % queueDepth
-	q.n--
+// findRecv returns the index of the receive whose credit the sender of a notification has used.
+func (c *conn) findRecv(notification message) (i int, found bool) {
+	send := notification.request()
+	for i := range c.advertised {
+		if transport.Matches(&send, &c.recvs.At(i).Request) {
+			return i, true
+		}
+	}
+	return 0, false
 }
 
-// A creditQueue is a FIFO of up to queueDepth credits, one for each receive that the peer can post.
-type creditQueue struct {
-	ring [queueDepth]message
-	head int // index in ring of the oldest credit
-	n    int
-}
-
-// push appends a credit. The queue must not be full.
-func (q *creditQueue) push(credit message) {
-	q.ring[(q.head+q.n)%queueDepth] = credit
-	q.n++
-}
-
-// pop removes and returns the oldest credit.
-func (q *creditQueue) pop() message {
-	credit := q.ring[q.head]
-	q.head = (q.head + 1) % queueDepth
-	q.n--
-	return credit
-}
+// request returns what transport.Matches needs of the peer's request behind m.
+func (m message) request() transport.Request { return transport.Request{Seq: m.seq, Ahead: m.ahead} }

@@ -43,7 +43,7 @@ type sharedCQ struct {
 	free int // number of connections that it can still take
 }
 
-// A rail's first CQ serves 20 connections and each further one 81, if the device supports these sizes.
+// A rail's first CQ serves 10 connections and each further one 41, if the device supports these sizes.
 // NICs add one entry, round up to a power of two and lock 64 bytes per entry.
 const (
 	firstCQSize = 1<<13 - 1

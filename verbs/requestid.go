@@ -7,7 +7,7 @@ package verbs
 //
 //	bits 32-63  index of the connection in Transport.conns
 //	bits 16-31  requestKind
-//	bits  0-15  slot: the receive buffer of a wrRecv, or the step of a control request
+//	bits  0-15  slot: the receive buffer of a wrRecv, the number of another WR, or the step of a control request
 const (
 	idConnShift = 32
 	idKindShift = 16

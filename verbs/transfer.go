@@ -21,9 +21,9 @@ import (
 //	                    ---- msgPayload (length, Seq, Tag) -->  handleMessage: complete
 //	handleWC: complete  <--- ACK from the NIC ----------------
 //
-// A send and its credit may be ready in either order. The QP preserves the order of messages, so
-// they need not name a request: the nth credit belongs to the nth send, and a notification to the
-// oldest receive.
+// A send and its credit may be ready in either order, and the sender matches them (queue.go). The QP
+// preserves the order of messages, so they need not name a request: both kinds carry Seq and Ahead,
+// from which the receiver finds the same match.
 //
 // If the payload exceeds the credit, the sender skips the write and sends msgTruncated instead of
 // msgPayload. Both ends then fail where they would have completed.
@@ -35,12 +35,24 @@ const (
 	wrsPerSend = 2
 	// signalInterval is the number of consecutive messages of which at least one is signaled.
 	signalInterval = maxBatch / 2
-	// maxSendWR is the size of the QP's send queue. It holds the WRs of all sends, a credit for each
-	// receive, and slack for unsignaled credits, whose entries outlive their receives.
-	maxSendWR = wrsPerSend*queueDepth + queueDepth + 2*maxBatch
+	// maxSendWR is the size of the QP's send queue, which takes locked memory. Further WRs wait for the
+	// ACKs of the peer's NIC. They never wait for its process, which has a buffer for every message.
+	maxSendWR = 256
 )
 
-// advance posts all credits and sends that are ready to the QP.
+// hasRoom reports whether count more WRs fit both after c.wrs[:n] and in the send queue, where one entry is
+// reserved for a probe.
+func (c *conn) hasRoom(n, count int) bool {
+	return n+count <= maxBatch && int(c.issued-c.retired)+count < maxSendWR
+}
+
+// issueWR takes the next entry of the send queue and returns the ID for its WR.
+func (c *conn) issueWR(kind requestKind) uint64 {
+	c.issued++
+	return c.requestID(kind, int(c.issued))
+}
+
+// advance posts the credits and sends that are ready to the QP, while it has room.
 func (c *conn) advance() {
 	for c.established && c.err == nil {
 		n := c.appendCredits(0)
@@ -55,9 +67,9 @@ func (c *conn) advance() {
 // appendCredits adds a credit to c.wrs[:n] for each receive that has not been advertised, up to
 // maxBatch. It returns the new length.
 func (c *conn) appendCredits(n int) int {
-	for c.advertised < c.recvs.n && n < maxBatch {
-		p := c.recvs.at(c.advertised)
-		credit := message{kind: msgCredit, n: uint32(p.Len)}
+	for c.advertised < c.recvs.Len() && c.hasRoom(n, 1) {
+		p := c.recvs.At(c.advertised)
+		credit := message{kind: msgCredit, ahead: p.Ahead, seq: p.Seq, n: uint32(p.Len)}
 		if p.Len > 0 {
 			credit.addr = p.address()
 			credit.rkey = p.region.mrs[c.rail.index].RKey
@@ -73,24 +85,22 @@ func (c *conn) appendCredits(n int) int {
 // appendSends adds the WRs of sends that have a credit to c.wrs[:n], up to maxBatch. It returns the
 // new length.
 func (c *conn) appendSends(n int) int {
-	for c.posted < c.sends.n && c.credits.n > 0 && n+wrsPerSend <= maxBatch {
-		p := c.sends.at(c.posted)
-		credit := c.credits.pop()
-		notification := message{kind: msgPayload, seq: p.Seq, tag: p.Tag, n: uint32(p.Len)}
+	for c.posted < c.sends.Len() && c.hasRoom(n, wrsPerSend) {
+		p := c.sends.At(c.posted)
+		notification := message{kind: msgPayload, ahead: p.Ahead, seq: p.Seq, tag: p.Tag, n: uint32(p.Len)}
 
 		switch {
-		case p.Len > int(credit.n):
+		case p.truncated():
 			notification.kind = msgTruncated
-			p.truncated = true
 		case p.Len > 0:
 			// The write is unsignaled, since the completion of the notification implies its own.
 			c.wrs[n] = ibv.WR{
-				ID:     c.requestID(wrPayload, 0),
+				ID:     c.issueWR(wrPayload),
 				Local:  p.address(),
-				Remote: credit.addr,
+				Remote: p.credit.addr,
 				Length: uint32(p.Len),
 				LKey:   p.region.mrs[c.rail.index].LKey,
-				RKey:   credit.rkey,
+				RKey:   p.credit.rkey,
 			}
 			n++
 		}
@@ -115,7 +125,7 @@ func (c *conn) setMessageWR(i int, m message, kind requestKind) {
 
 	m.put(&c.inlineData[i])
 	c.wrs[i] = ibv.WR{
-		ID:       c.requestID(kind, 0),
+		ID:       c.issueWR(kind),
 		Local:    uint64(mem.Bytes(c.inlineData[i][:]).Address()),
 		Length:   messageSize,
 		Send:     true,
@@ -151,6 +161,7 @@ func (c *conn) handleWC(wc *ibv.WC) {
 	kind := kindOf(wc.ID)
 	if kind != wrRecv { // a signaled WR of the send queue
 		c.signaled--
+		c.retired = uint16(slotOf(wc.ID))
 		c.idleChecks = 0
 	}
 
@@ -169,7 +180,7 @@ func (c *conn) handleWC(wc *ibv.WC) {
 
 // handleSendWC ends the oldest send, whose notification has reached the peer's NIC.
 func (c *conn) handleSendWC() {
-	if p := c.sends.oldest(); p.truncated {
+	if p := c.sends.At(0); p.truncated() {
 		c.fail("send", fmt.Errorf("%w: %d bytes", transport.ErrTruncated, p.Len))
 		return
 	}
@@ -196,18 +207,20 @@ func (c *conn) handleRecvWC(wc *ibv.WC) {
 // handleMessage processes a message from the peer. A peer that follows the protocol sends at most
 // queueDepth unused credits, and only notifications that match a credit from this end.
 func (c *conn) handleMessage(m message) {
-	expectNotification := c.advertised > 0
+	if m.kind == msgCredit && c.credits.Len() < queueDepth {
+		c.matchCredit(m)
+		return
+	}
+
+	i, found := c.findRecv(m)
 	switch {
-	case m.kind == msgCredit && c.credits.n < queueDepth:
-		c.credits.push(m)
-
-	case m.kind == msgPayload && expectNotification && int(m.n) <= c.recvs.oldest().Len:
+	case m.kind == msgPayload && found && int(m.n) <= c.recvs.At(i).Len:
 		c.advertised--
-		c.complete(&c.recvs, transport.Completion{Seq: m.seq, Tag: m.tag, N: int(m.n)})
+		c.complete(&c.recvs, i, transport.Completion{Seq: m.seq, Tag: m.tag, N: int(m.n)})
 
-	case m.kind == msgTruncated && expectNotification:
+	case m.kind == msgTruncated && found:
 		c.fail("recv", fmt.Errorf("%w: got %d bytes (operation %d, tag %#x), receive buffer holds %d",
-			transport.ErrTruncated, m.n, m.seq, m.tag, c.recvs.oldest().Len))
+			transport.ErrTruncated, m.n, m.seq, m.tag, c.recvs.At(i).Len))
 
 	default:
 		c.fail("recv", fmt.Errorf("%w: unexpected message %+v with %d receives advertised", transport.ErrProtocol, m, c.advertised))

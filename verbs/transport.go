@@ -130,6 +130,7 @@ func (t *Transport) Caps() transport.Caps {
 		PinsMemory: true,
 		MaxMessage: t.maxMessage,
 		QueueDepth: queueDepth,
+		Overlaps:   true,
 	}
 }
 

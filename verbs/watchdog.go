@@ -94,7 +94,7 @@ func (c *conn) checkSendQueue() {
 
 	limit := peerTimeout
 	if c.posted > 0 {
-		limit += time.Duration(c.sends.oldest().Len) * maxTimePerByte
+		limit += time.Duration(c.sends.At(0).Len) * maxTimePerByte
 	}
 	if idle >= limit {
 		c.fail("use", fmt.Errorf("%w: QP %d of %v has completed no request for %v: %s", transport.ErrPeerLost,
@@ -112,6 +112,6 @@ func (c *conn) checkSendQueue() {
 func (c *conn) probe() {
 	c.probing = true
 	c.countSignaledWR()
-	c.wrs[0] = ibv.WR{ID: c.requestID(wrProbe, 0), Signaled: true}
+	c.wrs[0] = ibv.WR{ID: c.issueWR(wrProbe), Signaled: true}
 	c.postWRs(1)
 }

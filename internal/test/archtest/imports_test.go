@@ -79,7 +79,7 @@ var allowedImports = map[string][]string{
 		"internal/sys/runclock", "internal/net/netif"},
 	"transport/shm": {"mem", "transport", "transport/internal/stream", "internal/sys/lane", "internal/sys/safecopy",
 		"internal/sys/spinwait", "internal/sys/preempt", "internal/sys/hostinfo", "internal/sys/sleep"},
-	"verbs": {"mem", "reduce", "internal/sys/runclock", "transport", "verbs/internal/ibv", "internal/sys/spinwait",
+	"verbs": {"mem", "internal/sys/fifo", "reduce", "internal/sys/runclock", "transport", "verbs/internal/ibv", "internal/sys/spinwait",
 		"internal/sys/hostinfo", "internal/report/cause"},
 	"verbs/internal/ibv": {},
 	"cuda":               {"mem", "reduce", "transport", "internal/control/launcher", "internal/sys/preempt"},

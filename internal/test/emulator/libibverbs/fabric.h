@@ -39,7 +39,7 @@ enum {
 // The limits of a device.
 enum {
 	MAX_CQE = (1 << 13) - 1,
-	MAX_RECV_WR = 1 << 9,
+	MAX_RECV_WR = 1 << 10,
 	MAX_MESSAGE = 1 << 29,
 };
 
