@@ -304,35 +304,19 @@ func (t *Transport) Revoke(r transport.MemoryRegion, off, n int) error {
 
 // View implements [transport.SharedMemory]. It caches the mapping until peer frees the allocation.
 func (t *Transport) View(peer int, a transport.Address, n int) (mem.Memory, error) {
-	g := &t.local
-	if peer == t.Identity().Rank {
-		// This rank's own regions are mapped already. Any other address of its own fails below.
-		if s := g.ownSegment(a.Segment); s != nil {
-			return t.subrange(peer, s.bytes, a, n)
-		}
-	}
-	p := g.peer(peer)
-	if p == nil {
-		return mem.Memory{}, t.OpError("view", peer, errNotLocal)
-	}
-
-	g.dropStaleViews(p)
-	if s := p.views[a.Segment]; s != nil {
-		return t.subrange(peer, s.bytes, a, n)
-	}
-	s, err := g.mapView(p, a.Segment)
+	b, err := t.local.view(peer, a, n)
 	if err != nil {
 		return mem.Memory{}, t.OpError("view", peer, err)
 	}
-	return t.subrange(peer, s.bytes, a, n)
+	return mem.Bytes(b), nil
 }
 
-// subrange returns the n bytes at a.Offset in b, the mapping of a.Segment. The offset comes from a
-// peer, so the check avoids sums that could overflow.
-func (t *Transport) subrange(peer int, b []byte, a transport.Address, n int) (mem.Memory, error) {
-	if n < 0 || a.Offset > uint64(len(b)) || n > len(b)-int(a.Offset) {
-		return mem.Memory{}, t.OpError("view", peer, fmt.Errorf("%w: %d bytes at offset %d exceed the segment size %d",
-			transport.ErrInvalid, n, a.Offset, len(b)))
+func (g *localGroup) view(rank int, a transport.Address, n int) ([]byte, error) {
+	if p := g.peer(rank); p != nil {
+		return p.memory.view(a, n, atomic.LoadUint64(&p.header.arenaEpoch))
 	}
-	return mem.Bytes(b[a.Offset:][:n:n]), nil
+	if s := g.ownSegment(a.Segment); s != nil && rank == g.rank { // it is mapped already
+		return s.subrange(a.Offset, n)
+	}
+	return nil, errNotLocal
 }

@@ -117,11 +117,9 @@ type link struct {
 	tx         sender
 	rx         receiver
 
-	arena     *arena              // of this process; nil until it has been sent to the peer
-	peerArena *arena              // nil until the peer has sent it
-	views     map[uint64]*segment // of peerArena, by offset
-	viewEpoch uint64              // peer.arenaEpoch when views was last validated
-	input     socketInput
+	arena      *arena // of this process; nil until it has been sent to the peer
+	peerMemory viewCache
+	input      socketInput
 }
 
 // openLink sets up the queues of a new connection. The acceptor creates their file and does not
@@ -144,7 +142,6 @@ func (t *Transport) openLink(nc net.Conn, fd int, dialer bool) (stream.Link, err
 		t:       t,
 		fd:      fd,
 		mapping: mapping,
-		views:   map[uint64]*segment{},
 	}
 	var outgoing []byte
 	outgoing, l.self = sideOf(mapping, ringSize(ranks), side)
@@ -255,8 +252,8 @@ func (l *link) wakePeer(event uint32) {
 func (l *link) ReadSocket() {
 	for !l.hungUp {
 		n, fds, errno := l.input.read(l.fd)
-		if len(fds) == 1 && l.peerArena == nil {
-			l.peerArena, _ = importArena(file{cfg: l.t.cfg, fd: fds[0]}) // view reports a missing arena
+		if len(fds) == 1 && l.peerMemory.arena == nil {
+			l.peerMemory.arena, _ = importArena(file{cfg: l.t.cfg, fd: fds[0]}) // view reports a missing arena
 		} else {
 			closeFD(fds...)
 		}
@@ -298,10 +295,7 @@ func (l *link) Close(cause error) {
 		atomic.StoreUint32(&l.self.closed, closedTruncated)
 	}
 
-	for _, v := range l.views {
-		_ = v.unmap()
-	}
-	l.peerArena.release()
+	_ = l.peerMemory.close()
 
 	// Until it is unsubscribed, any goroutine that frees memory writes to the mapping.
 	if l.arena != nil {

@@ -177,7 +177,7 @@ func TestLinkUnmapsFreedSegments(t *testing.T) {
 	for range 3 {
 		alloc := randomAllocation(t, maxRing)
 		transfer(t, from, to, make([]byte, maxRing), alloc.memory.Bytes())
-		assert.Len(t, to.views, 1)
+		assert.Len(t, to.peerMemory.views, 1)
 		require.NoError(t, alloc.Close())
 	}
 }
@@ -267,18 +267,18 @@ func TestLinkChoosesCMA(t *testing.T) {
 	assert.True(t, from.prefersCMA(maxRing+1), "oversubscribed")
 
 	from.t.SetHost(transport.Host{Ranks: 2, CPUs: 2})
-	assert.False(t, from.prefersCMA(minNearCMA), "before the distance is known")
+	assert.False(t, from.prefersCMA(lane.MinNearMessage), "before the distance is known")
 
 	receive := func() stream.Progress {
-		_, progress, err := from.Recv(make([]byte, minNearCMA))
+		_, progress, err := from.Recv(make([]byte, lane.MinNearMessage))
 		require.NoError(t, err)
 		return progress
 	}
 	require.Equal(t, stream.Blocked, receive())
-	assert.False(t, from.prefersCMA(minNearCMA-1), "a shorter message during a long receive")
-	assert.True(t, from.prefersCMA(minNearCMA), "during a long receive")
+	assert.False(t, from.prefersCMA(lane.MinNearMessage-1), "a shorter message during a long receive")
+	assert.True(t, from.prefersCMA(lane.MinNearMessage), "during a long receive")
 
 	require.True(t, to.TrySend(nil, []byte{1}, 0))
 	require.Equal(t, stream.Done, receive())
-	assert.False(t, from.prefersCMA(minNearCMA), "after the receive")
+	assert.False(t, from.prefersCMA(lane.MinNearMessage), "after the receive")
 }

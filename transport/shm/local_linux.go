@@ -42,7 +42,6 @@ type localGroup struct {
 
 	arena      *arena                // of this process; nil before Map and after Unmap
 	ctxWatcher stream.ContextWatcher // interrupts Await when its context is done
-	stale      []*segment            // views of freed segments, still mapped
 
 	mu      sync.Mutex
 	regions map[uint64][]*region // open regions from Share, by segment offset
@@ -64,13 +63,11 @@ type localGroup struct {
 
 // localPeer is another local rank and this rank's mappings of its memory.
 type localPeer struct {
-	rank      int
-	index     int // position among the local ranks
-	header    *header
-	arena     *arena
-	pid       int                 // 0 if the process is in another PID namespace
-	views     map[uint64]*segment // by segment offset
-	viewEpoch uint64              // header.arenaEpoch when views was last validated
+	rank   int
+	index  int // position among the local ranks
+	header *header
+	memory viewCache
+	pid    int // 0 if the process is in another PID namespace
 }
 
 // setupConn is an accepted connection on joinLane or statusLane.
@@ -196,9 +193,8 @@ func (g *localGroup) attach(s *setup, controlSize int) error {
 			rank:   rank,
 			index:  i,
 			header: h,
-			arena:  s.arenas[i],
+			memory: viewCache{arena: s.arenas[i]},
 			pid:    visiblePID(h.pid, h.pidNS, g.header.pidNS),
-			views:  map[uint64]*segment{},
 		})
 	}
 
@@ -294,12 +290,9 @@ func (t *Transport) Unmap() error {
 	g.ctxWatcher.Stop()
 	g.waker.stop(g.header) // it sleeps on a word of the control file
 
-	errs := []error{g.unmapStale()}
+	var errs []error
 	for _, p := range g.peers {
-		for _, v := range p.views {
-			errs = append(errs, v.unmap())
-		}
-		p.arena.release()
+		errs = append(errs, p.memory.close())
 	}
 
 	// Other goroutines reach the control file through wake and close, which take the lock, and through
@@ -317,47 +310,5 @@ func (t *Transport) Unmap() error {
 	g.peers = nil
 	g.flags = nil
 	clear(g.controls)
-	return errors.Join(errs...)
-}
-
-// dropStaleViews moves the views of segments that p has freed to g.stale. They stay mapped until
-// unmapStale.
-func (g *localGroup) dropStaleViews(p *localPeer) {
-	// Load the epoch before the labels. If p frees a segment after its label was read, the epoch
-	// changes again and the next call finds it.
-	epoch := atomic.LoadUint64(&p.header.arenaEpoch)
-	if epoch == p.viewEpoch {
-		return
-	}
-	p.viewEpoch = epoch
-
-	for off, v := range p.views {
-		if p.arena.segmentLen(v.off) == 0 {
-			delete(p.views, off)
-			g.stale = append(g.stale, v)
-		}
-	}
-}
-
-// mapView maps a segment of p and adds it to p.views. It first releases the stale views.
-func (g *localGroup) mapView(p *localPeer, off uint64) (*segment, error) {
-	if err := g.unmapStale(); err != nil {
-		return nil, err
-	}
-	s, err := p.arena.view(int64(off))
-	if err != nil {
-		return nil, err
-	}
-	p.views[off] = s
-	return s, nil
-}
-
-// unmapStale unmaps the views of freed segments, which must no longer be in use.
-func (g *localGroup) unmapStale() error {
-	var errs []error
-	for _, s := range g.stale {
-		errs = append(errs, s.unmap())
-	}
-	g.stale = g.stale[:0]
 	return errors.Join(errs...)
 }

@@ -14,17 +14,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
-// The sizes are in bytes; see ADR 62 for the measurements.
-const (
-	// minOffer is the size from which saving a copy is worth waiting for the receiver.
-	minOffer = 32<<10 + 1
-	// minFarCMA and minNearCMA are the sizes from which the receiver reads non-shared memory with CMA,
-	// depending on whether it shares a cache with the sender.
-	minFarCMA  = 128 << 10
-	minNearCMA = 2 << 20
-	// offerStep is the number of bytes of an offer that one poll copies.
-	offerStep = 1 << 20
-)
+// offerStep is the number of bytes of an offer that one poll copies.
+const offerStep = 1 << 20
 
 // An offer tells the receiver where to read a message, so that it is copied only once. No rank ever
 // writes to another's buffer, so a stopped peer cannot corrupt one that is reused after an error.
@@ -77,12 +68,12 @@ func (l *link) prefersCMA(n int) bool {
 	if l.t.Host().Oversubscribed() || ring.Size() < minPipelinedRing {
 		return n > ring.Size()
 	}
-	if n >= minFarCMA && ring.IsFar(0, n) {
+	if n >= lane.MinCMA && ring.IsFar(0, n) {
 		return true
 	}
 
 	// The two copies cannot overlap while this rank also receives a long message from the peer.
-	return n >= minNearCMA && l.rx.posted >= minNearCMA
+	return n >= lane.MinNearMessage && l.rx.posted >= lane.MinNearMessage
 }
 
 // makeOffer returns an offer for b, or false if b should be sent in fragments.
@@ -193,58 +184,28 @@ var errArenaChanged = errors.New("the segment may have been revoked")
 
 // readArena fills dst from the peer's arena.
 func (l *link) readArena(dst []byte, o offer) error {
-	s, err := l.view(o)
+	src, err := l.view(o, len(dst))
 	if err != nil {
 		return fmt.Errorf("%w: %w", transport.ErrNotSupported, err)
 	}
-	if o.Offset > uint64(len(s.bytes)) || len(dst) > len(s.bytes)-int(o.Offset) {
-		return transport.ErrProtocol
-	}
-	if err := safecopy.Do(func() { lane.Copy(dst, s.bytes[o.Offset:]) }); err != nil {
+	if err := safecopy.Do(func() { lane.Copy(dst, src) }); err != nil {
 		return err
 	}
 
-	// The sender's process may have revoked the segment meanwhile, after which the mapping reads
-	// zeros. It increments the epoch first, so an unchanged epoch validates the copy, as in a
-	// seqlock. Adding 0 reads the epoch after the copy has finished; a load could overtake it.
-	epoch := atomic.AddUint64(&l.peer.arenaEpoch, 0)
-	if epoch != o.arenaEpoch {
+	// The sender's process may have revoked the segment meanwhile, after which the mapping reads zeros.
+	if !lane.StillLent(&l.peer.arenaEpoch, o.arenaEpoch) {
 		return errArenaChanged
 	}
 	return nil
 }
 
-// view returns a cached mapping of the offered segment, and unmaps those that the peer has freed.
-func (l *link) view(o offer) (*segment, error) {
-	if l.peerArena == nil {
+// view returns the first n bytes of o.
+func (l *link) view(o offer, n int) ([]byte, error) {
+	if l.peerMemory.arena == nil {
 		l.ReadSocket() // the peer sent its arena before it published the offer
-		if l.peerArena == nil {
+		if l.peerMemory.arena == nil {
 			return nil, errors.New("cannot receive the peer's shared-memory file descriptor; raise ulimit -n")
 		}
 	}
-	if l.viewEpoch != o.arenaEpoch {
-		l.viewEpoch = o.arenaEpoch
-		l.unmapFreedViews()
-	}
-
-	if s := l.views[o.Segment]; s != nil {
-		return s, nil
-	}
-	s, err := l.peerArena.view(int64(o.Segment))
-	if err != nil {
-		return nil, err
-	}
-	l.views[o.Segment] = s
-	return s, nil
-}
-
-// unmapFreedViews unmaps the segments that the peer has freed. None is in use, because a link
-// accesses its views only within readArena.
-func (l *link) unmapFreedViews() {
-	for off, s := range l.views {
-		if l.peerArena.segmentLen(s.off) == 0 {
-			delete(l.views, off)
-			_ = s.unmap()
-		}
-	}
+	return l.peerMemory.view(o.Address, n, o.arenaEpoch)
 }

@@ -130,7 +130,7 @@ func (l *link) Send(b []byte, seq, tag uint32) (stream.Progress, error) {
 		return stream.Blocked, peerErr
 	}
 
-	mayOffer := len(b) >= minOffer && tx.copied == 0 && !tx.declined
+	mayOffer := len(b) >= lane.MinMappedMessage && tx.copied == 0 && !tx.declined
 	if mayOffer {
 		if o, ok := l.makeOffer(b); ok {
 			tx.offer = putOffer(s, o)
@@ -174,7 +174,7 @@ func (l *link) sendFragments(b []byte, e stream.Envelope) stream.Progress {
 
 // TrySend implements [stream.Link]. It sends a single fragment or nothing.
 func (l *link) TrySend(header, payload []byte, seq uint32) (sent bool) {
-	suitsOneFragment := len(header) <= maxPrefix && len(payload) <= l.tx.maxFragment() && len(payload) < minOffer
+	suitsOneFragment := len(header) <= maxPrefix && len(payload) <= l.tx.maxFragment() && len(payload) < lane.MinMappedMessage
 	if !suitsOneFragment || l.peerErr() != nil {
 		return false
 	}

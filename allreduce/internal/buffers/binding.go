@@ -5,13 +5,10 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
-
-// minExposed is the message size in bytes below which the ranks of a host always copy through their
-// control segments, so that exposing a buffer to them has no benefit.
-const minExposed = 8<<10 + 1
 
 // errRevoked fails an operation whose NIC may have accessed pages that are no longer mapped.
 var errRevoked = errors.New("buffer was remapped during the operation because a collective of another group failed on it")
@@ -95,7 +92,7 @@ func (b *Binding) Release() {
 func (m *Manager) Bind(b *Binding, j *job.Job, dst, src mem.Memory) error {
 	b.Release()
 	b.job = j
-	b.exposable = m.cfg.Local != nil && j.Size() >= minExposed
+	b.exposable = m.cfg.Local != nil && j.Size() >= lane.MinMappedChunk
 	j.OnDevice = onDevice(dst) || onDevice(src)
 
 	// Small calls on slices are the most sensitive to the cost of binding, and need no lookup under the lock.

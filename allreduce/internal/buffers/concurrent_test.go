@@ -8,6 +8,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -91,7 +92,7 @@ func TestFreeDuringCollective(t *testing.T) {
 	h := new(Heap)
 	f := newFixture(t, h, shmRDMA)
 	other := newFixture(t, h, shmRDMA)
-	buf := f.alloc(minExposed)
+	buf := f.alloc(lane.MinMappedChunk)
 	slab := f.shm.allocations[0]
 	b := f.bind(buf)
 	require.NoError(t, f.Begin(b))
@@ -166,7 +167,7 @@ func TestLeases(t *testing.T) {
 func TestOperationsDoNotAllocate(t *testing.T) {
 	f := newFixture(t, new(Heap), shmRDMA)
 	d, _ := f.attach(true)
-	buf := f.alloc(minExposed)
+	buf := f.alloc(lane.MinMappedChunk)
 	b := f.bind(buf)
 	message := new(Message)
 

@@ -1,6 +1,9 @@
 package buffers
 
-import "github.com/ringo-ccl/ringo/mem"
+import (
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
+	"github.com/ringo-ccl/ringo/mem"
+)
 
 // hugePageCandidates moves frequently used non-shared memory to huge pages. Cross-memory attach pins
 // page by page, so huge pages make it up to three times as fast. For each huge page's range of addresses,
@@ -24,8 +27,6 @@ func (p pageState) isDue() bool {
 }
 
 const (
-	// minCandidate is the length in bytes of the shortest buffer that is counted. Shorter ones are staged.
-	minCandidate = 128 << 10
 	// collapseAfter is the count at which a huge page would have saved about a millisecond, the least that
 	// creating it takes.
 	collapseAfter = 8 * mem.HugePageSize
@@ -41,7 +42,7 @@ const (
 // record counts a use of m, and collapses some of the pages that are due. It reports whether most of m is known to
 // be in huge pages.
 func (c hugePageCandidates) record(m mem.Memory) (isHuge bool) {
-	if m.Len() < minCandidate || m.Kind() != mem.Host {
+	if m.Len() < lane.MinCMA || m.Kind() != mem.Host {
 		return false
 	}
 	if len(c) >= maxCandidates {

@@ -106,7 +106,7 @@ func New(cfg Config) *Engine {
 		peers:      &e.peers,
 		departures: &e.departures,
 		connector:  &e.connector,
-		access:     peerAccess{table: cfg.Mappings, gpus: &e.ops.gpus, rank: cfg.Rank, eagerLimit: eagerLimit(cfg.Size)},
+		access:     peerAccess{table: cfg.Mappings, gpus: &e.ops.gpus, eagerLimit: eagerLimit(cfg.Size)},
 	}
 	e.poller = poller{
 		cfg:        &e.cfg,
@@ -467,7 +467,7 @@ func (e *Engine) Close() error {
 
 	e.connector.cancel()
 	e.poller.claim()
-	err := errors.Join(e.dispatcher.drain(e.cfg.Health.Err()), e.dispatcher.access.close(e.peers.connected))
+	err := errors.Join(e.dispatcher.drain(e.cfg.Health.Err()), e.dispatcher.access.close())
 	for _, p := range e.peers.connected {
 		err = errors.Join(err, p.close())
 	}

@@ -1,14 +1,12 @@
 package p2p
 
 import (
-	"errors"
 	"slices"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/internal/engine/ipc"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/reduce"
 )
 
 // Between the GPUs of a host, a reference to the data takes the place of a data packet:
@@ -33,7 +31,6 @@ const maxPiece = maxBurst
 type peerAccess struct {
 	table      *ipc.Table // nil if there is no peer access
 	gpus       *copier
-	rank       int
 	eagerLimit int // in bytes
 }
 
@@ -50,20 +47,12 @@ func (pa *peerAccess) localRank(rank int) int { return slices.Index(pa.table.Ran
 // An exporter is the state of the references to one peer.
 type exporter struct {
 	disabled bool // peer access has failed
-	areas    map[reduce.Device]*area
 
 	// These describe the next bytes of the first cleared send.
 	reference reference
 	length    int             // 0 if there is no reference
 	posted    bool            // the peer may be reading, and has to answer
 	binding   buffers.Message // keeps the buffer registered if it is read in place
-}
-
-// An area is memory on a GPU that one peer keeps mapped. It holds this rank's test pattern and a piece.
-type area struct {
-	memory  mem.Memory
-	export  ipc.Export
-	pattern []byte // must outlive its copy
 }
 
 // postReference posts a reference to the next bytes of o, the first cleared send, and reports whether it
@@ -93,7 +82,7 @@ func (pa *peerAccess) postReference(o *op) (posted bool, err error) {
 // the exporter.
 func (pa *peerAccess) prepareReference(o *op) error {
 	x := &o.peer.exported
-	a, err := pa.areaFor(o)
+	a, err := pa.table.Area(o.device, o.Peer, maxPiece, func(dst, src mem.Memory) error { return pa.gpus.copy(o, dst, src) })
 	if a == nil || err != nil {
 		x.disabled = true
 		return err
@@ -106,7 +95,7 @@ func (pa *peerAccess) prepareReference(o *op) error {
 	if registered.Len() > 0 {
 		export := pa.table.Export(o.device, registered)
 		if export.Err == nil {
-			x.reference = reference{area: a.export, data: export, off: off + o.offset}
+			x.reference = reference{area: a.Export, data: export, off: off + o.offset}
 			x.length = o.size - o.offset
 			return nil
 		}
@@ -114,36 +103,9 @@ func (pa *peerAccess) prepareReference(o *op) error {
 		o.peer.route.domain.Release(&x.binding)
 	}
 
-	x.reference = reference{area: a.export, data: a.export, off: ipc.PatternSize}
+	x.reference = reference{area: a.Export, data: a.Export, off: ipc.PatternSize}
 	x.length = min(o.size-o.offset, maxPiece)
-	return pa.gpus.copy(o, a.memory.Slice(ipc.PatternSize, x.length), o.Data.Slice(o.offset, x.length))
-}
-
-// areaFor returns the area for the peer and the device of o, which is ready once o.copied is done. It
-// returns nil, after a warning, if the area cannot be allocated or exported.
-func (pa *peerAccess) areaFor(o *op) (*area, error) {
-	x := &o.peer.exported
-	if a := x.areas[o.device]; a != nil {
-		return a, nil
-	}
-
-	table := pa.table
-	m, err := o.device.Alloc(ipc.PatternSize + maxPiece)
-	if err != nil {
-		table.Warnings.CannotAllocate((len(table.Ranks)-1)*maxPiece, err)
-		return nil, nil
-	}
-	a := &area{memory: m, export: table.Export(o.device, m), pattern: ipc.Pattern(pa.localRank(pa.rank))}
-	if a.export.Err != nil {
-		table.Warnings.CannotExport(a.export.Err)
-		return nil, errors.Join(table.Unexport(m), o.device.Free(m))
-	}
-
-	if x.areas == nil {
-		x.areas = map[reduce.Device]*area{}
-	}
-	x.areas[o.device] = a
-	return a, pa.gpus.copy(o, m.Slice(0, ipc.PatternSize), mem.Bytes(a.pattern))
+	return pa.gpus.copy(o, a.Data.Slice(0, x.length), o.Data.Slice(o.offset, x.length))
 }
 
 // handleAnswer acts on the answer of p to a reference. p no longer reads the memory.
@@ -224,7 +186,7 @@ func (pa *peerAccess) startPatternTest(r *op) error {
 
 	in := &r.peer.imported
 	in.test = new(ipc.PatternTest)
-	err = in.test.Start(q.Stream, r.Data.Slice(0, ipc.ScratchSize), in.area.Memory.Slice(0, ipc.PatternSize))
+	err = in.test.Start(q.Stream, r.Data.Slice(0, ipc.ScratchSize), in.area)
 	q.Fence(staging.NoID)
 	r.copied = ticket{queue: q, seq: q.PostedSeq()}
 	return err
@@ -292,19 +254,9 @@ func (pa *peerAccess) abort(peers []*peer) {
 
 // close closes all mappings in both directions and frees the areas. It leaks those of a peer that
 // does not respond.
-func (pa *peerAccess) close(peers []*peer) error {
-	table := pa.table
-	if table == nil {
+func (pa *peerAccess) close() error {
+	if pa.table == nil {
 		return nil
 	}
-
-	err := table.Close()
-	for _, p := range peers {
-		for device, a := range p.exported.areas {
-			if !table.InUse(a.export.ID) {
-				err = errors.Join(err, device.Free(a.memory))
-			}
-		}
-	}
-	return err
+	return pa.table.Close()
 }

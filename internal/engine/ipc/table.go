@@ -52,6 +52,7 @@ type Table struct {
 	Config
 	localRank int
 	imports   imports
+	areas     map[areaKey]*Area // nil if the device cannot export memory
 
 	exportsMu             sync.Mutex
 	exports               map[addressRange]Export
@@ -64,6 +65,7 @@ func NewTable(c Config) *Table {
 		Config:    c,
 		localRank: slices.Index(c.Ranks, c.Rank),
 		imports:   imports{mappings: map[ID]map[reduce.Device]*Mapping{}},
+		areas:     map[areaKey]*Area{},
 		exports:   map[addressRange]Export{},
 	}
 }
@@ -207,8 +209,8 @@ func (t *Table) Abort() {
 	t.revoked.Store(true)
 }
 
-// Close closes all mappings in both directions. No device work may be pending on them. If a peer does not
-// respond, the exports that are still InUse must not be freed.
+// Close closes all mappings in both directions and frees the areas. No device work may be pending on them. If a peer
+// does not respond, the exports that are still InUse must not be freed, so such areas leak.
 func (t *Table) Close() error {
 	t.closeImports() // first, because the peers may be waiting for this
 
@@ -220,5 +222,13 @@ func (t *Table) Close() error {
 		}
 	}
 	t.exportsMu.Unlock()
-	return errors.Join(t.Withdraw(ids...), t.imports.err)
+	err := errors.Join(t.Withdraw(ids...), t.imports.err)
+
+	for key, a := range t.areas {
+		if a != nil && !t.InUse(a.Export.ID) {
+			err = errors.Join(err, key.device.Free(a.memory))
+		}
+	}
+	clear(t.areas)
+	return err
 }

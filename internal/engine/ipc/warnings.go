@@ -21,15 +21,15 @@ const (
 	orDisable    = ", or set RINGO_P2P_DISABLE=1"
 )
 
-// CannotAllocate reports that there is no room for a staging area of size bytes.
-func (w *Warnings) CannotAllocate(size int, err error) {
+// cannotAllocate reports that there is no room for a staging area of size bytes.
+func (w *Warnings) cannotAllocate(size int, err error) {
 	const marginMiB = 2 // for the rounding, and for the test pattern, which size omits
 	fix := fmt.Sprintf("leave %d MiB of GPU memory free for each group", size>>20+marginMiB)
 	w.logOnce(noPeerAccess, cause.GPUMemory, err, fix)
 }
 
-// CannotExport reports that a staging area cannot be exported.
-func (w *Warnings) CannotExport(err error) {
+// cannotExport reports that a staging area cannot be exported.
+func (w *Warnings) cannotExport(err error) {
 	w.logOnce(noPeerAccess, cause.GPUIPC, fmt.Errorf("export GPU memory: %w", err), "use a system that supports CUDA IPC"+orDisable)
 }
 

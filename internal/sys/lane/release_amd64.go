@@ -12,3 +12,6 @@ func StoreRelease(p *uint64, v uint64) { *p = v }
 
 // Fence orders the earlier calls of StoreRelease before later loads.
 func Fence()
+
+// finishLoads orders the earlier loads before a later atomic one. On amd64, loads never overtake each other.
+func finishLoads() {}

@@ -14,3 +14,6 @@ func Fence() {
 	var word atomic.Uint32
 	word.Add(1)
 }
+
+// finishLoads orders the earlier loads before a later atomic one, which alone could overtake them.
+func finishLoads() { Fence() }

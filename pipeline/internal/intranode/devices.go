@@ -27,8 +27,8 @@ type Device struct {
 
 // devices is the device-related state of a Node.
 type devices struct {
-	areas      map[reduce.Device]*area // nil if the device cannot export memory
-	operations int                     // that ran on device memory
+	test       *ipc.PatternTest // the latest
+	operations int              // that ran on device memory
 
 	table    *ipc.Table // of the collectives
 	messages *ipc.Table // see MessageMappings
@@ -46,7 +46,6 @@ func (n *Node) initDevices() {
 		return ipc.NewTable(c)
 	}
 
-	n.devices.areas = map[reduce.Device]*area{}
 	n.devices.table = tableAt(exportsOffset)
 	n.devices.messages = tableAt(exportsOffset + ipc.BitsSize)
 }
@@ -172,9 +171,9 @@ func (n *Node) announce(ctx context.Context) (all bool, err error) {
 }
 
 // exchangeDescriptors sends this rank's header and decodes those of all ranks.
-func (n *Node) exchangeDescriptors(ctx context.Context, d Device, own *area) error {
+func (n *Node) exchangeDescriptors(ctx context.Context, d Device, own *ipc.Area) error {
 	h := n.describeBuffers(d)
-	h.areaDescriptor = descriptor{export: own.export}
+	h.areaDescriptor = descriptor{export: own.Export}
 
 	var exported uint64
 	if h.exported {
@@ -232,7 +231,7 @@ func (n *Node) describe(d Device, b *job.Buffer, length int) (desc descriptor, o
 }
 
 // mapPeers maps the members' memory, and reports whether all local ranks can read each other's areas.
-func (n *Node) mapPeers(ctx context.Context, d Device, own *area) (bool, error) {
+func (n *Node) mapPeers(ctx context.Context, d Device, own *ipc.Area) (bool, error) {
 	lowest, err := n.mapAreas(ctx, d, own)
 	if err != nil {
 		return false, err
@@ -265,11 +264,11 @@ func (n *Node) lowestVote(ctx context.Context, own vote) (vote, error) {
 	return lowest, err
 }
 
-func (n *Node) mapAreas(ctx context.Context, d Device, own *area) (vote, error) {
+func (n *Node) mapAreas(ctx context.Context, d Device, own *ipc.Area) (vote, error) {
 	for i, rank := range n.Ranks {
 		h := &n.members[i].header.devices
 		if i == n.localRank {
-			h.area = own.memory.Slice(0, n.AreaSize)
+			h.area = own.Data.Slice(0, n.AreaSize)
 			continue
 		}
 
@@ -283,7 +282,7 @@ func (n *Node) mapAreas(ctx context.Context, d Device, own *area) (vote, error) 
 			n.devices.table.Warnings.CannotAccess(rank, m.Err)
 			return mappedNothing, nil
 		}
-		h.area = m.Memory.Slice(0, n.AreaSize)
+		h.area = m.Memory.Slice(ipc.PatternSize, n.AreaSize)
 	}
 	return mappedAreas, nil
 }
@@ -330,20 +329,25 @@ func (n *Node) DeviceOperations() int {
 	return n.devices.operations
 }
 
+// areaOn returns this rank's area on d, or nil. It holds the outbox of a flow, and then the scratch memory of testPattern.
+func (n *Node) areaOn(ctx context.Context, d Device) (*ipc.Area, error) {
+	return n.devices.table.Area(d.Device, ipc.AllPeers, n.AreaSize+ipc.ScratchSize, func(dst, src mem.Memory) error {
+		return cmp.Or(d.Queue.Stream.Copy(dst, src), n.syncQueue(ctx, d.Queue))
+	})
+}
+
+// testPattern reads the pattern in m, the area of local rank i. It records a mismatch in m.Err.
+func (n *Node) testPattern(ctx context.Context, d Device, own *ipc.Area, i int, m *ipc.Mapping) error {
+	n.devices.test = new(ipc.PatternTest)
+	scratch := own.Data.Slice(n.AreaSize, ipc.ScratchSize)
+	if err := errors.Join(n.devices.test.Start(d.Queue.Stream, scratch, m), n.syncQueue(ctx, d.Queue)); err != nil {
+		return err
+	}
+	n.devices.test.Finish(d.Device, m, i)
+	return nil
+}
+
 func (n *Node) syncQueue(ctx context.Context, q *staging.Queue) error {
 	q.Fence(staging.NoID)
 	return q.Sync(ctx, n.control)
-}
-
-// closeDevices closes all mappings in both directions and frees the areas. It leaks them if a peer
-// does not respond.
-func (n *Node) closeDevices() error {
-	err := n.devices.table.Close()
-	for d, a := range n.devices.areas {
-		if a != nil && !n.devices.table.InUse(a.export.ID) {
-			err = errors.Join(err, d.Free(a.memory))
-		}
-	}
-	clear(n.devices.areas)
-	return err
 }

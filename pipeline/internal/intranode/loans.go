@@ -3,7 +3,6 @@ package intranode
 import (
 	"context"
 	"fmt"
-	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
@@ -140,7 +139,7 @@ func (l *Lane) ReadLent(dst []byte, f *Fragment, off int) error {
 func (l *Lane) CheckLender() error { return l.peer.checkNotRevoked() }
 
 func (m *member) checkNotRevoked() error {
-	if atomic.LoadUint64(m.segment.word(revokedOffset)) == 0 {
+	if lane.StillLent(m.segment.word(revokedOffset), 0) {
 		return nil
 	}
 	return m.opError(fmt.Errorf("%w: it has aborted the collective", transport.ErrPeerClosed))

@@ -118,5 +118,5 @@ func (n *Node) memberOf(rank int) *member { return n.byRank[rank] }
 // Close releases the mappings of device memory.
 func (n *Node) Close() error {
 	n.waiter.stop()
-	return n.closeDevices()
+	return n.devices.table.Close()
 }

@@ -240,7 +240,7 @@ func TestMismatch(t *testing.T) {
 
 // TestBlockedCall checks each place at which a call can wait for a peer that never arrives.
 func TestBlockedCall(t *testing.T) {
-	lent := broadcastOf(minMappedLoan)
+	lent := broadcastOf(lane.MinMappedChunk)
 	lent.shared = true
 	tests := []struct {
 		name    string

@@ -8,20 +8,6 @@ import (
 	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 )
 
-// The lengths in bytes from which a chunk is lent instead of staged. A loan saves a copy, but the sender must wait
-// for its return.
-const (
-	// minMappedLoan applies to shared memory.
-	minMappedLoan = maxShort + 1
-	// minPrivateLoan applies to other memory, whose pages the kernel pins for every reader. Unless they are huge,
-	// that takes longer than a second copy.
-	minPrivateLoan = 128 << 10
-	// minNearLoan replaces it if the reader shares a cache with the sender, which makes the second copy cheap.
-	minNearLoan = 256 << 10
-	// minReplicatedLoan replaces it if there are several readers, which can share one staged copy.
-	minReplicatedLoan = 1 << 20
-)
-
 // send sends w to all receivers of s or to none, and reports which.
 func (e *Engine) send(c *call, s *program.Step, w window) (done bool, err error) {
 	if c.messages[s.Messages[0].ID].settled {
@@ -48,7 +34,7 @@ func (e *Engine) send(c *call, s *program.Step, w window) (done bool, err error)
 		}
 	}
 
-	if w.off == 0 && w.chunk.Len >= minMappedLoan && e.tryLend(c, s, w) {
+	if w.off == 0 && w.chunk.Len >= lane.MinMappedChunk && e.tryLend(c, s, w) {
 		return true, nil
 	}
 
@@ -138,11 +124,11 @@ func (e *Engine) tryLend(c *call, s *program.Step, w window) (lent bool) {
 // memory, with cross-memory attach.
 func (e *Engine) prefersCMA(c *call, s *program.Step, length int) bool {
 	j := c.job
-	if length < minPrivateLoan || !j.Source.InHugePages || !e.node.MayUseCMA(j.Reducer != nil) {
+	if length < lane.MinCMA || !j.Source.InHugePages || !e.node.MayUseCMA(j.Reducer != nil) {
 		return false
 	}
 	if len(s.Messages) > 1 {
-		return length >= minReplicatedLoan
+		return length >= lane.MinReplicated
 	}
 	if e.node.Host.Oversubscribed() || e.node.LaneOf(s.Messages[0]).IsFar(length) {
 		return true
@@ -150,7 +136,7 @@ func (e *Engine) prefersCMA(c *call, s *program.Step, length int) bool {
 
 	// Two copies on two CPUs are faster than one in the kernel, unless the sender has copying of its own to do.
 	senderIsBusy := j.Layout.Collective.HasBlocks() && j.ResultLen > 0
-	return senderIsBusy && length >= minNearLoan
+	return senderIsBusy && length >= lane.MinNearChunk
 }
 
 // mayLend reports whether the data of the send s stays as it is until its receivers have read it. In a batch, a

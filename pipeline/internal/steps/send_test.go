@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
@@ -22,10 +23,10 @@ func TestOnlyLoanDelaysSender(t *testing.T) {
 		count                 int
 		shared, started, lent bool
 	}{
-		{name: "short", count: minMappedLoan - 1, shared: true},
-		{name: "private", count: minMappedLoan},
-		{name: "in a batch", count: minMappedLoan, shared: true, started: true},
-		{name: "lent", count: minMappedLoan, shared: true, lent: true},
+		{name: "short", count: lane.MinMappedChunk - 1, shared: true},
+		{name: "private", count: lane.MinMappedChunk},
+		{name: "in a batch", count: lane.MinMappedChunk, shared: true, started: true},
+		{name: "lent", count: lane.MinMappedChunk, shared: true, lent: true},
 	}
 	for _, test := range tests {
 		inGroup(t, test.name, localPair, func(t *testing.T, g *group) {
@@ -59,7 +60,7 @@ func (m cmaMemory) ReadCMA(dst []byte, _ int, from uintptr) error {
 
 // prepareCMA returns a broadcast in which rank 1 reads the root's private memory, and then calls afterRead.
 func (g *group) prepareCMA(afterRead func()) *collective {
-	c := g.prepare(broadcastOf(minPrivateLoan))
+	c := g.prepare(broadcastOf(lane.MinCMA))
 	source := &c.jobs[0].Source
 	source.InHugePages = true
 
@@ -87,7 +88,7 @@ func TestLenderFailsDuringRead(t *testing.T) {
 	}{
 		{"copy", 0, 1, (*group).prepareCMA},
 		{"reduce", 1, 0, func(g *group, duringRead func()) *collective {
-			q := request{collective: schedule.Reduce, algorithm: "direct-flat", count: minMappedLoan, shared: true, elem: reduce.Uint8}
+			q := request{collective: schedule.Reduce, algorithm: "direct-flat", count: lane.MinMappedChunk, shared: true, elem: reduce.Uint8}
 			q.op = reduce.Func("compose", false, func(in, inout []byte) {
 				duringRead()
 				composeAll(in, inout)

@@ -12,7 +12,7 @@ import (
 )
 
 // maxShort is the length in bytes up to which a chunk within a host has one window and is never lent.
-const maxShort = 8 << 10
+const maxShort = lane.MinMappedChunk - 1
 
 // isShort reports whether runShort can run j.
 func (e *Engine) isShort(j *job.Job) bool {

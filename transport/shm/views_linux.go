@@ -1,0 +1,71 @@
+package shm
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// A viewCache holds this rank's mappings of one peer's arena. It is not safe for concurrent use.
+type viewCache struct {
+	arena *arena              // nil until the peer has sent it
+	views map[uint64]*segment // by segment offset
+	epoch uint64              // of the arena when views was last validated
+	stale []*segment          // freed by the peer; they stay mapped until it lends a new segment
+}
+
+// view returns n bytes at a, and maps their segment on first use. epoch is the arena's, from no earlier than a.
+func (c *viewCache) view(a transport.Address, n int, epoch uint64) ([]byte, error) {
+	// If the peer frees a segment after its label was read, the epoch changes again and the next call finds it.
+	if epoch != c.epoch {
+		c.epoch = epoch
+		for off, s := range c.views {
+			if c.arena.segmentLen(s.off) == 0 {
+				delete(c.views, off)
+				c.stale = append(c.stale, s)
+			}
+		}
+	}
+	if s := c.views[a.Segment]; s != nil {
+		return s.subrange(a.Offset, n)
+	}
+
+	if err := c.unmapStale(); err != nil {
+		return nil, err
+	}
+	s, err := c.arena.view(int64(a.Segment))
+	if err != nil {
+		return nil, err
+	}
+	if c.views == nil {
+		c.views = map[uint64]*segment{}
+	}
+	c.views[a.Segment] = s
+	return s.subrange(a.Offset, n)
+}
+
+func (c *viewCache) unmapStale() (err error) {
+	for _, s := range c.stale {
+		err = errors.Join(err, s.unmap())
+	}
+	c.stale = nil
+	return err
+}
+
+// close unmaps all views and releases the arena.
+func (c *viewCache) close() error {
+	defer c.arena.release()
+	c.stale = slices.AppendSeq(c.stale, maps.Values(c.views))
+	return c.unmapStale()
+}
+
+// subrange returns the n bytes at off in s. The offset comes from a peer, so the check avoids sums that could overflow.
+func (s *segment) subrange(off uint64, n int) ([]byte, error) {
+	if size := len(s.bytes); n < 0 || off > uint64(size) || n > size-int(off) {
+		return nil, fmt.Errorf("%w: %d bytes at offset %d exceed the segment size %d", transport.ErrInvalid, n, off, size)
+	}
+	return s.bytes[off:][:n:n], nil
+}
