@@ -86,7 +86,7 @@ const SpinDuration = time.Millisecond
 // concurrently with the owner and with each other.
 //
 // A Transport may also implement [HostSetter], [LaneAdviser], [Sleeper], [NetworkDescriber],
-// [NICAssigner], [GPUDirectChecker] and [SharedMemory].
+// [PathDescriber], [NICAssigner], [GPUDirectChecker] and [SharedMemory].
 //
 // Transports and memory regions are compared with ==, so their types must be comparable, such as
 // pointers.
@@ -305,6 +305,17 @@ type NIC struct {
 	// Failed describes the ports that the ranks of the host would use if they worked, as in
 	// "mlx5_1:1 (port state is DOWN)".
 	Failed []string `json:"failed,omitempty"`
+}
+
+// A PathDescriber is a Transport that knows the speed of the network to other hosts. A group selects its
+// algorithms accordingly. The methods do not communicate, and return 0 if the value is unknown.
+type PathDescriber interface {
+	// RoundTrip returns the round-trip time to the farthest peer that has been connected. It should exclude the
+	// time that messages wait in queues or for a CPU.
+	RoundTrip() time.Duration
+	// LinkRate returns the nominal rate of this rank's interface in Gbit/s. It can affect the order of a
+	// reduction, so it must not be measured.
+	LinkRate() float64
 }
 
 // A NICConn is a Conn of a [NICAssigner] that can name its end.

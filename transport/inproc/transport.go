@@ -210,3 +210,9 @@ func (t *Transport) isClosed() bool {
 	defer t.mu.Unlock()
 	return t.closed
 }
+
+// RoundTrip implements [transport.PathDescriber]. It returns twice Config.Latency.
+func (t *Transport) RoundTrip() time.Duration { return 2 * t.job.net.cfg.Latency }
+
+// LinkRate implements [transport.PathDescriber]. It returns Config.Bandwidth in Gbit/s.
+func (t *Transport) LinkRate() float64 { return t.job.net.cfg.Bandwidth * 8 / 1e9 }

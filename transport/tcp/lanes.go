@@ -3,6 +3,7 @@
 package tcp
 
 import (
+	"cmp"
 	"math"
 	"net/netip"
 
@@ -34,7 +35,8 @@ func (t *Transport) SetHost(h transport.Host) {
 
 	id := t.Identity()
 	encrypted := id.HasCredentials() && !id.Plaintext && !id.Loopback
-	workers, lanes := parallelism(h.SpareCPUs, t.linkRate(), encrypted)
+	rate := cmp.Or(float64(linkMbits(t.preferredDevice()))/1000, assumedRate)
+	workers, lanes := parallelism(h.SpareCPUs, rate, encrypted)
 	t.SetWorkers(workers)
 	t.lanes = lanes
 }
@@ -57,8 +59,8 @@ func parallelism(spareCPUs int, linkRate float64, encrypted bool) (workers, lane
 	return workers, min(lanes, maxLanes)
 }
 
-// linkRate returns the speed in Gbit/s of the interface that peers will try first.
-func (t *Transport) linkRate() float64 {
+// preferredDevice returns the name of the interface that peers will try first, or "" if it is unknown.
+func (t *Transport) preferredDevice() string {
 	local := t.cfg
 	local.Advertise = ""                                               // it need not be an address of this host
 	addrs, _ := advertisedAddrs(local, t.Identity().RendezvousIP, "0") // Listen reports the error
@@ -68,13 +70,10 @@ func (t *Transport) linkRate() float64 {
 		if err != nil || parsed.Addr().IsLoopback() {
 			continue
 		}
-		a, _ := findAddr(parsed.Addr().WithZone("")) // without a device, the speed is unknown
-		if mbits := linkMbits(a.Device); mbits > 0 {
-			return float64(mbits) / 1000
-		}
-		break
+		a, _ := findAddr(parsed.Addr().WithZone(""))
+		return a.Device
 	}
-	return assumedRate
+	return ""
 }
 
 // findAddr returns the description of a local address.

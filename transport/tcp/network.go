@@ -90,9 +90,24 @@ func linkLocalDevices(preferred string) []string {
 	return append(first, rest...)
 }
 
+const sysClassNet = "/sys/class/net"
+
+// hasHardware reports whether the interface with the given sysfs directory is a device, or is stacked on one
+// like a bond or a VLAN. The speed of any other, such as a veth or a tap, is an arbitrary constant.
+func hasHardware(dir string) bool {
+	if _, err := os.Stat(filepath.Join(dir, "device")); err == nil {
+		return true
+	}
+	if _, err := os.Stat(filepath.Join(dir, "bridge")); err == nil { // has the speed of its fastest port, even a veth
+		return false
+	}
+	lower, _ := filepath.Glob(filepath.Join(dir, "lower_*")) // an error is like having none
+	return slices.ContainsFunc(lower, hasHardware)
+}
+
 // linkMbits returns the speed of an interface in Mbit/s, or 0 if it is unknown.
 func linkMbits(device string) int {
-	text, _ := os.ReadFile(filepath.Join("/sys/class/net", device, "speed"))
+	text, _ := os.ReadFile(filepath.Join(sysClassNet, device, "speed"))
 	mbits, _ := strconv.Atoi(strings.TrimSpace(string(text))) // 0 if the file is missing
 	return max(mbits, 0)
 }

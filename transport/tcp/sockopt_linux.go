@@ -1,6 +1,7 @@
 package tcp
 
 import (
+	"math"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -32,6 +33,16 @@ func ackState(fd int) (acknowledged uint64, unacked bool) {
 	probeUnacked := info.Probes > 0 && sinceLastAck >= probeGracePeriod
 
 	return info.Bytes_acked, dataUnacked || probeUnacked
+}
+
+// minRoundTrip returns the shortest round trip that the kernel has timed on a connection, or 0. The peer's kernel
+// sends the acknowledgments, so busy processes do not prolong it.
+func minRoundTrip(fd int) time.Duration {
+	info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
+	if err != nil || info.Min_rtt == math.MaxUint32 { // no sample yet
+		return 0
+	}
+	return time.Duration(info.Min_rtt) * time.Microsecond
 }
 
 // limitBackoff caps the interval between retransmissions and between zero-window probes at about d.

@@ -30,3 +30,6 @@ func useReno(fd int) {}
 
 // limitBackoff is a no-op on systems other than Linux.
 func limitBackoff(fd int, d time.Duration) {}
+
+// minRoundTrip is unknown on systems other than Linux.
+func minRoundTrip(fd int) time.Duration { return 0 }

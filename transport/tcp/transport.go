@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"path/filepath"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -38,6 +39,7 @@ var (
 	_ transport.Transport        = (*Transport)(nil)
 	_ transport.HostSetter       = (*Transport)(nil)
 	_ transport.LaneAdviser      = (*Transport)(nil)
+	_ transport.PathDescriber    = (*Transport)(nil)
 	_ transport.Sleeper          = (*Transport)(nil)
 	_ transport.NetworkDescriber = (*Transport)(nil)
 )
@@ -143,6 +145,22 @@ func (t *Transport) Network() string {
 		return ""
 	}
 	return a.String() + linkSpeed(a.Device)
+}
+
+// RoundTrip implements [transport.PathDescriber]. It is 0 on systems other than Linux.
+func (t *Transport) RoundTrip() time.Duration {
+	var longest time.Duration
+	t.VisitSockets(func(fd int) { longest = max(longest, minRoundTrip(fd)) })
+	return longest
+}
+
+// LinkRate implements [transport.PathDescriber].
+func (t *Transport) LinkRate() float64 {
+	device := t.preferredDevice()
+	if !hasHardware(filepath.Join(sysClassNet, device)) {
+		return 0
+	}
+	return float64(linkMbits(device)) / 1000
 }
 
 // recordLocalAddr saves the local address of nc for Network. Connections to other hosts take

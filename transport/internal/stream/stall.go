@@ -77,6 +77,17 @@ func (t *Transport) failStalledPeers() {
 	}
 }
 
+// VisitSockets calls visit with the descriptor of each open connection, while it holds the transport's lock.
+func (t *Transport) VisitSockets(visit func(fd int)) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, c := range t.conns {
+		if c.err == nil {
+			visit(c.fd)
+		}
+	}
+}
+
 // failPeer fails all connections to rank. The caller must hold t.mu.
 func (t *Transport) failPeer(rank int, err error) {
 	for _, c := range t.conns {
