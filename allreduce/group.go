@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/bootstrap"
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
@@ -176,6 +177,11 @@ type Info struct {
 	Reason string
 	// Network describes the interface between hosts, as in "eth0 10.0.0.5/24, 100 Gbit/s", if known.
 	Network string
+	// RoundTrip is the longest round-trip time between the hosts that Join has connected, and LinkRate the rate
+	// in Gbit/s of the slowest host's interface. They are the same on all ranks, and a subgroup has those of
+	// its parent. They are 0 on one host, with RDMA and if unknown, as the rate of a virtual interface is.
+	RoundTrip time.Duration
+	LinkRate  float64
 	// Encrypted reports whether TLS protects the data between hosts; see [Config.Token]. It is false for RDMA,
 	// and for a group on one host.
 	Encrypted bool
@@ -222,6 +228,8 @@ func (g *Group) Info() Info {
 	info := Info{
 		Version:        Version,
 		Encrypted:      g.mesh.RequestsEncryption() && g.mesh.InterHostTransport() == tcp.Name,
+		RoundTrip:      g.mesh.Path.RoundTrip,
+		LinkRate:       g.mesh.Path.GbitPerS,
 		NICs:           slices.Clone(g.mesh.NICs),
 		Algorithm:      tuning.Algorithm,
 		ReductionOrder: g.cfg.ReductionOrder,

@@ -60,7 +60,8 @@ func randomHierarchy(rnd *rand.Rand, c allreduce.Config) ([]allreduce.Config, st
 	hostOf := randomHosts(rnd)
 
 	c.PeerTimeout = time.Minute
-	c.Tuning.Algorithm = "hierarchical"
+	c.Tuning.Algorithm = pick(rnd, "hierarchical", "hierarchical-pairwise",
+		"allreduce:hierarchical-flat,broadcast:hierarchical-flat,reduce:hierarchical-flat")
 	c.Tuning.SubChunk = pick(rnd, 1000, 4096)
 	c.Tuning.Depth = pick(rnd, 1, 2, 4)
 	c.Tuning.Conns = pick(rnd, 1, 2)

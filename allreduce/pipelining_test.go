@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 
@@ -71,7 +72,7 @@ func TestManyWindows(t *testing.T) {
 	algorithms := sampleCostly(rnd, 2, []string{
 		"hierarchical-ordered", "ring", "chain", "pairwise", "halving-doubling", "recursive-doubling", "double-tree", "binomial",
 	})
-	algorithms = append(algorithms, "hierarchical") // in every run
+	algorithms = append(algorithms, "hierarchical", "hierarchical-pairwise", "hierarchical-flat") // in every run
 
 	for _, algorithm := range algorithms {
 		for _, hostOf := range sampleCostly(rnd, 1, layouts) {
@@ -101,12 +102,12 @@ func tinySubChunkConfig(rnd *rand.Rand, algorithm string) allreduce.Config {
 }
 
 // manyWindowCases returns large and tiny cases for the reductions that the algorithm implements. For
-// "hierarchical", it includes the collectives that only move data.
+// a hierarchical one, it includes the collectives that only move data.
 func manyWindowCases(rnd *rand.Rand, algorithm string, ranks int) []matrixCase {
 	var cases []matrixCase
 	for _, collective := range schedule.Collectives() {
 		implemented := slices.Contains(schedule.Names(collective), algorithm)
-		wanted := collective.Reduces() || algorithm == "hierarchical"
+		wanted := collective.Reduces() || strings.HasPrefix(algorithm, "hierarchical")
 		if implemented && wanted {
 			cases = append(cases, conversionCases(rnd, collective, ranks, costlyIterations(2500, 8000))...)
 			cases = append(cases, conversionCases(rnd, collective, ranks, 3)...)

@@ -70,7 +70,7 @@ func TestScratchSuffices(t *testing.T) {
 func TestSlotsFitInPool(t *testing.T) {
 	testenv.Long(t)
 	memory := mem.Bytes(make([]byte, mem.MaxSlot)) // stands in for every block
-	for _, size := range []struct{ ranks, perHost int }{{32, 8}, {128, 64}, {129, 8}, {1024, 8}} {
+	for _, size := range []struct{ ranks, perHost int }{{32, 8}, {128, 64}, {129, 8}, {256, 8}, {1024, 8}} {
 		for _, sched := range reductionSchedules(t, size.ranks, size.perHost) {
 			for _, coarse := range []bool{false, true} {
 				cfg := Config{Depth: 4, Coarse: coarse}
@@ -95,6 +95,11 @@ func reductionSchedules(t *testing.T, ranks, perHost int) []*schedule.Schedule {
 		for _, name := range schedule.Names(c) {
 			needsMesh := name == "flat" || name == "pairwise"
 			if needsMesh && ranks > program.MaxMeshRanks {
+				continue
+			}
+			// The last host may have one rank, which then owns all shards.
+			owners := len(shape.Hosts) * perHost / len(shape.Hosts[len(shape.Hosts)-1])
+			if (name == "hierarchical-flat" || name == "hierarchical-pairwise") && owners > program.MaxMeshRanks {
 				continue
 			}
 			// The tuner allows the first only for small calls, and the second only on one host.

@@ -53,8 +53,8 @@ func (e *explainOptions) declare(f *cli.Flags) {
 
 	f.Add("", "hosts", "N,N,...", "", "number of ranks on each host; overrides -np",
 		cli.Into(&e.query.Hosts, parseHosts), cli.NoCompletion)
-	f.Add("", "nics", "N", "1", "number of NICs on each host", cli.Into(&e.nics, cli.Int), cli.NoCompletion)
-	f.Add("", "nic-rate", "GBITS", "", "link rate of each NIC in Gbit/s (default from the profile)",
+	f.Add("", "nics", "N", "", "number of RDMA NICs on each host (default TCP on one NIC)", cli.Into(&e.nics, cli.Int), cli.NoCompletion)
+	f.Add("", "nic-rate", "GBITS", "", "link rate of each RDMA NIC in Gbit/s (default from the profile)",
 		cli.Into(&e.nicRate, cli.Int), cli.NoCompletion)
 
 	transports := cli.Choice{Noun: "transport", Available: []string{"auto", "shm", "tcp"}}
@@ -93,7 +93,9 @@ func (e *explainOptions) complete(isSet func(name string) bool) error {
 	}
 	q.CPUs = slices.Repeat([]int{hostinfo.OnlineCPUs()}, len(q.Hosts)) // as if all hosts were like this one
 	q.Places = placesOn(q.Hosts, hostinfo.Caches())
-	q.NICs = tuner.Rails(q.Hosts, max(e.nics, 1), float64(e.nicRate))
+	if isSet("nics") || isSet("nic-rate") {
+		q.NICs = tuner.Rails(q.Hosts, max(e.nics, 1), float64(e.nicRate))
+	}
 
 	q.Shared = e.transport != "tcp"
 	q.RankOrder = e.reductionOrder == allreduce.RankOrder
@@ -135,7 +137,7 @@ func (e *explainOptions) print(out io.Writer) error {
 	header := fmt.Sprintf("# %v on %d ranks, per host %v; profile %q; rank order %t; depth %d, 1 connection per peer",
 		q.Collective, q.Ranks, q.Hosts, e.profile.Name, q.RankOrder, e.profile.Depth(q))
 	fmt.Fprintln(w, wrap.Line(header, "#   ", cli.Columns))
-	fmt.Fprintf(w, "#%5s  %-20s  %9s  %8s  %s\n", "size", "algorithm", "sub-chunk", "estimate", "runner-up")
+	fmt.Fprintf(w, "#%5s  %-21s  %9s  %8s  %s\n", "size", "algorithm", "sub-chunk", "estimate", "runner-up")
 
 	for _, size := range e.sizes.List() {
 		q.Bytes = tuner.SizeClass(size)
@@ -144,7 +146,7 @@ func (e *explainOptions) print(out io.Writer) error {
 			_ = w.Flush() // the usage error takes precedence
 			return cli.Usagef("%w", err)
 		}
-		fmt.Fprintf(w, "%6s  %-20s  %9s  %8v  %s\n",
+		fmt.Fprintf(w, "%6s  %-21s  %9s  %8v  %s\n",
 			bench.FormatSize(size), choice.Algorithm, e.subChunk(choice.Algorithm, size),
 			threeDigits(choice.CostNS), runnerUp(choice.Others))
 	}

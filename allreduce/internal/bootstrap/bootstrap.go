@@ -60,8 +60,7 @@ func (m *Mesh) runSteps(ctx context.Context, parent *Mesh) error {
 	if err := m.shareMemory(ctx); err != nil {
 		return err
 	}
-	verify := parent == nil // a subgroup relies on the test that its parent has passed
-	if err := m.connect(ctx, verify); err != nil {
+	if err := m.connect(ctx, parent); err != nil {
 		return err
 	}
 

@@ -33,7 +33,7 @@ type connector struct {
 	members       []member
 	health        *health.Monitor
 	probeRegion   transport.MemoryRegion // nil unless a probe is running or has failed
-	surveyed      map[int]bool           // the peers whose connections have passed survey
+	surveyed      map[int]bool           // the peers whose connections have passed a probe
 
 	reporting sync.Mutex // serializes updateWaitingFor
 	mu        sync.Mutex
@@ -56,8 +56,8 @@ func newConnector(m *Mesh) *connector {
 	}
 }
 
-// connect is the pipeline.Connector for collectives. It verifies that messages arrive, unless survey has
-// done so.
+// connect is the pipeline.Connector for collectives. It verifies that messages arrive, unless that is
+// known.
 func (c *connector) connect(ctx context.Context, peers []int) (map[int][]transport.Conn, error) {
 	untested := slices.DeleteFunc(slices.Clone(peers), func(peer int) bool { return c.surveyed[peer] })
 	if len(untested) == 0 {
@@ -69,6 +69,9 @@ func (c *connector) connect(ctx context.Context, peers []int) (map[int][]transpo
 	}
 	if err := c.runProbe(ctx, newProbe(c.connsOf(untested))); err != nil {
 		return nil, err
+	}
+	for _, peer := range untested {
+		c.surveyed[peer] = true
 	}
 	return c.connsOf(peers), nil
 }

@@ -10,19 +10,26 @@ import (
 	"github.com/ringo-ccl/ringo/pipeline"
 )
 
-// connect selects the message transport and creates the Runner. If verify is set, it uses the first
+// connect selects the message transport and creates the Runner. Unless m has a parent, it uses the first
 // transport that delivers messages on the initial connections. One can open and still deliver none, like
 // RoCE behind a switch that drops it.
 //
 // The selection must be final before the Runner exists, because a mesh can have only one. Discarding a
 // Runner revokes the shared memory of the local ranks.
-func (m *Mesh) connect(ctx context.Context, verify bool) error {
+func (m *Mesh) connect(ctx context.Context, parent *Mesh) error {
+	verify := parent == nil // a subgroup relies on the test that its parent has passed
 	m.Depth = m.selectDepth()
 	peers, err := m.selectMessageTransport(ctx, verify)
 	if err != nil {
 		return err
 	}
+	if _, err := m.connector.connect(ctx, peers); err != nil {
+		return err
+	}
 
+	if err := m.describePath(ctx, parent); err != nil {
+		return err
+	}
 	if err := m.checkGPUDirect(ctx); err != nil {
 		return err
 	}

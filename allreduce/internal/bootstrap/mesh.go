@@ -25,6 +25,7 @@
 //	  |   exchange a test message        ----->  did it work? (only if there is a fallback)
 //	  +-- if not, try other NICs, and    <-----
 //	      then the next transport
+//	  describe the path (path.go)        <---->  round trip and link rate (only TCP between hosts)
 //	  test GPUDirect (gpudirect.go)      <---->  the outcome (only with RDMA and GPUs)
 //	  create the pipeline.Runner
 //	confirm (after Shrink or Grow)       <---->  nothing
@@ -89,6 +90,7 @@ type Mesh struct {
 	Host       transport.Host       // how the job's ranks share the CPUs of this machine
 	Locations  []string             // by rank
 	NICs       []transport.NIC      // by rank; nil if Transport does not assign NICs
+	Path       tuner.Path           // between the hosts; the same on all ranks
 	RingOrder  []int                // nil for rank order
 	Profile    *calibration.Profile // rank 0's
 	Depth      int                  // sub-chunks in flight per connection
@@ -162,6 +164,7 @@ func (m *Mesh) Topology() (q tuner.Query, hosts [][]int) {
 		GPUs:             m.coarse,
 		HostsConsecutive: m.links.hostsConsecutive(),
 		NICs:             m.tunerNICs(),
+		Path:             m.Path,
 		Tiers:            m.measuredTiers(),
 		Uplinks:          tuner.Uplinks(m.Locations),
 		Shared:           m.links.memory != "",

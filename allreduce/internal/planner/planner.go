@@ -275,6 +275,7 @@ func (p *Planner) query(key *templateKey, op reduce.Op) tuner.Query {
 	}
 
 	q.Commutative = op.Commutative()
+	q.Exact = isExact(op, key.typ)
 	q.Prescaled = key.prescaled
 	elemSize := key.typ.Size()
 	accumulatorSize := op.Accumulator(key.typ).Size()
@@ -282,6 +283,15 @@ func (p *Planner) query(key *templateKey, op reduce.Op) tuner.Query {
 		q.PartialBytes = q.Bytes / elemSize * accumulatorSize
 	}
 	return q
+}
+
+// isExact reports whether the order of the operands cannot affect the result. Even the minimum of floats
+// depends on it, for the payload of a NaN.
+func isExact(op reduce.Op, typ reduce.Type) bool {
+	integers := []reduce.Type{
+		reduce.Bool, reduce.Int8, reduce.Int16, reduce.Int32, reduce.Int64, reduce.Uint8, reduce.Uint16, reduce.Uint32, reduce.Uint64,
+	}
+	return slices.Contains(reduce.Ops(), op.Base()) && slices.Contains(integers, op.Accumulator(typ))
 }
 
 // setReducer sets the reducer and the wire datatype of t for elements of type typ. Partial results and prescaled

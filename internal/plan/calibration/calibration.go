@@ -44,3 +44,29 @@ func Parse(b []byte) (*Profile, error) {
 	}
 	return &p, p.Validate()
 }
+
+// DistanceOf returns how far apart ranks with the given locations are. An unknown location is "".
+func DistanceOf(locations []string) tuner.Distance {
+	for _, level := range []string{"region", "zone"} {
+		known := domainsAt(level, locations)
+		delete(known, "")
+		if len(known) > 1 {
+			return tuner.SeveralZones
+		}
+	}
+
+	for _, level := range []string{"zone", "core", "block", "rack", "node"} {
+		if domains := domainsAt(level, locations); len(domains) == 1 && !domains[""] {
+			return tuner.OneZone
+		}
+	}
+	return tuner.UnknownDistance
+}
+
+func domainsAt(level string, locations []string) map[string]bool {
+	domains := map[string]bool{}
+	for _, location := range locations {
+		domains[placement.Domain(location, level)] = true
+	}
+	return domains
+}

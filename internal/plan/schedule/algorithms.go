@@ -68,7 +68,7 @@ var algorithms = map[Collective]map[string]algorithm{
 		"ring":               {version: 1, steps: ringSteps, partial: true, successorOnly: true},
 		"chain":              {version: 1, steps: chainSteps, chunks: chainChunkCount, partial: true},
 		"flat":               {version: 1, steps: flatSteps, chunks: oneChunk, inOrder: true},
-		"pairwise":           {version: 1, steps: pairwiseSteps},
+		"pairwise":           {version: 1, steps: pairwiseSteps, inOrder: true},
 		"recursive-doubling": {version: 1, steps: recursiveDoublingSteps, chunks: oneChunk, partial: true, inOrder: true},
 		"double-tree":        {version: 1, steps: doubleTreeSteps, chunks: twoChunks, partial: true},
 		"halving-doubling": {
@@ -99,6 +99,8 @@ var algorithms = map[Collective]map[string]algorithm{
 			partial: true,
 			scratch: hierarchicalScratch,
 		},
+		"hierarchical-pairwise": hostMeshReduction(hostPairwiseSteps, hierarchicalChunks),
+		"hierarchical-flat":     hostMeshReduction(hostFlatSteps, chunkPerShard),
 	},
 	ReduceScatter: {
 		"ring":     {version: 1, steps: ringReduceScatterSteps, partial: true, successorOnly: true},
@@ -115,6 +117,8 @@ var algorithms = map[Collective]map[string]algorithm{
 		},
 		"recursive-halving": {version: 1, steps: recursiveHalvingSteps, partial: true, inOrder: true, scratch: halvingScratch},
 		"direct-grouped":    groupedReduction(groupedReduceScatterSteps, nil),
+
+		"hierarchical-pairwise": hostMeshReduction(hostPairwiseReduceScatterSteps, nil),
 	},
 	AllGather: {
 		"ring":         {version: 1, steps: ringAllGatherSteps, successorOnly: true},
@@ -124,7 +128,8 @@ var algorithms = map[Collective]map[string]algorithm{
 		"direct":       {version: 2, steps: flatAllGatherSteps},
 		"hierarchical": {version: 2, steps: hierarchicalAllGatherSteps, prepare: checkHosts},
 
-		"direct-grouped": {version: 1, steps: groupedAllGatherSteps, grouped: true},
+		"direct-grouped":        {version: 1, steps: groupedAllGatherSteps, grouped: true},
+		"hierarchical-pairwise": {version: 1, steps: hostPairwiseAllGatherSteps, prepare: checkHosts},
 	},
 	Broadcast: {
 		"flat":              {version: 1, steps: flatBroadcastSteps, chunks: oneChunk, inOrder: true},
@@ -134,13 +139,15 @@ var algorithms = map[Collective]map[string]algorithm{
 		"direct":            {version: 2, steps: flatBroadcastSteps, chunks: oneChunk},
 		"hierarchical":      {version: 2, steps: hierarchicalBroadcastSteps, chunks: chunkPerShard, prepare: checkHosts},
 
-		"direct-tree": {version: 1, steps: treeBroadcastSteps, chunks: oneChunk, grouped: true},
+		"direct-tree":           {version: 1, steps: treeBroadcastSteps, chunks: oneChunk, grouped: true},
+		"hierarchical-pairwise": {version: 1, steps: hostPairwiseBroadcastSteps, chunks: relayedChunks, prepare: checkHosts},
+		"hierarchical-flat":     {version: 1, steps: hostFlatBroadcastSteps, chunks: chunkPerShard, prepare: checkHosts},
 	},
 	Reduce: {
 		"ring":        {version: 1, steps: ringReduceSteps, partial: true},
 		"chain":       {version: 1, steps: chainReduceSteps, chunks: chainChunkCount, partial: true},
 		"flat":        {version: 1, steps: flatReduceSteps, chunks: oneChunk, inOrder: true},
-		"pairwise":    {version: 1, steps: pairwiseReduceSteps},
+		"pairwise":    {version: 1, steps: pairwiseReduceSteps, inOrder: true},
 		"binomial":    {version: 1, steps: binomialReduceSteps, chunks: oneChunk, partial: true, inOrder: true},
 		"direct":      {version: 2, steps: pairwiseReduceSteps},
 		"direct-flat": {version: 1, steps: flatReduceSteps, chunks: oneChunk},
@@ -154,6 +161,9 @@ var algorithms = map[Collective]map[string]algorithm{
 		},
 		"direct-tree":    groupedReduction(treeReduceSteps, oneChunk),
 		"direct-grouped": groupedReduction(groupedReduceSteps, groupedChunks),
+
+		"hierarchical-pairwise": hostMeshReduction(hostPairwiseReduceSteps, relayedChunks),
+		"hierarchical-flat":     hostMeshReduction(hostFlatReduceSteps, chunkPerShard),
 	},
 	Gather: {
 		"flat":     {version: 1, steps: flatGatherSteps, inOrder: true},

@@ -24,17 +24,22 @@ type ringChunk struct {
 // of hosts. Each shard has its own ring, and therefore one chunk per host.
 func hierarchicalSteps(r int, s *Shape) []Step {
 	p := positionOf(r, s)
+	rings := p.shardRings()
+	steps := p.appendRingReduce(nil, rings)
+	return p.appendRingGather(steps, rings)
+}
+
+// shardRings returns the rings of an AllReduce.
+func (p *hostPosition) shardRings() []hostRing {
 	rings := make([]hostRing, p.Shards())
 	for shard := range rings {
 		rings[shard].shard = shard
 		for host, owners := range p.Owners {
-			c := ringChunk{number: shard*len(s.Hosts) + host, holder: owners[shard]}
+			c := ringChunk{number: shard*len(p.Hosts) + host, holder: owners[shard]}
 			rings[shard].chunks = append(rings[shard].chunks, c)
 		}
 	}
-
-	steps := p.appendRingReduce(nil, rings)
-	return p.appendRingGather(steps, rings)
+	return rings
 }
 
 func hierarchicalChunks(s *Shape) int { return s.sharding.Shards() * len(s.Hosts) }
@@ -158,8 +163,7 @@ func hierarchicalOrderedSteps(r int, s *Shape) []Step {
 		steps = p.appendReduce(steps, h, c)
 	}
 	for c := range chunks {
-		h := p.hop(c%p.Shards(), hostsVisited)
-		h.from, h.to = h.to, h.from
+		h := p.directedHop(c%p.Shards(), len(s.Hosts)-1-hostsVisited, -1)
 		steps = p.appendForward(steps, h, c)
 	}
 	return steps
@@ -174,18 +178,22 @@ func hierarchicalOrderedChunks(s *Shape) int {
 
 // A hop is one host's part in the path of a chunk through all hosts.
 type hop struct {
-	owner    int // on this host
-	from, to int // the previous and the next rank on the path, or noRank
+	owner int   // on this host
+	from  int   // the previous rank on the path, or noRank
+	to    []int // the next ones
 }
 
 // hop returns the hop for a chunk of shard that has already visited the given number of hosts.
-func (p *hostPosition) hop(shard, visited int) hop {
-	h := hop{owner: p.Owners[p.host][shard], from: noRank, to: noRank}
+func (p *hostPosition) hop(shard, visited int) hop { return p.directedHop(shard, visited, 1) }
+
+// directedHop is like hop for a path in the given direction around the ring, which is 1 or -1.
+func (p *hostPosition) directedHop(shard, visited, direction int) hop {
+	h := hop{owner: p.Owners[p.host][shard], from: noRank}
 	if visited > 0 {
-		h.from = p.Owners[p.hostAt(-1)][shard]
+		h.from = p.Owners[p.hostAt(-direction)][shard]
 	}
 	if visited < len(p.Hosts)-1 {
-		h.to = p.Owners[p.hostAt(1)][shard]
+		h.to = []int{p.Owners[p.hostAt(direction)][shard]}
 	}
 	return h
 }
@@ -222,13 +230,19 @@ func (p *hostPosition) appendRingGather(steps []Step, rings []hostRing) []Step {
 // host, the owner hands the finished chunk to it.
 func (p *hostPosition) appendCollect(steps []Step, h hop, c, destination int) []Step {
 	steps = p.appendReduce(steps, h, c)
+	if h.to != nil {
+		return steps
+	}
+	return p.appendHandOver(steps, h.owner, destination, c)
+}
 
-	handsOver := h.to == noRank && h.owner != destination
+// appendHandOver appends this rank's part in passing the finished chunk c between two ranks, if they differ.
+func (p *hostPosition) appendHandOver(steps []Step, from, to, c int) []Step {
 	switch {
-	case handsOver && p.rank == h.owner:
-		return append(steps, Step{Send, destination, c, c + 1})
-	case handsOver && p.rank == destination:
-		return append(steps, Step{Recv, h.owner, c, c + 1})
+	case from != to && p.rank == from:
+		return append(steps, Step{Send, to, c, c + 1})
+	case from != to && p.rank == to:
+		return append(steps, Step{Recv, from, c, c + 1})
 	}
 	return steps
 }
@@ -245,9 +259,18 @@ func (p *hostPosition) appendSpread(steps []Step, h hop, c, origin int) []Step {
 	return p.appendForward(steps, h, c)
 }
 
-// appendReduce appends the steps in which the owner reduces the local inputs into the partial result
-// of chunk c, and sends it on or finishes it.
+// appendReduce is like appendPartial, but finishes the chunk at the end of its path.
 func (p *hostPosition) appendReduce(steps []Step, h hop, c int) []Step {
+	steps = p.appendPartial(steps, h, c)
+	if p.rank == h.owner && h.to == nil {
+		return append(steps, Step{Finish, -1, c, c + 1})
+	}
+	return steps
+}
+
+// appendPartial appends the steps in which the owner reduces the local inputs into the partial result
+// of chunk c, and sends it on.
+func (p *hostPosition) appendPartial(steps []Step, h hop, c int) []Step {
 	if p.rank != h.owner {
 		return append(steps, Step{Send, h.owner, c, c + 1})
 	}
@@ -261,10 +284,10 @@ func (p *hostPosition) appendReduce(steps []Step, h hop, c int) []Step {
 		steps = appendRecvReduce(steps, p.rank, inputs, c)
 	}
 
-	if h.to == noRank {
-		return append(steps, Step{Finish, -1, c, c + 1})
+	for _, next := range h.to {
+		steps = append(steps, Step{Send, next, c, c + 1})
 	}
-	return append(steps, Step{Send, h.to, c, c + 1})
+	return steps
 }
 
 // appendForward appends the steps in which the owner receives chunk c and sends it to the next host
@@ -277,8 +300,8 @@ func (p *hostPosition) appendForward(steps []Step, h hop, c int) []Step {
 	if h.from != noRank {
 		steps = append(steps, Step{Recv, h.from, c, c + 1})
 	}
-	if h.to != noRank {
-		steps = append(steps, Step{Send, h.to, c, c + 1})
+	for _, next := range h.to {
+		steps = append(steps, Step{Send, next, c, c + 1})
 	}
 	for d := 1; d < len(p.local); d++ {
 		peer := p.local[(p.index+d)%len(p.local)]
@@ -298,16 +321,18 @@ func hierarchicalScratch(sch *Schedule) Scratch {
 	smallest, largest := sizeRange(sch.Hosts)
 	shardsPerRank := sch.Shards() / smallest
 
-	ringsPerShard := 1
-	if sch.Collective.HasBlocks() {
-		ringsPerShard += largest - sch.Shards()
-	}
-
 	switch {
 	case shardsPerRank == 1:
-		return Scratch{Chunks: 2 * ringsPerShard, Peers: largest}
+		return Scratch{Chunks: 2 * ringsPerShard(sch), Peers: largest}
 	case sch.Collective.Rooted(): // a shard is one chunk
 		return Scratch{Chunks: shardsPerRank, Peers: 2 * largest}
 	}
-	return Scratch{Chunks: len(sch.Hosts) * shardsPerRank * ringsPerShard, Peers: 2 * largest}
+	return Scratch{Chunks: len(sch.Hosts) * shardsPerRank * ringsPerShard(sch), Peers: 2 * largest}
+}
+
+func ringsPerShard(sch *Schedule) int {
+	if sch.Collective.HasBlocks() {
+		return 1 + sch.LargestHost() - sch.Shards()
+	}
+	return 1
 }

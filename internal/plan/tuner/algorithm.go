@@ -10,23 +10,25 @@ import (
 
 // Algorithm names. They match the plan names in package schedule.
 const (
-	Ring                = "ring"
-	Chain               = "chain"
-	Flat                = "flat"
-	Pairwise            = "pairwise"
-	RecursiveDoubling   = "recursive-doubling"
-	HalvingDoubling     = "halving-doubling"
-	Direct              = "direct"
-	DirectTree          = "direct-tree"
-	DirectGrouped       = "direct-grouped"
-	HostTree            = "host-tree"
-	Hierarchical        = "hierarchical"
-	HierarchicalOrdered = "hierarchical-ordered"
-	RecursiveHalving    = "recursive-halving"
-	Bruck               = "bruck"
-	Binomial            = "binomial"
-	ScatterAllGather    = "scatter-allgather"
-	DoubleTree          = "double-tree"
+	Ring                 = "ring"
+	Chain                = "chain"
+	Flat                 = "flat"
+	Pairwise             = "pairwise"
+	RecursiveDoubling    = "recursive-doubling"
+	HalvingDoubling      = "halving-doubling"
+	Direct               = "direct"
+	DirectTree           = "direct-tree"
+	DirectGrouped        = "direct-grouped"
+	HostTree             = "host-tree"
+	Hierarchical         = "hierarchical"
+	HierarchicalOrdered  = "hierarchical-ordered"
+	HierarchicalPairwise = "hierarchical-pairwise"
+	HierarchicalFlat     = "hierarchical-flat"
+	RecursiveHalving     = "recursive-halving"
+	Bruck                = "bruck"
+	Binomial             = "binomial"
+	ScatterAllGather     = "scatter-allgather"
+	DoubleTree           = "double-tree"
 )
 
 // An algorithm describes the requirements and the cost of one algorithm.
@@ -39,6 +41,7 @@ type algorithm struct {
 	grouped      bool                    // follows the caches and sockets; see groups.go
 	logarithmic  bool                    // sends many blocks to each of log P peers, which suits only small calls
 	mesh         bool                    // requires a connection between every pair of ranks
+	hostMesh     bool                    // connects every pair of hosts, and reduces their partial results in one order
 	cost         func(e *estimate) int64 // nanoseconds
 }
 
@@ -154,6 +157,27 @@ var algorithms = []algorithm{
 		rankOrder:   true,
 		cost:        (*estimate).chain,
 	},
+	{
+		name: HierarchicalPairwise,
+		collectives: []schedule.Collective{
+			schedule.AllReduce, schedule.AllGather, schedule.Broadcast, schedule.ReduceScatter, schedule.Reduce,
+		},
+		multiHost: true,
+		hostMesh:  true,
+		cost:      (*estimate).hierarchicalPairwise,
+	},
+	{
+		name:        HierarchicalFlat,
+		collectives: []schedule.Collective{schedule.AllReduce, schedule.Broadcast, schedule.Reduce},
+		multiHost:   true,
+		hostMesh:    true,
+		cost:        (*estimate).hierarchicalFlat,
+	},
+}
+
+// indexOf returns the index of the named entry of algorithms, or -1.
+func indexOf(name string) int {
+	return slices.IndexFunc(algorithms, func(a algorithm) bool { return a.name == name })
 }
 
 // Algorithms returns the sorted names of all algorithms.
@@ -192,6 +216,12 @@ func (a *algorithm) withinHost() bool { return a.sharedMemory && !a.multiHost }
 
 // hierarchical reports whether a divides the data into shards.
 func (a *algorithm) hierarchical() bool { return a.multiHost && !a.grouped }
+
+// sameResult reports whether a and b compute the same bits for q.
+func (a *algorithm) sameResult(b *algorithm, q *Query) bool {
+	sameOrder := a == b || (a.rankOrder && b.rankOrder) || (a.hostMesh && b.hostMesh)
+	return sameOrder || q.Exact || !q.Collective.Reduces()
+}
 
 // exclusionReason returns why a cannot be used for q, as a phrase to follow its name, or "".
 func (a *algorithm) exclusionReason(p *Profile, q *Query) string {
@@ -238,7 +268,7 @@ func (a *algorithm) exceedsMeshLimit(q *Query) bool {
 	if !a.mesh || q.Collective.HasPairBlocks() || q.Ranks <= program.MaxMeshRanks {
 		return false
 	}
-	avoidsMesh := a.name == Flat && q.usesBruck()
+	avoidsMesh := a.name == Flat && q.allowsBruck()
 	return !avoidsMesh
 }
 
@@ -277,8 +307,14 @@ func (a *algorithm) hierarchicalExclusion(q *Query) string {
 		return "requires consecutive ranks on each host"
 	case slices.Max(q.Hosts) > maxHierarchicalLocal:
 		return fmt.Sprintf("is limited to %d ranks per host", maxHierarchicalLocal)
-	case oneRankPerHost && !broadcasts && !requested:
-		// It would be the same as a ring or a chain. Broadcast has no other pipelined chain.
+	case a.hostMesh && q.meshOwners() > program.MaxMeshRanks:
+		return fmt.Sprintf("is limited to %d hosts, or fewer if their sizes differ", program.MaxMeshRanks)
+	case a.hostMesh && q.Network.lowLatency && !requested:
+		return "has no advantage unless the latency is much longer than the time to send a message"
+	case a.hostMesh && q.Bytes <= maxScalarsBytes && !requested: // its rivals run as steps, which take less CPU time
+		return fmt.Sprintf("has no advantage for up to %d bytes", maxScalarsBytes)
+	case oneRankPerHost && (!broadcasts || a.name == HierarchicalFlat) && !requested:
+		// It would be the same as an algorithm for ranks. Broadcast has no other chain or pairwise exchange.
 		return "has no advantage with one rank per host"
 	}
 	return ""

@@ -16,6 +16,8 @@ const (
 	forwardingCost = 3
 	// pipelinedMessage is the approximate size in bytes of one message of a pipelined algorithm.
 	pipelinedMessage = 128 << 10
+	// pipelinedWindow is the number of bytes of a chunk that a rank sends before it turns to the next.
+	pipelinedWindow = 1 << 20
 )
 
 // direct estimates two barriers, between which each rank reads n bytes and writes n bytes. That is
@@ -33,7 +35,7 @@ func (e *estimate) localBarrier() int64 {
 }
 
 func (e *estimate) flat() int64 {
-	if e.q.usesBruck() {
+	if e.q.usesBruck(e.link) {
 		return e.bruckExchange()
 	}
 	return e.meshExchange()
@@ -190,7 +192,9 @@ func (e *estimate) chain() int64 {
 		return e.ranks*e.roundLatency(1) + e.transferTime(e.n+e.remoteBytes()) + reduction
 	}
 	if c.Rooted() || (c.Prefix() && e.ranks > 1) { // one pass
-		return e.ranks*e.hopLatency() + e.transferTime(e.n) + reduction
+		// Each host between the ends receives the first message in full before it sends anything.
+		fill := max(e.hosts-2, 0) * e.hopTime(min(e.n/4, pipelinedMessage))
+		return e.ranks*e.hopLatency() + fill + e.transferTime(e.n) + reduction
 	}
 
 	// An AllReduce makes two passes of P-1 hops.
@@ -212,11 +216,6 @@ func (e *estimate) chain() int64 {
 // hierarchical estimates the rings or chains of hosts, which take H-1 rounds per phase. The work
 // within hosts overlaps with them, except for the first or last message of each phase.
 func (e *estimate) hierarchical() int64 {
-	phases := int64(1)
-	if e.q.Collective.ReplicatesReduction() {
-		phases = 2
-	}
-
 	// On a ring, a shard has H chunks of n/P bytes, one per host.
 	chunks := e.hosts
 	message := min(e.n/e.ranks, pipelinedMessage)
@@ -226,12 +225,47 @@ func (e *estimate) hierarchical() int64 {
 		chunks = 1
 		message = min(e.n/e.local, 2*pipelinedMessage)
 		perPhase += (e.hosts - 2) * e.hopTime(message)
+	}
+	return e.withLocalWork(e.localPhases()*perPhase, chunks, message)
+}
 
-		// The senders of a flat Reduce leave at once, while here they wait for their local peers. Without
-		// this round, a Reduce of 64 bytes on 2 × 2 ranks was measured to take six times as long.
-		if e.q.Collective.Reduces() {
-			perPhase += e.roundLatency(1)
-		}
+// hierarchicalPairwise estimates one round of H-1 messages for a collective with blocks, and two for the others.
+func (e *estimate) hierarchicalPairwise() int64 {
+	latency := e.roundLatency(e.hosts - 1)
+	if !e.q.Collective.HasBlocks() {
+		latency *= 2
+	}
+	if e.q.Collective.Rooted() {
+		// The rounds use different links, but overlap only after the first window of a chunk.
+		window := min(e.n/(e.hosts-1), pipelinedWindow)
+		latency += (e.hosts - 2) * e.hopTime(window)
+	}
+	return e.withLocalWork(latency, e.hosts, min(e.n/e.ranks, pipelinedMessage))
+}
+
+// hierarchicalFlat estimates one round of H-1 messages, each of which is a whole shard.
+func (e *estimate) hierarchicalFlat() int64 {
+	return e.withLocalWork(e.roundLatency(e.hosts-1), 1, min(e.n/e.local, 2*pipelinedMessage))
+}
+
+// localPhases returns how often a hierarchical algorithm moves the data within a host.
+func (e *estimate) localPhases() int64 {
+	if e.q.Collective.ReplicatesReduction() {
+		return 2
+	}
+	return 1
+}
+
+// withLocalWork completes the estimate of a hierarchical algorithm, given the latency between its hosts, the
+// chunks of a shard and the bytes of a message.
+func (e *estimate) withLocalWork(latency, chunks, message int64) int64 {
+	phases := e.localPhases()
+	var perPhase int64
+
+	// The senders of a flat Reduce leave at once, while here they wait for their local peers. Without
+	// this round, a Reduce of 64 bytes on 2 × 2 ranks was measured to take six times as long.
+	if e.q.Collective.Rooted() && e.q.Collective.Reduces() {
+		perPhase += min(e.roundLatency(1), e.cpuTime(rackLatencyNS+2*e.link.MessageNS))
 	}
 
 	// The rivals of a small ReduceScatter send their fingerprints together with the data.
@@ -248,13 +282,13 @@ func (e *estimate) hierarchical() int64 {
 	if e.q.Shared {
 		shared := e.p.Shared
 		perPhase += shared.LatencyNS + e.cpuTime(localMessages*shared.MessageNS) + e.sharedCopyTime(localBytes)
-		return phases*perPhase + max(e.sharedCopyTime(phases*e.n), e.networkNS)
+		return latency + phases*perPhase + max(e.sharedCopyTime(phases*e.n), e.networkNS)
 	}
 
 	if localPeers > 0 {
 		perPhase += e.roundLatency(localMessages) + e.copyTime(localBytes)
 	}
-	return phases*perPhase + e.transferTime(phases*e.remoteBytes()) + e.reduceTimeIfAny(e.remoteBytes())
+	return latency + phases*perPhase + e.transferTime(phases*e.remoteBytes()) + e.reduceTimeIfAny(e.remoteBytes())
 }
 
 // binomial estimates log P rounds, in each of which the root transfers one message.

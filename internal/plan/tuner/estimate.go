@@ -1,6 +1,7 @@
 package tuner
 
 import (
+	"cmp"
 	"math/bits"
 	"slices"
 )
@@ -30,7 +31,8 @@ const (
 	maxHopLoad = fullLoad * 5 / 2 // see hopLatency
 )
 
-func newEstimate(p *Profile, q *Query) *estimate {
+// newEstimate returns the estimate for q if the given link connects its hosts.
+func newEstimate(p *Profile, q *Query, betweenHosts Link) *estimate {
 	e := &estimate{
 		p:         p,
 		q:         q,
@@ -42,7 +44,7 @@ func newEstimate(p *Profile, q *Query) *estimate {
 	}
 	if e.multiHost {
 		e.local = int64(slices.Max(q.Hosts))
-		e.link = q.Network.link
+		e.link = betweenHosts
 	}
 	ranks, cpus := p.busiestHost(q)
 	e.load = fullLoad * ranks / cpus
@@ -64,6 +66,33 @@ func (e *estimate) cost(a *algorithm, networkNS int64) int64 {
 	return ns
 }
 
+// networkTime returns the time that the slowest link needs for the algorithm.
+func (e *estimate) networkTime(algorithm string) int64 {
+	if !e.multiHost {
+		return 0
+	}
+
+	l := e.q.Network.load(e.q, algorithm, e.link)
+	var ns int64
+	for i, level := range e.q.Network.levels {
+		ns = max(ns, e.levelTime(level, l.bytes(e.q, i))/level.links)
+	}
+	return ns
+}
+
+// crossingTime returns the time to send bytes once through the slowest link.
+func (e *estimate) crossingTime(bytes int64) int64 {
+	var ns int64
+	for _, level := range e.q.Network.levels {
+		ns = max(ns, e.levelTime(level, bytes))
+	}
+	return ns
+}
+
+func (e *estimate) levelTime(l level, bytes int64) int64 {
+	return psToNS(bytes, cmp.Or(l.psPerByte, e.link.PSPerByte))
+}
+
 // oversubscribed reports whether a host has more ranks than CPUs.
 func (e *estimate) oversubscribed() bool { return e.load > fullLoad }
 
@@ -77,15 +106,21 @@ func (e *estimate) roundLatency(messages int64) int64 {
 	if e.oversubscribed() && messages > 1 {
 		messages *= 2
 	}
-	sendsAndReceives := 2 * messages
-	return e.cpuTime(e.link.LatencyNS + sendsAndReceives*e.link.MessageNS)
+	return e.latencyUnder(e.load, messages)
 }
 
 // hopLatency returns the fixed cost of one message while most other ranks are idle, which limits
 // the effect of oversubscription.
 func (e *estimate) hopLatency() int64 {
-	ns := e.link.LatencyNS + 2*e.link.MessageNS
-	return ns * min(e.load, maxHopLoad) / fullLoad
+	return e.latencyUnder(min(e.load, maxHopLoad), 1)
+}
+
+// latencyUnder returns the latency plus the time to send and receive the given number of messages. The load of
+// the CPUs does not affect the part of a long latency that is spent on the wire.
+func (e *estimate) latencyUnder(load, messages int64) int64 {
+	inHosts := min(e.link.LatencyNS, rackLatencyNS)
+	onWire := e.link.LatencyNS - inHosts
+	return onWire + (inHosts+2*messages*e.link.MessageNS)*load/fullLoad
 }
 
 // fingerprintTime returns the cost per partner of exchanging fingerprints in separate messages: a send,
@@ -108,7 +143,7 @@ func (e *estimate) transferTime(bytes int64) int64 { return max(e.copyTime(bytes
 
 // hopTime returns the transfer time of a single message.
 func (e *estimate) hopTime(bytes int64) int64 {
-	return max(e.copyTime(bytes), e.q.Network.crossingTime(bytes))
+	return max(e.copyTime(bytes), e.crossingTime(bytes))
 }
 
 // reduceTime returns the CPU time for every rank to reduce the given bytes into its own.

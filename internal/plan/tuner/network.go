@@ -18,15 +18,20 @@ type Network struct {
 	tree   *schedule.GroupTree // see groups
 	order  []int
 	shared bool
-	link   Link    // between two hosts
 	levels []level // NICs first; empty on a single host
 	loads  map[loadKey]load
+
+	// assumed lists the links that may connect two hosts, the most typical first. It is the same in every run,
+	// unlike timed, which follows from the round trip. That is nil if there is none, or if it is not needed.
+	assumed, timed []Link
+	// lowLatency is set for RDMA and within a machine, unless a profile has the actual latency.
+	lowLatency bool
 }
 
 // A level divides the ranks into domains, such as NICs or racks.
 type level struct {
 	domains   Uplink
-	psPerByte int64 // of one link
+	psPerByte int64 // of one link, or 0 for that of the Link between hosts
 	links     int64 // parallel links of each domain
 }
 
@@ -35,14 +40,14 @@ type level struct {
 // ring of ranks, or nil for rank order.
 func (p *Profile) NewNetwork(q *Query, hosts [][]int, order []int) *Network {
 	n := &Network{
-		ranks:  q.Ranks,
-		hosts:  hosts,
-		rails:  railsOf(q.NICs),
-		places: q.Places,
-		order:  order,
-		shared: q.Shared,
-		link:   p.Network,
-		loads:  map[loadKey]load{},
+		ranks:   q.Ranks,
+		hosts:   hosts,
+		rails:   railsOf(q.NICs),
+		places:  q.Places,
+		order:   order,
+		shared:  q.Shared,
+		assumed: []Link{p.Network},
+		loads:   map[loadKey]load{},
 	}
 	if hosts == nil {
 		n.hosts = consecutiveHosts(q.Hosts)
@@ -61,23 +66,33 @@ func (p *Profile) NewNetwork(q *Query, hosts [][]int, order []int) *Network {
 	nics, rails := nicLevel(q, n.hosts)
 	if len(q.Tiers) > 0 {
 		n.setMeasuredLevels(q.Tiers, nics, rails)
-	} else {
-		n.setAssumedLevels(q.Uplinks, nics, rails)
+		return n
+	}
+	n.setAssumedLevels(q.Uplinks, nics, rails)
+
+	if measured := p.Network != Default().Network; measured {
+		return n
+	}
+	n.lowLatency = q.NICs != nil || q.Path.Distance == OneMachine
+	if !n.lowLatency {
+		n.assumed = q.Path.assumedLinks(p.Network)
+		n.timed = q.Path.timedLinks(p.Network)
 	}
 	return n
 }
 
 // setMeasuredLevels takes the levels and the latency from tiers. nics and rails come from nicLevel.
 func (n *Network) setMeasuredLevels(tiers []Tier, nics level, rails int64) {
-	n.link.LatencyNS = 1
+	link := &n.assumed[0]
+	link.LatencyNS = 1
 	for _, tier := range tiers {
 		psPerByte := max(int64(1000/tier.GBPerS), 1) // at 1 GB/s, a byte takes 1000 ps
 		n.levels = append(n.levels, level{domains: tier.Domains, psPerByte: psPerByte, links: 1})
 
 		// The slowest tier applies to all messages. Its latency includes the CPU time at both ends,
 		// which the estimates add separately.
-		latencyNS := int64(tier.LatencyUS*1000) - 2*n.link.MessageNS
-		n.link.LatencyNS = max(n.link.LatencyNS, latencyNS)
+		latencyNS := int64(tier.LatencyUS*1000) - 2*link.MessageNS
+		link.LatencyNS = max(link.LatencyNS, latencyNS)
 	}
 
 	// If hosts have several NICs, count the traffic of each. Unless their rate is known, they share
@@ -92,9 +107,6 @@ func (n *Network) setMeasuredLevels(tiers []Tier, nics level, rails int64) {
 
 // setAssumedLevels is like setMeasuredLevels for uplinks whose rates are unknown.
 func (n *Network) setAssumedLevels(uplinks []Uplink, nics level, rails int64) {
-	if nics.psPerByte == 0 {
-		nics.psPerByte = n.link.PSPerByte
-	}
 	n.levels = []level{nics}
 
 	// Assume that an unmeasured uplink is as fast as the NICs of one host. Underestimating an uplink
@@ -129,39 +141,16 @@ func (n *Network) Shape(algorithm string, root int) schedule.Shape {
 // Traffic returns the bytes that the named algorithm moves through the busiest link of a level, in
 // the busier direction. Level 0 is the NICs. It assumes blocks of equal size.
 func (n *Network) Traffic(q *Query, algorithm string, level int) int64 {
-	return n.load(q, algorithm).bytes(q, level)
-}
-
-// transferTime returns the time in nanoseconds that the slowest link needs for the algorithm.
-func (n *Network) transferTime(q *Query, algorithm string) int64 {
-	if len(n.levels) == 0 {
-		return 0
-	}
-
-	l := n.load(q, algorithm)
-	var ns int64
-	for i, level := range n.levels {
-		ns = max(ns, psToNS(l.bytes(q, i), level.psPerByte)/level.links)
-	}
-	return ns
-}
-
-// crossingTime returns the time in nanoseconds to send bytes once through the slowest link.
-func (n *Network) crossingTime(bytes int64) int64 {
-	var ns int64
-	for _, level := range n.levels {
-		ns = max(ns, psToNS(bytes, level.psPerByte))
-	}
-	return ns
+	return n.load(q, algorithm, n.assumed[0]).bytes(q, level)
 }
 
 // load returns the traffic of the named algorithm, counting it on first use.
-func (n *Network) load(q *Query, algorithm string) load {
+func (n *Network) load(q *Query, algorithm string, link Link) load {
 	key := loadKey{
 		collective:   q.Collective,
 		algorithm:    algorithm,
 		root:         q.Root,
-		bruck:        algorithm == Flat && q.usesBruck(),
+		bruck:        algorithm == Flat && q.usesBruck(link),
 		partialWidth: 1,
 		finalWidth:   1,
 	}
@@ -169,7 +158,7 @@ func (n *Network) load(q *Query, algorithm string) load {
 		key.partialWidth = int64(q.PartialBytes / q.Bytes)
 
 		// A small call of these runs on a converted copy, so its results travel in the wider type too.
-		if (algorithm == RecursiveDoubling || algorithm == HostTree) && q.PartialBytes <= program.MaxSmall {
+		if (algorithm == RecursiveDoubling || algorithm == HostTree || algorithm == Pairwise) && q.PartialBytes <= program.MaxSmall {
 			key.finalWidth = key.partialWidth
 		}
 	}

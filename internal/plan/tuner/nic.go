@@ -13,13 +13,16 @@ type NIC struct {
 }
 
 // NewNIC returns a NIC with a link rate in Gbit/s, which is 0 if it is unknown.
-func NewNIC(id int, gbitPerS float64) NIC {
+func NewNIC(id int, gbitPerS float64) NIC { return NIC{ID: id, PSPerByte: psPerByteAt(gbitPerS)} }
+
+// psPerByteAt returns the inverse of a rate in Gbit/s, or 0 if that is unknown.
+func psPerByteAt(gbitPerS float64) int64 {
 	known := gbitPerS > 0 // false for NaN
 	if !known {
-		return NIC{ID: id}
+		return 0
 	}
 	psPerByte := math.Ceil(8000 / gbitPerS) // at 1 Gbit/s, a bit takes 1000 ps
-	return NIC{ID: id, PSPerByte: int64(min(psPerByte, maxPS))}
+	return int64(min(psPerByte, maxPS))
 }
 
 // Rails returns the NIC of each rank if ranks are consecutive and those of a host are spread evenly

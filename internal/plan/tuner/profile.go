@@ -39,15 +39,19 @@ type Profile struct {
 	ReducePSPerByte int64 `json:"reduce_ps_per_byte"`
 }
 
+// rackLatencyNS is the latency within a rack, nearly all of which arises in the two hosts.
+const rackLatencyNS = 15_000
+
 // Default returns the profile of a typical server with a 10 Gbit/s network. The intra-host values
-// were measured on a two-core virtual machine.
+// were measured on a two-core virtual machine. A profile with this Network counts as not having
+// measured it; see [Path].
 func Default() *Profile {
 	return &Profile{
 		Version:         ProfileVersion,
 		Name:            "default",
 		Shared:          Link{LatencyNS: 150, MessageNS: 50, PSPerByte: 40},
 		Loopback:        Link{LatencyNS: 1500, MessageNS: 1200, PSPerByte: 100},
-		Network:         Link{LatencyNS: 15000, MessageNS: 2500, PSPerByte: 850},
+		Network:         Link{LatencyNS: rackLatencyNS, MessageNS: 2500, PSPerByte: 850},
 		ReducePSPerByte: 40,
 	}
 }

@@ -2,6 +2,7 @@ package tuner
 
 import (
 	"math/bits"
+	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
@@ -34,8 +35,10 @@ type Query struct {
 	GPUs bool
 	// HostsConsecutive reports whether the ranks of every host are consecutive.
 	HostsConsecutive bool
-	// NICs holds each rank's NIC. If it is nil, each host has one, at the profile's rate.
+	// NICs holds each rank's RDMA NIC. If it is nil, each host has one NIC and uses TCP.
 	NICs []NIC
+	// Path describes a TCP network. It is used if the profile has the default costs for the network.
+	Path Path
 	// Tiers describes the measured links between the ranks, NICs first, or is nil if they are unknown.
 	Tiers []Tier
 	// Uplinks describes the racks and higher levels. It is used if Tiers is nil.
@@ -50,6 +53,8 @@ type Query struct {
 	Uneven bool
 	// Commutative is false for an operator whose operands must stay in rank order.
 	Commutative bool
+	// Exact reports whether the reduction has the same result in any order, as for integers.
+	Exact bool
 	// RankOrder requires the reduction to run from left to right in rank order.
 	RankOrder bool
 	// Algorithm is the required algorithm, or Auto or "" for automatic selection.
@@ -58,6 +63,9 @@ type Query struct {
 
 // explicit reports whether q requires a specific algorithm.
 func (q *Query) explicit() bool { return q.Algorithm != "" && q.Algorithm != Auto }
+
+// meshOwners bounds the ranks that own a shard together with one rank, which may own several.
+func (q *Query) meshOwners() int { return len(q.Hosts) * (slices.Max(q.Hosts) / slices.Min(q.Hosts)) }
 
 // converts reports whether partial results differ from the inputs in their scale or their type.
 func (q *Query) converts() bool { return q.Prescaled || q.PartialBytes > 0 }
@@ -78,7 +86,7 @@ func (q *Query) wireBytes(algorithm string) int64 {
 	}
 
 	// Most AllReduce algorithms spend half of their messages on results, which are not widened.
-	sendsResults := algorithm != Direct && algorithm != Flat && algorithm != RecursiveDoubling
+	sendsResults := algorithm != Direct && algorithm != Flat && algorithm != RecursiveDoubling && algorithm != HierarchicalFlat
 	if q.Collective.ReplicatesReduction() && sendsResults {
 		return int64(q.Bytes+q.PartialBytes) / 2
 	}
@@ -107,8 +115,29 @@ func (q *Query) plan(algorithm string) string {
 	return algorithm
 }
 
-// usesBruck reports whether the flat algorithm runs q as a Bruck allgather.
-func (q *Query) usesBruck() bool {
+// usesBruck reports whether the flat algorithm runs q as a Bruck allgather if link connects the hosts.
+func (q *Query) usesBruck(link Link) bool {
+	return q.allowsBruck() && !q.prefersMesh(link)
+}
+
+// prefersMesh reports whether a message to every peer is so much faster than the rounds of a Bruck allgather
+// that it is worth the connections.
+func (q *Query) prefersMesh(link Link) bool {
+	if len(q.Hosts) <= 1 || q.Ranks > program.MaxMeshRanks {
+		return false
+	}
+	participants := q.Ranks
+	if q.Shared {
+		participants = len(q.Hosts)
+	}
+
+	mesh := link.LatencyNS + 2*int64(q.Ranks-1)*link.MessageNS
+	bruck := rounds(int64(participants)) * (link.LatencyNS + 2*link.MessageNS)
+	return mesh+mesh/2 < bruck
+}
+
+// allowsBruck reports whether q is within the limits of a Bruck allgather.
+func (q *Query) allowsBruck() bool {
 	inputSize := q.Bytes
 	if q.Prescaled {
 		inputSize = max(inputSize, q.PartialBytes)

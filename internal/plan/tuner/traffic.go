@@ -46,12 +46,15 @@ func (c *counter) count() (chunks int) {
 		return c.allToAll()
 	case c.algorithm == Ring:
 		return c.ring()
-	case c.algorithm == Hierarchical:
+	case c.algorithm == Hierarchical || c.algorithm == HierarchicalPairwise || c.algorithm == HierarchicalFlat:
 		sh := schedule.NewSharding(&c.shape)
 		if !c.shape.Shared {
 			c.withinHosts(sh)
 		}
-		return c.hostRing(sh)
+		if c.algorithm == Hierarchical {
+			return c.hostRing(sh)
+		}
+		return c.hostMesh(sh)
 	case c.algorithm == HierarchicalOrdered:
 		return c.hostChain()
 	case c.algorithm == Chain && c.collective.ReducesBlocks():
@@ -194,6 +197,50 @@ func (c *counter) hostRing(sh *schedule.Sharding) (chunks int) {
 	return chunks
 }
 
+// hostMesh counts the direct messages between the owners of each shard, in the same unit as hostRing.
+func (c *counter) hostMesh(sh *schedule.Sharding) (chunks int) {
+	hosts := c.shape.Hosts
+	rootHost := slices.IndexFunc(hosts, func(ranks []int) bool { return slices.Contains(ranks, c.root) })
+	for shard := range sh.Shards() {
+		chunks += c.chunksIn(sh, shard)
+		for from := range hosts {
+			for to := range hosts {
+				partial, final := c.betweenOwners(sh, shard, from, to, rootHost)
+				c.send(sh.Owners[from][shard], sh.Owners[to][shard], partial, final)
+			}
+		}
+	}
+	return chunks
+}
+
+// betweenOwners returns the unfinished and finished chunks of shard that one host of a mesh sends to another.
+func (c *counter) betweenOwners(sh *schedule.Sharding, shard, from, to, rootHost int) (partial, final int) {
+	relays := c.algorithm == HierarchicalPairwise
+	switch {
+	case c.collective.ReducesBlocks():
+		return partsOf(sh, to, shard), 0
+	case c.collective.ReplicatesBlocks():
+		return 0, partsOf(sh, from, shard)
+	case c.collective.ReplicatesReduction():
+		return 1, oneIf(relays)
+	case c.collective.Reduces() && relays:
+		return oneIf(to != rootHost), oneIf(to == rootHost)
+	case c.collective.Reduces():
+		return oneIf(to == rootHost), 0
+	case relays:
+		return 0, oneIf(to != rootHost)
+	default:
+		return 0, oneIf(from == rootHost)
+	}
+}
+
+func oneIf(condition bool) int {
+	if condition {
+		return 1
+	}
+	return 0
+}
+
 // withinHosts counts the messages of a hierarchical plan between ranks of the same host, in the same
 // unit as hostRing.
 func (c *counter) withinHosts(sh *schedule.Sharding) {
@@ -202,11 +249,10 @@ func (c *counter) withinHosts(sh *schedule.Sharding) {
 		for host, ranks := range c.shape.Hosts {
 			for _, rank := range ranks {
 				// The chunks that start or end at rank rather than at the owner.
-				own := 0
-				isRoot := c.collective.Rooted() && rank == c.root
 				isSpare := c.collective.HasBlocks() && sh.HomeShard(host, rank) < 0
-				if isRoot || isSpare {
-					own = 1
+				own := oneIf(isSpare)
+				if c.collective.Rooted() && rank == c.root {
+					own = chunks
 				}
 				c.withOwner(rank, sh.Owners[host][shard], chunks, own)
 			}
@@ -241,7 +287,9 @@ func (c *counter) chunksIn(sh *schedule.Sharding, shard int) int {
 			parts += partsOf(sh, host, shard)
 		}
 		return parts
-	case c.collective.Rooted():
+	case c.collective.Rooted() && c.algorithm == HierarchicalPairwise:
+		return len(c.shape.Hosts) - 1
+	case c.collective.Rooted() || c.algorithm == HierarchicalFlat:
 		return 1
 	default:
 		return len(c.shape.Hosts)

@@ -128,7 +128,7 @@ func otherPlans() map[string]Builder {
 	// The remaining collectives, and any new one, are included with all their algorithms.
 	listed := []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.AllGather, schedule.Broadcast}
 	for c, name := range Algorithms() {
-		if !slices.Contains(listed, c) {
+		if !slices.Contains(listed, c) || name == "hierarchical-pairwise" || name == "hierarchical-flat" {
 			plans[c.String()+" "+name] = func(n int) schedule.Plan {
 				return mustPlan(c, name, schedule.Shape{Ranks: n, Root: n / 2, Hosts: HostsOf(n, 2, 3)})
 			}

@@ -132,6 +132,8 @@ var dimensions = table{
 		{name: "default"},
 		groupedAlgorithm("direct-tree"),
 		groupedAlgorithm("direct-grouped"),
+		hostMeshAlgorithm("hierarchical-pairwise"),
+		hostMeshAlgorithm("hierarchical-flat"),
 	}},
 	{name: "size", affectsBits: true, values: []value{
 		{name: "one", set: elements(1)},
@@ -305,6 +307,16 @@ func groupedAlgorithm(name string) value {
 		set:      func(s *scenario) { s.algorithm = "allreduce:" + name },
 		requires: "layout=one-host,transport=shm+tcp,cluster=none,fabric=healthy,gpudirect=works,operation=allreduce-in-place",
 		excludes: "memory=gpu,memory=registered-gpu,memory=mixed,late=unreachable",
+	}
+}
+
+// hostMeshAlgorithm returns a value that requests an AllReduce which only TCP would select by itself.
+func hostMeshAlgorithm(name string) value {
+	return value{
+		name:     name,
+		set:      func(s *scenario) { s.algorithm = "allreduce:" + name },
+		requires: "layout=two-per-host,group=world,cluster=none,fabric=healthy,gpudirect=works,operation=allreduce-in-place",
+		excludes: "transport=default",
 	}
 }
 

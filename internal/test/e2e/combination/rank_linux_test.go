@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"strconv"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -362,7 +363,18 @@ func (r *rank) recordAlgorithms() error {
 		if err != nil {
 			return err
 		}
-		r.result.Algorithms = append(r.result.Algorithms, fmt.Sprintf("%s (%d ns)", choice.Algorithm, choice.CostNS))
+		estimates := []string{fmt.Sprintf("%s (%d ns)", choice.Algorithm, choice.CostNS)}
+		for _, other := range choice.Others {
+			if other.Excluded == "" {
+				estimates = append(estimates, fmt.Sprintf("%s (%d ns)", other.Algorithm, other.CostNS))
+			}
+		}
+
+		// With TCP between hosts, the round trip selects among the algorithms with the same bits.
+		if r.g.Info().NICs == nil && r.g.LocalSize() < r.g.Size() {
+			slices.Sort(estimates)
+		}
+		r.result.Algorithms = append(r.result.Algorithms, estimates...)
 	}
 	return nil
 }

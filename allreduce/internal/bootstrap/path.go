@@ -1,0 +1,56 @@
+package bootstrap
+
+import (
+	"context"
+	"time"
+
+	"github.com/ringo-ccl/ringo/internal/plan/calibration"
+	"github.com/ringo-ccl/ringo/internal/plan/tuner"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// A pathReport is what a rank publishes about its connections to other hosts. Zero means unknown.
+type pathReport struct {
+	RoundTrip time.Duration `json:"t,omitempty"`
+	GbitPerS  float64       `json:"r,omitempty"`
+}
+
+// describePath sets m.Path from the initial connections. A subgroup has none, and relies on its parent.
+func (m *Mesh) describePath(ctx context.Context, parent *Mesh) error {
+	// All ranks take the same branches.
+	if m.NumHosts() <= 1 {
+		m.Path.Distance = tuner.OneMachine
+		return nil
+	}
+
+	if parent != nil {
+		m.Path = parent.Path
+	} else if m.NICs == nil {
+		reports, err := allGather(ctx, m, "description of the network", m.reportPath())
+		if err != nil {
+			return err
+		}
+		m.Path = slowestPath(reports)
+	}
+	m.Path.Distance = calibration.DistanceOf(m.Locations)
+	return nil
+}
+
+// reportPath sends nothing: the transport has timed the handshakes and the test messages.
+func (m *Mesh) reportPath() pathReport {
+	describer, ok := m.Transport.(transport.PathDescriber)
+	if !ok {
+		return pathReport{}
+	}
+	return pathReport{RoundTrip: describer.RoundTrip(), GbitPerS: describer.LinkRate()}
+}
+
+// slowestPath combines the reports of all ranks. The rate is unknown unless all of them know theirs.
+func slowestPath(reports []pathReport) tuner.Path {
+	path := tuner.Path{GbitPerS: reports[0].GbitPerS}
+	for _, r := range reports {
+		path.RoundTrip = max(path.RoundTrip, r.RoundTrip)
+		path.GbitPerS = min(path.GbitPerS, r.GbitPerS)
+	}
+	return path
+}

@@ -1,0 +1,206 @@
+package schedule
+
+// These hierarchical algorithms apply "pairwise" and "flat" to the owners of each shard, which exchange their
+// messages directly instead of passing them around a ring. That takes one or two latencies for any number
+// of hosts.
+//
+// All of them reduce the inputs of each host, and then those partial results in the order of the hosts. The
+// tuner relies on their results being the same.
+
+// hostPairwiseSteps implements AllReduce with the chunks and the bytes of hierarchicalSteps.
+func hostPairwiseSteps(r int, s *Shape) []Step {
+	p := positionOf(r, s)
+	rings := p.shardRings()
+	steps := p.appendMeshReduce(nil, rings)
+	return p.appendMeshGather(steps, rings)
+}
+
+func hostPairwiseReduceScatterSteps(r int, s *Shape) []Step {
+	p := positionOf(r, s)
+	return p.appendMeshReduce(nil, p.blockRings())
+}
+
+func hostPairwiseAllGatherSteps(r int, s *Shape) []Step {
+	p := positionOf(r, s)
+	return p.appendMeshGather(nil, p.blockRings())
+}
+
+// relayedChunks gives each shard one chunk per host other than the root's. That host relays the chunk between
+// the root's host and all others, so no host sends or receives more than one copy of the buffer.
+func relayedChunks(s *Shape) int { return s.sharding.Shards() * max(len(s.Hosts)-1, 1) }
+
+// relayOf returns the shard of one of the relayedChunks, and the host that relays it.
+func (p *hostPosition) relayOf(c, rootHost int) (shard, relay int) {
+	return c % p.Shards(), (rootHost + 1 + c/p.Shards()) % len(p.Hosts)
+}
+
+// hostPairwiseBroadcastSteps scatters each shard over the other hosts, which then exchange their chunks.
+func hostPairwiseBroadcastSteps(r int, s *Shape) []Step {
+	p := positionOf(r, s)
+	rootHost := positionOf(s.Root, s).host
+
+	var steps []Step
+	for c := range relayedChunks(s) {
+		shard, relay := p.relayOf(c, rootHost)
+		var h hop
+		switch p.host {
+		case rootHost:
+			h = p.hopToward(shard, relay)
+		case relay:
+			h = p.hopFrom(shard, rootHost)
+			h.to = p.otherOwners(shard, rootHost)
+		default:
+			h = p.hopFrom(shard, relay)
+		}
+		steps = p.appendSpread(steps, h, c, s.Root)
+	}
+	return steps
+}
+
+// hostPairwiseReduceSteps is the reverse of hostPairwiseBroadcastSteps.
+func hostPairwiseReduceSteps(r int, s *Shape) []Step {
+	p := positionOf(r, s)
+	rootHost := positionOf(s.Root, s).host
+
+	var steps, toRoot []Step
+	for c := range relayedChunks(s) {
+		shard, relay := p.relayOf(c, rootHost)
+		steps = p.appendReduceOn(steps, relay, shard, c)
+
+		rootOwner := p.Owners[rootHost][shard]
+		toRoot = p.appendHandOver(toRoot, p.Owners[relay][shard], rootOwner, c)
+		toRoot = p.appendHandOver(toRoot, rootOwner, s.Root, c)
+	}
+	return append(steps, toRoot...)
+}
+
+// hostFlatSteps implements AllReduce in one hop between hosts: each owner sends its host's partial result to
+// all others. With two hosts, that takes no more bytes than a ring.
+func hostFlatSteps(r int, s *Shape) []Step {
+	p := positionOf(r, s)
+
+	var steps, results []Step
+	for shard, owner := range p.Owners[p.host] {
+		steps = p.appendPartial(steps, p.hopFrom(shard, p.host), shard)
+		steps = p.appendTotal(steps, shard, shard)
+		results = p.appendForward(results, hop{owner: owner, from: noRank}, shard)
+	}
+	return append(steps, results...)
+}
+
+// hostFlatBroadcastSteps sends each shard from the root's host directly to all others.
+func hostFlatBroadcastSteps(r int, s *Shape) []Step {
+	p := positionOf(r, s)
+	rootHost := positionOf(s.Root, s).host
+
+	var steps []Step
+	for shard := range p.Shards() {
+		steps = p.appendSpread(steps, p.hopFrom(shard, rootHost), shard, s.Root)
+	}
+	return steps
+}
+
+// hostFlatReduceSteps is the reverse of hostFlatBroadcastSteps.
+func hostFlatReduceSteps(r int, s *Shape) []Step {
+	p := positionOf(r, s)
+	rootHost := positionOf(s.Root, s).host
+
+	var steps []Step
+	for shard, owner := range p.Owners[rootHost] {
+		steps = p.appendReduceOn(steps, rootHost, shard, shard)
+		steps = p.appendHandOver(steps, owner, s.Root, shard)
+	}
+	return steps
+}
+
+// appendMeshReduce is like appendRingReduce. Each host starts with its successor to avoid incast.
+func (p *hostPosition) appendMeshReduce(steps []Step, rings []hostRing) []Step {
+	for _, ring := range rings {
+		for d := range len(p.Hosts) {
+			finisher := p.hostAt(d + 1)
+			if c := ring.chunks[finisher]; c.holder != noRank {
+				steps = p.appendReduceOn(steps, finisher, ring.shard, c.number)
+				steps = p.appendHandOver(steps, p.Owners[finisher][ring.shard], c.holder, c.number)
+			}
+		}
+	}
+	return steps
+}
+
+// appendMeshGather is like appendRingGather.
+func (p *hostPosition) appendMeshGather(steps []Step, rings []hostRing) []Step {
+	for _, ring := range rings {
+		for d := range len(p.Hosts) {
+			origin := p.hostAt(-d)
+			if c := ring.chunks[origin]; c.holder != noRank {
+				steps = p.appendSpread(steps, p.hopFrom(ring.shard, origin), c.number, c.holder)
+			}
+		}
+	}
+	return steps
+}
+
+// appendReduceOn appends the steps after which chunk c is finished at the owner of its shard on the given host.
+func (p *hostPosition) appendReduceOn(steps []Step, host, shard, c int) []Step {
+	steps = p.appendPartial(steps, p.hopToward(shard, host), c)
+	if p.host != host {
+		return steps
+	}
+	return p.appendTotal(steps, shard, c)
+}
+
+// appendTotal appends the steps in which this host's owner of shard reduces the partial results of all hosts
+// for chunk c.
+func (p *hostPosition) appendTotal(steps []Step, shard, c int) []Step {
+	if p.rank != p.Owners[p.host][shard] {
+		return steps
+	}
+
+	owners := make([]int, len(p.Hosts))
+	for host := range owners {
+		owners[host] = p.Owners[host][shard]
+	}
+	steps = appendRecvReduce(steps, p.rank, owners, c)
+	return append(steps, Step{Finish, -1, c, c + 1})
+}
+
+// hopToward returns the hop for a chunk of shard that goes from this host directly to the given one.
+func (p *hostPosition) hopToward(shard, host int) hop {
+	h := hop{owner: p.Owners[p.host][shard], from: noRank}
+	if p.host != host {
+		h.to = []int{p.Owners[host][shard]}
+	}
+	return h
+}
+
+// hopFrom returns the hop for a chunk of shard that the given host sends directly to all others.
+func (p *hostPosition) hopFrom(shard, host int) hop {
+	owner := p.Owners[p.host][shard]
+	if p.host == host {
+		return hop{owner: owner, from: noRank, to: p.otherOwners(shard, host)}
+	}
+	return hop{owner: owner, from: p.Owners[host][shard]}
+}
+
+// otherOwners returns the owners of shard, except on this host and on the skipped one.
+func (p *hostPosition) otherOwners(shard, skipped int) []int {
+	var owners []int
+	for d := 1; d < len(p.Hosts); d++ {
+		if host := p.hostAt(d); host != skipped {
+			owners = append(owners, p.Owners[host][shard])
+		}
+	}
+	return owners
+}
+
+// hostMeshReduction returns a reduction of this file.
+func hostMeshReduction(steps func(rank int, s *Shape) []Step, chunks func(s *Shape) int) algorithm {
+	return algorithm{version: 1, steps: steps, chunks: chunks, prepare: checkHosts, partial: true, scratch: hostMeshScratch}
+}
+
+// hostMeshScratch lets a rank hold all chunks of its shards, because none of them waits for another host.
+func hostMeshScratch(sch *Schedule) Scratch {
+	smallest, largest := sizeRange(sch.Hosts)
+	owners := len(sch.Hosts) * sch.Shards() / smallest
+	return Scratch{Chunks: owners * ringsPerShard(sch), Peers: largest + owners}
+}

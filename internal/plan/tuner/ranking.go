@@ -1,0 +1,161 @@
+package tuner
+
+import (
+	"slices"
+
+	"github.com/ringo-ccl/ringo/internal/plan/program"
+)
+
+// A ranking compares algorithms for one query in several scenarios: a blocking call on each network that the
+// group may be on and, for an AllReduce, many overlapping calls there. The best algorithm is the one that
+// loses least against the fastest of each scenario.
+type ranking struct {
+	q         *Query
+	estimates []*estimate // by network, the most typical first
+	times     [][]int64   // by entry of algorithms and by scenario; nil for those that do not compete
+	fastest   []int64     // by scenario
+}
+
+const (
+	// Training starts an AllReduce per gradient, and started calls take the plans of blocking ones. They share
+	// their latencies but not their bytes. Calls of up to maxScalarsBytes are taken to hold losses and counters,
+	// for which a program waits.
+	overlappingCalls = 1024
+	maxScalarsBytes  = 1 << 10
+
+	// maxExhaustiveRanks is the largest group in which the estimates of all candidates are complete. In
+	// larger ones, those of clear losers are lower bounds.
+	maxExhaustiveRanks = 64
+)
+
+func newRanking(p *Profile, q *Query, links []Link) *ranking {
+	// The estimates omit the cost of connecting all pairs of a large group, which a mere possibility does not justify.
+	if q.Collective.HasPairBlocks() && q.Ranks > program.MaxMeshRanks {
+		links = links[:1]
+	}
+
+	r := &ranking{q: q, times: make([][]int64, len(algorithms))}
+	for _, link := range links {
+		r.estimates = append(r.estimates, newEstimate(p, q, link))
+	}
+	return r
+}
+
+// add enters algorithms[i], and returns the time in nanoseconds of a blocking call on the typical network.
+func (r *ranking) add(i int) int64 {
+	a := &algorithms[i]
+
+	// Counting the traffic takes milliseconds in a large group, so skip it for an algorithm that
+	// is behind even at an infinite rate.
+	if r.q.Ranks > maxExhaustiveRanks && a.name != r.q.Algorithm {
+		lowerBounds := r.timesOf(a, func(*estimate, string) int64 { return 0 })
+		if r.isClearLoser(lowerBounds) {
+			return lowerBounds[0]
+		}
+	}
+
+	times := r.timesOf(a, (*estimate).networkTime)
+	if a.hostMesh && r.hasBusyRingOfHosts() { // it would save no time, and might cause incast
+		return times[0]
+	}
+
+	r.times[i] = times
+	if r.fastest == nil {
+		r.fastest = slices.Clone(times)
+	}
+	for scenario, ns := range times {
+		r.fastest[scenario] = min(r.fastest[scenario], ns)
+	}
+	return times[0]
+}
+
+// timesOf returns the time per call of a in each scenario.
+func (r *ranking) timesOf(a *algorithm, networkTime func(e *estimate, algorithm string) int64) []int64 {
+	overlaps := r.q.Collective.ReplicatesReduction() && r.q.Bytes > maxScalarsBytes && len(r.q.Hosts) > 1
+
+	var times []int64
+	for _, e := range r.estimates {
+		networkNS := networkTime(e, a.name)
+		blocking := e.cost(a, networkNS)
+		times = append(times, blocking)
+		if overlaps {
+			times = append(times, max(networkNS, blocking/overlappingCalls))
+		}
+	}
+	return times
+}
+
+// isClearLoser reports whether times are more than 10% behind in every scenario.
+func (r *ranking) isClearLoser(times []int64) bool {
+	return slices.EqualFunc(times, r.fastest, func(ns, fastest int64) bool { return ns-ns/10 > fastest })
+}
+
+// best returns the index of the best algorithm, or -1 if there is none. If an algorithm for the shared memory of
+// a single host competes, the estimates decide only among those.
+func (r *ranking) best() int {
+	if best := r.leastRegret((*algorithm).withinHost); best >= 0 {
+		return best
+	}
+	best := r.leastRegret(func(*algorithm) bool { return true })
+
+	// A ring can replace any winner but a ring or chain of hosts. With two ranks it has no advantage,
+	// because every algorithm then sends to a single neighbor.
+	if best >= 0 && r.q.Ranks > 2 && (!algorithms[best].hierarchical() || algorithms[best].hostMesh) {
+		return r.preferRing(best)
+	}
+	return best
+}
+
+// leastRegret returns the index of the best of the wanted algorithms, or -1 if there is none.
+func (r *ranking) leastRegret(wanted func(*algorithm) bool) int {
+	best := -1
+	for i, times := range r.times {
+		competes := times != nil && wanted(&algorithms[i])
+		if competes && (best < 0 || r.regret(i) < r.regret(best)) {
+			best = i
+		}
+	}
+	return best
+}
+
+// regret returns the sum of the slowdowns of algorithms[i]. Without a multiplication that the compiler could
+// fuse, it is rounded alike on all architectures, so the ranks agree on it.
+func (r *ranking) regret(i int) float64 {
+	var sum float64
+	for scenario, ns := range r.times[i] {
+		sum += float64(ns) / float64(max(r.fastest[scenario], 1))
+	}
+	return sum
+}
+
+// preferRing returns the index of the ring if its typical estimate is within 5% of that of best, and best
+// otherwise. The model is not more accurate than that, and it omits what favors the ring: each rank
+// sends to a single neighbor, so there is no incast and little contention in switches that the tuner
+// does not know about. If local ranks share memory, the ring of hosts comes first, because it keeps
+// their traffic off the transport.
+func (r *ranking) preferRing(best int) int {
+	if uncertain := len(r.estimates) > 1; uncertain && !r.ringIsBusy() {
+		return best
+	}
+
+	limit := r.times[best][0] + r.times[best][0]/20
+	for i, a := range algorithms { // Hierarchical precedes Ring
+		isRing := a.name == Ring || (a.name == Hierarchical && r.q.Shared)
+		if isRing && r.times[i] != nil && r.times[i][0] <= limit {
+			return i
+		}
+	}
+	return best
+}
+
+// hasBusyRingOfHosts reports whether a ring of hosts competes and hides its latencies. A chain cannot.
+func (r *ranking) hasBusyRingOfHosts() bool {
+	return !r.q.Collective.Rooted() && r.times[indexOf(Hierarchical)] != nil && r.ringIsBusy()
+}
+
+// ringIsBusy reports whether a host's share of the data takes longer to send than to arrive, on all networks.
+// The pipeline then hides the latencies of a ring, although its estimate includes them.
+func (r *ranking) ringIsBusy() bool {
+	waits := func(e *estimate) bool { return e.crossingTime(int64(r.q.Bytes)/e.hosts) < e.link.LatencyNS }
+	return !slices.ContainsFunc(r.estimates, waits)
+}
