@@ -25,6 +25,7 @@ job="$*"
 # copy_modules DIR copies the kernel modules that the guest loads, and lists them in DIR/order.
 copy_modules() {
   local names="crc32_generic ib_core ib_uverbs udp_tunnel ip6_udp_tunnel rdma_rxe dummy virtio_pci virtio_net sch_netem"
+  names+=" sch_tbf veth bridge" # for emulated hosts
   local dir=$1 release m
   release=$(ls "$kernel/lib/modules")
   mkdir -p "$dir"

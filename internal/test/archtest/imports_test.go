@@ -23,7 +23,8 @@ var allowedImports = map[string][]string{
 	"internal/test/leak":        {"internal/test/testenv"},
 	"internal/test/seccomp":     {"internal/test/testenv"},
 	"internal/test/testenv":     {},
-	"internal/test/testhosts":   {"internal/test/testenv"},
+	"internal/test/testhosts":   {"internal/test/testenv", "internal/sys/nshost"},
+	"internal/sys/nshost":       {},
 	"internal/sys/runclock":     {"internal/sys/sleep"},
 	"internal/sys/sleep":        {},
 	"internal/sys/spinwait":     {},
@@ -151,7 +152,9 @@ var allowedImports = map[string][]string{
 		"observe"},
 	"bench/chart":                  {"internal/report/ticks", "bench", "internal/report/plural", "observe"},
 	"cmd/arbench/internal/compare": {"bench", "internal/report/wrap"},
-	"cmd/arbench/internal/versus":  {"bench", "bench/chart", "cmd/arbench/internal/workload", "internal/control/launcher", "rendezvous"},
+	"cmd/arbench/internal/emulate": {"internal/sys/nshost"},
+	"cmd/arbench/internal/versus": {"bench", "bench/chart", "cmd/arbench/internal/workload", "internal/control/launcher", "rendezvous",
+		"reduce"},
 
 	"cmd/ringo/internal/doctor": {"internal/report/plural", "internal/control/ranklist", "allreduce", "bench",
 		"cmd/internal/counters", "cmd/ringo/internal/gpustate", "cmd/ringo/internal/pcie", "cuda", "internal/control/env", "mem",
@@ -284,6 +287,9 @@ var allowedTestImports = map[string][]string{
 		"transport/tcp"},
 	"bench":                      {"transport", "transport/inproc"},
 	"cmd/arbench/internal/links": {"observe"},
+
+	"cmd/arbench/internal/emulate": {"cmd/internal/cmdtest"},
+
 	"ddp/gorgonia/cu":            {"ddp", "reduce", "rendezvous"},
 	"pipeline":                   {"transport/inproc"},
 	"sim":                        {"sim/workload"},

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -111,14 +112,15 @@ func (n *Network) open(hosts int, lans []LAN) error {
 
 // bootAll creates the switch and the hosts.
 func (n *Network) bootAll(hosts int) error {
-	switchHost, err := boot("switch", switchNamespaces)
+	// The switch stays in the parent PID namespace so that it can refer to the hosts by PID.
+	switchHost, err := boot("switch", 0)
 	if err != nil {
 		return err
 	}
 	n.switchHost = switchHost
 
 	for i := range hosts {
-		h, err := boot(fmt.Sprint("host", i+1), hostNamespaces)
+		h, err := boot(fmt.Sprint("host", i+1), syscall.CLONE_NEWIPC|syscall.CLONE_NEWPID)
 		if err != nil {
 			return err
 		}
@@ -138,7 +140,7 @@ func (n *Network) connect(lans []LAN) error {
 	for _, h := range n.Hosts {
 		for _, lan := range lans {
 			port := h.port(lan)
-			fmt.Fprintf(&commands, "link add %s type veth peer name %s netns %d\n", port, lan.Name, h.init.Process.Pid)
+			fmt.Fprintf(&commands, "link add %s type veth peer name %s netns %d\n", port, lan.Name, h.PID())
 			if !lan.Disconnected {
 				fmt.Fprintf(&commands, "link set %s master %s\n", port, lan.Name)
 			}
@@ -160,7 +162,7 @@ func (n *Network) configureHosts(lans []LAN) error {
 			fmt.Fprintf(&commands, "link set %s up\n", lan.Name)
 		}
 
-		// /proc shows the PID namespace of the process that mounts it. Host.setUp cannot do this,
+		// /proc shows the PID namespace of the process that mounts it. nshost.Boot cannot do this,
 		// because only the children of a thread move to the PID namespace that it enters.
 		if err := h.Run(commands.String(), "sh", "-c", "mount -t proc proc /proc && ip -batch -"); err != nil {
 			return err
@@ -172,9 +174,9 @@ func (n *Network) configureHosts(lans []LAN) error {
 // Close destroys the hosts and kills their processes.
 func (n *Network) Close() {
 	for _, h := range n.Hosts {
-		h.halt()
+		h.Halt()
 	}
 	if n.switchHost != nil { // nil if Open failed early
-		n.switchHost.halt()
+		n.switchHost.Halt()
 	}
 }

@@ -1,0 +1,219 @@
+package emulate
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/ringo-ccl/ringo/internal/sys/nshost"
+)
+
+const (
+	device = "eth0" // on every host
+	mtu    = 9000
+
+	// maxPacket exceeds the length of the segments that TCP passes to a device at once, with their headers.
+	maxPacket = 68 << 10
+	// queuePackets is the length of the kernel's queues. TCP's windows keep them from filling up.
+	queuePackets = 30_000
+)
+
+// Network is a set of emulated hosts. It is safe for concurrent use.
+type Network struct {
+	link      Link
+	hosts     []*nshost.Host // the first is that of this process
+	booted    []*nshost.Host // the other hosts and the bridge
+	tunSwitch *tunSwitch     // nil with netem
+}
+
+// Start makes this process the first of the hosts that [Hosts] names, and creates the others. It uses netem
+// if the kernel has it, and otherwise a switch in this process, which calls fail if it stops working. The
+// process must be [Isolated], and may call Start only once.
+func Start(hosts int, link Link, fail func(error)) (*Network, error) {
+	if !Isolated() { // the following would change the real machine
+		return nil, errors.New("the process is not isolated")
+	}
+	for _, program := range []string{"ip", "tc", "nsenter"} {
+		if _, err := exec.LookPath(program); err != nil {
+			return nil, fmt.Errorf("%w; install iproute2 and util-linux", err)
+		}
+	}
+
+	n := &Network{link: link}
+	if err := n.bootHosts(Hosts(hosts)); err != nil {
+		return nil, fmt.Errorf("%w; %s", err, privilegeAdvice)
+	}
+	if err := n.connect(fail); err != nil {
+		return nil, err
+	}
+	for _, h := range n.hosts {
+		if err := n.configure(h); err != nil {
+			return nil, err
+		}
+	}
+	return n, n.writeLogin()
+}
+
+// String says how the links are emulated and, if that is known, how accurate they have been so far.
+func (n *Network) String() string {
+	if n.tunSwitch == nil {
+		return "netem"
+	}
+	return n.tunSwitch.String()
+}
+
+// Close destroys the other hosts. Their processes and the switch end with this process.
+func (n *Network) Close() {
+	for _, h := range n.booted {
+		h.Halt()
+	}
+}
+
+func (n *Network) boot(name string) (*nshost.Host, error) {
+	h, err := nshost.Boot(name, 0)
+	if err == nil {
+		n.booted = append(n.booted, h)
+	}
+	return h, err
+}
+
+func (n *Network) bootHosts(names []string) error {
+	if err := nshost.SetUp(names[0]); err != nil {
+		return err
+	}
+	if err := syscall.Mount("proc", "/proc", "proc", 0, ""); err != nil {
+		return fmt.Errorf("mount /proc: %w", err)
+	}
+	n.hosts = []*nshost.Host{{Name: names[0]}}
+
+	for _, name := range names[1:] {
+		h, err := n.boot(name)
+		if err != nil {
+			return err
+		}
+		n.hosts = append(n.hosts, h)
+	}
+	return nil
+}
+
+// connect creates the device of each host.
+func (n *Network) connect(fail func(error)) error {
+	bridge, err := n.boot("bridge")
+	if err != nil {
+		return err
+	}
+	noNetem := runAll(bridge, "tc qdisc add dev lo root netem")
+	if noNetem == nil {
+		return n.connectWithNetem(bridge)
+	}
+
+	n.tunSwitch, err = newTUNSwitch(n.hosts, n.link)
+	if err != nil {
+		return fmt.Errorf("neither netem (%w) nor TUN (%w) is available; run modprobe sch_netem", noNetem, err)
+	}
+	go func() { fail(fmt.Errorf("emulated switch: %w", n.tunSwitch.run())) }()
+	return nil
+}
+
+// connectWithNetem links each host to a bridge:
+//
+//	host: eth0 (tbf: rate) ----> bridge ----> port (netem: rate and delay) ----> host: eth0
+//
+// The sender does not use netem, which hides its queue from TCP. A whole window would then wait there, ahead
+// of the host's other connections.
+func (n *Network) connectWithNetem(bridge *nshost.Host) error {
+	if err := runAll(bridge, "ip link add name switch up type bridge mcast_snooping 0"); err != nil {
+		return err
+	}
+
+	rate := fmt.Sprintf("%.0fbit", n.link.Gbit*1e9)
+	burst := max(maxPacket, n.bytesIn(100*time.Microsecond)) // makes up for a late timer
+	for i, h := range n.hosts {
+		port := fmt.Sprint("port", i)
+		err := runAll(h,
+			fmt.Sprintf("ip link add %s type veth peer name %s netns %d", device, port, bridge.PID()),
+			fmt.Sprintf("tc qdisc add dev %s root tbf rate %s burst %d limit %d", device, rate, burst, queuePackets*mtu))
+		if err != nil {
+			return err
+		}
+
+		err = runAll(bridge,
+			fmt.Sprintf("ip link set %s mtu %d master switch up", port, mtu),
+			fmt.Sprintf("tc qdisc add dev %s root netem rate %s delay %dus limit %d", port, rate, n.link.Delay.Microseconds(), queuePackets))
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// bytesIn returns the number of bytes that a link carries in d.
+func (n *Network) bytesIn(d time.Duration) int { return int(n.link.Gbit * float64(d) / 8) }
+
+// configure sets up the device and TCP on h.
+//
+// A library is idle while the others take their turns, and may make only a few calls. Connections therefore
+// start with a full window and keep it, as in a long job. No packet is lost, so a retransmission would only
+// be a reaction to a long queue or to a receiver that waits for a CPU.
+func (n *Network) configure(h *nshost.Host) error {
+	const linuxSendBuffer, largestBuffer = 4 << 20, 512 << 20
+	buffer := min(max(linuxSendBuffer, 2*n.bytesIn(2*n.link.Delay)), largestBuffer)
+	window := buffer / mtu
+
+	sysctls := map[string]string{
+		"tcp_congestion_control":    "reno",
+		"tcp_slow_start_after_idle": "0",
+		"tcp_early_retrans":         "0",
+		"tcp_no_metrics_save":       "1",
+		"tcp_wmem":                  fmt.Sprint(4096, buffer, buffer),
+		"tcp_rmem":                  fmt.Sprint(4096, 2*buffer, 2*buffer),
+	}
+	for name, value := range sysctls {
+		if err := h.Do(func() error { return os.WriteFile("/proc/sys/net/ipv4/"+name, []byte(value), 0) }); err != nil {
+			return err
+		}
+	}
+
+	return runAll(h,
+		"ip link set lo up",
+		fmt.Sprintf("ip link set %s mtu %d txqueuelen %d up", device, mtu, queuePackets),
+		fmt.Sprintf("ip address add %s/24 dev %s noprefixroute", h.Name, device),
+		fmt.Sprintf("ip route add %s.0/24 dev %s initcwnd %d initrwnd %d rto_min 1s", subnet, device, window, window))
+}
+
+// runAll runs commands on h until one fails. Spaces separate their arguments.
+func runAll(h *nshost.Host, commands ...string) error {
+	for _, command := range commands {
+		words := strings.Fields(command)
+		if err := h.Run("", words[0], words[1:]...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// loginScript is the text of [Login], without the cases that set $enter. Like ssh, it drops the environment,
+// so that the launchers forward the same variables as on real hosts.
+const loginScript = `#!/bin/sh
+for word; do
+	shift
+	case $word in
+	-*) continue ;;
+%s
+	*) echo "$word is not an emulated host" >&2; exit 255 ;;
+	esac
+	exec $enter env -i PATH="$PATH" HOME="$HOME" TMPDIR="$TMPDIR" sh -c "$*"
+done
+`
+
+func (n *Network) writeLogin() error {
+	cases := []string{n.hosts[0].Name + ") enter= ;;"}
+	for _, h := range n.hosts[1:] {
+		cases = append(cases, fmt.Sprintf("%s) enter='nsenter -n -m -u -t %d' ;;", h.Name, h.PID()))
+	}
+	return os.WriteFile(Login, fmt.Appendf(nil, loginScript, strings.Join(cases, "\n")), 0o700)
+}

@@ -1,0 +1,164 @@
+package emulate
+
+import (
+	"errors"
+	"fmt"
+	"runtime"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/ringo-ccl/ringo/internal/sys/nshost"
+)
+
+// A tunSwitch passes packets between the TUN devices of the hosts at the times that its fabric computes.
+// Only String may be called concurrently with run.
+type tunSwitch struct {
+	devices []unix.PollFd // by host
+	fabric  *fabric
+	start   time.Time
+	free    []*packet
+
+	delivered atomic.Int64 // packets
+	lateness  atomic.Int64 // of all those packets, in nanoseconds
+}
+
+func newTUNSwitch(hosts []*nshost.Host, link Link) (*tunSwitch, error) {
+	s := &tunSwitch{fabric: newFabric(len(hosts), link), start: time.Now()}
+	for _, h := range hosts {
+		if err := h.Do(s.addDevice); err != nil {
+			return nil, fmt.Errorf("/dev/net/tun: %w", err)
+		}
+	}
+	return s, nil
+}
+
+// addDevice creates the device of the calling thread's host.
+func (s *tunSwitch) addDevice() error {
+	fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	s.devices = append(s.devices, unix.PollFd{Fd: int32(fd), Events: unix.POLLIN})
+
+	request, _ := unix.NewIfreq(device) // fails only for a long name
+	request.SetUint16(unix.IFF_TUN | unix.IFF_NO_PI | unix.IFF_VNET_HDR)
+	if err := unix.IoctlIfreq(fd, unix.TUNSETIFF, request); err != nil {
+		return err
+	}
+	// With these offloads, a system call moves up to 64 KiB, and nobody computes checksums.
+	return unix.IoctlSetInt(fd, unix.TUNSETOFFLOAD, unix.TUN_F_CSUM|unix.TUN_F_TSO4)
+}
+
+func (s *tunSwitch) String() string {
+	mean := time.Duration(s.lateness.Load() / max(s.delivered.Load(), 1))
+	return fmt.Sprintf("user-space switch, whose packets were %v late on average", mean.Round(time.Microsecond))
+}
+
+// run forwards packets until a device fails.
+func (s *tunSwitch) run() error {
+	// The switch must preempt spinning ranks. Without the privilege it is less punctual, which String shows.
+	runtime.LockOSThread()
+	_ = unix.SchedSetAttr(0, &unix.SchedAttr{Policy: unix.SCHED_FIFO, Priority: 1, Flags: unix.SCHED_FLAG_RESET_ON_FORK}, 0)
+
+	for {
+		next, err := s.deliver()
+		if err != nil {
+			return err
+		}
+
+		timeout := unix.NsecToTimespec(int64(max(next-time.Since(s.start), 0)))
+		if _, err := unix.Ppoll(s.devices, &timeout, nil); err != nil && !errors.Is(err, unix.EINTR) {
+			return fmt.Errorf("poll: %w", err)
+		}
+
+		// One packet per host, so that a burst does not hold up the deliveries.
+		for host, d := range s.devices {
+			if d.Revents == 0 {
+				continue
+			}
+			if err := s.accept(host); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// deliver writes the packets that have arrived, and returns the time at which to call it again.
+func (s *tunSwitch) deliver() (time.Duration, error) {
+	for {
+		now := time.Since(s.start)
+		p, retry := s.fabric.receive(now)
+		if p == nil {
+			return retry, nil
+		}
+
+		if _, err := unix.Write(int(s.devices[p.to].Fd), p.data); err != nil {
+			return 0, fmt.Errorf("write to host %d: %w", p.to+1, err)
+		}
+		s.delivered.Add(1)
+		s.lateness.Add(int64(now - p.due))
+		s.free = append(s.free, p)
+	}
+}
+
+// accept reads a packet from a host whose device is readable.
+func (s *tunSwitch) accept(host int) error {
+	p := s.newPacket()
+	n, err := unix.Read(int(s.devices[host].Fd), p.data[:maxPacket])
+	if err != nil {
+		return fmt.Errorf("read from host %d: %w", host+1, err)
+	}
+	p.data = p.data[:n]
+
+	var onlyAcknowledges bool
+	p.to, onlyAcknowledges = classify(p.data)
+	switch {
+	case p.to < 0 || p.to >= len(s.devices):
+		s.free = append(s.free, p)
+	case onlyAcknowledges:
+		// A queue here can hold a whole window, unlike that of a NIC. Acknowledgments that waited in it
+		// would slow down every algorithm in which two hosts send to each other.
+		s.fabric.sendExpress(p, time.Since(s.start))
+	default:
+		s.fabric.send(host, p, time.Since(s.start))
+	}
+	return nil
+}
+
+func (s *tunSwitch) newPacket() *packet {
+	last := len(s.free) - 1
+	if last < 0 {
+		return &packet{data: make([]byte, maxPacket)}
+	}
+	p := s.free[last]
+	s.free = s.free[:last]
+	return p
+}
+
+// The lengths of the headers of a packet, without options.
+const (
+	virtioHeader = 10
+	ipHeader     = 20
+	tcpHeader    = 20
+)
+
+// classify returns the index of the host to which a packet is addressed, or -1 unless it is IPv4 without
+// options. It also reports whether the packet is a TCP segment without data, and without a flag other than ACK.
+func classify(data []byte) (to int, onlyAcknowledges bool) {
+	const plainIPv4, ackFlag = 0x45, 0x10
+	if len(data) < virtioHeader+ipHeader || data[virtioHeader] != plainIPv4 {
+		return -1, false
+	}
+
+	ip := data[virtioHeader:]
+	protocol, lastOctet, segment := ip[9], ip[19], ip[ipHeader:]
+	to = int(lastOctet) - 1
+	if protocol != unix.IPPROTO_TCP || len(segment) < tcpHeader {
+		return to, false
+	}
+
+	dataOffset, flags := 4*int(segment[12]>>4), segment[13]
+	return to, flags == ackFlag && len(segment) == dataOffset
+}
