@@ -40,7 +40,7 @@ func runOnRealGroup(t *testing.T, ranks int, c Config) *recorder {
 }
 
 // sizedOperations returns all operations except for the barrier, which has no result, and for
-// "training", which is too large to run many times.
+// the training steps, which are too large to run many times.
 func sizedOperations() []Operation {
 	return slices.DeleteFunc(Operations(), func(o Operation) bool { return !o.Sized() })
 }
@@ -159,7 +159,7 @@ func wrongAfter(t *testing.T, operations []Operation, faulty func(ctx context.Co
 func TestValidationFindsOneWrongElement(t *testing.T) {
 	operations := sizedOperations()
 	if !testing.Short() {
-		operations = append(operations, "training")
+		operations = append(operations, "training", "gradients")
 	}
 	wrong := wrongAfter(t, operations, func(ctx context.Context, c *call, do step) error {
 		err := do(ctx)

@@ -38,7 +38,8 @@ type timing struct {
 
 // run performs warmUp untimed and n timed iterations, or fewer if the budget requires it.
 func (l *loop) run(ctx context.Context, warmUp, n int) (timing, error) {
-	if l.budget > 0 {
+	reducible := warmUp > 0 || n > minIterations // otherwise, the call that estimates the time would be wasted
+	if l.budget > 0 && reducible {
 		return l.runWithBudget(ctx, warmUp, n)
 	}
 

@@ -91,6 +91,19 @@ func TestPreparationIsNotTimed(t *testing.T) {
 	}
 }
 
+func TestFewIterationsNeedNoEstimate(t *testing.T) {
+	calls := 0
+	l := &loop{group: &recordingGroup{}, budget: time.Nanosecond}
+	l.do = func(context.Context) error {
+		calls++
+		return nil
+	}
+
+	_, err := l.run(t.Context(), 0, minIterations)
+	require.NoError(t, err)
+	assert.Equal(t, minIterations, calls)
+}
+
 // TestWarmUpBatches checks that the batches double and stay within the limit, except for the first.
 func TestWarmUpBatches(t *testing.T) {
 	for limit, want := range map[int]int{0: 1, 2: 1, 3: 3, 14: 7, 15: 15, 100: 63} {

@@ -124,6 +124,25 @@ var definitions = slices.Concat(collectiveDefinitions(), unevenDefinitions(), []
 		tensors:    func(*point) []int { return resNet50() },
 		note:       "An allreduce of each of ResNet-50's 161 gradient tensors. The size is their total.",
 	},
+	{
+		name:       "gradients",
+		collective: schedule.AllReduce,
+		bind:       bindStartAndWait,
+		scenario:   true,
+		rewrites:   true,
+		fixedCount: sum(resNet50()),
+		tensors:    func(*point) []int { return resNet50() },
+		note:       "Allreduces of ResNet-50's 161 gradient tensors, started before the first wait. The size is their total.",
+	},
+	{
+		name:       "fused",
+		collective: schedule.AllReduce,
+		bind:       bindCollective,
+		scenario:   true,
+		rewrites:   true,
+		fixedCount: sum(resNet50()),
+		note:       "One allreduce of all of ResNet-50's gradients.",
+	},
 })
 
 // collectiveDefinitions derives an entry from each collective of the library, so that a new one can
@@ -222,6 +241,12 @@ func (o Operation) IsScenario() bool { return o.definition().scenario }
 // Sized reports whether o takes a message size.
 func (o Operation) Sized() bool {
 	return o != Barrier && o.definition().fixedCount == 0
+}
+
+// Payload returns the bytes of one iteration of o from which its algorithm bandwidth is computed, for a
+// message of size bytes with elements of type t. ranks must be positive and t valid.
+func (o Operation) Payload(ranks int, t reduce.Type, size int) int {
+	return new(Config).newPoint(o, ranks, t, reduce.Op{}, size).payloadBytes
 }
 
 // CheckRanks returns an error if o cannot run on the given number of ranks.

@@ -93,7 +93,7 @@ static void *run(struct peer *p, const struct job *j) {
   char *in = j->in, *out = j->out;
   int n = (int)j->count, own = j->counts[p->rank];
   switch (j->operation) {
-  case ALLREDUCE: MPI_Allreduce(MPI_IN_PLACE, out, n, type, sum, WORLD); break;
+  case ALLREDUCE: case FUSED: MPI_Allreduce(MPI_IN_PLACE, out, n, type, sum, WORLD); break;
   case REDUCE: MPI_Reduce(in, out, n, type, sum, 0, WORLD); break;
   case BROADCAST: MPI_Bcast(out, n, type, 0, WORLD); break;
   case ALLGATHER: MPI_Allgather(in, own, type, out, own, type, WORLD); break;
@@ -116,7 +116,7 @@ static void *run(struct peer *p, const struct job *j) {
     for (int i = 0; i < STREAM_LENGTH; i++) transfer(p, j, 0, n);
     transfer(p, j, 1, 1);
     break;
-  case STARTWAIT: case INFLIGHT:
+  case STARTWAIT: case INFLIGHT: case GRADIENTS:
     for (int i = 0; i < j->ntensors; out += j->tensors[i++] * j->width)
       MPI_Iallreduce(MPI_IN_PLACE, out, j->tensors[i], type, sum, WORLD, &requests[i]);
     for (int i = 0; i < j->ntensors; i++) MPI_Wait(&requests[i], MPI_STATUS_IGNORE);

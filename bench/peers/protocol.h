@@ -44,12 +44,14 @@ enum { REWRITE_BLOCK = 1024, PROBE_BATCHES = 5, PROBE_TRIPS = 20 };
 enum operation {
   ALLREDUCE, REDUCE, BROADCAST, ALLGATHER, ALLGATHERV, REDUCESCATTER, REDUCESCATTERV, ALLTOALL,
   ALLTOALLV, GATHER, GATHERV, SCATTER, SCATTERV, SCAN, BARRIER, PINGPONG, STREAM, STARTWAIT,
-  INFLIGHT, VARYING, USEROP, PRESCALED, TRAINING
+  INFLIGHT, VARYING, USEROP, PRESCALED, TRAINING, GRADIENTS, FUSED
 };
 static const char *const operation_names[] = {
   "allreduce", "reduce", "broadcast", "allgather", "allgatherv", "reducescatter", "reducescatterv", "alltoall",
   "alltoallv", "gather", "gatherv", "scatter", "scatterv", "scan", "barrier", "pingpong", "stream", "startwait",
-  "inflight", "varying", "userop", "prescaled", "training", NULL};
+  "inflight", "varying", "userop", "prescaled", "training", "gradients", "fused", NULL};
+
+static inline int is_training_step(enum operation op) { return op == TRAINING || op == GRADIENTS || op == FUSED; }
 
 enum element { FLOAT32, BFLOAT16 };
 enum combine { COMBINE_MAX, COMBINE_SUM };
@@ -76,7 +78,7 @@ struct job {
   void *in, *out;   /* equal for in-place operations */
   /* Blocks by rank. The receive side differs from the send side only in ALLTOALLV. */
   int *counts, *offsets, *recv_counts, *recv_offsets;
-  int ntensors, tensors[MAX_TENSORS]; /* consecutive slices for STARTWAIT, INFLIGHT and TRAINING */
+  int ntensors, tensors[MAX_TENSORS]; /* consecutive slices for STARTWAIT, INFLIGHT, TRAINING and GRADIENTS */
   size_t calls;                       /* completed runs */
 };
 
@@ -368,7 +370,7 @@ static inline struct job layout(const struct peer *p, const struct options *o, e
   j.operation = op;
   j.element = o->element;
   j.width = o->element == FLOAT32 ? 4 : 2;
-  if (op == TRAINING) add_resnet50(&j);
+  if (is_training_step(op)) add_resnet50(&j);
   else if (op != BARRIER) add_tensor(&j, bytes / j.width);
   while (op == INFLIGHT && j.ntensors < 64 && (j.ntensors < 2 || j.count * j.width < 16 << 20)) add_tensor(&j, bytes / j.width);
   j.block = j.count / (size_t)p->size;
@@ -404,7 +406,7 @@ struct timing {
   double mean, cpu, elapsed;
 };
 
-static inline int rewrites(const struct options *o, const struct job *j) { return o->rewrite || j->operation == TRAINING; }
+static inline int rewrites(const struct options *o, const struct job *j) { return o->rewrite || is_training_step(j->operation); }
 
 static inline struct timing iterate(struct peer *p, const struct options *o, struct job *j, int n, double *us) {
   double total = 0;
@@ -501,7 +503,8 @@ static inline struct result measure(struct peer *p, const struct options *o, enu
   if (p->gpu) p->upload(&j);
   double *us = (double *)malloc(sizeof *us * (size_t)(o->iters > o->warmup ? o->iters : o->warmup));
   if (!us) fail("out of memory", NULL);
-  int n = fit(o->budget, warm_up(p, o, &j, us), o->iters);
+  int reducible = o->warmup > 0 || o->iters > MIN_ITERS;
+  int n = reducible ? fit(o->budget, warm_up(p, o, &j, us), o->iters) : o->iters;
   struct timing t = iterate(p, o, &j, n, us);
   double middle = median(us, n); /* sorts */
   struct result r = {n, us[0], middle, us[(99 * n + 99) / 100 - 1], wrong, t.mean, t.cpu};

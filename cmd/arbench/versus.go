@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -27,6 +28,7 @@ type versusOptions struct {
 	suite      versus.Suite
 	peersNamed bool // the peers were selected explicitly
 	preset     string
+	network    versus.Network
 
 	// Each transport is measured with each number of ranks.
 	transports []string
@@ -103,6 +105,10 @@ between the caches of those cores.
 Every rank reports its host and GPU. A peer is compared only if it used the same
 ones as Ringo. Naming nccl or cuda-openmpi implies --device cuda.
 
+"--hosts" runs the ranks on real hosts. "--emulate 8 --gbit 1 --latency 100us"
+runs them in 8 network namespaces of this Linux machine, on links with that rate
+and one-way delay. With --gbit, the report shows the network's lower bound.
+
 "--preset reference --hosts H1,...,H8" sums 256 MiB of float32 on 8 hosts with
 one GPU each. It compares the median of 10 calls with those of NCCL, Open MPI,
 CUDA-aware Open MPI and Baidu's ring. Other flags override the preset.`
@@ -142,12 +148,12 @@ func (o *versusOptions) declare(f *cli.Flags) {
 
 	f.Add("", "np", "N,N,...", "2", "rank counts to benchmark", cli.Into(&o.ranks, parseRankCounts), cli.NoCompletion)
 	f.Add("t", "transport", "LIST", "",
-		"shm, tcp, or auto for each library's own choice (default shm, or auto with --hosts or GPUs)",
+		"shm, tcp, or auto for each library's own choice (default shm, or auto on several hosts or GPUs)",
 		cli.Into(&o.transports, transports.List), transports.CompleteList)
 	o.declareCluster(f)
 
 	f.Add("C", "collective", "LIST", "allreduce",
-		"operations, as NAME, or as NAME:SIZE for a case that is reported on its own: all (except training), "+versusOperations.Help(),
+		"operations, as NAME, or as NAME:SIZE for a case that is reported on its own: all (except the last three), "+versusOperations.Help(),
 		cli.Into(&o.operations, parseCases), versusOperations.CompleteList)
 	f.Add("d", "datatype", "TYPE", "float32", "float32 or bfloat16", cli.Into(&shared.Type, elements.Find), elements.Complete)
 	f.Add("", "sizes", "LIST", "", "comma-separated sizes (default four random ones per operation, from 32 to 8M)",
@@ -191,7 +197,7 @@ func (o *versusOptions) declare(f *cli.Flags) {
 
 	f.Add("J", "output-file", "FILE", "", "write JSON to FILE", cli.Into(&o.json, cli.String), cli.Files)
 	f.Add("", "csv", "FILE", "", "write the raw samples to FILE as CSV", cli.Into(&o.csv, cli.String), cli.Files)
-	f.Add("", "plot", "FILE", "", "plot time against size (.svg or .png)", cli.Into(&o.plot, cli.String), cli.Images)
+	f.Add("", "plot", "FILE", "", "plot time against size, or bars for a single result (.svg or .png)", cli.Into(&o.plot, cli.String), cli.Images)
 }
 
 func (o *versusOptions) run(c *cobra.Command) error {
@@ -206,7 +212,13 @@ func (o *versusOptions) run(c *cobra.Command) error {
 	if err := o.complete(c.Flags().Changed); err != nil {
 		return err
 	}
-	return o.compare(c.OutOrStdout())
+
+	ctx, stop := cli.SignalContext()
+	defer stop()
+	if o.suite.Emulated {
+		return o.compareEmulated(ctx, c.OutOrStdout())
+	}
+	return o.compare(ctx, c.OutOrStdout())
 }
 
 // validate returns an error for the first invalid option.
@@ -321,10 +333,7 @@ func (o *versusOptions) runsNoJob(peer string) bool {
 }
 
 // compare checks the output paths and runs the comparison. If interrupted, it reports partial results.
-func (o *versusOptions) compare(out io.Writer) error {
-	ctx, stop := cli.SignalContext()
-	defer stop()
-
+func (o *versusOptions) compare(ctx context.Context, out io.Writer) error {
 	// The files are created now, so that a bad path fails early, and written by Finish.
 	var results *versus.Results
 	var files cli.OutputFiles
@@ -364,6 +373,7 @@ func (o *versusOptions) config(missing []string) (versus.Config, error) {
 		Seed:     o.seed,
 		Missing:  missing,
 		GPU:      o.suite.GPU,
+		Network:  o.network,
 		Rounds:   o.rounds,
 		Restart:  o.restart,
 		Duration: o.duration,
@@ -371,10 +381,10 @@ func (o *versusOptions) config(missing []string) (versus.Config, error) {
 		Log:      func(line string) { fmt.Fprintln(os.Stderr, line) },
 	}
 
-	needsEveryPeer := o.peersNamed && (o.suite.GPU || o.preset != "")
+	needsEveryPeer := o.peersNamed && (o.suite.GPU || o.preset != "" || len(o.suite.Hosts) > 0)
 	if needsEveryPeer {
 		if len(missing) > 0 {
-			return versus.Config{}, cli.Usagef("not installed in %s: %s; run make peers MPI=PREFIX with a CUDA-aware Open MPI",
+			return versus.Config{}, cli.Usagef("not installed in %s: %s; run make peers, for GPUs with MPI=PREFIX of a CUDA-aware Open MPI",
 				o.suite.Bin, strings.Join(missing, ", "))
 		}
 		config.Required = o.suite.Peers

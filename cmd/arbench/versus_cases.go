@@ -64,7 +64,7 @@ func (o *versusOptions) dataOf(requested workload.Case) []workload.Data {
 		return o.data
 	case o.suite.GPU, o.suite.Options.Mode == bench.Throughput: // a rewrite needs host memory and a barrier
 		return []workload.Data{workload.Unchanged}
-	case requested.Operation == "training": // always rewrites its input
+	case requested.IsTrainingStep(): // always rewrites its input
 		return []workload.Data{workload.Rewritten}
 	}
 	return []workload.Data{workload.Rewritten, workload.Unchanged}
@@ -90,8 +90,8 @@ func parseCases(text string) ([]workload.Case, error) {
 		if err != nil {
 			return nil, err
 		}
-		if len(names) > 1 { // training would take a fifth of the time for one case
-			names = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return name == "training" })
+		if len(names) > 1 { // a training step would take a fifth of the time for one case
+			names = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return workload.Case{Operation: name}.IsTrainingStep() })
 		}
 
 		for _, name := range names {

@@ -1,13 +1,21 @@
 package main
 
 import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
 	"net"
+	"os/exec"
+	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/spf13/pflag"
 
 	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/cmd/arbench/internal/emulate"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/versus"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
@@ -37,6 +45,12 @@ func (o *versusOptions) declareCluster(f *cli.Flags) {
 		o.setDevice, gpuflag.Kinds.Complete)
 	f.Add("", "hosts", "LIST", "", "hosts to divide the ranks among, starting with this one; -np defaults to one rank each",
 		cli.Into(&o.suite.Hosts, cli.Strings), cli.NoCompletion)
+	f.Add("", "ssh", "COMMAND", "", `log in to --hosts with this command, as in "ssh -p 2222"`, o.setSSH, cli.NoCompletion)
+	f.Add("", "emulate", "N", "", "emulate N hosts on this machine, instead of --hosts; needs --gbit", o.setEmulated, cli.NoCompletion)
+	f.Add("", "gbit", "RATE", "", "Gbit/s of each host's link in each direction, for --emulate and the lower bound",
+		cli.Into(&o.network.Gbit, cli.Float), cli.NoCompletion)
+	f.Add("", "latency", "TIME", "0s", "one-way delay between two hosts, for --emulate and the lower bound",
+		cli.Into(&o.network.Latency, cli.Duration), cli.NoCompletion)
 	f.Add("", "preset", "NAME", "", "predefined experiment: reference", cli.Into(&o.preset, presets.Find), presets.Complete)
 }
 
@@ -44,6 +58,26 @@ func (o *versusOptions) setDevice(text string) error {
 	kind, err := gpuflag.Kinds.Find(text)
 	o.suite.GPU = kind == "cuda"
 	return err
+}
+
+func (o *versusOptions) setSSH(command string) (err error) {
+	words := strings.Fields(command)
+	if len(words) == 0 {
+		return errors.New("want a command")
+	}
+	words[0], err = exec.LookPath(words[0]) // MPICH's launcher needs a path
+	o.suite.SSH = words
+	return err
+}
+
+func (o *versusOptions) setEmulated(text string) error {
+	hosts, err := strconv.Atoi(text)
+	if err != nil || hosts < 2 || hosts > emulate.MaxHosts {
+		return fmt.Errorf("want 2 to %d hosts", emulate.MaxHosts)
+	}
+	o.suite.Hosts = emulate.Hosts(hosts)
+	o.suite.Emulated = true
+	return nil
 }
 
 // applyPreset sets the flags of the preset that are not on the command line.
@@ -77,13 +111,17 @@ func (o *versusOptions) applyPreset(flags *pflag.FlagSet) error {
 // completeCluster derives the options of a comparison on GPUs or several hosts, and rejects those that
 // cannot be applied to all libraries there.
 func (o *versusOptions) completeCluster(isSet func(name string) bool) error {
+	o.network.Hosts = len(o.suite.Hosts)
+	if err := o.checkNetwork(isSet); err != nil {
+		return err
+	}
 	if !o.suite.GPU && len(o.suite.Hosts) == 0 {
 		return nil
 	}
 
 	auto := []string{versus.Auto}
 	if isSet("transport") && !slices.Equal(o.transports, auto) {
-		return cli.Usagef("with --hosts or GPUs, each library selects its own transport; omit -t")
+		return cli.Usagef("on several hosts or GPUs, each library selects its own transport; omit -t")
 	}
 	o.transports = auto
 	if !isSet("np") {
@@ -114,6 +152,29 @@ func (o *versusOptions) inferDevice(isSet func(name string) bool) error {
 	return nil
 }
 
+// checkNetwork checks the flags that describe the network between the hosts.
+func (o *versusOptions) checkNetwork(isSet func(name string) bool) error {
+	const minGbit, maxGbit = 0.001, 10000
+	n := o.network
+	validRate := n.Gbit >= minGbit && n.Gbit <= maxGbit // false for NaN
+
+	switch {
+	case o.suite.Emulated && (isSet("hosts") || o.suite.GPU):
+		return cli.Usagef("--emulate cannot be combined with --hosts or GPUs")
+	case isSet("ssh") && !isSet("hosts"):
+		return cli.Usagef("--ssh needs --hosts")
+	case !o.suite.Emulated && !isSet("gbit") && !isSet("latency"):
+		return nil
+	case n.Hosts < 2:
+		return cli.Usagef("--gbit and --latency describe the links between several hosts; add --emulate or --hosts")
+	case !validRate:
+		return cli.Usagef("--gbit is %g, want the rate of a link, from %g to %d", n.Gbit, minGbit, maxGbit)
+	case n.Latency < 0 || n.Latency > emulate.MaxDelay:
+		return cli.Usagef("--latency %v: want 0 to %v", n.Latency, emulate.MaxDelay)
+	}
+	return nil
+}
+
 // checkHosts checks that the ranks divide evenly among --hosts, and that the list starts with this host.
 func (o *versusOptions) checkHosts() error {
 	hosts := o.suite.Hosts
@@ -124,6 +185,10 @@ func (o *versusOptions) checkHosts() error {
 		if ranks%len(hosts) != 0 {
 			return cli.Usagef("-np %d is not a multiple of the %d hosts", ranks, len(hosts))
 		}
+	}
+
+	if o.suite.Emulated {
+		return nil
 	}
 
 	// Listening succeeds only on a local address.
@@ -163,4 +228,32 @@ func (o *versusOptions) checkGPUs() error {
 		return cli.Usagef("%s: this host has %d for %d ranks; lower -np or add --hosts", rule, gpus, localRanks)
 	}
 	return nil
+}
+
+// compareEmulated runs the comparison on emulated hosts, in a copy of this process on the first of them.
+func (o *versusOptions) compareEmulated(ctx context.Context, out io.Writer) error {
+	for _, path := range []string{o.json, o.csv, o.plot, o.suite.Arbench, o.suite.Bin} {
+		if absolute, _ := filepath.Abs(path); strings.HasPrefix(absolute, emulate.PrivateDir+"/") {
+			return cli.Usagef("--emulate gives each host its own %s, which hides %s; use another directory", emulate.PrivateDir, absolute)
+		}
+	}
+	if !emulate.Isolated() {
+		status, err := emulate.Isolate(ctx)
+		if err != nil {
+			return fmt.Errorf("--emulate: %w", err)
+		}
+		return cli.Status(status)
+	}
+
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	network, err := emulate.Start(o.network.Hosts, emulate.Link{Gbit: o.network.Gbit, Delay: o.network.Latency}, fail)
+	if err != nil {
+		return fmt.Errorf("--emulate: %w", err)
+	}
+	defer network.Close()
+
+	o.suite.SSH = []string{emulate.Login}
+	o.network.Emulator = network
+	return o.compare(ctx, out)
 }

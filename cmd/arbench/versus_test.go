@@ -106,6 +106,10 @@ func TestVersusRefusesUnfairComparisons(t *testing.T) {
 		"cuda-openmpi -C scan":           "only allreduce",
 		"--preset reference --hosts a,b": "needs 8 hosts, but --hosts lists 2",
 		"--hosts a,b -np 3":              "not a multiple",
+		"--emulate 1":                    "want 2 to 32 hosts",
+		"--emulate 2":                    "--gbit is 0, want the rate",
+		"--emulate 2 --hosts a,b":        "cannot be combined",
+		"--gbit 1":                       "add --emulate or --hosts",
 		"gloo --hosts 127.0.0.1,b":       "gloo has no benchmark",
 	}
 	for args, want := range cases {

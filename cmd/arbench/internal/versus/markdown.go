@@ -44,7 +44,7 @@ func (r *Results) WriteMarkdown(out io.Writer) error {
 	for _, t := range tables {
 		t.writeDetails(w)
 		if t.Transport == Auto {
-			t.writePeers(w)
+			t.writeLibraries(w)
 		}
 	}
 	return w.Flush()
@@ -256,12 +256,23 @@ func (columns cellColumns) row(c cell) []string {
 	return row
 }
 
-// writePeers writes the result of every peer configuration and the placement that they share.
-func (t table) writePeers(w io.Writer) {
-	writeHeader(w, append([]string{"all peers"}, ratioColumns...)...)
+// writeLibraries writes the lower bound, the result of every configuration, and the placement that they share.
+func (t table) writeLibraries(w io.Writer) {
+	writeHeader(w, "case", "library", "median", "fastest and slowest call", "time relative to Ringo")
 	for _, c := range t.Cells {
-		for _, q := range c.Ratios {
-			writeRow(w, append([]string{c.String()}, q.columns()...)...)
+		if c.Time == 0 { // the conditions list the failure
+			continue
+		}
+		if c.LowerBound > 0 {
+			writeRow(w, c.String(), "*"+boundLabel+"*", formatDuration(c.LowerBound), "-", formatFactor(c.LowerBound/c.Time))
+		}
+		for _, q := range c.entries() {
+			calls := fmt.Sprintf("%+.1f%% to %+.1f%%", 100*(q.Spread.Fastest/q.Time-1), 100*(q.Spread.Slowest/q.Time-1))
+			relative := formatFactor(q.Median)
+			if q.hasInterval() {
+				relative += " (" + q.interval() + ")"
+			}
+			writeRow(w, c.String(), q.Peer, formatDuration(q.Time), calls, relative)
 		}
 	}
 
@@ -275,11 +286,14 @@ func (t table) writePeers(w io.Writer) {
 var ratioColumns = []string{"peer µs", "peer", "ratio", "interval"}
 
 func (q ratio) columns() []string {
-	interval := "-"
-	if q.hasInterval() {
-		interval = fmt.Sprintf("%.2f–%.2f", q.Low, q.High)
+	return []string{formatTime(q.Time), q.Peer, formatFactor(q.Median), q.interval()}
+}
+
+func (q ratio) interval() string {
+	if !q.hasInterval() {
+		return "-"
 	}
-	return []string{formatTime(q.Time), q.Peer, formatFactor(q.Median), interval}
+	return fmt.Sprintf("%.2f–%.2f", q.Low, q.High)
 }
 
 func formatSize(k workload.Case) string {
@@ -316,6 +330,22 @@ func formatTime(us float64) string {
 		return fmt.Sprintf("%.3g", us)
 	}
 	return fmt.Sprintf("%.0f", us)
+}
+
+// timeUnit returns a unit that suits a time in microseconds, and its length in microseconds.
+func timeUnit(us float64) (name string, length float64) {
+	switch {
+	case us >= 1e6:
+		return "s", 1e6
+	case us >= 1e3:
+		return "ms", 1e3
+	}
+	return "µs", 1
+}
+
+func formatDuration(us float64) string {
+	unit, length := timeUnit(us)
+	return fmt.Sprintf("%.2f %s", us/length, unit)
 }
 
 func formatCode(text string) string {

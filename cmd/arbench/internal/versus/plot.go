@@ -17,22 +17,31 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 )
 
+var errNoResults = errors.New("plot: no results")
+
 // Plot plots time against size for the best configuration of each library, in format "svg" or
 // "png". Colors identify libraries, with gray for the lower bound, and dash patterns identify jobs.
 // All cases must have the same operation. It shows rewritten data if there is any, and the most
-// frequent distance.
+// frequent distance. A single result is drawn as one bar per configuration instead.
 func (r *Results) Plot(w io.Writer, format string) error {
+	if tables := r.tables(); len(tables) == 1 && len(tables[0].Cells) == 1 {
+		return r.plotBars(w, format, tables[0])
+	}
+
 	data := r.config.kindsOfData()[0]
 	cases := slices.DeleteFunc(slices.Clone(r.config.Cases), func(k workload.Case) bool { return k.Data != data })
 	all := findDistances(r.samples())
-	p := newLogPlot(fmt.Sprintf("%s, %s data, %s", cases[0].Operation, data, r.description()))
-	labels := r.labels()
+	p := newLogPlot(fmt.Sprintf("%s, %s data, %s\n%v", cases[0].Operation, data, r.description(), r.config.Network))
+	labels := append(r.labels(), boundLabel)
 
 	empty := true
 	for jobIndex, job := range r.jobs {
 		v := fullestView(r.views(job[0], all), job[0])
 		for labelIndex, label := range labels {
 			points := v.curve(job, label, cases)
+			if label == boundLabel {
+				points = r.config.boundCurve(job[0].job, cases)
+			}
 			if len(points) == 0 {
 				continue
 			}
@@ -42,7 +51,7 @@ func (r *Results) Plot(w io.Writer, format string) error {
 			}
 
 			line.Color = chart.Palette[labelIndex%len(chart.Palette)]
-			if label == machine {
+			if label == machine || label == boundLabel {
 				line.Color = color.Gray{0x80}
 			}
 			line.Dashes = plotutil.Dashes(jobIndex)
@@ -55,9 +64,9 @@ func (r *Results) Plot(w io.Writer, format string) error {
 	}
 
 	if empty {
-		return errors.New("plot: no results")
+		return errNoResults
 	}
-	return writeImage(w, p, format)
+	return writeImage(w, p, format, 6*vg.Inch)
 }
 
 func newLogPlot(title string) *plot.Plot {
@@ -74,8 +83,8 @@ func newLogPlot(title string) *plot.Plot {
 	return p
 }
 
-func writeImage(w io.Writer, p *plot.Plot, format string) error {
-	image, err := p.WriterTo(9*vg.Inch, 6*vg.Inch, format)
+func writeImage(w io.Writer, p *plot.Plot, format string, height vg.Length) error {
+	image, err := p.WriterTo(9*vg.Inch, height, format)
 	if err != nil {
 		return fmt.Errorf("plot: %w", err)
 	}
@@ -142,4 +151,75 @@ func (v view) curve(job []*contender, label string, cases []workload.Case) plott
 		}
 	}
 	return points
+}
+
+// boundCurve returns the network's lower bound at each size that has one.
+func (c Config) boundCurve(j Job, cases []workload.Case) plotter.XYs {
+	var points plotter.XYs
+	for _, k := range cases {
+		if bound := c.lowerBound(j, k); bound > 0 {
+			points = append(points, plotter.XY{X: float64(k.Bytes), Y: bound})
+		}
+	}
+	return points
+}
+
+// plotBars draws the only cell of t: its lower bound, and the median and the spread of each configuration.
+func (r *Results) plotBars(w io.Writer, format string, t table) error {
+	c := t.Cells[0]
+	if c.Time == 0 {
+		return errNoResults
+	}
+	entries := c.entries()
+	colors := append([]color.Color{chart.Palette[0]}, slices.Repeat([]color.Color{chart.Palette[4]}, len(c.Ratios))...)
+	if c.LowerBound > 0 {
+		entries = slices.Insert(entries, 0, ratio{Peer: boundLabel, Time: c.LowerBound})
+		colors = slices.Insert(colors, 0, color.Color(color.Gray{0xb0}))
+	}
+
+	unit, length := timeUnit(c.Time)
+	p := plot.New()
+	p.Title.Text = fmt.Sprintf("%v, %s, %d ranks\n%v", c.Case, r.config.Options.Type, t.Ranks, r.config.Network)
+	p.Title.Padding = barWidth / 2
+	p.X.Label.Text = fmt.Sprintf("time (%s): median, with the fastest and the slowest call; lower is better", unit)
+
+	names := make([]string, len(entries))
+	for i, q := range entries {
+		row := len(entries) - 1 - i // rows count from the bottom
+		names[row] = q.Peer + ": " + formatDuration(q.Time)
+		if err := addBar(p, float64(row), q, length, colors[i]); err != nil {
+			return fmt.Errorf("plot: %w", err)
+		}
+	}
+	p.NominalY(names...)
+	p.X.Max *= 1.05
+	return writeImage(w, p, format, vg.Inch+vg.Length(len(entries))*barWidth*1.5)
+}
+
+const barWidth = vg.Inch / 4
+
+// addBar draws the time and the spread of q, in multiples of unit microseconds.
+func addBar(p *plot.Plot, row float64, q ratio, unit float64, fill color.Color) error {
+	bar, err := plotter.NewBarChart(plotter.Values{q.Time / unit}, barWidth)
+	if err != nil {
+		return err
+	}
+	bar.Horizontal = true
+	bar.XMin = row
+	bar.Color = fill
+	bar.LineStyle.Width = 0
+	p.Add(bar)
+	if q.Spread == (callRange{}) {
+		return nil
+	}
+
+	whisker, err := plotter.NewXErrorBars(plotutil.ErrorPoints{
+		XYs:     plotter.XYs{{X: q.Time / unit, Y: row}},
+		XErrors: plotter.XErrors{{Low: (q.Time - q.Spread.Fastest) / unit, High: (q.Spread.Slowest - q.Time) / unit}},
+	})
+	if err != nil {
+		return err
+	}
+	p.Add(whisker)
+	return nil
 }

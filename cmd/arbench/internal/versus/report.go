@@ -84,6 +84,9 @@ func (r *Results) failures() []string {
 // writeNotes writes the conditions, versions, missing peers and failures, one per line.
 func (r *Results) writeNotes(w io.Writer, prefix string) {
 	fmt.Fprintf(w, "%smachine: %s\n", prefix, describeMachine())
+	if r.config.Network.Hosts > 0 {
+		fmt.Fprintf(w, "%snetwork: %s\n", prefix, r.config.Network.details())
+	}
 	fmt.Fprintf(w, "%smeasured: %s\n", prefix, r.description())
 	fmt.Fprintf(w, "%sseed: %d; rounds: %d; duration: %.0f s\n", prefix, r.config.Seed, r.round, r.elapsed.Seconds())
 	fmt.Fprintf(w, "%sbinding: %s\n", prefix, r.describeBindings())
@@ -123,6 +126,7 @@ func (r *Results) WriteJSON(w io.Writer) error {
 	report := struct {
 		Measured string            `json:"measured"`
 		Machine  string            `json:"machine"`
+		Network  string            `json:"network,omitempty"`
 		Seed     uint64            `json:"seed"`
 		Rounds   int               `json:"rounds"`
 		Versions map[string]string `json:"versions"`
@@ -132,6 +136,7 @@ func (r *Results) WriteJSON(w io.Writer) error {
 	}{
 		Measured: r.description(),
 		Machine:  describeMachine(),
+		Network:  r.config.Network.details(),
 		Seed:     r.config.Seed,
 		Rounds:   r.round,
 		Versions: r.versions(),

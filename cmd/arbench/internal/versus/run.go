@@ -75,6 +75,7 @@ type Config struct {
 	Missing  []string        // peers that are not installed
 	Required []string        // peers that must have a result for each of their cases
 	GPU      bool            // the buffers are in GPU memory
+	Network  Network
 	Rounds   int
 	Restart  int               // number of rounds after which the processes are replaced; 0 means 1
 	Duration time.Duration     // if positive, no processes are started that are expected to end later
@@ -223,7 +224,7 @@ func Run(ctx context.Context, config Config) (*Results, error) {
 			break
 		}
 	}
-	return r, ctx.Err()
+	return r, context.Cause(ctx)
 }
 
 // endOfBatch returns the last round of the processes that start after the given round.

@@ -2,6 +2,7 @@ package versus
 
 import (
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 
@@ -31,6 +32,7 @@ const (
 const (
 	openMPIAlgorithm = "OMPI_MCA_coll_tuned_use_dynamic_rules=1 OMPI_MCA_coll_tuned_allreduce_algorithm="
 	openMPIDoubling  = openMPIAlgorithm + "3"
+	openMPIRing      = openMPIAlgorithm + "4 OMPI_MCA_coll_libnbc_iallreduce_algorithm=1" // blocking and started calls
 	openMPISegments  = openMPIAlgorithm + "5 OMPI_MCA_coll_tuned_allreduce_algorithm_segmentsize="
 	openMPIUCX       = "OMPI_MCA_pml=ucx OMPI_MCA_pml_ucx_tls=any OMPI_MCA_pml_ucx_devices=any " +
 		"OMPI_MCA_opal_common_ucx_tls=any OMPI_MCA_opal_common_ucx_devices=any"
@@ -43,7 +45,8 @@ const (
 var (
 	allReduceOnly = []string{"allreduce"}
 	// blockingAllReduce lists the operations that call MPI_Allreduce.
-	blockingAllReduce = []string{"allreduce", "varying", "userop", "prescaled", "training"}
+	blockingAllReduce = []string{"allreduce", "varying", "userop", "prescaled", "training", "fused"}
+	anyAllReduce      = append([]string{"startwait", "inflight", "gradients"}, blockingAllReduce...)
 )
 
 // localSettings apply to host memory with a given transport. They are each peer's default
@@ -93,8 +96,16 @@ var localSettings = []setting{
 // autoSettings apply to host memory if each library selects its transport.
 var autoSettings = []setting{
 	{peer: "openmpi", name: "default"},
+	{peer: "openmpi", name: "eager1m+huge", env: openMPIEager, flags: "--huge"},
+	{peer: "openmpi", name: "ring+eager1m+huge", operations: anyAllReduce, from: small,
+		env: openMPIRing + " " + openMPIEager, flags: "--huge"},
 	{peer: "openmpi", name: "segmented1m+huge", operations: blockingAllReduce, from: small,
 		env: openMPISegments + "1048576", flags: "--huge"},
+	// The segments are below the eager limit, so none waits for a round trip.
+	{peer: "openmpi", name: "segmented512k+eager1m+huge", operations: blockingAllReduce, from: small, fullOnly: true,
+		env: openMPISegments + "524288 " + openMPIEager, flags: "--huge"},
+	{peer: "mpich", name: "default+huge", fullOnly: true, flags: "--huge"},
+	{peer: "mpich", name: "ucx128k+huge", env: ucxSegments, flags: "--huge"},
 	{peer: "baidu", name: "original", operations: allReduceOnly, float32Only: true, fullOnly: true},
 	{peer: "baidu", name: "in-place", operations: allReduceOnly, float32Only: true, flags: "--in-place"},
 }
@@ -138,7 +149,7 @@ func (x *setting) covers(c workload.Case) bool {
 	}
 
 	size := c.Bytes
-	if c.Operation == "training" { // takes no size, but most of its data is in large tensors
+	if c.IsTrainingStep() { // takes no size, but most of its data is in large tensors
 		size = large
 	}
 	withinUpperLimit := x.to == 0 || size <= x.to
@@ -148,6 +159,9 @@ func (x *setting) covers(c workload.Case) bool {
 // environment returns the variables that make a peer use the job's transport, and yield the CPU if
 // there are too few.
 func (s *Suite) environment(peer string, j Job) []string {
+	if s.Emulated {
+		return s.emulatedEnvironment(peer, j)
+	}
 	if j.Transport == Auto {
 		return nil
 	}
@@ -177,6 +191,19 @@ func (s *Suite) environment(peer string, j Job) []string {
 		env = append(env, "LD_PRELOAD="+strings.Join(preload, ":"))
 	}
 	return env
+}
+
+// emulatedEnvironment is the environment on emulated hosts. UCX would take them for one machine and bypass
+// the network, and no library can tell that they share its CPUs.
+func (s *Suite) emulatedEnvironment(peer string, j Job) []string {
+	env := []string{"UCX_TLS=tcp,self", "UCX_NET_DEVICES=eth0", "FI_PROVIDER=tcp", "OMPI_MCA_pml=ob1", "OMPI_MCA_btl=self,vader,tcp"}
+	if j.Ranks < runtime.NumCPU() { // the network needs a CPU too
+		return env
+	}
+	if peer == "mpich" {
+		return append(env, "LD_PRELOAD="+filepath.Join(s.Bin, "yield.so"))
+	}
+	return append(env, "OMPI_MCA_mpi_yield_when_idle=1")
 }
 
 func openMPIEnvironment(j Job) []string {

@@ -36,6 +36,8 @@ type Suite struct {
 	Memory   []string // Ringo's memory kinds; the default is unregistered, and also registered except for tcp
 	GPU      bool     // buffers are in GPU memory
 	Hosts    []string // the first is this host; empty for this host only
+	SSH      []string // the command that logs in to Hosts; empty for the default of each launcher
+	Emulated bool     // Hosts share this machine, and are connected by TCP
 	Quick    bool     // skip configurations that rarely win
 	Only     []string // if not empty, the configurations of the peers to run, a subset of Configurations()
 	Options  workload.Options
@@ -70,7 +72,7 @@ func (s *Suite) Discover(ctx context.Context) (missing []string, err error) {
 	}
 
 	if len(s.Hosts) > 0 && s.installed["openmpi"] == nil {
-		return nil, fmt.Errorf("--hosts launches the ranks with Open MPI, which is not in %s; run make peers", s.Bin)
+		return nil, fmt.Errorf("the ranks on several hosts are launched by Open MPI, which is not in %s; run make peers", s.Bin)
 	}
 	isInstalled := func(peer string) bool { return s.installed[peer] != nil }
 	return slices.DeleteFunc(slices.Clone(s.Peers), isInstalled), nil
@@ -205,7 +207,7 @@ func (s *Suite) memoryKinds(j Job) []string {
 	switch {
 	case s.Memory != nil:
 		return s.Memory
-	case j.Transport == "tcp":
+	case j.Transport == "tcp", s.Emulated:
 		return []string{string(bench.Unregistered)}
 	}
 	return []string{string(bench.Unregistered), string(bench.Registered)}
@@ -239,23 +241,51 @@ func (s *Suite) ringoCommand(program, memory string, j Job) Command {
 	return c
 }
 
+// slurmOverlap lets all libraries run in one allocation at once.
+const slurmOverlap = "SLURM_OVERLAP=1"
+
 // place makes c run program under Open MPI's launcher, with an equal block of ranks on each host.
 func (s *Suite) place(c *Command, launcher string, program ...string) {
 	perHost := c.job.Ranks / max(len(s.Hosts), 1)
 	c.hosts = s.Hosts
-	c.env = append(c.env, "SLURM_OVERLAP=1") // all libraries run in the allocation at once
+	c.env = append(c.env, slurmOverlap)
 	c.args = []string{launcher, "--allow-run-as-root", "--bind-to", "none", "-n", strconv.Itoa(c.job.Ranks),
 		"--map-by", fmt.Sprintf("ppr:%d:node:oversubscribe", perHost)}
 
 	if len(s.Hosts) > 0 {
-		var hostSlots []string // with too few slots, Open MPI yields the CPU while it waits
-		for _, host := range s.Hosts {
-			hostSlots = append(hostSlots, fmt.Sprintf("%s:%d", host, perHost))
-		}
-		c.args = append(c.args, "--host", strings.Join(hostSlots, ","))
+		c.args = append(c.args, "--host", s.hostSlots(c.job))
 		c.args = append(c.args, forwardingFlags(slices.Concat(os.Environ(), c.env))...)
 	}
+	if len(s.SSH) > 0 { // the command may work only on this host
+		c.args = append(c.args, "--mca", "plm_rsh_agent", strings.Join(s.SSH, " "), "--mca", "plm_rsh_no_tree_spawn", "1")
+	}
 	c.args = append(c.args, program...)
+}
+
+// placeWithHydra is like place for MPICH's launcher, which forwards the whole environment.
+func (s *Suite) placeWithHydra(c *Command, in installation) {
+	c.hosts = s.Hosts
+	c.env = append(c.env, slurmOverlap)
+	c.args = []string{in.launcher}
+
+	if len(s.Hosts) > 0 {
+		c.args = append(c.args, "-localhost", s.Hosts[0], "-hosts", s.hostSlots(c.job))
+	}
+	if len(s.SSH) > 0 {
+		c.args = append(c.args, "-launcher", "ssh", "-launcher-exec", s.SSH[0])
+		c.env = append(c.env, "HYDRA_LAUNCHER_EXTRA_ARGS="+strings.Join(s.SSH[1:], " "))
+	}
+	c.args = append(c.args, "-n", strconv.Itoa(c.job.Ranks), in.program)
+}
+
+// hostSlots lists each host with its number of ranks, as in "a:2,b:2". With too few slots, Open MPI would
+// yield the CPU while it waits.
+func (s *Suite) hostSlots(j Job) string {
+	var list []string
+	for _, host := range s.Hosts {
+		list = append(list, fmt.Sprintf("%s:%d", host, j.Ranks/len(s.Hosts)))
+	}
+	return strings.Join(list, ",")
 }
 
 // forwarded matches the variables that ranks on other hosts inherit, besides Open MPI's own.
@@ -287,6 +317,8 @@ func (s *Suite) peerCommand(x setting, in installation, j Job) Command {
 
 	ranks := strconv.Itoa(j.Ranks)
 	switch {
+	case j.Transport == Auto && x.peer == "mpich":
+		s.placeWithHydra(&c, in)
 	case j.Transport == Auto:
 		s.place(&c, in.launcher, in.program)
 	case x.peer == machine:

@@ -22,11 +22,19 @@ const (
 	undecided = "undecided"
 )
 
+// A callRange is the range of single calls over all rounds, in microseconds. It omits the slowest 1% of the
+// calls of a round that has 100 or more.
+type callRange struct {
+	Fastest float64 `json:"fastest_us"`
+	Slowest float64 `json:"slowest_us"`
+}
+
 // A ratio compares one peer configuration with Ringo in one case.
 type ratio struct {
-	Peer   string  `json:"peer"`
-	Time   float64 `json:"peer_us"`
-	Median float64 `json:"ratio"` // over rounds, of the peer's time divided by Ringo's
+	Peer   string    `json:"peer"`
+	Time   float64   `json:"peer_us"`
+	Spread callRange `json:"peer_spread"`
+	Median float64   `json:"ratio"` // over rounds, of the peer's time divided by Ringo's
 	// Low and High bound a distribution-free confidence interval for Median. They are 0 if there are
 	// too few rounds.
 	Low    float64 `json:"low,omitempty"`
@@ -40,14 +48,21 @@ func (q ratio) hasInterval() bool { return q.High > 0 }
 // A cell compares Ringo with all peers in one case, at one distance.
 type cell struct {
 	workload.Case
-	Time       float64 `json:"ringo_us"`
-	LowerBound float64 `json:"lower_bound_us,omitempty"`
-	Speedup    float64 `json:"speedup,omitempty"` // the baseline's time divided by Ringo's
-	Verdict    string  `json:"verdict"`
-	Ratios     []ratio `json:"ratios"` // lowest first; the first is the ratio of the cell
+	Time       float64   `json:"ringo_us"`
+	Spread     callRange `json:"ringo_spread"`
+	LowerBound float64   `json:"lower_bound_us,omitempty"`
+	Speedup    float64   `json:"speedup,omitempty"` // the baseline's time divided by Ringo's
+	Verdict    string    `json:"verdict"`
+	Ratios     []ratio   `json:"ratios"` // lowest first; the first is the ratio of the cell
 }
 
 func (c cell) hasRatio() bool { return len(c.Ratios) > 0 }
+
+// entries returns the results of Ringo and of every peer configuration.
+func (c cell) entries() []ratio {
+	own := ratio{Peer: "Ringo", Time: c.Time, Spread: c.Spread}
+	return append([]ratio{own}, c.Ratios...)
+}
 
 // A view is the part of the samples that were taken at one distance.
 type view struct {
@@ -80,6 +95,17 @@ func (v view) median(c *contender, k workload.Case) float64 {
 	return bench.Median(slices.Collect(maps.Values(v.times(c, k))))
 }
 
+// spread returns the range of c's calls, or the zero value if there is no sample.
+func (v view) spread(c *contender, k workload.Case) callRange {
+	var s callRange
+	for round := range v.times(c, k) {
+		sample := c.samples[k][round]
+		s.Fastest = min(cmp.Or(s.Fastest, sample.Min), sample.Min)
+		s.Slowest = max(s.Slowest, sample.P99)
+	}
+	return s
+}
+
 // ratio pairs the samples of peer and own by round. It reports false if there is no pair, or if
 // their placements differ.
 func (v view) ratio(peer, own *contender, k workload.Case) (ratio, bool) {
@@ -94,7 +120,7 @@ func (v view) ratio(peer, own *contender, k workload.Case) (ratio, bool) {
 		return ratio{}, false
 	}
 
-	q := ratio{Peer: peer.String(), Time: v.median(peer, k), Median: bench.Median(values), Rounds: len(values)}
+	q := ratio{Peer: peer.String(), Time: v.median(peer, k), Spread: v.spread(peer, k), Median: bench.Median(values), Rounds: len(values)}
 	var deviations []float64
 	for _, value := range values {
 		deviations = append(deviations, math.Abs(value/q.Median-1))
@@ -112,7 +138,7 @@ func (v view) ratio(peer, own *contender, k workload.Case) (ratio, bool) {
 
 // compare judges own against the other contenders of job.
 func (v view) compare(job []*contender, own *contender, k workload.Case) cell {
-	c := cell{Case: k, Time: v.median(own, k)}
+	c := cell{Case: k, Time: v.median(own, k), Spread: v.spread(own, k)}
 	var peers []*contender // that support k
 	for _, other := range job {
 		switch {

@@ -23,7 +23,7 @@ import (
 func Operations() []string {
 	return []string{"allreduce", "reduce", "broadcast", "allgather", "allgatherv", "reducescatter", "reducescatterv",
 		"alltoall", "alltoallv", "gather", "gatherv", "scatter", "scatterv", "scan", "barrier", "pingpong", "stream",
-		"startwait", "inflight", "varying", "userop", "prescaled", "training"}
+		"startwait", "inflight", "varying", "userop", "prescaled", "training", "gradients", "fused"}
 }
 
 // Data is what a rank does with its buffers between calls.
@@ -47,6 +47,11 @@ type Case struct {
 
 // Sized reports whether the operation takes a size.
 func (c Case) Sized() bool { return bench.Operation(c.Operation).Sized() }
+
+// IsTrainingStep reports whether the operation reduces the gradients of ResNet-50, about 100 MB.
+func (c Case) IsTrainingStep() bool {
+	return !c.Sized() && bench.Operation(c.Operation) != bench.Barrier
+}
 
 // Partitioned reports whether the operation divides its array into one block per rank.
 func (c Case) Partitioned() bool { return bench.Operation(c.Operation).Collective().HasBlocks() }

@@ -31,7 +31,7 @@ func serve(ctx context.Context, g *allreduce.Group, o Options, memory bench.Memo
 	return slices.Collect(strings.Lines(replies.String())), err
 }
 
-// TestServe requests every operation but "training", which is too large. The size does not divide
+// TestServe requests every operation but the training steps, which are too large. The size does not divide
 // evenly among the three ranks.
 func TestServe(t *testing.T) {
 	var requests []string

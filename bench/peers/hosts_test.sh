@@ -1,0 +1,22 @@
+#!/usr/bin/env bash
+# Tests "arbench vs" on emulated hosts with the programs of "make build peers". .ci/full versus runs it.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+work=$(mktemp -d)
+trap '[ $? = 0 ] || cat "$work/out"; rm -rf "$work"' EXIT
+
+# versus FLAG... fails if any configuration does, or if one is so fast that it must have bypassed the network.
+versus() {
+  echo "== $*"
+  bin/arbench vs --rounds 1 -n 1 -w 0 --data rewritten "$@" >"$work/out"
+  awk -F ' [|] ' '
+    /^- failed/ { failed = 1 }
+    $2 == "*lower bound*" { bound = $5 + 0 }
+    $4 ~ /% to / && ($2 == "Ringo" ? 1 : $5 + 0) < 0.9 * bound { failed = 1 }
+    END { exit failed || !bound }' "$work/out"
+}
+
+versus openmpi,mpich,baidu --emulate 3 --gbit 0.1 --latency 1ms --sizes 256K,1M --plot "$work/lines.svg"
+grep -q 'lower bound' "$work/lines.svg"
+versus openmpi,mpich,baidu --emulate 2 -np 4 --gbit 0.1 --latency 1ms --sizes 1M -C allreduce,alltoall --quick
+versus openmpi,mpich --emulate 2 --gbit 2 --latency 100us -C gradients,fused --only ring+eager1m+huge,ucx128k+huge

@@ -1,0 +1,80 @@
+package versus
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
+	"github.com/ringo-ccl/ringo/reduce"
+)
+
+// boundLabel names the lower bound in tables and plots.
+const boundLabel = "lower bound"
+
+// Network describes the links between the hosts. The zero value stands for a comparison on this host.
+type Network struct {
+	Hosts    int
+	Gbit     float64       // Gbit/s of each host in each direction; 0 if unknown
+	Latency  time.Duration // one way
+	Emulator fmt.Stringer  // nil for real hosts
+}
+
+// String returns a short description, which is empty for the zero value.
+func (n Network) String() string {
+	links := fmt.Sprintf("%g Gbit/s, %v one way", n.Gbit, n.Latency)
+	switch {
+	case n.Emulator != nil:
+		return fmt.Sprintf("%d emulated hosts, %s", n.Hosts, links)
+	case n.Gbit > 0:
+		return fmt.Sprintf("%d hosts, assuming %s", n.Hosts, links)
+	case n.Hosts > 0:
+		return fmt.Sprintf("%d hosts", n.Hosts)
+	}
+	return ""
+}
+
+// details is like String, but also says how the network is emulated.
+func (n Network) details() string {
+	if n.Emulator == nil {
+		return n.String()
+	}
+	return fmt.Sprintf("%v; %v", n, n.Emulator)
+}
+
+// lowerBound returns the microseconds that k takes with any algorithm if all ranks start together, or 0 if
+// that is unknown. The busiest link must carry its bytes, and the last of them must then arrive. The latency
+// counts once and not log(hosts) times, because a host can send to all others without waiting for them.
+func (c Config) lowerBound(j Job, k workload.Case) float64 {
+	n := c.Network
+	typ, err := reduce.ParseType(c.Options.Type)
+	if n.Gbit == 0 || err != nil {
+		return 0
+	}
+
+	// Data can be combined and copied within a host, so each host counts as one rank.
+	operation := bench.Operation(k.Operation)
+	bytes := float64(operation.Payload(j.Ranks, typ, k.Bytes)) * operation.BusFactor(n.Hosts)
+	ranksPerHost := j.Ranks / n.Hosts
+	latency := n.Latency
+
+	switch k.Operation {
+	case "barrier":
+		bytes = 0
+	case "alltoall": // every rank has its own data for every other
+		bytes *= float64(ranksPerHost)
+	case "pingpong", "stream":
+		if ranksPerHost%2 == 0 { // no pair spans two hosts
+			return 0
+		}
+		latency *= 2
+	case "allgatherv", "reducescatterv", "alltoallv", "gatherv", "scatterv", "varying": // the payload is only a mean
+		return 0
+	}
+	if c.Options.Mode == bench.Throughput { // consecutive calls can overlap
+		latency = 0
+	}
+
+	seconds := 8*bytes/(n.Gbit*1e9) + latency.Seconds()
+	return seconds * 1e6
+}

@@ -1,0 +1,75 @@
+package versus
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
+)
+
+// fourHosts has links that carry 1000 bytes per microsecond.
+var fourHosts = Config{
+	Options: workload.Options{Type: "float32"},
+	Network: Network{Hosts: 4, Gbit: 8, Latency: 7 * time.Microsecond},
+}
+
+func TestLowerBound(t *testing.T) {
+	const resNet50 = 102_228.128
+	// The bounds for 64,000 bytes, with one and two ranks per host.
+	for operation, bounds := range map[string][]float64{
+		"allreduce": {96 + 7, 96 + 7},
+		"allgather": {48 + 7, 48 + 7},
+		"broadcast": {64 + 7, 64 + 7},
+		"alltoall":  {48 + 7, 96 + 7},
+		"inflight":  {64*96 + 7, 64*96 + 7},
+		"gradients": {1.5*resNet50 + 7, 1.5*resNet50 + 7},
+		"fused":     {1.5*resNet50 + 7, 1.5*resNet50 + 7},
+		"barrier":   {7, 7},
+		"pingpong":  {2 * (64 + 7), 0},
+		"gatherv":   {0, 0},
+	} {
+		k := workload.Case{Operation: operation, Bytes: 64_000}
+		got := []float64{fourHosts.lowerBound(Job{Auto, 4}, k), fourHosts.lowerBound(Job{Auto, 8}, k)}
+		assert.InDeltaSlice(t, bounds, got, 1e-6, operation)
+	}
+	assert.Zero(t, Config{Options: fourHosts.Options}.lowerBound(Job{Auto, 4}, reduceCase))
+}
+
+func TestReportShowsBoundAndSpread(t *testing.T) {
+	own, peer := timed(ringo), timed("mpich")
+	own.job = Job{Auto, 4}
+	own.samples[reduceCase] = map[int]workload.Result{1: {Min: 1900, Median: 2000, P99: 2020}, 2: {Min: 1990, Median: 2000, P99: 2200}}
+	peer.samples[reduceCase] = map[int]workload.Result{1: {Min: 2970, Median: 3000, P99: 3060}}
+	r := &Results{config: fourHosts, jobs: [][]*contender{{own, peer}}}
+	r.config.Cases = own.cases
+
+	report := markdown(t, r)
+	assert.Contains(t, report, "- network: 4 hosts, assuming 8 Gbit/s, 7µs one way\n")
+	assert.Contains(t, report, `
+| allreduce:1M | *lower bound* | 1.58 ms | - | 0.79 |
+| allreduce:1M | Ringo | 2.00 ms | -5.0% to +10.0% | - |
+| allreduce:1M | mpich x | 3.00 ms | -1.0% to +2.0% | 1.50 |
+`)
+
+	var image strings.Builder
+	require.NoError(t, r.Plot(&image, "svg"))
+	assert.Contains(t, image.String(), "lower bound: 1.58 ms")
+	assert.Contains(t, image.String(), "mpich x: 3.00 ms")
+}
+
+func TestEveryLauncherGetsTheHosts(t *testing.T) {
+	s := Suite{Peers: Peers(), Cases: []workload.Case{reduceCase}, Hosts: []string{"a", "b"}, SSH: []string{"/bin/ssh", "-p", "22"}}
+	s.installed = map[string][]installation{"openmpi": {{name: "openmpi"}}, "mpich": {{name: "mpich"}}}
+
+	libraries := map[string]bool{}
+	for _, c := range s.Commands(Job{Auto, 4}) {
+		libraries[c.library] = true
+		assert.Contains(t, c.args, "a:2,b:2", c)
+		assert.Regexp(t, "/bin/ssh.*-p 22", strings.Join(append(c.args, c.env...), " "), c)
+	}
+	assert.Equal(t, map[string]bool{ringo: true, "openmpi": true, "mpich": true}, libraries)
+}
