@@ -96,6 +96,10 @@ peers: ## install Open MPI and MPICH; MPI="PREFIX ..." uses other installations
 bench-vs: ## compare with the peers (5 min, 8 GiB; PARTS=, BASELINE=REVISION, VSFLAGS=); writes out/vs-*.md
 	bench/study.sh peers
 
+.PHONY: bench-ring
+bench-ring: ## sum 256 MiB on 8 emulated hosts with Ringo and the peers (6 min, 16 GiB); writes out/vs-ring.*
+	PARTS=ring bench/study.sh peers
+
 .PHONY: study
 study: ## reproduce figures in the documentation; `make study` lists each NAME=
 	@bench/study.sh $(NAME)

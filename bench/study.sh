@@ -22,6 +22,14 @@ compare_with_peers() {
   sed '/^## Operations/,$d' "$out.md"
 }
 
+# compare_on_hosts PART FLAG... does the same on 8 emulated hosts, and also prints the time of each library. A
+# call takes seconds there, so the one that validates the result is the only warm-up.
+compare_on_hosts() {
+  command -v tc >/dev/null || make -s setup FOR=iproute2
+  compare_with_peers "$1" --emulate 8 --data rewritten -n 3 -w 0 --rounds 3 --duration 6m --limit 5m "${@:2}"
+  sed -n '/^| case | library /,/^$/p' "out/vs-$1.md"
+}
+
 # the comparison with MPI, as make bench-vs; PARTS=, BASELINE=REVISION, VSFLAGS= (5 min, 8 GiB)
 study_peers() {
   GOFLAGS='' make build peers
@@ -47,8 +55,18 @@ study_peers() {
     chart)
       compare_with_peers chart -b 64 -e 16M -f 8 --data rewritten --budget 4ms --rounds 9 --restart 9 --plot out/vs-shm.svg
       ;;
+    ring)
+      # 56 Gbit/s and 2 µs, slowed down until two cores can drive all eight links.
+      compare_on_hosts ring openmpi,mpich,baidu --gbit 1 --latency 100us --sizes 256M --plot out/vs-ring.svg \
+        --only default,ring+eager1m+huge,segmented512k+eager1m+huge,ucx128k+huge,in-place
+      ;;
+    gradients)
+      # 25 Gbit/s and 50 µs, 50 times slower.
+      compare_on_hosts gradients openmpi,mpich --gbit 0.5 --latency 2.5ms -C gradients,fused --rounds 1 \
+        --only default,ring+eager1m+huge,ucx128k+huge
+      ;;
     *)
-      echo "unknown part '$part'; want pair, oversubscribed, large or chart" >&2
+      echo "unknown part '$part'; want pair, oversubscribed, large, chart, ring or gradients" >&2
       exit 2
       ;;
     esac
