@@ -197,7 +197,8 @@ func (o *versusOptions) declare(f *cli.Flags) {
 
 	f.Add("J", "output-file", "FILE", "", "write JSON to FILE", cli.Into(&o.json, cli.String), cli.Files)
 	f.Add("", "csv", "FILE", "", "write the raw samples to FILE as CSV", cli.Into(&o.csv, cli.String), cli.Files)
-	f.Add("", "plot", "FILE", "", "plot time against size, or bars for a single result (.svg or .png)", cli.Into(&o.plot, cli.String), cli.Images)
+	f.Add("", "plot", "FILE", "", "plot time against size, or bars for a single result (.svg or .png)",
+		cli.Into(&o.plot, cli.String), cli.Images)
 }
 
 func (o *versusOptions) run(c *cobra.Command) error {

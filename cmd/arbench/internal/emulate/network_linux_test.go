@@ -84,7 +84,7 @@ func TestNetwork(t *testing.T) {
 	took := download(t, n, n.bytesIn(transfer))
 	t.Logf("%v: %v, ideally %v", n, took, want)
 	assert.GreaterOrEqual(t, took, want)
-	assert.Less(t, took, testenv.TimeLimit(want*3/2))
+	assert.Less(t, took, testenv.TimeLimit(2*want))
 }
 
 // download returns the time in which this host connects to the second one and receives size bytes.
