@@ -88,6 +88,6 @@ func (g *Group) interruptForClose() {
 func (g *Group) releaseBuffers() error {
 	err := g.p2p.Close()
 	g.last.binding.Release()
-	g.batch.forget()
+	g.abandonWindow()
 	return errors.Join(err, g.buffers.Close())
 }

@@ -71,6 +71,13 @@ type boundCall struct {
 	keepsBinding bool    // after a run
 }
 
+// releaseUnlessKept follows each run of b.
+func (b *boundCall) releaseUnlessKept() {
+	if !b.keepsBinding || b.binding.Temporary() {
+		b.binding.Release()
+	}
+}
+
 // maxKeptBinding is the buffer size in bytes up to which binding is a measurable part of a call.
 const maxKeptBinding = 1 << 20
 
@@ -97,8 +104,8 @@ func (g *Group) dispatch(ctx context.Context, r *Request) error {
 
 	request, bound := g.resolve(r)
 	if request.persistent == nil { // Prepare has compiled the others
-		if g.batch.hasBindings {
-			g.batch.forget()
+		if g.window.hasBindings {
+			g.window.forget()
 		}
 		if err := g.selectCall(bound, request); err != nil {
 			return err
@@ -112,9 +119,7 @@ func (g *Group) dispatch(ctx context.Context, r *Request) error {
 	}
 
 	err := g.runCollective(ctx, request, bound)
-	if !bound.keepsBinding || bound.binding.Temporary() {
-		bound.binding.Release()
-	}
+	bound.releaseUnlessKept()
 	return err
 }
 
@@ -288,7 +293,7 @@ func (g *Group) faultOwner(r *Request, err error) int {
 		return -1
 	}
 	address := fault.Addr()
-	if r.contains(address) || g.batch.contains(address) {
+	if r.contains(address) || g.window.contains(address) {
 		return g.rank
 	}
 	return g.mesh.Runner.OwnerOf(address)

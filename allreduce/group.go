@@ -79,7 +79,7 @@ type Group struct {
 	mu      lifecycle.Mutex
 	last    boundCall   // of the latest non-persistent collective
 	barrier *Persistent // created on first use
-	batch   batch
+	window  window
 }
 
 // newGroup returns a group that owns mesh. If a peer failed late in the bootstrap, mesh is already
@@ -99,6 +99,10 @@ func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 	g.queue.drain = g.drainQueue
 	g.queue.Heap = &heap
 	g.queue.OnHandoff = g.queue.handOff
+	if mesh.Runner != nil {
+		mesh.Runner.OnQueued(g.startQueued)
+		g.queue.hasRemoteRanks = mesh.Runner.HasRemoteRanks()
+	}
 
 	query, hosts := mesh.Topology()
 	query.RankOrder = cfg.ReductionOrder == RankOrder

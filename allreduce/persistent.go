@@ -24,8 +24,7 @@ type Persistent struct {
 	bound    boundCall     // of a collective; after Prepare, guarded by g.mu
 }
 
-// Prepare validates and plans r and registers its buffers, so that running it does none of that, except
-// that a small started collective may be planned again to share round trips.
+// Prepare validates and plans r and registers its buffers, so that running it does none of that.
 // Prepare is local: the other ranks may run the same operation without preparing it. The buffers
 // must stay valid until the Persistent or the group is closed; their contents may change between
 // runs.

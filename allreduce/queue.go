@@ -18,7 +18,7 @@ import (
 //	           |                                    ^
 //	           +------------- failQueued -----------+
 //
-// Small collectives that follow the first one may make progress with it; see batch.
+// The collectives that follow the first one may make progress with it; see window.
 //
 // Group.mu is locked before the Tracker.
 type queue struct {
@@ -26,12 +26,15 @@ type queue struct {
 	busy  lifecycle.Flag // head is not nil
 	tasks sync.WaitGroup // the worker, and the goroutines that abort the group for an expired context
 
+	hasRemoteRanks bool // constant; see pipeline.Runner.HasRemoteRanks
+
 	// The Tracker's lock guards the following fields.
 	lifecycle.Tracker
 	head, tail   *Work
 	spare        []*Request // for the copies of queued requests, so that a Work does not have to hold one
 	running      bool       // head is running
-	batched      int        // number of collectives, from head on, whose buffers a batch may be using
+	claimed      int        // number of collectives, from head on, that are in the window
+	windowIsOpen bool       // the window of the running collective would take the next one
 	advanced     bool       // a collective has completed since the latest handoff
 	workerActive bool
 	closed       bool
@@ -74,6 +77,11 @@ func (g *Group) enqueue(ctx context.Context, w *Work, r *Request) {
 		q.startWorker()
 	case !q.workerActive:
 		q.ScheduleHandoff()
+	}
+
+	if q.windowIsOpen && q.hasRemoteRanks {
+		q.windowIsOpen = false
+		g.mesh.Runner.Queued()
 	}
 }
 
@@ -212,15 +220,16 @@ func (g *Group) abandonHead(onWorker bool) {
 	q.startWorker()
 }
 
-// dispatchHead runs the first queued collective, and possibly more of its batch. It returns their number and the
+// dispatchHead runs the first queued collective, and possibly more of the window. It returns their number and the
 // error of the last. The caller holds g.mu, and the queue's lock, which is released meanwhile.
 func (g *Group) dispatchHead() (completed int, err error) {
 	q := &g.queue
 	ctx := q.head.op.Context()
 	request := q.head.collective.request
-	startsBatch := q.batched == 0 && q.head != q.tail
-	if startsBatch {
-		q.batched = g.batch.collect(q.head)
+
+	// Within a host, a collective that has no company yet would be over before it gained any.
+	if q.hasRemoteRanks || q.head != q.tail {
+		g.window.claim(q)
 	}
 
 	q.running = true
@@ -228,14 +237,12 @@ func (g *Group) dispatchHead() (completed int, err error) {
 	defer func() { // also in a panic, which the caller's deferred Unlock would turn into a fatal error
 		q.Lock()
 		q.running = false
-		q.batched = g.batch.remaining()
+		q.windowIsOpen = false
+		q.claimed = g.window.len
 	}()
 
-	if startsBatch {
-		g.startBatch(ctx)
-	}
-	if g.batch.remaining() > 0 {
-		return g.runBatch()
+	if g.window.len > 0 {
+		return g.runWindow()
 	}
 	return 1, g.dispatch(ctx, request)
 }
@@ -348,7 +355,7 @@ func (q *queue) failQueued(err error) {
 	q.Lock()
 	defer q.Unlock()
 
-	inUse := q.batched
+	inUse := q.claimed
 	if q.running {
 		inUse = max(inUse, 1)
 	}
@@ -362,7 +369,7 @@ func (q *queue) failQueued(err error) {
 		q.remove(w, err)
 		w = next
 	}
-	if q.batched > 0 {
+	if q.claimed > 0 {
 		q.startWorker() // which fails them
 	}
 }

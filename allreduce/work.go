@@ -32,8 +32,12 @@ type messageWork struct {
 }
 
 // Start validates r, queues it and returns immediately. The collectives of a group take effect in the order
-// of the calls, on a background goroutine or in [Work.Wait]. Small ones that do not depend on each other's
-// buffers share their round trips. The caller must not access the buffers until the work has completed.
+// of the calls, on a background goroutine or in [Work.Wait]. The caller must not access the buffers until the
+// work has completed.
+//
+// Up to 64 collectives that do not depend on each other's buffers overlap, so they share the latency of the
+// network. They complete in order, with the same results as blocking calls, and other ranks may make blocking
+// calls in their place. A barrier, and a collective with GPU buffers or a user-defined operator, runs by itself.
 //
 // ctx applies to the operation itself, as in [Group.Do], from now until it completes.
 //

@@ -8,8 +8,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A channel tracks the messages to or from one peer. It lives as long as the connections, and each run
-// points it at a route, which lists the flow's sends to that peer or its receives from it.
+// A channel tracks the messages of one route, which lists a flow's sends to one peer or its receives from it.
 //
 // A cursor walks the route by window, then operation, then sub-chunk. For a route with the operations
 // A and B:
@@ -31,12 +30,14 @@ import (
 // even if later ones could be posted. Both ends therefore use the same order, and the nth send matches
 // the nth receive, on lane n modulo the number of lanes. No tag matching is needed.
 type channel struct {
-	peer        int
-	lanes       []transport.Conn // shared with the opposite channel
-	active      []transport.Conn // the lanes that the current run uses
-	local       *localChannel    // replaces the lanes on a local route
-	fingerprint int              // number of the channel's first fingerprint buffer
-	route       []int32          // indexes into Flow.Ops
+	endpoint
+	lanes  []transport.Conn
+	active []transport.Conn // the lanes that the flow uses
+	local  *localChannel    // replaces the lanes on a local route
+	route  []int32          // indexes into Flow.Ops
+
+	fingerprints        staging.Span // the one to send, or one to receive per active lane
+	pendingFingerprints int          // their incomplete requests
 
 	// The cursor is at the next sub-chunk to be posted.
 	window     int // its number
@@ -47,11 +48,27 @@ type channel struct {
 	inFlight int            // sub-chunks posted or deferred, but not yet completed or reduced
 	bounces  *staging.Slots // bounce buffers; set only by runs with unregistered memory
 	deferred []deferredSend // oldest first
+
+	// local and bounces may point to these.
+	ownLocal   localChannel
+	ownBounces staging.Slots
 }
 
-// reset moves the cursor to the start of route.
-func (c *channel) reset(route []int32) {
-	c.route = route
+// An endpoint is one direction of the traffic with a peer.
+type endpoint struct {
+	peer    int
+	sending bool
+}
+
+// reset makes c a channel without connections, whose cursor is at the start of route.
+func (c *channel) reset(route *program.Route, sending bool) {
+	c.endpoint = endpoint{peer: route.Peer, sending: sending}
+	c.lanes = nil
+	c.active = nil
+	c.local = nil
+	c.route = route.Ops
+	c.pendingFingerprints = 0
+
 	c.window = 0
 	c.routeIndex = 0
 	c.position = 0
@@ -96,34 +113,58 @@ func (c *channel) releaseBounce(s subChunk) {
 	}
 }
 
-// channelOf returns the channel of route, with its cursor at the start.
-func (l *loop) channelOf(route *program.Route, sending bool) *channel {
-	var c *channel
-	switch {
-	case route.Local:
-		c = l.localChannelOf(route, sending)
-	case sending:
-		c = l.connections.out[route.Peer]
-	default:
-		c = l.connections.in[route.Peer]
+// openChannels provides a channel for each route of the flow. It reuses those of earlier flows.
+func (l *loop) openChannels() {
+	in, out := l.flow.In, l.flow.Out
+	for len(l.allChannels) < len(in)+len(out) {
+		l.allChannels = append(l.allChannels, new(channel))
 	}
-	c.reset(route.Ops)
+	l.channels = l.allChannels[:len(in)+len(out)]
+	l.recvs = l.channels[:len(in)]
+	l.sends = l.channels[len(in):]
 
-	c.active = c.lanes
-	if len(c.lanes) > 1 && l.routeBytes(route) < l.cfg.MinStriped {
-		c.active = c.lanes[:1]
+	for i, c := range l.recvs {
+		l.openChannel(c, &in[i], false)
 	}
-	return c
+	for i, c := range l.sends {
+		l.openChannel(c, &out[i], true)
+	}
 }
 
-// routeBytes returns the total size of the messages of route, which is the same at both of its ends.
-func (l *loop) routeBytes(route *program.Route) int {
+func (l *loop) openChannel(c *channel, route *program.Route, sending bool) {
+	c.reset(route, sending)
+	if route.Local { // see linkLocalChannels
+		c.local = &c.ownLocal
+		return
+	}
+
+	p := l.connections.peers[route.Peer]
+	c.fingerprints = p.received
+	if sending {
+		c.fingerprints = p.sent
+	}
+
+	c.lanes = p.lanes
+	c.active = p.lanes
+	if len(c.lanes) > 1 && l.routeBytes(c) < l.cfg.MinStriped {
+		c.active = c.lanes[:1]
+	}
+	l.connected = append(l.connected, c)
+}
+
+// routeBytes returns the total size of the messages of c, which is the same at both of its ends.
+func (l *loop) routeBytes(c *channel) int {
 	total := 0
-	for _, opIndex := range route.Ops {
+	for _, opIndex := range c.route {
 		op := &l.flow.Ops[opIndex]
 		total += l.messageBytes(op, l.partition.Len(l.chunkOf(op)))
 	}
 	return total
+}
+
+// maxMessages returns a bound on the number of sub-chunks that c carries.
+func (l *loop) maxMessages(c *channel) int {
+	return len(c.route) * l.partition.perWindow * l.partition.windows
 }
 
 // nextSubChunk moves c's cursor past any empty sub-chunks, and returns the sub-chunk at the cursor with

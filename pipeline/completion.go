@@ -11,12 +11,8 @@ import (
 // Sends and receives are not started here. They must be posted in order, so each channel checks on
 // every call of progress whether its next one is ready.
 
-// complete handles a completion of the transport.
+// complete handles a successful completion of the transport.
 func (l *loop) complete(done *transport.Completion) error {
-	if done.Err != nil {
-		return done.Err
-	}
-
 	id := requestID(done.ID)
 	if id.kind() != subChunkDone {
 		return l.completeFingerprint(done)

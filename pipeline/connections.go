@@ -2,10 +2,13 @@ package pipeline
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -15,19 +18,29 @@ import (
 // may call SetWaitingFor of [Config.Log].
 type Connector func(ctx context.Context, peers []int) (map[int][]transport.Conn, error)
 
-// connections holds the channels to all peers used so far. Only cancel is safe for concurrent use.
+// connections holds the connections to all peers used so far. Only cancel is safe for concurrent use.
 type connections struct {
 	connect       Connector
 	cancelConnect atomic.Pointer[context.CancelCauseFunc] // nil unless a Connector is running
-	out, in       map[int]*channel                        // by peer
-	fingerprints  fingerprints
+	peers         map[int]*peer                           // by rank
+
+	alloc staging.Allocator
+	pages []staging.Block // for fingerprints
+	spare staging.Span    // the rest of the last one
+}
+
+// A peer is a connected rank.
+type peer struct {
+	lanes []transport.Conn
+	// These hold the fingerprints of a job that brings no scratch memory: the one to send, and one per lane.
+	sent, received staging.Span
 }
 
 // open connects to the peers that are not connected yet and returns them.
 func (c *connections) open(ctx context.Context, control *job.Control, peers []int) ([]int, error) {
 	var missing []int
 	for _, peer := range peers {
-		if c.in[peer] == nil {
+		if c.peers[peer] == nil {
 			missing = append(missing, peer)
 		}
 	}
@@ -73,19 +86,40 @@ func (c *connections) runConnector(ctx context.Context, control *job.Control, pe
 	return conns, nil
 }
 
-// add creates the two channels of a newly connected peer.
-func (c *connections) add(peer int, lanes []transport.Conn) error {
+// add records a newly connected rank.
+func (c *connections) add(rank int, lanes []transport.Conn) error {
 	if len(lanes) == 0 {
-		return fmt.Errorf("pipeline: connect: the Connector returned no connection to rank %d", peer)
-	}
-	sendBuffer, err := c.fingerprints.add(peer, len(lanes))
-	if err != nil {
-		return err
+		return fmt.Errorf("pipeline: connect: the Connector returned no connection to rank %d", rank)
 	}
 
-	c.out[peer] = &channel{peer: peer, lanes: lanes, fingerprint: sendBuffer}
-	c.in[peer] = &channel{peer: peer, lanes: lanes, fingerprint: sendBuffer + 1}
+	if size := (1 + len(lanes)) * job.FingerprintSize; size > len(c.spare.Bytes) {
+		page, err := c.alloc(max(size, pageSize))
+		if err != nil {
+			return err
+		}
+		c.pages = append(c.pages, page)
+		c.spare = page.Span()
+	}
+
+	p := &peer{lanes: lanes}
+	p.sent = c.spare.Cut(job.FingerprintSize)
+	p.received = c.spare.Cut(len(lanes) * job.FingerprintSize)
+	c.peers[rank] = p
 	return nil
+}
+
+// includes reports whether all the ranks are connected.
+func (c *connections) includes(ranks []int) bool {
+	return !slices.ContainsFunc(ranks, func(rank int) bool { return c.peers[rank] == nil })
+}
+
+// close frees the buffers for fingerprints.
+func (c *connections) close() error {
+	var errs []error
+	for i := range c.pages {
+		errs = append(errs, c.pages[i].Close())
+	}
+	return errors.Join(errs...)
 }
 
 // cancel interrupts a running Connector with err as the cause.

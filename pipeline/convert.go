@@ -210,7 +210,7 @@ func (l *loop) localOperand(s subChunk, message mem.Memory) reduce.Operand {
 	case !l.fused: // the reduction needs only the memory
 		return reduce.Operand{Memory: message}
 	case l.isRawInput(s.op):
-		return reduce.Operand{Memory: message, Type: l.job.Wire.From, Factor: l.node.Factor(int(s.op.Peer))}
+		return reduce.Operand{Memory: message, Type: l.job.Wire.From, Factor: l.local.Factor(int(s.op.Peer))}
 	default:
 		return reduce.Operand{Memory: message, Type: l.job.Wire.To, Factor: 1}
 	}

@@ -145,7 +145,7 @@ func (d *devices) runOnDevice(ctx context.Context, j *Job, dev reduce.Device) (d
 	}
 
 	d.path = exec.path.String()
-	err = d.r.loop.run(ctx, j, exec, &d.r.cfg)
+	err = d.r.queue.runFlow(ctx, j, exec, &d.r.cfg)
 	if errors.Is(err, errNoDeviceMemory) {
 		d.logFallback(exec, err)
 		return false, nil
@@ -163,7 +163,7 @@ func (d *devices) runOnDevice(ctx context.Context, j *Job, dev reduce.Device) (d
 func (d *devices) runOnHost(ctx context.Context, j *Job, exec *executor) error {
 	d.path = HostReduction.String()
 	d.pending = exec.in
-	err := d.r.loop.run(ctx, j, exec, &d.r.cfg)
+	err := d.r.queue.runFlow(ctx, j, exec, &d.r.cfg)
 	return d.finish(ctx, j, err)
 }
 
@@ -179,12 +179,7 @@ func (d *devices) runOnHostCopy(ctx context.Context, j *Job) error {
 	if err != nil {
 		return d.finish(ctx, j, err)
 	}
-	if j.Method.OnCopy {
-		err = d.r.runOnCopy(ctx, staged)
-	} else {
-		err = d.r.runProtocol(ctx, staged, j.Method.Protocol)
-	}
-	if err != nil {
+	if err := d.r.runProtocol(ctx, staged, j.Method.Protocol); err != nil {
 		return d.finish(ctx, j, err)
 	}
 
@@ -386,7 +381,7 @@ func (d *devices) newDeviceExecutor(key executorKey) *executor {
 		slots:       staging.Slots{Alloc: allocSlots},
 		capacity:    d.r.host.capacity,
 		allocBounce: allocBounce,
-		bounces:     map[*channel]*staging.Slots{},
+		bounces:     map[endpoint]*staging.Slots{},
 	}
 }
 

@@ -38,7 +38,9 @@
 // that implements it:
 //
 //   - Package pipeline/internal/steps runs every call within a host, and small calls between hosts.
-//   - The progress loop (loop.go) runs the five stages for everything else.
+//   - The progress loop (progress.go, loop.go) runs the five stages for everything else.
+//
+// Jobs of both kinds can overlap; see [Runner.Start] (overlap.go). The progress loop then advances all of them.
 //
 // The goroutine that calls Run owns all state, so the data path needs no locks. Dependencies
 // between operations come from the compiled program, never from timing. The reduction order of a
@@ -47,7 +49,7 @@
 //
 // # Reading the code
 //
-// Start with loop.progress, which drives the stages. The transcripts in testdata show what each call
+// Start with progressQueue.progress, which drives the stages. The transcripts in testdata show what each call
 // does in a small collective. Apart from the stages, the loop consists of:
 //
 //   - partition.go, which chooses the size of the sub-chunks, and coarse.go, which does so for GPUs;

@@ -30,7 +30,7 @@ type executor struct {
 	slots       staging.Slots
 	capacity    int               // limit in bytes for slots
 	allocBounce staging.Allocator // allocates bounce buffers for unregistered memory
-	bounces     map[*channel]*staging.Slots
+	bounces     map[endpoint]*staging.Slots
 
 	work   *staging.Queue   // reductions
 	out    *staging.Queue   // copies out of the job's buffers, and into bounce buffers
@@ -49,15 +49,21 @@ var errNoDeviceMemory = errors.New("cannot allocate scratch slots")
 // newHostExecutor returns an executor that works on the CPU.
 func newHostExecutor(tr transport.Transport, pool *mem.Pool, tracer *record.Tracer) *executor {
 	alloc := withHeadroom(staging.PoolAllocator(tr, pool), pool)
+	e := newCPUExecutor(tracer)
+	e.slots.Alloc = alloc
+	e.capacity = slotCapacity(pool.Stats().Limit)
+	e.allocBounce = alloc
+	e.bounces = map[endpoint]*staging.Slots{}
+	return e
+}
+
+// newCPUExecutor returns an executor that works on the CPU and has no memory of its own.
+func newCPUExecutor(tracer *record.Tracer) *executor {
 	e := &executor{
-		slots:       staging.Slots{Alloc: alloc},
-		capacity:    slotCapacity(pool.Stats().Limit),
-		allocBounce: alloc,
-		bounces:     map[*channel]*staging.Slots{},
-		work:        staging.NewCPUQueue(tracer, observe.Reducing),
-		out:         staging.NewCPUQueue(tracer, observe.Copying),
-		in:          staging.NewCPUQueue(tracer, observe.Copying),
-		local:       staging.NewCPUQueue(tracer, observe.Fetching),
+		work:  staging.NewCPUQueue(tracer, observe.Reducing),
+		out:   staging.NewCPUQueue(tracer, observe.Copying),
+		in:    staging.NewCPUQueue(tracer, observe.Copying),
+		local: staging.NewCPUQueue(tracer, observe.Fetching),
 	}
 	e.listQueues()
 	return e
@@ -176,7 +182,7 @@ func (e *executor) hasUnregisteredSlots() bool {
 }
 
 // bouncesOf returns the bounce buffers of c. There are none until they are reset.
-func (e *executor) bouncesOf(c *channel) *staging.Slots {
+func (e *executor) bouncesOf(c endpoint) *staging.Slots {
 	bounces := e.bounces[c]
 	if bounces == nil {
 		bounces = &staging.Slots{Alloc: e.allocBounce}
@@ -186,7 +192,7 @@ func (e *executor) bouncesOf(c *channel) *staging.Slots {
 }
 
 // reserveBounces gives each new channel one bounce buffer of size bytes, as far as memory allows.
-func (e *executor) reserveBounces(size int, channels ...*channel) {
+func (e *executor) reserveBounces(size int, channels ...endpoint) {
 	for _, c := range channels {
 		if err := e.bouncesOf(c).Reset(size, 1); err != nil {
 			return // the remaining channels register on demand

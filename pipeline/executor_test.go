@@ -38,8 +38,8 @@ func newTestExecutor(t *testing.T) (*executor, transport.Transport, *mem.Pool) {
 // that steps use, and all slots, must still be available.
 func TestBouncesCannotExhaustPool(t *testing.T) {
 	exec, tr, pool := newTestExecutor(t)
-	for range 256 { // these would take 64 MiB
-		exec.reserveBounces(DefaultSubChunk, &channel{})
+	for peer := range 256 { // these would take 64 MiB
+		exec.reserveBounces(DefaultSubChunk, endpoint{peer: peer})
 	}
 
 	// The buffers of steps fit in the headroom.

@@ -77,7 +77,7 @@ func (c *localChannel) publishRead(ws *windows) error {
 
 	read := 0
 	for _, m := range c.pending {
-		w := ws[m.id.window()]
+		w := ws.at(m.id.window())
 		if !w.isDone(m.id.index(), m.id.position()) {
 			break
 		}
@@ -91,66 +91,55 @@ func (c *localChannel) publishRead(ws *windows) error {
 	return nil
 }
 
-// runMixed runs a prepared flow that has local routes.
-func (l *loop) runMixed(ctx context.Context) error {
-	device := intranode.Device{Device: l.executor.device, Queue: l.executor.local}
-	if err := l.node.Begin(ctx, l.job, device); err != nil {
-		return err
+// beginOnDevices tries to begin the flow in the device memory of the local ranks. If it returns false and a nil
+// error, no rank has sent anything.
+func (l *loop) beginOnDevices(ctx context.Context) (agreed bool, err error) {
+	exec := l.executor
+	if exec.device == nil || !l.program.Mixed() {
+		return false, nil
 	}
-	return l.runBegun(ctx)
+	return l.local.BeginOnDevices(ctx, l.job, intranode.Device{Device: exec.device, Queue: exec.local})
 }
 
-// runOnDevices is like run for a flow whose routes are all local, but does not fall back to host memory.
-// If it returns false and a nil error, no rank has sent anything.
-func (l *loop) runOnDevices(ctx context.Context, j *Job, exec *executor, cfg *Config) (done bool, err error) {
-	if err := l.prepare(j, exec, cfg); err != nil {
-		return false, err
+// missingPeer returns what to wait for, if the flow needs a local rank to begin it.
+func (l *loop) missingPeer() (c intranode.Condition, missing bool) {
+	if l.posting || !l.program.Mixed() {
+		return c, false
 	}
-
-	agreed, err := l.node.BeginOnDevices(ctx, j, intranode.Device{Device: exec.device, Queue: exec.local})
-	if !agreed || err != nil {
-		return false, err
-	}
-	l.withinHost = true
-	return true, l.runBegun(ctx)
+	return l.local.MissingPeer()
 }
 
-// runBegun runs a prepared flow that the local ranks have begun together.
-func (l *loop) runBegun(ctx context.Context) error {
+// linkLocalChannels sets up the local routes of a flow that all local ranks have begun.
+func (l *loop) linkLocalChannels() error {
+	if !l.local.OnDevices() {
+		if err := l.local.Map(); err != nil {
+			return err
+		}
+	}
+
 	// On devices, every local rank has a fused executor that can read the memory of the others. In a
 	// hierarchical plan and within a host, it also borrows every input.
-	sched := l.program.Schedule
-	l.rawInputs = l.fused && l.node.OnDevices() && (sched.Hierarchical() || l.withinHost)
+	l.rawInputs = l.fused && l.local.OnDevices() && (l.program.Schedule.Hierarchical() || l.withinHost)
+	l.outbox = l.outboxLayout()
+	l.borrowed = resized(l.borrowed, l.executor.slots.Count())
 
-	longestMessage := l.partition.longestMessage()
-	if l.rawInputs {
-		longestMessage = l.bufferBytes(longestMessage)
+	for i, c := range l.recvs {
+		l.linkChannel(c, &l.flow.In[i])
 	}
-	localRanks := len(l.node.Ranks)
-	l.outbox = newOutboxLayout(sched.LocalRoutes(localRanks), longestMessage, l.cfg.outboxCapacity(localRanks))
-
-	slots := l.executor.slots.Count()
-	l.borrowed = slices.Grow(l.borrowed[:0], slots)[:slots]
-
-	if err := l.runToCompletion(ctx); err != nil {
-		return err
+	for i, c := range l.sends {
+		l.linkChannel(c, &l.flow.Out[i])
 	}
-	return l.node.EndFlow(ctx)
+	return nil
 }
 
-// localChannelOf returns a channel for a local route of a new flow. It reuses those of earlier flows.
-func (l *loop) localChannelOf(route *program.Route, sending bool) *channel {
-	if l.localsInUse == len(l.locals) {
-		l.locals = append(l.locals, &channel{local: &localChannel{}})
+func (l *loop) linkChannel(c *channel, route *program.Route) {
+	if !route.Local {
+		return
 	}
-	c := l.locals[l.localsInUse]
-	l.localsInUse++
 
 	// The counters of a link continue from one operation to the next.
-	link := l.node.Link(route, sending)
-	c.peer = route.Peer
+	link := l.local.Link(route, c.sending)
 	*c.local = localChannel{Link: link, inputs: route.Inputs, first: link.Count(), pending: c.local.pending[:0]}
-	return c
 }
 
 // postLocalSends completes the sends that c's peer has read and posts those that are ready. It returns
@@ -297,7 +286,7 @@ func (l *loop) publishLocal() {
 	}
 	for _, c := range l.recvs {
 		if c.local != nil {
-			l.setError(c.local.publishRead(l.windows))
+			l.setError(c.local.publishRead(&l.windows))
 		}
 	}
 }
@@ -309,7 +298,7 @@ func (l *loop) findMessage(c *channel, s subChunk, size int) (mem.Memory, error)
 	}
 
 	if c.local.outbox.Len() == 0 {
-		outbox, err := l.node.Outbox(c.peer, l.outbox.size())
+		outbox, err := l.local.Outbox(c.peer, l.outbox.size())
 		if err != nil {
 			return mem.Memory{}, err
 		}
@@ -328,7 +317,7 @@ func (l *loop) travelsOnWire(op *program.Op) bool {
 func (l *loop) messageInPlace(sender int, s subChunk, size int) mem.Memory {
 	layout := &l.job.Layout
 	chunk := l.chunkOf(s.op)
-	source, result := l.node.Buffers(sender)
+	source, result := l.local.Buffers(sender)
 
 	// The receiver does not know where the sender keeps a partial result.
 	reduces := layout.Collective.Reduces()
@@ -341,7 +330,7 @@ func (l *loop) messageInPlace(sender int, s subChunk, size int) mem.Memory {
 
 	// A chunk is sent from the source, unless the sender has received it or finished reducing it.
 	buffer := source
-	chunkOff, inBuffer := l.node.SourceOffset(sender, chunk)
+	chunkOff, inBuffer := l.local.SourceOffset(sender, chunk)
 	isReduced := reduces && s.op.Final
 	if !inBuffer || isReduced {
 		buffer = result

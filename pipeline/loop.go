@@ -2,46 +2,48 @@ package pipeline
 
 import (
 	"context"
-	"runtime"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
-	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
+	"github.com/ringo-ccl/ringo/pipeline/internal/steps"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// pollBatch is the maximum number of completions per poll.
-const pollBatch = 64
+// shared is what the jobs in flight have in common. It belongs to the Runner.
+type shared struct {
+	tr           transport.Transport
+	control      *job.Control
+	connections  *connections
+	node         *intranode.Node // nil without local peers
+	steps        *steps.Engine
+	outboxMemory *staging.Buffer // for a flow that brings no scratch memory
 
-// cancelCheckInterval is the number of busy loop iterations between checks for cancellation.
-const cancelCheckInterval = 64
+	variants         map[variantKey]*program.Program // cache of program.CompileFor
+	warnedOfFallback bool                            // see loop.warnOfFallback
+}
 
-// loop is the progress loop. It runs a flow, which is a graph of sends, receives, reductions and
-// copies, by starting each sub-chunk of each operation when it becomes ready and handling its
-// completion. It is not safe for concurrent use.
+// A loop is one job's part of the progress loop. It runs a flow, which is a graph of sends, receives,
+// reductions and copies, by starting each sub-chunk of each operation when it becomes ready and handling its
+// completion. Only end and beginOnDevices block. A progressQueue calls the methods in this order:
+//
+//	prepare -> allocScratch or carveScratch -> begin -> post, complete and settle, until finished -> end
 type loop struct {
-	// These belong to the Runner.
-	tr          transport.Transport
-	control     *job.Control
-	tracer      *record.Tracer
-	connections *connections
-	node        *intranode.Node // nil without local peers
-	hostCopy    *staging.Buffer // holds the outbox
+	*shared
+	place *job.Place
+	local *intranode.Flow // nil without local peers
 
 	// These are kept between runs, so that a repeated collective allocates nothing.
-	windowCache map[*program.Flow]*windows
-	variants    map[variantKey]*program.Program // cache of program.CompileFor
-	waiter      mixedWaiter
-	locals      []*channel       // for local routes
+	windows     windows
+	allChannels []*channel
 	borrowed    []reduce.Operand // by slot: a local message that a reduction reads in place of the slot
 	ids         []uint64         // of completed work; see pollQueues
 	operands    []mem.Memory     // see reduceSubChunk
 	typed       []reduce.Operand // see reduceFused
-	completions [pollBatch]transport.Completion
+	expected    [job.FingerprintSize]byte
 
 	flowState
 }
@@ -58,11 +60,14 @@ type flowState struct {
 	fused       bool  // reductions convert their operands themselves; see reduceFused
 	err         error // the first failure; see setError
 
-	windows          *windows
-	retired, started int // windows [retired, started) are in flight
-	maxWindows       int // limit on windows in flight
+	posting             bool // see startPosting
+	pendingFingerprints int  // over all channels
+	retired, started    int  // windows [retired, started) are in flight
+	maxWindows          int  // limit on windows in flight
 
-	sends, recvs []*channel // one per route of the flow
+	channels     []*channel // one per route of the flow
+	recvs, sends []*channel // its two parts
+	connected    []*channel // those that use the transport
 	depth        int        // limit on sub-chunks in flight per connection
 
 	heldChunks    int         // chunks that a window may keep in slots
@@ -71,115 +76,80 @@ type flowState struct {
 	registrations registrations
 
 	// These are used only by flows with local routes.
-	localsInUse int // length of the part of loop.locals that is in use
-	outbox      outboxLayout
-	withinHost  bool       // all ranks are local and on devices; see mayBorrow and waitsForBatch
-	rawInputs   bool       // local ranks pass their inputs without converting them; see isRawInput
-	ownOutbox   mem.Memory // empty until it is needed
+	outbox       outboxLayout
+	withinHost   bool       // all ranks are local and on devices; see mayBorrow and waitsForBatch
+	rawInputs    bool       // local ranks pass their inputs without converting them; see isRawInput
+	carvedOutbox job.Buffer // zero unless carveScratch has provided it
+	ownOutbox    mem.Memory // empty until it is needed
 }
 
-// run executes the flow of j on exec. The peers must be connected.
-func (l *loop) run(ctx context.Context, j *Job, exec *executor, cfg *Config) error {
-	if err := l.prepare(j, exec, cfg); err != nil {
-		return err
-	}
-
+// begin tells the local ranks, if any, that this one runs the flow through host memory.
+func (l *loop) begin() {
 	if l.program.Mixed() {
-		return l.runMixed(ctx)
+		l.local.Begin(l.job)
 	}
-	return l.runToCompletion(ctx)
 }
 
-// runToCompletion runs a prepared flow.
-func (l *loop) runToCompletion(ctx context.Context) error {
-	if err := l.postFingerprints(); err != nil {
-		return err
-	}
-
-	for iteration := 0; !l.finished(); iteration++ {
-		events, err := l.progress()
-		if err != nil {
+// startPosting sets up the routes once all local ranks have begun the flow.
+func (l *loop) startPosting() error {
+	l.posting = true
+	if l.program.Mixed() {
+		if err := l.linkLocalChannels(); err != nil {
 			return err
 		}
-
-		if events == 0 {
-			if err := l.idle(ctx); err != nil {
-				return err
-			}
-			continue
-		}
-
-		l.control.Log.SetWaitingFor(-1)
-		if iteration%cancelCheckInterval == 0 {
-			if err := l.control.Err(ctx); err != nil {
-				return err
-			}
-		}
 	}
-
-	l.control.Log.SetWaitingFor(-1)
-	return nil
+	return l.postFingerprints()
 }
 
-// progress does everything that is possible without blocking, and returns the number of events that it
-// has processed. One call advances many sub-chunks, each in a different stage.
-func (l *loop) progress() (events int, err error) {
-	events = l.advanceWindows()
-	events += l.retryStarved()
+// post posts the sends and receives that are ready, and registers or copies the sub-chunks that need it. It returns
+// the number of events.
+func (l *loop) post() (events int, err error) {
+	if !l.posting {
+		if _, missing := l.missingPeer(); missing {
+			return 0, nil
+		}
+		if err := l.startPosting(); err != nil {
+			return 0, err
+		}
+		events++
+	}
 
-	// Post what is ready. This registers or copies the sub-chunks that need it.
+	events += l.advanceWindows()
+	events += l.retryStarved()
 	for _, c := range l.recvs {
 		events += l.postReceives(c)
 	}
 	for _, c := range l.sends {
 		events += l.postSends(c)
 	}
-	if l.err != nil {
-		return 0, l.rootCause(l.err)
-	}
+	return events, l.err
+}
 
-	// Handle what has been sent or received. This starts the reductions.
-	polled, err := l.tr.Poll(l.completions[:])
-	if err != nil {
-		return 0, err
-	}
-	if l.executor.receivesOnDevice(l.job) {
-		l.noteReceives(l.completions[:polled])
-	}
-	for i := range l.completions[:polled] {
-		if err := l.complete(&l.completions[i]); err != nil {
-			return 0, err
-		}
-	}
-	events += polled
-
-	// Handle what has been reduced or copied. The next call sends it.
-	events += l.pollQueues()
-	if events > 0 && l.err == nil && l.program.Mixed() {
+// settle handles what has been reduced or copied, which the next call of post sends. It returns the number of
+// events. hasAdvanced is set if post or complete has had any since the previous call.
+func (l *loop) settle(hasAdvanced bool) (events int, err error) {
+	events = l.pollQueues()
+	if (hasAdvanced || events > 0) && l.err == nil && l.program.Mixed() {
 		l.publishLocal()
 	}
 	return events, l.err
 }
 
-// idle pauses after a call of progress that found nothing to do.
-func (l *loop) idle(ctx context.Context) error {
-	if err := l.control.Err(ctx); err != nil {
-		return err
-	}
-	if l.executor.busy() {
-		// Work that completes on a device does not wake the transport, so keep polling.
-		runtime.Gosched()
-		return nil
-	}
-	return l.wait(ctx)
-}
-
 // finished reports whether the flow is complete.
 func (l *loop) finished() bool {
-	return l.retired == l.partition.windows && l.connections.fingerprints.pending == 0
+	return l.posting && l.retired == l.partition.windows && l.pendingFingerprints == 0
 }
 
-// setError records err for progress to return, unless the run has already failed. A nil err has no effect.
+// end follows a flow that has finished.
+func (l *loop) end(ctx context.Context) error {
+	clear(l.operands[:cap(l.operands)]) // do not retain the caller's buffers
+	if l.program.Mixed() {
+		return l.local.End(ctx)
+	}
+	return nil
+}
+
+// setError records err for post or settle to return, unless the run has already failed. A nil err has no effect.
 func (l *loop) setError(err error) {
 	if l.err == nil {
 		l.err = err
@@ -215,14 +185,13 @@ func (l *loop) programFor(j *Job, exec *executor) (*program.Program, error) {
 	return variant, nil
 }
 
-// prepare resets the loop for j and allocates its scratch memory. It sends nothing.
+// prepare resets the loop for j, whose peers must be connected. It affects nothing but l.
 func (l *loop) prepare(j *job.Job, exec *executor, cfg *Config) error {
 	p, err := l.programFor(j, exec)
 	if err != nil {
 		return err
 	}
 
-	windows := l.windowsOf(p)
 	l.flowState = flowState{
 		cfg:           cfg,
 		job:           j,
@@ -232,20 +201,14 @@ func (l *loop) prepare(j *job.Job, exec *executor, cfg *Config) error {
 		partition:     partitionOf(j, cfg),
 		asyncResult:   exec.hostReduction && j.DoneEvent != nil,
 		fused:         exec.device != nil && canFuse(j),
-		windows:       windows,
-		sends:         l.sends[:0],
-		recvs:         l.recvs[:0],
+		connected:     l.connected[:0],
+		depth:         cfg.Depth,
 		heldChunks:    heldChunks(j, p),
 		starved:       l.starved[:0],
 		reserved:      l.reserved[:0],
-		registrations: registrations{budget: maxRegistered, warned: l.registrations.warned},
+		registrations: registrations{budget: maxRegistered},
 	}
-
-	for i := range l.flow.Out {
-		l.sends = append(l.sends, l.channelOf(&l.flow.Out[i], true))
-	}
-	for i := range l.flow.In {
-		l.recvs = append(l.recvs, l.channelOf(&l.flow.In[i], false))
-	}
-	return l.allocScratch()
+	l.maxWindows = min(windowsInFlight, max(1, l.partition.windows))
+	l.openChannels()
+	return nil
 }

@@ -60,37 +60,50 @@ func (c *Config) outboxCapacity(localRanks int) int {
 	return capacity
 }
 
-// size returns the size of the outbox in bytes. It is a power of two, so that the outbox rarely grows.
-func (b *outboxLayout) size() int {
-	used := b.links * b.cells * b.cellSize
-	return 1 << bits.Len(uint(used-1))
-}
+// size returns the size of the outbox in bytes.
+func (b outboxLayout) size() int { return b.links * b.cells * b.cellSize }
 
 // hasRoom reports whether the receiver has finished reading the cell for the next message of c.
-func (b *outboxLayout) hasRoom(c *localChannel) bool { return c.next()-c.PeerCount() < uint64(b.cells) }
+func (b outboxLayout) hasRoom(c *localChannel) bool { return c.next()-c.PeerCount() < uint64(b.cells) }
 
 // nextCell returns the first size bytes of the cell for the next message of c.
-func (b *outboxLayout) nextCell(c *localChannel, size int) mem.Memory {
+func (b outboxLayout) nextCell(c *localChannel, size int) mem.Memory {
 	link := c.Index % b.links // a rank that sends to one peer has room only for that one
 	cell := int(c.next() % uint64(b.cells))
 	return c.outbox.Slice((link*b.cells+cell)*b.cellSize, size)
 }
 
+// outboxLayout returns the layout of the outboxes of the flow, which has local routes.
+func (l *loop) outboxLayout() outboxLayout {
+	longestMessage := l.partition.longestMessage()
+	if l.rawInputs {
+		longestMessage = l.bufferBytes(longestMessage)
+	}
+
+	localRanks := len(l.node.Ranks)
+	return newOutboxLayout(l.program.Schedule.LocalRoutes(localRanks), longestMessage, l.cfg.outboxCapacity(localRanks))
+}
+
 // openOutbox returns this rank's outbox, which it sets up for the flow on first use.
 func (l *loop) openOutbox() (mem.Memory, error) {
 	size := l.outbox.size()
-	if l.node.OnDevices() {
-		return l.node.Outbox(l.program.Rank, size)
+	if l.local.OnDevices() {
+		return l.local.Outbox(l.program.Rank, size)
+	}
+	if l.ownOutbox.Len() > 0 {
+		return l.ownOutbox, nil
 	}
 
-	if l.ownOutbox.Len() == 0 {
-		buffer, err := l.hostCopy.Reserve(size, l.executor.device)
-		if err != nil {
+	buffer := l.carvedOutbox
+	if buffer.Region == nil {
+		powerOfTwo := 1 << bits.Len(uint(size-1)) // so that the memory rarely grows
+		var err error
+		if buffer, err = l.outboxMemory.Reserve(powerOfTwo, l.executor.device); err != nil {
 			return mem.Memory{}, err
 		}
-		l.node.SetOutbox(&buffer)
-		l.ownOutbox = buffer.Memory(0, size)
 	}
+	l.local.SetOutbox(&buffer)
+	l.ownOutbox = buffer.Memory(0, size)
 	return l.ownOutbox, nil
 }
 

@@ -26,7 +26,8 @@ func (l *loop) receiveSubChunk(c *channel, s subChunk, size int) (ok bool) {
 		return false
 	}
 
-	req := transport.Request{Len: size, ID: s.id(subChunkDone)}
+	req := l.place.Request(l.job, s.id(subChunkDone))
+	req.Len = size
 	req.Region, req.Off = l.locate(s, s.op.To)
 	if ok := l.registerSubChunk(c, s, &req); !ok {
 		l.releaseDestination(s)
@@ -39,7 +40,7 @@ func (l *loop) receiveSubChunk(c *channel, s subChunk, size int) (ok bool) {
 		l.failUnlessQueueFull(err)
 		return false
 	}
-	l.tracer.BeginPeer(observe.Receiving, req.ID, c.peer, size)
+	l.place.Tracer.BeginPeer(observe.Receiving, req.ID, c.peer, size)
 	return true
 }
 
@@ -107,7 +108,7 @@ func (l *loop) hasUsedItsShare(c *channel) bool {
 
 // completeReceive handles the arrival of the message of s.
 func (l *loop) completeReceive(s subChunk, done *transport.Completion) error {
-	l.tracer.End(observe.Receiving, done.ID)
+	l.place.Tracer.End(observe.Receiving, done.ID)
 	if err := l.checkMessage(s, done); err != nil {
 		return err
 	}

@@ -55,9 +55,8 @@ const maxRegistered = 64 << 20
 
 // registrations accounts for the memory that a run registers on demand.
 type registrations struct {
-	bytes  int  // currently registered
-	budget int  // bytes that may still be registered
-	warned bool // a registration failure has been logged, in this run or an earlier one
+	bytes  int // currently registered
+	budget int // bytes that may still be registered
 }
 
 // windowPart returns the part of s's chunk that lies in s's window, and the offset of s in that part.
@@ -87,9 +86,9 @@ func (l *loop) registerPart(c *channel, s subChunk, part mem.Memory) transport.M
 		return nil
 	}
 
-	l.tracer.Begin(observe.Registering, 0, size)
+	l.place.Tracer.Begin(observe.Registering, 0, size)
 	region, err := l.tr.Register(part)
-	l.tracer.End(observe.Registering, 0)
+	l.place.Tracer.End(observe.Registering, 0)
 	if err != nil {
 		if canCopy {
 			l.warnOfFallback(err)
@@ -110,10 +109,10 @@ func (l *loop) registerPart(c *channel, s subChunk, part mem.Memory) transport.M
 
 // warnOfFallback logs the first registration error that forces a copy. It ignores nil.
 func (l *loop) warnOfFallback(err error) {
-	if l.registrations.warned || !staging.DeservesWarning(err) {
+	if l.warnedOfFallback || !staging.DeservesWarning(err) {
 		return
 	}
-	l.registrations.warned = true
+	l.warnedOfFallback = true
 	l.cfg.Logger.Warn("memory registration failed; falling back to slower bounce buffers", "err", err, cause.Registration.Attr())
 }
 
@@ -129,9 +128,9 @@ func (l *loop) deregister(w *window) error {
 			continue
 		}
 		size := region.Memory().Len()
-		l.tracer.Begin(observe.Deregistering, 0, size)
+		l.place.Tracer.Begin(observe.Deregistering, 0, size)
 		errs = append(errs, region.Close())
-		l.tracer.End(observe.Deregistering, 0)
+		l.place.Tracer.End(observe.Deregistering, 0)
 
 		w.regions[i] = nil
 		l.registrations.bytes -= size

@@ -19,11 +19,12 @@ import (
 // A Job describes one rank's part in one collective call.
 type Job = job.Job
 
-// A Runner executes jobs sequentially over one transport. It is not safe for concurrent use, except
-// for [Runner.Abort], [Runner.PeerGone], [Runner.Selector] and [Runner.GPUInfo].
+// A Runner executes jobs in order over one transport. It is not safe for concurrent use, except
+// for [Runner.Abort], [Runner.PeerGone], [Runner.Queued], [Runner.Selector] and [Runner.GPUInfo].
 type Runner struct {
 	cfg         Config
 	tr          transport.Transport
+	caps        transport.Caps
 	pool        *mem.Pool
 	control     job.Control
 	tracer      *record.Tracer
@@ -31,14 +32,19 @@ type Runner struct {
 	connected   *program.Program // latest program whose peers were connected
 
 	// The engines that implement the protocols.
-	loop  loop
+	queue progressQueue
 	steps *steps.Engine
 	node  *intranode.Node // connects both to the local peers; nil if there are none
 
 	host       *executor // runs flows on host buffers
 	devices    devices
 	deviceCopy *staging.Buffer // host copy of a job's device buffers
-	hostCopy   *staging.Buffer // shared or converted copy of a job's host buffers, or the outbox
+	onWire     wireCopy        // for steps that run alone
+
+	// See takeScratch.
+	arenaMemory *staging.Buffer
+	sharedArena transport.MemoryRegion // its registration for the local ranks
+	triedArena  bool
 }
 
 // New returns a Runner that sends over tr and takes scratch memory from pool. The caller keeps
@@ -55,15 +61,10 @@ func New(tr transport.Transport, connect Connector, local *LocalGroup, pool *mem
 		cfg.Log = new(record.Log)
 	}
 
-	r := &Runner{cfg: cfg, tr: tr, pool: pool, tracer: &cfg.Log.Tracer}
+	r := &Runner{cfg: cfg, tr: tr, caps: tr.Caps(), pool: pool, tracer: &cfg.Log.Tracer}
 	r.control.Log = cfg.Log
 	r.host = newHostExecutor(tr, pool, r.tracer)
-	r.connections = connections{
-		connect:      connect,
-		out:          map[int]*channel{},
-		in:           map[int]*channel{},
-		fingerprints: fingerprints{alloc: staging.PoolAllocator(tr, pool)},
-	}
+	r.connections = connections{connect: connect, peers: map[int]*peer{}, alloc: staging.PoolAllocator(tr, pool)}
 	r.devices = devices{
 		r:          r,
 		executors:  map[executorKey]*executor{},
@@ -77,7 +78,8 @@ func New(tr transport.Transport, connect Connector, local *LocalGroup, pool *mem
 		shared = local.SharedMemory
 		nodeConfig := cfg.intranode()
 		nodeConfig.AreaSize = withinHost.outboxCapacity(len(local.Ranks))
-		if spansHosts := len(local.Ranks) < cfg.WorldSize; spansHosts {
+		nodeConfig.HasRemoteRanks = len(local.Ranks) < cfg.WorldSize
+		if nodeConfig.HasRemoteRanks {
 			nodeConfig.AreaSize = cfg.outboxCapacity(len(local.Ranks))
 		}
 		r.node, err = intranode.New(*local, nodeConfig, &r.control)
@@ -86,26 +88,25 @@ func New(tr transport.Transport, connect Connector, local *LocalGroup, pool *mem
 		}
 	}
 	r.deviceCopy = staging.NewBuffer(tr, shared)
-	r.hostCopy = staging.NewBuffer(tr, shared)
+	r.arenaMemory = staging.NewBuffer(tr, shared)
 
-	r.initLoop()
 	r.steps = steps.New(r.node, tr, staging.PoolAllocator(tr, pool), &r.control)
+	r.initQueue(staging.NewBuffer(tr, shared))
 	return r, nil
 }
 
-func (r *Runner) initLoop() {
-	r.loop = loop{
-		tr:          r.tr,
-		control:     &r.control,
-		tracer:      r.tracer,
-		connections: &r.connections,
-		node:        r.node,
-		hostCopy:    r.hostCopy,
-		windowCache: map[*program.Flow]*windows{},
-		variants:    map[variantKey]*program.Program{},
+func (r *Runner) initQueue(outboxMemory *staging.Buffer) {
+	r.queue.shared = shared{
+		tr:           r.tr,
+		control:      &r.control,
+		connections:  &r.connections,
+		node:         r.node,
+		steps:        r.steps,
+		outboxMemory: outboxMemory,
+		variants:     map[variantKey]*program.Program{},
 	}
 	if r.node != nil {
-		r.loop.waiter = newMixedWaiter(r.tr, r.cfg.Host)
+		r.queue.waiter = newMixedWaiter(r.tr, r.cfg.Host)
 	}
 }
 
@@ -124,7 +125,7 @@ func (r *Runner) Selector() Selector {
 	return s
 }
 
-// Run executes j and returns when the result is complete and no request is outstanding. If j has a
+// Run executes j and returns when the result is complete and it has no outstanding request. If j has a
 // DoneEvent, the device may still be writing the result until that event completes. j.Method must come
 // from [Runner.Selector].
 //
@@ -140,6 +141,9 @@ func (r *Runner) Run(ctx context.Context, j *Job) (err error) {
 		return err
 	}
 
+	if r.queue.len > 0 {
+		return r.runStarted(ctx, j)
+	}
 	if j.Method.SegmentSize > 0 {
 		return r.runSegments(ctx, j)
 	}
@@ -156,8 +160,6 @@ func (r *Runner) Run(ctx context.Context, j *Job) (err error) {
 		return r.devices.run(ctx, j)
 	case j.Method.WithinHost: // it needs no connections
 		return r.steps.Run(ctx, j)
-	case j.Method.OnCopy:
-		return r.runOnCopy(ctx, j)
 	default:
 		return r.runProtocol(ctx, j, j.Method.Protocol)
 	}
@@ -170,12 +172,7 @@ var errNoProtocol = errors.New("pipeline: the job has no protocol: its Method is
 func (r *Runner) runProtocol(ctx context.Context, j *Job, p job.Protocol) error {
 	switch p {
 	case job.Steps:
-		if !r.steps.IsConnected(j) {
-			if err := r.Connect(ctx, r.steps.RemotePeers(j)); err != nil {
-				return err
-			}
-		}
-		return r.steps.Run(ctx, j)
+		return r.runSteps(ctx, j)
 	case job.Pipelined:
 		return r.runFlow(ctx, j)
 	default:
@@ -183,25 +180,30 @@ func (r *Runner) runProtocol(ctx context.Context, j *Job, p job.Protocol) error 
 	}
 }
 
-// MaxStarted is the largest number of jobs that [Runner.Start] accepts before they have run.
-const MaxStarted = steps.MaxCalls
-
-// Start lets j make progress while earlier jobs run, and reports whether it does. That requires a small job on
-// host buffers whose peers are connected. It never blocks.
-//
-// The caller must pass all started jobs to Run, in the same order, before any other one. None of them may write
-// memory that another one uses. An error is like one of Run.
-func (r *Runner) Start(j *Job) (started bool, err error) {
-	m := &j.Method
-	runsAsItIs := m.Protocol == job.Steps && !m.OnCopy && m.SegmentSize == 0 && !j.OnDevice
-	if !runsAsItIs || r.devices.pending != nil {
-		return false, nil
+// runStarted completes j, which Start has accepted.
+func (r *Runner) runStarted(ctx context.Context, j *Job) error {
+	if r.queue.at(0).job != j {
+		return errors.New("pipeline: a job runs before one that was started earlier")
 	}
-	return r.steps.Start(j)
+	return r.queue.runOldest(ctx)
 }
 
-// NextIsReady reports whether there is a started job, and Run would complete the first one without waiting.
-func (r *Runner) NextIsReady() bool { return r.steps.NextIsReady() }
+// runSteps runs the sequence of j, whose buffers are on the host.
+func (r *Runner) runSteps(ctx context.Context, j *Job) error {
+	if !r.steps.IsConnected(j) {
+		if err := r.Connect(ctx, r.steps.RemotePeers(j)); err != nil {
+			return err
+		}
+	}
+
+	staged := r.onWire.stage(j)
+	r.onWire.load()
+	if err := r.steps.Run(ctx, staged); err != nil {
+		return err
+	}
+	r.onWire.store()
+	return nil
+}
 
 // runFlow runs a message-passing program on the executor that suits j's buffers.
 func (r *Runner) runFlow(ctx context.Context, j *Job) error {
@@ -212,14 +214,11 @@ func (r *Runner) runFlow(ctx context.Context, j *Job) error {
 		}
 		r.connected = p
 	}
-	if err := r.steps.CheckUnread(j, p.Peers); err != nil {
-		return err
-	}
 
 	if j.OnDevice {
 		return r.devices.runFlow(ctx, j)
 	}
-	return r.loop.run(ctx, j, r.host, &r.cfg)
+	return r.queue.runFlow(ctx, j, r.host, &r.cfg)
 }
 
 // Connect opens connections to the peers that are not connected yet. Each of them must do the same,
@@ -230,14 +229,14 @@ func (r *Runner) Connect(ctx context.Context, peers []int) error {
 		return err
 	}
 	for _, peer := range newPeers {
-		r.steps.AddPeer(peer, r.connections.in[peer].lanes[0])
+		r.steps.AddPeer(peer, r.connections.peers[peer].lanes[0])
 	}
-	if len(newPeers) == 0 || !r.tr.Caps().PinsMemory {
+	if len(newPeers) == 0 || !r.caps.PinsMemory {
 		return nil
 	}
 
 	// Pin the engine's own memory now. The application might exhaust the locked-memory limit later.
-	if err := r.steps.Reserve(reservedBuffers(len(r.connections.in))); err != nil {
+	if err := r.steps.Reserve(reservedBuffers(len(r.connections.peers))); err != nil {
 		return err
 	}
 	return r.reserveScratch(newPeers)
@@ -254,7 +253,7 @@ const maxReservedPeers = 4
 // reserveScratch allocates slots for all connected peers and bounce buffers for the new ones, as far as
 // memory allows. It fails only if there is not a single slot.
 func (r *Runner) reserveScratch(newPeers []int) error {
-	sources := len(r.connections.in)
+	sources := len(r.connections.peers)
 	if r.cfg.WorldSize > program.MaxMeshRanks && sources > maxReservedPeers {
 		// The peers past the limit get no bounce buffers. Those are the last of the new ones.
 		earlierPeers := sources - len(newPeers)
@@ -277,7 +276,7 @@ func (r *Runner) reserveScratch(newPeers []int) error {
 	}
 
 	for _, peer := range newPeers {
-		r.host.reserveBounces(size, r.connections.out[peer], r.connections.in[peer])
+		r.host.reserveBounces(size, endpoint{peer: peer, sending: true}, endpoint{peer: peer})
 	}
 	return nil
 }
@@ -308,20 +307,7 @@ func (r *Runner) PeerGone(rank int, err error) {
 // and revokes local peers' access, so that the caller can reuse its buffers.
 func (r *Runner) Drain() {
 	r.devices.drain()
-
-	// The completions come first, because a region cannot be closed while a request uses it.
-	for {
-		polled, err := r.tr.Poll(r.loop.completions[:])
-		if polled == 0 || err != nil {
-			break
-		}
-	}
-	if r.loop.windows != nil {
-		for _, w := range r.loop.windows {
-			_ = r.loop.deregister(w) // the failure has already been reported
-		}
-	}
-
+	r.queue.drain()
 	if r.node != nil {
 		r.node.Revoke()
 	}
@@ -333,8 +319,9 @@ func (r *Runner) Close() error {
 		r.devices.close(), // first, because pending device work may use the other memory
 		r.host.close(),
 		r.deviceCopy.Close(),
-		r.hostCopy.Close(),
-		r.connections.fingerprints.close(),
+		r.arenaMemory.Close(),
+		r.queue.outboxMemory.Close(),
+		r.connections.close(),
 		r.steps.Close(),
 	}
 	if r.node != nil {

@@ -25,7 +25,7 @@ import (
 var update = flag.Bool("update", false, "rewrite the scenarios in testdata")
 
 // TestScenarios replays the transcripts in testdata, which also document the progress loop. A "run"
-// line starts a collective, "progress RANK" calls that rank's loop.progress once, and the indented
+// line starts a collective, "progress RANK" calls that rank's progressQueue.progress once, and the indented
 // lines are the expected actions.
 func TestScenarios(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
@@ -102,10 +102,8 @@ func newScenario(t *testing.T, description string) *scenario {
 		s.ranks = append(s.ranks, newFakeRank(t, s, sched, rank, count, cfg))
 	}
 
-	// Do what loop.run does before its first call of progress.
 	for _, fr := range s.ranks {
-		require.NoError(t, fr.loop.prepare(fr.job, fr.loop.executor, fr.loop.cfg))
-		require.NoError(t, fr.loop.postFingerprints())
+		fr.begin(t)
 		fr.log.Reset()
 	}
 	return s
@@ -119,7 +117,7 @@ func (s *scenario) progress(rank int) string {
 		return "  already finished\n"
 	}
 
-	_, err := fr.loop.progress()
+	_, err := fr.runner.queue.progress(s.t.Context())
 	require.NoError(s.t, err)
 	fr.loop.advanceWindows() // retire completed windows
 
@@ -166,6 +164,7 @@ type fakeRank struct {
 
 	scenario    *scenario
 	rank        int
+	runner      *Runner
 	loop        *loop
 	job         *Job
 	data        []float32 // both source and result
@@ -197,10 +196,19 @@ func newFakeRank(t *testing.T, s *scenario, sched *schedule.Schedule, rank, coun
 	require.NoError(t, r.Connect(t.Context(), p.Peers))
 
 	r.host.work.Stream = fr // log the reductions
-	fr.loop = &r.loop
-	fr.loop.executor = r.host
-	fr.loop.cfg = &r.cfg
+	fr.runner = r
 	return fr
+}
+
+// begin does what progressQueue.runFlow does before its first call of progress, and posts the fingerprints.
+func (fr *fakeRank) begin(t *testing.T) {
+	r := fr.runner
+	c, err := r.queue.prepareFlow(fr.job, r.host, &r.cfg)
+	require.NoError(t, err)
+	r.queue.push(c)
+
+	fr.loop = &c.loop
+	require.NoError(t, fr.loop.startPosting())
 }
 
 // connect is the rank's Connector.

@@ -1,10 +1,12 @@
 package pipeline
 
 import (
-	"slices"
+	"math"
 
+	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/transport"
 )
 
 // slotCapacity returns the bytes of a pool that scratch slots may use. The rest is for steps and for
@@ -32,7 +34,7 @@ func heldChunks(j *Job, p *program.Program) int {
 // heldSlots returns the number of slots in which so many windows may keep data until it is forwarded.
 func (l *loop) heldSlots(windows int) int { return windows * l.partition.perWindow * l.heldChunks }
 
-// allocScratch provides all the scratch memory that the flow needs.
+// allocScratch provides all the scratch memory that the flow needs, from its executor.
 func (l *loop) allocScratch() error {
 	if err := l.allocSlots(); err != nil {
 		return err
@@ -46,9 +48,6 @@ func (l *loop) allocScratch() error {
 // ranks.
 func (l *loop) allocSlots() error {
 	exec := l.executor
-	l.depth = l.cfg.Depth
-	l.maxWindows = min(windowsInFlight, max(1, l.partition.windows))
-
 	want := l.shrinkToFit(staging.MaxSlots(exec.capacity, l.partition.slotSize))
 	err := exec.resetSlots(l.partition.slotSize, want)
 	if err == nil || want == 0 {
@@ -131,7 +130,7 @@ func (l *loop) allocBounces() error {
 
 	onHost := exec.device == nil
 	size := l.partition.slotSize
-	channels := l.connectedChannels()
+	channels := l.connected
 
 	if !onHost {
 		if err := exec.trimBounces(size, channels); err != nil {
@@ -150,10 +149,9 @@ func (l *loop) allocBounces() error {
 	for _, c := range channels {
 		want := min(l.depth*len(c.active), share)
 		if l.cfg.Coarse { // the buffers are large, and there may be only one message
-			messages := len(c.route) * l.partition.perWindow * l.partition.windows
-			want = min(want, messages)
+			want = min(want, l.maxMessages(c))
 		}
-		c.bounces = exec.bouncesOf(c)
+		c.bounces = exec.bouncesOf(c.endpoint)
 		err := c.bounces.Reset(size, want)
 
 		// The host accepts fewer than it wants. It even accepts none if the slots are registered,
@@ -175,8 +173,56 @@ func (l *loop) postsUnregisteredBuffers() bool {
 	return staging.IsUnregistered(l.job.Source.Region) || staging.IsUnregistered(l.job.Result.Region)
 }
 
-// connectedChannels returns the flow's channels that use the transport.
-func (l *loop) connectedChannels() []*channel {
-	all := slices.Concat(l.sends, l.recvs)
-	return slices.DeleteFunc(all, func(c *channel) bool { return c.local != nil })
+// demand returns what the prepared flow needs in order to overlap with other jobs.
+func (l *loop) demand() (d job.Demand) {
+	var traffic job.Traffic
+	for _, c := range l.connected {
+		if c.sending {
+			traffic.Add(l.routeBytes(c), 0)
+		} else {
+			traffic.Add(0, l.routeBytes(c))
+		}
+
+		// All sub-chunks in flight may be on one slow lane, behind the fingerprint.
+		d.Requests = max(d.Requests, l.maxInFlight(c)+1)
+		d.Scratch += len(c.active)*job.FingerprintSize + staging.SlotBytes(l.exactSlotSize(), l.exactBounces(c))
+	}
+
+	d.Traffic = traffic.Busiest(l.program)
+	d.Scratch += staging.SlotBytes(l.exactSlotSize(), l.exactSlots())
+	if l.program.Mixed() {
+		d.Scratch += l.outboxLayout().size()
+	}
+	return d
 }
+
+// carveScratch replaces allocScratch for a flow that starts ahead of its turn. memory has the size that demand has
+// returned, and local ranks can map it through shared.
+func (l *loop) carveScratch(memory *staging.Span, shared transport.MemoryRegion) {
+	for _, c := range l.connected {
+		c.fingerprints = memory.Cut(len(c.active) * job.FingerprintSize)
+		c.bounces = &c.ownBounces
+		c.bounces.Carve(memory, l.exactSlotSize(), l.exactBounces(c))
+	}
+
+	l.executor.slots.Carve(memory, l.exactSlotSize(), l.exactSlots())
+	l.reserveConversionSlots()
+	l.carvedOutbox = job.Buffer{Region: memory.Region, Shared: shared, Off: memory.Off}
+}
+
+// exactSlotSize returns the size in bytes of the flow's longest sub-chunk.
+func (l *loop) exactSlotSize() int { return min(l.partition.subChunkSize, l.job.OnWire().MaxChunkLen) }
+
+// exactSlots returns the number of slots that the flow can use at its full depth.
+func (l *loop) exactSlots() int { return l.shrinkToFit(math.MaxInt) }
+
+// exactBounces returns the number of bounce buffers that c can use if the slots are registered.
+func (l *loop) exactBounces(c *channel) int {
+	if !l.postsUnregisteredBuffers() {
+		return 0
+	}
+	return l.maxInFlight(c)
+}
+
+// maxInFlight returns a bound on the sub-chunks that the connected channel c has in flight.
+func (l *loop) maxInFlight(c *channel) int { return min(l.depth*len(c.active), l.maxMessages(c)) }

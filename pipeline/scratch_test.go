@@ -57,7 +57,9 @@ func TestScratchSuffices(t *testing.T) {
 				partition:  newPartition(&layout, subChunkSize(&layout, cfg.SubChunk)),
 				recvs:      slices.Repeat([]*channel{{}}, len(p.Flow.In)),
 				heldChunks: p.Flow.PeakSlots,
+				depth:      cfg.Depth,
 			}
+			l.maxWindows = min(windowsInFlight, l.partition.windows)
 
 			assert.NoError(t, l.allocScratch())
 			assert.LessOrEqual(t, pool.Stats().Mapped, test.maxMapped)
@@ -142,17 +144,14 @@ func slotBytes(t *testing.T, cfg *Config, j *Job, memory mem.Memory) (total int)
 		return staging.Block{Region: &fakeRegion{memory.Slice(0, bytes)}}, nil
 	}
 
-	channels := map[int]*channel{}
-	for _, peer := range j.Program.Peers {
-		channels[peer] = &channel{}
+	peers := map[int]*peer{}
+	for _, rank := range j.Program.Peers {
+		peers[rank] = &peer{}
 	}
-	l := loop{
-		connections: &connections{out: channels, in: channels},
-		windowCache: map[*program.Flow]*windows{},
-		variants:    map[variantKey]*program.Program{},
-	}
+	l := loop{shared: &shared{connections: &connections{peers: peers}, variants: map[variantKey]*program.Program{}}}
 
 	j.Prepare()
 	require.NoError(t, l.prepare(j, exec, cfg))
+	require.NoError(t, l.allocScratch())
 	return total
 }

@@ -1,10 +1,6 @@
 package pipeline
 
-import (
-	"context"
-
-	"github.com/ringo-ccl/ringo/reduce"
-)
+import "context"
 
 // maxDeviceCopy limits the size in bytes of the host copy of device buffers in collectives without blocks. A
 // larger job is split into segments, which run one after another as collectives of their own.
@@ -51,22 +47,5 @@ func (r *Runner) runSegments(ctx context.Context, j *Job) error {
 		}
 		segment.ClearBuffers() // j caches its segments
 	}
-	return nil
-}
-
-// runOnCopy runs a small reduction on a copy of its input in the wire datatype.
-func (r *Runner) runOnCopy(ctx context.Context, j *Job) error {
-	staged, err := r.hostCopy.Stage(j.Wire.Job, nil)
-	if err != nil {
-		return err
-	}
-	staged.Inherit(j)
-
-	wire := j.Wire
-	reduce.Convert(staged.Source.Bytes(0, staged.SourceLen), wire.To, j.Source.Bytes(0, j.SourceLen), wire.From, wire.Prescale)
-	if err := r.runProtocol(ctx, staged, j.Method.Protocol); err != nil {
-		return err
-	}
-	reduce.Convert(j.Result.Bytes(0, j.ResultLen), wire.From, staged.Result.Bytes(0, staged.ResultLen), wire.To, 1)
 	return nil
 }

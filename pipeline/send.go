@@ -18,7 +18,9 @@ import (
 // run has failed.
 func (l *loop) sendSubChunk(c *channel, s subChunk, size int) (ok bool) {
 	from := s.op.From[0]
-	req := transport.Request{Len: size, Seq: l.job.Seq, Tag: l.tagOf(s), ID: s.id(subChunkDone)}
+	req := l.place.Request(l.job, s.id(subChunkDone))
+	req.Len = size
+	req.Tag = l.tagOf(s)
 	req.Region, req.Off = l.locate(s, from)
 
 	// Each of these steps may point req at other memory.
@@ -44,7 +46,7 @@ func (l *loop) sendSubChunk(c *channel, s subChunk, size int) (ok bool) {
 		l.failUnlessQueueFull(err)
 		return false
 	}
-	l.tracer.BeginPeer(observe.Sending, req.ID, c.peer, size)
+	l.place.Tracer.BeginPeer(observe.Sending, req.ID, c.peer, size)
 	return true
 }
 
@@ -90,7 +92,7 @@ func (l *loop) postDeferred(c *channel) (posted int) {
 			l.failUnlessQueueFull(err)
 			break
 		}
-		l.tracer.BeginPeer(observe.Sending, oldest.req.ID, c.peer, oldest.req.Len)
+		l.place.Tracer.BeginPeer(observe.Sending, oldest.req.ID, c.peer, oldest.req.Len)
 
 		c.deferred = append(c.deferred[:0], c.deferred[1:]...)
 		posted++
@@ -100,7 +102,7 @@ func (l *loop) postDeferred(c *channel) (posted int) {
 
 // completeSend finishes s when the transport no longer needs its memory.
 func (l *loop) completeSend(s subChunk, done *transport.Completion) {
-	l.tracer.End(observe.Sending, done.ID)
+	l.place.Tracer.End(observe.Sending, done.ID)
 
 	c := l.sends[s.op.Route]
 	c.inFlight--

@@ -56,8 +56,7 @@ func testSendOrder(t *testing.T, forceCopy func(*fakeRank)) {
 	}
 	for _, fr := range s.ranks {
 		forceCopy(fr)
-		require.NoError(t, fr.loop.prepare(fr.job, fr.loop.executor, fr.loop.cfg))
-		require.NoError(t, fr.loop.postFingerprints())
+		fr.begin(t)
 	}
 	settle := func() {
 		for turn := range 20 * ranks { // more than the whole collective takes

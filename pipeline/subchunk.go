@@ -83,10 +83,10 @@ func (s subChunk) id(kind requestKind) uint64 {
 // leads to the sub-chunk without a lookup:
 //
 //	63            32        23     16 15       8 7      0
-//	|     index     | unused | window | position |  kind  |
+//	|     index     | place  | window | position |  kind  |
 //
-// The index is that of an operation or of a fingerprint buffer. The window is the window's number
-// modulo windowsInFlight.
+// The index is that of an operation or, for a fingerprint, of a route. The window is the window's number
+// modulo windowsInFlight. job.Place adds the place to the requests of the transport.
 type requestID uint64
 
 const (
@@ -117,7 +117,7 @@ func (l *loop) subChunkAt(w *window, opIndex int32, position int) subChunk {
 
 // subChunkOf returns the sub-chunk that id identifies.
 func (l *loop) subChunkOf(id requestID) subChunk {
-	return l.subChunkAt(l.windows[id.window()], id.index(), id.position())
+	return l.subChunkAt(l.windows.at(id.window()), id.index(), id.position())
 }
 
 // chunkOf returns the plan's number for the chunk of op.

@@ -2,13 +2,14 @@ package pipeline
 
 import (
 	"context"
+	"runtime"
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A mixedWaiter holds what a flow with local routes needs to wait for the transport and for the local
+// A mixedWaiter holds what a rank with local peers needs to wait for the transport and for the local
 // ranks at once. The transport's own spinning would not notice the local ranks, so the loop does the
 // spinning if the transport can sleep without it.
 type mixedWaiter struct {
@@ -48,33 +49,88 @@ func newMixedWaiter(tr transport.Transport, host transport.Host) mixedWaiter {
 	return w
 }
 
-// wait blocks until the flow may be able to progress.
-func (l *loop) wait(ctx context.Context) error {
-	if l.program.Mixed() {
-		return l.waitMixed(ctx)
+// wait blocks until a call may be able to progress. It follows a call of progress that found nothing to do.
+func (q *progressQueue) wait(ctx context.Context) error {
+	if err := q.control.Err(ctx); err != nil {
+		return err
 	}
-	return l.block(ctx, l.tr.Wait)
+
+	c := q.at(0)
+	condition, needsLocalRank := c.condition()
+	awaitsHeaderAlone := c.isFlow && q.len == 1 // it has posted nothing yet
+	switch {
+	case c.isFlow && c.loop.executor.busy():
+		// Work that completes on a device does not wake the transport, so keep polling.
+		runtime.Gosched()
+		return nil
+	case q.node == nil:
+		return q.block(ctx, q.tr.Wait)
+	case needsLocalRank && (awaitsHeaderAlone || !q.node.HasRemoteRanks):
+		return q.node.Wait(ctx, condition)
+	default:
+		return q.waitMixed(ctx)
+	}
 }
 
-// waitMixed is wait for a flow with local routes.
-func (l *loop) waitMixed(ctx context.Context) error {
-	events, err := l.spin()
+// waitMixed waits for the transport and for the local ranks.
+func (q *progressQueue) waitMixed(ctx context.Context) error {
+	events, err := q.spin(ctx)
 	if events > 0 || err != nil {
 		return err
 	}
 
 	// Ask for the local peers' wakeups first, and then look once more. In the other order, a message
 	// published in between would wake nobody.
-	l.node.SharedMemory.OnPeerWake(l.waiter.wake)
-	defer l.node.SharedMemory.OnPeerWake(nil)
-	events, err = l.progress()
+	q.node.SharedMemory.OnPeerWake(q.waiter.wake)
+	defer q.node.SharedMemory.OnPeerWake(nil)
+	events, err = q.progress(ctx)
 	if events > 0 || err != nil {
 		return err
 	}
-	if err := l.checkLocalPeers(); err != nil {
+
+	c := q.at(0)
+	if condition, ok := c.condition(); ok {
+		err = q.node.Check(condition)
+	} else if c.isFlow && c.loop.posting {
+		err = c.loop.checkLocalPeers()
+	}
+	if err != nil {
 		return err
 	}
-	return l.block(ctx, l.waiter.sleep)
+	return q.block(ctx, q.waiter.sleep)
+}
+
+// spin calls progress until it finds an event, for a bounded time.
+func (q *progressQueue) spin(ctx context.Context) (events int, err error) {
+	spinner := &q.waiter.spinner
+	spinner.MaxSpin = transport.SpinDuration
+	if q.at(0).job.MaxChunkLen >= minHierarchicalSubChunk {
+		spinner.MaxSpin = q.waiter.bulkSpin
+	}
+
+	worthwhile := spinner.Begin()
+	defer spinner.End()
+	if !worthwhile || !q.waiter.spins {
+		return 0, nil
+	}
+
+	for {
+		again := spinner.Yield()
+		events, err = q.progress(ctx)
+		spinner.ExcludeWork()
+		if !again || events > 0 || err != nil {
+			return events, err
+		}
+	}
+}
+
+// block publishes the rank that the oldest call is waiting for, and calls sleep.
+func (q *progressQueue) block(ctx context.Context, sleep func(context.Context) error) error {
+	q.control.Log.SetWaitingFor(q.at(0).blockedOn())
+	if err := sleep(ctx); err != nil {
+		return q.control.CauseOr(ctx, err)
+	}
+	return nil
 }
 
 // checkLocalPeers returns an error if the flow needs a local rank that is gone; see [Runner.PeerGone]. It reads
@@ -102,39 +158,6 @@ func (l *loop) awaitsLocalMessage(c *channel) bool {
 	return expected
 }
 
-// spin calls progress until it finds an event, for a bounded time.
-func (l *loop) spin() (events int, err error) {
-	spinner := &l.waiter.spinner
-	spinner.MaxSpin = transport.SpinDuration
-	if l.job.MaxChunkLen >= minHierarchicalSubChunk {
-		spinner.MaxSpin = l.waiter.bulkSpin
-	}
-
-	worthwhile := spinner.Begin()
-	defer spinner.End()
-	if !worthwhile || !l.waiter.spins {
-		return 0, nil
-	}
-
-	for {
-		again := spinner.Yield()
-		events, err = l.progress()
-		spinner.ExcludeWork()
-		if !again || events > 0 || err != nil {
-			return events, err
-		}
-	}
-}
-
-// block publishes the rank that the flow is waiting for, and calls sleep.
-func (l *loop) block(ctx context.Context, sleep func(context.Context) error) error {
-	l.control.Log.SetWaitingFor(l.blockedOn())
-	if err := sleep(ctx); err != nil {
-		return l.control.CauseOr(ctx, err)
-	}
-	return nil
-}
-
 // blockedOn returns the rank that the flow is most likely waiting for, or -1. That is the source of the
 // earliest outstanding receive, or else a rank with an outstanding fingerprint or send, or else a local rank.
 func (l *loop) blockedOn() int {
@@ -154,8 +177,10 @@ func (l *loop) blockedOn() int {
 	}
 
 	// A connection without data still carries a fingerprint.
-	if peer := l.connections.fingerprints.pendingPeer(); peer >= 0 {
-		return peer
+	for _, c := range l.connected {
+		if c.pendingFingerprints > 0 {
+			return c.peer
+		}
 	}
 
 	for _, c := range l.sends {

@@ -1,6 +1,8 @@
 package pipeline
 
 import (
+	"slices"
+
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
@@ -38,15 +40,17 @@ const allPositions = 1<<subChunksPerWindow - 1
 // regionsPerChunk allows for a source and a result in different memory.
 const regionsPerChunk = 2
 
-func newWindow(p *program.Program) *window {
+// resize makes room in w, which has no registrations, for the flow of p.
+func (w *window) resize(p *program.Program) {
 	ops := len(p.Flow.Ops)
-	return &window{
-		done:    make([]uint8, ops),
-		slots:   make([]int16, ops*subChunksPerWindow),
-		bounces: make([]int16, ops*subChunksPerWindow),
-		regions: make([]transport.MemoryRegion, regionsPerChunk*len(p.Chunks)),
-	}
+	w.done = resized(w.done, ops)
+	w.slots = resized(w.slots, ops*subChunksPerWindow)
+	w.bounces = resized(w.bounces, ops*subChunksPerWindow)
+	w.regions = resized(w.regions, regionsPerChunk*len(p.Chunks))
 }
+
+// resized returns a slice of length n. It reuses the memory of s if possible, without clearing it.
+func resized[E any](s []E, n int) []E { return slices.Grow(s[:0], n)[:n] }
 
 // entryOf returns the index of a sub-chunk in window.slots and window.bounces.
 func entryOf(opIndex int32, position int) int { return int(opIndex)*subChunksPerWindow + position }
@@ -54,6 +58,7 @@ func entryOf(opIndex int32, position int) int { return int(opIndex)*subChunksPer
 // reset initializes w as the window with the given number. Empty sub-chunks, which lie past the end of
 // their chunk, start out done.
 func (w *window) reset(p *program.Program, part *partition, number int) {
+	w.resize(p)
 	w.number = number
 	w.pending = 0
 	w.asyncCopies = 0
@@ -88,24 +93,10 @@ func (w *window) regionOf(chunk int32, part mem.Memory) *transport.MemoryRegion 
 }
 
 // windows holds the windows in flight.
-type windows [windowsInFlight]*window
+type windows [windowsInFlight]window
 
 // at returns the struct that the window with the given number uses.
-func (ws *windows) at(number int) *window { return ws[number%windowsInFlight] }
-
-// windowsOf returns the windows for p's flow, which it allocates on first use.
-func (l *loop) windowsOf(p *program.Program) *windows {
-	if ws := l.windowCache[p.Flow]; ws != nil {
-		return ws
-	}
-
-	ws := new(windows)
-	for i := range ws {
-		ws[i] = newWindow(p)
-	}
-	l.windowCache[p.Flow] = ws
-	return ws
-}
+func (ws *windows) at(number int) *window { return &ws[number%windowsInFlight] }
 
 // advanceWindows retires complete windows in order and starts new ones. It returns the number of
 // windows retired or started.

@@ -38,7 +38,7 @@ func (d *devices) runWithinHost(ctx context.Context, j *Job) (done bool, err err
 	flow.OnDevice = true
 	defer flow.ClearBuffers()
 
-	done, err = d.r.loop.runOnDevices(ctx, flow, exec, &d.withinHost)
+	done, err = d.r.queue.runOnDevices(ctx, flow, exec, &d.withinHost)
 	if errors.Is(err, errNoDeviceMemory) {
 		d.logFallback(exec, err)
 		return false, nil

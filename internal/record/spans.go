@@ -1,6 +1,7 @@
 package record
 
 import (
+	"cmp"
 	"slices"
 	"sync"
 
@@ -33,6 +34,16 @@ type Tracer struct {
 
 	mu       sync.Mutex // guards messages
 	messages ring[observe.Span]
+	parent   *Tracer // keeps the messages instead, if not nil
+}
+
+// TraceAhead makes t record the spans of a collective that starts before its turn, as l.Tracer would. seq holds the
+// low bits of its sequence number.
+func (l *Log) TraceAhead(t *Tracer, seq uint32) {
+	latest := l.Tracer.seq
+	t.seq = latest + uint64(seq-uint32(latest))
+	t.Subscriber = l.Tracer.Subscriber
+	t.parent = &l.Tracer
 }
 
 // An openSpan is a span that has not ended. Its id is unique within its stage.
@@ -124,9 +135,10 @@ func (t *Tracer) end(s observe.Stage, id uint64) {
 
 	isLargeMessage := span.Peer >= 0 && span.Bytes >= MinTimed
 	if isLargeMessage {
-		t.mu.Lock()
-		*t.messages.next() = span
-		t.mu.Unlock()
+		keeper := cmp.Or(t.parent, t)
+		keeper.mu.Lock()
+		*keeper.messages.next() = span
+		keeper.mu.Unlock()
 	}
 	if t.Subscriber != nil {
 		t.Subscriber(span)

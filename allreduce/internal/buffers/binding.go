@@ -2,6 +2,7 @@ package buffers
 
 import (
 	"errors"
+	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
@@ -23,6 +24,7 @@ type operand struct {
 	registration *Registration          // whose region the job uses, or nil
 	temporary    transport.MemoryRegion // registered for this binding only, or nil
 	unregistered staging.Unregistered
+	exposed      bool // it counts in the exposures of the view's slab
 }
 
 // release drops the references to the caller's memory.
@@ -31,6 +33,20 @@ func (o *operand) release() {
 		_ = o.temporary.Close() // fails only after the transport has reported an error
 	}
 	*o = operand{}
+}
+
+// unexpose undoes Manager.expose.
+func (o *operand) unexpose() {
+	if !o.exposed {
+		return
+	}
+	o.exposed = false
+
+	slab := o.view.slab
+	slab.exposures--
+	if slab.exposures == 0 {
+		slab.exposedBy.Store(nil)
+	}
 }
 
 // entry returns the entry that o refers to, or nil.
@@ -63,14 +79,8 @@ type Binding struct {
 	hasEntry bool
 	// exposable is set if local ranks may access the buffers directly; see Manager.Begin.
 	exposable bool
-}
-
-// uses reports whether b, which may be nil, refers to e.
-func (b *Binding) uses(e *entry) bool { return b != nil && (b.src.entry() == e || b.dst.entry() == e) }
-
-// overlaps reports whether a buffer of b, which may be nil, overlaps buf.
-func (b *Binding) overlaps(buf mem.Memory) bool {
-	return b != nil && (mem.Overlap(b.src.memory, buf) || mem.Overlap(b.dst.memory, buf))
+	// place is its element of Manager.running, or nil.
+	place *atomic.Pointer[Binding]
 }
 
 // Temporary reports whether b holds registrations that must be released after one run.
@@ -229,7 +239,7 @@ func (m *Manager) current(b *Binding) bool {
 // Begin prepares b for one run: it keeps the registrations of b open, and exposes its heap buffers to
 // the local ranks. It fails only if another goroutine has freed or deregistered memory since Valid or
 // Bind, and b cannot be bound again. Either way, the caller calls End after the run and after any
-// cleanup that a failure requires.
+// cleanup that a failure requires. Up to job.MaxInFlight bindings may be running. For one of those, Begin does nothing.
 func (m *Manager) Begin(b *Binding) error {
 	if b.hasEntry || b.exposable {
 		return m.begin(b)
@@ -239,8 +249,12 @@ func (m *Manager) Begin(b *Binding) error {
 
 // begin is the slow path of Begin, which must stay small enough to be inlined.
 func (m *Manager) begin(b *Binding) error {
+	if b.place != nil {
+		return nil
+	}
+
 	if b.hasEntry {
-		m.running.Store(b)
+		m.running.add(b)
 		if !m.current(b) {
 			if err := m.rebind(b); err != nil {
 				return err
@@ -267,7 +281,7 @@ func (m *Manager) rebind(b *Binding) error {
 		return err
 	}
 	if b.hasEntry {
-		m.running.Store(b)
+		m.running.add(b)
 	}
 	return nil
 }
@@ -279,8 +293,8 @@ func (m *Manager) rebind(b *Binding) error {
 // which would corrupt another group's collective on a neighboring buffer.
 func (m *Manager) exposeBuffers(b *Binding) {
 	j := b.job
-	m.expose(b.src.view, &j.Source)
-	m.expose(b.dst.view, &j.Result)
+	m.expose(&b.src, &j.Source)
+	m.expose(&b.dst, &j.Result)
 	if j.Method.WithinHost && m.cfg.Local.MayUseCMA(j.Layout.Collective.Reduces()) {
 		j.Source.InHugePages = m.hugePages.record(b.src.unregistered.M)
 		if !sameRange(b.dst.memory, b.src.memory) {
@@ -290,43 +304,44 @@ func (m *Manager) exposeBuffers(b *Binding) {
 }
 
 // expose lets the local ranks access b if it is part of the heap and no other group has its slab.
-func (m *Manager) expose(v *view, b *job.Buffer) {
+func (m *Manager) expose(o *operand, b *job.Buffer) {
+	v := o.view
 	if v == nil {
 		return
 	}
 	b.Shared = nil
 
-	// m already has the slab if it also contains the other buffer of this run.
+	// m already has the slab if it also contains another buffer that is running.
 	exposedBy := &v.slab.exposedBy
-	acquired := exposedBy.Load() == m
-	if !acquired {
-		acquired = exposedBy.CompareAndSwap(nil, m)
+	if exposedBy.Load() != m && !exposedBy.CompareAndSwap(nil, m) {
+		return
 	}
+	o.exposed = true
+	v.slab.exposures++
+
 	// Check only now. Until m had the slab, a failure in another group could revoke it.
-	if acquired && !v.stale() {
+	if !v.stale() {
 		b.Shared = v.shared
 	}
 }
 
-// End undoes Begin.
+// End undoes Begin. It does nothing if b is not running.
 func (m *Manager) End(b *Binding) {
-	if b.hasEntry { // otherwise it has no view to expose either
+	if b.place != nil { // otherwise it has no view to expose either
 		m.end(b)
 	}
 }
 
 // end is the slow path of End, which must stay small enough to be inlined.
 func (m *Manager) end(b *Binding) {
-	if b.exposable {
-		m.unexpose(b.src.view)
-		m.unexpose(b.dst.view)
-	}
+	b.src.unexpose()
+	b.dst.unexpose()
 	m.leave(b)
 }
 
-// leave clears m.running, and deregisters what was kept only for b.
+// leave removes b from m.running, and deregisters what was kept only for b.
 func (m *Manager) leave(b *Binding) {
-	m.running.Store(nil)
+	m.running.remove(b)
 	if b.epoch == m.epoch.Load() {
 		return
 	}
@@ -337,12 +352,6 @@ func (m *Manager) leave(b *Binding) {
 	m.logDeferred(m.sweep())
 	m.logDeferred(m.collect(b.src.registration))
 	m.logDeferred(m.collect(b.dst.registration))
-}
-
-func (m *Manager) unexpose(v *view) {
-	if v != nil && v.slab.exposedBy.Load() == m {
-		v.slab.exposedBy.Store(nil)
-	}
 }
 
 // CheckBinding returns an error if the pages of b were replaced while the NIC could access them.

@@ -61,6 +61,8 @@ type slab struct {
 	retired atomic.Bool
 	// exposedBy is the Manager whose peers may currently access the slab; see Manager.Begin.
 	exposedBy atomic.Pointer[Manager]
+	// exposures counts the operands for which that Manager has the slab. No other accesses it.
+	exposures int
 
 	// These fields are guarded by Heap.mu.
 	free    []extent    // sorted and coalesced

@@ -49,9 +49,9 @@ type Manager struct {
 	// oneTransport is set if the message transport also provides the shared memory.
 	oneTransport bool
 
-	epoch     atomic.Uint64           // incremented under mu whenever cached bindings become invalid
-	running   atomic.Pointer[Binding] // between Begin and End, if it uses an entry
-	hugePages hugePageCandidates      // accessed only by Begin
+	epoch     atomic.Uint64 // incremented under mu whenever cached bindings become invalid
+	running   runningSet
+	hugePages hugePageCandidates // accessed only by Begin
 
 	// allocMu serializes Alloc, which maps and clears memory without holding mu. It precedes mu.
 	allocMu sync.Mutex
@@ -107,11 +107,11 @@ func NewManager(cfg Config) *Manager {
 	return m
 }
 
-// invalidate makes all bindings invalid, and returns the one that is running, or nil. That one does not
-// change, and no other starts, until the caller releases m.mu.
-func (m *Manager) invalidate() (running *Binding) {
+// invalidate makes all bindings invalid, and returns those that are running. They do not change, and no
+// other starts, until the caller releases m.mu.
+func (m *Manager) invalidate() *runningSet {
 	m.epoch.Add(1)
-	return m.running.Load()
+	return &m.running
 }
 
 // Close closes all registrations and leases. Allocated buffers stay valid. No operation may be running.

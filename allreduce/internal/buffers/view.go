@@ -135,7 +135,7 @@ func (m *Manager) Free(buf mem.Memory) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	if running := m.invalidate(); running.overlaps(buf) {
+	if running := m.invalidate().overlapping(buf); running != nil {
 		return errInUse(running.job.Layout.Collective.String())
 	}
 	if err := m.cfg.Heap.Free(buf); err != nil {

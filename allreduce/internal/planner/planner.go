@@ -243,7 +243,7 @@ func (p *Planner) newTemplate(c *Call, key *templateKey) (*template, error) {
 	}
 
 	if c.Collective.Reduces() {
-		t.userOp = !slices.Contains(reduce.Ops(), c.Op.Base())
+		t.userOp = IsUserOp(c.Op)
 		if err := t.setReducer(c.Op, c.Type); err != nil {
 			return nil, c.invalidf("%w", err)
 		}
@@ -350,3 +350,8 @@ func (p *Planner) program(key programKey) (*program.Program, error) {
 	p.programs[key] = compiled
 	return compiled, nil
 }
+
+var builtInOps = reduce.Ops()
+
+// IsUserOp reports whether op calls a function of the user.
+func IsUserOp(op reduce.Op) bool { return op.Valid() && !slices.Contains(builtInOps, op.Base()) }

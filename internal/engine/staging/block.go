@@ -26,6 +26,9 @@ type Block struct {
 	Free   func() error // if non-nil, called after Region is closed
 }
 
+// Span returns all of a block in host memory.
+func (b *Block) Span() Span { return Span{Region: b.Region, Bytes: b.Bytes()} }
+
 // Bytes returns the contents of a block in host memory.
 func (b *Block) Bytes() []byte { return b.Region.Memory().Bytes() }
 

@@ -66,6 +66,21 @@ func (s *Slots) Reset(size, want int) error {
 	return allocErr
 }
 
+// SlotBytes returns the number of bytes that [Slots.Carve] takes for count slots of size bytes.
+func SlotBytes(size, count int) int { return count * slotSize(size) }
+
+// Carve is like Reset, but cuts count slots from memory. s must have no blocks of its own.
+func (s *Slots) Carve(memory *Span, size, count int) {
+	s.size = slotSize(size)
+	s.all = s.all[:0]
+	s.free = s.free[:0]
+	for i := range min(count, maxSlotCount) {
+		slot := memory.Cut(s.size)
+		s.all = append(s.all, location{slot.Region, slot.Off})
+		s.free = append(s.free, int16(i))
+	}
+}
+
 // grow allocates blocks until they can hold want slots of size bytes.
 func (s *Slots) grow(size, want int) error {
 	have := 0

@@ -20,13 +20,11 @@ type Sequence struct {
 	Steps []Step
 	// Copies lists the chunks that move unchanged from the source to the result. No step depends on that.
 	Copies []int32
-	// Receives lists the messages of the steps' operands. NumMessages also counts the sends.
-	Receives    []*Message
-	NumMessages int
+	// Sends and Receives list the messages of the steps. Those of one peer are in order. NumMessages counts both.
+	Sends, Receives []*Message
+	NumMessages     int
 	// Peers lists the other ends of all messages, in ascending order.
 	Peers []int
-	// Sends is the number of send steps.
-	Sends int
 	// Slots is the number of slots. The N of a slot's Location is less than that.
 	Slots int
 	// MaxLag is the largest Lag of any step.
@@ -53,9 +51,6 @@ type Step struct {
 	// Overwritten marks a Send from the source whose data a later step may overwrite, if the call is in
 	// place, before the receivers have read it.
 	Overwritten bool
-
-	// Uses is the set of the links that the step uses. Later also has those of all later steps.
-	Uses, Later Links
 }
 
 // An Operand is the rank's own memory, or a message if In is Incoming.
@@ -69,6 +64,7 @@ type Message struct {
 	// ID numbers the messages of a sequence from 0.
 	ID    int
 	Peer  int
+	Link  int   // index of Peer in Sequence.Peers
 	Chunk int32 // index in Program.Chunks
 	// Lane is 1 for the finished result of a reduction, and otherwise 0. Messages arrive in the order of their
 	// lane. The two kinds have different lags, so they could not share one.
@@ -84,13 +80,6 @@ type Message struct {
 
 // Lanes is the number of values of Message.Lane.
 const Lanes = 2
-
-// Links is a set of peers to send to and to receive from. Some peers share a bit, so sets may intersect
-// although they have nothing in common.
-type Links uint64
-
-func linkTo(peer int) Links   { return 1 << (peer % 32) }
-func linkFrom(peer int) Links { return linkTo(peer) << 32 }
 
 // MaxLocalRanks is the largest number of ranks that share memory with each other.
 const MaxLocalRanks = 64
@@ -387,33 +376,26 @@ func (b *sequencer) finish() *Sequence {
 	receivedFrom := map[int]bool{}
 	for i := range b.Steps {
 		s := &b.Steps[i]
-		if s.Kind == Send {
-			b.Sends++
-		}
+		b.Sends = append(b.Sends, s.Messages...)
 		for _, m := range s.Messages {
 			m.Chunk = s.Chunk
 			m.First = !sentTo[m.Peer]
 			sentTo[m.Peer] = true
-			s.Uses |= linkTo(m.Peer)
 		}
 		for _, from := range s.From {
 			if m := from.Message; m != nil {
 				m.Chunk = s.Chunk
 				m.First = !receivedFrom[m.Peer]
 				receivedFrom[m.Peer] = true
-				s.Uses |= linkFrom(m.Peer)
 			}
 		}
-	}
-
-	var later Links
-	for i := len(b.Steps) - 1; i >= 0; i-- {
-		later |= b.Steps[i].Uses
-		b.Steps[i].Later = later
 	}
 
 	b.Peers = slices.AppendSeq(slices.Collect(maps.Keys(sentTo)), maps.Keys(receivedFrom))
 	slices.Sort(b.Peers)
 	b.Peers = slices.Compact(b.Peers)
+	for _, m := range slices.Concat(b.Sends, b.Receives) {
+		m.Link, _ = slices.BinarySearch(b.Peers, m.Peer)
+	}
 	return new(b.Sequence)
 }

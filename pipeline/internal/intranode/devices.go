@@ -76,6 +76,9 @@ type deviceHeader struct {
 	area mem.Memory // mapped
 }
 
+// deviceHeaderSize is the size in bytes of an encoded deviceHeader.
+const deviceHeaderSize = wordSize + 3*(4*wordSize+reduce.MaxHandleSize)
+
 // A descriptor locates a range of bytes in an export.
 type descriptor struct {
 	export      ipc.Export
@@ -111,10 +114,11 @@ const (
 	mappedBuffers
 )
 
-// BeginOnDevices is like Begin, but only for the memory of d, which must hold j's buffers and support its
+// BeginOnDevices replaces Begin and Map for the memory of d, which must hold j's buffers and support its
 // operator. If it returns false and no error, it does so on all local ranks that call it, and they must
 // start j again in host memory.
-func (n *Node) BeginOnDevices(ctx context.Context, j *job.Job, d Device) (ok bool, err error) {
+func (f *Flow) BeginOnDevices(ctx context.Context, j *job.Job, d Device) (ok bool, err error) {
+	n := f.n
 	if n.DisablePeerAccess {
 		return false, nil
 	}
@@ -126,21 +130,21 @@ func (n *Node) BeginOnDevices(ctx context.Context, j *job.Job, d Device) (ok boo
 		return false, err
 	}
 
-	n.enterFlow(j)
-	if err := n.exchangeDescriptors(ctx, d, own); err != nil {
+	f.enter(j)
+	if err := f.exchangeDescriptors(ctx, d, own); err != nil {
 		return false, err
 	}
-	ok, err = n.mapPeers(ctx, d, own)
+	ok, err = f.mapPeers(ctx, d, own)
 	if err != nil {
 		return false, err
 	}
 	if !ok {
-		n.leaveFlow()
+		f.leave()
 		return false, nil
 	}
 
 	n.devices.operations++
-	n.flow.onDevices = true
+	f.onDevices = true
 	return true, nil
 }
 
@@ -171,38 +175,46 @@ func (n *Node) announce(ctx context.Context) (all bool, err error) {
 }
 
 // exchangeDescriptors sends this rank's header and decodes those of all ranks.
-func (n *Node) exchangeDescriptors(ctx context.Context, d Device, own *ipc.Area) error {
-	h := n.describeBuffers(d)
+func (f *Flow) exchangeDescriptors(ctx context.Context, d Device, own *ipc.Area) error {
+	h := f.describeBuffers(d)
 	h.areaDescriptor = descriptor{export: own.Export}
 
 	var exported uint64
 	if h.exported {
 		exported = 1
 	}
-	encoded := appendWords(n.startHeader(), exported)
+	encoded := appendWords(f.startHeader(), exported)
 	encoded = h.areaDescriptor.appendTo(encoded)
 	encoded = h.source.appendTo(encoded)
 	encoded = h.result.appendTo(encoded)
+	f.publishHeader(encoded)
 
-	return n.exchangeHeaders(ctx, encoded, func(m *member, rest *decoder) error {
-		owner := n.memberOf(m.rank).localRank
-		h := &m.header.devices
+	if err := f.AwaitPeers(ctx); err != nil {
+		return err
+	}
+	if err := f.readHeaders(); err != nil {
+		return err
+	}
+	for owner := range f.headers {
+		rest := &f.headers[owner].rest
+		h := &f.headers[owner].devices
 		h.exported = rest.word() == 1
 		h.areaDescriptor = rest.descriptor(owner)
 		h.source = rest.descriptor(owner)
 		h.result = rest.descriptor(owner)
-		return nil
-	})
+	}
+	return nil
 }
 
 // describeBuffers returns a header with the descriptors of this rank's buffers, if peers should map them.
-func (n *Node) describeBuffers(d Device) (h deviceHeader) {
-	j := n.flow.job
+func (f *Flow) describeBuffers(d Device) (h deviceHeader) {
+	n := f.n
+	j := f.job
 	if AlwaysCopies(j) {
 		return h
 	}
 	resultLen := 0
-	if n.needsResult(n.Rank) {
+	if f.needsResult(n.Rank) {
 		resultLen = j.ResultLen
 	}
 
@@ -231,42 +243,53 @@ func (n *Node) describe(d Device, b *job.Buffer, length int) (desc descriptor, o
 }
 
 // mapPeers maps the members' memory, and reports whether all local ranks can read each other's areas.
-func (n *Node) mapPeers(ctx context.Context, d Device, own *ipc.Area) (bool, error) {
-	lowest, err := n.mapAreas(ctx, d, own)
+func (f *Flow) mapPeers(ctx context.Context, d Device, own *ipc.Area) (bool, error) {
+	lowest, err := f.mapAreas(ctx, d, own)
 	if err != nil {
 		return false, err
 	}
 	if lowest == mappedAreas {
-		lowest = n.mapBuffers(d)
+		lowest = f.mapBuffers(d)
 	}
 
-	lowest, err = n.lowestVote(ctx, lowest)
+	lowest, err = f.lowestVote(ctx, lowest)
 	if err != nil {
 		return false, err
 	}
 	if lowest < mappedBuffers {
-		for i := range n.members {
-			n.members[i].header.src = mem.Memory{}
-			n.members[i].header.dst = mem.Memory{}
-		}
+		f.forgetBuffers()
 	}
 	return lowest > mappedNothing, nil
 }
 
 // lowestVote returns the lowest of this rank's vote and those of its peers.
-func (n *Node) lowestVote(ctx context.Context, own vote) (vote, error) {
-	if err := n.sendToAll(ctx, []byte{own}); err != nil {
+func (f *Flow) lowestVote(ctx context.Context, own vote) (vote, error) {
+	n := f.n
+	if len(n.toPeers) == 0 {
+		return own, nil
+	}
+	envelope := Envelope{Call: f.call, Length: 1}
+	if err := n.Send(ctx, n.toPeers, envelope, []byte{own}); err != nil {
 		return 0, err
 	}
+	defer n.Notify()
 
 	lowest := own
-	err := n.receiveFromAll(ctx, 1, func(_ *member, message []byte) { lowest = min(lowest, message[0]) })
-	return lowest, err
+	for _, m := range n.toPeers {
+		theirs, err := n.LaneOf(m).Await(ctx, envelope)
+		if err != nil {
+			return 0, err
+		}
+		lowest = min(lowest, theirs[0])
+		n.LaneOf(m).Consume()
+	}
+	return lowest, nil
 }
 
-func (n *Node) mapAreas(ctx context.Context, d Device, own *ipc.Area) (vote, error) {
+func (f *Flow) mapAreas(ctx context.Context, d Device, own *ipc.Area) (vote, error) {
+	n := f.n
 	for i, rank := range n.Ranks {
-		h := &n.members[i].header.devices
+		h := &f.headers[i].devices
 		if i == n.localRank {
 			h.area = own.Data.Slice(0, n.AreaSize)
 			continue
@@ -287,10 +310,11 @@ func (n *Node) mapAreas(ctx context.Context, d Device, own *ipc.Area) (vote, err
 	return mappedAreas, nil
 }
 
-func (n *Node) mapBuffers(d Device) vote {
-	j := n.flow.job
+func (f *Flow) mapBuffers(d Device) vote {
+	n := f.n
+	j := f.job
 	for i, rank := range n.Ranks {
-		h := &n.members[i].header
+		h := &f.headers[i]
 		if !h.devices.exported {
 			continue
 		}
@@ -318,8 +342,8 @@ func (n *Node) mapBuffer(d Device, desc descriptor, own *job.Buffer) (mem.Memory
 	return m.Memory.Slice(desc.off, desc.length), nil
 }
 
-// OnDevices reports whether the current operation runs on device memory. n may be nil.
-func (n *Node) OnDevices() bool { return n != nil && n.flow.onDevices }
+// OnDevices reports whether f runs on device memory.
+func (f *Flow) OnDevices() bool { return f.onDevices }
 
 // DeviceOperations returns the number of operations that have run on device memory. n may be nil.
 func (n *Node) DeviceOperations() int {

@@ -1,6 +1,6 @@
 // Package intranode connects the ranks of one host through their shared memory.
 //
-// Each rank writes its own control segment and reads those of its peers (segment.go). All messages travel on
+// Each rank writes its own control segment and reads those of its peers (segment.go). Messages travel on
 // the lanes in these segments (lanes.go), in one of three ways that the sender chooses by itself:
 //
 //   - A short message lies in the slot that announces it.
@@ -13,9 +13,8 @@
 // The ranks number their operations together, and every message carries a digest of all of them so far. That
 // reveals calls that do not match (calls.go).
 //
-// Package steps runs whole collectives on the lanes. The progress loop uses them only to exchange the headers
-// that locate the ranks' buffers (flow.go, devices.go), and passes its messages over a [Link], because they may
-// be in GPU memory.
+// Package steps runs whole collectives on the lanes. The progress loop instead locates the ranks' buffers with a
+// [Flow], and passes its messages over a [Link], because they may be in GPU memory.
 //
 // After a failure, [Node.Revoke] ends the peers' access to the caller's buffers.
 package intranode

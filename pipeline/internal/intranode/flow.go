@@ -4,219 +4,244 @@ import (
 	"context"
 	"encoding/binary"
 	"math"
+	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
-	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// In a flow with local routes, every rank sends two messages to every other one. The first is its header. The
-// second is empty, and allows the others to end the operation. In between, the ranks borrow each other's whole
-// buffers.
+// A Flow is an operation of the progress loop that has local routes. Its ranks borrow each other's whole buffers.
+//
+//	Begin   publishes this rank's header
+//	Map     reads the headers of all peers, maps their buffers, and releases the peers
+//	End     waits until all peers have released this rank
+//
+// Each flow in flight has its own record in the control segment, so flows do not wait for each other. A rank
+// reuses a record only after End, when no peer needs its header. A Flow can be reused then too.
+type Flow struct {
+	n       *Node
+	job     *job.Job
+	call    Call
+	record  int      // its offset, which is the same in all segments
+	headers []header // by local rank
+	arrived int      // number of local ranks, from the first on, whose headers are known to be valid
 
-// flow is the state of the current flow.
-type flow struct {
-	job       *job.Job
-	call      Call
-	onDevices bool               // see Node.OnDevices
-	toPeers   []*program.Message // one for each
-	encoded   []byte             // scratch memory for this rank's header
+	exposed   bool // peers may access this rank's host buffers
+	onDevices bool
 }
 
-// A header describes a local rank's buffers in the current flow.
+// A header describes a local rank's buffers in a flow.
 type header struct {
-	message []byte  // as it has arrived
+	message []byte  // a copy, because the peer may end the flow first
 	rest    decoder // the part of message that has not been decoded
 
 	blocks   blockTable // in an AllToAllV
-	factor   float64    // see Node.Factor
+	factor   float64    // see Flow.Factor
 	src, dst mem.Memory // mapped buffers; empty if non-shared or absent
 	devices  deviceHeader
 }
 
-// Begin starts an operation whose program is a flow with local routes. It waits for the local ranks
-// and maps the buffers that can be read in place. d is the device on which this rank runs the flow,
-// if any. The caller must call EndFlow after the flow.
-func (n *Node) Begin(ctx context.Context, j *job.Job, d Device) error {
-	if d.Device != nil {
-		onDevices, err := n.BeginOnDevices(ctx, j, d)
-		if onDevices || err != nil {
+// maxHeaderSize returns the size in bytes of the longest encoded header among so many ranks.
+func maxHeaderSize(ranks int) int { return wordSize + blockTableSize(ranks) + deviceHeaderSize }
+
+// NewFlow returns a Flow that has not begun.
+func (n *Node) NewFlow() *Flow { return &Flow{n: n, headers: make([]header, len(n.Ranks))} }
+
+// Begin starts j, whose local messages pass through host memory. It does not block.
+func (f *Flow) Begin(j *job.Job) {
+	f.enter(j)
+
+	var source, result transport.Address
+	if !j.OnDevice {
+		source = f.n.Address(&j.Source, 0)
+		result = f.n.Address(&j.Result, 0)
+		f.exposed = true
+	}
+	f.publishHeader(appendWords(f.startHeader(), source.Segment, source.Offset, result.Segment, result.Offset))
+}
+
+func (f *Flow) enter(j *job.Job) {
+	n := f.n
+	f.job = j
+	f.call = n.Enter(j)
+	f.record = recordOffset(len(n.Ranks), int(f.call.number%job.MaxInFlight))
+	f.arrived = 0
+	n.flows = append(n.flows, f)
+}
+
+// startHeader returns the part of this rank's header that does not depend on the kind of memory.
+func (f *Flow) startHeader() []byte {
+	var factor float64
+	if wire := f.job.Wire; wire != nil {
+		factor = wire.Prescale
+	}
+	encoded := appendWords(f.headers[f.n.localRank].message[:0], math.Float64bits(factor))
+	return f.appendBlockTable(encoded)
+}
+
+// publishHeader publishes a header that begins with startHeader.
+func (f *Flow) publishHeader(encoded []byte) {
+	n := f.n
+	f.headers[n.localRank].message = encoded
+	copy(n.own[f.record+headerOffset:], encoded)
+	*n.own.word(f.record + digestOffset) = f.call.digest
+	f.publish(begunOffset)
+}
+
+// publish stores the number of the operation in a word of the record.
+func (f *Flow) publish(offset int) {
+	lane.StoreRelease(f.n.own.word(f.record+offset), f.call.number)
+	f.n.waiter.unannounced = true
+	f.n.Notify()
+}
+
+// published returns the condition that local rank i has called publish with offset.
+func (f *Flow) published(i, offset int) Condition {
+	return Condition{peer: &f.n.members[i], offset: f.record + offset, value: f.call.number}
+}
+
+// awaitAll blocks until all local ranks have called publish with offset.
+func (f *Flow) awaitAll(ctx context.Context, offset int) error {
+	for i := range f.headers {
+		if err := f.n.Wait(ctx, f.published(i, offset)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// MissingPeer returns what to wait for, if a local rank has not begun f.
+func (f *Flow) MissingPeer() (c Condition, missing bool) {
+	for ; f.arrived < len(f.headers); f.arrived++ {
+		if c := f.published(f.arrived, begunOffset); !c.holds() {
+			return c, true
+		}
+	}
+	return Condition{}, false
+}
+
+// AwaitPeers blocks until all local ranks have begun f.
+func (f *Flow) AwaitPeers(ctx context.Context) error { return f.awaitAll(ctx, begunOffset) }
+
+// Map maps the buffers that can be read in place. All local ranks must have called Begin.
+func (f *Flow) Map() error {
+	if err := f.readHeaders(); err != nil {
+		return err
+	}
+	for i := range f.headers {
+		if err := f.mapHostBuffers(i); err != nil {
 			return err
 		}
 	}
 
-	if err := n.beginOnHost(ctx, j); err != nil {
-		return err
-	}
-	return n.sendToAll(ctx, nil) // this rank has mapped all that it needs
+	f.publish(releasedOffset)
+	return nil
 }
 
-// beginOnHost exchanges the headers of a flow whose local messages pass through host memory.
-func (n *Node) beginOnHost(ctx context.Context, j *job.Job) error {
-	n.enterFlow(j)
-
-	var source, result transport.Address
-	if !j.OnDevice {
-		source = n.Address(&j.Source, 0)
-		result = n.Address(&j.Result, 0)
-		n.loans.exposed = true
-	}
-	encoded := appendWords(n.startHeader(), source.Segment, source.Offset, result.Segment, result.Offset)
-
-	return n.exchangeHeaders(ctx, encoded, func(m *member, rest *decoder) error {
-		source := transport.Address{Segment: rest.word(), Offset: rest.word()}
-		result := transport.Address{Segment: rest.word(), Offset: rest.word()}
-		return n.mapHostBuffers(m, source, result)
-	})
-}
-
-func (n *Node) enterFlow(j *job.Job) {
-	n.flow.job = j
-	n.flow.call = n.Enter(j)
-	n.flow.onDevices = false
-}
-
-// startHeader returns the part of this rank's header that does not depend on the kind of memory.
-func (n *Node) startHeader() []byte {
-	var factor float64
-	if wire := n.flow.job.Wire; wire != nil {
-		factor = wire.Prescale
-	}
-	encoded := appendWords(n.flow.encoded[:0], math.Float64bits(factor))
-	return n.appendBlockTable(encoded)
-}
-
-// exchangeHeaders sends this rank's header, which begins with startHeader, and receives those of the peers. It
-// passes the rest of every header, including its own, to decode.
-func (n *Node) exchangeHeaders(ctx context.Context, encoded []byte, decode func(m *member, rest *decoder) error) error {
-	n.flow.encoded = encoded
-	if err := n.sendToAll(ctx, encoded); err != nil {
-		return err
-	}
-	n.members[n.localRank].keepHeader(encoded)
-	if err := n.receiveFromAll(ctx, len(encoded), (*member).keepHeader); err != nil {
-		return err
-	}
-
+// readHeaders decodes the part of all headers that startHeader has encoded.
+func (f *Flow) readHeaders() error {
+	n := f.n
+	length := len(f.headers[n.localRank].message)
 	n.beginBorrowing()
-	for i := range n.members {
+	for i := range f.headers {
 		m := &n.members[i]
+		if *m.segment.word(f.record + digestOffset) != f.call.digest {
+			return n.explainMismatch(m)
+		}
 		if err := m.checkNotRevoked(); err != nil {
 			return err
 		}
 
-		h := &m.header
+		h := &f.headers[i]
+		h.message = append(h.message[:0], m.segment[f.record+headerOffset:][:length]...)
 		h.rest = decoder{h.message}
 		h.factor = math.Float64frombits(h.rest.word())
-		h.blocks = blockTable(h.rest.bytes(n.blockTableSize()))
-		h.src = mem.Memory{}
-		h.dst = mem.Memory{}
-		if err := decode(m, &h.rest); err != nil {
-			return err
+		if f.hasBlockTable() {
+			h.blocks = h.rest.bytes(blockTableSize(len(f.headers)))
 		}
 	}
-	return n.checkBlockTables()
+	return f.checkBlockTables()
 }
 
-// keepHeader copies an encoded header of m.
-func (m *member) keepHeader(message []byte) {
-	m.header.message = append(m.header.message[:0], message...)
-}
+// mapHostBuffers sets the buffers of local rank i, unless one that the peers need is not shared.
+func (f *Flow) mapHostBuffers(i int) (err error) {
+	h := &f.headers[i]
+	source := transport.Address{Segment: h.rest.word(), Offset: h.rest.word()}
+	result := transport.Address{Segment: h.rest.word(), Offset: h.rest.word()}
 
-// mapHostBuffers sets the buffers of m, unless one that the peers need is not shared.
-func (n *Node) mapHostBuffers(m *member, source, result transport.Address) (err error) {
-	sourceLen, resultLen := n.lengths(m)
-	if !n.needsResult(m.rank) {
+	rank := f.n.Ranks[i]
+	sourceLen, resultLen := f.lengths(rank)
+	if !f.needsResult(rank) {
 		resultLen = 0
 	}
-
 	allShared := (source.Segment != 0 || sourceLen == 0) && (result.Segment != 0 || resultLen == 0)
 	if !allShared {
 		return nil
 	}
-	if m.header.src, err = n.view(m.rank, source, sourceLen); err != nil {
+
+	if h.src, err = f.n.mapMemory(rank, source, sourceLen); err != nil {
 		return err
 	}
-	m.header.dst, err = n.view(m.rank, result, resultLen)
+	h.dst, err = f.n.mapMemory(rank, result, resultLen)
 	return err
 }
 
 // needsResult reports whether peers read rank's result. They do when different ranks reduce
 // different chunks of it, or receive them from other hosts.
-func (n *Node) needsResult(rank int) bool {
-	layout := &n.flow.job.Layout
+func (f *Flow) needsResult(rank int) bool {
+	layout := &f.job.Layout
 	reducesChunks := layout.Collective.Reduces() && !layout.Collective.HasBlocks()
 	return (reducesChunks && layout.HasResult(rank)) || layout.Collective.Replicates()
 }
 
-// EndFlow completes the operation that Begin or BeginOnDevices started. On devices, it returns only when
-// all local ranks have finished their flows.
-func (n *Node) EndFlow(ctx context.Context) error {
-	if n.OnDevices() { // a peer that withdraws a buffer must not have to wait for this flow
-		if err := n.sendToAll(ctx, nil); err != nil {
-			return err
-		}
+// End completes f. On devices, it returns only when all local ranks have finished their flows.
+func (f *Flow) End(ctx context.Context) error {
+	if f.onDevices { // a peer that withdraws a buffer must not have to wait for this flow
+		f.publish(releasedOffset)
 	}
 
 	// A peer that exchanges no data with this rank may still be about to map its buffers.
-	if err := n.receiveFromAll(ctx, 0, func(*member, []byte) {}); err != nil {
+	if err := f.awaitAll(ctx, releasedOffset); err != nil {
 		return err
 	}
-	n.leaveFlow()
+	f.leave()
 	return nil
 }
 
-// leaveFlow releases the peers' buffers.
-func (n *Node) leaveFlow() {
-	n.flow.job = nil
-	n.flow.onDevices = false
-	n.loans.exposed = false
+// leave releases the peers' buffers. Flows end in the order in which they began.
+func (f *Flow) leave() {
+	f.forgetBuffers()
+	f.job = nil
+	f.exposed = false
+	f.onDevices = false
+
+	n := f.n
+	n.flows = slices.Delete(n.flows, 0, 1)
 	n.devices.table.ReleaseAll()
 	n.endBorrowing()
 }
 
+func (f *Flow) forgetBuffers() {
+	for i := range f.headers {
+		f.headers[i].src = mem.Memory{}
+		f.headers[i].dst = mem.Memory{}
+	}
+}
+
+// headerOf returns the header of a local rank.
+func (f *Flow) headerOf(rank int) *header { return &f.headers[f.n.memberOf(rank).localRank] }
+
 // Buffers returns rank's source and result. A buffer is empty unless all local ranks can read it in
 // place.
-func (n *Node) Buffers(rank int) (source, result mem.Memory) {
-	h := &n.memberOf(rank).header
+func (f *Flow) Buffers(rank int) (source, result mem.Memory) {
+	h := f.headerOf(rank)
 	return h.src, h.dst
 }
 
-// Factor returns the factor by which the current flow multiplies the input of a local rank. The job must have
-// a wire datatype.
-func (n *Node) Factor(rank int) float64 { return n.memberOf(rank).header.factor }
-
-// sendToAll sends a message of a few kilobytes at most to all peers.
-func (n *Node) sendToAll(ctx context.Context, message []byte) error {
-	if len(n.flow.toPeers) == 0 {
-		return nil
-	}
-
-	err := n.Send(ctx, n.flow.toPeers, Envelope{Call: n.flow.call, Length: len(message)}, message)
-	n.Notify()
-	return err
-}
-
-// receiveFromAll receives a message of so many bytes from every peer, and passes it to read.
-func (n *Node) receiveFromAll(ctx context.Context, length int, read func(peer *member, message []byte)) error {
-	for i := range n.members {
-		if i == n.localRank {
-			continue
-		}
-
-		peer := &n.members[i]
-		message, err := peer.lanes[0].Await(ctx, Envelope{Call: n.flow.call, Length: length})
-		if err != nil {
-			return err
-		}
-		read(peer, message)
-		peer.lanes[0].Consume()
-	}
-
-	n.Notify()
-	return nil
-}
+// Factor returns the factor by which f multiplies the input of a local rank. The job must have a wire datatype.
+func (f *Flow) Factor(rank int) float64 { return f.headerOf(rank).factor }
 
 func appendWords(b []byte, words ...uint64) []byte {
 	for _, word := range words {

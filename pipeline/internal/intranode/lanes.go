@@ -14,6 +14,9 @@ import (
 //
 //	| number | digest of the calls | length of the message, and form | the data, or a reference to it |
 type Lane struct {
+	// Sends and Receives are for the users of the lane.
+	Sends, Receives Turns
+
 	n     *Node
 	peer  *member
 	index int // among the lanes of the ring
@@ -25,6 +28,23 @@ type Lane struct {
 	consumedOffset int
 	ringOffset     int
 }
+
+// Turns keeps the messages of overlapping operations in order, in one direction of a lane. The other end expects
+// those of an earlier operation first.
+type Turns struct{ taken, ended uint64 }
+
+// Take returns a turn after all earlier ones.
+func (t *Turns) Take() (turn uint64) {
+	turn = t.taken
+	t.taken++
+	return turn
+}
+
+// IsNext reports whether all turns before the given one have ended.
+func (t *Turns) IsNext(turn uint64) bool { return turn == t.ended }
+
+// End ends the next turn.
+func (t *Turns) End() { t.ended++ }
 
 // A form says where the data of a slot is. It takes the low bits of the word with the length.
 type form uint64
@@ -81,7 +101,7 @@ func (n *Node) initLanes() {
 			writers = append(writers, &l.out)
 		}
 	}
-	n.ring = lane.NewRing(n.own[ringOffset(ranks):], writers)
+	n.ring = lane.NewRing(n.own[ringOffset(ranks):][:ringSize(ranks)], writers)
 	n.ring.SetOversubscribed(n.Host.Oversubscribed())
 	n.ring.SetCompact(n.Host.Oversubscribed()) // ranks that share a CPU also share its cache
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A Link is one end of a local route of a flow. Each end has a counter in its control segment: the
+// A Link is one end of a local route of a flow. Each end has a counter in its record of the flow: the
 // sender counts the messages that are ready, and the receiver those that it has finished reading.
 // The counters are equal between operations. The data stays in the sender's memory, so no rank writes
 // to a peer.
@@ -23,21 +23,23 @@ type Link struct {
 }
 
 // Link returns this rank's end of the local route rt, on which it sends if sending is set.
-func (n *Node) Link(rt *program.Route, sending bool) Link {
+func (f *Flow) Link(rt *program.Route, sending bool) Link {
+	n := f.n
+	ranks := len(n.Ranks)
 	self, peer := n.localRank, n.memberOf(rt.Peer).localRank
 	lane := 0
 	if rt.Inputs {
 		lane = 1
 	}
 
-	ownOffset, theirOffset := sentOffset, readOffset
+	ownOffset := f.record + sentOffset(ranks)
+	theirOffset := f.record + readOffset(ranks)
 	distance := peer - self // from the sender to the receiver
 	if !sending {
 		ownOffset, theirOffset = theirOffset, ownOffset
 		distance = -distance
 	}
 
-	ranks := len(n.Ranks)
 	return Link{
 		Index:  lane*(ranks-1) + (distance+ranks)%ranks - 1,
 		n:      n,
@@ -65,20 +67,20 @@ func (k *Link) CheckPeer() error { return k.n.memberOf(k.peer).checkNotRevoked()
 
 // SetOutbox announces b, which must be shared, as the memory to which this rank copies the messages
 // that peers cannot read in place. Call it before publishing the first such message of an operation.
-func (n *Node) SetOutbox(b *job.Buffer) {
-	address := n.Address(b, 0)
-	*n.own.word(outboxOffset) = address.Segment
-	*n.own.word(outboxOffset + wordSize) = address.Offset
+func (f *Flow) SetOutbox(b *job.Buffer) {
+	address := f.n.Address(b, 0)
+	*f.n.own.word(f.record + outboxOffset) = address.Segment
+	*f.n.own.word(f.record + outboxOffset + wordSize) = address.Offset
 }
 
 // Outbox returns the first bytes of the memory that rank has passed to SetOutbox or, in an
 // operation on devices, of its staging area.
-func (n *Node) Outbox(rank, bytes int) (mem.Memory, error) {
-	m := n.memberOf(rank)
-	if n.OnDevices() {
-		return m.header.devices.area.Slice(0, bytes), nil
+func (f *Flow) Outbox(rank, bytes int) (mem.Memory, error) {
+	if f.onDevices {
+		return f.headerOf(rank).devices.area.Slice(0, bytes), nil
 	}
 
-	address := transport.Address{Segment: *m.segment.word(outboxOffset), Offset: *m.segment.word(outboxOffset + wordSize)}
-	return n.view(rank, address, bytes)
+	words := f.n.memberOf(rank).segment[f.record+outboxOffset:]
+	address := transport.Address{Segment: *words.word(0), Offset: *words.word(wordSize)}
+	return f.n.mapMemory(rank, address, bytes)
 }

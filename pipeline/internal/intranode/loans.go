@@ -156,8 +156,15 @@ func (l *Lane) ReturnLoan(f *Fragment) {
 	n.endBorrowing()
 }
 
-// view maps so many bytes of rank's memory at address.
+// view is mapMemory for a loan, which it remembers for OwnerOf.
 func (n *Node) view(rank int, address transport.Address, bytes int) (mem.Memory, error) {
+	m, err := n.mapMemory(rank, address, bytes)
+	n.loans.views = append(n.loans.views, view{rank, m})
+	return m, err
+}
+
+// mapMemory maps so many bytes of rank's memory at address.
+func (n *Node) mapMemory(rank int, address transport.Address, bytes int) (mem.Memory, error) {
 	if bytes == 0 {
 		return mem.Memory{}, nil
 	}
@@ -166,7 +173,6 @@ func (n *Node) view(rank int, address transport.Address, bytes int) (mem.Memory,
 	if err != nil {
 		return m, fmt.Errorf("intranode: map a peer's buffer: %w", err) // err names the peer
 	}
-	n.loans.views = append(n.loans.views, view{rank, m})
 	return m, nil
 }
 
@@ -178,11 +184,20 @@ func (n *Node) forgetViews() {
 	}
 }
 
-// OwnerOf returns the rank whose buffer was mapped at address in the latest operation, or -1.
+// OwnerOf returns the rank whose buffer was mapped at address in the latest operations, or -1.
 func (n *Node) OwnerOf(address uintptr) int {
+	isIn := func(m mem.Memory) bool { return address-m.Address() < uintptr(m.Len()) }
 	for _, v := range n.loans.views {
-		if address-v.memory.Address() < uintptr(v.memory.Len()) {
+		if isIn(v.memory) {
 			return v.rank
+		}
+	}
+
+	for _, f := range n.flows {
+		for i := range f.headers {
+			if isIn(f.headers[i].src) || isIn(f.headers[i].dst) {
+				return n.Ranks[i]
+			}
 		}
 	}
 	return -1

@@ -40,6 +40,8 @@ type Config struct {
 	AreaSize int
 	// DisablePeerAccess keeps the local ranks from mapping each other's device memory.
 	DisablePeerAccess bool
+	// HasRemoteRanks is set if the group has other ranks, for which a local one may be waiting in a transport.
+	HasRemoteRanks bool
 	// Host determines how long a wait spins.
 	Host transport.Host
 	// Logger receives warnings.
@@ -52,16 +54,17 @@ type Node struct {
 	Config
 	control *job.Control
 
-	members   []member  // by local rank
-	localRank int       // index of this rank in Ranks
-	byRank    []*member // nil for a rank that is not local
+	members   []member           // by local rank
+	localRank int                // index of this rank in Ranks
+	byRank    []*member          // nil for a rank that is not local
+	toPeers   []*program.Message // one for each
 	own       segment
 	ring      *lane.Ring
 
 	calls   calls
 	waiter  waiter
 	loans   loans
-	flow    flow
+	flows   []*Flow // in flight
 	devices devices
 }
 
@@ -74,8 +77,6 @@ type member struct {
 
 	lent     uint64 // loans that this rank has made to the member
 	returned uint64 // loans of the member that this rank has returned
-
-	header header // of the current flow
 }
 
 // New returns a Node for the group g.
@@ -101,7 +102,7 @@ func New(g LocalGroup, c Config, control *job.Control) (*Node, error) {
 		n.byRank[rank] = &n.members[i]
 		n.members[i] = member{rank: rank, localRank: i, segment: s[:size]}
 		if rank != g.Rank {
-			n.flow.toPeers = append(n.flow.toPeers, &program.Message{Peer: rank})
+			n.toPeers = append(n.toPeers, &program.Message{Peer: rank})
 		}
 	}
 	n.own = n.members[n.localRank].segment

@@ -3,6 +3,7 @@ package intranode
 import (
 	"cmp"
 	"errors"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -24,13 +25,14 @@ func (n *Node) Revoke() {
 	atomic.StoreUint64(n.own.word(borrowingOffset), 0)
 	lane.Fence()
 
-	if n.loans.exposed {
+	if n.loans.exposed || slices.ContainsFunc(n.flows, func(f *Flow) bool { return f.exposed }) {
 		if straggler := n.waitRelease(releaseTimeout); straggler >= 0 {
 			n.detach(straggler)
 		}
 	}
 
 	// A second call, when the group is closed, need not wait again.
+	n.flows = nil
 	n.loans.exposed = false
 	n.loans.writable = extent{}
 }

@@ -16,20 +16,17 @@ const (
 	probeOffset     = 384 // address of the rank's Probe
 	probedOffset    = 392 // 1 once that address is valid
 	borrowingOffset = 512 // 1 while the rank may access the buffers of a peer
-	outboxOffset    = 640 // a transport.Address
 
 	consumedOffset = 1024 // messages consumed, by local rank and lane
-	sentOffset     = 2048 // messages sent on each Link, by local rank and lane
-	readOffset     = 3072 // messages read on each Link
-	returnedOffset = 4096 // loans returned, by local rank
+	returnedOffset = 2048 // loans returned, by local rank
 
-	historyOffset = 5120
+	historyOffset = 3072
 	historySize   = historyLength * (wordSize + job.FingerprintSize)
 
 	// The bits of two ipc.Tables, for collectives and for messages.
 	exportsOffset = historyOffset + historySize
 
-	// The slots of the outgoing lanes, by lane and local rank, are followed by the ring.
+	// The slots of the outgoing lanes, by lane and local rank, are followed by the ring and the records of flows.
 	slotsOffset = (exportsOffset + 2*ipc.BitsSize + pageSize - 1) &^ (pageSize - 1)
 )
 
@@ -39,7 +36,27 @@ const (
 )
 
 // SegmentSize returns the size in bytes of the control segment of each of so many local ranks.
-func SegmentSize(ranks int) int { return ringOffset(ranks) + ringSize(ranks) }
+func SegmentSize(ranks int) int { return recordOffset(ranks, job.MaxInFlight) }
+
+// The layout of a flow's record, by byte offset. The header is followed by the counters of the links: messages
+// sent, and then messages read, each by local rank and lane.
+const (
+	begunOffset    = 0  // the number of the operation, once the header is valid
+	releasedOffset = 8  // the same, once the peers may end it
+	digestOffset   = 16 // of the operation
+	outboxOffset   = 24 // a transport.Address
+	headerOffset   = 40
+)
+
+// recordOffset returns the offset of the record for the operations whose number modulo job.MaxInFlight is i.
+func recordOffset(ranks, i int) int {
+	size := readOffset(ranks) + countersSize(ranks)
+	return ringOffset(ranks) + ringSize(ranks) + i*size
+}
+
+func sentOffset(ranks int) int   { return lane.WholeLines(headerOffset + maxHeaderSize(ranks)) }
+func readOffset(ranks int) int   { return sentOffset(ranks) + countersSize(ranks) }
+func countersSize(ranks int) int { return lane.WholeLines(counterOffset(0, ranks, 0)) }
 
 func ringOffset(ranks int) int { return slotsOffset + program.Lanes*ranks*lane.Size }
 

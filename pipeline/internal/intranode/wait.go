@@ -29,6 +29,11 @@ type Condition struct {
 	polled bool // the rank has already spun on it
 }
 
+// Rank returns the peer on which c depends.
+func (c Condition) Rank() int { return c.peer.rank }
+
+func (c Condition) holds() bool { return atomic.LoadUint64(c.peer.segment.word(c.offset)) >= c.value }
+
 // waiter holds the state of a Node's waits.
 type waiter struct {
 	spins int
@@ -63,7 +68,30 @@ func (n *Node) Notify() {
 		n.waiter.unannounced = false
 		lane.Fence()
 		n.SharedMemory.Notify()
+		if n.HasRemoteRanks {
+			n.wakeTransports()
+		}
 	}
+}
+
+// wakeTransports wakes the peers that wait for local and remote ranks at once.
+func (n *Node) wakeTransports() {
+	for _, m := range n.toPeers {
+		n.SharedMemory.WakePeer(m.Peer)
+	}
+}
+
+// Check returns an error if c can never hold, because the ranks' calls differ or the peer is gone. It is for a
+// caller that is about to sleep in a transport instead of calling Wait.
+func (n *Node) Check(c Condition) error {
+	gone := n.control.Gone(c.peer.rank) // first, because only then is the peer's segment final
+	if err := n.compareCalls(); err != nil {
+		return err
+	}
+	if gone != nil && !c.holds() {
+		return c.peer.opError(gone)
+	}
+	return nil
 }
 
 // Wait blocks until c holds.
@@ -94,7 +122,7 @@ func (n *Node) sleep(ctx context.Context, c Condition) error {
 		}
 
 		reached, err := n.SharedMemory.Await(ctx, c.peer.rank, c.offset, c.value)
-		if reached || atomic.LoadUint64(c.peer.segment.word(c.offset)) >= c.value {
+		if reached || c.holds() {
 			n.control.Log.SetWaitingFor(-1)
 			return nil
 		}

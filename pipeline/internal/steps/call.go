@@ -5,19 +5,18 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
-	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
+	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A call is a job in flight.
-type call struct {
+// A Call is a job in flight. It can be reused after [Engine.Finish].
+type Call struct {
 	job      *job.Job
 	sequence *program.Sequence
+	place    *job.Place
 	id       intranode.Call
-	alone    bool           // it is the only call of its batch
-	tracer   *record.Tracer // nil unless alone, because a span belongs to the running collective
-	isOldest bool
+	alone    bool // no other call can be in flight with it
 
 	source, result, slots []byte
 
@@ -38,7 +37,8 @@ type call struct {
 	messages    []message // by program.Message.ID
 	hasLent     bool
 	hasBorrowed bool
-	unsent      int // network buffers that begin with a message of this call, and whose sends have not completed
+
+	network network
 }
 
 // A message is the state of a program.Message. Only a loan makes it differ from one window to the next.
@@ -47,15 +47,14 @@ type message struct {
 	// settled is set if no window of the message needs any more work: it has been lent, copied at once, or will
 	// be written by the peer.
 	settled bool
+	turn    uint64 // on a lane, unless the call is alone; see intranode.Turns
 }
 
 // reset prepares c, which is new or has been released, for j.
-func (c *call) reset(j *job.Job, windowSize int) {
+func (c *Call) reset(j *job.Job, windowSize int) {
 	sequence := j.Program.Sequence
 	c.job = j
 	c.sequence = sequence
-	c.source = j.Source.Bytes(0, j.SourceLen)
-	c.result = j.Result.Bytes(0, j.ResultLen)
 
 	c.windowSize = windowSize
 	c.passes = 1
@@ -72,28 +71,46 @@ func (c *call) reset(j *job.Job, windowSize int) {
 }
 
 // release drops the references to the caller's memory.
-func (c *call) release() {
+func (c *Call) release() {
 	if c.hasLent || c.hasBorrowed {
 		clear(c.messages[:c.sequence.NumMessages])
 		c.hasLent = false
 		c.hasBorrowed = false
 	}
 
-	c.isOldest = false
 	c.job = nil
 	c.source = nil
 	c.result = nil
 }
 
-// linksNeeded returns the links that the remaining steps of c use.
-func (c *call) linksNeeded() program.Links {
-	switch {
-	case c.stepsDone:
-		return 0
-	case c.pass == c.passes-1:
-		return c.sequence.Steps[c.next].Later
-	default:
-		return c.sequence.Steps[0].Later
+// Done reports whether [Engine.Finish] may be called.
+func (c *Call) Done() bool { return c.stepsDone && c.network.unsent == 0 }
+
+// Condition returns what the next step of c needs from a local rank, if that is why it cannot proceed.
+func (c *Call) Condition() (condition intranode.Condition, ok bool) {
+	return c.condition, !c.stepsDone && c.blockedOn < 0
+}
+
+// RemotePeer returns the remote rank that c is waiting for, or -1.
+func (c *Call) RemotePeer() int {
+	if !c.stepsDone && c.blockedOn >= 0 {
+		return c.blockedOn
+	}
+	return c.network.receiver()
+}
+
+// Complete handles the completion of a request of c.
+func (c *Call) Complete(done *transport.Completion) error { return c.network.complete(done) }
+
+// hasTurn reports whether the earlier calls have finished with the direction of a lane that m takes.
+func (c *Call) hasTurn(turns *intranode.Turns, m *program.Message) bool {
+	return c.alone || turns.IsNext(c.messages[m.ID].turn)
+}
+
+// endTurn follows each local message of c.
+func (c *Call) endTurn(turns *intranode.Turns) {
+	if !c.alone {
+		turns.End()
 	}
 }
 
@@ -105,7 +122,7 @@ type window struct {
 
 // windowOf returns the window on which s works in the current pass, if there is one. An empty chunk has one
 // too, because its message shows the receiver that the calls match.
-func (c *call) windowOf(s *program.Step) (w window, exists bool) {
+func (c *Call) windowOf(s *program.Step) (w window, exists bool) {
 	chunk := &c.job.Chunks[s.Chunk]
 	if c.passes == 1 {
 		return window{chunk: chunk, size: chunk.Len}, true
@@ -117,10 +134,10 @@ func (c *call) windowOf(s *program.Step) (w window, exists bool) {
 }
 
 // slotSize returns the size in bytes of a slot, which holds one window.
-func (c *call) slotSize() int { return lane.WholeLines(min(c.windowSize, c.job.MaxChunkLen)) }
+func (c *Call) slotSize() int { return lane.WholeLines(min(c.windowSize, c.job.MaxChunkLen)) }
 
 // memory returns the bytes of w at loc, which is not Incoming.
-func (c *call) memory(loc program.Location, w window) []byte {
+func (c *Call) memory(loc program.Location, w window) []byte {
 	switch loc.In {
 	case program.Source:
 		return c.source[w.chunk.Source+w.off:][:w.size]
@@ -132,7 +149,7 @@ func (c *call) memory(loc program.Location, w window) []byte {
 }
 
 // envelope returns the envelope of a local message with the chunk of w.
-func (c *call) envelope(w window) intranode.Envelope {
+func (c *Call) envelope(w window) intranode.Envelope {
 	return intranode.Envelope{Call: c.id, Length: w.chunk.Len}
 }
 

@@ -17,7 +17,7 @@ const (
 )
 
 // copy runs the Copy s on w, and reports whether it has done so.
-func (e *Engine) copy(c *call, s *program.Step, w window) (done bool, err error) {
+func (e *Engine) copy(c *Call, s *program.Step, w window) (done bool, err error) {
 	from := &s.From[0]
 	if from.Message == nil {
 		lane.Copy(c.memory(s.To, w), c.memory(from.Location, w))
@@ -36,14 +36,14 @@ func (e *Engine) copy(c *call, s *program.Step, w window) (done bool, err error)
 		return true, e.copyLent(c, s, w)
 	}
 
-	c.tracer.Begin(observe.Fetching, 0, w.size)
+	c.place.Tracer.Begin(observe.Fetching, 0, w.size)
 	lane.Copy(c.memory(s.To, w), data)
-	c.tracer.End(observe.Fetching, 0)
+	c.place.Tracer.End(observe.Fetching, 0)
 	return true, e.consume(c, from.Message, w)
 }
 
 // copyLent is the end of copy for a message that is lent.
-func (e *Engine) copyLent(c *call, s *program.Step, w window) (err error) {
+func (e *Engine) copyLent(c *Call, s *program.Step, w window) (err error) {
 	from := s.From[0].Message
 	m := &c.messages[from.ID]
 	if s.To.In == program.Result { // unlike a slot, it can take all windows at once
@@ -52,22 +52,22 @@ func (e *Engine) copyLent(c *call, s *program.Step, w window) (err error) {
 	}
 
 	l := e.node.Lane(from.Peer, from.Lane)
-	c.tracer.Begin(observe.Fetching, 0, w.size)
+	c.place.Tracer.Begin(observe.Fetching, 0, w.size)
 	if m.Data == nil {
 		err = l.ReadLent(c.memory(s.To, w), &m.Fragment, w.off)
 	} else {
 		c.copyLarge(c.memory(s.To, w), m.Data[w.off:][:w.size])
 	}
-	c.tracer.End(observe.Fetching, 0)
+	c.place.Tracer.End(observe.Fetching, 0)
 
 	if err != nil {
 		return err
 	}
-	return l.CheckLender()
+	return e.consume(c, from, w)
 }
 
 // reduce runs the Reduce s on w, and reports whether it has done so.
-func (e *Engine) reduce(c *call, s *program.Step, w window) (done bool, err error) {
+func (e *Engine) reduce(c *Call, s *program.Step, w window) (done bool, err error) {
 	for i := len(c.operands); i < len(s.From); i++ {
 		from := &s.From[i]
 		if from.Message == nil {
@@ -86,13 +86,13 @@ func (e *Engine) reduce(c *call, s *program.Step, w window) (done bool, err erro
 	if s.Finish {
 		ranks = c.job.NumInputs()
 	}
-	c.tracer.Begin(observe.Reducing, 0, w.size)
+	c.place.Tracer.Begin(observe.Reducing, 0, w.size)
 	if c.job.Wire == nil {
 		c.job.Reducer.Reduce(c.memory(s.To, w), ranks, c.operands...)
 	} else {
 		err = e.reduceScaled(c, s, c.memory(s.To, w), ranks)
 	}
-	c.tracer.End(observe.Reducing, 0)
+	c.place.Tracer.End(observe.Reducing, 0)
 	if err != nil {
 		return false, err
 	}
@@ -110,7 +110,7 @@ func (e *Engine) reduce(c *call, s *program.Step, w window) (done bool, err erro
 }
 
 // reduceScaled reduces the operands of c into dst. They are all inputs, each with the factor of its rank.
-func (e *Engine) reduceScaled(c *call, s *program.Step, dst []byte, ranks int) error {
+func (e *Engine) reduceScaled(c *Call, s *program.Step, dst []byte, ranks int) error {
 	wire := c.job.Wire
 	e.scaled = e.scaled[:0]
 	for i, data := range c.operands {
@@ -128,11 +128,15 @@ func (e *Engine) reduceScaled(c *call, s *program.Step, dst []byte, ranks int) e
 
 // receive returns window w of the message from, if it has arrived. data is nil for a loan that needs
 // cross-memory attach. The caller must call consume when it has read the data.
-func (e *Engine) receive(c *call, from *program.Message, w window) (data []byte, arrived bool, err error) {
+func (e *Engine) receive(c *Call, from *program.Message, w window) (data []byte, arrived bool, err error) {
 	l := e.node.Lane(from.Peer, from.Lane)
 	if l == nil {
 		c.blockedOn = from.Peer
-		return e.network.receive(c, from, w.size)
+		return c.network.receive(from, w.size)
+	}
+	if !c.hasTurn(&l.Receives, from) {
+		c.blockOn(l.MessageCondition(false))
+		return nil, false, nil
 	}
 
 	m := &c.messages[from.ID]
@@ -163,21 +167,22 @@ func (e *Engine) receive(c *call, from *program.Message, w window) (data []byte,
 }
 
 // consume releases window w of the message from. It fails if what has been read is not valid.
-func (e *Engine) consume(c *call, from *program.Message, w window) error {
+func (e *Engine) consume(c *Call, from *program.Message, w window) error {
 	l := e.node.Lane(from.Peer, from.Lane)
-	switch {
-	case l == nil:
-		return e.network.consume(from, w.size)
-	case c.messages[from.ID].Lent:
-		return l.CheckLender()
-	default:
-		l.Consume()
-		return nil
+	if l == nil {
+		return c.network.consume(from, w.size)
 	}
+
+	c.endTurn(&l.Receives)
+	if c.messages[from.ID].Lent {
+		return l.CheckLender()
+	}
+	l.Consume()
+	return nil
 }
 
 // returnLoans returns what c has borrowed.
-func (e *Engine) returnLoans(c *call) {
+func (e *Engine) returnLoans(c *Call) {
 	if !c.hasBorrowed {
 		return
 	}
@@ -188,11 +193,11 @@ func (e *Engine) returnLoans(c *call) {
 	}
 }
 
-func (c *call) hasLocalCopies() bool { return len(c.copies) > 0 }
+func (c *Call) hasLocalCopies() bool { return len(c.copies) > 0 }
 
 // copyLocally copies up to limit more bytes of a chunk that goes from the source to the result. No peer depends on
 // that, so it fills the time in which the call would wait, or else comes last.
-func (e *Engine) copyLocally(c *call, limit int) {
+func (e *Engine) copyLocally(c *Call, limit int) {
 	chunk := &c.job.Chunks[c.copies[0]]
 	dst := c.result[chunk.Result:][c.copied:chunk.Len]
 	src := c.source[chunk.Source:][c.copied:chunk.Len]
@@ -202,9 +207,9 @@ func (e *Engine) copyLocally(c *call, limit int) {
 		if n > minWindow && e.node != nil {
 			e.node.Notify()
 		}
-		c.tracer.Begin(observe.Copying, 0, n)
+		c.place.Tracer.Begin(observe.Copying, 0, n)
 		c.copyLarge(dst[:n], src[:n])
-		c.tracer.End(observe.Copying, 0)
+		c.place.Tracer.End(observe.Copying, 0)
 
 		c.copied += n
 		if c.copied < chunk.Len {
@@ -218,7 +223,7 @@ func (e *Engine) copyLocally(c *call, limit int) {
 
 // copyLarge copies through the cache if the results of all ranks fit in half of the last-level cache. Otherwise
 // it lets the copy bypass the cache, which is faster for data that does not fit.
-func (c *call) copyLarge(dst, src []byte) {
+func (c *Call) copyLarge(dst, src []byte) {
 	layout := &c.job.Layout
 	if len(src) > cachedCopyPiece && 2*layout.Ranks*layout.TotalLen() > mem.LastLevelCacheSize() {
 		preempt.Copy(dst, src)

@@ -10,9 +10,8 @@
 // receiver. Unlike the progress loop, a call therefore tracks no dependencies: its state is the next step and
 // the window.
 //
-// Steps never block. That lets [Engine] advance several small calls at once, so that they share their round
-// trips. Their messages are the same as if they ran one by one, so the ranks need not agree on it. A short call
-// that runs by itself takes a simpler loop that does block (short.go).
+// Steps never block, so the caller can advance several small calls at once; see [Engine.Start]. A short call that
+// runs by itself takes a simpler loop that does block (short.go).
 //
 // In this package, a lane is an [intranode.Lane], and a slot is scratch memory of a [program.Sequence].
 package steps

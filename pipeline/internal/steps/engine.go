@@ -2,7 +2,7 @@ package steps
 
 import (
 	"context"
-	"errors"
+	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
@@ -14,29 +14,26 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-const (
-	// MaxCalls is the largest number of calls in flight.
-	MaxCalls = lane.SlotCount
-	// maxBatchBytes limits what the calls in flight stage and keep in slots. It is half of the smallest ring, so
-	// that later calls cannot take the room without which an earlier one would never finish.
-	maxBatchBytes = 128 << 10
-)
-
 // An Engine runs the jobs whose protocol is job.Steps. It is not safe for concurrent use.
 //
-// A batch is the calls that are in flight together. [Engine.Run] completes the oldest of them, and advances the
-// others as far as it can without waiting.
+// [Engine.Run] runs a job by itself. For a job that overlaps with others, the caller polls and waits instead:
+//
+//	Prepare -> Start -> Advance and Call.Complete, until Call.Done -> Finish
 type Engine struct {
 	node    *intranode.Node // nil without local peers
-	network network
+	tr      transport.Transport
+	conns   []transport.Conn // by rank; nil if not connected
 	control *job.Control
 	tracer  *record.Tracer
 
-	calls      []*call // the batch, followed by spare ones
-	oldest     int     // index in calls of the first call that Run has not completed
-	batchSize  int     // number of calls in the batch
-	batchBytes int     // see maxBatchBytes
-	scratch    []byte  // holds the slots of the batch; its length is the part in use
+	// The memory of a call that brings none.
+	pool  pool
+	slots []byte
+
+	// These belong to Run.
+	call        Call
+	place       job.Place
+	completions [16]transport.Completion
 
 	operands [program.MaxLocalRanks][]byte // see computeShort
 	stream   reduce.HostStream             // for prescaled reductions
@@ -46,172 +43,196 @@ type Engine struct {
 // New returns an Engine that reaches the local ranks through node, which may be nil, and others through tr.
 // alloc provides the buffers for tr.
 func New(node *intranode.Node, tr transport.Transport, alloc staging.Allocator, control *job.Control) *Engine {
+	tracer := &control.Log.Tracer
 	return &Engine{
 		node:    node,
-		network: network{tr: tr, alloc: alloc, control: control},
+		tr:      tr,
 		control: control,
-		tracer:  &control.Log.Tracer,
+		tracer:  tracer,
+		pool:    pool{alloc: alloc},
+		place:   job.Place{Tracer: tracer},
 	}
 }
+
+// Reserve allocates buffers until there are so many. Later calls then need to register no memory.
+func (e *Engine) Reserve(buffers int) error { return e.pool.reserve(buffers) }
 
 // Close releases the buffers. No request may be outstanding.
-func (e *Engine) Close() error { return e.network.close() }
+func (e *Engine) Close() error { return e.pool.close() }
 
-// Idle reports whether no call is in flight.
-func (e *Engine) Idle() bool { return e.batchSize == 0 }
-
-// Start adds j to the batch, and reports whether it has done so. It refuses unless j is small, there is room and
-// its peers are connected. The caller must pass the jobs of a batch to Run in the same order, and no others in
-// between. None of them may write memory that another one uses.
-func (e *Engine) Start(j *job.Job) (started bool, err error) {
-	sequence := j.Program.Sequence
-	bytes := (sequence.Sends + sequence.Slots) * lane.WholeLines(j.MaxChunkLen)
-	fits := e.batchSize < MaxCalls && j.MaxChunkLen <= program.MaxSmall && e.batchBytes+bytes <= maxBatchBytes
-	if !fits || !e.IsConnected(j) {
-		return false, nil
+// AddPeer makes conn the connection to a rank that is not local. A call leaves no request behind on it.
+func (e *Engine) AddPeer(rank int, conn transport.Conn) {
+	for len(e.conns) <= rank {
+		e.conns = append(e.conns, nil)
 	}
-
-	e.batchBytes += bytes
-	return true, e.begin(j, false)
+	e.conns[rank] = conn
 }
 
-// Run completes j, whose peers must be connected. After an error, the Engine can only be closed.
+// IsConnected reports whether AddPeer has been called for all ranks in RemotePeers(j).
+func (e *Engine) IsConnected(j *job.Job) bool {
+	if j.Method.WithinHost {
+		return true
+	}
+
+	for _, rank := range j.Program.Sequence.Peers {
+		hasConn := rank < len(e.conns) && e.conns[rank] != nil
+		if !hasConn && !e.isLocal(rank) {
+			return false
+		}
+	}
+	return true
+}
+
+// RemotePeers returns the ranks to which j needs connections.
+func (e *Engine) RemotePeers(j *job.Job) []int {
+	return slices.DeleteFunc(slices.Clone(j.Program.Sequence.Peers), e.isLocal)
+}
+
+func (e *Engine) isLocal(rank int) bool { return e.node.Lane(rank, 0) != nil }
+
+// Run completes j, whose peers must be connected. No other job may be in flight. After an error, the Engine can
+// only be closed.
 func (e *Engine) Run(ctx context.Context, j *job.Job) error {
-	if e.Idle() {
-		if e.isShort(j) {
-			return e.runShort(ctx, j)
-		}
-		if err := e.begin(j, true); err != nil {
-			return err
-		}
+	if e.isShort(j) {
+		return e.runShort(ctx, j)
 	}
-
-	c := e.calls[e.oldest]
-	if c.job != j {
-		return errors.New("pipeline: a job runs before one that was started earlier")
-	}
-	c.isOldest = true
-
-	for !c.stepsDone {
-		if err := e.progress(ctx); err != nil {
-			return err
-		}
-		if c.stepsDone {
-			break
-		}
-		if err := e.idle(ctx, c); err != nil {
-			return err
-		}
-	}
-
-	if err := e.finish(ctx, c); err != nil {
-		return err
-	}
-	e.retire(c)
-	return nil
-}
-
-// NextIsReady reports whether Run would complete the oldest call without waiting.
-func (e *Engine) NextIsReady() bool {
-	return !e.Idle() && e.calls[e.oldest].stepsDone && e.calls[e.oldest].unsent == 0
-}
-
-// begin adds a call for j to the batch. alone is set if no other one will join it.
-func (e *Engine) begin(j *job.Job, alone bool) error {
-	if e.batchSize == len(e.calls) {
-		e.calls = append(e.calls, new(call))
-	}
-	c := e.calls[e.batchSize]
-	e.batchSize++
 
 	window, err := e.windowSize(j)
 	if err != nil {
 		return err
 	}
-	c.reset(j, window)
-	c.alone = alone
-	c.tracer = nil
-	if alone {
-		c.tracer = e.tracer
+	c := &e.call
+	c.alone = true
+	e.reset(c, j, &e.place, window)
+	if err := e.Start(c, nil); err != nil {
+		return err
 	}
-	if c.sequence.Slots > 0 {
-		c.slots = e.takeScratch(c.sequence.Slots * c.slotSize())
+
+	for {
+		if _, err := e.Advance(ctx, c); err != nil {
+			return err
+		}
+		if c.Done() {
+			return e.Finish(ctx, c)
+		}
+		if err := e.idle(ctx, c); err != nil {
+			return err
+		}
+	}
+}
+
+// CanOverlap reports whether j may be passed to Prepare. It must have one window and connected peers.
+func (e *Engine) CanOverlap(j *job.Job) bool {
+	window, err := e.windowSize(j)
+	return err == nil && j.MaxChunkLen <= min(window, program.MaxSmall) && e.IsConnected(j)
+}
+
+// Prepare makes c a call for j at the given place, and returns what it needs. It affects nothing but c.
+func (e *Engine) Prepare(c *Call, j *job.Job, place *job.Place) job.Demand {
+	e.reset(c, j, place, j.MaxChunkLen)
+	demand := c.network.demand()
+	demand.Scratch += c.sequence.Slots * c.slotSize()
+
+	isLocal := func(m *program.Message) bool { return e.isLocal(m.Peer) }
+	for i := range c.sequence.Steps {
+		if slices.ContainsFunc(c.sequence.Steps[i].Messages, isLocal) {
+			demand.Staged += lane.WholeLines(max(j.MaxChunkLen, 1))
+		}
+	}
+	return demand
+}
+
+func (e *Engine) reset(c *Call, j *job.Job, place *job.Place, windowSize int) {
+	c.reset(j, windowSize)
+	c.place = place
+	c.network.reset(e, c)
+}
+
+// Start begins the prepared call c. scratch holds the memory that Prepare has asked for. For one call at a time it
+// may be nil, and that call uses the memory of the Engine.
+func (e *Engine) Start(c *Call, scratch *staging.Span) error {
+	j := c.job
+	c.source = j.Source.Bytes(0, j.SourceLen)
+	c.result = j.Result.Bytes(0, j.ResultLen)
+
+	slotBytes := c.sequence.Slots * c.slotSize()
+	if scratch != nil {
+		c.slots = scratch.Cut(slotBytes).Bytes
+	} else {
+		if len(e.slots) < slotBytes {
+			e.slots = make([]byte, slotBytes)
+		}
+		c.slots = e.slots
 	}
 
 	// Local ranks number their operations together, so a rank enters even if it has no local messages.
 	if e.node != nil {
 		c.id = e.node.Enter(j)
+		if !c.alone {
+			e.takeTurns(c)
+		}
 	}
-	if j.Method.WithinHost {
-		return nil
-	}
-	return e.expectMessages(c)
+	return c.network.start(scratch)
 }
 
-// takeScratch returns n bytes that are valid until the end of the batch.
-func (e *Engine) takeScratch(n int) []byte {
-	if len(e.scratch)+n > cap(e.scratch) { // earlier calls keep the old memory
-		e.scratch = make([]byte, 0, max(len(e.scratch)+n, min(2*cap(e.scratch), maxBatchBytes)))
-	}
-
-	start := len(e.scratch)
-	e.scratch = e.scratch[:start+n]
-	return e.scratch[start:]
-}
-
-// progress advances every call as far as it can, and sends what they have buffered.
-func (e *Engine) progress(ctx context.Context) error {
-	// The messages on a link are in the order of the calls. A call must therefore not use one that an earlier
-	// call still needs.
-	var busy program.Links
-	for _, c := range e.calls[e.oldest:e.batchSize] {
-		if c.stepsDone {
-			continue
+// takeTurns puts the local messages of c behind those of the earlier calls.
+func (e *Engine) takeTurns(c *Call) {
+	for _, m := range c.sequence.Sends {
+		if l := e.node.Lane(m.Peer, m.Lane); l != nil {
+			c.messages[m.ID].turn = l.Sends.Take()
 		}
-		if err := e.advance(ctx, c, busy); err != nil {
-			return err
-		}
-		busy |= c.linksNeeded()
 	}
-	return e.network.flush()
+	for _, m := range c.sequence.Receives {
+		if l := e.node.Lane(m.Peer, m.Lane); l != nil {
+			c.messages[m.ID].turn = l.Receives.Take()
+		}
+	}
 }
 
 // passesPerCheck is the number of passes between two checks for cancellation.
 const passesPerCheck = 16
 
-// advance runs the steps of c until one cannot proceed or needs a busy link.
-func (e *Engine) advance(ctx context.Context, c *call, busy program.Links) error {
+// Advance runs the steps of c until one cannot proceed, and posts their messages. It returns the number of steps.
+func (e *Engine) Advance(ctx context.Context, c *Call) (ran int, err error) {
 	steps := c.sequence.Steps
-	for {
+	for !c.stepsDone {
 		for ; c.next < len(steps); c.next++ {
-			s := &steps[c.next]
-			if s.Uses&busy != 0 {
-				return nil
+			done, err := e.runStep(c, &steps[c.next])
+			if err != nil {
+				return ran, err
 			}
-			if done, err := e.runStep(c, s); !done || err != nil {
-				return err
+			if !done {
+				return ran, c.network.flush()
 			}
+			ran++
 		}
 
-		c.next = 0
-		c.pass++
-		if c.pass == c.passes {
-			c.stepsDone = true
-			e.returnLoans(c)
-			return nil
-		}
-
-		e.node.Notify() // a call with several windows is within a host
-		if c.pass%passesPerCheck == 0 {
-			if err := e.control.Err(ctx); err != nil {
-				return err
-			}
+		if err := e.endPass(ctx, c); err != nil {
+			return ran, err
 		}
 	}
+	return ran, c.network.flush()
+}
+
+// endPass follows the last step of each pass.
+func (e *Engine) endPass(ctx context.Context, c *Call) error {
+	c.next = 0
+	c.pass++
+	if c.pass == c.passes {
+		c.stepsDone = true
+		e.returnLoans(c)
+		return nil
+	}
+
+	e.node.Notify() // a call with several windows is within a host
+	if c.pass%passesPerCheck == 0 {
+		return e.control.Err(ctx)
+	}
+	return nil
 }
 
 // runStep runs s on its window of the current pass, and reports whether it has done so.
-func (e *Engine) runStep(c *call, s *program.Step) (done bool, err error) {
+func (e *Engine) runStep(c *Call, s *program.Step) (done bool, err error) {
 	w, exists := c.windowOf(s)
 	switch {
 	case !exists:
@@ -225,10 +246,10 @@ func (e *Engine) runStep(c *call, s *program.Step) (done bool, err error) {
 	}
 }
 
-// idle does something useful while c, the oldest call, cannot proceed, or else waits until it may be able to.
-func (e *Engine) idle(ctx context.Context, c *call) error {
-	if e.network.outstanding > 0 {
-		if completed, err := e.network.poll(); completed > 0 || err != nil {
+// idle does something useful while c, which is alone, cannot proceed, or else waits until it may be able to.
+func (e *Engine) idle(ctx context.Context, c *Call) error {
+	if c.network.outstanding > 0 {
+		if completed, err := e.poll(c); completed > 0 || err != nil {
 			return err
 		}
 	}
@@ -239,32 +260,46 @@ func (e *Engine) idle(ctx context.Context, c *call) error {
 
 	// The transport makes no progress during a wait for a local rank, and that rank may depend on this call's
 	// sends. They need nothing but their receivers' entry into the call.
-	if c.blockedOn >= 0 || c.unsent > 0 {
-		return e.waitForNetwork(ctx, c.blockedOn)
+	if peer := c.RemotePeer(); peer >= 0 {
+		return e.waitForNetwork(ctx, peer)
 	}
 	return e.node.Wait(ctx, c.condition)
 }
 
-// waitForNetwork blocks until a request may have completed. peer is the rank that the caller needs, or -1.
+// poll handles the available completions, which all belong to c, and returns their number.
+func (e *Engine) poll(c *Call) (int, error) {
+	completed, err := e.tr.Poll(e.completions[:])
+	if completed == 0 || err != nil {
+		return 0, err
+	}
+
+	for i := range e.completions[:completed] {
+		if err := c.Complete(&e.completions[i]); err != nil {
+			return 0, err
+		}
+	}
+	e.control.Log.SetWaitingFor(-1)
+	return completed, nil
+}
+
+// waitForNetwork blocks until a request may have completed. peer is the rank that the caller needs.
 func (e *Engine) waitForNetwork(ctx context.Context, peer int) error {
 	if e.node != nil {
 		e.node.Notify()
 	}
-	return e.network.wait(ctx, peer)
-}
-
-// finish completes c, whose steps are done.
-func (e *Engine) finish(ctx context.Context, c *call) error {
-	for c.unsent > 0 {
-		completed, err := e.network.poll()
-		if err == nil && completed == 0 {
-			err = e.waitForNetwork(ctx, -1)
-		}
-		if err != nil {
-			return err
-		}
+	if err := e.control.Err(ctx); err != nil {
+		return err
 	}
 
+	e.control.Log.SetWaitingFor(peer)
+	if err := e.tr.Wait(ctx); err != nil {
+		return e.control.CauseOr(ctx, err)
+	}
+	return nil
+}
+
+// Finish completes c, which is done. It blocks only if c is alone.
+func (e *Engine) Finish(ctx context.Context, c *Call) error {
 	for c.hasLocalCopies() {
 		e.copyLocally(c, c.job.MaxChunkLen)
 	}
@@ -277,19 +312,6 @@ func (e *Engine) finish(ctx context.Context, c *call) error {
 	if e.node != nil {
 		e.node.Notify()
 	}
-	return nil
-}
-
-// retire removes c, the oldest call, from the batch.
-func (e *Engine) retire(c *call) {
 	c.release()
-	e.oldest++
-	if e.oldest < e.batchSize {
-		return
-	}
-
-	e.oldest = 0
-	e.batchSize = 0
-	e.batchBytes = 0
-	e.scratch = e.scratch[:0]
+	return nil
 }

@@ -115,8 +115,8 @@ func TestPrescaledAverage(t *testing.T) {
 
 func repeat(x float32, count int) []byte { return mem.Of(slices.Repeat([]float32{x}, count)).Bytes() }
 
-// TestBatches mixes collectives that use the links in different orders. The ranks need not agree on the batches.
-func TestBatches(t *testing.T) {
+// TestMixedCollectives runs collectives that use the links in different orders.
+func TestMixedCollectives(t *testing.T) {
 	betweenHosts := []request{
 		{collective: schedule.AllReduce, algorithm: bruck},
 		{collective: schedule.Broadcast, algorithm: "binomial", inPlace: true},
@@ -132,87 +132,20 @@ func TestBatches(t *testing.T) {
 				requests = directRequests
 			}
 
-			for _, batching := range [][]int{{}, {0}, {1, 2}, {0, 1, 2, 3}} {
-				var collectives []*collective
-				for _, count := range []int{0, 1, lane.MaxInline + 1, program.MaxSmall / 4} {
-					for _, q := range requests {
-						q.count = count
-						collectives = append(collectives, g.prepare(q))
-					}
+			var collectives []*collective
+			for _, count := range []int{0, 1, lane.MaxInline + 1, program.MaxSmall / 4} {
+				for _, q := range requests {
+					q.count = count
+					collectives = append(collectives, g.prepare(q))
 				}
-				g.run(collectives, batching...)
 			}
+			g.run(collectives)
 		})
 	}
 }
 
 func broadcastOf(count int) request {
 	return request{collective: schedule.Broadcast, algorithm: "flat", count: count, inPlace: true}
-}
-
-func TestStartLimits(t *testing.T) {
-	tests := []struct {
-		name        string
-		count, want int
-	}{
-		{"calls", 1, MaxCalls},
-		{"bytes", program.MaxSmall, maxBatchBytes / program.MaxSmall},
-		{"size", program.MaxSmall + 1, 0},
-	}
-	for _, test := range tests {
-		inGroup(t, test.name, localPair, func(t *testing.T, g *group) {
-			root := g.ranks[0]
-			for range 2 { // the next batch has the same room
-				var batch []*collective
-				for range test.want + 1 {
-					c := g.prepare(broadcastOf(test.count))
-					started, err := root.Start(c.jobs[0])
-					require.NoError(t, err)
-					if started {
-						batch = append(batch, c)
-					}
-				}
-				require.Equal(t, test.want, len(batch))
-				g.run(batch)
-			}
-		})
-	}
-}
-
-// mustStart starts a rank's part in each collective.
-func (g *group) mustStart(self int, collectives ...*collective) {
-	for _, c := range collectives {
-		started, err := g.ranks[self].Start(c.jobs[self])
-		require.NoError(g.t, err)
-		require.True(g.t, started)
-	}
-}
-
-func TestRunAdvancesLaterCalls(t *testing.T) {
-	for name, hosts := range map[string]layout{"local": localPair, "remote": remotePair} {
-		inGroup(t, name, hosts, func(t *testing.T, g *group) {
-			first := g.prepare(broadcastOf(1))
-			second := g.prepare(broadcastOf(2))
-			g.mustStart(0, first, second)
-			g.mustStart(1, first, second)
-			assert.False(t, g.ranks[1].NextIsReady())
-
-			// The receiver gets both messages, although the root runs only the first call.
-			root := g.startRank(first, 0)
-			require.NoError(t, g.startRank(first, 1).result(t))
-			require.NoError(t, root.result(t))
-			assert.True(t, g.ranks[1].NextIsReady())
-			assert.NoError(t, g.startRank(second, 1).result(t))
-		})
-	}
-}
-
-func TestRunRejectsWrongOrder(t *testing.T) {
-	inGroup(t, "local", localPair, func(t *testing.T, g *group) {
-		second := g.prepare(broadcastOf(2))
-		g.mustStart(0, g.prepare(broadcastOf(1)), second)
-		assert.ErrorContains(t, g.complete(second, 0), "before one that was started earlier")
-	})
 }
 
 func TestMismatch(t *testing.T) {

@@ -297,14 +297,14 @@ func (g *group) startRank(c *collective, self int) task {
 	return start(func() error { return g.complete(c, self) })
 }
 
-// run completes the collectives on all ranks. Those in batching first pass as many as possible to Start.
-func (g *group) run(collectives []*collective, batching ...int) {
+// run completes the collectives on all ranks.
+func (g *group) run(collectives []*collective) {
 	g.t.Helper()
 	var tasks []task
 	for self := range g.ranks {
 		done := make(task, 1)
 		tasks = append(tasks, done)
-		go func() { done <- g.runRank(collectives, self, slices.Contains(batching, self)) }()
+		go func() { done <- g.runRank(collectives, self) }()
 	}
 
 	// An error explains why other ranks are blocked.
@@ -317,24 +317,12 @@ func (g *group) run(collectives []*collective, batching ...int) {
 	}
 	for self, k := range tasks {
 		require.False(g.t, k.isBlocked(), "rank %d hangs in %v", self, collectives)
-		require.True(g.t, g.ranks[self].Idle())
-		require.Zero(g.t, g.ranks[self].network.outstanding, "a request would take a message of the progress loop")
+		require.Zero(g.t, g.ranks[self].call.network.outstanding, "a request would take a message of the progress loop")
 	}
 }
 
-func (g *group) runRank(collectives []*collective, self int, batches bool) error {
-	next := 0 // the first one that has not been started
-	for i, c := range collectives {
-		for next = max(next, i); batches && next < len(collectives); next++ {
-			started, err := g.ranks[self].Start(collectives[next].jobs[self])
-			if err != nil {
-				return err
-			}
-			if !started {
-				break
-			}
-		}
-
+func (g *group) runRank(collectives []*collective, self int) error {
+	for _, c := range collectives {
 		if err := g.complete(c, self); err != nil {
 			return err
 		}

@@ -29,15 +29,16 @@ func (c *countingConn) PostSend(r transport.Request) error {
 	return err
 }
 
-// TestRecordsShareBuffer sends two records that fill a buffer exactly, and two that exceed it by a byte.
+// TestRecordsShareBuffer sends two records that fill a buffer exactly, and two that exceed it. They are the second
+// round of a Bruck allgather.
 func TestRecordsShareBuffer(t *testing.T) {
-	const rest = BufferSize - program.MaxSmall - 2*job.FingerprintSize
-	for count, want := range map[int]int{rest: 1, rest + 1: 2} {
-		inGroup(t, fmt.Sprint(count), remotePair, func(t *testing.T, g *group) {
-			conn := &countingConn{Conn: g.ranks[0].network.links[1].conn}
-			g.ranks[0].AddPeer(1, conn)
+	const half = (BufferSize - job.FingerprintSize) / 2
+	for count, want := range map[int]int{half: 1, half + 1: 2} {
+		inGroup(t, fmt.Sprint(count), layout{0, 1, 2, 3}, func(t *testing.T, g *group) {
+			conn := &countingConn{Conn: g.ranks[0].conns[2]}
+			g.ranks[0].AddPeer(2, conn)
 
-			g.run([]*collective{g.prepare(broadcastOf(program.MaxSmall)), g.prepare(broadcastOf(count))}, 0)
+			g.run([]*collective{g.prepare(request{collective: schedule.AllGather, algorithm: bruck, count: count})})
 			assert.Equal(t, want, conn.sent)
 		})
 	}
@@ -54,12 +55,12 @@ func TestScarceBuffers(t *testing.T) {
 	errNoMemory := errors.New("no memory")
 	limit := func(r *rank, buffers int) {
 		require.NoError(t, r.Reserve(buffers))
-		r.network.alloc = func(int) (staging.Block, error) { return staging.Block{}, errNoMemory }
+		r.pool.alloc = func(int) (staging.Block, error) { return staging.Block{}, errNoMemory }
 	}
 
 	inGroup(t, "one for two sends", remotePair, func(_ *testing.T, g *group) {
 		limit(g.ranks[0], 1)
-		g.run([]*collective{g.prepare(broadcastOf(program.MaxSmall)), g.prepare(broadcastOf(program.MaxSmall))}, 0)
+		g.run([]*collective{g.prepare(broadcastOf(program.MaxSmall)), g.prepare(broadcastOf(program.MaxSmall))})
 	})
 
 	inGroup(t, "one for two peers", layout{0, 1, 2}, func(_ *testing.T, g *group) {
@@ -75,31 +76,15 @@ func TestScarceBuffers(t *testing.T) {
 	}
 }
 
-func TestStartNeedsConnections(t *testing.T) {
+func TestOverlapNeedsConnections(t *testing.T) {
 	inGroup(t, "uneven", layout{0, 0, 1, 2}, func(t *testing.T, g *group) {
 		root := g.ranks[0]
 		j := g.prepare(broadcastOf(1)).jobs[0]
 		assert.Equal(t, []int{2, 3}, root.RemotePeers(j))
-		assert.True(t, root.IsConnected(j))
+		assert.True(t, root.CanOverlap(j))
 
-		root.network.links[2] = nil
-		started, err := root.Start(j)
-		require.NoError(t, err)
-		assert.False(t, started)
-	})
-}
-
-// TestCheckUnread has the root make two small calls, while the second one of its peer is for the progress loop.
-func TestCheckUnread(t *testing.T) {
-	inGroup(t, "empty call", remotePair, func(t *testing.T, g *group) {
-		first := g.prepare(broadcastOf(1))
-		large := g.newJob(broadcastOf(1<<20), 1)
-		require.NoError(t, g.ranks[1].CheckUnread(large, []int{0}))
-
-		g.mustStart(0, first, g.prepare(broadcastOf(0)))
-		g.startRank(first, 0)
-		require.NoError(t, g.startRank(first, 1).result(t))
-		assert.EqualError(t, g.ranks[1].CheckUnread(large, []int{0}), "rank 0 called broadcast of 0, want broadcast of 1048576")
+		root.conns[2] = nil
+		assert.False(t, root.CanOverlap(j))
 	})
 }
 
@@ -108,6 +93,7 @@ func TestMalformedMessage(t *testing.T) {
 	messages := map[string]transport.Request{
 		"empty":     {Tag: RecordsTag},
 		"truncated": {Tag: RecordsTag, Len: job.FingerprintSize + count - 1},
+		"too long":  {Tag: RecordsTag, Len: job.FingerprintSize + count + 1},
 		"wrong tag": {Tag: FingerprintTag, Len: job.FingerprintSize + count},
 	}
 	for name, message := range messages {
@@ -118,7 +104,7 @@ func TestMalformedMessage(t *testing.T) {
 			copy(block.Bytes(), c.jobs[0].Fingerprint[:])
 
 			message.Region = block.Region
-			require.NoError(t, g.ranks[0].network.links[1].conn.PostSend(message))
+			require.NoError(t, g.ranks[0].conns[1].PostSend(message))
 			assert.ErrorIs(t, g.startRank(c, 1).result(t), transport.ErrProtocol)
 		})
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 // send sends w to all receivers of s or to none, and reports which.
-func (e *Engine) send(c *call, s *program.Step, w window) (done bool, err error) {
+func (e *Engine) send(c *Call, s *program.Step, w window) (done bool, err error) {
 	if c.messages[s.Messages[0].ID].settled {
 		return true, nil
 	}
@@ -21,10 +21,13 @@ func (e *Engine) send(c *call, s *program.Step, w window) (done bool, err error)
 		l := e.node.Lane(m.Peer, m.Lane)
 		switch {
 		case l == nil:
-			if ok, err := e.network.makeRoom(c, m, len(data)); !ok {
+			if ok, err := c.network.makeRoom(m, len(data)); !ok {
 				c.blockedOn = m.Peer
 				return false, err
 			}
+		case !c.hasTurn(&l.Sends, m): // c is not the oldest call, so nobody waits for its condition
+			c.blockOn(l.RoomCondition())
+			return false, nil
 		case c.replyMemory(m) != nil: // the data goes there, and needs no room in the lane
 		case l.HasRoom():
 			reader = l
@@ -43,9 +46,9 @@ func (e *Engine) send(c *call, s *program.Step, w window) (done bool, err error)
 	isInline := len(data) <= lane.MaxInline && c.job.Wire == nil
 	if reader != nil && !isInline {
 		var ok bool
-		c.tracer.Begin(observe.Copying, 0, len(data))
+		c.place.Tracer.Begin(observe.Copying, 0, len(data))
 		offset, ok = reader.Stage(data)
-		c.tracer.End(observe.Copying, 0)
+		c.place.Tracer.End(observe.Copying, 0)
 		if !ok {
 			c.blockOn(e.node.RingCondition())
 			return false, nil
@@ -56,7 +59,8 @@ func (e *Engine) send(c *call, s *program.Step, w window) (done bool, err error)
 		l := e.node.Lane(m.Peer, m.Lane)
 		switch reply := c.replyMemory(m); {
 		case l == nil:
-			e.network.send(c, m, data)
+			c.network.send(m, data)
+			continue
 		case reply != nil:
 			lane.Copy(reply[w.off:], data)
 		case isInline:
@@ -64,18 +68,19 @@ func (e *Engine) send(c *call, s *program.Step, w window) (done bool, err error)
 		default:
 			l.SendStaged(c.envelope(w), offset, c.factor())
 		}
+		c.endTurn(&l.Sends)
 	}
 	return true, nil
 }
 
 // blockOn records that the next step of c cannot proceed until condition holds.
-func (c *call) blockOn(condition intranode.Condition) {
+func (c *Call) blockOn(condition intranode.Condition) {
 	c.blockedOn = -1
 	c.condition = condition
 }
 
 // replyMemory returns the memory that the receiver of m has lent for it, or nil.
-func (c *call) replyMemory(m *program.Message) []byte {
+func (c *Call) replyMemory(m *program.Message) []byte {
 	if m.Request == nil {
 		return nil
 	}
@@ -84,7 +89,7 @@ func (c *call) replyMemory(m *program.Message) []byte {
 
 // factor returns the factor of this rank's input. The rank that reduces a chunk scales the inputs as it reads
 // them, so they travel like those of a plain reduction.
-func (c *call) factor() float64 {
+func (c *Call) factor() float64 {
 	if c.job.Wire == nil {
 		return 1
 	}
@@ -92,7 +97,7 @@ func (c *call) factor() float64 {
 }
 
 // tryLend lends the whole chunk of w to the receivers of s, if that is possible and worthwhile.
-func (e *Engine) tryLend(c *call, s *program.Step, w window) (lent bool) {
+func (e *Engine) tryLend(c *Call, s *program.Step, w window) (lent bool) {
 	if !c.mayLend(s, w) {
 		return false
 	}
@@ -122,7 +127,7 @@ func (e *Engine) tryLend(c *call, s *program.Step, w window) (lent bool) {
 
 // prefersCMA reports whether the receivers of s should read its chunk, which has length bytes and is not in shared
 // memory, with cross-memory attach.
-func (e *Engine) prefersCMA(c *call, s *program.Step, length int) bool {
+func (e *Engine) prefersCMA(c *Call, s *program.Step, length int) bool {
 	j := c.job
 	if length < lane.MinCMA || !j.Source.InHugePages || !e.node.MayUseCMA(j.Reducer != nil) {
 		return false
@@ -139,9 +144,9 @@ func (e *Engine) prefersCMA(c *call, s *program.Step, length int) bool {
 	return senderIsBusy && length >= lane.MinNearChunk
 }
 
-// mayLend reports whether the data of the send s stays as it is until its receivers have read it. In a batch, a
+// mayLend reports whether the data of the send s stays as it is until its receivers have read it. Among other calls, a
 // loan would also make the earlier calls' completion depend on the peers' progress in this one.
-func (c *call) mayLend(s *program.Step, w window) bool {
+func (c *Call) mayLend(s *program.Step, w window) bool {
 	if !c.alone || !c.job.Method.WithinHost || s.From[0].In != program.Source {
 		return false
 	}

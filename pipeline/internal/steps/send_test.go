@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/mem"
@@ -19,13 +20,12 @@ import (
 // TestOnlyLoanDelaysSender runs the root of a broadcast before its receiver.
 func TestOnlyLoanDelaysSender(t *testing.T) {
 	tests := []struct {
-		name                  string
-		count                 int
-		shared, started, lent bool
+		name         string
+		count        int
+		shared, lent bool
 	}{
 		{name: "short", count: lane.MinMappedChunk - 1, shared: true},
 		{name: "private", count: lane.MinMappedChunk},
-		{name: "in a batch", count: lane.MinMappedChunk, shared: true, started: true},
 		{name: "lent", count: lane.MinMappedChunk, shared: true, lent: true},
 	}
 	for _, test := range tests {
@@ -33,9 +33,6 @@ func TestOnlyLoanDelaysSender(t *testing.T) {
 			q := broadcastOf(test.count)
 			q.shared = test.shared
 			c := g.prepare(q)
-			if test.started {
-				g.mustStart(0, c)
-			}
 
 			root := g.startRank(c, 0)
 			assert.Equal(t, test.lent, root.isBlocked())
@@ -43,6 +40,24 @@ func TestOnlyLoanDelaysSender(t *testing.T) {
 			assert.NoError(t, root.result(t))
 		})
 	}
+}
+
+func TestOverlappingCallDoesNotLend(t *testing.T) {
+	inGroup(t, "broadcast", layout{0, 0, 0}, func(t *testing.T, g *group) {
+		q := broadcastOf(lane.MinMappedChunk)
+		q.shared = true
+		c := g.prepare(q)
+
+		var call Call
+		root := g.ranks[0]
+		root.Prepare(&call, c.jobs[0], new(job.Place))
+		require.NoError(t, root.Start(&call, nil))
+		_, err := root.Advance(t.Context(), &call)
+		require.NoError(t, err)
+
+		assert.NoError(t, start(func() error { return root.Finish(t.Context(), &call) }).result(t))
+		assert.NoError(t, g.startRank(c, 1).result(t))
+	})
 }
 
 // cmaMemory emulates cross-memory attach to one buffer.

@@ -17,12 +17,34 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A sendCounter counts what one rank posts.
-type sendCounter struct{ messages, bytes atomic.Int64 }
+// A sendCounter is a driver that counts what one rank sends.
+type sendCounter struct {
+	transport.Driver
+	bytes    atomic.Int64
+	flushes  atomic.Int64 // polls that follow a send; TCP then makes one write per peer
+	hasSends atomic.Bool
+}
+
+func (c *sendCounter) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
+	tr, err := sendSpy{c.Driver, c.count}.Open(ctx, id)
+	return flushCounter{tr, c}, err
+}
 
 func (c *sendCounter) count(r transport.Request) {
-	c.messages.Add(1)
 	c.bytes.Add(int64(r.Len))
+	c.hasSends.Store(true)
+}
+
+type flushCounter struct {
+	transport.Transport
+	counter *sendCounter
+}
+
+func (t flushCounter) Poll(done []transport.Completion) (int, error) {
+	if t.counter.hasSends.Swap(false) {
+		t.counter.flushes.Add(1)
+	}
+	return t.Transport.Poll(done)
 }
 
 // runCounted runs f on ranks that are connected by TCP, and passes each its counter. Rank 0 is traced, which
@@ -31,9 +53,9 @@ func runCounted(t *testing.T, ranks int, f func(ctx context.Context, g *allreduc
 	var counters []*sendCounter
 	var configs []allreduce.Config
 	for range ranks {
-		counter := new(sendCounter)
+		counter := &sendCounter{Driver: tcpDriver()}
 		counters = append(counters, counter)
-		configs = append(configs, using(sendSpy{tcpDriver(), counter.count}))
+		configs = append(configs, using(counter))
 	}
 	configs[0].Observer = new(observe.Trace)
 
@@ -63,8 +85,8 @@ func waitForAll(ctx context.Context, started []*allreduce.Work) error {
 	return errors.Join(errs...)
 }
 
-// TestStartedCallsShareMessages includes four ranks, whose calls have two rounds.
-func TestStartedCallsShareMessages(t *testing.T) {
+// TestStartedCallsShareWrites includes four ranks, whose calls have two rounds.
+func TestStartedCallsShareWrites(t *testing.T) {
 	const calls = 60
 	for _, ranks := range []int{2, 3, 4} {
 		t.Run(fmt.Sprint(ranks), func(t *testing.T) {
@@ -85,7 +107,7 @@ func TestStartedCallsShareMessages(t *testing.T) {
 					requests = append(requests, allreduce.AllReduceRequest(sums[i:i+1], sums[i:i+1], reduce.Sum))
 				}
 
-				before := sent.messages.Load()
+				before := sent.flushes.Load()
 				started, err := startAll(ctx, g, requests)
 				if queued.Add(1) == int64(ranks) {
 					close(allQueued)
@@ -95,7 +117,7 @@ func TestStartedCallsShareMessages(t *testing.T) {
 				}
 
 				assert.Equal(t, slices.Repeat([]int32{int32(ranks)}, calls), sums)
-				assert.LessOrEqual(t, sent.messages.Load()-before, int64(2*(ranks-1)), "one per peer for the first call and for the rest")
+				assert.LessOrEqual(t, sent.flushes.Load()-before, int64(2*(ranks-1)), "a few per round, and not one per call")
 				return nil
 			})
 		})
@@ -127,14 +149,14 @@ func TestDependentCallsKeepTheirOrder(t *testing.T) {
 	}
 }
 
-// TestWaitNeedsNoLaterCall checks that the first call of a batch completes although the peer begins the second only
+// TestWaitNeedsNoLaterCall checks that the first of two started calls completes although the peer begins the second only
 // after that.
 func TestWaitNeedsNoLaterCall(t *testing.T) {
 	for name, launch := range sampleLaunchers(t, launchers()) {
 		t.Run(name, func(t *testing.T) {
 			firstDone := make(chan struct{})
 			requireNoErrors(t, launch(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
-				if err := g.Barrier(ctx); err != nil { // a batch needs connections
+				if err := g.Barrier(ctx); err != nil { // calls overlap only once they have connections
 					return err
 				}
 

@@ -58,7 +58,7 @@ func randomCluster(rng *rand.Rand) (configs []allreduce.Config, description stri
 	network := pick(rng, "tcp", "inproc", "inproc")
 	configs = shmHostConfigs(hostOf, c)
 	if network == "inproc" { // its sends complete only when the receive is posted
-		remote := modeledNetwork(inproc.Config{QueueDepth: pick(rng, 4, 64)})
+		remote := modeledNetwork(inproc.Config{QueueDepth: pick(rng, 4, 16, 256, 256)})
 		for rank := range configs {
 			configs[rank].Drivers = []transport.Driver{configs[rank].Drivers[0], remote}
 		}

@@ -1,0 +1,69 @@
+package job
+
+import (
+	"math/bits"
+
+	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/internal/record"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// MaxInFlight is the largest number of jobs that a rank runs at once.
+const MaxInFlight = 64
+
+// A Place is a job's place among those in flight.
+type Place struct {
+	// Index is less than MaxInFlight, and unique among the jobs in flight.
+	Index uint8
+	// Ahead is set as long as an earlier job is in flight.
+	Ahead bool
+	// Tracer records the spans of the job.
+	Tracer *record.Tracer
+}
+
+// placeShift is the position of Place.Index in the ID of a request.
+const placeShift = 24
+
+// Request returns a request of j without a buffer. Bits 24 to 31 of id must be zero.
+func (p *Place) Request(j *Job, id uint64) transport.Request {
+	return transport.Request{Seq: j.Seq, Ahead: p.Ahead, ID: id | uint64(p.Index)<<placeShift}
+}
+
+// IndexOf returns the Index of the Place that made the request with the given ID.
+func IndexOf(id uint64) uint8 { return uint8(id >> placeShift) }
+
+// A Demand is what a job takes of the resources that the jobs in flight share.
+type Demand struct {
+	// Requests is the largest number of outstanding requests per connection and direction.
+	Requests int
+	// Staged is the number of bytes that pass through this rank's ring in shared memory.
+	Staged int
+	// Traffic is the result of [Traffic.Busiest].
+	Traffic int
+	// Scratch is the number of bytes of scratch memory that the job needs if it starts ahead of its turn.
+	Scratch int
+}
+
+// Traffic adds up a job's messages between hosts. All sizes are in bytes.
+type Traffic struct{ sent, received, mostToOne int }
+
+// Add counts the messages to and from one peer.
+func (t *Traffic) Add(sent, received int) {
+	t.sent += sent
+	t.received += received
+	t.mostToOne = max(t.mostToOne, sent)
+}
+
+// Busiest estimates how much the busiest rank of the plan of p sends or receives. If many ranks send to one, it assumes that
+// each sends as much as this one.
+func (t *Traffic) Busiest(p *program.Program) int {
+	sched := p.Schedule
+	senders := 1
+	switch {
+	case sched.Mesh() && p.Flow != nil: // a Bruck allgather has no flow
+		senders = sched.Ranks - 1
+	case sched.Collective.Rooted() && !sched.Collective.Replicates(): // a tree
+		senders = bits.Len(uint(sched.Ranks - 1))
+	}
+	return max(t.sent, t.received, senders*t.mostToOne)
+}

@@ -1,0 +1,126 @@
+package pipeline
+
+import (
+	"context"
+
+	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/internal/record"
+	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
+	"github.com/ringo-ccl/ringo/pipeline/internal/steps"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// A call is a job in a progressQueue. It hides which protocol the job has.
+type call struct {
+	engine *steps.Engine
+	job    *Job
+	place  job.Place
+	demand job.Demand
+	end    staging.Mark // of its scratch memory in the arena
+
+	events int  // in the current pass over the queue
+	asleep bool // only a completion of the transport lets it progress
+
+	isFlow bool
+	loop   loop       // if isFlow is set
+	steps  steps.Call // otherwise
+	onWire wireCopy   // if job.Method.OnCopy is set
+
+	// A job that starts ahead of its turn uses these instead of the Runner's.
+	executor *executor
+	tracer   record.Tracer
+}
+
+func newCall(s *shared, index int) *call {
+	c := &call{engine: s.steps, place: job.Place{Index: uint8(index)}}
+	c.executor = newCPUExecutor(&c.tracer)
+	c.loop = loop{shared: s, place: &c.place}
+	if s.node != nil {
+		c.loop.local = s.node.NewFlow()
+	}
+	return c
+}
+
+// post does all that c can do before the transport is polled.
+func (c *call) post(ctx context.Context) (err error) {
+	if c.isFlow {
+		c.events, err = c.loop.post()
+		return err
+	}
+
+	c.onWire.load()
+	c.events, err = c.engine.Advance(ctx, &c.steps)
+	_, needsLocalRank := c.steps.Condition()
+	c.asleep = !needsLocalRank
+	return err
+}
+
+// complete handles the completion of a request of c.
+func (c *call) complete(done *transport.Completion) error {
+	c.events++
+	c.asleep = false
+	if c.isFlow {
+		return c.loop.complete(done)
+	}
+	return c.steps.Complete(done)
+}
+
+// settle ends a pass over the queue, and returns the number of events that c has had in it.
+func (c *call) settle() (events int, err error) {
+	events = c.events
+	c.events = 0
+	if !c.isFlow || c.asleep {
+		return events, nil
+	}
+
+	l := &c.loop
+	more, err := l.settle(events > 0)
+	events += more
+	mustPoll := l.executor.busy() || (l.program.Mixed() && !l.finished())
+	c.asleep = events == 0 && !mustPoll
+	return events, err
+}
+
+// done reports whether finish may be called.
+func (c *call) done() bool {
+	if c.isFlow {
+		return c.loop.finished()
+	}
+	return c.steps.Done()
+}
+
+// finish completes the result of c.
+func (c *call) finish(ctx context.Context) error {
+	if c.isFlow {
+		return c.loop.end(ctx)
+	}
+
+	if err := c.engine.Finish(ctx, &c.steps); err != nil {
+		return err
+	}
+	c.onWire.store()
+	return nil
+}
+
+// condition returns what c needs from a local rank, if it can do nothing without that.
+func (c *call) condition() (condition intranode.Condition, ok bool) {
+	if c.isFlow {
+		return c.loop.missingPeer()
+	}
+	return c.steps.Condition()
+}
+
+// blockedOn returns the rank that c is most likely waiting for, or -1.
+func (c *call) blockedOn() int {
+	switch condition, ok := c.condition(); {
+	case ok:
+		return condition.Rank()
+	case !c.isFlow:
+		return c.steps.RemotePeer()
+	case c.loop.posting:
+		return c.loop.blockedOn()
+	default: // the last local rank has just begun the flow
+		return -1
+	}
+}

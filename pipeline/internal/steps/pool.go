@@ -1,0 +1,65 @@
+package steps
+
+import (
+	"errors"
+
+	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/internal/plan/program"
+)
+
+// BufferSize is the size in bytes of the longest message of the transport.
+const BufferSize = 2 * program.MaxSmall
+
+// maxSending limits the pool's buffers for sends. Only a rank that serves a larger host in a Bruck allgather
+// reaches it, and the ranks of that host can receive meanwhile.
+const maxSending = 96
+
+// MaxBuffers is the number of buffers that an Engine needs at most, if its calls have no more remote peers than a
+// full mesh.
+const MaxBuffers = maxSending + program.MaxMeshRanks
+
+// A pool holds registered buffers of BufferSize bytes.
+type pool struct {
+	alloc  staging.Allocator
+	blocks []staging.Block
+	free   []staging.Span
+}
+
+// reserve allocates buffers until there are so many.
+func (p *pool) reserve(buffers int) error {
+	for len(p.blocks) < buffers {
+		block, err := p.alloc(BufferSize)
+		if err != nil {
+			return err
+		}
+
+		whole := block.Span()
+		p.blocks = append(p.blocks, block)
+		p.put(whole.Cut(BufferSize))
+	}
+	return nil
+}
+
+// take returns the free buffer that is most likely to be in the cache.
+func (p *pool) take() (staging.Span, error) {
+	if len(p.free) == 0 {
+		if err := p.reserve(len(p.blocks) + 1); err != nil {
+			return staging.Span{}, err
+		}
+	}
+
+	last := len(p.free) - 1
+	b := p.free[last]
+	p.free = p.free[:last]
+	return b, nil
+}
+
+func (p *pool) put(b staging.Span) { p.free = append(p.free, b) }
+
+func (p *pool) close() error {
+	var errs []error
+	for i := range p.blocks {
+		errs = append(errs, p.blocks[i].Close())
+	}
+	return errors.Join(errs...)
+}

@@ -1,0 +1,171 @@
+package pipeline
+
+import (
+	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/engine/staging"
+)
+
+// Jobs overlap by starting ahead of their turn. Their messages are the same as if they ran one by one, so the ranks
+// need not agree on it (see ADR 87). The oldest job can always finish, because it never needs what a later one holds:
+//
+//   - The transport matches messages by the sequence number of their job; see transport.Matches.
+//   - Each flow has its own links to the local ranks, and steps take turns on the lanes.
+//   - A job starts only if all of its job.Demand is available, and keeps that until it completes.
+
+const (
+	// MaxStarted is the largest number of jobs that [Runner.Start] accepts before they have run.
+	MaxStarted = job.MaxInFlight
+
+	// maxTrafficAhead limits the job.Demand.Traffic of the jobs behind the oldest, which a late receiver may have
+	// to buffer. It covers three round trips at 400 Gbit/s and 50 µs.
+	maxTrafficAhead = 16 << 20
+	// arenaSize is the size in bytes of their scratch memory.
+	arenaSize = 8 << 20
+)
+
+// Start lets j make progress together with the other started jobs, and reports whether it does. That requires room
+// beside them. j must have host buffers and satisfy [Runner.CanOverlap]. Start never blocks, and does not access the buffers.
+//
+// The caller must pass all started jobs to Run, in the same order, before any other one. None of them may write
+// memory that another one uses. An error is like one of Run.
+func (r *Runner) Start(j *Job) (started bool, err error) {
+	q := &r.queue
+	if q.len == MaxStarted {
+		return false, nil
+	}
+	c, err := r.prepareCall(j)
+	if err != nil || !r.hasRoom(c) {
+		return false, err
+	}
+
+	// The first job uses the same memory as a blocking one.
+	var scratch *staging.Span
+	if c.place.Ahead {
+		memory, ok := r.takeScratch(c.demand.Scratch)
+		if !ok {
+			return false, nil
+		}
+		scratch = &memory
+	}
+
+	q.push(c)
+	return true, r.beginCall(c, scratch)
+}
+
+// NextIsReady reports whether there is a started job, and Run would complete the first one without the transport.
+func (r *Runner) NextIsReady() bool { return r.queue.len > 0 && r.queue.at(0).done() }
+
+// OnQueued sets the function that Run calls after [Runner.Queued]. It may call Start if the running job has been
+// started too. Its error ends the run.
+func (r *Runner) OnQueued(startMore func() error) { r.queue.startMore = startMore }
+
+// Queued tells a run that there is another job to start. It may be called from any goroutine.
+func (r *Runner) Queued() {
+	if wasDue := r.queue.queued.Swap(true); !wasDue {
+		r.tr.Wake()
+	}
+}
+
+// HasRemoteRanks reports whether the group has ranks that share no memory with this one.
+func (r *Runner) HasRemoteRanks() bool {
+	if r.node == nil {
+		return r.cfg.WorldSize > 1
+	}
+	return r.node.HasRemoteRanks
+}
+
+// CanOverlap reports whether j can be in flight with other jobs if its buffers are on the host. It cannot while
+// it lacks connections.
+func (r *Runner) CanOverlap(j *Job) bool {
+	switch {
+	case j.Method.SegmentSize > 0 || r.devices.pending != nil:
+		return false
+	case r.HasRemoteRanks() && !r.caps.Overlaps:
+		return false
+	case j.Method.Protocol == job.Steps:
+		return r.steps.CanOverlap(j)
+	default: // within a host, a large job has no latency to hide
+		return j.Method.Protocol == job.Pipelined && r.HasRemoteRanks() && r.connections.includes(j.Program.Peers)
+	}
+}
+
+// prepareCall returns the next call of the queue, with its demand.
+func (r *Runner) prepareCall(j *Job) (*call, error) {
+	c := r.queue.next(j, j.Method.Protocol == job.Pipelined)
+	if !c.isFlow {
+		c.demand = r.steps.Prepare(&c.steps, c.onWire.stage(j), &c.place)
+		return c, nil
+	}
+
+	exec := r.host
+	if c.place.Ahead {
+		exec = c.executor
+	}
+	if err := c.loop.prepare(j, exec, &r.cfg); err != nil {
+		return nil, err
+	}
+	c.demand = c.loop.demand()
+	return c, nil
+}
+
+// hasRoom reports whether the transport, the ring and the receivers can take c in addition to the calls in flight.
+func (r *Runner) hasRoom(c *call) bool {
+	q := &r.queue
+	if q.demand.Requests+c.demand.Requests > r.caps.QueueDepth {
+		return false
+	}
+
+	// The ring guarantees half of its size from the oldest unread fragment on. That may belong to the newest
+	// call, so the calls before and after it get half of that each.
+	if r.node != nil && q.demand.Staged+c.demand.Staged > r.node.RingSize()/4 {
+		return false
+	}
+
+	if !c.place.Ahead {
+		return true
+	}
+	ahead := q.demand.Traffic - q.at(0).demand.Traffic
+	return ahead+c.demand.Traffic <= maxTrafficAhead
+}
+
+// takeScratch returns n bytes of the arena, which it allocates on first use.
+func (r *Runner) takeScratch(n int) (memory staging.Span, ok bool) {
+	if n > 0 && !r.triedArena {
+		r.triedArena = true
+		if err := r.openArena(); staging.DeservesWarning(err) {
+			r.cfg.Logger.Warn("cannot allocate scratch memory; started collectives run one at a time",
+				"bytes", arenaSize, "err", err)
+		}
+	}
+	return r.queue.arena.Take(n)
+}
+
+func (r *Runner) openArena() error {
+	buffer, err := r.arenaMemory.Reserve(arenaSize, nil)
+	if unregistered, ok := buffer.Region.(*staging.Unregistered); ok {
+		err = unregistered.Cause
+	}
+	if err != nil {
+		_ = r.arenaMemory.Close() // err is the cause
+		return err
+	}
+
+	r.queue.arena = staging.NewArena(buffer.Region)
+	r.sharedArena = buffer.Shared
+	return nil
+}
+
+// beginCall begins c in the given scratch memory or, if that is nil, in the Runner's.
+func (r *Runner) beginCall(c *call, scratch *staging.Span) error {
+	if !c.isFlow {
+		return r.steps.Start(&c.steps, scratch)
+	}
+
+	if scratch != nil {
+		c.loop.carveScratch(scratch, r.sharedArena)
+	} else if err := c.loop.allocScratch(); err != nil {
+		return err
+	}
+	c.loop.begin()
+	return nil
+}
