@@ -15,12 +15,12 @@ import (
 
 // shared is what the jobs in flight have in common. It belongs to the Runner.
 type shared struct {
-	tr           transport.Transport
-	control      *job.Control
-	connections  *connections
-	node         *intranode.Node // nil without local peers
-	steps        *steps.Engine
-	outboxMemory *staging.Buffer // for a flow that brings no scratch memory
+	tr          transport.Transport
+	control     *job.Control
+	connections *connections
+	node        *intranode.Node // nil without local peers
+	steps       *steps.Engine
+	memory      *staging.Buffer // the outbox of a flow that runs alone, or else the arena
 
 	variants         map[variantKey]*program.Program // cache of program.CompileFor
 	warnedOfFallback bool                            // see loop.warnOfFallback
@@ -79,7 +79,7 @@ type flowState struct {
 	outbox       outboxLayout
 	withinHost   bool       // all ranks are local and on devices; see mayBorrow and waitsForBatch
 	rawInputs    bool       // local ranks pass their inputs without converting them; see isRawInput
-	carvedOutbox job.Buffer // zero unless carveScratch has provided it
+	carvedOutbox job.Buffer // in the arena; zero if the flow runs alone
 	ownOutbox    mem.Memory // empty until it is needed
 }
 

@@ -98,7 +98,7 @@ func (l *loop) openOutbox() (mem.Memory, error) {
 	if buffer.Region == nil {
 		powerOfTwo := 1 << bits.Len(uint(size-1)) // so that the memory rarely grows
 		var err error
-		if buffer, err = l.outboxMemory.Reserve(powerOfTwo, l.executor.device); err != nil {
+		if buffer, err = l.memory.Reserve(powerOfTwo, l.executor.device); err != nil {
 			return mem.Memory{}, err
 		}
 	}

@@ -19,8 +19,8 @@ const (
 	// maxTrafficAhead limits the job.Demand.Traffic of the jobs behind the oldest, which a late receiver may have
 	// to buffer. It covers three round trips at 400 Gbit/s and 50 µs.
 	maxTrafficAhead = 16 << 20
-	// arenaSize is the size in bytes of their scratch memory.
-	arenaSize = 8 << 20
+	// arenaSize is the size in bytes of their scratch memory. A flow that runs alone has its outbox there.
+	arenaSize = maxOutbox
 )
 
 // Start lets j make progress together with the other started jobs, and reports whether it does. That requires room
@@ -38,18 +38,18 @@ func (r *Runner) Start(j *Job) (started bool, err error) {
 		return false, err
 	}
 
-	// The first job uses the same memory as a blocking one.
-	var scratch *staging.Span
+	// Apart from its outbox, the first job uses the same memory as a blocking one.
+	size := c.demand.Outbox
 	if c.place.Ahead {
-		memory, ok := r.takeScratch(c.demand.Scratch)
-		if !ok {
-			return false, nil
-		}
-		scratch = &memory
+		size += c.demand.Scratch
+	}
+	memory, ok := r.takeScratch(size)
+	if !ok {
+		return false, nil
 	}
 
 	q.push(c)
-	return true, r.beginCall(c, scratch)
+	return true, r.beginCall(c, memory)
 }
 
 // NextIsReady reports whether there is a started job, and Run would complete the first one without the transport.
@@ -94,6 +94,7 @@ func (r *Runner) prepareCall(j *Job) (*call, error) {
 	c := r.queue.next(j, j.Method.Protocol == job.Pipelined)
 	if !c.isFlow {
 		c.demand = r.steps.Prepare(&c.steps, c.onWire.stage(j), &c.place)
+		c.demand.Scratch += c.onWire.size()
 		return c, nil
 	}
 
@@ -130,9 +131,10 @@ func (r *Runner) hasRoom(c *call) bool {
 
 // takeScratch returns n bytes of the arena, which it allocates on first use.
 func (r *Runner) takeScratch(n int) (memory staging.Span, ok bool) {
-	if n > 0 && !r.triedArena {
-		r.triedArena = true
-		if err := r.openArena(); staging.DeservesWarning(err) {
+	if n > 0 && r.queue.arena.Size() == 0 && !r.arenaFailed {
+		err := r.openArena()
+		r.arenaFailed = err != nil
+		if staging.DeservesWarning(err) {
 			r.cfg.Logger.Warn("cannot allocate scratch memory; started collectives run one at a time",
 				"bytes", arenaSize, "err", err)
 		}
@@ -141,12 +143,12 @@ func (r *Runner) takeScratch(n int) (memory staging.Span, ok bool) {
 }
 
 func (r *Runner) openArena() error {
-	buffer, err := r.arenaMemory.Reserve(arenaSize, nil)
+	buffer, err := r.queue.memory.Reserve(arenaSize, nil)
 	if unregistered, ok := buffer.Region.(*staging.Unregistered); ok {
 		err = unregistered.Cause
 	}
 	if err != nil {
-		_ = r.arenaMemory.Close() // err is the cause
+		_ = r.queue.memory.Close() // err is the cause
 		return err
 	}
 
@@ -155,14 +157,21 @@ func (r *Runner) openArena() error {
 	return nil
 }
 
-// beginCall begins c in the given scratch memory or, if that is nil, in the Runner's.
-func (r *Runner) beginCall(c *call, scratch *staging.Span) error {
+// beginCall begins c in its part of the arena.
+func (r *Runner) beginCall(c *call, memory staging.Span) error {
+	outbox := memory.Cut(c.demand.Outbox)
+	var scratch *staging.Span
+	if c.place.Ahead {
+		scratch = &memory
+	}
 	if !c.isFlow {
+		c.onWire.alloc(scratch)
 		return r.steps.Start(&c.steps, scratch)
 	}
 
+	c.loop.carvedOutbox = job.Buffer{Region: outbox.Region, Shared: r.sharedArena, Off: outbox.Off}
 	if scratch != nil {
-		c.loop.carveScratch(scratch, r.sharedArena)
+		c.loop.carveScratch(scratch)
 	} else if err := c.loop.allocScratch(); err != nil {
 		return err
 	}

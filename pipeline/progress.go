@@ -23,7 +23,7 @@ type progressQueue struct {
 	calls      [job.MaxInFlight]*call // by place, used cyclically; nil until first used
 	first, len int
 	demand     job.Demand    // the sum over the calls
-	arena      staging.Arena // scratch memory of those that started ahead of their turn
+	arena      staging.Arena // divides shared.memory among started calls; zero until one needs it
 
 	startMore func() error // see Runner.OnQueued
 	queued    atomic.Bool  // startMore is due
@@ -77,7 +77,7 @@ func (q *progressQueue) pop() {
 
 	if q.len == 0 { // start over, so that a repeated series of jobs finds its memory allocated and cached
 		q.first = 0
-		q.arena.Reset()
+		q.arena = staging.Arena{}
 		return
 	}
 	q.first = (q.first + 1) % job.MaxInFlight

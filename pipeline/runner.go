@@ -42,9 +42,8 @@ type Runner struct {
 	onWire     wireCopy        // for steps that run alone
 
 	// See takeScratch.
-	arenaMemory *staging.Buffer
-	sharedArena transport.MemoryRegion // its registration for the local ranks
-	triedArena  bool
+	sharedArena transport.MemoryRegion // the arena's registration for the local ranks
+	arenaFailed bool
 }
 
 // New returns a Runner that sends over tr and takes scratch memory from pool. The caller keeps
@@ -88,22 +87,21 @@ func New(tr transport.Transport, connect Connector, local *LocalGroup, pool *mem
 		}
 	}
 	r.deviceCopy = staging.NewBuffer(tr, shared)
-	r.arenaMemory = staging.NewBuffer(tr, shared)
 
 	r.steps = steps.New(r.node, tr, staging.PoolAllocator(tr, pool), &r.control)
 	r.initQueue(staging.NewBuffer(tr, shared))
 	return r, nil
 }
 
-func (r *Runner) initQueue(outboxMemory *staging.Buffer) {
+func (r *Runner) initQueue(memory *staging.Buffer) {
 	r.queue.shared = shared{
-		tr:           r.tr,
-		control:      &r.control,
-		connections:  &r.connections,
-		node:         r.node,
-		steps:        r.steps,
-		outboxMemory: outboxMemory,
-		variants:     map[variantKey]*program.Program{},
+		tr:          r.tr,
+		control:     &r.control,
+		connections: &r.connections,
+		node:        r.node,
+		steps:       r.steps,
+		memory:      memory,
+		variants:    map[variantKey]*program.Program{},
 	}
 	if r.node != nil {
 		r.queue.waiter = newMixedWaiter(r.tr, r.cfg.Host)
@@ -197,6 +195,7 @@ func (r *Runner) runSteps(ctx context.Context, j *Job) error {
 	}
 
 	staged := r.onWire.stage(j)
+	r.onWire.alloc(nil)
 	r.onWire.load()
 	if err := r.steps.Run(ctx, staged); err != nil {
 		return err
@@ -319,8 +318,7 @@ func (r *Runner) Close() error {
 		r.devices.close(), // first, because pending device work may use the other memory
 		r.host.close(),
 		r.deviceCopy.Close(),
-		r.arenaMemory.Close(),
-		r.queue.outboxMemory.Close(),
+		r.queue.memory.Close(),
 		r.connections.close(),
 		r.steps.Close(),
 	}

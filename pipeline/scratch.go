@@ -6,7 +6,6 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
-	"github.com/ringo-ccl/ringo/transport"
 )
 
 // slotCapacity returns the bytes of a pool that scratch slots may use. The rest is for steps and for
@@ -191,14 +190,14 @@ func (l *loop) demand() (d job.Demand) {
 	d.Traffic = traffic.Busiest(l.program)
 	d.Scratch += staging.SlotBytes(l.exactSlotSize(), l.exactSlots())
 	if l.program.Mixed() {
-		d.Scratch += l.outboxLayout().size()
+		d.Outbox = l.outboxLayout().size()
 	}
 	return d
 }
 
 // carveScratch replaces allocScratch for a flow that starts ahead of its turn. memory has the size that demand has
-// returned, and local ranks can map it through shared.
-func (l *loop) carveScratch(memory *staging.Span, shared transport.MemoryRegion) {
+// returned.
+func (l *loop) carveScratch(memory *staging.Span) {
 	for _, c := range l.connected {
 		c.fingerprints = memory.Cut(len(c.active) * job.FingerprintSize)
 		c.bounces = &c.ownBounces
@@ -207,7 +206,6 @@ func (l *loop) carveScratch(memory *staging.Span, shared transport.MemoryRegion)
 
 	l.executor.slots.Carve(memory, l.exactSlotSize(), l.exactSlots())
 	l.reserveConversionSlots()
-	l.carvedOutbox = job.Buffer{Region: memory.Region, Shared: shared, Off: memory.Off}
 }
 
 // exactSlotSize returns the size in bytes of the flow's longest sub-chunk.

@@ -1,7 +1,7 @@
 package pipeline
 
 import (
-	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -11,11 +11,11 @@ type wireCopy struct {
 	original *Job // nil if there is no copy
 	loaded   bool
 
-	job            Job
-	source, result []byte
+	job    Job
+	memory []byte // see alloc
 }
 
-// stage returns the job to run for j. Call load before that accesses its source, and store when it has completed.
+// stage returns the job to run for j. Call alloc and load before it runs, and store when it has completed.
 func (w *wireCopy) stage(j *Job) *Job {
 	if !j.Method.OnCopy {
 		w.original = nil
@@ -26,24 +26,42 @@ func (w *wireCopy) stage(j *Job) *Job {
 
 	w.job = *j.Wire.Job
 	w.job.Inherit(j)
-	w.source = resized(w.source, w.job.SourceLen)
-	w.result = resized(w.result, w.job.ResultLen)
-	w.job.Source = job.Buffer{Host: w.source}
-	w.job.Result = job.Buffer{Host: w.result}
 	return &w.job
+}
+
+// size returns the size in bytes of the copy.
+func (w *wireCopy) size() int {
+	if w.original == nil {
+		return 0
+	}
+	return alignUp(w.job.SourceLen, cacheLine) + alignUp(w.job.ResultLen, cacheLine)
+}
+
+// alloc cuts the copy from scratch or, if that is nil, from memory of its own.
+func (w *wireCopy) alloc(scratch *staging.Span) {
+	if w.original == nil {
+		return
+	}
+	if scratch == nil {
+		w.memory = resized(w.memory, w.size())
+		scratch = &staging.Span{Bytes: w.memory}
+	}
+
+	w.job.Source.Host = scratch.Cut(alignUp(w.job.SourceLen, cacheLine)).Bytes[:w.job.SourceLen]
+	w.job.Result.Host = scratch.Cut(alignUp(w.job.ResultLen, cacheLine)).Bytes[:w.job.ResultLen]
 }
 
 // load converts the input, unless it has done so.
 func (w *wireCopy) load() {
 	if j := w.original; j != nil && !w.loaded {
 		w.loaded = true
-		reduce.Convert(w.source, j.Wire.To, j.Source.Bytes(0, j.SourceLen), j.Wire.From, j.Wire.Prescale)
+		reduce.Convert(w.job.Source.Host, j.Wire.To, j.Source.Bytes(0, j.SourceLen), j.Wire.From, j.Wire.Prescale)
 	}
 }
 
 // store converts the result.
 func (w *wireCopy) store() {
 	if j := w.original; j != nil {
-		reduce.Convert(j.Result.Bytes(0, j.ResultLen), j.Wire.From, w.result, j.Wire.To, 1)
+		reduce.Convert(j.Result.Bytes(0, j.ResultLen), j.Wire.From, w.job.Result.Host, j.Wire.To, 1)
 	}
 }

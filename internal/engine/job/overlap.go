@@ -42,6 +42,8 @@ type Demand struct {
 	Traffic int
 	// Scratch is the number of bytes of scratch memory that the job needs if it starts ahead of its turn.
 	Scratch int
+	// Outbox is the number of bytes of scratch memory that it needs in any case.
+	Outbox int
 }
 
 // Traffic adds up a job's messages between hosts. All sizes are in bytes.

@@ -68,9 +68,3 @@ func (a *Arena) Mark() Mark { return a.head }
 // FreeTo frees the spans before m.
 func (a *Arena) FreeTo(m Mark) { a.tail = max(a.tail, m) }
 
-// Reset frees all spans and invalidates all marks. The next spans reuse the memory of the first ones, which may
-// still be cached.
-func (a *Arena) Reset() {
-	a.head = 0
-	a.tail = 0
-}
