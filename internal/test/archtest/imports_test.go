@@ -157,6 +157,7 @@ var allowedImports = map[string][]string{
 		"reduce"},
 
 	"cmd/ringo/internal/doctor": {"internal/report/plural", "internal/control/ranklist", "allreduce", "bench",
+		"internal/plan/calibration", "internal/plan/tuner",
 		"cmd/internal/counters", "cmd/ringo/internal/gpustate", "cmd/ringo/internal/pcie", "cuda", "internal/control/env", "mem",
 		"reduce", "rendezvous", "transport", "verbs",
 		"internal/sys/hostinfo", "internal/report/cause", "internal/report/wrap"},

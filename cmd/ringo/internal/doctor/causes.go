@@ -16,6 +16,7 @@ const (
 	limitTooLow     cause.Code = "limit-too-low"
 	limitFinite     cause.Code = "limit-finite"
 	noHugePages     cause.Code = "no-huge-pages"
+	noProfile       cause.Code = "no-profile"
 
 	mtuMismatch      cause.Code = "mtu-mismatch"
 	smallMTU         cause.Code = "small-mtu"
@@ -85,6 +86,7 @@ var isProblem = map[cause.Code]bool{
 	ncclVariable:            false,
 	limitFinite:             false,
 	noHugePages:             false,
+	noProfile:               false,
 	smallMTU:                false,
 	portUnused:              false,
 	pastPortErrors:          false,

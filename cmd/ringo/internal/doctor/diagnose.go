@@ -33,6 +33,7 @@ func (r *Report) diagnose() {
 	r.checkUniformity()
 	r.checkMTUs()
 	r.checkSharing()
+	r.checkProfile()
 
 	slices.SortStableFunc(r.Findings, problemsFirst)
 }

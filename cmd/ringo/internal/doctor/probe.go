@@ -312,6 +312,15 @@ func (p *probe) describe(g *allreduce.Group) {
 		k.MachineCPUs = info.Host.CPUs
 		k.GPUPath = info.GPU.Path
 		k.PeerAccess = info.GPU.PeerAccess
+		k.Tuning = Tuning{
+			RoundTrip: info.RoundTrip,
+			LinkRate:  info.LinkRate,
+			LocalRank: g.LocalRank(),
+			LocalSize: g.LocalSize(),
+		}
+		if info.Locations != nil {
+			k.Tuning.Location = info.Locations[g.Rank()]
+		}
 		if info.NICs != nil {
 			k.NIC = info.NICs[g.Rank()].Name
 		}

@@ -73,6 +73,8 @@ type Rank struct {
 	MachineRanks int `json:"machine_ranks,omitempty"`
 	MachineCPUs  int `json:"machine_cpus,omitempty"`
 
+	Tuning Tuning `json:"tuning,omitzero"`
+
 	Tests    []Test                      `json:"tests,omitempty"`
 	Sent     map[string]counters.Traffic `json:"sent,omitempty"` // by RDMA port, during the tests
 	Counters []bench.NetworkCounter      `json:"error_counters,omitempty"`

@@ -1,0 +1,59 @@
+package tuner
+
+import (
+	"time"
+
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+)
+
+// A Gain is the estimated speedup of one call from a measured profile.
+type Gain struct {
+	Collective schedule.Collective
+	Bytes      int
+	Factor     float64
+}
+
+// ProfileGain returns the call that would gain most if a group on TCP had a profile of its network instead of
+// the default one. It infers that network from q.Path.RoundTrip, and from the time that the large call q has
+// taken. The result is zero if the call was too short to reveal the rate.
+func ProfileGain(q Query, elapsed time.Duration) Gain {
+	defaults, measured := Default(), Default()
+	q.Network = defaults.NewNetwork(&q, nil, nil)
+	link, ok := defaults.inferLink(&q, elapsed.Nanoseconds())
+	if !ok {
+		return Gain{}
+	}
+	measured.Network = link
+	network := measured.NewNetwork(&q, nil, nil)
+
+	var largest Gain
+	for _, q.Collective = range schedule.Collectives() {
+		for q.Bytes = 4 << 10; q.Bytes <= 64<<20; q.Bytes *= 4 {
+			profiled := q
+			profiled.Network = network
+
+			// These cannot fail: every collective has an algorithm for any group.
+			before, _ := defaults.Choose(q)
+			after, _ := measured.Choose(profiled)
+			factor := float64(measured.Estimate(&profiled, before.Algorithm)) / float64(after.CostNS)
+			if factor > largest.Factor {
+				largest = Gain{Collective: q.Collective, Bytes: q.Bytes, Factor: factor}
+			}
+		}
+	}
+	return largest
+}
+
+// inferLink returns the link on which q takes the given time, unless latencies account for most of that.
+func (p *Profile) inferLink(q *Query, elapsedNS int64) (link Link, ok bool) {
+	choice, err := p.Choose(*q)
+	if err != nil {
+		return Link{}, false
+	}
+
+	link = p.Network
+	link.LatencyNS = min(max(link.LatencyNS, q.Path.RoundTrip.Nanoseconds()/2), maxNS)
+	transferNS := min(elapsedNS, maxNS) - newEstimate(p, q, link).cost(&algorithms[indexOf(choice.Algorithm)], 0)
+	link.PSPerByte = min(1000*transferNS/max(q.Network.Traffic(q, choice.Algorithm, 0), 1), maxPS)
+	return link, transferNS > max(elapsedNS/4, 0)
+}
