@@ -22,6 +22,8 @@ const (
 	// for which a program waits.
 	overlappingCalls = 1024
 	maxScalarsBytes  = 1 << 10
+	// maxOverlapSlowdown caps the weight of overlapping calls, so that they cost a blocking one at most this factor.
+	maxOverlapSlowdown = 2
 
 	// maxExhaustiveRanks is the largest group in which the estimates of all candidates are complete. In
 	// larger ones, those of clear losers are lower bounds.
@@ -69,15 +71,15 @@ func (r *ranking) add(i int) int64 {
 	return times[0]
 }
 
-// timesOf returns the time per call of a in each scenario.
+// timesOf returns the time per call of a in each scenario, starting with the blocking ones.
 func (r *ranking) timesOf(a *algorithm, networkTime func(e *estimate, algorithm string) int64) []int64 {
 	overlaps := r.q.Collective.ReplicatesReduction() && r.q.Bytes > maxScalarsBytes && len(r.q.Hosts) > 1
 
-	var times []int64
-	for _, e := range r.estimates {
+	times := make([]int64, len(r.estimates))
+	for network, e := range r.estimates {
 		networkNS := networkTime(e, a.name)
 		blocking := e.cost(a, networkNS)
-		times = append(times, blocking)
+		times[network] = blocking
 		if overlaps {
 			times = append(times, max(networkNS, blocking/overlappingCalls))
 		}
@@ -123,7 +125,11 @@ func (r *ranking) leastRegret(wanted func(*algorithm) bool) int {
 func (r *ranking) regret(i int) float64 {
 	var sum float64
 	for scenario, ns := range r.times[i] {
-		sum += float64(ns) / float64(max(r.fastest[scenario], 1))
+		slowdown := float64(ns) / float64(max(r.fastest[scenario], 1))
+		if overlapping := scenario >= len(r.estimates); overlapping {
+			slowdown = min(slowdown, maxOverlapSlowdown)
+		}
+		sum += slowdown
 	}
 	return sum
 }
