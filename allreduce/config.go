@@ -235,7 +235,8 @@ type Tuning struct {
 //	PSPerByte int64 // inverse bandwidth, in picoseconds per byte
 type Profile = calibration.Profile
 
-// DefaultProfile returns the built-in profile, which assumes a 10 Gbit/s network.
+// DefaultProfile returns the built-in profile. While its Network (15 µs, 10 Gbit/s) is unchanged, a group
+// treats that as a guess, and also goes by its transport, link rate, locations and round trip.
 func DefaultProfile() *Profile { return calibration.Default() }
 
 // ParseProfile parses and validates the JSON that "arbench tune" writes.

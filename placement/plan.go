@@ -152,7 +152,7 @@ func (s shape) nics(gbPerS float64) (nics []tuner.NIC) {
 }
 
 // defaultAlgorithm returns the choice of a group that knows its NICs and locations but has no
-// measured profile.
+// measured profile. That is the choice on RDMA. On TCP, it also depends on the round trip that Join times.
 func defaultAlgorithm(q tuner.Query, s shape, tiers []Tier) string {
 	if len(tiers) > 0 {
 		q.NICs = s.nics(0)

@@ -5,6 +5,9 @@
 // selects the fastest, with two exceptions: ranks that all share memory use [Direct] or one of
 // its variants, and a ring wins a near tie.
 //
+// Without a measured profile, the network is uncertain. path.go lists the plausible ones, and ranking.go finds
+// the algorithm that loses least on them. A timed round trip then selects among those with the same result.
+//
 // The estimates apply the Hockney model to the critical path, as in Thakur, Rabenseifner and Gropp,
 // "Optimization of Collective Communication Operations in MPICH" (2005). They also account for
 // oversubscribed CPUs and for ranks that share a NIC or an uplink.
