@@ -2,6 +2,7 @@ package linerate
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
@@ -36,6 +37,9 @@ func measureOperations(ctx context.Context, w *harness.Worker, p plan) error {
 		return err
 	}
 	defer g.Close()
+	if info := g.Info(); info.RoundTrip <= 0 || info.LinkRate != 0 {
+		return fmt.Errorf("got a round trip of %v and %g Gbit/s, want a time and no rate for a veth", info.RoundTrip, info.LinkRate)
+	}
 
 	requests := newRequests(p.Bytes, g.Size())
 	for _, name := range p.Operations {
