@@ -34,6 +34,12 @@ type Config struct {
 	// Depth is the number of sub-chunks in flight per connection and direction. Zero means
 	// [DefaultDepth].
 	Depth int
+	// InTransit is the number of bytes that a link carries in one latency. Rings exceed SubChunk, up to 1 MiB, in order
+	// to have that much in flight. It must be the same on all ranks.
+	InTransit int
+	// Outstanding is the number of bytes that must be posted to keep a link busy. Flows exceed Depth in order to post
+	// that much. It needs a transport whose queues are longer than [MaxDepth].
+	Outstanding int
 	// MinStriped is the number of bytes that a job must send to a peer in order to use more than the first
 	// connection to it. It must be the same on all ranks.
 	MinStriped int

@@ -202,12 +202,12 @@ func (l *loop) prepare(j *job.Job, exec *executor, cfg *Config) error {
 		asyncResult:   exec.hostReduction && j.DoneEvent != nil,
 		fused:         exec.device != nil && canFuse(j),
 		connected:     l.connected[:0],
-		depth:         cfg.Depth,
 		heldChunks:    heldChunks(j, p),
 		starved:       l.starved[:0],
 		reserved:      l.reserved[:0],
 		registrations: registrations{budget: maxRegistered},
 	}
+	l.depth = cfg.depthFor(l.partition.subChunkSize, len(l.program.Peers))
 	l.maxWindows = min(windowsInFlight, max(1, l.partition.windows))
 	l.openChannels()
 	return nil

@@ -56,7 +56,7 @@ func partitionOf(j *Job, cfg *Config) partition {
 		return newPartition(layout, coarseSubChunkSize(sched, layout, converts, cfg.SubChunk, max(cfg.Ports, 1)))
 	}
 
-	limit := min(cfg.SubChunk, subChunkLimit(sched, layout, converts))
+	limit := min(cfg.subChunkFor(sched), subChunkLimit(sched, layout, converts))
 	return newPartition(layout, subChunkSize(layout, limit))
 }
 

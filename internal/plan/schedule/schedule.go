@@ -64,6 +64,11 @@ func isDirect(name string) bool { return strings.HasPrefix(name, "direct") }
 // Grouped reports whether the algorithm follows a [GroupTree].
 func (sch *Schedule) Grouped() bool { return sch.grouped }
 
+// Circulates reports whether the chunks travel around a ring of ranks or hosts, all at the same time.
+func (sch *Schedule) Circulates() bool {
+	return !sch.Collective.Rooted() && (sch.Name == "ring" || sch.Name == "hierarchical")
+}
+
 // Mesh reports whether a rank may exchange messages with every other rank.
 func (sch *Schedule) Mesh() bool { return sch.Name == "flat" || sch.Name == "pairwise" }
 
