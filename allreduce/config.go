@@ -193,10 +193,12 @@ type Tuning struct {
 	// default the ring enters and leaves each host and rack once.
 	RingOrder []int
 	// SubChunk is the maximum size in bytes of one pipelined message. The default is 256 KiB, or 4 MiB
-	// if any rank of the group sets [Config.Device] and among the GPUs of a single host.
+	// if any rank of the group sets [Config.Device] and among the GPUs of a single host. By default, rings use
+	// up to 1 MiB if the link needs that to stay busy.
 	SubChunk int
 	// Depth is the number of sub-chunks in flight per connection. The default is 4, or 2 if
-	// SubChunk is set to more than 256 KiB or a host has more ranks than online CPUs.
+	// SubChunk is set to more than 256 KiB or a host has more ranks than online CPUs. With RDMA, the default
+	// rises to at most 32, until the sub-chunks cover a round trip.
 	Depth int
 	// Conns is the number of connections per peer, from 1 to 16. By default, RDMA has one per port of a
 	// rank. TCP has up to 8, as many as it takes CPUs to fill the link, if both ranks have that many CPUs to

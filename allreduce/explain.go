@@ -2,7 +2,6 @@ package allreduce
 
 import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
-	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 )
@@ -86,7 +85,7 @@ func (g *Group) Explain(r Request) (Choice, error) {
 	case batchRequest:
 		return Choice{}, errs.Invalidf("explain: a batch has no single protocol; pass the requests in it")
 	case sendRequest, recvRequest, recvUpToRequest:
-		protocol, reason := p2p.Explain(r.message().Data.Len(), g.size)
+		protocol, reason := g.p2p.Explain(r.message().Data.Len())
 		return Choice{Protocol: string(protocol), Reason: reason}, nil
 	case barrierRequest:
 		r = barrierAllReduce()

@@ -139,6 +139,8 @@ func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 		Log:         g.log,
 		Heap:        &heap,
 		Buffers:     g.buffers,
+
+		BandwidthDelay: mesh.BandwidthDelay(),
 	}
 	if mesh.Runner != nil {
 		messages.Mappings = mesh.Runner.MessageMappings()
@@ -183,7 +185,8 @@ type Info struct {
 	Network string
 	// RoundTrip is the longest round-trip time between the hosts that Join has connected, and LinkRate the rate
 	// in Gbit/s of the slowest host's interface. They are the same on all ranks, and a subgroup has those of
-	// its parent. They are 0 on one host, with RDMA and if unknown, as the rate of a virtual interface is.
+	// its parent. They are 0 in shared memory and if unknown, as the rate of a virtual interface is. With RDMA, the
+	// round trip is that of the control connections.
 	RoundTrip time.Duration
 	LinkRate  float64
 	// Encrypted reports whether TLS protects the data between hosts; see [Config.Token]. It is false for RDMA,

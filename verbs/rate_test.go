@@ -76,6 +76,7 @@ func TestRateOfAllReduce(t *testing.T) {
 			})
 			share := float64(wireTime(2*n*(ranks-1)/ranks)) / float64(took)
 			t.Logf("%v, %.2f of the line rate", took, share)
+			assert.Greater(t, share, 0.9)
 		})
 	}
 }
@@ -111,13 +112,29 @@ func stream(size, count int, blocking bool) step {
 	}
 }
 
+// TestRateOfMessages counts the round trips that a stream takes in addition to its bytes.
 func TestRateOfMessages(t *testing.T) {
-	for _, blocking := range []bool{false, true} {
-		for _, c := range [][2]int{{64, 1024}, {4096, 256}, {64 << 10, 256}, {256 << 10, 256}, {2 << 20, 32}, {16 << 20, 8}, {128 << 20, 1}} {
-			for _, delay := range delays {
-				took := timeOnModel(t, delay, 2, c[0], stream(c[0], c[1], blocking))
-				t.Logf("%v %v %v: %v %.2f trips %.1f", blocking, c, delay, took, float64(wireTime(c[0]*c[1]))/float64(took), float64(took-wireTime(c[0]*c[1]))/float64(2*delay))
-			}
+	testenv.Long(t)
+	for _, c := range []struct {
+		size, count int
+		blocking    bool
+		roundTrips  float64
+	}{
+		{size: 64, count: 1024, blocking: true, roundTrips: 16},
+		{size: 64 << 10, count: 256, roundTrips: 8},
+		{size: 256 << 10, count: 256, roundTrips: 8},
+		{size: 2 << 20, count: 32, roundTrips: 8},
+		{size: 16 << 20, count: 4, roundTrips: 8},
+		{size: 256 << 10, count: 16, blocking: true, roundTrips: 2*16 + 1},
+		{size: 32 << 20, count: 1, blocking: true, roundTrips: 4},
+	} {
+		for _, delay := range delays {
+			t.Run(fmt.Sprintf("%dx%d/%v", c.count, c.size, delay), func(t *testing.T) {
+				took := timeOnModel(t, delay, 2, c.size, stream(c.size, c.count, c.blocking))
+				roundTrips := float64(took-wireTime(c.size*c.count)) / float64(2*delay)
+				t.Logf("%v, with %.1f round trips", took, roundTrips)
+				assert.LessOrEqual(t, roundTrips, c.roundTrips)
+			})
 		}
 	}
 }

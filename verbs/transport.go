@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
@@ -65,6 +66,7 @@ var (
 	_ transport.Transport        = (*Transport)(nil)
 	_ transport.NICAssigner      = (*Transport)(nil)
 	_ transport.HostSetter       = (*Transport)(nil)
+	_ transport.PathDescriber    = (*Transport)(nil)
 	_ transport.Sleeper          = (*Transport)(nil)
 	_ transport.NetworkDescriber = (*Transport)(nil)
 )
@@ -209,6 +211,27 @@ func (t *Transport) Network() string {
 		ports = append(ports, fmt.Sprintf("%v %s, %g Gbit/s", p, p.Network, p.Rate))
 	}
 	return strings.Join(ports, " + ")
+}
+
+// RoundTrip implements [transport.PathDescriber]. It returns that of the control connections, which pass through
+// both kernels and so take longer than a QP.
+func (t *Transport) RoundTrip() time.Duration {
+	if control, ok := t.control.(transport.PathDescriber); ok {
+		return control.RoundTrip()
+	}
+	return 0
+}
+
+// LinkRate implements [transport.PathDescriber]. It returns 0 under a low locked memory limit, because a group
+// registers larger scratch buffers for a faster link.
+func (t *Transport) LinkRate() float64 {
+	if memlockApplies() && memlockLimit() < memlockPerRail {
+		return 0
+	}
+
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.assigned.Port.Rate
 }
 
 func (t *Transport) opError(op string, peer int, err error) error {

@@ -219,6 +219,7 @@ func (m *Mesh) pipelineConfig() pipeline.Config {
 	}
 	if m.Depth != 0 { // set by connect
 		c.Depth = m.Depth
+		m.fitToPath(&c)
 	}
 	return c
 }

@@ -18,23 +18,27 @@ type pathReport struct {
 // describePath sets m.Path from the initial connections. A subgroup has none, and relies on its parent.
 func (m *Mesh) describePath(ctx context.Context, parent *Mesh) error {
 	// All ranks take the same branches.
-	if m.NumHosts() <= 1 {
-		m.Path.Distance = tuner.OneMachine
-		return nil
-	}
-
-	if parent != nil {
+	switch {
+	case !m.usesNetwork():
+	case parent != nil:
 		m.Path = parent.Path
-	} else if m.NICs == nil {
+	default:
 		reports, err := allGather(ctx, m, "description of the network", m.reportPath())
 		if err != nil {
 			return err
 		}
 		m.Path = slowestPath(reports)
 	}
-	m.Path.Distance = calibration.DistanceOf(m.Locations)
+
+	m.Path.Distance = tuner.OneMachine
+	if m.NumHosts() > 1 {
+		m.Path.Distance = calibration.DistanceOf(m.Locations)
+	}
 	return nil
 }
+
+// usesNetwork reports whether some messages bypass shared memory. Even on one host, their path may be long.
+func (m *Mesh) usesNetwork() bool { return m.size() > 1 && m.links.messages != m.links.memory }
 
 // reportPath sends nothing: the transport has timed the handshakes and the test messages.
 func (m *Mesh) reportPath() pathReport {

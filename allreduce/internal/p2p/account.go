@@ -13,7 +13,8 @@ import (
 // the receive matches or the send is cleared, and the rest of the time is transferring. A short message
 // completes at that moment. Of several, only the last ends the stall, so that the time goes to the latest peer.
 
-// isLong reports whether o needs both sides to take part after it has matched.
+// isLong reports whether the data of o takes long after the match. A send that a grown window has made eager never
+// learns of the match, and counts as short.
 func (o *op) isLong() bool { return o.peer != nil && o.size > o.peer.eagerLimit && !o.isProbe() }
 
 // openAccount prepares the accounting of t, which is incomplete, unless it is already awaited.
@@ -134,7 +135,7 @@ func (t *Transfer) endOp(o *op, now observe.Time) {
 	}
 
 	t.ended = now
-	if !o.isLong() { // t has waited for the peer of o the longest
+	if o.answered == 0 { // t has waited for the peer of o the longest
 		t.endStall(o, now)
 	}
 }
@@ -149,7 +150,7 @@ func (t *Transfer) count(o *op, now observe.Time) {
 	if o.answered != 0 {
 		running = now.Sub(o.answered)
 	}
-	mode := record.Mode{Concurrent: !t.blocking || t.total > 1, Eager: !o.isLong()}
+	mode := record.Mode{Concurrent: !t.blocking || t.total > 1, Eager: o.answered == 0}
 	t.e.cfg.Log.CountMessage(o.Kind == Send, o.Peer, o.Data.Len(), mode, running)
 }
 

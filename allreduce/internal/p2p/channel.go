@@ -3,11 +3,16 @@ package p2p
 import "github.com/ringo-ccl/ringo/transport"
 
 const (
-	// depth is the maximum number of outstanding requests per channel.
-	depth = 16
+	// depth is the maximum number of outstanding requests per channel. With fragments of 64 KiB, it covers a round
+	// trip of 100 µs at 400 Gbit/s.
+	depth = 128
 	// sendSlots is the maximum number of headers among those of an outgoing channel. An incoming one has
 	// at most one, because a header determines where the next bytes belong.
 	sendSlots = 8
+	// slotsSize is the length of peer.slots.
+	slotsSize = (1 + sendSlots) * slotSize
+	// pollBatch is the most completions that one poll takes.
+	pollBatch = 32
 )
 
 // The IDs of transport requests.
@@ -24,9 +29,12 @@ type channel struct {
 	posted, completed uint32
 	headers           int // outstanding requests that are headers
 	headersPosted     uint32
-	bytes             int // in the outstanding fragments
+	bytes             int // in the bodies and the outstanding fragments
+	filled            int // bytes of packets in the next slot, which postSlot has yet to post
 
 	body    body
+	later   []body // of the further packets of a bundle
+	resumed int    // number of those that have become the body
 	bounces [bouncesPerChannel]bounce
 	bounced uint32 // number of fragments that have been posted with a bounce buffer
 }
@@ -38,7 +46,7 @@ type request struct {
 	bounce *bounce // stands in for the data, or is nil
 }
 
-// A body is the part of the latest packet that has not been posted: bytes [off, end) of the data of op.
+// A body is the part of a packet that has not been posted: bytes [off, end) of the data of op.
 type body struct {
 	op       *op // nil if there is none
 	off, end int
@@ -47,7 +55,17 @@ type body struct {
 func (c *channel) outstanding() int { return int(c.posted - c.completed) }
 
 // nextSlot returns the offset in peer.slots for the next header of an outgoing channel.
-func (c *channel) nextSlot() int { return int(c.headersPosted%sendSlots) * slotSize }
+func (c *channel) nextSlot(r *route) int {
+	slot := int(c.headersPosted) & (r.sendSlots - 1)
+	return (1 + slot) * r.slotSize
+}
+
+// hasSlot reports whether another header may be posted on an outgoing channel.
+func (c *channel) hasSlot(r *route) bool {
+	// The peer takes the next bundle only after these fragments, so more packets can join it meanwhile.
+	collecting := r.bundles && c.headers > 0 && c.bytes > 0
+	return c.headers < r.sendSlots && !collecting
+}
 
 // hasRoom reports whether the connection takes another request on c.
 func (c *channel) hasRoom(r *route) bool { return c.outstanding() < r.depth }
@@ -69,7 +87,6 @@ func (c *channel) post(conn transport.Conn, tr transport.Request, r request) err
 
 	c.requests[c.posted%depth] = r
 	c.posted++
-	c.bytes += r.n
 	if r.op == nil {
 		c.headers++
 		c.headersPosted++
@@ -106,13 +123,32 @@ func (c *channel) beginBody(o *op, n int) error {
 		o.bound = true
 	}
 
-	c.body = body{op: o, off: o.offset, end: o.offset + n}
+	b := body{op: o, off: o.offset, end: o.offset + n}
+	if c.body.op == nil {
+		c.body = b
+	} else {
+		c.later = append(c.later, b)
+	}
+	c.bytes += n
 	o.offset += n
 	o.holds++
 	return nil
 }
 
-// postBody posts as many fragments of c's body as possible.
+// nextBody replaces the body, which has been posted.
+func (c *channel) nextBody() {
+	if c.resumed < len(c.later) {
+		c.body = c.later[c.resumed]
+		c.resumed++
+		return
+	}
+
+	c.body = body{}
+	c.later = c.later[:0]
+	c.resumed = 0
+}
+
+// postBody posts as many fragments of c's bodies as possible.
 func (p *peer) postBody(c *channel) error {
 	for c.body.op != nil && c.hasRoom(p.route) {
 		o := c.body.op
@@ -135,7 +171,7 @@ func (p *peer) postBody(c *channel) error {
 		// The last fragment inherits the hold of the body.
 		c.body.off += r.n
 		if c.body.off == c.body.end {
-			c.body = body{}
+			c.nextBody()
 		} else {
 			o.holds++
 		}

@@ -73,17 +73,30 @@ func TestSearchPassesOverEachOpOnce(t *testing.T) {
 }
 
 func TestWindowWrapsAround(t *testing.T) {
-	w := window{size: 1000, credited: math.MaxUint32 - 99, charged: 200}
+	w := window{base: 1000, credited: math.MaxUint32 - 99, charged: 200}
 	assert.Equal(t, 700, w.credit())
-	assert.True(t, w.acceptsReport(200))
-	assert.False(t, w.acceptsReport(201))
-	assert.False(t, w.acceptsReport(w.credited-1))
+	assert.True(t, w.acceptsReport(200, 0))
+	assert.False(t, w.acceptsReport(201, 0))
+	assert.False(t, w.acceptsReport(w.credited-1, 0))
+}
+
+func TestWindowShrinksOnlyByReturnedCredit(t *testing.T) {
+	const extra, returned = 4 << 20, 64 << 10
+	shared := limits{extra: extra} // other peers have taken the rest
+	receiver := window{base: 1 << 20, shared: &shared, extraIn: extra, used: returned, matched: returned}
+	receiver.resize()
+	assert.Equal(t, extra-returned, receiver.extraIn)
+	assert.Equal(t, returned, shared.spare)
+
+	sender := window{base: 1 << 20, extraOut: extra, charged: returned}
+	assert.True(t, sender.acceptsReport(returned, receiver.extraIn))
+	assert.False(t, sender.acceptsReport(returned, receiver.extraIn-extraUnit))
 }
 
 func TestPeerAsksForMessagesBehindFullWindow(t *testing.T) {
 	const size = 1 << 16
 	m := matcher{bySource: make([]*inbox, 1)}
-	receiver := peer{window: window{size: size, used: size}, inbox: m.inbox(0)}
+	receiver := peer{window: window{base: size, used: size}, inbox: m.inbox(0)}
 	assert.False(t, receiver.needsStatus())
 
 	m.add(&op{Message: Message{Kind: Recv, Peer: Any}})
@@ -91,7 +104,7 @@ func TestPeerAsksForMessagesBehindFullWindow(t *testing.T) {
 	assert.Equal(t, flagStarved, receiver.flags())
 
 	for _, starved := range []bool{false, true} {
-		sender := peer{window: window{size: size, charged: size}, starved: starved}
+		sender := peer{window: window{base: size, charged: size}, starved: starved}
 		_, announces := sender.planMessage(&op{ready: true})
 		assert.Equal(t, starved, announces)
 	}

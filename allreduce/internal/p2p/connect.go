@@ -46,6 +46,21 @@ type route struct {
 	depth        int  // the maximum number of outstanding requests per channel
 	fragmentSize int
 	busy         bool // an active peer has a connection on it
+
+	bundles   bool // a request may carry several packets; see useBundles
+	slotSize  int  // in bytes
+	sendSlots int  // a power of two
+	backlog   int  // the bytes of incomplete fragments above which no data packet is added
+}
+
+// useBundles adapts r to RDMA. There, data leaves only once its receive is posted, which the receiver can do only
+// once it has the header. So that this round trip is not paid for each packet, all packets that are ready share a
+// request, and their fragments follow in order.
+func (r *route) useBundles() {
+	r.bundles = true
+	r.sendSlots = 2
+	r.slotSize = slotsSize / (1 + r.sendSlots)
+	r.backlog = 128 << 20 // 27 round trips of 100 µs at 400 Gbit/s
 }
 
 // fragmentSize returns the maximum length of a fragment in bytes. It cannot depend on the kind of
@@ -87,6 +102,12 @@ func (c *connector) routeTo(rank int) (*route, error) {
 		local:        local,
 		depth:        min(depth, caps.QueueDepth),
 		fragmentSize: fragmentSize(caps, c.cfg.Size),
+		slotSize:     slotSize,
+		sendSlots:    sendSlots,
+		backlog:      maxBurst, // with a second burst queued the link stays busy, and more would delay the other packets
+	}
+	if caps.PinsMemory {
+		r.useBundles()
 	}
 	c.routes = append(c.routes, r)
 	c.tasks.Go(func() { c.accept(r, listener) })

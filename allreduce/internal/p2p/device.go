@@ -118,7 +118,7 @@ func (g *copier) poll() error {
 		return nil
 	}
 
-	var ids [depth]uint64
+	var ids [pollBatch]uint64
 	for _, q := range g.queues {
 		if _, err := q.Poll(ids[:0]); err != nil {
 			return err

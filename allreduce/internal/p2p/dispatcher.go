@@ -100,7 +100,7 @@ func (d *dispatcher) needsPoller() bool {
 // step posts requests and handles completions without blocking. It reports whether any request or
 // transfer completed, or the next step has something to do.
 func (d *dispatcher) step() (progressed bool) {
-	pending := d.ops.pending
+	pending, activity := d.ops.pending, d.peers.activity
 	checkOrphans := d.departures.takeReview()
 
 	d.ops.pollCopies()
@@ -120,7 +120,7 @@ func (d *dispatcher) step() (progressed bool) {
 		d.departures.failOrphans()
 	}
 	d.dropIdlePeers()
-	return progressed || d.ops.pending < pending || d.departures.checkOrphans
+	return progressed || d.peers.activity != activity || d.ops.pending < pending || d.departures.checkOrphans
 }
 
 // post posts as many requests as possible, and marks the routes that have to be polled.
@@ -152,7 +152,7 @@ func (d *dispatcher) advance(p *peer) error {
 	}
 
 	if p.slotsRegion == nil {
-		p.slots = make([]byte, (sendSlots+1)*slotSize)
+		p.slots = make([]byte, slotsSize)
 		region, err := p.route.tr.Register(mem.Bytes(p.slots))
 		if err != nil {
 			return err
@@ -164,7 +164,7 @@ func (d *dispatcher) advance(p *peer) error {
 	if err := d.postSends(p); err != nil {
 		return d.connector.connectionFailed(p, err)
 	}
-	return d.connector.connectionFailed(p, p.postReceives())
+	return d.connector.connectionFailed(p, d.postReceives(p))
 }
 
 // pollRoute handles the completions of r, and reports whether there were any.

@@ -20,7 +20,7 @@
 // The sender charges each eager message to a window, and the receiver returns that credit once a
 // receive has matched it. A message is eager if it is short enough and the window has room. Between
 // hosts, an announcement brings along as much data as an eager message could, which hides the round
-// trip.
+// trip. On a long link, the window of a busy sender grows, and with it that length (window.go).
 //
 // Messages of up to [MaxBuffered] bytes travel within their packet. One that cannot leave at once is
 // copied, so that its send completes all the same. If the window is full, they wait for credit, since a
@@ -48,7 +48,7 @@
 //	peer        knows whether packets are due, posts them, and validates those that arrive
 //	opTable     gives a buffer back to its caller once nothing uses it
 //	matcher     finds the receive for a message, and the message for a receive
-//	window      counts the credit of one connection
+//	window      counts the credit of one connection, and sizes it
 //	peerAccess  moves data between the GPUs of a host
 //	copier      copies to and from GPUs
 package p2p

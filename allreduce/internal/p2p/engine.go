@@ -54,6 +54,9 @@ type Config struct {
 	PeerTimeout time.Duration
 	// Held reports whether a rank on this host is stopped in a debugger, which pauses PeerTimeout.
 	Held func() bool
+	// BandwidthDelay is the number of bytes that a link between hosts carries in a round trip. It must be the same
+	// on all ranks.
+	BandwidthDelay int
 	// Host says how the ranks of this host share its CPUs.
 	Host    transport.Host
 	Network Network
@@ -96,7 +99,7 @@ func New(cfg Config) *Engine {
 	e.OnHandoff = e.poller.driveInBackground
 
 	e.ops = opTable{wake: e.poller.wake}
-	e.peers = peerTable{cfg: &e.cfg, matcher: &e.matcher, gpus: &e.ops.gpus}
+	e.peers = peerTable{cfg: &e.cfg, matcher: &e.matcher, gpus: &e.ops.gpus, limits: newLimits(cfg.Size, cfg.BandwidthDelay)}
 	e.departures = departures{cfg: &e.cfg, matcher: &e.matcher, ops: &e.ops, peers: &e.peers, wake: e.poller.wake}
 	e.connector = connector{cfg: &e.cfg, ops: &e.ops, peers: &e.peers, departures: &e.departures, update: e.update}
 	e.dispatcher = dispatcher{
@@ -106,7 +109,7 @@ func New(cfg Config) *Engine {
 		peers:      &e.peers,
 		departures: &e.departures,
 		connector:  &e.connector,
-		access:     peerAccess{table: cfg.Mappings, gpus: &e.ops.gpus, eagerLimit: eagerLimit(cfg.Size)},
+		access:     peerAccess{table: cfg.Mappings, gpus: &e.ops.gpus, eagerLimit: e.peers.limits.eager},
 	}
 	e.poller = poller{
 		cfg:        &e.cfg,
@@ -132,7 +135,7 @@ func (e *Engine) open() {
 	e.matcher.bySource = make([]*inbox, e.cfg.Size)
 	e.peers.byRank = make([]*peer, e.cfg.Size)
 	e.connector.ctx, e.connector.cancel = e.cfg.Health.Bind(context.Background())
-	e.dispatcher.completions = make([]transport.Completion, 2*depth)
+	e.dispatcher.completions = make([]transport.Completion, pollBatch)
 	e.poller.wakeup = make(chan struct{}, 1)
 	e.poller.spinner = spinwait.Spinner{
 		MaxSpin:        transport.SpinDuration / 4,

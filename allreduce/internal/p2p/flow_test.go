@@ -167,6 +167,7 @@ func TestFaultyPeer(t *testing.T) {
 	)
 	for name, fields := range map[string]map[int]uint32{
 		"unknown kind":           {kind: 9},
+		"window out of range":    {kind: math.MaxUint16 << 16},
 		"tag out of range":       {tag: math.MaxUint32},
 		"size out of range":      {kind: announce, size + 4: math.MaxUint32},
 		"length beyond size":     {kind: announce, length: medium + 1, size: medium},

@@ -168,6 +168,9 @@ func (f *fastPath) postInline(p *peer, h *header, inline []byte) bool {
 	if err := p.postHeader(h, inline); err != nil {
 		return false
 	}
+	if p.out.filled > 0 && p.postSlot() != nil {
+		return false
+	}
 	f.peers.activate(p)
 	return true
 }
@@ -190,7 +193,7 @@ func (pl *packetPlacer) Place(n int, seq uint32) (inline []byte, ok bool) {
 
 	h := &pl.header
 	*h = header{}
-	if err := p.readHeader(h, p.slots[incomingSlot:][:headerSize+n]); err != nil || h.flags != 0 {
+	if _, err := p.readHeader(h, p.slots[:headerSize+n]); err != nil || h.flags != 0 {
 		return nil, false
 	}
 	if h.kind != messagePacket || !pl.receiving {
@@ -213,7 +216,7 @@ func (f *fastPath) readPackets(p *peer, wait bool) bool {
 
 	pl := &f.packetPlacer
 	pl.peer = p
-	for p.immediate.TryRecv(p.slots[incomingSlot:][:headerSize], pl, wait) {
+	for p.immediate.TryRecv(p.slots[:headerSize], pl, wait) {
 		p.in.skip()
 		f.dispatcher.noteReceived(p, &pl.header)
 		if pl.header.kind == messagePacket {

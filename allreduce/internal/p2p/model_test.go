@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 
@@ -242,5 +243,9 @@ func testModel(t *testing.T, s setup, virtual bool) {
 func TestModel(t *testing.T) {
 	t.Run("plain", func(t *testing.T) { testModel(t, setup{}, true) })
 	t.Run("pinning", func(t *testing.T) { testModel(t, pinning, true) })
+	t.Run("distant", func(t *testing.T) { testModel(t, setup{options: options{roundTrip: time.Millisecond}}, true) })
+	t.Run("distant pinning", func(t *testing.T) {
+		testModel(t, setup{options: options{pins: true, roundTrip: time.Millisecond}}, true)
+	})
 	t.Run("tcp", func(t *testing.T) { testModel(t, setup{driver: tcp.New(tcp.Config{Listen: "127.0.0.1"})}, false) })
 }

@@ -210,8 +210,8 @@ type bufferPool struct {
 }
 
 const (
-	maxPooledClass = 19 // 512 KiB, the longest eager message
-	maxIdleBytes   = 4 << 20
+	maxPooledClass = 23 // maxLead
+	maxIdleBytes   = 2 * maxLead
 )
 
 // get returns n bytes with undefined contents. The result is not nil.

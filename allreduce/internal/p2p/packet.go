@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"math/bits"
 
 	"github.com/ringo-ccl/ringo/internal/engine/ipc"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -33,23 +32,6 @@ const (
 	maxBurst = 4 << 20
 )
 
-// eagerLimit returns the length in bytes of the longest eager message. It shrinks with the group, which
-// limits the memory for stored messages to 64 MiB, or to 256 KiB per peer in large groups.
-func eagerLimit(ranks int) int {
-	const (
-		budget      = 32 << 20
-		least, most = 128 << 10, 512 << 10
-	)
-	return min(max(sharePerRank(budget, ranks), least), most)
-}
-
-// sharePerRank divides budget by the number of ranks, rounded up to a power of two.
-func sharePerRank(budget, ranks int) int { return budget >> bits.Len(uint(ranks-1)) }
-
-// windowSize returns the credit of a sender. The receiver reports matched messages unasked once they
-// exceed half of it, so an exchange of single messages needs no extra packets.
-func windowSize(ranks int) int { return 2 * (eagerLimit(ranks) + messageOverhead) }
-
 // A Protocol is the way in which a message travels.
 type Protocol string
 
@@ -59,19 +41,19 @@ const (
 	Rendezvous Protocol = "rendezvous"
 )
 
-// protocolOf returns the protocol for a message of n bytes in a group of the given size, provided that
-// the window has room. Otherwise any message falls back to Rendezvous.
-func protocolOf(n, ranks int) Protocol {
-	if n <= eagerLimit(ranks) {
-		return Eager
+// Explain returns the protocol for a message of n bytes, and the reason for it. It assumes that the window has
+// room and has not grown.
+func (e *Engine) Explain(n int) (Protocol, string) {
+	l := newLimits(e.cfg.Size, e.cfg.BandwidthDelay)
+	reason := fmt.Sprintf("with %d ranks, messages of up to %d bytes are eager", e.cfg.Size, l.eager)
+	if l.extra > 0 {
+		reason += fmt.Sprintf(", or up to %d in a stream between hosts", l.eager+l.extra/2)
 	}
-	return Rendezvous
-}
 
-// Explain returns the result of protocolOf, and the reason for it.
-func Explain(n, ranks int) (Protocol, string) {
-	reason := fmt.Sprintf("with %d ranks, messages of up to %d bytes are eager", ranks, eagerLimit(ranks))
-	return protocolOf(n, ranks), reason
+	if n <= l.eager {
+		return Eager, reason
+	}
+	return Rendezvous, reason
 }
 
 type packetKind uint8
@@ -99,6 +81,8 @@ const (
 	flagEnd
 	// flagPeerAccess, in a clear packet, allows references to the data of the message.
 	flagPeerAccess
+	// flagReceivesAhead hints that several receives wait, so that announcements would be cleared together.
+	flagReceivesAhead
 )
 
 // A header starts each packet. docs/WIRE.md has its encoding.
@@ -107,6 +91,8 @@ type header struct {
 	flags packetFlags
 	// matched is the charge of all messages from the peer that receives have matched, modulo 2³².
 	matched uint32
+	// extra is the number of bytes by which the peer's window exceeds its initial size.
+	extra int
 	// length is the number of bytes of data in the packet. Those of a message of up to MaxBuffered bytes
 	// are appended to the header. Others follow in transport requests of their own, called fragments.
 	length int
@@ -140,7 +126,7 @@ func (h *header) put(b []byte) {
 	}
 
 	le := binary.LittleEndian
-	le.PutUint32(b[0:], uint32(h.kind)|uint32(h.flags)<<8)
+	le.PutUint32(b[0:], uint32(h.kind)|uint32(h.flags)<<8|uint32(h.extra)/extraUnit<<16)
 	le.PutUint32(b[4:], h.matched)
 	le.PutUint32(b[8:], uint32(h.length))
 	le.PutUint32(b[12:], uint32(h.tag))
@@ -156,16 +142,18 @@ func (h *header) parse(b []byte) error {
 	}
 
 	le := binary.LittleEndian
+	extra := int(le.Uint16(b[2:])) * extraUnit
 	length := le.Uint32(b[8:])
 	tag := le.Uint32(b[12:])
 	sizeOrNumber := le.Uint64(b[24:])
-	if length > maxBurst || tag > MaxTag || sizeOrNumber > math.MaxInt {
-		return errors.New("packet has a length, tag or size that is out of range")
+	if extra > maxExtra || length > maxLead || tag > MaxTag || sizeOrNumber > math.MaxInt {
+		return errors.New("packet has a window, length, tag or size that is out of range")
 	}
 
 	h.kind = packetKind(b[0])
 	h.flags = packetFlags(b[1])
 	h.matched = le.Uint32(b[4:])
+	h.extra = extra
 	h.length = int(length)
 	h.tag = int(tag)
 	h.datatype = reduce.Type(le.Uint64(b[16:]))

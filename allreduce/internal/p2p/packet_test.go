@@ -8,7 +8,7 @@ import (
 
 func FuzzHeader(f *testing.F) {
 	for _, h := range []header{
-		{kind: statusPacket, flags: flagClosing | flagEnd, matched: 1 << 31},
+		{kind: statusPacket, flags: flagClosing | flagEnd, matched: 1 << 31, extra: maxExtra},
 		{kind: messagePacket, tag: MaxTag, length: MaxBuffered, size: MaxBuffered},
 		{kind: announcePacket, length: 1, size: 1 << 30},
 		{kind: clearPacket, number: 7},
@@ -27,7 +27,7 @@ func FuzzHeader(f *testing.F) {
 		}
 		require.LessOrEqual(t, h.kind, refusedPacket)
 		require.GreaterOrEqual(t, min(h.length, h.size, h.tag), 0)
-		require.LessOrEqual(t, h.length, maxBurst)
+		require.LessOrEqual(t, h.length, maxLead)
 		if h.kind != dataPacket {
 			require.LessOrEqual(t, h.length, h.size)
 		}

@@ -25,7 +25,8 @@ type peer struct {
 	conn        transport.Conn
 	immediate   transport.ImmediateConn // conn, if it supports that
 	broken      bool                    // conn has failed, and nothing more is posted
-	slots       []byte                  // for headers: sendSlots outgoing ones, and one incoming
+	slots       []byte                  // for packets: an incoming slot, and then the outgoing ones
+	unread      []byte                  // the packets in the incoming slot that have not been handled
 	slotsRegion transport.MemoryRegion  // nil until the first request
 	out, in     channel
 
@@ -36,6 +37,7 @@ type peer struct {
 	buffered        int        // charge of the buffered sends
 	sentApart       bool       // some data has traveled apart from the header that began its message
 	starved         bool       // the latest packet from the peer had flagStarved
+	receivesAhead   bool       // likewise for flagReceivesAhead
 
 	// Messages from the peer.
 	inbox                 *inbox

@@ -7,6 +7,7 @@ type peerTable struct {
 	cfg     *Config
 	matcher *matcher
 	gpus    *copier
+	limits  limits
 
 	byRank    []*peer // nil until used
 	connected []*peer // the peers that have a connection, and this rank if it has been used
@@ -23,8 +24,8 @@ func (pt *peerTable) get(rank int) *peer {
 
 	p := &peer{
 		rank:       rank,
-		window:     window{size: windowSize(pt.cfg.Size)},
-		eagerLimit: eagerLimit(pt.cfg.Size),
+		window:     window{base: pt.limits.window()},
+		eagerLimit: pt.limits.eager,
 		gpus:       pt.gpus,
 		inbox:      pt.matcher.inbox(rank),
 		leaving:    pt.leaving,
@@ -65,7 +66,12 @@ func (pt *peerTable) countActivity(p *peer) {
 // adopt makes conn the connection to p.
 func (pt *peerTable) adopt(p *peer, conn transport.Conn) {
 	p.conn = conn
-	p.immediate, _ = conn.(transport.ImmediateConn)
+	if !p.route.bundles {
+		p.immediate, _ = conn.(transport.ImmediateConn)
+	}
+	if !p.route.local && pt.limits.extra > 0 {
+		p.window.shared = &pt.limits
+	}
 	close(p.connecting)
 
 	pt.connected = append(pt.connected, p)

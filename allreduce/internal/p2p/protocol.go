@@ -13,7 +13,7 @@ func (p *peer) planMessage(o *op) (header, bool) {
 	switch {
 	case !o.ready:
 		return h, false
-	case o.size <= p.eagerLimit && o.size+messageOverhead <= credit:
+	case o.size <= p.window.lead() && o.size+messageOverhead <= credit:
 		h.kind = messagePacket
 		h.length = o.size
 	case o.isInline(): // it waits for credit, unless p has asked for an announcement
@@ -21,10 +21,33 @@ func (p *peer) planMessage(o *op) (header, bool) {
 			h.length = o.size
 		}
 		return h, p.starved
+	case p.defersAnnouncement(o):
+		return h, false
 	case !p.route.local: // within a host, a round trip costs less than splitting the copy
-		h.length = min(p.eagerLimit, credit, o.size-1)
+		h.length = min(p.window.lead(), credit, o.size-1)
 	}
 	return h, true
+}
+
+// defersAnnouncement reports whether announcing o now would leave a long link idle for a round trip. That happens
+// unless the announcement brings along enough data, and follows the data of the earlier messages.
+func (p *peer) defersAnnouncement(o *op) bool {
+	if p.window.shared == nil || p.route.bundles {
+		return false
+	}
+	if newest := p.queued.last.op; newest.isInline() { // it must not wait for bulk data
+		return false
+	}
+
+	// Started sends and receives share the round trip, which is better than waiting for a window that is too small.
+	alone := o.transfer.blocking && o.transfer.total == 1
+	if !alone && p.receivesAhead && p.window.isUndersized() {
+		return false
+	}
+
+	awaitsCredit := p.window.isLow() && !p.starved
+	awaitsData := !p.cleared.empty() || (p.out.bytes > 0 && !p.announced.empty())
+	return awaitsCredit || awaitsData
 }
 
 // flags returns the flags for the next packet to p.
@@ -96,26 +119,41 @@ func (p *peer) postWithData(o *op, h *header) error {
 	return p.postHeader(h, nil)
 }
 
-// postHeader completes h with the credit and the flags, and posts it with the given inline data.
+// postHeader completes h with the credit and the flags, and adds it to the next slot with the given inline data. If
+// that has room for another packet, the caller must call postSlot.
 func (p *peer) postHeader(h *header, inline []byte) error {
-	h.matched = p.window.matched
-	h.flags |= p.flags()
-
-	off := p.out.nextSlot()
-	packet := p.slots[off:][:headerSize+len(inline)]
-	h.put(packet)
+	out := &p.out
+	packet := p.slots[out.nextSlot(p.route)+out.filled:][:headerSize+len(inline)]
 	if len(inline) > 0 {
 		if err := safecopy.Copy(packet[headerSize:], inline); err != nil {
 			return err
 		}
 	}
 
-	tr := transport.Request{Region: p.slotsRegion, Off: off, Len: len(packet)}
-	if err := p.out.post(p.conn, tr, request{}); err != nil {
-		return err
+	if p.window.shared != nil {
+		p.window.resize()
+		if p.inbox.waiting()+p.inbox.anySource.waiting() > 2 { // more than a loop of receives and a listener
+			h.flags |= flagReceivesAhead
+		}
 	}
+	h.matched = p.window.matched
+	h.extra = p.window.extraIn
+	h.flags |= p.flags()
+	h.put(packet)
 	p.noteSent(h)
-	return nil
+
+	out.filled += len(packet)
+	if out.filled+slotSize <= p.route.slotSize {
+		return nil
+	}
+	return p.postSlot()
+}
+
+// postSlot posts the packets in the next slot.
+func (p *peer) postSlot() error {
+	tr := transport.Request{Region: p.slotsRegion, Off: p.out.nextSlot(p.route), Len: p.out.filled}
+	p.out.filled = 0
+	return p.out.post(p.conn, tr, request{})
 }
 
 // noteSent records what p learns from h.
@@ -128,7 +166,8 @@ func (p *peer) noteSent(h *header) {
 // whether it did.
 func (p *peer) inject(h *header, inline []byte) bool {
 	h.matched = p.window.matched
-	encoded := p.slots[p.out.nextSlot():][:headerSize]
+	h.extra = p.window.extraIn
+	encoded := p.slots[p.out.nextSlot(p.route):][:headerSize]
 	h.put(encoded)
 	if p.immediate == nil || !p.immediate.TrySend(encoded, inline, p.out.posted) {
 		return false
@@ -146,35 +185,28 @@ func (p *peer) expectsPacket() bool {
 	}
 
 	forReceives := p.inbox.wantsMessage() || !p.awaitingData.empty()
-	forSends := !p.announced.empty() || p.exported.posted || (!p.queued.empty() && p.window.credit() < maxInlineCharge)
+	forSends := !p.announced.empty() || p.exported.posted || (!p.queued.empty() && p.window.isLow())
 	forEnd := p.leaving || p.closing || p.signaled
 	return forReceives || forSends || forEnd
 }
 
-// postReceives posts the fragments of the current packet from p, and the next header if one is of use.
-func (p *peer) postReceives() error {
-	in := &p.in
-	if err := p.postBody(in); err != nil {
-		return err
-	}
-	if in.body.op != nil || in.headers > 0 || !in.hasRoom(p.route) {
-		return nil
+// takesPacket reports whether the next packet from p can be read, and is of use.
+func (p *peer) takesPacket() bool {
+	if in := &p.in; in.body.op != nil || in.headers > 0 || !in.hasRoom(p.route) {
+		return false
 	}
 
 	// Once half of the window is used, p will return credit unasked. Nothing waits for that yet, but
 	// later sends find it.
-	creditIsDue := !p.silent && p.window.credit() < p.window.size/2
-	if !p.expectsPacket() && !creditIsDue {
-		return nil
-	}
-	tr := transport.Request{Region: p.slotsRegion, Off: incomingSlot, Len: slotSize}
-	return in.post(p.conn, tr, request{})
+	creditIsDue := !p.silent && p.window.credit() < p.window.sizeOut()/2
+	return creditIsDue || p.expectsPacket()
 }
 
-// readHeader decodes and validates the header of a packet from p. It has no effect on p.
-func (p *peer) readHeader(h *header, packet []byte) error {
-	if err := h.parse(packet); err != nil {
-		return protocolError(p, "%w", err)
+// readHeader decodes and validates the header of the first of some packets from p, and returns the length of that
+// packet. It has no effect on p.
+func (p *peer) readHeader(h *header, packets []byte) (int, error) {
+	if err := h.parse(packets); err != nil {
+		return 0, protocolError(p, "%w", err)
 	}
 
 	// The length of the message decides whether its data is inline.
@@ -183,7 +215,7 @@ func (p *peer) readHeader(h *header, packet []byte) error {
 		o := p.awaitingData.head()
 		awaited := o != nil && p.imported.length == 0 // no data may follow an unanswered reference
 		if !awaited || !o.acceptsData(h.length) {
-			return protocolError(p, "received %d bytes of data that were not asked for", h.length)
+			return 0, protocolError(p, "received %d bytes of data that were not asked for", h.length)
 		}
 		size = o.size
 	}
@@ -193,19 +225,20 @@ func (p *peer) readHeader(h *header, packet []byte) error {
 	} else if size <= MaxBuffered {
 		want += h.length
 	}
-	if len(packet) != want {
-		return protocolError(p, "received a packet of %d bytes, want %d", len(packet), want)
+	if len(packets) < want || (len(packets) > want && !p.route.bundles) {
+		return 0, protocolError(p, "received a packet of %d bytes, want %d", len(packets), want)
 	}
 
 	// These checks bound the data that a peer can make this rank store.
 	startsMessage := h.kind == messagePacket || h.kind == announcePacket
 	if startsMessage && h.charge() > p.window.peerCredit() {
-		return protocolError(p, "received a message of %d bytes without credit", h.length)
+		return 0, protocolError(p, "received a message of %d bytes without credit", h.length)
 	}
-	if !p.window.acceptsReport(h.matched) {
-		return protocolError(p, "received %d bytes of credit that were never used", h.matched-p.window.credited)
+	if !p.window.acceptsReport(h.matched, h.extra) {
+		return 0, protocolError(p, "received %d bytes of credit and a window of %d, with %d of %d bytes in use",
+			h.matched-p.window.credited, p.window.base+h.extra, p.window.charged-p.window.credited, p.window.sizeOut())
 	}
-	return nil
+	return want, nil
 }
 
 // acceptsData reports whether the next data packet for o may have n bytes. An inline message arrives whole.

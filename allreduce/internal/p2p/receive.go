@@ -6,8 +6,22 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// incomingSlot is the offset in peer.slots of the slot for headers from the peer.
-const incomingSlot = sendSlots * slotSize
+// postReceives posts the fragments of the current packet from p, and goes on to the next packet if one is of use.
+// The rest of a bundle stays unread until then, so that its messages are not stored needlessly.
+func (d *dispatcher) postReceives(p *peer) error {
+	for d.ops.err == nil {
+		if err := p.postBody(&p.in); err != nil || !p.takesPacket() {
+			return err
+		}
+		if len(p.unread) == 0 {
+			return p.in.post(p.conn, transport.Request{Region: p.slotsRegion, Len: p.route.slotSize}, request{})
+		}
+		if err := d.handlePacket(p, p.unread); err != nil {
+			return err
+		}
+	}
+	return nil
+}
 
 // completeReceive handles c, the completion of the oldest request from p.
 func (d *dispatcher) completeReceive(p *peer, c *transport.Completion) error {
@@ -17,7 +31,7 @@ func (d *dispatcher) completeReceive(p *peer, c *transport.Completion) error {
 		return protocolError(p, "received request %d, want %d", c.Seq, seq)
 	}
 	if r.op == nil {
-		return d.handlePacket(p, p.slots[incomingSlot:][:c.N])
+		return d.handlePacket(p, p.slots[:c.N])
 	}
 
 	if c.N != r.n {
@@ -35,15 +49,16 @@ func (d *dispatcher) completeReceive(p *peer, c *transport.Completion) error {
 	return nil
 }
 
-// handlePacket acts on a header from p, and on the inline data behind it.
-func (d *dispatcher) handlePacket(p *peer, packet []byte) error {
+// handlePacket acts on the first of some packets from p, and leaves the others unread.
+func (d *dispatcher) handlePacket(p *peer, packets []byte) error {
 	var h header
-	if err := p.readHeader(&h, packet); err != nil {
+	n, err := p.readHeader(&h, packets)
+	if err != nil {
 		return err
 	}
-	inline := packet[headerSize:]
+	inline := packets[headerSize:n]
+	p.unread = packets[n:]
 
-	var err error
 	switch h.kind {
 	case messagePacket, announcePacket:
 		err = d.handleMessage(p, &h, inline)
@@ -71,6 +86,8 @@ func (d *dispatcher) handlePacket(p *peer, packet []byte) error {
 func (d *dispatcher) noteReceived(p *peer, h *header) {
 	d.peers.countActivity(p)
 	p.window.credited = h.matched
+	p.window.extraOut = h.extra
+	p.receivesAhead = h.flags&flagReceivesAhead != 0
 	p.starved = h.flags&flagStarved != 0
 
 	if h.flags&flagClosing != 0 {

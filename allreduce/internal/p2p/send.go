@@ -53,7 +53,7 @@ func (d *dispatcher) stage(o *op) {
 func (d *dispatcher) tryBuffer(o *op) {
 	p := o.peer
 	charge := o.size + messageOverhead
-	fits := o.isInline() && p.buffered+charge <= p.window.size
+	fits := o.isInline() && p.buffered+charge <= p.window.base
 	// The caller of a blocking send to itself could not go on to receive the message.
 	mustBuffer := p.rank == d.cfg.Rank && o.transfer.blocking
 	if !fits && !mustBuffer {
@@ -80,7 +80,7 @@ func (d *dispatcher) postSends(p *peer) error {
 		if out.body.op != nil { // the next header has to follow the whole body
 			return nil
 		}
-		if out.headers == sendSlots || !out.hasRoom(p.route) {
+		if !out.hasSlot(p.route) || !out.hasRoom(p.route) {
 			return nil
 		}
 
@@ -88,7 +88,24 @@ func (d *dispatcher) postSends(p *peer) error {
 		if !posted || err != nil {
 			return err
 		}
+		if err := d.finishBundle(p); err != nil {
+			return err
+		}
 	}
+}
+
+// finishBundle adds the packets that are ready to a partly filled slot, and posts it.
+func (d *dispatcher) finishBundle(p *peer) error {
+	for p.out.filled > 0 {
+		added, err := d.postPacket(p)
+		if err != nil {
+			return err
+		}
+		if !added {
+			return p.postSlot()
+		}
+	}
+	return nil
 }
 
 // postPacket posts the header of the most urgent packet to p, and reports whether there was one.
@@ -131,12 +148,12 @@ func (d *dispatcher) postPacket(p *peer) (posted bool, err error) {
 			return posted, err
 		}
 	}
-	// With a second burst queued the link stays busy, and more would delay the other packets.
-	if o := p.cleared.head(); o != nil && !o.byReference && p.out.bytes <= maxBurst {
+	if o := p.cleared.head(); o != nil && !o.byReference && p.out.bytes <= p.route.backlog {
 		return true, d.postData(p)
 	}
 
-	if !p.needsStatus() {
+	// In a bundle, the end of the connection would overtake the fragments of the packets before it.
+	if p.out.filled > 0 || !p.needsStatus() {
 		return false, nil
 	}
 	h := header{kind: statusPacket}

@@ -1,12 +1,14 @@
 package p2p_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
@@ -36,6 +38,9 @@ type options struct {
 	pins       bool // like RDMA
 	noRebind   bool // regions cannot be reused for other memory
 	maxMessage int  // replaces the limit of the transport, unless it is 0
+
+	roundTrip time.Duration // the default is too short for windows to grow
+	gbitPerS  float64
 }
 
 // A spy wraps the driver of one rank. It records calls, injects faults, and checks that one goroutine
@@ -152,6 +157,9 @@ func (t *spyTransport) Caps() transport.Caps {
 	}
 	return caps
 }
+
+func (t *spyTransport) RoundTrip() time.Duration { return cmp.Or(t.spy.roundTrip, time.Microsecond) }
+func (t *spyTransport) LinkRate() float64        { return t.spy.gbitPerS }
 
 func (t *spyTransport) Listen(ctx context.Context) (transport.Listener, error) {
 	l, err := t.Transport.Listen(ctx)

@@ -121,6 +121,7 @@ var dimensions = table{
 		{name: "broadcastbytes", set: operation(broadcastBytes, 0), requires: "mode=blocking,memory=slice"},
 		{name: "barrier", set: operation(barrier, synchronizes), requires: "size=empty,memory=slice"},
 		{name: "send", set: operation(sendFromRoot, 0)},
+		{name: "stream", set: operation(stream, 0)},
 		{name: "batch", set: operation(batch, uneven)},
 		{name: "tags", set: operation(tagsOutOfOrder, 0)},
 		{name: "any-source", set: operation(fromAnySource(recvUpTo), uneven)},
@@ -210,6 +211,8 @@ var regressions = []string{
 	"layout=one-per-host,operation=send,size=4KB,root=last,late=unreachable",
 	"layout=one-per-host,operation=broadcast,size=4KB,root=last,late=unreachable,kernel=no-send-queue",
 	"layout=one-per-host,operation=broadcast,size=4KB,root=last,late=unreachable,kernel=no-acks",
+	// Credit windows grow only if the round trip is long or, as here, unknown.
+	"layout=one-per-host,operation=stream,size=1MB,kernel=no-acks,late=last",
 	// The first small Send waits for the receiver.
 	"operation=send,root=first,late=last",
 	// Prepare waits for a collective that waits for a peer.

@@ -95,6 +95,13 @@ func sendFromRoot(r *rank) {
 	}
 }
 
+// stream sends enough messages to grow a credit window, and to share requests over RDMA.
+func stream(r *rank) {
+	for range 4 {
+		sendFromRoot(r)
+	}
+}
+
 // batch exchanges messages between all ranks, and between each rank and itself.
 func batch(r *rank) {
 	self := r.g.Rank()

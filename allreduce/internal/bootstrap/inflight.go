@@ -1,0 +1,47 @@
+package bootstrap
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/ringo-ccl/ringo/pipeline"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+const (
+	// assumedGbitPerS replaces an unknown link rate. Virtual NICs report none, and clouds limit a flow to about this.
+	assumedGbitPerS = 10
+	// assumedRoundTrip is that between zones. Too large a credit window costs much less than too small a one.
+	assumedRoundTrip = time.Millisecond
+)
+
+// bytesIn returns what a link between the hosts carries in d, up to a limit that no queue reaches.
+func (m *Mesh) bytesIn(d time.Duration) int {
+	bits := float64(d.Nanoseconds()) * cmp.Or(m.Path.GbitPerS, assumedGbitPerS)
+	return int(min(max(bits/8, 0), 1<<30))
+}
+
+// BandwidthDelay returns the bytes that a stream of messages must keep in flight. It is the same on all ranks.
+func (m *Mesh) BandwidthDelay() int {
+	if !m.usesNetwork() {
+		return 0
+	}
+	return m.bytesIn(cmp.Or(m.Path.RoundTrip, assumedRoundTrip))
+}
+
+// fitToPath lets the pipeline keep enough data in flight, except where the user has chosen a setting.
+func (m *Mesh) fitToPath(c *pipeline.Config) {
+	if m.Path.RoundTrip == 0 {
+		return
+	}
+	if m.cfg.Pipeline.SubChunk == 0 {
+		c.InTransit = m.bytesIn(m.Path.RoundTrip / 2)
+	}
+
+	// A socket takes data without a posted receive, and completes a send before it has arrived.
+	_, buffers := m.Transport.(transport.Flusher)
+	mayDeepen := m.cfg.Pipeline.Depth == 0 && m.Transport.Caps().QueueDepth > pipeline.MaxDepth
+	if mayDeepen && !buffers {
+		c.Outstanding = m.bytesIn(m.Path.RoundTrip)
+	}
+}
