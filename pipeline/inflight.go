@@ -8,10 +8,14 @@ const maxRingSubChunk = 1 << 20
 // subChunkFor returns the maximum sub-chunk size of sched in bytes, without Coarse.
 //
 // A rank of a ring sends a sub-chunk only for one that it has received, so a link never carries more than one window.
-// All but one of its sub-chunks must fill the link, while that one is being received.
+// All but one of its sub-chunks must fill the link, while that one is being received. The same holds for a
+// pairwise AllReduce, with a window for each peer.
 func (c *Config) subChunkFor(sched *schedule.Schedule) int {
+	wanted := min(c.InTransit/(subChunksPerWindow-1), maxRingSubChunk)
+	chunks := sched.ChunksPerRound()
+
 	size := c.SubChunk
-	for (subChunksPerWindow-1)*size < c.InTransit && size < maxRingSubChunk && sched.Circulates() {
+	for chunks > 0 && chunks*size < wanted {
 		size *= 2
 	}
 	return size

@@ -66,19 +66,28 @@ func timeOnModel(t *testing.T, delay time.Duration, ranks, n int, f step) time.D
 	return slices.Max(times)
 }
 
+func sum(ctx context.Context, g *allreduce.Group, x []byte) error {
+	return allreduce.AllReduce(ctx, g, x, reduce.Sum)
+}
+
 func TestRateOfAllReduce(t *testing.T) {
 	testenv.Long(t)
 	const ranks, n = 4, 64 << 20
 	for _, delay := range delays {
 		t.Run(fmt.Sprint(delay), func(t *testing.T) {
-			took := timeOnModel(t, delay, ranks, n, func(ctx context.Context, g *allreduce.Group, x []byte) error {
-				return allreduce.AllReduce(ctx, g, x, reduce.Sum)
-			})
+			took := timeOnModel(t, delay, ranks, n, sum)
 			share := float64(wireTime(2*n*(ranks-1)/ranks)) / float64(took)
 			t.Logf("%v, %.2f of the line rate", took, share)
 			assert.Greater(t, share, 0.9)
 		})
 	}
+}
+
+// TestRateOfTwoRanks covers the pairwise AllReduce, which reaches less than a quarter with the smallest sub-chunks.
+func TestRateOfTwoRanks(t *testing.T) {
+	const n = 32 << 20
+	took := timeOnModel(t, slices.Max(delays), 2, n, sum)
+	assert.Less(t, took, 2*wireTime(n))
 }
 
 // stream returns a step in which rank 0 sends count messages to rank 1. The messages may share their memory.

@@ -64,9 +64,19 @@ func isDirect(name string) bool { return strings.HasPrefix(name, "direct") }
 // Grouped reports whether the algorithm follows a [GroupTree].
 func (sch *Schedule) Grouped() bool { return sch.grouped }
 
-// Circulates reports whether the chunks travel around a ring of ranks or hosts, all at the same time.
-func (sch *Schedule) Circulates() bool {
-	return !sch.Collective.Rooted() && (sch.Name == "ring" || sch.Name == "hierarchical")
+// ChunksPerRound returns the number of chunks that every rank sends before it has to wait for a message. It returns 0
+// for the algorithms that are not rings or pairwise exchanges in several rounds.
+func (sch *Schedule) ChunksPerRound() int {
+	switch {
+	case sch.Collective.Rooted():
+		return 0
+	case sch.Name == "ring" || sch.Name == "hierarchical":
+		return 1
+	case sch.Name == "pairwise" && sch.Collective == AllReduce:
+		return sch.Ranks - 1
+	default:
+		return 0
+	}
 }
 
 // Mesh reports whether a rank may exchange messages with every other rank.
