@@ -88,5 +88,9 @@ func (p Path) timedLinks(rack Link) []Link {
 	if ofNIC := psPerByteAt(p.GbitPerS); ofNIC != 0 {
 		return []Link{at(ofNIC)}
 	}
-	return []Link{at(carrying(minBytesInFlight)), at(cloudLink.PSPerByte)}
+
+	// The extremes alone would tie a plan that doubles the bytes with one that doubles the rounds. The rate in
+	// between is a low one, because extra bytes also delay other traffic.
+	slowest := carrying(minBytesInFlight)
+	return []Link{at(slowest), at(slowest / 4), at(cloudLink.PSPerByte)}
 }
