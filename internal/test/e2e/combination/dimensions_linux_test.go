@@ -98,7 +98,10 @@ var dimensions = table{
 	{name: "mode", values: []value{
 		{name: "blocking"},
 		{name: "started", set: func(s *scenario) { s.mode = mode{started: true} }},
-		{name: "in-batch", set: func(s *scenario) { s.mode = mode{started: true, inBatch: true} }},
+		{name: "overlapped", set: func(s *scenario) { s.mode = mode{started: true, overlapped: true} }},
+		{name: "partly-overlapped", set: func(s *scenario) {
+			s.mode = mode{started: true, persistent: true, overlapped: true, blocking: second}
+		}},
 		{name: "persistent", set: func(s *scenario) { s.mode = mode{persistent: true} }},
 		{name: "persistent-started", set: func(s *scenario) { s.mode = mode{persistent: true, started: true} }},
 	}},
@@ -191,6 +194,7 @@ var dimensions = table{
 		{name: "queued-deadline", set: ending((*rank).missDeadlineInQueue)},
 		{name: "abort", set: ending((*rank).abort)},
 		{name: "kill", set: ending((*rank).kill)},
+		{name: "mismatch", set: ending((*rank).mismatch)},
 		// A receive from any source rightly keeps waiting while some ranks remain.
 		{name: "early-close", set: ending((*rank).closeEarly),
 			excludes: "operation=any-source,operation=probe,operation=tryprobe,operation=recvnew"},

@@ -16,6 +16,9 @@
 // logs a warning or leaks, or the algorithms or the bits of a sum differ from those of its baseline. The
 // baseline is the same job with the first value of each dimension that must not affect them.
 //
+// In the overlapped modes, 16 independent collectives of small and pipelined sizes are in flight around the
+// operation, also in the round that the ending interrupts.
+//
 // After each step, a rank checks its time account: the parts add up to its lifetime, none decreases, not even
 // in a new group, and it has waited only for members of its groups. With status=queried, the late rank also
 // inspects the job as "ringo status" does, and must see that the blocked ranks are waiting for it. At the

@@ -7,8 +7,8 @@ import (
 	"hash/crc32"
 	"math/rand/v2"
 	"os"
-	"strconv"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -75,6 +75,7 @@ const (
 	blocked   point = "blocked"   // the late rank is unreachable
 	withdrawn point = "withdrawn" // the pending receive can no longer match
 	verified  point = "verified"  // only the ending remains
+	allocated point = "allocated" // the ending has its buffers
 	failed    point = "failed"    // the ending has made all calls fail
 	crashing  point = "crashing"  // the rank is about to kill itself
 	closed    point = "closed"
@@ -97,11 +98,12 @@ type rank struct {
 	world *allreduce.Group // nil once it is closed
 	g     *allreduce.Group // the group under test, which may be the world
 
-	script  script
-	round   int
-	result  result
-	pending *pendingReceive // nil if there is none
-	auditor auditor
+	script     script
+	companions script // see addCompanions
+	round      int
+	result     result
+	pending    *pendingReceive // nil if there is none
+	auditor    auditor
 
 	gpu      gpu
 	releases []func() error // free the buffers after Close
@@ -326,6 +328,11 @@ func (r *rank) run(ctx context.Context) error {
 	r.operation(r)
 	if r.script.err != nil {
 		return r.script.err
+	}
+	if r.mode.overlapped {
+		if err := r.addCompanions(); err != nil {
+			return err
+		}
 	}
 	if r.resolvePending != nil {
 		if err := r.startPending(ctx); err != nil {

@@ -9,7 +9,6 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/reduce"
 )
 
 // A script is one rank's part in an operation. It is built once and runs in every round.
@@ -33,8 +32,10 @@ type call struct {
 // A mode is a way to run requests. The zero value calls the blocking functions.
 type mode struct {
 	started    bool // start all calls of a stage, and then wait for them
-	inBatch    bool // start small collectives before the script, and wait for them after it
 	persistent bool // prepare each call on first use
+
+	overlapped bool     // start the companions around the operation
+	blocking   position // the rank that makes blocking calls instead
 }
 
 // add appends c to the last stage.
@@ -72,33 +73,35 @@ func newCall(request allreduce.Request, dst, src *buffer, function func(context.
 // runScript fills the buffers, runs the calls with ctx and verifies the buffers. It calls beforeWaiting
 // before everything that may wait for a peer.
 func (r *rank) runScript(ctx context.Context, beforeWaiting func()) error {
-	for _, b := range r.script.outputs {
+	inputs := slices.Concat(r.script.inputs, r.companions.inputs)
+	outputs := slices.Concat(r.script.outputs, r.companions.outputs)
+	for _, b := range outputs {
 		b.poison()
 	}
-	for _, b := range r.script.inputs {
+	for _, b := range inputs {
 		b.fill(r.round)
 	}
-	if err := eachBuffer(r.gpu.upload, r.script.outputs, r.script.inputs); err != nil {
+	if err := eachBuffer(r.gpu.upload, outputs, inputs); err != nil {
 		return err
 	}
 
 	run := r.runStages
-	if r.mode.inBatch {
-		run = r.runStagesInBatch
+	if r.mode.overlapped {
+		run = r.runOverlapped
 	}
 	if err := run(ctx, beforeWaiting); err != nil {
 		return err
 	}
 
-	if err := eachBuffer(r.gpu.download, r.script.outputs, r.script.inputs); err != nil {
+	if err := eachBuffer(r.gpu.download, outputs, inputs); err != nil {
 		return err
 	}
-	for i, b := range r.script.outputs {
+	for i, b := range outputs {
 		if err := verify(b.values, b.want, r.round); err != nil {
 			return fmt.Errorf("output %d: %w", i, err)
 		}
 	}
-	for i, b := range r.script.inputs {
+	for i, b := range inputs {
 		if b.want != nil { // also an output
 			continue
 		}
@@ -123,35 +126,6 @@ func (r *rank) runStages(ctx context.Context, beforeWaiting func()) error {
 		}
 	}
 	return nil
-}
-
-// runStagesInBatch is runStages behind a few started AllReduces, with which a small collective shares its round trips.
-func (r *rank) runStagesInBatch(ctx context.Context, beforeWaiting func()) error {
-	sums := []int32{1, 2, 3}
-	var started []*allreduce.Work
-	var err error
-	for i := 0; i < len(sums) && err == nil; i++ {
-		var w *allreduce.Work
-		if w, err = r.g.Start(ctx, allreduce.AllReduceRequest(sums[i:i+1], sums[i:i+1], reduce.Sum)); err == nil {
-			started = append(started, w)
-		}
-	}
-
-	if err == nil {
-		err = r.runStages(ctx, beforeWaiting)
-	}
-
-	// If one of these has missed a deadline, only its error says so. The later calls found the group aborted.
-	for _, w := range started {
-		beforeWaiting()
-		err = errors.Join(err, w.Wait(context.WithoutCancel(ctx)))
-	}
-
-	size := int32(r.g.Size())
-	if want := []int32{size, 2 * size, 3 * size}; err == nil && !slices.Equal(sums, want) {
-		return fmt.Errorf("the started AllReduces gave %v, want %v", sums, want)
-	}
-	return err
 }
 
 func eachBuffer(f func(*buffer) error, lists ...[]*buffer) error {
