@@ -241,8 +241,13 @@ func (g *Group) startCall(c *windowCall, seq uint64) (started bool, err error) {
 	if !started {
 		g.buffers.End(binding)
 		c.bound.releaseUnlessKept()
+		return false, err
 	}
-	return started, err
+
+	if g.queue.hasRemoteRanks { // local ranks read each other's calls in shared memory
+		g.log.Announce(seq, &c.bound.compiled.Entry)
+	}
+	return true, err
 }
 
 // abandonWindow releases the buffers of the calls in flight, after the runner has been closed. The calls then fail

@@ -43,10 +43,11 @@ type Collective struct {
 //	untimed ------------------------------------------------------> timed
 type collectives struct {
 	// These fields are accessed atomically.
-	_        align64
-	edges    uint64 // a state
-	peer     uint64 // one more than the result of CollectivePeer
-	onWorker uint64 // 1 or 0; see SetOnWorker
+	_         align64
+	edges     uint64 // a state
+	peer      uint64 // one more than the result of CollectivePeer
+	onWorker  uint64 // 1 or 0; see SetOnWorker
+	announced uint64 // see Announce
 
 	wait   Wait // of all callers, because one that waits for a queued collective also waits for the running one
 	digest uint64

@@ -74,9 +74,28 @@ func (c *collectives) operation(seq uint64, ended bool) observe.Operation {
 	return o
 }
 
-// Call returns the fingerprint of collective seq, or nil if it has not begun or is too old.
+// Announce records the call of collective seq, which sends messages before it begins. All earlier ones must have
+// been announced or begun.
+func (l *Log) Announce(seq uint64, call *Collective) {
+	c := &l.collectives
+	c.entries[seq%entryCount].setCall(call)
+	store(&c.announced, seq)
+}
+
+// latest returns the number of the latest collective that has been announced or begun.
+func (l *Log) latest() uint64 { return max(l.Begun(), atomic.LoadUint64(&l.collectives.announced)) }
+
+// Calls returns the fingerprints of the latest collectives, newest first.
+func (l *Log) Calls() (calls []wire.Fingerprint) {
+	for call := l.Call(l.latest()); call != nil && len(calls) < RingSize; call = l.Call(call.Seq - 1) {
+		calls = append(calls, *call)
+	}
+	return calls
+}
+
+// Call returns the fingerprint of collective seq, or nil if it is not known yet or too old.
 func (l *Log) Call(seq uint64) *wire.Fingerprint {
-	if seq == 0 || seq > l.Begun() {
+	if seq == 0 || seq > l.latest() {
 		return nil
 	}
 
@@ -88,7 +107,7 @@ func (l *Log) Call(seq uint64) *wire.Fingerprint {
 
 	// Check only after the loads that the entry has not been reused. Begin overwrites one before it
 	// increments the count, so the next collective may already have done that.
-	if next := l.Begun() + 1; next >= seq+entryCount {
+	if next := l.latest() + 1; next >= seq+entryCount {
 		return nil
 	}
 	return &f

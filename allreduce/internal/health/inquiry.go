@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -208,6 +209,22 @@ func (q *inquiry) findMismatch(seq uint64, statuses map[int]status) error {
 	return nil
 }
 
+// compareWith aborts the group if the latest calls of this rank and peer differ. It is for a mismatch that
+// could be in any call in flight.
+func (q *inquiry) compareWith(peer int) {
+	statuses := q.queryStatus(historyQuery, uint64(peer))
+
+	// The replies may be to a concurrent query about another rank.
+	for rank, s := range statuses {
+		for _, theirs := range slices.Backward(s.History) {
+			if own := q.ops.Call(theirs.Seq); own != nil && *own != theirs {
+				q.abort(q.Attribute(q.mismatchError(q.self(), *own, q.LaunchRank(rank), theirs)))
+				return
+			}
+		}
+	}
+}
+
 // statusTimeout is how long ranks have to respond to a status query.
 const statusTimeout = 2 * time.Second
 
@@ -215,18 +232,20 @@ const statusTimeout = 2 * time.Second
 const (
 	stragglerQuery = "straggler" // leads to a warning or an error
 	callQuery      = "calls"     // only compares the calls
+	historyQuery   = "history"   // has a rank in place of SEQ, which replies with its latest calls
 )
 
 // A status is a rank's response to a status query.
 type status struct {
-	Running uint64            // sequence number of the running collective, or 0
-	Begun   uint64            // number of collectives started
-	Op      string            // name of the running collective or point-to-point operation
-	Waiting int               // the rank that it is waiting for, or -1
-	Blocked string            // describes a wait in any group of the process, or is ""
-	Awaited *int              // the launch rank that Blocked names, or nil
-	Call    *wire.Fingerprint // of collective CallSeq, or nil
-	CallSeq uint64            // the collective that the query asked about
+	Running uint64             // sequence number of the running collective, or 0
+	Begun   uint64             // number of collectives started
+	Op      string             // name of the running collective or point-to-point operation
+	Waiting int                // the rank that it is waiting for, or -1
+	Blocked string             // describes a wait in any group of the process, or is ""
+	Awaited *int               // the launch rank that Blocked names, or nil
+	Call    *wire.Fingerprint  // of collective CallSeq, or nil
+	CallSeq uint64             // the collective that the query asked about
+	History []wire.Fingerprint `json:",omitempty"` // newest first; see historyQuery
 }
 
 // queryStatus returns the statuses of the ranks that respond in time.
@@ -257,6 +276,9 @@ func (q *inquiry) reply(query membership.Notice) {
 		Waiting: q.ops.WaitingFor(),
 		Call:    q.ops.Call(seq),
 		CallSeq: seq,
+	}
+	if kind == historyQuery && seq == uint64(q.rank) {
+		s.History = q.ops.Calls()
 	}
 	s.Op, _ = q.ops.Operation()
 	if blocked, op, peer := q.related.blockedGroup(q.blamer); blocked != nil {

@@ -337,8 +337,11 @@ func (m *Monitor) mayHaveAborted(state *membership.State, e *errs.RankError) boo
 // Fail aborts the group because the running operation or the bootstrap failed with err, and returns
 // the group's first error. The caller must close its connections only afterward.
 func (m *Monitor) Fail(ctx context.Context, err error) error {
-	if errors.Is(err, transport.ErrTruncated) {
-		// Truncation is a symptom of mismatched calls, which the peer can describe precisely.
+	if op, ok := errors.AsType[*transport.OpError](err); ok && errors.Is(err, transport.ErrTruncated) {
+		// Truncation is a symptom of mismatched calls, which the peer or a comparison can describe precisely.
+		var comparing sync.WaitGroup
+		defer comparing.Wait() // a rank that has left does not reply, but the abort below ends the query
+		comparing.Go(func() { m.inquiry.compareWith(op.Peer) })
 		m.AwaitAbort(PublishTimeout)
 	}
 
