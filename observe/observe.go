@@ -29,8 +29,11 @@ type Observer interface {
 type Kind uint8
 
 // The kinds of events. A group's first event is GroupOpened and its last is GroupClosed. Its collectives
-// do not overlap each other, but sends and receives overlap anything. The spans of a collective arrive
-// between its start and its end. Calls with invalid arguments have no events. ControlStarted and
+// start and end one after the other, but sends and receives overlap anything. The spans of a collective
+// arrive before its end. If it makes progress behind earlier ones, they can precede its start, and then
+// come with the context of the oldest; Span.Seq tells whose they are.
+//
+// Calls with invalid arguments have no events. ControlStarted and
 // ControlEnded describe control operations, which also overlap anything; see [Operation.Control].
 const (
 	GroupOpened Kind = iota

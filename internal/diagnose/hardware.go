@@ -44,6 +44,7 @@ const (
 type link struct {
 	from, to    int
 	samples     []sample
+	latest      map[uint64]int // index in samples by collective, because the messages of started ones interleave
 	firstPost   observe.Time
 	lastArrival observe.Time
 }
@@ -57,12 +58,14 @@ type sample struct {
 // add charges the link for the time during which both ends were ready for m. A late rank therefore
 // does not make its links look slow.
 func (l *link) add(m observe.Message) {
-	n := len(l.samples)
-	if n == 0 || l.samples[n-1].seq != m.Recv.Seq || l.samples[n-1].messages == messagesPerSample {
+	i, ok := l.latest[m.Recv.Seq]
+	if !ok || l.samples[i].messages == messagesPerSample {
+		i = len(l.samples)
+		l.latest[m.Recv.Seq] = i
 		l.samples = append(l.samples, sample{seq: m.Recv.Seq})
 	}
 
-	s := &l.samples[len(l.samples)-1]
+	s := &l.samples[i]
 	s.messages++
 	s.bytes += m.Recv.Bytes
 	s.busy += max(m.Recv.End.Sub(max(m.Send.Start, m.Recv.Start, l.lastArrival)), time.Microsecond)
@@ -97,7 +100,7 @@ func (g *Group) links() (links []*link) {
 		}
 		l := index[[2]int{from, to}]
 		if l == nil {
-			l = &link{from: from, to: to, firstPost: m.Recv.Start}
+			l = &link{from: from, to: to, latest: map[uint64]int{}, firstPost: m.Recv.Start}
 			index[[2]int{from, to}] = l
 			links = append(links, l)
 		}
@@ -122,7 +125,7 @@ func (g *Group) links() (links []*link) {
 func (g *Group) shortestDurations() map[uint64]time.Duration {
 	shortest := map[uint64]time.Duration{}
 	for _, r := range g.records {
-		for _, o := range r.Operations {
+		for _, o := range FromFirstSpan(r.Operations, r.Spans) {
 			if !o.Synchronizes() || o.Start == 0 {
 				continue
 			}
@@ -132,6 +135,25 @@ func (g *Group) shortestDurations() map[uint64]time.Duration {
 		}
 	}
 	return shortest
+}
+
+// FromFirstSpan returns a copy of operations in which no timed collective starts after one of its spans. A started
+// collective is recorded only from its turn on, when it may have done all of its work.
+func FromFirstSpan(operations []observe.Operation, spans observe.Spans) []observe.Operation {
+	first := map[uint64]observe.Time{}
+	for _, s := range spans {
+		if start, ok := first[s.Seq]; !ok || s.Start < start {
+			first[s.Seq] = s.Start
+		}
+	}
+
+	extended := slices.Clone(operations)
+	for i, o := range extended {
+		if start, ok := first[o.Seq]; ok && !o.IsP2P() && o.Start != 0 {
+			extended[i].Start = min(o.Start, start)
+		}
+	}
+	return extended
 }
 
 // findSlowLinks compares the links between hosts with each other.

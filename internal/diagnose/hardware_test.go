@@ -105,6 +105,12 @@ func TestSlowLinkThresholds(t *testing.T) {
 	}
 	ofOneCollective := func(n int) []message { return slices.Repeat(eachTaking(40*ms), n) }
 	small := func(m *message) { m.bytes, m.seq = 1e3, m.seq+3 }
+	doneBeforeTheirTurn := func(r *observe.Record) {
+		for seq := range uint64(3) {
+			r.Operations = append(r.Operations, observe.Operation{Name: "allreduce", Seq: seq + 1, Start: 2 * second, End: 2 * second})
+		}
+	}
+	interleaved := func(took observe.Time) []message { return slices.Repeat(thrice(took), 4) }
 
 	runDiagnosisTests(t, []diagnosisTest{
 		{
@@ -123,6 +129,8 @@ func TestSlowLinkThresholds(t *testing.T) {
 		{name: "the receiver is late", records: link01(each(thrice(10*ms), func(m *message) { m.receiverLate = second }))},
 		{name: "a rank hardly waits, so the clocks must be off", records: link01(thrice(40*ms)).with(collectivesTake(ms), 0)},
 		{name: "all ranks wait", records: link01(thrice(40*ms)).with(collectivesTake(20*ms), 0), want: slowLink},
+		{name: "started collectives", records: link01(thrice(40*ms)).with(doneBeforeTheirTurn, 0), want: slowLink},
+		{name: "interleaved messages", records: world(2).sends(0, 1, interleaved(4*ms)).sends(1, 0, interleaved(ms)), want: slowLink},
 		{name: "within a host", records: link01(thrice(40*ms)).with(onOneHost, 0, 1)},
 		{name: "the sender's CPU is busy", records: link01(thrice(40*ms)).with(waitsForCPU(0.5), 0)},
 		{name: "the receiver's CPU is busy", records: link01(thrice(40*ms)).with(waitsForCPU(0.5), 1)},

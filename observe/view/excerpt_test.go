@@ -37,6 +37,20 @@ func TestDroppedSpansAreUnknown(t *testing.T) {
 	assert.InEpsilon(t, duration, explained, 1e-9)
 }
 
+// TestSpansBeforeTheirTurn checks a started collective that has done its work behind an earlier one.
+func TestSpansBeforeTheirTurn(t *testing.T) {
+	records := ringTrace(4, 6, resource{1, 2})
+	for _, r := range records {
+		r.Operations[0].Start = r.Operations[0].End
+	}
+
+	e := excerptOf(t, records, 1)
+	for _, r := range e.records {
+		assert.GreaterOrEqual(t, r.Spans[0].Start, observe.Time(0))
+	}
+	assert.Equal(t, resource{1, 2}, analyze(e).Gains[0].resource)
+}
+
 // TestAnalysisWithoutSpans checks the critical path of a flight record in shared memory.
 func TestAnalysisWithoutSpans(t *testing.T) {
 	members := []int{0, 1}

@@ -165,9 +165,10 @@ func blockingOperation(r *observe.Record) (o observe.Operation, ok bool) {
 
 func isCollective(o *observe.Operation) bool { return !o.IsP2P() && !o.Control }
 
-// timedCollectives returns the collectives among timedOperations(r).
+// timedCollectives returns the collectives among timedOperations(r), extended to contain their spans.
 func timedCollectives(r *observe.Record) []observe.Operation {
-	return slices.DeleteFunc(timedOperations(r), func(o observe.Operation) bool { return !isCollective(&o) })
+	collectives := slices.DeleteFunc(timedOperations(r), func(o observe.Operation) bool { return !isCollective(&o) })
+	return diagnose.FromFirstSpan(collectives, r.Spans)
 }
 
 // summarize merges the ranks' views of each collective, and returns the results in order.
