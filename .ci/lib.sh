@@ -152,6 +152,15 @@ test_race() {
   RINGO_TEST_REQUIRE=$RINGO_TEST_REQUIRE,-mlock go_test -race -gcflags=all=-dwarf=false "$@"
 }
 
+# test_overlap_race N runs N random combinations of each overlapped mode with the race detector.
+test_overlap_race() {
+  local mode
+  internal/test/emulator/build.sh
+  for mode in overlapped partly-overlapped; do
+    test_race -run TestCombinations $e2e/combination -combinations "$1" -only "mode=$mode,cluster=none"
+  done
+}
+
 # test_hosts FLAG... runs jobs on emulated hosts.
 test_hosts() {
   go_test "$@" -parallel 8 $e2e/{field,slurm,ssh,linerate,soak,harness,faults}

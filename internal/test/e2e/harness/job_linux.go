@@ -183,6 +183,9 @@ func (j *Job) inheritedEnv() []string {
 	if j.InheritEnv {
 		env = os.Environ()
 	}
+
+	// A rank that is killed later must not hide a race, and none should sleep for a second when it exits.
+	env = append(env, "GORACE=halt_on_error=1 atexit_sleep_ms=0")
 	return append(env, "HOME="+cmp.Or(home, os.Getenv("HOME"))) // a job that runs a Program needs no Main
 }
 
