@@ -155,9 +155,9 @@ test_race() {
 # test_overlap_race N runs N random combinations of each overlapped mode with the race detector.
 test_overlap_race() {
   local mode
-  internal/test/emulator/build.sh
   for mode in overlapped partly-overlapped; do
-    test_race -run TestCombinations $e2e/combination -combinations "$1" -only "mode=$mode,cluster=none"
+    RINGO_TEST_REQUIRE=$RINGO_TEST_REQUIRE,-emulator test_race -run TestCombinations $e2e/combination \
+      -combinations "$1" -only "mode=$mode,cluster=none"
   done
 }
 
