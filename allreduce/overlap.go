@@ -244,7 +244,7 @@ func (g *Group) startCall(c *windowCall, seq uint64) (started bool, err error) {
 		return false, err
 	}
 
-	if g.queue.hasRemoteRanks { // local ranks read each other's calls in shared memory
+	if g.queue.hasRemoteRanks || g.log.Observed() { // within a host, it would be a measurable part of the call
 		g.log.Announce(seq, &c.bound.compiled.Entry)
 	}
 	return true, err

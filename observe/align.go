@@ -84,7 +84,7 @@ type part struct {
 }
 
 func (e *exchange) add(c *clock, o *Operation) {
-	p := &part{exchange: e, clock: c, start: o.Start, end: o.End, sends: o.Name != Recv, receives: o.Name != Send}
+	p := &part{exchange: e, clock: c, start: o.Start - Time(o.Ahead), end: o.End, sends: o.Name != Recv, receives: o.Name != Send}
 	e.parts = append(e.parts, p)
 	c.parts = append(c.parts, p)
 }

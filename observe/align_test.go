@@ -83,6 +83,17 @@ func (j *skewedJob) remaining() (skews []observe.Time) {
 	return skews
 }
 
+// TestAlignStartedCollectives checks collectives that one rank ends before it is their turn on the other.
+func TestAlignStartedCollectives(t *testing.T) {
+	j := newSkewedJob(0, 0)
+	j.seq++
+	j.add("world", 0, observe.Operation{Name: "barrier", Start: 100, End: 101, Ahead: 90})
+	j.add("world", 1, observe.Operation{Name: "barrier", Start: 900, End: 901, Ahead: 890})
+
+	assert.Empty(t, observe.Align(j.records))
+	assert.Equal(t, []observe.Time{0, 0}, j.remaining())
+}
+
 func TestAlignPipeline(t *testing.T) {
 	for _, test := range []struct {
 		name        string

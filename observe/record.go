@@ -214,7 +214,7 @@ func (r *Record) validate() error {
 		validPeer := isRank(o.Peer) || (o.IsP2P() && o.Peer == AnyPeer)
 		validStall := isRank(o.Stall.Peer) && o.Stall.End >= o.Stall.Start
 		validEnd := !completed || o.End >= o.Start
-		if !validPeer || !validStall || !validEnd {
+		if !validPeer || !validStall || !validEnd || o.Ahead < 0 {
 			return fmt.Errorf("invalid operation %+v", o)
 		}
 	}

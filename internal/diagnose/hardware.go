@@ -125,35 +125,17 @@ func (g *Group) links() (links []*link) {
 func (g *Group) shortestDurations() map[uint64]time.Duration {
 	shortest := map[uint64]time.Duration{}
 	for _, r := range g.records {
-		for _, o := range FromFirstSpan(r.Operations, r.Spans) {
+		for _, o := range r.Operations {
 			if !o.Synchronizes() || o.Start == 0 {
 				continue
 			}
-			if d, known := shortest[o.Seq]; !known || o.Duration() < d {
-				shortest[o.Seq] = o.Duration()
+			inFlight := o.Ahead + o.Duration()
+			if d, known := shortest[o.Seq]; !known || inFlight < d {
+				shortest[o.Seq] = inFlight
 			}
 		}
 	}
 	return shortest
-}
-
-// FromFirstSpan returns a copy of operations in which no timed collective starts after one of its spans. A started
-// collective is recorded only from its turn on, when it may have done all of its work.
-func FromFirstSpan(operations []observe.Operation, spans observe.Spans) []observe.Operation {
-	first := map[uint64]observe.Time{}
-	for _, s := range spans {
-		if start, ok := first[s.Seq]; !ok || s.Start < start {
-			first[s.Seq] = s.Start
-		}
-	}
-
-	extended := slices.Clone(operations)
-	for i, o := range extended {
-		if start, ok := first[o.Seq]; ok && !o.IsP2P() && o.Start != 0 {
-			extended[i].Start = min(o.Start, start)
-		}
-	}
-	return extended
 }
 
 // findSlowLinks compares the links between hosts with each other.

@@ -106,8 +106,9 @@ func TestSlowLinkThresholds(t *testing.T) {
 	ofOneCollective := func(n int) []message { return slices.Repeat(eachTaking(40*ms), n) }
 	small := func(m *message) { m.bytes, m.seq = 1e3, m.seq+3 }
 	doneBeforeTheirTurn := func(r *observe.Record) {
-		for seq := range uint64(3) {
-			r.Operations = append(r.Operations, observe.Operation{Name: "allreduce", Seq: seq + 1, Start: 2 * second, End: 2 * second})
+		collectivesTake(0)(r)
+		for i := range r.Operations {
+			r.Operations[i].Ahead = (40 * ms).Sub(0)
 		}
 	}
 	interleaved := func(took observe.Time) []message { return slices.Repeat(thrice(took), 4) }

@@ -24,6 +24,9 @@ type entry struct {
 	bytes              uint64
 	start              uint64 // 0 unless it is timed
 
+	// Collective aheadSeq, which may be an earlier one, began to make progress before its turn at this time.
+	aheadSince, aheadSeq uint64
+
 	// These fields are stale unless the collective is timed and has ended.
 	end, failed                     uint64
 	stallPeer, stallStart, stallEnd uint64
@@ -64,6 +67,9 @@ func (c *collectives) operation(seq uint64, ended bool) observe.Operation {
 		Plan:      t.Plan,
 		Start:     observe.Time(atomic.LoadUint64(&e.start)),
 	}
+	if o.Start != 0 && atomic.LoadUint64(&e.aheadSeq) == seq {
+		o.Ahead = o.Start.Sub(observe.Time(atomic.LoadUint64(&e.aheadSince)))
+	}
 	if ended && o.Start != 0 {
 		o.End = observe.Time(atomic.LoadUint64(&e.end))
 		o.Failed = atomic.LoadUint64(&e.failed) != 0
@@ -78,7 +84,12 @@ func (c *collectives) operation(seq uint64, ended bool) observe.Operation {
 // been announced or begun.
 func (l *Log) Announce(seq uint64, call *Collective) {
 	c := &l.collectives
-	c.entries[seq%entryCount].setCall(call)
+	e := &c.entries[seq%entryCount]
+	e.setCall(call)
+	if isAhead := seq > c.state().completed()+1; isAhead {
+		store(&e.aheadSince, uint64(observe.Now()))
+		store(&e.aheadSeq, seq)
+	}
 	store(&c.announced, seq)
 }
 

@@ -41,7 +41,9 @@ func TestDroppedSpansAreUnknown(t *testing.T) {
 func TestSpansBeforeTheirTurn(t *testing.T) {
 	records := ringTrace(4, 6, resource{1, 2})
 	for _, r := range records {
-		r.Operations[0].Start = r.Operations[0].End
+		o := &r.Operations[0]
+		o.Ahead = o.Duration()
+		o.Start = o.End
 	}
 
 	e := excerptOf(t, records, 1)

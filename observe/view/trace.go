@@ -165,10 +165,13 @@ func blockingOperation(r *observe.Record) (o observe.Operation, ok bool) {
 
 func isCollective(o *observe.Operation) bool { return !o.IsP2P() && !o.Control }
 
-// timedCollectives returns the collectives among timedOperations(r), extended to contain their spans.
+// timedCollectives returns the collectives among timedOperations(r), including their time ahead of their turn.
 func timedCollectives(r *observe.Record) []observe.Operation {
 	collectives := slices.DeleteFunc(timedOperations(r), func(o observe.Operation) bool { return !isCollective(&o) })
-	return diagnose.FromFirstSpan(collectives, r.Spans)
+	for i, o := range collectives {
+		collectives[i].Start -= observe.Time(o.Ahead)
+	}
+	return collectives
 }
 
 // summarize merges the ranks' views of each collective, and returns the results in order.

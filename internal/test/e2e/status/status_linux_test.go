@@ -125,6 +125,40 @@ var clusterScenarios = []scenario{
 		},
 	},
 	{
+		name:   "straggler in started calls",
+		plan:   plan{Behavior: straggler, Bytes: mib, Buckets: 16},
+		hostOf: fourHosts,
+		timed:  true,
+		check:  func(j *job) { j.expectLive(diagnose.Straggler, culprit) },
+	},
+	{
+		name:     "slow link in started calls",
+		plan:     plan{Bytes: 4 * mib, Buckets: 8},
+		hostOf:   twoRanks,
+		parallel: true,
+		timed:    true,
+		check: func(j *job) {
+			require.NoError(j.t, harness.Throttle(j.net.Hosts[1], "50mbit"))
+			j.expectLive(diagnose.SlowLink, 0, 1)
+		},
+	},
+	{
+		name:     "equally slow links in started calls",
+		plan:     plan{Bytes: 4 * mib, Buckets: 16},
+		hostOf:   fourHosts,
+		parallel: true,
+		timed:    true,
+		check: func(j *job) {
+			for _, host := range j.net.Hosts {
+				require.NoError(j.t, harness.Throttle(host, "200mbit"))
+			}
+			for range 6 { // while the evidence accumulates
+				<-time.After(500 * time.Millisecond)
+				j.expectHealthy()
+			}
+		},
+	},
+	{
 		name:   "one-way partition",
 		plan:   plan{Bytes: 4 * mib},
 		hostOf: fourHosts,

@@ -2,6 +2,7 @@ package status
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
@@ -31,6 +32,7 @@ const (
 
 // A plan configures the ranks.
 type plan struct {
+	Buckets  int // if positive, a step starts so many AllReduces of Bytes in all
 	Behavior behavior
 	Bytes    int // of each AllReduce
 	// Program, if not nil, runs instead of the training loop.
@@ -51,7 +53,7 @@ func train(ctx context.Context, w *harness.Worker, p plan) error {
 
 	x := make([]float32, p.Bytes/4)
 	for range warmUpSteps {
-		if err := step(ctx, g, x, healthy); err != nil {
+		if err := step(ctx, g, x, plan{Behavior: healthy}); err != nil {
 			return err
 		}
 	}
@@ -60,13 +62,14 @@ func train(ctx context.Context, w *harness.Worker, p plan) error {
 	}
 
 	for {
-		if err := step(ctx, g, x, p.Behavior); err != nil {
+		if err := step(ctx, g, x, p); err != nil {
 			return err
 		}
 	}
 }
 
-func step(ctx context.Context, g *allreduce.Group, x []float32, b behavior) error {
+func step(ctx context.Context, g *allreduce.Group, x []float32, p plan) error {
+	b := p.Behavior
 	<-time.After(computeTime)
 
 	if b == deadlock && g.Rank() >= 2 {
@@ -84,5 +87,26 @@ func step(ctx context.Context, g *allreduce.Group, x []float32, b behavior) erro
 			x = x[1:]
 		}
 	}
+	if p.Buckets > 0 {
+		return sumBuckets(ctx, g, x, p.Buckets)
+	}
 	return allreduce.AllReduce(ctx, g, x, reduce.Sum)
+}
+
+func sumBuckets(ctx context.Context, g *allreduce.Group, x []float32, buckets int) error {
+	var started []*allreduce.Work
+	for bucket := range slices.Chunk(x, len(x)/buckets) {
+		w, err := g.Start(ctx, allreduce.AllReduceRequest(bucket, bucket, reduce.Sum))
+		if err != nil {
+			return err
+		}
+		started = append(started, w)
+	}
+
+	for _, w := range started {
+		if err := w.Wait(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
 }
