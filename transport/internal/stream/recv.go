@@ -155,8 +155,10 @@ func (c *conn) checkFits(f *wire.Frame, p *pending) bool {
 	if f.Len <= p.Len {
 		return true
 	}
+
+	// The control frame cannot always be sent. The socket stays open until Close, or the peer would report a loss first.
 	c.sendControlFrame(wire.Truncated)
-	c.fail("recv", fmt.Errorf("%w: got %d bytes (operation %d, tag %#x), receive buffer holds %d",
+	c.failRequests("recv", fmt.Errorf("%w: got %d bytes (operation %d, tag %#x), receive buffer holds %d",
 		transport.ErrTruncated, f.Len, f.Seq, f.Tag, p.Len))
 	return false
 }

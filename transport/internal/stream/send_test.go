@@ -35,3 +35,17 @@ func TestCloseReasonAfterUnreadMessage(t *testing.T) {
 		require.ErrorIs(t, err, transport.ErrTruncated, "%d bytes buffered", buffered)
 	}
 }
+
+// TestTruncationIsNoLoss checks a receiver that cannot tell the peer, because it is in the middle of a frame.
+func TestTruncationIsNoLoss(t *testing.T) {
+	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM, 0)
+	require.NoError(t, err)
+	defer unix.Close(fds[1])
+	c := &conn{t: &Transport{}, fd: fds[0], sent: 1}
+	defer c.release(nil)
+
+	require.False(t, c.checkFits(&wire.Frame{Len: 1}, &pending{}))
+	require.ErrorIs(t, c.err, transport.ErrTruncated)
+	_, _, err = unix.Recvfrom(fds[1], make([]byte, 1), unix.MSG_DONTWAIT)
+	require.ErrorIs(t, err, unix.EAGAIN)
+}
