@@ -53,7 +53,9 @@ func genericKernel(o opcode, t Type) Kernel {
 }
 
 // typedKernel adapts a loop over typed slices to a Kernel. The loops reslice a and b to len(dst) so
-// that the compiler can eliminate bounds checks.
+// that the compiler can eliminate bounds checks. If it were inlined, the calls in the Kernel would not be.
+//
+//go:noinline
 func typedKernel[T any](loop func(dst, a, b []T)) Kernel {
 	return func(dst, a, b []byte) {
 		checkLengths(dst, a, b)

@@ -43,7 +43,14 @@ func fastest[T any](implementations []T) T { return implementations[len(implemen
 // checkLengths panics when a kernel's operands differ in length.
 func checkLengths(dst, a, b []byte) {
 	if len(a) != len(dst) || len(b) != len(dst) {
-		//nolint:forbidigo // mismatched operands are a programmer error
-		panic(fmt.Sprintf("reduce: operand lengths differ: dst has %d bytes, inputs have %d and %d", len(dst), len(a), len(b)))
+		panicLengths(len(dst), len(a), len(b))
 	}
+}
+
+// panicLengths is separate, so that checkLengths can be inlined.
+//
+//go:noinline
+func panicLengths(dst, a, b int) {
+	//nolint:forbidigo // mismatched operands are a programmer error
+	panic(fmt.Sprintf("reduce: operand lengths differ: dst has %d bytes, inputs have %d and %d", dst, a, b))
 }
