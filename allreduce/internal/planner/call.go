@@ -95,11 +95,24 @@ func (c *Call) invalidf(format string, args ...any) error {
 }
 
 // Layout validates c and sets l to the layout of its buffers, with a single chunk.
-func (p *Planner) Layout(l *schedule.Layout, c *Call) error { return p.layout(l, c, new(blockEnds)) }
+func (p *Planner) Layout(l *schedule.Layout, c *Call) error {
+	if err := p.layout(l, c, new(blockEnds)); err != nil {
+		return err
+	}
+	if err := c.checkLengths(l, l.SourceLen(l.Rank), l.ResultLen(l.Rank)); err != nil {
+		return err
+	}
+	if c.Collective.Reduces() && !c.Op.Supports(c.Type) {
+		_, reason := c.Op.Reducer(c.Type)
+		return c.invalidf("%w", reason)
+	}
+	return nil
+}
 
 // blockEnds is the memory for the slices of a layout.
 type blockEnds struct{ send, recv []int }
 
+// layout is Layout without the checks of the lengths and the operator.
 func (p *Planner) layout(l *schedule.Layout, c *Call, ends *blockEnds) error {
 	*l = schedule.Layout{}
 	l.Collective = c.Collective
@@ -124,14 +137,7 @@ func (p *Planner) layout(l *schedule.Layout, c *Call, ends *blockEnds) error {
 	if err != nil {
 		return err
 	}
-	if err := c.checkLengths(l); err != nil {
-		return err
-	}
 
-	if c.Collective.Reduces() && !c.Op.Supports(c.Type) {
-		_, reason := c.Op.Reducer(c.Type)
-		return c.invalidf("%w", reason)
-	}
 	if c.Type.Opaque() && !c.Collective.Reduces() { // moved as bytes, so elements can have any size
 		l.Count *= l.Elem
 		l.Elem = 1
@@ -156,20 +162,21 @@ func (c *Call) checkArguments(l *schedule.Layout) error {
 	return nil
 }
 
-// checkLengths compares the buffers that this rank uses with the lengths that l requires.
-func (c *Call) checkLengths(l *schedule.Layout) error {
-	if want := l.SourceLen(l.Rank); c.SrcLen != want && l.HasSource(l.Rank) {
-		return c.lengthError(l, "src", c.SrcLen, want)
+// checkLengths compares the buffers that this rank uses with their lengths in l, which are given in bytes.
+func (c *Call) checkLengths(l *schedule.Layout, source, result int) error {
+	if c.SrcLen != source && l.HasSource(l.Rank) {
+		return c.lengthError(l, "src", c.SrcLen, source)
 	}
-	if want := l.ResultLen(l.Rank); c.DstLen != want && l.HasResult(l.Rank) {
-		return c.lengthError(l, "dst", c.DstLen, want)
+	if c.DstLen != result && l.HasResult(l.Rank) {
+		return c.lengthError(l, "dst", c.DstLen, result)
 	}
 	return nil
 }
 
 func (c *Call) lengthError(l *schedule.Layout, buffer string, haveBytes, wantBytes int) error {
-	if haveBytes%l.Elem != 0 {
-		return c.invalidf("src has %d bytes and dst has %d, want multiples of %d (%v)", c.SrcLen, c.DstLen, l.Elem, c.Type)
+	elem := c.Type.Size() // l may count bytes
+	if haveBytes%elem != 0 {
+		return c.invalidf("src has %d bytes and dst has %d, want multiples of %d (%v)", c.SrcLen, c.DstLen, elem, c.Type)
 	}
 
 	reason := "the length of src"
@@ -177,9 +184,9 @@ func (c *Call) lengthError(l *schedule.Layout, buffer string, haveBytes, wantByt
 	case c.Counts != nil:
 		reason = "according to the counts"
 	case c.Collective.HasBlocks():
-		reason = fmt.Sprintf("%d ranks × %d", l.Ranks, l.Count)
+		reason = fmt.Sprintf("%d ranks × %d", l.Ranks, l.Count*l.Elem/elem)
 	}
-	return c.invalidf("%s has %d elements, want %d (%s)", buffer, haveBytes/l.Elem, wantBytes/l.Elem, reason)
+	return c.invalidf("%s has %d elements, want %d (%s)", buffer, haveBytes/elem, wantBytes/elem, reason)
 }
 
 // setUniformCount derives l.Count from src, or from dst if this rank has no source or receives only its own

@@ -58,6 +58,21 @@ func TestValidation(t *testing.T) {
 	assert.Empty(t, p.templates, "invalid calls must not be cached")
 }
 
+func TestValidationWithCachedTemplate(t *testing.T) {
+	p := New(cluster(2, 1))
+	call := newCall(schedule.AllReduce, f32, 2, 3)
+	_, err := compile(p, call)
+	assert.NoError(t, err)
+
+	call.DstLen = 8
+	_, err = compile(p, call)
+	assert.ErrorContains(t, err, "dst has 2 elements, want 3")
+
+	call.SrcLen = 13
+	_, err = compile(p, call)
+	assert.ErrorContains(t, err, "want multiples of 4")
+}
+
 // TestCheckOverlap places both buffers in one array, on rank 1 of 2. A block has 4 bytes, so this rank's
 // block starts at offset 4 of a buffer that holds both.
 func TestCheckOverlap(t *testing.T) {

@@ -112,11 +112,11 @@ func (p *Planner) Compile(compiled *CompiledCall) error {
 		return err
 	}
 
-	// The caller may change its counts after the call.
-	c.Counts = copyCounts(&compiled.counts, c.Counts)
-	c.RecvCounts = copyCounts(&compiled.recvCounts, c.RecvCounts)
+	if c.Counts != nil { // the caller may change them after the call
+		c.Counts = copyCounts(&compiled.counts, c.Counts)
+		c.RecvCounts = copyCounts(&compiled.recvCounts, c.RecvCounts)
+	}
 
-	compiled.Choice = &t.choice
 	compiled.UserOp = t.userOp
 	j.Program = t.program
 	j.Reducer = t.reducer
@@ -128,8 +128,12 @@ func (p *Planner) Compile(compiled *CompiledCall) error {
 		j.Wire.Prescale, _ = c.Op.Factor()
 	}
 	j.Prepare()
-	j.Method = p.cfg.Protocols.Select(j)
+	if err := c.checkLengths(&j.Layout, j.SourceLen, j.ResultLen); err != nil {
+		return err
+	}
 
+	compiled.Choice = &t.choice
+	j.Method = p.cfg.Protocols.Select(j)
 	compiled.describe(t)
 	f := &compiled.Entry.Fingerprint
 	j.Fingerprint = t.encoded
@@ -232,6 +236,10 @@ func (p *Planner) lookupTemplate(c *Call, key templateKey) (*template, error) {
 
 // newTemplate selects the algorithm and the reducer for c, whose key is given.
 func (p *Planner) newTemplate(c *Call, key *templateKey) (*template, error) {
+	if err := p.Layout(new(schedule.Layout), c); err != nil { // only a valid call leaves a template
+		return nil, err
+	}
+
 	choice, err := p.cfg.Profile.Choose(p.query(key, c.Op))
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", transport.ErrNotSupported, err)

@@ -65,6 +65,14 @@ const (
 	inbound            // AllToAll chunks received by the rank
 )
 
+// chunkSets holds the union of the source and the result of each collective.
+var chunkSets = func() (sets [len(collectives)]chunkSet) {
+	for c, t := range &collectives {
+		sets[c] = t.source | t.result
+	}
+	return sets
+}()
+
 // holds reports whether the set contains chunk on the given rank.
 func (s chunkSet) holds(chunk, rank, root, ranks int) bool {
 	switch s {
@@ -124,17 +132,11 @@ func (c Collective) NumInputs(rank, ranks int) int {
 }
 
 // Rooted reports whether c has a root rank.
-func (c Collective) Rooted() bool {
-	t := c.traits()
-	return (t.source|t.result)&atRoot != 0
-}
+func (c Collective) Rooted() bool { return chunkSets[c]&atRoot != 0 }
 
 // HasBlocks reports whether the data consists of per-rank blocks. If so, each block is one chunk,
 // unless the plan has a [Division].
-func (c Collective) HasBlocks() bool {
-	t := c.traits()
-	return (t.source|t.result)&(ownChunk|outbound) != 0
-}
+func (c Collective) HasBlocks() bool { return chunkSets[c]&(ownChunk|outbound) != 0 }
 
 // HasPairBlocks reports whether there is a block for each pair of ranks, as in AllToAll.
 func (c Collective) HasPairBlocks() bool { return c.traits().source == outbound }

@@ -127,6 +127,17 @@ func checkContiguous(t *testing.T, l *Layout) {
 		checkBuffer(t, l, rank, l.Source, l.SourceLen(rank))
 		checkBuffer(t, l, rank, l.Result, l.ResultLen(rank))
 		assert.LessOrEqual(t, l.SourceLen(rank), l.MaxSourceLen())
+
+		for c := range l.Chunks {
+			size, source, result := l.Locate(rank, c)
+			assert.Equal(t, l.Len(c), size)
+			if want, ok := l.Source(rank, c); ok {
+				assert.Equal(t, want, source)
+			}
+			if want, ok := l.Result(rank, c); ok {
+				assert.Equal(t, want, result)
+			}
+		}
 	}
 }
 
