@@ -324,12 +324,12 @@ func BarrierRequest() Request { return Request{kind: barrierRequest} }
 // setBuffers sets the buffers and the element type of r. The constructors return no error, so an
 // invalid type is stored in r.err and reported when r is used.
 func setBuffers[T any](r *Request, dst, src []T) {
+	r.Dst, r.Src = mem.Of(dst), mem.Of(src)
 	r.Type = reduce.TypeOf[T]()
 	if r.Type == 0 {
+		r.Dst, r.Src = mem.Memory{}, mem.Memory{} // they may contain pointers
 		r.err = errs.Invalidf("%s: %w", r.name(), reduce.CheckType[T]())
-		return
 	}
-	r.Dst, r.Src = mem.Of(dst), mem.Of(src)
 }
 
 // requireCounts replaces nil counts, which would select equal blocks, with counts that fail

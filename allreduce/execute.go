@@ -71,12 +71,8 @@ type boundCall struct {
 	keepsBinding bool    // after a run
 }
 
-// releaseUnlessKept follows each run of b.
-func (b *boundCall) releaseUnlessKept() {
-	if !b.keepsBinding || b.binding.Temporary() {
-		b.binding.Release()
-	}
-}
+// mustRelease reports whether the binding of b ends with its run.
+func (b *boundCall) mustRelease() bool { return !b.keepsBinding || b.binding.Temporary() }
 
 // maxKeptBinding is the buffer size in bytes up to which binding is a measurable part of a call.
 const maxKeptBinding = 1 << 20
@@ -89,37 +85,43 @@ func (g *Group) dispatch(ctx context.Context, r *Request) error {
 	if r.err != nil {
 		return r.err
 	}
-	if r.persistent != nil && r.persistent.closed.Load() {
-		return r.persistent.checkOpen()
-	}
-
-	if r.kind == barrierRequest && g.barrier == nil {
-		if err := g.prepareBarrier(); err != nil {
-			return err
-		}
-	}
 	if r.Tag != 0 {
 		return r.checkNoTag()
 	}
 
-	request, bound := g.resolve(r)
-	if request.persistent == nil { // Prepare has compiled the others
+	// Find the compiled call and its binding.
+	var bound *boundCall
+	switch {
+	case r.persistent != nil && r.persistent.closed.Load():
+		return r.persistent.checkOpen()
+	case r.kind == barrierRequest:
+		if err := g.prepareBarrier(); err != nil {
+			return err
+		}
+		r = &g.barrier.request
+		bound = &g.barrier.bound
+	case r.persistent != nil:
+		bound = &r.persistent.bound
+	default:
 		if g.window.hasBindings {
 			g.window.forget()
 		}
-		if err := g.selectCall(bound, request); err != nil {
+		bound = &g.last
+		if err := g.selectCall(bound, r); err != nil {
 			return err
 		}
 	}
 
 	if !g.buffers.Valid(&bound.binding) {
-		if err := g.bind(bound, request); err != nil {
+		if err := g.bind(bound, r); err != nil {
 			return err
 		}
 	}
 
-	err := g.runCollective(ctx, request, bound)
-	bound.releaseUnlessKept()
+	err := g.runCollective(ctx, r, bound)
+	if bound.mustRelease() {
+		bound.binding.Release()
+	}
 	return err
 }
 
@@ -142,12 +144,16 @@ func (g *Group) bind(b *boundCall, r *Request) error {
 
 	// A binding keeps the caller's memory reachable, so keep it only where that pays off.
 	isSmall := max(job.SourceLen, job.ResultLen) <= maxKeptBinding
-	b.keepsBinding = r.persistent != nil || (isSmall && !r.usesDevice())
+	b.keepsBinding = r.persistent != nil || (isSmall && !job.OnDevice && r.WaitEvent == nil && r.DoneEvent == nil)
 	return nil
 }
 
-// prepareBarrier sets g.barrier. As a persistent request, it does not displace g.last.
+// prepareBarrier sets g.barrier on first use. As a persistent request, it does not displace g.last.
 func (g *Group) prepareBarrier() error {
+	if g.barrier != nil {
+		return nil
+	}
+
 	barrier, err := g.Prepare(barrierAllReduce())
 	if err != nil {
 		return err
@@ -156,30 +162,27 @@ func (g *Group) prepareBarrier() error {
 	return nil
 }
 
-// resolve returns the request that runs for r, which is r itself unless it is a barrier, and the place
-// where that request's compiled call and binding are kept.
-func (g *Group) resolve(r *Request) (*Request, *boundCall) {
-	switch {
-	case r.kind == barrierRequest:
-		return &g.barrier.request, &g.barrier.bound
-	case r.persistent != nil:
-		return r, &r.persistent.bound
-	default:
-		return r, &g.last
-	}
-}
-
 // selectCall compiles r into b. It keeps the binding only if r repeats the last call on the same
 // host buffers.
 func (g *Group) selectCall(b *boundCall, r *Request) error {
-	sameCall := b.compiled.Choice != nil && r.matches(&b.compiled.Call)
-	dst, src := r.Dst.Address(), r.Src.Address()
-	repeated := sameCall && dst == b.dst && src == b.src
-	if !repeated || r.usesDevice() {
-		b.binding.Release()
-		b.dst, b.src = dst, src
+	c := &b.compiled.Call // see Request.setCall
+	sameCall := b.compiled.Choice != nil &&
+		c.DstLen == r.Dst.Len() &&
+		c.SrcLen == r.Src.Len() &&
+		c.Collective == r.Collective &&
+		c.Type == r.Type &&
+		c.Op == r.Op &&
+		c.Root == r.Root &&
+		c.Caller == r.caller &&
+		planner.SameCounts(c.Counts, r.Counts) &&
+		planner.SameCounts(c.RecvCounts, r.RecvCounts)
+	if sameCall && r.Dst.Address() == b.dst && r.Src.Address() == b.src && !r.usesDevice() {
+		return nil
 	}
 
+	b.binding.Release()
+	b.dst = r.Dst.Address()
+	b.src = r.Src.Address()
 	if sameCall {
 		return nil
 	}
@@ -215,14 +218,15 @@ func (g *Group) runCollective(ctx context.Context, r *Request, b *boundCall) err
 	seq := g.log.Begin(ctx, &compiled.Entry, job.OnDevice)
 	job.SetSeq(seq)
 
-	if compiled.UserOp {
-		defer g.leaveOperator(ctx, b)
-	}
 	err := g.buffers.Begin(&b.binding)
 	if err == nil {
 		// An access to unmapped memory would crash the process. As a panic, Run returns it as an error.
 		previous := debug.SetPanicOnFault(true)
-		err = g.mesh.Runner.Run(ctx, job)
+		if compiled.UserOp {
+			err = g.runUserOp(ctx, b)
+		} else {
+			err = g.mesh.Runner.Run(ctx, job)
+		}
 		debug.SetPanicOnFault(previous)
 	}
 
@@ -235,24 +239,28 @@ func (g *Group) runCollective(ctx context.Context, r *Request, b *boundCall) err
 		err = g.fail(ctx, g.attributeFault(r, err))
 	}
 
-	g.endCollective(b, err)
-	return err
-}
-
-// endCollective records that the running collective b has ended with err.
-func (g *Group) endCollective(b *boundCall, err error) {
 	g.buffers.End(&b.binding)
-	g.log.End(&b.compiled.Entry, err)
+	g.log.End(&compiled.Entry, err)
+	return err
 }
 
 var errOperatorExited = fmt.Errorf("%w: a user-defined operator called runtime.Goexit, as t.Fatal does", ErrAborted)
 
-// leaveOperator is deferred by a collective b that has a user-defined operator. If that has ended the goroutine, b is
-// still running, and the peers would wait for it forever.
-func (g *Group) leaveOperator(ctx context.Context, b *boundCall) {
-	if g.log.Running() != 0 {
-		g.endCollective(b, g.fail(ctx, errOperatorExited))
-	}
+// runUserOp runs the job of b, which has a user-defined operator. If that ends the goroutine, it aborts the group,
+// or the peers would wait forever.
+func (g *Group) runUserOp(ctx context.Context, b *boundCall) error {
+	returned := false
+	defer func() {
+		if !returned {
+			err := g.fail(ctx, errOperatorExited)
+			g.buffers.End(&b.binding)
+			g.log.End(&b.compiled.Entry, err)
+		}
+	}()
+
+	err := g.mesh.Runner.Run(ctx, &b.compiled.Job)
+	returned = true
+	return err
 }
 
 // fail aborts the group on all ranks because the running operation failed with err, and returns the

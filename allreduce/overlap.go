@@ -61,7 +61,7 @@ func (w *window) claim(q *queue) {
 }
 
 // mayOverlap reports whether r is a collective of the user on host memory. A user-defined operator must run in its
-// turn; see leaveOperator.
+// turn; see runUserOp.
 func (r *Request) mayOverlap() bool {
 	isOpen := r.persistent == nil || !r.persistent.closed.Load()
 	isPlain := r.kind == collectiveRequest && r.err == nil && r.Tag == 0
@@ -163,9 +163,15 @@ func (g *Group) runWindow() (ran int, err error) {
 	}
 }
 
+func (c *windowCall) releaseUnlessKept() {
+	if c.bound.mustRelease() {
+		c.bound.binding.Release()
+	}
+}
+
 // runStarted completes c, which is the first call of the window.
 func (g *Group) runStarted(c *windowCall) error {
-	defer c.bound.releaseUnlessKept()
+	defer c.releaseUnlessKept()
 	defer g.buffers.End(&c.bound.binding) // in case the call never runs
 
 	if err := g.health.Err(); err != nil {
@@ -240,7 +246,7 @@ func (g *Group) startCall(c *windowCall, seq uint64) (started bool, err error) {
 	}
 	if !started {
 		g.buffers.End(binding)
-		c.bound.releaseUnlessKept()
+		c.releaseUnlessKept()
 		return false, err
 	}
 

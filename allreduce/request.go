@@ -1,6 +1,7 @@
 package allreduce
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 
@@ -117,19 +118,6 @@ func (r *Request) setCall(c *planner.Call) {
 	c.Caller = r.caller
 }
 
-// matches reports whether setCall would produce c, without the cost of building a Call.
-func (r *Request) matches(c *planner.Call) bool {
-	return c.DstLen == r.Dst.Len() &&
-		c.SrcLen == r.Src.Len() &&
-		c.Collective == r.Collective &&
-		c.Type == r.Type &&
-		c.Op == r.Op &&
-		c.Root == r.Root &&
-		c.Caller == r.caller &&
-		planner.SameCounts(c.Counts, r.Counts) &&
-		planner.SameCounts(c.RecvCounts, r.RecvCounts)
-}
-
 // flatten returns the members of a batch, or else r itself.
 func (r *Request) flatten() []Request {
 	if r.kind == batchRequest {
@@ -195,28 +183,25 @@ func (r *Request) checkBuffers(l *schedule.Layout) (dst, src mem.Memory, err err
 		src = r.Src
 	}
 
-	device := dst.Device()
-	srcDevice := src.Device()
-	if device == nil {
-		device = srcDevice
-	}
-	if srcDevice != nil && srcDevice != device {
-		return dst, src, errs.Invalidf("%s: Dst is on %v and Src is on %v; use buffers of one device", r.name(), device, srcDevice)
-	}
-
-	if err := r.checkEvents(device); err != nil {
-		return dst, src, err
+	if r.usesDevice() {
+		if err := r.checkDevices(dst.Device(), src.Device()); err != nil {
+			return dst, src, err
+		}
 	}
 	return dst, src, planner.CheckOverlap(l, dst, src)
+}
+
+// checkDevices validates the events of r and the devices of its buffers, which are nil for host memory.
+func (r *Request) checkDevices(dst, src mem.Device) error {
+	if dst != nil && src != nil && dst != src {
+		return errs.Invalidf("%s: Dst is on %v and Src is on %v; use buffers of one device", r.name(), dst, src)
+	}
+	return r.checkEvents(cmp.Or(dst, src))
 }
 
 // checkEvents returns an error unless the events of r can be used with buffers on device, which is nil
 // for host memory.
 func (r *Request) checkEvents(device mem.Device) error {
-	if r.WaitEvent == nil && r.DoneEvent == nil {
-		return nil
-	}
-
 	for _, event := range [...]reduce.Event{r.WaitEvent, r.DoneEvent} {
 		if event == nil {
 			continue

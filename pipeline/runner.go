@@ -130,7 +130,11 @@ func (r *Runner) Selector() Selector {
 // After an error, the caller must close the transport and call [Runner.Drain] before reusing the
 // buffers. A panic in a user-defined operator or from a memory fault is returned as an error.
 func (r *Runner) Run(ctx context.Context, j *Job) (err error) {
+	err = errPanicked // unless a return statement replaces it
 	defer func() {
+		if err == nil {
+			return
+		}
 		if v := recover(); v != nil {
 			err = reduce.RecoveredError(v)
 		}
@@ -162,6 +166,8 @@ func (r *Runner) Run(ctx context.Context, j *Job) (err error) {
 		return r.runProtocol(ctx, j, j.Method.Protocol)
 	}
 }
+
+var errPanicked = errors.New("pipeline: the job has panicked")
 
 var errNoProtocol = errors.New("pipeline: the job has no protocol: its Method is not set, " +
 	"or its program requires shared memory and the Runner has no local group")

@@ -199,16 +199,24 @@ func (c *collectives) endStall(now observe.Time) {
 // End records that call, the running collective, has ended with err.
 func (l *Log) End(call *Collective, err error) {
 	c := &l.collectives
-	seq := l.Begun()
 
 	var running time.Duration
 	if c.start != 0 {
-		running = l.endTimed(seq, err)
+		running = l.endTimed(l.Begun(), err)
 	}
-	if err == nil {
-		l.countCollective(call, running)
+
+	switch {
+	case err != nil: // it does not count
+	case call.Received != nil:
+		l.countAllToAllV(call, running)
+	default:
+		sums := &l.counters.collectives[call.kind()][sizeClass(call.TallyBytes)]
+		sums.pending.running += running
+		if due := sums.count(call.TallyBytes); due {
+			l.publish(sums, call.tallyKey())
+		}
 	}
-	lane.StoreRelease(&c.edges, 2*seq)
+	lane.StoreRelease(&c.edges, uint64(c.state())+1)
 }
 
 // endTimed is the slow path of End. It returns the time for which the collective has been timed.

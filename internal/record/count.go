@@ -74,29 +74,20 @@ func (l *Log) SetDimension(d observe.Dimension) {
 	l.traffic.Dimension = &d
 }
 
-// countCollective counts a collective. running is 0 if it was not timed.
-func (l *Log) countCollective(call *Collective, running time.Duration) {
-	if call.Received != nil {
-		l.countAllToAllV(call, running)
-		return
-	}
-
-	collective := schedule.Collective(call.Fingerprint.Collective)
+// kind returns the index of call in counters.collectives.
+func (call *Collective) kind() schedule.Collective {
 	if call.Fingerprint.Caller == wire.Barrier {
-		collective = 0
+		return 0
 	}
-	class := sizeClass(call.TallyBytes)
-	c := &l.counters.collectives[collective][class]
-	c.pending.running += running
-	if !c.count(call.TallyBytes) {
-		return
-	}
+	return schedule.Collective(call.Fingerprint.Collective)
+}
 
-	name := observe.Barrier
-	if collective != 0 {
-		name = collective.String()
+func (call *Collective) tallyKey() tallyKey {
+	key := tallyKey{name: observe.Barrier, class: sizeClass(call.TallyBytes)}
+	if kind := call.kind(); kind != 0 {
+		key.name = kind.String()
 	}
-	l.publish(c, tallyKey{name: name, class: class})
+	return key
 }
 
 func (l *Log) countAllToAllV(call *Collective, running time.Duration) {

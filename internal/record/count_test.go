@@ -18,10 +18,10 @@ func TestCloseCompletesTheTallies(t *testing.T) {
 	f := newFixture()
 	allReduce := wire.Fingerprint{Collective: uint8(schedule.AllReduce)}
 	count := func() {
-		f.countCollective(&Collective{Fingerprint: allReduce, TallyBytes: 8}, 0)
-		f.countCollective(&Collective{Fingerprint: allReduce, TallyBytes: 1 << 20}, 0)
+		f.End(&Collective{Fingerprint: allReduce, TallyBytes: 8}, nil)
+		f.End(&Collective{Fingerprint: allReduce, TallyBytes: 1 << 20}, nil)
 		f.CountMessage(true, 2, 100, Mode{}, 0)
-		f.countCollective(&Collective{Sent: []int{0, 1, 2}, Received: []int{0, 0, 3}, ElemSize: 4, TallyBytes: 12}, 0)
+		f.End(&Collective{Sent: []int{0, 1, 2}, Received: []int{0, 0, 3}, ElemSize: 4, TallyBytes: 12}, nil)
 	}
 	assert.Zero(t, testing.AllocsPerRun(calls-1, count), "only the warm-up may allocate")
 	f.Close()

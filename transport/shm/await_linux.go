@@ -32,7 +32,7 @@ func (t *Transport) Notify() {
 	thisRank := waitingForRank(t.local.rank)
 	for _, p := range t.local.peers {
 		h := p.header
-		if atomic.LoadUint64(&h.waitingFor) != thisRank || !t.local.hasSetFlagFor(p) {
+		if atomic.LoadUint64(&h.waitingFor) != thisRank || !t.local.hasSetFlagFor(h) {
 			continue
 		}
 
@@ -47,11 +47,11 @@ func (t *Transport) Notify() {
 // flagSize is the size and the alignment of a flag in bytes.
 const flagSize = 8
 
-// hasSetFlagFor reports whether this rank has set the flag that p sleeps on. It also returns true if p
-// has published an invalid offset, because waking p is harmless.
-func (g *localGroup) hasSetFlagFor(p *localPeer) bool {
-	off := atomic.LoadUint64(&p.header.flagOffset)
-	value := atomic.LoadUint64(&p.header.flagValue)
+// hasSetFlagFor reports whether this rank has set the flag that the owner of h sleeps on. It also returns true
+// for an invalid offset, because a wakeup is harmless.
+func (g *localGroup) hasSetFlagFor(h *header) bool {
+	off := atomic.LoadUint64(&h.flagOffset)
+	value := atomic.LoadUint64(&h.flagValue)
 
 	isValid := off%flagSize == 0 && off/flagSize < uint64(len(g.flags))
 	return !isValid || atomic.LoadUint64(&g.flags[off/flagSize]) >= value

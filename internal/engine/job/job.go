@@ -212,7 +212,7 @@ func (b *Buffer) Memory(off, n int) mem.Memory {
 }
 
 // Bytes is like Memory but returns a slice. The buffer must be in host memory.
-func (b *Buffer) Bytes(off, n int) []byte { return b.Host[off : off+n] }
+func (b *Buffer) Bytes(off, n int) []byte { return b.Host[off : off+n : off+n] }
 
 // From returns the part of b that starts at byte off. b may be absent.
 func (b *Buffer) From(off int) Buffer {

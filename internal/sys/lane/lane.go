@@ -87,13 +87,13 @@ func (w *Writer) RoomAt() uint64 { return w.published - SlotCount + 1 }
 
 // Publish passes the slot that Next has returned to the reader.
 func (w *Writer) Publish() {
-	s := &w.slots[w.published%SlotCount]
+	s := w.Slot()
 	w.published++
 	StoreRelease(&s.number, w.published)
 
 	// Claim the cache lines of a later message. Skip the next slot, because the reader is about to poll it
 	// and would take them back.
-	prefetch.Write(w.slots[(w.published+1)%SlotCount].bytes())
+	prefetch.WritePair(&w.slots[(w.published+1)%SlotCount].number)
 }
 
 // Consumed reports whether the reader has consumed the first n messages.

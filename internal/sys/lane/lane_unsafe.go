@@ -7,9 +7,6 @@ func slotsOf(b []byte) *[SlotCount]Slot {
 	return (*[SlotCount]Slot)(unsafe.Pointer((*[Size]byte)(b)))
 }
 
-// bytes returns the memory of s.
-func (s *Slot) bytes() []byte { return (*[SlotSize]byte)(unsafe.Pointer(s))[:] }
-
 // lastWord returns a word in the second cache line of s.
 func (s *Slot) lastWord() *uint64 { return (*uint64)(unsafe.Pointer(&s.Data[MaxInline-8])) }
 

@@ -4,7 +4,7 @@
 
 // func Fence()
 // A locked instruction is faster than MFENCE, which also waits for non-temporal stores.
-TEXT ·Fence(SB), NOSPLIT, $8-0
+TEXT ·Fence(SB), NOSPLIT, $0-0
 	LOCK
-	ORL $0, word-8(SP)
+	ORL $0, -8(SP) // unused stack
 	RET

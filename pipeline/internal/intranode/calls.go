@@ -47,7 +47,7 @@ func (n *Node) Enter(j *job.Job) Call {
 	*h.fingerprint(c.number) = j.Fingerprint
 	lane.StoreRelease(h.digest(c.number), c.digest)
 	lane.StoreRelease(n.own.word(progressOffset), 2*c.number)
-	return c
+	return n.calls.latest
 }
 
 // entered returns the number of operations that m has entered.

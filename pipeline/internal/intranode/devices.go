@@ -268,15 +268,14 @@ func (f *Flow) lowestVote(ctx context.Context, own vote) (vote, error) {
 	if len(n.toPeers) == 0 {
 		return own, nil
 	}
-	envelope := Envelope{Call: f.call, Length: 1}
-	if err := n.Send(ctx, n.toPeers, envelope, []byte{own}); err != nil {
+	if err := n.Send(ctx, n.toPeers, []byte{own}); err != nil {
 		return 0, err
 	}
 	defer n.Notify()
 
 	lowest := own
 	for _, m := range n.toPeers {
-		theirs, err := n.LaneOf(m).Await(ctx, envelope)
+		theirs, err := n.LaneOf(m).Await(ctx, 1)
 		if err != nil {
 			return 0, err
 		}

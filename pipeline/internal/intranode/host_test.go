@@ -96,7 +96,8 @@ func (n *testNode) send(c Call, k int, data []byte, ranks ...int) error {
 	for _, rank := range ranks {
 		messages = append(messages, &program.Message{Peer: rank, Lane: k})
 	}
-	return n.Send(n.t.Context(), messages, Envelope{Call: c, Length: len(data)}, data)
+	assert.Equal(n.t, n.calls.latest, c)
+	return n.Send(n.t.Context(), messages, data)
 }
 
 // expect consumes the next message from rank on lane k, which must have arrived and be equal to want.

@@ -83,11 +83,13 @@ func (n *Node) initLanes() {
 	ranks := len(n.members)
 	slotsFor := func(i, k int) int { return slotsOffset + (k*ranks+i)*lane.Size }
 
+	n.lanes = make([]*Lane, len(n.byRank)*program.Lanes)
 	var writers []*lane.Writer
 	for i := range n.members {
 		peer := &n.members[i]
 		for k := range program.Lanes {
 			l := &peer.lanes[k]
+			n.lanes[peer.rank*program.Lanes+k] = l
 			*l = Lane{
 				n:              n,
 				peer:           peer,
@@ -108,14 +110,14 @@ func (n *Node) initLanes() {
 
 // Lane returns lane k to rank, or nil if that is not a local rank. n may be nil.
 func (n *Node) Lane(rank, k int) *Lane {
-	if n == nil || rank >= len(n.byRank) || n.byRank[rank] == nil {
+	if n == nil || rank >= len(n.byRank) {
 		return nil
 	}
-	return &n.memberOf(rank).lanes[k]
+	return n.lanes[rank*program.Lanes+k]
 }
 
 // LaneOf returns the lane of a message to or from a local rank.
-func (n *Node) LaneOf(m *program.Message) *Lane { return &n.memberOf(m.Peer).lanes[m.Lane] }
+func (n *Node) LaneOf(m *program.Message) *Lane { return n.lanes[m.Peer*program.Lanes+m.Lane] }
 
 // RingSize returns the size of each local rank's ring in bytes. See [lane.Ring] for how much of it a rank may
 // fill without waiting for its peers.
@@ -176,37 +178,53 @@ func (l *Lane) nextSlot(e Envelope, f form) *lane.Slot {
 	return s
 }
 
-// Send sends data as the single fragment of the given messages, and waits for room if necessary.
-func (n *Node) Send(ctx context.Context, messages []*program.Message, e Envelope, data []byte) error {
-	offset := -1 // in the ring, once the data is there
+// Send sends data as the single fragment of the given messages of the latest operation, and waits for room if
+// necessary.
+func (n *Node) Send(ctx context.Context, messages []*program.Message, data []byte) error {
+	offset := 0
+	if len(data) > lane.MaxInline {
+		var err error
+		if offset, err = n.LaneOf(messages[0]).awaitStage(ctx, data); err != nil {
+			return err
+		}
+	}
+
 	for _, m := range messages {
 		l := n.LaneOf(m)
-		for !l.HasRoom() {
+		if !l.HasRoom() {
 			if err := n.Wait(ctx, l.RoomCondition()); err != nil {
 				return err
 			}
 		}
-		if len(data) <= lane.MaxInline {
-			l.SendInline(e, data)
+
+		e := Envelope{Call: n.calls.latest, Length: len(data)}
+		if len(data) > lane.MaxInline {
+			l.SendStaged(e, offset, 0)
 			continue
 		}
-
-		for offset < 0 {
-			if start, ok := l.Stage(data); ok {
-				offset = start
-			} else if err := n.Wait(ctx, n.RingCondition()); err != nil {
-				return err
-			}
-		}
-		l.SendStaged(e, offset, 0)
+		copy(l.nextSlot(e, inline).Data[:], data)
+		l.out.Publish()
 	}
 	return nil
 }
 
-// Await waits for a message that has a single fragment and is not lent, and returns its data. The caller must
-// call Consume when it has read that.
-func (l *Lane) Await(ctx context.Context, e Envelope) ([]byte, error) {
-	s := l.in.Poll(l.n.waiter.spins, isLong(e.Length))
+// awaitStage is like Stage, but waits for room.
+func (l *Lane) awaitStage(ctx context.Context, data []byte) (offset int, err error) {
+	for {
+		if offset, ok := l.Stage(data); ok {
+			return offset, nil
+		}
+		if err := l.n.Wait(ctx, l.n.RingCondition()); err != nil {
+			return 0, err
+		}
+	}
+}
+
+// Await waits for a message of the latest operation that has a single fragment of so many bytes and is not lent, and
+// returns its data. The caller must call Consume when it has read that.
+func (l *Lane) Await(ctx context.Context, length int) ([]byte, error) {
+	s := l.in.Poll(l.n.waiter.spins, isLong(length))
+	e := Envelope{Call: l.n.calls.latest, Length: length}
 	if s != nil && s.Header == e.header(inline) && e.Length <= lane.MaxInline {
 		return s.Data[:e.Length], nil
 	}

@@ -23,7 +23,7 @@ func TestMessageSizes(t *testing.T) {
 			require.NoError(t, nodes[0].send(c, 0, data, 1, 2))
 
 			for _, n := range nodes[1:] {
-				got, err := n.Lane(0, 0).Await(t.Context(), Envelope{Call: c, Length: size})
+				got, err := n.Lane(0, 0).Await(t.Context(), size)
 				require.NoError(t, err)
 				require.Equal(t, data, got)
 				n.Lane(0, 0).Consume()
@@ -83,7 +83,8 @@ func TestSendWakesReceiver(t *testing.T) {
 
 // await waits for an empty message from rank.
 func (n *testNode) await(c Call, rank int) error {
-	_, err := n.Lane(rank, 0).Await(n.t.Context(), Envelope{Call: c})
+	assert.Equal(n.t, n.calls.latest, c)
+	_, err := n.Lane(rank, 0).Await(n.t.Context(), 0)
 	return err
 }
 
@@ -149,7 +150,7 @@ func TestReceiveRejectsMalformedSlot(t *testing.T) {
 				e := Envelope{Call: enterAll(a, b), Length: size}
 				send(a.Lane(1, 0), e)
 
-				_, err := b.Lane(0, 0).Await(t.Context(), e)
+				_, err := b.Lane(0, 0).Await(t.Context(), size)
 				assert.ErrorIs(t, err, transport.ErrProtocol)
 			})
 		})

@@ -57,6 +57,7 @@ type Node struct {
 	members   []member           // by local rank
 	localRank int                // index of this rank in Ranks
 	byRank    []*member          // nil for a rank that is not local
+	lanes     []*Lane            // likewise, by rank and lane
 	toPeers   []*program.Message // one for each
 	own       segment
 	ring      *lane.Ring

@@ -90,13 +90,8 @@ func (e *Engine) RemotePeers(j *job.Job) []int {
 
 func (e *Engine) isLocal(rank int) bool { return e.node.Lane(rank, 0) != nil }
 
-// Run completes j, whose peers must be connected. No other job may be in flight. After an error, the Engine can
-// only be closed.
-func (e *Engine) Run(ctx context.Context, j *job.Job) error {
-	if e.isShort(j) {
-		return e.runShort(ctx, j)
-	}
-
+// runCall implements Run for a job that is not short.
+func (e *Engine) runCall(ctx context.Context, j *job.Job) error {
 	window, err := e.windowSize(j)
 	if err != nil {
 		return err

@@ -8,31 +8,37 @@ import (
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/observe"
-	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 )
 
 // maxShort is the length in bytes up to which a chunk within a host has one window and is never lent.
 const maxShort = lane.MinMappedChunk - 1
 
-// isShort reports whether runShort can run j.
+// isShort reports whether j needs no windows, loans or slots.
 func (e *Engine) isShort(j *job.Job) bool {
 	return j.Method.WithinHost && j.MaxChunkLen <= maxShort && j.Wire == nil && j.Program.Sequence.Slots == 0
 }
 
-// runShort runs j by itself, with the same messages as a call. Without windows, loans or other calls, a step can simply
-// wait for what it needs. Keeping a call's position would take a third of the time of the shortest ones.
-func (e *Engine) runShort(ctx context.Context, j *job.Job) error {
-	id := e.node.Enter(j)
+// Run completes j, whose peers must be connected. No other job may be in flight. After an error, the Engine can
+// only be closed.
+func (e *Engine) Run(ctx context.Context, j *job.Job) error {
+	if !e.isShort(j) {
+		return e.runCall(ctx, j)
+	}
+
+	// A short job has the same messages as a call, but each step can simply wait for what it needs. Keeping a
+	// call's position would take a third of the time of the shortest ones.
+	e.node.Enter(j)
 	sequence := j.Program.Sequence
 	isInPlace := mem.Bytes(j.Source.Host).Address() == mem.Bytes(j.Result.Host).Address()
 	mustCopy := !isInPlace && len(sequence.Copies) > 0
 
-	for i := range sequence.Steps {
-		s := &sequence.Steps[i]
+	steps := sequence.Steps
+	for i := range steps {
+		s := &steps[i]
 		chunk := &j.Chunks[s.Chunk]
 		if s.Kind == program.Send {
 			e.tracer.Begin(observe.Copying, 0, chunk.Len)
-			if err := e.node.Send(ctx, s.Messages, intranode.Envelope{Call: id, Length: chunk.Len}, chunkIn(j, s.From[0].In, chunk)); err != nil {
+			if err := e.node.Send(ctx, s.Messages, chunkIn(j, s.From[0].In, chunk)); err != nil {
 				return err
 			}
 			e.tracer.End(observe.Copying, 0)
@@ -44,7 +50,7 @@ func (e *Engine) runShort(ctx context.Context, j *job.Job) error {
 			copyChunks(j)
 			mustCopy = false
 		}
-		if err := e.computeShort(ctx, j, s, id, chunk); err != nil {
+		if err := e.computeShort(ctx, j, s, chunk); err != nil {
 			return err
 		}
 	}
@@ -57,18 +63,16 @@ func (e *Engine) runShort(ctx context.Context, j *job.Job) error {
 }
 
 // computeShort runs the Copy or Reduce s.
-func (e *Engine) computeShort(ctx context.Context, j *job.Job, s *program.Step, id intranode.Call, chunk *job.Chunk) error {
-	envelope := intranode.Envelope{Call: id, Length: chunk.Len}
+func (e *Engine) computeShort(ctx context.Context, j *job.Job, s *program.Step, chunk *job.Chunk) error {
 	operands := e.operands[:len(s.From)]
-	for i := range s.From {
-		from := &s.From[i]
+	for i, from := range s.From {
 		if from.Message == nil {
 			operands[i] = chunkIn(j, from.In, chunk)
 			continue
 		}
 
 		var err error
-		if operands[i], err = e.node.LaneOf(from.Message).Await(ctx, envelope); err != nil {
+		if operands[i], err = e.node.LaneOf(from.Message).Await(ctx, chunk.Len); err != nil {
 			return err
 		}
 	}
@@ -89,8 +93,8 @@ func (e *Engine) computeShort(ctx context.Context, j *job.Job, s *program.Step, 
 	}
 	e.tracer.End(stage, 0)
 
-	for i := range s.From {
-		if m := s.From[i].Message; m != nil {
+	for i, from := range s.From {
+		if m := from.Message; m != nil {
 			e.node.LaneOf(m).Consume()
 		} else {
 			operands[i] = nil // do not retain the caller's buffers
