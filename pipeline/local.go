@@ -91,11 +91,15 @@ func (c *localChannel) publishRead(ws *windows) error {
 	return nil
 }
 
+// hasLocalFlow reports whether the flow uses l.local. On the devices of one host, even a group of one rank does,
+// although it has no local routes.
+func (l *loop) hasLocalFlow() bool { return l.program.Mixed() || l.withinHost }
+
 // beginOnDevices tries to begin the flow in the device memory of the local ranks. If it returns false and a nil
 // error, no rank has sent anything.
 func (l *loop) beginOnDevices(ctx context.Context) (agreed bool, err error) {
 	exec := l.executor
-	if exec.device == nil || !l.program.Mixed() {
+	if exec.device == nil || !l.hasLocalFlow() {
 		return false, nil
 	}
 	return l.local.BeginOnDevices(ctx, l.job, intranode.Device{Device: exec.device, Queue: exec.local})

@@ -143,7 +143,7 @@ func (l *loop) finished() bool {
 // end follows a flow that has finished.
 func (l *loop) end(ctx context.Context) error {
 	clear(l.operands[:cap(l.operands)]) // do not retain the caller's buffers
-	if l.program.Mixed() {
+	if l.hasLocalFlow() {
 		return l.local.End(ctx)
 	}
 	return nil
