@@ -67,4 +67,3 @@ func (a *Arena) Mark() Mark { return a.head }
 
 // FreeTo frees the spans before m.
 func (a *Arena) FreeTo(m Mark) { a.tail = max(a.tail, m) }
-
