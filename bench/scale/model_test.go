@@ -239,7 +239,7 @@ func (r *rank) prepare(t *testing.T, sched *schedule.Schedule, bruck bool, count
 		return
 	}
 
-	buffer := job.Buffer{Region: region}
+	buffer := job.Buffer{Region: region, Host: region.Memory().Bytes()}
 	r.work = &pipeline.Job{
 		Program: compiled,
 		Layout:  sched.Layout(float32Size, count),
