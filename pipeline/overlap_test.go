@@ -6,7 +6,10 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
@@ -67,4 +70,47 @@ func TestStartLimits(t *testing.T) {
 			}
 		})
 	}
+}
+
+// localBroadcasts returns the Runner of the first of two local ranks, and a function that returns a new job in which
+// it broadcasts so many bytes.
+func localBroadcasts(t *testing.T) (*pipeline.Runner, func(bytes int) *pipeline.Job) {
+	r := newLocalGroup(t, 2, hideAll, false, pipeline.Config{}).runners[0]
+	sched, err := schedule.Lookup(schedule.Broadcast, "direct", schedule.Shape{Ranks: 2})
+	require.NoError(t, err)
+	p, err := program.Compile(sched, 0)
+	require.NoError(t, err)
+
+	return r, func(bytes int) *pipeline.Job {
+		buffer := &staging.Unregistered{M: mem.Bytes(make([]byte, bytes))}
+		j := newJob(p, nil, bytes/reduce.Float32.Size(), buffer, buffer)
+		j.Method = r.Selector().Select(j)
+		return j
+	}
+}
+
+// TestStartLimitsWithinHost checks that started jobs have one window, and stage at most a quarter of the ring.
+func TestStartLimitsWithinHost(t *testing.T) {
+	const window, ringSize = 8 << 10, 256 << 10
+	r, broadcast := localBroadcasts(t)
+	assert.True(t, r.CanOverlap(broadcast(window)))
+	assert.False(t, r.CanOverlap(broadcast(window+reduce.Float32.Size())))
+
+	const limit = ringSize / 4 / window
+	for i := range limit + 1 {
+		started, err := r.Start(broadcast(window))
+		require.NoError(t, err)
+		assert.Equal(t, i < limit, started, "job %d", i)
+	}
+}
+
+func TestRunRejectsWrongOrder(t *testing.T) {
+	r, broadcast := localBroadcasts(t)
+	jobs := []*pipeline.Job{broadcast(4), broadcast(8)}
+	for _, j := range jobs {
+		started, err := r.Start(j)
+		require.NoError(t, err)
+		require.True(t, started)
+	}
+	assert.ErrorContains(t, r.Run(t.Context(), jobs[1]), "before one that was started earlier")
 }
