@@ -227,7 +227,7 @@ func (g *Group) dispatchHead() (completed int, err error) {
 	ctx := q.head.op.Context()
 	request := q.head.collective.request
 
-	// Within a host, a collective that has no company yet would be over before it gained any.
+	// Within a host, a single collective would complete before another one could overlap with it.
 	if q.hasRemoteRanks || q.head != q.tail {
 		g.window.claim(q)
 	}

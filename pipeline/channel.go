@@ -116,12 +116,11 @@ func (c *channel) releaseBounce(s subChunk) {
 // openChannels provides a channel for each route of the flow. It reuses those of earlier flows.
 func (l *loop) openChannels() {
 	in, out := l.flow.In, l.flow.Out
-	for len(l.allChannels) < len(in)+len(out) {
-		l.allChannels = append(l.allChannels, new(channel))
+	for len(l.channels) < len(in)+len(out) {
+		l.channels = append(l.channels, new(channel))
 	}
-	l.channels = l.allChannels[:len(in)+len(out)]
 	l.recvs = l.channels[:len(in)]
-	l.sends = l.channels[len(in):]
+	l.sends = l.channels[len(in):][:len(out)]
 
 	for i, c := range l.recvs {
 		l.openChannel(c, &in[i], false)

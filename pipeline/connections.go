@@ -2,7 +2,6 @@ package pipeline
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"sync/atomic"
@@ -114,13 +113,7 @@ func (c *connections) includes(ranks []int) bool {
 }
 
 // close frees the buffers for fingerprints.
-func (c *connections) close() error {
-	var errs []error
-	for i := range c.pages {
-		errs = append(errs, c.pages[i].Close())
-	}
-	return errors.Join(errs...)
-}
+func (c *connections) close() error { return staging.CloseAll(c.pages) }
 
 // cancel interrupts a running Connector with err as the cause.
 func (c *connections) cancel(err error) {

@@ -37,13 +37,13 @@ type loop struct {
 	local *intranode.Flow // nil without local peers
 
 	// These are kept between runs, so that a repeated collective allocates nothing.
-	windows     windows
-	allChannels []*channel
-	borrowed    []reduce.Operand // by slot: a local message that a reduction reads in place of the slot
-	ids         []uint64         // of completed work; see pollQueues
-	operands    []mem.Memory     // see reduceSubChunk
-	typed       []reduce.Operand // see reduceFused
-	expected    [job.FingerprintSize]byte
+	windows  windows
+	channels []*channel
+	borrowed []reduce.Operand // by slot: a local message that a reduction reads in place of the slot
+	ids      []uint64         // of completed work; see pollQueues
+	operands []mem.Memory     // see reduceSubChunk
+	typed    []reduce.Operand // see reduceFused
+	expected [job.FingerprintSize]byte
 
 	flowState
 }
@@ -65,8 +65,7 @@ type flowState struct {
 	retired, started    int  // windows [retired, started) are in flight
 	maxWindows          int  // limit on windows in flight
 
-	channels     []*channel // one per route of the flow
-	recvs, sends []*channel // its two parts
+	recvs, sends []*channel // one per route of the flow; parts of loop.channels
 	connected    []*channel // those that use the transport
 	depth        int        // limit on sub-chunks in flight per connection
 

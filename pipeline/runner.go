@@ -167,7 +167,8 @@ func (r *Runner) Run(ctx context.Context, j *Job) (err error) {
 	}
 }
 
-var errPanicked = errors.New("pipeline: the job has panicked")
+// errPanicked is the initial result of Run, which lets a successful run skip the call of recover.
+var errPanicked = errors.New("pipeline: job panicked")
 
 var errNoProtocol = errors.New("pipeline: the job has no protocol: its Method is not set, " +
 	"or its program requires shared memory and the Runner has no local group")

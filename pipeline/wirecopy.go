@@ -5,8 +5,8 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// A wireCopy lets steps, which do not convert, run a small reduction on a copy in the wire datatype. It does
-// nothing for other jobs.
+// A wireCopy holds the buffers of a small reduction in the wire datatype, because steps do not convert elements.
+// It has no effect on a job without Method.OnCopy.
 type wireCopy struct {
 	original *Job // nil if there is no copy
 	loaded   bool

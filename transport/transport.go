@@ -188,8 +188,8 @@ type Request struct {
 	// Seq and Tag are values that a send delivers to the Completion of the matching receive. Tag is ignored
 	// in a receive. Seq affects matching only together with Ahead.
 	Seq, Tag uint32
-	// Ahead marks a request that requests with an earlier Seq may still follow, in the same direction of the
-	// connection. It must not delay them; see [Matches]. It requires Caps.Overlaps.
+	// Ahead indicates that the caller may still post requests with an earlier Seq in this direction. This
+	// request must not delay them; see [Matches]. It requires Caps.Overlaps.
 	Ahead bool
 	// ID is returned unchanged in the Completion.
 	ID uint64

@@ -1,6 +1,9 @@
 package p2p
 
-import "github.com/ringo-ccl/ringo/transport"
+import (
+	"github.com/ringo-ccl/ringo/internal/sys/fifo"
+	"github.com/ringo-ccl/ringo/transport"
+)
 
 const (
 	// depth is the maximum number of outstanding requests per channel. With fragments of 64 KiB, it covers a round
@@ -33,8 +36,7 @@ type channel struct {
 	filled            int // bytes of packets in the next slot, which postSlot has yet to post
 
 	body    body
-	later   []body // of the further packets of a bundle
-	resumed int    // number of those that have become the body
+	later   fifo.Queue[body] // of the further packets of a bundle
 	bounces [bouncesPerChannel]bounce
 	bounced uint32 // number of fragments that have been posted with a bounce buffer
 }
@@ -127,7 +129,7 @@ func (c *channel) beginBody(o *op, n int) error {
 	if c.body.op == nil {
 		c.body = b
 	} else {
-		c.later = append(c.later, b)
+		*c.later.Push() = b
 	}
 	c.bytes += n
 	o.offset += n
@@ -137,15 +139,10 @@ func (c *channel) beginBody(o *op, n int) error {
 
 // nextBody replaces the body, which has been posted.
 func (c *channel) nextBody() {
-	if c.resumed < len(c.later) {
-		c.body = c.later[c.resumed]
-		c.resumed++
-		return
-	}
-
 	c.body = body{}
-	c.later = c.later[:0]
-	c.resumed = 0
+	if c.later.Len() > 0 {
+		c.body = c.later.Take(0)
+	}
 }
 
 // postBody posts as many fragments of c's bodies as possible.

@@ -53,9 +53,9 @@ type route struct {
 	backlog   int  // the bytes of incomplete fragments above which no data packet is added
 }
 
-// useBundles adapts r to RDMA. There, data leaves only once its receive is posted, which the receiver can do only
-// once it has the header. So that this round trip is not paid for each packet, all packets that are ready share a
-// request, and their fragments follow in order.
+// useBundles adapts r to RDMA, where each header costs a round trip: the receiver needs it to post the receive, and
+// the data waits for that receive. Packets that are ready together therefore share a request, and their fragments
+// follow in order.
 func (r *route) useBundles() {
 	r.bundles = true
 	r.sendSlots = 2

@@ -87,9 +87,9 @@ func (ds *departures) stopSending(p *peer, departure error) {
 	for _, l := range []*list{&p.queued.list, &p.announced.list, &p.cleared.list} {
 		unsent = slices.AppendSeq(unsent, l.all())
 	}
-	p.queued = fifo{}
+	p.queued = opQueue{}
 	p.announced = keyedQueue{}
-	p.cleared = fifo{}
+	p.cleared = opQueue{}
 
 	for _, o := range unsent {
 		if o.transfer != nil {
@@ -121,7 +121,7 @@ func (ds *departures) stopReceiving(p *peer) {
 	ds.silent++
 	ds.checkOrphans = true
 
-	for _, list := range []*fifo{&p.toClear, &p.awaitingData} {
+	for _, list := range []*opQueue{&p.toClear, &p.awaitingData} {
 		if !list.empty() {
 			ds.ops.setError(ds.errorOf(p, list.head()))
 		}

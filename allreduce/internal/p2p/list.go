@@ -61,13 +61,13 @@ func (l *list) unlink(n *node) {
 	l.len--
 }
 
-// A fifo is a queue of ops. An op is in at most one fifo or keyedQueue.
-type fifo struct{ list }
+// An opQueue is a queue of ops. An op is in at most one opQueue or keyedQueue.
+type opQueue struct{ list }
 
-func (f *fifo) push(o *op) { f.link(&o.inQueue, o) }
+func (f *opQueue) push(o *op) { f.link(&o.inQueue, o) }
 
 // pop removes and returns the first op of f, which must not be empty.
-func (f *fifo) pop() *op {
+func (f *opQueue) pop() *op {
 	o := f.first.op
 	f.unlink(f.first)
 	return o

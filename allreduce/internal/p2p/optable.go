@@ -6,10 +6,10 @@ import "github.com/ringo-ccl/ringo/mem"
 type opTable struct {
 	wake func() // wakes the poller
 
-	err     error // the first error, with which the poller will abort the group
-	pending int   // incomplete transfers
-	live    list  // all ops
-	copying fifo  // those that end once a GPU has copied their data
+	err     error   // the first error, with which the poller will abort the group
+	pending int     // incomplete transfers
+	live    list    // all ops
+	copying opQueue // those that end once a GPU has copied their data
 	lastID  uint64
 
 	gpus copier
@@ -84,7 +84,7 @@ func (ot *opTable) succeed(o *op) bool {
 	return true
 }
 
-// recycle frees o, which is detached and in no fifo.
+// recycle frees o, which is detached and in no opQueue.
 func (ot *opTable) recycle(o *op) {
 	if o.Kind == Send {
 		o.peer.buffered -= o.charge

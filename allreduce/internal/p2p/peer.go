@@ -31,7 +31,7 @@ type peer struct {
 	out, in     channel
 
 	// Messages to the peer; see op for the lists.
-	queued, cleared fifo
+	queued, cleared opQueue
 	announced       keyedQueue // by number
 	sent            uint64     // number of sends so far
 	buffered        int        // charge of the buffered sends
@@ -41,7 +41,7 @@ type peer struct {
 
 	// Messages from the peer.
 	inbox                 *inbox
-	toClear, awaitingData fifo
+	toClear, awaitingData opQueue
 	toConfirm             []uint64 // numbers of the attached messages that have been received, but not cleared
 	arrived               uint64   // number of messages so far
 

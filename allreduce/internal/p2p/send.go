@@ -193,7 +193,7 @@ func (d *dispatcher) postData(p *peer) error {
 }
 
 // popIfComplete releases the first op of f if all of its data has been assigned to packets.
-func (d *dispatcher) popIfComplete(f *fifo) {
+func (d *dispatcher) popIfComplete(f *opQueue) {
 	if o := f.head(); o.offset == o.size {
 		d.ops.release(f.pop())
 	}

@@ -121,7 +121,7 @@ func (w *window) withholdsCredit() bool {
 func (w *window) resize() {
 	// A stream is reported every half window, which this quadruples. Short requests and answers get nothing.
 	const growth = 8
-	// Leaving most of the memory to later senders gives each of n busy ones 1/(n+3) of it.
+	// A window takes at most a quarter of the memory that the others leave, so n busy senders get 1/(n+3) each.
 	const shares = 4
 
 	returned := int(w.matched - w.reported)

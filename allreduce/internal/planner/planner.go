@@ -299,7 +299,7 @@ func isExact(op reduce.Op, typ reduce.Type) bool {
 	integers := []reduce.Type{
 		reduce.Bool, reduce.Int8, reduce.Int16, reduce.Int32, reduce.Int64, reduce.Uint8, reduce.Uint16, reduce.Uint32, reduce.Uint64,
 	}
-	return slices.Contains(reduce.Ops(), op.Base()) && slices.Contains(integers, op.Accumulator(typ))
+	return !IsUserOp(op) && slices.Contains(integers, op.Accumulator(typ))
 }
 
 // setReducer sets the reducer and the wire datatype of t for elements of type typ. Partial results and prescaled

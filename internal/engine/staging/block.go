@@ -45,6 +45,15 @@ func (b *Block) Close() error {
 	return err
 }
 
+// CloseAll closes the blocks and joins their errors.
+func CloseAll(blocks []Block) error {
+	var errs []error
+	for i := range blocks {
+		errs = append(errs, blocks[i].Close())
+	}
+	return errors.Join(errs...)
+}
+
 // An Allocator returns a block of at least the given size, registered with the transport if
 // possible. The size must not exceed mem.MaxSlot.
 type Allocator func(bytes int) (Block, error)

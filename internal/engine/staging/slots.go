@@ -1,7 +1,6 @@
 package staging
 
 import (
-	"errors"
 	"math"
 	"math/bits"
 
@@ -178,13 +177,9 @@ func (s *Slots) Blocks() []Block { return s.blocks }
 // Close releases the memory, which a later Reset allocates again. Regions still in use by a failed
 // transport are closed with that transport.
 func (s *Slots) Close() error {
-	var errs []error
-	for _, block := range s.blocks {
-		errs = append(errs, block.Close())
-	}
-
+	err := CloseAll(s.blocks)
 	s.blocks = nil
 	s.all = nil
 	s.free = nil
-	return errors.Join(errs...)
+	return err
 }

@@ -124,7 +124,7 @@ var allowedImports = map[string][]string{
 		"internal/engine/job", "internal/plan/program", "internal/plan/schedule", "internal/plan/tuner", "internal/net/wire"},
 	"allreduce/internal/lifecycle": {"allreduce/internal/buffers", "internal/sys/ctxerr", "internal/sys/lane"},
 	"allreduce/internal/p2p": {"allreduce/internal/buffers", "allreduce/internal/health", "mem", "reduce", "transport", "internal/engine/ipc",
-		"internal/sys/safecopy", "internal/sys/spinwait", "internal/net/wire", "internal/engine/staging", "internal/record",
+		"internal/sys/fifo", "internal/sys/safecopy", "internal/sys/spinwait", "internal/net/wire", "internal/engine/staging", "internal/record",
 		"observe", "allreduce/internal/errs", "allreduce/internal/lifecycle", "internal/sys/ctxerr", "internal/sys/runclock"},
 	"allreduce": {"internal/sys/hostinfo", "internal/sys/runclock",
 		"mem", "internal/plan/schedule", "reduce", "transport", "rendezvous", "internal/control/membership",

@@ -58,7 +58,7 @@ func New(node *intranode.Node, tr transport.Transport, alloc staging.Allocator, 
 func (e *Engine) Reserve(buffers int) error { return e.pool.reserve(buffers) }
 
 // Close releases the buffers. No request may be outstanding.
-func (e *Engine) Close() error { return e.pool.close() }
+func (e *Engine) Close() error { return staging.CloseAll(e.pool.blocks) }
 
 // AddPeer makes conn the connection to a rank that is not local. A call leaves no request behind on it.
 func (e *Engine) AddPeer(rank int, conn transport.Conn) {

@@ -1,8 +1,6 @@
 package steps
 
 import (
-	"errors"
-
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 )
@@ -55,11 +53,3 @@ func (p *pool) take() (staging.Span, error) {
 }
 
 func (p *pool) put(b staging.Span) { p.free = append(p.free, b) }
-
-func (p *pool) close() error {
-	var errs []error
-	for i := range p.blocks {
-		errs = append(errs, p.blocks[i].Close())
-	}
-	return errors.Join(errs...)
-}
