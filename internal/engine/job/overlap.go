@@ -1,8 +1,6 @@
 package job
 
 import (
-	"math/bits"
-
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/transport"
@@ -59,13 +57,9 @@ func (t *Traffic) Add(sent, received int) {
 // Busiest estimates how much the busiest rank of the plan of p sends or receives. If many ranks send to one, it assumes that
 // each sends as much as this one.
 func (t *Traffic) Busiest(p *program.Program) int {
-	sched := p.Schedule
 	senders := 1
-	switch {
-	case sched.Mesh() && p.Flow != nil: // a Bruck allgather has no flow
-		senders = sched.Ranks - 1
-	case sched.Collective.Rooted() && !sched.Collective.Replicates(): // a tree
-		senders = bits.Len(uint(sched.Ranks - 1))
+	if isBruck := p.Flow == nil; !isBruck {
+		senders = p.Schedule.FanIn()
 	}
 	return max(t.sent, t.received, senders*t.mostToOne)
 }

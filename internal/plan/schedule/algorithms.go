@@ -52,6 +52,8 @@ type algorithm struct {
 	partial bool
 	// grouped is true if the steps follow a GroupTree.
 	grouped bool
+	// hostMesh is true if a rank may reduce partial results from every other host.
+	hostMesh bool
 	// successorOnly is true if each rank sends to a single peer.
 	successorOnly bool
 	// inOrder is true if the steps may run in order; see [Schedule.InOrder]. It is implied for the direct

@@ -195,7 +195,15 @@ func (p *hostPosition) otherOwners(shard, skipped int) []int {
 
 // hostMeshReduction returns a reduction of this file.
 func hostMeshReduction(steps func(rank int, s *Shape) []Step, chunks func(s *Shape) int) algorithm {
-	return algorithm{version: 1, steps: steps, chunks: chunks, prepare: checkHosts, partial: true, scratch: hostMeshScratch}
+	return algorithm{
+		version:  1,
+		steps:    steps,
+		chunks:   chunks,
+		prepare:  checkHosts,
+		partial:  true,
+		hostMesh: true,
+		scratch:  hostMeshScratch,
+	}
 }
 
 // hostMeshScratch lets a rank hold all chunks of its shards, because none of them waits for another host.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"hash/fnv"
 	"io"
+	"math/bits"
 	"slices"
 	"strings"
 )
@@ -81,6 +82,22 @@ func (sch *Schedule) ChunksPerRound() int {
 
 // Mesh reports whether a rank may exchange messages with every other rank.
 func (sch *Schedule) Mesh() bool { return sch.Name == "flat" || sch.Name == "pairwise" }
+
+// FanIn estimates the number of ranks whose messages meet at one receiver. It is 1 for rings and chains, and for
+// the other algorithms in which no rank receives much more than its senders do.
+func (sch *Schedule) FanIn() int {
+	collectsAtRoot := sch.Collective.Rooted() && !sch.Collective.Replicates()
+	switch {
+	case sch.Mesh():
+		return sch.Ranks - 1
+	case sch.hostMesh:
+		return len(sch.Hosts) - 1
+	case collectsAtRoot || sch.grouped: // a tree
+		return bits.Len(uint(sch.Ranks - 1))
+	default:
+		return 1
+	}
+}
 
 // InOrder reports whether each rank may run its steps strictly in order, although only a few of its messages
 // to a peer are buffered. That rules out algorithms in which ranks exchange many chunks at once.
