@@ -309,8 +309,8 @@ func (a *algorithm) hierarchicalExclusion(q *Query) string {
 		return fmt.Sprintf("is limited to %d ranks per host", maxHierarchicalLocal)
 	case a.hostMesh && q.meshOwners() > program.MaxMeshRanks:
 		return fmt.Sprintf("is limited to %d hosts, or fewer if their sizes differ", program.MaxMeshRanks)
-	case a.hostMesh && q.Network.lowLatency && !requested:
-		return "has no advantage unless the latency is much longer than the time to send a message"
+	case a.hostMesh && q.Path.Distance == OneMachine && !requested:
+		return "has no advantage within one machine"
 	case a.hostMesh && q.Bytes <= maxScalarsBytes && !requested: // its rivals run as steps, which take less CPU time
 		return fmt.Sprintf("has no advantage for up to %d bytes", maxScalarsBytes)
 	case oneRankPerHost && (!broadcasts || a.name == HierarchicalFlat) && !requested:

@@ -127,7 +127,7 @@ func (c *Choice) explain(q *Query) string {
 	case q.Network.timed != nil && q.Path.RoundTrip >= minTimedRoundTrip:
 		return fmt.Sprintf("%s; these are for a typical network, but the choice allows for a round trip of %v", reason, q.Path.RoundTrip)
 	case len(q.Network.assumed) > 1 && next.CostNS < c.CostNS:
-		return reason + "; these are for a typical network, but the choice allows for others"
+		return reason + "; these are for a typical network, but the choice allows for others and for incast"
 	}
 	return reason
 }

@@ -27,8 +27,10 @@ func ProfileGain(q Query, elapsed time.Duration) Gain {
 	network := measured.NewNetwork(&q, nil, nil)
 
 	var largest Gain
-	for _, q.Collective = range schedule.Collectives() {
-		for q.Bytes = 4 << 10; q.Bytes <= 64<<20; q.Bytes *= 4 {
+	for _, collective := range schedule.Collectives() {
+		for bytes := 4 << 10; bytes <= 64<<20; bytes *= 4 {
+			q.Collective = collective
+			q.Bytes = bytes
 			profiled := q
 			profiled.Network = network
 
@@ -37,7 +39,7 @@ func ProfileGain(q Query, elapsed time.Duration) Gain {
 			after, _ := measured.Choose(profiled)
 			factor := float64(measured.Estimate(&profiled, before.Algorithm)) / float64(after.CostNS)
 			if factor > largest.Factor {
-				largest = Gain{Collective: q.Collective, Bytes: q.Bytes, Factor: factor}
+				largest = Gain{Collective: collective, Bytes: bytes, Factor: factor}
 			}
 		}
 	}

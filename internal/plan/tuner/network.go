@@ -24,8 +24,6 @@ type Network struct {
 	// assumed lists the links that may connect two hosts, the most typical first. It is the same in every run,
 	// unlike timed, which follows from the round trip. That is nil if there is none, or if it is not needed.
 	assumed, timed []Link
-	// lowLatency is set for RDMA and within a machine, unless a profile has the actual latency.
-	lowLatency bool
 }
 
 // A level divides the ranks into domains, such as NICs or racks.
@@ -70,11 +68,10 @@ func (p *Profile) NewNetwork(q *Query, hosts [][]int, order []int) *Network {
 	}
 	n.setAssumedLevels(q.Uplinks, nics, rails)
 
-	if measured := p.Network != Default().Network; measured {
-		return n
-	}
-	n.lowLatency = q.NICs != nil || q.Path.Distance == OneMachine
-	if !n.lowLatency {
+	// The default latency lies in the middle of those of RDMA fabrics, but at the low end of those of TCP.
+	isMeasured := p.Network != Default().Network
+	crossesTCP := q.NICs == nil && q.Path.Distance != OneMachine
+	if crossesTCP && !isMeasured {
 		n.assumed = q.Path.assumedLinks(p.Network)
 		n.timed = q.Path.timedLinks(p.Network)
 	}

@@ -110,3 +110,43 @@ func TestDistanceOf(t *testing.T) {
 		assert.Equal(t, want, calibration.DistanceOf(strings.Split(locations, ",")), locations)
 	}
 }
+
+// TestDefaultsSuitRDMA compares the default choices with those of the right profile, on hosts with 400 Gbit/s NICs.
+func TestDefaultsSuitRDMA(t *testing.T) {
+	for _, latency := range []time.Duration{2 * time.Microsecond, 5 * time.Microsecond, 50 * time.Microsecond} {
+		measured := tuner.Default()
+		measured.Network.LatencyNS = latency.Nanoseconds()
+
+		for _, shape := range [][2]int{{8, 1}, {64, 1}, {4, 8}, {16, 8}} {
+			q := onPath(shape[0], shape[1], tuner.Path{})
+			q.NICs = tuner.Rails(q.Hosts, shape[1], 400)
+			q.Network = tuner.Default().NewNetwork(&q, nil, nil)
+
+			losses := lossesAgainst(t, measured, q)
+			var sum float64
+			for _, loss := range losses {
+				sum += loss
+			}
+			assert.Less(t, sum/float64(len(losses)), 1.2, "mean on %v at %v", shape, latency)
+			assert.Less(t, slices.Max(losses), 2.5, "worst on %v at %v", shape, latency)
+		}
+	}
+}
+
+// lossesAgainst returns the slowdown of the default choice on the measured network, for all collectives and some sizes.
+func lossesAgainst(t *testing.T, measured *tuner.Profile, q tuner.Query) (losses []float64) {
+	profiled := q
+	profiled.Network = measured.NewNetwork(&q, nil, nil)
+	for _, c := range schedule.Collectives() {
+		for bytes := 1 << 10; bytes <= 1<<28; bytes *= 4 {
+			profiled.Collective = c
+			profiled.Bytes = bytes
+			best, err := measured.Choose(profiled)
+			require.NoError(t, err)
+
+			ns := measured.Estimate(&profiled, choose(t, q, c, bytes))
+			losses = append(losses, float64(ns)/float64(best.CostNS))
+		}
+	}
+	return losses
+}

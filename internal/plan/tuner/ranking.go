@@ -36,6 +36,7 @@ func newRanking(p *Profile, q *Query, links []Link) *ranking {
 		links = links[:1]
 	}
 
+	// On each network, Flat is estimated in the form that Choose would select if it had timed that one.
 	r := &ranking{q: q, times: make([][]int64, len(algorithms))}
 	for _, link := range links {
 		r.estimates = append(r.estimates, newEstimate(p, q, link))
@@ -57,7 +58,7 @@ func (r *ranking) add(i int) int64 {
 	}
 
 	times := r.timesOf(a, (*estimate).networkTime)
-	if a.hostMesh && r.hasBusyRingOfHosts() { // it would save no time, and might cause incast
+	if r.yieldsToRingOfHosts(a) {
 		return times[0]
 	}
 
@@ -154,9 +155,12 @@ func (r *ranking) preferRing(best int) int {
 	return best
 }
 
-// hasBusyRingOfHosts reports whether a ring of hosts competes and hides its latencies. A chain cannot.
-func (r *ranking) hasBusyRingOfHosts() bool {
-	return !r.q.Collective.Rooted() && r.times[indexOf(Hierarchical)] != nil && r.ringIsBusy()
+// yieldsToRingOfHosts reports whether a connects all hosts although the data is large enough for Hierarchical,
+// which has been added before it. It would then save no time, and might cause incast.
+func (r *ranking) yieldsToRingOfHosts(a *algorithm) bool {
+	// With a root, the hosts form a chain, which cannot hide its latencies. Relays avoid them with the same bytes.
+	replacesChain := a.name == HierarchicalPairwise && r.q.Collective.Rooted()
+	return a.hostMesh && !replacesChain && r.times[indexOf(Hierarchical)] != nil && r.ringIsBusy()
 }
 
 // ringIsBusy reports whether a host's share of the data takes longer to send than to arrive, on all networks.

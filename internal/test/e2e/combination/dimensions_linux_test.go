@@ -317,13 +317,12 @@ func groupedAlgorithm(name string) value {
 	}
 }
 
-// hostMeshAlgorithm returns a value that requests an AllReduce which only TCP would select by itself.
+// hostMeshAlgorithm returns a value that requests an AllReduce which is the default only at some sizes.
 func hostMeshAlgorithm(name string) value {
 	return value{
 		name:     name,
 		set:      func(s *scenario) { s.algorithm = "allreduce:" + name },
-		requires: "layout=two-per-host,group=world,cluster=none,fabric=healthy,gpudirect=works,operation=allreduce-in-place",
-		excludes: "transport=default",
+		requires: "layout=two-per-host,group=world,operation=allreduce-in-place",
 	}
 }
 
