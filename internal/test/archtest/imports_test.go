@@ -152,7 +152,7 @@ var allowedImports = map[string][]string{
 		"observe"},
 	"bench/chart":                  {"internal/report/ticks", "bench", "internal/report/plural", "observe"},
 	"cmd/arbench/internal/compare": {"bench", "internal/report/wrap"},
-	"cmd/arbench/internal/emulate": {"internal/sys/nshost"},
+	"cmd/arbench/internal/emulate": {"internal/sys/fifo", "internal/sys/nshost"},
 	"cmd/arbench/internal/versus": {"bench", "bench/chart", "cmd/arbench/internal/workload", "internal/control/launcher", "rendezvous",
 		"reduce"},
 

@@ -3,6 +3,8 @@ package emulate
 import (
 	"math"
 	"time"
+
+	"github.com/ringo-ccl/ringo/internal/sys/fifo"
 )
 
 // never is later than any event.
@@ -13,34 +15,20 @@ type packet struct {
 	data []byte
 	to   int
 	due  time.Duration // when it arrives; set once it leaves its sender
-	next *packet       // in its queue
 }
 
 // A queue holds packets in first-in, first-out order.
-type queue struct{ head, tail *packet }
+type queue struct{ fifo.Queue[*packet] }
 
-func (q *queue) push(p *packet) {
-	p.next = nil
-	if q.head == nil {
-		q.head = p
-	} else {
-		q.tail.next = p
-	}
-	q.tail = p
-}
-
-func (q *queue) pop() *packet {
-	p := q.head
-	q.head = p.next
-	return p
-}
+func (q *queue) push(p *packet) { *q.Push() = p }
+func (q *queue) pop() *packet   { return q.Take(0) }
 
 // due returns the time at which the first packet arrives.
 func (q *queue) due() time.Duration {
-	if q.head == nil {
+	if q.Len() == 0 {
 		return never
 	}
-	return q.head.due
+	return q.All()[0].due
 }
 
 // A port is the link of one host.
@@ -58,7 +46,7 @@ type port struct {
 func (p *port) takeTurn() *packet {
 	for {
 		p.turn = (p.turn + 1) % len(p.outgoing)
-		if q := &p.outgoing[p.turn]; q.head != nil {
+		if q := &p.outgoing[p.turn]; q.Len() > 0 {
 			p.backlog--
 			return q.pop()
 		}

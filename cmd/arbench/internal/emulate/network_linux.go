@@ -106,14 +106,14 @@ func (n *Network) connect(fail func(error)) error {
 	if err != nil {
 		return err
 	}
-	noNetem := runAll(bridge, "tc qdisc add dev lo root netem")
-	if noNetem == nil {
+	netemErr := runAll(bridge, "tc qdisc add dev lo root netem")
+	if netemErr == nil {
 		return n.connectWithNetem(bridge)
 	}
 
 	n.tunSwitch, err = newTUNSwitch(n.hosts, n.link)
 	if err != nil {
-		return fmt.Errorf("neither netem (%w) nor TUN (%w) is available; run modprobe sch_netem", noNetem, err)
+		return fmt.Errorf("neither netem (%w) nor TUN (%w) is available; run modprobe sch_netem", netemErr, err)
 	}
 	go func() { fail(fmt.Errorf("emulated switch: %w", n.tunSwitch.run())) }()
 	return nil

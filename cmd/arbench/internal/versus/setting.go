@@ -39,6 +39,7 @@ const (
 	openMPIUCC   = openMPIUCX + " OMPI_MCA_coll_ucc_enable=1 OMPI_MCA_coll_ucc_priority=100"
 	openMPIEager = "OMPI_MCA_btl_tcp_eager_limit=1048576 OMPI_MCA_btl_tcp_rndv_eager_limit=1048576 " +
 		"OMPI_MCA_btl_tcp_max_send_size=1048576"
+	mpichRing   = "MPIR_CVAR_ALLREDUCE_INTRA_ALGORITHM=ring MPIR_CVAR_IALLREDUCE_INTRA_ALGORITHM=tsp_ring"
 	ucxSegments = "UCX_TCP_TX_SEG_SIZE=128k UCX_TCP_RX_SEG_SIZE=128k"
 )
 
@@ -106,6 +107,8 @@ var autoSettings = []setting{
 		env: openMPISegments + "524288 " + openMPIEager, flags: "--huge"},
 	{peer: "mpich", name: "default+huge", fullOnly: true, flags: "--huge"},
 	{peer: "mpich", name: "ucx128k+huge", env: ucxSegments, flags: "--huge"},
+	{peer: "mpich", name: "ring+ucx128k+huge", operations: anyAllReduce, from: small, fullOnly: true,
+		env: mpichRing + " " + ucxSegments, flags: "--huge"},
 	{peer: "baidu", name: "original", operations: allReduceOnly, float32Only: true, fullOnly: true},
 	{peer: "baidu", name: "in-place", operations: allReduceOnly, float32Only: true, flags: "--in-place"},
 }
