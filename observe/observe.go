@@ -149,8 +149,8 @@ type Operation struct {
 	Call  string `json:"call,omitempty"`
 	Start Time   `json:"start,omitempty"`
 	End   Time   `json:"end,omitempty"` // 0 while the operation runs
-	// Ahead is the time before Start for which a started collective made progress behind earlier ones. Within a
-	// host, it is recorded only with an Observer.
+	// Ahead is the time before Start for which a started collective was in flight while earlier ones still ran.
+	// Within a host, it is recorded only with an Observer.
 	Ahead time.Duration `json:"ahead,omitempty"`
 	// Withdrawn is set if a receive or probe has ended with allreduce.ErrWithdrawn. It has then neither
 	// failed nor moved any data.
