@@ -9,11 +9,11 @@ const (
 	// depth is the maximum number of outstanding requests per channel. With fragments of 64 KiB, it covers a round
 	// trip of 100 µs at 400 Gbit/s.
 	depth = 128
-	// sendSlots is the maximum number of headers among those of an outgoing channel. An incoming one has
+	// maxSendSlots is the maximum number of headers among those of an outgoing channel. An incoming one has
 	// at most one, because a header determines where the next bytes belong.
-	sendSlots = 8
+	maxSendSlots = 8
 	// slotsSize is the length of peer.slots.
-	slotsSize = (1 + sendSlots) * slotSize
+	slotsSize = (1 + maxSendSlots) * maxPacketSize
 	// pollBatch is the most completions that one poll takes.
 	pollBatch = 32
 )

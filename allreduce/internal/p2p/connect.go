@@ -102,8 +102,8 @@ func (c *connector) routeTo(rank int) (*route, error) {
 		local:        local,
 		depth:        min(depth, caps.QueueDepth),
 		fragmentSize: fragmentSize(caps, c.cfg.Size),
-		slotSize:     slotSize,
-		sendSlots:    sendSlots,
+		slotSize:     maxPacketSize,
+		sendSlots:    maxSendSlots,
 		backlog:      maxBurst, // with a second burst queued the link stays busy, and more would delay the other packets
 	}
 	if caps.PinsMemory {

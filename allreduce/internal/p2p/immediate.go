@@ -165,7 +165,7 @@ func (f *fastPath) trySend(p *peer, m *Message) bool {
 
 // postInline is like inject, but posts a request.
 func (f *fastPath) postInline(p *peer, h *header, inline []byte) bool {
-	if err := p.postHeader(h, inline); err != nil {
+	if err := p.addPacket(h, inline); err != nil {
 		return false
 	}
 	if p.out.filled > 0 && p.postSlot() != nil {

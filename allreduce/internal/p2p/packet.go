@@ -17,8 +17,8 @@ const (
 	// MaxTag is the largest tag.
 	MaxTag = math.MaxInt32
 
-	headerSize = 32
-	slotSize   = headerSize + MaxBuffered
+	headerSize    = 32
+	maxPacketSize = headerSize + MaxBuffered
 
 	// messageOverhead is the charge for an eager message in addition to its length. It stands for the
 	// memory that describes a stored message, and keeps empty messages from being free.

@@ -32,7 +32,7 @@ func (p *peer) planMessage(o *op) (header, bool) {
 // defersAnnouncement reports whether announcing o now would leave a long link idle for a round trip. That happens
 // unless the announcement brings along enough data, and follows the data of the earlier messages.
 func (p *peer) defersAnnouncement(o *op) bool {
-	if p.window.shared == nil || p.route.bundles {
+	if !p.window.mayGrow() || p.route.bundles {
 		return false
 	}
 	if newest := p.queued.last.op; newest.isInline() { // it must not wait for bulk data
@@ -107,21 +107,21 @@ func (p *peer) mayLackMessages() bool {
 func (p *peer) postWithData(o *op, h *header) error {
 	switch {
 	case h.length == 0:
-		return p.postHeader(h, nil)
+		return p.addPacket(h, nil)
 	case o.isInline():
 		o.offset = o.size
-		return p.postHeader(h, o.Data.Bytes())
+		return p.addPacket(h, o.Data.Bytes())
 	}
 
 	if err := p.out.beginBody(o, h.length); err != nil {
 		return err
 	}
-	return p.postHeader(h, nil)
+	return p.addPacket(h, nil)
 }
 
-// postHeader completes h with the credit and the flags, and adds it to the next slot with the given inline data. If
+// addPacket completes h with the credit and the flags, and adds it to the next slot with the given inline data. If
 // that has room for another packet, the caller must call postSlot.
-func (p *peer) postHeader(h *header, inline []byte) error {
+func (p *peer) addPacket(h *header, inline []byte) error {
 	out := &p.out
 	packet := p.slots[out.nextSlot(p.route)+out.filled:][:headerSize+len(inline)]
 	if len(inline) > 0 {
@@ -130,7 +130,7 @@ func (p *peer) postHeader(h *header, inline []byte) error {
 		}
 	}
 
-	if p.window.shared != nil {
+	if p.window.mayGrow() {
 		p.window.resize()
 		if p.inbox.waiting()+p.inbox.anySource.waiting() > 2 { // more than a loop of receives and a listener
 			h.flags |= flagReceivesAhead
@@ -143,7 +143,7 @@ func (p *peer) postHeader(h *header, inline []byte) error {
 	p.noteSent(h)
 
 	out.filled += len(packet)
-	if out.filled+slotSize <= p.route.slotSize {
+	if out.filled+maxPacketSize <= p.route.slotSize {
 		return nil
 	}
 	return p.postSlot()

@@ -75,7 +75,7 @@ func (pa *peerAccess) postReference(o *op) (posted bool, err error) {
 	x.posted = true
 	var encoded [referenceSize]byte
 	x.reference.put(encoded[:])
-	return true, o.peer.postHeader(&header{kind: referencePacket, size: x.length}, encoded[:])
+	return true, o.peer.addPacket(&header{kind: referencePacket, size: x.length}, encoded[:])
 }
 
 // prepareReference makes the next bytes of o readable by its peer once o.copied is done, or else disables
@@ -224,7 +224,7 @@ func (pa *peerAccess) postAnswer(p *peer) (posted bool, err error) {
 	table.Release(in.id.Owner)
 	*in = importer{}
 
-	return true, p.postHeader(&header{kind: answer}, nil)
+	return true, p.addPacket(&header{kind: answer}, nil)
 }
 
 // abort waits until no peer reads a caller's buffer. The streams must have stopped.

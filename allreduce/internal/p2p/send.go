@@ -113,7 +113,7 @@ func (d *dispatcher) postPacket(p *peer) (posted bool, err error) {
 	if len(p.toConfirm) > 0 {
 		h := header{kind: clearPacket, number: p.toConfirm[0]}
 		p.toConfirm = p.toConfirm[1:]
-		return true, p.postHeader(&h, nil)
+		return true, p.addPacket(&h, nil)
 	}
 	if !p.toClear.empty() {
 		o := p.toClear.pop()
@@ -123,7 +123,7 @@ func (d *dispatcher) postPacket(p *peer) (posted bool, err error) {
 		if o.byReference {
 			h.flags = flagPeerAccess
 		}
-		return true, p.postHeader(&h, nil)
+		return true, p.addPacket(&h, nil)
 	}
 	if p.imported.length > 0 {
 		// The answer goes first, because the caller of a complete receive may close the group.
@@ -160,7 +160,7 @@ func (d *dispatcher) postPacket(p *peer) (posted bool, err error) {
 	if p.isEndDue() {
 		h.flags = flagEnd
 	}
-	return true, p.postHeader(&h, nil)
+	return true, p.addPacket(&h, nil)
 }
 
 // postMessage starts the first queued send with h.

@@ -71,6 +71,8 @@ type window struct {
 	extraIn  int    // bytes that this rank has added to base
 }
 
+func (w *window) mayGrow() bool { return w.shared != nil }
+
 func (w *window) sizeOut() int { return w.base + w.extraOut }
 func (w *window) sizeIn() int  { return w.base + w.extraIn }
 
@@ -82,7 +84,7 @@ func (w *window) lead() int { return w.sizeOut()/2 - messageOverhead }
 
 // lowCredit returns the credit below which a sender may hold back a message, in a window of the given size.
 func (w *window) lowCredit(size int) int {
-	if w.shared == nil {
+	if !w.mayGrow() {
 		return maxInlineCharge
 	}
 	return size / 2
@@ -119,7 +121,8 @@ func (w *window) withholdsCredit() bool {
 
 // resize adapts the incoming window for a report that is about to be sent.
 func (w *window) resize() {
-	// A stream is reported every half window, which this quadruples. Short requests and answers get nothing.
+	// A busy sender gets a report after every half window, so this factor quadruples its window. Short requests
+	// and answers are reported so often that theirs does not grow.
 	const growth = 8
 	// A window takes at most a quarter of the memory that the others leave, so n busy senders get 1/(n+3) each.
 	const shares = 4
