@@ -21,7 +21,7 @@ type window struct {
 	first        int                              // index in calls
 	started, len int
 	span         addressRange // contains the buffers of the started calls
-	hasBindings  bool         // see forget
+	hasBindings  bool         // some call may still hold a binding; see forget
 }
 
 // A windowCall is a collective in the window.
@@ -153,6 +153,8 @@ func (g *Group) runWindow() (ran int, err error) {
 		return 1, g.dispatch(first.ctx, first.request)
 	}
 
+	// The queue learns of these calls only afterward, so the window starts behind its head meanwhile. That is safe
+	// because a ready call skips the progress loop, which alone calls startQueued.
 	for {
 		err = g.runStarted(w.at(0))
 		w.slide()

@@ -105,7 +105,8 @@ func (r *Request) name() string {
 	}
 }
 
-// setCall stores the arguments of a collective in c. Returning a Call would copy it.
+// setCall stores the arguments of a collective in c. Returning a Call would copy it. Group.selectCall must
+// compare the same fields.
 func (r *Request) setCall(c *planner.Call) {
 	c.Collective = r.Collective
 	c.Type = r.Type

@@ -46,7 +46,7 @@ type channel struct {
 	lane       int // index into active
 
 	inFlight int            // sub-chunks posted or deferred, but not yet completed or reduced
-	bounces  *staging.Slots // bounce buffers; set only by runs with unregistered memory
+	bounces  *staging.Slots // bounce buffers; valid only in runs with unregistered memory
 	deferred []deferredSend // oldest first
 
 	// local and bounces may point to these.

@@ -38,7 +38,7 @@ type Config struct {
 	// to have that much in flight. It must be the same on all ranks.
 	InTransit int
 	// Outstanding is the number of bytes that must be posted to keep a link busy. Flows exceed Depth in order to post
-	// that much. It needs a transport whose queues are longer than [MaxDepth].
+	// that much, as far as the queues of the transport allow.
 	Outstanding int
 	// MinStriped is the number of bytes that a job must send to a peer in order to use more than the first
 	// connection to it. It must be the same on all ranks.

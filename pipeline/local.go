@@ -271,7 +271,7 @@ func (l *loop) receiveLocal(s subChunk, message mem.Memory) (reader subChunk) {
 //
 // Within a host, it may even if the reduction waits for this rank's own sends. Those of a Scan go only to
 // higher ranks, so they form no cycle. Those of a small AllReduce go through the outbox (see
-// intranode.AlwaysCopies), and complete without waiting for the receiver. Node.EndFlow does that instead.
+// intranode.AlwaysCopies), and complete without waiting for the receiver. Flow.End waits for it instead.
 func (l *loop) mayBorrow(s subChunk) bool {
 	if l.withinHost {
 		return l.flow.FeedsReduce(s.opIndex)

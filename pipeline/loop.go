@@ -16,6 +16,7 @@ import (
 // shared is what the jobs in flight have in common. It belongs to the Runner.
 type shared struct {
 	tr          transport.Transport
+	maxDepth    int // that the queues of tr allow
 	control     *job.Control
 	connections *connections
 	node        *intranode.Node // nil without local peers
@@ -206,7 +207,7 @@ func (l *loop) prepare(j *job.Job, exec *executor, cfg *Config) error {
 		reserved:      l.reserved[:0],
 		registrations: registrations{budget: maxRegistered},
 	}
-	l.depth = cfg.depthFor(l.partition.subChunkSize, len(l.program.Peers))
+	l.depth = min(cfg.depthFor(l.partition.subChunkSize, len(l.program.Peers)), l.maxDepth)
 	l.maxWindows = min(windowsInFlight, max(1, l.partition.windows))
 	l.openChannels()
 	return nil

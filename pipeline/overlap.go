@@ -19,8 +19,6 @@ const (
 	// maxTrafficAhead limits the job.Demand.Traffic of the jobs behind the oldest, which a late receiver may have
 	// to buffer. It covers three round trips at 400 Gbit/s and 50 µs.
 	maxTrafficAhead = 16 << 20
-	// arenaSize is the size in bytes of their scratch memory. A flow that runs alone has its outbox there.
-	arenaSize = maxOutbox
 )
 
 // Start lets j make progress together with the other started jobs, and reports whether it does. That requires room
@@ -43,7 +41,7 @@ func (r *Runner) Start(j *Job) (started bool, err error) {
 	if c.place.Ahead {
 		size += c.demand.Scratch
 	}
-	memory, ok := r.takeScratch(size)
+	memory, ok := q.arena.take(size)
 	if !ok {
 		return false, nil
 	}
@@ -52,8 +50,8 @@ func (r *Runner) Start(j *Job) (started bool, err error) {
 	return true, r.beginCall(c, memory)
 }
 
-// NextIsReady reports whether there is a started job, and Run would complete the first one without the transport.
-func (r *Runner) NextIsReady() bool { return r.queue.len > 0 && r.queue.at(0).done() }
+// NextIsReady reports whether there is a started job, and Run would complete the first one without waiting.
+func (r *Runner) NextIsReady() bool { return r.queue.len > 0 && r.queue.at(0).ready() }
 
 // OnQueued sets the function that Run calls after [Runner.Queued]. It may call Start if the running job has been
 // started too. Its error ends the run.
@@ -129,34 +127,6 @@ func (r *Runner) hasRoom(c *call) bool {
 	return ahead+c.demand.Traffic <= maxTrafficAhead
 }
 
-// takeScratch returns n bytes of the arena, which it allocates on first use.
-func (r *Runner) takeScratch(n int) (memory staging.Span, ok bool) {
-	if n > 0 && r.queue.arena.Size() == 0 && !r.arenaFailed {
-		err := r.openArena()
-		r.arenaFailed = err != nil
-		if staging.DeservesWarning(err) {
-			r.cfg.Logger.Warn("cannot allocate scratch memory; started collectives run one at a time",
-				"bytes", arenaSize, "err", err)
-		}
-	}
-	return r.queue.arena.Take(n)
-}
-
-func (r *Runner) openArena() error {
-	buffer, err := r.queue.memory.Reserve(arenaSize, nil)
-	if unregistered, ok := buffer.Region.(*staging.Unregistered); ok {
-		err = unregistered.Cause
-	}
-	if err != nil {
-		_ = r.queue.memory.Close() // err is the cause
-		return err
-	}
-
-	r.queue.arena = staging.NewArena(buffer.Region)
-	r.sharedArena = buffer.Shared
-	return nil
-}
-
 // beginCall begins c in its part of the arena.
 func (r *Runner) beginCall(c *call, memory staging.Span) error {
 	outbox := memory.Cut(c.demand.Outbox)
@@ -169,7 +139,7 @@ func (r *Runner) beginCall(c *call, memory staging.Span) error {
 		return r.steps.Start(&c.steps, scratch)
 	}
 
-	c.loop.carvedOutbox = job.Buffer{Region: outbox.Region, Shared: r.sharedArena, Off: outbox.Off}
+	c.loop.carvedOutbox = job.Buffer{Region: outbox.Region, Shared: r.queue.arena.shared, Off: outbox.Off}
 	if scratch != nil {
 		c.loop.carveScratch(scratch)
 	} else if err := c.loop.allocScratch(); err != nil {

@@ -6,7 +6,6 @@ import (
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
-	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -22,8 +21,8 @@ type progressQueue struct {
 	shared
 	calls      [job.MaxInFlight]*call // by place, used cyclically; nil until first used
 	first, len int
-	demand     job.Demand    // the sum over the calls
-	arena      staging.Arena // divides shared.memory among started calls; zero until one needs it
+	demand     job.Demand // the sum over the calls
+	arena      arena      // in shared.memory
 
 	startMore func() error // see Runner.OnQueued
 	queued    atomic.Bool  // startMore is due
@@ -77,7 +76,7 @@ func (q *progressQueue) pop() {
 
 	if q.len == 0 { // start over, so that a repeated series of jobs finds its memory allocated and cached
 		q.first = 0
-		q.arena = staging.Arena{}
+		q.arena.reset()
 		return
 	}
 	q.first = (q.first + 1) % job.MaxInFlight

@@ -40,10 +40,6 @@ type Runner struct {
 	devices    devices
 	deviceCopy *staging.Buffer // host copy of a job's device buffers
 	onWire     wireCopy        // for steps that run alone
-
-	// See takeScratch.
-	sharedArena transport.MemoryRegion // the arena's registration for the local ranks
-	arenaFailed bool
 }
 
 // New returns a Runner that sends over tr and takes scratch memory from pool. The caller keeps
@@ -55,7 +51,6 @@ func New(tr transport.Transport, connect Connector, local *LocalGroup, pool *mem
 	if err != nil {
 		return nil, err
 	}
-	cfg.Depth = min(cfg.Depth, tr.Caps().QueueDepth-1) // the fingerprint needs a place in the queue too
 	if cfg.Log == nil {
 		cfg.Log = new(record.Log)
 	}
@@ -96,6 +91,7 @@ func New(tr transport.Transport, connect Connector, local *LocalGroup, pool *mem
 func (r *Runner) initQueue(memory *staging.Buffer) {
 	r.queue.shared = shared{
 		tr:          r.tr,
+		maxDepth:    r.caps.QueueDepth - 1, // the fingerprint needs a place in the queue too
 		control:     &r.control,
 		connections: &r.connections,
 		node:        r.node,
@@ -103,6 +99,7 @@ func (r *Runner) initQueue(memory *staging.Buffer) {
 		memory:      memory,
 		variants:    map[variantKey]*program.Program{},
 	}
+	r.queue.arena = arena{buffer: memory, logger: r.cfg.Logger}
 	if r.node != nil {
 		r.queue.waiter = newMixedWaiter(r.tr, r.cfg.Host)
 	}
@@ -274,7 +271,7 @@ func (r *Runner) reserveScratch(newPeers []int) error {
 		size = min(size, DefaultSubChunk)
 		capacity /= coarseScale
 	}
-	want := slotsNeeded(r.cfg.Depth, sources, windowsInFlight*subChunksPerWindow)
+	want := slotsNeeded(min(r.cfg.Depth, r.queue.maxDepth), sources, windowsInFlight*subChunksPerWindow)
 	limit := staging.MaxSlots(capacity/4*3, size) // leave a quarter for bounce buffers
 	err := r.host.slots.Reset(size, min(want, limit))
 	if r.host.slots.Count() == 0 {

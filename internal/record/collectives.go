@@ -69,6 +69,7 @@ type state uint64
 func (s state) begun() uint64     { return uint64(s+1) / 2 }
 func (s state) completed() uint64 { return uint64(s) / 2 }
 func (s state) isRunning() bool   { return s%2 == 1 }
+func (s state) next() state       { return s + 1 }
 
 func (c *collectives) state() state { return state(atomic.LoadUint64(&c.edges)) }
 
@@ -216,7 +217,7 @@ func (l *Log) End(call *Collective, err error) {
 			l.publish(sums, call.tallyKey())
 		}
 	}
-	lane.StoreRelease(&c.edges, uint64(c.state())+1)
+	lane.StoreRelease(&c.edges, uint64(c.state().next()))
 }
 
 // endTimed is the slow path of End. It returns the time for which the collective has been timed.

@@ -40,8 +40,7 @@ func (m *Mesh) fitToPath(c *pipeline.Config) {
 
 	// A socket takes data without a posted receive, and completes a send before it has arrived.
 	_, buffers := m.Transport.(transport.Flusher)
-	mayDeepen := m.cfg.Pipeline.Depth == 0 && m.Transport.Caps().QueueDepth > pipeline.MaxDepth
-	if mayDeepen && !buffers {
+	if m.cfg.Pipeline.Depth == 0 && !buffers {
 		c.Outstanding = m.bytesIn(m.Path.RoundTrip)
 	}
 }

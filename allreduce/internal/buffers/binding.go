@@ -79,6 +79,8 @@ type Binding struct {
 	hasEntry bool
 	// exposable is set if local ranks may access the buffers directly; see Manager.Begin.
 	exposable bool
+	// begun is set from Manager.Begin to Manager.End, unless they have nothing to do.
+	begun bool
 	// place is its element of Manager.running, or nil.
 	place *atomic.Pointer[Binding]
 }
@@ -249,9 +251,10 @@ func (m *Manager) Begin(b *Binding) error {
 
 // begin is the slow path of Begin, which must stay small enough to be inlined.
 func (m *Manager) begin(b *Binding) error {
-	if b.place != nil {
+	if b.begun {
 		return nil
 	}
+	b.begun = true
 
 	if b.hasEntry {
 		m.running.add(b)
@@ -327,13 +330,18 @@ func (m *Manager) expose(o *operand, b *job.Buffer) {
 
 // End undoes Begin. It does nothing if b is not running.
 func (m *Manager) End(b *Binding) {
-	if b.place != nil { // otherwise it has no view to expose either
+	if b.begun {
 		m.end(b)
 	}
 }
 
 // end is the slow path of End, which must stay small enough to be inlined.
 func (m *Manager) end(b *Binding) {
+	b.begun = false
+	if b.place == nil { // it has no view to expose either
+		return
+	}
+
 	b.src.unexpose()
 	b.dst.unexpose()
 	m.leave(b)

@@ -84,7 +84,7 @@ func (c *Call) release() {
 }
 
 // Done reports whether [Engine.Finish] may be called.
-func (c *Call) Done() bool { return c.stepsDone && c.network.unsent == 0 }
+func (c *Call) Done() bool { return c.stepsDone && c.network.filled == 0 }
 
 // Condition returns what the next step of c needs from a local rank, if that is why it cannot proceed.
 func (c *Call) Condition() (condition intranode.Condition, ok bool) {

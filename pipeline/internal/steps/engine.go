@@ -50,6 +50,7 @@ func New(node *intranode.Node, tr transport.Transport, alloc staging.Allocator, 
 		control: control,
 		tracer:  tracer,
 		pool:    pool{alloc: alloc},
+		call:    Call{alone: true},
 		place:   job.Place{Tracer: tracer},
 	}
 }
@@ -97,7 +98,6 @@ func (e *Engine) runCall(ctx context.Context, j *job.Job) error {
 		return err
 	}
 	c := &e.call
-	c.alone = true
 	e.reset(c, j, &e.place, window)
 	if err := e.Start(c, nil); err != nil {
 		return err
@@ -256,7 +256,11 @@ func (e *Engine) idle(ctx context.Context, c *Call) error {
 	// The transport makes no progress during a wait for a local rank, and that rank may depend on this call's
 	// sends. They need nothing but their receivers' entry into the call.
 	if peer := c.RemotePeer(); peer >= 0 {
-		return e.waitForNetwork(ctx, peer)
+		if err := e.waitForNetwork(ctx, peer); err != nil {
+			return err
+		}
+		_, err := e.poll(c) // c cannot advance before it has seen the completion
+		return err
 	}
 	return e.node.Wait(ctx, c.condition)
 }

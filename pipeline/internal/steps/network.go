@@ -43,9 +43,9 @@ type network struct {
 	pooled bool   // the buffers come from the pool, and not from the call's scratch memory
 
 	outstanding int // requests that have been posted and have not completed
-	sending     int // buffers that have been taken for sends and are not free again
-	unsent      int // those that hold records
-	unposted    int // those of the latter that have not been posted
+	taken       int // send buffers in use
+	filled      int // send buffers with records, whose send has not completed
+	unposted    int // filled buffers that have not been posted
 }
 
 // A link is a call's use of one connection.
@@ -53,7 +53,7 @@ type link struct {
 	rank int
 	conn transport.Conn // nil for a local rank
 
-	toSend int          // bytes of all records
+	toSend int          // bytes of all records; set by demand
 	room   staging.Span // for the remaining ones, unless the buffers are pooled
 	out    []buffer     // oldest first
 	posted int          // length of the part of out that has been posted
@@ -91,11 +91,6 @@ func (n *network) reset(e *Engine, c *Call) {
 		}
 	}
 
-	for _, m := range c.sequence.Sends {
-		if l := &n.links[m.Link]; l.conn != nil {
-			l.toSend += recordSize(m, c.job.Chunks[m.Chunk].Len)
-		}
-	}
 	for _, m := range c.sequence.Receives {
 		if l := &n.links[m.Link]; l.conn != nil {
 			l.expected += recordSize(m, c.job.Chunks[m.Chunk].Len)
@@ -108,10 +103,17 @@ func (l *link) scratchSizes() (out, in int) {
 	return lane.WholeLines(l.toSend), lane.WholeLines(min(l.expected, BufferSize))
 }
 
-// demand returns what the links need.
+// demand returns what the links need if the buffers are not pooled. It is called once, before start.
 func (n *network) demand() (d job.Demand) {
 	if len(n.links) == 0 {
 		return d
+	}
+
+	c := n.call
+	for _, m := range c.sequence.Sends {
+		if l := &n.links[m.Link]; l.conn != nil {
+			l.toSend += recordSize(m, c.job.Chunks[m.Chunk].Len)
+		}
 	}
 
 	var traffic job.Traffic
@@ -121,7 +123,7 @@ func (n *network) demand() (d job.Demand) {
 		d.Scratch += out + in
 		traffic.Add(l.toSend, l.expected)
 	}
-	d.Traffic = traffic.Busiest(n.call.job.Program)
+	d.Traffic = traffic.Busiest(c.job.Program)
 	d.Requests = maxPosted
 	return d
 }
@@ -161,11 +163,11 @@ func (n *network) makeRoom(m *program.Message, size int) (ok bool, err error) {
 
 	memory := l.room
 	if n.pooled {
-		if n.sending == maxSending {
+		if n.taken == maxSending {
 			return false, nil
 		}
 		memory, err = n.engine.pool.take()
-		if err != nil && n.unsent > 0 { // the memory is exhausted, but a buffer will be free
+		if err != nil && n.filled > 0 { // the memory is exhausted, but a buffer will be free
 			return false, nil
 		}
 		if err != nil {
@@ -174,7 +176,7 @@ func (n *network) makeRoom(m *program.Message, size int) (ok bool, err error) {
 	}
 
 	l.out = append(l.out, buffer{Span: memory})
-	n.sending++
+	n.taken++
 	return true, nil
 }
 
@@ -188,7 +190,7 @@ func (n *network) send(m *program.Message, data []byte) {
 	l := &n.links[m.Link]
 	b := &l.out[len(l.out)-1]
 	if b.records == 0 { // not in makeRoom, because the step may then still have to wait for a local peer
-		n.unsent++
+		n.filled++
 		n.unposted++
 	}
 	b.records++
@@ -339,10 +341,10 @@ func (n *network) completeSend(l *link) {
 		n.engine.pool.put(b.Span)
 	}
 
-	l.out = slices.Delete(l.out, 0, 1)
+	l.out = append(l.out[:0], l.out[1:]...)
 	l.posted--
-	n.sending--
-	n.unsent--
+	n.taken--
+	n.filled--
 }
 
 // receiver returns a rank to which a send has not completed, or -1.

@@ -13,7 +13,7 @@ const BufferSize = 2 * program.MaxSmall
 const maxSending = 96
 
 // MaxBuffers is the number of buffers that an Engine needs at most, if its calls have no more remote peers than a
-// full mesh.
+// full mesh. The pool of a Runner must have room for them.
 const MaxBuffers = maxSending + program.MaxMeshRanks
 
 // A pool holds registered buffers of BufferSize bytes.

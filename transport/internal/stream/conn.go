@@ -151,7 +151,8 @@ func (c *conn) post(q *queue, op string, r transport.Request) error {
 
 	// A graceful close does not take back the messages that preceded it.
 	hasUnexpected := q == &c.recvs && c.unexpected.arrived.Len() > 0
-	if c.err != nil && (!hasUnexpected || !errors.Is(c.err, transport.ErrPeerClosed)) {
+	mayDeliverAfterClose := hasUnexpected && errors.Is(c.err, transport.ErrPeerClosed)
+	if c.err != nil && !mayDeliverAfterClose {
 		return c.err
 	}
 	if q.Len() == queueDepth {

@@ -349,17 +349,17 @@ func (c *conn) readBytes(b []byte) (int, error) {
 // and on any error but EAGAIN.
 func (c *conn) checkRead(n int, err error, want int) bool {
 	switch {
+	case err == nil && (n > 0 || want == 0):
+		return true
+	case err == nil: // EOF without a Bye frame
+		c.fail("recv", fmt.Errorf("%w: connection closed unexpectedly", transport.ErrPeerLost))
 	case err == unix.EAGAIN: // nothing has arrived
 	case err == unix.EFAULT:
 		c.failMemoryFault("recv")
 	case errors.Is(err, errModified): // keep the socket open, so that the peer does not report a loss first
 		c.failRequests("recv", err)
-	case err != nil:
-		c.fail("recv", fmt.Errorf("%w: %w", transport.ErrPeerLost, err))
-	case n == 0 && want > 0: // EOF without a Bye frame
-		c.fail("recv", fmt.Errorf("%w: connection closed unexpectedly", transport.ErrPeerLost))
 	default:
-		return true
+		c.fail("recv", fmt.Errorf("%w: %w", transport.ErrPeerLost, err))
 	}
 	return false
 }

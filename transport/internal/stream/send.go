@@ -64,17 +64,8 @@ func (t *Transport) returnBatch(b *batch) {
 func (c *conn) progressSends() (moved int) {
 	for c.sends.Len() > 0 && moved < c.sends.burst() {
 		more, err := c.write()
-		switch {
-		case err == unix.EAGAIN:
-			return moved
-		case err == unix.EFAULT:
-			c.failMemoryFault("send")
-			return moved
-		case errors.Is(err, errModified): // keeps the socket open, as in checkRead
-			c.failRequests("send", err)
-			return moved
-		case err != nil:
-			c.sendFailed(err)
+		if err != nil {
+			c.handleWriteError(err)
 			return moved
 		}
 
@@ -85,6 +76,19 @@ func (c *conn) progressSends() (moved int) {
 		}
 	}
 	return moved
+}
+
+// handleWriteError fails the connection on any error but EAGAIN.
+func (c *conn) handleWriteError(err error) {
+	switch {
+	case err == unix.EAGAIN: // the socket is full
+	case err == unix.EFAULT:
+		c.failMemoryFault("send")
+	case errors.Is(err, errModified): // keeps the socket open, as in checkRead
+		c.failRequests("send", err)
+	default:
+		c.sendFailed(err)
+	}
 }
 
 // write performs one write and stores the number of bytes written in c.written. more reports whether

@@ -89,7 +89,7 @@ func (c *conn) freeUnexpected(m *unexpectedMessage) {
 	unexpectedPools[sizeClass(m.frame.Len)].Put(m)
 }
 
-// discardUnexpected drops all unexpected messages of a connection that has failed.
+// discardUnexpected drops all unexpected messages of a connection that this rank closes.
 func (c *conn) discardUnexpected() {
 	c.countUnexpected(-c.unexpected.bytes)
 	c.unexpected = unexpectedQueue{}
@@ -104,7 +104,8 @@ func (c *conn) countUnexpected(bytes int) {
 func (c *conn) deliverUnexpected(m *unexpectedMessage) {
 	defer c.freeUnexpected(m)
 
-	// If the peer has closed, a failure here replaces that error, and so ends the deliveries.
+	// c.err is nil or ErrPeerClosed. Clear it so that a truncation or a fault can replace it, which makes later
+	// posts fail.
 	closed := c.err
 	c.err = nil
 

@@ -16,7 +16,9 @@ type vector struct {
 }
 
 func (v *vector) reset() {
-	clear(v.iov) // do not keep the user's memory alive
+	for i := range v.iov {
+		v.iov[i].Base = nil // do not keep the user's memory alive
+	}
 	v.iov = v.iov[:0]
 	v.bytes = 0
 }
