@@ -2,6 +2,7 @@ package pipeline
 
 import (
 	"context"
+	"errors"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
@@ -19,8 +20,9 @@ type call struct {
 	demand job.Demand
 	end    staging.Mark // of its scratch memory in the arena
 
-	events int  // in the current pass over the queue
-	asleep bool // only a completion of the transport lets it progress
+	events int   // in the current pass over the queue
+	asleep bool  // only a completion of the transport lets it progress
+	err    error // its result once it is the oldest; see deferError
 
 	isFlow bool
 	loop   loop       // if isFlow is set
@@ -42,6 +44,17 @@ func newCall(s *shared, index int) *call {
 	return c
 }
 
+// deferError stops c and returns nil if err concerns only c and the later calls. Otherwise it returns err. A peer
+// that has closed has completed its part of the earlier calls, so they can still succeed.
+func (c *call) deferError(err error) error {
+	if !c.place.Ahead || !errors.Is(err, transport.ErrPeerClosed) {
+		return err
+	}
+	c.err = err
+	c.asleep = true
+	return nil
+}
+
 // post does all that c can do before the transport is polled.
 func (c *call) post(ctx context.Context) (err error) {
 	if c.isFlow {
@@ -58,6 +71,10 @@ func (c *call) post(ctx context.Context) (err error) {
 
 // complete handles the completion of a request of c.
 func (c *call) complete(done *transport.Completion) error {
+	if done.Err != nil || c.err != nil {
+		return done.Err
+	}
+
 	c.events++
 	c.asleep = false
 	if c.isFlow {
@@ -93,7 +110,7 @@ func (c *call) done() bool {
 // ready reports whether c is done, and finish would not block.
 func (c *call) ready() bool {
 	awaitsRelease := c.isFlow && c.loop.hasLocalFlow() && !c.loop.local.Released()
-	return c.done() && !awaitsRelease
+	return c.err == nil && c.done() && !awaitsRelease
 }
 
 // finish completes the result of c.

@@ -47,7 +47,7 @@ func (r *Runner) Start(j *Job) (started bool, err error) {
 	}
 
 	q.push(c)
-	return true, r.beginCall(c, memory)
+	return true, c.deferError(r.beginCall(c, memory))
 }
 
 // NextIsReady reports whether there is a started job, and Run would complete the first one without waiting.

@@ -46,6 +46,7 @@ func (q *progressQueue) next(j *Job, isFlow bool) *call {
 	c.isFlow = isFlow
 	c.demand = job.Demand{}
 	c.asleep = false
+	c.err = nil
 
 	c.place.Ahead = q.len > 0
 	c.place.Tracer = &q.control.Log.Tracer
@@ -129,6 +130,10 @@ func (q *progressQueue) prepareFlow(j *Job, exec *executor, cfg *Config) (*call,
 // runOldest completes the oldest call, and advances the others meanwhile.
 func (q *progressQueue) runOldest(ctx context.Context) error {
 	c := q.at(0)
+	if c.err != nil {
+		return c.err
+	}
+
 	for iteration := 1; !c.done(); iteration++ {
 		events, err := q.progress(ctx)
 		switch {
@@ -163,10 +168,12 @@ func (q *progressQueue) progress(ctx context.Context) (events int, err error) {
 	// Post what is ready, oldest first. The transport writes nothing before it is polled, so the messages
 	// for one peer leave together.
 	for i := range q.len {
-		if c := q.at(i); !c.asleep {
-			if err := c.post(ctx); err != nil {
-				return 0, err
-			}
+		c := q.at(i)
+		if c.asleep {
+			continue
+		}
+		if err := c.post(ctx); c.deferError(err) != nil {
+			return 0, err
 		}
 	}
 	if q.node != nil {
@@ -209,10 +216,8 @@ func (q *progressQueue) poll() error {
 	}
 	for i := range completions {
 		done := &completions[i]
-		if done.Err != nil {
-			return done.Err
-		}
-		if err := q.calls[job.IndexOf(done.ID)].complete(done); err != nil {
+		c := q.calls[job.IndexOf(done.ID)]
+		if err := c.complete(done); c.deferError(err) != nil {
 			return err
 		}
 	}

@@ -59,6 +59,7 @@ type receiver struct {
 	payloadRead int        // bytes of the payload read
 	readBuf     []byte     // read-ahead buffer, allocated on first use
 	buffered    []byte     // bytes read from the socket but not consumed yet
+	draining    bool       // the socket is about to be closed; see readRemaining
 	vec         vector     // scratch space for a speculative read
 }
 
@@ -69,7 +70,7 @@ func (c *conn) progressRecvs() (moved int) {
 	more := true       // the socket may have input
 	completed := false // some receive
 
-	for c.recvs.Len() > 0 {
+	for c.recvs.Len() > 0 || (rx.draining && c.err == nil) {
 		if needsRecv := rx.state == unmatched || rx.state == buffering; needsRecv && !c.placeFrame(completed) {
 			break
 		}
@@ -93,6 +94,18 @@ func (c *conn) progressRecvs() (moved int) {
 		}
 	}
 	return moved
+}
+
+// readRemaining reads all that has arrived, and keeps the messages that have no receive as unexpected ones. A
+// collective may still post those receives, if only a later one has tried to write to a peer that has closed.
+func (c *conn) readRemaining() {
+	c.rx.draining = true
+	for c.err == nil {
+		posted := c.recvs.Len()
+		if moved := c.progressRecvs(); moved == 0 && c.recvs.Len() == posted {
+			return
+		}
+	}
 }
 
 // findRecv reports whether a posted receive matches the current frame, and moves rx.target to it.
@@ -260,6 +273,10 @@ func (c *conn) readSocket() (n int, more bool) {
 			return 0, c.readAhead(readAheadSize)
 		}
 		return c.readDirectly(nil)
+	}
+
+	if rx.draining { // there may be no receive
+		return 0, c.readAhead(readAheadSize)
 	}
 
 	oldest := c.recvs.At(0)

@@ -3,10 +3,8 @@
 package stream
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
-	"io"
 
 	"golang.org/x/sys/unix"
 
@@ -159,67 +157,15 @@ func (c *conn) advanceSends() {
 	}
 }
 
-// sendFailed fails the connection after a write error. It first delivers the messages that have
-// already arrived and checks whether the peer gave a reason for closing.
+// sendFailed fails the connection after a write error. It first reads what has already arrived, which may end with
+// the peer's reason for closing.
 func (c *conn) sendFailed(err error) {
-	if c.recvs.claimed { // another goroutine is delivering them, and the next write fails again
+	if c.recvs.claimed { // another goroutine is reading, and the next write fails again
 		return
 	}
 
-	c.deliverArrived()
-	if c.released() { // the receive path has already failed the connection
-		return
+	c.readRemaining()
+	if !c.released() { // otherwise the receive path has found the reason
+		c.fail("send", fmt.Errorf("%w: %w", transport.ErrPeerLost, err))
 	}
-
-	lost := fmt.Errorf("%w: %w", transport.ErrPeerLost, err)
-	c.fail("send", c.closeReason(lost))
-}
-
-// deliverArrived advances the posted receives as far as possible. One call of progressRecvs is not
-// enough, because it stops at maxBurst.
-func (c *conn) deliverArrived() {
-	for c.recvs.Len() > 0 {
-		posted := c.recvs.Len()
-		if moved := c.progressRecvs(); moved == 0 && c.recvs.Len() == posted {
-			return
-		}
-	}
-}
-
-// closeReason returns the error for a pending Bye or Truncated frame, or fallback if there is none. It
-// discards the messages that precede the frame, for which no receive was posted.
-func (c *conn) closeReason(fallback error) error {
-	rx := &c.rx
-	unread := io.MultiReader(bytes.NewReader(rx.header[:rx.headerRead]), bytes.NewReader(rx.buffered), readerFunc(c.readArrived))
-	payloadRead := rx.payloadRead // of the first frame
-	for {
-		var header [wire.FrameSize]byte
-		if _, err := io.ReadFull(unread, header[:]); err != nil {
-			return fallback
-		}
-
-		f, err := wire.ParseFrame(header[:], c.t.id.Job)
-		switch {
-		case err != nil:
-			return fallback
-		case f.Kind == wire.Bye:
-			return transport.ErrPeerClosed
-		case f.Kind == wire.Truncated:
-			return transport.ErrTruncated
-		}
-
-		if _, err := io.CopyN(io.Discard, unread, int64(f.Len-payloadRead)); err != nil {
-			return fallback
-		}
-		payloadRead = 0
-	}
-}
-
-// readArrived reads the bytes that have already arrived, and returns io.EOF if there are none.
-func (c *conn) readArrived(b []byte) (int, error) {
-	n, _ := c.readBytes(b)
-	if n == 0 {
-		return 0, io.EOF
-	}
-	return n, nil
 }

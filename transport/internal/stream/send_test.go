@@ -30,9 +30,9 @@ func TestCloseReasonAfterUnreadMessage(t *testing.T) {
 		require.NoError(t, unix.Close(peerFD))
 
 		c := &conn{t: &Transport{}, fd: ownFD, rx: receiver{buffered: stream[:buffered]}}
-		err = c.closeReason(transport.ErrPeerLost)
-		require.NoError(t, unix.Close(ownFD))
-		require.ErrorIs(t, err, transport.ErrTruncated, "%d bytes buffered", buffered)
+		c.sendFailed(unix.EPIPE)
+		require.True(t, c.released())
+		require.ErrorIs(t, c.err, transport.ErrTruncated, "%d bytes buffered", buffered)
 	}
 }
 

@@ -21,7 +21,8 @@ const (
 	unexpectedOverhead = 128
 )
 
-// An unexpectedMessage was sent with Request.Ahead, and is read before its receive is posted.
+// An unexpectedMessage is read before its receive is posted, because it was sent with Request.Ahead or the socket
+// is about to be closed.
 type unexpectedMessage struct {
 	frame wire.Frame
 	buf   []byte // starts with the payload
@@ -43,9 +44,8 @@ type unexpectedQueue struct {
 
 // take removes and returns the oldest message that has arrived and matches recv, or nil.
 func (q *unexpectedQueue) take(recv *transport.Request) *unexpectedMessage {
-	send := transport.Request{Ahead: true}
 	for i, m := range q.arrived.All() {
-		send.Seq = m.frame.Seq
+		send := transport.Request{Seq: m.frame.Seq, Ahead: m.frame.Ahead}
 		if transport.Matches(&send, recv) {
 			return q.arrived.Take(i)
 		}
@@ -56,6 +56,9 @@ func (q *unexpectedQueue) take(recv *transport.Request) *unexpectedMessage {
 // mayBuffer reports whether the current frame, which matches no receive, may become an unexpected message.
 func (c *conn) mayBuffer() bool {
 	f := &c.rx.frame
+	if c.rx.draining {
+		return true
+	}
 	if !f.Ahead {
 		return false // no earlier Seq follows it
 	}

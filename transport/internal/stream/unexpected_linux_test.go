@@ -120,6 +120,22 @@ func TestUnexpectedMessageSurvivesBye(t *testing.T) {
 	require.ErrorIs(t, c.PostRecv(transport.Request{Seq: 2}), transport.ErrPeerClosed)
 }
 
+// TestUnreadMessageSurvivesFailedSend writes to a peer that has closed, before the receive of its last message.
+func TestUnreadMessageSurvivesFailedSend(t *testing.T) {
+	c := newScriptedConn(t)
+	bye := make([]byte, wire.FrameSize)
+	wire.Frame{Kind: wire.Bye, Job: fuzzJob}.Put(bye)
+	require.Empty(t, c.poll(dataFrame(3), bye))
+	require.NoError(t, unix.Shutdown(c.peerFD, unix.SHUT_RDWR))
+
+	require.NoError(t, c.PostSend(transport.Request{Seq: 2, Ahead: true}))
+	require.ErrorIs(t, c.poll()[0].Err, transport.ErrPeerClosed)
+
+	buf := c.recv(1, make([]byte, 3))
+	require.NoError(t, c.poll()[0].Err)
+	require.Equal(t, []byte{1, 2, 3}, buf)
+}
+
 func TestUnexpectedMessageFaults(t *testing.T) {
 	readOnly, err := unix.Mmap(-1, 0, 8, unix.PROT_READ, unix.MAP_ANON|unix.MAP_PRIVATE)
 	require.NoError(t, err)

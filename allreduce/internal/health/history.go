@@ -1,0 +1,177 @@
+package health
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+
+	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/pipeline"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// The messages of a collective do not reveal every mismatch. A rank that receives nothing cannot check its call,
+// and collectives that overlap pass a message that nobody receives. Ranks therefore also compare their histories:
+// one posts its own in the store, and every other rank compares with that. If any two ranks differ, at least one of
+// them differs from the posted history, and the cost is one message per rank.
+//
+// A history is posted with each status query, and by the first rank that closes.
+
+// historyLength is the number of calls that a history describes. A mismatch that holds up a rank's oldest call
+// is in one that a peer has overlapped with it, so this covers the calls in flight on both ranks.
+const historyLength = 2 * pipeline.MaxStarted
+
+// A history describes the latest collectives of a rank.
+type history struct {
+	Rank  int    // the launch rank
+	Calls []byte // encoded fingerprints, oldest first
+
+	// These fields summarize all collectives, and are set only by a rank that is closing.
+	Count  uint64 `json:",omitempty"`
+	Digest uint64 `json:",omitempty"`
+}
+
+// history returns this rank's history, without the summary.
+func (b *blamer) history() history {
+	h := history{Rank: b.self()}
+	for _, call := range slices.Backward(b.ops.Calls(historyLength)) {
+		var encoded [wire.FingerprintSize]byte
+		call.Put(encoded[:])
+		h.Calls = append(h.Calls, encoded[:]...)
+	}
+	return h
+}
+
+// calls decodes h.Calls, as far as they are valid.
+func (h *history) calls() (calls []wire.Fingerprint) {
+	for rest := h.Calls; len(rest) >= wire.FingerprintSize; rest = rest[wire.FingerprintSize:] {
+		call, err := wire.ParseFingerprint(rest)
+		if err != nil {
+			break
+		}
+		calls = append(calls, call)
+	}
+	return calls
+}
+
+// includes reports whether h describes collective seq.
+func (h *history) includes(seq uint64) bool {
+	return slices.ContainsFunc(h.calls(), func(call wire.Fingerprint) bool { return call.Seq == seq })
+}
+
+// findMismatch returns an errs.ErrMismatch for the first call of h that this rank has made differently, or nil.
+func (b *blamer) findMismatch(h *history) error {
+	for _, theirs := range h.calls() {
+		own := b.ops.Call(theirs.Seq)
+		switch {
+		case own == nil || *own == theirs:
+		case h.Rank < b.self(): // both ranks may find it, and should describe it alike
+			return b.mismatchError(h.Rank, theirs, b.self(), *own)
+		default:
+			return b.mismatchError(b.self(), *own, h.Rank, theirs)
+		}
+	}
+	return nil
+}
+
+// maySignalMismatch reports whether a transport can fail with err because the ranks' calls differ.
+func maySignalMismatch(err error) bool {
+	return errors.Is(err, transport.ErrTruncated) || errors.Is(err, transport.ErrProtocol)
+}
+
+// findMismatchWithClosed is findMismatch for the first rank that closed, if there is one. A rank that has left
+// answers no query, so this is the only way to compare with it.
+func (b *blamer) findMismatchWithClosed(state *membership.State) error {
+	var first history
+	_ = json.Unmarshal([]byte(state.Notices[membership.FirstToClose].Text), &first) // otherwise it has no calls
+	return b.findMismatch(&first)
+}
+
+// preferMismatch returns the mismatch with a rank that has closed, if there is one and it may have caused e.
+// Otherwise it returns e.
+func (b *blamer) preferMismatch(state *membership.State, e *errs.RankError) *errs.RankError {
+	if !errors.Is(e, errs.ErrPeerLeft) && !maySignalMismatch(e) {
+		return e
+	}
+	if err := b.findMismatchWithClosed(state); err != nil {
+		return b.Attribute(err)
+	}
+	return e
+}
+
+// compareWithFirstToClose returns an errs.ErrMismatch if this rank's history differs from that of the
+// first rank that closed. It returns nil if the store cannot tell which rank that was.
+func (c *closer) compareWithFirstToClose(ctx context.Context) error {
+	if len(c.members) == 1 {
+		return nil
+	}
+
+	own := c.history()
+	own.Count = c.ops.Begun()
+	own.Digest = c.ops.Digest()
+	text, _ := json.Marshal(own) // cannot fail: numbers and bytes only
+	notice := c.awaitFirstHistory(ctx, string(text))
+	if notice.Revision == 0 {
+		c.log.Debug("closing without comparing the ranks' calls, because the store has not answered")
+		return nil
+	}
+
+	var first history
+	if err := json.Unmarshal([]byte(notice.Text), &first); err != nil {
+		return fmt.Errorf("decode the calls of the first rank that closed: %w", err)
+	}
+	return c.compareHistories(&first, &own)
+}
+
+// awaitFirstHistory posts own unless another rank was first, and returns the notice that won. It returns
+// the zero Notice if the store is unavailable or the monitor stops.
+func (c *closer) awaitFirstHistory(ctx context.Context, own string) membership.Notice {
+	var posting sync.WaitGroup
+	defer posting.Wait()
+	ctx, cancelGrace := WithGrace(ctx)
+	defer cancelGrace()
+	ctx, cancelTimeout := c.gen.WithLimit(ctx, c.cfg.PeerTimeout, nil)
+	defer cancelTimeout()
+	ctx, cancel := c.Bind(ctx)
+	defer cancel()
+
+	// An embedded store delivers its last updates before it ends, so the notice outlives it.
+	isPosted := func(s *membership.State) bool { return s.Notices[membership.FirstToClose].Revision != 0 }
+	if state := c.gen.State(); !isPosted(&state) {
+		posting.Go(func() { // a slow store must not keep AwaitStore from giving it up
+			_ = c.gen.Post(ctx, membership.FirstToClose, membership.Notice{}, own) // the state shows the outcome
+		})
+	}
+	return c.gen.AwaitStore(ctx, isPosted).Notices[membership.FirstToClose]
+}
+
+// describeClose formats h as in "rank 1 closed the group after barrier #7".
+func (r *roster) describeClose(h *history) string {
+	calls := h.calls()
+	if len(calls) == 0 {
+		return fmt.Sprintf("rank %d closed the group without calling a collective", h.Rank)
+	}
+	return fmt.Sprintf("rank %d closed the group after %s", h.Rank, r.DescribeCall(calls[len(calls)-1]))
+}
+
+// compareHistories returns an errs.ErrMismatch if this rank's history differs from first.
+func (c *closer) compareHistories(first, own *history) error {
+	if first.Count != own.Count {
+		return fmt.Errorf("%w: %s, but %s; they differ in the number of collectives",
+			errs.ErrMismatch, c.describeClose(first), c.describeClose(own))
+	}
+	if first.Digest == own.Digest {
+		return nil
+	}
+
+	if err := c.findMismatch(first); err != nil {
+		return err
+	}
+	return fmt.Errorf("%w: ranks %d and %d differ in a collective before their last %d",
+		errs.ErrMismatch, first.Rank, own.Rank, historyLength)
+}
