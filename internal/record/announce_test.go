@@ -16,7 +16,7 @@ func TestAnnounce(t *testing.T) {
 		call := &Collective{Template: new(Template)}
 		l.Announce(1, call)
 		l.Announce(2, call)
-		assert.Len(t, l.Calls(), 2)
+		assert.Len(t, l.Calls(RingSize), 2)
 		assert.Zero(t, l.Begun())
 
 		<-time.After(time.Second)

@@ -96,9 +96,9 @@ func (l *Log) Announce(seq uint64, call *Collective) {
 // latest returns the number of the latest collective that has been announced or begun.
 func (l *Log) latest() uint64 { return max(l.Begun(), atomic.LoadUint64(&l.collectives.announced)) }
 
-// Calls returns the fingerprints of the latest collectives, newest first.
-func (l *Log) Calls() (calls []wire.Fingerprint) {
-	for call := l.Call(l.latest()); call != nil && len(calls) < RingSize; call = l.Call(call.Seq - 1) {
+// Calls returns the fingerprints of up to n latest collectives, newest first.
+func (l *Log) Calls(n int) (calls []wire.Fingerprint) {
+	for call := l.Call(l.latest()); call != nil && len(calls) < n; call = l.Call(call.Seq - 1) {
 		calls = append(calls, *call)
 	}
 	return calls

@@ -1,7 +1,6 @@
 package health
 
 import (
-	"strings"
 	"sync"
 	"time"
 )
@@ -48,7 +47,7 @@ type collectiveClock struct {
 	// These fields describe the collective that was running at the previous poll.
 	seq     uint64
 	clock   clock
-	queried bool // some rank has queried the statuses since the last comparison was due
+	queried bool // some rank has compared this collective since the last comparison was due
 }
 
 // poll accounts elapsed to collective seq, if that was already running at the previous poll. seq is 0 if
@@ -78,12 +77,14 @@ func (c *collectiveClock) poll(cfg *Config, seq uint64, elapsed time.Duration) v
 }
 
 // sawQuery avoids repeating a query or a warning that is already under way.
-func (c *collectiveClock) sawQuery(text string) {
+func (c *collectiveClock) sawQuery(asked *query) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	c.queried = true
-	if strings.HasPrefix(text, stragglerQuery) && c.clock.warnAt > 0 {
+	if asked.History.includes(c.seq) {
+		c.queried = true
+	}
+	if asked.Straggler && c.clock.warnAt > 0 {
 		c.clock.warnAt = max(c.clock.warnAt, 2*c.clock.waited)
 	}
 }

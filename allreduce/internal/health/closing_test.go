@@ -106,6 +106,6 @@ func TestHistoriesAreComparedWithoutStore(t *testing.T) {
 		assert.NoError(t, j.monitors[1].Settle(t.Context(), flushed, noMessages{}))
 		err := j.monitors[2].Settle(t.Context(), flushed, noMessages{})
 		assert.ErrorIs(t, err, errs.ErrMismatch)
-		assert.ErrorContains(t, err, "before their last")
+		assert.ErrorContains(t, err, "they differ in the root")
 	})
 }

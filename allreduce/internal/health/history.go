@@ -92,16 +92,9 @@ func (b *blamer) findMismatchWithClosed(state *membership.State) error {
 	return b.findMismatch(&first)
 }
 
-// preferMismatch returns the mismatch with a rank that has closed, if there is one and it may have caused e.
-// Otherwise it returns e.
-func (b *blamer) preferMismatch(state *membership.State, e *errs.RankError) *errs.RankError {
-	if !errors.Is(e, errs.ErrPeerLeft) && !maySignalMismatch(e) {
-		return e
-	}
-	if err := b.findMismatchWithClosed(state); err != nil {
-		return b.Attribute(err)
-	}
-	return e
+// hasFirstHistory reports whether state holds the history of the first rank that closed.
+func hasFirstHistory(state *membership.State) bool {
+	return state.Notices[membership.FirstToClose].Revision != 0
 }
 
 // compareWithFirstToClose returns an errs.ErrMismatch if this rank's history differs from that of the
@@ -141,13 +134,12 @@ func (c *closer) awaitFirstHistory(ctx context.Context, own string) membership.N
 	defer cancel()
 
 	// An embedded store delivers its last updates before it ends, so the notice outlives it.
-	isPosted := func(s *membership.State) bool { return s.Notices[membership.FirstToClose].Revision != 0 }
-	if state := c.gen.State(); !isPosted(&state) {
+	if state := c.gen.State(); !hasFirstHistory(&state) {
 		posting.Go(func() { // a slow store must not keep AwaitStore from giving it up
 			_ = c.gen.Post(ctx, membership.FirstToClose, membership.Notice{}, own) // the state shows the outcome
 		})
 	}
-	return c.gen.AwaitStore(ctx, isPosted).Notices[membership.FirstToClose]
+	return c.gen.AwaitStore(ctx, hasFirstHistory).Notices[membership.FirstToClose]
 }
 
 // describeClose formats h as in "rank 1 closed the group after barrier #7".

@@ -1,16 +1,15 @@
 package health
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
-	"slices"
 	"sync"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
-	"github.com/ringo-ccl/ringo/internal/net/wire"
 )
 
 // A board is the part of the store through which ranks ask each other; see membership.Generation.
@@ -22,8 +21,8 @@ type board interface {
 }
 
 // An inquiry diagnoses a collective that takes too long: a waiting rank posts a query, and every rank replies with
-// its status, even if its program is busy elsewhere. The replies show which rank is late, or that the ranks are in
-// different calls. It is safe for concurrent use.
+// its status, even if its program is busy elsewhere. The replies show which rank is late. A rank whose calls differ
+// from those in the query aborts the group first. It is safe for concurrent use.
 type inquiry struct {
 	*blamer
 	ctx     context.Context // done when the group has stopped
@@ -47,8 +46,7 @@ func (q *inquiry) reportSlow(seq uint64, v verdict) {
 	case v.warn:
 		q.warnStraggler(seq, v.waited)
 	case len(q.members) > 1: // the verdict is to compare the calls
-		statuses := q.queryStatus(callQuery, seq)
-		q.compareCalls(seq, statuses)
+		q.compareCalls()
 	}
 }
 
@@ -105,15 +103,14 @@ type straggler struct {
 	awaited *int   // the launch rank for which it is waiting before it can enter the collective, or nil
 }
 
-// findStraggler queries all ranks and returns the one that is delaying collective seq. It aborts the group
-// if the ranks' calls do not match.
+// findStraggler queries all ranks and returns the one that is delaying collective seq. The group is aborted
+// instead if the ranks' calls do not match.
 func (q *inquiry) findStraggler(seq uint64) straggler {
 	if len(q.members) == 1 {
 		return straggler{rank: -1, reason: "the group has no other ranks"}
 	}
 
-	statuses := q.queryStatus(stragglerQuery, seq)
-	q.compareCalls(seq, statuses)
+	statuses := q.ask(query{Straggler: true, History: q.history()})
 	if len(statuses) == 0 {
 		return straggler{rank: -1, reason: "no rank responded to a status query through the store"}
 	}
@@ -166,93 +163,41 @@ func (q *inquiry) pickStraggler(seq uint64, statuses map[int]status) straggler {
 	return straggler{rank: -1, reason: "all ranks have entered it and are responsive; the network or a host is slow"}
 }
 
-// compareCalls aborts the group if the ranks' fingerprints of collective seq differ. If a rank is
-// still in an earlier collective, it compares that one too, because the other ranks may have
-// completed it without noticing a mismatch.
-func (q *inquiry) compareCalls(seq uint64, statuses map[int]status) {
-	if err := q.findMismatch(seq, statuses); err != nil {
-		q.abort(q.Attribute(err))
-		return
-	}
-
-	oldest := seq
-	for rank := range q.members {
-		if running := statuses[rank].Running; running != 0 {
-			oldest = min(oldest, running)
-		}
-	}
-	if oldest < seq {
-		earlier := q.queryStatus(callQuery, oldest)
-		q.compareCalls(oldest, earlier)
-	}
-}
-
-// findMismatch returns an error for the first two ranks whose fingerprints of collective seq differ,
-// or nil.
-func (q *inquiry) findMismatch(seq uint64, statuses map[int]status) error {
-	reference := -1 // the first rank with a fingerprint
-	for rank := range q.members {
-		s := statuses[rank]
-		if s.Call == nil || s.CallSeq != seq { // the reply may be to a concurrent query
-			continue
-		}
-		if reference < 0 {
-			reference = rank
-			continue
-		}
-
-		expected, actual := *statuses[reference].Call, *s.Call
-		if actual != expected {
-			return q.mismatchError(q.LaunchRank(reference), expected, q.LaunchRank(rank), actual)
-		}
-	}
-	return nil
-}
-
-// compareWith aborts the group if the latest calls of this rank and peer differ. It is for a mismatch that
-// could be in any call in flight.
-func (q *inquiry) compareWith(peer int) {
-	statuses := q.queryStatus(historyQuery, uint64(peer))
-
-	// The replies may be to a concurrent query about another rank.
-	for rank, s := range statuses {
-		for _, theirs := range slices.Backward(s.History) {
-			if own := q.ops.Call(theirs.Seq); own != nil && *own != theirs {
-				q.abort(q.Attribute(q.mismatchError(q.self(), *own, q.LaunchRank(rank), theirs)))
-				return
-			}
-		}
-	}
-}
+// compareCalls makes the other ranks abort the group if their latest calls differ from this rank's.
+func (q *inquiry) compareCalls() { q.ask(query{History: q.history()}) }
 
 // statusTimeout is how long ranks have to respond to a status query.
 const statusTimeout = 2 * time.Second
 
-// The kinds of status queries. The text of a query is "KIND SEQ".
-const (
-	stragglerQuery = "straggler" // leads to a warning or an error
-	callQuery      = "calls"     // only compares the calls
-	historyQuery   = "history"   // has a rank in place of SEQ, which replies with its latest calls
-)
-
-// A status is a rank's response to a status query.
-type status struct {
-	Running uint64             // sequence number of the running collective, or 0
-	Begun   uint64             // number of collectives started
-	Op      string             // name of the running collective or point-to-point operation
-	Waiting int                // the rank that it is waiting for, or -1
-	Blocked string             // describes a wait in any group of the process, or is ""
-	Awaited *int               // the launch rank that Blocked names, or nil
-	Call    *wire.Fingerprint  // of collective CallSeq, or nil
-	CallSeq uint64             // the collective that the query asked about
-	History []wire.Fingerprint `json:",omitempty"` // newest first; see historyQuery
+// A query asks all ranks for their status.
+type query struct {
+	Straggler bool    `json:",omitempty"` // it leads to a warning or an error, and does not only compare the calls
+	History   history // of the rank that asks
 }
 
-// queryStatus returns the statuses of the ranks that respond in time.
-func (q *inquiry) queryStatus(kind string, seq uint64) map[int]status {
+// parseQuery decodes the text of a notice. A malformed query is empty, and still gets a reply.
+func parseQuery(text string) *query {
+	asked := new(query)
+	_ = json.Unmarshal([]byte(text), asked)
+	return asked
+}
+
+// A status is a rank's response to a query.
+type status struct {
+	Running uint64 // sequence number of the running collective, or 0
+	Begun   uint64 // number of collectives started
+	Op      string // name of the running collective or point-to-point operation
+	Waiting int    // the rank that it is waiting for, or -1
+	Blocked string // describes a wait in any group of the process, or is ""
+	Awaited *int   // the launch rank that Blocked names, or nil
+}
+
+// ask returns the statuses of the ranks that respond in time.
+func (q *inquiry) ask(asked query) map[int]status {
 	ctx, cancel := context.WithTimeout(q.ctx, statusTimeout)
 	defer cancel()
-	replies := q.board.Ask(ctx, fmt.Sprintf("%s %d", kind, seq))
+	text, _ := json.Marshal(asked) // cannot fail: numbers and bytes only
+	replies := q.board.Ask(ctx, string(text))
 
 	statuses := map[int]status{}
 	for rank, reply := range replies {
@@ -264,22 +209,16 @@ func (q *inquiry) queryStatus(kind string, seq uint64) map[int]status {
 	return statuses
 }
 
-// reply answers the queryStatus of any rank, including this one.
-func (q *inquiry) reply(query membership.Notice) {
-	var kind string
-	var seq uint64
-	_, _ = fmt.Sscan(query.Text, &kind, &seq) // a malformed query gets no fingerprint
+// reply answers the query of any rank, including this one, that the given notice holds.
+func (q *inquiry) reply(notice membership.Notice, asked *query) {
+	// This comes first, so that the rank that asks does not report a timeout instead.
+	state := q.board.State()
+	if err := cmp.Or(q.findMismatch(&asked.History), q.findMismatchWithClosed(&state)); err != nil {
+		q.abort(q.Attribute(err))
+		return
+	}
 
-	s := status{
-		Running: q.ops.Running(),
-		Begun:   q.ops.Begun(),
-		Waiting: q.ops.WaitingFor(),
-		Call:    q.ops.Call(seq),
-		CallSeq: seq,
-	}
-	if kind == historyQuery && seq == uint64(q.rank) {
-		s.History = q.ops.Calls()
-	}
+	s := status{Running: q.ops.Running(), Begun: q.ops.Begun(), Waiting: q.ops.WaitingFor()}
 	s.Op, _ = q.ops.Operation()
 	if blocked, op, peer := q.related.blockedGroup(q.blamer); blocked != nil {
 		awaited := blocked.LaunchRank(peer)
@@ -287,8 +226,8 @@ func (q *inquiry) reply(query membership.Notice) {
 		s.Blocked = fmt.Sprintf("%s%s is waiting for rank %d", op, blocked.inGroup(), awaited)
 	}
 
-	text, _ := json.Marshal(s)                    // cannot fail: strings and numbers only
-	_ = q.board.Reply(q.ctx, query, string(text)) // the querying rank reports a missing reply
+	text, _ := json.Marshal(s)                     // cannot fail: strings and numbers only
+	_ = q.board.Reply(q.ctx, notice, string(text)) // the querying rank reports a missing reply
 }
 
 // roundWait rounds the duration in a warning to seconds, or to milliseconds if it is shorter than one.

@@ -188,10 +188,11 @@ func (m *Monitor) follow() {
 		m.passSignals(state.Signals[passed:])
 		passed = len(state.Signals)
 
-		if query := state.Notices[membership.Query]; query != lastQuery {
-			lastQuery = query
-			m.watchdog.collective.sawQuery(query.Text)
-			m.tasks.Go(func() { m.inquiry.reply(query) }) // a slow store must not hold up this loop
+		if notice := state.Notices[membership.Query]; notice != lastQuery {
+			lastQuery = notice
+			asked := parseQuery(notice.Text)
+			m.watchdog.collective.sawQuery(asked)
+			m.tasks.Go(func() { m.inquiry.reply(notice, asked) }) // a slow store must not hold up this loop
 		}
 		if warning := state.Notices[membership.Warning]; warning != lastWarning {
 			lastWarning = warning
@@ -304,6 +305,7 @@ func (m *Monitor) publish(e *errs.RankError, kind membership.AbortKind, failedAt
 		return m.setError(e)
 	}
 
+	e = m.preferMismatch(state, e)
 	m.gen.Abort(m.newAbort(e, kind))
 	if state.StoreErr != nil { // no answer is to be expected
 		if m.mayHaveAborted(&state, e) { // then its reason is on the way
@@ -326,6 +328,24 @@ func (m *Monitor) publish(e *errs.RankError, kind membership.AbortKind, failedAt
 	return m.relayAndStop(membership.Relayed{Abort: m.newAbort(e, kind)}, e)
 }
 
+// preferMismatch returns the mismatch with a rank that has closed, if there is one and it may have caused e.
+// Otherwise it returns e.
+func (m *Monitor) preferMismatch(state membership.State, e *errs.RankError) *errs.RankError {
+	peerLeft := errors.Is(e, errs.ErrPeerLeft) && state.Peer(e.Rank) == membership.Left
+	if peerLeft && m.connected.Load() { // a history preceded the departure, which Resolve may have read ahead of it
+		ctx, cancel := context.WithTimeout(m.ctx, PublishTimeout)
+		defer cancel()
+		state = m.gen.AwaitStore(ctx, hasFirstHistory)
+	}
+
+	if errors.Is(e, errs.ErrPeerLeft) || maySignalMismatch(e) {
+		if err := m.findMismatchWithClosed(&state); err != nil {
+			return m.Attribute(err)
+		}
+	}
+	return e
+}
+
 // mayHaveAborted reports whether e blames a peer for what a healthy rank also does after an abort: it closes
 // its connections, or exits.
 func (m *Monitor) mayHaveAborted(state *membership.State, e *errs.RankError) bool {
@@ -337,11 +357,11 @@ func (m *Monitor) mayHaveAborted(state *membership.State, e *errs.RankError) boo
 // Fail aborts the group because the running operation or the bootstrap failed with err, and returns
 // the group's first error. The caller must close its connections only afterward.
 func (m *Monitor) Fail(ctx context.Context, err error) error {
-	if op, ok := errors.AsType[*transport.OpError](err); ok && errors.Is(err, transport.ErrTruncated) {
-		// Truncation is a symptom of mismatched calls, which the peer or a comparison can describe precisely.
+	if maySignalMismatch(err) && m.connected.Load() {
+		// The peer or a comparison can describe a mismatch precisely.
 		var comparing sync.WaitGroup
 		defer comparing.Wait() // a rank that has left does not reply, but the abort below ends the query
-		comparing.Go(func() { m.inquiry.compareWith(op.Peer) })
+		comparing.Go(m.inquiry.compareCalls)
 		m.AwaitAbort(PublishTimeout)
 	}
 
