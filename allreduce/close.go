@@ -18,7 +18,7 @@ func (g *Group) Close() error { return g.CloseContext(context.Background()) }
 // its host disappear at once. It waits for that, and for the peers with which it has exchanged messages
 // to answer, which they do in the background. It is not a barrier: ranks may close in any order.
 // Operations that this rank has completed still succeed on its peers. A later one that needs it fails with
-// [ErrPeerLeft], also during the wait, and aborts the group.
+// [ErrPeerLeft], also during the wait, which aborts the group unless it is a receive or a probe.
 //
 // The wait can last until a late peer receives the data, and is logged after Config.WarnAfter. If ctx is
 // done or Config.OpTimeout expires first, CloseContext aborts the group and reports what it could not

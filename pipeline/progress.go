@@ -172,7 +172,7 @@ func (q *progressQueue) progress(ctx context.Context) (events int, err error) {
 		if c.asleep {
 			continue
 		}
-		if err := c.post(ctx); c.deferError(err) != nil {
+		if err := c.deferError(c.post(ctx)); err != nil {
 			return 0, err
 		}
 	}
@@ -217,7 +217,7 @@ func (q *progressQueue) poll() error {
 	for i := range completions {
 		done := &completions[i]
 		c := q.calls[job.IndexOf(done.ID)]
-		if err := c.complete(done); c.deferError(err) != nil {
+		if err := c.deferError(c.complete(done)); err != nil {
 			return err
 		}
 	}

@@ -133,7 +133,7 @@ func (l *loop) completeReceive(s subChunk, done *transport.Completion) error {
 // completions before handling any lets one flush cover them.
 func (l *loop) noteReceives(completions []transport.Completion) {
 	for i := range completions {
-		if completions[i].Err != nil { // the run ends, and the ID may be invalid
+		if completions[i].Err != nil { // the run ends
 			return
 		}
 		id := requestID(completions[i].ID)

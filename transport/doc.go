@@ -54,7 +54,8 @@
 //     locally and ErrPeerClosed at the peer. A send that was already transmitted may succeed.
 //     Later posts fail. Transport.Close does this for all connections and interrupts Wait.
 //  22. CloseDelivers: a send that completed successfully is delivered even if the sender closes
-//     the connection immediately.
+//     the connection immediately. With Caps.Overlaps, that includes a receive that is posted after
+//     another request has failed with ErrPeerClosed.
 //  23. PeerDeath: if the peer dies, every outstanding request completes with ErrPeerLost within
 //     Identity.PeerTimeout, which also wakes a sleeping Wait.
 //

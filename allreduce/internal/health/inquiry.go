@@ -192,7 +192,8 @@ type status struct {
 	Awaited *int   // the launch rank that Blocked names, or nil
 }
 
-// ask returns the statuses of the ranks that respond in time.
+// ask returns the statuses of the ranks that respond in time. If another rank asks at the same moment, only one
+// of their histories is posted. A rank that stays stalled posts its own later; see collectiveClock.sawQuery.
 func (q *inquiry) ask(asked query) map[int]status {
 	ctx, cancel := context.WithTimeout(q.ctx, statusTimeout)
 	defer cancel()

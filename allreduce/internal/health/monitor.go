@@ -305,7 +305,10 @@ func (m *Monitor) publish(e *errs.RankError, kind membership.AbortKind, failedAt
 		return m.setError(e)
 	}
 
-	e = m.preferMismatch(state, e)
+	if mismatch := m.mismatchBehind(e, &state); mismatch != nil {
+		e = m.Attribute(mismatch)
+		kind = membership.Reported
+	}
 	m.gen.Abort(m.newAbort(e, kind))
 	if state.StoreErr != nil { // no answer is to be expected
 		if m.mayHaveAborted(&state, e) { // then its reason is on the way
@@ -328,22 +331,21 @@ func (m *Monitor) publish(e *errs.RankError, kind membership.AbortKind, failedAt
 	return m.relayAndStop(membership.Relayed{Abort: m.newAbort(e, kind)}, e)
 }
 
-// preferMismatch returns the mismatch with a rank that has closed, if there is one and it may have caused e.
-// Otherwise it returns e.
-func (m *Monitor) preferMismatch(state membership.State, e *errs.RankError) *errs.RankError {
-	peerLeft := errors.Is(e, errs.ErrPeerLeft) && state.Peer(e.Rank) == membership.Left
-	if peerLeft && m.connected.Load() { // a history preceded the departure, which Resolve may have read ahead of it
-		ctx, cancel := context.WithTimeout(m.ctx, PublishTimeout)
-		defer cancel()
-		state = m.gen.AwaitStore(ctx, hasFirstHistory)
+// mismatchBehind returns a mismatch with a rank that has closed, if that may have caused e, or else nil. It may
+// update state.
+func (m *Monitor) mismatchBehind(e *errs.RankError, state *membership.State) error {
+	peerLeft := errors.Is(e, errs.ErrPeerLeft)
+	if !peerLeft && !maySignalMismatch(e) {
+		return nil
 	}
 
-	if errors.Is(e, errs.ErrPeerLeft) || maySignalMismatch(e) {
-		if err := m.findMismatchWithClosed(&state); err != nil {
-			return m.Attribute(err)
-		}
+	// A history precedes every departure, but Resolve may have read the departure first.
+	if peerLeft && state.Peer(e.Rank) == membership.Left && m.connected.Load() {
+		ctx, cancel := context.WithTimeout(m.ctx, PublishTimeout)
+		defer cancel()
+		*state = m.gen.AwaitStore(ctx, hasFirstHistory)
 	}
-	return e
+	return m.findMismatchWithClosed(state)
 }
 
 // mayHaveAborted reports whether e blames a peer for what a healthy rank also does after an abort: it closes

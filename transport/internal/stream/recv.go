@@ -41,7 +41,7 @@ const (
 )
 
 // receiver is the read state of a connection. Each frame goes to the oldest posted receive that it
-// matches, and nothing is read while no receive is posted.
+// matches. Nothing is read while no receive is posted, except by readRemaining.
 //
 // The size of the oldest receive selects how a new frame is read from the socket:
 //

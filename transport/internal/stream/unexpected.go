@@ -56,8 +56,8 @@ func (q *unexpectedQueue) take(recv *transport.Request) *unexpectedMessage {
 // mayBuffer reports whether the current frame, which matches no receive, may become an unexpected message.
 func (c *conn) mayBuffer() bool {
 	f := &c.rx.frame
-	if c.rx.draining {
-		return true
+	if c.rx.draining { // a longer frame cannot have arrived in full
+		return c.unexpected.bytes+f.Len <= maxUnexpected
 	}
 	if !f.Ahead {
 		return false // no earlier Seq follows it
