@@ -97,7 +97,7 @@ bench-vs: ## compare with the peers (5 min, 8 GiB; PARTS=, BASELINE=REVISION, VS
 	bench/study.sh peers
 
 .PHONY: bench-ring
-bench-ring: ## sum 256 MiB on 8 emulated hosts with Ringo and the peers (6 min, 16 GiB); writes out/vs-ring.*
+bench-ring: ## sum 256 MiB on 8 emulated hosts with Ringo and the peers (7 min, 17 GiB); writes out/vs-ring.*
 	PARTS=ring bench/study.sh peers
 
 .PHONY: study

@@ -26,7 +26,7 @@ compare_with_peers() {
 # call takes seconds there, so the one that validates the result is the only warm-up.
 compare_on_hosts() {
   command -v tc >/dev/null || make -s setup FOR=iproute2
-  compare_with_peers "$1" --emulate 8 --data rewritten -n 3 -w 0 --rounds 3 --duration 6m --limit 5m "${@:2}"
+  compare_with_peers "$1" --emulate 8 --data rewritten -n 3 -w 0 --limit 5m "${@:2}"
   sed -n '/^| case | library /,/^$/p' "out/vs-$1.md"
 }
 
@@ -57,13 +57,13 @@ study_peers() {
       ;;
     ring)
       # 56 Gbit/s and 2 µs, slowed down until two cores can drive all eight links.
-      compare_on_hosts ring openmpi,mpich,baidu --gbit 1 --latency 100us --sizes 256M --plot out/vs-ring.svg \
-        --only default,ring+eager1m+huge,segmented512k+eager1m+huge,ucx128k+huge,in-place
+      compare_on_hosts ring openmpi,mpich,baidu --gbit 1 --latency 100us --sizes 256M --rounds 2 --plot out/vs-ring.svg \
+        --only default,default+huge,ring+eager1m+huge,segmented512k+eager1m+huge,ring+ucx128k+huge,in-place
       ;;
     gradients)
       # 25 Gbit/s and 50 µs, 50 times slower.
       compare_on_hosts gradients openmpi,mpich --gbit 0.5 --latency 2.5ms -C gradients,fused --rounds 1 \
-        --only default,ring+eager1m+huge,ucx128k+huge
+        --only default,ring+eager1m+huge,ucx128k+huge,ring+ucx128k+huge
       ;;
     *)
       echo "unknown part '$part'; want pair, oversubscribed, large, chart, ring or gradients" >&2
