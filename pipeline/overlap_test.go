@@ -34,7 +34,8 @@ func TestStartLimits(t *testing.T) {
 		bytes, depth, want int
 	}{
 		{"places", planOf(schedule.AllReduce, "flat", 2), 4, 256, pipeline.MaxStarted},
-		{"queue depth", planOf(schedule.AllReduce, "flat", 2), 4, 16, 4},
+		{"queue depth", planOf(schedule.AllReduce, "flat", 2), 4, 16, 16},
+		{"queue depth with two rounds", planOf(schedule.AllReduce, "pairwise", 2), 8, 16, 8},
 		{"traffic", planOf(schedule.Broadcast, "flat", 2), 4 << 20, 256, 1 + 4},
 		{"traffic of all senders", planOf(schedule.Reduce, "flat", 5), 1 << 20, 256, 1 + 4},
 		{"the oldest has no limit", planOf(schedule.Broadcast, "flat", 2), 17 << 20, 256, 1},

@@ -7,8 +7,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// queueDepth is the maximum number of outstanding requests per connection and direction.
-const queueDepth = 256
+// queueDepth is the maximum number of outstanding requests per connection and direction. It is the largest for
+// which the QP's receive queue has 256 entries; see numRecvBuffers. Drivers round that up to a power of two.
+const queueDepth = 120
 
 // pending is a request that has not completed.
 type pending struct {

@@ -53,10 +53,11 @@ type link struct {
 	rank int
 	conn transport.Conn // nil for a local rank
 
-	toSend int          // bytes of all records; set by demand
-	room   staging.Span // for the remaining ones, unless the buffers are pooled
-	out    []buffer     // oldest first
-	posted int          // length of the part of out that has been posted
+	records int          // number of all records to send; set by demand
+	toSend  int          // their bytes
+	room    staging.Span // for the remaining ones, unless the buffers are pooled
+	out     []buffer     // oldest first
+	posted  int          // length of the part of out that has been posted
 
 	expected int          // bytes of records that have not been consumed
 	in       staging.Span // posted or being read
@@ -113,6 +114,7 @@ func (n *network) demand() (d job.Demand) {
 	for _, m := range c.sequence.Sends {
 		if l := &n.links[m.Link]; l.conn != nil {
 			l.toSend += recordSize(m, c.job.Chunks[m.Chunk].Len)
+			l.records++
 		}
 	}
 
@@ -122,9 +124,11 @@ func (n *network) demand() (d job.Demand) {
 		out, in := l.scratchSizes()
 		d.Scratch += out + in
 		traffic.Add(l.toSend, l.expected)
+
+		// A link has one receive at a time, and each of its sends holds at least one record.
+		d.Requests = max(d.Requests, 1, min(l.records, maxPosted))
 	}
 	d.Traffic = traffic.Busiest(c.job.Program)
-	d.Requests = maxPosted
 	return d
 }
 
