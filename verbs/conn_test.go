@@ -136,15 +136,14 @@ func TestLostAck(t *testing.T) {
 func TestCloseDeliversBurst(t *testing.T) {
 	p := newPair(t, Config{})
 	sender, receiver := p.ranks[0], p.ranks[1]
-	const burst = maxSendWR / 2 // the credits fit in the send queue, although the receiver does not poll
-	require.Greater(t, burst, len(receiver.wcs))
+	require.Greater(t, queueDepth, len(receiver.wcs))
 	ends := p.connect(0)
 	require.NoError(t, p.transfer(ends)) // completes the handshake
 
 	ctx, cancel := context.WithTimeout(t.Context(), testenv.HangTimeout)
 	defer cancel()
 	send, recv := newRequest(t, sender), newRequest(t, receiver)
-	for range burst {
+	for range queueDepth {
 		require.NoError(t, ends[1].PostRecv(recv))
 		require.NoError(t, ends[0].PostSend(send))
 		require.NoError(t, awaitCompletion(ctx, sender))
@@ -156,7 +155,7 @@ func TestCloseDeliversBurst(t *testing.T) {
 	ends[1].(*conn).handleControl(&transport.Completion{Err: transport.ErrPeerClosed})
 	receiver.mu.Unlock()
 
-	for i := range burst {
+	for i := range queueDepth {
 		require.NoError(t, awaitCompletion(ctx, receiver), "message %d", i)
 	}
 }
