@@ -36,7 +36,7 @@ const Version = "0.1.0"
 
 // PoolLimit is the size limit in bytes of a group's pool of pinned staging memory. Together with the
 // buffers in shared memory, a rank uses at most 64 MiB of scratch memory per group for collectives on
-// host buffers, regardless of the message size and the world size. docs/ARCHITECTURE.md lists the
+// host buffers, regardless of the message size and the world size. docs/internals/architecture.md lists the
 // exceptions. If any rank sets [Config.Device], the pool may grow to four times this size.
 const PoolLimit = 48 << 20
 
@@ -94,10 +94,10 @@ type Config struct {
 	Drivers []transport.Driver
 	// Device is the GPU that this rank uses, such as a cuda.Device. It selects the nearest RDMA NIC and
 	// does not restrict the buffers. By default, local rank i is assumed to use the host's GPU i in
-	// PCI order; see docs/RDMA.md.
+	// PCI order; see docs/guides/rdma.md.
 	//
 	// Set it if you pass GPU buffers. If any rank does, the whole group divides its messages into pieces
-	// of megabytes, which need far fewer kernel launches but more scratch memory; see docs/CUDA.md.
+	// of megabytes, which need far fewer kernel launches but more scratch memory; see docs/guides/cuda.md.
 	Device mem.Device
 	// Hint is the placement hint that was given to the scheduler. Rank 0 logs whether the actual
 	// placement satisfies it. The default comes from RINGO_HINT.
@@ -184,7 +184,7 @@ type Tuning struct {
 	// applies to every collective, and a list such as "allreduce:ring,broadcast:binomial" only to
 	// those listed. A call that cannot use its algorithm returns [ErrNotSupported] with the reason.
 	// Barrier, BroadcastBytes and the calls that create groups always select automatically.
-	// docs/ALGORITHMS.md lists the algorithms.
+	// docs/internals/algorithms.md lists the algorithms.
 	Algorithm string
 	// Profile is the cost model for automatic selection. All ranks use rank 0's. The default is
 	// the file that RINGO_PROFILE names, or [DefaultProfile].

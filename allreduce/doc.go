@@ -62,7 +62,7 @@
 // Invalid arguments result in [ErrInvalid] and leave the group usable. Any failure during an
 // operation, including a canceled context, aborts the group, and all ranks return a [*RankError] with
 // the same cause. [Group.Shrink] and [Group.Grow] create a group to continue with, and
-// [Group.Agree] lets the survivors decide where to resume; see docs/FAULT_TOLERANCE.md.
+// [Group.Agree] lets the survivors decide where to resume; see docs/guides/fault-tolerance.md.
 //
 // If an operation ends because of its context, its error on that rank also wraps that of the context.
 // A receive or probe that has not matched a message by then does not abort the group, but returns
@@ -79,6 +79,6 @@
 // A message of the wrong type or length fails its receive. One that is never received makes the Close of
 // the sender or the receiver return [ErrMismatch], and a receive from a rank that has closed returns
 // [ErrPeerLeft]. Ranks that wait for each other in calls of different kinds, such as Barrier and Recv, or
-// in different groups, only log a warning until Config.OpTimeout expires. docs/FAULT_TOLERANCE.md has
+// in different groups, only log a warning until Config.OpTimeout expires. docs/guides/fault-tolerance.md has
 // the complete list.
 package allreduce

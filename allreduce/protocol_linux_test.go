@@ -206,7 +206,7 @@ func observedProtocol(runs []protocolRun) string {
 
 // recordSend notes a message of the rank. They are all sent by the goroutine that runs its collectives.
 func (run *protocolRun) recordSend(r transport.Request) {
-	const fingerprintTag = 1 // see docs/WIRE.md
+	const fingerprintTag = 1 // see docs/internals/wire.md
 	if r.Tag == fingerprintTag {
 		run.startedFlow = true
 	}

@@ -43,12 +43,12 @@ for part; do
     exit 1
   fi
 
-  if ! grep -q "<!-- begin vs-$part: " README.md docs/PERFORMANCE.md && [ "$part" != chart ]; then
+  if ! grep -q "<!-- begin vs-$part: " README.md docs/results/README.md && [ "$part" != chart ]; then
     echo "no document has a place for the tables of $part" >&2
     exit 1
   fi
 
-  for document in README.md docs/PERFORMANCE.md; do
+  for document in README.md docs/results/README.md; do
     text=$(fill "$part" $document)
     printf '%s\n' "$text" >$document
   done

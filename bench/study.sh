@@ -102,7 +102,7 @@ study_waiting() {
   go run ./bench/waiting ${CASES:-2:one:0 8:one:0 8:session:0 8:process:0 2:one:2 8:load:2}
 }
 
-# the diagnosis of JOBS=100 generated jobs, for docs/OBSERVABILITY.md (root; 2 min)
+# the diagnosis of JOBS=100 generated jobs, for docs/guides/observability.md (root; 2 min)
 study_status() {
   make -s setup FOR=gate
   measure $e2e/status -run TestGeneratedJobs -parallel 6 -jobs "${JOBS:-100}"
@@ -114,13 +114,13 @@ study_linerate() {
   measure $e2e/linerate -run TestLineRate -calls 15 -mib "${MIB:-8}"
 }
 
-# bucketing, overlap and a large model, for docs/TRAINING.md (root; 7 GiB)
+# bucketing, overlap and a large model, for docs/guides/training.md (root; 7 GiB)
 study_ddp() {
   make -s setup FOR=gate
   measure $e2e/training -run '^$' -bench . -benchtime 1x
 }
 
-# the GoMLX adapter's overhead, and its scaling next to PyTorch DDP, for docs/TRAINING.md (15 min)
+# the GoMLX adapter's overhead, and its scaling next to PyTorch DDP, for docs/guides/training.md (15 min)
 study_xla() {
   make -s setup FOR="xla pytorch"
   use_xla cpu
@@ -130,13 +130,13 @@ study_xla() {
   with_gomlx_go measure . -run '^$' -bench Scaling -benchtime 7x
 }
 
-# the effect of placement hints, for docs/PLACEMENT.md (root; 12 min)
+# the effect of placement hints, for docs/guides/placement.md (root; 12 min)
 study_placement() {
   make -s setup FOR=gate
   measure $e2e/racks -skip 'Measured|Mesh' -largest 16M -healthy 20 -slowed 8 -attempts 1
 }
 
-# measured hints and process meshes on rate-limited links, for docs/PLACEMENT.md (root; 10 min)
+# measured hints and process meshes on rate-limited links, for docs/guides/placement.md (root; 10 min)
 study_measured() {
   make -s setup FOR=gate
   measure $e2e/racks -run MeshUplinkBytes -mesh-times
@@ -154,7 +154,7 @@ compare_hints() {
     --generate "$2,load=$3,jobs=$4" --policy "$5"
 }
 
-# simulated hints, the best rule without hints and a free network, for docs/HINT_STUDY.md (5 min)
+# simulated hints, the best rule without hints and a free network, for docs/results/hints.md (5 min)
 study_hints() {
   compare_hints small-racks gangs 0.6 2000 fifo
   compare_hints small-racks gangs 0.75 2000 fifo-backfill,tiresias

@@ -1,5 +1,5 @@
 // Package cuda lets collectives operate on NVIDIA GPU memory. Use the memory from a [Device] as the
-// source or destination of an allreduce.Request. See docs/CUDA.md for setup and data paths.
+// source or destination of an allreduce.Request. See docs/guides/cuda.md for setup and data paths.
 //
 // The package loads the NVIDIA driver when it is first used. It needs Linux and cgo, but no CUDA
 // toolkit, and a program that imports it also runs on hosts without a GPU.

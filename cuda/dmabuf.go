@@ -32,7 +32,7 @@ func (d *device) ExportDMABuf(m mem.Memory) (fd, off int, err error) {
 	end := (m.Address() + uintptr(m.Len()) + pageMask) &^ pageMask
 
 	err = d.do("cuMemGetHandleForAddressRange", func() error {
-		// Not all memory supports this; docs/CUDA.md tells applications to synchronize.
+		// Not all memory supports this; docs/guides/cuda.md tells applications to synchronize.
 		_ = setSyncMemops(m.Address())
 
 		var exportErr error

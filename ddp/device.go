@@ -10,7 +10,7 @@ import (
 
 // A DeviceReducer is a [Reducer] for gradients of type T in the memory of a device, such as a GPU. It
 // scales and packs them there and passes its buckets to the collectives as device memory; see
-// docs/CUDA.md for the paths that they take. Other ranks may use a Reducer with the same type and sizes.
+// docs/guides/cuda.md for the paths that they take. Other ranks may use a Reducer with the same type and sizes.
 //
 // The reducer does not know the program's streams, so both sides pass only finished data. A gradient must
 // be complete when it is passed to Accumulate or Ready, and may be overwritten when they return. To overlap

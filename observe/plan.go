@@ -1,7 +1,7 @@
 package observe
 
 // A Plan identifies the steps of a collective. Together with the [Position] of every rank, it determines
-// which chunks each rank sent to which other. See docs/ALGORITHMS.md.
+// which chunks each rank sent to which other. See docs/internals/algorithms.md.
 type Plan struct {
 	// Collective differs from Operation.Name in a call that is built on a collective, such as a barrier.
 	Collective string `json:"collective"`

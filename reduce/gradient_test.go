@@ -149,7 +149,7 @@ func trainedGradients(text []byte, ranks int) [][]float32 {
 // gradients come from a model trained for 60 steps on the project's documentation. The metric is
 // the relative L2 error against the exact average, in parts per million.
 func BenchmarkGradients(b *testing.B) {
-	text, err := os.ReadFile("../docs/ARCHITECTURE.md")
+	text, err := os.ReadFile("../docs/internals/architecture.md")
 	require.NoError(b, err)
 	for i := range text {
 		text[i] &= vocabulary - 1

@@ -34,7 +34,7 @@ package rendezvous
 //
 // A client (client.go) outlives its connections, and has one link (link.go) for each. Likewise, a
 // Server (server.go) has one session (session.go) for each connection. open.go decides whether a
-// rank serves or dials, and docs/WIRE.md specifies the protocol. A table with a State (state.go) also
+// rank serves or dials, and docs/internals/wire.md specifies the protocol. A table with a State (state.go) also
 // passes its changes to a journal (journal.go). handover.go and successor.go move an embedded store.
 //
 // A goroutine that holds the lock on the left may acquire the one on the right, never the reverse:

@@ -12,7 +12,7 @@ import (
 // format changes.
 const protocol = "ringo store v5"
 
-// op is the frame type. docs/WIRE.md specifies the fields and responses of each.
+// op is the frame type. docs/internals/wire.md specifies the fields and responses of each.
 type op byte
 
 const (

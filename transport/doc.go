@@ -1,6 +1,6 @@
 // Package transport defines the interfaces through which ranks exchange messages: [Driver],
 // [Transport], [Conn] and the optional [SharedMemory]. Packages tcp, shm, inproc and verbs
-// implement them; docs/TRANSPORT.md explains how to write another implementation.
+// implement them; docs/internals/transport.md explains how to write another implementation.
 //
 // # Contract
 //

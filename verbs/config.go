@@ -13,7 +13,7 @@ import (
 )
 
 // Config selects and configures the RDMA devices. A field with the zero value is taken from the
-// environment variable in its comment. docs/RDMA.md compares the variables with NCCL's.
+// environment variable in its comment. docs/guides/rdma.md compares the variables with NCCL's.
 type Config struct {
 	// Control is the driver for the connections that set up and monitor queue pairs, usually
 	// tcp.New(tcp.Config{}). Open requires it.

@@ -1,6 +1,6 @@
 // Package verbs implements a transport over RDMA, for InfiniBand and RoCE v2. The sender's NIC
 // writes each payload directly into the receive buffer, bypassing both kernels. The transport
-// requires Linux and cgo, and loads libibverbs at run time. See docs/RDMA.md for setup.
+// requires Linux and cgo, and loads libibverbs at run time. See docs/guides/rdma.md for setup.
 //
 // # Data transfer
 //

@@ -7,7 +7,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// message is a credit or a notification, sent over the QP. See docs/WIRE.md for the layout.
+// message is a credit or a notification, sent over the QP. See docs/internals/wire.md for the layout.
 type message struct {
 	kind  messageKind
 	ahead bool
@@ -74,7 +74,7 @@ func parseMessage(b []byte) (message, error) {
 }
 
 // qpInfo is the handshake message that carries a QP's address over the control connection. See
-// docs/WIRE.md for the layout.
+// docs/internals/wire.md for the layout.
 type qpInfo struct {
 	qpn   uint32   // QP number
 	psn   uint32   // sequence number of the first packet

@@ -13,7 +13,7 @@ import (
 )
 
 // An offer is the first handshake message. From the two offers, the ends of a connection select ports
-// that can reach each other. See docs/WIRE.md for the layout.
+// that can reach each other. See docs/internals/wire.md for the layout.
 type offer struct {
 	policy    CrossNIC
 	own       int      // index of the sender's preferred rail

@@ -8,7 +8,7 @@ body:
       value: |
         Ringo has been tested only on emulated hardware, so a report without problems helps too.
         Run `ringo doctor --full` under the launcher of your jobs. If you have nccl-tests, add
-        `--nccl-tests` with `all_reduce_perf` or its output. docs/DOCTOR.md has the details.
+        `--nccl-tests` with `all_reduce_perf` or its output. docs/guides/doctor.md has the details.
   - type: textarea
     id: report
     attributes:

@@ -18,7 +18,7 @@
 //
 // If a rank fails or hangs, the test stops the other ranks and fails with a message that names it.
 // [FailRank] and [DelayRank] inject faults. A [Cluster] runs code that calls allreduce.Join itself, and
-// can start ranks while others are running. See docs/TESTING.md for a guide.
+// can start ranks while others are running. See docs/guides/testing.md for a guide.
 //
 // Unlike the processes of a real job, the ranks share their package-level variables. They ignore
 // the RINGO_* environment variables, except those for diagnostic output; use [Configure] instead.

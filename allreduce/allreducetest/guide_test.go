@@ -22,7 +22,7 @@ func TestDocumentsQuoteThisFile(t *testing.T) {
 	source, err := os.ReadFile("guide_test.go")
 	require.NoError(t, err)
 
-	for _, name := range []string{"../../README.md", "../../docs/TESTING.md"} {
+	for _, name := range []string{"../../README.md", "../../docs/guides/testing.md"} {
 		document, err := os.ReadFile(name)
 		require.NoError(t, err)
 

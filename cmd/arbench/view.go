@@ -29,7 +29,7 @@ algorithms, and shows their timelines and benchmark results.
 
 Each PATH is a trace, a flight-recorder dump, a directory of either, or the JSON
 output of arbench or arbench vs. Without PATH, --export records a ring AllReduce
-of 4 MiB on four ranks. See docs/VIEWER.md.`
+of 4 MiB on four ranks. See docs/guides/viewer.md.`
 
 // viewCommand returns the "view" subcommand.
 func viewCommand() *cobra.Command {

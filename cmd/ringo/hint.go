@@ -81,7 +81,7 @@ func (o *hintOptions) addFlags(f *cli.Flags, targets []string) {
 	f.Add("", "for", "TARGET", "", "scheduler or launcher to generate output for",
 		cli.Into(&o.target, cli.Choice{Noun: "target", Available: targets}.Find), cli.Choice{Available: targets}.Complete)
 	o.measure.addFlags(f)
-	f.Add("", "job", "FILE", "", "job description in JSON; see docs/PLACEMENT.md", cli.Into(&o.job, cli.String), cli.Files)
+	f.Add("", "job", "FILE", "", "job description in JSON; see docs/guides/placement.md", cli.Into(&o.job, cli.String), cli.Files)
 	f.Add("", "manifest", "FILE", "", "Kubernetes manifest with the workload to patch, such as a Job, MPIJob or TrainJob",
 		cli.Into(&o.manifest, cli.String), cli.Files)
 	f.Add("", "script", "FILE", "", "Slurm batch script to patch", cli.Into(&o.script, cli.String), cli.Files)
@@ -89,7 +89,7 @@ func (o *hintOptions) addFlags(f *cli.Flags, targets []string) {
 	// The cluster.
 	f.Add("", "topology", "FILES", "",
 		"comma-separated cluster files: a Kubernetes node list (by default from kubectl); Slurm's topology.conf "+
-			"or topology.yaml, and slurm.conf; or JSON (see docs/PLACEMENT.md); - reads stdin",
+			"or topology.yaml, and slurm.conf; or JSON (see docs/guides/placement.md); - reads stdin",
 		o.addTopologyFiles, cli.Files)
 	f.Add("", "topology-name", "NAME", "", "entry of topology.yaml to use instead of the default",
 		cli.Into(&o.cluster.Topology, cli.String), cli.NoCompletion)
@@ -183,9 +183,9 @@ func (o *hintOptions) check() error {
 	needsKubernetes := o.submit || o.verify || o.manifest != ""
 	switch {
 	case o.job == "" && !o.measure.selected():
-		return cli.Usagef("--job is required unless --from, --running or --pid selects a job to measure; see docs/PLACEMENT.md")
+		return cli.Usagef("--job is required unless --from, --running or --pid selects a job to measure; see docs/guides/placement.md")
 	case !hasTopology && !o.printsJob():
-		return cli.Usagef("--topology is required, except for Kubernetes; see docs/PLACEMENT.md for examples")
+		return cli.Usagef("--topology is required, except for Kubernetes; see docs/guides/placement.md for examples")
 	case needsKubernetes && !kubernetes:
 		return cli.Usagef("--manifest, --submit and --verify require a Kubernetes target; add --for kubernetes or see --help")
 	case o.script != "" && kubernetes:

@@ -35,7 +35,7 @@ RINGO_STORE and RINGO_JOB, and RINGO_TOKEN or RINGO_TOKEN_FILE if it has one.
 With PATH, it reads a file or directory of flight-recorder dumps or traces,
 and reports on the latest run in them.
 
-The exit status is 1 if it finds a fault. docs/TROUBLESHOOTING.md explains them.`
+The exit status is 1 if it finds a fault. docs/guides/troubleshooting.md explains them.`
 
 const (
 	watchInterval = 2 * time.Second

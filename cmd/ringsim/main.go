@@ -1,4 +1,4 @@
-// Command ringsim simulates GPU cluster schedulers. See docs/SIMULATOR.md.
+// Command ringsim simulates GPU cluster schedulers. See docs/guides/simulator.md.
 package main
 
 import (

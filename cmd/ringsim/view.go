@@ -21,7 +21,7 @@ type viewOptions struct {
 }
 
 const viewHelp = `Simulates two policies, or one policy with two hint levels, and serves a web
-page with their GPU allocations and queues side by side. See docs/VIEWER.md.`
+page with their GPU allocations and queues side by side. See docs/guides/viewer.md.`
 
 func viewCommand() *cobra.Command {
 	o := &viewOptions{policies: []string{"fifo", "tiresias"}, hints: []string{"none"}}

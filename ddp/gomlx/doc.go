@@ -6,7 +6,7 @@
 //
 // The program then gives the result of one process on the whole batch, up to the order of
 // floating-point additions, on any number of ranks and while ranks fail, leave and join. Where that is
-// not possible, it stops with an error that names the cause and the fix. docs/TRAINING.md lists the
+// not possible, it stops with an error that names the cause and the fix. docs/guides/training.md lists the
 // conditions, of which the main one is to pass what it remembers between steps to [Backend.Register].
 //
 // GoMLX builds each step for the whole batch, as it would without this package. The [Backend] follows
@@ -14,5 +14,5 @@
 // across the ranks: gradients, masked losses, batch normalization and metrics alike. An operation that
 // relates samples in another way needs [Gather] or [Backend.KeepLocal].
 //
-// See docs/TRAINING.md for a guide.
+// See docs/guides/training.md for a guide.
 package gomlx

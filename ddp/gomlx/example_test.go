@@ -1,6 +1,6 @@
 package gomlx_test
 
-// docs/TRAINING.md quotes the regions that are marked below.
+// docs/guides/training.md quotes the regions that are marked below.
 
 import (
 	"cmp"

@@ -1,5 +1,5 @@
 # Alerting rules for the metrics of package ringoprom. They assume that the label "job" differs between
-# Ringo jobs. docs/TROUBLESHOOTING.md describes what to do.
+# Ringo jobs. docs/guides/troubleshooting.md describes what to do.
 groups:
   - name: ringo
     rules:

@@ -6,7 +6,7 @@
 // step. It must then save a checkpoint and exit, and load the checkpoint when it starts again. The next
 // lease on those GPUs begins after it has exited.
 //
-// The traffic of each job is measured while it runs, and replaces that in its description. See docs/SIMULATOR.md.
+// The traffic of each job is measured while it runs, and replaces that in its description. See docs/guides/simulator.md.
 package deploy
 
 import (

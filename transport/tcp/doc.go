@@ -6,5 +6,5 @@
 //
 // With a job token or certificates, both ends of a connection authenticate with TLS 1.3. Other
 // connections are rejected and logged, and use a bounded amount of memory. Traffic between hosts is then
-// encrypted, unless transport.Identity.Plaintext is set. See docs/WIRE.md for the protocol.
+// encrypted, unless transport.Identity.Plaintext is set. See docs/internals/wire.md for the protocol.
 package tcp

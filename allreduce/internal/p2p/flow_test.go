@@ -159,7 +159,7 @@ func TestCreditWrapsAround(t *testing.T) {
 	})
 }
 
-// TestFaultyPeer alters the header of an empty message. docs/WIRE.md has its encoding.
+// TestFaultyPeer alters the header of an empty message. docs/internals/wire.md has its encoding.
 func TestFaultyPeer(t *testing.T) {
 	const (
 		kind, credit, length, tag, size = 0, 4, 8, 12, 24 // offsets

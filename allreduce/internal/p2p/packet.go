@@ -85,7 +85,7 @@ const (
 	flagReceivesAhead
 )
 
-// A header starts each packet. docs/WIRE.md has its encoding.
+// A header starts each packet. docs/internals/wire.md has its encoding.
 type header struct {
 	kind  packetKind
 	flags packetFlags
@@ -189,7 +189,7 @@ func (h *header) consistent() bool {
 	}
 }
 
-// A reference follows the header of a reference packet. docs/WIRE.md has its encoding.
+// A reference follows the header of a reference packet. docs/internals/wire.md has its encoding.
 type reference struct {
 	area ipc.Export // begins with the sender's test pattern
 	data ipc.Export // a registered buffer, or area

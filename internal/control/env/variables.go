@@ -19,7 +19,7 @@ type Variable struct {
 	Description string // without a trailing period
 }
 
-// Variables lists all supported variables. The table in docs/DEPLOY.md must match it.
+// Variables lists all supported variables. The table in docs/reference/launchers.md must match it.
 var Variables = []Variable{
 	{"RINGO_RANK", "0", "rank of this process; overrides the launcher if `RINGO_WORLD_SIZE` is also set"},
 	{"RINGO_WORLD_SIZE", "4", "number of ranks"},

@@ -13,7 +13,7 @@ import (
 )
 
 func TestVariablesAreDocumented(t *testing.T) {
-	text, err := os.ReadFile("../../../docs/DEPLOY.md")
+	text, err := os.ReadFile("../../../docs/reference/launchers.md")
 	require.NoError(t, err)
 	for _, v := range Variables {
 		assert.Contains(t, string(text), fmt.Sprintf("| `%s` | `%s` | %s |\n", v.Name, v.Example, v.Description))

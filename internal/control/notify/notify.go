@@ -11,7 +11,7 @@
 //	member ID GENERATION SIZE   Join, Shrink or Grow has returned this group
 //	finished                    Join has returned ErrFinished
 //
-// docs/DEPLOY.md documents the format for launch scripts, and deploy/slurm/train.sh depends on it.
+// docs/reference/launchers.md documents the format for launch scripts, and deploy/slurm/train.sh depends on it.
 package notify
 
 import (

@@ -7,7 +7,7 @@
 // With a job token, all processes derive the same Ed25519 key from it and accept only that key. With
 // [TLSFiles], they accept the certificates that the given authorities have issued. In both cases they
 // then exchange a confirmation, which binds the session to the token and lets them agree to continue
-// without encryption. docs/WIRE.md specifies the messages. It calls this package's hello the preamble.
+// without encryption. docs/internals/wire.md specifies the messages. It calls this package's hello the preamble.
 //
 // The token of a job without credentials of its own is the user key; see [User].
 package auth

@@ -1,7 +1,7 @@
 // Package wire encodes and decodes the messages that ranks exchange: the frame header of the stream
 // transports, the hello that opens a connection, and the fingerprint that starts a collective. All
 // have a fixed size, are little-endian and are validated when parsed. The package does no I/O. See
-// docs/WIRE.md for the layouts.
+// docs/internals/wire.md for the layouts.
 package wire
 
 import "errors"

@@ -7,7 +7,7 @@
 //
 // An algorithm is a function that returns the steps of rank r of n. Step{Send, q, c, c + 1} sends
 // chunk c to rank q, and a peer of -1 means that the step has none. algorithms.go lists all
-// algorithms, and ring.go is the one to read first. docs/ALGORITHMS.md compares their costs.
+// algorithms, and ring.go is the one to read first. docs/internals/algorithms.md compares their costs.
 //
 // # Order of execution
 //

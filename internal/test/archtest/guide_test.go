@@ -20,7 +20,7 @@ func TestTrainingGuideQuotesExamples(t *testing.T) {
 		}
 	}
 
-	blocks := submatches("(?s)^```go\n(.*?)^```", readText(t, "docs/TRAINING.md"))
+	blocks := submatches("(?s)^```go\n(.*?)^```", readText(t, "docs/guides/training.md"))
 	for i, block := range blocks {
 		blocks[i] = strings.TrimSpace(block)
 	}

@@ -168,7 +168,7 @@ func checkModules(r *repository, report reporter) {
 }
 
 // errorsDoc has a section "Errors" with a table that quotes error messages in its first column.
-const errorsDoc = "docs/DEPLOY.md"
+const errorsDoc = "docs/reference/launchers.md"
 
 var codeSpan = regexp.MustCompile("`([^`]+)`")
 

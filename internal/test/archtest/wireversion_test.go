@@ -80,7 +80,7 @@ func TestWireVersion(t *testing.T) {
 			"If ranks with and without the change can form a group, run %q instead.",
 			changed, wire.Version, command+" -update", command+" -compatible")
 	default:
-		t.Errorf("wire.Version has changed; update docs/WIRE.md and run %q", command+" -update")
+		t.Errorf("wire.Version has changed; update docs/internals/wire.md and run %q", command+" -update")
 	}
 }
 

@@ -2,7 +2,7 @@
 
 package stream
 
-// This file has the dialer's side of the handshake (docs/WIRE.md):
+// This file has the dialer's side of the handshake (docs/internals/wire.md):
 //
 //	dialer                              other side
 //	Authenticate  <--- credentials -->  mux.handshake

@@ -27,7 +27,7 @@ func TestEveryCauseIsDocumented(t *testing.T) {
 		require.NoError(t, err)
 		return string(text)
 	}
-	guide := read("docs/DOCTOR.md")
+	guide := read("docs/guides/doctor.md")
 	sources := read("internal/report/cause/cause.go") + read("cmd/ringo/internal/doctor/causes.go")
 
 	declarations := regexp.MustCompile(`Code += "(.*?)"`).FindAllStringSubmatch(sources, -1)
@@ -41,7 +41,7 @@ func TestEveryCauseIsDocumented(t *testing.T) {
 			severity = "problem"
 		}
 		row := regexp.MustCompile("(?m)^[|][^|]*`" + code + "`[^|]*[|] " + severity + " [|]")
-		assert.True(t, row.MatchString(guide), "docs/DOCTOR.md does not list %s as a %s", code, severity)
+		assert.True(t, row.MatchString(guide), "docs/guides/doctor.md does not list %s as a %s", code, severity)
 	}
 }
 

@@ -143,13 +143,13 @@ func (r *Report) checkCompleteness() {
 }
 
 const (
-	troubleshooting = "see docs/TROUBLESHOOTING.md"
+	troubleshooting = "see docs/guides/troubleshooting.md"
 	checkDriver     = "check nvidia-smi and look for Xid errors in dmesg; --device cpu skips the GPUs"
 )
 
 // stepFixes holds general advice. The library's errors usually include a more specific fix.
 var stepFixes = map[string]string{
-	stepLauncher: "correct the variables that the error names; see Launchers in docs/DEPLOY.md",
+	stepLauncher: "correct the variables that the error names; see Launchers in docs/reference/launchers.md",
 	stepRDMA:     "correct or unset the variable that the error names; ringo devices lists the ports",
 	stepDriver:   checkDriver,
 	stepGPU:      checkDriver,

@@ -1,4 +1,4 @@
-// Package doctor checks the hosts of a job and explains what it finds; see docs/DOCTOR.md.
+// Package doctor checks the hosts of a job and explains what it finds; see docs/guides/doctor.md.
 //
 // [Run] records observations in a [Report]. The findings are a pure function of those observations,
 // so a report from a real cluster can be loaded with [Load] and used as a test fixture.
@@ -43,7 +43,7 @@ type Report struct {
 
 // A Finding is a problem that an operator can repair, or a note about something that may be intended.
 type Finding struct {
-	Cause   cause.Code `json:"cause"` // see docs/DOCTOR.md
+	Cause   cause.Code `json:"cause"` // see docs/guides/doctor.md
 	Problem bool       `json:"problem"`
 	Text    string     `json:"text"`
 	Fix     string     `json:"fix"`

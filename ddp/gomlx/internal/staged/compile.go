@@ -52,7 +52,7 @@ type Config struct {
 }
 
 // minGPUMessage is the size in bytes from which no AllReduce runs as steps, which work on a copy in
-// host memory; see docs/CUDA.md.
+// host memory; see docs/guides/cuda.md.
 const minGPUMessage = 32 << 10
 
 // A Plan is a compiled program. Buffers pass between its stages in numbered slots, of which the first

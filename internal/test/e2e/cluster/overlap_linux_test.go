@@ -15,7 +15,7 @@ import (
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-var update = flag.Bool("update", false, "make TestRingPicture draw the timeline in docs/CUDA.md")
+var update = flag.Bool("update", false, "make TestRingPicture draw the timeline in docs/guides/cuda.md")
 
 // ringHosts returns eight hosts with one GPU each and no GPUDirect RDMA.
 func ringHosts(changes ...emulator.Change) []emulator.Host {

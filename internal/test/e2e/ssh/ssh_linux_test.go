@@ -143,7 +143,7 @@ func TestToolsRun(t *testing.T) {
 	assert.Contains(t, p.Output(), "encryption: TLS")
 	assert.NotContains(t, p.Output(), "WARN")
 
-	// As docs/DOCTOR.md advises, the variable reaches the hosts, and the JSON has no labels.
+	// As docs/guides/doctor.md advises, the variable reaches the hosts, and the JSON has no labels.
 	p = s.start([]string{"RINGO_PLAINTEXT=true"}, "--hosts", "host1,host2", "--label=false",
 		"arbench", "-b", "1K", "-e", "1K", "-n", "2", "-w", "1", "-J", "-")
 	assert.Zero(t, s.wait(p))
