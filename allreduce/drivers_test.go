@@ -58,7 +58,7 @@ func TestConnectFallback(t *testing.T) {
 		return nil
 	}}
 
-	// Join gives up on lost messages after 1.5 peer timeouts (ADR 16).
+	// Join gives up on lost messages after 1.5 peer timeouts (docs/adr/rdma.md).
 	cases := map[string]struct {
 		faults        []faultyDriver
 		wantTransport string

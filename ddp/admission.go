@@ -1,7 +1,8 @@
 package ddp
 
 // Ranks without the state enter the group through Grow in Next, or through Shrink in the middle of any call.
-// They can receive the state only in Next. Until then, the ranks that have it work in a subgroup (ADR 58).
+// They can receive the state only in Next. Until then, the ranks that have it work in a subgroup
+// (docs/adr/training.md).
 //
 //	             ranks with the state                        joining ranks
 //	new group    convene -------------- greetings ---------- convene

@@ -1,9 +1,10 @@
 package ddp
 
-// Every collective call of a Job is a transaction (ADR 29). The ranks exchange a status, compute a
-// result without overwriting their inputs, and commit with a barrier. If any rank passes the barrier,
-// all ranks hold the result. After a failure, the survivors therefore only compare their numbers of
-// commits: a rank that is behind commits too, and otherwise all repeat the transaction.
+// Every collective call of a Job is a transaction (docs/adr/training.md). The ranks exchange a
+// status, compute a result without overwriting their inputs, and commit with a barrier. If any rank
+// passes the barrier, all ranks hold the result. After a failure, the survivors therefore only
+// compare their numbers of commits: a rank that is behind commits too, and otherwise all repeat the
+// transaction.
 
 import (
 	"context"

@@ -5,10 +5,10 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// A group with GPUs uses coarse sub-chunks (see ADR 50). Those of other groups fit in a CPU cache, but
-// a GPU processes such a piece in less time than the driver needs to launch the work. Both ends of a
-// message must agree on its size, and the ranks do not know what kind of memory the others pass to a
-// call. Config.Coarse therefore applies to all ranks and all calls of the group.
+// A group with GPUs uses coarse sub-chunks (see docs/adr/gpus.md). Those of other groups fit in a CPU
+// cache, but a GPU processes such a piece in less time than the driver needs to launch the work. Both
+// ends of a message must agree on its size, and the ranks do not know what kind of memory the others
+// pass to a call. Config.Coarse therefore applies to all ranks and all calls of the group.
 
 const (
 	// DefaultCoarseSubChunk is the default maximum sub-chunk size in bytes with [Config.Coarse].

@@ -323,8 +323,8 @@ func (d *devices) deviceExecutor(dev reduce.Device, mixed bool) *executor {
 			}
 		}
 
-		// The partial sums of local ranks are on the devices already (see ADR 15). A rank without local
-		// peers follows them, because a window of such a plan may be too large for pinned memory.
+		// The partial sums of local ranks are on the devices already (see docs/adr/gpus.md). A rank without
+		// local peers follows them, because a window of such a plan may be too large for pinned memory.
 		if mixed {
 			return d.executorFor(executorKey{dev, HostStaging})
 		}

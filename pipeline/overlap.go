@@ -6,7 +6,8 @@ import (
 )
 
 // Jobs overlap by starting ahead of their turn. Their messages are the same as if they ran one by one, so the ranks
-// need not agree on it (see ADR 87). The oldest job can always finish, because it never needs what a later one holds:
+// need not agree on it (see docs/adr/pipeline.md). The oldest job can always finish, because it never
+// needs what a later one holds:
 //
 //   - The transport matches messages by the sequence number of their job; see transport.Matches.
 //   - Each flow has its own links to the local ranks, and steps take turns on the lanes.

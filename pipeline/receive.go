@@ -128,9 +128,9 @@ func (l *loop) completeReceive(s subChunk, done *transport.Completion) error {
 
 // noteReceives tells the queues if any of the completions is that of a receive into device memory.
 //
-// A NIC's write can complete before the GPU sees it, so whatever reads it first must flush (see ADR 15).
-// That is a reduction, a copy, a peer (see needsFlush) or, after the run, the caller. Noting all
-// completions before handling any lets one flush cover them.
+// A NIC's write can complete before the GPU sees it, so whatever reads it first must flush (see
+// docs/adr/gpus.md). That is a reduction, a copy, a peer (see needsFlush) or, after the run, the
+// caller. Noting all completions before handling any lets one flush cover them.
 func (l *loop) noteReceives(completions []transport.Completion) {
 	for i := range completions {
 		if completions[i].Err != nil { // the run ends

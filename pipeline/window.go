@@ -13,7 +13,7 @@ import (
 const windowsInFlight = 4
 
 // A window is a small collective of its own. Window k runs every operation of the flow on sub-chunks
-// 4k to 4k+3 of its chunk (see ADR 1), and holds the state of all of them.
+// 4k to 4k+3 of its chunk (see docs/adr/pipeline.md), and holds the state of all of them.
 //
 //	          startWindow                   the last markDone
 //	unused ----------------> running -----------------------------> complete

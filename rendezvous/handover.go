@@ -14,8 +14,8 @@ import (
 	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 )
 
-// An embedded server that closes hands the store over to a client that still needs it (ADR 86). This file
-// is the server's side, and successor.go the client's.
+// An embedded server that closes hands the store over to a client that still needs it
+// (docs/adr/membership.md). This file is the server's side, and successor.go the client's.
 //
 //	server                                   clients with a lease
 //	  |--- opVacancy --------------------------> all

@@ -12,7 +12,7 @@ import (
 // A process with thousands of runnable goroutines per P cannot answer in time: a goroutine that the
 // network wakes, or that is preempted, waits for a whole round of the scheduler, which may exceed the
 // TTL. Only one that a timer starts runs at once. Such a process therefore sends pulses from timers,
-// which tell its peer that it is alive but behind (ADR 57).
+// which tell its peer that it is alive but behind (docs/adr/membership.md).
 //
 // A pulse must not need a lock, not even that of TLS, because its holder may have been preempted. It
 // is a single byte below TLS that may appear anywhere in the stream. The data is escaped as in PPP

@@ -9,7 +9,8 @@ import (
 )
 
 // This file tells the compute fabric of a host from its storage and management networks. A port that is
-// down still counts as part of its fabric, so that a failure does not change the answer (ADR 51).
+// down still counts as part of its fabric, so that a failure does not change the answer
+// (docs/adr/rdma.md).
 
 var errNoDevice = errors.New("no RDMA device found")
 

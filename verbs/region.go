@@ -25,7 +25,7 @@ import (
 // Each NIC needs a memory region (MR) of its own. Register creates one on the rank's rail, and a
 // connection on another rail adds one when it first transfers the region. All of them last until Close
 // and no longer: a cached MR would keep referring to the old pages if the application mapped new ones
-// at the same address (ADR 13).
+// at the same address (docs/adr/memory.md).
 type region struct {
 	t       *Transport
 	m       mem.Memory

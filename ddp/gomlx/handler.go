@@ -27,7 +27,7 @@ import (
 type handler struct {
 	*checkpoint.Handler
 
-	// GoMLX exports none of these; see ADR 48.
+	// GoMLX exports none of these; see docs/adr/training.md.
 	config   *checkpoint.Config
 	keep     int // the number of checkpoints to retain, or negative for all
 	count    int // increases with each call of Handler.Save

@@ -21,7 +21,7 @@ type resource struct {
 	To   int32 `json:"to"`
 }
 
-// An analysis explains the duration of one collective. ADR 40 describes the model.
+// An analysis explains the duration of one collective. docs/adr/observability.md describes the model.
 type analysis struct {
 	Path  [][2]int64 `json:"path"`  // time and rank of the events on the critical path
 	Gains []gain     `json:"gains"` // largest first

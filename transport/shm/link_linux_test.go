@@ -226,7 +226,8 @@ func TestLinkWritesSocketOnlyToWake(t *testing.T) {
 	assert.False(t, to.WakeupRequested())
 }
 
-// TestLinkMemoryBound checks the padding of an endpoint and the bound that ADR 10 promises.
+// TestLinkMemoryBound checks the padding of an endpoint and the bound that docs/adr/shared-memory.md
+// promises.
 func TestLinkMemoryBound(t *testing.T) {
 	assert.Zero(t, endpointSize%lane.SlotSize)
 	for ranks := 2; ranks <= 64; ranks++ {

@@ -11,7 +11,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Rates in Gbit/s. The first two are what one core sends and receives at once in an AllReduce; see ADR 63.
+// Rates in Gbit/s. The first two are what one core sends and receives at once in an AllReduce; see
+// docs/adr/tcp.md.
 const (
 	encryptedRate = 5.6
 	plaintextRate = 13

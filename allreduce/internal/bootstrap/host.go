@@ -8,7 +8,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// This file is the only place that decides how ranks share CPUs (ADR 43). It has two results:
+// This file is the only place that decides how ranks share CPUs (docs/adr/waiting.md). It has two
+// results:
 //
 //   - Mesh.Host depends on binding and quotas, and tells the transports and engines how to wait.
 //   - onlineCPUs and the caches depend on the hardware alone, and go to the tuner, whose choices affect

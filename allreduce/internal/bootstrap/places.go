@@ -9,9 +9,9 @@ import (
 
 // placeRanks returns the place of each rank, given the sets of ranks that can share memory.
 //
-// Places determine the order of reductions, so they must not depend on binding (ADR 64). They are those
-// that a launcher gives the ranks of a host if it binds them to consecutive cores. Another binding costs
-// only time.
+// Places determine the order of reductions, so they must not depend on binding
+// (docs/adr/reproducibility.md). They are those that a launcher gives the ranks of a host if it binds
+// them to consecutive cores. Another binding costs only time.
 func placeRanks(members []member, sets [][]int) []schedule.Place {
 	places := make([]schedule.Place, len(members))
 	for _, ranks := range sets {

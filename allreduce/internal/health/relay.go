@@ -13,7 +13,7 @@ import (
 // A rank that has failed closes its connections, and its process may exit. Its peers would blame it, unless
 // they know the cause by then. The store cannot guarantee that: it may be down, unreachable for one rank, or
 // embedded in a rank that exits. Each rank therefore relays the first failure that it learns of to a few
-// others, before its own operations return the error (ADR 59).
+// others, before its own operations return the error (docs/adr/membership.md).
 
 // maxRelayedText limits the text of a relayed error. Even if all of it has to be escaped, it then fits in a request
 // of the control channel.

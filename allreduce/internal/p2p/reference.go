@@ -18,7 +18,8 @@ import (
 //	  |<------- copied or refused --------|
 //
 // A registered buffer takes one reference. Ringo does not know when other memory is freed, so it must
-// not stay mapped (ADR 32), and passes piece by piece through a staging area on the sender's GPU.
+// not stay mapped (docs/adr/gpus.md), and passes piece by piece through a staging area on the
+// sender's GPU.
 //
 // Each direction has at most one unanswered reference. Its ops stay at the heads of peer.cleared and
 // peer.awaitingData meanwhile. After a refusal, the sender uses data packets for good.

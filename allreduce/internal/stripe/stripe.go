@@ -1,5 +1,5 @@
 // Package stripe makes several connections to a peer look like one, so that a transport can work on the
-// parts of a large message in parallel (ADR 63).
+// parts of a large message in parallel (docs/adr/tcp.md).
 //
 // A request is divided into equal parts of at least minPart bytes, and part i travels on connection i. Both
 // ends divide by the length of their own request. Unlike in package transport, a receive of 2×minPart bytes or

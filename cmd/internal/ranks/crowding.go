@@ -12,8 +12,8 @@ import (
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 )
 
-// This file keeps a job with far more ranks than CPUs from starving itself (ADR 65). It has no effect on a
-// job with at most crowdedRanksPerCPU ranks per CPU.
+// This file keeps a job with far more ranks than CPUs from starving itself (docs/adr/commands.md). It
+// has no effect on a job with at most crowdedRanksPerCPU ranks per CPU.
 const (
 	crowdedRanksPerCPU = 16
 	// maxStartupTime is how long a rank can delay the start of another. A rank that is busy for longer

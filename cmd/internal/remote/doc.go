@@ -1,4 +1,4 @@
-// Package remote runs the ranks of "ringo run" on other hosts (ADR 67).
+// Package remote runs the ranks of "ringo run" on other hosts (docs/adr/commands.md).
 //
 // [Connect] opens one ssh connection to each host, copies this executable through it and runs the copy as
 // an agent. The agent starts and signals processes when the launcher tells it to, and decides nothing:

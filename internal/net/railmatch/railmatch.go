@@ -1,6 +1,6 @@
 // Package railmatch defines which RDMA ports of different hosts are on the same rail. The planner pairs
 // ranks by this definition, and the transport connects ports by it, so that a plan needs no detour through
-// a distant NIC. Device names have no part in it, because a pod gets arbitrary ones (ADR 94).
+// a distant NIC. Device names have no part in it, because a pod gets arbitrary ones (docs/adr/rdma.md).
 package railmatch
 
 import (

@@ -3,7 +3,8 @@ package lane
 import "sync/atomic"
 
 // Instead of staging a long message, a writer may lend it: the reader copies from the writer's own buffer. That saves
-// a copy, but the writer must wait for the reader. These are the lengths in bytes from which it pays; see ADR 62.
+// a copy, but the writer must wait for the reader. These are the lengths in bytes from which it pays;
+// see docs/adr/shared-memory.md.
 const (
 	// MinMappedChunk and MinMappedMessage apply to memory that the reader can map, in a collective and in a send.
 	MinMappedChunk   = 8<<10 + 1

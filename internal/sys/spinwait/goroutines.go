@@ -9,7 +9,7 @@ import (
 
 // A goroutine that gets the P keeps it until it blocks or yields, or for a time slice of 10 to
 // 20 ms. A rank therefore keeps the P for the first part of each wait, in proportion to what its
-// last yield to goroutines has cost. See ADR 44.
+// last yield to goroutines has cost. See docs/adr/waiting.md.
 const (
 	// minHold exceeds the wait in a small collective whose ranks arrive together.
 	minHold = 20 * time.Microsecond

@@ -6,7 +6,7 @@ import (
 )
 
 // A Pacer spaces the polls of something that cannot wake the caller, such as a GPU. The zero value is ready
-// for a wait. It is not safe for concurrent use. See ADR 96.
+// for a wait. It is not safe for concurrent use. See docs/adr/waiting.md.
 //
 //	time waited        between two polls
 //	up to minHold      nothing

@@ -135,7 +135,7 @@ func checkCPUCounts(r *repository, report reporter) {
 			}
 			name := types.ExprString(selector)
 			if files, restricted := cpuQueries[name]; restricted && !slices.Contains(files, f.path) {
-				report("%v: use of %s; take a transport.Host from the bootstrap instead (ADR 43)", r.fset.Position(n.Pos()), name)
+				report("%v: use of %s; take a transport.Host from the bootstrap instead (docs/adr/waiting.md)", r.fset.Position(n.Pos()), name)
 			}
 		}
 	}

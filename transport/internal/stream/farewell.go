@@ -17,8 +17,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A farewell flushes a connection whose kernel does not count unacknowledged bytes (ADR 85). It ends the
-// stream with a Bye frame and a FIN. TCP delivers in order, so a host that has the FIN has all the data.
+// A farewell flushes a connection whose kernel does not count unacknowledged bytes (docs/adr/tcp.md).
+// It ends the stream with a Bye frame and a FIN. TCP delivers in order, so a host that has the FIN
+// has all the data.
 //
 //	writing the Bye ---> ended -- the FIN is acknowledged, or the peer's stream ends --> confirmed
 //	       +---------------+----- the peer's Bye arrives: it receives nothing more ---------^

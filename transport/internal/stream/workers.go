@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// This file lets several goroutines move the data of one Transport (ADR 63).
+// This file lets several goroutines move the data of one Transport (docs/adr/tcp.md).
 //
 // Each direction of a connection is a queue. One that holds much data is shared: the owner and the
 // workers serve it in turns, and whoever has the turn releases t.mu while it encrypts, decrypts or

@@ -1,5 +1,5 @@
 // Package emulate runs a command on several hosts that are namespaces of one Linux machine, and connects
-// them by links with a rate and a delay (ADR 88).
+// them by links with a rate and a delay (docs/adr/testing.md).
 //
 // [Isolate] restarts the command as the first process of a PID namespace. That copy calls [Start], which
 // makes it the first host and creates the others. However it ends, the kernel then kills every process on

@@ -10,7 +10,8 @@ import (
 )
 
 // TestDriverCalls checks the budget of driver calls for a gradient bucket on two whole machines. How many
-// operations share a call depends on timing, but the budget holds even if none do; see ADR 50.
+// operations share a call depends on timing, but the budget holds even if none do; see
+// docs/adr/gpus.md.
 func TestDriverCalls(t *testing.T) {
 	const size, budget = 25 << 20, 100
 
