@@ -67,6 +67,7 @@ func newRoot(args []string) *cobra.Command {
 		launch.Command(args),
 		storeCommand(),
 		statusCommand(),
+		viewCommand(),
 		doctorCommand(args),
 		devicesCommand(),
 		hintCommand(),

@@ -189,7 +189,7 @@ func (s *Server) openRecords(w http.ResponseWriter, r *http.Request) error {
 }
 
 func uploadError(err error) error {
-	return fmt.Errorf("%w; pass files over %d MiB to arbench view as arguments", err, maxUpload>>20)
+	return fmt.Errorf("%w; pass files over %d MiB to ringo view as arguments", err, maxUpload>>20)
 }
 
 func (s *Server) snapshot(_ http.ResponseWriter, r *http.Request) error {

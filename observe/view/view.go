@@ -1,5 +1,5 @@
 // Package view serves a web page that shows the timeline of a job, steps through collective algorithms, and
-// shows benchmark results and simulated clusters. It implements "arbench view" and "ringsim view". A program
+// shows benchmark results and simulated clusters. It implements the view subcommands. A program
 // shows its own job by calling [Attach]. See docs/guides/viewer.md.
 package view
 

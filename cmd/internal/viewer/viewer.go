@@ -1,4 +1,4 @@
-// Package viewer implements the flags and the serving that "arbench view" and "ringsim view" share.
+// Package viewer implements the flags and the serving that the view subcommands share.
 package viewer
 
 import (

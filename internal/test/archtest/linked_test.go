@@ -59,7 +59,7 @@ func TestRingoCommandStaysSmall(t *testing.T) {
 	}
 
 	for _, pkg := range strings.Fields(string(out)) {
-		for _, unwanted := range []string{"gonum.org/v1/plot", root + "/observe/view", root + "/sim"} {
+		for _, unwanted := range []string{"gonum.org/v1/plot", root + "/sim"} {
 			if pkg == unwanted {
 				t.Errorf("the ringo command links %s", pkg)
 			}
