@@ -27,5 +27,5 @@ func TestCompletion(t *testing.T) {
 }
 
 func TestManPage(t *testing.T) {
-	binary.CheckManPage(t, `.TH "ARBENCH" "1"`, ".SH BENCHMARK OPTIONS", `\fB--explain\fP`, `\fB-np\fP \fIN\fP`, ".SH EXIT STATUS")
+	binary.CheckManPage(t, `.TH "ARBENCH" "1"`, ".SH OPTIONS", `\fB--explain\fP`, `\fB--np\fP=N`, ".SH EXIT STATUS")
 }

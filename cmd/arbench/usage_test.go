@@ -196,7 +196,7 @@ func TestHelp(t *testing.T) {
 		"help tune":            "--network FILE",
 		"help compare":         "--threshold PERCENT",
 		"help vs":              "PEERS",
-		"help man":             "man -l -",
+		"help man":             "arbench man DIR",
 		"help nccl-tests":      "-g, --ngpus N",
 		"help completion bash": "source <(arbench completion bash)",
 	})

@@ -19,6 +19,9 @@ func TestUsageErrors(t *testing.T) {
 		"run":                       "missing program, as in: ringo run",
 		"run --max_np 3 x":          "--max-np 3: want 4 (-np) to 1024 ranks",
 		"store --listen nowhere":    "missing port",
+		"man":                       "man needs one directory",
+		"view":                      "missing traces or dumps",
+		"view nowhere":              "nowhere",
 		"devices mlx5_0":            "unexpected argument",
 		"doctor --hosts a,b":        "as in: ringo run --hosts a,b ringo doctor",
 		"doctor --nccl-tests x":     "requires --full",
@@ -44,7 +47,8 @@ func TestHelp(t *testing.T) {
 		"help doctor":          "--from FILE",
 		"help devices":         "RDMA",
 		"help hint":            "--for TARGET",
-		"help man":             "ringo man | man -l -",
+		"help man":             "ringo man DIR",
+		"help view":            "--export FILE",
 		"help completion bash": "source <(ringo completion bash)",
 	})
 }
@@ -67,5 +71,5 @@ func TestCompletion(t *testing.T) {
 }
 
 func TestManPage(t *testing.T) {
-	binary.CheckManPage(t, `.TH "RINGO" "1"`, ".SH COMMANDS", `\fB--restarts\fP \fIN\fP`, ".SH EXIT STATUS")
+	binary.CheckManPage(t, `.TH "RINGO" "1"`, "ringo-run(1)", `\fB--restarts\fP=N`, ".SH EXIT STATUS")
 }

@@ -47,7 +47,8 @@ func run(args []string) int {
 		SilenceUsage:  true,
 		RunE:          cli.PrintHelp,
 	}
-	root.AddCommand(runCommand(), compareCommand(), viewCommand(), deployCommand(), policiesCommand(), reproduceCommand())
+	root.AddCommand(runCommand(), compareCommand(), viewCommand(), deployCommand(), policiesCommand(), reproduceCommand(),
+		cli.ManCommand("ringsim"))
 
 	cli.Configure(root, args)
 	root.SetArgs(cli.NormalizeDashes(root, args))

@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// Flags declares the flags of a command. Help and the man page list each flag under the Group that
+// Flags declares the flags of a command. The help text lists each flag under the Group that
 // was set when it was added, in declaration order.
 type Flags struct {
 	Command *cobra.Command

@@ -47,19 +47,30 @@ func (p Program) CheckHelp(t *testing.T, cases map[string]string) {
 	}
 }
 
-// CheckManPage checks that the man page contains the given texts, and lints it with mandoc.
+// CheckManPage checks that the man pages contain the given texts, and lints them with mandoc.
 func (p Program) CheckManPage(t *testing.T, texts ...string) {
-	r := p.Run(t, "man")
+	dir := filepath.Join(t.TempDir(), "man1")
+	r := p.Run(t, "man", dir)
 	require.Zero(t, r.Status, r.Stderr)
+	pages, err := filepath.Glob(filepath.Join(dir, "*.1"))
+	require.NoError(t, err)
+	require.Contains(t, pages, filepath.Join(dir, p.name()+".1"))
+
+	var all strings.Builder
+	for _, page := range pages {
+		text, err := os.ReadFile(page)
+		require.NoError(t, err)
+		all.Write(text)
+	}
 	for _, want := range texts {
-		assert.Contains(t, r.Stdout, want)
+		assert.Contains(t, all.String(), want)
 	}
 
-	lint := exec.Command(needProgram(t, "mandoc"), "-Tlint", "-Wwarning")
-	lint.Stdin = strings.NewReader(r.Stdout)
-	warnings, err := lint.CombinedOutput()
-	assert.NoError(t, err)
-	assert.Empty(t, string(warnings))
+	// Every page of cobra/doc has a date without a day, and a tab before each flag's description.
+	lint := Program(needProgram(t, "mandoc")).Run(t, append([]string{"-Tlint", "-Wwarning"}, pages...)...)
+	for warning := range strings.Lines(lint.Stdout + lint.Stderr) {
+		assert.Regexp(t, "cannot parse date|tab in filled text", warning)
+	}
 }
 
 // shells maps each shell to a script that prints one completion per line. The script's arguments
