@@ -131,7 +131,7 @@ tidy: ## run go mod tidy in every module
 	internal/release/tidy.sh
 
 .PHONY: release
-release: ## update versions and the changelog, and tag VERSION=v0.2.0; DRYRUN=1 previews
+release: ## build the archives in out/release, then commit and tag VERSION=v0.1.0; DRYRUN=1 only builds
 	@internal/release/release.sh "$(VERSION)" $(if $(DRYRUN),--dry-run)
 
 .PHONY: clean
