@@ -1,113 +1,265 @@
 #!/usr/bin/env bash
-# Releases the working tree, including uncommitted changes, in a temporary repository. Then installs
-# the modules as a user would: through a module proxy, from an empty directory.
-set -euo pipefail
-cd "$(dirname "$0")/../.."
-source .ci/env
-module=github.com/ringo-ccl/ringo
-version=v0.999.0
-work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
-fail() { echo "FAIL: $*" >&2; exit 1; }
-# try COMMAND runs a command and shows its output only if it fails.
-try() { "$@" >"$work/output" 2>&1 || fail "$*: $(cat "$work/output")"; }
+# Releases the working tree, including uncommitted changes, in a temporary repository, and uses the result
+# as a user would: from an empty directory, through a module proxy or from the archives.
+#
+#   test.sh PART...    each part is a function test_PART below
+source "$(dirname "$0")/lib.sh"
+repo=$work/repo
+out=$repo/out/release
 
-echo "== make release"
-unset $(git rev-parse --local-env-vars) # in a git hook, these point to the real repository
-export GIT_AUTHOR_NAME=test GIT_AUTHOR_EMAIL=test@example.com GIT_COMMITTER_NAME=test GIT_COMMITTER_EMAIL=test@example.com
-git init -q -b main "$work/repo"
-git --git-dir="$work/repo/.git" --work-tree=. add -A
-cd "$work/repo"
-git commit -q -m "the checkout"
-git reset -q --hard
-before=$(git rev-parse HEAD)
-refuses() { # refuses VERSION EXPECTED_MESSAGE
-  ! make release VERSION="$1" >"$work/output" 2>&1 || fail "make release VERSION=$1 succeeded, want an error"
-  grep -q "$2" "$work/output" || fail "make release VERSION=$1 printed: $(cat "$work/output")"
+# try COMMAND... runs a command and shows its output only if it fails.
+try() {
+  "$@" >"$work/output" 2>&1 || fail "$*: $(cat "$work/output")"
 }
-unchanged() { [ "$(git rev-parse HEAD)$(git tag)$(git status --porcelain)" = "$before" ] || fail "the repository changed: $(git status)"; }
 
-refuses 0.2 "invalid VERSION"
-touch new && refuses $version "has changes.* new" && rm new
-git switch -q -c other && refuses $version "branch 'other'" && git switch -q main
-try make release VERSION=$version DRYRUN=1
-grep -q "^+## \[0.999.0\]" "$work/output" || fail "the dry run does not show the changelog: $(cat "$work/output")"
-unchanged
-try make release VERSION=$version
-[ "$(git tag --points-at HEAD | xargs)" = "cmd/$version ddp/gomlx/$version ddp/gorgonia/$version observe/otel/$version observe/prometheus/$version rendezvous/etcd/$version $version" ] || fail "tags: $(git tag --points-at HEAD)"
-[ -z "$(git status --porcelain)" ] || fail "uncommitted changes after release: $(git status --porcelain)"
-refuses $version-rc.1 "not newer"
-refuses v0.1000.0 "no entry"
+# prints PATTERN COMMAND... checks that a command succeeds with that output.
+prints() {
+  try "${@:2}"
+  grep -q "$1" "$work/output" || fail "${*:2} did not print '$1': $(cat "$work/output")"
+}
 
-echo "== publish"
-gomlx_go=$(with_gomlx_go go env GOROOT)/bin/go # before the module cache changes
-cache=$(go env GOMODCACHE)/cache/download
-export GOWORK=off GOFLAGS="-modcacherw -trimpath" GONOSUMDB=$module GOPRIVATE=
-(
+# refuses PATTERN COMMAND... checks that a command fails with that output.
+refuses() {
+  if "${@:2}" >"$work/output" 2>&1; then
+    fail "${*:2} succeeded, want the error '$1'"
+  fi
+  grep -q "$1" "$work/output" || fail "${*:2} did not print '$1': $(cat "$work/output")"
+}
+
+# release VERSION [VARIABLE=VALUE...] runs make release, by default without archives.
+release() {
+  make -C "$repo" release VERSION="$1" TARGETS=none DRYRUN= "${@:2}"
+}
+
+# commit_change commits the files in $repo, with an entry in the changelog.
+commit_change() {
+  sed -i '/^## \[Unreleased\]/a - A change.' "$repo/CHANGELOG.md"
+  git -C "$repo" add -A
+  git -C "$repo" commit -q -m "A change"
+}
+
+create_repository() {
+  rm -rf "$repo"
+  git init -q -b main "$repo"
+  git --git-dir="$repo/.git" --work-tree="$root" add -A
+  git -C "$repo" checkout-index -a
+  commit_change
+
+  mkdir "$repo/.cache"
+  ln -s "$tools" "$repo/.cache/tools"
+}
+
+# become_user makes the go command get Ringo from the last release's proxy, and install into $GOBIN.
+become_user() {
+  isolate_module_cache
+  export GOPROXY=file://$out/proxy,$GOPROXY GOWORK=off GOBIN=$work/bin
   cd "$work"
-  export GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0=url.file://$work/repo.insteadOf GIT_CONFIG_VALUE_0=https://$module
-  GOMODCACHE=$work/published GOPROXY=direct try "$gomlx_go" mod download $module{,/ddp/gomlx,/ddp/gorgonia,/observe/otel,/observe/prometheus,/rendezvous/etcd,/cmd}@$version
-)
-GOPROXY=file://$work/published/cache/download,file://$cache,$(go env GOPROXY)
-export GOPROXY GOMODCACHE=$work/mod GOBIN=$work/bin
-
-echo "== install"
-mkdir "$work/user"
-cd "$work/user"
-try go install $module/cmd/ringo@$version $module/cmd/arbench@$version
-"$work/bin/ringo" --version | tee "$work/output"
-grep -q "^ringo $version, library ${version#v}," "$work/output" || fail "ringo --version does not report $version"
-"$work/bin/arbench" --version | tee "$work/output"
-grep -q "^arbench $version, ringo ${version#v}," "$work/output" || fail "arbench --version does not report $version"
-try "$work/bin/arbench" -np 2 -b 4 -e 4
-try "$work/bin/ringo" run -np 2 "$work/bin/arbench" -b 4 -e 4
-
-echo "== go get"
-try go mod init example.com/user
-try go get $module/allreduce@$version $module/bench@$version $module/rendezvous/etcd@$version
-cat >main.go <<'END'
-package main
-
-import (
-	"context"
-	"fmt"
-	"log"
-
-	"github.com/ringo-ccl/ringo/allreduce"
-	_ "github.com/ringo-ccl/ringo/bench"
-	_ "github.com/ringo-ccl/ringo/cuda"
-	"github.com/ringo-ccl/ringo/reduce"
-	_ "github.com/ringo-ccl/ringo/rendezvous/etcd"
-)
-
-func main() {
-	g, err := allreduce.Join(context.Background(), allreduce.Config{WorldSize: 1})
-	if err != nil {
-		log.Fatal(err)
-	}
-	defer g.Close()
-	sum := []float32{42}
-	if err := allreduce.AllReduce(context.Background(), g, sum, reduce.Sum); err != nil {
-		log.Fatal(err)
-	}
-	fmt.Println("result:", sum[0], "from ringo", allreduce.Version)
 }
-END
-go run . | tee "$work/output"
-grep -q "42 from ringo ${version#v}" "$work/output" || fail "unexpected output from the test program"
 
-echo "== a scheduler in another module"
-mkdir "$work/scheduler"
-cd "$work/scheduler"
-inventory=$work/repo/placement/inventory
-cp "$inventory/examples/gang/main.go" .
-try go mod init example.com/scheduler
-try go get $module/placement/inventory@$version
-try go run . -ranks 32 "$inventory/testdata/topology.conf" "$inventory/testdata/slurm.conf"
-grep -q "rack=leaf2/node=gpu8: from rank 24" "$work/output" || fail "unexpected placement: $(cat "$work/output")"
+# new_module enters a new, empty module.
+new_module() {
+  cd "$(mktemp -d -p "$work")"
+  try go mod init example.com/user
+}
 
-echo "== the released commit builds without go.work"
-for m in . rendezvous/etcd cmd; do (cd "$work/repo/$m" && try go build -o /dev/null ./...); done
-for m in ddp/gorgonia observe/otel observe/prometheus; do (cd "$work/repo/$m" && try go list -deps ./...); done # slow to compile
-(cd "$work/repo/ddp/gomlx" && try "$gomlx_go" list -deps ./...)
+# make release: its refusals, its rehearsal and its tags
+test_tags() {
+  cd "$repo"
+  refuses "invalid VERSION" release 0.2
+
+  touch new
+  refuses "has changes.* new" release v0.9.0
+  rm new
+
+  git switch -q -c other
+  refuses "branch 'other'" release v0.9.0
+  git switch -q main
+
+  local before tags
+  before=$(git show-ref)
+  try release v0.9.0 DRYRUN=1
+  prints '^+## \[0.9.0\]' cat "$out/release.diff"
+  prints '^+const Version = "0.9.0"' cat "$out/release.diff"
+  [ "$(git show-ref)$(git status --porcelain)" = "$before" ] || fail "the rehearsal changed the repository"
+
+  prints "git push origin v0.9.0$" release v0.9.0
+  [ -z "$(git status --porcelain)" ] || fail "the release left changes: $(git status --porcelain)"
+
+  git init -q --bare "$work/origin"
+  git remote add origin "$work/origin"
+  try sh -c "$(grep "git push" "$work/output")"
+  tags=$(git -C "$work/origin" tag --points-at main | xargs)
+  [ "$tags" = "$(echo {cmd,ddp/{gomlx,gorgonia},observe/{otel,prometheus},rendezvous/etcd,sim/kube}/v0.9.0 v0.9.0)" ] ||
+    fail "unexpected tags after the push: $tags"
+
+  refuses "not newer" release v0.9.0
+  refuses "not newer" release v0.9.0-rc.1
+  refuses "no entry" release v0.10.0
+}
+
+# go install of the commands, and go get of the library
+test_install() {
+  try release v0.1.0
+  become_user
+
+  local name dir
+  for name in "${commands[@]}"; do
+    try go install "$module/cmd/$name@latest"
+    prints "^$name v0.1.0, [a-z]* 0.1.0," "$GOBIN/$name" --version
+  done
+  try "$GOBIN/ringo" run -np 2 "$GOBIN/arbench" -b 4 -e 4
+  prints fifo "$GOBIN/ringsim" run --policy fifo
+
+  # This only resolves the packages. test_kube compiles them.
+  try go install -n $module/sim/kube/ringsim-kube@latest
+
+  new_module
+  cp "$repo/examples/quickstart/main.go" .
+  try go get $module/allreduce
+  try go build -o job
+  try "$GOBIN/ringo" run -np 2 ./job
+
+  local inventory=$repo/placement/inventory
+  new_module
+  cp "$inventory/examples/gang/main.go" .
+  try go get $module/placement/inventory
+  prints "rack=leaf2/node=gpu8: from rank 24" go run . -ranks 32 "$inventory"/testdata/{topology,slurm}.conf
+
+  # Without go.work, this verifies the committed checksums against the proxy.
+  for dir in . "${nested[@]}"; do
+    try "$newest_go" -C "$repo/$dir" list -deps ./...
+  done
+}
+
+# each adapter at v0.1.0, with a library at v0.2.0 whose internal packages have all moved
+test_upgrade() {
+  try release v0.1.0
+  mv "$out/proxy" "$work/old-proxy"
+
+  cd "$repo"
+  mkdir internal/moved
+  git mv $(git ls-tree --name-only HEAD internal/ | grep -vx internal/release) internal/moved
+  git grep -lz "$module/internal/" -- '*.go' | xargs -0 sed -i "s,$module/internal/,&moved/,"
+  commit_change
+  try release v0.2.0
+
+  become_user
+  GOPROXY=file://$work/old-proxy,$GOPROXY
+
+  local adapter go
+  for adapter in "${adapters[@]}"; do
+    go=go
+    if [ "$adapter" = ddp/gomlx ]; then
+      go=$newest_go
+    fi
+
+    new_module
+    printf 'package user\n\nimport _ "%s"\n' "$module/$adapter" >user.go
+    try "$go" get "$module/$adapter@v0.1.0"
+    try "$go" get $module@v0.2.0
+    try "$go" mod tidy # also resolves the imports of the adapter's tests
+    try "$go" build
+    prints " v0.1.0$" "$go" list -m "$module/$adapter"
+    prints " v0.2.0$" "$go" list -m $module
+  done
+
+  # The commands do import internal packages, so they show that the move breaks such a module.
+  new_module
+  try go get $module/cmd/ringsim@v0.1.0
+  try go get $module@v0.2.0
+  refuses "provides package $module/internal/" go list -deps $module/cmd/ringsim
+}
+
+# go install of ringsim-kube, which compiles kube-scheduler, and a simulation with it
+test_kube() {
+  local flags=${GOFLAGS-}
+  try release v0.1.0
+  become_user
+  GOFLAGS+=" $flags" # to reuse the packages that the caller has compiled
+
+  try go install $module/cmd/ringsim@latest
+  try go install $module/sim/kube/ringsim-kube@latest
+  prints kube "$GOBIN/ringsim" run --policy kube
+}
+
+# the contents of the archives, and the Linux binaries on glibc 2.28
+test_archives() {
+  try release v0.1.0 DRYRUN=1 TARGETS=
+  cd "$out"
+  try sha256sum --check checksums.txt
+
+  local target
+  for target in linux_amd64 linux_arm64 darwin_arm64; do
+    check_contents $target
+  done
+  check_glibc linux_amd64 x86_64
+  check_glibc linux_arm64 aarch64 qemu-aarch64
+}
+
+# check_contents TARGET unpacks an archive to $work/TARGET and checks that it is complete.
+check_contents() {
+  local archive=ringo_0.1.0_$1.tar.gz name file
+  prints "$archive" cat "$out/checksums.txt"
+  mkdir "$work/$1"
+  cd "$work/$1"
+  tar -xzf "$out/$archive" --strip-components 1
+
+  local files=(doc/ringo/{LICENSE,README.md,docs/guides/installation.md,licenses/{go,golang.org/x/sys}/LICENSE})
+  for name in "${commands[@]}"; do
+    prints "$module/cmd\sv0.1.0\s" go version -m "bin/$name"
+    prints "GOOS=${1%_*}" go version -m "bin/$name"
+    files+=("man/man1/$name.1" "bash-completion/completions/$name")
+    files+=("zsh/site-functions/_$name" "fish/vendor_completions.d/$name.fish")
+  done
+
+  for file in "${files[@]}"; do
+    [ -s "share/$file" ] || fail "$archive lacks share/$file"
+  done
+}
+
+# check_glibc TARGET CPU [EMULATOR] runs the unpacked commands with the loader and libraries of glibc 2.28.
+check_glibc() {
+  local triple=$2-conda-linux-gnu name needed
+  local glibc=$tools/cross/$triple/sysroot/lib64
+  local run=("${@:3}" "$glibc/ld-2.28.so" --inhibit-cache --library-path "$glibc:$work/$1")
+  cd "$work/$1"
+
+  for name in "${commands[@]}"; do
+    readelf --dynamic --version-info "bin/$name" >elf
+    needed=$(grep -o 'GLIBC_[0-9.]*' elf | sort -V | tail -n 1)
+    printf '%s\n' "$needed" GLIBC_2.28 | sort -C -V || fail "$name for $1 needs $needed"
+    if grep -E 'RPATH|RUNPATH' elf; then
+      fail "$name for $1 searches a directory of the build machine"
+    fi
+    LD_BIND_NOW=1 prints "^$name v0.1.0, .* ${1/_//}" "${run[@]}" "bin/$name" --version
+  done
+
+  # The launcher restarts its own executable, which here would be the loader. So only the ranks use that.
+  local job=("$work/linux_amd64/bin/ringo" run -np 2 -- "${run[@]}" bin/arbench -b 1M -e 1M -n 2 -w 1)
+  try "${job[@]}" -t shm
+  try "${job[@]}" -t tcp
+
+  local verbs=$root/internal/test/emulator/libibverbs
+  local compile=("$triple-gcc" -shared -fPIC "$root/internal/release/testdata/probe.c")
+  try "${compile[@]}" -o libcuda.so.1
+  try "${compile[@]}" -o libibverbs.so.1 -idirafter /usr/include "$verbs"/*.c -ldl -lpthread \
+    -Wl,--allow-multiple-definition,--version-script="$verbs/exports.map"
+
+  prints "called cuInit" "${run[@]}" bin/ringo devices
+  prints "called ibv_get_device_list" "${run[@]}" bin/ringo devices
+  refuses "called cuInit" "${job[@]}" --device cuda
+  refuses "called ibv_get_device_list" "${job[@]}" -t verbs
+}
+
+[ $# -gt 0 ] || fail "name the parts to test:
+$(describe_functions test_ internal/release/test.sh)"
+
+unset $(git rev-parse --local-env-vars) # in a git hook, these point to the real repository
+export GIT_CONFIG_GLOBAL=/dev/null GIT_{AUTHOR,COMMITTER}_NAME=test GIT_{AUTHOR,COMMITTER}_EMAIL=test@example.com
+
+for part; do
+  echo "== $part"
+  create_repository
+  ("test_$part")
+done
 echo PASS
