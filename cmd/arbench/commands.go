@@ -64,9 +64,6 @@ func measureCommand() (*cobra.Command, *options) {
 // rejectStray returns a usage error if the command line args has positional arguments, which stray
 // lists. The error suggests what the user probably meant.
 func rejectStray(c *cobra.Command, args, stray []string) error {
-	if err := rejectMoved(stray); err != nil { // as in: arbench -np 4 exec ./train
-		return err
-	}
 	if list := suggestList(c, args, stray); list != "" {
 		return cli.Usagef("multiple values must be separated by commas: %s", list)
 	}

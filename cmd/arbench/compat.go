@@ -4,21 +4,17 @@ import (
 	"fmt"
 	"os"
 	"strconv"
-	"strings"
 
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/selflaunch"
 )
 
-// compatOptions holds flags accepted for compatibility with nccl-tests and the OSU
-// Micro-Benchmarks.
+// compatOptions holds flags accepted for compatibility with nccl-tests.
 type compatOptions struct {
 	gpus       int      // nccl-tests -g
 	threads    int      // nccl-tests -t; gpus × threads is the number of ranks
 	aggregated int      // nccl-tests -m: operations per iteration
-	warmUp     int      // -x: warmup iterations in OSU; in nccl-tests a CTA policy, which must be 0
-	osu        bool     // -m MIN:MAX was given, so -i and -x have their OSU meanings
 	notes      []string // differences in behavior to report to the user
 }
 
@@ -37,10 +33,8 @@ func (o *options) declareCompat(f *cli.Flags) {
 	// Flags that map to native options.
 	f.Add("g", "ngpus", "N", "1", "launch ngpus x nthreads local ranks", cli.Into(&o.compat.gpus, cli.Int), cli.NoCompletion)
 	f.Add("", "nthreads", "N", "1", "see --ngpus; same as -t N", number(o.setThreads), cli.NoCompletion)
-	f.Add("m", "agg-iters", "N", "1",
-		"multiply the iteration count by N; "+
-			"MIN:MAX instead sets the size range as in OSU, and makes -i and -x the timed and warmup iteration counts",
-		o.setAggregated, cli.NoCompletion)
+	f.Add("m", "agg-iters", "N", "1", "multiply the iteration count by N",
+		cli.Into(&o.compat.aggregated, cli.Int), cli.NoCompletion)
 	f.Add("z", "blocking", "0|1", "0", "1 selects --mode latency", number(o.setBlocking), bits.Complete)
 	f.Add("R", "local-register", "0|1|2", "1", "0 selects --memory unregistered; 1 and 2 select --memory registered",
 		number(o.setLocalRegister), cli.NoCompletion)
@@ -53,11 +47,10 @@ func (o *options) declareCompat(f *cli.Flags) {
 	f.Add("p", "parallel-init", "0|1", "1", "ignored: ranks always join in parallel",
 		number(func(int) error { return nil }), bits.Complete)
 
-	// Flags that must be 0. completeCompat checks -x, because its meaning depends on -m.
+	// Flags that must be 0.
 	f.Add("y", "stream-null", "0", "0", "unsupported", unsupported("the null stream is not supported"), cli.NoCompletion)
 	f.Add("G", "cudagraph", "0", "0", "unsupported", unsupported("CUDA graph capture is not supported"), cli.NoCompletion)
-	f.Add("x", "cta-policy", "0", "0", "unsupported; see -m for the OSU meaning of -x",
-		cli.Into(&o.compat.warmUp, cli.Int), cli.NoCompletion)
+	f.Add("x", "cta-policy", "0", "0", "unsupported", unsupported("CTA policies are not supported"), cli.NoCompletion)
 	f.Add("D", "device-implementation", "0", "0", "unsupported", unsupported("the device API is not supported"), cli.NoCompletion)
 	f.Add("V", "device-cta-count", "N", "", "unsupported", unsupported("the device API is not supported"), cli.NoCompletion)
 	f.Add("S", "report-timestamps", "0", "0", "unsupported; -J records the start and end time",
@@ -144,28 +137,6 @@ func (o *options) setCPUTime(n int) error {
 	return nil
 }
 
-// setAggregated parses -m: a count as in nccl-tests, or a size range MIN:MAX as in OSU. Either bound
-// may be omitted.
-func (o *options) setAggregated(text string) error {
-	first, last, isRange := strings.Cut(text, ":")
-	if !isRange {
-		return cli.Into(&o.compat.aggregated, cli.Int)(text)
-	}
-
-	o.compat.osu = true
-	sizes := &o.bench.Sizes
-	sizes.Factor = 2
-	if first != "" {
-		if err := cli.Into(&sizes.First, bench.ParseSize)(first); err != nil {
-			return err
-		}
-	}
-	if last == "" {
-		return nil
-	}
-	return cli.Into(&sizes.Last, bench.ParseSize)(last)
-}
-
 // completeCompat translates the compatibility flags to native options.
 func (o *options) completeCompat(isSet func(name string) bool) error {
 	compat := &o.compat
@@ -182,28 +153,7 @@ func (o *options) completeCompat(isSet func(name string) bool) error {
 	if compat.aggregated > 1 {
 		o.bench.Iterations *= compat.aggregated
 	}
-
-	if compat.osu {
-		o.reinterpretAsOSU(isSet)
-		return nil
-	}
-	if compat.warmUp != 0 {
-		return cli.Usagef("-x %d: CTA policies are not supported; remove this flag, or use -w for warmup iterations",
-			compat.warmUp)
-	}
 	return nil
-}
-
-// reinterpretAsOSU makes -i the number of timed iterations and -x the number of warmup iterations.
-// Their setters cannot do this, because -m may follow them on the command line.
-func (o *options) reinterpretAsOSU(isSet func(name string) bool) {
-	if isSet("stepbytes") { // -i
-		o.bench.Iterations = o.bench.Sizes.Step
-		o.bench.Sizes.Step = 0
-	}
-	if isSet("cta-policy") { // -x
-		o.bench.WarmUp = o.compat.warmUp
-	}
 }
 
 // note queues a message for printNotes.

@@ -17,10 +17,9 @@ func summarize(o *options) string {
 		o.ranks, sizes, iterations, b.Check, b.Mode, b.Memory, b.Types, b.Ops, o.timeout, o.cycles)
 }
 
-// TestCompatCommandLines checks that nccl-tests and OSU command lines keep their meaning.
+// TestCompatCommandLines checks that nccl-tests command lines keep their meaning.
 func TestCompatCommandLines(t *testing.T) {
 	cases := []struct{ line, want string }{
-		// nccl-tests
 		{
 			line: "-b8 -e128M -f2 -g8",
 			want: "np 8, 8 to 134217728 by 2+0, 20 after 5, check true, throughput, registered, [float32] [sum], 5m0s, 1 cycles",
@@ -42,16 +41,6 @@ func TestCompatCommandLines(t *testing.T) {
 				"--local_register 2 --cudagraph 0 --cta_policy 0 --device_implementation 0 --output_file x.json",
 			want: "np 4, 1024 to 67108864 by 4+4194304, 20 after 5, check true, " +
 				"throughput, registered, [float32 float64] [sum], 5m0s, 1 cycles",
-		},
-
-		// OSU
-		{
-			line: "-m 4:1M -i 100 -x 10",
-			want: "np 4, 4 to 1048576 by 2+0, 100 after 10, check true, throughput, registered, [float32] [sum], 5m0s, 1 cycles",
-		},
-		{
-			line: "-m 4: -i 100",
-			want: "np 4, 4 to 67108864 by 2+0, 100 after 5, check true, throughput, registered, [float32] [sum], 5m0s, 1 cycles",
 		},
 	}
 	for _, c := range cases {

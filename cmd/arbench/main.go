@@ -15,10 +15,6 @@ func main() { os.Exit(run(os.Args[1:])) }
 // run executes the command line and returns the exit status.
 func run(args []string) int {
 	slog.SetDefault(slog.New(slog.NewTextHandler(os.Stderr, nil)))
-	// This precedes the parsing of flags, which would reject those of the former subcommand first.
-	if err := rejectMoved(args); err != nil {
-		return cli.Finish("arbench", err)
-	}
 
 	root := newRoot(args)
 	root.SetArgs(cli.NormalizeDashes(root, args))

@@ -84,7 +84,7 @@ const (
 	benchmarkGroup     = "Benchmark options"
 	communicationGroup = "Communication options"
 	outputGroup        = "Output options"
-	compatGroup        = "Compatibility options (nccl-tests, OSU Micro-Benchmarks)"
+	compatGroup        = "Compatibility options (nccl-tests)"
 )
 
 // declare registers the flags that set o.

@@ -132,7 +132,7 @@ func TestUsageErrors(t *testing.T) {
 		"-g 2 -np 4":                "use only one",
 		"-g 0":                      "want 1 to 1024",
 		"-G 4":                      "remove this flag",
-		"-x 2":                      "-w for warmup",
+		"-x 2":                      "CTA policies are not supported",
 		"-d half float double -n 2": "separated by commas: -d half,float,double",
 		"-C allreduce broadcast":    "-C allreduce,broadcast",
 		"-d flaot":                  "did you mean float?",
