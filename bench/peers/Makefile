@@ -20,7 +20,7 @@ MICROMAMBA ?= $(shell command -v micromamba)
 CONDA      := $(abspath ../../.cache/tools/peers)
 
 SYSTEM_MPI = openmpi $(if $(shell command -v mpicc.mpich),mpich)
-PROGRAMS = $(BIN)/machine $(BIN)/yield.so $(BIN)/reno.so $(if $(MPI),,$(BIN)/gloo)
+PROGRAMS = $(BIN)/yield.so $(BIN)/reno.so $(if $(MPI),,$(BIN)/gloo)
 
 .PHONY: all build clean
 ifdef MPI
@@ -57,9 +57,6 @@ endif
 
 $(BIN):
 	mkdir -p $@
-
-$(BIN)/machine: machine.c protocol.h | $(BIN)
-	$(CC) $(CFLAGS) -o $@ $< -lm -lpthread
 
 $(BIN)/gloo: gloo.cc protocol.h | $(BIN)
 	$(CXX) $(CXXFLAGS) -o $@ $< -lgloo -lpthread -lm

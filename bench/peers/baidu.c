@@ -160,7 +160,7 @@ int main(int argc, char **argv) {
     load_kernel();
   }
   p.config = in_place ? "in-place" : "original";
-  serve(&p, &o, measure);
+  serve(&p, &o);
   mpi_finish();
   return 0;
 }

@@ -169,7 +169,7 @@ int run_rank(int rank, int size, const std::string &store_dir, bool own_store, c
     p.end = end;
     p.barrier = barrier;
     p.combine = combine;
-    serve(&p, &o, measure);
+    serve(&p, &o);
     barrier(&p);
   } catch (const std::exception &e) {
     fprintf(stderr, "gloo rank %d of %d: %s\n", rank, size, e.what());

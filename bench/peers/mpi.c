@@ -150,7 +150,7 @@ int main(int argc, char **argv) {
   if (p.gpu && !staged) require_cuda_aware();
   choose(o.element);
   p.config = sum == MPI_SUM ? "default" : "user-op";
-  serve(&p, &o, measure);
+  serve(&p, &o);
   mpi_finish();
   return 0;
 }

@@ -88,7 +88,7 @@ int main(int argc, char **argv) {
   gpu_open(&p);
   mpi_start(&p, &argc, &argv);
   nccl_start(&p);
-  serve(&p, &o, measure);
+  serve(&p, &o);
   NCCL(ncclCommDestroy, comm);
   mpi_finish();
   return 0;

@@ -550,8 +550,6 @@ static inline double round_trip(const struct peer *p, uint64_t *line) {
 
 /* ---- requests ---- */
 
-typedef struct result measure_function(struct peer *, const struct options *, enum operation, size_t bytes);
-
 /* before and after are results of round_trip. */
 static inline void reply(int fd, struct result r, double before, double after) {
   dprintf(fd, "%d,%.3f,%.3f,%.3f,%.0f,%.3f,%.3f,%.0f,%.0f\n", r.iters, r.min, r.median, r.p99, r.wrong, r.mean, r.cpu, before, after);
@@ -578,11 +576,11 @@ static inline int connect_control(const struct peer *p, const char *control) {
 }
 
 /* Measures the sizes on the command line, then answers requests until the control socket closes. */
-static inline void serve(struct peer *p, const struct options *o, measure_function *f) {
+static inline void serve(struct peer *p, const struct options *o) {
   if (o->iters < 1 || o->warmup < 0) fail("want --iters of 1 or more and --warmup of 0 or more", NULL);
   if (!o->nsizes && !o->control) fail("missing SIZE", NULL);
   for (int i = 0; i < o->nsizes; i++) {
-    struct result r = f(p, o, o->operation, o->sizes[i]);
+    struct result r = measure(p, o, o->operation, o->sizes[i]);
     if (p->rank != 0) continue;
     dprintf(1, "%s,%s,%d,%zu,", p->library, p->config, p->size, o->sizes[i]);
     reply(1, r, 0, 0);
@@ -599,7 +597,7 @@ static inline void serve(struct peer *p, const struct options *o, measure_functi
     requested.rewrite = one_of(data_names, data);
 
     double before = round_trip(p, line);
-    struct result r = f(p, &requested, (enum operation)one_of(operation_names, name), bytes);
+    struct result r = measure(p, &requested, (enum operation)one_of(operation_names, name), bytes);
     reply(fd, r, before, round_trip(p, line));
   }
   fclose(requests);

@@ -175,7 +175,7 @@ func (o *versusOptions) declare(f *cli.Flags) {
 	f.Add("", "restart", "N", "1", "start new processes every N rounds", cli.Into(&o.restart, cli.Int), cli.NoCompletion)
 	f.Add("", "duration", "TIME", "", "run fewer rounds if needed to finish in about TIME",
 		cli.Into(&o.duration, cli.Duration), cli.NoCompletion)
-	f.Add("", "quick", "", "", "skip the lower bound and peer configurations that rarely win",
+	f.Add("", "quick", "", "", "skip the peer configurations that rarely win",
 		cli.Into(&o.suite.Quick, strconv.ParseBool), cli.NoCompletion)
 	f.Add("", "only", "LIST", "", "run only these configurations of the peers, named as in the report; overrides --quick",
 		cli.Into(&o.suite.Only, configurations.List), configurations.CompleteList)

@@ -51,7 +51,7 @@ func (r *Results) Plot(w io.Writer, format string) error {
 			}
 
 			line.Color = chart.Palette[labelIndex%len(chart.Palette)]
-			if label == machine || label == boundLabel {
+			if label == boundLabel {
 				line.Color = color.Gray{0x80}
 			}
 			line.Dashes = plotutil.Dashes(jobIndex)

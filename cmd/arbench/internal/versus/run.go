@@ -13,11 +13,8 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 )
 
-// Libraries that are not peers.
-const (
-	ringo   = "ringo"
-	machine = "machine" // the lower bound; see bench/peers/machine.c
-)
+// ringo is the library of the commands that run this version of Ringo.
+const ringo = "ringo"
 
 // Auto is the transport of a job in which each library makes its own choice. Jobs on GPUs or on
 // several hosts use it.
@@ -63,7 +60,7 @@ func (c Command) String() string { return c.library + " " + c.config }
 // isRingo reports whether c runs this version of Ringo or the baseline.
 func (c Command) isRingo() bool { return c.library == ringo || c.baseline }
 
-func (c Command) isPeer() bool { return !c.isRingo() && c.library != machine }
+func (c Command) isPeer() bool { return !c.isRingo() }
 
 // Config configures [Run].
 type Config struct {

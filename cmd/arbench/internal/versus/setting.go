@@ -91,7 +91,6 @@ var localSettings = []setting{
 
 	{peer: "baidu", name: "original", operations: allReduceOnly, to: large, float32Only: true, fullOnly: true},
 	{peer: "baidu", name: "in-place", operations: allReduceOnly, to: large, float32Only: true, flags: "--in-place"},
-	{peer: machine, name: "limit", operations: allReduceOnly, float32Only: true, fullOnly: true},
 }
 
 // autoSettings apply to host memory if each library selects its transport.

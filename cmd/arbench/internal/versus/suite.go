@@ -24,9 +24,6 @@ func Peers() []string {
 	return []string{"openmpi", "mpich", "intelmpi", "othermpi", "gloo", "baidu", "nccl", "cuda-openmpi"}
 }
 
-// maxMachineRanks is the limit of bench/peers/machine.c.
-const maxMachineRanks = 16
-
 // Suite builds the benchmark commands for Ringo and the selected peers.
 type Suite struct {
 	Arbench  string   // path of the arbench executable
@@ -62,7 +59,7 @@ func (s *Suite) Discover(ctx context.Context) (missing []string, err error) {
 		program := filepath.Join(s.Bin, e.Name())
 		kind, name, _ := strings.Cut(e.Name(), ".")
 		switch kind {
-		case "gloo", machine:
+		case "gloo":
 			s.installed[kind] = []installation{{name: kind, program: program}}
 		case "mpi":
 			if err := s.addMPI(ctx, name, program); err != nil {
@@ -175,9 +172,7 @@ func (s *Suite) Commands(j Job) []Command {
 	}
 
 	for _, x := range s.settings(j) {
-		isLowerBound := x.peer == machine && j.Ranks <= maxMachineRanks
-		selected := isLowerBound || slices.Contains(s.Peers, x.peer)
-		if !selected || len(s.cases(x, j)) == 0 {
+		if !slices.Contains(s.Peers, x.peer) || len(s.cases(x, j)) == 0 {
 			continue
 		}
 		for _, in := range s.installed[x.peer] {
@@ -193,9 +188,6 @@ func (s *Suite) Commands(j Job) []Command {
 func bindAll(commands []Command, binding workload.Binding) {
 	for i := range commands {
 		c := &commands[i]
-		if c.library == machine { // binds its own threads
-			continue
-		}
 		c.binding = binding
 		c.measuresDistance = len(binding) == 2 // more ranks have several distances
 		c.env = append(c.env, workload.BindingVariable+"="+binding.String())
@@ -321,9 +313,6 @@ func (s *Suite) peerCommand(x setting, in installation, j Job) Command {
 		s.placeWithHydra(&c, in)
 	case j.Transport == Auto:
 		s.place(&c, in.launcher, in.program)
-	case x.peer == machine:
-		c.args = []string{in.program, "--np", ranks, "--transport", j.Transport}
-		c.connections = 1
 	case x.peer == "gloo":
 		c.args = []string{in.program, "--np", ranks}
 	case x.peer == "openmpi", x.peer == "baidu":

@@ -159,7 +159,7 @@ func (r *Results) table(job []*contender, own *contender, data workload.Data, v 
 			continue
 		}
 		c := v.compare(job, own, k)
-		c.LowerBound = max(c.LowerBound, r.config.lowerBound(own.job, k))
+		c.LowerBound = r.config.lowerBound(own.job, k)
 		t.Cells = append(t.Cells, c)
 		if reportedAlone := slices.Contains(r.config.Selected, k); !reportedAlone {
 			summarized = append(summarized, c)

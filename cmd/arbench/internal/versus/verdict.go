@@ -76,9 +76,7 @@ func (v view) times(c *contender, k workload.Case) map[int]float64 {
 	times := map[int]float64{}
 	for round, sample := range c.samples[k] {
 		d, stable := v.all.of(sample)
-		// The lower bound has no ranks, and so no distance.
-		inView := c.library == machine || stable && d == v.distance
-		if !inView {
+		if !stable || d != v.distance {
 			continue
 		}
 
@@ -142,8 +140,6 @@ func (v view) compare(job []*contender, own *contender, k workload.Case) cell {
 	var peers []*contender // that support k
 	for _, other := range job {
 		switch {
-		case other.library == machine:
-			c.LowerBound = v.median(other, k)
 		case other.baseline && other.config == own.config:
 			q, _ := v.ratio(other, own, k)
 			c.Speedup = q.Median

@@ -66,7 +66,6 @@ func TestVerdict(t *testing.T) {
 		"slower peer":       {steady("b", 11), ahead},
 		"equal peer":        {steady("b", 10), undecided},
 		"faster peer":       {steady("b", 9), behind},
-		"lower bound":       {steady(machine, 1), ahead},
 		"other memory kind": {steady(ringo, 1), ahead},
 		"five rounds":       {timed("b", 20, 20, 20, 20, 20), undecided},
 		"six rounds":        {timed("b", 20, 20, 20, 20, 20, 20), ahead},
