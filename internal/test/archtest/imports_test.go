@@ -174,9 +174,9 @@ var allowedImports = map[string][]string{
 		"transport", "transport/tcp"},
 	"cmd/arbench/internal/workload/standalone": {"cmd/arbench/internal/workload", "cmd/internal/cli"},
 
-	"bench/waiting":              {"allreduce", "reduce", "rendezvous", "transport", "transport/tcp"},
+	"bench/internal/waiting":     {"allreduce", "reduce", "rendezvous", "transport", "transport/tcp"},
 	"cmd/arbench/internal/links": {"allreduce", "bench", "placement", "reduce"},
-	"bench/scale": {"allreduce", "reduce", "bench", "bench/chart", "internal/plan/tuner", "mem", "pipeline", "internal/engine/job",
+	"bench/internal/scale": {"allreduce", "reduce", "bench", "bench/chart", "internal/plan/tuner", "mem", "pipeline", "internal/engine/job",
 		"internal/plan/program", "internal/plan/schedule", "internal/report/quantile", "transport", "transport/inproc"},
 	"cmd/arbench":         {anything},
 	"cmd/ringo":           {anything},

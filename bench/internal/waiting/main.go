@@ -3,7 +3,7 @@
 // Command waiting measures small-message AllReduce latency on oversubscribed CPUs, where a spinning
 // rank can starve the ranks it waits for.
 //
-//	go run ./bench/waiting [-rounds N] [-programs OLD,NEW] RANKS:GROUP:BUSY...
+//	go run ./bench/internal/waiting [-rounds N] [-programs OLD,NEW] RANKS:GROUP:BUSY...
 //
 // BUSY is the number of competing CPU-bound processes. GROUP selects how the ranks are grouped for
 // the OS scheduler:
