@@ -1,7 +1,6 @@
 package chart
 
 import (
-	"bytes"
 	"fmt"
 	"image/color"
 	"io"
@@ -11,22 +10,17 @@ import (
 	"strings"
 
 	"gonum.org/v1/plot"
-	"gonum.org/v1/plot/font"
 	"gonum.org/v1/plot/plotter"
 	"gonum.org/v1/plot/vg"
 	"gonum.org/v1/plot/vg/draw"
 
 	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/internal/report/figure"
 	"github.com/ringo-ccl/ringo/internal/report/plural"
 	"github.com/ringo-ccl/ringo/internal/report/ticks"
 )
 
-const (
-	plotWidth  = 9 * vg.Inch
-	plotHeight = 5.5 * vg.Inch
-	plotMargin = vg.Length(14) // points
-	maxYTicks  = 6
-)
+const maxYTicks = 6
 
 // PlotFormat returns the image format for the extension of path: "svg" or "png".
 func PlotFormat(path string) (string, error) {
@@ -48,50 +42,19 @@ func Plot(w io.Writer, r *bench.Report, format string) error {
 			return fmt.Errorf("plot: %w", err)
 		}
 	}
-	return writeImage(w, p, plotHeight, format)
+	return figure.Write(w, p, figure.Height, format)
 }
 
-// writeImage writes p as "svg" or "png".
-func writeImage(w io.Writer, p *plot.Plot, height vg.Length, format string) error {
-	image, err := draw.NewFormattedCanvas(plotWidth, height, format)
-	if err != nil {
-		return fmt.Errorf("plot: %w", err)
-	}
-	canvas := draw.Crop(draw.New(image), plotMargin, -1.5*plotMargin, plotMargin, -plotMargin) // left, right, bottom, top
-	p.Draw(canvas)
-
-	var buf bytes.Buffer // the plotting libraries drop some write errors
-	if _, err := image.WriteTo(&buf); err != nil {
-		return fmt.Errorf("plot: %w", err)
-	}
-	_, err = w.Write(buf.Bytes())
-	return err
-}
-
-// newPlot sets title, axes and legend.
+// newPlot sets the title and the axes.
 func newPlot(r *bench.Report, lines []line) *plot.Plot {
-	p := plot.New()
+	p := figure.New("message size (bytes; K, M, G are binary)", "bus bandwidth (GB/s, 10^9 bytes per second)")
 	title, subtitle := titles(r, lines)
 	p.Title.Text = title + "\n" + subtitle
 
 	xMin, xMax, yMax := extent(lines)
-	p.X.Label.Text = "message size (bytes; K, M, G are binary)"
-	p.X.Scale = plot.LogScale{}
-	p.X.Tick.Marker = SizeTicks{}
 	p.X.Min, p.X.Max = xMin, xMax
-
-	p.Y.Label.Text = "bus bandwidth (GB/s, 10^9 bytes per second)"
 	p.Y.Tick.Marker = plot.TickerFunc(func(lo, hi float64) []plot.Tick { return ticks.Round(lo, hi, maxYTicks) })
 	p.Y.Min, p.Y.Max = 0, yMax
-
-	p.Legend.Top = true
-	p.Legend.Left = true
-	p.Legend.TextStyle.Font.Size = 11
-	p.Legend.Padding = vg.Points(3)
-	p.Legend.XOffs, p.Legend.YOffs = vg.Points(10), -vg.Points(6)
-	p.Legend.ThumbnailWidth = vg.Points(28)
-
-	style(p)
 	return p
 }
 
@@ -118,37 +81,12 @@ func titles(r *bench.Report, lines []line) (title, subtitle string) {
 	return title, subtitle
 }
 
-// style sets the fonts and padding.
-func style(p *plot.Plot) {
-	p.Title.TextStyle.Font.Size = 13
-	p.Title.Padding = vg.Points(10)
-	for _, a := range []*plot.Axis{&p.X, &p.Y} {
-		a.Label.TextStyle.Font.Size = 12
-		a.Label.Padding = vg.Points(6)
-		a.Tick.Label.Font.Size = 11
-	}
-
-	fonts := []*font.Font{
-		&p.Title.TextStyle.Font, &p.X.Label.TextStyle.Font, &p.Y.Label.TextStyle.Font,
-		&p.X.Tick.Label.Font, &p.Y.Tick.Label.Font, &p.Legend.TextStyle.Font,
-	}
-	for _, f := range fonts {
-		f.Variant = "Sans"
-	}
-}
-
 // grid returns a light background grid.
 func grid() *plotter.Grid {
 	g := plotter.NewGrid()
 	g.Vertical.Color = color.Gray{0xd8}
 	g.Horizontal.Color = color.Gray{0xd8}
 	return g
-}
-
-// Palette is the Okabe-Ito colorblind-safe palette.
-var Palette = []color.RGBA{
-	{0x00, 0x72, 0xb2, 0xff}, {0xd5, 0x5e, 0x00, 0xff}, {0x00, 0x9e, 0x73, 0xff}, {0xcc, 0x79, 0xa7, 0xff},
-	{0xe6, 0x9f, 0x00, 0xff}, {0x56, 0xb4, 0xe9, 0xff}, {0x00, 0x00, 0x00, 0xff},
 }
 
 // line is one curve of bus bandwidth against message size.
@@ -215,7 +153,7 @@ func (l line) draw(p *plot.Plot, name string, colorIndex int) error {
 		return err
 	}
 
-	curve.Color = Palette[colorIndex%len(Palette)]
+	curve.Color = figure.Color(colorIndex)
 	curve.Width = vg.Points(1.8)
 	dots.Color = curve.Color
 	dots.Shape = draw.CircleGlyph{}
@@ -279,25 +217,4 @@ func extent(lines []line) (xMin, xMax, yMax float64) {
 	}
 	const headroom = 1.15
 	return xMin, xMax, yMax * headroom
-}
-
-// SizeTicks marks powers of two on a logarithmic axis, as 1K or 64M, and labels
-// about ten of them.
-type SizeTicks struct{}
-
-// Ticks implements plot.Ticker.
-func (SizeTicks) Ticks(lo, hi float64) []plot.Tick {
-	firstExponent := int(math.Ceil(math.Log2(lo)))
-	lastExponent := int(math.Floor(math.Log2(hi)))
-	labelEvery := max(1, (lastExponent-firstExponent+9)/10) // a tenth of the range, rounded up
-
-	var list []plot.Tick
-	for e := firstExponent; e <= lastExponent; e++ {
-		t := plot.Tick{Value: math.Exp2(float64(e))}
-		if (e-firstExponent)%labelEvery == 0 {
-			t.Label = bench.FormatSize(1 << max(e, 0))
-		}
-		list = append(list, t)
-	}
-	return list
 }

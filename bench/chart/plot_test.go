@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/json"
 	"image/png"
-	"math"
 	"os"
 	"path/filepath"
 	"testing"
@@ -100,26 +99,6 @@ func TestPlotFormat(t *testing.T) {
 		assert.Error(t, err, path)
 		assert.Empty(t, got, path)
 	}
-}
-
-// sizeLabels returns the labels of a size axis from lo to hi.
-func sizeLabels(lo, hi float64) []string {
-	var labels []string
-	for _, tick := range (SizeTicks{}).Ticks(lo, hi) {
-		if tick.Label != "" {
-			labels = append(labels, tick.Label)
-		}
-	}
-	return labels
-}
-
-func TestSizeTicks(t *testing.T) {
-	assert.Equal(t, []string{"1K", "2K", "4K", "8K"}, sizeLabels(1<<10, 1<<13))
-
-	wide := sizeLabels(4, math.Exp2(32))
-	require.GreaterOrEqual(t, len(wide), 6)
-	assert.LessOrEqual(t, len(wide), 12)
-	assert.Equal(t, "4", wide[0])
 }
 
 // AllToAll has no in-place line, which must not shift the colors of the collectives after it.

@@ -15,6 +15,7 @@ import (
 	"gonum.org/v1/plot/vg/draw"
 
 	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/internal/report/figure"
 	"github.com/ringo-ccl/ringo/internal/report/plural"
 	"github.com/ringo-ccl/ringo/internal/report/ticks"
 	"github.com/ringo-ccl/ringo/observe"
@@ -82,7 +83,6 @@ A send or receive lasts from posting to completion, so it includes the wait for 
 func drawTimeline(w io.Writer, lanes bars, title, format string) error {
 	p := plot.New()
 	p.Title.Text = title
-	style(p)
 
 	_, unitName := lanes.timeUnit()
 	p.X.Label.Text = "time (" + unitName + ")\n\n" + timelineCaption
@@ -94,7 +94,7 @@ func drawTimeline(w io.Writer, lanes bars, title, format string) error {
 	p.Y.Tick.Length = 0
 
 	p.Add(lanes)
-	return writeImage(w, p, frameHeight+laneHeight*vg.Length(len(lanes)), format)
+	return figure.Write(w, p, frameHeight+laneHeight*vg.Length(len(lanes)), format)
 }
 
 // bars draws lanes, each sub-chunk as a rectangle. No lane is empty, and all its spans have one stage.
@@ -159,7 +159,7 @@ func (b bars) Plot(c draw.Canvas, p *plot.Plot) {
 	timeAxis := b.timeAxis()
 	x, y := p.Transforms(&c)
 	for i, lane := range b {
-		fill := Palette[int(lane[0].Stage)%len(Palette)]
+		fill := figure.Color(int(lane[0].Stage))
 		low := y(b.center(i) - 0.5 + laneGap)
 		high := y(b.center(i) + 0.5 - laneGap)
 

@@ -10,7 +10,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/compare"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 )
@@ -90,17 +89,12 @@ func writeComparison(c *compare.Comparison, path string) error {
 		return fmt.Errorf("print table: %w", err)
 	}
 
-	switch path {
-	case "":
-		return nil
-	case "-":
-		return c.WriteJSON(os.Stdout)
+	var files cli.OutputFiles
+	files.Add(path, c.WriteJSON)
+	if err := files.Err(); err != nil {
+		return err
 	}
-	file, err := bench.CreateOutFile(path)
-	if err != nil {
-		return cli.Usagef("%w", err)
-	}
-	return file.Finish(c.WriteJSON)
+	return files.Finish()
 }
 
 // parsePercent parses "10" or "10%" as the fraction 0.1.

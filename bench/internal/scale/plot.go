@@ -3,19 +3,21 @@
 package main
 
 import (
+	"bytes"
 	"encoding/csv"
 	"fmt"
 	"io"
+	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 
-	"gonum.org/v1/plot"
 	"gonum.org/v1/plot/plotter"
 	"gonum.org/v1/plot/plotutil"
 	"gonum.org/v1/plot/vg"
 
-	"github.com/ringo-ccl/ringo/bench/chart"
+	"github.com/ringo-ccl/ringo/internal/report/figure"
 )
 
 // predictedSuffix marks metrics computed by a cost model.
@@ -27,7 +29,7 @@ func draw(from io.Reader, imagePath, xLabel, yLabel string) error {
 	if err != nil {
 		return err
 	}
-	p := newLogPlot(xLabel, yLabel)
+	p := figure.NewLogLog(xLabel, yLabel)
 
 	var metrics []string // the index of a metric selects its color
 	for _, name := range names {
@@ -40,7 +42,7 @@ func draw(from io.Reader, imagePath, xLabel, yLabel string) error {
 		if !slices.Contains(metrics, metric) {
 			metrics = append(metrics, metric)
 		}
-		line.Color = chart.Palette[slices.Index(metrics, metric)%len(chart.Palette)]
+		line.Color = figure.Color(slices.Index(metrics, metric))
 		line.Width = vg.Points(1.8)
 		if predicted {
 			line.Dashes = plotutil.Dashes(1)
@@ -49,7 +51,13 @@ func draw(from io.Reader, imagePath, xLabel, yLabel string) error {
 		p.Add(line)
 		p.Legend.Add(name, line)
 	}
-	return p.Save(9*vg.Inch, 5.5*vg.Inch, imagePath)
+
+	var image bytes.Buffer
+	format := strings.TrimPrefix(filepath.Ext(imagePath), ".")
+	if err := figure.Write(&image, p, figure.Height, format); err != nil {
+		return err
+	}
+	return os.WriteFile(imagePath, image.Bytes(), 0o644)
 }
 
 // readCurves reads METRIC,X,Y lines. It returns the metrics in order of first appearance, and their
@@ -80,17 +88,4 @@ func readCurves(from io.Reader) ([]string, map[string]plotter.XYs, error) {
 		curves[name] = append(curves[name], plotter.XY{X: x, Y: y})
 	}
 	return names, curves, nil
-}
-
-func newLogPlot(xLabel, yLabel string) *plot.Plot {
-	p := plot.New()
-	p.X.Label.Text = xLabel
-	p.X.Scale = plot.LogScale{}
-	p.X.Tick.Marker = chart.SizeTicks{}
-	p.Y.Label.Text = yLabel
-	p.Y.Scale = plot.LogScale{}
-	p.Y.Tick.Marker = plot.LogTicks{Prec: -1}
-	p.Legend.Top = true
-	p.Legend.Left = true
-	return p
 }

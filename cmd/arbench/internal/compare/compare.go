@@ -3,7 +3,7 @@ package compare
 import (
 	"fmt"
 
-	"golang.org/x/perf/benchmath"
+	"github.com/ringo-ccl/ringo/cmd/arbench/internal/stats"
 )
 
 // Options defines when a difference is significant.
@@ -88,7 +88,7 @@ func Compare(old, new ResultSet, o Options) (*Comparison, error) {
 	c := &Comparison{Old: old, New: new, Differences: differences(old, new), Options: o}
 	for _, key := range oldKeys {
 		before, after := oldSamples[key], newSamples[key]
-		if minPValue(len(before.inPlace), len(after.inPlace)) >= perMeasurement.Alpha {
+		if stats.MinPValue(len(before.inPlace), len(after.inPlace)) >= perMeasurement.Alpha {
 			return nil, fmt.Errorf("%v has %d and %d samples, too few for a significance test; "+
 				"increase --repeats or compare directories of several runs", key, len(before.inPlace), len(after.inPlace))
 		}
@@ -114,31 +114,9 @@ func (c *Comparison) count(v Verdict) {
 	}
 }
 
-// minPValue returns the smallest p-value attainable with sample sizes n and m. The test considers only
-// the order of the values, so this is the p-value of any two samples that do not overlap.
-func minPValue(n, m int) float64 {
-	low, high := make([]float64, n), make([]float64, m)
-	for i := range low {
-		low[i] = float64(i)
-	}
-	for i := range high {
-		high[i] = float64(n + i)
-	}
-	return benchmath.AssumeNothing.Compare(sampleOf(low), sampleOf(high)).P
-}
-
-func sampleOf(values []float64) *benchmath.Sample {
-	return benchmath.NewSample(values, &benchmath.DefaultThresholds)
-}
-
 // change compares the samples of one measurement. o.Alpha applies to this measurement alone.
 func (o Options) change(old, new []float64) Change {
-	before, after := sampleOf(old), sampleOf(new)
-	c := Change{
-		Old: timeOf(before),
-		New: timeOf(after),
-		P:   benchmath.AssumeNothing.Compare(before, after).P,
-	}
+	c := Change{Old: timeOf(old), New: timeOf(new), P: stats.PValue(old, new)}
 	c.Ratio = c.New.Median / c.Old.Median
 	c.Verdict = o.verdict(c.Ratio, c.P)
 	return c
@@ -158,17 +136,7 @@ func (o Options) verdict(ratio, p float64) Verdict {
 	return Same
 }
 
-func timeOf(s *benchmath.Sample) Time {
-	const confidence = 0.95
-	summary := benchmath.AssumeNothing.Summary(s, confidence)
-
-	// Small samples have an infinite interval, which JSON cannot encode. Clamp it to the range of the
-	// values, which are sorted.
-	smallest, largest := s.Values[0], s.Values[len(s.Values)-1]
-	return Time{
-		Median:  summary.Center,
-		Low:     max(summary.Lo, smallest),
-		High:    min(summary.Hi, largest),
-		Samples: len(s.Values),
-	}
+func timeOf(samples []float64) Time {
+	e := stats.Summarize(samples)
+	return Time{Median: e.Median, Low: e.Low, High: e.High, Samples: len(samples)}
 }

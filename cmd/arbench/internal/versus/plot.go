@@ -1,7 +1,6 @@
 package versus
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"image/color"
@@ -13,8 +12,8 @@ import (
 	"gonum.org/v1/plot/plotutil"
 	"gonum.org/v1/plot/vg"
 
-	"github.com/ringo-ccl/ringo/bench/chart"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
+	"github.com/ringo-ccl/ringo/internal/report/figure"
 )
 
 var errNoResults = errors.New("plot: no results")
@@ -31,7 +30,8 @@ func (r *Results) Plot(w io.Writer, format string) error {
 	data := r.config.kindsOfData()[0]
 	cases := slices.DeleteFunc(slices.Clone(r.config.Cases), func(k workload.Case) bool { return k.Data != data })
 	all := findDistances(r.samples())
-	p := newLogPlot(fmt.Sprintf("%s, %s data, %s\n%v", cases[0].Operation, data, r.description(), r.config.Network))
+	p := figure.NewLogLog("message size (bytes)", "time (µs), median of rounds")
+	p.Title.Text = fmt.Sprintf("%s, %s data, %s\n%v", cases[0].Operation, data, r.description(), r.config.Network)
 	labels := append(r.labels(), boundLabel)
 
 	empty := true
@@ -50,7 +50,7 @@ func (r *Results) Plot(w io.Writer, format string) error {
 				return fmt.Errorf("plot: %w", err)
 			}
 
-			line.Color = chart.Palette[labelIndex%len(chart.Palette)]
+			line.Color = figure.Color(labelIndex)
 			if label == boundLabel {
 				line.Color = color.Gray{0x80}
 			}
@@ -66,34 +66,7 @@ func (r *Results) Plot(w io.Writer, format string) error {
 	if empty {
 		return errNoResults
 	}
-	return writeImage(w, p, format, 6*vg.Inch)
-}
-
-func newLogPlot(title string) *plot.Plot {
-	p := plot.New()
-	p.Title.Text = title
-	p.X.Label.Text = "message size (bytes)"
-	p.X.Scale = plot.LogScale{}
-	p.X.Tick.Marker = chart.SizeTicks{}
-	p.Y.Label.Text = "time (µs), median of rounds"
-	p.Y.Scale = plot.LogScale{}
-	p.Y.Tick.Marker = plot.LogTicks{Prec: -1}
-	p.Legend.Top = true
-	p.Legend.Left = true
-	return p
-}
-
-func writeImage(w io.Writer, p *plot.Plot, format string, height vg.Length) error {
-	image, err := p.WriterTo(9*vg.Inch, height, format)
-	if err != nil {
-		return fmt.Errorf("plot: %w", err)
-	}
-	var b bytes.Buffer // the plotting libraries drop some write errors
-	if _, err := image.WriteTo(&b); err != nil {
-		return fmt.Errorf("plot: %w", err)
-	}
-	_, err = w.Write(b.Bytes())
-	return err
+	return figure.Write(w, p, figure.Height, format)
 }
 
 // label names the curve that c contributes to. Each of Ringo's memory kinds has its own.
@@ -171,7 +144,7 @@ func (r *Results) plotBars(w io.Writer, format string, t table) error {
 		return errNoResults
 	}
 	entries := c.entries()
-	colors := append([]color.Color{chart.Palette[0]}, slices.Repeat([]color.Color{chart.Palette[4]}, len(c.Ratios))...)
+	colors := append([]color.Color{figure.Color(0)}, slices.Repeat([]color.Color{figure.Color(4)}, len(c.Ratios))...)
 	if c.LowerBound > 0 {
 		entries = slices.Insert(entries, 0, ratio{Peer: boundLabel, Time: c.LowerBound})
 		colors = slices.Insert(colors, 0, color.Color(color.Gray{0xb0}))
@@ -180,7 +153,6 @@ func (r *Results) plotBars(w io.Writer, format string, t table) error {
 	unit, length := timeUnit(c.Time)
 	p := plot.New()
 	p.Title.Text = fmt.Sprintf("%v, %s, %d ranks\n%v", c.Case, r.config.Options.Type, t.Ranks, r.config.Network)
-	p.Title.Padding = barWidth / 2
 	p.X.Label.Text = fmt.Sprintf("time (%s): median, with the fastest and the slowest call; lower is better", unit)
 
 	names := make([]string, len(entries))
@@ -193,7 +165,7 @@ func (r *Results) plotBars(w io.Writer, format string, t table) error {
 	}
 	p.NominalY(names...)
 	p.X.Max *= 1.05
-	return writeImage(w, p, format, vg.Inch+vg.Length(len(entries))*barWidth*1.5)
+	return figure.Write(w, p, 1.5*vg.Inch+vg.Length(len(entries))*barWidth*1.5, format)
 }
 
 const barWidth = vg.Inch / 4

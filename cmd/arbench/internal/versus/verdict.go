@@ -6,14 +6,10 @@ import (
 	"math"
 	"slices"
 
-	"golang.org/x/perf/benchmath"
-
 	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/cmd/arbench/internal/stats"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 )
-
-// confidence is the level of all intervals. It takes at least 6 rounds to reach.
-const confidence = 0.95
 
 // Verdicts.
 const (
@@ -118,19 +114,17 @@ func (v view) ratio(peer, own *contender, k workload.Case) (ratio, bool) {
 		return ratio{}, false
 	}
 
-	q := ratio{Peer: peer.String(), Time: v.median(peer, k), Spread: v.spread(peer, k), Median: bench.Median(values), Rounds: len(values)}
+	e := stats.Summarize(values)
+	q := ratio{Peer: peer.String(), Time: v.median(peer, k), Spread: v.spread(peer, k), Median: e.Median, Rounds: len(values)}
+	if e.Confident {
+		q.Low, q.High = e.Low, e.High
+	}
+
 	var deviations []float64
 	for _, value := range values {
 		deviations = append(deviations, math.Abs(value/q.Median-1))
 	}
 	q.Noise = bench.Median(deviations)
-
-	sample := benchmath.NewSample(values, &benchmath.DefaultThresholds)
-	summary := benchmath.AssumeNothing.Summary(sample, confidence)
-	enoughRounds := !math.IsInf(summary.Lo, 0) && !math.IsInf(summary.Hi, 0)
-	if enoughRounds {
-		q.Low, q.High = summary.Lo, summary.Hi
-	}
 	return q, true
 }
 
