@@ -6,7 +6,6 @@ ignore ./observe/view/web
 
 require (
 	github.com/docker/go-units v0.5.0
-	github.com/google/renameio/v2 v2.0.2
 	github.com/klauspost/cpuid/v2 v2.4.2
 	github.com/stretchr/testify v1.12.1
 	go.yaml.in/yaml/v3 v3.0.5

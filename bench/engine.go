@@ -29,7 +29,7 @@ func newEngine(g Group, c Config, log *slog.Logger) (*engine, error) {
 
 // checkOperation returns an error if o is unknown or cannot run on the group.
 func (e *engine) checkOperation(o Operation) error {
-	if _, err := ParseOperation(string(o)); err != nil {
+	if _, err := parseOperation(string(o)); err != nil {
 		return err
 	}
 	if err := o.CheckRanks(e.group.Size()); err != nil {

@@ -210,8 +210,8 @@ func namesOf(list []*definition) []Operation {
 	return names
 }
 
-// ParseOperation returns the operation with the given name, such as "allreduce".
-func ParseOperation(name string) (Operation, error) {
+// parseOperation returns the operation with the given name, such as "allreduce".
+func parseOperation(name string) (Operation, error) {
 	if !slices.Contains(Operations(), Operation(name)) {
 		return "", fmt.Errorf("bench: unknown operation %q", name)
 	}

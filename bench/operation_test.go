@@ -15,11 +15,11 @@ import (
 
 func TestParseOperation(t *testing.T) {
 	for _, c := range Operations() {
-		back, err := ParseOperation(string(c))
+		back, err := parseOperation(string(c))
 		require.NoError(t, err)
 		assert.Equal(t, c, back)
 	}
-	_, err := ParseOperation("frob")
+	_, err := parseOperation("frob")
 	assert.ErrorContains(t, err, `"frob"`)
 }
 
@@ -31,7 +31,7 @@ func TestBusFactors(t *testing.T) {
 		"broadcast": 1, "reduce": 1, "scan": 1, "sendrecv": 1, "pingpong": 1,
 	}
 	for name, want := range factorsOnFourRanks {
-		o, err := ParseOperation(name)
+		o, err := parseOperation(name)
 		require.NoError(t, err)
 		assert.Equal(t, want, o.BusFactor(4), name)
 		assert.True(t, math.IsNaN(o.BusFactor(1)), name)

@@ -57,7 +57,7 @@ type Setup struct {
 	Check       bool         `json:"validation"`
 	Seed        uint64       `json:"seed"`
 	Percentiles []Percentile `json:"percentiles,omitempty"`
-	Units       Units        `json:"units"`
+	Units       Units        `json:"units"`   // set by NewReport
 	Devices     []Device     `json:"devices"` // by rank
 }
 
@@ -67,9 +67,6 @@ type Units struct {
 	Time      string `json:"time"`
 	Bandwidth string `json:"bandwidth"`
 }
-
-// ReportUnits holds the units of every Report.
-var ReportUnits = Units{Size: "bytes", Time: "us", Bandwidth: "GB/s (10^9 bytes per second)"}
 
 // Result is one row: one operation, type, operator and size.
 type Result struct {
@@ -139,6 +136,7 @@ type Average struct {
 
 // NewReport returns an empty report with the current time, command line and environment.
 func NewReport(s Setup) *Report {
+	s.Units = Units{Size: "bytes", Time: "us", Bandwidth: "GB/s (10^9 bytes per second)"}
 	return &Report{
 		SchemaVersion: SchemaVersion,
 		StartTime:     now(),

@@ -57,7 +57,6 @@ func sampleSetup(ranks int) Setup {
 		WarmUp:     5,
 		Check:      true,
 		Seed:       1,
-		Units:      ReportUnits,
 	}
 }
 

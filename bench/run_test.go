@@ -110,7 +110,7 @@ func checkRow(t *testing.T, row Result, ranks int) {
 
 // resultElements returns the number of elements in the results of all ranks.
 func resultElements(t *testing.T, row Result, ranks int) int {
-	operation, err := ParseOperation(row.Collective)
+	operation, err := parseOperation(row.Collective)
 	require.NoError(t, err)
 
 	// With elements of one byte, the lengths of the layout are counts.

@@ -77,7 +77,7 @@ func (v *Validator) Check(ctx context.Context, t Trial) (mismatch string, err er
 }
 
 func (v *Validator) newCall(t Trial) (*call, error) {
-	if _, err := ParseOperation(string(t.Operation)); err != nil {
+	if _, err := parseOperation(string(t.Operation)); err != nil {
 		return nil, err
 	}
 	if t.Operation.IsScenario() || t.Operation == Barrier {

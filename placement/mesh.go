@@ -131,15 +131,15 @@ func (m Mesh) Assign(locations []string) ([]int, error) {
 	return newMeshSearch(m, locations).best(), nil
 }
 
-// Coordinate returns the coordinate of a position in the given dimension. All sizes must be set.
-func (m Mesh) Coordinate(position, dimension int) int {
+// coordinate returns the coordinate of a position in the given dimension. All sizes must be set.
+func (m Mesh) coordinate(position, dimension int) int {
 	return position / m.stride(dimension) % m[dimension].Size
 }
 
 // Origin returns the first position of the group that contains a position in the given dimension, which
 // identifies that group. All sizes must be set.
 func (m Mesh) Origin(position, dimension int) int {
-	return position - m.Coordinate(position, dimension)*m.stride(dimension)
+	return position - m.coordinate(position, dimension)*m.stride(dimension)
 }
 
 // stride returns the distance between the positions of consecutive members of a group.

@@ -298,7 +298,7 @@ func (s *meshSearch) cost(assignment []int) meshCost {
 	cost := make(meshCost, len(s.mesh)+1)
 	for _, term := range s.terms {
 		for position := range assignment {
-			if s.mesh.Coordinate(position, term.dimension) == 0 {
+			if s.mesh.coordinate(position, term.dimension) == 0 {
 				cost[term.element] += term.weight * s.crossings(term, assignment, position)
 			}
 		}

@@ -61,7 +61,6 @@ func setupOf(o *options, g *allreduce.Group) bench.Setup {
 		Check:       b.Check,
 		Seed:        b.Seed,
 		Percentiles: b.Percentiles,
-		Units:       bench.ReportUnits,
 	}
 }
 

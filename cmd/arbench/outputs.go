@@ -8,6 +8,7 @@ import (
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/bench/chart"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/cmd/internal/outfile"
 )
 
 // outputs holds the table and the output files. Files are checked before the run, so an unwritable
@@ -22,7 +23,7 @@ type writeFunc func(io.Writer, *bench.Report) error
 
 // output is an output file and the function that writes it.
 type output struct {
-	file      *bench.OutFile // nil for standard output
+	file      *outfile.File // nil for standard output
 	write     writeFunc
 	needsRows bool // skip the file if the report has no results
 }
@@ -86,7 +87,7 @@ func newTable(f *os.File) *bench.Table {
 func (out *outputs) add(path string, write writeFunc, needsRows bool) error {
 	f := output{write: write, needsRows: needsRows}
 	if path != "-" {
-		file, err := bench.CreateOutFile(path)
+		file, err := outfile.Create(path)
 		if err != nil {
 			return err
 		}

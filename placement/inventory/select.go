@@ -30,9 +30,9 @@ type Demand struct {
 // maxUnits limits the number of units on a node.
 const maxUnits = 1 << 20
 
-// Fit returns how many units fit on n next to the used resources. If none does, it also returns the
+// fit returns how many units fit on n next to the used resources. If none does, it also returns the
 // reason. A node whose resources are all unknown holds MaxPerNode units, or else one.
-func (c *Cluster) Fit(n *Node, d Demand, used Resources) (units int, reason string) {
+func (c *Cluster) fit(n *Node, d Demand, used Resources) (units int, reason string) {
 	if n.Unavailable != "" {
 		return 0, n.Unavailable
 	}
@@ -163,12 +163,12 @@ func (c *Cluster) Select(d Demand) (*Selection, error) {
 	s := &Selection{Excluded: Reasons{}, cluster: c, demand: d}
 	var nodes []placement.Node
 	for _, n := range c.Nodes {
-		units, reason := c.Fit(n, d, nil)
+		units, reason := c.fit(n, d, nil)
 		if units == 0 {
 			s.Excluded[reason]++
 			continue
 		}
-		freeUnits, _ := c.Fit(n, d, n.Used)
+		freeUnits, _ := c.fit(n, d, n.Used)
 		slots, freeSlots := d.slots(units, freeUnits)
 		nodes = append(nodes, placement.Node{Name: n.Name, Slots: slots, NICs: cmp.Or(c.network.NICs, n.nics)})
 		s.Nodes = append(s.Nodes, n)

@@ -7,7 +7,7 @@ import (
 	"os"
 	"slices"
 
-	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/cmd/internal/outfile"
 )
 
 // OutputFiles is the set of files that a command writes when it finishes. Paths are checked up
@@ -19,7 +19,7 @@ type OutputFiles struct {
 
 type outputFile struct {
 	path  string
-	file  *bench.OutFile // nil for standard output
+	file  *outfile.File // nil for standard output
 	write func(io.Writer) error
 }
 
@@ -40,7 +40,7 @@ func (o *OutputFiles) Add(path string, write func(io.Writer) error) {
 		return
 	}
 
-	file, err := bench.CreateOutFile(path)
+	file, err := outfile.Create(path)
 	if err != nil {
 		o.err = err
 		return
@@ -91,7 +91,7 @@ func CheckWritable(path string) error {
 	}
 
 	// For a regular file, the result holds nothing that would have to be closed.
-	if _, err := bench.CreateOutFile(path); err != nil {
+	if _, err := outfile.Create(path); err != nil {
 		return Usagef("%w", err)
 	}
 	return nil

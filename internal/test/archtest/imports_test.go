@@ -189,11 +189,12 @@ var allowedImports = map[string][]string{
 	"examples/scheduled":  {"ddp"},
 	"examples/recovery":   {"allreduce", "reduce"},
 
-	"cmd/internal/cli":     {"allreduce", "bench", "internal/plan/calibration"},
+	"cmd/internal/cli":     {"allreduce", "bench", "internal/plan/calibration", "cmd/internal/outfile"},
 	"cmd/internal/cmdtest": {"cmd/internal/cli", "internal/test/testenv"},
 	"cmd/internal/launch": {"cmd/internal/cli", "cmd/internal/jobstore", "cmd/internal/ranks", "cmd/internal/remote",
 		"internal/control/env", "internal/control/notify", "internal/control/ranklist"},
 	"cmd/internal/netflag": {"cmd/internal/cli", "internal/plan/calibration", "placement"},
+	"cmd/internal/outfile": {},
 	"cmd/internal/gpuflag": {"cmd/internal/cli", "cuda"},
 	"cmd/internal/jobstore": {"cmd/internal/cli", "internal/control/env", "internal/control/launcher", "internal/net/auth",
 		"internal/net/connlimit", "internal/net/netif", "rendezvous"},

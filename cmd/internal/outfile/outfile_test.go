@@ -1,4 +1,4 @@
-package bench
+package outfile
 
 import (
 	"errors"
@@ -25,10 +25,10 @@ func assertEmptyDir(t *testing.T, dir string) {
 	assert.Empty(t, entries)
 }
 
-func TestOutFileAppearsWhenFinished(t *testing.T) {
+func TestFileAppearsWhenFinished(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "out.json")
-	out, err := CreateOutFile(path)
+	out, err := Create(path)
 	require.NoError(t, err)
 	assertEmptyDir(t, dir)
 
@@ -38,10 +38,10 @@ func TestOutFileAppearsWhenFinished(t *testing.T) {
 	assert.Equal(t, "hello\n", string(got))
 }
 
-func TestOutFileFailureLeavesNothing(t *testing.T) {
+func TestFileFailureLeavesNothing(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "out.csv")
-	out, err := CreateOutFile(path)
+	out, err := Create(path)
 	require.NoError(t, err)
 
 	cause := errors.New("no")
@@ -51,18 +51,18 @@ func TestOutFileFailureLeavesNothing(t *testing.T) {
 	assertEmptyDir(t, dir)
 }
 
-func TestOutFileFailsEarly(t *testing.T) {
+func TestFileFailsEarly(t *testing.T) {
 	for _, path := range []string{t.TempDir(), filepath.Join(t.TempDir(), "missing", "out.json")} {
-		_, err := CreateOutFile(path)
+		_, err := Create(path)
 		assert.ErrorContains(t, err, path)
 	}
 }
 
-func TestOutFileFullDisk(t *testing.T) {
+func TestFileFullDisk(t *testing.T) {
 	if _, err := os.Stat("/dev/full"); err != nil {
 		testenv.Missing(t, "/dev/full", err)
 	}
-	out, err := CreateOutFile("/dev/full")
+	out, err := Create("/dev/full")
 	require.NoError(t, err)
 	assert.ErrorContains(t, out.Finish(hello), "/dev/full", "want an error for a full disk")
 }

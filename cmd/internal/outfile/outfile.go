@@ -1,4 +1,5 @@
-package bench
+// Package outfile writes the result files of the commands.
+package outfile
 
 import (
 	"fmt"
@@ -9,16 +10,16 @@ import (
 	"github.com/google/renameio/v2"
 )
 
-// OutFile is an output file that is checked before a run and written after it, so that an
+// File is an output file that is checked before a run and written after it, so that an
 // unwritable path fails early. Regular files are replaced atomically; an interrupted run leaves no
 // partial file.
-type OutFile struct {
+type File struct {
 	path   string
 	stream *os.File // open device or pipe; nil for a regular file
 }
 
-// CreateOutFile checks that path is writable. The caller must call Finish or Close.
-func CreateOutFile(path string) (*OutFile, error) {
+// Create checks that path is writable. The caller must call Finish or Close.
+func Create(path string) (*File, error) {
 	if target, err := filepath.EvalSymlinks(path); err == nil {
 		path = target // replace the target, not the symlink
 	}
@@ -26,7 +27,7 @@ func CreateOutFile(path string) (*OutFile, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot write %s: %w", path, err)
 	}
-	return &OutFile{path: path, stream: stream}, nil
+	return &File{path: path, stream: stream}, nil
 }
 
 // prepare opens path if it is a device or pipe. Otherwise it checks that the file can be created
@@ -56,14 +57,14 @@ func newPending(path string) (*renameio.PendingFile, error) {
 }
 
 // Finish calls write to produce the contents and commits the file. Errors include the path.
-func (o *OutFile) Finish(write func(io.Writer) error) error {
+func (o *File) Finish(write func(io.Writer) error) error {
 	if err := o.finish(write); err != nil {
 		return fmt.Errorf("cannot write %s: %w", o.path, err)
 	}
 	return nil
 }
 
-func (o *OutFile) finish(write func(io.Writer) error) error {
+func (o *File) finish(write func(io.Writer) error) error {
 	if o.stream != nil {
 		err := write(o.stream)
 		closeErr := o.stream.Close()
@@ -85,7 +86,7 @@ func (o *OutFile) finish(write func(io.Writer) error) error {
 }
 
 // Close discards a file for which Finish was not called.
-func (o *OutFile) Close() error {
+func (o *File) Close() error {
 	if o.stream == nil {
 		return nil
 	}
