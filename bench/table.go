@@ -18,7 +18,8 @@ type Table struct {
 	columns []column
 	series  string // type and operator last printed above the rows
 
-	minBytes int // smallest requested size
+	minBytes int      // smallest requested size
+	notes    []string // those already printed
 }
 
 // NewTable returns a Table that writes to w. If width is nonzero, the table drops columns and wraps
@@ -39,6 +40,14 @@ func (t *Table) printComment(format string, args ...any) {
 	t.printf("%s\n", wrap.Line("# "+fmt.Sprintf(format, args...), "#   ", t.width))
 }
 
+// printNote prints a comment, unless an earlier operation or cycle has printed the same one.
+func (t *Table) printNote(note string) {
+	if !slices.Contains(t.notes, note) {
+		t.notes = append(t.notes, note)
+		t.printComment("%s", note)
+	}
+}
+
 // Header prints the configuration. It must be called before Title and Row.
 func (t *Table) Header(s Setup) {
 	t.columns = fitColumns(columnsFor(s), t.width, s.MaxBytes)
@@ -56,11 +65,9 @@ func (t *Table) Header(s Setup) {
 
 	t.printComment("algorithm: %s, sub-chunk %s, depth %d, %s per peer",
 		s.Algorithm, FormatSize(s.SubChunk), s.Depth, plural.Count(s.Conns, "connection"))
-	t.printComment("mode: %s (%s); time: mean per iteration, slowest rank", s.Mode, s.Mode.describe())
+	t.printComment("mode: %s (%s)", s.Mode, s.Mode.describe())
 	t.printComment("iters: %d%s, warmup iters: %d, validation: %s, seed: %d",
 		s.Iterations, scalingNote(s), s.WarmUp, ifElse(s.Check, "on", "off"), s.Seed)
-	t.printComment("units: size in bytes (K, M, G are binary), time in us, 1 GB/s = 10^9 bytes/s")
-	t.printComment("busbw = algbw x 2(P-1)/P for allreduce, x 1 for broadcast, reduce, scan and point-to-point, else x (P-1)/P")
 }
 
 // scalingNote returns a remark for the header if iteration counts are scaled down in this run.
@@ -78,13 +85,10 @@ func (t *Table) Title(o Operation) {
 
 	d := o.definition()
 	if d.note != "" {
-		t.printComment("%s", d.note)
+		t.printNote(d.note)
 	}
-	switch {
-	case d.isPointToPoint():
-		t.printComment("A send and a receive cannot share a buffer, so the in-place columns also use separate buffers.")
-	case !d.hasInPlaceVariant():
-		t.printComment("This collective has no in-place variant; both runs use separate buffers.")
+	if !d.hasInPlaceVariant() {
+		t.printNote("AllToAll and sends have no in-place variant; both runs use separate buffers.")
 	}
 	t.printf("#\n")
 
@@ -110,9 +114,6 @@ func (t *Table) Row(r Result) {
 	if series != t.series && r.Type != "none" && !t.hasColumn("redop") {
 		t.series = series
 		t.printf("# %s\n", series)
-	}
-	if t.roundedToZero(r) {
-		t.printComment("The next row moves no data: its size was rounded down to 0 elements. Use a larger size.")
 	}
 
 	for i, c := range t.columns {
@@ -160,7 +161,7 @@ func (t *Table) printRoundedToZero(rows []Result) {
 		}
 	}
 	if empty > 0 {
-		t.printComment("Rounded to 0 elements: %s, in which nothing was moved or checked", plural.Count(empty, "row"))
+		t.printComment("Rounded to 0 elements: %s, in which nothing was moved or checked; use larger sizes", plural.Count(empty, "row"))
 	}
 }
 

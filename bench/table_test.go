@@ -39,15 +39,19 @@ func TestSizeRoundedToZero(t *testing.T) {
 
 	r.Config.MinBytes = 2
 	table := string(formatTable(r, 0))
-	assert.Equal(t, 1, strings.Count(table, "The next row moves no data"))
+	assert.Equal(t, 1, strings.Count(table, "0 elements"))
 	assert.Contains(t, table, "# Rounded to 0 elements: 1 row,")
 }
 
-func TestPointToPointTitle(t *testing.T) {
+func TestNotesAppearOnce(t *testing.T) {
 	var text strings.Builder
 	table := NewTable(&text, 0)
 	table.Header(sampleSetup(4))
 	table.Title("sendrecv")
-	assert.NotContains(t, text.String(), "This collective")
 	assert.Contains(t, text.String(), "separate buffers")
+
+	table.Title("alltoall")
+	table.Title("sendrecv")
+	assert.Equal(t, 1, strings.Count(text.String(), "separate buffers"))
+	assert.Equal(t, 1, strings.Count(text.String(), "Each rank sends"))
 }

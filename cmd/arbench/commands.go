@@ -119,8 +119,10 @@ mpirun, srun or a Kubernetes indexed Job it runs as a single rank.
 
 For each size it reports the out-of-place and in-place time, algorithm bandwidth
 (algbw), bus bandwidth (busbw) and number of wrong elements, like nccl-tests.
--C selects collectives, sends and receives, or scenarios such as several calls
-in flight. bench/peers/README.md defines them.
+The time is the mean per iteration on the slowest rank, and algbw is the size
+divided by it, in 10^9 bytes per second. On P ranks, busbw is algbw times
+2(P-1)/P for allreduce, 1 for broadcast, reduce, scan and sends, and (P-1)/P
+for the other collectives.
 
 To launch or diagnose your own programs, use the ringo command.`
 

@@ -81,13 +81,12 @@ func unsupported(reason string) func(string) error {
 
 // orNumber returns the setter of an overloaded short flag, such as "-t". It passes a number to
 // setNumber (the nccl-tests meaning) and any other value to setName.
-func (o *options) orNumber(setName func(string) error, flag string, setNumber func(n int) error) func(string) error {
+func orNumber(setName func(string) error, setNumber func(n int) error) func(string) error {
 	return func(text string) error {
 		n, err := strconv.Atoi(text)
 		if err != nil {
 			return setName(text)
 		}
-		o.note("%s %d is interpreted as in nccl-tests; see arbench -h for %s NAME", flag, n, flag)
 		return setNumber(n)
 	}
 }

@@ -59,10 +59,10 @@ func TestCompatZeroTimeout(t *testing.T) {
 	assert.ErrorContains(t, err, "positive duration")
 }
 
-// TestCompatNotes checks that the note about an overloaded flag is printed once per job.
+// TestCompatNotes checks that a note about a difference from nccl-tests is printed once per job.
 func TestCompatNotes(t *testing.T) {
 	r := arbench(t, "-t", "2", "-b", "8", "-e", "8")
 	assert.Zero(t, r.Status, r.Stderr)
-	assert.Equal(t, 1, strings.Count(r.Stderr, "-t 2 is interpreted as in nccl-tests"), r.Stderr)
+	assert.Equal(t, 1, strings.Count(r.Stderr, "buffers are in host memory"), r.Stderr)
 	assert.Contains(t, r.Stdout, "# ranks: 2 ")
 }

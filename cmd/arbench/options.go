@@ -122,7 +122,7 @@ func (o *options) declareMeasurement(f *cli.Flags) {
 
 	f.Add("", "np", "N", "4", "number of local ranks; ignored under a launcher", cli.Into(&o.ranks, cli.Int), cli.NoCompletion)
 	f.Add("C", "collective", "LIST", "allreduce", operationsHelp(),
-		o.orNumber(cli.Into(&b.Operations, parseOperations), "-C", o.setCPUTime),
+		orNumber(cli.Into(&b.Operations, parseOperations), o.setCPUTime),
 		collectives.CompleteList)
 	f.Add("r", "root", "N", "", "root rank of rooted collectives (default 0)", cli.Into(&b.Root, cli.Int), cli.NoCompletion)
 
@@ -169,9 +169,9 @@ func (o *options) declareCommunication(f *cli.Flags) {
 	f.Group = communicationGroup
 
 	f.Add("t", "transport", "NAME", "auto", "transport: auto, inproc, shm, tcp, verbs",
-		o.orNumber(cli.Into(&o.transport, transports.Find), "-t", o.setThreads), transports.Complete)
+		orNumber(cli.Into(&o.transport, transports.Find), o.setThreads), transports.Complete)
 	f.Add("a", "algorithm", "NAME", "auto", "algorithm: "+algorithms.Help(),
-		o.orNumber(cli.Into(&o.algorithm, algorithms.Find), "-a", o.setAverage), algorithms.Complete)
+		orNumber(cli.Into(&o.algorithm, algorithms.Find), o.setAverage), algorithms.Complete)
 
 	f.Add("", "device", "DEVICE", "cpu", "buffer location: cpu, cuda or cuda:N",
 		cli.Into(&o.gpu, gpuflag.Parse), gpuflag.Kinds.Complete)

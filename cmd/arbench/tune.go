@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/google/renameio/v2"
@@ -70,8 +71,9 @@ func (o *tuneOptions) run(c *cobra.Command) error {
 
 	// Without a launcher, Rank is 0. On the other ranks, profile stays nil.
 	var profile *calibration.Profile
+	var localCosts strings.Builder // printed after the findings about the network
 	if launcher.Rank == 0 {
-		profile, err = tune(o.network, os.Stderr)
+		profile, err = tune(o.network, &localCosts)
 		if err != nil {
 			return err
 		}
@@ -84,6 +86,8 @@ func (o *tuneOptions) run(c *cobra.Command) error {
 			return nil
 		}
 	}
+
+	fmt.Fprint(os.Stderr, localCosts.String())
 	return saveProfile(profile, o.output, c.OutOrStdout())
 }
 

@@ -88,10 +88,10 @@ func addClusterCosts(p *calibration.Profile, r *links.Report) {
 
 func printCluster(r *links.Report, log io.Writer) error {
 	w := tabwriter.NewWriter(log, 0, 8, 2, ' ', 0)
+	printSlowLinks(w, r)
 	printTopology(w, r)
 	printPredictions(w, r)
-	fmt.Fprintf(w, "\nCommunication/computation overlap: %.0f %%\n", 100*r.Overlap)
-	printSlowLinks(w, r)
+	fmt.Fprintf(w, "\nCommunication/computation overlap: %.0f %%\n\n", 100*r.Overlap)
 	return w.Flush()
 }
 

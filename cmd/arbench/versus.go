@@ -356,7 +356,11 @@ func (o *versusOptions) compare(ctx context.Context, out io.Writer) error {
 		return err
 	}
 
+	progress := cli.StartProgress(os.Stderr, "measuring", o.rounds)
+	config.Progress = progress.Add
 	results, runErr := versus.Run(ctx, config)
+	progress.Stop()
+
 	if runErr == nil {
 		runErr = results.Err()
 	}
@@ -379,7 +383,6 @@ func (o *versusOptions) config(missing []string) (versus.Config, error) {
 		Restart:  o.restart,
 		Duration: o.duration,
 		Limit:    o.limit,
-		Log:      func(line string) { fmt.Fprintln(os.Stderr, line) },
 	}
 
 	needsEveryPeer := o.peersNamed && (o.suite.GPU || o.preset != "" || len(o.suite.Hosts) > 0)

@@ -30,19 +30,19 @@ func (c *Comparison) WriteTable(w io.Writer) error {
 	var b strings.Builder
 	c.writeHeader(&b)
 	c.writeRows(&b)
-	c.writeSummary(&b)
+	c.writeNotes(&b)
 
 	_, err := io.WriteString(w, b.String())
 	return err
 }
 
 func (c *Comparison) writeHeader(b *strings.Builder) {
+	writeComment(b, "slower: %d of %d measurements; faster: %d", c.Slower, measurementsPerRow*len(c.Rows), c.Faster)
 	writeComment(b, "old: %v", c.Old)
 	writeComment(b, "new: %v", c.New)
 	for _, d := range c.Differences {
 		writeComment(b, "%s: %s, was %s", d.What, d.New, d.Old)
 	}
-	writeComment(b, "time: median in us ± 95 %% confidence interval")
 }
 
 // writeRows writes the rows in sections. The rows of a section differ only in their size.
@@ -63,10 +63,9 @@ func (c *Comparison) writeRows(b *strings.Builder) {
 	}
 }
 
-func (c *Comparison) writeSummary(b *strings.Builder) {
+func (c *Comparison) writeNotes(b *strings.Builder) {
 	writeComment(b, "")
-	writeComment(b, "slower: %d of %d measurements; faster: %d", c.Slower, measurementsPerRow*len(c.Rows), c.Faster)
-	writeComment(b, "Changes below %g %% are ignored. False positive rate: 1 in %.0f comparisons.", 100*c.Threshold, 1/c.Alpha)
+	writeComment(b, "Times are medians ± 95 %% confidence interval. Changes below %g %% are ignored.", 100*c.Threshold)
 
 	changed := c.Slower+c.Faster > 0
 	runs := len(c.Old.Runs) + len(c.New.Runs)

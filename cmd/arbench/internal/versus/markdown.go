@@ -17,16 +17,12 @@ configuration with the lowest ratio. Below 1, Ringo is slower. Noise is the typi
 round from that median. Ringo is ahead (▲) if the 95% confidence interval lies above 1 for every
 peer, and behind (▼) if it lies below 1 for any. Intervals need at least 6 rounds.`
 
-// WriteMarkdown writes the conditions, the summaries, a matrix of ratios and the details of every cell.
+// WriteMarkdown writes the summaries, the conditions, a matrix of ratios and the details of every cell.
 func (r *Results) WriteMarkdown(out io.Writer) error {
 	w := bufio.NewWriter(out)
 	tables := r.tables()
 
-	fmt.Fprint(w, "## Conditions\n\n")
-	r.writeNotes(w, "- ")
-	r.writeSettings(w)
-
-	fmt.Fprintf(w, "\n## Summary\n\n%s\n", legend)
+	fmt.Fprint(w, "## Summary\n")
 	summarized := slices.DeleteFunc(slices.Clone(tables), func(t table) bool { return t.Summary.Cells == 0 })
 	if len(summarized) > 0 {
 		writeOverview(w, summarized)
@@ -34,6 +30,11 @@ func (r *Results) WriteMarkdown(out io.Writer) error {
 		writeSpeedups(w, summarized)
 	}
 	r.writeSelected(w, tables)
+	fmt.Fprintf(w, "\n%s\n", legend)
+
+	fmt.Fprint(w, "\n## Conditions\n\n")
+	r.writeNotes(w, "- ")
+	r.writeSettings(w)
 
 	fmt.Fprint(w, "\n## Operations\n")
 	for _, data := range r.config.kindsOfData() {

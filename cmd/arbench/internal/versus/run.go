@@ -74,10 +74,10 @@ type Config struct {
 	GPU      bool            // the buffers are in GPU memory
 	Network  Network
 	Rounds   int
-	Restart  int               // number of rounds after which the processes are replaced; 0 means 1
-	Duration time.Duration     // if positive, no processes are started that are expected to end later
-	Limit    time.Duration     // timeout for starting a command and for each case
-	Log      func(line string) // may be called concurrently
+	Restart  int              // number of rounds after which the processes are replaced; 0 means 1
+	Duration time.Duration    // if positive, no processes are started that are expected to end later
+	Limit    time.Duration    // timeout for starting a command and for each case
+	Progress func(rounds int) // is told how many more rounds have ended
 }
 
 // kindsOfData returns the kinds of data that occur in the cases, rewritten data first.
@@ -214,7 +214,7 @@ func Run(ctx context.Context, config Config) (*Results, error) {
 		}
 
 		r.elapsed = time.Since(start)
-		config.Log(fmt.Sprintf("round %d of %d ended at %.1f s", r.round, config.Rounds, r.elapsed.Seconds()))
+		config.Progress(r.round - first + 1)
 		perRound := r.elapsed / time.Duration(last)
 		endOfNextBatch := perRound * time.Duration(config.endOfBatch(last))
 		if config.Duration > 0 && endOfNextBatch > config.Duration {
@@ -330,5 +330,4 @@ func (r *Results) fail(ctx context.Context, c *contender, step string, err error
 	}
 	line := fmt.Sprintf("round %d, %v, %v, %s: %v", r.round, c.job, c.Command, step, err)
 	c.failures = append(c.failures, line)
-	r.config.Log("failed: " + line)
 }

@@ -93,7 +93,7 @@ func configOf(commands ...Command) Config {
 		Commands: [][]Command{commands},
 		Rounds:   3,
 		Limit:    time.Minute,
-		Log:      func(string) {},
+		Progress: func(int) {},
 	}
 }
 
@@ -211,7 +211,7 @@ func TestMeasureTimeout(t *testing.T) {
 func TestStopEarly(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	config := configOf(fake(ringo, goodReply))
-	config.Log = func(string) { cancel() } // first called at the end of a round
+	config.Progress = func(int) { cancel() } // first called at the end of a round
 	r, err := Run(ctx, config)
 	assert.ErrorIs(t, err, context.Canceled)
 	assert.Len(t, r.jobs[0][0].samples[scanCase], 1)
