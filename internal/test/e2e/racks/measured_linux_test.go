@@ -8,7 +8,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -16,6 +15,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/test/e2e/harness"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/internal/test/testhosts"
 	"github.com/ringo-ccl/ringo/placement"
@@ -78,7 +78,7 @@ func checkMeasuredHints(t *testing.T, c assert.TestingT, n *testhosts.Network, t
 	for _, layout := range used {
 		dir := t.TempDir()
 		traces = append(traces, dir)
-		measured = append(measured, runSteps(t, n, program, layout.hosts, dir, fmt.Sprint("-steps=", *steps)))
+		measured = append(measured, runSteps(t, n, plan{Program: program, Steps: *steps}, layout.hosts, dir))
 	}
 
 	for target, layout := range used {
@@ -104,20 +104,14 @@ func checkMeasuredHints(t *testing.T, c assert.TestingT, n *testhosts.Network, t
 }
 
 // runSteps runs a program, and returns the seconds per step that rank 0 has seen. It saves traces unless traceDir is empty.
-func runSteps(t *testing.T, n *testhosts.Network, program string, on []int, traceDir string, args ...string) float64 {
-	self, err := os.Executable()
-	require.NoError(t, err)
+func runSteps(t *testing.T, n *testhosts.Network, p plan, on []int, traceDir string) float64 {
+	j := newJob(t, n, on, p)
+	j.Env = append(j.Env, "RINGO_TRACE_DIR="+traceDir)
+	output := wait(t, launch(t, j, on, locationEnv))
 
-	env := func(host int) []string {
-		return append(locationEnv(host), programVariable+"="+program, "RINGO_TRACE_DIR="+traceDir)
-	}
-	output := wait(t, launch(t, n, self, on, env, args...))
-
-	_, number, found := strings.Cut(output, stepPrefix)
-	require.True(t, found, output)
-	seconds, err := strconv.ParseFloat(strings.Fields(number)[0], 64)
-	require.NoError(t, err)
-	return seconds
+	seconds := harness.Reports[float64](t, output)
+	require.Len(t, seconds, 1, output)
+	return seconds[0]
 }
 
 // ringoHint runs "ringo hint" and decodes its output into result.

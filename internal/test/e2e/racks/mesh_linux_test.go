@@ -78,7 +78,7 @@ func (s meshStep) String() string {
 	return text
 }
 
-// measureMesh runs a program with the given value of -positions.
+// measureMesh runs a program with the given value of plan.Positions.
 func measureMesh(t *testing.T, n *testhosts.Network, program string, on []int, positions string) meshStep {
 	steps := 3
 	if *meshTimes {
@@ -87,7 +87,7 @@ func measureMesh(t *testing.T, n *testhosts.Network, program string, on []int, p
 
 	before, err := n.UplinkBytes()
 	require.NoError(t, err)
-	seconds := runSteps(t, n, program, on, "", fmt.Sprint("-steps=", steps), fmt.Sprint("-timed=", *meshTimes), "-positions="+positions)
+	seconds := runSteps(t, n, plan{Program: program, Steps: steps, Untimed: !*meshTimes, Positions: positions}, on, "")
 	after, err := n.UplinkBytes()
 	require.NoError(t, err)
 

@@ -3,15 +3,13 @@ package racks
 import (
 	"context"
 	"errors"
-	"flag"
-	"fmt"
-	"os"
 	"slices"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/ddp"
 	"github.com/ringo-ccl/ringo/internal/sys/sleep"
+	"github.com/ringo-ccl/ringo/internal/test/e2e/harness"
 	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -19,25 +17,29 @@ import (
 // This file has the jobs of TestMeasuredHints and TestMeshUplinkBytes. They use the default settings, and know
 // nothing about hints. A timed wait stands in for computing, since all ranks share the machine's CPUs.
 
-// programVariable makes the test binary a rank of the named program.
-const programVariable = "RACKS_PROGRAM"
+// A plan tells the ranks what to run.
+type plan struct {
+	Program string
+	Steps   int
 
-// stepPrefix begins the line on which a rank reports the mean duration of its steps.
-const stepPrefix = "seconds per step: "
+	// These apply to a mesh.
+	Untimed   bool   // the ranks do not compute
+	Positions string // the position of each rank in the grid, one digit each, instead of NewMesh
+}
 
-// These flags are for the ranks.
-var (
-	timed     = flag.Bool("timed", true, "whether a rank of a mesh computes")
-	positions = flag.String("positions", "", "the position of each rank in the grid, one digit each, instead of NewMesh")
-)
+// A worker is one rank of a program.
+type worker struct {
+	*harness.Worker
+	plan
+}
 
 // findProgram returns the named program, or nil.
-func findProgram(name string) func(context.Context) error {
+func findProgram(name string) func(context.Context, worker) error {
 	switch name {
 	case "ddp":
 		return trainWithOverlap
 	case "alltoall", "alltoallv":
-		return func(ctx context.Context) error { return routeTokens(ctx, name == "alltoallv") }
+		return func(ctx context.Context, w worker) error { return routeTokens(ctx, w, name == "alltoallv") }
 	}
 	if job, ok := meshJobs[name]; ok {
 		return job.run
@@ -45,24 +47,19 @@ func findProgram(name string) func(context.Context) error {
 	return nil
 }
 
-// runProgram runs one rank, and returns its exit status.
-func runProgram(name string) int {
-	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
+// runProgram is the workload.
+func runProgram(ctx context.Context, w *harness.Worker, p plan) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
-
-	if err := findProgram(name)(ctx); err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		return 1
-	}
-	return 0
+	return findProgram(p.Program)(ctx, worker{w, p})
 }
 
-// repeat calls step, and prints the mean duration of the calls after the first two, which open the connections.
-func repeat(step func() error) error {
+// repeat calls step, and reports the mean seconds of the calls after the first two, which open the connections.
+func (w worker) repeat(step func() error) error {
 	const warmup = 2
 
 	var start time.Time
-	for i := range *steps {
+	for i := range w.Steps {
 		if i == warmup {
 			start = time.Now()
 		}
@@ -71,12 +68,11 @@ func repeat(step func() error) error {
 		}
 	}
 
-	fmt.Print(stepPrefix, time.Since(start).Seconds()/float64(*steps-warmup), "\n")
-	return nil
+	return w.Report(time.Since(start).Seconds() / float64(w.Steps-warmup))
 }
 
 // trainWithOverlap reduces a gradient of 4 MiB in four buckets, during the backward pass.
-func trainWithOverlap(ctx context.Context) (err error) {
+func trainWithOverlap(ctx context.Context, w worker) (err error) {
 	const (
 		layers       = 8
 		forward      = 100 * time.Millisecond
@@ -108,7 +104,7 @@ func trainWithOverlap(ctx context.Context) (err error) {
 		return nil
 	}
 
-	return repeat(func() error {
+	return w.repeat(func() error {
 		if err := job.Next(ctx, state); err != nil {
 			return err
 		}
@@ -138,7 +134,7 @@ var meshJobs = map[string]meshJob{
 	"light-mesh":    {stages: 2, activationBytes: 128 << 10}, // its sends do not wait for the receiver
 }
 
-func (j meshJob) run(ctx context.Context) (err error) {
+func (j meshJob) run(ctx context.Context, w worker) (err error) {
 	const (
 		forward  = 20 * time.Millisecond
 		backward = 40 * time.Millisecond
@@ -150,7 +146,7 @@ func (j meshJob) run(ctx context.Context) (err error) {
 	}
 	defer func() { err = errors.Join(err, world.Close()) }()
 
-	pipeline, data, err := j.groups(ctx, world)
+	pipeline, data, err := j.groups(ctx, world, w.Positions)
 	if err != nil {
 		return err
 	}
@@ -158,22 +154,22 @@ func (j meshJob) run(ctx context.Context) (err error) {
 
 	activations := make([]byte, j.activationBytes)
 	gradient := make([]float32, gradientBytes/4)
-	return repeat(func() error {
-		if err := pass(ctx, pipeline, activations, +1, forward); err != nil {
+	return w.repeat(func() error {
+		if err := w.pass(ctx, pipeline, activations, +1, forward); err != nil {
 			return err
 		}
-		if err := pass(ctx, pipeline, activations, -1, backward); err != nil {
+		if err := w.pass(ctx, pipeline, activations, -1, backward); err != nil {
 			return err
 		}
 		return allreduce.AllReduce(ctx, data, gradient, reduce.Avg)
 	})
 }
 
-// groups returns the groups of a mesh, unless -positions dictates them.
-func (j meshJob) groups(ctx context.Context, world *allreduce.Group) (pipeline, data *allreduce.Group, err error) {
+// groups returns the groups of a mesh, unless positions dictates them.
+func (j meshJob) groups(ctx context.Context, world *allreduce.Group, positions string) (pipeline, data *allreduce.Group, err error) {
 	replicas := world.Size() / j.stages
-	if *positions != "" {
-		position := int((*positions)[world.Rank()] - '0')
+	if positions != "" {
+		position := int(positions[world.Rank()] - '0')
 		if pipeline, err = world.Split(ctx, position%replicas, position); err != nil {
 			return nil, nil, err
 		}
@@ -202,7 +198,7 @@ func (j meshJob) groups(ctx context.Context, world *allreduce.Group) (pipeline, 
 func ringBytes(members int) float64 { return 2 * gradientBytes * float64(members-1) / float64(members) }
 
 // pass moves all microbatches through this rank's stage, in the direction of the next (+1) or the previous one (-1).
-func pass(ctx context.Context, pipeline *allreduce.Group, activations []byte, direction int, compute time.Duration) error {
+func (w worker) pass(ctx context.Context, pipeline *allreduce.Group, activations []byte, direction int, compute time.Duration) error {
 	previous, next := pipeline.Rank()-direction, pipeline.Rank()+direction
 	isStage := func(rank int) bool { return rank >= 0 && rank < pipeline.Size() }
 
@@ -212,7 +208,7 @@ func pass(ctx context.Context, pipeline *allreduce.Group, activations []byte, di
 				return err
 			}
 		}
-		if *timed {
+		if !w.Untimed {
 			sleep.For(ctx, compute)
 		}
 		if isStage(next) {
@@ -226,7 +222,7 @@ func pass(ctx context.Context, pipeline *allreduce.Group, activations []byte, di
 
 // routeTokens sends 1 MiB of tokens to their experts and back, as a mixture-of-experts layer does, and then sums the
 // loss. If skewed is set, the expert of rank 0 gets four times as many tokens as each other one.
-func routeTokens(ctx context.Context, skewed bool) (err error) {
+func routeTokens(ctx context.Context, w worker, skewed bool) (err error) {
 	const (
 		block   = 128 << 10
 		compute = 100 * time.Millisecond // before and between the two exchanges
@@ -254,7 +250,7 @@ func routeTokens(ctx context.Context, skewed bool) (err error) {
 		return allreduce.AllToAll(ctx, g, dst, src)
 	}
 
-	return repeat(func() error {
+	return w.repeat(func() error {
 		if err := exchange(routed, tokens, routedCounts, tokenCounts); err != nil {
 			return err
 		}

@@ -5,7 +5,6 @@ import (
 	"flag"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -15,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
+	"github.com/ringo-ccl/ringo/internal/test/e2e/harness"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/internal/test/testhosts"
 	"github.com/ringo-ccl/ringo/placement"
@@ -31,13 +31,12 @@ var (
 // arbench and ringo are the paths of the binaries built by TestMain.
 var arbench, ringo string
 
-func TestMain(m *testing.M) { os.Exit(testMain(m)) }
+func TestMain(m *testing.M) {
+	os.Exit(harness.Main(func() int { return runTests(m) }, runProgram))
+}
 
-func testMain(m *testing.M) int {
+func runTests(m *testing.M) int {
 	flag.Parse()
-	if program := os.Getenv(programVariable); program != "" {
-		return runProgram(program)
-	}
 	if testing.Short() || !testenv.Timed() {
 		return m.Run() // skips the tests that need the commands
 	}
@@ -73,47 +72,42 @@ func hosts(t *testing.T, racks int) *testhosts.Network {
 // more variables for each host.
 func run(t *testing.T, n *testhosts.Network, on []int, env func(host int) []string, args ...string) string {
 	t.Helper()
-	return wait(t, launch(t, n, arbench, on, env, args...))
+	return wait(t, launch(t, arbenchJob(t, n, on, args...), on, env))
+}
+
+// newJob returns a job with rank i on host on[i].
+func newJob(t *testing.T, n *testhosts.Network, on []int, p plan) *harness.Job {
+	j := harness.NewTestJob(t, "racks", p, harness.HostsByIndex(n, on)...)
+	j.Variables = harness.RingoVariables
+	j.Env = []string{"RINGO_LOG=error"}
+	return j
+}
+
+// arbenchJob is like newJob for ranks that run arbench.
+func arbenchJob(t *testing.T, n *testhosts.Network, on []int, args ...string) *harness.Job {
+	j := newJob(t, n, on, plan{})
+	j.Program = append([]string{arbench}, args...)
+	return j
+}
+
+// launch starts the ranks of j. on and env are as for run.
+func launch(t *testing.T, j *harness.Job, on []int, env func(host int) []string) []*harness.Rank {
+	t.Helper()
+	for rank, host := range on {
+		var o harness.Override
+		if env != nil {
+			o.Env = env(host)
+		}
+		require.NoError(t, j.StartWith(rank, o))
+	}
+	return j.Ranks
 }
 
 // wait waits for ranks to succeed, and returns the output of rank 0.
-func wait(t *testing.T, ranks []*testhosts.Process) string {
+func wait(t *testing.T, ranks []*harness.Rank) string {
 	t.Helper()
-	text := ""
-	for rank, p := range ranks {
-		status, err := p.Wait(t.Context())
-		require.NoError(t, err)
-		lines, _ := p.Lines()
-		require.Zero(t, status, "rank %d: %s", rank, strings.Join(lines, "\n"))
-		if rank == 0 {
-			text = strings.Join(lines, "\n")
-		}
-	}
-	return text
-}
-
-// launch is like run for any program, but does not wait for the ranks.
-func launch(t *testing.T, n *testhosts.Network, program string, on []int, env func(int) []string, args ...string) []*testhosts.Process {
-	t.Helper()
-	var ranks []*testhosts.Process
-	for rank, host := range on {
-		cmd := exec.Command(program, args...)
-		cmd.Env = append(cmd.Environ(),
-			fmt.Sprint("RINGO_RANK=", rank),
-			fmt.Sprint("RINGO_WORLD_SIZE=", len(on)),
-			"RINGO_STORE=tcp://"+n.Hosts[on[0]].Addresses[0]+":7000",
-			"RINGO_JOB=racks",
-			"RINGO_TOKEN=racks-token-for-tests",
-			"RINGO_LOG=error")
-		if env != nil {
-			cmd.Env = append(cmd.Env, env(host)...)
-		}
-
-		p, err := n.Hosts[host].Launch(fmt.Sprint("rank ", rank), cmd)
-		require.NoError(t, err)
-		ranks = append(ranks, p)
-	}
-	return ranks
+	harness.RequireSuccess(t, ranks...)
+	return ranks[0].Output()
 }
 
 var allHosts = []int{0, 1, 2, 3, 4, 5, 6, 7}
@@ -232,7 +226,7 @@ func TestUplinkContention(t *testing.T) {
 		traffic.Add(cost, 1)
 		traffic.Add(topology.AllReduce(other, job), 1)
 
-		busy := launch(t, n, arbench, other, nil, append(args, "-n", "100000")...)
+		busy := launch(t, arbenchJob(t, n, other, append(args, "-n", "100000")...), other, nil)
 		checkTiming(t, func(c assert.TestingT) {
 			for _, a := range parseResults(t, run(t, n, on, nil, append(args, "-n", "7")...)) {
 				predicted := traffic.AllReduce(cost, 1)
