@@ -1,4 +1,7 @@
 // Package report formats simulation results as tables, CSV, JSON and charts.
+//
+// [WriteJobs] and [WriteSummary] describe single simulations. [WriteTable] and [Plot] compare policies,
+// each given as a [Series] of runs.
 package report
 
 import (

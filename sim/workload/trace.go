@@ -1,4 +1,7 @@
 // Package workload reads job traces and generates synthetic workloads.
+//
+// [ReadFile] reads a history in one of the [Formats], [Generate] draws random jobs, and [FromJobs] takes
+// your own. Each returns a [Trace], which [Trace.Submitter] feeds to a simulation.
 package workload
 
 import (

@@ -303,9 +303,12 @@ var allowedTestImports = map[string][]string{
 
 	"ddp/gorgonia/cu":            {"ddp", "reduce", "rendezvous"},
 	"pipeline":                   {"transport/inproc"},
-	"sim":                        {"sim/workload"},
+	"sim":                        {"sim/workload", "sim/policy"},
 	"sim/kube":                   {"sim/workload"},
 	"sim/policy":                 {"sim/workload"},
+	"observe":                    {"allreduce", "reduce"},
+	"observe/prometheus":         {"allreduce", "reduce"},
+	"sim/report":                 {"sim/policy", "sim/workload"},
 	"sim/deploy":                 {"sim/policy", "sim/workload"},
 	"sim/remote":                 {"sim/policy"},
 	"internal/test/e2e/racks":    {"internal/plan/calibration", "internal/sys/sleep", "allreduce", "ddp", "placement", "reduce"},
