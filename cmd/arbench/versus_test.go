@@ -47,7 +47,7 @@ func TestVersus(t *testing.T) {
 
 	wantOutput := []string{
 		"- mpich/fake: Ringo ",
-		"README.md): gloo", // listed as not installed
+		"benchmarking.md): gloo", // listed as not installed
 		"| allgather | 8 / 1K |",
 		"- seed: 7;",
 		"| tcp, 2 ranks | unregistered | rewritten |",

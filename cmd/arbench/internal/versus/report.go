@@ -97,7 +97,7 @@ func (r *Results) writeNotes(w io.Writer, prefix string) {
 		fmt.Fprintf(w, "%s%s: %s\n", prefix, library, versions[library])
 	}
 	if len(r.config.Missing) > 0 {
-		fmt.Fprintf(w, "%snot installed (see bench/peers/README.md): %s\n", prefix, strings.Join(r.config.Missing, ", "))
+		fmt.Fprintf(w, "%snot installed (see docs/guides/benchmarking.md): %s\n", prefix, strings.Join(r.config.Missing, ", "))
 	}
 	for _, line := range r.failures() {
 		fmt.Fprintf(w, "%sfailed: %s\n", prefix, line)

@@ -181,7 +181,7 @@ func (s *Suite) environment(peer string, j Job) []string {
 		env = append(env, intelMPIEnvironment(j)...)
 	}
 
-	// bench/peers/README.md describes the two shims.
+	// docs/internals/benchmarks.md describes the two shims.
 	var preload []string
 	if j.Transport == "tcp" {
 		preload = append(preload, filepath.Join(s.Bin, "reno.so"))

@@ -1,6 +1,6 @@
 // Package workload implements the control protocol between "arbench vs" and the ranks that it
 // measures, and Ringo's side of it, which answers each request with a [bench.Meter].
-// bench/peers/README.md specifies the protocol, and bench/peers/protocol.h implements it for other
+// docs/internals/benchmarks.md specifies the protocol, and bench/peers/protocol.h implements it for other
 // libraries.
 package workload
 
