@@ -189,7 +189,7 @@ var allowedImports = map[string][]string{
 	"examples/scheduled":  {"ddp"},
 	"examples/recovery":   {"allreduce", "reduce"},
 
-	"cmd/internal/cli":     {"allreduce", "bench", "internal/plan/calibration", "cmd/internal/outfile"},
+	"cmd/internal/cli":     {"allreduce", "bench", "internal/plan/calibration", "cmd/internal/outfile", "internal/report/wrap"},
 	"cmd/internal/cmdtest": {"cmd/internal/cli", "internal/test/testenv"},
 	"cmd/internal/launch": {"cmd/internal/cli", "cmd/internal/jobstore", "cmd/internal/ranks", "cmd/internal/remote",
 		"internal/control/env", "internal/control/notify", "internal/control/ranklist"},
@@ -240,11 +240,11 @@ var allowedImports = map[string][]string{
 	"sim/describe":          {"sim", "placement"},
 	"sim/deploy": {"sim", "placement", "rendezvous", "internal/net/auth", "internal/control/launcher",
 		"internal/control/progress", "internal/diagnose"},
-	"sim/report":             {"internal/report/ticks", "sim"},
-	"sim/remote":             {"sim", "sim/internal/goodput", "sim/workload", "placement"},
-	"sim/kube":               {"sim", "sim/remote", "placement"},
-	"sim/kube/ringsim-kube":  {"sim/kube", "sim/remote"},
-	"sim/internal/reproduce": {"sim", "sim/internal/allocate", "sim/internal/goodput", "sim/policy", "sim/workload"},
+	"sim/report":            {"internal/report/ticks", "sim"},
+	"sim/remote":            {"sim", "sim/internal/goodput", "sim/workload", "placement"},
+	"sim/kube":              {"sim", "sim/remote", "placement"},
+	"sim/kube/ringsim-kube": {"sim/kube", "sim/remote"},
+	"sim/internal/validate": {"sim", "sim/internal/allocate", "sim/internal/goodput", "sim/policy", "sim/workload"},
 
 	"cmd/ringsim/internal/experiment": {"sim", "sim/policy", "sim/workload"},
 

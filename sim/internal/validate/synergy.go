@@ -32,6 +32,7 @@ func (d dataDir) synergy() error {
 			ends:     ref.ends,
 		}
 		errs = append(errs, s.run(d))
+		printRow(ref.name, len(s.ends), s.mismatches, s.published, s.simulated)
 	}
 	return errors.Join(errs...)
 }

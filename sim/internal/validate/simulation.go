@@ -31,10 +31,12 @@ type simulation struct {
 	ends      map[int]float64 // expected end time in seconds, by job ID
 	tolerance float64         // allowed relative error of mean JCT; 0 checks every job
 
-	published, simulated float64 // mean JCT in seconds; set by run
+	// Set by run.
+	published, simulated float64 // mean JCT in seconds
+	mismatches           int     // jobs that end at another time
 }
 
-// run simulates until all jobs in s.ends complete, then prints the comparison.
+// run simulates until all jobs in s.ends complete, then compares the results.
 func (s *simulation) run(d dataDir) error {
 	config, err := s.config(d)
 	if err != nil {
@@ -110,11 +112,10 @@ func (s *simulation) config(d dataDir) (sim.Config, error) {
 	}, nil
 }
 
-// compare prints the simulation's row and returns an error if result is outside of s.tolerance.
+// compare records the results in s and returns an error if result is outside of s.tolerance.
 func (s *simulation) compare(result *sim.Result) error {
 	const endTolerance = 1e-6 // seconds
 
-	mismatches := 0
 	var publishedSum, simulatedSum float64 // of JCTs
 	for _, jr := range result.Jobs {
 		end, tracked := s.ends[jr.ID]
@@ -124,16 +125,15 @@ func (s *simulation) compare(result *sim.Result) error {
 		publishedSum += end - jr.Submit.Seconds()
 		simulatedSum += jr.JCT().Seconds()
 		if math.Abs(jr.End.Seconds()-end) > endTolerance {
-			mismatches++
+			s.mismatches++
 		}
 	}
 
 	jobs := len(s.ends)
 	s.published = publishedSum / float64(jobs)
 	s.simulated = simulatedSum / float64(jobs)
-	printRow(s.name, jobs, mismatches, s.published, s.simulated)
 
-	jobsDiffer := s.tolerance == 0 && mismatches > 0
+	jobsDiffer := s.tolerance == 0 && s.mismatches > 0
 	meanDiffers := math.Abs(simulatedSum-publishedSum) > s.tolerance*publishedSum
 	if jobsDiffer || meanDiffers {
 		return fmt.Errorf("%s: results differ from the reference", s.name)

@@ -42,6 +42,7 @@ func (d dataDir) blox() error {
 			}
 		}
 		errs = append(errs, s.run(d))
+		printRow(ref.name, len(s.ends), s.mismatches, s.published, s.simulated)
 	}
 	return errors.Join(errs...)
 }

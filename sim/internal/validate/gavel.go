@@ -45,14 +45,14 @@ func (d dataDir) gavel() error {
 	var errs []error
 	for i, f := range fixtures {
 		mismatches, makespan, err := f.compare()
-		name := fmt.Sprintf("gavel program %d, makespan", i+1)
+		name := fmt.Sprintf("program %d", i+1)
 		printRow(name, len(f.Rates), mismatches, f.Makespan, makespan)
 
 		if err == nil && mismatches > 0 {
 			err = fmt.Errorf("%d objective values differ from the reference", mismatches)
 		}
 		if err != nil {
-			errs = append(errs, fmt.Errorf("%s: %w", name, err))
+			errs = append(errs, fmt.Errorf("gavel %s: %w", name, err))
 		}
 	}
 	return errors.Join(errs...)

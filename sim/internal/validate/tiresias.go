@@ -3,6 +3,8 @@ package main
 import (
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 )
 
@@ -32,6 +34,7 @@ func (d dataDir) tiresias() error {
 	}
 
 	var errs []error
+	byPolicy := map[string][]simulation{}
 	for _, ref := range references {
 		s := simulation{
 			name:   "tiresias " + ref.name,
@@ -53,6 +56,13 @@ func (d dataDir) tiresias() error {
 			s.setup.Emulate = "tiresias"
 		}
 		errs = append(errs, s.run(d))
+
+		name := ref.parameters["policy"]
+		byPolicy[name] = append(byPolicy[name], s)
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(byPolicy)) {
+		printSummary(name, byPolicy[name])
 	}
 	return errors.Join(errs...)
 }

@@ -1,6 +1,12 @@
-// Command reproduce compares the simulator with published results, job by job. Its argument is a
-// directory of traces and reference results, which are not part of this repository. See
-// docs/guides/simulator.md for their sources.
+// Command validate compares the simulator with published simulators, job by job, and prints the results
+// as Markdown tables. Its argument is a directory of traces and reference results, which are not part
+// of this repository:
+//
+//	traces/tiresias   from simulator/ of github.com/SymbioticLab/Tiresias
+//	traces/philly     480 jobs of github.com/msr-fiddle/philly-traces, in the format of Tiresias
+//	traces/pollux     from simulator/ of github.com/petuum/adaptdl, branch osdi21-artifact
+//	traces/synergy    from simulator/deploy_trace of github.com/msr-fiddle/synergy
+//	reference/SYSTEM  the results of the authors' code, for tiresias, blox, gavel and synergy
 package main
 
 import (
@@ -17,28 +23,55 @@ import (
 
 func main() {
 	if len(os.Args) != 2 {
-		fmt.Fprintln(os.Stderr, "usage: reproduce DIR (must contain traces/ and reference/)")
+		fmt.Fprintln(os.Stderr, "usage: validate DIR (must contain traces/ and reference/)")
 		os.Exit(2)
 	}
 	if err := compare(dataDir(os.Args[1])); err != nil {
-		fmt.Fprintln(os.Stderr, "reproduce:", err)
+		fmt.Fprintln(os.Stderr, "validate:", err)
 		os.Exit(1)
 	}
 }
 
-// compare prints one row per simulation and returns an error if any differs from its reference.
+// compare prints one table per system and returns an error if any result differs from its reference.
 func compare(d dataDir) error {
-	fmt.Printf("%-44s %6s %6s %14s %14s\n", "simulation", "jobs", "differ", "published s", "simulated s")
+	const jctColumns = "Jobs that differ | Reference mean JCT (s) | Simulated mean JCT (s)"
+
 	var errs []error
-	for _, compareWith := range []func() error{d.tiresias, d.blox, d.pollux, d.gavel, d.synergy} {
-		errs = append(errs, compareWith())
+	for _, system := range []struct {
+		name, columns string
+		printRows     func() error
+	}{
+		{"Tiresias", jctColumns, d.tiresias},
+		{"Blox", jctColumns, d.blox},
+		{"Pollux", jctColumns, d.pollux},
+		{"Gavel", "Objectives that differ | Reference makespan (s) | Computed makespan (s)", d.gavel},
+		{"Synergy", jctColumns, d.synergy},
+	} {
+		fmt.Printf("### %s\n\n| Experiment | Jobs | %s |\n|---|--:|--:|--:|--:|\n", system.name, system.columns)
+		errs = append(errs, system.printRows())
+		fmt.Println()
 	}
 	return errors.Join(errs...)
 }
 
 // printRow prints a row under the header that compare prints.
 func printRow(name string, jobs, mismatches int, published, simulated float64) {
-	fmt.Printf("%-44s %6d %6d %14.4f %14.4f\n", name, jobs, mismatches, published, simulated)
+	fmt.Printf("| %s | %d | %d | %.1f | %.1f |\n", name, jobs, mismatches, published, simulated)
+}
+
+// printSummary prints one row for several simulations, with their total counts and the mean of their
+// mean JCTs, which it returns.
+func printSummary(name string, all []simulation) (published, simulated float64) {
+	var jobs, mismatches int
+	for _, s := range all {
+		jobs += len(s.ends)
+		mismatches += s.mismatches
+		published += s.published / float64(len(all))
+		simulated += s.simulated / float64(len(all))
+	}
+
+	printRow(fmt.Sprintf("%s (%d runs)", name, len(all)), jobs, mismatches, published, simulated)
+	return published, simulated
 }
 
 // dataDir is the directory of traces and reference results.

@@ -46,7 +46,7 @@ func (d dataDir) polluxLoad(scheduler, load string, tolerance polluxTolerance) e
 	prefix := "pollux " + scheduler + " " + load + " "
 
 	var errs []error
-	var publishedSum, simulatedSum float64
+	var all []simulation
 	for i := range len(publishedJCTs) {
 		workload := "workload-" + strconv.Itoa(i+1)
 		trace := dir + workload + ".csv"
@@ -67,16 +67,12 @@ func (d dataDir) polluxLoad(scheduler, load string, tolerance polluxTolerance) e
 			tolerance: tolerance.workload,
 		}
 		errs = append(errs, s.run(d))
-		publishedSum += s.published
-		simulatedSum += s.simulated
+		all = append(all, s)
 	}
 
-	// The name extends over the columns of job counts, which this row lacks.
-	name := prefix + "mean"
-	workloads := float64(len(publishedJCTs))
-	fmt.Printf("%-58s %14.4f %14.4f\n", name, publishedSum/workloads, simulatedSum/workloads)
-	if math.Abs(simulatedSum-publishedSum) > tolerance.mean*publishedSum {
-		errs = append(errs, fmt.Errorf("%s: results differ from the reference", name))
+	published, simulated := printSummary(scheduler+" at load "+load, all)
+	if math.Abs(simulated-published) > tolerance.mean*published {
+		errs = append(errs, fmt.Errorf("%s: results differ from the reference", prefix+"mean"))
 	}
 	return errors.Join(errs...)
 }
