@@ -18,7 +18,6 @@ var sacctDialects = map[string]string{
 	"parsable2": parsable2,
 	"parsable":  strings.ReplaceAll(parsable2, "\n", "|\n"),
 	"tab":       strings.ReplaceAll(parsable2, "|", "\t"),
-	"comma":     strings.ReplaceAll(parsable2, "|", ","),
 	"spaced":    strings.ReplaceAll(parsable2, "|", " | "),
 	"aligned": `       JobID    JobName User Partition Constraints Submit Start End Timelimit                         AllocTRES
 ------------ ---------- ---- --------- ----------- ------ ----- --- --------- ---------------------------------
@@ -58,34 +57,32 @@ func TestSacctDialects(t *testing.T) {
 	}
 }
 
-// TestSacctDelimiterInValue reads a row that is followed by a regular one of user ann in partition p.
 func TestSacctDelimiterInValue(t *testing.T) {
-	for _, test := range []struct{ columns, row, regular, constraint, note string }{
-		{columns: "Constraints", row: "a|b|c", constraint: "a|b|c"},
-		{columns: "JobName|Comment", row: "x|y|z", regular: "x|"},
-		{columns: "JobName|State|Constraints", row: "x|y|FAILED|a|b", regular: "x|FAILED|", constraint: "a|b"},
-		{columns: "JobName|Constraints", row: "x|y|", regular: "x|"},
-		{columns: "JobName|User|Partition|Constraints", row: "x|ann|p|a|b", regular: "x|ann|p|", constraint: "a|b"},
-		{columns: "JobName|Constraints", row: "x|a|b", regular: "x|", note: "adjusted 1 row (line 2): Constraints is ignored"},
-		{columns: "JobName|User|Comment", row: "x|y|bob|z", regular: "x|ann|", note: "skipped 1 row (line 2): a value contains"},
-		{columns: "User", row: "a|b", regular: "ann", note: "skipped 1 row (line 2): a value contains"},
-		{columns: "JobName", row: "a\nb", note: "skipped 2 rows (first on line 2): the row has too few fields"},
-	} {
-		text := "JobID|" + test.columns + "|Submit|Start|End|AllocTRES\n" +
-			"1|" + test.row + "|0|0|9|gres/gpu=1\n" +
-			"2|" + test.regular + "|5|5|9|gres/gpu=1\n"
-		trace, err := Read(strings.NewReader(text), "")
-		require.NoError(t, err, text)
-		assert.Equal(t, test.constraint, trace.Jobs[0].Request.Constraint, text)
-
-		if test.note == "" {
-			assert.Empty(t, trace.Notes, text)
-			assert.Len(t, trace.Jobs, 2, text)
-		} else {
-			require.Len(t, trace.Notes, 1, text)
-			assert.Contains(t, trace.Notes[0].String(), test.note, text)
-		}
+	read := func(columns, values string) (*Trace, error) {
+		return Read(strings.NewReader("JobID|"+columns+"|Submit|Start|End|AllocTRES\n1|"+values+"|0|0|9|gres/gpu=1\n"), "")
 	}
+
+	trace, err := read("Constraints|User", "a|b|c|ann")
+	require.NoError(t, err)
+	assert.Equal(t, "a|b|c", trace.Jobs[0].Request.Constraint)
+	assert.Equal(t, "ann", trace.Jobs[0].User)
+
+	for _, columns := range []string{"JobName|Constraints", "User|Partition"} {
+		_, err := read(columns, "x|a|b")
+		assert.ErrorContains(t, err, "line 2: the row has 8 fields, want 7", columns)
+		assert.ErrorContains(t, err, "sacct --json", columns)
+	}
+
+	_, err = Read(strings.NewReader(strings.ReplaceAll(parsable2, "|", ",")), "")
+	assert.ErrorContains(t, err, "sacct --json", "lists of resources contain commas")
+}
+
+func TestSacctLineBreakInValue(t *testing.T) {
+	const text = "JobID|JobName|Submit|Start|End|AllocTRES\n1|a\nb|0|0|9|gres/gpu=1\n2||5|5|9|gres/gpu=1\n"
+	trace, err := Read(strings.NewReader(text), "")
+	require.NoError(t, err)
+	require.Len(t, trace.Notes, 1)
+	assert.Contains(t, trace.Notes[0].String(), "skipped 2 rows (first on line 2): the row has too few fields")
 }
 
 func TestIgnoredColumns(t *testing.T) {

@@ -2,10 +2,8 @@ package workload
 
 import (
 	"bufio"
-	"errors"
 	"fmt"
 	"io"
-	"reflect"
 	"regexp"
 	"slices"
 	"strings"
@@ -78,17 +76,10 @@ type sacctReader struct {
 	table     *layout
 	delimiter string
 	aligned   bool
-	overfull  []record           // rows with more fields than columns
-	regular   map[sacctCell]bool // the values of nameColumns in the other rows
 }
 
-type sacctCell struct{ column, value string }
-
-// nameColumns hold names that recur from job to job.
-var nameColumns = []string{"User", "Partition", "Constraints"}
-
 func readSacct(in io.Reader, t *Trace) error {
-	s := &sacctReader{trace: t, regular: map[sacctCell]bool{}}
+	s := &sacctReader{trace: t}
 	scanner := bufio.NewScanner(in)
 	scanner.Buffer(nil, maxLine)
 
@@ -125,8 +116,11 @@ func (s *sacctReader) readLine(text string, line int) error {
 		s.trace.noteSkipped("the row has too few fields; it is cut off, or a value contains a line break", line)
 		return nil
 	case len(r.values) > len(s.table.names):
-		s.overfull = append(s.overfull, r)
-		return nil
+		values, err := s.joinExtraFields(r.values)
+		if err != nil {
+			return err
+		}
+		r = s.table.record(values, line)
 	}
 	return s.addRow(&r)
 }
@@ -162,11 +156,6 @@ func (s *sacctReader) addRow(r *record) error {
 		return r.err
 	}
 
-	for _, column := range nameColumns {
-		if !s.regular[sacctCell{column, r.text(column)}] {
-			s.regular[sacctCell{column, r.name(column)}] = true
-		}
-	}
 	s.table.noteValues(r.values)
 	s.trace.add(r, j)
 	return nil
@@ -183,113 +172,26 @@ func (s *sacctReader) checkTruncation(r *record) error {
 	return nil
 }
 
-// endTable adds the overfull rows, now that the regular ones can help to interpret them.
+// endTable records the columns that no job has used.
 func (s *sacctReader) endTable() {
-	if s.table == nil {
-		return
+	if s.table != nil {
+		s.trace.ignore(s.table.unread()...)
 	}
-
-	for _, row := range s.overfull {
-		r, err := s.recoverRow(row)
-		if err != nil {
-			s.trace.noteSkipped(fmt.Sprintf("a value contains the delimiter %q, and %v", s.delimiter, err), row.line)
-			continue
-		}
-		s.table.noteValues(r.values)
-		s.trace.add(r, sacctJob(r))
-	}
-	s.overfull = nil
-	s.trace.ignore(s.table.unread()...)
 }
 
-// recoverRow returns the only sensible reading of an overfull row.
-func (s *sacctReader) recoverRow(row record) (*record, error) {
-	readings := s.bestReadings(row)
-	if len(readings) == 0 {
-		return nil, errors.New("the row is invalid however its fields are joined")
-	}
-
-	// The readings may differ only in columns that do not matter, such as JobName and Comment.
-	first := s.table.record(readings[0], row.line)
-	job := sacctJob(&first)
-	sameConstraint := true
-	for _, values := range readings[1:] {
-		other := s.table.record(values, row.line)
-		if !reflect.DeepEqual(sacctJob(&other), job) || other.request.Partition != first.request.Partition {
-			return nil, errors.New("it is unclear which; choose another with sacct --delimiter")
-		}
-		sameConstraint = sameConstraint && other.request.Constraint == first.request.Constraint
-	}
-
-	recovered := s.table.record(readings[0], row.line)
-	if !sameConstraint {
-		recovered.values[s.table.columns["Constraints"]] = ""
-		s.trace.noteAdjusted("Constraints is ignored, because it is unclear which column contains the delimiter", row.line)
-	}
-	return &recovered, nil
-}
-
-// bestReadings returns those valid ways to join the fields of row that have the most familiar names.
-func (s *sacctReader) bestReadings(row record) (best [][]string) {
-	mostFamiliar := 0
-	for _, values := range s.joinings(row.values) {
-		r := s.table.record(values, row.line)
-		sacctJob(&r)
-		if r.err != nil {
-			continue
-		}
-
-		familiar := 0
-		for _, column := range nameColumns {
-			if r.has(column) && s.regular[sacctCell{column, r.text(column)}] {
-				familiar++
-			}
-		}
-		if familiar > mostFamiliar {
-			mostFamiliar = familiar
-			best = nil
-		}
-		if familiar == mostFamiliar {
-			best = append(best, values)
-		}
-	}
-	return best
-}
-
-// joinings returns the ways to join adjacent fields into one plausible value per column. It returns
-// nil if there are too many to try.
-func (s *sacctReader) joinings(fields []string) (all [][]string) {
+// joinExtraFields returns the values of a row that has more fields than columns. That is possible only
+// if a single column can contain the delimiter, as Constraints does in "a100|h100".
+func (s *sacctReader) joinExtraFields(fields []string) ([]string, error) {
 	names := s.table.names
-	stepsLeft := 20_000
-
-	// extend completes values, which holds the first columns, with rest in every possible way.
-	var extend func(values, rest []string)
-	extend = func(values, rest []string) {
-		if len(values) == len(names) {
-			if len(rest) == 0 {
-				all = append(all, slices.Clone(values))
-			}
-			return
-		}
-
-		column := names[len(values)]
-		mostFields := 1
-		if mayContain(column, s.delimiter) {
-			mostFields += len(rest) - (len(names) - len(values))
-		}
-		for n := 1; n <= mostFields && stepsLeft > 0; n++ {
-			stepsLeft -= n
-			if value := strings.Join(rest[:n], s.delimiter); isPlausible(column, value) {
-				extend(append(values, value), rest[n:])
-			}
-		}
+	isCandidate := func(column string) bool { return mayContain(column, s.delimiter) }
+	first := slices.IndexFunc(names, isCandidate)
+	if first < 0 || slices.ContainsFunc(names[first+1:], isCandidate) {
+		return nil, fmt.Errorf("the row has %d fields, want %d; a value contains the delimiter %q, so export the jobs with sacct --json",
+			len(fields), len(names), s.delimiter)
 	}
 
-	extend(nil, fields)
-	if stepsLeft <= 0 {
-		return nil
-	}
-	return all
+	end := first + 1 + len(fields) - len(names)
+	return slices.Replace(fields, first, end, strings.Join(fields[first:end], s.delimiter)), nil
 }
 
 // freeTextColumns hold text that users choose.
@@ -302,33 +204,4 @@ var freeTextColumns = []string{
 func mayContain(column, delimiter string) bool {
 	isList := strings.Contains(column, "TRES") || strings.HasSuffix(column, "GRES") || column == "NodeList" || column == "Flags"
 	return slices.Contains(freeTextColumns, column) || (isList && delimiter == ",")
-}
-
-// plausibleValues holds the syntax of some columns that sacctJob does not check.
-var plausibleValues = map[string]*regexp.Regexp{
-	"JobID":       regexp.MustCompile(`^\d`),
-	"State":       regexp.MustCompile(`^[A-Z_]+( by \d+)?$`),
-	"ExitCode":    regexp.MustCompile(`^(\d+:\d+)?$`),
-	"Constraints": regexp.MustCompile(`^([^|\s]+(\|[^|\s]+)*)?$`),
-}
-
-func isPlausible(column, value string) bool {
-	if syntax := plausibleValues[column]; syntax != nil {
-		return syntax.MatchString(value)
-	}
-	if !strings.Contains(column, "TRES") || value == "" {
-		return true
-	}
-
-	// A list names each resource once and starts with billing or cpu, which shows where the next list begins.
-	seen := map[string]bool{}
-	for i, item := range strings.Split(value, ",") {
-		name, _, isPair := strings.Cut(item, "=")
-		lateCPU := name == "cpu" && (i > 1 || (i == 1 && !seen["billing"]))
-		if !isPair || seen[name] || lateCPU {
-			return false
-		}
-		seen[name] = true
-	}
-	return true
 }
