@@ -130,7 +130,7 @@ func replaceGPUsWithCPUs(nodes []sim.Node) {
 			replaced++
 		}
 	}
-	clusterNote("the jobs use only CPUs; counting those of %d nodes, and the GPUs of %d nodes that state none",
+	notes.Addf("the jobs use only CPUs; counting those of %d nodes, and the GPUs of %d nodes that state none",
 		replaced, len(nodes)-replaced)
 }
 
@@ -153,7 +153,7 @@ func (cf *clusterFiles) convert(imported *inventory.Cluster) error {
 	nodes := simulatedNodes(selected)
 	if selected.Fabric != "" {
 		nodes = largestFabric(nodes)
-		clusterNote("the switches form separate fabrics; simulating the largest, with %d of %d nodes", len(nodes), len(selected.Nodes))
+		notes.Addf("the switches form separate fabrics; simulating the largest, with %d of %d nodes", len(nodes), len(selected.Nodes))
 	}
 
 	// The selection has applied the flags already.
@@ -166,13 +166,13 @@ func (cf *clusterFiles) convert(imported *inventory.Cluster) error {
 // reportIgnored names what the files state but the simulation does not apply.
 func reportIgnored(imported *inventory.Cluster, selected *inventory.Selection) {
 	if imported.Ignored != nil {
-		clusterNote("ignoring Slurm's %s; \"ringsim policies\" lists the options of --policy slurm", strings.Join(imported.Ignored, ", "))
+		notes.Addf("ignoring Slurm's %s; \"ringsim policies\" lists the options of --policy slurm", strings.Join(imported.Ignored, ", "))
 	}
 	if slices.ContainsFunc(selected.Nodes, func(n *inventory.Node) bool { return len(n.Taints) > 0 }) {
-		clusterNote("ignoring the nodes' taints")
+		notes.Add("ignoring the nodes' taints")
 	}
 	if slices.ContainsFunc(selected.Nodes, func(n *inventory.Node) bool { return n.Used[inventory.CPU]+n.Used[inventory.GPU] > 0 }) {
-		clusterNote("ignoring the resources in use; the simulation starts with an idle cluster")
+		notes.Add("ignoring the resources in use; the simulation starts with an idle cluster")
 	}
 }
 
@@ -200,7 +200,7 @@ func simulatedNodes(selected *inventory.Selection) []sim.Node {
 // jobs tolerate all taints.
 func (cf *clusterFiles) selectNodes(c *inventory.Cluster) (*inventory.Selection, error) {
 	for _, warning := range c.Warnings {
-		clusterNote("%s", warning)
+		notes.Add(warning)
 	}
 
 	hasCPUs := slices.ContainsFunc(c.Nodes, func(n *inventory.Node) bool { return n.Resources[inventory.CPU] > 0 })
@@ -210,16 +210,13 @@ func (cf *clusterFiles) selectNodes(c *inventory.Cluster) (*inventory.Selection,
 		return nil, errors.New("--gpus-per-node must be positive")
 	case cf.cpusAsGPUs && hasCPUs:
 		demand.Resources = inventory.Resources{inventory.CPU: 1}
-		if cf.gpusPerNode == 0 {
-			clusterNote("the jobs use only CPUs, so each CPU of a node is simulated as one GPU")
-		}
 	case c.HasGPUs():
 		demand.Resources = inventory.Resources{inventory.GPU: 1}
 	case cf.gpusPerNode == 0 && c.Format == inventory.Kubernetes:
 		return nil, errors.New("no node has an allocatable GPU; set --gpus-per-node to assume some")
 	case cf.gpusPerNode == 0:
 		demand.Slots = assumedGPUs
-		clusterNote("the files list no %s; assuming %d per node (add slurm.conf or set --gpus-per-node)", cf.slotName(), assumedGPUs)
+		notes.Addf("the files list no %s; assuming %d per node (add slurm.conf or set --gpus-per-node)", cf.slotName(), assumedGPUs)
 	}
 
 	selected, err := c.Select(demand)
@@ -227,7 +224,7 @@ func (cf *clusterFiles) selectNodes(c *inventory.Cluster) (*inventory.Selection,
 		return nil, err
 	}
 	if len(selected.Excluded) > 0 {
-		clusterNote("excluded nodes: %v", selected.Excluded)
+		notes.Addf("excluded nodes: %v", selected.Excluded)
 	}
 	return selected, nil
 }
@@ -270,9 +267,4 @@ func checkChanges(changes []sim.Change, trace *workload.Trace) error {
 		}
 	}
 	return nil
-}
-
-// clusterNote tells the user how the cluster files were interpreted.
-func clusterNote(format string, args ...any) {
-	fmt.Fprintf(os.Stderr, "ringsim: "+format+"\n", args...)
 }

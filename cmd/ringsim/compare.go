@@ -119,7 +119,7 @@ func (o *compareOptions) run(out io.Writer) error {
 		return err
 	}
 
-	printCaveats(all...)
+	noteCaveats(all...)
 	tableErr := report.WriteTable(out, all)
 	filesErr := files.Finish()
 	return errors.Join(tableErr, filesErr)
@@ -277,7 +277,7 @@ func (sc *scenario) simulate(ctx context.Context, spec string) (*report.Run, err
 	}
 
 	if sc.until > 0 && len(result.Jobs)+result.Canceled < len(s.jobs) {
-		sc.warn("warning: --until leaves jobs unfinished; each row covers only the jobs that it completed, so the times are not comparable")
+		notes.Add("warning: --until leaves jobs unfinished; each row covers only the jobs that it completed, so the times are not comparable")
 	}
 	return &s.report, nil
 }

@@ -98,7 +98,7 @@ func (o *deployOptions) prepareDeployment(spec string) (*simulation, error) {
 		if err != nil {
 			return nil, err
 		}
-		o.warn("checkpoints and output are in " + o.config.Dir)
+		notes.Add("checkpoints and output are in " + o.config.Dir)
 	}
 
 	s.deployment = &o.config

@@ -19,7 +19,7 @@ type inputReport struct {
 	jobs       *workload.Trace
 }
 
-// reportInputs prints the report for one policy.
+// reportInputs adds the report for one policy to the notes.
 func (sc *scenario) reportInputs(spec string, s *simulation, jobs *workload.Trace) {
 	r := inputReport{scenario: sc, simulation: s, jobs: jobs}
 	r.reportCluster()
@@ -34,21 +34,17 @@ func (sc *scenario) reportInputs(spec string, s *simulation, jobs *workload.Trac
 
 // ignoreFlags names those of flags that are on the command line.
 func (r inputReport) ignoreFlags(reason string, flags ...string) {
-	var given []string
 	for _, flag := range flags {
 		if r.given(flag) {
-			given = append(given, "--"+flag)
+			notes.Ignore("--"+flag, reason)
 		}
-	}
-	if given != nil {
-		r.warn("ignoring " + strings.Join(given, ", ") + ": " + reason)
 	}
 }
 
 // ignoreField names a field of the jobs if has is true for any of them.
 func (r inputReport) ignoreField(field, reason string, has func(workload.Arrival) bool) {
 	if r.anyJob(has) {
-		r.warn("ignoring the jobs' " + field + ": " + reason)
+		notes.Ignore("the jobs' "+field, reason)
 	}
 }
 
@@ -63,7 +59,7 @@ func (r inputReport) anyNode(has func(sim.Node) bool) bool {
 func (r inputReport) reportCluster() {
 	if !r.given("cluster") {
 		nodes := r.simulation.Cluster.Nodes
-		r.warn(fmt.Sprintf("assuming %d nodes of %d %s (--cluster)", len(nodes), nodes[0].GPUs, r.clusterFiles.slotName()))
+		notes.Assume(fmt.Sprintf("%d nodes of %d %s (--cluster)", len(nodes), nodes[0].GPUs, r.clusterFiles.slotName()))
 	}
 
 	jobsHavePartitions := r.anyJob(func(a workload.Arrival) bool { return a.Request.Partition != "" })
@@ -71,7 +67,7 @@ func (r inputReport) reportCluster() {
 	case !jobsHavePartitions && !r.clusterFiles.hasPartitions:
 		r.ignoreFlags("neither the cluster nor the jobs have partitions", "partition")
 	case !jobsHavePartitions && r.trace != "" && r.given("partition"):
-		r.warn("assuming that all jobs are in --partition, since the trace has no column Partition")
+		notes.Add("assuming that all jobs are in --partition, since the trace has no column Partition")
 	}
 }
 
@@ -81,7 +77,7 @@ func (r inputReport) reportNetwork() {
 
 	switch {
 	case r.cost != "ring" && wantsHints && communicates:
-		r.warn("--hints " + r.overrides.Hints + " plans as with --cost ring, although the jobs run with --cost " + r.cost)
+		notes.Add("--hints " + r.overrides.Hints + " plans as with --cost ring, although the jobs run with --cost " + r.cost)
 		r.reportLinkCosts()
 	case r.cost != "ring":
 		r.ignoreFlags("only --cost ring models the network", netflag.Names...)
@@ -95,19 +91,19 @@ func (r inputReport) reportNetwork() {
 	}
 
 	if wantsHints && !communicates {
-		r.warn("ignoring --hints " + r.overrides.Hints + ": no job communicates")
+		notes.Ignore("--hints "+r.overrides.Hints, "no job communicates")
 	}
 	if wantsHints && communicates && r.overrides.Placement != "" {
-		r.warn("under --hints " + r.overrides.Hints + ", --placement applies only to jobs that do not communicate")
+		notes.Add("under --hints " + r.overrides.Hints + ", --placement applies only to jobs that do not communicate")
 	}
 	if r.overrides.Placement == policy.Bandwidth.Name && !r.anyNode(func(n sim.Node) bool { return n.Links != nil }) {
-		r.warn("--placement bandwidth is the same as best-fit, because no node has links")
+		notes.Add("--placement bandwidth is the same as best-fit, because no node has links")
 	}
 }
 
 func (r inputReport) reportLinkCosts() {
 	for _, note := range r.clusterFiles.networkNotes {
-		r.warn(note)
+		notes.Add(note)
 	}
 }
 
@@ -122,7 +118,7 @@ func (r inputReport) reportWorkloadFlags() {
 		r.ignoreFlags("nothing in this run is random", "seed")
 	}
 	if r.jobs.Ignored != nil {
-		r.warn(r.trace + ": ignoring " + strings.Join(r.jobs.Ignored, ", "))
+		notes.Add(r.trace + ": ignoring " + strings.Join(r.jobs.Ignored, ", "))
 	}
 	if !r.anyJob(func(a workload.Arrival) bool { return a.Command == "" }) {
 		r.ignoreFlags("every job has its own", "command")
@@ -130,7 +126,7 @@ func (r inputReport) reportWorkloadFlags() {
 
 	hasTypes := r.anyNode(func(n sim.Node) bool { return n.Type != "" })
 	if r.throughputs != "" && !hasTypes {
-		r.warn("assuming the fastest GPU type of --throughputs, because no node has a type")
+		notes.Add("assuming the fastest GPU type of --throughputs, because no node has a type")
 	}
 }
 
@@ -163,7 +159,7 @@ func (r inputReport) reportJobFields() {
 	case !usesLoss && r.trace != "":
 		r.ignoreField("loss curves", "only --termination loss and specon use them", func(a workload.Arrival) bool { return a.Loss != 0 })
 	case usesLoss && r.anyJob(func(a workload.Arrival) bool { return a.Loss == 0 }):
-		r.warn("assuming default loss curves for jobs without one (column loss_decay)")
+		notes.Add("assuming default loss curves for jobs without one (column loss_decay)")
 	}
 }
 
@@ -199,7 +195,7 @@ func (r inputReport) reportFailures() {
 		r.ignoreFlags("nothing fails; list failures under changes in --cluster", "checkpoint")
 		r.ignoreField("checkpoint_s", "nothing fails", hasOwnCheckpoint)
 	case !r.given("checkpoint"):
-		r.warn(fmt.Sprintf("assuming that jobs without checkpoint_s save their work every %v (--checkpoint)", r.checkpoint))
+		notes.Addf("assuming that jobs without checkpoint_s save their work every %v (--checkpoint)", r.checkpoint)
 	}
 }
 
@@ -207,7 +203,7 @@ func (r inputReport) hasFailures() bool {
 	return slices.ContainsFunc(r.simulation.Changes, func(c sim.Change) bool { return !c.Up && !c.Cancel })
 }
 
-// reportPolicyOptions prints the options that spec leaves at their defaults, and the users in it that have no job.
+// reportPolicyOptions names the options that spec leaves at their defaults, and the users in it that have no job.
 func (r inputReport) reportPolicyOptions(spec string) {
 	var defaults []string
 	for _, o := range r.definition.Options {
@@ -216,12 +212,12 @@ func (r inputReport) reportPolicyOptions(spec string) {
 		}
 	}
 	if defaults != nil {
-		r.warn("assuming " + r.definition.Name + "," + strings.Join(defaults, ",") + " (--policy)")
+		notes.Assume(r.definition.Name + "," + strings.Join(defaults, ",") + " (--policy)")
 	}
 
 	for _, user := range policy.NamedUsers(spec) {
 		if !r.anyJob(func(a workload.Arrival) bool { return a.User == user }) {
-			r.warn(fmt.Sprintf("ignoring user %q in --policy: no job has that user", user))
+			notes.Addf("ignoring user %q in --policy: no job has that user", user)
 		}
 	}
 }
@@ -229,7 +225,6 @@ func (r inputReport) reportPolicyOptions(spec string) {
 // reportPolicyInputs names what other policies would take into account.
 func (r inputReport) reportPolicyInputs() {
 	def := r.definition
-	reason := "policy " + def.Name + " does not use them"
 	firstPriority := r.jobs.Jobs[0].Priority // priorities matter only if they differ
 	for _, field := range []struct {
 		input policy.Input
@@ -241,16 +236,16 @@ func (r inputReport) reportPolicyInputs() {
 		{policy.InputNodeCount, "node counts", func(a workload.Arrival) bool { return a.Nodes > 0 && a.GPUs > 1 }},
 		{policy.InputNodeCount, "switch counts", func(a workload.Arrival) bool { return a.Switches > 0 }},
 	} {
-		if !def.Uses(field.input) {
-			r.ignoreField(field.name, reason, field.has)
+		if !def.Uses(field.input) && r.anyJob(field.has) {
+			notes.AddItem("ignoring the jobs' "+field.name+" under policy ", def.Name, "")
 		}
 	}
 
 	if def.Name == "slurm" && r.clusterFiles.hasBlocks {
-		r.warn("assuming topology/tree with a switch for each block; policy slurm does not model topology/block")
+		notes.Add("assuming topology/tree with a switch for each block; policy slurm does not model topology/block")
 	}
 	if def.Uses(policy.InputUser) && !r.anyJob(func(a workload.Arrival) bool { return a.User != "" }) {
-		r.warn("assuming that all jobs belong to one user (column user)")
+		notes.Add("assuming that all jobs belong to one user (column user)")
 	}
 }
 
@@ -258,16 +253,16 @@ func (r inputReport) reportPolicyInputs() {
 func (r inputReport) reportPolicyFlags() {
 	def := r.definition
 	if r.emulate != "" && !def.Emulates(r.emulate) {
-		r.warn("policy " + def.Name + " has no variant for --as " + r.emulate)
+		notes.AddItem("there is no variant for --as "+r.emulate+" of policy ", def.Name, "")
 	}
 	if r.emulate != "" { // an emulation may preempt where the policy itself does not
 		return
 	}
 
-	if !def.Uses(policy.InputRestart) && !r.hasFailures() {
-		r.ignoreFlags("under policy "+def.Name+", it applies only after a failure", "restart")
+	if !def.Uses(policy.InputRestart) && !r.hasFailures() && r.given("restart") {
+		notes.AddItem("ignoring --restart: under policy ", def.Name, ", it applies only after a failure")
 	}
-	if !def.Uses(policy.InputExitDelay) && r.overrides.Lease == "optimistic" {
-		r.ignoreFlags("under policy "+def.Name+", no job waits for another to exit", "lease")
+	if !def.Uses(policy.InputExitDelay) && r.overrides.Lease == "optimistic" && r.given("lease") {
+		notes.AddItem("ignoring --lease: under policy ", def.Name, ", no job waits for another to exit")
 	}
 }

@@ -79,7 +79,7 @@ func TestReplayChargesSpreadOnce(t *testing.T) {
 func TestInputsWithoutEffect(t *testing.T) {
 	for flags, notes := range map[string][]string{
 		"run --trace jobs.csv --gbit 25 --nics 2 --hints wait --checkpoint 1m --restart 1m --lease optimistic --partition p": {
-			"assuming 32 nodes of 4 GPUs (--cluster)", "ignoring --gbit, --nics: no job communicates", "ignoring --hints wait",
+			"assuming 32 nodes of 4 GPUs (--cluster)", "ignoring --gbit, --nics, --hints wait: no job communicates",
 			"ignoring --checkpoint", "ignoring --restart", "ignoring --lease", "ignoring --partition",
 		},
 		"run --trace fields.csv --cluster cluster.yaml --policy las --as synergy": {

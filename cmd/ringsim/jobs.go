@@ -47,7 +47,7 @@ func (sc *scenario) fitJobs(trace *workload.Trace, c *sim.Cluster, costs sim.Cos
 func (sc *scenario) checkJobs(trace *workload.Trace, c *sim.Cluster, costs sim.CostModel) error {
 	source := cmp.Or(sc.trace, "--generate")
 	for _, note := range trace.Notes {
-		sc.warn(source + ": " + note.String())
+		notes.Add(source + ": " + note.String())
 	}
 	if len(trace.Jobs) == 0 {
 		return fmt.Errorf("%s: no job fits; use a larger --cluster", source)
@@ -73,8 +73,8 @@ func (sc *scenario) addCommunication(trace *workload.Trace, c *sim.Cluster) erro
 	sc.discountSpread(trace, c)
 
 	if !trace.Communicates() && sc.needsMessageSizes() {
-		sc.warn("no multi-GPU job in the trace has a message size (column bytes or traffic), " +
-			"so communication is free and hints have no effect; use --model mixed to assign common models")
+		notes.Add("no multi-GPU job in the trace has a message size (column bytes or traffic), " +
+			"so communication is free; use --model mixed to assign common models")
 	}
 	return nil
 }
@@ -92,7 +92,7 @@ func (sc *scenario) assignModels(trace *workload.Trace) error {
 	}
 
 	if replaces {
-		sc.warn("ignoring the jobs' models: --model " + model + " replaces those of jobs without a message size (column bytes)")
+		notes.Add("ignoring the jobs' models: --model " + model + " replaces those of jobs without a message size (column bytes)")
 	}
 	return nil
 }
@@ -106,7 +106,7 @@ func (sc *scenario) discountSpread(trace *workload.Trace, c *sim.Cluster) {
 	if !modelsNetwork || !isRecorded || sc.real || !trace.Communicates() {
 		return
 	}
-	sc.warn("assuming that each run time was recorded on an idle network, on the closest nodes " +
+	notes.Add("assuming that each run time was recorded on an idle network, on the closest nodes " +
 		"of the recorded number, or else on the fewest")
 
 	// Jobs with the same size and traffic have the same slowdown.
@@ -177,10 +177,10 @@ func (sc *scenario) generateJobs(c *sim.Cluster) (*workload.Trace, error) {
 
 	defaults, ignored := spec.Unstated()
 	if defaults != nil {
-		sc.warn("assuming " + strings.Join(defaults, ",") + " (--generate)")
+		notes.Assume(strings.Join(defaults, ",") + " (--generate)")
 	}
 	if ignored != nil {
-		sc.warn("ignoring " + strings.Join(ignored, ",") + ": the mix " + spec.Mix + " has only the options load and jobs")
+		notes.Add("ignoring " + strings.Join(ignored, ",") + ": the mix " + spec.Mix + " has only the options load and jobs")
 	}
 	return workload.Generate(spec, c.GPUs())
 }
@@ -216,12 +216,4 @@ func (sc *scenario) checkJob(j *sim.Job, c *sim.Cluster, costs sim.CostModel) er
 		return fmt.Errorf("the job has no duration; use --cost table=DIR with step times of %q", j.Model)
 	}
 	return fmt.Errorf("the job has no duration; use --throughputs with a table that lists %q on %d GPUs", j.Model, j.GPUs)
-}
-
-// warn prints a message once, however many simulations share the scenario.
-func (sc *scenario) warn(message string) {
-	_, alreadyPrinted := sc.warned.LoadOrStore(message, true)
-	if !alreadyPrinted {
-		fmt.Fprintln(os.Stderr, "ringsim:", message)
-	}
 }

@@ -25,6 +25,9 @@ ringsim compare --policy fifo,las --hints none,wait --seeds 5`
 2  invalid arguments or input files`
 )
 
+// notes holds the caveats of all simulations of this process, which are printed after the results.
+var notes cli.Notes
+
 func main() {
 	args := os.Args[1:]
 	if status, isChild := launch.RunChild(args); isChild {
@@ -35,6 +38,16 @@ func main() {
 
 // run executes the command and returns its exit status.
 func run(args []string) int {
+	root := newRoot(args)
+	root.SetArgs(cli.NormalizeDashes(root, args))
+
+	err := root.Execute()
+	notes.Flush(os.Stderr)
+	return cli.Finish("ringsim", err)
+}
+
+// newRoot returns the root command with all subcommands. args is the command line.
+func newRoot(args []string) *cobra.Command {
 	root := &cobra.Command{
 		Use:           "ringsim",
 		Short:         "simulate GPU cluster schedulers",
@@ -51,6 +64,5 @@ func run(args []string) int {
 		cli.ManCommand("ringsim"))
 
 	cli.Configure(root, args)
-	root.SetArgs(cli.NormalizeDashes(root, args))
-	return cli.Finish("ringsim", root.Execute())
+	return root
 }

@@ -65,7 +65,7 @@ func reproduce(w io.Writer, name string, seeds int) error {
 		}
 
 		if seeds > 1 && e.Seeds == 1 {
-			printCaveat("ignoring --seeds: %s has only one workload", e.Name)
+			notes.AddItem("ignoring --seeds: there is only one workload in ", e.Name, "")
 		}
 
 		trials := cmp.Or(seeds, e.Seeds)

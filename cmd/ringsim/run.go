@@ -115,7 +115,7 @@ func (o *runOptions) run(out io.Writer, prepare func(policy string) (*simulation
 		return runErr
 	}
 	measureErr := s.measure(result)
-	printCaveats(s.series())
+	noteCaveats(s.series())
 	s.report.Waits = report.CompareWaits(result, s.waits)
 
 	eventsErr := flushEvents()

@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
-	"sync"
 	"time"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
@@ -21,7 +20,7 @@ import (
 )
 
 // scenario holds the flags that describe what to simulate, which run, compare, view and deploy
-// share. A comparison gives each simulation a copy; the copies share clusterFiles and warned.
+// share. A comparison gives each simulation a copy; the copies share clusterFiles.
 type scenario struct {
 	// The cluster.
 	cluster      string
@@ -51,7 +50,6 @@ type scenario struct {
 	until  time.Duration
 	window sim.Window             // zero means the default of the command
 	real   bool                   // the jobs are run, not simulated
-	warned *sync.Map              // warnings already printed
 	given  func(flag string) bool // reports whether a flag is on the command line
 }
 
@@ -80,7 +78,6 @@ func (sc *scenario) addFlags(f *cli.Flags) {
 	sc.cluster = "32x4"
 	sc.cost = "ring"
 	sc.seed = 1
-	sc.warned = &sync.Map{}
 	sc.given = f.Command.Flags().Changed
 	sc.clusterFiles = &clusterFiles{}
 
@@ -274,7 +271,7 @@ func (sc *scenario) prepareRemote(s *simulation, def *policy.Definition, options
 	for _, a := range trace.Jobs {
 		if a.AllowedNodes != nil {
 			a.AllowedNodes = nil
-			sc.warn("ignoring the jobs' partitions, GPU types and constraints: policy " + def.Name + " does not use them")
+			notes.Add("ignoring the jobs' partitions, GPU types and constraints: policy " + def.Name + " does not use them")
 		}
 	}
 

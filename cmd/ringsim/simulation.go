@@ -55,6 +55,7 @@ func (s *simulation) run(ctx context.Context) (*sim.Result, error) {
 // real jobs instead.
 func (s *simulation) runWithProgress(ctx context.Context) (*sim.Result, error) {
 	if s.deployment != nil {
+		notes.Flush(os.Stderr) // real jobs may run for days
 		return deploy.Run(ctx, s.Config, *s.deployment)
 	}
 

@@ -58,7 +58,7 @@ func (sc *scenario) readTraffic(path string) (*placement.Job, error) {
 		return nil, err
 	}
 	for _, sentence := range report.Ignored {
-		sc.warn(path + ": " + sentence)
+		notes.Add(path + ": " + sentence)
 	}
 	return placement.Measure(report.Records)
 }

@@ -21,12 +21,13 @@ type viewOptions struct {
 }
 
 const viewHelp = `Simulates two policies, or one policy with two hint levels, and serves a web
-page with their GPU allocations and queues side by side. See docs/guides/viewer.md.`
+page with their GPU allocations and queues side by side.`
 
 func viewCommand() *cobra.Command {
 	o := &viewOptions{policies: []string{"fifo", "tiresias"}, hints: []string{"none"}}
 	c, f := cli.Subcommand("view", "compare two schedules in a web browser", viewHelp,
 		func(c *cobra.Command) error { return o.Show(c.OutOrStdout(), o.load) })
+	o.Serving = func() { notes.Flush(c.ErrOrStderr()) }
 
 	f.Add("", "policy", "LIST", "fifo,tiresias", "one or two scheduling policies",
 		cli.Into(&o.policies, parsePolicies), policies.CompleteList)
@@ -132,7 +133,7 @@ func recordSchedule(ctx context.Context, s *simulation) (view.Schedule, error) {
 	}
 
 	err = s.measure(result)
-	printCaveats(s.series())
+	noteCaveats(s.series())
 	schedule.End = result.End.Seconds()
 	schedule.MeanJCT = s.report.AvgJCT
 	schedule.Utilization = s.report.Utilization

@@ -3,11 +3,9 @@ package main
 import (
 	"errors"
 	"fmt"
-	"os"
 	"strings"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
-	"github.com/ringo-ccl/ringo/internal/report/wrap"
 	"github.com/ringo-ccl/ringo/sim"
 	"github.com/ringo-ccl/ringo/sim/report"
 )
@@ -24,23 +22,18 @@ func parseWindow(text string) (sim.Window, error) {
 	return sim.Window{From: from / 100, To: to / 100}, nil
 }
 
-// printCaveats names the measurement window and warns of unstable queues.
-func printCaveats(all ...report.Series) {
+// noteCaveats names the measurement window and warns of unstable queues.
+func noteCaveats(all ...report.Series) {
 	window := all[0].Runs[0].Window // the same for all runs
 	if window != sim.WholeRun {
-		printCaveat("measured the jobs submitted from %.4g%% to %.4g%% of the arrival period", 100*window.From, 100*window.To)
+		notes.Addf("measured the jobs submitted from %.4g%% to %.4g%% of the arrival period", 100*window.From, 100*window.To)
 	}
 
 	for _, series := range all {
 		if unstable := series.Unstable(); unstable > 0 {
-			printCaveat("warning: %s, hints %s: the queue looks unstable in %d of %d runs; "+
-				"it kept growing, so the times depend on the number of jobs; lower the load",
-				series.Policy, series.Hints, unstable, len(series.Runs))
+			runs := fmt.Sprintf("%d of %d runs of %s (hints %s)", unstable, len(series.Runs), series.Policy, series.Hints)
+			notes.AddItem("warning: the queue looks unstable in ", runs,
+				"; it kept growing, so the times depend on the number of jobs; lower the load")
 		}
 	}
-}
-
-func printCaveat(format string, args ...any) {
-	line := "ringsim: " + fmt.Sprintf(format, args...)
-	fmt.Fprintln(os.Stderr, wrap.Line(line, "  ", cli.Width(os.Stderr)))
 }

@@ -27,6 +27,9 @@ var flagOf = map[string]string{
 	"LatencyUS":        "latency",
 }
 
+// FlagFor returns the flag, with its dashes, that replaces an assumption.
+func FlagFor(a placement.Assumption) string { return "--" + flagOf[a.Field] }
+
 // Names lists the flags.
 var Names = []string{"gbit", "nics", "oversubscription", "node-gbit", "latency", "profile"}
 
@@ -75,7 +78,7 @@ func (n *Flags) Notes(t *placement.Topology, assumptions []placement.Assumption)
 
 	var list []string
 	for _, a := range assumptions {
-		list = append(list, a.Value+" (--"+flagOf[a.Field]+")")
+		list = append(list, a.Value+" ("+FlagFor(a)+")")
 	}
 	if list != nil {
 		notes = append(notes, "assuming "+strings.Join(list, "; ")+"; --profile takes measured costs")

@@ -15,6 +15,9 @@ import (
 type Options struct {
 	Port   int
 	Export string
+
+	// Serving, if not nil, is called once the address has been printed.
+	Serving func()
 }
 
 // AddFlags registers --port and --export.
@@ -55,6 +58,9 @@ func (o *Options) Show(out io.Writer, load func(context.Context, *view.Viewer) e
 	}
 	_, err = fmt.Fprintf(out, "Open %s\nPress Ctrl-C to stop.\n", server.URL)
 	if err == nil {
+		if o.Serving != nil {
+			o.Serving()
+		}
 		<-ctx.Done()
 	}
 	return errors.Join(err, server.Close())

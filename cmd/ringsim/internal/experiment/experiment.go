@@ -71,7 +71,7 @@ func (e *Experiment) Run(ctx context.Context, seeds int, done func()) ([]Figure,
 // Write prints the experiment's setup, its figures and the reasons for differences.
 func (e *Experiment) Write(w io.Writer, figures []Figure) error {
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintf(table, "%s: %s\n%s\n\n%s\n\n", e.Name, e.Title, e.source, e.setup)
+	fmt.Fprintf(table, "%s: %s\n%s\n\n", e.Name, e.Title, e.source)
 
 	seeds := float64(len(figures[0].Values))
 	fmt.Fprint(table, "\tpublished\tsimulated")
@@ -87,7 +87,7 @@ func (e *Experiment) Write(w io.Writer, figures []Figure) error {
 		}
 	}
 
-	fmt.Fprintf(table, "\n\n%s\n\n", e.differences)
+	fmt.Fprintf(table, "\n\n%s\n\n%s\n\n", e.setup, e.differences)
 	return table.Flush()
 }
 
