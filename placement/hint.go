@@ -34,7 +34,7 @@ type Hint struct {
 	// FitsIn names the innermost level at which the best placement of all ranks shares a domain. It is
 	// empty if the free slots cannot hold all ranks.
 	FitsIn string `json:"fits_in,omitempty"`
-	// Reasons explains the hint in human-readable sentences.
+	// Reasons explains the hint in human-readable sentences. If Nodes is empty, the first says why.
 	Reasons []string `json:"reasons,omitempty"`
 }
 
@@ -266,11 +266,7 @@ func (h *Hint) explain(j *Job, assumed bool) (reasons []string) {
 		reasons = append(reasons, text+".")
 	}
 
-	if assumed {
-		reasons = append(reasons, "Some link costs are defaults, so no times are derived from them. "+
-			"Measure them with arbench tune, with two ranks per node, and pass the result to --profile.")
-	}
-	if j.RemainingS == 0 && len(levels) > 1 {
+	if j.RemainingS == 0 && len(levels) > 1 && !assumed {
 		reasons = append(reasons, "Set the job's remaining_s to compute how long to wait for the best placement.")
 	}
 	return reasons

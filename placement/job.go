@@ -52,20 +52,15 @@ type Job struct {
 	SegmentIn string `json:"segment_in,omitempty"`
 }
 
-// ParseJob decodes and validates a JSON-encoded Job. It rejects unknown fields other than "run",
-// which "ringo hint" reads.
+// ParseJob decodes and validates a JSON-encoded Job. It rejects unknown fields.
 func ParseJob(b []byte) (*Job, error) {
-	var doc struct {
-		Job
-		Run json.RawMessage `json:"run"`
-	}
+	j := &Job{}
 	d := json.NewDecoder(bytes.NewReader(b))
 	d.DisallowUnknownFields() // do not silently ignore a misspelled constraint
-	if err := d.Decode(&doc); err != nil {
+	if err := d.Decode(j); err != nil {
 		return nil, fmt.Errorf("placement: parse job: %w", err)
 	}
 
-	j := &doc.Job
 	if j.Version != Version {
 		return nil, fmt.Errorf(`placement: job has version %d, want %d; set "version": %[2]d`, j.Version, Version)
 	}

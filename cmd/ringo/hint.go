@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"regexp"
 	"slices"
 	"strconv"
@@ -35,6 +34,8 @@ type hintOptions struct {
 	nodes, score     []nodeSlots
 	kubectl          []string
 	verify, submit   bool
+
+	notes cli.Notes
 }
 
 // nodeSlots is a parsed NODE[:SLOTS] argument.
@@ -58,8 +59,7 @@ func hintCommand() *cobra.Command {
 	c, f := cli.Subcommand("hint", "generate a placement hint for a cluster scheduler",
 		`Compute the preferred placement of a job's ranks and the cost of deviating from
 it. With --for, add the hint to your manifest or batch script and print the
-result, with comments for anything the scheduler cannot express. Otherwise
-print the hint as JSON.
+result. Otherwise print the hint as JSON. Notes follow on standard error.
 
 The job's traffic is measured with --from, --running or --pid, or described with
 --job, whose keys take precedence. Without a cluster or a target, the command
@@ -81,7 +81,8 @@ func (o *hintOptions) addFlags(f *cli.Flags, targets []string) {
 	f.Add("", "for", "TARGET", "", "scheduler or launcher to generate output for",
 		cli.Into(&o.target, cli.Choice{Noun: "target", Available: targets}.Find), cli.Choice{Available: targets}.Complete)
 	o.measure.addFlags(f)
-	f.Add("", "job", "FILE", "", "job description in JSON; see docs/guides/placement.md", cli.Into(&o.job, cli.String), cli.Files)
+	f.Add("", "job", "FILE", "", `job description, as in {"version": 1, "ranks": 16, "bytes": 1e9, "step_s": 0.3}`,
+		cli.Into(&o.job, cli.String), cli.Files)
 	f.Add("", "manifest", "FILE", "", "Kubernetes manifest with the workload to patch, such as a Job, MPIJob or TrainJob",
 		cli.Into(&o.manifest, cli.String), cli.Files)
 	f.Add("", "script", "FILE", "", "Slurm batch script to patch", cli.Into(&o.script, cli.String), cli.Files)
@@ -89,7 +90,7 @@ func (o *hintOptions) addFlags(f *cli.Flags, targets []string) {
 	// The cluster.
 	f.Add("", "topology", "FILES", "",
 		"comma-separated cluster files: a Kubernetes node list (by default from kubectl); Slurm's topology.conf "+
-			"or topology.yaml, and slurm.conf; or JSON (see docs/guides/placement.md); - reads stdin",
+			"or topology.yaml, and slurm.conf; or JSON; - reads stdin",
 		o.addTopologyFiles, cli.Files)
 	f.Add("", "topology-name", "NAME", "", "entry of topology.yaml to use instead of the default",
 		cli.Into(&o.cluster.Topology, cli.String), cli.NoCompletion)
@@ -183,13 +184,17 @@ func (o *hintOptions) check() error {
 	needsKubernetes := o.submit || o.verify || o.manifest != ""
 	switch {
 	case o.job == "" && !o.measure.selected():
-		return cli.Usagef("--job is required unless --from, --running or --pid selects a job to measure; see docs/guides/placement.md")
+		return cli.Usagef("--job is required unless --from, --running or --pid selects a job to measure; see ringo hint -h")
 	case !hasTopology && !o.printsJob():
-		return cli.Usagef("--topology is required, except for Kubernetes; see docs/guides/placement.md for examples")
+		return cli.Usagef("--topology is required, except for Kubernetes; see ringo hint -h for examples")
 	case needsKubernetes && !kubernetes:
 		return cli.Usagef("--manifest, --submit and --verify require a Kubernetes target; add --for kubernetes or see --help")
 	case o.script != "" && kubernetes:
 		return cli.Usagef("--script cannot be combined with --manifest or a Kubernetes target")
+	case o.score == nil && kubernetes && o.manifest == "":
+		return cli.Usagef("--for %s adds the hint to your manifest; name it with --manifest", o.target)
+	case o.score == nil && o.target == "slurm" && o.script == "":
+		return cli.Usagef("--for slurm adds the hint to your batch script; name it with --script")
 	case o.score != nil && (o.submit || o.verify):
 		return cli.Usagef("--score only predicts; it cannot be combined with --submit or --verify")
 	case o.slots < 0:
@@ -208,13 +213,20 @@ func (o *hintOptions) run(c *cobra.Command) error {
 		return err
 	}
 
-	measured, err := o.measure.measure(c)
+	// The notes may also explain an error.
+	defer o.notes.Flush(c.ErrOrStderr())
+
+	measured, err := o.measure.measure(c.Context(), &o.notes)
 	if err != nil {
 		return err
 	}
 	if o.printsJob() {
-		noteClusterFlags(c)
+		o.noteClusterFlags(c)
 		return o.printJob(c, measured)
+	}
+	if measured != nil {
+		o.notes.Addf("measured %d ranks; a step communicates %.4g MB per rank, and otherwise takes %.4g s",
+			measured.Ranks, measured.BytesPerStep()/1e6, measured.StepS)
 	}
 
 	j, err := o.loadJob(measured)
@@ -227,18 +239,18 @@ func (o *hintOptions) run(c *cobra.Command) error {
 		return err
 	}
 
-	if err := o.completeJob(c, j, cluster); err != nil {
+	if err := o.completeJob(j, cluster); err != nil {
 		return cli.Usagef("%w", err)
 	}
 	if j.manifest != nil {
 		client.Namespace = j.manifest.Namespace
 	}
 
-	nodes, err := o.selectNodes(c, cluster, j)
+	nodes, err := o.selectNodes(cluster, j)
 	if err != nil {
 		return err
 	}
-	o.printNotes(c, j, cluster, nodes)
+	o.noteInputs(c, j, cluster, nodes)
 	if o.score != nil {
 		return o.predict(nodes.Topology, j.Job, nodes.Fabric, c.OutOrStdout())
 	}
@@ -261,8 +273,6 @@ func (o *hintOptions) run(c *cobra.Command) error {
 		Fabric:   nodes.Fabric,
 		Manifest: j.manifest,
 		Script:   j.script,
-		Command:  j.program.Command,
-		Queue:    j.program.Queue,
 	})
 }
 
@@ -272,14 +282,11 @@ func (o *hintOptions) printJob(c *cobra.Command, measured *placement.Job) error 
 	if err != nil {
 		return cli.Usagef("%w", err)
 	}
-	if err := o.completeJob(c, j, nil); err != nil { // only a script needs the cluster
+	if err := o.completeJob(j, nil); err != nil { // only a script needs the cluster
 		return cli.Usagef("%w", err)
 	}
 
-	return printJSON(c.OutOrStdout(), struct {
-		*placement.Job
-		Run json.RawMessage `json:"run,omitempty"`
-	}{j.Job, j.given["run"]})
+	return printJSON(c.OutOrStdout(), j.Job)
 }
 
 // deliver renders the hint and prints or submits the result.
@@ -288,20 +295,25 @@ func (o *hintOptions) deliver(c *cobra.Command, client *kubectl.Client, in rende
 	if err != nil {
 		return err
 	}
+
+	// The output usually goes to a pipe, where nobody would read this in a comment.
+	if len(in.Nodes) == 0 {
+		o.notes.Add("warning: " + in.Reasons[0])
+		in.Reasons = in.Reasons[1:]
+	} else if in.Manifest != nil && in.FitsIn == "" {
+		o.notes.Add("warning: the free nodes cannot hold all ranks now")
+	}
+
 	s, err := render.Lookup(target).Render(in)
 	if err != nil {
 		return cli.Usagef("--for %s: %w", o.target, err)
 	}
-
-	for _, feature := range s.Unsupported { // the output usually goes to a pipe
-		c.PrintErrln("unsupported:", feature)
-	}
-
-	if s.Manifest != nil && in.FitsIn == "" {
-		c.PrintErrln("warning: the free nodes cannot hold all ranks now")
+	for _, feature := range s.Unsupported {
+		o.notes.Add("unsupported: " + feature)
 	}
 
 	if o.submit {
+		o.notes.Flush(c.ErrOrStderr()) // the wait for the scheduler may be long
 		return client.Submit(c.Context(), in.Hint, s)
 	}
 	if o.verify {
@@ -407,12 +419,13 @@ func (o *hintOptions) predict(t *placement.Topology, j *placement.Job, fabric st
 	if err != nil {
 		return err
 	}
-	fmt.Fprintln(os.Stderr, text)
 
 	if prediction.Assumed { // the times would be made up
 		prediction.AllReduceS = 0
 		prediction.StepS = 0
 		prediction.Slowdown = 0
+	} else {
+		o.notes.Add(text)
 	}
 	return printJSON(out, prediction)
 }

@@ -22,7 +22,7 @@ import (
 // one leaf switch, and n2 and n4 another.
 func hintFiles(t *testing.T) (job, topology string) {
 	const (
-		jobText      = `{"version": 1, "name": "train", "ranks": 8, "bytes": 1e8, "run": {"command": ["./train"], "image": "train"}}`
+		jobText      = `{"version": 1, "name": "train", "ranks": 8, "bytes": 1e8}`
 		topologyText = "SwitchName=a Nodes=n[1,3]\nSwitchName=b Nodes=n[2,4]\nSwitchName=s Switches=a,b\n"
 	)
 	job = filepath.Join(t.TempDir(), "job.json")
@@ -89,7 +89,7 @@ func writeDump(t *testing.T) string {
 
 func TestHintPrintsMergedJob(t *testing.T) {
 	job := filepath.Join(t.TempDir(), "job.json")
-	require.NoError(t, os.WriteFile(job, []byte(`{"remaining_s": 60, "run": {"image": "train"}}`), 0o600))
+	require.NoError(t, os.WriteFile(job, []byte(`{"remaining_s": 60}`), 0o600))
 
 	text, err := hintOutput("--from", writeDump(t), "--job", job)
 	require.NoError(t, err)
@@ -97,7 +97,17 @@ func TestHintPrintsMergedJob(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, 4, merged.Ranks)
 	assert.InDelta(t, 60, merged.RemainingS, 0)
-	assert.Contains(t, text, `"image": "train"`)
+}
+
+// A task may start any number of ranks, so a measurement is worth more than a count of the tasks.
+func TestHintKeepsMeasuredSize(t *testing.T) {
+	_, topology := hintFiles(t)
+	script := filepath.Join(t.TempDir(), "job.sh")
+	require.NoError(t, os.WriteFile(script, []byte("#!/bin/sh\n#SBATCH -N2\nsrun ./launch\n"), 0o600))
+
+	text, err := hintOutput("--from", writeDump(t), "--script", script, "--topology", topology)
+	require.NoError(t, err)
+	assert.Contains(t, text, `"ranks":4,`)
 }
 
 func TestHintWarnsOfMissingRecords(t *testing.T) {
@@ -129,7 +139,8 @@ func TestHintUsageErrors(t *testing.T) {
 		"--job TOPOLOGY --topology JOB":    "parse job",
 		"FILES --for nomad":                "unknown target",
 		"FILES --for kubernets":            "did you mean kubernetes?",
-		"FILES --for kueue":                "the job has no queue",
+		"FILES --for kueue":                "name it with --manifest",
+		"FILES --for slurm":                "name it with --script",
 		"FILES --nodes n9":                 "the topology has no node n9",
 		"FILES --nodes n1:x":               "want a list such as node1:8,node2:4",
 		"FILES --score n1:1,x":             "--score: the topology has no node x",

@@ -13,7 +13,6 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/jobspec"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/kubectl"
-	"github.com/ringo-ccl/ringo/cmd/ringo/internal/render"
 	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/placement/inventory"
 )
@@ -23,7 +22,6 @@ type hintJob struct {
 	*placement.Job
 	given    map[string]json.RawMessage // the fields of the description
 	measured *placement.Job             // or nil
-	program  *jobspec.Program
 	manifest *jobspec.Manifest
 	script   *jobspec.Script
 }
@@ -55,16 +53,12 @@ func (o *hintOptions) loadJob(measured *placement.Job) (*hintJob, error) {
 	if err := parseFile("job", o.job, j.parseDescription); err != nil {
 		return nil, err
 	}
-	if o.job == "" { // the measurement is the whole description
-		return j, j.parseDescription([]byte("{}"))
-	}
 	return j, nil
 }
 
-// completeJob fills in what the description leaves open, which may depend on the cluster. It generates a
-// manifest or script if the target needs one.
-func (o *hintOptions) completeJob(c *cobra.Command, j *hintJob, cluster *inventory.Cluster) error {
-	fields, err := j.defaultFields(c, cluster)
+// completeJob fills in what the description leaves open, which may depend on the cluster.
+func (o *hintOptions) completeJob(j *hintJob, cluster *inventory.Cluster) error {
+	fields, err := o.defaultFields(j, cluster)
 	if err != nil {
 		return err
 	}
@@ -86,14 +80,8 @@ func (o *hintOptions) completeJob(c *cobra.Command, j *hintJob, cluster *invento
 		j.Overlap = o.network.Profile.Overlap
 	}
 
-	switch {
-	case j.manifest == nil && render.Lookup(o.target).Kubernetes:
-		j.manifest, err = j.program.Manifest(j.Name, j.Ranks)
-	case j.script == nil && o.target == "slurm":
-		j.script, err = j.program.Script(j.Name, j.Ranks)
-	}
-	if err != nil || j.manifest == nil || j.RanksPerPod > 0 {
-		return err
+	if j.manifest == nil || j.RanksPerPod > 0 {
+		return nil
 	}
 	j.RanksPerPod, err = j.manifest.RanksPerPod(j.Ranks)
 	return err
@@ -109,25 +97,24 @@ func (j *hintJob) parseScript(text []byte) (err error) {
 	return err
 }
 
-func (j *hintJob) parseDescription(text []byte) (err error) {
+func (j *hintJob) parseDescription(text []byte) error {
 	if err := json.Unmarshal(text, &j.given); err != nil {
 		return fmt.Errorf("parse job: %w", err)
 	}
-	hasFileToPatch := j.manifest != nil || j.script != nil
-	if hasFileToPatch && j.given["run"] != nil {
-		return errors.New(`"run" cannot be combined with --manifest or --script; remove it`)
-	}
-
-	j.program, err = jobspec.ParseProgram(j.given["run"])
-	return err
+	return nil
 }
 
 // invalidInJobName matches the characters that are replaced in the name of a Slurm job.
 var invalidInJobName = regexp.MustCompile(`[^\w.-]`)
 
 // defaultFields returns the fields of a job description that follow from the manifest or script. If
-// the description has no number of ranks, it reports how they were counted.
-func (j *hintJob) defaultFields(c *cobra.Command, cluster *inventory.Cluster) (map[string]any, error) {
+// the number of ranks is neither given nor measured, it notes how they were counted.
+func (o *hintOptions) defaultFields(j *hintJob, cluster *inventory.Cluster) (map[string]any, error) {
+	known := string(j.given["ranks"])
+	if known == "" && j.measured != nil {
+		known = strconv.Itoa(j.measured.Ranks)
+	}
+
 	var file, name string
 	var count jobspec.RankCount
 	switch {
@@ -139,26 +126,28 @@ func (j *hintJob) defaultFields(c *cobra.Command, cluster *inventory.Cluster) (m
 		file = "script"
 		name = invalidInJobName.ReplaceAllString(j.script.Options["job-name"], "_")
 		count = j.script.CountRanks(cluster)
-	case j.given["ranks"] == nil && j.measured == nil:
+	case known == "":
 		return nil, errors.New(`the number of ranks is unknown; set "ranks" in the job description, or add --manifest or --script`)
 	default:
 		return map[string]any{}, nil
 	}
 
+	fields := map[string]any{"name": name}
 	switch {
-	case j.given["ranks"] == nil && count.Ranks == 0:
+	case known == "" && count.Ranks == 0:
 		return nil, fmt.Errorf(`the %s does not determine the number of ranks, because %s; set "ranks" in the job description`,
 			file, count.Basis)
-	case j.given["ranks"] == nil:
-		c.PrintErrf("counted %d ranks in the %s (%s); set \"ranks\" if that is wrong\n", count.Ranks, file, count.Basis)
+	case known == "":
+		fields["ranks"] = count.Ranks
+		o.notes.Addf("counted %d ranks in the %s (%s); set \"ranks\" if that is wrong", count.Ranks, file, count.Basis)
 	case j.script != nil && !j.script.HasSize():
-		c.PrintErrln("warning: the script has no --ntasks, --nodes or --gpus, and a hint adds none; " +
+		o.notes.Add("warning: the script has no --ntasks, --nodes or --gpus, and a hint adds none; " +
 			"Slurm allocates one node unless you pass one of them to sbatch")
-	case count.Ranks > 0 && string(j.given["ranks"]) != strconv.Itoa(count.Ranks): // as when a smaller run was measured
-		c.PrintErrf("warning: the hint is for %s ranks, but the %s seems to have %d (%s); remove \"ranks\" to use that number\n",
-			j.given["ranks"], file, count.Ranks, count.Basis)
+	case count.Ranks > 0 && known != strconv.Itoa(count.Ranks): // as when a smaller run was measured
+		o.notes.Addf("warning: the hint is for %s ranks, but the %s seems to have %d (%s); set \"ranks\" to the size of the job",
+			known, file, count.Ranks, count.Basis)
 	}
-	return map[string]any{"name": name, "ranks": count.Ranks}, nil
+	return fields, nil
 }
 
 // demand returns what the job needs from a node, and the constraints that this omits.
@@ -175,9 +164,18 @@ func (j *hintJob) demand(cluster *inventory.Cluster) (d inventory.Demand, unmode
 		d, err = j.script.Demand(j.Ranks)
 		unmodeled = j.script.Unmodeled()
 	default:
-		d = j.program.Demand(cluster.HasGPUs())
+		d = new(inventory.Pod).Demand() // which avoids tainted nodes
+		d.Resources[rankResource(cluster)] = 1
 	}
 	return d, unmodeled, err
+}
+
+// rankResource returns the resource of which a rank takes one unit if there is no manifest or script.
+func rankResource(cluster *inventory.Cluster) string {
+	if cluster.HasGPUs() {
+		return inventory.GPU
+	}
+	return inventory.CPU
 }
 
 // loadCluster reads the files of --topology, or else queries Kubernetes.
@@ -192,9 +190,6 @@ func (o *hintOptions) loadCluster(c *cobra.Command, client *kubectl.Client, j *h
 		return cluster, nil
 	}
 
-	if !render.Lookup(o.target).Kubernetes {
-		opts.Partition = j.program.Queue
-	}
 	if j.script != nil {
 		opts.Partition = j.script.Options["partition"]
 		opts.DefaultPartition = true
@@ -211,19 +206,19 @@ func (o *hintOptions) loadCluster(c *cobra.Command, client *kubectl.Client, j *h
 	return cluster, nil
 }
 
-// selectNodes returns the nodes that can run j. It reports assumptions and excluded nodes, and
+// selectNodes returns the nodes that can run j. It notes the excluded nodes, and
 // confines j to one fabric.
-func (o *hintOptions) selectNodes(c *cobra.Command, cluster *inventory.Cluster, j *hintJob) (*inventory.Selection, error) {
+func (o *hintOptions) selectNodes(cluster *inventory.Cluster, j *hintJob) (*inventory.Selection, error) {
 	d, unmodeled, err := j.demand(cluster)
 	if err != nil {
 		return nil, cli.Usagef("%w", err)
 	}
 	d.Slots = o.slots
 	for _, warning := range cluster.Warnings {
-		c.PrintErrln("warning:", warning)
+		o.notes.Addf("warning: %s", warning)
 	}
 	for _, name := range unmodeled {
-		c.PrintErrln("warning: the hint does not account for", name)
+		o.notes.AddItem("warning: the hint does not account for ", name, "")
 	}
 
 	nodes, err := cluster.Select(d)
@@ -231,21 +226,17 @@ func (o *hintOptions) selectNodes(c *cobra.Command, cluster *inventory.Cluster, 
 		return nil, err
 	}
 	if len(nodes.Excluded) > 0 {
-		c.PrintErrln("excluded nodes:", nodes.Excluded)
+		o.notes.Addf("excluded nodes: %s", nodes.Excluded)
 	}
 	wantsGPUs := d.Resources.GPUs() > 0 || d.Resources[inventory.GPU] > 0 // of one vendor, or of any
 	if wantsGPUs && !cluster.HasGPUs() && o.nodes == nil {
-		c.PrintErrln("warning: the topology does not say which nodes have GPUs; add slurm.conf to --topology, or use --nodes")
+		o.notes.Add("warning: the topology does not say which nodes have GPUs; add slurm.conf to --topology, or use --nodes")
 	}
 
 	confined := nodes.Confine(j.Job)
 	if confined.Require != j.Require {
-		c.PrintErrf("the switches form separate fabrics, so the job must fit in one %s\n", confined.Require)
+		o.notes.Addf("the switches form separate fabrics, so the job must fit in one %s", confined.Require)
 	}
 	j.Job = confined
-
-	for _, note := range o.network.Notes(nodes.Topology, nodes.Assumptions) {
-		c.PrintErrln(note)
-	}
 	return nodes, nil
 }

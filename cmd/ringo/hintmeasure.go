@@ -7,8 +7,6 @@ import (
 	"maps"
 	"strconv"
 
-	"github.com/spf13/cobra"
-
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/internal/diagnose"
 	"github.com/ringo-ccl/ringo/observe"
@@ -33,32 +31,30 @@ func (o *measureOptions) addFlags(f *cli.Flags) {
 func (o *measureOptions) selected() bool { return o.from != "" || o.running || o.pid != 0 }
 
 // measure returns the description of the selected job, or nil if there is none.
-func (o *measureOptions) measure(c *cobra.Command) (*placement.Job, error) {
+func (o *measureOptions) measure(ctx context.Context, notes *cli.Notes) (*placement.Job, error) {
 	if !o.selected() {
 		return nil, nil
 	}
-	report, err := o.report(c.Context())
+	report, err := o.report(ctx)
 	if err != nil {
 		return nil, err
 	}
 	for _, sentence := range report.Ignored {
-		c.PrintErrln("warning:", sentence)
+		notes.Addf("warning: %s", sentence)
 	}
 
 	j, err := placement.Measure(report.Records)
 	if err != nil {
 		return nil, err
 	}
-	c.PrintErrf("measured %d ranks; a step communicates %.4g MB per rank, and otherwise takes %.4g s\n",
-		j.Ranks, j.BytesPerStep()/1e6, j.StepS)
 	if recorded := countProcesses(report.Records); recorded < j.Ranks && j.FixedSize() {
-		c.PrintErrf("warning: only %d of %d ranks have a record, so traffic among the others is missing\n", recorded, j.Ranks)
+		notes.Addf("warning: only %d of %d ranks have a record, so traffic among the others is missing", recorded, j.Ranks)
 	}
 
 	const tolerableShare = 0.1
 	if pause, share := placement.LongestPause(report.Records); share > tolerableShare {
-		c.PrintErrf("warning: one pause of %.3g s is %.0f%% of the measured time, and inflates the step; "+
-			"unless it recurs, measure more steps or set \"step_s\"\n", pause.Seconds(), 100*share)
+		notes.Addf("warning: one pause of %.3g s is %.0f%% of the measured time, and inflates the step; "+
+			"unless it recurs, measure more steps or set \"step_s\"", pause.Seconds(), 100*share)
 	}
 	return j, nil
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/netflag"
-	"github.com/ringo-ccl/ringo/cmd/ringo/internal/render"
+	"github.com/ringo-ccl/ringo/internal/report/plural"
 	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/placement/inventory"
 )
@@ -22,33 +22,37 @@ type hintNotes struct {
 	nodes   *inventory.Selection
 }
 
-// printNotes prints the notes on standard error.
-func (o *hintOptions) printNotes(c *cobra.Command, j *hintJob, cluster *inventory.Cluster, nodes *inventory.Selection) {
+// noteInputs adds the notes for a hint or a score.
+func (o *hintOptions) noteInputs(c *cobra.Command, j *hintJob, cluster *inventory.Cluster, nodes *inventory.Selection) {
 	n := hintNotes{hintOptions: o, command: c, job: j, cluster: cluster, nodes: nodes}
 	n.noteFlags()
 	n.noteCluster()
-	n.noteProgram()
-	n.noteTraffic()
-	n.noteWait()
+	n.noteNetwork()
+
+	// Without the rate of the NICs there are no times, which is all that the other inputs affect.
+	if !nodes.Topology.NIC().Assumed {
+		n.noteTraffic()
+		n.noteWait()
+	}
 }
 
 // noteClusterFlags names the flags that describe a cluster, for a command that only measures a job.
-func noteClusterFlags(c *cobra.Command) {
-	n := hintNotes{command: c}
+func (o *hintOptions) noteClusterFlags(c *cobra.Command) {
+	n := hintNotes{hintOptions: o, command: c}
 	for _, flag := range slices.Concat(netflag.Names, []string{"topology-name", "slots", "labels", "kubectl"}) {
 		n.ignore("--"+flag, c.Flags().Changed(flag), "without --topology or --for, the output is only the job's description")
 	}
 }
 
-// ignore prints the name of an input if it was given.
+// ignore notes the name of an input if it was given.
 func (n hintNotes) ignore(name string, given bool, reason string) {
 	if given {
-		n.command.PrintErrf("ignoring %s: %s\n", name, reason)
+		n.notes.Ignore(name, reason)
 	}
 }
 
 func (n hintNotes) assume(format string, args ...any) {
-	n.command.PrintErrln("assuming " + fmt.Sprintf(format, args...))
+	n.notes.Assume(fmt.Sprintf(format, args...))
 }
 
 func (n hintNotes) noteFlags() {
@@ -71,27 +75,30 @@ func (n hintNotes) noteCluster() {
 	if n.slots > 0 || n.cluster.Format == inventory.Native {
 		return
 	}
-	statesNoResources := n.job.manifest == nil && n.job.script == nil && n.job.program.Resources == nil
+	statesNoResources := n.job.manifest == nil && n.job.script == nil
 	switch {
 	case len(n.nodes.Nodes[0].Resources) == 0:
-		n.assume("%d ranks per node, since the topology lists no resources (--slots)", n.nodes.Topology.Nodes()[0].Slots)
-	case statesNoResources && n.cluster.HasGPUs():
-		n.assume(`one GPU per rank ("resources" in "run", or --slots)`)
+		n.assume("%s per node (--slots)", plural.Count(n.nodes.Topology.Nodes()[0].Slots, "rank"))
 	case statesNoResources:
-		n.assume(`one CPU per rank ("resources" in "run", or --slots)`)
+		n.assume("one %s per rank (--slots)", strings.ToUpper(rankResource(n.cluster)))
 	}
 }
 
-// noteProgram covers the field "run".
-func (n hintNotes) noteProgram() {
-	p := n.job.program
-	if !render.Lookup(n.target).Kubernetes {
-		n.ignore(`"image"`, p.Image != "", "the target is not Kubernetes")
-		n.ignore(`"namespace"`, p.Namespace != "", "the target is not Kubernetes")
-	} else if n.target != "kueue" && n.target != "volcano" {
-		n.ignore(`"queue"`, p.Queue != "", "only Kueue, Volcano and Slurm have queues")
+// noteNetwork names the missing link costs. Assumed rates only rank the placements, so their values
+// are not shown.
+func (n hintNotes) noteNetwork() {
+	topology := n.nodes.Topology
+	assumptions := n.nodes.Assumptions
+	if slices.ContainsFunc(topology.Levels(), func(l placement.Level) bool { return l.Assumed }) {
+		for _, a := range assumptions {
+			n.notes.AddItem("to predict all times and waits, pass --profile from arbench tune, or ", netflag.FlagFor(a), "")
+		}
+		assumptions = nil
 	}
-	n.ignore(`"command"`, p.Command != nil && n.target == "", "there is no --for")
+
+	for _, note := range n.network.Notes(topology, assumptions) {
+		n.notes.Add(note)
+	}
 }
 
 func (n hintNotes) noteTraffic() {
@@ -106,7 +113,7 @@ func (n hintNotes) noteTraffic() {
 	case j.Overlap > 0:
 		n.assume(`the profile's overlap of %.2g ("overlap")`, j.Overlap)
 	default:
-		n.assume(`that communication does not overlap with computation ("overlap")`)
+		n.assume(`no overlap with computation ("overlap")`)
 	}
 }
 
@@ -118,8 +125,6 @@ func (n hintNotes) noteWait() {
 		reason = "--score computes no wait"
 	case n.job.RemainingS == 0:
 		reason = `there is no wait without "remaining_s"`
-	case n.nodes.Topology.NIC().Assumed:
-		reason = "no wait is derived from assumed link costs"
 	}
 
 	switch {

@@ -21,22 +21,26 @@ func TestHintNotes(t *testing.T) {
 		notes         []string
 	}{
 		{
-			fields: `"remaining_s": 60, "multi_node_nvlink": true, "run": {"image": "i", "command": ["c"]}`,
+			fields: `"remaining_s": 60, "multi_node_nvlink": true`,
 			flags:  "--kubectl k",
 			notes: []string{
-				"ignoring --kubectl", `ignoring "remaining_s"`, `ignoring "multi_node_nvlink"`, `ignoring "image"`,
-				`ignoring "command"`, "assuming 1 ranks per node", "assuming that only latency matters",
+				"ignoring --kubectl", "to predict all times and waits", `ignoring "multi_node_nvlink"`, "assuming 1 rank per node",
 			},
 		},
 		{
 			fields: `"bytes": 1e8, "step_s": 1, "remaining_s": 60`,
 			flags:  "--gbit 25",
-			notes:  []string{"assuming a cluster load of 0.8", "does not overlap"},
+			notes:  []string{"a cluster load of 0.8", "no overlap"},
 		},
 		{
 			fields: `"bytes": 1e8, "cluster_load": 0.5`,
-			flags:  "--score n1,n2 --nodes n1 --for openmpi",
+			flags:  "--score n1,n2 --nodes n1 --for openmpi --gbit 25",
 			notes:  []string{"ignoring --nodes", "ignoring --for", `ignoring "cluster_load"`, "nothing but communicate"},
+		},
+		{
+			fields: `"step_s": 1`,
+			flags:  "--gbit 25",
+			notes:  []string{"only latency matters"},
 		},
 		{
 			fields: `"bytes": 1e8`,

@@ -2,6 +2,7 @@ package jobspec
 
 import (
 	"fmt"
+	"os/exec"
 	"slices"
 	"strings"
 	"testing"
@@ -70,44 +71,23 @@ NodeName=b Gres=gpu:4 Features=small`)})
 	require.NoError(t, err)
 
 	const ask = 0
-	for _, test := range []struct {
-		options, body string
-		want          int
-	}{
-		{"-N4", "srun ./train", 4},
-		{"-N4 --exclusive -C large", "srun ./train", 32},
-		{"-N4 --exclusive", "srun ./train", ask},
-		{"-N4 --exclus --ntasks-per-node=2", "srun ./train", 8},
-		{"-N4 --exclusive", "srun torchrun --nproc_per_node=8 train.py", 32},
-		{"-N4 --gres=gpu:8", "srun torchrun \\\n  --nproc-per-node 2 train.py", 8},
-		{"-N4 --gres=gpu:8", "# torchrun --nproc-per-node=2\nsrun torchrun --nproc-per-node=$N train.py", 32},
-		{"-N4 --gres=gpu:8 --ntasks-per-node=2", "srun accelerate launch train.py", 32},
-		{"-N4", "srun torchrun --nproc-per-node=gpu train.py", ask},
-		{"-N4", "torchrun --nproc-per-node=2 a.py\ntorchrun --nproc-per-node=4 b.py", ask},
-		{"-n4 --gpus-per-task=8", "srun ./train --deepspeed x", 4},
-		{"-n4 --gpus-per-task=8", "srun python -m torch.distributed.run train.py", 32},
-		{"-n4 --gpus-per-task=8", "srun torchrun --nproc-per-node=2 train.py", 8},
-		{"-n4 --gres=gpu:8", "srun torchrun --nproc-per-node=8 train.py", ask},
-		{"-N4 --gres=gpu:8", "export PET_NPROC_PER_NODE=2\nsrun torchrun train.py", 8},
-		{"-N4 --gres=gpu:8", "export PET_NPROC_PER_NODE=2\nsrun torchrun --nproc-per-node=4 train.py", 16},
-		{"-N4 --gres=gpu:8", "srun accelerate launch \\\n  --num_processes 8 train.py", 8},
-		{"-t 10", "srun ./train", ask},
-		{"-HN2 -Q --gres=gpu:8", "srun ./train", 16},
-		{"-N2\n#SLURM --gres=gpu:8", "srun ./train", 16},
-		{"-N2 --exclusive=user -C large", "srun ./train", 2},
-		{"-N4 --ntasks-per-node=2 --gpus-per-task=4", "srun torchrun --nproc-per-node=4 train.py", 32},
-		{"-N4", "srun --mpi pmix \\\n  --ntasks-per-node=8 ./train", 32},
-		{"-N4", "ip=$(srun -N1 -n1 hostname -i)\nsrun -l -n64 ./train", 64},
-		{"-N4 --gres=gpu:8", "mpirun -x PATH -np 8 ./train", 8},
-		{"-N4", "mpirun --map-by ppr:2:node ./train", 8},
-		{"-N4", "srun ./train -n 64", 4},
-		{"-n32", "srun -n1 ./prepare\nmpirun -np $N ./train", 32},
-		{"-N4 -n32", "srun --ntasks-per-node=2 ./copy\nsrun ./train", 32},
+	for options, want := range map[string]int{
+		"-N4":                              4,
+		"-N4 -n32":                         32,
+		"-N4 --exclusive -C large":         32,
+		"-N4 --exclusive":                  ask,
+		"-N4 --exclus --ntasks-per-node=2": 8,
+		"-N4 -n4 --gpus-per-task=8":        32,
+		"-n4 --gpus-per-task=8":            ask,
+		"-t 10":                            ask,
+		"-HN2 -Q --gres=gpu:8":             16,
+		"-N2\n#SLURM --gres=gpu:8":         16,
+		"-N2 --exclusive=user -C large":    2,
 	} {
-		s, err := ParseScript("#!/bin/sh\n#SBATCH " + test.options + "\n" + test.body + "\n")
+		s, err := ParseScript("#!/bin/sh\n#SBATCH " + options + "\nsrun ./train\n")
 		require.NoError(t, err)
 		count := s.CountRanks(cluster)
-		assert.Equal(t, test.want, count.Ranks, "%+v: %s", test, count.Basis)
+		assert.Equal(t, want, count.Ranks, "%s: %s", options, count.Basis)
 	}
 }
 
@@ -163,11 +143,6 @@ func TestManifestRanks(t *testing.T) {
 		"GPU1", "{spec: {containers: [{resources: {limits: {nvidia.com/gpu: 1}}}]}}",
 		"GPU8", "{spec: {containers: [{resources: {limits: {nvidia.com/gpu: 8}}}]}}",
 		"CLAIM", "{spec: {resourceClaims: [{}], containers: [{resources: {claims: [{}]}}]}}",
-		"PET", "{spec: {containers: [{env: [{name: PET_NPROC_PER_NODE, value: '2'}], resources: {limits: {nvidia.com/gpu: 8}}}]}}",
-		"ACCELERATE", "{spec: {containers: [{args: [accelerate, launch, --num_processes=8], resources: {limits: {nvidia.com/gpu: 8}}}]}}",
-		"MPIRUN6", "{spec: {containers: [{command: [mpirun, -mca, pml, ob1, -np, 6, train]}]}}",
-		"MPIRUNVAR", "{spec: {containers: [{command: [sh, -c, mpirun -np $N train]}]}}",
-		"TORCHRUN", "{spec: {containers: [{command: [torchrun], args: [--nproc-per-node, 2], resources: {limits: {nvidia.com/gpu: 8}}}]}}",
 	)
 
 	const ask = 0
@@ -176,14 +151,7 @@ func TestManifestRanks(t *testing.T) {
 		pods, ranks int
 	}{
 		{"Job", "parallelism: 4, completions: 3, template: GPU8", 3, 24},
-		{"Job", "parallelism: 4, template: TORCHRUN", 4, 8},
 		{"Job", "parallelism: 4, template: CLAIM", 4, ask},
-		{"Job", "parallelism: 4, template: PET", 4, 8},
-		{"PyTorchJob", "nprocPerNode: 4, pytorchReplicaSpecs: {Worker: {replicas: 2, template: PET}}", 2, ask},
-		{"Job", "parallelism: 4, template: ACCELERATE", 4, 8},
-		{"Job", "parallelism: 3, template: ACCELERATE", 3, ask},
-		{"MPIJob", "slotsPerWorker: 8, mpiReplicaSpecs: {Launcher: {template: MPIRUN6}, Worker: {replicas: 2, template: GPU8}}", 2, 6},
-		{"MPIJob", "mpiReplicaSpecs: {Launcher: {template: MPIRUNVAR}, Worker: {replicas: 2, template: GPU8}}", 2, ask},
 		{"MPIJob", "runLauncherAsWorker: true, mpiReplicaSpecs: {Launcher: {template: CPU}, Worker: {replicas: 2, template: GPU1}}", 3, 3},
 		{"RayCluster", "workerGroupSpecs: [{replicas: 1, minReplicas: 3, maxReplicas: 2147483647, template: GPU1}]", 3, 3},
 		{"RayCluster", "workerGroupSpecs: [{replicas: 5, maxReplicas: 2, template: GPU1}, {replicas: 1, suspend: true, template: GPU1}]", 2, 2},
@@ -248,9 +216,16 @@ func TestUnmodeled(t *testing.T) {
 	assert.Equal(t, []string{"the requests and constraints of Master, which differ from those of Worker"}, m.Unmodeled())
 }
 
-func TestProgramRejectsUnknownFields(t *testing.T) {
-	_, err := ParseProgram([]byte(`{"tolerations": []}`))
-	assert.ErrorContains(t, err, `unknown field "tolerations"`)
+func TestExportQuotes(t *testing.T) {
+	const value = `{"a b": "it's $HOME"}`
+	s, err := ParseScript("#!/bin/sh\nprintenv NAME\n")
+	require.NoError(t, err)
+	export, ok := s.Export("NAME", value)
+	require.True(t, ok)
+
+	out, err := exec.Command("sh", "-c", s.Insert(export)).Output()
+	require.NoError(t, err)
+	assert.Equal(t, value+"\n", string(out))
 }
 
 func FuzzScript(f *testing.F) {

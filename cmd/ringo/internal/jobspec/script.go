@@ -575,6 +575,11 @@ func (s *Script) Export(name, value string) (command string, ok bool) {
 	return "", false
 }
 
+// ShellQuote quotes a word for a POSIX shell.
+func ShellQuote(word string) string {
+	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
+}
+
 // Insert returns the script with lines added after its last directive.
 func (s *Script) Insert(lines string) string {
 	return s.header + beginMarker + lines + endMarker + s.body

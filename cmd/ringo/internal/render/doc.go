@@ -5,5 +5,6 @@
 // of nodes, tasks or pods, or an amount of any resource, into the job's request.
 //
 // No scheduler supports every part of a hint. The parts that a target cannot express are listed in
-// [Submission].Unsupported and in comments in the output.
+// [Submission].Unsupported. The order of the ranks is not among them, since Ringo orders its rings
+// by topology wherever the ranks run.
 package render

@@ -153,7 +153,6 @@ func affinity(r *request) error {
 			`Use a gang scheduler or "require", or set percentageOfNodesToScore to 100.`, minNodesScored)
 	}
 	r.unsupportedMinAndSegments()
-	r.unsupportedOrder()
 	r.unsupportedWait()
 
 	r.out.Level = last.Name
@@ -258,7 +257,6 @@ func podGroup(r *request) error {
 	r.out.Labels = []string{within.Label}
 
 	r.unsupportedMinAndSegments()
-	r.unsupportedOrder()
 	r.unsupportedWait()
 	return r.patch(func(m *jobspec.Manifest) {
 		r.addPodGroup(m, within.Label)
@@ -279,9 +277,9 @@ const kueuePrefix = "kueue.x-k8s.io/"
 // kueue adds topology annotations. See
 // https://kueue.sigs.k8s.io/docs/concepts/topology_aware_scheduling/.
 func kueue(r *request) error {
-	queue := cmp.Or(r.Manifest.Workload.Text("metadata", "labels", kueuePrefix+"queue-name"), r.Queue)
+	queue := r.Manifest.Workload.Text("metadata", "labels", kueuePrefix+"queue-name")
 	if queue == "" {
-		return fmt.Errorf(`the job has no queue, so Kueue would ignore it; set the label %squeue-name, or "queue" in "run"`, kueuePrefix)
+		return fmt.Errorf("the job has no queue, so Kueue would ignore it; set the label %squeue-name", kueuePrefix)
 	}
 
 	r.out.Queue = queue
@@ -300,7 +298,6 @@ func kueue(r *request) error {
 	r.unsupportedMin()
 	r.unsupportedWait()
 	return r.patch(func(m *jobspec.Manifest) {
-		r.set(m.Workload.At("metadata", "labels"), kueuePrefix+"queue-name", queue)
 		m.Suspend()
 
 		for _, set := range m.Sets {
@@ -422,7 +419,6 @@ func volcano(r *request) error {
 	r.out.Queue = r.volcanoQueue()
 
 	r.unsupportedMinAndSegments()
-	r.unsupportedOrder()
 	r.unsupportedWait()
 	return r.patch(func(m *jobspec.Manifest) {
 		group := m.Add("scheduling.volcano.sh/v1beta1", "PodGroup")
@@ -436,7 +432,7 @@ func volcano(r *request) error {
 	})
 }
 
-// volcanoQueue returns the first queue that the manifest or the job description names.
+// volcanoQueue returns the first queue that the manifest names.
 func (r *request) volcanoQueue() string {
 	const key = "scheduling.volcano.sh/queue-name"
 	workload := r.Manifest.Workload
@@ -444,7 +440,6 @@ func (r *request) volcanoQueue() string {
 		r.Manifest.Sets[0].Pod.Metadata.Annotations[key],
 		workload.Text("metadata", "annotations", key),
 		workload.Text("spec", "runPolicy", "schedulingPolicy", "queue"),
-		r.Queue,
 		"default",
 	)
 }

@@ -3,8 +3,6 @@ package render
 import (
 	"errors"
 	"strings"
-
-	"github.com/ringo-ccl/ringo/cmd/ringo/internal/jobspec"
 )
 
 // openMPI renders a host file for the sequential mapper, which assigns ranks in file order.
@@ -13,11 +11,7 @@ func openMPI(r *request) error {
 		return errors.New("cannot assign hosts: not enough free slots")
 	}
 
-	command := "PROGRAM"
-	if len(r.Command) > 0 {
-		command = strings.ReplaceAll(jobspec.ShellQuote(r.Command...), "\n", "; ") // a comment has one line
-	}
-	usage := "# mpirun --hostfile FILE --map-by seq " + command + "\n"
+	const usage = "# mpirun --hostfile FILE --map-by seq PROGRAM\n"
 	r.out.Text = usage + r.comments() + strings.Join(r.Nodes, "\n") + "\n"
 	return nil
 }

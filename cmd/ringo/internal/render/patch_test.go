@@ -27,10 +27,12 @@ var rankTemplates = map[string]int{
 	"xgboostjob.yaml": 1, "raycluster.yaml": 1, "rayjob.yaml": 1, "rayservice.yaml": 1, "statefulset.yaml": 1, "appwrapper.yaml": 1,
 }
 
+// source returns an input file, with the label that Kueue requires.
 func source(t testing.TB, file string) string {
 	text, err := os.ReadFile(filepath.Join("testdata", "input", file))
 	require.NoError(t, err)
-	return string(text)
+	const name = "\n  name: train"
+	return strings.ReplaceAll(string(text), name, "\n  labels: {kueue.x-k8s.io/queue-name: team-a}"+name)
 }
 
 // input returns an Input that suits every target, with the manifest in file.
@@ -44,8 +46,6 @@ func input(t testing.TB, h *placement.Hint, file string) render.Input {
 		Cluster:  &inventory.Cluster{},
 		Manifest: m,
 		Script:   s,
-		Command:  program().Command,
-		Queue:    "team-a",
 	}
 }
 
@@ -129,7 +129,7 @@ func TestPatchConflicts(t *testing.T) {
 		"sets schedulerName to mine":     {"volcano", "spec:\n      schedulerName: mine"},
 		"already contains a hint":        {"kubernetes", "metadata: {labels: {" + render.GroupLabel + ": x}}\n    spec:"},
 		"already sets kueue.x-k8s.io/po": {"kueue", "metadata: {annotations: {kueue.x-k8s.io/podset-required-topology: x}}\n    spec:"},
-		"line 9: a value of type !!int":  {"podgroup", "spec:\n      schedulingGroup: 1"},
+		"line 10: a value of type !!int": {"podgroup", "spec:\n      schedulingGroup: 1"},
 	}
 	for want, c := range casesByError {
 		text := strings.Replace(source(t, "job.yaml"), "  spec:", "  "+c.field, 1)
@@ -165,7 +165,6 @@ func TestWrapperIsQueued(t *testing.T) {
 	require.NoError(t, err)
 
 	got := leaves(t, s.Text)
-	assert.Contains(t, got, `AppWrapper.metadata.labels.kueue.x-k8s.io/queue-name="team-a"`)
 	assert.Contains(t, got, "AppWrapper.spec.suspend=true")
 	assert.Equal(t, 1, strings.Count(s.Text, "suspend"))
 }

@@ -19,9 +19,6 @@ type Input struct {
 	// Manifest is required for Kubernetes targets and Script for Slurm. Neither is modified.
 	Manifest *jobspec.Manifest
 	Script   *jobspec.Script
-	// Command is the program that a launcher starts. Queue applies if Manifest names none.
-	Command []string
-	Queue   string
 }
 
 // Submission is a complete manifest, script or host file.
@@ -56,16 +53,14 @@ type request struct {
 	Input
 	out      Submission
 	conflict error // between the hint and the manifest
+
+	// needsFixedNodes is what Slurm could do only if the script set the number of nodes.
+	needsFixedNodes string
 }
 
-// unsupported notes a part of the hint that the target cannot express. It must be called before the text
-// is rendered.
+// unsupported notes a part of the hint that the target cannot express.
 func (r *request) unsupported(format string, args ...any) {
 	r.out.Unsupported = append(r.out.Unsupported, fmt.Sprintf(format, args...))
-}
-
-func (r *request) unsupportedOrder() {
-	r.unsupported("Rank order. Ringo still orders its rings by topology.")
 }
 
 func (r *request) unsupportedMin() {
@@ -134,14 +129,11 @@ func (r *request) levelIndex(name string) int {
 	return slices.IndexFunc(r.Levels, func(pref placement.Preference) bool { return pref.Name == name })
 }
 
-// comments formats the hint's reasons and unsupported parts as comment lines.
+// comments formats the hint's reasons as comment lines.
 func (r *request) comments() string {
 	var b strings.Builder
 	for _, reason := range r.Reasons {
 		b.WriteString("# " + reason + "\n")
-	}
-	for _, feature := range r.out.Unsupported {
-		b.WriteString("# Unsupported: " + feature + "\n")
 	}
 	return b.String()
 }

@@ -25,10 +25,8 @@ func slurm(r *request) error {
 		}
 	}
 
-	fewest := r.Levels[nodeLevel].Domains
-	mayUseMoreNodes := r.Script.FixedNodes() == 0 && fewest < r.Ranks
-	if mayUseMoreNodes {
-		r.unsupported("The fewest nodes. Slurm chooses their number unless the script sets it; --nodes=%d would hold the ranks.", fewest)
+	if r.Script.FixedNodes() == 0 {
+		r.adviseNodes()
 	}
 	for _, pref := range r.Levels[leafLevel:] {
 		alwaysMet := r.isCluster(pref) || pref.Name == r.Fabric
@@ -37,7 +35,6 @@ func slurm(r *request) error {
 		}
 	}
 	r.unsupportedMin()
-	r.unsupportedOrder()
 
 	export, ok := r.Script.Export("RINGO_HINT", r.Compact())
 	if !ok {
@@ -45,6 +42,18 @@ func slurm(r *request) error {
 	}
 	r.out.Text = r.Script.Insert(lines + r.comments() + export)
 	return nil
+}
+
+// adviseNodes asks for a fixed number of nodes, with the most important reason.
+func (r *request) adviseNodes() {
+	fewest := r.Levels[nodeLevel].Domains
+	advice := fmt.Sprintf("Set --nodes to one number; %d would hold the ranks.", fewest)
+	switch {
+	case r.needsFixedNodes != "":
+		r.unsupported("%s. %s", r.needsFixedNodes, advice)
+	case fewest < r.Ranks:
+		r.unsupported("Using the fewest nodes. %s", advice)
+	}
 }
 
 // slurmSwitches limits the number of leaf switches and sets how long to wait for them. With
@@ -71,20 +80,23 @@ func (r *request) slurmSwitches() string {
 		return ""
 	}
 	if reason := r.Script.VariableGrant(); reason != "" {
-		r.unsupported("%s, because %s, so other nodes could mean other resources. Set --nodes to one number.", option, reason)
+		r.needsFixedNodes = fmt.Sprintf("%s, because %s, so other nodes could mean other resources", option, reason)
 		return ""
 	}
 
 	setting, known := r.Script.SiteGrant(r.Cluster)
 	if setting != "" {
-		r.unsupported("%s, because with Slurm's %s, other nodes could mean other resources. Set --nodes to one number.", option, setting)
+		r.needsFixedNodes = fmt.Sprintf("%s, because with Slurm's %s, other nodes could mean other resources", option, setting)
 		return ""
 	}
 	if !known {
-		r.unsupported("Checking that Slurm grants nothing per node, which --switches assumes. Add slurm.conf to --topology, or set --nodes.")
+		r.needsFixedNodes = "Checking without slurm.conf that --switches leaves the job's resources unchanged"
 	}
 
-	r.unsupported("Waiting longer than Slurm's max_switch_wait (default 5 minutes), after which the job runs on any nodes.")
+	const defaultMaxSwitchWaitS = 300
+	if r.Levels[leafLevel].WaitS > defaultMaxSwitchWaitS {
+		r.unsupported("Waiting longer than Slurm's max_switch_wait (default 5 minutes).")
+	}
 	return option
 }
 

@@ -216,27 +216,44 @@ func (c *cluster) release(pod *v1.Pod) {
 	require.NoError(c.t, err)
 }
 
-// job writes a job description file and returns its path.
-func job(t testing.TB, name string, ranks int, edit func(*placement.Job)) string {
+// jobManifest is formatted with the name of a job and its number of pods.
+const jobManifest = `apiVersion: batch/v1
+kind: Job
+metadata:
+  name: %s
+  labels: {kueue.x-k8s.io/queue-name: team-a}
+spec:
+  completionMode: Indexed
+  completions: %[2]d
+  parallelism: %[2]d
+  backoffLimit: 0
+  template:
+    spec:
+      restartPolicy: Never
+      containers:
+        - name: rank
+          image: registry.example/train
+          resources: {limits: {nvidia.com/gpu: "1"}}
+`
+
+// jobFiles holds the paths of a job's files.
+type jobFiles struct{ description, manifest string }
+
+// job writes the files of a job with one rank per pod.
+func job(t testing.TB, name string, ranks int, edit func(*placement.Job)) jobFiles {
 	j := placement.Job{Version: 1, Name: name, Ranks: ranks, Bytes: 256e6, StepS: 0.3}
 	if edit != nil {
 		edit(&j)
 	}
 
-	jobSpec := struct {
-		placement.Job
-		Run map[string]any `json:"run"`
-	}{
-		Job: j,
-		Run: map[string]any{"image": "registry.example/train", "resources": map[string]string{gpus: "1"}, "queue": "team-a"},
-	}
-
-	text, err := json.Marshal(jobSpec)
+	text, err := json.Marshal(j)
 	require.NoError(t, err)
 
-	file := filepath.Join(t.TempDir(), name+".json")
-	require.NoError(t, os.WriteFile(file, text, 0o600))
-	return file
+	dir := t.TempDir()
+	files := jobFiles{description: filepath.Join(dir, "job.json"), manifest: filepath.Join(dir, "job.yaml")}
+	require.NoError(t, os.WriteFile(files.description, text, 0o600))
+	require.NoError(t, os.WriteFile(files.manifest, fmt.Appendf(nil, jobManifest, name, ranks), 0o600))
+	return files
 }
 
 // requiring returns an edit for job that requires one domain of level.
@@ -245,16 +262,16 @@ func requiring(level string) func(*placement.Job) {
 }
 
 // hint runs ringo hint with the cluster's nodes and pods as the topology.
-func (c *cluster) hint(job string, args ...string) (stdout, stderr string, err error) {
+func (c *cluster) hint(job jobFiles, args ...string) (stdout, stderr string, err error) {
 	list, err := c.kubectl(c.t.Context(), "get", "nodes,pods", "-o", "json")
 	require.NoError(c.t, err, list)
 	return c.hintFor(list, job, args...)
 }
 
 // hintFor runs ringo hint with the given topology.
-func (c *cluster) hintFor(topology, job string, args ...string) (stdout, stderr string, err error) {
+func (c *cluster) hintFor(topology string, job jobFiles, args ...string) (stdout, stderr string, err error) {
 	kubectl := programs.kubectl + " --kubeconfig " + c.Kubeconfig
-	args = append([]string{"hint", "--job", job, "--topology", "-", "--kubectl", kubectl}, args...)
+	args = append([]string{"hint", "--job", job.description, "--manifest", job.manifest, "--topology", "-", "--kubectl", kubectl}, args...)
 	cmd := exec.CommandContext(c.t.Context(), programs.ringo, args...)
 
 	var out, errs strings.Builder
@@ -266,7 +283,7 @@ func (c *cluster) hintFor(topology, job string, args ...string) (stdout, stderr 
 }
 
 // submit renders and creates a job without waiting for it to be scheduled.
-func (c *cluster) submit(job, target string) {
+func (c *cluster) submit(job jobFiles, target string) {
 	text, stderr, err := c.hint(job, "--for", target)
 	require.NoError(c.t, err, stderr)
 	c.create(text)

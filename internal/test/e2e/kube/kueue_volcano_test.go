@@ -314,27 +314,18 @@ func TestVolcano(t *testing.T) {
 	}
 
 	c := withVolcano(t)
-	jobSpec := func(name string, ranks int, level string) string { // use the default queue
-		file := job(t, name, ranks, requiring(level))
-		text, err := os.ReadFile(file)
-		assert.NoError(t, err)
-		text = bytes.Replace(text, []byte(`"queue":"team-a"`), []byte(`"queue":"default"`), 1)
-		assert.NoError(t, os.WriteFile(file, text, 0o600))
-		return file
-	}
-
-	c.submit(jobSpec("strict", 24, "rack"), "volcano")
+	c.submit(job(t, "strict", 24, requiring("rack")), "volcano")
 	assert.Len(t, domains(c.placed("strict", 24), rackNodes), 1)
 
-	c.submit(jobSpec("ring", 48, ""), "volcano")
+	c.submit(job(t, "ring", 48, nil), "volcano")
 	topology, ranks := placementOf(t, c.placed("ring", 48))
 	order := placement.Order(topology, ranks)
 	t.Logf("volcano: node, accelerator, rack and block crossings: %v in rank order, %v in topology order",
 		topology.Crossings(ranks, nil)[:4], topology.Crossings(ranks, order)[:4])
 
 	// No block has 64 free GPUs. Once a later job is placed, Volcano has considered this one too.
-	c.submit(jobSpec("none", 64, "block"), "volcano")
-	c.submit(jobSpec("late", 8, ""), "volcano")
+	c.submit(job(t, "none", 64, requiring("block")), "volcano")
+	c.submit(job(t, "late", 8, nil), "volcano")
 	c.placed("late", 8)
 	assert.Empty(t, nodeNames(c.created("none", 64)))
 }

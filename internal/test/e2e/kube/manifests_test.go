@@ -22,6 +22,7 @@ func TestManifests(t *testing.T) {
 		assert.NoError(t, err, "%s: %s", f, out)
 	}
 
-	_, stderr, err := c.hint(deploy+"job.json", "--manifest", deploy+"kubernetes/job.yaml", "--for", "podgroup", "--verify")
+	example := jobFiles{description: deploy + "job.json", manifest: deploy + "kubernetes/job.yaml"}
+	_, stderr, err := c.hint(example, "--for", "podgroup", "--verify")
 	assert.NoError(t, err, stderr)
 }

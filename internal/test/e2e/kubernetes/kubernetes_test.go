@@ -286,7 +286,7 @@ func testAffinity(c cluster) {
 
 	// What is left is enough for a third job, but not in one rack.
 	third := edited("{name: train}", "{generateName: third-}")
-	c.succeeds(requireRack, third, "--verify", "the free nodes cannot hold all ranks now")
+	c.succeeds(requireRack, third, "--verify", "The job does not fit now")
 	c.fails(requireRack, third, "--submit", "could start partially")
 	c.succeeds(preferRack, third, "--submit", "the ranks span the cluster")
 	c.kubectl("", "delete jobs --all --cascade=foreground")
