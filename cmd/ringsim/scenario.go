@@ -308,7 +308,8 @@ func findProgram(name string) (string, error) {
 
 	path, err := exec.LookPath(name)
 	if err != nil {
-		return "", fmt.Errorf("%s not found in ringsim's directory or PATH; build it with make %s", name, name)
+		return "", fmt.Errorf("%s not found in ringsim's directory or PATH; "+
+			"see https://github.com/ringo-ccl/ringo/blob/main/docs/guides/installation.md", name)
 	}
 	return path, nil
 }

@@ -234,8 +234,7 @@ check_glibc() {
     LD_BIND_NOW=1 prints "^$name v0.1.0, .* ${1/_//}" "${run[@]}" "bin/$name" --version
   done
 
-  # The launcher restarts its own executable, which here would be the loader. So only the ranks use that.
-  local job=("$work/linux_amd64/bin/ringo" run -np 2 -- "${run[@]}" bin/arbench -b 1M -e 1M -n 2 -w 1)
+  local job=("${run[@]}" bin/ringo run -np 2 -- "${run[@]}" bin/arbench -b 1M -e 1M -n 2 -w 1)
   try "${job[@]}" -t shm
   try "${job[@]}" -t tcp
 

@@ -28,7 +28,7 @@ var kube = Definition{
 	Name:        "kube",
 	Description: "runs the unmodified kube-scheduler in simulated time",
 	Program:     "ringsim-kube",
-	Source:      "Kubernetes 1.37.1; build it with make ringsim-kube",
+	Source:      "Kubernetes 1.37.1; needs the program ringsim-kube",
 	Options: []Option{
 		{"pack", "yes", "bin-pack GPUs with the stock MostAllocated strategy; no keeps the default scoring"},
 		{"pods", "gpu", "one pod per gpu, or per node; pods share no memory"},

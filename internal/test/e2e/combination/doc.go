@@ -34,6 +34,10 @@
 // The seed determines the combinations and the delays of their faults. No job is repeated. Those with
 // pending=past-timeout have a short OpTimeout, and run only with RINGO_TEST_TIMED=1.
 //
-// To add a value or a dimension, add it to the table in dimensions_linux_test.go. CONTRIBUTING.md lists the
-// commands.
+// To add a value or a dimension, add it to the table in dimensions_linux_test.go. If a defect needs three
+// or more particular values, add them to regressions. A failure prints the command that runs its job alone.
+//
+//	.ci/run combination      # every valid pair of values
+//	.ci/full combinations    # also 1,000 random combinations
+//	.ci/env go test ./internal/test/e2e/combination -combinations 200 -only memory=gpu,ending=kill
 package combination
