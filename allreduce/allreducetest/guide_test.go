@@ -1,39 +1,18 @@
+// docs/guides/testing.md quotes these tests.
+
 package allreducetest_test
 
 import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"strings"
 	"testing"
 	"time"
-
-	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
 	"github.com/ringo-ccl/ringo/reduce"
 )
-
-// TestDocumentsQuoteThisFile checks that the tests shown in the documents are those below, which run.
-func TestDocumentsQuoteThisFile(t *testing.T) {
-	source, err := os.ReadFile("guide_test.go")
-	require.NoError(t, err)
-
-	for _, name := range []string{"../../README.md", "../../docs/guides/testing.md"} {
-		document, err := os.ReadFile(name)
-		require.NoError(t, err)
-
-		quotes := strings.Split(string(document), "\nfunc Test")[1:]
-		assert.NotEmpty(t, quotes, name)
-		for _, quote := range quotes {
-			body, _, _ := strings.Cut(quote, "```")
-			assert.Contains(t, string(source), "\nfunc Test"+body, name)
-		}
-	}
-}
 
 func TestSum(t *testing.T) {
 	allreducetest.Run(t, 3, func(ctx context.Context, g *allreduce.Group) error {

@@ -19,6 +19,7 @@ var allowedImports = map[string][]string{
 	"internal/sys/hostinfo":     {},
 	"internal/control/hostlist": {},
 	"internal/control/env":      {},
+	"internal/test/doctest":     {},
 	"internal/test/etcdtest":    {"internal/sys/sleep"},
 	"internal/test/kubetest":    {"internal/sys/sleep"},
 	"internal/test/leak":        {"internal/test/testenv"},
