@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"sync/atomic"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
@@ -193,7 +194,7 @@ func (t *pinningTransport) Register(m mem.Memory) (transport.MemoryRegion, error
 // sharedTransport is what a wrapper embeds to keep the shared memory of the wrapped transport.
 type sharedTransport interface {
 	transport.Transport
-	transport.SharedMemory
+	extension.SharedMemory
 }
 
 // A sendSpy is a driver that reports every send before it posts it. It keeps the shared memory of the
@@ -210,7 +211,7 @@ func (d sendSpy) Open(ctx context.Context, id transport.Identity) (transport.Tra
 	}
 
 	spy := spyTransport{tr, d.onSend}
-	if shared, ok := tr.(transport.SharedMemory); ok {
+	if shared, ok := tr.(extension.SharedMemory); ok {
 		return &sharedSpyTransport{spy, shared}, nil
 	}
 	return spy, nil
@@ -234,7 +235,7 @@ func (t spyTransport) Listen(ctx context.Context) (transport.Listener, error) {
 // A sharedSpyTransport gets Wake from SharedMemory, where it is embedded less deeply.
 type sharedSpyTransport struct {
 	spyTransport
-	transport.SharedMemory
+	extension.SharedMemory
 }
 
 type spyListener struct {
@@ -277,7 +278,7 @@ type hostTransport struct {
 }
 
 func (t hostTransport) SetHost(h transport.Host) {
-	if setter, ok := t.sharedTransport.(transport.HostSetter); ok {
+	if setter, ok := t.sharedTransport.(extension.HostSetter); ok {
 		setter.SetHost(h)
 	}
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
 	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/tcp"
@@ -259,7 +260,7 @@ func (g *Group) Info() Info {
 		info.Hosts = append(info.Hosts, member.Host)
 	}
 
-	if describer, ok := g.mesh.Transport.(transport.NetworkDescriber); ok {
+	if describer, ok := g.mesh.Transport.(extension.NetworkDescriber); ok {
 		info.Network = describer.Network()
 	}
 	if g.mesh.Runner != nil {

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
@@ -40,9 +41,9 @@ type assigningTransport struct {
 	gpu    string
 }
 
-func (t assigningTransport) Affinity() transport.Affinity { return transport.Affinity{GPU: t.gpu} }
+func (t assigningTransport) Affinity() extension.Affinity { return extension.Affinity{GPU: t.gpu} }
 
-func (t assigningTransport) AssignNIC(local []transport.Affinity, self int) transport.NIC {
+func (t assigningTransport) AssignNIC(local []extension.Affinity, self int) transport.NIC {
 	t.driver.mu.Lock()
 	defer t.driver.mu.Unlock()
 
@@ -116,9 +117,9 @@ type numaTransport struct {
 	nodes []int
 }
 
-func (t numaTransport) Affinity() transport.Affinity { return transport.Affinity{NUMA: t.nodes} }
+func (t numaTransport) Affinity() extension.Affinity { return extension.Affinity{NUMA: t.nodes} }
 
-func (t numaTransport) AssignNIC(local []transport.Affinity, self int) transport.NIC {
+func (t numaTransport) AssignNIC(local []extension.Affinity, self int) transport.NIC {
 	if len(local[self].NUMA) == 1 {
 		return transport.NIC{Name: "shared", Rate: 1}
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -38,17 +39,17 @@ func (d spareCPUDriver) Open(ctx context.Context, id transport.Identity) (transp
 	if err != nil {
 		return nil, err
 	}
-	return spareCPUTransport{Transport: tr.(*tcp.Transport), spare: d.spare}, nil
+	return spareCPUTransport{TCP: tr.(extension.TCP), spare: d.spare}, nil
 }
 
 type spareCPUTransport struct {
-	*tcp.Transport
+	extension.TCP
 	spare int
 }
 
 func (t spareCPUTransport) SetHost(h transport.Host) {
 	h.SpareCPUs = t.spare
-	t.Transport.SetHost(h)
+	t.TCP.SetHost(h)
 }
 
 // hasWorkers reports whether a transport of this process has started a worker.

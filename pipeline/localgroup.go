@@ -7,7 +7,7 @@ import "github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 //
 //	// SharedMemory must have mapped the control segments of Ranks, each of
 //	// SegmentSize(len(Ranks)) bytes.
-//	SharedMemory transport.SharedMemory
+//	SharedMemory extension.SharedMemory
 //
 //	// Ranks lists the local ranks in ascending order, including this one.
 //	Ranks []int

@@ -3,6 +3,7 @@ package pipeline
 import (
 	"fmt"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -162,7 +163,7 @@ func mayUseSeveralNICs(channels []*channel) bool {
 		if len(c.active) > 1 {
 			return true
 		}
-		conn, ok := c.active[0].(transport.NICConn)
+		conn, ok := c.active[0].(extension.NICConn)
 		if !ok {
 			continue
 		}

@@ -7,6 +7,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/ipc"
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/mem"
@@ -70,7 +71,7 @@ func New(tr transport.Transport, connect Connector, local *LocalGroup, pool *mem
 		programs:   map[programKey]*program.Program{},
 	}
 
-	var shared transport.SharedMemory
+	var shared extension.SharedMemory
 	if local != nil {
 		shared = local.SharedMemory
 		nodeConfig := cfg.intranode()

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
@@ -104,14 +105,14 @@ func (c *fakeCMA) read(dst []byte, address uintptr) error {
 
 // hidingSharedMemory can make its rank's buffers appear non-shared.
 type hidingSharedMemory struct {
-	transport.SharedMemory
+	extension.SharedMemory
 	hide bool
 	cma  *fakeCMA
 }
 
-func (s hidingSharedMemory) Address(region transport.MemoryRegion, off int) (transport.Address, bool) {
+func (s hidingSharedMemory) Address(region transport.MemoryRegion, off int) (extension.Address, bool) {
 	if s.hide {
-		return transport.Address{}, false
+		return extension.Address{}, false
 	}
 	return s.SharedMemory.Address(region, off)
 }
@@ -156,7 +157,7 @@ func newLocalGroup(t *testing.T, ranks int, hide func(rank int) bool, allowCMA b
 	var wg sync.WaitGroup
 	for rank, tr := range g.transports {
 		wg.Go(func() {
-			shm := hidingSharedMemory{SharedMemory: tr.(transport.SharedMemory), hide: hide(rank), cma: g.cma}
+			shm := hidingSharedMemory{SharedMemory: tr.(extension.SharedMemory), hide: hide(rank), cma: g.cma}
 			if err := shm.Map(ctx, addrs, pipeline.SegmentSize(ranks)); err != nil {
 				errs[rank] = err
 				return

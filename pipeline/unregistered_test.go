@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/internal/test/reducetest"
@@ -48,7 +49,7 @@ func (p *pinningTransport) Register(m mem.Memory) (transport.MemoryRegion, error
 // registered returns the number of bytes currently registered.
 func (p *pinningTransport) registered() (bytes int) {
 	// The in-process transport can view a region until it is closed.
-	shm := p.Transport.(transport.SharedMemory)
+	shm := p.Transport.(extension.SharedMemory)
 	for _, region := range p.regions {
 		address, _ := shm.Address(region, 0)
 		if _, err := shm.View(p.rank, address, 0); err == nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -38,12 +39,12 @@ func newMixedWaiter(tr transport.Transport, host transport.Host) mixedWaiter {
 		sleep:    tr.Wait,
 		wake:     tr.Wake,
 	}
-	if sleeper, ok := tr.(transport.Sleeper); ok {
+	if sleeper, ok := tr.(extension.Sleeper); ok {
 		w.spins = true
 		w.sleep = sleeper.Sleep
 	}
 	if tr.Caps().PinsMemory { // no socket buffer hides the latency of a wakeup
-		w.bulkSpin = transport.SpinDuration
+		w.bulkSpin = extension.SpinDuration
 	}
 	return w
 }
@@ -102,7 +103,7 @@ func (q *progressQueue) waitMixed(ctx context.Context) error {
 // spin calls progress until it finds an event, for a bounded time.
 func (q *progressQueue) spin(ctx context.Context) (events int, err error) {
 	spinner := &q.waiter.spinner
-	spinner.MaxSpin = transport.SpinDuration
+	spinner.MaxSpin = extension.SpinDuration
 	if q.at(0).job.MaxChunkLen >= minHierarchicalSubChunk {
 		spinner.MaxSpin = q.waiter.bulkSpin
 	}

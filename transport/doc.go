@@ -1,6 +1,10 @@
-// Package transport defines the interfaces through which ranks exchange messages: [Driver],
-// [Transport], [Conn] and the optional [SharedMemory]. Packages tcp, shm, inproc and verbs
-// implement them; docs/internals/transport.md explains how to write another implementation.
+// Package transport defines the interfaces through which ranks exchange messages. Most programs use
+// it only to list drivers in allreduce.Config.Drivers. Packages tcp, shm, inproc and verbs provide them.
+//
+// A [Driver] opens a [Transport] for each rank. The rank gets a [Conn] to a peer by dialing or from its
+// [Listener], registers its buffers as a [MemoryRegion], posts requests, and polls for their completions.
+// To add a transport, implement these interfaces and run package transporttest on it; see
+// docs/internals/transport.md.
 //
 // # Contract
 //
@@ -80,8 +84,8 @@
 //     requests may be called from any goroutine, and do not wait for the owner's Wait to return.
 //  30. NoLeak: Close releases all goroutines, file descriptors and child processes.
 //  31. SteadyStateAllocs: in steady state, posting and polling do not allocate, except in TLS.
-//  32. Immediate: the methods of an ImmediateConn keep the order of messages, and have no effect if
-//     they return false.
+//  32. Immediate: the shortcut that a built-in transport has for small messages keeps their order.
+//     Other transports have nothing to implement.
 //  33. Flush: once the Flush of a Flusher has returned nil, every completed send is delivered even if
 //     the sender dies. Flush succeeds after a peer that has received everything has closed.
 //

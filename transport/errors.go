@@ -16,8 +16,6 @@ var (
 	ErrTruncated = errors.New("message exceeds the receive buffer")
 	// ErrPeerLost means that the peer died or is unreachable.
 	ErrPeerLost = errors.New("peer lost")
-	// ErrUnreachable means that a ping did not even reach the host of the peer.
-	ErrUnreachable = errors.New("host unreachable")
 	// ErrPeerClosed means that the peer closed the connection gracefully.
 	ErrPeerClosed = errors.New("peer closed the connection")
 	// ErrClosed means that the local transport, connection or resource is closed.
@@ -52,3 +50,17 @@ func (e *OpError) Error() string {
 
 // Unwrap returns the cause.
 func (e *OpError) Unwrap() error { return e.Err }
+
+// A GPUDirectError reports that a NIC does not access the memory of a GPU, whose data must therefore
+// pass through the host. It wraps [ErrNotSupported].
+type GPUDirectError struct {
+	Cause  string `json:"cause"`  // the code in logs and in "ringo doctor", such as "gpudirect-distance"
+	Detail string `json:"detail"` // what happened, and on which NIC
+	Fix    string `json:"fix"`    // what an operator can do
+}
+
+// Error returns e.Detail.
+func (e *GPUDirectError) Error() string { return e.Detail }
+
+// Unwrap returns ErrNotSupported.
+func (e *GPUDirectError) Unwrap() error { return ErrNotSupported }

@@ -11,7 +11,7 @@ type Host struct {
 	// CPUs is the number of those ranks that can have a whole CPU each at the same time, given their
 	// affinity masks, their cgroups' quotas and the GOMAXPROCS of their processes.
 	CPUs int
-	// SpareCPUs is the number of further CPUs that this rank can have to itself, up to [MaxSpareCPUs], if
+	// SpareCPUs is the number of further CPUs that this rank can have to itself, up to 15, if
 	// the ranks divide evenly those that remain.
 	SpareCPUs int
 	// HomeCPU is the CPU that the other ranks leave to this one, if HasHomeCPU is set. That requires
@@ -22,9 +22,6 @@ type Host struct {
 	// that all are in the same cgroup and session, and that no quota leaves a rank without a CPU.
 	YieldSuffices bool
 }
-
-// MaxSpareCPUs is the largest value of Host.SpareCPUs.
-const MaxSpareCPUs = 15
 
 // Oversubscribed reports whether some rank has no CPU of its own. A waiting rank must then yield or
 // sleep early, because the rank that it waits for may need its CPU.
@@ -37,16 +34,17 @@ func (h Host) Crowding() int {
 	return max(1, h.Ranks/(ranksPerCPU*max(1, h.CPUs)))
 }
 
-// A HostSetter is a Transport that adapts its waiting to the host.
-type HostSetter interface {
-	// SetHost describes the caller's host. The owner calls it at most once, before it uses shared memory
-	// or posts a request. Without it, the transport assumes the zero Host.
-	SetHost(h Host)
-}
-
-// A LaneAdviser is a Transport whose connections can work in parallel, on several CPUs.
-type LaneAdviser interface {
-	// Lanes returns the number of connections, at least 1, over which this rank should spread a large
-	// transfer to one peer. It may depend on SetHost, and differ between ranks.
-	Lanes() int
+// NIC describes the network port of a rank.
+type NIC struct {
+	Name    string  `json:"name"`              // unique within a host, such as "mlx5_0:1"
+	Network string  `json:"network,omitempty"` // subnet, such as "10.9.0.0/24"
+	Rate    float64 `json:"gbit_per_s"`        // link rate per direction in Gbit/s, or 0 if unknown
+	// Position is the physical place of the port in its host. It and Network identify the rail.
+	Position int `json:"position,omitempty"`
+	// Extra names the further ports that the rank has to itself. The lanes to a peer use Name and Extra
+	// round-robin.
+	Extra []string `json:"extra,omitempty"`
+	// Failed describes the ports that the ranks of the host would use if they worked, as in
+	// "mlx5_1:1 (port state is DOWN)".
+	Failed []string `json:"failed,omitempty"`
 }

@@ -74,10 +74,6 @@ type TLSFiles struct {
 // DefaultPeerTimeout is the default for Identity.PeerTimeout.
 const DefaultPeerTimeout = 10 * time.Second
 
-// SpinDuration is the maximum time that an inter-process transport spin-waits before it sleeps.
-// Sleeping is avoided because a wakeup takes microseconds and may move the rank to a busy CPU.
-const SpinDuration = time.Millisecond
-
 // Transport holds one rank's connections, registered memory and completion queue. The package
 // comment defines its contract, which transporttest.Run verifies.
 //
@@ -85,8 +81,7 @@ const SpinDuration = time.Millisecond
 // Wake, Close, Dial, Listener.Accept, Register and the Close of an idle MemoryRegion may be called
 // concurrently with the owner and with each other.
 //
-// A Transport may also implement [HostSetter], [LaneAdviser], [Sleeper], [NetworkDescriber],
-// [PathDescriber], [NICAssigner], [GPUDirectChecker] and [SharedMemory].
+// A Transport whose sends complete before their data has left the host must also be a [Flusher].
 //
 // Transports and memory regions are compared with ==, so their types must be comparable, such as
 // pointers.
@@ -160,26 +155,6 @@ type Conn interface {
 	io.Closer
 }
 
-// An ImmediateConn is a Conn that can transfer a small message without a request or a completion, like
-// fi_inject in libfabric. Implementing it is optional. Its methods take unregistered host memory, of which
-// only a payload may be inaccessible. If one returns false, it has not changed the connection; the caller then
-// posts a request, which also reports any error.
-type ImmediateConn interface {
-	Conn
-	// TrySend sends header followed by payload as one message, with the given Seq and a Tag of 0.
-	TrySend(header, payload []byte, seq uint32) (ok bool)
-	// TryRecv copies the first len(header) bytes of the next message to header, and receives the others
-	// where p says. If wait is set, it may poll for a few microseconds.
-	TryRecv(header []byte, p Placer, wait bool) (ok bool)
-}
-
-// A Placer decides from its header whether and where an [ImmediateConn] receives a message.
-type Placer interface {
-	// Place returns the buffer for the n bytes after the header of the message with the given Seq. The
-	// message is received only if ok is set and payload has exactly n bytes. Place must not use the transport.
-	Place(n int, seq uint32) (payload []byte, ok bool)
-}
-
 // Request describes one send or receive.
 type Request struct {
 	// The buffer is bytes [Off, Off+Len) of Region. Region may be nil if Len is 0.
@@ -219,14 +194,6 @@ type MemoryRegion interface {
 	io.Closer
 }
 
-// A RebindableRegion is a MemoryRegion that can be reused, which saves Send and Recv an allocation. Only
-// a Transport that does not pin memory may implement it.
-type RebindableRegion interface {
-	MemoryRegion
-	// Rebind points the region at other host memory. No request on it may be outstanding.
-	Rebind(m mem.Memory)
-}
-
 // Caps describes a transport's capabilities and limits.
 type Caps struct {
 	// Name is the driver's name.
@@ -252,78 +219,6 @@ type Caps struct {
 // Supports reports whether Register accepts memory of kind k.
 func (c Caps) Supports(k mem.Kind) bool {
 	return slices.Contains(c.Kinds, k)
-}
-
-// A HardwareDriver is a Driver that depends on a device or an operating system feature. If Open fails
-// although a host of the job has it, the fallback to another transport is logged as a warning.
-type HardwareDriver interface {
-	Driver
-	// HasHardware reports whether this host has the device, usable or not.
-	HasHardware() bool
-}
-
-// A Sleeper is a Transport that can wait without spinning, for callers with a spin loop of their own.
-type Sleeper interface {
-	// Sleep is like Transport.Wait, but does not spin. The caller must have just polled.
-	Sleep(ctx context.Context) error
-}
-
-// A NetworkDescriber is a Transport that can name the network that it uses.
-type NetworkDescriber interface {
-	// Network describes the NIC and its link speed, as in "eth0 10.0.0.5/24, 100 Gbit/s". It is safe for
-	// concurrent use.
-	Network() string
-}
-
-// A NICAssigner is a Transport that divides the NICs of a host among its ranks.
-type NICAssigner interface {
-	// Affinity returns the location of this rank within its host.
-	Affinity() Affinity
-	// AssignNIC selects and returns the NIC of rank local[self], where local describes all ranks of the
-	// host in an order that they agree on. No connection or region may be open. The last call
-	// counts. Without any, the transport assumes that the rank is alone on its host.
-	AssignNIC(local []Affinity, self int) NIC
-}
-
-// Affinity is the location of a rank within its host.
-type Affinity struct {
-	GPU  string `json:"gpu,omitempty"`  // PCI address, such as "0000:07:00.0"; empty if unknown
-	NUMA []int  `json:"numa,omitempty"` // NUMA nodes on which the rank may run; empty if unknown
-	// Unreachable names the NICs of the host through which no test message reached another host. No rank
-	// gets one of them, unless the host has no others.
-	Unreachable []string `json:"unreachable,omitempty"`
-}
-
-// NIC describes the network port of a rank.
-type NIC struct {
-	Name    string  `json:"name"`              // unique within a host, such as "mlx5_0:1"
-	Network string  `json:"network,omitempty"` // subnet, such as "10.9.0.0/24"
-	Rate    float64 `json:"gbit_per_s"`        // link rate per direction in Gbit/s, or 0 if unknown
-	// Position is the physical place of the port in its host. It and Network identify the rail.
-	Position int `json:"position,omitempty"`
-	// Extra names the further ports that the rank has to itself. The lanes to a peer use Name and Extra
-	// round-robin.
-	Extra []string `json:"extra,omitempty"`
-	// Failed describes the ports that the ranks of the host would use if they worked, as in
-	// "mlx5_1:1 (port state is DOWN)".
-	Failed []string `json:"failed,omitempty"`
-}
-
-// A PathDescriber is a Transport that knows the speed of the network to other hosts. A group selects its
-// algorithms accordingly. The methods do not communicate, and return 0 if the value is unknown.
-type PathDescriber interface {
-	// RoundTrip returns the round-trip time to the farthest peer that has been connected. It should exclude the
-	// time that messages wait in queues or for a CPU.
-	RoundTrip() time.Duration
-	// LinkRate returns the nominal rate of this rank's interface in Gbit/s. It can affect the order of a
-	// reduction, so it must not be measured.
-	LinkRate() float64
-}
-
-// A NICConn is a Conn of a [NICAssigner] that can name its end.
-type NICConn interface {
-	// NIC returns the name of the local NIC, or "" if the connection has not selected one yet.
-	NIC() string
 }
 
 // A Flusher is a Transport whose sends may complete before the data has left this host. Any other

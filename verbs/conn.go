@@ -5,9 +5,9 @@ package verbs
 import (
 	"errors"
 
+	"github.com/ringo-ccl/ringo/internal/net/ibv"
 	"github.com/ringo-ccl/ringo/internal/sys/fifo"
 	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/verbs/internal/ibv"
 )
 
 // A conn is a queue pair (QP) together with its control connection. It is guarded by t.mu, which the
@@ -28,7 +28,7 @@ import (
 // can overtake the QP: when a peer sends its last message and exits, that message may still be in the
 // completion queue (CQ).
 type conn struct {
-	t            *Transport
+	t            *verbsTransport
 	index        int // in t.conns
 	peer         transport.Peer
 	control      transport.Conn
@@ -74,7 +74,7 @@ type workQueues interface {
 
 // newConn starts QP setup over control and takes ownership of it. Setup finishes during later
 // polls; requests posted in the meantime are queued.
-func (t *Transport) newConn(control transport.Conn) (transport.Conn, error) {
+func (t *verbsTransport) newConn(control transport.Conn) (transport.Conn, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
@@ -108,7 +108,7 @@ func (t *Transport) newConn(control transport.Conn) (transport.Conn, error) {
 
 func (c *conn) Peer() transport.Peer { return c.peer }
 
-// NIC implements [transport.NICConn].
+// NIC implements [extension.NICConn].
 func (c *conn) NIC() string {
 	c.t.mu.Lock()
 	defer c.t.mu.Unlock()

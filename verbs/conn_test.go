@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/net/topo"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
@@ -65,19 +66,19 @@ func TestCloseReasonReachesPeer(t *testing.T) {
 	require.NoError(t, err)
 
 	const lanes = 3
-	received := make([]byte, lanes*controlSlotSize) // one slot per lane
+	received := make([]byte, lanes*topo.MaxControlMessage) // one slot per lane
 	recvRegion, err := controls[1].Register(mem.Bytes(received))
 	require.NoError(t, err)
 
 	var conns [lanes]*conn
 	for lane := range conns {
 		near, far := connect(t, controls[0], listener, transport.Peer{Rank: 1, Lane: lane})
-		require.NoError(t, far.PostRecv(transport.Request{Region: recvRegion, Off: lane * controlSlotSize, Len: controlSlotSize}))
+		require.NoError(t, far.PostRecv(transport.Request{Region: recvRegion, Off: lane * topo.MaxControlMessage, Len: topo.MaxControlMessage}))
 
 		sendRegion, err := controls[0].Register(mem.Bytes(make([]byte, controlBufferSize)))
 		require.NoError(t, err)
 		conns[lane] = &conn{
-			t:         &Transport{control: controls[0]},
+			t:         &verbsTransport{control: controls[0]},
 			control:   near,
 			handshake: handshakeState{region: sendRegion},
 		}
@@ -94,7 +95,7 @@ func TestCloseReasonReachesPeer(t *testing.T) {
 		require.NoError(t, err)
 
 		lane := done.Peer.Lane
-		slot := received[lane*controlSlotSize:]
+		slot := received[lane*topo.MaxControlMessage:]
 		require.NoError(t, done.Err, "lane %d", lane)
 		require.Equal(t, reason, string(slot[:done.N]), "lane %d", lane)
 	}
@@ -111,7 +112,7 @@ func (stubConn) Close() error { return nil }
 func TestLostAck(t *testing.T) {
 	const queued, posted = 3, 2
 	for _, cause := range []error{transport.ErrPeerClosed, transport.ErrPeerLost} {
-		c := &conn{t: &Transport{}, control: stubConn{}, posted: posted}
+		c := &conn{t: &verbsTransport{}, control: stubConn{}, posted: posted}
 		for i := range queued {
 			c.sends.Push().ID = uint64(i)
 		}

@@ -21,14 +21,13 @@
 //
 // # Rails
 //
-// [Discover] describes a host, and [Topology.Assign] divides its ports among the local ranks. If the
+// The transport finds the compute fabric of a host, and divides its ports among the local ranks. If the
 // ports of two ranks are in different subnets, one of the ranks connects through its host's port on the
 // other's rail. Additional lanes between two ranks use the rank's further ports round-robin.
 //
 // # Reading the code
 //
 // Start with conn.go, which has the states of a connection. handshake.go sets one up, transfer.go
-// implements the credit protocol, and progress.go has the polling loop that drives both. Ports are
-// found in discover.go, narrowed to the compute fabric in fabric.go, given to ranks in assign.go, and
-// selected for a connection in route.go. gpudirect.go and loopback.go test their access to GPUs.
+// implements the credit protocol, and progress.go has the polling loop that drives both. gpudirect.go and
+// loopback.go test the access of ports to GPUs. Package internal/net/topo finds and selects the ports.
 package verbs

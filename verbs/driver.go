@@ -10,10 +10,12 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
+	"github.com/ringo-ccl/ringo/internal/net/ibv"
+	"github.com/ringo-ccl/ringo/internal/net/topo"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/verbs/internal/ibv"
 )
 
 // Name is the driver's name.
@@ -22,14 +24,14 @@ const Name = "verbs"
 // Driver is the transport.Driver for RDMA.
 type Driver struct {
 	cfg   Config
-	ports atomic.Pointer[[]Port] // rails of the last Open
+	ports atomic.Pointer[[]topo.Port] // rails of the last Open
 	gpus  gpuTests
 }
 
 // gpuTests holds what the transports of a Driver know about GPUDirect RDMA, so that later groups repeat
 // neither the tests nor the warning; see gpudirect.go.
 type gpuTests struct {
-	mu       sync.Mutex // held during a test; must not be held while acquiring Transport.mu
+	mu       sync.Mutex // held during a test; must not be held while acquiring verbsTransport.mu
 	outcomes map[gpuAndPort]error
 	reported []gpuAndCause
 }
@@ -44,18 +46,10 @@ type gpuAndPort struct {
 	port string
 }
 
-var _ transport.HardwareDriver = (*Driver)(nil)
+var _ extension.HardwareDriver = (*Driver)(nil)
 
 // New returns a driver with the given configuration.
 func New(cfg Config) *Driver { return &Driver{cfg: cfg} }
-
-// Ports returns the rails that the last Open found, or nil if there has been none.
-func (d *Driver) Ports() []Port {
-	if ports := d.ports.Load(); ports != nil {
-		return *ports
-	}
-	return nil
-}
 
 // Control returns Config.Control.
 func (d *Driver) Control() transport.Driver { return d.cfg.Control }
@@ -79,30 +73,30 @@ func (d *Driver) Open(ctx context.Context, id transport.Identity) (transport.Tra
 	id.Logger = cmp.Or(id.Logger, slog.New(slog.DiscardHandler))
 	id.PeerTimeout = cmp.Or(id.PeerTimeout, transport.DefaultPeerTimeout)
 
-	cfg, err := d.cfg.complete()
+	cfg, err := d.cfg.settings()
 	if err != nil {
 		return nil, openError(err)
 	}
-	if cfg.Control == nil {
+	if d.cfg.Control == nil {
 		return nil, openError(fmt.Errorf("%w: Config.Control is nil; set it to tcp.New(tcp.Config{})", transport.ErrInvalid))
 	}
 	if err := ibv.Load(); err != nil {
 		return nil, openError(err)
 	}
 	if !d.HasHardware() {
-		return nil, openError(errNoDevice)
+		return nil, openError(topo.ErrNoDevice)
 	}
 
 	if err := d.awaitPorts(ctx, id); err != nil {
 		return nil, err
 	}
-	topology, err := discover(sysfsRoot, cfg, probePort)
+	topology, err := topo.Discover(cfg)
 	if err != nil {
 		return nil, openError(err)
 	}
 
-	rails, err := topology.computePorts()
-	usable := filterPorts(rails, Port.usable)
+	rails, err := topology.ComputePorts()
+	usable := topo.FilterPorts(rails, topo.Port.Usable)
 	previous := d.ports.Swap(&usable) // even if there are none, so that the next Open does not wait again
 	if err != nil {
 		return nil, openError(err)
@@ -114,7 +108,7 @@ func (d *Driver) Open(ctx context.Context, id transport.Identity) (transport.Tra
 }
 
 // warnOfUnusablePorts logs the ports that Config.Devices requests in vain.
-func warnOfUnusablePorts(id transport.Identity, ports []Port) {
+func warnOfUnusablePorts(id transport.Identity, ports []topo.Port) {
 	for _, p := range ports {
 		if p.Requested && p.Unusable != "" {
 			id.Logger.Warn("verbs: skipping a requested port", "port", p.String(), "cause", p.Unusable, cause.PortDown.Attr())
@@ -140,8 +134,13 @@ const linkRetryInterval = 100 * time.Millisecond
 // Split or the first Send would otherwise move the rank to another NIC or transport. It fails only if
 // ctx is done.
 func (d *Driver) awaitPorts(ctx context.Context, id transport.Identity) error {
+	ports := d.ports.Load()
+	if ports == nil {
+		return nil
+	}
+
 	deadline := time.Now().Add(id.PeerTimeout / 2)
-	for _, p := range d.Ports() {
+	for _, p := range *ports {
 		if err := awaitPort(ctx, id, p, deadline); err != nil {
 			return err
 		}
@@ -150,9 +149,9 @@ func (d *Driver) awaitPorts(ctx context.Context, id transport.Identity) error {
 }
 
 // awaitPort waits until p is active or the deadline has passed.
-func awaitPort(ctx context.Context, id transport.Identity, p Port, deadline time.Time) error {
+func awaitPort(ctx context.Context, id transport.Identity, p topo.Port, deadline time.Time) error {
 	warned := false
-	for p.readState(sysfsRoot) != stateActive && time.Now().Before(deadline) {
+	for !p.IsActive() && time.Now().Before(deadline) {
 		if !warned {
 			warned = true
 			id.Logger.Warn("verbs: waiting for a port to come back up", "port", p.String(), cause.PortDown.Attr())
@@ -170,5 +169,5 @@ func awaitPort(ctx context.Context, id transport.Identity, p Port, deadline time
 // HasHardware reports whether this host has an RDMA port, usable or not. It works without cgo and
 // without libibverbs.
 func (d *Driver) HasHardware() bool {
-	return len(listPorts(sysfsRoot)) > 0
+	return topo.HasPorts()
 }

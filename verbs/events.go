@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/ringo-ccl/ringo/internal/net/topo"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
 )
 
@@ -23,7 +24,7 @@ const (
 
 // handleEvent processes an asynchronous event of p's device, which may concern another of its ports.
 // It runs on a rail's watcher, without t.mu.
-func (t *Transport) handleEvent(p Port, name string, kind uint32, portNumber int) {
+func (t *verbsTransport) handleEvent(p topo.Port, name string, kind uint32, portNumber int) {
 	switch {
 	case kind == eventCQError || kind == eventDeviceFatal:
 		t.setFatalErr(fmt.Errorf("RDMA device %v reports: %s", p, name))

@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
+	"github.com/ringo-ccl/ringo/internal/net/topo"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -15,22 +17,22 @@ import (
 )
 
 var (
-	_ transport.GPUDirectChecker = (*Transport)(nil)
-	_ transport.GPUDirectConn    = (*conn)(nil)
+	_ extension.GPUDirectChecker = (*verbsTransport)(nil)
+	_ extension.GPUDirectConn    = (*conn)(nil)
 )
 
-// CheckGPUDirect implements [transport.GPUDirectChecker]. It tests every port through which a connection of
+// CheckGPUDirect implements [extension.GPUDirectChecker]. It tests every port through which a connection of
 // this rank is likely to pass, so that a group can report all faults together.
-func (t *Transport) CheckGPUDirect(ctx context.Context, d mem.Device) (faults []*transport.GPUDirectError, usable bool, err error) {
+func (t *verbsTransport) CheckGPUDirect(ctx context.Context, d mem.Device) (faults []*transport.GPUDirectError, usable bool, err error) {
 	faults, usable, err = t.checkDevice(ctx, d)
 	for _, fault := range faults {
-		t.gpus.markReported(d, fault.Cause)
+		t.gpus.markReported(d, cause.Code(fault.Cause))
 	}
 	return faults, usable, err
 }
 
 // admitDevice is CheckGPUDirect for Register, which has to report the outcome itself.
-func (t *Transport) admitDevice(d mem.Device) error {
+func (t *verbsTransport) admitDevice(d mem.Device) error {
 	faults, usable, err := t.checkDevice(context.Background(), d)
 	if err != nil {
 		return err
@@ -46,22 +48,22 @@ func (t *Transport) admitDevice(d mem.Device) error {
 }
 
 // warnOfFault logs fault, unless its cause has been reported for d.
-func (t *Transport) warnOfFault(d mem.Device, fault *transport.GPUDirectError) {
-	if t.gpus.markReported(d, fault.Cause) {
+func (t *verbsTransport) warnOfFault(d mem.Device, fault *transport.GPUDirectError) {
+	if t.gpus.markReported(d, cause.Code(fault.Cause)) {
 		t.id.Logger.Warn("GPUDirect RDMA is unavailable on a NIC, whose connections fall back to host memory",
-			"device", d, "cause", fault, "fix", fault.Fix, fault.Cause.Attr())
+			"device", d, "cause", fault, "fix", fault.Fix, cause.Code(fault.Cause).Attr())
 	}
 }
 
 // checkDevice is CheckGPUDirect without the reporting. The caller must not hold t.mu, or a test would block
 // the transport's owner.
-func (t *Transport) checkDevice(ctx context.Context, d mem.Device) (faults []*transport.GPUDirectError, usable bool, err error) {
+func (t *verbsTransport) checkDevice(ctx context.Context, d mem.Device) (faults []*transport.GPUDirectError, usable bool, err error) {
 	t.mu.Lock()
 	assigned := t.assigned
 	t.mu.Unlock()
 
-	for i, rail := range assigned.possibleRails(t.cfg.CrossNIC) {
-		isOwn := i < len(assigned.ownRails())
+	for i, rail := range assigned.PossibleRails(t.cfg.CrossNIC) {
+		isOwn := i < len(assigned.OwnRails())
 		if !isOwn && !usable { // the other rails alone carry too little to justify registering GPU memory
 			break
 		}
@@ -70,7 +72,7 @@ func (t *Transport) checkDevice(ctx context.Context, d mem.Device) (faults []*tr
 		fault, isFault := errors.AsType[*transport.GPUDirectError](err)
 		switch {
 		case isFault:
-			faults = addFault(faults, fault, assigned.rails[rail])
+			faults = addFault(faults, fault, assigned.Rails[rail])
 		case err != nil:
 			return nil, false, err
 		default:
@@ -79,7 +81,7 @@ func (t *Transport) checkDevice(ctx context.Context, d mem.Device) (faults []*tr
 	}
 
 	for _, fault := range faults {
-		if usable && fault.Cause == transport.GPUDirectRefused {
+		if usable && fault.Cause == string(cause.GPUDirectRefused) {
 			fault.Fix = fixForOneNIC
 		}
 	}
@@ -90,7 +92,7 @@ func (t *Transport) checkDevice(ctx context.Context, d mem.Device) (faults []*tr
 const fixForOneNIC = "check the kernel log, the NIC's driver and firmware, and the GPU's BAR1 size"
 
 // addFault adds a copy of the fault of p to faults, or merges it into the one with the same cause.
-func addFault(faults []*transport.GPUDirectError, fault *transport.GPUDirectError, p Port) []*transport.GPUDirectError {
+func addFault(faults []*transport.GPUDirectError, fault *transport.GPUDirectError, p topo.Port) []*transport.GPUDirectError {
 	for _, earlier := range faults {
 		if earlier.Cause == fault.Cause {
 			earlier.Detail += fmt.Sprintf("; likewise %v", p)
@@ -101,18 +103,18 @@ func addFault(faults []*transport.GPUDirectError, fault *transport.GPUDirectErro
 }
 
 // checkPair returns the reason why the NIC of a rail must not access d, or nil.
-func (t *Transport) checkPair(ctx context.Context, d mem.Device, a *Assignment, rail int) error {
+func (t *verbsTransport) checkPair(ctx context.Context, d mem.Device, a *topo.Assignment, rail int) error {
 	// The default limit applies only to the rank's own NICs. Every NIC of another rail would exceed it.
 	level := t.cfg.GPUDirectLevel
-	if level != DistanceUnknown || slices.Contains(a.ownRails(), rail) {
-		if err := t.topology.checkGPUDirect(pciAddress(d), a.rails[rail], level); err != nil {
+	if level != topo.DistanceUnknown || slices.Contains(a.OwnRails(), rail) {
+		if err := t.topology.CheckGPUDirect(pciAddress(d), a.Rails[rail], level); err != nil {
 			return err
 		}
 	}
-	return t.testPort(ctx, a.rails[rail], d)
+	return t.testPort(ctx, a.Rails[rail], d)
 }
 
-// CanAccess implements [transport.GPUDirectConn]. It registers the region with the connection's NIC. Register
+// CanAccess implements [extension.GPUDirectConn]. It registers the region with the connection's NIC. Register
 // has tested the likely rails. For any other, the test runs here, once, and blocks the transport meanwhile.
 func (c *conn) CanAccess(memory transport.MemoryRegion) bool {
 	c.t.mu.Lock()
@@ -138,28 +140,15 @@ func (c *conn) CanAccess(memory transport.MemoryRegion) bool {
 
 	fault, ok := errors.AsType[*transport.GPUDirectError](err)
 	if !ok {
-		fault = &transport.GPUDirectError{Cause: cause.Of(err, transport.GPUDirectRefused), Detail: err.Error(), Fix: fixForOneNIC}
+		fault = &transport.GPUDirectError{Cause: string(cause.Of(err, cause.GPUDirectRefused)), Detail: err.Error(), Fix: fixForOneNIC}
 	}
 	c.t.warnOfFault(r.m.Device(), fault)
 	return false
 }
 
-// possibleRails returns the rails that selectRail may choose if both ends have the given policy. The rank's
-// own come first.
-func (a Assignment) possibleRails(policy CrossNIC) []int {
-	usable := slices.DeleteFunc(slices.Clone(a.order), func(rail int) bool { return !a.rails[rail].usable() })
-	severalNetworks := slices.ContainsFunc(usable, func(rail int) bool { return a.rails[rail].Network != a.Port.Network })
-
-	followsPeers := policy == CrossNICNever || (policy == CrossNICSubnet && severalNetworks)
-	if followsPeers {
-		return usable
-	}
-	return a.ownRails()
-}
-
 // testPort returns the outcome of the pattern test between p and d, which runs once per Driver. A test that
-// could not run is repeated by the next Transport.
-func (t *Transport) testPort(ctx context.Context, p Port, d mem.Device) error {
+// could not run is repeated by the next transport.
+func (t *verbsTransport) testPort(ctx context.Context, p topo.Port, d mem.Device) error {
 	gpu, ok := d.(reduce.Device)
 	if !ok {
 		return fmt.Errorf("%w: device %v does not implement reduce.Device", transport.ErrNotSupported, d)
@@ -181,7 +170,7 @@ func (t *Transport) testPort(ctx context.Context, p Port, d mem.Device) error {
 		// The GPU may have free memory the next time.
 		return cause.GPUMemory.Mark(fmt.Errorf("%w: test GPUDirect RDMA: %w", transport.ErrNotSupported, err))
 	}
-	if refused && refusal.Cause == transport.GPUDirectUnknown {
+	if refused && refusal.Cause == string(cause.GPUDirectUnknown) {
 		t.untestable[key] = err
 		return err
 	}

@@ -10,9 +10,10 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/net/ibv"
+	"github.com/ringo-ccl/ringo/internal/net/topo"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/verbs/internal/ibv"
 )
 
 // handshakeState holds the state of QP setup. The two ends are symmetric: each sends three messages
@@ -40,8 +41,8 @@ import (
 // in place of any message.
 type handshakeState struct {
 	region transport.MemoryRegion // an outgoing and an incoming slot for each step
-	active bool                   // counted in Transport.connecting
-	offer  offer                  // the one sent by this end
+	active bool                   // counted in verbsTransport.connecting
+	offer  topo.Offer             // the one sent by this end
 	params ibv.ConnectParams      // filled in by sendAddress and handleAddress
 
 	connected     bool // this end's QP is connected
@@ -71,7 +72,7 @@ const (
 
 const (
 	slotsPerStep      = 2 // indexed by ctrlSend and ctrlRecv
-	controlBufferSize = numSteps * slotsPerStep * controlSlotSize
+	controlBufferSize = numSteps * slotsPerStep * topo.MaxControlMessage
 )
 
 // beginHandshake posts the receives of all steps and sends the offer.
@@ -94,8 +95,8 @@ func (c *conn) beginHandshake() error {
 		}
 	}
 
-	h.offer = newOffer(t.cfg.CrossNIC, t.assigned, c.peer.Lane)
-	return c.sendControl(stepOffer, h.offer.encode())
+	h.offer = topo.NewOffer(t.cfg.CrossNIC, t.assigned, c.peer.Lane)
+	return c.sendControl(stepOffer, h.offer.Encode())
 }
 
 // endHandshake records that setup has succeeded or failed. It may be called more than once.
@@ -169,13 +170,13 @@ func (c *conn) handleStep(step int, received []byte) error {
 
 // handleOffer creates the QP on the rail that follows from the two offers, and sends its address.
 func (c *conn) handleOffer(received []byte) error {
-	remote, err := parseOffer(received)
+	remote, err := topo.ParseOffer(received)
 	if err != nil {
 		return err
 	}
 
 	leads := c.t.id.Rank < c.peer.Rank // see selectRail
-	railIndex := selectRail(c.handshake.offer, remote, leads, c.t.assigned.order)
+	railIndex := topo.SelectRail(c.handshake.offer, remote, leads, c.t.assigned.Order)
 	if err := c.createQP(railIndex); err != nil {
 		return err
 	}
@@ -292,7 +293,7 @@ func (c *conn) stall() {
 
 // retryStalled repeats connectQP for the first connection that is due. It makes only one attempt, since
 // that can block for a second. The caller must hold t.mu.
-func (t *Transport) retryStalled() {
+func (t *verbsTransport) retryStalled() {
 	if len(t.stalled) == 0 {
 		return
 	}
@@ -321,16 +322,16 @@ func (c *conn) establish() {
 
 // controlRequest returns the request that sends or receives the message of a step, and its buffer.
 func (c *conn) controlRequest(kind requestKind, step int) (request transport.Request, slot []byte) {
-	offset := (step*slotsPerStep + int(kind)) * controlSlotSize
+	offset := (step*slotsPerStep + int(kind)) * topo.MaxControlMessage
 	request = transport.Request{
 		Region: c.handshake.region,
 		Off:    offset,
-		Len:    controlSlotSize,
+		Len:    topo.MaxControlMessage,
 		Tag:    uint32(step),
 		ID:     c.requestID(kind, step),
 	}
 	buffer := c.handshake.region.Memory().Bytes()
-	return request, buffer[offset : offset+controlSlotSize]
+	return request, buffer[offset : offset+topo.MaxControlMessage]
 }
 
 // sendControl sends the message of a step, truncated to controlSlotSize.

@@ -14,6 +14,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
+	"github.com/ringo-ccl/ringo/internal/net/topo"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
@@ -41,7 +43,7 @@ func (l logLines) Write(b []byte) (int, error) {
 type pair struct {
 	t        *testing.T
 	driver   *Driver
-	ranks    [2]*Transport
+	ranks    [2]*verbsTransport
 	listener transport.Listener
 	log      logLines // of both ranks
 }
@@ -64,7 +66,7 @@ func newPair(t *testing.T, cfg Config) *pair {
 		})
 		require.NoError(t, err)
 		t.Cleanup(func() { tr.Close() })
-		p.ranks[rank] = tr.(*Transport)
+		p.ranks[rank] = tr.(*verbsTransport)
 	}
 
 	listener, err := p.ranks[1].Listen(t.Context())
@@ -90,7 +92,7 @@ func (p *pair) transfer(links ...link) error {
 
 	// The handshake needs both ranks to poll, so each gets a goroutine.
 	results := make(chan error)
-	awaitAll := func(tr *Transport) {
+	awaitAll := func(tr *verbsTransport) {
 		var errs []error
 		for range links {
 			errs = append(errs, awaitCompletion(p.t.Context(), tr))
@@ -139,7 +141,7 @@ func (p *pair) awaitLog(text string) {
 }
 
 // awaitCompletion waits for the next completion of tr and returns its error.
-func awaitCompletion(ctx context.Context, tr *Transport) error {
+func awaitCompletion(ctx context.Context, tr *verbsTransport) error {
 	done, err := nextCompletion(ctx, tr)
 	if err != nil {
 		return err
@@ -227,12 +229,12 @@ func TestSeparateRails(t *testing.T) {
 	needGuest(t)
 	p := newPair(t, Config{})
 	for rank, tr := range p.ranks {
-		nic := tr.AssignNIC(unbound(2), rank)
+		nic := tr.AssignNIC(make([]extension.Affinity, 2), rank)
 		require.Equal(t, fmt.Sprintf("rxe%d:1", rank), nic.Name)
 	}
 
 	// Rank 0 leads. From now on it is alone on its host, so lane 0 uses its first rail and lane 1 the other.
-	require.Equal(t, []string{"rxe1:1"}, p.ranks[0].AssignNIC(unbound(1), 0).Extra)
+	require.Equal(t, []string{"rxe1:1"}, p.ranks[0].AssignNIC(make([]extension.Affinity, 1), 0).Extra)
 	for lane, wantDevice := range []string{"rxe0", "rxe1"} {
 		ends := p.connect(lane)
 		require.NoError(t, p.transfer(ends), "posted during the handshake")
@@ -251,7 +253,7 @@ func TestInaccessibleDevice(t *testing.T) {
 	defer os.Rename("/dev/hidden", rxe0)
 
 	p := newPair(t, Config{})
-	require.Equal(t, "rxe1:1", formatPorts(p.driver.Ports()))
+	require.Equal(t, "rxe1:1", topo.FormatPorts(*p.driver.ports.Load()))
 	ends := p.connect(0)
 	require.NoError(t, p.transfer(ends))
 }
@@ -266,7 +268,7 @@ func TestRenumberedGID(t *testing.T) {
 	require.NoError(t, p.transfer(ends))
 }
 
-// locatedGPU is a fake GPU at the first address of the fixtures.
+// locatedGPU is a fake GPU with a PCI address.
 type locatedGPU struct{}
 
 func (locatedGPU) String() string { return "test:0" }
@@ -274,8 +276,14 @@ func (locatedGPU) PCI() string    { return "0000:13:00.0" }
 
 // Register refuses the memory of a distant GPU. The test needs no RDMA device.
 func TestGPUDirectLevel(t *testing.T) {
-	host := fixture(t, "switch-per-gpu")
-	tr := &Transport{cfg: Config{GPUDirectLevel: DistancePXB}, topology: host, ports: host.Ports, gpus: &gpuTests{}}
+	host := &topo.Topology{}
+	for _, gpu := range []string{locatedGPU{}.PCI(), "0000:23:00.0"} {
+		path := []string{"bridge of " + gpu, "switch"}
+		host.GPUs = append(host.GPUs, topo.PCIDevice{Address: gpu, Path: path})
+		host.Ports = append(host.Ports, topo.Port{Device: "NIC of " + gpu, PCI: topo.PCIDevice{Path: path}})
+	}
+
+	tr := &verbsTransport{cfg: topo.Settings{GPUDirectLevel: topo.DistancePXB}, topology: host, ports: host.Ports, gpus: &gpuTests{}}
 	tr.id.Logger = slog.New(slog.DiscardHandler)
 
 	wantErrByRank := []string{
@@ -283,7 +291,7 @@ func TestGPUDirectLevel(t *testing.T) {
 		1: "RINGO_NET_GDR_LEVEL=NODE",         // this one is below another host bridge
 	}
 	for rank, wantErr := range wantErrByRank {
-		tr.AssignNIC(unbound(8), rank)
+		tr.AssignNIC(make([]extension.Affinity, 2), rank)
 
 		_, err := tr.Register(mem.At(locatedGPU{}, 1<<20, 64))
 		require.ErrorIs(t, err, transport.ErrNotSupported)

@@ -11,11 +11,11 @@ import (
 // listener accepts control connections and creates a QP for each.
 type listener struct {
 	transport.Listener
-	t *Transport
+	t *verbsTransport
 }
 
 // Listen starts accepting connections on the control transport.
-func (t *Transport) Listen(ctx context.Context) (transport.Listener, error) {
+func (t *verbsTransport) Listen(ctx context.Context) (transport.Listener, error) {
 	l, err := t.control.Listen(ctx)
 	if err != nil {
 		return nil, err
@@ -32,7 +32,7 @@ func (l *listener) Accept(ctx context.Context) (transport.Conn, error) {
 }
 
 // Dial connects to the rank that listens at addr.
-func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
+func (t *verbsTransport) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
 	control, err := t.control.Dial(ctx, addr, peer)
 	if err != nil {
 		return nil, err

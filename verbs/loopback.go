@@ -12,11 +12,14 @@ import (
 	"slices"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
+	"github.com/ringo-ccl/ringo/internal/net/ibv"
+	"github.com/ringo-ccl/ringo/internal/net/topo"
+	"github.com/ringo-ccl/ringo/internal/report/cause"
 	"github.com/ringo-ccl/ringo/internal/sys/runclock"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/verbs/internal/ibv"
 )
 
 // patternSize is the size in bytes of a test pattern. It spans several packets and pages.
@@ -28,9 +31,9 @@ const patternSize = 16 << 10
 // The NIC writes patterns to itself through two QPs. They belong to a device context of their own, so
 // neither their errors nor their asynchronous events affect a connection.
 type loopback struct {
-	cfg         Config
+	cfg         topo.Settings
 	peerTimeout time.Duration
-	topology    *Topology
+	topology    *topo.Topology
 	gpu         reduce.Device
 
 	rail             rail // without watchers
@@ -52,7 +55,7 @@ type buffer struct {
 
 // testGPUDirect tests the NIC of p with gpu. It returns a *transport.GPUDirectError if the NIC must not
 // access the GPU, and any other error if the GPU has failed or ctx is done.
-func testGPUDirect(ctx context.Context, cfg Config, peerTimeout time.Duration, topology *Topology, p Port, gpu reduce.Device) error {
+func testGPUDirect(ctx context.Context, cfg topo.Settings, peerTimeout time.Duration, topology *topo.Topology, p topo.Port, gpu reduce.Device) error {
 	l := &loopback{cfg: cfg, peerTimeout: peerTimeout, topology: topology, gpu: gpu, rail: rail{port: p}}
 	err := l.run(ctx)
 	closeErr := l.close()
@@ -183,7 +186,7 @@ func (l *loopback) await(ctx context.Context, n int) error {
 		case ctx.Err() != nil:
 			return context.Cause(ctx)
 		default:
-			time.Sleep(transport.SpinDuration / 10)
+			time.Sleep(extension.SpinDuration / 10)
 		}
 	}
 	return flushed
@@ -193,7 +196,7 @@ func (l *loopback) await(ctx context.Context, n int) error {
 func (l *loopback) corrupt(access string, err error) error {
 	suspect, fix := l.suspect()
 	return &transport.GPUDirectError{
-		Cause:  transport.GPUDirectCorrupt,
+		Cause:  string(cause.GPUDirectCorrupt),
 		Detail: fmt.Sprintf("pattern test failed, probably because of %s: %v cannot %s %v: %v", suspect, l.rail.port, access, l.gpu, err),
 		Fix:    fix,
 	}
@@ -203,14 +206,14 @@ func (l *loopback) corrupt(access string, err error) error {
 func (l *loopback) suspect() (suspect, fix string) {
 	gpu := pciAddress(l.gpu)
 	avoid := fmt.Sprintf("set RINGO_NET_GDR_LEVEL=%v to rule out this path, or RINGO_CROSS_NIC=1 if there are routes between the rails",
-		l.topology.defaultGPUDirectLevel(gpu))
+		l.topology.DefaultGPUDirectLevel(gpu))
 
 	switch distance := l.topology.Distance(gpu, l.rail.port); {
-	case distance == DistanceSYS:
+	case distance == topo.DistanceSYS:
 		return "the link between the CPU sockets", avoid
-	case l.topology.onGrace(gpu): // which needs its IOMMU
+	case l.topology.OnGrace(gpu): // which needs its IOMMU
 		return "the drivers or the firmware", "look for SMMU faults in the kernel log, and update the GPU and NIC drivers"
-	case distance > DistancePXB:
+	case distance > topo.DistancePXB:
 		return "a PCI host bridge or an IOMMU", "boot with iommu=pt; otherwise " + avoid
 	default:
 		return "PCIe ACS or an IOMMU",
@@ -221,7 +224,7 @@ func (l *loopback) suspect() (suspect, fix string) {
 // untestable returns the error for a failure that does not involve the GPU.
 func (l *loopback) untestable(err error) error {
 	return &transport.GPUDirectError{
-		Cause:  transport.GPUDirectUnknown,
+		Cause:  string(cause.GPUDirectUnknown),
 		Detail: fmt.Sprintf("cannot run the pattern test: an RDMA write from %v to itself failed in host memory: %v", l.rail.port, err),
 		Fix:    "check the port and ulimit -l, and allow loopback traffic on the NIC",
 	}
@@ -272,7 +275,7 @@ func (l *loopback) openGPU() error {
 		return err
 	}
 	return &transport.GPUDirectError{
-		Cause:  transport.GPUDirectRefused,
+		Cause:  string(cause.GPUDirectRefused),
 		Detail: err.Error(),
 		Fix:    "use NVIDIA's open kernel modules or run modprobe nvidia-peermem, or select another GPUPath",
 	}

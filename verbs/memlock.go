@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/ringo-ccl/ringo/internal/net/topo"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 )
@@ -41,26 +42,26 @@ const memlockPerRail = 64 << 20
 
 // affordableRails returns rails, or only those of one network if the locked memory limit is too low to
 // register the scratch buffers on the rails of all peers.
-func affordableRails(rails []Port, policy CrossNIC) []Port {
-	if policy == CrossNICAlways {
+func affordableRails(rails []topo.Port, policy topo.CrossNIC) []topo.Port {
+	if policy == topo.CrossNICAlways {
 		return rails // no connection moves to the rail of its peer
 	}
-	usable := filterPorts(rails, Port.usable)
+	usable := topo.FilterPorts(rails, topo.Port.Usable)
 	need := int64(len(usable)) * memlockPerRail
 	if !memlockApplies() || memlockLimit() >= need {
 		return rails
 	}
 
 	// All hosts must keep the same rail, however they are cabled.
-	first := slices.MinFunc(usable, func(a, b Port) int { return compareNatural(a.sharedNetwork(), b.sharedNetwork()) })
-	if policy == CrossNICNever {
-		return []Port{first} // each rail counts as a network of its own
+	first := slices.MinFunc(usable, func(a, b topo.Port) int { return topo.CompareNatural(sharedNetwork(a), sharedNetwork(b)) })
+	if policy == topo.CrossNICNever {
+		return []topo.Port{first} // each rail counts as a network of its own
 	}
-	return filterPorts(rails, func(p Port) bool { return p.Network == first.Network })
+	return topo.FilterPorts(rails, func(p topo.Port) bool { return p.Network == first.Network })
 }
 
 // sharedNetwork returns p.Network, or "" if that has no room for another host beside a router.
-func (p Port) sharedNetwork() string {
+func sharedNetwork(p topo.Port) string {
 	subnet, err := netip.ParsePrefix(p.Network)
 	if err == nil && subnet.Addr().BitLen()-subnet.Bits() <= 2 {
 		return ""
@@ -70,7 +71,7 @@ func (p Port) sharedNetwork() string {
 
 // dropUnaffordablePorts leaves the rank only as many ports as it can register its scratch buffers with,
 // but at least one. The caller must hold t.mu.
-func (t *Transport) dropUnaffordablePorts() {
+func (t *verbsTransport) dropUnaffordablePorts() {
 	t.unaffordable = 0
 	if !memlockApplies() {
 		return
@@ -84,9 +85,9 @@ func (t *Transport) dropUnaffordablePorts() {
 }
 
 // warnOfUnaffordablePorts logs the effect of dropUnaffordablePorts. The caller must hold t.mu.
-func (t *Transport) warnOfUnaffordablePorts() {
+func (t *verbsTransport) warnOfUnaffordablePorts() {
 	if t.unaffordable > 0 {
-		using := t.assigned.ports()
+		using := t.assigned.Ports()
 		t.warnOfUnaffordableRails(len(using)+t.unaffordable, using)
 	}
 }
@@ -95,10 +96,10 @@ func (t *Transport) warnOfUnaffordablePorts() {
 var unaffordableRailsWarning sync.Once
 
 // warnOfUnaffordableRails logs that the rank is using only some of numRails rails.
-func (t *Transport) warnOfUnaffordableRails(numRails int, using []Port) {
+func (t *verbsTransport) warnOfUnaffordableRails(numRails int, using []topo.Port) {
 	unaffordableRailsWarning.Do(func() {
 		t.id.Logger.Warn("verbs: the locked memory limit is too low to use all rails; raise ulimit -l",
-			"limit", memlockLimit(), "need", int64(numRails)*memlockPerRail, "using", formatPorts(using),
+			"limit", memlockLimit(), "need", int64(numRails)*memlockPerRail, "using", topo.FormatPorts(using),
 			cause.Registration.Attr())
 	})
 }
@@ -108,7 +109,7 @@ const unknownSize = 0
 
 // addMemlockHint adds advice to err if RLIMIT_MEMLOCK is its likely cause. requested is a number of
 // bytes, or unknownSize.
-func (t *Transport) addMemlockHint(err error, requested int) error {
+func (t *verbsTransport) addMemlockHint(err error, requested int) error {
 	limit := memlockLimit()
 	if !errors.Is(err, syscall.ENOMEM) || limit == noMemlockLimit {
 		return err

@@ -9,10 +9,10 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/net/ibv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
-	"github.com/ringo-ccl/ringo/verbs/internal/ibv"
 )
 
 // A Model is a driver that runs the credit protocol on modeled NICs, in the virtual time of a synctest bubble.
@@ -51,14 +51,14 @@ func (m *Model) Name() string { return Name }
 func (m *Model) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
 	control, err := m.control.Open(ctx, id)
 	id.PeerTimeout = 0 // disables the watchdog
-	return &modelTransport{Transport: control, m: m, t: &Transport{id: id, control: control, maxMessage: maxMessageLimit}}, err
+	return &modelTransport{Transport: control, m: m, t: &verbsTransport{id: id, control: control, maxMessage: maxMessageLimit}}, err
 }
 
 // A modelTransport waits and connects through the embedded control transport.
 type modelTransport struct {
 	transport.Transport
 	m   *Model
-	t   *Transport
+	t   *verbsTransport
 	qps []*modelQP
 }
 

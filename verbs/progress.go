@@ -8,11 +8,12 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
 // Poll makes progress without blocking, stores completions in done and returns their number.
-func (t *Transport) Poll(done []transport.Completion) (int, error) {
+func (t *verbsTransport) Poll(done []transport.Completion) (int, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
@@ -28,7 +29,7 @@ const controlPollInterval = 64
 
 // progress polls the CQs and, periodically, the control transport. It reports whether it found any
 // work, in which case there may be more. The caller must hold t.mu.
-func (t *Transport) progress() bool {
+func (t *verbsTransport) progress() bool {
 	if fatal := t.fatalErr.Load(); fatal != nil {
 		for _, c := range t.conns {
 			c.fail("use", fmt.Errorf("%w: %w", transport.ErrPeerLost, *fatal))
@@ -62,7 +63,7 @@ func (t *Transport) progress() bool {
 }
 
 // pollCQs processes one batch of completions from each CQ, and reports whether there were any.
-func (t *Transport) pollCQs() (bool, error) {
+func (t *verbsTransport) pollCQs() (bool, error) {
 	total := 0
 	for _, r := range t.rails {
 		for _, cq := range r.cqs {
@@ -81,7 +82,7 @@ func (t *Transport) pollCQs() (bool, error) {
 }
 
 // failDrainingConns applies the deferred errors of the connections.
-func (t *Transport) failDrainingConns() {
+func (t *verbsTransport) failDrainingConns() {
 	t.draining = false
 	for _, c := range t.conns {
 		if c.deferredErr != nil {
@@ -92,7 +93,7 @@ func (t *Transport) failDrainingConns() {
 
 // pollControl processes handshake messages and disconnects on the control transport. It reports
 // whether there were any.
-func (t *Transport) pollControl() bool {
+func (t *verbsTransport) pollControl() bool {
 	t.retryStalled()
 
 	n, err := t.control.Poll(t.controlDone[:])
@@ -113,19 +114,19 @@ func (t *Transport) pollControl() bool {
 }
 
 // pollControlNextTime makes the next call of progress poll the control transport.
-func (t *Transport) pollControlNextTime() {
+func (t *verbsTransport) pollControlNextTime() {
 	t.pollsSinceControl = controlPollInterval
 }
 
 // setFatalErr makes the next poll fail all connections with err. It is safe for concurrent use.
-func (t *Transport) setFatalErr(err error) {
+func (t *verbsTransport) setFatalErr(err error) {
 	t.fatalErr.CompareAndSwap(nil, &err)
 	t.Wake()
 }
 
 // Wait blocks until Poll may make progress, Wake is called or ctx is done. It spins briefly and
 // then sleeps on the control transport, which completion events wake up.
-func (t *Transport) Wait(ctx context.Context) error {
+func (t *verbsTransport) Wait(ctx context.Context) error {
 	done, err := t.spin(ctx)
 	if done {
 		return err
@@ -134,13 +135,13 @@ func (t *Transport) Wait(ctx context.Context) error {
 }
 
 // Wake makes the current or next Wait return.
-func (t *Transport) Wake() {
+func (t *verbsTransport) Wake() {
 	t.woken.Store(true)
 	t.control.Wake()
 }
 
 // consumeWake reports whether Wake has been called, and resets that state.
-func (t *Transport) consumeWake() bool {
+func (t *verbsTransport) consumeWake() bool {
 	// Load first, because it is cheaper than Swap in a spin loop.
 	return t.woken.Load() && t.woken.Swap(false)
 }
@@ -151,7 +152,7 @@ const pollsBeforeYield = 8
 
 // spin polls until the spin budget is used up, yielding the CPU to other ranks or to a software
 // device such as Soft-RoCE. done reports whether Wait should return err instead of sleeping.
-func (t *Transport) spin(ctx context.Context) (done bool, err error) {
+func (t *verbsTransport) spin(ctx context.Context) (done bool, err error) {
 	defer t.spinner.End()
 	keepSpinning := t.spinner.Begin()
 
@@ -178,16 +179,16 @@ func (t *Transport) spin(ctx context.Context) (done bool, err error) {
 // extend the default to the transfer time of 4 MiB, or a few sub-chunks in each direction.
 func spinDuration(rate float64) time.Duration {
 	if rate <= 0 {
-		return transport.SpinDuration
+		return extension.SpinDuration
 	}
 
 	const bits = 8 * (4 << 20)
 	transferTime := time.Duration(bits / rate) // bits / (Gbit/s) = ns
-	return max(transport.SpinDuration, transferTime)
+	return max(extension.SpinDuration, transferTime)
 }
 
 // Sleep is like Wait but does not spin. It is for callers that have their own spin loop.
-func (t *Transport) Sleep(ctx context.Context) error {
+func (t *verbsTransport) Sleep(ctx context.Context) error {
 	// Arm first and drain second. A completion that arrived before its CQ was armed causes no event,
 	// so the opposite order could miss one.
 	if err := t.arm(); err != nil {
@@ -219,15 +220,15 @@ func (t *Transport) Sleep(ctx context.Context) error {
 
 // sleepOnControl blocks until the control transport has work or is woken up. The watchers of the
 // rails wake it up for completion events, so one wait covers both kinds of connections.
-func (t *Transport) sleepOnControl(ctx context.Context) error {
-	if s, ok := t.control.(transport.Sleeper); ok {
+func (t *verbsTransport) sleepOnControl(ctx context.Context) error {
+	if s, ok := t.control.(extension.Sleeper); ok {
 		return s.Sleep(ctx)
 	}
 	return t.control.Wait(ctx)
 }
 
 // arm requests an event for the next completion on every CQ.
-func (t *Transport) arm() error {
+func (t *verbsTransport) arm() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
@@ -244,7 +245,7 @@ func (t *Transport) arm() error {
 
 // pollOnce makes progress. It reports whether completions are ready and whether more work may be
 // pending.
-func (t *Transport) pollOnce() (ready, busy bool, err error) {
+func (t *verbsTransport) pollOnce() (ready, busy bool, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 

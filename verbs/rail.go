@@ -11,19 +11,21 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/ringo-ccl/ringo/internal/net/ibv"
+	"github.com/ringo-ccl/ringo/internal/net/topo"
+	"github.com/ringo-ccl/ringo/internal/report/cause"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/verbs/internal/ibv"
 )
 
-// A rail holds the resources of one open port. It is guarded by Transport.mu.
+// A rail holds the resources of one open port. It is guarded by verbsTransport.mu.
 //
 // Two goroutines, the watchers, wait for its events in the Go network poller. They must not take
-// Transport.mu, because stopWatchers waits for them while holding it.
+// verbsTransport.mu, because stopWatchers waits for them while holding it.
 type rail struct {
-	port   Port
+	port   topo.Port
 	name   string // of port
-	index  int    // in Transport.ports
+	index  int    // in verbsTransport.ports
 	maxCQE int    // the device's limit on the entries of a CQ
 
 	device       *ibv.Device
@@ -50,28 +52,8 @@ const (
 	cqesPerConn = maxSendWR + numRecvBuffers
 )
 
-// probePort checks that this process can open p, and reads the attributes that sysfs lacks.
-func probePort(p *Port) error {
-	if err := ibv.Load(); err != nil {
-		return err
-	}
-	device, err := ibv.Open(p.Device)
-	if err != nil {
-		return err
-	}
-
-	attr, queryErr := device.QueryPort(p.Number)
-	if queryErr == nil {
-		p.MTU = attr.MTUBytes()
-		p.maxMessage = attr.MaxMessage
-	}
-
-	closeErr := device.Close()
-	return errors.Join(queryErr, closeErr)
-}
-
 // openRail returns the rail of t.ports[index], which it opens on first use.
-func (t *Transport) openRail(index int) (*rail, error) {
+func (t *verbsTransport) openRail(index int) (*rail, error) {
 	for _, r := range t.rails {
 		if r.index == index {
 			return r, nil
@@ -90,7 +72,7 @@ func (t *Transport) openRail(index int) (*rail, error) {
 
 // open creates the rail's resources and starts its watchers, which report to t. The caller must close
 // the rail even if open fails.
-func (r *rail) open(t *Transport) error {
+func (r *rail) open(t *verbsTransport) error {
 	if err := r.openDevice(); err != nil {
 		return err
 	}
@@ -120,7 +102,7 @@ func (r *rail) openDevice() error {
 	return err
 }
 
-func (r *rail) startWatchers(t *Transport) error {
+func (r *rail) startWatchers(t *verbsTransport) error {
 	onCompletionEvent := func() error {
 		err := r.channel.ConsumeEvent()
 		t.control.Wake() // Sleep blocks on the control transport
@@ -179,13 +161,13 @@ func (r *rail) availableCQ() (*sharedCQ, error) {
 }
 
 // localParams returns the local half of the parameters for a new QP, and its address without the QP number.
-func (r *rail) localParams(cfg *Config, peerTimeout time.Duration) (ibv.ConnectParams, qpInfo, error) {
+func (r *rail) localParams(cfg *topo.Settings, peerTimeout time.Duration) (ibv.ConnectParams, qpInfo, error) {
 	// Look up the LID and the GID for each QP, because a link flap or a change of addresses can renumber
 	// them.
 	port := r.port
 	attr, err := r.device.QueryPort(port.Number)
 	if err == nil {
-		err = port.refreshGID(port.dir(sysfsRoot), cfg.GIDIndex)
+		err = port.RefreshGID(cfg.GIDIndex)
 	}
 	if err != nil {
 		return ibv.ConnectParams{}, qpInfo{}, fmt.Errorf("RDMA device %v: %w", port, err)
@@ -223,7 +205,7 @@ func (r *rail) registerDeviceMemory(m mem.Memory, relaxed bool, log *slog.Logger
 	fd, offset, err := exporter.ExportDMABuf(m)
 	if errors.Is(err, errors.ErrUnsupported) {
 		return nil, &transport.GPUDirectError{
-			Cause:  transport.GPUDirectAbsent,
+			Cause:  string(cause.GPUDirectAbsent),
 			Detail: err.Error(),
 			Fix:    "none is needed for GPUs without it, such as that of a DGX Spark",
 		}

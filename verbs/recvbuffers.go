@@ -5,8 +5,8 @@ package verbs
 import (
 	"fmt"
 
+	"github.com/ringo-ccl/ringo/internal/net/ibv"
 	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/verbs/internal/ibv"
 )
 
 // recvBuffers is the ring of buffers posted to a QP for incoming messages. The QP fills them in the

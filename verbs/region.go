@@ -7,10 +7,10 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/ringo-ccl/ringo/internal/net/ibv"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/verbs/internal/ibv"
 )
 
 // A region is memory that is registered for local access and remote writes. It is guarded by t.mu.
@@ -27,7 +27,7 @@ import (
 // and no longer: a cached MR would keep referring to the old pages if the application mapped new ones
 // at the same address (docs/adr/memory.md).
 type region struct {
-	t       *Transport
+	t       *verbsTransport
 	m       mem.Memory
 	mrs     []*ibv.MR // by rail index; nil until needed
 	refused []*rail   // rails whose NIC cannot access the region; see conn.CanAccess
@@ -38,8 +38,8 @@ type region struct {
 // Register registers m with the rank's NIC, and later with any other NIC that transfers it. The pages
 // stay pinned until the region is closed, and host memory counts against RLIMIT_MEMLOCK once per NIC.
 // For GPU memory that none of the rank's own NICs may access, the error wraps transport.ErrNotSupported.
-// Whether a connection can use other GPU memory is up to [transport.GPUDirectConn].
-func (t *Transport) Register(m mem.Memory) (transport.MemoryRegion, error) {
+// Whether a connection can use other GPU memory is up to [extension.GPUDirectConn].
+func (t *verbsTransport) Register(m mem.Memory) (transport.MemoryRegion, error) {
 	if m.Kind() == mem.OnDevice && m.Len() > 0 {
 		if err := t.admitDevice(m.Device()); err != nil {
 			return nil, t.opError("register", noPeer, err)
@@ -74,7 +74,7 @@ func (r *region) open() error {
 	}
 
 	t := r.t
-	own, err := t.openRail(t.assigned.ownRail())
+	own, err := t.openRail(t.assigned.OwnRail())
 	if err != nil {
 		return err
 	}
@@ -87,7 +87,7 @@ func (r *region) open() error {
 		return r.registerOn(own)
 	}
 
-	for _, index := range t.assigned.ownRails() {
+	for _, index := range t.assigned.OwnRails() {
 		if _, err := t.openRail(index); err != nil {
 			return err
 		}
@@ -103,7 +103,7 @@ func (r *region) open() error {
 // openOnDevice creates an MR on the first of the rank's own rails that can access the GPU.
 func (r *region) openOnDevice() error {
 	var failure error
-	for _, index := range r.t.assigned.ownRails() {
+	for _, index := range r.t.assigned.OwnRails() {
 		rail, err := r.t.openRail(index)
 		if err != nil {
 			return err
@@ -131,7 +131,7 @@ func (r *region) admitRail(rail *rail) error {
 		return err
 	}
 
-	distant := t.topology.checkGPUDirect(pciAddress(gpu), rail.port, t.cfg.GPUDirectLevel) != nil
+	distant := t.topology.CheckGPUDirect(pciAddress(gpu), rail.port, t.cfg.GPUDirectLevel) != nil
 	if distant && t.gpus.markReported(gpu, cause.CrossRail) {
 		t.id.Logger.Warn("verbs: GPU memory reaches a peer on another rail through a distant NIC, which may be slow; "+
 			"set RINGO_CROSS_NIC=1 if there are routes between the rails", "port", rail.name, cause.CrossRail.Attr())

@@ -5,7 +5,7 @@ package verbs
 // Connections share completion queues and the control transport, so the ID of a request has to say
 // where its completion belongs:
 //
-//	bits 32-63  index of the connection in Transport.conns
+//	bits 32-63  index of the connection in verbsTransport.conns
 //	bits 16-31  requestKind
 //	bits  0-15  slot: the receive buffer of a wrRecv, the number of another WR, or the step of a control request
 const (

@@ -6,8 +6,9 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/ringo-ccl/ringo/internal/net/ibv"
+	"github.com/ringo-ccl/ringo/internal/net/topo"
 	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/verbs/internal/ibv"
 )
 
 // Values of enum ibv_wc_status.
@@ -80,7 +81,7 @@ func (c *conn) explain(status uint32) string {
 		return hint + "; the port is down: check the cable and the switch"
 	}
 
-	mayCrossRails := len(c.t.ports) > 1 && c.t.cfg.CrossNIC != CrossNICNever
+	mayCrossRails := len(c.t.ports) > 1 && c.t.cfg.CrossNIC != topo.CrossNICNever
 	if status == statusRetryExceeded && mayCrossRails {
 		return hint + "; if the rails are not connected to each other, set RINGO_CROSS_NIC=0"
 	}

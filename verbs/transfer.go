@@ -5,9 +5,9 @@ package verbs
 import (
 	"fmt"
 
+	"github.com/ringo-ccl/ringo/internal/net/ibv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/verbs/internal/ibv"
 )
 
 // This file implements the credit protocol. An RDMA write needs the address of its destination, so

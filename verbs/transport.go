@@ -12,24 +12,26 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
+	"github.com/ringo-ccl/ringo/internal/net/ibv"
+	"github.com/ringo-ccl/ringo/internal/net/topo"
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/verbs/internal/ibv"
 )
 
-// Transport holds the RDMA devices and connections of one rank. It implements transport.Transport.
+// verbsTransport holds the RDMA devices and connections of one rank. It implements transport.Transport.
 // It needs no Flush, because a send completes when the peer's NIC has acknowledged it.
-type Transport struct {
+type verbsTransport struct {
 	// These do not change after open.
 	id         transport.Identity
-	cfg        Config
+	cfg        topo.Settings
 	control    transport.Transport
-	topology   *Topology
-	gpus       *gpuTests // shared with the other transports of the Driver
-	ports      []Port    // the host's rails, including those that are down
-	maxMessage int       // in bytes
+	topology   *topo.Topology
+	gpus       *gpuTests   // shared with the other transports of the Driver
+	ports      []topo.Port // the host's rails, including those that are down
+	maxMessage int         // in bytes
 
 	// untestable holds the pattern tests that could not run. The cause may pass, so the next transport
 	// tries again. It is guarded by gpus.mu.
@@ -40,7 +42,7 @@ type Transport struct {
 	// mu guards the following fields, and all connections, rails and regions.
 	mu           sync.Mutex
 	closed       bool
-	assigned     Assignment
+	assigned     topo.Assignment
 	unaffordable int     // number of ports that dropUnaffordablePorts has taken from assigned
 	rails        []*rail // the ports that are open
 	regions      int     // number of open regions
@@ -63,21 +65,21 @@ type Transport struct {
 }
 
 var (
-	_ transport.Transport        = (*Transport)(nil)
-	_ transport.NICAssigner      = (*Transport)(nil)
-	_ transport.HostSetter       = (*Transport)(nil)
-	_ transport.PathDescriber    = (*Transport)(nil)
-	_ transport.Sleeper          = (*Transport)(nil)
-	_ transport.NetworkDescriber = (*Transport)(nil)
+	_ transport.Transport        = (*verbsTransport)(nil)
+	_ extension.NICAssigner      = (*verbsTransport)(nil)
+	_ extension.HostSetter       = (*verbsTransport)(nil)
+	_ extension.PathDescriber    = (*verbsTransport)(nil)
+	_ extension.Sleeper          = (*verbsTransport)(nil)
+	_ extension.NetworkDescriber = (*verbsTransport)(nil)
 )
 
 // maxMessageLimit is the maximum message size in bytes, unless a port has a lower one.
 const maxMessageLimit = 1 << 30
 
 // open returns a transport that uses some or all of rails.
-func (d *Driver) open(ctx context.Context, cfg Config, id transport.Identity, topology *Topology,
-	rails []Port) (transport.Transport, error) {
-	t := &Transport{
+func (d *Driver) open(ctx context.Context, cfg topo.Settings, id transport.Identity, topology *topo.Topology,
+	rails []topo.Port) (transport.Transport, error) {
+	t := &verbsTransport{
 		id:         id,
 		cfg:        cfg,
 		topology:   topology,
@@ -87,16 +89,16 @@ func (d *Driver) open(ctx context.Context, cfg Config, id transport.Identity, to
 		maxMessage: maxMessageLimit,
 		spinner:    spinwait.Spinner{MaxIdleYields: 8},
 	}
-	usable := filterPorts(t.ports, Port.usable)
-	if all := filterPorts(rails, Port.usable); len(usable) < len(all) && id.WorldSize > 1 {
+	usable := topo.FilterPorts(t.ports, topo.Port.Usable)
+	if all := topo.FilterPorts(rails, topo.Port.Usable); len(usable) < len(all) && id.WorldSize > 1 {
 		t.warnOfUnaffordableRails(len(all), usable)
 	}
 	for _, p := range usable {
-		t.maxMessage = min(t.maxMessage, p.maxMessage)
+		t.maxMessage = min(t.maxMessage, p.MaxMessage)
 		t.spinner.MaxSpin = max(t.spinner.MaxSpin, spinDuration(p.Rate))
 	}
 
-	control, err := cfg.Control.Open(ctx, controlIdentity(id))
+	control, err := d.cfg.Control.Open(ctx, controlIdentity(id))
 	if err != nil {
 		return nil, err
 	}
@@ -105,8 +107,8 @@ func (d *Driver) open(ctx context.Context, cfg Config, id transport.Identity, to
 	// Until the caller knows better, assume that this rank is alone on its host. Open its rail now, in
 	// order to fail while the group can still fall back to another transport. openRail needs no lock
 	// here, because no caller has t yet.
-	t.AssignNIC([]transport.Affinity{t.Affinity()}, 0)
-	if _, err := t.openRail(t.assigned.ownRail()); err != nil {
+	t.AssignNIC([]extension.Affinity{t.Affinity()}, 0)
+	if _, err := t.openRail(t.assigned.OwnRail()); err != nil {
 		t.Close()
 		return nil, openError(err)
 	}
@@ -125,7 +127,7 @@ func controlIdentity(id transport.Identity) transport.Identity {
 }
 
 // Caps returns the capabilities of the transport.
-func (t *Transport) Caps() transport.Caps {
+func (t *verbsTransport) Caps() transport.Caps {
 	return transport.Caps{
 		Name:       Name,
 		Kinds:      []mem.Kind{mem.Host, mem.Pinned, mem.OnDevice},
@@ -136,17 +138,17 @@ func (t *Transport) Caps() transport.Caps {
 	}
 }
 
-// SetHost implements [transport.HostSetter]. The control transport only sleeps, and so does not need h.
-func (t *Transport) SetHost(h transport.Host) {
+// SetHost implements [extension.HostSetter]. The control transport only sleeps, and so does not need h.
+func (t *verbsTransport) SetHost(h transport.Host) {
 	t.spinner.Oversubscribed = h.Oversubscribed()
 	t.spinner.YieldSuffices = h.YieldSuffices
 }
 
-// Affinity implements [transport.NICAssigner].
-func (t *Transport) Affinity() transport.Affinity {
-	return transport.Affinity{
+// Affinity implements [extension.NICAssigner].
+func (t *verbsTransport) Affinity() extension.Affinity {
+	return extension.Affinity{
 		GPU:  pciAddress(t.id.Device),
-		NUMA: numaNodes(sysfsRoot, hostinfo.AllowedCPUs().Has),
+		NUMA: topo.NUMANodes(hostinfo.AllowedCPUs().Has),
 	}
 }
 
@@ -158,12 +160,12 @@ func pciAddress(d mem.Device) string {
 	return ""
 }
 
-// AssignNIC implements [transport.NICAssigner] with [Topology.Assign].
-func (t *Transport) AssignNIC(local []transport.Affinity, self int) transport.NIC {
+// AssignNIC implements [extension.NICAssigner] with [topo.Topology.Divide].
+func (t *verbsTransport) AssignNIC(local []extension.Affinity, self int) transport.NIC {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	t.assigned = t.topology.assign(t.ports, local)[self]
+	t.assigned = t.topology.Divide(t.ports, local)[self]
 	t.dropUnaffordablePorts()
 	t.closeOtherRails()
 
@@ -172,10 +174,10 @@ func (t *Transport) AssignNIC(local []transport.Affinity, self int) transport.NI
 	for _, extra := range t.assigned.Extra {
 		nic.Extra = append(nic.Extra, extra.String())
 	}
-	for i, rail := range t.assigned.rails {
-		openHasWarned := rail.Requested && !t.ports[i].usable() // see warnOfUnusablePorts
-		if !rail.usable() && !openHasWarned {
-			nic.Failed = append(nic.Failed, formatPorts([]Port{rail}))
+	for i, rail := range t.assigned.Rails {
+		openHasWarned := rail.Requested && !t.ports[i].Usable() // see warnOfUnusablePorts
+		if !rail.Usable() && !openHasWarned {
+			nic.Failed = append(nic.Failed, topo.FormatPorts([]topo.Port{rail}))
 		}
 	}
 	return nic
@@ -183,7 +185,7 @@ func (t *Transport) AssignNIC(local []transport.Affinity, self int) transport.NI
 
 // closeOtherRails releases the rails that an earlier assignment has opened, such as the guess of open,
 // unless they may be in use.
-func (t *Transport) closeOtherRails() {
+func (t *verbsTransport) closeOtherRails() {
 	connected := slices.ContainsFunc(t.conns, func(c *conn) bool { return c.err == nil })
 	if connected || t.regions > 0 {
 		return
@@ -191,7 +193,7 @@ func (t *Transport) closeOtherRails() {
 
 	var kept []*rail
 	for _, r := range t.rails {
-		if r.index == t.assigned.ownRail() {
+		if r.index == t.assigned.OwnRail() {
 			kept = append(kept, r)
 		} else {
 			_ = r.close() // nothing uses the rail, so an error cannot affect a transfer
@@ -202,29 +204,29 @@ func (t *Transport) closeOtherRails() {
 
 // Network describes the rank's ports and their nominal rates, for example "mlx5_0:1 10.9.0.0/24,
 // 100 Gbit/s".
-func (t *Transport) Network() string {
+func (t *verbsTransport) Network() string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
 	var ports []string
-	for _, p := range t.assigned.ports() {
+	for _, p := range t.assigned.Ports() {
 		ports = append(ports, fmt.Sprintf("%v %s, %g Gbit/s", p, p.Network, p.Rate))
 	}
 	return strings.Join(ports, " + ")
 }
 
-// RoundTrip implements [transport.PathDescriber]. It returns that of the control connections, which pass through
+// RoundTrip implements [extension.PathDescriber]. It returns that of the control connections, which pass through
 // both kernels and so take longer than a QP.
-func (t *Transport) RoundTrip() time.Duration {
-	if control, ok := t.control.(transport.PathDescriber); ok {
+func (t *verbsTransport) RoundTrip() time.Duration {
+	if control, ok := t.control.(extension.PathDescriber); ok {
 		return control.RoundTrip()
 	}
 	return 0
 }
 
-// LinkRate implements [transport.PathDescriber]. It returns 0 under a low locked memory limit, because a group
+// LinkRate implements [extension.PathDescriber]. It returns 0 under a low locked memory limit, because a group
 // registers larger scratch buffers for a faster link.
-func (t *Transport) LinkRate() float64 {
+func (t *verbsTransport) LinkRate() float64 {
 	if memlockApplies() && memlockLimit() < memlockPerRail {
 		return 0
 	}
@@ -234,12 +236,12 @@ func (t *Transport) LinkRate() float64 {
 	return t.assigned.Port.Rate
 }
 
-func (t *Transport) opError(op string, peer int, err error) error {
+func (t *verbsTransport) opError(op string, peer int, err error) error {
 	return &transport.OpError{Transport: Name, Op: op, Peer: peer, Err: err}
 }
 
 // Close closes all connections. The devices stay open until the last region is closed.
-func (t *Transport) Close() error {
+func (t *verbsTransport) Close() error {
 	t.mu.Lock()
 	if t.closed {
 		t.mu.Unlock()
@@ -265,7 +267,7 @@ func (t *Transport) Close() error {
 // releaseDevices releases what a closed transport no longer needs: its goroutines at once, and its
 // devices when no region is left, since a region belongs to their protection domains. The caller must
 // hold t.mu.
-func (t *Transport) releaseDevices() error {
+func (t *verbsTransport) releaseDevices() error {
 	if !t.closed {
 		return nil
 	}
@@ -287,7 +289,7 @@ func (t *Transport) releaseDevices() error {
 
 // Kill simulates a process crash for tests by dropping all connections. It must not be called
 // concurrently with other methods.
-func (t *Transport) Kill() {
+func (t *verbsTransport) Kill() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 

@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/net/ibv"
 	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/verbs/internal/ibv"
 )
 
 // A watchdog detects QPs that neither complete their WRs nor report an error. The retry limit should
@@ -21,7 +21,7 @@ import (
 //	 +--------------------------------+ none does
 //
 // The timer's goroutine only sets due and wakes up the transport's owner, which makes the checks. The
-// other fields are guarded by Transport.mu.
+// other fields are guarded by verbsTransport.mu.
 type watchdog struct {
 	timer *time.Timer
 	armed bool // stays set while due
@@ -45,7 +45,7 @@ func (w *watchdog) stop() {
 }
 
 // armWatchdog schedules a call of checkSendQueues, unless one is pending.
-func (t *Transport) armWatchdog() {
+func (t *verbsTransport) armWatchdog() {
 	w := &t.watchdog
 	interval := t.id.PeerTimeout / checksPerTimeout
 	if w.armed || interval <= 0 {
@@ -64,7 +64,7 @@ func (t *Transport) armWatchdog() {
 }
 
 // checkSendQueues checks the connections that await an ACK. The CQs must be drained.
-func (t *Transport) checkSendQueues() {
+func (t *verbsTransport) checkSendQueues() {
 	t.watchdog.due.Store(false)
 	t.watchdog.armed = false
 

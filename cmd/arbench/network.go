@@ -9,27 +9,31 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/internal/counters"
-	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/internal/net/topo"
 	"github.com/ringo-ccl/ringo/verbs"
 )
 
 // networkMonitor tracks the error counters of the transport that this rank uses.
 type networkMonitor struct {
 	group  *allreduce.Group
-	ports  []verbs.Port             // empty unless the group uses RDMA
+	ports  []topo.Port              // empty unless the group uses RDMA
 	read   func() counters.Snapshot // returns the current values
 	before counters.Snapshot        // the values at the start of the run
 }
 
-// watchNetwork takes the initial counter snapshot. drivers are the drivers that g was joined with.
-func watchNetwork(g *allreduce.Group, drivers []transport.Driver) *networkMonitor {
+// watchNetwork takes the initial counter snapshot. devices is the value of --rdma.
+func watchNetwork(g *allreduce.Group, devices []string) *networkMonitor {
 	info := g.Info()
 	hosts := slices.Compact(slices.Sorted(slices.Values(info.Hosts)))
 
 	n := &networkMonitor{group: g}
 	switch {
 	case strings.Contains(info.Transport, verbs.Name):
-		n.ports = rdmaPorts(drivers)
+		var err error
+		n.ports, err = rdmaPorts(devices)
+		if err != nil {
+			slog.Warn("cannot read RDMA counters", "error", err)
+		}
 		n.read = func() counters.Snapshot { return counters.RDMA(n.ports) }
 	case strings.Contains(info.Transport, "tcp") && len(hosts) > 1: // loopback is lossless
 		n.read = counters.TCP
@@ -40,15 +44,13 @@ func watchNetwork(g *allreduce.Group, drivers []transport.Driver) *networkMonito
 	return n
 }
 
-// rdmaPorts returns the ports of the RDMA driver among drivers.
-func rdmaPorts(drivers []transport.Driver) []verbs.Port {
-	var ports []verbs.Port
-	for _, driver := range drivers {
-		if rdma, ok := driver.(*verbs.Driver); ok {
-			ports = rdma.Ports()
-		}
+// rdmaPorts returns the ports that the ranks of this host divide among themselves.
+func rdmaPorts(devices []string) ([]topo.Port, error) {
+	topology, err := topo.Discover(topo.Settings{Devices: devices})
+	if err != nil {
+		return nil, err
 	}
-	return ports
+	return topology.Rails()
 }
 
 // deltas returns the counters that increased since watchNetwork. After a successful run it is a

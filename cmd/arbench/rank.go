@@ -99,7 +99,7 @@ func runRank(ctx context.Context, o *options, config allreduce.Config, openGPU f
 		defer out.close()
 	}
 
-	monitor := watchNetwork(g, config.Drivers)
+	monitor := watchNetwork(g, o.rdma)
 	err = measure(ctx, o, g, out, monitor)
 	closeErr := g.Close()
 	if err != nil {

@@ -10,10 +10,10 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/internal/net/topo"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/verbs"
 )
 
 // Values of the enumerated flags.
@@ -102,7 +102,7 @@ func parseGPUPath(text string) (allreduce.GPUPath, error) {
 
 // completeRDMA completes the names of the local RDMA ports.
 func completeRDMA(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
-	topology, err := verbs.Discover(verbs.Config{})
+	topology, err := topo.Discover(topo.Settings{})
 	if err != nil {
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}

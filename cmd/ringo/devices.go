@@ -15,6 +15,8 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/counters"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/gpustate"
 	"github.com/ringo-ccl/ringo/cuda"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
+	"github.com/ringo-ccl/ringo/internal/net/topo"
 	"github.com/ringo-ccl/ringo/internal/report/wrap"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/tcp"
@@ -49,7 +51,7 @@ func wrapRows(text string, width int) string {
 }
 
 func listDevices(out io.Writer) error {
-	topology, err := verbs.Discover(verbs.Config{})
+	topology, err := topo.Discover(topo.Settings{})
 	if err != nil {
 		return err
 	}
@@ -72,7 +74,7 @@ func listDevices(out io.Writer) error {
 	return printErrorCounters(out, topology.Ports)
 }
 
-func printPorts(out io.Writer, topology *verbs.Topology) error {
+func printPorts(out io.Writer, topology *topo.Topology) error {
 	rails, _ := topology.Rails() // the table explains each port
 
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
@@ -93,8 +95,8 @@ func printPorts(out io.Writer, topology *verbs.Topology) error {
 }
 
 // describeUse names the rail of p, or the reason why p is unused.
-func describeUse(p verbs.Port, rails []verbs.Port) string {
-	rail := slices.IndexFunc(rails, func(r verbs.Port) bool { return r.String() == p.String() })
+func describeUse(p topo.Port, rails []topo.Port) string {
+	rail := slices.IndexFunc(rails, func(r topo.Port) bool { return r.String() == p.String() })
 	switch {
 	case p.Unusable != "":
 		return "unusable: " + p.Unusable
@@ -108,7 +110,7 @@ func describeUse(p verbs.Port, rails []verbs.Port) string {
 }
 
 // printGPUs lists each GPU with its nearest RDMA port.
-func printGPUs(out io.Writer, topology *verbs.Topology) error {
+func printGPUs(out io.Writer, topology *topo.Topology) error {
 	gpus, err := cuda.GPUs()
 	switch {
 	case errors.Is(err, transport.ErrNotSupported):
@@ -129,7 +131,7 @@ func printGPUs(out io.Writer, topology *verbs.Topology) error {
 			nvlinks = strconv.Itoa(state.NVLinks)
 		}
 		nearest := ""
-		if assigned, err := topology.Assign([]transport.Affinity{{GPU: g.PCI}}); err == nil {
+		if assigned, err := topology.Assign([]extension.Affinity{{GPU: g.PCI}}); err == nil {
 			nearest = fmt.Sprintf("%v (%v)", assigned[0].Port, assigned[0].Distance)
 		}
 		fmt.Fprintf(w, "%d\t%s\t%d\t%s\t%d\t%s\t%s\n", g.Index, name, g.Memory>>30, g.PCI, g.NUMA, nvlinks, nearest)
@@ -138,7 +140,7 @@ func printGPUs(out io.Writer, topology *verbs.Topology) error {
 }
 
 // printErrorCounters prints the nonzero error counters of ports, most severe first.
-func printErrorCounters(out io.Writer, ports []verbs.Port) error {
+func printErrorCounters(out io.Writer, ports []topo.Port) error {
 	nonzero := counters.RDMA(ports).Since(nil)
 	if len(nonzero) == 0 {
 		return nil

@@ -8,11 +8,11 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/verbs"
+	"github.com/ringo-ccl/ringo/internal/net/topo"
 )
 
 func TestPortsFit80Columns(t *testing.T) {
-	topology := &verbs.Topology{Ports: []verbs.Port{
+	topology := &topo.Topology{Ports: []topo.Port{
 		{Device: "mlx5_10", Number: 1, Rate: 400, State: "ACTIVE", GID: netip.MustParseAddr("fe80::a288:c203:104c:1234")},
 		{Device: "mlx5_11", Number: 1, Rate: 100, Ethernet: true, NetDevice: "enp220s0f0np0", Unusable: "port state is DOWN"},
 	}}

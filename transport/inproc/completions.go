@@ -11,11 +11,11 @@ import (
 // completion is a finished request that has not been polled.
 type completion struct {
 	transport.Completion
-	conn   *Conn
+	conn   *conn
 	opKind opKind
 }
 
-// completions is a Transport's completion queue. Any rank may push; only the owner takes.
+// completions is a transport's completion queue. Any rank may push; only the owner takes.
 type completions struct {
 	mu    sync.Mutex
 	queue fifo.Queue[completion]

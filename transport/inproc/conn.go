@@ -6,9 +6,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Conn implements [transport.Conn]. It is one end of a link.
-type Conn struct {
-	t           *Transport
+// conn implements [transport.Conn]. It is one end of a link.
+type conn struct {
+	t           *inprocTransport
 	peer        transport.Peer
 	accepted    bool // created by Accept and not by Dial
 	link        *link
@@ -17,9 +17,9 @@ type Conn struct {
 	errFull     [2]error // by opKind: preallocated, because a full queue is part of steady state
 }
 
-// newConn returns a Conn that becomes usable once it is passed to newLink.
-func newConn(t *Transport, peer transport.Peer, accepted bool) *Conn {
-	c := &Conn{t: t, peer: peer, accepted: accepted}
+// newConn returns a conn that becomes usable once it is passed to newLink.
+func newConn(t *inprocTransport, peer transport.Peer, accepted bool) *conn {
+	c := &conn{t: t, peer: peer, accepted: accepted}
 	for kind, name := range opNames {
 		c.errFull[kind] = opError(name, peer.Rank, transport.ErrQueueFull)
 	}
@@ -27,15 +27,15 @@ func newConn(t *Transport, peer transport.Peer, accepted bool) *Conn {
 }
 
 // Peer returns the remote rank and the lane.
-func (c *Conn) Peer() transport.Peer { return c.peer }
+func (c *conn) Peer() transport.Peer { return c.peer }
 
 // PostSend posts a send. It copies the data if the matching receive is already posted.
-func (c *Conn) PostSend(req transport.Request) error { return c.post(opSend, req) }
+func (c *conn) PostSend(req transport.Request) error { return c.post(opSend, req) }
 
 // PostRecv posts a receive. It copies the data if the matching send has already arrived.
-func (c *Conn) PostRecv(req transport.Request) error { return c.post(opRecv, req) }
+func (c *conn) PostRecv(req transport.Request) error { return c.post(opRecv, req) }
 
-func (c *Conn) post(kind opKind, req transport.Request) error {
+func (c *conn) post(kind opKind, req transport.Request) error {
 	buf, reg, err := requestBytes(c.t, opNames[kind], c.peer.Rank, req)
 	if err != nil {
 		return err
@@ -70,7 +70,7 @@ func (c *Conn) post(kind opKind, req transport.Request) error {
 }
 
 // Close closes the connection gracefully.
-func (c *Conn) Close() error {
+func (c *conn) Close() error {
 	c.t.removeConn(c)
 	c.link.fail(c.side, transport.ErrClosed, transport.ErrPeerClosed)
 	return nil

@@ -31,7 +31,7 @@ type pair [2]request
 // rejects every post and keeps its first errors.
 type direction struct {
 	cfg  *Config
-	ends [2]*Conn // by opKind: the sender and the receiver
+	ends [2]*conn // by opKind: the sender and the receiver
 
 	mu     sync.Mutex             // guards the fields below; held during the copy
 	queues [2]fifo.Queue[request] // by opKind: the unmatched requests

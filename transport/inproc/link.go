@@ -22,18 +22,18 @@ var opNames = [2]string{opSend: "send", opRecv: "recv"}
 //	ends[0]                                       ends[1]
 //	       receives <--- dirs[1] ---- sends
 type link struct {
-	ends [2]*Conn     // by side: the dialer and the acceptor; 1-side is the other end
+	ends [2]*conn     // by side: the dialer and the acceptor; 1-side is the other end
 	dirs [2]direction // dirs[side] carries what ends[side] sends
 }
 
 // newLink connects the two Conns to each other.
-func newLink(cfg *Config, dialer, acceptor *Conn) *link {
-	l := &link{ends: [2]*Conn{dialer, acceptor}}
+func newLink(cfg *Config, dialer, acceptor *conn) *link {
+	l := &link{ends: [2]*conn{dialer, acceptor}}
 	for side, c := range l.ends {
 		c.link = l
 		c.side = side
 		l.dirs[side].cfg = cfg
-		l.dirs[side].ends = [2]*Conn{opSend: c, opRecv: l.ends[1-side]}
+		l.dirs[side].ends = [2]*conn{opSend: c, opRecv: l.ends[1-side]}
 	}
 	return l
 }

@@ -9,9 +9,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Listener accepts connections from the other ranks of its Network.
-type Listener struct {
-	t         *Transport
+// listener accepts connections from the other ranks of its Network.
+type listener struct {
+	t         *inprocTransport
 	dials     chan dialRequest // unbuffered, so every request that is sent gets a result
 	closeOnce sync.Once
 	closed    chan struct{}
@@ -19,26 +19,26 @@ type Listener struct {
 
 // dialRequest is a Dial waiting for an Accept.
 type dialRequest struct {
-	from   *Transport
+	from   *inprocTransport
 	lane   int
 	result chan dialResult // capacity 1, so that Accept does not wait for the dialer
 }
 
 // dialResult is the dialer's end of the connection, or the reason for refusing it.
 type dialResult struct {
-	conn *Conn
+	conn *conn
 	err  error
 }
 
-func newListener(t *Transport) *Listener {
-	return &Listener{t: t, dials: make(chan dialRequest), closed: make(chan struct{})}
+func newListener(t *inprocTransport) *listener {
+	return &listener{t: t, dials: make(chan dialRequest), closed: make(chan struct{})}
 }
 
 // Addr returns an address of the form "inproc:<network ID>/<rank>".
-func (l *Listener) Addr() string { return l.t.job.net.addr(l.t.id.Rank) }
+func (l *listener) Addr() string { return l.t.job.net.addr(l.t.id.Rank) }
 
 // Accept returns the next connection from a rank of the same job.
-func (l *Listener) Accept(ctx context.Context) (transport.Conn, error) {
+func (l *listener) Accept(ctx context.Context) (transport.Conn, error) {
 	for {
 		if err := ctx.Err(); err != nil {
 			return nil, opError("accept", noPeer, err)
@@ -62,13 +62,13 @@ func (l *Listener) Accept(ctx context.Context) (transport.Conn, error) {
 var errListenerClosed = fmt.Errorf("%w: the listener is closed", transport.ErrPeerLost)
 
 // admit authenticates the dialer and creates both ends of the connection.
-func (l *Listener) admit(req dialRequest) (accepted, dialed *Conn, err error) {
+func (l *listener) admit(req dialRequest) (accepted, dialed *conn, err error) {
 	acceptor, dialer := l.t, req.from
 	if !sameJob(acceptor.id, dialer.id) {
 		return nil, nil, fmt.Errorf("%w: the peer has a different token or world size", transport.ErrProtocol)
 	}
 
-	// Link the ends before adding them, because a concurrent Close fails the link of every added Conn.
+	// Link the ends before adding them, because a concurrent Close fails the link of every added conn.
 	accepted = newConn(acceptor, transport.Peer{Rank: dialer.id.Rank, Lane: req.lane}, true)
 	dialed = newConn(dialer, transport.Peer{Rank: acceptor.id.Rank, Lane: req.lane}, false)
 	link := newLink(&acceptor.job.net.cfg, dialed, accepted)
@@ -89,7 +89,7 @@ func (l *Listener) admit(req dialRequest) (accepted, dialed *Conn, err error) {
 }
 
 // Close stops accepting connections. Established connections stay open.
-func (l *Listener) Close() error {
+func (l *listener) Close() error {
 	l.closeOnce.Do(func() {
 		close(l.closed)
 		l.t.removeListener(l)

@@ -18,11 +18,11 @@ func TestCloseDuringHandshake(t *testing.T) {
 	defer dialer.Close()
 	acceptor, err := network.Open(t.Context(), transport.Identity{Rank: 1, WorldSize: 2})
 	require.NoError(t, err)
-	listener, err := acceptor.Listen(t.Context())
+	l, err := acceptor.Listen(t.Context())
 	require.NoError(t, err)
 
 	require.NoError(t, acceptor.Close())
-	_, _, err = listener.(*Listener).admit(dialRequest{from: dialer.(*Transport)})
+	_, _, err = l.(*listener).admit(dialRequest{from: dialer.(*inprocTransport)})
 	assert.ErrorIs(t, err, transport.ErrPeerLost)
 	assert.NotErrorIs(t, err, transport.ErrClosed)
 }

@@ -16,7 +16,7 @@ var processNetwork = NewNetwork(Config{})
 // Name returns "inproc".
 func (Local) Name() string { return driverName }
 
-// Open joins the process's Network. The result is a *Transport.
+// Open joins the process's Network.
 func (Local) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
 	return processNetwork.Open(ctx, id)
 }

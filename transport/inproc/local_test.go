@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
@@ -26,7 +27,7 @@ func TestLocalJobs(t *testing.T) {
 
 		l, err := tr.Listen(t.Context())
 		require.NoError(t, err)
-		return tr.(transport.SharedMemory).Locality(l.Addr())
+		return tr.(extension.SharedMemory).Locality(l.Addr())
 	}
 
 	assert.Equal(t, locality(1), locality(2))

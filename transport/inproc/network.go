@@ -54,8 +54,7 @@ func NewNetwork(cfg Config) *Network {
 // Name returns "inproc".
 func (n *Network) Name() string { return driverName }
 
-// Open joins the Network as id.Rank of id.Job, which must not be open already. The result
-// is a *Transport.
+// Open joins the Network as id.Rank of id.Job, which must not be open already.
 func (n *Network) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, opError("open", noPeer, err)
@@ -96,8 +95,8 @@ func (n *Network) addr(rank int) string { return fmt.Sprintf("inproc:%x/%d", n.i
 type job struct {
 	net           *Network
 	number        uint64 // Identity.Job
-	ranks         map[int]*Transport
-	listeners     map[int]*Listener // each rank's most recent listener, even if closed
+	ranks         map[int]*inprocTransport
+	listeners     map[int]*listener // each rank's most recent listener, even if closed
 	listenerAdded chan struct{}     // closed and replaced by addListener
 	sharedState   sharedState
 }
@@ -106,8 +105,8 @@ func newJob(n *Network, number uint64) *job {
 	return &job{
 		net:           n,
 		number:        number,
-		ranks:         map[int]*Transport{},
-		listeners:     map[int]*Listener{},
+		ranks:         map[int]*inprocTransport{},
+		listeners:     map[int]*listener{},
 		listenerAdded: make(chan struct{}),
 		sharedState:   newSharedState(),
 	}
@@ -115,7 +114,7 @@ func newJob(n *Network, number uint64) *job {
 
 // remove removes t from the job so that its rank can be opened again. The last rank also removes
 // the job from the Network.
-func (j *job) remove(t *Transport) {
+func (j *job) remove(t *inprocTransport) {
 	j.net.mu.Lock()
 	defer j.net.mu.Unlock()
 
@@ -129,7 +128,7 @@ func (j *job) remove(t *Transport) {
 }
 
 // addListener publishes l and wakes the dialers that wait for a listener.
-func (j *job) addListener(l *Listener) {
+func (j *job) addListener(l *listener) {
 	j.net.mu.Lock()
 	defer j.net.mu.Unlock()
 
@@ -140,7 +139,7 @@ func (j *job) addListener(l *Listener) {
 
 // listener returns rank's most recent listener, or nil, and a channel that the next addListener
 // closes.
-func (j *job) listener(rank int) (l *Listener, listenerAdded <-chan struct{}) {
+func (j *job) listener(rank int) (l *listener, listenerAdded <-chan struct{}) {
 	j.net.mu.Lock()
 	defer j.net.mu.Unlock()
 	return j.listeners[rank], j.listenerAdded

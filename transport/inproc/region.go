@@ -3,20 +3,21 @@ package inproc
 import (
 	"sync/atomic"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
 // region is registered memory. Registration pins nothing; it only tracks outstanding requests.
 type region struct {
-	t       *Transport
+	t       *inprocTransport
 	m       mem.Memory
 	segment uint64       // Address.Segment; unique within the rank
 	users   atomic.Int64 // outstanding requests; the peer's goroutine may decrement it
 	closed  bool         // changes only while no request is posted on the region
 }
 
-var _ transport.RebindableRegion = (*region)(nil)
+var _ extension.RebindableRegion = (*region)(nil)
 
 // Memory returns the registered memory.
 func (r *region) Memory() mem.Memory { return r.m }
@@ -39,7 +40,7 @@ func (r *region) Close() error {
 
 // requestBytes validates req and returns its buffer and region. Both are nil for an empty request
 // without a region. op and peer are used only in errors.
-func requestBytes(t *Transport, op string, peer int, req transport.Request) ([]byte, *region, error) {
+func requestBytes(t *inprocTransport, op string, peer int, req transport.Request) ([]byte, *region, error) {
 	if req.Off < 0 || req.Len < 0 || req.Len > maxMessage {
 		return nil, nil, invalid(op, peer, "length %d at offset %d, want length 0 to %d and offset >= 0", req.Len, req.Off, maxMessage)
 	}

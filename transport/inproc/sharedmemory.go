@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -15,13 +16,13 @@ import (
 // All ranks of a Network share one address space, so every registered region is addressable and
 // control segments are ordinary heap memory.
 
-var _ transport.SharedMemory = (*Transport)(nil)
+var _ extension.SharedMemory = (*inprocTransport)(nil)
 
 // sharedState holds the control segments and regions of all ranks in a job.
 type sharedState struct {
 	mu         sync.Mutex
-	controls   map[int][]byte     // by rank, from its Map until it closes
-	transports map[int]*Transport // likewise
+	controls   map[int][]byte           // by rank, from its Map until it closes
+	transports map[int]*inprocTransport // likewise
 	regions    map[regionKey]*region
 	changed    chan struct{} // closed and replaced when a rank calls Map
 }
@@ -35,14 +36,14 @@ type regionKey struct {
 func newSharedState() sharedState {
 	return sharedState{
 		controls:   map[int][]byte{},
-		transports: map[int]*Transport{},
+		transports: map[int]*inprocTransport{},
 		regions:    map[regionKey]*region{},
 		changed:    make(chan struct{}),
 	}
 }
 
 // publishControl creates t's control segment and wakes the ranks that wait in Map.
-func (s *sharedState) publishControl(t *Transport, size int) {
+func (s *sharedState) publishControl(t *inprocTransport, size int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -54,7 +55,7 @@ func (s *sharedState) publishControl(t *Transport, size int) {
 
 // withdrawControl undoes publishControl and wakes the remaining ranks. Those that have completed Map
 // keep their reference to the segment.
-func (s *sharedState) withdrawControl(t *Transport) {
+func (s *sharedState) withdrawControl(t *inprocTransport) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -90,7 +91,7 @@ func (s *sharedState) lookup(key regionKey) *region {
 
 // localGroup is one rank's shared-memory state. Only the transport's owner uses peers and controls.
 type localGroup struct {
-	peers    []*Transport          // excludes this rank; nil before Map
+	peers    []*inprocTransport    // excludes this rank; nil before Map
 	controls map[int][]byte        // by rank; includes this rank
 	asleep   atomic.Bool           // Await has stopped spinning, so Notify must signal
 	wake     chan struct{}         // capacity 1; wakes Await
@@ -118,13 +119,13 @@ func (g *localGroup) peerError(awaited int) error {
 }
 
 // Locality returns the Network's name, since all its ranks can share memory.
-func (t *Transport) Locality(addr string) string {
+func (t *inprocTransport) Locality(addr string) string {
 	network, _, _ := strings.Cut(addr, "/")
 	return network
 }
 
 // Map publishes this rank's control segment and waits for those of the other local ranks.
-func (t *Transport) Map(ctx context.Context, localRanks map[int]string, controlSize int) error {
+func (t *inprocTransport) Map(ctx context.Context, localRanks map[int]string, controlSize int) error {
 	t.job.sharedState.publishControl(t, controlSize)
 
 	for {
@@ -149,13 +150,13 @@ func (t *Transport) Map(ctx context.Context, localRanks map[int]string, controlS
 
 // tryMap fills in t.localGroup and returns missing == noPeer if all control segments are published.
 // Otherwise it returns a missing rank and a channel that is closed when the next one is published.
-func (t *Transport) tryMap(localRanks map[int]string) (changed chan struct{}, missing int) {
+func (t *inprocTransport) tryMap(localRanks map[int]string) (changed chan struct{}, missing int) {
 	s := &t.job.sharedState
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
 	controls := map[int][]byte{}
-	var peers []*Transport
+	var peers []*inprocTransport
 	for rank := range localRanks {
 		if s.controls[rank] == nil {
 			return s.changed, rank
@@ -171,11 +172,11 @@ func (t *Transport) tryMap(localRanks map[int]string) (changed chan struct{}, mi
 	return nil, noPeer
 }
 
-// ControlSegment implements [transport.SharedMemory].
-func (t *Transport) ControlSegment(rank int) []byte { return t.localGroup.controls[rank] }
+// ControlSegment implements [extension.SharedMemory].
+func (t *inprocTransport) ControlSegment(rank int) []byte { return t.localGroup.controls[rank] }
 
 // Notify wakes all sleeping local ranks.
-func (t *Transport) Notify() {
+func (t *inprocTransport) Notify() {
 	for _, peer := range t.localGroup.peers {
 		if peer.localGroup.asleep.Load() {
 			peer.localGroup.signal()
@@ -183,12 +184,12 @@ func (t *Transport) Notify() {
 	}
 }
 
-// OnPeerWake implements [transport.SharedMemory]. WakePeer does not clear the request, which is
+// OnPeerWake implements [extension.SharedMemory]. WakePeer does not clear the request, which is
 // allowed because f may be called spuriously.
-func (t *Transport) OnPeerWake(f func()) { t.localGroup.onWake.Store(f) }
+func (t *inprocTransport) OnPeerWake(f func()) { t.localGroup.onWake.Store(f) }
 
-// WakePeer implements [transport.SharedMemory]. It runs the peer's function on the caller's goroutine.
-func (t *Transport) WakePeer(rank int) {
+// WakePeer implements [extension.SharedMemory]. It runs the peer's function on the caller's goroutine.
+func (t *inprocTransport) WakePeer(rank int) {
 	for _, peer := range t.localGroup.peers {
 		if peer.id.Rank != rank {
 			continue
@@ -200,8 +201,8 @@ func (t *Transport) WakePeer(rank int) {
 	}
 }
 
-// Await implements [transport.SharedMemory].
-func (t *Transport) Await(ctx context.Context, rank, off int, value uint64) (bool, error) {
+// Await implements [extension.SharedMemory].
+func (t *inprocTransport) Await(ctx context.Context, rank, off int, value uint64) (bool, error) {
 	g := &t.localGroup
 	flag := &mem.SliceOf[uint64](g.controls[rank][off:])[0]
 	for range spinPolls {
@@ -242,14 +243,14 @@ func (t *Transport) Await(ctx context.Context, rank, off int, value uint64) (boo
 }
 
 // notifyClosed records the error that peers get for this rank, and wakes every Await of the job.
-func (t *Transport) notifyClosed(remoteErr error) {
+func (t *inprocTransport) notifyClosed(remoteErr error) {
 	t.localGroup.closeErr.CompareAndSwap(nil, &remoteErr) // a Close after Kill keeps ErrPeerLost
 	t.job.sharedState.withdrawControl(t)
 	t.localGroup.signal()
 }
 
 // Alloc allocates n zeroed bytes on the Go heap.
-func (t *Transport) Alloc(n int) (transport.Allocation, error) {
+func (t *inprocTransport) Alloc(n int) (extension.Allocation, error) {
 	if n < 0 {
 		return nil, invalid("alloc", noPeer, "negative size %d", n)
 	}
@@ -270,32 +271,32 @@ func (t *Transport) Alloc(n int) (transport.Allocation, error) {
 }
 
 // Share registers a, which may come from any kind of transport but must not be revoked.
-func (t *Transport) Share(a transport.Allocation) (transport.MemoryRegion, error) {
+func (t *inprocTransport) Share(a extension.Allocation) (transport.MemoryRegion, error) {
 	if a.Revoked() {
 		return nil, opError("share", noPeer, fmt.Errorf("%w: the allocation is revoked", transport.ErrNotSupported))
 	}
 	return t.Register(a.Memory())
 }
 
-// Address implements [transport.SharedMemory]. It also accepts regions from Register.
-func (t *Transport) Address(r transport.MemoryRegion, off int) (transport.Address, bool) {
+// Address implements [extension.SharedMemory]. It also accepts regions from Register.
+func (t *inprocTransport) Address(r transport.MemoryRegion, off int) (extension.Address, bool) {
 	reg, ok := r.(*region)
 	if !ok || reg.t != t {
-		return transport.Address{}, false
+		return extension.Address{}, false
 	}
 	if off < 0 || off > reg.m.Len() {
-		return transport.Address{}, false
+		return extension.Address{}, false
 	}
-	return transport.Address{Segment: reg.segment, Offset: uint64(off)}, true
+	return extension.Address{Segment: reg.segment, Offset: uint64(off)}, true
 }
 
 // Revoke returns ErrNotSupported. A goroutine cannot be suspended separately from its process.
-func (t *Transport) Revoke(r transport.MemoryRegion, off, n int) error {
+func (t *inprocTransport) Revoke(r transport.MemoryRegion, off, n int) error {
 	return opError("revoke", noPeer, fmt.Errorf("%w: all ranks share one address space", transport.ErrNotSupported))
 }
 
 // View returns a range of a region that peer has registered.
-func (t *Transport) View(peer int, a transport.Address, n int) (mem.Memory, error) {
+func (t *inprocTransport) View(peer int, a extension.Address, n int) (mem.Memory, error) {
 	r := t.job.sharedState.lookup(regionKey{rank: peer, segment: a.Segment})
 	if r == nil || !inBounds(a.Offset, n, r.m.Len()) {
 		return mem.Memory{}, invalid("view", peer, "%d bytes at offset %d of segment %d are not registered", n, a.Offset, a.Segment)
@@ -304,12 +305,12 @@ func (t *Transport) View(peer int, a transport.Address, n int) (mem.Memory, erro
 }
 
 // ReadCMA returns ErrNotSupported, because View can access all registered memory.
-func (t *Transport) ReadCMA(dst []byte, peer int, from uintptr) error {
+func (t *inprocTransport) ReadCMA(dst []byte, peer int, from uintptr) error {
 	return opError("CMA read", peer, fmt.Errorf("%w: all ranks share one address space; use View", transport.ErrNotSupported))
 }
 
 // Unmap drops the references to the control segments.
-func (t *Transport) Unmap() error {
+func (t *inprocTransport) Unmap() error {
 	t.localGroup.controls = nil
 	return nil
 }

@@ -6,13 +6,14 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
 // foreignAllocation imitates an allocation of another kind of transport.
 type foreignAllocation struct {
-	transport.Allocation
+	extension.Allocation
 	revoked bool
 }
 
@@ -20,19 +21,19 @@ func (a foreignAllocation) Revoked() bool { return a.revoked }
 
 // TestShare checks that an allocation outlives its transport and can be shared through another one.
 func TestShare(t *testing.T) {
-	allocator := open(t, inproc.Config{}, 1)[0].(*inproc.Transport)
+	allocator := open(t, inproc.Config{}, 1)[0].(extension.Local)
 	allocation, err := allocator.Alloc(2)
 	require.NoError(t, err)
 	require.NoError(t, allocator.Close())
 
 	transports := open(t, inproc.Config{}, 2)
-	owner := transports[0].(*inproc.Transport)
-	peer := transports[1].(*inproc.Transport)
+	owner := transports[0].(extension.Local)
+	peer := transports[1].(extension.Local)
 	defer owner.Close()
 	defer peer.Close()
 
 	// The peer writes byte 0 through the allocation itself, and byte 1 through a foreign one.
-	for off, shared := range []transport.Allocation{allocation, foreignAllocation{Allocation: allocation}} {
+	for off, shared := range []extension.Allocation{allocation, foreignAllocation{Allocation: allocation}} {
 		region, err := owner.Share(shared)
 		require.NoError(t, err)
 		addr, _ := owner.Address(region, off)

@@ -12,9 +12,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Transport implements [transport.Transport] and [transport.SharedMemory] for one rank of a
+// inprocTransport implements [transport.Transport] and [extension.SharedMemory] for one rank of a
 // Network. Only Wake, Close, Kill and Dial may be called concurrently with other methods.
-type Transport struct {
+type inprocTransport struct {
 	job *job
 	id  transport.Identity
 
@@ -27,13 +27,13 @@ type Transport struct {
 
 	// mu guards the fields below. Lock order: mu, direction.mu, completions.mu.
 	mu       sync.Mutex
-	conns    []*Conn
-	listener *Listener
+	conns    []*conn
+	listener *listener
 	closed   bool
 }
 
-func newTransport(j *job, id transport.Identity) *Transport {
-	return &Transport{
+func newTransport(j *job, id transport.Identity) *inprocTransport {
+	return &inprocTransport{
 		job:         j,
 		id:          id,
 		completions: completions{wake: make(chan struct{}, 1)},
@@ -42,7 +42,7 @@ func newTransport(j *job, id transport.Identity) *Transport {
 }
 
 // Caps returns the transport's capabilities. It supports host and pinned memory.
-func (t *Transport) Caps() transport.Caps {
+func (t *inprocTransport) Caps() transport.Caps {
 	return transport.Caps{
 		Name:       driverName,
 		InProcess:  t.job.net == processNetwork, // other Networks may simulate separate hosts
@@ -54,7 +54,7 @@ func (t *Transport) Caps() transport.Caps {
 }
 
 // Register makes m usable in requests.
-func (t *Transport) Register(m mem.Memory) (transport.MemoryRegion, error) {
+func (t *inprocTransport) Register(m mem.Memory) (transport.MemoryRegion, error) {
 	if kind := m.Kind(); kind != mem.Host && kind != mem.Pinned {
 		return nil, opError("register", noPeer, fmt.Errorf("%w: %v memory", transport.ErrNotSupported, kind))
 	}
@@ -66,7 +66,7 @@ func (t *Transport) Register(m mem.Memory) (transport.MemoryRegion, error) {
 }
 
 // Listen starts listening for connections.
-func (t *Transport) Listen(ctx context.Context) (transport.Listener, error) {
+func (t *inprocTransport) Listen(ctx context.Context) (transport.Listener, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
@@ -85,7 +85,7 @@ func (t *Transport) Listen(ctx context.Context) (transport.Listener, error) {
 }
 
 // Dial connects to the listener at addr, waiting for the peer to call Listen if necessary.
-func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
+func (t *inprocTransport) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
 	conn, err := t.dial(ctx, addr, peer)
 	if err != nil {
 		return nil, opError("dial", peer.Rank, fmt.Errorf("%s: %w", addr, err))
@@ -94,7 +94,7 @@ func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) 
 }
 
 // dial hands a request to the peer's Accept, which creates both ends of the connection.
-func (t *Transport) dial(ctx context.Context, addr string, peer transport.Peer) (*Conn, error) {
+func (t *inprocTransport) dial(ctx context.Context, addr string, peer transport.Peer) (*conn, error) {
 	if addr != t.job.net.addr(peer.Rank) {
 		return nil, fmt.Errorf("%w: the rank has no listener at this address", transport.ErrPeerLost)
 	}
@@ -118,7 +118,7 @@ func (t *Transport) dial(ctx context.Context, addr string, peer transport.Peer) 
 }
 
 // awaitListener waits until rank has called Listen and returns its listener, which may be closed.
-func (t *Transport) awaitListener(ctx context.Context, rank int) (*Listener, error) {
+func (t *inprocTransport) awaitListener(ctx context.Context, rank int) (*listener, error) {
 	for {
 		l, listenerAdded := t.job.listener(rank)
 		if l != nil {
@@ -134,23 +134,23 @@ func (t *Transport) awaitListener(ctx context.Context, rank int) (*Listener, err
 }
 
 // Wake makes the current or the next Wait return.
-func (t *Transport) Wake() {
+func (t *inprocTransport) Wake() {
 	t.woken.Store(true) // before the signals, so that a sleeper finds it when it wakes
 	t.completions.signal()
 	t.localGroup.signal()
 }
 
 // Close closes all connections gracefully.
-func (t *Transport) Close() error {
+func (t *inprocTransport) Close() error {
 	t.shutdown(transport.ErrPeerClosed)
 	return nil
 }
 
 // Kill simulates a crash for tests: it closes the transport so that peers get ErrPeerLost.
-func (t *Transport) Kill() { t.shutdown(transport.ErrPeerLost) }
+func (t *inprocTransport) Kill() { t.shutdown(transport.ErrPeerLost) }
 
 // shutdown closes the transport. The peers' requests fail with remoteErr.
-func (t *Transport) shutdown(remoteErr error) {
+func (t *inprocTransport) shutdown(remoteErr error) {
 	t.mu.Lock()
 	conns := t.conns
 	listener := t.listener
@@ -171,7 +171,7 @@ func (t *Transport) shutdown(remoteErr error) {
 }
 
 // addConn adds c, unless a live connection has the same peer, lane and dialer.
-func (t *Transport) addConn(c *Conn) error {
+func (t *inprocTransport) addConn(c *conn) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.closed {
@@ -188,7 +188,7 @@ func (t *Transport) addConn(c *Conn) error {
 	return nil
 }
 
-func (t *Transport) removeConn(c *Conn) {
+func (t *inprocTransport) removeConn(c *conn) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if i := slices.Index(t.conns, c); i >= 0 {
@@ -197,7 +197,7 @@ func (t *Transport) removeConn(c *Conn) {
 }
 
 // removeListener removes l so that Listen can be called again.
-func (t *Transport) removeListener(l *Listener) {
+func (t *inprocTransport) removeListener(l *listener) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.listener == l {
@@ -205,14 +205,14 @@ func (t *Transport) removeListener(l *Listener) {
 	}
 }
 
-func (t *Transport) isClosed() bool {
+func (t *inprocTransport) isClosed() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.closed
 }
 
-// RoundTrip implements [transport.PathDescriber]. It returns twice Config.Latency.
-func (t *Transport) RoundTrip() time.Duration { return 2 * t.job.net.cfg.Latency }
+// RoundTrip implements [extension.PathDescriber]. It returns twice Config.Latency.
+func (t *inprocTransport) RoundTrip() time.Duration { return 2 * t.job.net.cfg.Latency }
 
-// LinkRate implements [transport.PathDescriber]. It returns Config.Bandwidth in Gbit/s.
-func (t *Transport) LinkRate() float64 { return t.job.net.cfg.Bandwidth * 8 / 1e9 }
+// LinkRate implements [extension.PathDescriber]. It returns Config.Bandwidth in Gbit/s.
+func (t *inprocTransport) LinkRate() float64 { return t.job.net.cfg.Bandwidth * 8 / 1e9 }

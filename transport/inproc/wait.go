@@ -14,7 +14,7 @@ const spinPolls = 200
 
 // Poll stores completions in done. On a modeled network it first delivers the messages that have
 // arrived; otherwise delivery happens when requests are posted.
-func (t *Transport) Poll(done []transport.Completion) (int, error) {
+func (t *inprocTransport) Poll(done []transport.Completion) (int, error) {
 	if t.job.net.modeled() {
 		t.progress(time.Now())
 	}
@@ -32,7 +32,7 @@ func (t *Transport) Poll(done []transport.Completion) (int, error) {
 }
 
 // Wait blocks until a completion is available, Wake or Close is called, or ctx is done.
-func (t *Transport) Wait(ctx context.Context) error {
+func (t *inprocTransport) Wait(ctx context.Context) error {
 	spinsLeft := spinPolls
 	if t.job.net.modeled() {
 		spinsLeft = 0 // virtual time advances only while all goroutines are blocked
@@ -54,7 +54,7 @@ func (t *Transport) Wait(ctx context.Context) error {
 }
 
 // waitDone reports whether Wait should return, and its result. It consumes a pending Wake.
-func (t *Transport) waitDone(ctx context.Context) (bool, error) {
+func (t *inprocTransport) waitDone(ctx context.Context) (bool, error) {
 	woken := t.woken.Swap(false)
 	if woken || t.completions.ready.Load() > 0 {
 		return true, nil
@@ -70,7 +70,7 @@ func (t *Transport) waitDone(ctx context.Context) (bool, error) {
 
 // sleep blocks until the transport is signaled, a modeled message arrives or ctx is done. If a
 // message is already due, it delivers it instead.
-func (t *Transport) sleep(ctx context.Context) {
+func (t *inprocTransport) sleep(ctx context.Context) {
 	var arrival <-chan time.Time // stays nil, and so never fires, if no message is in transit
 	if at, ok := t.nextArrival(); ok {
 		now := time.Now()
@@ -90,7 +90,7 @@ func (t *Transport) sleep(ctx context.Context) {
 }
 
 // startTimer sets the timer and returns its channel.
-func (t *Transport) startTimer(d time.Duration) <-chan time.Time {
+func (t *inprocTransport) startTimer(d time.Duration) <-chan time.Time {
 	if t.timer == nil {
 		t.timer = time.NewTimer(d)
 	} else {
@@ -100,7 +100,7 @@ func (t *Transport) startTimer(d time.Duration) <-chan time.Time {
 }
 
 // progress delivers the messages that have arrived by now on all connections.
-func (t *Transport) progress(now time.Time) {
+func (t *inprocTransport) progress(now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, c := range t.conns {
@@ -109,7 +109,7 @@ func (t *Transport) progress(now time.Time) {
 }
 
 // nextArrival returns the earliest arrival time of a matched message on any connection.
-func (t *Transport) nextArrival() (earliest time.Time, found bool) {
+func (t *inprocTransport) nextArrival() (earliest time.Time, found bool) {
 	if !t.job.net.modeled() {
 		return time.Time{}, false
 	}

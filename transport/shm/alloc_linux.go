@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -15,7 +16,7 @@ import (
 // revokeStep is the number of bytes that Revoke copies at a time. It bounds the extra memory used.
 const revokeStep = 16 << 20
 
-// allocation implements transport.Allocation. It is freed once it and all its regions are closed.
+// allocation implements extension.Allocation. It is freed once it and all its regions are closed.
 //
 // Each of its pages starts out shared, and revoke makes it private without changing its address or
 // its contents:
@@ -165,7 +166,7 @@ func (a *allocation) revokeRun(first, pages int) error {
 // region is an allocation registered with one transport.
 type region struct {
 	transport.MemoryRegion // the registration for messages
-	t                      *Transport
+	t                      *shmTransport
 	alloc                  *allocation // nil after Close
 }
 
@@ -217,8 +218,8 @@ var (
 	errNotLocal  = fmt.Errorf("%w: not a local peer", transport.ErrInvalid)
 )
 
-// Alloc implements [transport.SharedMemory]. The memory is page-aligned.
-func (t *Transport) Alloc(n int) (transport.Allocation, error) {
+// Alloc implements [extension.SharedMemory]. The memory is page-aligned.
+func (t *shmTransport) Alloc(n int) (extension.Allocation, error) {
 	g := &t.local
 	if g.arena == nil {
 		return nil, t.OpError("alloc", -1, errNotMapped)
@@ -240,9 +241,9 @@ func (t *Transport) Alloc(n int) (transport.Allocation, error) {
 	return a, nil
 }
 
-// Share implements [transport.SharedMemory]. It accepts the allocations of every shm transport
+// Share implements [extension.SharedMemory]. It accepts the allocations of every shm transport
 // with the same Config.Dir.
-func (t *Transport) Share(a transport.Allocation) (transport.MemoryRegion, error) {
+func (t *shmTransport) Share(a extension.Allocation) (transport.MemoryRegion, error) {
 	g := &t.local
 	if g.arena == nil {
 		return nil, t.OpError("share", -1, errNotMapped)
@@ -267,25 +268,25 @@ func (t *Transport) Share(a transport.Allocation) (transport.MemoryRegion, error
 }
 
 // allocationOf returns the allocation behind r, or nil unless r is an open region from t.Share.
-func (t *Transport) allocationOf(r transport.MemoryRegion) *allocation {
+func (t *shmTransport) allocationOf(r transport.MemoryRegion) *allocation {
 	if own, ok := r.(*region); ok && own.t == t {
 		return own.alloc
 	}
 	return nil
 }
 
-// Address implements [transport.SharedMemory].
-func (t *Transport) Address(r transport.MemoryRegion, off int) (transport.Address, bool) {
+// Address implements [extension.SharedMemory].
+func (t *shmTransport) Address(r transport.MemoryRegion, off int) (extension.Address, bool) {
 	a := t.allocationOf(r)
 	valid := a != nil && 0 <= off && off <= a.memory.Len()
 	if !valid || a.Revoked() {
-		return transport.Address{}, false
+		return extension.Address{}, false
 	}
-	return transport.Address{Segment: uint64(a.segment.off), Offset: uint64(off)}, true
+	return extension.Address{Segment: uint64(a.segment.off), Offset: uint64(off)}, true
 }
 
-// Revoke implements [transport.SharedMemory].
-func (t *Transport) Revoke(r transport.MemoryRegion, off, n int) error {
+// Revoke implements [extension.SharedMemory].
+func (t *shmTransport) Revoke(r transport.MemoryRegion, off, n int) error {
 	if r == nil {
 		return nil // the caller only asks whether Revoke is supported
 	}
@@ -302,8 +303,8 @@ func (t *Transport) Revoke(r transport.MemoryRegion, off, n int) error {
 	return nil
 }
 
-// View implements [transport.SharedMemory]. It caches the mapping until peer frees the allocation.
-func (t *Transport) View(peer int, a transport.Address, n int) (mem.Memory, error) {
+// View implements [extension.SharedMemory]. It caches the mapping until peer frees the allocation.
+func (t *shmTransport) View(peer int, a extension.Address, n int) (mem.Memory, error) {
 	b, err := t.local.view(peer, a, n)
 	if err != nil {
 		return mem.Memory{}, t.OpError("view", peer, err)
@@ -314,14 +315,14 @@ func (t *Transport) View(peer int, a transport.Address, n int) (mem.Memory, erro
 // WatchMappings lets the caller pin the memory that View returns. View calls added with each allocation of a
 // peer that it maps. View and Unmap call removed when that is no longer valid, and before they unmap it. Call
 // WatchMappings between Map and the first View.
-func (t *Transport) WatchMappings(added, removed func(mapping mem.Memory)) {
+func (t *shmTransport) WatchMappings(added, removed func(mapping mem.Memory)) {
 	for _, p := range t.local.peers {
 		p.memory.added = added
 		p.memory.removed = removed
 	}
 }
 
-func (g *localGroup) view(rank int, a transport.Address, n int) ([]byte, error) {
+func (g *localGroup) view(rank int, a extension.Address, n int) ([]byte, error) {
 	if p := g.peer(rank); p != nil {
 		return p.memory.view(a, n, atomic.LoadUint64(&p.header.arenaEpoch))
 	}

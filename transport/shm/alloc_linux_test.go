@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
@@ -131,7 +132,7 @@ func TestTouch(t *testing.T) {
 }
 
 // allocRegion returns a shared region whose Close also frees the memory.
-func allocRegion(tr *Transport, n int) (transport.MemoryRegion, error) {
+func allocRegion(tr *shmTransport, n int) (transport.MemoryRegion, error) {
 	a, err := tr.Alloc(n)
 	if err != nil {
 		return nil, err
@@ -142,7 +143,7 @@ func allocRegion(tr *Transport, n int) (transport.MemoryRegion, error) {
 }
 
 // shareAndView shares a through rank 0 and returns the region and rank 1's view of it.
-func shareAndView(t *testing.T, trs []*Transport, a transport.Allocation) (transport.MemoryRegion, []byte) {
+func shareAndView(t *testing.T, trs []*shmTransport, a extension.Allocation) (transport.MemoryRegion, []byte) {
 	t.Helper()
 	r, err := trs[0].Share(a)
 	require.NoError(t, err)
@@ -240,7 +241,7 @@ func TestShareErrors(t *testing.T) {
 	a, err := tr.Alloc(1)
 	require.NoError(t, err)
 
-	_, err = tr.Share(struct{ transport.Allocation }{a})
+	_, err = tr.Share(struct{ extension.Allocation }{a})
 	assert.ErrorIs(t, err, transport.ErrNotSupported, "foreign allocation")
 
 	_, err = otherDir.Share(a)

@@ -21,8 +21,8 @@ const (
 	maxSleepFactor = 64
 )
 
-// Notify implements [transport.SharedMemory]. It is the writer's side of the protocol at sleepOnce.
-func (t *Transport) Notify() {
+// Notify implements [extension.SharedMemory]. It is the writer's side of the protocol at sleepOnce.
+func (t *shmTransport) Notify() {
 	fence() // between the caller's store of the flag and the loads of waitingFor
 
 	if atomic.LoadUint64(t.local.sleepers) == 0 {
@@ -57,8 +57,8 @@ func (g *localGroup) hasSetFlagFor(h *header) bool {
 	return !isValid || atomic.LoadUint64(&g.flags[off/flagSize]) >= value
 }
 
-// Await implements [transport.SharedMemory]. Its states are drawn at [header].
-func (t *Transport) Await(ctx context.Context, rank, off int, value uint64) (bool, error) {
+// Await implements [extension.SharedMemory]. Its states are drawn at [header].
+func (t *shmTransport) Await(ctx context.Context, rank, off int, value uint64) (bool, error) {
 	g := &t.local
 	c := condition{rank: rank, off: off, flag: wordOf(g.controls[rank][off:]), value: value}
 	if c.satisfied() || g.spin(&c) {

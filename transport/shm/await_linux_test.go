@@ -15,7 +15,7 @@ import (
 )
 
 // disableSpinning makes Await sleep almost immediately, with a futex timeout of an hour.
-func disableSpinning(trs []*Transport) {
+func disableSpinning(trs []*shmTransport) {
 	for _, tr := range trs {
 		tr.local.spinner = spinwait.Spinner{Oversubscribed: true}
 		tr.local.firstSleep = time.Hour

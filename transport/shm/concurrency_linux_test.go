@@ -44,7 +44,7 @@ func TestManyBuffers(t *testing.T) {
 }
 
 // allocateMany allocates 1000 buffers. It frees half of them at once, and the others at the end.
-func allocateMany(t *testing.T, tr *Transport) {
+func allocateMany(t *testing.T, tr *shmTransport) {
 	var kept []transport.MemoryRegion
 	for i := range 1000 {
 		r, err := allocRegion(tr, 4096)

@@ -1,5 +1,5 @@
 // Package shm implements a transport between processes on one Linux host. Messages travel through
-// shared memory. In addition, ranks access each other's buffers through [transport.SharedMemory], on
+// shared memory. In addition, ranks access each other's buffers through [extension.SharedMemory], on
 // which the intra-node collectives are built.
 //
 // # Reading order

@@ -4,6 +4,7 @@ import (
 	"context"
 	"runtime"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -21,7 +22,7 @@ type Config struct {
 // Driver implements [transport.Driver] for shared memory.
 type Driver struct{ cfg Config }
 
-var _ transport.HardwareDriver = (*Driver)(nil)
+var _ extension.HardwareDriver = (*Driver)(nil)
 
 // New returns a driver with the given configuration.
 func New(cfg Config) *Driver { return &Driver{cfg: cfg} }

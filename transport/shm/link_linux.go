@@ -109,7 +109,7 @@ const (
 // Whichever does step 1 last sees the other's store in step 2. The sleeper's step 2 may read the socket
 // and discard a wakeup, which is why its step 3 checks that none has been sent.
 type link struct {
-	t          *Transport
+	t          *shmTransport
 	fd         int    // the socket, which package stream owns
 	mapping    []byte // the connection's file
 	self, peer *endpoint
@@ -124,7 +124,7 @@ type link struct {
 
 // openLink sets up the queues of a new connection. The acceptor creates their file and does not
 // wait for the dialer: a file of zeros is a pair of empty queues, so it can start sending at once.
-func (t *Transport) openLink(nc net.Conn, fd int, dialer bool) (stream.Link, error) {
+func (t *shmTransport) openLink(nc net.Conn, fd int, dialer bool) (stream.Link, error) {
 	ranks := t.Identity().WorldSize
 	side := acceptorSide
 	mapFile := t.sendLinkFile
@@ -157,7 +157,7 @@ func (t *Transport) openLink(nc net.Conn, fd int, dialer bool) (stream.Link, err
 }
 
 // sendLinkFile creates and maps a connection's file, and sends it or the error to the dialer.
-func (t *Transport) sendLinkFile(nc *net.UnixConn, size int) ([]byte, error) {
+func (t *shmTransport) sendLinkFile(nc *net.UnixConn, size int) ([]byte, error) {
 	refuse := func(err error) ([]byte, error) {
 		msg := setupMsg{kind: msgUnsupported, text: err.Error()}
 		_ = msg.send(nc)
@@ -186,7 +186,7 @@ func (t *Transport) sendLinkFile(nc *net.UnixConn, size int) ([]byte, error) {
 }
 
 // receiveLinkFile maps the file that sendLinkFile sent.
-func (t *Transport) receiveLinkFile(nc *net.UnixConn, size int) ([]byte, error) {
+func (t *shmTransport) receiveLinkFile(nc *net.UnixConn, size int) ([]byte, error) {
 	msg, fds, err := receive(nc)
 	defer closeFD(fds...)
 	switch {

@@ -29,7 +29,7 @@ func linkPair(t *testing.T) (from, to *link) {
 		f := os.NewFile(uintptr(fds[side]), "socket")
 		nc, err := net.FileConn(f)
 		require.NoError(t, err)
-		l, err := tr.(*Transport).openLink(nc, fds[side], side == dialerSide)
+		l, err := tr.(*shmTransport).openLink(nc, fds[side], side == dialerSide)
 		require.NoError(t, err)
 		t.Cleanup(func() {
 			l.Close(nil)
@@ -236,7 +236,7 @@ func TestLinkMemoryBound(t *testing.T) {
 	}
 }
 
-// placeIn is a [transport.Placer] that accepts every message.
+// placeIn is a [extension.Placer] that accepts every message.
 type placeIn []byte
 
 func (b placeIn) Place(n int, _ uint32) ([]byte, bool) { return b[:n], true }

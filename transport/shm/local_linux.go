@@ -29,7 +29,7 @@ import (
 // unmaps nothing: the owner may still be reading a control segment. A Map that fails skips attach,
 // and leaves nothing to unmap.
 type localGroup struct {
-	t          *Transport
+	t          *shmTransport
 	rank       int
 	peers      []*localPeer // sorted by rank
 	neighbor   int          // index in peers of the rank whose liveness this rank always checks
@@ -77,7 +77,7 @@ type setupConn struct {
 }
 
 // open initializes the group of a new transport.
-func (g *localGroup) open(t *Transport) error {
+func (g *localGroup) open(t *shmTransport) error {
 	g.t = t
 	g.ctxWatcher.Wake = g.wake
 	g.connReady = make(chan struct{}, 1)
@@ -90,7 +90,7 @@ func (g *localGroup) open(t *Transport) error {
 
 // divert takes over an incoming connection if it is on a setup lane, and reports whether it did.
 // The listener calls it on another goroutine, before, during or after Map.
-func (t *Transport) divert(nc net.Conn, peer transport.Peer) bool {
+func (t *shmTransport) divert(nc net.Conn, peer transport.Peer) bool {
 	unixConn, ok := nc.(*net.UnixConn)
 	isSetupLane := peer.Lane == joinLane || peer.Lane == statusLane
 	if !ok || !isSetupLane {
@@ -204,8 +204,8 @@ func (g *localGroup) attach(s *setup, controlSize int) error {
 	return nil
 }
 
-// ControlSegment implements [transport.SharedMemory].
-func (t *Transport) ControlSegment(rank int) []byte { return t.local.controls[rank] }
+// ControlSegment implements [extension.SharedMemory].
+func (t *shmTransport) ControlSegment(rank int) []byte { return t.local.controls[rank] }
 
 // peer returns the local peer with the given rank, or nil.
 func (g *localGroup) peer(rank int) *localPeer {
@@ -284,8 +284,8 @@ func (g *localGroup) announceClose(graceful bool) {
 	}
 }
 
-// Unmap implements [transport.SharedMemory].
-func (t *Transport) Unmap() error {
+// Unmap implements [extension.SharedMemory].
+func (t *shmTransport) Unmap() error {
 	g := &t.local
 	g.ctxWatcher.Stop()
 	g.waker.stop(g.header) // it sleeps on a word of the control file

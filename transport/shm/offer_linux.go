@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/internal/sys/safecopy"
 	"github.com/ringo-ccl/ringo/mem"
@@ -33,7 +34,7 @@ const offerStep = 1 << 20
 // after the copy, and the sender before it returns the buffer to the application. If the receiver
 // wins, the buffer was therefore intact during the whole copy.
 type offer struct {
-	transport.Address        // in the sender's arena; if Segment is 0, Offset is a virtual address
+	extension.Address        // in the sender's arena; if Segment is 0, Offset is a virtual address
 	arenaEpoch        uint64 // the sender's, from before it checked that the segment is shared
 }
 
@@ -89,14 +90,14 @@ func (l *link) makeOffer(b []byte) (offer, bool) {
 			// the opposite order, so either this check fails or the one in readArena does.
 			o.arenaEpoch = atomic.LoadUint64(&l.self.arenaEpoch)
 			if !a.revoked.Load() {
-				o.Address = transport.Address{Segment: uint64(a.segment.off), Offset: uint64(off)}
+				o.Address = extension.Address{Segment: uint64(a.segment.off), Offset: uint64(off)}
 				return o, true
 			}
 		}
 	}
 
 	// Any other buffer needs CMA.
-	o.Address = transport.Address{Offset: uint64(m.Address())}
+	o.Address = extension.Address{Offset: uint64(m.Address())}
 	return o, atomic.LoadUint32(&l.peer.noCMA) == 0 && l.prefersCMA(len(b))
 }
 

@@ -26,8 +26,8 @@ type peerWaker struct {
 	done    sync.WaitGroup
 }
 
-// OnPeerWake implements [transport.SharedMemory].
-func (t *Transport) OnPeerWake(f func()) {
+// OnPeerWake implements [extension.SharedMemory].
+func (t *shmTransport) OnPeerWake(f func()) {
 	w := &t.local.waker
 	h := t.local.header
 	if f == nil {
@@ -48,8 +48,8 @@ func (t *Transport) OnPeerWake(f func()) {
 	fence() // before the caller checks the flags again
 }
 
-// WakePeer implements [transport.SharedMemory].
-func (t *Transport) WakePeer(rank int) {
+// WakePeer implements [extension.SharedMemory].
+func (t *shmTransport) WakePeer(rank int) {
 	fence() // between the caller's store of the flag and the load of wakeWanted
 	h := t.local.peer(rank).header
 	if atomic.LoadUint32(&h.wakeWanted) != 1 {

@@ -55,7 +55,7 @@ func mapWithChild(t *testing.T, cfg childConfig) [2]error {
 	childAddr, err := bufio.NewReader(fromChild).ReadString('\n')
 	require.NoError(t, err)
 	addrs := map[int]string{cfg.Rank: strings.TrimSpace(childAddr)}
-	var trs []*Transport
+	var trs []*shmTransport
 	for rank := range childJobSize {
 		if rank != cfg.Rank {
 			tr, addr := cfg.listen(t, rank)
@@ -95,20 +95,20 @@ func runAs(cmd *exec.Cmd, id uint32) {
 }
 
 // listen opens a rank of cfg's job and returns it with its address.
-func (cfg childConfig) listen(t *testing.T, rank int) (*Transport, string) {
+func (cfg childConfig) listen(t *testing.T, rank int) (*shmTransport, string) {
 	t.Helper()
 	id := transport.Identity{Job: 7, Rank: rank, WorldSize: childJobSize, Token: []byte(cfg.Token)}
 	return listenAs(t, id)
 }
 
 // listenAs opens a transport and returns it with its address.
-func listenAs(t testing.TB, id transport.Identity) (*Transport, string) {
+func listenAs(t testing.TB, id transport.Identity) (*shmTransport, string) {
 	t.Helper()
 	tr, err := New(Config{}).Open(t.Context(), id)
 	require.NoError(t, err)
 	l, err := tr.Listen(t.Context())
 	require.NoError(t, err)
-	return tr.(*Transport), l.Addr()
+	return tr.(*shmTransport), l.Addr()
 }
 
 // limitDescriptors sets RLIMIT_NOFILE for the rest of the process's life.

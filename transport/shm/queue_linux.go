@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync/atomic"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/internal/sys/safecopy"
 	"github.com/ringo-ccl/ringo/transport"
@@ -313,7 +314,7 @@ func (l *link) consume() {
 
 // TryRecv implements [stream.Link]. It receives only a message that consists of a single fragment, and leaves
 // everything else to Recv, including errors.
-func (l *link) TryRecv(header []byte, p transport.Placer, polls int) bool {
+func (l *link) TryRecv(header []byte, p extension.Placer, polls int) bool {
 	s := l.rx.Poll(polls, true)
 	if s == nil {
 		return false

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
 	"github.com/ringo-ccl/ringo/transport"
@@ -52,7 +53,7 @@ const (
 // A follower that cannot connect has no way to report it. After statusDelay, the leader therefore
 // connects to each missing follower on statusLane, where the follower's Map sends its outcome.
 type setup struct {
-	t           *Transport
+	t           *shmTransport
 	addrs       map[int]string
 	ranks       []int // ascending
 	me          int   // index of this rank in ranks
@@ -61,8 +62,8 @@ type setup struct {
 	arenas      []*arena // one reference for each of ranks
 }
 
-// Map implements [transport.SharedMemory].
-func (t *Transport) Map(ctx context.Context, localRanks map[int]string, controlSize int) error {
+// Map implements [extension.SharedMemory].
+func (t *shmTransport) Map(ctx context.Context, localRanks map[int]string, controlSize int) error {
 	g := &t.local
 	id := t.Identity()
 	if g.controls != nil {
@@ -110,7 +111,7 @@ func (t *Transport) Map(ctx context.Context, localRanks map[int]string, controlS
 // configureWaiting sets how Await spins and sleeps.
 func (g *localGroup) configureWaiting(host transport.Host) {
 	g.spinner = spinwait.Spinner{
-		MaxSpin:        transport.SpinDuration,
+		MaxSpin:        extension.SpinDuration,
 		Oversubscribed: host.Oversubscribed(),
 		YieldSuffices:  host.YieldSuffices,
 		MaxIdleYields:  4,
@@ -370,7 +371,7 @@ func (s *setup) importArenas(fds []int) error {
 }
 
 // dialSetup connects to a local peer on joinLane or statusLane.
-func (t *Transport) dialSetup(ctx context.Context, rank int, addr string, lane int) (*net.UnixConn, error) {
+func (t *shmTransport) dialSetup(ctx context.Context, rank int, addr string, lane int) (*net.UnixConn, error) {
 	nc, err := t.dial(ctx, addr)
 	if err != nil {
 		return nil, explainSetupDial(err)

@@ -28,7 +28,7 @@ const setupControlSize = 400_000
 type setupTest struct {
 	cfg    Config
 	ranks  int
-	before func(rank int, tr *Transport) // called just before Map, once all ranks are listening
+	before func(rank int, tr *shmTransport) // called just before Map, once all ranks are listening
 }
 
 // run returns each rank's result of Map.
@@ -52,9 +52,9 @@ func (st setupTest) run(t *testing.T, ctx context.Context) []error {
 }
 
 // listen opens all ranks concurrently, and returns them with their addresses.
-func (st setupTest) listen(t *testing.T, ctx context.Context) ([]*Transport, map[int]string) {
+func (st setupTest) listen(t *testing.T, ctx context.Context) ([]*shmTransport, map[int]string) {
 	t.Helper()
-	trs := make([]*Transport, st.ranks)
+	trs := make([]*shmTransport, st.ranks)
 	listeners := make([]transport.Listener, st.ranks)
 	errs := make([]error, st.ranks)
 
@@ -66,7 +66,7 @@ func (st setupTest) listen(t *testing.T, ctx context.Context) ([]*Transport, map
 				errs[rank] = err
 				return
 			}
-			trs[rank] = tr.(*Transport)
+			trs[rank] = tr.(*shmTransport)
 			listeners[rank], errs[rank] = tr.Listen(ctx)
 		})
 	}
@@ -124,7 +124,7 @@ func TestNoSpaceForControlSegments(t *testing.T) {
 // TestCannotConnect checks that the status query reports why a follower cannot reach the leader.
 func TestCannotConnect(t *testing.T) {
 	leak.Check(t)
-	denyRank1 := func(rank int, tr *Transport) {
+	denyRank1 := func(rank int, tr *shmTransport) {
 		if rank == 1 {
 			tr.dialer.Control = func(string, string, syscall.RawConn) error { return unix.EACCES }
 		}
@@ -195,10 +195,10 @@ func TestStraggler(t *testing.T) {
 func TestPeerDiesDuringMap(t *testing.T) {
 	leak.Check(t)
 	t.Run("before", func(t *testing.T) {
-		testPeerDies(t, func(victim *Transport, _ string) { victim.Kill() })
+		testPeerDies(t, func(victim *shmTransport, _ string) { victim.Kill() })
 	})
 	t.Run("during", func(t *testing.T) {
-		testPeerDies(t, func(victim *Transport, leaderAddr string) {
+		testPeerDies(t, func(victim *shmTransport, leaderAddr string) {
 			nc, err := victim.dialSetup(t.Context(), 0, leaderAddr, joinLane)
 			require.NoError(t, err)
 			nc.Close()
@@ -207,7 +207,7 @@ func TestPeerDiesDuringMap(t *testing.T) {
 }
 
 // testPeerDies calls Map on three of four ranks, and die on the other.
-func testPeerDies(t *testing.T, die func(victim *Transport, leaderAddr string)) {
+func testPeerDies(t *testing.T, die func(victim *shmTransport, leaderAddr string)) {
 	const victim = 2
 	ctx, cancel := context.WithTimeout(t.Context(), testenv.TimeLimit(20*time.Second))
 	defer cancel()

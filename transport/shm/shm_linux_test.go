@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
@@ -28,12 +29,12 @@ func TestConformance(t *testing.T) { transporttest.Run(t, config(Config{})) }
 func BenchmarkTransport(b *testing.B) { transporttest.Bench(b, config(Config{})) }
 
 // listenAll opens the ranks of a new job in this process, and returns them with their addresses.
-func listenAll(t testing.TB, cfg Config, ranks int) ([]*Transport, map[int]string) {
+func listenAll(t testing.TB, cfg Config, ranks int) ([]*shmTransport, map[int]string) {
 	t.Helper()
-	trs := make([]*Transport, ranks)
+	trs := make([]*shmTransport, ranks)
 	addrs := map[int]string{}
 	for rank, tr := range config(cfg).Open(t, ranks) {
-		trs[rank] = tr.(*Transport)
+		trs[rank] = tr.(*shmTransport)
 		l, err := tr.Listen(t.Context())
 		require.NoError(t, err)
 		addrs[rank] = l.Addr()
@@ -42,7 +43,7 @@ func listenAll(t testing.TB, cfg Config, ranks int) ([]*Transport, map[int]strin
 }
 
 // mapAll calls Map on all ranks at once and checks that it succeeds.
-func mapAll(t testing.TB, ctx context.Context, trs []*Transport, addrs map[int]string, controlSize int) {
+func mapAll(t testing.TB, ctx context.Context, trs []*shmTransport, addrs map[int]string, controlSize int) {
 	var wg sync.WaitGroup
 	for rank, tr := range trs {
 		wg.Go(func() {
@@ -53,7 +54,7 @@ func mapAll(t testing.TB, ctx context.Context, trs []*Transport, addrs map[int]s
 }
 
 // mapRanks opens the ranks of a new job in this process and calls Map on them.
-func mapRanks(t testing.TB, cfg Config, ranks, controlSize int) []*Transport {
+func mapRanks(t testing.TB, cfg Config, ranks, controlSize int) []*shmTransport {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), testenv.TimeLimit(30*time.Second))
 	defer cancel()
@@ -74,7 +75,7 @@ func mapRanks(t testing.TB, cfg Config, ranks, controlSize int) []*Transport {
 }
 
 // closeAll closes and unmaps the transports.
-func closeAll(t testing.TB, trs ...*Transport) {
+func closeAll(t testing.TB, trs ...*shmTransport) {
 	t.Helper()
 	for _, tr := range trs {
 		assert.NoError(t, tr.Close())
@@ -86,16 +87,16 @@ func closeAll(t testing.TB, trs ...*Transport) {
 func bothBackings(t *testing.T) []Config { return []Config{{}, {Dir: t.TempDir()}} }
 
 // flagOf returns the flag at offset 0 of rank's control segment, as tr has mapped it.
-func flagOf(tr *Transport, rank int) *uint64 { return wordOf(tr.ControlSegment(rank)) }
+func flagOf(tr *shmTransport, rank int) *uint64 { return wordOf(tr.ControlSegment(rank)) }
 
 // arrive sets tr's own flag to value and wakes the ranks that wait for it.
-func arrive(tr *Transport, value uint64) {
+func arrive(tr *shmTransport, value uint64) {
 	atomic.StoreUint64(flagOf(tr, tr.Identity().Rank), value)
 	tr.Notify()
 }
 
 // waitUntilAsleep returns once all of trs sleep in Await.
-func waitUntilAsleep(t *testing.T, trs ...*Transport) {
+func waitUntilAsleep(t *testing.T, trs ...*shmTransport) {
 	deadline := time.Now().Add(testenv.TimeLimit(20 * time.Second))
 	for _, tr := range trs {
 		for !tr.local.asleep.Load() {
@@ -142,7 +143,7 @@ func TestControlSegments(t *testing.T) {
 
 // exchangeRounds is one rank of TestControlSegments. In each round, it writes the round's number to
 // its control segment and reads those of all ranks. It returns false if a wait fails.
-func exchangeRounds(t *testing.T, ctx context.Context, trs []*Transport, rank int) bool {
+func exchangeRounds(t *testing.T, ctx context.Context, trs []*shmTransport, rank int) bool {
 	const dataOffset = 9000 // far from the flag
 	tr := trs[rank]
 	for round := uint64(1); round <= 300; round++ {
@@ -261,12 +262,12 @@ func TestAllocAndView(t *testing.T) {
 
 	invalidViews := map[string]struct {
 		peer int
-		addr transport.Address
+		addr extension.Address
 		n    int
 	}{
-		"no such segment": {0, transport.Address{Segment: 77}, 1},
+		"no such segment": {0, extension.Address{Segment: 77}, 1},
 		"out of range":    {0, addr, 1 << 20},
-		"overflow":        {0, transport.Address{Segment: addr.Segment, Offset: 1<<64 - 1}, 2},
+		"overflow":        {0, extension.Address{Segment: addr.Segment, Offset: 1<<64 - 1}, 2},
 		"unknown rank":    {9, addr, 1},
 	}
 	for name, bad := range invalidViews {

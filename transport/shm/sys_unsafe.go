@@ -114,8 +114,8 @@ func futexWake(w *uint32) {
 // processes.
 const futexWakeOp = 1
 
-// ReadCMA implements [transport.SharedMemory].
-func (t *Transport) ReadCMA(dst []byte, peer int, from uintptr) error {
+// ReadCMA implements [extension.SharedMemory].
+func (t *shmTransport) ReadCMA(dst []byte, peer int, from uintptr) error {
 	p := t.local.peer(peer)
 	if p == nil {
 		return t.OpError("CMA read", peer, errNotLocal)

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
@@ -27,8 +28,8 @@ const (
 	redialInterval = 10 * time.Millisecond
 )
 
-// Transport implements [transport.Transport] and [transport.SharedMemory] for one rank.
-type Transport struct {
+// shmTransport implements [transport.Transport] and [extension.SharedMemory] for one rank.
+type shmTransport struct {
 	*stream.Transport // connections and requests; it moves messages through a link
 	cfg               Config
 	dialer            net.Dialer
@@ -38,14 +39,14 @@ type Transport struct {
 }
 
 var (
-	_ transport.Transport    = (*Transport)(nil)
-	_ transport.SharedMemory = (*Transport)(nil)
-	_ transport.HostSetter   = (*Transport)(nil)
-	_ transport.Sleeper      = (*Transport)(nil)
+	_ transport.Transport    = (*shmTransport)(nil)
+	_ extension.SharedMemory = (*shmTransport)(nil)
+	_ extension.HostSetter   = (*shmTransport)(nil)
+	_ extension.Sleeper      = (*shmTransport)(nil)
 )
 
 func open(cfg Config, id transport.Identity) (transport.Transport, error) {
-	t := &Transport{}
+	t := &shmTransport{}
 	t.Transport = stream.Open(stream.Config{
 		Name:      Name,
 		Purpose:   authPurpose,
@@ -67,7 +68,7 @@ func open(cfg Config, id transport.Identity) (transport.Transport, error) {
 }
 
 // Locality returns the host ID in addr, which has the form host|@socket.
-func (t *Transport) Locality(addr string) string {
+func (t *shmTransport) Locality(addr string) string {
 	host, _, _ := strings.Cut(addr, "|")
 	return host
 }
@@ -79,7 +80,7 @@ type listenerKey struct {
 }
 
 // Listen accepts connections on the process's shared socket.
-func (t *Transport) Listen(ctx context.Context) (transport.Listener, error) {
+func (t *shmTransport) Listen(ctx context.Context) (transport.Listener, error) {
 	host := stream.HostID()
 	formatAddr := func(socket net.Addr, _ uint64) (string, error) {
 		return host + "|" + socket.String(), nil
@@ -96,7 +97,7 @@ func listenUnix(ctx context.Context) (net.Listener, error) {
 }
 
 // Dial connects to a rank on the same host.
-func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
+func (t *shmTransport) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
 	fail := func(err error) (transport.Conn, error) {
 		return nil, t.OpError("dial", peer.Rank, fmt.Errorf("%s: %w", addr, err))
 	}
@@ -116,12 +117,12 @@ func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) 
 }
 
 // Call sends a request of the control channel to the rank that listens at addr, and returns its response.
-func (t *Transport) Call(ctx context.Context, addr string, rank int, request []byte) ([]byte, error) {
+func (t *shmTransport) Call(ctx context.Context, addr string, rank int, request []byte) ([]byte, error) {
 	return t.CallOn(ctx, rank, request, func() (net.Conn, error) { return t.dial(ctx, addr) })
 }
 
 // dial returns an authenticated connection to the process that listens at addr.
-func (t *Transport) dial(ctx context.Context, addr string) (*net.UnixConn, error) {
+func (t *shmTransport) dial(ctx context.Context, addr string) (*net.UnixConn, error) {
 	host, socket, ok := strings.Cut(addr, "|")
 	if !ok || !strings.HasPrefix(socket, "@") || len(socket) > maxSocketName {
 		return nil, fmt.Errorf("%w: address %.64q is not of the form host|@socket", transport.ErrInvalid, addr)
@@ -151,7 +152,7 @@ func (t *Transport) dial(ctx context.Context, addr string) (*net.UnixConn, error
 
 // authorize closes nc and returns an error if checkUser fails. It skips setup connections, which
 // Map checks itself so that it can report the error to all ranks.
-func (t *Transport) authorize(nc net.Conn, peer transport.Peer) error {
+func (t *shmTransport) authorize(nc net.Conn, peer transport.Peer) error {
 	if peer.Lane >= stream.FirstDivertedLane {
 		return nil
 	}
@@ -163,7 +164,7 @@ func (t *Transport) authorize(nc net.Conn, peer transport.Peer) error {
 }
 
 // checkUser returns an error if the job has no credentials and the peer runs as a different user.
-func (t *Transport) checkUser(nc net.Conn) error {
+func (t *shmTransport) checkUser(nc net.Conn) error {
 	if t.Identity().HasCredentials() {
 		return nil
 	}
@@ -190,7 +191,7 @@ func (t *Transport) checkUser(nc net.Conn) error {
 
 // logTwoCopies logs, once per transport, that a link has declined an offer because it cannot access
 // the peer's memory. Other errors are not a property of the host, and are not logged.
-func (t *Transport) logTwoCopies(cause error) {
+func (t *shmTransport) logTwoCopies(cause error) {
 	if errors.Is(cause, transport.ErrNotSupported) && !t.loggedTwoCopies {
 		t.loggedTwoCopies = true
 		t.Identity().Logger.Info("shm: cannot read a peer's send buffer, falling back to two copies", "cause", cause)
@@ -198,21 +199,21 @@ func (t *Transport) logTwoCopies(cause error) {
 }
 
 // Wake makes the current or next Wait or Await return.
-func (t *Transport) Wake() {
+func (t *shmTransport) Wake() {
 	t.Transport.Wake()
 	t.local.wake()
 }
 
 // Close closes all connections gracefully and notifies the local ranks. Shared memory stays mapped
 // until Unmap.
-func (t *Transport) Close() error {
+func (t *shmTransport) Close() error {
 	err := t.Transport.Close()
 	t.local.close(true) // gracefully
 	return err
 }
 
 // Kill simulates a crash for tests: it closes the transport so that peers get ErrPeerLost.
-func (t *Transport) Kill() {
+func (t *shmTransport) Kill() {
 	t.Transport.Kill()
 	t.local.close(false) // not gracefully
 }

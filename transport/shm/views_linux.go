@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -19,7 +20,7 @@ type viewCache struct {
 }
 
 // view returns n bytes at a, and maps their segment on first use. epoch is the arena's, from no earlier than a.
-func (c *viewCache) view(a transport.Address, n int, epoch uint64) ([]byte, error) {
+func (c *viewCache) view(a extension.Address, n int, epoch uint64) ([]byte, error) {
 	// If the peer frees a segment after its label was read, the epoch changes again and the next call finds it.
 	if epoch != c.epoch {
 		c.epoch = epoch

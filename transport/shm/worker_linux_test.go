@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/transport"
@@ -34,7 +35,7 @@ type command struct {
 	Job             uint64
 	Rank, WorldSize int
 	Addrs           map[int]string
-	Address         transport.Address
+	Address         extension.Address
 	Text            string
 }
 
@@ -96,7 +97,7 @@ func workerIdentity(job uint64, rank, worldSize int) transport.Identity {
 
 // mapWorkers maps a job in which worker i is rank i and this process is the last rank. It returns
 // this process's transport, and the duration and error of its Map.
-func mapWorkers(t testing.TB, job uint64, workers []*worker) (*Transport, time.Duration, error) {
+func mapWorkers(t testing.TB, job uint64, workers []*worker) (*shmTransport, time.Duration, error) {
 	ctx, cancel := context.WithTimeout(t.Context(), testenv.TimeLimit(30*time.Second))
 	defer cancel()
 
@@ -129,7 +130,7 @@ func TestWorker(t *testing.T) {
 		limitDescriptors(t, limit)
 	}
 
-	jobs := map[uint64]*Transport{}
+	jobs := map[uint64]*shmTransport{}
 	in := json.NewDecoder(os.Stdin)
 	out := json.NewEncoder(os.Stdout)
 	for in.More() {
@@ -141,7 +142,7 @@ func TestWorker(t *testing.T) {
 }
 
 // execute runs c in a worker whose transports are in jobs, and stores the results in c.
-func (c *command) execute(t *testing.T, jobs map[uint64]*Transport) {
+func (c *command) execute(t *testing.T, jobs map[uint64]*shmTransport) {
 	tr := jobs[c.Job]
 	switch c.Op {
 	case "listen":

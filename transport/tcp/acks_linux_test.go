@@ -30,7 +30,7 @@ func TestFlushWithoutKernelSupport(t *testing.T) {
 }
 
 // forEachDirection runs test with the dialer and the acceptor as the sender, with and without encryption.
-func forEachDirection(t *testing.T, test func(sender, receiver *Transport, out, in transport.Conn)) {
+func forEachDirection(t *testing.T, test func(sender, receiver *tcpTransport, out, in transport.Conn)) {
 	for _, ip := range []string{"127.0.0.1", "127.0.0.2"} {
 		for sender := range 2 {
 			trs, conns := pairAt(t, ip)
@@ -40,7 +40,7 @@ func forEachDirection(t *testing.T, test func(sender, receiver *Transport, out, 
 }
 
 // requireMessage receives a message of n bytes.
-func requireMessage(t *testing.T, tr *Transport, c transport.Conn, n int) {
+func requireMessage(t *testing.T, tr *tcpTransport, c transport.Conn, n int) {
 	r, err := tr.Register(mem.Bytes(make([]byte, n)))
 	require.NoError(t, err)
 	require.NoError(t, c.PostRecv(transport.Request{Region: r, Len: n}))
@@ -51,7 +51,7 @@ func requireMessage(t *testing.T, tr *Transport, c transport.Conn, n int) {
 }
 
 func TestFlushNeedsNoReceive(t *testing.T) {
-	forEachDirection(t, func(sender, receiver *Transport, out, in transport.Conn) {
+	forEachDirection(t, func(sender, receiver *tcpTransport, out, in transport.Conn) {
 		send(t, sender, out, 100)
 		require.NoError(t, nextCompletion(t, sender).Err)
 		require.NoError(t, sender.Flush(t.Context()))
@@ -63,7 +63,7 @@ func TestFlushNeedsNoReceive(t *testing.T) {
 }
 
 func TestFlushAfterPeerHasClosed(t *testing.T) {
-	forEachDirection(t, func(sender, receiver *Transport, out, in transport.Conn) {
+	forEachDirection(t, func(sender, receiver *tcpTransport, out, in transport.Conn) {
 		send(t, sender, out, 100)
 		require.NoError(t, nextCompletion(t, sender).Err)
 		requireMessage(t, receiver, in, 100)
@@ -76,7 +76,7 @@ func TestFlushAfterPeerHasClosed(t *testing.T) {
 }
 
 func TestFlushFailsIfReceiverDies(t *testing.T) {
-	forEachDirection(t, func(sender, receiver *Transport, out, _ transport.Conn) {
+	forEachDirection(t, func(sender, receiver *tcpTransport, out, _ transport.Conn) {
 		sendUnacknowledged(t, sender, out)
 		receiver.Kill()
 

@@ -9,23 +9,24 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
 func TestCall(t *testing.T) {
-	open := func(job uint64, rank int) *tcp.Transport {
+	open := func(job uint64, rank int) extension.TCP {
 		tr, err := tcp.New(tcp.Config{Listen: "127.0.0.1"}).Open(t.Context(), transport.Identity{Job: job, Rank: rank, WorldSize: 3})
 		require.NoError(t, err)
 		t.Cleanup(func() { tr.Close() })
-		return tr.(*tcp.Transport)
+		return tr.(extension.TCP)
 	}
 	const job = 0xca11
 	callee, caller, closed := open(job, 0), open(job, 1), open(job, 2)
 	listener, err := callee.Listen(t.Context())
 	require.NoError(t, err)
-	call := func(from *tcp.Transport, size int) error {
+	call := func(from extension.TCP, size int) error {
 		response, err := from.Call(t.Context(), listener.Addr(), 0, bytes.Repeat([]byte("a"), size))
 		assert.True(t, err != nil || bytes.Equal(response, bytes.Repeat([]byte("A"), size)), "wrong response")
 		return err

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/net/auth"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/sys/runclock"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
@@ -19,7 +20,7 @@ import (
 
 // Dial connects to the rank whose listener has the address addr. It tries that rank's IP addresses
 // in order of preference and returns once the peer has accepted the connection or ctx is done.
-func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
+func (t *tcpTransport) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
 	e, err := parseEndpoint(addr)
 	if err != nil {
 		return nil, t.OpError("dial", peer.Rank, fmt.Errorf("%w: %w", transport.ErrInvalid, err))
@@ -43,13 +44,13 @@ func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) 
 }
 
 // Call sends a request of the control channel to the rank that listens at addr, and returns its response.
-func (t *Transport) Call(ctx context.Context, addr string, rank int, request []byte) ([]byte, error) {
+func (t *tcpTransport) Call(ctx context.Context, addr string, rank int, request []byte) ([]byte, error) {
 	return t.CallOn(ctx, rank, request, func() (net.Conn, error) { return t.dialAny(ctx, addr) })
 }
 
 // dialAny returns an authenticated connection for Call. Any network will do for that, so the
 // preferred one gets no extra time.
-func (t *Transport) dialAny(ctx context.Context, addr string) (net.Conn, error) {
+func (t *tcpTransport) dialAny(ctx context.Context, addr string) (net.Conn, error) {
 	e, err := parseEndpoint(addr)
 	candidates := t.candidates(e) // none if err is set
 	if err != nil || len(candidates) == 0 {
@@ -58,13 +59,13 @@ func (t *Transport) dialAny(ctx context.Context, addr string) (net.Conn, error) 
 
 	winner, _, err := t.dialParallel(ctx, candidates, e.socketID, fallbackDelay)
 	if isHostUnreachable(err) {
-		err = fmt.Errorf("%w: %w", transport.ErrUnreachable, err)
+		err = fmt.Errorf("%w: %w", extension.ErrUnreachable, err)
 	}
 	return winner.nc, err
 }
 
 // candidates returns the addresses of e that this host should dial, best first.
-func (t *Transport) candidates(e endpoint) []string {
+func (t *tcpTransport) candidates(e endpoint) []string {
 	addrs := e.dialable(stream.HostID())
 	if len(addrs) == 0 && t.Identity().Loopback { // the IDs of one host differ if only some ranks can read /proc
 		addrs = e.addrs
@@ -102,7 +103,7 @@ var (
 
 // dialPreferred is like dialParallel, but uses a later address only if the first one fails or stays
 // silent for preferredDelay. It logs and records such a fallback.
-func (t *Transport) dialPreferred(ctx context.Context, addrs []string, socketID uint64) (net.Conn, error) {
+func (t *tcpTransport) dialPreferred(ctx context.Context, addrs []string, socketID uint64) (net.Conn, error) {
 	headStart := preferredDelay
 	if timeout := t.Identity().PeerTimeout; timeout > 0 { // leave time for the other addresses
 		headStart = min(headStart, timeout/2)
@@ -123,7 +124,7 @@ func (t *Transport) dialPreferred(ctx context.Context, addrs []string, socketID 
 // dialParallel returns the first connection to one of addrs that authenticates with the given socket
 // ID. The second attempt starts after headStart. failed includes the attempts that were still connecting
 // when the winner canceled them.
-func (t *Transport) dialParallel(ctx context.Context, addrs []string, socketID uint64, headStart time.Duration) (
+func (t *tcpTransport) dialParallel(ctx context.Context, addrs []string, socketID uint64, headStart time.Duration) (
 	winner dialResult, failed dialErrors, err error,
 ) {
 	raceCtx, cancel := context.WithCancel(ctx)
@@ -147,7 +148,7 @@ func (t *Transport) dialParallel(ctx context.Context, addrs []string, socketID u
 }
 
 // logFallback logs the first time that this transport uses an address other than a peer's best.
-func (t *Transport) logFallback(addr string, cause dialErrors) {
+func (t *tcpTransport) logFallback(addr string, cause dialErrors) {
 	if logged := t.loggedFallback.Swap(true); logged {
 		return
 	}
@@ -155,7 +156,7 @@ func (t *Transport) logFallback(addr string, cause dialErrors) {
 }
 
 // dialOne connects to addr and authenticates. It signals connected between the two steps.
-func (t *Transport) dialOne(ctx context.Context, addr string, socketID uint64, connected chan<- struct{}) dialResult {
+func (t *tcpTransport) dialOne(ctx context.Context, addr string, socketID uint64, connected chan<- struct{}) dialResult {
 	nc, err := connectSocket(ctx, addr, t.Identity().PeerTimeout)
 	if err != nil {
 		return dialResult{addr: addr, err: err}
@@ -214,7 +215,7 @@ type dialResult struct {
 // One timer starts the attempts in order. Starting the first sets it to headStart and any other to
 // fallbackDelay, a connection sets it to authFallbackDelay, and a failure makes it fire at once.
 type dialRace struct {
-	t         *Transport
+	t         *tcpTransport
 	addrs     []string
 	socketID  uint64
 	headStart time.Duration

@@ -78,7 +78,7 @@ func TestUnresponsiveNetworkIsDemoted(t *testing.T) {
 	}
 
 	assert.Equal(t, []string{good, dead}, preferResponsive(ep.addrs))
-	assert.Contains(t, trs[0].(*Transport).Network(), "127.0.0.1")
+	assert.Contains(t, trs[0].(*tcpTransport).Network(), "127.0.0.1")
 }
 
 // TestLostSYNKeepsPreferredNetwork drops the first SYN to the preferred address, which must still get
@@ -126,7 +126,7 @@ func TestDialNoResponse(t *testing.T) {
 		tr, err := New(Config{}).Open(t.Context(), transport.Identity{WorldSize: 2, PeerTimeout: c.peerTimeout})
 		require.NoError(t, err)
 		ctx, cancel := context.WithTimeout(t.Context(), c.callerTimeout)
-		_, err = tr.(*Transport).dialPreferred(ctx, []string{dead}, 0)
+		_, err = tr.(*tcpTransport).dialPreferred(ctx, []string{dead}, 0)
 		cancel()
 
 		assert.ErrorContains(t, err, dead+": no response")

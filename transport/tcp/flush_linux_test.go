@@ -17,15 +17,15 @@ import (
 const exceedsReceiveBuffer = 1 << 20
 
 // loopbackPair returns two connected transports.
-func loopbackPair(t *testing.T) (trs [2]*Transport, conns [2]transport.Conn) {
+func loopbackPair(t *testing.T) (trs [2]*tcpTransport, conns [2]transport.Conn) {
 	leak.Check(t)
 	return pairAt(t, "127.0.0.1")
 }
 
 // pairAt returns two transports that are connected through ip.
-func pairAt(t *testing.T, ip string) (trs [2]*Transport, conns [2]transport.Conn) {
+func pairAt(t *testing.T, ip string) (trs [2]*tcpTransport, conns [2]transport.Conn) {
 	for rank, tr := range config(Config{Listen: ip}).Open(t, 2) {
-		trs[rank] = tr.(*Transport)
+		trs[rank] = tr.(*tcpTransport)
 		t.Cleanup(func() { tr.Close() })
 	}
 	conns[0], conns[1] = connect(t, trs[0], trs[1])
@@ -33,7 +33,7 @@ func pairAt(t *testing.T, ip string) (trs [2]*Transport, conns [2]transport.Conn
 }
 
 // sendUnacknowledged completes a send that the peer's host cannot acknowledge yet.
-func sendUnacknowledged(t *testing.T, tr *Transport, c transport.Conn) {
+func sendUnacknowledged(t *testing.T, tr *tcpTransport, c transport.Conn) {
 	send(t, tr, c, exceedsReceiveBuffer)
 	require.NoError(t, nextCompletion(t, tr).Err)
 }
@@ -53,9 +53,9 @@ func TestFlushNamesLateReceiver(t *testing.T) {
 }
 
 func TestFlushReportsUndeliveredData(t *testing.T) {
-	for name, end := range map[string]func(*Transport){
-		"closed": func(tr *Transport) { tr.Close() },
-		"killed": func(tr *Transport) { tr.Kill() },
+	for name, end := range map[string]func(*tcpTransport){
+		"closed": func(tr *tcpTransport) { tr.Close() },
+		"killed": func(tr *tcpTransport) { tr.Kill() },
 	} {
 		t.Run(name, func(t *testing.T) {
 			trs, conns := loopbackPair(t)

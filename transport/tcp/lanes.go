@@ -7,6 +7,7 @@ import (
 	"math"
 	"net/netip"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/net/netif"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -22,13 +23,13 @@ const (
 
 const (
 	// maxCPUs limits the goroutines that move a rank's data, which share one lock.
-	maxCPUs = 1 + transport.MaxSpareCPUs
+	maxCPUs = 1 + extension.MaxSpareCPUs
 	// maxLanes suffices for maxCPUs, because each connection has two directions.
 	maxLanes = maxCPUs / 2
 )
 
-// SetHost implements [transport.HostSetter]. It also decides how many CPUs large transfers use.
-func (t *Transport) SetHost(h transport.Host) {
+// SetHost implements [extension.HostSetter]. It also decides how many CPUs large transfers use.
+func (t *tcpTransport) SetHost(h transport.Host) {
 	t.Transport.SetHost(h)
 	if h.SpareCPUs == 0 {
 		return
@@ -42,8 +43,8 @@ func (t *Transport) SetHost(h transport.Host) {
 	t.lanes = lanes
 }
 
-// Lanes implements [transport.LaneAdviser].
-func (t *Transport) Lanes() int { return max(t.lanes, 1) }
+// Lanes implements [extension.LaneAdviser].
+func (t *tcpTransport) Lanes() int { return max(t.lanes, 1) }
 
 // parallelism returns the number of workers and of connections per peer that fill a link of the given rate
 // in Gbit/s, as far as the spare CPUs allow.
@@ -61,7 +62,7 @@ func parallelism(spareCPUs int, linkRate float64, encrypted bool) (workers, lane
 }
 
 // preferredDevice returns the name of the interface that peers will try first, or "" if it is unknown.
-func (t *Transport) preferredDevice() string {
+func (t *tcpTransport) preferredDevice() string {
 	local := t.cfg
 	local.Advertise = ""                                               // it need not be an address of this host
 	addrs, _ := advertisedAddrs(local, t.Identity().RendezvousIP, "0") // Listen reports the error

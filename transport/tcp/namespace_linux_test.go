@@ -205,7 +205,7 @@ func TestLinkLocal(t *testing.T) {
 			go func() { _, _ = l.Accept(t.Context()) }() // Dial fails if this does
 			_, err := trs[0].Dial(t.Context(), l.Addr(), transport.Peer{Rank: 1})
 			require.NoError(t, err)
-			assert.Contains(t, trs[0].(*Transport).Network(), name+"a")
+			assert.Contains(t, trs[0].(*tcpTransport).Network(), name+"a")
 		})
 	}
 }

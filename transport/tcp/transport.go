@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/ringo-ccl/ringo/internal/net/connlimit"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/net/netif"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
@@ -25,8 +26,8 @@ import (
 // authPurpose separates this protocol's authentication from that of other protocols.
 const authPurpose = "ringo tcp data v1"
 
-// Transport holds the TCP connections of one rank. It implements transport.Transport.
-type Transport struct {
+// tcpTransport holds the TCP connections of one rank. It implements transport.Transport.
+type tcpTransport struct {
 	*stream.Transport
 	cfg   Config
 	local atomic.Pointer[netip.Addr] // local address reported by Network
@@ -35,21 +36,14 @@ type Transport struct {
 	loggedFallback atomic.Bool // see logFallback
 }
 
-var (
-	_ transport.Transport        = (*Transport)(nil)
-	_ transport.HostSetter       = (*Transport)(nil)
-	_ transport.LaneAdviser      = (*Transport)(nil)
-	_ transport.PathDescriber    = (*Transport)(nil)
-	_ transport.Sleeper          = (*Transport)(nil)
-	_ transport.NetworkDescriber = (*Transport)(nil)
-)
+var _ extension.TCP = (*tcpTransport)(nil)
 
 func open(cfg Config, id transport.Identity) (transport.Transport, error) {
 	return newTransport(cfg, id), nil
 }
 
-func newTransport(cfg Config, id transport.Identity) *Transport {
-	t := &Transport{cfg: cfg}
+func newTransport(cfg Config, id transport.Identity) *tcpTransport {
+	t := &tcpTransport{cfg: cfg}
 	t.local.Store(&netip.Addr{})
 	t.Transport = stream.Open(stream.Config{
 		Name:       Name,
@@ -63,7 +57,7 @@ func newTransport(cfg Config, id transport.Identity) *Transport {
 }
 
 // setOptions enables keepalive, disables Nagle's algorithm and selects the congestion control.
-func (t *Transport) setOptions(fd int, nc net.Conn, peerTimeout time.Duration) {
+func (t *tcpTransport) setOptions(fd int, nc net.Conn, peerTimeout time.Duration) {
 	tc := nc.(*net.TCPConn)
 	tc.SetKeepAliveConfig(keepAlive(peerTimeout))
 	limitBackoff(fd, peerTimeout/4)
@@ -111,13 +105,13 @@ type socketKey struct {
 
 // Listen starts accepting connections. Transports in one process that have the same Config and job
 // token share a port.
-func (t *Transport) Listen(ctx context.Context) (transport.Listener, error) {
+func (t *tcpTransport) Listen(ctx context.Context) (transport.Listener, error) {
 	key := socketKey{cfg: t.cfg, host: stream.HostID()}
 	return t.Serve(ctx, key, t.openSocket, t.publishedAddr)
 }
 
 // openSocket opens a listening socket on the first free port that the configuration allows.
-func (t *Transport) openSocket(ctx context.Context) (net.Listener, error) {
+func (t *tcpTransport) openSocket(ctx context.Context) (net.Listener, error) {
 	hosts := []string{t.cfg.Listen}
 	if t.cfg.Listen == "" && t.cfg.Network != "" {
 		selected, err := netif.HostsOn(t.cfg.Network)
@@ -130,7 +124,7 @@ func (t *Transport) openSocket(ctx context.Context) (net.Listener, error) {
 }
 
 // publishedAddr returns the address at which other ranks dial the socket that is bound to local.
-func (t *Transport) publishedAddr(local net.Addr, socketID uint64) (string, error) {
+func (t *tcpTransport) publishedAddr(local net.Addr, socketID uint64) (string, error) {
 	e, err := advertisedEndpoint(t.cfg, t.Identity().RendezvousIP, local.(*net.TCPAddr).Port)
 	e.socketID = socketID
 	return e.String(), err
@@ -139,7 +133,7 @@ func (t *Transport) publishedAddr(local net.Addr, socketID uint64) (string, erro
 // Network describes the interface that carries this rank's traffic and its nominal speed, for
 // example "eth0 10.0.0.5/24, 100 Gbit/s". It returns "" before the first connection. It is safe for
 // concurrent use.
-func (t *Transport) Network() string {
+func (t *tcpTransport) Network() string {
 	a, ok := findAddr(*t.local.Load())
 	if !ok {
 		return ""
@@ -147,15 +141,15 @@ func (t *Transport) Network() string {
 	return a.String() + linkSpeed(a.Device)
 }
 
-// RoundTrip implements [transport.PathDescriber]. It is 0 on systems other than Linux.
-func (t *Transport) RoundTrip() time.Duration {
+// RoundTrip implements [extension.PathDescriber]. It is 0 on systems other than Linux.
+func (t *tcpTransport) RoundTrip() time.Duration {
 	var longest time.Duration
 	t.VisitSockets(func(fd int) { longest = max(longest, minRoundTrip(fd)) })
 	return longest
 }
 
-// LinkRate implements [transport.PathDescriber].
-func (t *Transport) LinkRate() float64 {
+// LinkRate implements [extension.PathDescriber].
+func (t *tcpTransport) LinkRate() float64 {
 	device := t.preferredDevice()
 	if !hasHardware(filepath.Join(sysClassNet, device)) {
 		return 0
@@ -165,7 +159,7 @@ func (t *Transport) LinkRate() float64 {
 
 // recordLocalAddr saves the local address of nc for Network. Connections to other hosts take
 // precedence.
-func (t *Transport) recordLocalAddr(nc *net.TCPConn) {
+func (t *tcpTransport) recordLocalAddr(nc *net.TCPConn) {
 	local, _ := netip.ParseAddrPort(nc.LocalAddr().String())
 	addr := local.Addr().Unmap().WithZone("")
 	first := !t.local.Load().IsValid()

@@ -50,7 +50,7 @@ func forWorkers(t *testing.T, test func(*testing.T, transporttest.Config)) {
 		c.Open = func(t testing.TB, ranks int) []transport.Transport {
 			trs := open(t, ranks)
 			for _, tr := range trs {
-				tr.(*Transport).SetHost(transport.Host{Ranks: 1, CPUs: 1, SpareCPUs: 3})
+				tr.(*tcpTransport).SetHost(transport.Host{Ranks: 1, CPUs: 1, SpareCPUs: 3})
 			}
 			return trs
 		}

@@ -5,6 +5,7 @@ import (
 	"math"
 	"testing"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -296,20 +297,20 @@ func checkDuplex(f *fixture) {
 	dst.wantBytes("a message that waited for its receive", 0, src.data)
 }
 
-// A placerFunc is a function that implements [transport.Placer].
+// A placerFunc is a function that implements [extension.Placer].
 type placerFunc func(n int, seq uint32) ([]byte, bool)
 
 func (f placerFunc) Place(n int, seq uint32) ([]byte, bool) { return f(n, seq) }
 
-// checkImmediate tests rule 32 (Immediate): the optional transport.ImmediateConn methods keep the
+// checkImmediate tests rule 32 (Immediate): the optional extension.ImmediateConn methods keep the
 // order of messages when they are mixed with requests, and a failed attempt has no effect.
 func checkImmediate(f *fixture) {
 	a, b := f.pair()
-	sender, ok := a.conn.(transport.ImmediateConn)
+	sender, ok := a.conn.(extension.ImmediateConn)
 	if !ok {
 		return
 	}
-	receiver, _ := b.conn.(transport.ImmediateConn)
+	receiver, _ := b.conn.(extension.ImmediateConn)
 
 	const (
 		messages = 500 // enough to wrap around a ring

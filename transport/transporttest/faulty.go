@@ -3,6 +3,7 @@ package transporttest
 import (
 	"context"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -180,7 +181,7 @@ type faultyConn struct {
 // wrap returns c as a faultyConn, which is a GPUDirectConn if c is.
 func (f *faulty) wrap(c transport.Conn) transport.Conn {
 	wrapped := &faultyConn{Conn: c, f: f}
-	if direct, ok := c.(transport.GPUDirectConn); ok {
+	if direct, ok := c.(extension.GPUDirectConn); ok {
 		return faultyDirectConn{wrapped, direct}
 	}
 	return wrapped
@@ -188,7 +189,7 @@ func (f *faulty) wrap(c transport.Conn) transport.Conn {
 
 type faultyDirectConn struct {
 	*faultyConn
-	transport.GPUDirectConn
+	extension.GPUDirectConn
 }
 
 // The two queues of a faultyConn.

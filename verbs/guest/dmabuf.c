@@ -7,7 +7,7 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
-#include "../internal/ibv/abi.h"
+#include "../../internal/net/ibv/abi.h"
 
 enum { PAGE_BYTES = 4096 };
 

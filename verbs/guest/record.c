@@ -8,7 +8,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "../internal/ibv/abi.h"
+#include "../../internal/net/ibv/abi.h"
 
 static int log_fd;
 static int (*real_modify_qp)(struct qp *, struct qp_attr *, int mask);

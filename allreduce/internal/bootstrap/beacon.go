@@ -7,21 +7,15 @@ import (
 	"strings"
 
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/rendezvous"
-	"github.com/ringo-ccl/ringo/transport"
 )
-
-// A carrier is a transport that can carry the control channel, as those of packages tcp and shm can.
-type carrier interface {
-	Call(ctx context.Context, addr string, rank int, request []byte) ([]byte, error)
-	OnCall(handle func(request []byte) []byte)
-}
 
 // A beacon is a transport that only carries the control channel, and stays open across generations. It shares
 // its socket with the groups' transports of the same driver. It implements [membership.Beacon].
 type beacon struct {
 	openTransport
-	carrier carrier
+	carrier extension.Caller
 	prefix  string // of the addresses of beacons with the same driver
 }
 
@@ -40,7 +34,7 @@ func openBeacon(ctx context.Context, cfg *Config, store *rendezvous.Handle, rank
 			cfg.Logger.Debug("cannot open the control channel", "rank", rank, "cause", err)
 			return nil
 		}
-		if c, ok := o.tr.(carrier); ok {
+		if c, ok := o.tr.(extension.Caller); ok {
 			c.OnCall(handle)
 			return &beacon{openTransport: o, carrier: c, prefix: driver.Name() + ":"}
 		}
@@ -54,7 +48,7 @@ func (b *beacon) Close() error { return b.close() }
 
 func (b *beacon) Reaches(m *membership.Member) bool {
 	addr, sameDriver := strings.CutPrefix(m.Beacon, b.prefix)
-	if local, ok := b.tr.(transport.SharedMemory); ok && sameDriver {
+	if local, ok := b.tr.(extension.SharedMemory); ok && sameDriver {
 		return local.Locality(addr) == local.Locality(b.listener.Addr())
 	}
 	return sameDriver

@@ -8,6 +8,7 @@ import (
 	"reflect"
 	"slices"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
@@ -27,7 +28,7 @@ func openDriver(ctx context.Context, d transport.Driver, id transport.Identity) 
 
 	// Package buffers uses == to tell whether this transport also carries the messages. That panics
 	// for a value that is not comparable.
-	if _, isShared := tr.(transport.SharedMemory); isShared && !reflect.ValueOf(tr).Comparable() {
+	if _, isShared := tr.(extension.SharedMemory); isShared && !reflect.ValueOf(tr).Comparable() {
 		tr.Close()
 		return openTransport{}, fmt.Errorf("type %T is not comparable; return a pointer from Open", tr)
 	}
@@ -43,7 +44,7 @@ func openDriver(ctx context.Context, d transport.Driver, id transport.Identity) 
 func (o openTransport) close() error {
 	o.listener.Close()
 	o.tr.Close()
-	if shared, ok := o.tr.(transport.SharedMemory); ok {
+	if shared, ok := o.tr.(extension.SharedMemory); ok {
 		return shared.Unmap()
 	}
 	return nil
@@ -131,7 +132,7 @@ func (m *Mesh) openInstance(ctx context.Context, name string, job uint64) (openT
 	}
 
 	m.setHost(o.tr)
-	if assigner, ok := o.tr.(transport.NICAssigner); ok && m.cfg.layout != nil {
+	if assigner, ok := o.tr.(extension.NICAssigner); ok && m.cfg.layout != nil {
 		assigner.AssignNIC(m.cfg.layout.ranks, m.cfg.layout.self)
 	}
 	return o, nil
@@ -164,7 +165,7 @@ func (c *Config) openDrivers(ctx context.Context, id transport.Identity, opened 
 // addTransport adds the endpoint of o to this rank's record.
 func (m *member) addTransport(name string, o openTransport) {
 	e := endpoint{Name: name, Addr: o.listener.Addr(), Affinity: encodeAffinity(o.tr)}
-	if shared, ok := o.tr.(transport.SharedMemory); ok {
+	if shared, ok := o.tr.(extension.SharedMemory); ok {
 		e.Locality = shared.Locality(e.Addr)
 		if m.Machine == "" && !o.tr.Caps().InProcess { // an in-process locality identifies only the process
 			m.Machine = e.Locality
@@ -193,7 +194,7 @@ type openFailure struct {
 
 func newOpenFailure(d transport.Driver, err error) openFailure {
 	absent := errors.Is(err, transport.ErrNotSupported)
-	if hardware, ok := d.(transport.HardwareDriver); ok {
+	if hardware, ok := d.(extension.HardwareDriver); ok {
 		absent = !hardware.HasHardware()
 	}
 	return openFailure{Transport: d.Name(), Cause: err.Error(), Absent: absent}

@@ -5,6 +5,8 @@ import (
 	"log/slog"
 	"slices"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
+	"github.com/ringo-ccl/ringo/internal/report/cause"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -19,7 +21,7 @@ func (m *Mesh) checkGPUDirect(ctx context.Context) error {
 	}
 
 	usable := false
-	checker, canCheck := m.Transport.(transport.GPUDirectChecker)
+	checker, canCheck := m.Transport.(extension.GPUDirectChecker)
 	if canCheck && m.cfg.Device != nil && m.cfg.Pipeline.GPUPath == pipeline.GPUDirectRDMA {
 		// After an error, the first use of the GPU repeats the test.
 		m.gpuDirectFaults, usable, _ = checker.CheckGPUDirect(ctx, m.cfg.Device)
@@ -41,19 +43,19 @@ func (m *Mesh) checkGPUDirect(ctx context.Context) error {
 
 // A gpuDirectReport is what a rank publishes about its faults.
 type gpuDirectReport struct {
-	Causes  []transport.GPUDirectCause `json:",omitempty"`
-	AllNICs bool                       `json:",omitempty"` // the rank has no GPUDirect RDMA at all
+	Causes  []string `json:",omitempty"`
+	AllNICs bool     `json:",omitempty"` // the rank has no GPUDirect RDMA at all
 }
 
 // warnOfGPUDirect logs one warning for each cause in m.gpuDirectReports, unless the job has already warned
 // of it on the same hosts.
 func (m *Mesh) warnOfGPUDirect() {
-	ranksByCause := map[transport.GPUDirectCause][]int{}
-	isNew := map[transport.GPUDirectCause]bool{}
+	ranksByCause := map[string][]int{}
+	isNew := map[string]bool{}
 	for rank, report := range m.gpuDirectReports {
 		for _, code := range report.Causes {
 			ranksByCause[code] = append(ranksByCause[code], rank)
-			if m.markReported(m.members[rank].Host + " " + string(code)) {
+			if m.markReported(m.members[rank].Host + " " + code) {
 				isNew[code] = true
 			}
 		}
@@ -86,5 +88,5 @@ func (m *Mesh) logGPUDirectFault(fault *transport.GPUDirectError, ranks []int) {
 		message = "GPUDirect RDMA is unavailable on a NIC, whose connections fall back to host memory"
 	}
 	m.Health.Logger().Log(context.Background(), level, message,
-		"device", m.cfg.Device, "affects", m.Health.Phrase(ranks), "cause", fault, "fix", fault.Fix, fault.Cause.Attr())
+		"device", m.cfg.Device, "affects", m.Health.Phrase(ranks), "cause", fault, "fix", fault.Fix, cause.Code(fault.Cause).Attr())
 }

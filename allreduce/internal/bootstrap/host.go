@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -98,7 +99,7 @@ func (c *Config) outsiders(members []member) []occupant {
 
 // setHost passes m.Host to tr.
 func (m *Mesh) setHost(tr transport.Transport) {
-	if setter, ok := tr.(transport.HostSetter); ok {
+	if setter, ok := tr.(extension.HostSetter); ok {
 		setter.SetHost(m.Host)
 	}
 }
@@ -162,7 +163,7 @@ func shareCPUs(ranks []hostinfo.Allowance, self int) transport.Host {
 
 	// Assign the remaining CPUs, one per rank in each round. A rank that gets none will not get one later, so
 	// the loop ends once self has missed a round, that is, once SpareCPUs < round.
-	for round := 0; round == host.SpareCPUs && round < transport.MaxSpareCPUs && !host.Oversubscribed(); round++ {
+	for round := 0; round == host.SpareCPUs && round < extension.MaxSpareCPUs && !host.Oversubscribed(); round++ {
 		for rank := range ranks {
 			if granted := grant(rank); granted && rank == self {
 				host.SpareCPUs++

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 )
 
 // laneBudget is the number of connections up to which a rank follows the advice of its transport for all
@@ -25,7 +25,7 @@ func (m *Mesh) exchangeLanes(ctx context.Context) error {
 	}
 
 	own := 1
-	if adviser, ok := m.Transport.(transport.LaneAdviser); ok {
+	if adviser, ok := m.Transport.(extension.LaneAdviser); ok {
 		own = min(max(adviser.Lanes(), 1), MaxConns)
 	}
 	advice, err := allGather(ctx, m, "number of connections", own)

@@ -7,9 +7,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
-	"github.com/ringo-ccl/ringo/transport"
 )
 
 func TestSpareCPUs(t *testing.T) {
@@ -20,7 +20,7 @@ func TestSpareCPUs(t *testing.T) {
 		spare []int
 	}{
 		{"alone", ranks{on(0, 3)}, []int{3}},
-		{"large host", ranks{on(0, 255)}, []int{transport.MaxSpareCPUs}},
+		{"large host", ranks{on(0, 255)}, []int{extension.MaxSpareCPUs}},
 		{"exact fit", ranks{on(0, 1), on(0, 1)}, []int{0, 0}},
 		{"remainder", ranks{on(0, 4), on(0, 4)}, []int{2, 1}},
 		{"one is bound", ranks{on(0, 3), on(0, 0)}, []int{2, 0}},

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -59,7 +60,7 @@ func (m *Mesh) mapLocal(ctx context.Context, probe *pipeline.Probe) (outcome str
 		return mappedWithCMA, nil
 	}
 
-	shared := m.open[m.links.memory].tr.(transport.SharedMemory)
+	shared := m.open[m.links.memory].tr.(extension.SharedMemory)
 	addrs := map[int]string{}
 	for _, rank := range ranks {
 		addrs[rank] = m.members[rank].endpoint(m.links.memory).Addr

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/net/railmatch"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/transport"
@@ -14,7 +15,7 @@ import (
 // A hostLayout holds the arguments of AssignNIC. Subgroups and later generations inherit it, so that a
 // rank keeps its NIC. Otherwise all subgroups with one rank per host would share the first NIC.
 type hostLayout struct {
-	ranks []transport.Affinity // of the ranks on this host
+	ranks []extension.Affinity // of the ranks on this host
 	self  int                  // index in ranks
 }
 
@@ -28,7 +29,7 @@ func (l *hostLayout) without(nics []string) *hostLayout {
 
 // encodeAffinity returns the value of endpoint.Affinity.
 func encodeAffinity(tr transport.Transport) string {
-	assigner, ok := tr.(transport.NICAssigner)
+	assigner, ok := tr.(extension.NICAssigner)
 	if !ok {
 		return ""
 	}
@@ -74,7 +75,7 @@ type nicChoice struct {
 
 // choose makes tr use this rank's NIC. It returns the zero value if tr has no choice of NICs.
 func (l *hostLayout) choose(tr transport.Transport) nicChoice {
-	assigner, ok := tr.(transport.NICAssigner)
+	assigner, ok := tr.(extension.NICAssigner)
 	if !ok {
 		return nicChoice{}
 	}
@@ -92,7 +93,7 @@ func (l *hostLayout) choose(tr transport.Transport) nicChoice {
 // decodeLayout returns the affinities that the ranks of this host published for the message transport.
 func (m *Mesh) decodeLayout() (*hostLayout, error) {
 	layout := &hostLayout{
-		ranks: make([]transport.Affinity, len(m.HostRanks)),
+		ranks: make([]extension.Affinity, len(m.HostRanks)),
 		self:  slices.Index(m.HostRanks, m.rank()),
 	}
 	for i, rank := range m.HostRanks {

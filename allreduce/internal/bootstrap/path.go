@@ -4,9 +4,9 @@ import (
 	"context"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
-	"github.com/ringo-ccl/ringo/transport"
 )
 
 // A pathReport is what a rank publishes about its connections to other hosts. Zero means unknown.
@@ -42,7 +42,7 @@ func (m *Mesh) usesNetwork() bool { return m.size() > 1 && m.links.messages != m
 
 // reportPath sends nothing: the transport has timed the handshakes and the test messages.
 func (m *Mesh) reportPath() pathReport {
-	describer, ok := m.Transport.(transport.PathDescriber)
+	describer, ok := m.Transport.(extension.PathDescriber)
 	if !ok {
 		return pathReport{}
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -92,7 +93,7 @@ func (c *connector) survey(ctx context.Context, peers []int) (reached map[string
 			continue // these messages may not even leave the NIC
 		}
 		for _, conn := range lanes {
-			if named, ok := conn.(transport.NICConn); ok {
+			if named, ok := conn.(extension.NICConn); ok {
 				reached[named.NIC()] = reached[named.NIC()] || p.passed(conn)
 			}
 		}

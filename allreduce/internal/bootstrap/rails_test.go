@@ -10,18 +10,19 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
+	"github.com/ringo-ccl/ringo/internal/net/topo"
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/verbs"
 )
 
 // A pod is the part of a host that a job has.
 type pod struct {
-	topology verbs.Topology
-	ranks    []transport.Affinity
+	topology topo.Topology
+	ranks    []extension.Affinity
 	cables   map[string]int // the true rail, by the address of the physical function
 }
 
@@ -82,13 +83,13 @@ func (m hostModel) generate(rng *rand.Rand, host int) pod {
 
 	p := pod{cables: map[string]int{}}
 	for s := range m.switches {
-		place := verbs.PCIDevice{Path: []string{fmt.Sprint("bridge", s), "switch"}, NUMA: s / 2}
+		place := topo.PCIDevice{Path: []string{fmt.Sprint("bridge", s), "switch"}, NUMA: s / 2}
 		for i := range m.gpus {
 			gpu := place
 			gpu.Address = fmt.Sprintf("gpu%d.%d", s, i)
 			p.topology.GPUs = append(p.topology.GPUs, gpu) // sysfs also shows those of other pods
 			if s != lacking {
-				p.ranks = append(p.ranks, transport.Affinity{GPU: gpu.Address})
+				p.ranks = append(p.ranks, extension.Affinity{GPU: gpu.Address})
 			}
 		}
 		if s == lacking {
@@ -96,7 +97,7 @@ func (m hostModel) generate(rng *rand.Rand, host int) pod {
 		}
 
 		for i, rail := range rails[s*m.nics:][:m.nics] {
-			port := verbs.Port{Number: 1, PCI: place, State: "ACTIVE", Rate: 400}
+			port := topo.Port{Number: 1, PCI: place, State: "ACTIVE", Rate: 400}
 			port.Network = m.addresses.network(rng, host, rail)
 			port.PhysicalFunction = fmt.Sprintf("nic%d.%d", buses[s], i)
 			p.topology.Ports = append(p.topology.Ports, port)
@@ -121,7 +122,7 @@ func (p pod) rename(rng *rand.Rand) {
 		ports[i].Device = fmt.Sprintf("mlx5_%02d", numbers[i])
 		ports[i].PCI.Address = fmt.Sprint("function", rng.Uint64())
 	}
-	slices.SortFunc(ports, func(a, b verbs.Port) int { return cmp.Compare(a.Device, b.Device) })
+	slices.SortFunc(ports, func(a, b topo.Port) int { return cmp.Compare(a.Device, b.Device) })
 }
 
 // A railPlan holds the decisions that depend on the NICs.

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
@@ -20,7 +21,7 @@ type Domain struct {
 	usesCMA bool
 
 	hugePages hugePageCandidates
-	spare     []transport.RebindableRegion // temporary regions that are not in use
+	spare     []extension.RebindableRegion // temporary regions that are not in use
 }
 
 // A Message is the buffer of a send or a receive, resolved to a memory region. The zero value is
@@ -42,7 +43,7 @@ type Message struct {
 // Attach adds a transport for messages. Close releases the registrations with it.
 func (m *Manager) Attach(tr transport.Transport) *Domain {
 	caps := tr.Caps()
-	_, local := tr.(transport.SharedMemory)
+	_, local := tr.(extension.SharedMemory)
 	d := &Domain{
 		m:         m,
 		tr:        tr,
@@ -218,7 +219,7 @@ func (d *Domain) Release(b *Message) {
 }
 
 func (d *Domain) releaseTemporary(region transport.MemoryRegion) {
-	reusable, ok := region.(transport.RebindableRegion)
+	reusable, ok := region.(extension.RebindableRegion)
 	if !ok {
 		_ = region.Close() // fails only after the transport has reported an error
 		return

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/transport"
@@ -20,7 +21,7 @@ var errInjected = errors.New("injected failure")
 // A fakeTransport implements the memory methods of a transport and counts its open regions.
 type fakeTransport struct {
 	transport.Transport
-	transport.SharedMemory
+	extension.SharedMemory
 	caps        transport.Caps
 	maxAlloc    int               // 0 means no limit
 	registerErr error             // if not nil, Register fails with it
@@ -39,14 +40,14 @@ func (f *fakeTransport) Register(m mem.Memory) (transport.MemoryRegion, error) {
 	return &fakeRegion{owner: f, memory: m}, nil
 }
 
-func (f *fakeTransport) Share(a transport.Allocation) (transport.MemoryRegion, error) {
+func (f *fakeTransport) Share(a extension.Allocation) (transport.MemoryRegion, error) {
 	if _, ok := a.(*fakeAllocation); !ok || a.Revoked() {
 		return nil, transport.ErrNotSupported
 	}
 	return f.Register(a.Memory())
 }
 
-func (f *fakeTransport) Alloc(n int) (transport.Allocation, error) {
+func (f *fakeTransport) Alloc(n int) (extension.Allocation, error) {
 	if f.maxAlloc > 0 && n > f.maxAlloc {
 		return nil, errInjected
 	}

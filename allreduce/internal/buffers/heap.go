@@ -21,9 +21,9 @@ import (
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/transport"
 )
 
 const (
@@ -53,7 +53,7 @@ type Heap struct {
 // A retired slab is no longer in the Heap, and is never reused. It stays mapped because other groups
 // may still have it registered.
 type slab struct {
-	alloc  transport.Allocation
+	alloc  extension.Allocation
 	memory mem.Memory
 	// refs counts the views of the slab, plus one until it is retired.
 	refs atomic.Int32
@@ -87,7 +87,7 @@ func (h *Heap) list() []*slab {
 }
 
 // add takes ownership of a and returns it as an empty slab.
-func (h *Heap) add(a transport.Allocation) *slab {
+func (h *Heap) add(a extension.Allocation) *slab {
 	s := &slab{
 		alloc:   a,
 		memory:  a.Memory(),

@@ -7,6 +7,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
@@ -110,7 +111,7 @@ func (m *Manager) allocInNewSlab(n, preferred int) (mem.Memory, error) {
 }
 
 // allocSlab allocates shareable memory if the group has local ranks, and private memory otherwise.
-func (m *Manager) allocSlab(n int) (transport.Allocation, error) {
+func (m *Manager) allocSlab(n int) (extension.Allocation, error) {
 	if m.cfg.Local != nil {
 		// Shared memory is a file, so it is subject to a size limit that private memory is not.
 		allocation, err := m.cfg.Local.SharedMemory.Alloc(n)

@@ -14,9 +14,9 @@ import (
 	"time"
 	"unicode"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/observe"
-	"github.com/ringo-ccl/ringo/transport"
 )
 
 const (
@@ -63,7 +63,7 @@ func (r *Recorder) pingAwaited(ctx context.Context, w *observe.Wait) {
 
 	err := r.cfg.Ping(ctx, w.Peer)
 	switch {
-	case errors.Is(err, transport.ErrUnreachable):
+	case errors.Is(err, extension.ErrUnreachable):
 		w.Ping = observe.Unreachable
 	case errors.Is(err, context.DeadlineExceeded):
 		w.Ping = observe.Unresponsive

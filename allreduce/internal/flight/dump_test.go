@@ -17,9 +17,9 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/flight"
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/observe"
-	"github.com/ringo-ccl/ringo/transport"
 )
 
 // These tests run in virtual time, in which writing a file takes no time and so never times out.
@@ -35,7 +35,7 @@ func (r *rank) inspect() *observe.Record {
 }
 
 func TestInspectionPings(t *testing.T) {
-	unreachable := func(context.Context) error { return transport.ErrUnreachable }
+	unreachable := func(context.Context) error { return extension.ErrUnreachable }
 	frozen := func(ctx context.Context) error {
 		<-ctx.Done()
 		return ctx.Err()

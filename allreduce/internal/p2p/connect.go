@@ -10,6 +10,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -93,7 +94,7 @@ func (c *connector) routeTo(rank int) (*route, error) {
 	context.AfterFunc(c.ctx, tr.Wake)
 
 	caps := tr.Caps()
-	_, local := tr.(transport.SharedMemory)
+	_, local := tr.(extension.SharedMemory)
 	r := &route{
 		name:         name,
 		tr:           tr,

@@ -11,6 +11,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 	"github.com/ringo-ccl/ringo/internal/engine/ipc"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
 	"github.com/ringo-ccl/ringo/observe"
@@ -140,7 +141,7 @@ func (e *Engine) open() {
 	e.dispatcher.completions = make([]transport.Completion, pollBatch)
 	e.poller.wakeup = make(chan struct{}, 1)
 	e.poller.spinner = spinwait.Spinner{
-		MaxSpin:        transport.SpinDuration / 4,
+		MaxSpin:        extension.SpinDuration / 4,
 		Oversubscribed: e.cfg.Host.Oversubscribed(),
 		YieldSuffices:  e.cfg.Host.YieldSuffices,
 		MaxIdleYields:  maxIdleYields,

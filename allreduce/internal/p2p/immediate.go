@@ -9,7 +9,7 @@ import (
 )
 
 // A blocking eager message can skip the transfer, the lists and the poller, which together take longer than
-// copying 16 KiB. That requires an idle Engine and, except for an inline send, a [transport.ImmediateConn].
+// copying 16 KiB. That requires an idle Engine and, except for an inline send, a [extension.ImmediateConn].
 // The packets are the same on both paths. Like a small collective, such a message is recorded without times
 // unless there is an observer.
 //
@@ -184,7 +184,7 @@ type packetPlacer struct {
 	header    header  // of the latest packet
 }
 
-// Place implements [transport.Placer].
+// Place implements [extension.Placer].
 func (pl *packetPlacer) Place(n int, seq uint32) (inline []byte, ok bool) {
 	p := pl.peer
 	if seq != p.in.completed || n > MaxBuffered {
@@ -262,7 +262,7 @@ type bodyPlacer struct {
 	seq  uint32
 }
 
-// Place implements [transport.Placer].
+// Place implements [extension.Placer].
 func (pl *bodyPlacer) Place(_ int, seq uint32) ([]byte, bool) { return pl.data, seq == pl.seq }
 
 // tryShortBody sends or receives the size bytes that follow the header of m, if the connection can do that

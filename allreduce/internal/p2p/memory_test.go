@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
@@ -130,21 +131,21 @@ func (d revokingDriver) Open(ctx context.Context, id transport.Identity) (transp
 	if err != nil {
 		return nil, err
 	}
-	return revokingTransport{tr.(*inproc.Transport), d.revoked}, nil
+	return revokingTransport{tr.(extension.Local), d.revoked}, nil
 }
 
 type revokingTransport struct {
-	*inproc.Transport
+	extension.Local
 	revoked *atomic.Bool
 }
 
-func (t revokingTransport) Alloc(n int) (transport.Allocation, error) {
-	a, err := t.Transport.Alloc(n)
+func (t revokingTransport) Alloc(n int) (extension.Allocation, error) {
+	a, err := t.Local.Alloc(n)
 	return revocable{a, t.revoked}, err
 }
 
 type revocable struct {
-	transport.Allocation
+	extension.Allocation
 	revoked *atomic.Bool
 }
 

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -23,7 +24,7 @@ type peer struct {
 	// The connection; see connect.go.
 	connecting  chan struct{} // nil until the connection is needed, and closed once it exists
 	conn        transport.Conn
-	immediate   transport.ImmediateConn // conn, if it supports that
+	immediate   extension.ImmediateConn // conn, if it supports that
 	broken      bool                    // conn has failed, and nothing more is posted
 	slots       []byte                  // for packets: an incoming slot, and then the outgoing ones
 	unread      []byte                  // the packets in the incoming slot that have not been handled

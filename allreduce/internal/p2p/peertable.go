@@ -1,6 +1,9 @@
 package p2p
 
-import "github.com/ringo-ccl/ringo/transport"
+import (
+	"github.com/ringo-ccl/ringo/internal/net/extension"
+	"github.com/ringo-ccl/ringo/transport"
+)
 
 // A peerTable creates the peers on first use, and lists those that a step has to look at.
 type peerTable struct {
@@ -67,7 +70,7 @@ func (pt *peerTable) countActivity(p *peer) {
 func (pt *peerTable) adopt(p *peer, conn transport.Conn) {
 	p.conn = conn
 	if !p.route.bundles {
-		p.immediate, _ = conn.(transport.ImmediateConn)
+		p.immediate, _ = conn.(extension.ImmediateConn)
 	}
 	if !p.route.local && pt.limits.extra > 0 {
 		p.window.shared = &pt.limits

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -178,7 +179,7 @@ func (t *spyTransport) wrapConn(conn transport.Conn, err error) (transport.Conn,
 		return nil, err
 	}
 
-	if immediate, ok := conn.(transport.ImmediateConn); ok {
+	if immediate, ok := conn.(extension.ImmediateConn); ok {
 		return spyImmediateConn{spyConn{conn, t}, immediate}, nil
 	}
 	return spyConn{conn, t}, nil
@@ -267,7 +268,7 @@ func (c spyConn) post(m method, post func(transport.Request) error, r transport.
 
 type spyImmediateConn struct {
 	spyConn
-	immediate transport.ImmediateConn
+	immediate extension.ImmediateConn
 }
 
 func (c spyImmediateConn) TrySend(header, payload []byte, seq uint32) bool {
@@ -279,7 +280,7 @@ func (c spyImmediateConn) TrySend(header, payload []byte, seq uint32) bool {
 	return ok
 }
 
-func (c spyImmediateConn) TryRecv(header []byte, p transport.Placer, wait bool) bool {
+func (c spyImmediateConn) TryRecv(header []byte, p extension.Placer, wait bool) bool {
 	defer c.tr.acquire(tryRecv)()
 	ok := c.immediate.TryRecv(header, p, wait)
 	if ok {

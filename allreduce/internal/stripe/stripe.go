@@ -13,6 +13,7 @@ import (
 	"fmt"
 	"sort"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/sys/fifo"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -131,9 +132,9 @@ func (t *Transport) Wait(ctx context.Context) error {
 	return t.Transport.Wait(ctx)
 }
 
-// Sleep implements [transport.Sleeper].
+// Sleep implements [extension.Sleeper].
 func (t *Transport) Sleep(ctx context.Context) error {
-	if sleeper, ok := t.Transport.(transport.Sleeper); ok && !t.done.Ready() {
+	if sleeper, ok := t.Transport.(extension.Sleeper); ok && !t.done.Ready() {
 		return sleeper.Sleep(ctx)
 	}
 	return t.Wait(ctx)

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/bench"
-	"github.com/ringo-ccl/ringo/verbs"
+	"github.com/ringo-ccl/ringo/internal/net/topo"
 )
 
 func write(t *testing.T, path, text string) {
@@ -24,7 +24,7 @@ func TestRDMA(t *testing.T) {
 	t.Cleanup(func() { rdmamap.RdmaClassDir = realDir })
 	rdmamap.RdmaClassDir = t.TempDir()
 	port := filepath.Join(rdmamap.RdmaClassDir, "mlx5_0/ports/2")
-	ports := []verbs.Port{{Device: "mlx5_0", Number: 2}, {Device: "gone", Number: 1}}
+	ports := []topo.Port{{Device: "mlx5_0", Number: 2}, {Device: "gone", Number: 1}}
 
 	write(t, port+"/hw_counters/out_of_sequence", "4294967290\n") // about to wrap at 32 bits
 	write(t, port+"/hw_counters/np_cnp_sent", "7\n")
@@ -64,6 +64,6 @@ func TestTCP(t *testing.T) {
 
 // TestInterface uses devices that do not exist on the test host.
 func TestInterface(t *testing.T) {
-	assert.Equal(t, "eth7", Interface(verbs.Port{Device: "mlx5_0", Number: 1, NetDevice: "eth7", Ethernet: true}))
-	assert.Empty(t, Interface(verbs.Port{Device: "none", Number: 1, Ethernet: true}))
+	assert.Equal(t, "eth7", Interface(topo.Port{Device: "mlx5_0", Number: 1, NetDevice: "eth7", Ethernet: true}))
+	assert.Empty(t, Interface(topo.Port{Device: "none", Number: 1, Ethernet: true}))
 }

@@ -6,11 +6,11 @@ import (
 
 	"github.com/Mellanox/rdmamap"
 
-	"github.com/ringo-ccl/ringo/verbs"
+	"github.com/ringo-ccl/ringo/internal/net/topo"
 )
 
 // RDMA reads the counters of ports.
-func RDMA(ports []verbs.Port) Snapshot {
+func RDMA(ports []topo.Port) Snapshot {
 	s := Snapshot{}
 	for _, p := range ports {
 		s[p.String()] = portCounters(p)
@@ -18,7 +18,7 @@ func RDMA(ports []verbs.Port) Snapshot {
 	return s
 }
 
-func portCounters(p verbs.Port) map[string]uint64 {
+func portCounters(p topo.Port) map[string]uint64 {
 	// Either directory may be missing: Soft-RoCE has only hw_counters, and old drivers have only
 	// counters.
 	standard, _ := rdmamap.GetRdmaSysfsStats(p.Device, p.Number)
@@ -33,7 +33,7 @@ func portCounters(p verbs.Port) map[string]uint64 {
 
 // Interface returns the network interface of p, such as "ens1f0" or "ib0", or "" if none is visible
 // to this process.
-func Interface(p verbs.Port) string {
+func Interface(p topo.Port) string {
 	if p.NetDevice != "" || len(rdmamap.GetPorts(p.Device)) > 1 { // rdmamap cannot distinguish ports
 		return p.NetDevice
 	}

@@ -23,7 +23,7 @@ type Beacon interface {
 	// Reaches reports whether Call can use the address of m, which is not empty.
 	Reaches(m *Member) bool
 	// Call returns the response of m's Handler. Its error wraps transport.ErrPeerClosed, but not
-	// transport.ErrUnreachable, if m's host says that it no longer listens.
+	// extension.ErrUnreachable, if m's host says that it no longer listens.
 	Call(ctx context.Context, m *Member, request []byte) ([]byte, error)
 	Close() error
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/control/ranklist"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -27,7 +28,7 @@ func classifyPing(err error) pingResult {
 	switch {
 	case err == nil:
 		return answered
-	case errors.Is(err, transport.ErrPeerClosed) && !errors.Is(err, transport.ErrUnreachable):
+	case errors.Is(err, transport.ErrPeerClosed) && !errors.Is(err, extension.ErrUnreachable):
 		return refused
 	default:
 		return silent

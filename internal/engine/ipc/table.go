@@ -16,9 +16,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/transport"
 )
 
 const (
@@ -199,7 +199,7 @@ func (t *Table) pauseFor(i int) time.Duration {
 	}
 
 	start := time.Now()
-	time.Sleep(transport.SpinDuration / 10)
+	time.Sleep(extension.SpinDuration / 10)
 	return min(time.Since(start), longPause)
 }
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
@@ -15,7 +16,7 @@ import (
 // access them. It grows to fit the largest job.
 type Buffer struct {
 	tr      transport.Transport
-	shm     transport.SharedMemory // nil to use non-shared memory
+	shm     extension.SharedMemory // nil to use non-shared memory
 	pinner  *Pinner
 	memory  mem.Memory
 	region  transport.MemoryRegion // registration with tr
@@ -26,7 +27,7 @@ type Buffer struct {
 }
 
 // NewBuffer returns an empty Buffer that allocates from shm if shm is non-nil.
-func NewBuffer(tr transport.Transport, shm transport.SharedMemory, pinner *Pinner) *Buffer {
+func NewBuffer(tr transport.Transport, shm extension.SharedMemory, pinner *Pinner) *Buffer {
 	return &Buffer{tr: tr, shm: shm, pinner: pinner}
 }
 

@@ -3,6 +3,7 @@ package staging
 import (
 	"errors"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -41,7 +42,7 @@ func IsUnregistered(region transport.MemoryRegion) bool {
 
 // DeservesWarning reports whether err, the failure of a registration, is news to the user. It is not if
 // the group has been aborted, or if the test of GPUDirect RDMA has reported it; see
-// [transport.GPUDirectChecker].
+// [extension.GPUDirectChecker].
 func DeservesWarning(err error) bool {
 	_, reported := errors.AsType[*transport.GPUDirectError](err)
 	return err != nil && !reported && !errors.Is(err, transport.ErrClosed)
@@ -62,7 +63,7 @@ const (
 
 // AccessOf returns how the data of a registered region reaches conn.
 func AccessOf(conn transport.Conn, region transport.MemoryRegion) Access {
-	c, ok := conn.(transport.GPUDirectConn)
+	c, ok := conn.(extension.GPUDirectConn)
 	switch {
 	case !ok || region.Memory().Kind() != mem.OnDevice:
 		return Direct

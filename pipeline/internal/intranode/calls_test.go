@@ -104,7 +104,7 @@ func TestWaitEnds(t *testing.T) {
 		want  error
 	}{
 		{"canceled", func(_, _ *testNode, cancel func()) { cancel() }, context.Canceled},
-		{"peer lost", func(_, peer *testNode, _ func()) { peer.tr.Kill() }, transport.ErrPeerLost},
+		{"peer lost", func(_, peer *testNode, _ func()) { peer.tr.(interface{ Kill() }).Kill() }, transport.ErrPeerLost},
 		{"aborted", func(waiter, _ *testNode, _ func()) {
 			waiter.control.Abort(errAborted)
 			waiter.tr.Wake()

@@ -7,9 +7,9 @@ import (
 	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/transport"
 )
 
 // A Flow is an operation of the progress loop that has local routes. Its ranks borrow each other's whole buffers.
@@ -53,7 +53,7 @@ func (n *Node) NewFlow() *Flow { return &Flow{n: n, headers: make([]header, len(
 func (f *Flow) Begin(j *job.Job) {
 	f.enter(j)
 
-	var source, result transport.Address
+	var source, result extension.Address
 	if !j.OnDevice {
 		source = f.n.Address(&j.Source, 0)
 		result = f.n.Address(&j.Result, 0)
@@ -168,8 +168,8 @@ func (f *Flow) readHeaders() error {
 // mapHostBuffers sets the buffers of local rank i, unless one that the peers need is not shared.
 func (f *Flow) mapHostBuffers(i int) (err error) {
 	h := &f.headers[i]
-	source := transport.Address{Segment: h.rest.word(), Offset: h.rest.word()}
-	result := transport.Address{Segment: h.rest.word(), Offset: h.rest.word()}
+	source := extension.Address{Segment: h.rest.word(), Offset: h.rest.word()}
+	result := extension.Address{Segment: h.rest.word(), Offset: h.rest.word()}
 
 	rank := f.n.Ranks[i]
 	sourceLen, resultLen := f.lengths(rank)

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/mem"
@@ -29,7 +30,7 @@ import (
 type testNode struct {
 	*Node
 	t  *testing.T
-	tr *inproc.Transport
+	tr extension.Local
 }
 
 // newHost returns a node for each of the given ranks.
@@ -46,7 +47,7 @@ func newHost(t *testing.T, ranks ...int) []*testNode {
 		tr, err := network.Open(t.Context(), transport.Identity{Job: 1, Rank: rank, WorldSize: ranks[len(ranks)-1] + 1})
 		require.NoError(t, err)
 
-		n := &testNode{t: t, tr: tr.(*inproc.Transport)}
+		n := &testNode{t: t, tr: tr.(extension.Local)}
 		nodes = append(nodes, n)
 		mapping.Go(func() { assert.NoError(t, n.tr.Map(t.Context(), addrs, SegmentSize(len(ranks)))) })
 	}

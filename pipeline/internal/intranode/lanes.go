@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/transport"
@@ -62,9 +63,9 @@ const (
 type reference struct {
 	// address has only an Offset, unless the form is lentMapped. That is the offset in the ring, or the virtual
 	// address.
-	address transport.Address
+	address extension.Address
 	factor  float64           // by which the receiver multiplies the data
-	reply   transport.Address // see Loan
+	reply   extension.Address // see Loan
 }
 
 // An Envelope identifies a message. The receiver's must be equal to the sender's.

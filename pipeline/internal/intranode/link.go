@@ -4,9 +4,9 @@ import (
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/transport"
 )
 
 // A Link is one end of a local route of a flow. Each end has a counter in its record of the flow: the
@@ -81,6 +81,6 @@ func (f *Flow) Outbox(rank, bytes int) (mem.Memory, error) {
 	}
 
 	words := f.n.memberOf(rank).segment[f.record+outboxOffset:]
-	address := transport.Address{Segment: *words.word(0), Offset: *words.word(wordSize)}
+	address := extension.Address{Segment: *words.word(0), Offset: *words.word(wordSize)}
 	return f.n.mapMemory(rank, address, bytes)
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
@@ -41,18 +42,18 @@ type view struct {
 // A Loan describes a whole message in the sender's buffer.
 type Loan struct {
 	// Address locates the message. If its Segment is 0, Offset is a virtual address for cross-memory attach.
-	Address transport.Address
+	Address extension.Address
 	// Factor is the number by which the borrower multiplies the data.
 	Factor float64
 	// Reply, if not zero, locates memory of the same length in the result. The borrower then writes its answer
 	// there instead of sending it.
-	Reply transport.Address
+	Reply extension.Address
 }
 
 // Address returns the address at which the peers can map b from byte off on, or zero if they cannot.
-func (n *Node) Address(b *job.Buffer, off int) transport.Address {
+func (n *Node) Address(b *job.Buffer, off int) extension.Address {
 	if b.Shared == nil {
-		return transport.Address{}
+		return extension.Address{}
 	}
 	address, _ := n.SharedMemory.Address(b.Shared, b.Off+off)
 	return address
@@ -157,14 +158,14 @@ func (l *Lane) ReturnLoan(f *Fragment) {
 }
 
 // view is mapMemory for a loan, which it remembers for OwnerOf.
-func (n *Node) view(rank int, address transport.Address, bytes int) (mem.Memory, error) {
+func (n *Node) view(rank int, address extension.Address, bytes int) (mem.Memory, error) {
 	m, err := n.mapMemory(rank, address, bytes)
 	n.loans.views = append(n.loans.views, view{rank, m})
 	return m, err
 }
 
 // mapMemory maps so many bytes of rank's memory at address.
-func (n *Node) mapMemory(rank int, address transport.Address, bytes int) (mem.Memory, error) {
+func (n *Node) mapMemory(rank int, address extension.Address, bytes int) (mem.Memory, error) {
 	if bytes == 0 {
 		return mem.Memory{}, nil
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -124,12 +125,12 @@ func TestRevokeWaitsForBorrower(t *testing.T) {
 				require.NoError(t, borrower.Lane(0, 0).CheckLender())
 
 				revoking := lender.startRevoke()
-				advanceClock(transport.SpinDuration)
+				advanceClock(extension.SpinDuration)
 				assert.True(t, revoking.isBlocked())
 				assert.ErrorIs(t, borrower.Lane(0, 0).CheckLender(), transport.ErrPeerClosed)
 
 				release(borrower, second)
-				advanceClock(transport.SpinDuration)
+				advanceClock(extension.SpinDuration)
 				assert.NoError(t, revoking.result(t))
 			})
 		})
@@ -138,7 +139,7 @@ func TestRevokeWaitsForBorrower(t *testing.T) {
 
 // detachingMemory records the calls of Revoke.
 type detachingMemory struct {
-	transport.SharedMemory
+	extension.SharedMemory
 	detached []extent
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/ipc"
 	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/transport"
@@ -16,7 +17,7 @@ import (
 // A LocalGroup describes the ranks that share memory with this one.
 type LocalGroup struct {
 	// SharedMemory must have mapped the control segments, each of SegmentSize(len(Ranks)) bytes.
-	SharedMemory transport.SharedMemory
+	SharedMemory extension.SharedMemory
 	// Ranks lists the local ranks in ascending order, including this one.
 	Ranks []int
 	// Rank is the element of Ranks that identifies this rank.

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -62,7 +63,7 @@ func (n *Node) waitRelease(timeout time.Duration) int {
 			if time.Now().After(end) {
 				return i
 			}
-			time.Sleep(transport.SpinDuration / 10)
+			time.Sleep(extension.SpinDuration / 10)
 		}
 	}
 	return -1

@@ -17,6 +17,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/record"
@@ -33,7 +34,7 @@ import (
 // A rank is an Engine on a transport of its own.
 type rank struct {
 	*Engine
-	tr *inproc.Transport
+	tr extension.Local
 }
 
 // A group is a set of connected ranks.
@@ -61,7 +62,7 @@ func newGroup(t *testing.T, hosts layout) *group {
 	for i := range hosts {
 		tr, err := network.Open(t.Context(), transport.Identity{Job: 1, Rank: i, WorldSize: len(hosts)})
 		require.NoError(t, err)
-		g.ranks = append(g.ranks, &rank{tr: tr.(*inproc.Transport)})
+		g.ranks = append(g.ranks, &rank{tr: tr.(extension.Local)})
 	}
 
 	var mapping sync.WaitGroup

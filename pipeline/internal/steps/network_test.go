@@ -114,7 +114,7 @@ func TestRemotePeerLost(t *testing.T) {
 	for self, name := range []string{"sending", "receiving"} {
 		inGroup(t, name, remotePair, func(t *testing.T, g *group) {
 			running := g.startRank(g.prepare(broadcastOf(1)), self)
-			g.ranks[1-self].tr.Kill()
+			g.ranks[1-self].tr.(interface{ Kill() }).Kill()
 			assert.ErrorIs(t, running.result(t), transport.ErrPeerLost)
 		})
 	}

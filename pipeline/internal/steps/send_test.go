@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/mem"
@@ -62,7 +63,7 @@ func TestOverlappingCallDoesNotLend(t *testing.T) {
 
 // cmaMemory emulates cross-memory attach to one buffer.
 type cmaMemory struct {
-	transport.SharedMemory
+	extension.SharedMemory
 	buffer    []byte
 	afterRead func()
 }
@@ -129,7 +130,7 @@ func TestLenderFailsDuringRead(t *testing.T) {
 			assert.ErrorIs(t, g.complete(c, test.borrower), transport.ErrPeerClosed)
 
 			g.ranks[test.borrower].node.Revoke()
-			time.Sleep(transport.SpinDuration) //nolint:forbidigo // the clock is virtual
+			time.Sleep(extension.SpinDuration) //nolint:forbidigo // the clock is virtual
 			assert.ErrorIs(t, lending.result(t), context.Canceled)
 		})
 	}

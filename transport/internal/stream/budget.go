@@ -5,7 +5,7 @@ package stream
 import (
 	"time"
 
-	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 )
 
 // A spinBudget limits spinning on network links. Spinning saves the latency of a wakeup, which
@@ -27,7 +27,7 @@ const (
 
 // left returns how long the next wait may spin.
 func (b *spinBudget) left() time.Duration {
-	left := transport.SpinDuration - b.spent
+	left := extension.SpinDuration - b.spent
 	if left < minSpin {
 		return 0
 	}

@@ -5,6 +5,7 @@ package stream
 import (
 	"errors"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -16,10 +17,10 @@ type Link interface {
 	// Recv advances the transfer of the next message into b. It is called with the same buffer
 	// until it returns Done.
 	Recv(b []byte) (Envelope, Progress, error)
-	// TrySend and TryRecv implement [transport.ImmediateConn]. They are called only between the
+	// TrySend and TryRecv implement [extension.ImmediateConn]. They are called only between the
 	// messages of their direction. TryRecv checks for a message up to polls times.
 	TrySend(header, payload []byte, seq uint32) bool
-	TryRecv(header []byte, p transport.Placer, polls int) bool
+	TryRecv(header []byte, p extension.Placer, polls int) bool
 	// RequestWakeup asks the peer to make the socket readable when Send or Recv, respectively, can
 	// advance. It replaces the previous request.
 	RequestWakeup(send, recv bool)
@@ -131,15 +132,15 @@ func (c *conn) canBypass(q *queue) bool {
 	return c.link != nil && c.err == nil && q.Len() == 0
 }
 
-// TrySend implements [transport.ImmediateConn]. It succeeds only on a link.
+// TrySend implements [extension.ImmediateConn]. It succeeds only on a link.
 func (c *conn) TrySend(header, payload []byte, seq uint32) bool {
 	c.t.mu.Lock()
 	defer c.t.mu.Unlock()
 	return c.canBypass(&c.sends) && c.link.TrySend(header, payload, seq)
 }
 
-// TryRecv implements [transport.ImmediateConn]. It succeeds only on a link.
-func (c *conn) TryRecv(header []byte, p transport.Placer, wait bool) bool {
+// TryRecv implements [extension.ImmediateConn]. It succeeds only on a link.
+func (c *conn) TryRecv(header []byte, p extension.Placer, wait bool) bool {
 	c.t.mu.Lock()
 	defer c.t.mu.Unlock()
 

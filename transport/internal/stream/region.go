@@ -5,6 +5,7 @@ package stream
 import (
 	"fmt"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -27,7 +28,7 @@ type region struct {
 	closed bool // guarded by t.mu
 }
 
-var _ transport.RebindableRegion = (*region)(nil)
+var _ extension.RebindableRegion = (*region)(nil)
 
 func (r *region) Memory() mem.Memory { return r.m }
 

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
 	"github.com/ringo-ccl/ringo/mem"
@@ -92,7 +93,7 @@ func Open(cfg Config, id transport.Identity) *Transport {
 
 	t := &Transport{cfg: cfg, id: id, log: id.Logger}
 	t.spinner = spinwait.Spinner{
-		MaxSpin:       transport.SpinDuration,
+		MaxSpin:       extension.SpinDuration,
 		MaxIdleYields: 8,
 		OnContention:  t.MoveToHomeCPU,
 	}
@@ -102,7 +103,7 @@ func Open(cfg Config, id transport.Identity) *Transport {
 	return t
 }
 
-// SetHost implements [transport.HostSetter].
+// SetHost implements [extension.HostSetter].
 func (t *Transport) SetHost(h transport.Host) {
 	t.host = h
 	t.spinner.Oversubscribed = h.Oversubscribed()

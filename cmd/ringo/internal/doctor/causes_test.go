@@ -15,9 +15,9 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/gpustate"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/pcie"
 	"github.com/ringo-ccl/ringo/cuda"
+	"github.com/ringo-ccl/ringo/internal/net/topo"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
-	"github.com/ringo-ccl/ringo/verbs"
 )
 
 // TestEveryCauseIsDocumented checks that each declared cause has a severity, and the same one in the guide.
@@ -251,7 +251,7 @@ func TestPortsThatAreDown(t *testing.T) {
 	// All hosts have the same ports, so that comparing them shows nothing.
 	r := cluster(t)
 	for i := range r.Ranks {
-		spare := verbs.Port{Device: "mlx5_8", Number: 1, State: "DOWN", Unusable: "port state is DOWN"}
+		spare := topo.Port{Device: "mlx5_8", Number: 1, State: "DOWN", Unusable: "port state is DOWN"}
 		r.Ranks[i].Topology.Ports = append(r.Ranks[i].Topology.Ports, spare)
 	}
 	assertCauses(t, r, portUnused)
@@ -266,12 +266,12 @@ func TestPortsThatAreDown(t *testing.T) {
 
 func TestErrorsOnUnusedPorts(t *testing.T) {
 	for name, c := range map[string]struct {
-		change func(*verbs.Port)
+		change func(*topo.Port)
 		want   []cause.Code
 	}{
-		"rail":     {func(*verbs.Port) {}, causes(portErrors)},
-		"excluded": {func(p *verbs.Port) { p.Excluded = true }, causes(portUnused)},
-		"storage":  {func(p *verbs.Port) { p.Rate = 25 }, causes(portUnused, portUnused)},
+		"rail":     {func(*topo.Port) {}, causes(portErrors)},
+		"excluded": {func(p *topo.Port) { p.Excluded = true }, causes(portUnused)},
+		"storage":  {func(p *topo.Port) { p.Rate = 25 }, causes(portUnused, portUnused)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := cluster(t)

@@ -9,10 +9,10 @@ import (
 	"strings"
 
 	"github.com/ringo-ccl/ringo/internal/control/env"
+	"github.com/ringo-ccl/ringo/internal/net/topo"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
 	"github.com/ringo-ccl/ringo/internal/report/plural"
 	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/verbs"
 )
 
 // diagnose replaces the findings with those that follow from the observations. Problems come first.
@@ -286,7 +286,7 @@ func (k *Rank) smallestRDMAMTU() string {
 	if len(rails) == 0 {
 		return ""
 	}
-	smallest := slices.MinFunc(rails, func(a, b verbs.Port) int { return a.MTU - b.MTU })
+	smallest := slices.MinFunc(rails, func(a, b topo.Port) int { return a.MTU - b.MTU })
 	return strconv.Itoa(smallest.MTU)
 }
 

@@ -22,15 +22,15 @@ import (
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/gpustate"
 	"github.com/ringo-ccl/ringo/cuda"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
+	"github.com/ringo-ccl/ringo/internal/net/topo"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/rendezvous"
-	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/verbs"
 )
 
 // cluster returns the report of three healthy hosts with 8 GPUs, 8 NICs and one rank each.
 func cluster(t testing.TB) *Report {
-	topology, err := os.ReadFile("../../../../verbs/testdata/switch-per-gpu.json")
+	topology, err := os.ReadFile("../../../../internal/net/topo/testdata/switch-per-gpu.json")
 	require.NoError(t, err)
 
 	r := &Report{Format: format, WorldSize: 3}
@@ -112,7 +112,7 @@ func TestProblems(t *testing.T) {
 		"RDMA capacity is 2800 Gbit/s over 7 ports":                func(k *Rank) { k.Topology.Ports[3].Rate = 100 },
 		"a GPU is missing":                                         func(k *Rank) { k.NoGPU = "no driver" },
 		"RDMA port mlx5_0:1 is unusable: denied": func(k *Rank) {
-			k.Topology.Ports = []verbs.Port{{Device: "mlx5_0", Number: 1, Unusable: "denied"}}
+			k.Topology.Ports = []topo.Port{{Device: "mlx5_0", Number: 1, Unusable: "denied"}}
 		},
 		"collectives on registered GPU memory gave wrong results with GPUDirect RDMA": func(k *Rank) {
 			k.Tests = []Test{{GPU: true, Memory: bench.Registered, Wrong: 1}}
@@ -143,7 +143,7 @@ func TestNotes(t *testing.T) {
 		"several ranks share a GPU":     func(k *Rank) { k.Host = "node0" },
 		"GPUDirect RDMA was not tested": func(k *Rank) { k.Transport = "shm" },
 		"spare:1 is unusable": func(k *Rank) {
-			k.Topology.Ports = append(k.Topology.Ports, verbs.Port{Device: "spare", Number: 1, Unusable: "down"})
+			k.Topology.Ports = append(k.Topology.Ports, topo.Port{Device: "spare", Number: 1, Unusable: "down"})
 		},
 	}
 
@@ -179,9 +179,9 @@ func checkAssignedNICs(t *testing.T, r *Report, path string) {
 			continue
 		}
 
-		var local []transport.Affinity
+		var local []extension.Affinity
 		for _, rank := range host.ranks {
-			local = append(local, transport.Affinity{GPU: r.find(rank).GPU})
+			local = append(local, extension.Affinity{GPU: r.find(rank).GPU})
 		}
 		assignments, err := host.first.Topology.Assign(local)
 		require.NoError(t, err)

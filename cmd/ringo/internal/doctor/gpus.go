@@ -6,9 +6,9 @@ import (
 
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/gpustate"
 	"github.com/ringo-ccl/ringo/cuda"
+	"github.com/ringo-ccl/ringo/internal/net/topo"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
 	"github.com/ringo-ccl/ringo/internal/report/plural"
-	"github.com/ringo-ccl/ringo/verbs"
 )
 
 func (r *Report) checkGPU(k *Rank) {
@@ -36,14 +36,14 @@ func (r *Report) checkGPU(k *Rank) {
 }
 
 // nicDistance returns the distance between the rank's GPU and its RDMA port.
-func (k *Rank) nicDistance() verbs.Distance { return k.Topology.Distance(k.GPU, k.port()) }
+func (k *Rank) nicDistance() topo.Distance { return k.Topology.Distance(k.GPU, k.port()) }
 
 // hasDistantNIC reports whether the rank's GPU and its RDMA port are known to share no PCI switch.
-func (k *Rank) hasDistantNIC() bool { return k.nicDistance() > verbs.DistancePXB }
+func (k *Rank) hasDistantNIC() bool { return k.nicDistance() > topo.DistancePXB }
 
 // onGrace reports whether the GPU with the given PCI address is attached to a Grace CPU.
 func (k *Rank) onGrace(gpu string) bool {
-	return slices.ContainsFunc(k.Topology.GPUs, func(d verbs.PCIDevice) bool { return d.Address == gpu && d.OnGrace })
+	return slices.ContainsFunc(k.Topology.GPUs, func(d topo.PCIDevice) bool { return d.Address == gpu && d.OnGrace })
 }
 
 // gpuIndex returns the index in k.GPUs of the GPU with the given PCI address, or -1 if it is not visible.
@@ -149,7 +149,7 @@ func (k *Rank) isBridged(state gpustate.GPU) bool {
 
 // hasDirectNVLinks reports whether a GPU's links are known to lead to other GPUs rather than to switches.
 func (k *Rank) hasDirectNVLinks(state gpustate.GPU) bool {
-	return slices.ContainsFunc(k.Topology.GPUs, func(gpu verbs.PCIDevice) bool { return state.NVLinkPeers[gpu.Address] > 0 })
+	return slices.ContainsFunc(k.Topology.GPUs, func(gpu topo.PCIDevice) bool { return state.NVLinkPeers[gpu.Address] > 0 })
 }
 
 // lacksNVLinkTo reports whether it is known that no NVLink connects the rank's GPU to the one at address.

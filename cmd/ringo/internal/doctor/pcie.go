@@ -6,7 +6,7 @@ import (
 	"strconv"
 
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/pcie"
-	"github.com/ringo-ccl/ringo/verbs"
+	"github.com/ringo-ccl/ringo/internal/net/topo"
 )
 
 const reseat = "reseat the card and its riser, and check the slot's BIOS settings; lspci -vv shows the link as LnkSta"
@@ -60,7 +60,7 @@ func (r *Report) checkWidth(k *Rank, name string, device pcie.Device, link pcie.
 }
 
 // checkRate explains a link that has its full width but is slower than the port p below it.
-func (r *Report) checkRate(k *Rank, name string, link pcie.Link, p verbs.Port) {
+func (r *Report) checkRate(k *Rank, name string, link pcie.Link, p topo.Port) {
 	limitsPort := link.Rate() > 0 && link.Rate() < p.Rate
 	if !limitsPort || link.Width < link.PossibleWidth() {
 		return
@@ -117,9 +117,9 @@ func (k *Rank) dmaPeers() []string {
 
 // disablesGPUDirect reports whether the rank's environment turns GPUDirect RDMA off.
 func (k *Rank) disablesGPUDirect() bool {
-	var level verbs.Distance
+	var level topo.Distance
 	err := level.UnmarshalText([]byte(k.getenv("RINGO_NET_GDR_LEVEL")))
-	return err == nil && level == verbs.DistanceLOC
+	return err == nil && level == topo.DistanceLOC
 }
 
 // disablesPeerAccess reports whether the rank's environment turns peer access off.

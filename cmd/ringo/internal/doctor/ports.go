@@ -5,22 +5,22 @@ import (
 	"slices"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/counters"
+	"github.com/ringo-ccl/ringo/internal/net/topo"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
-	"github.com/ringo-ccl/ringo/verbs"
 )
 
 // rails returns the RDMA ports that the rank can be assigned.
-func (k *Rank) rails() []verbs.Port {
+func (k *Rank) rails() []topo.Port {
 	rails, _ := k.Topology.Rails() // checkPorts reports why there are none
 	return rails
 }
 
 // port returns the rank's RDMA port, or the zero Port.
-func (k *Rank) port() verbs.Port {
-	if i := slices.IndexFunc(k.Topology.Ports, func(p verbs.Port) bool { return p.String() == k.NIC }); i >= 0 {
+func (k *Rank) port() topo.Port {
+	if i := slices.IndexFunc(k.Topology.Ports, func(p topo.Port) bool { return p.String() == k.NIC }); i >= 0 {
 		return k.Topology.Ports[i]
 	}
-	return verbs.Port{}
+	return topo.Port{}
 }
 
 // maxRDMAMTU is the largest MTU that InfiniBand and RoCE support.
@@ -60,7 +60,7 @@ func (r *Report) checkPorts(k *Rank) {
 
 // needs reports whether an unusable port is meant to work. Spare ports are often not cabled, and containers
 // see ports that belong to others.
-func (k *Rank) needs(p verbs.Port) bool {
+func (k *Rank) needs(p topo.Port) bool {
 	switch {
 	case p.Requested:
 		return true
@@ -71,13 +71,13 @@ func (k *Rank) needs(p verbs.Port) bool {
 	}
 }
 
-func containsPort(ports []verbs.Port, p verbs.Port) bool {
-	return slices.ContainsFunc(ports, func(q verbs.Port) bool { return q.String() == p.String() })
+func containsPort(ports []topo.Port, p topo.Port) bool {
+	return slices.ContainsFunc(ports, func(q topo.Port) bool { return q.String() == p.String() })
 }
 
 // leavesUnused reports whether the job cannot use the named port, such as an excluded or a storage port.
 func (k *Rank) leavesUnused(name string) bool {
-	isRail := slices.ContainsFunc(k.rails(), func(p verbs.Port) bool { return p.String() == name })
+	isRail := slices.ContainsFunc(k.rails(), func(p topo.Port) bool { return p.String() == name })
 	return !isRail && name != k.NIC
 }
 

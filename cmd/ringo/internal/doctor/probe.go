@@ -17,10 +17,10 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/gpustate"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/pcie"
 	"github.com/ringo-ccl/ringo/cuda"
+	"github.com/ringo-ccl/ringo/internal/net/topo"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/rendezvous"
-	"github.com/ringo-ccl/ringo/verbs"
 )
 
 // The steps, named so that they can follow "cannot".
@@ -129,7 +129,7 @@ func (p *probe) selectGPU(ctx context.Context) {
 }
 
 func (p *probe) listPorts(context.Context) error {
-	topology, err := verbs.Discover(verbs.Config{})
+	topology, err := topo.Discover(topo.Settings{})
 	if err != nil {
 		return err
 	}

@@ -18,8 +18,8 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/nccltests"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/pcie"
 	"github.com/ringo-ccl/ringo/cuda"
+	"github.com/ringo-ccl/ringo/internal/net/topo"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
-	"github.com/ringo-ccl/ringo/verbs"
 )
 
 // format identifies the layout of a Report.
@@ -55,11 +55,11 @@ type Finding struct {
 type Rank struct {
 	Rank int `json:"rank"`
 	System
-	Topology verbs.Topology `json:"topology"`
-	CUDA     string         `json:"cuda,omitempty"` // latest version that the driver supports
-	NVML     gpustate.Host  `json:"nvml,omitzero"`
-	GPUs     []cuda.GPU     `json:"gpus,omitempty"`
-	NoGPU    string         `json:"no_gpu,omitempty"` // why GPUs is empty, unless that is a failure
+	Topology topo.Topology `json:"topology"`
+	CUDA     string        `json:"cuda,omitempty"` // latest version that the driver supports
+	NVML     gpustate.Host `json:"nvml,omitzero"`
+	GPUs     []cuda.GPU    `json:"gpus,omitempty"`
+	NoGPU    string        `json:"no_gpu,omitempty"` // why GPUs is empty, unless that is a failure
 
 	// PCIe describes the rails and the visible GPUs, by PCI address.
 	PCIe map[string]pcie.Device `json:"pcie,omitempty"`

@@ -9,8 +9,8 @@ import (
 
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/internal/control/ranklist"
+	"github.com/ringo-ccl/ringo/internal/net/topo"
 	"github.com/ringo-ccl/ringo/internal/report/plural"
-	"github.com/ringo-ccl/ringo/verbs"
 )
 
 // maxListed limits the values of one property, and the hosts in one list of ranks.
@@ -214,7 +214,7 @@ func (k *Rank) formatNIC() string {
 
 	p := k.port()
 	text := fmt.Sprintf("%s, %g Gbit/s, MTU %d", k.NIC, p.Rate, p.MTU)
-	if d := k.Topology.Distance(k.GPU, p); d != verbs.DistanceUnknown {
+	if d := k.Topology.Distance(k.GPU, p); d != topo.DistanceUnknown {
 		text += ", " + d.String()
 	}
 	return text

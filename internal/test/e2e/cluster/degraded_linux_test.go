@@ -11,7 +11,6 @@ import (
 	"github.com/ringo-ccl/ringo/internal/report/cause"
 	"github.com/ringo-ccl/ringo/internal/test/emulator"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/transport"
 )
 
 // throughRecovery has hierarchical collectives and operations that connect all pairs of ranks: in the first
@@ -223,13 +222,13 @@ func TestSeveralPortsWithLowMemlock(t *testing.T) {
 func TestGPUDirectFaults(t *testing.T) {
 	cases := map[string]struct {
 		fault emulator.GPUDirect
-		cause transport.GPUDirectCause
+		cause cause.Code
 		text  string
 	}{
-		"unsupported":  {emulator.GPUDirectUnsupported, transport.GPUDirectRefused, "nvidia-peermem"},
-		"fails":        {emulator.GPUDirectFails, transport.GPUDirectCorrupt, "ACS or an IOMMU: mlx5_0:1 cannot read from"},
-		"reads zeros":  {emulator.GPUDirectReadsZeros, transport.GPUDirectCorrupt, "ACS or an IOMMU: mlx5_0:1 cannot read from"},
-		"loses writes": {emulator.GPUDirectLosesWrites, transport.GPUDirectCorrupt, "ACS or an IOMMU: mlx5_0:1 cannot write to"},
+		"unsupported":  {emulator.GPUDirectUnsupported, cause.GPUDirectRefused, "nvidia-peermem"},
+		"fails":        {emulator.GPUDirectFails, cause.GPUDirectCorrupt, "ACS or an IOMMU: mlx5_0:1 cannot read from"},
+		"reads zeros":  {emulator.GPUDirectReadsZeros, cause.GPUDirectCorrupt, "ACS or an IOMMU: mlx5_0:1 cannot read from"},
+		"loses writes": {emulator.GPUDirectLosesWrites, cause.GPUDirectCorrupt, "ACS or an IOMMU: mlx5_0:1 cannot write to"},
 	}
 	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {
@@ -242,7 +241,7 @@ func TestGPUDirectFaults(t *testing.T) {
 				assert.Zero(t, o.total().NIC.GPUBytes, "step %d", i)
 				for _, rank := range o {
 					require.NotNil(t, rank.Info.GPUDirectError, "step %d", i)
-					assert.Equal(t, c.cause, rank.Info.GPUDirectError.Cause, "step %d", i)
+					assert.Equal(t, string(c.cause), rank.Info.GPUDirectError.Cause, "step %d", i)
 				}
 			}
 		})

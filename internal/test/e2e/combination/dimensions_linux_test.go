@@ -9,6 +9,7 @@ import (
 	"strconv"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
 	"github.com/ringo-ccl/ringo/internal/test/emulator"
 	"github.com/ringo-ccl/ringo/internal/test/seccomp"
@@ -395,18 +396,21 @@ func (d spareCPUDriver) Open(ctx context.Context, id transport.Identity) (transp
 	if err != nil {
 		return nil, err
 	}
-	return spareCPUTransport{t.(*tcp.Transport)}, nil
+	return spareCPUTransport{TCP: t.(extension.TCP), rank: id.Rank}, nil
 }
 
-type spareCPUTransport struct{ *tcp.Transport }
+type spareCPUTransport struct {
+	extension.TCP
+	rank int
+}
 
 func (t spareCPUTransport) SetHost(h transport.Host) {
 	h.SpareCPUs = 2
-	t.Transport.SetHost(h)
+	t.TCP.SetHost(h)
 }
 
 // Lanes does not depend on the speed of the emulated link, and differs between ranks.
-func (t spareCPUTransport) Lanes() int { return 2 + t.Identity().Rank%3 }
+func (t spareCPUTransport) Lanes() int { return 2 + t.rank%3 }
 
 // pinningDriver makes TCP claim to pin memory and to have a NIC for each rank, which selects the
 // algorithms and the registration paths of RDMA.
@@ -417,19 +421,19 @@ func (d pinningDriver) Open(ctx context.Context, id transport.Identity) (transpo
 	if err != nil {
 		return nil, err
 	}
-	return pinningTransport{t.(*tcp.Transport)}, nil
+	return pinningTransport{t.(extension.TCP)}, nil
 }
 
-type pinningTransport struct{ *tcp.Transport }
+type pinningTransport struct{ extension.TCP }
 
 func (t pinningTransport) Caps() transport.Caps {
-	caps := t.Transport.Caps()
+	caps := t.TCP.Caps()
 	caps.PinsMemory = true
 	return caps
 }
 
-func (pinningTransport) Affinity() transport.Affinity { return transport.Affinity{} }
+func (pinningTransport) Affinity() extension.Affinity { return extension.Affinity{} }
 
-func (pinningTransport) AssignNIC(_ []transport.Affinity, self int) transport.NIC {
+func (pinningTransport) AssignNIC(_ []extension.Affinity, self int) transport.NIC {
 	return transport.NIC{Name: "nic" + strconv.Itoa(self), Rate: 200}
 }

@@ -1,4 +1,4 @@
-package verbs
+package topo
 
 import (
 	"encoding/binary"
@@ -12,9 +12,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// An offer is the first handshake message. From the two offers, the ends of a connection select ports
+// An Offer is the first handshake message. From the two offers, the ends of a connection select ports
 // that can reach each other. See docs/internals/wire.md for the layout.
-type offer struct {
+type Offer struct {
 	policy    CrossNIC
 	own       int      // index of the sender's preferred rail
 	networks  []uint32 // checksum of each rail's Port.Network, or noNetwork
@@ -26,22 +26,22 @@ const (
 	offerHeaderSize = 8
 	checksumSize    = 4
 	bytesPerRail    = checksumSize + 1
-	// controlSlotSize is the maximum length in bytes of a message on the control connection.
-	controlSlotSize = 512
+	// MaxControlMessage is the maximum length in bytes of a message on the control connection.
+	MaxControlMessage = 512
 	// maxRails is the number of rails that fit into an offer.
-	maxRails = (controlSlotSize - offerHeaderSize) / bytesPerRail
+	maxRails = (MaxControlMessage - offerHeaderSize) / bytesPerRail
 )
 
 // noNetwork is the entry of a rail that cannot be used. It keeps the indices of the other rails valid.
 const noNetwork = math.MaxUint32
 
-// newOffer returns a rank's offer for one lane. Lanes use the rank's own rails round-robin.
-func newOffer(policy CrossNIC, a Assignment, lane int) offer {
-	own := a.ownRails()
-	o := offer{policy: policy, own: own[lane%len(own)]}
-	for _, p := range a.rails {
+// NewOffer returns a rank's offer for one lane. Lanes use the rank's own rails round-robin.
+func NewOffer(policy CrossNIC, a Assignment, lane int) Offer {
+	own := a.OwnRails()
+	o := Offer{policy: policy, own: own[lane%len(own)]}
+	for _, p := range a.Rails {
 		network := uint32(noNetwork)
-		if p.usable() {
+		if p.Usable() {
 			network = min(crc32.ChecksumIEEE([]byte(p.Network)), noNetwork-1)
 		}
 		o.networks = append(o.networks, network)
@@ -50,7 +50,8 @@ func newOffer(policy CrossNIC, a Assignment, lane int) offer {
 	return o
 }
 
-func (o offer) encode() []byte {
+// Encode returns o as a message.
+func (o Offer) Encode() []byte {
 	const reserved = 0
 	b := binary.LittleEndian.AppendUint32(nil, offerMagic)
 	b = append(b, byte(o.policy), byte(o.own), byte(len(o.networks)), reserved)
@@ -60,9 +61,10 @@ func (o offer) encode() []byte {
 	return append(b, o.positions...)
 }
 
-func parseOffer(b []byte) (offer, error) {
+// ParseOffer decodes and validates a message from a peer.
+func ParseOffer(b []byte) (Offer, error) {
 	if len(b) < offerHeaderSize {
-		return offer{}, malformedOffer(b)
+		return Offer{}, malformedOffer(b)
 	}
 
 	magic := binary.LittleEndian.Uint32(b[0:])
@@ -75,16 +77,16 @@ func parseOffer(b []byte) (offer, error) {
 	validHeader := magic == offerMagic && policy <= CrossNICAlways && reserved == 0
 	validRails := own < numRails && len(rails) == numRails*bytesPerRail
 	if !validHeader || !validRails {
-		return offer{}, malformedOffer(b)
+		return Offer{}, malformedOffer(b)
 	}
 
 	checksums := rails[:numRails*checksumSize]
-	o := offer{policy: policy, own: own, positions: rails[len(checksums):]}
+	o := Offer{policy: policy, own: own, positions: rails[len(checksums):]}
 	for checksum := range slices.Chunk(checksums, checksumSize) {
 		o.networks = append(o.networks, binary.LittleEndian.Uint32(checksum))
 	}
 	if !o.has(own) {
-		return offer{}, malformedOffer(b)
+		return Offer{}, malformedOffer(b)
 	}
 	return o, nil
 }
@@ -94,10 +96,10 @@ func malformedOffer(b []byte) error {
 }
 
 // has reports whether the sender can use a rail.
-func (o offer) has(rail int) bool { return o.networks[rail] != noNetwork }
+func (o Offer) has(rail int) bool { return o.networks[rail] != noNetwork }
 
 // count returns the number of rails that the sender can use, and that of their networks.
-func (o offer) count() (rails, networks int) {
+func (o Offer) count() (rails, networks int) {
 	for rail, network := range o.networks {
 		if !o.has(rail) {
 			continue
@@ -110,12 +112,12 @@ func (o offer) count() (rails, networks int) {
 	return rails, networks
 }
 
-func (o offer) port(rail int) railmatch.Port {
+func (o Offer) port(rail int) railmatch.Port {
 	return railmatch.Port{Network: strconv.Itoa(int(o.networks[rail])), Position: int(o.positions[rail])}
 }
 
 // match compares one of the sender's rails with a port of the other end.
-func (o offer) match(rail int, other railmatch.Port) railmatch.Grade {
+func (o Offer) match(rail int, other railmatch.Port) railmatch.Grade {
 	if !o.has(rail) {
 		return railmatch.Unrelated
 	}
@@ -123,7 +125,7 @@ func (o offer) match(rail int, other railmatch.Port) railmatch.Grade {
 }
 
 // bestMatch returns the highest grade that one of the sender's rails has with any usable rail of other.
-func (o offer) bestMatch(rail int, other offer) railmatch.Grade {
+func (o Offer) bestMatch(rail int, other Offer) railmatch.Grade {
 	best := railmatch.Unrelated
 	for theirs := range other.networks {
 		if other.has(theirs) {
@@ -133,11 +135,11 @@ func (o offer) bestMatch(rail int, other offer) railmatch.Grade {
 	return best
 }
 
-// selectRail returns the local rail of a connection. order lists the local rails by preference.
+// SelectRail returns the local rail of a connection. order lists the local rails by preference.
 //
 // Both ends call it with the same two offers, so they agree without another message. Exactly one end
 // leads: its policy applies, and it keeps its own rail if possible.
-func selectRail(local, remote offer, leads bool, order []int) int {
+func SelectRail(local, remote Offer, leads bool, order []int) int {
 	leader, follower := local, remote
 	if !leads {
 		leader, follower = remote, local
@@ -161,7 +163,7 @@ func selectRail(local, remote offer, leads bool, order []int) int {
 
 // firstMatchable returns a rail of one end for which the other has a match of the required grade, which must
 // exist. It prefers the leader's own rail, and then the follower's.
-func firstMatchable(leader, follower offer, required railmatch.Grade) (rail int, ofLeader bool) {
+func firstMatchable(leader, follower Offer, required railmatch.Grade) (rail int, ofLeader bool) {
 	if leader.bestMatch(leader.own, follower) >= required {
 		return leader.own, true
 	}
@@ -177,7 +179,7 @@ func firstMatchable(leader, follower offer, required railmatch.Grade) (rail int,
 
 // requiredGrade returns how well the two ports of a connection must match in order to reach each other. If
 // it is railmatch.Unrelated, both ends keep their own rails and rely on a route.
-func requiredGrade(leader, follower offer) railmatch.Grade {
+func requiredGrade(leader, follower Offer) railmatch.Grade {
 	best := railmatch.Unrelated
 	for rail := range leader.networks {
 		best = max(best, leader.bestMatch(rail, follower))

@@ -1,4 +1,4 @@
-package verbs
+package topo
 
 import (
 	"fmt"
@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/ringo-ccl/ringo/internal/report/cause"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -63,22 +64,23 @@ type Port struct {
 	Requested bool `json:"requested,omitempty"`
 	Excluded  bool `json:"excluded,omitempty"`
 
-	maxMessage int // in bytes
+	MaxMessage int `json:"-"` // in bytes
 }
 
 // String returns "device:number", the format used in Config.Devices.
 func (p Port) String() string { return fmt.Sprintf("%s:%d", p.Device, p.Number) }
 
-func (p Port) usable() bool { return p.Unusable == "" }
+// Usable reports whether p can be used.
+func (p Port) Usable() bool { return p.Unusable == "" }
 
 // down reports whether p is unusable because it has no link.
-func (p Port) down() bool { return !p.usable() && p.State != stateActive }
+func (p Port) down() bool { return !p.Usable() && p.State != stateActive }
 
 // configured reports whether p is usable or is known to have been on a network.
-func (p Port) configured() bool { return p.usable() || p.Network != "" }
+func (p Port) configured() bool { return p.Usable() || p.Network != "" }
 
-// filterPorts returns a new slice with the ports for which keep returns true.
-func filterPorts(ports []Port, keep func(Port) bool) []Port {
+// FilterPorts returns a new slice with the ports for which keep returns true.
+func FilterPorts(ports []Port, keep func(Port) bool) []Port {
 	var kept []Port
 	for _, p := range ports {
 		if keep(p) {
@@ -88,8 +90,8 @@ func filterPorts(ports []Port, keep func(Port) bool) []Port {
 	return kept
 }
 
-// formatPorts lists ports for an error message, with the reason for each that cannot be used.
-func formatPorts(ports []Port) string {
+// FormatPorts lists ports for an error message, with the reason for each that cannot be used.
+func FormatPorts(ports []Port) string {
 	var all []string
 	for _, p := range ports {
 		switch {
@@ -208,31 +210,31 @@ func (t *Topology) numaDistance(nodes []int, target int) int {
 	return slices.Min(distances)
 }
 
-// onGrace reports whether the GPU with the given PCI address is attached to a Grace CPU.
-func (t *Topology) onGrace(gpu string) bool {
+// OnGrace reports whether the GPU with the given PCI address is attached to a Grace CPU.
+func (t *Topology) OnGrace(gpu string) bool {
 	i := t.gpuIndex(gpu)
 	return i >= 0 && t.GPUs[i].OnGrace
 }
 
-// defaultGPUDirectLevel returns the distance up to which GPUDirect RDMA is expected to be fast. As in NCCL
+// DefaultGPUDirectLevel returns the distance up to which GPUDirect RDMA is expected to be fast. As in NCCL
 // (PATH_P2C in src/graph/paths.cc), that includes the NICs of a CPU that has a C2C link to the GPU.
-func (t *Topology) defaultGPUDirectLevel(gpu string) Distance {
-	if t.onGrace(gpu) {
+func (t *Topology) DefaultGPUDirectLevel(gpu string) Distance {
+	if t.OnGrace(gpu) {
 		return DistanceNODE
 	}
 	return DistancePXB
 }
 
-// checkGPUDirect returns an error if the GPU is known to be farther from p than limit.
+// CheckGPUDirect returns an error if the GPU is known to be farther from p than limit.
 // DistanceUnknown selects the default.
-func (t *Topology) checkGPUDirect(gpu string, p Port, limit Distance) error {
+func (t *Topology) CheckGPUDirect(gpu string, p Port, limit Distance) error {
 	isExplicit := limit != DistanceUnknown
 	if !isExplicit {
-		limit = t.defaultGPUDirectLevel(gpu)
+		limit = t.DefaultGPUDirectLevel(gpu)
 	}
 	if limit == DistanceLOC {
 		return &transport.GPUDirectError{
-			Cause:  transport.GPUDirectDisabled,
+			Cause:  string(cause.GPUDirectDisabled),
 			Detail: fmt.Sprintf("GPUDirect RDMA is disabled by the level %v (RINGO_NET_GDR_LEVEL)", limit),
 			Fix:    "unset RINGO_NET_GDR_LEVEL to use GPUDirect RDMA",
 		}
@@ -248,7 +250,7 @@ func (t *Topology) checkGPUDirect(gpu string, p Port, limit Distance) error {
 			fix = "none is needed if the limit is intended"
 		}
 		return &transport.GPUDirectError{
-			Cause: transport.GPUDirectDistance,
+			Cause: string(cause.GPUDirectDistance),
 			Detail: fmt.Sprintf("the PCI distance from GPU %s to %v is %v, but GPUDirect RDMA is limited to %v; "+
 				"check allreduce.Config.Device, set RINGO_TOPO_FILE in a virtual machine, or set RINGO_NET_GDR_LEVEL=%v",
 				gpu, p, d, limit, d),

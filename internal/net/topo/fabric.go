@@ -1,4 +1,4 @@
-package verbs
+package topo
 
 import (
 	"cmp"
@@ -12,7 +12,8 @@ import (
 // down still counts as part of its fabric, so that a failure does not change the answer
 // (docs/adr/rdma.md).
 
-var errNoDevice = errors.New("no RDMA device found")
+// ErrNoDevice means that the host has no RDMA port.
+var ErrNoDevice = errors.New("no RDMA device found")
 
 // Rails returns the ports that Assign chooses from, or an error that explains why there are none.
 // They are the requested ports or, by default, the usable ports of the compute fabric. That is the set
@@ -27,27 +28,27 @@ var errNoDevice = errors.New("no RDMA device found")
 // The result is ordered by [Port.Position]. It has at most 100 ports, the number that fits into a
 // handshake message.
 func (t *Topology) Rails() ([]Port, error) {
-	ports, err := t.computePorts()
-	return filterPorts(ports, Port.usable), err
+	ports, err := t.ComputePorts()
+	return FilterPorts(ports, Port.Usable), err
 }
 
 // FailedPorts returns the ports of the compute fabric that are down. It omits those that appear to be spare
 // or to belong to another network, and returns nil if [Topology.Rails] fails.
 func (t *Topology) FailedPorts() []Port {
-	ports, _ := t.computePorts()
-	return filterPorts(ports, Port.down)
+	ports, _ := t.ComputePorts()
+	return FilterPorts(ports, Port.down)
 }
 
-// computePorts is like Rails, but keeps the ports that are down in their places.
-func (t *Topology) computePorts() ([]Port, error) {
+// ComputePorts is like Rails, but keeps the ports that are down in their places.
+func (t *Topology) ComputePorts() ([]Port, error) {
 	if len(t.Ports) == 0 {
-		return nil, errNoDevice
+		return nil, ErrNoDevice
 	}
 
 	// Ports that are unusable for other reasons usually belong to another container.
-	ports := filterPorts(t.Ports, func(p Port) bool { return !p.Excluded && (p.usable() || p.down()) })
-	if !slices.ContainsFunc(ports, Port.usable) {
-		return nil, fmt.Errorf("no usable RDMA port: %s", formatPorts(t.Ports))
+	ports := FilterPorts(t.Ports, func(p Port) bool { return !p.Excluded && (p.Usable() || p.down()) })
+	if !slices.ContainsFunc(ports, Port.Usable) {
+		return nil, fmt.Errorf("no usable RDMA port: %s", FormatPorts(t.Ports))
 	}
 	slices.SortStableFunc(ports, t.comparePlaces) // so that no tie is broken by name
 	if !ports[0].Requested {                      // if one remaining port is requested, all are
@@ -57,15 +58,15 @@ func (t *Topology) computePorts() ([]Port, error) {
 	restoreNetworks(ports)
 	t.setPositions(ports)
 	ports = ports[:min(len(ports), maxRails)]
-	if !slices.ContainsFunc(ports, Port.usable) {
-		return nil, fmt.Errorf("no usable RDMA port in the compute fabric; set RINGO_IB_HCA to use another: %s", formatPorts(t.Ports))
+	if !slices.ContainsFunc(ports, Port.Usable) {
+		return nil, fmt.Errorf("no usable RDMA port in the compute fabric; set RINGO_IB_HCA to use another: %s", FormatPorts(t.Ports))
 	}
 	return ports, nil
 }
 
 // restoreNetworks sets the network of the ports that are down and have forgotten it, if the others have only one.
 func restoreNetworks(ports []Port) {
-	configured := filterPorts(ports, Port.configured)
+	configured := FilterPorts(ports, Port.configured)
 	if len(portsByNetwork(configured)) == 1 {
 		for i := range ports {
 			ports[i].Network = configured[0].Network
@@ -90,7 +91,7 @@ func (t *Topology) setPositions(ports []Port) {
 func (t *Topology) portsPerGPU(ports []Port) int {
 	most := 1
 	for i := range t.GPUs {
-		near := filterPorts(ports, func(p Port) bool { return t.nearestGPU(p) == i })
+		near := FilterPorts(ports, func(p Port) bool { return t.nearestGPU(p) == i })
 		if len(near) == 0 {
 			continue
 		}
@@ -149,7 +150,7 @@ func physicalPorts(ports []Port) []Port {
 
 	// Without the physical function, any usable virtual one is better than one that is down.
 	var kept []Port
-	for _, p := range slices.Concat(filterPorts(ports, Port.usable), filterPorts(ports, Port.down)) {
+	for _, p := range slices.Concat(FilterPorts(ports, Port.Usable), FilterPorts(ports, Port.down)) {
 		if p.PhysicalFunction != "" {
 			shared := link{p.PhysicalFunction, p.Number}
 			if taken[shared] {
@@ -174,7 +175,7 @@ type fabric struct {
 // bestFabric returns the best of the fabrics that ports belong to.
 func (t *Topology) bestFabric(ports []Port) fabric {
 	var best fabric
-	for _, p := range filterPorts(ports, Port.configured) {
+	for _, p := range FilterPorts(ports, Port.configured) {
 		f := t.fabricOf(p, ports)
 		if !f.available && !f.onSwitch {
 			continue // nothing suggests that this dead network is the compute fabric
@@ -189,8 +190,8 @@ func (t *Topology) bestFabric(ports []Port) fabric {
 // fabricOf returns the fabric with the link layer and rate of p, with its members among ports.
 func (t *Topology) fabricOf(p Port, ports []Port) fabric {
 	// The rate of a port that is down means nothing on many NICs.
-	alike := filterPorts(ports, func(q Port) bool { return q.Ethernet == p.Ethernet && (q.Rate == p.Rate || q.down()) })
-	members := filterPorts(alike, Port.configured)
+	alike := FilterPorts(ports, func(q Port) bool { return q.Ethernet == p.Ethernet && (q.Rate == p.Rate || q.down()) })
+	members := FilterPorts(alike, Port.configured)
 
 	// Keep only the members that are near a GPU and on a main network. Ports that are down and report a
 	// different rate are ignored when computing the nearest tier.
@@ -216,7 +217,7 @@ func (t *Topology) fabricOf(p Port, ports []Port) fabric {
 		rate:      p.Rate,
 		onSwitch:  nearest == tierSwitch,
 		ports:     append(members, failed...),
-		available: slices.ContainsFunc(members, Port.usable),
+		available: slices.ContainsFunc(members, Port.Usable),
 	}
 }
 
@@ -257,17 +258,17 @@ func (t *Topology) tierOfNearestGPU(p Port) int {
 
 // countNear returns the number of ports that are in the given tier of gpu, or nearer.
 func (t *Topology) countNear(ports []Port, gpu PCIDevice, tier int) int {
-	return len(filterPorts(ports, func(p Port) bool { return t.gpuTier(p, gpu) <= tier }))
+	return len(FilterPorts(ports, func(p Port) bool { return t.gpuTier(p, gpu) <= tier }))
 }
 
 // nearGPUs returns the ports that are within the given tier of some GPU. If that leaves a GPU without a
 // port on its CPU socket, it also keeps the ports of that socket that are on one of the same networks.
 func (t *Topology) nearGPUs(ports []Port, tier int) []Port {
 	isNear := func(p Port) bool { return t.tierOfNearestGPU(p) <= tier }
-	near := filterPorts(ports, isNear)
+	near := FilterPorts(ports, isNear)
 	networks := portsByNetwork(near)
 
-	return filterPorts(ports, func(p Port) bool {
+	return FilterPorts(ports, func(p Port) bool {
 		needsPort := func(gpu PCIDevice) bool {
 			return t.gpuTier(p, gpu) <= tierSocket && t.countNear(near, gpu, tierSocket) == 0
 		}
@@ -286,10 +287,10 @@ func mainNetworks(ports []Port) []Port {
 	}
 
 	most := 0 // among the sizes that have a usable port
-	for _, p := range filterPorts(ports, Port.usable) {
+	for _, p := range FilterPorts(ports, Port.Usable) {
 		most = max(most, portsBySize[sizeOf[p.Network]])
 	}
-	return filterPorts(ports, func(p Port) bool { return portsBySize[sizeOf[p.Network]] >= most })
+	return FilterPorts(ports, func(p Port) bool { return portsBySize[sizeOf[p.Network]] >= most })
 }
 
 // portsByNetwork returns the number of ports on each network.
@@ -320,8 +321,8 @@ func (t *Topology) fillsGap(p Port, members []Port) bool {
 
 var digits = regexp.MustCompile(`[0-9]+`)
 
-// compareNatural orders embedded numbers by value, so that mlx5_2 precedes mlx5_10.
-func compareNatural(a, b string) int {
+// CompareNatural orders embedded numbers by value, so that mlx5_2 precedes mlx5_10.
+func CompareNatural(a, b string) int {
 	return cmp.Compare(padNumbers(a), padNumbers(b))
 }
 

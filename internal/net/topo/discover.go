@@ -1,4 +1,4 @@
-package verbs
+package topo
 
 import (
 	"errors"
@@ -18,8 +18,8 @@ const sysfsRoot = "/sys"
 // device, because a container may see devices that it cannot use. A host without RDMA devices yields
 // no ports and no error. For invalid settings, the error wraps transport.ErrInvalid. If cfg names a
 // device that does not exist, the error lists those that do.
-func Discover(cfg Config) (*Topology, error) {
-	cfg, err := cfg.complete()
+func Discover(cfg Settings) (*Topology, error) {
+	cfg, err := cfg.Complete()
 	if err != nil {
 		return nil, err
 	}
@@ -27,7 +27,7 @@ func Discover(cfg Config) (*Topology, error) {
 }
 
 // discover reads the sysfs tree at root. probe opens a port and completes its description.
-func discover(root string, cfg Config, probe func(*Port) error) (*Topology, error) {
+func discover(root string, cfg Settings, probe func(*Port) error) (*Topology, error) {
 	t := &Topology{
 		GPUs:          readGPUs(root),
 		NUMADistances: readNUMADistances(root),
@@ -59,8 +59,8 @@ func discover(root string, cfg Config, probe func(*Port) error) (*Topology, erro
 // markForeignPorts makes a RoCE port without an address in this network namespace unusable, if an equally
 // good port has one. A container that was given no such interface can still use the addresses of its host.
 func (t *Topology) markForeignPorts(local localSubnets) {
-	isCandidate := func(p Port) bool { return p.Ethernet && p.usable() && !p.Excluded && !p.Requested }
-	own := filterPorts(t.Ports, func(p Port) bool { return isCandidate(p) && local.has(p.GID) })
+	isCandidate := func(p Port) bool { return p.Ethernet && p.Usable() && !p.Excluded && !p.Requested }
+	own := FilterPorts(t.Ports, func(p Port) bool { return isCandidate(p) && local.has(p.GID) })
 
 	for i, p := range t.Ports {
 		replaces := func(q Port) bool { return q.Rate >= p.Rate && t.tierOfNearestGPU(q) <= t.tierOfNearestGPU(p) }
@@ -83,7 +83,7 @@ func (t *Topology) restrict(devices []string) error {
 		// An exclude list may name devices that this host lacks.
 		exists := slices.ContainsFunc(t.Ports, func(p Port) bool { return p.hasName(name) })
 		if !exists && !isExcludeList {
-			return fmt.Errorf("RDMA device %s not found; available: %s", name, formatPorts(t.Ports))
+			return fmt.Errorf("RDMA device %s not found; available: %s", name, FormatPorts(t.Ports))
 		}
 		names = append(names, name)
 	}
@@ -101,10 +101,13 @@ func (t *Topology) restrict(devices []string) error {
 	return nil
 }
 
+// HasPorts reports whether this host has an RDMA port, usable or not.
+func HasPorts() bool { return len(listPorts(sysfsRoot)) > 0 }
+
 // listPorts returns the ports in sysfs with only Device and Number set.
 func listPorts(root string) []Port {
 	dirs, _ := filepath.Glob(filepath.Join(root, "class/infiniband/*/ports/*"))
-	slices.SortFunc(dirs, compareNatural)
+	slices.SortFunc(dirs, CompareNatural)
 
 	var ports []Port
 	for _, dir := range dirs {
@@ -130,6 +133,9 @@ func (p Port) dir(root string) string {
 
 const stateActive = "ACTIVE"
 
+// IsActive reports whether the port is active now, whatever State says.
+func (p Port) IsActive() bool { return p.readState(sysfsRoot) == stateActive }
+
 // readState returns the name of the port's current state.
 func (p Port) readState(root string) string {
 	text := readAttr(p.dir(root), "state") // such as "4: ACTIVE"
@@ -138,7 +144,7 @@ func (p Port) readState(root string) string {
 }
 
 // read fills in the attributes from sysfs. It returns an error if they make the port unusable.
-func (p *Port) read(root string, cfg Config, local localSubnets) error {
+func (p *Port) read(root string, cfg Settings, local localSubnets) error {
 	dir := p.dir(root)
 	deviceDir := filepath.Join(dir, "../..")
 	linkLayer := readAttr(dir, "link_layer")
@@ -181,7 +187,7 @@ func (p *Port) readNetwork(dir string, local localSubnets) string {
 
 // readFormerNetwork sets the network of a port that is down, if it has kept its IP address or the LID of
 // its subnet manager.
-func (p *Port) readFormerNetwork(dir string, cfg Config, local localSubnets) {
+func (p *Port) readFormerNetwork(dir string, cfg Settings, local localSubnets) {
 	const noLID = 0xffff
 	manager, _ := strconv.ParseUint(readAttr(dir, "sm_lid"), 0, 16)
 	hasManager := manager != 0 && manager != noLID
@@ -216,9 +222,10 @@ func (p *Port) selectGID(dir string, index *int, local localSubnets) error {
 	return nil
 }
 
-// refreshGID repeats selectGID if the selected entry has changed. That is rare, and listing the addresses
+// RefreshGID repeats selectGID if the selected entry has changed. That is rare, and listing the addresses
 // of a host for each connection would be slow.
-func (p *Port) refreshGID(dir string, index *int) error {
+func (p *Port) RefreshGID(index *int) error {
+	dir := p.dir(sysfsRoot)
 	mayBeRoCEv1 := p.Ethernet && index == nil && readAttr(dir, fmt.Sprint("gid_attrs/types/", p.GIDIndex)) != "RoCE v2"
 	if readGID(dir, p.GIDIndex) == p.GID && !mayBeRoCEv1 {
 		return nil
@@ -430,6 +437,9 @@ func readNUMADistances(root string) [][]int {
 		rows = append(rows, row)
 	}
 }
+
+// NUMANodes returns the NUMA nodes of this host that contain an allowed CPU.
+func NUMANodes(allowed func(cpu int) bool) []int { return numaNodes(sysfsRoot, allowed) }
 
 // numaNodes returns the NUMA nodes that contain an allowed CPU.
 func numaNodes(root string, allowed func(cpu int) bool) []int {

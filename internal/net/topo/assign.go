@@ -1,34 +1,34 @@
-package verbs
+package topo
 
 import (
 	"cmp"
 	"maps"
 	"slices"
 
-	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 )
 
 // An Assignment holds the ports of one rank.
 type Assignment struct {
-	Port Port `json:"port"`
+	Port Port
 	// Extra holds the ports that are as near as Port and that no other rank has.
-	Extra []Port `json:"extra,omitempty"`
+	Extra []Port
 	// GPU is the PCI address of the GPU that the rank uses or is assumed to use, if any.
-	GPU      string   `json:"gpu,omitempty"`
-	Distance Distance `json:"distance"` // from GPU to Port
+	GPU      string
+	Distance Distance // from GPU to Port
 
-	rails []Port // those of the host, including the ones that cannot be used
-	order []int  // indices of all rails by preference, starting with those of Port and Extra
+	Rails []Port // those of the host, including the ones that cannot be used
+	Order []int  // indices of all rails by preference, starting with those of Port and Extra
 }
 
-// ports returns a.Port and a.Extra.
-func (a Assignment) ports() []Port { return append([]Port{a.Port}, a.Extra...) }
+// Ports returns a.Port and a.Extra.
+func (a Assignment) Ports() []Port { return append([]Port{a.Port}, a.Extra...) }
 
-// ownRail returns the index of a.Port among the host's rails.
-func (a Assignment) ownRail() int { return a.order[0] }
+// OwnRail returns the index of a.Port among the host's rails.
+func (a Assignment) OwnRail() int { return a.Order[0] }
 
-// ownRails returns the indices of a.Port and a.Extra. The lanes to a peer use them round-robin.
-func (a Assignment) ownRails() []int { return a.order[:1+len(a.Extra)] }
+// OwnRails returns the indices of a.Port and a.Extra. The lanes to a peer use them round-robin.
+func (a Assignment) OwnRails() []int { return a.Order[:1+len(a.Extra)] }
 
 // Assign returns the ports of each rank of a host. Its error is that of [Topology.Rails].
 //
@@ -37,17 +37,17 @@ func (a Assignment) ownRails() []int { return a.order[:1+len(a.Extra)] }
 // are fewer ranks than GPUs and its CPUs are on another socket.
 //
 // Each remaining port goes to the rank with the fewest ports among those to which it is one of the nearest.
-func (t *Topology) Assign(ranks []transport.Affinity) ([]Assignment, error) {
-	rails, err := t.computePorts()
+func (t *Topology) Assign(ranks []extension.Affinity) ([]Assignment, error) {
+	rails, err := t.ComputePorts()
 	if err != nil {
 		return nil, err
 	}
-	return t.assign(rails, ranks), nil
+	return t.Divide(rails, ranks), nil
 }
 
-// assign divides rails among ranks. It rates every rail for every rank, and then balances the load. Some
+// Divide divides rails among ranks. It rates every rail for every rank, and then balances the load. Some
 // rails may be unusable, but not all.
-func (t *Topology) assign(rails []Port, ranks []transport.Affinity) []Assignment {
+func (t *Topology) Divide(rails []Port, ranks []extension.Affinity) []Assignment {
 	rails = markUnreachable(rails, ranks)
 	gpuCosts := t.gpuCosts(rails)
 	assignments := make([]Assignment, len(ranks))
@@ -64,13 +64,13 @@ func (t *Topology) assign(rails []Port, ranks []transport.Affinity) []Assignment
 	first := balance(costs)
 	for i, extra := range divideSpareRails(costs, first) {
 		a := &assignments[i]
-		a.rails = rails
+		a.Rails = rails
 		a.Port = rails[first[i]]
 		for _, rail := range extra {
 			a.Extra = append(a.Extra, rails[rail])
 		}
 		a.Distance = t.Distance(a.GPU, a.Port)
-		a.order = preferenceOrder(costs[i], slices.Insert(extra, 0, first[i]))
+		a.Order = preferenceOrder(costs[i], slices.Insert(extra, 0, first[i]))
 	}
 	return assignments
 }
@@ -101,16 +101,16 @@ func divideSpareRails(costs [][]railCost, first []int) [][]int {
 
 // markUnreachable returns a copy of rails in which those that a rank reports as unreachable are
 // unusable. If that would leave none, it returns rails.
-func markUnreachable(rails []Port, ranks []transport.Affinity) []Port {
+func markUnreachable(rails []Port, ranks []extension.Affinity) []Port {
 	marked := slices.Clone(rails)
 	for i, p := range rails {
-		reportsPort := func(rank transport.Affinity) bool { return slices.Contains(rank.Unreachable, p.String()) }
-		if p.usable() && slices.ContainsFunc(ranks, reportsPort) {
+		reportsPort := func(rank extension.Affinity) bool { return slices.Contains(rank.Unreachable, p.String()) }
+		if p.Usable() && slices.ContainsFunc(ranks, reportsPort) {
 			marked[i].Unusable = "no test message reached another host"
 		}
 	}
 
-	if !slices.ContainsFunc(marked, Port.usable) {
+	if !slices.ContainsFunc(marked, Port.Usable) {
 		return rails
 	}
 	return marked
@@ -132,7 +132,7 @@ func (t *Topology) gpuCosts(rails []Port) [][]railCost {
 }
 
 // gpuOf returns the index in t.GPUs of the GPU that ranks[i] uses or is assumed to use, or -1.
-func (t *Topology) gpuOf(ranks []transport.Affinity, i int) int {
+func (t *Topology) gpuOf(ranks []extension.Affinity, i int) int {
 	rank := ranks[i]
 	if rank.GPU != "" {
 		return t.gpuIndex(rank.GPU)
@@ -251,4 +251,17 @@ func balance(costs [][]railCost) []int {
 		load[rail]++
 	}
 	return chosen
+}
+
+// PossibleRails returns the rails that selectRail may choose if both ends have the given policy. The rank's
+// own come first.
+func (a Assignment) PossibleRails(policy CrossNIC) []int {
+	usable := slices.DeleteFunc(slices.Clone(a.Order), func(rail int) bool { return !a.Rails[rail].Usable() })
+	severalNetworks := slices.ContainsFunc(usable, func(rail int) bool { return a.Rails[rail].Network != a.Port.Network })
+
+	followsPeers := policy == CrossNICNever || (policy == CrossNICSubnet && severalNetworks)
+	if followsPeers {
+		return usable
+	}
+	return a.OwnRails()
 }

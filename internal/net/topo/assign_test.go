@@ -1,7 +1,6 @@
-package verbs
+package topo
 
 import (
-	"embed"
 	"encoding/json"
 	"os"
 	"slices"
@@ -12,18 +11,13 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 )
-
-// The fixtures are embedded so that the tests also run in the virtual machine.
-//
-//go:embed testdata/*.json testdata/*.xml
-var fixtures embed.FS
 
 // fixture loads a topology. The files are written by hand and have 8 GPUs and 8 NICs of 400 Gbit/s. The
 // first four of each are on NUMA node 0, and the others on node 1.
 func fixture(t *testing.T, name string) *Topology {
-	data, err := fixtures.ReadFile("testdata/" + name + ".json")
+	data, err := os.ReadFile("testdata/" + name + ".json")
 	require.NoError(t, err)
 
 	var topology Topology
@@ -33,7 +27,7 @@ func fixture(t *testing.T, name string) *Topology {
 
 // assigned returns one digit per rank: the number in the device name of its NIC. For example, "45"
 // means that rank 0 gets mlx5_4 and rank 1 gets mlx5_5.
-func assigned(t *testing.T, topology *Topology, ranks []transport.Affinity) string {
+func assigned(t *testing.T, topology *Topology, ranks []extension.Affinity) string {
 	assignments, err := topology.Assign(ranks)
 	require.NoError(t, err)
 
@@ -45,13 +39,13 @@ func assigned(t *testing.T, topology *Topology, ranks []transport.Affinity) stri
 }
 
 // unbound returns n ranks that name neither a GPU nor a NUMA node.
-func unbound(n int) []transport.Affinity { return make([]transport.Affinity, n) }
+func unbound(n int) []extension.Affinity { return make([]extension.Affinity, n) }
 
 // bound returns one rank on each of the given NUMA nodes.
-func bound(nodes ...int) []transport.Affinity {
-	var ranks []transport.Affinity
+func bound(nodes ...int) []extension.Affinity {
+	var ranks []extension.Affinity
 	for _, node := range nodes {
-		ranks = append(ranks, transport.Affinity{NUMA: []int{node}})
+		ranks = append(ranks, extension.Affinity{NUMA: []int{node}})
 	}
 	return ranks
 }
@@ -72,9 +66,9 @@ func TestFixturesUseEightFastNICs(t *testing.T) {
 			assert.Equal(t, want, assigned(t, host, bound(0, 1, 0, 1, 0, 1, 0, 1)), "bound to alternating sockets")
 			assert.Equal(t, want+want, assigned(t, host, unbound(16)), "two ranks per GPU")
 
-			var named []transport.Affinity
+			var named []extension.Affinity
 			for _, gpu := range host.GPUs {
-				named = append(named, transport.Affinity{GPU: gpu.Address})
+				named = append(named, extension.Affinity{GPU: gpu.Address})
 			}
 			for i := range named {
 				assert.Equal(t, want[i:i+1], assigned(t, host, named[i:i+1]), "one container per GPU")
@@ -122,13 +116,11 @@ func TestAssignIrregularHosts(t *testing.T) {
 func TestTopologyFile(t *testing.T) {
 	host := fixture(t, "flat-vm")
 	firstGPU := host.GPUs[0].Address
-	assert.ErrorContains(t, host.checkGPUDirect(firstGPU, host.Ports[7], DistancePXB), "RINGO_NET_GDR_LEVEL=SYS")
+	assert.ErrorContains(t, host.CheckGPUDirect(firstGPU, host.Ports[7], DistancePXB), "RINGO_NET_GDR_LEVEL=SYS")
 
-	dir := t.TempDir()
-	require.NoError(t, os.CopyFS(dir, fixtures))
-	require.NoError(t, host.applyFile(dir+"/testdata/flat-vm.xml"))
+	require.NoError(t, host.applyFile("testdata/flat-vm.xml"))
 
-	assert.NoError(t, host.checkGPUDirect(firstGPU, host.Ports[7], DistancePXB))
+	assert.NoError(t, host.CheckGPUDirect(firstGPU, host.Ports[7], DistancePXB))
 	assert.Equal(t, "76543210", assigned(t, host, unbound(8)))
 }
 
@@ -145,11 +137,11 @@ func FuzzTopologyFile(f *testing.F) {
 
 func TestLanes(t *testing.T) {
 	host := fixture(t, "shared-switches") // two GPUs and two NICs per switch
-	railsOfLanes := func(ranks []transport.Affinity, rank int) []int {
-		assignment := host.assign(host.Ports, ranks)[rank]
+	railsOfLanes := func(ranks []extension.Affinity, rank int) []int {
+		assignment := host.Divide(host.Ports, ranks)[rank]
 		var rails []int
 		for lane := range 4 {
-			rails = append(rails, newOffer(CrossNICSubnet, assignment, lane).own)
+			rails = append(rails, NewOffer(CrossNICSubnet, assignment, lane).own)
 		}
 		return rails
 	}
@@ -169,7 +161,7 @@ func TestLanes(t *testing.T) {
 // parseHost returns the offer of a rank and its rails by preference. host has one letter per rail, which
 // names its network. The rank's own is in upper case, and a rail that is down is a hyphen. A space is a
 // position without a rail.
-func parseHost(policy CrossNIC, host string) (o offer, order []int) {
+func parseHost(policy CrossNIC, host string) (o Offer, order []int) {
 	o.policy = policy
 	for position, letter := range host {
 		if letter == ' ' {
@@ -224,24 +216,24 @@ func TestSelectRail(t *testing.T) {
 		leader, leaderOrder := parseHost(test.policy, test.leader)
 		follower, followerOrder := parseHost(CrossNICSubnet, test.follower) // this policy must not matter
 
-		leaderRail := selectRail(leader, follower, true, leaderOrder)
-		followerRail := selectRail(follower, leader, false, followerOrder)
+		leaderRail := SelectRail(leader, follower, true, leaderOrder)
+		followerRail := SelectRail(follower, leader, false, followerOrder)
 		assert.Equal(t, test.want, [2]int{leaderRail, followerRail}, name)
 	}
 }
 
 // An offer that parses must encode to the same bytes, and must not select a rail that does not exist or is down.
 func FuzzOffer(f *testing.F) {
-	local := offer{policy: CrossNICSubnet, own: 1, networks: []uint32{7, 8, noNetwork}, positions: []byte{0, 1, 3}}
+	local := Offer{policy: CrossNICSubnet, own: 1, networks: []uint32{7, 8, noNetwork}, positions: []byte{0, 1, 3}}
 	order := []int{1, 0, 2}
-	f.Add(local.encode(), false)
+	f.Add(local.Encode(), false)
 
 	f.Fuzz(func(t *testing.T, data []byte, leads bool) {
-		remote, err := parseOffer(data)
+		remote, err := ParseOffer(data)
 		if err != nil {
 			return
 		}
-		assert.Equal(t, data, remote.encode())
-		assert.Contains(t, []int{0, 1}, selectRail(local, remote, leads, order))
+		assert.Equal(t, data, remote.Encode())
+		assert.Contains(t, []int{0, 1}, SelectRail(local, remote, leads, order))
 	})
 }

@@ -1,4 +1,4 @@
-package verbs
+package topo
 
 import (
 	"encoding/json"
@@ -11,8 +11,6 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-
-	"github.com/ringo-ccl/ringo/transport"
 )
 
 // A fakeSysfs describes a sysfs tree. All paths are relative to its root.
@@ -120,7 +118,7 @@ func mixedHost(t *testing.T) (root string, probe func(*Port) error) {
 
 func TestDiscoverPorts(t *testing.T) {
 	root, probe := mixedHost(t)
-	topology, err := discover(root, Config{}, probe)
+	topology, err := discover(root, Settings{}, probe)
 	require.NoError(t, err)
 	require.Len(t, topology.Ports, 7)
 
@@ -145,7 +143,7 @@ func TestDiscoverPorts(t *testing.T) {
 
 func TestVariablesSelectRails(t *testing.T) {
 	root, probe := mixedHost(t)
-	discoverRails := func(cfg Config) ([]Port, error) {
+	discoverRails := func(cfg Settings) ([]Port, error) {
 		topology, err := discover(root, cfg, probe)
 		if err != nil {
 			return nil, err
@@ -175,34 +173,14 @@ func TestVariablesSelectRails(t *testing.T) {
 	for _, test := range tests {
 		t.Run(test.variable+"="+test.value, func(t *testing.T) {
 			t.Setenv(test.variable, test.value)
-			cfg, err := Config{}.complete()
+			cfg, err := Settings{}.Complete()
 			require.NoError(t, err)
 
 			rails, err := discoverRails(cfg)
-			assert.Equal(t, test.wantRails, formatPorts(rails))
+			assert.Equal(t, test.wantRails, FormatPorts(rails))
 			if test.wantErr != "" {
 				assert.ErrorContains(t, err, test.wantErr)
 			}
-		})
-	}
-}
-
-func TestInvalidVariables(t *testing.T) {
-	invalid := map[string]string{
-		"RINGO_IB_GID_INDEX":            "256",
-		"RINGO_IB_TC":                   "-1",
-		"RINGO_IB_SL":                   "16",
-		"RINGO_IB_PKEY":                 "default",
-		"RINGO_IB_PCI_RELAXED_ORDERING": "off",
-		"RINGO_CROSS_NIC":               "3",
-		"RINGO_NET_GDR_LEVEL":           "5",
-	}
-	for name, value := range invalid {
-		t.Run(name, func(t *testing.T) {
-			t.Setenv(name, value)
-			err := New(Config{}).Check()
-			assert.ErrorIs(t, err, transport.ErrInvalid)
-			assert.ErrorContains(t, err, name+"="+value)
 		})
 	}
 }
@@ -245,7 +223,7 @@ func hostWithAllDistances(t *testing.T) string {
 
 func TestDiscoverLocations(t *testing.T) {
 	root := hostWithAllDistances(t)
-	topology, err := discover(root, Config{}, probeSucceeds)
+	topology, err := discover(root, Settings{}, probeSucceeds)
 	require.NoError(t, err)
 
 	require.Len(t, topology.GPUs, 1)
@@ -265,12 +243,12 @@ func TestDiscoverLocations(t *testing.T) {
 	}
 	for level, want := range allowedByLevel {
 		t.Setenv("RINGO_NET_GDR_LEVEL", level)
-		cfg, err := Config{}.complete()
+		cfg, err := Settings{}.Complete()
 		require.NoError(t, err)
 
 		var allowed []string
 		for _, p := range topology.Ports {
-			if topology.checkGPUDirect(gpuAddress, p, cfg.GPUDirectLevel) == nil {
+			if topology.CheckGPUDirect(gpuAddress, p, cfg.GPUDirectLevel) == nil {
 				allowed = append(allowed, p.Device)
 			}
 		}
@@ -279,11 +257,11 @@ func TestDiscoverLocations(t *testing.T) {
 }
 
 func TestNoDevices(t *testing.T) {
-	topology, err := discover(t.TempDir(), Config{}, probeSucceeds)
+	topology, err := discover(t.TempDir(), Settings{}, probeSucceeds)
 	require.NoError(t, err)
 
 	_, err = topology.Assign(nil)
-	assert.ErrorIs(t, err, errNoDevice)
+	assert.ErrorIs(t, err, ErrNoDevice)
 }
 
 func TestGIDPreference(t *testing.T) {
@@ -303,7 +281,7 @@ func TestForeignGIDs(t *testing.T) {
 
 	networkByDevices := map[string]string{"": "127.0.0.0/8", "^mlx5_1": "203.0.113.1/32", "mlx5_0": "203.0.113.1/32"}
 	for devices, want := range networkByDevices {
-		topology, err := discover(root, Config{Devices: strings.Fields(devices)}, probeSucceeds)
+		topology, err := discover(root, Settings{Devices: strings.Fields(devices)}, probeSucceeds)
 		require.NoError(t, err)
 
 		rails, err := topology.Rails()

@@ -1,4 +1,4 @@
-package verbs
+package topo
 
 import (
 	"fmt"
@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 )
 
 // onSwitch returns the location of a device below PCI switch i. Switches 0 and 1 are on NUMA node 0, and
@@ -113,7 +113,7 @@ func TestPortDownStaysOnComputeFabric(t *testing.T) {
 				assert.Equal(t, "0023", assigned(t, &h.Topology, unbound(4)), "port 1 is down")
 				rails, err := h.Rails()
 				require.NoError(t, err)
-				assert.Equal(t, "mlx5_0:1, mlx5_2:1, mlx5_3:1", formatPorts(rails))
+				assert.Equal(t, "mlx5_0:1, mlx5_2:1, mlx5_3:1", FormatPorts(rails))
 			})
 		}
 	}
@@ -127,9 +127,9 @@ func TestFailedPortKeepsItsIndex(t *testing.T) {
 		h.takeDown(4, false)
 		h.takeDown(1, keepsNetwork)
 
-		ports, err := h.computePorts()
+		ports, err := h.ComputePorts()
 		require.NoError(t, err)
-		assert.Equal(t, "mlx5_0:1, mlx5_1:1 (port state is DOWN), mlx5_2:1, mlx5_3:1", formatPorts(ports))
+		assert.Equal(t, "mlx5_0:1, mlx5_1:1 (port state is DOWN), mlx5_2:1, mlx5_3:1", FormatPorts(ports))
 	}
 }
 
@@ -169,10 +169,10 @@ func TestUnusualComputeFabrics(t *testing.T) {
 func TestUnreachablePorts(t *testing.T) {
 	h := newTestHost(false)
 	ranks := unbound(4)
-	ranks[0] = transport.Affinity{Unreachable: []string{"mlx5_3:1"}}
+	ranks[0] = extension.Affinity{Unreachable: []string{"mlx5_3:1"}}
 	assert.Equal(t, "0122", assigned(t, &h.Topology, ranks))
 
-	ranks[1] = transport.Affinity{Unreachable: []string{"mlx5_0:1", "mlx5_1:1", "mlx5_2:1"}}
+	ranks[1] = extension.Affinity{Unreachable: []string{"mlx5_0:1", "mlx5_1:1", "mlx5_2:1"}}
 	assert.Equal(t, "0123", assigned(t, &h.Topology, ranks), "no port would remain")
 }
 
@@ -189,7 +189,7 @@ func TestDiscoverFunctionsAndFormerNetworks(t *testing.T) {
 	s.addPort("mlx5_0", map[string]string{"state": "1: DOWN"})
 	s.addPort("mlx5_1", map[string]string{"state": "1: DOWN", "sm_lid": "0x0"})
 
-	topology, err := discover(s.create(t), Config{}, probeSucceeds)
+	topology, err := discover(s.create(t), Settings{}, probeSucceeds)
 	require.NoError(t, err)
 	assert.Equal(t, "fe80::/64 sm 0x1", topology.Ports[0].Network)
 	assert.Empty(t, topology.Ports[1].Network)
@@ -207,7 +207,7 @@ func TestFailedPortOnGrace(t *testing.T) {
 		h.GPUs[i].OnGrace = true
 	}
 	h.takeDown(1, false)
-	assert.Equal(t, "mlx5_1:1 (port state is DOWN)", formatPorts(h.FailedPorts()))
+	assert.Equal(t, "mlx5_1:1 (port state is DOWN)", FormatPorts(h.FailedPorts()))
 }
 
 func TestPositionsInPartOfHost(t *testing.T) {

@@ -1,12 +1,13 @@
-package transport
+package extension
 
 import (
 	"context"
 
 	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/transport"
 )
 
-// SharedMemory is an optional interface of a [Transport] whose ranks can access each other's
+// SharedMemory is an optional interface of a [transport.Transport] whose ranks can access each other's
 // memory, such as processes on one host or goroutines in one process. The ranks that share memory
 // are called local ranks.
 //
@@ -80,12 +81,12 @@ type SharedMemory interface {
 	// The allocation may come from any Transport of this process, open or closed, and may be
 	// shared through several at once. Share returns ErrNotSupported if a is revoked or comes from
 	// an incompatible kind of transport.
-	Share(a Allocation) (MemoryRegion, error)
+	Share(a Allocation) (transport.MemoryRegion, error)
 
 	// Address returns the address that local ranks pass to View to access r starting at byte off.
 	// ok is false if they cannot access r, for example because it did not come from Share or its
 	// allocation has been revoked.
-	Address(r MemoryRegion, off int) (a Address, ok bool)
+	Address(r transport.MemoryRegion, off int) (a Address, ok bool)
 
 	// Revoke ends all peer access to bytes [off, off+n) of r, a region returned by Share. After a
 	// failure it protects the buffer from a suspended peer that resumes later. It may be called
@@ -99,7 +100,7 @@ type SharedMemory interface {
 	// If there is not enough memory for the copy, Revoke fails and peers keep their access. A
 	// transport whose ranks are all in one process always returns ErrNotSupported; pass a nil r to
 	// test for that.
-	Revoke(r MemoryRegion, off, n int) error
+	Revoke(r transport.MemoryRegion, off, n int) error
 
 	// View returns n bytes of peer's memory at a, mapping the memory on first use. The view is
 	// valid as long as peer keeps the region open. View returns ErrInvalid if the address is

@@ -1,0 +1,40 @@
+// Package extension defines the optional interfaces of the built-in transports. A group finds them
+// with type assertions, and works without them, so they can change without affecting other transports.
+package extension
+
+import (
+	"context"
+	"errors"
+
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// Local is a transport whose ranks share memory, like those of packages shm and inproc.
+type Local interface {
+	transport.Transport
+	SharedMemory
+}
+
+// TCP lists everything that the transport of package tcp implements. A wrapper that embeds it hides none
+// of the optional interfaces.
+type TCP interface {
+	transport.Transport
+	transport.Flusher
+	Caller
+	HostSetter
+	LaneAdviser
+	NetworkDescriber
+	PathDescriber
+	Sleeper
+}
+
+// A Caller is a Transport that can carry the control channel between processes.
+type Caller interface {
+	// Call sends a request to the rank that listens at addr, and returns its response.
+	Call(ctx context.Context, addr string, rank int, request []byte) ([]byte, error)
+	// OnCall sets the function that answers requests.
+	OnCall(handle func(request []byte) (response []byte))
+}
+
+// ErrUnreachable means that a Call did not even reach the host of the peer.
+var ErrUnreachable = errors.New("host unreachable")

@@ -1,0 +1,35 @@
+package extension
+
+import (
+	"context"
+	"time"
+
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// SpinDuration is the maximum time that an inter-process transport spin-waits before it sleeps.
+// Sleeping is avoided because a wakeup takes microseconds and may move the rank to a busy CPU.
+const SpinDuration = time.Millisecond
+
+// MaxSpareCPUs is the largest value of transport.Host.SpareCPUs.
+const MaxSpareCPUs = 15
+
+// A HostSetter is a Transport that adapts its waiting to the host.
+type HostSetter interface {
+	// SetHost describes the caller's host. The owner calls it at most once, before it uses shared memory
+	// or posts a request. Without it, the transport assumes the zero Host.
+	SetHost(h transport.Host)
+}
+
+// A LaneAdviser is a Transport whose connections can work in parallel, on several CPUs.
+type LaneAdviser interface {
+	// Lanes returns the number of connections, at least 1, over which this rank should spread a large
+	// transfer to one peer. It may depend on SetHost, and differ between ranks.
+	Lanes() int
+}
+
+// A Sleeper is a Transport that can wait without spinning, for callers with a spin loop of their own.
+type Sleeper interface {
+	// Sleep is like Transport.Wait, but does not spin. The caller must have just polled.
+	Sleep(ctx context.Context) error
+}

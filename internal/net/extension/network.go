@@ -1,0 +1,80 @@
+package extension
+
+import (
+	"context"
+	"time"
+
+	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// A HardwareDriver is a Driver that depends on a device or an operating system feature. If Open fails
+// although a host of the job has it, the fallback to another transport is logged as a warning.
+type HardwareDriver interface {
+	transport.Driver
+	// HasHardware reports whether this host has the device, usable or not.
+	HasHardware() bool
+}
+
+// A NetworkDescriber is a Transport that can name the network that it uses.
+type NetworkDescriber interface {
+	// Network describes the NIC and its link speed, as in "eth0 10.0.0.5/24, 100 Gbit/s". It is safe for
+	// concurrent use.
+	Network() string
+}
+
+// A PathDescriber is a Transport that knows the speed of the network to other hosts. A group selects its
+// algorithms accordingly. The methods do not communicate, and return 0 if the value is unknown.
+type PathDescriber interface {
+	// RoundTrip returns the round-trip time to the farthest peer that has been connected. It should exclude the
+	// time that messages wait in queues or for a CPU.
+	RoundTrip() time.Duration
+	// LinkRate returns the nominal rate of this rank's interface in Gbit/s. It can affect the order of a
+	// reduction, so it must not be measured.
+	LinkRate() float64
+}
+
+// A NICAssigner is a Transport that divides the NICs of a host among its ranks.
+type NICAssigner interface {
+	// Affinity returns the location of this rank within its host.
+	Affinity() Affinity
+	// AssignNIC selects and returns the NIC of rank local[self], where local describes all ranks of the
+	// host in an order that they agree on. No connection or region may be open. The last call
+	// counts. Without any, the transport assumes that the rank is alone on its host.
+	AssignNIC(local []Affinity, self int) transport.NIC
+}
+
+// Affinity is the location of a rank within its host.
+type Affinity struct {
+	GPU  string `json:"gpu,omitempty"`  // PCI address, such as "0000:07:00.0"; empty if unknown
+	NUMA []int  `json:"numa,omitempty"` // NUMA nodes on which the rank may run; empty if unknown
+	// Unreachable names the NICs of the host through which no test message reached another host. No rank
+	// gets one of them, unless the host has no others.
+	Unreachable []string `json:"unreachable,omitempty"`
+}
+
+// A NICConn is a Conn of a [NICAssigner] that can name its end.
+type NICConn interface {
+	// NIC returns the name of the local NIC, or "" if the connection has not selected one yet.
+	NIC() string
+}
+
+// A GPUDirectChecker is a Transport that tests whether its NICs can access a GPU before it registers any
+// of its memory. If none of the rank's own NICs can, Register returns a [*transport.GPUDirectError]. The transport logs
+// one warning per cause, unless CheckGPUDirect has already returned it.
+type GPUDirectChecker interface {
+	// CheckGPUDirect runs the tests for d whose outcome is not known yet, and returns one fault per cause.
+	// usable reports whether Register accepts the memory of d, so that the faults affect only some
+	// connections. An error means that there is no outcome yet, for example because d has no free memory.
+	// It is safe for concurrent use.
+	CheckGPUDirect(ctx context.Context, d mem.Device) (faults []*transport.GPUDirectError, usable bool, err error)
+}
+
+// A GPUDirectConn is a Conn whose NIC may be unable to access GPU memory that Register has accepted. A
+// request on such memory fails the connection, so a type that wraps a GPUDirectConn must forward its methods.
+type GPUDirectConn interface {
+	NICConn
+	// CanAccess reports whether requests may use region, which is on a GPU. The answer is false until the
+	// connection has selected its NIC, which precedes its first completion, and does not change afterward.
+	CanAccess(region transport.MemoryRegion) bool
+}
