@@ -42,9 +42,9 @@ type candidacy struct {
 }
 
 // handOver moves the store to another process if any needs it. The caller must then close s, which tells the
-// clients. waiting limits the wait for all their answers, and ctx that for the first volunteer and the transfer.
+// clients. waiting limits the wait for their answers, and ctx the transfer.
 func (s *Server) handOver(ctx, waiting context.Context) error {
-	volunteers := s.awaitVolunteers(ctx, waiting)
+	volunteers := s.awaitVolunteers(waiting)
 	if len(volunteers) == 0 {
 		return nil
 	}
@@ -74,15 +74,17 @@ func (s *Server) handOver(ctx, waiting context.Context) error {
 }
 
 // awaitVolunteers returns the clients that would serve the store, once all are ready to follow it and no more
-// are leaving. A client that has failed delays that until its lease expires.
-func (s *Server) awaitVolunteers(ctx, waiting context.Context) []*session {
+// are leaving. A client that has failed delays that until its lease expires or ctx is done. Even then, the first
+// volunteer has probeTimeout to answer, counted from the question.
+func (s *Server) awaitVolunteers(ctx context.Context) []*session {
 	warning := time.AfterFunc(idleTTL, func() {
 		s.config.Log.Warn("close is waiting to hand over the rendezvous store; a rank is very busy, stopped or held by a debugger")
 	})
 	defer warning.Stop()
 
 	remaining := 0
-	lastChange := time.Now()
+	start := time.Now()
+	lastChange := start
 	for pause := time.Millisecond; ; pause = min(2*pause, departureGap/4) {
 		c := s.survey()
 		if n := len(c.volunteers) + c.silent; n != remaining {
@@ -90,7 +92,8 @@ func (s *Server) awaitVolunteers(ctx, waiting context.Context) []*session {
 			lastChange = time.Now()
 		}
 
-		ready := c.silent == 0 || ctx.Err() != nil || (waiting.Err() != nil && len(c.volunteers) > 0)
+		awaitsFirst := len(c.volunteers) == 0 && time.Since(start) < probeTimeout
+		ready := c.silent == 0 || (ctx.Err() != nil && !awaitsFirst)
 		if remaining == 0 || (ready && time.Since(lastChange) >= departureGap) {
 			return c.volunteers
 		}

@@ -126,7 +126,7 @@ func TestHandoverWaitsForFirstVolunteer(t *testing.T) {
 	expired, cancel := context.WithCancel(t.Context())
 	cancel()
 	handles[0].Store.(*client).revokeLeases()
-	assert.Len(t, handles[0].server.awaitVolunteers(t.Context(), expired), 1)
+	assert.Len(t, handles[0].server.awaitVolunteers(expired), 1)
 }
 
 // On another host, only the sockets show that a successor has exited.

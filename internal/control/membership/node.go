@@ -267,7 +267,11 @@ func (e *storeLostError) Unwrap() []error { return []error{e.cause, ErrStoreLost
 func (n *Node) storeErr() error { return cmp.Or(n.failure, n.err, n.unreachable(), n.retryErr) }
 
 // failed reports whether the node has been evicted or its generation aborted. The caller holds n.mu.
-func (n *Node) failed() bool { return n.m.evicted() || (n.m.joined() && n.m.aborted()) }
+func (n *Node) failed() bool { return n.m.evicted() || (n.m.joined() && n.knowsOfAbort()) }
+
+// knowsOfAbort reports whether the generation has been aborted. A node that no longer hears from the store
+// learns that only from a peer. The caller holds n.mu.
+func (n *Node) knowsOfAbort() bool { return n.m.aborted() || n.peers.relayed != nil }
 
 // Leave announces that this member departs after the given number of collectives. If the store does not
 // respond within the peer timeout, the announcement continues in the background for as long as the process
@@ -284,7 +288,7 @@ func (n *Node) depart(ctx context.Context, collectives uint64) {
 	n.update(func() {
 		orderly := n.m.isWorking() && !n.lineage.isChild()
 		n.m.leaving = &Departure{Collectives: collectives, Orderly: orderly}
-		if n.m.aborted() || !n.m.inRecord() { // there are no operations left to protect
+		if n.knowsOfAbort() || !n.m.inRecord() { // there are no operations left to protect
 			timeout = min(timeout, diagnosisTimeout)
 		}
 	})

@@ -153,6 +153,21 @@ func TestPartitionedMemberIsFenced(t *testing.T) {
 	})
 }
 
+// The store cannot tell this member of the abort, and will not confirm its departure either.
+func TestLeaveIsBriefAfterRelayedAbort(t *testing.T) {
+	withJob(t, func(t *testing.T, j *job) {
+		j.clients[1].Pause()
+		defer j.clients[1].Resume()
+
+		n := j.nodes[1]
+		n.update(func() { n.receive(&request{kind: abortRequest, abort: Relayed{Recorded: true}}) })
+
+		start := time.Now()
+		n.Leave(0)
+		assert.Less(t, time.Since(start), 2*diagnosisTimeout)
+	})
+}
+
 func TestAgreeInOlderGenerationReportsEviction(t *testing.T) {
 	withJob(t, func(t *testing.T, j *job) {
 		next(t, &Vote{}, j.nodes...)
