@@ -79,6 +79,6 @@
 // A message of the wrong type or length fails its receive. One that is never received makes the Close of
 // the sender or the receiver return [ErrMismatch], and a receive from a rank that has closed returns
 // [ErrPeerLeft]. Ranks that wait for each other in calls of different kinds, such as Barrier and Recv, or
-// in different groups, only log a warning until Config.OpTimeout expires. docs/guides/fault-tolerance.md has
+// in different groups, only log a warning until Config.OpTimeout expires. docs/reference/failures.md has
 // the complete list.
 package allreduce

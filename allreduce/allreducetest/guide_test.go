@@ -1,4 +1,4 @@
-// docs/guides/testing.md quotes these tests.
+// docs/guides/testing.md quotes some of these tests.
 
 package allreducetest_test
 

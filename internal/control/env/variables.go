@@ -19,7 +19,7 @@ type Variable struct {
 	Description string // without a trailing period
 }
 
-// Variables lists all supported variables. The table in docs/reference/launchers.md must match it.
+// Variables lists all supported variables. "go test -update" copies it to docs/reference/variables.md.
 var Variables = []Variable{
 	{"RINGO_RANK", "0", "rank of this process; overrides the launcher if `RINGO_WORLD_SIZE` is also set"},
 	{"RINGO_WORLD_SIZE", "4", "number of ranks"},
@@ -39,7 +39,7 @@ var Variables = []Variable{
 	{"RINGO_TRANSPORT", "shm,verbs", "allowed transports in order of preference: inproc, shm, verbs (RDMA), tcp; by default all"},
 	{"RINGO_REDUCTION_ORDER", "rank", "order of reductions: algorithm (the default), or rank to match a serial loop"},
 	{"RINGO_NETWORK", "eth0", "only network to listen on and send over: an interface, a subnet such as 10.99.0.0/24, or an address"},
-	{"RINGO_PORTS", "29100-29199", "listening port range; allow two ports per local rank"},
+	{"RINGO_PORTS", "29100-29199", "listening port range; allow one port per local rank and two more for the store"},
 	{"RINGO_ADVERTISE", "203.0.113.7", "address that peers use to reach this host, for example behind NAT"},
 	{"RINGO_IB_HCA", "mlx5_0,mlx5_1:2", "RDMA devices or ports to use, or to exclude after a leading `^`; by default the compute fabric"},
 	{"RINGO_IB_GID_INDEX", "3", "GID table entry; by default a routable RoCE v2 address"},
@@ -55,9 +55,9 @@ var Variables = []Variable{
 	{"RINGO_PROFILE", "profile.json", "tuning profile written by `arbench tune`; all ranks use rank 0's"},
 	{"RINGO_NODE", "node3", "Kubernetes node of this process; its labels take precedence over `RINGO_PLACE`"},
 	{"RINGO_HINT", "{…}", "placement hint given to the scheduler; the ranks log whether it was satisfied"},
-	{"RINGO_JOIN_TIMEOUT", "2m", "time limit for all ranks to join; `none` disables it"},
-	{"RINGO_OP_TIMEOUT", "5m", "time limit for one collective or wait for a message; `none` disables it"},
-	{"RINGO_PEER_TIMEOUT", "10s", "time after which a frozen or unreachable rank is considered failed"},
+	{"RINGO_JOIN_TIMEOUT", "2m", "time limit for all ranks to join (default: 2m); `none` disables it"},
+	{"RINGO_OP_TIMEOUT", "5m", "time limit for one collective or wait for a message (default: `none`)"},
+	{"RINGO_PEER_TIMEOUT", "10s", "time after which a frozen or unreachable rank is considered failed (default: 10s)"},
 	{"RINGO_MIN_SIZE", "1", "smallest group that Shrink and Grow may return; below it, they wait for replacements"},
 	{"RINGO_SPARES", "1", "number of ranks, counted from the last, that wait to take the place of a failed one"},
 	{"RINGO_DUMP_DIR", "/scratch/dumps", "directory for flight-recorder dumps after a failure; `none` disables them"},

@@ -1,6 +1,7 @@
 package env
 
 import (
+	"flag"
 	"fmt"
 	"log/slog"
 	"os"
@@ -12,12 +13,28 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+var update = flag.Bool("update", false, "rewrite the table in docs/reference/variables.md")
+
 func TestVariablesAreDocumented(t *testing.T) {
-	text, err := os.ReadFile("../../../docs/reference/launchers.md")
+	const (
+		page   = "../../../docs/reference/variables.md"
+		marker = "<!-- Generated: go test ./internal/control/env -update -->\n"
+	)
+	text, err := os.ReadFile(page)
 	require.NoError(t, err)
+	introduction, table, found := strings.Cut(string(text), marker)
+	require.True(t, found, "%s lacks the line %s", page, marker)
+
+	want := "\n| Variable | Example | Meaning |\n| --- | --- | --- |\n"
 	for _, v := range Variables {
-		assert.Contains(t, string(text), fmt.Sprintf("| `%s` | `%s` | %s |\n", v.Name, v.Example, v.Description))
+		want += fmt.Sprintf("| `%s` | `%s` | %s |\n", v.Name, v.Example, v.Description)
 	}
+
+	if *update {
+		require.NoError(t, os.WriteFile(page, []byte(introduction+marker+want), 0o644))
+		return
+	}
+	assert.Equal(t, want, table, "run this test with -update")
 }
 
 func TestDuration(t *testing.T) {

@@ -2,7 +2,7 @@
 //
 // A lineage is a sequence of groups, the generations, each derived from the previous one by Shrink or
 // Grow. Its only authority is one [Record] in the rendezvous store, which changes by compare-and-swap.
-// The store provides the consensus; see docs/guides/fault-tolerance.md for the resulting guarantees.
+// The store provides the consensus; see docs/reference/failures.md for the resulting guarantees.
 //
 // Each participant writes one lease-bound key with its presence and its requests, and watches a small
 // set of public keys. One participant, the coordinator, watches all keys and publishes the outcomes,

@@ -167,8 +167,8 @@ func checkModules(r *repository, report reporter) {
 	}
 }
 
-// errorsDoc has a section "Errors" with a table that quotes error messages in its first column.
-const errorsDoc = "docs/reference/launchers.md"
+// errorsDoc has a section "Errors" with tables that quote error messages in their first column.
+const errorsDoc = "docs/reference/errors.md"
 
 var codeSpan = regexp.MustCompile("`([^`]+)`")
 

@@ -221,6 +221,22 @@ func TestHostsForOpenMPI(t *testing.T) {
 	assert.ElementsMatch(t, []string{"rank 0 of 3", "rank 1 of 3", "rank 2 of 3"}, lines)
 }
 
+// TestGuideScript submits the script that docs/guides/slurm.md shows.
+func TestGuideScript(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t)
+	c.configure(2, "CPUs=2", "")
+	c.boot()
+	require.NoError(t, os.Symlink(build(t, "examples/recovery"), c.path("train")))
+	c.awaitNodes()
+
+	output := c.path("job.out")
+	batch := c.command("sbatch", "--wait", "--chdir="+c.dir, "--output="+output, "../../../../deploy/slurm/job.sh")
+	batch.Env = append(batch.Env, "RINGO_STORE=tcp://127.0.0.1:29000") // the node names do not resolve
+	out := c.runBatch(batch, output, testenv.TimeLimit(time.Minute))
+	assert.Equal(t, 4, strings.Count(out, "by 4 ranks"), out)
+}
+
 // TestExampleScript runs deploy/slurm/train.sh with three ranks and a spare. In each case, the first
 // process of one task runs a shell command, in which "$@" is the training program.
 func TestExampleScript(t *testing.T) {

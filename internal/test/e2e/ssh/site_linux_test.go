@@ -143,7 +143,12 @@ func (s *site) start(env []string, args ...string) *testhosts.Process {
 
 // ringo starts ringo as the user, on the launcher's host.
 func (s *site) ringo(env []string, args ...string) *testhosts.Process {
-	cmd := exec.Command(workDir+"/ringo", args...)
+	return s.launch(env, workDir+"/ringo", args...)
+}
+
+// launch is like ringo for any program.
+func (s *site) launch(env []string, program string, args ...string) *testhosts.Process {
+	cmd := exec.Command(program, args...)
 	cmd.Dir = workDir
 	cmd.Env = append([]string{"HOME=" + home, "PATH=/usr/bin:/bin:" + workDir}, env...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uid, Gid: uid}}
@@ -152,7 +157,7 @@ func (s *site) ringo(env []string, args ...string) *testhosts.Process {
 	require.NoError(s.t, err)
 	s.t.Cleanup(func() {
 		if s.t.Failed() || testing.Verbose() {
-			s.t.Logf("ringo %s\n%s", strings.Join(args, " "), p.Output())
+			s.t.Logf("%s %s\n%s", program, strings.Join(args, " "), p.Output())
 		}
 	})
 	return p

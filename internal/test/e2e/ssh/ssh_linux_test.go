@@ -2,6 +2,7 @@ package ssh
 
 import (
 	"fmt"
+	"os"
 	"strings"
 	"syscall"
 	"testing"
@@ -21,6 +22,19 @@ func stepPause(timed string) string {
 		return timed
 	}
 	return "20ms"
+}
+
+// TestGuide runs the commands of docs/guides/ssh.md.
+func TestGuide(t *testing.T) {
+	s := newSite(t)
+	script, err := os.ReadFile("testdata/guide.sh")
+	require.NoError(t, err)
+
+	p := s.launch(nil, "/bin/sh", "-c", string(script))
+	assert.Zero(t, s.wait(p))
+	assert.Equal(t, 2*4, strings.Count(p.Output(), "by 4 ranks"))
+	assert.Equal(t, 6, strings.Count(p.Output(), "by 6 ranks"))
+	s.checkClean()
 }
 
 // TestTrainingSurvivesLossOfHost disconnects the host of rank 0, with the default timeouts.
