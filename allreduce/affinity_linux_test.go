@@ -16,12 +16,12 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/internal/test/reducetest"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -112,7 +112,7 @@ func TestHostOfBoundRanks(t *testing.T) {
 				return alone.Close()
 			}
 
-			store := rendezvous.NewMemory()
+			store := rdzv.NewMemory()
 			requireNoErrors(t, concurrently(2, func(rank int) error {
 				c := using(driver)
 				c.Rank = rank

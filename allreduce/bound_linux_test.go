@@ -111,7 +111,7 @@ type memoryBoundCase struct {
 }
 
 func (c memoryBoundCase) run(t *testing.T) {
-	const boundMiB = 64 // see allreduce.PoolLimit
+	const boundMiB = 64 // see poolLimit in config.go
 	ranks := len(c.configs)
 
 	// Writing to the results now makes them resident, so that they do not count as scratch memory.
@@ -149,7 +149,7 @@ func (c memoryBoundCase) run(t *testing.T) {
 func (c memoryBoundCase) runReductions(ctx context.Context, g *allreduce.Group, dst []byte) error {
 	for _, r := range c.requests {
 		for _, collective := range c.collectives {
-			r.Collective = collective
+			r.Collective = allreduce.Collective(collective)
 			r.Src = mem.Bytes(c.src)
 			r.Dst = mem.Bytes(dst)
 			if collective.HasBlocks() {

@@ -111,7 +111,6 @@ func groupCalls(ctx context.Context, g *allreduce.Group, b *allreduce.Buffer, r 
 			_ = g.Size()
 			_ = g.Info()
 			_ = b.Memory()
-			_ = g.Stats()
 			return nil
 		},
 	}
@@ -182,7 +181,7 @@ func repeatDuringClose(t *testing.T, g *allreduce.Group, method string, call fun
 	}
 
 	for range repeats {
-		assert.Equal(t, allreduce.Version, g.Info().Version)
+		assert.Len(t, g.Info().Hosts, g.Size())
 		if err := call(); err != nil {
 			assert.ErrorIs(t, err, allreduce.ErrClosed, method)
 			return

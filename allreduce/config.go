@@ -18,13 +18,16 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
 	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
 	"github.com/ringo-ccl/ringo/internal/control/env"
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
 	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/rendezvous"
@@ -34,11 +37,11 @@ import (
 // Version is the library version. All ranks of a job must use the same version.
 const Version = "0.1.0"
 
-// PoolLimit is the size limit in bytes of a group's pool of pinned staging memory. Together with the
+// poolLimit is the size limit in bytes of a group's pool of pinned staging memory. Together with the
 // buffers in shared memory, a rank uses at most 64 MiB of scratch memory per group for collectives on
 // host buffers, regardless of the message size and the world size. docs/internals/architecture.md lists the
 // exceptions. If any rank sets [Config.Device], the pool may grow to four times this size.
-const PoolLimit = 48 << 20
+const poolLimit = 48 << 20
 
 // Config configures [Join]. The zero value takes the rank, the world size and the store from the
 // launcher's environment; without a launcher, the group has a single rank. A field that is set takes
@@ -48,7 +51,7 @@ type Config struct {
 	// group in errors, logs, metrics and traces. The default is "world".
 	Name string
 	// Rank is the index of this process, from 0 to WorldSize-1. If both are 0, they come from the
-	// environment; see [rendezvous.FromEnv].
+	// environment; see docs/reference/launchers.md.
 	//
 	// A WorldSize of 1 without a Store yields a private group, even in a process that has inherited the
 	// environment of a job.
@@ -71,7 +74,7 @@ type Config struct {
 	//
 	// Without a token or certificates, ranks authenticate with the user key, which Join creates in
 	// ~/.ringo.key on first use, and payloads are not encrypted. Ranks that meet through a
-	// [rendezvous.Memory] store need no file. See SECURITY.md.
+	// store from [rendezvous.NewMemory] need no file. See SECURITY.md.
 	Token []byte
 	// TLS names PEM files to use instead of the derived key: Cert and Key for this process, valid for
 	// clients and servers, and the CA that must have issued the peers' certificates. Host names are not
@@ -112,7 +115,7 @@ type Config struct {
 	Logger *slog.Logger
 	// Observer, if not nil, receives an event for every operation. Combine several with
 	// observe.Multi.
-	Observer Observer
+	Observer observe.Observer
 	// DumpDir is the directory to which each rank writes its [Group.FlightRecord] when the group is
 	// aborted, or "none". The default is RINGO_DUMP_DIR or, unless Store is set or the world size is 1,
 	// ringo/dumps/JOB in [os.UserCacheDir], which keeps the last 20 jobs.
@@ -140,14 +143,15 @@ type Config struct {
 	WarnAfter time.Duration
 
 	// Join derives these fields.
-	ledger        *record.Ledger     // shared by all groups that derive from one Join
-	launch        rendezvous.Launch  // the launcher's settings, overridden by the fields above
-	location      string             // of this process in the cluster, or ""
-	dumpNames     *flight.DumpNames  // set by Join
-	notifier      *notifier          // set by Join
-	algorithms    tuner.Selection    // parsed Tuning.Algorithm
-	private       bool               // the group is independent of the job in the environment
-	beaconDrivers []transport.Driver // see selectBeaconDrivers
+	ledger        *record.Ledger       // shared by all groups that derive from one Join
+	launch        launcher.Launch      // the launcher's settings, overridden by the fields above
+	location      string               // of this process in the cluster, or ""
+	dumpNames     *flight.DumpNames    // set by Join
+	notifier      *notifier            // set by Join
+	algorithms    tuner.Selection      // parsed Tuning.Algorithm
+	profile       *calibration.Profile // the contents of Tuning.Profile
+	private       bool                 // the group is independent of the job in the environment
+	beaconDrivers []transport.Driver   // see selectBeaconDrivers
 
 	hookSlot // filled by package allreducetest
 }
@@ -186,9 +190,10 @@ type Tuning struct {
 	// Barrier, BroadcastBytes and the calls that create groups always select automatically.
 	// docs/internals/algorithms.md lists the algorithms.
 	Algorithm string
-	// Profile is the cost model for automatic selection. All ranks use rank 0's. The default is
-	// the file that RINGO_PROFILE names, or [DefaultProfile].
-	Profile *Profile
+	// Profile names a file from "arbench tune", with the cost model for automatic selection. All ranks use
+	// rank 0's. The default is RINGO_PROFILE, or else a built-in model, which the group adjusts to its
+	// transport, link rate, locations and round trip.
+	Profile string
 	// RingOrder is the order of the ranks around the ring, a permutation of 0 to WorldSize-1. By
 	// default the ring enters and leaves each host and rack once.
 	RingOrder []int
@@ -212,52 +217,25 @@ type Tuning struct {
 	// DisablePeerAccess makes the ranks of a host exchange GPU data through host memory instead of
 	// NVLink or PCIe peer access. RINGO_P2P_DISABLE=1 and HostReduction imply it.
 	DisablePeerAccess bool
-	// CollectStats enables the measurements that [Group.Stats] returns.
-	CollectStats bool
 }
 
-// A Profile is the cost model from which algorithms are selected: latency and bandwidth of shared
-// memory, loopback and the network, and optionally the cluster's topology. "arbench tune" measures
-// one. Its fields are:
-//
-//	Version         int                 // version of the JSON form
-//	Name            string              // "default", or the host that was measured
-//	Cores           int                 // CPUs available to the ranks of one host
-//	Shared          Link                // shared memory
-//	Loopback        Link                // messages within a host
-//	Network         Link                // messages between hosts
-//	ReducePSPerByte int64               // time to reduce two buffers, in picoseconds per byte
-//	Overlap         float64             // fraction of an AllReduce that overlaps with computation
-//	Topology        *placement.Topology // if nil, Network applies to all pairs of hosts
-//
-// The fields of each link are:
-//
-//	LatencyNS int64 // one-way latency of a small message, in nanoseconds
-//	MessageNS int64 // fixed CPU time per message at each end, in nanoseconds
-//	PSPerByte int64 // inverse bandwidth, in picoseconds per byte
-type Profile = calibration.Profile
-
-// DefaultProfile returns the built-in profile. While its Network (15 µs, 10 Gbit/s) is unchanged, a group
-// treats that as a guess, and also goes by its transport, link rate, locations and round trip.
-func DefaultProfile() *Profile { return calibration.Default() }
-
-// ParseProfile parses and validates the JSON that "arbench tune" writes.
-func ParseProfile(data []byte) (*Profile, error) { return calibration.Parse(data) }
-
 // GPUPath specifies how GPU buffers reach the network. It does not affect results.
-type GPUPath = pipeline.GPUPath
+type GPUPath uint8
 
 const (
 	// GPUDirectRDMA lets the NIC access GPU memory and reduces on the GPU. If the transport cannot
 	// access GPU memory, it falls back to HostStaging for a collective that combines shared memory
 	// with the network, as when hosts have several ranks, and to HostReduction otherwise.
-	GPUDirectRDMA = pipeline.GPUDirectRDMA
+	GPUDirectRDMA = GPUPath(job.GPUDirectRDMA)
 	// HostStaging copies messages through host memory and reduces on the GPU.
-	HostStaging = pipeline.HostStaging
+	HostStaging = GPUPath(job.HostStaging)
 	// HostReduction copies the buffer to the host, reduces on the CPU and copies the result back.
 	// The other paths fall back to it if the GPU cannot reduce, as with a user-defined operator.
-	HostReduction = pipeline.HostReduction
+	HostReduction = GPUPath(job.HostReduction)
 )
+
+// String returns "direct", "staged" or "hosted".
+func (p GPUPath) String() string { return job.GPUPath(p).String() }
 
 const (
 	defaultJoinTimeout = 2 * time.Minute
@@ -295,6 +273,9 @@ func (c *Config) fill() error {
 	if err := c.readVariables(); err != nil {
 		return err
 	}
+	if err := c.readProfile(); err != nil {
+		return err
+	}
 	c.setDefaults()
 
 	var err error
@@ -320,10 +301,10 @@ func (c *Config) readLauncher() error {
 		c.launch, err = c.detectLaunch()
 	case c.WorldSize == 1 && c.Store == nil:
 		// A private group ignores the job that its process may belong to.
-		c.launch = rendezvous.Launch{WorldSize: 1}
+		c.launch = launcher.Launch{WorldSize: 1}
 		c.private = true
 	default:
-		c.launch, err = rendezvous.StoreFromEnv(c.getenv, c.Rank, c.WorldSize)
+		c.launch, err = launcher.StoreFromEnv(c.getenv, c.Rank, c.WorldSize)
 	}
 	if err != nil {
 		return err
@@ -335,8 +316,8 @@ func (c *Config) readLauncher() error {
 
 // detectLaunch returns the settings of the launcher that started this process, or those of a single
 // rank if there is no launcher.
-func (c *Config) detectLaunch() (rendezvous.Launch, error) {
-	launch, found, err := rendezvous.FromEnv(c.getenv)
+func (c *Config) detectLaunch() (launcher.Launch, error) {
+	launch, found, err := launcher.FromEnv(c.getenv)
 	if found || err != nil {
 		return launch, err
 	}
@@ -346,7 +327,7 @@ func (c *Config) detectLaunch() (rendezvous.Launch, error) {
 		return launch, errors.New("a store is configured but no launcher was detected; " +
 			"set Config.Rank and Config.WorldSize, or RINGO_RANK and RINGO_WORLD_SIZE")
 	}
-	return rendezvous.Launch{WorldSize: 1}, nil
+	return launcher.Launch{WorldSize: 1}, nil
 }
 
 // warnUnknownOnce limits the warnings about misspelled variables to once per process.
@@ -382,7 +363,7 @@ func (c *Config) readVariables() error {
 	}
 	c.readHint()
 
-	// Rank 0 warns on behalf of the job, and its profile applies to all ranks.
+	// Rank 0 warns on behalf of the job.
 	if c.Rank != 0 {
 		return nil
 	}
@@ -391,7 +372,7 @@ func (c *Config) readVariables() error {
 			c.Logger.Warn(warning, cause.InvalidSetting.Attr())
 		}
 	})
-	return c.readProfile()
+	return nil
 }
 
 func (c *Config) readTimeouts() error {
@@ -442,19 +423,25 @@ func (c *Config) readHint() {
 	}
 }
 
+// readProfile sets c.profile. Only rank 0 reads RINGO_PROFILE, so that other hosts do not need the file.
 func (c *Config) readProfile() error {
-	file := os.Getenv("RINGO_PROFILE")
-	if file == "" || c.Tuning.Profile != nil {
+	setting := "Tuning.Profile"
+	if c.Tuning.Profile == "" && c.Rank == 0 {
+		setting = "RINGO_PROFILE"
+		c.Tuning.Profile = c.getenv("RINGO_PROFILE")
+	}
+	file := c.Tuning.Profile
+	if file == "" {
+		c.profile = calibration.Default()
 		return nil
 	}
 
 	data, err := os.ReadFile(file)
-	if err != nil {
-		return fmt.Errorf("RINGO_PROFILE=%s: %w", file, err)
+	if err == nil {
+		c.profile, err = calibration.Parse(data)
 	}
-	c.Tuning.Profile, err = ParseProfile(data)
 	if err != nil {
-		return fmt.Errorf("RINGO_PROFILE=%s: %w", file, err)
+		return fmt.Errorf("%s=%s: %w", setting, file, err)
 	}
 	return nil
 }
@@ -508,7 +495,6 @@ func (c *Config) setDefaults() {
 
 	t := &c.Tuning
 	t.Algorithm = cmp.Or(t.Algorithm, tuner.Auto)
-	t.Profile = cmp.Or(t.Profile, DefaultProfile())
 	t.RingOrder = slices.Clone(t.RingOrder) // the caller may reuse its slice
 }
 
@@ -543,7 +529,7 @@ func (c *Config) validate() error {
 		}
 	}
 	engine := c.pipeline()
-	_, err := engine.Validate(engine.PoolLimit(PoolLimit))
+	_, err := engine.Validate(engine.PoolLimit(poolLimit))
 	return err
 }
 
@@ -580,11 +566,11 @@ func (c *Config) bootstrap() bootstrap.Config {
 		Location:      c.location,
 		Settings:      c.sharedSettings(),
 		Pipeline:      c.pipeline(),
-		Profile:       c.Tuning.Profile,
+		Profile:       c.profile,
 		RingOrder:     c.Tuning.RingOrder,
 		Conns:         c.Tuning.Conns,
 		MinSize:       c.MinSize,
-		PoolLimit:     PoolLimit,
+		PoolLimit:     poolLimit,
 		Caches:        testhook.Caches(c.hookSlot),
 	}
 }
@@ -611,7 +597,7 @@ func (c *Config) pipeline() pipeline.Config {
 		Coarse:            c.Device != nil,
 		Depth:             c.Tuning.Depth,
 		RegisterThreshold: c.Tuning.RegisterThreshold,
-		GPUPath:           c.Tuning.GPUPath,
+		GPUPath:           job.GPUPath(c.Tuning.GPUPath),
 		DisablePeerAccess: c.Tuning.DisablePeerAccess,
 		Logger:            c.Logger,
 	}

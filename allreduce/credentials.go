@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"sync"
 
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/net/auth"
-	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
 // processToken authenticates the ranks of groups that exist within this process. They need no file, but
@@ -32,7 +32,7 @@ func (c *Config) setDefaultToken() error {
 		return nil
 	}
 
-	handle, _ := c.Store.(*rendezvous.Handle)
+	handle, _ := c.Store.(*rdzv.Handle)
 	var err error
 	switch {
 	case handle != nil && len(handle.Token) > 0:

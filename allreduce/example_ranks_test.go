@@ -15,15 +15,14 @@ import (
 func onRanks(n int, f func(ctx context.Context, g *allreduce.Group) (any, error)) {
 	ctx := context.Background()
 	store := rendezvous.NewMemory()
+	defer store.Close()
 	results := make([]any, n)
 
 	var ranks, joined sync.WaitGroup
 	joined.Add(n)
 	for rank := range n {
 		ranks.Go(func() {
-			client := store.Client()
-			defer client.Close()
-			g, err := allreduce.Join(ctx, allreduce.Config{Rank: rank, WorldSize: n, Store: client})
+			g, err := allreduce.Join(ctx, allreduce.Config{Rank: rank, WorldSize: n, Store: store})
 			if err != nil {
 				log.Fatal(err)
 			}

@@ -169,7 +169,7 @@ func (g *Group) selectCall(b *boundCall, r *Request) error {
 	sameCall := b.compiled.Choice != nil &&
 		c.DstLen == r.Dst.Len() &&
 		c.SrcLen == r.Src.Len() &&
-		c.Collective == r.Collective &&
+		Collective(c.Collective) == r.Collective &&
 		c.Type == r.Type &&
 		c.Op == r.Op &&
 		c.Root == r.Root &&

@@ -24,7 +24,7 @@ type Choice struct {
 	// It is the same on all ranks, except that only a rank whose buffers are on a GPU and whose
 	// [Tuning] allows peer access reports "gpu-peer-access".
 	Protocol string
-	// CostNS is the time that the [Profile] predicts for the collective, in nanoseconds. Without a measured
+	// CostNS is the time that the cost model predicts for the collective, in nanoseconds. Without a measured
 	// profile, it is for a typical network, and an algorithm with a higher cost may suit the actual one better.
 	CostNS int64
 	// Reason explains the selection to a person. Its wording may change.

@@ -13,9 +13,9 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
-	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -171,7 +171,7 @@ func TestReplacementDoesNotRepeatWarning(t *testing.T) {
 	unroutable := faultyDriver{dial: func(int, int) error { return errors.New("no route") }}
 	configs := hostConfigs([]int{0, 0, 1, 1}, using(withFaults(unroutable)...))
 	logged := logWarnings(configs)
-	store := rendezvous.NewMemory()
+	store := rdzv.NewMemory()
 	for rank := range configs {
 		configs[rank].Store = store.Client()
 	}

@@ -110,7 +110,7 @@ func assertReducedOnDevice(t *testing.T, d *reducetest.Device, want bool) {
 
 // sumRequest returns an in-place float32 AllReduce of x.
 func sumRequest(x mem.Memory) allreduce.Request {
-	return allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Sum, Src: x, Dst: x}
+	return allreduce.Request{Collective: allreduce.CollectiveAllReduce, Type: reduce.Float32, Op: reduce.Sum, Src: x, Dst: x}
 }
 
 // A deviceCase is a collective on n elements, or on blocks of n elements. The ranks must agree on the

@@ -117,7 +117,9 @@ func withRandomTuning(rnd *rand.Rand, c allreduce.Config) allreduce.Config {
 	c.Tuning.Depth = pick(rnd, 0, 1, 2, 3)
 	c.Tuning.Conns = pick(rnd, 1, 2, 3)
 	c.Tuning.RegisterThreshold = pick(rnd, 0, 1, -1)
-	c.Tuning.CollectStats = oneIn(rnd, 4)
+	if oneIn(rnd, 4) {
+		c.Observer = new(observe.StatsCollector)
+	}
 	c.Tuning.Algorithm = pick(rnd, "auto", chainWherePossible, ringWherePossible)
 
 	allowsRankOrder := c.Tuning.Algorithm != ringWherePossible
@@ -397,7 +399,8 @@ func TestGPUDirectIsZeroCopy(t *testing.T) {
 	testenv.Long(t)
 	leak.Check(t)
 	c := gpuConfig("direct")
-	c.Tuning.CollectStats = true
+	var collector observe.StatsCollector
+	c.Observer = &collector
 	devices := newDevices(t, 4)
 
 	requireNoErrors(t, runOnHosts(t, []int{2, 2}, c, func(ctx context.Context, g *allreduce.Group) error {
@@ -416,7 +419,7 @@ func TestGPUDirectIsZeroCopy(t *testing.T) {
 		if err := g.Do(ctx, sumRequest(x)); err != nil {
 			return err
 		}
-		assert.Zero(t, g.Stats().Bytes[observe.Copying], "rank %d: bytes copied", g.Rank())
+		assert.Zero(t, collector.Take(g.Name(), g.Rank()).Bytes[observe.Copying], "rank %d: bytes copied", g.Rank())
 		return g.Barrier(ctx)
 	}))
 }
@@ -747,7 +750,8 @@ func checkDeviceAllToAllV(t *testing.T, configs []allreduce.Config, wantPath str
 // TestPeerAccessHasSpans checks that work that stays on the GPUs appears in the statistics.
 func TestPeerAccessHasSpans(t *testing.T) {
 	c := gpuConfig("inproc")
-	c.Tuning.CollectStats = true
+	var collector observe.StatsCollector
+	c.Observer = &collector
 	devices := newDevices(t, 2)
 
 	requireNoErrors(t, runGroup(t, 2, c, func(ctx context.Context, g *allreduce.Group) error {
@@ -761,7 +765,7 @@ func TestPeerAccessHasSpans(t *testing.T) {
 		assert.True(t, g.Info().GPU.PeerAccess)
 
 		// x is unregistered, so it is copied to the staging area, and so small that each rank reduces all of it.
-		stats := g.Stats()
+		stats := collector.Take(g.Name(), g.Rank())
 		assert.EqualValues(t, x.Len(), stats.Bytes[observe.Fetching])
 		assert.EqualValues(t, x.Len(), stats.Bytes[observe.Reducing])
 

@@ -73,7 +73,6 @@ type Group struct {
 	queue       queue                   // the collectives that have to wait for their turn
 	planner     *planner.Planner
 	buffers     *buffers.Manager
-	stats       statsCollector
 	closeOnce   sync.Once
 
 	// mu is held while a collective runs. It guards the transports and the fields below.
@@ -178,7 +177,6 @@ func (g *Group) LocalSize() int { return len(g.mesh.HostRanks) }
 
 // Info describes a group for logs and reports.
 type Info struct {
-	Version string
 	// Transport is the transport in use, such as "tcp", or "shm+verbs" for within and between hosts.
 	Transport string
 	// Reason explains why Transport was selected.
@@ -196,15 +194,10 @@ type Info struct {
 	Encrypted bool
 	// NICs holds the NIC of each rank if the transport is RDMA, and is nil otherwise.
 	NICs []transport.NIC
-	// Algorithm is the configured value. [Group.Explain] returns the algorithm of a specific call.
-	Algorithm      string
+	// ReductionOrder is the effective value of the field in [Config].
 	ReductionOrder ReductionOrder
-	// LocalRanks lists the ranks that share memory with this one, including itself.
-	LocalRanks []int
 	// Host describes how the ranks on this machine share its CPUs, which determines how they wait.
 	Host transport.Host
-	// Profile is the name of the cost model.
-	Profile string
 	// SubChunk, Depth and Conns are the effective values of the fields in [Tuning]. Conns is the
 	// largest for any peer.
 	SubChunk, Depth, Conns int
@@ -214,8 +207,6 @@ type Info struct {
 	Locations []string
 	// RingOrder is the order of the ranks around the ring, or nil for rank order.
 	RingOrder []int
-	// PoolLimit is the size limit of the staging pool in bytes.
-	PoolLimit int
 	// GPU describes this rank's latest collective on GPU buffers.
 	GPU GPUInfo
 	// GPUDirectError says why this rank's RDMA NICs do not access the memory of [Config.Device], whose data
@@ -234,23 +225,18 @@ type GPUInfo struct {
 
 // Info describes the group.
 func (g *Group) Info() Info {
-	tuning := &g.cfg.Tuning
 	info := Info{
-		Version:        Version,
 		Encrypted:      g.mesh.RequestsEncryption() && g.mesh.InterHostTransport() == tcp.Name,
 		RoundTrip:      g.mesh.Path.RoundTrip,
 		LinkRate:       g.mesh.Path.GbitPerS,
 		NICs:           slices.Clone(g.mesh.NICs),
-		Algorithm:      tuning.Algorithm,
 		ReductionOrder: g.cfg.ReductionOrder,
 		Host:           g.mesh.Host,
-		Profile:        tuning.Profile.Name,
 		SubChunk:       g.mesh.SubChunk,
 		Depth:          g.mesh.Depth,
 		Conns:          g.mesh.Conns(),
 		Locations:      slices.Clone(g.mesh.Locations),
 		RingOrder:      slices.Clone(g.mesh.RingOrder),
-		PoolLimit:      g.mesh.PoolLimit,
 	}
 	if e := g.mesh.GPUDirectError; e != nil {
 		info.GPUDirectError = new(*e)
@@ -264,10 +250,7 @@ func (g *Group) Info() Info {
 		info.Network = describer.Network()
 	}
 	if g.mesh.Runner != nil {
-		info.GPU = GPUInfo(g.mesh.Runner.GPUInfo())
-	}
-	if g.mesh.Local != nil {
-		info.LocalRanks = slices.Clone(g.mesh.Local.Ranks)
+		info.GPU.PeerAccess, info.GPU.Path = g.mesh.Runner.GPUInfo()
 	}
 	return info
 }

@@ -18,11 +18,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/test/reducetest"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
 	"github.com/ringo-ccl/ringo/transport/shm"
@@ -46,7 +46,7 @@ func runRanks(t testing.TB, configs []allreduce.Config, f rankFunc) []error {
 	ctx, cancel := context.WithTimeout(t.Context(), testenv.HangTimeout)
 	defer cancel()
 
-	store := rendezvous.NewMemory()
+	store := rdzv.NewMemory()
 	return concurrently(len(configs), func(rank int) error {
 		c := configs[rank]
 		c.Rank = rank
@@ -301,9 +301,9 @@ func topologies() map[string]topology {
 
 // attachStore gives each configuration a client of one new store. It returns the clients, for tests
 // that crash or wrap them.
-func attachStore(configs []allreduce.Config) []*rendezvous.MemoryClient {
-	store := rendezvous.NewMemory()
-	clients := make([]*rendezvous.MemoryClient, len(configs))
+func attachStore(configs []allreduce.Config) []*rdzv.MemoryClient {
+	store := rdzv.NewMemory()
+	clients := make([]*rdzv.MemoryClient, len(configs))
 	for rank := range configs {
 		clients[rank] = store.Client()
 		configs[rank].Store = clients[rank]
@@ -395,8 +395,10 @@ func startPersistentAndWait(ctx context.Context, p *allreduce.Persistent) error 
 	return work.Wait(ctx)
 }
 
-// sentBytes returns the payload that g has passed to its transport since the last call of g.Stats.
-func sentBytes(g *allreduce.Group) int64 { return g.Stats().Bytes[observe.Sending] }
+// sentBytes returns the payload that g has passed to its transport since the last call of c.Take.
+func sentBytes(c *observe.StatsCollector, g *allreduce.Group) int64 {
+	return c.Take(g.Name(), g.Rank()).Bytes[observe.Sending]
+}
 
 // collectiveNames lists the collectives that callCollective can run.
 var collectiveNames = []string{

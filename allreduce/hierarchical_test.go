@@ -14,6 +14,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport/inproc"
@@ -26,7 +27,8 @@ func TestEachRankSendsItsShard(t *testing.T) {
 	const partialSize, resultSize = 4, 2 // bytes of a partial sum and of a bfloat16
 	const root = 1
 
-	cfg := allreduce.Config{Tuning: allreduce.Tuning{Algorithm: "hierarchical", CollectStats: true}}
+	var collector observe.StatsCollector
+	cfg := allreduce.Config{Tuning: allreduce.Tuning{Algorithm: "hierarchical"}, Observer: &collector}
 	requireNoErrors(t, runOnHosts(t, []int{local, local}, cfg, func(ctx context.Context, g *allreduce.Group) error {
 		broadcastBytes := 0
 		if g.Rank() < local { // only the root's host sends
@@ -43,12 +45,12 @@ func TestEachRankSendsItsShard(t *testing.T) {
 			{"AllGather", block, block * resultSize},
 			{"Broadcast", local * block, broadcastBytes},
 		} {
-			g.Stats() // resets the counters
+			collector.Take(g.Name(), g.Rank()) // resets the counters
 			args := callArgs{count: c.count, root: root, op: reduce.Sum}
 			if err := callCollective[reduce.BFloat16](ctx, g, c.name, args); err != nil {
 				return err
 			}
-			assert.EqualValues(t, c.wantBytes, sentBytes(g), "%s on rank %d", c.name, g.Rank())
+			assert.EqualValues(t, c.wantBytes, sentBytes(&collector, g), "%s on rank %d", c.name, g.Rank())
 		}
 		return nil
 	}))

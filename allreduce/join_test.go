@@ -14,9 +14,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
-	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -36,7 +36,7 @@ func TestJoinNamesMissingRanks(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
 		cfg.Rank = 1
 		cfg.WorldSize = 4
-		cfg.Store = rendezvous.NewMemory().Client()
+		cfg.Store = rdzv.NewMemory().Client()
 		cfg.Logger = discard
 
 		start := time.Now()
@@ -50,15 +50,15 @@ func TestJoinNamesMissingRanks(t *testing.T) {
 // so that a driver's hook can cancel or crash it.
 type joinVictim struct {
 	rank   int
-	store  *rendezvous.Memory // of the job
-	client *rendezvous.MemoryClient
+	store  *rdzv.Memory // of the job
+	client *rdzv.MemoryClient
 	ctx    context.Context
 	cancel context.CancelFunc
 	resume chan struct{} // closed when all other ranks have returned
 }
 
 func newJoinVictim(t *testing.T, rank int) *joinVictim {
-	v := &joinVictim{rank: rank, store: rendezvous.NewMemory(), resume: make(chan struct{})}
+	v := &joinVictim{rank: rank, store: rdzv.NewMemory(), resume: make(chan struct{})}
 	v.client = v.store.Client()
 	v.ctx, v.cancel = context.WithCancel(t.Context())
 	t.Cleanup(v.cancel)

@@ -63,7 +63,6 @@ func localCalls(g *allreduce.Group) map[string]func() error {
 		},
 		"accessors": func() error {
 			_ = g.Info()
-			_ = g.Stats()
 			_ = g.Members()
 			_ = g.FlightRecord()
 			return nil

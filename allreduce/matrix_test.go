@@ -304,7 +304,7 @@ func (m *matrixCase) reducePrescaled(dst []byte, inputs [][]byte) error {
 // request returns a rank's request on the given buffers.
 func (m *matrixCase) request(rank int, dst, src []byte) allreduce.Request {
 	r := allreduce.Request{
-		Collective: m.collective,
+		Collective: allreduce.Collective(m.collective),
 		Type:       m.typ,
 		Op:         m.op,
 		Root:       m.root,

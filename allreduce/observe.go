@@ -10,9 +10,6 @@ import (
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-// An Observer receives the events of a group; see package [observe].
-type Observer = observe.Observer
-
 // FlightRecord returns this rank's running operations and up to 256 of its latest operations and
 // messages. It does not communicate or wait for an operation, and it also works after an error and
 // after Close. Save the result with [observe.Write] to read it with "ringo status".
@@ -22,11 +19,6 @@ func (g *Group) FlightRecord() *observe.Record {
 
 // startRecorder connects the flight recorder to the other components of g, and to the observers.
 func (g *Group) startRecorder() {
-	observer := flight.Guard(g.cfg.Observer, g.health.Logger())
-	if g.cfg.Tuning.CollectStats {
-		observer = observe.Multi(observer, &g.stats)
-	}
-
 	g.recorder.Start(flight.Config{
 		Group:      g.describe(),
 		DumpNames:  g.cfg.dumpNames,
@@ -35,7 +27,7 @@ func (g *Group) startRecorder() {
 		Ping:       g.mesh.Generation.Ping,
 		Log:        g.log,
 		Ledger:     g.ledger,
-		Observer:   observer,
+		Observer:   flight.Guard(g.cfg.Observer, g.health.Logger()),
 		Pending:    g.p2p.Pending,
 		DumpDir:    g.cfg.dumpDir(),
 		TraceDir:   os.Getenv("RINGO_TRACE_DIR"),

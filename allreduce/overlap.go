@@ -4,8 +4,8 @@ import (
 	"context"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
+	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/pipeline"
 )
 
 // A window is the front of the queue, whose collectives may overlap. The runner advances all that have been started
@@ -17,8 +17,8 @@ import (
 //
 // A claimed collective waits for room in the runner, or for an earlier one that shares its memory.
 type window struct {
-	calls        [pipeline.MaxStarted]*windowCall // used cyclically; nil until first used
-	first        int                              // index in calls
+	calls        [job.MaxInFlight]*windowCall // used cyclically; nil until first used
+	first        int                          // index in calls
 	started, len int
 	span         addressRange // contains the buffers of the started calls
 	hasBindings  bool         // some call may still hold a binding; see forget
@@ -34,7 +34,7 @@ type windowCall struct {
 }
 
 // at returns the call that follows the first one by i.
-func (w *window) at(i int) *windowCall { return w.calls[uint(w.first+i)%pipeline.MaxStarted] }
+func (w *window) at(i int) *windowCall { return w.calls[uint(w.first+i)%job.MaxInFlight] }
 
 // claim extends w over the collectives of q that may overlap. The caller holds the lock of q.
 func (w *window) claim(q *queue) {
@@ -232,9 +232,9 @@ func (g *Group) startCall(c *windowCall, seq uint64) (started bool, err error) {
 		return false, nil
 	}
 
-	job := &c.bound.compiled.Job
+	j := &c.bound.compiled.Job
 	binding := &c.bound.binding
-	if !g.mesh.Runner.CanOverlap(job) {
+	if !g.mesh.Runner.CanOverlap(j) {
 		return false, nil
 	}
 	if !g.buffers.Valid(binding) && g.bind(c.bound, c.request) != nil {
@@ -242,9 +242,9 @@ func (g *Group) startCall(c *windowCall, seq uint64) (started bool, err error) {
 	}
 	g.window.hasBindings = true
 
-	job.SetSeq(seq)
+	j.SetSeq(seq)
 	if g.buffers.Begin(binding) == nil {
-		started, err = g.mesh.Runner.Start(job)
+		started, err = g.mesh.Runner.Start(j)
 	}
 	if !started {
 		g.buffers.End(binding)

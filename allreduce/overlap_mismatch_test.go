@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -31,7 +32,7 @@ func randomCall(rnd *rand.Rand, ranks int) plannedCall {
 		collective: collectives[rnd.IntN(len(collectives))],
 		n:          []int{12, 1200, 30_000}[rnd.IntN(3)],
 	}
-	if c.collective.Rooted() {
+	if schedule.Collective(c.collective).Rooted() {
 		c.root = rnd.IntN(ranks)
 	}
 	return c
@@ -42,7 +43,7 @@ func requestsFor(calls ...plannedCall) (requests []allreduce.Request) {
 		x := make([]float32, c.n)
 		r := allreduce.ReduceRequest(x, x, reduce.Sum, c.root)
 		r.Collective = c.collective
-		if !c.collective.Reduces() {
+		if !schedule.Collective(c.collective).Reduces() {
 			r = allreduce.BroadcastRequest(x, x, c.root)
 		}
 		requests = append(requests, r)

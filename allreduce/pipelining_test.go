@@ -14,6 +14,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -178,11 +179,12 @@ func TestLargeElementsOnLargeHost(t *testing.T) {
 // sums, with 4 bytes per element, and as many chunks of results, with 2.
 func TestResultsTravelAsHalfTypes(t *testing.T) {
 	const ranks, chunk = 3, 1000
-	c := allreduce.Config{Tuning: allreduce.Tuning{Algorithm: "ring", CollectStats: true}}
+	var collector observe.StatsCollector
+	c := allreduce.Config{Tuning: allreduce.Tuning{Algorithm: "ring"}, Observer: &collector}
 	requireNoErrors(t, runGroup(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
-		g.Stats() // resets the counters
+		collector.Take(g.Name(), g.Rank()) // resets the counters
 		err := allreduce.AllReduce(ctx, g, make([]reduce.BFloat16, ranks*chunk), reduce.Sum)
-		assert.EqualValues(t, (ranks-1)*chunk*(4+2), sentBytes(g))
+		assert.EqualValues(t, (ranks-1)*chunk*(4+2), sentBytes(&collector, g))
 		return err
 	}))
 }

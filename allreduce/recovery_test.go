@@ -14,8 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
-	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -27,9 +27,9 @@ import (
 // It identifies ranks by their launch rank, which stays the same in every group.
 type cluster struct {
 	t       *testing.T
-	store   *rendezvous.Memory
+	store   *rdzv.Memory
 	cfg     allreduce.Config // for the next join
-	clients [8]*rendezvous.MemoryClient
+	clients [8]*rdzv.MemoryClient
 	groups  [8]*allreduce.Group // the current group of each rank, or nil
 }
 
@@ -40,7 +40,7 @@ func newCluster(t *testing.T, size int, cfg allreduce.Config) *cluster {
 		cfg.Logger = discard
 	}
 
-	c := &cluster{t: t, store: rendezvous.NewMemory(), cfg: cfg}
+	c := &cluster{t: t, store: rdzv.NewMemory(), cfg: cfg}
 	t.Cleanup(func() {
 		c.close()
 		c.store.Close()
@@ -343,7 +343,7 @@ func TestStoreSizeIsConstant(t *testing.T) {
 	testenv.Long(t)
 	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
 		c := newCluster(t, 3, cfg)
-		var first rendezvous.Stats
+		var first rdzv.Stats
 		for i := range costlyIterations(20, 1000) {
 			victim := i % 3
 			var victimsSubgroup *allreduce.Group

@@ -17,20 +17,23 @@ import (
 )
 
 // Collective identifies a collective operation in a [Request].
-type Collective = schedule.Collective
+type Collective uint8
 
 // The collectives. Request.Counts selects the variable-count forms.
 const (
-	CollectiveAllReduce     = schedule.AllReduce
-	CollectiveReduce        = schedule.Reduce
-	CollectiveReduceScatter = schedule.ReduceScatter
-	CollectiveScan          = schedule.Scan
-	CollectiveAllGather     = schedule.AllGather
-	CollectiveGather        = schedule.Gather
-	CollectiveScatter       = schedule.Scatter
-	CollectiveAllToAll      = schedule.AllToAll
-	CollectiveBroadcast     = schedule.Broadcast
+	CollectiveAllReduce     = Collective(schedule.AllReduce)
+	CollectiveReduce        = Collective(schedule.Reduce)
+	CollectiveReduceScatter = Collective(schedule.ReduceScatter)
+	CollectiveScan          = Collective(schedule.Scan)
+	CollectiveAllGather     = Collective(schedule.AllGather)
+	CollectiveGather        = Collective(schedule.Gather)
+	CollectiveScatter       = Collective(schedule.Scatter)
+	CollectiveAllToAll      = Collective(schedule.AllToAll)
+	CollectiveBroadcast     = Collective(schedule.Broadcast)
 )
+
+// String returns the name of c, such as "allreduce".
+func (c Collective) String() string { return schedule.Collective(c).String() }
 
 // A Request describes an operation without running it. Create one with a constructor such as
 // [AllReduceRequest], [BarrierRequest] or [SendRequest], and pass it to [Group.Do], [Group.Start] or
@@ -108,7 +111,7 @@ func (r *Request) name() string {
 // setCall stores the arguments of a collective in c. Returning a Call would copy it. Group.selectCall must
 // compare the same fields.
 func (r *Request) setCall(c *planner.Call) {
-	c.Collective = r.Collective
+	c.Collective = schedule.Collective(r.Collective)
 	c.Type = r.Type
 	c.Op = r.Op
 	c.Root = r.Root

@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/internal/test/reducetest"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
@@ -113,7 +112,7 @@ func TestPreparedMemory(t *testing.T) {
 	leak.Check(t)
 	d := withPinning(inprocDriver())
 	requireNoErrors(t, runGroup(t, 2, using(d), func(ctx context.Context, g *allreduce.Group) error {
-		_, err := g.Prepare(allreduce.Request{Collective: schedule.AllReduce})
+		_, err := g.Prepare(allreduce.Request{Collective: allreduce.CollectiveAllReduce})
 		assert.ErrorIs(t, err, allreduce.ErrInvalid, "no type and no operator")
 
 		dst, err := g.Alloc(4 << 20)
@@ -121,7 +120,7 @@ func TestPreparedMemory(t *testing.T) {
 			return err
 		}
 		p, err := g.Prepare(allreduce.Request{
-			Collective: schedule.AllReduce,
+			Collective: allreduce.CollectiveAllReduce,
 			Type:       reduce.Float32,
 			Op:         reduce.Sum,
 			Src:        mem.Bytes(make([]byte, 4<<20)),

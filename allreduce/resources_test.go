@@ -181,14 +181,15 @@ func TestStats(t *testing.T) {
 		observe.Deregistering: 0,
 	}
 
-	cfg := allreduce.Config{Tuning: allreduce.Tuning{CollectStats: true}}
+	var collector observe.StatsCollector
+	cfg := allreduce.Config{Observer: &collector}
 	requireNoErrors(t, runGroup(t, 2, cfg, func(ctx context.Context, g *allreduce.Group) error {
-		g.Stats() // resets the counters
+		collector.Take(g.Name(), g.Rank()) // resets the counters
 		if err := allreduce.AllReduce(ctx, g, reducetest.Noise(g.Rank(), n), reduce.Sum); err != nil {
 			return err
 		}
 
-		s := g.Stats()
+		s := collector.Take(g.Name(), g.Rank())
 		for stage, want := range wantBytes {
 			assert.Equal(t, want, s.Bytes[stage], "bytes of %v", stage)
 			if want > 0 {
@@ -202,7 +203,7 @@ func TestStats(t *testing.T) {
 		assert.LessOrEqual(t, s.Overlap(), 1.0)
 		checkSpansMatchTotals(t, &s)
 
-		again := g.Stats()
+		again := collector.Take(g.Name(), g.Rank())
 		assert.Zero(t, again.Busy, "second call")
 		assert.Nil(t, again.Last, "second call")
 		return nil
@@ -210,7 +211,7 @@ func TestStats(t *testing.T) {
 }
 
 // checkSpansMatchTotals checks the statistics of a single collective against its spans.
-func checkSpansMatchTotals(t *testing.T, s *allreduce.Stats) {
+func checkSpansMatchTotals(t *testing.T, s *observe.Stats) {
 	var spanBytes [observe.StageCount]int64
 	for _, span := range s.Last.Spans {
 		spanBytes[span.Stage] += int64(span.Bytes)

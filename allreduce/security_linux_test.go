@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/rendezvous"
@@ -202,7 +203,7 @@ func TestRankWithoutCredentials(t *testing.T) {
 // TestInProcessGroupsCreateNoFile also covers a store that only some ranks have wrapped.
 func TestInProcessGroupsCreateNoFile(t *testing.T) {
 	home := testenv.SetHome(t)
-	store := rendezvous.NewMemory()
+	store := rdzv.NewMemory()
 	wrapped := struct{ rendezvous.Store }{store.Client()}
 	drivers := []transport.Driver{tcpDriver()}
 

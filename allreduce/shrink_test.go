@@ -10,10 +10,10 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -25,7 +25,7 @@ const (
 
 // An elasticRank is one process of a training job that recovers from failures.
 type elasticRank struct {
-	server     *rendezvous.Memory
+	server     *rdzv.Memory
 	launchRank int
 	crashStep  int  // the step at which the process crashes, or never
 	grow       bool // admit restarted ranks, and continue until the group is complete
@@ -110,7 +110,7 @@ func TestShrink(t *testing.T) {
 	for range iterations(2, 25) {
 		leak.Check(t)
 		ctx, cancel := context.WithTimeout(t.Context(), testenv.TimeLimit(30*time.Second))
-		server := rendezvous.NewMemory()
+		server := rdzv.NewMemory()
 		victim := rnd.IntN(elasticRanks)
 		crashStep := rnd.IntN(trainingSteps)
 
@@ -137,7 +137,7 @@ func TestGrow(t *testing.T) {
 	for range iterations(1, 5) {
 		leak.Check(t)
 		ctx, cancel := context.WithTimeout(t.Context(), testenv.TimeLimit(30*time.Second))
-		server := rendezvous.NewMemory()
+		server := rdzv.NewMemory()
 		victim := rnd.IntN(elasticRanks)
 		crashStep := rnd.IntN(trainingSteps)
 

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -252,7 +253,7 @@ func TestStoreErrorIsTemporary(t *testing.T) {
 func TestSparesAreValidated(t *testing.T) {
 	for _, cfg := range []allreduce.Config{{Spares: -1}, {Spares: 3}, {Spares: 1, MinSize: 3}} {
 		cfg.WorldSize = 3
-		cfg.Store = rendezvous.NewMemory()
+		cfg.Store = rdzv.NewMemory()
 		_, err := allreduce.Join(t.Context(), cfg)
 		assert.ErrorIs(t, err, allreduce.ErrInvalid)
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 
+	"github.com/ringo-ccl/ringo/internal/engine/mempool"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -90,8 +91,10 @@ func (a *arena) allocate(n int) (Buffer, error) {
 		return a.group.Alloc(n)
 	case a.kind == Unregistered && a.useGoHeap:
 		return make(heapBuffer, n), nil
+	case a.kind == HugePages:
+		return mempool.AllocHuge(n)
 	}
-	return mem.AllocWith(n, mem.AllocOptions{HugePages: a.kind == HugePages})
+	return mem.Alloc(n)
 }
 
 func (a *arena) free(i int) error {

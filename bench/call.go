@@ -116,7 +116,7 @@ func (c *call) expectCollective() {
 
 func (c *call) setCollectiveRequest() error {
 	c.request = allreduce.Request{
-		Collective: c.collective,
+		Collective: allreduce.Collective(c.collective),
 		Type:       c.typ,
 		Root:       c.root,
 		Dst:        c.output.Memory,

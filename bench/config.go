@@ -3,6 +3,7 @@ package bench
 import (
 	"time"
 
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -37,9 +38,9 @@ type Config struct {
 	// Rewrite models an application that uses its buffers: each rank rewrites its input and enters
 	// a barrier before every iteration (untimed), and reads the result afterward (timed).
 	Rewrite bool
-	// Stages reports the time per pipeline stage of the in-place iterations. The group must collect
-	// statistics.
-	Stages bool
+	// Stages, if not nil, adds the time per pipeline stage of the in-place iterations to the results. It
+	// must be an observer of the group.
+	Stages *observe.StatsCollector
 	// Repeats is the number of extra, shorter passes over all rows at the end of the run. They
 	// provide the samples for arbench compare.
 	Repeats int

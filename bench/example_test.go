@@ -48,7 +48,7 @@ func Example() {
 	store := rendezvous.NewMemory()
 	drivers := []transport.Driver{inproc.NewNetwork(inproc.Config{})}
 	runRank := func(ctx context.Context, rank int, reporter bench.Reporter) error {
-		g, err := allreduce.Join(ctx, allreduce.Config{Rank: rank, WorldSize: 2, Store: store.Client(), Drivers: drivers})
+		g, err := allreduce.Join(ctx, allreduce.Config{Rank: rank, WorldSize: 2, Store: store, Drivers: drivers})
 		if err != nil {
 			return err
 		}

@@ -81,11 +81,12 @@ func (w *fakeWorld) perform() error {
 func (w *fakeWorld) layout() schedule.Layout {
 	r := w.requests[w.requests[0].Root]
 	count := min(r.Src.Len(), r.Dst.Len()) / r.Type.Size() // the shorter buffer is one block
-	if r.Collective.HasPairBlocks() {                      // except in AllToAll
+	if schedule.Collective(r.Collective).HasPairBlocks() { // except in AllToAll
 		count /= w.ranks
 	}
 
-	p := &point{definition: &definition{collective: r.Collective}, ranks: w.ranks, root: r.Root, typ: r.Type, count: count}
+	d := &definition{collective: schedule.Collective(r.Collective)}
+	p := &point{definition: d, ranks: w.ranks, root: r.Root, typ: r.Type, count: count}
 	return p.layout(0)
 }
 
@@ -102,13 +103,13 @@ func (w *fakeWorld) result(rank int) ([]byte, error) {
 	for _, chunk := range l.ResultChunks(rank) {
 		offset, _ := l.Result(rank, chunk)
 		dst := result[offset:][:l.Len(chunk)]
-		if !r.Collective.Reduces() {
+		if !schedule.Collective(r.Collective).Reduces() {
 			copy(dst, input(l.Origin(chunk), chunk))
 			continue
 		}
 
 		var inputs [][]byte
-		for from := range r.Collective.NumInputs(rank, w.ranks) {
+		for from := range schedule.Collective(r.Collective).NumInputs(rank, w.ranks) {
 			inputs = append(inputs, input(from, chunk))
 		}
 		reducer, err := r.Op.Reducer(r.Type)
@@ -126,12 +127,9 @@ type fakeGroup struct {
 	rank int
 }
 
-// fakeStages is the value that Stats returns on every rank.
-var fakeStages = allreduce.Stats{Busy: 40e3, Overlapped: 10e3}
-
 func (g fakeGroup) Rank() int                              { return g.rank }
 func (g fakeGroup) Size() int                              { return g.ranks }
-func (g fakeGroup) Stats() allreduce.Stats                 { return fakeStages }
+func (g fakeGroup) Name() string                           { return "world" }
 func (g fakeGroup) Alloc(n int) (Buffer, error)            { return mem.Alloc(n) }
 func (g fakeGroup) Register(mem.Memory) (io.Closer, error) { return nil, errors.ErrUnsupported }
 func (g fakeGroup) Barrier(ctx context.Context) error      { return g.Do(ctx, allreduce.Request{}) }

@@ -14,6 +14,7 @@ import (
 
 // Group is the subset of [allreduce.Group] that the benchmark uses. See [FromGroup].
 type Group interface {
+	Name() string
 	Rank() int
 	Size() int
 	Do(ctx context.Context, r allreduce.Request) error
@@ -22,8 +23,6 @@ type Group interface {
 	Prepare(r allreduce.Request) (Persistent, error)
 	Barrier(ctx context.Context) error
 	Explain(r allreduce.Request) (allreduce.Choice, error)
-	// Stats returns the pipeline statistics accumulated since the previous call.
-	Stats() allreduce.Stats
 	// Alloc allocates n bytes of registered memory.
 	Alloc(n int) (Buffer, error)
 	// Register registers m for collectives until the returned Closer is closed.

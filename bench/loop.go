@@ -6,7 +6,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -15,8 +15,8 @@ import (
 type loop struct {
 	group  Group
 	mode   Mode
-	budget time.Duration // see Config.Budget
-	stages bool          // see Config.Stages
+	budget time.Duration           // see Config.Budget
+	stages *observe.StatsCollector // see Config.Stages
 
 	before func() error // if not nil, runs before each iteration and is not timed
 	do     step         // timed
@@ -132,8 +132,8 @@ func (l *loop) measure(ctx context.Context, n int) (timing, error) {
 	}
 
 	cpuBefore := cpuTime()
-	if l.stages {
-		l.group.Stats() // discards the statistics of earlier calls
+	if l.stages != nil {
+		l.stages.Take(l.group.Name(), l.group.Rank()) // discards the statistics of earlier calls
 	}
 	elapsed, err := l.timeIterations(ctx, times)
 	if err != nil {
@@ -142,13 +142,13 @@ func (l *loop) measure(ctx context.Context, n int) (timing, error) {
 	cpu := cpuTime() - cpuBefore
 
 	// Take the statistics now, before the collectives that combine the timings add to them.
-	var stats allreduce.Stats
-	if l.stages {
-		stats = l.group.Stats()
+	var stats observe.Stats
+	if l.stages != nil {
+		stats = l.stages.Take(l.group.Name(), l.group.Rank())
 	}
 
 	t, err := l.combine(ctx, times, microseconds(elapsed), cpu)
-	if err == nil && l.stages {
+	if err == nil && l.stages != nil {
 		t.stages, err = combineStages(ctx, l.group, stats, n)
 	}
 	return t, err

@@ -104,7 +104,7 @@ func (m *Meter) Measure(ctx context.Context, o Operation, size int, rewrite bool
 
 func (m *Meter) newCall(o Operation, size int) (*call, error) {
 	var op reduce.Op
-	if o.Collective().Reduces() {
+	if o.definition().collective.Reduces() {
 		op = reduce.Sum
 	}
 

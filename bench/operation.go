@@ -229,7 +229,9 @@ func (o Operation) definition() *definition {
 }
 
 // Collective returns the collective that o calls, or 0 for a barrier and for sends and receives.
-func (o Operation) Collective() allreduce.Collective { return o.definition().collective }
+func (o Operation) Collective() allreduce.Collective {
+	return allreduce.Collective(o.definition().collective)
+}
 
 // IsPointToPoint reports whether o consists of sends and receives.
 func (o Operation) IsPointToPoint() bool { return o.definition().isPointToPoint() }
@@ -259,7 +261,7 @@ func (o Operation) CheckRanks(ranks int) error {
 
 // CheckOperator returns an error if o reduces and is not defined for op and elements of type t.
 func (o Operation) CheckOperator(t reduce.Type, op reduce.Op) error {
-	if !o.Collective().Reduces() {
+	if !o.definition().collective.Reduces() {
 		return nil
 	}
 	_, err := o.definition().libraryOperator(t, op)
@@ -283,5 +285,5 @@ func (o Operation) BusFactor(ranks int) float64 {
 	case o.IsPointToPoint():
 		return 1
 	}
-	return busbw.Factor(o.Collective(), ranks)
+	return busbw.Factor(o.definition().collective, ranks)
 }

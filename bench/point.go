@@ -39,7 +39,7 @@ func (c *Config) points(ranks int) []*point {
 // operators returns the configured operators for which o is defined on t, or a single zero Op if o
 // does not reduce.
 func (c *Config) operators(o Operation, t reduce.Type) []reduce.Op {
-	if !o.Collective().Reduces() {
+	if !o.definition().collective.Reduces() {
 		return []reduce.Op{{}}
 	}
 

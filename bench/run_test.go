@@ -243,11 +243,11 @@ func TestPointsRoundDown(t *testing.T) {
 	var want []string
 	for _, o := range Collectives() {
 		ops := []string{"none"}
-		if o.Collective().Reduces() {
+		if o.definition().collective.Reduces() {
 			ops = []string{"sum", "max"}
 		}
 		sizesAndCounts := []string{"0 0", "16 2", "96 12"}
-		if o.Collective().HasBlocks() {
+		if o.definition().collective.HasBlocks() {
 			sizesAndCounts = []string{"0 0", "96 4"}
 		}
 		if o == Barrier {
@@ -290,7 +290,7 @@ func TestRoot(t *testing.T) {
 
 	for _, row := range seen.rows {
 		want := -1
-		if Operation(row.Collective).Collective().Rooted() {
+		if Operation(row.Collective).definition().collective.Rooted() {
 			want = c.Root
 		}
 		assert.Equal(t, want, row.Root, row.Collective)

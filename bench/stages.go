@@ -9,7 +9,6 @@ import (
 	"strings"
 	"text/tabwriter"
 
-	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -32,7 +31,7 @@ type StageStats struct {
 }
 
 // combineStages averages this rank's statistics of n iterations with those of the other ranks.
-func combineStages(ctx context.Context, g Group, stats allreduce.Stats, n int) (*Pipeline, error) {
+func combineStages(ctx context.Context, g Group, stats observe.Stats, n int) (*Pipeline, error) {
 	values := stageValues(stats)
 	if err := reduceOverRanks(ctx, g, reduce.Sum, values); err != nil {
 		return nil, err
@@ -46,7 +45,7 @@ func combineStages(ctx context.Context, g Group, stats allreduce.Stats, n int) (
 
 // stageValues flattens s so that it can be summed across ranks: the busy and the overlapped time,
 // followed by the time and the bytes of each stage.
-func stageValues(s allreduce.Stats) []float64 {
+func stageValues(s observe.Stats) []float64 {
 	values := []float64{microseconds(s.Busy), microseconds(s.Overlapped)}
 	for i := range s.Time {
 		values = append(values, microseconds(s.Time[i]), float64(s.Bytes[i]))

@@ -160,7 +160,7 @@ func (e *events) create(device reduce.Device) error {
 		e.releases = append(e.releases, destroy)
 	}
 
-	buffer, err := mem.AllocWith(lateBytes, mem.AllocOptions{})
+	buffer, err := mem.Alloc(lateBytes)
 	if err != nil {
 		return err
 	}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/internal/engine/mempool"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -50,7 +50,7 @@ func BenchmarkMemory(b *testing.B) {
 	deviceDst := allocate(b, d, benchSize)
 	deviceSrc := allocate(b, d, benchSize)
 
-	block, err := mem.AllocWith(2*benchSize, mem.AllocOptions{HugePages: true})
+	block, err := mempool.AllocHuge(2 * benchSize)
 	require.NoError(b, err)
 	defer block.Close()
 	unregister, err := d.RegisterHost(block.Memory())

@@ -12,11 +12,10 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/test/reducetest"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
 	"github.com/ringo-ccl/ringo/transport/tcp"
@@ -33,7 +32,7 @@ func TestSameBits(t *testing.T) {
 		"inproc": inproc.NewNetwork(inproc.Config{}),
 	}
 	for name, driver := range drivers {
-		store := rendezvous.NewMemory()
+		store := rdzv.NewMemory()
 		var all sync.WaitGroup
 		for rank := range ranks {
 			d := openDevice(t)
@@ -95,7 +94,7 @@ func compareBits(ctx context.Context, d Device, cfg allreduce.Config) error {
 
 func averageInPlace(ctx context.Context, g *allreduce.Group, buffer mem.Memory) error {
 	return g.Do(ctx, allreduce.Request{
-		Collective: schedule.AllReduce,
+		Collective: allreduce.CollectiveAllReduce,
 		Type:       reduce.Float32,
 		Op:         reduce.Avg,
 		Src:        buffer,

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/engine/hoststream"
 	"github.com/ringo-ccl/ringo/internal/test/reducetest"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
@@ -104,7 +105,7 @@ func TestReduceScaled(t *testing.T) {
 		got := download(t, s, onDevice)
 
 		// Compare all of the memory, in order to detect stray writes too.
-		run(new(reduce.HostStream), r, onHost, types, offset, ranks)
+		run(new(hoststream.Stream), r, onHost, types, offset, ranks)
 		assert.True(t, bytes.Equal(onHost.Bytes(), got), "%v, types %v, offset %d, %d ranks", r, types, offset, ranks)
 	}
 

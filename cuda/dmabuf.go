@@ -7,10 +7,11 @@ import (
 	"fmt"
 	"os"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-var _ mem.DMABufExporter = (*device)(nil)
+var _ extension.DMABufExporter = (*device)(nil)
 
 // ExportDMABuf exports the pages that contain m as a DMA-BUF. If the driver cannot, it returns fd
 // -1, and the caller may still register the addresses through nvidia-peermem.

@@ -62,7 +62,7 @@ func newLoneRank(t testing.TB) *loneRank {
 	waitEvent := newEvent(t, d.(*device))
 	doneEvent := newEvent(t, d.(*device))
 
-	store := rendezvous.NewMemory().Client()
+	store := rendezvous.NewMemory()
 	t.Cleanup(func() { store.Close() })
 	drivers := []transport.Driver{inproc.NewNetwork(inproc.Config{})}
 	var err error

@@ -234,12 +234,12 @@ func (s scenario) runRank(rank int) {
 	child := childRank{scenario: s, group: g, stream: stream}
 
 	requests := []allreduce.Request{
-		{Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Sum},
-		{Collective: schedule.AllReduce, Type: reduce.BF16, Op: reduce.Sum},
-		{Collective: schedule.AllReduce, Type: reduce.BF16, Op: reduce.Sum.Prescale(0.3 + float64(rank))},
-		{Collective: schedule.ReduceScatter, Type: reduce.BF16, Op: reduce.Avg},
-		{Collective: schedule.AllGather, Type: reduce.Float32},
-		{Collective: schedule.Broadcast, Type: reduce.Float32, Root: 1},
+		{Collective: allreduce.CollectiveAllReduce, Type: reduce.Float32, Op: reduce.Sum},
+		{Collective: allreduce.CollectiveAllReduce, Type: reduce.BF16, Op: reduce.Sum},
+		{Collective: allreduce.CollectiveAllReduce, Type: reduce.BF16, Op: reduce.Sum.Prescale(0.3 + float64(rank))},
+		{Collective: allreduce.CollectiveReduceScatter, Type: reduce.BF16, Op: reduce.Avg},
+		{Collective: allreduce.CollectiveAllGather, Type: reduce.Float32},
+		{Collective: allreduce.CollectiveBroadcast, Type: reduce.Float32, Root: 1},
 	}
 	for _, size := range s.Sizes {
 		buffer := must(d.Alloc(size))
@@ -272,7 +272,7 @@ type childRank struct {
 func (c childRank) measure(r allreduce.Request, buffer mem.Memory, kind string) {
 	ctx := context.Background()
 	label := fmt.Sprintf("%v of %d bytes, %s %v", r.Collective, buffer.Len(), kind, r.Type)
-	if r.Collective.Reduces() {
+	if schedule.Collective(r.Collective).Reduces() {
 		label += " " + r.Op.String()
 	}
 
@@ -315,9 +315,9 @@ func (c childRank) inPlace(r allreduce.Request, m mem.Memory) allreduce.Request 
 
 	r.Src = m
 	r.Dst = m
-	if r.Collective.ReducesBlocks() { // ReduceScatter
+	if schedule.Collective(r.Collective).ReducesBlocks() { // ReduceScatter
 		r.Dst = ownBlock
-	} else if r.Collective.HasBlocks() { // AllGather
+	} else if schedule.Collective(r.Collective).HasBlocks() { // AllGather
 		r.Src = ownBlock
 	}
 	return r

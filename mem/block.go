@@ -8,10 +8,8 @@ import (
 	"runtime"
 
 	"github.com/ringo-ccl/ringo/internal/report/bytesize"
+	"github.com/ringo-ccl/ringo/internal/sys/hostmem"
 )
-
-// HugePageSize is the size of a huge page, in bytes.
-const HugePageSize = 2 << 20
 
 // Block owns page-aligned memory outside the Go heap (see the package documentation for
 // exceptions). Accessing the memory after Close faults. A Block is not safe for concurrent use.
@@ -21,35 +19,22 @@ type Block struct {
 	pinned bool
 }
 
-// AllocOptions configures [AllocWith]. The zero value gives the behavior of [Alloc].
-type AllocOptions struct {
-	// HugePages requests transparent huge pages on Linux for blocks of at least 2 MiB. The kernel
-	// may ignore the request.
-	HugePages bool
-}
-
 // Alloc returns a Block of n zeroed bytes, or an error if not enough memory is available. The
 // caller must close the Block.
-func Alloc(n int) (*Block, error) { return AllocWith(n, AllocOptions{}) }
-
-// AllocWith is like [Alloc] with options.
-func AllocWith(n int, o AllocOptions) (*Block, error) {
+func Alloc(n int) (*Block, error) {
 	page := os.Getpagesize()
 	if n < 0 || n > math.MaxInt-page {
 		return nil, fmt.Errorf("mem: allocate %d bytes: size out of range", n)
 	}
 
 	mapped := max(page, (n+page-1)/page*page) // whole pages, and at least one
-	if err := CheckAvailable(mapped); err != nil {
+	if err := hostmem.CheckAvailable(mapped); err != nil {
 		return nil, fmt.Errorf("mem: allocate %v: %w", bytesize.Format(n), err)
 	}
 
 	pages, err := mapPages(mapped)
 	if err != nil {
 		return nil, fmt.Errorf("mem: mmap of %v: %w; allocate less, or %s", bytesize.Format(n), err, mappingLimitFix())
-	}
-	if o.HugePages && mapped >= HugePageSize {
-		adviseHuge(pages)
 	}
 	return &Block{pages: pages, n: n}, nil
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/sys/hostmem"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 )
@@ -16,8 +17,11 @@ func TestAlloc(t *testing.T) {
 	page := os.Getpagesize()
 	for _, n := range []int{0, 1, page - 1, page, page + 1, 3 << 20} {
 		for _, huge := range []bool{false, true} {
-			b, err := mem.AllocWith(n, mem.AllocOptions{HugePages: huge})
+			b, err := mem.Alloc(n)
 			require.NoError(t, err)
+			if huge {
+				hostmem.AdviseHuge(b.Bytes())
+			}
 
 			bytes := b.Bytes()
 			assert.Equal(t, n, len(bytes))

@@ -15,24 +15,6 @@ func Example() {
 	// Output: 16 host 8 true [3 4]
 }
 
-func ExamplePool() {
-	pool := mem.NewPool(mem.PoolConfig{Limit: 8 << 20, Pin: mem.PinNever})
-	slot, err := pool.Get(100_000)
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	copy(slot.Bytes(), "staged")
-	fmt.Println(slot.Memory().Len(), "bytes, taking", pool.Stats().InUse)
-	fmt.Println(pool.Close())
-	slot.Release()
-	fmt.Println(pool.Close())
-	// Output:
-	// 100000 bytes, taking 131072
-	// mem: close pool: 1 slots (128 KiB) are still in use; release them first
-	// <nil>
-}
-
 func ExampleAlloc() {
 	block, err := mem.Alloc(1000)
 	if err != nil {

@@ -24,6 +24,3 @@ func unmapPages([]byte) error { return nil }
 func pinPages([]byte) error {
 	return errors.New("mem: blocks cannot be pinned in this build, which allocates them on the Go heap")
 }
-
-// adviseHuge does nothing because the Go runtime manages huge pages for its heap.
-func adviseHuge([]byte) {}

@@ -35,6 +35,3 @@ func pinPages(pages []byte) error {
 	return fmt.Errorf("mem: VirtualLock of %v: %w; raise the process's minimum working set with SetProcessWorkingSetSize",
 		bytesize.Format(len(pages)), err)
 }
-
-// adviseHuge does nothing because Windows has no transparent huge pages.
-func adviseHuge([]byte) {}

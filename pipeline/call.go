@@ -15,7 +15,7 @@ import (
 // A call is a job in a progressQueue. It hides which protocol the job has.
 type call struct {
 	engine *steps.Engine
-	job    *Job
+	job    *job.Job
 	place  job.Place
 	demand job.Demand
 	end    staging.Mark // of its scratch memory in the arena

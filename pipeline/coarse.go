@@ -1,8 +1,8 @@
 package pipeline
 
 import (
+	"github.com/ringo-ccl/ringo/internal/engine/mempool"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
-	"github.com/ringo-ccl/ringo/mem"
 )
 
 // A group with GPUs uses coarse sub-chunks (see docs/adr/gpus.md). Those of other groups fit in a CPU
@@ -11,8 +11,8 @@ import (
 // pass to a call. Config.Coarse therefore applies to all ranks and all calls of the group.
 
 const (
-	// DefaultCoarseSubChunk is the default maximum sub-chunk size in bytes with [Config.Coarse].
-	DefaultCoarseSubChunk = mem.MaxSlot
+	// defaultCoarseSubChunk is the default maximum sub-chunk size in bytes with [Config.Coarse].
+	defaultCoarseSubChunk = mempool.MaxSlot
 
 	// coarseScale is the factor by which the limits on scratch memory grow with Config.Coarse.
 	coarseScale = 4
@@ -57,7 +57,7 @@ func coarseSubChunkSize(sched *schedule.Schedule, layout *schedule.Layout, conve
 // coarseLimit is like subChunkLimit for a group with GPUs.
 func coarseLimit(sched *schedule.Schedule, layout *schedule.Layout, converts bool) int {
 	collective := layout.Collective
-	limit := DefaultCoarseSubChunk
+	limit := defaultCoarseSubChunk
 
 	if collective.Reduces() {
 		// At these sizes, the slots that receive operands matter even if the result holds the partial sums.
@@ -94,7 +94,7 @@ func stagedLimit(sched *schedule.Schedule, layout *schedule.Layout) int {
 	case layout.IsAllToAllV(): // one long block makes the slots of all peers as large as a sub-chunk
 		floor = DefaultSubChunk
 	case chunks*layout.MaxChunkLen() <= maxStagedWindow:
-		return DefaultCoarseSubChunk
+		return defaultCoarseSubChunk
 	}
 	return max(maxStagedWindow/(subChunksPerWindow*chunks), floor)
 }

@@ -40,7 +40,7 @@ func TestCoarseSubChunkSize(t *testing.T) {
 		sched, err := schedule.Lookup(test.collective, test.algorithm, test.shape)
 		require.NoError(t, err)
 		layout := sched.Layout(float32Size, test.bytes/float32Size)
-		assert.Equal(t, test.want, coarseSubChunkSize(sched, &layout, test.converts, DefaultCoarseSubChunk, 1), test.name)
+		assert.Equal(t, test.want, coarseSubChunkSize(sched, &layout, test.converts, defaultCoarseSubChunk, 1), test.name)
 	}
 }
 
@@ -51,7 +51,7 @@ func TestCoarseOutbox(t *testing.T) {
 		sched, err := schedule.Lookup(schedule.AllReduce, "hierarchical", hostsOf(2, largest))
 		require.NoError(t, err)
 		layout := sched.Layout(float32Size, 1<<28)
-		size := coarseSubChunkSize(sched, &layout, false, DefaultCoarseSubChunk, 1)
+		size := coarseSubChunkSize(sched, &layout, false, defaultCoarseSubChunk, 1)
 
 		for ranks := 2; ranks <= largest; ranks++ {
 			capacity := cfg.outboxCapacity(ranks)

@@ -6,6 +6,7 @@ import (
 	"math"
 
 	"github.com/ringo-ccl/ringo/internal/engine/ipc"
+	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
@@ -18,17 +19,14 @@ const (
 	DefaultSubChunk = 256 << 10
 	// DefaultDepth is the default number of sub-chunks in flight per connection and direction.
 	DefaultDepth = 2
-	// DefaultMinStriped is a suitable [Config.MinStriped] for connections on different NICs or CPUs. Less
-	// data makes too few sub-chunks to pay for a fingerprint on each connection.
-	DefaultMinStriped = 512 << 10
-	// MaxDepth is the largest valid [Config.Depth].
-	MaxDepth = 32
+	// maxDepth is the largest valid [Config.Depth].
+	maxDepth = 32
 )
 
 // Config configures a [Runner]. The zero value is valid. No setting affects results.
 type Config struct {
 	// SubChunk is the maximum sub-chunk size in bytes. It must be the same on all ranks. Zero means
-	// [DefaultSubChunk], or [DefaultCoarseSubChunk] if Coarse is set.
+	// [DefaultSubChunk], or defaultCoarseSubChunk if Coarse is set.
 	SubChunk int
 	// Coarse sizes the sub-chunks for GPUs instead of CPU caches, whatever memory a job uses. It must be
 	// the same on all ranks, and needs a larger pool; see [Config.PoolLimit].
@@ -53,11 +51,11 @@ type Config struct {
 	// Host determines how long this rank spins before it yields or sleeps.
 	Host transport.Host
 	// RegisterThreshold is the size in bytes from which unregistered memory is registered on demand
-	// instead of being copied through bounce buffers. Zero means [DefaultRegisterThreshold]. A
+	// instead of being copied through bounce buffers. Zero means defaultRegisterThreshold. A
 	// negative value prefers copying at every size.
 	RegisterThreshold int
 	// GPUPath selects how GPU buffers are sent and reduced.
-	GPUPath GPUPath
+	GPUPath job.GPUPath
 	// DisablePeerAccess makes local ranks exchange GPU data through host memory.
 	DisablePeerAccess bool
 	// Logger receives warnings. If it is nil, they are discarded.
@@ -76,17 +74,17 @@ func (c Config) Validate(poolLimit int) (Config, error) {
 	c.applyDefaults()
 
 	switch {
-	case c.GPUPath > HostReduction:
-		return c, fmt.Errorf("pipeline: invalid GPU path %d, want 0 to %d", c.GPUPath, HostReduction)
-	case c.Depth < 1 || c.Depth > MaxDepth:
-		return c, fmt.Errorf("pipeline: depth %d, want 1 to %d", c.Depth, MaxDepth)
+	case c.GPUPath > job.HostReduction:
+		return c, fmt.Errorf("pipeline: invalid GPU path %d, want 0 to %d", c.GPUPath, job.HostReduction)
+	case c.Depth < 1 || c.Depth > maxDepth:
+		return c, fmt.Errorf("pipeline: depth %d, want 1 to %d", c.Depth, maxDepth)
 	case c.SubChunk < cacheLine:
 		return c, fmt.Errorf("pipeline: sub-chunk of %d bytes, want at least 64", c.SubChunk)
 	}
 
 	// A ring must be able to run at full depth. Other flows lower theirs if necessary.
 	size := c.SubChunk
-	if c.Coarse && size == DefaultCoarseSubChunk { // the caller has not asked for this size, so the depth may yield
+	if c.Coarse && size == defaultCoarseSubChunk { // the caller has not asked for this size, so the depth may yield
 		size = DefaultSubChunk
 	}
 	ringBytes := size * slotsNeeded(c.Depth, 1, oneSourceWindows*subChunksPerWindow)
@@ -103,7 +101,7 @@ func (c *Config) applyDefaults() {
 		c.Depth = DefaultDepth
 	}
 	if c.RegisterThreshold == 0 {
-		c.RegisterThreshold = DefaultRegisterThreshold
+		c.RegisterThreshold = defaultRegisterThreshold
 	}
 	if c.RegisterThreshold < 0 {
 		c.RegisterThreshold = math.MaxInt
@@ -128,7 +126,7 @@ func (c Config) MaxSubChunk() int {
 	case c.SubChunk != 0:
 		return c.SubChunk
 	case c.Coarse:
-		return DefaultCoarseSubChunk
+		return defaultCoarseSubChunk
 	default:
 		return DefaultSubChunk
 	}
@@ -149,47 +147,9 @@ func (c *Config) scratchScale() int {
 // intranode returns the configuration of the intranode.Node.
 func (c *Config) intranode() intranode.Config {
 	return intranode.Config{
-		DisablePeerAccess: c.DisablePeerAccess || c.GPUPath == HostReduction,
+		DisablePeerAccess: c.DisablePeerAccess || c.GPUPath == job.HostReduction,
 		Host:              c.Host,
 		Logger:            c.Logger,
 		PeerWarnings:      c.PeerWarnings,
-	}
-}
-
-// GPUPath selects how data in GPU memory is sent and reduced. All paths give the same result.
-type GPUPath uint8
-
-const (
-	// GPUDirectRDMA lets the transport access GPU memory directly and reduces on the GPU.
-	//
-	// If the transport cannot access that memory, it falls back to HostStaging in a group in which
-	// some host has several ranks, and otherwise to HostReduction. It also falls back to
-	// HostReduction if:
-	//
-	//   - streams or scratch memory cannot be allocated;
-	//   - the operator is user-defined, or partial sums are sent as reduce.Int128;
-	//   - only one of the source and the result is on the GPU;
-	//   - the input is small enough to run as steps; or
-	//   - the ranks of a single host cannot use peer access.
-	//
-	// [Runner.GPUInfo] reports the path taken.
-	GPUDirectRDMA GPUPath = iota
-	// HostStaging copies messages through host memory and reduces on the GPU. It falls back to
-	// HostReduction in the cases listed above.
-	HostStaging
-	// HostReduction copies the input to the host once, reduces on the CPU and copies the result
-	// back.
-	HostReduction
-)
-
-// String returns "direct", "staged" or "hosted".
-func (p GPUPath) String() string {
-	switch p {
-	case GPUDirectRDMA:
-		return "direct"
-	case HostStaging:
-		return "staged"
-	default:
-		return "hosted"
 	}
 }

@@ -11,16 +11,16 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A Connector opens one bidirectional connection per lane to each peer and returns them by rank.
-// The Runner calls it when a program first needs those peers, which call their own Connectors
-// during the same collective. Errors should name the unreachable rank. While blocked, a Connector
+// A connector opens one bidirectional connection per lane to each peer and returns them by rank.
+// The Runner calls it when a program first needs those peers, which call their own connectors
+// during the same collective. Errors should name the unreachable rank. While blocked, a connector
 // may call SetWaitingFor of [Config.Log].
-type Connector func(ctx context.Context, peers []int) (map[int][]transport.Conn, error)
+type connector func(ctx context.Context, peers []int) (map[int][]transport.Conn, error)
 
 // connections holds the connections to all peers used so far. Only cancel is safe for concurrent use.
 type connections struct {
-	connect       Connector
-	cancelConnect atomic.Pointer[context.CancelCauseFunc] // nil unless a Connector is running
+	connect       connector
+	cancelConnect atomic.Pointer[context.CancelCauseFunc] // nil unless a connector is running
 	peers         map[int]*peer                           // by rank
 
 	alloc staging.Allocator
@@ -60,7 +60,7 @@ func (c *connections) open(ctx context.Context, control *job.Control, peers []in
 	return missing, nil
 }
 
-// runConnector calls the Connector in such a way that an abort interrupts it.
+// runConnector calls the connector in such a way that an abort interrupts it.
 func (c *connections) runConnector(ctx context.Context, control *job.Control, peers []int) (map[int][]transport.Conn, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -88,7 +88,7 @@ func (c *connections) runConnector(ctx context.Context, control *job.Control, pe
 // add records a newly connected rank.
 func (c *connections) add(rank int, lanes []transport.Conn) error {
 	if len(lanes) == 0 {
-		return fmt.Errorf("pipeline: connect: the Connector returned no connection to rank %d", rank)
+		return fmt.Errorf("pipeline: connect: the connector returned no connection to rank %d", rank)
 	}
 
 	if size := (1 + len(lanes)) * job.FingerprintSize; size > len(c.spare.Bytes) {
@@ -115,7 +115,7 @@ func (c *connections) includes(ranks []int) bool {
 // close frees the buffers for fingerprints.
 func (c *connections) close() error { return staging.CloseAll(c.pages) }
 
-// cancel interrupts a running Connector with err as the cause.
+// cancel interrupts a running connector with err as the cause.
 func (c *connections) cancel(err error) {
 	if cancel := c.cancelConnect.Load(); cancel != nil {
 		(*cancel)(err)

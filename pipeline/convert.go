@@ -1,6 +1,7 @@
 package pipeline
 
 import (
+	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/mem"
@@ -114,7 +115,7 @@ func (l *loop) reduceConverted(s subChunk, dst mem.Memory, ranks, length int) er
 }
 
 // canFuse reports whether j has a wire datatype that reduce.Stream.ReduceScaled can convert.
-func canFuse(j *Job) bool {
+func canFuse(j *job.Job) bool {
 	if j.Wire == nil {
 		return false
 	}

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/engine/mempool"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
@@ -20,15 +21,15 @@ import (
 // maxStagingBytes limits the slot memory of staged programs, unless a single window needs more.
 const maxStagingBytes = 32 << 20
 
-// GPUInfo describes how a collective moved the data of its GPU buffers.
-type GPUInfo struct {
+// gpuInfo describes how a collective moved the data of its GPU buffers.
+type gpuInfo struct {
 	// PeerAccess reports whether the ranks of this host read each other's GPU memory.
 	PeerAccess bool
-	// Path is the name of the [GPUPath] taken, or "" if peer access moved all the data.
+	// Path is the name of the [job.GPUPath] taken, or "" if peer access moved all the data.
 	Path string
 }
 
-// devices runs jobs whose buffers are in device memory. The [GPUPath] determines whether a flow is
+// devices runs jobs whose buffers are in device memory. The [job.GPUPath] determines whether a flow is
 // reduced on the device or on the host. The messages are the same either way, so each rank chooses
 // independently. A job takes the first of these ways that works:
 //
@@ -51,19 +52,19 @@ type devices struct {
 	// See runWithinHost.
 	withinHost Config
 	programs   map[programKey]*program.Program
-	flow       Job
+	flow       job.Job
 
 	pending  *staging.Queue // has the latest job's unfinished work, if any
 	reported bool           // the latest job has returned an error, so drain need not look for one
 	asyncErr error          // error from pending work that no job reported
 
-	path string       // of the current job; see GPUInfo
-	info atomic.Value // GPUInfo
+	path string       // of the current job; see gpuInfo
+	info atomic.Value // gpuInfo
 }
 
 type executorKey struct {
 	device reduce.Device
-	path   GPUPath
+	path   job.GPUPath
 }
 
 // deviceQueues holds a device's queues, except those that on-device executors own.
@@ -77,7 +78,7 @@ func (dq *deviceQueues) stop() error {
 }
 
 // run executes a job with device buffers, honoring its wait and done events.
-func (d *devices) run(ctx context.Context, j *Job) error {
+func (d *devices) run(ctx context.Context, j *job.Job) error {
 	if err := d.waitEvent(ctx, j); err != nil {
 		return err
 	}
@@ -88,8 +89,8 @@ func (d *devices) run(ctx context.Context, j *Job) error {
 		return err
 	}
 
-	info := GPUInfo{PeerAccess: d.r.node.DeviceOperations() > operationsBefore, Path: d.path}
-	if info != d.r.GPUInfo() { // Store allocates
+	info := gpuInfo{PeerAccess: d.r.node.DeviceOperations() > operationsBefore, Path: d.path}
+	if previous, _ := d.info.Load().(gpuInfo); info != previous { // Store allocates
 		d.info.Store(info)
 	}
 
@@ -100,7 +101,7 @@ func (d *devices) run(ctx context.Context, j *Job) error {
 }
 
 // dispatch runs j with the protocol for its buffers.
-func (d *devices) dispatch(ctx context.Context, j *Job) error {
+func (d *devices) dispatch(ctx context.Context, j *job.Job) error {
 	m := &j.Method
 	if m.ProtocolFor(j.AllOnDevice()) == job.PeerAccess {
 		done, err := d.runWithinHost(ctx, j)
@@ -116,7 +117,7 @@ func (d *devices) dispatch(ctx context.Context, j *Job) error {
 }
 
 // runFlow runs j's flow on its device, falling back to reduction on the host.
-func (d *devices) runFlow(ctx context.Context, j *Job) error {
+func (d *devices) runFlow(ctx context.Context, j *job.Job) error {
 	dev, queues, err := d.deviceOf(j)
 	if err != nil {
 		return err
@@ -137,7 +138,7 @@ func (d *devices) runFlow(ctx context.Context, j *Job) error {
 
 // runOnDevice runs j's flow with its reductions on dev. It returns false and a nil error if that is not
 // possible. Nothing has been sent then, so the caller can fall back without telling the peers.
-func (d *devices) runOnDevice(ctx context.Context, j *Job, dev reduce.Device) (done bool, err error) {
+func (d *devices) runOnDevice(ctx context.Context, j *job.Job, dev reduce.Device) (done bool, err error) {
 	exec := d.deviceExecutor(dev, j.Program.Schedule.Mixed())
 	if exec == nil {
 		return false, nil
@@ -159,16 +160,16 @@ func (d *devices) runOnDevice(ctx context.Context, j *Job, dev reduce.Device) (d
 }
 
 // runOnHost runs j's flow on exec, which copies each sub-chunk to the host and back.
-func (d *devices) runOnHost(ctx context.Context, j *Job, exec *executor) error {
-	d.path = HostReduction.String()
+func (d *devices) runOnHost(ctx context.Context, j *job.Job, exec *executor) error {
+	d.path = job.HostReduction.String()
 	d.pending = exec.in
 	err := d.r.queue.runFlow(ctx, j, exec, &d.r.cfg)
 	return d.finish(ctx, j, err)
 }
 
 // runOnHostCopy runs j, with any protocol, on a host copy of its whole buffers.
-func (d *devices) runOnHostCopy(ctx context.Context, j *Job) error {
-	d.path = HostReduction.String()
+func (d *devices) runOnHostCopy(ctx context.Context, j *job.Job) error {
+	d.path = job.HostReduction.String()
 	dev, queues, err := d.deviceOf(j)
 	if err != nil {
 		return err
@@ -188,7 +189,7 @@ func (d *devices) runOnHostCopy(ctx context.Context, j *Job) error {
 }
 
 // copyToHost returns a job like j whose buffers are on the host, once q has copied j's source to it.
-func (d *devices) copyToHost(ctx context.Context, j *Job, dev reduce.Device, q *staging.Queue) (*Job, error) {
+func (d *devices) copyToHost(ctx context.Context, j *job.Job, dev reduce.Device, q *staging.Queue) (*job.Job, error) {
 	staged, err := d.r.deviceCopy.Stage(j, dev)
 	if err != nil {
 		return nil, err
@@ -203,7 +204,7 @@ func (d *devices) copyToHost(ctx context.Context, j *Job, dev reduce.Device, q *
 }
 
 // finish ends j, whose outcome so far is err. If necessary, it waits for the pending device work.
-func (d *devices) finish(ctx context.Context, j *Job, err error) error {
+func (d *devices) finish(ctx context.Context, j *job.Job, err error) error {
 	if err != nil {
 		d.reported = true
 		return err
@@ -230,7 +231,7 @@ func (d *devices) sync(ctx context.Context) error {
 }
 
 // waitEvent blocks until j.WaitEvent has completed.
-func (d *devices) waitEvent(ctx context.Context, j *Job) error {
+func (d *devices) waitEvent(ctx context.Context, j *job.Job) error {
 	if j.WaitEvent == nil {
 		return nil
 	}
@@ -257,7 +258,7 @@ func (d *devices) waitEvent(ctx context.Context, j *Job) error {
 }
 
 // recordDone records j.DoneEvent after all of j's device work.
-func (d *devices) recordDone(j *Job) error {
+func (d *devices) recordDone(j *job.Job) error {
 	_, queues, err := d.deviceOf(j)
 	if err != nil {
 		return err
@@ -270,7 +271,7 @@ func (d *devices) recordDone(j *Job) error {
 
 // deviceOf returns the device that holds j's buffers, and its queues. The buffers must not be on
 // different devices.
-func (d *devices) deviceOf(j *Job) (reduce.Device, *deviceQueues, error) {
+func (d *devices) deviceOf(j *job.Job) (reduce.Device, *deviceQueues, error) {
 	var holder mem.Device
 	for _, region := range []transport.MemoryRegion{j.Source.Region, j.Result.Region} {
 		if region != nil && region.Memory().Device() != nil {
@@ -313,12 +314,12 @@ func (d *devices) queuesOf(dev reduce.Device) (*deviceQueues, error) {
 // if any host of the plan has local routes.
 func (d *devices) deviceExecutor(dev reduce.Device, mixed bool) *executor {
 	switch d.r.cfg.GPUPath {
-	case HostStaging:
-		return d.executorFor(executorKey{dev, HostStaging})
+	case job.HostStaging:
+		return d.executorFor(executorKey{dev, job.HostStaging})
 
-	case GPUDirectRDMA:
+	case job.GPUDirectRDMA:
 		if d.r.tr.Caps().Supports(mem.OnDevice) {
-			if exec := d.executorFor(executorKey{dev, GPUDirectRDMA}); exec != nil {
+			if exec := d.executorFor(executorKey{dev, job.GPUDirectRDMA}); exec != nil {
 				return exec
 			}
 		}
@@ -326,7 +327,7 @@ func (d *devices) deviceExecutor(dev reduce.Device, mixed bool) *executor {
 		// The partial sums of local ranks are on the devices already (see docs/adr/gpus.md). A rank without
 		// local peers follows them, because a window of such a plan may be too large for pinned memory.
 		if mixed {
-			return d.executorFor(executorKey{dev, HostStaging})
+			return d.executorFor(executorKey{dev, job.HostStaging})
 		}
 	}
 	return nil
@@ -341,8 +342,8 @@ func (d *devices) executorFor(key executorKey) *executor {
 
 	exec := d.newDeviceExecutor(key)
 	err := exec.openQueues(d.r.tracer)
-	if err == nil && key.path == GPUDirectRDMA { // check that the transport can register device memory
-		err = exec.slots.Reset(min(d.r.cfg.SubChunk, mem.MaxSlot), 1)
+	if err == nil && key.path == job.GPUDirectRDMA { // check that the transport can register device memory
+		err = exec.slots.Reset(min(d.r.cfg.SubChunk, mempool.MaxSlot), 1)
 	}
 	if err != nil {
 		d.logFallback(exec, err)
@@ -357,11 +358,11 @@ func (d *devices) executorFor(key executorKey) *executor {
 // newDeviceExecutor returns an on-device executor without queues.
 func (d *devices) newDeviceExecutor(key executorKey) *executor {
 	// With host staging the slots are not registered, so every message takes a bounce buffer.
-	registersSlots := key.path == GPUDirectRDMA
+	registersSlots := key.path == job.GPUDirectRDMA
 	allocSlots := staging.DeviceAllocator(d.r.tr, key.device, registersSlots)
 	allocPinned := d.r.cfg.Pinner.Allocator(staging.RegisteredHeapAllocator(d.r.tr), key.device)
 	allocBounce := allocSlots
-	if key.path == HostStaging {
+	if key.path == job.HostStaging {
 		allocBounce = allocPinned
 	}
 
@@ -377,7 +378,7 @@ func (d *devices) newDeviceExecutor(key executorKey) *executor {
 
 // hostExecutor returns the executor that reduces dev's buffers on the host, creating it on first use.
 func (d *devices) hostExecutor(dev reduce.Device, queues *deviceQueues) *executor {
-	key := executorKey{dev, HostReduction}
+	key := executorKey{dev, job.HostReduction}
 	if exec := d.executors[key]; exec != nil {
 		return exec
 	}
@@ -405,7 +406,7 @@ func (d *devices) logFallback(exec *executor, err error) {
 
 	message := "cannot set up staging on the GPU"
 	code := cause.GPUMemory
-	if exec.path == GPUDirectRDMA && !errors.Is(err, errNoDeviceMemory) {
+	if exec.path == job.GPUDirectRDMA && !errors.Is(err, errNoDeviceMemory) {
 		message = "GPUDirect RDMA is unavailable"
 		code = cause.Of(err, cause.GPUDirectRefused)
 	}
@@ -416,7 +417,7 @@ func (d *devices) logFallback(exec *executor, err error) {
 // fallbackFixes holds the advice for each reason to send GPU data through host memory.
 var fallbackFixes = map[cause.Code]string{
 	cause.GPUMemory:        "free some GPU memory",
-	cause.GPUDirectRefused: "check the kernel log and the GPU's BAR1 size, or select another GPUPath",
+	cause.GPUDirectRefused: "check the kernel log and the GPU's BAR1 size, or select another job.GPUPath",
 }
 
 // drain stops all device queues. First it waits for the work of a job that has returned successfully,

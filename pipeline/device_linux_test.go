@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/pipeline"
 )
@@ -17,8 +18,8 @@ import (
 // run until they are idle.
 func TestDoneEventFollowsUpload(t *testing.T) {
 	for name, cfg := range map[string]pipeline.Config{
-		"pipelined": {GPUPath: pipeline.HostReduction},
-		"steps":     {GPUPath: pipeline.HostReduction, WorldSize: 2},
+		"pipelined": {GPUPath: job.HostReduction},
+		"steps":     {GPUPath: job.HostReduction, WorldSize: 2},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { testDoneEvent(t, cfg) })
@@ -37,7 +38,7 @@ func testDoneEvent(t *testing.T, cfg pipeline.Config) {
 	defer synctest.Wait() // after a failure, the upload must end before the buffers are freed
 	defer unblock()
 
-	jobs := make([]*pipeline.Job, len(g.runners))
+	jobs := make([]*job.Job, len(g.runners))
 	results := make([][]byte, len(jobs))
 	for rank := range jobs {
 		j := g.newJob(t, rank, schedule.AllReduce, "ring", e, count)

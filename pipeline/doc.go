@@ -1,7 +1,7 @@
 // Package pipeline is the engine that executes collectives over a transport.
 //
-// This package has no stability guarantee: its API may change in any release. Applications should
-// use package allreduce.
+// Users do not import this package; they use package allreduce. It exports only what Ringo itself calls,
+// and may change in any release.
 //
 // # Chunks, sub-chunks and the five stages
 //

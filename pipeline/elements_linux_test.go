@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/engine/mempool"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/test/reducetest"
@@ -130,9 +131,9 @@ func (g *elementGroup) buffer(t *testing.T, rank, n int) (job.Buffer, []byte) {
 }
 
 // newJob returns rank's prepared job, without buffers.
-func (g *elementGroup) newJob(t *testing.T, rank int, c schedule.Collective, algorithm string, e elementType, count int) *pipeline.Job {
+func (g *elementGroup) newJob(t *testing.T, rank int, c schedule.Collective, algorithm string, e elementType, count int) *job.Job {
 	p := compilePlan(t, planOf(c, algorithm, len(g.runners)), rank, g.runners[rank].Selector(), count*e.typ.Size())
-	j := &pipeline.Job{Program: p, Layout: p.Schedule.Layout(e.typ.Size(), count), OnDevice: g.memory[rank] == deviceMemory}
+	j := &job.Job{Program: p, Layout: p.Schedule.Layout(e.typ.Size(), count), OnDevice: g.memory[rank] == deviceMemory}
 	if c.Reduces() {
 		reducer, err := e.op.Reducer(e.typ)
 		require.NoError(t, err)
@@ -143,7 +144,7 @@ func (g *elementGroup) newJob(t *testing.T, rank int, c schedule.Collective, alg
 }
 
 // run runs one job on each rank. The first failure cancels the others.
-func (g *elementGroup) run(t *testing.T, jobs []*pipeline.Job) {
+func (g *elementGroup) run(t *testing.T, jobs []*job.Job) {
 	ctx, cancel := context.WithTimeout(t.Context(), testenv.TimeLimit(time.Minute))
 	defer cancel()
 
@@ -164,7 +165,7 @@ func (g *elementGroup) run(t *testing.T, jobs []*pipeline.Job) {
 // check runs an AllReduce, Reduce, ReduceScatter or Broadcast and verifies every result.
 func (g *elementGroup) check(t *testing.T, c schedule.Collective, algorithm string, e elementType, count int) {
 	ranks := len(g.runners)
-	jobs := make([]*pipeline.Job, ranks)
+	jobs := make([]*job.Job, ranks)
 	inputs := make([][]byte, ranks)
 	results := make([][]byte, ranks)
 	for rank := range ranks {
@@ -228,7 +229,7 @@ func TestElementSizesInMessages(t *testing.T) {
 		"default":          {"ru", pipeline.Config{}, 140 << 10},
 		"small sub-chunks": {"rud", pipeline.Config{SubChunk: 4096}, 70 << 10},
 		"on demand":        {"uu", pipeline.Config{SubChunk: 4096, RegisterThreshold: 1}, 70 << 10},
-		"bruck":            {"rudd", pipeline.Config{GPUPath: pipeline.HostStaging}, 6 << 10},
+		"bruck":            {"rudd", pipeline.Config{GPUPath: job.HostStaging}, 6 << 10},
 	} {
 		t.Run(name, func(t *testing.T) {
 			test.cfg.WorldSize = len(test.memory) // lets small calls run as steps
@@ -260,7 +261,7 @@ func TestElementSizesInSharedMemory(t *testing.T) {
 
 // TestMoveHugeElement checks that an element larger than any slot is moved in sub-chunks.
 func TestMoveHugeElement(t *testing.T) {
-	const size = mem.MaxSlot + 1
+	const size = mempool.MaxSlot + 1
 	g := newMessageGroup(t, "ud", pipeline.Config{})
 	g.check(t, schedule.Broadcast, "flat", elementType{typ: reduce.TypeOf[[size]byte]()}, 1)
 

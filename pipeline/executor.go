@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/engine/mempool"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/mem"
@@ -23,7 +25,7 @@ import (
 //	HostReduction   device   host                  host
 type executor struct {
 	device         reduce.Device // holds the slots and buffers; nil if the host reduces
-	path           GPUPath       // if device is set
+	path           job.GPUPath   // if device is set
 	hostReduction  bool          // buffers are on a device, slots on the host
 	loggedFallback bool          // see devices.logFallback
 
@@ -47,7 +49,7 @@ const maxBatch = 4 << 20
 var errNoDeviceMemory = errors.New("cannot allocate scratch slots")
 
 // newHostExecutor returns an executor that works on the CPU.
-func newHostExecutor(tr transport.Transport, pool *mem.Pool, tracer *record.Tracer) *executor {
+func newHostExecutor(tr transport.Transport, pool *mempool.Pool, tracer *record.Tracer) *executor {
 	alloc := withHeadroom(staging.PoolAllocator(tr, pool), pool)
 	e := newCPUExecutor(tracer)
 	e.slots.Alloc = alloc
@@ -70,13 +72,13 @@ func newCPUExecutor(tracer *record.Tracer) *executor {
 
 // withHeadroom makes alloc leave a twelfth of the pool for the buffers of steps and fingerprints. Unlike slots
 // and bounce buffers, those have no fallback.
-func withHeadroom(alloc staging.Allocator, pool *mem.Pool) staging.Allocator {
+func withHeadroom(alloc staging.Allocator, pool *mempool.Pool) staging.Allocator {
 	return func(bytes int) (staging.Block, error) {
 		stats := pool.Stats()
 		headroom := stats.Limit / 12
 		if stats.InUse+bytes > stats.Limit-headroom {
 			return staging.Block{}, fmt.Errorf("pipeline: allocate %d bytes of scratch memory: %w; lower SubChunk",
-				bytes, mem.ErrPoolExhausted)
+				bytes, mempool.ErrPoolExhausted)
 		}
 		return alloc(bytes)
 	}
@@ -122,12 +124,12 @@ func (e *executor) canAccess(m mem.Memory) bool {
 
 // receivesOnDevice reports whether the transport may write to device memory during j, which needs flushes.
 // That includes host staging, if it is a fallback and the result is still registered with the transport.
-func (e *executor) receivesOnDevice(j *Job) bool {
+func (e *executor) receivesOnDevice(j *job.Job) bool {
 	if e.device == nil {
 		return false
 	}
 	resultIsRegistered := j.Result.Region != nil && !staging.IsUnregistered(j.Result.Region)
-	return e.path == GPUDirectRDMA || resultIsRegistered
+	return e.path == job.GPUDirectRDMA || resultIsRegistered
 }
 
 // resetSlots provides want slots of size bytes. If the pool is exhausted, it frees the bounce buffers,
@@ -135,7 +137,7 @@ func (e *executor) receivesOnDevice(j *Job) bool {
 // its own bounce buffers afterwards.
 func (e *executor) resetSlots(size, want int) error {
 	err := e.slots.Reset(size, want)
-	if !errors.Is(err, mem.ErrPoolExhausted) {
+	if !errors.Is(err, mempool.ErrPoolExhausted) {
 		return err
 	}
 

@@ -7,9 +7,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/engine/mempool"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/record"
-	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline/internal/steps"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
@@ -19,11 +19,11 @@ import (
 const poolLimit = 48 << 20
 
 // newTestExecutor returns a host executor with its transport and pool, which are closed after the test.
-func newTestExecutor(t *testing.T) (*executor, transport.Transport, *mem.Pool) {
+func newTestExecutor(t *testing.T) (*executor, transport.Transport, *mempool.Pool) {
 	network := inproc.NewNetwork(inproc.Config{})
 	tr, err := network.Open(t.Context(), transport.Identity{Job: 1, Rank: 0, WorldSize: 1})
 	require.NoError(t, err)
-	pool := mem.NewPool(mem.PoolConfig{Limit: poolLimit, Pin: mem.PinNever})
+	pool := mempool.NewPool(mempool.PoolConfig{Limit: poolLimit, Pin: mempool.PinNever})
 	exec := newHostExecutor(tr, pool, nil)
 
 	t.Cleanup(func() {
@@ -47,7 +47,7 @@ func TestBouncesCannotExhaustPool(t *testing.T) {
 	assert.NoError(t, engine.Reserve(steps.MaxBuffers))
 
 	// Slots fit only after resetSlots has freed the bounce buffers.
-	assert.ErrorIs(t, exec.slots.Reset(DefaultSubChunk, 1), mem.ErrPoolExhausted)
+	assert.ErrorIs(t, exec.slots.Reset(DefaultSubChunk, 1), mempool.ErrPoolExhausted)
 	assert.NoError(t, exec.resetSlots(DefaultSubChunk, exec.capacity/DefaultSubChunk))
 	assert.NoError(t, engine.Close())
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/engine/mempool"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
@@ -30,7 +31,7 @@ type testGroup struct {
 	t            *testing.T
 	transports   []transport.Transport
 	runners      []*pipeline.Runner
-	pools        []*mem.Pool
+	pools        []*mempool.Pool
 	connectors   []*connector
 	addrs        []string
 	unregistered bool // do not register buffers
@@ -84,7 +85,7 @@ func (g *testGroup) addRank(tr transport.Transport, cfg pipeline.Config, lanes i
 	listener, err := tr.Listen(g.t.Context())
 	require.NoError(g.t, err)
 	c := &connector{group: g, rank: len(g.runners), lanes: lanes, listener: listener, accepted: map[transport.Peer]transport.Conn{}}
-	pool := mem.NewPool(mem.PoolConfig{})
+	pool := mempool.NewPool(mempool.PoolConfig{})
 	runner, err := pipeline.New(tr, c.connect, nil, pool, cfg)
 	require.NoError(g.t, err)
 
@@ -155,7 +156,7 @@ func (g *testGroup) runRank(ctx context.Context, rank int, plan schedule.Plan, o
 // a flat plan with a Bruck allgather where that applies.
 func compilePlan(t *testing.T, plan schedule.Plan, rank int, group pipeline.Selector, bytes int) *program.Program {
 	sched := plan.Schedule()
-	if group.WorldSize > 1 {
+	if group.WorldSize() > 1 {
 		if named, err := schedule.Lookup(plan.Collective, plan.Name, schedule.Shape{Ranks: plan.Ranks, Root: plan.Root}); err == nil {
 			sched = named // it knows whether its steps may run in order
 		}
@@ -254,8 +255,8 @@ func awaitBlockedOn(r *pipeline.Runner, peer int) {
 }
 
 // newJob returns a float32 job. It ignores reducer if the collective only moves data.
-func newJob(p *program.Program, reducer *reduce.Reducer, count int, source, result transport.MemoryRegion) *pipeline.Job {
-	j := &pipeline.Job{
+func newJob(p *program.Program, reducer *reduce.Reducer, count int, source, result transport.MemoryRegion) *job.Job {
+	j := &job.Job{
 		Program: p,
 		Layout:  p.Schedule.Layout(reduce.Float32.Size(), count),
 		Seq:     1,
@@ -270,7 +271,7 @@ func newJob(p *program.Program, reducer *reduce.Reducer, count int, source, resu
 }
 
 // selectAndRun runs j on r with the protocol that r selects.
-func selectAndRun(ctx context.Context, r *pipeline.Runner, j *pipeline.Job) error {
+func selectAndRun(ctx context.Context, r *pipeline.Runner, j *job.Job) error {
 	j.Method = r.Selector().Select(j)
 	return r.Run(ctx, j)
 }

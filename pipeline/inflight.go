@@ -30,5 +30,5 @@ func (c *Config) depthFor(size, peers int) int {
 	// The peers share the link, but half of them may only send. Besides those in transit, one sub-chunk is leaving and
 	// one is being reduced.
 	perPeer := c.Outstanding / (size * max(peers/2, 1))
-	return max(c.Depth, min(perPeer+2, MaxDepth))
+	return max(c.Depth, min(perPeer+2, maxDepth))
 }

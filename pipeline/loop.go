@@ -165,7 +165,7 @@ type variantKey struct {
 
 // programFor returns the form of j's program that exec can run. The plain form keeps partial results
 // in the result buffer, which exec may be unable to access and whose elements may be too narrow.
-func (l *loop) programFor(j *Job, exec *executor) (*program.Program, error) {
+func (l *loop) programFor(j *job.Job, exec *executor) (*program.Program, error) {
 	key := variantKey{program: j.Program}
 	switch {
 	case exec.hostReduction:

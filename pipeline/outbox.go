@@ -52,7 +52,7 @@ func (c *Config) outboxCapacity(localRanks int) int {
 
 	// A few ranks do not need the maximum, even for the largest sub-chunks.
 	maxLinks := 2 * (localRanks - 1)
-	enough := maxLinks * minOutboxCells * DefaultCoarseSubChunk
+	enough := maxLinks * minOutboxCells * defaultCoarseSubChunk
 	capacity := maxOutbox
 	for capacity < min(enough, maxCoarseOutbox) {
 		capacity *= 2

@@ -13,23 +13,18 @@ import (
 //   - Each flow has its own links to the local ranks, and steps take turns on the lanes.
 //   - A job starts only if all of its job.Demand is available, and keeps that until it completes.
 
-const (
-	// MaxStarted is the largest number of jobs that [Runner.Start] accepts before they have run.
-	MaxStarted = job.MaxInFlight
-
-	// maxTrafficAhead limits the job.Demand.Traffic of the jobs behind the oldest, which a late receiver may have
-	// to buffer. It covers three round trips at 400 Gbit/s and 50 µs.
-	maxTrafficAhead = 16 << 20
-)
+// maxTrafficAhead limits the job.Demand.Traffic of the jobs behind the oldest, which a late receiver may have
+// to buffer. It covers three round trips at 400 Gbit/s and 50 µs.
+const maxTrafficAhead = 16 << 20
 
 // Start lets j make progress together with the other started jobs, and reports whether it does. That requires room
 // beside them. j must have host buffers and satisfy [Runner.CanOverlap]. Start never blocks, and does not access the buffers.
 //
 // The caller must pass all started jobs to Run, in the same order, before any other one. None of them may write
 // memory that another one uses. An error is like one of Run.
-func (r *Runner) Start(j *Job) (started bool, err error) {
+func (r *Runner) Start(j *job.Job) (started bool, err error) {
 	q := &r.queue
-	if q.len == MaxStarted {
+	if q.len == job.MaxInFlight {
 		return false, nil
 	}
 	c, err := r.prepareCall(j)
@@ -75,7 +70,7 @@ func (r *Runner) HasRemoteRanks() bool {
 
 // CanOverlap reports whether j can be in flight with other jobs if its buffers are on the host. It cannot while
 // it lacks connections.
-func (r *Runner) CanOverlap(j *Job) bool {
+func (r *Runner) CanOverlap(j *job.Job) bool {
 	switch {
 	case j.Method.SegmentSize > 0 || r.devices.pending != nil:
 		return false
@@ -89,7 +84,7 @@ func (r *Runner) CanOverlap(j *Job) bool {
 }
 
 // prepareCall returns the next call of the queue, with its demand.
-func (r *Runner) prepareCall(j *Job) (*call, error) {
+func (r *Runner) prepareCall(j *job.Job) (*call, error) {
 	c := r.queue.next(j, j.Method.Protocol == job.Pipelined)
 	if !c.isFlow {
 		c.demand = r.steps.Prepare(&c.steps, c.onWire.stage(j), &c.place)

@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
@@ -33,7 +34,7 @@ func TestStartLimits(t *testing.T) {
 		plan               schedule.Plan
 		bytes, depth, want int
 	}{
-		{"places", planOf(schedule.AllReduce, "flat", 2), 4, 256, pipeline.MaxStarted},
+		{"places", planOf(schedule.AllReduce, "flat", 2), 4, 256, job.MaxInFlight},
 		{"queue depth", planOf(schedule.AllReduce, "flat", 2), 4, 16, 16},
 		{"queue depth with two rounds", planOf(schedule.AllReduce, "pairwise", 2), 8, 16, 8},
 		{"traffic", planOf(schedule.Broadcast, "flat", 2), 4 << 20, 256, 1 + 4},
@@ -75,14 +76,14 @@ func TestStartLimits(t *testing.T) {
 
 // localBroadcasts returns the Runner of the first of two local ranks, and a function that returns a new job in which
 // it broadcasts so many bytes.
-func localBroadcasts(t *testing.T) (*pipeline.Runner, func(bytes int) *pipeline.Job) {
+func localBroadcasts(t *testing.T) (*pipeline.Runner, func(bytes int) *job.Job) {
 	r := newLocalGroup(t, 2, hideAll, false, pipeline.Config{}).runners[0]
 	sched, err := schedule.Lookup(schedule.Broadcast, "direct", schedule.Shape{Ranks: 2})
 	require.NoError(t, err)
 	p, err := program.Compile(sched, 0)
 	require.NoError(t, err)
 
-	return r, func(bytes int) *pipeline.Job {
+	return r, func(bytes int) *job.Job {
 		buffer := &staging.Unregistered{M: mem.Bytes(make([]byte, bytes))}
 		j := newJob(p, nil, bytes/reduce.Float32.Size(), buffer, buffer)
 		j.Method = r.Selector().Select(j)
@@ -107,7 +108,7 @@ func TestStartLimitsWithinHost(t *testing.T) {
 
 func TestRunRejectsWrongOrder(t *testing.T) {
 	r, broadcast := localBroadcasts(t)
-	jobs := []*pipeline.Job{broadcast(4), broadcast(8)}
+	jobs := []*job.Job{broadcast(4), broadcast(8)}
 	for _, j := range jobs {
 		started, err := r.Start(j)
 		require.NoError(t, err)

@@ -3,6 +3,7 @@ package pipeline
 import (
 	"math/bits"
 
+	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 )
 
@@ -48,7 +49,7 @@ type partition struct {
 
 // partitionOf returns the partition of j in its wire datatype. The sub-chunk size is the same on all
 // ranks.
-func partitionOf(j *Job, cfg *Config) partition {
+func partitionOf(j *job.Job, cfg *Config) partition {
 	sched := j.Program.Schedule
 	layout := &j.OnWire().Layout
 	converts := j.Wire != nil

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/ringo-ccl/ringo/internal/engine/mempool"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline/internal/steps"
 	"github.com/ringo-ccl/ringo/transport"
@@ -22,7 +23,7 @@ func CheckPinning(tr transport.Transport, cfg Config, peers int) error {
 
 	// One more buffer covers the fingerprints.
 	buffers := (reservedBuffers(peers) + 1) * steps.BufferSize
-	slot := mem.SlotSize(cfg.MaxSubChunk())
+	slot := mempool.SlotSize(cfg.MaxSubChunk())
 
 	block, err := mem.Alloc(buffers + slot)
 	if err != nil {

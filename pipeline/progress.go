@@ -37,7 +37,7 @@ type progressQueue struct {
 func (q *progressQueue) at(i int) *call { return q.calls[uint(q.first+i)%job.MaxInFlight] }
 
 // next returns a call for j that push may add to the queue, which must not be full.
-func (q *progressQueue) next(j *Job, isFlow bool) *call {
+func (q *progressQueue) next(j *job.Job, isFlow bool) *call {
 	index := (q.first + q.len) % job.MaxInFlight
 	if q.calls[index] == nil {
 		q.calls[index] = newCall(&q.shared, index)
@@ -87,7 +87,7 @@ func (q *progressQueue) pop() {
 }
 
 // runFlow runs the flow of j on exec. The queue must be empty, and the peers connected.
-func (q *progressQueue) runFlow(ctx context.Context, j *Job, exec *executor, cfg *Config) error {
+func (q *progressQueue) runFlow(ctx context.Context, j *job.Job, exec *executor, cfg *Config) error {
 	c, err := q.prepareFlow(j, exec, cfg)
 	if err != nil {
 		return err
@@ -106,7 +106,7 @@ func (q *progressQueue) runFlow(ctx context.Context, j *Job, exec *executor, cfg
 
 // runOnDevices is like runFlow for a flow whose routes are all local, but does not fall back to host memory.
 // If it returns false and a nil error, no rank has sent anything.
-func (q *progressQueue) runOnDevices(ctx context.Context, j *Job, exec *executor, cfg *Config) (done bool, err error) {
+func (q *progressQueue) runOnDevices(ctx context.Context, j *job.Job, exec *executor, cfg *Config) (done bool, err error) {
 	c, err := q.prepareFlow(j, exec, cfg)
 	if err != nil {
 		return false, err
@@ -121,7 +121,7 @@ func (q *progressQueue) runOnDevices(ctx context.Context, j *Job, exec *executor
 }
 
 // prepareFlow returns the next call, for the flow of j in the memory of exec. It sends nothing.
-func (q *progressQueue) prepareFlow(j *Job, exec *executor, cfg *Config) (*call, error) {
+func (q *progressQueue) prepareFlow(j *job.Job, exec *executor, cfg *Config) (*call, error) {
 	c := q.next(j, true)
 	if err := c.loop.prepare(j, exec, cfg); err != nil {
 		return nil, err

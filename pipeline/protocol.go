@@ -11,17 +11,17 @@ import (
 // A Selector chooses the protocols of jobs. It holds the properties of a group that the choice depends
 // on; see [Runner.Selector].
 type Selector struct {
-	// WorldSize is the number of ranks. Zero leaves small calls to the progress loop.
-	WorldSize int
-	// LocalSize is the number of ranks in the [LocalGroup], or 0 if there is none.
-	LocalSize int
-	// PeerAccess is set if this rank is configured to map the device memory of local ranks.
-	PeerAccess bool
+	// worldSize is the number of ranks. Zero leaves small calls to the progress loop.
+	worldSize int
+	// localSize is the number of ranks in the [job.LocalGroup], or 0 if there is none.
+	localSize int
+	// peerAccess is set if this rank is configured to map the device memory of local ranks.
+	peerAccess bool
 }
 
 // Select returns the value for j.Method. It is a pure function of s and of the program, sizes, operator
 // and wire datatype of j, which must be prepared. It ignores the buffers.
-func (s Selector) Select(j *Job) job.Method {
+func (s Selector) Select(j *job.Job) job.Method {
 	var m job.Method
 	p := j.Program
 	m.WithinHost = s.runsDirect(j)
@@ -33,8 +33,8 @@ func (s Selector) Select(j *Job) job.Method {
 
 		// Peer access reduces in rank order, and the kind of memory must not affect results.
 		reorders := p.Schedule.Grouped() && j.Reducer != nil
-		m.TriesPeerAccess = s.PeerAccess && hasDeviceKernels(j) && !reorders
-	case p.Schedule.Direct() || (p.Mixed() && s.LocalSize == 0): // the plan needs shared memory, but cannot use it
+		m.TriesPeerAccess = s.peerAccess && hasDeviceKernels(j) && !reorders
+	case p.Schedule.Direct() || (p.Mixed() && s.localSize == 0): // the plan needs shared memory, but cannot use it
 		m.Protocol = job.NoProtocol
 	case p.Flow == nil || s.isSmall(j.OnWire()):
 		m.Protocol = job.Steps
@@ -46,16 +46,16 @@ func (s Selector) Select(j *Job) job.Method {
 }
 
 // runsDirect reports whether j has a direct algorithm, and s can run it.
-func (s Selector) runsDirect(j *Job) bool {
+func (s Selector) runsDirect(j *job.Job) bool {
 	// Steps can scale and widen the inputs of a reduction, but have no wider memory for partial results.
 	sched := j.Program.Schedule
-	return sched.Direct() && s.LocalSize == j.Layout.Ranks && (j.Wire == nil || !sched.SendsPartialResults())
+	return sched.Direct() && s.localSize == j.Layout.Ranks && (j.Wire == nil || !sched.SendsPartialResults())
 }
 
 // isSmall reports whether j should run as steps although its messages may have to be copied to a transport.
-func (s Selector) isSmall(j *Job) bool {
+func (s Selector) isSmall(j *job.Job) bool {
 	switch {
-	case s.WorldSize <= 1 || j.Layout.Ranks == 1 || j.Program.Sequence == nil:
+	case s.worldSize <= 1 || j.Layout.Ranks == 1 || j.Program.Sequence == nil:
 		return false
 	case j.Program.Schedule.Mesh(): // every peer takes a buffer
 		return j.MaxSourceLen <= program.MaxSmall && j.Layout.Ranks <= program.MaxMeshRanks
@@ -68,7 +68,7 @@ func (s Selector) isSmall(j *Job) bool {
 var builtIn = reduce.Ops()
 
 // hasDeviceKernels reports whether devices support j's operator and wire datatype.
-func hasDeviceKernels(j *Job) bool {
+func hasDeviceKernels(j *job.Job) bool {
 	if j.Wire != nil && j.Wire.To == reduce.Int128 {
 		return false
 	}

@@ -39,14 +39,12 @@ const (
 // TestSelect has a case on each side of every limit.
 func TestSelect(t *testing.T) {
 	const KiB, MiB = 1 << 10, 1 << 20
-	network := func(ranks int) pipeline.Selector { return pipeline.Selector{WorldSize: ranks} }
+	network := func(ranks int) pipeline.Selector { return pipeline.NewSelector(ranks, 0, false) }
 	host := func(ranks int) pipeline.Selector {
-		return pipeline.Selector{WorldSize: ranks, LocalSize: ranks}
+		return pipeline.NewSelector(ranks, ranks, false)
 	}
-	gpus := host(2)
-	gpus.PeerAccess = true
-	twoHosts := gpus
-	twoHosts.WorldSize = 4
+	gpus := pipeline.NewSelector(2, 2, true)
+	twoHosts := pipeline.NewSelector(4, 2, true)
 
 	steps := job.Method{Protocol: job.Steps}
 	onCopy := job.Method{Protocol: job.Steps, OnCopy: true}
@@ -115,7 +113,7 @@ func TestSelect(t *testing.T) {
 	for collective, list := range cases {
 		for _, c := range list {
 			t.Run(collective.String()+"/"+c.name, func(t *testing.T) {
-				for rank := range c.group.WorldSize {
+				for rank := range c.group.WorldSize() {
 					assert.Equal(t, c.want, c.group.Select(c.job(t, collective, rank)), "rank %d", rank)
 				}
 			})
@@ -124,14 +122,14 @@ func TestSelect(t *testing.T) {
 }
 
 // job returns the prepared job of rank.
-func (c *selectCase) job(t *testing.T, collective schedule.Collective, rank int) *pipeline.Job {
-	ranks := c.group.WorldSize
+func (c *selectCase) job(t *testing.T, collective schedule.Collective, rank int) *job.Job {
+	ranks := c.group.WorldSize()
 	sched, err := schedule.Lookup(collective, c.algorithm, schedule.Shape{Ranks: ranks})
 	require.NoError(t, err)
 	p, err := program.Compile(sched, rank)
 	require.NoError(t, err)
 
-	j := &pipeline.Job{Program: p}
+	j := &job.Job{Program: p}
 	typ, op := reduce.Float32, reduce.Sum
 	switch c.variant {
 	case prescaled:
@@ -147,7 +145,7 @@ func (c *selectCase) job(t *testing.T, collective schedule.Collective, rank int)
 	default:
 	}
 	if j.Wire != nil {
-		j.Wire.Job = &pipeline.Job{Program: p}
+		j.Wire.Job = &job.Job{Program: p}
 	}
 	if collective.Reduces() {
 		j.Reducer, err = op.Reducer(typ)

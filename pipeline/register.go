@@ -55,9 +55,9 @@ func (l *loop) registerSubChunk(c *channel, s subChunk, req *transport.Request) 
 	return l.useBounce(c, s, req)
 }
 
-// DefaultRegisterThreshold is the size in bytes from which registering memory is faster than
+// defaultRegisterThreshold is the size in bytes from which registering memory is faster than
 // copying it through bounce buffers. See docs/results/README.md for the measurements.
-const DefaultRegisterThreshold = 512 << 10
+const defaultRegisterThreshold = 512 << 10
 
 // maxRegistered limits the bytes registered on demand at any time. The rest uses bounce buffers.
 const maxRegistered = 64 << 20

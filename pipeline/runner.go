@@ -6,6 +6,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/ipc"
 	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/engine/mempool"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
@@ -17,16 +18,13 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A Job describes one rank's part in one collective call.
-type Job = job.Job
-
 // A Runner executes jobs in order over one transport. It is not safe for concurrent use, except
 // for [Runner.Abort], [Runner.PeerGone], [Runner.Queued], [Runner.Selector] and [Runner.GPUInfo].
 type Runner struct {
 	cfg         Config
 	tr          transport.Transport
 	caps        transport.Caps
-	pool        *mem.Pool
+	pool        *mempool.Pool
 	control     job.Control
 	tracer      *record.Tracer
 	connections connections
@@ -46,7 +44,7 @@ type Runner struct {
 // New returns a Runner that sends over tr and takes scratch memory from pool. The caller keeps
 // ownership of both. connect opens connections on demand and may be nil if no program sends
 // messages. local describes the ranks that share memory with this one and may be nil.
-func New(tr transport.Transport, connect Connector, local *LocalGroup, pool *mem.Pool, cfg Config) (*Runner, error) {
+func New(tr transport.Transport, connect connector, local *job.LocalGroup, pool *mempool.Pool, cfg Config) (*Runner, error) {
 	withinHost := cfg.withinHost()
 	cfg, err := cfg.Validate(pool.Stats().Limit)
 	if err != nil {
@@ -120,10 +118,10 @@ func (r *Runner) Selector() Selector {
 		return Selector{}
 	}
 
-	s := Selector{WorldSize: r.cfg.WorldSize}
+	s := Selector{worldSize: r.cfg.WorldSize}
 	if r.node != nil {
-		s.LocalSize = len(r.node.Ranks)
-		s.PeerAccess = !r.node.DisablePeerAccess
+		s.localSize = len(r.node.Ranks)
+		s.peerAccess = !r.node.DisablePeerAccess
 	}
 	return s
 }
@@ -134,14 +132,14 @@ func (r *Runner) Selector() Selector {
 //
 // After an error, the caller must close the transport and call [Runner.Drain] before reusing the
 // buffers. A panic in a user-defined operator or from a memory fault is returned as an error.
-func (r *Runner) Run(ctx context.Context, j *Job) (err error) {
+func (r *Runner) Run(ctx context.Context, j *job.Job) (err error) {
 	err = errPanicked // unless a return statement replaces it
 	defer func() {
 		if err == nil {
 			return
 		}
 		if v := recover(); v != nil {
-			err = reduce.RecoveredError(v)
+			err = recoveredError(v)
 		}
 	}()
 	if err := r.control.Aborted(); err != nil {
@@ -179,7 +177,7 @@ var errNoProtocol = errors.New("pipeline: the job has no protocol: its Method is
 	"or its program requires shared memory and the Runner has no local group")
 
 // runProtocol runs j with protocol p. Only Pipelined accepts device buffers.
-func (r *Runner) runProtocol(ctx context.Context, j *Job, p job.Protocol) error {
+func (r *Runner) runProtocol(ctx context.Context, j *job.Job, p job.Protocol) error {
 	switch p {
 	case job.Steps:
 		return r.runSteps(ctx, j)
@@ -191,7 +189,7 @@ func (r *Runner) runProtocol(ctx context.Context, j *Job, p job.Protocol) error 
 }
 
 // runStarted completes j, which Start has accepted.
-func (r *Runner) runStarted(ctx context.Context, j *Job) error {
+func (r *Runner) runStarted(ctx context.Context, j *job.Job) error {
 	if r.queue.at(0).job != j {
 		return errors.New("pipeline: a job runs before one that was started earlier")
 	}
@@ -199,7 +197,7 @@ func (r *Runner) runStarted(ctx context.Context, j *Job) error {
 }
 
 // runSteps runs the sequence of j, whose buffers are on the host.
-func (r *Runner) runSteps(ctx context.Context, j *Job) error {
+func (r *Runner) runSteps(ctx context.Context, j *job.Job) error {
 	if !r.steps.IsConnected(j) {
 		if err := r.Connect(ctx, r.steps.RemotePeers(j)); err != nil {
 			return err
@@ -217,7 +215,7 @@ func (r *Runner) runSteps(ctx context.Context, j *Job) error {
 }
 
 // runFlow runs a message-passing program on the executor that suits j's buffers.
-func (r *Runner) runFlow(ctx context.Context, j *Job) error {
+func (r *Runner) runFlow(ctx context.Context, j *job.Job) error {
 	p := j.Program
 	if r.connected != p {
 		if err := r.Connect(ctx, p.Peers); err != nil {
@@ -341,10 +339,11 @@ func (r *Runner) Close() error {
 	return errors.Join(errs...)
 }
 
-// GPUInfo describes the latest job with device buffers. It may be called during a run.
-func (r *Runner) GPUInfo() GPUInfo {
-	info, _ := r.devices.info.Load().(GPUInfo)
-	return info
+// GPUInfo reports whether the latest job with device buffers used peer access, and returns the name of
+// its [job.GPUPath], or "" if peer access moved all the data. It may be called during a run.
+func (r *Runner) GPUInfo() (peerAccess bool, path string) {
+	info, _ := r.devices.info.Load().(gpuInfo)
+	return info.PeerAccess, info.Path
 }
 
 // Unexport waits until no local rank has m mapped, the device memory of a registered job.Buffer. It

@@ -13,7 +13,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/engine/hoststream"
 	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/engine/mempool"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/mem"
@@ -160,13 +162,13 @@ func memoryOf(req transport.Request) mem.Memory { return req.Region.Memory().Sli
 // A fakeRank is the transport and stream of one rank's loop.
 type fakeRank struct {
 	transport.Transport // nil; only the methods below are called
-	reduce.HostStream
+	hoststream.Stream
 
 	scenario    *scenario
 	rank        int
 	runner      *Runner
 	loop        *loop
-	job         *Job
+	job         *job.Job
 	data        []float32 // both source and result
 	log         strings.Builder
 	completions []transport.Completion
@@ -187,10 +189,10 @@ func newFakeRank(t *testing.T, s *scenario, sched *schedule.Schedule, rank, coun
 	reducer, err := reduce.Sum.Reducer(reduce.Float32)
 	require.NoError(t, err)
 	buffer := job.Buffer{Region: &fakeRegion{mem.Of(fr.data)}, Host: mem.Of(fr.data).Bytes()}
-	fr.job = &Job{Program: p, Layout: sched.Layout(float32Size, count), Reducer: reducer, Seq: 1, Source: buffer, Result: buffer}
+	fr.job = &job.Job{Program: p, Layout: sched.Layout(float32Size, count), Reducer: reducer, Seq: 1, Source: buffer, Result: buffer}
 	fr.job.Prepare()
 
-	r, err := New(fr, fr.connect, nil, mem.NewPool(mem.PoolConfig{Pin: mem.PinNever}), cfg)
+	r, err := New(fr, fr.connect, nil, mempool.NewPool(mempool.PoolConfig{Pin: mempool.PinNever}), cfg)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = r.Close() })
 	require.NoError(t, r.Connect(t.Context(), p.Peers))
@@ -211,7 +213,7 @@ func (fr *fakeRank) begin(t *testing.T) {
 	require.NoError(t, fr.loop.startPosting())
 }
 
-// connect is the rank's Connector.
+// connect is the rank's connector.
 func (fr *fakeRank) connect(_ context.Context, peers []int) (map[int][]transport.Conn, error) {
 	conns := map[int][]transport.Conn{}
 	for _, peer := range peers {
@@ -276,7 +278,7 @@ func (fr *fakeRank) Reduce(r *reduce.Reducer, dst mem.Memory, ranks int, xs ...m
 	}
 	fr.logf("reduces %s into %s%s", strings.Join(operands, " and "), fr.describe(dst), suffix)
 
-	return fr.HostStream.Reduce(r, dst, ranks, xs...)
+	return fr.Stream.Reduce(r, dst, ranks, xs...)
 }
 
 // A fakeRegion is a memory registration that does nothing.

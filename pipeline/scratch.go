@@ -26,7 +26,7 @@ const oneSourceWindows = 2
 
 // heldChunks returns the number of chunks that one window of p may keep in slots. Flow.PeakSlots assumes
 // that the operations run in order, so the schedule's own figure applies if it is higher.
-func heldChunks(j *Job, p *program.Program) int {
+func heldChunks(j *job.Job, p *program.Program) int {
 	bySchedule := scratchOf(p.Schedule, j.Wire != nil).Chunks
 	bySchedule = min(bySchedule, p.Flow.Slots) // it is a bound for all ranks, and this one may use fewer
 	return max(p.Flow.PeakSlots, bySchedule)

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/engine/mempool"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
@@ -71,7 +72,7 @@ func TestScratchSuffices(t *testing.T) {
 // the largest elements.
 func TestSlotsFitInPool(t *testing.T) {
 	testenv.Long(t)
-	memory := mem.Bytes(make([]byte, mem.MaxSlot)) // stands in for every block
+	memory := mem.Bytes(make([]byte, mempool.MaxSlot)) // stands in for every block
 	for _, size := range []struct{ ranks, perHost int }{{32, 8}, {128, 64}, {129, 8}, {256, 8}, {1024, 8}} {
 		for _, sched := range reductionSchedules(t, size.ranks, size.perHost) {
 			for _, coarse := range []bool{false, true} {
@@ -125,9 +126,9 @@ func checkSlotsFit(t *testing.T, cfg *Config, sched *schedule.Schedule, rank int
 		return
 	}
 
-	wire := &job.Wire{From: reduce.BF16, To: reduce.Float32, Job: &Job{Program: p}}
-	halves := &Job{Program: p, Layout: sched.Layout(2, 1<<30), Wire: wire}
-	structs := &Job{Program: p, Layout: sched.Layout(16<<10, 1<<20)}
+	wire := &job.Wire{From: reduce.BF16, To: reduce.Float32, Job: &job.Job{Program: p}}
+	halves := &job.Job{Program: p, Layout: sched.Layout(2, 1<<30), Wire: wire}
+	structs := &job.Job{Program: p, Layout: sched.Layout(16<<10, 1<<20)}
 	forHalves := slotBytes(t, cfg, halves, memory)
 	forStructs := slotBytes(t, cfg, structs, memory)
 
@@ -137,7 +138,7 @@ func checkSlotsFit(t *testing.T, cfg *Config, sched *schedule.Schedule, rank int
 
 // slotBytes returns the number of bytes that a loop allocates for the slots of j. It gets a prefix of
 // memory for every block.
-func slotBytes(t *testing.T, cfg *Config, j *Job, memory mem.Memory) (total int) {
+func slotBytes(t *testing.T, cfg *Config, j *job.Job, memory mem.Memory) (total int) {
 	exec := &executor{capacity: slotCapacity(cfg.PoolLimit(poolLimit))}
 	exec.slots.Alloc = func(bytes int) (staging.Block, error) {
 		total += bytes

@@ -1,6 +1,10 @@
 package pipeline
 
-import "context"
+import (
+	"context"
+
+	"github.com/ringo-ccl/ringo/internal/engine/job"
+)
 
 // maxDeviceCopy limits the size in bytes of the host copy of device buffers in collectives without blocks. A
 // larger job is split into segments, which run one after another as collectives of their own.
@@ -9,7 +13,7 @@ const maxDeviceCopy = 64 << 20
 // segmentSize returns the number of bytes of j to run at a time, or 0 for all of them. It splits the
 // jobs that might need a host copy if they were on a device. Whether they are must not matter, because
 // the kind of memory can differ between ranks.
-func segmentSize(j *Job, withinHost bool) int {
+func segmentSize(j *job.Job, withinHost bool) int {
 	layout := &j.Layout
 	if layout.Count*layout.Elem <= maxDeviceCopy || layout.Collective.HasBlocks() {
 		return 0
@@ -28,7 +32,7 @@ func segmentSize(j *Job, withinHost bool) int {
 }
 
 // runSegments runs j, which has no blocks, in segments of at most Method.SegmentSize bytes.
-func (r *Runner) runSegments(ctx context.Context, j *Job) error {
+func (r *Runner) runSegments(ctx context.Context, j *job.Job) error {
 	segments := j.Split(j.Method.SegmentSize)
 	for i, segment := range segments {
 		off := segment.First * j.Layout.Elem

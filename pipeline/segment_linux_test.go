@@ -42,13 +42,13 @@ func testSegments(t *testing.T, typ reduce.Type) {
 	}
 
 	g := newMessageGroup(t, "rud", pipeline.Config{})
-	jobs := make([]*pipeline.Job, len(g.runners))
+	jobs := make([]*job.Job, len(g.runners))
 	results := make([][]byte, len(jobs))
 	for rank, runner := range g.runners {
 		reducer, err := reduce.Sum.Narrow().Reducer(reduce.Float32)
 		require.NoError(t, err)
 		j := g.newJob(t, rank, schedule.AllReduce, "ring", elementType{typ: typ, op: reduce.Sum}, count)
-		j.SetWire(&job.Wire{From: typ, To: reduce.Float32, Prescale: prescale, Job: &pipeline.Job{Reducer: reducer}})
+		j.SetWire(&job.Wire{From: typ, To: reduce.Float32, Prescale: prescale, Job: &job.Job{Reducer: reducer}})
 		j.Prepare()
 		j.Method = runner.Selector().Select(j)
 		j.Method.SegmentSize = segmentSize

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/engine/hoststream"
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
@@ -16,7 +17,7 @@ import (
 
 // A stalledStream reports no progress until it is resumed.
 type stalledStream struct {
-	reduce.HostStream
+	hoststream.Stream
 	resumed bool
 }
 
@@ -24,7 +25,7 @@ func (s *stalledStream) Completed() (uint64, error) {
 	if !s.resumed {
 		return 0, nil
 	}
-	return s.HostStream.Completed()
+	return s.Stream.Completed()
 }
 
 // TestSendsKeepTheirOrder delays the copy that rank 0 needs to send its input. Its next send, of a
@@ -38,7 +39,7 @@ func TestSendsKeepTheirOrder(t *testing.T) {
 
 	t.Run("conversion", func(t *testing.T) {
 		testSendOrder(t, func(fr *fakeRank) {
-			onWire := &Job{Reducer: fr.job.Reducer}
+			onWire := &job.Job{Reducer: fr.job.Reducer}
 			fr.job.SetWire(&job.Wire{From: reduce.Float32, To: reduce.Float32, Prescale: 1, Job: onWire})
 			fr.job.Prepare()
 		})

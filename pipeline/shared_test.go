@@ -12,6 +12,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/engine/mempool"
 	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
@@ -129,7 +131,7 @@ type localGroup struct {
 	t          *testing.T
 	transports []transport.Transport
 	runners    []*pipeline.Runner
-	pools      []*mem.Pool
+	pools      []*mempool.Pool
 	cma        *fakeCMA
 }
 
@@ -147,7 +149,7 @@ func newLocalGroup(t *testing.T, ranks int, hide func(rank int) bool, allowCMA b
 		tr, err := network.Open(ctx, transport.Identity{Job: 1, Rank: rank, WorldSize: ranks})
 		require.NoError(t, err)
 		g.transports = append(g.transports, tr)
-		g.pools = append(g.pools, mem.NewPool(mem.PoolConfig{}))
+		g.pools = append(g.pools, mempool.NewPool(mempool.PoolConfig{}))
 		addrs[rank] = ""
 		allRanks = append(allRanks, rank)
 	}
@@ -162,7 +164,7 @@ func newLocalGroup(t *testing.T, ranks int, hide func(rank int) bool, allowCMA b
 				errs[rank] = err
 				return
 			}
-			local := &pipeline.LocalGroup{SharedMemory: shm, Ranks: allRanks, Rank: rank, CMA: allowCMA}
+			local := &job.LocalGroup{SharedMemory: shm, Ranks: allRanks, Rank: rank, CMA: allowCMA}
 			g.runners[rank], errs[rank] = pipeline.New(tr, nil, local, g.pools[rank], cfg)
 		})
 	}

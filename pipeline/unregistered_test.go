@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/engine/mempool"
 	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
@@ -159,7 +160,7 @@ func TestUnregisteredWithoutBounceBuffers(t *testing.T) {
 	g.unregistered = true
 
 	// Leave rank 0 so little memory that the slots, which Connect allocates first, take nearly all of it.
-	occupy(t, g.pools[0], mem.DefaultPoolLimit-2*mem.MaxSlot)
+	occupy(t, g.pools[0], mempool.DefaultPoolLimit-2*mempool.MaxSlot)
 	g.connect(plan)
 	regionsBefore := len(transports[0].regions)
 
@@ -173,10 +174,10 @@ func TestUnregisteredWithoutBounceBuffers(t *testing.T) {
 	}
 }
 
-// occupy takes a multiple of mem.MaxSlot bytes from pool until the test ends.
-func occupy(t *testing.T, pool *mem.Pool, bytes int) {
-	for range bytes / mem.MaxSlot {
-		slot, err := pool.Get(mem.MaxSlot)
+// occupy takes a multiple of mempool.MaxSlot bytes from pool until the test ends.
+func occupy(t *testing.T, pool *mempool.Pool, bytes int) {
+	for range bytes / mempool.MaxSlot {
+		slot, err := pool.Get(mempool.MaxSlot)
 		require.NoError(t, err)
 		t.Cleanup(slot.Release)
 	}

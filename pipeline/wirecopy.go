@@ -1,6 +1,7 @@
 package pipeline
 
 import (
+	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -8,15 +9,15 @@ import (
 // A wireCopy holds the buffers of a small reduction in the wire datatype, because steps do not convert elements.
 // It has no effect on a job without Method.OnCopy.
 type wireCopy struct {
-	original *Job // nil if there is no copy
+	original *job.Job // nil if there is no copy
 	loaded   bool
 
-	job    Job
+	job    job.Job
 	memory []byte // see alloc
 }
 
 // stage returns the job to run for j. Call alloc and load before it runs, and store when it has completed.
-func (w *wireCopy) stage(j *Job) *Job {
+func (w *wireCopy) stage(j *job.Job) *job.Job {
 	if !j.Method.OnCopy {
 		w.original = nil
 		return j

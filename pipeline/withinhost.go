@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
@@ -14,12 +15,12 @@ import (
 //
 // It returns false and a nil error if the ranks must use host memory. A rank that lacks streams or slots
 // does not announce itself, so its peers take it for one with host buffers and fall back too.
-func (d *devices) runWithinHost(ctx context.Context, j *Job) (done bool, err error) {
+func (d *devices) runWithinHost(ctx context.Context, j *job.Job) (done bool, err error) {
 	dev, _, err := d.deviceOf(j)
 	if err != nil {
 		return false, err
 	}
-	exec := d.executorFor(executorKey{dev, HostStaging}) // its slots are not registered with the transport
+	exec := d.executorFor(executorKey{dev, job.HostStaging}) // its slots are not registered with the transport
 	if exec == nil {
 		return false, nil
 	}
@@ -54,7 +55,7 @@ type programKey struct {
 }
 
 // programWithinHost returns the flow for j, which it compiles on first use.
-func (d *devices) programWithinHost(j *Job) (*program.Program, error) {
+func (d *devices) programWithinHost(j *job.Job) (*program.Program, error) {
 	key := programKey{collective: j.Layout.Collective, root: j.Layout.Root, oneHop: intranode.AlwaysCopies(j)}
 	if p := d.programs[key]; p != nil {
 		return p, nil

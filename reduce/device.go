@@ -1,9 +1,6 @@
 package reduce
 
 import (
-	"errors"
-
-	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
 	"github.com/ringo-ccl/ringo/mem"
 )
@@ -115,90 +112,3 @@ func Synchronize(s Stream) error {
 		pacer.Pause()
 	}
 }
-
-// HostStream is a [Stream] for host memory that runs each operation synchronously on the calling
-// goroutine. The zero value is ready to use.
-type HostStream struct {
-	marks    uint64   // number of calls to Mark
-	operands [][]byte // reused by Reduce to avoid allocation
-	tiles    [][]byte // one per scaled operand
-}
-
-// Copy copies src to dst, which must have the same length.
-func (s *HostStream) Copy(dst, src mem.Memory) error {
-	preempt.Copy(dst.Bytes(), src.Bytes())
-	return nil
-}
-
-// Reduce calls r.Reduce.
-func (s *HostStream) Reduce(r *Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error {
-	s.operands = s.operands[:0]
-	for _, x := range xs {
-		s.operands = append(s.operands, x.Bytes())
-	}
-	r.Reduce(dst.Bytes(), ranks, s.operands...)
-	return nil
-}
-
-// scaleTile is the number of bytes scaled at a time, so that they stay in the L1 cache.
-const scaleTile = 4 << 10
-
-// ReduceScaled converts and reduces the operands one tile at a time.
-func (s *HostStream) ReduceScaled(r *Reducer, dst Operand, ranks int, xs ...Operand) error {
-	for len(s.tiles) < len(xs) {
-		s.tiles = append(s.tiles, make([]byte, scaleTile))
-	}
-	tiles := s.tiles[:len(xs)]
-
-	acc := r.Type()
-	accSize := acc.Size()
-	count := dst.Memory.Len() / dst.Type.Size()
-	step := scaleTile / accSize
-	for first := 0; first < count; first += step {
-		end := min(first+step, count)
-		for i := range xs {
-			x := &xs[i]
-			tiles[i] = tiles[i][:(end-first)*accSize]
-			Convert(tiles[i], acc, x.elements(first, end), x.Type, x.Factor)
-		}
-
-		result := dst.elements(first, end)
-		if dst.Type == acc {
-			r.Reduce(result, ranks, tiles...)
-		} else {
-			r.Reduce(tiles[0], ranks, tiles...)
-			Convert(result, dst.Type, tiles[0], acc, 1)
-		}
-	}
-	return nil
-}
-
-// elements returns the elements of x from index first up to end. x must be in host memory.
-func (x *Operand) elements(first, end int) []byte {
-	size := x.Type.Size()
-	return x.Memory.Bytes()[first*size : end*size]
-}
-
-// Flush does nothing, because the CPU sees a message as soon as its receive has completed.
-func (s *HostStream) Flush(Scope) error { return nil }
-
-// Convert calls the function Convert.
-func (s *HostStream) Convert(dst mem.Memory, to Type, src mem.Memory, from Type, factor float64) error {
-	Convert(dst.Bytes(), to, src.Bytes(), from, factor)
-	return nil
-}
-
-// Mark returns the next sequence number.
-func (s *HostStream) Mark() (uint64, error) {
-	s.marks++
-	return s.marks, nil
-}
-
-// Completed returns the last number returned by Mark.
-func (s *HostStream) Completed() (uint64, error) { return s.marks, nil }
-
-// Record returns errors.ErrUnsupported, because only devices have events.
-func (s *HostStream) Record(Event) error { return errors.ErrUnsupported }
-
-// Close does nothing.
-func (s *HostStream) Close() error { return nil }

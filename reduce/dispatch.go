@@ -26,8 +26,8 @@ type instructionSet struct {
 }
 
 // vectorKernels returns the assembly variants of o for t that this CPU supports.
-func vectorKernels(o opcode, t Type) []Variant {
-	var found []Variant
+func vectorKernels(o opcode, t Type) []variant {
+	var found []variant
 	for _, set := range instructionSets {
 		asm := set.kernels[o][t]
 		if o.isBitwise() {
@@ -38,13 +38,13 @@ func vectorKernels(o opcode, t Type) []Variant {
 		}
 
 		kernel := asm.withTail(genericKernel(o, t))
-		found = append(found, Variant{Name: set.name, Kernel: kernel})
+		found = append(found, variant{Name: set.name, Kernel: kernel})
 	}
 	return found
 }
 
-// withTail returns a Kernel that runs k on whole blocks and tail on the remainder.
-func (k asmKernel) withTail(tail Kernel) Kernel {
+// withTail returns a kernel that runs k on whole blocks and tail on the remainder.
+func (k asmKernel) withTail(tail kernel) kernel {
 	return func(dst, a, b []byte) {
 		checkLengths(dst, a, b)
 		n := len(dst) &^ (blockSize - 1) // in whole blocks

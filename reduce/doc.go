@@ -2,8 +2,8 @@
 // implements the reduction kernels.
 //
 // Most programs need only the operators ([Sum], [Avg], [Max] and so on), [Func] for user-defined
-// operators, and the half types [Float16] and [BFloat16]. [Reducer], [Kernel], [Convert] and
-// [Device] serve the execution engine and device backends.
+// operators, and the half types [Float16] and [BFloat16]. [Reducer] and [Convert] apply the same
+// arithmetic to local data. [Device] and [Stream] are the interfaces of a GPU.
 //
 // # Element types
 //

@@ -8,17 +8,15 @@ import (
 )
 
 func Example() {
-	sum, err := reduce.Avg.Kernel(reduce.Float32)
+	average, err := reduce.Avg.Reducer(reduce.Float32)
 	if err != nil {
 		panic(err)
 	}
-	divide := reduce.Avg.Finish(reduce.Float32)
 
 	// Average the values of two ranks in place.
 	received := []float32{1, 2, 3}
 	own := []float32{3, 2, 2}
-	sum(mem.Of(own).Bytes(), mem.Of(received).Bytes(), mem.Of(own).Bytes())
-	divide(mem.Of(own).Bytes(), 2)
+	average.Reduce(mem.Of(own).Bytes(), 2, mem.Of(received).Bytes(), mem.Of(own).Bytes())
 	fmt.Println(own)
 	// Output: [2 2 2.5]
 }
@@ -32,14 +30,14 @@ func ExampleFunc() {
 			}
 		}
 	})
-	k, err := absMax.Kernel(reduce.Int32)
+	r, err := absMax.Reducer(reduce.Int32)
 	if err != nil {
 		panic(err)
 	}
 
 	earlier := []int32{-7, 2, 5}
 	later := []int32{7, 3, -4}
-	k(mem.Of(later).Bytes(), mem.Of(earlier).Bytes(), mem.Of(later).Bytes())
+	r.Reduce(mem.Of(later).Bytes(), 2, mem.Of(earlier).Bytes(), mem.Of(later).Bytes())
 	fmt.Println(later)
 	// Output: [-7 3 5]
 }

@@ -36,3 +36,26 @@ func Conversions(to, from Type) []func(dst, src []byte, factor float64) {
 	}
 	return all
 }
+
+// Kernel returns the fastest kernel of op for t on this CPU. It returns an error if op or t is
+// invalid or if op does not support t. It allocates only on error.
+func (op Op) Kernel(t Type) (kernel, error) {
+	variants, err := op.lookup(t)
+	if err != nil {
+		return nil, err
+	}
+	return fastest(variants).Kernel, nil
+}
+
+// Variants returns the implementations of op for t that this CPU supports, slowest first, for use
+// in tests and benchmarks. It returns nil if op does not support t.
+func Variants(op Op, t Type) []variant {
+	variants, err := op.lookup(t)
+	if err != nil {
+		return nil
+	}
+	return append([]variant(nil), variants...)
+}
+
+// Finish exports finisherFor.
+func (op Op) Finish(t Type) func(x []byte, ranks int) { return op.finisherFor(t) }

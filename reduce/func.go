@@ -34,7 +34,7 @@ func Func[T any](name string, commutative bool, f func(in, inout []T)) Op {
 	}
 	if d.userErr == nil {
 		u := &userOp[T]{name: name, f: f, tile: tileElements(d.userType)}
-		d.userVariants = []Variant{{Name: "generic", Kernel: u.kernel}}
+		d.userVariants = []variant{{Name: "generic", Kernel: u.kernel}}
 	}
 	return Op{definition: d}
 }
@@ -57,7 +57,7 @@ func (e *PanicError) Unwrap() error {
 	return err
 }
 
-// userOp adapts a user's function to the Kernel signature.
+// userOp adapts a user's function to the kernel signature.
 type userOp[T any] struct {
 	name    string
 	f       func(in, inout []T)
@@ -65,7 +65,7 @@ type userOp[T any] struct {
 	scratch sync.Pool // of *[]T
 }
 
-// kernel is the operator's Kernel. f computes only b = a ∘ b, so unless dst is b, it has to work on
+// kernel computes dst = a ∘ b. f computes only b = a ∘ b, so unless dst is b, it has to work on
 // a copy of b.
 func (u *userOp[T]) kernel(dst, a, b []byte) {
 	checkLengths(dst, a, b)
@@ -109,16 +109,4 @@ func (u *userOp[T]) wrapPanic() {
 		//nolint:forbidigo // re-raises the user function's panic
 		panic(&PanicError{Op: u.name, Value: r, Stack: debug.Stack()})
 	}
-}
-
-// RecoveredError converts a value recovered from a kernel's panic to an error. The error is a
-// [*PanicError] if a user-defined operator panicked.
-func RecoveredError(v any) error {
-	switch v := v.(type) {
-	case *PanicError:
-		return v
-	case error:
-		return fmt.Errorf("reduce: kernel panicked: %w", v)
-	}
-	return fmt.Errorf("reduce: kernel panicked: %v", v)
 }

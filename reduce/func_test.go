@@ -48,14 +48,14 @@ func TestFuncPreservesRankOrder(t *testing.T) {
 	if appendDigit.Commutative() {
 		t.Error("Commutative() = true, want false")
 	}
-	reducetest.RunKernel(t, "aliases", appendDigit, reduce.Int64, k)
+	reducetest.RunKernel(t, "aliases", appendDigit, reduce.Int64, k, k)
 }
 
 func TestFuncRejectsOtherTypes(t *testing.T) {
 	const want = `"appendDigit" was created for int64, not for float32`
 	_, err := appendDigit.Kernel(reduce.Float32)
 	assert.ErrorContains(t, err, want)
-	_, err = reducetest.ReferenceKernel(appendDigit, reduce.Float32)
+	_, err = reducetest.ReferenceReducer(appendDigit, reduce.Float32)
 	assert.ErrorContains(t, err, want)
 
 	if v := reduce.Variants(appendDigit, reduce.Float32); len(v) != 0 {

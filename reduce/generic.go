@@ -14,7 +14,7 @@ type float interface{ float32 | float64 }
 
 // genericKernel returns the portable kernel of o for t. o must be defined for t, and must be opProd
 // if t is complex.
-func genericKernel(o opcode, t Type) Kernel {
+func genericKernel(o opcode, t Type) kernel {
 	if o.isBitwise() {
 		return bitwiseKernel(o)
 	}
@@ -52,18 +52,18 @@ func genericKernel(o opcode, t Type) Kernel {
 	return sum128
 }
 
-// typedKernel adapts a loop over typed slices to a Kernel. The loops reslice a and b to len(dst) so
-// that the compiler can eliminate bounds checks. If it were inlined, the calls in the Kernel would not be.
+// typedKernel adapts a loop over typed slices to a kernel. The loops reslice a and b to len(dst) so
+// that the compiler can eliminate bounds checks. If it were inlined, the calls in the kernel would not be.
 //
 //go:noinline
-func typedKernel[T any](loop func(dst, a, b []T)) Kernel {
+func typedKernel[T any](loop func(dst, a, b []T)) kernel {
 	return func(dst, a, b []byte) {
 		checkLengths(dst, a, b)
 		loop(mem.SliceOf[T](dst), mem.SliceOf[T](a), mem.SliceOf[T](b))
 	}
 }
 
-func integerKernel[T integer](o opcode) Kernel {
+func integerKernel[T integer](o opcode) kernel {
 	loops := [numOpcodes]func(dst, a, b []T){
 		opSum:  add[T],
 		opProd: multiply[T],
@@ -84,7 +84,7 @@ func integerKernel[T integer](o opcode) Kernel {
 }
 
 // floatKernel relies on Go's min and max, which propagate NaNs and order -0 below +0.
-func floatKernel[T float](o opcode) Kernel {
+func floatKernel[T float](o opcode) kernel {
 	loops := [numOpcodes]func(dst, a, b []T){
 		opSum:  add[T],
 		opProd: multiply[T],
@@ -104,7 +104,7 @@ func floatKernel[T float](o opcode) Kernel {
 	return typedKernel(loops[o])
 }
 
-func float16Kernel(o opcode) Kernel {
+func float16Kernel(o opcode) kernel {
 	step := scalarOps[o]
 	return typedKernel(func(dst, a, b []Float16) {
 		a, b = a[:len(dst)], b[:len(dst)]
@@ -114,7 +114,7 @@ func float16Kernel(o opcode) Kernel {
 	})
 }
 
-func bfloat16Kernel(o opcode) Kernel {
+func bfloat16Kernel(o opcode) kernel {
 	step := scalarOps[o]
 	return typedKernel(func(dst, a, b []BFloat16) {
 		a, b = a[:len(dst)], b[:len(dst)]
@@ -173,7 +173,7 @@ func canonicalNaN[T float](x T) T {
 
 // bitwiseKernel returns the kernel for opAnd, opOr or opXor. It processes eight bytes at a time,
 // regardless of the element type, and then any remaining bytes.
-func bitwiseKernel(o opcode) Kernel {
+func bitwiseKernel(o opcode) kernel {
 	wordLoop := bitwiseLoop[uint64](o)
 	byteLoop := bitwiseLoop[uint8](o)
 	return func(dst, a, b []byte) {

@@ -22,12 +22,12 @@ type definition struct {
 	commutative bool
 
 	// Built-in operators.
-	variants [numTypes][]Variant // slowest first; nil for an unsupported type
+	variants [numTypes][]variant // slowest first; nil for an unsupported type
 	finish   [numTypes]finisher  // nil unless the operator is Avg
 
 	// User-defined operators.
 	userType     Type
-	userVariants []Variant
+	userVariants []variant
 	userErr      error // set if Func was given an invalid element type
 }
 
@@ -108,8 +108,8 @@ func builtin(name string, o opcode) Op {
 		if code == opSum {
 			kernelType = t.Component() // complex sums use the floating-point kernels
 		}
-		generic := Variant{Name: "generic", Kernel: genericKernel(code, kernelType)}
-		d.variants[t] = append([]Variant{generic}, vectorKernels(code, kernelType)...)
+		generic := variant{Name: "generic", Kernel: genericKernel(code, kernelType)}
+		d.variants[t] = append([]variant{generic}, vectorKernels(code, kernelType)...)
 	}
 	return Op{definition: d}
 }
@@ -172,10 +172,10 @@ func (op Op) Supports(t Type) bool {
 	return op.Valid() && op.variantsFor(t) != nil && op.validPrescale(t)
 }
 
-// Finish returns the final step of op on t, which for Avg divides the sums in x by ranks, in place.
+// finisherFor returns the final step of op on t, which for Avg divides the sums in x by ranks, in place.
 // It returns nil for other operators and for unsupported types. x holds whole elements at any
 // alignment, and ranks must be at least 1.
-func (op Op) Finish(t Type) func(x []byte, ranks int) {
+func (op Op) finisherFor(t Type) finisher {
 	if !op.Valid() || !t.builtin() {
 		return nil
 	}
@@ -183,7 +183,7 @@ func (op Op) Finish(t Type) func(x []byte, ranks int) {
 }
 
 // variantsFor returns the kernels of a valid op for t, slowest first, or nil if there are none.
-func (op Op) variantsFor(t Type) []Variant {
+func (op Op) variantsFor(t Type) []variant {
 	switch {
 	case t == op.userType:
 		return op.userVariants
@@ -194,7 +194,7 @@ func (op Op) variantsFor(t Type) []Variant {
 }
 
 // lookup returns at least one kernel of op for t, or an error that explains why t is unsupported.
-func (op Op) lookup(t Type) ([]Variant, error) {
+func (op Op) lookup(t Type) ([]variant, error) {
 	if !op.Supports(t) {
 		return nil, op.unsupportedError(t)
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/engine/hoststream"
 	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
@@ -30,7 +31,7 @@ func largeOperations(t *testing.T) map[string]func(dst, src []byte) {
 		"three inputs":  func(dst, src []byte) { reducer.Reduce(dst, 0, src, src, src) },
 		"unscaled":      func(dst, src []byte) { reduce.Convert(dst, reduce.Float32, src, reduce.Float32, 1) },
 		"scaled":        func(dst, src []byte) { reduce.Convert(dst, reduce.Float32, src, reduce.Float32, 2) },
-		"stream copy":   func(dst, src []byte) { _ = new(reduce.HostStream).Copy(mem.Bytes(dst), mem.Bytes(src)) },
+		"stream copy":   func(dst, src []byte) { _ = new(hoststream.Stream).Copy(mem.Bytes(dst), mem.Bytes(src)) },
 	}
 }
 

@@ -19,13 +19,13 @@ type Reducer struct {
 	acc Type // accumulator type
 
 	// Reduce uses pair or simd if it can.
-	pair Kernel   // for two inputs; nil if it would round differently than acc
+	pair kernel   // for two inputs; nil if it would round differently than acc
 	simd *simdSum // for any number of inputs; nil unless op is a sum with assembly for t and acc
 
 	// Otherwise it makes one pass over each input, a tile at a time.
 	widen   converter // t to acc; nil if they are equal
 	narrow  converter // acc to t; nil if they are equal
-	step    Kernel    // operates on acc
+	step    kernel    // operates on acc
 	finish  finisher  // operates on acc; nil unless op is Avg
 	tile    int       // input bytes per tile, a multiple of the element size
 	scratch [2][]byte // see buffer
@@ -53,7 +53,7 @@ func (op Op) Reducer(t Type) (*Reducer, error) {
 		t:      t,
 		acc:    acc,
 		step:   fastest(op.variantsFor(acc)).Kernel,
-		finish: op.Finish(acc),
+		finish: op.finisherFor(acc),
 		tile:   tileElements(acc) * t.Size(),
 	}
 	if acc != t {

@@ -13,7 +13,8 @@ func TestVariants(t *testing.T) {
 	for _, op := range reduce.Ops() {
 		for _, typ := range sweptTypes() {
 			for _, v := range reduce.Variants(op, typ) {
-				reducetest.RunKernel(t, op.String()+"/"+typ.String()+"/"+v.Name, op, typ, v.Kernel)
+				portable := reduce.Variants(op, typ)[0].Kernel
+				reducetest.RunKernel(t, op.String()+"/"+typ.String()+"/"+v.Name, op, typ, v.Kernel, portable)
 			}
 		}
 	}

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/net/ibv"
 	"github.com/ringo-ccl/ringo/internal/net/topo"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
@@ -198,7 +199,7 @@ func (r *rail) register(m mem.Memory, relaxed bool, log *slog.Logger) (*ibv.MR, 
 
 // registerDeviceMemory tries DMA-BUF first, and falls back to registration by address.
 func (r *rail) registerDeviceMemory(m mem.Memory, relaxed bool, log *slog.Logger) (*ibv.MR, error) {
-	exporter, ok := m.Device().(mem.DMABufExporter)
+	exporter, ok := m.Device().(extension.DMABufExporter)
 	if !ok {
 		return nil, fmt.Errorf("%w: device %v cannot export its memory for RDMA", transport.ErrNotSupported, m.Device())
 	}

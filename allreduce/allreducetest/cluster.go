@@ -11,8 +11,8 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/observe"
-	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -32,7 +32,7 @@ const ticksPerTimeout = 10
 type Cluster struct {
 	t        testing.TB
 	settings settings
-	store    *rendezvous.Memory
+	store    *rdzv.Memory
 	driver   transport.Driver
 	log      *testLog
 
@@ -66,7 +66,7 @@ func NewCluster(t testing.TB, options ...Option) *Cluster {
 	c := &Cluster{
 		t:        t,
 		settings: s,
-		store:    rendezvous.NewMemory(),
+		store:    rdzv.NewMemory(),
 		driver:   s.driver(t.Context()),
 		log:      &testLog{w: t.Output()},
 		groups:   map[string]groupProgress{},

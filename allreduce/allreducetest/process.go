@@ -10,8 +10,8 @@ import (
 	"slices"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/observe"
-	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
 // A process is one call of [Cluster.Start]: a goroutine that stands for an operating system process. It
@@ -29,7 +29,7 @@ type process struct {
 	cluster   *Cluster
 	rank      int // with which it joins
 	restarted bool
-	store     *rendezvous.MemoryClient
+	store     *rdzv.MemoryClient
 	cancel    context.CancelFunc
 
 	// Guarded by cluster.mu.

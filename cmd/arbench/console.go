@@ -37,7 +37,7 @@ func setupOf(o *options, g *allreduce.Group) bench.Setup {
 	b := &o.bench
 	return bench.Setup{
 		Program: cli.ProgramName("arbench"),
-		Library: info.Version,
+		Library: allreduce.Version,
 		Go:      cli.GoVersion(),
 
 		Ranks:     g.Size(),

@@ -7,7 +7,7 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/selflaunch"
 	"github.com/ringo-ccl/ringo/cuda"
-	"github.com/ringo-ccl/ringo/rendezvous"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
@@ -16,7 +16,7 @@ import (
 func runGoroutines(ctx context.Context, o *options, job selflaunch.Job) int {
 	running, stop := context.WithCancel(ctx)
 	defer stop()
-	store := rendezvous.NewMemory()
+	store := rdzv.NewMemory()
 	defer store.Close()
 
 	errs := make([]error, o.ranks)

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -48,8 +49,8 @@ func parseOperations(text string) ([]bench.Operation, error) {
 
 func movesData(o bench.Operation) bool       { return o != bench.Barrier }
 func callsCollective(o bench.Operation) bool { return o.Collective() != 0 }
-func hasRoot(o bench.Operation) bool         { return o.Collective().Rooted() }
-func reduces(o bench.Operation) bool         { return o.Collective().Reduces() }
+func hasRoot(o bench.Operation) bool         { return schedule.Collective(o.Collective()).Rooted() }
+func reduces(o bench.Operation) bool         { return schedule.Collective(o.Collective()).Reduces() }
 
 // algorithmSelection applies -a to the measured collectives only, since arbench itself uses others to
 // collect the results.
@@ -73,7 +74,7 @@ func (o *options) validateAlgorithm() error {
 		if !callsCollective(operation) {
 			continue
 		}
-		available := append([]string{tuner.Auto}, tuner.AlgorithmsFor(operation.Collective())...)
+		available := append([]string{tuner.Auto}, tuner.AlgorithmsFor(schedule.Collective(operation.Collective()))...)
 		if !slices.Contains(available, o.algorithm) {
 			return fmt.Errorf("-a %s does not apply to -C %s; available: %s", o.algorithm, operation, strings.Join(available, ", "))
 		}
@@ -88,7 +89,7 @@ func (o *options) validateOperations() error {
 		if o.algorithm != tuner.Auto {
 			return fmt.Errorf("-a %s: barriers, sends and receives have no selectable algorithm; see -C", o.algorithm)
 		}
-		if b.Stages && slices.ContainsFunc(b.Operations, bench.Operation.IsPointToPoint) {
+		if b.Stages != nil && slices.ContainsFunc(b.Operations, bench.Operation.IsPointToPoint) {
 			return errors.New("--stages and --timeline record only collectives, not sends and receives; see -C")
 		}
 	}

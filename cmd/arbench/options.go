@@ -10,7 +10,7 @@ import (
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/gpuflag"
-	"github.com/ringo-ccl/ringo/internal/plan/calibration"
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
@@ -32,7 +32,8 @@ type options struct {
 	conns             int
 	reductionOrder    allreduce.ReductionOrder
 	gpuPath           allreduce.GPUPath
-	profile           *calibration.Profile
+	profile           string
+	stages            bool
 	tcp               tcp.Config
 	rdma              []string
 	registerThreshold int
@@ -162,7 +163,7 @@ func (o *options) declareMeasurement(f *cli.Flags) {
 		cli.Into(&b.Rewrite, strconv.ParseBool), cli.NoCompletion)
 	f.Add("", "seed", "N", "1", "random seed for the input data", cli.Into(&b.Seed, cli.Seed), cli.NoCompletion)
 	f.Add("", "stages", "", "", "print the time per pipeline stage: register, copy, send, receive, reduce",
-		cli.Into(&b.Stages, strconv.ParseBool), cli.NoCompletion)
+		cli.Into(&o.stages, strconv.ParseBool), cli.NoCompletion)
 }
 
 func (o *options) declareCommunication(f *cli.Flags) {
@@ -190,7 +191,7 @@ func (o *options) declareCommunication(f *cli.Flags) {
 	f.Add("", "reduction-order", "ORDER", "algorithm", "algorithm, or rank to match a serial loop",
 		cli.Into(&o.reductionOrder, parseReductionOrder), orders.Complete)
 	f.Add("", "profile", "FILE", "", "cost model for algorithm selection, from arbench tune",
-		cli.Into(&o.profile, cli.Profile), cli.Files)
+		cli.Into(&o.profile, checkProfile), cli.Files)
 	f.Add("", "subchunk", "SIZE", "", "maximum size of a pipelined message (default 256K, or 4M with GPUs)",
 		cli.Into(&o.subChunk, bench.ParseSize), cli.NoCompletion)
 	f.Add("", "depth", "N", "", "number of sub-chunks in flight (default 4, or 2 if CPUs are oversubscribed)",
@@ -221,8 +222,8 @@ func (o *options) complete(isSet func(name string) bool) error {
 
 	o.ranksSet = isSet("np")
 	o.bench.Exact = isSet("iters") || isSet("warmup-iters") // explicit counts are not scaled down
-	if o.timeline != "" {
-		o.bench.Stages = true
+	if o.stages || o.timeline != "" {
+		o.bench.Stages = new(observe.StatsCollector)
 	}
 	if o.json != "" && !isSet("repeats") {
 		o.bench.Repeats = defaultRepeats

@@ -28,7 +28,7 @@ func (o *options) config() allreduce.Config {
 		tcpConfig.Listen = "127.0.0.1" // ranks launched by arbench are all local
 	}
 
-	return allreduce.Config{
+	config := allreduce.Config{
 		Drivers:        o.drivers(tcpConfig),
 		ReductionOrder: o.reductionOrder,
 		Tuning: allreduce.Tuning{
@@ -39,12 +39,15 @@ func (o *options) config() allreduce.Config {
 			Conns:             o.conns,
 			RegisterThreshold: o.registerThreshold,
 			GPUPath:           o.gpuPath,
-			CollectStats:      o.bench.Stages,
 		},
 		JoinTimeout: o.joinTimeout,
 		OpTimeout:   o.timeout,
 		DumpDir:     cmp.Or(os.Getenv("RINGO_DUMP_DIR"), "none"), // arbench reports failures itself
 	}
+	if o.bench.Stages != nil {
+		config.Observer = o.bench.Stages
+	}
+	return config
 }
 
 // drivers returns the drivers selected by -t, in order of preference.

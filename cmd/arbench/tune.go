@@ -233,7 +233,7 @@ func reduceCost() int64 {
 		attempts         = 5
 		defaultPSPerByte = 40 // as in the built-in profile
 	)
-	kernel, err := reduce.Sum.Kernel(reduce.Float32)
+	sum, err := reduce.Sum.Reducer(reduce.Float32)
 	if err != nil {
 		return defaultPSPerByte
 	}
@@ -242,7 +242,7 @@ func reduceCost() int64 {
 	best := time.Duration(math.MaxInt64)
 	for range attempts {
 		start := time.Now()
-		kernel(a, a, b)
+		sum.Reduce(a, 0, a, b)
 		best = min(best, time.Since(start))
 	}
 

@@ -113,3 +113,9 @@ func completeRDMA(*cobra.Command, []string, string) ([]string, cobra.ShellCompDi
 	}
 	return names, cobra.ShellCompDirectiveNoFileComp
 }
+
+// checkProfile returns file if it holds a valid profile, so that a mistake is reported before any rank starts.
+func checkProfile(file string) (string, error) {
+	_, err := cli.Profile(file)
+	return file, err
+}

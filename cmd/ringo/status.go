@@ -19,7 +19,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
-	launchenv "github.com/ringo-ccl/ringo/internal/control/launcher"
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/diagnose"
 	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/observe"
@@ -127,7 +128,7 @@ func (o *statusOptions) queryJob() error {
 }
 
 // connectToJob opens the job's store as a client, and adds advice to the common errors.
-func connectToJob(ctx context.Context, l rendezvous.Launch) (rendezvous.Store, error) {
+func connectToJob(ctx context.Context, l launcher.Launch) (rendezvous.Store, error) {
 	const timeout = 10 * time.Second // Open reports a wrong token or job only after 5 s
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -135,9 +136,9 @@ func connectToJob(ctx context.Context, l rendezvous.Launch) (rendezvous.Store, e
 	// This process is not a rank, and must never start the store.
 	l.Rank = -1
 	l.Serve = false
-	store, err := rendezvous.Open(ctx, l, nil)
+	store, err := rdzv.Open(ctx, l, nil)
 
-	var other *rendezvous.InUseError
+	var other *rdzv.InUseError
 	switch {
 	case err == nil:
 		return store, nil
@@ -214,16 +215,16 @@ func (o *statusOptions) printReport(r *diagnose.Report) error {
 // findJob returns the settings of process pid if it is not 0, else those of the user's only job on this
 // host. Either of RINGO_STORE and RINGO_JOB narrows the search. The environment itself describes the
 // job if both are set, or if RINGO_STORE matches no local job.
-func findJob(pid int) (rendezvous.Launch, error) {
+func findJob(pid int) (launcher.Launch, error) {
 	if pid != 0 {
-		l, _, err := launchenv.OfProcess(pid)
+		l, _, err := launcher.OfProcess(pid)
 		if err == nil && l.Store == "" {
 			err = fmt.Errorf("process %d is not a rank; pass the PID of a rank, not of its launcher", pid)
 		}
 		if err != nil {
-			return rendezvous.Launch{}, err
+			return launcher.Launch{}, err
 		}
-		return localJob{Launch: rendezvous.Launch(l), pid: pid}.withUserKey()
+		return localJob{Launch: l, pid: pid}.withUserKey()
 	}
 
 	store := os.Getenv("RINGO_STORE")
@@ -232,31 +233,31 @@ func findJob(pid int) (rendezvous.Launch, error) {
 	useEnvironment := store != "" && (job != "" || len(jobs) == 0)
 	switch {
 	case useEnvironment:
-		return rendezvous.StoreFromEnv(os.Getenv, 0, 1) // as rank 0 of 1; connectToJob removes the rank
+		return launcher.StoreFromEnv(os.Getenv, 0, 1) // as rank 0 of 1; connectToJob removes the rank
 	case len(jobs) == 1:
 		return jobs[0].withUserKey()
 	case len(jobs) == 0:
 		notFound := errors.New("found no job of yours on this host; " +
 			"check RINGO_STORE, RINGO_JOB and RINGO_TOKEN, or pass a directory of dumps")
-		return rendezvous.Launch{}, errors.Join(notFound, skipped)
+		return launcher.Launch{}, errors.Join(notFound, skipped)
 	}
 
 	var choices []string
 	for _, j := range jobs {
 		choices = append(choices, fmt.Sprintf("--pid %d (%s)", j.pid, j.describe()))
 	}
-	return rendezvous.Launch{}, fmt.Errorf("you have several jobs on this host; choose one with %s", strings.Join(choices, " or "))
+	return launcher.Launch{}, fmt.Errorf("you have several jobs on this host; choose one with %s", strings.Join(choices, " or "))
 }
 
 // A localJob holds the settings of one of a job's ranks.
 type localJob struct {
-	rendezvous.Launch
+	launcher.Launch
 	pid int
 }
 
 // describe returns the job's program, and its ID or else its store.
 func (j localJob) describe() string {
-	id := cmp.Or(j.Job, launchenv.Redact(j.Store))
+	id := cmp.Or(j.Job, launcher.Redact(j.Store))
 	program, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", j.pid))
 	if err != nil { // the process has exited
 		return id
@@ -265,10 +266,10 @@ func (j localJob) describe() string {
 }
 
 // withUserKey returns the settings of j with the rank's user key as the token, if the job uses that.
-func (j localJob) withUserKey() (rendezvous.Launch, error) {
+func (j localJob) withUserKey() (launcher.Launch, error) {
 	var err error
 	if j.NeedsUserKey() {
-		j.Token, err = launchenv.UserKeyOf(j.pid)
+		j.Token, err = launcher.UserKeyOf(j.pid)
 	}
 	return j.Launch, err
 }
@@ -277,8 +278,8 @@ func (j localJob) withUserKey() (rendezvous.Launch, error) {
 // describes a process with unusable settings, if there is one.
 func localJobs(store, job string) (jobs []localJob, skipped error) {
 	for _, pid := range ownProcesses() {
-		l, _, err := launchenv.OfProcess(pid)
-		if errors.Is(err, launchenv.ErrNoEnvironment) {
+		l, _, err := launcher.OfProcess(pid)
+		if errors.Is(err, launcher.ErrNoEnvironment) {
 			continue
 		}
 		if err != nil {
@@ -290,7 +291,7 @@ func localJobs(store, job string) (jobs []localJob, skipped error) {
 		matches := (store == "" || l.Store == store) && (job == "" || l.Job == job)
 		listed := slices.ContainsFunc(jobs, func(j localJob) bool { return j.Store == l.Store && j.Job == l.Job })
 		if isRank && matches && !listed {
-			jobs = append(jobs, localJob{Launch: rendezvous.Launch(l), pid: pid})
+			jobs = append(jobs, localJob{Launch: l, pid: pid})
 		}
 	}
 	return jobs, skipped

@@ -15,8 +15,9 @@ import (
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/statedir"
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/net/netif"
-	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
 const storeHelp = `Serve a standalone rendezvous store until interrupted.
@@ -79,7 +80,7 @@ func parseStateDir(dir string) (string, error) {
 
 func serveStore(listen, stateDir string) error {
 	// The credentials and the network do not depend on the rank or the size.
-	settings, err := rendezvous.StoreFromEnv(os.Getenv, 0, 1)
+	settings, err := launcher.StoreFromEnv(os.Getenv, 0, 1)
 	if err != nil {
 		return cli.Usagef("%v", err)
 	}
@@ -89,7 +90,7 @@ func serveStore(listen, stateDir string) error {
 		return err
 	}
 
-	var state *rendezvous.State
+	var state *rdzv.State
 	if stateDir != "" {
 		storage, err := statedir.Open(stateDir)
 		if err != nil {
@@ -97,7 +98,7 @@ func serveStore(listen, stateDir string) error {
 		}
 		defer storage.Close()
 
-		state, err = rendezvous.LoadState(storage)
+		state, err = rdzv.LoadState(storage)
 		if err != nil {
 			return err
 		}
@@ -106,7 +107,7 @@ func serveStore(listen, stateDir string) error {
 	signal.Ignore(syscall.SIGPIPE) // losing the log's reader must not end the store
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	server, err := rendezvous.Serve(ctx, listen, rendezvous.ServerConfig{
+	server, err := rdzv.Serve(ctx, listen, rdzv.ServerConfig{
 		Token:    settings.Token,
 		TLS:      settings.TLS,
 		Insecure: settings.Insecure,

@@ -12,17 +12,18 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/diagnose"
 	"github.com/ringo-ccl/ringo/observe"
-	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
 // A liveJob is a job in a store, whose ranks reply only if a test makes them. It runs in virtual time.
 type liveJob struct {
 	t       *testing.T
-	store   *rendezvous.Memory
-	clients map[int]*rendezvous.MemoryClient
+	store   *rdzv.Memory
+	clients map[int]*rdzv.MemoryClient
 	nodes   map[int]*membership.Node
 	spares  int // among the ranks that join
 
@@ -34,8 +35,8 @@ func withLiveJob(t *testing.T, f func(*testing.T, *liveJob)) {
 	synctest.Test(t, func(t *testing.T) {
 		j := &liveJob{
 			t:           t,
-			store:       rendezvous.NewMemory(),
-			clients:     map[int]*rendezvous.MemoryClient{},
+			store:       rdzv.NewMemory(),
+			clients:     map[int]*rdzv.MemoryClient{},
 			nodes:       map[int]*membership.Node{},
 			generations: map[int]*membership.Generation{},
 		}
@@ -50,7 +51,7 @@ func (j *liveJob) join(size int, ranks ...int) {
 		client := j.store.Client()
 		node, err := membership.Open(j.t.Context(), membership.Config{
 			Store:       client,
-			Launch:      rendezvous.Launch{Rank: rank, WorldSize: size},
+			Launch:      launcher.Launch{Rank: rank, WorldSize: size},
 			Spares:      j.spares,
 			Name:        "world",
 			PeerTimeout: time.Minute,
@@ -221,7 +222,7 @@ func TestQueryMalformedReply(t *testing.T) {
 }
 
 func TestQueryWithoutStore(t *testing.T) {
-	store := rendezvous.NewMemory()
+	store := rdzv.NewMemory()
 	require.NoError(t, store.Close())
 	_, err := diagnose.Query(t.Context(), store, time.Second)
 	assert.Error(t, err)

@@ -7,6 +7,8 @@ import (
 	"os"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/diagnose"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
@@ -52,8 +54,8 @@ func queryJob(ctx context.Context, store rendezvous.Store) (*diagnose.Report, er
 	return report, err
 }
 
-func openJobStore(ctx context.Context) (*rendezvous.Handle, error) {
-	launch, found, err := rendezvous.FromEnv(os.Getenv)
+func openJobStore(ctx context.Context) (*rdzv.Handle, error) {
+	launch, found, err := launcher.FromEnv(os.Getenv)
 	if err != nil {
 		return nil, fmt.Errorf("find the job's store: %w", err)
 	}
@@ -64,5 +66,5 @@ func openJobStore(ctx context.Context) (*rendezvous.Handle, error) {
 	// Connect as an outsider, which never starts the store.
 	launch.Rank = -1
 	launch.Serve = false
-	return rendezvous.Open(ctx, launch, nil)
+	return rdzv.Open(ctx, launch, nil)
 }

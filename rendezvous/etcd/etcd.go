@@ -63,12 +63,12 @@ func init() { //nolint:gochecknoinits // importing the package registers it, lik
 }
 
 // openURL connects to the cluster at an etcd:// address, with a key prefix for the job of l.
-func openURL(ctx context.Context, u *url.URL, l rendezvous.Launch) (rendezvous.Store, error) {
+func openURL(ctx context.Context, u *url.URL, client rendezvous.ClientConfig) (rendezvous.Store, error) {
 	cfg, err := parseURL(u)
 	if err != nil {
 		return nil, fmt.Errorf("etcd: invalid store address: %w", err)
 	}
-	cfg.Prefix += url.PathEscape(l.Job) + "/" // escaped, so that job "a/b" is not within job "a"
+	cfg.Prefix += url.PathEscape(client.Job) + "/" // escaped, so that job "a/b" is not within job "a"
 	return Dial(ctx, cfg)
 }
 

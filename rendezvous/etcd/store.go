@@ -235,7 +235,7 @@ func (s *store) read(ctx context.Context, key string, opts ...clientv3.OpOption)
 
 func (s *store) InProcess() bool { return false }
 
-// Authenticated implements [rendezvous.Handle.Authenticated]. etcd issues a token only if it requires one. A
+// Authenticated is optional for a [rendezvous.Store]. etcd issues a token only if it requires one. A
 // client certificate proves nothing, because a client cannot tell whether it is required.
 func (s *store) Authenticated() bool {
 	token, _ := s.login.token.Load().(string)

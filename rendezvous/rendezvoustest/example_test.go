@@ -7,13 +7,24 @@ import (
 	"github.com/ringo-ccl/ringo/rendezvous/rendezvoustest"
 )
 
-// This is the body of a test that checks the in-memory store.
+// This is the body of a test that checks the TCP store.
 func ExampleRun() {
 	var t *testing.T // the argument of the test function
 
 	rendezvoustest.Run(t, func(t *testing.T) func() rendezvous.Store {
-		store := rendezvous.NewMemory()
-		t.Cleanup(func() { store.Close() })
-		return func() rendezvous.Store { return store.Client() }
+		token := []byte("a secret from crypto/rand")
+		server, err := rendezvous.Serve(t.Context(), "127.0.0.1:0", rendezvous.ServerConfig{Token: token})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { server.Close() })
+
+		return func() rendezvous.Store {
+			client, err := rendezvous.Dial(t.Context(), server.Addr(), rendezvous.ClientConfig{Token: token})
+			if err != nil {
+				t.Fatal(err)
+			}
+			return client
+		}
 	})
 }

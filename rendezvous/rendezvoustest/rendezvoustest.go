@@ -47,7 +47,7 @@ var tests = []struct {
 }
 
 // Run runs each conformance test against a new store from open, and checks for goroutines leaked by
-// package rendezvous.
+// the built-in stores.
 func Run(t *testing.T, open Open) {
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -228,14 +228,14 @@ func checkGoroutineLeaks(t *testing.T) {
 }
 
 // storeGoroutines returns the stack traces of the other goroutines that run in, or were started by, a
-// pointer method of package rendezvous. buffer is scratch space for all traces.
+// pointer method of a built-in store. buffer is scratch space for all traces.
 func storeGoroutines(buffer []byte) []string {
 	size := runtime.Stack(buffer, true)
 	stacks := strings.Split(string(buffer[:size]), "\n\n")
 
 	var found []string
 	for _, stack := range stacks[1:] { // the first is the current goroutine
-		if strings.Contains(stack, "ringo/rendezvous.(") {
+		if strings.Contains(stack, "ringo/internal/control/rdzv.(") {
 			found = append(found, stack)
 		}
 	}

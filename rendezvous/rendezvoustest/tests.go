@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
@@ -19,7 +20,7 @@ func putGetDelete(s *suite) {
 	writer := s.client()
 	reader := s.client()
 	binaryKey := "\x00\xff/..\n"
-	longestKey := strings.Repeat("k", rendezvous.MaxKey)
+	longestKey := strings.Repeat("k", rdzv.MaxKey)
 	for _, key := range []string{"key", "k", binaryKey, longestKey} {
 		s.equal("revision of an absent key", s.get(reader, key).Revision, int64(0))
 
@@ -128,15 +129,15 @@ func listAndDeletePrefix(s *suite) {
 
 func limits(s *suite) {
 	c := s.client()
-	largest := strings.Repeat("v", rendezvous.MaxValue)
+	largest := strings.Repeat("v", rdzv.MaxValue)
 	var tooMany []rendezvous.Op
-	for i := range rendezvous.MaxTxnOps + 1 {
+	for i := range rdzv.MaxTxnOps + 1 {
 		tooMany = append(tooMany, put(strconv.Itoa(i), ""))
 	}
 
 	// Invalid transactions fail and have no effect.
 	for name, ops := range map[string][]rendezvous.Op{
-		"long key":          {put(largest[:rendezvous.MaxKey+1], "")},
+		"long key":          {put(largest[:rdzv.MaxKey+1], "")},
 		"large value":       {put("key", largest+"v")},
 		"large transaction": {put("a", largest), put("b", largest)},
 		"many operations":   tooMany,
@@ -245,7 +246,7 @@ func slowWatcher(s *suite) {
 	// for a watcher. It must take effect even if a snapshot replaces it.
 	writeLarge := func() {
 		for range 6 {
-			s.write(c, rendezvous.Put("key", make([]byte, rendezvous.MaxValue), 0))
+			s.write(c, rendezvous.Put("key", make([]byte, rdzv.MaxValue), 0))
 		}
 	}
 	writeLarge()

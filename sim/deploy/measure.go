@@ -10,9 +10,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/diagnose"
 	"github.com/ringo-ccl/ringo/placement"
-	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/sim"
 )
 
@@ -71,7 +71,7 @@ func (l *lease) measure(ctx context.Context) (*placement.Job, error) {
 	ctx, cancel := context.WithTimeout(ctx, measureTimeout)
 	defer cancel()
 
-	store, err := rendezvous.Open(ctx, l.store.launch, nil)
+	store, err := rdzv.Open(ctx, l.store.launch, nil)
 	if err != nil {
 		return nil, err
 	}

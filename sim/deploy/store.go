@@ -9,21 +9,21 @@ import (
 	"path/filepath"
 
 	"github.com/ringo-ccl/ringo/internal/control/launcher"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/net/auth"
-	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
 // A store is the rendezvous store of one lease, with its own job ID and token. The scheduler chooses it, so
 // that it can reach the running job as the ranks do.
 type store struct {
-	launch rendezvous.Launch  // for [rendezvous.Open], as a client
-	server *rendezvous.Server // nil if rank 0 serves the store
+	launch launcher.Launch // for [rdzv.Open], as a client
+	server *rdzv.Server    // nil if rank 0 serves the store
 }
 
 // newStore serves a store for local ranks. Other hosts may be unable to connect to this one, so remote ranks
 // get a store on rank 0, which they find through dir.
 func newStore(l Launcher, dir string) (*store, error) {
-	s := &store{launch: rendezvous.Launch{
+	s := &store{launch: launcher.Launch{
 		Rank:  -1, // never the one that serves
 		Job:   rand.Text(),
 		Token: []byte(auth.NewToken()),
@@ -39,7 +39,7 @@ func newStore(l Launcher, dir string) (*store, error) {
 	if err != nil {
 		return nil, fmt.Errorf("start rendezvous store: %w", err)
 	}
-	s.server = rendezvous.ServeListener(listener, rendezvous.ServerConfig{
+	s.server = rdzv.ServeListener(listener, rdzv.ServerConfig{
 		Token: s.launch.Token,
 		TLS:   s.launch.TLS,
 		Job:   s.launch.Job,

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/internal/net/extension"
+	"github.com/ringo-ccl/ringo/internal/sys/hostmem"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -139,7 +140,7 @@ func (a *allocation) revokeRun(first, pages int) error {
 	// Another transport may have revoked the pages already, and remapping them would discard their
 	// contents. The remaining steps are safe to repeat, and finish a revocation that failed halfway.
 	if !a.private[first] {
-		if err := mem.CheckAvailable(len(b)); err != nil {
+		if err := hostmem.CheckAvailable(len(b)); err != nil {
 			return fmt.Errorf("copy shared memory: %w", err)
 		}
 

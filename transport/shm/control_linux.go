@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/internal/sys/hostmem"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -36,7 +36,7 @@ type controlFile struct {
 // createControlFile creates the control file for the given number of ranks and returns its
 // descriptor.
 func createControlFile(cfg Config, ranks, controlSize int) (int, error) {
-	if err := mem.CheckAvailable(ranks * controlSize); err != nil {
+	if err := hostmem.CheckAvailable(ranks * controlSize); err != nil {
 		return -1, fmt.Errorf("%w: control segments for %d ranks: %w", transport.ErrNotSupported, ranks, err)
 	}
 

@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/internal/sys/hostmem"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -162,7 +162,7 @@ func (f file) reserve(off int64, n int) error {
 	for off < end {
 		left := int(end - off)
 		if n > eagerReserve { // smaller reservations are not worth the cost of the check
-			if err := mem.CheckAvailable(left); err != nil {
+			if err := hostmem.CheckAvailable(left); err != nil {
 				return fail(err)
 			}
 		}

@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/net/extension"
-	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
 // A beacon is a transport that only carries the control channel, and stays open across generations. It shares
@@ -21,7 +21,7 @@ type beacon struct {
 
 // openBeacon returns nil if this rank has no use for a beacon, or cannot open one. The group's own transport
 // then has the same problem, and reports it.
-func openBeacon(ctx context.Context, cfg *Config, store *rendezvous.Handle, rank int, handle membership.Handler) membership.Beacon {
+func openBeacon(ctx context.Context, cfg *Config, store *rdzv.Handle, rank int, handle membership.Handler) membership.Beacon {
 	job := fnv.New64a()
 	job.Write([]byte("beacon " + cfg.Name))
 

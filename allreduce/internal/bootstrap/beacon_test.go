@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
@@ -32,7 +33,7 @@ func TestBeacon(t *testing.T) {
 			open := func(rank int, token string) membership.Beacon {
 				cfg := &Config{BeaconDrivers: []transport.Driver{driver}, Token: []byte(token)}
 				cfg.Logger = slog.New(slog.DiscardHandler)
-				b := openBeacon(t.Context(), cfg, &rendezvous.Handle{Store: store}, rank, bytes.ToUpper)
+				b := openBeacon(t.Context(), cfg, &rdzv.Handle{Store: store}, rank, bytes.ToUpper)
 				require.NotNil(t, b)
 				return b
 			}

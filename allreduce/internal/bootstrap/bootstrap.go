@@ -11,13 +11,13 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/engine/ipc"
+	"github.com/ringo-ccl/ringo/internal/engine/mempool"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
-	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
-	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
 // newMesh returns an unconnected Mesh, which must be closed.
@@ -81,7 +81,7 @@ func (m *Mesh) runSteps(ctx context.Context, parent *Mesh) error {
 
 // fail aborts the generation and returns the most informative error.
 func (m *Mesh) fail(ctx context.Context, err error) error {
-	if _, missing := errors.AsType[*rendezvous.MissingError](err); missing {
+	if _, missing := errors.AsType[*rdzv.MissingError](err); missing {
 		m.Health.AwaitAbort(health.PublishTimeout) // the missing ranks may be waiting for a straggler
 	}
 	first := m.Health.Fail(ctx, err)
@@ -193,8 +193,8 @@ func (m *Mesh) sizeScratch() {
 
 	c := m.pipelineConfig()
 	m.SubChunk = c.MaxSubChunk()
-	m.PoolLimit = c.PoolLimit(m.cfg.PoolLimit)
-	m.pool = mem.NewPool(mem.PoolConfig{Limit: m.PoolLimit, Logger: m.Health.Logger()})
+	limit := c.PoolLimit(m.cfg.PoolLimit)
+	m.pool = mempool.NewPool(mempool.PoolConfig{Limit: limit, Logger: m.Health.Logger()})
 }
 
 // settings returns the "name=value" lines that must agree between ranks.
@@ -223,7 +223,7 @@ func (m *Mesh) pipelineConfig() pipeline.Config {
 	c.Log = &m.Health.Ops
 	c.Coarse = m.coarse
 	if m.cfg.Conns == 0 { // lanes that the user has not asked for must not slow down small calls
-		c.MinStriped = pipeline.DefaultMinStriped
+		c.MinStriped = minStriped
 		c.Ports = m.fewestPorts()
 	}
 	if m.Depth != 0 { // set by connect
@@ -232,3 +232,7 @@ func (m *Mesh) pipelineConfig() pipeline.Config {
 	}
 	return c
 }
+
+// minStriped is the pipeline.Config.MinStriped for connections on different NICs or CPUs. Less data makes
+// too few sub-chunks to pay for a fingerprint on each connection.
+const minStriped = 512 << 10

@@ -56,7 +56,7 @@ func newConnector(m *Mesh) *connector {
 	}
 }
 
-// connect is the pipeline.Connector for collectives. It verifies that messages arrive, unless that is
+// connect is the pipeline's connector for collectives. It verifies that messages arrive, unless that is
 // known.
 func (c *connector) connect(ctx context.Context, peers []int) (map[int][]transport.Conn, error) {
 	untested := slices.DeleteFunc(slices.Clone(peers), func(peer int) bool { return c.surveyed[peer] })

@@ -8,9 +8,9 @@ import (
 	"reflect"
 	"slices"
 
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
-	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -57,7 +57,7 @@ func (c *Config) driver(name string) transport.Driver {
 }
 
 // token returns the configured token, or else the one obtained during rendezvous, which may be nil.
-func (c *Config) token(store *rendezvous.Handle) []byte {
+func (c *Config) token(store *rdzv.Handle) []byte {
 	if len(c.Token) > 0 {
 		return c.Token
 	}
@@ -65,7 +65,7 @@ func (c *Config) token(store *rendezvous.Handle) []byte {
 }
 
 // identity returns the identity with which a rank that uses store opens a transport.
-func (c *Config) identity(store *rendezvous.Handle, job uint64, rank, size int) transport.Identity {
+func (c *Config) identity(store *rdzv.Handle, job uint64, rank, size int) transport.Identity {
 	return transport.Identity{
 		Job:          job,
 		Token:        c.token(store),
@@ -76,14 +76,14 @@ func (c *Config) identity(store *rendezvous.Handle, job uint64, rank, size int) 
 		Device:       c.Device,
 		Logger:       c.Logger.With("rank", rank),
 		PeerTimeout:  c.PeerTimeout,
-		RendezvousIP: rendezvous.LocalAddr(store),
+		RendezvousIP: rdzv.LocalAddr(store),
 		Loopback:     store.Loopback,
 	}
 }
 
 // Prepare implements [membership.DataPlane]. It opens and closes all drivers. It does so on another
 // goroutine, because a driver that hangs may ignore ctx.
-func (b *builder) Prepare(ctx context.Context, store *rendezvous.Handle) error {
+func (b *builder) Prepare(ctx context.Context, store *rdzv.Handle) error {
 	id := b.cfg.identity(store, rand.Uint64(), b.launch.Rank, b.launch.WorldSize) // a job without other ranks
 	result := make(chan error, 1)
 	go func() {

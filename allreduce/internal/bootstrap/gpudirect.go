@@ -5,9 +5,9 @@ import (
 	"log/slog"
 	"slices"
 
+	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
-	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -22,7 +22,7 @@ func (m *Mesh) checkGPUDirect(ctx context.Context) error {
 
 	usable := false
 	checker, canCheck := m.Transport.(extension.GPUDirectChecker)
-	if canCheck && m.cfg.Device != nil && m.cfg.Pipeline.GPUPath == pipeline.GPUDirectRDMA {
+	if canCheck && m.cfg.Device != nil && m.cfg.Pipeline.GPUPath == job.GPUDirectRDMA {
 		// After an error, the first use of the GPU repeats the test.
 		m.gpuDirectFaults, usable, _ = checker.CheckGPUDirect(ctx, m.cfg.Device)
 	}

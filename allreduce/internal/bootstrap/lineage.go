@@ -8,8 +8,9 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
-	"github.com/ringo-ccl/ringo/rendezvous"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -17,7 +18,7 @@ import (
 // completes store with the terms and the beacon that follow from cfg.
 func Join(ctx context.Context, store membership.Config, limit membership.Limit, cfg Config) (*Mesh, error) {
 	store.Terms = membership.Terms{Settings: cfg.terms(), MinSize: cfg.MinSize}
-	store.OpenBeacon = func(ctx context.Context, opened *rendezvous.Handle, handle membership.Handler) membership.Beacon {
+	store.OpenBeacon = func(ctx context.Context, opened *rdzv.Handle, handle membership.Handler) membership.Beacon {
 		return openBeacon(ctx, &cfg, opened, store.Launch.Rank, handle)
 	}
 
@@ -33,9 +34,9 @@ func Join(ctx context.Context, store membership.Config, limit membership.Limit, 
 // A builder connects the generations that package membership forms. It implements [membership.DataPlane].
 type builder struct {
 	cfg    Config
-	launch *rendezvous.Launch // set on a joining rank
-	base   *Mesh              // the group that is being replaced; nil on a joining rank
-	mesh   *Mesh              // the result
+	launch *launcher.Launch // set on a joining rank
+	base   *Mesh            // the group that is being replaced; nil on a joining rank
+	mesh   *Mesh            // the result
 }
 
 // Connect implements [membership.DataPlane].
@@ -190,7 +191,7 @@ func (m *Mesh) awaitAgreement(ctx context.Context, flags uint64, limit membershi
 
 		waited := time.Since(start)
 		expired := ctx.Err() != nil || (m.cfg.OpTimeout > 0 && waited >= m.cfg.OpTimeout)
-		late, ok := errors.AsType[*rendezvous.MissingError](err)
+		late, ok := errors.AsType[*rdzv.MissingError](err)
 		if !ok || late.WorldSize != len(m.Generation.Members) || expired || m.Health.Err() != nil {
 			return agreed, err
 		}
@@ -233,7 +234,7 @@ func (m *Mesh) Change(ctx context.Context, vote membership.Vote) (*Mesh, error) 
 // nameMissing turns a timeout of a wait in gen into an error about a rank of m. The error names the call,
 // because ranks that are in other calls may receive it too.
 func (m *Mesh) nameMissing(err error, call string, gen *membership.Generation) error {
-	missing, ok := errors.AsType[*rendezvous.MissingError](err)
+	missing, ok := errors.AsType[*rdzv.MissingError](err)
 	if !ok || missing.WorldSize != len(gen.Members) {
 		return err
 	}

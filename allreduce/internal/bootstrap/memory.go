@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/transport"
@@ -72,7 +73,7 @@ func (m *Mesh) mapLocal(ctx context.Context, probe *pipeline.Probe) (outcome str
 	if err != nil {
 		return "", m.mapError(ctx, ranks, err)
 	}
-	m.Local = &pipeline.LocalGroup{
+	m.Local = &job.LocalGroup{
 		SharedMemory: shared,
 		Ranks:        ranks,
 		Rank:         m.rank(),

@@ -42,6 +42,8 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/engine/mempool"
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
@@ -85,7 +87,7 @@ type Mesh struct {
 	Health     *health.Monitor
 	Runner     *pipeline.Runner
 	Transport  transport.Transport  // carries messages
-	Local      *pipeline.LocalGroup // ranks that share memory with this one, or nil
+	Local      *job.LocalGroup      // ranks that share memory with this one, or nil
 	HostRanks  []int                // the ranks on this host
 	Host       transport.Host       // how the job's ranks share the CPUs of this machine
 	Locations  []string             // by rank
@@ -95,7 +97,6 @@ type Mesh struct {
 	Profile    *calibration.Profile // rank 0's
 	Depth      int                  // sub-chunks in flight per connection
 	SubChunk   int                  // maximum size in bytes of a pipelined message
-	PoolLimit  int                  // in bytes
 
 	// GPUDirectError says why the NICs do not access Config.Device. It is nil if one does or none was tested.
 	GPUDirectError   *transport.GPUDirectError
@@ -111,9 +112,9 @@ type Mesh struct {
 	connector         *connector               // for Transport
 	identity          transport.Identity       // with which the transports were opened
 	p2p               p2pTransports
-	pool              *mem.Pool // scratch memory of Runner; nil while members is
-	coarse            bool      // some member has a GPU; see pipeline.Config.Coarse
-	previousTransport string    // for messages in the group that this one replaces, if any
+	pool              *mempool.Pool // scratch memory of Runner; nil while members is
+	coarse            bool          // some member has a GPU; see pipeline.Config.Coarse
+	previousTransport string        // for messages in the group that this one replaces, if any
 
 	closing context.Context // canceled by Close
 	cancel  context.CancelFunc

@@ -10,9 +10,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -114,7 +114,7 @@ func newFixture(t *testing.T, h *Heap, m mode) *fixture {
 
 	cfg := Config{Heap: h, Transport: f.net, Logger: slog.New(slog.NewTextHandler(&f.log, nil))}
 	if m != tcpOnly {
-		cfg.Local = &pipeline.LocalGroup{SharedMemory: f.shm, Ranks: []int{0, 1}}
+		cfg.Local = &job.LocalGroup{SharedMemory: f.shm, Ranks: []int{0, 1}}
 	}
 	f.Manager = NewManager(cfg)
 

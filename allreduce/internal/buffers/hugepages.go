@@ -1,6 +1,7 @@
 package buffers
 
 import (
+	"github.com/ringo-ccl/ringo/internal/sys/hostmem"
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/mem"
 )
@@ -29,12 +30,12 @@ func (p pageState) isDue() bool {
 const (
 	// collapseAfter is the count at which a huge page would have saved about a millisecond, the least that
 	// creating it takes.
-	collapseAfter = 8 * mem.HugePageSize
+	collapseAfter = 8 * hostmem.HugePageSize
 	// retryAfter is the count at which a page is collapsed again, because the Go runtime may have released it and
 	// reused its addresses. If it is still huge, that takes only a system call.
 	retryAfter = 8 * collapseAfter
 	// bytesPerCollapse limits the delay: one use collapses one page, and another for each of these in its length.
-	bytesPerCollapse = 4 * mem.HugePageSize
+	bytesPerCollapse = 4 * hostmem.HugePageSize
 	// maxCandidates limits the number of tracked pages.
 	maxCandidates = 4096
 )
@@ -53,8 +54,8 @@ func (c hugePageCandidates) record(m mem.Memory) (isHuge bool) {
 	hugeBytes := 0
 	for off := 0; off < m.Len(); {
 		address := m.Address() + uintptr(off)
-		page := address / mem.HugePageSize
-		restOfPage := mem.HugePageSize - int(address%mem.HugePageSize)
+		page := address / hostmem.HugePageSize
+		restOfPage := hostmem.HugePageSize - int(address%hostmem.HugePageSize)
 		used := min(m.Len()-off, restOfPage)
 
 		state := c[page]
@@ -65,7 +66,7 @@ func (c hugePageCandidates) record(m mem.Memory) (isHuge bool) {
 			state.used += used
 		} else if allowed > 0 {
 			allowed--
-			state = pageState{tried: true, wasHuge: m.Collapse(off)}
+			state = pageState{tried: true, wasHuge: hostmem.Collapse(m.Bytes(), off)}
 		}
 		c[page] = state
 		off += used

@@ -5,6 +5,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/ringo-ccl/ringo/internal/sys/hostmem"
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/mem"
 )
@@ -13,7 +14,7 @@ import (
 // pages is bounded.
 func TestHugePageCandidates(t *testing.T) {
 	const (
-		page = mem.HugePageSize
+		page = hostmem.HugePageSize
 		uses = collapseAfter / page // of a whole page, until it is due
 	)
 	unaligned := mem.Bytes(make([]byte, 4*page))

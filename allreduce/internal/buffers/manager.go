@@ -6,8 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -18,7 +18,7 @@ type Config struct {
 	// supports only Free and Close.
 	Transport transport.Transport
 	// Local describes the ranks that share memory with this one. It is nil if there are none.
-	Local *pipeline.LocalGroup
+	Local *job.LocalGroup
 	// GPUDirect allows GPU memory to be registered with transports.
 	GPUDirect bool
 	// Unexport, if not nil, ends the local ranks' access to registered GPU memory. It must be safe to

@@ -6,6 +6,7 @@ import (
 	"syscall"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/internal/engine/mempool"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
@@ -121,7 +122,7 @@ func (m *Manager) allocSlab(n int) (extension.Allocation, error) {
 		m.cfg.Logger.Warn("cannot allocate shared memory, falling back to private memory", "cause", err, cause.SharedMemory.Attr())
 	}
 
-	block, err := mem.AllocWith(n, mem.AllocOptions{HugePages: true})
+	block, err := mempool.AllocHuge(n)
 	return privateAllocation{block}, err
 }
 

@@ -14,7 +14,9 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/flight"
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/observe"
@@ -28,7 +30,7 @@ type rank struct {
 	flight.Recorder
 	t     *testing.T
 	cfg   flight.Config
-	store *rendezvous.Memory
+	store *rdzv.Memory
 	node  *membership.Node
 	log   strings.Builder
 	close func() error
@@ -47,13 +49,13 @@ func newRank(t *testing.T) *rank {
 
 // newRankWithStore is like newRank, but the rank uses the store through the result of wrap.
 func newRankWithStore(t *testing.T, wrap func(rendezvous.Store) rendezvous.Store) *rank {
-	r := &rank{t: t, store: rendezvous.NewMemory()}
+	r := &rank{t: t, store: rdzv.NewMemory()}
 	t.Cleanup(func() { r.store.Close() })
 
 	var err error
 	r.node, err = membership.Open(t.Context(), membership.Config{
 		Store:       wrap(r.store),
-		Launch:      rendezvous.Launch{WorldSize: 1},
+		Launch:      launcher.Launch{WorldSize: 1},
 		PeerTimeout: time.Minute,
 		Log:         slog.New(slog.DiscardHandler),
 	})

@@ -11,10 +11,10 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
+	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/record"
-	"github.com/ringo-ccl/ringo/pipeline"
-	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -41,7 +41,7 @@ func (b *blamer) Attribute(err error) *errs.RankError {
 		return rankErr
 	}
 	op, fromTransport := errors.AsType[*transport.OpError](err)
-	missing, fromStore := errors.AsType[*rendezvous.MissingError](err)
+	missing, fromStore := errors.AsType[*rdzv.MissingError](err)
 	canceled := errors.Is(err, context.Canceled)
 
 	switch {
@@ -51,7 +51,7 @@ func (b *blamer) Attribute(err error) *errs.RankError {
 		return b.Blame(b.rank, fmt.Errorf("%w: %w", errs.ErrAborted, err))
 
 	// If ranks disagree, there is no telling which of them is wrong.
-	case errors.Is(err, pipeline.ErrEarlierMismatch), errors.Is(err, transport.ErrTruncated):
+	case errors.Is(err, job.ErrEarlierMismatch), errors.Is(err, transport.ErrTruncated):
 		return b.rankError(-1, "", fmt.Errorf("%w: %w", errs.ErrMismatch, err))
 	case errors.Is(err, errs.ErrMismatch), errors.Is(err, errs.ErrConfigMismatch):
 		return b.rankError(-1, "", err)

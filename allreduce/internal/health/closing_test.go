@@ -48,7 +48,7 @@ func complete(m *Monitor, call wire.Fingerprint) {
 
 // Rank 1 is closing, which fails rank 0's collective. That is not rank 1's error if its data arrives.
 func TestClosingRankFailsCollectives(t *testing.T) {
-	withJob(t, func(t *testing.T, j *job) {
+	withJob(t, func(t *testing.T, j *testJob) {
 		acknowledged := make(chan struct{})
 		closed := settleInBackground(t, j.monitors[1], flushUntil(acknowledged))
 
@@ -62,7 +62,7 @@ func TestClosingRankFailsCollectives(t *testing.T) {
 }
 
 func TestOnlyFinalDepartureEndsAwait(t *testing.T) {
-	withJob(t, func(t *testing.T, j *job) {
+	withJob(t, func(t *testing.T, j *testJob) {
 		awaiting, cancel := j.monitors[0].Await(t.Context(), 1)
 		defer cancel()
 		acknowledged := make(chan struct{})
@@ -79,7 +79,7 @@ func TestOnlyFinalDepartureEndsAwait(t *testing.T) {
 
 // Rank 0 has left with the store, and rank 1 waits for rank 2, which is frozen.
 func TestClosingRankPingsWithoutStore(t *testing.T) {
-	withJob(t, func(t *testing.T, j *job) {
+	withJob(t, func(t *testing.T, j *testJob) {
 		j.nodes[0].Leave(0)
 		synctest.Wait()
 		j.store.Close()
@@ -93,7 +93,7 @@ func TestClosingRankPingsWithoutStore(t *testing.T) {
 
 // Rank 0 closes first and takes the store with it. The ranks differ only in their first call.
 func TestHistoriesAreComparedWithoutStore(t *testing.T) {
-	withJob(t, func(t *testing.T, j *job) {
+	withJob(t, func(t *testing.T, j *testJob) {
 		for rank, root := range []uint32{0, 0, 2} {
 			complete(j.monitors[rank], wire.Fingerprint{Root: root})
 			complete(j.monitors[rank], wire.Fingerprint{})

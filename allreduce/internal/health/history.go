@@ -10,8 +10,8 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
-	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -24,7 +24,7 @@ import (
 
 // historyLength is the number of calls that a history describes. A mismatch that holds up a rank's oldest call
 // is in one that a peer has overlapped with it, so this covers the calls in flight on both ranks.
-const historyLength = 2 * pipeline.MaxStarted
+const historyLength = 2 * job.MaxInFlight
 
 // A history describes the latest collectives of a rank.
 type history struct {

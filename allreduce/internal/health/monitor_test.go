@@ -14,7 +14,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/rendezvous"
@@ -26,19 +28,19 @@ const (
 	opTimeout   = time.Minute
 )
 
-// A job is three monitors in virtual time. Rank 0 hosts the store. The job is also the DataPlane of every rank.
-type job struct {
-	store    *rendezvous.Memory
+// A testJob is three monitors in virtual time. Rank 0 hosts the store. It is also the DataPlane of every rank.
+type testJob struct {
+	store    *rdzv.Memory
 	nodes    []*membership.Node
 	monitors []*Monitor
 	handlers []membership.Handler  // by rank
 	fault    atomic.Pointer[fault] // of the control channel
 }
 
-func (*job) Interrupt(error)     {}
-func (*job) PeerGone(int, error) {}
+func (*testJob) Interrupt(error)     {}
+func (*testJob) PeerGone(int, error) {}
 
-func (j *job) openBeacon(_ context.Context, _ *rendezvous.Handle, handle membership.Handler) membership.Beacon {
+func (j *testJob) openBeacon(_ context.Context, _ *rdzv.Handle, handle membership.Handler) membership.Beacon {
 	j.handlers = append(j.handlers, handle)
 	return beacon{j}
 }
@@ -51,9 +53,9 @@ type fault struct {
 	calls atomic.Int32  // the number of those
 }
 
-func (j *job) freeze(ranks ...int) { j.fault.Store(&fault{ranks: ranks}) }
+func (j *testJob) freeze(ranks ...int) { j.fault.Store(&fault{ranks: ranks}) }
 
-type beacon struct{ *job }
+type beacon struct{ *testJob }
 
 func (beacon) Addr() string                    { return "address" }
 func (beacon) Reaches(*membership.Member) bool { return true }
@@ -77,23 +79,23 @@ func (b beacon) Call(ctx context.Context, m *membership.Member, request []byte) 
 }
 
 // withJob runs f on a job whose ranks have joined and are idle.
-func withJob(t *testing.T, f func(t *testing.T, j *job)) {
+func withJob(t *testing.T, f func(t *testing.T, j *testJob)) {
 	withStore(t, func(s rendezvous.Store) rendezvous.Store { return s }, f)
 }
 
 // withStore is like withJob, but passes each rank's client of the store through wrap.
-func withStore(t *testing.T, wrap func(rendezvous.Store) rendezvous.Store, f func(t *testing.T, j *job)) {
+func withStore(t *testing.T, wrap func(rendezvous.Store) rendezvous.Store, f func(t *testing.T, j *testJob)) {
 	const size = 3
 	synctest.Test(t, func(t *testing.T) {
 		log := slog.New(slog.DiscardHandler)
-		j := &job{store: rendezvous.NewMemory()}
+		j := &testJob{store: rdzv.NewMemory()}
 		defer j.store.Close()
 
 		// Open all nodes first, because Next waits for all ranks.
 		for rank := range size {
 			node, err := membership.Open(t.Context(), membership.Config{
-				Store:       &rendezvous.Handle{Store: wrap(j.store.Client()), Embedded: true, IsServer: rank == 0},
-				Launch:      rendezvous.Launch{Rank: rank, WorldSize: size},
+				Store:       &rdzv.Handle{Store: wrap(j.store.Client()), Embedded: true, IsServer: rank == 0},
+				Launch:      launcher.Launch{Rank: rank, WorldSize: size},
 				PeerTimeout: peerTimeout,
 				OpenBeacon:  j.openBeacon,
 				Log:         log,
@@ -141,7 +143,7 @@ func expect(t *testing.T, m *Monitor, want failure) {
 // Rank 1 sees rank 2 close its connection. Instead of blaming it, rank 1 must wait for the real cause,
 // which rank 0 publishes much later.
 func TestFirstErrorWins(t *testing.T) {
-	withJob(t, func(t *testing.T, j *job) {
+	withJob(t, func(t *testing.T, j *testJob) {
 		time.AfterFunc(peerTimeout/2, func() { j.monitors[0].Fail(t.Context(), errors.New("disk full")) })
 
 		err := j.monitors[1].Fail(t.Context(), &transport.OpError{Peer: 2, Err: transport.ErrPeerClosed})
@@ -152,7 +154,7 @@ func TestFirstErrorWins(t *testing.T) {
 
 // Rank 1 never enters the collective. It is blamed, and learns of that although it is idle.
 func TestStraggler(t *testing.T) {
-	withJob(t, func(t *testing.T, j *job) {
+	withJob(t, func(t *testing.T, j *testJob) {
 		beginCollective(j.monitors[0], wire.Fingerprint{})
 		beginCollective(j.monitors[2], wire.Fingerprint{})
 		expect(t, j.monitors[1], failure{after: opTimeout, rank: 1, kind: errs.ErrTimeout})
@@ -161,7 +163,7 @@ func TestStraggler(t *testing.T) {
 
 // Ranks 0 and 1 each wait for the other as the root. The watchdog finds that long before the timeout.
 func TestMismatchedCalls(t *testing.T) {
-	withJob(t, func(t *testing.T, j *job) {
+	withJob(t, func(t *testing.T, j *testJob) {
 		beginCollective(j.monitors[0], wire.Fingerprint{Root: 1})
 		beginCollective(j.monitors[1], wire.Fingerprint{Root: 0})
 		expect(t, j.monitors[2], failure{rank: -1, kind: errs.ErrMismatch})
@@ -169,7 +171,7 @@ func TestMismatchedCalls(t *testing.T) {
 }
 
 func TestDepartureFailsOnlyLaterCollectives(t *testing.T) {
-	withJob(t, func(t *testing.T, j *job) {
+	withJob(t, func(t *testing.T, j *testJob) {
 		m := j.monitors[1]
 		j.nodes[2].Leave(1)
 
@@ -184,7 +186,7 @@ func TestDepartureFailsOnlyLaterCollectives(t *testing.T) {
 }
 
 func TestStoreHostCrashes(t *testing.T) {
-	withJob(t, func(t *testing.T, j *job) {
+	withJob(t, func(t *testing.T, j *testJob) {
 		j.store.Close()
 		expect(t, j.monitors[1], failure{rank: 0, kind: transport.ErrPeerLost})
 	})
@@ -192,7 +194,7 @@ func TestStoreHostCrashes(t *testing.T) {
 
 // Rank 0 leaves in good order and takes the store with it, so only pings can find the frozen rank 2.
 func TestFrozenPeerAfterStoreHostLeft(t *testing.T) {
-	withJob(t, func(t *testing.T, j *job) {
+	withJob(t, func(t *testing.T, j *testJob) {
 		j.nodes[0].Leave(0)
 		j.store.Close()
 		j.freeze(2)
@@ -242,7 +244,7 @@ func (stuckReceive) Wanted() map[int]uint64      { return map[int]uint64{-1: 0} 
 
 // An overloaded rank needs most of the peer timeout for each handshake. Pings must neither give it up nor add to its load.
 func TestSlowPeerWithoutStore(t *testing.T) {
-	withJob(t, func(t *testing.T, j *job) {
+	withJob(t, func(t *testing.T, j *testJob) {
 		j.nodes[0].Leave(0)
 		j.store.Close()
 		overload := &fault{ranks: []int{2}, delay: peerTimeout * 3 / 4}
@@ -257,7 +259,7 @@ func TestSlowPeerWithoutStore(t *testing.T) {
 }
 
 func TestRequestWithInvalidRankIsIgnored(t *testing.T) {
-	withJob(t, func(t *testing.T, j *job) {
+	withJob(t, func(t *testing.T, j *testJob) {
 		for _, abort := range []membership.Abort{{Rank: 3}, {Rank: -2}, {Reporter: 3}} {
 			require.NoError(t, j.monitors[0].gen.Relay(t.Context(), 1, membership.Relayed{Abort: abort}))
 		}

@@ -21,7 +21,7 @@ import (
 // Without the store, rank 1 sees rank 2 disappear just before it hears why.
 func TestCauseArrivesAfterTheDisconnect(t *testing.T) {
 	for _, symptom := range []error{transport.ErrPeerLost, transport.ErrPeerClosed} {
-		withJob(t, func(t *testing.T, j *job) {
+		withJob(t, func(t *testing.T, j *testJob) {
 			j.nodes[0].Leave(0)
 			j.store.Close()
 			synctest.Wait()
@@ -88,7 +88,7 @@ func (reconnecting) Connected() bool { return false }
 // No connection shows that the store's rank is dead, and the store's client keeps trying to reach it.
 func TestStoreHostCrashesWithoutConnection(t *testing.T) {
 	wrap := func(s rendezvous.Store) rendezvous.Store { return reconnecting{s} }
-	withStore(t, wrap, func(t *testing.T, j *job) {
+	withStore(t, wrap, func(t *testing.T, j *testJob) {
 		m := j.monitors[1]
 		j.fault.Store(&fault{ranks: []int{0}, err: transport.ErrPeerClosed})
 		beginCollective(m, wire.Fingerprint{})
@@ -99,12 +99,12 @@ func TestStoreHostCrashesWithoutConnection(t *testing.T) {
 // A rank goes on while it relays the loss of a peer. Its error must name the collective that fails, as its dump
 // does, and not one that has completed meanwhile.
 func TestErrorNamesTheInterruptedCollective(t *testing.T) {
-	crashes := map[string]func(*job){
-		"a rank":           func(j *job) { j.monitors[0].gen.Abort(membership.Abort{Kind: membership.LeaseEnded, Rank: 2}) },
-		"the store's host": func(j *job) { j.store.Close() },
+	crashes := map[string]func(*testJob){
+		"a rank":           func(j *testJob) { j.monitors[0].gen.Abort(membership.Abort{Kind: membership.LeaseEnded, Rank: 2}) },
+		"the store's host": func(j *testJob) { j.store.Close() },
 	}
 	for name, crash := range crashes {
-		withJob(t, func(t *testing.T, j *job) {
+		withJob(t, func(t *testing.T, j *testJob) {
 			j.freeze(0, 1, 2) // so that relaying takes time
 			m := j.monitors[1]
 			beginCollective(m, wire.Fingerprint{Caller: wire.Barrier})

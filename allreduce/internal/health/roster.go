@@ -9,7 +9,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/control/ranklist"
-	"github.com/ringo-ccl/ringo/rendezvous"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -80,7 +80,7 @@ func (r *roster) inGroup() string {
 	return ` in "` + r.name + `"`
 }
 
-// withLaunchRanks returns err with launch ranks in the text of a transport.OpError or a rendezvous.MissingError,
+// withLaunchRanks returns err with launch ranks in the text of a transport.OpError or a rdzv.MissingError,
 // whose sources know only the ranks of the group. It has no effect on an error that it has returned before.
 func (r *roster) withLaunchRanks(err error) error {
 	if _, translated := errors.AsType[*translatedError](err); translated {
@@ -95,7 +95,7 @@ func (r *roster) withLaunchRanks(err error) error {
 	}
 
 	// With another size, the missing ranks are not those of this group.
-	if missing, ok := errors.AsType[*rendezvous.MissingError](err); ok && missing.WorldSize == len(r.members) {
+	if missing, ok := errors.AsType[*rdzv.MissingError](err); ok && missing.WorldSize == len(r.members) {
 		renumbered := *missing
 		renumbered.Missing = r.launchRanks(missing.Missing)
 		text = strings.Replace(text, missing.Error(), renumbered.Error(), 1)

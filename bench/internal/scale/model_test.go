@@ -19,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/engine/mempool"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
@@ -154,9 +155,9 @@ type rank struct {
 	number    int
 	transport transport.Transport
 	listener  transport.Listener
-	pool      *mem.Pool
+	pool      *mempool.Pool
 	runner    *pipeline.Runner
-	work      *pipeline.Job
+	work      *job.Job
 	accepted  map[int]transport.Conn // by peer
 	data      []float32
 }
@@ -171,7 +172,7 @@ func newRank(t *testing.T, network *inproc.Network, number int, c pipeline.Confi
 		number:    number,
 		transport: tr,
 		listener:  listener,
-		pool:      mem.NewPool(mem.PoolConfig{}),
+		pool:      mempool.NewPool(mempool.PoolConfig{}),
 		accepted:  map[int]transport.Conn{},
 	}
 	r.runner, err = pipeline.New(tr, r.connect, nil, r.pool, c)
@@ -240,7 +241,7 @@ func (r *rank) prepare(t *testing.T, sched *schedule.Schedule, bruck bool, count
 	}
 
 	buffer := job.Buffer{Region: region, Host: region.Memory().Bytes()}
-	r.work = &pipeline.Job{
+	r.work = &job.Job{
 		Program: compiled,
 		Layout:  sched.Layout(float32Size, count),
 		Seq:     1,

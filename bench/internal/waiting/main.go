@@ -38,8 +38,9 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
@@ -306,11 +307,11 @@ func runGoroutines(ctx context.Context, c allreduce.Config) error {
 // goroutineRank runs a rank that shares its environment with others, so it needs an explicit number
 // and a store client of its own.
 func goroutineRank(ctx context.Context, c allreduce.Config, number, worldSize int) error {
-	launch, err := rendezvous.StoreFromEnv(os.Getenv, number, worldSize)
+	launch, err := launcher.StoreFromEnv(os.Getenv, number, worldSize)
 	if err != nil {
 		return err
 	}
-	store, err := rendezvous.Open(ctx, launch, c.Logger)
+	store, err := rdzv.Open(ctx, launch, c.Logger)
 	if err != nil {
 		return err
 	}

@@ -15,18 +15,18 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/control/launcher"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/net/auth"
 	"github.com/ringo-ccl/ringo/internal/net/connlimit"
 	"github.com/ringo-ccl/ringo/internal/net/netif"
-	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
 // Store is the rendezvous store of a job. It runs outside the ranks, so it survives the failure of
 // any of them.
 type Store struct {
-	server    *rendezvous.Server // nil if the store is external
-	variables []string           // common to all ranks
-	addrs     []string           // see Addrs
+	server    *rdzv.Server // nil if the store is external
+	variables []string     // common to all ranks
+	addrs     []string     // see Addrs
 }
 
 // Open starts a store in this process, unless RINGO_STORE names a standalone store or etcd. program
@@ -125,7 +125,7 @@ func open(program string, listen listenFunc) (*Store, error) {
 		return nil, fmt.Errorf("start rendezvous store: %w", err)
 	}
 	token := s.generateToken()
-	s.server = rendezvous.ServeListener(listener, rendezvous.ServerConfig{
+	s.server = rdzv.ServeListener(listener, rdzv.ServerConfig{
 		Token: []byte(token),
 		TLS:   launcher.TLSFiles(os.Getenv),
 		Job:   job,

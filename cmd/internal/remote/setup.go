@@ -14,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
@@ -117,7 +118,7 @@ const minConnectTimeout = 5 * time.Second
 // findStore returns the first of addrs at which the store admits this host, and the IP address from which
 // the host has connected. It prefers the address from which the launcher has logged in.
 func findStore(addrs []string, connectTimeout time.Duration) (storeAddr, ownAddress string, err error) {
-	launch, err := rendezvous.StoreFromEnv(os.Getenv, 0, 1) // only for the credentials, so any rank will do
+	launch, err := launcher.StoreFromEnv(os.Getenv, 0, 1) // only for the credentials, so any rank will do
 	if err != nil {
 		return "", "", err
 	}

@@ -7,7 +7,7 @@ import (
 	"syscall"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
-	"github.com/ringo-ccl/ringo/rendezvous"
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
 )
 
 // Launcher describes the launcher that started this process, if any.
@@ -20,7 +20,7 @@ type Launcher struct {
 
 // Detect finds the launcher from the environment.
 func Detect() (Launcher, error) {
-	launch, found, err := rendezvous.FromEnv(os.Getenv)
+	launch, found, err := launcher.FromEnv(os.Getenv)
 	if err != nil {
 		return Launcher{}, cli.Usagef("%w", err)
 	}

@@ -22,7 +22,7 @@ func TestDo(t *testing.T) {
 	store := rendezvous.NewMemory()
 	var ranks sync.WaitGroup
 	for rank := range 2 {
-		cfg := allreduce.Config{Rank: rank, WorldSize: 2, Store: store.Client()}
+		cfg := allreduce.Config{Rank: rank, WorldSize: 2, Store: store}
 		ranks.Go(func() {
 			t.Run(strconv.Itoa(rank), func(t *testing.T) { runRank(t, cfg) })
 		})

@@ -142,7 +142,7 @@ func TestTrainingOnThreeGPUs(t *testing.T) {
 	store := rendezvous.NewMemory()
 	var ranks sync.WaitGroup
 	for rank := range 3 {
-		config := ddp.Config{Group: allreduce.Config{Rank: rank, WorldSize: 3, Store: store.Client()}}
+		config := ddp.Config{Group: allreduce.Config{Rank: rank, WorldSize: 3, Store: store}}
 		ranks.Go(func() {
 			weight, err := train(t.Context(), cu.Device(rank), config)
 			assert.NoError(t, err)

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
@@ -307,7 +308,7 @@ func (t *tally) whenUnchanged(tx *txn) *txn {
 	ranks := slices.Concat(t.missing, t.failed())
 	slices.Sort(ranks)
 	for _, rank := range slices.Compact(ranks) {
-		if len(tx.conds) == rendezvous.MaxTxnOps {
+		if len(tx.conds) == rdzv.MaxTxnOps {
 			break
 		}
 
@@ -623,7 +624,7 @@ func (t *tally) deleteJoinRequests(tx *txn, ranks []int) {
 	for _, rank := range ranks {
 		id := t.record.value.Members[rank].ID
 		stored := t.present[id]
-		if stored != nil && stored.value.isJoinRequest() && len(tx.ops) < rendezvous.MaxTxnOps {
+		if stored != nil && stored.value.isJoinRequest() && len(tx.ops) < rdzv.MaxTxnOps {
 			tx.ops = append(tx.ops, rendezvous.Delete(presencePrefix+id))
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/ringo-ccl/ringo/rendezvous"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 )
 
 // diagnosisTimeout limits optional store calls after an operation has already failed or finished.
@@ -51,7 +51,7 @@ func (n *Node) diagnose(ctx context.Context, err error, arrived func(*presence) 
 		return fmt.Errorf("%w: %w", err, dup)
 	}
 	size, missing := t.awaited(self.WorldSize, arrived)
-	return &rendezvous.MissingError{WorldSize: size, Missing: missing, Err: err}
+	return &rdzv.MissingError{WorldSize: size, Missing: missing, Err: err}
 }
 
 func describeUnreadable(requests int) string {
@@ -125,7 +125,7 @@ func (v *view) emptySlots(worldSize int) []int {
 }
 
 func (d duplicate) err() error {
-	return &rendezvous.DuplicateRankError{Rank: d.first.Slot, First: d.first.Label(), Second: d.second.Label()}
+	return &rdzv.DuplicateRankError{Rank: d.first.Slot, First: d.first.Label(), Second: d.second.Label()}
 }
 
 // duplicateOf returns an error if an earlier join request holds self's slot.
@@ -194,7 +194,7 @@ func (r *progressReporter) log(waited time.Duration) {
 
 	switch {
 	case t.abandoned():
-		log.Info("waiting for ranks: "+rendezvous.FormatMissing(size, missing), "for", waited)
+		log.Info("waiting for ranks: "+rdzv.FormatMissing(size, missing), "for", waited)
 	case m.joined():
 		log.Warn("waiting for ranks to call Shrink or Grow, or for their leases to expire",
 			"ranks", t.record.value.launchRanks(missing), "for", waited)

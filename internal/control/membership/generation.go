@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
@@ -255,7 +256,7 @@ func (g *Generation) States(ctx context.Context) iter.Seq[State] {
 }
 
 // Store returns the store that holds the record.
-func (g *Generation) Store() *rendezvous.Handle { return g.node.store }
+func (g *Generation) Store() *rdzv.Handle { return g.node.store }
 
 // Post replaces the notice last, unless another member has already done so.
 func (g *Generation) Post(ctx context.Context, topic Topic, last Notice, text string) error {

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
@@ -25,7 +27,7 @@ type Config struct {
 	// Store is owned by the caller. If it is nil, the node opens the store that Launch specifies.
 	Store rendezvous.Store
 	// Launch also supplies the rank and the world size, which includes the spares.
-	Launch rendezvous.Launch
+	Launch launcher.Launch
 	// Name identifies the lineage within the job.
 	Name string
 	// Spares is the number of launch ranks, counted from the last, that have no slot of their own.
@@ -34,7 +36,7 @@ type Config struct {
 	// PeerTimeout is the TTL of the lease, from which all other intervals derive.
 	PeerTimeout time.Duration
 	// OpenBeacon, if not nil, opens the beacon of the node and its children. It may return nil.
-	OpenBeacon func(ctx context.Context, store *rendezvous.Handle, handle Handler) Beacon
+	OpenBeacon func(ctx context.Context, store *rdzv.Handle, handle Handler) Beacon
 	Log        *slog.Logger
 }
 

@@ -16,6 +16,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/rendezvous"
@@ -27,7 +29,7 @@ const ttl = time.Minute
 func open(t *testing.T, store rendezvous.Store, rank, size int) *Node {
 	n, err := Open(t.Context(), Config{
 		Store:       store,
-		Launch:      rendezvous.Launch{Rank: rank, WorldSize: size},
+		Launch:      launcher.Launch{Rank: rank, WorldSize: size},
 		PeerTimeout: ttl,
 		Log:         slog.New(slog.DiscardHandler),
 	})
@@ -53,8 +55,8 @@ func next(t *testing.T, vote *Vote, nodes ...*Node) []*Generation {
 
 // A job is a group in its first generation. Its slices are indexed by rank.
 type job struct {
-	store   *rendezvous.Memory
-	clients []*rendezvous.MemoryClient
+	store   *rdzv.Memory
+	clients []*rdzv.MemoryClient
 	nodes   []*Node
 	gens    []*Generation
 }
@@ -62,7 +64,7 @@ type job struct {
 // withJob runs f in virtual time on three members, of which rank 0 is the coordinator.
 func withJob(t *testing.T, f func(t *testing.T, j *job)) {
 	synctest.Test(t, func(t *testing.T) {
-		j := &job{store: rendezvous.NewMemory()}
+		j := &job{store: rdzv.NewMemory()}
 		defer j.store.Close()
 
 		const size = 3
@@ -82,7 +84,7 @@ func withJob(t *testing.T, f func(t *testing.T, j *job)) {
 func TestMissingRanksAreLoggedAfterTwoSeconds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log strings.Builder
-		n := open(t, rendezvous.NewMemory(), 0, 2)
+		n := open(t, rdzv.NewMemory(), 0, 2)
 		n.family.log = slog.New(slog.NewTextHandler(&log, nil))
 		logOfWait := func(d time.Duration) string {
 			ctx, cancel := context.WithTimeout(t.Context(), d)
@@ -126,7 +128,7 @@ func (remoteStore) InProcess() bool { return false }
 func TestLossOfSharedStoreIsLogged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log strings.Builder
-		store := rendezvous.NewMemory()
+		store := rdzv.NewMemory()
 		n := open(t, remoteStore{store.Client()}, 0, 1)
 		g := next(t, nil, n)[0]
 		synctest.Wait()
@@ -220,8 +222,8 @@ func TestAdmissionNeedsEveryVote(t *testing.T) {
 // A healthyPlane is a DataPlane that always connects.
 type healthyPlane struct{}
 
-func (healthyPlane) Prepare(context.Context, *rendezvous.Handle) error { return nil }
-func (healthyPlane) Connect(context.Context, *Generation) error        { return nil }
+func (healthyPlane) Prepare(context.Context, *rdzv.Handle) error { return nil }
+func (healthyPlane) Connect(context.Context, *Generation) error  { return nil }
 
 // After a failed Change, the latest generation may number its ranks in a way that the caller never saw.
 func TestExclusionsReferToGenerationInUse(t *testing.T) {
@@ -270,7 +272,7 @@ func TestCrashedRunDoesNotBlockTheNext(t *testing.T) {
 
 func TestDuplicateRank(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		store := rendezvous.NewMemory()
+		store := rdzv.NewMemory()
 		defer store.Close()
 
 		// Two processes request rank 1, and rank 0 never arrives.
@@ -279,7 +281,7 @@ func TestDuplicateRank(t *testing.T) {
 		second := open(t, store.Client(), 1, 2)
 
 		_, err := second.Next(t.Context(), nil)
-		assert.ErrorAs(t, err, new(*rendezvous.DuplicateRankError))
+		assert.ErrorAs(t, err, new(*rdzv.DuplicateRankError))
 	})
 }
 
@@ -291,7 +293,7 @@ func TestExitedProcessIsEvictedEarly(t *testing.T) {
 	testenv.Need(t, "coreutils", exitedProcess.Run)
 
 	synctest.Test(t, func(t *testing.T) {
-		store := rendezvous.NewMemory()
+		store := rdzv.NewMemory()
 		defer store.Close()
 		n := open(t, store, 0, 2)
 
@@ -343,7 +345,7 @@ func (s *countingStore) Grant(ctx context.Context, ttl time.Duration) (rendezvou
 
 func TestSubgroupsShareLeaseAndWatches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		store := &countingStore{Store: rendezvous.NewMemory()}
+		store := &countingStore{Store: rdzv.NewMemory()}
 		defer store.Close()
 		root := open(t, store, 0, 1)
 		next(t, nil, root)
@@ -374,7 +376,7 @@ func TestNameSurvivesTheKey(t *testing.T) {
 func TestTrafficIsLinear(t *testing.T) {
 	testenv.Long(t)
 	synctest.Test(t, func(t *testing.T) {
-		store := &countingStore{Store: rendezvous.NewMemory()}
+		store := &countingStore{Store: rdzv.NewMemory()}
 		defer store.Close()
 
 		nodes := make([]*Node, 256)

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/ringo-ccl/ringo/rendezvous"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 )
 
 var (
@@ -20,7 +20,7 @@ var (
 // A DataPlane connects the members of a generation.
 type DataPlane interface {
 	// Prepare checks that this rank could connect, as far as that is possible without the other ranks.
-	Prepare(ctx context.Context, store *rendezvous.Handle) error
+	Prepare(ctx context.Context, store *rdzv.Handle) error
 	// Connect connects gen, and keeps the result for the caller of Join or Change. If it fails, it has
 	// aborted gen and released everything.
 	//

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
@@ -30,7 +31,7 @@ type session struct {
 	refs    int // guarded by process.mu
 
 	opening chan struct{} // a lock that guards store and owned until they are set
-	store   *rendezvous.Handle
+	store   *rdzv.Handle
 	owned   bool // the session opened the store, and closes it
 
 	ctx   context.Context // canceled when the session closes or loses the store
@@ -77,16 +78,16 @@ func (s *session) open(ctx context.Context, c *Config) error {
 
 	switch store := c.Store.(type) {
 	case nil:
-		opened, err := rendezvous.Open(ctx, c.Launch, c.Log)
+		opened, err := rdzv.Open(ctx, c.Launch, c.Log)
 		if err != nil {
 			return err
 		}
 		s.store = opened
 		s.owned = true
-	case *rendezvous.Handle:
+	case *rdzv.Handle:
 		s.store = store
 	default:
-		s.store = &rendezvous.Handle{Store: store}
+		s.store = &rdzv.Handle{Store: store}
 	}
 
 	if store, ok := s.store.Store.(movableStore); ok {

@@ -8,8 +8,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
-	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -74,8 +75,8 @@ func (p *simProcess) run() {
 	s := p.sim
 	isServer := s.embedded && p.rank == 0
 	cfg := &Config{
-		Store:       &rendezvous.Handle{Store: p.client, Embedded: s.embedded, IsServer: isServer},
-		Launch:      rendezvous.Launch{Rank: p.rank, WorldSize: max(s.size+s.spares, p.rank+1)},
+		Store:       &rdzv.Handle{Store: p.client, Embedded: s.embedded, IsServer: isServer},
+		Launch:      launcher.Launch{Rank: p.rank, WorldSize: max(s.size+s.spares, p.rank+1)},
 		Spares:      s.spares,
 		Terms:       Terms{Settings: p.settings, MinSize: s.minSize},
 		PeerTimeout: simTimeout,
@@ -83,7 +84,7 @@ func (p *simProcess) run() {
 	}
 	if s.beacons {
 		p.beacons = map[string]Handler{}
-		cfg.OpenBeacon = func(_ context.Context, _ *rendezvous.Handle, handle Handler) Beacon {
+		cfg.OpenBeacon = func(_ context.Context, _ *rdzv.Handle, handle Handler) Beacon {
 			b := simBeacon{simProcess: p, addr: fmt.Sprint("beacon ", p.members)}
 			p.beacons[b.addr] = handle
 			return b
@@ -390,7 +391,7 @@ func (p *simProcess) change(ctx context.Context, n *Node, vote Vote) error {
 }
 
 // Prepare implements DataPlane.
-func (p *simProcess) Prepare(ctx context.Context, _ *rendezvous.Handle) error {
+func (p *simProcess) Prepare(ctx context.Context, _ *rdzv.Handle) error {
 	if p.hang == hangInPrepare {
 		p.wait(ctx, nil, time.Time{})
 	}

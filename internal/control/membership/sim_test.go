@@ -25,6 +25,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
@@ -583,7 +584,7 @@ func (s *simulation) startWithDuplicate() {
 	second.unwanted = true
 
 	s.runUntil(3*simTimeout, func() bool { return second.dead })
-	_, isDuplicate := errors.AsType[*rendezvous.DuplicateRankError](second.result)
+	_, isDuplicate := errors.AsType[*rdzv.DuplicateRankError](second.result)
 	s.check(isDuplicate && !first.dead, "two processes with one rank got %v and %v", first.result, second.result)
 }
 

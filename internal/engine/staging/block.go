@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"os"
 
+	"github.com/ringo-ccl/ringo/internal/engine/mempool"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
-	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -14,7 +14,7 @@ import (
 // Sizes in bytes.
 const (
 	cacheLine = 64
-	maxBlock  = mem.MaxSlot // the largest Block
+	maxBlock  = mempool.MaxSlot // the largest Block
 )
 
 // alignUp rounds n up to a multiple of unit, which must be a power of two.
@@ -55,11 +55,11 @@ func CloseAll(blocks []Block) error {
 }
 
 // An Allocator returns a block of at least the given size, registered with the transport if
-// possible. The size must not exceed mem.MaxSlot.
+// possible. The size must not exceed mempool.MaxSlot.
 type Allocator func(bytes int) (Block, error)
 
 // PoolAllocator allocates from pool and registers the memory with tr.
-func PoolAllocator(tr transport.Transport, pool *mem.Pool) Allocator {
+func PoolAllocator(tr transport.Transport, pool *mempool.Pool) Allocator {
 	return func(bytes int) (Block, error) {
 		slot, err := pool.Get(bytes)
 		if err != nil {
@@ -102,7 +102,7 @@ func DeviceAllocator(tr transport.Transport, d reduce.Device, register bool) All
 // HeapAllocator allocates host memory outside the pool and registers it with TryRegister.
 func HeapAllocator(tr transport.Transport) Allocator {
 	return func(bytes int) (Block, error) {
-		allocation, err := mem.AllocWith(bytes, mem.AllocOptions{HugePages: true})
+		allocation, err := mempool.AllocHuge(bytes)
 		if err != nil {
 			return Block{}, err
 		}

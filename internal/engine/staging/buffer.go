@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/engine/mempool"
 	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -128,7 +129,7 @@ func (b *Buffer) allocShared(n int) error {
 
 // allocPrivate sets b.memory to n bytes of non-shared memory.
 func (b *Buffer) allocPrivate(n int) error {
-	block, err := mem.AllocWith(n, mem.AllocOptions{HugePages: true})
+	block, err := mempool.AllocHuge(n)
 	if err != nil {
 		return err
 	}

@@ -3,6 +3,7 @@ package staging
 import (
 	"context"
 
+	"github.com/ringo-ccl/ringo/internal/engine/hoststream"
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
@@ -69,7 +70,7 @@ func NewQueue(d reduce.Device, tracer *record.Tracer, s observe.Stage, second bo
 
 // NewCPUQueue returns a queue that works synchronously on the calling goroutine, traced as stage s.
 func NewCPUQueue(tracer *record.Tracer, s observe.Stage) *Queue {
-	return &Queue{Stream: new(reduce.HostStream), tracer: tracer, stage: s}
+	return &Queue{Stream: new(hoststream.Stream), tracer: tracer, stage: s}
 }
 
 // Copy enqueues a copy from src to dst.

@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/engine/hoststream"
 	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/observe"
@@ -14,7 +15,7 @@ import (
 
 // A steppedStream reaches its markers only when the test says so, and records its flushes.
 type steppedStream struct {
-	reduce.HostStream
+	hoststream.Stream
 	reached uint64
 	flushes []reduce.Scope
 }

@@ -17,7 +17,7 @@ import (
 )
 
 var (
-	updateWire     = flag.Bool("update", false, "record the protocol's files under a new wire.Version")
+	update         = flag.Bool("update", false, "rewrite the API lists, and record the protocol's files under a new wire.Version")
 	compatibleWire = flag.Bool("compatible", false, "record the protocol's files under the same wire.Version")
 )
 
@@ -73,7 +73,7 @@ func TestWireVersion(t *testing.T) {
 	const command = "go test ./internal/test/archtest -run TestWireVersion"
 	switch {
 	case current == recorded:
-	case *compatibleWire, *updateWire && !sameVersion:
+	case *compatibleWire, *update && !sameVersion:
 		require.NoError(t, os.WriteFile(golden, []byte(current), 0o644))
 	case sameVersion:
 		t.Errorf("%v changed, but wire.Version is still %d. Increment it and run %q. "+

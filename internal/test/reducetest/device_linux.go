@@ -13,6 +13,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/ringo-ccl/ringo/internal/engine/hoststream"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -44,8 +46,8 @@ type Device struct {
 }
 
 var (
-	_ reduce.Device      = (*Device)(nil)
-	_ mem.DMABufExporter = (*Device)(nil)
+	_ reduce.Device            = (*Device)(nil)
+	_ extension.DMABufExporter = (*Device)(nil)
 )
 
 // Fail makes all pending and future operations fail with ErrLost.
@@ -313,7 +315,7 @@ type stream struct {
 	d     *Device
 	tasks chan func() error
 	done  chan struct{}     // closed when run returns
-	host  reduce.HostStream // used only by tasks
+	host  hoststream.Stream // used only by tasks
 
 	// Used only by the stream's owner.
 	marks uint64 // calls to Mark

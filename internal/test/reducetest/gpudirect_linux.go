@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -38,7 +39,7 @@ func (t *gpuDirectTransport) Caps() transport.Caps {
 // the file of a whole allocation, positioned at the start of the exported range, so the offset from
 // ExportDMABuf counts from the file position.
 func (t *gpuDirectTransport) Register(m mem.Memory) (transport.MemoryRegion, error) {
-	exporter, ok := m.Device().(mem.DMABufExporter)
+	exporter, ok := m.Device().(extension.DMABufExporter)
 	if !ok {
 		return t.Transport.Register(m)
 	}

@@ -14,19 +14,15 @@ import (
 // maxLength is the length, in elements, up to which every length is tested.
 const maxLength = 257
 
-// RunKernel runs a subtest that compares k, a kernel of op on typ, with [ReferenceKernel].
+// RunKernel runs a subtest that compares k, a kernel of op on typ, with the portable kernel want.
 //
 // It covers every length from 0 to 257 elements; buffers that are aligned, offset by one element
 // and offset by one byte; a separate dst, dst == a and dst == b; all pairs of edge cases; and
 // random bits. It also detects writes outside dst. NaNs must match bit for bit for reduce.Min and
 // reduce.Max; for other operators all NaNs are considered equal.
-func RunKernel(t *testing.T, name string, op reduce.Op, typ reduce.Type, k reduce.Kernel) {
+func RunKernel(t *testing.T, name string, op reduce.Op, typ reduce.Type, k, want func(dst, a, b []byte)) {
 	t.Helper()
 	t.Run(name, func(t *testing.T) {
-		want, err := ReferenceKernel(op, typ)
-		if err != nil {
-			t.Fatal(err)
-		}
 		c := comparison{op: op, typ: typ, got: k, want: want}
 		if err := c.run(newValues(typ, testenv.Rand(t))); err != nil {
 			t.Errorf("%v on %v: %v", op, typ, err)
@@ -38,7 +34,7 @@ func RunKernel(t *testing.T, name string, op reduce.Op, typ reduce.Type, k reduc
 type comparison struct {
 	op        reduce.Op
 	typ       reduce.Type
-	got, want reduce.Kernel
+	got, want func(dst, a, b []byte)
 }
 
 // misalignments returns the offsets in bytes at which operands are tested: aligned for vectors,

@@ -10,37 +10,29 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// ReferenceKernel returns the portable kernel of op for t, against which the other variants are
-// tested. The errors are those of [reduce.Op.Kernel].
-func ReferenceKernel(op reduce.Op, t reduce.Type) (reduce.Kernel, error) {
-	if _, err := op.Kernel(t); err != nil {
-		return nil, err
-	}
-	return reduce.Variants(op, t)[0].Kernel, nil
-}
-
 // ReferenceReducer returns a slow, simple implementation of [reduce.Reducer.Reduce] for op on t,
 // which serves as its specification. The two agree bit for bit, except in the sign and payload of
-// NaNs from Sum, Prod and Avg. The errors are those of [reduce.Op.Kernel].
+// NaNs from Sum, Prod and Avg. The errors are those of [reduce.Op.Reducer].
 func ReferenceReducer(op reduce.Op, t reduce.Type) (func(dst []byte, ranks int, xs ...[]byte), error) {
-	kernel, err := ReferenceKernel(op, t)
+	pairwise, err := op.Reducer(t)
 	if err != nil {
 		return nil, err
 	}
 	if builtin := slices.Contains(reduce.Ops(), op.Base()); !builtin {
-		return leftToRight(kernel), nil
+		return leftToRight(pairwise), nil
 	}
 
 	r := reference{op: op.Base(), typ: t, accumulator: op.Accumulator(t)}
 	return r.reduce, nil
 }
 
-// leftToRight returns the reducer of a user-defined operator.
-func leftToRight(kernel reduce.Kernel) func(dst []byte, ranks int, xs ...[]byte) {
+// leftToRight returns the reducer of a user-defined operator. Given two inputs, pairwise only calls
+// the operator.
+func leftToRight(pairwise *reduce.Reducer) func(dst []byte, ranks int, xs ...[]byte) {
 	return func(dst []byte, _ int, xs ...[]byte) {
 		result := slices.Clone(xs[0])
 		for _, x := range xs[1:] {
-			kernel(result, result, x)
+			pairwise.Reduce(result, 0, result, x)
 		}
 		copy(dst, result)
 	}

@@ -1,7 +1,6 @@
 package intranode
 
 import (
-	"errors"
 	"fmt"
 	"sync/atomic"
 
@@ -13,9 +12,6 @@ import (
 // historyLength is the number of latest operations whose digests and fingerprints a rank publishes. Peers read
 // them only to find or explain a mismatch.
 const historyLength = 128
-
-// ErrEarlierMismatch indicates that local ranks made different calls too long ago to tell which.
-var ErrEarlierMismatch = errors.New("ranks differ in an earlier collective")
 
 // A Call identifies an operation among the local ranks.
 type Call struct {
@@ -91,7 +87,7 @@ func (n *Node) explainMismatch(peer *member) error {
 			return err
 		}
 	}
-	return fmt.Errorf("%w: ranks %d and %d of the group", ErrEarlierMismatch, n.Rank, peer.rank)
+	return fmt.Errorf("%w: ranks %d and %d of the group", job.ErrEarlierMismatch, n.Rank, peer.rank)
 }
 
 // lengthMismatch returns the error for a block of an AllToAllV whose size differs between rank and this rank.

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -57,7 +58,7 @@ func TestMismatchOlderThanHistory(t *testing.T) {
 		}
 
 		require.NoError(t, a.send(a.enter('a'), 0, nil, 1))
-		assert.ErrorIs(t, b.await(b.enter('a'), 0), ErrEarlierMismatch)
+		assert.ErrorIs(t, b.await(b.enter('a'), 0), job.ErrEarlierMismatch)
 	})
 }
 

@@ -55,7 +55,7 @@ func newHost(t *testing.T, ranks ...int) []*testNode {
 
 	for i, n := range nodes {
 		var err error
-		group := LocalGroup{SharedMemory: n.tr, Ranks: ranks, Rank: ranks[i]}
+		group := job.LocalGroup{SharedMemory: n.tr, Ranks: ranks, Rank: ranks[i]}
 		n.Node, err = New(group, Config{Logger: slog.New(slog.DiscardHandler)}, &job.Control{Log: new(record.Log)})
 		require.NoError(t, err)
 		t.Cleanup(func() { assert.NoError(t, errors.Join(n.Close(), n.tr.Close())) })

@@ -4,37 +4,13 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"time"
 
 	"github.com/ringo-ccl/ringo/internal/engine/ipc"
 	"github.com/ringo-ccl/ringo/internal/engine/job"
-	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/transport"
 )
-
-// A LocalGroup describes the ranks that share memory with this one.
-type LocalGroup struct {
-	// SharedMemory must have mapped the control segments, each of SegmentSize(len(Ranks)) bytes.
-	SharedMemory extension.SharedMemory
-	// Ranks lists the local ranks in ascending order, including this one.
-	Ranks []int
-	// Rank is the element of Ranks that identifies this rank.
-	Rank int
-	// CMA is true if every rank can read every other with cross-memory attach. All ranks must agree
-	// on it.
-	CMA bool
-	// PeerTimeout limits the wait for a peer to release buffers that cannot be revoked. Zero
-	// means transport.DefaultPeerTimeout.
-	PeerTimeout time.Duration
-	// Held, if not nil, reports whether to keep waiting for a rank because a debugger holds it.
-	Held func(rank int) bool
-}
-
-// MayUseCMA reports whether peers may read the source of a collective with cross-memory attach. A reduction
-// would need a copy anyway, and staging makes that one on the sender's CPU.
-func (g *LocalGroup) MayUseCMA(reduces bool) bool { return g.CMA && !reduces }
 
 // Config configures a Node.
 type Config struct {
@@ -54,7 +30,7 @@ type Config struct {
 
 // A Node is one rank's end of the shared memory of a host. It is not safe for concurrent use.
 type Node struct {
-	LocalGroup
+	job.LocalGroup
 	Config
 	control *job.Control
 
@@ -85,7 +61,7 @@ type member struct {
 }
 
 // New returns a Node for the group g.
-func New(g LocalGroup, c Config, control *job.Control) (*Node, error) {
+func New(g job.LocalGroup, c Config, control *job.Control) (*Node, error) {
 	n := &Node{
 		LocalGroup: g,
 		Config:     c,

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"sync/atomic"
 
+	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -18,7 +19,7 @@ type Probe struct{ word [8]byte }
 
 // CheckCMA returns nil if this rank can read every peer in g with cross-memory attach. All ranks of
 // g must call it, and each must keep p alive until all calls have returned.
-func (p *Probe) CheckCMA(ctx context.Context, g *LocalGroup) error {
+func (p *Probe) CheckCMA(ctx context.Context, g *job.LocalGroup) error {
 	binary.LittleEndian.PutUint64(p.word[:], probeValue)
 	own := segment(g.SharedMemory.ControlSegment(g.Rank))
 	*own.word(probeOffset) = uint64(mem.Bytes(p.word[:]).Address())

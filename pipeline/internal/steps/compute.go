@@ -2,6 +2,7 @@ package steps
 
 import (
 	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/internal/sys/hostmem"
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/mem"
@@ -225,7 +226,7 @@ func (e *Engine) copyLocally(c *Call, limit int) {
 // it lets the copy bypass the cache, which is faster for data that does not fit.
 func (c *Call) copyLarge(dst, src []byte) {
 	layout := &c.job.Layout
-	if len(src) > cachedCopyPiece && 2*layout.Ranks*layout.TotalLen() > mem.LastLevelCacheSize() {
+	if len(src) > cachedCopyPiece && 2*layout.Ranks*layout.TotalLen() > hostmem.LastLevelCacheSize() {
 		preempt.Copy(dst, src)
 		return
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/ringo-ccl/ringo/internal/engine/hoststream"
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
@@ -36,7 +37,7 @@ type Engine struct {
 	completions [16]transport.Completion
 
 	operands [program.MaxLocalRanks][]byte // see computeShort
-	stream   reduce.HostStream             // for prescaled reductions
+	stream   hoststream.Stream             // for prescaled reductions
 	scaled   []reduce.Operand
 }
 

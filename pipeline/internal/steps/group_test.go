@@ -83,7 +83,7 @@ func newGroup(t *testing.T, hosts layout) *group {
 
 // newNode returns nil if self is alone on its host.
 func (r *rank) newNode(ctx context.Context, hosts layout, self int, control *job.Control) (*intranode.Node, error) {
-	local := intranode.LocalGroup{SharedMemory: r.tr, Rank: self}
+	local := job.LocalGroup{SharedMemory: r.tr, Rank: self}
 	addrs := map[int]string{}
 	for i, host := range hosts {
 		if host == hosts[self] {

@@ -22,6 +22,8 @@ import (
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/test/etcdtest"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/rendezvous"
@@ -37,9 +39,9 @@ func openError(ctx context.Context, t *testing.T, address string) error {
 	t.Helper()
 	environment := map[string]string{"RINGO_STORE": address, "RINGO_JOB": "job"}
 	getenv := func(name string) string { return environment[name] }
-	l, err := rendezvous.StoreFromEnv(getenv, 0, 1)
+	l, err := launcher.StoreFromEnv(getenv, 0, 1)
 	if err == nil {
-		_, err = rendezvous.Open(ctx, l, nil)
+		_, err = rdzv.Open(ctx, l, nil)
 	}
 
 	require.Error(t, err, address)

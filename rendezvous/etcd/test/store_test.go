@@ -13,6 +13,8 @@ import (
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/test/etcdtest"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/rendezvous"
@@ -53,7 +55,7 @@ func startCluster(t *testing.T, cfg etcdtest.Config) (context.Context, *etcdtest
 // open connects to address as a rank of job. The test's cleanup closes the store.
 func open(ctx context.Context, t *testing.T, address, job string) *store {
 	t.Helper()
-	h, err := rendezvous.Open(ctx, rendezvous.Launch{Store: address, Job: job}, nil)
+	h, err := rdzv.Open(ctx, launcher.Launch{Store: address, Job: job}, nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { h.Close() })
 

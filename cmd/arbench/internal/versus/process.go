@@ -18,7 +18,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 	"github.com/ringo-ccl/ringo/internal/control/launcher"
-	"github.com/ringo-ccl/ringo/rendezvous"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 )
 
 // exitGrace is how long a command has to exit after its control connections close.
@@ -99,7 +99,7 @@ func launch(ctx context.Context, c Command) (*process, error) {
 // which they reach it at host.
 func serveStore(ctx, running context.Context, host, listenAddress string) ([]string, error) {
 	jobToken := rand.Text() // not the control token, which the control connections send in the clear
-	store, err := rendezvous.Serve(ctx, listenAddress, rendezvous.ServerConfig{
+	store, err := rdzv.Serve(ctx, listenAddress, rdzv.ServerConfig{
 		Token: []byte(jobToken),
 		TLS:   launcher.TLSFiles(os.Getenv),
 		Job:   "vs",

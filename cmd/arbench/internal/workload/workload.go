@@ -15,6 +15,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -54,7 +55,9 @@ func (c Case) IsTrainingStep() bool {
 }
 
 // Partitioned reports whether the operation divides its array into one block per rank.
-func (c Case) Partitioned() bool { return bench.Operation(c.Operation).Collective().HasBlocks() }
+func (c Case) Partitioned() bool {
+	return schedule.Collective(bench.Operation(c.Operation).Collective()).HasBlocks()
+}
 
 // String returns the operation and the size, as in "scan:64K".
 func (c Case) String() string {

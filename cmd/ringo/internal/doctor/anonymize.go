@@ -16,11 +16,11 @@ import (
 	"strings"
 	"unicode"
 
-	"github.com/ringo-ccl/ringo/rendezvous"
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
 )
 
 // localNames returns the names, besides that of the host, by which a message could identify this user or site.
-func localNames(launch rendezvous.Launch) []string {
+func localNames(launch launcher.Launch) []string {
 	names := []string{launch.Job, os.Getenv("USER"), os.Getenv("LOGNAME"), os.Getenv("SUDO_USER"), os.Getenv("HOME")}
 	if u, err := user.Current(); err == nil {
 		names = append(names, u.Username)

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
-	"github.com/ringo-ccl/ringo/rendezvous"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 )
 
 // errNoProgress means that a child process was killed because it had stopped making progress.
@@ -75,7 +75,7 @@ func (c child) signal(s syscall.Signal) { _ = syscall.Kill(-c.cmd.Process.Pid, s
 // read passes lines to c.onLine until the output ends, or until there is no progress for the given time.
 func (c child) read(output *os.File, idleTimeout time.Duration) error {
 	lines := bufio.NewScanner(output)
-	lines.Buffer(nil, rendezvous.MaxValue)
+	lines.Buffer(nil, rdzv.MaxValue)
 
 	extend := func() error { return output.SetReadDeadline(time.Now().Add(idleTimeout)) }
 	if err := extend(); err != nil {

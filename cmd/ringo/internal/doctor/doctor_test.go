@@ -22,6 +22,7 @@ import (
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/gpustate"
 	"github.com/ringo-ccl/ringo/cuda"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/net/topo"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
@@ -209,7 +210,7 @@ func TestBlockedStepIsAbandoned(t *testing.T) {
 func TestCollect(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx := t.Context()
-		x := &exchange{store: &rendezvous.Handle{Store: rendezvous.NewMemory()}}
+		x := &exchange{store: &rdzv.Handle{Store: rendezvous.NewMemory()}}
 		defer x.store.Close()
 
 		const worldSize, started = 4, 3

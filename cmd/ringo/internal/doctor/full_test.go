@@ -16,6 +16,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/nccltests"
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
@@ -92,7 +94,7 @@ func TestInterruptIsOneFinding(t *testing.T) {
 
 func TestWaitEndsIfStoreIsFrozen(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		x := &exchange{store: &rendezvous.Handle{Store: rendezvous.NewMemory()}}
+		x := &exchange{store: &rdzv.Handle{Store: rendezvous.NewMemory()}}
 		defer x.store.Close()
 		require.NoError(t, x.put(t.Context(), planKey(0), []byte(`{"Skip": "for the test"}`)))
 
@@ -100,7 +102,7 @@ func TestWaitEndsIfStoreIsFrozen(t *testing.T) {
 		x.lease.Expired = expired
 		time.AfterFunc(leaseTTL, func() { close(expired) })
 
-		p := &probe{Config: Config{Timeout: time.Minute}, launch: rendezvous.Launch{Rank: 1}}
+		p := &probe{Config: Config{Timeout: time.Minute}, launch: launcher.Launch{Rank: 1}}
 		assert.ErrorContains(t, x.testPaths(t.Context(), p), "does not respond")
 	})
 }
@@ -166,7 +168,7 @@ func TestAnonymizeKeepsModels(t *testing.T) {
 }
 
 func TestNamesOfStoreMembers(t *testing.T) {
-	names := localNames(rendezvous.Launch{Store: "etcd://alpha:2379,beta:2379"})
+	names := localNames(launcher.Launch{Store: "etcd://alpha:2379,beta:2379"})
 	assert.Subset(t, names, []string{"alpha", "beta"})
 }
 

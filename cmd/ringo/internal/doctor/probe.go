@@ -17,10 +17,11 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/gpustate"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/pcie"
 	"github.com/ringo-ccl/ringo/cuda"
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/net/topo"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
 // The steps, named so that they can follow "cannot".
@@ -47,7 +48,7 @@ const grace = 5 * time.Second
 // A probe makes the observations of one rank.
 type probe struct {
 	Config
-	launch rendezvous.Launch
+	launch launcher.Launch
 	device cuda.Device // nil if the rank has no working GPU
 
 	mu   sync.Mutex // the library logs from other goroutines, and an abandoned step may still run
@@ -255,7 +256,7 @@ func testGPU(d reduce.Device) (times map[string]float64, err error) {
 }
 
 // testGroup joins the job with default settings and tests the collectives.
-func (p *probe) testGroup(ctx context.Context, store *rendezvous.Handle) {
+func (p *probe) testGroup(ctx context.Context, store *rdzv.Handle) {
 	g, ok := step(ctx, p, stepJoin, func(ctx context.Context) (*allreduce.Group, error) {
 		return allreduce.Join(ctx, allreduce.Config{
 			Store:       store,

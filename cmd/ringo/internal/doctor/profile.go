@@ -5,9 +5,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 )
 
@@ -69,7 +69,7 @@ func (k *Rank) fastestAllReduce() (fastest Test, found bool) {
 // query describes an AllReduce of the job, as if the ranks of each host were consecutive. It reports whether
 // all ranks are accounted for, on several hosts.
 func (r *Report) query(first *Rank) (q tuner.Query, complete bool) {
-	q = tuner.Query{Collective: allreduce.CollectiveAllReduce, Commutative: true, HostsConsecutive: true}
+	q = tuner.Query{Collective: schedule.AllReduce, Commutative: true, HostsConsecutive: true}
 	var locations []string
 	for _, k := range r.Ranks {
 		size := k.Tuning.LocalSize

@@ -12,6 +12,8 @@ import (
 
 	"github.com/ringo-ccl/ringo/cmd/internal/counters"
 	"github.com/ringo-ccl/ringo/cuda"
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
@@ -60,7 +62,7 @@ const (
 // all ranks if there is a problem. Launchers stop a job when a rank fails, so no rank that reaches the
 // store returns before the report is written. If ctx is canceled, Run reports what is known.
 func Run(ctx context.Context, c Config) error {
-	launch, _, launchErr := rendezvous.FromEnv(os.Getenv)
+	launch, _, launchErr := launcher.FromEnv(os.Getenv)
 	p := &probe{Config: c, launch: launch, rank: Rank{Rank: launch.Rank, System: inspectSystem()}}
 	if c.Full {
 		p.rank.Names = append(localNames(launch), c.NCCL.program)
@@ -135,13 +137,13 @@ func (p *probe) write(r *Report) error {
 
 // exchange is a rank's connection to the store.
 type exchange struct {
-	store *rendezvous.Handle
+	store *rdzv.Handle
 	lease rendezvous.Lease
 }
 
 // connect opens the store and publishes the first observations, in case the rank crashes later.
-func connect(ctx context.Context, launch rendezvous.Launch, p *probe) (*exchange, error) {
-	store, err := rendezvous.Open(ctx, launch, nil)
+func connect(ctx context.Context, launch launcher.Launch, p *probe) (*exchange, error) {
+	store, err := rdzv.Open(ctx, launch, nil)
 	if err != nil {
 		return nil, err
 	}

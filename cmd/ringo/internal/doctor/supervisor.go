@@ -12,7 +12,7 @@ import (
 	"syscall"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
-	"github.com/ringo-ccl/ringo/rendezvous"
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
 )
 
 // workerVariable is set in a worker. The underscore keeps it apart from the library's settings.
@@ -20,7 +20,7 @@ const workerVariable = "_RINGO_DOCTOR_WORKER"
 
 // A task is what a worker reads from its standard input, which stays open as long as the supervisor lives.
 type task struct {
-	Launch rendezvous.Launch
+	Launch launcher.Launch
 	Path   int // index in dataPaths, or listOnly
 	Plan   plan
 	Rank   Rank // the observations so far, which the worker continues

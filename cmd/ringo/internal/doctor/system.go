@@ -54,13 +54,12 @@ type Interface struct {
 func (i Interface) subnet() string { return cmp.Or(i.Subnet, i.Address.Masked().String()) }
 
 func inspectSystem() System {
-	kernels := reduce.Variants(reduce.Sum, reduce.Float32) // slowest first
 	s := System{
 		Ringo:     allreduce.Version,
 		Go:        runtime.Version() + " " + runtime.GOOS + "/" + runtime.GOARCH,
 		CPU:       bench.HostDevice().Info,
 		CPUs:      runtime.NumCPU(),
-		SIMD:      kernels[len(kernels)-1].Name,
+		SIMD:      reduce.InstructionSet(),
 		Kernel:    search("/proc/sys/kernel/osrelease", `(.+)`),
 		CPUSet:    search("/proc/self/status", `Cpus_allowed_list:\s*(.+)`),
 		HugePages: search("/sys/kernel/mm/transparent_hugepage/enabled", `\[(\w+)\]`),

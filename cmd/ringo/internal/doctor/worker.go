@@ -16,8 +16,8 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/nccltests"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
 // IsWorker reports whether [Run] has started this process, which must then call [RunWorker].
@@ -122,14 +122,14 @@ func (w *worker) run(ctx context.Context) error {
 }
 
 // openStore connects to the store of the supervisors. It poses as an additional rank, since rank 0 would serve one.
-func (w *worker) openStore(ctx context.Context) (*rendezvous.Handle, error) {
+func (w *worker) openStore(ctx context.Context) (*rdzv.Handle, error) {
 	ctx, cancel := context.WithTimeout(ctx, w.Timeout)
 	defer cancel()
 
 	client := w.launch
 	client.Rank += client.WorldSize
 	client.Serve = false
-	return rendezvous.Open(ctx, client, nil)
+	return rdzv.Open(ctx, client, nil)
 }
 
 // test validates calls, and then measures them.

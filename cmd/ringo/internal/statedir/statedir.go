@@ -27,7 +27,7 @@ const (
 // holds the sum of the checksums of its records.
 var bucketName = []byte("records")
 
-// Dir is a state directory that this process has locked. It implements rendezvous.Storage.
+// Dir is a state directory that this process has locked. It implements rdzv.Storage.
 type Dir struct {
 	db *bbolt.DB
 }

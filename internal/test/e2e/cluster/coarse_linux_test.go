@@ -5,6 +5,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/test/emulator"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -23,7 +24,7 @@ func TestDriverCalls(t *testing.T) {
 			continue
 		}
 		steps = append(steps, step{Op: op, Bytes: size, Root: 3, Once: true, Type: reduce.BF16})
-		if collective.Reduces() {
+		if schedule.Collective(collective).Reduces() {
 			steps = append(steps, step{Op: op, Bytes: size, Root: 3, Once: true, Type: reduce.Float32})
 		}
 	}

@@ -11,10 +11,11 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/diagnose"
 	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/observe"
-	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
 // An auditor checks successive readings of the account of a process, which may come from different groups.
@@ -135,14 +136,14 @@ func waitsFor(t *observe.Totals, launchRank int) observe.Waits {
 // queryStatus inspects the job like "ringo status", on behalf of the late rank before that starts. If any rank is
 // blocked, the waits must lead here, so it repeats the query until it sees one of those for this rank grow.
 func (r *rank) queryStatus(ctx context.Context) error {
-	launch, _, err := rendezvous.FromEnv(os.Getenv)
+	launch, _, err := launcher.FromEnv(os.Getenv)
 	if err != nil {
 		return err
 	}
 	self := launch.Rank
 	launch.Rank = -1
 	launch.Serve = false
-	store, err := rendezvous.Open(ctx, launch, nil)
+	store, err := rdzv.Open(ctx, launch, nil)
 	if err != nil {
 		return err
 	}

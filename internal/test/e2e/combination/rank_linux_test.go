@@ -489,7 +489,6 @@ func (r *rank) makeLocalCalls(ctx context.Context) error {
 	}
 
 	_ = r.g.Info()
-	_ = r.g.Stats()
 	return errors.Join(registration.Close(), allreduce.Free(r.g, x))
 }
 

@@ -1,0 +1,167 @@
+package rdzv
+
+import (
+	"context"
+	"io"
+	"net"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/net/auth"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
+)
+
+// failFast does not wait for an occupied address to become free.
+var failFast = ClientConfig{conflictTimeout: noConflictWait}
+
+// listenTest opens a listener for a fake server.
+func listenTest(t *testing.T) net.Listener {
+	t.Helper()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	t.Cleanup(func() { l.Close() })
+	return l
+}
+
+// answerHandshake reads part of a client's preamble, writes answer and closes conn.
+func answerHandshake(conn net.Conn, answer string) {
+	defer conn.Close()
+	io.ReadFull(conn, make([]byte, 40))
+	conn.Write([]byte(answer))
+}
+
+func TestDialDeadline(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNetwork(t)
+		n.down.Store(true)
+		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+		defer cancel()
+
+		_, err := n.dialContext(ctx)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		for _, word := range []string{virtualAddr, "connection refused", "tried 5 times", "after 200ms"} {
+			assert.ErrorContains(t, err, word)
+		}
+	})
+}
+
+func TestDialDeadlineOnTCP(t *testing.T) {
+	testenv.NeedTimed(t)
+	addr := freeAddr(t)
+	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+	defer cancel()
+
+	_, err := Dial(ctx, addr, failFast)
+	require.ErrorIs(t, err, context.DeadlineExceeded)
+	for _, word := range []string{addr, "connection refused", "tried", "ms"} {
+		assert.ErrorContains(t, err, word)
+	}
+}
+
+func TestDialWaitsForALateServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNetwork(t)
+		n.down.Store(true)
+		up := time.Now().Add(time.Minute)
+		time.AfterFunc(time.Until(up), func() { n.down.Store(false) })
+
+		n.dial()
+		assert.WithinRange(t, time.Now(), up, up.Add(maxBackoff))
+	})
+}
+
+func TestDialGivesUpOnAnotherJob(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNetwork(t)
+		n.serve(ServerConfig{Job: "other"})
+		due := time.Now().Add(defaultConflictTimeout)
+
+		_, err := n.dialContext(t.Context())
+		assert.ErrorAs(t, err, new(*InUseError))
+		assert.WithinRange(t, time.Now(), due, due.Add(maxBackoff))
+	})
+}
+
+func TestDialBeforeServe(t *testing.T) {
+	addr := freeAddr(t)
+	dialed := make(chan error, 1)
+	go func() {
+		s, err := Dial(t.Context(), addr, failFast)
+		if err == nil {
+			err = s.Close()
+		}
+		dialed <- err
+	}()
+
+	s, err := Serve(t.Context(), addr, ServerConfig{})
+	require.NoError(t, err)
+	defer s.Close()
+	assert.NoError(t, <-dialed)
+}
+
+func TestDialForeignProtocol(t *testing.T) {
+	l := listenTest(t)
+	go func() {
+		for {
+			conn, err := l.Accept()
+			if err != nil {
+				return
+			}
+			answerHandshake(conn, "SSH-2.0-OpenSSH_9.6\r\n")
+		}
+	}()
+
+	_, err := Dial(t.Context(), l.Addr().String(), failFast)
+	assert.ErrorIs(t, err, auth.ErrProtocol)
+}
+
+func TestDialVersionMismatch(t *testing.T) {
+	l := listenTest(t)
+	go func() {
+		conn, err := l.Accept() // only once, so that a retry would hang
+		if err != nil {
+			return
+		}
+		version9Preamble := "RNGO\x09" + strings.Repeat("x", 48)
+		answerHandshake(conn, version9Preamble)
+	}()
+
+	_, err := Dial(t.Context(), l.Addr().String(), failFast)
+	var version *auth.VersionError
+	assert.ErrorAs(t, err, &version)
+}
+
+func TestDialInvalidAddress(t *testing.T) {
+	for _, addr := range []string{"", "host", "host:port:port", "host:no-such-port"} {
+		_, err := Dial(t.Context(), addr, failFast)
+		assert.ErrorContains(t, err, addr)
+	}
+}
+
+// An unresponsive server must not delay cancellation.
+func TestDialCanceledDuringHandshake(t *testing.T) {
+	l := listenTest(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	testDone := make(chan struct{})
+	defer close(testDone)
+
+	go func() {
+		conn, err := l.Accept()
+		if err != nil {
+			return
+		}
+		defer conn.Close()
+		conn.Read(make([]byte, 1)) // the handshake has begun
+		cancel()
+		<-testDone
+	}()
+
+	_, err := Dial(ctx, l.Addr().String(), failFast)
+	assert.ErrorIs(t, err, context.Canceled)
+}

@@ -1,0 +1,14 @@
+package rdzv
+
+// Crash stops the client without sending opClose.
+func (c *client) Crash() {
+	// Close the connection first, so that the opClose that stop triggers cannot be written.
+	c.mu.Lock()
+	if c.link != nil {
+		c.link.conn.Close()
+	}
+	c.stop(ErrClosed)
+	c.mu.Unlock()
+
+	c.wg.Wait()
+}

@@ -1,0 +1,162 @@
+package rdzv
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/ringo-ccl/ringo/internal/sys/runclock"
+	"github.com/ringo-ccl/ringo/internal/sys/sleep"
+)
+
+const (
+	// ticksPerTTL is the minimum number of checks of a lease per TTL. Time is counted in ticks, so
+	// that a suspension of this process counts as a single one.
+	ticksPerTTL = 8
+	// ticksPerRenewal is the interval between renewals, and the time that the server has to answer.
+	ticksPerRenewal = 2
+	// maxRenewInterval keeps firewalls from forgetting a connection whose leases are long.
+	maxRenewInterval = 15 * time.Second
+	// idleTTL replaces the lease TTL in keepAlive while the client has no leases.
+	idleTTL = 16 * time.Second
+)
+
+var errSilent = errors.New("the server does not respond")
+
+// tickOf returns the interval at which a client checks a lease.
+func tickOf(ttl time.Duration) time.Duration {
+	return min(ttl/ticksPerTTL, maxRenewInterval/ticksPerRenewal)
+}
+
+// answerTimeout returns how long a client with a lease of ttl waits for a sign of life from the server.
+func answerTimeout(ttl time.Duration) time.Duration { return ticksPerRenewal * tickOf(ttl) }
+
+// keepAlive is the client's side of a lease. It renews the lease, and replaces a connection on which
+// a renewal goes unanswered. One goroutine owns it and makes all transitions, on ticks:
+//
+//	          2 ticks since the last renewal: send another
+//	answered ----------------------------------------------> waiting --2 ticks--> fail the link
+//	    ^                                                       |
+//	    +------------ a sign of life, or a new link ------------+
+//
+//	any --no sign of life for the TTL, on any link--> the client gives up the lease
+//
+// A waiting client sends no further renewals, so one that can send but not receive loses its lease
+// on the server too. In a busy process, ticks stretch to the scheduler's pace (awaitReader), and
+// pulses stand in for the renewals.
+//
+// Each client also has a keepAlive for lease 0, which monitors the connection while there are no
+// leases and never gives up.
+type keepAlive struct {
+	client *client
+	lease  LeaseID
+	ttl    time.Duration
+
+	signsOfLife uint64        // the client's counter at the last tick
+	silent      time.Duration // since the counter last changed
+	waitingOn   *link         // has been silent since the last renewal; nil once answered
+	ticks       int           // since the last renewal
+}
+
+func newKeepAlive(c *client, id LeaseID, ttl time.Duration) *keepAlive {
+	return &keepAlive{client: c, lease: id, ttl: ttl, signsOfLife: c.signsOfLife.Load()}
+}
+
+// run returns when ctx is done or the client gives up the lease.
+func (k *keepAlive) run(ctx context.Context) {
+	tick := tickOf(k.ttl)
+	for {
+		start := time.Now()
+		if !sleep.For(ctx, tick) {
+			return
+		}
+		late := time.Since(start) > 2*tick
+		k.client.busy.postpone()
+		k.awaitReader()
+
+		k.client.mu.Lock()
+		l := k.client.link
+		hasLeases := len(k.client.leases) > 0
+		k.client.mu.Unlock()
+
+		k.advance(tick)
+		if unanswered := l == nil || k.waitingOn != nil; unanswered && k.client.current.Load().held() {
+			k.silent = 0
+			k.ticks = 0
+		}
+		redundant := k.lease == 0 && hasLeases // their renewals already test the connection
+		if l != nil && !redundant {
+			k.renewOrFail(l, late)
+		}
+
+		if k.lease != 0 && k.silent > k.ttl {
+			// The server extends the lease of a starved client for as long as it is connected.
+			if l != nil {
+				l.fail(errSilent)
+			}
+			return
+		}
+	}
+}
+
+// awaitReader gives the link's goroutines a turn if a renewal is unanswered, so that the client does not
+// blame the server for a delay in this process.
+func (k *keepAlive) awaitReader() {
+	for range 2 { // for the writer, and then for the reader
+		answered := k.waitingOn == nil || k.client.signsOfLife.Load() != k.signsOfLife
+		if answered {
+			return
+		}
+		runclock.Yield()
+	}
+}
+
+// advance notes any sign of life since the last tick, and counts this one.
+func (k *keepAlive) advance(tick time.Duration) {
+	if n := k.client.signsOfLife.Load(); n != k.signsOfLife {
+		k.signsOfLife = n
+		k.silent = 0
+		k.waitingOn = nil
+	}
+	k.silent += tick
+	k.ticks++
+}
+
+// renewOrFail makes the transition that is due on l, if any. late means that this process was
+// suspended or starved during the tick.
+func (k *keepAlive) renewOrFail(l *link, late bool) {
+	due := k.ticks >= ticksPerRenewal
+	waiting := k.waitingOn == l // a renewal that was sent on an earlier link does not count
+	if !waiting {
+		if due || late {
+			l.send(frame{op: opRenew, lease: k.lease})
+			k.waitingOn = l
+			k.ticks = 0
+		}
+		return
+	}
+
+	if !due {
+		return
+	}
+	if late || l.server.starved() {
+		// The silence proves nothing: the answer may be unread, or the server has yet to run.
+		k.silent = 0
+		k.ticks = 0
+		return
+	}
+	if !k.hasJustAnswered(l) {
+		l.fail(errSilent)
+	}
+}
+
+// hasJustAnswered reports whether an answer has arrived on l during this tick. A local server that was starved
+// until a moment ago looks idle once it has answered.
+func (k *keepAlive) hasJustAnswered(l *link) bool {
+	if !l.server.local {
+		return false
+	}
+	sleep.For(l.ctx, time.Millisecond) // unlike a yield, this makes the runtime poll the network
+	k.awaitReader()
+	return k.client.signsOfLife.Load() != k.signsOfLife
+}

@@ -1,0 +1,74 @@
+package rdzv
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"sync"
+	"time"
+)
+
+// lookupInterval is the minimum time between the starts of two lookups.
+const lookupInterval = 2 * time.Second
+
+// resolver resolves a host name periodically, since a restarted container may change its address.
+type resolver struct {
+	host string
+
+	mu         sync.Mutex // not held during a lookup
+	found      []string   // by the last successful lookup
+	err        error      // result of the last lookup
+	nextLookup time.Time
+	done       chan struct{} // closed when the latest lookup completes
+}
+
+// addresses returns the cached addresses and refreshes them in the background. It blocks only if no
+// lookup has succeeded yet. If ctx is done first, it returns the error of the previous lookup, which
+// may be nil.
+func (r *resolver) addresses(ctx context.Context) ([]string, error) {
+	_, parseErr := netip.ParseAddr(r.host)
+	numeric := parseErr == nil
+	if numeric || r.host == "" { // an empty host dials this one
+		return []string{r.host}, nil
+	}
+
+	r.mu.Lock()
+	if time.Now().After(r.nextLookup) {
+		r.nextLookup = time.Now().Add(lookupInterval)
+		r.done = make(chan struct{})
+		go r.lookup(ctx, r.done)
+	}
+	cached := r.found
+	previousErr := r.err
+	done := r.done
+	r.mu.Unlock()
+
+	if cached != nil {
+		return cached, nil
+	}
+	select {
+	case <-done:
+	case <-ctx.Done():
+		return nil, previousErr
+	}
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.found, r.err
+}
+
+// lookup resolves the name once, stores the result and closes done.
+func (r *resolver) lookup(ctx context.Context, done chan struct{}) {
+	defer close(done)
+
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	found, err := net.DefaultResolver.LookupHost(ctx, r.host)
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.err = err
+	if err == nil {
+		r.found = found
+	}
+}

@@ -1,0 +1,222 @@
+package mempool_test
+
+import (
+	"errors"
+	"os"
+	"sync"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/engine/mempool"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
+	"github.com/ringo-ccl/ringo/mem"
+)
+
+// get returns a slot of n bytes or fails the test.
+func get(t testing.TB, p *mempool.Pool, n int) *mempool.Slot {
+	t.Helper()
+	s, err := p.Get(n)
+	require.NoError(t, err)
+	return s
+}
+
+func TestSlotSize(t *testing.T) {
+	p := mempool.NewPool(mempool.PoolConfig{Pin: mempool.PinNever})
+	page := os.Getpagesize()
+
+	for n, rounded := range map[int]int{
+		0:               page,
+		1:               page,
+		page:            page,
+		page + 1:        2 * page,
+		5 * page:        8 * page,
+		mempool.MaxSlot: mempool.MaxSlot,
+	} {
+		s := get(t, p, n)
+		if s.Memory().Len() != n || cap(s.Bytes()) != n {
+			t.Errorf("slot of %d: %d bytes, capacity %d", n, s.Memory().Len(), cap(s.Bytes()))
+		}
+		if st := p.Stats(); st.InUse != rounded || st.Slots != 1 {
+			t.Errorf("slot of %d takes %d bytes, want %d", n, st.InUse, rounded)
+		}
+		assert.Equal(t, rounded, mempool.SlotSize(n), "slot of %d", n)
+
+		if n > 0 {
+			off, ok := mem.Contains(s.Slab(), s.Memory())
+			assert.True(t, ok && aligned(s.Memory()), "slot of %d is not on a page boundary of its slab", n)
+			assert.Equal(t, off, s.Offset(), "slot of %d", n)
+		}
+		s.Release()
+	}
+
+	st := p.Stats()
+	assert.Zero(t, st.InUse)
+	assert.Zero(t, st.Slots)
+	assert.Equal(t, mempool.MaxSlot, st.Peak)
+	assert.GreaterOrEqual(t, st.Mapped, mempool.MaxSlot)
+	assert.LessOrEqual(t, st.Mapped, 2*mempool.MaxSlot)
+}
+
+func TestGetRejectsInvalidSizes(t *testing.T) {
+	p := mempool.NewPool(mempool.PoolConfig{})
+	for _, n := range []int{-1, mempool.MaxSlot + 1} {
+		if _, err := p.Get(n); err == nil || errors.Is(err, mempool.ErrPoolExhausted) {
+			t.Errorf("Get(%d): %v, want an error about the size", n, err)
+		}
+	}
+}
+
+func TestLimit(t *testing.T) {
+	const limit = 5 << 20 // one full-size slab and a smaller one
+	p := mempool.NewPool(mempool.PoolConfig{Limit: limit, Pin: mempool.PinNever})
+	var slots []*mempool.Slot
+	for range 5 {
+		slots = append(slots, get(t, p, 1<<20))
+	}
+
+	_, err := p.Get(1)
+	require.ErrorIs(t, err, mempool.ErrPoolExhausted, "Get beyond the limit")
+	for _, want := range []string{"1 bytes", "5 MiB of 5 MiB", "5 slots", "PoolConfig.Limit"} {
+		assert.ErrorContains(t, err, want)
+	}
+	if st := p.Stats(); st.Mapped != limit || st.Peak != limit {
+		t.Errorf("stats %+v, want all of the limit mapped", st)
+	}
+
+	for _, s := range slots {
+		s.Release()
+	}
+	get(t, p, mempool.MaxSlot).Release() // succeeds only if the buddies were merged
+	assert.NoError(t, p.Close())
+}
+
+func TestGetAvoidsFragmentation(t *testing.T) {
+	p := mempool.NewPool(mempool.PoolConfig{Limit: mempool.MaxSlot, Pin: mempool.PinNever})
+	var quarters [4]*mempool.Slot
+	for i := range quarters {
+		quarters[i] = get(t, p, mempool.MaxSlot/4)
+	}
+
+	for _, i := range []int{0, 1, 3} {
+		quarters[i].Release()
+	}
+
+	get(t, p, mempool.MaxSlot/4) // must come from the half that is already split
+	get(t, p, mempool.MaxSlot/2)
+}
+
+func TestZeroConfigTriesToPin(t *testing.T) {
+	p := mempool.NewPool(mempool.PoolConfig{})
+	s := get(t, p, 1)
+	st := p.Stats()
+	assert.Equal(t, mempool.DefaultPoolLimit, st.Limit)
+
+	// Whether pinning works depends on the host, but the statistics must agree with the slot.
+	if s.Memory().Kind() == mem.Pinned {
+		assert.Equal(t, st.Mapped, st.Pinned)
+		assert.NoError(t, st.PinError)
+	} else {
+		assert.NotEqual(t, st.Mapped, st.Pinned)
+		assert.Error(t, st.PinError)
+	}
+}
+
+func TestMisusePanics(t *testing.T) {
+	p := mempool.NewPool(mempool.PoolConfig{Pin: mempool.PinNever})
+	s := get(t, p, 10)
+	s.Release()
+
+	for name, misuse := range map[string]func(){
+		"Release": s.Release,
+		"Memory":  func() { s.Memory() },
+		"Bytes":   func() { s.Bytes() },
+		"Slab":    func() { s.Slab() },
+		"Offset":  func() { s.Offset() },
+	} {
+		assert.Panics(t, misuse, "%s after Release did not panic", name)
+	}
+
+	if st := p.Stats(); st.Slots != 0 || st.InUse != 0 {
+		t.Errorf("misuse changed the statistics: %+v", st)
+	}
+}
+
+func TestPoolCloseReportsLeaks(t *testing.T) {
+	p := mempool.NewPool(mempool.PoolConfig{Pin: mempool.PinNever})
+	a, b := get(t, p, 1), get(t, p, 1<<20)
+	assert.ErrorContains(t, p.Close(), "2 slots", "Close with two slots in use")
+	a.Bytes()[0] = 1 // still mapped
+
+	a.Release()
+	b.Release()
+	assert.NoError(t, p.Close())
+
+	assert.Error(t, p.Close(), "the second Close returned nil")
+	_, err := p.Get(1)
+	assert.Error(t, err, "Get succeeded after Close")
+}
+
+func TestGetAndReleaseDoNotAllocate(t *testing.T) {
+	if testenv.Race {
+		t.Skip("the race detector allocates")
+	}
+
+	p := mempool.NewPool(mempool.PoolConfig{Pin: mempool.PinNever})
+	n := testing.AllocsPerRun(100, func() {
+		a, b := get(t, p, 1), get(t, p, 256<<10)
+		a.Release()
+		b.Release()
+	})
+	assert.Zero(t, n)
+}
+
+func TestPoolConcurrentUse(t *testing.T) {
+	p := mempool.NewPool(mempool.PoolConfig{Limit: mempool.MaxSlot, Pin: mempool.PinNever})
+
+	var wg sync.WaitGroup
+	for id := range 8 {
+		wg.Go(func() {
+			for i := range 200 {
+				s, err := p.Get(i * 64)
+				if err != nil {
+					t.Error(err)
+					return
+				}
+				if bad := fillAndCheck(s.Bytes(), byte(id)); bad >= 0 {
+					t.Errorf("goroutine %d does not own byte %d of its slot", id, bad)
+				}
+				s.Release()
+			}
+		})
+	}
+
+	wg.Wait()
+	assert.NoError(t, p.Close())
+}
+
+// fillAndCheck fills b with v and returns the index of the first byte that reads back differently,
+// or -1.
+func fillAndCheck(b []byte, v byte) int {
+	for i := range b {
+		b[i] = v
+	}
+	for i := range b {
+		if b[i] != v {
+			return i
+		}
+	}
+	return -1
+}
+
+func BenchmarkGetRelease(b *testing.B) {
+	p := mempool.NewPool(mempool.PoolConfig{Pin: mempool.PinNever})
+	b.ReportAllocs()
+	for b.Loop() {
+		get(b, p, 64<<10).Release()
+	}
+}
+
+// aligned reports whether m begins on a page boundary.
+func aligned(m mem.Memory) bool { return m.Address()%uintptr(os.Getpagesize()) == 0 }

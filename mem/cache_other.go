@@ -1,5 +1,0 @@
-//go:build !linux
-
-package mem
-
-func lastLevelCacheSize() int { return 0 }

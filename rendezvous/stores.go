@@ -1,0 +1,100 @@
+package rendezvous
+
+import (
+	"context"
+	"log/slog"
+	"net/url"
+
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// NewMemory returns an empty store for ranks that run in this process. They can all share it.
+func NewMemory() Store { return rdzv.NewMemory() }
+
+// ServerConfig configures [Serve]. The zero value serves an unnamed job with the user key.
+type ServerConfig struct {
+	// Token is the shared secret that authenticates both sides, of at least 16 bytes. If it is empty and
+	// TLS is zero, the user key in ~/.ringo.key takes its place; see SECURITY.md.
+	Token []byte
+	// TLS names certificates that both sides need, in addition to the token if there is one.
+	TLS transport.TLSFiles
+	// Insecure disables the user key. Without Token and TLS, any process that can connect may then join,
+	// and connections are not encrypted.
+	Insecure bool
+	// Job is the job ID. The server refuses clients with a different one.
+	Job string
+	// AnyJob admits the clients of all jobs and gives each job ID its own keys and leases. The jobs
+	// share the token and the capacity of 64 MiB. A client without a job ID gets ErrDenied.
+	AnyJob bool
+	// Log receives a warning for each expired lease and rate-limited warnings for rejected
+	// connections. If Log is nil, nothing is logged.
+	Log *slog.Logger
+}
+
+// Server is a TCP store server. Clients connect to it with [Dial]. Its keys end with it; the command
+// "ringo store" can run a server that saves them.
+type Server struct {
+	server *rdzv.Server
+}
+
+// Serve listens on addr ("host:port"; an empty host means all interfaces, port 0 any free port) and
+// serves a store there until Close. ctx bounds only the call.
+func Serve(ctx context.Context, addr string, config ServerConfig) (*Server, error) {
+	server, err := rdzv.Serve(ctx, addr, rdzv.ServerConfig{
+		Token:    config.Token,
+		TLS:      config.TLS,
+		Insecure: config.Insecure,
+		Job:      config.Job,
+		AnyJob:   config.AnyJob,
+		Log:      config.Log,
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &Server{server: server}, nil
+}
+
+// Addr returns the listening address as "host:port".
+func (s *Server) Addr() string { return s.server.Addr() }
+
+// Close shuts down the store. Clients receive the changes that they watch and then [ErrLost]. Close
+// waits up to about one second for them to disconnect.
+func (s *Server) Close() error { return s.server.Close() }
+
+// ClientConfig holds the job and the credentials of a client. The zero value connects to an unnamed
+// job with the user key.
+type ClientConfig struct {
+	// Token is the job's shared secret; see [ServerConfig].
+	Token []byte
+	// TLS names this process's certificates; see [ServerConfig].
+	TLS transport.TLSFiles
+	// Insecure disables the user key; see [ServerConfig].
+	Insecure bool
+	// Job is the job ID. It must match the server's, or be non-empty if that has AnyJob set.
+	Job string
+}
+
+// Dial connects to the [Server] at addr ("host:port"), trying all addresses of the host in parallel.
+// Because ranks start in any order, it retries until ctx is done. It fails early if the address is
+// occupied for 5 s by another job, by a server with a different token or version, or by an unrelated
+// service.
+//
+// The client reconnects by itself, and only ever to the same store; see [ErrLost].
+func Dial(ctx context.Context, addr string, config ClientConfig) (Store, error) {
+	return rdzv.Dial(ctx, addr, rdzv.ClientConfig{
+		Token:    config.Token,
+		TLS:      config.TLS,
+		Insecure: config.Insecure,
+		Job:      config.Job,
+	})
+}
+
+// RegisterScheme makes allreduce.Join call open if RINGO_STORE has the given URL scheme, which must not
+// be tcp, ringo or file. The store must keep the keys of different job IDs apart, and Join refuses a job
+// without one.
+func RegisterScheme(scheme string, open func(context.Context, *url.URL, ClientConfig) (Store, error)) {
+	rdzv.RegisterScheme(scheme, func(ctx context.Context, u *url.URL, c rdzv.ClientConfig) (rdzv.Store, error) {
+		return open(ctx, u, ClientConfig{Token: c.Token, TLS: c.TLS, Insecure: c.Insecure, Job: c.Job})
+	})
+}

@@ -1,0 +1,29 @@
+package rendezvous_test
+
+import (
+	"context"
+	"net/url"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
+	"github.com/ringo-ccl/ringo/rendezvous"
+)
+
+func TestRegisterScheme(t *testing.T) {
+	token := []byte("a-token-for-this-test")
+	rendezvous.RegisterScheme("test", func(_ context.Context, u *url.URL, c rendezvous.ClientConfig) (rendezvous.Store, error) {
+		assert.Equal(t, "a:1,b:2", u.Host)
+		assert.Equal(t, rendezvous.ClientConfig{Job: "job", Token: token}, c)
+		return rendezvous.NewMemory(), nil
+	})
+
+	h, err := rdzv.Open(t.Context(), launcher.Launch{Store: "test://a:1,b:2", Job: "job", Token: token}, nil)
+	require.NoError(t, err)
+	assert.True(t, h.Connected())
+	assert.False(t, h.Embedded)
+	assert.NoError(t, h.Close())
+}
