@@ -168,6 +168,7 @@ var allowedImports = map[string][]string{
 		"internal/diagnose", "internal/plan/schedule", "internal/plan/verify", "internal/control/launcher",
 		"internal/control/rdzv"},
 	"internal/test/e2e/soak": {},
+	"internal/test/pictures": {},
 	"internal/diagnose": {"internal/report/quantile", "observe", "rendezvous", "internal/control/membership",
 		"internal/control/ranklist", "internal/report/plural", "internal/report/wrap"},
 
@@ -309,6 +310,7 @@ var allowedTestImports = map[string][]string{
 	"internal/test/e2e/training": {"allreduce", "ddp", "reduce", "internal/report/quantile"},
 	"observe/otel":               {"allreduce", "reduce"},
 	"internal/test/e2e/soak":     {"allreduce", "reduce", "rendezvous", "transport", "transport/tcp"},
+	"internal/test/pictures":     {"allreduce", "reduce"},
 	"observe/view":               {"allreduce", "reduce"},
 	"allreduce/internal/buffers": {"internal/plan/program", "internal/plan/schedule",
 		"internal/sys/lane"},
