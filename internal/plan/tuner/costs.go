@@ -9,7 +9,7 @@ import "github.com/ringo-ccl/ringo/internal/plan/program"
 //	reduction    bytes that the busiest rank reduces × the time per byte
 //
 // In the comments, P is the number of ranks, H the number of hosts and n the total size. The rounds
-// and bytes of each algorithm are listed in docs/internals/algorithms.md.
+// and bytes of the main algorithms are listed in docs/internals/algorithms.md.
 
 const (
 	// forwardingCost is the relative cost per byte of data that intermediate ranks forward.
