@@ -20,14 +20,14 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
-// TestEveryCauseIsDocumented checks that each declared cause has a severity, and the same one in the guide.
+// TestEveryCauseIsDocumented checks that each declared cause has a severity, and the same one in the reference.
 func TestEveryCauseIsDocumented(t *testing.T) {
 	read := func(name string) string {
 		text, err := os.ReadFile(filepath.Join("../../../..", name))
 		require.NoError(t, err)
 		return string(text)
 	}
-	guide := read("docs/guides/doctor.md")
+	reference := read("docs/reference/findings.md")
 	sources := read("internal/report/cause/cause.go") + read("cmd/ringo/internal/doctor/causes.go")
 
 	declarations := regexp.MustCompile(`Code += "(.*?)"`).FindAllStringSubmatch(sources, -1)
@@ -41,7 +41,7 @@ func TestEveryCauseIsDocumented(t *testing.T) {
 			severity = "problem"
 		}
 		row := regexp.MustCompile("(?m)^[|][^|]*`" + code + "`[^|]*[|] " + severity + " [|]")
-		assert.True(t, row.MatchString(guide), "docs/guides/doctor.md does not list %s as a %s", code, severity)
+		assert.True(t, row.MatchString(reference), "docs/reference/findings.md does not list %s as a %s", code, severity)
 	}
 }
 
