@@ -23,3 +23,5 @@ func TestMain(m *testing.M) {
 
 // ringo runs the command to completion.
 func ringo(t *testing.T, args ...string) cmdtest.Result { return binary.Run(t, args...) }
+
+func TestScripts(t *testing.T) { binary.RunScripts(t) }

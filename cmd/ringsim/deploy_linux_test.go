@@ -37,13 +37,10 @@ type deployment struct {
 func (d deployment) command(rows, script string, flags ...string) *exec.Cmd {
 	trace := filepath.Join(d.dir, "jobs.csv")
 	require.NoError(d.t, os.WriteFile(trace, []byte("job_id,submit_s,duration_s,gpus\n"+rows), 0o666))
-	self, err := os.Executable()
-	require.NoError(d.t, err)
-
-	cmd := exec.CommandContext(d.t.Context(), self, "deploy", "--cluster", "1x2", "--trace", trace, "--dir", d.dir,
+	cmd := exec.CommandContext(d.t.Context(), string(binary), "deploy", "--cluster", "1x2", "--trace", trace, "--dir", d.dir,
 		"--policy", "srtf", "--retries", "0", "--until", "2m", "--command", script)
 	cmd.Args = append(cmd.Args, flags...)
-	cmd.Env = []string{"RINGSIM_TEST=1", "PATH=" + d.bin + ":" + os.Getenv("PATH")}
+	cmd.Env = []string{"PATH=" + d.bin + ":" + os.Getenv("PATH")}
 	cmd.Dir = d.dir
 	return cmd
 }

@@ -15,19 +15,24 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/cmd/internal/launch"
+	"github.com/ringo-ccl/ringo/cmd/internal/cmdtest"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
-// TestMain lets the test binary act as ringsim.
+// binary is the path of the ringsim executable.
+var binary cmdtest.Program
+
 func TestMain(m *testing.M) {
-	if status, isChild := launch.RunChild(os.Args[1:]); isChild {
-		os.Exit(status)
+	if cmdtest.StartedAs("ringsim") {
+		main()
 	}
-	if os.Getenv("RINGSIM_TEST") != "" {
-		os.Exit(run(os.Args[1:]))
-	}
-	os.Exit(m.Run())
+	os.Exit(binary.Main(m, "ringsim"))
+}
+
+func TestScripts(t *testing.T) { binary.RunScripts(t) }
+
+func TestManPage(t *testing.T) {
+	binary.CheckManPage(t, `.TH "RINGSIM" "1"`, `\fB--seeds\fP=N`, ".SH EXIT STATUS")
 }
 
 // outcome is what one execution of ringsim left behind.
@@ -63,12 +68,10 @@ func ringsim(t *testing.T, args ...string) outcome {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644))
 	}
 
-	program, err := os.Executable()
-	require.NoError(t, err)
 	var stdout, stderr bytes.Buffer
-	cmd := exec.CommandContext(t.Context(), program, args...)
+	cmd := exec.CommandContext(t.Context(), string(binary), args...)
 	cmd.Dir = dir
-	cmd.Env = []string{"RINGSIM_TEST=1", "PATH=/nowhere"}
+	cmd.Env = []string{"PATH=/nowhere"}
 	cmd.Stdout = &stdout
 	cmd.Stderr = &stderr
 
