@@ -95,7 +95,7 @@ PEERS is a comma-separated list of:
   ` + versusPeers.Help() + `
 The default is all that are installed. "make peers" builds their benchmarks, and
 "make peers MPI=PREFIX" adds any MPI installation. The operations and the
-method are described in docs/internals/benchmarks.md.
+method are in docs/internals/benchmarks.md, in Ringo's archive or source.
 
 Sizes are drawn from a seed unless you list them. The ranks of all libraries are
 bound to the same cores: the first ones that this command may use, so taskset

@@ -29,7 +29,7 @@ algorithms, and shows their timelines and benchmark results.
 
 Each PATH is a trace, a flight-recorder dump, a directory of either, or the JSON
 output of arbench or arbench vs. Without PATH, --export records a ring AllReduce
-of 4 MiB on four ranks. See docs/guides/viewer.md.`
+of 4 MiB on four ranks. To inspect your own job, use ringo view.`
 
 // viewCommand returns the "view" subcommand.
 func viewCommand() *cobra.Command {
@@ -38,7 +38,7 @@ func viewCommand() *cobra.Command {
 		Use:     "view [PATH...] [flags]",
 		Short:   "run and inspect collectives in a web browser",
 		Long:    viewHelp,
-		Example: "arbench view\narbench view /scratch/trace result.json --export run.html",
+		Example: "arbench view\narbench view result.json --export run.html",
 	}
 	c.RunE = func(c *cobra.Command, paths []string) error {
 		return o.Show(c.OutOrStdout(), func(ctx context.Context, v *view.Viewer) error {

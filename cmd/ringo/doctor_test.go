@@ -20,7 +20,7 @@ func TestDoctor(t *testing.T) {
 	cmd.Env = append(cmd.Env, "RINGO_TOKEN=secret-token-for-tests")
 	r := cmdtest.Run(t, cmd)
 	require.Zero(t, r.Status, "%s%s", r.Stdout, r.Stderr)
-	assert.Regexp(t, `(?s)2 of 2 ranks.*\nregistered host memory +[1-9]\d+ +0 .*\n0 problems`, r.Stdout)
+	assert.Regexp(t, `(?s)^0 problems.*2 of 2 ranks.*\nregistered host memory +[1-9]\d+ +0 `, r.Stdout)
 
 	assert.Equal(t, r.Stdout, ringo(t, "doctor", "--from", file).Stdout+"Wrote "+file+"\n")
 	data, err := os.ReadFile(file)
@@ -32,7 +32,7 @@ func TestDoctorReportsFailures(t *testing.T) {
 	testenv.Long(t)
 	tests := []struct{ variables, timeout, want string }{
 		{"RINGO_TRANSPORTS=tcp", "1m", "unknown variable RINGO_TRANSPORTS\n  fix: did you mean RINGO_TRANSPORT"},
-		{"RINGO_TRANSPORT=tcp RINGO_NETWORK=nosuch0", "1m", "(?s)2 of 2 ranks.*cannot join.*nosuch0"},
+		{"RINGO_TRANSPORT=tcp RINGO_NETWORK=nosuch0", "1m", "(?s)^0 problems.*2 of 2 ranks.*cannot join.*nosuch0"},
 		{"RINGO_RANK=x RINGO_WORLD_SIZE=2", "1m", "cannot detect the launcher"},
 		{"RINGO_RANK=0 RINGO_WORLD_SIZE=2 RINGO_JOB=j RINGO_STORE=ringo://127.0.0.1:1", "10ms", "cannot reach the rendezvous store"},
 	}

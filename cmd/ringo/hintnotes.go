@@ -77,6 +77,8 @@ func (n hintNotes) noteCluster() {
 	}
 	statesNoResources := n.job.manifest == nil && n.job.script == nil
 	switch {
+	case n.job.script != nil && n.job.script.FixedNodes() > 0:
+		// The script determines the ranks per node.
 	case len(n.nodes.Nodes[0].Resources) == 0:
 		n.assume("%s per node (--slots)", plural.Count(n.nodes.Topology.Nodes()[0].Slots, "rank"))
 	case statesNoResources:

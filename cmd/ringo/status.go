@@ -36,7 +36,8 @@ RINGO_STORE and RINGO_JOB, and RINGO_TOKEN or RINGO_TOKEN_FILE if it has one.
 With PATH, it reads a file or directory of flight-recorder dumps or traces,
 and reports on the latest run in them.
 
-The exit status is 1 if it finds a fault. docs/guides/troubleshooting.md explains them.`
+The exit status is 1 if it finds a fault. The faults are explained in
+docs/guides/troubleshooting.md, in Ringo's archive or source.`
 
 const (
 	watchInterval = 2 * time.Second

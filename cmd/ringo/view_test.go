@@ -1,6 +1,7 @@
 package main
 
 import (
+	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -8,8 +9,9 @@ import (
 )
 
 func TestViewExportsDump(t *testing.T) {
-	r := ringo(t, "view", writeDump(t), "--export", "-")
+	dir := filepath.Dir(writeDump(t))
+	r := ringo(t, "view", dir, "--export", "-")
 	require.Zero(t, r.Status, r.Stderr)
 	assert.Contains(t, r.Stdout, "<html")
-	assert.Contains(t, r.Stdout, "rank0.ringo.json")
+	assert.Contains(t, r.Stdout, dir)
 }

@@ -44,23 +44,11 @@ func redraw(report string, rows int) string {
 
 	var b strings.Builder
 	b.WriteString(cursorHome + wrapOff)
-	for _, line := range fitLines(lines, rows-1) { // the cursor needs the last row
+	for _, line := range cutLines(lines, rows-1) { // the cursor needs the last row
 		b.WriteString(eraseLine + line + "\n")
 	}
 	b.WriteString(wrapOn + eraseBelow)
 	return b.String()
-}
-
-// fitLines reduces a report to at most limit lines. The diagnosis matters most, so it first cuts the end of
-// the tables that precede it, down to a third of the limit.
-func fitLines(lines []string, limit int) []string {
-	if len(lines) <= limit {
-		return lines
-	}
-
-	diagnosis := max(slices.IndexFunc(lines, func(line string) bool { return strings.HasPrefix(line, "Diagnosis") }), 0)
-	tables := cutLines(lines[:diagnosis], max(limit-len(lines[diagnosis:]), limit/3))
-	return slices.Concat(tables, cutLines(lines[diagnosis:], limit-len(tables)))
 }
 
 // cutLines returns at most limit lines, of which the last tells how many are missing, if any.

@@ -9,7 +9,7 @@ import (
 
 func TestRedrawNeverScrolls(t *testing.T) {
 	for _, findings := range []int{1, 40} {
-		report := strings.Repeat("table\n", 30) + "Diagnosis:\n" + strings.Repeat("- finding\n", findings)
+		report := "Diagnosis:\n" + strings.Repeat("- finding\n", findings) + strings.Repeat("table\n", 30)
 		for rows := 5; rows < 80; rows++ {
 			text := redraw(report, rows)
 			assert.True(t, strings.HasPrefix(text, cursorHome))

@@ -212,7 +212,7 @@ func (r inputReport) reportPolicyOptions(spec string) {
 		}
 	}
 	if defaults != nil {
-		notes.Assume(r.definition.Name + "," + strings.Join(defaults, ",") + " (--policy)")
+		notes.AddItem("assuming ", r.definition.Name+","+strings.Join(defaults, ","), " (--policy)")
 	}
 
 	for _, user := range policy.NamedUsers(spec) {

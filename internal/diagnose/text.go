@@ -18,22 +18,23 @@ import (
 // columns is the width of the text of a report.
 const columns = 80
 
-// String returns the groups, a table of the processes and the findings, in lines of at most 80 columns.
+// String returns the findings, the groups and a table of the processes, in lines of at most 80 columns.
 func (r *Report) String() string {
 	var b strings.Builder
-	r.writeGroups(&b)
-	r.writeTable(&b)
-	r.writeNotes(&b)
-
 	if r.Healthy() {
-		b.WriteString("\nDiagnosis: no fault found.\n")
+		b.WriteString("Diagnosis: no fault found.\n")
 	} else {
-		b.WriteString("\nDiagnosis:\n")
+		b.WriteString("Diagnosis:\n")
 	}
 	for _, f := range r.Findings {
 		writeWrapped(&b, "- ", "  ", f.Text)
 	}
 	b.WriteString(r.describeSamples())
+
+	b.WriteString("\n")
+	r.writeGroups(&b)
+	r.writeTable(&b)
+	r.writeNotes(&b)
 
 	return strings.Map(func(c rune) rune { // records may come from anywhere
 		if c != '\n' && unicode.IsControl(c) {

@@ -29,7 +29,9 @@ func TestTable(t *testing.T) {
 		running(9, observe.Operation{Name: "gather", Seq: 2}, noPeer).
 		without(11)
 
-	assert.Equal(t, `Group "world", generation 1, size 12, over tcp
+	assert.Equal(t, `Diagnosis: no fault found.
+
+Group "world", generation 1, size 12, over tcp
 RANK  HOST    COMPUTE  TRANSFER  WAIT  FOR  NOW
 0     node0         -         -     -  -    after gather #1, 20 ms
 1     node1         -         -     -  -    after gather #1, 20 ms
@@ -43,24 +45,22 @@ RANK  HOST    COMPUTE  TRANSFER  WAIT  FOR  NOW
 9     node9         -         -     -  -    in gather #2
 10    node10        -         -     -  -    idle
 11    -             -         -     -  -    no dump
-
-Diagnosis: no fault found.
 `, diagnose.FromRecords(g).String())
 }
 
 func TestOneTableForAllGroups(t *testing.T) {
 	tensor := newGroup("tensor", 1, 0, 7).running(0, observe.Operation{Name: "reducescatter", Seq: 1234, Start: now - ms}, 2)
 	records := slices.Concat(world(2), tensor.without(2).aborted(2))
-	assert.Equal(t, `Group "world", generation 1, size 2
+	assert.Equal(t, `Diagnosis:
+- group "tensor" was aborted: timed out
+
+Group "world", generation 1, size 2
 Subgroups: "tensor"
 RANK  HOST   COMPUTE  TRANSFER  WAIT  FOR  NOW
 0     node0        -         -     -  -    idle
 1     node1        -         -     -  -    in reducescatter #1234 of "tensor",
                                            1 ms, needs rank 7
 7     -            -         -     -  -    no dump
-
-Diagnosis:
-- group "tensor" was aborted: timed out
 `, diagnose.FromRecords(records).String())
 }
 

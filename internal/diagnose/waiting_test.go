@@ -184,17 +184,17 @@ func TestSlowWorkers(t *testing.T) {
 }
 
 func TestProcessTable(t *testing.T) {
-	assert.Equal(t, `Group "world", generation 1, size 4
+	assert.Equal(t, `Diagnosis:
+- straggler: rank 2 (node2) computes for 100% of the time, and a typical process
+  for 40%; the others wait, and a fix would have saved up to 60.0 s of the last
+  100.0 s (60%)
+
+Group "world", generation 1, size 4
 RANK  HOST   COMPUTE  TRANSFER  WAIT  FOR  NOW
 0     node0      40%        0%   60%  2    idle
 1     node1      40%        0%   60%  2    idle
 2     node2     100%        0%    0%  -    idle
 3     node3      40%        0%   60%  2    idle
-
-Diagnosis:
-- straggler: rank 2 (node2) computes for 100% of the time, and a typical process
-  for 40%; the others wait, and a fix would have saved up to 60.0 s of the last
-  100.0 s (60%)
 `, diagnose.FromRecords(waitingInRing(4, 60, 2)).String())
 
 	assert.Contains(t, diagnose.FromRecords(waitingInRing(256, 60, 3)).String(), `

@@ -46,7 +46,7 @@ func (n *Notes) AddItem(before, item, after string) {
 	}
 }
 
-// Assume names a default that affects the result. All defaults share one line.
+// Assume names a default that affects the result. Such defaults share one line.
 func (n *Notes) Assume(value string) { n.AddItem("assuming ", value, "") }
 
 // Ignore names an input that has no effect. Inputs with the same reason share one line.

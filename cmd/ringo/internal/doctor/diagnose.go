@@ -143,13 +143,13 @@ func (r *Report) checkCompleteness() {
 }
 
 const (
-	troubleshooting = "see docs/guides/troubleshooting.md"
+	troubleshooting = "see docs/guides/troubleshooting.md in Ringo's archive or source"
 	checkDriver     = "check nvidia-smi and look for Xid errors in dmesg; --device cpu skips the GPUs"
 )
 
 // stepFixes holds general advice. The library's errors usually include a more specific fix.
 var stepFixes = map[string]string{
-	stepLauncher: "correct the variables that the error names; see docs/reference/launchers.md",
+	stepLauncher: "correct the variables that the error names; see docs/reference/launchers.md in Ringo's archive or source",
 	stepRDMA:     "correct or unset the variable that the error names; ringo devices lists the ports",
 	stepDriver:   checkDriver,
 	stepGPU:      checkDriver,

@@ -16,16 +16,16 @@ import (
 // maxListed limits the values of one property, and the hosts in one list of ranks.
 const maxListed = 4
 
-// WriteText writes a summary of the hosts, each rank's data path, the tests and the findings. Unless width
+// WriteText writes the findings, a summary of the hosts, each rank's data path and the tests. Unless width
 // is 0, it wraps lines at spaces to that many columns.
 func (r *Report) WriteText(out io.Writer, width int) error {
 	p := &page{width: width}
+	r.writeFindings(p)
+	r.writeVerdicts(p)
+	r.writeComparison(p)
 	r.writeSummary(p)
 	r.writeDataPaths(p)
 	r.writeTests(p)
-	r.writeVerdicts(p)
-	r.writeComparison(p)
-	r.writeFindings(p)
 
 	_, err := io.WriteString(out, p.String())
 	return err
@@ -42,6 +42,8 @@ func (r *Report) writeSummary(p *page) {
 	r.addProperty(&t, "RDMA", (*Rank).formatRails)
 	r.addProperty(&t, "GPUs", (*Rank).formatGPUs)
 	r.addProperty(&t, "transport", (*Rank).formatTransport)
+
+	p.WriteString("\n")
 	p.printTable(t)
 }
 
@@ -92,13 +94,20 @@ func (r *Report) writeDataPaths(p *page) {
 }
 
 func (r *Report) writeFindings(p *page) {
-	const indent = "    "
 	problems := 0
+	for _, f := range r.Findings {
+		if f.Problem {
+			problems++
+		}
+	}
+	notes := len(r.Findings) - problems
+	fmt.Fprintf(p, "%s, %s\n", plural.Count(problems, "problem"), plural.Count(notes, "note"))
+
+	const indent = "    "
 	for _, f := range r.Findings {
 		label := "note"
 		if f.Problem {
 			label = "PROBLEM"
-			problems++
 		}
 
 		p.WriteString("\n")
@@ -106,9 +115,6 @@ func (r *Report) writeFindings(p *page) {
 		p.printf(indent, "  fix: %s", f.Fix)
 		p.printf(indent, "  cause: %s", f.Cause)
 	}
-
-	notes := len(r.Findings) - problems
-	fmt.Fprintf(p, "\n%s, %s\n", plural.Count(problems, "problem"), plural.Count(notes, "note"))
 }
 
 // writeTests writes the first rank's tests, with the wrong elements of all ranks added up.
