@@ -30,5 +30,5 @@
 //
 // On a GPU, use [NewDeviceTensor] and [NewDeviceReducer] instead.
 //
-// Bucketing follows Li et al., "PyTorch Distributed" (VLDB 2020). See docs/guides/training.md for a guide.
+// Bucketing follows Li et al., "PyTorch Distributed" (VLDB 2020). See docs/guides/training-runtimes.md for a guide.
 package ddp

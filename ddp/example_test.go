@@ -43,7 +43,6 @@ const (
 
 // train runs one rank. It calls write on one of the ranks that reach the end.
 func train(ctx context.Context, job *ddp.Job, epochs int, write func(weights []float64) error) error {
-	// guide:plain-loop
 	weights := make([]float64, 2)
 	state := &ddp.Tensors{ddp.NewTensor("weights", weights)}
 	sampler, err := ddp.NewSampler(samples, batchSize, seed)
@@ -79,7 +78,6 @@ func train(ctx context.Context, job *ddp.Job, epochs int, write func(weights []f
 		}
 	}
 	return job.Save(ctx, state, func() error { return write(weights) })
-	// guide:end
 }
 
 // gradient returns the gradient of the mean squared error over the given samples of y = 3x + 1.
@@ -97,12 +95,9 @@ func gradient(weights []float64, indices []int) []float64 {
 // A movingModel has an optimizer that returns new weights instead of updating them in place.
 type movingModel struct{ weights []float64 }
 
-// guide:moving-state
 func (m *movingModel) Tensors() ([]ddp.Tensor, error) {
 	return []ddp.Tensor{ddp.NewTensor("weights", m.weights)}, nil
 }
-
-// guide:end
 
 func ExampleState() {
 	m := &movingModel{weights: []float64{1}}

@@ -1,6 +1,6 @@
 package gomlx_test
 
-// docs/guides/training.md quotes the regions that are marked below.
+// docs/guides/training.md quotes the TestGuide functions.
 
 import (
 	"cmp"
@@ -37,13 +37,10 @@ func Example() {
 func Example_exitStatus() {
 	err := trainModel(network(nil), loss.SparseCategoricalCrossEntropyLogits, samples{batch: 32}, 50)
 
-	// guide:gomlx-exit
-	ddp.Exit(err) // ddp is github.com/ringo-ccl/ringo/ddp
-	// guide:end
+	ddp.Exit(err)
 }
 
 func trainModel(modelFn train.ModelFn, lossFn train.LossFn, dataset train.Dataset, steps int) error {
-	// guide:gomlx-conversion
 	backend, err := gomlx.Wrap(compute.New()) // instead of compute.New() or compute.MustNew()
 	if err != nil {
 		return err
@@ -53,7 +50,6 @@ func trainModel(modelFn train.ModelFn, lossFn train.LossFn, dataset train.Datase
 	trainer := train.NewTrainer(backend, model.NewStore(), modelFn, lossFn, adam(), nil, nil)
 	loop := train.NewLoop(trainer)
 	_, err = loop.RunSteps(backend.Shard(loop, dataset), steps) // instead of dataset
-	// guide:end
 
 	if err == nil && backend.Job().IsLeader() {
 		fmt.Println("trained for", trainer.GlobalStep(), "steps")
@@ -64,14 +60,12 @@ func trainModel(modelFn train.ModelFn, lossFn train.LossFn, dataset train.Datase
 func TestGuideSampler(t *testing.T) {
 	const examples, batchSize, seed, epochs = 50, 8, 1, 2
 	run := func(backend *gomlx.Backend, loop *train.Loop, load gomlx.LoadFunc) error {
-		// guide:gomlx-sampler
 		sampler, err := ddp.NewSampler(examples, batchSize, seed)
 		if err != nil {
 			return err
 		}
 		dataset := backend.Sample(loop, sampler, load) // load returns the train.Batch for a list of indices
 		_, err = loop.RunToGlobalStep(dataset, epochs*sampler.StepsPerEpoch())
-		// guide:end
 		return err
 	}
 
@@ -86,9 +80,7 @@ func TestGuideSampler(t *testing.T) {
 
 func TestGuideGather(t *testing.T) {
 	tripletLoss := triplet
-	// guide:gomlx-gather
 	lossFn := gomlx.GatherLoss(tripletLoss) // gathers the labels and the predictions
-	// guide:end
 
 	want := reference(options{loss: tripletLoss, optimizer: sgd}, 7, 2)
 	onRanks(t, 2, func(b *gomlx.Backend) {
@@ -99,7 +91,6 @@ func TestGuideGather(t *testing.T) {
 func TestGuideEpochs(t *testing.T) {
 	const epochs = 3
 	run := func(backend *gomlx.Backend, loop *train.Loop, training, validation train.Dataset) ([]float64, error) {
-		// guide:gomlx-epochs
 		var progress struct {
 			Epoch  int
 			Losses []float64
@@ -119,7 +110,6 @@ func TestGuideEpochs(t *testing.T) {
 			}
 			progress.Losses = append(progress.Losses, tensors.ToScalar[float64](results[0]))
 		}
-		// guide:end
 		return progress.Losses, nil
 	}
 
@@ -140,7 +130,6 @@ func TestGuideHook(t *testing.T) {
 	errPatience := errors.New("no improvement")
 	dir := t.TempDir()
 	run := func(backend *gomlx.Backend, loop *train.Loop, saved *checkpoint.Handler, validationLoss func() float64) error {
-		// guide:gomlx-hook
 		best := struct {
 			Loss float64
 			Step int
@@ -160,7 +149,6 @@ func TestGuideHook(t *testing.T) {
 			}
 			return nil
 		})
-		// guide:end
 
 		_, err := loop.RunSteps(backend.Shard(loop, samples{batch: 2}), forever)
 		return err
@@ -178,7 +166,6 @@ func TestGuideCheckpoint(t *testing.T) {
 	const steps = 5
 	dir := t.TempDir()
 	run := func(backend *gomlx.Backend, store *model.Store, modelFn train.ModelFn, lossFn train.LossFn, dataset train.Dataset) error {
-		// guide:gomlx-checkpoint
 		saved, err := checkpoint.Build(store).Dir(dir).Keep(3).Done()
 		if err != nil {
 			return err
@@ -191,7 +178,6 @@ func TestGuideCheckpoint(t *testing.T) {
 			return err
 		}
 		return cmp.Or(backend.Save(saved), err) // instead of saved.Save(); err tells ddp.Exit of a stop
-		// guide:end
 	}
 
 	onRanks(t, 2, func(b *gomlx.Backend) {

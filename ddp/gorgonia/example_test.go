@@ -55,7 +55,6 @@ const (
 
 // train runs one rank.
 func train(ctx context.Context, job *ddp.Job, m *line, epochs int) error {
-	// guide:gorgonia-loop
 	sampler, err := ddp.NewSampler(exampleSamples, exampleBatchSize, exampleSeed)
 	if err != nil {
 		return err
@@ -82,7 +81,6 @@ func train(ctx context.Context, job *ddp.Job, m *line, epochs int) error {
 		}
 		m.machine.Reset()
 	}
-	// guide:end
 	return nil
 }
 
@@ -106,9 +104,7 @@ func newLine() (*line, error) {
 
 	residuals := gg.Must(gg.Sub(gg.Must(gg.Mul(m.x, w)), m.y))
 	losses := gg.Must(gg.Square(residuals))
-	// guide:gorgonia-cost
 	cost := gg.Must(gg.Sum(gg.Must(gg.HadamardProd(losses, m.mask)))) // instead of gg.Mean(losses)
-	// guide:end
 	if _, err := gg.Grad(cost, w); err != nil {
 		return nil, err
 	}
@@ -116,8 +112,6 @@ func newLine() (*line, error) {
 	m.machine = gg.NewTapeMachine(g, gg.BindDualValues(w))
 	return m, nil
 }
-
-// guide:gorgonia-bind
 
 // bind pads the shard with zeros. The mask makes the cost the mean over the other rows.
 func (m *line) bind(shard []int) error {
@@ -135,8 +129,6 @@ func (m *line) bind(shard []int) error {
 	}
 	return errors.Join(let(m.x, x), let(m.y, y), let(m.mask, mask))
 }
-
-// guide:end
 
 // sample returns a point of the line y = 3x + 1.
 func sample(i int) (x, y float64) {

@@ -18,7 +18,7 @@
 // therefore be missing from that step, and rank 0 logs a warning with their number.
 //
 // Under a scheduler such as "ringsim deploy", the solver reports the step and the cost; see
-// [ddp.Job.ReportLoss]. See docs/guides/training.md for a guide.
+// [ddp.Job.ReportLoss]. See docs/guides/training-runtimes.md for a guide.
 package gorgonia
 
 import (

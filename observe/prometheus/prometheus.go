@@ -3,7 +3,7 @@
 //	g, err := allreduce.Join(ctx, allreduce.Config{Observer: ringoprom.Default()})
 //
 // The program serves them like its other metrics, with promhttp.Handler. All metrics have the labels
-// group, rank and host, where rank is the launch rank; docs/guides/observability.md lists them. alerts.yml in this
+// group, rank and host, where rank is the launch rank; docs/reference/metrics.md lists them. alerts.yml in this
 // directory has alerting rules.
 package ringoprom
 
