@@ -140,6 +140,9 @@ type Listener interface {
 
 // Conn is a reliable, ordered, full-duplex connection between two ranks. In each direction,
 // receives match sends in posting order, except as [Matches] says.
+//
+// Wrapping a built-in Transport or Conn in another type hides its private features, such as direct access
+// to shared memory and the checks for GPUDirect RDMA. Use such wrappers only with host memory.
 type Conn interface {
 	// Peer returns the remote rank and the lane.
 	Peer() Peer

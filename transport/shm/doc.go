@@ -1,7 +1,16 @@
 // Package shm implements a transport between processes on one Linux host. Messages travel through
-// shared memory. In addition, ranks access each other's buffers through [extension.SharedMemory], on
-// which the intra-node collectives are built.
+// shared memory, and ranks read each other's large buffers directly where the system permits it.
 //
+// Groups use it by default. Call [New] only to choose the drivers of a group yourself, or the directory
+// that backs the memory. The transport leaves no files behind, even if its processes are killed.
+//
+// # Security
+//
+// Both ends of a connection authenticate with the job's token or certificates. Without either, they
+// must run as the same user. A local peer can access all allocations of the process that have the same
+// Config.Dir, including those used with other jobs.
+package shm
+
 // # Reading order
 //
 // The package has two halves. Each works without the other, but both use the arena:
@@ -42,12 +51,6 @@
 // cannot share memory, all ranks get the same error. The leader queries a rank that has not
 // connected after 200 ms, since it may be dead or blocked by a security policy.
 //
-// # Security
-//
-// Both ends of a connection authenticate with the job's token or certificates. Without either, they
-// must run as the same user. A local peer can access all allocations of the process that have the same
-// Config.Dir, including those used with other jobs.
-//
 // # Synchronization
 //
 // Each flag in a control segment has a single writer and increases monotonically. The writer writes
@@ -68,4 +71,3 @@
 // process exits. A sleeping rank checks its peers' locks after 2, 8 and 32 ms and then every 128
 // ms, or less often if the CPUs are heavily oversubscribed. Mappings of a dead rank's memory stay
 // valid.
-package shm
