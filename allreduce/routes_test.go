@@ -205,8 +205,8 @@ func TestBuffersArePinnedEarly(t *testing.T) {
 	}))
 }
 
-// TestRootAheadOfLocalReceiver lets the root of a Broadcast fill its lane or its ring while a local rank receives nothing.
-// Its sends also have remote receivers.
+// TestRootAheadOfLocalReceiver lets the root of a Broadcast fill its queue or its ring while a local
+// rank receives nothing. Its sends also have remote receivers.
 func TestRootAheadOfLocalReceiver(t *testing.T) {
 	const calls = 100
 	for _, count := range []int{1, 4096} {

@@ -40,25 +40,25 @@ func Messages(group []*Record) (messages []Message) {
 	return messages
 }
 
-// Lanes packs spans into the fewest rows in which spans have the same stage and do not overlap. The
+// Tracks packs spans into the fewest rows in which spans have the same stage and do not overlap. The
 // rows are ordered by stage.
-func (spans Spans) Lanes() []Spans {
+func (spans Spans) Tracks() []Spans {
 	byStart := slices.SortedFunc(slices.Values(spans), func(a, b Span) int { return cmp.Compare(a.Start, b.Start) })
 
-	var lanes [StageCount][]Spans
+	var tracks [StageCount][]Spans
 	for _, s := range byStart {
-		lanes[s.Stage] = addToLane(lanes[s.Stage], s, func(last Span) bool { return last.End <= s.Start })
+		tracks[s.Stage] = addToTrack(tracks[s.Stage], s, func(last Span) bool { return last.End <= s.Start })
 	}
-	return slices.Concat(lanes[:]...)
+	return slices.Concat(tracks[:]...)
 }
 
-// addToLane appends x to the first lane whose last element it may follow, or to a new lane.
-func addToLane[Lane ~[]T, T any](lanes []Lane, x T, mayFollow func(last T) bool) []Lane {
-	for i, lane := range lanes {
-		if mayFollow(lane[len(lane)-1]) {
-			lanes[i] = append(lane, x)
-			return lanes
+// addToTrack appends x to the first track whose last element it may follow, or to a new track.
+func addToTrack[Track ~[]T, T any](tracks []Track, x T, mayFollow func(last T) bool) []Track {
+	for i, track := range tracks {
+		if mayFollow(track[len(track)-1]) {
+			tracks[i] = append(track, x)
+			return tracks
 		}
 	}
-	return append(lanes, Lane{x})
+	return append(tracks, Track{x})
 }

@@ -95,18 +95,18 @@ func (p *perfettoWriter) writeRecord(r *Record, namesGroup bool) {
 		prefix = fmt.Sprintf("%s (generation %d, rank %d): ", g.Name, g.Generation, g.Rank)
 	}
 
-	for _, lane := range operationLanes(r) {
+	for _, track := range operationTracks(r) {
 		p.track++
 		p.writeName("thread_name", prefix+"operations")
-		for _, o := range lane {
+		for _, o := range track {
 			p.write(completeEvent, o.Name, o.Start, o.End, operationArgs(g, &o))
 		}
 	}
 
-	for _, lane := range r.Spans.Lanes() {
+	for _, track := range r.Spans.Tracks() {
 		p.track++
-		p.writeName("thread_name", prefix+lane[0].Stage.String())
-		for _, s := range lane {
+		p.writeName("thread_name", prefix+track[0].Stage.String())
+		for _, s := range track {
 			a := args{"seq": s.Seq, "bytes": s.Bytes}
 			if s.Peer >= 0 {
 				a["peer"] = g.LaunchRankOf(s.Peer)
@@ -134,8 +134,8 @@ func operationArgs(g *Group, o *Operation) args {
 	return a
 }
 
-// operationLanes is like Spans.Lanes for the timed operations of r. Running ones end at r.Time.
-func operationLanes(r *Record) (lanes [][]Operation) {
+// operationTracks is like Spans.Tracks for the timed operations of r. Running ones end at r.Time.
+func operationTracks(r *Record) (tracks [][]Operation) {
 	all := slices.Concat(r.Operations, r.Running, r.Control)
 	slices.SortFunc(all, func(a, b Operation) int { return cmp.Compare(a.Start, b.Start) })
 
@@ -144,9 +144,9 @@ func operationLanes(r *Record) (lanes [][]Operation) {
 			continue
 		}
 		o.End = cmp.Or(o.End, r.Time)
-		lanes = addToLane(lanes, o, func(last Operation) bool { return last.End <= o.Start })
+		tracks = addToTrack(tracks, o, func(last Operation) bool { return last.End <= o.Start })
 	}
-	return lanes
+	return tracks
 }
 
 func (p *perfettoWriter) writeName(kind, name string) {

@@ -17,7 +17,7 @@ import (
 //	|A0 A1 A2 A3 B0 B1 B2 B3|A4 A5 A6 A7 B4 B5 B6 B7|
 //	|<---- done ---->|<-in flight->^ cursor
 //
-// The number of sub-chunks in flight is limited to the depth times the number of lanes:
+// The number of sub-chunks in flight is limited to the depth times the number of connections:
 //
 //	            reset                  markPosted reaches the limit
 //	idle ------------------> posting --------------------------------------> full
@@ -28,28 +28,28 @@ import (
 //
 // The cursor skips empty sub-chunks. It stops at one that is not ready or whose window has not started,
 // even if later ones could be posted. Both ends therefore use the same order, and the nth send matches
-// the nth receive, on lane n modulo the number of lanes. No tag matching is needed.
+// the nth receive, on connection n modulo the number of connections. No tag matching is needed.
 type channel struct {
 	endpoint
-	lanes  []transport.Conn
-	active []transport.Conn // the lanes that the flow uses
-	local  *localChannel    // replaces the lanes on a local route
+	conns  []transport.Conn
+	active []transport.Conn // the connections that the flow uses
+	local  *localChannel    // replaces the connections on a local route
 	route  []int32          // indexes into Flow.Ops
 
-	fingerprints        staging.Span // the one to send, or one to receive per active lane
+	fingerprints        staging.Span // the one to send, or one to receive per active connection
 	pendingFingerprints int          // their incomplete requests
 
 	// The cursor is at the next sub-chunk to be posted.
 	window     int // its number
 	routeIndex int // index into route
 	position   int // within the window
-	lane       int // index into active
+	nextConn   int // index into active
 
 	inFlight int            // sub-chunks posted or deferred, but not yet completed or reduced
 	bounces  *staging.Slots // bounce buffers; valid only in runs with unregistered memory
 	deferred []deferredSend // oldest first
 
-	// hostBounces serves the lanes whose NIC cannot access the GPU. It is nil until the run needs it.
+	// hostBounces serves the connections whose NIC cannot access the GPU. It is nil until the run needs it.
 	hostBounces *staging.Slots
 
 	// local and bounces may point to these.
@@ -66,7 +66,7 @@ type endpoint struct {
 // reset makes c a channel without connections, whose cursor is at the start of route.
 func (c *channel) reset(route *program.Route, sending bool) {
 	c.endpoint = endpoint{peer: route.Peer, sending: sending}
-	c.lanes = nil
+	c.conns = nil
 	c.active = nil
 	c.local = nil
 	c.hostBounces = nil
@@ -76,7 +76,7 @@ func (c *channel) reset(route *program.Route, sending bool) {
 	c.window = 0
 	c.routeIndex = 0
 	c.position = 0
-	c.lane = 0
+	c.nextConn = 0
 	c.inFlight = 0
 	c.deferred = c.deferred[:0]
 }
@@ -99,14 +99,14 @@ func (c *channel) advance() {
 }
 
 // conn returns the connection for the next sub-chunk.
-func (c *channel) conn() transport.Conn { return c.active[c.lane] }
+func (c *channel) conn() transport.Conn { return c.active[c.nextConn] }
 
-// markPosted counts a sub-chunk as in flight and moves to the next lane.
+// markPosted counts a sub-chunk as in flight and moves to the next connection.
 func (c *channel) markPosted() {
 	c.inFlight++
-	c.lane++
-	if c.lane == len(c.active) {
-		c.lane = 0
+	c.nextConn++
+	if c.nextConn == len(c.active) {
+		c.nextConn = 0
 	}
 }
 
@@ -140,10 +140,10 @@ func (l *loop) openChannel(c *channel, route *program.Route, sending bool) {
 		c.fingerprints = p.sent
 	}
 
-	c.lanes = p.lanes
-	c.active = p.lanes
-	if len(c.lanes) > 1 && l.routeBytes(c) < l.cfg.MinStriped {
-		c.active = c.lanes[:1]
+	c.conns = p.conns
+	c.active = p.conns
+	if len(c.conns) > 1 && l.routeBytes(c) < l.cfg.MinStriped {
+		c.active = c.conns[:1]
 	}
 	l.connected = append(l.connected, c)
 }

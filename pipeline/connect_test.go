@@ -18,7 +18,7 @@ import (
 // earlier programs have not opened.
 func TestConnectsOnDemand(t *testing.T) {
 	leak.Check(t)
-	const ranks, lanes = 8, 2
+	const ranks, connsPerPeer = 8, 2
 
 	// The last two fields give the number of peers that rank 0 has after the step. The ring and the chain
 	// connect it to ranks 1 and 7, and the other plans to all ranks. With steps, however, a
@@ -42,7 +42,7 @@ func TestConnectsOnDemand(t *testing.T) {
 		if useSteps {
 			cfg.WorldSize = ranks
 		}
-		g := newUnconnectedGroup(t, ranks, cfg, lanes, nil)
+		g := newUnconnectedGroup(t, ranks, cfg, connsPerPeer, nil)
 
 		for _, step := range steps {
 			plan := planOf(schedule.AllReduce, step.algorithm, ranks)

@@ -11,7 +11,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A connector opens one bidirectional connection per lane to each peer and returns them by rank.
+// A connector opens one or more bidirectional connections to each peer and returns them by rank.
 // The Runner calls it when a program first needs those peers, which call their own connectors
 // during the same collective. Errors should name the unreachable rank. While blocked, a connector
 // may call SetWaitingFor of [Config.Log].
@@ -30,8 +30,8 @@ type connections struct {
 
 // A peer is a connected rank.
 type peer struct {
-	lanes []transport.Conn
-	// These hold the fingerprints of a job that brings no scratch memory: the one to send, and one per lane.
+	conns []transport.Conn
+	// These hold the fingerprints of a job that brings no scratch memory: the one to send, and one per connection.
 	sent, received staging.Span
 }
 
@@ -86,12 +86,12 @@ func (c *connections) runConnector(ctx context.Context, control *job.Control, pe
 }
 
 // add records a newly connected rank.
-func (c *connections) add(rank int, lanes []transport.Conn) error {
-	if len(lanes) == 0 {
+func (c *connections) add(rank int, conns []transport.Conn) error {
+	if len(conns) == 0 {
 		return fmt.Errorf("pipeline: connect: the connector returned no connection to rank %d", rank)
 	}
 
-	if size := (1 + len(lanes)) * job.FingerprintSize; size > len(c.spare.Bytes) {
+	if size := (1 + len(conns)) * job.FingerprintSize; size > len(c.spare.Bytes) {
 		page, err := c.alloc(max(size, pageSize))
 		if err != nil {
 			return err
@@ -100,9 +100,9 @@ func (c *connections) add(rank int, lanes []transport.Conn) error {
 		c.spare = page.Span()
 	}
 
-	p := &peer{lanes: lanes}
+	p := &peer{conns: conns}
 	p.sent = c.spare.Cut(job.FingerprintSize)
-	p.received = c.spare.Cut(len(lanes) * job.FingerprintSize)
+	p.received = c.spare.Cut(len(conns) * job.FingerprintSize)
 	c.peers[rank] = p
 	return nil
 }

@@ -16,8 +16,8 @@ import (
 // headers instead.
 func (l *loop) postFingerprints() error {
 	for route, c := range l.recvs {
-		for lane, conn := range c.active {
-			req := l.fingerprintRequest(c, fingerprintReceived, route, lane)
+		for index, conn := range c.active {
+			req := l.fingerprintRequest(c, fingerprintReceived, route, index)
 			if err := conn.PostRecv(req); err != nil {
 				return err
 			}

@@ -41,9 +41,9 @@ type testGroup struct {
 type wrapper func(transport.Transport) transport.Transport
 
 // newTestGroup returns a group with the connections that plan needs.
-func newTestGroup(t *testing.T, plan schedule.Plan, cfg pipeline.Config, lanes int, wrap wrapper) *testGroup {
+func newTestGroup(t *testing.T, plan schedule.Plan, cfg pipeline.Config, connsPerPeer int, wrap wrapper) *testGroup {
 	t.Helper()
-	g := newUnconnectedGroup(t, plan.Ranks, cfg, lanes, wrap)
+	g := newUnconnectedGroup(t, plan.Ranks, cfg, connsPerPeer, wrap)
 	g.connect(plan)
 	return g
 }
@@ -64,7 +64,7 @@ func (g *testGroup) connect(plan schedule.Plan) {
 }
 
 // newUnconnectedGroup returns a group that connects on demand.
-func newUnconnectedGroup(t *testing.T, ranks int, cfg pipeline.Config, lanes int, wrap wrapper) *testGroup {
+func newUnconnectedGroup(t *testing.T, ranks int, cfg pipeline.Config, connsPerPeer int, wrap wrapper) *testGroup {
 	t.Helper()
 	network := inproc.NewNetwork(inproc.Config{})
 	g := &testGroup{t: t}
@@ -74,17 +74,23 @@ func newUnconnectedGroup(t *testing.T, ranks int, cfg pipeline.Config, lanes int
 		if wrap != nil {
 			tr = wrap(tr)
 		}
-		g.addRank(tr, cfg, lanes)
+		g.addRank(tr, cfg, connsPerPeer)
 	}
 	t.Cleanup(g.close)
 	return g
 }
 
 // addRank adds the next rank.
-func (g *testGroup) addRank(tr transport.Transport, cfg pipeline.Config, lanes int) {
+func (g *testGroup) addRank(tr transport.Transport, cfg pipeline.Config, connsPerPeer int) {
 	listener, err := tr.Listen(g.t.Context())
 	require.NoError(g.t, err)
-	c := &connector{group: g, rank: len(g.runners), lanes: lanes, listener: listener, accepted: map[transport.Peer]transport.Conn{}}
+	c := &connector{
+		group:        g,
+		rank:         len(g.runners),
+		connsPerPeer: connsPerPeer,
+		listener:     listener,
+		accepted:     map[transport.Peer]transport.Conn{},
+	}
 	pool := mempool.NewPool(mempool.PoolConfig{})
 	runner, err := pipeline.New(tr, c.connect, nil, pool, cfg)
 	require.NoError(g.t, err)
@@ -180,12 +186,12 @@ func (g *testGroup) region(rank int, buffer []float32) (transport.MemoryRegion, 
 
 // A connector opens the connections of one rank of a testGroup. The lower rank of each pair dials.
 type connector struct {
-	group    *testGroup
-	rank     int
-	lanes    int
-	listener transport.Listener
-	accepted map[transport.Peer]transport.Conn // may arrive before they are needed
-	peers    []int                             // all peers requested so far
+	group        *testGroup
+	rank         int
+	connsPerPeer int
+	listener     transport.Listener
+	accepted     map[transport.Peer]transport.Conn // may arrive before they are needed
+	peers        []int                             // all peers requested so far
 }
 
 // connect is the rank's pipeline.Connector.
@@ -193,8 +199,8 @@ func (c *connector) connect(ctx context.Context, peers []int) (map[int][]transpo
 	c.peers = append(c.peers, peers...)
 	var lower, higher []transport.Peer
 	for _, rank := range peers {
-		for lane := range c.lanes {
-			peer := transport.Peer{Rank: rank, Lane: lane}
+		for index := range c.connsPerPeer {
+			peer := transport.Peer{Rank: rank, Index: index}
 			if rank < c.rank {
 				lower = append(lower, peer)
 			} else {

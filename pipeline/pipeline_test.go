@@ -22,7 +22,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport/transporttest"
 )
 
-// TestAllReduceBits checks that results are bit-identical for every sub-chunk size, depth and lane
+// TestAllReduceBits checks that results are bit-identical for every sub-chunk size, depth and connection
 // count, both in place and out of place.
 func TestAllReduceBits(t *testing.T) {
 	sizes := []int{1, 2, 3, 4, 5, 8}
@@ -47,10 +47,10 @@ func testBits(t *testing.T, plan schedule.Plan) {
 
 	configs := []pipeline.Config{{}, {SubChunk: 64, Depth: 1}, {SubChunk: 100, Depth: 3}, {SubChunk: 4096, Depth: 32}}
 	for _, cfg := range configs {
-		for _, lanes := range []int{1, 3} {
-			name := fmt.Sprintf("%s/P=%d/sub=%d/depth=%d/lanes=%d", plan.Name, ranks, cfg.SubChunk, cfg.Depth, lanes)
+		for _, connsPerPeer := range []int{1, 3} {
+			name := fmt.Sprintf("%s/P=%d/sub=%d/depth=%d/connections=%d", plan.Name, ranks, cfg.SubChunk, cfg.Depth, connsPerPeer)
 			t.Run(name, func(t *testing.T) {
-				g := newTestGroup(t, plan, cfg, lanes, nil)
+				g := newTestGroup(t, plan, cfg, connsPerPeer, nil)
 				for count, want := range sums {
 					manySubChunks := cfg.SubChunk > 0 && count > 100*cfg.SubChunk
 					if manySubChunks && ranks != 2 {
@@ -282,18 +282,18 @@ func TestSlotsReservedForStraggler(t *testing.T) {
 	})
 
 	for _, test := range []struct {
-		plan         schedule.Plan
-		depth, lanes int
+		plan                schedule.Plan
+		depth, connsPerPeer int
 	}{
-		{plan: planOf(schedule.AllReduce, "pairwise", 7), depth: 2, lanes: 7},
-		{plan: planOf(schedule.AllReduce, "halving-doubling", 16), depth: 1, lanes: 1},
+		{plan: planOf(schedule.AllReduce, "pairwise", 7), depth: 2, connsPerPeer: 7},
+		{plan: planOf(schedule.AllReduce, "halving-doubling", 16), depth: 1, connsPerPeer: 1},
 	} {
 		plan := test.plan
-		name := fmt.Sprintf("%s/P=%d/depth=%d/lanes=%d", plan.Name, plan.Ranks, test.depth, test.lanes)
+		name := fmt.Sprintf("%s/P=%d/depth=%d/connections=%d", plan.Name, plan.Ranks, test.depth, test.connsPerPeer)
 		t.Run(name, func(t *testing.T) {
 			const subChunkElements, subChunksPerChunk = 16, 40
 			cfg := pipeline.Config{SubChunk: subChunkElements * reduce.Float32.Size(), Depth: test.depth}
-			g := newTestGroup(t, plan, cfg, test.lanes, nil)
+			g := newTestGroup(t, plan, cfg, test.connsPerPeer, nil)
 
 			count := plan.Chunks * subChunksPerChunk * subChunkElements
 			for range 8 {

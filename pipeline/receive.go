@@ -156,7 +156,7 @@ func (l *loop) needsFlush(s subChunk) bool {
 }
 
 // mayUseSeveralNICs reports whether data that arrives on one of the channels may leave through another NIC.
-// Even with one lane, that happens if the peers are on different rails.
+// Even with one connection, that happens if the peers are on different rails.
 func mayUseSeveralNICs(channels []*channel) bool {
 	var previous string
 	for _, c := range channels {

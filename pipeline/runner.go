@@ -238,7 +238,7 @@ func (r *Runner) Connect(ctx context.Context, peers []int) error {
 		return err
 	}
 	for _, peer := range newPeers {
-		r.steps.AddPeer(peer, r.connections.peers[peer].lanes[0])
+		r.steps.AddPeer(peer, r.connections.peers[peer].conns[0])
 	}
 	if len(newPeers) == 0 || !r.caps.PinsMemory {
 		return nil

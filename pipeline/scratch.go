@@ -82,27 +82,27 @@ func (l *loop) shrinkToFit(capacity int) (slots int) {
 		l.maxWindows--
 	}
 
-	// Slots for the further lanes are optional, so they take only what remains.
+	// Slots for the further connections are optional, so they take only what remains.
 	slots = l.slotDemand()
-	slots = max(slots, min(slots+l.laneSlots(), capacity))
+	slots = max(slots, min(slots+l.extraSlots(), capacity))
 
 	// No job needs more slots than it would use without reuse. For a small job, that limit applies.
 	withoutReuse := l.flow.Slots*l.partition.perWindow*l.partition.windows + l.conversionSlots()
 	return min(slots, withoutReuse)
 }
 
-// laneSlots returns the number of slots, beyond slotDemand, that let all lanes of a route receive at full
+// extraSlots returns the number of slots, beyond slotDemand, that let all connections of a route receive at full
 // depth. Coarse slots are too large for that.
-func (l *loop) laneSlots() int {
+func (l *loop) extraSlots() int {
 	if l.cfg.Coarse {
 		return 0
 	}
 
-	lanes := 1
+	conns := 1
 	for _, c := range l.recvs {
-		lanes = max(lanes, len(c.active))
+		conns = max(conns, len(c.active))
 	}
-	return l.depth * l.flow.SlotRoutes * (lanes - 1)
+	return l.depth * l.flow.SlotRoutes * (conns - 1)
 }
 
 // slotDemand returns the number of slots that the flow needs at its current depth and window count.
@@ -213,7 +213,7 @@ func (l *loop) demand() (d job.Demand) {
 			traffic.Add(0, l.routeBytes(c))
 		}
 
-		// All sub-chunks in flight may be on one slow lane, behind the fingerprint.
+		// All sub-chunks in flight may be on one slow connection, behind the fingerprint.
 		d.Requests = max(d.Requests, l.maxInFlight(c)+1)
 		d.Scratch += len(c.active)*job.FingerprintSize + staging.SlotBytes(l.exactSlotSize(), l.exactBounces(c))
 	}

@@ -204,7 +204,7 @@ func (g *localGroup) run(call localCall) {
 	}
 }
 
-// iterations is the number of times that a call runs. Each starts at another position of the lanes.
+// iterations is the number of times that a call runs. Each starts at another position of the queues.
 const iterations = 2
 
 func (g *localGroup) runRank(ctx context.Context, rank int, call localCall) error {

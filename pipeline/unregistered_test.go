@@ -70,9 +70,9 @@ func pinning(all *[]*pinningTransport) wrapper {
 }
 
 // newPinningGroup returns a connected group with unregistered buffers, and its transports.
-func newPinningGroup(t *testing.T, plan schedule.Plan, cfg pipeline.Config, lanes int) (*testGroup, []*pinningTransport) {
+func newPinningGroup(t *testing.T, plan schedule.Plan, cfg pipeline.Config, connsPerPeer int) (*testGroup, []*pinningTransport) {
 	var transports []*pinningTransport
-	g := newTestGroup(t, plan, cfg, lanes, pinning(&transports))
+	g := newTestGroup(t, plan, cfg, connsPerPeer, pinning(&transports))
 	g.unregistered = true
 	return g, transports
 }
@@ -106,7 +106,7 @@ func TestUnregistered(t *testing.T) {
 }
 
 func testUnregistered(t *testing.T, test unregisteredCase, algorithm string) {
-	const ranks, count, lanes = 3, 100_000, 2
+	const ranks, count, connsPerPeer = 3, 100_000, 2
 	var log bytes.Buffer
 	cfg := pipeline.Config{
 		SubChunk:          unregisteredSubChunk,
@@ -114,7 +114,7 @@ func testUnregistered(t *testing.T, test unregisteredCase, algorithm string) {
 		Logger:            slog.New(slog.NewTextHandler(&log, nil)),
 	}
 	plan := planOf(schedule.AllReduce, algorithm, ranks)
-	g, transports := newPinningGroup(t, plan, cfg, lanes)
+	g, transports := newPinningGroup(t, plan, cfg, connsPerPeer)
 	for _, tr := range transports {
 		tr.limit = tr.registered() + test.capacity
 	}
@@ -128,7 +128,7 @@ func testUnregistered(t *testing.T, test unregisteredCase, algorithm string) {
 	want := referenceSum(plan, src)
 	g.run(plan, reduce.Sum, count, dst, src)
 	const maxChannels = 2 * ranks
-	const maxBounces = maxChannels * lanes * pipeline.DefaultDepth
+	const maxBounces = maxChannels * connsPerPeer * pipeline.DefaultDepth
 	newRegions := len(observed.regions) - initialRegions
 	if test.registers {
 		assert.Greater(t, newRegions, maxBounces, "want on-demand registrations")

@@ -65,8 +65,8 @@
 //
 // Connections:
 //
-//  24. Lanes: connections between the same two ranks are independent, regardless of which rank
-//     dialed. Peer returns the remote rank and the lane on both ends.
+//  24. Independent: connections between the same two ranks are independent, regardless of which rank
+//     dialed. Peer returns the remote rank and the connection's index on both ends.
 //  25. AcceptCancel: Accept returns ctx's error when ctx is done, and ErrClosed after Close.
 //     Neither affects other connections.
 //  26. Groups: Transports that a process opens for different jobs with the same configuration and

@@ -41,7 +41,7 @@ type NIC struct {
 	Rate    float64 `json:"gbit_per_s"`        // link rate per direction in Gbit/s, or 0 if unknown
 	// Position is the physical place of the port in its host. It and Network identify the rail.
 	Position int `json:"position,omitempty"`
-	// Extra names the further ports that the rank has to itself. The lanes to a peer use Name and Extra
+	// Extra names the further ports that the rank has to itself. The connections to a peer use Name and Extra
 	// round-robin.
 	Extra []string `json:"extra,omitempty"`
 	// Failed describes the ports that the ranks of the host would use if they worked, as in

@@ -123,9 +123,9 @@ type Transport interface {
 type Peer struct {
 	// Rank is the remote rank.
 	Rank int
-	// Lane distinguishes connections between the same two ranks. The dialer chooses it. At most one
-	// connection exists for each combination of dialer, acceptor and lane.
-	Lane int
+	// Index distinguishes connections between the same two ranks. The dialer chooses it. At most one
+	// connection exists for each combination of dialer, acceptor and index.
+	Index int
 }
 
 // Listener accepts connections from ranks of the same job. It rejects and logs unauthenticated
@@ -144,7 +144,7 @@ type Listener interface {
 // Wrapping a built-in Transport or Conn in another type hides its private features, such as direct access
 // to shared memory and the checks for GPUDirect RDMA. Use such wrappers only with host memory.
 type Conn interface {
-	// Peer returns the remote rank and the lane.
+	// Peer returns the remote rank and the connection's index.
 	Peer() Peer
 
 	// PostSend posts a send and PostRecv posts a receive. After a successful post, the transport

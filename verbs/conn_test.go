@@ -65,19 +65,19 @@ func TestCloseReasonReachesPeer(t *testing.T) {
 	listener, err := controls[1].Listen(t.Context())
 	require.NoError(t, err)
 
-	const lanes = 3
-	received := make([]byte, lanes*topo.MaxControlMessage) // one slot per lane
+	const numConns = 3
+	received := make([]byte, numConns*topo.MaxControlMessage) // one slot per connection
 	recvRegion, err := controls[1].Register(mem.Bytes(received))
 	require.NoError(t, err)
 
-	var conns [lanes]*conn
-	for lane := range conns {
-		near, far := connect(t, controls[0], listener, transport.Peer{Rank: 1, Lane: lane})
-		require.NoError(t, far.PostRecv(transport.Request{Region: recvRegion, Off: lane * topo.MaxControlMessage, Len: topo.MaxControlMessage}))
+	var conns [numConns]*conn
+	for index := range conns {
+		near, far := connect(t, controls[0], listener, transport.Peer{Rank: 1, Index: index})
+		require.NoError(t, far.PostRecv(transport.Request{Region: recvRegion, Off: index * topo.MaxControlMessage, Len: topo.MaxControlMessage}))
 
 		sendRegion, err := controls[0].Register(mem.Bytes(make([]byte, controlBufferSize)))
 		require.NoError(t, err)
-		conns[lane] = &conn{
+		conns[index] = &conn{
 			t:         &verbsTransport{control: controls[0]},
 			control:   near,
 			handshake: handshakeState{region: sendRegion},
@@ -90,14 +90,14 @@ func TestCloseReasonReachesPeer(t *testing.T) {
 		c.fail("use", errors.New(reason))
 	}
 
-	for range lanes {
+	for range numConns {
 		done, err := nextCompletion(t.Context(), controls[1])
 		require.NoError(t, err)
 
-		lane := done.Peer.Lane
-		slot := received[lane*topo.MaxControlMessage:]
-		require.NoError(t, done.Err, "lane %d", lane)
-		require.Equal(t, reason, string(slot[:done.N]), "lane %d", lane)
+		index := done.Peer.Index
+		slot := received[index*topo.MaxControlMessage:]
+		require.NoError(t, done.Err, "connection %d", index)
+		require.Equal(t, reason, string(slot[:done.N]), "connection %d", index)
 	}
 }
 

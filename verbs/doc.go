@@ -23,7 +23,7 @@
 //
 // The transport finds the compute fabric of a host, and divides its ports among the local ranks. If the
 // ports of two ranks are in different subnets, one of the ranks connects through its host's port on the
-// other's rail. Additional lanes between two ranks use the rank's further ports round-robin.
+// other's rail. Additional connections between two ranks use the rank's further ports round-robin.
 //
 // # Reading the code
 //

@@ -95,7 +95,7 @@ func (c *conn) beginHandshake() error {
 		}
 	}
 
-	h.offer = topo.NewOffer(t.cfg.CrossNIC, t.assigned, c.peer.Lane)
+	h.offer = topo.NewOffer(t.cfg.CrossNIC, t.assigned, c.peer.Index)
 	return c.sendControl(stepOffer, h.offer.Encode())
 }
 

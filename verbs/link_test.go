@@ -76,8 +76,8 @@ func newPair(t *testing.T, cfg Config) *pair {
 }
 
 // connect returns a new connection. Its handshake advances only when the ranks poll.
-func (p *pair) connect(lane int) link {
-	dialed, accepted := connect(p.t, p.ranks[0], p.listener, transport.Peer{Rank: 1, Lane: lane})
+func (p *pair) connect(index int) link {
+	dialed, accepted := connect(p.t, p.ranks[0], p.listener, transport.Peer{Rank: 1, Index: index})
 	return link{dialed, accepted}
 }
 
@@ -155,8 +155,8 @@ func TestManyConnections(t *testing.T) {
 	p := newPair(t, Config{Devices: []string{"rxe0"}})
 
 	links := make([]link, 200) // the first two CQs take 20 and 81; see firstCQSize
-	for lane := range links {
-		links[lane] = p.connect(lane)
+	for index := range links {
+		links[index] = p.connect(index)
 	}
 	require.NoError(t, p.transfer(links...))
 }
@@ -233,10 +233,11 @@ func TestSeparateRails(t *testing.T) {
 		require.Equal(t, fmt.Sprintf("rxe%d:1", rank), nic.Name)
 	}
 
-	// Rank 0 leads. From now on it is alone on its host, so lane 0 uses its first rail and lane 1 the other.
+	// Rank 0 leads. From now on it is alone on its host, so connection 0 uses its first rail and connection
+	// 1 the other.
 	require.Equal(t, []string{"rxe1:1"}, p.ranks[0].AssignNIC(make([]extension.Affinity, 1), 0).Extra)
-	for lane, wantDevice := range []string{"rxe0", "rxe1"} {
-		ends := p.connect(lane)
+	for index, wantDevice := range []string{"rxe0", "rxe1"} {
+		ends := p.connect(index)
 		require.NoError(t, p.transfer(ends), "posted during the handshake")
 		require.NoError(t, p.transfer(ends), "posted afterward")
 		for _, end := range ends {

@@ -31,8 +31,8 @@ type Model struct {
 }
 
 type modelLink struct {
-	job                    uint64
-	dialer, acceptor, lane int
+	job                     uint64
+	dialer, acceptor, index int
 }
 
 // NewModel returns a network with the given rate in bytes per second and the given one-way delay.
@@ -95,7 +95,7 @@ func (l modelListener) Accept(ctx context.Context) (transport.Conn, error) {
 		return nil, err
 	}
 	id, peer := l.mt.t.id, control.Peer()
-	return l.mt.connect(control, modelLink{id.Job, peer.Rank, id.Rank, peer.Lane}, 1)
+	return l.mt.connect(control, modelLink{id.Job, peer.Rank, id.Rank, peer.Index}, 1)
 }
 
 func (mt *modelTransport) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
@@ -103,7 +103,7 @@ func (mt *modelTransport) Dial(ctx context.Context, addr string, peer transport.
 	if err != nil {
 		return nil, err
 	}
-	return mt.connect(control, modelLink{mt.t.id.Job, mt.t.id.Rank, peer.Rank, peer.Lane}, 0)
+	return mt.connect(control, modelLink{mt.t.id.Job, mt.t.id.Rank, peer.Rank, peer.Index}, 0)
 }
 
 // connect returns one end of link, as the handshake would leave it.

@@ -37,7 +37,7 @@ func TimelineFormat(path string) (string, error) {
 }
 
 // WriteTimeline writes the sub-chunk timeline of the last iteration of the last row that has one.
-// The formats "svg" and "png" produce a Gantt chart of rank 0 with one lane per concurrent sub-chunk
+// The formats "svg" and "png" produce a Gantt chart of rank 0 with one track per concurrent sub-chunk
 // in each stage. "json" is a trace of all ranks; see [observe.Write].
 func WriteTimeline(w io.Writer, r *bench.Report, format string) error {
 	for _, row := range slices.Backward(r.Results) {
@@ -48,13 +48,13 @@ func WriteTimeline(w io.Writer, r *bench.Report, format string) error {
 			return observe.Write(w, row.Pipeline.Timeline...)
 		}
 
-		lanes := row.Pipeline.Timeline[0].Spans.Lanes()
-		if len(lanes) == 0 {
+		tracks := row.Pipeline.Timeline[0].Spans.Tracks()
+		if len(tracks) == 0 {
 			continue
 		}
 		title := fmt.Sprintf("Sub-chunks on rank 0 during one %s of %s\n%s over %s; algorithm %s",
 			row.Collective, bench.FormatSize(row.Size), plural.Count(r.Config.Ranks, "rank"), r.Config.Transport, row.Algorithm)
-		return drawTimeline(w, lanes, title, format)
+		return drawTimeline(w, tracks, title, format)
 	}
 	return ErrNoTimeline
 }
@@ -69,38 +69,38 @@ func hasTimeline(row bench.Result) bool {
 }
 
 const (
-	laneHeight  = vg.Length(20)  // points
-	laneGap     = 0.12           // margin above and below a bar, as a fraction of the lane
+	trackHeight = vg.Length(20)  // points
+	trackGap    = 0.12           // margin above and below a bar, as a fraction of the track
 	barGap      = vg.Length(1.5) // points between adjacent bars
 	minBarWidth = vg.Length(0.6) // points
 	frameHeight = 2.2 * vg.Inch  // for the title, the x axis, the caption and the margins
 	maxXTicks   = 10
 )
 
-const timelineCaption = `Each bar is one sub-chunk in one stage. Sub-chunks that overlap in a stage get separate lanes.
+const timelineCaption = `Each bar is one sub-chunk in one stage. Sub-chunks that overlap in a stage get separate tracks.
 A send or receive lasts from posting to completion, so it includes the wait for the peer.`
 
-func drawTimeline(w io.Writer, lanes bars, title, format string) error {
+func drawTimeline(w io.Writer, tracks bars, title, format string) error {
 	p := plot.New()
 	p.Title.Text = title
 
-	_, unitName := lanes.timeUnit()
+	_, unitName := tracks.timeUnit()
 	p.X.Label.Text = "time (" + unitName + ")\n\n" + timelineCaption
-	p.X.Min, p.X.Max = 0, lanes.timeAxis()(lanes.end())
+	p.X.Min, p.X.Max = 0, tracks.timeAxis()(tracks.end())
 	p.X.Tick.Marker = plot.TickerFunc(func(lo, hi float64) []plot.Tick { return ticks.Round(lo, hi, maxXTicks) })
 
-	p.Y.Min, p.Y.Max = 0, float64(len(lanes))
-	p.Y.Tick.Marker = lanes.labels()
+	p.Y.Min, p.Y.Max = 0, float64(len(tracks))
+	p.Y.Tick.Marker = tracks.labels()
 	p.Y.Tick.Length = 0
 
-	p.Add(lanes)
-	return figure.Write(w, p, frameHeight+laneHeight*vg.Length(len(lanes)), format)
+	p.Add(tracks)
+	return figure.Write(w, p, frameHeight+trackHeight*vg.Length(len(tracks)), format)
 }
 
-// bars draws lanes, each sub-chunk as a rectangle. No lane is empty, and all its spans have one stage.
+// bars draws tracks, each sub-chunk as a rectangle. No track is empty, and all its spans have one stage.
 type bars []observe.Spans
 
-// center returns the y coordinate of the center of lane i. Lane 0 is at the top.
+// center returns the y coordinate of the center of track i. Track 0 is at the top.
 func (b bars) center(i int) float64 { return float64(len(b)-i) - 0.5 }
 
 // origin returns the start of the first span.
@@ -112,8 +112,8 @@ func (b bars) origin() observe.Time {
 // end returns the end of the last span.
 func (b bars) end() observe.Time {
 	var latest observe.Time
-	for _, lane := range b {
-		latest = max(latest, lane[len(lane)-1].End)
+	for _, track := range b {
+		latest = max(latest, track[len(track)-1].End)
 	}
 	return latest
 }
@@ -133,21 +133,21 @@ func (b bars) timeAxis() func(observe.Time) float64 {
 	return func(t observe.Time) float64 { return float64(t.Sub(origin)) / float64(unit) }
 }
 
-// labels returns a tick for each lane, such as "send, lane 2", or "reduce" for a stage's only lane.
+// labels returns a tick for each track, such as "send, track 2", or "reduce" for a stage's only track.
 func (b bars) labels() plot.ConstantTicks {
 	total := map[observe.Stage]int{}
-	for _, lane := range b {
-		total[lane[0].Stage]++
+	for _, track := range b {
+		total[track[0].Stage]++
 	}
 
 	var labels plot.ConstantTicks
 	seen := map[observe.Stage]int{}
-	for i, lane := range b {
-		stage := lane[0].Stage
+	for i, track := range b {
+		stage := track[0].Stage
 		seen[stage]++
 		label := stage.String()
 		if total[stage] > 1 {
-			label = fmt.Sprintf("%s, lane %d", stage, seen[stage])
+			label = fmt.Sprintf("%s, track %d", stage, seen[stage])
 		}
 		labels = append(labels, plot.Tick{Value: b.center(i), Label: label})
 	}
@@ -158,12 +158,12 @@ func (b bars) labels() plot.ConstantTicks {
 func (b bars) Plot(c draw.Canvas, p *plot.Plot) {
 	timeAxis := b.timeAxis()
 	x, y := p.Transforms(&c)
-	for i, lane := range b {
-		fill := figure.Color(int(lane[0].Stage))
-		low := y(b.center(i) - 0.5 + laneGap)
-		high := y(b.center(i) + 0.5 - laneGap)
+	for i, track := range b {
+		fill := figure.Color(int(track[0].Stage))
+		low := y(b.center(i) - 0.5 + trackGap)
+		high := y(b.center(i) + 0.5 - trackGap)
 
-		for _, s := range lane {
+		for _, s := range track {
 			left := x(timeAxis(s.Start))
 			right := x(timeAxis(s.End))
 			right = max(right-barGap, left+minBarWidth)

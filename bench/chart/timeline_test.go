@@ -38,7 +38,7 @@ func withTimeline(t *testing.T) *bench.Report {
 	return r
 }
 
-// TestTimeline checks that each span is in a lane of its stage and overlaps no other span there.
+// TestTimeline checks that each span is in a track of its stage and overlaps no other span there.
 func TestTimeline(t *testing.T) {
 	var written, text bytes.Buffer
 	require.NoError(t, WriteTimeline(&written, withTimeline(t), "json"))
@@ -58,19 +58,19 @@ func TestTimeline(t *testing.T) {
 	}
 	require.NoError(t, json.Unmarshal(text.Bytes(), &trace))
 
-	// Each lane is a thread of the trace.
-	laneNames := map[int]any{}
-	laneEnds := map[int]float64{}
+	// Each track is a thread of the trace.
+	trackNames := map[int]any{}
+	trackEnds := map[int]float64{}
 	bytesSeen := 0.0
 	for _, e := range trace.TraceEvents {
 		if e.Phase == "M" { // metadata, which names a thread
-			laneNames[e.Thread] = e.Args["name"]
+			trackNames[e.Thread] = e.Args["name"]
 			continue
 		}
-		assert.Equal(t, laneNames[e.Thread], e.Name, "%+v is in the wrong lane", e)
+		assert.Equal(t, trackNames[e.Thread], e.Name, "%+v is in the wrong track", e)
 		assert.Positive(t, e.Duration, "%+v", e)
-		assert.GreaterOrEqual(t, e.Time, laneEnds[e.Thread]-1e-6, "%+v overlaps the previous span", e)
-		laneEnds[e.Thread] = e.Time + e.Duration
+		assert.GreaterOrEqual(t, e.Time, trackEnds[e.Thread]-1e-6, "%+v overlaps the previous span", e)
+		trackEnds[e.Thread] = e.Time + e.Duration
 		bytesSeen += e.Args["bytes"].(float64)
 	}
 	assert.EqualValues(t, 199*200/2, bytesSeen, "want every span exactly once")
@@ -79,17 +79,17 @@ func TestTimeline(t *testing.T) {
 func TestTimelineUnit(t *testing.T) {
 	const start = observe.Time(5e9)
 	for nanoseconds, want := range map[observe.Time]string{250e3: "microseconds", 250e6: "milliseconds"} {
-		lanes := bars{{{Start: start, End: start + nanoseconds}}}
-		_, name := lanes.timeUnit()
+		tracks := bars{{{Start: start, End: start + nanoseconds}}}
+		_, name := tracks.timeUnit()
 		assert.Equal(t, want, name)
-		assert.Equal(t, 250.0, lanes.timeAxis()(lanes.end()))
+		assert.Equal(t, 250.0, tracks.timeAxis()(tracks.end()))
 	}
 }
 
 func TestTimelinePicture(t *testing.T) {
 	var svg bytes.Buffer
 	require.NoError(t, WriteTimeline(&svg, withTimeline(t), "svg"))
-	for _, want := range []string{"send, lane 2", "receive", "reduce", "seconds)", "Each bar is one sub-chunk", "4 ranks over tcp"} {
+	for _, want := range []string{"send, track 2", "receive", "reduce", "seconds)", "Each bar is one sub-chunk", "4 ranks over tcp"} {
 		assert.Contains(t, svg.String(), want)
 	}
 

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/net/wire"
-	"github.com/ringo-ccl/ringo/internal/sys/lane"
+	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -79,7 +79,7 @@ func (c *collectives) isOnWorker() bool { return atomic.LoadUint64(&c.onWorker) 
 // much as a tenth of a small call.
 func store(word *uint64, value uint64) {
 	if atomic.LoadUint64(word) != value {
-		lane.StoreRelease(word, value)
+		shmqueue.StoreRelease(word, value)
 	}
 }
 
@@ -100,7 +100,7 @@ func (l *Log) Begin(ctx context.Context, call *Collective, onDevice bool) (seq u
 	c.digest = c.digest*digestFactor + call.Hash
 	l.Tracer.seq = seq
 	c.entries[seq%entryCount].setCall(call)
-	lane.StoreRelease(&c.edges, 2*seq-1)
+	shmqueue.StoreRelease(&c.edges, 2*seq-1)
 
 	isLarge := call.Size >= minTimedWithinHost || (call.Size >= MinTimed && !call.WithinHost)
 	switch {
@@ -217,7 +217,7 @@ func (l *Log) End(call *Collective, err error) {
 			l.publish(sums, call.tallyKey())
 		}
 	}
-	lane.StoreRelease(&c.edges, uint64(c.state().next()))
+	shmqueue.StoreRelease(&c.edges, uint64(c.state().next()))
 }
 
 // endTimed is the slow path of End. It returns the time for which the collective has been timed.

@@ -124,7 +124,7 @@ type timelineRow struct {
 	End     observe.Time `json:"end"`
 	// UnknownUntil is the time before which spans are missing, or 0.
 	UnknownUntil observe.Time `json:"unknownUntil"`
-	Lanes        []lane       `json:"lanes"`
+	Tracks       []track      `json:"tracks"`
 }
 
 // An absence tells why a collective has no times for a rank. The page shows it.
@@ -150,8 +150,8 @@ func absenceOf(r *observe.Record, seq uint64) absence {
 	return notTimed
 }
 
-// A lane is a sequence of spans that do not overlap.
-type lane struct {
+// A track is a sequence of spans that do not overlap.
+type track struct {
 	Stage string `json:"stage"`
 	First int    `json:"first"` // index among the spans of all rows
 	Count int    `json:"count"`
@@ -175,7 +175,7 @@ func (e *excerpt) encodeTimeline() ([]byte, error) {
 
 	rows := make([]timelineRow, e.trace.Group.Size)
 	for rank := range rows {
-		rows[rank] = timelineRow{Rank: rank, Absence: absenceOf(e.trace.record(rank), e.collective.Seq), Lanes: []lane{}}
+		rows[rank] = timelineRow{Rank: rank, Absence: absenceOf(e.trace.record(rank), e.collective.Seq), Tracks: []track{}}
 	}
 
 	written := 0
@@ -186,8 +186,8 @@ func (e *excerpt) encodeTimeline() ([]byte, error) {
 		row.End = r.Operations[0].End
 		row.UnknownUntil = e.unknownUntil[row.Rank]
 
-		for _, spans := range r.Spans.Lanes() {
-			row.Lanes = append(row.Lanes, lane{Stage: spans[0].Stage.String(), First: written, Count: len(spans)})
+		for _, spans := range r.Spans.Tracks() {
+			row.Tracks = append(row.Tracks, track{Stage: spans[0].Stage.String(), First: written, Count: len(spans)})
 			for _, s := range spans {
 				b = le.AppendUint64(b, math.Float64bits(float64(s.Start)))
 				b = le.AppendUint32(b, math.Float32bits(float32(s.End-s.Start)))

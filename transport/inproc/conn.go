@@ -26,7 +26,7 @@ func newConn(t *inprocTransport, peer transport.Peer, accepted bool) *conn {
 	return c
 }
 
-// Peer returns the remote rank and the lane.
+// Peer returns the remote rank and the connection's index.
 func (c *conn) Peer() transport.Peer { return c.peer }
 
 // PostSend posts a send. It copies the data if the matching receive is already posted.

@@ -20,7 +20,7 @@ type listener struct {
 // dialRequest is a Dial waiting for an Accept.
 type dialRequest struct {
 	from   *inprocTransport
-	lane   int
+	index  int
 	result chan dialResult // capacity 1, so that Accept does not wait for the dialer
 }
 
@@ -69,8 +69,8 @@ func (l *listener) admit(req dialRequest) (accepted, dialed *conn, err error) {
 	}
 
 	// Link the ends before adding them, because a concurrent Close fails the link of every added conn.
-	accepted = newConn(acceptor, transport.Peer{Rank: dialer.id.Rank, Lane: req.lane}, true)
-	dialed = newConn(dialer, transport.Peer{Rank: acceptor.id.Rank, Lane: req.lane}, false)
+	accepted = newConn(acceptor, transport.Peer{Rank: dialer.id.Rank, Index: req.index}, true)
+	dialed = newConn(dialer, transport.Peer{Rank: acceptor.id.Rank, Index: req.index}, false)
 	link := newLink(&acceptor.job.net.cfg, dialed, accepted)
 
 	if err := acceptor.addConn(accepted); err != nil {

@@ -87,8 +87,8 @@ func TestOtherJob(t *testing.T) {
 	}
 }
 
-// TestSameLaneTwice checks that a lane can be reused only after its connection is closed.
-func TestSameLaneTwice(t *testing.T) {
+// TestSameIndexTwice checks that an index can be reused only after its connection is closed.
+func TestSameIndexTwice(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	transports := open(t, inproc.Config{}, 2)
@@ -110,16 +110,16 @@ func TestSameLaneTwice(t *testing.T) {
 		}
 	}()
 
-	peer := transport.Peer{Rank: 1, Lane: 3}
+	peer := transport.Peer{Rank: 1, Index: 3}
 	_, err = dialer.Dial(ctx, listener.Addr(), peer)
 	require.NoError(t, err)
 	_, err = dialer.Dial(ctx, listener.Addr(), peer)
-	assert.ErrorIs(t, err, transport.ErrInvalid, "the same lane again")
+	assert.ErrorIs(t, err, transport.ErrInvalid, "the same index again")
 
 	first := <-accepted
 	first.Close()
 	_, err = dialer.Dial(ctx, listener.Addr(), peer)
-	assert.NoError(t, err, "the same lane after it was closed")
+	assert.NoError(t, err, "the same index after it was closed")
 
 	cancel()
 	for range accepted { // wait for the goroutine to end

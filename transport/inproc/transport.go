@@ -103,7 +103,7 @@ func (t *inprocTransport) dial(ctx context.Context, addr string, peer transport.
 		return nil, err
 	}
 
-	req := dialRequest{from: t, lane: peer.Lane, result: make(chan dialResult, 1)}
+	req := dialRequest{from: t, index: peer.Index, result: make(chan dialResult, 1)}
 	select {
 	case l.dials <- req:
 	case <-l.closed:
@@ -170,7 +170,7 @@ func (t *inprocTransport) shutdown(remoteErr error) {
 	t.completions.signal() // interrupts Wait even if no request was outstanding
 }
 
-// addConn adds c, unless a live connection has the same peer, lane and dialer.
+// addConn adds c, unless a live connection has the same peer, index and dialer.
 func (t *inprocTransport) addConn(c *conn) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -179,9 +179,9 @@ func (t *inprocTransport) addConn(c *conn) error {
 	}
 
 	for _, other := range t.conns {
-		sameLane := other.peer == c.peer && other.accepted == c.accepted
-		if sameLane && other.link.alive() {
-			return fmt.Errorf("%w: lane %d to rank %d is already connected", transport.ErrInvalid, c.peer.Lane, c.peer.Rank)
+		sameIndex := other.peer == c.peer && other.accepted == c.accepted
+		if sameIndex && other.link.alive() {
+			return fmt.Errorf("%w: connection %d to rank %d is already open", transport.ErrInvalid, c.peer.Index, c.peer.Rank)
 		}
 	}
 	t.conns = append(t.conns, c)

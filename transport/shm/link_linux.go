@@ -10,12 +10,12 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/ringo-ccl/ringo/internal/sys/lane"
+	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
-// A rank's outgoing rings take ringBudget bytes per lane if it is connected to every other rank,
+// A rank's outgoing rings take ringBudget bytes per connection index if it is connected to every other rank,
 // subject to the limits on the size of one ring.
 const (
 	ringBudget = 1 << 20
@@ -65,13 +65,13 @@ type endpoint struct {
 	pid, pidNS uint64 // of this end's process; see visiblePID
 	_          [12]uint64
 
-	consumed uint64 // this end's counter on the peer's lane
+	consumed uint64 // this end's counter on the peer's queue
 	_        [15]uint64
 
 	arenaEpoch uint64 // incremented when this end's process frees or revokes a segment
 	_          [31]uint64
 
-	slots [lane.Size]byte // of the outgoing lane
+	slots [shmqueue.Size]byte // of the outgoing queue
 }
 
 // Bits of endpoint.wakeup. They say what a sleeping end is waiting for.
@@ -146,9 +146,9 @@ func (t *shmTransport) openLink(nc net.Conn, fd int, dialer bool) (stream.Link, 
 	var outgoing []byte
 	outgoing, l.self = sideOf(mapping, ringSize(ranks), side)
 	l.rx.ring, l.peer = sideOf(mapping, ringSize(ranks), 1-side)
-	l.rx.Reader = lane.NewReader(l.peer.slots[:], &l.self.consumed)
-	l.tx.Writer = lane.NewWriter(l.self.slots[:], &l.peer.consumed)
-	l.tx.ring = lane.NewRing(outgoing, []*lane.Writer{&l.tx.Writer})
+	l.rx.Reader = shmqueue.NewReader(l.peer.slots[:], &l.self.consumed)
+	l.tx.Writer = shmqueue.NewWriter(l.self.slots[:], &l.peer.consumed)
+	l.tx.ring = shmqueue.NewRing(outgoing, []*shmqueue.Writer{&l.tx.Writer})
 
 	// Plain stores suffice: the peer reads these only after it has seen an offer from this end.
 	l.self.pid = uint64(os.Getpid())
@@ -222,7 +222,7 @@ func (l *link) RequestWakeup(send, recv bool) {
 	}
 
 	atomic.StoreUint32(&l.self.wakeup, events)
-	lane.Fence() // before the caller polls the queues again
+	shmqueue.Fence() // before the caller polls the queues again
 }
 
 // WakeupRequested implements [stream.Link]. It is the sleeper's step 3.
@@ -234,7 +234,7 @@ var wakeupByte = []byte{0}
 // wakePeer wakes the peer if it sleeps waiting for event. Call it after the store that makes the
 // event visible.
 func (l *link) wakePeer(event uint32) {
-	lane.Fence()
+	shmqueue.Fence()
 	if atomic.LoadUint32(&l.peer.wakeup)&event == 0 {
 		return // the usual case, which leaves the peer's cache line unmodified
 	}

@@ -70,7 +70,7 @@ type localPeer struct {
 	pid    int // 0 if the process is in another PID namespace
 }
 
-// setupConn is an accepted connection on joinLane or statusLane.
+// setupConn is an accepted connection with joinIndex or statusIndex.
 type setupConn struct {
 	nc   *net.UnixConn
 	rank int
@@ -88,12 +88,12 @@ func (g *localGroup) open(t *shmTransport) error {
 	return err
 }
 
-// divert takes over an incoming connection if it is on a setup lane, and reports whether it did.
+// divert takes over an incoming connection if it belongs to the setup, and reports whether it did.
 // The listener calls it on another goroutine, before, during or after Map.
 func (t *shmTransport) divert(nc net.Conn, peer transport.Peer) bool {
 	unixConn, ok := nc.(*net.UnixConn)
-	isSetupLane := peer.Lane == joinLane || peer.Lane == statusLane
-	if !ok || !isSetupLane {
+	isSetupIndex := peer.Index == joinIndex || peer.Index == statusIndex
+	if !ok || !isSetupIndex {
 		return false
 	}
 

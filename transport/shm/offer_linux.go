@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/ringo-ccl/ringo/internal/net/extension"
-	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/internal/sys/safecopy"
+	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
@@ -47,7 +47,7 @@ const (
 )
 
 // putOffer stores o in s as an open offer, and returns its state.
-func putOffer(s *lane.Slot, o offer) *uint32 {
+func putOffer(s *shmqueue.Slot, o offer) *uint32 {
 	stored, state := offerOf(s)
 	*stored = o
 	*state = offerOpen
@@ -55,7 +55,7 @@ func putOffer(s *lane.Slot, o offer) *uint32 {
 }
 
 // isOpen reports whether the offer in s is open.
-func isOpen(s *lane.Slot) bool {
+func isOpen(s *shmqueue.Slot) bool {
 	_, state := offerOf(s)
 	return atomic.LoadUint32(state) == offerOpen
 }
@@ -69,12 +69,12 @@ func (l *link) prefersCMA(n int) bool {
 	if l.t.Host().Oversubscribed() || ring.Size() < minPipelinedRing {
 		return n > ring.Size()
 	}
-	if n >= lane.MinCMA && ring.IsFar(0, n) {
+	if n >= shmqueue.MinCMA && ring.IsFar(0, n) {
 		return true
 	}
 
 	// The two copies cannot overlap while this rank also receives a long message from the peer.
-	return n >= lane.MinNearMessage && l.rx.posted >= lane.MinNearMessage
+	return n >= shmqueue.MinNearMessage && l.rx.posted >= shmqueue.MinNearMessage
 }
 
 // makeOffer returns an offer for b, or false if b should be sent in fragments.
@@ -125,7 +125,7 @@ func (l *link) CancelSend() {
 // takeOffer copies the next part of the message offered in s to b, and answers the offer after the
 // last part. If a copy fails, it declines the offer. The sender then starts over with fragments, and
 // an invalid buffer faults again on the rank that owns it.
-func (l *link) takeOffer(s *lane.Slot, b []byte) stream.Progress {
+func (l *link) takeOffer(s *shmqueue.Slot, b []byte) stream.Progress {
 	rx := &l.rx
 	end := min(rx.copied+offerStep, len(b))
 	part := b[rx.copied:end]
@@ -157,7 +157,7 @@ func (l *link) takeOffer(s *lane.Slot, b []byte) stream.Progress {
 
 // answerOffer ends the offer in s with offerTaken or offerDeclined. It returns false, and leaves the
 // slot in the queue, if the sender has withdrawn the offer.
-func (l *link) answerOffer(s *lane.Slot, answer uint32) bool {
+func (l *link) answerOffer(s *shmqueue.Slot, answer uint32) bool {
 	l.rx.copied = 0
 	_, state := offerOf(s)
 	answered := atomic.CompareAndSwapUint32(state, offerOpen, answer)
@@ -189,12 +189,12 @@ func (l *link) readArena(dst []byte, o offer) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", transport.ErrNotSupported, err)
 	}
-	if err := safecopy.Do(func() { lane.Copy(dst, src) }); err != nil {
+	if err := safecopy.Do(func() { shmqueue.Copy(dst, src) }); err != nil {
 		return err
 	}
 
 	// The sender's process may have revoked the segment meanwhile, after which the mapping reads zeros.
-	if !lane.StillLent(&l.peer.arenaEpoch, o.arenaEpoch) {
+	if !shmqueue.StillLent(&l.peer.arenaEpoch, o.arenaEpoch) {
 		return errArenaChanged
 	}
 	return nil

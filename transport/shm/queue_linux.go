@@ -6,13 +6,13 @@ import (
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/internal/net/extension"
-	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/internal/sys/safecopy"
+	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
-// Each direction of a link is a lane with a ring of its own; see package lane. A message travels in one or
+// Each direction of a link is a queue with a ring of its own; see package shmqueue. A message travels in one or
 // more fragments, each of which takes a slot, or as an offer; see offer_linux.go. The two header words of
 // a slot describe the message, and its kind determines the rest:
 //
@@ -33,7 +33,7 @@ const (
 
 const (
 	// maxPrefix is the number of inline bytes that a staged fragment can have. Its slot takes one cache line.
-	maxPrefix = lane.ShortInline - 8
+	maxPrefix = shmqueue.ShortInline - 8
 
 	// A message is split into about fragmentsPerMessage fragments of at least minFragment bytes, so
 	// that the receiver copies one while the sender copies the next. For the same reason, no fragment
@@ -57,8 +57,8 @@ const (
 //	  |      otherwise               v        the last is published    |
 //	  +------------------------>  fragments  --------------------------+
 type sender struct {
-	lane.Writer
-	ring     *lane.Ring
+	shmqueue.Writer
+	ring     *shmqueue.Ring
 	copied   int     // bytes of the current message
 	offer    *uint32 // the state of the current message's offer, until it is answered
 	declined bool    // the receiver has declined the current message's offer
@@ -69,7 +69,7 @@ func (tx *sender) maxFragment() int { return tx.ring.Size() / minFragmentsPerRin
 
 // publish passes s, the result of Next, to the receiver. The caller has written its data, and must call
 // wakePeer before it returns.
-func (tx *sender) publish(s *lane.Slot, e stream.Envelope, kind slotKind, inline int) {
+func (tx *sender) publish(s *shmqueue.Slot, e stream.Envelope, kind slotKind, inline int) {
 	s.Header[0] = uint64(e.Seq) | uint64(e.Tag)<<32
 	s.Header[1] = uint64(e.Len) | uint64(kind)<<32 | uint64(inline)<<40
 	tx.Publish()
@@ -84,7 +84,7 @@ func (l *link) putFragment(e stream.Envelope, prefix, b []byte) bool {
 		return false
 	}
 
-	if size := len(prefix) + len(b); size <= lane.MaxInline {
+	if size := len(prefix) + len(b); size <= shmqueue.MaxInline {
 		copy(s.Data[len(prefix):], b) // first, because the receiver polls the other cache line
 		copy(s.Data[:], prefix)
 		tx.publish(s, e, inlineSlot, size)
@@ -131,7 +131,7 @@ func (l *link) Send(b []byte, seq, tag uint32) (stream.Progress, error) {
 		return stream.Blocked, peerErr
 	}
 
-	mayOffer := len(b) >= lane.MinMappedMessage && tx.copied == 0 && !tx.declined
+	mayOffer := len(b) >= shmqueue.MinMappedMessage && tx.copied == 0 && !tx.declined
 	if mayOffer {
 		if o, ok := l.makeOffer(b); ok {
 			tx.offer = putOffer(s, o)
@@ -152,7 +152,7 @@ func (l *link) Send(b []byte, seq, tag uint32) (stream.Progress, error) {
 // sendFragments copies the next fragments of b into the queue.
 func (l *link) sendFragments(b []byte, e stream.Envelope) stream.Progress {
 	tx := &l.tx
-	evenShare := (len(b)/fragmentsPerMessage + lane.CacheLine - 1) &^ (lane.CacheLine - 1)
+	evenShare := (len(b)/fragmentsPerMessage + shmqueue.CacheLine - 1) &^ (shmqueue.CacheLine - 1)
 	limit := min(max(evenShare, minFragment), tx.maxFragment())
 
 	progress := stream.Blocked
@@ -175,7 +175,7 @@ func (l *link) sendFragments(b []byte, e stream.Envelope) stream.Progress {
 
 // TrySend implements [stream.Link]. It sends a single fragment or nothing.
 func (l *link) TrySend(header, payload []byte, seq uint32) (sent bool) {
-	suitsOneFragment := len(header) <= maxPrefix && len(payload) <= l.tx.maxFragment() && len(payload) < lane.MinMappedMessage
+	suitsOneFragment := len(header) <= maxPrefix && len(payload) <= l.tx.maxFragment() && len(payload) < shmqueue.MinMappedMessage
 	if !suitsOneFragment || l.peerErr() != nil {
 		return false
 	}
@@ -190,7 +190,7 @@ func (l *link) TrySend(header, payload []byte, seq uint32) (sent bool) {
 
 // receiver is the private state of a queue's receiving end.
 type receiver struct {
-	lane.Reader
+	shmqueue.Reader
 	ring   []byte
 	copied int // bytes of the current message
 	posted int // the size in bytes of the buffer that waits for that message, or 0
@@ -212,13 +212,13 @@ func (f *fragment) copyTo(b []byte, skip int) {
 		skip = len(f.inline)
 	}
 	if len(f.staged) > 0 {
-		lane.Copy(b, f.staged[skip-len(f.inline):])
+		shmqueue.Copy(b, f.staged[skip-len(f.inline):])
 	}
 }
 
 // decode stores the contents of s in a zero f, and reports whether they can continue the current message.
 // A faulty peer can change the slot at any time, so decode reads each field once and checks the copy.
-func (rx *receiver) decode(f *fragment, s *lane.Slot) bool {
+func (rx *receiver) decode(f *fragment, s *shmqueue.Slot) bool {
 	first, second := s.Header[0], s.Header[1]
 	f.Seq = uint32(first)
 	f.Tag = uint32(first >> 32)
@@ -226,7 +226,7 @@ func (rx *receiver) decode(f *fragment, s *lane.Slot) bool {
 	f.kind = slotKind(second >> 32)
 
 	inline := int(uint8(second >> 40))
-	if inline > lane.MaxInline || f.kind > offerSlot {
+	if inline > shmqueue.MaxInline || f.kind > offerSlot {
 		return false
 	}
 	f.inline = s.Data[:inline]

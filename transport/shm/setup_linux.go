@@ -20,10 +20,10 @@ import (
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
-// Lanes of the temporary connections that Map uses.
+// Indexes of the temporary connections that Map uses.
 const (
-	joinLane   = stream.FirstDivertedLane + iota // follower to leader
-	statusLane                                   // leader to a follower that has not connected
+	joinIndex   = stream.FirstDivertedIndex + iota // follower to leader
+	statusIndex                                    // leader to a follower that has not connected
 )
 
 // Values of header.stage. They identify the stragglers if Map times out.
@@ -37,7 +37,7 @@ const (
 //
 //	leader                                                    follower
 //	creates the control file
-//	stageControl   <-- connects on joinLane ----------------
+//	stageControl   <-- connects with joinIndex -------------
 //	               --- msgFile: the control file ---------->  stageControl
 //	               <-- msgArenas: its own arena ------------
 //	waits for all followers
@@ -51,7 +51,7 @@ const (
 // the arenas: one that cannot hold them must say so before any rank's Map succeeds.
 //
 // A follower that cannot connect has no way to report it. After statusDelay, the leader therefore
-// connects to each missing follower on statusLane, where the follower's Map sends its outcome.
+// connects to each missing follower with statusIndex, where the follower's Map sends its outcome.
 type setup struct {
 	t           *shmTransport
 	addrs       map[int]string
@@ -143,7 +143,7 @@ func (s *setup) isLeader() bool { return s.me == 0 }
 // lacks descriptors for its peers' arenas can report that on its open connection.
 func (s *setup) descriptorsNeeded() int {
 	const (
-		perRank     = 3 // a connection on each of the two lanes, and an arena
+		perRank     = 3 // a connection with each of the two indexes, and an arena
 		controlFile = 2 // as created or received, and reopened
 	)
 	if s.isLeader() {
@@ -276,7 +276,7 @@ func (s *setup) stragglers() []int {
 // follow connects to the leader and runs the follower's side of the protocol.
 func (s *setup) follow(ctx context.Context) error {
 	leaderRank := s.ranks[0]
-	nc, err := s.t.dialSetup(ctx, leaderRank, s.addrs[leaderRank], joinLane)
+	nc, err := s.t.dialSetup(ctx, leaderRank, s.addrs[leaderRank], joinIndex)
 	if err != nil {
 		if ctx.Err() != nil {
 			return s.interrupted(ctx)
@@ -370,13 +370,13 @@ func (s *setup) importArenas(fds []int) error {
 	return nil
 }
 
-// dialSetup connects to a local peer on joinLane or statusLane.
-func (t *shmTransport) dialSetup(ctx context.Context, rank int, addr string, lane int) (*net.UnixConn, error) {
+// dialSetup connects to a local peer with joinIndex or statusIndex.
+func (t *shmTransport) dialSetup(ctx context.Context, rank int, addr string, index int) (*net.UnixConn, error) {
 	nc, err := t.dial(ctx, addr)
 	if err != nil {
 		return nil, explainSetupDial(err)
 	}
-	if err := t.SendHello(ctx, nc, transport.Peer{Rank: rank, Lane: lane}); err != nil {
+	if err := t.SendHello(ctx, nc, transport.Peer{Rank: rank, Index: index}); err != nil {
 		return nil, explainSetupDial(err)
 	}
 	return nc, nil

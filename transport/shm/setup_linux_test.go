@@ -179,7 +179,7 @@ func TestStraggler(t *testing.T) {
 	// The test plays one follower itself, to see in the control file when the others have arrived.
 	s := &setup{t: trs[observer], ranks: []int{0, 1, 2, 3, 4}, me: observer, controlSize: roundToPages(setupControlSize)}
 	defer s.release()
-	nc, err := s.t.dialSetup(ctx, 0, addrs[0], joinLane)
+	nc, err := s.t.dialSetup(ctx, 0, addrs[0], joinIndex)
 	require.NoError(t, err)
 	defer nc.Close()
 	require.NoError(t, s.receiveControl(nc))
@@ -199,7 +199,7 @@ func TestPeerDiesDuringMap(t *testing.T) {
 	})
 	t.Run("during", func(t *testing.T) {
 		testPeerDies(t, func(victim *shmTransport, leaderAddr string) {
-			nc, err := victim.dialSetup(t.Context(), 0, leaderAddr, joinLane)
+			nc, err := victim.dialSetup(t.Context(), 0, leaderAddr, joinIndex)
 			require.NoError(t, err)
 			nc.Close()
 		})

@@ -195,7 +195,7 @@ func (l *leader) queryMissing(ctx context.Context) {
 // queryStatus returns an error if a follower has died or its Map has failed, for example because it
 // cannot connect to the leader. If the follower is only late, queryStatus blocks until ctx is done.
 func (l *leader) queryStatus(ctx context.Context, rank int) error {
-	nc, err := l.t.dialSetup(ctx, rank, l.addrs[rank], statusLane)
+	nc, err := l.t.dialSetup(ctx, rank, l.addrs[rank], statusIndex)
 	if err != nil {
 		return l.t.OpError("map", rank, err)
 	}

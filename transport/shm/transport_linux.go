@@ -153,7 +153,7 @@ func (t *shmTransport) dial(ctx context.Context, addr string) (*net.UnixConn, er
 // authorize closes nc and returns an error if checkUser fails. It skips setup connections, which
 // Map checks itself so that it can report the error to all ranks.
 func (t *shmTransport) authorize(nc net.Conn, peer transport.Peer) error {
-	if peer.Lane >= stream.FirstDivertedLane {
+	if peer.Index >= stream.FirstDivertedIndex {
 		return nil
 	}
 	err := t.checkUser(nc)

@@ -68,11 +68,11 @@ func TestUnresponsiveNetworkIsDemoted(t *testing.T) {
 	ep.addrs = []string{dead, good}
 	t.Cleanup(func() { recordDialOutcome(dead, nil) }) // the demotion applies to the whole process
 
-	for lane := range 2 {
-		assert.Equal(t, ep.addrs, preferResponsive(ep.addrs), "after %d failures", lane)
+	for index := range 2 {
+		assert.Equal(t, ep.addrs, preferResponsive(ep.addrs), "after %d failures", index)
 		go func() { _, _ = l.Accept(t.Context()) }()
 		start := time.Now()
-		_, err = trs[0].Dial(t.Context(), ep.String(), transport.Peer{Rank: 1, Lane: lane})
+		_, err = trs[0].Dial(t.Context(), ep.String(), transport.Peer{Rank: 1, Index: index})
 		require.NoError(t, err)
 		assert.Greater(t, time.Since(start), time.Second, "the fallback must wait for the retransmission of a SYN")
 	}

@@ -140,10 +140,10 @@ func connectAcrossNetns(t *testing.T) *remotePeer {
 			assert.NoError(t, err)
 		}
 	}()
-	for lane := range p.conns {
-		c, err := p.tr.Dial(t.Context(), l.Addr(), transport.Peer{Rank: 1, Lane: lane})
+	for index := range p.conns {
+		c, err := p.tr.Dial(t.Context(), l.Addr(), transport.Peer{Rank: 1, Index: index})
 		require.NoError(t, err)
-		p.conns[lane] = c
+		p.conns[index] = c
 	}
 	<-accepted
 	return p

@@ -31,7 +31,7 @@ type tcpTransport struct {
 	*stream.Transport
 	cfg   Config
 	local atomic.Pointer[netip.Addr] // local address reported by Network
-	lanes int                        // see Lanes; 0 without spare CPUs
+	conns int                        // see ConnsPerPeer; 0 without spare CPUs
 
 	loggedFallback atomic.Bool // see logFallback
 }

@@ -23,7 +23,7 @@ func TestParallelism(t *testing.T) {
 		spareCPUs      int
 		gbits          float64
 		encrypted      bool
-		workers, lanes int
+		workers, conns int
 	}{
 		{15, 1, true, 0, 1},
 		{0, 100, true, 0, 1},
@@ -35,9 +35,9 @@ func TestParallelism(t *testing.T) {
 		{15, 400, true, 15, 8},
 	}
 	for _, test := range tests {
-		workers, lanes := parallelism(test.spareCPUs, test.gbits, test.encrypted)
+		workers, conns := parallelism(test.spareCPUs, test.gbits, test.encrypted)
 		assert.Equal(t, test.workers, workers, "workers for %+v", test)
-		assert.Equal(t, test.lanes, lanes, "lanes for %+v", test)
+		assert.Equal(t, test.conns, conns, "connections for %+v", test)
 	}
 }
 
@@ -73,7 +73,7 @@ type end struct {
 }
 
 const (
-	exchangeLanes    = 3
+	exchangeConns    = 3
 	exchangeMessages = 12
 )
 
@@ -97,13 +97,13 @@ func openEnds(t *testing.T, c transporttest.Config, size int) [2]*end {
 
 	l, err := ends[1].tr.Listen(t.Context())
 	require.NoError(t, err)
-	for lane := range exchangeLanes {
+	for index := range exchangeConns {
 		accepted := make(chan transport.Conn)
 		go func() {
 			conn, _ := l.Accept(t.Context()) // Dial fails if this does
 			accepted <- conn
 		}()
-		conn, err := ends[0].tr.Dial(t.Context(), l.Addr(), transport.Peer{Rank: 1, Lane: lane})
+		conn, err := ends[0].tr.Dial(t.Context(), l.Addr(), transport.Peer{Rank: 1, Index: index})
 		require.NoError(t, err)
 		ends[0].conns = append(ends[0].conns, conn)
 		ends[1].conns = append(ends[1].conns, <-accepted)
@@ -115,7 +115,7 @@ func openEnds(t *testing.T, c transporttest.Config, size int) [2]*end {
 func (e *end) post(t *testing.T) {
 	size := len(e.out) / exchangeMessages
 	for i := range exchangeMessages {
-		conn := e.conns[i%exchangeLanes]
+		conn := e.conns[i%exchangeConns]
 		if err := conn.PostSend(transport.Request{Region: e.from, Off: i * size, Len: size}); err != nil {
 			t.Fatal(err)
 		}

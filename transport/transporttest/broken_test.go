@@ -109,8 +109,8 @@ type brokenConn struct {
 
 func (c *brokenConn) Peer() transport.Peer {
 	p := c.Conn.Peer()
-	if c.b.defect == "Lanes" {
-		p.Lane = 0
+	if c.b.defect == "Independent" {
+		p.Index = 0
 	}
 	return p
 }
@@ -161,7 +161,7 @@ func TestSuiteDetectsViolations(t *testing.T) {
 	defects := []string{
 		"Order", "TagEcho", "ZeroLength", "MaxMessage", "SubRange", "ShorterSend", "Truncated",
 		"QueueFull", "InvalidRange", "PollNeverBlocks", "WaitSleeps", "WaitCancel",
-		"CloseUnblocks", "CloseDelivers", "PeerDeath", "Lanes", "DialRefused", "SteadyStateAllocs",
+		"CloseUnblocks", "CloseDelivers", "PeerDeath", "Independent", "DialRefused", "SteadyStateAllocs",
 	}
 	for _, defect := range defects {
 		t.Run(defect, func(t *testing.T) {

@@ -10,66 +10,66 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// laneEnds holds both ends of one of the connections in checkLanes.
-type laneEnds struct {
+// connEnds holds both ends of one of the connections in checkIndependent.
+type connEnds struct {
 	dialed, accepted *endpoint
 }
 
-// connectLane connects two ranks and checks the Peer of both ends.
-func connectLane(f *fixture, from, to *rank, lane int) laneEnds {
-	dialed, accepted := f.connect(from, to, lane)
-	equal(f, "the dialer's Peer", dialed.conn.Peer(), transport.Peer{Rank: to.number, Lane: lane})
-	equal(f, "the acceptor's Peer", accepted.conn.Peer(), transport.Peer{Rank: from.number, Lane: lane})
-	return laneEnds{dialed: dialed, accepted: accepted}
+// connectWithIndex connects two ranks and checks the Peer of both ends.
+func connectWithIndex(f *fixture, from, to *rank, index int) connEnds {
+	dialed, accepted := f.connect(from, to, index)
+	equal(f, "the dialer's Peer", dialed.conn.Peer(), transport.Peer{Rank: to.number, Index: index})
+	equal(f, "the acceptor's Peer", accepted.conn.Peer(), transport.Peer{Rank: from.number, Index: index})
+	return connEnds{dialed: dialed, accepted: accepted}
 }
 
-// checkLanes tests rule 24 (Lanes): connections between the same two ranks are independent.
-func checkLanes(f *fixture) {
+// checkIndependent tests rule 24 (Independent): connections between the same two ranks are independent.
+func checkIndependent(f *fixture) {
 	const size = 4
 	ranks := f.open(2)
-	lanes := []laneEnds{
-		connectLane(f, ranks[0], ranks[1], 0),
-		connectLane(f, ranks[0], ranks[1], 1),
-		connectLane(f, ranks[0], ranks[1], 7),
-		connectLane(f, ranks[1], ranks[0], 0), // differs from the first only in who dialed
+	conns := []connEnds{
+		connectWithIndex(f, ranks[0], ranks[1], 0),
+		connectWithIndex(f, ranks[0], ranks[1], 1),
+		connectWithIndex(f, ranks[0], ranks[1], 7),
+		connectWithIndex(f, ranks[1], ranks[0], 0), // differs from the first only in who dialed
 	}
-	last := len(lanes) - 1
+	last := len(conns) - 1
 
-	// Post a receive on every lane, then send in reverse order on all lanes but the last.
+	// Post a receive on every connection, then send in reverse order on all connections but the last.
 	var recvs, sends []*operation
 	var dsts []*region
-	for _, lane := range lanes {
-		dst := lane.accepted.region(size)
+	for _, ends := range conns {
+		dst := ends.accepted.region(size)
 		dsts = append(dsts, dst)
-		recvs = append(recvs, lane.accepted.recv(dst, 0, size))
+		recvs = append(recvs, ends.accepted.recv(dst, 0, size))
 	}
 	for i := last - 1; i >= 0; i-- {
-		src := lanes[i].dialed.filled(size, uint64(i))
-		sends = append(sends, lanes[i].dialed.sendTagged(src, 0, size, uint32(i), 0))
+		src := conns[i].dialed.filled(size, uint64(i))
+		sends = append(sends, conns[i].dialed.sendTagged(src, 0, size, uint32(i), 0))
 	}
 
 	f.await(sends...)
 	f.await(recvs[:last]...)
 	for i := range last {
-		lanes[i].accepted.wantSuccess(recvs[i], size)
+		conns[i].accepted.wantSuccess(recvs[i], size)
 		equal(f, "Seq", recvs[i].got.Seq, uint32(i))
-		dsts[i].wantBytes("a lane's message", 0, pattern(size, uint64(i)))
+		dsts[i].wantBytes("a connection's message", 0, pattern(size, uint64(i)))
 	}
 
-	// Closing one lane neither completes the remaining receive nor breaks the other lanes.
-	if err := lanes[1].dialed.conn.Close(); err != nil {
-		f.Errorf("close lane: %v", err)
+	// Closing one connection neither completes the remaining receive nor breaks the other connections.
+	if err := conns[1].dialed.conn.Close(); err != nil {
+		f.Errorf("close a connection: %v", err)
 	}
 	f.pollBriefly()
 	if recvs[last].done {
 		f.Errorf("receive completed without a send: %+v", recvs[last].got)
 	}
 
-	send := lanes[last].dialed.sendTagged(nil, 0, 0, 9, 0)
+	send := conns[last].dialed.sendTagged(nil, 0, 0, 9, 0)
 	f.await(send, recvs[last])
-	lanes[last].accepted.wantSuccess(recvs[last], 0)
-	lanes[0].dialed.exchange(lanes[0].accepted)
-	lanes[2].accepted.exchange(lanes[2].dialed)
+	conns[last].accepted.wantSuccess(recvs[last], 0)
+	conns[0].dialed.exchange(conns[0].accepted)
+	conns[2].accepted.exchange(conns[2].dialed)
 }
 
 // checkAcceptCancel tests rule 25 (AcceptCancel): a canceled context or Close ends Accept, and
@@ -255,12 +255,12 @@ func checkNoLeak(f *fixture) {
 }
 
 // openAbandonedJob opens three ranks and leaves behind an unmatched receive of rank 1, an unmatched
-// send to it on the given lane, and a Dial to rank 0 that was never accepted.
-func openAbandonedJob(f *fixture, lane int) []*rank {
+// send to it with the given index, and a Dial to rank 0 that was never accepted.
+func openAbandonedJob(f *fixture, index int) []*rank {
 	const sendSize = 1 << 20
 	ranks := f.open(3)
 	a, b := f.connect(ranks[0], ranks[1], 0)
-	sender, _ := f.connect(ranks[2], ranks[1], lane)
+	sender, _ := f.connect(ranks[2], ranks[1], index)
 	a.exchange(b)
 
 	b.postUnmatchedRecv(10)

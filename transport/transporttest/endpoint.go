@@ -19,8 +19,8 @@ type operation struct {
 
 func (op *operation) String() string {
 	peer := op.conn.Peer()
-	return fmt.Sprintf("rank %d: %s of %d bytes, id %d, rank %d lane %d",
-		op.rank.number, op.kind, op.req.Len, op.req.ID, peer.Rank, peer.Lane)
+	return fmt.Sprintf("rank %d: %s of %d bytes, id %d, rank %d index %d",
+		op.rank.number, op.kind, op.req.Len, op.req.ID, peer.Rank, peer.Index)
 }
 
 // allDone returns a condition that holds once all of ops have completed.

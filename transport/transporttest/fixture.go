@@ -77,7 +77,7 @@ func (f *fixture) pair() (a, b *endpoint) {
 }
 
 // connect dials from one rank to another and returns both ends.
-func (f *fixture) connect(from, to *rank, lane int) (dialed, accepted *endpoint) {
+func (f *fixture) connect(from, to *rank, index int) (dialed, accepted *endpoint) {
 	f.Helper()
 	listener := to.listen()
 	ctx, cancel := context.WithTimeout(f.ctx, testTimeout)
@@ -89,7 +89,7 @@ func (f *fixture) connect(from, to *rank, lane int) (dialed, accepted *endpoint)
 	}
 	dialDone := make(chan dialResult, 1)
 	go func() {
-		conn, err := from.tr.Dial(ctx, listener.Addr(), transport.Peer{Rank: to.number, Lane: lane})
+		conn, err := from.tr.Dial(ctx, listener.Addr(), transport.Peer{Rank: to.number, Index: index})
 		if err != nil {
 			cancel() // unblock Accept
 		}

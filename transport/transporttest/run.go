@@ -95,7 +95,7 @@ var hostTests = []subtest{
 	{"CloseUnblocks", checkCloseUnblocks},
 	{"CloseDelivers", checkCloseDelivers},
 	{"PeerDeath", checkPeerDeath},
-	{"Lanes", checkLanes},
+	{"Independent", checkIndependent},
 	{"AcceptCancel", checkAcceptCancel},
 	{"Groups", checkGroups},
 	{"DialRefused", checkDialRefused},

@@ -222,7 +222,7 @@ func (m *Mesh) pipelineConfig() pipeline.Config {
 	c.Logger = m.Health.Logger()
 	c.Log = &m.Health.Ops
 	c.Coarse = m.coarse
-	if m.cfg.Conns == 0 { // lanes that the user has not asked for must not slow down small calls
+	if m.cfg.Conns == 0 { // connections that the user has not asked for must not slow down small calls
 		c.MinStriped = minStriped
 		c.Ports = m.fewestPorts()
 	}

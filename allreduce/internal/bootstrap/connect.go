@@ -19,15 +19,15 @@ import (
 const MaxConns = 16
 
 // A connector opens connections on demand, without the store. Of two ranks, the lower one dials. Each
-// pair has Mesh.lanesTo connections, which are called lanes.
+// pair has Mesh.connsTo connections.
 //
 // All peers dial the same listener, in no particular order. A rank that waits for one peer may therefore
 // accept another, and keeps that connection until it is needed.
 type connector struct {
 	openTransport
 	rank          int
-	lanes         func(rank int) int
-	firstLane     int                   // the number of the first lane on the transport, which accepts each number only once
+	count         func(rank int) int
+	firstIndex    int                   // the first Peer.Index to use, because the transport accepts each only once
 	addr          func(rank int) string // on this transport
 	setWaitingFor func(rank int)        // for the diagnosis of a blocked collective; set once there is a Runner
 	members       []member
@@ -37,7 +37,7 @@ type connector struct {
 
 	reporting sync.Mutex // serializes updateWaitingFor
 	mu        sync.Mutex
-	conns     map[int][]transport.Conn // by rank and lane
+	conns     map[int][]transport.Conn // by rank and index
 }
 
 // newConnector returns a connector for the message transport of m.
@@ -46,7 +46,7 @@ func newConnector(m *Mesh) *connector {
 	return &connector{
 		openTransport: m.open[name],
 		rank:          m.rank(),
-		lanes:         m.lanesTo,
+		count:         m.connsTo,
 		addr:          func(rank int) string { return m.members[rank].endpoint(name).Addr },
 		setWaitingFor: func(int) {},
 		members:       m.members,
@@ -139,14 +139,14 @@ func (c *connector) updateWaitingFor(peers []int) {
 	}
 }
 
-// open returns when all lanes to peer are connected.
+// open returns when all connections to peer are open.
 func (c *connector) open(ctx context.Context, peer int) error {
 	if peer < c.rank {
 		return c.accept(ctx, peer)
 	}
 
-	for lane := range c.lanes(peer) {
-		conn, err := c.tr.Dial(ctx, c.addr(peer), transport.Peer{Rank: peer, Lane: c.firstLane + lane})
+	for index := range c.count(peer) {
+		conn, err := c.tr.Dial(ctx, c.addr(peer), transport.Peer{Rank: peer, Index: c.firstIndex + index})
 		if err != nil {
 			return c.dialError(ctx, peer, err)
 		}
@@ -187,8 +187,8 @@ func (c *connector) accept(ctx context.Context, peer int) error {
 			return fmt.Errorf("%w from rank %d: %w", errNoDial, c.health.LaunchRank(peer), cmp.Or(context.Cause(ctx), err))
 		}
 		from := conn.Peer()
-		if lane := from.Lane - c.firstLane; lane < 0 || lane >= c.lanes(from.Rank) || c.dials(from.Rank) {
-			return fmt.Errorf("unexpected connection from rank %d on lane %d", c.health.LaunchRank(from.Rank), from.Lane)
+		if index := from.Index - c.firstIndex; index < 0 || index >= c.count(from.Rank) || c.dials(from.Rank) {
+			return fmt.Errorf("unexpected connection from rank %d with index %d", c.health.LaunchRank(from.Rank), from.Index)
 		}
 		c.add(conn)
 	}
@@ -202,12 +202,12 @@ func (c *connector) add(conn transport.Conn) {
 
 	peer := conn.Peer()
 	if c.conns[peer.Rank] == nil {
-		c.conns[peer.Rank] = make([]transport.Conn, c.lanes(peer.Rank))
+		c.conns[peer.Rank] = make([]transport.Conn, c.count(peer.Rank))
 	}
-	c.conns[peer.Rank][peer.Lane-c.firstLane] = conn
+	c.conns[peer.Rank][peer.Index-c.firstIndex] = conn
 }
 
-// connected reports whether all lanes to peer exist.
+// connected reports whether all connections to peer exist.
 func (c *connector) connected(peer int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -228,8 +228,8 @@ func (c *connector) connsOf(peers []int) map[int][]transport.Conn {
 
 // disconnect closes all connections but leaves the transport open. No Runner may have taken any.
 func (c *connector) disconnect() error {
-	for _, lanes := range c.conns {
-		for _, conn := range lanes {
+	for _, conns := range c.conns {
+		for _, conn := range conns {
 			_ = conn.Close() // it may have failed already
 		}
 	}

@@ -96,7 +96,7 @@ func (m *Mesh) prepareTransport(ctx context.Context) error {
 	if err := m.assignNICs(ctx); err != nil {
 		return err
 	}
-	if err := m.exchangeLanes(ctx); err != nil {
+	if err := m.exchangeConns(ctx); err != nil {
 		return err
 	}
 	m.connector = newConnector(m)

@@ -89,12 +89,12 @@ func (m *Mesh) startLinkTest(ctx context.Context, o openTransport, name string) 
 	return t
 }
 
-// dial connects to peer. It keeps trying, so that a short outage costs no rank. A peer accepts each lane
+// dial connects to peer. It keeps trying, so that a short outage costs no rank. A peer accepts each index
 // only once, so every attempt takes the next. It pauses before each attempt that follows a failure,
 // including the first if afterFailure is set.
 func (t *linkTest) dial(peer transport.Peer, afterFailure bool) {
 	to := &t.mesh.members[peer.Rank]
-	for ; ; peer.Lane++ {
+	for ; ; peer.Index++ {
 		if afterFailure && !sleep.For(t.ctx, t.mesh.cfg.PeerTimeout/20) {
 			return // the test has ended
 		}
@@ -188,7 +188,7 @@ func (t *linkTest) complete(peer transport.Peer, err error) {
 		t.succeeded[peer] = failed
 		t.noteError(err)
 		if peer.Rank > t.mesh.rank() {
-			t.tasks.Go(func() { t.dial(transport.Peer{Rank: peer.Rank, Lane: peer.Lane + 1}, true) })
+			t.tasks.Go(func() { t.dial(transport.Peer{Rank: peer.Rank, Index: peer.Index + 1}, true) })
 		}
 	default:
 		t.succeeded[peer]++

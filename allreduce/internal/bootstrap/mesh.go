@@ -69,7 +69,7 @@ type Config struct {
 	Pipeline           pipeline.Config
 	Profile            *calibration.Profile
 	RingOrder          []int
-	Conns              int // per peer, or 0 for the default; see lanesTo
+	Conns              int // per peer, or 0 for the default; see connsTo
 	MinSize, PoolLimit int
 	// Caches, if not nil, describes the processors in place of the operating system. It is for tests.
 	Caches []hostinfo.Cache
@@ -108,7 +108,7 @@ type Mesh struct {
 	links             connectivity             // the selected transports
 	open              map[string]openTransport // by name
 	unboundNICs       []transport.NIC          // by rank; see nicChoice
-	advisedLanes      []int                    // by peer; nil if the transport has no say; see exchangeLanes
+	advisedConns      []int                    // by peer; nil if the transport has no say; see exchangeConns
 	connector         *connector               // for Transport
 	identity          transport.Identity       // with which the transports were opened
 	p2p               p2pTransports

@@ -105,24 +105,24 @@ func (m *Mesh) decodeLayout() (*hostLayout, error) {
 	return layout, nil
 }
 
-// lanesTo returns the number of connections between this rank and peer, which computes the same number.
+// connsTo returns the number of connections between this rank and peer, which computes the same number.
 // By default, there are enough to use the ports of both evenly, or as many as their transports advise.
-func (m *Mesh) lanesTo(peer int) int {
+func (m *Mesh) connsTo(peer int) int {
 	if m.cfg.Conns != 0 {
 		return m.cfg.Conns
 	}
-	if m.advisedLanes != nil {
-		return m.advisedLanes[peer]
+	if m.advisedConns != nil {
+		return m.advisedConns[peer]
 	}
 	if m.NICs == nil {
 		return 1
 	}
-	return lanesBetween(1+len(m.NICs[m.rank()].Extra), 1+len(m.NICs[peer].Extra))
+	return connsBetween(1+len(m.NICs[m.rank()].Extra), 1+len(m.NICs[peer].Extra))
 }
 
-// lanesBetween returns the number of connections between two ranks that have a and b ports. The rank with
+// connsBetween returns the number of connections between two ranks that have a and b ports. The rank with
 // fewer ports limits the rate, so its ports must carry equal shares.
-func lanesBetween(a, b int) int {
+func connsBetween(a, b int) int {
 	fewer := min(a, b, MaxConns)
 	more := min(max(a, b), MaxConns)
 	return more - more%fewer
@@ -144,13 +144,13 @@ func (m *Mesh) fewestPorts() int {
 // the number that it would have to a peer like itself, so that Config.Conns shows in any group.
 func (m *Mesh) Conns() int {
 	if m.size() == 1 {
-		return m.lanesTo(m.rank())
+		return m.connsTo(m.rank())
 	}
 
 	most := 1
 	for peer := range m.size() {
 		if peer != m.rank() {
-			most = max(most, m.lanesTo(peer))
+			most = max(most, m.connsTo(peer))
 		}
 	}
 	return most

@@ -44,11 +44,11 @@ func (m *Mesh) OpenP2P(ctx context.Context, name string) (transport.Transport, t
 	m.p2p.open = append(m.p2p.open, o)
 
 	// Striping lets several CPUs work on one message. RDMA needs only one CPU, and a rank that has a single
-	// lane to every peer has nothing to stripe over.
+	// connection to every peer has nothing to stripe over.
 	usesNetwork := name != m.links.memory
 	usesRDMA := m.NICs != nil
 	if usesNetwork && !usesRDMA && m.Conns() > 1 {
-		tr, listener := stripe.New(o.tr, o.listener, m.size(), m.lanesTo)
+		tr, listener := stripe.New(o.tr, o.listener, m.size(), m.connsTo)
 		return tr, listener, nil
 	}
 	return o.tr, o.listener, nil

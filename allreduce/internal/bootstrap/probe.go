@@ -18,7 +18,7 @@ const probeSize = 4096
 
 // A probe sends and receives one message on each of some connections.
 type probe struct {
-	conns      map[int][]transport.Conn // by rank and lane
+	conns      map[int][]transport.Conn // by rank and index
 	exhaustive bool                     // go on after a connection has failed
 
 	posted      bool
@@ -43,8 +43,8 @@ func (p *probe) post(region transport.MemoryRegion) {
 	// All sends read the first message of the region, and each receive writes one of the others.
 	send := transport.Request{Region: region, Len: probeSize}
 	recv := send
-	for peer, lanes := range p.conns {
-		for _, conn := range lanes {
+	for peer, conns := range p.conns {
+		for _, conn := range conns {
 			recv.Off += probeSize
 			record(peer, conn.PostRecv(recv))
 			record(peer, conn.PostSend(send))
@@ -87,12 +87,12 @@ func (c *connector) survey(ctx context.Context, peers []int) (reached map[string
 	}
 
 	reached = map[string]bool{}
-	for peer, lanes := range p.conns {
+	for peer, conns := range p.conns {
 		c.surveyed[peer] = err == nil
 		if c.members[peer].machine() == c.members[c.rank].machine() {
 			continue // these messages may not even leave the NIC
 		}
-		for _, conn := range lanes {
+		for _, conn := range conns {
 			if named, ok := conn.(extension.NICConn); ok {
 				reached[named.NIC()] = reached[named.NIC()] || p.passed(conn)
 			}
@@ -105,8 +105,8 @@ func (c *connector) survey(ctx context.Context, peers []int) (reached map[string
 // c.probeRegion stays registered until c is closed.
 func (c *connector) runProbe(ctx context.Context, p *probe) error {
 	messages := 1
-	for _, lanes := range p.conns {
-		messages += len(lanes)
+	for _, conns := range p.conns {
+		messages += len(conns)
 	}
 	var err error
 	c.probeRegion, err = c.tr.Register(mem.Bytes(make([]byte, messages*probeSize)))

@@ -226,10 +226,10 @@ func TestTopologyHasNICs(t *testing.T) {
 	assert.Equal(t, want, query.NICs)
 }
 
-func TestLanesBetween(t *testing.T) {
-	lanesByPorts := map[[2]int]int{{1, 1}: 1, {4, 4}: 4, {4, 1}: 4, {4, 2}: 4, {4, 3}: 3, {8, 3}: 6, {40, 5}: 15, {40, 40}: MaxConns}
-	for ports, want := range lanesByPorts {
-		assert.Equal(t, want, lanesBetween(ports[0], ports[1]), "ports %v", ports)
-		assert.Equal(t, want, lanesBetween(ports[1], ports[0]), "ports %v", ports)
+func TestConnsBetween(t *testing.T) {
+	connsByPorts := map[[2]int]int{{1, 1}: 1, {4, 4}: 4, {4, 1}: 4, {4, 2}: 4, {4, 3}: 3, {8, 3}: 6, {40, 5}: 15, {40, 40}: MaxConns}
+	for ports, want := range connsByPorts {
+		assert.Equal(t, want, connsBetween(ports[0], ports[1]), "ports %v", ports)
+		assert.Equal(t, want, connsBetween(ports[1], ports[0]), "ports %v", ports)
 	}
 }

@@ -102,12 +102,12 @@ func (m *Mesh) avoidUnreachableNICs(ctx context.Context, reports []trialReport) 
 		return false, err
 	}
 	before := m.NICs
-	firstLane := m.connector.firstLane
+	firstIndex := m.connector.firstIndex
 	m.cfg.layout = m.cfg.layout.without(unreachableNICs(reports, m.HostRanks))
 	if err := m.prepareTransport(ctx); err != nil {
 		return false, err
 	}
-	m.connector.firstLane = firstLane + MaxConns
+	m.connector.firstIndex = firstIndex + MaxConns
 
 	sameFailures := func(a, b transport.NIC) bool { return slices.Equal(a.Failed, b.Failed) }
 	return !slices.EqualFunc(before, m.NICs, sameFailures), nil

@@ -3,7 +3,7 @@ package lifecycle
 import (
 	"sync/atomic"
 
-	"github.com/ringo-ccl/ringo/internal/sys/lane"
+	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
 )
 
 // A Flag is written under a lock and may be read without it. Unlike that of an [atomic.Bool], its Store is no fence:
@@ -22,5 +22,5 @@ func (f *Flag) Store(value bool) {
 	if value {
 		word = 1
 	}
-	lane.StoreRelease(&f.word, word)
+	shmqueue.StoreRelease(&f.word, word)
 }

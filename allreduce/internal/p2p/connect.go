@@ -224,9 +224,9 @@ func (c *connector) accept(r *route, listener transport.Listener) {
 func (c *connector) admit(r *route, conn transport.Conn) error {
 	from := conn.Peer()
 	dials := from.Rank >= 0 && from.Rank < c.cfg.Rank && c.cfg.Network.P2PTransport(from.Rank) == r.name
-	if !dials || from.Lane != 0 || c.peers.get(from.Rank).conn != nil {
-		return fmt.Errorf("%w: unexpected connection from rank %d on lane %d",
-			transport.ErrProtocol, c.cfg.Health.LaunchRank(from.Rank), from.Lane)
+	if !dials || from.Index != 0 || c.peers.get(from.Rank).conn != nil {
+		return fmt.Errorf("%w: unexpected connection from rank %d with index %d",
+			transport.ErrProtocol, c.cfg.Health.LaunchRank(from.Rank), from.Index)
 	}
 
 	p := c.peers.get(from.Rank)

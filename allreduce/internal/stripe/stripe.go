@@ -21,12 +21,12 @@ import (
 const (
 	// minPart is the smallest number of bytes that is worth a connection of its own.
 	minPart = 128 << 10
-	// laneStep separates the lanes that carry the parts: part i uses lane i×laneStep. The caller may use the
-	// lanes from 1 to laneStep-1 for ordinary connections.
-	laneStep = 16
+	// indexStep separates the indexes of the connections that carry the parts: part i uses index
+	// i×indexStep. The caller may use the indexes from 1 to indexStep-1 for ordinary connections.
+	indexStep = 16
 )
 
-// Transport stripes the connections on lane 0 of another transport.
+// Transport stripes the connections with index 0 of another transport.
 type Transport struct {
 	transport.Transport
 	width func(rank int) int
@@ -47,14 +47,14 @@ func New(tr transport.Transport, l transport.Listener, ranks int, width func(ran
 
 // Dial opens all connections of a striped one. If it fails, those that have opened stay until t is closed.
 func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
-	if peer.Lane != 0 {
+	if peer.Index != 0 {
 		return t.Transport.Dial(ctx, addr, peer)
 	}
 
-	// Lane 0 comes last, and tells the listener that the others have arrived.
+	// Index 0 comes last, and tells the listener that the others have arrived.
 	var further []transport.Conn
 	for i := 1; i < t.width(peer.Rank); i++ {
-		c, err := t.Transport.Dial(ctx, addr, transport.Peer{Rank: peer.Rank, Lane: i * laneStep})
+		c, err := t.Transport.Dial(ctx, addr, transport.Peer{Rank: peer.Rank, Index: i * indexStep})
 		if err != nil {
 			return nil, err
 		}
@@ -71,7 +71,7 @@ func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) 
 type listener struct {
 	transport.Listener
 	t     *Transport
-	early map[int][]transport.Conn // by rank: the connections that have arrived ahead of lane 0
+	early map[int][]transport.Conn // by rank: the connections that have arrived ahead of index 0
 }
 
 func (l *listener) Accept(ctx context.Context) (transport.Conn, error) {
@@ -87,10 +87,11 @@ func (l *listener) Accept(ctx context.Context) (transport.Conn, error) {
 
 		further := l.early[from.Rank]
 		isNew := from.Rank >= 0 && from.Rank < len(l.t.conns) && l.t.conns[from.Rank] == nil
-		if !isNew || from.Lane != (1+len(further))%l.t.width(from.Rank)*laneStep {
-			return nil, fmt.Errorf("%w: unexpected connection from rank %d of the group on lane %d", transport.ErrProtocol, from.Rank, from.Lane)
+		if !isNew || from.Index != (1+len(further))%l.t.width(from.Rank)*indexStep {
+			return nil, fmt.Errorf("%w: unexpected connection from rank %d of the group with index %d",
+				transport.ErrProtocol, from.Rank, from.Index)
 		}
-		if from.Lane == 0 {
+		if from.Index == 0 {
 			delete(l.early, from.Rank)
 			return l.t.newConn(c, further), nil
 		}
@@ -99,7 +100,7 @@ func (l *listener) Accept(ctx context.Context) (transport.Conn, error) {
 }
 
 // isStriped reports whether the connection to peer is a part of a striped one.
-func isStriped(peer transport.Peer) bool { return peer.Lane%laneStep == 0 }
+func isStriped(peer transport.Peer) bool { return peer.Index%indexStep == 0 }
 
 // Poll returns the requests whose parts have all completed.
 func (t *Transport) Poll(done []transport.Completion) (int, error) {
@@ -146,7 +147,7 @@ func (t *Transport) Flush(ctx context.Context) error { return transport.Flush(ct
 // A conn is a striped connection.
 type conn struct {
 	t      *Transport
-	lanes  []transport.Conn
+	conns  []transport.Conn
 	queues [2]queue // by direction
 	err    error    // of the first failed request that has completed
 }
@@ -194,12 +195,12 @@ func (q *queue) mayComplete(i int) bool {
 }
 
 func (t *Transport) newConn(first transport.Conn, further []transport.Conn) *conn {
-	c := &conn{t: t, lanes: append([]transport.Conn{first}, further...)}
+	c := &conn{t: t, conns: append([]transport.Conn{first}, further...)}
 	t.conns[first.Peer().Rank] = c
 	return c
 }
 
-func (c *conn) Peer() transport.Peer { return c.lanes[0].Peer() }
+func (c *conn) Peer() transport.Peer { return c.conns[0].Peer() }
 
 func (c *conn) PostSend(r transport.Request) error {
 	return c.post(sending, transport.Conn.PostSend, r)
@@ -209,7 +210,7 @@ func (c *conn) PostRecv(r transport.Request) error {
 	return c.post(receiving, transport.Conn.PostRecv, r)
 }
 
-// post divides r among the lanes. A lane has at most one part of each request, so its queue has room.
+// post divides r among the connections. Each has at most one part of each request, so its queue has room.
 func (c *conn) post(direction uint64, postPart func(transport.Conn, transport.Request) error, r transport.Request) error {
 	q := &c.queues[direction]
 	if c.err != nil {
@@ -221,12 +222,12 @@ func (c *conn) post(direction uint64, postPart func(transport.Conn, transport.Re
 
 	entry := request{number: q.posted, seq: r.Seq, ahead: r.Ahead, result: transport.Completion{ID: r.ID, Peer: c.Peer()}}
 
-	parts := max(1, min(len(c.lanes), r.Len/minPart))
+	parts := max(1, min(len(c.conns), r.Len/minPart))
 	part := r
 	part.ID = 2*q.posted + direction
-	for i, lane := range c.lanes[:parts] {
+	for i, inner := range c.conns[:parts] {
 		part.Len = (r.Off + r.Len - part.Off) / (parts - i)
-		err := postPart(lane, part)
+		err := postPart(inner, part)
 		if err != nil && i == 0 {
 			return err
 		}
@@ -288,8 +289,8 @@ func (c *conn) fail(err error) {
 
 func (c *conn) Close() error {
 	var err error
-	for _, lane := range c.lanes {
-		err = errors.Join(err, lane.Close())
+	for _, inner := range c.conns {
+		err = errors.Join(err, inner.Close())
 	}
 	return err
 }

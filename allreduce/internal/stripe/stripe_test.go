@@ -17,7 +17,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
-// connect returns both ends of a connection with three lanes.
+// connect returns both ends of a connection that is striped over three others.
 func connect(t *testing.T) (sender, receiver *conn) {
 	leak.Check(t)
 	job := testenv.Rand(t).Uint64()
@@ -101,14 +101,15 @@ func TestAhead(t *testing.T) {
 	assert.Equal(t, []transport.Completion{{ID: 1, Seq: 2, N: large}, {ID: 2, Seq: 2}}, collect(t, sender, receiver, 2))
 }
 
-// TestLaneCloses checks that the loss of one lane fails all requests, with the same error.
-func TestLaneCloses(t *testing.T) {
+// TestUnderlyingConnCloses checks that the loss of one underlying connection fails all requests, with
+// the same error.
+func TestUnderlyingConnCloses(t *testing.T) {
 	sender, receiver := connect(t)
 	region := register(t, receiver, make([]byte, 4*minPart))
 	require.NoError(t, receiver.PostRecv(transport.Request{Region: region, Len: 1}))
 	require.NoError(t, receiver.PostRecv(transport.Request{Region: region, Off: 1, Len: 3 * minPart}))
 
-	require.NoError(t, sender.lanes[0].Close())
+	require.NoError(t, sender.conns[0].Close())
 	for _, done := range collect(t, sender, receiver, 2) {
 		assert.ErrorIs(t, done.Err, transport.ErrPeerClosed)
 	}

@@ -21,11 +21,11 @@ type HostSetter interface {
 	SetHost(h transport.Host)
 }
 
-// A LaneAdviser is a Transport whose connections can work in parallel, on several CPUs.
-type LaneAdviser interface {
-	// Lanes returns the number of connections, at least 1, over which this rank should spread a large
+// A ConnAdviser is a Transport whose connections can work in parallel, on several CPUs.
+type ConnAdviser interface {
+	// ConnsPerPeer returns the number of connections, at least 1, over which this rank should spread a large
 	// transfer to one peer. It may depend on SetHost, and differ between ranks.
-	Lanes() int
+	ConnsPerPeer() int
 }
 
 // A Sleeper is a Transport that can wait without spinning, for callers with a spin loop of their own.

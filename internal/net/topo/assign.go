@@ -27,7 +27,7 @@ func (a Assignment) Ports() []Port { return append([]Port{a.Port}, a.Extra...) }
 // OwnRail returns the index of a.Port among the host's rails.
 func (a Assignment) OwnRail() int { return a.Order[0] }
 
-// OwnRails returns the indices of a.Port and a.Extra. The lanes to a peer use them round-robin.
+// OwnRails returns the indices of a.Port and a.Extra. The connections to a peer use them round-robin.
 func (a Assignment) OwnRails() []int { return a.Order[:1+len(a.Extra)] }
 
 // Assign returns the ports of each rank of a host. Its error is that of [Topology.Rails].

@@ -135,27 +135,27 @@ func FuzzTopologyFile(f *testing.F) {
 	})
 }
 
-func TestLanes(t *testing.T) {
+func TestConns(t *testing.T) {
 	host := fixture(t, "shared-switches") // two GPUs and two NICs per switch
-	railsOfLanes := func(ranks []extension.Affinity, rank int) []int {
+	railsOfConns := func(ranks []extension.Affinity, rank int) []int {
 		assignment := host.Divide(host.Ports, ranks)[rank]
 		var rails []int
-		for lane := range 4 {
-			rails = append(rails, NewOffer(CrossNICSubnet, assignment, lane).own)
+		for index := range 4 {
+			rails = append(rails, NewOffer(CrossNICSubnet, assignment, index).own)
 		}
 		return rails
 	}
-	assert.Equal(t, []int{3, 3, 3, 3}, railsOfLanes(unbound(8), 3), "every port has a rank")
-	assert.Equal(t, []int{1, 1, 1, 1}, railsOfLanes(unbound(3), 1), "the spare ports are distant")
-	assert.Equal(t, []int{2, 3, 2, 3}, railsOfLanes(unbound(3), 2), "the other GPU of the switch has no rank")
+	assert.Equal(t, []int{3, 3, 3, 3}, railsOfConns(unbound(8), 3), "every port has a rank")
+	assert.Equal(t, []int{1, 1, 1, 1}, railsOfConns(unbound(3), 1), "the spare ports are distant")
+	assert.Equal(t, []int{2, 3, 2, 3}, railsOfConns(unbound(3), 2), "the other GPU of the switch has no rank")
 
 	host.GPUs = nil
-	assert.Equal(t, []int{0, 2, 4, 6}, railsOfLanes(unbound(2), 0), "two ranks divide all ports")
-	assert.Equal(t, []int{1, 3, 5, 7}, railsOfLanes(unbound(2), 1), "two ranks divide all ports")
-	assert.Equal(t, []int{4, 5, 6, 7}, railsOfLanes(bound(0, 1), 1), "a bound rank stays on its socket")
+	assert.Equal(t, []int{0, 2, 4, 6}, railsOfConns(unbound(2), 0), "two ranks divide all ports")
+	assert.Equal(t, []int{1, 3, 5, 7}, railsOfConns(unbound(2), 1), "two ranks divide all ports")
+	assert.Equal(t, []int{4, 5, 6, 7}, railsOfConns(bound(0, 1), 1), "a bound rank stays on its socket")
 
 	host.Ports[5].Unusable = "port state is DOWN"
-	assert.Equal(t, []int{4, 6, 7, 4}, railsOfLanes(bound(0, 1), 1), "a port is down")
+	assert.Equal(t, []int{4, 6, 7, 4}, railsOfConns(bound(0, 1), 1), "a port is down")
 }
 
 // parseHost returns the offer of a rank and its rails by preference. host has one letter per rail, which

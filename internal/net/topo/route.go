@@ -35,10 +35,11 @@ const (
 // noNetwork is the entry of a rail that cannot be used. It keeps the indices of the other rails valid.
 const noNetwork = math.MaxUint32
 
-// NewOffer returns a rank's offer for one lane. Lanes use the rank's own rails round-robin.
-func NewOffer(policy CrossNIC, a Assignment, lane int) Offer {
+// NewOffer returns a rank's offer for the connection with the given index. Connections use the rank's
+// own rails round-robin.
+func NewOffer(policy CrossNIC, a Assignment, index int) Offer {
 	own := a.OwnRails()
-	o := Offer{policy: policy, own: own[lane%len(own)]}
+	o := Offer{policy: policy, own: own[index%len(own)]}
 	for _, p := range a.Rails {
 		network := uint32(noNetwork)
 		if p.Usable() {

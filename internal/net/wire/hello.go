@@ -20,7 +20,7 @@ type Hello struct {
 	WorldSize uint32
 	From      uint32 // dialing rank
 	To        uint32 // accepting rank
-	Lane      uint32 // distinguishes connections between the same two ranks
+	Index     uint32 // distinguishes connections between the same two ranks
 
 	// NeedsReceipt asks the listener to end its stream when the dialer's has ended, because the dialer's kernel
 	// does not report acknowledgments.
@@ -35,7 +35,7 @@ const (
 	Accepted HelloStatus = iota + 1
 	// WrongWorldSize means that the two ranks disagree on the world size.
 	WrongWorldSize
-	// Duplicate means that the dialing rank is already connected on this lane.
+	// Duplicate means that the dialing rank is already connected with this index.
 	Duplicate
 	// ListenerClosed means that the target rank has stopped accepting connections.
 	ListenerClosed
@@ -73,7 +73,7 @@ func (h Hello) Put(b []byte) {
 	le.PutUint32(b[16:], h.WorldSize)
 	le.PutUint32(b[20:], h.From)
 	le.PutUint32(b[24:], h.To)
-	le.PutUint32(b[28:], h.Lane)
+	le.PutUint32(b[28:], h.Index)
 }
 
 // ParseHello decodes b[:HelloSize].
@@ -96,7 +96,7 @@ func ParseHello(b []byte) (Hello, error) {
 		WorldSize:    le.Uint32(b[16:]),
 		From:         le.Uint32(b[20:]),
 		To:           le.Uint32(b[24:]),
-		Lane:         le.Uint32(b[28:]),
+		Index:        le.Uint32(b[28:]),
 		NeedsReceipt: flags == flagNeedsReceipt,
 	}
 	if h.From >= h.WorldSize || h.To >= h.WorldSize || h.From == h.To {

@@ -48,7 +48,7 @@ func TestParseFrameRejectsMalformed(t *testing.T) {
 }
 
 func TestHello(t *testing.T) {
-	h := Hello{Job: 3, WorldSize: 4, From: 1, To: 2, Lane: 5}
+	h := Hello{Job: 3, WorldSize: 4, From: 1, To: 2, Index: 5}
 	var b [HelloSize]byte
 	h.Put(b[:])
 	got, err := ParseHello(b[:])

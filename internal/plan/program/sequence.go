@@ -66,9 +66,9 @@ type Message struct {
 	Peer  int
 	Link  int   // index of Peer in Sequence.Peers
 	Chunk int32 // index in Program.Chunks
-	// Lane is 1 for the finished result of a reduction, and otherwise 0. Messages arrive in the order of their
-	// lane. The two kinds have different lags, so they could not share one.
-	Lane int
+	// Queue is 1 for the finished result of a reduction, and otherwise 0. Messages arrive in the order of their
+	// queue. The two kinds have different lags, so they could not share one.
+	Queue int
 	// First marks the first message of the sequence to or from Peer.
 	First bool
 	// Reply is set for an input that the peer answers with the finished chunk, of which this rank makes no
@@ -78,8 +78,8 @@ type Message struct {
 	Request *Message
 }
 
-// Lanes is the number of values of Message.Lane.
-const Lanes = 2
+// Queues is the number of values of Message.Queue.
+const Queues = 2
 
 // MaxLocalRanks is the largest number of ranks that share memory with each other.
 const MaxLocalRanks = 64
@@ -126,7 +126,7 @@ func (b *sequencer) newMessage(peer int, final bool) *Message {
 	m := &Message{ID: b.NumMessages, Peer: peer}
 	b.NumMessages++
 	if b.reduces && final {
-		m.Lane = 1
+		m.Queue = 1
 	}
 	return m
 }
@@ -264,7 +264,7 @@ func (b *sequencer) pairReplies() {
 
 	for i, s := range b.Steps {
 		for _, m := range s.Messages {
-			if m.Lane == 1 {
+			if m.Queue == 1 {
 				m.Request = received[transfer{m.Peer, s.Chunk}]
 			} else if s.From[0].In == Source && len(s.Messages) == 1 {
 				sent[transfer{m.Peer, s.Chunk}] = m
@@ -278,7 +278,7 @@ func (b *sequencer) pairReplies() {
 			}
 
 			key := transfer{m.Peer, s.Chunk}
-			if m.Lane == 0 {
+			if m.Queue == 0 {
 				received[key] = m
 			} else if input := sent[key]; input != nil && s.To.In == Result && lastStep[s.Chunk] == i {
 				input.Reply = m
@@ -302,7 +302,7 @@ func (b *sequencer) markOverwritten() {
 }
 
 // assignLags lets the leading sends run one window ahead, and the trailing receives one window behind if the
-// peers send them only after receiving themselves. All steps that use one lane in the same direction get the
+// peers send them only after receiving themselves. All steps that use one queue in the same direction get the
 // same lag, or else the two ends would disagree about the order of its messages.
 func (b *sequencer) assignLags() {
 	bodyStart := 0
@@ -314,10 +314,10 @@ func (b *sequencer) assignLags() {
 		bodyEnd--
 	}
 
-	if shareLane(b.Steps[:bodyStart], b.Steps[bodyStart:]) {
+	if shareQueue(b.Steps[:bodyStart], b.Steps[bodyStart:]) {
 		bodyStart = 0
 	}
-	if shareLane(b.Steps[:bodyEnd], b.Steps[bodyEnd:]) {
+	if shareQueue(b.Steps[:bodyEnd], b.Steps[bodyEnd:]) {
 		bodyEnd = len(b.Steps)
 	}
 
@@ -334,35 +334,35 @@ func (s *Step) sendsSource() bool { return s.Kind == Send && s.From[0].In == Sou
 
 func (s *Step) receivesFinished() bool {
 	m := s.From[0].Message
-	return s.Kind == Copy && s.To.In == Result && m != nil && m.Lane == 1
+	return s.Kind == Copy && s.To.In == Result && m != nil && m.Queue == 1
 }
 
-// A laneEnd identifies one lane in one direction.
-type laneEnd struct {
-	peer, lane int
-	sends      bool
+// A queueEnd identifies one queue in one direction.
+type queueEnd struct {
+	peer, queue int
+	sends       bool
 }
 
-// laneEnds returns the lanes that steps use.
-func laneEnds(steps []Step) map[laneEnd]bool {
-	ends := map[laneEnd]bool{}
+// queueEnds returns the queues that steps use.
+func queueEnds(steps []Step) map[queueEnd]bool {
+	ends := map[queueEnd]bool{}
 	for _, s := range steps {
 		for _, m := range s.Messages {
-			ends[laneEnd{m.Peer, m.Lane, true}] = true
+			ends[queueEnd{m.Peer, m.Queue, true}] = true
 		}
 		for _, from := range s.From {
 			if m := from.Message; m != nil {
-				ends[laneEnd{m.Peer, m.Lane, false}] = true
+				ends[queueEnd{m.Peer, m.Queue, false}] = true
 			}
 		}
 	}
 	return ends
 }
 
-// shareLane reports whether steps of both lists use a lane in the same direction.
-func shareLane(a, b []Step) bool {
-	inA := laneEnds(a)
-	for end := range laneEnds(b) {
+// shareQueue reports whether steps of both lists use a queue in the same direction.
+func shareQueue(a, b []Step) bool {
+	inA := queueEnds(a)
+	for end := range queueEnds(b) {
 		if inA[end] {
 			return true
 		}

@@ -48,7 +48,7 @@ func checkSequences(t *testing.T, sched *schedule.Schedule, compile func(*schedu
 				continue
 			}
 
-			m := &sequenceMachine{lanes: map[laneID][]sentFragment{}}
+			m := &sequenceMachine{queues: map[queueID][]sentFragment{}}
 			for range windows {
 				m.windows = append(m.windows, &interpreter{sched: sched})
 			}
@@ -69,13 +69,13 @@ func checkSequences(t *testing.T, sched *schedule.Schedule, compile func(*schedu
 type sequenceMachine struct {
 	windows   []*interpreter // the memory of each window
 	positions []position     // by rank
-	lanes     map[laneID][]sentFragment
+	queues    map[queueID][]sentFragment
 	inPlace   bool
 }
 
 type position struct{ pass, step int }
 
-type laneID struct{ from, to, lane int }
+type queueID struct{ from, to, queue int }
 
 // A sentFragment is one window of a message.
 type sentFragment struct {
@@ -135,7 +135,7 @@ func (m *sequenceMachine) nextStep(rank int) (s *Step, window int, ok bool) {
 
 func (m *sequenceMachine) hasOperands(rank int, s *Step) bool {
 	return !slices.ContainsFunc(s.From, func(from Operand) bool {
-		return from.Message != nil && len(m.lanes[laneID{from.Message.Peer, rank, from.Message.Lane}]) == 0
+		return from.Message != nil && len(m.queues[queueID{from.Message.Peer, rank, from.Message.Queue}]) == 0
 	})
 }
 
@@ -150,9 +150,9 @@ func (m *sequenceMachine) runStep(rank int) error {
 	for _, from := range s.From {
 		v := it.read(state, chunk, from.Location)
 		if from.Message != nil {
-			id := laneID{from.Message.Peer, rank, from.Message.Lane}
-			f := m.lanes[id][0]
-			m.lanes[id] = m.lanes[id][1:]
+			id := queueID{from.Message.Peer, rank, from.Message.Queue}
+			f := m.queues[id][0]
+			m.queues[id] = m.queues[id][1:]
 			if f.window != window || f.chunk != chunk {
 				return fmt.Errorf("receives window %d of chunk %d, want %d of %d", f.window, f.chunk, window, chunk)
 			}
@@ -175,16 +175,16 @@ func (m *sequenceMachine) runStep(rank int) error {
 		read = func() string { return state.source[chunk] }
 	}
 	for _, message := range s.Messages {
-		id := laneID{rank, message.Peer, message.Lane}
-		m.lanes[id] = append(m.lanes[id], sentFragment{window, chunk, read})
+		id := queueID{rank, message.Peer, message.Queue}
+		m.queues[id] = append(m.queues[id], sentFragment{window, chunk, read})
 	}
 	return nil
 }
 
 func (m *sequenceMachine) checkResults() error {
-	for id, unread := range m.lanes {
+	for id, unread := range m.queues {
 		if len(unread) > 0 {
-			return fmt.Errorf("lane %+v has %d unread fragments", id, len(unread))
+			return fmt.Errorf("queue %+v has %d unread fragments", id, len(unread))
 		}
 	}
 

@@ -91,27 +91,27 @@ func enterAll(nodes ...*testNode) (c Call) {
 	return c
 }
 
-// send sends data to the given ranks on lane k.
+// send sends data to the given ranks on queue k.
 func (n *testNode) send(c Call, k int, data []byte, ranks ...int) error {
 	var messages []*program.Message
 	for _, rank := range ranks {
-		messages = append(messages, &program.Message{Peer: rank, Lane: k})
+		messages = append(messages, &program.Message{Peer: rank, Queue: k})
 	}
 	assert.Equal(n.t, n.calls.latest, c)
 	return n.Send(n.t.Context(), messages, data)
 }
 
-// expect consumes the next message from rank on lane k, which must have arrived and be equal to want.
+// expect consumes the next message from rank on queue k, which must have arrived and be equal to want.
 func (n *testNode) expect(c Call, k int, want []byte, rank int) {
 	n.t.Helper()
-	l := n.Lane(rank, k)
+	q := n.Queue(rank, k)
 
 	var f Fragment
-	arrived, err := l.Receive(Envelope{Call: c, Length: len(want)}, len(want), false, &f)
+	arrived, err := q.Receive(Envelope{Call: c, Length: len(want)}, len(want), false, &f)
 	require.NoError(n.t, err)
 	require.True(n.t, arrived)
 	require.True(n.t, bytes.Equal(want, f.Data), "wrong data in a message of %d bytes", len(want))
-	l.Consume()
+	q.Consume()
 }
 
 // share returns a buffer that the peers can map. It begins in the middle of its region.

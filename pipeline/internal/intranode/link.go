@@ -27,9 +27,9 @@ func (f *Flow) Link(rt *program.Route, sending bool) Link {
 	n := f.n
 	ranks := len(n.Ranks)
 	self, peer := n.localRank, n.memberOf(rt.Peer).localRank
-	lane := 0
+	kind := 0
 	if rt.Inputs {
-		lane = 1
+		kind = 1
 	}
 
 	ownOffset := f.record + sentOffset(ranks)
@@ -41,11 +41,11 @@ func (f *Flow) Link(rt *program.Route, sending bool) Link {
 	}
 
 	return Link{
-		Index:  lane*(ranks-1) + (distance+ranks)%ranks - 1,
+		Index:  kind*(ranks-1) + (distance+ranks)%ranks - 1,
 		n:      n,
 		peer:   rt.Peer,
-		own:    n.own.word(counterOffset(ownOffset, peer, lane)),
-		theirs: n.members[peer].segment.word(counterOffset(theirOffset, self, lane)),
+		own:    n.own.word(counterOffset(ownOffset, peer, kind)),
+		theirs: n.members[peer].segment.word(counterOffset(theirOffset, self, kind)),
 	}
 }
 

@@ -6,7 +6,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/net/extension"
-	"github.com/ringo-ccl/ringo/internal/sys/lane"
+	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -60,21 +60,21 @@ func (n *Node) Address(b *job.Buffer, off int) extension.Address {
 }
 
 // Lend sends a loan of the buffers of j. The operation must not end before [Node.AwaitLoans].
-func (l *Lane) Lend(e Envelope, j *job.Job, loan Loan) {
-	loans := &l.n.loans
+func (q *Queue) Lend(e Envelope, j *job.Job, loan Loan) {
+	loans := &q.n.loans
 	loans.exposed = true
-	loans.debtors = append(loans.debtors, l.peer)
+	loans.debtors = append(loans.debtors, q.peer)
 	if loan.Reply.Segment != 0 {
 		loans.writable = extent{j.Result.Shared, j.Result.Off, j.ResultLen}
 	}
-	l.peer.lent++
+	q.peer.lent++
 
 	form := lentMapped
 	if loan.Address.Segment == 0 {
 		form = lentPrivate
 	}
-	*referenceIn(l.nextSlot(e, form)) = reference{address: loan.Address, factor: loan.Factor, reply: loan.Reply}
-	l.out.Publish()
+	*referenceIn(q.nextSlot(e, form)) = reference{address: loan.Address, factor: loan.Factor, reply: loan.Reply}
+	q.out.Publish()
 }
 
 // AwaitLoans blocks until the peers have returned all that this rank has lent.
@@ -94,10 +94,10 @@ func (n *Node) AwaitLoans(ctx context.Context) error {
 }
 
 // borrow sets f to the message of length bytes that r describes.
-func (l *Lane) borrow(r *reference, form form, length int, f *Fragment) (err error) {
-	l.n.beginBorrowing()
+func (q *Queue) borrow(r *reference, form form, length int, f *Fragment) (err error) {
+	q.n.beginBorrowing()
 	*f = Fragment{Lent: true, Factor: r.factor}
-	if err := l.CheckLender(); err != nil {
+	if err := q.CheckLender(); err != nil {
 		return err
 	}
 
@@ -105,10 +105,10 @@ func (l *Lane) borrow(r *reference, form form, length int, f *Fragment) (err err
 		f.address = uintptr(r.address.Offset)
 		return nil
 	}
-	data, err := l.n.view(l.peer.rank, r.address, length)
+	data, err := q.n.view(q.peer.rank, r.address, length)
 	f.Data = data.Bytes()
 	if err == nil && r.reply.Segment != 0 {
-		data, err = l.n.view(l.peer.rank, r.reply, length)
+		data, err = q.n.view(q.peer.rank, r.reply, length)
 		f.Reply = data.Bytes()
 	}
 	return err
@@ -118,41 +118,41 @@ func (l *Lane) borrow(r *reference, form form, length int, f *Fragment) (err err
 func (n *Node) beginBorrowing() {
 	n.loans.borrowed++
 	if n.loans.borrowed == 1 {
-		lane.StoreRelease(n.own.word(borrowingOffset), 1)
-		lane.Fence()
+		shmqueue.StoreRelease(n.own.word(borrowingOffset), 1)
+		shmqueue.Fence()
 	}
 }
 
 func (n *Node) endBorrowing() {
 	n.loans.borrowed--
 	if n.loans.borrowed == 0 {
-		lane.StoreRelease(n.own.word(borrowingOffset), 0)
+		shmqueue.StoreRelease(n.own.word(borrowingOffset), 0)
 	}
 }
 
 // ReadLent fills dst from byte off of the loan f, which has no Data.
-func (l *Lane) ReadLent(dst []byte, f *Fragment, off int) error {
-	return l.n.SharedMemory.ReadCMA(dst, l.peer.rank, f.address+uintptr(off))
+func (q *Queue) ReadLent(dst []byte, f *Fragment, off int) error {
+	return q.n.SharedMemory.ReadCMA(dst, q.peer.rank, f.address+uintptr(off))
 }
 
 // CheckLender returns an error if the peer has abandoned the operation. Its application may then have reused
 // the buffers, so the data that this rank has just read from them is not valid.
-func (l *Lane) CheckLender() error { return l.peer.checkNotRevoked() }
+func (q *Queue) CheckLender() error { return q.peer.checkNotRevoked() }
 
 func (m *member) checkNotRevoked() error {
-	if lane.StillLent(m.segment.word(revokedOffset), 0) {
+	if shmqueue.StillLent(m.segment.word(revokedOffset), 0) {
 		return nil
 	}
 	return m.opError(fmt.Errorf("%w: it has aborted the collective", transport.ErrPeerClosed))
 }
 
 // ReturnLoan tells the peer that this rank has finished reading f and writing the reply, and clears f.
-func (l *Lane) ReturnLoan(f *Fragment) {
+func (q *Queue) ReturnLoan(f *Fragment) {
 	*f = Fragment{}
 
-	n := l.n
-	l.peer.returned++
-	lane.StoreRelease(n.own.word(returnedOffset+wordSize*l.peer.localRank), l.peer.returned)
+	n := q.n
+	q.peer.returned++
+	shmqueue.StoreRelease(n.own.word(returnedOffset+wordSize*q.peer.localRank), q.peer.returned)
 	n.waiter.unannounced = true
 	n.endBorrowing()
 }

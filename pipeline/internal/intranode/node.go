@@ -8,7 +8,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/ipc"
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
-	"github.com/ringo-ccl/ringo/internal/sys/lane"
+	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -37,10 +37,10 @@ type Node struct {
 	members   []member           // by local rank
 	localRank int                // index of this rank in Ranks
 	byRank    []*member          // nil for a rank that is not local
-	lanes     []*Lane            // likewise, by rank and lane
+	queues    []*Queue           // likewise, by rank and queue
 	toPeers   []*program.Message // one for each
 	own       segment
-	ring      *lane.Ring
+	ring      *shmqueue.Ring
 
 	calls   calls
 	waiter  waiter
@@ -54,7 +54,7 @@ type member struct {
 	rank      int
 	localRank int
 	segment   segment
-	lanes     [program.Lanes]Lane
+	queues    [program.Queues]Queue
 
 	lent     uint64 // loans that this rank has made to the member
 	returned uint64 // loans of the member that this rank has returned
@@ -88,7 +88,7 @@ func New(g job.LocalGroup, c Config, control *job.Control) (*Node, error) {
 	}
 	n.own = n.members[n.localRank].segment
 
-	n.initLanes()
+	n.initQueues()
 	n.initWaiter()
 	n.initDevices()
 	return n, nil

@@ -4,7 +4,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/ipc"
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
-	"github.com/ringo-ccl/ringo/internal/sys/lane"
+	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
 )
 
 // The layout of a control segment, by byte offset. Words that change at different rates lie in different pairs
@@ -17,7 +17,7 @@ const (
 	probedOffset    = 392 // 1 once that address is valid
 	borrowingOffset = 512 // 1 while the rank may access the buffers of a peer
 
-	consumedOffset = 1024 // messages consumed, by local rank and lane
+	consumedOffset = 1024 // messages consumed, by local rank and queue
 	returnedOffset = 2048 // loans returned, by local rank
 
 	historyOffset = 3072
@@ -26,7 +26,7 @@ const (
 	// The bits of two ipc.Tables, for collectives and for messages.
 	exportsOffset = historyOffset + historySize
 
-	// The slots of the outgoing lanes, by lane and local rank, are followed by the ring and the records of flows.
+	// The slots of the outgoing queues, by queue and local rank, are followed by the ring and the records of flows.
 	slotsOffset = (exportsOffset + 2*ipc.BitsSize + pageSize - 1) &^ (pageSize - 1)
 )
 
@@ -39,7 +39,7 @@ const (
 func SegmentSize(ranks int) int { return recordOffset(ranks, job.MaxInFlight) }
 
 // The layout of a flow's record, by byte offset. The header is followed by the counters of the links: messages
-// sent, and then messages read, each by local rank and lane.
+// sent, and then messages read, each by local rank and kind of route.
 const (
 	begunOffset    = 0  // the number of the operation, once the header is valid
 	releasedOffset = 8  // the same, once the peers may end it
@@ -54,11 +54,11 @@ func recordOffset(ranks, i int) int {
 	return ringOffset(ranks) + ringSize(ranks) + i*size
 }
 
-func sentOffset(ranks int) int   { return lane.WholeLines(headerOffset + maxHeaderSize(ranks)) }
+func sentOffset(ranks int) int   { return shmqueue.WholeLines(headerOffset + maxHeaderSize(ranks)) }
 func readOffset(ranks int) int   { return sentOffset(ranks) + countersSize(ranks) }
-func countersSize(ranks int) int { return lane.WholeLines(counterOffset(0, ranks, 0)) }
+func countersSize(ranks int) int { return shmqueue.WholeLines(counterOffset(0, ranks, 0)) }
 
-func ringOffset(ranks int) int { return slotsOffset + program.Lanes*ranks*lane.Size }
+func ringOffset(ranks int) int { return slotsOffset + program.Queues*ranks*shmqueue.Size }
 
 // ringSize returns the size of a ring in bytes. It grows with the fragments that a rank has in flight, but all rings
 // should fit in the last-level cache. With twice the size, a long AllReduce on 8 ranks took 1.6 times as long.
@@ -78,8 +78,8 @@ func ringSize(ranks int) int {
 // A segment is a rank's control segment. It is page-aligned.
 type segment []byte
 
-// counterOffset returns the offset of the word for lane k of local rank i, in an array that starts at base.
-func counterOffset(base, i, k int) int { return base + wordSize*(program.Lanes*i+k) }
+// counterOffset returns the offset of the word for queue k of local rank i, in an array that starts at base.
+func counterOffset(base, i, k int) int { return base + wordSize*(program.Queues*i+k) }
 
 // A history holds a rank's latest operations, by number modulo historyLength.
 type history struct {

@@ -5,7 +5,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
-	"github.com/ringo-ccl/ringo/internal/sys/lane"
+	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
 	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -47,7 +47,7 @@ type message struct {
 	// settled is set if no window of the message needs any more work: it has been lent, copied at once, or will
 	// be written by the peer.
 	settled bool
-	turn    uint64 // on a lane, unless the call is alone; see intranode.Turns
+	turn    uint64 // on a queue, unless the call is alone; see intranode.Turns
 }
 
 // reset prepares c, which is new or has been released, for j.
@@ -102,7 +102,7 @@ func (c *Call) RemotePeer() int {
 // Complete handles the completion of a request of c.
 func (c *Call) Complete(done *transport.Completion) error { return c.network.complete(done) }
 
-// hasTurn reports whether the earlier calls have finished with the direction of a lane that m takes.
+// hasTurn reports whether the earlier calls have finished with the direction of a queue that m takes.
 func (c *Call) hasTurn(turns *intranode.Turns, m *program.Message) bool {
 	return c.alone || turns.IsNext(c.messages[m.ID].turn)
 }
@@ -134,7 +134,7 @@ func (c *Call) windowOf(s *program.Step) (w window, exists bool) {
 }
 
 // slotSize returns the size in bytes of a slot, which holds one window.
-func (c *Call) slotSize() int { return lane.WholeLines(min(c.windowSize, c.job.MaxChunkLen)) }
+func (c *Call) slotSize() int { return shmqueue.WholeLines(min(c.windowSize, c.job.MaxChunkLen)) }
 
 // memory returns the bytes of w at loc, which is not Incoming.
 func (c *Call) memory(loc program.Location, w window) []byte {
@@ -160,7 +160,7 @@ const (
 	minWindow       = maxShort
 	minCrowdWindow  = 64 << 10
 	// passesPerRing is the number of passes whose fragments fit in a ring. A rank is at most two ahead of the
-	// slowest, and lane.Ring guarantees only half of its size.
+	// slowest, and shmqueue.Ring guarantees only half of its size.
 	passesPerRing = 4
 	// These limits let a window's operands and result stay in the L2 cache.
 	maxPairWindow = 32 << 10
@@ -183,7 +183,7 @@ func (e *Engine) windowSize(j *job.Job) (int, error) {
 	}
 
 	capacity := e.node.RingSize() / passesPerRing / max(j.Program.Sequence.Fanout, 1)
-	size = min(size, capacity) &^ (lane.CacheLine - 1)
+	size = min(size, capacity) &^ (shmqueue.CacheLine - 1)
 	if j.Reducer == nil {
 		return size, nil
 	}

@@ -3,8 +3,8 @@ package steps
 import (
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/sys/hostmem"
-	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/internal/sys/preempt"
+	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -21,7 +21,7 @@ const (
 func (e *Engine) copy(c *Call, s *program.Step, w window) (done bool, err error) {
 	from := &s.From[0]
 	if from.Message == nil {
-		lane.Copy(c.memory(s.To, w), c.memory(from.Location, w))
+		shmqueue.Copy(c.memory(s.To, w), c.memory(from.Location, w))
 		return true, nil
 	}
 
@@ -38,7 +38,7 @@ func (e *Engine) copy(c *Call, s *program.Step, w window) (done bool, err error)
 	}
 
 	c.place.Tracer.Begin(observe.Fetching, 0, w.size)
-	lane.Copy(c.memory(s.To, w), data)
+	shmqueue.Copy(c.memory(s.To, w), data)
 	c.place.Tracer.End(observe.Fetching, 0)
 	return true, e.consume(c, from.Message, w)
 }
@@ -52,10 +52,10 @@ func (e *Engine) copyLent(c *Call, s *program.Step, w window) (err error) {
 		m.settled = true
 	}
 
-	l := e.node.Lane(from.Peer, from.Lane)
+	q := e.node.Queue(from.Peer, from.Queue)
 	c.place.Tracer.Begin(observe.Fetching, 0, w.size)
 	if m.Data == nil {
-		err = l.ReadLent(c.memory(s.To, w), &m.Fragment, w.off)
+		err = q.ReadLent(c.memory(s.To, w), &m.Fragment, w.off)
 	} else {
 		c.copyLarge(c.memory(s.To, w), m.Data[w.off:][:w.size])
 	}
@@ -130,13 +130,13 @@ func (e *Engine) reduceScaled(c *Call, s *program.Step, dst []byte, ranks int) e
 // receive returns window w of the message from, if it has arrived. data is nil for a loan that needs
 // cross-memory attach. The caller must call consume when it has read the data.
 func (e *Engine) receive(c *Call, from *program.Message, w window) (data []byte, arrived bool, err error) {
-	l := e.node.Lane(from.Peer, from.Lane)
-	if l == nil {
+	q := e.node.Queue(from.Peer, from.Queue)
+	if q == nil {
 		c.blockedOn = from.Peer
 		return c.network.receive(from, w.size)
 	}
-	if !c.hasTurn(&l.Receives, from) {
-		c.blockOn(l.MessageCondition(false))
+	if !c.hasTurn(&q.Receives, from) {
+		c.blockOn(q.MessageCondition(false))
 		return nil, false, nil
 	}
 
@@ -144,12 +144,12 @@ func (e *Engine) receive(c *Call, from *program.Message, w window) (data []byte,
 	if !m.Lent {
 		// Polling here saves the way back from Engine.idle, if that has nothing better to do.
 		spin := c.alone && c.job.Method.WithinHost && !c.hasLocalCopies()
-		arrived, err := l.Receive(c.envelope(w), w.size, spin, &m.Fragment)
+		arrived, err := q.Receive(c.envelope(w), w.size, spin, &m.Fragment)
 		if err != nil {
 			return nil, false, err
 		}
 		if !arrived {
-			c.blockOn(l.MessageCondition(spin))
+			c.blockOn(q.MessageCondition(spin))
 			return nil, false, nil
 		}
 		if !m.Lent {
@@ -157,7 +157,7 @@ func (e *Engine) receive(c *Call, from *program.Message, w window) (data []byte,
 		}
 
 		// The loan outlasts the message that announces it.
-		l.Consume()
+		q.Consume()
 		c.hasBorrowed = true
 	}
 
@@ -169,16 +169,16 @@ func (e *Engine) receive(c *Call, from *program.Message, w window) (data []byte,
 
 // consume releases window w of the message from. It fails if what has been read is not valid.
 func (e *Engine) consume(c *Call, from *program.Message, w window) error {
-	l := e.node.Lane(from.Peer, from.Lane)
-	if l == nil {
+	q := e.node.Queue(from.Peer, from.Queue)
+	if q == nil {
 		return c.network.consume(from, w.size)
 	}
 
-	c.endTurn(&l.Receives)
+	c.endTurn(&q.Receives)
 	if c.messages[from.ID].Lent {
-		return l.CheckLender()
+		return q.CheckLender()
 	}
-	l.Consume()
+	q.Consume()
 	return nil
 }
 
@@ -189,7 +189,7 @@ func (e *Engine) returnLoans(c *Call) {
 	}
 	for _, from := range c.sequence.Receives {
 		if m := &c.messages[from.ID]; m.Lent {
-			e.node.Lane(from.Peer, from.Lane).ReturnLoan(&m.Fragment)
+			e.node.Queue(from.Peer, from.Queue).ReturnLoan(&m.Fragment)
 		}
 	}
 }
@@ -232,6 +232,6 @@ func (c *Call) copyLarge(dst, src []byte) {
 	}
 
 	for off := 0; off < len(src); off += cachedCopyPiece {
-		lane.Copy(dst[off:], src[off:min(off+cachedCopyPiece, len(src))])
+		shmqueue.Copy(dst[off:], src[off:min(off+cachedCopyPiece, len(src))])
 	}
 }

@@ -5,13 +5,11 @@
 //	copy     a peer's message, or own memory, to own memory   compute.go
 //	reduce   messages and own memory into own memory          compute.go
 //
-// A message to a local peer travels on a lane in shared memory (package intranode), and any other in a buffer of
+// A message to a local peer travels on a queue in shared memory (package intranode), and any other in a buffer of
 // the transport (network.go). Either way a step reads it where it has arrived, and a send does not wait for its
 // receiver. Unlike the progress loop, a call therefore tracks no dependencies: its state is the next step and
 // the window.
 //
 // Steps never block, so the caller can advance several small calls at once; see [Engine.Start]. A short call that
 // runs by itself takes a simpler loop that does block (short.go).
-//
-// In this package, a lane is an [intranode.Lane], and a slot is scratch memory of a [program.Sequence].
 package steps

@@ -7,7 +7,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
-	"github.com/ringo-ccl/ringo/internal/sys/lane"
+	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -101,7 +101,7 @@ func (n *network) reset(e *Engine, c *Call) {
 
 // scratchSizes returns the number of bytes that l needs in each direction, unless the buffers are pooled.
 func (l *link) scratchSizes() (out, in int) {
-	return lane.WholeLines(l.toSend), lane.WholeLines(min(l.expected, BufferSize))
+	return shmqueue.WholeLines(l.toSend), shmqueue.WholeLines(min(l.expected, BufferSize))
 }
 
 // demand returns what the links need if the buffers are not pooled. It is called once, before start.

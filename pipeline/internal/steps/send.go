@@ -2,7 +2,7 @@ package steps
 
 import (
 	"github.com/ringo-ccl/ringo/internal/plan/program"
-	"github.com/ringo-ccl/ringo/internal/sys/lane"
+	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
@@ -16,34 +16,34 @@ func (e *Engine) send(c *Call, s *program.Step, w window) (done bool, err error)
 	data := c.memory(s.From[0].Location, w)
 
 	// Make sure of the room first.
-	var reader *intranode.Lane // any of the lanes that carry the data
+	var reader *intranode.Queue // any of the queues that carry the data
 	for _, m := range s.Messages {
-		l := e.node.Lane(m.Peer, m.Lane)
+		q := e.node.Queue(m.Peer, m.Queue)
 		switch {
-		case l == nil:
+		case q == nil:
 			if ok, err := c.network.makeRoom(m, len(data)); !ok {
 				c.blockedOn = m.Peer
 				return false, err
 			}
-		case !c.hasTurn(&l.Sends, m): // c is not the oldest call, so nobody waits for its condition
-			c.blockOn(l.RoomCondition())
+		case !c.hasTurn(&q.Sends, m): // c is not the oldest call, so nobody waits for its condition
+			c.blockOn(q.RoomCondition())
 			return false, nil
-		case c.replyMemory(m) != nil: // the data goes there, and needs no room in the lane
-		case l.HasRoom():
-			reader = l
+		case c.replyMemory(m) != nil: // the data goes there, and needs no room in the queue
+		case q.HasRoom():
+			reader = q
 		default:
-			c.blockOn(l.RoomCondition())
+			c.blockOn(q.RoomCondition())
 			return false, nil
 		}
 	}
 
-	if w.off == 0 && w.chunk.Len >= lane.MinMappedChunk && e.tryLend(c, s, w) {
+	if w.off == 0 && w.chunk.Len >= shmqueue.MinMappedChunk && e.tryLend(c, s, w) {
 		return true, nil
 	}
 
 	// An inline fragment has no room for a factor.
 	offset := 0
-	isInline := len(data) <= lane.MaxInline && c.job.Wire == nil
+	isInline := len(data) <= shmqueue.MaxInline && c.job.Wire == nil
 	if reader != nil && !isInline {
 		var ok bool
 		c.place.Tracer.Begin(observe.Copying, 0, len(data))
@@ -56,19 +56,19 @@ func (e *Engine) send(c *Call, s *program.Step, w window) (done bool, err error)
 	}
 
 	for _, m := range s.Messages {
-		l := e.node.Lane(m.Peer, m.Lane)
+		q := e.node.Queue(m.Peer, m.Queue)
 		switch reply := c.replyMemory(m); {
-		case l == nil:
+		case q == nil:
 			c.network.send(m, data)
 			continue
 		case reply != nil:
-			lane.Copy(reply[w.off:], data)
+			shmqueue.Copy(reply[w.off:], data)
 		case isInline:
-			l.SendInline(c.envelope(w), data)
+			q.SendInline(c.envelope(w), data)
 		default:
-			l.SendStaged(c.envelope(w), offset, c.factor())
+			q.SendStaged(c.envelope(w), offset, c.factor())
 		}
-		c.endTurn(&l.Sends)
+		c.endTurn(&q.Sends)
 	}
 	return true, nil
 }
@@ -118,7 +118,7 @@ func (e *Engine) tryLend(c *Call, s *program.Step, w window) (lent bool) {
 	}
 
 	for _, m := range s.Messages {
-		e.node.Lane(m.Peer, m.Lane).Lend(c.envelope(w), j, loan)
+		e.node.Queue(m.Peer, m.Queue).Lend(c.envelope(w), j, loan)
 		c.messages[m.ID].settled = true
 	}
 	c.hasLent = true
@@ -129,19 +129,19 @@ func (e *Engine) tryLend(c *Call, s *program.Step, w window) (lent bool) {
 // memory, with cross-memory attach.
 func (e *Engine) prefersCMA(c *Call, s *program.Step, length int) bool {
 	j := c.job
-	if length < lane.MinCMA || !j.Source.InHugePages || !e.node.MayUseCMA(j.Reducer != nil) {
+	if length < shmqueue.MinCMA || !j.Source.InHugePages || !e.node.MayUseCMA(j.Reducer != nil) {
 		return false
 	}
 	if len(s.Messages) > 1 {
-		return length >= lane.MinReplicated
+		return length >= shmqueue.MinReplicated
 	}
-	if e.node.Host.Oversubscribed() || e.node.LaneOf(s.Messages[0]).IsFar(length) {
+	if e.node.Host.Oversubscribed() || e.node.QueueOf(s.Messages[0]).IsFar(length) {
 		return true
 	}
 
 	// Two copies on two CPUs are faster than one in the kernel, unless the sender has copying of its own to do.
 	senderIsBusy := j.Layout.Collective.HasBlocks() && j.ResultLen > 0
-	return senderIsBusy && length >= lane.MinNearChunk
+	return senderIsBusy && length >= shmqueue.MinNearChunk
 }
 
 // mayLend reports whether the data of the send s stays as it is until its receivers have read it. Among other calls, a

@@ -5,13 +5,13 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
-	"github.com/ringo-ccl/ringo/internal/sys/lane"
+	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
 // maxShort is the length in bytes up to which a chunk within a host has one window and is never lent.
-const maxShort = lane.MinMappedChunk - 1
+const maxShort = shmqueue.MinMappedChunk - 1
 
 // isShort reports whether j needs no windows, loans or slots.
 func (e *Engine) isShort(j *job.Job) bool {
@@ -72,7 +72,7 @@ func (e *Engine) computeShort(ctx context.Context, j *job.Job, s *program.Step, 
 		}
 
 		var err error
-		if operands[i], err = e.node.LaneOf(from.Message).Await(ctx, chunk.Len); err != nil {
+		if operands[i], err = e.node.QueueOf(from.Message).Await(ctx, chunk.Len); err != nil {
 			return err
 		}
 	}
@@ -85,7 +85,7 @@ func (e *Engine) computeShort(ctx context.Context, j *job.Job, s *program.Step, 
 	e.tracer.Begin(stage, 0, chunk.Len)
 	switch {
 	case s.Kind == program.Copy:
-		lane.Copy(dst, operands[0])
+		shmqueue.Copy(dst, operands[0])
 	case s.Finish:
 		j.Reducer.Reduce(dst, j.NumInputs(), operands...)
 	default:
@@ -95,7 +95,7 @@ func (e *Engine) computeShort(ctx context.Context, j *job.Job, s *program.Step, 
 
 	for i, from := range s.From {
 		if m := from.Message; m != nil {
-			e.node.LaneOf(m).Consume()
+			e.node.QueueOf(m).Consume()
 		} else {
 			operands[i] = nil // do not retain the caller's buffers
 		}

@@ -20,8 +20,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// callLane marks the hello of a connection that carries a call.
-const callLane = FirstDivertedLane - 1
+// callIndex marks the hello of a connection that carries a call.
+const callIndex = FirstDivertedIndex - 1
 
 // OnCall sets the handler of the control channel's requests. It must not block, and may be called concurrently.
 func (t *Transport) OnCall(handle func(request []byte) (response []byte)) { t.onCall.Store(&handle) }
@@ -29,7 +29,7 @@ func (t *Transport) OnCall(handle func(request []byte) (response []byte)) { t.on
 // CallOn returns the response of the handler of rank, which must have listened. dial returns an authenticated
 // connection to it. The error wraps transport.ErrPeerClosed if it no longer listens.
 func (t *Transport) CallOn(ctx context.Context, rank int, request []byte, dial func() (net.Conn, error)) ([]byte, error) {
-	response, err := t.call(ctx, transport.Peer{Rank: rank, Lane: callLane}, request, dial)
+	response, err := t.call(ctx, transport.Peer{Rank: rank, Index: callIndex}, request, dial)
 	if err == nil {
 		return response, nil
 	}

@@ -112,7 +112,7 @@ func (t *Transport) hello(nc net.Conn, peer transport.Peer) []byte {
 		WorldSize:    uint32(t.id.WorldSize),
 		From:         uint32(t.id.Rank),
 		To:           uint32(peer.Rank),
-		Lane:         uint32(peer.Lane),
+		Index:        uint32(peer.Index),
 		NeedsReceipt: t.needsReceipt(nc),
 	}.Put(hello)
 	return hello

@@ -15,7 +15,7 @@ import (
 
 // listener queues the connections that a mux routes to one Transport until Accept takes them.
 //
-// It admits one connection from each rank and lane. The mux's goroutines call admit, and the user
+// It admits one connection from each rank and index. The mux's goroutines call admit, and the user
 // calls Accept:
 //
 //	unclaimed -- admit --> claimed and in ready -- Accept --> claimed and established
@@ -23,7 +23,7 @@ import (
 //	    +---- Accept fails ---------+
 //
 // A second connection replaces one that is still in ready, and is otherwise rejected as a duplicate.
-// Connections on diverted lanes skip ready.
+// Connections with diverted indexes skip ready.
 type listener struct {
 	t       *Transport
 	mux     *mux
@@ -192,12 +192,12 @@ func (l *listener) admit(nc net.Conn, hello wire.Hello) (wire.HelloStatus, error
 	if int(hello.WorldSize) != l.t.id.WorldSize {
 		return wire.WrongWorldSize, nil
 	}
-	peer := transport.Peer{Rank: int(hello.From), Lane: int(hello.Lane)}
+	peer := transport.Peer{Rank: int(hello.From), Index: int(hello.Index)}
 	if err := l.t.checkPeer(nc, peer); err != nil {
 		return 0, err
 	}
 
-	if peer.Lane >= FirstDivertedLane {
+	if peer.Index >= FirstDivertedIndex {
 		return l.divert(nc, peer)
 	}
 	return l.enqueue(incomingConn{Conn: nc, peer: peer, needsReceipt: hello.NeedsReceipt}), nil
@@ -215,7 +215,7 @@ func (l *listener) divert(nc net.Conn, peer transport.Peer) (wire.HelloStatus, e
 	}
 	if !taken {
 		l.unclaim(peer)
-		return 0, fmt.Errorf("%w: no handler for lane %d", transport.ErrInvalid, peer.Lane)
+		return 0, fmt.Errorf("%w: no handler for index %d", transport.ErrInvalid, peer.Index)
 	}
 	return wire.Accepted, nil
 }

@@ -297,8 +297,8 @@ func (m *mux) dispatch(nc net.Conn, hello wire.Hello) error {
 	if err != nil {
 		return err
 	}
-	if hello.Lane == callLane && l != nil {
-		return m.answerCall(nc, l, transport.Peer{Rank: int(hello.From), Lane: callLane})
+	if hello.Index == callIndex && l != nil {
+		return m.answerCall(nc, l, transport.Peer{Rank: int(hello.From), Index: callIndex})
 	}
 
 	status := wire.ListenerClosed

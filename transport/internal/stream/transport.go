@@ -36,7 +36,7 @@ type Config struct {
 	Probe func(fd int, timeout time.Duration) (reachable *atomic.Bool)
 	// CheckPeer can reject an authenticated connection that is incoming or carries a call.
 	CheckPeer func(nc net.Conn, peer transport.Peer) error
-	// Divert receives authenticated connections on lanes from FirstDivertedLane up, which bypass
+	// Divert receives authenticated connections with indexes from FirstDivertedIndex up, which bypass
 	// Accept. It returns true to take ownership of nc and false to reject it.
 	Divert func(nc net.Conn, peer transport.Peer) (ok bool)
 	// OpenLink returns the Link of a new connection. fd and nc refer to the same socket; the link may
@@ -44,8 +44,8 @@ type Config struct {
 	OpenLink func(nc net.Conn, fd int, dialer bool) (Link, error)
 }
 
-// FirstDivertedLane is the lowest lane whose connections go to Config.Divert.
-const FirstDivertedLane = 1 << 30
+// FirstDivertedIndex is the lowest index whose connections go to Config.Divert.
+const FirstDivertedIndex = 1 << 30
 
 // Transport holds the connections of one rank. It implements transport.Transport except for Listen
 // and Dial. One goroutine, the owner, drives it, with the help of workers; others may only connect, Close

@@ -26,27 +26,27 @@ func BenchmarkSender(b *testing.B) {
 func benchmarkSender(b *testing.B, encrypted bool) {
 	const size, messages, depth = 256 << 10, 256, 4 // as in a collective of 64 MiB
 
-	lanes := runtime.GOMAXPROCS(0)
+	numConns := runtime.GOMAXPROCS(0)
 	tr := Open(Config{Name: "test"}, transport.Identity{WorldSize: 2})
 	defer tr.Close()
-	tr.SetWorkers(lanes - 1)
+	tr.SetWorkers(numConns - 1)
 
-	conns := make([]*conn, lanes)
-	sinks := make([]int, lanes)
-	for lane := range lanes {
-		conns[lane], sinks[lane] = dialSink(b, tr, lane, encrypted)
+	conns := make([]*conn, numConns)
+	sinks := make([]int, numConns)
+	for index := range numConns {
+		conns[index], sinks[index] = dialSink(b, tr, index, encrypted)
 	}
 	region, err := tr.Register(mem.Bytes(bytes.Repeat([]byte{1}, size*messages)))
 	require.NoError(b, err)
 
-	done := make([]transport.Completion, depth*lanes)
+	done := make([]transport.Completion, depth*numConns)
 	discarded := make([]byte, 8<<20) // only its length matters
 	b.SetBytes(size * messages)
 	b.ResetTimer()
 	for range b.N { // with b.Loop, the first measurement would precede the effect of -cpu
 		for posted, completed := 0, 0; completed < messages; {
-			for ; posted < min(messages, completed+depth*lanes); posted++ {
-				require.NoError(b, conns[posted%lanes].PostSend(transport.Request{Region: region, Off: posted * size, Len: size}))
+			for ; posted < min(messages, completed+depth*numConns); posted++ {
+				require.NoError(b, conns[posted%numConns].PostSend(transport.Request{Region: region, Off: posted * size, Len: size}))
 			}
 
 			n, _ := tr.Poll(done)
@@ -66,7 +66,7 @@ func benchmarkSender(b *testing.B, encrypted bool) {
 }
 
 // dialSink adds a TCP connection to tr, and returns it with the descriptor of its other end.
-func dialSink(b *testing.B, tr *Transport, lane int, encrypted bool) (*conn, int) {
+func dialSink(b *testing.B, tr *Transport, index int, encrypted bool) (*conn, int) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(b, err)
 	defer l.Close()
@@ -90,7 +90,7 @@ func dialSink(b *testing.B, tr *Transport, lane int, encrypted bool) (*conn, int
 		require.NoError(b, <-served)
 	}
 
-	c, err := newConn(tr, secured, transport.Peer{Rank: 1, Lane: lane})
+	c, err := newConn(tr, secured, transport.Peer{Rank: 1, Index: index})
 	require.NoError(b, err)
 	require.NoError(b, tr.addConn(c))
 	_ = unix.SetsockoptString(c.fd, unix.IPPROTO_TCP, unix.TCP_CONGESTION, "reno") // as package tcp does within a host

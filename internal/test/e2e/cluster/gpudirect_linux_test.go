@@ -74,8 +74,8 @@ func TestGPUDirectFaultOnOnePort(t *testing.T) {
 	}
 }
 
-// TestGPUDirectFaultOnOneLane checks that a rank with two NICs keeps GPUDirect on the one that works.
-func TestGPUDirectFaultOnOneLane(t *testing.T) {
+// TestGPUDirectFaultOnOneNIC checks that a rank with two NICs keeps GPUDirect on the one that works.
+func TestGPUDirectFaultOnOneNIC(t *testing.T) {
 	for port, fault := range []emulator.GPUDirect{emulator.GPUDirectUnsupported, emulator.GPUDirectReadsZeros} {
 		t.Run(fmt.Sprint("port ", port), func(t *testing.T) {
 			host := portsPerGPU(2)

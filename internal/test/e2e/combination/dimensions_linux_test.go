@@ -409,8 +409,8 @@ func (t spareCPUTransport) SetHost(h transport.Host) {
 	t.TCP.SetHost(h)
 }
 
-// Lanes does not depend on the speed of the emulated link, and differs between ranks.
-func (t spareCPUTransport) Lanes() int { return 2 + t.rank%3 }
+// ConnsPerPeer does not depend on the speed of the emulated link, and differs between ranks.
+func (t spareCPUTransport) ConnsPerPeer() int { return 2 + t.rank%3 }
 
 // pinningDriver makes TCP claim to pin memory and to have a NIC for each rank, which selects the
 // algorithms and the registration paths of RDMA.

@@ -14,14 +14,14 @@ import { memberName } from "./identity";
 import { stageColor } from "./theme";
 import { drawTimeAxis, type Zoom } from "./zoom";
 
-type Lane = { stage: string; first: number; count: number };
+type Track = { stage: string; first: number; count: number };
 type Row = {
   rank: number;
   absence?: string;
   start: number;
   end: number;
   unknownUntil: number;
-  lanes: Lane[];
+  tracks: Track[];
 };
 
 const spanSize = 20;
@@ -40,7 +40,7 @@ export class Spans {
     this.count = new DataView(buffer).getUint32(0, true);
     this.data = new DataView(buffer, 4);
     this.rows = parseJSON(buffer.slice(4 + this.count * spanSize));
-    this.stages = [...new Set(this.rows.flatMap((row) => row.lanes.map((lane) => lane.stage)))];
+    this.stages = [...new Set(this.rows.flatMap((row) => row.tracks.map((track) => track.stage)))];
     this.rowHeight = Math.min(
       clamp(440 / this.rows.length, 16, 28 * Math.max(this.stages.length, 1)),
       8000 / this.rows.length,
@@ -55,9 +55,9 @@ export class Spans {
     return this.start(i) + this.data.getFloat32(i * spanSize + 8, true);
   }
 
-  /** Returns the first span of a lane that ends at or after time. */
-  private search(lane: Lane, time: number) {
-    let [lo, hi] = [lane.first, lane.first + lane.count];
+  /** Returns the first span of a track that ends at or after time. */
+  private search(track: Track, time: number) {
+    let [lo, hi] = [track.first, track.first + track.count];
     while (lo < hi) {
       const middle = (lo + hi) >> 1;
       if (this.end(middle) < time) lo = middle + 1;
@@ -71,14 +71,14 @@ export class Spans {
     return margin.top + index * this.rowHeight;
   }
 
-  /** Positions the lanes of a row. Each stage gets the same height. */
+  /** Positions the tracks of a row. Each stage gets the same height. */
   private layout(index: number) {
     const stageHeight = (0.84 * this.rowHeight) / this.stages.length;
     return this.stages.flatMap((stage, k) => {
-      const lanes = this.rows[index].lanes.filter((lane) => lane.stage === stage);
-      const height = stageHeight / lanes.length;
-      return lanes.map((lane, i) => ({
-        lane,
+      const tracks = this.rows[index].tracks.filter((track) => track.stage === stage);
+      const height = stageHeight / tracks.length;
+      return tracks.map((track, i) => ({
+        track,
         height,
         top: this.y(index + 0.08) + k * stageHeight + i * height,
       }));
@@ -94,8 +94,8 @@ export class Spans {
     drawTimeAxis(s, zoom, nanosecondUnits);
     this.rows.forEach((row, i) => {
       this.drawBackground(s, zoom, row, i);
-      for (const { lane, top, height } of this.layout(i))
-        this.drawLane(s, zoom, lane, top, height > 3 ? height - 1 : height);
+      for (const { track, top, height } of this.layout(i))
+        this.drawTrack(s, zoom, track, top, height > 3 ? height - 1 : height);
     });
     this.drawPath(s, zoom, criticalPath);
   }
@@ -117,13 +117,13 @@ export class Spans {
       fill(hatching(s), zoom.extent({ start: row.start, end: row.unknownUntil }, s.width));
   }
 
-  /** Draws a lane, merging neighboring spans that are too short to tell apart. */
-  private drawLane({ ctx, width }: Surface, zoom: Zoom, lane: Lane, top: number, height: number) {
-    ctx.fillStyle = stageColor(lane.stage);
+  /** Draws a track, merging neighboring spans that are too short to tell apart. */
+  private drawTrack({ ctx, width }: Surface, zoom: Zoom, track: Track, top: number, height: number) {
+    ctx.fillStyle = stageColor(track.stage);
     let [left, right] = [0, 0];
     const flush = () =>
       ctx.fillRect(Math.floor(left), top, Math.max(Math.floor(right) - Math.floor(left) - 1, 1), height);
-    for (let i = this.search(lane, zoom.start); i < lane.first + lane.count && right < width; i++) {
+    for (let i = this.search(track, zoom.start); i < track.first + track.count && right < width; i++) {
       const from = Math.max(zoom.x(this.start(i), width), 0);
       const to = Math.min(zoom.x(this.end(i), width), width);
       if (to - right > 2) {
@@ -150,10 +150,10 @@ export class Spans {
     const row = this.rows[index];
     if (!row) return;
     const call = `${memberName(this.members, row.rank)}: ${row.absence ?? `${nanoseconds(row.end - row.start)} in the call`}`;
-    const lane = this.layout(index).find(({ top, height }) => p.y >= top && p.y < top + height)?.lane;
-    if (!lane) return call;
-    const i = this.search(lane, time);
-    if (i === lane.first + lane.count || this.start(i) > time) return call;
+    const track = this.layout(index).find(({ top, height }) => p.y >= top && p.y < top + height)?.track;
+    if (!track) return call;
+    const i = this.search(track, time);
+    if (i === track.first + track.count || this.start(i) > time) return call;
     const size = this.data.getFloat32(i * spanSize + 12, true);
     const peer = this.data.getInt32(i * spanSize + 16, true);
     const details = [
@@ -161,6 +161,6 @@ export class Spans {
       size > 0 && bytes(size),
       peer >= 0 && `with ${memberName(this.members, peer)}`,
     ];
-    return `${call}\n${lane.stage}: ${details.filter(Boolean).join(", ")}`;
+    return `${call}\n${track.stage}: ${details.filter(Boolean).join(", ")}`;
   }
 }

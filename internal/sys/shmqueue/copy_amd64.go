@@ -1,6 +1,6 @@
 //go:build !purego && !race
 
-package lane
+package shmqueue
 
 import "golang.org/x/sys/cpu"
 

@@ -1,4 +1,4 @@
-package lane
+package shmqueue
 
 import (
 	"bytes"
@@ -15,16 +15,16 @@ import (
 
 const ringSize = 64 << 10
 
-// A fixture is a ring and both ends of its lanes.
+// A fixture is a ring and both ends of its queues.
 type fixture struct {
 	ring    *Ring
 	writers []*Writer
 	readers []*Reader
 }
 
-func newFixture(lanes int) *fixture {
+func newFixture(queues int) *fixture {
 	f := new(fixture)
-	for range lanes {
+	for range queues {
 		slots := make([]byte, Size) // the allocator aligns these sizes to pages
 		consumed := new(uint64)
 		w := NewWriter(slots, consumed)
@@ -36,11 +36,11 @@ func newFixture(lanes int) *fixture {
 	return f
 }
 
-// publish passes the fragment of n bytes at offset on a lane that has room.
-func (f *fixture) publish(lane, offset, n int) {
-	f.writers[lane].Next().Header = [2]uint64{uint64(offset), uint64(n)}
-	f.ring.Hold(offset, lane)
-	f.writers[lane].Publish()
+// publish passes the fragment of n bytes at offset on a queue that has room.
+func (f *fixture) publish(queue, offset, n int) {
+	f.writers[queue].Next().Header = [2]uint64{uint64(offset), uint64(n)}
+	f.ring.Hold(offset, queue)
+	f.writers[queue].Publish()
 }
 
 // fragment returns the memory that s describes.
@@ -69,7 +69,7 @@ func TestSlots(t *testing.T) {
 			w.Next().Header[0] = first + i
 			w.Publish()
 		}
-		require.Nil(t, w.Next(), "a slot of a full lane")
+		require.Nil(t, w.Next(), "a slot of a full queue")
 		require.Equal(t, first+SlotCount, w.published)
 		require.Equal(t, first+1, w.RoomAt())
 
@@ -95,8 +95,8 @@ func TestRingReclamation(t *testing.T) {
 }
 
 func testRingReclamation(t *testing.T, compact bool) {
-	const lanes = 3
-	f := newFixture(lanes)
+	const queues = 3
+	f := newFixture(queues)
 	f.ring.SetCompact(compact)
 	rnd := testenv.Rand(t)
 
@@ -104,13 +104,13 @@ func testRingReclamation(t *testing.T, compact bool) {
 		data    []byte
 		readers int
 	}
-	var queues [lanes][]*message
+	var unread [queues][]*message
 	var history []*message // from the oldest unconsumed one on
-	consume := func(lane int) {
-		m := queues[lane][0]
-		queues[lane] = queues[lane][1:]
-		require.True(t, bytes.Equal(m.data, f.fragment(f.readers[lane].Peek())), "a fragment was overwritten")
-		f.readers[lane].Consume()
+	consume := func(queue int) {
+		m := unread[queue][0]
+		unread[queue] = unread[queue][1:]
+		require.True(t, bytes.Equal(m.data, f.fragment(f.readers[queue].Peek())), "a fragment was overwritten")
+		f.readers[queue].Consume()
 		m.readers--
 	}
 	inUse := func() (n int) {
@@ -130,26 +130,26 @@ func testRingReclamation(t *testing.T, compact bool) {
 		for ; !ok; offset, ok = f.ring.Reserve(n) {
 			refusals++
 			require.Greater(t, inUse()+WholeLines(n), ringSize/2, "bytes in use when Reserve fails")
-			lane, count := f.ring.Blocker()
-			require.False(t, f.writers[lane].Consumed(count))
-			consume(lane)
+			queue, count := f.ring.Blocker()
+			require.False(t, f.writers[queue].Consumed(count))
+			consume(queue)
 		}
 		require.Zero(t, offset%CacheLine)
 
 		m := &message{data: pattern(number, n)}
 		history = append(history, m)
 		f.ring.Fill(offset, m.data, 0)
-		subset := 1 + rnd.IntN(1<<lanes-1)
-		for lane := range lanes {
-			if subset&(1<<lane) != 0 {
-				f.publish(lane, offset, n)
-				queues[lane] = append(queues[lane], m)
+		subset := 1 + rnd.IntN(1<<queues-1)
+		for queue := range queues {
+			if subset&(1<<queue) != 0 {
+				f.publish(queue, offset, n)
+				unread[queue] = append(unread[queue], m)
 				m.readers++
 			}
 		}
 
-		if lane := rnd.IntN(lanes); len(queues[lane]) > 0 {
-			consume(lane)
+		if queue := rnd.IntN(queues); len(unread[queue]) > 0 {
+			consume(queue)
 		}
 	}
 	assert.NotZero(t, refusals)
@@ -157,7 +157,7 @@ func testRingReclamation(t *testing.T, compact bool) {
 
 // Concurrent readers see whole fragments with either kind of store.
 func TestConcurrentReaders(t *testing.T) {
-	const lanes = 2
+	const queues = 2
 	messages := 1000
 	if testing.Short() {
 		messages = 200
@@ -166,7 +166,7 @@ func TestConcurrentReaders(t *testing.T) {
 
 	for name, ticks := range map[string]int{"near": nearTicks, "far": farTicks} {
 		t.Run(name, func(t *testing.T) {
-			f := newFixture(lanes)
+			f := newFixture(queues)
 			f.ring.clock = newFakeMachine(ticks).clock()
 
 			var readers sync.WaitGroup
@@ -190,11 +190,11 @@ func TestConcurrentReaders(t *testing.T) {
 					runtime.Gosched()
 				}
 				f.ring.Fill(offset, pattern(number, n), 0)
-				for lane, w := range f.writers {
+				for queue, w := range f.writers {
 					for w.Next() == nil {
 						runtime.Gosched()
 					}
-					f.publish(lane, offset, n)
+					f.publish(queue, offset, n)
 				}
 			}
 		})
@@ -234,10 +234,10 @@ func TestKindOfStore(t *testing.T) {
 	m := newFakeMachine(farTicks)
 	f.ring.clock = m.clock()
 	// sample passes a message, and returns the decision for the bytes that make the next sample due.
-	sample := func(lane int) bool {
-		f.writers[lane].Publish()
-		f.readers[lane].Consume()
-		return f.ring.IsFar(lane, sampleInterval)
+	sample := func(queue int) bool {
+		f.writers[queue].Publish()
+		f.readers[queue].Consume()
+		return f.ring.IsFar(queue, sampleInterval)
 	}
 
 	assert.False(t, f.ring.IsFar(0, sampleInterval), "before the reader has written its counter")
@@ -246,7 +246,7 @@ func TestKindOfStore(t *testing.T) {
 	assert.False(t, sample(0), "after one far sample")
 	assert.True(t, sample(0), "after two")
 	assert.True(t, sample(0))
-	assert.False(t, f.ring.IsFar(1, sampleInterval), "another lane")
+	assert.False(t, f.ring.IsFar(1, sampleInterval), "another queue")
 
 	m.loads = 0
 	assert.True(t, f.ring.IsFar(0, sampleInterval-1))
@@ -299,11 +299,11 @@ func TestRingStaysInCache(t *testing.T) {
 func TestSkipSparesCrossingFragment(t *testing.T) {
 	const quarter = ringSize / 4
 	f := newFixture(2)
-	send := func(lane, n int) (offset int) {
+	send := func(queue, n int) (offset int) {
 		offset, ok := f.ring.Reserve(n)
 		require.True(t, ok)
-		f.publish(lane, offset, n)
-		if lane == 0 { // the other reader is late
+		f.publish(queue, offset, n)
+		if queue == 0 { // the other reader is late
 			f.readers[0].Consume()
 		}
 		return offset

@@ -24,8 +24,8 @@ const (
 const (
 	// maxCPUs limits the goroutines that move a rank's data, which share one lock.
 	maxCPUs = 1 + extension.MaxSpareCPUs
-	// maxLanes suffices for maxCPUs, because each connection has two directions.
-	maxLanes = maxCPUs / 2
+	// maxConns suffices for maxCPUs, because each connection has two directions.
+	maxConns = maxCPUs / 2
 )
 
 // SetHost implements [extension.HostSetter]. It also decides how many CPUs large transfers use.
@@ -38,27 +38,27 @@ func (t *tcpTransport) SetHost(h transport.Host) {
 	id := t.Identity()
 	encrypted := id.HasCredentials() && !id.Plaintext && !id.Loopback
 	rate := cmp.Or(float64(linkMbits(t.preferredDevice()))/1000, assumedRate)
-	workers, lanes := parallelism(h.SpareCPUs, rate, encrypted)
+	workers, conns := parallelism(h.SpareCPUs, rate, encrypted)
 	t.SetWorkers(workers)
-	t.lanes = lanes
+	t.conns = conns
 }
 
-// Lanes implements [extension.LaneAdviser].
-func (t *tcpTransport) Lanes() int { return max(t.lanes, 1) }
+// ConnsPerPeer implements [extension.ConnAdviser].
+func (t *tcpTransport) ConnsPerPeer() int { return max(t.conns, 1) }
 
 // parallelism returns the number of workers and of connections per peer that fill a link of the given rate
 // in Gbit/s, as far as the spare CPUs allow.
-func parallelism(spareCPUs int, linkRate float64, encrypted bool) (workers, lanes int) {
+func parallelism(spareCPUs int, linkRate float64, encrypted bool) (workers, conns int) {
 	cpusAt := func(rate float64) int { return min(int(math.Ceil(linkRate/rate)), 1+spareCPUs, maxCPUs) }
 
 	// Workers run only on demand, so their limit can allow for the slower case. That also serves a caller who
 	// opens more connections than advised.
 	workers = cpusAt(encryptedRate) - 1
-	lanes = cpusAt(plaintextRate)
+	conns = cpusAt(plaintextRate)
 	if encrypted {
-		lanes = cpusAt(encryptedRate)
+		conns = cpusAt(encryptedRate)
 	}
-	return workers, min(lanes, maxLanes)
+	return workers, min(conns, maxConns)
 }
 
 // preferredDevice returns the name of the interface that peers will try first, or "" if it is unknown.

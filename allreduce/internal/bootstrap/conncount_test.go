@@ -36,17 +36,17 @@ func TestSpareCPUs(t *testing.T) {
 	}
 }
 
-func TestAgreeOnLanes(t *testing.T) {
-	assert.Equal(t, []int{1, 4, 4, 2}, agreeOnLanes([]int{1, 4, 8, 2}, nil, 1))
+func TestAgreeOnConns(t *testing.T) {
+	assert.Equal(t, []int{1, 4, 4, 2}, agreeOnConns([]int{1, 4, 8, 2}, nil, 1))
 
 	// In a large group, only the neighbors in the ring get what they ask for.
-	const size = laneBudget
+	const size = connBudget
 	ring := testenv.Rand(t).Perm(size)
 	advice := slices.Repeat([]int{8}, size)
 	for position, self := range ring {
 		want := slices.Repeat([]int{1}, size)
 		want[ring[(position+1)%size]] = 8
 		want[ring[(position+size-1)%size]] = 8
-		require.Equal(t, want, agreeOnLanes(advice, ring, self), "rank %d", self)
+		require.Equal(t, want, agreeOnConns(advice, ring, self), "rank %d", self)
 	}
 }

@@ -1,6 +1,6 @@
 //go:build !purego && !race
 
-package lane
+package shmqueue
 
 // cpuClock is the time stamp counter.
 var cpuClock = newClock(timedLoad, evict)

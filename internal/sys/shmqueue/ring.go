@@ -1,4 +1,4 @@
-package lane
+package shmqueue
 
 import "github.com/ringo-ccl/ringo/internal/sys/prefetch"
 
@@ -6,10 +6,10 @@ import "github.com/ringo-ccl/ringo/internal/sys/prefetch"
 const sectors = 16
 
 // A Ring holds the fragments that do not fit in a slot. It belongs to a writer, who may pass the same
-// fragment on several of its lanes. It is not safe for concurrent use.
+// fragment on several of its queues. It is not safe for concurrent use.
 //
 // Fragments take whole cache lines and do not wrap around. The ring does not track them one by one. It
-// records for each sector which message of each lane was the last to start there:
+// records for each sector which message of each queue was the last to start there:
 //
 //	|  in use   |  in use   |    free   |  in use, or not known to be free  |
 //	                      ^             ^
@@ -19,31 +19,32 @@ const sectors = 16
 // the oldest unconsumed one on take at most half of it.
 type Ring struct {
 	bytes      []byte
-	lanes      []*Writer
+	queues     []*Writer
 	sectorSize int
 	head       int      // offset of the next fragment
 	free       int      // end of the sectors that have been reclaimed in this pass
-	latest     []uint64 // by sector and then by lane: the number of the last message that starts there
+	latest     []uint64 // by sector and then by queue: the number of the last message that starts there
 	blocker    int      // index in latest of the message for which Reserve last failed
 
 	clock          *clock     // nil if all stores are cached
-	distances      []distance // by lane
+	distances      []distance // by queue
 	oversubscribed bool
 
 	compact   bool
 	untilSkip int // bytes; see skipInterval
 }
 
-// NewRing returns a ring in b for the given lanes. b is aligned to CacheLine, and its length is a multiple of 4096.
-func NewRing(b []byte, lanes []*Writer) *Ring {
+// NewRing returns a ring in b for the given queues. b is aligned to CacheLine, and its length is a
+// multiple of 4096.
+func NewRing(b []byte, queues []*Writer) *Ring {
 	return &Ring{
 		bytes:      b,
-		lanes:      lanes,
+		queues:     queues,
 		sectorSize: len(b) / sectors,
 		free:       len(b),
-		latest:     make([]uint64, sectors*len(lanes)),
+		latest:     make([]uint64, sectors*len(queues)),
 		clock:      cpuClock,
-		distances:  make([]distance, len(lanes)),
+		distances:  make([]distance, len(queues)),
 	}
 }
 
@@ -123,8 +124,8 @@ func (r *Ring) reclaim(n int) bool {
 
 // isFree reports whether all fragments that start in the sector have been consumed. If not, it sets r.blocker.
 func (r *Ring) isFree(sector int) bool {
-	first := sector * len(r.lanes)
-	for i, w := range r.lanes {
+	first := sector * len(r.queues)
+	for i, w := range r.queues {
 		if !w.Consumed(r.latest[first+i]) {
 			r.blocker = first + i
 			return false
@@ -133,16 +134,16 @@ func (r *Ring) isFree(sector int) bool {
 	return true
 }
 
-// Blocker explains the latest failure of Reserve: it needs the reader of the lane with the given index to
+// Blocker explains the latest failure of Reserve: it needs the reader of the queue with the given index to
 // consume so many messages.
-func (r *Ring) Blocker() (lane int, count uint64) {
-	return r.blocker % len(r.lanes), r.latest[r.blocker]
+func (r *Ring) Blocker() (queue int, count uint64) {
+	return r.blocker % len(r.queues), r.latest[r.blocker]
 }
 
-// Hold keeps the fragment at offset until the reader of the lane with the given index has consumed the
-// message that is published next on that lane.
-func (r *Ring) Hold(offset, lane int) {
-	r.latest[offset/r.sectorSize*len(r.lanes)+lane] = r.lanes[lane].published + 1
+// Hold keeps the fragment at offset until the reader of the queue with the given index has consumed the
+// message that is published next on that queue.
+func (r *Ring) Hold(offset, queue int) {
+	r.latest[offset/r.sectorSize*len(r.queues)+queue] = r.queues[queue].published + 1
 }
 
 const (
@@ -152,12 +153,12 @@ const (
 	minNonTemporal = maxPrefetched + 1
 )
 
-// Fill copies src to the fragment at offset, which the latest Reserve has returned. lane is the index of a
-// lane on which it will be published. The distance of that lane's reader decides between cached and
+// Fill copies src to the fragment at offset, which the latest Reserve has returned. queue is the index of a
+// queue on which it will be published. The distance of that queue's reader decides between cached and
 // non-temporal stores; see distance.go.
-func (r *Ring) Fill(offset int, src []byte, lane int) {
+func (r *Ring) Fill(offset int, src []byte, queue int) {
 	dst := r.bytes[offset:][:len(src)]
-	if len(src) >= minNonTemporal && r.IsFar(lane, len(src)) {
+	if len(src) >= minNonTemporal && r.IsFar(queue, len(src)) {
 		whole := len(src) &^ (CacheLine - 1)
 		copy(dst[whole:], src[whole:])
 		copyLines(dst, src[:whole])
@@ -172,14 +173,14 @@ func (r *Ring) Fill(offset int, src []byte, lane int) {
 	}
 }
 
-// IsFar reports whether the reader of the lane with the given index shares no cache with this CPU. It returns
+// IsFar reports whether the reader of the queue with the given index shares no cache with this CPU. It returns
 // false if that is unknown. n is the number of bytes that the answer is for, which paces the measurements.
-func (r *Ring) IsFar(lane, n int) bool {
+func (r *Ring) IsFar(queue, n int) bool {
 	if r.clock == nil || r.oversubscribed {
 		return false
 	}
 
-	d := &r.distances[lane]
-	d.update(r.clock, r.lanes[lane], n)
+	d := &r.distances[queue]
+	d.update(r.clock, r.queues[queue], n)
 	return d.isFar()
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/plan/program"
-	"github.com/ringo-ccl/ringo/internal/sys/lane"
+	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -17,31 +17,31 @@ func TestMessageSizes(t *testing.T) {
 		nodes := newHost(t, 0, 1, 2)
 		c := enterAll(nodes...)
 
-		sizes := []int{0, 1, lane.ShortInline, lane.ShortInline + 1, lane.MaxInline, lane.MaxInline + 1, nodes[0].RingSize() / 4}
+		sizes := []int{0, 1, shmqueue.ShortInline, shmqueue.ShortInline + 1, shmqueue.MaxInline, shmqueue.MaxInline + 1, nodes[0].RingSize() / 4}
 		for _, size := range sizes {
 			data := pattern(size, size)
 			require.NoError(t, nodes[0].send(c, 0, data, 1, 2))
 
 			for _, n := range nodes[1:] {
-				got, err := n.Lane(0, 0).Await(t.Context(), size)
+				got, err := n.Queue(0, 0).Await(t.Context(), size)
 				require.NoError(t, err)
 				require.Equal(t, data, got)
-				n.Lane(0, 0).Consume()
+				n.Queue(0, 0).Consume()
 			}
 		}
 	})
 }
 
-// TestLanesAreIndependent fills every slot of every lane. The ranks differ from their local ranks.
-func TestLanesAreIndependent(t *testing.T) {
+// TestQueuesAreIndependent fills every slot of every queue. The ranks differ from their local ranks.
+func TestQueuesAreIndependent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		nodes := newHost(t, 1, 4, 6)
 		c := enterAll(nodes...)
 		eachSlot := func(f func(from, to *testNode, k int, data []byte)) {
 			for _, from := range nodes {
 				for _, to := range nodes {
-					for i := range program.Lanes * lane.SlotCount {
-						f(from, to, i%program.Lanes, []byte{byte(from.Rank), byte(to.Rank), byte(i)})
+					for i := range program.Queues * shmqueue.SlotCount {
+						f(from, to, i%program.Queues, []byte{byte(from.Rank), byte(to.Rank), byte(i)})
 					}
 				}
 			}
@@ -49,17 +49,17 @@ func TestLanesAreIndependent(t *testing.T) {
 
 		for range 2 { // the second pass needs the counters of the first
 			eachSlot(func(from, to *testNode, k int, data []byte) {
-				l := from.Lane(to.Rank, k)
-				require.True(t, l.HasRoom())
-				l.SendInline(Envelope{Call: c, Length: len(data)}, data)
+				q := from.Queue(to.Rank, k)
+				require.True(t, q.HasRoom())
+				q.SendInline(Envelope{Call: c, Length: len(data)}, data)
 			})
 			eachSlot(func(from, to *testNode, k int, data []byte) { to.expect(c, k, data, from.Rank) })
 		}
 
 		for _, remote := range []int{0, 5, 7} {
-			assert.Nil(t, nodes[0].Lane(remote, 0))
+			assert.Nil(t, nodes[0].Queue(remote, 0))
 		}
-		assert.Nil(t, (*Node)(nil).Lane(0, 0))
+		assert.Nil(t, (*Node)(nil).Queue(0, 0))
 	})
 }
 
@@ -84,7 +84,7 @@ func TestSendWakesReceiver(t *testing.T) {
 // await waits for an empty message from rank.
 func (n *testNode) await(c Call, rank int) error {
 	assert.Equal(n.t, n.calls.latest, c)
-	_, err := n.Lane(rank, 0).Await(n.t.Context(), 0)
+	_, err := n.Queue(rank, 0).Await(n.t.Context(), 0)
 	return err
 }
 
@@ -93,17 +93,17 @@ func TestSendWaitsForSlot(t *testing.T) {
 		a, b := newPair(t)
 		c := enterAll(a, b)
 		b.Notify()
-		for i := range lane.SlotCount {
+		for i := range shmqueue.SlotCount {
 			require.NoError(t, a.send(c, 0, pattern(i, 8), 1))
 		}
 
-		sending := start(func() error { return a.send(c, 0, pattern(lane.SlotCount, 8), 1) })
+		sending := start(func() error { return a.send(c, 0, pattern(shmqueue.SlotCount, 8), 1) })
 		require.True(t, sending.isBlocked())
 
 		b.expect(c, 0, pattern(0, 8), 0)
 		b.Notify()
 		require.NoError(t, sending.result(t))
-		for i := 1; i <= lane.SlotCount; i++ {
+		for i := 1; i <= shmqueue.SlotCount; i++ {
 			b.expect(c, 0, pattern(i, 8), 0)
 		}
 	})
@@ -138,19 +138,19 @@ func TestSendWaitsForSlowestReader(t *testing.T) {
 }
 
 func TestReceiveRejectsMalformedSlot(t *testing.T) {
-	const size = lane.MaxInline + 1
-	senders := map[string]func(*Lane, Envelope){
-		"too long for the slot": func(l *Lane, e Envelope) { l.SendInline(e, nil) },
-		"beyond the ring":       func(l *Lane, e Envelope) { l.SendStaged(e, l.n.RingSize()-size+1, 0) },
+	const size = shmqueue.MaxInline + 1
+	senders := map[string]func(*Queue, Envelope){
+		"too long for the slot": func(q *Queue, e Envelope) { q.SendInline(e, nil) },
+		"beyond the ring":       func(q *Queue, e Envelope) { q.SendStaged(e, q.n.RingSize()-size+1, 0) },
 	}
 	for name, send := range senders {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				a, b := newPair(t)
 				e := Envelope{Call: enterAll(a, b), Length: size}
-				send(a.Lane(1, 0), e)
+				send(a.Queue(1, 0), e)
 
-				_, err := b.Lane(0, 0).Await(t.Context(), size)
+				_, err := b.Queue(0, 0).Await(t.Context(), size)
 				assert.ErrorIs(t, err, transport.ErrProtocol)
 			})
 		})

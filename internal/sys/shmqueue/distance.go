@@ -1,4 +1,4 @@
-package lane
+package shmqueue
 
 import (
 	"math"
@@ -13,7 +13,7 @@ import (
 // writer times a load of the reader's counter now and then, and compares that with the latency of memory.
 
 const (
-	// sampleInterval is the number of bytes that a lane carries between two samples. A sample takes as long
+	// sampleInterval is the number of bytes that a queue carries between two samples. A sample takes as long
 	// as copying a few KiB.
 	sampleInterval = 128 << 10
 	// retryInterval replaces sampleInterval after an attempt that has found the counter unchanged.
@@ -31,7 +31,7 @@ type clock struct {
 	threshold func() int
 }
 
-// A distance estimates whether the reader of a lane is far. The zero value assumes that it is near.
+// A distance estimates whether the reader of a queue is far. The zero value assumes that it is near.
 type distance struct {
 	votes       int // from 0 to maxVotes; a far sample adds one, and a near one takes one away
 	untilSample int // bytes

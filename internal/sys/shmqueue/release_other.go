@@ -1,6 +1,6 @@
 //go:build !amd64 || purego || race
 
-package lane
+package shmqueue
 
 import "sync/atomic"
 

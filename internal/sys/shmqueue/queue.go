@@ -1,6 +1,6 @@
-// Package lane passes messages through memory that two processes share, without locks or system calls.
+// Package shmqueue passes messages through memory that two processes share, without locks or system calls.
 //
-// A lane has one [Writer] and one [Reader]. It consists of [SlotCount] slots in the writer's memory, which
+// A queue has one [Writer] and one [Reader]. It consists of [SlotCount] slots in the writer's memory, which
 // are used cyclically, and of a counter in the reader's memory. Each of them has a single writer:
 //
 //	            Writer.Publish stores the slot's number
@@ -10,11 +10,11 @@
 //	            Reader.Consume stores the counter
 //
 // The reader polls the slot itself, so a message that fits in it takes one transfer between caches. A longer
-// one lies in the writer's [Ring], which several lanes may share, and its slot says where.
+// one lies in the writer's [Ring], which several queues may share, and its slot says where.
 //
 // Nothing in this package blocks. Publish and Consume order all earlier accesses before their store, but
 // not the store before later loads. Call [Fence] before checking whether the other end is asleep.
-package lane
+package shmqueue
 
 import (
 	"sync/atomic"
@@ -31,22 +31,22 @@ const (
 	MaxInline = SlotSize - 24
 	// ShortInline is the part of Slot.Data that lies in the first cache line.
 	ShortInline = MaxInline - CacheLine
-	// SlotCount is the number of slots of a lane.
+	// SlotCount is the number of slots of a queue.
 	SlotCount = 64
-	// Size is the size in bytes of the slots of a lane.
+	// Size is the size in bytes of the slots of a queue.
 	Size = SlotCount * SlotSize
 )
 
-// A Slot holds or describes one message. The user of the lane defines the meaning of Header and Data.
+// A Slot holds or describes one message. The user of the queue defines the meaning of Header and Data.
 type Slot struct {
-	// number is the position of the message on the lane, counting from 1. Until a slot is published, it has
+	// number is the position of the message on the queue, counting from 1. Until a slot is published, it has
 	// the number from the previous pass, so nobody needs to clear it.
 	number uint64
 	Header [2]uint64
 	Data   [MaxInline]byte
 }
 
-// A Writer is the sending end of a lane. It is not safe for concurrent use.
+// A Writer is the sending end of a queue. It is not safe for concurrent use.
 type Writer struct {
 	slots     *[SlotCount]Slot
 	consumed  *uint64 // the reader's counter
@@ -57,7 +57,7 @@ type Writer struct {
 	acknowledged uint64
 }
 
-// NewWriter returns the sending end of a lane. slots has Size bytes and is aligned to SlotSize, and consumed
+// NewWriter returns the sending end of a queue. slots has Size bytes and is aligned to SlotSize, and consumed
 // is the reader's counter. Both must be zero when the first end starts to use them.
 //
 // [Ring.Fill] times loads of the counter. The writer should therefore not poll any other word in the same
@@ -66,7 +66,7 @@ func NewWriter(slots []byte, consumed *uint64) Writer {
 	return Writer{slots: slotsOf(slots), consumed: consumed}
 }
 
-// Next returns the slot for the next message, or nil if the lane is full. Only Publish uses the slot up.
+// Next returns the slot for the next message, or nil if the queue is full. Only Publish uses the slot up.
 func (w *Writer) Next() *Slot {
 	if !w.HasRoom() {
 		return nil
@@ -74,15 +74,15 @@ func (w *Writer) Next() *Slot {
 	return w.Slot()
 }
 
-// HasRoom reports whether the lane has a free slot.
+// HasRoom reports whether the queue has a free slot.
 func (w *Writer) HasRoom() bool {
 	return w.published-w.acknowledged < SlotCount || w.Consumed(w.RoomAt())
 }
 
-// Slot is like Next for a lane that is known to have room.
+// Slot is like Next for a queue that is known to have room.
 func (w *Writer) Slot() *Slot { return &w.slots[w.published%SlotCount] }
 
-// RoomAt returns the value of the reader's counter at which a full lane has room again.
+// RoomAt returns the value of the reader's counter at which a full queue has room again.
 func (w *Writer) RoomAt() uint64 { return w.published - SlotCount + 1 }
 
 // Publish passes the slot that Next has returned to the reader.
@@ -104,14 +104,14 @@ func (w *Writer) Consumed(n uint64) bool {
 	return w.acknowledged >= n
 }
 
-// A Reader is the receiving end of a lane. It is not safe for concurrent use.
+// A Reader is the receiving end of a queue. It is not safe for concurrent use.
 type Reader struct {
 	slots    *[SlotCount]Slot
 	consumed *uint64
 	count    uint64 // a private copy of *consumed
 }
 
-// NewReader returns the receiving end of a lane. The arguments are the same memory as for [NewWriter].
+// NewReader returns the receiving end of a queue. The arguments are the same memory as for [NewWriter].
 func NewReader(slots []byte, consumed *uint64) Reader {
 	return Reader{slots: slotsOf(slots), consumed: consumed}
 }

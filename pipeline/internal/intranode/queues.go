@@ -6,23 +6,23 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
-	"github.com/ringo-ccl/ringo/internal/sys/lane"
+	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A Lane carries messages in both directions between this rank and one local peer. A long message travels in
+// A Queue carries messages in both directions between this rank and one local peer. A long message travels in
 // fragments, on whose sizes both ends must agree. Each fragment takes a slot:
 //
 //	| number | digest of the calls | length of the message, and form | the data, or a reference to it |
-type Lane struct {
-	// Sends and Receives are for the users of the lane.
+type Queue struct {
+	// Sends and Receives are for the users of the queue.
 	Sends, Receives Turns
 
 	n     *Node
 	peer  *member
-	index int // among the lanes of the ring
-	out   lane.Writer
-	in    lane.Reader
+	index int // among the queues of the ring
+	out   shmqueue.Writer
+	in    shmqueue.Reader
 
 	// These are offsets in the peer's segment.
 	slotsOffset    int
@@ -30,7 +30,7 @@ type Lane struct {
 	ringOffset     int
 }
 
-// Turns keeps the messages of overlapping operations in order, in one direction of a lane. The other end expects
+// Turns keeps the messages of overlapping operations in order, in one direction of a queue. The other end expects
 // those of an earlier operation first.
 type Turns struct{ taken, ended uint64 }
 
@@ -79,19 +79,19 @@ func (e Envelope) header(f form) [2]uint64 {
 	return [2]uint64{e.Call.digest, uint64(e.Length)<<formBits | uint64(f)}
 }
 
-// initLanes connects this rank to each of its peers.
-func (n *Node) initLanes() {
+// initQueues connects this rank to each of its peers.
+func (n *Node) initQueues() {
 	ranks := len(n.members)
-	slotsFor := func(i, k int) int { return slotsOffset + (k*ranks+i)*lane.Size }
+	slotsFor := func(i, k int) int { return slotsOffset + (k*ranks+i)*shmqueue.Size }
 
-	n.lanes = make([]*Lane, len(n.byRank)*program.Lanes)
-	var writers []*lane.Writer
+	n.queues = make([]*Queue, len(n.byRank)*program.Queues)
+	var writers []*shmqueue.Writer
 	for i := range n.members {
 		peer := &n.members[i]
-		for k := range program.Lanes {
-			l := &peer.lanes[k]
-			n.lanes[peer.rank*program.Lanes+k] = l
-			*l = Lane{
+		for k := range program.Queues {
+			q := &peer.queues[k]
+			n.queues[peer.rank*program.Queues+k] = q
+			*q = Queue{
 				n:              n,
 				peer:           peer,
 				index:          len(writers),
@@ -99,82 +99,82 @@ func (n *Node) initLanes() {
 				consumedOffset: counterOffset(consumedOffset, n.localRank, k),
 				ringOffset:     ringOffset(ranks),
 			}
-			l.out = lane.NewWriter(n.own[slotsFor(i, k):], peer.segment.word(l.consumedOffset))
-			l.in = lane.NewReader(peer.segment[l.slotsOffset:], n.own.word(counterOffset(consumedOffset, i, k)))
-			writers = append(writers, &l.out)
+			q.out = shmqueue.NewWriter(n.own[slotsFor(i, k):], peer.segment.word(q.consumedOffset))
+			q.in = shmqueue.NewReader(peer.segment[q.slotsOffset:], n.own.word(counterOffset(consumedOffset, i, k)))
+			writers = append(writers, &q.out)
 		}
 	}
-	n.ring = lane.NewRing(n.own[ringOffset(ranks):][:ringSize(ranks)], writers)
+	n.ring = shmqueue.NewRing(n.own[ringOffset(ranks):][:ringSize(ranks)], writers)
 	n.ring.SetOversubscribed(n.Host.Oversubscribed())
 	n.ring.SetCompact(n.Host.Oversubscribed()) // ranks that share a CPU also share its cache
 }
 
-// Lane returns lane k to rank, or nil if that is not a local rank. n may be nil.
-func (n *Node) Lane(rank, k int) *Lane {
+// Queue returns queue k to rank, or nil if that is not a local rank. n may be nil.
+func (n *Node) Queue(rank, k int) *Queue {
 	if n == nil || rank >= len(n.byRank) {
 		return nil
 	}
-	return n.lanes[rank*program.Lanes+k]
+	return n.queues[rank*program.Queues+k]
 }
 
-// LaneOf returns the lane of a message to or from a local rank.
-func (n *Node) LaneOf(m *program.Message) *Lane { return n.lanes[m.Peer*program.Lanes+m.Lane] }
+// QueueOf returns the queue of a message to or from a local rank.
+func (n *Node) QueueOf(m *program.Message) *Queue { return n.queues[m.Peer*program.Queues+m.Queue] }
 
-// RingSize returns the size of each local rank's ring in bytes. See [lane.Ring] for how much of it a rank may
+// RingSize returns the size of each local rank's ring in bytes. See [shmqueue.Ring] for how much of it a rank may
 // fill without waiting for its peers.
 func (n *Node) RingSize() int { return n.ring.Size() }
 
 // IsFar reports whether the peer is known to share no cache with this rank. n is the number of bytes to send.
-func (l *Lane) IsFar(n int) bool { return l.n.ring.IsFar(l.index, n) }
+func (q *Queue) IsFar(n int) bool { return q.n.ring.IsFar(q.index, n) }
 
-// HasRoom reports whether l has a free slot, which each of the methods that send requires.
-func (l *Lane) HasRoom() bool { return l.out.HasRoom() }
+// HasRoom reports whether q has a free slot, which each of the methods that send requires.
+func (q *Queue) HasRoom() bool { return q.out.HasRoom() }
 
 // RoomCondition returns what to wait for after HasRoom has returned false.
-func (l *Lane) RoomCondition() Condition { return l.consumedCondition(l.out.RoomAt()) }
+func (q *Queue) RoomCondition() Condition { return q.consumedCondition(q.out.RoomAt()) }
 
 // consumedCondition holds once the peer has consumed so many messages.
-func (l *Lane) consumedCondition(count uint64) Condition {
-	return Condition{peer: l.peer, offset: l.consumedOffset, value: count}
+func (q *Queue) consumedCondition(count uint64) Condition {
+	return Condition{peer: q.peer, offset: q.consumedOffset, value: count}
 }
 
-// SendInline sends a fragment of at most lane.MaxInline bytes.
-func (l *Lane) SendInline(e Envelope, data []byte) {
-	copy(l.nextSlot(e, inline).Data[:], data)
-	l.out.Publish()
+// SendInline sends a fragment of at most shmqueue.MaxInline bytes.
+func (q *Queue) SendInline(e Envelope, data []byte) {
+	copy(q.nextSlot(e, inline).Data[:], data)
+	q.out.Publish()
 }
 
 // Stage copies a fragment to the ring and returns its offset, or false if there is no room. The caller must
-// pass it to SendStaged, on l and any other lanes, before it stages the next one.
-func (l *Lane) Stage(data []byte) (offset int, ok bool) {
-	ring := l.n.ring
+// pass it to SendStaged, on q and any other queues, before it stages the next one.
+func (q *Queue) Stage(data []byte) (offset int, ok bool) {
+	ring := q.n.ring
 	offset, ok = ring.Reserve(len(data))
 	if ok {
-		ring.Fill(offset, data, l.index)
+		ring.Fill(offset, data, q.index)
 	}
 	return offset, ok
 }
 
-// RingCondition returns what to wait for after the latest call of [Lane.Stage] has returned false.
+// RingCondition returns what to wait for after the latest call of [Queue.Stage] has returned false.
 func (n *Node) RingCondition() Condition {
 	index, count := n.ring.Blocker()
-	return n.members[index/program.Lanes].lanes[index%program.Lanes].consumedCondition(count)
+	return n.members[index/program.Queues].queues[index%program.Queues].consumedCondition(count)
 }
 
 // SendStaged sends the fragment at the given offset of the ring. The receiver also gets the factor.
-func (l *Lane) SendStaged(e Envelope, offset int, factor float64) {
-	l.n.ring.Hold(offset, l.index)
+func (q *Queue) SendStaged(e Envelope, offset int, factor float64) {
+	q.n.ring.Hold(offset, q.index)
 
-	r := referenceIn(l.nextSlot(e, staged))
+	r := referenceIn(q.nextSlot(e, staged))
 	r.address.Offset = uint64(offset)
 	r.factor = factor
-	l.out.Publish()
+	q.out.Publish()
 }
 
 // nextSlot returns the slot for the next fragment, with its header. The caller fills and publishes it.
-func (l *Lane) nextSlot(e Envelope, f form) *lane.Slot {
-	l.n.waiter.unannounced = true
-	s := l.out.Slot()
+func (q *Queue) nextSlot(e Envelope, f form) *shmqueue.Slot {
+	q.n.waiter.unannounced = true
+	s := q.out.Slot()
 	s.Header = e.header(f)
 	return s
 }
@@ -183,39 +183,39 @@ func (l *Lane) nextSlot(e Envelope, f form) *lane.Slot {
 // necessary.
 func (n *Node) Send(ctx context.Context, messages []*program.Message, data []byte) error {
 	offset := 0
-	if len(data) > lane.MaxInline {
+	if len(data) > shmqueue.MaxInline {
 		var err error
-		if offset, err = n.LaneOf(messages[0]).awaitStage(ctx, data); err != nil {
+		if offset, err = n.QueueOf(messages[0]).awaitStage(ctx, data); err != nil {
 			return err
 		}
 	}
 
 	for _, m := range messages {
-		l := n.LaneOf(m)
-		if !l.HasRoom() {
-			if err := n.Wait(ctx, l.RoomCondition()); err != nil {
+		q := n.QueueOf(m)
+		if !q.HasRoom() {
+			if err := n.Wait(ctx, q.RoomCondition()); err != nil {
 				return err
 			}
 		}
 
 		e := Envelope{Call: n.calls.latest, Length: len(data)}
-		if len(data) > lane.MaxInline {
-			l.SendStaged(e, offset, 0)
+		if len(data) > shmqueue.MaxInline {
+			q.SendStaged(e, offset, 0)
 			continue
 		}
-		copy(l.nextSlot(e, inline).Data[:], data)
-		l.out.Publish()
+		copy(q.nextSlot(e, inline).Data[:], data)
+		q.out.Publish()
 	}
 	return nil
 }
 
 // awaitStage is like Stage, but waits for room.
-func (l *Lane) awaitStage(ctx context.Context, data []byte) (offset int, err error) {
+func (q *Queue) awaitStage(ctx context.Context, data []byte) (offset int, err error) {
 	for {
-		if offset, ok := l.Stage(data); ok {
+		if offset, ok := q.Stage(data); ok {
 			return offset, nil
 		}
-		if err := l.n.Wait(ctx, l.n.RingCondition()); err != nil {
+		if err := q.n.Wait(ctx, q.n.RingCondition()); err != nil {
 			return 0, err
 		}
 	}
@@ -223,33 +223,33 @@ func (l *Lane) awaitStage(ctx context.Context, data []byte) (offset int, err err
 
 // Await waits for a message of the latest operation that has a single fragment of so many bytes and is not lent, and
 // returns its data. The caller must call Consume when it has read that.
-func (l *Lane) Await(ctx context.Context, length int) ([]byte, error) {
-	s := l.in.Poll(l.n.waiter.spins, isLong(length))
-	e := Envelope{Call: l.n.calls.latest, Length: length}
-	if s != nil && s.Header == e.header(inline) && e.Length <= lane.MaxInline {
+func (q *Queue) Await(ctx context.Context, length int) ([]byte, error) {
+	s := q.in.Poll(q.n.waiter.spins, isLong(length))
+	e := Envelope{Call: q.n.calls.latest, Length: length}
+	if s != nil && s.Header == e.header(inline) && e.Length <= shmqueue.MaxInline {
 		return s.Data[:e.Length], nil
 	}
 
 	for {
 		var f Fragment
-		arrived, err := l.Receive(e, e.Length, false, &f)
+		arrived, err := q.Receive(e, e.Length, false, &f)
 		if arrived || err != nil {
 			return f.Data, err
 		}
 
-		if err := l.n.Wait(ctx, l.MessageCondition(true)); err != nil {
+		if err := q.n.Wait(ctx, q.MessageCondition(true)); err != nil {
 			return nil, err
 		}
 	}
 }
 
 // isLong reports whether a fragment of the given size needs both cache lines of its slot.
-func isLong(size int) bool { return size > lane.ShortInline && size <= lane.MaxInline }
+func isLong(size int) bool { return size > shmqueue.ShortInline && size <= shmqueue.MaxInline }
 
 // A Fragment is a part of a message that has arrived, or the whole message if it is lent.
 type Fragment struct {
-	// Data is valid until Lane.Consume or, if it is lent, until Lane.ReturnLoan. It is nil if the receiver must
-	// use Lane.ReadLent.
+	// Data is valid until Queue.Consume or, if it is lent, until Queue.ReturnLoan. It is nil if the receiver must
+	// use Queue.ReadLent.
 	Data []byte
 	// Factor is the sender's, unless the fragment is inline.
 	Factor float64
@@ -264,54 +264,54 @@ type Fragment struct {
 // Receive sets f, which must not hold a loan, to the next fragment, and reports whether it has arrived. size is
 // its length in bytes unless it is lent. If spin is set, it polls for about a microsecond. The caller must call
 // Consume before it receives the next fragment.
-func (l *Lane) Receive(e Envelope, size int, spin bool, f *Fragment) (ok bool, err error) {
+func (q *Queue) Receive(e Envelope, size int, spin bool, f *Fragment) (ok bool, err error) {
 	polls := 1
 	if spin {
-		polls = l.n.waiter.spins
+		polls = q.n.waiter.spins
 	}
-	s := l.in.Poll(polls, isLong(size))
+	s := q.in.Poll(polls, isLong(size))
 	if s == nil {
 		return false, nil
 	}
 
 	if s.Header[0] != e.Call.digest {
-		return false, l.n.explainMismatch(l.peer)
+		return false, q.n.explainMismatch(q.peer)
 	}
 	if length := int(s.Header[1] >> formBits); length != e.Length {
-		return false, l.n.lengthMismatch(e.Call, l.peer.rank, length, e.Length)
+		return false, q.n.lengthMismatch(e.Call, q.peer.rank, length, e.Length)
 	}
 
 	form := form(s.Header[1] % (1 << formBits))
 	r := referenceIn(s)
 	switch {
-	case form == inline && size <= lane.MaxInline:
+	case form == inline && size <= shmqueue.MaxInline:
 		f.Data = s.Data[:size]
-	case form == staged && r.address.Offset <= uint64(l.n.ring.Size()-size):
-		f.Data = l.peer.segment[l.ringOffset+int(r.address.Offset):][:size]
+	case form == staged && r.address.Offset <= uint64(q.n.ring.Size()-size):
+		f.Data = q.peer.segment[q.ringOffset+int(r.address.Offset):][:size]
 		f.Factor = r.factor
 	case form == lentMapped || form == lentPrivate:
-		return true, l.borrow(r, form, e.Length, f)
+		return true, q.borrow(r, form, e.Length, f)
 	default:
-		return false, l.opError(fmt.Errorf("%w: fragment of %d bytes lies outside its slot or ring", transport.ErrProtocol, size))
+		return false, q.opError(fmt.Errorf("%w: fragment of %d bytes lies outside its slot or ring", transport.ErrProtocol, size))
 	}
 	return true, nil
 }
 
 // MessageCondition returns what to wait for after Receive has returned false. polled is set if the caller has
 // already spun on it.
-func (l *Lane) MessageCondition(polled bool) Condition {
-	offset, value := l.in.Awaited()
-	return Condition{peer: l.peer, offset: l.slotsOffset + offset, value: value, polled: polled}
+func (q *Queue) MessageCondition(polled bool) Condition {
+	offset, value := q.in.Awaited()
+	return Condition{peer: q.peer, offset: q.slotsOffset + offset, value: value, polled: polled}
 }
 
 // Consume returns the slot and the staging memory of the latest fragment to the sender.
-func (l *Lane) Consume() {
-	l.in.Consume()
-	l.n.waiter.unannounced = true
+func (q *Queue) Consume() {
+	q.in.Consume()
+	q.n.waiter.unannounced = true
 }
 
 // opError attributes err to the peer.
-func (l *Lane) opError(err error) error { return l.peer.opError(err) }
+func (q *Queue) opError(err error) error { return q.peer.opError(err) }
 
 func (m *member) opError(err error) error {
 	return &transport.OpError{Transport: "shared memory", Op: "recv", Peer: m.rank, Err: err}

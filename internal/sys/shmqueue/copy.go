@@ -1,4 +1,4 @@
-package lane
+package shmqueue
 
 import "github.com/ringo-ccl/ringo/internal/sys/preempt"
 
