@@ -153,7 +153,7 @@ type Config struct {
 	private       bool                 // the group is independent of the job in the environment
 	beaconDrivers []transport.Driver   // see selectBeaconDrivers
 
-	hookSlot // filled by package allreducetest
+	hookHolder // filled by package allreducetest
 }
 
 // ReductionOrder specifies the order in which the ranks' inputs are combined. It matters because
@@ -571,7 +571,7 @@ func (c *Config) bootstrap() bootstrap.Config {
 		Conns:         c.Tuning.Conns,
 		MinSize:       c.MinSize,
 		PoolLimit:     poolLimit,
-		Caches:        testhook.Caches(c.hookSlot),
+		Caches:        testhook.Caches(c.hookHolder),
 	}
 }
 

@@ -180,7 +180,8 @@ func checkDeviceOutOfMemory(ctx context.Context, g *allreduce.Group, d *reducete
 	return nil
 }
 
-// TestPeerAccessOutOfMemory checks that all ranks of a host use host memory while one cannot allocate slots.
+// TestPeerAccessOutOfMemory checks that all ranks of a host use host memory while one cannot allocate
+// scratch buffers.
 func TestPeerAccessOutOfMemory(t *testing.T) {
 	testenv.Long(t)
 	leak.Check(t)
@@ -193,7 +194,7 @@ func TestPeerAccessOutOfMemory(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		if err := g.Do(ctx, sumRequest(x.Slice(0, 4))); err != nil { // allocates the staging area, but only small slots
+		if err := g.Do(ctx, sumRequest(x.Slice(0, 4))); err != nil { // allocates the staging area, but only small scratch buffers
 			return err
 		}
 

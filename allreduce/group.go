@@ -150,7 +150,7 @@ func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 	g.health.WatchMessages(g.p2p)
 	cfg.notifier.entered(mesh.Generation)
 
-	if rank := testhook.Installed(cfg.hookSlot); rank != nil {
+	if rank := testhook.Installed(cfg.hookHolder); rank != nil {
 		g.hooks = rank.Opened(g.describe(), g, g.health.Failure)
 	}
 	g.startRecorder()

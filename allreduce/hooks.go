@@ -6,11 +6,11 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
 )
 
-// hookSlot lets Config embed a testhook.Slot under an unexported name.
-type hookSlot = testhook.Slot
+// hookHolder lets Config embed a testhook.Holder under an unexported name.
+type hookHolder = testhook.Holder
 
 // underTest reports whether c comes from package allreducetest.
-func (c *Config) underTest() bool { return testhook.Installed(c.hookSlot) != nil }
+func (c *Config) underTest() bool { return testhook.Installed(c.hookHolder) != nil }
 
 // getenv is os.Getenv, except that a test does not inherit the settings of the shell that runs it.
 func (c *Config) getenv(name string) string {

@@ -55,7 +55,7 @@ func checkScanOnSharedBuffers(ctx context.Context, g *allreduce.Group) error {
 	return allreduce.Free(g, x)
 }
 
-// TestAllToAllVSourceSizes mixes sources that peers read from a slot, from the ring and in place.
+// TestAllToAllVSourceSizes mixes sources that peers read from a queue entry, from the ring and in place.
 func TestAllToAllVSourceSizes(t *testing.T) {
 	testenv.Long(t)
 	for name, driver := range sorted(drivers()) {

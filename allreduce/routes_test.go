@@ -161,7 +161,7 @@ func TestStepsOnHosts(t *testing.T) {
 			configs := hostConfigs(hostOf, withAlgorithm(allreduce.Config{}, "allreduce:flat"))
 
 			requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
-				// 26 elements are the most that fit in a slot.
+				// 26 elements are the most that fit in a queue entry.
 				for step, count := range slices.Repeat([]int{1, c.largest, 0, 26, 27, 1000, 1000}, 3) {
 					x := make([]float32, count)
 					want := make([]float32, count)

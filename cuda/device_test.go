@@ -26,12 +26,12 @@ func onGPU(t *testing.T, d Device, op reduce.Op, typ reduce.Type) func(dst []byt
 	r, err := op.Reducer(typ)
 	require.NoError(t, err)
 
-	// Slot 0 is for the result, and the others are for the operands.
-	const slotSize = 1 << 16
-	slots := allocate(t, d, (1+reduce.MaxOperands)*slotSize)
-	counterpart := func(slot int, host []byte) mem.Memory {
+	// Part 0 is for the result, and the others are for the operands.
+	const partSize = 1 << 16
+	parts := allocate(t, d, (1+reduce.MaxOperands)*partSize)
+	counterpart := func(part int, host []byte) mem.Memory {
 		misalignment := int(mem.Bytes(host).Address() % vectorSize)
-		return slots.Slice(slot*slotSize+misalignment, len(host))
+		return parts.Slice(part*partSize+misalignment, len(host))
 	}
 
 	return func(dst []byte, ranks int, xs ...[]byte) {

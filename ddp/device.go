@@ -58,5 +58,5 @@ func (r *DeviceReducer[T]) Ready(i int, g mem.Memory) {
 // Mean returns the mean of gradient i after a successful step. The caller may modify it. The work that uses
 // it must have finished before the next Accumulate, Begin, Run or Close.
 func (r *DeviceReducer[T]) Mean(i int) mem.Memory {
-	return r.means().part(r.slots[i].span).Memory
+	return r.means().part(r.entries[i].span).Memory
 }

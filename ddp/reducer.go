@@ -71,7 +71,7 @@ func (r *Reducer[T]) Ready(i int, g []T) {
 // Mean returns the mean of gradient i after a successful step. The caller may modify it. It is valid
 // until the next Accumulate, Begin, Run or Close.
 func (r *Reducer[T]) Mean(i int) []T {
-	return mem.SliceOf[T](r.means().part(r.slots[i].span).Bytes())
+	return mem.SliceOf[T](r.means().part(r.entries[i].span).Bytes())
 }
 
 // A reducer is the part of a Reducer or DeviceReducer that does not depend on the kind of memory.
@@ -79,7 +79,7 @@ type reducer struct {
 	job     *Job
 	space   space
 	element reduce.Type
-	slots   []slot
+	entries []entry
 	buckets []bucket
 	layout  uint32           // checksum of the sizes
 	group   *allreduce.Group // for which the buckets are prepared
@@ -111,8 +111,8 @@ type gradient struct {
 	unused bool // it has no memory, and counts as zero
 }
 
-// A slot locates one gradient.
-type slot struct {
+// An entry locates one gradient.
+type entry struct {
 	span
 	bucket   int
 	ready    bool
@@ -152,7 +152,7 @@ func (r *reducer) init(ctx context.Context, caller string, sizes []int) error {
 }
 
 func (r *reducer) allocateArrays(ctx context.Context) error {
-	elements := r.slots[len(r.slots)-1].end
+	elements := r.entries[len(r.entries)-1].end
 	err := r.allocate(ctx, r.element, elements, &r.input)
 	if err == nil && r.job.cfg.BFloat16 {
 		err = r.allocate(ctx, reduce.TypeOf[reduce.BFloat16](), elements, &r.wire)
@@ -166,7 +166,7 @@ func (r *reducer) assignBuckets(sizes []int) {
 
 	first, end := 0, 0 // of the open bucket
 	for i, size := range sizes {
-		r.slots = append(r.slots, slot{span: span{first: end, end: end + size}, bucket: len(r.buckets)})
+		r.entries = append(r.entries, entry{span: span{first: end, end: end + size}, bucket: len(r.buckets)})
 		end += size
 
 		full := (end-first)*elementSize >= r.job.cfg.BucketBytes
@@ -201,15 +201,15 @@ func (r *reducer) means() array {
 }
 
 // Bucket returns the index of the bucket that holds gradient i.
-func (r *reducer) Bucket(i int) int { return r.slots[i].bucket }
+func (r *reducer) Bucket(i int) int { return r.entries[i].bucket }
 
 // beginAccumulating counts a micro-batch with n gradients, and reports whether they must be added.
 func (r *reducer) beginAccumulating(samples, n int) bool {
 	if !r.checkBatch("Accumulate", samples) || samples == 0 {
 		return false
 	}
-	if n != len(r.slots) {
-		r.misuse("Accumulate: %d gradients, want %d", n, len(r.slots))
+	if n != len(r.entries) {
+		r.misuse("Accumulate: %d gradients, want %d", n, len(r.entries))
 		return false
 	}
 
@@ -224,7 +224,7 @@ func (r *reducer) beginAccumulating(samples, n int) bool {
 // accumulate adds gradient i of a micro-batch.
 func (r *reducer) accumulate(i int, g gradient, samples int) {
 	if r.checkGradient("Accumulate", i, g) && !g.unused {
-		r.check(r.space.addScaled(r.input.part(r.slots[i].span), g.Memory, float64(samples)))
+		r.check(r.space.addScaled(r.input.part(r.entries[i].span), g.Memory, float64(samples)))
 	}
 }
 
@@ -243,9 +243,9 @@ func (r *reducer) Begin(ctx context.Context, samples int) {
 	r.job.reducing = true
 
 	// The previous step has left missing at 0, so this counts the gradients of each bucket.
-	for i := range r.slots {
-		r.slots[i].ready = false
-		r.buckets[r.slots[i].bucket].missing++
+	for i := range r.entries {
+		r.entries[i].ready = false
+		r.buckets[r.entries[i].bucket].missing++
 	}
 
 	r.startAttempt()
@@ -256,7 +256,7 @@ func (r *reducer) ready(i int, g gradient) {
 	if !r.checkGradient("Ready", i, g) {
 		return
 	}
-	s := &r.slots[i]
+	s := &r.entries[i]
 	if r.ctx == nil || s.ready {
 		r.misuse("Ready: call it once for gradient %d, between Begin and Wait", i)
 		return
@@ -348,8 +348,8 @@ func (r *reducer) Wait() (samples int, err error) {
 
 // omitRemaining counts the gradients that are not ready as zero.
 func (r *reducer) omitRemaining() {
-	for i := range r.slots {
-		if !r.slots[i].ready {
+	for i := range r.entries {
+		if !r.entries[i].ready {
 			r.ready(i, gradient{unused: true})
 		}
 	}
@@ -398,7 +398,7 @@ func (r *reducer) reportGradients() {
 		return
 	}
 
-	for i, s := range r.slots {
+	for i, s := range r.entries {
 		if s.reported {
 			continue
 		}
@@ -407,7 +407,7 @@ func (r *reducer) reportGradients() {
 		mean := r.means().part(s.span)
 		if mean.Kind() == mem.OnDevice || slices.ContainsFunc(mean.Bytes(), func(b byte) bool { return b != 0 }) {
 			r.job.views.addGradient(mean.Len())
-			r.slots[i].reported = true
+			r.entries[i].reported = true
 		}
 	}
 }
@@ -613,7 +613,7 @@ func (r *reducer) finishAttempt() error {
 // checkBatch reports whether a micro-batch may begin.
 func (r *reducer) checkBatch(method string, samples int) bool {
 	switch {
-	case r.slots == nil:
+	case r.entries == nil:
 		r.misuse("%s: the reducer is closed", method)
 	case !r.job.Started():
 		r.misuse("%s: call Job.Next first", method)
@@ -629,12 +629,12 @@ func (r *reducer) checkBatch(method string, samples int) bool {
 
 // checkGradient reports whether g can be stored at index i.
 func (r *reducer) checkGradient(method string, i int, g gradient) bool {
-	if i < 0 || i >= len(r.slots) {
-		r.misuse("%s: index is %d, want 0 to %d", method, i, len(r.slots)-1)
+	if i < 0 || i >= len(r.entries) {
+		r.misuse("%s: index is %d, want 0 to %d", method, i, len(r.entries)-1)
 		return false
 	}
 
-	want := r.slots[i].end - r.slots[i].first
+	want := r.entries[i].end - r.entries[i].first
 	size := r.element.Size()
 	switch {
 	case g.unused:

@@ -9,18 +9,18 @@ import (
 // A bounceSet keeps the bounce buffers of all channels between runs.
 type bounceSet struct {
 	alloc      staging.Allocator
-	byEndpoint map[endpoint]*staging.Slots
+	byEndpoint map[endpoint]*staging.ScratchBufs
 }
 
 func newBounceSet(alloc staging.Allocator) *bounceSet {
-	return &bounceSet{alloc: alloc, byEndpoint: map[endpoint]*staging.Slots{}}
+	return &bounceSet{alloc: alloc, byEndpoint: map[endpoint]*staging.ScratchBufs{}}
 }
 
 // of returns the bounce buffers of c. There are none until they are reset.
-func (b *bounceSet) of(c endpoint) *staging.Slots {
+func (b *bounceSet) of(c endpoint) *staging.ScratchBufs {
 	bounces := b.byEndpoint[c]
 	if bounces == nil {
-		bounces = &staging.Slots{Alloc: b.alloc}
+		bounces = &staging.ScratchBufs{Alloc: b.alloc}
 		b.byEndpoint[c] = bounces
 	}
 	return bounces

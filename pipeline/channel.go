@@ -45,16 +45,16 @@ type channel struct {
 	position   int // within the window
 	nextConn   int // index into active
 
-	inFlight int            // sub-chunks posted or deferred, but not yet completed or reduced
-	bounces  *staging.Slots // bounce buffers; valid only in runs with unregistered memory
-	deferred []deferredSend // oldest first
+	inFlight int                  // sub-chunks posted or deferred, but not yet completed or reduced
+	bounces  *staging.ScratchBufs // bounce buffers; valid only in runs with unregistered memory
+	deferred []deferredSend       // oldest first
 
 	// hostBounces serves the connections whose NIC cannot access the GPU. It is nil until the run needs it.
-	hostBounces *staging.Slots
+	hostBounces *staging.ScratchBufs
 
 	// local and bounces may point to these.
 	ownLocal   localChannel
-	ownBounces staging.Slots
+	ownBounces staging.ScratchBufs
 }
 
 // An endpoint is one direction of the traffic with a peer.

@@ -12,7 +12,7 @@ import (
 
 const (
 	// defaultCoarseSubChunk is the default maximum sub-chunk size in bytes with [Config.Coarse].
-	defaultCoarseSubChunk = mempool.MaxSlot
+	defaultCoarseSubChunk = mempool.MaxBuffer
 
 	// coarseScale is the factor by which the limits on scratch memory grow with Config.Coarse.
 	coarseScale = 4
@@ -60,10 +60,10 @@ func coarseLimit(sched *schedule.Schedule, layout *schedule.Layout, converts boo
 	limit := defaultCoarseSubChunk
 
 	if collective.Reduces() {
-		// At these sizes, the slots that receive operands matter even if the result holds the partial sums.
+		// At these sizes, the scratch buffers that receive operands matter even if the result holds the partial sums.
 		scratch := scratchOf(sched, converts)
 		scratch.Peers = sched.Scratch().Peers
-		limit = min(limit, coarseScale*maxWindowScratch/slotsPerWindow(scratch))
+		limit = min(limit, coarseScale*maxWindowScratch/scratchBufsPerWindow(scratch))
 	}
 	if collective.Rooted() && collective.HasBlocks() {
 		limit = min(limit, coarseScale*maxForwardedSubChunk(layout.Ranks))
@@ -91,7 +91,7 @@ func stagedLimit(sched *schedule.Schedule, layout *schedule.Layout) int {
 
 	floor := minStagedSubChunk
 	switch {
-	case layout.IsAllToAllV(): // one long block makes the slots of all peers as large as a sub-chunk
+	case layout.IsAllToAllV(): // one long block makes the scratch buffers of all peers as large as a sub-chunk
 		floor = DefaultSubChunk
 	case chunks*layout.MaxChunkLen() <= maxStagedWindow:
 		return defaultCoarseSubChunk

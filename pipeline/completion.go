@@ -77,7 +77,7 @@ func (l *loop) markDone(s subChunk) {
 		l.recvs[route].inFlight--
 	}
 	for _, owner := range s.op.Frees {
-		l.executor.slots.Put(s.slotOf(owner))
+		l.executor.scratchBufs.Put(s.scratchBufOf(owner))
 	}
 
 	for _, next := range s.op.Next {
@@ -93,14 +93,14 @@ func (l *loop) startIfReady(s subChunk) {
 		return
 	}
 
-	needsOwnSlot := s.op.To == program.Location{In: program.Slot, N: s.opIndex}
-	if needsOwnSlot {
-		slot, ok := l.executor.slots.Take()
+	needsOwnScratchBuf := s.op.To == program.Location{In: program.Scratch, N: s.opIndex}
+	if needsOwnScratchBuf {
+		scratchBuf, ok := l.executor.scratchBufs.Take()
 		if !ok {
 			l.starved = append(l.starved, requestID(s.id(subChunkDone)))
 			return
 		}
-		s.setSlot(slot)
+		s.setScratchBuf(scratchBuf)
 	}
 
 	if s.op.Kind == program.Reduce {
@@ -110,11 +110,11 @@ func (l *loop) startIfReady(s subChunk) {
 	}
 }
 
-// retryStarved restarts the work that was waiting for a slot, for as long as slots are free. It returns
-// the number of retries.
+// retryStarved restarts the work that was waiting for a scratch buffer, for as long as scratch buffers
+// are free. It returns the number of retries.
 func (l *loop) retryStarved() (retried int) {
 	for range len(l.starved) {
-		if l.executor.slots.Available() == 0 {
+		if l.executor.scratchBufs.Available() == 0 {
 			break
 		}
 		oldest := l.starved[0]

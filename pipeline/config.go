@@ -15,7 +15,7 @@ import (
 
 const (
 	// DefaultSubChunk is the default maximum sub-chunk size in bytes. It is large enough to
-	// amortize a system call and small enough for the scratch slots to stay in the L2 cache.
+	// amortize a system call and small enough for the scratch buffers to stay in the L2 cache.
 	DefaultSubChunk = 256 << 10
 	// DefaultDepth is the default number of sub-chunks in flight per connection and direction.
 	DefaultDepth = 2
@@ -69,7 +69,7 @@ type Config struct {
 }
 
 // Validate returns c with defaults applied. It fails if a field is out of range or the scratch
-// slots would need more than two thirds of poolLimit bytes.
+// scratch buffers would need more than two thirds of poolLimit bytes.
 func (c Config) Validate(poolLimit int) (Config, error) {
 	c.applyDefaults()
 
@@ -87,8 +87,8 @@ func (c Config) Validate(poolLimit int) (Config, error) {
 	if c.Coarse && size == defaultCoarseSubChunk { // the caller has not asked for this size, so the depth may yield
 		size = DefaultSubChunk
 	}
-	ringBytes := size * slotsNeeded(c.Depth, 1, oneSourceWindows*subChunksPerWindow)
-	if capacity := slotCapacity(poolLimit); ringBytes > capacity {
+	ringBytes := size * scratchBufsNeeded(c.Depth, 1, oneSourceWindows*subChunksPerWindow)
+	if capacity := scratchCapacity(poolLimit); ringBytes > capacity {
 		return c, fmt.Errorf("pipeline: sub-chunks of %d bytes at depth %d need %d bytes of scratch memory, "+
 			"limit is %d; lower SubChunk or Depth", c.SubChunk, c.Depth, ringBytes, capacity)
 	}

@@ -12,21 +12,21 @@ import (
 // A job with a wire datatype (Job.Wire) sends and reduces its elements in another form than its buffers
 // hold: prescaled, or widened from float16 to float32, for example. The flow converts each sub-chunk of
 // the input just before it is sent or reduced, and converts it back in the reduction that finishes it.
-// Conversions have their own slots, so receives cannot starve them.
+// Conversions have their own scratch buffers, so receives cannot starve them.
 //
 // On a device, a reduction of floating-point numbers does its conversions in the same kernel.
 
-// Indexes into flowState.reserved. The slots that follow them form a stack for convertForSend, which
+// Indexes into flowState.reserved. The scratch buffers that follow them form a stack for convertForSend, which
 // never takes so many that it reaches these.
 const (
 	reservedForReductions = 0
 	reservedForOutbox     = 1 // only in flows with local routes
 )
 
-// conversionSlots returns the number of slots that the flow reserves for conversions: one for all
+// conversionBufs returns the number of scratch buffers that the flow reserves for conversions: one for all
 // reductions, which run in order, and one for each send of an input that can be in flight. A flow
 // with local routes has another one for all conversions on their way to the outbox.
-func (l *loop) conversionSlots() int {
+func (l *loop) conversionBufs() int {
 	if l.job.Wire == nil {
 		return 0
 	}
@@ -37,11 +37,11 @@ func (l *loop) conversionSlots() int {
 	return n
 }
 
-// reserveConversionSlots takes the slots for conversions from the executor.
-func (l *loop) reserveConversionSlots() {
-	for range l.conversionSlots() {
-		slot, _ := l.executor.slots.Take() // allocSlots has provided for them
-		l.reserved = append(l.reserved, slot)
+// reserveConversionBufs takes the scratch buffers for conversions from the executor.
+func (l *loop) reserveConversionBufs() {
+	for range l.conversionBufs() {
+		scratchBuf, _ := l.executor.scratchBufs.Take() // allocScratchBufs has provided for them
+		l.reserved = append(l.reserved, scratchBuf)
 	}
 }
 
@@ -64,23 +64,23 @@ func (l *loop) messageBytes(op *program.Op, length int) int {
 }
 
 // convertForSend starts to convert s, which is part of the input, and points req at the converted copy.
-// It returns false if c has used up its share of the reserved slots.
+// It returns false if c has used up its share of the reserved scratch buffers.
 func (l *loop) convertForSend(c *channel, s subChunk, req *transport.Request) (ok bool) {
-	// s has a slot already if an earlier attempt converted it, but found no bounce buffer.
-	if s.slot() == noSlot {
+	// s has a scratch buffer already if an earlier attempt converted it, but found no bounce buffer.
+	if s.scratchBuf() == noBuffer {
 		if c.inFlight >= l.depth {
 			return false
 		}
 		top := len(l.reserved) - 1
-		s.setSlot(l.reserved[top])
+		s.setScratchBuf(l.reserved[top])
 		l.reserved = l.reserved[:top]
 
 		input := req.Region.Memory().Slice(req.Off, l.bufferBytes(req.Len))
-		converted := l.executor.slots.Memory(s.slot(), req.Len)
+		converted := l.executor.scratchBufs.Memory(s.scratchBuf(), req.Len)
 		l.setError(l.convertInput(l.executor.out, converted, input))
 	}
 
-	req.Region, req.Off = l.executor.slots.At(s.slot())
+	req.Region, req.Off = l.executor.scratchBufs.At(s.scratchBuf())
 	return true
 }
 
@@ -89,9 +89,9 @@ func (l *loop) convertForSend(c *channel, s subChunk, req *transport.Request) (o
 func (l *loop) reduceConverted(s subChunk, dst mem.Memory, ranks, length int) error {
 	wire := l.job.Wire
 	q := l.executor.work
-	scratch := l.executor.slots.Memory(l.reserved[reservedForReductions], length)
+	scratch := l.executor.scratchBufs.Memory(l.reserved[reservedForReductions], length)
 
-	// Operands in slots have the wire datatype already.
+	// Operands in scratch buffers have the wire datatype already.
 	for i, from := range s.op.From {
 		if from.In != program.Source {
 			continue
@@ -110,7 +110,7 @@ func (l *loop) reduceConverted(s subChunk, dst mem.Memory, ranks, length int) er
 	if err := q.Reduce(staging.NoID, wire.Job.Reducer, scratch, ranks, l.operands...); err != nil {
 		return err
 	}
-	dst = dst.Slice(0, l.bufferBytes(length)) // dst may be a slot, which is sized for the wire datatype
+	dst = dst.Slice(0, l.bufferBytes(length)) // dst may be a scratch buffer, which is sized for the wire datatype
 	return q.Convert(s.id(subChunkDone), dst, wire.From, scratch, wire.To, 1)
 }
 
@@ -163,7 +163,7 @@ func (l *loop) enqueueFused(id uint64, s subChunk, dst mem.Memory, ranks, length
 	wire := l.job.Wire
 	result := reduce.Operand{Memory: dst, Type: wire.To}
 	if s.op.Finish {
-		// dst may be a slot, which is sized for the wire datatype.
+		// dst may be a scratch buffer, which is sized for the wire datatype.
 		result = reduce.Operand{Memory: dst.Slice(0, l.bufferBytes(length)), Type: wire.From}
 	}
 
@@ -184,7 +184,7 @@ func (l *loop) enqueueFused(id uint64, s subChunk, dst mem.Memory, ranks, length
 
 	// The elements have different offsets, so one GPU thread would overwrite the input of another.
 	scratch := result
-	scratch.Memory = l.executor.slots.Memory(l.reserved[reservedForReductions], result.Memory.Len())
+	scratch.Memory = l.executor.scratchBufs.Memory(l.reserved[reservedForReductions], result.Memory.Len())
 	if err := q.ReduceScaled(staging.NoID, wire.Job.Reducer, scratch, ranks, l.typed...); err != nil {
 		return err
 	}

@@ -15,7 +15,7 @@ import (
 //
 //   - The transport cannot access its memory, and registerSubChunk has chosen a bounce buffer, which is
 //     registered scratch memory. The copy precedes a send or follows a receive.
-//   - The CPU reduces GPU buffers. The program then copies each sub-chunk of the source into a slot on
+//   - The CPU reduces GPU buffers. The program then copies each sub-chunk of the source into a scratch buffer on
 //     the host, and each finished one back to the result.
 //   - It belongs in the result unchanged, like a rank's own block in an AllGather.
 //
@@ -27,7 +27,7 @@ func (l *loop) copySubChunk(s subChunk, dst, src mem.Memory) error {
 	switch {
 	case s.op.Kind == program.Send: // postDeferred watches the queue, so the copy needs no ID
 		return exec.out.Copy(staging.NoID, dst, src)
-	case s.op.Kind == program.Copy && s.op.To.In == program.Slot:
+	case s.op.Kind == program.Copy && s.op.To.In == program.Scratch:
 		return exec.out.Copy(s.id(subChunkDone), dst, src)
 	}
 
@@ -74,7 +74,7 @@ func (l *loop) useHostBounce(c *channel, s subChunk, req *transport.Request) (ok
 }
 
 // redirect points req at a bounce buffer that s has taken from pool and, for a send, starts to fill it.
-func (l *loop) redirect(s subChunk, req *transport.Request, pool *staging.Slots, bounce int16) {
+func (l *loop) redirect(s subChunk, req *transport.Request, pool *staging.ScratchBufs, bounce int16) {
 	s.setBounce(bounce)
 	s.setBouncePool(pool)
 

@@ -18,7 +18,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// maxStagingBytes limits the slot memory of staged programs, unless a single window needs more.
+// maxStagingBytes limits the scratch memory of staged programs, unless a single window needs more.
 const maxStagingBytes = 32 << 20
 
 // gpuInfo describes how a collective moved the data of its GPU buffers.
@@ -343,7 +343,7 @@ func (d *devices) executorFor(key executorKey) *executor {
 	exec := d.newDeviceExecutor(key)
 	err := exec.openQueues(d.r.tracer)
 	if err == nil && key.path == job.GPUDirectRDMA { // check that the transport can register device memory
-		err = exec.slots.Reset(min(d.r.cfg.SubChunk, mempool.MaxSlot), 1)
+		err = exec.scratchBufs.Reset(min(d.r.cfg.SubChunk, mempool.MaxBuffer), 1)
 	}
 	if err != nil {
 		d.logFallback(exec, err)
@@ -357,11 +357,11 @@ func (d *devices) executorFor(key executorKey) *executor {
 
 // newDeviceExecutor returns an on-device executor without queues.
 func (d *devices) newDeviceExecutor(key executorKey) *executor {
-	// With host staging the slots are not registered, so every message takes a bounce buffer.
-	registersSlots := key.path == job.GPUDirectRDMA
-	allocSlots := staging.DeviceAllocator(d.r.tr, key.device, registersSlots)
+	// With host staging the scratch buffers are not registered, so every message takes a bounce buffer.
+	registersScratch := key.path == job.GPUDirectRDMA
+	allocScratchBufs := staging.DeviceAllocator(d.r.tr, key.device, registersScratch)
 	allocPinned := d.r.cfg.Pinner.Allocator(staging.RegisteredHeapAllocator(d.r.tr), key.device)
-	allocBounce := allocSlots
+	allocBounce := allocScratchBufs
 	if key.path == job.HostStaging {
 		allocBounce = allocPinned
 	}
@@ -369,7 +369,7 @@ func (d *devices) newDeviceExecutor(key executorKey) *executor {
 	return &executor{
 		device:      key.device,
 		path:        key.path,
-		slots:       staging.Slots{Alloc: allocSlots},
+		scratchBufs: staging.ScratchBufs{Alloc: allocScratchBufs},
 		capacity:    d.r.host.capacity,
 		bounces:     newBounceSet(allocBounce),
 		hostBounces: newBounceSet(allocPinned),
@@ -383,10 +383,10 @@ func (d *devices) hostExecutor(dev reduce.Device, queues *deviceQueues) *executo
 		return exec
 	}
 
-	// Its slots are pinned memory outside the pool, and the device copies to and from them.
+	// Its scratch buffers are pinned memory outside the pool, and the device copies to and from them.
 	exec := newHostExecutor(d.r.tr, d.r.pool, d.r.tracer)
 	exec.hostReduction = true
-	exec.slots.Alloc = d.r.cfg.Pinner.Allocator(staging.HeapAllocator(d.r.tr), dev)
+	exec.scratchBufs.Alloc = d.r.cfg.Pinner.Allocator(staging.HeapAllocator(d.r.tr), dev)
 	exec.capacity = maxStagingBytes * d.r.cfg.scratchScale()
 	exec.bounces = d.r.host.bounces
 	exec.out = queues.out

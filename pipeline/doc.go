@@ -20,7 +20,7 @@
 //	|    2. copy       loop.copySubChunk       copy.go       or else use a bounce buffer
 //	|    3. send       loop.sendSubChunk       send.go       post one message
 //	|    - - - - - - - - - - - - to the next rank - - - - - - - - - - - - - - - - - - - -
-//	|    4. receive    loop.receiveSubChunk    receive.go    into a slot or the result
+//	|    4. receive    loop.receiveSubChunk    receive.go    into a scratch buffer or the result
 //	+--- 5. reduce     loop.reduceSubChunk     reduce.go     add the local input, then forward
 //
 // The stages overlap: while one sub-chunk is being reduced, the previous one is being sent and the
@@ -57,7 +57,7 @@
 //   - completion.go, which starts operations as their dependencies complete;
 //   - fingerprint.go, which checks that the ranks have made the same call;
 //   - wait.go, which blocks when nothing can progress;
-//   - scratch.go and executor.go, which provide slots and work queues on the CPU or a GPU.
+//   - scratch.go and executor.go, which provide scratch buffers and work queues on the CPU or a GPU.
 //
 // The remaining files extend it to half types and prescaling (convert.go), GPU buffers (device.go,
 // withinhost.go) and local routes (local.go, outbox.go), or run a large job in parts (segment.go).

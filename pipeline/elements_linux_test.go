@@ -221,7 +221,7 @@ type elementCase struct {
 	chunkSize int
 }
 
-// TestElementSizesInMessages covers sub-chunks, slots, bounce buffers, on-demand registration,
+// TestElementSizesInMessages covers sub-chunks, scratch buffers, bounce buffers, on-demand registration,
 // steps and host reduction of device buffers.
 func TestElementSizesInMessages(t *testing.T) {
 	testenv.Long(t)
@@ -259,9 +259,9 @@ func TestElementSizesInSharedMemory(t *testing.T) {
 	}
 }
 
-// TestMoveHugeElement checks that an element larger than any slot is moved in sub-chunks.
+// TestMoveHugeElement checks that an element larger than any scratch buffer is moved in sub-chunks.
 func TestMoveHugeElement(t *testing.T) {
-	const size = mempool.MaxSlot + 1
+	const size = mempool.MaxBuffer + 1
 	g := newMessageGroup(t, "ud", pipeline.Config{})
 	g.check(t, schedule.Broadcast, "flat", elementType{typ: reduce.TypeOf[[size]byte]()}, 1)
 

@@ -15,22 +15,22 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// An executor provides a flow with scratch slots and with queues for reductions and copies. It
+// An executor provides a flow with scratch buffers and with queues for reductions and copies. It
 // hides from the loop whether they belong to the CPU or a device. There are four kinds:
 //
-//	                buffers  slots and reductions  bounce buffers
+//	                buffers  scratch, reductions   bounce buffers
 //	host            host     host                  host
 //	GPUDirectRDMA   device   device                device, or host where a NIC needs it
 //	HostStaging     device   device                host
 //	HostReduction   device   host                  host
 type executor struct {
-	device         reduce.Device // holds the slots and buffers; nil if the host reduces
+	device         reduce.Device // holds the scratch buffers and the job's buffers; nil if the host reduces
 	path           job.GPUPath   // if device is set
-	hostReduction  bool          // buffers are on a device, slots on the host
+	hostReduction  bool          // buffers are on a device, scratch buffers on the host
 	loggedFallback bool          // see devices.logFallback
 
-	slots       staging.Slots
-	capacity    int        // limit in bytes for slots
+	scratchBufs staging.ScratchBufs
+	capacity    int        // limit in bytes for scratch buffers
 	bounces     *bounceSet // for unregistered memory
 	hostBounces *bounceSet // for connections whose NIC cannot access the device; nil without one
 
@@ -45,15 +45,15 @@ type executor struct {
 // been enqueued. A copy of this size over PCIe takes much longer than recording an event.
 const maxBatch = 4 << 20
 
-// errNoDeviceMemory indicates that an on-device executor could not allocate a flow's slots.
-var errNoDeviceMemory = errors.New("cannot allocate scratch slots")
+// errNoDeviceMemory indicates that an on-device executor could not allocate a flow's scratch buffers.
+var errNoDeviceMemory = errors.New("cannot allocate scratch buffers")
 
 // newHostExecutor returns an executor that works on the CPU.
 func newHostExecutor(tr transport.Transport, pool *mempool.Pool, tracer *record.Tracer) *executor {
 	alloc := withHeadroom(staging.PoolAllocator(tr, pool), pool)
 	e := newCPUExecutor(tracer)
-	e.slots.Alloc = alloc
-	e.capacity = slotCapacity(pool.Stats().Limit)
+	e.scratchBufs.Alloc = alloc
+	e.capacity = scratchCapacity(pool.Stats().Limit)
 	e.bounces = newBounceSet(alloc)
 	return e
 }
@@ -70,8 +70,8 @@ func newCPUExecutor(tracer *record.Tracer) *executor {
 	return e
 }
 
-// withHeadroom makes alloc leave a twelfth of the pool for the buffers of steps and fingerprints. Unlike slots
-// and bounce buffers, those have no fallback.
+// withHeadroom makes alloc leave a twelfth of the pool for the buffers of steps and fingerprints. Unlike
+// scratch buffers and bounce buffers, those have no fallback.
 func withHeadroom(alloc staging.Allocator, pool *mempool.Pool) staging.Allocator {
 	return func(bytes int) (staging.Block, error) {
 		stats := pool.Stats()
@@ -132,11 +132,11 @@ func (e *executor) receivesOnDevice(j *job.Job) bool {
 	return e.path == job.GPUDirectRDMA || resultIsRegistered
 }
 
-// resetSlots provides want slots of size bytes. If the pool is exhausted, it frees the bounce buffers,
-// which accumulate as collectives use more peers, and tries again. The flow that is starting allocates
-// its own bounce buffers afterwards.
-func (e *executor) resetSlots(size, want int) error {
-	err := e.slots.Reset(size, want)
+// resetScratchBufs provides want scratch buffers of size bytes. If the pool is exhausted, it frees the
+// bounce buffers, which accumulate as collectives use more peers, and tries again. The flow that is
+// starting allocates its own bounce buffers afterwards.
+func (e *executor) resetScratchBufs(size, want int) error {
+	err := e.scratchBufs.Reset(size, want)
 	if !errors.Is(err, mempool.ErrPoolExhausted) {
 		return err
 	}
@@ -144,12 +144,12 @@ func (e *executor) resetSlots(size, want int) error {
 	if err := e.bounces.free(); err != nil {
 		return err
 	}
-	return e.slots.Reset(size, want)
+	return e.scratchBufs.Reset(size, want)
 }
 
-// hasUnregisteredSlots reports whether there are slots that the transport cannot access.
-func (e *executor) hasUnregisteredSlots() bool {
-	for _, block := range e.slots.Blocks() {
+// hasUnregisteredScratch reports whether there are scratch buffers that the transport cannot access.
+func (e *executor) hasUnregisteredScratch() bool {
+	for _, block := range e.scratchBufs.Blocks() {
 		if staging.IsUnregistered(block.Region) {
 			return true
 		}
@@ -181,5 +181,5 @@ func (e *executor) stop() error {
 
 // close releases the scratch memory, after stopping the queues that might still access it.
 func (e *executor) close() error {
-	return errors.Join(e.stop(), e.bounces.free(), e.hostBounces.free(), e.slots.Close())
+	return errors.Join(e.stop(), e.bounces.free(), e.hostBounces.free(), e.scratchBufs.Close())
 }

@@ -35,7 +35,7 @@ func newTestExecutor(t *testing.T) (*executor, transport.Transport, *mempool.Poo
 }
 
 // TestBouncesCannotExhaustPool fills the pool with the bounce buffers of many peers. The most buffers
-// that steps use, and all slots, must still be available.
+// that steps use, and all scratch buffers, must still be available.
 func TestBouncesCannotExhaustPool(t *testing.T) {
 	exec, tr, pool := newTestExecutor(t)
 	for peer := range 256 { // these would take 64 MiB
@@ -46,8 +46,8 @@ func TestBouncesCannotExhaustPool(t *testing.T) {
 	engine := steps.New(nil, tr, staging.PoolAllocator(tr, pool), &job.Control{Log: new(record.Log)})
 	assert.NoError(t, engine.Reserve(steps.MaxBuffers))
 
-	// Slots fit only after resetSlots has freed the bounce buffers.
-	assert.ErrorIs(t, exec.slots.Reset(DefaultSubChunk, 1), mempool.ErrPoolExhausted)
-	assert.NoError(t, exec.resetSlots(DefaultSubChunk, exec.capacity/DefaultSubChunk))
+	// Scratch buffers fit only after resetScratchBufs has freed the bounce buffers.
+	assert.ErrorIs(t, exec.scratchBufs.Reset(DefaultSubChunk, 1), mempool.ErrPoolExhausted)
+	assert.NoError(t, exec.resetScratchBufs(DefaultSubChunk, exec.capacity/DefaultSubChunk))
 	assert.NoError(t, engine.Close())
 }

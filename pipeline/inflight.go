@@ -2,7 +2,8 @@ package pipeline
 
 import "github.com/ringo-ccl/ringo/internal/plan/schedule"
 
-// maxRingSubChunk is the largest size in bytes for which the pool holds the slots of a ring at the depth that it needs.
+// maxRingSubChunk is the largest size in bytes for which the pool holds the scratch buffers of a ring at
+// the depth that it needs.
 const maxRingSubChunk = 1 << 20
 
 // subChunkFor returns the maximum sub-chunk size of sched in bytes, without Coarse.

@@ -125,7 +125,7 @@ func (l *loop) linkLocalChannels() error {
 	// hierarchical plan and within a host, it also borrows every input.
 	l.rawInputs = l.fused && l.local.OnDevices() && (l.program.Schedule.Hierarchical() || l.withinHost)
 	l.outbox = l.outboxLayout()
-	l.borrowed = resized(l.borrowed, l.executor.slots.Count())
+	l.borrowed = resized(l.borrowed, l.executor.scratchBufs.Count())
 
 	for i, c := range l.recvs {
 		l.linkChannel(c, &l.flow.In[i])
@@ -255,7 +255,7 @@ func (l *loop) waitsForBatch(c *channel, channels []*channel, canPost func(*loca
 func (l *loop) receiveLocal(s subChunk, message mem.Memory) (reader subChunk) {
 	// A reduction reads its operand in place if the executor can access it; see takeBorrowed.
 	if l.mayBorrow(s) && l.executor.canAccess(message) {
-		l.borrowed[s.slot()] = l.localOperand(s, message)
+		l.borrowed[s.scratchBuf()] = l.localOperand(s, message)
 		l.markReceived(s)
 		reduction := s.op.Next[0]
 		return l.subChunkAt(s.window, reduction, s.position)
@@ -341,7 +341,7 @@ func (l *loop) messageInPlace(sender int, s subChunk, size int) mem.Memory {
 	isReduced := reduces && s.op.Final
 	if !inBuffer || isReduced {
 		buffer = result
-		chunkOff, inBuffer = layout.Result(sender, chunk) // otherwise it is in a slot
+		chunkOff, inBuffer = layout.Result(sender, chunk) // otherwise it is in a scratch buffer
 	}
 
 	if isMapped := inBuffer && buffer.Len() > 0; !isMapped {

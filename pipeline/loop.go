@@ -41,7 +41,7 @@ type loop struct {
 	// These are kept between runs, so that a repeated collective allocates nothing.
 	windows  windows
 	channels []*channel
-	borrowed []reduce.Operand // by slot: a local message that a reduction reads in place of the slot
+	borrowed []reduce.Operand // by scratch buffer: a local message that a reduction reads in its place
 	ids      []uint64         // of completed work; see pollQueues
 	operands []mem.Memory     // see reduceSubChunk
 	typed    []reduce.Operand // see reduceFused
@@ -72,9 +72,9 @@ type flowState struct {
 	severalNICs  bool       // see needsFlush
 	depth        int        // limit on sub-chunks in flight per connection
 
-	heldChunks    int         // chunks that a window may keep in slots
-	starved       []requestID // reductions and copies that wait for a free slot, oldest first
-	reserved      []int16     // slots for conversions; see conversionSlots
+	heldChunks    int         // chunks that a window may keep in scratch buffers
+	starved       []requestID // reductions and copies that wait for a free scratch buffer, oldest first
+	reserved      []int16     // scratch buffers for conversions; see conversionBufs
 	registrations registrations
 
 	// These are used only by flows with local routes.

@@ -128,8 +128,8 @@ func (l *loop) copyToOutbox(c *localChannel, s subChunk, size int) error {
 		return l.convertInput(q, cell, input)
 	}
 
-	// A device cannot convert into an outbox in host memory, so it converts into a slot first.
-	converted := l.executor.slots.Memory(l.reserved[reservedForOutbox], size)
+	// A device cannot convert into an outbox in host memory, so it converts into a scratch buffer first.
+	converted := l.executor.scratchBufs.Memory(l.reserved[reservedForOutbox], size)
 	if err := l.convertInput(q, converted, input); err != nil {
 		return err
 	}

@@ -40,7 +40,7 @@ func TestStartLimits(t *testing.T) {
 		{"traffic", planOf(schedule.Broadcast, "flat", 2), 4 << 20, 256, 1 + 4},
 		{"traffic of all senders", planOf(schedule.Reduce, "flat", 5), 1 << 20, 256, 1 + 4},
 		{"the oldest has no limit", planOf(schedule.Broadcast, "flat", 2), 17 << 20, 256, 1},
-		// Each has slots for all of its input and two fingerprints.
+		// Each has scratch buffers for all of its input and two fingerprints.
 		{"scratch memory", planOf(schedule.AllReduce, "flat", 2), 256 << 10, 256, 1 + 31},
 	}
 	reducer, err := reduce.Sum.Reducer(reduce.Float32)

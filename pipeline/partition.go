@@ -19,7 +19,7 @@ const (
 	// maxForwardedBytes limits the total size of a Gather or Scatter window.
 	maxForwardedBytes = 32 << 20
 
-	// maxWindowScratch limits the slot memory that a reduction needs to run one window at depth 1.
+	// maxWindowScratch limits the scratch memory that a reduction needs to run one window at depth 1.
 	maxWindowScratch = 24 << 20
 )
 
@@ -41,10 +41,10 @@ const (
 // sub-chunk size, so a shorter chunk ends with a short sub-chunk and then empty ones.
 type partition struct {
 	*schedule.Layout
-	subChunkSize int // bytes; whole elements in a reduction
-	slotSize     int // bytes; enough for any sub-chunk
-	windows      int // needed to cover the largest chunk
-	perWindow    int // sub-chunks of the largest chunk in one window
+	subChunkSize   int // bytes; whole elements in a reduction
+	scratchBufSize int // bytes; enough for any sub-chunk
+	windows        int // needed to cover the largest chunk
+	perWindow      int // sub-chunks of the largest chunk in one window
 }
 
 // partitionOf returns the partition of j in its wire datatype. The sub-chunk size is the same on all
@@ -66,11 +66,11 @@ func newPartition(layout *schedule.Layout, size int) partition {
 	longestChunk := layout.MaxChunkLen()
 	subChunks := ceilDiv(longestChunk, size)
 	return partition{
-		Layout:       layout,
-		subChunkSize: size,
-		slotSize:     slotSize(longestChunk, size),
-		windows:      ceilDiv(subChunks, subChunksPerWindow),
-		perWindow:    min(subChunks, subChunksPerWindow),
+		Layout:         layout,
+		subChunkSize:   size,
+		scratchBufSize: scratchBufSize(longestChunk, size),
+		windows:        ceilDiv(subChunks, subChunksPerWindow),
+		perWindow:      min(subChunks, subChunksPerWindow),
 	}
 }
 
@@ -112,7 +112,7 @@ func MaxMessageSize(sched *schedule.Schedule, bytes, elem, maxSub int) int {
 // subChunkLimit returns the largest sub-chunk size that suits sched, which is a power of two. converts
 // is set if the job has a wire datatype.
 func subChunkLimit(sched *schedule.Schedule, layout *schedule.Layout, converts bool) int {
-	limit := maxWindowScratch / slotsPerWindow(scratchOf(sched, converts))
+	limit := maxWindowScratch / scratchBufsPerWindow(scratchOf(sched, converts))
 
 	if sched.Mixed() {
 		limit = min(limit, maxOutboxCell(sched, maxOutbox))
@@ -124,10 +124,10 @@ func subChunkLimit(sched *schedule.Schedule, layout *schedule.Layout, converts b
 	return floorPowerOfTwo(limit)
 }
 
-// slotsPerWindow returns the number of slots, at least 1, that a reduction needs at depth 1. A window
-// holds its sub-chunks of each partial result. It also needs a slot to receive from each peer, and one to
-// convert an input for each.
-func slotsPerWindow(scratch schedule.Scratch) int {
+// scratchBufsPerWindow returns the number of scratch buffers, at least 1, that a reduction needs at
+// depth 1. A window holds its sub-chunks of each partial result. It also needs a scratch buffer to
+// receive from each peer, and one to convert an input for each.
+func scratchBufsPerWindow(scratch schedule.Scratch) int {
 	return max(1, subChunksPerWindow*scratch.Chunks+2*scratch.Peers)
 }
 
@@ -172,9 +172,9 @@ func wholeElements(layout *schedule.Layout, size int) int {
 	return layout.WholeElements(size)
 }
 
-// slotSize returns a slot size of at most limit for messages of up to longest bytes. It takes the
-// next power of two above longest, because every change of size repartitions the slots.
-func slotSize(longest, limit int) int {
+// scratchBufSize returns a scratch buffer size of at most limit for messages of up to longest bytes. It takes the
+// next power of two above longest, because every change of size repartitions the scratch buffers.
+func scratchBufSize(longest, limit int) int {
 	rounded := 1 << bits.Len(uint(longest))
 	return min(limit, max(pageSize, rounded))
 }

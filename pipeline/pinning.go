@@ -11,11 +11,11 @@ import (
 )
 
 // CheckPinning returns an error if tr cannot register the buffers of small calls with so many peers and
-// one slot of the largest sub-chunk, usually because of the locked memory limit. It lets a caller reject a
-// transport before it creates a Runner.
+// one scratch buffer of the largest sub-chunk, usually because of the locked memory limit. It lets a
+// caller reject a transport before it creates a Runner.
 //
 // With GPUs, that is deliberately more than [Runner.Connect] needs: a later collective on host buffers
-// needs such a slot (4 MiB by default), and by then the transport cannot be replaced.
+// needs such a scratch buffer (4 MiB by default), and by then the transport cannot be replaced.
 func CheckPinning(tr transport.Transport, cfg Config, peers int) error {
 	if !tr.Caps().PinsMemory {
 		return nil
@@ -23,9 +23,9 @@ func CheckPinning(tr transport.Transport, cfg Config, peers int) error {
 
 	// One more buffer covers the fingerprints.
 	buffers := (reservedBuffers(peers) + 1) * steps.BufferSize
-	slot := mempool.SlotSize(cfg.MaxSubChunk())
+	scratchBuf := mempool.BufferSize(cfg.MaxSubChunk())
 
-	block, err := mem.Alloc(buffers + slot)
+	block, err := mem.Alloc(buffers + scratchBuf)
 	if err != nil {
 		return err
 	}

@@ -262,9 +262,9 @@ func TestAbortEndsRun(t *testing.T) {
 	require.ErrorIs(t, <-returned, cause, "Run")
 }
 
-// TestSlotsReservedForStraggler checks that fast peers cannot take the slots that a slow peer
+// TestScratchBufsReservedForStraggler checks that fast peers cannot take the scratch buffers that a slow peer
 // needs. If they did, the collective would deadlock and time out.
-func TestSlotsReservedForStraggler(t *testing.T) {
+func TestScratchBufsReservedForStraggler(t *testing.T) {
 	testenv.Long(t)
 	// Random delays in the operator make the ranks drift apart.
 	random := testenv.Rand(t)

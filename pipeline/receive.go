@@ -13,7 +13,7 @@ import (
 // receiveSubChunk is stage 4 of 5: register, copy, send, RECEIVE, reduce. See doc.go for an overview.
 //
 // It tells the transport where to put s, a message of size bytes from c's peer, and does not wait for
-// it. A partial result goes into a slot, which is scratch memory for one sub-chunk, because it must
+// it. A partial result goes into a scratch buffer, which holds one sub-chunk, because it must
 // still be combined with the local input. A final value normally goes straight into the result.
 //
 // postReceives keeps up to Config.Depth receives posted per connection, so that the next sub-chunk
@@ -66,44 +66,44 @@ func (l *loop) postReceives(c *channel) (posted int) {
 	}
 }
 
-// claimDestination reports whether s may be received now, and takes a slot if s needs one. A new slot
-// can be written at once. The result can be written only when the earlier operations on that sub-chunk
-// are done with it.
+// claimDestination reports whether s may be received now, and takes a scratch buffer if s needs one. A
+// new scratch buffer can be written at once. The result can be written only when the earlier operations
+// on that sub-chunk are done with it.
 func (l *loop) claimDestination(c *channel, s subChunk) (ok bool) {
-	if s.op.To.In != program.Slot {
+	if s.op.To.In != program.Scratch {
 		return s.isReady()
 	}
 	if l.hasUsedItsShare(c) {
 		return false
 	}
 
-	slot, ok := l.executor.slots.Take()
+	scratchBuf, ok := l.executor.scratchBufs.Take()
 	if ok {
-		s.setSlot(slot)
+		s.setScratchBuf(scratchBuf)
 	}
 	return ok
 }
 
 // releaseDestination undoes claimDestination.
 func (l *loop) releaseDestination(s subChunk) {
-	if slot := s.slot(); slot != noSlot {
-		l.executor.slots.Put(slot)
-		s.setSlot(noSlot)
+	if scratchBuf := s.scratchBuf(); scratchBuf != noBuffer {
+		l.executor.scratchBufs.Put(scratchBuf)
+		s.setScratchBuf(noBuffer)
 	}
 }
 
-// hasUsedItsShare reports whether c must leave the remaining slots to the other peers. Otherwise fast
+// hasUsedItsShare reports whether c must leave the remaining scratch buffers to the other peers. Otherwise fast
 // peers could take them all and deadlock a reduction that needs a straggler's data.
 func (l *loop) hasUsedItsShare(c *channel) bool {
-	sources := l.flow.SlotRoutes
+	sources := l.flow.ScratchRoutes
 	if sources <= 1 {
 		return false
 	}
 
-	// The sources divide the slots that remain after all other uses. At depth 0, slotsNeeded counts
+	// The sources divide the scratch buffers that remain after all other uses. At depth 0, scratchBufsNeeded counts
 	// only those.
-	otherUses := slotsNeeded(0, sources, l.heldSlots(l.maxWindows)) + l.conversionSlots()
-	share := (l.executor.slots.Count() - otherUses) / sources
+	otherUses := scratchBufsNeeded(0, sources, l.heldScratchBufs(l.maxWindows)) + l.conversionBufs()
+	share := (l.executor.scratchBufs.Count() - otherUses) / sources
 	return c.inFlight >= max(l.depth, share)
 }
 
@@ -116,7 +116,7 @@ func (l *loop) completeReceive(s subChunk, done *transport.Completion) error {
 
 	// After a copy or a flush, it is completeWork that calls markReceived.
 	switch {
-	case s.bounce() != noSlot:
+	case s.bounce() != noBuffer:
 		l.setError(l.copyFromBounce(s, done.N))
 	case l.needsFlush(s):
 		l.setError(l.executor.in.Flush(reduce.AllDevices))
@@ -179,7 +179,7 @@ func mayUseSeveralNICs(channels []*channel) bool {
 }
 
 // markReceived completes s when its data has reached the destination. If s feeds a reduction, it counts
-// as in flight until that is done, so that the depth also limits the slots that await reduction.
+// as in flight until that is done, so that the depth also limits the scratch buffers that await reduction.
 func (l *loop) markReceived(s subChunk) {
 	if !l.flow.FeedsReduce(s.opIndex) {
 		l.recvs[s.op.Route].inFlight--

@@ -12,14 +12,14 @@ import (
 // It applies the job's operator to the operands of s. startIfReady calls it when the last of them has
 // arrived. In a ring AllReduce, they are the partial sum from the previous rank and this rank's input:
 //
-//	previous rank ---> slot --+
+//	previous rank -> scratch -+
 //	                          +--> reduce --> result ---> next rank
 //	                 source --+
 //
 // The program fixes the order of the operands, so the result does not depend on which came first.
 //
 // On the CPU, a kernel of package reduce runs at once. On a GPU, it is enqueued on a stream. Either way
-// pollQueues finds the reduction complete later. markDone then frees the slot for the next receive, and
+// pollQueues finds the reduction complete later. markDone then frees the scratch buffer for the next receive, and
 // sendSubChunk forwards the output.
 func (l *loop) reduceSubChunk(s subChunk) error {
 	if err := l.executor.work.Flush(reduce.ThisDevice); err != nil { // a NIC may have written an operand
@@ -57,13 +57,13 @@ func (l *loop) reduceSubChunk(s subChunk) error {
 // memory.
 func (l *loop) takeBorrowed(s subChunk, loc program.Location) (message reduce.Operand, ok bool) {
 	// Only a mixed flow, which exchanges some messages through shared memory, sets up l.borrowed.
-	if loc.In != program.Slot || !l.program.Mixed() {
+	if loc.In != program.Scratch || !l.program.Mixed() {
 		return reduce.Operand{}, false
 	}
 
-	slot := s.slotOf(loc.N)
-	message = l.borrowed[slot]
-	l.borrowed[slot] = reduce.Operand{} // the next reader of the slot must see its real contents
+	scratchBuf := s.scratchBufOf(loc.N)
+	message = l.borrowed[scratchBuf]
+	l.borrowed[scratchBuf] = reduce.Operand{} // the next reader of the scratch buffer must see its real contents
 	return message, message.Memory.Len() > 0
 }
 

@@ -32,7 +32,7 @@ func (l *loop) registerSubChunk(c *channel, s subChunk, req *transport.Request) 
 	if req.Len == 0 || (!needed && l.executor.device == nil) {
 		return true
 	}
-	s.setBounce(noSlot) // an earlier attempt to post s may have taken and released one
+	s.setBounce(noBuffer) // an earlier attempt to post s may have taken and released one
 
 	if !needed {
 		access := staging.AccessOf(c.conn(), req.Region)

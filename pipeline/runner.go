@@ -259,8 +259,8 @@ func reservedBuffers(peers int) int { return 2*min(peers, program.MaxMeshRanks) 
 // AllToAll would otherwise pin the whole pool.
 const maxReservedPeers = 4
 
-// reserveScratch allocates slots for all connected peers and bounce buffers for the new ones, as far as
-// memory allows. It fails only if there is not a single slot.
+// reserveScratch allocates scratch buffers for all connected peers and bounce buffers for the new ones, as far as
+// memory allows. It fails only if there is not a single scratch buffer.
 func (r *Runner) reserveScratch(newPeers []int) error {
 	sources := len(r.connections.peers)
 	if r.cfg.WorldSize > program.MaxMeshRanks && sources > maxReservedPeers {
@@ -277,10 +277,10 @@ func (r *Runner) reserveScratch(newPeers []int) error {
 		size = min(size, DefaultSubChunk)
 		capacity /= coarseScale
 	}
-	want := slotsNeeded(min(r.cfg.Depth, r.queue.maxDepth), sources, windowsInFlight*subChunksPerWindow)
-	limit := staging.MaxSlots(capacity/4*3, size) // leave a quarter for bounce buffers
-	err := r.host.slots.Reset(size, min(want, limit))
-	if r.host.slots.Count() == 0 {
+	want := scratchBufsNeeded(min(r.cfg.Depth, r.queue.maxDepth), sources, windowsInFlight*subChunksPerWindow)
+	limit := staging.MaxScratchBufs(capacity/4*3, size) // leave a quarter for bounce buffers
+	err := r.host.scratchBufs.Reset(size, min(want, limit))
+	if r.host.scratchBufs.Count() == 0 {
 		return err
 	}
 

@@ -230,7 +230,7 @@ func (fr *fakeRank) logf(format string, args ...any) {
 // result returns the buffer with consecutive duplicates removed.
 func (fr *fakeRank) result() []float32 { return slices.Compact(slices.Clone(fr.data)) }
 
-// describe names m as a range of buffer elements or as a slot.
+// describe names m as a range of buffer elements or as a scratch buffer.
 func (fr *fakeRank) describe(m mem.Memory) string {
 	buffer := mem.Of(fr.data)
 	off := m.Address() - buffer.Address() // wraps around if m precedes the buffer
@@ -240,10 +240,10 @@ func (fr *fakeRank) describe(m mem.Memory) string {
 		return fmt.Sprintf("elements %d to %d", first, last)
 	}
 
-	slots := &fr.loop.executor.slots
-	for i := range slots.Count() {
-		if slots.Memory(int16(i), 1).Address() == m.Address() {
-			return fmt.Sprintf("slot %d", i)
+	scratchBufs := &fr.loop.executor.scratchBufs
+	for i := range scratchBufs.Count() {
+		if scratchBufs.Memory(int16(i), 1).Address() == m.Address() {
+			return fmt.Sprintf("scratch buffer %d", i)
 		}
 	}
 	return "other memory"

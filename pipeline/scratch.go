@@ -10,90 +10,94 @@ import (
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 )
 
-// slotCapacity returns the bytes of a pool that scratch slots may use. The rest is for steps and for
+// scratchCapacity returns the bytes of a pool that scratch buffers may use. The rest is for steps and for
 // bounce buffers.
-func slotCapacity(poolLimit int) int { return poolLimit / 3 * 2 }
+func scratchCapacity(poolLimit int) int { return poolLimit / 3 * 2 }
 
-// slotsNeeded returns the number of scratch slots for a flow that has depth sub-chunks in flight
+// scratchBufsNeeded returns the number of scratch buffers for a flow that has depth sub-chunks in flight
 // from each source and keeps up to held more until they are forwarded.
-func slotsNeeded(depth, sources, held int) int { return depth*sources + held + 1 }
+func scratchBufsNeeded(depth, sources, held int) int { return depth*sources + held + 1 }
 
 // oneSourceWindows is the number of windows for which a flow with one source, such as a ring, needs
-// slots. A rank's nth send matches its successor's nth receive, and its nth receive is forwarded one
+// scratch buffers. A rank's nth send matches its successor's nth receive, and its nth receive is forwarded one
 // window later. Sends and receives summed around the ring advance together, so some rank always holds
 // at most one window and can make progress.
 const oneSourceWindows = 2
 
-// heldChunks returns the number of chunks that one window of p may keep in slots. Flow.PeakSlots assumes
-// that the operations run in order, so the schedule's own figure applies if it is higher.
+// heldChunks returns the number of chunks that one window of p may keep in scratch buffers.
+// Flow.PeakScratchBufs assumes that the operations run in order, so the schedule's own figure applies if
+// it is higher.
 func heldChunks(j *job.Job, p *program.Program) int {
 	bySchedule := scratchOf(p.Schedule, j.Wire != nil).Chunks
-	bySchedule = min(bySchedule, p.Flow.Slots) // it is a bound for all ranks, and this one may use fewer
-	return max(p.Flow.PeakSlots, bySchedule)
+	bySchedule = min(bySchedule, p.Flow.ScratchBufs) // it is a bound for all ranks, and this one may use fewer
+	return max(p.Flow.PeakScratchBufs, bySchedule)
 }
 
-// heldSlots returns the number of slots in which so many windows may keep data until it is forwarded.
-func (l *loop) heldSlots(windows int) int { return windows * l.partition.perWindow * l.heldChunks }
+// heldScratchBufs returns the number of scratch buffers in which so many windows may keep data until it
+// is forwarded.
+func (l *loop) heldScratchBufs(windows int) int {
+	return windows * l.partition.perWindow * l.heldChunks
+}
 
 // allocScratch provides all the scratch memory that the flow needs, from its executor.
 func (l *loop) allocScratch() error {
-	if err := l.allocSlots(); err != nil {
+	if err := l.allocScratchBufs(); err != nil {
 		return err
 	}
-	l.reserveConversionSlots()
+	l.reserveConversionBufs()
 	return l.allocBounces()
 }
 
-// allocSlots allocates the flow's slots and sets its depth and window count. It lowers both to fit the
-// executor's capacity and the available memory. Neither affects results, and both may differ between
-// ranks.
-func (l *loop) allocSlots() error {
+// allocScratchBufs allocates the flow's scratch buffers and sets its depth and window count. It lowers
+// both to fit the executor's capacity and the available memory. Neither affects results, and both may
+// differ between ranks.
+func (l *loop) allocScratchBufs() error {
 	exec := l.executor
-	want := l.shrinkToFit(staging.MaxSlots(exec.capacity, l.partition.slotSize))
-	err := exec.resetSlots(l.partition.slotSize, want)
+	want := l.shrinkToFit(staging.MaxScratchBufs(exec.capacity, l.partition.scratchBufSize))
+	err := exec.resetScratchBufs(l.partition.scratchBufSize, want)
 	if err == nil || want == 0 {
 		return nil
 	}
 
-	// A job on a device can fall back to the host. The host must make do with the slots that it has.
+	// A job on a device can fall back to the host. The host must make do with the scratch buffers that it has.
 	if exec.device != nil {
 		return exec.allocError(err)
 	}
-	have := exec.slots.Count()
+	have := exec.scratchBufs.Count()
 	if need := l.shrinkToFit(have); need > have {
 		return err
 	}
 	return nil
 }
 
-// shrinkToFit lowers the depth, and then the window count, until the flow needs at most capacity slots.
-// It returns the number of slots to allocate, which exceeds capacity if that is impossible.
-func (l *loop) shrinkToFit(capacity int) (slots int) {
+// shrinkToFit lowers the depth, and then the window count, until the flow needs at most capacity scratch buffers.
+// It returns the number of scratch buffers to allocate, which exceeds capacity if that is impossible.
+func (l *loop) shrinkToFit(capacity int) (scratchBufs int) {
 	// Coarse windows are so large that two suffice, whereas at depth 1 no message arrives during a
 	// reduction.
-	for l.cfg.Coarse && l.slotDemand() > capacity && l.maxWindows > 2 {
+	for l.cfg.Coarse && l.scratchDemand() > capacity && l.maxWindows > 2 {
 		l.maxWindows--
 	}
 
-	for l.slotDemand() > capacity && l.depth > 1 {
+	for l.scratchDemand() > capacity && l.depth > 1 {
 		l.depth--
 	}
-	for l.slotDemand() > capacity && l.maxWindows > 1 {
+	for l.scratchDemand() > capacity && l.maxWindows > 1 {
 		l.maxWindows--
 	}
 
-	// Slots for the further connections are optional, so they take only what remains.
-	slots = l.slotDemand()
-	slots = max(slots, min(slots+l.extraSlots(), capacity))
+	// Scratch buffers for the further connections are optional, so they take only what remains.
+	scratchBufs = l.scratchDemand()
+	scratchBufs = max(scratchBufs, min(scratchBufs+l.extraScratchBufs(), capacity))
 
-	// No job needs more slots than it would use without reuse. For a small job, that limit applies.
-	withoutReuse := l.flow.Slots*l.partition.perWindow*l.partition.windows + l.conversionSlots()
-	return min(slots, withoutReuse)
+	// No job needs more scratch buffers than it would use without reuse. For a small job, that limit applies.
+	withoutReuse := l.flow.ScratchBufs*l.partition.perWindow*l.partition.windows + l.conversionBufs()
+	return min(scratchBufs, withoutReuse)
 }
 
-// extraSlots returns the number of slots, beyond slotDemand, that let all connections of a route receive at full
-// depth. Coarse slots are too large for that.
-func (l *loop) extraSlots() int {
+// extraScratchBufs returns the number of scratch buffers, beyond scratchDemand, that let all connections
+// of a route receive at full depth. Coarse scratch buffers are too large for that.
+func (l *loop) extraScratchBufs() int {
 	if l.cfg.Coarse {
 		return 0
 	}
@@ -102,17 +106,17 @@ func (l *loop) extraSlots() int {
 	for _, c := range l.recvs {
 		conns = max(conns, len(c.active))
 	}
-	return l.depth * l.flow.SlotRoutes * (conns - 1)
+	return l.depth * l.flow.ScratchRoutes * (conns - 1)
 }
 
-// slotDemand returns the number of slots that the flow needs at its current depth and window count.
-func (l *loop) slotDemand() int {
-	// Staged programs take slots as soon as a window starts, so they need them for every window.
+// scratchDemand returns the number of scratch buffers that the flow needs at its current depth and window count.
+func (l *loop) scratchDemand() int {
+	// Staged programs take scratch buffers as soon as a window starts, so they need them for every window.
 	windows := l.maxWindows
 	if len(l.recvs) == 1 && !l.executor.hostReduction {
 		windows = min(windows, oneSourceWindows)
 	}
-	return slotsNeeded(l.depth, l.flow.SlotRoutes, l.heldSlots(windows)) + l.conversionSlots()
+	return scratchBufsNeeded(l.depth, l.flow.ScratchRoutes, l.heldScratchBufs(windows)) + l.conversionBufs()
 }
 
 // allocBounces gives each connected channel one bounce buffer per sub-chunk in flight, if the flow may
@@ -124,8 +128,8 @@ func (l *loop) allocBounces() error {
 	}
 
 	exec := l.executor
-	unregisteredSlots := exec.hasUnregisteredSlots()
-	if !unregisteredSlots && !l.postsUnregisteredBuffers() {
+	unregisteredScratch := exec.hasUnregisteredScratch()
+	if !unregisteredScratch && !l.postsUnregisteredBuffers() {
 		return nil
 	}
 
@@ -138,11 +142,11 @@ func (l *loop) allocBounces() error {
 
 	for _, c := range l.connected {
 		c.bounces = exec.bounces.of(c.endpoint)
-		err := c.bounces.Reset(l.partition.slotSize, l.bounceCount(c))
+		err := c.bounces.Reset(l.partition.scratchBufSize, l.bounceCount(c))
 
-		// The host accepts fewer than it wants. It even accepts none if the slots are registered,
+		// The host accepts fewer than it wants. It even accepts none if the scratch buffers are registered,
 		// because it can register the job's buffers on demand.
-		tolerable := onHost && (c.bounces.Count() > 0 || !unregisteredSlots)
+		tolerable := onHost && (c.bounces.Count() > 0 || !unregisteredScratch)
 		if err != nil && !tolerable {
 			return exec.allocError(err)
 		}
@@ -162,7 +166,7 @@ func (l *loop) allocHostBounces(c *channel) error {
 		}
 	}
 
-	err := c.hostBounces.Reset(l.partition.slotSize, l.bounceCount(c))
+	err := c.hostBounces.Reset(l.partition.scratchBufSize, l.bounceCount(c))
 	if c.hostBounces.Count() == 0 { // one suffices
 		return fmt.Errorf("pipeline: stage GPU data for a NIC without GPUDirect RDMA: %w", err)
 	}
@@ -173,19 +177,19 @@ func (l *loop) allocHostBounces(c *channel) error {
 // the flow needs anyway. Those of an on-device executor are not in the pool, so nothing else keeps them from
 // accumulating.
 func (l *loop) trimBounces(set *bounceSet) error {
-	needed := 2 * l.partition.slotSize * len(l.connected) // a block is rounded up to a power of two
+	needed := 2 * l.partition.scratchBufSize * len(l.connected) // a block is rounded up to a power of two
 	return set.trim(l.executor.capacity + needed)
 }
 
 // bounceCount returns the number of bounce buffers that c should have.
 func (l *loop) bounceCount(c *channel) int {
 	// All channels together get a part of the capacity, but each gets at least one buffer. On the host,
-	// they compete with the slots for the pool.
+	// they compete with the scratch buffers for the pool.
 	budget := l.executor.capacity / 2
 	if l.executor.device == nil {
 		budget = l.executor.capacity / 4
 	}
-	share := max(1, budget/l.partition.slotSize/len(l.connected))
+	share := max(1, budget/l.partition.scratchBufSize/len(l.connected))
 
 	count := min(l.depth*len(c.active), share)
 	if l.cfg.Coarse { // the buffers are large, and there may be only one message
@@ -197,7 +201,7 @@ func (l *loop) bounceCount(c *channel) int {
 // postsUnregisteredBuffers reports whether the flow may send from or receive into an unregistered source
 // or result.
 func (l *loop) postsUnregisteredBuffers() bool {
-	if l.executor.hostReduction { // all messages are in slots
+	if l.executor.hostReduction { // all messages are in scratch buffers
 		return false
 	}
 	return staging.IsUnregistered(l.job.Source.Region) || staging.IsUnregistered(l.job.Result.Region)
@@ -215,11 +219,11 @@ func (l *loop) demand() (d job.Demand) {
 
 		// All sub-chunks in flight may be on one slow connection, behind the fingerprint.
 		d.Requests = max(d.Requests, l.maxInFlight(c)+1)
-		d.Scratch += len(c.active)*job.FingerprintSize + staging.SlotBytes(l.exactSlotSize(), l.exactBounces(c))
+		d.Scratch += len(c.active)*job.FingerprintSize + staging.ScratchBytes(l.exactScratchBufSize(), l.exactBounces(c))
 	}
 
 	d.Traffic = traffic.Busiest(l.program)
-	d.Scratch += staging.SlotBytes(l.exactSlotSize(), l.exactSlots())
+	d.Scratch += staging.ScratchBytes(l.exactScratchBufSize(), l.exactScratchBufs())
 	if l.program.Mixed() {
 		d.Outbox = l.outboxLayout().size()
 	}
@@ -232,20 +236,22 @@ func (l *loop) carveScratch(memory *staging.Span) {
 	for _, c := range l.connected {
 		c.fingerprints = memory.Cut(len(c.active) * job.FingerprintSize)
 		c.bounces = &c.ownBounces
-		c.bounces.Carve(memory, l.exactSlotSize(), l.exactBounces(c))
+		c.bounces.Carve(memory, l.exactScratchBufSize(), l.exactBounces(c))
 	}
 
-	l.executor.slots.Carve(memory, l.exactSlotSize(), l.exactSlots())
-	l.reserveConversionSlots()
+	l.executor.scratchBufs.Carve(memory, l.exactScratchBufSize(), l.exactScratchBufs())
+	l.reserveConversionBufs()
 }
 
-// exactSlotSize returns the size in bytes of the flow's longest sub-chunk.
-func (l *loop) exactSlotSize() int { return min(l.partition.subChunkSize, l.job.OnWire().MaxChunkLen) }
+// exactScratchBufSize returns the size in bytes of the flow's longest sub-chunk.
+func (l *loop) exactScratchBufSize() int {
+	return min(l.partition.subChunkSize, l.job.OnWire().MaxChunkLen)
+}
 
-// exactSlots returns the number of slots that the flow can use at its full depth.
-func (l *loop) exactSlots() int { return l.shrinkToFit(math.MaxInt) }
+// exactScratchBufs returns the number of scratch buffers that the flow can use at its full depth.
+func (l *loop) exactScratchBufs() int { return l.shrinkToFit(math.MaxInt) }
 
-// exactBounces returns the number of bounce buffers that c can use if the slots are registered.
+// exactBounces returns the number of bounce buffers that c can use if the scratch buffers are registered.
 func (l *loop) exactBounces(c *channel) int {
 	if !l.postsUnregisteredBuffers() {
 		return 0

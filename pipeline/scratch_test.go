@@ -57,7 +57,7 @@ func TestScratchSuffices(t *testing.T) {
 				executor:   exec,
 				partition:  newPartition(&layout, subChunkSize(&layout, cfg.SubChunk)),
 				recvs:      slices.Repeat([]*channel{{}}, len(p.Flow.In)),
-				heldChunks: p.Flow.PeakSlots,
+				heldChunks: p.Flow.PeakScratchBufs,
 				depth:      cfg.Depth,
 			}
 			l.maxWindows = min(windowsInFlight, l.partition.windows)
@@ -68,18 +68,18 @@ func TestScratchSuffices(t *testing.T) {
 	}
 }
 
-// TestSlotsFitInPool allocates the slots for huge reductions in large groups, with conversion and with
-// the largest elements.
-func TestSlotsFitInPool(t *testing.T) {
+// TestScratchBufsFitInPool allocates the scratch buffers for huge reductions in large groups, with
+// conversion and with the largest elements.
+func TestScratchBufsFitInPool(t *testing.T) {
 	testenv.Long(t)
-	memory := mem.Bytes(make([]byte, mempool.MaxSlot)) // stands in for every block
+	memory := mem.Bytes(make([]byte, mempool.MaxBuffer)) // stands in for every block
 	for _, size := range []struct{ ranks, perHost int }{{32, 8}, {128, 64}, {129, 8}, {256, 8}, {1024, 8}} {
 		for _, sched := range reductionSchedules(t, size.ranks, size.perHost) {
 			for _, coarse := range []bool{false, true} {
 				cfg := Config{Depth: 4, Coarse: coarse}
 				cfg.applyDefaults()
-				checkSlotsFit(t, &cfg, sched, 0, memory)
-				checkSlotsFit(t, &cfg, sched, size.ranks-1, memory)
+				checkScratchBufsFit(t, &cfg, sched, 0, memory)
+				checkScratchBufsFit(t, &cfg, sched, size.ranks-1, memory)
 			}
 		}
 	}
@@ -117,9 +117,9 @@ func reductionSchedules(t *testing.T, ranks, perHost int) []*schedule.Schedule {
 	return all
 }
 
-// checkSlotsFit checks rank's slots for 2 GiB of bfloat16 and for 16 GiB of 16 KiB elements, per block if
-// the collective has blocks.
-func checkSlotsFit(t *testing.T, cfg *Config, sched *schedule.Schedule, rank int, memory mem.Memory) {
+// checkScratchBufsFit checks rank's scratch buffers for 2 GiB of bfloat16 and for 16 GiB of 16 KiB
+// elements, per block if the collective has blocks.
+func checkScratchBufsFit(t *testing.T, cfg *Config, sched *schedule.Schedule, rank int, memory mem.Memory) {
 	p, err := program.Compile(sched, rank)
 	require.NoError(t, err)
 	if p.Flow == nil {
@@ -129,18 +129,18 @@ func checkSlotsFit(t *testing.T, cfg *Config, sched *schedule.Schedule, rank int
 	wire := &job.Wire{From: reduce.BF16, To: reduce.Float32, Job: &job.Job{Program: p}}
 	halves := &job.Job{Program: p, Layout: sched.Layout(2, 1<<30), Wire: wire}
 	structs := &job.Job{Program: p, Layout: sched.Layout(16<<10, 1<<20)}
-	forHalves := slotBytes(t, cfg, halves, memory)
-	forStructs := slotBytes(t, cfg, structs, memory)
+	forHalves := scratchBytes(t, cfg, halves, memory)
+	forStructs := scratchBytes(t, cfg, structs, memory)
 
-	assert.LessOrEqual(t, max(forHalves, forStructs), slotCapacity(cfg.PoolLimit(poolLimit)),
+	assert.LessOrEqual(t, max(forHalves, forStructs), scratchCapacity(cfg.PoolLimit(poolLimit)),
 		"%v %s, rank %d of %d, coarse %v", sched.Collective, sched.Name, rank, sched.Ranks, cfg.Coarse)
 }
 
-// slotBytes returns the number of bytes that a loop allocates for the slots of j. It gets a prefix of
-// memory for every block.
-func slotBytes(t *testing.T, cfg *Config, j *job.Job, memory mem.Memory) (total int) {
-	exec := &executor{capacity: slotCapacity(cfg.PoolLimit(poolLimit))}
-	exec.slots.Alloc = func(bytes int) (staging.Block, error) {
+// scratchBytes returns the number of bytes that a loop allocates for the scratch buffers of j. It gets a
+// prefix of memory for every block.
+func scratchBytes(t *testing.T, cfg *Config, j *job.Job, memory mem.Memory) (total int) {
+	exec := &executor{capacity: scratchCapacity(cfg.PoolLimit(poolLimit))}
+	exec.scratchBufs.Alloc = func(bytes int) (staging.Block, error) {
 		total += bytes
 		return staging.Block{Region: &fakeRegion{memory.Slice(0, bytes)}}, nil
 	}

@@ -36,7 +36,7 @@ func (l *loop) sendSubChunk(c *channel, s subChunk, size int) (ok bool) {
 
 	// A send must not start before its data is in place. Nor may it overtake an earlier one, because
 	// the peer matches messages by their order.
-	awaitsCopy := converts || s.bounce() != noSlot
+	awaitsCopy := converts || s.bounce() != noBuffer
 	if awaitsCopy || len(c.deferred) > 0 {
 		c.deferred = append(c.deferred, deferredSend{req: req, conn: c.conn(), copySeq: l.executor.out.PostedSeq()})
 		return true
@@ -107,8 +107,8 @@ func (l *loop) completeSend(s subChunk, done *transport.Completion) {
 	c := l.sends[s.op.Route]
 	c.inFlight--
 	s.releaseBounce()
-	if slot := s.slot(); slot != noSlot { // taken by convertForSend
-		l.reserved = append(l.reserved, slot)
+	if scratchBuf := s.scratchBuf(); scratchBuf != noBuffer { // taken by convertForSend
+		l.reserved = append(l.reserved, scratchBuf)
 	}
 	l.markDone(s)
 }

@@ -30,7 +30,7 @@ import (
 //
 //   - deferred: its data, or that of an earlier send, is still being copied or converted;
 //   - copying: it is moving from a bounce buffer to its destination, or being flushed to a GPU;
-//   - starved: no slot is free for its output.
+//   - starved: no scratch buffer is free for its output.
 //
 // Every path ends in markDone, which starts the dependents. Messages between local ranks take a
 // shorter path; see localChannel.
@@ -44,8 +44,8 @@ type subChunk struct {
 	position int   // within the window, from 0 to subChunksPerWindow-1
 }
 
-// noSlot stands for the absence of a slot or bounce buffer.
-const noSlot = -1
+// noBuffer stands for the absence of a scratch or bounce buffer.
+const noBuffer = -1
 
 // isDone reports whether the operation has completed s.
 func (s subChunk) isDone() bool { return s.window.isDone(s.opIndex, s.position) }
@@ -60,30 +60,36 @@ func (s subChunk) isReady() bool {
 	return true
 }
 
-// slotOf returns the slot that the operation with index owner has taken for this sub-chunk, or noSlot.
-// The entry remains after the slot has been freed.
-func (s subChunk) slotOf(owner int32) int16 { return s.window.slots[entryOf(owner, s.position)] }
+// scratchBufOf returns the scratch buffer that the operation with index owner has taken for this
+// sub-chunk, or noBuffer. The entry remains after the scratch buffer has been freed.
+func (s subChunk) scratchBufOf(owner int32) int16 {
+	return s.window.scratchBufs[entryOf(owner, s.position)]
+}
 
-// slot returns the slot that s has taken itself, or noSlot.
-func (s subChunk) slot() int16 { return s.slotOf(s.opIndex) }
+// scratchBuf returns the scratch buffer that s has taken itself, or noBuffer.
+func (s subChunk) scratchBuf() int16 { return s.scratchBufOf(s.opIndex) }
 
-func (s subChunk) setSlot(slot int16) { s.window.slots[entryOf(s.opIndex, s.position)] = slot }
+func (s subChunk) setScratchBuf(scratchBuf int16) {
+	s.window.scratchBufs[entryOf(s.opIndex, s.position)] = scratchBuf
+}
 
-// bounce returns the bounce buffer that s has taken from its channel, or noSlot.
+// bounce returns the bounce buffer that s has taken from its channel, or noBuffer.
 func (s subChunk) bounce() int16 { return s.window.bounces[entryOf(s.opIndex, s.position)] }
 
-func (s subChunk) setBounce(slot int16) { s.window.bounces[entryOf(s.opIndex, s.position)] = slot }
+func (s subChunk) setBounce(bounce int16) { s.window.bounces[entryOf(s.opIndex, s.position)] = bounce }
 
 // bouncePool returns the owner of the bounce buffer of s, which must have one.
-func (s subChunk) bouncePool() *staging.Slots { return s.window.pools[entryOf(s.opIndex, s.position)] }
+func (s subChunk) bouncePool() *staging.ScratchBufs {
+	return s.window.pools[entryOf(s.opIndex, s.position)]
+}
 
-func (s subChunk) setBouncePool(pool *staging.Slots) {
+func (s subChunk) setBouncePool(pool *staging.ScratchBufs) {
 	s.window.pools[entryOf(s.opIndex, s.position)] = pool
 }
 
 // releaseBounce frees the bounce buffer of s, if it has one.
 func (s subChunk) releaseBounce() {
-	if bounce := s.bounce(); bounce != noSlot {
+	if bounce := s.bounce(); bounce != noBuffer {
 		s.bouncePool().Put(bounce)
 	}
 }
@@ -155,13 +161,13 @@ func (l *loop) tagOf(s subChunk) uint32 {
 	return uint32(l.chunkOf(s.op))*0x9e3779b1 ^ uint32(numberInChunk+1)*0x85ebca6b
 }
 
-// locate returns the region and offset of s in loc, which is a slot, the source or the result. A program
-// refers only to buffers that contain the chunk.
+// locate returns the region and offset of s in loc, which is a scratch buffer, the source or the result.
+// A program refers only to buffers that contain the chunk.
 func (l *loop) locate(s subChunk, loc program.Location) (transport.MemoryRegion, int) {
 	j := l.job
 	switch loc.In {
-	case program.Slot:
-		return l.executor.slots.At(s.slotOf(loc.N))
+	case program.Scratch:
+		return l.executor.scratchBufs.At(s.scratchBufOf(loc.N))
 	case program.Source:
 		chunkOff, _ := j.Layout.Source(l.program.Rank, l.chunkOf(s.op))
 		return j.Source.Region, j.Source.Off + chunkOff + l.offsetOf(s)
@@ -177,10 +183,10 @@ func (l *loop) bytesAt(s subChunk, loc program.Location, size int) mem.Memory {
 	return region.Memory().Slice(off, size)
 }
 
-// elementsAt returns all elements of s in loc, given l.lengthOf(s). Slots have the wire datatype, and
+// elementsAt returns all elements of s in loc, given l.lengthOf(s). Scratch buffers have the wire datatype, and
 // the source and result have the job's own.
 func (l *loop) elementsAt(s subChunk, loc program.Location, length int) mem.Memory {
-	if loc.In != program.Slot {
+	if loc.In != program.Scratch {
 		length = l.bufferBytes(length)
 	}
 	region, off := l.locate(s, loc)

@@ -159,8 +159,8 @@ func TestUnregisteredWithoutBounceBuffers(t *testing.T) {
 	g := newUnconnectedGroup(t, ranks, pipeline.Config{RegisterThreshold: -1}, 1, pinning(&transports))
 	g.unregistered = true
 
-	// Leave rank 0 so little memory that the slots, which Connect allocates first, take nearly all of it.
-	occupy(t, g.pools[0], mempool.DefaultPoolLimit-2*mempool.MaxSlot)
+	// Leave rank 0 so little memory that the scratch buffers, which Connect allocates first, take nearly all of it.
+	occupy(t, g.pools[0], mempool.DefaultPoolLimit-2*mempool.MaxBuffer)
 	g.connect(plan)
 	regionsBefore := len(transports[0].regions)
 
@@ -174,12 +174,12 @@ func TestUnregisteredWithoutBounceBuffers(t *testing.T) {
 	}
 }
 
-// occupy takes a multiple of mempool.MaxSlot bytes from pool until the test ends.
+// occupy takes a multiple of mempool.MaxBuffer bytes from pool until the test ends.
 func occupy(t *testing.T, pool *mempool.Pool, bytes int) {
-	for range bytes / mempool.MaxSlot {
-		slot, err := pool.Get(mempool.MaxSlot)
+	for range bytes / mempool.MaxBuffer {
+		scratchBuf, err := pool.Get(mempool.MaxBuffer)
 		require.NoError(t, err)
-		t.Cleanup(slot.Release)
+		t.Cleanup(scratchBuf.Release)
 	}
 }
 

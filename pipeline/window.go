@@ -29,11 +29,11 @@ type window struct {
 	pending     int // sub-chunks that are not done, over all operations
 	asyncCopies int // those of them that are queued and may outlast the run; see isAsyncCopy
 
-	done    []uint8                  // by operation; one bit per position
-	slots   []int16                  // by entryOf; a scratch slot or noSlot
-	bounces []int16                  // by entryOf; a bounce buffer or noSlot
-	pools   []*staging.Slots         // by entryOf; the owner of that bounce buffer
-	regions []transport.MemoryRegion // on-demand registrations; see regionOf
+	done        []uint8                  // by operation; one bit per position
+	scratchBufs []int16                  // by entryOf; a scratch buffer or noBuffer
+	bounces     []int16                  // by entryOf; a bounce buffer or noBuffer
+	pools       []*staging.ScratchBufs   // by entryOf; the owner of that bounce buffer
+	regions     []transport.MemoryRegion // on-demand registrations; see regionOf
 }
 
 // allPositions is the value of window.done for an operation that is complete.
@@ -46,7 +46,7 @@ const regionsPerChunk = 2
 func (w *window) resize(p *program.Program) {
 	ops := len(p.Flow.Ops)
 	w.done = resized(w.done, ops)
-	w.slots = resized(w.slots, ops*subChunksPerWindow)
+	w.scratchBufs = resized(w.scratchBufs, ops*subChunksPerWindow)
 	w.pools = resized(w.pools, ops*subChunksPerWindow)
 	w.bounces = resized(w.bounces, ops*subChunksPerWindow)
 	w.regions = resized(w.regions, regionsPerChunk*len(p.Chunks))
@@ -55,7 +55,7 @@ func (w *window) resize(p *program.Program) {
 // resized returns a slice of length n. It reuses the memory of s if possible, without clearing it.
 func resized[E any](s []E, n int) []E { return slices.Grow(s[:0], n)[:n] }
 
-// entryOf returns the index of a sub-chunk in window.slots and window.bounces.
+// entryOf returns the index of a sub-chunk in window.scratchBufs and window.bounces.
 func entryOf(opIndex int32, position int) int { return int(opIndex)*subChunksPerWindow + position }
 
 // reset initializes w as the window with the given number. Empty sub-chunks, which lie past the end of
@@ -72,8 +72,8 @@ func (w *window) reset(p *program.Program, part *partition, number int) {
 		w.done[i] = allPositions
 		for position := range subChunksPerWindow {
 			entry := entryOf(int32(i), position)
-			w.slots[entry] = noSlot
-			w.bounces[entry] = noSlot
+			w.scratchBufs[entry] = noBuffer
+			w.bounces[entry] = noBuffer
 			if part.subChunkLen(chunk, number, position) > 0 {
 				w.done[i] &^= 1 << position
 				w.pending++

@@ -66,7 +66,7 @@ func TestCloseReasonReachesPeer(t *testing.T) {
 	require.NoError(t, err)
 
 	const numConns = 3
-	received := make([]byte, numConns*topo.MaxControlMessage) // one slot per connection
+	received := make([]byte, numConns*topo.MaxControlMessage) // one buffer per connection
 	recvRegion, err := controls[1].Register(mem.Bytes(received))
 	require.NoError(t, err)
 
@@ -95,9 +95,9 @@ func TestCloseReasonReachesPeer(t *testing.T) {
 		require.NoError(t, err)
 
 		index := done.Peer.Index
-		slot := received[index*topo.MaxControlMessage:]
+		buf := received[index*topo.MaxControlMessage:]
 		require.NoError(t, done.Err, "connection %d", index)
-		require.Equal(t, reason, string(slot[:done.N]), "connection %d", index)
+		require.Equal(t, reason, string(buf[:done.N]), "connection %d", index)
 	}
 }
 

@@ -40,7 +40,7 @@ import (
 // one receive stays posted on the control connection to detect a disconnect. A close reason may arrive
 // in place of any message.
 type handshakeState struct {
-	region transport.MemoryRegion // an outgoing and an incoming slot for each step
+	region transport.MemoryRegion // an outgoing and an incoming buffer for each step
 	active bool                   // counted in verbsTransport.connecting
 	offer  topo.Offer             // the one sent by this end
 	params ibv.ConnectParams      // filled in by sendAddress and handleAddress
@@ -71,8 +71,8 @@ const (
 )
 
 const (
-	slotsPerStep      = 2 // indexed by ctrlSend and ctrlRecv
-	controlBufferSize = numSteps * slotsPerStep * topo.MaxControlMessage
+	bufsPerStep       = 2 // indexed by ctrlSend and ctrlRecv
+	controlBufferSize = numSteps * bufsPerStep * topo.MaxControlMessage
 )
 
 // beginHandshake posts the receives of all steps and sends the offer.
@@ -123,13 +123,13 @@ func (c *conn) handleControl(done *transport.Completion) {
 		return
 	}
 	if kindOf(done.ID) == ctrlSend {
-		return // the slot is never reused, so nothing waits for a send
+		return // the buffer is never reused, so nothing waits for a send
 	}
 
-	// Receives match in posting order, so a close reason lands in the slot of whichever step was next.
-	step := slotOf(done.ID)
-	_, slot := c.controlRequest(ctrlRecv, step)
-	received := slot[:done.N]
+	// Receives match in posting order, so a close reason lands in the buffer of whichever step was next.
+	step := numberOf(done.ID)
+	_, buf := c.controlRequest(ctrlRecv, step)
+	received := buf[:done.N]
 	if done.Tag == stepCloseReason || step == stepCloseReason {
 		// The reason replaces an earlier error, which can only say that the connection has ended.
 		reason := bytes.ToValidUTF8(received, []byte("?"))
@@ -321,8 +321,8 @@ func (c *conn) establish() {
 }
 
 // controlRequest returns the request that sends or receives the message of a step, and its buffer.
-func (c *conn) controlRequest(kind requestKind, step int) (request transport.Request, slot []byte) {
-	offset := (step*slotsPerStep + int(kind)) * topo.MaxControlMessage
+func (c *conn) controlRequest(kind requestKind, step int) (request transport.Request, buf []byte) {
+	offset := (step*bufsPerStep + int(kind)) * topo.MaxControlMessage
 	request = transport.Request{
 		Region: c.handshake.region,
 		Off:    offset,
@@ -334,10 +334,10 @@ func (c *conn) controlRequest(kind requestKind, step int) (request transport.Req
 	return request, buffer[offset : offset+topo.MaxControlMessage]
 }
 
-// sendControl sends the message of a step, truncated to controlSlotSize.
+// sendControl sends the message of a step, truncated to topo.MaxControlMessage.
 func (c *conn) sendControl(step int, encoded []byte) error {
-	request, slot := c.controlRequest(ctrlSend, step)
-	request.Len = copy(slot, encoded)
+	request, buf := c.controlRequest(ctrlSend, step)
+	request.Len = copy(buf, encoded)
 
 	err := c.control.PostSend(request)
 	if errors.Is(err, transport.ErrPeerClosed) || errors.Is(err, transport.ErrPeerLost) {

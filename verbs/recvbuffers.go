@@ -10,12 +10,12 @@ import (
 )
 
 // recvBuffers is the ring of buffers posted to a QP for incoming messages. The QP fills them in the
-// order in which they were posted, so the consumed slots are always consecutive, starting at first.
+// order in which they were posted, so the consumed buffers are always consecutive, starting at first.
 type recvBuffers struct {
 	block    *mem.Block
 	mr       *ibv.MR
-	first    int // next slot to repost
-	consumed int // slots consumed but not reposted yet
+	first    int // next buffer to repost
+	consumed int // buffers consumed but not reposted yet
 }
 
 const (
@@ -46,17 +46,17 @@ func (rb *recvBuffers) open(c *conn, pd *ibv.PD) error {
 	return rb.post(c, 0, numRecvBuffers)
 }
 
-// post posts count buffers to the QP, starting at slot. The ID of each WR contains its slot.
-func (rb *recvBuffers) post(c *conn, slot, count int) error {
-	firstID := c.requestID(wrRecv, slot)
-	address := rb.block.Memory().Address() + uintptr(slot*messageSize)
+// post posts count buffers to the QP, starting at index. The ID of each WR contains its index.
+func (rb *recvBuffers) post(c *conn, index, count int) error {
+	firstID := c.requestID(wrRecv, index)
+	address := rb.block.Memory().Address() + uintptr(index*messageSize)
 	return c.queues.PostRecv(firstID, address, messageSize, rb.mr.LKey, count)
 }
 
-// take marks a slot as consumed and returns its message, which is valid until the slot is reposted.
-func (rb *recvBuffers) take(slot, length int) []byte {
+// take marks a buffer as consumed and returns its message, which is valid until the buffer is reposted.
+func (rb *recvBuffers) take(index, length int) []byte {
 	rb.consumed++
-	start := slot * messageSize
+	start := index * messageSize
 	end := start + min(length, messageSize)
 	return rb.block.Bytes()[start:end]
 }
@@ -67,10 +67,10 @@ func (rb *recvBuffers) repost(c *conn) error {
 		return nil
 	}
 
-	slot := rb.first
+	index := rb.first
 	rb.first = (rb.first + repostBatch) % numRecvBuffers
 	rb.consumed -= repostBatch
-	return rb.post(c, slot, repostBatch) // never wraps: repostBatch divides numRecvBuffers
+	return rb.post(c, index, repostBatch) // never wraps: repostBatch divides numRecvBuffers
 }
 
 // close releases the buffers. The QP must be destroyed first.

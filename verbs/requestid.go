@@ -7,7 +7,7 @@ package verbs
 //
 //	bits 32-63  index of the connection in verbsTransport.conns
 //	bits 16-31  requestKind
-//	bits  0-15  slot: the receive buffer of a wrRecv, the number of another WR, or the step of a control request
+//	bits  0-15  number: the receive buffer of a wrRecv, the number of another WR, or the step of a control request
 const (
 	idConnShift = 32
 	idKindShift = 16
@@ -31,8 +31,8 @@ const (
 	ctrlRecv
 )
 
-func (c *conn) requestID(kind requestKind, slot int) uint64 {
-	return uint64(c.index)<<idConnShift | uint64(kind)<<idKindShift | uint64(slot)
+func (c *conn) requestID(kind requestKind, number int) uint64 {
+	return uint64(c.index)<<idConnShift | uint64(kind)<<idKindShift | uint64(number)
 }
 
 func connIndexOf(id uint64) int {
@@ -43,6 +43,6 @@ func kindOf(id uint64) requestKind {
 	return requestKind((id >> idKindShift) & idFieldMask)
 }
 
-func slotOf(id uint64) int {
+func numberOf(id uint64) int {
 	return int(id & idFieldMask)
 }

@@ -161,7 +161,7 @@ func (c *conn) handleWC(wc *ibv.WC) {
 	kind := kindOf(wc.ID)
 	if kind != wrRecv { // a signaled WR of the send queue
 		c.signaled--
-		c.retired = uint16(slotOf(wc.ID))
+		c.retired = uint16(numberOf(wc.ID))
 		c.idleChecks = 0
 	}
 
@@ -189,7 +189,7 @@ func (c *conn) handleSendWC() {
 
 // handleRecvWC processes a message that has arrived in a receive buffer.
 func (c *conn) handleRecvWC(wc *ibv.WC) {
-	encoded := c.recvBufs.take(slotOf(wc.ID), int(wc.Bytes))
+	encoded := c.recvBufs.take(numberOf(wc.ID), int(wc.Bytes))
 	m, err := parseMessage(encoded)
 	if err != nil {
 		c.fail("recv", err)

@@ -42,7 +42,7 @@ func (c *completions) signal() {
 	}
 }
 
-// take moves the oldest completions into done and frees their slots in the connections' queues.
+// take moves the oldest completions into done and frees their entries in the connections' queues.
 func (c *completions) take(done []transport.Completion) int {
 	if c.ready.Load() == 0 {
 		return 0 // an idle Poll does not contend with push for the lock

@@ -54,9 +54,9 @@ func sideOf(mapping []byte, ringBytes, side int) ([]byte, *endpoint) {
 //
 //	offset  fields                              changes
 //	0       wakeup, closed, noCMA, pid, pidNS   around a sleep, or once
-//	128     consumed                            with every slot received
+//	128     consumed                            with every entry received
 //	256     arenaEpoch                          when memory is freed or revoked
-//	512     slots                               with every slot sent
+//	512     entries                             with every entry sent
 type endpoint struct {
 	wakeup     uint32 // wakeForSend and wakeForRecv bits; the waking peer clears them
 	closed     uint32 // 0, closedGracefully or closedTruncated
@@ -71,13 +71,13 @@ type endpoint struct {
 	arenaEpoch uint64 // incremented when this end's process frees or revokes a segment
 	_          [31]uint64
 
-	slots [shmqueue.Size]byte // of the outgoing queue
+	entries [shmqueue.Size]byte // of the outgoing queue
 }
 
 // Bits of endpoint.wakeup. They say what a sleeping end is waiting for.
 const (
 	wakeForSend = 1 << iota // room in its outgoing queue, or the answer to its offer
-	wakeForRecv             // a slot in its incoming queue
+	wakeForRecv             // an entry in its incoming queue
 )
 
 // Values of endpoint.closed. It stays 0 after any other failure, which the peer sees as a crash.
@@ -101,7 +101,7 @@ const (
 // No wakeup is lost, because each end stores before it loads:
 //
 //	sleeper                        peer
-//	1. store wakeup                1. publish or consume a slot
+//	1. store wakeup                1. publish or consume an entry
 //	2. poll the queues again       2. load wakeup
 //	3. if wakeup is still set,     3. if it is set, clear it and
 //	   sleep on the socket            write to the socket
@@ -146,8 +146,8 @@ func (t *shmTransport) openLink(nc net.Conn, fd int, dialer bool) (stream.Link, 
 	var outgoing []byte
 	outgoing, l.self = sideOf(mapping, ringSize(ranks), side)
 	l.rx.ring, l.peer = sideOf(mapping, ringSize(ranks), 1-side)
-	l.rx.Reader = shmqueue.NewReader(l.peer.slots[:], &l.self.consumed)
-	l.tx.Writer = shmqueue.NewWriter(l.self.slots[:], &l.peer.consumed)
+	l.rx.Reader = shmqueue.NewReader(l.peer.entries[:], &l.self.consumed)
+	l.tx.Writer = shmqueue.NewWriter(l.self.entries[:], &l.peer.consumed)
 	l.tx.ring = shmqueue.NewRing(outgoing, []*shmqueue.Writer{&l.tx.Writer})
 
 	// Plain stores suffice: the peer reads these only after it has seen an offer from this end.
@@ -239,7 +239,7 @@ func (l *link) wakePeer(event uint32) {
 		return // the usual case, which leaves the peer's cache line unmodified
 	}
 
-	// Clear the request, so that one sleep costs one system call however many slots follow. The
+	// Clear the request, so that one sleep costs one system call however many entries follow. The
 	// peer may have woken for another reason and canceled it since the load.
 	requested := atomic.SwapUint32(&l.peer.wakeup, 0)
 	if requested != 0 {

@@ -183,7 +183,7 @@ func TestLinkUnmapsFreedSegments(t *testing.T) {
 }
 
 // TestLinkFaultsAreReportedByTheOwner checks that an inaccessible buffer fails only the end that
-// passed it, whether the message goes through a slot, the ring or an offer.
+// passed it, whether the message goes through an entry, the ring or an offer.
 func TestLinkFaultsAreReportedByTheOwner(t *testing.T) {
 	const size = 2 * offerStep
 	inaccessible, err := unix.Mmap(-1, 0, size, unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANON)
@@ -229,7 +229,7 @@ func TestLinkWritesSocketOnlyToWake(t *testing.T) {
 // TestLinkMemoryBound checks the padding of an endpoint and the bound that docs/adr/shared-memory.md
 // promises.
 func TestLinkMemoryBound(t *testing.T) {
-	assert.Zero(t, endpointSize%shmqueue.SlotSize)
+	assert.Zero(t, endpointSize%shmqueue.EntrySize)
 	for ranks := 2; ranks <= 64; ranks++ {
 		perRank := (ranks - 1) * linkFileSize(ranks) / 2 // two ranks share each file
 		assert.LessOrEqual(t, perRank, 2<<20, "bytes per rank in a full mesh of %d", ranks)
@@ -241,14 +241,14 @@ type placeIn []byte
 
 func (b placeIn) Place(n int, _ uint32) ([]byte, bool) { return b[:n], true }
 
-// A slot that a faulty peer has written gives an error, not a panic or an access outside the ring.
-func TestLinkRejectsInvalidSlots(t *testing.T) {
+// An entry that a faulty peer has written gives an error, not a panic or an access outside the ring.
+func TestLinkRejectsInvalidEntries(t *testing.T) {
 	const size = 1000
-	for name, corrupt := range map[string]func(s *shmqueue.Slot){
-		"unknown kind":            func(s *shmqueue.Slot) { s.Header[1] |= 0x80 << 32 },
-		"too many inline bytes":   func(s *shmqueue.Slot) { s.Header[1] |= 0xff << 40 },
-		"longer than its message": func(s *shmqueue.Slot) { s.Header[1]-- },
-		"beyond the ring":         func(s *shmqueue.Slot) { binary.NativeEndian.PutUint32(s.Data[maxPrefix:], maxRing-size+1) },
+	for name, corrupt := range map[string]func(s *shmqueue.Entry){
+		"unknown kind":            func(s *shmqueue.Entry) { s.Header[1] |= 0x80 << 32 },
+		"too many inline bytes":   func(s *shmqueue.Entry) { s.Header[1] |= 0xff << 40 },
+		"longer than its message": func(s *shmqueue.Entry) { s.Header[1]-- },
+		"beyond the ring":         func(s *shmqueue.Entry) { binary.NativeEndian.PutUint32(s.Data[maxPrefix:], maxRing-size+1) },
 	} {
 		from, to := linkPair(t)
 		buf := make([]byte, size)

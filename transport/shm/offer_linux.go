@@ -21,7 +21,7 @@ const offerStep = 1 << 20
 // An offer tells the receiver where to read a message, so that it is copied only once. No rank ever
 // writes to another's buffer, so a stopped peer cannot corrupt one that is reused after an error.
 //
-// The state of an offer is in its slot:
+// The state of an offer is in its entry:
 //
 //	             the receiver has copied the whole message
 //	           +------------------------------------------->  offerTaken
@@ -47,7 +47,7 @@ const (
 )
 
 // putOffer stores o in s as an open offer, and returns its state.
-func putOffer(s *shmqueue.Slot, o offer) *uint32 {
+func putOffer(s *shmqueue.Entry, o offer) *uint32 {
 	stored, state := offerOf(s)
 	*stored = o
 	*state = offerOpen
@@ -55,7 +55,7 @@ func putOffer(s *shmqueue.Slot, o offer) *uint32 {
 }
 
 // isOpen reports whether the offer in s is open.
-func isOpen(s *shmqueue.Slot) bool {
+func isOpen(s *shmqueue.Entry) bool {
 	_, state := offerOf(s)
 	return atomic.LoadUint32(state) == offerOpen
 }
@@ -125,7 +125,7 @@ func (l *link) CancelSend() {
 // takeOffer copies the next part of the message offered in s to b, and answers the offer after the
 // last part. If a copy fails, it declines the offer. The sender then starts over with fragments, and
 // an invalid buffer faults again on the rank that owns it.
-func (l *link) takeOffer(s *shmqueue.Slot, b []byte) stream.Progress {
+func (l *link) takeOffer(s *shmqueue.Entry, b []byte) stream.Progress {
 	rx := &l.rx
 	end := min(rx.copied+offerStep, len(b))
 	part := b[rx.copied:end]
@@ -156,8 +156,8 @@ func (l *link) takeOffer(s *shmqueue.Slot, b []byte) stream.Progress {
 }
 
 // answerOffer ends the offer in s with offerTaken or offerDeclined. It returns false, and leaves the
-// slot in the queue, if the sender has withdrawn the offer.
-func (l *link) answerOffer(s *shmqueue.Slot, answer uint32) bool {
+// entry in the queue, if the sender has withdrawn the offer.
+func (l *link) answerOffer(s *shmqueue.Entry, answer uint32) bool {
 	l.rx.copied = 0
 	_, state := offerOf(s)
 	answered := atomic.CompareAndSwapUint32(state, offerOpen, answer)

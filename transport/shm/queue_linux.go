@@ -13,26 +13,26 @@ import (
 )
 
 // Each direction of a link is a queue with a ring of its own; see package shmqueue. A message travels in one or
-// more fragments, each of which takes a slot, or as an offer; see offer_linux.go. The two header words of
-// a slot describe the message, and its kind determines the rest:
+// more fragments, each of which takes an entry, or as an offer; see offer_linux.go. The two header words of
+// an entry describe the message, and its kind determines the rest:
 //
-//	Header[0]  | seq (32 bits)    | tag (32)               |
-//	Header[1]  | length (32 bits) | kind (8) | inline (8)  |
+//	Header[0]   | seq (32 bits)    | tag (32)               |
+//	Header[1]   | length (32 bits) | kind (8) | inline (8)  |
 //
-//	           0                 32       36     40                  104
-//	inlineSlot | inline bytes                                          |
-//	stagedSlot | inline bytes    | offset | size |    the other bytes of the fragment are in the ring
-//	offerSlot  | offer           |
-type slotKind uint8
+//	            0                 32       36     40                  104
+//	inlineEntry | inline bytes                                          |
+//	stagedEntry | inline bytes    | offset | size |    the other bytes of the fragment are in the ring
+//	offerEntry  | offer           |
+type entryKind uint8
 
 const (
-	inlineSlot slotKind = iota
-	stagedSlot
-	offerSlot
+	inlineEntry entryKind = iota
+	stagedEntry
+	offerEntry
 )
 
 const (
-	// maxPrefix is the number of inline bytes that a staged fragment can have. Its slot takes one cache line.
+	// maxPrefix is the number of inline bytes that a staged fragment can have. Its entry takes one cache line.
 	maxPrefix = shmqueue.ShortInline - 8
 
 	// A message is split into about fragmentsPerMessage fragments of at least minFragment bytes, so
@@ -69,7 +69,7 @@ func (tx *sender) maxFragment() int { return tx.ring.Size() / minFragmentsPerRin
 
 // publish passes s, the result of Next, to the receiver. The caller has written its data, and must call
 // wakePeer before it returns.
-func (tx *sender) publish(s *shmqueue.Slot, e stream.Envelope, kind slotKind, inline int) {
+func (tx *sender) publish(s *shmqueue.Entry, e stream.Envelope, kind entryKind, inline int) {
 	s.Header[0] = uint64(e.Seq) | uint64(e.Tag)<<32
 	s.Header[1] = uint64(e.Len) | uint64(kind)<<32 | uint64(inline)<<40
 	tx.Publish()
@@ -87,7 +87,7 @@ func (l *link) putFragment(e stream.Envelope, prefix, b []byte) bool {
 	if size := len(prefix) + len(b); size <= shmqueue.MaxInline {
 		copy(s.Data[len(prefix):], b) // first, because the receiver polls the other cache line
 		copy(s.Data[:], prefix)
-		tx.publish(s, e, inlineSlot, size)
+		tx.publish(s, e, inlineEntry, size)
 		return true
 	}
 
@@ -102,7 +102,7 @@ func (l *link) putFragment(e stream.Envelope, prefix, b []byte) bool {
 	copy(s.Data[:], prefix)
 	binary.NativeEndian.PutUint32(s.Data[maxPrefix:], uint32(offset))
 	binary.NativeEndian.PutUint32(s.Data[maxPrefix+4:], uint32(len(b)))
-	tx.publish(s, e, stagedSlot, len(prefix))
+	tx.publish(s, e, stagedEntry, len(prefix))
 	return true
 }
 
@@ -135,7 +135,7 @@ func (l *link) Send(b []byte, seq, tag uint32) (stream.Progress, error) {
 	if mayOffer {
 		if o, ok := l.makeOffer(b); ok {
 			tx.offer = putOffer(s, o)
-			tx.publish(s, e, offerSlot, 0)
+			tx.publish(s, e, offerEntry, 0)
 			l.wakePeer(wakeForRecv)
 			return stream.Advanced, nil
 		}
@@ -196,10 +196,10 @@ type receiver struct {
 	posted int // the size in bytes of the buffer that waits for that message, or 0
 }
 
-// A fragment is a decoded slot. Its bytes are those of inline, followed by those of staged.
+// A fragment is a decoded entry. Its bytes are those of inline, followed by those of staged.
 type fragment struct {
 	stream.Envelope
-	kind           slotKind
+	kind           entryKind
 	inline, staged []byte
 }
 
@@ -217,21 +217,21 @@ func (f *fragment) copyTo(b []byte, skip int) {
 }
 
 // decode stores the contents of s in a zero f, and reports whether they can continue the current message.
-// A faulty peer can change the slot at any time, so decode reads each field once and checks the copy.
-func (rx *receiver) decode(f *fragment, s *shmqueue.Slot) bool {
+// A faulty peer can change the entry at any time, so decode reads each field once and checks the copy.
+func (rx *receiver) decode(f *fragment, s *shmqueue.Entry) bool {
 	first, second := s.Header[0], s.Header[1]
 	f.Seq = uint32(first)
 	f.Tag = uint32(first >> 32)
 	f.Len = int(uint32(second))
-	f.kind = slotKind(second >> 32)
+	f.kind = entryKind(second >> 32)
 
 	inline := int(uint8(second >> 40))
-	if inline > shmqueue.MaxInline || f.kind > offerSlot {
+	if inline > shmqueue.MaxInline || f.kind > offerEntry {
 		return false
 	}
 	f.inline = s.Data[:inline]
 
-	if f.kind == stagedSlot {
+	if f.kind == stagedEntry {
 		offset := uint64(binary.NativeEndian.Uint32(s.Data[maxPrefix:]))
 		end := offset + uint64(binary.NativeEndian.Uint32(s.Data[maxPrefix+4:]))
 		if end > uint64(len(rx.ring)) {
@@ -276,10 +276,10 @@ func (l *link) receiveFragments(b []byte) (e stream.Envelope, progress stream.Pr
 		case !valid:
 			return e, progress, fmt.Errorf("%w: invalid fragment at offset %d of a message of %d bytes",
 				transport.ErrProtocol, rx.copied, e.Len)
-		case f.kind == offerSlot && isOpen(s) && peerErr == nil:
+		case f.kind == offerEntry && isOpen(s) && peerErr == nil:
 			return e, l.takeOffer(s, b[:e.Len]), nil
-		case f.kind == offerSlot:
-			// The offer is withdrawn or its sender is gone. The slot is never consumed, and the
+		case f.kind == offerEntry:
+			// The offer is withdrawn or its sender is gone. The entry is never consumed, and the
 			// receive fails as soon as peerErr has the reason.
 			return e, progress, peerErr
 		}
@@ -306,7 +306,7 @@ func (l *link) takeFragment(f *fragment, b []byte, skip int) error {
 	return nil
 }
 
-// consume returns the current slot and its fragment to the sender, which may overwrite them at once.
+// consume returns the current entry and its fragment to the sender, which may overwrite them at once.
 func (l *link) consume() {
 	l.rx.Consume()
 	l.wakePeer(wakeForSend)
@@ -320,7 +320,7 @@ func (l *link) TryRecv(header []byte, p extension.Placer, polls int) bool {
 		return false
 	}
 	var f fragment
-	wholeMessage := l.rx.decode(&f, s) && f.kind != offerSlot && f.size() == f.Len
+	wholeMessage := l.rx.decode(&f, s) && f.kind != offerEntry && f.size() == f.Len
 	if !wholeMessage || f.Len < len(header) {
 		return false
 	}

@@ -26,7 +26,7 @@ func headerOf(b []byte) *header {
 	return (*header)(unsafe.Pointer(&b[0]))
 }
 
-// endpointSize is the size of an endpoint in bytes, including its slots.
+// endpointSize is the size of an endpoint in bytes, including its entries.
 const endpointSize = int(unsafe.Sizeof(endpoint{}))
 
 // endpointOf returns the endpoint at the start of b.
@@ -36,7 +36,7 @@ func endpointOf(b []byte) *endpoint {
 }
 
 // offerOf returns the offer stored in s, and its state.
-func offerOf(s *shmqueue.Slot) (o *offer, state *uint32) {
+func offerOf(s *shmqueue.Entry) (o *offer, state *uint32) {
 	data := (*struct {
 		offer offer
 		state uint32

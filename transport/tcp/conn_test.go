@@ -52,7 +52,7 @@ func TestListenAfterClose(t *testing.T) {
 }
 
 // TestManyDialers checks that all ranks of a large job can dial one rank at once, even while idle
-// connections occupy handshake slots.
+// connections count against the limit on handshakes.
 func TestManyDialers(t *testing.T) {
 	testenv.Long(t)
 	leak.Check(t)

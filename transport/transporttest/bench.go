@@ -119,16 +119,16 @@ func (e *benchEndpoint) pong(rounds, n int) error {
 	return e.awaitCompleted(idSend, rounds)
 }
 
-// stream keeps a window of sends or receives of n bytes in flight, each in its own slot of the region.
+// stream keeps a window of sends or receives of n bytes in flight, each in its own part of the region.
 func (e *benchEndpoint) stream(id uint64, messages, n int) error {
-	slots := min(window, e.tr.Caps().QueueDepth)
+	parts := min(window, e.tr.Caps().QueueDepth)
 	for i := range messages {
-		previous := i - slots // the last message in the same slot; negative if there is none
+		previous := i - parts // the last message in the same part; negative if there is none
 		if err := e.awaitCompleted(id, previous+1); err != nil {
 			return err
 		}
-		slot := i % slots
-		if err := e.post(id, slot*n, n); err != nil {
+		part := i % parts
+		if err := e.post(id, part*n, n); err != nil {
 			return err
 		}
 	}

@@ -20,7 +20,7 @@ func checkQueueFull(f *fixture) {
 	src := a.filled(depth+1, 1) // one byte per message
 	dst := b.region(depth + 1)
 
-	// Nothing is polled, so even the requests that have matched keep their slots.
+	// Nothing is polled, so even the requests that have matched keep their entries.
 	var sends, recvs []*operation
 	for i := range depth {
 		sends = append(sends, a.sendTagged(src, i, 1, uint32(i), 0))

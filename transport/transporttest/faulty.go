@@ -34,9 +34,9 @@ func Faulty(tr transport.Transport, faults Faults) transport.Transport {
 // faulty delays and alters the completions of the transport that it wraps. A request passes through
 // three places:
 //
-//	post --> slots --- the wrapped Poll returns it ---> held --- it is due ---> the caller's Poll
+//	post --> entries --- the wrapped Poll returns it ---> held --- it is due ---> the caller's Poll
 //
-// The wrapped transport gets the index of the slot as the request's ID, so that a completion leads
+// The wrapped transport gets the index of the entry as the request's ID, so that a completion leads
 // back to its connection and queue.
 type faulty struct {
 	transport.Transport
@@ -45,15 +45,15 @@ type faulty struct {
 
 	posts, polls, waits, completed int // counts so far, which trigger the faults
 
-	slots    []slot   // outstanding requests, indexed by their replacement ID
-	free     []uint64 // unused slots
+	entries  []entry  // outstanding requests, indexed by their replacement ID
+	free     []uint64 // unused entries
 	held     []held   // oldest first
 	skipWait bool     // the next Wait returns immediately
 	batch    [16]transport.Completion
 }
 
-// slot is an outstanding request.
-type slot struct {
+// entry is an outstanding request.
+type entry struct {
 	conn  *faultyConn
 	queue int    // sendQueue or recvQueue
 	id    uint64 // the original request ID
@@ -62,7 +62,7 @@ type slot struct {
 // held is a delayed completion.
 type held struct {
 	transport.Completion
-	slot
+	entry
 	due int // value of faulty.polls from which it may be returned
 }
 
@@ -103,8 +103,8 @@ func (f *faulty) Poll(done []transport.Completion) (int, error) {
 
 // hold buffers a completion of the wrapped transport.
 func (f *faulty) hold(c transport.Completion) {
-	s := f.slots[c.ID]
-	f.slots[c.ID] = slot{}
+	s := f.entries[c.ID]
+	f.entries[c.ID] = entry{}
 	f.free = append(f.free, c.ID)
 	c.ID = s.id
 
@@ -118,7 +118,7 @@ func (f *faulty) hold(c transport.Completion) {
 		c.Err = s.conn.error(s.queue, transport.ErrPeerLost)
 	}
 
-	f.held = append(f.held, held{Completion: c, slot: s, due: f.polls + f.faults.HoldPolls})
+	f.held = append(f.held, held{Completion: c, entry: s, due: f.polls + f.faults.HoldPolls})
 }
 
 // deliver moves the completions that are due into done.
@@ -152,16 +152,16 @@ func (f *faulty) Wait(ctx context.Context) error {
 	return f.Transport.Wait(ctx)
 }
 
-// allocSlot stores s and returns its index.
-func (f *faulty) allocSlot(s slot) uint64 {
+// allocEntry stores s and returns its index.
+func (f *faulty) allocEntry(s entry) uint64 {
 	if len(f.free) == 0 {
-		f.slots = append(f.slots, s)
-		return uint64(len(f.slots) - 1)
+		f.entries = append(f.entries, s)
+		return uint64(len(f.entries) - 1)
 	}
 
 	id := f.free[len(f.free)-1]
 	f.free = f.free[:len(f.free)-1]
-	f.slots[id] = s
+	f.entries[id] = s
 	return id
 }
 
@@ -223,7 +223,7 @@ func (c *faultyConn) post(queue int, post func(transport.Request) error, req tra
 		return c.error(queue, transport.ErrQueueFull)
 	}
 
-	index := f.allocSlot(slot{conn: c, queue: queue, id: req.ID})
+	index := f.allocEntry(entry{conn: c, queue: queue, id: req.ID})
 	req.ID = index
 	if err := post(req); err != nil {
 		f.free = append(f.free, index)

@@ -135,16 +135,16 @@ func (r *relay) sendNotices(n membership.Relayed, targets []int) {
 	}
 
 	var awaited sync.WaitGroup
-	slots := make(chan struct{}, maxConcurrentNotices)
+	permits := make(chan struct{}, maxConcurrentNotices)
 	for _, rank := range targets {
 		if rank == n.Rank {
 			r.tasks.Go(func() { send(rank) })
 			continue
 		}
-		slots <- struct{}{}
+		permits <- struct{}{}
 		awaited.Go(func() {
 			send(rank)
-			<-slots
+			<-permits
 		})
 	}
 	awaited.Wait()

@@ -10,11 +10,11 @@ const (
 	// depth is the maximum number of outstanding requests per channel. With fragments of 64 KiB, it covers a round
 	// trip of 100 µs at 400 Gbit/s.
 	depth = 128
-	// maxSendSlots is the maximum number of headers among those of an outgoing channel. An incoming one has
+	// maxSendBufs is the maximum number of headers among those of an outgoing channel. An incoming one has
 	// at most one, because a header determines where the next bytes belong.
-	maxSendSlots = 8
-	// slotsSize is the length of peer.slots.
-	slotsSize = (1 + maxSendSlots) * maxPacketSize
+	maxSendBufs = 8
+	// packetBufsSize is the length of peer.packetBufs.
+	packetBufsSize = (1 + maxSendBufs) * maxPacketSize
 	// pollBatch is the most completions that one poll takes.
 	pollBatch = 32
 )
@@ -34,7 +34,7 @@ type channel struct {
 	headers           int // outstanding requests that are headers
 	headersPosted     uint32
 	bytes             int // in the bodies and the outstanding fragments
-	filled            int // bytes of packets in the next slot, which postSlot has yet to post
+	filled            int // bytes of packets in the next packet buffer, which postPacketBuf has yet to post
 
 	body    body
 	later   fifo.Queue[body] // of the further packets of a bundle
@@ -57,17 +57,17 @@ type body struct {
 
 func (c *channel) outstanding() int { return int(c.posted - c.completed) }
 
-// nextSlot returns the offset in peer.slots for the next header of an outgoing channel.
-func (c *channel) nextSlot(r *route) int {
-	slot := int(c.headersPosted) & (r.sendSlots - 1)
-	return (1 + slot) * r.slotSize
+// nextPacketBuf returns the offset in peer.packetBufs for the next header of an outgoing channel.
+func (c *channel) nextPacketBuf(r *route) int {
+	index := int(c.headersPosted) & (r.sendBufs - 1)
+	return (1 + index) * r.packetBufSize
 }
 
-// hasSlot reports whether another header may be posted on an outgoing channel.
-func (c *channel) hasSlot(r *route) bool {
+// hasPacketBuf reports whether another header may be posted on an outgoing channel.
+func (c *channel) hasPacketBuf(r *route) bool {
 	// The peer takes the next bundle only after these fragments, so more packets can join it meanwhile.
 	collecting := r.bundles && c.headers > 0 && c.bytes > 0
-	return c.headers < r.sendSlots && !collecting
+	return c.headers < r.sendBufs && !collecting
 }
 
 // hasRoom reports whether the connection takes another request on c.

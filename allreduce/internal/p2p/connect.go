@@ -48,10 +48,10 @@ type route struct {
 	fragmentSize int
 	busy         bool // an active peer has a connection on it
 
-	bundles   bool // a request may carry several packets; see useBundles
-	slotSize  int  // in bytes
-	sendSlots int  // a power of two
-	backlog   int  // the bytes of incomplete fragments above which no data packet is added
+	bundles       bool // a request may carry several packets; see useBundles
+	packetBufSize int  // in bytes
+	sendBufs      int  // a power of two
+	backlog       int  // the bytes of incomplete fragments above which no data packet is added
 }
 
 // useBundles adapts r to RDMA, where each header costs a round trip: the receiver needs it to post the receive, and
@@ -59,8 +59,8 @@ type route struct {
 // follow in order.
 func (r *route) useBundles() {
 	r.bundles = true
-	r.sendSlots = 2
-	r.slotSize = slotsSize / (1 + r.sendSlots)
+	r.sendBufs = 2
+	r.packetBufSize = packetBufsSize / (1 + r.sendBufs)
 	r.backlog = 128 << 20 // 27 round trips of 100 µs at 400 Gbit/s
 }
 
@@ -96,16 +96,16 @@ func (c *connector) routeTo(rank int) (*route, error) {
 	caps := tr.Caps()
 	_, local := tr.(extension.SharedMemory)
 	r := &route{
-		name:         name,
-		tr:           tr,
-		caps:         caps,
-		domain:       c.cfg.Buffers.Attach(tr),
-		local:        local,
-		depth:        min(depth, caps.QueueDepth),
-		fragmentSize: fragmentSize(caps, c.cfg.Size),
-		slotSize:     maxPacketSize,
-		sendSlots:    maxSendSlots,
-		backlog:      maxBurst, // with a second burst queued the link stays busy, and more would delay the other packets
+		name:          name,
+		tr:            tr,
+		caps:          caps,
+		domain:        c.cfg.Buffers.Attach(tr),
+		local:         local,
+		depth:         min(depth, caps.QueueDepth),
+		fragmentSize:  fragmentSize(caps, c.cfg.Size),
+		packetBufSize: maxPacketSize,
+		sendBufs:      maxSendBufs,
+		backlog:       maxBurst, // with a second burst queued the link stays busy, and more would delay the other packets
 	}
 	if caps.PinsMemory {
 		r.useBundles()

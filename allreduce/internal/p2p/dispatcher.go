@@ -154,13 +154,13 @@ func (d *dispatcher) advance(p *peer) error {
 		return nil
 	}
 
-	if p.slotsRegion == nil {
-		p.slots = make([]byte, slotsSize)
-		region, err := p.route.tr.Register(mem.Bytes(p.slots))
+	if p.packetRegion == nil {
+		p.packetBufs = make([]byte, packetBufsSize)
+		region, err := p.route.tr.Register(mem.Bytes(p.packetBufs))
 		if err != nil {
 			return err
 		}
-		p.slotsRegion = region
+		p.packetRegion = region
 	}
 
 	// The sends go first, because they can use up the credit, and postReceives then looks for more.

@@ -32,7 +32,7 @@ func (e *Engine) immediatePeer(ctx context.Context, m *Message) *peer {
 	}
 
 	p := e.peers.byRank[m.Peer]
-	if p == nil || p.slotsRegion == nil || p.closing || p.broken {
+	if p == nil || p.packetRegion == nil || p.closing || p.broken {
 		return nil
 	}
 	if e.ops.err != nil || e.checkUsable() != nil || ctx.Err() != nil {
@@ -168,7 +168,7 @@ func (f *fastPath) postInline(p *peer, h *header, inline []byte) bool {
 	if err := p.addPacket(h, inline); err != nil {
 		return false
 	}
-	if p.out.filled > 0 && p.postSlot() != nil {
+	if p.out.filled > 0 && p.postPacketBuf() != nil {
 		return false
 	}
 	f.peers.activate(p)
@@ -193,7 +193,7 @@ func (pl *packetPlacer) Place(n int, seq uint32) (inline []byte, ok bool) {
 
 	h := &pl.header
 	*h = header{}
-	if _, err := p.readHeader(h, p.slots[:headerSize+n]); err != nil || h.flags != 0 {
+	if _, err := p.readHeader(h, p.packetBufs[:headerSize+n]); err != nil || h.flags != 0 {
 		return nil, false
 	}
 	if h.kind != messagePacket || !pl.receiving {
@@ -216,7 +216,7 @@ func (f *fastPath) readPackets(p *peer, wait bool) bool {
 
 	pl := &f.packetPlacer
 	pl.peer = p
-	for p.immediate.TryRecv(p.slots[:headerSize], pl, wait) {
+	for p.immediate.TryRecv(p.packetBufs[:headerSize], pl, wait) {
 		p.in.skip()
 		f.dispatcher.noteReceived(p, &pl.header)
 		if pl.header.kind == messagePacket {

@@ -22,14 +22,14 @@ type peer struct {
 	gpus       *copier
 
 	// The connection; see connect.go.
-	connecting  chan struct{} // nil until the connection is needed, and closed once it exists
-	conn        transport.Conn
-	immediate   extension.ImmediateConn // conn, if it supports that
-	broken      bool                    // conn has failed, and nothing more is posted
-	slots       []byte                  // for packets: an incoming slot, and then the outgoing ones
-	unread      []byte                  // the packets in the incoming slot that have not been handled
-	slotsRegion transport.MemoryRegion  // nil until the first request
-	out, in     channel
+	connecting   chan struct{} // nil until the connection is needed, and closed once it exists
+	conn         transport.Conn
+	immediate    extension.ImmediateConn // conn, if it supports that
+	broken       bool                    // conn has failed, and nothing more is posted
+	packetBufs   []byte                  // for packets: an incoming packet buffer, and then the outgoing ones
+	unread       []byte                  // the packets in the incoming packet buffer that have not been handled
+	packetRegion transport.MemoryRegion  // nil until the first request
+	out, in      channel
 
 	// Messages to the peer; see op for the lists.
 	queued, cleared opQueue
@@ -90,8 +90,8 @@ func protocolError(p *peer, format string, args ...any) error {
 // close frees the memory of p. No request may be outstanding.
 func (p *peer) close() error {
 	var err error
-	if p.slotsRegion != nil {
-		err = p.slotsRegion.Close()
+	if p.packetRegion != nil {
+		err = p.packetRegion.Close()
 	}
 	for i := range bouncesPerChannel {
 		err = errors.Join(err, p.out.bounces[i].Close(), p.in.bounces[i].Close())

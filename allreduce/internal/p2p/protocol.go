@@ -119,11 +119,11 @@ func (p *peer) postWithData(o *op, h *header) error {
 	return p.addPacket(h, nil)
 }
 
-// addPacket completes h with the credit and the flags, and adds it to the next slot with the given inline data. If
-// that has room for another packet, the caller must call postSlot.
+// addPacket completes h with the credit and the flags, and adds it to the next packet buffer with the
+// given inline data. If that has room for another packet, the caller must call postPacketBuf.
 func (p *peer) addPacket(h *header, inline []byte) error {
 	out := &p.out
-	packet := p.slots[out.nextSlot(p.route)+out.filled:][:headerSize+len(inline)]
+	packet := p.packetBufs[out.nextPacketBuf(p.route)+out.filled:][:headerSize+len(inline)]
 	if len(inline) > 0 {
 		if err := safecopy.Copy(packet[headerSize:], inline); err != nil {
 			return err
@@ -143,15 +143,15 @@ func (p *peer) addPacket(h *header, inline []byte) error {
 	p.noteSent(h)
 
 	out.filled += len(packet)
-	if out.filled+maxPacketSize <= p.route.slotSize {
+	if out.filled+maxPacketSize <= p.route.packetBufSize {
 		return nil
 	}
-	return p.postSlot()
+	return p.postPacketBuf()
 }
 
-// postSlot posts the packets in the next slot.
-func (p *peer) postSlot() error {
-	tr := transport.Request{Region: p.slotsRegion, Off: p.out.nextSlot(p.route), Len: p.out.filled}
+// postPacketBuf posts the packets in the next packet buffer.
+func (p *peer) postPacketBuf() error {
+	tr := transport.Request{Region: p.packetRegion, Off: p.out.nextPacketBuf(p.route), Len: p.out.filled}
 	p.out.filled = 0
 	return p.out.post(p.conn, tr, request{})
 }
@@ -167,7 +167,7 @@ func (p *peer) noteSent(h *header) {
 func (p *peer) inject(h *header, inline []byte) bool {
 	h.matched = p.window.matched
 	h.extra = p.window.extraIn
-	encoded := p.slots[p.out.nextSlot(p.route):][:headerSize]
+	encoded := p.packetBufs[p.out.nextPacketBuf(p.route):][:headerSize]
 	h.put(encoded)
 	if p.immediate == nil || !p.immediate.TrySend(encoded, inline, p.out.posted) {
 		return false

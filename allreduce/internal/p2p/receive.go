@@ -14,7 +14,7 @@ func (d *dispatcher) postReceives(p *peer) error {
 			return err
 		}
 		if len(p.unread) == 0 {
-			return p.in.post(p.conn, transport.Request{Region: p.slotsRegion, Len: p.route.slotSize}, request{})
+			return p.in.post(p.conn, transport.Request{Region: p.packetRegion, Len: p.route.packetBufSize}, request{})
 		}
 		if err := d.handlePacket(p, p.unread); err != nil {
 			return err
@@ -31,7 +31,7 @@ func (d *dispatcher) completeReceive(p *peer, c *transport.Completion) error {
 		return protocolError(p, "received request %d, want %d", c.Seq, seq)
 	}
 	if r.op == nil {
-		return d.handlePacket(p, p.slots[:c.N])
+		return d.handlePacket(p, p.packetBufs[:c.N])
 	}
 
 	if c.N != r.n {
@@ -153,7 +153,7 @@ func (d *dispatcher) receiveData(o *op, n int, inline []byte) error {
 		return safecopy.Copy(o.Data.Bytes(), inline)
 	}
 
-	// The next header overwrites the slot, and the GPU may not have read it by then.
+	// The next header overwrites the packet buffer, and the GPU may not have read it by then.
 	o.buffer = d.ops.pool.get(n)
 	copy(o.buffer, inline)
 	return d.ops.gpus.copy(o, o.Data, mem.Bytes(o.buffer))

@@ -80,7 +80,7 @@ func (d *dispatcher) postSends(p *peer) error {
 		if out.body.op != nil { // the next header has to follow the whole body
 			return nil
 		}
-		if !out.hasSlot(p.route) || !out.hasRoom(p.route) {
+		if !out.hasPacketBuf(p.route) || !out.hasRoom(p.route) {
 			return nil
 		}
 
@@ -94,7 +94,7 @@ func (d *dispatcher) postSends(p *peer) error {
 	}
 }
 
-// finishBundle adds the packets that are ready to a partly filled slot, and posts it.
+// finishBundle adds the packets that are ready to a partly filled packet buffer, and posts it.
 func (d *dispatcher) finishBundle(p *peer) error {
 	for p.out.filled > 0 {
 		added, err := d.postPacket(p)
@@ -102,7 +102,7 @@ func (d *dispatcher) finishBundle(p *peer) error {
 			return err
 		}
 		if !added {
-			return p.postSlot()
+			return p.postPacketBuf()
 		}
 	}
 	return nil

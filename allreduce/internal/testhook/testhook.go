@@ -30,26 +30,26 @@ type Group interface {
 	Agreed()
 }
 
-// A Slot holds the hooks. allreduce.Config embeds one, which makes it an argument for [Install] although
+// A Holder holds the hooks. allreduce.Config embeds one, which makes it an argument for [Install] although
 // the field is not exported.
-type Slot struct {
+type Holder struct {
 	rank   Rank
 	caches []hostinfo.Cache
 }
 
-func (s *Slot) slot() *Slot { return s }
+func (s *Holder) holder() *Holder { return s }
 
 // Install stores rank in config, which is an *allreduce.Config.
-func Install(config interface{ slot() *Slot }, rank Rank) { config.slot().rank = rank }
+func Install(config interface{ holder() *Holder }, rank Rank) { config.holder().rank = rank }
 
 // Installed returns the Rank in s, or nil.
-func Installed(s Slot) Rank { return s.rank }
+func Installed(s Holder) Rank { return s.rank }
 
 // DescribeCaches makes the rank that joins with config, an *allreduce.Config, report a machine with the given
 // caches and a CPU per core. That affects the choice of algorithms, but not how the rank waits.
-func DescribeCaches(config interface{ slot() *Slot }, caches []hostinfo.Cache) {
-	config.slot().caches = caches
+func DescribeCaches(config interface{ holder() *Holder }, caches []hostinfo.Cache) {
+	config.holder().caches = caches
 }
 
 // Caches returns the caches in s, or nil.
-func Caches(s Slot) []hostinfo.Cache { return s.caches }
+func Caches(s Holder) []hostinfo.Cache { return s.caches }

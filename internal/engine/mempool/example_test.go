@@ -8,18 +8,18 @@ import (
 
 func ExamplePool() {
 	pool := mempool.NewPool(mempool.PoolConfig{Limit: 8 << 20, Pin: mempool.PinNever})
-	slot, err := pool.Get(100_000)
+	buffer, err := pool.Get(100_000)
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
-	copy(slot.Bytes(), "staged")
-	fmt.Println(slot.Memory().Len(), "bytes, taking", pool.Stats().InUse)
+	copy(buffer.Bytes(), "staged")
+	fmt.Println(buffer.Memory().Len(), "bytes, taking", pool.Stats().InUse)
 	fmt.Println(pool.Close())
-	slot.Release()
+	buffer.Release()
 	fmt.Println(pool.Close())
 	// Output:
 	// 100000 bytes, taking 131072
-	// mem: close pool: 1 slots (128 KiB) are still in use; release them first
+	// mem: close pool: 1 buffers (128 KiB) are still in use; release them first
 	// <nil>
 }

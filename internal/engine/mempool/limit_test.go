@@ -51,7 +51,7 @@ func TestPoolFallsBackToUnpinned(t *testing.T) {
 	var log strings.Builder
 	p := mempool.NewPool(mempool.PoolConfig{Logger: slog.New(slog.NewTextHandler(&log, nil))})
 
-	s, err := p.Get(mempool.MaxSlot)
+	s, err := p.Get(mempool.MaxBuffer)
 	require.NoError(t, err)
 	assert.Equal(t, mem.Host, s.Memory().Kind())
 
@@ -72,10 +72,10 @@ func TestPinAlwaysFails(t *testing.T) {
 	lowerMemlock(t, 64<<10)
 	p := mempool.NewPool(mempool.PoolConfig{Pin: mempool.PinAlways})
 
-	if _, err := p.Get(mempool.MaxSlot); !errors.Is(err, unix.ENOMEM) && !errors.Is(err, unix.EAGAIN) {
+	if _, err := p.Get(mempool.MaxBuffer); !errors.Is(err, unix.ENOMEM) && !errors.Is(err, unix.EAGAIN) {
 		t.Errorf("Get: %v, want ENOMEM or EAGAIN", err)
 	}
-	if st := p.Stats(); st.Mapped != 0 || st.Slots != 0 {
+	if st := p.Stats(); st.Mapped != 0 || st.Buffers != 0 {
 		t.Errorf("stats %+v after a failed Get, want nothing mapped", st)
 	}
 	assert.NoError(t, p.Close())

@@ -14,11 +14,11 @@ import (
 )
 
 const (
-	// MaxSlot is the maximum size of a slot, and of a slab, in bytes.
-	MaxSlot = 4 << 20
-	// slotsPerSlab sizes a new slab relative to the requested slot, so that a small request does
+	// MaxBuffer is the maximum size of a buffer, and of a slab, in bytes.
+	MaxBuffer = 4 << 20
+	// buffersPerSlab sizes a new slab relative to the requested buffer, so that a small request does
 	// not wait for 4 MiB to be pinned.
-	slotsPerSlab = 16
+	buffersPerSlab = 16
 	// DefaultPoolLimit is the default for PoolConfig.Limit, in bytes.
 	DefaultPoolLimit = 64 << 20
 )
@@ -50,16 +50,16 @@ type PoolConfig struct {
 	Logger *slog.Logger
 }
 
-// Pool allocates page-aligned slots outside the Go heap. Sizes are rounded up to a power of two
-// between one page and [MaxSlot]. Slots are carved from larger blocks, called slabs, which stay
+// Pool allocates page-aligned buffers outside the Go heap. Sizes are rounded up to a power of two
+// between one page and [MaxBuffer]. Buffers are carved from larger blocks, called slabs, which stay
 // mapped until Close; unused slabs are unmapped earlier if the pool reaches its limit. Get and
 // Release do not allocate, except when Get maps a new slab.
 //
-// A Pool is safe for concurrent use. Each call takes a mutex, so get slots when setting up an
+// A Pool is safe for concurrent use. Each call takes a mutex, so get buffers when setting up an
 // operation, not for each message.
 type Pool struct {
 	config PoolConfig
-	unit   int // size of the smallest slot: one page
+	unit   int // size of the smallest buffer: one page
 
 	mu     sync.Mutex
 	slabs  []*slab
@@ -75,23 +75,23 @@ func NewPool(c PoolConfig) *Pool {
 	return &Pool{config: c, unit: os.Getpagesize(), stats: Stats{Limit: c.Limit}}
 }
 
-// Get returns a slot of n bytes, where 0 <= n <= MaxSlot. The caller must release it.
-func (p *Pool) Get(n int) (*Slot, error) {
-	if n < 0 || n > MaxSlot {
-		return nil, fmt.Errorf("mem: get slot: size is %d bytes, want 0 to %d; use Alloc for larger buffers", n, MaxSlot)
+// Get returns a buffer of n bytes, where 0 <= n <= MaxBuffer. The caller must release it.
+func (p *Pool) Get(n int) (*Buffer, error) {
+	if n < 0 || n > MaxBuffer {
+		return nil, fmt.Errorf("mem: get buffer: size is %d bytes, want 0 to %d; use Alloc for larger buffers", n, MaxBuffer)
 	}
-	order := slotOrder(n, p.unit)
+	order := bufferOrder(n, p.unit)
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
-		return nil, errors.New("mem: get slot: the pool is closed")
+		return nil, errors.New("mem: get buffer: the pool is closed")
 	}
 
 	for _, s := range p.slabs {
-		if slot := s.alloc(n, order); slot != nil {
+		if buffer := s.alloc(n, order); buffer != nil {
 			p.stats.recordGet(p.unit << order)
-			return slot, nil
+			return buffer, nil
 		}
 	}
 
@@ -99,42 +99,42 @@ func (p *Pool) Get(n int) (*Slot, error) {
 	if err != nil {
 		return nil, err
 	}
-	slot := s.alloc(n, order) // not nil, because grow made the slab large enough
+	buffer := s.alloc(n, order) // not nil, because grow made the slab large enough
 	p.stats.recordGet(p.unit << order)
-	return slot, nil
+	return buffer, nil
 }
 
-// SlotSize returns the number of bytes that a slot of n bytes occupies in a [Pool].
-func SlotSize(n int) int {
+// BufferSize returns the number of bytes that a buffer of n bytes occupies in a [Pool].
+func BufferSize(n int) int {
 	page := os.Getpagesize()
-	return page << slotOrder(n, page)
+	return page << bufferOrder(n, page)
 }
 
-// slotOrder returns log2 of the number of units that a slot of n bytes occupies. That number is a power
+// bufferOrder returns log2 of the number of units that a buffer of n bytes occupies. That number is a power
 // of two, and at least 1.
-func slotOrder(n, unit int) int {
+func bufferOrder(n, unit int) int {
 	lastByte := max(n, 1) - 1
 	lastUnit := lastByte / unit
 	return bits.Len(uint(lastUnit)) // the smallest order with lastUnit < 1<<order
 }
 
-// grow maps a new slab that can hold a slot of unit<<order bytes. n, the requested size, appears only
+// grow maps a new slab that can hold a buffer of unit<<order bytes. n, the requested size, appears only
 // in the error. The caller holds p.mu, as it does for trim and pin.
 func (p *Pool) grow(n, order int) (*slab, error) {
-	slot := p.unit << order
-	if p.config.Limit-p.stats.Mapped < slot {
+	buffer := p.unit << order
+	if p.config.Limit-p.stats.Mapped < buffer {
 		p.trim()
 	}
 	left := p.config.Limit - p.stats.Mapped
-	if left < slot {
-		return nil, fmt.Errorf("mem: no free slot of %v: %w: %v of %v are in use by %d slots; "+
-			"release slots sooner or raise PoolConfig.Limit",
-			bytesize.Format(n), ErrPoolExhausted, bytesize.Format(p.stats.InUse), bytesize.Format(p.config.Limit), p.stats.Slots)
+	if left < buffer {
+		return nil, fmt.Errorf("mem: no free buffer of %v: %w: %v of %v are in use by %d buffers; "+
+			"release buffers sooner or raise PoolConfig.Limit",
+			bytesize.Format(n), ErrPoolExhausted, bytesize.Format(p.stats.InUse), bytesize.Format(p.config.Limit), p.stats.Buffers)
 	}
 
-	// The buddy allocator needs a power of two. Each of the three bounds is one, and is at least slot.
+	// The buddy allocator needs a power of two. Each of the three bounds is one, and holds the buffer.
 	largestPowerOfTwo := 1 << (bits.Len(uint(left)) - 1)
-	bytes := min(MaxSlot, slot*slotsPerSlab, largestPowerOfTwo)
+	bytes := min(MaxBuffer, buffer*buffersPerSlab, largestPowerOfTwo)
 	s, err := newSlab(p, bytes, p.unit)
 	if err != nil {
 		return nil, err
@@ -193,14 +193,14 @@ func (p *Pool) pin(b *mem.Block) error {
 	return nil
 }
 
-// release returns slot to the pool.
-func (p *Pool) release(slot *Slot) {
+// release returns buffer to the pool.
+func (p *Pool) release(buffer *Buffer) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	slot.checkInUse("released twice")
-	slot.slab.release(slot)
-	p.stats.recordRelease(p.unit << slot.order)
+	buffer.checkInUse("released twice")
+	buffer.slab.release(buffer)
+	p.stats.recordRelease(p.unit << buffer.order)
 }
 
 // Stats returns a snapshot of the pool's usage.
@@ -210,7 +210,7 @@ func (p *Pool) Stats() Stats {
 	return p.stats
 }
 
-// Close unmaps all slabs. If any slot is in use, it returns an error and leaves the pool open. The
+// Close unmaps all slabs. If any buffer is in use, it returns an error and leaves the pool open. The
 // caller must first deregister any slabs that it registered with a transport or device.
 func (p *Pool) Close() error {
 	p.mu.Lock()
@@ -218,9 +218,9 @@ func (p *Pool) Close() error {
 	if p.closed {
 		return errors.New("mem: close pool: already closed")
 	}
-	if p.stats.Slots > 0 {
-		return fmt.Errorf("mem: close pool: %d slots (%v) are still in use; release them first",
-			p.stats.Slots, bytesize.Format(p.stats.InUse))
+	if p.stats.Buffers > 0 {
+		return fmt.Errorf("mem: close pool: %d buffers (%v) are still in use; release them first",
+			p.stats.Buffers, bytesize.Format(p.stats.InUse))
 	}
 
 	var err error
@@ -239,34 +239,34 @@ type Stats struct {
 	// Limit is the configured maximum, Mapped is the total size of the slabs, and Pinned is the
 	// part of Mapped that is pinned.
 	Limit, Mapped, Pinned int
-	// InUse is the total size of the slots in use, each rounded up to a power of two. Peak is its
+	// InUse is the total size of the buffers in use, each rounded up to a power of two. Peak is its
 	// high-water mark.
 	InUse, Peak int
-	// Slots is the number of slots in use.
-	Slots int
+	// Buffers is the number of buffers in use.
+	Buffers int
 	// PinError is the most recent pinning error, or nil if pinning has never failed.
 	PinError error
 }
 
 func (s *Stats) recordGet(n int) {
-	s.Slots++
+	s.Buffers++
 	s.InUse += n
 	s.Peak = max(s.Peak, s.InUse)
 }
 
 func (s *Stats) recordRelease(n int) {
-	s.Slots--
+	s.Buffers--
 	s.InUse -= n
 }
 
 // slab is a block owned by a pool and divided into page-sized units.
 type slab struct {
-	pool   *Pool
-	block  *mem.Block
-	memory mem.Memory
-	unit   int // bytes
-	free   buddyAllocator
-	slots  []Slot // slots[i] is the slot that begins at unit i
+	pool    *Pool
+	block   *mem.Block
+	memory  mem.Memory
+	unit    int // bytes
+	free    buddyAllocator
+	buffers []Buffer // buffers[i] is the buffer that begins at unit i
 }
 
 // newSlab maps a slab of n bytes for p. n must be unit times a power of two.
@@ -279,45 +279,45 @@ func newSlab(p *Pool, n, unit int) (*slab, error) {
 	units := n / unit
 	order := bits.Len(uint(units)) - 1 // units is 1<<order
 	s := &slab{
-		pool:  p,
-		block: block,
-		unit:  unit,
-		free:  newBuddyAllocator(order),
-		slots: make([]Slot, units),
+		pool:    p,
+		block:   block,
+		unit:    unit,
+		free:    newBuddyAllocator(order),
+		buffers: make([]Buffer, units),
 	}
-	for i := range s.slots {
-		s.slots[i] = Slot{slab: s, off: i * unit}
+	for i := range s.buffers {
+		s.buffers[i] = Buffer{slab: s, off: i * unit}
 	}
 	return s, nil
 }
 
-// alloc returns a slot of length n that occupies unit<<order bytes, or nil if it does not fit.
-func (s *slab) alloc(n, order int) *Slot {
+// alloc returns a buffer of length n that occupies unit<<order bytes, or nil if it does not fit.
+func (s *slab) alloc(n, order int) *Buffer {
 	i, ok := s.free.alloc(order)
 	if !ok {
 		return nil
 	}
 
-	slot := &s.slots[i]
-	slot.n = n
-	slot.order = order
-	slot.inUse = true
-	return slot
+	buffer := &s.buffers[i]
+	buffer.n = n
+	buffer.order = order
+	buffer.inUse = true
+	return buffer
 }
 
-// release returns slot to the slab.
-func (s *slab) release(slot *Slot) {
-	slot.inUse = false
-	s.free.release(slot.off/s.unit, slot.order)
+// release returns buffer to the slab.
+func (s *slab) release(buffer *Buffer) {
+	buffer.inUse = false
+	s.free.release(buffer.off/s.unit, buffer.order)
 }
 
-// Slot is a page-aligned buffer from a [Pool], owned by the caller until Release. Its initial
+// Buffer is a page-aligned buffer from a [Pool], owned by the caller until Release. Its initial
 // contents are unspecified.
 //
 // Calling any method after Release panics, because such a bug would otherwise corrupt results
-// silently. The pool reuses Slot values, so the check works only until Get returns the same Slot
+// silently. The pool reuses Buffer values, so the check works only until Get returns the same Buffer
 // again.
-type Slot struct {
+type Buffer struct {
 	slab  *slab
 	off   int // within the slab
 	n     int // requested length, at most unit<<order
@@ -325,35 +325,35 @@ type Slot struct {
 	inUse bool
 }
 
-// Memory returns the slot's memory, which has the length passed to Get.
-func (s *Slot) Memory() mem.Memory {
+// Memory returns the buffer's memory, which has the length passed to Get.
+func (s *Buffer) Memory() mem.Memory {
 	s.checkInUse("used after release")
 	return s.slab.memory.Slice(s.off, s.n)
 }
 
-// Bytes returns the slot's bytes.
-func (s *Slot) Bytes() []byte { return s.Memory().Bytes() }
+// Bytes returns the buffer's bytes.
+func (s *Buffer) Bytes() []byte { return s.Memory().Bytes() }
 
-// Slab returns the slab that contains the slot, so that one registration can cover all its slots. A
-// slab stays mapped at least as long as any of its slots is in use.
-func (s *Slot) Slab() mem.Memory {
+// Slab returns the slab that contains the buffer, so that one registration can cover all its buffers. A
+// slab stays mapped at least as long as any of its buffers is in use.
+func (s *Buffer) Slab() mem.Memory {
 	s.checkInUse("used after release")
 	return s.slab.memory
 }
 
-// Offset returns the slot's byte offset in its slab.
-func (s *Slot) Offset() int {
+// Offset returns the buffer's byte offset in its slab.
+func (s *Buffer) Offset() int {
 	s.checkInUse("used after release")
 	return s.off
 }
 
-// Release returns the slot to its pool. It must be called once, from any goroutine.
-func (s *Slot) Release() { s.slab.pool.release(s) }
+// Release returns the buffer to its pool. It must be called once, from any goroutine.
+func (s *Buffer) Release() { s.slab.pool.release(s) }
 
 // checkInUse panics with the given description if s has been released.
-func (s *Slot) checkInUse(misuse string) {
+func (s *Buffer) checkInUse(misuse string) {
 	if !s.inUse {
 		//nolint:forbidigo // continuing after misuse would corrupt results
-		panic("mem: slot " + misuse)
+		panic("mem: buffer " + misuse)
 	}
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// FuzzPool runs a script in which an odd byte releases a slot, if there is one, and any other byte
-// gets one. It checks that live slots never overlap and keep their contents, that the statistics are
+// FuzzPool runs a script in which an odd byte releases a buffer, if there is one, and any other byte
+// gets one. It checks that live buffers never overlap and keep their contents, that the statistics are
 // consistent, and that all free memory is merged at the end.
 func FuzzPool(f *testing.F) {
 	rng := testenv.Rand(f)
@@ -28,14 +28,14 @@ func FuzzPool(f *testing.F) {
 	f.Fuzz(playScript)
 }
 
-// held is a live slot and the marker written to its first and last byte.
+// held is a live buffer and the marker written to its first and last byte.
 type held struct {
-	slot *mempool.Slot
-	mark byte
+	buffer *mempool.Buffer
+	mark   byte
 }
 
 func playScript(t *testing.T, script []byte) {
-	const limit = 3*mempool.MaxSlot/2 + 100 // one and a half full-size slabs, and not whole pages
+	const limit = 3*mempool.MaxBuffer/2 + 100 // one and a half full-size slabs, and not whole pages
 	p := mempool.NewPool(mempool.PoolConfig{Limit: limit, Pin: mempool.PinNever})
 
 	var live []held
@@ -55,33 +55,33 @@ func playScript(t *testing.T, script []byte) {
 
 		st := p.Stats()
 		consistent := st.InUse <= st.Peak && st.InUse <= st.Mapped && st.Mapped <= limit
-		if st.Slots != len(live) || !consistent {
-			t.Fatalf("step %d: %d slots live, stats %+v", i, len(live), st)
+		if st.Buffers != len(live) || !consistent {
+			t.Fatalf("step %d: %d buffers live, stats %+v", i, len(live), st)
 		}
 	}
 
 	for _, h := range live {
 		h.release(t)
 	}
-	get(t, p, mempool.MaxSlot).Release() // succeeds only if the buddies were merged
+	get(t, p, mempool.MaxBuffer).Release() // succeeds only if the buddies were merged
 	assert.NoError(t, p.Close())
 }
 
 // scriptSize returns the size that byte b requests at step i. The sizes cover all powers of two and
 // the ranges between them.
 func scriptSize(b byte, i int) int {
-	const powers = 23            // 1 byte to MaxSlot
+	const powers = 23            // 1 byte to MaxBuffer
 	exponent := (b / 2) % powers // the lowest bit has selected the action
 	excess := i * 31
-	return min(mempool.MaxSlot, (1<<exponent)+excess)
+	return min(mempool.MaxBuffer, (1<<exponent)+excess)
 }
 
-// hold checks that s overlaps no live slot and marks its first and last byte.
-func hold(t *testing.T, live []held, s *mempool.Slot, mark byte) held {
+// hold checks that s overlaps no live buffer and marks its first and last byte.
+func hold(t *testing.T, live []held, s *mempool.Buffer, mark byte) held {
 	for _, l := range live {
-		if mem.Overlap(l.slot.Memory(), s.Memory()) {
-			t.Fatalf("slot [%d,+%d) overlaps slot [%d,+%d)",
-				s.Offset(), s.Memory().Len(), l.slot.Offset(), l.slot.Memory().Len())
+		if mem.Overlap(l.buffer.Memory(), s.Memory()) {
+			t.Fatalf("buffer [%d,+%d) overlaps buffer [%d,+%d)",
+				s.Offset(), s.Memory().Len(), l.buffer.Offset(), l.buffer.Memory().Len())
 		}
 	}
 
@@ -90,11 +90,11 @@ func hold(t *testing.T, live []held, s *mempool.Slot, mark byte) held {
 	return held{s, mark}
 }
 
-// release checks the slot's markers and releases it.
+// release checks the buffer's markers and releases it.
 func (h held) release(t *testing.T) {
-	b := h.slot.Bytes()
+	b := h.buffer.Bytes()
 	if b[0] != h.mark || b[len(b)-1] != h.mark {
-		t.Fatalf("slot [%d,+%d) was overwritten", h.slot.Offset(), len(b))
+		t.Fatalf("buffer [%d,+%d) was overwritten", h.buffer.Offset(), len(b))
 	}
-	h.slot.Release()
+	h.buffer.Release()
 }

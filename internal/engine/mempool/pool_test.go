@@ -14,54 +14,54 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// get returns a slot of n bytes or fails the test.
-func get(t testing.TB, p *mempool.Pool, n int) *mempool.Slot {
+// get returns a buffer of n bytes or fails the test.
+func get(t testing.TB, p *mempool.Pool, n int) *mempool.Buffer {
 	t.Helper()
 	s, err := p.Get(n)
 	require.NoError(t, err)
 	return s
 }
 
-func TestSlotSize(t *testing.T) {
+func TestBufferSize(t *testing.T) {
 	p := mempool.NewPool(mempool.PoolConfig{Pin: mempool.PinNever})
 	page := os.Getpagesize()
 
 	for n, rounded := range map[int]int{
-		0:               page,
-		1:               page,
-		page:            page,
-		page + 1:        2 * page,
-		5 * page:        8 * page,
-		mempool.MaxSlot: mempool.MaxSlot,
+		0:                 page,
+		1:                 page,
+		page:              page,
+		page + 1:          2 * page,
+		5 * page:          8 * page,
+		mempool.MaxBuffer: mempool.MaxBuffer,
 	} {
 		s := get(t, p, n)
 		if s.Memory().Len() != n || cap(s.Bytes()) != n {
-			t.Errorf("slot of %d: %d bytes, capacity %d", n, s.Memory().Len(), cap(s.Bytes()))
+			t.Errorf("buffer of %d: %d bytes, capacity %d", n, s.Memory().Len(), cap(s.Bytes()))
 		}
-		if st := p.Stats(); st.InUse != rounded || st.Slots != 1 {
-			t.Errorf("slot of %d takes %d bytes, want %d", n, st.InUse, rounded)
+		if st := p.Stats(); st.InUse != rounded || st.Buffers != 1 {
+			t.Errorf("buffer of %d takes %d bytes, want %d", n, st.InUse, rounded)
 		}
-		assert.Equal(t, rounded, mempool.SlotSize(n), "slot of %d", n)
+		assert.Equal(t, rounded, mempool.BufferSize(n), "buffer of %d", n)
 
 		if n > 0 {
 			off, ok := mem.Contains(s.Slab(), s.Memory())
-			assert.True(t, ok && aligned(s.Memory()), "slot of %d is not on a page boundary of its slab", n)
-			assert.Equal(t, off, s.Offset(), "slot of %d", n)
+			assert.True(t, ok && aligned(s.Memory()), "buffer of %d is not on a page boundary of its slab", n)
+			assert.Equal(t, off, s.Offset(), "buffer of %d", n)
 		}
 		s.Release()
 	}
 
 	st := p.Stats()
 	assert.Zero(t, st.InUse)
-	assert.Zero(t, st.Slots)
-	assert.Equal(t, mempool.MaxSlot, st.Peak)
-	assert.GreaterOrEqual(t, st.Mapped, mempool.MaxSlot)
-	assert.LessOrEqual(t, st.Mapped, 2*mempool.MaxSlot)
+	assert.Zero(t, st.Buffers)
+	assert.Equal(t, mempool.MaxBuffer, st.Peak)
+	assert.GreaterOrEqual(t, st.Mapped, mempool.MaxBuffer)
+	assert.LessOrEqual(t, st.Mapped, 2*mempool.MaxBuffer)
 }
 
 func TestGetRejectsInvalidSizes(t *testing.T) {
 	p := mempool.NewPool(mempool.PoolConfig{})
-	for _, n := range []int{-1, mempool.MaxSlot + 1} {
+	for _, n := range []int{-1, mempool.MaxBuffer + 1} {
 		if _, err := p.Get(n); err == nil || errors.Is(err, mempool.ErrPoolExhausted) {
 			t.Errorf("Get(%d): %v, want an error about the size", n, err)
 		}
@@ -71,40 +71,40 @@ func TestGetRejectsInvalidSizes(t *testing.T) {
 func TestLimit(t *testing.T) {
 	const limit = 5 << 20 // one full-size slab and a smaller one
 	p := mempool.NewPool(mempool.PoolConfig{Limit: limit, Pin: mempool.PinNever})
-	var slots []*mempool.Slot
+	var buffers []*mempool.Buffer
 	for range 5 {
-		slots = append(slots, get(t, p, 1<<20))
+		buffers = append(buffers, get(t, p, 1<<20))
 	}
 
 	_, err := p.Get(1)
 	require.ErrorIs(t, err, mempool.ErrPoolExhausted, "Get beyond the limit")
-	for _, want := range []string{"1 bytes", "5 MiB of 5 MiB", "5 slots", "PoolConfig.Limit"} {
+	for _, want := range []string{"1 bytes", "5 MiB of 5 MiB", "5 buffers", "PoolConfig.Limit"} {
 		assert.ErrorContains(t, err, want)
 	}
 	if st := p.Stats(); st.Mapped != limit || st.Peak != limit {
 		t.Errorf("stats %+v, want all of the limit mapped", st)
 	}
 
-	for _, s := range slots {
+	for _, s := range buffers {
 		s.Release()
 	}
-	get(t, p, mempool.MaxSlot).Release() // succeeds only if the buddies were merged
+	get(t, p, mempool.MaxBuffer).Release() // succeeds only if the buddies were merged
 	assert.NoError(t, p.Close())
 }
 
 func TestGetAvoidsFragmentation(t *testing.T) {
-	p := mempool.NewPool(mempool.PoolConfig{Limit: mempool.MaxSlot, Pin: mempool.PinNever})
-	var quarters [4]*mempool.Slot
+	p := mempool.NewPool(mempool.PoolConfig{Limit: mempool.MaxBuffer, Pin: mempool.PinNever})
+	var quarters [4]*mempool.Buffer
 	for i := range quarters {
-		quarters[i] = get(t, p, mempool.MaxSlot/4)
+		quarters[i] = get(t, p, mempool.MaxBuffer/4)
 	}
 
 	for _, i := range []int{0, 1, 3} {
 		quarters[i].Release()
 	}
 
-	get(t, p, mempool.MaxSlot/4) // must come from the half that is already split
-	get(t, p, mempool.MaxSlot/2)
+	get(t, p, mempool.MaxBuffer/4) // must come from the half that is already split
+	get(t, p, mempool.MaxBuffer/2)
 }
 
 func TestZeroConfigTriesToPin(t *testing.T) {
@@ -113,7 +113,7 @@ func TestZeroConfigTriesToPin(t *testing.T) {
 	st := p.Stats()
 	assert.Equal(t, mempool.DefaultPoolLimit, st.Limit)
 
-	// Whether pinning works depends on the host, but the statistics must agree with the slot.
+	// Whether pinning works depends on the host, but the statistics must agree with the buffer.
 	if s.Memory().Kind() == mem.Pinned {
 		assert.Equal(t, st.Mapped, st.Pinned)
 		assert.NoError(t, st.PinError)
@@ -138,7 +138,7 @@ func TestMisusePanics(t *testing.T) {
 		assert.Panics(t, misuse, "%s after Release did not panic", name)
 	}
 
-	if st := p.Stats(); st.Slots != 0 || st.InUse != 0 {
+	if st := p.Stats(); st.Buffers != 0 || st.InUse != 0 {
 		t.Errorf("misuse changed the statistics: %+v", st)
 	}
 }
@@ -146,7 +146,7 @@ func TestMisusePanics(t *testing.T) {
 func TestPoolCloseReportsLeaks(t *testing.T) {
 	p := mempool.NewPool(mempool.PoolConfig{Pin: mempool.PinNever})
 	a, b := get(t, p, 1), get(t, p, 1<<20)
-	assert.ErrorContains(t, p.Close(), "2 slots", "Close with two slots in use")
+	assert.ErrorContains(t, p.Close(), "2 buffers", "Close with two buffers in use")
 	a.Bytes()[0] = 1 // still mapped
 
 	a.Release()
@@ -173,7 +173,7 @@ func TestGetAndReleaseDoNotAllocate(t *testing.T) {
 }
 
 func TestPoolConcurrentUse(t *testing.T) {
-	p := mempool.NewPool(mempool.PoolConfig{Limit: mempool.MaxSlot, Pin: mempool.PinNever})
+	p := mempool.NewPool(mempool.PoolConfig{Limit: mempool.MaxBuffer, Pin: mempool.PinNever})
 
 	var wg sync.WaitGroup
 	for id := range 8 {
@@ -185,7 +185,7 @@ func TestPoolConcurrentUse(t *testing.T) {
 					return
 				}
 				if bad := fillAndCheck(s.Bytes(), byte(id)); bad >= 0 {
-					t.Errorf("goroutine %d does not own byte %d of its slot", id, bad)
+					t.Errorf("goroutine %d does not own byte %d of its buffer", id, bad)
 				}
 				s.Release()
 			}

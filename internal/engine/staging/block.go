@@ -14,7 +14,7 @@ import (
 // Sizes in bytes.
 const (
 	cacheLine = 64
-	maxBlock  = mempool.MaxSlot // the largest Block
+	maxBlock  = mempool.MaxBuffer // the largest Block
 )
 
 // alignUp rounds n up to a multiple of unit, which must be a power of two.
@@ -55,24 +55,24 @@ func CloseAll(blocks []Block) error {
 }
 
 // An Allocator returns a block of at least the given size, registered with the transport if
-// possible. The size must not exceed mempool.MaxSlot.
+// possible. The size must not exceed mempool.MaxBuffer.
 type Allocator func(bytes int) (Block, error)
 
 // PoolAllocator allocates from pool and registers the memory with tr.
 func PoolAllocator(tr transport.Transport, pool *mempool.Pool) Allocator {
 	return func(bytes int) (Block, error) {
-		slot, err := pool.Get(bytes)
+		scratchBuf, err := pool.Get(bytes)
 		if err != nil {
 			return Block{}, fmt.Errorf("staging: allocate %d bytes of scratch memory: %w", bytes, err)
 		}
-		region, err := tr.Register(slot.Memory())
+		region, err := tr.Register(scratchBuf.Memory())
 		if err != nil {
-			slot.Release()
+			scratchBuf.Release()
 			return Block{}, fmt.Errorf("staging: register scratch memory: %w", err)
 		}
 
 		free := func() error {
-			slot.Release()
+			scratchBuf.Release()
 			return nil
 		}
 		return Block{Region: region, Free: free}, nil

@@ -66,7 +66,7 @@ func CompileBruck(sched *schedule.Schedule, rank int) *Program {
 
 	if b.reduces {
 		b.reduceInputs(sched.Collective.NumInputs(rank, sched.Ranks))
-		b.Slots = sched.Ranks
+		b.ScratchBufs = sched.Ranks
 	} else {
 		b.Copies = []int32{int32(rank)}
 	}
@@ -87,7 +87,7 @@ func (b *bruckSequencer) input(origin int) (chunk int32, loc Location) {
 	loc = Location{In: Result}
 	if b.reduces {
 		chunk = 0
-		loc = Location{Slot, int32(origin)}
+		loc = Location{Scratch, int32(origin)}
 	}
 
 	if origin == b.rank {

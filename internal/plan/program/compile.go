@@ -99,26 +99,26 @@ func (c *compiler) inResult(chunk int) bool {
 	return ok
 }
 
-// nextSlot returns the slot of the operation that is pushed next. A slot is named after the
-// operation that allocates it.
-func (c *compiler) nextSlot() Location { return Location{Slot, int32(len(c.ops))} }
+// nextScratchBuf returns the scratch buffer of the operation that is pushed next. A scratch buffer is
+// named after the operation that allocates it.
+func (c *compiler) nextScratchBuf() Location { return Location{Scratch, int32(len(c.ops))} }
 
 // target returns where the next operation should put the chunk's new value: in the result buffer if
-// that contains the chunk and the program is not staged, and in a new slot otherwise.
+// that contains the chunk and the program is not staged, and in a new scratch buffer otherwise.
 func (c *compiler) target(chunk int32) Location {
 	if c.inResult(c.p.Chunks[chunk]) && c.mode != Staged {
 		return Location{In: Result}
 	}
-	return c.nextSlot()
+	return c.nextScratchBuf()
 }
 
 // local returns the location of this rank's value of a chunk. A staged program first copies it from
-// the source to a slot, so the call may push an operation.
+// the source to a scratch buffer, so the call may push an operation.
 func (c *compiler) local(chunk int32) Location {
 	if c.mode == Staged && c.value[chunk].In == Source {
-		slot := c.nextSlot()
-		c.push(copyOp(chunk, c.value[chunk], slot))
-		c.value[chunk] = slot
+		scratchBuf := c.nextScratchBuf()
+		c.push(copyOp(chunk, c.value[chunk], scratchBuf))
+		c.value[chunk] = scratchBuf
 	}
 	return c.value[chunk]
 }
@@ -138,11 +138,11 @@ func (c *compiler) store(chunk int32) {
 func (c *compiler) reduce(chunk int32, from []Location) {
 	to := c.target(chunk)
 	if c.mode == Widened { // a partial result does not fit in the result buffer; see finish
-		to = c.nextSlot()
+		to = c.nextScratchBuf()
 	}
-	if to.In == Slot {
-		if i := slices.IndexFunc(from, func(loc Location) bool { return loc.In == Slot }); i >= 0 {
-			to = from[i] // reuse an operand's slot
+	if to.In == Scratch {
+		if i := slices.IndexFunc(from, func(loc Location) bool { return loc.In == Scratch }); i >= 0 {
+			to = from[i] // reuse an operand's scratch buffer
 		}
 	}
 

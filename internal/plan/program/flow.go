@@ -69,15 +69,15 @@ func (c *compiler) step(s schedule.Step, chunk int32) error {
 	return nil
 }
 
-// receiveOperand appends a receive into a new slot, which it returns.
+// receiveOperand appends a receive into a new scratch buffer, which it returns.
 func (c *compiler) receiveOperand(chunk, peer int32) Location {
-	slot := c.nextSlot()
-	c.push(Op{Kind: Receive, Chunk: chunk, Peer: peer, To: slot})
-	return slot
+	scratchBuf := c.nextScratchBuf()
+	c.push(Op{Kind: Receive, Chunk: chunk, Peer: peer, To: scratchBuf})
+	return scratchBuf
 }
 
 // copyToResult adds a copy for each result chunk whose final value is still in the source or a
-// slot.
+// scratch buffer.
 func (c *compiler) copyToResult() {
 	for i, chunk := range c.p.Chunks {
 		from := c.value[i]
@@ -85,26 +85,26 @@ func (c *compiler) copyToResult() {
 			continue
 		}
 		if !c.wrote[i] {
-			from = Location{In: Source} // a slot would hold only a staged copy of it
+			from = Location{In: Source} // a scratch buffer would hold only a staged copy of it
 		}
 		c.push(copyOp(int32(i), from, Location{In: Result}))
 	}
 }
 
 // addDeps derives the dependencies of o, which becomes operation i, and records its access to the
-// chunk. A write depends on all earlier accesses to the chunk, a read on the last write, and a slot
-// operand on the operation that fills the slot. A Copy counts as a read because it does not change
+// chunk. A write depends on all earlier accesses to the chunk, a read on the last write, and a scratch buffer
+// operand on the operation that fills the scratch buffer. A Copy counts as a read because it does not change
 // the chunk's value, even in place.
 func (c *compiler) addDeps(o *Op, i int32) {
 	for _, from := range o.From {
-		if from.In == Slot {
+		if from.In == Scratch {
 			o.Deps = append(o.Deps, from.N)
 		}
 	}
 
-	// A receive into a new slot overwrites nothing, so it need not wait. It counts as a write if the
-	// slot becomes the chunk's value rather than an operand.
-	if o.Kind == Receive && o.To.In == Slot {
+	// A receive into a new scratch buffer overwrites nothing, so it need not wait. It counts as a write if the
+	// scratch buffer becomes the chunk's value rather than an operand.
+	if o.Kind == Receive && o.To.In == Scratch {
 		if c.value[o.Chunk] == o.To {
 			c.recordWrite(o.Chunk, i)
 		}
@@ -129,16 +129,16 @@ func (c *compiler) recordWrite(chunk, i int32) {
 	c.wrote[chunk] = true
 }
 
-// newFlow derives the routes, the reverse dependencies and the slot lifetimes of ops. localInputs is set
-// if the unfinished values that local ranks exchange are all inputs.
+// newFlow derives the routes, the reverse dependencies and the scratch buffer lifetimes of ops.
+// localInputs is set if the unfinished values that local ranks exchange are all inputs.
 func newFlow(ops []Op, local []int, localInputs bool) *Flow {
 	f := &Flow{Ops: ops}
 	f.assignRoutes(local, localInputs)
 	f.countRoutes()
 
-	f.freeSlots() // adds dependencies, which link must see
+	f.freeScratchBufs() // adds dependencies, which link must see
 	f.link()
-	f.countSlots()
+	f.countScratchBufs()
 	return f
 }
 
@@ -172,7 +172,7 @@ func addToRoute(routes []Route, rt Route, op int32) ([]Route, int32) {
 	return routes, int32(index)
 }
 
-// countRoutes computes InputRoutes and SlotRoutes.
+// countRoutes computes InputRoutes and ScratchRoutes.
 func (f *Flow) countRoutes() {
 	sendsFromSource := func(i int32) bool { return f.Ops[i].From[0].In == Source }
 	for _, rt := range f.Out {
@@ -181,10 +181,10 @@ func (f *Flow) countRoutes() {
 		}
 	}
 
-	receivesIntoSlot := func(i int32) bool { return f.Ops[i].To.In == Slot }
+	receivesIntoScratchBuf := func(i int32) bool { return f.Ops[i].To.In == Scratch }
 	for _, rt := range f.In {
-		if slices.ContainsFunc(rt.Ops, receivesIntoSlot) {
-			f.SlotRoutes++
+		if slices.ContainsFunc(rt.Ops, receivesIntoScratchBuf) {
+			f.ScratchRoutes++
 		}
 	}
 }
@@ -201,28 +201,29 @@ func (f *Flow) connectedPeers() []int {
 	return slices.Compact(peers)
 }
 
-// freeSlots makes the last user of each slot depend on all other users and free the slot.
-func (f *Flow) freeSlots() {
-	usersBySlot := make([][]int32, len(f.Ops))
+// freeScratchBufs makes the last user of each scratch buffer depend on all other users and free the
+// scratch buffer.
+func (f *Flow) freeScratchBufs() {
+	usersByScratchBuf := make([][]int32, len(f.Ops))
 	for i, o := range f.Ops {
 		for _, loc := range append(slices.Clone(o.From), o.To) {
-			if loc.In == Slot {
-				usersBySlot[loc.N] = append(usersBySlot[loc.N], int32(i))
+			if loc.In == Scratch {
+				usersByScratchBuf[loc.N] = append(usersByScratchBuf[loc.N], int32(i))
 			}
 		}
 	}
 
-	for slot, users := range usersBySlot {
+	for scratchBuf, users := range usersByScratchBuf {
 		if len(users) == 0 {
 			continue
 		}
 		last := users[len(users)-1]
 		for _, i := range users {
-			if i != last { // an operation that reduces in its slot is listed twice
+			if i != last { // an operation that reduces in its scratch buffer is listed twice
 				f.Ops[last].Deps = append(f.Ops[last].Deps, i)
 			}
 		}
-		f.Ops[last].Frees = append(f.Ops[last].Frees, int32(slot))
+		f.Ops[last].Frees = append(f.Ops[last].Frees, int32(scratchBuf))
 	}
 }
 
@@ -252,47 +253,48 @@ func (f *Flow) link() {
 	}
 }
 
-// countSlots computes Slots and PeakSlots, assuming that operations run in order.
-func (f *Flow) countSlots() {
-	counted := map[int32]bool{} // by slot: it has been added to inUse
+// countScratchBufs computes ScratchBufs and PeakScratchBufs, assuming that operations run in order.
+func (f *Flow) countScratchBufs() {
+	counted := map[int32]bool{} // by scratch buffer: it has been added to inUse
 	inUse := 0
 	for _, i := range f.Roots { // roots all start immediately
-		if f.allocatesSlot(i) {
+		if f.allocatesScratchBuf(i) {
 			counted[i] = true
 			inUse++
 		}
 	}
 
 	for i, o := range f.Ops {
-		if f.allocatesSlot(int32(i)) {
-			f.Slots++
+		if f.allocatesScratchBuf(int32(i)) {
+			f.ScratchBufs++
 		}
 
-		// The slot of an incoming operand counts only once a reduction keeps its output there.
-		holdsSlot := o.To.In == Slot && !f.FeedsReduce(int32(i))
-		if holdsSlot && !counted[o.To.N] {
+		// The scratch buffer of an incoming operand counts only once a reduction keeps its output there.
+		holdsScratchBuf := o.To.In == Scratch && !f.FeedsReduce(int32(i))
+		if holdsScratchBuf && !counted[o.To.N] {
 			counted[o.To.N] = true
 			inUse++
 		}
-		f.PeakSlots = max(f.PeakSlots, inUse)
+		f.PeakScratchBufs = max(f.PeakScratchBufs, inUse)
 
-		for _, slot := range o.Frees {
-			if counted[slot] {
+		for _, scratchBuf := range o.Frees {
+			if counted[scratchBuf] {
 				inUse--
 			}
 		}
 	}
 }
 
-// allocatesSlot reports whether operation i writes to a new slot, as opposed to that of an operand.
-func (f *Flow) allocatesSlot(i int32) bool { return f.Ops[i].To == Location{Slot, i} }
+// allocatesScratchBuf reports whether operation i writes to a new scratch buffer, as opposed to that of
+// an operand.
+func (f *Flow) allocatesScratchBuf(i int32) bool { return f.Ops[i].To == Location{Scratch, i} }
 
 // FeedsReduce reports whether operation i receives an operand of a reduction. Such a message counts
 // as in flight until the reduction completes.
 func (f *Flow) FeedsReduce(i int32) bool {
 	o := &f.Ops[i]
-	receivesIntoSlot := o.Kind == Receive && o.To.In == Slot
-	return receivesIntoSlot && len(o.Next) > 0 && f.Ops[o.Next[0]].Kind == Reduce
+	receivesIntoScratchBuf := o.Kind == Receive && o.To.In == Scratch
+	return receivesIntoScratchBuf && len(o.Next) > 0 && f.Ops[o.Next[0]].Kind == Reduce
 }
 
 // MayBorrow reports whether the operand that operation i receives may stay in the sender's memory until
@@ -307,21 +309,21 @@ func (f *Flow) MayBorrow(i int32) bool {
 }
 
 // FinishOf returns the operation that only finishes the output of reduction i into the result, and false if
-// there is none. A Scan has one, because it sends the unfinished value first. The slot is not modified, so
-// that operation may run right after i, although it must not complete before those sends.
+// there is none. A Scan has one, because it sends the unfinished value first. The scratch buffer is not
+// modified, so that operation may run right after i, although it must not complete before those sends.
 func (f *Flow) FinishOf(i int32) (finish int32, ok bool) {
-	slot := f.Ops[i].To
-	if f.Ops[i].Kind != Reduce || slot.In != Slot {
+	scratchBuf := f.Ops[i].To
+	if f.Ops[i].Kind != Reduce || scratchBuf.In != Scratch {
 		return 0, false
 	}
 
 	mustPrecede := func(dep int32) bool {
-		sendsSlot := f.Ops[dep].Kind == Send && f.Ops[dep].From[0] == slot
-		return dep > i && !sendsSlot
+		sendsScratchBuf := f.Ops[dep].Kind == Send && f.Ops[dep].From[0] == scratchBuf
+		return dep > i && !sendsScratchBuf
 	}
 	for _, next := range f.Ops[i].Next {
 		o := &f.Ops[next]
-		onlyFinishes := o.Finish && len(o.From) == 1 && o.From[0] == slot && o.To.In == Result
+		onlyFinishes := o.Finish && len(o.From) == 1 && o.From[0] == scratchBuf && o.To.In == Result
 		if onlyFinishes && !slices.ContainsFunc(o.Deps, mustPrecede) {
 			return next, true
 		}

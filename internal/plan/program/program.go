@@ -48,7 +48,7 @@ type Op struct {
 	// The remaining fields hold indexes into Flow.Ops.
 	Deps     []int32 // operations on the same chunk that must complete first
 	Next     []int32 // reductions and copies that depend on this operation
-	Frees    []int32 // operations whose slots are freed when this one completes
+	Frees    []int32 // operations whose scratch buffers are freed when this one completes
 	Consumes []int32 // receives whose data this operation is the first to reduce
 }
 
@@ -68,7 +68,7 @@ const (
 // A Location identifies the memory that holds a value of an operation's chunk.
 type Location struct {
 	In Storage
-	N  int32 // the owning operation for Slot
+	N  int32 // the owning operation for Scratch
 }
 
 // Storage is the kind of memory that a Location refers to.
@@ -79,7 +79,7 @@ const (
 	Nowhere  Storage = iota
 	Source           // this rank's source buffer
 	Result           // this rank's result buffer
-	Slot             // scratch memory for one sub-chunk
+	Scratch          // scratch memory for one sub-chunk
 	Incoming         // a message, which a [Step] reads where it has arrived
 )
 
@@ -89,13 +89,14 @@ type Flow struct {
 	Out   []Route // sends, by destination
 	In    []Route // receives, by source
 	Roots []int32 // reductions and copies without dependencies
-	// Slots is the number of operations that allocate a slot. PeakSlots is the maximum number in
-	// use when one sub-chunk of every chunk is processed, excluding receives that await reduction.
-	Slots, PeakSlots int
+	// ScratchBufs is the number of operations that allocate a scratch buffer. PeakScratchBufs is the
+	// maximum number in use when one sub-chunk of every chunk is processed, excluding receives that await
+	// reduction.
+	ScratchBufs, PeakScratchBufs int
 	// InputRoutes is the number of routes in Out that send from the source buffer over a connection.
 	InputRoutes int
-	// SlotRoutes is the number of routes in In that receive into slots.
-	SlotRoutes int
+	// ScratchRoutes is the number of routes in In that receive into scratch buffers.
+	ScratchRoutes int
 }
 
 // A Route lists, in order, the sends to one peer or the receives from it.
@@ -126,9 +127,9 @@ const (
 	// Plain works in the result buffer wherever possible.
 	Plain Mode = iota
 	// Staged is for buffers that cannot be sent or reduced in place. The program copies chunks from
-	// the source to slots, works only on slots and copies them to the result.
+	// the source to scratch buffers, works only on scratch buffers and copies them to the result.
 	Staged
-	// Widened is for partial results that are wider than the buffers' elements. They stay in slots,
+	// Widened is for partial results that are wider than the buffers' elements. They stay in scratch buffers,
 	// and only finished values are written to the result.
 	Widened
 )

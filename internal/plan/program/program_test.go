@@ -43,8 +43,8 @@ func TestScheduleMatchesPlan(t *testing.T) {
 	}
 }
 
-// TestPeakSlots checks the slot counts from which the engine sizes its scratch memory.
-func TestPeakSlots(t *testing.T) {
+// TestPeakScratchBufs checks the scratch buffer counts from which the engine sizes its scratch memory.
+func TestPeakScratchBufs(t *testing.T) {
 	for _, tt := range []struct {
 		plan schedule.Plan
 		want int // the maximum over all ranks
@@ -62,7 +62,7 @@ func TestPeakSlots(t *testing.T) {
 		for rank := range tt.plan.Ranks {
 			p, err := Compile(tt.plan.Schedule(), rank)
 			require.NoError(t, err)
-			peak = max(peak, p.Flow.PeakSlots)
+			peak = max(peak, p.Flow.PeakScratchBufs)
 		}
 		require.Equal(t, tt.want, peak, "%v %s", tt.plan.Collective, tt.plan.Name)
 	}

@@ -95,7 +95,7 @@ type queue struct {
 type rankState struct {
 	*Program
 	source, result map[int]string // by chunk of the plan
-	slots          map[int32]string
+	scratchBufs    map[int32]string
 	done           []bool // by operation of the flow
 }
 
@@ -120,7 +120,7 @@ func newInterpreter(t *testing.T, sched *schedule.Schedule, inPlace bool, mode M
 
 // newRankState returns the memory of p's rank before the collective.
 func newRankState(p *Program, inPlace bool) *rankState {
-	s := &rankState{Program: p, source: map[int]string{}, result: map[int]string{}, slots: map[int32]string{}}
+	s := &rankState{Program: p, source: map[int]string{}, result: map[int]string{}, scratchBufs: map[int32]string{}}
 	if inPlace {
 		s.result = s.source
 	}
@@ -202,8 +202,8 @@ func (it *interpreter) execute(s *rankState, o *Op) error {
 	}
 
 	it.write(s, chunk, o.To, v)
-	for _, slot := range o.Frees {
-		delete(s.slots, slot)
+	for _, scratchBuf := range o.Frees {
+		delete(s.scratchBufs, scratchBuf)
 	}
 	return nil
 }
@@ -236,8 +236,8 @@ func (it *interpreter) read(s *rankState, chunk int, loc Location) string {
 		return s.source[chunk]
 	case Result:
 		return s.result[chunk]
-	case Slot:
-		return s.slots[loc.N]
+	case Scratch:
+		return s.scratchBufs[loc.N]
 	}
 	return ""
 }
@@ -248,11 +248,11 @@ func (it *interpreter) write(s *rankState, chunk int, loc Location, v string) {
 	case Result:
 		s.result[chunk] = v
 	default:
-		s.slots[loc.N] = v
+		s.scratchBufs[loc.N] = v
 	}
 }
 
-// checkResult fails if a result has the wrong inputs or is not finished exactly once, or if a slot is
+// checkResult fails if a result has the wrong inputs or is not finished exactly once, or if a scratch buffer is
 // still in use.
 func (it *interpreter) checkResult() error {
 	layout := it.sched.Layout(1, 1)
@@ -268,8 +268,8 @@ func (it *interpreter) checkResult() error {
 				return fmt.Errorf("rank %d ends with %q in chunk %d, want %q", r, got, chunk, want)
 			}
 		}
-		if len(s.slots) > 0 {
-			return fmt.Errorf("rank %d leaked slots %v", r, s.slots)
+		if len(s.scratchBufs) > 0 {
+			return fmt.Errorf("rank %d leaked scratch buffers %v", r, s.scratchBufs)
 		}
 	}
 	return nil

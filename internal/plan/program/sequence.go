@@ -25,8 +25,8 @@ type Sequence struct {
 	NumMessages     int
 	// Peers lists the other ends of all messages, in ascending order.
 	Peers []int
-	// Slots is the number of slots. The N of a slot's Location is less than that.
-	Slots int
+	// ScratchBufs is the number of scratch buffers. The N of a scratch buffer's Location is less than that.
+	ScratchBufs int
 	// MaxLag is the largest Lag of any step.
 	MaxLag int
 	// Fanout is the largest number of send steps of any rank. It is set only if all ranks may be on one host.
@@ -117,8 +117,8 @@ func countSends(steps []schedule.Step) (sends int) {
 // A sequencer builds a Sequence.
 type sequencer struct {
 	Sequence
-	reduces bool
-	slots   map[int32]int32 // maps the N of a slot in the operations to that in the steps
+	reduces     bool
+	scratchBufs map[int32]int32 // maps the N of a scratch buffer in the operations to that in the steps
 }
 
 // newMessage returns a message to or from peer. final is as in Op.
@@ -138,27 +138,27 @@ func (b *sequencer) receive(peer int, final bool) Operand {
 	return Operand{Location: Location{In: Incoming}, Message: m}
 }
 
-// location renumbers a slot, so that the slots of the steps are consecutive.
+// location renumbers a scratch buffer, so that the scratch buffers of the steps are consecutive.
 func (b *sequencer) location(loc Location) Location {
-	if loc.In != Slot {
+	if loc.In != Scratch {
 		return loc
 	}
 
-	n, known := b.slots[loc.N]
+	n, known := b.scratchBufs[loc.N]
 	if !known {
-		n = int32(b.Slots)
-		b.Slots++
-		b.slots[loc.N] = n
+		n = int32(b.ScratchBufs)
+		b.ScratchBufs++
+		b.scratchBufs[loc.N] = n
 	}
-	return Location{Slot, n}
+	return Location{Scratch, n}
 }
 
 // addOps converts ops to steps. Sends of unmodified data move to the front, because they depend on nothing. That is
 // not done if other data for the same peer would then need a second message.
 func (b *sequencer) addOps(ops []Op) {
-	b.slots = map[int32]int32{}
+	b.scratchBufs = map[int32]int32{}
 	var leading, others []Step
-	deferred := map[int32]Operand{} // by slot: the message that a reduction reads in its place
+	deferred := map[int32]Operand{} // by scratch buffer: the message that a reduction reads in its place
 
 	getsOtherData := map[int32]bool{} // by peer
 	for _, o := range ops {
@@ -218,8 +218,8 @@ func (b *sequencer) computeStep(o *Op, deferred map[int32]Operand) Step {
 	s := Step{Kind: o.Kind, Chunk: o.Chunk, Finish: o.Finish}
 	for _, from := range o.From {
 		operand, isMessage := deferred[from.N]
-		if from.In == Slot && isMessage {
-			delete(deferred, from.N) // the slot may hold the output from now on
+		if from.In == Scratch && isMessage {
+			delete(deferred, from.N) // the scratch buffer may hold the output from now on
 		} else {
 			operand = Operand{Location: b.location(from)}
 		}

@@ -193,7 +193,7 @@ func (m *sequenceMachine) checkResults() error {
 			for _, i := range state.Sequence.Copies {
 				state.result[state.Chunks[i]] = state.source[state.Chunks[i]]
 			}
-			clear(state.slots) // a sequence does not free them
+			clear(state.scratchBufs) // a sequence does not free them
 		}
 		if err := it.checkResult(); err != nil {
 			return err

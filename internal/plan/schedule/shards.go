@@ -37,15 +37,15 @@ func (sh *Sharding) extraChunk(spare, shard int) int { return spare*(sh.Shards()
 // NewSharding returns the sharding of s.Hosts. It gives a shard owners on the same rail wherever the
 // hosts allow that. The owners do not depend on the order of the hosts.
 func NewSharding(s *Shape) *Sharding {
-	slots := make([][]railSlot, len(s.Hosts))
+	roles := make([][]railRole, len(s.Hosts))
 	for host, ranks := range s.Hosts {
-		slots[host] = railSlotsOf(ranks, s.Rails)
+		roles[host] = railRolesOf(ranks, s.Rails)
 	}
-	preferred := commonestSlots(slots)[:shardCount(s.Hosts)]
+	preferred := commonestRoles(roles)[:shardCount(s.Hosts)]
 
 	sh := &Sharding{}
 	for host, ranks := range s.Hosts {
-		owners, spares := assignShards(ranks, slots[host], preferred)
+		owners, spares := assignShards(ranks, roles[host], preferred)
 		sh.Owners = append(sh.Owners, owners)
 		sh.Spares = append(sh.Spares, spares)
 	}
@@ -79,48 +79,48 @@ func sizeRange(hosts [][]int) (smallest, largest int) {
 	return smallest, largest
 }
 
-// A railSlot identifies corresponding ranks of different hosts: the nth of those on one rail.
-type railSlot struct{ rail, n int }
+// A railRole identifies corresponding ranks of different hosts: the nth of those on one rail.
+type railRole struct{ rail, n int }
 
-// railSlotsOf returns the slots of the ranks of one host. rails is Shape.Rails.
-func railSlotsOf(ranks, rails []int) []railSlot {
-	slots := make([]railSlot, len(ranks))
+// railRolesOf returns the roles of the ranks of one host. rails is Shape.Rails.
+func railRolesOf(ranks, rails []int) []railRole {
+	roles := make([]railRole, len(ranks))
 	onRail := map[int]int{}
 	for i, rank := range ranks {
 		rail := 0
 		if rails != nil {
 			rail = rails[rank]
 		}
-		slots[i] = railSlot{rail: rail, n: onRail[rail]}
+		roles[i] = railRole{rail: rail, n: onRail[rail]}
 		onRail[rail]++
 	}
-	return slots
+	return roles
 }
 
-// commonestSlots returns the distinct slots of all hosts, starting with those that most hosts have.
+// commonestRoles returns the distinct roles of all hosts, starting with those that most hosts have.
 // Among equals, every rail comes once before any comes twice.
-func commonestSlots(slotsByHost [][]railSlot) []railSlot {
-	hosts := map[railSlot]int{}
-	for _, slots := range slotsByHost {
-		for _, slot := range slots {
-			hosts[slot]++
+func commonestRoles(rolesByHost [][]railRole) []railRole {
+	hosts := map[railRole]int{}
+	for _, roles := range rolesByHost {
+		for _, role := range roles {
+			hosts[role]++
 		}
 	}
 
-	return slices.SortedFunc(maps.Keys(hosts), func(a, b railSlot) int {
+	return slices.SortedFunc(maps.Keys(hosts), func(a, b railRole) int {
 		return cmp.Or(hosts[b]-hosts[a], a.n-b.n, a.rail-b.rail)
 	})
 }
 
 // assignShards returns the owner of each shard among the ranks of one host, and the ranks that are
-// left over. slots holds the slot of each rank, and preferred that of each shard.
-func assignShards(ranks []int, slots, preferred []railSlot) (owners, spares []int) {
+// left over. roles holds the role of each rank, and preferred that of each shard.
+func assignShards(ranks []int, roles, preferred []railRole) (owners, spares []int) {
 	owners = make([]int, len(preferred))
 	owned := make([]int, len(ranks)) // the number of shards, by index in ranks
 
 	var unmatched []int
-	for shard, slot := range preferred {
-		i := slices.Index(slots, slot)
+	for shard, role := range preferred {
+		i := slices.Index(roles, role)
 		if i < 0 {
 			unmatched = append(unmatched, shard)
 			continue

@@ -16,9 +16,9 @@ func TestQueueBehavesLikeSlice(t *testing.T) {
 	var want []int
 	for value := range 5000 {
 		if len(want) == 0 || (len(want) < maxLen && rnd.IntN(2) == 0) {
-			slot := q.Push()
-			require.Zero(t, *slot)
-			*slot = value
+			entry := q.Push()
+			require.Zero(t, *entry)
+			*entry = value
 			want = append(want, value)
 		} else {
 			i := rnd.IntN(len(want))
@@ -27,5 +27,5 @@ func TestQueueBehavesLikeSlice(t *testing.T) {
 		}
 		require.Equal(t, want, q.All())
 	}
-	require.LessOrEqual(t, cap(q.slots), 4*maxLen)
+	require.LessOrEqual(t, cap(q.entries), 4*maxLen)
 }

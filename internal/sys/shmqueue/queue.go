@@ -1,16 +1,16 @@
 // Package shmqueue passes messages through memory that two processes share, without locks or system calls.
 //
-// A queue has one [Writer] and one [Reader]. It consists of [SlotCount] slots in the writer's memory, which
+// A queue has one [Writer] and one [Reader]. It consists of [EntryCount] entries in the writer's memory, which
 // are used cyclically, and of a counter in the reader's memory. Each of them has a single writer:
 //
-//	            Writer.Publish stores the slot's number
+//	            Writer.Publish stores the entry's number
 //	      ---------------------------------------------->
 //	free                                                  published
 //	      <----------------------------------------------
 //	            Reader.Consume stores the counter
 //
-// The reader polls the slot itself, so a message that fits in it takes one transfer between caches. A longer
-// one lies in the writer's [Ring], which several queues may share, and its slot says where.
+// The reader polls the entry itself, so a message that fits in it takes one transfer between caches. A longer
+// one lies in the writer's [Ring], which several queues may share, and its entry says where.
 //
 // Nothing in this package blocks. Publish and Consume order all earlier accesses before their store, but
 // not the store before later loads. Call [Fence] before checking whether the other end is asleep.
@@ -25,21 +25,21 @@ import (
 const (
 	// CacheLine is the size of a cache line in bytes.
 	CacheLine = 64
-	// SlotSize is the size of a slot in bytes. CPUs tend to fetch cache lines in aligned pairs.
-	SlotSize = 2 * CacheLine
-	// MaxInline is the size of Slot.Data in bytes.
-	MaxInline = SlotSize - 24
-	// ShortInline is the part of Slot.Data that lies in the first cache line.
+	// EntrySize is the size of an entry in bytes. CPUs tend to fetch cache lines in aligned pairs.
+	EntrySize = 2 * CacheLine
+	// MaxInline is the size of Entry.Data in bytes.
+	MaxInline = EntrySize - 24
+	// ShortInline is the part of Entry.Data that lies in the first cache line.
 	ShortInline = MaxInline - CacheLine
-	// SlotCount is the number of slots of a queue.
-	SlotCount = 64
-	// Size is the size in bytes of the slots of a queue.
-	Size = SlotCount * SlotSize
+	// EntryCount is the number of entries of a queue.
+	EntryCount = 64
+	// Size is the size in bytes of the entries of a queue.
+	Size = EntryCount * EntrySize
 )
 
-// A Slot holds or describes one message. The user of the queue defines the meaning of Header and Data.
-type Slot struct {
-	// number is the position of the message on the queue, counting from 1. Until a slot is published, it has
+// An Entry holds or describes one message. The user of the queue defines the meaning of Header and Data.
+type Entry struct {
+	// number is the position of the message on the queue, counting from 1. Until an entry is published, it has
 	// the number from the previous pass, so nobody needs to clear it.
 	number uint64
 	Header [2]uint64
@@ -48,7 +48,7 @@ type Slot struct {
 
 // A Writer is the sending end of a queue. It is not safe for concurrent use.
 type Writer struct {
-	slots     *[SlotCount]Slot
+	entries   *[EntryCount]Entry
 	consumed  *uint64 // the reader's counter
 	published uint64
 
@@ -57,43 +57,43 @@ type Writer struct {
 	acknowledged uint64
 }
 
-// NewWriter returns the sending end of a queue. slots has Size bytes and is aligned to SlotSize, and consumed
+// NewWriter returns the sending end of a queue. entries has Size bytes and is aligned to EntrySize, and consumed
 // is the reader's counter. Both must be zero when the first end starts to use them.
 //
 // [Ring.Fill] times loads of the counter. The writer should therefore not poll any other word in the same
-// SlotSize bytes, or a far reader would seem near.
-func NewWriter(slots []byte, consumed *uint64) Writer {
-	return Writer{slots: slotsOf(slots), consumed: consumed}
+// EntrySize bytes, or a far reader would seem near.
+func NewWriter(entries []byte, consumed *uint64) Writer {
+	return Writer{entries: entriesOf(entries), consumed: consumed}
 }
 
-// Next returns the slot for the next message, or nil if the queue is full. Only Publish uses the slot up.
-func (w *Writer) Next() *Slot {
+// Next returns the entry for the next message, or nil if the queue is full. Only Publish uses the entry up.
+func (w *Writer) Next() *Entry {
 	if !w.HasRoom() {
 		return nil
 	}
-	return w.Slot()
+	return w.Entry()
 }
 
-// HasRoom reports whether the queue has a free slot.
+// HasRoom reports whether the queue has a free entry.
 func (w *Writer) HasRoom() bool {
-	return w.published-w.acknowledged < SlotCount || w.Consumed(w.RoomAt())
+	return w.published-w.acknowledged < EntryCount || w.Consumed(w.RoomAt())
 }
 
-// Slot is like Next for a queue that is known to have room.
-func (w *Writer) Slot() *Slot { return &w.slots[w.published%SlotCount] }
+// Entry is like Next for a queue that is known to have room.
+func (w *Writer) Entry() *Entry { return &w.entries[w.published%EntryCount] }
 
 // RoomAt returns the value of the reader's counter at which a full queue has room again.
-func (w *Writer) RoomAt() uint64 { return w.published - SlotCount + 1 }
+func (w *Writer) RoomAt() uint64 { return w.published - EntryCount + 1 }
 
-// Publish passes the slot that Next has returned to the reader.
+// Publish passes the entry that Next has returned to the reader.
 func (w *Writer) Publish() {
-	s := w.Slot()
+	s := w.Entry()
 	w.published++
 	StoreRelease(&s.number, w.published)
 
-	// Claim the cache lines of a later message. Skip the next slot, because the reader is about to poll it
+	// Claim the cache lines of a later message. Skip the next entry, because the reader is about to poll it
 	// and would take them back.
-	prefetch.WritePair(&w.slots[(w.published+1)%SlotCount].number)
+	prefetch.WritePair(&w.entries[(w.published+1)%EntryCount].number)
 }
 
 // Consumed reports whether the reader has consumed the first n messages.
@@ -106,19 +106,19 @@ func (w *Writer) Consumed(n uint64) bool {
 
 // A Reader is the receiving end of a queue. It is not safe for concurrent use.
 type Reader struct {
-	slots    *[SlotCount]Slot
+	entries  *[EntryCount]Entry
 	consumed *uint64
 	count    uint64 // a private copy of *consumed
 }
 
 // NewReader returns the receiving end of a queue. The arguments are the same memory as for [NewWriter].
-func NewReader(slots []byte, consumed *uint64) Reader {
-	return Reader{slots: slotsOf(slots), consumed: consumed}
+func NewReader(entries []byte, consumed *uint64) Reader {
+	return Reader{entries: entriesOf(entries), consumed: consumed}
 }
 
-// Peek returns the slot of the next message, or nil if it has not been published.
-func (r *Reader) Peek() *Slot {
-	s := &r.slots[r.count%SlotCount]
+// Peek returns the entry of the next message, or nil if it has not been published.
+func (r *Reader) Peek() *Entry {
+	s := &r.entries[r.count%EntryCount]
 	if atomic.LoadUint64(&s.number) <= r.count {
 		return nil
 	}
@@ -126,9 +126,9 @@ func (r *Reader) Peek() *Slot {
 }
 
 // Poll is like Peek, but tries up to the given number of times. If long is set, it prefetches the second
-// cache line of the slot, so that both lines are transferred in parallel.
-func (r *Reader) Poll(polls int, long bool) *Slot {
-	s := &r.slots[r.count%SlotCount]
+// cache line of the entry, so that both lines are transferred in parallel.
+func (r *Reader) Poll(polls int, long bool) *Entry {
+	s := &r.entries[r.count%EntryCount]
 	for range polls {
 		if long {
 			prefetch.Read(s.lastWord())
@@ -140,13 +140,13 @@ func (r *Reader) Poll(polls int, long bool) *Slot {
 	return nil
 }
 
-// Awaited describes the word that announces the next message: its byte offset in the slots, and the value
+// Awaited describes the word that announces the next message: its byte offset in the entries, and the value
 // that it will reach.
 func (r *Reader) Awaited() (offset int, value uint64) {
-	return int(r.count%SlotCount) * SlotSize, r.count + 1
+	return int(r.count%EntryCount) * EntrySize, r.count + 1
 }
 
-// Consume returns the slot from Peek or Poll, and the memory that it describes, to the writer, which may
+// Consume returns the entry from Peek or Poll, and the memory that it describes, to the writer, which may
 // overwrite them at once.
 func (r *Reader) Consume() {
 	r.count++

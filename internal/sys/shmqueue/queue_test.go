@@ -25,10 +25,10 @@ type fixture struct {
 func newFixture(queues int) *fixture {
 	f := new(fixture)
 	for range queues {
-		slots := make([]byte, Size) // the allocator aligns these sizes to pages
+		entries := make([]byte, Size) // the allocator aligns these sizes to pages
 		consumed := new(uint64)
-		w := NewWriter(slots, consumed)
-		r := NewReader(slots, consumed)
+		w := NewWriter(entries, consumed)
+		r := NewReader(entries, consumed)
 		f.writers = append(f.writers, &w)
 		f.readers = append(f.readers, &r)
 	}
@@ -44,7 +44,7 @@ func (f *fixture) publish(queue, offset, n int) {
 }
 
 // fragment returns the memory that s describes.
-func (f *fixture) fragment(s *Slot) []byte { return f.ring.bytes[s.Header[0]:][:s.Header[1]] }
+func (f *fixture) fragment(s *Entry) []byte { return f.ring.bytes[s.Header[0]:][:s.Header[1]] }
 
 // pattern returns the contents of the message with the given number.
 func pattern(number, n int) []byte {
@@ -55,27 +55,27 @@ func pattern(number, n int) []byte {
 	return b
 }
 
-func TestSlots(t *testing.T) {
+func TestEntries(t *testing.T) {
 	f := newFixture(1)
 	w, r := f.writers[0], f.readers[0]
 
 	for pass := range uint64(3) {
-		first := pass * SlotCount
+		first := pass * EntryCount
 		require.NotNil(t, w.Next())
-		require.Nil(t, r.Peek(), "a slot that is unpublished, or from the previous pass")
+		require.Nil(t, r.Peek(), "an entry that is unpublished, or from the previous pass")
 		require.Nil(t, r.Poll(3, true))
 
-		for i := range uint64(SlotCount) {
+		for i := range uint64(EntryCount) {
 			w.Next().Header[0] = first + i
 			w.Publish()
 		}
-		require.Nil(t, w.Next(), "a slot of a full queue")
-		require.Equal(t, first+SlotCount, w.published)
+		require.Nil(t, w.Next(), "an entry of a full queue")
+		require.Equal(t, first+EntryCount, w.published)
 		require.Equal(t, first+1, w.RoomAt())
 
-		for i := range uint64(SlotCount) {
+		for i := range uint64(EntryCount) {
 			offset, value := r.Awaited()
-			require.Equal(t, int(i)*SlotSize, offset)
+			require.Equal(t, int(i)*EntrySize, offset)
 			require.Equal(t, first+i+1, value)
 			require.Equal(t, first+i, r.Peek().Header[0])
 			require.Same(t, r.Peek(), r.Poll(1, false))

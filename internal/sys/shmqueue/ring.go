@@ -5,7 +5,7 @@ import "github.com/ringo-ccl/ringo/internal/sys/prefetch"
 // sectors is the number of parts in which a Ring is reclaimed.
 const sectors = 16
 
-// A Ring holds the fragments that do not fit in a slot. It belongs to a writer, who may pass the same
+// A Ring holds the fragments that do not fit in an entry. It belongs to a writer, who may pass the same
 // fragment on several of its queues. It is not safe for concurrent use.
 //
 // Fragments take whole cache lines and do not wrap around. The ring does not track them one by one. It

@@ -3,7 +3,7 @@
 // Each rank writes its own control segment and reads those of its peers (segment.go). Messages travel on
 // the queues in these segments (queues.go), in one of three ways that the sender chooses by itself:
 //
-//   - A short message lies in the slot that announces it.
+//   - A short message lies in the entry that announces it.
 //   - A longer one is staged in the sender's ring.
 //   - A buffer that the receiver can read in place is lent to it (loans.go).
 //

@@ -73,7 +73,7 @@ func (q *Queue) Lend(e Envelope, j *job.Job, loan Loan) {
 	if loan.Address.Segment == 0 {
 		form = lentPrivate
 	}
-	*referenceIn(q.nextSlot(e, form)) = reference{address: loan.Address, factor: loan.Factor, reply: loan.Reply}
+	*referenceIn(q.nextEntry(e, form)) = reference{address: loan.Address, factor: loan.Factor, reply: loan.Reply}
 	q.out.Publish()
 }
 

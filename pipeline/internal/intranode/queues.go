@@ -11,7 +11,7 @@ import (
 )
 
 // A Queue carries messages in both directions between this rank and one local peer. A long message travels in
-// fragments, on whose sizes both ends must agree. Each fragment takes a slot:
+// fragments, on whose sizes both ends must agree. Each fragment takes an entry:
 //
 //	| number | digest of the calls | length of the message, and form | the data, or a reference to it |
 type Queue struct {
@@ -25,7 +25,7 @@ type Queue struct {
 	in    shmqueue.Reader
 
 	// These are offsets in the peer's segment.
-	slotsOffset    int
+	entriesOffset  int
 	consumedOffset int
 	ringOffset     int
 }
@@ -47,11 +47,11 @@ func (t *Turns) IsNext(turn uint64) bool { return turn == t.ended }
 // End ends the next turn.
 func (t *Turns) End() { t.ended++ }
 
-// A form says where the data of a slot is. It takes the low bits of the word with the length.
+// A form says where the data of an entry is. It takes the low bits of the word with the length.
 type form uint64
 
 const (
-	inline      form = iota // in the slot
+	inline      form = iota // in the entry
 	staged                  // in the sender's ring
 	lentMapped              // in the sender's buffer, which the receiver maps
 	lentPrivate             // in the sender's buffer, which the receiver reads with cross-memory attach
@@ -59,7 +59,7 @@ const (
 	formBits = 2
 )
 
-// A reference locates data that is not in its slot. It fits in the slot's first cache line.
+// A reference locates data that is not in its entry. It fits in the entry's first cache line.
 type reference struct {
 	// address has only an Offset, unless the form is lentMapped. That is the offset in the ring, or the virtual
 	// address.
@@ -74,7 +74,7 @@ type Envelope struct {
 	Length int // of the whole message, in bytes
 }
 
-// header returns the header of a slot for e.
+// header returns the header of an entry for e.
 func (e Envelope) header(f form) [2]uint64 {
 	return [2]uint64{e.Call.digest, uint64(e.Length)<<formBits | uint64(f)}
 }
@@ -82,7 +82,7 @@ func (e Envelope) header(f form) [2]uint64 {
 // initQueues connects this rank to each of its peers.
 func (n *Node) initQueues() {
 	ranks := len(n.members)
-	slotsFor := func(i, k int) int { return slotsOffset + (k*ranks+i)*shmqueue.Size }
+	entriesFor := func(i, k int) int { return entriesOffset + (k*ranks+i)*shmqueue.Size }
 
 	n.queues = make([]*Queue, len(n.byRank)*program.Queues)
 	var writers []*shmqueue.Writer
@@ -95,12 +95,12 @@ func (n *Node) initQueues() {
 				n:              n,
 				peer:           peer,
 				index:          len(writers),
-				slotsOffset:    slotsFor(n.localRank, k),
+				entriesOffset:  entriesFor(n.localRank, k),
 				consumedOffset: counterOffset(consumedOffset, n.localRank, k),
 				ringOffset:     ringOffset(ranks),
 			}
-			q.out = shmqueue.NewWriter(n.own[slotsFor(i, k):], peer.segment.word(q.consumedOffset))
-			q.in = shmqueue.NewReader(peer.segment[q.slotsOffset:], n.own.word(counterOffset(consumedOffset, i, k)))
+			q.out = shmqueue.NewWriter(n.own[entriesFor(i, k):], peer.segment.word(q.consumedOffset))
+			q.in = shmqueue.NewReader(peer.segment[q.entriesOffset:], n.own.word(counterOffset(consumedOffset, i, k)))
 			writers = append(writers, &q.out)
 		}
 	}
@@ -127,7 +127,7 @@ func (n *Node) RingSize() int { return n.ring.Size() }
 // IsFar reports whether the peer is known to share no cache with this rank. n is the number of bytes to send.
 func (q *Queue) IsFar(n int) bool { return q.n.ring.IsFar(q.index, n) }
 
-// HasRoom reports whether q has a free slot, which each of the methods that send requires.
+// HasRoom reports whether q has a free entry, which each of the methods that send requires.
 func (q *Queue) HasRoom() bool { return q.out.HasRoom() }
 
 // RoomCondition returns what to wait for after HasRoom has returned false.
@@ -140,7 +140,7 @@ func (q *Queue) consumedCondition(count uint64) Condition {
 
 // SendInline sends a fragment of at most shmqueue.MaxInline bytes.
 func (q *Queue) SendInline(e Envelope, data []byte) {
-	copy(q.nextSlot(e, inline).Data[:], data)
+	copy(q.nextEntry(e, inline).Data[:], data)
 	q.out.Publish()
 }
 
@@ -165,16 +165,16 @@ func (n *Node) RingCondition() Condition {
 func (q *Queue) SendStaged(e Envelope, offset int, factor float64) {
 	q.n.ring.Hold(offset, q.index)
 
-	r := referenceIn(q.nextSlot(e, staged))
+	r := referenceIn(q.nextEntry(e, staged))
 	r.address.Offset = uint64(offset)
 	r.factor = factor
 	q.out.Publish()
 }
 
-// nextSlot returns the slot for the next fragment, with its header. The caller fills and publishes it.
-func (q *Queue) nextSlot(e Envelope, f form) *shmqueue.Slot {
+// nextEntry returns the entry for the next fragment, with its header. The caller fills and publishes it.
+func (q *Queue) nextEntry(e Envelope, f form) *shmqueue.Entry {
 	q.n.waiter.unannounced = true
-	s := q.out.Slot()
+	s := q.out.Entry()
 	s.Header = e.header(f)
 	return s
 }
@@ -203,7 +203,7 @@ func (n *Node) Send(ctx context.Context, messages []*program.Message, data []byt
 			q.SendStaged(e, offset, 0)
 			continue
 		}
-		copy(q.nextSlot(e, inline).Data[:], data)
+		copy(q.nextEntry(e, inline).Data[:], data)
 		q.out.Publish()
 	}
 	return nil
@@ -243,7 +243,7 @@ func (q *Queue) Await(ctx context.Context, length int) ([]byte, error) {
 	}
 }
 
-// isLong reports whether a fragment of the given size needs both cache lines of its slot.
+// isLong reports whether a fragment of the given size needs both cache lines of its entry.
 func isLong(size int) bool { return size > shmqueue.ShortInline && size <= shmqueue.MaxInline }
 
 // A Fragment is a part of a message that has arrived, or the whole message if it is lent.
@@ -292,7 +292,7 @@ func (q *Queue) Receive(e Envelope, size int, spin bool, f *Fragment) (ok bool, 
 	case form == lentMapped || form == lentPrivate:
 		return true, q.borrow(r, form, e.Length, f)
 	default:
-		return false, q.opError(fmt.Errorf("%w: fragment of %d bytes lies outside its slot or ring", transport.ErrProtocol, size))
+		return false, q.opError(fmt.Errorf("%w: fragment of %d bytes lies outside its entry or ring", transport.ErrProtocol, size))
 	}
 	return true, nil
 }
@@ -301,10 +301,10 @@ func (q *Queue) Receive(e Envelope, size int, spin bool, f *Fragment) (ok bool, 
 // already spun on it.
 func (q *Queue) MessageCondition(polled bool) Condition {
 	offset, value := q.in.Awaited()
-	return Condition{peer: q.peer, offset: q.slotsOffset + offset, value: value, polled: polled}
+	return Condition{peer: q.peer, offset: q.entriesOffset + offset, value: value, polled: polled}
 }
 
-// Consume returns the slot and the staging memory of the latest fragment to the sender.
+// Consume returns the entry and the staging memory of the latest fragment to the sender.
 func (q *Queue) Consume() {
 	q.in.Consume()
 	q.n.waiter.unannounced = true

@@ -32,15 +32,15 @@ func TestMessageSizes(t *testing.T) {
 	})
 }
 
-// TestQueuesAreIndependent fills every slot of every queue. The ranks differ from their local ranks.
+// TestQueuesAreIndependent fills every entry of every queue. The ranks differ from their local ranks.
 func TestQueuesAreIndependent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		nodes := newHost(t, 1, 4, 6)
 		c := enterAll(nodes...)
-		eachSlot := func(f func(from, to *testNode, k int, data []byte)) {
+		eachEntry := func(f func(from, to *testNode, k int, data []byte)) {
 			for _, from := range nodes {
 				for _, to := range nodes {
-					for i := range program.Queues * shmqueue.SlotCount {
+					for i := range program.Queues * shmqueue.EntryCount {
 						f(from, to, i%program.Queues, []byte{byte(from.Rank), byte(to.Rank), byte(i)})
 					}
 				}
@@ -48,12 +48,12 @@ func TestQueuesAreIndependent(t *testing.T) {
 		}
 
 		for range 2 { // the second pass needs the counters of the first
-			eachSlot(func(from, to *testNode, k int, data []byte) {
+			eachEntry(func(from, to *testNode, k int, data []byte) {
 				q := from.Queue(to.Rank, k)
 				require.True(t, q.HasRoom())
 				q.SendInline(Envelope{Call: c, Length: len(data)}, data)
 			})
-			eachSlot(func(from, to *testNode, k int, data []byte) { to.expect(c, k, data, from.Rank) })
+			eachEntry(func(from, to *testNode, k int, data []byte) { to.expect(c, k, data, from.Rank) })
 		}
 
 		for _, remote := range []int{0, 5, 7} {
@@ -88,22 +88,22 @@ func (n *testNode) await(c Call, rank int) error {
 	return err
 }
 
-func TestSendWaitsForSlot(t *testing.T) {
+func TestSendWaitsForEntry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, b := newPair(t)
 		c := enterAll(a, b)
 		b.Notify()
-		for i := range shmqueue.SlotCount {
+		for i := range shmqueue.EntryCount {
 			require.NoError(t, a.send(c, 0, pattern(i, 8), 1))
 		}
 
-		sending := start(func() error { return a.send(c, 0, pattern(shmqueue.SlotCount, 8), 1) })
+		sending := start(func() error { return a.send(c, 0, pattern(shmqueue.EntryCount, 8), 1) })
 		require.True(t, sending.isBlocked())
 
 		b.expect(c, 0, pattern(0, 8), 0)
 		b.Notify()
 		require.NoError(t, sending.result(t))
-		for i := 1; i <= shmqueue.SlotCount; i++ {
+		for i := 1; i <= shmqueue.EntryCount; i++ {
 			b.expect(c, 0, pattern(i, 8), 0)
 		}
 	})
@@ -137,11 +137,11 @@ func TestSendWaitsForSlowestReader(t *testing.T) {
 	})
 }
 
-func TestReceiveRejectsMalformedSlot(t *testing.T) {
+func TestReceiveRejectsMalformedEntry(t *testing.T) {
 	const size = shmqueue.MaxInline + 1
 	senders := map[string]func(*Queue, Envelope){
-		"too long for the slot": func(q *Queue, e Envelope) { q.SendInline(e, nil) },
-		"beyond the ring":       func(q *Queue, e Envelope) { q.SendStaged(e, q.n.RingSize()-size+1, 0) },
+		"too long for the entry": func(q *Queue, e Envelope) { q.SendInline(e, nil) },
+		"beyond the ring":        func(q *Queue, e Envelope) { q.SendStaged(e, q.n.RingSize()-size+1, 0) },
 	}
 	for name, send := range senders {
 		t.Run(name, func(t *testing.T) {

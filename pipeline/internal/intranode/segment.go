@@ -26,8 +26,9 @@ const (
 	// The bits of two ipc.Tables, for collectives and for messages.
 	exportsOffset = historyOffset + historySize
 
-	// The slots of the outgoing queues, by queue and local rank, are followed by the ring and the records of flows.
-	slotsOffset = (exportsOffset + 2*ipc.BitsSize + pageSize - 1) &^ (pageSize - 1)
+	// The entries of the outgoing queues, by queue and local rank, are followed by the ring and the records
+	// of flows.
+	entriesOffset = (exportsOffset + 2*ipc.BitsSize + pageSize - 1) &^ (pageSize - 1)
 )
 
 const (
@@ -58,7 +59,7 @@ func sentOffset(ranks int) int   { return shmqueue.WholeLines(headerOffset + max
 func readOffset(ranks int) int   { return sentOffset(ranks) + countersSize(ranks) }
 func countersSize(ranks int) int { return shmqueue.WholeLines(counterOffset(0, ranks, 0)) }
 
-func ringOffset(ranks int) int { return slotsOffset + program.Queues*ranks*shmqueue.Size }
+func ringOffset(ranks int) int { return entriesOffset + program.Queues*ranks*shmqueue.Size }
 
 // ringSize returns the size of a ring in bytes. It grows with the fragments that a rank has in flight, but all rings
 // should fit in the last-level cache. With twice the size, a long AllReduce on 8 ranks took 1.6 times as long.

@@ -11,5 +11,5 @@ func (s segment) word(off int) *uint64 { return (*uint64)(unsafe.Pointer(&s[off]
 
 func (s segment) history() *history { return (*history)(unsafe.Pointer(&s[historyOffset])) }
 
-// referenceIn returns the data of a slot whose message is not inline.
-func referenceIn(s *shmqueue.Slot) *reference { return (*reference)(unsafe.Pointer(&s.Data)) }
+// referenceIn returns the data of an entry whose message is not inline.
+func referenceIn(s *shmqueue.Entry) *reference { return (*reference)(unsafe.Pointer(&s.Data)) }

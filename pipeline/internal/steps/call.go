@@ -18,7 +18,7 @@ type Call struct {
 	id       intranode.Call
 	alone    bool // no other call can be in flight with it
 
-	source, result, slots []byte
+	source, result, scratchBufs []byte
 
 	windowSize int // bytes
 	passes     int // over the steps; 1 if there is a single window, and then no step lags
@@ -133,8 +133,8 @@ func (c *Call) windowOf(s *program.Step) (w window, exists bool) {
 	return window{chunk: chunk, off: off, size: min(c.windowSize, chunk.Len-off)}, exists
 }
 
-// slotSize returns the size in bytes of a slot, which holds one window.
-func (c *Call) slotSize() int { return shmqueue.WholeLines(min(c.windowSize, c.job.MaxChunkLen)) }
+// scratchBufSize returns the size in bytes of a scratch buffer, which holds one window.
+func (c *Call) scratchBufSize() int { return shmqueue.WholeLines(min(c.windowSize, c.job.MaxChunkLen)) }
 
 // memory returns the bytes of w at loc, which is not Incoming.
 func (c *Call) memory(loc program.Location, w window) []byte {
@@ -144,7 +144,7 @@ func (c *Call) memory(loc program.Location, w window) []byte {
 	case program.Result:
 		return c.result[w.chunk.Result+w.off:][:w.size]
 	default:
-		return c.slots[int(loc.N)*c.slotSize():][:w.size]
+		return c.scratchBufs[int(loc.N)*c.scratchBufSize():][:w.size]
 	}
 }
 

@@ -47,7 +47,7 @@ func (e *Engine) copy(c *Call, s *program.Step, w window) (done bool, err error)
 func (e *Engine) copyLent(c *Call, s *program.Step, w window) (err error) {
 	from := s.From[0].Message
 	m := &c.messages[from.ID]
-	if s.To.In == program.Result { // unlike a slot, it can take all windows at once
+	if s.To.In == program.Result { // unlike a scratch buffer, it can take all windows at once
 		w.size = w.chunk.Len
 		m.settled = true
 	}

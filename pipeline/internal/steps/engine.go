@@ -28,8 +28,8 @@ type Engine struct {
 	tracer  *record.Tracer
 
 	// The memory of a call that brings none.
-	pool  pool
-	slots []byte
+	pool        pool
+	scratchBufs []byte
 
 	// These belong to Run.
 	call        Call
@@ -127,7 +127,7 @@ func (e *Engine) CanOverlap(j *job.Job) bool {
 func (e *Engine) Prepare(c *Call, j *job.Job, place *job.Place) job.Demand {
 	e.reset(c, j, place, j.MaxChunkLen)
 	demand := c.network.demand()
-	demand.Scratch += c.sequence.Slots * c.slotSize()
+	demand.Scratch += c.sequence.ScratchBufs * c.scratchBufSize()
 
 	isLocal := func(m *program.Message) bool { return e.isLocal(m.Peer) }
 	for i := range c.sequence.Steps {
@@ -151,14 +151,14 @@ func (e *Engine) Start(c *Call, scratch *staging.Span) error {
 	c.source = j.Source.Bytes(0, j.SourceLen)
 	c.result = j.Result.Bytes(0, j.ResultLen)
 
-	slotBytes := c.sequence.Slots * c.slotSize()
+	scratchBytes := c.sequence.ScratchBufs * c.scratchBufSize()
 	if scratch != nil {
-		c.slots = scratch.Cut(slotBytes).Bytes
+		c.scratchBufs = scratch.Cut(scratchBytes).Bytes
 	} else {
-		if len(e.slots) < slotBytes {
-			e.slots = make([]byte, slotBytes)
+		if len(e.scratchBufs) < scratchBytes {
+			e.scratchBufs = make([]byte, scratchBytes)
 		}
-		c.slots = e.slots
+		c.scratchBufs = e.scratchBufs
 	}
 
 	// Local ranks number their operations together, so a rank enters even if it has no local messages.

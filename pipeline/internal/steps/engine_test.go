@@ -36,7 +36,8 @@ var directRequests = []request{
 	{collective: schedule.Broadcast, algorithm: "direct", inPlace: true},
 }
 
-// TestChunkSizesWithinHost uses the sizes at which a chunk leaves its slot, leaves the short loop, and gets another window.
+// TestChunkSizesWithinHost uses the sizes at which a chunk leaves its queue entry, leaves the short
+// loop, and gets another window.
 func TestChunkSizesWithinHost(t *testing.T) {
 	sizes := []int{0, shmqueue.MaxInline, shmqueue.MaxInline + 1, maxShort, maxShort + 1, 2 * minWindow}
 	inGroup(t, "2 ranks", localPair, func(_ *testing.T, g *group) { g.runSizes(sizes...) })

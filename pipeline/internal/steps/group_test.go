@@ -167,7 +167,7 @@ type request struct {
 	inPlace bool
 }
 
-// bruck stands for the flat algorithm with a Bruck allgather, which needs slots.
+// bruck stands for the flat algorithm with a Bruck allgather, which needs scratch buffers.
 const bruck = "flat with bruck"
 
 func (q request) String() string {

@@ -13,9 +13,9 @@ import (
 // maxShort is the length in bytes up to which a chunk within a host has one window and is never lent.
 const maxShort = shmqueue.MinMappedChunk - 1
 
-// isShort reports whether j needs no windows, loans or slots.
+// isShort reports whether j needs no windows, loans or scratch buffers.
 func (e *Engine) isShort(j *job.Job) bool {
-	return j.Method.WithinHost && j.MaxChunkLen <= maxShort && j.Wire == nil && j.Program.Sequence.Slots == 0
+	return j.Method.WithinHost && j.MaxChunkLen <= maxShort && j.Wire == nil && j.Program.Sequence.ScratchBufs == 0
 }
 
 // Run completes j, whose peers must be connected. No other job may be in flight. After an error, the Engine can

@@ -55,20 +55,20 @@ type Config struct {
 // host memory; see docs/guides/cuda.md.
 const minGPUMessage = 32 << 10
 
-// A Plan is a compiled program. Buffers pass between its stages in numbered slots, of which the first
+// A Plan is a compiled program. Buffers pass between its stages in numbered registers, of which the first
 // hold the program's parameters.
 type Plan struct {
 	backend    compute.Backend
 	gpu        mem.Device // see Config.GPU
 	parameters int
-	slots      int
+	registers  int
 	stages     []*stage
 	final      *stage
 }
 
 type stage struct {
 	executable compute.Executable // nil on an idle rank without a GPU
-	inputs     []int              // slots
+	inputs     []int              // registers
 	isLastUse  []bool             // by input
 	sends      []*message         // the first outputs
 	exports    []export           // the other outputs
@@ -76,25 +76,25 @@ type stage struct {
 
 // An export is a value that later stages use.
 type export struct {
-	value *record.Value
-	slot  int
+	value    *record.Value
+	register int
 }
 
 // A message is the buffer of one AllReduce.
 type message struct {
-	terms  []*record.Op // back to back
-	shared bool         // there may be several terms
-	dtype  dtypes.DType
-	size   int // elements, including any padding after the terms
-	slot   int
-	host   any // a slice for the data, if the backend's buffer cannot be used in place
+	terms    []*record.Op // back to back
+	shared   bool         // there may be several terms
+	dtype    dtypes.DType
+	size     int // elements, including any padding after the terms
+	register int
+	host     any // a slice for the data, if the backend's buffer cannot be used in place
 }
 
 // Compile compiles a program.
 func Compile(backend compute.Backend, program *partition.Program, c Config) (*Plan, error) {
 	n := len(program.Parameters)
 	p := &planner{
-		Plan:      &Plan{backend: backend, gpu: c.GPU, parameters: n, slots: n, final: &stage{}},
+		Plan:      &Plan{backend: backend, gpu: c.GPU, parameters: n, registers: n, final: &stage{}},
 		config:    c,
 		locations: map[*record.Op]location{},
 		owners:    map[*record.Op]*stage{},
@@ -113,11 +113,11 @@ func Compile(backend compute.Backend, program *partition.Program, c Config) (*Pl
 // Undivided returns the plan of an executable that needs no communication. It does not take ownership.
 func Undivided(executable compute.Executable, parameters int) *Plan {
 	final := &stage{executable: executable}
-	for slot := range parameters {
-		final.inputs = append(final.inputs, slot)
+	for register := range parameters {
+		final.inputs = append(final.inputs, register)
 		final.isLastUse = append(final.isLastUse, true)
 	}
-	return &Plan{parameters: parameters, slots: parameters, final: final}
+	return &Plan{parameters: parameters, registers: parameters, final: final}
 }
 
 // Finalize frees the executables.
@@ -134,7 +134,7 @@ type planner struct {
 	config    Config
 	locations map[*record.Op]location // of the sums
 	owners    map[*record.Op]*stage   // the stage that computes each operation
-	exported  map[*record.Value]int   // the slots of exports
+	exported  map[*record.Value]int   // the registers of exports
 }
 
 type location struct {
@@ -265,14 +265,14 @@ func (p *planner) messageFor(st *stage, dtype dtypes.DType, isLarge bool) *messa
 		}
 	}
 
-	m := &message{shared: !isLarge, dtype: dtype, slot: p.newSlot()}
+	m := &message{shared: !isLarge, dtype: dtype, register: p.newRegister()}
 	st.sends = append(st.sends, m)
 	return m
 }
 
-func (p *planner) newSlot() int {
-	p.slots++
-	return p.slots - 1
+func (p *planner) newRegister() int {
+	p.registers++
+	return p.registers - 1
 }
 
 // isFree reports whether a compiler can usually merge o into its users. Each stage repeats such
@@ -289,7 +289,7 @@ func isFree(o *record.Op) bool {
 func (p *planner) require(st *stage, v *record.Value) {
 	o := v.Op
 	if o == nil || o.Name == partition.Sum {
-		return // a parameter or a sum is in a slot already
+		return // a parameter or a sum is in a register already
 	}
 
 	owner := p.owners[o]
@@ -302,8 +302,8 @@ func (p *planner) require(st *stage, v *record.Value) {
 		}
 	default: // an earlier stage computes v, and has to pass it on
 		if _, found := p.exported[v]; !found {
-			p.exported[v] = p.newSlot()
-			owner.exports = append(owner.exports, export{value: v, slot: p.exported[v]})
+			p.exported[v] = p.newRegister()
+			owner.exports = append(owner.exports, export{value: v, register: p.exported[v]})
 		}
 	}
 }
@@ -341,9 +341,9 @@ func (p *planner) compileStages(program *partition.Program) error {
 func (p *planner) findLastUses() {
 	usedLater := map[int]bool{}
 	for _, st := range slices.Backward(slices.Concat(p.stages, []*stage{p.final})) {
-		for _, slot := range st.inputs {
-			st.isLastUse = append(st.isLastUse, !usedLater[slot])
-			usedLater[slot] = true
+		for _, register := range st.inputs {
+			st.isLastUse = append(st.isLastUse, !usedLater[register])
+			usedLater[register] = true
 		}
 	}
 }
@@ -377,7 +377,7 @@ func (b *stageBuilder) value(v *record.Value) compute.Value {
 	}
 
 	switch o := v.Op; {
-	case o == nil: // a parameter, whose index is also its slot
+	case o == nil: // a parameter, whose index is also its register
 		b.copies[v] = b.input(v.Index, v.Shape)
 	case o.Name == partition.Sum:
 		b.copies[v] = b.unpack(o)
@@ -404,9 +404,9 @@ func (b *stageBuilder) computes(o *record.Op) bool {
 	return b.stage == b.final || b.owners[o] == b.stage || isFree(o)
 }
 
-func (b *stageBuilder) input(slot int, shape shapes.Shape) compute.Value {
-	b.stage.inputs = append(b.stage.inputs, slot)
-	return b.Check(b.F.Parameter(fmt.Sprint("slot", slot), shape, nil))
+func (b *stageBuilder) input(register int, shape shapes.Shape) compute.Value {
+	b.stage.inputs = append(b.stage.inputs, register)
+	return b.Check(b.F.Parameter(fmt.Sprint("register", register), shape, nil))
 }
 
 // pack returns the contents of m.
@@ -438,7 +438,7 @@ func (b *stageBuilder) unpack(sum *record.Op) compute.Value {
 	at := b.locations[sum]
 	m := at.message
 	if _, found := b.messages[m]; !found {
-		b.messages[m] = b.input(m.slot, shapes.Make(m.dtype, m.size))
+		b.messages[m] = b.input(m.register, shapes.Make(m.dtype, m.size))
 	}
 
 	shape := sum.Outputs[0].Shape

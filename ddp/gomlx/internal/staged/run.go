@@ -18,10 +18,10 @@ import (
 // A Run is one execution of a plan: Sum, then Finish if all ranks have succeeded, and in any case Close.
 // A plan has at most one run at a time.
 type Run struct {
-	plan    *Plan
-	device  compute.DeviceNum
-	slots   []compute.Buffer // nil before a buffer is produced and after it is donated
-	pending map[int]transfer // by slot
+	plan      *Plan
+	device    compute.DeviceNum
+	registers []compute.Buffer // nil before a buffer is produced and after it is donated
+	pending   map[int]transfer // by register
 }
 
 // A transfer is an AllReduce in progress.
@@ -33,8 +33,8 @@ type transfer struct {
 // Start returns a run with the given buffers for the program's parameters. On an idle rank, those with
 // rows may be nil.
 func (p *Plan) Start(parameters []compute.Buffer, device compute.DeviceNum) *Run {
-	r := &Run{plan: p, device: device, slots: make([]compute.Buffer, p.slots), pending: map[int]transfer{}}
-	copy(r.slots, parameters)
+	r := &Run{plan: p, device: device, registers: make([]compute.Buffer, p.registers), pending: map[int]transfer{}}
+	copy(r.registers, parameters)
 	return r
 }
 
@@ -49,16 +49,16 @@ func (r *Run) Sum(ctx context.Context, g *allreduce.Group) error {
 
 	// After a local error, the other ranks complete the collectives that this one has started. Wait for
 	// them in any case, because they are using the buffers.
-	for slot := range r.slots {
-		err = cmp.Or(err, r.await(ctx, slot))
+	for register := range r.registers {
+		err = cmp.Or(err, r.await(ctx, register))
 	}
 	return err
 }
 
 func (r *Run) runStage(ctx context.Context, g *allreduce.Group, st *stage) error {
 	if st.executable != nil {
-		for _, slot := range st.inputs {
-			if err := r.await(ctx, slot); err != nil {
+		for _, register := range st.inputs {
+			if err := r.await(ctx, register); err != nil {
 				return err
 			}
 		}
@@ -68,10 +68,10 @@ func (r *Run) runStage(ctx context.Context, g *allreduce.Group, st *stage) error
 			return err
 		}
 		for i, m := range st.sends {
-			r.slots[m.slot] = outputs[i]
+			r.registers[m.register] = outputs[i]
 		}
 		for i, e := range st.exports {
-			r.slots[e.slot] = outputs[len(st.sends)+i]
+			r.registers[e.register] = outputs[len(st.sends)+i]
 		}
 	}
 
@@ -89,14 +89,14 @@ func (r *Run) runStage(ctx context.Context, g *allreduce.Group, st *stage) error
 func (r *Run) execute(st *stage, donate []bool) ([]compute.Buffer, error) {
 	inputs := make([]compute.Buffer, len(st.inputs))
 	donated := make([]bool, len(st.inputs))
-	for i, slot := range st.inputs {
-		inputs[i] = r.slots[slot]
+	for i, register := range st.inputs {
+		inputs[i] = r.registers[register]
 
-		isIntermediate := slot >= r.plan.parameters
-		mayDonate := isIntermediate || (donate != nil && donate[slot])
+		isIntermediate := register >= r.plan.parameters
+		mayDonate := isIntermediate || (donate != nil && donate[register])
 		if st.isLastUse[i] && mayDonate {
 			donated[i] = true
-			r.slots[slot] = nil
+			r.registers[register] = nil
 		}
 	}
 	return st.executable.Execute(inputs, donated, r.device)
@@ -130,7 +130,7 @@ func (r *Run) send(ctx context.Context, g *allreduce.Group, m *message) error {
 	if err != nil {
 		return err
 	}
-	r.pending[m.slot] = transfer{message: m, work: work}
+	r.pending[m.register] = transfer{message: m, work: work}
 	return nil
 }
 
@@ -141,7 +141,7 @@ func (r *Run) contribution(m *message) (mem.Memory, error) {
 		return mem.Bytes(data), err
 	}
 
-	address, err := Address(r.slots[m.slot])
+	address, err := Address(r.registers[m.register])
 	if err != nil {
 		return mem.Memory{}, err
 	}
@@ -158,10 +158,10 @@ func Address(buffer compute.Buffer) (uintptr, error) {
 	return reflect.ValueOf(flat).Pointer(), nil
 }
 
-// hostData implements contribution without a GPU. It returns the memory of the buffer in m's slot if
-// possible. Otherwise it returns m.host, and the slot is empty until await fills it.
+// hostData implements contribution without a GPU. It returns the memory of the buffer in m's register if
+// possible. Otherwise it returns m.host, and the register is empty until await fills it.
 func (r *Run) hostData(m *message) ([]byte, error) {
-	buffer := r.slots[m.slot]
+	buffer := r.registers[m.register]
 	if buffer != nil && r.plan.backend.HasSharedBuffers() {
 		flat, err := buffer.Data()
 		if err != nil {
@@ -179,26 +179,26 @@ func (r *Run) hostData(m *message) ([]byte, error) {
 		return data, nil
 	}
 
-	r.slots[m.slot] = nil
+	r.registers[m.register] = nil
 	return data, cmp.Or(buffer.ToFlatData(m.host), buffer.Finalize())
 }
 
-// await completes the transfer into a slot, if there is one.
-func (r *Run) await(ctx context.Context, slot int) error {
-	t, found := r.pending[slot]
+// await completes the transfer into a register, if there is one.
+func (r *Run) await(ctx context.Context, register int) error {
+	t, found := r.pending[register]
 	if !found {
 		return nil
 	}
-	delete(r.pending, slot)
+	delete(r.pending, register)
 
 	// The operation itself honors ctx, and ends only once it has released the buffer.
 	err := t.work.Wait(context.WithoutCancel(ctx))
-	if err != nil || r.slots[slot] != nil {
+	if err != nil || r.registers[register] != nil {
 		return err
 	}
 
 	m := t.message
-	r.slots[slot], err = r.plan.backend.BufferFromFlatData(r.device, m.host, shapes.Make(m.dtype, m.size))
+	r.registers[register], err = r.plan.backend.BufferFromFlatData(r.device, m.host, shapes.Make(m.dtype, m.size))
 	return err
 }
 
@@ -207,8 +207,8 @@ func (r *Run) await(ctx context.Context, slot int) error {
 func (r *Run) Finish(donate []bool) ([]compute.Buffer, error) {
 	outputs, err := r.execute(r.plan.final, donate)
 
-	for slot, donated := range donate {
-		if unused := r.slots[slot]; donated && unused != nil {
+	for register, donated := range donate {
+		if unused := r.registers[register]; donated && unused != nil {
 			_ = unused.Finalize() // the results do not depend on it
 		}
 	}
@@ -217,10 +217,10 @@ func (r *Run) Finish(donate []bool) ([]compute.Buffer, error) {
 
 // Close frees the intermediate buffers that remain.
 func (r *Run) Close() {
-	for _, buffer := range r.slots[r.plan.parameters:] {
+	for _, buffer := range r.registers[r.plan.parameters:] {
 		if buffer != nil {
 			_ = buffer.Finalize() // at worst, the garbage collector frees it
 		}
 	}
-	clear(r.slots)
+	clear(r.registers)
 }
