@@ -115,7 +115,7 @@ type Job struct {
 	preempted         atomic.Bool // by the scheduler
 	afterClose        error       // see FailAfterClose
 	refusesJoins      bool
-	scheduler         *schedulerLink // nil unless the job is Scheduled
+	scheduler         *schedulerClient // nil unless the job is Scheduled
 }
 
 // Join adds this process to the job that its launcher describes; see [allreduce.Join]. Without a
@@ -150,7 +150,7 @@ func Join(ctx context.Context, c Config) (*Job, error) {
 		origin:      initial,
 	}
 
-	if j.scheduler, err = newSchedulerLink(j.Logger()); err != nil {
+	if j.scheduler, err = newSchedulerClient(j.Logger()); err != nil {
 		return nil, err
 	}
 	if !c.NoSignals && stopSignal != nil {

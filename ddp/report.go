@@ -31,11 +31,11 @@ const (
 	reportInterval = time.Second
 )
 
-// A schedulerLink connects a job to its scheduler; see package progress. To spare a shared file system, only
+// A schedulerClient connects a job to its scheduler; see package progress. To spare a shared file system, only
 // the current rank 0 uses the directory, and steps never wait for it.
 //
-// The methods do nothing on a nil link, which a job without a scheduler has. They are for the job's goroutine.
-type schedulerLink struct {
+// The methods do nothing on a nil client, which a job without a scheduler has. They are for the job's goroutine.
+type schedulerClient struct {
 	dir    progress.Dir
 	logger *slog.Logger
 	warned sync.Once
@@ -55,8 +55,8 @@ type schedulerLink struct {
 	stopped bool // a stop was reported
 }
 
-// newSchedulerLink returns the link that the environment describes, or nil.
-func newSchedulerLink(logger *slog.Logger) (*schedulerLink, error) {
+// newSchedulerClient returns the client that the environment describes, or nil.
+func newSchedulerClient(logger *slog.Logger) (*schedulerClient, error) {
 	dir := progress.Dir(os.Getenv(progress.Variable))
 	if dir == "" {
 		return nil, nil
@@ -64,12 +64,12 @@ func newSchedulerLink(logger *slog.Logger) (*schedulerLink, error) {
 	if err := dir.Append(); err != nil { // without reports, this only checks access
 		return nil, fmt.Errorf("ddp: %s: %w; give all ranks access to the scheduler's directory", progress.Variable, err)
 	}
-	return &schedulerLink{dir: dir, logger: logger}, nil
+	return &schedulerClient{dir: dir, logger: logger}, nil
 }
 
 // start begins to send reports, and stops j from another goroutine once the scheduler asks for it. Later
 // calls have no effect.
-func (s *schedulerLink) start(j *Job) {
+func (s *schedulerClient) start(j *Job) {
 	if s == nil || s.closing != nil {
 		return
 	}
@@ -78,7 +78,7 @@ func (s *schedulerLink) start(j *Job) {
 	s.polling.Go(func() { s.poll(j.preempt, closing) })
 }
 
-func (s *schedulerLink) poll(stop func(), closing <-chan struct{}) {
+func (s *schedulerClient) poll(stop func(), closing <-chan struct{}) {
 	ticker := time.NewTicker(revocationPoll)
 	defer ticker.Stop()
 
@@ -106,7 +106,7 @@ func (s *schedulerLink) poll(stop func(), closing <-chan struct{}) {
 }
 
 // close ends the goroutine of start.
-func (s *schedulerLink) close() {
+func (s *schedulerClient) close() {
 	if s == nil || s.closing == nil {
 		return
 	}
@@ -115,13 +115,13 @@ func (s *schedulerLink) close() {
 	s.closing = nil
 }
 
-func (s *schedulerLink) isLeading() bool {
+func (s *schedulerClient) isLeading() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.leading
 }
 
-func (s *schedulerLink) setPosition(rank, step int) {
+func (s *schedulerClient) setPosition(rank, step int) {
 	if s == nil {
 		return
 	}
@@ -131,7 +131,7 @@ func (s *schedulerLink) setPosition(rank, step int) {
 	s.step = step
 }
 
-func (s *schedulerLink) addLoss(loss float64, steps int) {
+func (s *schedulerClient) addLoss(loss float64, steps int) {
 	if s == nil {
 		return
 	}
@@ -152,7 +152,7 @@ func (s *schedulerLink) addLoss(loss float64, steps int) {
 
 // reportStop tells the scheduler that the job has work left. It waits for the write, because the process may
 // exit at any time after a stop.
-func (s *schedulerLink) reportStop() {
+func (s *schedulerClient) reportStop() {
 	if s == nil || s.stopped {
 		return
 	}
@@ -162,21 +162,21 @@ func (s *schedulerLink) reportStop() {
 }
 
 // reportSave tells the scheduler that a stopped job has a checkpoint, whatever becomes of its exit status.
-func (s *schedulerLink) reportSave() {
+func (s *schedulerClient) reportSave() {
 	if s != nil && s.stopped {
 		s.send(progress.Saved)
 	}
 }
 
 // send writes a report if this is rank 0.
-func (s *schedulerLink) send(kind string) {
+func (s *schedulerClient) send(kind string) {
 	if s.isLeading() {
 		s.warnOf(s.dir.Append(s.takeReports(kind)...))
 	}
 }
 
 // takeReports returns a report of the given kind, after that of the first loss if it is still unsent.
-func (s *schedulerLink) takeReports(kind string) (reports []progress.Report) {
+func (s *schedulerClient) takeReports(kind string) (reports []progress.Report) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -195,7 +195,7 @@ func (s *schedulerLink) takeReports(kind string) (reports []progress.Report) {
 }
 
 // warnOf logs the first error. Training goes on, and the scheduler terminates a job that fails to stop.
-func (s *schedulerLink) warnOf(err error) {
+func (s *schedulerClient) warnOf(err error) {
 	if err != nil {
 		s.warned.Do(func() { s.logger.Warn("cannot reach the scheduler through "+progress.Variable, "cause", err) })
 	}

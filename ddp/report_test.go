@@ -53,7 +53,7 @@ func TestSchedulerStopsJob(t *testing.T) {
 }
 
 func TestReportsHoldTheFirstLossAndThenMeans(t *testing.T) {
-	j := &Job{scheduler: &schedulerLink{}}
+	j := &Job{scheduler: &schedulerClient{}}
 	for _, loss := range []float64{8, 4, 2} {
 		j.EndStep()
 		j.ReportLoss(loss, 10)

@@ -129,7 +129,7 @@ func (l *loop) openChannels() {
 
 func (l *loop) openChannel(c *channel, route *program.Route, sending bool) {
 	c.reset(route, sending)
-	if route.Local { // see linkLocalChannels
+	if route.Local { // see setUpLocalChannels
 		c.local = &c.ownLocal
 		return
 	}

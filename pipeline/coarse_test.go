@@ -44,7 +44,7 @@ func TestCoarseSubChunkSize(t *testing.T) {
 	}
 }
 
-// TestCoarseOutbox checks that every link has its cells, on the largest host and on any smaller one.
+// TestCoarseOutbox checks that every route has its cells, on the largest host and on any smaller one.
 func TestCoarseOutbox(t *testing.T) {
 	cfg := Config{Coarse: true}
 	for largest := 2; largest <= 64; largest++ {

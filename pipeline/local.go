@@ -14,7 +14,7 @@ import (
 // In a group of several hosts, and among the GPUs of a single one, the messages between ranks that share
 // memory bypass the transport (see docs/adr/pipeline.md). The receiver reads a message from the
 // sender's buffer if that is mapped. Otherwise the sender first copies or converts it into its
-// outbox. Messages are numbered, and each end of the link has a counter that the other one polls:
+// outbox. Messages are numbered, and each end of the route has a counter that the other one polls:
 //
 //	sender                                             receiver
 //
@@ -28,9 +28,9 @@ import (
 // A send thus completes only when the receiver has read it, and no rank writes to a peer. See mayBorrow
 // for an exception to the former.
 type localChannel struct {
-	intranode.Link
+	intranode.RouteEnd
 	inputs  bool           // see program.Route
-	first   uint64         // number on the link of pending[0]
+	first   uint64         // number on the route of pending[0]
 	pending []localMessage // oldest first
 	outbox  mem.Memory     // of the sender; empty until it is needed
 }
@@ -113,8 +113,8 @@ func (l *loop) missingPeer() (c intranode.Condition, missing bool) {
 	return l.local.MissingPeer()
 }
 
-// linkLocalChannels sets up the local routes of a flow that all local ranks have begun.
-func (l *loop) linkLocalChannels() error {
+// setUpLocalChannels sets up the local routes of a flow that all local ranks have begun.
+func (l *loop) setUpLocalChannels() error {
 	if !l.local.OnDevices() {
 		if err := l.local.Map(); err != nil {
 			return err
@@ -128,22 +128,22 @@ func (l *loop) linkLocalChannels() error {
 	l.borrowed = resized(l.borrowed, l.executor.scratchBufs.Count())
 
 	for i, c := range l.recvs {
-		l.linkChannel(c, &l.flow.In[i])
+		l.routeChannel(c, &l.flow.In[i])
 	}
 	for i, c := range l.sends {
-		l.linkChannel(c, &l.flow.Out[i])
+		l.routeChannel(c, &l.flow.Out[i])
 	}
 	return nil
 }
 
-func (l *loop) linkChannel(c *channel, route *program.Route) {
+func (l *loop) routeChannel(c *channel, route *program.Route) {
 	if !route.Local {
 		return
 	}
 
-	// The counters of a link continue from one operation to the next.
-	link := l.local.Link(route, c.sending)
-	*c.local = localChannel{Link: link, inputs: route.Inputs, first: link.Count(), pending: c.local.pending[:0]}
+	// The counters of a route continue from one operation to the next.
+	end := l.local.RouteEnd(route, c.sending)
+	*c.local = localChannel{RouteEnd: end, inputs: route.Inputs, first: end.Count(), pending: c.local.pending[:0]}
 }
 
 // postLocalSends completes the sends that c's peer has read and posts those that are ready. It returns

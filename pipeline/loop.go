@@ -96,7 +96,7 @@ func (l *loop) begin() {
 func (l *loop) startPosting() error {
 	l.posting = true
 	if l.program.Mixed() {
-		if err := l.linkLocalChannels(); err != nil {
+		if err := l.setUpLocalChannels(); err != nil {
 			return err
 		}
 	}

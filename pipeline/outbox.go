@@ -19,23 +19,23 @@ const (
 )
 
 // An outboxLayout divides an outbox, the shared memory through which a rank passes the messages that
-// local peers cannot read in place. Each link has a circular queue of cells, in which message n uses
+// local peers cannot read in place. Each route has a circular queue of cells, in which message n uses
 // cell n modulo cells. The layout is the same on all local ranks.
 //
-//	|          link 0           |          link 1           | ...
+//	|          route 0          |          route 1          | ...
 //	| cell | cell | cell | cell | cell | cell | cell | cell |
 type outboxLayout struct {
-	links    int
-	cells    int // per link
+	routes   int
+	cells    int // per route
 	cellSize int // bytes; enough for any sub-chunk
 }
 
 // newOutboxLayout divides at most capacity bytes into cells for messages of up to longestMessage bytes.
-func newOutboxLayout(links, longestMessage, capacity int) outboxLayout {
-	links = max(links, 1) // a group of one rank has none
+func newOutboxLayout(routes, longestMessage, capacity int) outboxLayout {
+	routes = max(routes, 1) // a group of one rank has none
 	cellSize := alignUp(max(longestMessage, 1), cacheLine)
-	cells := min(capacity/links/cellSize, maxOutboxCells)
-	return outboxLayout{links: links, cells: cells, cellSize: cellSize}
+	cells := min(capacity/routes/cellSize, maxOutboxCells)
+	return outboxLayout{routes: routes, cells: cells, cellSize: cellSize}
 }
 
 // maxOutboxCell returns the size in bytes of the largest sub-chunk that suits an outbox of the given
@@ -51,8 +51,8 @@ func (c *Config) outboxCapacity(localRanks int) int {
 	}
 
 	// A few ranks do not need the maximum, even for the largest sub-chunks.
-	maxLinks := 2 * (localRanks - 1)
-	enough := maxLinks * minOutboxCells * defaultCoarseSubChunk
+	maxRoutes := 2 * (localRanks - 1)
+	enough := maxRoutes * minOutboxCells * defaultCoarseSubChunk
 	capacity := maxOutbox
 	for capacity < min(enough, maxCoarseOutbox) {
 		capacity *= 2
@@ -61,16 +61,16 @@ func (c *Config) outboxCapacity(localRanks int) int {
 }
 
 // size returns the size of the outbox in bytes.
-func (b outboxLayout) size() int { return b.links * b.cells * b.cellSize }
+func (b outboxLayout) size() int { return b.routes * b.cells * b.cellSize }
 
 // hasRoom reports whether the receiver has finished reading the cell for the next message of c.
 func (b outboxLayout) hasRoom(c *localChannel) bool { return c.next()-c.PeerCount() < uint64(b.cells) }
 
 // nextCell returns the first size bytes of the cell for the next message of c.
 func (b outboxLayout) nextCell(c *localChannel, size int) mem.Memory {
-	link := c.Index % b.links // a rank that sends to one peer has room only for that one
+	route := c.Index % b.routes // a rank that sends to one peer has room only for that one
 	cell := int(c.next() % uint64(b.cells))
-	return c.outbox.Slice((link*b.cells+cell)*b.cellSize, size)
+	return c.outbox.Slice((route*b.cells+cell)*b.cellSize, size)
 }
 
 // outboxLayout returns the layout of the outboxes of the flow, which has local routes.

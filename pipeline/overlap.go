@@ -10,7 +10,7 @@ import (
 // needs what a later one holds:
 //
 //   - The transport matches messages by the sequence number of their job; see transport.Matches.
-//   - Each flow has its own links to the local ranks, and steps take turns on the queues.
+//   - Each flow has its own routes to the local ranks, and steps take turns on the queues.
 //   - A job starts only if all of its job.Demand is available, and keeps that until it completes.
 
 // maxTrafficAhead limits the job.Demand.Traffic of the jobs behind the oldest, which a late receiver may have

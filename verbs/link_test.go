@@ -48,8 +48,8 @@ type pair struct {
 	log      logLines // of both ranks
 }
 
-// A link holds the two ends of a connection, indexed by rank.
-type link [2]transport.Conn
+// A connEnds holds the two ends of a connection, indexed by rank.
+type connEnds [2]transport.Conn
 
 func newPair(t *testing.T, cfg Config) *pair {
 	cfg.Control = loopbackTCP()
@@ -76,16 +76,16 @@ func newPair(t *testing.T, cfg Config) *pair {
 }
 
 // connect returns a new connection. Its handshake advances only when the ranks poll.
-func (p *pair) connect(index int) link {
+func (p *pair) connect(index int) connEnds {
 	dialed, accepted := connect(p.t, p.ranks[0], p.listener, transport.Peer{Rank: 1, Index: index})
-	return link{dialed, accepted}
+	return connEnds{dialed, accepted}
 }
 
 // transfer sends one message from rank 0 to rank 1 on each connection and verifies it.
-func (p *pair) transfer(links ...link) error {
+func (p *pair) transfer(conns ...connEnds) error {
 	const size = 8
 	var sent []byte
-	for i := range links {
+	for i := range conns {
 		sent = fmt.Appendf(sent, "%*d", size, i) // a different message for each connection
 	}
 	received := make([]byte, len(sent))
@@ -94,7 +94,7 @@ func (p *pair) transfer(links ...link) error {
 	results := make(chan error)
 	awaitAll := func(tr *verbsTransport) {
 		var errs []error
-		for range links {
+		for range conns {
 			errs = append(errs, awaitCompletion(p.t.Context(), tr))
 		}
 		results <- errors.Join(errs...)
@@ -103,7 +103,7 @@ func (p *pair) transfer(links ...link) error {
 	sendRegion, err := p.ranks[0].Register(mem.Bytes(sent))
 	require.NoError(p.t, err)
 	defer sendRegion.Close()
-	for i, ends := range links {
+	for i, ends := range conns {
 		require.NoError(p.t, ends[0].PostSend(transport.Request{Region: sendRegion, Off: i * size, Len: size}))
 	}
 	go awaitAll(p.ranks[0])
@@ -111,7 +111,7 @@ func (p *pair) transfer(links ...link) error {
 	recvRegion, err := p.ranks[1].Register(mem.Bytes(received))
 	require.NoError(p.t, err)
 	defer recvRegion.Close()
-	for i, ends := range links {
+	for i, ends := range conns {
 		require.NoError(p.t, ends[1].PostRecv(transport.Request{Region: recvRegion, Off: i * size, Len: size}))
 	}
 	go awaitAll(p.ranks[1])
@@ -154,11 +154,11 @@ func TestManyConnections(t *testing.T) {
 	needGuest(t)
 	p := newPair(t, Config{Devices: []string{"rxe0"}})
 
-	links := make([]link, 200) // the first two CQs take 20 and 81; see firstCQSize
-	for index := range links {
-		links[index] = p.connect(index)
+	conns := make([]connEnds, 200) // the first two CQs take 20 and 81; see firstCQSize
+	for index := range conns {
+		conns[index] = p.connect(index)
 	}
-	require.NoError(t, p.transfer(links...))
+	require.NoError(t, p.transfer(conns...))
 }
 
 // A link flap affects neither existing connections nor a transport that is opened meanwhile, as

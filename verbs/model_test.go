@@ -27,10 +27,10 @@ type Model struct {
 	mu        sync.Mutex // guards the fields below, and all transports and QPs
 	busyUntil map[int]time.Time
 	memory    []mem.Memory // by key
-	unpaired  map[modelLink]*[2]modelQP
+	unpaired  map[modelConnID]*[2]modelQP
 }
 
-type modelLink struct {
+type modelConnID struct {
 	job                     uint64
 	dialer, acceptor, index int
 }
@@ -42,7 +42,7 @@ func NewModel(rate float64, delay time.Duration) *Model {
 		delay:     delay,
 		control:   inproc.NewNetwork(inproc.Config{Latency: 1}), // with a latency, Wait does not spin
 		busyUntil: map[int]time.Time{},
-		unpaired:  map[modelLink]*[2]modelQP{},
+		unpaired:  map[modelConnID]*[2]modelQP{},
 	}
 }
 
@@ -95,7 +95,7 @@ func (l modelListener) Accept(ctx context.Context) (transport.Conn, error) {
 		return nil, err
 	}
 	id, peer := l.mt.t.id, control.Peer()
-	return l.mt.connect(control, modelLink{id.Job, peer.Rank, id.Rank, peer.Index}, 1)
+	return l.mt.connect(control, modelConnID{id.Job, peer.Rank, id.Rank, peer.Index}, 1)
 }
 
 func (mt *modelTransport) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
@@ -103,11 +103,11 @@ func (mt *modelTransport) Dial(ctx context.Context, addr string, peer transport.
 	if err != nil {
 		return nil, err
 	}
-	return mt.connect(control, modelLink{mt.t.id.Job, mt.t.id.Rank, peer.Rank, peer.Index}, 0)
+	return mt.connect(control, modelConnID{mt.t.id.Job, mt.t.id.Rank, peer.Rank, peer.Index}, 0)
 }
 
 // connect returns one end of link, as the handshake would leave it.
-func (mt *modelTransport) connect(control transport.Conn, link modelLink, end int) (transport.Conn, error) {
+func (mt *modelTransport) connect(control transport.Conn, id modelConnID, end int) (transport.Conn, error) {
 	block, err := mem.Alloc(numRecvBuffers * messageSize)
 	if err != nil {
 		return nil, err
@@ -117,11 +117,11 @@ func (mt *modelTransport) connect(control transport.Conn, link modelLink, end in
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	pair := m.unpaired[link]
-	delete(m.unpaired, link)
+	pair := m.unpaired[id]
+	delete(m.unpaired, id)
 	if pair == nil {
 		pair = &[2]modelQP{{m: m}, {m: m}}
-		m.unpaired[link] = pair
+		m.unpaired[id] = pair
 	}
 
 	qp := &pair[end]

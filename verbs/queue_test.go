@@ -34,7 +34,7 @@ func TestFullQueuesInAnyOrder(t *testing.T) {
 			defer tr.Close()
 			ranks[rank] = tr
 
-			end, err := tr.(*modelTransport).connect(idleControl{}, modelLink{}, rank)
+			end, err := tr.(*modelTransport).connect(idleControl{}, modelConnID{}, rank)
 			require.NoError(t, err)
 			c := end.(modelConn).qp.c
 			c.issued -= queueDepth

@@ -6,18 +6,18 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// conn implements [transport.Conn]. It is one end of a link.
+// conn implements [transport.Conn]. It is one end of a duplex.
 type conn struct {
 	t           *inprocTransport
 	peer        transport.Peer
 	accepted    bool // created by Accept and not by Dial
-	link        *link
-	side        int      // index in link.ends
+	duplex      *duplex
+	side        int      // index in duplex.ends
 	outstanding [2]int   // by opKind: posted and not yet polled; used only by the owner
 	errFull     [2]error // by opKind: preallocated, because a full queue is part of steady state
 }
 
-// newConn returns a conn that becomes usable once it is passed to newLink.
+// newConn returns a conn that becomes usable once it is passed to newDuplex.
 func newConn(t *inprocTransport, peer transport.Peer, accepted bool) *conn {
 	c := &conn{t: t, peer: peer, accepted: accepted}
 	for kind, name := range opNames {
@@ -50,7 +50,7 @@ func (c *conn) post(kind opKind, req transport.Request) error {
 		now = time.Now()
 	}
 	posted := request{Request: req, buf: buf, region: reg}
-	dir := c.link.direction(c.side, kind)
+	dir := c.duplex.direction(c.side, kind)
 	delayed, broke, err := dir.post(kind, posted, now)
 	if err != nil {
 		return opError(opNames[kind], c.peer.Rank, err)
@@ -59,11 +59,11 @@ func (c *conn) post(kind opKind, req transport.Request) error {
 
 	// A failed copy is reported in the completions, so the post itself succeeds.
 	if broke {
-		c.link.failTruncated()
+		c.duplex.failTruncated()
 	}
 	if delayed {
 		// The peer may be asleep without a timer for this arrival.
-		peerEnd := c.link.ends[1-c.side]
+		peerEnd := c.duplex.ends[1-c.side]
 		peerEnd.t.completions.signal()
 	}
 	return nil
@@ -72,6 +72,6 @@ func (c *conn) post(kind opKind, req transport.Request) error {
 // Close closes the connection gracefully.
 func (c *conn) Close() error {
 	c.t.removeConn(c)
-	c.link.fail(c.side, transport.ErrClosed, transport.ErrPeerClosed)
+	c.duplex.fail(c.side, transport.ErrClosed, transport.ErrPeerClosed)
 	return nil
 }

@@ -22,10 +22,10 @@ type request struct {
 // pair is a send and the receive that it has matched, by opKind.
 type pair [2]request
 
-// direction is one direction of a link. It matches one end's sends with the other end's receives.
+// direction is one direction of a duplex. It matches one end's sends with the other end's receives.
 //
 //	open --- deliver: truncation or memory fault -----> failed
-//	     ----- fail: called by link.fail -------------->
+//	     ----- fail: called by duplex.fail -------------->
 //
 // Either rank may make the transition, which completes all queued requests. A failed direction
 // rejects every post and keeps its first errors.
@@ -116,7 +116,7 @@ func (d *direction) advance(now time.Time) (broke bool) {
 // deliver copies each send that has arrived into its receive. The caller holds d.mu.
 //
 // It reports whether a truncation or a memory fault broke the direction. The caller must then
-// release d.mu and fail the link, so that the opposite direction fails too.
+// release d.mu and fail the duplex, so that the opposite direction fails too.
 func (d *direction) deliver(now time.Time) (broke bool) {
 	for d.pairs.Len() > 0 {
 		if d.pairs.At(0)[opSend].arrival.After(now) {

@@ -68,10 +68,10 @@ func (l *listener) admit(req dialRequest) (accepted, dialed *conn, err error) {
 		return nil, nil, fmt.Errorf("%w: the peer has a different token or world size", transport.ErrProtocol)
 	}
 
-	// Link the ends before adding them, because a concurrent Close fails the link of every added conn.
+	// Join the ends before adding them, because a concurrent Close fails the duplex of every added conn.
 	accepted = newConn(acceptor, transport.Peer{Rank: dialer.id.Rank, Index: req.index}, true)
 	dialed = newConn(dialer, transport.Peer{Rank: acceptor.id.Rank, Index: req.index}, false)
-	link := newLink(&acceptor.job.net.cfg, dialed, accepted)
+	duplex := newDuplex(&acceptor.job.net.cfg, dialed, accepted)
 
 	if err := acceptor.addConn(accepted); err != nil {
 		if errors.Is(err, transport.ErrClosed) {
@@ -82,7 +82,7 @@ func (l *listener) admit(req dialRequest) (accepted, dialed *conn, err error) {
 	}
 	if err := dialer.addConn(dialed); err != nil {
 		acceptor.removeConn(accepted)
-		link.fail(dialed.side, transport.ErrClosed, transport.ErrPeerClosed)
+		duplex.fail(dialed.side, transport.ErrClosed, transport.ErrPeerClosed)
 		return nil, nil, err
 	}
 	return accepted, dialed, nil

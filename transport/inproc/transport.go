@@ -162,7 +162,7 @@ func (t *inprocTransport) shutdown(remoteErr error) {
 		listener.Close() // locks t.mu
 	}
 	for _, c := range conns {
-		c.link.fail(c.side, transport.ErrClosed, remoteErr)
+		c.duplex.fail(c.side, transport.ErrClosed, remoteErr)
 	}
 	t.job.remove(t)
 
@@ -180,7 +180,7 @@ func (t *inprocTransport) addConn(c *conn) error {
 
 	for _, other := range t.conns {
 		sameIndex := other.peer == c.peer && other.accepted == c.accepted
-		if sameIndex && other.link.alive() {
+		if sameIndex && other.duplex.alive() {
 			return fmt.Errorf("%w: connection %d to rank %d is already open", transport.ErrInvalid, c.peer.Index, c.peer.Rank)
 		}
 	}

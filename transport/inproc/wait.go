@@ -104,7 +104,7 @@ func (t *inprocTransport) progress(now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, c := range t.conns {
-		c.link.progress(now)
+		c.duplex.progress(now)
 	}
 }
 
@@ -117,7 +117,7 @@ func (t *inprocTransport) nextArrival() (earliest time.Time, found bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, c := range t.conns {
-		arrival, ok := c.link.nextArrival()
+		arrival, ok := c.duplex.nextArrival()
 		if !ok {
 			continue
 		}

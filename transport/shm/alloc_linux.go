@@ -144,7 +144,7 @@ func (a *allocation) revokeRun(first, pages int) error {
 			return fmt.Errorf("copy shared memory: %w", err)
 		}
 
-		// A link may be offering these pages to a peer. Store revoked, then increment the epoch, and
+		// A pipe may be offering these pages to a peer. Store revoked, then increment the epoch, and
 		// only then replace the pages; see makeOffer and readArena.
 		a.revoked.Store(true)
 		a.arena.notify()

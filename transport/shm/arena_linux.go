@@ -41,7 +41,7 @@ type arena struct {
 	size int64
 
 	// Guarded by arenas.mu.
-	refs        int           // held by transports, links and allocations
+	refs        int           // held by transports, pipes and allocations
 	subscribers []*uint64     // see subscribe
 	allocations []*allocation // sorted by address
 

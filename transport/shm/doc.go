@@ -16,10 +16,10 @@ package shm
 // The package has two halves. Each works without the other, but both use the arena:
 //
 //	            Messages                          SharedMemory
-//	setup       link_linux.go                     setup_linux.go, setupleader_linux.go
-//	layout      link_linux.go, queue_linux.go     control_linux.go, header_linux.go
+//	setup       pipe_linux.go                     setup_linux.go, setupleader_linux.go
+//	layout      pipe_linux.go, queue_linux.go     control_linux.go, header_linux.go
 //	data        queue_linux.go, offer_linux.go    alloc_linux.go, arena_linux.go
-//	sleeping    link_linux.go                     await_linux.go, peerwake_linux.go
+//	sleeping    pipe_linux.go                     await_linux.go, peerwake_linux.go
 //
 // Package transport/internal/stream provides the handshake, the request queues and Wait.
 //

@@ -62,11 +62,11 @@ func isOpen(s *shmqueue.Entry) bool {
 
 // prefersCMA reports whether the peer should read n bytes of non-shared memory with cross-memory attach (CMA).
 // The system call and pinning the pages make that single copy slower than two that overlap in a shared cache.
-func (l *link) prefersCMA(n int) bool {
+func (p *pipe) prefersCMA(n int) bool {
 	// The copies overlap only if each rank has a CPU and the ring is long enough. Otherwise staging pays
 	// only if the send need not wait.
-	ring := l.tx.ring
-	if l.t.Host().Oversubscribed() || ring.Size() < minPipelinedRing {
+	ring := p.tx.ring
+	if p.t.Host().Oversubscribed() || ring.Size() < minPipelinedRing {
 		return n > ring.Size()
 	}
 	if n >= shmqueue.MinCMA && ring.IsFar(0, n) {
@@ -74,21 +74,21 @@ func (l *link) prefersCMA(n int) bool {
 	}
 
 	// The two copies cannot overlap while this rank also receives a long message from the peer.
-	return n >= shmqueue.MinNearMessage && l.rx.posted >= shmqueue.MinNearMessage
+	return n >= shmqueue.MinNearMessage && p.rx.posted >= shmqueue.MinNearMessage
 }
 
 // makeOffer returns an offer for b, or false if b should be sent in fragments.
-func (l *link) makeOffer(b []byte) (offer, bool) {
+func (p *pipe) makeOffer(b []byte) (offer, bool) {
 	var o offer
 	m := mem.Bytes(b)
 
 	// The receiver can map a buffer that lies in the arena.
-	if a, off := findAllocation(l.t.cfg, m); a != nil {
-		l.sendArenaOnce(a.arena)
-		if l.arena != nil {
+	if a, off := findAllocation(p.t.cfg, m); a != nil {
+		p.sendArenaOnce(a.arena)
+		if p.arena != nil {
 			// Load the epoch before revoked. Another goroutine may be in Revoke, which stores them in
 			// the opposite order, so either this check fails or the one in readArena does.
-			o.arenaEpoch = atomic.LoadUint64(&l.self.arenaEpoch)
+			o.arenaEpoch = atomic.LoadUint64(&p.self.arenaEpoch)
 			if !a.revoked.Load() {
 				o.Address = extension.Address{Segment: uint64(a.segment.off), Offset: uint64(off)}
 				return o, true
@@ -98,26 +98,26 @@ func (l *link) makeOffer(b []byte) (offer, bool) {
 
 	// Any other buffer needs CMA.
 	o.Address = extension.Address{Offset: uint64(m.Address())}
-	return o, atomic.LoadUint32(&l.peer.noCMA) == 0 && l.prefersCMA(len(b))
+	return o, atomic.LoadUint32(&p.peer.noCMA) == 0 && p.prefersCMA(len(b))
 }
 
-// sendArenaOnce passes a, the arena of this process, to the peer and sets l.arena. If that fails,
-// l.arena stays nil and the next call tries again.
-func (l *link) sendArenaOnce(a *arena) {
-	if l.arena != nil {
+// sendArenaOnce passes a, the arena of this process, to the peer and sets p.arena. If that fails,
+// p.arena stays nil and the next call tries again.
+func (p *pipe) sendArenaOnce(a *arena) {
+	if p.arena != nil {
 		return
 	}
-	if err := unix.Sendmsg(l.fd, wakeupByte, unix.UnixRights(a.fd), nil, unix.MSG_NOSIGNAL); err != nil {
+	if err := unix.Sendmsg(p.fd, wakeupByte, unix.UnixRights(a.fd), nil, unix.MSG_NOSIGNAL); err != nil {
 		return
 	}
-	l.arena = a.retain()
-	a.subscribe(&l.self.arenaEpoch)
+	p.arena = a.retain()
+	a.subscribe(&p.self.arenaEpoch)
 }
 
-// CancelSend implements [stream.Link]. If the swap fails, the receiver has already answered and no
+// CancelSend implements [stream.Pipe]. If the swap fails, the receiver has already answered and no
 // longer reads the buffer. Fragments need no canceling, because they are copies.
-func (l *link) CancelSend() {
-	if state := l.tx.offer; state != nil {
+func (p *pipe) CancelSend() {
+	if state := p.tx.offer; state != nil {
 		atomic.CompareAndSwapUint32(state, offerOpen, offerWithdrawn)
 	}
 }
@@ -125,8 +125,8 @@ func (l *link) CancelSend() {
 // takeOffer copies the next part of the message offered in s to b, and answers the offer after the
 // last part. If a copy fails, it declines the offer. The sender then starts over with fragments, and
 // an invalid buffer faults again on the rank that owns it.
-func (l *link) takeOffer(s *shmqueue.Entry, b []byte) stream.Progress {
-	rx := &l.rx
+func (p *pipe) takeOffer(s *shmqueue.Entry, b []byte) stream.Progress {
+	rx := &p.rx
 	end := min(rx.copied+offerStep, len(b))
 	part := b[rx.copied:end]
 	stored, _ := offerOf(s)
@@ -135,13 +135,13 @@ func (l *link) takeOffer(s *shmqueue.Entry, b []byte) stream.Progress {
 
 	var err error
 	if o.Segment != 0 {
-		err = l.readArena(part, o)
+		err = p.readArena(part, o)
 	} else {
-		err = l.readProcess(part, uintptr(o.Offset))
+		err = p.readProcess(part, uintptr(o.Offset))
 	}
 	if err != nil {
-		l.t.logTwoCopies(err)
-		l.answerOffer(s, offerDeclined)
+		p.t.logTwoCopies(err)
+		p.answerOffer(s, offerDeclined)
 		return stream.Advanced
 	}
 
@@ -149,7 +149,7 @@ func (l *link) takeOffer(s *shmqueue.Entry, b []byte) stream.Progress {
 	if rx.copied < len(b) {
 		return stream.Advanced
 	}
-	if answered := l.answerOffer(s, offerTaken); !answered {
+	if answered := p.answerOffer(s, offerTaken); !answered {
 		return stream.Advanced // the sender may have reused its buffer, so b is not delivered
 	}
 	return stream.Done
@@ -157,35 +157,35 @@ func (l *link) takeOffer(s *shmqueue.Entry, b []byte) stream.Progress {
 
 // answerOffer ends the offer in s with offerTaken or offerDeclined. It returns false, and leaves the
 // entry in the queue, if the sender has withdrawn the offer.
-func (l *link) answerOffer(s *shmqueue.Entry, answer uint32) bool {
-	l.rx.copied = 0
+func (p *pipe) answerOffer(s *shmqueue.Entry, answer uint32) bool {
+	p.rx.copied = 0
 	_, state := offerOf(s)
 	answered := atomic.CompareAndSwapUint32(state, offerOpen, answer)
 	if answered {
-		l.consume() // wakes the sender, so it must follow the store of the answer
+		p.consume() // wakes the sender, so it must follow the store of the answer
 	}
 	return answered
 }
 
 // readProcess fills dst from the peer's virtual address from.
-func (l *link) readProcess(dst []byte, from uintptr) error {
-	pid := visiblePID(l.peer.pid, l.peer.pidNS, l.self.pidNS)
+func (p *pipe) readProcess(dst []byte, from uintptr) error {
+	pid := visiblePID(p.peer.pid, p.peer.pidNS, p.self.pidNS)
 	if err := readCMA(dst, pid, from); err != nil {
-		atomic.StoreUint32(&l.self.noCMA, 1) // the peer makes no more such offers
+		atomic.StoreUint32(&p.self.noCMA, 1) // the peer makes no more such offers
 		return err
 	}
 
 	// If the peer has exited, its PID may belong to another process. A socket that is still open
 	// after the copy shows that the data came from the peer.
-	l.ReadSocket()
-	return l.peerErr()
+	p.ReadSocket()
+	return p.peerErr()
 }
 
 var errArenaChanged = errors.New("the segment may have been revoked")
 
 // readArena fills dst from the peer's arena.
-func (l *link) readArena(dst []byte, o offer) error {
-	src, err := l.view(o, len(dst))
+func (p *pipe) readArena(dst []byte, o offer) error {
+	src, err := p.view(o, len(dst))
 	if err != nil {
 		return fmt.Errorf("%w: %w", transport.ErrNotSupported, err)
 	}
@@ -194,19 +194,19 @@ func (l *link) readArena(dst []byte, o offer) error {
 	}
 
 	// The sender's process may have revoked the segment meanwhile, after which the mapping reads zeros.
-	if !shmqueue.StillLent(&l.peer.arenaEpoch, o.arenaEpoch) {
+	if !shmqueue.StillLent(&p.peer.arenaEpoch, o.arenaEpoch) {
 		return errArenaChanged
 	}
 	return nil
 }
 
 // view returns the first n bytes of o.
-func (l *link) view(o offer, n int) ([]byte, error) {
-	if l.peerMemory.arena == nil {
-		l.ReadSocket() // the peer sent its arena before it published the offer
-		if l.peerMemory.arena == nil {
+func (p *pipe) view(o offer, n int) ([]byte, error) {
+	if p.peerMemory.arena == nil {
+		p.ReadSocket() // the peer sent its arena before it published the offer
+		if p.peerMemory.arena == nil {
 			return nil, errors.New("cannot receive the peer's shared-memory file descriptor; raise ulimit -n")
 		}
 	}
-	return l.peerMemory.view(o.Address, n, o.arenaEpoch)
+	return p.peerMemory.view(o.Address, n, o.arenaEpoch)
 }

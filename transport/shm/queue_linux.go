@@ -12,7 +12,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
-// Each direction of a link is a queue with a ring of its own; see package shmqueue. A message travels in one or
+// Each direction of a pipe is a queue with a ring of its own; see package shmqueue. A message travels in one or
 // more fragments, each of which takes an entry, or as an offer; see offer_linux.go. The two header words of
 // an entry describe the message, and its kind determines the rest:
 //
@@ -77,8 +77,8 @@ func (tx *sender) publish(s *shmqueue.Entry, e stream.Envelope, kind entryKind, 
 
 // putFragment publishes prefix and b as one fragment of the message e, and reports whether there was room.
 // prefix has at most maxPrefix bytes, and b at most maxFragment. It has no effect if reading b faults.
-func (l *link) putFragment(e stream.Envelope, prefix, b []byte) bool {
-	tx := &l.tx
+func (p *pipe) putFragment(e stream.Envelope, prefix, b []byte) bool {
+	tx := &p.tx
 	s := tx.Next()
 	if s == nil {
 		return false
@@ -95,7 +95,7 @@ func (l *link) putFragment(e stream.Envelope, prefix, b []byte) bool {
 	if !ok {
 		return false
 	}
-	tx.ring.SetOversubscribed(l.t.Host().Oversubscribed()) // which is not known yet when the link opens
+	tx.ring.SetOversubscribed(p.t.Host().Oversubscribed()) // which is not known yet when the pipe opens
 	tx.ring.Fill(offset, b, 0)
 	tx.ring.Hold(offset, 0)
 
@@ -106,14 +106,14 @@ func (l *link) putFragment(e stream.Envelope, prefix, b []byte) bool {
 	return true
 }
 
-// Send implements [stream.Link]. Each call moves the message along the paths drawn at [sender].
-func (l *link) Send(b []byte, seq, tag uint32) (stream.Progress, error) {
-	tx := &l.tx
+// Send implements [stream.Pipe]. Each call moves the message along the paths drawn at [sender].
+func (p *pipe) Send(b []byte, seq, tag uint32) (stream.Progress, error) {
+	tx := &p.tx
 	e := stream.Envelope{Seq: seq, Tag: tag, Len: len(b)}
 
 	// Check the peer before the offer. In the other order, the peer could take the offer and close
 	// between the two loads, and a send that was delivered would fail.
-	peerErr := l.peerErr()
+	peerErr := p.peerErr()
 	if tx.offer != nil {
 		switch atomic.LoadUint32(tx.offer) {
 		case offerTaken:
@@ -133,32 +133,32 @@ func (l *link) Send(b []byte, seq, tag uint32) (stream.Progress, error) {
 
 	mayOffer := len(b) >= shmqueue.MinMappedMessage && tx.copied == 0 && !tx.declined
 	if mayOffer {
-		if o, ok := l.makeOffer(b); ok {
+		if o, ok := p.makeOffer(b); ok {
 			tx.offer = putOffer(s, o)
 			tx.publish(s, e, offerEntry, 0)
-			l.wakePeer(wakeForRecv)
+			p.wakePeer(wakeForRecv)
 			return stream.Advanced, nil
 		}
 	}
 
 	progress := stream.Blocked
-	err := safecopy.Do(func() { progress = l.sendFragments(b, e) })
+	err := safecopy.Do(func() { progress = p.sendFragments(b, e) })
 	if progress != stream.Blocked {
-		l.wakePeer(wakeForRecv)
+		p.wakePeer(wakeForRecv)
 	}
 	return progress, err
 }
 
 // sendFragments copies the next fragments of b into the queue.
-func (l *link) sendFragments(b []byte, e stream.Envelope) stream.Progress {
-	tx := &l.tx
+func (p *pipe) sendFragments(b []byte, e stream.Envelope) stream.Progress {
+	tx := &p.tx
 	evenShare := (len(b)/fragmentsPerMessage + shmqueue.CacheLine - 1) &^ (shmqueue.CacheLine - 1)
 	limit := min(max(evenShare, minFragment), tx.maxFragment())
 
 	progress := stream.Blocked
 	for range fragmentsPerCall {
 		size := min(len(b)-tx.copied, limit)
-		if !l.putFragment(e, nil, b[tx.copied:][:size]) {
+		if !p.putFragment(e, nil, b[tx.copied:][:size]) {
 			break
 		}
 
@@ -173,17 +173,17 @@ func (l *link) sendFragments(b []byte, e stream.Envelope) stream.Progress {
 	return progress
 }
 
-// TrySend implements [stream.Link]. It sends a single fragment or nothing.
-func (l *link) TrySend(header, payload []byte, seq uint32) (sent bool) {
-	suitsOneFragment := len(header) <= maxPrefix && len(payload) <= l.tx.maxFragment() && len(payload) < shmqueue.MinMappedMessage
-	if !suitsOneFragment || l.peerErr() != nil {
+// TrySend implements [stream.Pipe]. It sends a single fragment or nothing.
+func (p *pipe) TrySend(header, payload []byte, seq uint32) (sent bool) {
+	suitsOneFragment := len(header) <= maxPrefix && len(payload) <= p.tx.maxFragment() && len(payload) < shmqueue.MinMappedMessage
+	if !suitsOneFragment || p.peerErr() != nil {
 		return false
 	}
 
 	e := stream.Envelope{Seq: seq, Len: len(header) + len(payload)}
-	_ = safecopy.Do(func() { sent = l.putFragment(e, header, payload) }) // a posted send reports the fault
+	_ = safecopy.Do(func() { sent = p.putFragment(e, header, payload) }) // a posted send reports the fault
 	if sent {
-		l.wakePeer(wakeForRecv)
+		p.wakePeer(wakeForRecv)
 	}
 	return sent
 }
@@ -242,24 +242,24 @@ func (rx *receiver) decode(f *fragment, s *shmqueue.Entry) bool {
 	return f.size() <= f.Len-rx.copied
 }
 
-// Recv implements [stream.Link].
-func (l *link) Recv(b []byte) (stream.Envelope, stream.Progress, error) {
-	e, progress, err := l.receiveFragments(b)
+// Recv implements [stream.Pipe].
+func (p *pipe) Recv(b []byte) (stream.Envelope, stream.Progress, error) {
+	e, progress, err := p.receiveFragments(b)
 
-	l.rx.posted = len(b)
+	p.rx.posted = len(b)
 	if progress == stream.Done {
-		l.rx.posted = 0
+		p.rx.posted = 0
 	}
 	return e, progress, err
 }
 
 // receiveFragments copies the next fragments of the current message to b.
-func (l *link) receiveFragments(b []byte) (e stream.Envelope, progress stream.Progress, err error) {
-	rx := &l.rx
+func (p *pipe) receiveFragments(b []byte) (e stream.Envelope, progress stream.Progress, err error) {
+	rx := &p.rx
 
 	// Check the peer before the queue. In the other order, the peer could send and close between
 	// the two loads, and its last message would be lost.
-	peerErr := l.peerErr()
+	peerErr := p.peerErr()
 	for range fragmentsPerCall {
 		s := rx.Peek()
 		if s == nil {
@@ -277,14 +277,14 @@ func (l *link) receiveFragments(b []byte) (e stream.Envelope, progress stream.Pr
 			return e, progress, fmt.Errorf("%w: invalid fragment at offset %d of a message of %d bytes",
 				transport.ErrProtocol, rx.copied, e.Len)
 		case f.kind == offerEntry && isOpen(s) && peerErr == nil:
-			return e, l.takeOffer(s, b[:e.Len]), nil
+			return e, p.takeOffer(s, b[:e.Len]), nil
 		case f.kind == offerEntry:
 			// The offer is withdrawn or its sender is gone. The entry is never consumed, and the
 			// receive fails as soon as peerErr has the reason.
 			return e, progress, peerErr
 		}
 
-		if err := l.takeFragment(&f, b[rx.copied:], 0); err != nil {
+		if err := p.takeFragment(&f, b[rx.copied:], 0); err != nil {
 			return e, progress, err
 		}
 		rx.copied += f.size()
@@ -298,29 +298,29 @@ func (l *link) receiveFragments(b []byte) (e stream.Envelope, progress stream.Pr
 }
 
 // takeFragment copies f, the next fragment, to b like copyTo, and consumes it.
-func (l *link) takeFragment(f *fragment, b []byte, skip int) error {
+func (p *pipe) takeFragment(f *fragment, b []byte, skip int) error {
 	if err := safecopy.Do(func() { f.copyTo(b, skip) }); err != nil {
 		return err
 	}
-	l.consume()
+	p.consume()
 	return nil
 }
 
 // consume returns the current entry and its fragment to the sender, which may overwrite them at once.
-func (l *link) consume() {
-	l.rx.Consume()
-	l.wakePeer(wakeForSend)
+func (p *pipe) consume() {
+	p.rx.Consume()
+	p.wakePeer(wakeForSend)
 }
 
-// TryRecv implements [stream.Link]. It receives only a message that consists of a single fragment, and leaves
+// TryRecv implements [stream.Pipe]. It receives only a message that consists of a single fragment, and leaves
 // everything else to Recv, including errors.
-func (l *link) TryRecv(header []byte, p extension.Placer, polls int) bool {
-	s := l.rx.Poll(polls, true)
+func (p *pipe) TryRecv(header []byte, placer extension.Placer, polls int) bool {
+	s := p.rx.Poll(polls, true)
 	if s == nil {
 		return false
 	}
 	var f fragment
-	wholeMessage := l.rx.decode(&f, s) && f.kind != offerEntry && f.size() == f.Len
+	wholeMessage := p.rx.decode(&f, s) && f.kind != offerEntry && f.size() == f.Len
 	if !wholeMessage || f.Len < len(header) {
 		return false
 	}
@@ -329,6 +329,6 @@ func (l *link) TryRecv(header []byte, p extension.Placer, polls int) bool {
 		copy(header[copied:], f.staged)
 	}
 	n := f.Len - len(header)
-	payload, ok := p.Place(n, f.Seq)
-	return ok && len(payload) == n && l.takeFragment(&f, payload, len(header)) == nil
+	payload, ok := placer.Place(n, f.Seq)
+	return ok && len(payload) == n && p.takeFragment(&f, payload, len(header)) == nil
 }

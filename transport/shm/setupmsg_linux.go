@@ -13,8 +13,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// setupMsg is a message of the protocol described at [setup]. The acceptor of a link also uses one to
-// pass the link's file. The encoding is little-endian:
+// setupMsg is a message of the protocol described at [setup]. The acceptor of a pipe also uses one to
+// pass the pipe's file. The encoding is little-endian:
 //
 //	0             2      3   4      8             16
 //	| text length | kind | 0 | rank | controlSize | text ...
@@ -30,7 +30,7 @@ type setupMsg struct {
 type msgKind uint8
 
 const (
-	msgFile        msgKind = iota + 1 // carries the descriptor of the control file or of a link's file
+	msgFile        msgKind = iota + 1 // carries the descriptor of the control file or of a pipe's file
 	msgReady                          // success
 	msgUnsupported                    // rank cannot share memory
 	msgLost                           // rank died or is unreachable

@@ -44,7 +44,7 @@ func offerOf(s *shmqueue.Entry) (o *offer, state *uint32) {
 	return &data.offer, &data.state
 }
 
-// socketInput holds the buffers for reading a link's socket without allocating.
+// socketInput holds the buffers for reading a pipe's socket without allocating.
 type socketInput struct {
 	_             [0]uint64 // aligns control
 	control, data [64]byte

@@ -30,12 +30,12 @@ const (
 
 // shmTransport implements [transport.Transport] and [extension.SharedMemory] for one rank.
 type shmTransport struct {
-	*stream.Transport // connections and requests; it moves messages through a link
+	*stream.Transport // connections and requests; it moves messages through a pipe
 	cfg               Config
 	dialer            net.Dialer
 	local             localGroup // the state behind SharedMemory
 
-	loggedTwoCopies bool // a link has logged that it cannot read send buffers
+	loggedTwoCopies bool // a pipe has logged that it cannot read send buffers
 }
 
 var (
@@ -52,7 +52,7 @@ func open(cfg Config, id transport.Identity) (transport.Transport, error) {
 		Purpose:   authPurpose,
 		CheckPeer: t.authorize,
 		Divert:    t.divert,
-		OpenLink:  t.openLink,
+		OpenPipe:  t.openPipe,
 	}, id)
 	t.cfg = cfg.withFallbackDir(t.Identity().Logger) // unlike id.Logger, this is never nil
 
@@ -189,7 +189,7 @@ func (t *shmTransport) checkUser(nc net.Conn) error {
 	return nil
 }
 
-// logTwoCopies logs, once per transport, that a link has declined an offer because it cannot access
+// logTwoCopies logs, once per transport, that a pipe has declined an offer because it cannot access
 // the peer's memory. Other errors are not a property of the host, and are not logged.
 func (t *shmTransport) logTwoCopies(cause error) {
 	if errors.Is(cause, transport.ErrNotSupported) && !t.loggedTwoCopies {

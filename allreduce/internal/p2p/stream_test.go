@@ -15,8 +15,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
-// A link is a driver for a modeled network on which, as on a socket, a send completes once it fits in a buffer.
-type link struct {
+// A bufferedDriver is a driver for a modeled network on which, as on a socket, a send completes once it
+// fits in a buffer.
+type bufferedDriver struct {
 	transport.Driver
 	rate  float64 // in bytes per second
 	delay time.Duration
@@ -25,17 +26,17 @@ type link struct {
 // sendBuffer is Linux's default limit.
 const sendBuffer = 4 << 20
 
-func newLink(gbitPerS float64, delay time.Duration) link {
+func newBufferedDriver(gbitPerS float64, delay time.Duration) bufferedDriver {
 	rate := gbitPerS * 1e9 / 8
-	return link{inproc.NewNetwork(inproc.Config{Latency: delay, Bandwidth: rate, QueueDepth: 1 << 20}), rate, delay}
+	return bufferedDriver{inproc.NewNetwork(inproc.Config{Latency: delay, Bandwidth: rate, QueueDepth: 1 << 20}), rate, delay}
 }
 
-func (l link) setup(size int) setup {
-	return setup{size: size, driver: l, options: options{roundTrip: 2 * l.delay, gbitPerS: l.rate * 8 / 1e9}}
+func (d bufferedDriver) setup(size int) setup {
+	return setup{size: size, driver: d, options: options{roundTrip: 2 * d.delay, gbitPerS: d.rate * 8 / 1e9}}
 }
 
-func (l link) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
-	tr, err := l.Driver.Open(ctx, id)
+func (d bufferedDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
+	tr, err := d.Driver.Open(ctx, id)
 	return &sockets{Transport: tr}, err
 }
 
@@ -151,7 +152,7 @@ const (
 
 // stream passes at least 16 MiB in messages of n bytes. It returns the least possible time
 // divided by the actual one.
-func (l link) stream(from, to *rank, n int, mode streamMode) float64 {
+func (d bufferedDriver) stream(from, to *rank, n int, mode streamMode) float64 {
 	count := max(16<<20/n, 3)
 	src, dst := random(n), make([]byte, n)
 
@@ -162,7 +163,7 @@ func (l link) stream(from, to *rank, n int, mode streamMode) float64 {
 
 	sending.succeeds()
 	assertSame(from.t, src, dst)
-	return (float64(n*count)/l.rate + l.delay.Seconds()) / took.Seconds()
+	return (float64(n*count)/d.rate + d.delay.Seconds()) / took.Seconds()
 }
 
 func TestStreamFillsLink(t *testing.T) {
@@ -170,7 +171,7 @@ func TestStreamFillsLink(t *testing.T) {
 	for gbitPerS, delay := range map[float64]time.Duration{25: 50 * time.Microsecond, 5: 2 * time.Millisecond} {
 		for _, n := range []int{maxInline, 64 << 10, 600 << 10, 2 << 20, 12 << 20} {
 			t.Run(fmt.Sprint(delay, "/", n), func(t *testing.T) {
-				l := newLink(gbitPerS, delay)
+				l := newBufferedDriver(gbitPerS, delay)
 				withPair(t, l.setup(2), func(t *testing.T, a, b *rank) {
 					exchange(a, b, small)
 					assert.Greater(t, l.stream(a, b, n, blocking), 0.8, "while the window grows")
@@ -187,7 +188,7 @@ func TestStreamFillsLink(t *testing.T) {
 func TestSendersShareMemory(t *testing.T) {
 	testenv.Long(t)
 	const n, bound, unusedTag = 256 << 10, 64 << 20, 1
-	l := newLink(10, 500*time.Microsecond)
+	l := newBufferedDriver(10, 500*time.Microsecond)
 	withRanks(t, l.setup(14), func(t *testing.T, ranks []*rank) {
 		receiver, senders := ranks[0], ranks[1:]
 		for _, r := range senders {
@@ -220,7 +221,7 @@ func TestSendersShareMemory(t *testing.T) {
 func TestStartedMessagesExceedWindow(t *testing.T) {
 	testenv.Long(t)
 	const n = 256 << 10
-	l := newLink(5, 2*time.Millisecond)
+	l := newBufferedDriver(5, 2*time.Millisecond)
 	withRanks(t, l.setup(12), func(t *testing.T, ranks []*rank) {
 		receiver, last := ranks[0], ranks[1]
 		for _, r := range ranks[2:] {
@@ -233,7 +234,7 @@ func TestStartedMessagesExceedWindow(t *testing.T) {
 
 func TestWantedTagBehindGrownWindow(t *testing.T) {
 	const n, count = 1 << 20, 4 // which leaves less credit than the next message needs
-	l := newLink(10, 500*time.Microsecond)
+	l := newBufferedDriver(10, 500*time.Microsecond)
 	withPair(t, l.setup(2), func(t *testing.T, a, b *rank) {
 		l.stream(a, b, n, blocking)
 		f := a.flood(b, n, count)

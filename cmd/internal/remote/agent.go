@@ -31,7 +31,7 @@ func IsAgent() bool { return os.Getenv(agentVariable) != "" }
 
 // An agent runs the processes of one host. One goroutine calls all its methods.
 type agent struct {
-	link     *link
+	conn     *conn
 	messages chan message  // from the launcher; closed at the end of the input
 	silence  chan struct{} // receives whenever the launcher has been silent for too long
 	timeout  time.Duration // see Config.Timeout
@@ -74,7 +74,7 @@ func RunAgent() error {
 	}
 
 	a := &agent{
-		link:     newLink(os.Stdin, os.Stdout),
+		conn:     newConn(os.Stdin, os.Stdout),
 		messages: make(chan message),
 		silence:  make(chan struct{}, 1),
 		timeout:  agentPatience * interval,
@@ -84,10 +84,10 @@ func RunAgent() error {
 		exits:    make(chan message),
 	}
 	go a.receive()
-	go a.link.keepAlive(interval, agentPatience, nil, a.onSilence)
+	go a.conn.keepAlive(interval, agentPatience, nil, a.onSilence)
 
 	if m, ok := a.next(); ok {
-		a.link.send(message{Kind: kindReport, Report: a.setUp(m.Setup)})
+		a.conn.send(message{Kind: kindReport, Report: a.setUp(m.Setup)})
 		a.serve()
 	}
 	return nil
@@ -97,7 +97,7 @@ func RunAgent() error {
 func (a *agent) receive() {
 	defer close(a.messages)
 	for {
-		m, err := a.link.receive()
+		m, err := a.conn.receive()
 		if err != nil {
 			return
 		}
@@ -146,7 +146,7 @@ func (a *agent) serve() {
 			a.handle(m)
 		case exit := <-a.exits:
 			a.forget(exit.Process)
-			a.link.send(exit)
+			a.conn.send(exit)
 		case <-ticker.C:
 			a.sendParts()
 		case <-a.silence:
@@ -172,8 +172,8 @@ func (a *agent) handle(m message) {
 		if err := a.start(m.Process, m.Start); err != nil {
 			text := fmt.Appendf(nil, "ringo: %v\n", err)
 			outcome := &ranks.Outcome{Rank: m.Start.Rank, Status: statusCannotStart}
-			a.link.send(message{Kind: kindData, Process: m.Process, Stream: syscall.Stderr, Data: text})
-			a.link.send(message{Kind: kindExit, Process: m.Process, Outcome: outcome})
+			a.conn.send(message{Kind: kindData, Process: m.Process, Stream: syscall.Stderr, Data: text})
+			a.conn.send(message{Kind: kindExit, Process: m.Process, Outcome: outcome})
 		}
 	default:
 		if c := a.children[m.Process]; c != nil { // otherwise it has exited
@@ -198,8 +198,8 @@ func (c *child) handle(m message) {
 // start starts a process, and a goroutine that sends its exit to a.exits.
 func (a *agent) start(number int, s *start) error {
 	c := &child{outputs: map[int]*output{
-		syscall.Stdout: newOutput(a.link, number, syscall.Stdout),
-		syscall.Stderr: newOutput(a.link, number, syscall.Stderr),
+		syscall.Stdout: newOutput(a.conn, number, syscall.Stdout),
+		syscall.Stderr: newOutput(a.conn, number, syscall.Stderr),
 	}}
 	cmd := &exec.Cmd{
 		Path:   a.program,
@@ -230,11 +230,11 @@ func (a *agent) start(number int, s *start) error {
 	}
 	c.Process = p
 	a.children[number] = c
-	a.link.send(message{Kind: kindStarted, Process: number, PID: cmd.Process.Pid})
+	a.conn.send(message{Kind: kindStarted, Process: number, PID: cmd.Process.Pid})
 
 	if s.HasInput {
 		c.input = make(chan []byte, 1)
-		go writeInput(toChild, c.input, func() { a.link.send(message{Kind: kindAck, Process: number}) })
+		go writeInput(toChild, c.input, func() { a.conn.send(message{Kind: kindAck, Process: number}) })
 	}
 	go func() {
 		outcome := p.Wait()
@@ -257,7 +257,7 @@ func (a *agent) sendParts() {
 	for number, c := range a.children {
 		if part := c.Part(); !reflect.DeepEqual(part, c.part) {
 			c.part = part
-			a.link.send(message{Kind: kindPart, Process: number, Part: part})
+			a.conn.send(message{Kind: kindPart, Process: number, Part: part})
 		}
 	}
 }
@@ -278,13 +278,13 @@ func writeInput(to *os.File, chunks <-chan []byte, acknowledge func()) {
 
 // output is a ranks.Output that sends a stream to the launcher.
 type output struct {
-	link            *link
+	conn            *conn
 	process, stream int
 	credits         chan struct{} // holds one value for each message that may be sent
 }
 
-func newOutput(l *link, process, stream int) *output {
-	o := &output{link: l, process: process, stream: stream, credits: make(chan struct{}, outputWindow)}
+func newOutput(l *conn, process, stream int) *output {
+	o := &output{conn: l, process: process, stream: stream, credits: make(chan struct{}, outputWindow)}
 	for range outputWindow {
 		o.grant()
 	}
@@ -302,7 +302,7 @@ func (o *output) grant() {
 func (o *output) Ready() <-chan struct{} { return o.credits }
 
 func (o *output) Write(b []byte) (int, error) {
-	o.link.send(message{Kind: kindData, Process: o.process, Stream: o.stream, Data: b})
+	o.conn.send(message{Kind: kindData, Process: o.process, Stream: o.stream, Data: b})
 	return len(b), nil
 }
 

@@ -23,7 +23,7 @@ type Host struct {
 	FreePort  string // a TCP port that was free during the setup
 
 	session *session
-	link    *link
+	conn    *conn
 	replies chan message  // the agent's messages during the setup, of which there are at most two
 	ended   chan struct{} // closed once lost is set and all processes have their outcomes
 
@@ -40,13 +40,13 @@ func newHost(name string, s *session, interval time.Duration) *Host {
 	h := &Host{
 		Name:      name,
 		session:   s,
-		link:      newLink(s.reader, s.to),
+		conn:      newConn(s.reader, s.to),
 		replies:   make(chan message, 2),
 		ended:     make(chan struct{}),
 		processes: map[int]*process{},
 	}
 	go h.receive()
-	go h.link.keepAlive(interval, launcherPatience, h.ended, func() {
+	go h.conn.keepAlive(interval, launcherPatience, h.ended, func() {
 		h.giveUp(fmt.Errorf("no response for %v", launcherPatience*interval))
 	})
 	return h
@@ -71,13 +71,13 @@ func (h *Host) giveUp(cause error) {
 // setSuspended returns once the message is written, or after a second if the connection stalls.
 func (h *Host) setSuspended(suspended bool) {
 	if !suspended {
-		h.link.send(message{Kind: kindResume})
+		h.conn.send(message{Kind: kindResume})
 		return
 	}
 
-	h.link.send(message{Kind: kindSuspend})
+	h.conn.send(message{Kind: kindSuspend})
 	flushed := make(chan error, 1)
-	go func() { flushed <- h.link.flush() }()
+	go func() { flushed <- h.conn.flush() }()
 	select {
 	case <-flushed:
 	case <-time.After(time.Second):
@@ -86,7 +86,7 @@ func (h *Host) setSuspended(suspended bool) {
 
 // setUp sends s, and the program if the agent asks for it, and waits for the agent's report.
 func (h *Host) setUp(s *setup, program *source) error {
-	h.link.send(message{Kind: kindSetup, Setup: s})
+	h.conn.send(message{Kind: kindSetup, Setup: s})
 	for {
 		var m message
 		select {
@@ -113,7 +113,7 @@ func (h *Host) setUp(s *setup, program *source) error {
 	}
 }
 
-// sendProgram returns only errors in reading the program. A broken link ends it early.
+// sendProgram returns only errors in reading the program. A broken connection ends it early.
 func (h *Host) sendProgram(program *source) error {
 	reader := program.reader()
 	chunk := make([]byte, chunkSize)
@@ -122,8 +122,8 @@ func (h *Host) sendProgram(program *source) error {
 		if err != nil && err != io.EOF {
 			return err
 		}
-		h.link.send(message{Kind: kindProgram, Data: chunk[:n]})
-		if h.link.flush() != nil || n == 0 {
+		h.conn.send(message{Kind: kindProgram, Data: chunk[:n]})
+		if h.conn.flush() != nil || n == 0 {
 			return nil
 		}
 	}
@@ -193,10 +193,10 @@ func (h *Host) readInput(r io.Reader) {
 func (h *Host) receive() {
 	defer close(h.ended)
 
-	m, err := h.link.receive()
+	m, err := h.conn.receive()
 	for err == nil {
 		h.handle(m)
-		m, err = h.link.receive()
+		m, err = h.conn.receive()
 	}
 
 	h.setLost(errors.New(h.session.explain(err)))
@@ -261,7 +261,7 @@ type process struct {
 
 func (p *process) send(m message) {
 	m.Process = p.number
-	p.host.link.send(m)
+	p.host.conn.send(m)
 }
 
 // Forward implements ranks.Process.

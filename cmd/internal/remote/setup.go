@@ -96,7 +96,7 @@ func (a *agent) fetchProgram(path string) error {
 	}
 	defer file.Close()
 
-	a.link.send(message{Kind: kindWantProgram})
+	a.conn.send(message{Kind: kindWantProgram})
 	for {
 		m, ok := a.next()
 		if !ok {

@@ -21,7 +21,7 @@ import (
 // client implements Store over a succession of TCP connections to one server, or to those that it hands
 // the store over to.
 //
-//	               the link fails (detach)
+//	               the connection fails (detach)
 //	--> connected ---------------------------> reconnecting
 //	       |      <---------------------------      |
 //	       |       a dial succeeds (attach)         |
@@ -54,12 +54,12 @@ type client struct {
 	signsOfLife atomic.Uint64
 
 	busy   *busyDetector
-	socket atomic.Pointer[pulseConn] // of the latest link
+	socket atomic.Pointer[pulseConn] // of the latest connection
 
-	mu          sync.Mutex                     // acquired before a link's
-	link        *link                          // nil while disconnected
-	connected   chan struct{}                  // closed when link is set
-	lastErr     error                          // why link is nil
+	mu          sync.Mutex                     // acquired before a connection's
+	conn        *clientConn                    // nil while disconnected
+	connected   chan struct{}                  // closed when conn is set
+	lastErr     error                          // why conn is nil
 	leases      map[LeaseID]context.CancelFunc // stops the keepAlive and closes Lease.Expired
 	shortestTTL time.Duration                  // of all leases so far; paces reconnection
 }
@@ -88,17 +88,17 @@ func newClient(dialer storeDialer, a attempt) *client {
 	return c
 }
 
-// run serves l and its successors until the client is closed or the store is lost.
-func (c *client) run(l *link, dialer *storeDialer) {
+// run serves cc and its successors until the client is closed or the store is lost.
+func (c *client) run(cc *clientConn, dialer *storeDialer) {
 	defer c.busy.stop()
-	for l != nil {
-		c.serve(l)
-		l = c.reconnect(dialer)
+	for cc != nil {
+		c.serve(cc)
+		cc = c.reconnect(dialer)
 	}
 }
 
 // attach makes the connection of a the current one and resumes the leases on it.
-func (c *client) attach(a attempt) *link {
+func (c *client) attach(a attempt) *clientConn {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
@@ -109,38 +109,38 @@ func (c *client) attach(a attempt) *link {
 
 	a.socket.onPulse = func() { c.signsOfLife.Add(1) }
 	c.socket.Store(a.socket)
-	c.link = newLink(a.conn, a.server, &c.signsOfLife)
+	c.conn = newClientConn(a.conn, a.server, &c.signsOfLife)
 	for id := range c.leases {
-		c.link.send(frame{op: opRenew, lease: id})
+		c.conn.send(frame{op: opRenew, lease: id})
 	}
 	close(c.connected)
-	return c.link
+	return c.conn
 }
 
-// detach ends the current connection, l, after its reader has returned err.
-func (c *client) detach(l *link, err error) {
+// detach ends the current connection, cc, after its reader has returned err.
+func (c *client) detach(cc *clientConn, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	l.fail(err)
-	c.link = nil
+	cc.fail(err)
+	c.conn = nil
 	c.connected = make(chan struct{})
-	c.lastErr = context.Cause(l.ctx) // not err if keepAlive failed the link first
-	close(l.done)
+	c.lastErr = context.Cause(cc.ctx) // not err if keepAlive failed the connection first
+	close(cc.done)
 }
 
 // serve runs a connection until it ends.
-func (c *client) serve(l *link) {
-	c.wg.Go(l.writeLoop)
+func (c *client) serve(cc *clientConn) {
+	c.wg.Go(cc.writeLoop)
 
 	// After Close, the reader goes on until the server has revoked the leases and disconnected.
 	unregister := context.AfterFunc(c.ctx, func() {
-		l.conn.SetDeadline(time.Now().Add(closeTimeout))
-		l.send(frame{op: opClose})
+		cc.conn.SetDeadline(time.Now().Add(closeTimeout))
+		cc.send(frame{op: opClose})
 	})
 	defer unregister()
 
-	err := c.readLoop(l)
+	err := c.readLoop(cc)
 
 	// Stop before detach wakes the callers.
 	switch {
@@ -149,32 +149,32 @@ func (c *client) serve(l *link) {
 	case errors.Is(err, ErrLost): // the server has dropped only this client
 		c.stop(err)
 	}
-	c.detach(l, err)
+	c.detach(cc, err)
 }
 
-// readLoop dispatches the frames that arrive on l, until it fails or the server sends a final one.
-func (c *client) readLoop(l *link) error {
-	r := bufio.NewReaderSize(l, bufferSize)
+// readLoop dispatches the frames that arrive on cc, until it fails or the server sends a final one.
+func (c *client) readLoop(cc *clientConn) error {
+	r := bufio.NewReaderSize(cc, bufferSize)
 	for {
-		// Wait for the frame to begin, so that link.Read can tell the first read of a response from
+		// Wait for the frame to begin, so that clientConn.Read can tell the first read of a response from
 		// the later ones.
 		if _, err := r.Peek(1); err != nil {
 			return err
 		}
-		l.inResponse = true
+		cc.inResponse = true
 		f, err := readFrame(r)
 		if err != nil {
 			return err
 		}
-		l.inResponse = f.isEntry()
+		cc.inResponse = f.isEntry()
 
 		switch {
 		case f.op == opClosed:
 			return errShutdown
 		case f.op == opMoved:
-			return c.follow(l, f)
+			return c.follow(cc, f)
 		case f.op == opVacancy && f.id == 0: // with an ID, it answers opVolunteer
-			c.wg.Go(func() { c.answerVacancy(l) })
+			c.wg.Go(func() { c.answerVacancy(cc) })
 		case f.op == opDrop:
 			return fmt.Errorf("%w: server dropped this client: %s", ErrLost, sanitize(string(f.value)))
 		case f.op == opRenew:
@@ -182,14 +182,14 @@ func (c *client) readLoop(l *link) error {
 		case f.op == opExpired && f.id == 0: // with an ID, it answers a transaction
 			c.endLease(f.lease)
 		default:
-			l.deliver(f)
+			cc.deliver(f)
 		}
 	}
 }
 
 // reconnect dials the server until it succeeds. It returns nil if the client is closed or the store
 // is lost.
-func (c *client) reconnect(dialer *storeDialer) *link {
+func (c *client) reconnect(dialer *storeDialer) *clientConn {
 	backoff := time.Millisecond
 	for tries := 0; ; tries++ {
 		c.mu.Lock()
@@ -291,12 +291,12 @@ func (c *client) lose(err error) {
 func (c *client) Connected() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return (c.link != nil || errors.Is(c.lastErr, errMoving)) && c.ctx.Err() == nil
+	return (c.conn != nil || errors.Is(c.lastErr, errMoving)) && c.ctx.Err() == nil
 }
 
 // retry calls do with the current connection until it returns something other than errRetry. action
 // and key describe the call in errors.
-func (c *client) retry(ctx context.Context, action, key string, do func(*link) error) error {
+func (c *client) retry(ctx context.Context, action, key string, do func(*clientConn) error) error {
 	err := errRetry
 	for err == errRetry {
 		err = c.doOrWait(ctx, do)
@@ -313,9 +313,9 @@ func (c *client) retry(ctx context.Context, action, key string, do func(*link) e
 
 // doOrWait calls do if the client is connected. While it is reconnecting, doOrWait waits for a change
 // and returns errRetry. It returns another error if the client has stopped or ctx is done.
-func (c *client) doOrWait(ctx context.Context, do func(*link) error) error {
+func (c *client) doOrWait(ctx context.Context, do func(*clientConn) error) error {
 	c.mu.Lock()
-	l := c.link
+	cc := c.conn
 	connected := c.connected
 	lastErr := c.lastErr
 	c.mu.Unlock()
@@ -323,12 +323,12 @@ func (c *client) doOrWait(ctx context.Context, do func(*link) error) error {
 	switch {
 	case c.ctx.Err() != nil:
 		return context.Cause(c.ctx)
-	case ctx.Err() != nil && l == nil:
+	case ctx.Err() != nil && cc == nil:
 		return fmt.Errorf("%w (%w): %w", ErrUnreachable, lastErr, ctxerr.Of(ctx))
 	case ctx.Err() != nil:
 		return ctxerr.Of(ctx)
-	case l != nil:
-		return do(l)
+	case cc != nil:
+		return do(cc)
 	}
 
 	select {
@@ -345,16 +345,16 @@ func (c *client) call(ctx context.Context, action string, request ...frame) (res
 	writes := last.op == opCommit || last.op == opRevoke
 
 	var r response
-	err := c.retry(ctx, action, request[0].key, func(l *link) error {
+	err := c.retry(ctx, action, request[0].key, func(cc *clientConn) error {
 		// A client that can send but not receive must not report its healthy peers as failed.
-		if writes && !l.receivedRecently() {
-			if _, err := l.roundTrip(ctx, frame{op: opPing}); err != nil {
+		if writes && !cc.receivedRecently() {
+			if _, err := cc.roundTrip(ctx, frame{op: opPing}); err != nil {
 				return err
 			}
 		}
 
 		var err error
-		r, err = l.roundTrip(ctx, request...)
+		r, err = cc.roundTrip(ctx, request...)
 		return err
 	})
 	return r, err
@@ -412,8 +412,8 @@ func (c *client) Watch(ctx context.Context, prefix string) iter.Seq2[Update, err
 //	           opWatch with the last revision seen
 //	--> idle ---------------------------------------> streaming --the caller stops--> return nil
 //	     |   <---------------------------------------
-//	     |     the link ends, the caller is too slow
-//	     |     (link.deliver), or ctx is done
+//	     |     the connection ends, the caller is too slow
+//	     |     (clientConn.deliver), or ctx is done
 //	     |
 //	     +--ctx is done, or the client is closed or lost--> return the error
 //
@@ -424,13 +424,13 @@ func (c *client) watch(ctx context.Context, prefix string, yield func(Update, er
 	}
 
 	var lastSeen int64 // 0 requests a snapshot
-	return c.retry(ctx, "watch", prefix, func(l *link) error {
-		s := l.open(frame{op: opWatch, key: prefix, number: lastSeen})
-		defer l.send(frame{id: s.id, op: opCancel})
-		defer l.release(s)
+	return c.retry(ctx, "watch", prefix, func(cc *clientConn) error {
+		s := cc.open(frame{op: opWatch, key: prefix, number: lastSeen})
+		defer cc.send(frame{id: s.id, op: opCancel})
+		defer cc.release(s)
 
 		for ctx.Err() == nil {
-			r, err := l.receive(ctx, s)
+			r, err := cc.receive(ctx, s)
 			if err != nil {
 				return err
 			}
@@ -475,8 +475,8 @@ func (c *client) startLease(id LeaseID, ttl time.Duration) Lease {
 	c.leases[id] = end
 	c.shortestTTL = min(c.shortestTTL, ttl)
 	c.busy.shortenDeadline(ttl / 2) // the last renewal may precede the load by a quarter of the TTL
-	if c.link != nil {
-		c.link.send(frame{op: opRenew, lease: id}) // the connection may have changed since the grant
+	if c.conn != nil {
+		c.conn.send(frame{op: opRenew, lease: id}) // the connection may have changed since the grant
 	}
 	go func() {
 		newKeepAlive(c, id, ttl).run(alive)

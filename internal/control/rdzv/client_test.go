@@ -259,7 +259,7 @@ func TestStrangerAtTheAddress(t *testing.T) {
 }
 
 // A transfer that takes longer than the TTL must end neither the connection nor the lease.
-func TestSlowLink(t *testing.T) {
+func TestSlowConn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		c := n.dial()

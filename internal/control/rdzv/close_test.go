@@ -84,7 +84,7 @@ func TestCloseKeepsAnswerToAppliedWrite(t *testing.T) {
 	server, _ := serveTest(t, ServerConfig{})
 	writer := dialTest(t, server.Addr(), "")
 	writer.mu.Lock()
-	link := writer.link
+	clientConn := writer.conn
 	writer.mu.Unlock()
 
 	server.mu.Lock()
@@ -93,7 +93,7 @@ func TestCloseKeepsAnswerToAppliedWrite(t *testing.T) {
 	watcher := dialTest(t, server.Addr(), "")
 
 	// Simulate session.handle, and shut down the server between the write and its response.
-	write := link.newStream()
+	write := clientConn.newStream()
 	sess.mu.Lock()
 	_, err := server.table.txn("", nil, []Op{Put("key", nil, 0)})
 	puts := countPutsUntilLost(t, watcher, func() { server.shutdown() })
@@ -101,13 +101,13 @@ func TestCloseKeepsAnswerToAppliedWrite(t *testing.T) {
 	sess.reply(frame{id: write.id, op: opOK, number: txnApplied}, err)
 
 	// A request that arrives after the table has closed must not be acknowledged.
-	revocation := link.newStream()
+	revocation := clientConn.newStream()
 	sess.handleRevoke(frame{id: revocation.id, lease: 1})
 	sess.mu.Unlock()
 
-	_, err = link.receive(t.Context(), write)
+	_, err = clientConn.receive(t.Context(), write)
 	assert.NoError(t, err)
-	_, err = link.receive(t.Context(), revocation)
+	_, err = clientConn.receive(t.Context(), revocation)
 	assert.ErrorIs(t, err, errRetry)
 }
 

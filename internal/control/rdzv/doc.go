@@ -11,9 +11,9 @@ package rdzv
 // leases (lease.go). A call reaches the table on one of two paths:
 //
 //	MemoryClient ----------------------------------------> table
-//	client --> link --> frames over TCP --> session -----> table
+//	client --> conn --> frames over TCP --> session -----> table
 //
-// A client (client.go) outlives its connections, and has one link (link.go) for each. Likewise, a
+// A client (client.go) outlives its connections, and has one clientConn (clientconn.go) for each. Likewise, a
 // Server (server.go) has one session (session.go) for each connection. open.go decides whether a
 // rank serves or dials, and docs/internals/wire.md specifies the protocol. A table with a State (state.go) also
 // passes its changes to a journal (journal.go). handover.go and successor.go move an embedded store.
@@ -23,4 +23,4 @@ package rdzv
 //	Server.mu   -> table.mu
 //	session.mu  -> table.mu
 //	table.mu    -> MemoryClient.mu
-//	client.mu   -> link.mu
+//	client.mu   -> clientConn.mu

@@ -4,8 +4,8 @@ package rdzv
 func (c *client) Crash() {
 	// Close the connection first, so that the opClose that stop triggers cannot be written.
 	c.mu.Lock()
-	if c.link != nil {
-		c.link.conn.Close()
+	if c.conn != nil {
+		c.conn.conn.Close()
 	}
 	c.stop(ErrClosed)
 	c.mu.Unlock()

@@ -35,11 +35,11 @@ func answerTimeout(ttl time.Duration) time.Duration { return ticksPerRenewal * t
 // a renewal goes unanswered. One goroutine owns it and makes all transitions, on ticks:
 //
 //	          2 ticks since the last renewal: send another
-//	answered ----------------------------------------------> waiting --2 ticks--> fail the link
+//	answered ----------------------------------------------> waiting --2 ticks--> fail the connection
 //	    ^                                                       |
-//	    +------------ a sign of life, or a new link ------------+
+//	    +------------ a sign of life, or a new connection ------+
 //
-//	any --no sign of life for the TTL, on any link--> the client gives up the lease
+//	any --no sign of life for the TTL, on any connection--> the client gives up the lease
 //
 // A waiting client sends no further renewals, so one that can send but not receive loses its lease
 // on the server too. In a busy process, ticks stretch to the scheduler's pace (awaitReader), and
@@ -54,7 +54,7 @@ type keepAlive struct {
 
 	signsOfLife uint64        // the client's counter at the last tick
 	silent      time.Duration // since the counter last changed
-	waitingOn   *link         // has been silent since the last renewal; nil once answered
+	waitingOn   *clientConn   // has been silent since the last renewal; nil once answered
 	ticks       int           // since the last renewal
 }
 
@@ -75,31 +75,31 @@ func (k *keepAlive) run(ctx context.Context) {
 		k.awaitReader()
 
 		k.client.mu.Lock()
-		l := k.client.link
+		cc := k.client.conn
 		hasLeases := len(k.client.leases) > 0
 		k.client.mu.Unlock()
 
 		k.advance(tick)
-		if unanswered := l == nil || k.waitingOn != nil; unanswered && k.client.current.Load().held() {
+		if unanswered := cc == nil || k.waitingOn != nil; unanswered && k.client.current.Load().held() {
 			k.silent = 0
 			k.ticks = 0
 		}
 		redundant := k.lease == 0 && hasLeases // their renewals already test the connection
-		if l != nil && !redundant {
-			k.renewOrFail(l, late)
+		if cc != nil && !redundant {
+			k.renewOrFail(cc, late)
 		}
 
 		if k.lease != 0 && k.silent > k.ttl {
 			// The server extends the lease of a starved client for as long as it is connected.
-			if l != nil {
-				l.fail(errSilent)
+			if cc != nil {
+				cc.fail(errSilent)
 			}
 			return
 		}
 	}
 }
 
-// awaitReader gives the link's goroutines a turn if a renewal is unanswered, so that the client does not
+// awaitReader gives the connection's goroutines a turn if a renewal is unanswered, so that the client does not
 // blame the server for a delay in this process.
 func (k *keepAlive) awaitReader() {
 	for range 2 { // for the writer, and then for the reader
@@ -122,15 +122,15 @@ func (k *keepAlive) advance(tick time.Duration) {
 	k.ticks++
 }
 
-// renewOrFail makes the transition that is due on l, if any. late means that this process was
+// renewOrFail makes the transition that is due on cc, if any. late means that this process was
 // suspended or starved during the tick.
-func (k *keepAlive) renewOrFail(l *link, late bool) {
+func (k *keepAlive) renewOrFail(cc *clientConn, late bool) {
 	due := k.ticks >= ticksPerRenewal
-	waiting := k.waitingOn == l // a renewal that was sent on an earlier link does not count
+	waiting := k.waitingOn == cc // a renewal that was sent on an earlier connection does not count
 	if !waiting {
 		if due || late {
-			l.send(frame{op: opRenew, lease: k.lease})
-			k.waitingOn = l
+			cc.send(frame{op: opRenew, lease: k.lease})
+			k.waitingOn = cc
 			k.ticks = 0
 		}
 		return
@@ -139,24 +139,24 @@ func (k *keepAlive) renewOrFail(l *link, late bool) {
 	if !due {
 		return
 	}
-	if late || l.server.starved() {
+	if late || cc.server.starved() {
 		// The silence proves nothing: the answer may be unread, or the server has yet to run.
 		k.silent = 0
 		k.ticks = 0
 		return
 	}
-	if !k.hasJustAnswered(l) {
-		l.fail(errSilent)
+	if !k.hasJustAnswered(cc) {
+		cc.fail(errSilent)
 	}
 }
 
-// hasJustAnswered reports whether an answer has arrived on l during this tick. A local server that was starved
+// hasJustAnswered reports whether an answer has arrived on cc during this tick. A local server that was starved
 // until a moment ago looks idle once it has answered.
-func (k *keepAlive) hasJustAnswered(l *link) bool {
-	if !l.server.local {
+func (k *keepAlive) hasJustAnswered(cc *clientConn) bool {
+	if !cc.server.local {
 		return false
 	}
-	sleep.For(l.ctx, time.Millisecond) // unlike a yield, this makes the runtime poll the network
+	sleep.For(cc.ctx, time.Millisecond) // unlike a yield, this makes the runtime poll the network
 	k.awaitReader()
 	return k.client.signsOfLife.Load() != k.signsOfLife
 }

@@ -186,7 +186,7 @@ func TestBadFramesDropTheClient(t *testing.T) {
 	} {
 		s, lines := serveTest(t, ServerConfig{})
 		c := dialTest(t, s.Addr(), "")
-		c.link.send(frames...) // bypasses the client's checks
+		c.conn.send(frames...) // bypasses the client's checks
 
 		_, err := c.Get(t.Context(), "key")
 		assert.ErrorIs(t, err, ErrLost, name)
@@ -200,7 +200,7 @@ func TestWatchLimit(t *testing.T) {
 	s, _ := serveTest(t, ServerConfig{})
 	c := dialTest(t, s.Addr(), "")
 	for range maxWatches {
-		c.link.open(frame{op: opWatch, key: "other"})
+		c.conn.open(frame{op: opWatch, key: "other"})
 	}
 
 	assert.ErrorIs(t, awaitKeys(t.Context(), c, "key", 0), ErrTooLarge)

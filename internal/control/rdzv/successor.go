@@ -64,19 +64,19 @@ func (c *client) Serves() bool {
 	return e.server != nil && e.server.hello.Server == c.current.Load().Server
 }
 
-// answerVacancy declines to serve the store, or else volunteers and waits until l ends or the state arrives.
-func (c *client) answerVacancy(l *link) {
+// answerVacancy declines to serve the store, or else volunteers and waits until cc ends or the state arrives.
+func (c *client) answerVacancy(cc *clientConn) {
 	for c.embedding.isWilling() {
-		r, err := l.roundTrip(c.ctx, frame{op: opVolunteer})
+		r, err := cc.roundTrip(c.ctx, frame{op: opVolunteer})
 		if err != nil {
 			return
 		}
 		if askedAgain := r.op == opVacancy; !askedAgain {
-			l.send(frame{op: opAdopted, value: c.embedding.adopt(c.ctx, r, l)})
+			cc.send(frame{op: opAdopted, value: c.embedding.adopt(c.ctx, r, cc)})
 			return
 		}
 	}
-	l.send(frame{op: opAdopted})
+	cc.send(frame{op: opAdopted})
 }
 
 func (e *embedding) isWilling() bool {
@@ -86,8 +86,8 @@ func (e *embedding) isWilling() bool {
 	return willing != nil && willing()
 }
 
-// adopt starts a server with the state in r, which has arrived on l, and returns the value of opAdopted.
-func (e *embedding) adopt(ctx context.Context, r response, l *link) []byte {
+// adopt starts a server with the state in r, which has arrived on cc, and returns the value of opAdopted.
+func (e *embedding) adopt(ctx context.Context, r response, cc *clientConn) []byte {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.closing || e.server != nil {
@@ -96,7 +96,7 @@ func (e *embedding) adopt(ctx context.Context, r response, l *link) []byte {
 
 	var next successor
 	var err error
-	next.addressFile, err = e.serve(ctx, r, l)
+	next.addressFile, err = e.serve(ctx, r, cc)
 	if err != nil {
 		next.Error = err.Error()
 	}
@@ -105,12 +105,12 @@ func (e *embedding) adopt(ctx context.Context, r response, l *link) []byte {
 }
 
 // serve sets e.server and returns its location. The caller holds mu.
-func (e *embedding) serve(ctx context.Context, r response, l *link) (addressFile, error) {
+func (e *embedding) serve(ctx context.Context, r response, cc *clientConn) (addressFile, error) {
 	state, err := decodeState(r)
 	if err != nil {
 		return addressFile{}, err
 	}
-	listener, addrs, err := listenOnFreePort(ctx, e.launch, l.server.Loopback)
+	listener, addrs, err := listenOnFreePort(ctx, e.launch, cc.server.Loopback)
 	if err != nil {
 		return addressFile{}, err
 	}
@@ -125,7 +125,7 @@ func (e *embedding) serve(ctx context.Context, r response, l *link) (addressFile
 			config.Log.Info("this process has taken over the rendezvous store", "store", "tcp://"+addrs[0])
 		}
 	})
-	return addressFile{hello: s.hello, Addrs: withHostOf(addrs, l.conn.LocalAddr().String())}, nil
+	return addressFile{hello: s.hello, Addrs: withHostOf(addrs, cc.conn.LocalAddr().String())}, nil
 }
 
 // withHostOf extends the addresses of a successor by the host of an address that has worked. A successor may be
@@ -153,14 +153,14 @@ func decodeState(r response) (*State, error) {
 	return s, s.sortAndCheck()
 }
 
-// follow handles opMoved on l. It returns the error with which l ends.
-func (c *client) follow(l *link, f frame) error {
+// follow handles opMoved on cc. It returns the error with which cc ends.
+func (c *client) follow(cc *clientConn, f frame) error {
 	var next successor
 	if err := json.Unmarshal(f.value, &next); err != nil || next.Server == "" || len(next.Addrs) == 0 {
 		return errShutdown
 	}
 
-	next.locate(l.conn)
+	next.locate(cc.conn)
 	next.Addrs = withHostOf(next.Addrs, c.homes[0].addr) // in case the store stays on its host
 	c.homes = next.endpoints(c.homes[0].token)
 	c.current.Store(&next.hello)

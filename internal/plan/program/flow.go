@@ -136,8 +136,8 @@ func newFlow(ops []Op, local []int, localInputs bool) *Flow {
 	f.assignRoutes(local, localInputs)
 	f.countRoutes()
 
-	f.freeScratchBufs() // adds dependencies, which link must see
-	f.link()
+	f.freeScratchBufs() // adds dependencies, which addSuccessors must see
+	f.addSuccessors()
 	f.countScratchBufs()
 	return f
 }
@@ -227,8 +227,8 @@ func (f *Flow) freeScratchBufs() {
 	}
 }
 
-// link computes Roots, and Next and Consumes of every operation.
-func (f *Flow) link() {
+// addSuccessors computes Roots, and Next and Consumes of every operation.
+func (f *Flow) addSuccessors() {
 	for i := range f.Ops {
 		o := &f.Ops[i]
 		slices.Sort(o.Deps)

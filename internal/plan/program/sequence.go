@@ -62,10 +62,10 @@ type Operand struct {
 // A Message is a chunk that goes to a peer or comes from it.
 type Message struct {
 	// ID numbers the messages of a sequence from 0.
-	ID    int
-	Peer  int
-	Link  int   // index of Peer in Sequence.Peers
-	Chunk int32 // index in Program.Chunks
+	ID        int
+	Peer      int
+	PeerIndex int   // index of Peer in Sequence.Peers
+	Chunk     int32 // index in Program.Chunks
 	// Queue is 1 for the finished result of a reduction, and otherwise 0. Messages arrive in the order of their
 	// queue. The two kinds have different lags, so they could not share one.
 	Queue int
@@ -395,7 +395,7 @@ func (b *sequencer) finish() *Sequence {
 	slices.Sort(b.Peers)
 	b.Peers = slices.Compact(b.Peers)
 	for _, m := range slices.Concat(b.Sends, b.Receives) {
-		m.Link, _ = slices.BinarySearch(b.Peers, m.Peer)
+		m.PeerIndex, _ = slices.BinarySearch(b.Peers, m.Peer)
 	}
 	return new(b.Sequence)
 }

@@ -28,13 +28,13 @@ type messageGraph struct {
 // their chunks differ or either is missing. p must be well-formed.
 func newMessageGraph(p *schedule.Plan) (*messageGraph, error) {
 	mg := numberSteps(p)
-	links := mg.links()
+	channels := mg.channels()
 	for g, s := range mg.steps() {
 		if !receives(s.Op) {
 			continue
 		}
-		l := links[route{from: s.Peer, to: int(mg.rank[g])}]
-		if err := mg.pair(g, l); err != nil {
+		c := channels[route{from: s.Peer, to: int(mg.rank[g])}]
+		if err := mg.pair(g, c); err != nil {
 			return nil, err
 		}
 	}
@@ -65,32 +65,32 @@ func numberSteps(p *schedule.Plan) *messageGraph {
 // A route identifies a sender and a receiver.
 type route struct{ from, to int }
 
-// A link is the traffic on a route.
-type link struct {
+// A channel is the traffic on a route.
+type channel struct {
 	sends  []int32 // in program order
 	paired int     // the number of sends that have been paired with a receive
 }
 
-// links collects the sends of every route.
-func (mg *messageGraph) links() map[route]*link {
-	links := make(map[route]*link)
+// channels collects the sends of every route.
+func (mg *messageGraph) channels() map[route]*channel {
+	channels := make(map[route]*channel)
 	for g, s := range mg.steps() {
 		if s.Op != schedule.Send {
 			continue
 		}
 		rt := route{from: int(mg.rank[g]), to: s.Peer}
-		l := links[rt]
-		if l == nil {
-			l = new(link)
-			links[rt] = l
+		c := channels[rt]
+		if c == nil {
+			c = new(channel)
+			channels[rt] = c
 		}
-		l.sends = append(l.sends, g)
+		c.sends = append(c.sends, g)
 	}
-	return links
+	return channels
 }
 
 // pair matches a receive with the next send on l, which is nil if the route has no sends.
-func (mg *messageGraph) pair(recv int32, l *link) error {
+func (mg *messageGraph) pair(recv int32, l *channel) error {
 	in := mg.step(recv)
 	if l == nil || l.paired == len(l.sends) {
 		return mg.errorf(recv, "rank %d has no matching send", in.Peer)

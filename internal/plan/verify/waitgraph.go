@@ -7,7 +7,7 @@ import (
 )
 
 // A waitGraph lists the steps that each step waits for: its data dependencies and the previous send on
-// the same link. Receives are ordered through their sends.
+// the same route. Receives are ordered through their sends.
 type waitGraph struct {
 	*messageGraph
 	ends []int   // by step: the end of its list in flat

@@ -20,13 +20,13 @@ type Interleaver struct {
 	Sent func(value string)
 
 	plan     schedule.Plan
-	next     []int              // by rank: index of the next step
-	held     [][]string         // by rank and chunk
-	acc      [][]string         // accumulators, by rank and chunk
-	inFlight map[link][]message // oldest first
+	next     []int               // by rank: index of the next step
+	held     [][]string          // by rank and chunk
+	acc      [][]string          // accumulators, by rank and chunk
+	inFlight map[route][]message // oldest first
 }
 
-type link struct{ from, to int }
+type route struct{ from, to int }
 
 // A message holds one value per chunk.
 type message []string
@@ -39,7 +39,7 @@ func NewInterleaver(p schedule.Plan) *Interleaver {
 	il := &Interleaver{
 		plan:     p,
 		next:     make([]int, p.Ranks),
-		inFlight: map[link][]message{},
+		inFlight: map[route][]message{},
 	}
 	for r := range p.Ranks {
 		il.held = append(il.held, make([]string, p.Chunks))
@@ -94,7 +94,7 @@ func (il *Interleaver) runnable(r int) bool {
 	s := il.plan.Steps[r][il.next[r]]
 	switch s.Op {
 	case schedule.Recv, schedule.RecvReduce, schedule.RecvLoad, schedule.RecvFold:
-		return len(il.inFlight[link{s.Peer, r}]) > 0
+		return len(il.inFlight[route{s.Peer, r}]) > 0
 	}
 	return true
 }
@@ -128,12 +128,12 @@ func (il *Interleaver) send(r int, s schedule.Step) {
 			il.Sent(v)
 		}
 	}
-	l := link{r, s.Peer}
+	l := route{r, s.Peer}
 	il.inFlight[l] = append(il.inFlight[l], values)
 }
 
 func (il *Interleaver) receive(r int, s schedule.Step) error {
-	l := link{s.Peer, r}
+	l := route{s.Peer, r}
 	values := il.inFlight[l][0]
 	il.inFlight[l] = il.inFlight[l][1:]
 	if len(values) != s.Hi-s.Lo {

@@ -14,7 +14,7 @@
 // reveals calls that do not match (calls.go).
 //
 // Package steps runs whole collectives on the queues. The progress loop instead locates the ranks' buffers with a
-// [Flow], and passes its messages over a [Link], because they may be in GPU memory.
+// [Flow], and passes its messages over a [RouteEnd], because they may be in GPU memory.
 //
 // After a failure, [Node.Revoke] ends the peers' access to the caller's buffers.
 package intranode

@@ -79,8 +79,8 @@ func TestFlowComparesBlocks(t *testing.T) {
 	})
 }
 
-// TestLinksAreIndependent has as many flows in flight as possible.
-func TestLinksAreIndependent(t *testing.T) {
+// TestRoutesAreIndependent has as many flows in flight as possible.
+func TestRoutesAreIndependent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		nodes := newHost(t, 1, 4, 6)
 		for range job.MaxInFlight {
@@ -90,13 +90,13 @@ func TestLinksAreIndependent(t *testing.T) {
 				f.Begin(new(job.Job))
 				flows = append(flows, f)
 			}
-			useEachLink(t, flows)
+			useEachRoute(t, flows)
 		}
 	})
 }
 
-// useEachLink checks that the counters between the ends of a flow are still zero, and gives each its own value.
-func useEachLink(t *testing.T, flows []*Flow) {
+// useEachRoute checks that the counters between the ends of a flow are still zero, and gives each its own value.
+func useEachRoute(t *testing.T, flows []*Flow) {
 	var count uint64
 	for _, from := range flows {
 		var indexes []int
@@ -106,8 +106,8 @@ func useEachLink(t *testing.T, flows []*Flow) {
 			}
 
 			for _, inputs := range []bool{false, true} {
-				out := from.Link(&program.Route{Peer: to.n.Rank, Inputs: inputs}, true)
-				in := to.Link(&program.Route{Peer: from.n.Rank, Inputs: inputs}, false)
+				out := from.RouteEnd(&program.Route{Peer: to.n.Rank, Inputs: inputs}, true)
+				in := to.RouteEnd(&program.Route{Peer: from.n.Rank, Inputs: inputs}, false)
 				require.Zero(t, out.Count()+in.Count())
 				require.Equal(t, out.Index, in.Index)
 				indexes = append(indexes, out.Index)

@@ -39,7 +39,7 @@ const (
 // SegmentSize returns the size in bytes of the control segment of each of so many local ranks.
 func SegmentSize(ranks int) int { return recordOffset(ranks, job.MaxInFlight) }
 
-// The layout of a flow's record, by byte offset. The header is followed by the counters of the links: messages
+// The layout of a flow's record, by byte offset. The header is followed by the counters of the routes: messages
 // sent, and then messages read, each by local rank and kind of route.
 const (
 	begunOffset    = 0  // the number of the operation, once the header is valid

@@ -116,7 +116,7 @@ func TestPrescaledAverage(t *testing.T) {
 
 func repeat(x float32, count int) []byte { return mem.Of(slices.Repeat([]float32{x}, count)).Bytes() }
 
-// TestMixedCollectives runs collectives that use the links in different orders.
+// TestMixedCollectives runs collectives that use the channels in different orders.
 func TestMixedCollectives(t *testing.T) {
 	betweenHosts := []request{
 		{collective: schedule.AllReduce, algorithm: bruck},

@@ -26,21 +26,21 @@ const (
 	RecordsTag = 2
 )
 
-// maxPosted limits the outstanding sends of a link. Every transport accepts so many.
+// maxPosted limits the outstanding sends of a channel. Every transport accepts so many.
 const maxPosted = 4
 
-// The ID of a request consists of the index of its link and a bit for its direction.
+// The ID of a request consists of the index of its channel and a bit for its direction.
 const (
-	linkShift = 32
-	sendBit   = 1
+	channelShift = 32
+	sendBit      = 1
 )
 
 // network carries the messages of one call to and from the ranks that do not share memory with this one.
 type network struct {
-	engine *Engine
-	call   *Call
-	links  []link // by program.Message.Link; empty within a host
-	pooled bool   // the buffers come from the pool, and not from the call's scratch memory
+	engine   *Engine
+	call     *Call
+	channels []channel // by program.Message.PeerIndex; empty within a host
+	pooled   bool      // the buffers come from the pool, and not from the call's scratch memory
 
 	outstanding int // requests that have been posted and have not completed
 	taken       int // send buffers in use
@@ -48,8 +48,8 @@ type network struct {
 	unposted    int // filled buffers that have not been posted
 }
 
-// A link is a call's use of one connection.
-type link struct {
+// A channel is a call's use of one connection.
+type channel struct {
 	rank int
 	conn transport.Conn // nil for a local rank
 
@@ -77,56 +77,56 @@ type buffer struct {
 func (n *network) reset(e *Engine, c *Call) {
 	n.engine = e
 	n.call = c
-	n.links = n.links[:0]
+	n.channels = n.channels[:0]
 	if c.job.Method.WithinHost {
 		return
 	}
 
 	peers := c.sequence.Peers
-	n.links = slices.Grow(n.links, len(peers))[:len(peers)]
+	n.channels = slices.Grow(n.channels, len(peers))[:len(peers)]
 	for i, rank := range peers {
-		l := &n.links[i]
-		*l = link{rank: rank, out: l.out[:0]}
+		ch := &n.channels[i]
+		*ch = channel{rank: rank, out: ch.out[:0]}
 		if !e.isLocal(rank) {
-			l.conn = e.conns[rank]
+			ch.conn = e.conns[rank]
 		}
 	}
 
 	for _, m := range c.sequence.Receives {
-		if l := &n.links[m.Link]; l.conn != nil {
-			l.expected += recordSize(m, c.job.Chunks[m.Chunk].Len)
+		if ch := &n.channels[m.PeerIndex]; ch.conn != nil {
+			ch.expected += recordSize(m, c.job.Chunks[m.Chunk].Len)
 		}
 	}
 }
 
-// scratchSizes returns the number of bytes that l needs in each direction, unless the buffers are pooled.
-func (l *link) scratchSizes() (out, in int) {
-	return shmqueue.WholeLines(l.toSend), shmqueue.WholeLines(min(l.expected, BufferSize))
+// scratchSizes returns the number of bytes that ch needs in each direction, unless the buffers are pooled.
+func (ch *channel) scratchSizes() (out, in int) {
+	return shmqueue.WholeLines(ch.toSend), shmqueue.WholeLines(min(ch.expected, BufferSize))
 }
 
-// demand returns what the links need if the buffers are not pooled. It is called once, before start.
+// demand returns what the channels need if the buffers are not pooled. It is called once, before start.
 func (n *network) demand() (d job.Demand) {
-	if len(n.links) == 0 {
+	if len(n.channels) == 0 {
 		return d
 	}
 
 	c := n.call
 	for _, m := range c.sequence.Sends {
-		if l := &n.links[m.Link]; l.conn != nil {
-			l.toSend += recordSize(m, c.job.Chunks[m.Chunk].Len)
-			l.records++
+		if ch := &n.channels[m.PeerIndex]; ch.conn != nil {
+			ch.toSend += recordSize(m, c.job.Chunks[m.Chunk].Len)
+			ch.records++
 		}
 	}
 
 	var traffic job.Traffic
-	for i := range n.links {
-		l := &n.links[i]
-		out, in := l.scratchSizes()
+	for i := range n.channels {
+		ch := &n.channels[i]
+		out, in := ch.scratchSizes()
 		d.Scratch += out + in
-		traffic.Add(l.toSend, l.expected)
+		traffic.Add(ch.toSend, ch.expected)
 
-		// A link has one receive at a time, and each of its sends holds at least one record.
-		d.Requests = max(d.Requests, 1, min(l.records, maxPosted))
+		// A channel has one receive at a time, and each of its sends holds at least one record.
+		d.Requests = max(d.Requests, 1, min(ch.records, maxPosted))
 	}
 	d.Traffic = traffic.Busiest(c.job.Program)
 	return d
@@ -135,11 +135,11 @@ func (n *network) demand() (d job.Demand) {
 // start cuts the buffers from scratch, unless that is nil, and posts the first receives.
 func (n *network) start(scratch *staging.Span) error {
 	n.pooled = scratch == nil
-	for i := range n.links {
-		if l := &n.links[i]; !n.pooled {
-			out, in := l.scratchSizes()
-			l.room = scratch.Cut(out)
-			l.in = scratch.Cut(in)
+	for i := range n.channels {
+		if ch := &n.channels[i]; !n.pooled {
+			out, in := ch.scratchSizes()
+			ch.room = scratch.Cut(out)
+			ch.in = scratch.Cut(in)
 		}
 		if err := n.postReceive(i); err != nil {
 			return err
@@ -158,14 +158,14 @@ func recordSize(m *program.Message, size int) int {
 
 // makeRoom reports whether send can append m, whose chunk has size bytes.
 func (n *network) makeRoom(m *program.Message, size int) (ok bool, err error) {
-	l := &n.links[m.Link]
+	ch := &n.channels[m.PeerIndex]
 	size = recordSize(m, size)
-	fitsInLastBuffer := len(l.out) > l.posted && l.out[len(l.out)-1].length+size <= BufferSize
+	fitsInLastBuffer := len(ch.out) > ch.posted && ch.out[len(ch.out)-1].length+size <= BufferSize
 	if size == 0 || fitsInLastBuffer {
 		return true, nil
 	}
 
-	memory := l.room
+	memory := ch.room
 	if n.pooled {
 		if n.taken == maxSending {
 			return false, nil
@@ -179,7 +179,7 @@ func (n *network) makeRoom(m *program.Message, size int) (ok bool, err error) {
 		}
 	}
 
-	l.out = append(l.out, buffer{Span: memory})
+	ch.out = append(ch.out, buffer{Span: memory})
 	n.taken++
 	return true, nil
 }
@@ -191,15 +191,15 @@ func (n *network) send(m *program.Message, data []byte) {
 		return
 	}
 
-	l := &n.links[m.Link]
-	b := &l.out[len(l.out)-1]
+	ch := &n.channels[m.PeerIndex]
+	b := &ch.out[len(ch.out)-1]
 	if b.records == 0 { // not in makeRoom, because the step may then still have to wait for a local peer
 		n.filled++
 		n.unposted++
 	}
 	b.records++
 	if !n.pooled {
-		l.room.Cut(size)
+		ch.room.Cut(size)
 	}
 
 	if m.First {
@@ -209,21 +209,21 @@ func (n *network) send(m *program.Message, data []byte) {
 	tracer.Begin(observe.Copying, 0, len(data))
 	b.length += copy(b.Bytes[b.length:], data)
 	tracer.End(observe.Copying, 0)
-	tracer.BeginPeer(observe.Sending, uint64(l.rank), l.rank, len(data))
+	tracer.BeginPeer(observe.Sending, uint64(ch.rank), ch.rank, len(data))
 }
 
-// flush posts the buffers that hold records, up to maxPosted per link.
+// flush posts the buffers that hold records, up to maxPosted per channel.
 func (n *network) flush() error {
-	for i := 0; i < len(n.links) && n.unposted > 0; i++ {
-		l := &n.links[i]
-		for l.posted < min(len(l.out), maxPosted) && l.out[l.posted].records > 0 {
-			b := &l.out[l.posted]
-			req := n.request(uint64(i)<<linkShift|sendBit, &b.Span, b.length)
-			if err := l.conn.PostSend(req); err != nil {
+	for i := 0; i < len(n.channels) && n.unposted > 0; i++ {
+		ch := &n.channels[i]
+		for ch.posted < min(len(ch.out), maxPosted) && ch.out[ch.posted].records > 0 {
+			b := &ch.out[ch.posted]
+			req := n.request(uint64(i)<<channelShift|sendBit, &b.Span, b.length)
+			if err := ch.conn.PostSend(req); err != nil {
 				return err
 			}
 
-			l.posted++
+			ch.posted++
 			n.unposted--
 			n.outstanding++
 		}
@@ -241,79 +241,79 @@ func (n *network) request(id uint64, memory *staging.Span, length int) transport
 	return req
 }
 
-// postReceive posts the next receive of link i, if the call needs more data.
+// postReceive posts the next receive of channel i, if the call needs more data.
 func (n *network) postReceive(i int) (err error) {
-	l := &n.links[i]
-	if l.expected == 0 {
+	ch := &n.channels[i]
+	if ch.expected == 0 {
 		return nil
 	}
 	if n.pooled {
-		if l.in, err = n.engine.pool.take(); err != nil {
+		if ch.in, err = n.engine.pool.take(); err != nil {
 			return err
 		}
 	}
 
 	n.outstanding++
-	return l.conn.PostRecv(n.request(uint64(i)<<linkShift, &l.in, len(l.in.Bytes)))
+	return ch.conn.PostRecv(n.request(uint64(i)<<channelShift, &ch.in, len(ch.in.Bytes)))
 }
 
 // receive returns the chunk of m, which has size bytes, if it has arrived.
 func (n *network) receive(m *program.Message, size int) (data []byte, arrived bool, err error) {
-	l := &n.links[m.Link]
+	ch := &n.channels[m.PeerIndex]
 	record := recordSize(m, size)
 	if record == 0 {
 		return nil, true, nil
 	}
 
 	tracer := n.call.place.Tracer
-	if !l.timed {
-		l.timed = true
-		tracer.BeginPeer(observe.Receiving, uint64(l.rank), l.rank, size)
+	if !ch.timed {
+		ch.timed = true
+		tracer.BeginPeer(observe.Receiving, uint64(ch.rank), ch.rank, size)
 	}
-	if len(l.unread) == 0 {
+	if len(ch.unread) == 0 {
 		return nil, false, nil
 	}
-	l.timed = false
-	tracer.End(observe.Receiving, uint64(l.rank))
+	ch.timed = false
+	tracer.End(observe.Receiving, uint64(ch.rank))
 
 	// The fingerprint comes first, because it explains why anything else is wrong. That includes a peer that runs
 	// the progress loop.
 	j := n.call.job
-	if m.First && len(l.unread) >= job.FingerprintSize {
-		if err := checkFingerprint(j, l); err != nil {
+	if m.First && len(ch.unread) >= job.FingerprintSize {
+		if err := checkFingerprint(j, ch); err != nil {
 			return nil, false, err
 		}
 	}
-	if len(l.unread) < record || len(l.unread) > l.expected || l.tag != RecordsTag {
-		return nil, false, n.protocolError(l, fmt.Sprintf("received %d bytes with tag %#x; want %d bytes of operation %d",
-			len(l.unread), l.tag, record, j.Seq))
+	if len(ch.unread) < record || len(ch.unread) > ch.expected || ch.tag != RecordsTag {
+		return nil, false, n.protocolError(ch, fmt.Sprintf("received %d bytes with tag %#x; want %d bytes of operation %d",
+			len(ch.unread), ch.tag, record, j.Seq))
 	}
-	return l.unread[record-size : record], true, nil
+	return ch.unread[record-size : record], true, nil
 }
 
-// checkFingerprint compares the fingerprint with which the unread data of l begins.
-func checkFingerprint(j *job.Job, l *link) error {
-	theirs := (*[job.FingerprintSize]byte)(l.unread)
+// checkFingerprint compares the fingerprint with which the unread data of ch begins.
+func checkFingerprint(j *job.Job, ch *channel) error {
+	theirs := (*[job.FingerprintSize]byte)(ch.unread)
 	if *theirs == j.Fingerprint || j.Check == nil {
 		return nil
 	}
-	return j.Check(l.rank, j.Fingerprint[:], theirs[:])
+	return j.Check(ch.rank, j.Fingerprint[:], theirs[:])
 }
 
 // consume releases the record that receive has returned.
 func (n *network) consume(m *program.Message, size int) error {
-	l := &n.links[m.Link]
+	ch := &n.channels[m.PeerIndex]
 	record := recordSize(m, size)
-	l.unread = l.unread[record:]
-	l.expected -= record
-	if record == 0 || len(l.unread) > 0 {
+	ch.unread = ch.unread[record:]
+	ch.expected -= record
+	if record == 0 || len(ch.unread) > 0 {
 		return nil
 	}
 
 	if n.pooled {
-		n.engine.pool.put(l.in)
+		n.engine.pool.put(ch.in)
 	}
-	return n.postReceive(m.Link)
+	return n.postReceive(m.PeerIndex)
 }
 
 func (n *network) complete(done *transport.Completion) error {
@@ -322,46 +322,46 @@ func (n *network) complete(done *transport.Completion) error {
 	}
 	n.outstanding--
 
-	l := &n.links[done.ID>>linkShift]
+	ch := &n.channels[done.ID>>channelShift]
 	switch {
 	case done.ID&sendBit != 0:
-		n.completeSend(l)
+		n.completeSend(ch)
 	case done.N == 0:
-		return n.protocolError(l, "received an empty message")
+		return n.protocolError(ch, "received an empty message")
 	default:
-		l.unread = l.in.Bytes[:done.N]
-		l.tag = done.Tag
+		ch.unread = ch.in.Bytes[:done.N]
+		ch.tag = done.Tag
 	}
 	return nil
 }
 
-// completeSend frees the oldest buffer of l.
-func (n *network) completeSend(l *link) {
-	b := &l.out[0]
+// completeSend frees the oldest buffer of ch.
+func (n *network) completeSend(ch *channel) {
+	b := &ch.out[0]
 	for range b.records {
-		n.call.place.Tracer.End(observe.Sending, uint64(l.rank))
+		n.call.place.Tracer.End(observe.Sending, uint64(ch.rank))
 	}
 	if n.pooled {
 		n.engine.pool.put(b.Span)
 	}
 
-	l.out = append(l.out[:0], l.out[1:]...)
-	l.posted--
+	ch.out = append(ch.out[:0], ch.out[1:]...)
+	ch.posted--
 	n.taken--
 	n.filled--
 }
 
 // receiver returns a rank to which a send has not completed, or -1.
 func (n *network) receiver() int {
-	for i := range n.links {
-		if l := &n.links[i]; l.posted > 0 {
-			return l.rank
+	for i := range n.channels {
+		if ch := &n.channels[i]; ch.posted > 0 {
+			return ch.rank
 		}
 	}
 	return -1
 }
 
-func (n *network) protocolError(l *link, text string) error {
+func (n *network) protocolError(ch *channel, text string) error {
 	err := fmt.Errorf("%w: %s", transport.ErrProtocol, text)
-	return &transport.OpError{Transport: n.engine.tr.Caps().Name, Op: "recv", Peer: l.rank, Err: err}
+	return &transport.OpError{Transport: n.engine.tr.Caps().Name, Op: "recv", Peer: ch.rank, Err: err}
 }

@@ -45,8 +45,8 @@ type conn struct {
 	rx           receiver
 	unexpected   unexpectedQueue
 
-	link      Link // nil if the socket carries the messages or is closed
-	idlePolls uint // since the link last advanced
+	pipe      Pipe // nil if the socket carries the messages or is closed
+	idlePolls uint // since the pipe last advanced
 
 	stall       stallState
 	undelivered bool // the connection failed before the peer had acknowledged all data
@@ -121,13 +121,13 @@ func withFD(nc net.Conn, use func(fd int) error) error {
 	return errors.Join(err, useErr)
 }
 
-// openLink calls Config.OpenLink, if it is set.
-func (c *conn) openLink(nc net.Conn, dialer bool) error {
-	if c.t.cfg.OpenLink == nil {
+// openPipe calls Config.OpenPipe, if it is set.
+func (c *conn) openPipe(nc net.Conn, dialer bool) error {
+	if c.t.cfg.OpenPipe == nil {
 		return nil
 	}
 	var err error
-	c.link, err = c.t.cfg.OpenLink(nc, c.fd, dialer)
+	c.pipe, err = c.t.cfg.OpenPipe(nc, c.fd, dialer)
 	return err
 }
 
@@ -175,7 +175,7 @@ func (c *conn) post(q *queue, op string, r transport.Request) error {
 		}
 	}
 
-	if q == &c.sends && c.link == nil {
+	if q == &c.sends && c.pipe == nil {
 		c.hasSent = true
 	}
 	q.add(&r, region)
@@ -206,12 +206,12 @@ func (c *conn) fail(op string, err error) {
 // Close so that the peer can learn the real cause before it sees a lost connection.
 func (c *conn) failMemoryFault(op string) { c.failRequests(op, transport.ErrFault) }
 
-// failRequests is like fail, but leaves the socket and the link open.
+// failRequests is like fail, but leaves the socket and the pipe open.
 func (c *conn) failRequests(op string, err error) {
 	// The completions return the buffers to the user.
 	c.awaitIO()
-	if c.link != nil {
-		c.link.CancelSend()
+	if c.pipe != nil {
+		c.pipe.CancelSend()
 	}
 	if c.err == nil {
 		c.err = c.t.OpError(op, c.peer.Rank, err)
@@ -225,12 +225,12 @@ func (c *conn) failRequests(op string, err error) {
 	}
 }
 
-// release closes the link, passing it cause, and the socket.
+// release closes the pipe, passing it cause, and the socket.
 func (c *conn) release(cause error) {
 	c.awaitIO()
-	if c.link != nil {
-		c.link.Close(cause)
-		c.link = nil
+	if c.pipe != nil {
+		c.pipe.Close(cause)
+		c.pipe = nil
 	}
 	if c.receiptTimer != nil {
 		c.receiptTimer.Stop()
@@ -257,7 +257,7 @@ func (c *conn) Close() error {
 // ErrPeerLost. The caller must hold t.mu.
 func (c *conn) closeLocked() {
 	open := !c.released() && c.err == nil
-	if open && c.link == nil { // a link tells the peer by itself, in release
+	if open && c.pipe == nil { // a pipe tells the peer by itself, in release
 		c.sendControlFrame(wire.Bye)
 		c.drainInput()
 	}

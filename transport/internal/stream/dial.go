@@ -9,7 +9,7 @@ package stream
 //	              <--- socket ID -----
 //	SendHello     ---- hello -------->
 //	              <--- hello status --  listener.establish, or mux.dispatch to reject
-//	Connect       <--- link setup --->  listener.establish; only with Config.OpenLink
+//	Connect       <--- pipe setup --->  listener.establish; only with Config.OpenPipe
 
 import (
 	"context"
@@ -70,9 +70,9 @@ func (t *Transport) Connect(ctx context.Context, nc net.Conn, peer transport.Pee
 	}
 	c.owesReceipt = status == wire.AcceptedNeedsReceipt
 
-	if t.cfg.OpenLink != nil {
+	if t.cfg.OpenPipe != nil {
 		const dialer = true
-		err := withContext(ctx, nc, func() error { return c.openLink(nc, dialer) })
+		err := withContext(ctx, nc, func() error { return c.openPipe(nc, dialer) })
 		if err != nil {
 			c.release(nil)
 			return nil, err

@@ -23,5 +23,5 @@
 // Flush waits until they have acknowledged all of it (flush.go), also if the kernel does not count
 // unacknowledged bytes (farewell.go).
 //
-// A [Link] replaces the frames with another data path, which for shm is shared memory (link.go).
+// A [Pipe] replaces the frames with another data path, which for shm is shared memory (pipe.go).
 package stream

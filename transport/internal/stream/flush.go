@@ -41,7 +41,7 @@ type Acks interface {
 var _ transport.Flusher = (*Transport)(nil)
 
 // Flush implements [transport.Flusher]. Only sockets that carry messages can make it wait: a completed
-// send on a link is in memory that the peer has mapped.
+// send on a pipe is in memory that the peer has mapped.
 func (t *Transport) Flush(ctx context.Context) error {
 	if t.cfg.Acks == nil {
 		return nil

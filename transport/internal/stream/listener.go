@@ -152,7 +152,7 @@ func (l *listener) establish(in incomingConn) (*conn, error) {
 		return nil, transport.ErrPeerLost
 	}
 	const dialer = false
-	if err := c.openLink(in.Conn, dialer); err != nil {
+	if err := c.openPipe(in.Conn, dialer); err != nil {
 		c.release(nil)
 		return nil, err
 	}

@@ -39,9 +39,9 @@ type Config struct {
 	// Divert receives authenticated connections with indexes from FirstDivertedIndex up, which bypass
 	// Accept. It returns true to take ownership of nc and false to reject it.
 	Divert func(nc net.Conn, peer transport.Peer) (ok bool)
-	// OpenLink returns the Link of a new connection. fd and nc refer to the same socket; the link may
+	// OpenPipe returns the Pipe of a new connection. fd and nc refer to the same socket; the pipe may
 	// use fd until it is closed. Only the dialer may wait for its peer.
-	OpenLink func(nc net.Conn, fd int, dialer bool) (Link, error)
+	OpenPipe func(nc net.Conn, fd int, dialer bool) (Pipe, error)
 }
 
 // FirstDivertedIndex is the lowest index whose connections go to Config.Divert.
@@ -111,7 +111,7 @@ func (t *Transport) SetHost(h transport.Host) {
 	t.MoveToHomeCPU()
 }
 
-// Host returns the argument of SetHost. Unlike the Identity, it may still change while a link opens.
+// Host returns the argument of SetHost. Unlike the Identity, it may still change while a pipe opens.
 func (t *Transport) Host() transport.Host { return t.host }
 
 // Caps returns the capabilities of the transport, which supports host memory only.
@@ -119,7 +119,7 @@ func (t *Transport) Caps() transport.Caps {
 	return transport.Caps{
 		Name:       t.cfg.Name,
 		Kinds:      []mem.Kind{mem.Host, mem.Pinned},
-		Overlaps:   t.cfg.OpenLink == nil,
+		Overlaps:   t.cfg.OpenPipe == nil,
 		MaxMessage: wire.MaxPayload,
 		QueueDepth: queueDepth,
 	}
@@ -139,14 +139,14 @@ func (t *Transport) Poll(done []transport.Completion) (int, error) {
 	return t.done.Take(done), nil
 }
 
-// progress performs non-blocking I/O on all connections and reports whether a link or a shared queue
+// progress performs non-blocking I/O on all connections and reports whether a pipe or a shared queue
 // advanced. The caller must hold t.mu, which is released during turns on shared queues.
 func (t *Transport) progress() (advanced bool) {
 	for _, c := range t.conns {
-		if c.link != nil {
+		if c.pipe != nil {
 			if c.busy() {
-				linkAdvanced := c.progressLink()
-				advanced = advanced || linkAdvanced
+				pipeAdvanced := c.progressPipe()
+				advanced = advanced || pipeAdvanced
 			}
 			continue
 		}

@@ -15,8 +15,8 @@ const (
 	// pollsBeforeYield is the number of polls before Wait starts to yield the CPU, unless the host is
 	// oversubscribed.
 	pollsBeforeYield = 4
-	// linkPolls is the number of polls of a link that take about as long as one poll of a socket.
-	linkPolls = 32
+	// pipePolls is the number of polls of a pipe that take about as long as one poll of a socket.
+	pipePolls = 32
 )
 
 // Wait blocks until Poll may make progress, Wake is called or ctx is done. It spins briefly before
@@ -107,10 +107,10 @@ func (t *Transport) pollOnce() (ready, closed bool) {
 		return t.done.Ready(), true
 	}
 
-	// Links are much cheaper to poll than sockets. Repeat, so that a call takes about as long.
+	// Pipes are much cheaper to poll than sockets. Repeat, so that a call takes about as long.
 	rounds := 1
-	if t.cfg.OpenLink != nil && !t.spinner.Oversubscribed {
-		rounds += linkPolls / max(1, len(t.conns))
+	if t.cfg.OpenPipe != nil && !t.spinner.Oversubscribed {
+		rounds += pipePolls / max(1, len(t.conns))
 	}
 	for range rounds {
 		advanced := t.progress()
@@ -140,7 +140,7 @@ func (t *Transport) Sleep(ctx context.Context) error {
 		// Return as after a spurious wakeup. The caller's next Poll reads the buffered input.
 		return ctx.Err()
 	}
-	if t.cfg.OpenLink != nil {
+	if t.cfg.OpenPipe != nil {
 		defer t.cancelWakeups()
 		if idle := t.requestWakeups(); !idle {
 			return ctx.Err()
@@ -209,7 +209,7 @@ func (c *conn) mayHaveInput() bool {
 
 // pollEvents returns the events on the socket that let the requests of a busy connection advance.
 func (c *conn) pollEvents() int16 {
-	if c.link != nil { // the peer sends a byte for either direction; see Link.RequestWakeup
+	if c.pipe != nil { // the peer sends a byte for either direction; see Pipe.RequestWakeup
 		return unix.POLLIN
 	}
 

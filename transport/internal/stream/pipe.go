@@ -9,9 +9,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A Link carries the messages of one connection in place of its socket, which then serves only to
+// A Pipe carries the messages of one connection in place of its socket, which then serves only to
 // wake the peer and to detect its death. The Transport serializes all calls, and none may block.
-type Link interface {
+type Pipe interface {
 	// Send advances the transfer of b. It is called with the same arguments until it returns Done.
 	Send(b []byte, seq, tag uint32) (Progress, error)
 	// Recv advances the transfer of the next message into b. It is called with the same buffer
@@ -31,7 +31,7 @@ type Link interface {
 	ReadSocket()
 	// CancelSend ensures that the peer does not deliver later contents of the current send buffer.
 	CancelSend()
-	// Close reports cause to the peer and releases the link. A nil cause simulates a crash.
+	// Close reports cause to the peer and releases the pipe. A nil cause simulates a crash.
 	Close(cause error)
 }
 
@@ -51,35 +51,35 @@ const (
 	Done                     // the transfer is complete
 )
 
-// pollsPerLivenessCheck is the number of consecutive idle polls after which a link's socket is
+// pollsPerLivenessCheck is the number of consecutive idle polls after which a pipe's socket is
 // read, so that a caller that never sleeps also notices a dead peer.
 const pollsPerLivenessCheck = 1 << 12
 
-// progressLink advances the requests of a connection that has a link. It reports whether any of them
+// progressPipe advances the requests of a connection that has a pipe. It reports whether any of them
 // advanced or failed.
-func (c *conn) progressLink() (advanced bool) {
+func (c *conn) progressPipe() (advanced bool) {
 	c.idlePolls++
 	if c.idlePolls%pollsPerLivenessCheck == 0 {
-		c.link.ReadSocket()
+		c.pipe.ReadSocket()
 	}
 
-	sent, sendErr := c.sendOnLink()
-	received, recvErr := c.recvOnLink()
+	sent, sendErr := c.sendOnPipe()
+	received, recvErr := c.recvOnPipe()
 	failed := sendErr != nil || recvErr != nil
 	if !sent && !received && !failed {
 		return false
 	}
 
 	if failed {
-		c.failLink(sendErr, recvErr, received)
+		c.failPipe(sendErr, recvErr, received)
 	}
 	c.idlePolls = 0
 	return true
 }
 
-// failLink fails the connection after an error in one or both directions. received reports whether
+// failPipe fails the connection after an error in one or both directions. received reports whether
 // a receive advanced in the same poll.
-func (c *conn) failLink(sendErr, recvErr error, received bool) {
+func (c *conn) failPipe(sendErr, recvErr error, received bool) {
 	switch {
 	case errors.Is(sendErr, transport.ErrFault):
 		c.failMemoryFault("send")
@@ -95,11 +95,11 @@ func (c *conn) failLink(sendErr, recvErr error, received bool) {
 	}
 }
 
-// sendOnLink passes the queued sends to the link in order, until one does not complete.
-func (c *conn) sendOnLink() (advanced bool, err error) {
+// sendOnPipe passes the queued sends to the pipe in order, until one does not complete.
+func (c *conn) sendOnPipe() (advanced bool, err error) {
 	for c.sends.Len() > 0 {
 		p := c.sends.At(0)
-		progress, err := c.link.Send(p.bytes(), p.Seq, p.Tag)
+		progress, err := c.pipe.Send(p.bytes(), p.Seq, p.Tag)
 		if progress != Done {
 			return advanced || progress == Advanced, err
 		}
@@ -109,10 +109,10 @@ func (c *conn) sendOnLink() (advanced bool, err error) {
 	return advanced, nil
 }
 
-// recvOnLink is like sendOnLink for receives.
-func (c *conn) recvOnLink() (advanced bool, err error) {
+// recvOnPipe is like sendOnPipe for receives.
+func (c *conn) recvOnPipe() (advanced bool, err error) {
 	for c.recvs.Len() > 0 {
-		envelope, progress, err := c.link.Recv(c.recvs.At(0).bytes())
+		envelope, progress, err := c.pipe.Recv(c.recvs.At(0).bytes())
 		if progress != Done {
 			return advanced || progress == Advanced, err
 		}
@@ -126,21 +126,21 @@ func (c *conn) recvOnLink() (advanced bool, err error) {
 // microseconds, which covers a round trip between two CPUs.
 const immediatePolls = 4000
 
-// canBypass reports whether a message may go directly to or from the link, without overtaking a
+// canBypass reports whether a message may go directly to or from the pipe, without overtaking a
 // request in q.
 func (c *conn) canBypass(q *queue) bool {
-	return c.link != nil && c.err == nil && q.Len() == 0
+	return c.pipe != nil && c.err == nil && q.Len() == 0
 }
 
-// TrySend implements [extension.ImmediateConn]. It succeeds only on a link.
+// TrySend implements [extension.ImmediateConn]. It succeeds only on a pipe.
 func (c *conn) TrySend(header, payload []byte, seq uint32) bool {
 	c.t.mu.Lock()
 	defer c.t.mu.Unlock()
-	return c.canBypass(&c.sends) && c.link.TrySend(header, payload, seq)
+	return c.canBypass(&c.sends) && c.pipe.TrySend(header, payload, seq)
 }
 
-// TryRecv implements [extension.ImmediateConn]. It succeeds only on a link.
-func (c *conn) TryRecv(header []byte, p extension.Placer, wait bool) bool {
+// TryRecv implements [extension.ImmediateConn]. It succeeds only on a pipe.
+func (c *conn) TryRecv(header []byte, placer extension.Placer, wait bool) bool {
 	c.t.mu.Lock()
 	defer c.t.mu.Unlock()
 
@@ -151,18 +151,18 @@ func (c *conn) TryRecv(header []byte, p extension.Placer, wait bool) bool {
 	if !wait || c.t.spinner.Oversubscribed { // the sender may be waiting for this CPU
 		polls = 1
 	}
-	return c.link.TryRecv(header, p, polls)
+	return c.pipe.TryRecv(header, placer, polls)
 }
 
-// requestWakeups prepares the links for a sleep and reports whether they are still idle. It polls
+// requestWakeups prepares the pipes for a sleep and reports whether they are still idle. It polls
 // after making the requests, and a peer checks for a request after it acts, so no wakeup is lost.
 func (t *Transport) requestWakeups() (idle bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
 	for _, c := range t.conns {
-		if c.link != nil && c.busy() {
-			c.link.RequestWakeup(c.sends.Len() > 0, c.recvs.Len() > 0)
+		if c.pipe != nil && c.busy() {
+			c.pipe.RequestWakeup(c.sends.Len() > 0, c.recvs.Len() > 0)
 		}
 	}
 
@@ -175,7 +175,7 @@ func (t *Transport) requestWakeups() (idle bool) {
 	// have read that answer from the socket. No other would follow. If a request still stands after the
 	// last read, however, its answer will stay in the socket.
 	for _, c := range t.conns {
-		if c.link != nil && c.busy() && !c.link.WakeupRequested() {
+		if c.pipe != nil && c.busy() && !c.pipe.WakeupRequested() {
 			return false
 		}
 	}
@@ -190,17 +190,17 @@ func (t *Transport) cancelWakeups() {
 	// polled has the sockets of some of t.conns in the same order, so one pass matches them.
 	polled := t.waiter.sockets()
 	for _, c := range t.conns {
-		if c.link == nil {
+		if c.pipe == nil {
 			continue
 		}
-		c.link.RequestWakeup(false, false)
+		c.pipe.RequestWakeup(false, false)
 
 		wasPolled := len(polled) > 0 && int(polled[0].Fd) == c.fd
 		if !wasPolled {
 			continue
 		}
 		if polled[0].Revents != 0 {
-			c.link.ReadSocket()
+			c.pipe.ReadSocket()
 		}
 		polled = polled[1:]
 	}

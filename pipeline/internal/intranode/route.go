@@ -9,12 +9,12 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// A Link is one end of a local route of a flow. Each end has a counter in its record of the flow: the
+// A RouteEnd is one end of a local route of a flow. Each end has a counter in its record of the flow: the
 // sender counts the messages that are ready, and the receiver those that it has finished reading.
 // The counters are equal between operations. The data stays in the sender's memory, so no rank writes
 // to a peer.
-type Link struct {
-	// Index numbers the links of the sender from 0. Those for inputs come after all others.
+type RouteEnd struct {
+	// Index numbers the routes of the sender from 0. Those for inputs come after all others.
 	Index int
 
 	n           *Node
@@ -22,8 +22,8 @@ type Link struct {
 	own, theirs *uint64
 }
 
-// Link returns this rank's end of the local route rt, on which it sends if sending is set.
-func (f *Flow) Link(rt *program.Route, sending bool) Link {
+// RouteEnd returns this rank's end of the local route rt, on which it sends if sending is set.
+func (f *Flow) RouteEnd(rt *program.Route, sending bool) RouteEnd {
 	n := f.n
 	ranks := len(n.Ranks)
 	self, peer := n.localRank, n.memberOf(rt.Peer).localRank
@@ -40,7 +40,7 @@ func (f *Flow) Link(rt *program.Route, sending bool) Link {
 		distance = -distance
 	}
 
-	return Link{
+	return RouteEnd{
 		Index:  kind*(ranks-1) + (distance+ranks)%ranks - 1,
 		n:      n,
 		peer:   rt.Peer,
@@ -50,20 +50,20 @@ func (f *Flow) Link(rt *program.Route, sending bool) Link {
 }
 
 // Count returns the counter of this end.
-func (k *Link) Count() uint64 { return atomic.LoadUint64(k.own) }
+func (k *RouteEnd) Count() uint64 { return atomic.LoadUint64(k.own) }
 
 // PeerCount returns the counter of the other end.
-func (k *Link) PeerCount() uint64 { return atomic.LoadUint64(k.theirs) }
+func (k *RouteEnd) PeerCount() uint64 { return atomic.LoadUint64(k.theirs) }
 
 // Publish sets the counter of this end, publishes all earlier writes and wakes the peer.
-func (k *Link) Publish(count uint64) {
+func (k *RouteEnd) Publish(count uint64) {
 	atomic.StoreUint64(k.own, count)
 	k.n.SharedMemory.WakePeer(k.peer)
 }
 
 // CheckPeer returns an error if the peer has abandoned the operation. The peer's application may then
 // have reused its buffers, so the data that this rank has just read from them is not valid.
-func (k *Link) CheckPeer() error { return k.n.memberOf(k.peer).checkNotRevoked() }
+func (k *RouteEnd) CheckPeer() error { return k.n.memberOf(k.peer).checkNotRevoked() }
 
 // SetOutbox announces b, which must be shared, as the memory to which this rank copies the messages
 // that peers cannot read in place. Call it before publishing the first such message of an operation.

@@ -15,14 +15,14 @@ const recentInterval = 100 * time.Millisecond
 // errRetry indicates that a request was interrupted. client.retry repeats it or reports the cause.
 var errRetry = errors.New("request interrupted")
 
-// link multiplexes a client's requests over one connection. Callers queue frames for the writer
+// clientConn multiplexes a client's requests over one connection. Callers queue frames for the writer
 // (writeLoop), and the reader (client.readLoop) queues responses in their streams.
 //
 //	open --fail: cancels ctx--> failed --client.detach: closes done--> detached
 //
-// Any goroutine may fail the link. The reader detaches it after delivering its last frame, so
+// Any goroutine may fail the connection. The reader detaches it after delivering its last frame, so
 // callers wait for done rather than ctx, and miss no response.
-type link struct {
+type clientConn struct {
 	conn        net.Conn
 	server      hello           // a restarted server is another process
 	ctx         context.Context // its cause is the first failure
@@ -41,7 +41,7 @@ type link struct {
 }
 
 // stream holds the responses to one request: many for a watch, and otherwise one. It is guarded by
-// the link's lock.
+// the connection's lock.
 type stream struct {
 	id      uint32
 	wake    chan struct{} // signals that queue has grown
@@ -50,9 +50,9 @@ type stream struct {
 	size    int // bytes received since the queue was last empty
 }
 
-func newLink(conn net.Conn, server hello, signsOfLife *atomic.Uint64) *link {
+func newClientConn(conn net.Conn, server hello, signsOfLife *atomic.Uint64) *clientConn {
 	ctx, cancel := context.WithCancelCause(context.Background())
-	return &link{
+	return &clientConn{
 		conn:        conn,
 		server:      server,
 		ctx:         ctx,
@@ -65,116 +65,116 @@ func newLink(conn net.Conn, server hello, signsOfLife *atomic.Uint64) *link {
 }
 
 // fail stops the reader and the writer.
-func (l *link) fail(err error) {
-	l.cancel(err) // first, so that the cause is not the reader's error from the closed connection
-	l.conn.Close()
+func (cc *clientConn) fail(err error) {
+	cc.cancel(err) // first, so that the cause is not the reader's error from the closed connection
+	cc.conn.Close()
 }
 
 // Read reads from the connection and records that the server is responsive.
-func (l *link) Read(p []byte) (int, error) {
-	n, err := l.conn.Read(p)
+func (cc *clientConn) Read(p []byte) (int, error) {
+	n, err := cc.conn.Read(p)
 	if n == 0 {
 		return 0, err
 	}
 
-	if l.inResponse {
-		l.signsOfLife.Add(1) // the answer to a renewal may be queued behind a long response
+	if cc.inResponse {
+		cc.signsOfLife.Add(1) // the answer to a renewal may be queued behind a long response
 	}
-	l.mu.Lock()
-	l.lastRead = time.Now()
-	l.mu.Unlock()
+	cc.mu.Lock()
+	cc.lastRead = time.Now()
+	cc.mu.Unlock()
 	return n, err
 }
 
 // receivedRecently reports whether a round trip to test the connection would be redundant.
-func (l *link) receivedRecently() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return time.Since(l.lastRead) < recentInterval
+func (cc *clientConn) receivedRecently() bool {
+	cc.mu.Lock()
+	defer cc.mu.Unlock()
+	return time.Since(cc.lastRead) < recentInterval
 }
 
 // send queues a copy of the frames without blocking. They stay contiguous, as the frames of a
 // transaction must.
-func (l *link) send(frames ...frame) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (cc *clientConn) send(frames ...frame) {
+	cc.mu.Lock()
+	defer cc.mu.Unlock()
 
 	for _, f := range frames {
-		l.unsent = f.appendTo(l.unsent)
+		cc.unsent = f.appendTo(cc.unsent)
 	}
-	signal(l.wakeWriter)
+	signal(cc.wakeWriter)
 }
 
 // writeLoop writes queued frames. It leaves errors to the reader, which may have a final frame to
 // read first.
-func (l *link) writeLoop() {
+func (cc *clientConn) writeLoop() {
 	for {
 		select {
-		case <-l.ctx.Done():
+		case <-cc.ctx.Done():
 			return
-		case <-l.wakeWriter:
+		case <-cc.wakeWriter:
 		}
 
-		l.mu.Lock()
-		b := l.unsent
-		l.unsent = nil
-		l.mu.Unlock()
+		cc.mu.Lock()
+		b := cc.unsent
+		cc.unsent = nil
+		cc.mu.Unlock()
 
-		if _, err := l.conn.Write(b); err != nil {
+		if _, err := cc.conn.Write(b); err != nil {
 			return
 		}
 	}
 }
 
 // roundTrip sends a request that has a single response, and waits for it.
-func (l *link) roundTrip(ctx context.Context, request ...frame) (response, error) {
-	s := l.open(request...)
-	defer l.release(s)
-	return l.receive(ctx, s)
+func (cc *clientConn) roundTrip(ctx context.Context, request ...frame) (response, error) {
+	s := cc.open(request...)
+	defer cc.release(s)
+	return cc.receive(ctx, s)
 }
 
 // open assigns an ID to a request and sends it. The caller must release the stream.
-func (l *link) open(request ...frame) *stream {
-	s := l.newStream()
+func (cc *clientConn) open(request ...frame) *stream {
+	s := cc.newStream()
 	request[len(request)-1].id = s.id // the server answers only the last frame
-	l.send(request...)
+	cc.send(request...)
 	return s
 }
 
-func (l *link) newStream() *stream {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (cc *clientConn) newStream() *stream {
+	cc.mu.Lock()
+	defer cc.mu.Unlock()
 
 	// After the counter has wrapped around, skip 0 and the IDs of long-lived watches.
-	l.lastID++
-	for l.lastID == 0 || l.streams[l.lastID] != nil {
-		l.lastID++
+	cc.lastID++
+	for cc.lastID == 0 || cc.streams[cc.lastID] != nil {
+		cc.lastID++
 	}
 
-	s := &stream{id: l.lastID, wake: make(chan struct{}, 1)}
-	l.streams[s.id] = s
+	s := &stream{id: cc.lastID, wake: make(chan struct{}, 1)}
+	cc.streams[s.id] = s
 	return s
 }
 
 // release discards all further responses for s.
-func (l *link) release(s *stream) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	delete(l.streams, s.id)
+func (cc *clientConn) release(s *stream) {
+	cc.mu.Lock()
+	defer cc.mu.Unlock()
+	delete(cc.streams, s.id)
 }
 
 // deliver adds a frame to its stream. It never waits, so a slow watcher delays no other request.
-func (l *link) deliver(f frame) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (cc *clientConn) deliver(f frame) {
+	cc.mu.Lock()
+	defer cc.mu.Unlock()
 
-	s := l.streams[f.id]
+	s := cc.streams[f.id]
 	if s == nil {
 		return // released
 	}
 	if tooFarBehind := len(s.queue) > 0 && s.size > maxHistory; tooFarBehind {
 		// The watcher drains its queue, gets errRetry, and resumes as it does after a reconnect.
-		delete(l.streams, s.id)
+		delete(cc.streams, s.id)
 		return
 	}
 
@@ -193,13 +193,13 @@ func (l *link) deliver(f frame) {
 }
 
 // receive returns the next response, even if the connection has since ended, or else errRetry.
-func (l *link) receive(ctx context.Context, s *stream) (response, error) {
+func (cc *clientConn) receive(ctx context.Context, s *stream) (response, error) {
 	for {
-		l.mu.Lock()
-		abandoned := l.streams[s.id] != s // by deliver, because the caller is too far behind
-		ended := abandoned || isDone(l.done)
+		cc.mu.Lock()
+		abandoned := cc.streams[s.id] != s // by deliver, because the caller is too far behind
+		ended := abandoned || isDone(cc.done)
 		r, found := s.pop()
-		l.mu.Unlock()
+		cc.mu.Unlock()
 
 		if found {
 			return r, r.err()
@@ -210,13 +210,13 @@ func (l *link) receive(ctx context.Context, s *stream) (response, error) {
 
 		select {
 		case <-s.wake:
-		case <-l.done:
+		case <-cc.done:
 		case <-ctx.Done():
 		}
 	}
 }
 
-// pop removes the oldest response, if there is one. The caller holds the link's lock.
+// pop removes the oldest response, if there is one. The caller holds the connection's lock.
 func (s *stream) pop() (response, bool) {
 	if len(s.queue) == 0 {
 		return response{}, false

@@ -39,8 +39,8 @@ const (
 	dialerSide   = 1
 )
 
-// linkFileSize returns the size of a connection's file.
-func linkFileSize(ranks int) int { return roundToPages(2 * (ringSize(ranks) + endpointSize)) }
+// pipeFileSize returns the size of a connection's file.
+func pipeFileSize(ranks int) int { return roundToPages(2 * (ringSize(ranks) + endpointSize)) }
 
 // sideOf returns the outgoing ring and the endpoint of one side, given the mapping of the file.
 func sideOf(mapping []byte, ringBytes, side int) ([]byte, *endpoint) {
@@ -86,7 +86,7 @@ const (
 	closedTruncated  // a message was longer than its receive buffer
 )
 
-// link implements [stream.Link] with one queue per direction; see queue_linux.go. Package stream
+// pipe implements [stream.Pipe] with one queue per direction; see queue_linux.go. Package stream
 // serializes the calls, so the only concurrent actor is the peer.
 //
 // The socket carries no messages. It passes descriptors, reports the peer's exit, and wakes an end
@@ -108,7 +108,7 @@ const (
 //
 // Whichever does step 1 last sees the other's store in step 2. The sleeper's step 2 may read the socket
 // and discard a wakeup, which is why its step 3 checks that none has been sent.
-type link struct {
+type pipe struct {
 	t          *shmTransport
 	fd         int    // the socket, which package stream owns
 	mapping    []byte // the connection's file
@@ -122,42 +122,42 @@ type link struct {
 	input      socketInput
 }
 
-// openLink sets up the queues of a new connection. The acceptor creates their file and does not
+// openPipe sets up the queues of a new connection. The acceptor creates their file and does not
 // wait for the dialer: a file of zeros is a pair of empty queues, so it can start sending at once.
-func (t *shmTransport) openLink(nc net.Conn, fd int, dialer bool) (stream.Link, error) {
+func (t *shmTransport) openPipe(nc net.Conn, fd int, dialer bool) (stream.Pipe, error) {
 	ranks := t.Identity().WorldSize
 	side := acceptorSide
-	mapFile := t.sendLinkFile
+	mapFile := t.sendPipeFile
 	if dialer {
 		side = dialerSide
-		mapFile = t.receiveLinkFile
+		mapFile = t.receivePipeFile
 	}
-	mapping, err := mapFile(nc.(*net.UnixConn), linkFileSize(ranks))
+	mapping, err := mapFile(nc.(*net.UnixConn), pipeFileSize(ranks))
 	if err != nil {
 		return nil, err
 	}
 	_ = populate(mapping) // avoids page faults during transfers
 
-	l := &link{
+	p := &pipe{
 		t:       t,
 		fd:      fd,
 		mapping: mapping,
 	}
 	var outgoing []byte
-	outgoing, l.self = sideOf(mapping, ringSize(ranks), side)
-	l.rx.ring, l.peer = sideOf(mapping, ringSize(ranks), 1-side)
-	l.rx.Reader = shmqueue.NewReader(l.peer.entries[:], &l.self.consumed)
-	l.tx.Writer = shmqueue.NewWriter(l.self.entries[:], &l.peer.consumed)
-	l.tx.ring = shmqueue.NewRing(outgoing, []*shmqueue.Writer{&l.tx.Writer})
+	outgoing, p.self = sideOf(mapping, ringSize(ranks), side)
+	p.rx.ring, p.peer = sideOf(mapping, ringSize(ranks), 1-side)
+	p.rx.Reader = shmqueue.NewReader(p.peer.entries[:], &p.self.consumed)
+	p.tx.Writer = shmqueue.NewWriter(p.self.entries[:], &p.peer.consumed)
+	p.tx.ring = shmqueue.NewRing(outgoing, []*shmqueue.Writer{&p.tx.Writer})
 
 	// Plain stores suffice: the peer reads these only after it has seen an offer from this end.
-	l.self.pid = uint64(os.Getpid())
-	l.self.pidNS = pidNamespace()
-	return l, nil
+	p.self.pid = uint64(os.Getpid())
+	p.self.pidNS = pidNamespace()
+	return p, nil
 }
 
-// sendLinkFile creates and maps a connection's file, and sends it or the error to the dialer.
-func (t *shmTransport) sendLinkFile(nc *net.UnixConn, size int) ([]byte, error) {
+// sendPipeFile creates and maps a connection's file, and sends it or the error to the dialer.
+func (t *shmTransport) sendPipeFile(nc *net.UnixConn, size int) ([]byte, error) {
 	refuse := func(err error) ([]byte, error) {
 		msg := setupMsg{kind: msgUnsupported, text: err.Error()}
 		_ = msg.send(nc)
@@ -185,8 +185,8 @@ func (t *shmTransport) sendLinkFile(nc *net.UnixConn, size int) ([]byte, error) 
 	return mapping, nil
 }
 
-// receiveLinkFile maps the file that sendLinkFile sent.
-func (t *shmTransport) receiveLinkFile(nc *net.UnixConn, size int) ([]byte, error) {
+// receivePipeFile maps the file that sendPipeFile sent.
+func (t *shmTransport) receivePipeFile(nc *net.UnixConn, size int) ([]byte, error) {
 	msg, fds, err := receive(nc)
 	defer closeFD(fds...)
 	switch {
@@ -211,8 +211,8 @@ func (t *shmTransport) receiveLinkFile(nc *net.UnixConn, size int) ([]byte, erro
 	return f.mmap(0, size)
 }
 
-// RequestWakeup implements [stream.Link]. It is the sleeper's step 1 in the protocol at [link].
-func (l *link) RequestWakeup(send, recv bool) {
+// RequestWakeup implements [stream.Pipe]. It is the sleeper's step 1 in the protocol at [pipe].
+func (p *pipe) RequestWakeup(send, recv bool) {
 	var events uint32
 	if send {
 		events |= wakeForSend
@@ -221,39 +221,39 @@ func (l *link) RequestWakeup(send, recv bool) {
 		events |= wakeForRecv
 	}
 
-	atomic.StoreUint32(&l.self.wakeup, events)
+	atomic.StoreUint32(&p.self.wakeup, events)
 	shmqueue.Fence() // before the caller polls the queues again
 }
 
-// WakeupRequested implements [stream.Link]. It is the sleeper's step 3.
-func (l *link) WakeupRequested() bool { return atomic.LoadUint32(&l.self.wakeup) != 0 }
+// WakeupRequested implements [stream.Pipe]. It is the sleeper's step 3.
+func (p *pipe) WakeupRequested() bool { return atomic.LoadUint32(&p.self.wakeup) != 0 }
 
 // wakeupByte is the content of every write to the socket.
 var wakeupByte = []byte{0}
 
 // wakePeer wakes the peer if it sleeps waiting for event. Call it after the store that makes the
 // event visible.
-func (l *link) wakePeer(event uint32) {
+func (p *pipe) wakePeer(event uint32) {
 	shmqueue.Fence()
-	if atomic.LoadUint32(&l.peer.wakeup)&event == 0 {
+	if atomic.LoadUint32(&p.peer.wakeup)&event == 0 {
 		return // the usual case, which leaves the peer's cache line unmodified
 	}
 
 	// Clear the request, so that one sleep costs one system call however many entries follow. The
 	// peer may have woken for another reason and canceled it since the load.
-	requested := atomic.SwapUint32(&l.peer.wakeup, 0)
+	requested := atomic.SwapUint32(&p.peer.wakeup, 0)
 	if requested != 0 {
-		_ = unix.Send(l.fd, wakeupByte, unix.MSG_NOSIGNAL) // a full socket is already readable
+		_ = unix.Send(p.fd, wakeupByte, unix.MSG_NOSIGNAL) // a full socket is already readable
 	}
 }
 
-// ReadSocket implements [stream.Link]. It discards wakeups, imports the peer's arena and notes the
+// ReadSocket implements [stream.Pipe]. It discards wakeups, imports the peer's arena and notes the
 // end of the stream.
-func (l *link) ReadSocket() {
-	for !l.hungUp {
-		n, fds, errno := l.input.read(l.fd)
-		if len(fds) == 1 && l.peerMemory.arena == nil {
-			l.peerMemory.arena, _ = importArena(file{cfg: l.t.cfg, fd: fds[0]}) // view reports a missing arena
+func (p *pipe) ReadSocket() {
+	for !p.hungUp {
+		n, fds, errno := p.input.read(p.fd)
+		if len(fds) == 1 && p.peerMemory.arena == nil {
+			p.peerMemory.arena, _ = importArena(file{cfg: p.t.cfg, fd: fds[0]}) // view reports a missing arena
 		} else {
 			closeFD(fds...)
 		}
@@ -262,7 +262,7 @@ func (l *link) ReadSocket() {
 			return
 		}
 		if n <= 0 && errno != unix.EINTR { // end of file, or an error
-			l.hungUp = true
+			p.hungUp = true
 		}
 	}
 }
@@ -271,36 +271,36 @@ var errHungUp = fmt.Errorf("%w: connection closed unexpectedly", transport.ErrPe
 
 // peerErr returns the reason why the peer no longer uses the connection, or nil. A peer stores its
 // reason before it closes the socket, so a hangup without a reason is a failure.
-func (l *link) peerErr() error {
-	switch atomic.LoadUint32(&l.peer.closed) {
+func (p *pipe) peerErr() error {
+	switch atomic.LoadUint32(&p.peer.closed) {
 	case closedGracefully:
 		return transport.ErrPeerClosed
 	case closedTruncated:
 		return transport.ErrTruncated
 	}
-	if l.hungUp {
+	if p.hungUp {
 		return errHungUp
 	}
 	return nil
 }
 
-// Close implements [stream.Link]. It need not wake the peer, because package stream closes the socket
+// Close implements [stream.Pipe]. It need not wake the peer, because package stream closes the socket
 // next. The peer's mapping keeps the file alive, so it can still receive the published fragments.
-func (l *link) Close(cause error) {
-	l.CancelSend()
+func (p *pipe) Close(cause error) {
+	p.CancelSend()
 	switch {
 	case errors.Is(cause, transport.ErrClosed):
-		atomic.StoreUint32(&l.self.closed, closedGracefully)
+		atomic.StoreUint32(&p.self.closed, closedGracefully)
 	case errors.Is(cause, transport.ErrTruncated):
-		atomic.StoreUint32(&l.self.closed, closedTruncated)
+		atomic.StoreUint32(&p.self.closed, closedTruncated)
 	}
 
-	_ = l.peerMemory.close()
+	_ = p.peerMemory.close()
 
 	// Until it is unsubscribed, any goroutine that frees memory writes to the mapping.
-	if l.arena != nil {
-		l.arena.unsubscribe(&l.self.arenaEpoch)
-		l.arena.release()
+	if p.arena != nil {
+		p.arena.unsubscribe(&p.self.arenaEpoch)
+		p.arena.release()
 	}
-	_ = unix.Munmap(l.mapping)
+	_ = unix.Munmap(p.mapping)
 }

@@ -18,18 +18,18 @@ import (
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
-// linkPair returns both ends of a link between transports on which Map was not called. The tests
+// pipePair returns both ends of a pipe between transports on which Map was not called. The tests
 // drive both ends from one goroutine, which lets them stop either at any point.
-func linkPair(t *testing.T) (from, to *link) {
+func pipePair(t *testing.T) (from, to *pipe) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 	require.NoError(t, err)
 
-	var links [2]*link
+	var pipes [2]*pipe
 	for side, tr := range config(Config{}).Open(t, 2) {
 		f := os.NewFile(uintptr(fds[side]), "socket")
 		nc, err := net.FileConn(f)
 		require.NoError(t, err)
-		l, err := tr.(*shmTransport).openLink(nc, fds[side], side == dialerSide)
+		l, err := tr.(*shmTransport).openPipe(nc, fds[side], side == dialerSide)
 		require.NoError(t, err)
 		t.Cleanup(func() {
 			l.Close(nil)
@@ -38,14 +38,14 @@ func linkPair(t *testing.T) (from, to *link) {
 			assert.NoError(t, tr.Close())
 		})
 
-		links[side] = l.(*link)
-		links[side].t.SetHost(transport.Host{Ranks: 2, CPUs: 1}) // which makes it prefer CMA
+		pipes[side] = l.(*pipe)
+		pipes[side].t.SetHost(transport.Host{Ranks: 2, CPUs: 1}) // which makes it prefer CMA
 	}
-	return links[acceptorSide], links[dialerSide]
+	return pipes[acceptorSide], pipes[dialerSide]
 }
 
 // transfer completes a message and checks its contents.
-func transfer(t *testing.T, from, to *link, dst, src []byte) {
+func transfer(t *testing.T, from, to *pipe, dst, src []byte) {
 	var sent, received stream.Progress
 	var sendErr, recvErr error
 	for sent != stream.Done || received != stream.Done {
@@ -67,7 +67,7 @@ func transfer(t *testing.T, from, to *link, dst, src []byte) {
 }
 
 // startTransfer leaves an offer of src partially copied, as if the receiver had been stopped.
-func startTransfer(t *testing.T, from, to *link, src []byte) (dst []byte) {
+func startTransfer(t *testing.T, from, to *pipe, src []byte) (dst []byte) {
 	dst = make([]byte, len(src))
 	_, err := from.Send(src, 0, 0)
 	require.NoError(t, err)
@@ -96,17 +96,17 @@ func randomAllocation(t *testing.T, n int) *allocation {
 	return a.(*allocation)
 }
 
-// TestLinkDataPaths sends messages of many sizes along each of the paths that a large one can take.
-func TestLinkDataPaths(t *testing.T) {
+// TestPipeDataPaths sends messages of many sizes along each of the paths that a large one can take.
+func TestPipeDataPaths(t *testing.T) {
 	for _, path := range []string{"arena", "CMA", "fragments"} {
-		t.Run(path, func(t *testing.T) { testLinkDataPath(t, path) })
+		t.Run(path, func(t *testing.T) { testPipeDataPath(t, path) })
 	}
 }
 
-func testLinkDataPath(t *testing.T, path string) {
+func testPipeDataPath(t *testing.T, path string) {
 	const size = 2 * offerStep
 	leak.Check(t)
-	from, to := linkPair(t)
+	from, to := pipePair(t)
 	src := randomize(t, make([]byte, size))
 	dst := make([]byte, size)
 
@@ -138,8 +138,8 @@ func testLinkDataPath(t *testing.T, path string) {
 	}
 }
 
-func TestLinkCanceledSendIsNotDelivered(t *testing.T) {
-	from, to := linkPair(t)
+func TestPipeCanceledSendIsNotDelivered(t *testing.T) {
+	from, to := pipePair(t)
 	src := randomAllocation(t, 2*offerStep).memory.Bytes()
 	dst := startTransfer(t, from, to, src)
 	from.CancelSend()
@@ -159,10 +159,10 @@ func TestLinkCanceledSendIsNotDelivered(t *testing.T) {
 	assert.ErrorIs(t, err, transport.ErrPeerLost)
 }
 
-// TestLinkRevokeDuringTransfer checks that the receiver does not deliver the zeros that its mapping
+// TestPipeRevokeDuringTransfer checks that the receiver does not deliver the zeros that its mapping
 // reads after the send buffer has been revoked.
-func TestLinkRevokeDuringTransfer(t *testing.T) {
-	from, to := linkPair(t)
+func TestPipeRevokeDuringTransfer(t *testing.T) {
+	from, to := pipePair(t)
 	alloc := randomAllocation(t, 2*offerStep)
 	src := alloc.memory.Bytes()
 	dst := startTransfer(t, from, to, src)
@@ -172,8 +172,8 @@ func TestLinkRevokeDuringTransfer(t *testing.T) {
 	transfer(t, from, to, dst, src[1:]) // a new one, whose contents differ from what is in dst
 }
 
-func TestLinkUnmapsFreedSegments(t *testing.T) {
-	from, to := linkPair(t)
+func TestPipeUnmapsFreedSegments(t *testing.T) {
+	from, to := pipePair(t)
 	for range 3 {
 		alloc := randomAllocation(t, maxRing)
 		transfer(t, from, to, make([]byte, maxRing), alloc.memory.Bytes())
@@ -182,9 +182,9 @@ func TestLinkUnmapsFreedSegments(t *testing.T) {
 	}
 }
 
-// TestLinkFaultsAreReportedByTheOwner checks that an inaccessible buffer fails only the end that
+// TestPipeFaultsAreReportedByTheOwner checks that an inaccessible buffer fails only the end that
 // passed it, whether the message goes through an entry, the ring or an offer.
-func TestLinkFaultsAreReportedByTheOwner(t *testing.T) {
+func TestPipeFaultsAreReportedByTheOwner(t *testing.T) {
 	const size = 2 * offerStep
 	inaccessible, err := unix.Mmap(-1, 0, size, unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANON)
 	require.NoError(t, err)
@@ -193,7 +193,7 @@ func TestLinkFaultsAreReportedByTheOwner(t *testing.T) {
 	const sendEnd, recvEnd = 0, 1
 	for _, n := range []int{1, 4096, size} {
 		for _, owner := range []int{sendEnd, recvEnd} {
-			from, to := linkPair(t)
+			from, to := pipePair(t)
 			buffers := [2][]byte{make([]byte, n), make([]byte, n)}
 			buffers[owner] = inaccessible[:n]
 			var got, want [2]error
@@ -208,8 +208,8 @@ func TestLinkFaultsAreReportedByTheOwner(t *testing.T) {
 	}
 }
 
-func TestLinkWritesSocketOnlyToWake(t *testing.T) {
-	from, to := linkPair(t)
+func TestPipeWritesSocketOnlyToWake(t *testing.T) {
+	from, to := pipePair(t)
 	// countWakeups sends many messages and returns the number of bytes that reach the receiver's socket.
 	countWakeups := func() int {
 		for range 100 {
@@ -226,12 +226,12 @@ func TestLinkWritesSocketOnlyToWake(t *testing.T) {
 	assert.False(t, to.WakeupRequested())
 }
 
-// TestLinkMemoryBound checks the padding of an endpoint and the bound that docs/adr/shared-memory.md
+// TestPipeMemoryBound checks the padding of an endpoint and the bound that docs/adr/shared-memory.md
 // promises.
-func TestLinkMemoryBound(t *testing.T) {
+func TestPipeMemoryBound(t *testing.T) {
 	assert.Zero(t, endpointSize%shmqueue.EntrySize)
 	for ranks := 2; ranks <= 64; ranks++ {
-		perRank := (ranks - 1) * linkFileSize(ranks) / 2 // two ranks share each file
+		perRank := (ranks - 1) * pipeFileSize(ranks) / 2 // two ranks share each file
 		assert.LessOrEqual(t, perRank, 2<<20, "bytes per rank in a full mesh of %d", ranks)
 	}
 }
@@ -242,7 +242,7 @@ type placeIn []byte
 func (b placeIn) Place(n int, _ uint32) ([]byte, bool) { return b[:n], true }
 
 // An entry that a faulty peer has written gives an error, not a panic or an access outside the ring.
-func TestLinkRejectsInvalidEntries(t *testing.T) {
+func TestPipeRejectsInvalidEntries(t *testing.T) {
 	const size = 1000
 	for name, corrupt := range map[string]func(s *shmqueue.Entry){
 		"unknown kind":            func(s *shmqueue.Entry) { s.Header[1] |= 0x80 << 32 },
@@ -250,7 +250,7 @@ func TestLinkRejectsInvalidEntries(t *testing.T) {
 		"longer than its message": func(s *shmqueue.Entry) { s.Header[1]-- },
 		"beyond the ring":         func(s *shmqueue.Entry) { binary.NativeEndian.PutUint32(s.Data[maxPrefix:], maxRing-size+1) },
 	} {
-		from, to := linkPair(t)
+		from, to := pipePair(t)
 		buf := make([]byte, size)
 		require.True(t, from.TrySend(nil, buf, 0))
 		corrupt(to.rx.Peek())
@@ -262,8 +262,8 @@ func TestLinkRejectsInvalidEntries(t *testing.T) {
 }
 
 // If each rank has a CPU and they share a cache, only long messages in both directions use CMA.
-func TestLinkChoosesCMA(t *testing.T) {
-	from, to := linkPair(t)
+func TestPipeChoosesCMA(t *testing.T) {
+	from, to := pipePair(t)
 	assert.False(t, from.prefersCMA(maxRing), "oversubscribed, and the message fits in the ring")
 	assert.True(t, from.prefersCMA(maxRing+1), "oversubscribed")
 

@@ -85,7 +85,7 @@ const (
 	chunkSize = 32 << 10 // of the program and of standard input
 
 	// outputWindow is the number of unacknowledged messages of an output stream. The receiver thus never
-	// has to stop reading the link for a slow reader, which would hold up heartbeats and exits too.
+	// has to stop reading the connection for a slow reader, which would hold up heartbeats and exits too.
 	outputWindow = 8
 )
 
@@ -96,8 +96,8 @@ const (
 	launcherPatience = 12
 )
 
-// A link carries messages over a byte stream. One goroutine may call receive, and any may call the rest.
-type link struct {
+// A conn carries messages over a byte stream. One goroutine may call receive, and any may call the rest.
+type conn struct {
 	decoder *gob.Decoder
 	from    io.Reader
 	// silence counts the intervals since Read was called, or is negative between calls. A receiver that
@@ -111,39 +111,39 @@ type link struct {
 	to      io.Writer
 }
 
-func newLink(from io.Reader, to io.Writer) *link {
-	l := &link{from: from, to: to}
-	l.decoder = gob.NewDecoder(l)
-	l.encoder = gob.NewEncoder(&l.encoded)
-	return l
+func newConn(from io.Reader, to io.Writer) *conn {
+	c := &conn{from: from, to: to}
+	c.decoder = gob.NewDecoder(c)
+	c.encoder = gob.NewEncoder(&c.encoded)
+	return c
 }
 
-// send queues m. It does not block, and leaves it to receive to notice a broken link.
-func (l *link) send(m message) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+// send queues m. It does not block, and leaves it to receive to notice a broken connection.
+func (c *conn) send(m message) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 
-	l.encoded.Reset()
-	_ = l.encoder.Encode(m) // gob supports all its types, and a bytes.Buffer does not fail
-	l.queue.Print(l.to, l.encoded.Bytes())
+	c.encoded.Reset()
+	_ = c.encoder.Encode(m) // gob supports all its types, and a bytes.Buffer does not fail
+	c.queue.Print(c.to, c.encoded.Bytes())
 }
 
 // flush waits until the queued messages are written.
-func (l *link) flush() error { return l.queue.Flush() }
+func (c *conn) flush() error { return c.queue.Flush() }
 
 // receive returns the next message, which may be a heartbeat.
-func (l *link) receive() (message, error) {
+func (c *conn) receive() (message, error) {
 	var m message
-	err := l.decoder.Decode(&m)
+	err := c.decoder.Decode(&m)
 	return m, err
 }
 
-// Read is for l.decoder.
-func (l *link) Read(b []byte) (int, error) {
+// Read is for c.decoder.
+func (c *conn) Read(b []byte) (int, error) {
 	const notReading = -1 << 62
-	l.silence.Store(0)
-	defer l.silence.Store(notReading)
-	return l.from.Read(b)
+	c.silence.Store(0)
+	defer c.silence.Store(notReading)
+	return c.from.Read(b)
 }
 
 // keepAlive sends heartbeats until done is closed. It calls onSilence after each interval in which
@@ -151,18 +151,18 @@ func (l *link) Read(b []byte) (int, error) {
 //
 // It counts ticks instead of reading the clock, so the time for which this process was suspended is not
 // held against the other side.
-func (l *link) keepAlive(interval time.Duration, patience int64, done <-chan struct{}, onSilence func()) {
+func (c *conn) keepAlive(interval time.Duration, patience int64, done <-chan struct{}, onSilence func()) {
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
 
 	for {
-		l.send(message{Kind: kindHeartbeat})
+		c.send(message{Kind: kindHeartbeat})
 		select {
 		case <-ticker.C:
 		case <-done:
 			return
 		}
-		if l.silence.Add(1) > patience {
+		if c.silence.Add(1) > patience {
 			onSilence()
 		}
 	}
