@@ -109,13 +109,18 @@ type diagnosisTest struct {
 	wantText string   // a part of the report
 }
 
-// unwrapped checks the width of the text of r, and returns it on one line.
+// unwrapped checks the width of the text of r, and returns it with one line per paragraph.
 func unwrapped(t *testing.T, r *diagnose.Report) string {
 	text := r.String()
 	for line := range strings.SplitSeq(text, "\n") {
 		assert.LessOrEqual(t, utf8.RuneCountInString(line), 80, line)
 	}
-	return strings.Join(strings.Fields(text), " ") + "\n"
+
+	var b strings.Builder
+	for paragraph := range strings.SplitSeq(text, "\n\n") {
+		b.WriteString(strings.Join(strings.Fields(paragraph), " ") + "\n")
+	}
+	return b.String()
 }
 
 func runDiagnosisTests(t *testing.T, tests []diagnosisTest) {

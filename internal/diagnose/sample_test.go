@@ -20,7 +20,7 @@ import (
 func sampleText(sample *observe.Sample) string {
 	records := newGroup("sub", 2, 3).inBarrier(0, 1).with(func(r *observe.Record) { r.Sample = sample })
 	text := diagnose.FromRecords(records).String()
-	return text[strings.Index(text, "Where"):]
+	return text[strings.Index(text, "Where"):strings.Index(text, "\nSubgroups")]
 }
 
 func TestSampleText(t *testing.T) {
