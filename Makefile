@@ -94,12 +94,12 @@ peers: ## install Open MPI and MPICH; MPI="PREFIX ..." uses other installations
 	$(MAKE) -C bench/peers
 
 .PHONY: bench-vs
-bench-vs: ## compare with the peers (5 min, 8 GiB; PARTS=, BASELINE=REVISION, VSFLAGS=); writes out/vs-*.md
-	bench/study.sh peers
+bench-vs: ## compare with the peers (7 min, 8 GiB; BASELINE=REVISION, VSFLAGS=); writes out/vs-*.md
+	bench/study.sh pair crowded large chart
 
 .PHONY: bench-ring
 bench-ring: ## sum 256 MiB on 8 emulated hosts with Ringo and the peers (7 min, 17 GiB); writes out/vs-ring.*
-	PARTS=ring bench/study.sh peers
+	bench/study.sh ring
 
 .PHONY: study
 study: ## reproduce figures in the documentation; `make study` lists each NAME=

@@ -1,5 +1,7 @@
 #!/usr/bin/env bash
-# Reproduces the figures in the documentation. Run it on an idle machine, as make study NAME=STUDY.
+# Measures the figures in docs/results. Run it on an idle machine, as make study NAME="STUDY...".
+#
+# Each study saves its output in out/results/STUDY.txt, from which bench/internal/publish fills the pages.
 set -euo pipefail
 source "$(dirname "$0")/../.ci/env"
 cd "$root"
@@ -7,144 +9,182 @@ cd "$root"
 e2e=./internal/test/e2e
 GOFLAGS="$(go env GOFLAGS) -buildvcs=false -tags=noetcd"
 export GOFLAGS RINGO_TEST_REQUIRE=all RINGO_TEST_TIMED=1 RINGO_TEST_SEED=${RINGO_TEST_SEED:-$RANDOM}
-mkdir -p out
+mkdir -p out/results
 
-# measure ARGUMENT... runs tests or benchmarks and shows their output.
+# measure ARGUMENT... runs tests or benchmarks and shows their output. A test fails if a figure is beyond its
+# limit. That is a result too, so the study goes on.
 measure() {
-  go test -count 1 -v -timeout 30m "$@"
+  go test -count 1 -v -timeout 30m "$@" || failed=1
 }
 
-# compare_with_peers PART FLAG... writes out/vs-PART.md, .csv and .json, and prints the summary.
+# compare_with_peers FLAG... runs arbench vs, and also writes out/vs-STUDY.md, .csv and .json.
 compare_with_peers() {
-  local out=out/vs-$1
-  bin/arbench vs --quick --limit 30s "${@:2}" ${BASELINE:+--baseline "bin/peers/ringo.$BASELINE"} \
-    --csv "$out.csv" -J "$out.json" ${VSFLAGS-} >"$out.md"
-  sed '/^## Operations/,$d' "$out.md"
-}
-
-# compare_on_hosts PART FLAG... does the same on 8 emulated hosts, and also prints the time of each library. A
-# call takes seconds there, so the one that validates the result is the only warm-up.
-compare_on_hosts() {
-  command -v tc >/dev/null || make -s setup FOR=iproute2
-  compare_with_peers "$1" --emulate 8 --data rewritten -n 3 -w 0 --limit 5m "${@:2}"
-  sed -n '/^| case | library /,/^$/p' "out/vs-$1.md"
-}
-
-# the comparison with MPI, as make bench-vs; PARTS=, BASELINE=REVISION, VSFLAGS= (5 min, 8 GiB)
-study_peers() {
-  GOFLAGS='' make build peers
+  GOFLAGS='' make -s build peers >&2
   if [ -n "${BASELINE-}" ]; then
-    bench/peers/baseline.sh "$BASELINE" "bin/peers/ringo.$BASELINE"
+    bench/peers/baseline.sh "$BASELINE" "bin/peers/ringo.$BASELINE" >&2
   fi
 
-  local part
-  for part in ${PARTS:-pair oversubscribed large chart}; do
-    case $part in
-    pair)
-      compare_with_peers pair -t shm,tcp -C all,inflight:64 --budget 1.5ms --rounds 9 --restart 3 --duration 4m
-      ;;
-    oversubscribed)
-      compare_with_peers oversubscribed -np 4,8 -C allreduce,allgather,reducescatter,alltoall,barrier \
-        --data rewritten --memory unregistered --budget 4ms --rounds 6 --restart 6
-      ;;
-    large)
-      # The other configurations took over twice as long on two cores.
-      compare_with_peers large -np 8 -C allreduce:256M --data rewritten --memory unregistered --rounds 3 --restart 3 \
-        --only segmented256k+huge,segmented64k+huge
-      ;;
-    chart)
-      compare_with_peers chart -b 64 -e 16M -f 8 --data rewritten --budget 4ms --rounds 9 --restart 9 --plot out/vs-shm.svg
-      ;;
-    ring)
-      # 56 Gbit/s and 2 µs, slowed down until two cores can drive all eight links.
-      compare_on_hosts ring openmpi,mpich,baidu --gbit 1 --latency 100us --sizes 256M --rounds 2 --plot out/vs-ring.svg \
-        --only default,default+huge,ring+eager1m+huge,segmented512k+eager1m+huge,ring+ucx128k+huge,in-place
-      ;;
-    gradients)
-      # 25 Gbit/s and 50 µs, 50 times slower.
-      compare_on_hosts gradients openmpi,mpich --gbit 0.5 --latency 2.5ms -C gradients,fused --rounds 1 \
-        --only default,ring+eager1m+huge,ucx128k+huge,ring+ucx128k+huge
-      ;;
-    *)
-      echo "unknown part '$part'; want pair, oversubscribed, large, chart, ring or gradients" >&2
-      exit 2
-      ;;
-    esac
+  local out=out/vs-$study
+  bin/arbench vs --quick --limit 30s "$@" ${BASELINE:+--baseline "bin/peers/ringo.$BASELINE"} \
+    --csv "$out.csv" -J "$out.json" ${VSFLAGS-} | tee "$out.md"
+  if grep -q '^- failed' "$out.md"; then
+    failed=1
+  fi
+}
+
+# compare_on_hosts FLAG... does the same on 8 emulated hosts. A call takes seconds there, so the one that
+# validates the result is the only warm-up.
+compare_on_hosts() {
+  command -v tc >/dev/null || make -s setup FOR=iproute2
+  compare_with_peers --emulate 8 --data rewritten -n 3 -w 0 --limit 5m "$@"
+}
+
+# all operations on two local ranks, next to MPI (4 min)
+study_pair() {
+  compare_with_peers -t shm,tcp -C all,inflight:64 --budget 1.5ms --rounds 9 --restart 3 --duration 4m
+}
+
+# four and eight local ranks, next to MPI (1 min)
+study_crowded() {
+  compare_with_peers -np 4,8 -C allreduce,allgather,reducescatter,alltoall,barrier \
+    --data rewritten --memory unregistered --budget 4ms --rounds 6 --restart 6
+}
+
+# 256 MiB on eight local ranks, next to MPI (1 min, 8 GiB)
+study_large() {
+  # The other configurations took over twice as long on two cores.
+  compare_with_peers -np 8 -C allreduce:256M --data rewritten --memory unregistered --rounds 3 --restart 3 \
+    --only segmented256k+huge,segmented64k+huge
+}
+
+# a chart of AllReduce on two local ranks, next to MPI (1 min)
+study_chart() {
+  compare_with_peers -b 64 -e 16M -f 8 --data rewritten --budget 4ms --rounds 9 --restart 9 --plot out/results/chart.svg
+}
+
+# 256 MiB on eight emulated hosts, next to MPI (7 min, 17 GiB)
+study_ring() {
+  # 56 Gbit/s and 2 µs, slowed down until two cores can drive all eight links.
+  compare_on_hosts openmpi,mpich,baidu --gbit 1 --latency 100us --sizes 256M --rounds 2 --plot out/results/ring.svg \
+    --only default,default+huge,ring+eager1m+huge,segmented512k+eager1m+huge,ring+ucx128k+huge,in-place
+}
+
+# the gradients of ResNet-50 on eight emulated hosts, next to MPI (4 min)
+study_gradients() {
+  # 25 Gbit/s and 50 µs, 50 times slower.
+  compare_on_hosts openmpi,mpich --gbit 0.5 --latency 2.5ms -C gradients,fused --rounds 1 \
+    --only default,ring+eager1m+huge,ucx128k+huge,ring+ucx128k+huge
+}
+
+# small calls on the same network, next to MPI (1 min)
+study_small() {
+  compare_on_hosts openmpi --gbit 0.5 --latency 2.5ms -C allreduce:4K,allgather:4K,broadcast:4K \
+    -n 10 -w 2 --budget 200ms --rounds 6 --restart 6 --only default
+}
+
+# the share of a 1 Gbit/s link that 8 MiB reach on five layouts, with and without TLS (root; 1 min)
+study_linerate() {
+  make -s setup FOR=gate
+  local plaintext
+  for plaintext in true false; do
+    echo "== RINGO_PLAINTEXT=$plaintext"
+    RINGO_PLAINTEXT=$plaintext measure $e2e/linerate -run TestLineRate -calls 15
   done
 }
 
-# run_scale RANKS... prints the measurements of bench/scale for each number of local ranks.
-run_scale() {
-  go build -o out/ ./cmd/ringo ./bench/scale
-  local ranks
-  for ranks; do
-    out/ringo run -np "$ranks" --label=false -- out/scale
+# the time that TLS adds on loopback (1 min)
+study_tls() {
+  go build -o out/ ./cmd/arbench
+  mkdir -p out/tls/{true,false}
+
+  local round plaintext
+  for round in {1..7}; do
+    for plaintext in true false; do
+      # Ranks do not encrypt what they send to their own address.
+      RINGO_PLAINTEXT=$plaintext out/arbench -np 2 -t tcp --listen 127.0.0.2 -b 1K -e 16M -f 128 \
+        -J "out/tls/$plaintext/$round.json" >/dev/null
+    done
   done
+
+  # Status 1 means that the second side is slower.
+  out/arbench compare out/tls/{true,false} || [ $? = 1 ]
 }
 
-# scaling from 2 to 1,024 local processes and up to 16,384 simulated ranks (5 min)
+# the start-up of RANKS="16 64 256 1024" local ranks, and the cost model on up to 16,384 (3 min)
 study_scale() {
-  go test -count 1 ./bench/scale -args -ranks 16384 -csv "$root/out/cost-model.csv"
-  run_scale 2 4 8 16 32 64 128 256 512 1024 >out/ranks.csv
-
+  go build -o out/ ./cmd/ringo ./bench/internal/scale
+  local ranks
+  for ranks in ${RANKS:-16 64 256 1024}; do
+    out/ringo run -np "$ranks" --label=false -- out/scale
+  done | tee out/ranks.csv
   out/scale -plot out/ranks.svg <out/ranks.csv
+
+  go test -count 1 ./bench/internal/scale -args -ranks 16384 -csv "$root/out/cost-model.csv"
   out/scale -plot out/cost-model.svg -y seconds <out/cost-model.csv
 }
 
-# the start-up time of RANKS="256 1024" local ranks, and the ratio of the last to the first (1 min)
-study_startup() {
-  run_scale ${RANKS:-256 1024} | tee out/startup.csv
-  awk -F, '/^job startup/ { times[++n] = $3 } END { printf "ratio: %.1f\n", times[n] / times[1] }' out/startup.csv
-}
-
-# latency on oversubscribed CPUs; CASES= lists RANKS:GROUP:BUSY (see bench/waiting)
+# latency on oversubscribed CPUs; CASES= lists RANKS:GROUP:BUSY (see bench/internal/waiting)
 study_waiting() {
-  go run ./bench/waiting ${CASES:-2:one:0 8:one:0 8:session:0 8:process:0 2:one:2 8:load:2}
+  go run ./bench/internal/waiting ${CASES:-2:one:0 8:one:0 8:session:0 8:process:0 2:one:2 8:load:2}
 }
 
-# the diagnosis of JOBS=100 generated jobs, for docs/guides/observability.md (root; 2 min)
+# the time to detect FAULTS=50 faults, and to recover (root; 5 min)
+study_failures() {
+  make -s setup FOR=gate
+  go build -tags= -o out/faults/bin/ ./cmd/ringo ./cmd/internal/faults
+  out/faults/bin/faults -oracle detection -n "${FAULTS:-50}" -seed "$RINGO_TEST_SEED" || failed=1
+  out/faults/bin/faults -oracle latency -seed "$RINGO_TEST_SEED" || failed=1
+}
+
+# the diagnosis of JOBS=100 generated jobs (root; 2 min)
 study_status() {
   make -s setup FOR=gate
   measure $e2e/status -run TestGeneratedJobs -parallel 6 -jobs "${JOBS:-100}"
 }
 
-# the share of a 1 Gbit/s link that MIB=8 MiB with TLS reach on five layouts (root)
-study_linerate() {
-  make -s setup FOR=gate
-  measure $e2e/linerate -run TestLineRate -calls 15 -mib "${MIB:-8}"
-}
-
-# bucketing, overlap and a large model, for docs/guides/training.md (root; 7 GiB)
+# bucketing, overlap and a large model (root; 7 GiB)
 study_ddp() {
   make -s setup FOR=gate
   measure $e2e/training -run '^$' -bench . -benchtime 1x
 }
 
-# the GoMLX adapter's overhead, and its scaling next to PyTorch DDP, for docs/guides/training.md (15 min)
+# the GoMLX adapter's overhead, and its scaling next to PyTorch DDP (15 min)
 study_xla() {
   make -s setup FOR="xla pytorch"
   use_xla cpu
   cd ddp/gomlx
+  echo "== backend XLA"
   with_gomlx_go measure . -run '^$' -bench Overhead -benchtime 21x
-  GOMLX_BACKEND=go with_gomlx_go measure . -run '^$' -bench Overhead/transformer -benchtime 21x
   with_gomlx_go measure . -run '^$' -bench Scaling -benchtime 7x
+  echo "== backend Go"
+  GOMLX_BACKEND=go with_gomlx_go measure . -run '^$' -bench Overhead/transformer -benchtime 21x
 }
 
-# the effect of placement hints, for docs/guides/placement.md (root; 12 min)
+# Ringo's own latency on a fake GPU (1 min)
+study_gpu() {
+  make -s setup FOR=gate
+  RINGO_TEST_TIMED=0 cuda/test.sh latency
+}
+
+# predicted and measured times on rate-limited links, and process meshes (root; 15 min)
 study_placement() {
   make -s setup FOR=gate
-  measure $e2e/racks -skip 'Measured|Mesh' -largest 16M -healthy 20 -slowed 8 -attempts 1
+  local racks=("$e2e/racks" -attempts 1)
+  measure "${racks[@]}" -run 'Predictions|LocationBenefit|UplinkContention' -largest 4M
+  measure "${racks[@]}" -run MeshUplinkBytes -mesh-times
+
+  local hints=("${racks[@]}" -run MeasuredHints -layouts 4)
+  echo "== queues of 1 s"
+  measure "${hints[@]}" -jobs ddp,mesh,alltoall # fails if a prediction is off by 10%
+  measure "${hints[@]}" -jobs light-mesh,deep-mesh,alltoallv -tolerance 100
+  echo "== queues of 100 ms"
+  measure "${hints[@]}" -jobs alltoall -queue 100ms -tolerance 100
 }
 
-# measured hints and process meshes on rate-limited links, for docs/guides/placement.md (root; 10 min)
-study_measured() {
+# how reliably arbench tune finds racks and slow links (root; 10 min)
+study_tune() {
   make -s setup FOR=gate
-  measure $e2e/racks -run MeshUplinkBytes -mesh-times
-
-  local hints=("$e2e/racks" -run MeasuredHints -layouts 4 -attempts 1)
-  measure "${hints[@]}" -jobs light-mesh,deep-mesh,alltoallv -tolerance 100
-  measure "${hints[@]}" -jobs alltoall -queue 100ms -tolerance 100
-  measure "${hints[@]}" -jobs ddp,mesh,alltoall # fails if a prediction is off by 10%
+  measure $e2e/racks -run 'Calibration|SlowLink' -largest 16M -healthy 20 -slowed 8 -attempts 1
 }
 
 # compare_hints CLUSTER MIX LOAD JOBS POLICIES simulates 20 traces.
@@ -154,7 +194,7 @@ compare_hints() {
     --generate "$2,load=$3,jobs=$4" --policy "$5"
 }
 
-# simulated hints, the best rule without hints and a free network, for docs/results/hints.md (5 min)
+# simulated hints, the best rule without hints and a free network (5 min)
 study_hints() {
   compare_hints small-racks gangs 0.6 2000 fifo
   compare_hints small-racks gangs 0.75 2000 fifo-backfill,tiresias
@@ -170,6 +210,16 @@ study_hints() {
   compare_hints ethernet modern 0.7 4000 fifo-backfill
 }
 
+# the experiments of the scheduling papers, on generated workloads (2 min)
+study_papers() {
+  go run ./cmd/ringsim reproduce all
+}
+
+# the simulator next to the papers' artifacts in DATA=DIR; see sim/internal/validate (5 min)
+study_artifacts() {
+  go run ./sim/internal/validate "${DATA:?set it to the directory with traces/ and reference/}"
+}
+
 # ringsim compared with 24 real jobs on Slurm, with SEED=1 (root; 5 min)
 study_fidelity() {
   make -s setup FOR="gate slurmdbd"
@@ -183,13 +233,46 @@ study_viewer() {
   npm --prefix observe/view/web run -s bench
 }
 
+# describe_machine prints the CPUs, the kernel and the Go version.
+describe_machine() {
+  local model kind=CPUs
+  model=$(sed -n '/^model name/{s/.*: //p;q}' /proc/cpuinfo)
+  if grep -qw hypervisor /proc/cpuinfo; then
+    kind="virtual CPUs"
+  fi
+  echo "$(nproc) $kind (${model:-$(uname -m)}), Linux $(uname -r | cut -d. -f1,2), $(go env GOVERSION)"
+}
+
+# run_study prints the conditions of $study, its output and, unless it was cut short, its outcome.
+run_study() {
+  echo "commit: $(git describe --always --dirty --abbrev=8 --exclude '*')"
+  echo "machine: $(describe_machine)"
+  echo "seed: $RINGO_TEST_SEED"
+  echo
+
+  failed=0
+  "study_$study"
+
+  echo
+  if [ $failed = 1 ]; then
+    echo "outcome: failed"
+    return 1
+  fi
+  echo "outcome: ok"
+}
+
 if [ $# = 0 ]; then
   echo "usage: make study NAME=STUDY"
   describe_functions study_ bench/study.sh
   exit
 fi
-if ! declare -F "study_$1" >/dev/null; then
-  echo "unknown study '$1'; make study lists them" >&2
-  exit 2
-fi
-"study_$1"
+for study; do
+  if ! declare -F "study_$study" >/dev/null; then
+    echo "unknown study '$study'; make study lists them" >&2
+    exit 2
+  fi
+done
+
+for study; do
+  run_study | sed -u "s|$root/||g" | tee "out/results/$study.txt"
+done

@@ -56,7 +56,7 @@ func (l *loop) registerSubChunk(c *channel, s subChunk, req *transport.Request) 
 }
 
 // defaultRegisterThreshold is the size in bytes from which registering memory is faster than
-// copying it through bounce buffers. See docs/results/README.md for the measurements.
+// copying it through bounce buffers. BenchmarkRegister in package verbs finds that size.
 const defaultRegisterThreshold = 512 << 10
 
 // maxRegistered limits the bytes registered on demand at any time. The rest uses bounce buffers.

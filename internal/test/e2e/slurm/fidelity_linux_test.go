@@ -130,7 +130,7 @@ func (tr *trial) compareDeployment(policy string) {
 	}
 
 	measured := tr.column(tr.read("real.csv"), "jct_s")
-	assert.Less(tr.t, tr.predictionError(tr.trace, policy, measured), 0.061) // the error that Blox reports; see docs/results/simulator.md
+	assert.Less(tr.t, tr.predictionError(tr.trace, policy, measured), 0.061) // the error that Blox reports
 }
 
 // The jobs last seconds instead of hours, so Slurm's intervals are shortened too.

@@ -74,7 +74,7 @@ func runJob(b *testing.B, experiment, env string, hosts ...*testhosts.Host) resu
 
 // report makes the median of r the only metric of b.
 func report(b *testing.B, r result, unit string) {
-	b.Logf("ms: %s\nresult %s", r.Timings, summary(r.Rounds))
+	b.Logf("ms: %s; result %s", r.Timings, summary(r.Rounds))
 	b.ReportMetric(0, "ns/op")
 	b.ReportMetric(quantile.Of(r.Rounds, 0.5), unit)
 }

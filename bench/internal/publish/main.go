@@ -1,0 +1,136 @@
+// Command publish fills the tables of README.md and docs/results from the saved output of the studies.
+//
+//	go run ./bench/internal/publish [STUDY...]
+//
+// It first saves the named studies, by copying them from out/results to docs/results/data. Run it in the root
+// of the repository.
+//
+// A page marks the place of a table with the study and the columns that it wants:
+//
+//	<!-- begin ring: library | median -->
+//	<!-- end -->
+//
+// It gets the rows of all tables of that study that have these columns, and the commit and the machine.
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"regexp"
+	"strings"
+)
+
+const (
+	outputDir = "out/results"
+	dataDir   = "docs/results/data"
+)
+
+var marker = regexp.MustCompile(`(?s)(<!-- begin (\w+): ([^\n]+) -->\n).*?<!-- end -->`)
+
+func main() {
+	if err := publish(os.Args[1:]); err != nil {
+		fmt.Fprintln(os.Stderr, "publish:", err)
+		os.Exit(1)
+	}
+}
+
+func publish(studies []string) error {
+	root := os.DirFS(".")
+	for _, name := range studies {
+		if err := save(root, name); err != nil {
+			return err
+		}
+	}
+
+	pages, err := generate(root)
+	if err != nil {
+		return err
+	}
+	for name, text := range pages {
+		if err := os.WriteFile(name, []byte(text), 0o644); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// save copies the output and the chart of a study to dataDir, if they can be published.
+func save(root fs.FS, name string) error {
+	if _, err := readStudy(root, outputDir, name); err != nil {
+		return err
+	}
+
+	files, err := fs.Glob(root, path.Join(outputDir, name+".*"))
+	if err != nil {
+		return err
+	}
+	for _, file := range files {
+		data, err := fs.ReadFile(root, file)
+		if err != nil {
+			return err
+		}
+		if err := os.WriteFile(path.Join(dataDir, path.Base(file)), data, 0o644); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// generate returns the text that each page should have, by file name.
+func generate(root fs.FS) (map[string]string, error) {
+	names, err := fs.Glob(root, "docs/results/*.md")
+	if err != nil {
+		return nil, err
+	}
+
+	pages := map[string]string{}
+	for _, name := range append(names, "README.md") {
+		text, err := fs.ReadFile(root, name)
+		if err != nil {
+			return nil, err
+		}
+		pages[name], err = fill(root, string(text))
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", name, err)
+		}
+	}
+	return pages, nil
+}
+
+// fill replaces the text between the markers of a page.
+func fill(root fs.FS, page string) (string, error) {
+	if len(marker.FindAllString(page, -1)) != strings.Count(page, "<!-- begin") {
+		return "", errors.New("a marker is malformed or lacks its <!-- end -->")
+	}
+
+	var errs []error
+	filled := marker.ReplaceAllStringFunc(page, func(old string) string {
+		match := marker.FindStringSubmatch(old)
+		begin, name, columns := match[1], match[2], match[3]
+
+		text, err := render(root, name, columns)
+		errs = append(errs, err)
+		return begin + "\n" + text + "\n\n<!-- end -->"
+	})
+	return filled, errors.Join(errs...)
+}
+
+// render returns the given columns of a saved study as a table with a caption.
+func render(root fs.FS, name, columns string) (string, error) {
+	s, err := readStudy(root, dataDir, name)
+	if err != nil {
+		return "", err
+	}
+
+	selected := table{columns: splitRow(columns)}
+	for _, t := range s.tables {
+		selected.appendRowsOf(t)
+	}
+	if len(selected.rows) == 0 {
+		return "", fmt.Errorf("study %s has no rows with the columns %q", name, columns)
+	}
+	return selected.markdown() + "\n" + s.caption(), nil
+}

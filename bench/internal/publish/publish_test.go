@@ -1,0 +1,67 @@
+package main
+
+import (
+	"io/fs"
+	"os"
+	"strings"
+	"testing"
+	"testing/fstest"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func TestPagesAreCurrent(t *testing.T) {
+	root := os.DirFS("../../..")
+	pages, err := generate(root)
+	require.NoError(t, err)
+
+	for name, want := range pages {
+		got, err := fs.ReadFile(root, name)
+		require.NoError(t, err)
+		assert.Equal(t, want, string(got), "%s differs from the saved data; run go run ./bench/internal/publish", name)
+	}
+}
+
+const (
+	sampleOutput = `commit: 0123abcd
+machine: 2 CPUs
+
+| a | b | c |
+|---|--:|---|
+| 1 | 2 | 3 |
+
+| a | b |
+|---|---|
+| 4 | 5 |
+
+outcome: failed
+`
+	samplePage = "before\n<!-- begin sample: c | a -->\nstale\n<!-- end -->\nafter\n"
+)
+
+func saved(output string) fs.FS {
+	return fstest.MapFS{dataDir + "/sample.txt": {Data: []byte(output)}}
+}
+
+func TestFill(t *testing.T) {
+	got, err := fill(saved(sampleOutput), samplePage)
+	require.NoError(t, err)
+
+	want := "\n| c | a |\n|---|---|\n| 3 | 1 |\n\n" +
+		"<sub>Study `sample` at commit 0123abcd, on 2 CPUs. Some of its checks failed.</sub>\n"
+	assert.Equal(t, strings.Replace(samplePage, "stale", want, 1), got)
+}
+
+func TestFillErrors(t *testing.T) {
+	for want, damage := range map[string]*strings.Replacer{
+		"is incomplete":       strings.NewReplacer("outcome: failed\n", ""),
+		"uncommitted changes": strings.NewReplacer("abcd", "abcd-dirty"),
+		"no rows":             strings.NewReplacer("c | a", "d"),
+		"lacks its":           strings.NewReplacer("<!-- end -->", ""),
+		"other.txt":           strings.NewReplacer("begin sample", "begin other"),
+	} {
+		_, err := fill(saved(damage.Replace(sampleOutput)), damage.Replace(samplePage))
+		assert.ErrorContains(t, err, want)
+	}
+}

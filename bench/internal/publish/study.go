@@ -1,0 +1,119 @@
+package main
+
+import (
+	"fmt"
+	"io/fs"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// A study is the output of one run of bench/study.sh.
+type study struct {
+	name    string
+	commit  string
+	machine string
+	failed  bool
+	tables  []table
+}
+
+var (
+	completeOutput = regexp.MustCompile(`(?s)^commit: (\S+)\nmachine: ([^\n]+)\n.*\noutcome: (ok|failed)\n$`)
+	markdownTable  = regexp.MustCompile(`(?m)^(\|.*)\n\|[-:| ]+\n((?:\|.*\n)+)`)
+)
+
+func readStudy(root fs.FS, dir, name string) (*study, error) {
+	file := path.Join(dir, name+".txt")
+	data, err := fs.ReadFile(root, file)
+	if err != nil {
+		return nil, err
+	}
+	output := string(data)
+
+	match := completeOutput.FindStringSubmatch(output)
+	if match == nil {
+		return nil, fmt.Errorf("%s is incomplete; run make study NAME=%s", file, name)
+	}
+	s := &study{name: name, commit: match[1], machine: match[2], failed: match[3] == "failed"}
+	if strings.HasSuffix(s.commit, "-dirty") {
+		return nil, fmt.Errorf("%s measured uncommitted changes; commit them and run make study NAME=%s", file, name)
+	}
+
+	s.tables = parseTables(output)
+	for _, format := range logFormats[name] {
+		s.tables = append(s.tables, format.extract(output))
+	}
+	return s, nil
+}
+
+func (s *study) caption() string {
+	text := fmt.Sprintf("Study `%s` at commit %s, on %s.", s.name, s.commit, s.machine)
+	if s.failed {
+		text += " Some of its checks failed."
+	}
+	return "<sub>" + text + "</sub>"
+}
+
+// A table has one cell per column in each row.
+type table struct {
+	columns []string
+	rows    [][]string
+}
+
+// parseTables returns the Markdown tables in text.
+func parseTables(text string) (tables []table) {
+	for _, match := range markdownTable.FindAllStringSubmatch(text, -1) {
+		t := table{columns: splitRow(match[1])}
+		for line := range strings.Lines(match[2]) {
+			t.addRow(line)
+		}
+		tables = append(tables, t)
+	}
+	return tables
+}
+
+// splitRow returns the cells of a row in Markdown, whose outer bars are optional.
+func splitRow(line string) (cells []string) {
+	inner := strings.Trim(strings.TrimSpace(line), "|")
+	for cell := range strings.SplitSeq(inner, "|") {
+		cells = append(cells, strings.TrimSpace(cell))
+	}
+	return cells
+}
+
+// addRow adds a row in Markdown. Missing cells are empty.
+func (t *table) addRow(line string) {
+	row := make([]string, len(t.columns))
+	copy(row, splitRow(line))
+	t.rows = append(t.rows, row)
+}
+
+// appendRowsOf appends the rows of source, if it has all of t's columns.
+func (t *table) appendRowsOf(source table) {
+	var indexes []int
+	for _, column := range t.columns {
+		indexes = append(indexes, slices.Index(source.columns, column))
+	}
+	if slices.Contains(indexes, -1) {
+		return
+	}
+
+	for _, row := range source.rows {
+		var cells []string
+		for _, i := range indexes {
+			cells = append(cells, row[i])
+		}
+		t.rows = append(t.rows, cells)
+	}
+}
+
+func (t *table) markdown() string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "| %s |\n", strings.Join(t.columns, " | "))
+	fmt.Fprintf(&b, "|%s\n", strings.Repeat("---|", len(t.columns)))
+	for _, row := range t.rows {
+		fmt.Fprintf(&b, "| %s |\n", strings.Join(row, " | "))
+	}
+	return b.String()
+}
