@@ -91,6 +91,10 @@ func TestRulesDetectViolations(t *testing.T) {
 			{"pipeline/a.go", "package p; var _ = ranks > runtime.NumCPU()", "use of runtime.NumCPU"},
 			{"verbs/transport.go", "package p; var _ = runtime.GOMAXPROCS(0)", "use of runtime.GOMAXPROCS"},
 		},
+		"documented": {
+			{"mem/a.go", "package p", "mem has no package comment"},
+			{"mem/a.go", "package p; func Example() {}", "mem has no Example"},
+		},
 		"modules": {
 			{"cmd/go.mod", "module x\nreplace example.org/a => ../a", "replace directives"},
 			{"cmd/go.mod", "module x\nrequire example.org/a v1.0.0", "example.org/a is missing"},
@@ -192,7 +196,7 @@ func (r *repository) addFile(fsys fs.FS, name string) error {
 		return nil
 	}
 
-	syntax, err := parser.ParseFile(r.fset, name, text, parser.SkipObjectResolution)
+	syntax, err := parser.ParseFile(r.fset, name, text, parser.ParseComments|parser.SkipObjectResolution)
 	if err != nil {
 		return err
 	}

@@ -21,6 +21,7 @@ var rules = map[string]rule{
 	"imports":     checkImports,
 	"collectives": checkCollectives,
 	"cpus":        checkCPUCounts,
+	"documented":  checkPackageDocs,
 	"modules":     checkModules,
 	"internal":    checkInternalImports,
 	"errors":      checkErrorDocs,
