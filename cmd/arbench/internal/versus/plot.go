@@ -31,7 +31,7 @@ func (r *Results) Plot(w io.Writer, format string) error {
 	cases := slices.DeleteFunc(slices.Clone(r.config.Cases), func(k workload.Case) bool { return k.Data != data })
 	all := findDistances(r.samples())
 	p := figure.NewLogLog("message size (bytes)", "time (µs), median of rounds")
-	p.Title.Text = fmt.Sprintf("%s, %s data, %s\n%v", cases[0].Operation, data, r.description(), r.config.Network)
+	p.Title.Text = fmt.Sprintf("%s, %s data\n%s\n%v", cases[0].Operation, data, r.description(), r.config.Network)
 	labels := append(r.labels(), boundLabel)
 
 	empty := true
