@@ -61,9 +61,6 @@ func TestCommands(t *testing.T) {
 		}
 		t.Run(path.Base(p.path), func(t *testing.T) {
 			t.Parallel()
-			if err := checkUsage(p); err != nil {
-				t.Error(err)
-			}
 			if err := runPage(t, p); err != nil {
 				t.Error(err)
 			}
@@ -113,7 +110,9 @@ func sessionOf(p *page) (steps []step) {
 		if path.Ext(b.file) == ".go" {
 			lastGoFile = b.line
 		}
-		if !b.hasComment() {
+		if b.hasComment() {
+			steps = append(steps, usageSteps(b)...)
+		} else {
 			steps = append(steps, b.steps()...)
 		}
 	}

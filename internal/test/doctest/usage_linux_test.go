@@ -1,9 +1,7 @@
 package doctest
 
 import (
-	"errors"
 	"fmt"
-	"os/exec"
 	"regexp"
 	"slices"
 	"strings"
@@ -12,46 +10,30 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
-// checkUsage checks the subcommands and flags in the shell blocks of p that do not run.
-func checkUsage(p *page) error {
-	var errs []error
-	for _, b := range p.blocks {
-		if !b.hasComment() {
-			continue
-		}
-		for _, s := range b.steps() {
-			for _, words := range invocations(s.script) {
-				if err := checkInvocation(words[0], words[1:]); err != nil {
-					errs = append(errs, p.errorAt(s.line, "%s: %v", strings.Join(words, " "), err))
-				}
-			}
+// usageSteps returns steps that check the subcommands and flags in a block that does not run. They are
+// part of the page's session, because parsing a flag may read one of its files.
+func usageSteps(b block) (steps []step) {
+	for _, s := range b.steps() {
+		for _, words := range invocations(s.script) {
+			steps = append(steps, step{line: s.line, script: usageScript(words[0], words[1:])})
 		}
 	}
-	return errors.Join(errs...)
+	return steps
 }
 
-// checkInvocation has a command parse args. Asking for help keeps it from acting on them.
-func checkInvocation(name string, args []string) error {
-	program, err := builders[name]()
-	if err != nil {
-		return err
-	}
-
-	var subcommand []string
+// usageScript has a command parse args. Asking for help keeps it from acting on them.
+func usageScript(command string, args []string) string {
+	var subcommand string
 	if len(args) > 0 && !strings.HasPrefix(args[0], "-") {
-		subcommand, args = args[:1], args[1:]
+		subcommand, args = args[0], args[1:]
 	}
 
 	// Only "help" rejects an unknown subcommand, and only "--help" parses the flags.
-	for _, query := range [][]string{
-		slices.Concat([]string{"help"}, subcommand),
-		slices.Concat(subcommand, []string{"--help"}, args),
-	} {
-		if output, err := exec.Command(program, query...).CombinedOutput(); err != nil {
-			return fmt.Errorf("%w: %s", err, output)
-		}
+	script := fmt.Sprintf("%[1]s help %[2]s >/dev/null\n%[1]s %[2]s --help", command, subcommand)
+	for _, arg := range args {
+		script += " '" + arg + "'"
 	}
-	return nil
+	return script + "\n"
 }
 
 // launchers are programs whose arguments can include another command.
@@ -107,11 +89,11 @@ func TestUsageCheckDetectsProblems(t *testing.T) {
 		{"kubectl create secret generic ringo --from-literal=a=b", ""},
 		{"ringo bogus", "unknown command"},
 		{"A=b ringo run \\\n --bogus ./train", "unknown flag"},
-		{"ringo run -np many ./train", "many"},
+		{"ringo run -np many ./train", "-np many"},
 		{"true\nsrun -N 2 ringo doctor --bogus", "unknown flag"},
 		{"ringo run --hosts a,b ringo doctor --bogus", "unknown flag"},
 	} {
 		p := parsePage("README.md", "<!-- needs: a cluster -->\n```sh\n"+c.script+"\n```")
-		assertProblem(t, c.want, checkUsage(p), c.script)
+		assertProblem(t, c.want, runPage(t, p), c.script)
 	}
 }
