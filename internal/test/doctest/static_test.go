@@ -174,7 +174,7 @@ func checkLinks(fsys fs.FS, p *page) error {
 
 // mention matches a path in docs, but not a part of a longer path or of another site's URL. The last
 // group is not empty if the path goes on with a wildcard or a variable.
-var mention = regexp.MustCompile(`(?:^|[^\w/-]|\./|\$\w+/|/ringo/blob/\w+/)(docs/[\w./-]*)(?:#([\w-]+))?([*$%{]?)`)
+var mention = regexp.MustCompile(`(?:^|[^\w/-]|\./|\$\w+/|/ringo/blob/\w+/)(docs/[\w./-]*)(?:#([\w-]+))?([*$%{]|" ?\+)?`)
 
 // checkMentions checks the paths of documents in the text of a source file or script.
 func checkMentions(fsys fs.FS, name, text string) error {
@@ -266,6 +266,7 @@ func TestStaticChecksDetectProblems(t *testing.T) {
 	assert.Error(t, checkPage(fsys, parsePage("README.md", strings.Repeat("word ", maxREADMEWords+1))))
 
 	assert.NoError(t, checkMentions(fsys, "a.sh", "see docs/b.md. Or docs/vs-$name.md, https://k8s.io/docs/c"))
+	assert.NoError(t, checkMentions(fsys, "a.go", `"docs/vs-" + name`))
 	for _, text := range []string{"see docs/c.md.", `"../docs/c.md"`, "$root/docs/img/*.svg", "docs/b.md#thrice"} {
 		assert.Error(t, checkMentions(fsys, "a.sh", text), text)
 	}
