@@ -93,6 +93,7 @@ microseconds and ratios with confidence intervals.
 
 PEERS is a comma-separated list of:
   ` + versusPeers.Help() + `
+
 The default is all that are installed. "make peers" builds their benchmarks, and
 "make peers MPI=PREFIX" adds any MPI installation. The operations and the
 method are in docs/internals/benchmarks.md, in Ringo's archive or source.

@@ -13,5 +13,5 @@ func TestViewExportsDump(t *testing.T) {
 	r := ringo(t, "view", dir, "--export", "-")
 	require.Zero(t, r.Status, r.Stderr)
 	assert.Contains(t, r.Stdout, "<html")
-	assert.Contains(t, r.Stdout, dir)
+	assert.Contains(t, r.Stdout, `"job/1"`, "the resource with the timeline of the job")
 }

@@ -36,7 +36,7 @@ func CheckReference(t *testing.T, root *cobra.Command) {
 // A flagList holds the flags that the same commands have.
 type flagList struct {
 	commands []string
-	items    string // in Markdown
+	items    []string // in Markdown
 }
 
 func (l flagList) title() string { return "Flags of " + strings.Join(l.commands, ", ") }
@@ -45,7 +45,7 @@ func (l flagList) link() string {
 	return fmt.Sprintf("[%s](#flags-of-%s)", l.title(), strings.Join(l.commands, "-"))
 }
 
-// reference returns the page of root in Markdown. It lists each flag once.
+// reference returns the page of root in Markdown. Flags that commands share have their own sections.
 func reference(root *cobra.Command) string {
 	commands := []*cobra.Command{root}
 	for _, c := range root.Commands() {
@@ -53,16 +53,14 @@ func reference(root *cobra.Command) string {
 			commands = append(commands, c)
 		}
 	}
-	lists := flagLists(commands)
+	lists := sharedFlags(commands)
 
 	var b strings.Builder
 	for _, c := range commands {
 		writeCommand(&b, c, lists)
 	}
 	for _, l := range lists {
-		if len(l.commands) > 1 {
-			fmt.Fprintf(&b, "## %s\n\n%s\n", l.title(), l.items)
-		}
+		fmt.Fprintf(&b, "## %s\n\n%s\n", l.title(), strings.Join(l.items, ""))
 	}
 
 	fmt.Fprintf(&b, "## Exit status\n\n```text\n%s\n```\n\n", root.Annotations[cli.ExitStatus])
@@ -73,30 +71,26 @@ func reference(root *cobra.Command) string {
 
 func writeCommand(b *strings.Builder, c *cobra.Command, lists []flagList) {
 	if c.HasParent() {
-		fmt.Fprintf(b, "## %s\n\n`%s`\n\n", c.CommandPath(), c.UseLine())
+		fmt.Fprintf(b, "## %s\n\n", cli.Markdown(strings.Replace(c.UseLine(), " [flags]", "", 1)))
 	} else {
 		fmt.Fprintf(b, "# %s\n\n", c.Name())
 	}
 	fmt.Fprintf(b, "%s\n\n", cli.Markdown(c.Long))
 
-	var own, shared string
+	items := flagItems(c)
 	for _, l := range lists {
-		switch {
-		case !slices.Contains(l.commands, c.Name()):
-		case len(l.commands) == 1:
-			own = l.items
-		default:
-			shared += "- " + l.link() + "\n"
+		if slices.Contains(l.commands, c.Name()) {
+			items = slices.DeleteFunc(items, func(item string) bool { return slices.Contains(l.items, item) })
+			items = append(items, "- "+l.link()+"\n")
 		}
 	}
-	if items := own + shared; items != "" {
-		fmt.Fprintln(b, items)
+	if len(items) > 0 {
+		fmt.Fprintln(b, strings.Join(items, ""))
 	}
 }
 
-// flagLists divides the flags by the commands that have them. Two flags are the same if they have the
-// same description.
-func flagLists(commands []*cobra.Command) []flagList {
+// sharedFlags returns the flags that several commands describe in the same words.
+func sharedFlags(commands []*cobra.Command) []flagList {
 	var items []string
 	commandsOf := map[string][]string{}
 	for _, c := range commands {
@@ -112,12 +106,14 @@ func flagLists(commands []*cobra.Command) []flagList {
 	for _, item := range items {
 		i := slices.IndexFunc(lists, func(l flagList) bool { return slices.Equal(l.commands, commandsOf[item]) })
 		if i < 0 {
-			lists = append(lists, flagList{commands: commandsOf[item], items: item})
+			lists = append(lists, flagList{commands: commandsOf[item], items: []string{item}})
 		} else {
-			lists[i].items += item
+			lists[i].items = append(lists[i].items, item)
 		}
 	}
-	return lists
+
+	const minItems = 4 // fewer are easier to read in place than behind a link
+	return slices.DeleteFunc(lists, func(l flagList) bool { return len(l.commands) == 1 || len(l.items) < minItems })
 }
 
 // flagItems returns a list item for each flag in the help text of c.
