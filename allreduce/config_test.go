@@ -2,6 +2,7 @@ package allreduce_test
 
 import (
 	"context"
+	"encoding/json"
 	"os"
 	"path/filepath"
 	"testing"
@@ -10,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/plan/calibration"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -144,4 +146,31 @@ func TestReductionOrderMismatch(t *testing.T) {
 		assert.ErrorIs(t, err, allreduce.ErrConfigMismatch)
 		assert.ErrorContains(t, err, "reduction order")
 	}
+}
+
+func TestProfileFile(t *testing.T) {
+	const latencyNS = 10_000_000 // far above that of the built-in profile
+	profile := calibration.Default()
+	profile.Shared.LatencyNS = latencyNS
+	profile.Loopback.LatencyNS = latencyNS
+	data, err := json.Marshal(profile)
+	require.NoError(t, err)
+	file := filepath.Join(t.TempDir(), "profile.json")
+	require.NoError(t, os.WriteFile(file, data, 0o600))
+
+	usesProfile := func(_ context.Context, g *allreduce.Group) error {
+		choice, err := g.Explain(allreduce.BarrierRequest())
+		assert.GreaterOrEqual(t, choice.CostNS, int64(latencyNS))
+		return err
+	}
+	t.Setenv("RINGO_PROFILE", file)
+	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, usesProfile))
+
+	// The field takes precedence over the variable.
+	t.Setenv("RINGO_PROFILE", file+".missing")
+	requireNoErrors(t, runGroup(t, 2, allreduce.Config{Tuning: allreduce.Tuning{Profile: file}}, usesProfile))
+
+	_, err = allreduce.Config{WorldSize: 1}.Resolve()
+	assert.ErrorIs(t, err, allreduce.ErrInvalid)
+	assert.ErrorContains(t, err, "RINGO_PROFILE="+file)
 }

@@ -188,7 +188,7 @@ func (t *transfer) stage(source manifest) (err error) {
 	}
 
 	t.tensors = slices.Clone(t.own)
-	free := t.staging.Bytes()
+	free := t.staging.Memory().Bytes()
 	for i, info := range source.Tensors {
 		if t.needed[i] {
 			t.tensors[i] = info.view()

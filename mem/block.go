@@ -59,9 +59,6 @@ func (b *Block) Memory() Memory {
 	return m
 }
 
-// Bytes returns the block's memory as a slice, or nil after Close.
-func (b *Block) Bytes() []byte { return b.Memory().Bytes() }
-
 // Pin locks the block's pages in RAM (mlock) until Close. Afterward, Memory returns memory of kind
 // [Pinned]. The error gives the current limit and how to raise it.
 func (b *Block) Pin() error {

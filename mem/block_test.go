@@ -20,10 +20,10 @@ func TestAlloc(t *testing.T) {
 			b, err := mem.Alloc(n)
 			require.NoError(t, err)
 			if huge {
-				hostmem.AdviseHuge(b.Bytes())
+				hostmem.AdviseHuge(b.Memory().Bytes())
 			}
 
-			bytes := b.Bytes()
+			bytes := b.Memory().Bytes()
 			assert.Equal(t, n, len(bytes))
 			assert.Equal(t, n, cap(bytes))
 			assert.Equal(t, mem.Host, b.Memory().Kind())

@@ -22,6 +22,6 @@ func ExampleAlloc() {
 		return
 	}
 	defer block.Close()
-	fmt.Println(len(block.Bytes()), block.Bytes()[999])
+	fmt.Println(len(block.Memory().Bytes()), block.Memory().Bytes()[999])
 	// Output: 1000 0
 }

@@ -417,7 +417,7 @@ func (d *devices) logFallback(exec *executor, err error) {
 // fallbackFixes holds the advice for each reason to send GPU data through host memory.
 var fallbackFixes = map[cause.Code]string{
 	cause.GPUMemory:        "free some GPU memory",
-	cause.GPUDirectRefused: "check the kernel log and the GPU's BAR1 size, or select another job.GPUPath",
+	cause.GPUDirectRefused: "check the kernel log and the GPU's BAR1 size, or select another GPUPath",
 }
 
 // drain stops all device queues. First it waits for the work of a job that has returned successfully,

@@ -3,7 +3,6 @@ package reduce
 import (
 	"errors"
 	"fmt"
-	"strings"
 )
 
 // Op is a reduction operator: it combines two elements into one. Ops are small, comparable values
@@ -128,26 +127,10 @@ func builtinAverage() Op {
 // Ops returns the built-in operators, without their Narrow, Wide and Prescale forms.
 func Ops() []Op { return []Op{Sum, Prod, Min, Max, Avg, And, Or, Xor} }
 
-// ParseOp returns the built-in operator with the given name, such as "sum" or "sum-wide". The error
-// lists the valid names.
-func ParseOp(name string) (Op, error) {
-	var names []string
-	for _, base := range Ops() {
-		for _, op := range []Op{base, base.Narrow(), base.Wide()} {
-			if op.String() == name {
-				return op, nil
-			}
-		}
-		names = append(names, base.String())
-	}
-	return Op{}, fmt.Errorf("reduce: unknown operator %q; valid operators: %s; "+
-		"sum, prod and avg also accept the suffix -narrow or -wide", name, strings.Join(names, ", "))
-}
-
 // Valid reports whether op is a built-in operator or was created by [Func].
 func (op Op) Valid() bool { return op.definition != nil }
 
-// String returns the name accepted by [ParseOp], or the name given to [Func]. Prescale appends
+// String returns a name such as "sum" or "sum-wide", or the one given to [Func]. Prescale appends
 // "-scaled". The factor is omitted because ranks compare names and may use different factors.
 func (op Op) String() string {
 	if !op.Valid() {

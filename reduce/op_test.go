@@ -8,20 +8,14 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-func TestNamesParse(t *testing.T) {
+func TestBuiltInTypesAndOps(t *testing.T) {
 	for _, typ := range reduce.Types() {
-		if got, err := reduce.ParseType(typ.String()); got != typ || err != nil {
-			t.Errorf("ParseType(%q) is %v, %v", typ, got, err)
-		}
 		if typ == 0 || typ.Size() == 0 {
 			t.Errorf("%v has size %d", typ, typ.Size())
 		}
 	}
 
 	for _, op := range reduce.Ops() {
-		if got, err := reduce.ParseOp(op.String()); got != op || err != nil {
-			t.Errorf("ParseOp(%q) is %v, %v", op, got, err)
-		}
 		if !op.Valid() || !op.Commutative() {
 			t.Errorf("%v is not valid and commutative", op)
 		}
@@ -32,17 +26,9 @@ func TestNamesParse(t *testing.T) {
 		"prod-wide":  reduce.Prod.Narrow().Wide(), // the last call wins
 		"max":        reduce.Max.Wide(),           // Wide does not affect Max
 	} {
-		got, err := reduce.ParseOp(name)
-		assert.NoError(t, err)
-		assert.True(t, got == op, "%s is %v", name, got)
 		assert.Equal(t, name, op.String())
 	}
-
-	_, err := reduce.ParseType("half")
-	assert.ErrorContains(t, err, "int8, uint8, int16, uint16, int32, uint32, int64, uint64, "+
-		"float16, bfloat16, float32, float64, bool, complex64, complex128", "ParseType")
-	_, err = reduce.ParseOp("mean")
-	assert.ErrorContains(t, err, "sum, prod, min, max, avg, and, or, xor;", "ParseOp")
+	assert.True(t, reduce.Max.Wide() == reduce.Max, "equal names must mean equal operators")
 }
 
 func TestZeroValuesAreInvalid(t *testing.T) {

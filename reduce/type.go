@@ -1,9 +1,6 @@
 package reduce
 
-import (
-	"fmt"
-	"strings"
-)
+import "fmt"
 
 // Number is the constraint for the element types of the built-in operators. It includes bool, for
 // the logical operators. [Op.Supports] reports whether an operator applies to a type.
@@ -77,19 +74,6 @@ func Types() []Type {
 	}
 }
 
-// ParseType returns the built-in type with the given name, such as "float16". The error lists the
-// valid names.
-func ParseType(name string) (Type, error) {
-	var names []string
-	for _, t := range Types() {
-		if t.String() == name {
-			return t, nil
-		}
-		names = append(names, t.String())
-	}
-	return 0, fmt.Errorf("reduce: unknown type %q; valid types: %s", name, strings.Join(names, ", "))
-}
-
 // Size returns the size of one element in bytes, or 0 if t is invalid.
 func (t Type) Size() int {
 	if t < numTypes {
@@ -113,7 +97,7 @@ func (t Type) Component() Type {
 	return t
 }
 
-// String returns the name of a built-in type, as accepted by [ParseType], or a description of an
+// String returns the name of a built-in type, such as "float16", or a description of an
 // opaque type.
 func (t Type) String() string {
 	switch {

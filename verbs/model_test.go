@@ -291,7 +291,7 @@ func (qp *modelQP) receive(encoded [messageSize]byte) {
 
 	id := qp.receives[0]
 	qp.receives = qp.receives[1:]
-	copy(qp.c.recvBufs.block.Bytes()[numberOf(id)*messageSize:], encoded[:])
+	copy(qp.c.recvBufs.block.Memory().Bytes()[numberOf(id)*messageSize:], encoded[:])
 	qp.c.handleWC(&ibv.WC{ID: id, Bytes: messageSize})
 }
 

@@ -58,7 +58,7 @@ func (rb *recvBuffers) take(index, length int) []byte {
 	rb.consumed++
 	start := index * messageSize
 	end := start + min(length, messageSize)
-	return rb.block.Bytes()[start:end]
+	return rb.block.Memory().Bytes()[start:end]
 }
 
 // repost posts consumed buffers again once a full batch has accumulated.

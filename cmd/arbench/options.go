@@ -138,9 +138,9 @@ func (o *options) declareMeasurement(f *cli.Flags) {
 		cli.Into(&o.listedSizes, parseSizes), cli.NoCompletion)
 
 	f.Add("d", "datatype", "LIST", "float32", "datatypes: "+types.Help()+", or all",
-		cli.Into(&b.Types, cli.ListOf(types, reduce.ParseType)), types.CompleteList)
+		cli.Into(&b.Types, cli.ListOf(types, cli.ElementType)), types.CompleteList)
 	f.Add("o", "op", "LIST", "sum", "reduction operators: "+operators.Help()+"; all selects every operator",
-		cli.Into(&b.Ops, cli.ListOf(operators, reduce.ParseOp)), operators.CompleteList)
+		cli.Into(&b.Ops, cli.ListOf(operators, cli.Operator)), operators.CompleteList)
 
 	f.Add("n", "iters", "N", "20", "number of timed iterations; scaled down above 64M unless -n or -w is given",
 		cli.Into(&b.Iterations, cli.Int), cli.NoCompletion)

@@ -294,7 +294,8 @@ func TestAuthenticated(t *testing.T) {
 	for want, token := range map[bool][]byte{true: []byte(auth.NewToken()), false: nil} {
 		server, err := Serve(t.Context(), "127.0.0.1:0", ServerConfig{Token: token, Insecure: true})
 		require.NoError(t, err)
-		h, err := Open(t.Context(), launcher.Launch{Store: "tcp://" + server.Addr(), Rank: 1, WorldSize: 2, Token: token, Insecure: true}, nil)
+		launch := launcher.Launch{Store: "tcp://" + server.Addr(), Rank: 1, WorldSize: 2, Token: token, Insecure: true}
+		h, err := Open(t.Context(), launch, nil)
 		require.NoError(t, err)
 
 		assert.Equal(t, want, h.Authenticated())

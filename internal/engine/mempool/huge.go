@@ -11,6 +11,6 @@ func AllocHuge(n int) (*mem.Block, error) {
 	if err != nil {
 		return nil, err
 	}
-	hostmem.AdviseHuge(block.Bytes())
+	hostmem.AdviseHuge(block.Memory().Bytes())
 	return block, nil
 }

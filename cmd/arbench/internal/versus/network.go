@@ -6,7 +6,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
-	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 )
 
 // boundLabel names the lower bound in tables and plots.
@@ -47,7 +47,7 @@ func (n Network) details() string {
 // counts once and not log(hosts) times, because a host can send to all others without waiting for them.
 func (c Config) lowerBound(j Job, k workload.Case) float64 {
 	n := c.Network
-	typ, err := reduce.ParseType(c.Options.Type)
+	typ, err := cli.ElementType(c.Options.Type)
 	if n.Gbit == 0 || err != nil {
 		return 0
 	}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -111,7 +112,7 @@ func Serve(
 	ctx context.Context, g *allreduce.Group, o Options, memory bench.MemoryKind, device reduce.Device,
 	line *Line, control io.ReadWriter,
 ) error {
-	typ, err := reduce.ParseType(o.Type)
+	typ, err := cli.ElementType(o.Type)
 	if err != nil {
 		return err
 	}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/nccltests"
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -238,8 +239,8 @@ func (w *worker) benchmark(s *sweep, kind bench.MemoryKind) bench.Config {
 		return bench.Config{}
 	}
 
-	const iterations, warmUp = 20, 5   // as in nccl-tests
-	typ, _ := reduce.ParseType(s.Type) // which is the name of one
+	const iterations, warmUp = 20, 5  // as in nccl-tests
+	typ, _ := cli.ElementType(s.Type) // which is the name of one
 	return bench.Config{
 		Operations: []bench.Operation{s.Operation},
 		Types:      []reduce.Type{typ},
