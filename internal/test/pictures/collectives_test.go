@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -68,7 +69,7 @@ func TestCollectives(t *testing.T) {
 			}, allreducetest.InProcess())
 			picture := draw(c.name, dst, src)
 
-			file := "../../../docs/img/collective-" + strings.ToLower(c.name) + ".svg"
+			file := filepath.Join("../../../docs/img", "collective-"+strings.ToLower(c.name)+".svg")
 			if *update {
 				require.NoError(t, os.WriteFile(file, []byte(picture), 0o644))
 			}
