@@ -202,6 +202,7 @@ var allowedImports = map[string][]string{
 		"mem", "reduce", "transport", "transport/tcp", "internal/plan/schedule"},
 	"cmd/arbench/internal/workload/standalone": {"cmd/arbench/internal/workload", "cmd/internal/cli"},
 
+	"bench/internal/publish": {},
 	"bench/internal/waiting": {"allreduce", "reduce", "transport", "transport/tcp", "internal/control/launcher",
 		"internal/control/rdzv"},
 	"cmd/arbench/internal/links": {"allreduce", "bench", "placement", "reduce"},
