@@ -191,8 +191,9 @@ type Tuning struct {
 	// docs/internals/algorithms.md lists the algorithms.
 	Algorithm string
 	// Profile names a file from "arbench tune", with the cost model for automatic selection. All ranks use
-	// rank 0's. The default is RINGO_PROFILE, or else a built-in model, which the group adjusts to its
-	// transport, link rate, locations and round trip.
+	// rank 0's, but each rank that sets the field must have the file. The default is RINGO_PROFILE, which
+	// only rank 0 reads, or else a built-in model, which the group adjusts to its transport, link rate,
+	// locations and round trip.
 	Profile string
 	// RingOrder is the order of the ranks around the ring, a permutation of 0 to WorldSize-1. By
 	// default the ring enters and leaves each host and rack once.

@@ -194,7 +194,7 @@ type connector struct {
 	peers        []int                             // all peers requested so far
 }
 
-// connect is the rank's pipeline.Connector.
+// connect is the rank's connector.
 func (c *connector) connect(ctx context.Context, peers []int) (map[int][]transport.Conn, error) {
 	c.peers = append(c.peers, peers...)
 	var lower, higher []transport.Peer

@@ -5,7 +5,7 @@ import "github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 // A Probe tests whether the ranks of a [job.LocalGroup] can read each other's memory with cross-memory
 // attach. The zero value is ready to use, and it has one method:
 //
-//	func (p *Probe) CheckCMA(ctx context.Context, g *LocalGroup) error
+//	func (p *Probe) CheckCMA(ctx context.Context, g *job.LocalGroup) error
 //
 // CheckCMA returns nil if this rank can read every peer in g. All ranks of g must call it, and each
 // must keep p alive until all calls have returned, because the peers read p itself. Set g.CMA only if

@@ -23,9 +23,9 @@ func CheckPinning(tr transport.Transport, cfg Config, peers int) error {
 
 	// One more buffer covers the fingerprints.
 	buffers := (reservedBuffers(peers) + 1) * steps.BufferSize
-	scratchBuf := mempool.BufferSize(cfg.MaxSubChunk())
+	scratch := mempool.BufferSize(cfg.MaxSubChunk())
 
-	block, err := mem.Alloc(buffers + scratchBuf)
+	block, err := mem.Alloc(buffers + scratch)
 	if err != nil {
 		return err
 	}

@@ -175,7 +175,7 @@ func (c *conn) handleOffer(received []byte) error {
 		return err
 	}
 
-	leads := c.t.id.Rank < c.peer.Rank // see selectRail
+	leads := c.t.id.Rank < c.peer.Rank // see topo.SelectRail
 	railIndex := topo.SelectRail(c.handshake.offer, remote, leads, c.t.assigned.Order)
 	if err := c.createQP(railIndex); err != nil {
 		return err

@@ -62,7 +62,7 @@ func init() { //nolint:gochecknoinits // importing the package registers it, lik
 	rendezvous.RegisterScheme("etcd", openURL)
 }
 
-// openURL connects to the cluster at an etcd:// address, with a key prefix for the job of l.
+// openURL connects to the cluster at an etcd:// address, with a key prefix for the client's job.
 func openURL(ctx context.Context, u *url.URL, client rendezvous.ClientConfig) (rendezvous.Store, error) {
 	cfg, err := parseURL(u)
 	if err != nil {

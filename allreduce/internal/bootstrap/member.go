@@ -36,7 +36,7 @@ type member struct {
 type endpoint struct {
 	Name, Addr string
 	Locality   string // equal for ranks that can share memory through this transport
-	Affinity   string // a extension.Affinity in JSON, if the transport assigns NICs
+	Affinity   string // an extension.Affinity in JSON, if the transport assigns NICs
 }
 
 // endpoint returns the rank's endpoint on the named transport, or the zero value.

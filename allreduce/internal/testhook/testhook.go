@@ -37,13 +37,13 @@ type Holder struct {
 	caches []hostinfo.Cache
 }
 
-func (s *Holder) holder() *Holder { return s }
+func (h *Holder) holder() *Holder { return h }
 
 // Install stores rank in config, which is an *allreduce.Config.
 func Install(config interface{ holder() *Holder }, rank Rank) { config.holder().rank = rank }
 
-// Installed returns the Rank in s, or nil.
-func Installed(s Holder) Rank { return s.rank }
+// Installed returns the Rank in h, or nil.
+func Installed(h Holder) Rank { return h.rank }
 
 // DescribeCaches makes the rank that joins with config, an *allreduce.Config, report a machine with the given
 // caches and a CPU per core. That affects the choice of algorithms, but not how the rank waits.
@@ -51,5 +51,5 @@ func DescribeCaches(config interface{ holder() *Holder }, caches []hostinfo.Cach
 	config.holder().caches = caches
 }
 
-// Caches returns the caches in s, or nil.
-func Caches(s Holder) []hostinfo.Cache { return s.caches }
+// Caches returns the caches in h, or nil.
+func Caches(h Holder) []hostinfo.Cache { return h.caches }

@@ -283,8 +283,8 @@ type output struct {
 	credits         chan struct{} // holds one value for each message that may be sent
 }
 
-func newOutput(l *conn, process, stream int) *output {
-	o := &output{conn: l, process: process, stream: stream, credits: make(chan struct{}, outputWindow)}
+func newOutput(c *conn, process, stream int) *output {
+	o := &output{conn: c, process: process, stream: stream, credits: make(chan struct{}, outputWindow)}
 	for range outputWindow {
 		o.grant()
 	}

@@ -171,11 +171,11 @@ func waitForLock(f *os.File) {
 // readAddressFile reads the address file, if it is a regular file that belongs to this user.
 func readAddressFile(root *os.Root) (addressFile, error) {
 	path := filepath.Join(root.Name(), addressFileName)
-	connInfo, err := root.Lstat(addressFileName)
+	linkInfo, err := root.Lstat(addressFileName)
 	if err != nil {
 		return addressFile{}, err
 	}
-	if !connInfo.Mode().IsRegular() {
+	if !linkInfo.Mode().IsRegular() {
 		return addressFile{}, fmt.Errorf("%s is not a regular file; choose another directory", path)
 	}
 

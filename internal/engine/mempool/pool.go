@@ -326,33 +326,33 @@ type Buffer struct {
 }
 
 // Memory returns the buffer's memory, which has the length passed to Get.
-func (s *Buffer) Memory() mem.Memory {
-	s.checkInUse("used after release")
-	return s.slab.memory.Slice(s.off, s.n)
+func (b *Buffer) Memory() mem.Memory {
+	b.checkInUse("used after release")
+	return b.slab.memory.Slice(b.off, b.n)
 }
 
 // Bytes returns the buffer's bytes.
-func (s *Buffer) Bytes() []byte { return s.Memory().Bytes() }
+func (b *Buffer) Bytes() []byte { return b.Memory().Bytes() }
 
 // Slab returns the slab that contains the buffer, so that one registration can cover all its buffers. A
 // slab stays mapped at least as long as any of its buffers is in use.
-func (s *Buffer) Slab() mem.Memory {
-	s.checkInUse("used after release")
-	return s.slab.memory
+func (b *Buffer) Slab() mem.Memory {
+	b.checkInUse("used after release")
+	return b.slab.memory
 }
 
 // Offset returns the buffer's byte offset in its slab.
-func (s *Buffer) Offset() int {
-	s.checkInUse("used after release")
-	return s.off
+func (b *Buffer) Offset() int {
+	b.checkInUse("used after release")
+	return b.off
 }
 
 // Release returns the buffer to its pool. It must be called once, from any goroutine.
-func (s *Buffer) Release() { s.slab.pool.release(s) }
+func (b *Buffer) Release() { b.slab.pool.release(b) }
 
-// checkInUse panics with the given description if s has been released.
-func (s *Buffer) checkInUse(misuse string) {
-	if !s.inUse {
+// checkInUse panics with the given description if b has been released.
+func (b *Buffer) checkInUse(misuse string) {
+	if !b.inUse {
 		//nolint:forbidigo // continuing after misuse would corrupt results
 		panic("mem: buffer " + misuse)
 	}

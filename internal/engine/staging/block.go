@@ -61,18 +61,18 @@ type Allocator func(bytes int) (Block, error)
 // PoolAllocator allocates from pool and registers the memory with tr.
 func PoolAllocator(tr transport.Transport, pool *mempool.Pool) Allocator {
 	return func(bytes int) (Block, error) {
-		scratchBuf, err := pool.Get(bytes)
+		buf, err := pool.Get(bytes)
 		if err != nil {
 			return Block{}, fmt.Errorf("staging: allocate %d bytes of scratch memory: %w", bytes, err)
 		}
-		region, err := tr.Register(scratchBuf.Memory())
+		region, err := tr.Register(buf.Memory())
 		if err != nil {
-			scratchBuf.Release()
+			buf.Release()
 			return Block{}, fmt.Errorf("staging: register scratch memory: %w", err)
 		}
 
 		free := func() error {
-			scratchBuf.Release()
+			buf.Release()
 			return nil
 		}
 		return Block{Region: region, Free: free}, nil

@@ -42,8 +42,8 @@ func MaxScratchBufs(capacity, size int) int {
 		blockSize /= 2
 	}
 	blocks := capacity / max(blockSize, 1)
-	scratchBufsPerBlock := blockSize / scratchBufSize(size)
-	return blocks * scratchBufsPerBlock
+	bufsPerBlock := blockSize / scratchBufSize(size)
+	return blocks * bufsPerBlock
 }
 
 // Reset frees all buffers and ensures that there are at least want buffers of size bytes. If allocation
@@ -74,8 +74,8 @@ func (s *ScratchBufs) Carve(memory *Span, size, count int) {
 	s.all = s.all[:0]
 	s.free = s.free[:0]
 	for i := range min(count, maxScratchBufCount) {
-		scratchBuf := memory.Cut(s.size)
-		s.all = append(s.all, location{scratchBuf.Region, scratchBuf.Off})
+		buf := memory.Cut(s.size)
+		s.all = append(s.all, location{buf.Region, buf.Off})
 		s.free = append(s.free, int16(i))
 	}
 }
@@ -145,9 +145,9 @@ func (s *ScratchBufs) Take() (int16, bool) {
 		return 0, false
 	}
 	top := len(s.free) - 1
-	scratchBuf := s.free[top]
+	buf := s.free[top]
 	s.free = s.free[:top]
-	return scratchBuf, true
+	return buf, true
 }
 
 // Put frees buffer i.

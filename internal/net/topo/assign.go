@@ -253,7 +253,7 @@ func balance(costs [][]railCost) []int {
 	return chosen
 }
 
-// PossibleRails returns the rails that selectRail may choose if both ends have the given policy. The rank's
+// PossibleRails returns the rails that SelectRail may choose if both ends have the given policy. The rank's
 // own come first.
 func (a Assignment) PossibleRails(policy CrossNIC) []int {
 	usable := slices.DeleteFunc(slices.Clone(a.Order), func(rail int) bool { return !a.Rails[rail].Usable() })

@@ -89,23 +89,23 @@ func (mg *messageGraph) channels() map[route]*channel {
 	return channels
 }
 
-// pair matches a receive with the next send on l, which is nil if the route has no sends.
-func (mg *messageGraph) pair(recv int32, l *channel) error {
+// pair matches a receive with the next send on c, which is nil if the route has no sends.
+func (mg *messageGraph) pair(recv int32, c *channel) error {
 	in := mg.step(recv)
-	if l == nil || l.paired == len(l.sends) {
+	if c == nil || c.paired == len(c.sends) {
 		return mg.errorf(recv, "rank %d has no matching send", in.Peer)
 	}
-	send := l.sends[l.paired]
+	send := c.sends[c.paired]
 	if out := mg.step(send); in.Lo != out.Lo || in.Hi != out.Hi {
 		return mg.errorf(recv, "chunks differ from the matching send, %s", mg.describe(send))
 	}
 
 	mg.match[recv] = send
 	mg.match[send] = recv
-	if l.paired > 0 {
-		mg.prevSend[send] = l.sends[l.paired-1]
+	if c.paired > 0 {
+		mg.prevSend[send] = c.sends[c.paired-1]
 	}
-	l.paired++
+	c.paired++
 	return nil
 }
 

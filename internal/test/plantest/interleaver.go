@@ -128,14 +128,14 @@ func (il *Interleaver) send(r int, s schedule.Step) {
 			il.Sent(v)
 		}
 	}
-	l := route{r, s.Peer}
-	il.inFlight[l] = append(il.inFlight[l], values)
+	rt := route{r, s.Peer}
+	il.inFlight[rt] = append(il.inFlight[rt], values)
 }
 
 func (il *Interleaver) receive(r int, s schedule.Step) error {
-	l := route{s.Peer, r}
-	values := il.inFlight[l][0]
-	il.inFlight[l] = il.inFlight[l][1:]
+	rt := route{s.Peer, r}
+	values := il.inFlight[rt][0]
+	il.inFlight[rt] = il.inFlight[rt][1:]
 	if len(values) != s.Hi-s.Lo {
 		return errors.New("message length mismatch")
 	}

@@ -45,7 +45,7 @@ const (
 	begunOffset    = 0  // the number of the operation, once the header is valid
 	releasedOffset = 8  // the same, once the peers may end it
 	digestOffset   = 16 // of the operation
-	outboxOffset   = 24 // a extension.Address
+	outboxOffset   = 24 // an extension.Address
 	headerOffset   = 40
 )
 

@@ -17,7 +17,7 @@ func (r *Report) checkGPU(k *Rank) {
 			"install the driver, and request GPUs from the scheduler or container runtime", k.Rank)
 	}
 
-	usesC2C := k.onGrace(k.GPU) && !k.logged(cause.GPUDirectDistance)
+	usesC2C := k.Topology.OnGrace(k.GPU) && !k.logged(cause.GPUDirectDistance)
 	if k.hasDistantNIC() && !usesC2C {
 		d := k.nicDistance()
 		text := fmt.Sprintf("the GPU and its NIC share no PCI switch (distance %v)", d)
@@ -40,11 +40,6 @@ func (k *Rank) nicDistance() topo.Distance { return k.Topology.Distance(k.GPU, k
 
 // hasDistantNIC reports whether the rank's GPU and its RDMA port are known to share no PCI switch.
 func (k *Rank) hasDistantNIC() bool { return k.nicDistance() > topo.DistancePXB }
-
-// onGrace reports whether the GPU with the given PCI address is attached to a Grace CPU.
-func (k *Rank) onGrace(gpu string) bool {
-	return slices.ContainsFunc(k.Topology.GPUs, func(d topo.PCIDevice) bool { return d.Address == gpu && d.OnGrace })
-}
 
 // gpuIndex returns the index in k.GPUs of the GPU with the given PCI address, or -1 if it is not visible.
 func (k *Rank) gpuIndex(address string) int {

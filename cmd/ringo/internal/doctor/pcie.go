@@ -25,7 +25,7 @@ func (r *Report) checkLinks(k *Rank) {
 	// An idle GPU lowers the speed of its link, but not the width.
 	for _, gpu := range k.GPUs {
 		device := k.PCIe[gpu.PCI]
-		if k.onGrace(gpu.PCI) {
+		if k.Topology.OnGrace(gpu.PCI) {
 			continue // the link carries no data
 		}
 		for i, link := range device.Links {
@@ -89,7 +89,7 @@ func (r *Report) checkIsolation(k *Rank) {
 			r.add(acs, "PCIe ACS redirects transfers between the GPU and another device on its switch through the CPU",
 				"disable ACS in the BIOS, or run setpci -s BRIDGE ECAP_ACS+6.w=0 for each bridge with acs_redirects in the JSON file", k.Rank)
 		}
-		if (gpu.Translated || peer.Translated) && !k.onGrace(k.GPU) { // a Grace CPU needs its IOMMU
+		if (gpu.Translated || peer.Translated) && !k.Topology.OnGrace(k.GPU) { // a Grace CPU needs its IOMMU
 			r.add(iommu, "the IOMMU translates transfers between the GPU and another device on its switch",
 				"boot with iommu=pt, or disable the IOMMU (VT-d or AMD-Vi) in the BIOS", k.Rank)
 		}
