@@ -256,9 +256,9 @@ run_study() {
   echo
   if [ $failed = 1 ]; then
     echo "outcome: failed"
-    return 1
+  else
+    echo "outcome: ok"
   fi
-  echo "outcome: ok"
 }
 
 if [ $# = 0 ]; then
@@ -273,6 +273,9 @@ for study; do
   fi
 done
 
+status=0
 for study; do
   run_study | sed -u "s|$root/||g" | tee "out/results/$study.txt"
+  grep -qx "outcome: ok" "out/results/$study.txt" || status=1
 done
+exit $status

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"os"
 	"regexp"
 	"strings"
@@ -10,32 +11,51 @@ import (
 // a variable, and each line that matches the last pattern completes a row.
 type logFormat struct {
 	columns  string
-	row      string // with the variables as $name
-	patterns []string
+	row      string   // with the variables as $name
+	headings []string // their variables apply to all following rows
+	patterns []string // their variables apply to one row
 }
 
 func (f logFormat) extract(log string) table {
-	var patterns []*regexp.Regexp
-	for _, pattern := range f.patterns {
-		patterns = append(patterns, regexp.MustCompile(pattern))
-	}
+	headings := newScanner(f.headings)
+	values := newScanner(f.patterns)
+	lookUp := func(name string) string { return cmp.Or(values.variables[name], headings.variables[name], "-") }
 
 	t := table{columns: splitRow(f.columns)}
-	variables := map[string]string{}
 	for line := range strings.SplitSeq(log, "\n") {
-		var match []string
-		for _, pattern := range patterns {
-			match = pattern.FindStringSubmatch(line)
-			for i, value := range match {
-				variables[pattern.SubexpNames()[i]] = value
-			}
-		}
-
-		if matchedLast := match != nil; matchedLast {
-			t.addRow(os.Expand(f.row, func(name string) string { return variables[name] }))
+		headings.scan(line)
+		if complete := values.scan(line); complete {
+			t.addRow(os.Expand(f.row, lookUp))
+			clear(values.variables)
 		}
 	}
 	return t
+}
+
+// A scanner holds the latest value of each named group of its patterns.
+type scanner struct {
+	patterns  []*regexp.Regexp
+	variables map[string]string
+}
+
+func newScanner(patterns []string) *scanner {
+	s := &scanner{variables: map[string]string{}}
+	for _, pattern := range patterns {
+		s.patterns = append(s.patterns, regexp.MustCompile(pattern))
+	}
+	return s
+}
+
+// scan applies all patterns to line, and reports whether the last one matches.
+func (s *scanner) scan(line string) bool {
+	var match []string
+	for _, pattern := range s.patterns {
+		match = pattern.FindStringSubmatch(line)
+		for i, value := range match {
+			s.variables[pattern.SubexpNames()[i]] = value
+		}
+	}
+	return match != nil
 }
 
 // subtest matches the lines with which go test -v says whose output follows.
@@ -44,10 +64,10 @@ const subtest = `^(?:=== (?:RUN|CONT|NAME) +Test|Benchmark)(?P<test>\w+)/(?P<cas
 // logFormats holds the tables of the studies that do not print Markdown.
 var logFormats = map[string][]logFormat{
 	"linerate": {{
-		columns: "hosts × ranks | algorithm | plaintext | share of the line rate",
-		row:     "$layout | $algorithm | $plaintext | $share",
+		columns:  "hosts × ranks | algorithm | plaintext | share of the line rate",
+		row:      "$layout | $algorithm | $plaintext | $share",
+		headings: []string{`^== RINGO_PLAINTEXT=(?P<plaintext>\w+)`},
 		patterns: []string{
-			`^== RINGO_PLAINTEXT=(?P<plaintext>\w+)`,
 			`^(?P<layout>\S+) +(?P<algorithm>\S+) .* (?P<share>\S+) of line rate`,
 		},
 	}},
@@ -72,30 +92,30 @@ var logFormats = map[string][]logFormat{
 		patterns: []string{`_test.go:\d+: (?P<call>.*?) +(?P<time>[\d.]+ µs \(.*)`},
 	}},
 	"ddp": {{
-		columns: "model | case | step (ms) | ratio | peak memory",
-		row:     "$test | $case | $step | $ratio | $peak",
+		columns:  "model | case | step (ms) | ratio | peak memory",
+		row:      "$test | $case | $step | $ratio | $peak",
+		headings: []string{subtest},
 		patterns: []string{
-			subtest,
 			`ms: step (?P<step>\S+) [^;]*(?:; peak (?P<peak>\d+ MiB))?.*; result (?P<ratio>.*)`,
 		},
 	}, {
 		columns:  "case | hidden (%)",
 		row:      "$case | $hidden",
-		patterns: []string{subtest, `ms: communication .*; result (?P<hidden>.*)`},
+		headings: []string{subtest},
+		patterns: []string{`ms: communication .*; result (?P<hidden>.*)`},
 	}},
 	"xla": {{
-		columns: "backend | model | step without Ringo (ms) | ratio with Ringo",
-		row:     "$backend | $case | $step | $ratio",
+		columns:  "backend | model | step without Ringo (ms) | ratio with Ringo",
+		row:      "$backend | $case | $step | $ratio",
+		headings: []string{`^== backend (?P<backend>.*)`, subtest},
 		patterns: []string{
-			`^== backend (?P<backend>.*)`,
-			subtest,
 			`: (?P<step>\S+) \[.*\] ms per step without the adapter, and (?P<ratio>.*) times`,
 		},
 	}, {
-		columns: "model | runtime | one core (ms) | two cores (ms) | speedup",
-		row:     "$case | $runtime | $one | $two | $speedup",
+		columns:  "model | runtime | one core (ms) | two cores (ms) | speedup",
+		row:      "$case | $runtime | $one | $two | $speedup",
+		headings: []string{subtest},
 		patterns: []string{
-			subtest,
 			`\d: (?P<runtime>[^:]+): (?P<one>\S+) .* on one CPU, (?P<two>\S+) .* speedup (?P<speedup>.*)`,
 		},
 	}},
@@ -114,38 +134,37 @@ var logFormats = map[string][]logFormat{
 		row:      "$cells",
 		patterns: []string{`mesh_linux_test.go:\d+: (?P<cells>\|.*)`},
 	}, {
-		columns: "job | queues | two racks | three racks | four racks",
-		row:     "$job | $queues | $two | $three | $four",
+		columns:  "job | queues | two racks | three racks | four racks",
+		row:      "$job | $queues | $two | $three | $four",
+		headings: []string{`^== queues of (?P<queues>.*)`},
 		patterns: []string{
-			`^== queues of (?P<queues>.*)`,
 			`\| two racks \| \d+ \| (?P<two>\S+)`,
 			`\| three racks \| \d+ \| (?P<three>\S+)`,
 			`(?P<job>\S+) \| four racks \| \d+ \| (?P<four>\S+)`,
 		},
 	}},
 	"hints": {{
-		columns: "cluster, mix, load | policy | hints (%) | free network (%)",
-		row:     "$cluster, $load | $policy | $hints $hintsRange | $free $freeRange",
+		columns:  "cluster, mix, load | policy | hints (%) | free network (%)",
+		row:      "$cluster, $load | $policy | $hints $hintsRange | $free $freeRange",
+		headings: []string{`^== (?P<cluster>.*), load (?P<load>.*)`, `^(?P<policy>[a-z-]+)$`},
 		patterns: []string{
-			`^== (?P<cluster>.*), load (?P<load>.*)`,
-			`^(?P<policy>[a-z-]+)$`,
 			`^ +wait +(?P<hints>\S+) % (?P<hintsRange>\[.*)`,
 			`^ +free network +(?P<free>\S+) % (?P<freeRange>\[.*)`,
 		},
 	}},
 	"papers": {{
-		columns: "experiment | figure | published | simulated",
-		row:     "$name | $figure | $published | $simulated",
+		columns:  "experiment | figure | published | simulated",
+		row:      "$name | $figure | $published | $simulated",
+		headings: []string{`^(?P<name>(?:drs|specon|runai|blox)[a-z-]*): `},
 		patterns: []string{
-			`^(?P<name>(?:drs|specon|runai|blox)[a-z-]*): `,
 			`^(?P<figure>(?:\S+ )+) +(?P<published>[^-\s]\S* (?:\S+ )*) +(?P<simulated>-?[\d.]+(?: ± \S+)?)`,
 		},
 	}},
 	"fidelity": {{
-		columns: "scheduler | simulated policy | run times | real mean JCT | error | error per job",
-		row:     "$case | $policy | $trace | $real | $error | $perJob",
+		columns:  "scheduler | simulated policy | run times | real mean JCT | error | error per job",
+		row:      "$case | $policy | $trace | $real | $error | $perJob",
+		headings: []string{subtest},
 		patterns: []string{
-			subtest,
 			`\d: (?P<policy>[\w-]+)\S* on (?P<trace>\w+)\S*: mean JCT (?P<real>\S+ s) .*\((?P<error>.*)\).* (?P<perJob>\S+)$`,
 		},
 	}},

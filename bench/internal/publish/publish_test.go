@@ -65,3 +65,14 @@ func TestFillErrors(t *testing.T) {
 		assert.ErrorContains(t, err, want)
 	}
 }
+
+func TestMissingValueIsNotTakenFromEarlierRow(t *testing.T) {
+	format := logFormat{
+		columns:  "section | a | b",
+		row:      "$section | $a | $b",
+		headings: []string{`== (?P<section>.*)`},
+		patterns: []string{`a=(?P<a>.*)`, `b=(?P<b>.*)`},
+	}
+	got := format.extract("== first\na=1\nb=2\nb=3\n")
+	assert.Equal(t, [][]string{{"first", "1", "2"}, {"first", "-", "3"}}, got.rows)
+}
