@@ -29,5 +29,5 @@ isolate_module_cache() {
   newest_go=$(with_gomlx_go go env GOROOT)/bin/go
   GOPROXY=file://$(go env GOMODCACHE)/cache/download,$(go env GOPROXY)
   export GOPROXY GOMODCACHE=$work/mod GOFLAGS="-modcacherw -trimpath"
-  export GONOSUMDB=$module GONOPROXY=none
+  export GONOSUMDB=$module GONOPROXY="" GOPRIVATE=""
 }
