@@ -17,6 +17,8 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/transport/inproc"
+	"github.com/ringo-ccl/ringo/transport/transporttest"
 )
 
 // TestDefaultDriversInProcess checks that ranks in one process select the in-process transport.
@@ -251,4 +253,31 @@ func TestUncomparableTransport(t *testing.T) {
 	for _, err := range joinAll(t, config, config) {
 		assert.ErrorContains(t, err, "is not comparable")
 	}
+}
+
+// A holdingDriver wraps the transports of a driver in one that delays completions.
+type holdingDriver struct{ transport.Driver }
+
+func (d holdingDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
+	tr, err := d.Driver.Open(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	return transporttest.Faulty(tr, transporttest.Faults{HoldPolls: 1}), nil
+}
+
+// If a wrapper hides the shared memory of one rank, all ranks must pass messages.
+func TestOneRankWrapsTransport(t *testing.T) {
+	network := inproc.NewNetwork(inproc.Config{})
+	configs := sameConfigs(3, allreduce.Config{Drivers: []transport.Driver{network}})
+	configs[1].Drivers = []transport.Driver{holdingDriver{network}}
+
+	requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
+		assert.Contains(t, g.Info().Reason, "rank 1 wraps the transport")
+
+		x := []int{g.Rank()}
+		err := allreduce.AllReduce(ctx, g, x, reduce.Sum)
+		assert.Equal(t, []int{3}, x)
+		return err
+	}))
 }

@@ -57,12 +57,19 @@ func selectTransports(members []member, excluded ...exclusion) (connectivity, er
 		if len(sets) <= 1 && l.messages == "" {
 			l.messages = name
 		}
-
-		if everyRankAlone := len(sets) == len(members) && len(members) > 1; everyRankAlone {
-			unshared = name
+		if sets == nil {
 			continue
 		}
-		if sets == nil {
+
+		// A wrapper hides the shared memory of a transport. Its rank is then in none of the sets.
+		isWrapped := func(m member) bool { return m.endpoint(name).Locality == "" }
+		if rank := slices.IndexFunc(members, isWrapped); rank >= 0 {
+			reason := fmt.Sprintf("%s: no shared memory, because rank %d wraps the transport", name, members[rank].LaunchRank)
+			rejections = append(rejections, reason)
+			continue
+		}
+		if everyRankAlone := len(sets) == len(members) && len(members) > 1; everyRankAlone {
+			unshared = name
 			continue
 		}
 
