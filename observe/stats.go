@@ -9,7 +9,8 @@ import (
 )
 
 // Stats summarizes the spans of a rank's collectives, other than barriers. The arrays are indexed by
-// [Stage].
+// [Stage]. While started collectives overlap, the totals include parts of those that are still running,
+// and an interval may count once for each of them.
 type Stats struct {
 	// Time is the time during which at least one sub-chunk was in each stage.
 	Time [StageCount]time.Duration
@@ -83,7 +84,9 @@ func (c *StatsCollector) of(group string, rank int) *rankStats {
 type rankStats struct {
 	mu      sync.Mutex
 	totals  Stats     // since the last call of take
-	spans   Spans     // of the running collective
+	spans   Spans     // since the end of the previous collective; not yet in totals
+	ahead   Spans     // already in totals, but of collectives that are still running
+	group   *Group    // the generation to which ahead and barrier belong
 	barrier Operation // the latest one
 	edges   []edge    // scratch space of addSpans
 }
@@ -118,13 +121,18 @@ func (s *rankStats) observe(e *Event) {
 		return
 	}
 
+	if s.group != e.Group { // each generation numbers its collectives anew
+		s.group = e.Group
+		s.ahead = nil
+		s.barrier = Operation{}
+	}
 	if e.Operation.Name == "barrier" {
 		s.barrier = e.Operation
 		s.spans = s.spans[:0]
 		return
 	}
 	s.addSpans()
-	s.setLast(e.Group, &e.Operation)
+	s.setLast(&e.Operation)
 }
 
 // addSpans adds s.spans to the totals. Spans overlap, so it sweeps over their edges in time order.
@@ -167,12 +175,13 @@ func (s *rankStats) addInterval(d time.Duration, open *[StageCount]int) {
 	}
 }
 
-// setLast makes op, which has just ended, and s.spans the contents of Stats.Last.
-func (s *rankStats) setLast(group *Group, op *Operation) {
+// setLast makes op, which has just ended, and its spans the contents of Stats.Last. It empties s.spans.
+func (s *rankStats) setLast(op *Operation) {
 	if s.totals.Last == nil {
-		s.totals.Last = &Record{Group: *group}
+		s.totals.Last = new(Record)
 	}
 	last := s.totals.Last
+	last.Group = *s.group
 	last.Collectives = op.Seq
 	last.Time = op.End
 
@@ -183,8 +192,15 @@ func (s *rankStats) setLast(group *Group, op *Operation) {
 	}
 	last.Operations = append(last.Operations, *op)
 
-	// The next collective reuses the memory of the spans that these replace.
-	replaced := last.Spans
-	last.Spans = s.spans
-	s.spans = replaced[:0]
+	// Started collectives overlap, so a span may arrive before an earlier collective has ended.
+	s.ahead = append(s.ahead, s.spans...)
+	s.spans = s.spans[:0]
+
+	last.Spans = last.Spans[:0]
+	for _, span := range s.ahead {
+		if span.Seq == op.Seq {
+			last.Spans = append(last.Spans, span)
+		}
+	}
+	s.ahead = slices.DeleteFunc(s.ahead, func(span Span) bool { return span.Seq <= op.Seq })
 }

@@ -27,3 +27,34 @@ func TestStatsKeepGroupsAndRanksApart(t *testing.T) {
 		assert.Zero(t, collector.Take(g.Name, g.Rank), "second call")
 	}
 }
+
+func TestStatsLast(t *testing.T) {
+	var collector observe.StatsCollector
+	group := &observe.Group{Name: "world", Generation: 1}
+	endSpan := func(seq uint64) {
+		span := observe.Span{Seq: seq}
+		collector.Observe(t.Context(), observe.Event{Kind: observe.SpanEnded, Group: group, Span: span})
+	}
+	endCollective := func(seq uint64) {
+		op := observe.Operation{Name: "allreduce", Seq: seq}
+		collector.Observe(t.Context(), observe.Event{Kind: observe.OperationEnded, Group: group, Operation: op})
+	}
+
+	// Collectives overlap.
+	endSpan(2)
+	endSpan(1)
+	endCollective(1)
+	endSpan(3)
+	endCollective(2)
+	assert.Equal(t, observe.Spans{{Seq: 2}}, collector.Take("world", 0).Last.Spans)
+
+	// The group shrinks before collective 4 ends.
+	endSpan(4)
+	endCollective(3)
+	group = &observe.Group{Name: "world", Generation: 2}
+	endCollective(4)
+
+	last := collector.Take("world", 0).Last
+	assert.Equal(t, *group, last.Group)
+	assert.Empty(t, last.Spans)
+}
