@@ -2,14 +2,17 @@ package rendezvous
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"net/url"
+	"strings"
 
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
 // NewMemory returns an empty store for ranks that run in this process. They can all share it.
+// Close it only after all of them have closed their groups.
 func NewMemory() Store { return rdzv.NewMemory() }
 
 // ServerConfig configures [Serve]. The zero value serves an unnamed job with the user key.
@@ -90,10 +93,21 @@ func Dial(ctx context.Context, addr string, config ClientConfig) (Store, error) 
 	})
 }
 
-// RegisterScheme makes allreduce.Join call open if RINGO_STORE has the given URL scheme, which must not
-// be tcp, ringo or file. The store must keep the keys of different job IDs apart, and Join refuses a job
-// without one.
+// RegisterScheme makes allreduce.Join call open if RINGO_STORE has the given URL scheme, as in
+// SCHEME://HOST. Each call must return a new client, which the group closes. The store must keep the keys
+// of different job IDs apart, and Join refuses a job without one.
+//
+// RegisterScheme panics if open is nil, or if scheme is empty, tcp, ringo or file.
 func RegisterScheme(scheme string, open func(context.Context, *url.URL, ClientConfig) (Store, error)) {
+	scheme = strings.ToLower(scheme) // like url.Parse
+	switch scheme {
+	case "", "tcp", "ringo", "file":
+		panic(fmt.Sprintf("rendezvous: RegisterScheme: scheme %q is reserved", scheme)) //nolint:forbidigo // programmer error
+	}
+	if open == nil {
+		panic("rendezvous: RegisterScheme: open is nil") //nolint:forbidigo // programmer error
+	}
+
 	rdzv.RegisterScheme(scheme, func(ctx context.Context, u *url.URL, c rdzv.ClientConfig) (rdzv.Store, error) {
 		return open(ctx, u, ClientConfig{Token: c.Token, TLS: c.TLS, Insecure: c.Insecure, Job: c.Job})
 	})

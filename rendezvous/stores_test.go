@@ -15,7 +15,7 @@ import (
 
 func TestRegisterScheme(t *testing.T) {
 	token := []byte("a-token-for-this-test")
-	rendezvous.RegisterScheme("test", func(_ context.Context, u *url.URL, c rendezvous.ClientConfig) (rendezvous.Store, error) {
+	rendezvous.RegisterScheme("Test", func(_ context.Context, u *url.URL, c rendezvous.ClientConfig) (rendezvous.Store, error) {
 		assert.Equal(t, "a:1,b:2", u.Host)
 		assert.Equal(t, rendezvous.ClientConfig{Job: "job", Token: token}, c)
 		return rendezvous.NewMemory(), nil
@@ -26,4 +26,14 @@ func TestRegisterScheme(t *testing.T) {
 	assert.True(t, h.Connected())
 	assert.False(t, h.Embedded)
 	assert.NoError(t, h.Close())
+}
+
+func TestRegisterSchemeRejectsMisuse(t *testing.T) {
+	open := func(context.Context, *url.URL, rendezvous.ClientConfig) (rendezvous.Store, error) {
+		return rendezvous.NewMemory(), nil
+	}
+	for _, scheme := range []string{"", "tcp", "ringo", "File"} {
+		assert.Panics(t, func() { rendezvous.RegisterScheme(scheme, open) }, scheme)
+	}
+	assert.Panics(t, func() { rendezvous.RegisterScheme("other", nil) })
 }
