@@ -33,7 +33,7 @@ type Config struct {
 }
 
 // Network is a [transport.Driver] that connects ranks within this process. It supports any number
-// of jobs and is safe for concurrent use.
+// of jobs and is safe for concurrent use. It must be created with [NewNetwork].
 type Network struct {
 	cfg Config
 	id  uint64 // random, so that it is unique across processes

@@ -1,6 +1,7 @@
 package transporttest
 
 import (
+	"fmt"
 	"math/rand/v2"
 	"testing"
 	"time"
@@ -49,7 +50,10 @@ func ForDriver(d transport.Driver) Config {
 	}
 
 	kill := func(tr transport.Transport) error {
-		killable := tr.(interface{ Kill() })
+		killable, ok := tr.(interface{ Kill() })
+		if !ok {
+			return fmt.Errorf("%T has no method Kill(); add one, or replace Config.Kill", tr)
+		}
 		killable.Kill()
 		return nil
 	}
