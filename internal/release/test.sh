@@ -238,16 +238,17 @@ check_glibc() {
   try "${job[@]}" -t shm
   try "${job[@]}" -t tcp
 
+  # Ringo calls libibverbs only if it has all functions, so the emulated library supplies the others.
   local verbs=$root/internal/test/emulator/libibverbs
   local compile=("$triple-gcc" -shared -fPIC "$root/internal/release/testdata/probe.c")
   try "${compile[@]}" -o libcuda.so.1
   try "${compile[@]}" -o libibverbs.so.1 -idirafter /usr/include "$verbs"/*.c -ldl -lpthread \
     -Wl,--allow-multiple-definition,--version-script="$verbs/exports.map"
 
-  prints "called cuInit" "${run[@]}" bin/ringo devices
-  prints "called ibv_get_device_list" "${run[@]}" bin/ringo devices
-  refuses "called cuInit" "${job[@]}" --device cuda
-  refuses "called ibv_get_device_list" "${job[@]}" -t verbs
+  prints "called libcuda" "${run[@]}" bin/ringo devices
+  RINGO_TRANSPORT=verbs refuses "called libibverbs" "${run[@]}" bin/ringo run -np 2 -- "${run[@]}" bin/ringo doctor
+  refuses "called libcuda" "${job[@]}" --device cuda
+  refuses "called libibverbs" "${job[@]}" -t verbs
 }
 
 [ $# -gt 0 ] || fail "name the parts to test:

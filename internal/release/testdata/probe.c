@@ -1,16 +1,14 @@
-// The first functions that Ringo calls in libcuda and libibverbs. They report the call and find no device.
+// The first functions that Ringo calls after it has loaded libcuda and libibverbs. They report the call.
 #include <stdio.h>
-#include <stdlib.h>
 
-enum { CUDA_ERROR_NO_DEVICE = 100 };
+enum { CUDA_ERROR_NO_DEVICE = 100, IBV_FORK_UNNEEDED = 2 };
 
 int cuInit(unsigned flags) {
-	fputs("called cuInit\n", stderr);
+	fputs("called libcuda\n", stderr);
 	return CUDA_ERROR_NO_DEVICE;
 }
 
-void **ibv_get_device_list(int *count) {
-	fputs("called ibv_get_device_list\n", stderr);
-	*count = 0;
-	return calloc(1, sizeof(void *));
+int ibv_is_fork_initialized(void) {
+	fputs("called libibverbs\n", stderr);
+	return IBV_FORK_UNNEEDED;
 }
