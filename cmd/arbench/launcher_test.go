@@ -60,6 +60,18 @@ func TestUnderLauncher(t *testing.T) {
 	assert.NotContains(t, rank1.Stderr, "-np")
 }
 
+func TestRanksWithDifferentFlags(t *testing.T) {
+	store := fmt.Sprint("RINGO_STORE=tcp://127.0.0.1:", freePort(t))
+
+	var all sync.WaitGroup
+	for rank, size := range []string{"1K", "2K"} {
+		cmd := binary.Command(t, "--sizes", size, "-n", "2")
+		cmd.Env = append(cmd.Env, fmt.Sprint("RINGO_RANK=", rank), "RINGO_WORLD_SIZE=2", store)
+		all.Go(func() { assert.Contains(t, cmdtest.Run(t, cmd).Stderr, "pass the same flags") })
+	}
+	all.Wait()
+}
+
 func TestLaunchersDisagree(t *testing.T) {
 	cmd := binary.Command(t)
 	cmd.Env = append(cmd.Env, "RANK=0", "WORLD_SIZE=2", "MASTER_ADDR=127.0.0.1", "MASTER_PORT=1",

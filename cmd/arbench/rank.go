@@ -105,6 +105,9 @@ func runRank(ctx context.Context, o *options, config allreduce.Config, openGPU f
 	monitor := watchNetwork(g, o.rdma)
 	err = measure(ctx, o, g, out, monitor)
 	closeErr := g.Close()
+	if failure := cmp.Or(err, closeErr); errors.Is(failure, allreduce.ErrMismatch) {
+		return fmt.Errorf("%w; pass the same flags to all ranks, including those for output files", failure)
+	}
 	if err != nil {
 		return err
 	}

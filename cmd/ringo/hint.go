@@ -252,7 +252,7 @@ func (o *hintOptions) run(c *cobra.Command) error {
 	}
 	o.noteInputs(c, j, cluster, nodes)
 	if o.score != nil {
-		return o.predict(nodes.Topology, j.Job, nodes.Fabric, c.OutOrStdout())
+		return o.predict(nodes.Topology, j.Job, nodes.Fabric, c.OutOrStdout(), c.ErrOrStderr())
 	}
 
 	free, err := freeSlots(nodes, o.nodes)
@@ -309,7 +309,7 @@ func (o *hintOptions) deliver(c *cobra.Command, client *kubectl.Client, in rende
 		return cli.Usagef("--for %s: %w", o.target, err)
 	}
 	for _, feature := range s.Unsupported {
-		o.notes.Add("unsupported: " + feature)
+		o.notes.Add("not covered by this hint: " + feature)
 	}
 
 	if o.submit {
@@ -395,14 +395,15 @@ func nodeIndex(t *placement.Topology, name string) (int, error) {
 }
 
 // predict prints the predicted performance of the placement given by --score.
-func (o *hintOptions) predict(t *placement.Topology, j *placement.Job, fabric string, out io.Writer) error {
+func (o *hintOptions) predict(t *placement.Topology, j *placement.Job, fabric string, out, summary io.Writer) error {
 	p, err := placeRanks(t, o.score)
 	if err != nil {
 		return cli.Usagef("--score: %w", err)
 	}
 	minRanks := cmp.Or(j.Min, j.Ranks)
 	if len(p) < minRanks || len(p) > j.Ranks {
-		return cli.Usagef("--score: the placement has %d ranks, but the job has %d", len(p), j.Ranks)
+		return cli.Usagef("--score: the placement has %d ranks, but the job has %d; give each node's ranks as NODE:N",
+			len(p), j.Ranks)
 	}
 
 	fabricLevel, err := t.Level(fabric)
@@ -425,7 +426,7 @@ func (o *hintOptions) predict(t *placement.Topology, j *placement.Job, fabric st
 		prediction.StepS = 0
 		prediction.Slowdown = 0
 	} else {
-		o.notes.Add(text)
+		fmt.Fprintln(summary, text)
 	}
 	return printJSON(out, prediction)
 }

@@ -277,7 +277,7 @@ func (p *sharedPass) compareOrders(own orderNote) (all comparison, err error) {
 // reseed gives the source the same seed on all ranks.
 func (p *sharedPass) reseed(seed int64) error {
 	if p.job.Rank() == 0 {
-		p.job.Logger().Info("the ranks shuffle differently, so the dataset gets a common seed", "dataset", p.source.Name())
+		p.job.Logger().Info("shuffling the dataset with one seed on all ranks", "dataset", p.source.Name())
 	}
 
 	history := &p.state.position.Orders
