@@ -55,7 +55,9 @@ type buffer struct {
 
 // testGPUDirect tests the NIC of p with gpu. It returns a *transport.GPUDirectError if the NIC must not
 // access the GPU, and any other error if the GPU has failed or ctx is done.
-func testGPUDirect(ctx context.Context, cfg topo.Settings, peerTimeout time.Duration, topology *topo.Topology, p topo.Port, gpu reduce.Device) error {
+func testGPUDirect(ctx context.Context, cfg topo.Settings, peerTimeout time.Duration, topology *topo.Topology,
+	p topo.Port, gpu reduce.Device,
+) error {
 	l := &loopback{cfg: cfg, peerTimeout: peerTimeout, topology: topology, gpu: gpu, rail: rail{port: p}}
 	err := l.run(ctx)
 	closeErr := l.close()
