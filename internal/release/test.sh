@@ -234,7 +234,9 @@ check_glibc() {
     LD_BIND_NOW=1 prints "^$name v0.1.0, .* ${1/_//}" "${run[@]}" "bin/$name" --version
   done
 
-  local job=("${run[@]}" bin/ringo run -np 2 -- "${run[@]}" bin/arbench -b 1M -e 1M -n 2 -w 1)
+  # The launcher starts its own executable as a watchdog, which would be the loader. Only the ranks use that.
+  local launch=("$work/linux_amd64/bin/ringo" run -np 2 -- "${run[@]}")
+  local job=("${launch[@]}" bin/arbench -b 1M -e 1M -n 2 -w 1)
   try "${job[@]}" -t shm
   try "${job[@]}" -t tcp
 
@@ -246,7 +248,7 @@ check_glibc() {
     -Wl,--allow-multiple-definition,--version-script="$verbs/exports.map"
 
   prints "called libcuda" "${run[@]}" bin/ringo devices
-  RINGO_TRANSPORT=verbs refuses "called libibverbs" "${run[@]}" bin/ringo run -np 2 -- "${run[@]}" bin/ringo doctor
+  RINGO_TRANSPORT=verbs refuses "called libibverbs" "${launch[@]}" bin/ringo doctor
   refuses "called libcuda" "${job[@]}" --device cuda
   refuses "called libibverbs" "${job[@]}" -t verbs
 }
