@@ -112,7 +112,6 @@ func (s *supervisor) start(launchRank int) {
 			s.post(func() { s.onReport(w, *r) })
 		}
 		err := w.cmd.Wait()
-		s.store.ProcessExited(w.cmd.Process.Pid)
 		s.post(func() { s.onExit(w, err) })
 	})
 }
