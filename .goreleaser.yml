@@ -42,6 +42,7 @@ archives:
       - { src: LICENSE, dst: share/doc/ringo/LICENSE }
       - { src: README.md, dst: share/doc/ringo/README.md }
       - { src: CHANGELOG.md, dst: share/doc/ringo/CHANGELOG.md }
+      - { src: CONTRIBUTING.md, dst: share/doc/ringo/CONTRIBUTING.md }
       - { src: SECURITY.md, dst: share/doc/ringo/SECURITY.md }
 
 checksum:

@@ -111,9 +111,14 @@ apply() {
     fail "git commit failed"
   fi
 
-  local tag
+  local tag created=()
   for tag in "$version" "${nested_tags[@]}"; do
-    git tag -m "$tag" "$tag"
+    if ! git tag -m "$tag" "$tag"; then
+      git tag -d "${created[@]}" >/dev/null
+      git reset -q --hard "$base"
+      fail "cannot create the tag $tag, so the release was undone"
+    fi
+    created+=("$tag")
   done
 }
 

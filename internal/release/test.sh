@@ -82,6 +82,12 @@ test_tags() {
   prints '^+const Version = "0.9.0"' cat "$out/release.diff"
   [ "$(git show-ref)$(git status --porcelain)" = "$before" ] || fail "the rehearsal changed the repository"
 
+  git config tag.gpgSign true
+  git config gpg.program false
+  refuses "release was undone" release v0.9.0
+  git config --unset tag.gpgSign
+  [ "$(git show-ref)$(git status --porcelain)" = "$before" ] || fail "a failed release changed the repository"
+
   prints "git push origin v0.9.0$" release v0.9.0
   [ -z "$(git status --porcelain)" ] || fail "the release left changes: $(git status --porcelain)"
 
