@@ -78,8 +78,8 @@ study_gradients() {
 
 # small calls on the same network, next to MPI (1 min)
 study_small() {
-  compare_on_hosts openmpi --gbit 0.5 --latency 2.5ms -C allreduce:4K,allgather:4K,broadcast:4K \
-    -n 10 -w 2 --budget 200ms --rounds 6 --restart 6 --only default
+  compare_on_hosts openmpi --gbit 0.5 --latency 2.5ms -C allreduce:4K,broadcast:4K,gather:4K,alltoall:4K \
+    -n 10 -w 2 --budget 200ms --rounds 6 --restart 6 --only default,linear
 }
 
 # the share of a 1 Gbit/s link that 8 MiB reach on five layouts, with and without TLS (root; 1 min)
@@ -107,7 +107,7 @@ study_tls() {
   done
 
   # Status 1 means that the second side is slower.
-  out/arbench compare out/tls/{true,false} || [ $? = 1 ]
+  out/arbench compare --alpha 0.05 out/tls/{true,false} || [ $? = 1 ]
 }
 
 # the start-up of RANKS="16 64 256 1024" local ranks, and the cost model on up to 16,384 (3 min)

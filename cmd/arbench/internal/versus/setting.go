@@ -39,6 +39,8 @@ const (
 	openMPIUCC   = openMPIUCX + " OMPI_MCA_coll_ucc_enable=1 OMPI_MCA_coll_ucc_priority=100"
 	openMPIEager = "OMPI_MCA_btl_tcp_eager_limit=1048576 OMPI_MCA_btl_tcp_rndv_eager_limit=1048576 " +
 		"OMPI_MCA_btl_tcp_max_send_size=1048576"
+	openMPILinear = openMPIAlgorithm + "1 OMPI_MCA_coll_tuned_bcast_algorithm=1 OMPI_MCA_coll_tuned_gather_algorithm=1 " +
+		"OMPI_MCA_coll_tuned_alltoall_algorithm=1"
 	mpichRing   = "MPIR_CVAR_ALLREDUCE_INTRA_ALGORITHM=ring MPIR_CVAR_IALLREDUCE_INTRA_ALGORITHM=tsp_ring"
 	ucxSegments = "UCX_TCP_TX_SEG_SIZE=128k UCX_TCP_RX_SEG_SIZE=128k"
 )
@@ -104,6 +106,8 @@ var autoSettings = []setting{
 	// The segments are below the eager limit, so none waits for a round trip.
 	{peer: "openmpi", name: "segmented512k+eager1m+huge", operations: blockingAllReduce, from: small, fullOnly: true,
 		env: openMPISegments + "524288 " + openMPIEager, flags: "--huge"},
+	// These algorithms take the fewest round trips, which matters on links with latency.
+	{peer: "openmpi", name: "linear", to: small, fullOnly: true, env: openMPILinear},
 	{peer: "mpich", name: "default+huge", fullOnly: true, flags: "--huge"},
 	{peer: "mpich", name: "ucx128k+huge", env: ucxSegments, flags: "--huge"},
 	{peer: "mpich", name: "ring+ucx128k+huge", operations: anyAllReduce, from: small, fullOnly: true,
