@@ -165,7 +165,7 @@ var logFormats = map[string][]logFormat{
 		row:      "$case | $policy | $trace | $real | $error | $perJob",
 		headings: []string{subtest},
 		patterns: []string{
-			`\d: (?P<policy>[\w-]+)\S* on (?P<trace>\w+)\S*: mean JCT (?P<real>\S+ s) .*\((?P<error>.*)\).* (?P<perJob>\S+)$`,
+			`\d: (?P<policy>[\w-]+)\S* on (?P<trace>[\w-]+)\S*: mean JCT (?P<real>\S+ s) .*\((?P<error>.*)\).* (?P<perJob>\S+)$`,
 		},
 	}},
 }

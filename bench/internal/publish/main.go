@@ -10,7 +10,8 @@
 //	<!-- begin ring: library | median -->
 //	<!-- end -->
 //
-// It gets the rows of all tables of that study that have these columns, and the commit and the machine.
+// It gets the rows of all tables of that study that have these columns, and the commit and the machine. A
+// column of the form NAME=VALUE is not shown, but selects the rows with that value.
 package main
 
 import (
@@ -125,7 +126,15 @@ func render(root fs.FS, name, columns string) (string, error) {
 		return "", err
 	}
 
-	selected := table{columns: splitRow(columns)}
+	var selected table
+	for _, column := range splitRow(columns) {
+		if column, value, isFilter := strings.Cut(column, "="); isFilter {
+			s.keepRows(column, value)
+		} else {
+			selected.columns = append(selected.columns, column)
+		}
+	}
+
 	for _, t := range s.tables {
 		selected.appendRowsOf(t)
 	}

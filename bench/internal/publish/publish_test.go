@@ -30,14 +30,15 @@ machine: 2 CPUs
 | a | b | c |
 |---|--:|---|
 | 1 | 2 | 3 |
+| 6 | 7 | 8 |
 
 | a | b |
 |---|---|
-| 4 | 5 |
+| 4 | 2 |
 
 outcome: failed
 `
-	samplePage = "before\n<!-- begin sample: c | a -->\nstale\n<!-- end -->\nafter\n"
+	samplePage = "before\n<!-- begin sample: c | a | b=2 -->\nstale\n<!-- end -->\nafter\n"
 )
 
 func saved(output string) fs.FS {

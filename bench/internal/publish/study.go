@@ -47,6 +47,14 @@ func readStudy(root fs.FS, dir, name string) (*study, error) {
 	return s, nil
 }
 
+// keepRows deletes the rows that do not have value in the named column.
+func (s *study) keepRows(column, value string) {
+	for i, t := range s.tables {
+		index := slices.Index(t.columns, column)
+		s.tables[i].rows = slices.DeleteFunc(t.rows, func(row []string) bool { return index < 0 || row[index] != value })
+	}
+}
+
 func (s *study) caption() string {
 	text := fmt.Sprintf("Study `%s` at commit %s, on %s.", s.name, s.commit, s.machine)
 	if s.failed {
