@@ -110,7 +110,7 @@ study_tls() {
   out/arbench compare --alpha 0.05 out/tls/{true,false} || [ $? = 1 ]
 }
 
-# the start-up of RANKS="16 64 256 1024" local ranks, and the cost model on up to 16,384 (3 min)
+# the start-up of RANKS="16 64 256 1024" local ranks, and the cost model on up to 16,384 (11 min)
 study_scale() {
   go build -o out/ ./cmd/ringo ./bench/internal/scale
   local ranks
@@ -148,7 +148,7 @@ study_ddp() {
   measure $e2e/training -run '^$' -bench . -benchtime 1x
 }
 
-# the GoMLX adapter's overhead, and its scaling next to PyTorch DDP (15 min)
+# the GoMLX adapter's overhead, and its scaling next to PyTorch DDP (25 min)
 study_xla() {
   make -s setup FOR="xla pytorch"
   use_xla cpu
@@ -166,7 +166,7 @@ study_gpu() {
   RINGO_TEST_TIMED=0 cuda/test.sh latency
 }
 
-# predicted and measured times on rate-limited links, and process meshes (root; 15 min)
+# predicted and measured times on rate-limited links, and process meshes (root; 8 min)
 study_placement() {
   make -s setup FOR=gate
   local racks=("$e2e/racks" -attempts 1)

@@ -71,6 +71,11 @@ var logFormats = map[string][]logFormat{
 			`^(?P<layout>\S+) +(?P<algorithm>\S+) .* (?P<share>\S+) of line rate`,
 		},
 	}},
+	"tls": {{
+		columns:  "bytes | plaintext (µs) | TLS (µs) | change",
+		row:      "$bytes | $plaintext | $tls | $change",
+		patterns: []string{`(?P<bytes>\S+) +out-of-place +(?P<plaintext>\S+ ± +\d+ %) +(?P<tls>\S+ ± +\d+ %) +(?P<change>\S+ %)`},
+	}},
 	"scale": {{
 		columns: "ranks | start-up (s) | CPU time (s) | memory (MiB) | file descriptors",
 		row:     "$ranks | $startup | $cpu | $memory | $files",
