@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"runtime"
 	"slices"
 	"strings"
 
@@ -32,13 +31,11 @@ func (m *Mesh) shareMemory(ctx context.Context) error {
 		return nil
 	}
 
-	var probe pipeline.Probe
-	outcome, err := m.mapLocal(ctx, &probe)
+	outcome, err := m.mapLocal(ctx)
 	if err != nil {
 		return err
 	}
 	outcomes, err := m.Generation.AllGather(ctx, outcome)
-	runtime.KeepAlive(&probe) // peers may read it until the all-gather completes
 	if err != nil {
 		return err
 	}
@@ -54,7 +51,7 @@ func (m *Mesh) shareMemory(ctx context.Context) error {
 
 // mapLocal maps the control segments of the local ranks, sets m.Local and tests CMA. A lack of support
 // is an outcome, from which the group can fall back, and not an error.
-func (m *Mesh) mapLocal(ctx context.Context, probe *pipeline.Probe) (outcome string, err error) {
+func (m *Mesh) mapLocal(ctx context.Context) (outcome string, err error) {
 	ranks := m.links.localRanks(m.rank())
 	aloneOnHost := len(ranks) == 1 && len(m.links.hosts) > 1
 	if aloneOnHost { // nothing to map, and no reason to restrict the other hosts
@@ -83,7 +80,7 @@ func (m *Mesh) mapLocal(ctx context.Context, probe *pipeline.Probe) (outcome str
 
 	ctx, cancel := m.Generation.WithLimit(ctx, m.cfg.PeerTimeout/2, context.DeadlineExceeded)
 	defer cancel()
-	if err := probe.CheckCMA(ctx, m.Local); err != nil {
+	if err := m.cmaProbe.CheckCMA(ctx, m.Local); err != nil {
 		return mappedWithoutCMA + err.Error(), nil
 	}
 	return mappedWithCMA, nil

@@ -116,6 +116,9 @@ type Mesh struct {
 	coarse            bool          // some member has a GPU; see pipeline.Config.Coarse
 	previousTransport string        // for messages in the group that this one replaces, if any
 
+	// Peers read cmaProbe by its address, so it must not be on a stack, which can move.
+	cmaProbe pipeline.Probe
+
 	closing context.Context // canceled by Close
 	cancel  context.CancelFunc
 	mu      sync.Mutex       // held during Change, Agree and Split; guards node

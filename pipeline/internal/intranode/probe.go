@@ -18,7 +18,7 @@ const probeValue = 0x52696e676f204343
 type Probe struct{ word [8]byte }
 
 // CheckCMA returns nil if this rank can read every peer in g with cross-memory attach. All ranks of
-// g must call it, and each must keep p alive until all calls have returned.
+// g must call it, and each must keep p alive on the heap until all calls have returned.
 func (p *Probe) CheckCMA(ctx context.Context, g *job.LocalGroup) error {
 	binary.LittleEndian.PutUint64(p.word[:], probeValue)
 	own := segment(g.SharedMemory.ControlSegment(g.Rank))
