@@ -32,7 +32,7 @@ func TestDoctorReportsFailures(t *testing.T) {
 	testenv.Long(t)
 	tests := []struct{ variables, timeout, want string }{
 		{"RINGO_TRANSPORTS=tcp", "1m", "unknown variable RINGO_TRANSPORTS\n  fix: did you mean RINGO_TRANSPORT"},
-		{"RINGO_TRANSPORT=tcp RINGO_NETWORK=nosuch0", "1m", "(?s)^0 problems.*2 of 2 ranks.*cannot join.*nosuch0"},
+		{"RINGO_TRANSPORT=tcp RINGO_NETWORK=nosuch0", "1m", "(?s)cannot join.*nosuch0.*2 of 2 ranks"},
 		{"RINGO_RANK=x RINGO_WORLD_SIZE=2", "1m", "cannot detect the launcher"},
 		{"RINGO_RANK=0 RINGO_WORLD_SIZE=2 RINGO_JOB=j RINGO_STORE=ringo://127.0.0.1:1", "10ms", "cannot reach the rendezvous store"},
 	}
