@@ -203,7 +203,8 @@ func tolerant(manifest string) string {
 
 func testExamples(c cluster) {
 	c.kubectl("", "create --dry-run=server --validate=strict -f ../../../../deploy/kubernetes")
-	c.succeeds(c.read("deploy/job.json"), tolerant(c.read("deploy/kubernetes/job.yaml")), "--verify", "not covered by this hint: Gang scheduling")
+	c.succeeds(c.read("deploy/job.json"), tolerant(c.read("deploy/kubernetes/job.yaml")), "--verify",
+		"not covered by this hint: Gang scheduling")
 }
 
 // testSpares acts as the kubelet for the pods of train.yaml, and checks how the Job controller responds.
