@@ -272,6 +272,21 @@ func TestTable(t *testing.T) {
 	}
 }
 
+func TestNoisyTable(t *testing.T) {
+	m := newMachine(0)
+	old, new := m.resultSet("old", 1, 1), m.resultSet("new", 1, 1)
+	forEachResult(new.Runs[0], func(x *bench.Result) {
+		for i := range 3 {
+			x.Repeats.InPlace[i] *= 50
+		}
+	})
+
+	var out strings.Builder
+	require.NoError(t, compared(t, old, new, Default).WriteTable(&out))
+	assert.Regexp(t, `in-place +20.0 ±  0 % +20.0  noisy  not significant\n`, out.String())
+	assert.Equal(t, 1, strings.Count(out.String(), "# noisy:"))
+}
+
 func TestJSON(t *testing.T) {
 	m := newMachine(0.1)
 	c := compared(t, m.resultSet("old", 1, 1), m.resultSet("new", 1, 2), Default)

@@ -56,16 +56,7 @@ func envDiff(env, other []string) string {
 
 // listOf joins the distinct non-empty texts of items, or returns "none".
 func listOf[T any](items []T, textOf func(T) string) string {
-	var list []string
-	seen := map[string]bool{}
-	for _, item := range items {
-		text := textOf(item)
-		if text != "" && !seen[text] {
-			seen[text] = true
-			list = append(list, text)
-		}
-	}
-
+	list := distinct(items, textOf)
 	if len(list) == 0 {
 		return "none"
 	}

@@ -124,13 +124,13 @@ func checkComparable(old, new ResultSet, oldKeys, newKeys []Key) error {
 	return nil
 }
 
-// distinct returns the distinct values of a property among keys.
-func distinct(keys []Key, get func(Key) string) []string {
-	var values []string
-	for _, key := range keys {
-		if v := get(key); !slices.Contains(values, v) {
-			values = append(values, v)
+// distinct returns the distinct non-empty texts of items, in order of first appearance.
+func distinct[T any](items []T, textOf func(T) string) []string {
+	var texts []string
+	for _, item := range items {
+		if text := textOf(item); text != "" && !slices.Contains(texts, text) {
+			texts = append(texts, text)
 		}
 	}
-	return values
+	return texts
 }

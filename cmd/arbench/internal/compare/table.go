@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"slices"
 	"strings"
 
 	"github.com/ringo-ccl/ringo/bench"
@@ -66,6 +67,9 @@ func (c *Comparison) writeRows(b *strings.Builder) {
 func (c *Comparison) writeNotes(b *strings.Builder) {
 	writeComment(b, "")
 	writeComment(b, "Times are medians ± 95 %% confidence interval. Changes below %g %% are ignored.", 100*c.Threshold)
+	if slices.ContainsFunc(c.Rows, Row.noisy) {
+		writeComment(b, "noisy: the interval exceeds 100 %% and can hide a change. Repeat on idle hosts.")
+	}
 
 	changed := c.Slower+c.Faster > 0
 	runs := len(c.Old.Runs) + len(c.New.Runs)
@@ -83,23 +87,33 @@ func writeComment(b *strings.Builder, format string, args ...any) {
 
 // writeChange writes the line of one measurement.
 func writeChange(b *strings.Builder, size, placement string, c Change) {
-	fmt.Fprintf(b, "%10s  %-12s  %16v  %16v", size, placement, c.Old, c.New)
+	verdict := "not significant"
 	if c.Verdict != Same {
-		fmt.Fprintf(b, "  %+.0f %% %s", 100*(c.Ratio-1), c.Verdict)
+		verdict = fmt.Sprintf("%+.0f %% %s", 100*(c.Ratio-1), c.Verdict)
 	}
-	fmt.Fprintln(b)
+	fmt.Fprintf(b, "%10s  %-12s  %16v  %16v  %s\n", size, placement, c.Old, c.New, verdict)
 }
+
+func (r Row) noisy() bool {
+	times := []Time{r.OutOfPlace.Old, r.OutOfPlace.New, r.InPlace.Old, r.InPlace.New}
+	return slices.ContainsFunc(times, Time.noisy)
+}
+
+// noisy reports whether the interval is so wide that "±" would include negative times.
+func (t Time) noisy() bool { return t.High > 2*t.Median }
 
 // String formats the median and the wider side of its interval, as in "61.4 ± 12 %".
 func (t Time) String() string {
 	// Aim for three significant digits: 6.14, 61.4, 614.
 	magnitude := int(math.Log10(t.Median))
 	decimals := max(0, min(2, 2-magnitude))
+	if t.noisy() {
+		return fmt.Sprintf("%.*f  noisy", decimals, t.Median)
+	}
 
 	above := t.High/t.Median - 1
 	below := 1 - t.Low/t.Median
-	percent := min(999, 100*math.Max(above, below)) // the column has three digits
-	return fmt.Sprintf("%.*f ±%3.0f %%", decimals, t.Median, percent)
+	return fmt.Sprintf("%.*f ±%3.0f %%", decimals, t.Median, 100*max(above, below))
 }
 
 // String returns the name, run count and start time of s.
