@@ -1,6 +1,8 @@
 package main
 
 import (
+	"context"
+	"log/slog"
 	"os"
 
 	"github.com/ringo-ccl/ringo/allreduce"
@@ -106,4 +108,19 @@ func (c *console) end(err error) {
 		c.report.Require(bench.Bandwidth(want))
 	}
 	c.table.Footer(c.report)
+}
+
+// withoutJoined is a slog.Handler that drops the summary that Join logs on several hosts. The table's
+// header has the same facts.
+type withoutJoined struct{ slog.Handler }
+
+func (h withoutJoined) Handle(ctx context.Context, r slog.Record) error {
+	if r.Message == "joined" {
+		return nil
+	}
+	return h.Handler.Handle(ctx, r)
+}
+
+func (h withoutJoined) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return withoutJoined{h.Handler.WithAttrs(attrs)}
 }

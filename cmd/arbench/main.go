@@ -35,6 +35,7 @@ func runBenchmark(o *options, args []string) int {
 		l.WarnIgnoredRanks("arbench", o.ranks)
 	}
 
+	slog.SetDefault(slog.New(withoutJoined{slog.Default().Handler()}))
 	ctx, stop := cli.InterruptContext()
 	defer stop()
 
