@@ -90,6 +90,20 @@ func TestUnappliedInput(t *testing.T) {
 	assert.Contains(t, c.Warnings[0], "add topology.conf")
 }
 
+func TestOnlyUnusualSelectionIsIgnored(t *testing.T) {
+	cases := map[string][]string{
+		"SelectType=select/cons_tres":                nil,
+		"SelectTypeParameters=CR_Core_Memory":        nil,
+		"SelectTypeParameters=CR_CPU_MEMORY":         nil,
+		"SelectType=select/linear":                   {"SelectType"},
+		"SelectTypeParameters=CR_Core":               {"SelectTypeParameters"}, // Slurm does not count memory
+		"SelectTypeParameters=CR_Core_Memory,CR_LLN": {"SelectTypeParameters"},
+	}
+	for line, want := range cases {
+		assert.Equal(t, want, mustParse(t, line+"\nNodeName=n").Ignored, line)
+	}
+}
+
 func TestConstraint(t *testing.T) {
 	for text, want := range map[string]bool{
 		"": true, "a": true, "c": false, "a&b": true, "a,c": false, "c|b": true,

@@ -27,6 +27,10 @@ var ignorable = map[string][]string{
 	},
 }
 
+// ordinarySelection lists the values of SelectType and SelectTypeParameters under which jobs share a
+// node's CPUs, memory and GPUs, as this package assumes.
+var ordinarySelection = []string{"select/cons_tres", "cr_core_memory", "cr_cpu_memory"}
+
 // noteIgnored records the ignorable parameters of a statement.
 func (s *slurmConfig) noteIgnored(kind string, r record) {
 	names, found := ignorable[kind]
@@ -35,7 +39,8 @@ func (s *slurmConfig) noteIgnored(kind string, r record) {
 	}
 
 	for _, name := range names {
-		if restricts(name, r[strings.ToLower(name)]) {
+		value := strings.ToLower(r[strings.ToLower(name)])
+		if restricts(name, value) && !slices.Contains(ordinarySelection, value) {
 			s.ignored[name] = true
 		}
 	}
