@@ -23,7 +23,7 @@ func newTestExecutor(t *testing.T) (*executor, transport.Transport, *mempool.Poo
 	network := inproc.NewNetwork(inproc.Config{})
 	tr, err := network.Open(t.Context(), transport.Identity{Job: 1, Rank: 0, WorldSize: 1})
 	require.NoError(t, err)
-	pool := mempool.NewPool(mempool.PoolConfig{Limit: poolLimit, Pin: mempool.PinNever})
+	pool := mempool.NewPool(mempool.PoolConfig{Limit: poolLimit})
 	exec := newHostExecutor(tr, pool, nil)
 
 	t.Cleanup(func() {

@@ -192,7 +192,7 @@ func newFakeRank(t *testing.T, s *scenario, sched *schedule.Schedule, rank, coun
 	fr.job = &job.Job{Program: p, Layout: sched.Layout(float32Size, count), Reducer: reducer, Seq: 1, Source: buffer, Result: buffer}
 	fr.job.Prepare()
 
-	r, err := New(fr, fr.connect, nil, mempool.NewPool(mempool.PoolConfig{Pin: mempool.PinNever}), cfg)
+	r, err := New(fr, fr.connect, nil, mempool.NewPool(mempool.PoolConfig{}), cfg)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = r.Close() })
 	require.NoError(t, r.Connect(t.Context(), p.Peers))

@@ -7,7 +7,7 @@ import (
 )
 
 func ExamplePool() {
-	pool := mempool.NewPool(mempool.PoolConfig{Limit: 8 << 20, Pin: mempool.PinNever})
+	pool := mempool.NewPool(mempool.PoolConfig{Limit: 8 << 20})
 	buffer, err := pool.Get(100_000)
 	if err != nil {
 		fmt.Println(err)

@@ -3,7 +3,6 @@
 package mempool_test
 
 import (
-	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -65,18 +64,5 @@ func TestPoolFallsBackToUnpinned(t *testing.T) {
 	}
 
 	s.Release()
-	assert.NoError(t, p.Close())
-}
-
-func TestPinAlwaysFails(t *testing.T) {
-	lowerMemlock(t, 64<<10)
-	p := mempool.NewPool(mempool.PoolConfig{Pin: mempool.PinAlways})
-
-	if _, err := p.Get(mempool.MaxBuffer); !errors.Is(err, unix.ENOMEM) && !errors.Is(err, unix.EAGAIN) {
-		t.Errorf("Get: %v, want ENOMEM or EAGAIN", err)
-	}
-	if st := p.Stats(); st.Mapped != 0 || st.Buffers != 0 {
-		t.Errorf("stats %+v after a failed Get, want nothing mapped", st)
-	}
 	assert.NoError(t, p.Close())
 }

@@ -27,25 +27,10 @@ const (
 // limit.
 var ErrPoolExhausted = errors.New("pool exhausted")
 
-// Pinning is a Pool's policy for locking its memory in RAM.
-type Pinning uint8
-
-const (
-	// PinIfAllowed pins memory if possible and otherwise falls back to pageable memory.
-	// Stats.PinError reports the cause of a fallback.
-	PinIfAllowed Pinning = iota
-	// PinAlways makes Get fail if memory cannot be pinned.
-	PinAlways
-	// PinNever uses pageable memory.
-	PinNever
-)
-
 // PoolConfig configures a [Pool]. The zero value selects the defaults.
 type PoolConfig struct {
 	// Limit is the maximum number of bytes that the pool maps. The default is 64 MiB.
 	Limit int
-	// Pin is the pinning policy. The default is PinIfAllowed.
-	Pin Pinning
 	// Logger, if not nil, is told the cause of the first fallback to pageable memory.
 	Logger *slog.Logger
 }
@@ -53,7 +38,8 @@ type PoolConfig struct {
 // Pool allocates page-aligned buffers outside the Go heap. Sizes are rounded up to a power of two
 // between one page and [MaxBuffer]. Buffers are carved from larger blocks, called slabs, which stay
 // mapped until Close; unused slabs are unmapped earlier if the pool reaches its limit. Get and
-// Release do not allocate, except when Get maps a new slab.
+// Release do not allocate, except when Get maps a new slab. Slabs are pinned if possible; see
+// Stats.PinError.
 //
 // A Pool is safe for concurrent use. Each call takes a mutex, so get buffers when setting up an
 // operation, not for each message.
@@ -127,8 +113,7 @@ func (p *Pool) grow(n, order int) (*slab, error) {
 	}
 	left := p.config.Limit - p.stats.Mapped
 	if left < buffer {
-		return nil, fmt.Errorf("mem: no free buffer of %v: %w: %v of %v are in use by %d buffers; "+
-			"release buffers sooner or raise PoolConfig.Limit",
+		return nil, fmt.Errorf("mem: no free buffer of %v: %w: %v of %v are in use by %d buffers",
 			bytesize.Format(n), ErrPoolExhausted, bytesize.Format(p.stats.InUse), bytesize.Format(p.config.Limit), p.stats.Buffers)
 	}
 
@@ -139,10 +124,8 @@ func (p *Pool) grow(n, order int) (*slab, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := p.pin(s.block); err != nil {
-		return nil, errors.Join(err, s.block.Close())
-	}
 
+	p.pin(s.block)
 	s.memory = s.block.Memory() // after pin, which changes its Kind
 	p.slabs = append(p.slabs, s)
 	p.stats.Mapped += bytes
@@ -170,27 +153,19 @@ func (p *Pool) trim() {
 	p.slabs = kept
 }
 
-// pin applies the pinning policy to b. It returns an error only for PinAlways.
-func (p *Pool) pin(b *mem.Block) error {
-	if p.config.Pin == PinNever {
-		return nil
-	}
-
+// pin locks b in RAM if the system allows it. Pageable memory gives the same results.
+func (p *Pool) pin(b *mem.Block) {
 	err := b.Pin()
 	if err == nil {
 		p.stats.Pinned += b.Memory().Len()
-		return nil
+		return
 	}
 
 	firstFailure := p.stats.PinError == nil
 	p.stats.PinError = err
-	if p.config.Pin == PinAlways {
-		return err
-	}
 	if firstFailure && p.config.Logger != nil {
 		p.config.Logger.Info("cannot pin scratch memory, falling back to pageable memory", "cause", err)
 	}
-	return nil
 }
 
 // release returns buffer to the pool.
@@ -333,19 +308,6 @@ func (b *Buffer) Memory() mem.Memory {
 
 // Bytes returns the buffer's bytes.
 func (b *Buffer) Bytes() []byte { return b.Memory().Bytes() }
-
-// Slab returns the slab that contains the buffer, so that one registration can cover all its buffers. A
-// slab stays mapped at least as long as any of its buffers is in use.
-func (b *Buffer) Slab() mem.Memory {
-	b.checkInUse("used after release")
-	return b.slab.memory
-}
-
-// Offset returns the buffer's byte offset in its slab.
-func (b *Buffer) Offset() int {
-	b.checkInUse("used after release")
-	return b.off
-}
 
 // Release returns the buffer to its pool. It must be called once, from any goroutine.
 func (b *Buffer) Release() { b.slab.pool.release(b) }

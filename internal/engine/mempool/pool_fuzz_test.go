@@ -36,7 +36,7 @@ type held struct {
 
 func playScript(t *testing.T, script []byte) {
 	const limit = 3*mempool.MaxBuffer/2 + 100 // one and a half full-size slabs, and not whole pages
-	p := mempool.NewPool(mempool.PoolConfig{Limit: limit, Pin: mempool.PinNever})
+	p := mempool.NewPool(mempool.PoolConfig{Limit: limit})
 
 	var live []held
 	for i, b := range script {
@@ -80,8 +80,8 @@ func scriptSize(b byte, i int) int {
 func hold(t *testing.T, live []held, s *mempool.Buffer, mark byte) held {
 	for _, l := range live {
 		if mem.Overlap(l.buffer.Memory(), s.Memory()) {
-			t.Fatalf("buffer [%d,+%d) overlaps buffer [%d,+%d)",
-				s.Offset(), s.Memory().Len(), l.buffer.Offset(), l.buffer.Memory().Len())
+			t.Fatalf("buffer [%p,+%d) overlaps buffer [%p,+%d)",
+				s.Bytes(), s.Memory().Len(), l.buffer.Bytes(), l.buffer.Memory().Len())
 		}
 	}
 
@@ -94,7 +94,7 @@ func hold(t *testing.T, live []held, s *mempool.Buffer, mark byte) held {
 func (h held) release(t *testing.T) {
 	b := h.buffer.Bytes()
 	if b[0] != h.mark || b[len(b)-1] != h.mark {
-		t.Fatalf("buffer [%d,+%d) was overwritten", h.buffer.Offset(), len(b))
+		t.Fatalf("buffer [%p,+%d) was overwritten", b, len(b))
 	}
 	h.buffer.Release()
 }

@@ -23,7 +23,7 @@ func get(t testing.TB, p *mempool.Pool, n int) *mempool.Buffer {
 }
 
 func TestBufferSize(t *testing.T) {
-	p := mempool.NewPool(mempool.PoolConfig{Pin: mempool.PinNever})
+	p := mempool.NewPool(mempool.PoolConfig{})
 	page := os.Getpagesize()
 
 	for n, rounded := range map[int]int{
@@ -44,9 +44,7 @@ func TestBufferSize(t *testing.T) {
 		assert.Equal(t, rounded, mempool.BufferSize(n), "buffer of %d", n)
 
 		if n > 0 {
-			off, ok := mem.Contains(s.Slab(), s.Memory())
-			assert.True(t, ok && aligned(s.Memory()), "buffer of %d is not on a page boundary of its slab", n)
-			assert.Equal(t, off, s.Offset(), "buffer of %d", n)
+			assert.True(t, aligned(s.Memory()), "buffer of %d is not on a page boundary", n)
 		}
 		s.Release()
 	}
@@ -70,7 +68,7 @@ func TestGetRejectsInvalidSizes(t *testing.T) {
 
 func TestLimit(t *testing.T) {
 	const limit = 5 << 20 // one full-size slab and a smaller one
-	p := mempool.NewPool(mempool.PoolConfig{Limit: limit, Pin: mempool.PinNever})
+	p := mempool.NewPool(mempool.PoolConfig{Limit: limit})
 	var buffers []*mempool.Buffer
 	for range 5 {
 		buffers = append(buffers, get(t, p, 1<<20))
@@ -78,7 +76,7 @@ func TestLimit(t *testing.T) {
 
 	_, err := p.Get(1)
 	require.ErrorIs(t, err, mempool.ErrPoolExhausted, "Get beyond the limit")
-	for _, want := range []string{"1 bytes", "5 MiB of 5 MiB", "5 buffers", "PoolConfig.Limit"} {
+	for _, want := range []string{"1 bytes", "5 MiB of 5 MiB", "5 buffers"} {
 		assert.ErrorContains(t, err, want)
 	}
 	if st := p.Stats(); st.Mapped != limit || st.Peak != limit {
@@ -93,7 +91,7 @@ func TestLimit(t *testing.T) {
 }
 
 func TestGetAvoidsFragmentation(t *testing.T) {
-	p := mempool.NewPool(mempool.PoolConfig{Limit: mempool.MaxBuffer, Pin: mempool.PinNever})
+	p := mempool.NewPool(mempool.PoolConfig{Limit: mempool.MaxBuffer})
 	var quarters [4]*mempool.Buffer
 	for i := range quarters {
 		quarters[i] = get(t, p, mempool.MaxBuffer/4)
@@ -124,7 +122,7 @@ func TestZeroConfigTriesToPin(t *testing.T) {
 }
 
 func TestMisusePanics(t *testing.T) {
-	p := mempool.NewPool(mempool.PoolConfig{Pin: mempool.PinNever})
+	p := mempool.NewPool(mempool.PoolConfig{})
 	s := get(t, p, 10)
 	s.Release()
 
@@ -132,8 +130,6 @@ func TestMisusePanics(t *testing.T) {
 		"Release": s.Release,
 		"Memory":  func() { s.Memory() },
 		"Bytes":   func() { s.Bytes() },
-		"Slab":    func() { s.Slab() },
-		"Offset":  func() { s.Offset() },
 	} {
 		assert.Panics(t, misuse, "%s after Release did not panic", name)
 	}
@@ -144,7 +140,7 @@ func TestMisusePanics(t *testing.T) {
 }
 
 func TestPoolCloseReportsLeaks(t *testing.T) {
-	p := mempool.NewPool(mempool.PoolConfig{Pin: mempool.PinNever})
+	p := mempool.NewPool(mempool.PoolConfig{})
 	a, b := get(t, p, 1), get(t, p, 1<<20)
 	assert.ErrorContains(t, p.Close(), "2 buffers", "Close with two buffers in use")
 	a.Bytes()[0] = 1 // still mapped
@@ -163,7 +159,7 @@ func TestGetAndReleaseDoNotAllocate(t *testing.T) {
 		t.Skip("the race detector allocates")
 	}
 
-	p := mempool.NewPool(mempool.PoolConfig{Pin: mempool.PinNever})
+	p := mempool.NewPool(mempool.PoolConfig{})
 	n := testing.AllocsPerRun(100, func() {
 		a, b := get(t, p, 1), get(t, p, 256<<10)
 		a.Release()
@@ -173,7 +169,7 @@ func TestGetAndReleaseDoNotAllocate(t *testing.T) {
 }
 
 func TestPoolConcurrentUse(t *testing.T) {
-	p := mempool.NewPool(mempool.PoolConfig{Limit: mempool.MaxBuffer, Pin: mempool.PinNever})
+	p := mempool.NewPool(mempool.PoolConfig{Limit: mempool.MaxBuffer})
 
 	var wg sync.WaitGroup
 	for id := range 8 {
@@ -211,7 +207,7 @@ func fillAndCheck(b []byte, v byte) int {
 }
 
 func BenchmarkGetRelease(b *testing.B) {
-	p := mempool.NewPool(mempool.PoolConfig{Pin: mempool.PinNever})
+	p := mempool.NewPool(mempool.PoolConfig{})
 	b.ReportAllocs()
 	for b.Loop() {
 		get(b, p, 64<<10).Release()
