@@ -37,3 +37,12 @@ func TestRegisterSchemeRejectsMisuse(t *testing.T) {
 	}
 	assert.Panics(t, func() { rendezvous.RegisterScheme("other", nil) })
 }
+
+func TestSchemeReturnsNoStore(t *testing.T) {
+	rendezvous.RegisterScheme("none", func(context.Context, *url.URL, rendezvous.ClientConfig) (rendezvous.Store, error) {
+		return nil, nil
+	})
+
+	_, err := rdzv.Open(t.Context(), launcher.Launch{Store: "none://a:1", Job: "job", Token: []byte("a-token-for-this-test")}, nil)
+	assert.ErrorContains(t, err, "neither a store nor an error")
+}

@@ -59,6 +59,9 @@ func (n *Network) Open(ctx context.Context, id transport.Identity) (transport.Tr
 	if err := ctx.Err(); err != nil {
 		return nil, opError("open", noPeer, err)
 	}
+	if n.jobs == nil {
+		return nil, invalid("open", noPeer, "the Network is a zero value; create it with NewNetwork")
+	}
 	if id.Rank < 0 || id.Rank >= id.WorldSize {
 		return nil, invalid("open", noPeer, "rank %d is out of range for world size %d", id.Rank, id.WorldSize)
 	}

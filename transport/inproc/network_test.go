@@ -16,6 +16,12 @@ import (
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
+func TestZeroNetwork(t *testing.T) {
+	_, err := new(inproc.Network).Open(t.Context(), transport.Identity{WorldSize: 1})
+	assert.ErrorIs(t, err, transport.ErrInvalid)
+	assert.ErrorContains(t, err, "NewNetwork")
+}
+
 // TestOpenTwice checks that a rank can be opened again only after it is closed.
 func TestOpenTwice(t *testing.T) {
 	ctx := context.Background()

@@ -34,5 +34,8 @@ func openScheme(ctx context.Context, u *url.URL, config ClientConfig) (*Handle, 
 	if err != nil {
 		return nil, err
 	}
+	if s == nil {
+		return nil, fmt.Errorf("rendezvous: the function registered for %s:// returned neither a store nor an error", u.Scheme)
+	}
 	return &Handle{Store: s, Token: config.Token}, nil
 }
