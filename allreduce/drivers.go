@@ -113,8 +113,10 @@ func driverNames(drivers []transport.Driver) ([]string, error) {
 // store follows that choice.
 func selectedNetwork(drivers []transport.Driver) string {
 	for _, d := range drivers {
-		if d, ok := d.(*tcp.Driver); ok {
-			return d.Network()
+		// A wrapper that embeds a *tcp.Driver has this method too.
+		restricted, ok := d.(interface{ Network() string })
+		if ok && d.Name() == tcp.Name {
+			return restricted.Network()
 		}
 	}
 	return ""

@@ -232,13 +232,21 @@ func TestTokenWithNewline(t *testing.T) {
 // TestStoreFollowsDriverNetwork checks that the embedded store does not listen on a network other than the
 // TCP driver's. 127.0.0.2 stands for one, because only a wildcard socket receives its connections.
 func TestStoreFollowsDriverNetwork(t *testing.T) {
+	type wrapper struct{ *tcp.Driver }
+	driver := tcp.New(tcp.Config{Network: "127.0.0.1/32"})
+
+	t.Run("plain", func(t *testing.T) { checkStoreNetwork(t, driver) })
+	t.Run("wrapped", func(t *testing.T) { checkStoreNetwork(t, wrapper{driver}) })
+}
+
+func checkStoreNetwork(t *testing.T, driver transport.Driver) {
 	free, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	_, port, _ := net.SplitHostPort(free.Addr().String())
 	require.NoError(t, free.Close())
 	t.Setenv("RINGO_STORE", "tcp://127.0.0.1:"+port)
 
-	drivers := []transport.Driver{tcp.New(tcp.Config{Network: "127.0.0.1/32"})}
+	drivers := []transport.Driver{driver}
 	requireNoErrors(t, concurrently(2, func(rank int) error {
 		c := allreduce.Config{Rank: rank, WorldSize: 2, Token: testToken, Drivers: drivers, DumpDir: "none", Logger: discard}
 		return joinAndRun(t.Context(), c, func(ctx context.Context, g *allreduce.Group) error {

@@ -98,7 +98,8 @@ func New(cfg Config) *Driver { return &Driver{cfg: cfg} }
 func (d *Driver) Name() string { return Name }
 
 // Network returns the network to which the driver's Config restricts listening, in the syntax of
-// Config.Network, or "". It does not consult the environment.
+// Config.Network, or "". It does not consult the environment. The embedded store listens there too, so
+// a driver that wraps this one must forward the method.
 func (d *Driver) Network() string {
 	listen, err := netip.ParseAddr(d.cfg.Listen)
 	if d.cfg.Network != "" || err != nil || listen.IsUnspecified() {

@@ -154,6 +154,7 @@ func (m *Mesh) exchangeMembers(ctx context.Context, parent *Mesh) error {
 	for rank := range members {
 		members[rank].Member = &m.Generation.Members[rank]
 	}
+	inferMachines(members)
 	return m.adoptMembers(members)
 }
 

@@ -72,6 +72,23 @@ func (m *member) machine() string {
 	return m.Host
 }
 
+// inferMachines sets the Machine of each rank without a shared-memory transport to that of a rank with the
+// same host name, if there is one. Otherwise both could be local rank 0, and select the same GPU.
+func inferMachines(members []member) {
+	machines := map[string]string{} // by host name
+	for _, m := range members {
+		if m.Machine != "" {
+			machines[m.Host] = m.Machine
+		}
+	}
+
+	for rank, m := range members {
+		if m.Machine == "" {
+			members[rank].Machine = machines[m.Host]
+		}
+	}
+}
+
 // decodeMembers decodes the records of all ranks, which have two parts each; see member.encode. If profile
 // is not nil, it is used as rank 0's.
 func decodeMembers(parts []string, profile *calibration.Profile) ([]member, error) {
