@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/bootstrap"
 	"github.com/ringo-ccl/ringo/allreduce/internal/flight"
@@ -87,10 +88,14 @@ func (c *Config) rendezvousContext(ctx context.Context) (context.Context, contex
 	return c.withJoinTimeout(ctx, func() bool { return membership.AnyHeld() || slices.ContainsFunc(hostinfo.Siblings(), isHeld) })
 }
 
-func (c *Config) withJoinTimeout(ctx context.Context, paused func() bool) (context.Context, context.CancelFunc) {
+func (c *Config) withJoinTimeout(ctx context.Context, anyHeld func() bool) (context.Context, context.CancelFunc) {
 	if c.JoinTimeout <= 0 {
 		return context.WithCancel(ctx)
 	}
+
+	// If hundreds of local ranks looked at each other from the start, that would take longer than joining.
+	firstLook := time.Now().Add(min(hostinfo.DebuggerInterval(c.WorldSize), c.JoinTimeout/2))
+	paused := func() bool { return !time.Now().Before(firstLook) && anyHeld() }
 	return runclock.WithLimit(ctx, c.JoinTimeout, fmt.Errorf("%w after %v", ErrTimeout, c.JoinTimeout), paused)
 }
 

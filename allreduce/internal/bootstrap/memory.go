@@ -9,6 +9,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/net/extension"
+	"github.com/ringo-ccl/ringo/internal/sys/runclock"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -78,7 +79,9 @@ func (m *Mesh) mapLocal(ctx context.Context) (outcome string, err error) {
 		Held:         m.debuggerHolds,
 	}
 
-	ctx, cancel := m.Generation.WithLimit(ctx, m.cfg.PeerTimeout/2, context.DeadlineExceeded)
+	// Only these ranks can delay the test, and the host may have many more.
+	anyHeld := func() bool { return slices.ContainsFunc(ranks, m.Generation.IsHeld) }
+	ctx, cancel := runclock.WithLimit(ctx, m.cfg.PeerTimeout/2, context.DeadlineExceeded, anyHeld)
 	defer cancel()
 	if err := m.cmaProbe.CheckCMA(ctx, m.Local); err != nil {
 		return mappedWithoutCMA + err.Error(), nil

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -154,11 +155,17 @@ func (f *family) anyHeld() bool {
 // watchDebuggers calls anyHeld at intervals until the family closes.
 func (f *family) watchDebuggers() {
 	d := &f.detector
-	for d.ctx.Err() == nil {
-		// Every local process looks at every other. Together they make about one check per millisecond at most.
-		peers := len(f.localPeers())
-		sleep(d.ctx, d.sys, max(f.ttl/4, time.Duration(peers*peers)*time.Millisecond))
-		if d.ctx.Err() == nil {
+	last := d.sys.now()
+	for {
+		sleep(d.ctx, d.sys, f.ttl/4)
+		if d.ctx.Err() != nil {
+			return
+		}
+
+		// Count the peers after the sleep, because the group may have formed meanwhile.
+		interval := hostinfo.DebuggerInterval(len(f.localPeers()))
+		if now := d.sys.now(); now.Sub(last) >= interval {
+			last = now
 			f.anyHeld()
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"sync"
+	"time"
 )
 
 // Process holds selected fields of /proc/PID/stat; see proc_pid_stat(5).
@@ -139,6 +140,12 @@ func Debugger(pid int) (name string, held bool) {
 		return "a debugger", true // in another PID namespace
 	}
 	return fmt.Sprintf("%s (pid %s)", statusField(tracer, "Name"), tracer), true
+}
+
+// DebuggerInterval returns how often each of n processes may call [Debugger] for all of them. Together they
+// then make one call per millisecond.
+func DebuggerInterval(n int) time.Duration {
+	return time.Duration(n) * time.Duration(n) * time.Millisecond
 }
 
 // statusField returns a value from the status file in a directory of /proc, or "".
