@@ -273,9 +273,14 @@ for study; do
   fi
 done
 
+# A failed command ends its study, but not the following ones.
+set +e
 status=0
 for study; do
-  run_study | sed -u "s|$root/||g" | tee "out/results/$study.txt"
+  (
+    set -e
+    run_study
+  ) | sed -u "s|$root/||g" | tee "out/results/$study.txt"
   grep -qx "outcome: ok" "out/results/$study.txt" || status=1
 done
 exit $status

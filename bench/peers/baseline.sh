@@ -3,7 +3,8 @@
 #
 #   baseline.sh REVISION PROGRAM
 #
-# The benchmark code is that of the working tree, so both versions are measured in the same way.
+# The benchmark code is that of the working tree, so both versions are measured in the same way. The
+# revision must have the packages that this code imports; for an older one, run its own copy of this script.
 set -euo pipefail
 [ $# = 2 ] || { echo "usage: $0 REVISION PROGRAM" >&2; exit 2; }
 mkdir -p "$(dirname "$2")"
