@@ -116,8 +116,7 @@ func (s *rankStats) observe(e *Event) {
 		s.spans = append(s.spans, e.Span)
 		return
 	}
-	collectiveEnded := e.Kind == OperationEnded && !e.Operation.IsP2P()
-	if !collectiveEnded {
+	if e.Operation.IsP2P() {
 		return
 	}
 

@@ -26,7 +26,7 @@ const (
 // Config configures a [Runner]. The zero value is valid. No setting affects results.
 type Config struct {
 	// SubChunk is the maximum sub-chunk size in bytes. It must be the same on all ranks. Zero means
-	// [DefaultSubChunk], or defaultCoarseSubChunk if Coarse is set.
+	// [DefaultSubChunk], or 4 MiB if Coarse is set.
 	SubChunk int
 	// Coarse sizes the sub-chunks for GPUs instead of CPU caches, whatever memory a job uses. It must be
 	// the same on all ranks, and needs a larger pool; see [Config.PoolLimit].
@@ -51,7 +51,7 @@ type Config struct {
 	// Host determines how long this rank spins before it yields or sleeps.
 	Host transport.Host
 	// RegisterThreshold is the size in bytes from which unregistered memory is registered on demand
-	// instead of being copied through bounce buffers. Zero means defaultRegisterThreshold. A
+	// instead of being copied through bounce buffers. Zero means 512 KiB. A
 	// negative value prefers copying at every size.
 	RegisterThreshold int
 	// GPUPath selects how GPU buffers are sent and reduced.

@@ -9,12 +9,6 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// A mappingWatcher is shared memory whose views are mappings of their own, like that of package shm. Pinning
-// applies to addresses, so it does not help a reader that the owner has pinned the same pages.
-type mappingWatcher interface {
-	WatchMappings(added, removed func(mapping mem.Memory))
-}
-
 // peerMappings pins the outboxes and buffers of local peers from which a device copies. It pins whole mappings,
 // because registrations must not overlap, and a copy must not cross the end of one.
 type peerMappings struct {

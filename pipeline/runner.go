@@ -87,7 +87,7 @@ func New(tr transport.Transport, connect connector, local *job.LocalGroup, pool 
 
 	r.steps = steps.New(r.node, tr, staging.PoolAllocator(tr, pool), &r.control)
 	r.initQueue(staging.NewBuffer(tr, shared, cfg.Pinner))
-	if watcher, ok := shared.(mappingWatcher); ok {
+	if watcher, ok := shared.(extension.MappingWatcher); ok {
 		watcher.WatchMappings(r.queue.mappings.add, r.queue.mappings.remove)
 	}
 	return r, nil

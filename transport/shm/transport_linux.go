@@ -39,10 +39,11 @@ type shmTransport struct {
 }
 
 var (
-	_ transport.Transport    = (*shmTransport)(nil)
-	_ extension.SharedMemory = (*shmTransport)(nil)
-	_ extension.HostSetter   = (*shmTransport)(nil)
-	_ extension.Sleeper      = (*shmTransport)(nil)
+	_ transport.Transport      = (*shmTransport)(nil)
+	_ extension.SharedMemory   = (*shmTransport)(nil)
+	_ extension.MappingWatcher = (*shmTransport)(nil)
+	_ extension.HostSetter     = (*shmTransport)(nil)
+	_ extension.Sleeper        = (*shmTransport)(nil)
 )
 
 func open(cfg Config, id transport.Identity) (transport.Transport, error) {

@@ -64,7 +64,7 @@ func NewPool(c PoolConfig) *Pool {
 // Get returns a buffer of n bytes, where 0 <= n <= MaxBuffer. The caller must release it.
 func (p *Pool) Get(n int) (*Buffer, error) {
 	if n < 0 || n > MaxBuffer {
-		return nil, fmt.Errorf("mem: get buffer: size is %d bytes, want 0 to %d; use Alloc for larger buffers", n, MaxBuffer)
+		return nil, fmt.Errorf("mem: get buffer: size is %d bytes, want 0 to %d", n, MaxBuffer)
 	}
 	order := bufferOrder(n, p.unit)
 

@@ -117,6 +117,13 @@ type SharedMemory interface {
 	Unmap() error
 }
 
+// A MappingWatcher is a [SharedMemory] whose views are mappings of their own, like that of package shm. Pinning
+// applies to addresses, so it does not help a reader that the owner has pinned the same pages.
+type MappingWatcher interface {
+	// WatchMappings sets the functions to call after a peer's memory is mapped, and before it is unmapped.
+	WatchMappings(added, removed func(mapping mem.Memory))
+}
+
 // Allocation is shareable memory returned by [SharedMemory.Alloc]. It belongs to the process and
 // outlives every Transport. It is safe for concurrent use.
 type Allocation interface {

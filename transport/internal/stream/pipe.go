@@ -132,6 +132,8 @@ func (c *conn) canBypass(q *queue) bool {
 	return c.pipe != nil && c.err == nil && q.Len() == 0
 }
 
+var _ extension.ImmediateConn = (*conn)(nil)
+
 // TrySend implements [extension.ImmediateConn]. It succeeds only on a pipe.
 func (c *conn) TrySend(header, payload []byte, seq uint32) bool {
 	c.t.mu.Lock()
