@@ -20,6 +20,7 @@ type Cost struct {
 	Seconds float64
 
 	links []linkUse
+	stall float64 // of a single collective; see uplinkStall
 }
 
 // linkUse describes a job's use of a node's NICs or of an uplink.
@@ -60,7 +61,7 @@ func (t *Topology) AllReduce(p Placement, j *Job) *Cost {
 func (t *Topology) collectiveCost(p Placement, q query) *Cost {
 	s, nodes := t.shapeOf(p)
 	plan := t.plan(s, q)
-	c := &Cost{Algorithm: plan.algorithm, Seconds: plan.seconds}
+	c := &Cost{Algorithm: plan.algorithm, Seconds: plan.seconds, stall: plan.stall}
 
 	for tier, busy := range plan.busy {
 		level := t.tierDomains(tier)

@@ -19,4 +19,7 @@
 // It then counts the bytes that this algorithm sends through each NIC and uplink, and estimates the
 // time from the topology's latencies and bandwidths (R. Hockney, "The communication challenge for
 // MPP", 1994). Each rank is assumed to have its own CPU, and reductions to overlap with transfers.
+//
+// The selection depends on the transport, which a topology does not name. The model assumes RDMA if the job
+// uses several NICs of a node, and otherwise TCP on NICs that do not report their rate.
 package placement

@@ -4,6 +4,7 @@ import (
 	"math"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
@@ -14,6 +15,7 @@ type plan struct {
 	algorithm string
 	seconds   float64
 	busy      []float64 // seconds that the busiest link of each tier transmits
+	stall     float64   // part of seconds; see uplinkStall
 }
 
 // A query describes a collective, and how the ranks of its job reach each other.
@@ -88,7 +90,7 @@ func (t *Topology) newPlan(s shape, what query) *plan {
 	if len(q.Hosts) > 1 {
 		tiers = t.tiers(s.commonLevel(), s.domains, what.bytes/float64(q.Ranks))
 	}
-	algorithm := defaultAlgorithm(q, s, tiers)
+	algorithm := t.defaultAlgorithm(q, s, tiers)
 	return estimatePlan(algorithm, q, s, what.bytes, t.localLink(s, what, &q), tiers)
 }
 
@@ -112,7 +114,28 @@ func estimatePlan(algorithm string, q tuner.Query, s shape, bytes float64, local
 		sent := float64(q.Network.Traffic(&q, algorithm, i))
 		p.busy = append(p.busy, repeats*sent/(tier.GBPerS*1e9))
 	}
+
+	if algorithm == tuner.HalvingDoubling && len(tiers) > 1 {
+		p.stall = uplinkStall(s, tiers, p.busy)
+		p.seconds += p.stall
+	}
 	return p
+}
+
+// uplinkStall returns the time that halving-doubling needs beyond that of its busiest link. A ring uses all
+// links at once, but here an uplink waits for the rounds within its domain. Half of their time counts, because
+// a round passes on only half of what the previous one delivers. That is an approximation, chosen to match
+// measurements on racks of two and four hosts.
+func uplinkStall(s shape, tiers []Tier, busy []float64) float64 {
+	busiest := slices.Max(busy)
+	longest := busiest
+	for i := 1; i < len(tiers); i++ {
+		// The NICs of a domain share the bytes that leave it, and spend their remaining time within it.
+		domainGBPerS := float64(s.mostNICs(tiers[i].Domains)) * tiers[0].GBPerS
+		within := busy[0] - busy[i]*tiers[i].GBPerS/domainGBPerS
+		longest = max(longest, busy[i]+within/2)
+	}
+	return longest - busiest
 }
 
 // hosts returns the sizes of the sets of ranks that can access each other's memory.
@@ -152,10 +175,14 @@ func (s shape) nics(gbPerS float64) (nics []tuner.NIC) {
 }
 
 // defaultAlgorithm returns the choice of a group that knows its NICs and locations but has no
-// measured profile. That is the choice on RDMA. On TCP, it also depends on the round trip that Join times.
-func defaultAlgorithm(q tuner.Query, s shape, tiers []Tier) string {
+// measured profile. It is on TCP unless a node uses several NICs, which takes RDMA.
+func (t *Topology) defaultAlgorithm(q tuner.Query, s shape, tiers []Tier) string {
 	if len(tiers) > 0 {
-		q.NICs = s.nics(0)
+		if slices.ContainsFunc(s, func(n shapeNode) bool { return n.nics > 1 }) {
+			q.NICs = s.nics(0)
+		} else {
+			q.Path = t.path(s.commonLevel(), tiers)
+		}
 		for _, tier := range tiers[1:] {
 			q.Uplinks = append(q.Uplinks, tier.Domains)
 		}
@@ -166,6 +193,24 @@ func defaultAlgorithm(q tuner.Query, s shape, tiers []Tier) string {
 	q.Bytes = tuner.SizeClass(q.Bytes)
 	choice, _ := profile.Choose(q) // cannot fail: every collective has an algorithm for any group
 	return choice.Algorithm
+}
+
+// path returns what Join learns about a TCP network within a domain of the level common. It omits the rate,
+// which a virtual NIC does not report.
+func (t *Topology) path(common int, tiers []Tier) tuner.Path {
+	among := func(levels []Level) func(string) bool {
+		return func(name string) bool {
+			return slices.ContainsFunc(levels, func(l Level) bool { return l.Name == name })
+		}
+	}
+	located := t.levels[:len(t.levels)-1] // a location omits the cluster
+	distance := tuner.DistanceOf(among(located[:common]), among(located[common:]))
+
+	roundTrip := time.Nanosecond // zero would mean unknown
+	for _, tier := range tiers {
+		roundTrip = max(roundTrip, time.Duration(2*tier.LatencyUS*float64(time.Microsecond)))
+	}
+	return tuner.Path{Distance: distance, RoundTrip: roundTrip}
 }
 
 // localLink returns the costs of the transfers that do not cross a NIC.

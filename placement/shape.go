@@ -127,6 +127,17 @@ func (s shape) domains(level int) (domains []int) {
 	return domains
 }
 
+// mostNICs returns the largest number of NICs in use in one domain, given the domain of each rank.
+func (s shape) mostNICs(domains []int) int {
+	nics := make([]int, len(s))
+	rank := 0
+	for _, n := range s {
+		nics[domains[rank]] += n.nics
+		rank += n.ranks
+	}
+	return slices.Max(nics)
+}
+
 // key encodes s for use as a map key.
 func (s shape) key() string {
 	b := make([]byte, 0, 3*len(s))

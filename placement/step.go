@@ -53,6 +53,7 @@ type call struct {
 	algorithm string
 	seconds   float64 // on an idle network
 	busy      float64 // the part of seconds for which its slowest link transmits
+	stall     float64 // the part of seconds that overlapping calls can use; see uplinkStall
 	load      load
 }
 
@@ -150,9 +151,19 @@ func (j *Job) contend(g *Group, calls []call, shared stageLoads) []float64 {
 		if o.Name == opSend && o.Blocks != blocksNone {
 			delay = j.sendDelay(g, o, delay)
 		}
-		seconds[n] = c.seconds + delay
+		seconds[n] = c.seconds + delay - g.concurrency()*c.stall
 	}
 	return seconds
+}
+
+// concurrency returns the fraction of the calls of g that run together with another one. Those that overlap with
+// computing do, since the program has not waited for them. One call of a step always takes its full time.
+func (g *Group) concurrency() float64 {
+	calls := 0.0
+	for n := range g.Operations {
+		calls += g.Operations[n].calls()
+	}
+	return min(g.Overlap, 1-1/max(calls, 1))
 }
 
 // sendDelay returns the mean time that other pipelines add to a call of send. inLockstep is what they would add if all
@@ -214,7 +225,7 @@ func (t *Topology) collectiveCall(p Placement, j *Job, ranks []int, o *Operation
 	collective, bytes, _ := o.collective() // Job.Validate has checked the name
 	cost := t.collectiveCost(p.of(ranks), j.query(collective, bytes))
 
-	c := call{algorithm: cost.Algorithm, seconds: cost.Seconds, load: load{}}
+	c := call{algorithm: cost.Algorithm, seconds: cost.Seconds, stall: cost.stall, load: load{}}
 	for _, l := range cost.links {
 		c.busy = max(c.busy, l.busy)
 		share := l.busy * float64(l.used) / float64(l.total) // other groups can use the node's other NICs

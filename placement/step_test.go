@@ -30,6 +30,29 @@ func jobWith(groups string) (*placement.Job, error) {
 	return placement.ParseJob([]byte(`{"version": 1, "ranks": 4, "step_s": 10, "groups": [` + groups + `]}`))
 }
 
+// Halving-doubling on two racks of four sends the data once through each uplink, and 1.5 times within the racks.
+func TestUplinkStall(t *testing.T) {
+	const (
+		bytes    = 4 << 20
+		crossing = 2 * (bytes + 256<<10) / 1e9 // with one message for each change of partner
+		stall    = 1.5 * bytes / 2 / 1e9
+	)
+
+	for _, c := range []struct{ calls, overlap, stalls float64 }{
+		{calls: 4, overlap: 0, stalls: 4},
+		{calls: 4, overlap: 0.5, stalls: 2},
+		{calls: 4, overlap: 1, stalls: 1},
+		{calls: 1, overlap: 1, stalls: 1},
+	} {
+		operations := []placement.Operation{{Name: "allreduce", Bytes: bytes, Calls: c.calls}}
+		job := &placement.Job{Ranks: 8, Groups: []placement.Group{{Overlap: c.overlap, Operations: operations}}}
+
+		cost := slowUplinks(t).AllReduce(parsePlacement("AEBFCGDH"), job)
+		assert.Equal(t, "halving-doubling", cost.Algorithm)
+		assert.InEpsilon(t, c.calls*crossing+c.stalls*stall, cost.Seconds, 0.001, "%+v", c)
+	}
+}
+
 func TestGroups(t *testing.T) {
 	const allReduce = `"operations": [{"name": "allreduce", "bytes": 1e9}]`
 	collective := func(name string) string { return `{"operations": [{"name": "` + name + `", "bytes": 1e9}]}` }

@@ -47,20 +47,16 @@ func Parse(b []byte) (*Profile, error) {
 
 // DistanceOf returns how far apart ranks with the given locations are. An unknown location is "".
 func DistanceOf(locations []string) tuner.Distance {
-	for _, level := range []string{"region", "zone"} {
+	spans := func(level string) bool {
 		known := domainsAt(level, locations)
 		delete(known, "")
-		if len(known) > 1 {
-			return tuner.SeveralZones
-		}
+		return len(known) > 1
 	}
-
-	for _, level := range []string{"zone", "core", "block", "rack", "node"} {
-		if domains := domainsAt(level, locations); len(domains) == 1 && !domains[""] {
-			return tuner.OneZone
-		}
+	shares := func(level string) bool {
+		domains := domainsAt(level, locations)
+		return len(domains) == 1 && !domains[""]
 	}
-	return tuner.UnknownDistance
+	return tuner.DistanceOf(spans, shares)
 }
 
 func domainsAt(level string, locations []string) map[string]bool {

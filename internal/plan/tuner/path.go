@@ -1,6 +1,7 @@
 package tuner
 
 import (
+	"slices"
 	"time"
 )
 
@@ -24,6 +25,18 @@ const (
 	OneZone
 	SeveralZones
 )
+
+// DistanceOf returns the distance between several hosts. spans reports whether they are known to be in several
+// domains of the named level, and shares whether they are known to be in one.
+func DistanceOf(spans, shares func(level string) bool) Distance {
+	switch {
+	case spans("region") || spans("zone"):
+		return SeveralZones
+	case slices.ContainsFunc([]string{"zone", "core", "block", "rack", "node"}, shares):
+		return OneZone
+	}
+	return UnknownDistance
+}
 
 // The networks that TCP may run on, apart from the rack that the default profile describes.
 var (

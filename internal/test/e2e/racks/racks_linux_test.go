@@ -252,19 +252,23 @@ func checkPredictions(t *testing.T, c assert.TestingT, n *testhosts.Network, top
 	for _, a := range all {
 		cost := topology.AllReduce(on, &placement.Job{Bytes: a.bytes})
 		t.Logf("%s on hosts %v, %.0f bytes: predicted %.4f s, measured %.4f s", cost.Algorithm, on, a.bytes, cost.Seconds, a.seconds)
-		assert.InEpsilon(c, a.seconds, cost.Seconds, 0.15)
+		assert.InEpsilon(c, a.seconds, cost.Seconds, 0.15, "the job ran %s, and the model assumes %s", a.algorithm, cost.Algorithm)
 	}
 	return all
 }
 
-type measurement struct{ bytes, seconds float64 }
+type measurement struct {
+	bytes, seconds float64
+	algorithm      string
+}
 
 // parseResults parses the JSON in the output of arbench, which also has its table.
 func parseResults(t *testing.T, text string) (all []measurement) {
 	var r struct {
 		Results []struct {
-			Size float64 `json:"size"`
-			P50  float64 `json:"p50_us"`
+			Size      float64 `json:"size"`
+			P50       float64 `json:"p50_us"`
+			Algorithm string  `json:"algorithm"`
 		} `json:"results"`
 	}
 
@@ -275,7 +279,7 @@ func parseResults(t *testing.T, text string) (all []measurement) {
 	require.NoError(t, json.Unmarshal([]byte(text[start:end+1]), &r), text)
 
 	for _, result := range r.Results {
-		all = append(all, measurement{bytes: result.Size, seconds: result.P50 / 1e6})
+		all = append(all, measurement{bytes: result.Size, seconds: result.P50 / 1e6, algorithm: result.Algorithm})
 	}
 	require.NotEmpty(t, all)
 	return all
