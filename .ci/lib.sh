@@ -151,10 +151,12 @@ test_units() {
   go_test "$@" -parallel 4 -o out/test/cmd/ $(unit_packages ./cmd/...)
 }
 
-# test_race ARGUMENT... runs tests with the race detector, under which memory cannot be pinned. Omitting
-# DWARF shortens the build.
+# Omitting DWARF shortens the build.
+race_flags=(-race -gcflags=all=-dwarf=false)
+
+# test_race ARGUMENT... runs tests with the race detector, under which memory cannot be pinned.
 test_race() {
-  RINGO_TEST_REQUIRE=$RINGO_TEST_REQUIRE,-mlock go_test -race -gcflags=all=-dwarf=false "$@"
+  RINGO_TEST_REQUIRE=$RINGO_TEST_REQUIRE,-mlock go_test "${race_flags[@]}" "$@"
 }
 
 # test_overlap_race N runs N random combinations of each overlapped mode with the race detector.
