@@ -310,6 +310,7 @@ var allowedTestImports = map[string][]string{
 	"allreduce":                  {"internal/sys/sleep"},
 	"ddp":                        {"rendezvous", "transport"},
 	"ddp/gomlx":                  {"observe", "rendezvous"},
+	"placement":                  {"internal/plan/calibration"},
 	"internal/test/archtest":     {"internal/net/wire"},
 	"internal/test/e2e/training": {"allreduce", "ddp", "reduce", "internal/report/quantile"},
 	"observe/otel":               {"allreduce", "reduce"},
