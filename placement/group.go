@@ -18,7 +18,7 @@ type Group struct {
 	// Ranks lists the members by their ranks in the job, or by their positions in Job.Mesh. It is empty if all
 	// ranks are members.
 	Ranks []int `json:"ranks,omitempty"`
-	// Operations run one after the other.
+	// Operations run one after the other, unless they overlap with computing.
 	Operations []Operation `json:"operations"`
 	// Overlap is the fraction of the operations other than sends, from 0 to 1, that the program starts before
 	// it has finished computing. WindowS is the time in seconds per step for which it computes beside them.

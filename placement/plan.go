@@ -204,7 +204,9 @@ func (t *Topology) path(common int, tiers []Tier) tuner.Path {
 		}
 	}
 	located := t.levels[:len(t.levels)-1] // a location omits the cluster
-	distance := tuner.DistanceOf(among(located[:common]), among(located[common:]))
+	spans := among(located[:common])
+	shares := among(located[common:])
+	distance := tuner.DistanceOf(spans, shares)
 
 	roundTrip := time.Nanosecond // zero would mean unknown
 	for _, tier := range tiers {

@@ -134,6 +134,7 @@ func (j *Job) contend(g *Group, calls []call, shared stageLoads) []float64 {
 		own.add(&g.Operations[n], c)
 	}
 
+	hidden := g.hiddenStalls(calls)
 	seconds := make([]float64, len(calls))
 	for n, c := range calls {
 		o := &g.Operations[n]
@@ -151,19 +152,24 @@ func (j *Job) contend(g *Group, calls []call, shared stageLoads) []float64 {
 		if o.Name == opSend && o.Blocks != blocksNone {
 			delay = j.sendDelay(g, o, delay)
 		}
-		seconds[n] = c.seconds + delay - g.concurrency()*c.stall
+		seconds[n] = c.seconds + delay - hidden*c.stall
 	}
 	return seconds
 }
 
-// concurrency returns the fraction of the calls of g that run together with another one. Those that overlap with
-// computing do, since the program has not waited for them. One call of a step always takes its full time.
-func (g *Group) concurrency() float64 {
-	calls := 0.0
-	for n := range g.Operations {
-		calls += g.Operations[n].calls()
+// hiddenStalls returns the fraction of the stalls of g in which another call uses the uplink. Calls that overlap
+// with computing run together, since the program has not waited for them. The longest stall of a step remains.
+func (g *Group) hiddenStalls(calls []call) float64 {
+	var total, longest float64
+	for n, c := range calls {
+		total += g.Operations[n].calls() * c.stall
+		longest = max(longest, c.stall)
 	}
-	return min(g.Overlap, 1-1/max(calls, 1))
+
+	if total <= longest {
+		return 0
+	}
+	return min(g.Overlap, 1-longest/total)
 }
 
 // sendDelay returns the mean time that other pipelines add to a call of send. inLockstep is what they would add if all

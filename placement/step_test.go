@@ -187,3 +187,15 @@ func TestAllReduceWithOtherSizes(t *testing.T) {
 		}
 	}
 }
+
+// A call with almost no data, like the reduction of a loss, cannot fill the stall of a large one.
+func TestSmallCallHidesNoStall(t *testing.T) {
+	predict := func(operations ...placement.Operation) float64 {
+		job := &placement.Job{Ranks: 8, Groups: []placement.Group{{Overlap: 1, Operations: operations}}}
+		return slowUplinks(t).AllReduce(parsePlacement("AEBFCGDH"), job).Seconds
+	}
+	gradients := placement.Operation{Name: "allreduce", Bytes: 4 << 20}
+	loss := placement.Operation{Name: "allreduce", Bytes: 4}
+
+	assert.GreaterOrEqual(t, predict(gradients, loss), predict(gradients))
+}
