@@ -94,6 +94,7 @@ func (c *Config) withJoinTimeout(ctx context.Context, anyHeld func() bool) (cont
 	}
 
 	// If hundreds of local ranks looked at each other from the start, that would take longer than joining.
+	// Time at a breakpoint counts until the first look, which leaves at least half of the limit.
 	firstLook := time.Now().Add(min(hostinfo.DebuggerInterval(c.WorldSize), c.JoinTimeout/2))
 	paused := func() bool { return !time.Now().Before(firstLook) && anyHeld() }
 	return runclock.WithLimit(ctx, c.JoinTimeout, fmt.Errorf("%w after %v", ErrTimeout, c.JoinTimeout), paused)

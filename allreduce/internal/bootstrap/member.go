@@ -22,7 +22,7 @@ type member struct {
 
 	WireVersion int                  // protocol version
 	Settings    string               // see Mesh.settings
-	Machine     string               // equal for ranks that can share memory; "" if unknown
+	Machine     string               // equal for ranks that can share memory; "" if unknown, but see inferMachines
 	Location    string               // such as "block=b1/rack=r7/node=n3"; "" if unknown
 	CPUs        cpuReport            // see host.go
 	HasGPU      bool                 // Config.Device is set
@@ -73,18 +73,19 @@ func (m *member) machine() string {
 }
 
 // inferMachines sets the Machine of each rank without a shared-memory transport to that of a rank with the
-// same host name, if there is one. Otherwise both could be local rank 0, and select the same GPU.
+// same host name and kernel. Otherwise both could be local rank 0, and select the same GPU.
 func inferMachines(members []member) {
-	machines := map[string]string{} // by host name
+	type host struct{ name, kernel string }
+	machines := map[host]string{}
 	for _, m := range members {
 		if m.Machine != "" {
-			machines[m.Host] = m.Machine
+			machines[host{m.Host, m.CPUs.Kernel}] = m.Machine
 		}
 	}
 
 	for rank, m := range members {
 		if m.Machine == "" {
-			members[rank].Machine = machines[m.Host]
+			members[rank].Machine = machines[host{m.Host, m.CPUs.Kernel}]
 		}
 	}
 }

@@ -233,3 +233,13 @@ func TestConnsBetween(t *testing.T) {
 		assert.Equal(t, want, connsBetween(ports[1], ports[0]), "ports %v", ports)
 	}
 }
+
+func TestInferMachinesWithEqualHostNames(t *testing.T) {
+	on := func(kernel, machine string) member {
+		return member{Member: &membership.Member{Host: "localhost"}, CPUs: cpuReport{Kernel: kernel}, Machine: machine}
+	}
+	members := []member{on("1", "a"), on("1", ""), on("2", "b"), on("3", "")}
+
+	inferMachines(members)
+	assert.Equal(t, [][]int{{0, 1}, {2}, {3}}, groupRanks(members, (*member).machine))
+}
