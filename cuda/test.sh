@@ -10,7 +10,7 @@ source .ci/env
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 lib=$root/out/cuda
-export CGO_ENABLED=1 # package cuda has no tests without it
+export CGO_ENABLED=1 # package cuda cannot load a driver without it
 export PATH=$work:$PATH RINGO_TEST_REQUIRE=cuda,${RINGO_TEST_REQUIRE-} RINGO_TEST_CUDA_LEDGER=$work/ledger
 mkdir "$RINGO_TEST_CUDA_LEDGER"
 
