@@ -324,7 +324,7 @@ func (o *opener) wrongHostError(host, port, status string) error {
 	addrs := localAddrs(port)
 	withoutLoopback := addrs[:len(addrs)-1]
 	return fmt.Errorf("rendezvous: %s cannot serve the store: %s is not an address of this host, %s (%s), and %s; "+
-		"start this rank on that host, set RINGO_STORE=tcp://%s on all ranks, "+
+		"give each process its own RINGO_RANK, start this rank on that host, set RINGO_STORE=tcp://%s on all ranks, "+
 		"or set RINGO_SERVE=true on this rank if the port is forwarded to it",
 		o.client.Name, net.JoinHostPort(host, port), hostname(), strings.Join(withoutLoopback, ", "), status, addrs[0])
 }

@@ -245,6 +245,7 @@ func TestWrongHostIsSilent(t *testing.T) {
 		start := time.Now()
 		_, err := o.checkAddress(t.Context(), "192.0.2.1", "1", newNetwork(t).server)
 		assert.ErrorContains(t, err, "no store responds there")
+		assert.ErrorContains(t, err, "its own RINGO_RANK", "the user may have started rank 0 on two hosts")
 		assert.Equal(t, probeTimeout, time.Since(start))
 	})
 }
