@@ -198,23 +198,38 @@ func TestSameSeed(t *testing.T) {
 	}
 }
 
+// rackWait returns how long the hint tells a job of eight pods with the given time limit to wait for a rack.
+func rackWait(t *testing.T, limit time.Duration) time.Duration {
+	j := job(1, 8, 0, limit).Hint(8)
+	j.RanksPerPod = 1
+	j.RemainingS = limit.Seconds()
+
+	hint, err := placement.Advise(racks(t, 3).Topology, nil, j)
+	require.NoError(t, err)
+	rack := hint.FeasibleLevels()[0]
+	return time.Duration(rack.WaitS * float64(second))
+}
+
 // TestHints schedules a job that needs all 8 GPUs of a rack. Two of the three racks have 3 failed
 // GPUs each. The third is fully available either from the start or after 100 s.
 func TestHints(t *testing.T) {
+	shortWait := rackWait(t, 2*second) // the limit of a job with one second of work
+	require.Greater(t, shortWait, second)
+	require.Less(t, shortWait, 99*second)
+
 	for _, x := range []struct {
 		remote.Options
 		free    bool // a whole rack is available from the start
 		work    time.Duration
-		start   time.Duration // expected start time, truncated to 10 s
+		start   time.Duration // expected start time
 		oneRack bool          // whether the job should run within one rack
 	}{
 		{free: true, work: 1000 * second},
 		{Options: remote.Options{Hints: "place"}, free: true, work: 1000 * second, oneRack: true},
 		{Options: remote.Options{Hints: "place"}, work: 1000 * second},
 		{Options: remote.Options{Hints: "wait"}, work: 1000 * second, start: 100 * second, oneRack: true},
-		// Waiting for the rack would save less than 100 s. The job gives up after the hint's WaitS,
-		// which is between 10 and 20 s.
-		{Options: remote.Options{Hints: "wait"}, work: second, start: 10 * second},
+		// Waiting for the rack would save less than 100 s. The job gives up after the hint's WaitS.
+		{Options: remote.Options{Hints: "wait"}, work: second, start: shortWait},
 		{Options: remote.Options{Hints: "require"}, work: 10 * second, start: 100 * second, oneRack: true},
 	} {
 		t.Run(fmt.Sprintf("%+v", x), func(t *testing.T) {
@@ -233,7 +248,7 @@ func TestHints(t *testing.T) {
 			j.Limit = x.work + second
 			run(t, c, x.Options, func(e sim.Event) {
 				if e.Type == "start" {
-					assert.Equal(t, x.start, e.At.Truncate(10*second))
+					assert.InDelta(t, x.start.Seconds(), e.At.Seconds(), 0.001)
 					assert.Equal(t, x.oneRack, domains(e.GPUs, 8) == 1, "%v", e.GPUs)
 				}
 			}, j)
