@@ -670,7 +670,8 @@ func (s *simulation) runFailedJob() {
 	s.injected++
 	s.restarting = false
 	s.givingUp = true
-	members := s.latest().members
+	failed := s.latest()
+	members := failed.members
 	victims := members[:1]
 	if preempted := s.chance(2); preempted { // one rank leaves in time, and the others are killed
 		s.injectLeave(members[0])
@@ -684,7 +685,12 @@ func (s *simulation) runFailedJob() {
 	ended := func() bool { return !slices.ContainsFunc(members, func(p *simProcess) bool { return !p.dead }) }
 	s.check(s.runUntil(withinLease, ended), "a member remains after the job has failed")
 	if s.spares > 0 && s.chance(4) {
-		s.check(s.runUntil(3*simJoinTimeout, func() bool { return len(s.live()) == 0 }), "a spare waits forever")
+		// If spares had taken all slots, the restarted ranks have become the spares. They form a new run.
+		settled := func() bool {
+			hasNewRun := s.latest() != failed && s.latest().First && s.isWorking()
+			return len(s.live()) == 0 || hasNewRun
+		}
+		s.check(s.runUntil(3*simJoinTimeout, settled), "a spare waits forever")
 	}
 	for _, p := range victims {
 		s.start(p.rank, p.host)
