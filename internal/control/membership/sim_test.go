@@ -549,11 +549,13 @@ func (s *simulation) isComplete() bool {
 		return false
 	}
 	live := s.live()
-	isBusy := func(p *simProcess) bool {
-		isSpare := !p.joined && !p.unwanted && p.prepared
-		return p.paused || (!isSpare && !slices.Contains(s.latest().members, p))
-	}
-	return len(live) == s.size+s.spares && !slices.ContainsFunc(live, isBusy)
+	return len(live) == s.size+s.spares && !slices.ContainsFunc(live, s.isBusy)
+}
+
+// isBusy reports whether p is paused, or is neither a member nor a spare that is ready.
+func (s *simulation) isBusy(p *simProcess) bool {
+	isSpare := !p.joined && !p.unwanted && p.prepared
+	return p.paused || (!isSpare && !slices.Contains(s.latest().members, p))
 }
 
 // startJob forms the first generation, during which a process may crash.
@@ -687,8 +689,10 @@ func (s *simulation) runFailedJob() {
 	if s.spares > 0 && s.chance(4) {
 		// If spares had taken all slots, the restarted ranks have become the spares. They form a new run.
 		settled := func() bool {
-			hasNewRun := s.latest() != failed && s.latest().First && s.isWorking()
-			return len(s.live()) == 0 || hasNewRun
+			if hasNewRun := s.latest() != failed && s.latest().First; hasNewRun && s.isWorking() {
+				return !slices.ContainsFunc(s.live(), s.isBusy)
+			}
+			return len(s.live()) == 0
 		}
 		s.check(s.runUntil(3*simJoinTimeout, settled), "a spare waits forever")
 	}
