@@ -198,7 +198,7 @@ func TestSameSeed(t *testing.T) {
 	}
 }
 
-// rackWait returns how long the hint tells a job of eight pods with the given time limit to wait for a rack.
+// rackWait returns the rack-level WaitS of a job with eight pods and the given time limit.
 func rackWait(t *testing.T, limit time.Duration) time.Duration {
 	j := job(1, 8, 0, limit).Hint(8)
 	j.RanksPerPod = 1
@@ -214,8 +214,7 @@ func rackWait(t *testing.T, limit time.Duration) time.Duration {
 // GPUs each. The third is fully available either from the start or after 100 s.
 func TestHints(t *testing.T) {
 	shortWait := rackWait(t, 2*second) // the limit of a job with one second of work
-	require.Greater(t, shortWait, second)
-	require.Less(t, shortWait, 99*second)
+	require.Equal(t, 20*second, shortWait.Truncate(10*second))
 
 	for _, x := range []struct {
 		remote.Options

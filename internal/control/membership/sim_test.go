@@ -687,7 +687,7 @@ func (s *simulation) runFailedJob() {
 	ended := func() bool { return !slices.ContainsFunc(members, func(p *simProcess) bool { return !p.dead }) }
 	s.check(s.runUntil(withinLease, ended), "a member remains after the job has failed")
 	if s.spares > 0 && s.chance(4) {
-		// If spares had taken all slots, the restarted ranks have become the spares. They form a new run.
+		// The waiting processes exit, unless they include every launch rank and so form a new run.
 		settled := func() bool {
 			if hasNewRun := s.latest() != failed && s.latest().First; hasNewRun && s.isWorking() {
 				return !slices.ContainsFunc(s.live(), s.isBusy)
