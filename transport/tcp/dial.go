@@ -7,13 +7,15 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/net/auth"
 	"github.com/ringo-ccl/ringo/internal/net/extension"
+	"github.com/ringo-ccl/ringo/internal/net/redial"
 	"github.com/ringo-ccl/ringo/internal/sys/runclock"
+	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
@@ -36,6 +38,9 @@ func (t *tcpTransport) Dial(ctx context.Context, addr string, peer transport.Pee
 	if err != nil {
 		return nil, t.OpError("dial", peer.Rank, fmt.Errorf("%s: %w", addr, err))
 	}
+
+	// The peer accepts each connection only once, so the rest of the handshake cannot start over.
+	limitSilence(nc, kernelLimit(t.Identity().PeerTimeout))
 	c, err := t.Connect(ctx, nc, peer)
 	if err != nil {
 		return nil, t.OpError("dial", peer.Rank, fmt.Errorf("%s: %w", addr, err))
@@ -44,8 +49,16 @@ func (t *tcpTransport) Dial(ctx context.Context, addr string, peer transport.Pee
 }
 
 // Call sends a request of the control channel to the rank that listens at addr, and returns its response.
+// After an outage, the request may arrive twice.
 func (t *tcpTransport) Call(ctx context.Context, addr string, rank int, request []byte) ([]byte, error) {
-	return t.CallOn(ctx, rank, request, func() (net.Conn, error) { return t.dialAny(ctx, addr) })
+	dial := func() (net.Conn, error) { return t.dialAny(ctx, addr) }
+	for {
+		response, err := t.CallOn(ctx, rank, request, dial)
+		brokenByOutage := redial.IsUnreachable(err) && !errors.Is(err, extension.ErrUnreachable) // after the dial
+		if !brokenByOutage || ctx.Err() != nil {
+			return response, err
+		}
+	}
 }
 
 // dialAny returns an authenticated connection for Call. Any network will do for that, so the
@@ -80,7 +93,7 @@ func isHostUnreachable(err error) bool {
 	if errors.Is(err, errAuthIncomplete) { // the host has answered at one address
 		return false
 	}
-	return errors.Is(err, errNoResponse) || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.ENETUNREACH)
+	return errors.Is(err, errNoResponse) || redial.IsUnreachable(err)
 }
 
 const (
@@ -135,7 +148,7 @@ func (t *tcpTransport) dialParallel(ctx context.Context, addrs []string, socketI
 		addrs:     addrs,
 		socketID:  socketID,
 		headStart: headStart,
-		connected: make(chan struct{}, len(addrs)),
+		delays:    make(chan time.Duration, len(addrs)),
 		results:   make(chan dialResult, len(addrs)),
 	}
 	winner, ok := race.run(raceCtx)
@@ -155,48 +168,70 @@ func (t *tcpTransport) logFallback(addr string, cause dialErrors) {
 	t.Identity().Logger.Info("tcp: cannot use a peer's preferred address, falling back to "+addr, "cause", cause)
 }
 
-// dialOne connects to addr and authenticates. It signals connected between the two steps.
-func (t *tcpTransport) dialOne(ctx context.Context, addr string, socketID uint64, connected chan<- struct{}) dialResult {
-	nc, err := connectSocket(ctx, addr, t.Identity().PeerTimeout)
-	if err != nil {
-		return dialResult{addr: addr, err: err}
-	}
-	connected <- struct{}{}
+// dialOne connects to addr and authenticates. It calls tryNextAfter when it learns how likely that is to succeed.
+//
+// Only silence of the peer's host limits the call, because a reachable peer may be starved of CPU.
+func (t *tcpTransport) dialOne(ctx context.Context, addr string, socketID uint64, tryNextAfter func(time.Duration)) dialResult {
+	limit := dialLimit(t.Identity().PeerTimeout)
+	for silence := handshakeSilence; ; silence += handshakeSilence {
+		connecting, cancel := runclock.WithTimeout(ctx, limit, errNoResponse)
+		nc, err := connectSocket(connecting, addr, func() { tryNextAfter(0) })
+		cancel()
+		if err != nil {
+			return dialResult{addr: addr, err: err}
+		}
+		tryNextAfter(authFallbackDelay)
 
-	secured, err := t.Authenticate(ctx, nc, socketID)
-	switch {
-	case err == nil:
-		return dialResult{addr: addr, nc: secured}
-	case ctx.Err() != nil:
-		return dialResult{addr: addr, err: errAuthIncomplete}
+		limitSilence(nc, handshakeSilence)
+		secured, err := t.Authenticate(ctx, nc, socketID)
+		mayStartOver := redial.IsUnreachable(err) && silence < limit
+		switch {
+		case err == nil:
+			return dialResult{addr: addr, nc: secured}
+		case ctx.Err() != nil:
+			return dialResult{addr: addr, err: errAuthIncomplete}
+		case !mayStartOver:
+			return dialResult{addr: addr, err: err}
+		}
 	}
-	return dialResult{addr: addr, err: err}
 }
 
-// connectSocket opens a TCP connection. It returns errNoResponse after timeout or when ctx is done.
-func connectSocket(ctx context.Context, addr string, timeout time.Duration) (net.Conn, error) {
-	ctx, cancel := runclock.WithTimeout(ctx, timeout, errNoResponse)
-	defer cancel()
+// connectSocket opens a TCP connection. Whenever the network reports that the host is unreachable, it calls
+// onUnreachable and tries again. When ctx is done, it returns the latest such report, or else errNoResponse.
+func connectSocket(ctx context.Context, addr string, onUnreachable func()) (net.Conn, error) {
+	silence := errNoResponse
+	for ctx.Err() == nil {
+		nc, err := redial.Dial(ctx, &net.Dialer{KeepAlive: -1}, addr) // see limitSilence
+		if err == nil {
+			return nc, nil
+		}
 
-	dialer := net.Dialer{KeepAliveConfig: keepAlive(timeout)} // detects a host that fails during the handshake
-	nc, err := dialer.DialContext(ctx, "tcp", addr)
-	for errors.Is(err, syscall.ETIMEDOUT) { // the kernel gives up after about two minutes
-		nc, err = dialer.DialContext(ctx, "tcp", addr)
+		if op, ok := errors.AsType[*net.OpError](err); ok {
+			err = op.Err // without the address, which dialErrors adds
+		}
+		switch {
+		case ctx.Err() != nil, os.IsTimeout(err): // the kernel gives up after about two minutes
+		case redial.IsUnreachable(err):
+			silence = err
+			onUnreachable()
+			sleep.For(ctx, redial.Interval)
+		default:
+			return nil, err
+		}
 	}
+	return nil, silence
+}
+
+// probeHost implements stream.Config.Probe. A TCP handshake uses only small packets and a new port, so this tells
+// an unreachable host from an MTU black hole, or a firewall that has forgotten a connection.
+func probeHost(ctx context.Context, addr string) (answered bool) {
+	nc, err := connectSocket(ctx, addr, func() {})
 	if err == nil {
-		return nc, nil
+		nc.Close()
 	}
 
-	op, isOpError := errors.AsType[*net.OpError](err)
-	switch {
-	case ctx.Err() != nil:
-		return nil, errNoResponse
-	case !isOpError:
-		return nil, err
-	case op.Timeout():
-		return nil, errNoResponse
-	}
-	return nil, op.Err // without the address, which dialErrors adds
+	// A local error, such as a lack of descriptors, is no evidence against the host.
+	return ctx.Err() == nil
 }
 
 // dialResult is the outcome of dialing one address.
@@ -207,22 +242,19 @@ type dialResult struct {
 }
 
 // A dialRace dials the addresses of one peer as in Happy Eyeballs (RFC 8305). Each attempt has a
-// goroutine, which reports its transitions on the channels:
-//
-//	connecting -- connected --> authenticating -- results --> the winner, if it is the first
-//	    +------------- results -------+---------------------> failed
+// goroutine. The first to authenticate wins.
 //
 // One timer starts the attempts in order. Starting the first sets it to headStart and any other to
-// fallbackDelay, a connection sets it to authFallbackDelay, and a failure makes it fire at once.
+// fallbackDelay, and a connection sets it to authFallbackDelay. It fires at once if an attempt fails, or
+// learns that its address is unreachable.
 type dialRace struct {
 	t         *tcpTransport
 	addrs     []string
 	socketID  uint64
 	headStart time.Duration
 
-	// Both channels have room for all attempts, which therefore never block.
-	connected chan struct{}
-	results   chan dialResult
+	delays  chan time.Duration // new settings of the timer; see tryNextAfter
+	results chan dialResult    // has room for all attempts
 
 	started int // attempts started
 	running int // attempts whose result has not been received
@@ -244,8 +276,8 @@ func (r *dialRace) run(ctx context.Context) (winner dialResult, ok bool) {
 				next.Reset(fallbackDelay)
 				r.startNext(ctx)
 			}
-		case <-r.connected:
-			next.Reset(authFallbackDelay)
+		case delay := <-r.delays:
+			next.Reset(delay)
 		case result := <-r.results:
 			r.running--
 			if result.err == nil {
@@ -264,7 +296,15 @@ func (r *dialRace) startNext(ctx context.Context) {
 	addr := r.addrs[r.started]
 	r.started++
 	r.running++
-	go func() { r.results <- r.t.dialOne(ctx, addr, r.socketID, r.connected) }()
+	go func() { r.results <- r.t.dialOne(ctx, addr, r.socketID, r.tryNextAfter) }()
+}
+
+// tryNextAfter has run set its timer. It does not block, because run may have returned.
+func (r *dialRace) tryNextAfter(delay time.Duration) {
+	select {
+	case r.delays <- delay:
+	default:
+	}
 }
 
 // awaitLosers waits for the attempts that are still running, and closes those that succeed too late.

@@ -43,13 +43,13 @@ func TestDialDeadline(t *testing.T) {
 	trs[1].Close()
 }
 
-// TestKeepAlive checks that the kernel gives up on a silent host in the last quarter of the timeout.
+// TestKeepAlive checks that the kernel gives up on a silent host soon after the limit, and never before it.
 func TestKeepAlive(t *testing.T) {
-	for _, timeout := range []time.Duration{4 * time.Second, 10 * time.Second, 5 * time.Minute, time.Hour, 1000 * time.Hour} {
-		k := keepAlive(timeout)
+	for _, limit := range []time.Duration{3 * time.Second, 20 * time.Second, 635 * time.Second, time.Hour, 1000 * time.Hour} {
+		k := keepAlive(limit)
 		total := k.Idle + time.Duration(k.Count)*k.Interval
-		require.GreaterOrEqual(t, total, timeout*3/4, "%v: %+v", timeout, k)
-		require.LessOrEqual(t, total, timeout, "%v: %+v", timeout, k)
+		require.GreaterOrEqual(t, total, limit, "%v: %+v", limit, k)
+		require.LessOrEqual(t, total, limit+k.Idle+k.Interval, "%v: %+v", limit, k)
 		require.LessOrEqual(t, k.Idle, 5*time.Second)
 	}
 }

@@ -5,22 +5,22 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
 // probeGracePeriod is how long a healthy peer may leave TCP probes unanswered. Linux answers at
 // most two per second (net.ipv4.tcp_invalid_ratelimit).
 const probeGracePeriod = 2 * time.Second
 
-// ackState returns the total number of bytes that the peer has acknowledged, and whether data or a
-// zero-window probe is unacknowledged.
+// ackState implements stream.Config.AckState. The result is zero if the kernel does not tell.
 //
 // Incoming data does not prove that the connection works, since a host that receives nothing can
-// still send. TCP_USER_TIMEOUT is unsuitable because it also drops healthy peers that are not
-// reading yet.
-func ackState(fd int) (acknowledged uint64, unacked bool) {
-	info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
-	if err != nil || info.Bytes_acked == 0 { // a kernel that counts has counted the handshake
-		return 0, false
+// still send.
+func ackState(fd int) stream.AckState {
+	info := tcpCounters(fd)
+	if info == nil {
+		return stream.AckState{}
 	}
 
 	// A receiver whose buffer is full may drop data that it had room for earlier. It then answers each
@@ -32,7 +32,23 @@ func ackState(fd int) (acknowledged uint64, unacked bool) {
 	sinceLastAck := time.Duration(info.Last_ack_recv) * time.Millisecond
 	probeUnacked := info.Probes > 0 && sinceLastAck >= probeGracePeriod
 
-	return info.Bytes_acked, dataUnacked || probeUnacked
+	return stream.AckState{
+		Acked:   info.Bytes_acked,
+		Due:     dataUnacked || probeUnacked,
+		Retries: int(info.Retransmits) + int(info.Probes),
+	}
+}
+
+// reportsAcks reports whether ackState works for fd.
+func reportsAcks(fd int) bool { return tcpCounters(fd) != nil }
+
+// tcpCounters returns the state of a connection, or nil if the kernel does not count its segments.
+func tcpCounters(fd int) *unix.TCPInfo {
+	info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
+	if err != nil || info.Segs_in == 0 { // a kernel that counts has counted the handshake
+		return nil
+	}
+	return info
 }
 
 // minRoundTrip returns the shortest round trip that the kernel has timed on a connection, or 0. The peer's kernel
@@ -43,6 +59,12 @@ func minRoundTrip(fd int) time.Duration {
 		return 0
 	}
 	return time.Duration(info.Min_rtt) * time.Microsecond
+}
+
+// setUserTimeout makes the kernel end a connection after d without an acknowledgment or with a full window, instead
+// of after a number of retries or keepalive probes. 0 restores those.
+func setUserTimeout(fd int, d time.Duration) {
+	unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(min(d.Milliseconds(), math.MaxInt32)))
 }
 
 // limitBackoff caps the interval between retransmissions and between zero-window probes at about d.

@@ -7,10 +7,14 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
 // ackState never reports a stall on systems other than Linux.
-func ackState(fd int) (acknowledged uint64, unacked bool) { return 0, false }
+func ackState(fd int) stream.AckState { return stream.AckState{} }
+
+func reportsAcks(fd int) bool { return false }
 
 // acks implements stream.Acks.
 type acks struct{}
@@ -27,6 +31,9 @@ func (acks) Acknowledge(fd int) {}
 
 // useReno is a no-op on systems other than Linux.
 func useReno(fd int) {}
+
+// setUserTimeout is a no-op on systems other than Linux.
+func setUserTimeout(fd int, d time.Duration) {}
 
 // limitBackoff is a no-op on systems other than Linux.
 func limitBackoff(fd int, d time.Duration) {}

@@ -3,15 +3,11 @@
 package tcp
 
 import (
-	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"net"
 	"net/netip"
 	"path/filepath"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -46,56 +42,27 @@ func newTransport(cfg Config, id transport.Identity) *tcpTransport {
 	t := &tcpTransport{cfg: cfg}
 	t.local.Store(&netip.Addr{})
 	t.Transport = stream.Open(stream.Config{
-		Name:       Name,
-		Purpose:    authPurpose,
-		SetOptions: t.setOptions,
-		AckState:   ackState,
-		Acks:       acks{},
-		Probe:      probeHost,
+		Name:        Name,
+		Purpose:     authPurpose,
+		SetOptions:  t.setOptions,
+		BeforeClose: restoreKernelLimit,
+		AckState:    ackState,
+		Probe:       probeHost,
+		Acks:        acks{},
 	}, id)
 	return t
 }
 
-// setOptions enables keepalive, disables Nagle's algorithm and selects the congestion control.
+// setOptions sets the kernel's timeouts, disables Nagle's algorithm and selects the congestion control.
 func (t *tcpTransport) setOptions(fd int, nc net.Conn, peerTimeout time.Duration) {
 	tc := nc.(*net.TCPConn)
-	tc.SetKeepAliveConfig(keepAlive(peerTimeout))
-	limitBackoff(fd, peerTimeout/4)
+	setDataTimeouts(fd, tc, peerTimeout)
 	unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1)
 	if stream.IsSameHost(tc) {
 		useReno(fd)
 	}
 	t.recordLocalAddr(tc)
 }
-
-// keepAlive returns settings that fail an idle connection to an unreachable host within peerTimeout,
-// or 4 s if that is longer. A healthy connection is probed at least every 5 s, whatever the timeout,
-// because firewalls and NAT gateways forget idle connections.
-func keepAlive(peerTimeout time.Duration) net.KeepAliveConfig {
-	// With the shortest idle time and interval, this many probes give the 4 s above.
-	const minCount = 3
-
-	// Linux's limits. Its resolution is one second.
-	const maxCount = 127
-	const maxInterval = 32767 * time.Second
-
-	// The kernel sends the first probe after idle, and gives up after idle + count × interval. The
-	// interval exceeds idle only if maxCount probes would not cover the timeout otherwise.
-	idle := clamp((peerTimeout / 4).Truncate(time.Second), time.Second, 5*time.Second)
-	interval := clamp((peerTimeout / maxCount).Truncate(time.Second), idle, maxInterval)
-	remaining := peerTimeout - idle - time.Nanosecond // give up strictly before the timeout
-	count := clamp(int(remaining/interval), minCount, maxCount)
-
-	return net.KeepAliveConfig{
-		Enable:   true,
-		Idle:     idle,
-		Interval: interval,
-		Count:    count,
-	}
-}
-
-// clamp returns the value from lo to hi that is closest to v.
-func clamp[T cmp.Ordered](v, lo, hi T) T { return min(max(v, lo), hi) }
 
 // socketKey identifies a listening socket. Transports with the same key and token share it.
 type socketKey struct {
@@ -166,37 +133,4 @@ func (t *tcpTransport) recordLocalAddr(nc *net.TCPConn) {
 	if first || !stream.IsSameHost(nc) {
 		t.local.Store(&addr)
 	}
-}
-
-// probeHost dials the peer address of fd in the background and sets the returned flag if the host
-// accepts or refuses. A TCP handshake uses only small packets, so this distinguishes an MTU black
-// hole from an unreachable host.
-func probeHost(fd int, timeout time.Duration) *atomic.Bool {
-	reachable := new(atomic.Bool)
-	peer, err := unix.Getpeername(fd)
-	if err != nil {
-		return reachable
-	}
-
-	addr := addrPortOf(peer)
-	go func() {
-		nc, err := net.DialTimeout("tcp", addr.String(), timeout)
-		if err == nil {
-			nc.Close()
-		}
-		reachable.Store(err == nil || errors.Is(err, syscall.ECONNREFUSED))
-	}()
-	return reachable
-}
-
-// addrPortOf converts an IPv4 or IPv6 socket address.
-func addrPortOf(sa unix.Sockaddr) netip.AddrPort {
-	switch a := sa.(type) {
-	case *unix.SockaddrInet4:
-		return netip.AddrPortFrom(netip.AddrFrom4(a.Addr), uint16(a.Port))
-	case *unix.SockaddrInet6:
-		ip := netip.AddrFrom16(a.Addr).WithZone(fmt.Sprint(a.ZoneId)).Unmap()
-		return netip.AddrPortFrom(ip, uint16(a.Port))
-	}
-	return netip.AddrPort{}
 }

@@ -53,7 +53,8 @@ func ListenAll(ctx context.Context, hosts []string, port int) (net.Listener, err
 
 // openSockets returns at least one socket, or an error.
 func openSockets(ctx context.Context, hosts []string, port int) ([]net.Listener, error) {
-	var lc net.ListenConfig
+	// By default, an outage of 150 s would end a connection that waits in its handshake. This is Linux's largest count.
+	lc := net.ListenConfig{KeepAliveConfig: net.KeepAliveConfig{Enable: true, Count: 127}}
 	var sockets []net.Listener
 	for i, host := range hosts {
 		if slices.Contains(hosts[:i], host) {

@@ -48,8 +48,10 @@ type conn struct {
 	pipe      Pipe // nil if the socket carries the messages or is closed
 	idlePolls uint // since the pipe last advanced
 
-	stall       stallState
-	undelivered bool // the connection failed before the peer had acknowledged all data
+	acked       uint64      // the latest AckState.Acked
+	stall       *stallState // nil unless an acknowledgment is overdue
+	probeAddr   string      // the argument for Config.Probe
+	undelivered bool        // the connection failed before the peer had acknowledged all data
 
 	hasSent       bool // a send has been posted
 	needsFarewell bool // the kernel's count of unacknowledged bytes is unusable
@@ -60,7 +62,7 @@ type conn struct {
 
 // newConn duplicates nc's descriptor, so the caller must still close nc. The connection uses raw
 // system calls because package net costs ten times as much for small messages.
-func newConn(t *Transport, nc net.Conn, peer transport.Peer) (*conn, error) {
+func newConn(t *Transport, nc net.Conn, peer transport.Peer, dialer bool) (*conn, error) {
 	socket := nc
 	encrypted, _ := nc.(*auth.Conn)
 	if encrypted != nil {
@@ -83,6 +85,9 @@ func newConn(t *Transport, nc net.Conn, peer transport.Peer) (*conn, error) {
 		fd:           fd,
 		peer:         peer,
 		errQueueFull: t.OpError("post", peer.Rank, transport.ErrQueueFull),
+	}
+	if t.cfg.Probe != nil {
+		c.probeAddr = probeAddr(socket, dialer)
 	}
 	if encrypted != nil {
 		c.tls = newTLSSocket(fd, encrypted)
@@ -178,6 +183,7 @@ func (c *conn) post(q *queue, op string, r transport.Request) error {
 	if q == &c.sends && c.pipe == nil {
 		c.hasSent = true
 	}
+	c.t.armStallCheck()
 	q.add(&r, region)
 	return nil
 }
@@ -235,10 +241,16 @@ func (c *conn) release(cause error) {
 	if c.receiptTimer != nil {
 		c.receiptTimer.Stop()
 	}
-	if !c.released() {
-		unix.Close(c.fd)
-		c.fd = -1
+	c.endStall()
+	if c.released() {
+		return
 	}
+
+	if c.t.cfg.BeforeClose != nil {
+		c.t.cfg.BeforeClose(c.fd)
+	}
+	unix.Close(c.fd)
+	c.fd = -1
 }
 
 func (c *conn) Close() error {

@@ -22,6 +22,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/net/auth"
+	"github.com/ringo-ccl/ringo/internal/net/redial"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -64,14 +65,14 @@ func (t *Transport) Connect(ctx context.Context, nc net.Conn, peer transport.Pee
 	}
 
 	defer nc.Close() // c has a descriptor of its own
-	c, err := newConn(t, nc, peer)
+	const dialer = true
+	c, err := newConn(t, nc, peer, dialer)
 	if err != nil {
 		return nil, err
 	}
 	c.owesReceipt = status == wire.AcceptedNeedsReceipt
 
 	if t.cfg.OpenPipe != nil {
-		const dialer = true
 		err := withContext(ctx, nc, func() error { return c.openPipe(nc, dialer) })
 		if err != nil {
 			c.release(nil)
@@ -160,8 +161,7 @@ func withContext(ctx context.Context, nc net.Conn, do func() error) error {
 // unreachable.
 func IsPeerGone(err error) bool {
 	exited := isAny(err, io.EOF, io.ErrUnexpectedEOF, syscall.ECONNREFUSED, syscall.ECONNRESET, syscall.EPIPE)
-	unreachable := isAny(err, syscall.ETIMEDOUT, syscall.EHOSTUNREACH, syscall.ENETUNREACH)
-	return exited || unreachable
+	return exited || redial.IsUnreachable(err)
 }
 
 // isAny reports whether err matches one of the targets.

@@ -50,7 +50,6 @@ func (t *Transport) Flush(ctx context.Context) error {
 
 	interval := minFlushInterval
 	for {
-		t.failStalledPeers()
 		awaited, discarded, err := t.flushOnce()
 		if err != nil || awaited < 0 {
 			return err
@@ -73,6 +72,7 @@ func (t *Transport) beginFlush() {
 	defer t.mu.Unlock()
 
 	t.flushing = true
+	t.armStallCheck()
 	for _, c := range t.conns {
 		if !c.released() {
 			t.cfg.Acks.Acknowledge(c.fd)
@@ -90,6 +90,10 @@ func (t *Transport) flushOnce() (awaited int, discarded bool, err error) {
 
 	if t.closed {
 		return -1, false, t.OpError("flush", -1, transport.ErrClosed)
+	}
+
+	if t.stallTimer.due.Load() {
+		t.failStalledPeers()
 	}
 
 	awaited = -1

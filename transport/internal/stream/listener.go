@@ -137,7 +137,8 @@ func (l *listener) awaitIncoming(ctx context.Context) (incomingConn, error) {
 // establish completes the handshake. It returns ErrPeerLost if the dialer has disconnected.
 func (l *listener) establish(in incomingConn) (*conn, error) {
 	defer in.Close() // c has a descriptor of its own
-	c, err := newConn(l.t, in.Conn, in.peer)
+	const dialer = false
+	c, err := newConn(l.t, in.Conn, in.peer, dialer)
 	if err != nil {
 		return nil, err
 	}
@@ -151,7 +152,6 @@ func (l *listener) establish(in incomingConn) (*conn, error) {
 		c.release(nil)
 		return nil, transport.ErrPeerLost
 	}
-	const dialer = false
 	if err := c.openPipe(in.Conn, dialer); err != nil {
 		c.release(nil)
 		return nil, err

@@ -3,7 +3,9 @@
 package stream
 
 import (
+	"context"
 	"fmt"
+	"net"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -11,69 +13,103 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// stallChecks is the number of stall checks per PeerTimeout. A peer is declared lost after
-// stallChecks-2 consecutive intervals without progress. The margin allows for the stall starting
-// before it was first observed.
-const stallChecks = 16
+// AckState is what the kernel knows about the acknowledgments of a connection.
+type AckState struct {
+	// Acked is the total number of bytes that the peer has acknowledged.
+	Acked uint64
+	// Due reports whether data, or a probe of the window or of an idle connection, is unacknowledged.
+	Due bool
+	// Retries changes whenever the kernel sends that again.
+	Retries int
+}
 
-// stallState tracks whether the peer of a connection acknowledges data. Each check moves it on:
+// A stall is timed in checks. Unlike a clock, their count excludes the time in which this process was suspended.
+const (
+	checksPerTimeout = 16
+	// stallLimit is the length of the shortest stall that fails a connection. It exceeds the peer timeout by the
+	// time that the failure detector needs for its ping, so that a failed host is left to the detector.
+	stallLimit = checksPerTimeout + 2
+	// outageLimit is the first check that follows one after the longest outage that a job must survive, which is
+	// 4/5 of the peer timeout.
+	outageLimit = 14
+)
+
+// Numbers of unacknowledged retries that prove a connection to be dead.
+const (
+	retriesOnCleanPath = 2
+	retriesOnLossyPath = 15 // the default of net.ipv4.tcp_retries2
+)
+
+// stallState tracks a connection on which an acknowledgment is overdue.
 //
-//	healthy -- no acknowledgment --> stalled -- PeerTimeout/2 --> probed -- 14/16 PeerTimeout --> lost
-//	   ^                                |                           |
-//	   +--- an acknowledgment arrives, or no request needs the peer +
+// A long stall alone proves nothing. The kernel doubles the pause between retransmissions, so an outage of 7 s
+// stalls a connection for 13 s. A stalled connection therefore probes the peer's host with connection requests,
+// one at a time, and fails only on one of these findings:
 //
-// The probe only improves the error message.
+//	the host                          the kernel's retries                 finding
+//	has been silent for stallLimit                                         it is unreachable
+//	has answered at once throughout   2 have failed, one after any outage  the connection is dead
+//	has answered now and then         15 have failed                       the connection is dead
 type stallState struct {
-	acked      uint64        // last count returned by Config.AckState
-	stalled    bool          // an acknowledgment is overdue
-	stalledFor time.Duration // running time since the stall was first observed
-	reachable  *atomic.Bool  // result of Config.Probe, or nil if not probed
+	checks int // since the one that first saw the stall
+
+	retries     int // the latest AckState.Retries
+	failed      int // checks that have seen a new retry
+	lastRetryAt int // the latest of those checks
+
+	probe       *hostProbe // the latest; nil before the first
+	silentFor   int        // checks since a probe was last answered
+	answeredFor int        // checks since a probe was last pending
+	failedClean int        // like failed, but only during those
 }
 
-// err returns the error for a connection whose peer is lost.
-func (s *stallState) err() error {
-	d := s.stalledFor.Round(time.Millisecond)
-	if s.reachable != nil && s.reachable.Load() {
-		return fmt.Errorf("%w: no data acknowledged for %v although the host responds to small packets (MTU black hole); "+
-			"lower this host's MTU to the path MTU, allowing for any tunnels", transport.ErrPeerLost, d)
+// A hostProbe is a running or finished call of Config.Probe.
+type hostProbe struct {
+	answered atomic.Bool
+	cancel   context.CancelFunc
+}
+
+// stallTimer schedules the checks while requests are outstanding. The timer's goroutine only sets due and wakes
+// the owner, whose next poll makes the check. The other fields are guarded by Transport.mu.
+type stallTimer struct {
+	timer *time.Timer // nil before the first request
+	armed bool        // stays set while due
+	due   atomic.Bool
+}
+
+// armStallCheck schedules a call of failStalledPeers, unless one is pending. The caller must hold t.mu.
+func (t *Transport) armStallCheck() {
+	s := &t.stallTimer
+	if s.armed || t.cfg.AckState == nil {
+		return
 	}
-	return fmt.Errorf("%w: no data acknowledged for %v", transport.ErrPeerLost, d)
-}
+	s.armed = true
 
-// stallInterval returns the time between stall checks.
-func (t *Transport) stallInterval() time.Duration { return t.id.PeerTimeout / stallChecks }
-
-// pollTimeout returns the poll(2) timeout in milliseconds: the stall check interval, or -1 if no
-// check is needed.
-func (t *Transport) pollTimeout() int {
-	if len(t.waiter.sockets()) == 0 || t.cfg.AckState == nil {
-		return -1
+	interval := t.id.PeerTimeout / checksPerTimeout
+	if s.timer != nil {
+		s.timer.Reset(interval)
+		return
 	}
-	return int(max(1, t.stallInterval().Milliseconds()))
+	s.timer = time.AfterFunc(interval, func() {
+		s.due.Store(true)
+		t.Wake()
+	})
 }
 
-// failStalledPeers fails all connections to peers that have stopped acknowledging data. TCP
-// keepalive covers only idle connections; with data in flight, the kernel retransmits for about 15
-// minutes.
+// failStalledPeers fails all connections to peers that have stopped acknowledging data. Call it when the check is
+// due, and with t.mu held.
 func (t *Transport) failStalledPeers() {
-	if t.cfg.AckState == nil {
-		return
-	}
-	now := time.Now()
-	elapsed := now.Sub(t.lastStallCheck)
-	if elapsed < t.stallInterval() {
-		return
-	}
-	t.lastStallCheck = now
-	// A longer gap means that this process or its host was suspended, which is not the peer's fault.
-	elapsed = min(elapsed, 2*t.stallInterval())
+	t.stallTimer.due.Store(false)
+	t.stallTimer.armed = false
 
-	t.mu.Lock()
-	defer t.mu.Unlock()
 	for _, c := range t.conns {
-		if lost := c.updateStall(elapsed); lost {
-			t.failPeer(c.peer.Rank, c.stall.err())
+		if err := c.checkStall(); err != nil {
+			t.failPeer(c.peer.Rank, err)
 		}
+	}
+
+	if t.flushing || slices.ContainsFunc(t.conns, (*conn).busy) {
+		t.armStallCheck()
 	}
 }
 
@@ -102,46 +138,123 @@ func (t *Transport) hasOutstanding(rank int) bool {
 	return slices.ContainsFunc(t.conns, func(c *conn) bool { return c.peer.Rank == rank && c.busy() })
 }
 
-// updateStall makes one transition of c.stall, elapsed after the previous one, and reports whether the
-// peer is lost.
-func (c *conn) updateStall(elapsed time.Duration) (lost bool) {
-	s := &c.stall
-	s.stalledFor += elapsed // meaningful only while s.stalled; a new stall resets it below
-
-	if overdue := c.sampleAcks(); !overdue {
-		s.stalled = false
-		s.reachable = nil
-		return false
-	}
-	if !s.stalled {
-		s.stalled = true
-		s.stalledFor = 0
-		return false
+// checkStall updates c.stall, and returns an error if the peer is lost.
+func (c *conn) checkStall() error {
+	acks, overdue := c.sampleAcks()
+	switch {
+	case !overdue:
+		c.endStall()
+		return nil
+	case c.stall == nil: // the data may have been sent a moment ago
+		c.stall = &stallState{retries: acks.Retries}
+		return nil
 	}
 
-	timeout := c.t.id.PeerTimeout
-	canProbe := s.reachable == nil && c.t.cfg.Probe != nil
-	if canProbe && s.stalledFor >= timeout/2 {
-		// The probe ends by 3/4 of the timeout, and so before its result is needed at 14/16.
-		s.reachable = c.t.cfg.Probe(c.fd, timeout/4)
-		return false
+	s := c.stall
+	s.checks++
+	if needsProbe := s.readProbe(); needsProbe {
+		s.probe = c.startProbe()
 	}
-	return s.stalledFor >= (stallChecks-2)*c.t.stallInterval()
+
+	// A retry that this check is the first to see may still be on its way.
+	err := s.verdict(c.t.id.PeerTimeout)
+	s.countRetry(acks.Retries)
+	return err
 }
 
 // sampleAcks reports whether this rank depends on an acknowledgment, and none has arrived since the
 // previous sample.
-func (c *conn) sampleAcks() (overdue bool) {
+func (c *conn) sampleAcks() (acks AckState, overdue bool) {
 	// Requests on other connections count too. The unacknowledged data may belong to a completed send
 	// whose reply this rank is waiting for.
 	flushing := c.t.flushing && !c.farewell.confirmed
 	needsPeer := flushing || c.t.hasOutstanding(c.peer.Rank)
 	if c.released() || !needsPeer {
-		return false
+		return AckState{}, false
 	}
 
-	acked, unacked := c.t.cfg.AckState(c.fd)
-	advanced := acked != c.stall.acked
-	c.stall.acked = acked
-	return unacked && !advanced
+	acks = c.t.cfg.AckState(c.fd)
+	if advanced := acks.Acked != c.acked; advanced {
+		c.acked = acks.Acked
+		c.endStall() // what is due now may begin another
+	}
+	return acks, acks.Due
+}
+
+func (c *conn) endStall() {
+	if c.stall != nil && c.stall.probe != nil {
+		c.stall.probe.cancel()
+	}
+	c.stall = nil
+}
+
+// startProbe calls Config.Probe in the background.
+func (c *conn) startProbe() *hostProbe {
+	ctx, cancel := context.WithCancel(context.Background())
+	p := &hostProbe{cancel: cancel}
+	go func() {
+		defer cancel()
+		p.answered.Store(c.t.cfg.Probe(ctx, c.probeAddr))
+	}()
+	return p
+}
+
+// probeAddr returns an address at the peer's host of nc that a firewall admits. Only the port of the side that
+// listens is known to be in the range that is open on all hosts. It need not be in use on the other side, because
+// a refusal is an answer too.
+func probeAddr(nc net.Conn, dialer bool) string {
+	host, port, _ := net.SplitHostPort(nc.RemoteAddr().String())
+	if !dialer {
+		_, port, _ = net.SplitHostPort(nc.LocalAddr().String())
+	}
+	return net.JoinHostPort(host, port)
+}
+
+// readProbe counts the state of the latest probe, and reports whether another has to start.
+func (s *stallState) readProbe() (needsProbe bool) {
+	if s.probe != nil && s.probe.answered.Load() {
+		s.silentFor = 0
+		s.answeredFor++
+		return true
+	}
+
+	s.silentFor++
+	s.answeredFor = 0
+	s.failedClean = 0
+	return s.probe == nil
+}
+
+// countRetry takes note of the current value of AckState.Retries.
+func (s *stallState) countRetry(retries int) {
+	if retries == s.retries {
+		return
+	}
+
+	s.retries = retries
+	s.lastRetryAt = s.checks
+	s.failed++
+	if s.answeredFor > 0 {
+		s.failedClean++
+	}
+}
+
+// verdict implements the table above the type.
+func (s *stallState) verdict(peerTimeout time.Duration) error {
+	if s.checks < stallLimit {
+		return nil
+	}
+
+	stalledFor := (time.Duration(s.checks) * (peerTimeout / checksPerTimeout)).Round(time.Millisecond)
+	cleanPath := s.answeredFor >= checksPerTimeout
+	switch {
+	case s.silentFor >= stallLimit:
+		return fmt.Errorf("%w: no data acknowledged for %v, and the host does not respond", transport.ErrPeerLost, stalledFor)
+	case s.lastRetryAt < outageLimit:
+		return nil
+	case cleanPath && s.failedClean >= retriesOnCleanPath, s.failed >= retriesOnLossyPath:
+		return fmt.Errorf("%w: no data acknowledged for %v although the host responds to small packets; "+
+			"check for a firewall that has dropped the connection, or lower this host's MTU to that of the path, "+
+			"allowing for any tunnels", transport.ErrPeerLost, stalledFor)
+	}
+	return nil
 }

@@ -3,58 +3,208 @@
 package stream
 
 import (
+	"context"
+	"net"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/sys/sleep"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// TestSuspensionIsNotAStall checks that an hour between two checks, as after SIGSTOP, counts as little
-// more than the usual interval.
-func TestSuspensionIsNotAStall(t *testing.T) {
+// A path models a kernel that has sent data at time 0, and the network behind it. It runs in virtual time.
+type path struct {
+	peerTimeout time.Duration
+	rto         time.Duration // the first pause before a retransmission; it doubles up to two minutes
+
+	// These report whether a packet gets through at the given time.
+	passesData, passesProbe func(time.Duration) bool
+}
+
+func always(time.Duration) bool { return true }
+func never(time.Duration) bool  { return false }
+
+func after(outage time.Duration) func(time.Duration) bool {
+	return func(at time.Duration) bool { return at >= outage }
+}
+
+// run returns when the data is acknowledged or the connection fails.
+func (p path) run(t *testing.T) (elapsed time.Duration, err error) {
 	synctest.Test(t, func(t *testing.T) {
-		neverAcknowledges := func(int) (acked uint64, unacked bool) { return 0, true }
-		tr := Open(Config{AckState: neverAcknowledges}, transport.Identity{PeerTimeout: time.Minute})
-		c := &conn{t: tr}
-		c.sends.Push() // only peers with outstanding requests are checked
-		tr.conns = append(tr.conns, c)
+		start := time.Now()
+		acks := AckState{Due: true}
+		pause, nextRetry := p.rto, p.rto
+		ackState := func(int) AckState {
+			for acks.Due && nextRetry <= time.Since(start) {
+				acks.Retries++
+				acks.Due = !p.passesData(nextRetry)
+				pause = min(2*pause, 2*time.Minute)
+				nextRetry += pause
+			}
+			return acks
+		}
+		probe := func(ctx context.Context, _ string) bool {
+			for !p.passesProbe(time.Since(start)) && ctx.Err() == nil {
+				sleep.For(ctx, time.Second/2)
+			}
+			return ctx.Err() == nil
+		}
 
-		tr.failStalledPeers()
-		time.Sleep(time.Hour) //nolint:forbidigo // advances the fake clock
-		tr.failStalledPeers()
+		c := newBusyConn(Config{AckState: ackState, Probe: probe}, p.peerTimeout)
+		defer c.endStall()
+		for err == nil && acks.Due {
+			sleep.For(t.Context(), p.peerTimeout/checksPerTimeout)
+			err = c.checkStall()
+			synctest.Wait()
+		}
+		elapsed = time.Since(start)
+	})
+	return elapsed, err
+}
 
-		require.True(t, c.stall.stalled)
-		require.Less(t, c.stall.stalledFor, time.Minute/4)
+// newBusyConn returns a connection without a socket that has an outstanding request.
+func newBusyConn(cfg Config, peerTimeout time.Duration) *conn {
+	c := &conn{t: Open(cfg, transport.Identity{PeerTimeout: peerTimeout})}
+	c.sends.Push()
+	c.t.conns = append(c.t.conns, c)
+	return c
+}
+
+var (
+	peerTimeouts = []time.Duration{2 * time.Second, 10 * time.Second, time.Minute, 10 * time.Minute}
+	// The first is Linux's minimum. With the others, a retransmission just misses the end of an outage of 8 s.
+	retransmissionTimeouts = []time.Duration{200 * time.Millisecond, 257 * time.Millisecond, 533 * time.Millisecond, 1140 * time.Millisecond}
+)
+
+// forEachPath calls test with paths that lack their functions.
+func forEachPath(test func(p path)) {
+	for _, peerTimeout := range peerTimeouts {
+		for _, rto := range retransmissionTimeouts {
+			test(path{peerTimeout: peerTimeout, rto: rto})
+		}
+	}
+}
+
+func TestOutageIsSurvived(t *testing.T) {
+	forEachPath(func(p path) {
+		for tenths := range 9 {
+			outage := p.peerTimeout * time.Duration(tenths) / 10
+			p.passesData = after(outage)
+
+			p.passesProbe = after(outage)
+			_, err := p.run(t)
+			require.NoError(t, err, "outage of %v on %+v", outage, p)
+
+			p.passesProbe = always
+			_, err = p.run(t)
+			require.NoError(t, err, "outage of %v of only this connection on %+v", outage, p)
+		}
 	})
 }
 
-// TestStallTimeout checks when a peer is declared lost with the default timeout.
-func TestStallTimeout(t *testing.T) {
-	var acked uint64
-	inFlight := false
-	tr := Open(Config{AckState: func(int) (uint64, bool) { return acked, inFlight }}, transport.Identity{})
-	c := &conn{t: tr}
-	c.sends.Push()
-	tr.conns = append(tr.conns, c)
-	interval := tr.stallInterval()
+// The second outage takes the first retransmission after the first one.
+func TestRepeatedOutageIsSurvived(t *testing.T) {
+	passes := func(at time.Duration) bool { return at >= 8*time.Second && at < 12*time.Second || at >= 14*time.Second }
+	p := path{peerTimeout: 10 * time.Second, rto: 200 * time.Millisecond, passesData: passes, passesProbe: passes}
+	_, err := p.run(t)
+	require.NoError(t, err)
+}
 
-	for range 10 * stallChecks {
-		require.False(t, c.updateStall(interval), "a peer that has acknowledged everything")
+// Six retransmissions in a row can be lost by chance. The probes then show that the path is lossy.
+func TestLossIsNoDeadConnection(t *testing.T) {
+	p := path{peerTimeout: 10 * time.Second, rto: 200 * time.Millisecond, passesData: after(20 * time.Second)}
+	p.passesProbe = func(at time.Duration) bool { return at%(5*time.Second) >= time.Second }
+	_, err := p.run(t)
+	require.NoError(t, err)
+}
+
+func TestUnreachableHostIsFound(t *testing.T) {
+	forEachPath(func(p path) {
+		p.passesData = never
+		p.passesProbe = never
+		elapsed, err := p.run(t)
+
+		require.ErrorIs(t, err, transport.ErrPeerLost)
+		assert.ErrorContains(t, err, "does not respond")
+		assert.Greater(t, elapsed, p.peerTimeout*9/8, "the failure detector must come first")
+		assert.Less(t, elapsed, p.peerTimeout*6/5)
+	})
+}
+
+func TestDeadConnectionIsFound(t *testing.T) {
+	forEachPath(func(p path) {
+		p.passesData = never
+		p.passesProbe = always
+		elapsed, err := p.run(t)
+
+		require.ErrorIs(t, err, transport.ErrPeerLost)
+		assert.ErrorContains(t, err, "MTU")
+		assert.Greater(t, elapsed, p.peerTimeout)
+		assert.Less(t, elapsed, 2*p.peerTimeout+4*p.rto)
+	})
+}
+
+func TestDeadConnectionOnLossyPathIsFound(t *testing.T) {
+	random := testenv.Rand(t)
+	p := path{peerTimeout: 10 * time.Second, rto: 200 * time.Millisecond, passesData: never}
+	p.passesProbe = func(time.Duration) bool { return random.IntN(2) == 0 }
+	elapsed, err := p.run(t)
+
+	require.ErrorIs(t, err, transport.ErrPeerLost)
+	assert.Less(t, elapsed, 20*time.Minute)
+}
+
+func TestSlowPeerIsNotLost(t *testing.T) {
+	var acks AckState
+	c := newBusyConn(Config{AckState: func(int) AckState { return acks }}, time.Minute)
+	for range 10 * stallLimit {
+		require.NoError(t, c.checkStall(), "a peer that has acknowledged everything")
 	}
 
-	inFlight = true
-	for range 10 * stallChecks {
-		acked++
-		require.False(t, c.updateStall(interval), "a peer that acknowledges slowly")
+	acks.Due = true
+	for range 10 * stallLimit {
+		acks.Acked++
+		require.NoError(t, c.checkStall(), "a peer that acknowledges slowly")
 	}
+}
 
-	// The last acknowledgment may have preceded its check by an interval.
-	for silent := 2 * interval; silent < transport.DefaultPeerTimeout; silent += interval {
-		require.False(t, c.updateStall(interval), "a peer that has been silent for at most %v", silent)
-	}
-	require.True(t, c.updateStall(interval))
-	require.ErrorIs(t, c.stall.err(), transport.ErrPeerLost)
+// An hour between two polls, as after SIGSTOP, counts as one check. An owner that only polls makes checks too.
+func TestSuspensionIsNotAStall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg := Config{
+			AckState: func(int) AckState { return AckState{Due: true} },
+			Probe:    func(context.Context, string) bool { return false },
+		}
+		c := newBusyConn(cfg, time.Minute)
+		c.sends.claimed = true // as if by a worker, so that Poll does not write
+		c.t.armStallCheck()
+
+		for range 3 {
+			sleep.For(t.Context(), time.Hour)
+			_, err := c.t.Poll(nil)
+			require.NoError(t, err)
+		}
+		require.Equal(t, 2, c.stall.checks)
+	})
+}
+
+// addrConn is a connection that has only addresses.
+type addrConn struct {
+	net.Conn
+	local, remote net.TCPAddr
+}
+
+func (c *addrConn) LocalAddr() net.Addr  { return &c.local }
+func (c *addrConn) RemoteAddr() net.Addr { return &c.remote }
+
+func TestProbeAvoidsEphemeralPorts(t *testing.T) {
+	listening := net.TCPAddr{IP: net.IPv4(10, 0, 0, 1), Port: 29100}
+	dialing := net.TCPAddr{IP: net.IPv4(10, 0, 0, 2), Port: 51234}
+	assert.Equal(t, "10.0.0.1:29100", probeAddr(&addrConn{local: dialing, remote: listening}, true))
+	assert.Equal(t, "10.0.0.2:29100", probeAddr(&addrConn{local: listening, remote: dialing}, false))
 }

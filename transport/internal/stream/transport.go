@@ -3,6 +3,7 @@
 package stream
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
 	"net"
@@ -26,14 +27,15 @@ type Config struct {
 	Purpose string
 	// SetOptions sets socket options on a new connection. fd and nc refer to the same socket.
 	SetOptions func(fd int, nc net.Conn, peerTimeout time.Duration)
-	// AckState returns the total number of bytes that the peer has acknowledged and whether another
-	// acknowledgment is due. If it is nil, stall detection is disabled.
-	AckState func(fd int) (acked uint64, unacked bool)
+	// BeforeClose is called just before the socket of a connection is closed.
+	BeforeClose func(fd int)
+	// AckState returns the state of a socket. If it is nil, stall detection is disabled.
+	AckState func(fd int) AckState
+	// Probe waits until the host of addr accepts or refuses a connection, and returns false if ctx is done first.
+	// AckState requires it.
+	Probe func(ctx context.Context, addr string) (answered bool)
 	// Acks tells Flush what has been delivered. If it is nil, Flush does nothing.
 	Acks Acks
-	// Probe checks in the background whether the host of a stalled peer responds to small packets,
-	// and sets the returned flag if it does.
-	Probe func(fd int, timeout time.Duration) (reachable *atomic.Bool)
 	// CheckPeer can reject an authenticated connection that is incoming or carries a call.
 	CheckPeer func(nc net.Conn, peer transport.Peer) error
 	// Divert receives authenticated connections with indexes from FirstDivertedIndex up, which bypass
@@ -71,13 +73,13 @@ type Transport struct {
 	unexpectedBytes int           // the sum over all connections
 	discardBuf      [4 << 10]byte // see discardInput
 
-	spinner        spinwait.Spinner
-	budget         spinBudget     // guarded by mu; applies only if remote is set
-	remote         atomic.Bool    // some connection leaves this host
-	host           transport.Host // see SetHost
-	waiter         waiter
-	lastStallCheck time.Time
-	woken          atomic.Bool // set by Wake, and cleared by the Wait that it ends
+	spinner    spinwait.Spinner
+	budget     spinBudget     // guarded by mu; applies only if remote is set
+	remote     atomic.Bool    // some connection leaves this host
+	host       transport.Host // see SetHost
+	waiter     waiter
+	stallTimer stallTimer
+	woken      atomic.Bool // set by Wake, and cleared by the Wait that it ends
 
 	onCall atomic.Pointer[func(request []byte) []byte]
 }
@@ -142,6 +144,10 @@ func (t *Transport) Poll(done []transport.Completion) (int, error) {
 // progress performs non-blocking I/O on all connections and reports whether a pipe or a shared queue
 // advanced. The caller must hold t.mu, which is released during turns on shared queues.
 func (t *Transport) progress() (advanced bool) {
+	if t.stallTimer.due.Load() {
+		t.failStalledPeers()
+	}
+
 	for _, c := range t.conns {
 		if c.pipe != nil {
 			if c.busy() {
@@ -195,6 +201,9 @@ func (t *Transport) Close() error {
 
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	if timer := t.stallTimer.timer; timer != nil {
+		timer.Stop()
+	}
 	for len(t.conns) > 0 {
 		t.conns[0].closeLocked() // removes it from t.conns
 	}

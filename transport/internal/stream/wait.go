@@ -154,13 +154,12 @@ func (t *Transport) Sleep(ctx context.Context) error {
 		t.woken.Store(false)
 		return ctx.Err()
 	}
-	_, err := t.spinner.Poll(w.fds, t.pollTimeout())
+	_, err := t.spinner.Poll(w.fds, -1)
 	if err != nil && err != unix.EINTR {
 		return t.OpError("wait", -1, err)
 	}
 
 	t.MoveToHomeCPU()
-	t.failStalledPeers()
 	if woken := w.fds[0].Revents != 0; woken { // fds[0] is the wakeup descriptor
 		w.drainWakeups()
 		t.woken.Store(false)

@@ -1,0 +1,82 @@
+// Package redial opens TCP connections as soon as the network allows.
+package redial
+
+import (
+	"context"
+	"errors"
+	"net"
+	"slices"
+	"syscall"
+	"time"
+)
+
+// Interval is the time between two connection requests to a host that does not answer.
+const Interval = 500 * time.Millisecond
+
+// Dial is like dialer.DialContext for TCP, but sends a connection request every Interval. The kernel
+// alone doubles its pauses (RFC 6298, section 5.5), and would sleep through the end of an outage.
+//
+// The first attempt stays open, because a round trip may take longer than the interval. Beside it runs one
+// short attempt at a time.
+func Dial(ctx context.Context, dialer *net.Dialer, addr string) (net.Conn, error) {
+	return race(ctx, func(ctx context.Context) (net.Conn, error) { return dialer.DialContext(ctx, "tcp", addr) })
+}
+
+// An answer is a connection or a refusal. It is zero if there was neither.
+type answer struct {
+	conn    net.Conn
+	refusal error
+}
+
+// race implements Dial for any kind of attempt.
+func race(ctx context.Context, attempt func(context.Context) (net.Conn, error)) (net.Conn, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+
+	retried := make(chan answer, 1)
+	retries := time.AfterFunc(Interval, func() {
+		retried <- retry(ctx, attempt)
+		cancel()
+	})
+
+	first, err := attempt(ctx)
+	if neverRetried := retries.Stop(); neverRetried {
+		return first, err
+	}
+
+	cancel()
+	later := <-retried
+	if err != nil && later != (answer{}) {
+		return later.conn, later.refusal
+	}
+	if later.conn != nil { // both have succeeded
+		later.conn.Close()
+	}
+	return first, err
+}
+
+// retry makes one attempt per Interval until the host answers or ctx is done. Other errors, such as a lack of
+// descriptors for a second socket, must not end the first attempt.
+func retry(ctx context.Context, attempt func(context.Context) (net.Conn, error)) answer {
+	for ctx.Err() == nil {
+		interval, cancel := context.WithTimeout(ctx, Interval)
+		conn, err := attempt(interval)
+		if err == nil || errors.Is(err, syscall.ECONNREFUSED) {
+			cancel()
+			return answer{conn: conn, refusal: err}
+		}
+
+		<-interval.Done()
+		cancel()
+	}
+	return answer{}
+}
+
+// unreachable lists the errors of IsUnreachable.
+var unreachable = []error{syscall.ETIMEDOUT, syscall.EHOSTUNREACH, syscall.EHOSTDOWN, syscall.ENETUNREACH, syscall.ENETDOWN}
+
+// IsUnreachable reports whether err means that packets do not get through. That may pass, and says nothing
+// about the process at the other end.
+func IsUnreachable(err error) bool {
+	return slices.ContainsFunc(unreachable, func(target error) bool { return errors.Is(err, target) })
+}

@@ -1,0 +1,88 @@
+//go:build unix
+
+package tcp
+
+// The kernel has timers of its own that end a connection. This file keeps them from expiring before the peer
+// timeout; docs/adr/tcp.md lists them all.
+
+import (
+	"cmp"
+	"net"
+	"time"
+
+	"github.com/ringo-ccl/ringo/internal/net/auth"
+)
+
+const (
+	// handshakeSilence ends a handshake that can start over. A new connection notices the end of an outage sooner
+	// than the retransmissions of the old one.
+	handshakeSilence = 3 * time.Second
+	// noKernelLimit is about the longest time that the kernel accepts.
+	noKernelLimit = 24 * 24 * time.Hour
+)
+
+// dialLimit returns how long a dial waits for a host. Like the stall check of package stream, it leaves a
+// failed host to the failure detector.
+func dialLimit(peerTimeout time.Duration) time.Duration { return peerTimeout + peerTimeout/8 }
+
+// kernelLimit returns the silence after which the kernel ends a connection that has no stall check. The pause
+// before a retransmission can be as long as the outage that has preceded it.
+func kernelLimit(peerTimeout time.Duration) time.Duration { return 2 * peerTimeout }
+
+// limitSilence makes the kernel end nc, which is in its handshake, once the peer's host has been silent for d.
+func limitSilence(nc net.Conn, d time.Duration) {
+	if encrypted, ok := nc.(*auth.Conn); ok {
+		nc = encrypted.NetConn()
+	}
+	socket := nc.(*net.TCPConn)
+
+	// These calls fail only for a closed connection, which its next use reports.
+	socket.SetKeepAliveConfig(keepAlive(d))
+	if raw, err := socket.SyscallConn(); err == nil {
+		raw.Control(func(fd uintptr) { setUserTimeout(int(fd), d) })
+	}
+}
+
+// setDataTimeouts sets the kernel's timers for an established connection. fd and nc refer to the same socket.
+func setDataTimeouts(fd int, nc *net.TCPConn, peerTimeout time.Duration) {
+	probes := keepAlive(kernelLimit(peerTimeout))
+	userTimeout := time.Duration(0) // any other would also end a connection to a healthy peer that is not reading yet
+	if reportsAcks(fd) {
+		// The stall check decides, so the probes need not be spread out to last until the limit.
+		probes.Interval = probes.Idle
+		userTimeout = noKernelLimit
+	}
+	nc.SetKeepAliveConfig(probes)
+	setUserTimeout(fd, userTimeout)
+
+	// This shortens the pause after an outage. A lower cap would be a timeout itself: if the peer's window is
+	// full, Linux ends the connection after a silence of twice the cap.
+	limitBackoff(fd, peerTimeout)
+}
+
+// restoreKernelLimit lets the kernel give up on a socket that is about to be closed, and may have unsent data.
+func restoreKernelLimit(fd int) { setUserTimeout(fd, 0) }
+
+// keepAlive returns settings that end an idle connection no sooner than limit after its peer's host has last
+// answered. The first probe is due after at most 5 s, because firewalls and NAT gateways forget idle connections.
+func keepAlive(limit time.Duration) net.KeepAliveConfig {
+	// Linux's limits. Its resolution is one second.
+	const maxCount = 127
+	const maxInterval = 32767 * time.Second
+
+	// The kernel sends the first probe after idle, and gives up after idle + count × interval. The
+	// interval exceeds idle only if maxCount probes would not cover the limit otherwise.
+	idle := clamp((limit / 8).Truncate(time.Second), time.Second, 5*time.Second)
+	interval := clamp((limit/maxCount).Truncate(time.Second)+time.Second, idle, maxInterval)
+	count := clamp(int(limit/interval)+1, 1, maxCount)
+
+	return net.KeepAliveConfig{
+		Enable:   true,
+		Idle:     idle,
+		Interval: interval,
+		Count:    count,
+	}
+}
+
+// clamp returns the value from lo to hi that is closest to v.
+func clamp[T cmp.Ordered](v, lo, hi T) T { return min(max(v, lo), hi) }
