@@ -130,7 +130,7 @@ func openError(err error) error {
 // linkRetryInterval is the time between attempts to use a link that may be flapping.
 const linkRetryInterval = 100 * time.Millisecond
 
-// awaitPorts gives the rails of the last Open half the peer timeout to come back up. A link flap during
+// awaitPorts gives the rails of the last Open longestOutage to come back up. A link flap during
 // Split or the first Send would otherwise move the rank to another NIC or transport. It fails only if
 // ctx is done.
 func (d *Driver) awaitPorts(ctx context.Context, id transport.Identity) error {
@@ -139,7 +139,7 @@ func (d *Driver) awaitPorts(ctx context.Context, id transport.Identity) error {
 		return nil
 	}
 
-	deadline := time.Now().Add(id.PeerTimeout / 2)
+	deadline := time.Now().Add(longestOutage(id.PeerTimeout))
 	for _, p := range *ports {
 		if err := awaitPort(ctx, id, p, deadline); err != nil {
 			return err

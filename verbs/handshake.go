@@ -249,7 +249,7 @@ func (c *conn) handleAddress(remote qpInfo) error {
 	h.params.ReceivePSN = remote.psn
 	h.params.MTU = min(h.params.MTU, uint32(remote.mtu))
 
-	h.retryUntil = time.Now().Add(c.t.id.PeerTimeout / 2)
+	h.retryUntil = time.Now().Add(longestOutage(c.t.id.PeerTimeout))
 	return c.connectQP()
 }
 
@@ -381,17 +381,24 @@ const retryCount = 6
 const (
 	ackTimeoutUnit = 4096 * time.Nanosecond
 	minAckExponent = 8 // 1 ms; shorter timeouts break connections that are merely slow
-	maxAckExponent = 31
+	// A lost packet at the end of a message stalls it for the ACK timeout, so this must not grow with the peer
+	// timeout. 4.3 s is also the default of NCCL_IB_TIMEOUT.
+	maxAckExponent = 20
 )
 
-// ackTimeout returns the exponent of the largest local ACK timeout for which all retries fit within
-// the peer timeout.
+// ackTimeout returns the exponent of the shortest local ACK timeout with which the last retransmission follows
+// the peer timeout, but at most maxAckExponent.
 func ackTimeout(peerTimeout time.Duration) uint8 {
-	const attempts = retryCount + 1
-	for exponent := uint8(maxAckExponent); exponent > minAckExponent; exponent-- {
-		if attempts*(ackTimeoutUnit<<exponent) <= peerTimeout {
+	for exponent := uint8(minAckExponent); exponent < maxAckExponent; exponent++ {
+		if retryCount*(ackTimeoutUnit<<exponent) >= peerTimeout {
 			return exponent
 		}
 	}
-	return minAckExponent
+	return maxAckExponent
+}
+
+// longestOutage returns the time for which a QP retransmits, up to the peer timeout. That is at most 25.8 s. It is
+// also how long a link may be down while a QP is set up, since the other QPs on it would not outlast more.
+func longestOutage(peerTimeout time.Duration) time.Duration {
+	return min(peerTimeout, retryCount*(ackTimeoutUnit<<maxAckExponent))
 }

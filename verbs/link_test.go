@@ -221,7 +221,7 @@ func TestWatchdog(t *testing.T) {
 	require.NoError(t, ends[0].PostRecv(transport.Request{}))
 	err := awaitCompletion(t.Context(), tr)
 	require.ErrorIs(t, err, transport.ErrPeerLost)
-	require.ErrorContains(t, err, "has completed no request for 2s")
+	require.ErrorContains(t, err, "has completed no request for 2.25s")
 }
 
 // Ranks on different subnets connect through one rail, which the other rank opens on demand.

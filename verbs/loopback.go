@@ -166,7 +166,7 @@ func (l *loopback) write(ctx context.Context, dst, src buffer) error {
 
 // await waits for n successful work completions.
 func (l *loopback) await(ctx context.Context, n int) error {
-	// The QPs give up within the peer timeout, so this limit is only for a NIC that does not.
+	// The QPs give up after about the peer timeout at most, so this limit is only for a NIC that does not.
 	limit := 3 * l.peerTimeout / 2
 	ctx, cancel := runclock.WithTimeout(ctx, limit, fmt.Errorf("it did not complete within %v", limit))
 	defer cancel()
@@ -316,7 +316,7 @@ func (l *loopback) connect() error {
 	l.sender = qps[0]
 	l.receiver = qps[1]
 
-	params, own, err := l.rail.localParams(&l.cfg, l.peerTimeout)
+	params, own, err := l.rail.localParams(&l.cfg, l.peerTimeout/2) // no network lies between the QPs
 	if err != nil {
 		return err
 	}

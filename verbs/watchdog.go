@@ -11,8 +11,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A watchdog detects QPs that neither complete their WRs nor report an error. The retry limit should
-// rule that out, but the device enforces it, and heartbeats do not pass through the QP.
+// A watchdog detects QPs that neither complete their WRs nor report an error. The retry limit can be
+// more than twice the peer timeout, only the device enforces it, and heartbeats do not pass through the QP.
 //
 //	       postWRs           timer
 //	idle -----------> armed -------> due
@@ -92,7 +92,7 @@ func (c *conn) checkSendQueue() {
 	idle := time.Duration(c.idleChecks) * peerTimeout / checksPerTimeout // since the first idle check
 	c.idleChecks++
 
-	limit := peerTimeout
+	limit := peerTimeout + peerTimeout/checksPerTimeout // leaves a failed host to the failure detector
 	if c.posted > 0 {
 		limit += time.Duration(c.sends.At(0).Len) * maxTimePerByte
 	}
