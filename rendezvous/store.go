@@ -35,7 +35,8 @@ type Store interface {
 	// Unless the caller stops early, the sequence ends with an error.
 	Watch(ctx context.Context, prefix string) iter.Seq2[Update, error]
 	// Grant creates a lease and renews it in the background. ctx bounds only the call. ttl must be
-	// positive and may be rounded up. Losing the connection does not end a lease.
+	// positive and may be rounded up. Losing the connection does not end a lease. Renewals must follow
+	// each other within ttl/8 and within 7.5 s, or an outage that is shorter than ttl can cost a rank.
 	Grant(ctx context.Context, ttl time.Duration) (Lease, error)
 	// Revoke ends a lease of any client and deletes its keys. It ignores unknown leases.
 	Revoke(ctx context.Context, id LeaseID) error

@@ -85,8 +85,8 @@ func (s *store) renew(ctx context.Context, id rendezvous.LeaseID, ttl time.Durat
 	ctx, cancel := rendezvous.WithRunningTimeout(ctx, ttl)
 	defer cancel()
 
-	interval := min(ttl/5, maxRenewInterval)
-	attemptTimeout := ttl / 6 // leaves time to try the other members
+	interval := min(ttl/8, maxRenewInterval) // as rendezvous.Store requires
+	attemptTimeout := ttl / 6                // leaves time to try the other members
 	sleep(ctx, interval)
 
 	for ctx.Err() == nil {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/control/ranklist"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -35,9 +36,21 @@ func classifyPing(err error) pingResult {
 	}
 }
 
-// pingTimeout is short because it adds to the time in which a failed host is detected. By then, the
-// member has already been silent for the whole peer timeout.
+// Pace returns the time of which the pauses and intervals of recovery are fractions. They shrink with a short
+// peer timeout, but do not grow with a long one, which must delay only the verdict on a silent member.
+func Pace(peerTimeout time.Duration) time.Duration {
+	return min(peerTimeout, transport.DefaultPeerTimeout)
+}
+
+// pingTimeout is how long a member has to answer if the caller can do without it.
 func pingTimeout(peerTimeout time.Duration) time.Duration { return min(peerTimeout/4, time.Second) }
+
+// leaseGrace is how long a member has to answer after its lease has ended. The last renewal may have preceded
+// the silence by an interval, so only then has that certainly lasted for the peer timeout. It is no longer,
+// because it adds to the time in which a failed host is detected.
+func leaseGrace(peerTimeout time.Duration) time.Duration {
+	return max(rdzv.RenewalInterval(peerTimeout), pingTimeout(peerTimeout))
+}
 
 // evidence is what a detector knows about another member.
 type evidence struct {
@@ -130,7 +143,7 @@ func (d *detector) check(m *Member, patience time.Duration) {
 	}
 	e.pinging = true
 	e.pingedAt = start
-	patience = max(patience, pingTimeout(d.timeout))
+	patience = max(patience, leaseGrace(d.timeout))
 	if e.silence < d.timeout { // readers must learn on time when it has lasted that long
 		patience = min(patience, d.timeout-e.silence)
 	}

@@ -74,7 +74,7 @@ func (s *session) grant(l *lease, expired bool) (granted rendezvous.Lease, err e
 	if expired {
 		// The client has already waited for the TTL, unless it is still connected and the server has ended the lease.
 		// That matters for an embedded store, whose silence fails the rank that runs it.
-		patience := l.ttl / 10
+		patience := leaseGrace(l.ttl)
 		if s.store.Embedded && s.store.Connected() {
 			patience = l.ttl
 		}

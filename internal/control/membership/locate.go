@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 )
@@ -133,6 +134,7 @@ const (
 	roundsPerTimeout = 10
 	minRounds        = 6 // a transport may spend half of the peer timeout on a peer's first address
 	maxIdleRounds    = 3
+	maxRound         = 6 * time.Second // lets the test end well within the default join timeout
 )
 
 // Locate finds out which links are broken. All members must call it after a link has failed, that is,
@@ -174,7 +176,7 @@ func (p *pendingPeers) code(c *codec) { c.ints((*[]int)(p)) }
 
 // testRound returns the links that have not passed the test at both ends after one more round, in order.
 func (g *Generation) testRound(ctx context.Context, test LinkTest) ([]link, error) {
-	round, cancel := g.node.sys.withRunTimeout(ctx, g.node.ttl/roundsPerTimeout)
+	round, cancel := g.node.sys.withRunTimeout(ctx, min(g.node.ttl/roundsPerTimeout, maxRound))
 	own, err := test(round)
 	cancel()
 	if err != nil {

@@ -474,7 +474,7 @@ func (c *client) startLease(id LeaseID, ttl time.Duration) Lease {
 
 	c.leases[id] = end
 	c.shortestTTL = min(c.shortestTTL, ttl)
-	c.busy.shortenDeadline(ttl / 2) // the last renewal may precede the load by a quarter of the TTL
+	c.busy.shortenDeadline(ttl / 2) // the last renewal may precede the load by an eighth of the TTL
 	if c.conn != nil {
 		c.conn.send(frame{op: opRenew, lease: id}) // the connection may have changed since the grant
 	}

@@ -142,7 +142,7 @@ func TestIdleConnectionsCarryTraffic(t *testing.T) {
 		})
 
 		for range 100 {
-			time.Sleep(maxRenewInterval + time.Second)
+			time.Sleep(maxTick + time.Second)
 			for i := range active {
 				wasActive := active[i].Swap(false)
 				require.True(t, wasActive, "connection %d", i+1)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/net/auth"
 	"github.com/ringo-ccl/ringo/internal/net/connlimit"
+	"github.com/ringo-ccl/ringo/internal/net/redial"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -244,7 +245,7 @@ func (d *storeDialer) connect(ctx context.Context, addr string) (net.Conn, error
 		return d.dial(ctx)
 	}
 	dialer := net.Dialer{Timeout: connectTimeout, KeepAlive: -1} // the client has its own keepAlive
-	return dialer.DialContext(ctx, "tcp", addr)
+	return redial.Dial(ctx, &dialer, addr)
 }
 
 // handshake exchanges hellos. It returns the server's hello, if one was received, even when the

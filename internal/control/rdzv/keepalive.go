@@ -13,28 +13,27 @@ const (
 	// ticksPerTTL is the minimum number of checks of a lease per TTL. Time is counted in ticks, so
 	// that a suspension of this process counts as a single one.
 	ticksPerTTL = 8
-	// ticksPerRenewal is the interval between renewals, and the time that the server has to answer.
-	ticksPerRenewal = 2
-	// maxRenewInterval keeps firewalls from forgetting a connection whose leases are long.
-	maxRenewInterval = 15 * time.Second
+	// maxTick keeps firewalls from forgetting a connection whose leases are long.
+	maxTick = 7500 * time.Millisecond
+	// ticksPerAnswer is the time that the server has to answer a renewal.
+	ticksPerAnswer = 2
 	// idleTTL replaces the lease TTL in keepAlive while the client has no leases.
 	idleTTL = 16 * time.Second
 )
 
 var errSilent = errors.New("the server does not respond")
 
-// tickOf returns the interval at which a client checks a lease.
-func tickOf(ttl time.Duration) time.Duration {
-	return min(ttl/ticksPerTTL, maxRenewInterval/ticksPerRenewal)
-}
+// RenewalInterval returns the interval at which a client checks and renews a lease. The lease can therefore end
+// that much sooner than ttl after its holder has fallen silent.
+func RenewalInterval(ttl time.Duration) time.Duration { return min(ttl/ticksPerTTL, maxTick) }
 
 // answerTimeout returns how long a client with a lease of ttl waits for a sign of life from the server.
-func answerTimeout(ttl time.Duration) time.Duration { return ticksPerRenewal * tickOf(ttl) }
+func answerTimeout(ttl time.Duration) time.Duration { return ticksPerAnswer * RenewalInterval(ttl) }
 
 // keepAlive is the client's side of a lease. It renews the lease, and replaces a connection on which
 // a renewal goes unanswered. One goroutine owns it and makes all transitions, on ticks:
 //
-//	          2 ticks since the last renewal: send another
+//	                   a tick: send a renewal
 //	answered ----------------------------------------------> waiting --2 ticks--> fail the connection
 //	    ^                                                       |
 //	    +------------ a sign of life, or a new connection ------+
@@ -64,7 +63,7 @@ func newKeepAlive(c *client, id LeaseID, ttl time.Duration) *keepAlive {
 
 // run returns when ctx is done or the client gives up the lease.
 func (k *keepAlive) run(ctx context.Context) {
-	tick := tickOf(k.ttl)
+	tick := RenewalInterval(k.ttl)
 	for {
 		start := time.Now()
 		if !sleep.For(ctx, tick) {
@@ -89,7 +88,7 @@ func (k *keepAlive) run(ctx context.Context) {
 			k.renewOrFail(cc, late)
 		}
 
-		if k.lease != 0 && k.silent > k.ttl {
+		if k.lease != 0 && k.silent >= k.ttl {
 			// The server extends the lease of a starved client for as long as it is connected.
 			if cc != nil {
 				cc.fail(errSilent)
@@ -125,18 +124,15 @@ func (k *keepAlive) advance(tick time.Duration) {
 // renewOrFail makes the transition that is due on cc, if any. late means that this process was
 // suspended or starved during the tick.
 func (k *keepAlive) renewOrFail(cc *clientConn, late bool) {
-	due := k.ticks >= ticksPerRenewal
 	waiting := k.waitingOn == cc // a renewal that was sent on an earlier connection does not count
 	if !waiting {
-		if due || late {
-			cc.send(frame{op: opRenew, lease: k.lease})
-			k.waitingOn = cc
-			k.ticks = 0
-		}
+		cc.send(frame{op: opRenew, lease: k.lease})
+		k.waitingOn = cc
+		k.ticks = 0
 		return
 	}
 
-	if !due {
+	if k.ticks < ticksPerAnswer {
 		return
 	}
 	if late || cc.server.starved() {

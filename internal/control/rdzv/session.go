@@ -25,7 +25,7 @@ const (
 	// closeTimeout limits how long a graceful close waits for the peer.
 	closeTimeout = time.Second
 	// idleTimeout is the time after which the server closes a silent connection, but not its leases.
-	idleTimeout = 20 * maxRenewInterval
+	idleTimeout = 40 * maxTick
 	// namespaceSize is the length of a job's key prefix. It is fixed, so that no namespace is a
 	// prefix of another.
 	namespaceSize = 16
