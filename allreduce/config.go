@@ -133,9 +133,9 @@ type Config struct {
 	// blocking call, in [Work.Wait], or after [Work.Done]. It starts again when a collective begins or
 	// data moves between this rank and that peer.
 	OpTimeout time.Duration
-	// PeerTimeout is how long a rank may be frozen or unreachable before it counts as failed. All
-	// failure-detection intervals derive from it. Like JoinTimeout, it pauses while a debugger holds a rank
-	// on the same Linux host. The default is RINGO_PEER_TIMEOUT or 10 seconds.
+	// PeerTimeout is how long a rank may be frozen or unreachable before it counts as failed. A group
+	// survives a network outage of 4/5 of it; see docs/reference/failures.md. Like JoinTimeout, it pauses while a
+	// debugger holds a rank on the same Linux host. The default is RINGO_PEER_TIMEOUT or 10 seconds.
 	PeerTimeout time.Duration
 	// WarnAfter is how long an operation runs before the ranks log the straggler. The warning is
 	// repeated whenever the time doubles. The default is 30 seconds. A negative value disables it.

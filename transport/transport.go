@@ -45,8 +45,8 @@ type Identity struct {
 	// Logger receives diagnostics such as rejected connections. If nil, they are discarded. Its attributes
 	// already identify the process.
 	Logger *slog.Logger
-	// PeerTimeout is how long a peer may be unreachable before its outstanding
-	// requests fail with ErrPeerLost. Zero means DefaultPeerTimeout. A peer that is
+	// PeerTimeout is how long a peer may be unreachable. Its outstanding requests
+	// fail with ErrPeerLost soon afterward. Zero means DefaultPeerTimeout. A peer that is
 	// stopped or not receiving is still reachable, and time in which the caller was
 	// suspended does not count.
 	PeerTimeout time.Duration

@@ -2,11 +2,17 @@ package tcp
 
 import (
 	"context"
+	"fmt"
+	"math"
+	"net"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sys/unix"
 
+	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/transport"
@@ -77,29 +83,105 @@ func sendIntoPartition(t *testing.T, p *remotePeer) {
 	require.NoError(t, nextCompletion(t, p.tr).Err)
 }
 
+// TestKernelEndsNoConnection lowers the kernel's limits to fractions of a second, and then partitions a peer for
+// longer. That must end neither a connection with unacknowledged data nor an idle one.
+func TestKernelEndsNoConnection(t *testing.T) {
+	testenv.Long(t)
+	if ranInPrivateNetwork(t) {
+		return
+	}
+	leak.Check(t)
+	require.NoError(t, shell("echo 1 >/proc/sys/net/ipv4/tcp_retries2"))
+
+	p := connectAcrossNetns(t)
+	p.tr.(*tcpTransport).VisitSockets(func(fd int) {
+		require.NoError(t, unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_KEEPCNT, 1))
+	})
+	sendIntoPartition(t, p)
+
+	// No request is outstanding, so only the kernel could end the connections.
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.HangTimeout)
+	defer cancel()
+	for fewest := 0; fewest < 3; {
+		require.True(t, sleep.For(ctx, 10*time.Millisecond), "a connection has made only %d retries", fewest)
+
+		fewest = math.MaxInt
+		p.tr.(*tcpTransport).VisitSockets(func(fd int) {
+			state, err := socketState(fd)
+			require.NoError(t, err)
+			require.EqualValues(t, unix.BPF_TCP_ESTABLISHED, state)
+			fewest = min(fewest, ackState(fd).Retries)
+		})
+	}
+}
+
+// TestDialOutlastsMissingRoute checks that "no route to host" counts as silence, and not as a failure of the peer.
+func TestDialOutlastsMissingRoute(t *testing.T) {
+	if ranInPrivateNetwork(t) {
+		return
+	}
+	leak.Check(t)
+
+	l, err := net.Listen("tcp", ":0")
+	require.NoError(t, err)
+	defer l.Close()
+	addr := fmt.Sprintf("%s:%d", localIP, l.Addr().(*net.TCPAddr).Port)
+
+	addRoute := sync.OnceFunc(func() { require.NoError(t, shell("ip address add "+localIP+"/32 dev lo")) })
+	nc, err := connectSocket(t.Context(), addr, addRoute)
+	require.NoError(t, err)
+	nc.Close()
+}
+
+// TestFirewallSeesIdleConnection checks the interval of keepalive probes, whatever the peer timeout.
+func TestFirewallSeesIdleConnection(t *testing.T) {
+	for _, peerTimeout := range []time.Duration{time.Second, transport.DefaultPeerTimeout, 24 * time.Hour} {
+		a, b := openPair(t, peerTimeout)
+		connect(t, a, b)
+
+		for _, tr := range []transport.Transport{a, b} {
+			tr.(*tcpTransport).VisitSockets(func(fd int) {
+				if !reportsAcks(fd) {
+					t.Skip("the kernel's keepalive has to last for the timeout")
+				}
+				for _, option := range []int{unix.TCP_KEEPIDLE, unix.TCP_KEEPINTVL} {
+					seconds, err := unix.GetsockoptInt(fd, unix.IPPROTO_TCP, option)
+					require.NoError(t, err)
+					require.LessOrEqual(t, seconds, 5)
+				}
+			})
+		}
+	}
+}
+
+// openPair returns two transports on loopback.
+func openPair(t *testing.T, peerTimeout time.Duration) (a, b transport.Transport) {
+	open := func(rank int) transport.Transport {
+		id := transport.Identity{Rank: rank, WorldSize: 2, PeerTimeout: peerTimeout}
+		tr, err := New(Config{Listen: "127.0.0.1"}).Open(t.Context(), id)
+		require.NoError(t, err)
+		t.Cleanup(func() { tr.Close() })
+		return tr
+	}
+	return open(0), open(1)
+}
+
 // TestBusyPeer checks that a healthy peer that stops reading is not declared lost.
 func TestBusyPeer(t *testing.T) {
 	testenv.Long(t)
 	leak.Check(t)
 	peerTimeout := shortPeerTimeout(time.Second / 4)
-	var trs [2]transport.Transport
-	for rank := range trs {
-		id := transport.Identity{Rank: rank, WorldSize: 2, PeerTimeout: peerTimeout}
-		tr, err := New(Config{Listen: "127.0.0.1"}).Open(t.Context(), id)
-		require.NoError(t, err)
-		defer tr.Close()
-		trs[rank] = tr
-	}
-	a, _ := connect(t, trs[0], trs[1])
-	send(t, trs[0], a, exceedsSocketBuffers)
+	sender, receiver := openPair(t, peerTimeout)
+	a, _ := connect(t, sender, receiver)
+	send(t, sender, a, exceedsSocketBuffers)
 
 	// The send must stay outstanding for more than a peer timeout beyond probeGracePeriod.
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second+peerTimeout)
 	defer cancel()
 	for ctx.Err() == nil {
-		trs[0].Wait(ctx)
+		sender.Wait(ctx)
 		var done [1]transport.Completion
-		n, err := trs[0].Poll(done[:])
+		n, err := sender.Poll(done[:])
 		require.NoError(t, err)
 		require.Zero(t, n, "the send completed with error %v", done[0].Err)
 	}

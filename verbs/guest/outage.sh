@@ -1,5 +1,5 @@
 #!/bin/sh
-# Checks that a transfer survives a link that drops all packets for 2 s. It once stalled for an unknown
+# Checks that a transfer survives a link that drops all packets for 8 s. It once stalled for an unknown
 # reason (see docs/status.md), so it is not a regular test. To run it, add "two_guests outage.sh" to test.sh.
 set -e
 export RINGO_TRANSPORT=shm,verbs
@@ -10,7 +10,7 @@ before=$(sent)
 [ $RINGO_RANK = 0 ] || {
   until [ $(($(sent) - before)) -gt 200000 ]; do sleep 0.05; done
   /bin/tc qdisc add dev eth0 root netem loss 100%
-  sleep 2
+  sleep 8
   /bin/tc -s qdisc show dev eth0 >/tmp/qdisc
   /bin/tc qdisc del dev eth0 root
 } &

@@ -299,7 +299,7 @@ var allowedImports = map[string][]string{
 		"internal/test/testhosts"},
 	"internal/test/emulator": {"internal/test/e2e/harness", "internal/test/testenv", "internal/test/testhosts"},
 	"internal/test/e2e/faults": {"internal/report/quantile", "internal/sys/sleep", "internal/test/e2e/harness",
-		"internal/test/etcdtest", "internal/test/testhosts", "transport"},
+		"internal/test/etcdtest", "internal/test/testhosts", "internal/test/seccomp", "transport", "allreduce", "reduce"},
 	"cmd/internal/faults": {"internal/test/e2e/faults", "rendezvous/etcd"},
 }
 

@@ -26,6 +26,9 @@ var (
 	NoTCPInfo   = Rule{Call: unix.SYS_GETSOCKOPT, Args: map[int]uint32{1: unix.IPPROTO_TCP, 2: unix.TCP_INFO}, Errno: unix.EPERM}
 )
 
+// NoBackoffLimit refuses TCP_RTO_MAX_MS, as Linux does before 6.15.
+var NoBackoffLimit = Rule{Call: unix.SYS_SETSOCKOPT, Args: map[int]uint32{1: unix.IPPROTO_TCP, 2: 44}, Errno: unix.ENOPROTOOPT}
+
 // NoNetlink hides the network interfaces, as systemd's RestrictAddressFamilies can.
 var NoNetlink = Rule{Call: unix.SYS_SOCKET, Args: map[int]uint32{0: unix.AF_NETLINK}, Errno: unix.EAFNOSUPPORT}
 

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+	"time"
 )
 
 // Packet matches for Drop, in nftables syntax.
@@ -17,6 +18,12 @@ const (
 // RandomPackets returns a match for the given percentage of packets, chosen at random.
 func RandomPackets(percent int) string {
 	return fmt.Sprintf("numgen random mod 100 < %d", percent)
+}
+
+// PacketsBetween returns a match for the packets from start to end, which are truncated to seconds. The kernel
+// keeps these times however busy the machine is. It may precede another match.
+func PacketsBetween(start, end time.Time) string {
+	return fmt.Sprintf("meta time >= %d meta time < %d ", start.Unix(), end.Unix())
 }
 
 // Drop makes the switch silently drop matching packets sent by a host in from to a host in to. A

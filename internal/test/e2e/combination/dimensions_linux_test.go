@@ -81,6 +81,7 @@ var dimensions = table{
 		{name: "complete"},
 		refusing("no-send-queue", seccomp.NoSendQueue),
 		refusing("no-acks", seccomp.NoSendQueue, seccomp.NoTCPInfo),
+		refusing("no-backoff-limit", seccomp.NoBackoffLimit),
 		refusing("no-netlink", seccomp.NoNetlink),
 	}},
 	{name: "memory", values: []value{

@@ -24,6 +24,7 @@ type oracle struct {
 
 var oracles = map[string]oracle{
 	"detection": {run: runDetection, faults: 300, parallelism: 6},
+	"outage":    {run: runOutages, faults: 2 * len(outageCycle), parallelism: 8},
 	"recovery":  {run: runRecovery, faults: 500, parallelism: 8},
 	"latency":   {run: measureLatency},
 }
@@ -41,15 +42,15 @@ type campaign struct {
 // Main runs the campaign that the command line describes, or one of its workers. It returns the exit
 // status.
 func Main() int {
-	return harness.Main(campaignMain, harness.Train)
+	return harness.Main(campaignMain, work)
 }
 
 func campaignMain() int {
 	var c campaign
-	flag.StringVar(&c.oracle, "oracle", "", "detection, recovery or latency; the last two need ringo next to this program, and etcd")
-	flag.IntVar(&c.faults, "n", 0, "number of faults to inject (default 300 for detection, 500 for recovery)")
+	flag.StringVar(&c.oracle, "oracle", "", "detection, outage, recovery or latency; all but the first need ringo next to this program, and etcd")
+	flag.IntVar(&c.faults, "n", 0, "number of faults to inject (default 300 for detection, 262 for outage, 500 for recovery)")
 	flag.Uint64Var(&c.seed, "seed", 0, "seed of the first job, incremented for each further one (default random)")
-	flag.IntVar(&c.parallelism, "j", 0, "number of jobs to run in parallel (default 6 for detection, 8 for recovery)")
+	flag.IntVar(&c.parallelism, "j", 0, "number of jobs to run in parallel (default 6 for detection, otherwise 8)")
 	flag.BoolVar(&c.latency, "latency", true, "with the recovery oracle, also measure the recovery time")
 	flag.StringVar(&c.outDir, "o", "", "directory for results and the logs of failed jobs (default out/faults/ORACLE)")
 	flag.Parse()
@@ -66,7 +67,7 @@ func campaignMain() int {
 func (c *campaign) run(ctx context.Context) error {
 	o, ok := oracles[c.oracle]
 	if !ok {
-		return fmt.Errorf("-oracle is %q, want detection, recovery or latency", c.oracle)
+		return fmt.Errorf("-oracle is %q, want detection, outage, recovery or latency", c.oracle)
 	}
 	c.faults = cmp.Or(c.faults, o.faults)
 	c.seed = cmp.Or(c.seed, rand.Uint64N(1e9))

@@ -16,9 +16,18 @@ import (
 	"github.com/ringo-ccl/ringo/internal/report/quantile"
 )
 
-// runDetection runs one trial per fault. It writes their results to faults.jsonl as they arrive, and then
-// prints a summary.
+// runDetection runs one trial per fault.
 func runDetection(ctx context.Context, c *campaign) error {
+	var names []string
+	for _, f := range detectionFaults {
+		names = append(names, f.name)
+	}
+	return c.runTrials(ctx, names, func(seed uint64) *trialResult { return runTrial(ctx, c, seed) })
+}
+
+// runTrials calls run for each seed. It writes the results to faults.jsonl as they arrive, and then prints a
+// summary for the faults with the given names.
+func (c *campaign) runTrials(ctx context.Context, names []string, run func(seed uint64) *trialResult) error {
 	file, err := os.Create(filepath.Join(c.outDir, "faults.jsonl"))
 	if err != nil {
 		return err
@@ -32,7 +41,7 @@ func runDetection(ctx context.Context, c *campaign) error {
 		writeErr error
 	)
 	c.runJobs(ctx, c.faults, func(job int) {
-		result := runTrial(ctx, c, c.seed+uint64(job))
+		result := run(c.seed + uint64(job))
 
 		mu.Lock()
 		defer mu.Unlock()
@@ -49,7 +58,7 @@ func runDetection(ctx context.Context, c *campaign) error {
 		return err
 	}
 
-	printDetectionSummary(results)
+	printDetectionSummary(names, results)
 	if failures > 0 {
 		return fmt.Errorf("%d of %d trials failed", failures, len(results))
 	}
@@ -77,6 +86,19 @@ type trialResult struct {
 	OtherError    string   `json:"other_error,omitempty"`
 
 	Logs string `json:"logs,omitempty"` // the log file of a failed trial
+}
+
+// judge runs the trial that fills in r, and keeps its log only if it fails.
+func (r *trialResult) judge(logPath string, run func(logPath string) error) {
+	if err := run(logPath); err != nil {
+		r.OtherError = err.Error()
+	}
+
+	if r.passed() {
+		_ = os.Remove(logPath) // a stale log is harmless
+	} else {
+		r.Logs = logPath
+	}
 }
 
 // recordDetection records that a healthy rank returned an error the given time after the fault.
@@ -122,7 +144,7 @@ func (r *trialResult) String() string {
 }
 
 // printDetectionSummary prints a Markdown table with one row per kind of fault and a total.
-func printDetectionSummary(results []*trialResult) {
+func printDetectionSummary(names []string, results []*trialResult) {
 	byFault := map[string][]*trialResult{}
 	for _, r := range results {
 		byFault[r.Fault] = append(byFault[r.Fault], r)
@@ -130,8 +152,8 @@ func printDetectionSummary(results []*trialResult) {
 
 	fmt.Println("\n| fault | trials | median s | p99 s | max s | late | misattributed | hangs | wrong sums | leftovers | other |")
 	fmt.Println("| --- | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: |")
-	for _, f := range detectionFaults {
-		printDetectionRow(f.name, byFault[f.name])
+	for _, name := range names {
+		printDetectionRow(name, byFault[name])
 	}
 	printDetectionRow("all", results)
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -22,7 +21,7 @@ const (
 	hangTimeout = 15 * time.Second
 )
 
-// A trial is one job with one injected fault, under the detection oracle.
+// A trial is one job with one injected fault, under the detection or the outage oracle.
 type trial struct {
 	*testbed
 	job    *harness.Job
@@ -55,16 +54,7 @@ func runTrial(ctx context.Context, c *campaign, seed uint64) *trialResult {
 
 	result := &trialResult{Seed: seed, Fault: fault.name, Mode: mode.name}
 	t := &trial{testbed: newTestbed(ctx, seed, mode), fault: fault, result: result}
-	logPath := c.logPath(seed)
-	if err := t.run(logPath); err != nil {
-		result.OtherError = err.Error()
-	}
-
-	if result.passed() {
-		_ = os.Remove(logPath) // a stale log is harmless
-	} else {
-		result.Logs = logPath
-	}
+	result.judge(c.logPath(seed), t.run)
 	return result
 }
 

@@ -27,6 +27,8 @@ var (
 var (
 	// detectionModes must use the embedded store, because several faults aim at the rank that serves it.
 	detectionModes = []mode{embeddedMode}
+	// outageModes favor the default, whose store fails together with a rank.
+	outageModes = []mode{embeddedMode, standaloneMode, embeddedMode, etcdMode, embeddedMode}
 	// recoveryModes need a store that outlives the ranks.
 	recoveryModes = []mode{standaloneMode, etcdMode}
 )

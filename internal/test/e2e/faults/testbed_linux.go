@@ -19,7 +19,7 @@ import (
 // jobName is the name of the job under test.
 const jobName = "faults"
 
-// A testbed is what one job runs on, under either oracle: its hosts, its store and its log.
+// A testbed is what one job runs on, under any oracle: its hosts, its store and its log.
 type testbed struct {
 	ctx    context.Context
 	random *rand.Rand // the source of all decisions; only the job's main goroutine uses it
@@ -83,7 +83,7 @@ func (b *testbed) close() {
 }
 
 // newJob returns a job that uses the testbed's mode and log. Rank i runs on hosts[i].
-func (b *testbed) newJob(name string, plan harness.Plan, hosts []*testhosts.Host) *harness.Job {
+func (b *testbed) newJob(name string, plan any, hosts []*testhosts.Host) *harness.Job {
 	j := harness.NewJob(name, plan, hosts...)
 	j.Env = slices.Clone(b.mode.env)
 	j.OnStart = func(r *harness.Rank) {

@@ -204,6 +204,23 @@ func TestShrinkAfterCrash(t *testing.T) {
 	}
 }
 
+// TestLongPeerTimeoutDelaysNoRecovery kills a rank on another host than the store's, where only a refused ping shows
+// that it has exited. Any wait that grows with the peer timeout makes the test hang.
+func TestLongPeerTimeoutDelaysNoRecovery(t *testing.T) {
+	plan := endless
+	plan.Shrink = true
+	plan.PeerTimeout = 1000 * time.Hour
+	j := harness.NewTestJob(t, "job", plan, newHosts(t, 3)...)
+	start(t, j)
+	expect(t, 20*time.Second, harness.Stepped, j.Ranks...)
+
+	j.Ranks[2].Kill()
+	survivors := j.Except(2)
+	expect(t, 5*time.Second, harness.Shrunk, survivors...)
+	j.Stop()
+	expect(t, 10*time.Second, harness.Done, survivors...)
+}
+
 // expectStoreLost waits for each rank to fail with an error that recommends a standalone store.
 func expectStoreLost(t *testing.T, ranks []*harness.Rank) {
 	t.Helper()

@@ -144,7 +144,7 @@ func (t *trainer) train(ctx context.Context, g *allreduce.Group) error {
 
 		// Only a group that completed its steps must close cleanly. The others may be aborted.
 		if closeErr != nil {
-			t.emitFailure(closeErr)
+			t.ReportFailure(closeErr)
 		}
 		return closeErr
 	}
@@ -155,14 +155,14 @@ func (t *trainer) train(ctx context.Context, g *allreduce.Group) error {
 func (t *trainer) useGroup(ctx context.Context, g *allreduce.Group) (*allreduce.Group, error) {
 	buffer, err := newBuffer(g, t.plan)
 	if err != nil {
-		t.emitFailure(err)
+		t.ReportFailure(err)
 		return nil, err
 	}
 
 	next, err := t.runSteps(ctx, g, buffer)
 	callFailed := err != nil && !errors.Is(err, errToldToLeave) && !errors.Is(err, errWrongResult)
 	if callFailed {
-		t.emitFailure(err)
+		t.ReportFailure(err)
 		t.watch(buffer.elements)
 		next, err = t.recoverFrom(ctx, g, err)
 	}
@@ -171,7 +171,7 @@ func (t *trainer) useGroup(ctx context.Context, g *allreduce.Group) (*allreduce.
 	}
 
 	if err := buffer.free(); err != nil {
-		t.emitFailure(err)
+		t.ReportFailure(err)
 		return nil, err
 	}
 	return next, nil
@@ -318,7 +318,7 @@ func (t *trainer) agree(ctx context.Context, g *allreduce.Group) error {
 	ownBit := uint64(1) << g.Rank()
 	flags, err := g.Agree(ctx, ^ownBit)
 	if err != nil {
-		t.emitFailure(err)
+		t.ReportFailure(err)
 		return err
 	}
 
@@ -338,7 +338,7 @@ func (t *trainer) shrink(ctx context.Context, g *allreduce.Group, exclude ...int
 	next, err := g.Shrink(ctx, exclude...)
 	crash.now()
 	if err != nil {
-		t.emitFailure(err)
+		t.ReportFailure(err)
 		return nil, err
 	}
 

@@ -123,7 +123,7 @@ func (w *Worker) Join(ctx context.Context, c allreduce.Config) (*allreduce.Group
 	start := time.Now()
 	g, err := allreduce.Join(ctx, c)
 	if err != nil {
-		w.emitFailure(err)
+		w.ReportFailure(err)
 		return nil, err
 	}
 	w.emitGroup(Joined, g, start)
@@ -174,7 +174,8 @@ func (w *Worker) emitGroup(kind Kind, g *allreduce.Group, start time.Time) {
 	})
 }
 
-func (w *Worker) emitFailure(err error) {
+// ReportFailure emits Failed for the error of a call.
+func (w *Worker) ReportFailure(err error) {
 	w.emit(Event{Kind: Failed, Text: err.Error(), FailedRank: blamedRank(err)})
 }
 
