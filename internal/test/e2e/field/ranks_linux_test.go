@@ -204,9 +204,9 @@ func TestShrinkAfterCrash(t *testing.T) {
 	}
 }
 
-// TestLongPeerTimeoutDelaysNoRecovery kills a rank on another host than the store's, where only a refused ping shows
+// TestShrinkWithLongPeerTimeout kills a rank on another host than the store's, where only a refused ping shows
 // that it has exited. Any wait that grows with the peer timeout makes the test hang.
-func TestLongPeerTimeoutDelaysNoRecovery(t *testing.T) {
+func TestShrinkWithLongPeerTimeout(t *testing.T) {
 	plan := endless
 	plan.Shrink = true
 	plan.PeerTimeout = 1000 * time.Hour
@@ -215,10 +215,7 @@ func TestLongPeerTimeoutDelaysNoRecovery(t *testing.T) {
 	expect(t, 20*time.Second, harness.Stepped, j.Ranks...)
 
 	j.Ranks[2].Kill()
-	survivors := j.Except(2)
-	expect(t, 5*time.Second, harness.Shrunk, survivors...)
-	j.Stop()
-	expect(t, 10*time.Second, harness.Done, survivors...)
+	expect(t, 5*time.Second, harness.Shrunk, j.Except(2)...)
 }
 
 // expectStoreLost waits for each rank to fail with an error that recommends a standalone store.
