@@ -123,6 +123,11 @@ func (t *tcpTransport) dialPreferred(ctx context.Context, addrs []string, socket
 	}
 
 	winner, failed, err := t.dialParallel(ctx, addrs, socketID, headStart)
+	if err == nil && winner.addr != addrs[0] && winner.retried {
+		// An outage has hit all networks, and chance has decided which was the first to answer.
+		winner.nc.Close()
+		winner, failed, err = t.dialParallel(ctx, addrs, socketID, headStart)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -173,6 +178,7 @@ func (t *tcpTransport) logFallback(addr string, cause dialErrors) {
 // Only silence of the peer's host limits the call, because a reachable peer may be starved of CPU.
 func (t *tcpTransport) dialOne(ctx context.Context, addr string, socketID uint64, tryNextAfter func(time.Duration)) dialResult {
 	limit := dialLimit(t.Identity().PeerTimeout)
+	start := time.Now()
 	for silence := handshakeSilence; ; silence += handshakeSilence {
 		connecting, cancel := runclock.WithTimeout(ctx, limit, errNoResponse)
 		nc, err := connectSocket(connecting, addr, func() { tryNextAfter(0) })
@@ -180,6 +186,7 @@ func (t *tcpTransport) dialOne(ctx context.Context, addr string, socketID uint64
 		if err != nil {
 			return dialResult{addr: addr, err: err}
 		}
+		retried := time.Since(start) >= redial.Interval
 		tryNextAfter(authFallbackDelay)
 
 		limitSilence(nc, handshakeSilence)
@@ -187,7 +194,7 @@ func (t *tcpTransport) dialOne(ctx context.Context, addr string, socketID uint64
 		mayStartOver := redial.IsUnreachable(err) && silence < limit
 		switch {
 		case err == nil:
-			return dialResult{addr: addr, nc: secured}
+			return dialResult{addr: addr, nc: secured, retried: retried}
 		case ctx.Err() != nil:
 			return dialResult{addr: addr, err: errAuthIncomplete}
 		case !mayStartOver:
@@ -236,9 +243,10 @@ func probeHost(ctx context.Context, addr string) (answered bool) {
 
 // dialResult is the outcome of dialing one address.
 type dialResult struct {
-	addr string
-	nc   net.Conn
-	err  error
+	addr    string
+	nc      net.Conn
+	retried bool // the host has not answered the first request for nc
+	err     error
 }
 
 // A dialRace dials the addresses of one peer as in Happy Eyeballs (RFC 8305). Each attempt has a

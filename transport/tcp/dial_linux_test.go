@@ -113,6 +113,42 @@ func TestLostSYNKeepsPreferredNetwork(t *testing.T) {
 	<-dialed
 }
 
+// TestOutageKeepsPreferredNetwork ends an outage of both networks so that the second one answers first.
+func TestOutageKeepsPreferredNetwork(t *testing.T) {
+	testenv.Long(t)
+	if ranInPrivateNetwork(t) {
+		return
+	}
+	leak.Check(t)
+	testenv.Need(t, "netns", func() error {
+		return shell(`nft -f - <<END
+			table ip outage {
+				set over { type inet_service; flags dynamic; }
+				chain input {
+					type filter hook input priority 0
+					ip daddr 127.0.1.1 tcp flags == syn tcp dport != @over drop
+					ip daddr 127.0.2.1 tcp flags == syn numgen inc mod 1000 == 0 drop
+					ip daddr 127.0.2.1 tcp flags & psh == psh add @over { tcp dport }
+				}
+			}
+END`)
+	})
+
+	tr := newTransport(Config{Listen: "0.0.0.0", Advertise: "127.0.1.1"}, transport.Identity{})
+	defer tr.Close()
+	l, err := tr.Listen(t.Context())
+	require.NoError(t, err)
+	e, err := parseEndpoint(l.Addr())
+	require.NoError(t, err)
+	_, port, _ := net.SplitHostPort(e.addrs[0])
+
+	preferred := "127.0.1.1:" + port
+	nc, err := tr.dialPreferred(t.Context(), []string{preferred, "127.0.2.1:" + port}, 0)
+	require.NoError(t, err)
+	defer nc.Close()
+	assert.Equal(t, preferred, nc.RemoteAddr().String())
+}
+
 // TestDialNoResponse checks that the error includes the address and wraps DeadlineExceeded only if
 // the caller's context expired.
 func TestDialNoResponse(t *testing.T) {
