@@ -46,6 +46,10 @@ const poolLimit = 48 << 20
 // Config configures [Join]. The zero value takes the rank, the world size and the store from the
 // launcher's environment; without a launcher, the group has a single rank. A field that is set takes
 // precedence over its environment variable. Groups created from a group inherit its configuration.
+//
+// The launcher's group is the one without a Name or a Store, whose WorldSize is 0 or the launcher's. Other
+// groups do not affect the job's result, and ignore the variables that describe the job, except for the
+// store or the ranks that they take from it. See "Other groups" in docs/reference/launchers.md.
 type Config struct {
 	// Name distinguishes groups that are joined concurrently through one store, and identifies the
 	// group in errors, logs, metrics and traces. The default is "world".
@@ -70,7 +74,8 @@ type Config struct {
 	Store rendezvous.Store
 	// Token is a random secret of at least 16 bytes. Ranks derive a key from it, with which they
 	// authenticate each other and encrypt the store connection and TCP traffic between hosts (TLS 1.3).
-	// The default comes from RINGO_TOKEN or RINGO_TOKEN_FILE.
+	// The default comes from RINGO_TOKEN or RINGO_TOKEN_FILE. A group with its own Store and WorldSize does
+	// not use a token that the launcher has generated.
 	//
 	// Without a token or certificates, ranks authenticate with the user key, which Join creates in
 	// ~/.ringo.key on first use, and payloads are not encrypted. Ranks that meet through a
@@ -144,13 +149,13 @@ type Config struct {
 
 	// Join derives these fields.
 	ledger        *record.Ledger       // shared by all groups that derive from one Join
-	launch        launcher.Launch      // the launcher's settings, overridden by the fields above
+	launch        launcher.Launch      // how to open the store; its rank may be the launcher's, and not Rank
 	location      string               // of this process in the cluster, or ""
 	dumpNames     *flight.DumpNames    // set by Join
 	notifier      *notifier            // set by Join
 	algorithms    tuner.Selection      // parsed Tuning.Algorithm
 	profile       *calibration.Profile // the contents of Tuning.Profile
-	private       bool                 // the group is independent of the job in the environment
+	scope         env.Scope            // of the variables that apply to the group
 	beaconDrivers []transport.Driver   // see selectBeaconDrivers
 
 	hookHolder // filled by package allreducetest
@@ -296,39 +301,25 @@ func (c *Config) readLauncher() error {
 		return fmt.Errorf("Config.Rank is %d, want 0 to %d", c.Rank, c.WorldSize-1)
 	}
 
-	var err error
-	switch {
-	case c.WorldSize == 0:
-		c.launch, err = c.detectLaunch()
-	case c.WorldSize == 1 && c.Store == nil:
-		// A private group ignores the job that its process may belong to.
-		c.launch = launcher.Launch{WorldSize: 1}
-		c.private = true
-	default:
-		c.launch, err = launcher.StoreFromEnv(c.getenv, c.Rank, c.WorldSize)
+	group := launcher.Group{
+		Name:           c.Name,
+		Rank:           c.Rank,
+		WorldSize:      c.WorldSize,
+		HasStore:       c.Store != nil,
+		HasCredentials: len(c.Token) > 0 || c.TLS != transport.TLSFiles{},
 	}
+	c.scope = group.Scope(c.getenvUnscoped)
+
+	var err error
+	c.launch, err = group.Launch(c.getenvUnscoped)
 	if err != nil {
 		return err
 	}
-	c.Rank = c.launch.Rank
-	c.WorldSize = c.launch.WorldSize
+	if c.WorldSize == 0 {
+		c.Rank = c.launch.Rank
+		c.WorldSize = c.launch.WorldSize
+	}
 	return c.readCredentials()
-}
-
-// detectLaunch returns the settings of the launcher that started this process, or those of a single
-// rank if there is no launcher.
-func (c *Config) detectLaunch() (launcher.Launch, error) {
-	launch, found, err := launcher.FromEnv(c.getenv)
-	if found || err != nil {
-		return launch, err
-	}
-
-	// A store means that the user expects other ranks, so running alone would hide a mistake.
-	if c.Store != nil || c.getenv("RINGO_STORE") != "" {
-		return launch, errors.New("a store is configured but no launcher was detected; " +
-			"set Config.Rank and Config.WorldSize, or RINGO_RANK and RINGO_WORLD_SIZE")
-	}
-	return launcher.Launch{WorldSize: 1}, nil
 }
 
 // warnUnknownOnce limits the warnings about misspelled variables to once per process.
@@ -343,7 +334,7 @@ func (c *Config) readVariables() error {
 		}
 		c.Logger = logger
 	}
-	if c.underTest() { // see getenv
+	if c.underTest() { // see getenvUnscoped
 		return nil
 	}
 
@@ -353,10 +344,10 @@ func (c *Config) readVariables() error {
 	if err := c.readSizes(); err != nil {
 		return err
 	}
-	if err := readBool("RINGO_PLAINTEXT", &c.Plaintext); err != nil {
+	if err := c.readBool("RINGO_PLAINTEXT", &c.Plaintext); err != nil {
 		return err
 	}
-	if err := readBool("RINGO_P2P_DISABLE", &c.Tuning.DisablePeerAccess); err != nil {
+	if err := c.readBool("RINGO_P2P_DISABLE", &c.Tuning.DisablePeerAccess); err != nil {
 		return err
 	}
 	if err := c.readReductionOrder(); err != nil {
@@ -387,17 +378,20 @@ func (c *Config) readTimeouts() error {
 }
 
 func (c *Config) readSizes() error {
-	if c.private {
-		return nil
+	// This may be the program's only group, for which the user has meant the variable.
+	missesMinSize := c.scope == env.Ranks && c.MinSize == 0 && c.getenvUnscoped("RINGO_MIN_SIZE") != ""
+	if missesMinSize && c.Rank == 0 {
+		c.Logger.Info("RINGO_MIN_SIZE does not apply to a group with a Name or a Store; set Config.MinSize", "group", c.Name)
 	}
-	if err := readInt("RINGO_MIN_SIZE", &c.MinSize, 1); err != nil {
+
+	if err := c.readInt("RINGO_MIN_SIZE", &c.MinSize, 1); err != nil {
 		return err
 	}
-	return readInt("RINGO_SPARES", &c.Spares, 0)
+	return c.readInt("RINGO_SPARES", &c.Spares, 0)
 }
 
 func (c *Config) readReductionOrder() error {
-	text := os.Getenv("RINGO_REDUCTION_ORDER")
+	text := c.getenv("RINGO_REDUCTION_ORDER")
 	switch text {
 	case "", AlgorithmOrder.String():
 		return nil
@@ -413,7 +407,7 @@ func (c *Config) readReductionOrder() error {
 
 // readHint only warns of a malformed hint, because the job can run without one.
 func (c *Config) readHint() {
-	text := os.Getenv("RINGO_HINT")
+	text := c.getenv("RINGO_HINT")
 	if text == "" || c.Hint != nil {
 		return
 	}
@@ -458,8 +452,8 @@ func readDuration(name string, field *time.Duration) error {
 }
 
 // readInt sets *field from the named environment variable, unless it is already set.
-func readInt(name string, field *int, least int) error {
-	text := os.Getenv(name)
+func (c *Config) readInt(name string, field *int, least int) error {
+	text := c.getenv(name)
 	if text == "" || *field != 0 {
 		return nil
 	}
@@ -472,8 +466,8 @@ func readInt(name string, field *int, least int) error {
 }
 
 // readBool sets *field from the named environment variable, unless it is already true.
-func readBool(name string, field *bool) error {
-	text := os.Getenv(name)
+func (c *Config) readBool(name string, field *bool) error {
+	text := c.getenv(name)
 	if text == "" || *field {
 		return nil
 	}
@@ -488,7 +482,7 @@ func readBool(name string, field *bool) error {
 // setDefaults leaves Tuning.Depth and Tuning.RingOrder unset. Their defaults depend on the placement
 // of the ranks, so package bootstrap derives them.
 func (c *Config) setDefaults() {
-	c.Name = cmp.Or(c.Name, "world")
+	c.Name = cmp.Or(c.Name, launcher.DefaultName)
 	c.MinSize = cmp.Or(c.MinSize, 1)
 	c.JoinTimeout = cmp.Or(c.JoinTimeout, defaultJoinTimeout)
 	c.WarnAfter = cmp.Or(c.WarnAfter, defaultWarnAfter)
@@ -538,7 +532,8 @@ func (c *Config) validate() error {
 func (c *Config) membership() membership.Config {
 	return membership.Config{
 		Store:       c.Store,
-		Launch:      c.launch,
+		Launch:      launcher.Launch{Rank: c.Rank, WorldSize: c.WorldSize, Job: c.launch.Job},
+		StoreLaunch: c.launch,
 		Name:        c.Name,
 		Spares:      c.Spares,
 		PeerTimeout: c.PeerTimeout,

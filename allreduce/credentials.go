@@ -2,6 +2,7 @@ package allreduce
 
 import (
 	"cmp"
+	"strconv"
 	"sync"
 
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
@@ -53,9 +54,10 @@ func (c *Config) setDefaultToken() error {
 	// Only the user key and the process token get here. The store connection must use the same.
 	c.launch.Token = c.Token
 
-	// A token that the user has not asked for must not cost throughput. If RINGO_PLAINTEXT is set,
-	// readVariables has applied it.
-	if c.getenv("RINGO_PLAINTEXT") == "" {
+	// A token that the user has not asked for must not cost throughput. A request for encryption holds for
+	// all groups of the process.
+	plaintext, parseErr := strconv.ParseBool(c.getenvUnscoped("RINGO_PLAINTEXT"))
+	if wantsEncryption := parseErr == nil && !plaintext; !wantsEncryption {
 		c.Plaintext = true
 	}
 	return err

@@ -12,8 +12,16 @@ type hookHolder = testhook.Holder
 // underTest reports whether c comes from package allreducetest.
 func (c *Config) underTest() bool { return testhook.Installed(c.hookHolder) != nil }
 
-// getenv is os.Getenv, except that a test does not inherit the settings of the shell that runs it.
+// getenv returns the named variable, or "" if it does not apply to this group.
 func (c *Config) getenv(name string) string {
+	if !c.scope.Includes(name) {
+		return ""
+	}
+	return c.getenvUnscoped(name)
+}
+
+// getenvUnscoped is os.Getenv, except that a test does not inherit the settings of the shell that runs it.
+func (c *Config) getenvUnscoped(name string) string {
 	if c.underTest() {
 		return ""
 	}

@@ -4,6 +4,7 @@ import (
 	"log/slog"
 	"sync"
 
+	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/control/notify"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
@@ -12,8 +13,9 @@ import (
 // A notifier tells the launcher what part this process has in the job; see package notify. The groups that
 // derive from one call of Join share one. It is safe for concurrent use.
 type notifier struct {
-	path   string // "" if no launcher listens
-	logger *slog.Logger
+	path    string // "" if no launcher listens to this group
+	standIn string // see notify.State.StandIn
+	logger  *slog.Logger
 
 	mu    sync.Mutex
 	state notify.State // as last written
@@ -21,9 +23,12 @@ type notifier struct {
 
 func (c *Config) newNotifier() *notifier {
 	n := &notifier{logger: c.Logger.With("rank", c.Rank)}
-	isPrivate := c.launch.Store == "" // the group is not the one that the launcher has started
-	if !isPrivate {
+	switch c.scope {
+	case env.Job:
 		n.path = c.getenv(notify.Variable)
+	case env.Ranks: // the program may have no other group
+		n.path = c.getenvUnscoped(notify.Variable)
+		n.standIn = c.Name
 	}
 	return n
 }
@@ -41,6 +46,7 @@ func (n *notifier) entered(generation *membership.Generation) {
 	defer n.mu.Unlock()
 
 	switch {
+	case generation.IsNamesake(): // the group that had the name first speaks for the job
 	case !generation.IsSubgroup():
 		n.write(notify.State{
 			Group: notify.Group{ID: generation.ID, Generation: generation.Generation, Size: len(generation.Members)},
@@ -71,6 +77,7 @@ func (n *notifier) write(s notify.State) {
 		return
 	}
 
+	s.StandIn = n.standIn
 	if err := notify.Append(n.path, s); err != nil {
 		n.logger.Warn("cannot write RINGO_NOTIFY_FILE, so the launcher may misjudge the job's result",
 			"cause", err, cause.InvalidSetting.Attr())

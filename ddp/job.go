@@ -150,7 +150,7 @@ func Join(ctx context.Context, c Config) (*Job, error) {
 		origin:      initial,
 	}
 
-	if j.scheduler, err = newSchedulerClient(j.Logger()); err != nil {
+	if j.scheduler, err = newSchedulerClient(&c.Group, j.Logger()); err != nil {
 		return nil, err
 	}
 	if !c.NoSignals && stopSignal != nil {

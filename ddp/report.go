@@ -8,6 +8,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/control/env"
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/internal/control/progress"
 )
 
@@ -55,10 +58,26 @@ type schedulerClient struct {
 	stopped bool // a stop was reported
 }
 
-// newSchedulerClient returns the client that the environment describes, or nil.
-func newSchedulerClient(logger *slog.Logger) (*schedulerClient, error) {
+// firstGroups holds, for each scheduler's directory, the group of the first job that has used it.
+var firstGroups sync.Map
+
+// speaksForJob reports whether a job with the group c may use dir. That is true of the launcher's group, and
+// of another with the launcher's ranks if it comes first, because the program may have no other.
+func speaksForJob(c *allreduce.Config, dir progress.Dir) bool {
+	group := launcher.Group{Name: c.Name, Rank: c.Rank, WorldSize: c.WorldSize, HasStore: c.Store != nil}
+	scope := group.Scope(os.Getenv)
+	if scope < env.Ranks {
+		return false
+	}
+
+	first, _ := firstGroups.LoadOrStore(dir, group)
+	return scope == env.Job || first == group
+}
+
+// newSchedulerClient returns the client that the environment describes for a job with the group c, or nil.
+func newSchedulerClient(c *allreduce.Config, logger *slog.Logger) (*schedulerClient, error) {
 	dir := progress.Dir(os.Getenv(progress.Variable))
-	if dir == "" {
+	if dir == "" || !speaksForJob(c, dir) {
 		return nil, nil
 	}
 	if err := dir.Append(); err != nil { // without reports, this only checks access

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/control/progress"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
@@ -70,6 +71,29 @@ func TestJoinNeedsTheSchedulersDirectory(t *testing.T) {
 	t.Setenv(progress.Variable, testenv.FlatTempDir(t))
 	_, err := Join(t.Context(), Config{})
 	assert.ErrorContains(t, err, "give all ranks access to the scheduler's directory")
+}
+
+func TestOnlyOneGroupSpeaksToTheScheduler(t *testing.T) {
+	t.Setenv("RINGO_RANK", "0")
+	t.Setenv("RINGO_WORLD_SIZE", "2")
+	dir := progress.Dir(testenv.FlatTempDir(t))
+	require.NoError(t, dir.Create())
+	t.Setenv(progress.Variable, string(dir))
+
+	for _, step := range []struct {
+		group allreduce.Config
+		want  bool
+	}{
+		{allreduce.Config{WorldSize: 1}, false},
+		{allreduce.Config{Name: "own ranks", WorldSize: 2}, false},
+		{allreduce.Config{Name: "first"}, true},
+		{allreduce.Config{Name: "second"}, false},
+		{allreduce.Config{}, true},
+	} {
+		client, err := newSchedulerClient(&step.group, nil)
+		require.NoError(t, err)
+		assert.Equal(t, step.want, client != nil, step.group.Name)
+	}
 }
 
 func TestExitStatus(t *testing.T) {

@@ -11,12 +11,15 @@ import (
 	"regexp"
 	"runtime"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/control/notify"
 	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
 // scenarioVariable makes the test binary act as a rank and names the scenario to run.
@@ -51,6 +54,8 @@ func runScenario(scenario string) int {
 		return lateReplacement()
 	case "spare":
 		return exitCode(useSpare())
+	case "second-group":
+		return exitCode(evictFromSecondGroup())
 	case "stuck":
 		return exitCode(excludeStuckRank())
 	case "grid-hang":
@@ -197,10 +202,83 @@ func lateReplacement() int {
 	return exitCode(survivors.Close())
 }
 
+// shapeVariable tells the scenarios with other groups which Config to use; see configOf.
+const shapeVariable = "RINGO_TEST_SHAPE"
+
+// configOf returns a Config with the properties that shape lists.
+func configOf(ctx context.Context, shape string, rank, size int) (allreduce.Config, error) {
+	c := allreduce.Config{DumpDir: "none"}
+	if strings.Contains(shape, "name") {
+		c.Name = "second"
+	}
+	if strings.Contains(shape, "ranks") {
+		c.Rank = rank
+		c.WorldSize = size
+	}
+	if !strings.Contains(shape, "store") {
+		return c, nil
+	}
+
+	var err error
+	c.Store, err = rendezvous.Dial(ctx, os.Getenv("RINGO_TEST_STORE"), rendezvous.ClientConfig{Insecure: true})
+	return c, err
+}
+
+// evictFromSecondGroup makes the two members of a job join a second group, which goes on without its rank 1.
+// They then print what they have told the launcher.
+func evictFromSecondGroup() error {
+	ctx := context.Background()
+	shape := os.Getenv(shapeVariable)
+	rank, _ := strconv.Atoi(os.Getenv("RINGO_RANK"))
+	c, err := configOf(ctx, shape, 1-rank, 2)
+	if err != nil {
+		return err
+	}
+
+	joinsEarly := strings.Contains(shape, "early")
+	var second *allreduce.Group
+	if joinsEarly {
+		if second, err = allreduce.Join(ctx, c); err != nil {
+			return err
+		}
+	}
+	job, err := allreduce.Join(ctx, allreduce.Config{})
+	if err != nil {
+		return err
+	}
+	if !joinsEarly {
+		if second, err = allreduce.Join(ctx, c); err != nil {
+			return err
+		}
+	}
+
+	if second.Rank() == 0 {
+		survivor, err := second.Shrink(ctx, 1)
+		if err != nil {
+			return err
+		}
+		defer survivor.Close()
+	}
+	err = job.Barrier(ctx)
+	_ = second.Close() // it has aborted
+
+	part := notify.Read(os.Getenv(notify.Variable))
+	fmt.Printf("size %d, lost %v\n", part.Group.Size, part.Lost)
+	return errors.Join(err, job.Close())
+}
+
 // useSpare kills the first process of rank 0. The others shrink the group, which MinSize holds at three.
 func useSpare() error {
 	ctx := context.Background()
-	g, err := allreduce.Join(ctx, allreduce.Config{MinSize: 3, DumpDir: "none"})
+	rank, _ := strconv.Atoi(os.Getenv("RINGO_RANK"))
+	size, _ := strconv.Atoi(os.Getenv("RINGO_WORLD_SIZE"))
+	c, err := configOf(ctx, os.Getenv(shapeVariable), rank, size)
+	if err != nil {
+		return err
+	}
+
+	c.MinSize = 3
+	g, err := allreduce.Join(ctx, c)
 	if err != nil {
 		return err
 	}

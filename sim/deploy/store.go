@@ -10,7 +10,6 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
-	"github.com/ringo-ccl/ringo/internal/net/auth"
 )
 
 // A store is the rendezvous store of one lease, with its own job ID and token. The scheduler chooses it, so
@@ -26,7 +25,7 @@ func newStore(l Launcher, dir string) (*store, error) {
 	s := &store{launch: launcher.Launch{
 		Rank:  -1, // never the one that serves
 		Job:   rand.Text(),
-		Token: []byte(auth.NewToken()),
+		Token: []byte(launcher.GenerateToken()),
 		TLS:   launcher.TLSFiles(os.Getenv),
 	}}
 	if l.Remote {

@@ -114,17 +114,22 @@ func open(program string, listen listenFunc) (*Store, error) {
 	// In etcd, only the ranks have to agree on the token, so a new one will do if there is none.
 	if address.URL != nil {
 		if os.Getenv("RINGO_TOKEN") == "" && os.Getenv("RINGO_TOKEN_FILE") == "" {
-			s.generateToken()
+			s.setToken(launcher.GenerateToken())
 		}
 		return s, nil
 	}
+
+	token, err := chooseToken()
+	if err != nil {
+		return nil, cli.Usagef("%w", err)
+	}
+	s.setToken(token)
 
 	// This store replaces any that a rank would have served, so RINGO_SERVE is cleared below.
 	listener, hosts, err := listen()
 	if err != nil {
 		return nil, fmt.Errorf("start rendezvous store: %w", err)
 	}
-	token := s.generateToken()
 	s.server = rdzv.ServeListener(listener, rdzv.ServerConfig{
 		Token: []byte(token),
 		TLS:   launcher.TLSFiles(os.Getenv),
@@ -153,11 +158,18 @@ func configuredAddress() (launcher.Address, error) {
 	return address, nil
 }
 
-// generateToken gives the ranks a new token in place of any that they would inherit.
-func (s *Store) generateToken() string {
-	token := auth.NewToken()
-	s.setToken(token)
-	return token
+// chooseToken returns the token of a new store. It keeps one that the user has configured, which the ranks
+// may need for other groups.
+func chooseToken() (string, error) {
+	token, err := launcher.ConfiguredToken(os.Getenv)
+	switch {
+	case err != nil:
+		return "", err
+	case token == nil:
+		return launcher.GenerateToken(), nil
+	default:
+		return string(token), auth.Check(token, auth.TLSFiles{})
+	}
 }
 
 func (s *Store) setToken(token string) {

@@ -15,56 +15,78 @@ import (
 // Variable documents an environment variable.
 type Variable struct {
 	Name        string
+	Scope       Scope
 	Example     string
 	Description string // without a trailing period
 }
 
+// A Scope says what a variable describes, and so to which groups of a process it applies. A group that has
+// a scope also has the preceding ones; see launcher.Group.Scope.
+type Scope int
+
+// The values of Scope.
+const (
+	Process Scope = iota // this process or its host; applies to every group
+	Store                // the launcher's store
+	Ranks                // the launcher's ranks
+	Job                  // the launcher's group
+)
+
+// String returns "process", "store", "ranks" or "job".
+func (s Scope) String() string { return [...]string{"process", "store", "ranks", "job"}[s] }
+
+// Includes reports whether the named variable applies to a group with scope s. That is true of all
+// variables that are not Ringo's.
+func (s Scope) Includes(name string) bool {
+	return !slices.ContainsFunc(Variables, func(v Variable) bool { return v.Name == name && v.Scope > s })
+}
+
 // Variables lists all supported variables. "go test -update" copies it to docs/reference/variables.md.
 var Variables = []Variable{
-	{"RINGO_RANK", "0", "rank of this process; overrides the launcher if `RINGO_WORLD_SIZE` is also set"},
-	{"RINGO_WORLD_SIZE", "4", "number of ranks"},
-	{"RINGO_LOCAL_RANK", "0", "rank of this process within its host"},
-	{"RINGO_LOCAL_WORLD_SIZE", "4", "number of ranks on this host"},
-	{"RINGO_JOB", "run-17", "job ID; identical on all ranks and unique to each run"},
-	{"RINGO_STORE", "tcp://node1:29000", "rendezvous address: tcp:// on rank 0's host, file:///DIR, ringo:// or etcd://"},
-	{"RINGO_SERVE", "true", "whether this process serves the store (default: true on rank 0)"},
-	{"RINGO_SERVICE", "train:29000", "headless service of a Kubernetes Job, with an optional port"},
-	{"RINGO_TOKEN", "SECRET", "random secret of at least 16 bytes that replaces the user key and encrypts TCP payloads"},
-	{"RINGO_TOKEN_FILE", "/run/secrets/ringo", "file that contains the token"},
-	{"RINGO_TLS_CERT", "/etc/ringo/tls.crt", "PEM certificate of this process, used instead of the key derived from the token"},
-	{"RINGO_TLS_KEY", "/etc/ringo/tls.key", "PEM private key of that certificate"},
-	{"RINGO_TLS_CA", "/etc/ringo/ca.crt", "PEM certificates of the authorities that issue those of the peers"},
-	{"RINGO_PLAINTEXT", "true", "leave TCP payloads unencrypted on a trusted network; must be the same on all ranks"},
-	{"RINGO_INSECURE", "true", "without a token or certificates, admit any process instead of requiring the user key"},
-	{"RINGO_TRANSPORT", "shm,verbs", "allowed transports in order of preference: inproc, shm, verbs (RDMA), tcp; by default all"},
-	{"RINGO_REDUCTION_ORDER", "rank", "order of reductions: algorithm (the default), or rank to match a serial loop"},
-	{"RINGO_NETWORK", "eth0", "only network to listen on and send over: an interface, a subnet such as 10.99.0.0/24, or an address"},
-	{"RINGO_PORTS", "29100-29199", "listening port range; allow one port per local rank and two more for the store"},
-	{"RINGO_ADVERTISE", "203.0.113.7", "address that peers use to reach this host, for example behind NAT"},
-	{"RINGO_IB_HCA", "mlx5_0,mlx5_1:2", "RDMA devices or ports to use, or to exclude after a leading `^`; by default the compute fabric"},
-	{"RINGO_IB_GID_INDEX", "3", "GID table entry; by default a routable RoCE v2 address"},
-	{"RINGO_IB_TC", "106", "traffic class of RoCE packets"},
-	{"RINGO_IB_SL", "1", "InfiniBand service level"},
-	{"RINGO_IB_PKEY", "1", "index of the InfiniBand partition key"},
-	{"RINGO_IB_PCI_RELAXED_ORDERING", "0", "0 disables PCIe relaxed ordering for RDMA payloads"},
-	{"RINGO_CROSS_NIC", "1", "whether different rails reach each other: 0 never, 1 always, 2 within a subnet (the default)"},
-	{"RINGO_NET_GDR_LEVEL", "SYS", "greatest PCI distance for GPUDirect RDMA: LOC (never), PIX, PXB (the default), PHB or SYS"},
-	{"RINGO_TOPO_FILE", "topo.xml", "NCCL topology file of a virtual machine; by default `NCCL_TOPO_FILE`"},
-	{"RINGO_P2P_DISABLE", "1", "1 makes the GPUs of a host exchange data through host memory, like `NCCL_P2P_DISABLE`"},
-	{"RINGO_PLACE", "block1/rack7/node3", "topology path of this process, from the outermost domain to the node"},
-	{"RINGO_PROFILE", "profile.json", "tuning profile written by `arbench tune`; all ranks use rank 0's"},
-	{"RINGO_NODE", "node3", "Kubernetes node of this process; its labels take precedence over `RINGO_PLACE`"},
-	{"RINGO_HINT", "{…}", "placement hint given to the scheduler; the ranks log whether it was satisfied"},
-	{"RINGO_JOIN_TIMEOUT", "2m", "time limit for all ranks to join (default: 2m); `none` disables it"},
-	{"RINGO_OP_TIMEOUT", "5m", "time limit for one collective or wait for a message (default: `none`)"},
-	{"RINGO_PEER_TIMEOUT", "10s", "time after which a frozen or unreachable rank is considered failed (default: 10s)"},
-	{"RINGO_MIN_SIZE", "1", "smallest group that Shrink and Grow may return; below it, they wait for replacements"},
-	{"RINGO_SPARES", "1", "number of ranks, counted from the last, that wait to take the place of a failed one"},
-	{"RINGO_DUMP_DIR", "/scratch/dumps", "directory for flight-recorder dumps after a failure; `none` disables them"},
-	{"RINGO_TRACE_DIR", "/scratch/trace", "directory to which each rank writes a detailed trace when a group closes or fails"},
-	{"RINGO_LEASE_DIR", "/shared/lease", "directory through which a `ddp` job reports and is preempted; set by `ringsim deploy`"},
-	{"RINGO_NOTIFY_FILE", "/tmp/rank3", "file in which this process reports its membership to the launcher; set by `ringo run`"},
-	{"RINGO_LOG", "info", "minimum log level: debug, info, warn or error"},
+	{"RINGO_RANK", Ranks, "0", "rank of this process; overrides the launcher if `RINGO_WORLD_SIZE` is also set"},
+	{"RINGO_WORLD_SIZE", Ranks, "4", "number of ranks"},
+	{"RINGO_LOCAL_RANK", Ranks, "0", "rank of this process within its host"},
+	{"RINGO_LOCAL_WORLD_SIZE", Ranks, "4", "number of ranks on this host"},
+	{"RINGO_JOB", Store, "run-17", "job ID; identical on all ranks and unique to each run"},
+	{"RINGO_STORE", Store, "tcp://node1:29000", "rendezvous address: tcp:// on rank 0's host, file:///DIR, ringo:// or etcd://"},
+	{"RINGO_SERVE", Store, "true", "whether this process serves the store (default: true on rank 0)"},
+	{"RINGO_SERVICE", Store, "train:29000", "headless service of a Kubernetes Job, with an optional port"},
+	{"RINGO_TOKEN", Store, "SECRET", "random secret of at least 16 bytes that replaces the user key and encrypts TCP payloads"},
+	{"RINGO_TOKEN_FILE", Store, "/run/secrets/ringo", "file that contains the token"},
+	{"RINGO_TLS_CERT", Store, "/etc/ringo/tls.crt", "PEM certificate of this process, used instead of the key derived from the token"},
+	{"RINGO_TLS_KEY", Store, "/etc/ringo/tls.key", "PEM private key of that certificate"},
+	{"RINGO_TLS_CA", Store, "/etc/ringo/ca.crt", "PEM certificates of the authorities that issue those of the peers"},
+	{"RINGO_PLAINTEXT", Ranks, "true", "leave TCP payloads unencrypted on a trusted network; must be the same on all ranks"},
+	{"RINGO_INSECURE", Store, "true", "without a token or certificates, admit any process instead of requiring the user key"},
+	{"RINGO_TRANSPORT", Process, "shm,verbs", "allowed transports in order of preference: inproc, shm, verbs (RDMA), tcp; by default all"},
+	{"RINGO_REDUCTION_ORDER", Ranks, "rank", "order of reductions: algorithm (the default), or rank to match a serial loop"},
+	{"RINGO_NETWORK", Process, "eth0", "only network to listen on and send over: an interface, a subnet such as 10.99.0.0/24, or an address"},
+	{"RINGO_PORTS", Process, "29100-29199", "listening port range; allow one port per local rank and two more for the store"},
+	{"RINGO_ADVERTISE", Process, "203.0.113.7", "address that peers use to reach this host, for example behind NAT"},
+	{"RINGO_IB_HCA", Process, "mlx5_0,mlx5_1:2", "RDMA devices or ports to use, or to exclude after a leading `^`; by default the compute fabric"},
+	{"RINGO_IB_GID_INDEX", Process, "3", "GID table entry; by default a routable RoCE v2 address"},
+	{"RINGO_IB_TC", Process, "106", "traffic class of RoCE packets"},
+	{"RINGO_IB_SL", Process, "1", "InfiniBand service level"},
+	{"RINGO_IB_PKEY", Process, "1", "index of the InfiniBand partition key"},
+	{"RINGO_IB_PCI_RELAXED_ORDERING", Process, "0", "0 disables PCIe relaxed ordering for RDMA payloads"},
+	{"RINGO_CROSS_NIC", Process, "1", "whether different rails reach each other: 0 never, 1 always, 2 within a subnet (the default)"},
+	{"RINGO_NET_GDR_LEVEL", Process, "SYS", "greatest PCI distance for GPUDirect RDMA: LOC (never), PIX, PXB (the default), PHB or SYS"},
+	{"RINGO_TOPO_FILE", Process, "topo.xml", "NCCL topology file of a virtual machine; by default `NCCL_TOPO_FILE`"},
+	{"RINGO_P2P_DISABLE", Process, "1", "1 makes the GPUs of a host exchange data through host memory, like `NCCL_P2P_DISABLE`"},
+	{"RINGO_PLACE", Process, "block1/rack7/node3", "topology path of this process, from the outermost domain to the node"},
+	{"RINGO_PROFILE", Process, "profile.json", "tuning profile written by `arbench tune`; all ranks use rank 0's"},
+	{"RINGO_NODE", Process, "node3", "Kubernetes node of this process; its labels take precedence over `RINGO_PLACE`"},
+	{"RINGO_HINT", Ranks, "{…}", "placement hint given to the scheduler; the ranks log whether it was satisfied"},
+	{"RINGO_JOIN_TIMEOUT", Process, "2m", "time limit for all ranks to join (default: 2m); `none` disables it"},
+	{"RINGO_OP_TIMEOUT", Process, "5m", "time limit for one collective or wait for a message (default: `none`)"},
+	{"RINGO_PEER_TIMEOUT", Process, "10s", "time after which a frozen or unreachable rank is considered failed (default: 10s)"},
+	{"RINGO_MIN_SIZE", Job, "1", "smallest group that Shrink and Grow may return; below it, they wait for replacements"},
+	{"RINGO_SPARES", Ranks, "1", "number of ranks, counted from the last, that wait to take the place of a failed one"},
+	{"RINGO_DUMP_DIR", Process, "/scratch/dumps", "directory for flight-recorder dumps after a failure; `none` disables them"},
+	{"RINGO_TRACE_DIR", Process, "/scratch/trace", "directory to which each rank writes a detailed trace when a group closes or fails"},
+	{"RINGO_LEASE_DIR", Job, "/shared/lease", "directory through which a `ddp` job reports and is preempted; set by `ringsim deploy`"},
+	{"RINGO_NOTIFY_FILE", Job, "/tmp/rank3", "file in which this process reports its membership to the launcher; set by `ringo run`"},
+	{"RINGO_LOG", Process, "info", "minimum log level: debug, info, warn or error"},
 }
 
 // Duration parses the named variable. It returns 0 if the variable is not set and -1 (no limit) for

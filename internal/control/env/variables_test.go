@@ -3,8 +3,11 @@ package env
 import (
 	"flag"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"os"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -25,9 +28,9 @@ func TestVariablesAreDocumented(t *testing.T) {
 	introduction, table, found := strings.Cut(string(text), marker)
 	require.True(t, found, "%s lacks the line %s", page, marker)
 
-	want := "\n| Variable | Example | Meaning |\n| --- | --- | --- |\n"
+	want := "\n| Variable | Scope | Example | Meaning |\n| --- | --- | --- | --- |\n"
 	for _, v := range Variables {
-		want += fmt.Sprintf("| `%s` | `%s` | %s |\n", v.Name, v.Example, v.Description)
+		want += fmt.Sprintf("| `%s` | %v | `%s` | %s |\n", v.Name, v.Scope, v.Example, v.Description)
 	}
 
 	if *update {
@@ -35,6 +38,30 @@ func TestVariablesAreDocumented(t *testing.T) {
 		return
 	}
 	assert.Equal(t, want, table, "run this test with -update")
+}
+
+// TestVariablesAreListed checks that the code names no variable that is missing from the table, and so lacks a scope.
+func TestVariablesAreListed(t *testing.T) {
+	literal := regexp.MustCompile(`"(RINGO_[A-Z0-9_]+)"`)
+	repository := os.DirFS("../../..")
+
+	err := fs.WalkDir(repository, ".", func(path string, entry fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case entry.IsDir() && slices.Contains([]string{".git", "out", "internal/control/env", "internal/test"}, path):
+			return fs.SkipDir
+		case !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go"):
+			return nil
+		}
+
+		text, err := fs.ReadFile(repository, path)
+		for _, match := range literal.FindAllStringSubmatch(string(text), -1) {
+			assert.False(t, isMisspelled(match[1]), "%s names %s", path, match[1])
+		}
+		return err
+	})
+	require.NoError(t, err)
 }
 
 func TestDuration(t *testing.T) {

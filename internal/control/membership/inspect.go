@@ -82,6 +82,11 @@ func (g *Generation) answerInspections(ctx context.Context, old map[string]bool,
 // IsSubgroup reports whether g descends from [Node.Child].
 func (g *Generation) IsSubgroup() bool { return g.node.lineage.isChild() }
 
+// IsNamesake reports whether g derives from a call of Join during which another group with its name was open.
+func (g *Generation) IsNamesake() bool {
+	return !strings.HasSuffix(string(g.node.lineage.root()), "-0")
+}
+
 // A Lineage is the state of a group as seen from outside.
 type Lineage struct {
 	Name string // truncated to 32 bytes

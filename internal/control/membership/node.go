@@ -24,9 +24,11 @@ var errLeft = errors.New("this rank has left the group")
 
 // Config configures a [Node].
 type Config struct {
-	// Store is owned by the caller. If it is nil, the node opens the store that Launch specifies.
+	// Store is owned by the caller. If it is nil, the node opens the store that StoreLaunch specifies.
 	Store rendezvous.Store
-	// Launch also supplies the rank and the world size, which includes the spares.
+	// StoreLaunch has the rank of this process among the users of the store, which other groups may share.
+	StoreLaunch launcher.Launch
+	// Launch supplies the job ID, the rank and the world size, which includes the spares.
 	Launch launcher.Launch
 	// Name identifies the lineage within the job.
 	Name string

@@ -45,7 +45,7 @@ type sessionKey struct {
 
 // sessionKeyOf returns the key of the session for c, or the zero key if that cannot be shared.
 func sessionKeyOf(c *Config) sessionKey {
-	l := &c.Launch
+	l := &c.StoreLaunch
 	switch {
 	case c.Store == nil && l.Store != "":
 		return sessionKey{

@@ -78,7 +78,7 @@ func (s *session) open(ctx context.Context, c *Config) error {
 
 	switch store := c.Store.(type) {
 	case nil:
-		opened, err := rdzv.Open(ctx, c.Launch, c.Log)
+		opened, err := rdzv.Open(ctx, c.StoreLaunch, c.Log)
 		if err != nil {
 			return err
 		}

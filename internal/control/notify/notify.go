@@ -6,6 +6,7 @@
 //
 // The process appends a line for each change, so the last line is its state:
 //
+//	group "NAME"                precedes the others, if they are about a group that stands in for the launcher's
 //	lost RANK                   precedes member, for each launch rank that has failed and not returned
 //	awaited RANK                precedes member, if a timeout has expired while the process waited for that launch rank
 //	member ID GENERATION SIZE   Join, Shrink or Grow has returned this group
@@ -19,6 +20,7 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"sync"
 )
 
 // Variable is the environment variable that names the file. Each process needs its own.
@@ -32,6 +34,9 @@ type State struct {
 	// Awaited is the launch rank for which the process was waiting when a timeout expired in any of its
 	// groups. It is nil if there was no timeout, or if the process has recovered from it.
 	Awaited *int
+	// StandIn is "" for the launcher's group. Otherwise it is the name of another group with the launcher's
+	// ranks, which speaks for the job if it is the first to report, and until the launcher's group does.
+	StandIn string
 }
 
 // IsMember reports whether the process is or was a member of a group.
@@ -44,15 +49,30 @@ type Group struct {
 }
 
 const (
+	standInFormat = "group %q\n"
 	memberFormat  = "member %x %d %d\n"
 	lostFormat    = "lost %d\n"
 	awaitedFormat = "awaited %d\n"
 	finishedLine  = "finished\n"
 )
 
-// Append adds s to the file at path, which it creates if necessary.
+// appendMu keeps other groups from writing between the two steps of Append.
+var appendMu sync.Mutex
+
+// Append adds s to the file at path, which it creates if necessary. It omits the state of a stand-in if another
+// group speaks for the job. The file records which one does, because child processes inherit its name.
 func Append(path string, s State) error {
+	appendMu.Lock()
+	defer appendMu.Unlock()
+
 	var lines []byte
+	if s.StandIn != "" {
+		last := Read(path)
+		if hasReport := last.IsMember() || last.Finished; hasReport && last.StandIn != s.StandIn {
+			return nil
+		}
+		lines = fmt.Appendf(lines, standInFormat, s.StandIn)
+	}
 	for _, rank := range s.Lost {
 		lines = fmt.Appendf(lines, lostFormat, rank)
 	}
@@ -81,7 +101,11 @@ func Read(path string) State {
 	var next State // from the lines that precede a member line
 	for line := range strings.Lines(string(text)) {
 		if line == finishedLine {
-			last = State{Finished: true}
+			last = State{Finished: true, StandIn: next.StandIn}
+			next = State{}
+			continue
+		}
+		if _, err := fmt.Sscanf(line, standInFormat, &next.StandIn); err == nil {
 			continue
 		}
 

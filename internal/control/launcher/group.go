@@ -1,0 +1,120 @@
+package launcher
+
+import (
+	"errors"
+	"strings"
+
+	"github.com/ringo-ccl/ringo/internal/control/env"
+	"github.com/ringo-ccl/ringo/internal/control/notify"
+	"github.com/ringo-ccl/ringo/internal/net/auth"
+)
+
+// DefaultName is the name of a group whose program has not chosen one.
+const DefaultName = "world"
+
+// A Group holds the settings of a call of Join that determine what it shares with the launcher's job.
+type Group struct {
+	Name            string // "" stands for DefaultName
+	Rank, WorldSize int    // both 0 for those of the launcher
+	HasStore        bool   // the program supplies the store
+	HasCredentials  bool   // the program supplies a token or certificates
+}
+
+// Scope returns the widest scope of the variables that apply to g. It is env.Job for the launcher's group.
+//
+// The result depends neither on the rank nor on the other groups of the process. So all ranks get the same,
+// in whatever order they join their groups.
+func (g Group) Scope(getenv func(string) string) env.Scope {
+	e := environment{get: getenv}
+	d, _, err := e.detect() // Launch reports the error if g needs these variables
+	hasJob := d != nil || err != nil || getenv("RINGO_STORE") != "" || getenv(notify.Variable) != ""
+	hasJobSize := g.WorldSize == 0 || d == nil || g.WorldSize == d.worldSize.value
+
+	switch {
+	case g.isPrivate():
+		return env.Process
+	case !hasJob: // the variables can only be meant for the program's own groups
+		return env.Job
+	case !g.HasStore && !g.isNamed() && hasJobSize:
+		return env.Job
+	case g.WorldSize == 0:
+		return env.Ranks
+	case !g.HasStore:
+		return env.Store
+	default:
+		return env.Process
+	}
+}
+
+func (g Group) isPrivate() bool { return g.WorldSize == 1 && !g.HasStore }
+
+func (g Group) isNamed() bool { return g.Name != "" && g.Name != DefaultName }
+
+// Launch returns the settings with which this process opens the store of g, and its credentials. Unless
+// g.WorldSize is 0, their rank and world size may differ from those of g.
+func (g Group) Launch(getenv func(string) string) (Launch, error) {
+	switch {
+	case g.isPrivate():
+		return Launch{WorldSize: 1}, nil
+	case g.Scope(getenv) == env.Process:
+		return g.independentLaunch(getenv)
+	case g.WorldSize == 0:
+		return g.detectLaunch(getenv)
+	case !g.isNamed():
+		return StoreFromEnv(getenv, g.Rank, g.WorldSize) // the program overrides the launcher's ranks
+	}
+
+	// The job may use the store at the same time. Whichever group opens it, the same process must serve it,
+	// with the same job ID and on the same addresses.
+	l, found, err := FromEnv(getenv)
+	if found || err != nil {
+		return l, err
+	}
+	return StoreFromEnv(getenv, g.Rank, g.WorldSize)
+}
+
+// detectLaunch returns the settings of the launcher that started this process, or those of a single
+// rank if there is no launcher.
+func (g Group) detectLaunch(getenv func(string) string) (Launch, error) {
+	l, found, err := FromEnv(getenv)
+	if found || err != nil {
+		return l, err
+	}
+
+	// A store means that the user expects other ranks, so running alone would hide a mistake.
+	if g.HasStore || getenv("RINGO_STORE") != "" {
+		return l, errors.New("a store is configured but no launcher was detected; " +
+			"set Config.Rank and Config.WorldSize, or RINGO_RANK and RINGO_WORLD_SIZE")
+	}
+	return Launch{WorldSize: 1}, nil
+}
+
+// independentLaunch is Launch for a group with its own store and ranks. If it has no credentials, it takes those
+// that the user has configured, because the user key would protect it less than the user has asked for.
+func (g Group) independentLaunch(getenv func(string) string) (Launch, error) {
+	l := Launch{Rank: g.Rank, WorldSize: g.WorldSize}
+	if g.HasCredentials {
+		return l, nil
+	}
+
+	var err error
+	l.Token, err = ConfiguredToken(getenv)
+	l.TLS = TLSFiles(getenv)
+	return l, err
+}
+
+// generatedPrefix marks a token that processes outside one job cannot know. Unlike a variable of its own, the
+// mark stays right if a script replaces the token or passes it on.
+const generatedPrefix = "ringo-generated-"
+
+// GenerateToken returns a new token for a launcher to give to the ranks of one job.
+func GenerateToken() string { return generatedPrefix + auth.NewToken() }
+
+// ConfiguredToken returns the token in the environment, or nil if there is none or it is from [GenerateToken].
+func ConfiguredToken(getenv func(string) string) ([]byte, error) {
+	token, err := environment{get: getenv}.token()
+	if strings.HasPrefix(string(token), generatedPrefix) {
+		return nil, nil
+	}
+	return token, err
+}
