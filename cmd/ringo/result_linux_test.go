@@ -4,6 +4,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -20,6 +21,7 @@ import (
 const scriptedRank = `
 member() { echo "member $1 $1 $2" >>"$RINGO_NOTIFY_FILE"; : >"in-$1-$RINGO_RANK"; } # GENERATION SIZE
 awaited() { echo "awaited $1" >>"$RINGO_NOTIFY_FILE"; } # RANK; precedes member
+lost() { echo "lost $1" >>"$RINGO_NOTIFY_FILE"; } # RANK; precedes member
 finished() { echo finished >>"$RINGO_NOTIFY_FILE"; }
 await() { for file; do until [ -e "$file" ]; do sleep 0.01; done; done; }
 await_exit() { await "pid-$1"; while kill -0 "$(cat "pid-$1")" 2>/dev/null; do sleep 0.01; done; }
@@ -36,6 +38,7 @@ func TestRunResult(t *testing.T) {
 		name, flags, cases string
 		status             int
 		rootCause          string
+		reason             string // for stopping a process
 	}{
 		{
 			name:  "spare takes over",
@@ -43,9 +46,10 @@ func TestRunResult(t *testing.T) {
 			cases: `0) member 1 2; kill -9 $$;; 1) member 1 2; member 2 2; await in-2-2;; 2) await_exit 0; member 2 2;;`,
 		},
 		{
-			name:  "spare is still starting",
-			flags: "--spares 1",
-			cases: `0|1) member 1 2;; 2) sleep 600;;`,
+			name:   "spare is still starting",
+			flags:  "--spares 1",
+			cases:  `0|1) member 1 2;; 2) sleep 600;;`,
+			reason: "to rank 2: no member is left to admit",
 		},
 		{
 			name:  "spare is killed",
@@ -73,9 +77,37 @@ func TestRunResult(t *testing.T) {
 			cases: `0) member 1 2; await_exit 1; await_exit 2; exit 1;; 1|2) member 2 2;;`,
 		},
 		{
-			name:  "program without the library keeps going",
-			flags: "--keep-going",
-			cases: `0) exit 5;;`,
+			name:   "lost member is frozen",
+			flags:  "--keep-going",
+			cases:  `0) await in-1-1; lost 1; member 2 1;; 1) member 1 2; sleep 600;;`,
+			reason: "to rank 1: the job has finished without rank 1, which its group had lost",
+		},
+		{
+			name:      "program without the library has no group that could recover",
+			flags:     "--keep-going",
+			cases:     `0) exit 5;;`,
+			status:    5,
+			rootCause: "rank 0",
+		},
+		{
+			name:      "member leaves, and fails after the others have finished",
+			cases:     `0) member 2 1;; 1) member 1 2; await_exit 0; exit 5;;`,
+			status:    5,
+			rootCause: "rank 1",
+		},
+		{
+			name:   "member leaves, and is terminated after the others have finished",
+			flags:  "--keep-going",
+			cases:  `0) member 2 1;; 1) member 1 2; await_exit 0; kill $PPID; sleep 600;;`,
+			status: 128 + int(syscall.SIGTERM),
+			reason: "rank.* 1: the launcher has received that signal",
+		},
+		{
+			name:   "member has not reported when it is terminated",
+			flags:  "--spares 1 --grace 0s",
+			cases:  `0) member 1 2;; 1) member 2 2;; 2) sleep 600;;`,
+			status: 128 + int(syscall.SIGTERM),
+			reason: "to rank 2: no member is left",
 		},
 		{
 			name:      "members fail and the spare succeeds",
@@ -133,6 +165,7 @@ func TestRunResult(t *testing.T) {
 			cases:     `0) awaited 1; member 1 2; member 1 2; exit 5;; 1) member 1 2; sleep 600;;`,
 			status:    5,
 			rootCause: "rank 0 .* status 5",
+			reason:    "to rank 1: still running 0s after the job has failed",
 		},
 		{
 			name:      "no restart is left",
@@ -157,6 +190,9 @@ func TestRunResult(t *testing.T) {
 				assert.NotContains(t, r.Stderr, "root cause")
 			} else {
 				assert.Regexp(t, "root cause: .*"+test.rootCause, r.Stderr)
+			}
+			if test.reason != "" {
+				assert.Regexp(t, `ringo: sent signal 15 \(terminated\) .*`+test.reason, r.Stderr)
 			}
 
 			left, err := os.ReadDir(temporary)

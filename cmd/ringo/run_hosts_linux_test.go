@@ -349,6 +349,9 @@ func TestHostsLauncherGone(t *testing.T) {
 
 			_ = r.Cmd.Process.Signal(syscall.SIGCONT) // it may be gone
 			assert.NotZero(t, r.Wait(t, time.Minute))
+			if s == syscall.SIGSTOP {
+				assert.Contains(t, r.Stderr.String(), "no sign of the launcher")
+			}
 		})
 	}
 }

@@ -191,7 +191,8 @@ func TestRunSignals(t *testing.T) {
 		require.NoError(t, r.Cmd.Process.Signal(s))
 		assert.Equal(t, 2, strings.Count(r.ReadRest(), "got "+name))
 		assert.Zero(t, r.Wait(t, 5*time.Second))
-		assert.Empty(t, r.Stderr.String())
+		want := fmt.Sprintf("ringo: sent signal %d (%s) to ranks 0, 1: the launcher has received that signal\n", int(s), name)
+		assert.Equal(t, want, r.Stderr.String())
 	}
 }
 
@@ -203,6 +204,7 @@ func TestRunSecondSignal(t *testing.T) {
 	require.NoError(t, r.Cmd.Process.Signal(syscall.SIGINT)) // identical signals could be coalesced
 	require.NoError(t, r.Cmd.Process.Signal(syscall.SIGTERM))
 	assert.Equal(t, exitKilled, r.Wait(t, 5*time.Second))
+	assert.Contains(t, r.Stderr.String(), "(killed) to ranks 0, 1: the launcher has received a second signal")
 }
 
 // TestRunGrace checks that ranks are killed when the grace period expires.
@@ -211,6 +213,7 @@ func TestRunGrace(t *testing.T) {
 	r := ready(t, "ignore-signals", "--grace", "200ms")
 	require.NoError(t, r.Cmd.Process.Signal(syscall.SIGINT))
 	assert.Equal(t, exitKilled, r.Wait(t, 5*time.Second))
+	assert.Contains(t, r.Stderr.String(), "(killed) to ranks 0, 1: still running at the end of the grace period")
 }
 
 // TestRunKilled checks that killing ringo also kills the ranks and their children.
@@ -218,6 +221,7 @@ func TestRunKilled(t *testing.T) {
 	r := ready(t, "ignore-signals")
 	require.NoError(t, r.Cmd.Process.Kill())
 	r.Wait(t, 5*time.Second) // fails the test if any of them is left
+	assert.Contains(t, r.Stderr.String(), "the process that started them has died")
 }
 
 // TestRunStopped checks that the ranks are suspended and resumed together with ringo.

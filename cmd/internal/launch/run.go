@@ -51,6 +51,7 @@ With --spares, more processes wait in Join, and Group.Shrink gives them the
 places of failed ranks. Without that flag, RINGO_SPARES=N makes spares of the
 last N of the -np processes, as it does under other launchers. Once no member
 is left, ringo stops the spares and replacements, and ignores their status.
+Whenever ringo stops a rank, it says why.
 
 Rank 0 inherits standard input unless it is a terminal. The exit status is 0 if
 no failure has ended the job and all members of its last group exit with 0,
@@ -272,6 +273,7 @@ func (o *runOptions) run(program []string) int {
 		OnAdd:        reporter.onAdd,
 		OnReaped:     cluster.store.ProcessExited,
 		OnExit:       reporter.onExit,
+		OnStop:       func(message string) { reporter.logf("%s", message) },
 	})
 }
 
@@ -281,7 +283,6 @@ type runReporter struct {
 	printer   ranks.Printer
 	restarted int
 	failures  []failure // in the order of their occurrence
-	anyMember bool      // some process has reported that it joined a group
 	rootCause *failure  // set by finish if the job has failed by itself
 }
 
@@ -377,9 +378,6 @@ func (r *runReporter) onAdd(rank int, err error) {
 // onExit reports and records a failure, unless the supervisor had told the process to stop or the job
 // did not use it. It always returns true, since false would make the supervisor kill the other ranks.
 func (r *runReporter) onExit(o ranks.Outcome, restarting bool) bool {
-	if o.Part.IsMember() {
-		r.anyMember = true
-	}
 	if !o.Failed() || o.Stopped || o.Unused {
 		return true
 	}
@@ -484,12 +482,6 @@ func (r *runReporter) finish(outcomes []ranks.Outcome, completed bool) int {
 				return o.ExitCode()
 			}
 		}
-		return cli.OK
-	}
-
-	// A program that does not call Join has no last group, so any rank may complete its work.
-	anySucceeded := slices.ContainsFunc(outcomes[:r.ranks], func(o ranks.Outcome) bool { return !o.Failed() })
-	if r.keepGoing && !r.anyMember && anySucceeded {
 		return cli.OK
 	}
 

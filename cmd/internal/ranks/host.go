@@ -97,15 +97,15 @@ func (l *Local) Start(rank int, cmd *exec.Cmd, reporting Reporting) (Process, er
 
 	p := &process{host: l, rank: rank, cmd: cmd}
 	if reporting != NoReporting {
-		path, err := l.nextNotifyFile()
-		switch {
-		case err == nil:
-			p.notifyFile = path
-			cmd.Env = append(cmd.Environ(), notify.Variable+"="+path)
-		case reporting == RequiredReporting:
+		var err error
+		p.notifyFile, err = l.nextNotifyFile()
+		if err != nil && reporting == RequiredReporting {
 			return nil, err
 		}
 	}
+	// Even without a file, the process must not inherit that of a job in which this launcher is a rank.
+	cmd.Env = append(cmd.Environ(), notify.Variable+"="+p.notifyFile)
+
 	if err := p.start(); err != nil {
 		return nil, err
 	}

@@ -23,6 +23,9 @@ func (r *roster) needs(rank int, part notify.State) bool {
 	return part.IsMember() && !slices.Contains(r.lost, rank)
 }
 
+// lacksMember reports whether members have succeeded, but not all of any group.
+func (r *roster) lacksMember() bool { return len(r.successes) > 0 && !r.completed }
+
 // recordFinal records the outcome of a process that is not restarted.
 func (r *roster) recordFinal(o Outcome) {
 	if o.Part.IsMember() || o.Part.Finished {

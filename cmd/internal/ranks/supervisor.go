@@ -11,6 +11,8 @@ import (
 	"slices"
 	"syscall"
 	"time"
+
+	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 )
 
 // Supervisor starts, restarts and terminates the processes of a job.
@@ -60,6 +62,8 @@ type Supervisor struct {
 	OnReaped func(pid int)
 	// OnExit, if non-nil, is called for each process that exits. Returning false kills all ranks.
 	OnExit func(o Outcome, restarted bool) bool
+	// OnStop, if non-nil, is called with a sentence that gives the reason whenever ranks are told to exit.
+	OnStop func(message string)
 	// Watchdog, if non-nil, kills the local ranks if this process is killed.
 	Watchdog *Watchdog
 
@@ -74,6 +78,7 @@ type Supervisor struct {
 	exits     chan Outcome  // receives the outcome of each process from the goroutine that waits for it
 	outcomes  []Outcome     // by rank
 	roster    roster
+	tolerant  bool // the job may survive the failure of a member
 	failed    bool // the job has entered the state failing
 	finished  bool // the job has entered the state finishing, and has not resumed
 
@@ -150,8 +155,8 @@ func (c *Supervisor) Run(ctx context.Context, signals <-chan os.Signal) ([]Outco
 	c.outcomes = make([]Outcome, c.Ranks)
 	c.canceled = ctx.Done()
 
-	membersCanChange := c.Restarts > 0 || c.KeepGoing || c.MaxRanks > c.Ranks
-	if membersCanChange {
+	c.tolerant = c.Restarts > 0 || c.KeepGoing
+	if membersCanChange := c.tolerant || c.MaxRanks > c.Ranks; membersCanChange {
 		c.Reporting = RequiredReporting
 	}
 
@@ -165,7 +170,13 @@ func (c *Supervisor) Run(ctx context.Context, signals <-chan os.Signal) ([]Outco
 
 // Completed reports, after Run, whether the job has succeeded despite any failures among the outcomes:
 // none of them has ended the job, and all members of its last group have exited with status 0.
-func (c *Supervisor) Completed() bool { return c.roster.completed && !c.failed }
+func (c *Supervisor) Completed() bool {
+	// A member that has left before the last group may outlast it. It must not matter which exits first.
+	failsJob := func(o Outcome) bool {
+		return o.Failed() && c.roster.needs(o.Rank, o.Part) && (o.Stopped || !c.tolerant)
+	}
+	return c.roster.completed && !c.failed && !slices.ContainsFunc(c.outcomes, failsJob)
+}
 
 // startAll starts the initial ranks. That can take seconds, so it handles signals meanwhile, and skips
 // the remaining ranks after a termination signal.
@@ -178,7 +189,7 @@ func (c *Supervisor) startAll(signals <-chan os.Signal) error {
 		}
 
 		if c.state != running {
-			c.outcomes[rank] = Outcome{Rank: rank, Stopped: true}
+			c.outcomes[rank] = Outcome{Rank: rank, Status: -1, Signal: c.firstSignal, Stopped: true}
 			continue
 		}
 		if err := c.start(rank, c.isSpare(rank)); err != nil {
@@ -320,7 +331,7 @@ func (c *Supervisor) handleExit(o Outcome) {
 	c.processes[o.Rank] = nil
 	c.alive--
 
-	o.Unused = o.Part.Finished || (c.finished && !c.roster.needs(o.Rank, o.Part))
+	o.Unused = c.isUnused(o)
 	if !o.Unused {
 		c.outcomes[o.Rank] = o
 	}
@@ -342,7 +353,7 @@ func (c *Supervisor) handleExit(o Outcome) {
 	if c.OnExit != nil {
 		keepOthers := c.OnExit(o, restarted)
 		if !keepOthers {
-			c.kill()
+			c.kill(fmt.Sprintf("the job cannot go on without rank %d", o.Rank))
 		}
 	}
 
@@ -353,6 +364,21 @@ func (c *Supervisor) handleExit(o Outcome) {
 		c.failed = true
 	}
 	c.finishIfOver()
+}
+
+// isUnused returns the value of o.Unused.
+func (c *Supervisor) isUnused(o Outcome) bool {
+	if o.Part.Finished {
+		return true
+	}
+	if !c.finished || c.roster.needs(o.Rank, o.Part) {
+		return false
+	}
+
+	// If no failure explains why a group lacks a member, this process may be that member.
+	anyFailed := slices.ContainsFunc(c.outcomes, func(earlier Outcome) bool { return earlier.Failed() })
+	mayBeMember := c.roster.lacksMember() && !anyFailed
+	return !mayBeMember
 }
 
 // finishIfOver moves a running job to the state finishing if only extra processes remain.
@@ -391,13 +417,13 @@ func (c *Supervisor) handleTerminationSignal(s syscall.Signal) {
 	if c.firstSignal == 0 {
 		c.firstSignal = s
 		c.firstSignalAt = time.Now()
-		c.terminate(s, c.SignalGrace)
+		c.terminate(s, c.SignalGrace, "the launcher has received that signal")
 		return
 	}
 
 	isDuplicate := s == c.firstSignal && time.Since(c.firstSignalAt) <= repeatInterval
 	if !isDuplicate {
-		c.kill()
+		c.kill("the launcher has received a second signal")
 		c.Remote.Abandon()
 	}
 }
@@ -417,10 +443,12 @@ func (c *Supervisor) handleDeadline() {
 		c.finished = false
 	case c.state == finishing && c.mayBeWorking() && time.Now().Before(c.finishBy):
 		c.deadline = time.Now().Add(recheckInterval)
-	case c.state == finishing, c.state == failing:
-		c.terminate(syscall.SIGTERM, killGrace)
+	case c.state == finishing:
+		c.dismiss()
+	case c.state == failing:
+		c.terminate(syscall.SIGTERM, killGrace, fmt.Sprintf("still running %v after the job has failed", c.FailureGrace))
 	default:
-		c.kill()
+		c.kill("still running at the end of the grace period")
 	}
 }
 
@@ -428,26 +456,51 @@ func (c *Supervisor) handleDeadline() {
 // or may be the member that a successful group still lacks, and not have reported that yet.
 func (c *Supervisor) mayBeWorking() bool {
 	hasReturned := func(p *supervised) bool { return p != nil && p.Part().Finished }
-	lacksMember := len(c.roster.successes) > 0 && !c.roster.completed
-	return lacksMember || slices.ContainsFunc(c.processes, hasReturned)
+	return c.roster.lacksMember() || slices.ContainsFunc(c.processes, hasReturned)
+}
+
+// dismiss terminates the processes that remain when the job is over.
+func (c *Supervisor) dismiss() {
+	reason := "no member is left to admit a spare or a replacement"
+	wasMember := func(p *supervised) bool { return p != nil && p.Part().IsMember() }
+	if slices.ContainsFunc(c.processes, wasMember) {
+		reason = fmt.Sprintf("the job has finished without %s, which its group had lost",
+			ranklist.Phrase(slices.Sorted(slices.Values(c.roster.lost))))
+	}
+	c.terminate(syscall.SIGTERM, killGrace, reason)
 }
 
 // terminate sends s to the ranks and starts the grace period.
-func (c *Supervisor) terminate(s syscall.Signal, grace time.Duration) {
+func (c *Supervisor) terminate(s syscall.Signal, grace time.Duration, reason string) {
 	c.state = terminating
 	c.deadline = time.Now().Add(grace)
-	c.eachProcess(func(p Process) { p.Stop(s) })
+	c.stop(s, reason)
 }
 
-func (c *Supervisor) kill() {
+func (c *Supervisor) kill(reason string) {
 	c.state = killed
 	c.deadline = time.Time{}
-	c.eachProcess(func(p Process) { p.Stop(syscall.SIGKILL) })
+	c.stop(syscall.SIGKILL, reason)
+}
+
+// stop sends s to the running processes, and reports why. Nothing else may call Process.Stop.
+func (c *Supervisor) stop(s syscall.Signal, reason string) {
+	var stopped []int
+	for rank, p := range c.processes {
+		if p != nil {
+			p.Stop(s)
+			stopped = append(stopped, rank)
+		}
+	}
+
+	if len(stopped) > 0 && c.OnStop != nil {
+		c.OnStop(fmt.Sprintf("sent signal %d (%v) to %s: %s", int(s), s, ranklist.Phrase(stopped), reason))
+	}
 }
 
 // killAndWait kills the ranks and discards their outcomes.
 func (c *Supervisor) killAndWait() {
-	c.kill()
+	c.kill("another rank cannot be started")
 	for c.alive > 0 {
 		<-c.exits
 		c.alive--

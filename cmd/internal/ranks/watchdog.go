@@ -54,6 +54,7 @@ func StartWatchdog(env ...string) (*Watchdog, error) {
 	w := &Watchdog{cmd: exec.Command(self), to: to}
 	w.cmd.Env = append([]string{watchdogVariable + "=1"}, env...)
 	w.cmd.Stdin = from
+	w.cmd.Stderr = os.Stderr
 	w.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // survives a signal to the parent's group
 	if err := w.cmd.Start(); err != nil {
 		to.Close()
@@ -94,6 +95,9 @@ func RunWatchdog() bool {
 	groups := readGroups(os.Stdin)
 	for group := range groups {
 		_ = syscall.Kill(-group, syscall.SIGKILL) // the group may already be gone
+	}
+	if len(groups) > 0 { // last, because the write may block
+		fmt.Fprintln(os.Stderr, "ringo: killed the ranks on this host: the process that started them has died")
 	}
 	return true
 }

@@ -88,7 +88,7 @@ func RunAgent() error {
 
 	if m, ok := a.next(); ok {
 		a.conn.send(message{Kind: kindReport, Report: a.setUp(m.Setup)})
-		a.serve()
+		return a.serve()
 	}
 	return nil
 }
@@ -131,8 +131,9 @@ func (a *agent) next() (message, bool) {
 	}
 }
 
-// serve handles messages and exits until the launcher is gone, and then kills the remaining processes.
-func (a *agent) serve() {
+// serve handles messages and exits until the launcher is gone, and then kills the remaining processes. If
+// the launcher was only silent, the error tells it why.
+func (a *agent) serve() error {
 	defer a.killAll()
 	ticker := time.NewTicker(partInterval)
 	defer ticker.Stop()
@@ -141,7 +142,7 @@ func (a *agent) serve() {
 		select {
 		case m, ok := <-a.messages:
 			if !ok {
-				return
+				return nil
 			}
 			a.handle(m)
 		case exit := <-a.exits:
@@ -150,7 +151,7 @@ func (a *agent) serve() {
 		case <-ticker.C:
 			a.sendParts()
 		case <-a.silence:
-			return
+			return fmt.Errorf("killed this host's ranks: no sign of the launcher for %v; raise RINGO_PEER_TIMEOUT to wait longer", a.timeout)
 		}
 	}
 }

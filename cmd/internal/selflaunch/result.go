@@ -115,7 +115,7 @@ func (r *result) describeUnexplained() (lines []string) {
 	for _, o := range r.outcomes {
 		switch {
 		case o.report.Error != "": // see describeReported
-		case o.Stopped && o.Status != 0:
+		case o.Stopped:
 			lines = append(lines, fmt.Sprintf("rank %d (pid %d) did not exit and was terminated", o.Rank, o.PID))
 		case o.Status > 0: // not -1, which describeKilled covers
 			lines = append(lines,
