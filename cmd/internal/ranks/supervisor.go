@@ -483,7 +483,7 @@ func (c *Supervisor) kill(reason string) {
 	c.stop(syscall.SIGKILL, reason)
 }
 
-// stop sends s to the running processes, and reports why. Nothing else may call Process.Stop.
+// stop sends s to the running processes, and reports why.
 func (c *Supervisor) stop(s syscall.Signal, reason string) {
 	var stopped []int
 	for rank, p := range c.processes {

@@ -63,7 +63,7 @@ var Variables = []Variable{
 	{"RINGO_NETWORK", Process, "eth0", "only network to listen on and send over: an interface, a subnet such as 10.99.0.0/24, or an address"},
 	{"RINGO_PORTS", Process, "29100-29199", "listening port range; allow one port per local rank and two more for the store"},
 	{"RINGO_ADVERTISE", Process, "203.0.113.7", "address that peers use to reach this host, for example behind NAT"},
-	{"RINGO_IB_HCA", Process, "mlx5_0,mlx5_1:2", "RDMA devices or ports to use, or to exclude after a leading `^`; by default the compute fabric"},
+	{"RINGO_IB_HCA", Process, "mlx5_0,mlx5_1:2", "RDMA devices or ports to use, or to exclude after `^`; by default the compute fabric"},
 	{"RINGO_IB_GID_INDEX", Process, "3", "GID table entry; by default a routable RoCE v2 address"},
 	{"RINGO_IB_TC", Process, "106", "traffic class of RoCE packets"},
 	{"RINGO_IB_SL", Process, "1", "InfiniBand service level"},
