@@ -298,8 +298,8 @@ func TestRequestedAlgorithm(t *testing.T) {
 	}
 }
 
-// runCallsThatIgnoreAlgorithm runs Split, BroadcastBytes and Barrier, which always select their
-// algorithms automatically.
+// runCallsThatIgnoreAlgorithm runs Split, BroadcastBytes, AllGatherBytes and Barrier, which always
+// select their algorithms automatically.
 func runCallsThatIgnoreAlgorithm(ctx context.Context, g *allreduce.Group) error {
 	sub, err := g.Split(ctx, 0, 0)
 	if err != nil {
@@ -313,6 +313,10 @@ func runCallsThatIgnoreAlgorithm(ctx context.Context, g *allreduce.Group) error 
 	}
 	if closeErr != nil {
 		return closeErr
+	}
+
+	if _, err := allreduce.AllGatherBytes(ctx, g, make([]byte, g.Rank())); err != nil {
+		return err
 	}
 	return g.Barrier(ctx)
 }

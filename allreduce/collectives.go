@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
-	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -135,7 +134,7 @@ func AllGatherRequest[T any](dst, src []T) (r Request) {
 
 // AllGatherV is [AllGather] with counts[r] elements from rank r (MPI_Allgatherv). counts is the
 // same on all ranks, len(dst) is its sum, and len(src) is counts[Rank()]. If each rank knows only
-// its own count, AllGather the counts first.
+// its own count, AllGather the counts first, or use [AllGatherBytes].
 func AllGatherV[T any](ctx context.Context, g *Group, dst, src []T, counts []int) error {
 	var r Request
 	r.Collective = CollectiveAllGather
@@ -290,27 +289,6 @@ func BroadcastRequest[T any](dst, src []T, root int) (r Request) {
 	r.Root = root
 	setBuffers(&r, dst, src)
 	return r
-}
-
-// BroadcastBytes returns root's data on every rank. Only root needs to know the length: it gets data
-// back, while the other ranks ignore data and get a new slice. BroadcastBytes runs two collectives,
-// so no other goroutine may issue operations on g meanwhile.
-func BroadcastBytes(ctx context.Context, g *Group, data []byte, root int) ([]byte, error) {
-	const caller = wire.BroadcastBytes
-	length := []int{len(data)}
-	if err := g.doAs(ctx, caller, BroadcastRequest(length, length, root)); err != nil {
-		return nil, err
-	}
-
-	if g.Rank() != root {
-		data = make([]byte, length[0])
-	}
-	if len(data) > 0 {
-		if err := g.doAs(ctx, caller, BroadcastRequest(data, data, root)); err != nil {
-			return nil, err
-		}
-	}
-	return data, nil
 }
 
 // Barrier returns when every rank has called it (MPI_Barrier).

@@ -1,6 +1,7 @@
 package allreduce_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -72,6 +73,36 @@ func checkBroadcast(ctx context.Context, g *allreduce.Group, n, root int) error 
 		return errors.New("src was modified")
 	}
 	return nil
+}
+
+func TestAllGatherBytes(t *testing.T) {
+	tests := map[string][][]byte{ // the values, by rank
+		"one rank":          {[]byte("alone")},
+		"one rank with nil": {nil},
+		"all empty":         {nil, {}, nil},
+		"some empty":        {nil, []byte("a"), {}, []byte("bcd")},
+		"equal lengths":     {[]byte("ab"), []byte("cd")},
+		"one long":          {[]byte("a"), bytes.Repeat([]byte("long"), 300_000), []byte("b")},
+	}
+	for name, want := range tests {
+		t.Run(name, func(t *testing.T) {
+			requireNoErrors(t, runGroup(t, len(want), allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+				data := slices.Clone(want[g.Rank()])
+				got, err := allreduce.AllGatherBytes(ctx, g, data)
+				if err != nil {
+					return err
+				}
+
+				// Neither of these may change a result.
+				clear(data)
+				for _, value := range got {
+					_ = append(value, '!')
+				}
+				assert.True(t, slices.EqualFunc(got, want, bytes.Equal), "rank %d has a wrong result", g.Rank())
+				return nil
+			}))
+		})
+	}
 }
 
 // TestBroadcastRootReturnsEarly checks that, with shared memory, the root of a small Broadcast can

@@ -187,7 +187,7 @@ type Tuning struct {
 	// Algorithm overrides the automatic selection ("auto", the default). A name such as "ring"
 	// applies to every collective, and a list such as "allreduce:ring,broadcast:binomial" only to
 	// those listed. A call that cannot use its algorithm returns [ErrNotSupported] with the reason.
-	// Barrier, BroadcastBytes and the calls that create groups always select automatically.
+	// Barrier, BroadcastBytes, AllGatherBytes and the calls that create groups always select automatically.
 	// docs/internals/algorithms.md lists the algorithms.
 	Algorithm string
 	// Profile names a file from "arbench tune", with the cost model for automatic selection. All ranks use

@@ -73,7 +73,7 @@ var (
 
 // program returns a rank body that runs every operation, in random order and on random types.
 func (gen *generator) program() rankFunc {
-	steps := []step{gen.broadcastBytes()}
+	steps := []step{gen.broadcastBytes(), gen.allGatherBytes()}
 
 	types := gen.reducibleTypes()
 	for _, name := range slices.Repeat(reductions, 2) {
@@ -123,6 +123,23 @@ func (gen *generator) broadcastBytes() step {
 		}
 		if !slices.Equal(got, want) {
 			return fmt.Errorf("BroadcastBytes of %d bytes from rank %d: wrong result", len(want), root)
+		}
+		return nil
+	}
+}
+
+func (gen *generator) allGatherBytes() step {
+	want := generate(gen.ranks, func() []byte {
+		return generate(pick(gen.Rand, 0, 1, 777, 70_001), gen.randomByte)
+	})
+
+	return func(ctx context.Context, g *allreduce.Group, _ *rand.Rand) error {
+		got, err := allreduce.AllGatherBytes(ctx, g, want[g.Rank()])
+		if err != nil {
+			return err
+		}
+		if !slices.EqualFunc(got, want, slices.Equal) {
+			return fmt.Errorf("AllGatherBytes of %d bytes: wrong result", len(want[g.Rank()]))
 		}
 		return nil
 	}

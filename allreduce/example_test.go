@@ -164,6 +164,19 @@ func ExampleAllGather() {
 	// rank 2: [0 1 10 11 20 21]
 }
 
+// The values may be encoded in any way, and may be empty.
+func ExampleAllGatherBytes() {
+	inputs := []string{"one", "", "three"} // by rank
+	onRanks(3, func(ctx context.Context, g *allreduce.Group) (any, error) {
+		values, err := allreduce.AllGatherBytes(ctx, g, []byte(inputs[g.Rank()]))
+		return fmt.Sprintf("%q", values), err
+	})
+	// Output:
+	// rank 0: ["one" "" "three"]
+	// rank 1: ["one" "" "three"]
+	// rank 2: ["one" "" "three"]
+}
+
 // Each rank knows only its own length, so the ranks gather the counts first.
 func ExampleAllGatherV() {
 	inputs := [][]int{{1}, {2, 3}, {4, 5, 6}} // by rank

@@ -47,6 +47,13 @@ func mismatchCases() []mismatchCase {
 			return g.Barrier(ctx) // a root receives nothing, so it may learn of the mismatch only here
 		}
 	}
+	gatherLengths := func(ctx context.Context, g *allreduce.Group) error { // like the first step of AllGatherBytes
+		return allreduce.AllGather(ctx, g, make([]int, g.Size()), []int{0})
+	}
+	gatherBytes := func(ctx context.Context, g *allreduce.Group) error {
+		_, err := allreduce.AllGatherBytes(ctx, g, nil)
+		return err
+	}
 
 	return []mismatchCase{
 		{name: "count", common: sum(1000), odd: sum(1001), wantCall: "of 1001 float32", wantDifference: "the count"},
@@ -71,6 +78,7 @@ func mismatchCases() []mismatchCase {
 			wantDifference: "whether the operator commutes",
 		},
 		{name: "root", common: broadcastFrom(0), odd: broadcastFrom(1), wantCall: "of 1000 float32 with root 1", wantDifference: "the root"},
+		{name: "step", common: gatherLengths, odd: gatherBytes, wantCall: "allgatherbytes #1", wantDifference: "the collective"},
 		{name: "order", common: allReduce(1, reduce.Max), odd: runBarrier, wantCall: "barrier #1", wantDifference: "the collective"},
 	}
 }

@@ -302,6 +302,10 @@ func TestCallsHaveTheirOwnNames(t *testing.T) {
 			_, err := g.Agree(ctx, 1)
 			return err
 		},
+		"allgatherbytes": func(ctx context.Context, g *allreduce.Group) error {
+			_, err := allreduce.AllGatherBytes(ctx, g, []byte("data"))
+			return err
+		},
 		"broadcastbytes": func(ctx context.Context, g *allreduce.Group) error {
 			_, err := allreduce.BroadcastBytes(ctx, g, []byte("data"), 1)
 			return err

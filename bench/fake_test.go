@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"slices"
 	"sync"
 	"testing"
 
@@ -26,13 +27,14 @@ type fakeWorld struct {
 	roundEnded *sync.Cond
 	round      int                 // number of completed calls
 	requests   []allreduce.Request // of the current call, by rank
+	values     [][]byte            // of AllGatherBytes, by rank
 	arrived    int                 // number of ranks in the current call
 	err        error               // of the last completed call
 	skipWrites bool                // leave Dst unchanged
 }
 
 func newFakeWorld(ranks int) *fakeWorld {
-	w := &fakeWorld{ranks: ranks, requests: make([]allreduce.Request, ranks)}
+	w := &fakeWorld{ranks: ranks, requests: make([]allreduce.Request, ranks), values: make([][]byte, ranks)}
 	w.roundEnded = sync.NewCond(&w.mu)
 	return w
 }
@@ -159,6 +161,16 @@ func (g fakeGroup) Do(_ context.Context, r allreduce.Request) error {
 		g.roundEnded.Wait()
 	}
 	return g.err
+}
+
+func (g fakeGroup) AllGatherBytes(ctx context.Context, data []byte) ([][]byte, error) {
+	g.values[g.rank] = data
+	if err := g.Barrier(ctx); err != nil {
+		return nil, err
+	}
+
+	values := slices.Clone(g.values)
+	return values, g.Barrier(ctx) // before any rank replaces its value
 }
 
 type fakePersistent struct {

@@ -1,7 +1,6 @@
 package bench
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -22,6 +21,8 @@ type Group interface {
 	// Prepare creates a persistent request.
 	Prepare(r allreduce.Request) (Persistent, error)
 	Barrier(ctx context.Context) error
+	// AllGatherBytes is [allreduce.AllGatherBytes].
+	AllGatherBytes(ctx context.Context, data []byte) ([][]byte, error)
 	Explain(r allreduce.Request) (allreduce.Choice, error)
 	// Alloc allocates n bytes of registered memory.
 	Alloc(n int) (Buffer, error)
@@ -52,6 +53,10 @@ func (a groupAdapter) Register(x mem.Memory) (io.Closer, error) { return a.Group
 
 func (a groupAdapter) Prepare(r allreduce.Request) (Persistent, error) { return a.Group.Prepare(r) }
 
+func (a groupAdapter) AllGatherBytes(ctx context.Context, data []byte) ([][]byte, error) {
+	return allreduce.AllGatherBytes(ctx, a.Group, data)
+}
+
 // reduceOverRanks replaces values with their reduction across ranks.
 func reduceOverRanks[T int64 | float64](ctx context.Context, g Group, op reduce.Op, values []T) error {
 	return g.Do(ctx, allreduce.AllReduceRequest(values, values, op))
@@ -65,17 +70,8 @@ func gather[T any](ctx context.Context, g Group, local T) ([]T, error) {
 		return nil, err
 	}
 
-	// AllGather needs blocks of one length, so pad the texts with spaces, which JSON ignores.
-	longest := []int64{int64(len(text))}
-	if err := reduceOverRanks(ctx, g, reduce.Max, longest); err != nil {
-		return nil, err
-	}
-	size := int(longest[0])
-	texts := bytes.Repeat([]byte(" "), g.Size()*size)
-	own := texts[g.Rank()*size:][:size]
-	copy(own, text)
-
-	if err := g.Do(ctx, allreduce.AllGatherRequest(texts, own)); err != nil {
+	texts, err := g.AllGatherBytes(ctx, text)
+	if err != nil {
 		return nil, err
 	}
 	if g.Rank() != 0 {
@@ -84,7 +80,7 @@ func gather[T any](ctx context.Context, g Group, local T) ([]T, error) {
 
 	all := make([]T, g.Size())
 	for rank := range all {
-		if err := json.Unmarshal(texts[rank*size:][:size], &all[rank]); err != nil {
+		if err := json.Unmarshal(texts[rank], &all[rank]); err != nil {
 			return nil, fmt.Errorf("bench: decode %T from rank %d: %w", local, rank, err)
 		}
 	}

@@ -118,6 +118,7 @@ const (
 // a control operation, which all bear the name of the call.
 const (
 	BroadcastBytes = "broadcastbytes"
+	AllGatherBytes = "allgatherbytes"
 	Split          = "split"
 	Sub            = "sub"
 	NewMesh        = "newmesh"

@@ -50,8 +50,8 @@ func Configure(f func(*allreduce.Config)) Option {
 // FailRank makes a rank crash as it calls an operation. rank is the rank with which it joined.
 // operation counts, from 1, its calls that run or start a collective, a send, a receive or a batch, in
 // all its groups and whether or not they succeed. Split and Sub count as two operations, NewMesh as
-// one plus two per dimension, Grow and BroadcastBytes as the collectives that they run, and Shrink and Agree
-// not at all. The test fails if the rank never gets that far, or if all ranks crash.
+// one plus two per dimension, Grow, BroadcastBytes and AllGatherBytes as the collectives that they run, and
+// Shrink and Agree not at all. The test fails if the rank never gets that far, or if all ranks crash.
 //
 // The crash waits until the other ranks have completed the collectives that the rank called earlier, or
 // else until nothing has progressed for the [Timeout]. Their next operation that needs the rank returns

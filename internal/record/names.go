@@ -13,6 +13,7 @@ var callerNames = [...]string{
 	wire.Sub:            observe.Sub,
 	wire.Grow:           observe.Grow,
 	wire.NewMesh:        observe.NewMesh,
+	wire.AllGatherBytes: observe.AllGatherBytes,
 }
 
 // CallerName returns the name of an API call that has collectives as steps.

@@ -32,6 +32,7 @@ const (
 	Sub
 	Grow
 	NewMesh
+	AllGatherBytes
 )
 
 // Fingerprint describes the arguments of a collective call. It is the first message of every

@@ -3,6 +3,7 @@ package combination
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -136,6 +137,26 @@ func allGather(r *rank) {
 	}
 	r.collective(dst, src, allreduce.AllGatherRequest(dst.values, src.values),
 		func(ctx context.Context) error { return allreduce.AllGather(ctx, r.g, dst.values, src.values) })
+}
+
+func allGatherBytes(r *rank) {
+	counts := r.counts(0)
+	src := r.input(0, counts[r.g.Rank()])
+	dst := r.output(gathered(counts)...)
+
+	r.script.then(func(ctx context.Context) error {
+		values, err := allreduce.AllGatherBytes(ctx, r.g, src.memory.Bytes())
+		if err != nil {
+			return err
+		}
+
+		data := slices.Concat(values...)
+		if len(data) != dst.memory.Len() {
+			return fmt.Errorf("got %d bytes, want %d", len(data), dst.memory.Len())
+		}
+		copy(dst.memory.Bytes(), data)
+		return nil
+	})
 }
 
 func gather(r *rank) {

@@ -122,6 +122,7 @@ var dimensions = table{
 		{name: "scan", set: operation(scan, sums)},
 		{name: "allgather", set: operation(allGather, 0)},
 		{name: "allgatherv", set: operation(allGather, uneven)},
+		{name: "allgatherbytes", set: operation(allGatherBytes, uneven), requires: "mode=blocking,memory=slice"},
 		{name: "gather", set: operation(gather, 0)},
 		{name: "gatherv", set: operation(gather, uneven)},
 		{name: "scatter", set: operation(scatter, 0)},
