@@ -46,6 +46,10 @@
 // dst while an operation runs. src is modified only if the operation is in place. After an error the
 // contents of dst are undefined, and both buffers may be reused.
 //
+// Once an operation has completed, or a [Persistent] or [Registration] has been closed, the group does not keep its
+// buffers from being garbage collected. The exception is a collective whose buffers have at most 256 KiB each.
+// The group may refer to those, and so to the arrays that they are part of, until later collectives replace them.
+//
 // # Reproducibility
 //
 // The result of a reduction is bit-identical on all ranks. It is also the same from run to run, given

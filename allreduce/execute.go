@@ -74,8 +74,9 @@ type boundCall struct {
 // mustRelease reports whether the binding of b ends with its run.
 func (b *boundCall) mustRelease() bool { return !b.keepsBinding || b.binding.Temporary() }
 
-// maxKeptBinding is the buffer size in bytes up to which binding is a measurable part of a call.
-const maxKeptBinding = 1 << 20
+// maxKeptBinding is the buffer size in bytes up to which binding is a measurable part of a call. The package
+// documentation promises that the group keeps no larger buffer.
+const maxKeptBinding = 256 << 10
 
 // dispatch plans r, binds its buffers and runs it. The caller holds g.mu.
 func (g *Group) dispatch(ctx context.Context, r *Request) error {
@@ -99,9 +100,9 @@ func (g *Group) dispatch(ctx context.Context, r *Request) error {
 			return err
 		}
 		r = &g.barrier.request
-		bound = &g.barrier.bound
+		bound = g.barrier.bound
 	case r.persistent != nil:
-		bound = &r.persistent.bound
+		bound = r.persistent.bound
 	default:
 		if g.window.hasBindings {
 			g.window.forget()
@@ -127,8 +128,8 @@ func (g *Group) dispatch(ctx context.Context, r *Request) error {
 
 // bind checks the buffers and events of r, and sets them in the job of b.
 //
-// They need no new check while the binding is valid. The events of a persistent request never change, and any other
-// request with events is bound for one run only (see also selectCall).
+// They need no new check while the binding is valid. A request with events is bound for one run only (see also
+// selectCall).
 func (g *Group) bind(b *boundCall, r *Request) error {
 	job := &b.compiled.Job
 	dst, src, err := r.checkBuffers(&job.Layout)
@@ -144,7 +145,7 @@ func (g *Group) bind(b *boundCall, r *Request) error {
 
 	// A binding keeps the caller's memory reachable, so keep it only where that pays off.
 	isSmall := max(job.SourceLen, job.ResultLen) <= maxKeptBinding
-	b.keepsBinding = r.persistent != nil || (isSmall && !job.OnDevice && r.WaitEvent == nil && r.DoneEvent == nil)
+	b.keepsBinding = isSmall && !job.OnDevice && r.WaitEvent == nil && r.DoneEvent == nil
 	return nil
 }
 
@@ -158,7 +159,7 @@ func (g *Group) prepareBarrier() error {
 	if err != nil {
 		return err
 	}
-	g.barrier = barrier
+	g.barrier = barrier.state.Load()
 	return nil
 }
 
@@ -192,7 +193,11 @@ func (g *Group) selectCall(b *boundCall, r *Request) error {
 // compile compiles the collective r into compiled.
 func (g *Group) compile(compiled *planner.CompiledCall, r *Request) error {
 	r.setCall(&compiled.Call)
-	return g.planner.Compile(compiled)
+	err := g.planner.Compile(compiled)
+	if err != nil {
+		compiled.Call = planner.Call{} // it may still have the caller's counts
+	}
+	return err
 }
 
 // barrierAllReduce returns the collective that implements a barrier: no rank can complete an

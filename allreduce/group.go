@@ -77,8 +77,8 @@ type Group struct {
 
 	// mu is held while a collective runs. It guards the transports and the fields below.
 	mu      lifecycle.Mutex
-	last    boundCall   // of the latest non-persistent collective
-	barrier *Persistent // created on first use
+	last    boundCall // of the latest non-persistent collective
+	barrier *prepared // created on first use
 	window  window
 }
 

@@ -227,7 +227,7 @@ func (g *Group) startClaimed(firstSeq uint64) error {
 func (g *Group) startCall(c *windowCall, seq uint64) (started bool, err error) {
 	c.bound = &c.own
 	if p := c.request.persistent; p != nil {
-		c.bound = &p.bound
+		c.bound = p.bound
 	} else if g.selectCall(c.bound, c.request) != nil {
 		return false, nil
 	}

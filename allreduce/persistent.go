@@ -13,15 +13,29 @@ import (
 // A Persistent is a request that is prepared once and run many times on the same buffers, like a
 // persistent collective in MPI 4. It is safe for concurrent use.
 type Persistent struct {
-	g       *Group
-	request Request        // its persistent field points back to this Persistent
+	g     *Group
+	state atomic.Pointer[prepared] // Close replaces it, because a concurrent run may be reading it
+}
+
+// prepared is the state of a Persistent.
+type prepared struct {
+	request Request        // its persistent field points back to this value
 	lease   *buffers.Lease // keeps the buffers allocated and registered; nil for a barrier
 	closed  atomic.Bool
 	runs    atomic.Int32         // the incomplete ones, except for a blocking collective on an idle group
 	spare   atomic.Pointer[Work] // of the latest started run; see newWork
 
 	messages []p2p.Message // of a point-to-point request
-	bound    boundCall     // of a collective; after Prepare, guarded by g.mu
+
+	// bound belongs to a collective. After Prepare, it is guarded by Group.mu. It is allocated separately, because
+	// the runner keeps pointers into it, which must not keep the buffers of request reachable.
+	bound *boundCall
+}
+
+func newPrepared(r Request) *prepared {
+	p := &prepared{request: r}
+	p.request.persistent = p
+	return p
 }
 
 // Prepare validates and plans r and registers its buffers, so that running it does none of that.
@@ -32,37 +46,40 @@ func (g *Group) Prepare(r Request) (*Persistent, error) {
 	if err := g.validateRequest(&r); err != nil {
 		return nil, err
 	}
-	p := &Persistent{g: g, request: r}
-	p.request.persistent = p
+	state := newPrepared(r)
 
 	// A barrier needs neither step, because dispatch runs the group's own barrier in its place.
 	var err error
 	switch {
 	case r.kind == collectiveRequest:
-		err = p.prepareCollective(&r)
+		err = state.prepareCollective(g, &r)
 	case r.isP2P():
-		err = p.prepareMessages(&r)
+		err = state.prepareMessages(g, &r)
 	}
 	if err != nil {
 		return nil, err
 	}
+
+	p := &Persistent{g: g}
+	p.state.Store(state)
 	return p, nil
 }
 
 // prepareCollective compiles r and registers its buffers.
-func (p *Persistent) prepareCollective(r *Request) error {
-	err := p.g.compile(&p.bound.compiled, r)
+func (p *prepared) prepareCollective(g *Group, r *Request) error {
+	p.bound = new(boundCall)
+	err := g.compile(&p.bound.compiled, r)
 	if err != nil {
 		return err
 	}
 
-	p.lease, err = p.g.buffers.LeaseCollective(r.hold(nil), r.Src, r.Dst)
+	p.lease, err = g.buffers.LeaseCollective(r.hold(nil), r.Src, r.Dst)
 	return err
 }
 
 // prepareMessages converts r to messages, and lets their buffers stay registered.
-func (p *Persistent) prepareMessages(r *Request) error {
-	messages, err := p.g.messagesOf(r, nil)
+func (p *prepared) prepareMessages(g *Group, r *Request) error {
+	messages, err := g.messagesOf(r, nil)
 	if err != nil {
 		return err
 	}
@@ -72,36 +89,41 @@ func (p *Persistent) prepareMessages(r *Request) error {
 	for i := range messages {
 		bufs[i] = messages[i].Data
 	}
-	p.lease, err = p.g.buffers.LeaseMessages(r.hold(nil), bufs...)
+	p.lease, err = g.buffers.LeaseMessages(r.hold(nil), bufs...)
 	return err
 }
 
-// Run runs the request and waits for it, like [Group.Do].
-func (p *Persistent) Run(ctx context.Context) error {
-	return p.g.do(ctx, &p.request)
-}
-
-// Start queues the request and returns immediately, like [Group.Start]. To avoid allocating, p
-// reuses a Work whose Wait has returned the result, so do not use that Work after running p again.
-func (p *Persistent) Start(ctx context.Context) (*Work, error) {
-	return p.g.start(ctx, &p.request)
-}
-
-func (p *Persistent) checkOpen() error {
+func (p *prepared) checkOpen() error {
 	if p.closed.Load() {
 		return errs.Invalidf("%s: persistent request is closed", p.request.name())
 	}
 	return nil
 }
 
-// Close releases the registrations of p, like [Registration.Close]. It returns [ErrInvalid] if p was
-// started and has not completed. Closing p again has no effect.
-func (p *Persistent) Close() error {
-	if p.runs.Load() > 0 {
-		return errs.Invalidf("close persistent %s: a started run has not completed; wait for it first", p.request.name())
-	}
+// Run runs the request and waits for it, like [Group.Do].
+func (p *Persistent) Run(ctx context.Context) error {
+	return p.g.do(ctx, &p.state.Load().request)
+}
 
-	// p.bound stays as it is, because a concurrent Run may be using it. Between runs it owns nothing.
-	p.closed.Store(true)
-	return p.g.buffers.Release(p.lease)
+// Start queues the request and returns immediately, like [Group.Start]. To avoid allocating, p
+// reuses a Work whose Wait has returned the result, so do not use that Work after running p again.
+func (p *Persistent) Start(ctx context.Context) (*Work, error) {
+	return p.g.start(ctx, &p.state.Load().request)
+}
+
+// Close releases the registrations of p, like [Registration.Close], and its references to the buffers. It
+// returns [ErrInvalid] if p was started and has not completed. Closing p again has no effect.
+func (p *Persistent) Close() error {
+	state := p.state.Load()
+	r := &state.request
+	if state.runs.Load() > 0 {
+		return errs.Invalidf("close persistent %s: a started run has not completed; wait for it first", r.name())
+	}
+	state.closed.Store(true)
+
+	// Later runs need only the name of the request, for their error.
+	empty := newPrepared(Request{kind: r.kind, Collective: r.Collective})
+	empty.closed.Store(true)
+	p.state.Store(empty)
+	return p.g.buffers.Release(state.lease)
 }

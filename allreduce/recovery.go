@@ -192,7 +192,7 @@ func (g *Group) takeGrowRequest() (*Request, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &p.request, nil
+	return &p.state.Load().request, nil
 }
 
 // change votes for the next generation of g and returns it as a new group. op names the API call.

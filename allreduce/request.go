@@ -71,7 +71,7 @@ type Request struct {
 	caller     wire.Caller // see planner.Call
 	peer       int         // of a send or receive
 	batch      []Request   // sends and receives
-	persistent *Persistent // non-nil if the request was prepared
+	persistent *prepared   // non-nil if the request was prepared
 	err        error       // found by the constructor
 }
 

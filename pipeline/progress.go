@@ -271,4 +271,5 @@ func (q *progressQueue) drain() {
 		}
 		q.pop()
 	}
+	clear(q.calls[:]) // a call that has not finished still refers to the caller's buffers
 }

@@ -313,10 +313,11 @@ func (r *Runner) PeerGone(rank int, err error) {
 }
 
 // Drain discards the remaining completions of a closed transport, releases on-demand registrations
-// and revokes local peers' access, so that the caller can reuse its buffers.
+// and revokes local peers' access, so that the caller can reuse its buffers. r then no longer refers to them.
 func (r *Runner) Drain() {
 	r.devices.drain()
 	r.queue.drain()
+	r.steps.Abandon()
 	if r.node != nil {
 		r.node.Revoke()
 	}
@@ -365,7 +366,8 @@ func (r *Runner) MessageMappings() *ipc.Table {
 	return r.node.MessageMappings()
 }
 
-// OwnerOf returns the local rank whose buffer was mapped at address in the latest job, or -1.
+// OwnerOf returns the local rank whose buffer the failed job has mapped at address, or -1. It must precede
+// [Runner.Drain].
 func (r *Runner) OwnerOf(address uintptr) int {
 	if r.node == nil {
 		return -1

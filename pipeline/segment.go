@@ -46,10 +46,11 @@ func (r *Runner) runSegments(ctx context.Context, j *job.Job) error {
 			segment.DoneEvent = j.DoneEvent
 		}
 
-		if err := r.Run(ctx, segment.Job); err != nil {
+		err := r.Run(ctx, segment.Job)
+		segment.ClearBuffers() // j caches its segments
+		if err != nil {
 			return err
 		}
-		segment.ClearBuffers() // j caches its segments
 	}
 	return nil
 }

@@ -1,6 +1,8 @@
 package pipeline
 
 import (
+	"slices"
+
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/transport"
@@ -94,7 +96,7 @@ func (l *loop) postDeferred(c *channel) (posted int) {
 		}
 		l.place.Tracer.BeginPeer(observe.Sending, oldest.req.ID, c.peer, oldest.req.Len)
 
-		c.deferred = append(c.deferred[:0], c.deferred[1:]...)
+		c.deferred = slices.Delete(c.deferred, 0, 1)
 		posted++
 	}
 	return posted

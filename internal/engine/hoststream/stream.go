@@ -29,6 +29,8 @@ func (s *Stream) Reduce(r *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.
 	for _, x := range xs {
 		s.operands = append(s.operands, x.Bytes())
 	}
+	defer clear(s.operands) // do not retain the caller's buffers, even if the operator panics
+
 	r.Reduce(dst.Bytes(), ranks, s.operands...)
 	return nil
 }

@@ -31,7 +31,6 @@ const digestFactor = 0x9e3779b97f4a7c15
 // Enter begins an operation for j. All local ranks must enter the same ones, whether or not they have anything
 // to send or receive. An operation may begin before the earlier ones have ended.
 func (n *Node) Enter(j *job.Job) Call {
-	n.forgetViews()
 	n.calls.check = j.Check
 	n.waiter.unannounced = true
 

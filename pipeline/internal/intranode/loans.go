@@ -25,7 +25,7 @@ type loans struct {
 	writable extent    // the part of them that peers may write
 
 	borrowed int    // loans that this rank has not returned
-	views    []view // the peers' memory that the latest operation has mapped
+	views    []view // the peers' memory that this rank has borrowed
 }
 
 // An extent is a byte range of a region. The zero value is empty.
@@ -127,6 +127,7 @@ func (n *Node) endBorrowing() {
 	n.loans.borrowed--
 	if n.loans.borrowed == 0 {
 		shmqueue.StoreRelease(n.own.word(borrowingOffset), 0)
+		n.forgetViews()
 	}
 }
 
@@ -177,15 +178,13 @@ func (n *Node) mapMemory(rank int, address extension.Address, bytes int) (mem.Me
 	return m, nil
 }
 
-// forgetViews must precede an operation.
+// forgetViews follows the last access to the peers' buffers. Within one process, a view keeps them reachable.
 func (n *Node) forgetViews() {
-	if len(n.loans.views) > 0 {
-		clear(n.loans.views) // within one process, they keep the peers' buffers reachable
-		n.loans.views = n.loans.views[:0]
-	}
+	clear(n.loans.views)
+	n.loans.views = n.loans.views[:0]
 }
 
-// OwnerOf returns the rank whose buffer was mapped at address in the latest operations, or -1.
+// OwnerOf returns the rank whose buffer an unfinished operation has mapped at address, or -1.
 func (n *Node) OwnerOf(address uintptr) int {
 	isIn := func(m mem.Memory) bool { return address-m.Address() < uintptr(m.Len()) }
 	for _, v := range n.loans.views {

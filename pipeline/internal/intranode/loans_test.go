@@ -70,7 +70,7 @@ func TestLoanIsLendersMemory(t *testing.T) {
 		address := mem.Bytes(f.Data).Address()
 		assert.Equal(t, 0, borrower.OwnerOf(address+loanSize-1))
 		assert.Equal(t, -1, borrower.OwnerOf(address-1))
-		borrower.enter('b')
+		borrower.Queue(0, 0).ReturnLoan(f)
 		assert.Equal(t, -1, borrower.OwnerOf(address))
 	})
 }

@@ -36,6 +36,7 @@ func (n *Node) Revoke() {
 	n.flows = nil
 	n.loans.exposed = false
 	n.loans.writable = extent{}
+	n.forgetViews()
 }
 
 // detach disconnects the buffers from peers that still use them, such as local rank straggler.

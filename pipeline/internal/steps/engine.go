@@ -59,6 +59,12 @@ func New(node *intranode.Node, tr transport.Transport, alloc staging.Allocator, 
 // Reserve allocates buffers until there are so many. Later calls then need to register no memory.
 func (e *Engine) Reserve(buffers int) error { return e.pool.reserve(buffers) }
 
+// Abandon drops the references to the caller's memory that a failed Run has left.
+func (e *Engine) Abandon() {
+	e.call = Call{alone: true}
+	clear(e.operands[:])
+}
+
 // Close releases the buffers. No request may be outstanding.
 func (e *Engine) Close() error { return staging.CloseAll(e.pool.blocks) }
 
