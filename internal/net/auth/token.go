@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"crypto/rand"
 	"encoding/hex"
-	"errors"
 	"fmt"
 )
 
@@ -22,14 +21,12 @@ func NewToken() string {
 	return hex.EncodeToString(raw[:])
 }
 
-// Check returns an error if token is short but not empty, or if files is unusable but not zero.
+// Check returns an error if token is short but not empty, or if files is unusable but not zero. White space
+// around token does not count; see Config.secret.
 func Check(token []byte, files TLSFiles) error {
-	if len(token) > 0 && len(token) < MinToken {
+	if length := len(bytes.TrimSpace(token)); len(token) > 0 && length < MinToken {
 		return fmt.Errorf("the job token is too short: it has %d bytes, want at least %d; "+
-			"generate one with: export RINGO_TOKEN=$(openssl rand -hex 32)", len(token), MinToken)
-	}
-	if len(token) > 0 && len(bytes.TrimSpace(token)) == 0 {
-		return errors.New("the job token is blank; generate one with: export RINGO_TOKEN=$(openssl rand -hex 32)")
+			"generate one with: export RINGO_TOKEN=$(openssl rand -hex 32)", length, MinToken)
 	}
 	if files == (TLSFiles{}) {
 		return nil

@@ -125,6 +125,24 @@ func TestUnsafeUserKey(t *testing.T) {
 	}
 }
 
+func TestUserKeyMode(t *testing.T) {
+	u := newUser(t)
+	_, err := u.Key()
+	require.NoError(t, err)
+	readWithMode := func(mode os.FileMode) error {
+		require.NoError(t, os.Chmod(filepath.Join(u.Home, ".ringo.key"), mode))
+		_, err := u.Key()
+		return err
+	}
+
+	for _, mode := range []os.FileMode{0o400, 0o600, 0o700} {
+		assert.NoError(t, readWithMode(mode), mode)
+	}
+	for _, mode := range []os.FileMode{0o640, 0o620, 0o610, 0o604, 0o602, 0o601} {
+		assert.ErrorContains(t, readWithMode(mode), "chmod 600", mode)
+	}
+}
+
 // Under sudo, root must not take the place of the key of the user whose home it has inherited.
 func TestUserKeyInAnotherHome(t *testing.T) {
 	if os.Geteuid() != 0 {

@@ -16,8 +16,8 @@ import (
 type TLSFiles = struct{ Cert, Key, CA string }
 
 // NewAuthority creates a certificate authority. The result issues a certificate that expires after
-// lifetime, which may be negative.
-func NewAuthority(t testing.TB) (issue func(lifetime time.Duration) TLSFiles) {
+// lifetime, which may be negative. Without usages, it allows all.
+func NewAuthority(t testing.TB) (issue func(lifetime time.Duration, usages ...x509.ExtKeyUsage) TLSFiles) {
 	ca := &x509.Certificate{
 		Subject:               pkix.Name{CommonName: rand.Text()},
 		NotAfter:              time.Now().Add(time.Hour),
@@ -36,13 +36,13 @@ func NewAuthority(t testing.TB) (issue func(lifetime time.Duration) TLSFiles) {
 	}
 	caFile := sign(ca, caPublic)
 
-	return func(lifetime time.Duration) TLSFiles {
+	return func(lifetime time.Duration, usages ...x509.ExtKeyUsage) TLSFiles {
 		public, key, _ := ed25519.GenerateKey(nil)
 		keyDER, err := x509.MarshalPKCS8PrivateKey(key)
 		if err != nil {
 			t.Fatal(err)
 		}
-		leaf := &x509.Certificate{Subject: pkix.Name{CommonName: "rank"}, NotAfter: time.Now().Add(lifetime)}
+		leaf := &x509.Certificate{Subject: pkix.Name{CommonName: "rank"}, NotAfter: time.Now().Add(lifetime), ExtKeyUsage: usages}
 		return TLSFiles{
 			Cert: sign(leaf, public),
 			Key:  writePEM(t, "PRIVATE KEY", keyDER),
