@@ -244,6 +244,7 @@ func (n *Node) wait(ctx context.Context, done func() (bool, error)) error {
 // lost returns the error that ends all waits for the store, or nil. An embedded store counts as lost
 // after the peer timeout, like the rank that runs it. The caller holds n.mu.
 func (n *Node) lost() error {
+	isMember := n.m.joined() || n.lineage.isChild() // a subgroup forms from members of its parent
 	switch {
 	case n.failure != nil:
 		return n.failure
@@ -251,7 +252,7 @@ func (n *Node) lost() error {
 		return fmt.Errorf("%w: %w", n.err, ErrStoreLost)
 	case n.err != nil:
 		return &storeLostError{n.err}
-	case n.unreachable() != nil && n.store.Embedded && n.m.joined():
+	case n.unreachable() != nil && n.store.Embedded && isMember:
 		return fmt.Errorf("%w: %w", n.unreachable(), ErrStoreLost)
 	case n.gone:
 		return errLeft
