@@ -189,26 +189,36 @@ func TestCloseIsBounded(t *testing.T) {
 	})
 }
 
-// An unflushableDriver never confirms that its data has reached rank 1.
-type unflushableDriver struct{ transport.Driver }
+// An unflushableDriver does not confirm that its data has reached rank 1 until delivered is closed.
+type unflushableDriver struct {
+	transport.Driver
+	delivered chan struct{} // may be nil
+}
 
 func (d unflushableDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
 	tr, err := d.Driver.Open(ctx, id)
-	return unflushableTransport{tr}, err
+	return unflushableTransport{tr, d.delivered}, err
 }
 
-type unflushableTransport struct{ transport.Transport }
+type unflushableTransport struct {
+	transport.Transport
+	delivered chan struct{}
+}
 
-func (unflushableTransport) Flush(ctx context.Context) error {
-	<-ctx.Done()
-	return &transport.OpError{Op: "flush", Peer: 1, Err: ctx.Err()}
+func (t unflushableTransport) Flush(ctx context.Context) error {
+	select {
+	case <-t.delivered:
+		return nil
+	case <-ctx.Done():
+		return &transport.OpError{Op: "flush", Peer: 1, Err: ctx.Err()}
+	}
 }
 
 func TestCloseTimesOut(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
 		cfg.OpTimeout = opTimeout
 		configs := sameConfigs(2, cfg)
-		configs[0].Drivers = []transport.Driver{unflushableDriver{cfg.Drivers[0]}}
+		configs[0].Drivers = []transport.Driver{unflushableDriver{Driver: cfg.Drivers[0]}}
 		attachStore(configs)
 		groups := joinGroups(t, configs)
 		requireNoErrors(t, concurrently(2, func(rank int) error { return groups[rank].Barrier(t.Context()) }))

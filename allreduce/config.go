@@ -131,7 +131,7 @@ type Config struct {
 	//
 	// Each send, receive and probe has its own clock, which runs only while a caller waits: in a
 	// blocking call, in [Work.Wait], or after [Work.Done]. It starts again when a collective begins or
-	// data moves between this rank and that peer.
+	// data moves between this rank and that peer, except in a send of up to [MaxBufferedSend] bytes.
 	OpTimeout time.Duration
 	// PeerTimeout is how long a rank may be frozen or unreachable before it counts as failed. All
 	// failure-detection intervals derive from it. Like JoinTimeout, it pauses while a debugger holds a rank

@@ -3,7 +3,9 @@ package flight_test
 import (
 	"os"
 	"os/exec"
+	"path/filepath"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -15,6 +17,22 @@ func TestReadOnlyDirectory(t *testing.T) {
 	r := newRank(t)
 	r.cfg.TraceDir = "/proc"
 	assert.ErrorContains(t, r.start().close(), "open /proc/.partial")
+}
+
+func TestDumpIsPrivate(t *testing.T) {
+	defer unix.Umask(unix.Umask(0))
+	synctest.Test(t, func(t *testing.T) {
+		r := newRank(t)
+		r.cfg.DumpDir = t.TempDir()
+		r.start().begin(small)
+		r.abort(1)
+
+		dumps := names(t, r.cfg.DumpDir)
+		require.Len(t, dumps, 1)
+		info, err := os.Stat(filepath.Join(r.cfg.DumpDir, dumps[0]))
+		require.NoError(t, err)
+		assert.Equal(t, os.FileMode(0o600), info.Mode())
+	})
 }
 
 // TestNoPartialFile stands in for a full disk with a limit on the file size. It runs in a process of

@@ -43,7 +43,8 @@ func TestHandshakesAreLimitedInNumberButNotInTime(t *testing.T) {
 		require.NoError(t, err)
 
 		var dialers []net.Conn
-		for range maxHandshakes + 1 {
+		const limit = 1024 // as in SECURITY.md
+		for range limit + 1 {
 			dialer, acceptor := net.Pipe()
 			socket <- acceptor
 			dialers = append(dialers, dialer)

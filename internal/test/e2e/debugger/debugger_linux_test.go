@@ -147,3 +147,56 @@ func TestStoppedRankIsLost(t *testing.T) {
 		})
 	}
 }
+
+// shortTimeout is long enough for the calls that precede a breakpoint, on an idle machine.
+const shortTimeout = 4 * time.Second
+
+// TestSuspensionDoesNotCount suspends a job for longer than all of its timeouts, while the other ranks wait for the
+// last one. If only that one is late, the same timeout must expire.
+func TestSuspensionDoesNotCount(t *testing.T) {
+	testenv.NeedTimed(t)
+	timeouts := map[string]string{"join": "RINGO_JOIN_TIMEOUT", "shrink": "RINGO_JOIN_TIMEOUT", "allreduce": "RINGO_OP_TIMEOUT", "send": "RINGO_OP_TIMEOUT"}
+
+	for breakpoint, variable := range timeouts {
+		setting := variable + "=" + shortTimeout.String()
+		t.Run(breakpoint+"/suspended", func(t *testing.T) {
+			t.Parallel()
+			ctx, j := start(t, breakpoint, setting, "RINGO_PEER_TIMEOUT="+shortTimeout.String())
+			late := j.Ranks[size-1]
+			for _, r := range j.Except(size - 1) {
+				r.Resume()
+			}
+
+			<-time.After(shortTimeout / 4)
+			harness.Suspend(ctx, 2*shortTimeout, j.Ranks...)
+			<-time.After(shortTimeout / 4)
+			late.Resume()
+			harness.RequireSuccess(t, j.Ranks...)
+		})
+		t.Run(breakpoint+"/late", func(t *testing.T) {
+			t.Parallel()
+			ctx, j := start(t, breakpoint, setting)
+			assertTimeOutWithout(ctx, t, j, size-1)
+		})
+	}
+}
+
+func TestDebuggerDoesNotPauseOpTimeout(t *testing.T) {
+	testenv.NeedTimed(t)
+	t.Parallel()
+	ctx, j := start(t, "allreduce", "RINGO_OP_TIMEOUT="+shortTimeout.String())
+	err := j.Ranks[size-1].Hold(func() { assertTimeOutWithout(ctx, t, j, size-1) })
+	testenv.Need(t, "ptrace", func() error { return err })
+}
+
+// assertTimeOutWithout lets all ranks but victim continue, and checks that they time out.
+func assertTimeOutWithout(ctx context.Context, t *testing.T, j *harness.Job, victim int) {
+	for _, r := range j.Except(victim) {
+		r.Resume()
+	}
+	for _, r := range j.Except(victim) {
+		_, err := r.Wait(ctx)
+		assert.NoError(t, err)
+		assert.Contains(t, r.Output(), "timed out")
+	}
+}
