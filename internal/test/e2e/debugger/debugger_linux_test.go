@@ -155,7 +155,12 @@ const shortTimeout = 4 * time.Second
 // last one. If only that one is late, the same timeout must expire.
 func TestSuspensionDoesNotCount(t *testing.T) {
 	testenv.NeedTimed(t)
-	timeouts := map[string]string{"join": "RINGO_JOIN_TIMEOUT", "shrink": "RINGO_JOIN_TIMEOUT", "allreduce": "RINGO_OP_TIMEOUT", "send": "RINGO_OP_TIMEOUT"}
+	timeouts := map[string]string{
+		"join":      "RINGO_JOIN_TIMEOUT",
+		"shrink":    "RINGO_JOIN_TIMEOUT",
+		"allreduce": "RINGO_OP_TIMEOUT",
+		"send":      "RINGO_OP_TIMEOUT",
+	}
 
 	for breakpoint, variable := range timeouts {
 		setting := variable + "=" + shortTimeout.String()
