@@ -136,7 +136,7 @@ type Config struct {
 	//
 	// Each send, receive and probe has its own clock, which runs only while a caller waits: in a
 	// blocking call, in [Work.Wait], or after [Work.Done]. It starts again when a collective begins or
-	// data moves between this rank and that peer.
+	// data moves between this rank and that peer, except in a send of up to [MaxBufferedSend] bytes.
 	OpTimeout time.Duration
 	// PeerTimeout is how long a rank may be frozen or unreachable before it counts as failed. A group
 	// survives a network outage of 4/5 of it; see docs/reference/failures.md. Like JoinTimeout, it pauses while a
@@ -192,7 +192,7 @@ type Tuning struct {
 	// Algorithm overrides the automatic selection ("auto", the default). A name such as "ring"
 	// applies to every collective, and a list such as "allreduce:ring,broadcast:binomial" only to
 	// those listed. A call that cannot use its algorithm returns [ErrNotSupported] with the reason.
-	// Barrier, BroadcastBytes and the calls that create groups always select automatically.
+	// Barrier, BroadcastBytes, AllGatherBytes and the calls that create groups always select automatically.
 	// docs/internals/algorithms.md lists the algorithms.
 	Algorithm string
 	// Profile names a file from "arbench tune", with the cost model for automatic selection. All ranks use
