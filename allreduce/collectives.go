@@ -16,12 +16,17 @@ import (
 // AllReduce replaces x on every rank with the element-wise reduction of all ranks' x
 // (MPI_Allreduce). len(x), T and op must be the same on all ranks; x may be empty. See the package
 // documentation for the rules on element types, buffers and errors that apply to all collectives.
+//
+// If ctx is done first, the group is aborted on all ranks. So do not pass the context of a client's
+// request to this or any other collective; see "Contexts" in the package comment.
 func AllReduce[T any](ctx context.Context, g *Group, x []T, op reduce.Op) error {
 	return AllReduceTo(ctx, g, x, x, op)
 }
 
 // AllReduceTo is the out-of-place form of [AllReduce]. dst and src have the same length and are
 // either the same slice or disjoint.
+//
+// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
 func AllReduceTo[T any](ctx context.Context, g *Group, dst, src []T, op reduce.Op) error {
 	var r Request
 	r.Collective = CollectiveAllReduce
@@ -41,6 +46,8 @@ func AllReduceRequest[T any](dst, src []T, op reduce.Op) (r Request) {
 // Reduce stores the element-wise reduction of all ranks' src in dst on root (MPI_Reduce). On root,
 // dst and src have the same length and are either the same slice or disjoint. Other ranks ignore
 // dst, which may be nil.
+//
+// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
 func Reduce[T any](ctx context.Context, g *Group, dst, src []T, op reduce.Op, root int) error {
 	var r Request
 	r.Collective = CollectiveReduce
@@ -62,6 +69,8 @@ func ReduceRequest[T any](dst, src []T, op reduce.Op, root int) (r Request) {
 // ReduceScatter reduces all ranks' src element-wise and stores block r of the result in dst on rank
 // r (MPI_Reduce_scatter_block). len(src) is Size() × len(dst). To run in place, pass this rank's
 // block of src as dst; the other blocks are not modified.
+//
+// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
 func ReduceScatter[T any](ctx context.Context, g *Group, dst, src []T, op reduce.Op) error {
 	var r Request
 	r.Collective = CollectiveReduceScatter
@@ -80,6 +89,8 @@ func ReduceScatterRequest[T any](dst, src []T, op reduce.Op) (r Request) {
 
 // ReduceScatterV is [ReduceScatter] with counts[r] elements in block r (MPI_Reduce_scatter). counts
 // is the same on all ranks, len(src) is its sum, and len(dst) is counts[Rank()].
+//
+// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
 func ReduceScatterV[T any](ctx context.Context, g *Group, dst, src []T, counts []int, op reduce.Op) error {
 	var r Request
 	r.Collective = CollectiveReduceScatter
@@ -101,6 +112,8 @@ func ReduceScatterVRequest[T any](dst, src []T, counts []int, op reduce.Op) (r R
 // Scan stores in dst on rank r the element-wise reduction of src over ranks 0 to r inclusive, in
 // rank order (MPI_Scan). dst and src have the same length and are either the same slice or
 // disjoint.
+//
+// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
 func Scan[T any](ctx context.Context, g *Group, dst, src []T, op reduce.Op) error {
 	var r Request
 	r.Collective = CollectiveScan
@@ -119,6 +132,8 @@ func ScanRequest[T any](dst, src []T, op reduce.Op) (r Request) {
 
 // AllGather concatenates all ranks' src, in rank order, in dst on every rank (MPI_Allgather).
 // len(dst) is Size() × len(src). To run in place, pass this rank's block of dst as src.
+//
+// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
 func AllGather[T any](ctx context.Context, g *Group, dst, src []T) error {
 	var r Request
 	r.Collective = CollectiveAllGather
@@ -136,6 +151,8 @@ func AllGatherRequest[T any](dst, src []T) (r Request) {
 // AllGatherV is [AllGather] with counts[r] elements from rank r (MPI_Allgatherv). counts is the
 // same on all ranks, len(dst) is its sum, and len(src) is counts[Rank()]. If each rank knows only
 // its own count, AllGather the counts first.
+//
+// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
 func AllGatherV[T any](ctx context.Context, g *Group, dst, src []T, counts []int) error {
 	var r Request
 	r.Collective = CollectiveAllGather
@@ -155,6 +172,8 @@ func AllGatherVRequest[T any](dst, src []T, counts []int) (r Request) {
 // Gather concatenates all ranks' src, in rank order, in dst on root (MPI_Gather). On root, len(dst)
 // is Size() × len(src), and src may be root's block of dst. Other ranks ignore dst, which may be
 // nil.
+//
+// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
 func Gather[T any](ctx context.Context, g *Group, dst, src []T, root int) error {
 	var r Request
 	r.Collective = CollectiveGather
@@ -173,6 +192,8 @@ func GatherRequest[T any](dst, src []T, root int) (r Request) {
 
 // GatherV is [Gather] with counts[r] elements from rank r. Unlike MPI_Gatherv, it requires the same
 // counts on all ranks.
+//
+// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
 func GatherV[T any](ctx context.Context, g *Group, dst, src []T, counts []int, root int) error {
 	var r Request
 	r.Collective = CollectiveGather
@@ -193,6 +214,8 @@ func GatherVRequest[T any](dst, src []T, counts []int, root int) (r Request) {
 
 // Scatter copies block r of root's src to dst on rank r (MPI_Scatter). On root, len(src) is Size()
 // × len(dst), and dst may be root's block of src. Other ranks ignore src, which may be nil.
+//
+// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
 func Scatter[T any](ctx context.Context, g *Group, dst, src []T, root int) error {
 	var r Request
 	r.Collective = CollectiveScatter
@@ -211,6 +234,8 @@ func ScatterRequest[T any](dst, src []T, root int) (r Request) {
 
 // ScatterV is [Scatter] with counts[r] elements for rank r. Unlike MPI_Scatterv, it requires the
 // same counts on all ranks.
+//
+// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
 func ScatterV[T any](ctx context.Context, g *Group, dst, src []T, counts []int, root int) error {
 	var r Request
 	r.Collective = CollectiveScatter
@@ -231,6 +256,8 @@ func ScatterVRequest[T any](dst, src []T, counts []int, root int) (r Request) {
 
 // AllToAll copies block j of src on rank i to block i of dst on rank j (MPI_Alltoall). dst and src
 // are disjoint and have the same length, a multiple of Size().
+//
+// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
 func AllToAll[T any](ctx context.Context, g *Group, dst, src []T) error {
 	var r Request
 	r.Collective = CollectiveAllToAll
@@ -249,6 +276,8 @@ func AllToAllRequest[T any](dst, src []T) (r Request) {
 // sendCounts[r] elements to rank r and receives recvCounts[r] elements from it; blocks are
 // contiguous. If a sender and a receiver disagree, the receiver returns [ErrMismatch]. To obtain
 // recvCounts, call AllToAll on sendCounts.
+//
+// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
 func AllToAllV[T any](ctx context.Context, g *Group, dst, src []T, sendCounts, recvCounts []int) error {
 	var r Request
 	r.Collective = CollectiveAllToAll
@@ -269,6 +298,8 @@ func AllToAllVRequest[T any](dst, src []T, sendCounts, recvCounts []int) (r Requ
 
 // Broadcast copies root's x to x on every other rank (MPI_Bcast). len(x), T and root must be the
 // same on all ranks.
+//
+// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
 func Broadcast[T any](ctx context.Context, g *Group, x []T, root int) error {
 	return BroadcastTo(ctx, g, x, x, root)
 }
@@ -276,6 +307,8 @@ func Broadcast[T any](ctx context.Context, g *Group, x []T, root int) error {
 // BroadcastTo is the out-of-place form of [Broadcast]: it copies root's src to dst on every rank,
 // including root. On root, dst and src have the same length and are either the same slice or
 // disjoint. Other ranks ignore src, which may be nil.
+//
+// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
 func BroadcastTo[T any](ctx context.Context, g *Group, dst, src []T, root int) error {
 	var r Request
 	r.Collective = CollectiveBroadcast
@@ -295,6 +328,8 @@ func BroadcastRequest[T any](dst, src []T, root int) (r Request) {
 // BroadcastBytes returns root's data on every rank. Only root needs to know the length: it gets data
 // back, while the other ranks ignore data and get a new slice. BroadcastBytes runs two collectives,
 // so no other goroutine may issue operations on g meanwhile.
+//
+// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
 func BroadcastBytes(ctx context.Context, g *Group, data []byte, root int) ([]byte, error) {
 	const caller = wire.BroadcastBytes
 	length := []int{len(data)}
@@ -314,6 +349,8 @@ func BroadcastBytes(ctx context.Context, g *Group, data []byte, root int) ([]byt
 }
 
 // Barrier returns when every rank has called it (MPI_Barrier).
+//
+// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
 func (g *Group) Barrier(ctx context.Context) error {
 	return g.do(ctx, &Request{kind: barrierRequest})
 }

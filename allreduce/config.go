@@ -127,7 +127,7 @@ type Config struct {
 	JoinTimeout time.Duration
 	// OpTimeout limits each operation. When it expires, the group is aborted with an error that
 	// names the straggler. Failed ranks are detected without it. The default is RINGO_OP_TIMEOUT
-	// or no limit. A negative value means no limit.
+	// or no limit. A negative value means no limit. See [Idle] for the exception.
 	//
 	// Each send, receive and probe has its own clock, which runs only while a caller waits: in a
 	// blocking call, in [Work.Wait], or after [Work.Done]. It starts again when a collective begins or

@@ -64,9 +64,20 @@
 // the same cause. [Group.Shrink] and [Group.Grow] create a group to continue with, and
 // [Group.Agree] lets the survivors decide where to resume; see docs/guides/fault-tolerance.md.
 //
-// If an operation ends because of its context, its error on that rank also wraps that of the context.
-// A receive or probe that has not matched a message by then does not abort the group, but returns
-// [ErrWithdrawn]; see [Recv].
+// # Contexts
+//
+// A collective or send that ends because of its context aborts the group on all ranks. So never pass the
+// context of a client's request: one client that disconnects would stop the service. Detach it with
+// [context.WithoutCancel], and let the ranks agree to stop; see docs/guides/serving.md.
+//
+// A deadline limits one call as Config.OpTimeout limits all: the ranks get an [ErrTimeout] whose [*RankError]
+// names the straggler, or rank -1 if none is found. Finding it delays the return by a round trip to the store, or by
+// up to 2 seconds if a rank or the store does not respond. Split, Sub and Close can then take a few more. A
+// cancellation, or a deadline that had expired before the call, names the caller and is no ErrTimeout. In each
+// case, the caller's error also wraps that of the context.
+//
+// A receive or probe that has not matched a message does not abort the group, but returns [ErrWithdrawn]; see
+// [Recv]. To wait for work without warnings or a timeout, use [Idle].
 //
 // # Mismatched calls
 //

@@ -14,8 +14,8 @@ var (
 	// ErrMismatch means that the ranks' calls differ in the collective, count, element type,
 	// operator or root, or were made in a different order.
 	ErrMismatch = errs.ErrMismatch
-	// ErrTimeout means that Config.OpTimeout, Config.JoinTimeout or the limit of a partly matched
-	// [Batch] expired.
+	// ErrTimeout means that Config.OpTimeout, Config.JoinTimeout, the deadline of an operation or the
+	// limit of a partly matched [Batch] expired.
 	ErrTimeout = errs.ErrTimeout
 	// ErrPeerLost means that a rank's process exited or its host became unreachable.
 	ErrPeerLost = transport.ErrPeerLost

@@ -9,6 +9,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -28,9 +29,15 @@ import (
 //
 // If ctx is done first, even while r is still queued, Do aborts the group, because the other ranks cannot
 // complete the operation. The error then also wraps that of ctx. The exception is a receive; see [Recv].
+// So do not pass the context of a client's request; see "Contexts" in the package comment.
 func (g *Group) Do(ctx context.Context, r Request) error {
 	return g.do(ctx, &r)
 }
+
+// Idle returns a copy of ctx for calls that wait for work, such as the Broadcast or Recv in which a worker
+// awaits its next request. Config.OpTimeout and Config.WarnAfter do not apply to operations that this rank
+// begins with it, or with a context derived from it. A failed peer and the end of ctx still end them.
+func Idle(ctx context.Context) context.Context { return record.WithIdle(ctx) }
 
 // doAs runs a collective that is a step of the API call caller.
 func (g *Group) doAs(ctx context.Context, caller wire.Caller, r Request) error {
@@ -267,7 +274,13 @@ func (g *Group) runUserOp(ctx context.Context, b *boundCall) error {
 // group's first error. No transport request is outstanding afterward.
 func (g *Group) fail(ctx context.Context, err error) error {
 	// Publish the cause before closing the connections, or the peers would blame the closed connection.
-	first := g.health.Fail(ctx, err)
+	var first error
+	if hasBegun := g.log.Running() != 0; hasBegun && ctxerr.IsDeadline(ctx, err) {
+		first = g.health.Expire()
+	} else {
+		first = g.health.Fail(ctx, err)
+	}
+
 	g.mesh.Disconnect()
 	g.mesh.Runner.Drain()
 	return ctxerr.Attach(ctx, first)

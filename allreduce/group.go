@@ -1,6 +1,7 @@
 package allreduce
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -53,7 +54,8 @@ import (
 // keeps its resources until it is closed.
 //
 // The first failed operation aborts the group on all ranks. Each rank returns a [*RankError] with the
-// same cause, and later calls return that error wrapped in [ErrAborted].
+// same cause, and later calls return that error wrapped in [ErrAborted]. [Group.Done] and [Group.Err] report a
+// failure without a call.
 type Group struct {
 	// These fields are constant.
 	cfg        *Config // as passed to Join, with defaults
@@ -254,6 +256,20 @@ func (g *Group) Info() Info {
 	}
 	return info
 }
+
+// Done returns a channel that is closed when the group is aborted, replaced or closed on this rank. It needs no
+// running operation: it is closed about Config.PeerTimeout after a peer has exited without Close, frozen or become
+// unreachable, or sooner.
+//
+// A peer that closes the group has not failed, so the channel stays open until an operation that needs the peer
+// aborts the group. Only the store can tell the two apart. While that is unavailable, a rank that has called Done or
+// Err pings four peers in each tenth of PeerTimeout. It closes the channel if one has disappeared for either reason,
+// and the operations that do not need that peer can still complete.
+func (g *Group) Done() <-chan struct{} { return g.health.Watch().Done() }
+
+// Err returns nil until the channel of [Group.Done] is closed, and from then on always the same error. That wraps a
+// [*RankError] after a failure, and [ErrClosed] after Close. Err does not communicate, so it suits a health check.
+func (g *Group) Err() error { return context.Cause(g.health.Watch()) }
 
 // Abort aborts the group on all ranks, for use when this rank cannot continue. Running and later
 // operations return an error that wraps [ErrAborted] and includes the text of cause. Abort does not

@@ -75,9 +75,10 @@ func SendRequest[T any](src []T, peer int) Request {
 // message has a different type or length, Recv aborts the group with [ErrMismatch].
 //
 // If ctx is done before a message has matched, the receive is withdrawn: the error wraps [ErrWithdrawn]
-// and that of ctx, and the group remains usable. Once a message has matched, ctx no longer applies: the
-// receive runs until it completes, its peer fails or Config.OpTimeout expires. Polling with a deadline thus
-// never loses a message. See [Batch] for polling several receives at once.
+// and that of ctx, and the group remains usable. If a deadline has expired during the wait, it is also an
+// [ErrTimeout] that names peer. Once a message has matched, ctx no longer applies: the receive runs until it
+// completes, its peer fails or Config.OpTimeout expires. Polling with a deadline thus never loses a message.
+// See [Batch] for polling several receives at once.
 //
 // It fails with [ErrPeerLeft] once peer has closed the group and left no matching message or, for
 // AnySource, all other ranks have. The group remains usable.

@@ -3,6 +3,7 @@ package allreduce
 import (
 	"cmp"
 	"context"
+	"errors"
 	"sync"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
@@ -46,6 +47,8 @@ type queuedCollective struct {
 	request *Request // until completion
 	next    *Work
 	watch   record.Watch // of Work.Done
+
+	beganInTime bool // its context was not done at the call
 }
 
 // largeRequest is the buffer size in bytes from which the worker starts at once, and not only after
@@ -62,12 +65,13 @@ func (g *Group) enqueue(ctx context.Context, w *Work, r *Request) {
 	}
 
 	resources := r.resources()
+	beganInTime := ctx.Err() == nil
 
 	q := &g.queue
 	q.Lock()
 	defer q.Unlock()
 
-	w.collective = queuedCollective{g: g, request: q.retain(r)}
+	w.collective = queuedCollective{g: g, request: q.retain(r), beganInTime: beganInTime}
 	q.Begin(ctx, &w.op, &w.collective, resources)
 	q.push(w)
 	switch {
@@ -112,10 +116,12 @@ func (c *queuedCollective) Expire(err error) {
 		return
 	}
 
-	q.tasks.Go(func() { // publishing waits for the store
-		cause := g.health.Publish(g.health.Attribute(err))
-		q.failQueued(cause)
-	})
+	// Publishing waits for the store.
+	if c.beganInTime && errors.Is(err, context.DeadlineExceeded) {
+		q.tasks.Go(func() { q.failQueued(g.health.Expire()) })
+	} else {
+		q.tasks.Go(func() { q.failQueued(g.health.Fail(context.Background(), err)) })
+	}
 }
 
 // doQueued runs r behind the collectives that are queued or running, and waits for it.

@@ -151,6 +151,9 @@ func (g *Group) split(ctx context.Context, caller wire.Caller, list []int, color
 			return err
 		})
 	}
+	if ctxerr.IsDeadline(ctx, childErr) { // the barrier would blame this rank for its expired context
+		return nil, ctxerr.Attach(ctx, g.health.Expire())
+	}
 
 	// No rank may return before all subgroups have formed, because it might take the store with it. A rank
 	// whose subgroup has failed enters the barrier too, since the others are waiting for it.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync/atomic"
 
+	"github.com/ringo-ccl/ringo/allreduce/internal/health"
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
 	"github.com/ringo-ccl/ringo/internal/record"
@@ -122,6 +123,9 @@ func (w *Work) beginOverlap(r *Request, messages []p2p.Message) {
 // Wait waits for the operation to complete and returns its error. If ctx is done first, Wait returns
 // the context's cause and the operation continues. Wait may be called more than once.
 //
+// To limit the operation, pass the deadline to [Group.Start]. If that deadline has expired too, and aborts the
+// group, Wait returns the operation's error, which names the straggler.
+//
 // Wait may run the operation, and others of the group, on the calling goroutine.
 func (w *Work) Wait(ctx context.Context) error {
 	if w.overlaps.Load() && w.overlaps.Swap(false) {
@@ -132,18 +136,35 @@ func (w *Work) Wait(ctx context.Context) error {
 		w.g.ledger.CollectWatched(observe.Now(), w.op.Complete())
 	}
 
-	var completed bool
-	if w.transfer != nil {
-		completed = w.op.Complete() || w.transfer.Await(ctx)
-	} else {
-		w.g.announceWait()
-		completed = w.g.awaitCollective(ctx, w)
+	completed := w.await(ctx)
+	if !completed && w.isExpiring() {
+		// The limit is for a user-defined operator that does not return.
+		grace, cancel := context.WithTimeout(context.WithoutCancel(ctx), health.ExpiryTimeout)
+		completed = w.await(grace)
+		cancel()
 	}
 
 	if !completed {
 		return context.Cause(ctx)
 	}
 	return w.op.Collect()
+}
+
+// await reports whether w has completed before ctx was done.
+func (w *Work) await(ctx context.Context) bool {
+	if w.transfer != nil {
+		return w.op.Complete() || w.transfer.Await(ctx)
+	}
+	w.g.announceWait()
+	return w.g.awaitCollective(ctx, w)
+}
+
+// isExpiring reports whether w has completed, or is about to fail because of its own deadline.
+func (w *Work) isExpiring() bool {
+	if w.transfer != nil && w.transfer.OutlastsContext() {
+		return false
+	}
+	return w.op.Overdue() || w.op.Complete()
 }
 
 // Done returns a channel that is closed when the operation has completed. Calling it counts as waiting

@@ -48,6 +48,7 @@ type collectives struct {
 	peer      uint64 // one more than the result of CollectivePeer
 	onWorker  uint64 // 1 or 0; see SetOnWorker
 	announced uint64 // see Announce
+	idle      uint64 // the sequence number of the latest collective with a context from WithIdle
 
 	wait   Wait // of all callers, because one that waits for a queued collective also waits for the running one
 	digest uint64
@@ -100,6 +101,9 @@ func (l *Log) Begin(ctx context.Context, call *Collective, onDevice bool) (seq u
 	c.digest = c.digest*digestFactor + call.Hash
 	l.Tracer.seq = seq
 	c.entries[seq%entryCount].setCall(call)
+	if IsIdle(ctx) {
+		store(&c.idle, seq)
+	}
 	shmqueue.StoreRelease(&c.edges, 2*seq-1)
 
 	isLarge := call.Size >= minTimedWithinHost || (call.Size >= MinTimed && !call.WithinHost)
@@ -266,6 +270,11 @@ func (l *Log) Running() uint64 {
 		return s.begun()
 	}
 	return 0
+}
+
+// Idles reports whether collective seq, which is running, has a context from WithIdle.
+func (l *Log) Idles(seq uint64) bool {
+	return seq != 0 && seq == atomic.LoadUint64(&l.collectives.idle)
 }
 
 // Digest returns a hash of all collectives. The caller holds the lock under which they run.

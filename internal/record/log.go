@@ -92,6 +92,14 @@ func (l *Log) WaitingFor() int {
 	return l.CollectivePeer()
 }
 
+// OperationIdles reports whether the result of Operation has a context from WithIdle.
+func (l *Log) OperationIdles() bool {
+	if seq := l.Running(); seq != 0 {
+		return l.Idles(seq)
+	}
+	return l.awaited.isWaiting() && atomic.LoadUint64(&l.awaited.idle) != 0
+}
+
 // maxWaits limits the processes in a record's account, so that the records of a job grow linearly with its size.
 const maxWaits = 32
 

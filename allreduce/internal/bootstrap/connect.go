@@ -237,9 +237,10 @@ func (c *connector) disconnect() error {
 }
 
 // attributeTimeout returns err unless ctx's deadline has passed. It then blames ranks, after giving a rank
-// that was waiting directly for the straggler time to report it first.
+// that was waiting directly for the straggler time to report it first. A collective has a better way to find the
+// straggler; see health.Monitor.Expire.
 func attributeTimeout(ctx context.Context, h *health.Monitor, delay time.Duration, ranks []int, err error) error {
-	if !errors.Is(ctx.Err(), context.DeadlineExceeded) {
+	if !errors.Is(ctx.Err(), context.DeadlineExceeded) || h.Ops.Running() != 0 {
 		return err
 	}
 	h.AwaitAbort(delay)

@@ -11,6 +11,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -174,28 +175,30 @@ func (m *Mesh) Agree(ctx context.Context, flags uint64, limit membership.Limit) 
 	}
 	defer end()
 
+	beganInTime := ctx.Err() == nil
 	flags, err = m.awaitAgreement(ctx, flags, limit)
 	if errors.Is(err, membership.ErrSkipped) {
 		err = fmt.Errorf("%w: %w", errs.ErrMismatch, err)
 	}
-	return flags, m.nameMissing(err, "Agree", m.Generation)
+	return flags, m.nameMissing(err, "Agree", m.Generation, beganInTime)
 }
 
 // awaitAgreement resumes the agreement each time that limit expires only because ranks of a healthy group are late.
 func (m *Mesh) awaitAgreement(ctx context.Context, flags uint64, limit membership.Limit) (uint64, error) {
 	start := time.Now()
+	idle := record.IsIdle(ctx)
 	for {
 		limited, cancel := limit(ctx)
 		agreed, err := m.Generation.Agree(limited, flags)
 		cancel()
 
 		waited := time.Since(start)
-		expired := ctx.Err() != nil || (m.cfg.OpTimeout > 0 && waited >= m.cfg.OpTimeout)
+		expired := ctx.Err() != nil || (!idle && m.cfg.OpTimeout > 0 && waited >= m.cfg.OpTimeout)
 		late, ok := errors.AsType[*rdzv.MissingError](err)
 		if !ok || late.WorldSize != len(m.Generation.Members) || expired || m.Health.Err() != nil {
 			return agreed, err
 		}
-		if len(late.Missing) > 0 { // or the last one has just arrived
+		if !idle && len(late.Missing) > 0 { // the last one may just have arrived
 			ranks := m.Health.Phrase(late.Missing)
 			m.Health.Logger().Warn(fmt.Sprintf("agree has been waiting for %s for %v", ranks, waited.Round(time.Second)))
 		}
@@ -213,13 +216,14 @@ func (m *Mesh) Change(ctx context.Context, vote membership.Vote) (*Mesh, error) 
 	defer m.Health.Refresh()
 
 	vote.Collectives = m.Health.Ops.Begun()
+	beganInTime := ctx.Err() == nil
 	b := &builder{base: m}
 	if err := m.node.Change(ctx, vote, b); err != nil {
 		call := "Shrink"
 		if vote.Grow {
 			call = "Grow"
 		}
-		err = m.nameMissing(err, call, m.node.Latest())
+		err = m.nameMissing(err, call, m.node.Latest(), beganInTime)
 		if !errors.Is(err, membership.ErrStoreLost) {
 			m.Health.Publish(m.Health.Attribute(err)) // the others must not wait for this rank in an operation
 		}
@@ -232,11 +236,14 @@ func (m *Mesh) Change(ctx context.Context, vote membership.Vote) (*Mesh, error) 
 }
 
 // nameMissing turns a timeout of a wait in gen into an error about a rank of m. The error names the call,
-// because ranks that are in other calls may receive it too.
-func (m *Mesh) nameMissing(err error, call string, gen *membership.Generation) error {
+// because ranks that are in other calls may receive it too. No peer is to blame unless the call has begun in time.
+func (m *Mesh) nameMissing(err error, call string, gen *membership.Generation, beganInTime bool) error {
 	missing, ok := errors.AsType[*rdzv.MissingError](err)
 	if !ok || missing.WorldSize != len(gen.Members) {
 		return err
+	}
+	if !beganInTime {
+		return missing.Err
 	}
 	ranks := gen.Translate(missing.Missing, &m.Generation.Record)
 	if len(ranks) == 0 {
@@ -245,6 +252,9 @@ func (m *Mesh) nameMissing(err error, call string, gen *membership.Generation) e
 
 	cause := fmt.Errorf("%w: %s was not called by %s; to continue without a stuck rank, pass it to Shrink",
 		missing.Err, call, m.Health.Phrase(ranks))
+	if !errors.Is(cause, errs.ErrTimeout) { // the caller's deadline has expired, and not Config.JoinTimeout
+		cause = fmt.Errorf("%w: %w", errs.ErrTimeout, cause)
+	}
 	e := m.Health.Blame(ranks[0], cause)
 	if m.cfg.OnTimeout != nil {
 		m.cfg.OnTimeout(e.LaunchRank)

@@ -157,6 +157,16 @@ func (b *blamer) waitingStage(peer int) string {
 	return fmt.Sprintf("rank %d was waiting for rank %d", b.self(), b.LaunchRank(peer))
 }
 
+const stallReason = "the peer has not called the matching Send or Recv, or is waiting for another rank"
+
+// Overdue returns the error for a message that has run out of time. It wraps cause, and names the peer.
+func (b *blamer) Overdue(wait Wait, cause error) *errs.RankError {
+	e := b.rankError(wait.Peer, b.waitingStage(wait.Peer), fmt.Errorf("%w: %s", cause, stallReason))
+	e.Op = wait.Name
+	e.Seq = wait.Seq
+	return e
+}
+
 // PeerLeft returns the error for an operation that needs rank, which has closed the group.
 func (b *blamer) PeerLeft(rank int) *errs.RankError { return b.rankError(rank, "", errLeft) }
 

@@ -62,6 +62,7 @@ func (c *closer) settle(ctx context.Context, flush func(context.Context) error, 
 		return c.closeError()
 	}
 
+	beganInTime := ctx.Err() == nil
 	d := startDelivery(ctx, flush, messages)
 	defer d.stop()
 
@@ -69,14 +70,15 @@ func (c *closer) settle(ctx context.Context, flush func(context.Context) error, 
 	if err := c.compareWithFirstToClose(ctx); err != nil {
 		return c.Publish(c.Attribute(err))
 	}
-	if err := c.awaitDelivery(ctx, d); err != nil {
+	if err := c.awaitDelivery(ctx, d, beganInTime); err != nil {
 		return err
 	}
 	return c.deliveryResult(ctx, d)
 }
 
-// awaitDelivery returns nil when d is complete. Otherwise the monitor has stopped when it returns.
-func (c *closer) awaitDelivery(ctx context.Context, d *delivery) error {
+// awaitDelivery returns nil when d is complete. Otherwise the monitor has stopped when it returns. The end
+// of ctx is a peer's fault only if Close has begun in time.
+func (c *closer) awaitDelivery(ctx context.Context, d *delivery, beganInTime bool) error {
 	bound, cancel := c.Bind(ctx)
 	defer cancel()
 
@@ -98,10 +100,12 @@ func (c *closer) awaitDelivery(ctx context.Context, d *delivery) error {
 			return fmt.Errorf("close: %s: %w", c.undelivered(d), c.Fail(ctx, err))
 		case c.stopped():
 			return c.endDelivery(ctx, d)
+		case beganInTime && errors.Is(ctx.Err(), context.DeadlineExceeded):
+			return c.abandon(d, c.awaitedBy(d), ctxerr.Attach(ctx, ErrDeadline))
 		case ctx.Err() != nil:
 			return c.abandon(d, c.rank, fmt.Errorf("%w by the caller's context: %w", errs.ErrAborted, ctxerr.Of(ctx)))
 		case v.expired > 0:
-			return c.abandon(d, c.awaitedBy(d), fmt.Errorf("%w after %v", errs.ErrTimeout, v.expired))
+			return c.abandon(d, c.awaitedBy(d), timedOutAfter(v.expired))
 		}
 
 		c.receiver.Store(int64(c.awaitedBy(d)) + 1)

@@ -1,14 +1,24 @@
 package health
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )
+
+// ErrDeadline is the cause of a call whose deadline has expired while it was waiting for other ranks.
+var ErrDeadline = fmt.Errorf("%w (%w)", errs.ErrTimeout, context.DeadlineExceeded)
+
+// timedOutAfter returns the cause of a call that has exceeded Config.OpTimeout.
+func timedOutAfter(timeout time.Duration) error {
+	return fmt.Errorf("%w after %v", errs.ErrTimeout, timeout)
+}
 
 // errorKinds lists the sentinel errors that are preserved when an error is sent to other ranks. The
 // first match applies, and the default is errs.ErrAborted.

@@ -52,12 +52,17 @@ func (q *inquiry) reportSlow(seq uint64, v verdict) {
 
 // abortOnTimeout aborts the group because collective seq has exceeded timeout.
 func (q *inquiry) abortOnTimeout(seq uint64, timeout time.Duration) {
-	late := q.findStraggler(seq)
-	if q.ops.Running() != seq { // it completed during the query
-		return
+	e := q.timeoutError(seq, timedOutAfter(timeout), statusTimeout)
+	if q.ops.Running() == seq { // or it has completed during the query
+		q.abort(e)
 	}
+}
 
-	err := fmt.Errorf("%w after %v: %s", errs.ErrTimeout, timeout, late.reason)
+// timeoutError returns an error that wraps cause and names the rank that is delaying collective seq. The ranks have
+// the given time to respond.
+func (q *inquiry) timeoutError(seq uint64, cause error, patience time.Duration) *errs.RankError {
+	late := q.findStraggler(seq, patience)
+	err := fmt.Errorf("%w: %s", cause, late.reason)
 	if late.awaited != nil {
 		err = &indirectTimeout{err: err, awaited: *late.awaited}
 	}
@@ -67,7 +72,7 @@ func (q *inquiry) abortOnTimeout(seq uint64, timeout time.Duration) {
 	if late.rank < 0 {
 		stage = q.stage()
 	}
-	q.abort(q.rankError(late.rank, stage, err))
+	return q.rankError(late.rank, stage, err)
 }
 
 // warnStraggler makes all ranks log the rank that is delaying collective seq.
@@ -75,7 +80,7 @@ func (q *inquiry) warnStraggler(seq uint64, waited time.Duration) {
 	// Read the notice before the query. If another rank posts a warning meanwhile, Post drops this one.
 	previous := q.board.State().Notices[membership.Warning]
 	name, _ := q.ops.Operation()
-	late := q.findStraggler(seq)
+	late := q.findStraggler(seq, statusTimeout)
 	if q.ops.Running() != seq || q.ctx.Err() != nil {
 		return
 	}
@@ -105,14 +110,21 @@ type straggler struct {
 
 // findStraggler queries all ranks and returns the one that is delaying collective seq. The group is aborted
 // instead if the ranks' calls do not match.
-func (q *inquiry) findStraggler(seq uint64) straggler {
+func (q *inquiry) findStraggler(seq uint64, patience time.Duration) straggler {
 	if len(q.members) == 1 {
 		return straggler{rank: -1, reason: "the group has no other ranks"}
 	}
 
-	statuses := q.ask(query{Straggler: true, History: q.history()})
+	statuses := q.ask(query{Straggler: true, History: q.history()}, patience)
 	if len(statuses) == 0 {
 		return straggler{rank: -1, reason: "no rank responded to a status query through the store"}
+	}
+
+	// A rank that has closed the group does not respond, but its departure tells how far it has come.
+	for _, d := range q.board.State().Departures {
+		if _, responded := statuses[d.Rank]; !responded && d.Final() {
+			statuses[d.Rank] = status{Begun: d.Collectives, Waiting: -1}
+		}
 	}
 	return q.pickStraggler(seq, statuses)
 }
@@ -164,10 +176,14 @@ func (q *inquiry) pickStraggler(seq uint64, statuses map[int]status) straggler {
 }
 
 // compareCalls makes the other ranks abort the group if their latest calls differ from this rank's.
-func (q *inquiry) compareCalls() { q.ask(query{History: q.history()}) }
+func (q *inquiry) compareCalls() { q.ask(query{History: q.history()}, statusTimeout) }
 
-// statusTimeout is how long ranks have to respond to a status query.
-const statusTimeout = 2 * time.Second
+const (
+	// statusTimeout is how long ranks have to respond to a status query.
+	statusTimeout = 2 * time.Second
+	// urgentStatusTimeout replaces it while the query holds up a call whose deadline has passed.
+	urgentStatusTimeout = time.Second
+)
 
 // A query asks all ranks for their status.
 type query struct {
@@ -194,8 +210,8 @@ type status struct {
 
 // ask returns the statuses of the ranks that respond in time. If another rank asks at the same moment, only one
 // of their histories is posted. A rank that stays stalled posts its own later; see collectiveClock.sawQuery.
-func (q *inquiry) ask(asked query) map[int]status {
-	ctx, cancel := context.WithTimeout(q.ctx, statusTimeout)
+func (q *inquiry) ask(asked query, patience time.Duration) map[int]status {
+	ctx, cancel := context.WithTimeout(q.ctx, patience)
 	defer cancel()
 	text, _ := json.Marshal(asked) // cannot fail: numbers and bytes only
 	replies := q.board.Ask(ctx, string(text))

@@ -23,9 +23,16 @@ type latch struct {
 
 	ctx    context.Context // canceled by release
 	cancel context.CancelCauseFunc
+
+	ended   context.Context // see Watch
+	end     context.CancelCauseFunc
+	watched atomic.Bool // Watch has been called
 }
 
-func (l *latch) init() { l.ctx, l.cancel = context.WithCancelCause(context.Background()) }
+func (l *latch) init() {
+	l.ctx, l.cancel = context.WithCancelCause(context.Background())
+	l.ended, l.end = context.WithCancelCause(context.Background())
+}
 
 // claim makes err the cause unless there is one, and returns the cause.
 func (l *latch) claim(err error) error {
@@ -39,8 +46,19 @@ func (l *latch) release(interrupt func(error)) {
 
 	cause := l.cause.Load()
 	l.released.Store(cause)
+	l.end(l.Err())
 	interrupt(*cause)
 	l.cancel(*cause)
+}
+
+// Watch returns a context that is canceled with Err as its cause, or earlier if a peer disappears while the store is
+// unavailable. From the first call on, the monitor looks for such peers.
+func (l *latch) Watch() context.Context {
+	l.watched.Store(true)
+	if err := l.Err(); err != nil { // the caller may have seen it while release is still running
+		l.end(err)
+	}
+	return l.ended
 }
 
 // Err returns the error for new calls if the group is aborted or closed, and nil otherwise. The program

@@ -32,6 +32,9 @@ import (
 // error is published even if the store takes longer.
 const PublishTimeout = 500 * time.Millisecond
 
+// ExpiryTimeout bounds the time that Monitor.Expire needs to query the ranks, publish the result and relay it.
+const ExpiryTimeout = 2 * time.Second
+
 // Config holds the fields of allreduce.Config with the same names. OpTimeout and WarnAfter are disabled
 // unless they are positive.
 type Config struct {
@@ -101,6 +104,7 @@ type Monitor struct {
 	plane     atomic.Pointer[DataPlane] // nil while connecting
 	tasks     sync.WaitGroup            // the goroutines that Close waits for
 	timeout   sync.Once                 // see Config.OnTimeout
+	expiring  atomic.Bool               // Expire has been called
 	onRelated atomic.Pointer[func()]    // see OnRelatedAbort
 }
 
@@ -118,7 +122,7 @@ func New(gen *membership.Generation, cfg Config) *Monitor {
 	m.relay.init()
 
 	m.inquiry = inquiry{blamer: m.blamer, ctx: m.ctx, board: gen, related: cfg.Related, abort: m.Publish}
-	m.watchdog = watchdog{blamer: m.blamer, cfg: &m.cfg, peers: &m.peers, abort: m.Publish, reportSlow: m.inquiry.reportSlow}
+	m.watchdog = watchdog{blamer: m.blamer, cfg: &m.cfg, latch: &m.latch, peers: &m.peers, abort: m.Publish, reportSlow: m.inquiry.reportSlow}
 	m.closer = closer{blamer: m.blamer, latch: &m.latch, aborter: m, cfg: &m.cfg, gen: gen, peers: &m.peers}
 
 	cfg.Related.add(m)
@@ -366,6 +370,9 @@ func (m *Monitor) Fail(ctx context.Context, err error) error {
 		comparing.Go(m.inquiry.compareCalls)
 		m.AwaitAbort(PublishTimeout)
 	}
+	if errors.Is(err, context.DeadlineExceeded) && m.expiring.Load() {
+		m.AwaitAbort(ExpiryTimeout) // another call with this deadline is about to name the straggler
+	}
 
 	e := m.Attribute(err)
 	blamesPeer := e.Rank >= 0 && e.Rank != m.gen.Self
@@ -389,6 +396,15 @@ func (m *Monitor) Fail(ctx context.Context, err error) error {
 		return m.publish(e, membership.LinkFailure, failedAt)
 	}
 	return m.publish(e, membership.Reported, failedAt)
+}
+
+// Expire is like Fail for a deadline that has passed while its caller was waiting for the latest collective. It
+// names the straggler as Config.OpTimeout does.
+func (m *Monitor) Expire() error {
+	if m.expiring.Swap(true) { // one query serves all calls
+		m.AwaitAbort(ExpiryTimeout)
+	}
+	return m.Publish(m.inquiry.timeoutError(m.Ops.Begun(), ErrDeadline, urgentStatusTimeout))
 }
 
 // OnRelatedAbort sets the function that NotifyRelated of another group calls, until m is closed.

@@ -18,6 +18,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
@@ -241,6 +242,53 @@ func (stuckReceive) Waits() []Wait               { return []Wait{{Peer: -1}} }
 func (stuckReceive) HandleSignal(int, bool)      {}
 func (stuckReceive) GiveUp(int, *errs.RankError) {}
 func (stuckReceive) Wanted() map[int]uint64      { return map[int]uint64{-1: 0} }
+
+// Without the store, an idle group pings only if the program watches it. A silent peer does not abort it.
+func TestWatchFindsFrozenPeerWithoutStore(t *testing.T) {
+	withJob(t, func(t *testing.T, j *testJob) {
+		j.nodes[0].Leave(0)
+		j.store.Close()
+		healthy := &fault{ranks: []int{2}, delay: time.Millisecond}
+		j.fault.Store(healthy)
+		time.Sleep(time.Minute)
+		assert.Zero(t, healthy.calls.Load(), "pings before Watch")
+
+		m := j.monitors[1]
+		ended := m.Watch()
+		time.Sleep(10 * peerTimeout)
+		require.NoError(t, ended.Err())
+		assert.LessOrEqual(t, int(healthy.calls.Load()), 10*idleChecksPerTimeout)
+
+		j.freeze(2)
+		start := time.Now()
+		sleep.For(ended, time.Hour)
+		assert.WithinRange(t, time.Now(), start.Add(peerTimeout), start.Add(peerTimeout*13/10))
+
+		var e *errs.RankError
+		require.ErrorAs(t, context.Cause(ended), &e)
+		assert.ErrorIs(t, e, transport.ErrPeerLost)
+		assert.Equal(t, 2, e.Rank)
+		assert.NoError(t, m.Err())
+	})
+}
+
+// The launcher follows the reports of timeouts to a process that is not waiting, and a wait for work must not count.
+func TestDeadlineIsReportedToLauncher(t *testing.T) {
+	withJob(t, func(t *testing.T, j *testJob) {
+		reports := make(chan int, len(j.monitors))
+		for _, m := range j.monitors {
+			m.cfg.OnTimeout = func(awaited int) { reports <- awaited }
+		}
+		beginCollective(j.monitors[0], wire.Fingerprint{})
+		beginCollective(j.monitors[1], wire.Fingerprint{})
+		j.monitors[2].Ops.AwaitMessage(record.WithIdle(t.Context()), 0, 1)
+
+		require.ErrorIs(t, j.monitors[0].Expire(), errs.ErrTimeout)
+		synctest.Wait()
+		require.Len(t, reports, 2)
+		assert.Equal(t, []int{2, 2}, []int{<-reports, <-reports})
+	})
+}
 
 // An overloaded rank needs most of the peer timeout for each handshake. Pings must neither give it up nor add to its load.
 func TestSlowPeerWithoutStore(t *testing.T) {

@@ -148,7 +148,29 @@ func (p *peers) silence(state *membership.State) *errs.RankError {
 
 	for _, f := range state.Findings {
 		if f.State == membership.Silent && (isOverdue(f.Rank) || isOverdue(membership.AnyRank)) {
-			return p.blame.Blame(f.Rank, fmt.Errorf("%w: no response to pings for %v (RINGO_PEER_TIMEOUT)", transport.ErrPeerLost, timeout))
+			return p.blame.Blame(f.Rank, silentFor(timeout))
+		}
+	}
+	return nil
+}
+
+func silentFor(timeout time.Duration) error {
+	return fmt.Errorf("%w: no response to pings for %v (RINGO_PEER_TIMEOUT)", transport.ErrPeerLost, timeout)
+}
+
+// disappearance returns an error for a rank that has left or failed without the store's knowledge, or nil.
+func (p *peers) disappearance(state *membership.State) *errs.RankError {
+	if state.Relayed != nil || p.blame.impliedError(state) != nil { // the monitor is about to stop with the cause
+		return nil
+	}
+
+	for _, f := range state.Findings {
+		switch f.State {
+		case membership.Gone:
+			return p.blame.processError(f.Rank, errGone)
+		case membership.Silent:
+			return p.blame.processError(f.Rank, silentFor(p.blame.peerTimeout))
+		default:
 		}
 	}
 	return nil

@@ -60,7 +60,8 @@ func (r *Related) open() []*Monitor {
 }
 
 // blockedGroup returns a group of this process in which an operation is waiting for another rank, with the
-// name of the operation and that rank. It prefers own, and returns nil if there is no such group.
+// name of the operation and that rank. It prefers own, and returns nil if there is no such group. A wait for work
+// does not count, because it explains no delay.
 func (r *Related) blockedGroup(own *blamer) (group *blamer, op string, peer int) {
 	groups := []*blamer{own}
 	for _, m := range r.open() {
@@ -69,7 +70,7 @@ func (r *Related) blockedGroup(own *blamer) (group *blamer, op string, peer int)
 
 	for _, group := range groups {
 		op, _ := group.ops.Operation()
-		if op == "" {
+		if op == "" || group.ops.OperationIdles() {
 			continue
 		}
 		if peer := group.ops.WaitingFor(); peer >= 0 && peer != group.rank {

@@ -24,7 +24,7 @@ type Wait struct {
 
 // A MessageEngine is what the monitor needs of the point-to-point engine while the group is in use.
 type MessageEngine interface {
-	// Waits returns the current waits.
+	// Waits returns the current waits, except those with a context from record.WithIdle.
 	Waits() []Wait
 	// Wanted returns the Wait.Activity of each peer, or of -1 for any source, that a caller waits for or has polled
 	// since the previous call.
@@ -40,6 +40,7 @@ type MessageEngine interface {
 type watchdog struct {
 	*blamer
 	cfg        *Config
+	latch      *latch
 	peers      *peers
 	abort      func(*errs.RankError) error
 	reportSlow func(seq uint64, v verdict)
@@ -47,9 +48,10 @@ type watchdog struct {
 	collective collectiveClock
 
 	// These fields belong to run.
-	messages map[uint64]*messageClock // by Wait.ID
-	wanted   map[int]*peerClock       // by Wait.Peer
-	reports  sync.WaitGroup
+	messages  map[uint64]*messageClock // by Wait.ID
+	wanted    map[int]*peerClock       // by Wait.Peer
+	unchecked time.Duration            // since pollIdle has last had peers checked
+	reports   sync.WaitGroup
 }
 
 // pollsPerTimeout is the least number of polls within any timeout.
@@ -89,6 +91,7 @@ func (w *watchdog) run(ctx context.Context, interval time.Duration) {
 		// A longer gap means that the process was suspended, which is not the operations' fault.
 		elapsed := min(time.Since(start), 2*interval)
 		w.pollCollective(elapsed)
+		w.pollIdle(elapsed)
 		if engine := w.engine.Load(); engine != nil {
 			w.pollMessages(*engine, elapsed)
 			w.pollPeers(*engine, elapsed)
@@ -117,7 +120,11 @@ func (w *watchdog) pollCollective(elapsed time.Duration) {
 		return
 	}
 	w.peers.need(membership.AnyRank, v.waited)
-	w.peers.check(v.waited, w.ops.WaitingFor(), membership.AnyRank)
+	if w.ops.Idles(seq) { // see pollIdle; the ranks still compare their calls, ever more rarely
+		v = verdict{compare: v.compare}
+	} else {
+		w.peers.check(v.waited, w.ops.WaitingFor(), membership.AnyRank)
+	}
 
 	switch {
 	case v.expired > 0:
@@ -125,6 +132,31 @@ func (w *watchdog) pollCollective(elapsed time.Duration) {
 	case v.warn || v.compare:
 		// A query can take statusTimeout, and polling must continue meanwhile.
 		w.reports.Go(func() { w.reportSlow(seq, v) })
+	}
+}
+
+// idleChecksPerTimeout is the number of times within the peer timeout that pollIdle has peers checked.
+const idleChecksPerTimeout = 10
+
+// pollIdle has the detector look after all ranks in turn while the program watches the group, or waits for work in a
+// collective. That can go on for hours, so it is slower than for other waits. It sends nothing while the store works.
+func (w *watchdog) pollIdle(elapsed time.Duration) {
+	watched := w.latch.watched.Load()
+	if !watched && !w.ops.Idles(w.ops.Running()) {
+		return
+	}
+
+	w.unchecked += elapsed
+	if w.unchecked >= w.peerTimeout/idleChecksPerTimeout {
+		w.unchecked = 0
+		w.peers.detector.Check(membership.AnyRank)
+	}
+
+	// The rank may have closed the group, and the operations that it has completed must then still succeed. So only
+	// an operation that needs it aborts the group.
+	state := w.peers.detector.State()
+	if e := w.peers.disappearance(&state); e != nil && watched {
+		w.latch.end(e)
 	}
 }
 
@@ -171,12 +203,9 @@ func (w *watchdog) pollMessages(engine MessageEngine, elapsed time.Duration) {
 			w.warnOfWait(&state, s.Wait, s.waited)
 		}
 
-		// Leave the timeout to a running collective, whose error can name the straggler among all ranks.
-		if s.expired > 0 && w.ops.Running() == 0 {
-			e := w.rankError(s.Peer, w.waitingStage(s.Peer), fmt.Errorf("%w after %v: %s", errs.ErrTimeout, s.expired, stallReason))
-			e.Op = s.Name
-			e.Seq = s.Seq
-			w.abort(e)
+		// Leave the timeout to a running collective that has one, whose error can name the straggler among all ranks.
+		if seq := w.ops.Running(); s.expired > 0 && (seq == 0 || w.ops.Idles(seq)) {
+			w.abort(w.Overdue(s.Wait, timedOutAfter(s.expired)))
 			return
 		}
 	}
@@ -258,8 +287,6 @@ func (w *watchdog) shrinkingPeer(state *membership.State, peer int) int {
 	}
 	return shrinking
 }
-
-const stallReason = "the peer has not called the matching Send or Recv, or is waiting for another rank"
 
 func (w *watchdog) warnOfWait(state *membership.State, wait Wait, waited time.Duration) {
 	peer := "any rank"

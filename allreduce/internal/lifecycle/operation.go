@@ -9,6 +9,7 @@ package lifecycle
 import (
 	"context"
 	"sync/atomic"
+	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
@@ -89,6 +90,19 @@ func (o *Operation) Expire() {
 	if !o.Complete() {
 		o.owner.Expire(o.ctx.Err())
 	}
+}
+
+// Overdue reports whether o is still running after the deadline of its context. The caller does not hold the lock.
+func (o *Operation) Overdue() bool {
+	o.tracker.Lock()
+	ctx := o.ctx
+	o.tracker.Unlock()
+	if ctx == nil {
+		return false
+	}
+
+	deadline, ok := ctx.Deadline()
+	return ok && !time.Now().Before(deadline)
 }
 
 // Complete reports whether o has finished. It needs no lock.

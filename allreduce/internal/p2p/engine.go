@@ -47,6 +47,7 @@ type Health interface {
 	// The wording of errors.
 	LaunchRank(rank int) int
 	PeerLeft(rank int) *errs.RankError
+	Overdue(wait health.Wait, cause error) *errs.RankError
 	CheckFingerprint(peer int, own, received []byte) error
 }
 
@@ -406,14 +407,14 @@ func (e *Engine) Balance() int64 {
 }
 
 // Waits implements [health.MessageEngine] with the oldest incomplete message of each transfer that a
-// caller waits for.
+// caller waits for, unless it may wait without limit.
 func (e *Engine) Waits() (waits []health.Wait) {
 	e.Lock()
 	defer e.Unlock()
 
 	for o := range e.ops.live.all() {
 		t := o.transfer
-		if t == nil || t.ops.head() != o || !t.awaited() || !o.isRecorded() {
+		if t == nil || t.ops.head() != o || !t.awaited() || !o.isRecorded() || record.IsIdle(t.op.Context()) {
 			continue
 		}
 

@@ -241,8 +241,9 @@ func TestContextEndsBlockingCall(t *testing.T) {
 			defer cancel()
 			err := a.doWith(ctx, send(random(large), b)).result()
 			assert.ErrorIs(t, err, context.DeadlineExceeded)
-			assertBlames(t, err, a)
-			assertBlames(t, b.do(recv(make([]byte, large), a)).result(), a)
+			assert.ErrorIs(t, err, allreduce.ErrTimeout)
+			assertBlames(t, err, b)
+			assertBlames(t, b.do(recv(make([]byte, large), a)).result(), b)
 		})
 	}
 }

@@ -93,7 +93,7 @@ func (p *poller) leaveWait(t *Transfer) {
 // reportPeer tells the log which rank and message the incomplete transfer t is waiting for.
 func (p *poller) reportPeer(t *Transfer) {
 	o := t.ops.head()
-	p.cfg.Log.AwaitMessage(o.peerRank(), o.number)
+	p.cfg.Log.AwaitMessage(t.op.Context(), o.peerRank(), o.number)
 }
 
 // sleep waits until t has completed, the poller has quit or ctx is done. It may return early.

@@ -1,11 +1,13 @@
 package p2p
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/allreduce/internal/health"
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
@@ -73,11 +75,14 @@ func (t *Transfer) Cancel() bool {
 // Expire implements [lifecycle.Owner]. Any deadline can coincide with the arrival of a message, so a receive that
 // has matched continues.
 func (t *Transfer) Expire(err error) {
-	if t.withdraw(withdrawnBy(t.op.Context())) {
-		return
-	}
-
+	timedOut := errors.Is(err, context.DeadlineExceeded)
 	switch {
+	case t.canWithdraw() && timedOut:
+		t.withdrawUnmatched(t.overdue(errWithdrawnAtDeadline))
+	case t.canWithdraw():
+		t.withdrawUnmatched(withdrawnBy(t.op.Context()))
+	case t.sends && timedOut:
+		t.e.ops.setError(t.overdue(health.ErrDeadline))
 	case t.sends:
 		t.e.ops.setError(err)
 	case t.unmatched == 0 || t.e.ops.err != nil: // t ends by itself
@@ -86,6 +91,26 @@ func (t *Transfer) Expire(err error) {
 	case t.stopLimit == nil:
 		t.limitRest()
 	}
+}
+
+var errWithdrawnAtDeadline = fmt.Errorf("%w: %w", errs.ErrWithdrawn, health.ErrDeadline)
+
+// overdue returns an error that wraps cause, and names the peer of the oldest message of t that is not yet
+// underway, or else of the oldest. t is incomplete.
+func (t *Transfer) overdue(cause error) error {
+	o := t.ops.head()
+	for o != nil && o.underway {
+		o = t.after(o)
+	}
+	o = cmp.Or(o, t.ops.head())
+	return t.e.cfg.Health.Overdue(health.Wait{Name: o.Name(), Seq: o.number, Peer: o.peerRank()}, cause)
+}
+
+// OutlastsContext reports whether t would continue after the end of its context; see Expire.
+func (t *Transfer) OutlastsContext() bool {
+	t.e.Lock()
+	defer t.e.Unlock()
+	return !t.op.Complete() && !t.sends && !t.canWithdraw()
 }
 
 // limitRest gives a partly matched batch the peer timeout to match the rest, and then aborts the group. Merely
@@ -99,8 +124,9 @@ func (t *Transfer) limitRest() {
 		if finished := pending.Err() != nil; finished || t.unmatched == 0 {
 			return
 		}
-		e.ops.setError(fmt.Errorf("%w: %d of %d receives of a batch have not matched %v after its deadline (RINGO_PEER_TIMEOUT); "+
-			"to poll a batch, start it and pass the deadline to Wait", errs.ErrTimeout, t.unmatched, t.total, e.cfg.PeerTimeout))
+		cause := fmt.Errorf("%w: %d of %d receives of a batch have not matched %v after its deadline (RINGO_PEER_TIMEOUT; "+
+			"to poll a batch, start it and pass the deadline to Wait)", errs.ErrTimeout, t.unmatched, t.total, e.cfg.PeerTimeout)
+		e.ops.setError(t.overdue(cause))
 	}
 
 	limit, _ := runclock.WithLimit(pending, e.cfg.PeerTimeout, nil, e.cfg.Held) // stop releases it
@@ -112,10 +138,15 @@ func withdrawnBy(ctx context.Context) error {
 	return fmt.Errorf("%w: %w", errs.ErrWithdrawn, ctxerr.Of(ctx))
 }
 
-// withdraw ends t with err, and reports whether it did. It does so only if all ops of t are unmatched
-// receives. Otherwise the caller could not tell which messages have been transferred.
+// canWithdraw reports whether all ops of t are unmatched receives. Otherwise the caller could not tell which
+// messages have been transferred.
+func (t *Transfer) canWithdraw() bool {
+	return !t.op.Complete() && t.unmatched == t.total && t.e.ops.err == nil
+}
+
+// withdraw ends t with err if it can be withdrawn, and reports whether it did.
 func (t *Transfer) withdraw(err error) bool {
-	if t.op.Complete() || t.unmatched < t.total || t.e.ops.err != nil {
+	if !t.canWithdraw() {
 		return false
 	}
 	t.withdrawUnmatched(err)

@@ -22,6 +22,14 @@ func Of(ctx context.Context) error {
 	return &causeError{cause: cause, err: err}
 }
 
+// IsDeadline reports whether the deadline of ctx has expired, and err reports that.
+func IsDeadline(ctx context.Context, err error) bool {
+	if !errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		return false
+	}
+	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Cause(ctx))
+}
+
 // Wrap returns an error that matches err, which must not be nil, and Of(ctx) if ctx is done. It is for
 // calls in which cancellation can surface as an unrelated error.
 func Wrap(ctx context.Context, err error) error {
