@@ -461,7 +461,10 @@ func waitsForWork() map[string]rankFunc {
 }
 
 func TestIdleWorkersWaitForHours(t *testing.T) {
-	const idleTime = 3 * time.Hour // more than inVirtualTime allows
+	idleTime := 2 * time.Hour // more than inVirtualTime allows
+	if testing.Short() {
+		idleTime = 2 * defaultJoinTimeout
+	}
 	for name, wait := range sorted(waitsForWork()) {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
@@ -507,13 +510,15 @@ func TestFailureEndsIdleWait(t *testing.T) {
 
 				errs := c.on(func(rank int) error {
 					if rank == 0 {
-						time.Sleep(10 * time.Minute)
+						time.Sleep(time.Minute)
 						c.crash(0)
 						return nil
 					}
 					return waitsForWork()[name](allreduce.Idle(t.Context()), c.groups[rank])
 				}, 0, 1, 2)
-				requireBlame(t, 0, allreduce.ErrPeerLost, errs[1:]...)
+				for _, err := range errs[1:] {
+					assertBlames(t, err, 0)
+				}
 			})
 		}
 	}

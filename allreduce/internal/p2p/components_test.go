@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/allreduce/internal/health"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -188,6 +189,10 @@ type fakeHealth struct {
 
 func (fakeHealth) Err() error { return nil }
 
+func (fakeHealth) Overdue(_ health.Wait, cause error) *errs.RankError {
+	return &errs.RankError{Err: cause}
+}
+
 func (h fakeHealth) Absence(context.Context, int) error { return h.absence }
 
 func TestLimitOfBatchWaitsForDebugger(t *testing.T) {
@@ -200,7 +205,8 @@ func TestLimitOfBatchWaitsForDebugger(t *testing.T) {
 		failed := make(chan time.Time, 1)
 		e.ops.wake = func() { failed <- time.Now() }
 
-		batch := &Transfer{e: e, total: 2, unmatched: 1}
+		batch := &Transfer{e: e, total: 2}
+		batch.attach(&op{Message: Message{Kind: Recv}})
 		batch.limitRest()
 		defer batch.stopLimit()
 		assert.WithinRange(t, <-failed, resumes, resumes.Add(time.Second))

@@ -254,6 +254,7 @@ var allowedImports = map[string][]string{
 	"ddp/gorgonia":                  {"allreduce", "ddp", "mem"},
 	"ddp/gorgonia/test":             {"allreduce", "ddp", "ddp/gorgonia", "internal/control/progress"},
 	"examples/pipelined":            {"allreduce", "reduce"},
+	"examples/server":               {"allreduce", "reduce"},
 	"examples/sharded":              {"allreduce", "reduce"},
 	"examples/workerpool":           {"allreduce"},
 	"ddp": {"allreduce", "internal/sys/ctxerr", "internal/control/progress", "mem", "reduce",

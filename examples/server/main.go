@@ -1,0 +1,165 @@
+// Server is a tensor-parallel HTTP server: rank 0 takes the requests, and all ranks compute each
+// answer together. docs/guides/serving.md explains it.
+//
+//	go build ./examples/server
+//	ringo run -np 3 --restarts 10 ./server
+//	curl 'localhost:8080/generate?seed=7&steps=5'
+//
+// This file forms the groups, http.go has the handlers, and model.go the computation.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"log"
+	"net"
+	"net/http"
+	"os"
+	"os/signal"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+)
+
+// numLanes is the number of requests that are served at the same time.
+const numLanes = 4
+
+var errStuck = errors.New("this rank is stuck in a request, and must be restarted")
+
+func main() {
+	address := flag.String("listen", "localhost:8080", "the `address` on which rank 0 serves HTTP")
+	timeout := flag.Duration("timeout", 10*time.Second, "the longest `time` that one step may take")
+	flag.Parse()
+
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	s := &server{
+		timeout: *timeout,
+		listen:  func() (net.Listener, error) { return net.Listen("tcp", *address) },
+	}
+	err := s.run(ctx, allreduce.Config{})
+	stop()
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+// A server is one rank. It outlives its groups.
+type server struct {
+	timeout time.Duration
+	listen  func() (net.Listener, error)
+
+	web     *http.Server            // nil except on rank 0
+	current atomic.Pointer[session] // nil until the ranks have joined
+}
+
+// A session holds the groups of one Join. A lane is a subgroup of all ranks that serves one request
+// at a time.
+type session struct {
+	groups []*allreduce.Group    // the result of Join, and the lanes
+	free   chan *allreduce.Group // the lanes that are not in use
+
+	ctx context.Context // canceled with the first failure of any group
+	end context.CancelCauseFunc
+}
+
+// run serves until ctx is done, and joins again after each failure.
+func (s *server) run(ctx context.Context, cfg allreduce.Config) error {
+	for ctx.Err() == nil {
+		world, err := allreduce.Join(ctx, cfg)
+		if err == nil {
+			err = s.serve(ctx, world)
+		}
+		if err != nil && ctx.Err() == nil {
+			return err
+		}
+	}
+
+	if s.web != nil {
+		return s.web.Close()
+	}
+	return nil
+}
+
+// serve serves requests until a group fails or ctx is done, and then closes world. It returns an error
+// if this process cannot continue.
+func (s *server) serve(ctx context.Context, world *allreduce.Group) error {
+	if world.Rank() == 0 && s.web == nil {
+		if err := s.startHTTP(); err != nil {
+			_ = world.Close() // err is more informative
+			return err
+		}
+	}
+
+	session := &session{free: make(chan *allreduce.Group, numLanes)}
+	session.ctx, session.end = context.WithCancelCause(ctx)
+	session.add(world)
+	for range numLanes {
+		lane, err := world.Split(ctx, 0, world.Rank())
+		if err != nil {
+			session.end(err)
+			break
+		}
+		session.add(lane)
+
+		if world.Rank() == 0 {
+			session.free <- lane
+			continue
+		}
+		go func() {
+			session.end(s.work(ctx, lane))
+			session.free <- lane
+		}()
+	}
+
+	s.current.Store(session)
+	log.Printf("process %d is ready", os.Getpid())
+	<-session.ctx.Done()
+	log.Printf("stopped serving: %v", context.Cause(session.ctx))
+	return session.close(s.timeout)
+}
+
+// work is the loop of a worker in one lane. It returns when the lane fails.
+func (s *server) work(ctx context.Context, lane *allreduce.Group) error {
+	for {
+		var next [1]request
+		if err := allreduce.Broadcast(allreduce.Idle(ctx), lane, next[:], 0); err != nil {
+			return err
+		}
+		if _, err := s.generate(ctx, lane, next[0]); err != nil {
+			return err
+		}
+	}
+}
+
+// add makes a failure of g end the session, even if no request is running.
+func (s *session) add(g *allreduce.Group) {
+	s.groups = append(s.groups, g)
+	go func() {
+		<-g.Done()
+		s.end(g.Err())
+	}()
+}
+
+// close closes the groups of a session that has ended. It returns errStuck if a lane is still in use
+// after timeout.
+func (s *session) close(timeout time.Duration) error {
+	// If all ranks left in good order, a restarted one would be told that the job has finished.
+	s.groups[0].Abort(context.Cause(s.ctx))
+	for _, g := range s.groups {
+		_ = g.Close() // it only repeats the failure
+	}
+
+	// Close has interrupted all collectives, so only a computation can still hold a lane.
+	expired := time.After(timeout)
+	for range s.groups[1:] {
+		select {
+		case <-s.free:
+		case <-expired:
+			return errStuck
+		}
+	}
+	return nil
+}
