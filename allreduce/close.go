@@ -22,7 +22,7 @@ func (g *Group) Close() error { return g.CloseContext(context.Background()) }
 //
 // The wait can last until a late peer receives the data, and is logged after Config.WarnAfter. If ctx is
 // done or Config.OpTimeout expires first, CloseContext aborts the group and reports what it could not
-// deliver to whom; a store that does not respond can add a few seconds. It withdraws unmatched receives, and
+// deliver; a store that does not respond can add a few seconds. It withdraws unmatched receives, and
 // aborts the group if any other operation is queued or running here.
 //
 // It returns [ErrMismatch] if this rank's collectives differ from those of the first rank that closed, or

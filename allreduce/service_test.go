@@ -109,7 +109,9 @@ func TestDeadlineNamesStraggler(t *testing.T) {
 					}, 0, 1, 3)
 
 					requireBlame(t, 2, allreduce.ErrTimeout, errs...)
-					assert.ErrorIs(t, errs[0], context.DeadlineExceeded)
+					if s.limited == 1 { // or another rank may abort the group before the timer of rank 0 fires
+						assert.ErrorIs(t, errs[0], context.DeadlineExceeded)
+					}
 					assert.LessOrEqual(t, time.Since(start), callDeadline+s.bound)
 				})
 			})

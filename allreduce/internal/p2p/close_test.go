@@ -262,7 +262,8 @@ func TestCloseContextBoundsTheWait(t *testing.T) {
 		a.do(send(nil, b)).succeeds()
 		err := a.closeWithin(time.Second)
 		assert.ErrorIs(t, err, context.DeadlineExceeded)
-		assert.ErrorIs(t, err, allreduce.ErrAborted)
+		assert.ErrorIs(t, err, allreduce.ErrTimeout)
+		assertBlames(t, err, b)
 		assert.ErrorIs(t, b.do(recv(nil, a)).result(), allreduce.ErrAborted)
 	})
 }

@@ -131,8 +131,8 @@ func (r *rank) closeEarly(ctx context.Context) error {
 	return r.closeAborted(ctx, want)
 }
 
-// expired describes the error of a group in which a deadline has passed. It names either the victim or, if
-// that was still connecting, the rank that did not respond.
+// expired describes the error of a group in which a deadline has passed. It names a rank that was late or, if the
+// deadline passed before the call, the victim.
 var expired = expectation{text: context.DeadlineExceeded.Error()}
 
 // missDeadline runs another round and a barrier, for which the victim has a deadline. Its successor is
@@ -229,5 +229,8 @@ func (r *rank) closeAborted(ctx context.Context, want expectation) error {
 
 	err := r.g.Close()
 	r.abandonWorld(ctx)
+	if err := r.check("Err", r.g.Err(), want); err != nil {
+		return err
+	}
 	return r.check("close", err, want)
 }
