@@ -26,7 +26,7 @@ func AllReduce[T any](ctx context.Context, g *Group, x []T, op reduce.Op) error 
 // AllReduceTo is the out-of-place form of [AllReduce]. dst and src have the same length and are
 // either the same slice or disjoint.
 //
-// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
+// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
 func AllReduceTo[T any](ctx context.Context, g *Group, dst, src []T, op reduce.Op) error {
 	var r Request
 	r.Collective = CollectiveAllReduce
@@ -47,7 +47,7 @@ func AllReduceRequest[T any](dst, src []T, op reduce.Op) (r Request) {
 // dst and src have the same length and are either the same slice or disjoint. Other ranks ignore
 // dst, which may be nil.
 //
-// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
+// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
 func Reduce[T any](ctx context.Context, g *Group, dst, src []T, op reduce.Op, root int) error {
 	var r Request
 	r.Collective = CollectiveReduce
@@ -70,7 +70,7 @@ func ReduceRequest[T any](dst, src []T, op reduce.Op, root int) (r Request) {
 // r (MPI_Reduce_scatter_block). len(src) is Size() × len(dst). To run in place, pass this rank's
 // block of src as dst; the other blocks are not modified.
 //
-// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
+// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
 func ReduceScatter[T any](ctx context.Context, g *Group, dst, src []T, op reduce.Op) error {
 	var r Request
 	r.Collective = CollectiveReduceScatter
@@ -90,7 +90,7 @@ func ReduceScatterRequest[T any](dst, src []T, op reduce.Op) (r Request) {
 // ReduceScatterV is [ReduceScatter] with counts[r] elements in block r (MPI_Reduce_scatter). counts
 // is the same on all ranks, len(src) is its sum, and len(dst) is counts[Rank()].
 //
-// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
+// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
 func ReduceScatterV[T any](ctx context.Context, g *Group, dst, src []T, counts []int, op reduce.Op) error {
 	var r Request
 	r.Collective = CollectiveReduceScatter
@@ -113,7 +113,7 @@ func ReduceScatterVRequest[T any](dst, src []T, counts []int, op reduce.Op) (r R
 // rank order (MPI_Scan). dst and src have the same length and are either the same slice or
 // disjoint.
 //
-// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
+// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
 func Scan[T any](ctx context.Context, g *Group, dst, src []T, op reduce.Op) error {
 	var r Request
 	r.Collective = CollectiveScan
@@ -133,7 +133,7 @@ func ScanRequest[T any](dst, src []T, op reduce.Op) (r Request) {
 // AllGather concatenates all ranks' src, in rank order, in dst on every rank (MPI_Allgather).
 // len(dst) is Size() × len(src). To run in place, pass this rank's block of dst as src.
 //
-// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
+// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
 func AllGather[T any](ctx context.Context, g *Group, dst, src []T) error {
 	var r Request
 	r.Collective = CollectiveAllGather
@@ -152,7 +152,7 @@ func AllGatherRequest[T any](dst, src []T) (r Request) {
 // same on all ranks, len(dst) is its sum, and len(src) is counts[Rank()]. If each rank knows only
 // its own count, AllGather the counts first.
 //
-// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
+// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
 func AllGatherV[T any](ctx context.Context, g *Group, dst, src []T, counts []int) error {
 	var r Request
 	r.Collective = CollectiveAllGather
@@ -173,7 +173,7 @@ func AllGatherVRequest[T any](dst, src []T, counts []int) (r Request) {
 // is Size() × len(src), and src may be root's block of dst. Other ranks ignore dst, which may be
 // nil.
 //
-// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
+// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
 func Gather[T any](ctx context.Context, g *Group, dst, src []T, root int) error {
 	var r Request
 	r.Collective = CollectiveGather
@@ -193,7 +193,7 @@ func GatherRequest[T any](dst, src []T, root int) (r Request) {
 // GatherV is [Gather] with counts[r] elements from rank r. Unlike MPI_Gatherv, it requires the same
 // counts on all ranks.
 //
-// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
+// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
 func GatherV[T any](ctx context.Context, g *Group, dst, src []T, counts []int, root int) error {
 	var r Request
 	r.Collective = CollectiveGather
@@ -215,7 +215,7 @@ func GatherVRequest[T any](dst, src []T, counts []int, root int) (r Request) {
 // Scatter copies block r of root's src to dst on rank r (MPI_Scatter). On root, len(src) is Size()
 // × len(dst), and dst may be root's block of src. Other ranks ignore src, which may be nil.
 //
-// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
+// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
 func Scatter[T any](ctx context.Context, g *Group, dst, src []T, root int) error {
 	var r Request
 	r.Collective = CollectiveScatter
@@ -235,7 +235,7 @@ func ScatterRequest[T any](dst, src []T, root int) (r Request) {
 // ScatterV is [Scatter] with counts[r] elements for rank r. Unlike MPI_Scatterv, it requires the
 // same counts on all ranks.
 //
-// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
+// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
 func ScatterV[T any](ctx context.Context, g *Group, dst, src []T, counts []int, root int) error {
 	var r Request
 	r.Collective = CollectiveScatter
@@ -257,7 +257,7 @@ func ScatterVRequest[T any](dst, src []T, counts []int, root int) (r Request) {
 // AllToAll copies block j of src on rank i to block i of dst on rank j (MPI_Alltoall). dst and src
 // are disjoint and have the same length, a multiple of Size().
 //
-// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
+// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
 func AllToAll[T any](ctx context.Context, g *Group, dst, src []T) error {
 	var r Request
 	r.Collective = CollectiveAllToAll
@@ -277,7 +277,7 @@ func AllToAllRequest[T any](dst, src []T) (r Request) {
 // contiguous. If a sender and a receiver disagree, the receiver returns [ErrMismatch]. To obtain
 // recvCounts, call AllToAll on sendCounts.
 //
-// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
+// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
 func AllToAllV[T any](ctx context.Context, g *Group, dst, src []T, sendCounts, recvCounts []int) error {
 	var r Request
 	r.Collective = CollectiveAllToAll
@@ -299,7 +299,7 @@ func AllToAllVRequest[T any](dst, src []T, sendCounts, recvCounts []int) (r Requ
 // Broadcast copies root's x to x on every other rank (MPI_Bcast). len(x), T and root must be the
 // same on all ranks.
 //
-// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
+// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
 func Broadcast[T any](ctx context.Context, g *Group, x []T, root int) error {
 	return BroadcastTo(ctx, g, x, x, root)
 }
@@ -308,7 +308,7 @@ func Broadcast[T any](ctx context.Context, g *Group, x []T, root int) error {
 // including root. On root, dst and src have the same length and are either the same slice or
 // disjoint. Other ranks ignore src, which may be nil.
 //
-// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
+// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
 func BroadcastTo[T any](ctx context.Context, g *Group, dst, src []T, root int) error {
 	var r Request
 	r.Collective = CollectiveBroadcast
@@ -329,7 +329,7 @@ func BroadcastRequest[T any](dst, src []T, root int) (r Request) {
 // back, while the other ranks ignore data and get a new slice. BroadcastBytes runs two collectives,
 // so no other goroutine may issue operations on g meanwhile.
 //
-// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
+// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
 func BroadcastBytes(ctx context.Context, g *Group, data []byte, root int) ([]byte, error) {
 	const caller = wire.BroadcastBytes
 	length := []int{len(data)}
@@ -350,7 +350,7 @@ func BroadcastBytes(ctx context.Context, g *Group, data []byte, root int) ([]byt
 
 // Barrier returns when every rank has called it (MPI_Barrier).
 //
-// The end of ctx aborts the group, so do not pass a request's context; see [AllReduce].
+// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
 func (g *Group) Barrier(ctx context.Context) error {
 	return g.do(ctx, &Request{kind: barrierRequest})
 }

@@ -151,11 +151,14 @@ func (w *watchdog) pollIdle(elapsed time.Duration) {
 		w.unchecked = 0
 		w.peers.detector.Check(membership.AnyRank)
 	}
+	if !watched {
+		return
+	}
 
-	// The rank may have closed the group, and the operations that it has completed must then still succeed. So only
-	// an operation that needs it aborts the group.
+	// A rank that has disappeared may have closed the group, and the operations that it has completed must then still
+	// succeed. So only an operation that needs it aborts the group.
 	state := w.peers.detector.State()
-	if e := w.peers.disappearance(&state); e != nil && watched {
+	if e := w.peers.disappearance(&state); e != nil {
 		w.latch.end(e)
 	}
 }
