@@ -50,7 +50,7 @@ func collectiveCalls() map[string]rankFunc {
 			if err != nil {
 				return err
 			}
-			time.Sleep(callDeadline / 2)
+			<-time.After(callDeadline / 2)
 			return work.Wait(ctx)
 		},
 		"queued": func(ctx context.Context, g *allreduce.Group) error {
@@ -133,7 +133,7 @@ func TestDeadlineOnEachTransport(t *testing.T) {
 				ctx := newManualDeadline(t.Context())
 				go func() {
 					for c.groups[0].FlightRecord().Wait == nil && t.Context().Err() == nil {
-						time.Sleep(time.Millisecond)
+						<-time.After(time.Millisecond)
 					}
 					ctx.expire()
 				}()
@@ -336,7 +336,7 @@ func TestLaterCallDoesNotHideStraggler(t *testing.T) {
 			if _, err := g.Start(ctx, allreduce.BarrierRequest()); err != nil {
 				return err
 			}
-			time.Sleep(2 * callDeadline)
+			<-time.After(2 * callDeadline)
 			return g.Barrier(ctx)
 		})
 		requireBlame(t, 2, allreduce.ErrTimeout, err)
@@ -370,7 +370,7 @@ func TestDoneFollowsTheStates(t *testing.T) {
 		closed := c.groups[2]
 		require.NoError(t, closed.Close())
 		assert.ErrorIs(t, closed.Err(), allreduce.ErrClosed)
-		time.Sleep(time.Minute)
+		<-time.After(time.Minute)
 		requireOpen(t, first)
 
 		c.requireOn(c.shrink, 0, 1)
@@ -417,7 +417,7 @@ func TestDoneWithoutStore(t *testing.T) {
 		c := newCluster(t, 2, cfg)
 		c.store.Close()
 		requireOpen(t, c.groups[1])
-		time.Sleep(time.Minute)
+		<-time.After(time.Minute)
 		requireOpen(t, c.groups[1])
 
 		require.NoError(t, allreduce.Send(t.Context(), c.groups[0], []int{7}, 1))
@@ -490,7 +490,7 @@ func TestIdleWorkersWaitForHours(t *testing.T) {
 					return joinAndRun(ctx, c, func(ctx context.Context, g *allreduce.Group) error {
 						if rank == 0 {
 							assert.NoError(t, g.Err())
-							time.Sleep(idleTime)
+							<-time.After(idleTime)
 							assert.Less(t, txns.Load(), int64(200), "transactions")
 						}
 						return wait(ctx, g)
@@ -512,7 +512,7 @@ func TestFailureEndsIdleWait(t *testing.T) {
 
 				errs := c.on(func(rank int) error {
 					if rank == 0 {
-						time.Sleep(time.Minute)
+						<-time.After(time.Minute)
 						c.crash(0)
 						return nil
 					}

@@ -5,35 +5,13 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"log"
 	"net/http"
 	"strconv"
-	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 )
 
 const maxSteps = 10_000
-
-// startHTTP serves HTTP in the background.
-func (s *server) startHTTP() error {
-	listener, err := s.listen()
-	if err != nil {
-		return err
-	}
-	log.Printf("listening on %v", listener.Addr())
-
-	mux := http.NewServeMux()
-	mux.HandleFunc("GET /generate", s.handleGenerate)
-	mux.HandleFunc("GET /healthz", s.handleHealth)
-	s.web = &http.Server{Handler: mux, ReadHeaderTimeout: 10 * time.Second}
-	go func() {
-		if err := s.web.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
-			log.Fatal(err)
-		}
-	}()
-	return nil
-}
 
 func (s *server) handleHealth(w http.ResponseWriter, _ *http.Request) {
 	if _, err := s.healthySession(); err != nil {

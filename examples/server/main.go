@@ -121,6 +121,26 @@ func (s *server) serve(ctx context.Context, world *allreduce.Group) error {
 	return session.close(s.timeout)
 }
 
+// startHTTP serves HTTP in the background.
+func (s *server) startHTTP() error {
+	listener, err := s.listen()
+	if err != nil {
+		return err
+	}
+	log.Printf("listening on %v", listener.Addr())
+
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET /generate", s.handleGenerate)
+	mux.HandleFunc("GET /healthz", s.handleHealth)
+	s.web = &http.Server{Handler: mux, ReadHeaderTimeout: 10 * time.Second}
+	go func() {
+		if err := s.web.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
+			log.Fatal(err)
+		}
+	}()
+	return nil
+}
+
 // work is the loop of a worker in one lane. It returns when the lane fails.
 func (s *server) work(ctx context.Context, lane *allreduce.Group) error {
 	for {

@@ -91,7 +91,7 @@ func (c *client) check(ctx context.Context, req request) error {
 // await polls until done reports true.
 func await(t *testing.T, what string, done func() bool) {
 	t.Helper()
-	for start := time.Now(); !done(); time.Sleep(5 * time.Millisecond) {
+	for start := time.Now(); !done(); <-time.After(5 * time.Millisecond) {
 		require.Less(t, time.Since(start), testenv.HangTimeout, "waiting for %s", what)
 	}
 }

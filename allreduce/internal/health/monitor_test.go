@@ -250,12 +250,12 @@ func TestWatchFindsFrozenPeerWithoutStore(t *testing.T) {
 		j.store.Close()
 		healthy := &fault{ranks: []int{2}, delay: time.Millisecond}
 		j.fault.Store(healthy)
-		time.Sleep(time.Minute)
+		<-time.After(time.Minute)
 		assert.Zero(t, healthy.calls.Load(), "pings before Watch")
 
 		m := j.monitors[1]
 		ended := m.Watch()
-		time.Sleep(10 * peerTimeout)
+		<-time.After(10 * peerTimeout)
 		require.NoError(t, ended.Err())
 		assert.LessOrEqual(t, int(healthy.calls.Load()), 10*idleChecksPerTimeout)
 
