@@ -12,6 +12,8 @@ import (
 // BroadcastBytes returns root's data on every rank. Only root needs to know the length: it gets data
 // back, while the other ranks ignore data and get a new slice. BroadcastBytes runs two collectives,
 // so no other goroutine may issue operations on g meanwhile.
+//
+// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
 func BroadcastBytes(ctx context.Context, g *Group, data []byte, root int) ([]byte, error) {
 	const caller = wire.BroadcastBytes
 	length := []int{len(data)}
@@ -37,6 +39,8 @@ func BroadcastBytes(ctx context.Context, g *Group, data []byte, root int) ([]byt
 // and data may be empty or nil. The results, including this rank's, are copies that belong to the caller.
 // They share one allocation, but appending to one does not overwrite another. AllGatherBytes runs two
 // collectives, so no other goroutine may issue operations on g meanwhile.
+//
+// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
 func AllGatherBytes(ctx context.Context, g *Group, data []byte) ([][]byte, error) {
 	const caller = wire.AllGatherBytes
 	lengths := make([]int, g.Size())
