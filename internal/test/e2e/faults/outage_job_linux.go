@@ -160,8 +160,12 @@ func (s *service) awaitResume(ctx context.Context) error {
 	}()
 
 	if s.state == idle || s.state == closing {
-		<-resumed.Done()
-		return nil
+		select {
+		case <-resumed.Done():
+			return nil
+		case <-s.world.Done():
+			return s.world.Err()
+		}
 	}
 
 	for stop := []int32{0}; stop[0] == 0; {
