@@ -160,7 +160,7 @@ func TestOutage(t *testing.T) {
 		lease := hold(t, c, testTTL)
 		start := time.Now()
 
-		time.Sleep(time.Second) // longer than recentInterval, so that a ping precedes the write
+		time.Sleep(RenewalInterval(testTTL) / 2) // longer than recentInterval, so that a ping precedes the write
 		n.down.Store(true)
 		n.drop(func(conn int32, toServer bool) bool { return conn == 1 && !toServer })
 
@@ -175,10 +175,10 @@ func TestOutage(t *testing.T) {
 		assert.False(t, isDone(lease.Expired))
 		assert.True(t, held(t, observer))
 
-		// The last renewal reached the server a quarter of the TTL after the start.
+		// The last renewal reached the server an eighth of the TTL after the start.
 		<-lease.Expired
 		require.NoError(t, awaitKeys(t.Context(), observer, "held", 0))
-		assert.LessOrEqual(t, time.Since(start), testTTL*5/4)
+		assert.LessOrEqual(t, time.Since(start), testTTL*9/8)
 
 		n.down.Store(false)
 		hold(t, c, testTTL)

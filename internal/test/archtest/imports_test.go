@@ -15,7 +15,7 @@ var allowedImports = map[string][]string{
 	"internal/net/auth":         {},
 	"internal/net/connlimit":    {},
 	"internal/net/railmatch":    {},
-	"internal/net/redial":       {},
+	"internal/net/redial":       {"internal/sys/sleep"},
 	"internal/net/netif":        {},
 	"internal/sys/ctxerr":       {},
 	"internal/sys/hostinfo":     {},

@@ -252,9 +252,8 @@ func (s *stallState) verdict(peerTimeout time.Duration) error {
 	case s.lastRetryAt < outageLimit:
 		return nil
 	case cleanPath && s.failedClean >= retriesOnCleanPath, s.failed >= retriesOnLossyPath:
-		return fmt.Errorf("%w: no data acknowledged for %v although the host responds to small packets; "+
-			"check for a firewall that has dropped the connection, or lower this host's MTU to that of the path, "+
-			"allowing for any tunnels", transport.ErrPeerLost, stalledFor)
+		return fmt.Errorf("%w: no data acknowledged for %v although the host responds to small packets (MTU black hole, "+
+			"or a firewall has dropped the connection); lower this host's MTU to the path MTU, allowing for any tunnels", transport.ErrPeerLost, stalledFor)
 	}
 	return nil
 }
