@@ -118,7 +118,7 @@ func TestFlushToUnreachableHost(t *testing.T) {
 	}
 
 	leak.Check(t)
-	p := connectAcrossNetns(t)
+	p := connectAcrossNetns(t, shortPeerTimeout(time.Second))
 	sendIntoPartition(t, p)
 
 	ctx, cancel := context.WithTimeout(t.Context(), testenv.TimeLimit(30*time.Second))

@@ -119,9 +119,9 @@ type remotePeer struct {
 }
 
 // connectAcrossNetns opens two connections to a rank in a new network namespace.
-func connectAcrossNetns(t *testing.T) *remotePeer {
+func connectAcrossNetns(t *testing.T, peerTimeout time.Duration) *remotePeer {
 	openRank := func(rank int, cfg Config) transport.Transport {
-		id := transport.Identity{Rank: rank, WorldSize: 2, PeerTimeout: shortPeerTimeout(time.Second)}
+		id := transport.Identity{Rank: rank, WorldSize: 2, PeerTimeout: peerTimeout}
 		tr, err := New(cfg).Open(t.Context(), id)
 		require.NoError(t, err)
 		t.Cleanup(func() { tr.Close() })

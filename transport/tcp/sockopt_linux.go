@@ -34,6 +34,7 @@ func ackState(fd int) stream.AckState {
 
 	return stream.AckState{
 		Acked:   info.Bytes_acked,
+		Queued:  info.State != unix.BPF_TCP_CLOSE && (info.Unacked > 0 || info.Notsent_bytes > 0),
 		Due:     dataUnacked || probeUnacked,
 		Retries: int(info.Retransmits) + int(info.Probes),
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
+	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -65,7 +66,7 @@ func TestUnreachableHost(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
-			p := connectAcrossNetns(t)
+			p := connectAcrossNetns(t, shortPeerTimeout(time.Second))
 			setup(t, p)
 
 			watchdog := time.AfterFunc(testenv.TimeLimit(30*time.Second), func() { p.tr.Close() })
@@ -83,6 +84,32 @@ func sendIntoPartition(t *testing.T, p *remotePeer) {
 	require.NoError(t, nextCompletion(t, p.tr).Err)
 }
 
+// TestStuckSendIsReset checks that a receiver learns of a dead connection, although the send has completed and
+// the sender no longer polls.
+func TestStuckSendIsReset(t *testing.T) {
+	testenv.Long(t)
+	if ranInPrivateNetwork(t) {
+		return
+	}
+	leak.Check(t)
+	sender, receiver := openPair(t, shortPeerTimeout(time.Second))
+	out, in := connect(t, sender, receiver)
+	testenv.Need(t, "netns", func() error {
+		return shell("nft 'table ip mtu { chain input { type filter hook input priority 0; ip length > 1400 drop; }; }'")
+	})
+
+	const size = 4096
+	send(t, sender, out, size)
+	require.NoError(t, nextCompletion(t, sender).Err)
+
+	region, err := receiver.Register(mem.Bytes(make([]byte, size)))
+	require.NoError(t, err)
+	require.NoError(t, in.PostRecv(transport.Request{Region: region, Len: size}))
+	watchdog := time.AfterFunc(testenv.TimeLimit(30*time.Second), func() { receiver.Close() })
+	defer watchdog.Stop()
+	require.ErrorIs(t, nextCompletion(t, receiver).Err, transport.ErrPeerLost)
+}
+
 // TestKernelEndsNoConnection lowers the kernel's limits to fractions of a second, and then partitions a peer for
 // longer. That must end neither a connection with unacknowledged data nor an idle one.
 func TestKernelEndsNoConnection(t *testing.T) {
@@ -93,13 +120,14 @@ func TestKernelEndsNoConnection(t *testing.T) {
 	leak.Check(t)
 	require.NoError(t, shell("echo 1 >/proc/sys/net/ipv4/tcp_retries2"))
 
-	p := connectAcrossNetns(t)
+	p := connectAcrossNetns(t, time.Hour) // for no stall check
 	p.tr.(*tcpTransport).VisitSockets(func(fd int) {
 		require.NoError(t, unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_KEEPCNT, 1))
+		require.NoError(t, unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_KEEPIDLE, 1))
+		require.NoError(t, unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_KEEPINTVL, 1))
 	})
 	sendIntoPartition(t, p)
 
-	// No request is outstanding, so only the kernel could end the connections.
 	ctx, cancel := context.WithTimeout(t.Context(), testenv.HangTimeout)
 	defer cancel()
 	for fewest := 0; fewest < 3; {

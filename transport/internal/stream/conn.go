@@ -48,6 +48,7 @@ type conn struct {
 	pipe      Pipe // nil if the socket carries the messages or is closed
 	idlePolls uint // since the pipe last advanced
 
+	inFlight    bool        // from a send until a check has seen all data acknowledged
 	acked       uint64      // the latest AckState.Acked
 	stall       *stallState // nil unless an acknowledgment is overdue
 	probeAddr   string      // the argument for Config.Probe
@@ -182,8 +183,8 @@ func (c *conn) post(q *queue, op string, r transport.Request) error {
 
 	if q == &c.sends && c.pipe == nil {
 		c.hasSent = true
+		c.inFlight = true
 	}
-	c.t.armStallCheck()
 	q.add(&r, region)
 	return nil
 }

@@ -19,7 +19,7 @@
 // If the rank has spare CPUs, workers share the large transfers with the owner (workers.go).
 //
 // All sockets are non-blocking: Wait spins for a bounded time and then blocks in poll(2) (wait.go).
-// While requests are outstanding, it looks for peers that have stopped acknowledging data (stall.go).
+// A timer looks for peers that have stopped acknowledging data (stall.go).
 // Flush waits until they have acknowledged all of it (flush.go), also if the kernel does not count
 // unacknowledged bytes (farewell.go).
 //

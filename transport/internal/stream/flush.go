@@ -65,14 +65,13 @@ func (t *Transport) Flush(ctx context.Context) error {
 	}
 }
 
-// beginFlush enables stall detection for completed sends. It also sends the acknowledgments that the
+// beginFlush makes stalls the owner's concern. It also sends the acknowledgments that the
 // kernel is delaying, because the peers are likely to be in Flush too.
 func (t *Transport) beginFlush() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
 	t.flushing = true
-	t.armStallCheck()
 	for _, c := range t.conns {
 		if !c.released() {
 			t.cfg.Acks.Acknowledge(c.fd)
@@ -92,9 +91,7 @@ func (t *Transport) flushOnce() (awaited int, discarded bool, err error) {
 		return -1, false, t.OpError("flush", -1, transport.ErrClosed)
 	}
 
-	if t.stallTimer.due.Load() {
-		t.failStalledPeers()
-	}
+	t.notePoll()
 
 	awaited = -1
 	for _, c := range t.conns {

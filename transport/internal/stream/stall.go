@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -17,6 +19,8 @@ import (
 type AckState struct {
 	// Acked is the total number of bytes that the peer has acknowledged.
 	Acked uint64
+	// Queued reports whether the kernel holds data, sent or not, that the peer has yet to acknowledge.
+	Queued bool
 	// Due reports whether data, or a probe of the window or of an idle connection, is unacknowledged.
 	Due bool
 	// Retries changes whenever the kernel sends that again.
@@ -69,47 +73,56 @@ type hostProbe struct {
 	cancel   context.CancelFunc
 }
 
-// stallTimer schedules the checks while requests are outstanding. The timer's goroutine only sets due and wakes
-// the owner, whose next poll makes the check. The other fields are guarded by Transport.mu.
+// stallTimer runs the checks on a goroutine of its own. The owner may have turned to another transport after a
+// send has completed, and the peer cannot know that the data is stuck. It is guarded by Transport.mu.
 type stallTimer struct {
-	timer *time.Timer // nil before the first request
-	armed bool        // stays set while due
-	due   atomic.Bool
+	timer  *time.Timer // nil before the first poll
+	armed  bool
+	polled bool // the owner has polled since the previous check
 }
 
-// armStallCheck schedules a call of failStalledPeers, unless one is pending. The caller must hold t.mu.
-func (t *Transport) armStallCheck() {
+// notePoll starts the checks, which go on while the owner polls or sleeps, or data is unacknowledged. The caller
+// must hold t.mu.
+func (t *Transport) notePoll() {
 	s := &t.stallTimer
-	if s.armed || t.cfg.AckState == nil {
-		return
+	s.polled = true
+	if !s.armed && t.cfg.AckState != nil {
+		t.armStallTimer()
 	}
+}
+
+func (t *Transport) armStallTimer() {
+	s := &t.stallTimer
 	s.armed = true
 
 	interval := t.id.PeerTimeout / checksPerTimeout
-	if s.timer != nil {
+	if s.timer == nil {
+		s.timer = time.AfterFunc(interval, t.failStalledPeers)
+	} else {
 		s.timer.Reset(interval)
-		return
 	}
-	s.timer = time.AfterFunc(interval, func() {
-		s.due.Store(true)
-		t.Wake()
-	})
 }
 
-// failStalledPeers fails all connections to peers that have stopped acknowledging data. Call it when the check is
-// due, and with t.mu held.
+// failStalledPeers fails all connections to peers that have stopped acknowledging data.
 func (t *Transport) failStalledPeers() {
-	t.stallTimer.due.Store(false)
-	t.stallTimer.armed = false
+	t.mu.Lock()
+	defer t.mu.Unlock()
 
+	ownerWaits := t.stallTimer.polled || t.workers.ownerAsleep
+	t.stallTimer.polled = false
+
+	watching := false
 	for _, c := range t.conns {
-		if err := c.checkStall(); err != nil {
-			t.failPeer(c.peer.Rank, err)
+		awaited := ownerWaits && t.awaits(c)
+		if err := c.checkStall(awaited); err != nil {
+			t.failPeer(c, awaited, err)
 		}
+		watching = watching || c.isWatched(awaited)
 	}
 
-	if t.flushing || slices.ContainsFunc(t.conns, (*conn).busy) {
-		t.armStallCheck()
+	t.stallTimer.armed = false
+	if watching {
+		t.armStallTimer()
 	}
 }
 
@@ -124,25 +137,38 @@ func (t *Transport) VisitSockets(visit func(fd int)) {
 	}
 }
 
-// failPeer fails all connections to rank. The caller must hold t.mu.
-func (t *Transport) failPeer(rank int, err error) {
+// failPeer fails all connections to the peer of stalled. The caller must hold t.mu.
+func (t *Transport) failPeer(stalled *conn, awaited bool, err error) {
+	if !awaited {
+		// No request returns the error, but the peer may be waiting for the data. A FIN would queue up behind that.
+		t.log.Warn(fmt.Sprintf("%s: resetting the connection to rank %d", t.cfg.Name, stalled.peer.Rank), "cause", err)
+		unix.SetsockoptLinger(stalled.fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1})
+	}
+
 	for _, c := range t.conns {
-		if c.peer.Rank == rank {
+		if c.peer.Rank == stalled.peer.Rank {
 			c.fail("send", err)
 		}
 	}
+	t.Wake()
 }
 
-// hasOutstanding reports whether any connection to rank has an incomplete request.
-func (t *Transport) hasOutstanding(rank int) bool {
-	return slices.ContainsFunc(t.conns, func(c *conn) bool { return c.peer.Rank == rank && c.busy() })
+// awaits reports whether a call of the owner depends on the peer of c, on any connection.
+func (t *Transport) awaits(c *conn) bool {
+	isBusyWithPeer := func(other *conn) bool { return other.peer.Rank == c.peer.Rank && other.busy() }
+	return t.flushing || c.busy() || slices.ContainsFunc(t.conns, isBusyWithPeer)
+}
+
+// isWatched reports whether anything depends on the acknowledgments of c. An idle connection outlasts any outage.
+func (c *conn) isWatched(awaited bool) bool {
+	return !c.released() && !c.farewell.confirmed && (awaited || c.inFlight)
 }
 
 // checkStall updates c.stall, and returns an error if the peer is lost.
-func (c *conn) checkStall() error {
-	acks, overdue := c.sampleAcks()
+func (c *conn) checkStall(awaited bool) error {
+	acks := c.sampleAcks(awaited)
 	switch {
-	case !overdue:
+	case !acks.Due:
 		c.endStall()
 		return nil
 	case c.stall == nil: // the data may have been sent a moment ago
@@ -162,23 +188,20 @@ func (c *conn) checkStall() error {
 	return err
 }
 
-// sampleAcks reports whether this rank depends on an acknowledgment, and none has arrived since the
-// previous sample.
-func (c *conn) sampleAcks() (acks AckState, overdue bool) {
-	// Requests on other connections count too. The unacknowledged data may belong to a completed send
-	// whose reply this rank is waiting for.
-	flushing := c.t.flushing && !c.farewell.confirmed
-	needsPeer := flushing || c.t.hasOutstanding(c.peer.Rank)
-	if c.released() || !needsPeer {
-		return AckState{}, false
+// sampleAcks returns the state of the socket, or the zero value if that does not matter. It ends a stall if
+// an acknowledgment has arrived since the previous sample.
+func (c *conn) sampleAcks(awaited bool) AckState {
+	if !c.isWatched(awaited) {
+		return AckState{}
 	}
 
-	acks = c.t.cfg.AckState(c.fd)
-	if advanced := acks.Acked != c.acked; advanced {
+	acks := c.t.cfg.AckState(c.fd)
+	c.inFlight = acks.Queued || c.sends.Len() > 0
+	if acks.Acked != c.acked {
 		c.acked = acks.Acked
 		c.endStall() // what is due now may begin another
 	}
-	return acks, acks.Due
+	return acks
 }
 
 func (c *conn) endStall() {

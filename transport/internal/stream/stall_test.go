@@ -5,6 +5,7 @@ package stream
 import (
 	"context"
 	"net"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -59,7 +60,7 @@ func (p path) run(t *testing.T) (elapsed time.Duration, err error) {
 		defer c.endStall()
 		for err == nil && acks.Due {
 			sleep.For(t.Context(), p.peerTimeout/checksPerTimeout)
-			err = c.checkStall()
+			err = c.checkStall(true)
 			synctest.Wait()
 		}
 		elapsed = time.Since(start)
@@ -163,17 +164,17 @@ func TestSlowPeerIsNotLost(t *testing.T) {
 	var acks AckState
 	c := newBusyConn(Config{AckState: func(int) AckState { return acks }}, time.Minute)
 	for range 10 * stallLimit {
-		require.NoError(t, c.checkStall(), "a peer that has acknowledged everything")
+		require.NoError(t, c.checkStall(true), "a peer that has acknowledged everything")
 	}
 
 	acks.Due = true
 	for range 10 * stallLimit {
 		acks.Acked++
-		require.NoError(t, c.checkStall(), "a peer that acknowledges slowly")
+		require.NoError(t, c.checkStall(true), "a peer that acknowledges slowly")
 	}
 }
 
-// An hour between two polls, as after SIGSTOP, counts as one check. An owner that only polls makes checks too.
+// An hour between two checks, as after SIGSTOP, counts as one interval.
 func TestSuspensionIsNotAStall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cfg := Config{
@@ -181,15 +182,28 @@ func TestSuspensionIsNotAStall(t *testing.T) {
 			Probe:    func(context.Context, string) bool { return false },
 		}
 		c := newBusyConn(cfg, time.Minute)
-		c.sends.claimed = true // as if by a worker, so that Poll does not write
-		c.t.armStallCheck()
-
-		for range 3 {
+		for range stallLimit {
 			sleep.For(t.Context(), time.Hour)
-			_, err := c.t.Poll(nil)
-			require.NoError(t, err)
+			require.NoError(t, c.checkStall(true))
 		}
-		require.Equal(t, 2, c.stall.checks)
+	})
+}
+
+// The checks cost nothing once the owner has left and the data has arrived, although a receive stays posted.
+func TestChecksEndWhenIdle(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var samples atomic.Int32
+		const queuedSamples = 5
+		ackState := func(int) AckState { return AckState{Queued: samples.Add(1) <= queuedSamples} }
+		c := &conn{t: Open(Config{AckState: ackState}, transport.Identity{}), inFlight: true}
+		c.recvs.Push()
+		c.t.conns = append(c.t.conns, c)
+
+		c.t.mu.Lock()
+		c.t.notePoll()
+		c.t.mu.Unlock()
+		sleep.For(t.Context(), time.Hour)
+		require.EqualValues(t, queuedSamples+1, samples.Load())
 	})
 }
 

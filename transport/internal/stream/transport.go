@@ -144,9 +144,7 @@ func (t *Transport) Poll(done []transport.Completion) (int, error) {
 // progress performs non-blocking I/O on all connections and reports whether a pipe or a shared queue
 // advanced. The caller must hold t.mu, which is released during turns on shared queues.
 func (t *Transport) progress() (advanced bool) {
-	if t.stallTimer.due.Load() {
-		t.failStalledPeers()
-	}
+	t.notePoll()
 
 	for _, c := range t.conns {
 		if c.pipe != nil {

@@ -192,6 +192,7 @@ func (t *Transport) buildPollSet() (maySleep bool) {
 		}
 	}
 	t.workers.ownerAsleep = true
+	t.notePoll()
 	return true
 }
 
