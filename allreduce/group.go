@@ -268,7 +268,7 @@ func (g *Group) Info() Info {
 func (g *Group) Done() <-chan struct{} { return g.health.Watch().Done() }
 
 // Err returns nil until the channel of [Group.Done] is closed, and from then on always the same error. That wraps a
-// [*RankError] after a failure, and [ErrClosed] after Close. Err does not communicate, so it suits a health check.
+// [*RankError] after a failure, and [ErrClosed] after Close. Err does not block, so it suits a health check.
 func (g *Group) Err() error { return context.Cause(g.health.Watch()) }
 
 // Abort aborts the group on all ranks, for use when this rank cannot continue. Running and later

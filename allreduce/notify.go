@@ -46,7 +46,7 @@ func (n *notifier) entered(generation *membership.Generation) {
 	defer n.mu.Unlock()
 
 	switch {
-	case generation.IsNamesake(): // the group that had the name first speaks for the job
+	case generation.HasDuplicateName(): // the group that had the name first speaks for the job
 	case !generation.IsSubgroup():
 		n.write(notify.State{
 			Group: notify.Group{ID: generation.ID, Generation: generation.Generation, Size: len(generation.Members)},

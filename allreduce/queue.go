@@ -116,7 +116,7 @@ func (c *queuedCollective) Expire(err error) {
 		return
 	}
 
-	// Publishing waits for the store.
+	// Publishing waits for the store, and must outlast the context that has just ended.
 	if c.beganInTime && errors.Is(err, context.DeadlineExceeded) {
 		q.tasks.Go(func() { q.failQueued(g.health.Expire()) })
 	} else {

@@ -92,7 +92,7 @@ func (c *conn) checkSendQueue() {
 	idle := time.Duration(c.idleChecks) * peerTimeout / checksPerTimeout // since the first idle check
 	c.idleChecks++
 
-	limit := peerTimeout + peerTimeout/checksPerTimeout // leaves a failed host to the failure detector
+	limit := peerTimeout + peerTimeout/8 // leaves a failed host to the failure detector
 	if c.posted > 0 {
 		limit += time.Duration(c.sends.At(0).Len) * maxTimePerByte
 	}

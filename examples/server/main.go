@@ -115,7 +115,9 @@ func (s *server) serve(ctx context.Context, world *allreduce.Group) error {
 	}
 
 	s.current.Store(session)
-	log.Printf("process %d is ready", os.Getpid())
+	if session.ctx.Err() == nil {
+		log.Printf("process %d is ready", os.Getpid())
+	}
 	<-session.ctx.Done()
 	log.Printf("stopped serving: %v", context.Cause(session.ctx))
 	return session.close(s.timeout)

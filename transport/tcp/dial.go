@@ -9,6 +9,8 @@ import (
 	"net"
 	"os"
 	"strings"
+	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/net/auth"
@@ -173,39 +175,9 @@ func (t *tcpTransport) logFallback(addr string, cause dialErrors) {
 	t.Identity().Logger.Info("tcp: cannot use a peer's preferred address, falling back to "+addr, "cause", cause)
 }
 
-// dialOne connects to addr and authenticates. It calls tryNextAfter when it learns how likely that is to succeed.
-//
-// Only silence of the peer's host limits the call, because a reachable peer may be starved of CPU.
-func (t *tcpTransport) dialOne(ctx context.Context, addr string, socketID uint64, tryNextAfter func(time.Duration)) dialResult {
-	limit := dialLimit(t.Identity().PeerTimeout)
-	start := time.Now()
-	for silence := handshakeSilence; ; silence += handshakeSilence {
-		connecting, cancel := runclock.WithTimeout(ctx, limit, errNoResponse)
-		nc, err := connectSocket(connecting, addr, func() { tryNextAfter(0) })
-		cancel()
-		if err != nil {
-			return dialResult{addr: addr, err: err}
-		}
-		retried := time.Since(start) >= redial.Interval
-		tryNextAfter(authFallbackDelay)
-
-		limitSilence(nc, handshakeSilence)
-		secured, err := t.Authenticate(ctx, nc, socketID)
-		mayStartOver := redial.IsUnreachable(err) && silence < limit
-		switch {
-		case err == nil:
-			return dialResult{addr: addr, nc: secured, retried: retried}
-		case ctx.Err() != nil:
-			return dialResult{addr: addr, err: errAuthIncomplete}
-		case !mayStartOver:
-			return dialResult{addr: addr, err: err}
-		}
-	}
-}
-
-// connectSocket opens a TCP connection. Whenever the network reports that the host is unreachable, it calls
-// onUnreachable and tries again. When ctx is done, it returns the latest such report, or else errNoResponse.
-func connectSocket(ctx context.Context, addr string, onUnreachable func()) (net.Conn, error) {
+// connectSocket opens a TCP connection. Whenever the network reports that the host is unreachable, it
+// tries again if mayRetry says so. When ctx is done, it returns the latest such report, or else errNoResponse.
+func connectSocket(ctx context.Context, addr string, mayRetry func() bool) (net.Conn, error) {
 	silence := errNoResponse
 	for ctx.Err() == nil {
 		nc, err := redial.Dial(ctx, &net.Dialer{KeepAlive: -1}, addr) // see limitSilence
@@ -218,9 +190,8 @@ func connectSocket(ctx context.Context, addr string, onUnreachable func()) (net.
 		}
 		switch {
 		case ctx.Err() != nil, os.IsTimeout(err): // the kernel gives up after about two minutes
-		case redial.IsUnreachable(err):
+		case redial.IsUnreachable(err) && mayRetry():
 			silence = err
-			onUnreachable()
 			sleep.For(ctx, redial.Interval)
 		default:
 			return nil, err
@@ -231,14 +202,22 @@ func connectSocket(ctx context.Context, addr string, onUnreachable func()) (net.
 
 // probeHost implements stream.Config.Probe. A TCP handshake uses only small packets and a new port, so this tells
 // an unreachable host from an MTU black hole, or a firewall that has forgotten a connection.
-func probeHost(ctx context.Context, addr string) (answered bool) {
-	nc, err := connectSocket(ctx, addr, func() {})
+func probeHost(ctx context.Context, addr string) stream.ProbeResult {
+	start := time.Now()
+	nc, err := connectSocket(ctx, addr, func() bool { return true })
 	if err == nil {
 		nc.Close()
 	}
 
-	// A local error, such as a lack of descriptors, is no evidence against the host.
-	return ctx.Err() == nil
+	answered := err == nil || errors.Is(err, syscall.ECONNREFUSED)
+	switch {
+	case ctx.Err() != nil:
+		return stream.Unanswered
+	case answered && time.Since(start) < redial.Interval:
+		return stream.AnsweredAtOnce
+	default: // a local error, such as a lack of descriptors, is evidence of nothing
+		return stream.AnsweredLate
+	}
 }
 
 // dialResult is the outcome of dialing one address.
@@ -263,6 +242,8 @@ type dialRace struct {
 
 	delays  chan time.Duration // new settings of the timer; see tryNextAfter
 	results chan dialResult    // has room for all attempts
+
+	preferredFailed atomic.Bool // the attempt for the first address has failed
 
 	started int // attempts started
 	running int // attempts whose result has not been received
@@ -292,6 +273,9 @@ func (r *dialRace) run(ctx context.Context) (winner dialResult, ok bool) {
 				return result, true
 			}
 			r.failed = append(r.failed, result)
+			if result.addr == r.addrs[0] {
+				r.preferredFailed.Store(true)
+			}
 			next.Reset(0)
 		case <-ctx.Done():
 		}
@@ -304,7 +288,44 @@ func (r *dialRace) startNext(ctx context.Context) {
 	addr := r.addrs[r.started]
 	r.started++
 	r.running++
-	go func() { r.results <- r.t.dialOne(ctx, addr, r.socketID, r.tryNextAfter) }()
+	go func() { r.results <- r.attempt(ctx, addr) }()
+}
+
+// attempt connects to addr and authenticates. Only silence of the peer's host limits it, because a reachable
+// peer may be starved of CPU.
+func (r *dialRace) attempt(ctx context.Context, addr string) dialResult {
+	limit := dialLimit(r.t.Identity().PeerTimeout)
+	restarts := limit / handshakeSilence // together, they last for the limit
+	start := time.Now()
+	for ; ; restarts-- {
+		connecting, cancel := runclock.WithTimeout(ctx, limit, errNoResponse)
+		nc, err := connectSocket(connecting, addr, r.handleUnreachable)
+		cancel()
+		if err != nil {
+			return dialResult{addr: addr, err: err}
+		}
+		retried := time.Since(start) >= redial.Interval
+		r.tryNextAfter(authFallbackDelay)
+
+		limitSilence(nc, handshakeSilence)
+		secured, err := r.t.Authenticate(ctx, nc, r.socketID)
+		switch {
+		case err == nil:
+			return dialResult{addr: addr, nc: secured, retried: retried}
+		case ctx.Err() != nil:
+			return dialResult{addr: addr, err: errAuthIncomplete}
+		case !redial.IsUnreachable(err) || restarts == 0:
+			return dialResult{addr: addr, err: err}
+		}
+	}
+}
+
+// handleUnreachable starts the next attempt, and reports whether the calling one should wait for a route. That
+// is not worth delaying an answer from the preferred address, such as a refusal: many hosts have an address
+// that is never reachable.
+func (r *dialRace) handleUnreachable() (mayRetry bool) {
+	r.tryNextAfter(0)
+	return !r.preferredFailed.Load()
 }
 
 // tryNextAfter has run set its timer. It does not block, because run may have returned.

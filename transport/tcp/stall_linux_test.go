@@ -155,8 +155,16 @@ func TestDialOutlastsMissingRoute(t *testing.T) {
 	defer l.Close()
 	addr := fmt.Sprintf("%s:%d", localIP, l.Addr().(*net.TCPAddr).Port)
 
-	addRoute := sync.OnceFunc(func() { require.NoError(t, shell("ip address add "+localIP+"/32 dev lo")) })
-	nc, err := connectSocket(t.Context(), addr, addRoute)
+	// A refusal at the preferred address does not wait for the route.
+	tr := newTransport(Config{}, transport.Identity{PeerTimeout: 1000 * time.Hour})
+	defer tr.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.HangTimeout)
+	defer cancel()
+	_, err = tr.dialPreferred(ctx, []string{"127.0.0.1:1", addr}, 0)
+	require.ErrorIs(t, err, transport.ErrPeerLost)
+
+	addRoute := sync.OnceValue(func() bool { return shell("ip address add "+localIP+"/32 dev lo") == nil })
+	nc, err := connectSocket(ctx, addr, addRoute)
 	require.NoError(t, err)
 	nc.Close()
 }

@@ -95,7 +95,7 @@ func (m *Mesh) startLinkTest(ctx context.Context, o openTransport, name string) 
 func (t *linkTest) dial(peer transport.Peer, afterFailure bool) {
 	to := &t.mesh.members[peer.Rank]
 	for ; ; peer.Index++ {
-		if afterFailure && !sleep.For(t.ctx, membership.Pace(t.mesh.cfg.PeerTimeout)/20) {
+		if afterFailure && !sleep.For(t.ctx, membership.CappedTimeout(t.mesh.cfg.PeerTimeout)/20) {
 			return // the test has ended
 		}
 

@@ -112,7 +112,7 @@ func (p *peers) Absence(ctx context.Context, rank int) error {
 // check is called at intervals while operations have stalled, the oldest for the given time. They wait for ranks,
 // which may include membership.AnyRank.
 func (p *peers) check(waited time.Duration, ranks ...int) {
-	if waited <= membership.Pace(p.blame.peerTimeout)/10 { // a short wait does not justify the load
+	if waited <= membership.CappedTimeout(p.blame.peerTimeout)/10 { // a short wait does not justify the load
 		ranks = slices.DeleteFunc(ranks, func(rank int) bool { return rank == membership.AnyRank })
 	}
 

@@ -239,7 +239,7 @@ func (w *watchdog) pollPeers(engine MessageEngine, elapsed time.Duration) {
 		}
 
 		if rank := w.shrinkingPeer(&state, peer); rank >= 0 {
-			if c.shrinking >= membership.Pace(w.peerTimeout)/20 { // for its last messages to arrive
+			if c.shrinking >= membership.CappedTimeout(w.peerTimeout)/20 { // for its last messages to arrive
 				engine.GiveUp(peer, w.rankError(rank, w.waitingStage(peer), errShrinking))
 			}
 			c.shrinking += elapsed

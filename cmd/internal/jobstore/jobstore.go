@@ -11,6 +11,7 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"unicode/utf8"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/internal/control/env"
@@ -38,19 +39,19 @@ func Open(program string) (*Store, error) { return open(program, listenOnLoopbac
 // RINGO_PORTS. The content of RINGO_TOKEN_FILE becomes one of the Variables, since only this host may
 // have the file.
 func OpenForHosts(program string) (*Store, error) {
-	s, err := open(program, listenOnNetwork)
-	if err != nil || !s.IsExternal() {
-		return s, err
-	}
-
-	launch, err := launcher.StoreFromEnv(os.Getenv, 0, 1) // only for the token, so any rank will do
+	token, err := launcher.ConfiguredToken(os.Getenv)
 	if err != nil {
 		return nil, cli.Usagef("%w", err)
 	}
-	if len(launch.Token) > 0 {
-		s.setToken(string(launch.Token))
+	if !utf8.Valid(token) || slices.Contains(token, 0) {
+		return nil, cli.Usagef("the token is not text, so it cannot be passed to other hosts; create one with: openssl rand -hex 32")
 	}
-	return s, nil
+
+	s, err := open(program, listenOnNetwork)
+	if err == nil && token != nil {
+		s.setToken(string(token))
+	}
+	return s, err
 }
 
 // A listenFunc opens the listener of a store, and returns the IP addresses at which to look for it.
@@ -119,11 +120,10 @@ func open(program string, listen listenFunc) (*Store, error) {
 		return s, nil
 	}
 
-	token, err := chooseToken()
+	token, err := s.chooseToken()
 	if err != nil {
 		return nil, cli.Usagef("%w", err)
 	}
-	s.setToken(token)
 
 	// This store replaces any that a rank would have served, so RINGO_SERVE is cleared below.
 	listener, hosts, err := listen()
@@ -158,18 +158,20 @@ func configuredAddress() (launcher.Address, error) {
 	return address, nil
 }
 
-// chooseToken returns the token of a new store. It keeps one that the user has configured, which the ranks
+// chooseToken returns the token of a new store. The ranks inherit one that the user has configured, which they
 // may need for other groups.
-func chooseToken() (string, error) {
-	token, err := launcher.ConfiguredToken(os.Getenv)
-	switch {
-	case err != nil:
+func (s *Store) chooseToken() (string, error) {
+	configured, err := launcher.ConfiguredToken(os.Getenv)
+	if err != nil {
 		return "", err
-	case token == nil:
-		return launcher.GenerateToken(), nil
-	default:
-		return string(token), auth.Check(token, auth.TLSFiles{})
 	}
+	if configured != nil {
+		return string(configured), auth.Check(configured, auth.TLSFiles{})
+	}
+
+	generated := launcher.GenerateToken()
+	s.setToken(generated)
+	return generated, nil
 }
 
 func (s *Store) setToken(token string) {

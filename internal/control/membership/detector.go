@@ -36,9 +36,9 @@ func classifyPing(err error) pingResult {
 	}
 }
 
-// Pace returns the time of which the pauses and intervals of recovery are fractions. They shrink with a short
-// peer timeout, but do not grow with a long one, which must delay only the verdict on a silent member.
-func Pace(peerTimeout time.Duration) time.Duration {
+// CappedTimeout returns the peer timeout, but at most its default. The pauses and intervals of recovery derive
+// from it, because a long timeout must delay only the verdict on a silent member.
+func CappedTimeout(peerTimeout time.Duration) time.Duration {
 	return min(peerTimeout, transport.DefaultPeerTimeout)
 }
 

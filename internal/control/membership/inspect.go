@@ -82,10 +82,8 @@ func (g *Generation) answerInspections(ctx context.Context, old map[string]bool,
 // IsSubgroup reports whether g descends from [Node.Child].
 func (g *Generation) IsSubgroup() bool { return g.node.lineage.isChild() }
 
-// IsNamesake reports whether g derives from a call of Join during which another group with its name was open.
-func (g *Generation) IsNamesake() bool {
-	return !strings.HasSuffix(string(g.node.lineage.root()), "-0")
-}
+// HasDuplicateName reports whether g derives from a call of Join during which another group with its name was open.
+func (g *Generation) HasDuplicateName() bool { return !g.node.lineage.isFirstOfName() }
 
 // A Lineage is the state of a group as seen from outside.
 type Lineage struct {

@@ -212,7 +212,7 @@ func (a *applicant) standBy(ctx context.Context) error {
 		}
 
 		// An error of the store ends the wait of Next, and with it ctx.
-		interval, cancel := a.sys.withTimeout(ctx, Pace(a.ttl)/finishChecksPerTimeout)
+		interval, cancel := a.sys.withTimeout(ctx, CappedTimeout(a.ttl)/finishChecksPerTimeout)
 		err = a.wait(interval, func() (bool, error) {
 			v := &a.m.public
 			started := !running && v.running() && !a.m.inRecord()
@@ -383,7 +383,7 @@ func (a *applicant) checkFinished(ctx context.Context, r *Record) error {
 	if a.finishedSince.IsZero() {
 		a.finishedSince = now
 	}
-	if now.Sub(a.finishedSince) < Pace(a.ttl)/finishChecksPerTimeout {
+	if now.Sub(a.finishedSince) < CappedTimeout(a.ttl)/finishChecksPerTimeout {
 		return nil
 	}
 

@@ -34,6 +34,9 @@ func rootLineage(name string, index int) lineage {
 	return lineage(fmt.Sprintf("%s-%08x-%d", short, h.Sum32(), index))
 }
 
+// isFirstOfName reports whether the index of l's root is 0; see rootLineage.
+func (l lineage) isFirstOfName() bool { return strings.HasSuffix(string(l.root()), "-0") }
+
 // root returns the lineage that l descends from, or l itself.
 func (l lineage) root() lineage {
 	root, _, _ := strings.Cut(string(l), childSeparator)

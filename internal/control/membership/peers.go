@@ -167,7 +167,7 @@ func (g *Generation) Check(awaited ...int) {
 		case s.StoreErr != nil:
 			n.check(&g.Members[rank], minPingPause)
 		case state == Suspect: // the coordinator sees that it runs, but it cannot announce that it has closed the group
-			n.check(&g.Members[rank], Pace(n.ttl)/4)
+			n.check(&g.Members[rank], CappedTimeout(n.ttl)/4)
 		}
 	}
 	n.mu.Unlock()

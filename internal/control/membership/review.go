@@ -110,7 +110,7 @@ func (r *reviewer) awaitsSpare(t *tally) bool {
 }
 
 // reactionTime returns how long a live member usually takes at most to react to news in the store.
-func (r *reviewer) reactionTime() time.Duration { return Pace(r.timeout) / 40 }
+func (r *reviewer) reactionTime() time.Duration { return CappedTimeout(r.timeout) / 40 }
 
 // isLate reports whether rank is a new member for which all others have been waiting for the given time.
 func (r *reviewer) isLate(rank int, limit time.Duration) bool {
@@ -162,7 +162,7 @@ func (r *reviewer) investigate(t *tally, rank int, self *Member, missing bool) *
 func (r *reviewer) consult(m *Member, s *suspicion) evidence {
 	e := r.evidence(m, s)
 	outdated := e.resultAt.Before(s.since) || e.resultAt.Before(s.missingSince)
-	if outdated || r.alarm.passed(e.pingedAt.Add(Pace(r.timeout)/4)) {
+	if outdated || r.alarm.passed(e.pingedAt.Add(CappedTimeout(r.timeout)/4)) {
 		// A member that has answered has until the peer timeout to do so again. A busy one needs that time
 		// for one handshake, and would never finish if each ping started another.
 		r.family.detector.check(m, e.answeredAt.Add(r.timeout).Sub(r.alarm.now))

@@ -27,15 +27,25 @@ type AckState struct {
 	Retries int
 }
 
+// A ProbeResult is what a connection request has shown about the path to a host.
+type ProbeResult int32
+
+// The results of Config.Probe.
+const (
+	Unanswered     ProbeResult = iota
+	AnsweredLate               // a request was lost, or could not be sent
+	AnsweredAtOnce             // nothing was lost
+)
+
 // A stall is timed in checks. Unlike a clock, their count excludes the time in which this process was suspended.
 const (
 	checksPerTimeout = 16
 	// stallLimit is the length of the shortest stall that fails a connection. It exceeds the peer timeout by the
 	// time that the failure detector needs for its ping, so that a failed host is left to the detector.
 	stallLimit = checksPerTimeout + 2
-	// outageLimit is the first check that follows one after the longest outage that a job must survive, which is
-	// 4/5 of the peer timeout.
-	outageLimit = 14
+	// A retry that is seen at outageLimit or later was sent after the longest outage that a job must survive, which
+	// is 4/5 of the peer timeout. One check is for rounding up, and one because the retry has preceded its check.
+	outageLimit = checksPerTimeout*4/5 + 2
 )
 
 // Numbers of unacknowledged retries that prove a connection to be dead.
@@ -50,10 +60,10 @@ const (
 // stalls a connection for 13 s. A stalled connection therefore probes the peer's host with connection requests,
 // one at a time, and fails only on one of these findings:
 //
-//	the host                          the kernel's retries                 finding
-//	has been silent for stallLimit                                         it is unreachable
-//	has answered at once throughout   2 have failed, one after any outage  the connection is dead
-//	has answered now and then         15 have failed                       the connection is dead
+//	the host                          the kernel's retries                    finding
+//	has been silent for stallLimit                                            it is unreachable
+//	has answered at once throughout   2 have failed, the last at outageLimit  the connection is dead
+//	has answered now and then         15 have failed, likewise                the connection is dead
 type stallState struct {
 	checks int // since the one that first saw the stall
 
@@ -63,14 +73,14 @@ type stallState struct {
 
 	probe       *hostProbe // the latest; nil before the first
 	silentFor   int        // checks since a probe was last answered
-	answeredFor int        // checks since a probe was last pending
-	failedClean int        // like failed, but only during those
+	cleanFor    int        // checks in a row whose probes were answered at once
+	failedClean int        // those of them that have seen a new retry
 }
 
 // A hostProbe is a running or finished call of Config.Probe.
 type hostProbe struct {
-	answered atomic.Bool
-	cancel   context.CancelFunc
+	result atomic.Int32 // a ProbeResult
+	cancel context.CancelFunc
 }
 
 // stallTimer runs the checks on a goroutine of its own. The owner may have turned to another transport after a
@@ -217,7 +227,7 @@ func (c *conn) startProbe() *hostProbe {
 	p := &hostProbe{cancel: cancel}
 	go func() {
 		defer cancel()
-		p.answered.Store(c.t.cfg.Probe(ctx, c.probeAddr))
+		p.result.Store(int32(c.t.cfg.Probe(ctx, c.probeAddr)))
 	}()
 	return p
 }
@@ -235,16 +245,23 @@ func probeAddr(nc net.Conn, dialer bool) string {
 
 // readProbe counts the state of the latest probe, and reports whether another has to start.
 func (s *stallState) readProbe() (needsProbe bool) {
-	if s.probe != nil && s.probe.answered.Load() {
-		s.silentFor = 0
-		s.answeredFor++
-		return true
+	result := Unanswered
+	if s.probe != nil {
+		result = ProbeResult(s.probe.result.Load())
 	}
 
-	s.silentFor++
-	s.answeredFor = 0
-	s.failedClean = 0
-	return s.probe == nil
+	if result == Unanswered {
+		s.silentFor++
+	} else {
+		s.silentFor = 0
+	}
+	if result == AnsweredAtOnce {
+		s.cleanFor++
+	} else {
+		s.cleanFor = 0
+		s.failedClean = 0
+	}
+	return s.probe == nil || result != Unanswered
 }
 
 // countRetry takes note of the current value of AckState.Retries.
@@ -256,7 +273,7 @@ func (s *stallState) countRetry(retries int) {
 	s.retries = retries
 	s.lastRetryAt = s.checks
 	s.failed++
-	if s.answeredFor > 0 {
+	if s.cleanFor > 0 {
 		s.failedClean++
 	}
 }
@@ -268,7 +285,7 @@ func (s *stallState) verdict(peerTimeout time.Duration) error {
 	}
 
 	stalledFor := (time.Duration(s.checks) * (peerTimeout / checksPerTimeout)).Round(time.Millisecond)
-	cleanPath := s.answeredFor >= checksPerTimeout
+	cleanPath := s.cleanFor >= checksPerTimeout
 	switch {
 	case s.silentFor >= stallLimit:
 		return fmt.Errorf("%w: no data acknowledged for %v, and the host does not respond", transport.ErrPeerLost, stalledFor)

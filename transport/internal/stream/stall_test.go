@@ -49,11 +49,15 @@ func (p path) run(t *testing.T) (elapsed time.Duration, err error) {
 			}
 			return acks
 		}
-		probe := func(ctx context.Context, _ string) bool {
-			for !p.passesProbe(time.Since(start)) && ctx.Err() == nil {
-				sleep.For(ctx, time.Second/2)
+		probe := func(ctx context.Context, _ string) ProbeResult {
+			result := AnsweredAtOnce
+			for !p.passesProbe(time.Since(start)) {
+				if !sleep.For(ctx, time.Second/2) {
+					return Unanswered
+				}
+				result = AnsweredLate
 			}
-			return ctx.Err() == nil
+			return result
 		}
 
 		c := newBusyConn(Config{AckState: ackState, Probe: probe}, p.peerTimeout)
@@ -116,12 +120,22 @@ func TestRepeatedOutageIsSurvived(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// Six retransmissions in a row can be lost by chance. The probes then show that the path is lossy.
+// After an outage, further retransmissions can be lost by chance. The probes then show that the path is lossy.
 func TestLossIsNoDeadConnection(t *testing.T) {
-	p := path{peerTimeout: 10 * time.Second, rto: 200 * time.Millisecond, passesData: after(20 * time.Second)}
-	p.passesProbe = func(at time.Duration) bool { return at%(5*time.Second) >= time.Second }
-	_, err := p.run(t)
-	require.NoError(t, err)
+	random := testenv.Rand(t)
+	const runs = 300
+	for _, peerTimeout := range []time.Duration{10 * time.Second, time.Minute} {
+		passes := func(at time.Duration) bool { return at >= peerTimeout*4/5 && random.IntN(2) == 0 }
+		p := path{peerTimeout: peerTimeout, rto: 200 * time.Millisecond, passesData: passes, passesProbe: passes}
+
+		failures := 0
+		for range runs {
+			if _, err := p.run(t); err != nil {
+				failures++
+			}
+		}
+		assert.Less(t, failures, runs/30, "with half of all round trips lost and a timeout of %v", peerTimeout)
+	}
 }
 
 func TestUnreachableHostIsFound(t *testing.T) {
@@ -179,7 +193,7 @@ func TestSuspensionIsNotAStall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cfg := Config{
 			AckState: func(int) AckState { return AckState{Due: true} },
-			Probe:    func(context.Context, string) bool { return false },
+			Probe:    func(context.Context, string) ProbeResult { return Unanswered },
 		}
 		c := newBusyConn(cfg, time.Minute)
 		for range stallLimit {

@@ -31,9 +31,8 @@ type Config struct {
 	BeforeClose func(fd int)
 	// AckState returns the state of a socket. If it is nil, stall detection is disabled.
 	AckState func(fd int) AckState
-	// Probe waits until the host of addr accepts or refuses a connection, and returns false if ctx is done first.
-	// AckState requires it.
-	Probe func(ctx context.Context, addr string) (answered bool)
+	// Probe waits until the host of addr accepts or refuses a connection, or ctx is done. AckState requires it.
+	Probe func(ctx context.Context, addr string) ProbeResult
 	// Acks tells Flush what has been delivered. If it is nil, Flush does nothing.
 	Acks Acks
 	// CheckPeer can reject an authenticated connection that is incoming or carries a call.
