@@ -68,6 +68,7 @@ func (g *Group) close(ctx context.Context) error {
 	// The worker needs g.mu to fail the remaining work. The recorder closes last, so that observers
 	// receive no event after GroupClosed.
 	g.queue.close()
+	g.cfg.notifier.closed()
 	recorderErr := g.recorder.Close()
 	return errors.Join(leaveErr, meshErr, recorderErr)
 }

@@ -47,8 +47,9 @@
 // contents of dst are undefined, and both buffers may be reused.
 //
 // Once an operation has completed, or a [Persistent] or [Registration] has been closed, the group does not keep its
-// buffers from being garbage collected. The exception is a collective whose buffers have at most 256 KiB each.
-// The group may refer to those, and so to the arrays that they are part of, until later collectives replace them.
+// buffers from being garbage collected. The exception is a collective that is repeated on the same buffers of at
+// most 256 KiB each. The group may refer to those, and so to the arrays that they are part of, until later
+// collectives replace them.
 //
 // # Reproducibility
 //

@@ -75,6 +75,7 @@ type boundCall struct {
 	compiled     planner.CompiledCall
 	binding      buffers.Binding
 	dst, src     uintptr // addresses of the buffers
+	repeats      bool    // the call is persistent, or the previous one had the same buffers
 	keepsBinding bool    // after a run
 }
 
@@ -152,7 +153,7 @@ func (g *Group) bind(b *boundCall, r *Request) error {
 
 	// A binding keeps the caller's memory reachable, so keep it only where that pays off.
 	isSmall := max(job.SourceLen, job.ResultLen) <= maxKeptBinding
-	b.keepsBinding = isSmall && !job.OnDevice && r.WaitEvent == nil && r.DoneEvent == nil
+	b.keepsBinding = b.repeats && isSmall && !job.OnDevice && r.WaitEvent == nil && r.DoneEvent == nil
 	return nil
 }
 
@@ -184,7 +185,8 @@ func (g *Group) selectCall(b *boundCall, r *Request) error {
 		c.Caller == r.caller &&
 		planner.SameCounts(c.Counts, r.Counts) &&
 		planner.SameCounts(c.RecvCounts, r.RecvCounts)
-	if sameCall && r.Dst.Address() == b.dst && r.Src.Address() == b.src && !r.usesDevice() {
+	b.repeats = sameCall && r.Dst.Address() == b.dst && r.Src.Address() == b.src && !r.usesDevice()
+	if b.repeats {
 		return nil
 	}
 

@@ -10,6 +10,8 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/bootstrap"
 	"github.com/ringo-ccl/ringo/allreduce/internal/flight"
 	"github.com/ringo-ccl/ringo/allreduce/internal/locality"
+	"github.com/ringo-ccl/ringo/internal/control/env"
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
@@ -60,11 +62,19 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 		return nil, fmt.Errorf("join as rank %d of %d: %w", c.Rank, c.WorldSize, ctxerr.Wrap(ctx, err))
 	}
 
-	c.dumpNames = &flight.DumpNames{Root: c.Name}
+	c.dumpNames = &flight.DumpNames{Root: c.dumpName()}
 	c.ledger = record.NewLedger(observe.Now())
 	g := newGroup(&c, mesh)
 	g.logJoin()
 	return g, nil
+}
+
+// dumpName returns the group's name in the files of its dumps, which must not replace those of the launcher's group.
+func (c *Config) dumpName() string {
+	if c.scope != env.Job && c.Name == launcher.DefaultName {
+		return "other-" + c.Name
+	}
+	return c.Name
 }
 
 // joinContext returns ctx limited by Config.JoinTimeout, which pauses while a debugger holds a local member.

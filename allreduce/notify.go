@@ -13,22 +13,24 @@ import (
 // A notifier tells the launcher what part this process has in the job; see package notify. The groups that
 // derive from one call of Join share one. It is safe for concurrent use.
 type notifier struct {
-	path    string // "" if no launcher listens to this group
-	standIn string // see notify.State.StandIn
-	logger  *slog.Logger
+	path        string // "" if no launcher listens
+	hasJobRanks bool   // the groups are the launcher's, or may stand in for it
+	standIn     string // see notify.State.StandIn
+	logger      *slog.Logger
 
 	mu    sync.Mutex
 	state notify.State // as last written
+	open  int          // groups
 }
 
 func (c *Config) newNotifier() *notifier {
 	n := &notifier{logger: c.Logger.With("rank", c.Rank)}
-	switch c.scope {
-	case env.Job:
-		n.path = c.getenv(notify.Variable)
-	case env.Ranks: // the program may have no other group
-		n.path = c.getenvUnscoped(notify.Variable)
+	n.hasJobRanks = c.scope >= env.Ranks
+	if c.scope == env.Ranks { // the program may have no other group
 		n.standIn = c.Name
+	}
+	if isPrivate := c.WorldSize == 1 && !n.hasJobRanks; !isPrivate {
+		n.path = c.getenvUnscoped(notify.Variable)
 	}
 	return n
 }
@@ -45,8 +47,10 @@ func (n *notifier) entered(generation *membership.Generation) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
+	n.open++
 	switch {
-	case generation.HasDuplicateName(): // the group that had the name first speaks for the job
+	case !n.hasJobRanks, generation.HasDuplicateName(): // the group that had the name first speaks for the job
+		n.report(notify.Share)
 	case !generation.IsSubgroup():
 		n.write(notify.State{
 			Group: notify.Group{ID: generation.ID, Generation: generation.Generation, Size: len(generation.Members)},
@@ -56,6 +60,17 @@ func (n *notifier) entered(generation *membership.Generation) {
 		recovered := n.state
 		recovered.Awaited = nil
 		n.write(recovered)
+	}
+}
+
+// closed reports that a group for which entered was called has been closed.
+func (n *notifier) closed() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+
+	n.open--
+	if n.open == 0 && n.standIn != "" && n.state.IsMember() {
+		n.report(func(path string) error { return notify.Release(path, n.standIn) })
 	}
 }
 
@@ -72,13 +87,21 @@ func (n *notifier) timedOut(awaited int) {
 
 // write appends s to the file. The caller holds n.mu.
 func (n *notifier) write(s notify.State) {
-	n.state = s
-	if n.path == "" {
+	if !n.hasJobRanks {
 		return
 	}
 
+	n.state = s
 	s.StandIn = n.standIn
-	if err := notify.Append(n.path, s); err != nil {
+	n.report(func(path string) error { return notify.Append(path, s) })
+}
+
+// report calls update with the file, if there is one.
+func (n *notifier) report(update func(path string) error) {
+	if n.path == "" {
+		return
+	}
+	if err := update(n.path); err != nil {
 		n.logger.Warn("cannot write RINGO_NOTIFY_FILE, so the launcher may misjudge the job's result",
 			"cause", err, cause.InvalidSetting.Attr())
 	}

@@ -67,7 +67,7 @@ func (g *Group) Prepare(r Request) (*Persistent, error) {
 
 // prepareCollective compiles r and registers its buffers.
 func (p *prepared) prepareCollective(g *Group, r *Request) error {
-	p.bound = new(boundCall)
+	p.bound = &boundCall{repeats: true}
 	err := g.compile(&p.bound.compiled, r)
 	if err != nil {
 		return err

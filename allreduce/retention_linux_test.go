@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/test/reducetest"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
@@ -434,4 +435,38 @@ func checkCollected(t *testing.T, groups []*allreduce.Group, devices []*reducete
 		}
 	}
 	runtime.KeepAlive(borrowers)
+}
+
+// The parts of an array are small enough to stay bound, as the buckets of a gradient often are.
+func TestArrayOfSmallBuffersIsCollected(t *testing.T) {
+	const parts, partLen = 64, 1000
+	allreducetest.Run(t, 2, func(ctx context.Context, g *allreduce.Group) error {
+		array := make([]float32, parts*partLen)
+		pointer := weak.Make(&array[0])
+
+		var works []*allreduce.Work
+		for part := range slices.Chunk(array, partLen) {
+			w, err := g.Start(ctx, allreduce.AllReduceRequest(part, part, reduce.Sum))
+			if err != nil {
+				return err
+			}
+			works = append(works, w)
+		}
+		for _, w := range works {
+			if err := w.Wait(ctx); err != nil {
+				return err
+			}
+		}
+		if err := allreduce.AllReduce(ctx, g, array[:partLen], reduce.Sum); err != nil {
+			return err
+		}
+
+		// A local peer may still be finishing the call.
+		if err := g.Barrier(ctx); err != nil {
+			return err
+		}
+		runtime.GC()
+		assert.Nil(t, pointer.Value())
+		return nil
+	})
 }

@@ -136,6 +136,13 @@ study_failures() {
   out/faults/bin/faults -oracle latency -seed "$RINGO_TEST_SEED" || failed=1
 }
 
+# OUTAGES=262 brief and permanent outages of the network (root; 10 min)
+study_outages() {
+  make -s setup FOR=gate
+  go build -tags= -o out/faults/bin/ ./cmd/ringo ./cmd/internal/faults
+  nice -n -10 out/faults/bin/faults -oracle outage -n "${OUTAGES:-262}" -seed "$RINGO_TEST_SEED" || failed=1
+}
+
 # the diagnosis of JOBS=100 generated jobs (root; 2 min)
 study_status() {
   make -s setup FOR=gate

@@ -16,9 +16,7 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"os/signal"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
@@ -34,14 +32,13 @@ func main() {
 	timeout := flag.Duration("timeout", 10*time.Second, "the longest `time` that one step may take")
 	flag.Parse()
 
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	s := &server{
 		timeout: *timeout,
 		listen:  func() (net.Listener, error) { return net.Listen("tcp", *address) },
 	}
-	err := s.run(ctx, allreduce.Config{})
-	stop()
-	if err != nil {
+
+	// A rank that is told to stop must not exit with 0, or the launcher would not replace it.
+	if err := s.run(context.Background(), allreduce.Config{}); err != nil {
 		log.Fatal(err)
 	}
 }

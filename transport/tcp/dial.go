@@ -180,7 +180,7 @@ func (t *tcpTransport) logFallback(addr string, cause dialErrors) {
 func connectSocket(ctx context.Context, addr string, mayRetry func() bool) (net.Conn, error) {
 	silence := errNoResponse
 	for ctx.Err() == nil {
-		nc, err := redial.Dial(ctx, &net.Dialer{KeepAlive: -1}, addr) // see limitSilence
+		nc, err := redial.Dial(ctx, net.Dialer{KeepAlive: -1}, addr) // see limitSilence
 		if err == nil {
 			return nc, nil
 		}

@@ -169,6 +169,29 @@ func TestDialOutlastsMissingRoute(t *testing.T) {
 	nc.Close()
 }
 
+// TestRejectionIsNoRefusal checks that only the peer's host can say that nothing listens.
+func TestRejectionIsNoRefusal(t *testing.T) {
+	if ranInPrivateNetwork(t) {
+		return
+	}
+	netns := newNetns(t)
+	testenv.Need(t, "netns", func() error {
+		return shell("ip route add blackhole 10.1.0.1; ip route add prohibit 10.1.0.2; ip netns exec " + netns +
+			" nft 'table ip firewall { chain input { type filter hook input priority 0; tcp dport 2 reject; }; }'")
+	})
+
+	for addr, want := range map[string]error{
+		remoteIP + ":1": unix.ECONNREFUSED,
+		"127.0.0.1:1":   unix.ECONNREFUSED,
+		remoteIP + ":2": unix.EHOSTUNREACH,
+		"10.1.0.1:1":    unix.EHOSTUNREACH,
+		"10.1.0.2:1":    unix.EHOSTUNREACH,
+	} {
+		_, err := connectSocket(t.Context(), addr, func() bool { return false })
+		require.ErrorIs(t, err, want, addr)
+	}
+}
+
 // TestFirewallSeesIdleConnection checks the interval of keepalive probes, whatever the peer timeout.
 func TestFirewallSeesIdleConnection(t *testing.T) {
 	for _, peerTimeout := range []time.Duration{time.Second, transport.DefaultPeerTimeout, 24 * time.Hour} {

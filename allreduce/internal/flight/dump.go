@@ -98,7 +98,7 @@ func runWithin(timeout time.Duration, f func()) {
 
 // DumpNames names the dumps of all groups that derive from one call of Join. It is safe for concurrent use.
 type DumpNames struct {
-	Root      string // the name of the group that Join returned
+	Root      string // stands for the group that Join returned
 	subgroups atomic.Uint64
 }
 
@@ -106,7 +106,7 @@ type DumpNames struct {
 // group share one, and the subgroups rotate through maxSubgroupDumps.
 func (n *DumpNames) next(g *observe.Group) string {
 	if !g.Subgroup {
-		return fmt.Sprintf("%s-rank%d", g.Name, g.LaunchRank)
+		return fmt.Sprintf("%s-rank%d", n.Root, g.LaunchRank)
 	}
 	earlier := n.subgroups.Add(1) - 1
 	return fmt.Sprintf("%s-sub%d-rank%d", n.Root, earlier%maxSubgroupDumps, g.LaunchRank)

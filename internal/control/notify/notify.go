@@ -7,6 +7,8 @@
 // The process appends a line for each change, so the last line is its state:
 //
 //	group "NAME"                precedes the others, if they are about a group that stands in for the launcher's
+//	closed                      that group is closed, so another may stand in
+//	shared                      the process has a further group, so the ranks that a stand-in has lost may be healthy
 //	lost RANK                   precedes member, for each launch rank that has failed and not returned
 //	awaited RANK                precedes member, if a timeout has expired while the process waited for that launch rank
 //	member ID GENERATION SIZE   Join, Shrink or Grow has returned this group
@@ -35,7 +37,7 @@ type State struct {
 	// groups. It is nil if there was no timeout, or if the process has recovered from it.
 	Awaited *int
 	// StandIn is "" for the launcher's group. Otherwise it is the name of another group with the launcher's
-	// ranks, which speaks for the job if it is the first to report, and until the launcher's group does.
+	// ranks, which speaks for the job until the launcher's group does, unless an earlier one is still open.
 	StandIn string
 }
 
@@ -54,9 +56,11 @@ const (
 	lostFormat    = "lost %d\n"
 	awaitedFormat = "awaited %d\n"
 	finishedLine  = "finished\n"
+	closedLine    = "closed\n"
+	sharedLine    = "shared\n"
 )
 
-// appendMu keeps other groups from writing between the two steps of Append.
+// appendMu keeps other groups from writing between a read and the write that depends on it.
 var appendMu sync.Mutex
 
 // Append adds s to the file at path, which it creates if necessary. It omits the state of a stand-in if another
@@ -67,9 +71,8 @@ func Append(path string, s State) error {
 
 	var lines []byte
 	if s.StandIn != "" {
-		last := Read(path)
-		if hasReport := last.IsMember() || last.Finished; hasReport && last.StandIn != s.StandIn {
-			return nil
+		if f := read(path); !f.admits(s.StandIn) {
+			return f.share()
 		}
 		lines = fmt.Appendf(lines, standInFormat, s.StandIn)
 	}
@@ -85,6 +88,29 @@ func Append(path string, s State) error {
 		lines = fmt.Appendf(lines, memberFormat, s.Group.ID, s.Group.Generation, s.Group.Size)
 	}
 
+	return appendLines(path, lines)
+}
+
+// Release records that the named stand-in is closed, if it speaks for the job.
+func Release(path, standIn string) error {
+	appendMu.Lock()
+	defer appendMu.Unlock()
+
+	if read(path).last.StandIn != standIn {
+		return nil
+	}
+	return appendLines(path, []byte(closedLine))
+}
+
+// Share records that the process has a group that does not speak for the job. A stand-in may then be a mere side
+// group, and must not cost the job a rank.
+func Share(path string) error {
+	appendMu.Lock()
+	defer appendMu.Unlock()
+	return read(path).share()
+}
+
+func appendLines(path string, lines []byte) error {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
 	if err != nil {
 		return err
@@ -95,14 +121,56 @@ func Append(path string, s State) error {
 
 // Read returns the last state in the file at path, or the zero State if there is none.
 func Read(path string) State {
+	f := read(path)
+	if f.shared && f.last.StandIn != "" {
+		f.last.Lost = nil
+	}
+	return f.last
+}
+
+// A file is the content of a process's file.
+type file struct {
+	path   string
+	last   State
+	closed bool // the group of last is closed
+	shared bool
+}
+
+// hasJobsGroup reports whether the launcher's own group has reported.
+func (f file) hasJobsGroup() bool {
+	return f.last.StandIn == "" && (f.last.IsMember() || f.last.Finished)
+}
+
+// admits reports whether the named stand-in may speak for the job.
+func (f file) admits(standIn string) bool {
+	anotherIsOpen := f.last.IsMember() && !f.closed && f.last.StandIn != standIn
+	return !f.hasJobsGroup() && !anotherIsOpen
+}
+
+// share implements Share. The caller holds appendMu.
+func (f file) share() error {
+	if f.shared || f.hasJobsGroup() {
+		return nil
+	}
+	return appendLines(f.path, []byte(sharedLine))
+}
+
+func read(path string) file {
 	text, _ := os.ReadFile(path) // the file is missing until the process joins
 
-	var last State
+	f := file{path: path}
 	var next State // from the lines that precede a member line
 	for line := range strings.Lines(string(text)) {
-		if line == finishedLine {
-			last = State{Finished: true, StandIn: next.StandIn}
+		switch line {
+		case finishedLine:
+			f.last = State{Finished: true, StandIn: next.StandIn}
 			next = State{}
+			continue
+		case closedLine:
+			f.closed = true
+			continue
+		case sharedLine:
+			f.shared = true
 			continue
 		}
 		if _, err := fmt.Sscanf(line, standInFormat, &next.StandIn); err == nil {
@@ -122,10 +190,11 @@ func Read(path string) State {
 		var g Group
 		_, err := fmt.Sscanf(line, memberFormat, &g.ID, &g.Generation, &g.Size)
 		if err == nil && strings.HasSuffix(line, "\n") { // the process may be writing the line
-			last = next
-			last.Group = g
+			f.last = next
+			f.last.Group = g
+			f.closed = false
 			next = State{}
 		}
 	}
-	return last
+	return f
 }

@@ -245,7 +245,7 @@ func (d *storeDialer) connect(ctx context.Context, addr string) (net.Conn, error
 		return d.dial(ctx)
 	}
 	dialer := net.Dialer{Timeout: connectTimeout, KeepAlive: -1} // the client has its own keepAlive
-	return redial.Dial(ctx, &dialer, addr)
+	return redial.Dial(ctx, dialer, addr)
 }
 
 // handshake exchanges hellos. It returns the server's hello, if one was received, even when the

@@ -4,6 +4,7 @@ package redial
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"slices"
 	"syscall"
@@ -18,8 +19,34 @@ const Interval = 500 * time.Millisecond
 //
 // The first attempt stays open, because a round trip may take longer than the interval. Beside it runs one
 // short attempt at a time.
-func Dial(ctx context.Context, dialer *net.Dialer, addr string) (net.Conn, error) {
-	return race(ctx, func(ctx context.Context) (net.Conn, error) { return dialer.DialContext(ctx, "tcp", addr) })
+//
+// If a router, a firewall or a route that discards packets rejects the request, the error satisfies
+// [IsUnreachable]. On Linux, syscall.ECONNREFUSED thus means a reset, as from a host where nothing listens.
+func Dial(ctx context.Context, dialer net.Dialer, addr string) (net.Conn, error) {
+	return race(ctx, func(ctx context.Context) (net.Conn, error) { return dialOnce(ctx, dialer, addr) })
+}
+
+// dialOnce makes one attempt of Dial.
+func dialOnce(ctx context.Context, dialer net.Dialer, addr string) (net.Conn, error) {
+	var socket socketCopy
+	defer socket.close()
+	dialer.Control = socket.open
+
+	conn, err := dialer.DialContext(ctx, "tcp", addr)
+	op, failed := errors.AsType[*net.OpError](err)
+	if !failed {
+		return conn, err
+	}
+
+	// Linux reports the routes "blackhole" and "prohibit" like this.
+	discarded := errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.EACCES)
+	switch {
+	case discarded:
+		op.Err = fmt.Errorf("%w (%w)", syscall.EHOSTUNREACH, op.Err)
+	case errors.Is(err, syscall.ECONNREFUSED) && socket.receivedNothing():
+		op.Err = fmt.Errorf("%w (connection refused by a firewall)", syscall.EHOSTUNREACH)
+	}
+	return nil, op
 }
 
 // An answer is a connection or a refusal. It is zero if there was neither.
