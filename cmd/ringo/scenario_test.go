@@ -252,6 +252,8 @@ func evictFromSecondGroup() error {
 		}
 	}
 
+	// A rank that is evicted within Join would start over. Afterward, the eviction may end its barrier.
+	_ = second.Barrier(ctx)
 	if second.Rank() == 0 {
 		survivor, err := second.Shrink(ctx, 1)
 		if err != nil {
