@@ -293,7 +293,8 @@ func (s *stallState) verdict(peerTimeout time.Duration) error {
 		return nil
 	case cleanPath && s.failedClean >= retriesOnCleanPath, s.failed >= retriesOnLossyPath:
 		return fmt.Errorf("%w: no data acknowledged for %v although the host responds to small packets (MTU black hole, "+
-			"or a firewall has dropped the connection); lower this host's MTU to the path MTU, allowing for any tunnels", transport.ErrPeerLost, stalledFor)
+			"or a firewall has dropped the connection); lower this host's MTU to the path MTU, allowing for any tunnels",
+			transport.ErrPeerLost, stalledFor)
 	}
 	return nil
 }

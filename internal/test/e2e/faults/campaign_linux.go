@@ -47,7 +47,8 @@ func Main() int {
 
 func campaignMain() int {
 	var c campaign
-	flag.StringVar(&c.oracle, "oracle", "", "detection, outage, recovery or latency; all but the first need ringo next to this program, and etcd")
+	flag.StringVar(&c.oracle, "oracle", "",
+		"detection, outage, recovery or latency; all but the first need ringo next to this program, and etcd")
 	flag.IntVar(&c.faults, "n", 0, "number of faults to inject (default 300 for detection, 262 for outage, 500 for recovery)")
 	flag.Uint64Var(&c.seed, "seed", 0, "seed of the first job, incremented for each further one (default random)")
 	flag.IntVar(&c.parallelism, "j", 0, "number of jobs to run in parallel (default 6 for detection, otherwise 8)")

@@ -38,8 +38,21 @@ var outageKinds = []outageKind{
 	{name: "8 s", trials: 50, shortest: 8 * time.Second, longest: 8 * time.Second, blockages: briefBlockages, states: allStates},
 	{name: "permanent", trials: 20, bound: partitionBound, blockages: hostBlockages, states: runningStates},
 	{name: "permanent between two hosts", trials: 5, bound: partitionBound, blockages: pathBlockages, states: []jobState{busy}},
-	{name: "dead connections", trials: 2, bound: 2 * transport.DefaultPeerTimeout, blockages: []blockage{largePackets}, states: []jobState{busy}},
-	{name: "10% loss for 1 min", trials: 2, shortest: time.Minute, longest: time.Minute, blockages: []blockage{packetLoss}, states: runningStates},
+	{
+		name:      "dead connections",
+		trials:    2,
+		bound:     2 * transport.DefaultPeerTimeout,
+		blockages: []blockage{largePackets},
+		states:    []jobState{busy},
+	},
+	{
+		name:      "10% loss for 1 min",
+		trials:    2,
+		shortest:  time.Minute,
+		longest:   time.Minute,
+		blockages: []blockage{packetLoss},
+		states:    runningStates,
+	},
 	{
 		name:        "50 s with a timeout of 60 s",
 		trials:      2,
