@@ -33,10 +33,11 @@ func ackState(fd int) stream.AckState {
 	probeUnacked := info.Probes > 0 && sinceLastAck >= probeGracePeriod
 
 	return stream.AckState{
-		Acked:   info.Bytes_acked,
-		Queued:  info.State != unix.BPF_TCP_CLOSE && (info.Unacked > 0 || info.Notsent_bytes > 0),
-		Due:     dataUnacked || probeUnacked,
-		Retries: int(info.Retransmits) + int(info.Probes),
+		Acked:          info.Bytes_acked,
+		Queued:         info.State != unix.BPF_TCP_CLOSE && (info.Unacked > 0 || info.Notsent_bytes > 0),
+		Due:            dataUnacked || probeUnacked,
+		Retransmitting: dataUnacked && info.Snd_wnd > 0,
+		Retries:        int(info.Retransmits) + int(info.Probes),
 	}
 }
 

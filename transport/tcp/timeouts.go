@@ -55,9 +55,17 @@ func setDataTimeouts(fd int, nc *net.TCPConn, peerTimeout time.Duration) {
 	nc.SetKeepAliveConfig(probes)
 	setUserTimeout(fd, userTimeout)
 
-	// This shortens the pause after an outage. A lower cap would be a timeout itself: if the peer's window is
-	// full, Linux ends the connection after a silence of twice the cap.
-	limitBackoff(fd, peerTimeout)
+	limitBackoff(fd, peerTimeout) // see hurry
+}
+
+// hurry implements stream.Config.Hurry. The low cap must not be permanent, because it is a timeout itself: if the
+// peer's window is full, Linux ends the connection after a silence of twice the cap.
+func (t *tcpTransport) hurry(fd int, on bool) {
+	limit := t.Identity().PeerTimeout
+	if on {
+		limit /= 8
+	}
+	limitBackoff(fd, limit)
 }
 
 // restoreKernelLimit lets the kernel give up on a socket that is about to be closed, and may have unsent data.

@@ -47,6 +47,7 @@ func newTransport(cfg Config, id transport.Identity) *tcpTransport {
 		SetOptions:  t.setOptions,
 		BeforeClose: restoreKernelLimit,
 		AckState:    ackState,
+		Hurry:       t.hurry,
 		Probe:       probeHost,
 		Acks:        acks{},
 	}, id)

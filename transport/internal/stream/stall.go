@@ -23,6 +23,8 @@ type AckState struct {
 	Queued bool
 	// Due reports whether data, or a probe of the window or of an idle connection, is unacknowledged.
 	Due bool
+	// Retransmitting reports whether that is data for which the peer has room.
+	Retransmitting bool
 	// Retries changes whenever the kernel sends that again.
 	Retries int
 }
@@ -56,7 +58,7 @@ const (
 
 // stallState tracks a connection on which an acknowledgment is overdue.
 //
-// A long stall alone proves nothing. The kernel doubles the pause between retransmissions, so an outage of 7 s
+// A long stall alone proves nothing. Most kernels double the pause between retransmissions, so an outage of 7 s
 // stalls a connection for 13 s. A stalled connection therefore probes the peer's host with connection requests,
 // one at a time, and fails only on one of these findings:
 //
@@ -65,7 +67,8 @@ const (
 //	has answered at once throughout   2 have failed, the last at outageLimit  the connection is dead
 //	has answered now and then         15 have failed, likewise                the connection is dead
 type stallState struct {
-	checks int // since the one that first saw the stall
+	checks  int  // since the one that first saw the stall
+	hurried bool // the latest argument of Config.Hurry
 
 	retries     int // the latest AckState.Retries
 	failed      int // checks that have seen a new retry
@@ -188,6 +191,7 @@ func (c *conn) checkStall(awaited bool) error {
 
 	s := c.stall
 	s.checks++
+	c.hurry(acks.Retransmitting)
 	if needsProbe := s.readProbe(); needsProbe {
 		s.probe = c.startProbe()
 	}
@@ -215,10 +219,23 @@ func (c *conn) sampleAcks(awaited bool) AckState {
 }
 
 func (c *conn) endStall() {
-	if c.stall != nil && c.stall.probe != nil {
+	if c.stall == nil {
+		return
+	}
+
+	if c.stall.probe != nil {
 		c.stall.probe.cancel()
 	}
+	c.hurry(false)
 	c.stall = nil
+}
+
+// hurry calls Config.Hurry if its setting has to change. c is stalled.
+func (c *conn) hurry(on bool) {
+	if c.stall.hurried != on {
+		c.stall.hurried = on
+		c.t.cfg.Hurry(c.fd, on)
+	}
 }
 
 // startProbe calls Config.Probe in the background.

@@ -174,6 +174,30 @@ func TestDeadConnectionOnLossyPathIsFound(t *testing.T) {
 	assert.Less(t, elapsed, 20*time.Minute)
 }
 
+// The backoff is capped only while data is stalled and the peer has room for it.
+func TestHurry(t *testing.T) {
+	acks := AckState{Due: true, Retransmitting: true}
+	hurried := false
+	c := newBusyConn(Config{
+		AckState: func(int) AckState { return acks },
+		Hurry:    func(_ int, on bool) { hurried = on },
+		Probe:    func(context.Context, string) ProbeResult { return AnsweredAtOnce },
+	}, time.Minute)
+	hurriedAfterCheck := func() bool {
+		require.NoError(t, c.checkStall(true))
+		return hurried
+	}
+
+	assert.False(t, hurriedAfterCheck(), "data that has just been sent")
+	assert.True(t, hurriedAfterCheck())
+	acks.Retransmitting = false
+	assert.False(t, hurriedAfterCheck(), "a full window")
+	acks.Retransmitting = true
+	assert.True(t, hurriedAfterCheck())
+	acks.Acked++
+	assert.False(t, hurriedAfterCheck(), "progress")
+}
+
 func TestSlowPeerIsNotLost(t *testing.T) {
 	var acks AckState
 	c := newBusyConn(Config{AckState: func(int) AckState { return acks }}, time.Minute)

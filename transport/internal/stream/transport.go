@@ -31,6 +31,9 @@ type Config struct {
 	BeforeClose func(fd int)
 	// AckState returns the state of a socket. If it is nil, stall detection is disabled.
 	AckState func(fd int) AckState
+	// Hurry shortens the pauses between retransmissions, if the kernel allows that, or restores them. A check follows
+	// within 1/16 of the peer timeout. AckState.Retransmitting requires it.
+	Hurry func(fd int, on bool)
 	// Probe waits until the host of addr accepts or refuses a connection, or ctx is done. AckState requires it.
 	Probe func(ctx context.Context, addr string) ProbeResult
 	// Acks tells Flush what has been delivered. If it is nil, Flush does nothing.

@@ -36,6 +36,8 @@ type trial struct {
 
 	// faulty lists the ranks whose errors are not checked. They still must not hang.
 	faulty []int
+	// faultyWait is how much longer than the others they may rightly take.
+	faultyWait time.Duration
 	// frozen lists the ranks to thaw after the healthy ones have failed.
 	frozen []int
 	// suspects returns the ranks that the error of a healthy rank may name. It is nil for a harmless
@@ -240,7 +242,7 @@ func isUnclear(failure harness.Event) bool {
 }
 
 func (t *trial) checkFaultyRanksExit() {
-	ctx, cancel := context.WithTimeout(t.ctx, t.fault.bound+hangTimeout)
+	ctx, cancel := context.WithTimeout(t.ctx, t.fault.bound+t.faultyWait+hangTimeout)
 	defer cancel()
 
 	for _, rank := range t.faulty {

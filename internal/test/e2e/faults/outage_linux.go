@@ -12,6 +12,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
+// defaultJoinTimeout is that of allreduce.Config.
+const defaultJoinTimeout = 2 * time.Minute
+
 // An outageKind is a class of trials of the outage oracle.
 type outageKind struct {
 	name   string
@@ -286,6 +289,9 @@ func (t *trial) checkOutageIsNamed(o *outage) {
 	t.allowBlaming(suspects...)
 	if o.blockage.suspect == victimHost {
 		t.faulty = suspects
+	}
+	if o.plan.State == splitting && t.store != nil { // a rank that is cut off waits for such a store to return
+		t.faultyWait = defaultJoinTimeout
 	}
 	t.checkAborts()
 
