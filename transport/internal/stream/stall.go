@@ -42,9 +42,11 @@ const (
 // A stall is timed in checks. Unlike a clock, their count excludes the time in which this process was suspended.
 const (
 	checksPerTimeout = 16
-	// stallLimit is the length of the shortest stall that fails a connection. It exceeds the peer timeout by the
-	// time that the failure detector needs for its ping, so that a failed host is left to the detector.
-	stallLimit = checksPerTimeout + 2
+	// silenceLimit is how long a host must be silent. It exceeds the peer timeout by the time that the failure
+	// detector needs for its ping, so that a failed host is left to the detector.
+	silenceLimit = checksPerTimeout + 2
+	// cleanLimit is how many probes in a row show that a path loses nothing. It is about all within the timeout.
+	cleanLimit = checksPerTimeout - 2
 	// A retry that is seen at outageLimit or later was sent after the longest outage that a job must survive, which
 	// is 4/5 of the peer timeout. One check is for rounding up, and one because the retry has preceded its check.
 	outageLimit = checksPerTimeout*4/5 + 2
@@ -60,10 +62,10 @@ const (
 //
 // A long stall alone proves nothing. Most kernels double the pause between retransmissions, so an outage of 7 s
 // stalls a connection for 13 s. A stalled connection therefore probes the peer's host with connection requests,
-// one at a time, and fails only on one of these findings:
+// one at a time, and fails only after the peer timeout and on one of these findings:
 //
 //	the host                          the kernel's retries                    finding
-//	has been silent for stallLimit                                            it is unreachable
+//	has been silent for silenceLimit                                          it is unreachable
 //	has answered at once throughout   2 have failed, the last at outageLimit  the connection is dead
 //	has answered now and then         15 have failed, likewise                the connection is dead
 type stallState struct {
@@ -297,14 +299,14 @@ func (s *stallState) countRetry(retries int) {
 
 // verdict implements the table above the type.
 func (s *stallState) verdict(peerTimeout time.Duration) error {
-	if s.checks < stallLimit {
+	if s.checks < checksPerTimeout {
 		return nil
 	}
 
 	stalledFor := (time.Duration(s.checks) * (peerTimeout / checksPerTimeout)).Round(time.Millisecond)
-	cleanPath := s.cleanFor >= checksPerTimeout
+	cleanPath := s.cleanFor >= cleanLimit
 	switch {
-	case s.silentFor >= stallLimit:
+	case s.silentFor >= silenceLimit:
 		return fmt.Errorf("%w: no data acknowledged for %v, and the host does not respond", transport.ErrPeerLost, stalledFor)
 	case s.lastRetryAt < outageLimit:
 		return nil

@@ -201,12 +201,12 @@ func TestHurry(t *testing.T) {
 func TestSlowPeerIsNotLost(t *testing.T) {
 	var acks AckState
 	c := newBusyConn(Config{AckState: func(int) AckState { return acks }}, time.Minute)
-	for range 10 * stallLimit {
+	for range 10 * silenceLimit {
 		require.NoError(t, c.checkStall(true), "a peer that has acknowledged everything")
 	}
 
 	acks.Due = true
-	for range 10 * stallLimit {
+	for range 10 * silenceLimit {
 		acks.Acked++
 		require.NoError(t, c.checkStall(true), "a peer that acknowledges slowly")
 	}
@@ -220,7 +220,7 @@ func TestSuspensionIsNotAStall(t *testing.T) {
 			Probe:    func(context.Context, string) ProbeResult { return Unanswered },
 		}
 		c := newBusyConn(cfg, time.Minute)
-		for range stallLimit {
+		for range silenceLimit {
 			sleep.For(t.Context(), time.Hour)
 			require.NoError(t, c.checkStall(true))
 		}
