@@ -244,7 +244,7 @@ func (d *storeDialer) connect(ctx context.Context, addr string) (net.Conn, error
 	if d.dial != nil {
 		return d.dial(ctx)
 	}
-	dialer := net.Dialer{Timeout: connectTimeout, KeepAlive: -1} // the client has its own keepAlive
+	dialer := net.Dialer{Timeout: connectTimeout, KeepAlive: -1, Control: limitSegments} // the client has its own keepAlive
 	return redial.Dial(ctx, dialer, addr)
 }
 

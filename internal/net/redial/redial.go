@@ -30,7 +30,13 @@ func Dial(ctx context.Context, dialer net.Dialer, addr string) (net.Conn, error)
 func dialOnce(ctx context.Context, dialer net.Dialer, addr string) (net.Conn, error) {
 	var socket socketCopy
 	defer socket.close()
-	dialer.Control = socket.open
+	control := dialer.Control
+	dialer.Control = func(network, address string, raw syscall.RawConn) error {
+		if err := socket.open(raw); err != nil || control == nil {
+			return err
+		}
+		return control(network, address, raw)
+	}
 
 	conn, err := dialer.DialContext(ctx, "tcp", addr)
 	op, failed := errors.AsType[*net.OpError](err)

@@ -12,8 +12,8 @@ type socketCopy struct {
 	valid bool
 }
 
-// open implements net.Dialer.Control. Without a free descriptor, the dial goes on without a copy.
-func (s *socketCopy) open(_, _ string, raw syscall.RawConn) error {
+// open copies the descriptor. Without a free descriptor, the dial goes on without a copy.
+func (s *socketCopy) open(raw syscall.RawConn) error {
 	s.close() // package net may start over with another socket
 	return raw.Control(func(fd uintptr) {
 		var err error

@@ -7,6 +7,6 @@ import "syscall"
 // A socketCopy does nothing on systems other than Linux.
 type socketCopy struct{}
 
-func (*socketCopy) open(_, _ string, _ syscall.RawConn) error { return nil }
-func (*socketCopy) close()                                    {}
-func (*socketCopy) receivedNothing() bool                     { return false }
+func (*socketCopy) open(syscall.RawConn) error { return nil }
+func (*socketCopy) close()                     {}
+func (*socketCopy) receivedNothing() bool      { return false }
