@@ -62,19 +62,19 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 		return nil, fmt.Errorf("join as rank %d of %d: %w", c.Rank, c.WorldSize, ctxerr.Wrap(ctx, err))
 	}
 
-	c.dumpNames = &flight.DumpNames{Root: c.dumpName()}
+	c.dumpNames = &flight.DumpNames{Root: c.Name, Prefix: c.dumpPrefix()}
 	c.ledger = record.NewLedger(observe.Now())
 	g := newGroup(&c, mesh)
 	g.logJoin()
 	return g, nil
 }
 
-// dumpName returns the group's name in the files of its dumps, which must not replace those of the launcher's group.
-func (c *Config) dumpName() string {
+// dumpPrefix keeps the dumps of another group without a name from replacing those of the launcher's group.
+func (c *Config) dumpPrefix() string {
 	if c.scope != env.Job && c.Name == launcher.DefaultName {
-		return "other-" + c.Name
+		return "other-"
 	}
-	return c.Name
+	return ""
 }
 
 // joinContext returns ctx limited by Config.JoinTimeout, which pauses while a debugger holds a local member.

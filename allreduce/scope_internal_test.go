@@ -83,7 +83,10 @@ func describeSettings(c Config) string {
 	if err != nil {
 		return err.Error()
 	}
-	notifyFile := c.newNotifier().path
+	notifyFile := "" // to which the group reports its membership
+	if n := c.newNotifier(); n.hasJobRanks {
+		notifyFile = n.path
+	}
 
 	// These are new pointers each time.
 	c.Logger = nil

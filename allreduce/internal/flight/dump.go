@@ -98,7 +98,8 @@ func runWithin(timeout time.Duration, f func()) {
 
 // DumpNames names the dumps of all groups that derive from one call of Join. It is safe for concurrent use.
 type DumpNames struct {
-	Root      string // stands for the group that Join returned
+	Root      string // the name of the group that Join returned
+	Prefix    string // precedes all names
 	subgroups atomic.Uint64
 }
 
@@ -106,10 +107,10 @@ type DumpNames struct {
 // group share one, and the subgroups rotate through maxSubgroupDumps.
 func (n *DumpNames) next(g *observe.Group) string {
 	if !g.Subgroup {
-		return fmt.Sprintf("%s-rank%d", n.Root, g.LaunchRank)
+		return fmt.Sprintf("%s%s-rank%d", n.Prefix, g.Name, g.LaunchRank)
 	}
 	earlier := n.subgroups.Add(1) - 1
-	return fmt.Sprintf("%s-sub%d-rank%d", n.Root, earlier%maxSubgroupDumps, g.LaunchRank)
+	return fmt.Sprintf("%s%s-sub%d-rank%d", n.Prefix, n.Root, earlier%maxSubgroupDumps, g.LaunchRank)
 }
 
 // dump writes the record of an aborted group to DumpDir.

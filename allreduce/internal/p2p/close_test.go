@@ -264,7 +264,7 @@ func TestCloseContextBoundsTheWait(t *testing.T) {
 		assert.ErrorIs(t, err, context.DeadlineExceeded)
 		assert.ErrorIs(t, err, allreduce.ErrTimeout)
 		assertBlames(t, err, b)
-		assert.ErrorIs(t, b.do(recv(nil, a)).result(), allreduce.ErrAborted)
+		assert.ErrorIs(t, b.do(recv(nil, a)).result(), allreduce.ErrTimeout) // also if the abort precedes the call
 	})
 }
 
