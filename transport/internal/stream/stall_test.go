@@ -5,6 +5,7 @@ package stream
 import (
 	"context"
 	"net"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -32,6 +33,17 @@ func never(time.Duration) bool  { return false }
 
 func after(outage time.Duration) func(time.Duration) bool {
 	return func(at time.Duration) bool { return at >= outage }
+}
+
+// halfOfPackets passes packets at random. A probe and a check may call it at the same time.
+func halfOfPackets(t *testing.T) func(time.Duration) bool {
+	var mu sync.Mutex
+	random := testenv.Rand(t)
+	return func(time.Duration) bool {
+		mu.Lock()
+		defer mu.Unlock()
+		return random.IntN(2) == 0
+	}
 }
 
 // run returns when the data is acknowledged or the connection fails.
@@ -122,10 +134,10 @@ func TestRepeatedOutageIsSurvived(t *testing.T) {
 
 // After an outage, further retransmissions can be lost by chance. The probes then show that the path is lossy.
 func TestLossIsNoDeadConnection(t *testing.T) {
-	random := testenv.Rand(t)
+	passesByChance := halfOfPackets(t)
 	const runs = 300
 	for _, peerTimeout := range []time.Duration{10 * time.Second, time.Minute} {
-		passes := func(at time.Duration) bool { return at >= peerTimeout*4/5 && random.IntN(2) == 0 }
+		passes := func(at time.Duration) bool { return at >= peerTimeout*4/5 && passesByChance(at) }
 		p := path{peerTimeout: peerTimeout, rto: 200 * time.Millisecond, passesData: passes, passesProbe: passes}
 
 		failures := 0
@@ -165,9 +177,7 @@ func TestDeadConnectionIsFound(t *testing.T) {
 }
 
 func TestDeadConnectionOnLossyPathIsFound(t *testing.T) {
-	random := testenv.Rand(t)
-	p := path{peerTimeout: 10 * time.Second, rto: 200 * time.Millisecond, passesData: never}
-	p.passesProbe = func(time.Duration) bool { return random.IntN(2) == 0 }
+	p := path{peerTimeout: 10 * time.Second, rto: 200 * time.Millisecond, passesData: never, passesProbe: halfOfPackets(t)}
 	elapsed, err := p.run(t)
 
 	require.ErrorIs(t, err, transport.ErrPeerLost)
