@@ -121,7 +121,7 @@ func TestKernelEndsNoConnection(t *testing.T) {
 	require.NoError(t, shell("echo 1 >/proc/sys/net/ipv4/tcp_retries2"))
 
 	p := connectAcrossNetns(t, time.Hour) // for no stall check
-	p.tr.(*tcpTransport).VisitSockets(func(fd int) {
+	p.tr.(*tcpTransport).VisitSockets(func(_, fd int) {
 		require.NoError(t, unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_KEEPCNT, 1))
 		require.NoError(t, unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_KEEPIDLE, 1))
 		require.NoError(t, unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_KEEPINTVL, 1))
@@ -134,7 +134,7 @@ func TestKernelEndsNoConnection(t *testing.T) {
 		require.True(t, sleep.For(ctx, 10*time.Millisecond), "a connection has made only %d retries", fewest)
 
 		fewest = math.MaxInt
-		p.tr.(*tcpTransport).VisitSockets(func(fd int) {
+		p.tr.(*tcpTransport).VisitSockets(func(_, fd int) {
 			state, err := socketState(fd)
 			require.NoError(t, err)
 			require.EqualValues(t, unix.BPF_TCP_ESTABLISHED, state)
@@ -199,7 +199,7 @@ func TestFirewallSeesIdleConnection(t *testing.T) {
 		connect(t, a, b)
 
 		for _, tr := range []transport.Transport{a, b} {
-			tr.(*tcpTransport).VisitSockets(func(fd int) {
+			tr.(*tcpTransport).VisitSockets(func(_, fd int) {
 				if !reportsAcks(fd) {
 					t.Skip("the kernel's keepalive has to last for the timeout")
 				}

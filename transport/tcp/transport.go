@@ -112,7 +112,7 @@ func (t *tcpTransport) Network() string {
 // RoundTrip implements [extension.PathDescriber]. It is 0 on systems other than Linux.
 func (t *tcpTransport) RoundTrip() time.Duration {
 	var longest time.Duration
-	t.VisitSockets(func(fd int) { longest = max(longest, minRoundTrip(fd)) })
+	t.VisitSockets(func(_, fd int) { longest = max(longest, minRoundTrip(fd)) })
 	return longest
 }
 

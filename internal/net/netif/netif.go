@@ -1,10 +1,12 @@
-// Package netif finds this host's addresses on the network that RINGO_NETWORK selects.
+// Package netif finds this host's addresses on the networks that RINGO_NETWORK selects.
 package netif
 
 import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
+	"strings"
 )
 
 // Loopback is the address at which the ranks of a host reach each other.
@@ -85,29 +87,46 @@ func (e *NoMatchError) Error() string {
 	return fmt.Sprintf("network %q (RINGO_NETWORK) matches no local interface; available: %v", e.Network, e.Available)
 }
 
-// On returns the local addresses on network, which is an interface name, a subnet or an address in a subnet.
-// If there are none, the error is a [*NoMatchError].
-func On(network string) ([]Addr, error) {
+// Split returns the elements of a comma-separated list of networks, or nil for "".
+func Split(networks string) []string {
+	if networks == "" {
+		return nil
+	}
+
+	list := strings.Split(networks, ",")
+	for i := range list {
+		list[i] = strings.TrimSpace(list[i])
+	}
+	return list
+}
+
+// On returns the local addresses on a comma-separated list of networks, in that order. Each is an interface name,
+// a subnet or an address in a subnet. If one of them has no address, the error is a [*NoMatchError].
+func On(networks string) ([]Addr, error) {
 	all, err := All()
 	if err != nil {
 		return nil, fmt.Errorf("list network interfaces: %w", err)
 	}
 
 	var addrs []Addr
-	for _, a := range all {
-		if a.isOn(network) {
-			addrs = append(addrs, a)
+	for _, network := range Split(networks) {
+		isOn := func(a Addr) bool { return a.isOn(network) }
+		if !slices.ContainsFunc(all, isOn) {
+			return nil, &NoMatchError{Network: network, Available: all}
 		}
-	}
-	if len(addrs) == 0 {
-		return nil, &NoMatchError{Network: network, Available: all}
+
+		for _, a := range all {
+			if isOn(a) && !slices.Contains(addrs, a) {
+				addrs = append(addrs, a)
+			}
+		}
 	}
 	return addrs, nil
 }
 
 // HostsOn is like [On], but returns the result of [Addr.Host] for each address.
-func HostsOn(network string) ([]string, error) {
-	addrs, err := On(network)
+func HostsOn(networks string) ([]string, error) {
+	addrs, err := On(networks)
 	var hosts []string
 	for _, a := range addrs {
 		hosts = append(hosts, a.Host())

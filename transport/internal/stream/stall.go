@@ -141,13 +141,13 @@ func (t *Transport) failStalledPeers() {
 	}
 }
 
-// VisitSockets calls visit with the descriptor of each open connection, while it holds the transport's lock.
-func (t *Transport) VisitSockets(visit func(fd int)) {
+// VisitSockets calls visit with the peer and descriptor of each open socket, while it holds the transport's lock.
+func (t *Transport) VisitSockets(visit func(rank, fd int)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, c := range t.conns {
 		if c.err == nil {
-			visit(c.fd)
+			visit(c.peer.Rank, c.fd)
 		}
 	}
 }
