@@ -212,8 +212,9 @@ type Tuning struct {
 	// rises to at most 32, until the sub-chunks cover a round trip.
 	Depth int
 	// Conns is the number of connections per peer, from 1 to 16. By default, RDMA has one per port of a
-	// rank. TCP has up to 8, as many as it takes CPUs to fill the link, if both ranks have that many CPUs to
-	// themselves. With the default, a call that sends less than 512 KiB to the peer uses only the first.
+	// rank, and a call that sends less than 512 KiB to the peer uses only the first. TCP begins with one per
+	// network, and adds more while they make large transfers faster. It opens further ones on the first message of
+	// more than 16 KiB; smaller messages always take the first.
 	Conns int
 	// RegisterThreshold is the size in bytes from which RDMA registers a piece of an unregistered
 	// buffer instead of copying it. The default is 512 KiB. With -1, it always copies.

@@ -110,7 +110,7 @@ func (t *shmTransport) Dial(ctx context.Context, addr string, peer transport.Pee
 	if err := t.authorize(nc, peer); err != nil {
 		return fail(err)
 	}
-	c, err := t.Connect(ctx, nc, peer)
+	c, err := t.Connect(ctx, nc, peer, nil)
 	if err != nil {
 		return fail(err)
 	}

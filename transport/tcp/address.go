@@ -10,20 +10,36 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/ringo-ccl/ringo/internal/net/netif"
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
 // An endpoint is the listening address that a rank publishes, in the form
-// "hostID|socketID|addr:port,addr:port". Only ranks with the same host ID dial its loopback
+// "hostID|socketID|addr:port,addr:port;addr:port". Only ranks with the same host ID dial its loopback
 // addresses.
 type endpoint struct {
-	host     string   // identity of the machine and network namespace
-	socketID uint64   // identifies the listening socket, since addresses are not unique
-	addrs    []string // "ip:port" or "name:port", best first
+	host     string // identity of the machine and network namespace
+	socketID uint64 // identifies the listening socket, since addresses are not unique
+	// networks has an element for each one in Config.Network, or else a single one. An element holds alternatives of
+	// the form "ip:port" or "name:port", best first.
+	networks [][]string
 }
 
 func (e endpoint) String() string {
-	return fmt.Sprintf("%s|%x|%s", e.host, e.socketID, strings.Join(e.addrs, ","))
+	var lists []string
+	for _, addrs := range e.networks {
+		lists = append(lists, strings.Join(addrs, ","))
+	}
+	return fmt.Sprintf("%s|%x|%s", e.host, e.socketID, strings.Join(lists, ";"))
+}
+
+// addrs returns the addresses on all networks, best first.
+func (e endpoint) addrs() []string { return slices.Concat(e.networks...) }
+
+// on returns e without the networks other than the i-th.
+func (e endpoint) on(i int) endpoint {
+	e.networks = e.networks[i : i+1]
+	return e
 }
 
 // maxEndpointLen limits the length of an encoded endpoint.
@@ -39,13 +55,16 @@ func parseEndpoint(s string) (endpoint, error) {
 		return endpoint{}, fmt.Errorf("address %.64q is not of the form hostID|socketID|addr:port[,addr:port]", s)
 	}
 
-	addrs := strings.Split(list, ",")
-	for _, addr := range addrs {
+	e := endpoint{host: host, socketID: socketID}
+	for network := range strings.SplitSeq(list, ";") {
+		e.networks = append(e.networks, strings.Split(network, ","))
+	}
+	for _, addr := range e.addrs() {
 		if err := checkHostPort(addr); err != nil {
 			return endpoint{}, err
 		}
 	}
-	return endpoint{host: host, socketID: socketID, addrs: addrs}, nil
+	return e, nil
 }
 
 // checkHostPort returns an error unless addr has a host and a numeric port other than 0.
@@ -65,11 +84,12 @@ func checkHostPort(addr string) error {
 // come first on the same host and are omitted otherwise.
 func (e endpoint) dialable(host string) []string {
 	var loopback, others []string
-	for _, addr := range e.addrs {
-		if isLoopback(addr) {
-			loopback = append(loopback, addr)
-		} else {
+	for _, addr := range e.addrs() {
+		switch {
+		case !isLoopback(addr):
 			others = append(others, addr)
+		case !slices.Contains(loopback, addr): // each network lists it
+			loopback = append(loopback, addr)
 		}
 	}
 
@@ -95,38 +115,40 @@ func isLoopback(hostport string) bool {
 // address used for rendezvous, or the zero Addr.
 func advertisedEndpoint(cfg Config, via netip.Addr, port int) (endpoint, error) {
 	e := endpoint{host: stream.HostID()}
-	addrs, err := advertisedAddrs(cfg, via, strconv.Itoa(port))
+	networks, err := advertisedAddrs(cfg, via, strconv.Itoa(port))
 	if err != nil {
 		return e, err
 	}
-	e.addrs = addrs
+	e.networks = networks
 
 	// Report a malformed Config.Advertise on this rank, rather than on the ranks that dial it.
 	_, err = parseEndpoint(e.String())
 	return e, err
 }
 
-// advertisedAddrs returns the "host:port" strings that cfg selects, best first.
-func advertisedAddrs(cfg Config, via netip.Addr, port string) ([]string, error) {
+// advertisedAddrs returns the value of endpoint.networks that cfg selects.
+func advertisedAddrs(cfg Config, via netip.Addr, port string) ([][]string, error) {
 	if cfg.Advertise != "" {
-		return []string{withDefaultPort(cfg.Advertise, port)}, nil
+		return [][]string{{withDefaultPort(cfg.Advertise, port)}}, nil
 	}
 	listensEverywhere := cfg.Listen == "" || net.ParseIP(cfg.Listen).IsUnspecified()
 	if !listensEverywhere {
-		return []string{net.JoinHostPort(cfg.Listen, port)}, nil
+		return [][]string{{net.JoinHostPort(cfg.Listen, port)}}, nil
+	}
+	if cfg.Network == "" {
+		addrs, err := allLocalAddrs(via)
+		return [][]string{orderAddrs(addrs, via, port)}, err
 	}
 
-	var addrs []netip.Addr
-	var err error
-	if cfg.Network != "" {
-		addrs, err = localAddrsOn(cfg.Network)
-	} else {
-		addrs, err = allLocalAddrs(via)
+	var networks [][]string
+	for _, network := range netif.Split(cfg.Network) {
+		addrs, err := localAddrsOn(network)
+		if err != nil {
+			return nil, err
+		}
+		networks = append(networks, orderAddrs(addrs, via, port))
 	}
-	if err != nil {
-		return nil, err
-	}
-	return orderAddrs(addrs, via, port), nil
+	return networks, nil
 }
 
 // withDefaultPort adds port to addr, which is "host" or "host:port", unless it has one.

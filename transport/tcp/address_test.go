@@ -11,7 +11,7 @@ import (
 )
 
 func TestLoopbackIsDialableOnlyOnSameHost(t *testing.T) {
-	e := endpoint{host: "a", addrs: []string{"127.0.0.1:1", "10.0.0.5:1", "[::1]:1", "localhost:1", "[fd00::5]:1"}}
+	e := endpoint{host: "a", networks: [][]string{{"127.0.0.1:1", "10.0.0.5:1", "[::1]:1", "localhost:1", "[fd00::5]:1"}}}
 	assert.Equal(t, []string{"127.0.0.1:1", "[::1]:1", "localhost:1", "10.0.0.5:1", "[fd00::5]:1"}, e.dialable("a"), "same host")
 	assert.Equal(t, []string{"10.0.0.5:1", "[fd00::5]:1"}, e.dialable("b"), "other host")
 }
@@ -29,14 +29,14 @@ func TestAdvertised(t *testing.T) {
 		{"advertise IPv6", Config{Advertise: "fd00::9"}, "[fd00::9]:4711"},
 	} {
 		e, err := advertisedEndpoint(c.cfg, netip.Addr{}, 4711)
-		got := strings.Join(e.addrs, ",")
+		got := strings.Join(e.addrs(), ",")
 		if err != nil || got != c.want {
 			t.Errorf("%s: %q, %v; want %q", c.name, got, err, c.want)
 		}
 	}
 
 	e, err := advertisedEndpoint(Config{}, netip.Addr{}, 4711)
-	if err != nil || e.addrs[0] != "127.0.0.1:4711" {
+	if err != nil || e.addrs()[0] != "127.0.0.1:4711" {
 		t.Errorf("all interfaces: got %v, %v; want loopback first", e, err)
 	}
 }
@@ -79,6 +79,7 @@ func TestParsePortRange(t *testing.T) {
 // addresses from other hosts.
 func FuzzParseEndpoint(f *testing.F) {
 	f.Add("host|1f|127.0.0.1:80,[::1]:80")
+	f.Add("host|1f|127.0.0.1:80,10.0.0.1:80;127.0.0.1:80,10.1.0.1:80")
 	f.Add("host|127.0.0.1:80,[::1]:80") // invalid: it has no socket ID
 	f.Fuzz(func(t *testing.T, s string) {
 		e, err := parseEndpoint(s)

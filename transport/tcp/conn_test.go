@@ -70,7 +70,7 @@ func TestManyDialers(t *testing.T) {
 	require.NoError(t, err)
 	const idleConns = 64
 	for range idleConns {
-		nc, err := net.Dial("tcp", e.addrs[0])
+		nc, err := net.Dial("tcp", e.addrs()[0])
 		require.NoError(t, err)
 		defer nc.Close()
 	}

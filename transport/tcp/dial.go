@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/net/auth"
 	"github.com/ringo-ccl/ringo/internal/net/extension"
+	"github.com/ringo-ccl/ringo/internal/net/netif"
 	"github.com/ringo-ccl/ringo/internal/net/redial"
 	"github.com/ringo-ccl/ringo/internal/sys/runclock"
 	"github.com/ringo-ccl/ringo/internal/sys/sleep"
@@ -36,18 +38,58 @@ func (t *tcpTransport) Dial(ctx context.Context, addr string, peer transport.Pee
 				"set its Listen or Advertise address to one that this host can reach", transport.ErrPeerLost, addr))
 	}
 
-	nc, err := t.dialPreferred(ctx, candidates, e.socketID)
+	first, err := t.dialPreferred(ctx, target{addrs: candidates, socketID: e.socketID})
 	if err != nil {
 		return nil, t.OpError("dial", peer.Rank, fmt.Errorf("%s: %w", addr, err))
 	}
 
 	// The peer accepts each connection only once, so the rest of the handshake cannot start over.
-	limitSilence(nc, kernelLimit(t.Identity().PeerTimeout))
-	c, err := t.Connect(ctx, nc, peer)
+	limitSilence(first.nc, kernelLimit(t.Identity().PeerTimeout))
+	c, err := t.Connect(ctx, first.nc, peer, t.socketDialer(e, first))
 	if err != nil {
 		return nil, t.OpError("dial", peer.Rank, fmt.Errorf("%s: %w", addr, err))
 	}
 	return c, nil
+}
+
+// socketDialer returns the function that opens the further sockets of a connection to e, which first has begun. If
+// both ranks list several networks, the slots take them in turn, beginning with that of first.
+func (t *tcpTransport) socketDialer(e endpoint, first dialResult) stream.SocketDialer {
+	own := netif.Split(t.cfg.Network)
+	networks := min(len(own), len(e.networks))
+	if stream.IsSameHost(first.nc) {
+		networks = 1
+	}
+	firstAddr := first.addr
+
+	return func(ctx context.Context, slot int) (net.Conn, error) {
+		to := target{addrs: []string{firstAddr}, socketID: e.socketID}
+		if networks > 1 {
+			i := (t.networkIndex(e, firstAddr) + slot) % networks
+			to.addrs = t.candidates(e.on(i))
+			to.from = own[i]
+		}
+		if len(to.addrs) == 0 {
+			return nil, fmt.Errorf("the peer has no address on the network %q", to.from)
+		}
+
+		winner, _, err := t.dialParallel(ctx, to, fallbackDelay)
+		if err != nil {
+			return nil, err
+		}
+		limitSilence(winner.nc, kernelLimit(t.Identity().PeerTimeout))
+		return winner.nc, nil
+	}
+}
+
+// networkIndex returns the index in e.networks of addr, which is one of the candidates of e.
+func (t *tcpTransport) networkIndex(e endpoint, addr string) int {
+	for i := range e.networks {
+		if slices.Contains(t.candidates(e.on(i)), addr) {
+			return i
+		}
+	}
+	return 0
 }
 
 // Call sends a request of the control channel to the rank that listens at addr, and returns its response.
@@ -72,7 +114,7 @@ func (t *tcpTransport) dialAny(ctx context.Context, addr string) (net.Conn, erro
 		return nil, fmt.Errorf("%w: this host cannot dial %s", transport.ErrNotSupported, addr)
 	}
 
-	winner, _, err := t.dialParallel(ctx, candidates, e.socketID, fallbackDelay)
+	winner, _, err := t.dialParallel(ctx, target{addrs: candidates, socketID: e.socketID}, fallbackDelay)
 	if isHostUnreachable(err) {
 		err = fmt.Errorf("%w: %w", extension.ErrUnreachable, err)
 	}
@@ -83,7 +125,7 @@ func (t *tcpTransport) dialAny(ctx context.Context, addr string) (net.Conn, erro
 func (t *tcpTransport) candidates(e endpoint) []string {
 	addrs := e.dialable(stream.HostID())
 	if len(addrs) == 0 && t.Identity().Loopback { // the IDs of one host differ if only some ranks can read /proc
-		addrs = e.addrs
+		addrs = e.addrs()
 	}
 	addrs = withZones(addrs, t.Identity().RendezvousIP.Zone())
 	return preferResponsive(addrs)
@@ -116,35 +158,42 @@ var (
 	errAuthIncomplete = errors.New("connected, but authentication did not complete")
 )
 
+// A target is a listening socket to connect to.
+type target struct {
+	addrs    []string // best first
+	socketID uint64
+	from     string // a local network whose address should be the source, or ""; see sourceFor
+}
+
 // dialPreferred is like dialParallel, but uses a later address only if the first one fails or stays
 // silent for preferredDelay. It logs and records such a fallback.
-func (t *tcpTransport) dialPreferred(ctx context.Context, addrs []string, socketID uint64) (net.Conn, error) {
+func (t *tcpTransport) dialPreferred(ctx context.Context, to target) (dialResult, error) {
 	headStart := preferredDelay
 	if timeout := t.Identity().PeerTimeout; timeout > 0 { // leave time for the other addresses
 		headStart = min(headStart, timeout/2)
 	}
 
-	winner, failed, err := t.dialParallel(ctx, addrs, socketID, headStart)
-	if err == nil && winner.addr != addrs[0] && winner.retried {
+	winner, failed, err := t.dialParallel(ctx, to, headStart)
+	if err == nil && winner.addr != to.addrs[0] && winner.retried {
 		// An outage has hit all networks, and chance has decided which was the first to answer.
 		winner.nc.Close()
-		winner, failed, err = t.dialParallel(ctx, addrs, socketID, headStart)
+		winner, failed, err = t.dialParallel(ctx, to, headStart)
 	}
 	if err != nil {
-		return nil, err
+		return dialResult{}, err
 	}
 
-	if winner.addr != addrs[0] {
+	if winner.addr != to.addrs[0] {
 		t.logFallback(winner.addr, failed)
 	}
 	recordDialOutcome(winner.addr, failed.unresponsive())
-	return winner.nc, nil
+	return winner, nil
 }
 
-// dialParallel returns the first connection to one of addrs that authenticates with the given socket
+// dialParallel returns the first connection to one of the addresses that authenticates with the socket
 // ID. The second attempt starts after headStart. failed includes the attempts that were still connecting
 // when the winner canceled them.
-func (t *tcpTransport) dialParallel(ctx context.Context, addrs []string, socketID uint64, headStart time.Duration) (
+func (t *tcpTransport) dialParallel(ctx context.Context, to target, headStart time.Duration) (
 	winner dialResult, failed dialErrors, err error,
 ) {
 	raceCtx, cancel := context.WithCancel(ctx)
@@ -152,11 +201,10 @@ func (t *tcpTransport) dialParallel(ctx context.Context, addrs []string, socketI
 
 	race := dialRace{
 		t:         t,
-		addrs:     addrs,
-		socketID:  socketID,
+		target:    to,
 		headStart: headStart,
-		delays:    make(chan time.Duration, len(addrs)),
-		results:   make(chan dialResult, len(addrs)),
+		delays:    make(chan time.Duration, len(to.addrs)),
+		results:   make(chan dialResult, len(to.addrs)),
 	}
 	winner, ok := race.run(raceCtx)
 	cancel()
@@ -175,12 +223,12 @@ func (t *tcpTransport) logFallback(addr string, cause dialErrors) {
 	t.Identity().Logger.Info("tcp: cannot use a peer's preferred address, falling back to "+addr, "cause", cause)
 }
 
-// connectSocket opens a TCP connection. Whenever the network reports that the host is unreachable, it
+// connectSocket opens a TCP connection from source, or from any address if that is nil. Whenever the network reports that the host is unreachable, it
 // tries again if mayRetry says so. When ctx is done, it returns the latest such report, or else errNoResponse.
-func connectSocket(ctx context.Context, addr string, mayRetry func() bool) (net.Conn, error) {
+func connectSocket(ctx context.Context, source net.Addr, addr string, mayRetry func() bool) (net.Conn, error) {
 	silence := errNoResponse
 	for ctx.Err() == nil {
-		nc, err := redial.Dial(ctx, net.Dialer{KeepAlive: -1}, addr) // see limitSilence
+		nc, err := redial.Dial(ctx, net.Dialer{LocalAddr: source, KeepAlive: -1}, addr) // see limitSilence
 		if err == nil {
 			return nc, nil
 		}
@@ -204,7 +252,7 @@ func connectSocket(ctx context.Context, addr string, mayRetry func() bool) (net.
 // an unreachable host from an MTU black hole, or a firewall that has forgotten a connection.
 func probeHost(ctx context.Context, addr string) stream.ProbeResult {
 	start := time.Now()
-	nc, err := connectSocket(ctx, addr, func() bool { return true })
+	nc, err := connectSocket(ctx, nil, addr, func() bool { return true })
 	if err == nil {
 		nc.Close()
 	}
@@ -235,9 +283,8 @@ type dialResult struct {
 // fallbackDelay, and a connection sets it to authFallbackDelay. It fires at once if an attempt fails, or
 // learns that its address is unreachable.
 type dialRace struct {
-	t         *tcpTransport
-	addrs     []string
-	socketID  uint64
+	t *tcpTransport
+	target
 	headStart time.Duration
 
 	delays  chan time.Duration // new settings of the timer; see tryNextAfter
@@ -299,7 +346,7 @@ func (r *dialRace) attempt(ctx context.Context, addr string) dialResult {
 	start := time.Now()
 	for ; ; restarts-- {
 		connecting, cancel := runclock.WithTimeout(ctx, limit, errNoResponse)
-		nc, err := connectSocket(connecting, addr, r.handleUnreachable)
+		nc, err := connectSocket(connecting, sourceFor(addr, r.from), addr, r.handleUnreachable)
 		cancel()
 		if err != nil {
 			return dialResult{addr: addr, err: err}

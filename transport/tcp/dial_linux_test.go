@@ -63,13 +63,13 @@ func TestUnresponsiveNetworkIsDemoted(t *testing.T) {
 	require.NoError(t, err)
 	ep, err := parseEndpoint(l.Addr())
 	require.NoError(t, err)
-	good := ep.addrs[0]
+	good := ep.addrs()[0]
 	dead := blackholeAddr(t, "127.7.7.7") // in another /24 network
-	ep.addrs = []string{dead, good}
+	ep.networks = [][]string{{dead, good}}
 	t.Cleanup(func() { recordDialOutcome(dead, nil) }) // the demotion applies to the whole process
 
 	for index := range 2 {
-		assert.Equal(t, ep.addrs, preferResponsive(ep.addrs), "after %d failures", index)
+		assert.Equal(t, ep.addrs(), preferResponsive(ep.addrs()), "after %d failures", index)
 		go func() { _, _ = l.Accept(t.Context()) }()
 		start := time.Now()
 		_, err = trs[0].Dial(t.Context(), ep.String(), transport.Peer{Rank: 1, Index: index})
@@ -77,7 +77,7 @@ func TestUnresponsiveNetworkIsDemoted(t *testing.T) {
 		assert.Greater(t, time.Since(start), time.Second, "the fallback must wait for the retransmission of a SYN")
 	}
 
-	assert.Equal(t, []string{good, dead}, preferResponsive(ep.addrs))
+	assert.Equal(t, []string{good, dead}, preferResponsive(ep.addrs()))
 	assert.Contains(t, trs[0].(*tcpTransport).Network(), "127.0.0.1")
 }
 
@@ -94,9 +94,9 @@ func TestLostSYNKeepsPreferredNetwork(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	dialed := make(chan error, 1)
 	go func() {
-		nc, err := tr.dialPreferred(ctx, []string{preferred, other}, 0)
+		winner, err := tr.dialPreferred(ctx, target{addrs: []string{preferred, other}})
 		if err == nil {
-			nc.Close()
+			winner.nc.Close()
 		}
 		dialed <- err
 	}()
@@ -140,13 +140,13 @@ END`)
 	require.NoError(t, err)
 	e, err := parseEndpoint(l.Addr())
 	require.NoError(t, err)
-	_, port, _ := net.SplitHostPort(e.addrs[0])
+	_, port, _ := net.SplitHostPort(e.addrs()[0])
 
 	preferred := "127.0.1.1:" + port
-	nc, err := tr.dialPreferred(t.Context(), []string{preferred, "127.0.2.1:" + port}, 0)
+	winner, err := tr.dialPreferred(t.Context(), target{addrs: []string{preferred, "127.0.2.1:" + port}})
 	require.NoError(t, err)
-	defer nc.Close()
-	assert.Equal(t, preferred, nc.RemoteAddr().String())
+	defer winner.nc.Close()
+	assert.Equal(t, preferred, winner.nc.RemoteAddr().String())
 }
 
 // TestDialNoResponse checks that the error includes the address and wraps DeadlineExceeded only if
@@ -162,7 +162,7 @@ func TestDialNoResponse(t *testing.T) {
 		tr, err := New(Config{}).Open(t.Context(), transport.Identity{WorldSize: 2, PeerTimeout: c.peerTimeout})
 		require.NoError(t, err)
 		ctx, cancel := context.WithTimeout(t.Context(), c.callerTimeout)
-		_, err = tr.(*tcpTransport).dialPreferred(ctx, []string{dead}, 0)
+		_, err = tr.(*tcpTransport).dialPreferred(ctx, target{addrs: []string{dead}})
 		cancel()
 
 		assert.ErrorContains(t, err, dead+": no response")

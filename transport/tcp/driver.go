@@ -29,7 +29,8 @@ type Config struct {
 	// Network selects the network to listen on and advertise on a multihomed host: an interface name
 	// ("eth0"), a subnet ("10.99.0.0/24") or any address in that subnet. It defaults to RINGO_NETWORK
 	// unless Listen is set. If it is empty, all networks are advertised and the one used for rendezvous
-	// is preferred.
+	// is preferred. With a comma-separated list, which must have the same order on all hosts, large
+	// messages use all of its networks.
 	Network string
 }
 

@@ -83,7 +83,7 @@ func startListener(t *testing.T) (transport.Listener, string, *logBuffer) {
 
 	e, err := parseEndpoint(l.Addr())
 	require.NoError(t, err)
-	return l, e.addrs[0], log
+	return l, e.addrs()[0], log
 }
 
 // encodeHello returns the hello of rank 0 to the listener of startListener.
@@ -188,7 +188,7 @@ func TestOtherHostsLoopbackIsNotDialed(t *testing.T) {
 	require.NoError(t, err)
 	defer tr.Close()
 
-	remote := endpoint{host: "elsewhere", addrs: []string{"127.0.0.1:1"}}
+	remote := endpoint{host: "elsewhere", networks: [][]string{{"127.0.0.1:1"}}}
 	_, err = tr.Dial(context.Background(), remote.String(), transport.Peer{Rank: 1})
 	require.ErrorContains(t, err, "loopback only")
 }
@@ -226,7 +226,7 @@ func TestPeerDiesDuringHandshake(t *testing.T) {
 
 			tr := newTransport(Config{}, transport.Identity{WorldSize: 2})
 			defer tr.Close()
-			peer := endpoint{host: stream.HostID(), addrs: []string{l.Addr().String()}}
+			peer := endpoint{host: stream.HostID(), networks: [][]string{{l.Addr().String()}}}
 			_, err = tr.Dial(t.Context(), peer.String(), transport.Peer{Rank: 1})
 			require.ErrorIs(t, err, transport.ErrPeerLost)
 		})
@@ -242,8 +242,8 @@ func TestAddressFallbackIsLogged(t *testing.T) {
 	defer tr.Close()
 
 	const refusing = "127.0.0.1:1"
-	nc, err := tr.dialPreferred(t.Context(), []string{refusing, addr}, 0)
+	winner, err := tr.dialPreferred(t.Context(), target{addrs: []string{refusing, addr}})
 	require.NoError(t, err)
-	nc.Close()
+	winner.nc.Close()
 	require.Regexp(t, `INFO.*falling back.*cause="127.0.0.1:1: `, log.String())
 }

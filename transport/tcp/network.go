@@ -47,6 +47,23 @@ func localAddrsOn(network string) ([]netip.Addr, error) {
 	return addrs, err
 }
 
+// sourceFor returns the local address on network that is in the subnet of addr, or nil. If several interfaces are in
+// one subnet, only the source address can select the route.
+func sourceFor(addr, network string) net.Addr {
+	to, err := netip.ParseAddrPort(addr)
+	if err != nil || network == "" {
+		return nil
+	}
+
+	own, _ := netif.On(network) // an error is like having none
+	for _, a := range own {
+		if a.Contains(to.Addr()) { // never true for an address with a zone
+			return net.TCPAddrFromAddrPort(netip.AddrPortFrom(a.Addr(), 0))
+		}
+	}
+	return nil
+}
+
 // withZones replaces each IPv6 link-local address in addrs with one copy per local interface that
 // could reach it, starting with the preferred one. The peer cannot supply the zone, which names an
 // interface of the dialing host.

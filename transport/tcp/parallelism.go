@@ -12,20 +12,13 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Rates in Gbit/s. The first two are what one core sends and receives at once in an AllReduce; see
-// docs/adr/tcp.md.
+// Rates in Gbit/s.
 const (
-	encryptedRate = 5.6
-	plaintextRate = 13
+	// coreRate is what one core sends and receives at once in an AllReduce with TLS; see docs/adr/tcp.md. Workers run
+	// only on demand, so their limit can allow for that case.
+	coreRate = 5.6
 	// assumedRate stands in for a link speed that the driver does not report, as in most virtual machines.
 	assumedRate = 25
-)
-
-const (
-	// maxCPUs limits the goroutines that move a rank's data, which share one lock.
-	maxCPUs = 1 + extension.MaxSpareCPUs
-	// maxConns suffices for maxCPUs, because each connection has two directions.
-	maxConns = maxCPUs / 2
 )
 
 // SetHost implements [extension.HostSetter]. It also decides how many CPUs large transfers use.
@@ -35,38 +28,35 @@ func (t *tcpTransport) SetHost(h transport.Host) {
 		return
 	}
 
-	id := t.Identity()
-	encrypted := id.HasCredentials() && !id.Plaintext && !id.Loopback
-	rate := cmp.Or(float64(linkMbits(t.preferredDevice()))/1000, assumedRate)
-	workers, conns := parallelism(h.SpareCPUs, rate, encrypted)
-	t.SetWorkers(workers)
-	t.conns = conns
-}
-
-// ConnsPerPeer implements [extension.ConnAdviser].
-func (t *tcpTransport) ConnsPerPeer() int { return max(t.conns, 1) }
-
-// parallelism returns the number of workers and of connections per peer that fill a link of the given rate
-// in Gbit/s, as far as the spare CPUs allow.
-func parallelism(spareCPUs int, linkRate float64, encrypted bool) (workers, conns int) {
-	cpusAt := func(rate float64) int { return min(int(math.Ceil(linkRate/rate)), 1+spareCPUs, maxCPUs) }
-
-	// Workers run only on demand, so their limit can allow for the slower case. That also serves a caller who
-	// opens more connections than advised.
-	workers = cpusAt(encryptedRate) - 1
-	conns = cpusAt(plaintextRate)
-	if encrypted {
-		conns = cpusAt(encryptedRate)
+	rate := 0.0
+	for _, device := range t.devices() {
+		rate += cmp.Or(float64(linkMbits(device))/1000, assumedRate)
 	}
-	return workers, min(conns, maxConns)
+	t.SetWorkers(workersFor(h.SpareCPUs, rate))
 }
 
-// preferredDevice returns the name of the interface that peers will try first, or "" if it is unknown.
-func (t *tcpTransport) preferredDevice() string {
-	local := t.cfg
-	local.Advertise = ""                                               // it need not be an address of this host
-	addrs, _ := advertisedAddrs(local, t.Identity().RendezvousIP, "0") // Listen reports the error
+// workersFor returns the number of workers that fill links of the given total rate in Gbit/s, as far as the spare
+// CPUs allow.
+func workersFor(spareCPUs int, linkRate float64) int {
+	cpus := int(math.Ceil(linkRate / coreRate))
+	return min(cpus-1, spareCPUs, extension.MaxSpareCPUs)
+}
 
+// devices returns, for each network, the name of the interface that peers will try first, or "" if it is unknown.
+func (t *tcpTransport) devices() []string {
+	local := t.cfg
+	local.Advertise = ""                                                  // it need not be an address of this host
+	networks, _ := advertisedAddrs(local, t.Identity().RendezvousIP, "0") // Listen reports the error
+
+	devices := make([]string, max(len(networks), 1))
+	for i, addrs := range networks {
+		devices[i] = deviceOf(addrs)
+	}
+	return devices
+}
+
+// deviceOf returns the interface of the first local "ip:port" in addrs that is not on loopback, or "".
+func deviceOf(addrs []string) string {
 	for _, addr := range addrs {
 		parsed, err := netip.ParseAddrPort(addr)
 		if err != nil || parsed.Addr().IsLoopback() {

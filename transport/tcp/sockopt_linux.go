@@ -6,6 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/ringo-ccl/ringo/transport/internal/balance"
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
@@ -38,6 +39,7 @@ func ackState(fd int) stream.AckState {
 		Due:            dataUnacked || probeUnacked,
 		Retransmitting: dataUnacked && info.Snd_wnd > 0,
 		Retries:        int(info.Retransmits) + int(info.Probes),
+		Reset:          info.State == unix.BPF_TCP_CLOSE,
 	}
 }
 
@@ -61,6 +63,18 @@ func minRoundTrip(fd int) time.Duration {
 		return 0
 	}
 	return time.Duration(info.Min_rtt) * time.Microsecond
+}
+
+// backlog implements stream.Config.Backlog.
+func backlog(fd int) int {
+	n, _ := unix.IoctlGetUint32(fd, unix.SIOCOUTQ) // 0 on error
+	return int(n)
+}
+
+// path implements stream.Config.Path.
+func path(fd int) balance.Path {
+	segment, _ := unix.GetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_MAXSEG) // 0 on error
+	return balance.Path{RoundTrip: minRoundTrip(fd), Segment: segment}
 }
 
 // setUserTimeout makes the kernel end a connection after d without an acknowledgment or with a full window, instead

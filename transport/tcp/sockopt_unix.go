@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/ringo-ccl/ringo/transport/internal/balance"
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
@@ -28,6 +29,11 @@ func (acks) EndReceived(fd int) bool {
 }
 
 func (acks) Acknowledge(fd int) {}
+
+// backlog is unknown on systems other than Linux. A socket then counts as busy while its buffer is full.
+func backlog(fd int) int { return 0 }
+
+func path(fd int) balance.Path { return balance.Path{} }
 
 // useReno is a no-op on systems other than Linux.
 func useReno(fd int) {}

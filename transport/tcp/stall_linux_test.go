@@ -160,11 +160,11 @@ func TestDialOutlastsMissingRoute(t *testing.T) {
 	defer tr.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), testenv.HangTimeout)
 	defer cancel()
-	_, err = tr.dialPreferred(ctx, []string{"127.0.0.1:1", addr}, 0)
+	_, err = tr.dialPreferred(ctx, target{addrs: []string{"127.0.0.1:1", addr}})
 	require.ErrorIs(t, err, transport.ErrPeerLost)
 
 	addRoute := sync.OnceValue(func() bool { return shell("ip address add "+localIP+"/32 dev lo") == nil })
-	nc, err := connectSocket(ctx, addr, addRoute)
+	nc, err := connectSocket(ctx, nil, addr, addRoute)
 	require.NoError(t, err)
 	nc.Close()
 }
@@ -187,7 +187,7 @@ func TestRejectionIsNoRefusal(t *testing.T) {
 		"10.1.0.1:1":    unix.EHOSTUNREACH,
 		"10.1.0.2:1":    unix.EHOSTUNREACH,
 	} {
-		_, err := connectSocket(t.Context(), addr, func() bool { return false })
+		_, err := connectSocket(t.Context(), nil, addr, func() bool { return false })
 		require.ErrorIs(t, err, want, addr)
 	}
 }

@@ -27,7 +27,6 @@ type tcpTransport struct {
 	*stream.Transport
 	cfg   Config
 	local atomic.Pointer[netip.Addr] // local address reported by Network
-	conns int                        // see ConnsPerPeer; 0 without spare CPUs
 
 	loggedFallback atomic.Bool // see logFallback
 }
@@ -50,6 +49,9 @@ func newTransport(cfg Config, id transport.Identity) *tcpTransport {
 		Hurry:       t.hurry,
 		Probe:       probeHost,
 		Acks:        acks{},
+		Backlog:     backlog,
+		Path:        path,
+		Networks:    len(netif.Split(cfg.Network)),
 	}, id)
 	return t
 }
@@ -98,7 +100,7 @@ func (t *tcpTransport) publishedAddr(local net.Addr, socketID uint64) (string, e
 	return e.String(), err
 }
 
-// Network describes the interface that carries this rank's traffic and its nominal speed, for
+// Network describes the interfaces that carry this rank's traffic and their nominal speeds, for
 // example "eth0 10.0.0.5/24, 100 Gbit/s". It returns "" before the first connection. It is safe for
 // concurrent use.
 func (t *tcpTransport) Network() string {
@@ -106,7 +108,17 @@ func (t *tcpTransport) Network() string {
 	if !ok {
 		return ""
 	}
-	return a.String() + linkSpeed(a.Device)
+
+	text := a.String() + linkSpeed(a.Device)
+	if a.Addr().IsLoopback() || len(netif.Split(t.cfg.Network)) < 2 {
+		return text
+	}
+	for _, device := range t.devices() {
+		if device != a.Device {
+			text += " and " + device + linkSpeed(device)
+		}
+	}
+	return text
 }
 
 // RoundTrip implements [extension.PathDescriber]. It is 0 on systems other than Linux.
@@ -118,11 +130,15 @@ func (t *tcpTransport) RoundTrip() time.Duration {
 
 // LinkRate implements [extension.PathDescriber].
 func (t *tcpTransport) LinkRate() float64 {
-	device := t.preferredDevice()
-	if !hasHardware(filepath.Join(sysClassNet, device)) {
-		return 0
+	mbits := 0
+	for _, device := range t.devices() {
+		own := linkMbits(device)
+		if own == 0 || !hasHardware(filepath.Join(sysClassNet, device)) {
+			return 0
+		}
+		mbits += own
 	}
-	return float64(linkMbits(device)) / 1000
+	return float64(mbits) / 1000
 }
 
 // recordLocalAddr saves the local address of nc for Network. Connections to other hosts take

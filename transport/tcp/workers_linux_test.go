@@ -18,26 +18,21 @@ import (
 	"github.com/ringo-ccl/ringo/transport/transporttest"
 )
 
-func TestParallelism(t *testing.T) {
+func TestWorkersFor(t *testing.T) {
 	tests := []struct {
-		spareCPUs      int
-		gbits          float64
-		encrypted      bool
-		workers, conns int
+		spareCPUs int
+		gbits     float64
+		workers   int
 	}{
-		{15, 1, true, 0, 1},
-		{0, 100, true, 0, 1},
-		{1, 100, true, 1, 2},
-		{15, 10, true, 1, 2},
-		{15, 10, false, 1, 1},
-		{15, 25, true, 4, 5},
-		{15, 25, false, 4, 2},
-		{15, 400, true, 15, 8},
+		{15, 1, 0},
+		{0, 100, 0},
+		{1, 100, 1},
+		{15, 10, 1},
+		{15, 25, 4},
+		{15, 400, 15},
 	}
 	for _, test := range tests {
-		workers, conns := parallelism(test.spareCPUs, test.gbits, test.encrypted)
-		assert.Equal(t, test.workers, workers, "workers for %+v", test)
-		assert.Equal(t, test.conns, conns, "connections for %+v", test)
+		assert.Equal(t, test.workers, workersFor(test.spareCPUs, test.gbits), "%+v", test)
 	}
 }
 
@@ -149,6 +144,12 @@ func countWorkers() int {
 	return strings.Count(leak.Stacks(), "(*Transport).work(")
 }
 
+func countSockets(tr transport.Transport) int {
+	count := 0
+	tr.(*tcpTransport).VisitSockets(func(_, _ int) { count++ })
+	return count
+}
+
 // TestWorkers checks that large messages, and only those, start workers.
 func TestWorkers(t *testing.T) {
 	forWorkers(t, func(t *testing.T, c transporttest.Config) {
@@ -231,6 +232,12 @@ func TestWorkersDoNotAllocate(t *testing.T) {
 					completed += n
 				}
 			}
+		}
+		for _, e := range ends {
+			e.tr.(*tcpTransport).SetSockets(2) // or a trial could open more at any time
+		}
+		for countSockets(ends[0].tr)+countSockets(ends[1].tr) < 4*exchangeConns {
+			exchange()
 		}
 		for range 5 {
 			exchange()

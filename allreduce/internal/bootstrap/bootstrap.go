@@ -171,7 +171,7 @@ func (m *Mesh) adoptMembers(members []member) error {
 	}
 	m.describeHost(members)
 	for _, o := range m.open {
-		m.setHost(o.tr)
+		m.configure(o.tr)
 	}
 
 	m.members = members
@@ -234,6 +234,6 @@ func (m *Mesh) pipelineConfig() pipeline.Config {
 	return c
 }
 
-// minStriped is the pipeline.Config.MinStriped for connections on different NICs or CPUs. Less data makes
+// minStriped is the pipeline.Config.MinStriped for connections on different NICs. Less data makes
 // too few sub-chunks to pay for a fingerprint on each connection.
 const minStriped = 512 << 10

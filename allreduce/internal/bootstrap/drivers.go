@@ -131,7 +131,7 @@ func (m *Mesh) openInstance(ctx context.Context, name string, job uint64) (openT
 		return openTransport{}, err
 	}
 
-	m.setHost(o.tr)
+	m.configure(o.tr)
 	if assigner, ok := o.tr.(extension.NICAssigner); ok && m.cfg.layout != nil {
 		assigner.AssignNIC(m.cfg.layout.ranks, m.cfg.layout.self)
 	}

@@ -96,9 +96,6 @@ func (m *Mesh) prepareTransport(ctx context.Context) error {
 	if err := m.assignNICs(ctx); err != nil {
 		return err
 	}
-	if err := m.exchangeConns(ctx); err != nil {
-		return err
-	}
 	m.connector = newConnector(m)
 	return nil
 }

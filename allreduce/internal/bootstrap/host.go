@@ -97,10 +97,13 @@ func (c *Config) outsiders(members []member) []occupant {
 	})
 }
 
-// setHost passes m.Host to tr.
-func (m *Mesh) setHost(tr transport.Transport) {
+// configure passes m.Host and Config.Conns to tr.
+func (m *Mesh) configure(tr transport.Transport) {
 	if setter, ok := tr.(extension.HostSetter); ok {
 		setter.SetHost(m.Host)
+	}
+	if multisocket, ok := tr.(extension.Multisocket); ok && m.cfg.Conns != 0 {
+		multisocket.SetSockets(m.cfg.Conns)
 	}
 }
 

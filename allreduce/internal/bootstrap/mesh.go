@@ -108,7 +108,6 @@ type Mesh struct {
 	links             connectivity             // the selected transports
 	open              map[string]openTransport // by name
 	unboundNICs       []transport.NIC          // by rank; see nicChoice
-	advisedConns      []int                    // by peer; nil if the transport has no say; see exchangeConns
 	connector         *connector               // for Transport
 	identity          transport.Identity       // with which the transports were opened
 	p2p               p2pTransports

@@ -10,6 +10,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/net/railmatch"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
 // A hostLayout holds the arguments of AssignNIC. Subgroups and later generations inherit it, so that a
@@ -105,14 +106,14 @@ func (m *Mesh) decodeLayout() (*hostLayout, error) {
 	return layout, nil
 }
 
-// connsTo returns the number of connections between this rank and peer, which computes the same number.
-// By default, there are enough to use the ports of both evenly, or as many as their transports advise.
+// connsTo returns the number of transport.Conns between this rank and peer, which computes the same number.
+// By default, there are enough to use the ports of both evenly.
 func (m *Mesh) connsTo(peer int) int {
+	if m.links.messages == tcp.Name { // it divides the traffic of one Conn by itself
+		return 1
+	}
 	if m.cfg.Conns != 0 {
 		return m.cfg.Conns
-	}
-	if m.advisedConns != nil {
-		return m.advisedConns[peer]
 	}
 	if m.NICs == nil {
 		return 1
@@ -140,20 +141,27 @@ func (m *Mesh) fewestPorts() int {
 	return fewest
 }
 
-// Conns returns the largest number of connections that this rank has to a peer. A lone rank reports
-// the number that it would have to a peer like itself, so that Config.Conns shows in any group.
+// Conns returns the largest number of connections on which this rank sends to a peer. With TCP, that is a number of
+// sockets, which changes over time. It is safe for concurrent use.
 func (m *Mesh) Conns() int {
-	if m.size() == 1 {
-		return m.connsTo(m.rank())
+	if m.cfg.Conns != 0 {
+		return m.cfg.Conns
 	}
 
-	most := 1
+	most := max(socketsInUse(m.Transport), m.p2p.socketsInUse())
 	for peer := range m.size() {
-		if peer != m.rank() {
+		if peer != m.rank() || m.size() == 1 { // a lone rank reports the number for a peer like itself
 			most = max(most, m.connsTo(peer))
 		}
 	}
 	return most
+}
+
+func socketsInUse(tr transport.Transport) int {
+	if multisocket, ok := tr.(extension.Multisocket); ok {
+		return multisocket.SocketsInUse()
+	}
+	return 1
 }
 
 // tunerNICs returns m.unboundNICs for the planner. A NIC's ID is the first rank that uses it.

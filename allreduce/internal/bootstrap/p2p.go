@@ -7,7 +7,6 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/ringo-ccl/ringo/allreduce/internal/stripe"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -42,15 +41,6 @@ func (m *Mesh) OpenP2P(ctx context.Context, name string) (transport.Transport, t
 		return nil, nil, fmt.Errorf("open a transport for Send and Recv: %w", err)
 	}
 	m.p2p.open = append(m.p2p.open, o)
-
-	// Striping lets several CPUs work on one message. RDMA needs only one CPU, and a rank that has a single
-	// connection to every peer has nothing to stripe over.
-	usesNetwork := name != m.links.memory
-	usesRDMA := m.NICs != nil
-	if usesNetwork && !usesRDMA && m.Conns() > 1 {
-		tr, listener := stripe.New(o.tr, o.listener, m.size(), m.connsTo)
-		return tr, listener, nil
-	}
 	return o.tr, o.listener, nil
 }
 
@@ -75,6 +65,18 @@ func (m *Mesh) Signal(ctx context.Context, peer int, closing bool) error {
 	// Like a refused connection, this does not show whether the peer has closed in good order.
 	refusal := fmt.Errorf("%w: it no longer accepts connections", transport.ErrPeerLost)
 	return connectError(m.Health, peer, &transport.OpError{Transport: m.P2PTransport(peer), Op: "dial", Peer: peer, Err: refusal})
+}
+
+// socketsInUse returns the largest number of sockets on which one of the transports sends to a peer.
+func (p *p2pTransports) socketsInUse() int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	most := 1
+	for _, o := range p.open {
+		most = max(most, socketsInUse(o.tr))
+	}
+	return most
 }
 
 // disconnect returns when the transports are closed, even if another goroutine is closing them.

@@ -22,7 +22,7 @@ type TCP interface {
 	transport.Flusher
 	Caller
 	HostSetter
-	ConnAdviser
+	Multisocket
 	NetworkDescriber
 	PathDescriber
 	Sleeper

@@ -21,11 +21,15 @@ type HostSetter interface {
 	SetHost(h transport.Host)
 }
 
-// A ConnAdviser is a Transport whose connections can work in parallel, on several CPUs.
-type ConnAdviser interface {
-	// ConnsPerPeer returns the number of connections, at least 1, over which this rank should spread a large
-	// transfer to one peer. It may depend on SetHost, and differ between ranks.
-	ConnsPerPeer() int
+// A Multisocket is a Transport that spreads the large messages of one Conn over several sockets by itself. A group
+// opens a single Conn to each peer.
+type Multisocket interface {
+	// SetSockets fixes their number, from 1 to 16, instead of adapting it to the network. The peers must do the same.
+	// No request may have been posted.
+	SetSockets(n int)
+	// SocketsInUse returns the largest number on which this rank sends to a peer, at least 1. It is safe for
+	// concurrent use.
+	SocketsInUse() int
 }
 
 // A Sleeper is a Transport that can wait without spinning, for callers with a spin loop of their own.

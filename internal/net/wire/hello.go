@@ -21,6 +21,9 @@ type Hello struct {
 	From      uint32 // dialing rank
 	To        uint32 // accepting rank
 	Index     uint32 // distinguishes connections between the same two ranks
+	// Slot is 0 for a new connection. Otherwise this socket joins the connection with that Index, as its socket
+	// number Slot, which is below MaxSockets.
+	Slot uint8
 
 	// NeedsReceipt asks the listener to end its stream when the dialer's has ended, because the dialer's kernel
 	// does not report acknowledgments.
@@ -41,6 +44,8 @@ const (
 	ListenerClosed
 	// AcceptedNeedsReceipt is Accepted with the listener's equivalent of Hello.NeedsReceipt.
 	AcceptedNeedsReceipt
+	// NoMoreSockets means that the listener's rank adds no further socket to the connection.
+	NoMoreSockets
 )
 
 func (s HelloStatus) String() string {
@@ -53,13 +58,15 @@ func (s HelloStatus) String() string {
 		return "duplicate connection"
 	case ListenerClosed:
 		return "listener is closed"
+	case NoMoreSockets:
+		return "no further socket is available"
 	}
 	return fmt.Sprintf("unknown status %d", uint8(s))
 }
 
 // Put encodes h into b[:HelloSize].
 func (h Hello) Put(b []byte) {
-	var flags uint16
+	var flags uint8
 	if h.NeedsReceipt {
 		flags = flagNeedsReceipt
 	}
@@ -68,7 +75,8 @@ func (h Hello) Put(b []byte) {
 	le := binary.LittleEndian
 	le.PutUint32(b[0:], helloMagic)
 	le.PutUint16(b[4:], Version)
-	le.PutUint16(b[6:], flags)
+	b[6] = flags
+	b[7] = h.Slot
 	le.PutUint64(b[8:], h.Job)
 	le.PutUint32(b[16:], h.WorldSize)
 	le.PutUint32(b[20:], h.From)
@@ -86,7 +94,7 @@ func ParseHello(b []byte) (Hello, error) {
 	if v := le.Uint16(b[4:]); v != Version {
 		return Hello{}, fmt.Errorf("%w: hello has protocol version %d, want %d", ErrMalformed, v, Version)
 	}
-	flags := le.Uint16(b[6:])
+	flags := b[6]
 	if flags&^flagNeedsReceipt != 0 {
 		return Hello{}, fmt.Errorf("%w: hello has unknown flags %#x", ErrMalformed, flags)
 	}
@@ -97,7 +105,11 @@ func ParseHello(b []byte) (Hello, error) {
 		From:         le.Uint32(b[20:]),
 		To:           le.Uint32(b[24:]),
 		Index:        le.Uint32(b[28:]),
+		Slot:         b[7],
 		NeedsReceipt: flags == flagNeedsReceipt,
+	}
+	if h.Slot >= MaxSockets {
+		return Hello{}, fmt.Errorf("%w: hello for socket %d, want less than %d", ErrMalformed, h.Slot, MaxSockets)
 	}
 	if h.From >= h.WorldSize || h.To >= h.WorldSize || h.From == h.To {
 		return Hello{}, fmt.Errorf("%w: hello from rank %d to rank %d is invalid for world size %d", ErrMalformed, h.From, h.To, h.WorldSize)

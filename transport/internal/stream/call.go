@@ -61,7 +61,7 @@ func (t *Transport) call(ctx context.Context, peer transport.Peer, request []byt
 	var response []byte
 	err = withContext(ctx, nc, func() (err error) {
 		// One write saves a round trip, for which a busy process can take seconds.
-		if _, err := nc.Write(wire.AppendNotice(t.hello(nc, peer), request)); err != nil {
+		if _, err := nc.Write(wire.AppendNotice(t.hello(nc, peer, 0), request)); err != nil {
 			return err
 		}
 		if _, err := readHelloStatus(nc); err != nil {

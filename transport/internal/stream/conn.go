@@ -4,127 +4,77 @@ package stream
 
 import (
 	"errors"
-	"fmt"
 	"net"
 	"slices"
-	"syscall"
-	"time"
 
-	"golang.org/x/sys/unix"
-
-	"github.com/ringo-ccl/ringo/internal/net/auth"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/sys/fifo"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// conn is a connection over one non-blocking socket. It is guarded by t.mu; see beginIO for the exception.
+// conn is a connection. It begins with one socket, and may gain more for large messages. It is guarded by t.mu.
 //
 //	open --+-- fail -----------> failed ---+-- closeLocked --> closed
 //	       +-- failRequests ---> faulted --+
 //	       +-------------------------------+
 //
-//	state    err          fd     reached when
-//	open     nil          valid  the handshake completes
-//	failed   first error  -1     the peer closes, is lost or violates the protocol
-//	faulted  first error  valid  a local buffer is inaccessible, or TLS detects modified data
-//	closed   ErrClosed    -1     the user closes the connection or the transport
+//	state    err          sockets  reached when
+//	open     nil          open     the handshake completes
+//	failed   first error  closed   the peer closes, is lost or violates the protocol
+//	faulted  first error  open     a local buffer is inaccessible, or TLS detects modified data
+//	closed   ErrClosed    closed   the user closes the connection or the transport
 //
-// Only an open connection has queued requests. A faulted one keeps its socket so that the peer does
+// Only an open connection has queued requests. A faulted one keeps its sockets so that the peer does
 // not report a lost connection before it learns the real cause. A closed one is no longer in t.conns.
 type conn struct {
 	t            *Transport
-	fd           int
-	tls          *tlsSocket // nil unless the connection is encrypted
 	peer         transport.Peer
+	remote       bool  // the peer is on another host
 	err          error // sticky error, returned for all later requests
 	errQueueFull error // preallocated, so that a full queue costs no allocation
-	sends        queue
-	recvs        queue
-	sent         int // bytes of the oldest send already written, including its header
-	written      int // bytes of the latest write that advanceSends has yet to add to sent
-	rx           receiver
-	unexpected   unexpectedQueue
+	undelivered  bool  // the connection failed before the peer had acknowledged all data
 
-	pipe      Pipe // nil if the socket carries the messages or is closed
+	first   *socket
+	sockets []*socket // in the order of their addition, so first is first
+	growth  growth
+
+	sends      queue
+	recvs      queue
+	dispatch   dispatch
+	arrivals   arrivals
+	unexpected unexpectedQueue
+
+	pipe      Pipe // nil if the sockets carry the messages or are closed
 	idlePolls uint // since the pipe last advanced
-
-	inFlight    bool        // from a send until a check has seen all data acknowledged
-	acked       uint64      // the latest AckState.Acked
-	stall       *stallState // nil unless an acknowledgment is overdue
-	probeAddr   string      // the argument for Config.Probe
-	undelivered bool        // the connection failed before the peer had acknowledged all data
-
-	hasSent       bool // a send has been posted
-	needsFarewell bool // the kernel's count of unacknowledged bytes is unusable
-	farewell      farewell
-	owesReceipt   bool        // the peer has asked for one in the handshake
-	receiptTimer  *time.Timer // nil unless owesReceipt
 }
 
-// newConn duplicates nc's descriptor, so the caller must still close nc. The connection uses raw
-// system calls because package net costs ten times as much for small messages.
+// newConn returns a connection whose first socket is a duplicate of nc. The caller must still close nc.
 func newConn(t *Transport, nc net.Conn, peer transport.Peer, dialer bool) (*conn, error) {
-	socket := nc
-	encrypted, _ := nc.(*auth.Conn)
-	if encrypted != nil {
-		socket = encrypted.NetConn()
-	}
-	fd, err := dupFD(socket)
+	s, err := t.newSocket(nc, dialer)
 	if err != nil {
 		return nil, err
 	}
+	s.takeSession(nc)
 
-	if t.cfg.SetOptions != nil {
-		t.cfg.SetOptions(fd, socket, t.id.PeerTimeout)
-	}
-	if !IsSameHost(socket) {
+	c := connOn(s, peer)
+	c.growth.dialer = dialer
+	c.remote = !IsSameHost(nc)
+	if c.remote {
 		t.remote.Store(true)
-	}
-
-	c := &conn{
-		t:            t,
-		fd:           fd,
-		peer:         peer,
-		errQueueFull: t.OpError("post", peer.Rank, transport.ErrQueueFull),
-	}
-	if t.cfg.Probe != nil {
-		c.probeAddr = probeAddr(socket, dialer)
-	}
-	if encrypted != nil {
-		c.tls = newTLSSocket(fd, encrypted)
 	}
 	return c, nil
 }
 
-// dupFD duplicates the socket descriptor of nc. The caller must close the result.
-func dupFD(nc net.Conn) (fd int, err error) {
-	err = withFD(nc, func(original int) (err error) {
-		fd, err = unix.FcntlInt(uintptr(original), unix.F_DUPFD_CLOEXEC, 0)
-		if err != nil {
-			return fmt.Errorf("duplicate file descriptor (check ulimit -n): %w", err)
-		}
-		return nil
-	})
-	return fd, err
-}
-
-// withFD calls use with the socket descriptor of nc.
-func withFD(nc net.Conn, use func(fd int) error) error {
-	if encrypted, ok := nc.(*auth.Conn); ok {
-		nc = encrypted.NetConn()
+// connOn returns a connection whose first socket is s.
+func connOn(s *socket, peer transport.Peer) *conn {
+	s.c = &conn{
+		t:            s.t,
+		peer:         peer,
+		errQueueFull: s.t.OpError("post", peer.Rank, transport.ErrQueueFull),
+		first:        s,
+		sockets:      []*socket{s},
 	}
-	socket, ok := nc.(syscall.Conn)
-	if !ok {
-		return fmt.Errorf("%w: %T is not a socket", transport.ErrInvalid, nc)
-	}
-	raw, err := socket.SyscallConn()
-	if err != nil {
-		return err
-	}
-
-	var useErr error
-	err = raw.Control(func(fd uintptr) { useErr = use(int(fd)) })
-	return errors.Join(err, useErr)
+	return s.c
 }
 
 // openPipe calls Config.OpenPipe, if it is set.
@@ -133,15 +83,15 @@ func (c *conn) openPipe(nc net.Conn, dialer bool) error {
 		return nil
 	}
 	var err error
-	c.pipe, err = c.t.cfg.OpenPipe(nc, c.fd, dialer)
+	c.pipe, err = c.t.cfg.OpenPipe(nc, c.first.fd, dialer)
 	return err
 }
 
 // busy reports whether c has an incomplete request.
 func (c *conn) busy() bool { return c.sends.Len()+c.recvs.Len() > 0 }
 
-// released reports whether the socket has been closed.
-func (c *conn) released() bool { return c.fd < 0 }
+// released reports whether the sockets have been closed.
+func (c *conn) released() bool { return c.first.fd < 0 }
 
 func (c *conn) Peer() transport.Peer { return c.peer }
 
@@ -181,10 +131,6 @@ func (c *conn) post(q *queue, op string, r transport.Request) error {
 		}
 	}
 
-	if q == &c.sends && c.pipe == nil {
-		c.hasSent = true
-		c.inFlight = true
-	}
 	q.add(&r, region)
 	return nil
 }
@@ -194,26 +140,30 @@ func (c *conn) complete(q *queue, i int, done transport.Completion) {
 	done.ID = q.remove(i)
 	done.Peer = c.peer
 
+	c.growth.bytes += int64(done.N)
+	c.t.bytes += int64(done.N)
 	c.t.budget.earn(done.N)
 	c.t.done.Add(done)
 }
 
-// fail closes the socket and completes all outstanding requests with the connection's first error.
+// fail closes the sockets and completes all outstanding requests with the connection's first error.
 func (c *conn) fail(op string, err error) {
 	c.awaitIO()
-	if errors.Is(err, transport.ErrPeerClosed) {
-		c.farewell.confirmed = true
+	for _, s := range c.sockets {
+		if errors.Is(err, transport.ErrPeerClosed) {
+			s.farewell.confirmed = true
+		}
+		c.undelivered = c.undelivered || s.mayBeUnacknowledged()
 	}
-	c.undelivered = c.undelivered || c.mayBeUnacknowledged()
 	c.failRequests(op, err)
 	c.release(err)
 }
 
-// failMemoryFault fails the connection after EFAULT on a local buffer. The socket stays open until
+// failMemoryFault fails the connection after EFAULT on a local buffer. The sockets stay open until
 // Close so that the peer can learn the real cause before it sees a lost connection.
 func (c *conn) failMemoryFault(op string) { c.failRequests(op, transport.ErrFault) }
 
-// failRequests is like fail, but leaves the socket and the pipe open.
+// failRequests is like fail, but leaves the sockets and the pipe open.
 func (c *conn) failRequests(op string, err error) {
 	// The completions return the buffers to the user.
 	c.awaitIO()
@@ -224,6 +174,8 @@ func (c *conn) failRequests(op string, err error) {
 		c.err = c.t.OpError(op, c.peer.Rank, err)
 	}
 
+	c.dropFrames()
+	c.arrivals.messages = fifo.Queue[arrival]{}
 	for c.sends.Len() > 0 {
 		c.complete(&c.sends, 0, transport.Completion{Err: c.err})
 	}
@@ -232,26 +184,18 @@ func (c *conn) failRequests(op string, err error) {
 	}
 }
 
-// release closes the pipe, passing it cause, and the socket.
+// release closes the pipe, passing it cause, and the sockets.
 func (c *conn) release(cause error) {
 	c.awaitIO()
 	if c.pipe != nil {
 		c.pipe.Close(cause)
 		c.pipe = nil
 	}
-	if c.receiptTimer != nil {
-		c.receiptTimer.Stop()
-	}
-	c.endStall()
-	if c.released() {
-		return
-	}
 
-	if c.t.cfg.BeforeClose != nil {
-		c.t.cfg.BeforeClose(c.fd)
+	c.endGrowth()
+	for _, s := range c.sockets {
+		s.close()
 	}
-	unix.Close(c.fd)
-	c.fd = -1
 }
 
 func (c *conn) Close() error {
@@ -265,14 +209,16 @@ func (c *conn) Close() error {
 	return nil
 }
 
-// closeLocked closes the connection and removes it from the transport. It sends a Bye frame if the
-// stream is at a frame boundary and the socket buffer has space; otherwise the peer sees
+// closeLocked closes the connection and removes it from the transport. It sends a Bye frame on each
+// socket that is at a frame boundary and has space; without any, the peer sees
 // ErrPeerLost. The caller must hold t.mu.
 func (c *conn) closeLocked() {
 	open := !c.released() && c.err == nil
 	if open && c.pipe == nil { // a pipe tells the peer by itself, in release
-		c.sendControlFrame(wire.Bye)
-		c.drainInput()
+		for _, s := range c.sockets {
+			s.sendControlFrame(wire.Bye)
+			s.drainInput()
+		}
 	}
 
 	c.err = nil // lets ErrClosed replace an earlier error
@@ -280,61 +226,6 @@ func (c *conn) closeLocked() {
 	c.discardUnexpected()
 
 	// The connection is absent if the transport closed during its handshake.
-	if i := slices.Index(c.t.conns, c); i >= 0 {
-		c.t.conns = slices.Delete(c.t.conns, i, i+1)
-	}
-}
-
-// drainInput shuts down the write side and discards unread input. Closing a socket with unread
-// input would reset the connection and drop data that has not been delivered yet.
-func (c *conn) drainInput() {
-	const maxReads = 1 << 12 // more than a socket buffer holds
-
-	unix.Shutdown(c.fd, unix.SHUT_WR)
-	_, _ = c.discardInput(maxReads, c.readRaw) // the socket is closed next in any case
-}
-
-// sendControlFrame makes a best-effort attempt to send a frame without payload. It does nothing
-// while a data frame is partially written. The caller must fail the connection next.
-func (c *conn) sendControlFrame(kind wire.FrameKind) {
-	c.awaitIO()
-	if c.released() || !c.atFrameBoundary() {
-		return
-	}
-
-	var header [wire.FrameSize]byte
-	wire.Frame{Kind: kind, Job: c.t.id.Job}.Put(header[:])
-	c.tryWrite(header[:])
-}
-
-// atFrameBoundary reports whether a new frame may be written.
-func (c *conn) atFrameBoundary() bool {
-	unsentRecords := c.tls != nil && c.tls.sealed > 0
-	return c.sent == 0 && !unsentRecords && c.farewell.written == 0
-}
-
-// sendHelloStatus replies to the dialer's hello. It returns false if the dialer has disconnected.
-func (c *conn) sendHelloStatus(status wire.HelloStatus) bool {
-	// A dialer that is still waiting sends nothing, so the socket has neither data nor EOF.
-	var b [1]byte
-	_, _, err := unix.Recvfrom(c.fd, b[:], unix.MSG_PEEK|unix.MSG_DONTWAIT)
-	if err != unix.EAGAIN {
-		return false
-	}
-
-	c.tryWrite([]byte{byte(status)})
-	return true
-}
-
-// tryWrite makes one attempt to write a few bytes, and returns how many it has written.
-func (c *conn) tryWrite(b []byte) int {
-	if c.tls == nil {
-		n, _ := writePlain(c.fd, b)
-		return n
-	}
-
-	var v vector
-	v.add(b)
-	n, _ := c.tls.write(&v)
-	return n
+	c.t.conns = slices.DeleteFunc(c.t.conns, func(other *conn) bool { return other == c })
+	c.t.sockets = slices.DeleteFunc(c.t.sockets, func(s *socket) bool { return s.c == c })
 }

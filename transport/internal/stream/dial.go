@@ -57,9 +57,9 @@ func checkSocketID(nc net.Conn, want uint64) error {
 }
 
 // Connect completes the handshake on the authenticated connection nc and adds it to the transport.
-// It takes ownership of nc.
-func (t *Transport) Connect(ctx context.Context, nc net.Conn, peer transport.Peer) (transport.Conn, error) {
-	status, err := t.exchangeHello(ctx, nc, peer)
+// It takes ownership of nc. dialMore opens further sockets for the connection, and is nil without Config.Backlog.
+func (t *Transport) Connect(ctx context.Context, nc net.Conn, peer transport.Peer, dialMore SocketDialer) (transport.Conn, error) {
+	status, err := t.exchangeHello(ctx, nc, peer, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -70,7 +70,8 @@ func (t *Transport) Connect(ctx context.Context, nc net.Conn, peer transport.Pee
 	if err != nil {
 		return nil, err
 	}
-	c.owesReceipt = status == wire.AcceptedNeedsReceipt
+	c.first.owesReceipt = status == wire.AcceptedNeedsReceipt
+	c.growth.dial = dialMore
 
 	if t.cfg.OpenPipe != nil {
 		err := withContext(ctx, nc, func() error { return c.openPipe(nc, dialer) })
@@ -89,14 +90,14 @@ func (t *Transport) Connect(ctx context.Context, nc net.Conn, peer transport.Pee
 // SendHello identifies this rank to the peer and waits until the peer accepts or rejects the
 // connection, or ctx is done. On error, nc is closed.
 func (t *Transport) SendHello(ctx context.Context, nc net.Conn, peer transport.Peer) error {
-	_, err := t.exchangeHello(ctx, nc, peer)
+	_, err := t.exchangeHello(ctx, nc, peer, 0)
 	return err
 }
 
-// exchangeHello is like SendHello, and also returns the peer's reply.
-func (t *Transport) exchangeHello(ctx context.Context, nc net.Conn, peer transport.Peer) (status wire.HelloStatus, err error) {
+// exchangeHello is like SendHello for the given slot of the connection, and also returns the peer's reply.
+func (t *Transport) exchangeHello(ctx context.Context, nc net.Conn, peer transport.Peer, slot int) (status wire.HelloStatus, err error) {
 	err = withContext(ctx, nc, func() (err error) {
-		if _, err := nc.Write(t.hello(nc, peer)); err != nil {
+		if _, err := nc.Write(t.hello(nc, peer, slot)); err != nil {
 			return err
 		}
 		status, err = readHelloStatus(nc)
@@ -105,8 +106,8 @@ func (t *Transport) exchangeHello(ctx context.Context, nc net.Conn, peer transpo
 	return status, err
 }
 
-// hello returns the encoded hello for a connection to peer.
-func (t *Transport) hello(nc net.Conn, peer transport.Peer) []byte {
+// hello returns the encoded hello for a slot of a connection to peer.
+func (t *Transport) hello(nc net.Conn, peer transport.Peer, slot int) []byte {
 	hello := make([]byte, wire.HelloSize)
 	wire.Hello{
 		Job:          t.id.Job,
@@ -114,6 +115,7 @@ func (t *Transport) hello(nc net.Conn, peer transport.Peer) []byte {
 		From:         uint32(t.id.Rank),
 		To:           uint32(peer.Rank),
 		Index:        uint32(peer.Index),
+		Slot:         uint8(slot),
 		NeedsReceipt: t.needsReceipt(nc),
 	}.Put(hello)
 	return hello
@@ -131,6 +133,8 @@ func readHelloStatus(nc net.Conn) (wire.HelloStatus, error) {
 		return status, nil
 	case wire.ListenerClosed:
 		return 0, fmt.Errorf("%w: %v", transport.ErrPeerClosed, status)
+	case wire.NoMoreSockets:
+		return 0, errNoMoreSockets
 	default:
 		return 0, fmt.Errorf("handshake rejected: %v", status)
 	}
@@ -159,9 +163,11 @@ func withContext(ctx context.Context, nc net.Conn, do func() error) error {
 
 // IsPeerGone reports whether err, from dialing or a handshake, means that the peer has exited or is
 // unreachable.
-func IsPeerGone(err error) bool {
-	exited := isAny(err, io.EOF, io.ErrUnexpectedEOF, syscall.ECONNREFUSED, syscall.ECONNRESET, syscall.EPIPE)
-	return exited || redial.IsUnreachable(err)
+func IsPeerGone(err error) bool { return hasExited(err) || redial.IsUnreachable(err) }
+
+// hasExited reports whether err, from dialing or a handshake, means that the peer has exited.
+func hasExited(err error) bool {
+	return isAny(err, io.EOF, io.ErrUnexpectedEOF, syscall.ECONNREFUSED, syscall.ECONNRESET, syscall.EPIPE)
 }
 
 // isAny reports whether err matches one of the targets.

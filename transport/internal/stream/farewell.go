@@ -17,7 +17,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A farewell flushes a connection whose kernel does not count unacknowledged bytes (docs/adr/tcp.md).
+// A farewell flushes a socket whose kernel does not count unacknowledged bytes (docs/adr/tcp.md).
 // It ends the stream with a Bye frame and a FIN. TCP delivers in order, so a host that has the FIN
 // has all the data.
 //
@@ -34,45 +34,45 @@ type farewell struct {
 	confirmed bool
 }
 
-// receiptInterval is how often a connection that owes a receipt looks for the peer's FIN. It is about the
+// receiptInterval is how often a socket that owes a receipt looks for the peer's FIN. It is about the
 // time for which a kernel delays an acknowledgment.
 const receiptInterval = 40 * time.Millisecond
 
-// advanceFarewell is like checkAcknowledged, for a connection that needs a farewell.
-func (c *conn) advanceFarewell() (pending bool, discarded int, err error) {
-	if c.sends.claimed || c.recvs.claimed { // a worker is finishing its turn
+// advanceFarewell is like checkAcknowledged, for a socket that needs a farewell.
+func (s *socket) advanceFarewell() (pending bool, discarded int, err error) {
+	if s.tx.claimed || s.rx.claimed { // a worker is finishing its turn
 		return true, 0, nil
 	}
-	f := &c.farewell
-	wire.Frame{Kind: wire.Bye, Job: c.t.id.Job}.Put(f.bye[:])
+	f := &s.farewell
+	wire.Frame{Kind: wire.Bye, Job: s.t.id.Job}.Put(f.bye[:])
 
 	// Read before writing. If the peer's stream has already ended, that says nothing about the data.
-	discarded, err = c.readTail()
+	discarded, err = s.readTail()
 	if bytes.Equal(f.tail, f.bye[:]) {
 		f.confirmed = true
 	}
 	if f.ended && !f.confirmed {
-		acknowledged, _ := c.t.cfg.Acks.EndAcknowledged(c.fd) // after an error, a receipt follows
+		acknowledged, _ := s.t.cfg.Acks.EndAcknowledged(s.fd) // after an error, a receipt follows
 		f.confirmed = acknowledged || err == io.EOF
 	}
 
-	if f.confirmed || !c.hasSent {
+	if f.confirmed || !s.hasSent {
 		return false, discarded, nil
 	}
 	if err == nil && !f.ended {
-		err = c.endStream()
+		err = s.endStream()
 	}
 	return true, discarded, err
 }
 
 // readTail is like discardInput, but decrypts the input and keeps its end. A Bye is always the last frame.
-func (c *conn) readTail() (int, error) {
-	f := &c.farewell
-	f.appendInput(c.rx.buffered)
-	c.rx.buffered = nil
+func (s *socket) readTail() (int, error) {
+	f := &s.farewell
+	f.appendInput(s.rx.buffered)
+	s.rx.buffered = nil
 
-	return c.discardInput(readsPerDiscard, func(b []byte) (int, error) {
-		n, err := c.readBytes(b)
+	return s.discardInput(readsPerDiscard, func(b []byte) (int, error) {
+		n, err := s.readBytes(b)
 		f.appendInput(b[:n])
 		return n, err
 	})
@@ -84,17 +84,17 @@ func (f *farewell) appendInput(b []byte) {
 }
 
 // endStream writes as much of the Bye as fits, and then the FIN. The next read reports a broken connection.
-func (c *conn) endStream() error {
-	f := &c.farewell
-	if withinFrame := c.sends.Len() > 0 && !c.atFrameBoundary(); !withinFrame {
-		f.written += c.tryWrite(f.bye[f.written:])
+func (s *socket) endStream() error {
+	f := &s.farewell
+	if withinFrame := s.tx.frames.Len() > 0 && !s.atFrameBoundary(); !withinFrame {
+		f.written += s.tryWrite(f.bye[f.written:])
 		if f.written < len(f.bye) {
 			return nil
 		}
 	}
 
 	f.ended = true
-	if err := unix.Shutdown(c.fd, unix.SHUT_WR); isAny(err, errors.ErrUnsupported, os.ErrPermission) {
+	if err := unix.Shutdown(s.fd, unix.SHUT_WR); isAny(err, errors.ErrUnsupported, os.ErrPermission) {
 		return fmt.Errorf("%w: cannot confirm delivery: shutdown: %w; allow that system call or the ioctl SIOCOUTQ",
 			transport.ErrNotSupported, err)
 	}
@@ -118,18 +118,18 @@ func (t *Transport) needsReceipt(nc net.Conn) bool {
 }
 
 // sendReceipt ends this side's stream once the peer's FIN has arrived. The unread data stays in the socket.
-// It runs on c.receiptTimer, because the owner may be waiting for what the peer does after its Flush.
-func (c *conn) sendReceipt() {
-	c.t.mu.Lock()
-	defer c.t.mu.Unlock()
-	if c.released() {
+// It runs on s.receiptTimer, because the owner may be waiting for what the peer does after its Flush.
+func (s *socket) sendReceipt() {
+	s.t.mu.Lock()
+	defer s.t.mu.Unlock()
+	if s.c.released() {
 		return
 	}
 
-	if !c.t.cfg.Acks.EndReceived(c.fd) {
-		c.receiptTimer.Reset(receiptInterval)
+	if !s.t.cfg.Acks.EndReceived(s.fd) {
+		s.receiptTimer.Reset(receiptInterval)
 		return
 	}
-	unix.Shutdown(c.fd, unix.SHUT_WR)
-	c.needsFarewell = true // the kernel counts this FIN as a byte, which the peer need not acknowledge
+	unix.Shutdown(s.fd, unix.SHUT_WR)
+	s.needsFarewell = true // the kernel counts this FIN as a byte, which the peer need not acknowledge
 }

@@ -72,9 +72,9 @@ func (t *Transport) beginFlush() {
 	defer t.mu.Unlock()
 
 	t.flushing = true
-	for _, c := range t.conns {
-		if !c.released() {
-			t.cfg.Acks.Acknowledge(c.fd)
+	for _, s := range t.sockets {
+		if !s.c.released() {
+			t.cfg.Acks.Acknowledge(s.fd)
 		}
 	}
 }
@@ -95,8 +95,11 @@ func (t *Transport) flushOnce() (awaited int, discarded bool, err error) {
 
 	awaited = -1
 	for _, c := range t.conns {
-		if !c.released() {
-			pending, n := c.flushOnce()
+		for _, s := range c.sockets {
+			if c.released() {
+				break
+			}
+			pending, n := s.flushOnce()
 			discarded = discarded || n > 0
 			if pending && awaited < 0 {
 				awaited = c.peer.Rank
@@ -110,10 +113,10 @@ func (t *Transport) flushOnce() (awaited int, discarded bool, err error) {
 }
 
 // flushOnce reports whether data is unacknowledged, and returns the number of bytes of input that it has
-// discarded. It fails the connection if no acknowledgment can arrive anymore. The end of a connection
+// discarded. It fails the connection if no acknowledgment can arrive anymore. The end of a socket
 // whose data has been acknowledged is not an error.
-func (c *conn) flushOnce() (pending bool, discarded int) {
-	pending, discarded, err := c.checkAcknowledged()
+func (s *socket) flushOnce() (pending bool, discarded int) {
+	pending, discarded, err := s.checkAcknowledged()
 	if err == nil {
 		return pending, discarded
 	}
@@ -124,22 +127,22 @@ func (c *conn) flushOnce() (pending bool, discarded int) {
 	case !errors.Is(err, transport.ErrNotSupported):
 		err = fmt.Errorf("%w: %w", transport.ErrPeerLost, err)
 	}
-	c.fail("flush", err)
-	c.undelivered = true
+	s.c.fail("flush", err)
+	s.c.undelivered = true
 	return false, discarded
 }
 
 // checkAcknowledged does the work of flushOnce. err is how the connection has ended, if data is pending.
-func (c *conn) checkAcknowledged() (pending bool, discarded int, err error) {
-	pending = c.mayBeUnacknowledged()
-	if c.needsFarewell {
-		return c.advanceFarewell()
+func (s *socket) checkAcknowledged() (pending bool, discarded int, err error) {
+	pending = s.mayBeUnacknowledged()
+	if s.needsFarewell {
+		return s.advanceFarewell()
 	}
 
-	discarded, err = c.discardInput(readsPerDiscard, c.readRaw)
+	discarded, err = s.discardInput(readsPerDiscard, s.readRaw)
 	if pending && err == io.EOF {
 		// The peer's last segment acknowledges all that it has received, and may have arrived just now.
-		pending = c.mayBeUnacknowledged()
+		pending = s.mayBeUnacknowledged()
 	}
 	if !pending {
 		return false, discarded, nil
@@ -148,31 +151,31 @@ func (c *conn) checkAcknowledged() (pending bool, discarded int, err error) {
 }
 
 // mayBeUnacknowledged reports whether closing the socket now could lose a completed send. It sets
-// c.needsFarewell if the kernel does not tell.
-func (c *conn) mayBeUnacknowledged() bool {
-	if c.released() || c.t.cfg.Acks == nil {
+// s.needsFarewell if the kernel does not tell.
+func (s *socket) mayBeUnacknowledged() bool {
+	if s.c.released() || s.t.cfg.Acks == nil {
 		return false
 	}
 
-	pending, err := c.t.cfg.Acks.Unacknowledged(c.fd)
+	pending, err := s.t.cfg.Acks.Unacknowledged(s.fd)
 	if err != nil {
-		c.needsFarewell = true
+		s.needsFarewell = true
 	}
-	if c.needsFarewell {
-		return c.hasSent && !c.farewell.confirmed
+	if s.needsFarewell {
+		return s.hasSent && !s.farewell.confirmed
 	}
 	return pending
 }
 
 // readRaw is like readBytes, but does not decrypt.
-func (c *conn) readRaw(b []byte) (int, error) { return readPlain(c.fd, b) }
+func (s *socket) readRaw(b []byte) (int, error) { return readPlain(s.fd, b) }
 
 // discardInput reads the socket until it is empty, but at most maxReads times, so that a fast sender
 // cannot block the caller. It returns the number of bytes, and io.EOF if the peer has closed its end.
-func (c *conn) discardInput(maxReads int, read readerFunc) (int, error) {
+func (s *socket) discardInput(maxReads int, read readerFunc) (int, error) {
 	total := 0
 	for range maxReads {
-		n, err := read(c.t.discardBuf[:])
+		n, err := read(s.t.discardBuf[:])
 		switch {
 		case err == unix.EAGAIN:
 			return total, nil

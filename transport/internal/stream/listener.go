@@ -142,13 +142,9 @@ func (l *listener) establish(in incomingConn) (*conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	c.owesReceipt = in.needsReceipt
+	c.first.owesReceipt = in.needsReceipt
 
-	status := wire.Accepted
-	if l.t.needsReceipt(in.Conn) {
-		status = wire.AcceptedNeedsReceipt
-	}
-	if connected := c.sendHelloStatus(status); !connected {
+	if connected := c.first.sendHelloStatus(l.t.acceptance(in.Conn)); !connected {
 		c.release(nil)
 		return nil, transport.ErrPeerLost
 	}
@@ -157,6 +153,14 @@ func (l *listener) establish(in incomingConn) (*conn, error) {
 		return nil, err
 	}
 	return c, nil
+}
+
+// acceptance returns the status with which this rank accepts nc.
+func (t *Transport) acceptance(nc net.Conn) wire.HelloStatus {
+	if t.needsReceipt(nc) {
+		return wire.AcceptedNeedsReceipt
+	}
+	return wire.Accepted
 }
 
 // Close stops listening and rejects the connections that are still queued.
@@ -185,8 +189,8 @@ func (l *listener) shutdown(drop func(incomingConn)) error {
 	return l.mux.release()
 }
 
-// admit validates an authenticated connection, then queues it for Accept or passes it to
-// Config.Divert. If it returns Accepted, the new owner of nc sends the status. Otherwise the caller
+// admit validates an authenticated connection, then queues it for Accept, adds it to an existing one, or
+// passes it to Config.Divert. If it returns Accepted, the new owner of nc sends the status. Otherwise the caller
 // still owns nc.
 func (l *listener) admit(nc net.Conn, hello wire.Hello) (wire.HelloStatus, error) {
 	if int(hello.WorldSize) != l.t.id.WorldSize {
@@ -197,6 +201,9 @@ func (l *listener) admit(nc net.Conn, hello wire.Hello) (wire.HelloStatus, error
 		return 0, err
 	}
 
+	if hello.Slot > 0 {
+		return l.t.acceptSocket(nc, peer, hello), nil
+	}
 	if peer.Index >= FirstDivertedIndex {
 		return l.divert(nc, peer)
 	}

@@ -313,7 +313,7 @@ func (m *mux) dispatch(nc net.Conn, hello wire.Hello) error {
 	}
 
 	writeHelloStatus(nc, status)
-	if status == wire.ListenerClosed { // routine when a group closes, so it is not logged
+	if status == wire.ListenerClosed || status == wire.NoMoreSockets { // routine, so it is not logged
 		return net.ErrClosed
 	}
 	return fmt.Errorf("connection from rank %d of job %#x to rank %d: %v", hello.From, hello.Job, hello.To, status)

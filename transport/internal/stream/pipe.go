@@ -197,7 +197,7 @@ func (t *Transport) cancelWakeups() {
 		}
 		c.pipe.RequestWakeup(false, false)
 
-		wasPolled := len(polled) > 0 && int(polled[0].Fd) == c.fd
+		wasPolled := len(polled) > 0 && int(polled[0].Fd) == c.first.fd
 		if !wasPolled {
 			continue
 		}

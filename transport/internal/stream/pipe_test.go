@@ -110,7 +110,7 @@ func sleepsForever(t *testing.T, p *scriptedPipe, livenessCheck bool) bool {
 	defer unix.Close(peerFD)
 	defer tr.Close()
 
-	p.fd = c.fd
+	p.fd = c.first.fd
 	p.peerFD = peerFD
 	c.pipe = p
 	require.NoError(t, c.PostSend(transport.Request{}))
@@ -126,7 +126,7 @@ func sleepsForever(t *testing.T, p *scriptedPipe, livenessCheck bool) bool {
 
 	p.peerClears()
 	p.peerWrites()
-	readable, err := unix.Poll([]unix.PollFd{{Fd: int32(c.fd), Events: unix.POLLIN}}, 0)
+	readable, err := unix.Poll([]unix.PollFd{{Fd: int32(c.first.fd), Events: unix.POLLIN}}, 0)
 	require.NoError(t, err)
 	return readable == 0
 }

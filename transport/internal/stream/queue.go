@@ -14,6 +14,11 @@ const queueDepth = 256
 type pending struct {
 	transport.Request
 	region *region // Request.Region without its wrapper; may be nil if Len is 0
+
+	frames int // of a send: those that sockets have been given and have yet to write
+
+	matched bool   // a message is arriving in this receive
+	message uint32 // the number of that message
 }
 
 // bytes returns the request's buffer.
@@ -28,7 +33,6 @@ func (p *pending) bytes() []byte {
 type queue struct {
 	fifo.Queue[pending]
 	bytes int // their total length
-	turn
 }
 
 // add appends r, which keeps its region in use until remove.

@@ -110,7 +110,7 @@ func socketPair(t *testing.T) (*Transport, *conn, int) {
 	require.NoError(t, err)
 
 	tr := Open(Config{Name: "test"}, transport.Identity{Job: fuzzJob, WorldSize: 2})
-	c := &conn{t: tr, fd: fds[0], peer: transport.Peer{Rank: 1}}
+	c := connOn(&socket{t: tr, fd: fds[0]}, transport.Peer{Rank: 1})
 	tr.addConn(c)
 	return tr, c, fds[1]
 }

@@ -9,13 +9,14 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/sys/fifo"
 	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/internal/sys/safecopy"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
 const (
-	// maxBurst limits the bytes that one Poll moves per connection and direction, so that no queue
+	// maxBurst limits the bytes that one Poll moves per socket and direction, so that no queue
 	// starves. It also bounds the raw system calls, which the runtime cannot preempt.
 	maxBurst = preempt.MaxBytes
 	// maxCoalescedSend is the largest payload that is copied next to its header to avoid a vectored
@@ -24,6 +25,27 @@ const (
 	// maxCoalescedBytes ends the copying for one write, which is in vain if the socket is full.
 	maxCoalescedBytes = 32 << 10
 )
+
+// sender is the write state of a socket.
+//
+// The queued frames form one stream of bytes, and a write may end anywhere in it:
+//
+//	| header | payload         | header | payload | ...
+//	|<--- sent --->|<------- the next write ------- ...
+type sender struct {
+	frames  fifo.Queue[outgoingFrame]
+	bytes   int // of frames that have yet to be written, including headers
+	sent    int // bytes of the oldest frame that have been written, including its header
+	written int // bytes of the latest write that advanceSends has yet to add to sent
+	turn
+}
+
+// An outgoingFrame is a frame that a socket has been given.
+type outgoingFrame struct {
+	header  wire.Frame
+	payload []byte
+	message uint32 // the number of its send
+}
 
 // A batch holds the frames of one write. Headers and small payloads are adjacent in buf, and the
 // other payloads are ranges of their own.
@@ -49,26 +71,21 @@ func (t *Transport) returnBatch(b *batch) {
 	t.batches = append(t.batches, b)
 }
 
-// progressSends writes queued frames until the socket buffer is full or the burst is complete. It returns
+// progressSends writes frames until the socket buffer is full or the burst is complete. It returns
 // the number of bytes written.
 //
-// The queued sends form one stream of bytes, and a write may end anywhere in it. The only state is
-// c.sent, the position within the oldest frame:
-//
-//	| header | payload         | header | payload | ...
-//	|<-- c.sent -->|<------- the next write ------- ...
-//
 // A send completes when the kernel has its last byte, which does not mean that the peer has it.
-func (c *conn) progressSends() (moved int) {
-	for c.sends.Len() > 0 && moved < c.sends.burst() {
-		more, err := c.write()
+func (s *socket) progressSends() (moved int) {
+	for s.tx.frames.Len() > 0 && moved < s.tx.burst() {
+		more, err := s.write()
 		if err != nil {
-			c.handleWriteError(err)
+			s.handleWriteError(err)
 			return moved
 		}
 
-		moved += c.written
-		c.advanceSends()
+		moved += s.tx.written
+		s.advanceSends()
+		s.c.dispatchSends() // the socket has room again
 		if !more {
 			break
 		}
@@ -77,58 +94,59 @@ func (c *conn) progressSends() (moved int) {
 }
 
 // handleWriteError fails the connection on any error but EAGAIN.
-func (c *conn) handleWriteError(err error) {
+func (s *socket) handleWriteError(err error) {
 	switch {
 	case err == unix.EAGAIN: // the socket is full
 	case err == unix.EFAULT:
-		c.failMemoryFault("send")
+		s.c.failMemoryFault("send")
 	case errors.Is(err, errModified): // keeps the socket open, as in checkRead
-		c.failRequests("send", err)
+		s.c.failRequests("send", err)
 	default:
-		c.sendFailed(err)
+		s.c.sendFailed(err)
 	}
 }
 
-// write performs one write and stores the number of bytes written in c.written. more reports whether
+// write performs one write and stores the number of bytes written in tx.written. more reports whether
 // the socket may accept more.
-func (c *conn) write() (more bool, err error) {
-	b := c.t.takeBatch()
-	defer c.t.returnBatch(b)
-	if fault := safecopy.Do(func() { c.gather(b) }); fault != nil {
+func (s *socket) write() (more bool, err error) {
+	tx := &s.tx
+	b := s.t.takeBatch()
+	defer s.t.returnBatch(b)
+	if fault := safecopy.Do(func() { tx.gather(b) }); fault != nil {
 		return false, unix.EFAULT
 	}
 
-	c.beginIO(&c.sends)
+	s.beginIO(&tx.turn)
 	switch {
-	case c.tls != nil:
-		c.written, err = c.tls.write(&b.vector)
+	case s.tls != nil:
+		tx.written, err = s.tls.write(&b.vector)
 		more = err == nil // a short write means only that the batch was limited to maxSealed
 	case len(b.iov) == 1:
-		c.written, err = writePlain(c.fd, b.at(0))
-		more = c.written == b.bytes
+		tx.written, err = writePlain(s.fd, b.at(0))
+		more = tx.written == b.bytes
 	default:
-		c.written, err = b.write(c.fd)
-		more = c.written == b.bytes
+		tx.written, err = b.write(s.fd)
+		more = tx.written == b.bytes
 	}
 
-	if ok := c.endIO(&c.sends, !more); !ok {
+	if ok := s.endIO(&tx.turn, !more); !ok {
 		return false, nil
 	}
 	return more, err
 }
 
 // gather fills the empty b with the unsent headers and payloads of the oldest frames.
-func (c *conn) gather(b *batch) {
+func (tx *sender) gather(b *batch) {
 	// b.buf[start:end] is not in the vector yet. Only the oldest frame can be partially written.
-	start, end := min(c.sent, wire.FrameSize), 0
-	skip := c.sent - start
+	start, end := min(tx.sent, wire.FrameSize), 0
+	skip := tx.sent - start
 
-	for i := 0; i < c.sends.Len() && b.bytes < c.sends.burst(); i++ {
-		p := c.sends.At(i)
-		wire.Frame{Kind: wire.Data, Ahead: p.Ahead, Job: c.t.id.Job, Seq: p.Seq, Tag: p.Tag, Len: p.Len}.Put(b.buf[end:])
+	for i := 0; i < min(tx.frames.Len(), queueDepth) && b.bytes < tx.burst(); i++ {
+		f := tx.frames.At(i)
+		f.header.Put(b.buf[end:])
 		end += wire.FrameSize
 
-		payload := p.bytes()[skip:]
+		payload := f.payload[skip:]
 		skip = 0
 		if len(payload) <= maxCoalescedSend && end+len(payload) <= maxCoalescedBytes {
 			end += copy(b.buf[end:], payload)
@@ -142,30 +160,39 @@ func (c *conn) gather(b *batch) {
 }
 
 // advanceSends accounts for the latest write and completes the sends that it has finished.
-func (c *conn) advanceSends() {
-	c.sent += c.written
-	c.written = 0
+func (s *socket) advanceSends() {
+	tx := &s.tx
+	tx.sent += tx.written
+	tx.bytes -= tx.written
+	tx.written = 0
 
-	for c.sends.Len() > 0 {
-		p := c.sends.At(0)
-		size := wire.FrameSize + p.Len
-		if c.sent < size {
+	for tx.frames.Len() > 0 {
+		f := tx.frames.At(0)
+		size := wire.FrameSize + len(f.payload)
+		if tx.sent < size {
 			return
 		}
-		c.sent -= size
-		c.complete(&c.sends, 0, transport.Completion{Seq: p.Seq, Tag: p.Tag, N: p.Len})
+		tx.sent -= size
+		s.c.frameWritten(f.message)
+		tx.frames.Remove(0)
 	}
 }
 
 // sendFailed fails the connection after a write error. It first reads what has already arrived, which may end with
 // the peer's reason for closing.
 func (c *conn) sendFailed(err error) {
-	if c.recvs.claimed { // another goroutine is reading, and the next write fails again
-		return
+	for _, s := range c.sockets {
+		if s.rx.claimed { // another goroutine is reading, and the next write fails again
+			return
+		}
 	}
 
 	c.readRemaining()
-	if !c.released() { // otherwise the receive path has found the reason
+	switch {
+	case c.released(): // the receive path has found the reason
+	case c.hasBye():
+		c.fail("send", transport.ErrPeerClosed)
+	default:
 		c.fail("send", fmt.Errorf("%w: %w", transport.ErrPeerLost, err))
 	}
 }

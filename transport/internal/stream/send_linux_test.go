@@ -37,8 +37,9 @@ func resumeSends(t *testing.T, payloads []int, written int) []byte {
 		require.NoError(t, err)
 		require.NoError(t, c.PostSend(transport.Request{Region: region, Off: wire.FrameSize, Len: n, Seq: 1}))
 	}
-	c.written = written
-	c.advanceSends()
+	c.dispatchSends()
+	c.first.tx.written = written
+	c.first.advanceSends()
 
 	completed := 0
 	for range payloads {

@@ -29,7 +29,7 @@ func TestCloseReasonAfterUnreadMessage(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, unix.Close(peerFD))
 
-		c := &conn{t: &Transport{}, fd: ownFD, rx: receiver{buffered: stream[:buffered]}}
+		c := connOn(&socket{t: &Transport{}, fd: ownFD, rx: receiver{buffered: stream[:buffered]}}, transport.Peer{})
 		c.sendFailed(unix.EPIPE)
 		require.True(t, c.released())
 		require.ErrorIs(t, c.err, transport.ErrTruncated, "%d bytes buffered", buffered)
@@ -41,7 +41,7 @@ func TestTruncationIsNoLoss(t *testing.T) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM, 0)
 	require.NoError(t, err)
 	defer unix.Close(fds[1])
-	c := &conn{t: &Transport{}, fd: fds[0], sent: 1}
+	c := connOn(&socket{t: &Transport{}, fd: fds[0], tx: sender{sent: 1}}, transport.Peer{})
 	defer c.release(nil)
 
 	require.False(t, c.checkFits(&wire.Frame{Len: 1}, &pending{}))

@@ -27,6 +27,8 @@ type AckState struct {
 	Retransmitting bool
 	// Retries changes whenever the kernel sends that again.
 	Retries int
+	// Reset reports whether the kernel has ended the connection.
+	Reset bool
 }
 
 // A ProbeResult is what a connection request has shown about the path to a host.
@@ -129,10 +131,15 @@ func (t *Transport) failStalledPeers() {
 	watching := false
 	for _, c := range t.conns {
 		awaited := ownerWaits && t.awaits(c)
-		if err := c.checkStall(awaited); err != nil {
-			t.failPeer(c, awaited, err)
+		for _, s := range c.sockets {
+			if err := s.checkStall(awaited); err != nil {
+				t.failPeer(s, awaited, err)
+			}
+			watching = watching || s.isWatched(awaited)
 		}
-		watching = watching || c.isWatched(awaited)
+		if awaited {
+			c.checkBrokenSocket()
+		}
 	}
 
 	t.stallTimer.armed = false
@@ -145,23 +152,24 @@ func (t *Transport) failStalledPeers() {
 func (t *Transport) VisitSockets(visit func(rank, fd int)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, c := range t.conns {
-		if c.err == nil {
-			visit(c.peer.Rank, c.fd)
+	for _, s := range t.sockets {
+		if s.c.err == nil {
+			visit(s.c.peer.Rank, s.fd)
 		}
 	}
 }
 
 // failPeer fails all connections to the peer of stalled. The caller must hold t.mu.
-func (t *Transport) failPeer(stalled *conn, awaited bool, err error) {
+func (t *Transport) failPeer(stalled *socket, awaited bool, err error) {
+	rank := stalled.c.peer.Rank
 	if !awaited {
 		// No request returns the error, but the peer may be waiting for the data. A FIN would queue up behind that.
-		t.log.Warn(fmt.Sprintf("%s: resetting the connection to rank %d", t.cfg.Name, stalled.peer.Rank), "cause", err)
+		t.log.Warn(fmt.Sprintf("%s: resetting the connection to rank %d", t.cfg.Name, rank), "cause", err)
 		unix.SetsockoptLinger(stalled.fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1})
 	}
 
 	for _, c := range t.conns {
-		if c.peer.Rank == stalled.peer.Rank {
+		if c.peer.Rank == rank {
 			c.fail("send", err)
 		}
 	}
@@ -174,79 +182,96 @@ func (t *Transport) awaits(c *conn) bool {
 	return t.flushing || c.busy() || slices.ContainsFunc(t.conns, isBusyWithPeer)
 }
 
-// isWatched reports whether anything depends on the acknowledgments of c. An idle connection outlasts any outage.
-func (c *conn) isWatched(awaited bool) bool {
-	return !c.released() && !c.farewell.confirmed && (awaited || c.inFlight)
+// isWatched reports whether anything depends on the acknowledgments of s. An idle socket outlasts any outage.
+func (s *socket) isWatched(awaited bool) bool {
+	mayBringData := s.isFirst() || s.c.arrivals.messages.Len() > 0
+	return !s.c.released() && !s.farewell.confirmed && (awaited && mayBringData || s.inFlight)
 }
 
-// checkStall updates c.stall, and returns an error if the peer is lost.
-func (c *conn) checkStall(awaited bool) error {
-	acks := c.sampleAcks(awaited)
+// checkStall updates s.stall, and returns an error if the peer is lost.
+func (s *socket) checkStall(awaited bool) error {
+	acks := s.sampleAcks(awaited)
 	switch {
-	case !acks.Due:
-		c.endStall()
+	case acks.Reset && !s.isFirst():
+		s.checkReset()
 		return nil
-	case c.stall == nil: // the data may have been sent a moment ago
-		c.stall = &stallState{retries: acks.Retries}
+	case !acks.Due:
+		s.endStall()
+		return nil
+	case s.stall == nil: // the data may have been sent a moment ago
+		s.stall = &stallState{retries: acks.Retries}
 		return nil
 	}
 
-	s := c.stall
-	s.checks++
-	c.hurry(acks.Retransmitting)
-	if needsProbe := s.readProbe(); needsProbe {
-		s.probe = c.startProbe()
+	stall := s.stall
+	stall.checks++
+	s.hurry(acks.Retransmitting)
+	if needsProbe := stall.readProbe(); needsProbe {
+		stall.probe = s.startProbe()
 	}
 
 	// A retry that this check is the first to see may still be on its way.
-	err := s.verdict(c.t.id.PeerTimeout)
-	s.countRetry(acks.Retries)
+	err := stall.verdict(s.t.id.PeerTimeout)
+	stall.countRetry(acks.Retries)
 	return err
+}
+
+// checkReset fails the connection if an added socket has been reset with unacknowledged data. Unlike the first socket,
+// it may be unknown to the peer, which would then wait for that data forever.
+func (s *socket) checkReset() {
+	s.endStall()
+	if lost := s.t.cfg.Backlog(s.fd) > 0; !lost {
+		return
+	}
+
+	s.c.sendFailed(unix.ECONNRESET)
+	s.inFlight = true // the next check tries again if the connection is still open
+	s.t.Wake()
 }
 
 // sampleAcks returns the state of the socket, or the zero value if that does not matter. It ends a stall if
 // an acknowledgment has arrived since the previous sample.
-func (c *conn) sampleAcks(awaited bool) AckState {
-	if !c.isWatched(awaited) {
+func (s *socket) sampleAcks(awaited bool) AckState {
+	if !s.isWatched(awaited) {
 		return AckState{}
 	}
 
-	acks := c.t.cfg.AckState(c.fd)
-	c.inFlight = acks.Queued || c.sends.Len() > 0
-	if acks.Acked != c.acked {
-		c.acked = acks.Acked
-		c.endStall() // what is due now may begin another
+	acks := s.t.cfg.AckState(s.fd)
+	s.inFlight = acks.Queued || s.tx.frames.Len() > 0
+	if acks.Acked != s.acked {
+		s.acked = acks.Acked
+		s.endStall() // what is due now may begin another
 	}
 	return acks
 }
 
-func (c *conn) endStall() {
-	if c.stall == nil {
+func (s *socket) endStall() {
+	if s.stall == nil {
 		return
 	}
 
-	if c.stall.probe != nil {
-		c.stall.probe.cancel()
+	if s.stall.probe != nil {
+		s.stall.probe.cancel()
 	}
-	c.hurry(false)
-	c.stall = nil
+	s.hurry(false)
+	s.stall = nil
 }
 
-// hurry calls Config.Hurry if its setting has to change. c is stalled.
-func (c *conn) hurry(on bool) {
-	if c.stall.hurried != on {
-		c.stall.hurried = on
-		c.t.cfg.Hurry(c.fd, on)
+// hurry calls Config.Hurry if its setting has to change. s is stalled.
+func (s *socket) hurry(on bool) {
+	if s.stall.hurried != on {
+		s.stall.hurried = on
+		s.t.cfg.Hurry(s.fd, on)
 	}
 }
 
 // startProbe calls Config.Probe in the background.
-func (c *conn) startProbe() *hostProbe {
+func (s *socket) startProbe() *hostProbe {
 	ctx, cancel := context.WithCancel(context.Background())
 	p := &hostProbe{cancel: cancel}
 	go func() {
 		defer cancel()
-		p.result.Store(int32(c.t.cfg.Probe(ctx, c.probeAddr)))
+		p.result.Store(int32(s.t.cfg.Probe(ctx, s.probeAddr)))
 	}()
 	return p
 }

@@ -72,11 +72,11 @@ func (p path) run(t *testing.T) (elapsed time.Duration, err error) {
 			return result
 		}
 
-		c := newBusyConn(Config{AckState: ackState, Probe: probe}, p.peerTimeout)
-		defer c.endStall()
+		s := newBusySocket(Config{AckState: ackState, Probe: probe}, p.peerTimeout)
+		defer s.endStall()
 		for err == nil && acks.Due {
 			sleep.For(t.Context(), p.peerTimeout/checksPerTimeout)
-			err = c.checkStall(true)
+			err = s.checkStall(true)
 			synctest.Wait()
 		}
 		elapsed = time.Since(start)
@@ -84,12 +84,12 @@ func (p path) run(t *testing.T) (elapsed time.Duration, err error) {
 	return elapsed, err
 }
 
-// newBusyConn returns a connection without a socket that has an outstanding request.
-func newBusyConn(cfg Config, peerTimeout time.Duration) *conn {
-	c := &conn{t: Open(cfg, transport.Identity{PeerTimeout: peerTimeout})}
-	c.sends.Push()
-	c.t.conns = append(c.t.conns, c)
-	return c
+// newBusySocket returns a socket without a descriptor that has a frame to write.
+func newBusySocket(cfg Config, peerTimeout time.Duration) *socket {
+	s := &socket{t: Open(cfg, transport.Identity{PeerTimeout: peerTimeout})}
+	s.t.conns = append(s.t.conns, connOn(s, transport.Peer{}))
+	s.tx.frames.Push()
+	return s
 }
 
 var (
@@ -188,13 +188,13 @@ func TestDeadConnectionOnLossyPathIsFound(t *testing.T) {
 func TestHurry(t *testing.T) {
 	acks := AckState{Due: true, Retransmitting: true}
 	hurried := false
-	c := newBusyConn(Config{
+	s := newBusySocket(Config{
 		AckState: func(int) AckState { return acks },
 		Hurry:    func(_ int, on bool) { hurried = on },
 		Probe:    func(context.Context, string) ProbeResult { return AnsweredAtOnce },
 	}, time.Minute)
 	hurriedAfterCheck := func() bool {
-		require.NoError(t, c.checkStall(true))
+		require.NoError(t, s.checkStall(true))
 		return hurried
 	}
 
@@ -210,15 +210,15 @@ func TestHurry(t *testing.T) {
 
 func TestSlowPeerIsNotLost(t *testing.T) {
 	var acks AckState
-	c := newBusyConn(Config{AckState: func(int) AckState { return acks }}, time.Minute)
+	s := newBusySocket(Config{AckState: func(int) AckState { return acks }}, time.Minute)
 	for range 10 * silenceLimit {
-		require.NoError(t, c.checkStall(true), "a peer that has acknowledged everything")
+		require.NoError(t, s.checkStall(true), "a peer that has acknowledged everything")
 	}
 
 	acks.Due = true
 	for range 10 * silenceLimit {
 		acks.Acked++
-		require.NoError(t, c.checkStall(true), "a peer that acknowledges slowly")
+		require.NoError(t, s.checkStall(true), "a peer that acknowledges slowly")
 	}
 }
 
@@ -229,10 +229,10 @@ func TestSuspensionIsNotAStall(t *testing.T) {
 			AckState: func(int) AckState { return AckState{Due: true} },
 			Probe:    func(context.Context, string) ProbeResult { return Unanswered },
 		}
-		c := newBusyConn(cfg, time.Minute)
+		s := newBusySocket(cfg, time.Minute)
 		for range silenceLimit {
 			sleep.For(t.Context(), time.Hour)
-			require.NoError(t, c.checkStall(true))
+			require.NoError(t, s.checkStall(true))
 		}
 	})
 }
@@ -243,7 +243,7 @@ func TestChecksEndWhenIdle(t *testing.T) {
 		var samples atomic.Int32
 		const queuedSamples = 5
 		ackState := func(int) AckState { return AckState{Queued: samples.Add(1) <= queuedSamples} }
-		c := &conn{t: Open(Config{AckState: ackState}, transport.Identity{}), inFlight: true}
+		c := connOn(&socket{t: Open(Config{AckState: ackState}, transport.Identity{}), inFlight: true}, transport.Peer{})
 		c.recvs.Push()
 		c.t.conns = append(c.t.conns, c)
 

@@ -35,7 +35,7 @@ func encryptedPair(t *testing.T) (a, b *conn) {
 			tr.Close()
 			unix.Close(peerFD)
 		})
-		c.tls = newTLSSocket(c.fd, session.(*auth.Conn))
+		c.first.takeSession(session)
 		return c
 	}
 	return wrap(client), wrap(server)
@@ -56,13 +56,13 @@ func TestModifiedRecord(t *testing.T) {
 
 	// A read that returns data defers its error, so send an intact record first.
 	for _, text := range []string{"intact", "modified"} {
-		_, err := sender.tls.conn.Write([]byte(text))
+		_, err := sender.first.tls.conn.Write([]byte(text))
 		require.NoError(t, err)
 	}
-	records := bytes.Clone(sender.tls.out.records.Bytes())
+	records := bytes.Clone(sender.first.tls.out.records.Bytes())
 	records[len(records)-1] ^= 1
-	receiver.tls.in = records
-	n, err := receiver.tls.read(make([]byte, 100))
+	receiver.first.tls.in = records
+	n, err := receiver.first.tls.read(make([]byte, 100))
 	require.NoError(t, err)
 	require.Equal(t, len("intact"), n)
 
@@ -71,7 +71,7 @@ func TestModifiedRecord(t *testing.T) {
 	requireFault(receiver)
 
 	// Its alert reaches the sender if a batch of records was being sent at the time.
-	sender.tls.in = receiver.tls.out.records.Bytes()
+	sender.first.tls.in = receiver.first.tls.out.records.Bytes()
 	require.NoError(t, sender.PostRecv(transport.Request{}))
 	requireFault(sender)
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/transport/internal/balance"
 )
 
 // Config adapts a Transport to a socket type. Name and Purpose are required; the hooks may be nil.
@@ -38,6 +39,13 @@ type Config struct {
 	Probe func(ctx context.Context, addr string) ProbeResult
 	// Acks tells Flush what has been delivered. If it is nil, Flush does nothing.
 	Acks Acks
+	// Backlog returns the bytes in a socket that the peer has yet to acknowledge, or 0 if the kernel does not tell. If
+	// it is nil, every connection has a single socket.
+	Backlog func(fd int) int
+	// Path describes the network behind a socket. Backlog requires it.
+	Path func(fd int) balance.Path
+	// Networks is the number of networks that the slots of a connection to another host use in turn, or 0 for one.
+	Networks int
 	// CheckPeer can reject an authenticated connection that is incoming or carries a call.
 	CheckPeer func(nc net.Conn, peer transport.Peer) error
 	// Divert receives authenticated connections with indexes from FirstDivertedIndex up, which bypass
@@ -61,15 +69,25 @@ type Transport struct {
 	id  transport.Identity
 	log *slog.Logger
 
+	opened     time.Time
+	handshakes sync.WaitGroup // the goroutines that add sockets
+
 	// mu guards this group of fields and all connections. It is never held during a sleep.
 	mu       sync.Mutex
 	conns    []*conn
+	sockets  []*socket // of conns
 	done     transport.CompletionQueue
 	closed   bool
 	killed   bool      // Kill has been called
 	flushing bool      // Flush has been called
 	listener *listener // closed with the transport
 	workers  workers
+	sampler  sampler
+
+	fixedSockets    int   // see SetSockets; 0 if the connections decide
+	addedSockets    int   // the reserved slots of all connections
+	warnedOfSockets bool  // see noteDialFailure
+	bytes           int64 // of all completed requests
 
 	batches         []*batch      // unused ones; each goroutine that writes needs its own
 	unexpectedBytes int           // the sum over all connections
@@ -95,7 +113,7 @@ func Open(cfg Config, id transport.Identity) *Transport {
 		id.PeerTimeout = transport.DefaultPeerTimeout
 	}
 
-	t := &Transport{cfg: cfg, id: id, log: id.Logger}
+	t := &Transport{cfg: cfg, id: id, log: id.Logger, opened: time.Now()}
 	t.spinner = spinwait.Spinner{
 		MaxSpin:       extension.SpinDuration,
 		MaxIdleYields: 8,
@@ -147,6 +165,7 @@ func (t *Transport) Poll(done []transport.Completion) (int, error) {
 // advanced. The caller must hold t.mu, which is released during turns on shared queues.
 func (t *Transport) progress() (advanced bool) {
 	t.notePoll()
+	t.sampleIfDue()
 
 	for _, c := range t.conns {
 		if c.pipe != nil {
@@ -157,11 +176,20 @@ func (t *Transport) progress() (advanced bool) {
 			continue
 		}
 
-		if c.sends.Len() > 0 && !c.shared(&c.sends) {
-			c.progressSends()
+		if c.sends.Len() > 0 {
+			c.dispatchSends()
+			for _, s := range c.sockets {
+				if !s.sendsInTurns() {
+					s.progressSends()
+				}
+			}
 		}
-		if c.recvs.Len() > 0 && !c.shared(&c.recvs) {
-			c.progressRecvs()
+		if c.recvs.Len() > 0 {
+			for _, s := range c.sockets {
+				if !s.receivesInTurns() {
+					s.progressRecvs()
+				}
+			}
 		}
 	}
 
@@ -199,15 +227,24 @@ func (t *Transport) Close() error {
 	t.waiter.close()
 	t.stopWorkers()
 
+	t.closeConns() // interrupts the handshakes
+	t.handshakes.Wait()
+	return nil
+}
+
+// closeConns closes all connections, and stops the timers that watch them.
+func (t *Transport) closeConns() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if timer := t.stallTimer.timer; timer != nil {
-		timer.Stop()
+
+	for _, timer := range []*time.Timer{t.stallTimer.timer, t.sampler.timer} {
+		if timer != nil {
+			timer.Stop()
+		}
 	}
 	for len(t.conns) > 0 {
 		t.conns[0].closeLocked() // removes it from t.conns
 	}
-	return nil
 }
 
 // Kill simulates a process crash for tests by closing all sockets without a Bye frame. It must not
@@ -247,14 +284,19 @@ func (t *Transport) addConn(c *conn) error {
 		return t.OpError("connect", c.peer.Rank, transport.ErrClosed)
 	}
 
-	if c.owesReceipt && t.cfg.Acks != nil {
-		c.receiptTimer = time.AfterFunc(receiptInterval, c.sendReceipt)
-	}
-
 	t.conns = append(t.conns, c)
+	t.addSocket(c.first)
 	const usualRequests = 64 // per connection; the queue grows if there are more
 	t.done.Reserve(len(t.conns) * usualRequests)
 	return nil
+}
+
+// addSocket starts to serve a socket of one of t.conns. The caller must hold t.mu.
+func (t *Transport) addSocket(s *socket) {
+	t.sockets = append(t.sockets, s)
+	if s.owesReceipt && t.cfg.Acks != nil {
+		s.receiptTimer = time.AfterFunc(receiptInterval, s.sendReceipt)
+	}
 }
 
 // setListener records l so that Close closes it. A transport has at most one listener.

@@ -38,7 +38,7 @@ func sizeClass(n int) int { return bits.Len(uint(max(n, 1) - 1)) }
 // receive.
 type unexpectedQueue struct {
 	arrived  fifo.Queue[*unexpectedMessage]
-	arriving *unexpectedMessage // the current frame, if it is unexpected
+	arriving *unexpectedMessage // the arriving message, if it is unexpected
 	bytes    int                // of both, with their overhead
 }
 
@@ -53,10 +53,12 @@ func (q *unexpectedQueue) take(recv *transport.Request) *unexpectedMessage {
 	return nil
 }
 
-// mayBuffer reports whether the current frame, which matches no receive, may become an unexpected message.
-func (c *conn) mayBuffer() bool {
-	f := &c.rx.frame
-	if c.rx.draining { // a longer frame cannot have arrived in full
+// mayBuffer reports whether the message of f, which matches no receive, may become an unexpected one now.
+func (c *conn) mayBuffer(f *wire.Frame) bool {
+	if c.arrivals.messages.Len() > 0 {
+		return false
+	}
+	if c.arrivals.draining { // a longer message cannot have arrived in full
 		return c.unexpected.bytes+f.Len <= maxUnexpected
 	}
 	if !f.Ahead {

@@ -185,7 +185,8 @@ func TestFullQueueSharesOneWrite(t *testing.T) {
 		for range queueDepth {
 			require.NoError(t, c.PostSend(transport.Request{Region: region, Off: wire.FrameSize, Len: size, Seq: 1}))
 		}
-		_, err = c.write()
+		c.dispatchSends()
+		_, err = c.first.write()
 		require.NoError(t, err)
 
 		got := make([]byte, queueDepth*len(frame))

@@ -168,8 +168,8 @@ func (t *Transport) Sleep(ctx context.Context) error {
 }
 
 // buildPollSet fills t.waiter.fds with the wakeup descriptor and the sockets that have outstanding
-// requests. It returns false if there is something that poll(2) would not report: buffered input, or a
-// completion by a worker.
+// requests. It returns false if there is something that poll(2) would not report: buffered input, the end
+// of the input, or a completion by a worker.
 func (t *Transport) buildPollSet() (maySleep bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -184,11 +184,16 @@ func (t *Transport) buildPollSet() (maySleep bool) {
 		if !c.busy() || c.released() {
 			continue
 		}
-		if c.awaitsInput() && c.mayHaveInput() {
+		if c.inputHasEnded() {
 			return false
 		}
-		if events := c.pollEvents(); events != 0 {
-			w.fds = append(w.fds, unix.PollFd{Fd: int32(c.fd), Events: events})
+		for _, s := range c.sockets {
+			if s.awaitsInput() && s.mayHaveInput() {
+				return false
+			}
+			if events := s.pollEvents(); events != 0 {
+				w.fds = append(w.fds, unix.PollFd{Fd: int32(s.fd), Events: events})
+			}
 		}
 	}
 	t.workers.ownerAsleep = true
@@ -196,28 +201,25 @@ func (t *Transport) buildPollSet() (maySleep bool) {
 	return true
 }
 
-// awaitsSocket reports whether q has requests that no worker is serving.
-func (q *queue) awaitsSocket() bool { return q.Len() > 0 && !q.claimed }
-
 // awaitsInput reports whether the owner would read the socket.
-func (c *conn) awaitsInput() bool { return c.recvs.awaitsSocket() && !c.awaitsRecv() }
+func (s *socket) awaitsInput() bool { return s.wantsInput() && !s.rx.claimed && !s.isBlocked() }
 
 // mayHaveInput reports whether a receive might advance although the socket is empty.
-func (c *conn) mayHaveInput() bool {
-	return c.rx.state == unmatched || len(c.rx.buffered) > 0 || (c.tls != nil && !c.tls.starved)
+func (s *socket) mayHaveInput() bool {
+	return s.rx.state == unplaced || len(s.rx.buffered) > 0 || (s.tls != nil && !s.tls.starved)
 }
 
 // pollEvents returns the events on the socket that let the requests of a busy connection advance.
-func (c *conn) pollEvents() int16 {
-	if c.pipe != nil { // the peer sends a byte for either direction; see Pipe.RequestWakeup
+func (s *socket) pollEvents() int16 {
+	if s.c.pipe != nil { // the peer sends a byte for either direction; see Pipe.RequestWakeup
 		return unix.POLLIN
 	}
 
 	var events int16
-	if c.awaitsInput() {
+	if s.awaitsInput() {
 		events |= unix.POLLIN
 	}
-	if c.sends.awaitsSocket() {
+	if s.tx.frames.Len() > 0 && !s.tx.claimed {
 		events |= unix.POLLOUT
 	}
 	return events

@@ -11,7 +11,7 @@ import (
 // This file lets several goroutines move the data of one Transport (docs/adr/tcp.md).
 //
 // Each direction of a connection is a queue. One that holds much data is shared: the owner and the
-// workers serve it in turns, and whoever has the turn releases t.mu while it encrypts, decrypts or
+// workers serve each of its sockets in turns, and whoever has the turn releases t.mu while it encrypts, decrypts or
 // makes a system call. All other state changes under t.mu, as it does without workers.
 //
 //	             a post brings it to minShared         takeTurn
@@ -45,11 +45,11 @@ type workers struct {
 	unpark    sync.Cond // on t.mu
 	running   sync.WaitGroup
 
-	next        int  // the queue that is due for a turn; see serveShared
+	next        int  // the socket and direction that are due for a turn; see serveShared
 	ownerAsleep bool // the owner has built its poll set, and has not polled since
 }
 
-// A turn is the part of a queue that lets one goroutine at a time work on it without t.mu.
+// A turn lets one goroutine at a time work on a direction of a socket without t.mu.
 type turn struct {
 	claimed bool       // others see it set only while that goroutine is between beginIO and endIO
 	blocked bool       // the latest I/O of a turn left the socket full or empty
@@ -65,92 +65,107 @@ func (t *Transport) SetWorkers(n int) {
 	t.workers.limit = n
 }
 
-// shared reports whether q, a queue of c, is served in turns.
+// shared reports whether q, a queue of c, has enough data to be served in turns.
 func (c *conn) shared(q *queue) bool {
-	return q.claimed || (q.bytes >= minShared && c.t.workers.limit > 0 && c.err == nil)
+	return q.bytes >= minShared && c.t.workers.limit > 0 && c.err == nil
 }
 
-// burst returns the number of bytes after which the caller must stop serving q.
-func (q *queue) burst() int {
-	if q.claimed {
+// sendsInTurns and receivesInTurns report whether that direction of s is left to serveShared.
+func (s *socket) sendsInTurns() bool    { return s.tx.claimed || s.c.shared(&s.c.sends) }
+func (s *socket) receivesInTurns() bool { return s.rx.claimed || s.c.shared(&s.c.recvs) }
+
+// needsSendTurn and needsRecvTurn report whether that direction of s waits for a turn.
+func (s *socket) needsSendTurn() bool {
+	return !s.tx.claimed && s.c.shared(&s.c.sends) && s.tx.bytes > 0
+}
+func (s *socket) needsRecvTurn() bool {
+	return !s.rx.claimed && s.c.shared(&s.c.recvs) && s.wantsInput()
+}
+
+// burst returns the number of bytes after which the caller must stop serving a direction of a socket.
+func (u *turn) burst() int {
+	if u.claimed {
 		return turnBytes
 	}
 	return maxBurst
 }
 
-// serveShared takes turns on the shared queues until one of them moves data, and reports whether one
+// serveShared takes turns on the sockets of the shared queues until one of them moves data, and reports whether one
 // did. The caller must hold t.mu, which is released meanwhile.
 func (t *Transport) serveShared() (moved bool) {
 	first := t.workers.next
 
-	// Connections may come and go during a turn. A queue that is skipped as a result gets the next one.
-	for i := 0; i < 2*len(t.conns); i++ {
-		index := (first + i) % (2 * len(t.conns))
-		c := t.conns[index/2]
-		q := &c.sends
-		if index%2 == 1 {
-			q = &c.recvs
+	// Sockets may come and go during a turn. One that is skipped as a result gets the next one.
+	for i := 0; i < 2*len(t.sockets); i++ {
+		index := (first + i) % (2 * len(t.sockets))
+		s := t.sockets[index/2]
+		sending := index%2 == 0
+		switch {
+		case sending && s.needsSendTurn():
+			t.workers.next = index + 1
+			moved = s.tx.take(s.progressSends)
+		case !sending && s.needsRecvTurn():
+			t.workers.next = index + 1
+			moved = s.rx.take(s.progressRecvs)
 		}
-		if q.claimed || !c.shared(q) {
-			continue
-		}
-
-		t.workers.next = index + 1
-		if c.takeTurn(q) {
+		if moved {
 			return true
 		}
 	}
 	return false
 }
 
-// takeTurn serves q, an unclaimed queue of c, and reports whether it moved data.
-func (c *conn) takeTurn(q *queue) (moved bool) {
-	q.claimed = true
-	defer func() { q.claimed = false }()
+// take claims the turn for a call of progress, and reports whether that moved data.
+func (u *turn) take(progress func() int) (moved bool) {
+	u.claimed = true
+	defer func() { u.claimed = false }()
 
-	if q == &c.sends {
-		return c.progressSends() > 0
-	}
-	return c.progressRecvs() > 0
+	return progress() > 0
 }
 
-// beginIO releases t.mu if the caller has claimed q. Until endIO, the caller may use only the socket,
-// its vector, the memory to transfer, and q's direction of c.tls. A post may move the entries of q.
-func (c *conn) beginIO(q *queue) {
-	if !q.claimed {
+// beginIO releases t.mu if the caller has claimed u, a turn of s. Until endIO, the caller may use only the descriptor,
+// its vector, the memory to transfer, and that direction of s.tls. The entries of all queues may move.
+func (s *socket) beginIO(u *turn) {
+	if !u.claimed {
 		return
 	}
-	if !q.blocked { // the CPU, and not the link, may be the limit
-		c.t.recruit()
+	if !u.blocked { // the CPU, and not the link, may be the limit
+		s.t.recruit()
 	}
-	q.io.Lock()
-	c.t.mu.Unlock()
+	u.io.Lock()
+	s.t.mu.Unlock()
 }
 
 // endIO undoes beginIO. It returns false if the connection has failed in between, in which case the
 // requests have completed and the caller must ignore the outcome of the I/O.
-func (c *conn) endIO(q *queue, blocked bool) (ok bool) {
-	if !q.claimed {
+func (s *socket) endIO(u *turn, blocked bool) (ok bool) {
+	if !u.claimed {
 		return true
 	}
-	q.io.Unlock()
-	c.t.mu.Lock()
+	u.io.Unlock()
+	s.t.mu.Lock()
 
-	q.blocked = blocked
-	return c.err == nil
+	u.blocked = blocked
+	return s.c.err == nil
 }
 
-// awaitIO returns when no goroutine uses the socket or a buffer of c, and completes the sends that
+// awaitIO returns when no goroutine uses a socket or a buffer of c, and completes the sends that
 // such a goroutine has written. It does not wait for the peer, because the sockets do not block. The
 // caller must hold t.mu, and must not release it before c has failed.
 func (c *conn) awaitIO() {
-	c.recvs.io.Lock()
-	defer c.recvs.io.Unlock()
-	c.sends.io.Lock()
-	defer c.sends.io.Unlock()
+	for _, s := range c.sockets {
+		s.awaitIO()
+	}
+}
+
+func (s *socket) awaitIO() {
+	s.rx.io.Lock()
+	defer s.rx.io.Unlock()
+	s.tx.io.Lock()
+	defer s.tx.io.Unlock()
 
 	// The peer may have closed the connection because it has received these very bytes.
-	c.advanceSends()
+	s.advanceSends()
 }
 
 // recruit gets one more worker to look at the shared queues, if they have enough data for it.
@@ -174,11 +189,12 @@ func (t *Transport) recruit() {
 // backlog returns the number of bytes in the shared queues that nobody is serving.
 func (t *Transport) backlog() int {
 	total := 0
-	for _, c := range t.conns {
-		for _, q := range [...]*queue{&c.sends, &c.recvs} {
-			if !q.claimed && c.shared(q) {
-				total += q.bytes
-			}
+	for _, s := range t.sockets {
+		if s.needsSendTurn() {
+			total += s.tx.bytes
+		}
+		if s.needsRecvTurn() {
+			total += s.c.recvs.bytes / len(s.c.sockets)
 		}
 	}
 	return total

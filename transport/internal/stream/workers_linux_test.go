@@ -93,7 +93,7 @@ func dialSink(b *testing.B, tr *Transport, index int, encrypted bool) (*conn, in
 	c, err := newConn(tr, secured, transport.Peer{Rank: 1, Index: index}, true)
 	require.NoError(b, err)
 	require.NoError(b, tr.addConn(c))
-	_ = unix.SetsockoptString(c.fd, unix.IPPROTO_TCP, unix.TCP_CONGESTION, "reno") // as package tcp does within a host
+	_ = unix.SetsockoptString(c.first.fd, unix.IPPROTO_TCP, unix.TCP_CONGESTION, "reno") // as package tcp does within a host
 
 	sink, err := dupFD(far)
 	require.NoError(b, err)

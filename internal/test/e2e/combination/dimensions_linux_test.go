@@ -398,21 +398,15 @@ func (d spareCPUDriver) Open(ctx context.Context, id transport.Identity) (transp
 	if err != nil {
 		return nil, err
 	}
-	return spareCPUTransport{TCP: t.(extension.TCP), rank: id.Rank}, nil
+	return spareCPUTransport{t.(extension.TCP)}, nil
 }
 
-type spareCPUTransport struct {
-	extension.TCP
-	rank int
-}
+type spareCPUTransport struct{ extension.TCP }
 
 func (t spareCPUTransport) SetHost(h transport.Host) {
 	h.SpareCPUs = 2
 	t.TCP.SetHost(h)
 }
-
-// ConnsPerPeer does not depend on the speed of the emulated link, and differs between ranks.
-func (t spareCPUTransport) ConnsPerPeer() int { return 2 + t.rank%3 }
 
 // pinningDriver makes TCP claim to pin memory and to have a NIC for each rank, which selects the
 // algorithms and the registration paths of RDMA.

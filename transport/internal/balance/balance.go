@@ -1,0 +1,335 @@
+// Package balance decides how many sockets a connection uses for large messages, and which bytes go on which
+// (docs/adr/tcp.md). It performs no I/O and reads no clock.
+//
+// The sender of a direction decides alone. It reports the bytes that it gives to each socket, and samples how many
+// of them are still unacknowledged. That yields a rate for each socket (flow.go), by which a [Balancer] divides
+// messages, and one for the connection, by which it tries more or fewer sockets (search.go).
+//
+// Instants are durations since any fixed one. Rates are in bytes per second.
+package balance
+
+import "time"
+
+// MinPiece is the smallest number of bytes that is worth a frame on another socket. A message of at most this size
+// always takes the first socket.
+const MinPiece = 16 << 10
+
+const (
+	// minPieceTime makes the pieces of a fast socket large enough to pay for their system calls.
+	minPieceTime = 100 * time.Microsecond
+	// detourTime is what a message must gain by leaving the first socket, which costs it a second frame.
+	detourTime = 50 * time.Microsecond
+	// minHorizon is the backlog that keeps a socket busy while the Go scheduler delays its sender.
+	minHorizon = 20 * time.Millisecond
+
+	// The limits of the interval between samples. The first bounds their cost.
+	minInterval = 250 * time.Microsecond
+	maxInterval = 5 * time.Millisecond
+	// maxSilence is Linux's shortest retransmission timeout.
+	maxSilence = 200 * time.Millisecond
+)
+
+// A Path describes the network between the ends of a connection. Zero means unknown.
+type Path struct {
+	// RoundTrip is the round-trip time without queues.
+	RoundTrip time.Duration
+	// Segment is the number of bytes in a full segment. The peer may delay the acknowledgment of a single one.
+	Segment int
+}
+
+// A Balancer holds what is known about one direction of a connection. It is not safe for concurrent use.
+//
+// Each socket has a slot, on which both ends agree, and an index, which is its position among the calls of AddSocket.
+// A Balancer that wants n sockets uses the slots below n, as far as they are filled.
+type Balancer struct {
+	// Path may be updated at any time.
+	Path Path
+
+	flows  []flow // by index
+	search search
+
+	measuring    bool          // some flow has marks
+	sampledAt    time.Duration // or when measuring began
+	progressedAt time.Duration // the latest sample that saw an acknowledgment
+	silence      time.Duration // busy time since then, which the search has not been told yet
+}
+
+// New returns a Balancer without sockets, which will want from least to most of them. It wants multiples of least
+// where possible, so that each of that many networks gets the same number.
+func New(least, most int) *Balancer { return &Balancer{search: newSearch(least, most)} }
+
+// AddSocket fills a slot. The first call must fill slot 0.
+func (b *Balancer) AddSocket(slot int) {
+	// A cautious guess, because an underestimate is corrected sooner than a backlog on a slow socket is delivered.
+	guess := unknownRate
+	if inUse := b.filled(b.search.settled); inUse > 0 && b.flows[0].measured {
+		guess = b.rateOf(b.search.settled) / float64(inUse) / 2
+	}
+
+	b.flows = append(b.flows, newFlow(slot, guess))
+	b.restartEpoch()
+}
+
+// Wanted returns the number of slots that should be filled.
+func (b *Balancer) Wanted() int { return b.search.sockets }
+
+// InUse returns the number of sockets that carry data, apart from those that are only on trial.
+func (b *Balancer) InUse() int { return b.filled(b.search.settled) }
+
+// filled returns the number of sockets in the first n slots.
+func (b *Balancer) filled(n int) int {
+	count := 0
+	for i := range b.flows {
+		if b.flows[i].slot < n {
+			count++
+		}
+	}
+	return count
+}
+
+// rateOf returns the total rate of the sockets in the first n slots.
+func (b *Balancer) rateOf(n int) float64 {
+	total := 0.0
+	for i := range b.flows {
+		if f := &b.flows[i]; f.slot < n {
+			total += f.rate()
+		}
+	}
+	return total
+}
+
+// A Piece is a number of bytes for a socket.
+type Piece struct {
+	Socket int // an index
+	Bytes  int
+}
+
+// Next returns the next piece of a message of the given size, of which remaining bytes have no socket yet. Bit i of
+// full is set if socket i takes no more. If ok is false, the caller must try again after a write or a sample.
+//
+// The piece goes to the socket that would deliver it first. Its size is that socket's share of the message, so that
+// all pieces arrive at about the same time.
+func (b *Balancer) Next(size, remaining int, full uint32) (piece Piece, ok bool) {
+	if b.Wanted() == 1 {
+		return Piece{Socket: 0, Bytes: remaining}, full&1 == 0
+	}
+
+	index := b.fastest(full)
+	if index < 0 {
+		return Piece{}, false
+	}
+	f := &b.flows[index]
+
+	// Data that a socket has taken cannot move to another. Keep the rest until the rates are better known.
+	horizon := b.horizon()
+	if b.Path.RoundTrip > 0 && f.timeFor(f.backlog()) > horizon {
+		return Piece{}, false
+	}
+
+	smallest := max(MinPiece, f.bytesIn(minPieceTime))
+	share := int(float64(size) * f.rate() / b.rateOf(b.Wanted()))
+	bytes := max(smallest, min(share, f.bytesIn(horizon/2)))
+	if remaining-bytes < smallest/2 {
+		bytes = remaining
+	}
+	return Piece{Socket: index, Bytes: bytes}, true
+}
+
+// fastest returns the index of the socket that would be the first to deliver a small piece, or -1 if all are full.
+func (b *Balancer) fastest(full uint32) int {
+	best := -1
+	var bestTime time.Duration
+	for i := range b.flows {
+		f := &b.flows[i]
+		if f.slot >= b.Wanted() || full&(1<<i) != 0 {
+			continue
+		}
+
+		arrival := f.timeFor(f.backlog() + MinPiece)
+		if i > 0 {
+			arrival += detourTime
+		}
+		if best < 0 || arrival < bestTime {
+			best = i
+			bestTime = arrival
+		}
+	}
+	return best
+}
+
+// horizon returns the longest backlog that a socket may have.
+//
+// It exceeds any delay that all sockets have in common. Otherwise a queue that other traffic has filled would
+// shrink the backlogs, and with them the rates, to nothing.
+func (b *Balancer) horizon() time.Duration {
+	var common time.Duration
+	for i := range b.flows {
+		f := &b.flows[i]
+		if f.marks.Len() == 0 {
+			continue
+		}
+		if delay := b.sampledAt - f.marks.At(0).at; common == 0 || delay < common {
+			common = delay
+		}
+	}
+	return max(minHorizon+2*b.Path.RoundTrip, common+common/2)
+}
+
+// Sent records that a socket has been given a piece of a large message. The caller must then call Sample for as
+// long as Measuring reports true.
+func (b *Balancer) Sent(piece Piece, now time.Duration) {
+	if !b.measuring {
+		if skip := b.search.skip(piece.Bytes); skip {
+			return
+		}
+		b.measuring = true
+		b.sampledAt = now
+		b.progressedAt = now
+		b.silence = 0
+	}
+
+	f := &b.flows[piece.Socket]
+	f.given += int64(piece.Bytes)
+	f.used = true
+	*f.marks.Push() = mark{at: now, end: f.given}
+}
+
+// SentSmall records that the first socket has been given other bytes.
+func (b *Balancer) SentSmall(bytes int) {
+	if b.measuring {
+		b.flows[0].given += int64(bytes)
+	}
+}
+
+// Measuring reports whether pieces are on their way.
+func (b *Balancer) Measuring() bool { return b.measuring }
+
+// Stalled reports whether nothing has been acknowledged for longer than the rate explains. Either the peer is not
+// reading, or the sockets are waiting for a timeout. Such time says nothing about the rates.
+func (b *Balancer) Stalled() bool {
+	// One acknowledgment can cover a whole offloaded segment of 64 KiB.
+	const bytesPerAck = 64 << 10
+
+	limit := maxSilence
+	if first := &b.flows[0]; first.measured {
+		limit = min(limit, 4*first.timeFor(bytesPerAck))
+	}
+	return b.sampledAt-b.progressedAt > minHorizon+2*b.Path.RoundTrip+limit
+}
+
+// Interval returns the time after which the next sample is due.
+func (b *Balancer) Interval() time.Duration {
+	if b.Stalled() {
+		return minHorizon
+	}
+
+	// Sample a few times per round trip, but not much more often than acknowledgments arrive.
+	interval := b.Path.RoundTrip / 4
+	if b.flows[0].measured {
+		interval = max(interval, seconds(MinPiece/b.rateOf(b.Wanted())))
+	}
+	return min(max(interval, minInterval), maxInterval)
+}
+
+// A Reading is what a connection has achieved between two samples.
+type Reading struct {
+	// Bytes is the number of bytes that were acknowledged.
+	Bytes int64
+	// Busy is the time for which data was waiting, not counting its round trip.
+	Busy time.Duration
+
+	elapsed time.Duration
+}
+
+// Sample updates the rates. backlogs holds, by index, the bytes that each socket has been given and that the peer has
+// not acknowledged. The caller must pass the result to Adapt.
+func (b *Balancer) Sample(now time.Duration, backlogs []int) Reading {
+	reading := Reading{elapsed: now - b.sampledAt}
+	window := window{Path: b.Path, start: b.sampledAt, end: now}
+	window.late = reading.elapsed > 4*max(b.Interval(), time.Millisecond) // timers are no finer than that
+	b.sampledAt = now
+	window.stalled = b.Stalled()
+
+	b.measuring = false
+	for i := range b.flows {
+		f := &b.flows[i]
+		bytes, busy := f.sample(window, backlogs[i])
+		reading.Bytes += bytes
+		reading.Busy = max(reading.Busy, busy)
+		b.measuring = b.measuring || f.marks.Len() > 0
+	}
+
+	if reading.Bytes > 0 {
+		b.progressedAt = now
+	}
+	if window.stalled {
+		b.silence = 0
+		return Reading{}
+	}
+	return reading
+}
+
+// Adapt lets the search for the best number of sockets take a step. own is the latest result of Sample. others holds
+// the bytes that the rank's other connections have delivered meanwhile, and busyConns counts the connections that
+// were busy.
+//
+// The search judges by the rate of the whole rank. More sockets that only take a larger share of its link gain
+// nothing.
+func (b *Balancer) Adapt(own Reading, others int64, busyConns int) {
+	if b.draining() {
+		return
+	}
+	if own.Busy == 0 {
+		b.search.addIdle()
+		return
+	}
+
+	// A silence counts only once it has ended, and has thus turned out not to be a stall.
+	b.silence += own.Busy
+	concurrent := float64(others) * own.Busy.Seconds() / own.elapsed.Seconds()
+	b.search.epoch.rankBytes += float64(own.Bytes) + concurrent
+	if own.Bytes == 0 {
+		return
+	}
+	b.search.epoch.add(own.Bytes, b.silence, busyConns)
+	b.silence = 0
+
+	if b.search.epoch.isComplete(b.Path.RoundTrip) {
+		b.endEpoch()
+	}
+}
+
+// endEpoch passes a complete epoch to the search.
+func (b *Balancer) endEpoch() {
+	for i := range b.flows {
+		if f := &b.flows[i]; f.slot < b.Wanted() {
+			f.age()
+		}
+	}
+
+	before := b.Wanted()
+	b.search.endEpoch(b.filled(before))
+	if b.Wanted() != before {
+		b.restartEpoch()
+	}
+}
+
+// restartEpoch follows a change of the sockets in use. The data that is on its way shows nothing about the new ones.
+func (b *Balancer) restartEpoch() {
+	b.search.epoch = epoch{}
+	for i := range b.flows {
+		b.flows[i].old = b.flows[i].given
+	}
+}
+
+// draining reports whether data from before restartEpoch is still on its way.
+func (b *Balancer) draining() bool {
+	for i := range b.flows {
+		if f := &b.flows[i]; f.delivered < f.old {
+			return true
+		}
+	}
+	return false
+}
+
+func seconds(s float64) time.Duration { return time.Duration(s * float64(time.Second)) }

@@ -1,0 +1,142 @@
+package balance
+
+import (
+	"time"
+
+	"github.com/ringo-ccl/ringo/internal/sys/fifo"
+)
+
+const (
+	// unknownRate is the guess for a socket if none has been measured. It is 50 Mbit/s.
+	unknownRate = 50e6 / 8
+	// minRate keeps times finite.
+	minRate = 1e3
+	// guessWeight is the busy time for which a guess counts.
+	guessWeight = 2 * time.Millisecond
+	// minMemory is the busy time over which a rate is averaged, unless round trips are long.
+	minMemory = 50 * time.Millisecond
+)
+
+// A flow estimates the rate of one socket.
+//
+// The socket is busy while it has data that is overdue, that is, unacknowledged a round trip after it was given.
+// Its rate is the bytes that it delivers per busy time. That does not depend on how much it is given, or in what
+// bursts, and it includes every cause of delay: a limit in the network, the congestion window, or a busy CPU.
+type flow struct {
+	slot int
+
+	// These count bytes since the socket was added.
+	given     int64
+	delivered int64
+	old       int64 // the value of given at Balancer.restartEpoch
+
+	marks   fifo.Queue[mark] // the pieces that are on their way
+	overdue bool             // at the latest sample
+
+	// The rate is the quotient of these sums, in which old samples fade.
+	bytes float64
+	busy  time.Duration
+
+	measured bool // the rate is no longer a guess
+	used     bool // since the latest call of age
+}
+
+// A mark records when a piece was given.
+type mark struct {
+	at  time.Duration
+	end int64 // flow.given afterward
+}
+
+// A window is the time between two samples.
+type window struct {
+	Path
+	start, end time.Duration
+	late       bool // it is much longer than intended
+	stalled    bool // see Balancer.Stalled
+}
+
+func newFlow(slot int, guess float64) flow {
+	return flow{slot: slot, bytes: guess * guessWeight.Seconds(), busy: guessWeight}
+}
+
+func (f *flow) rate() float64 { return max(f.bytes/f.busy.Seconds(), minRate) }
+
+// backlog returns the bytes that were unacknowledged at the latest sample, or have been given since.
+func (f *flow) backlog() int64 { return f.given - f.delivered }
+
+func (f *flow) timeFor(bytes int64) time.Duration { return seconds(float64(bytes) / f.rate()) }
+
+func (f *flow) bytesIn(d time.Duration) int { return int(min(f.rate()*d.Seconds(), 1<<30)) }
+
+// sample takes note of the current backlog. It returns the bytes that were delivered during w, and the part of w in
+// which the socket was busy, which is 0 if that is unknown.
+func (f *flow) sample(w window, backlog int) (bytes int64, busy time.Duration) {
+	if f.marks.Len() == 0 { // it has only small messages, if any
+		f.delivered = f.given
+		return 0, 0
+	}
+
+	due := f.marks.At(0).at + w.RoundTrip
+	mayBeBusy := max(w.end-max(w.start, due), 0)
+	bytes = f.acknowledge(backlog, w.Segment)
+
+	wasOverdue := f.overdue
+	f.overdue = f.marks.Len() > 0 && f.marks.At(0).at+w.RoundTrip < w.end
+	switch {
+	case w.stalled:
+		return bytes, 0
+	case f.overdue:
+		busy = mayBeBusy
+	case wasOverdue && !w.late: // it has caught up at some time in between
+		busy = mayBeBusy / 2
+	default: // the samples have missed its busy time, so they only give a lower bound on the rate
+		if longest := max(mayBeBusy, minPieceTime); f.timeFor(bytes) > longest {
+			f.record(bytes, longest, w.RoundTrip)
+		}
+		return bytes, 0
+	}
+
+	f.record(bytes, busy, w.RoundTrip)
+	return bytes, busy
+}
+
+// acknowledge removes the marks that have been delivered, and returns the number of newly delivered bytes.
+func (f *flow) acknowledge(backlog, segment int) int64 {
+	if backlog <= segment { // the peer may be delaying this acknowledgment
+		backlog = 0
+	}
+
+	// The backlog can exceed what was given, since it includes headers and the overhead of TLS.
+	bytes := max(f.backlog()-int64(backlog), 0)
+	f.delivered += bytes
+	for f.marks.Len() > 0 && f.marks.At(0).end <= f.delivered {
+		f.marks.Remove(0)
+	}
+	if f.marks.Len() == 0 { // only small messages are left, and no sample may follow
+		f.delivered = f.given
+	}
+	return bytes
+}
+
+// record adds a sample to the rate.
+func (f *flow) record(bytes int64, busy, roundTrip time.Duration) {
+	f.bytes += float64(bytes)
+	f.busy += busy
+	f.measured = f.measured || bytes > 0
+
+	// Remember at least a few pieces, however slow the socket is.
+	memory := max(minMemory, 4*roundTrip)
+	if f.busy > memory && f.bytes > 8*MinPiece {
+		f.bytes /= 2
+		f.busy /= 2
+	}
+}
+
+// age doubles the rate of a socket that has seemed too slow for any piece since the previous call. It would otherwise
+// never be measured again.
+func (f *flow) age() {
+	if !f.used && f.marks.Len() == 0 {
+		f.busy = max(f.busy/2, minPieceTime)
+	}
+	f.used = false
+}

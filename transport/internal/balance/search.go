@@ -1,0 +1,256 @@
+package balance
+
+import "time"
+
+// An epoch is a measurement of the rate with one set of sockets.
+type epoch struct {
+	bytes     int64   // of this connection
+	rankBytes float64 // of all connections of the rank, while this one was busy
+	busy      time.Duration
+	samples   int // in which bytes were delivered
+	busyConns int // the sum over those samples
+	idle      int // samples in which the connection was not busy
+}
+
+// The least that an epoch must contain to even out the bursts of TCP and the resolution of the samples.
+const (
+	minEpochBytes      = 256 << 10
+	minEpochTime       = 8 * time.Millisecond
+	minEpochRoundTrips = 4
+	minEpochSamples    = 4
+)
+
+func (e *epoch) add(bytes int64, busy time.Duration, busyConns int) {
+	e.bytes += bytes
+	e.busy += busy
+	e.samples++
+	e.busyConns += busyConns
+}
+
+func (e *epoch) isComplete(roundTrip time.Duration) bool {
+	longEnough := e.busy >= max(minEpochTime, minEpochRoundTrips*roundTrip)
+	return longEnough && e.bytes >= minEpochBytes && e.samples >= minEpochSamples
+}
+
+func (e *epoch) rate() float64 { return e.rankBytes / e.busy.Seconds() }
+
+// Ratios of the rate with more sockets to that with fewer.
+const (
+	// clearGain decides a trial after its first epoch, which is otherwise ignored because of slow start.
+	clearGain = 1.5
+	// firstGain justifies more than the least number of sockets. It is well above the noise.
+	firstGain = 1.25
+	// furtherGain justifies yet more, once the network has shown that it rewards them.
+	furtherGain = 1.05
+	// certainGain is more than slow start or a late peer explains.
+	certainGain = 2
+)
+
+// Numbers of epochs.
+const (
+	trialEpochs   = 3
+	rateEpochs    = 4 // are averaged in search.rate
+	openingEpochs = 8 // may pass while the sockets for a trial open
+
+	// Each trial that changes nothing doubles the pause before the next in its direction.
+	firstPause = 8
+	longPause  = 128
+	maxPause   = 2048
+	// watchedEpochs are measured before a trial. A single socket is not sampled during the rest of a pause.
+	watchedEpochs = 16
+)
+
+const (
+	// firstTrial is the least number of sockets in a trial for more. With two, chance would often hide the gain.
+	firstTrial = 4
+	// maxBusyConns is the number of busy connections above which a rank has enough sockets in any case.
+	maxBusyConns = 4
+	// maxIdleSamples is the number of samples after which an incomplete epoch shows that the network is not the limit.
+	maxIdleSamples = 256
+)
+
+// A search looks for the smallest number of sockets that fills the link. Nothing but a trial tells a limit on each
+// socket from the limit of the link.
+//
+//	         a pause ends, or the rate falls below that of an earlier trial
+//	settled ----------------------------------------------------------------> on trial
+//	        <----------------------------------------------------------------
+//	         trialEpochs later: the better number stays, or the smaller of two equals
+type search struct {
+	least, most int
+	settled     int // the number of sockets outside of trials
+	sockets     int // the current number
+
+	epoch epoch
+
+	rate   float64 // with the settled number
+	epochs int     // in rate, up to rateEpochs
+	// promise is the rate that more sockets had when they were last rejected, or 0.
+	promise float64
+
+	more, fewer pause
+	trial       trial
+
+	skipped, bytesPerEpoch int64 // see skip
+}
+
+// A pause counts the epochs before the next trial in one direction.
+type pause struct{ length, left int }
+
+func newPause(length int) pause { return pause{length: length, left: length} }
+
+func (p *pause) extend() { *p = newPause(min(max(2*p.length, firstPause), maxPause)) }
+
+// A trial holds the epochs with a number of sockets other than the settled one.
+type trial struct {
+	waited int     // epochs in which sockets were missing
+	epochs int     // the others
+	sum    float64 // of their rates, without the first
+}
+
+func newSearch(least, most int) search {
+	return search{least: least, most: most, settled: least, sockets: least, bytesPerEpoch: 64 * minEpochBytes}
+}
+
+// skip reports whether a piece need not be measured, and then counts it toward the pause.
+func (s *search) skip(bytes int) bool {
+	if s.sockets > 1 || s.more.left <= watchedEpochs {
+		return false
+	}
+
+	s.skipped += int64(bytes)
+	s.more.left = max(s.more.left-int(s.skipped/s.bytesPerEpoch), watchedEpochs)
+	s.skipped %= s.bytesPerEpoch
+	return true
+}
+
+// addIdle counts a sample in which the connection was not busy.
+func (s *search) addIdle() {
+	s.epoch.idle++
+	if s.epoch.idle > maxIdleSamples && s.sockets == 1 {
+		s.epoch = epoch{}
+		s.more.extend()
+	}
+}
+
+// endEpoch begins a new epoch, possibly with another number of sockets. open of the wanted ones exist.
+func (s *search) endEpoch(open int) {
+	e := s.epoch
+	s.epoch = epoch{}
+
+	switch {
+	case s.sockets == s.settled:
+		s.observe(e)
+	case open < s.sockets && s.sockets > s.settled && s.trial.waited < openingEpochs:
+		s.trial.waited++
+	default:
+		s.continueTrial(e.rate())
+	}
+}
+
+// observe handles an epoch with the settled number of sockets.
+func (s *search) observe(e epoch) {
+	s.epochs = min(s.epochs+1, rateEpochs)
+	s.rate += (e.rate() - s.rate) / float64(s.epochs)
+	s.bytesPerEpoch = e.bytes
+	s.more.left--
+	s.fewer.left--
+
+	moreIsDue := s.more.left <= 0 || s.promise > firstGain*s.rate
+	isParallel := e.busyConns > maxBusyConns*e.samples
+	switch {
+	case moreIsDue && !isParallel && s.settled < s.most:
+		s.beginTrial(s.above(s.settled))
+	case s.fewer.left <= 0 && s.settled > s.least:
+		s.beginTrial(s.below(s.settled))
+	}
+}
+
+// above returns the next larger number of sockets.
+func (s *search) above(n int) int {
+	next := 2 * n
+	for next < firstTrial {
+		next += s.least
+	}
+	return min(next, s.most)
+}
+
+// below is the inverse of above.
+func (s *search) below(n int) int {
+	previous := s.least
+	for s.above(previous) < n {
+		previous = s.above(previous)
+	}
+	return previous
+}
+
+func (s *search) beginTrial(sockets int) {
+	s.sockets = sockets
+	s.trial = trial{}
+}
+
+// continueTrial handles an epoch of a trial.
+func (s *search) continueTrial(rate float64) {
+	t := &s.trial
+	t.epochs++
+	if t.epochs == 1 {
+		if s.gain(rate) >= clearGain {
+			s.endTrial(rate)
+		}
+		return
+	}
+
+	t.sum += rate
+	if t.epochs == trialEpochs {
+		s.endTrial(t.sum / (trialEpochs - 1))
+	}
+}
+
+// gain compares the rate of the current trial with the settled one. The larger number of sockets is the numerator.
+func (s *search) gain(rate float64) float64 {
+	if s.sockets > s.settled {
+		return rate / s.rate
+	}
+	return s.rate / rate
+}
+
+// endTrial settles on the better number of sockets.
+func (s *search) endTrial(rate float64) {
+	gain := s.gain(rate)
+	required := furtherGain
+	if min(s.sockets, s.settled) == s.least {
+		required = firstGain
+	}
+	triedMore := s.sockets > s.settled
+	moreIsBetter := gain >= required
+
+	switch {
+	case triedMore && moreIsBetter:
+		s.promise = 0
+		s.more = pause{}
+		s.fewer = newPause(longPause)
+		if gain < certainGain && s.settled == s.least {
+			s.fewer = newPause(2 * firstPause)
+		}
+		s.settle(rate)
+	case triedMore:
+		s.promise = rate
+		s.more.extend()
+	case moreIsBetter:
+		s.fewer = newPause(max(s.fewer.length, longPause/2))
+		s.fewer.extend()
+	default:
+		s.promise = s.rate
+		s.more.extend()
+		s.fewer = newPause(firstPause)
+		s.settle(rate)
+	}
+	s.sockets = s.settled
+}
+
+// settle keeps the sockets of the trial, which has measured the given rate.
+func (s *search) settle(rate float64) {
+	s.settled = s.sockets
+	s.rate = rate
+	s.epochs = 0 // the next epoch replaces the rate, which may still have been rising
+}

@@ -1,0 +1,166 @@
+//go:build unix
+
+package stream
+
+// This file turns the sends of a connection into the frames of its sockets (docs/adr/tcp.md).
+//
+// Every message starts with a frame on the first socket, which therefore defines their order. That is normally a Data
+// frame with the whole payload. A large message on several sockets has a Divided frame instead, and its payload follows
+// in pieces, as package balance directs:
+//
+//	first socket   | Data 6 | Divided 7 | Piece 7 | Divided 8 | Data 9 |
+//	second socket  | Piece 7 | Piece 8 | Piece 8 |
+//	third socket   | Piece 7 | Piece 8 |
+//
+// A message gets its frames only after all earlier ones have theirs. On each socket, nothing that the receiver needs
+// first is thus behind something that it cannot read yet.
+
+import (
+	"time"
+
+	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/sys/fifo"
+	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/transport/internal/balance"
+)
+
+// dispatch records how far the sends of a connection have been given to sockets. Messages are numbered in posting
+// order, modulo 2^32.
+type dispatch struct {
+	oldest uint32 // the number of sends.At(0)
+	sends  int    // the number of queued sends that have all their frames
+	offset int    // the bytes of the next send that have a frame
+	held   bool   // the balancer has refused the next piece
+
+	balancer *balance.Balancer // nil before the first large message, and if one socket is all there can be
+	pathDue  time.Duration     // when the balancer's Path is read again
+}
+
+// dispatchSends gives frames to the sockets for as long as they take them, and reports whether it gave any.
+func (c *conn) dispatchSends() (gave bool) {
+	d := &c.dispatch
+	d.held = false
+
+	for d.sends < c.sends.Len() {
+		p := c.sends.At(d.sends)
+		switch {
+		case p.Len > balance.MinPiece && c.balances():
+			if ok := c.dispatchPiece(p); !ok {
+				return gave
+			}
+		case c.first.tx.isFull():
+			return gave
+		default:
+			c.give(c.first, p, c.messageHeader(wire.Data, p), p.bytes())
+			d.sends++
+			if d.balancer != nil {
+				d.balancer.SentSmall(wire.FrameSize + p.Len)
+			}
+		}
+		gave = true
+	}
+	return gave
+}
+
+// isFull reports whether the sender has enough frames for its next burst. Holding back the others leaves them
+// for sockets that are faster, or have yet to open.
+func (tx *sender) isFull() bool { return tx.bytes >= maxBurst }
+
+// balances reports whether c may use several sockets, and then ensures that it has a balancer.
+func (c *conn) balances() bool {
+	if c.dispatch.balancer != nil {
+		return true
+	}
+	least, most := c.socketRange()
+	if most == 1 {
+		return false
+	}
+
+	b := balance.New(least, most)
+	for _, s := range c.sockets {
+		b.AddSocket(s.slot)
+	}
+	b.Path = c.t.cfg.Path(c.first.fd)
+	c.dispatch.balancer = b
+	return true
+}
+
+// dispatchPiece gives a socket the next piece of p, the oldest send that lacks frames. It returns false if that has
+// to wait.
+func (c *conn) dispatchPiece(p *pending) bool {
+	d := &c.dispatch
+	c.openSockets(d.balancer.Wanted())
+
+	var full uint32
+	for i, s := range c.sockets {
+		if s.tx.isFull() {
+			full |= 1 << i
+		}
+	}
+	piece, ok := d.balancer.Next(p.Len, p.Len-d.offset, full)
+	if !ok {
+		d.held = true
+		c.t.startSampling(c)
+		return false
+	}
+
+	s := c.sockets[piece.Socket]
+	payload := p.bytes()[d.offset:][:piece.Bytes]
+	if s.isFirst() && piece.Bytes == p.Len {
+		c.give(s, p, c.messageHeader(wire.Data, p), payload)
+	} else {
+		if d.offset == 0 {
+			c.give(c.first, p, c.messageHeader(wire.Divided, p), nil)
+		}
+		header := wire.Frame{Kind: wire.Piece, Job: c.t.id.Job, Message: d.next(), Offset: d.offset, Len: piece.Bytes}
+		c.give(s, p, header, payload)
+	}
+	d.balancer.Sent(piece, c.t.now())
+	c.t.startSampling(c)
+
+	d.offset += piece.Bytes
+	if d.offset == p.Len {
+		d.offset = 0
+		d.sends++
+	}
+	return true
+}
+
+// next returns the number of the oldest send that lacks frames.
+func (d *dispatch) next() uint32 { return d.oldest + uint32(d.sends) }
+
+// messageHeader returns the Data or Divided frame of p.
+func (c *conn) messageHeader(kind wire.FrameKind, p *pending) wire.Frame {
+	return wire.Frame{Kind: kind, Job: c.t.id.Job, Len: p.Len, Seq: p.Seq, Tag: p.Tag, Ahead: p.Ahead, Sockets: c.socketsToAskFor()}
+}
+
+// give queues a frame of p, the oldest send that lacks frames, on s.
+func (c *conn) give(s *socket, p *pending, header wire.Frame, payload []byte) {
+	*s.tx.frames.Push() = outgoingFrame{header: header, payload: payload, message: c.dispatch.next()}
+	s.tx.bytes += wire.FrameSize + len(payload)
+	s.hasSent = true
+	s.inFlight = true
+	p.frames++
+}
+
+// frameWritten records that the kernel has a frame of a message. It completes the sends that are finished, in order.
+func (c *conn) frameWritten(message uint32) {
+	d := &c.dispatch
+	c.sends.At(int(message-d.oldest)).frames--
+
+	for d.sends > 0 && c.sends.At(0).frames == 0 {
+		p := c.sends.At(0)
+		c.complete(&c.sends, 0, transport.Completion{Seq: p.Seq, Tag: p.Tag, N: p.Len})
+		d.oldest++
+		d.sends--
+	}
+}
+
+// dropFrames takes back all frames, because the sends are about to fail.
+func (c *conn) dropFrames() {
+	for _, s := range c.sockets {
+		s.tx.frames = fifo.Queue[outgoingFrame]{}
+		s.tx.bytes = 0
+	}
+	c.dispatch = dispatch{balancer: c.dispatch.balancer}
+}

@@ -1,0 +1,158 @@
+//go:build unix
+
+package stream
+
+import (
+	"time"
+
+	"github.com/ringo-ccl/ringo/transport/internal/balance"
+)
+
+const (
+	// intervalPerSocket limits the samples to a few percent of a CPU, however many sockets are busy.
+	intervalPerSocket = 50 * time.Microsecond
+	// minTimerDelay keeps the timer from competing with an owner that polls, and so takes the samples itself.
+	minTimerDelay = time.Millisecond
+	// pathInterval is how often a connection reads its round trip. That of its handshake may have included a queue.
+	pathInterval = 100 * time.Millisecond
+)
+
+// A sampler tells the balancers of a Transport what has been acknowledged. No event reports that, so it looks at
+// intervals while large messages are on their way. The owner takes the samples if it polls, and a timer otherwise.
+// It is guarded by Transport.mu.
+type sampler struct {
+	active bool
+	due    time.Duration // the time of the next sample; see Transport.now
+
+	timer *time.Timer // nil before the first large message
+	armed bool
+
+	// Scratch space for one sample.
+	backlogs []int
+	readings []connReading
+}
+
+type connReading struct {
+	c *conn
+	balance.Reading
+}
+
+// now returns the time since t was opened.
+func (t *Transport) now() time.Duration { return time.Since(t.opened) }
+
+// startSampling ensures that samples follow if c needs them.
+func (t *Transport) startSampling(c *conn) {
+	s := &t.sampler
+	if s.active || !c.needsSamples() {
+		return
+	}
+
+	s.active = true
+	interval := c.dispatch.balancer.Interval()
+	s.due = t.now() + interval
+	if !s.armed {
+		t.armSampler(interval)
+	}
+}
+
+func (t *Transport) armSampler(delay time.Duration) {
+	s := &t.sampler
+	s.armed = true
+
+	delay = max(delay, minTimerDelay)
+	if s.timer == nil {
+		s.timer = time.AfterFunc(delay, t.sampleOnTimer)
+	} else {
+		s.timer.Reset(delay)
+	}
+}
+
+// needsSamples reports whether c has large messages on their way. A stall, which can last for as long as the peer
+// likes, is watched only if its end lets more be sent.
+func (c *conn) needsSamples() bool {
+	b := c.dispatch.balancer
+	return b != nil && c.err == nil && b.Measuring() && (c.dispatch.held || !b.Stalled())
+}
+
+// sampleOnTimer takes a sample for an owner that sleeps, or has turned to other work.
+func (t *Transport) sampleOnTimer() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	t.sampleIfDue()
+	t.sampler.armed = false
+	if t.sampler.active {
+		t.armSampler(t.sampler.due - t.now())
+	}
+}
+
+// sampleIfDue samples all connections at once, so that each can be judged by the rate of the whole rank.
+func (t *Transport) sampleIfDue() {
+	s := &t.sampler
+	if !s.active {
+		return
+	}
+	now := t.now()
+	if now < s.due {
+		return
+	}
+
+	var total int64
+	busyConns := 0
+	s.readings = s.readings[:0]
+	for _, c := range t.conns {
+		if b := c.dispatch.balancer; b == nil || c.err != nil || !b.Measuring() {
+			continue
+		}
+		reading := c.sample(now)
+		s.readings = append(s.readings, connReading{c: c, Reading: reading})
+		total += reading.Bytes
+		if reading.Busy > 0 {
+			busyConns++
+		}
+	}
+
+	for _, r := range s.readings {
+		r.c.dispatch.balancer.Adapt(r.Reading, total-r.Bytes, busyConns)
+		r.c.openSockets(r.c.dispatch.balancer.Wanted())
+		if r.c.dispatch.held && r.c.dispatchSends() {
+			t.wakeOwner()
+		}
+	}
+	s.schedule(now)
+	clear(s.readings)
+}
+
+// schedule decides when the connections in s.readings are sampled next, if at all.
+func (s *sampler) schedule(now time.Duration) {
+	var interval time.Duration
+	sockets := 0
+	for _, r := range s.readings {
+		if !r.c.needsSamples() {
+			continue
+		}
+		if own := r.c.dispatch.balancer.Interval(); sockets == 0 || own < interval {
+			interval = own
+		}
+		sockets += len(r.c.sockets)
+	}
+
+	s.active = sockets > 0
+	s.due = now + max(interval, time.Duration(sockets)*intervalPerSocket)
+}
+
+// sample passes the backlogs of the sockets to the balancer.
+func (c *conn) sample(now time.Duration) balance.Reading {
+	d := &c.dispatch
+	if now >= d.pathDue {
+		d.balancer.Path = c.t.cfg.Path(c.first.fd)
+		d.pathDue = now + pathInterval
+	}
+
+	backlogs := c.t.sampler.backlogs[:0]
+	for _, s := range c.sockets {
+		backlogs = append(backlogs, s.tx.bytes+c.t.cfg.Backlog(s.fd))
+	}
+	c.t.sampler.backlogs = backlogs
+	return d.balancer.Sample(now, backlogs)
+}
