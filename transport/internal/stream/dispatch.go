@@ -32,8 +32,9 @@ type dispatch struct {
 	offset int    // the bytes of the next send that have a frame
 	held   bool   // the balancer has refused the next piece
 
-	balancer *balance.Balancer // nil before the first large message, and if one socket is all there can be
-	pathDue  time.Duration     // when the balancer's Path is read again
+	balancer     *balance.Balancer // nil before the first large message, and if one socket is all there can be
+	pathDue      time.Duration     // when the balancer's Path is read again
+	pathInterval time.Duration
 }
 
 // dispatchSends gives frames to the sockets for as long as they take them, and reports whether it gave any.

@@ -13,8 +13,10 @@ const (
 	intervalPerSocket = 50 * time.Microsecond
 	// minTimerDelay keeps the timer from competing with an owner that polls, and so takes the samples itself.
 	minTimerDelay = time.Millisecond
-	// pathInterval is how often a connection reads its round trip. That of its handshake may have included a queue.
-	pathInterval = 100 * time.Millisecond
+	// A connection reads its round trip again after intervals that double between these limits. That of its handshake
+	// may have included a queue.
+	minPathInterval = 20 * time.Millisecond
+	maxPathInterval = time.Minute
 )
 
 // A sampler tells the balancers of a Transport what has been acknowledged. No event reports that, so it looks at
@@ -146,7 +148,8 @@ func (c *conn) sample(now time.Duration) balance.Reading {
 	d := &c.dispatch
 	if now >= d.pathDue {
 		d.balancer.Path = c.t.cfg.Path(c.first.fd)
-		d.pathDue = now + pathInterval
+		d.pathInterval = min(max(2*d.pathInterval, minPathInterval), maxPathInterval)
+		d.pathDue = now + d.pathInterval
 	}
 
 	backlogs := c.t.sampler.backlogs[:0]
