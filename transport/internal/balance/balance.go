@@ -49,6 +49,7 @@ type Balancer struct {
 	search search
 
 	measuring    bool          // some flow has marks
+	draining     bool          // the latest sample has seen data from before restartEpoch
 	sampledAt    time.Duration // or when measuring began
 	progressedAt time.Duration // the latest sample that saw an acknowledgment
 	silence      time.Duration // busy time since then, which the search has not been told yet
@@ -129,7 +130,8 @@ func (b *Balancer) Next(size, remaining int, full uint32) (piece Piece, ok bool)
 	smallest := max(MinPiece, f.bytesIn(minPieceTime))
 	share := int(float64(size) * f.rate() / b.rateOf(b.Wanted()))
 	bytes := max(smallest, min(share, f.bytesIn(horizon/2)))
-	if remaining-bytes < smallest/2 {
+	bytes = min(bytes, f.room())
+	if remaining-bytes < min(smallest, bytes)/2 {
 		bytes = remaining
 	}
 	return Piece{Socket: index, Bytes: bytes}, true
@@ -141,7 +143,7 @@ func (b *Balancer) fastest(full uint32) int {
 	var bestTime time.Duration
 	for i := range b.flows {
 		f := &b.flows[i]
-		if f.slot >= b.Wanted() || full&(1<<i) != 0 {
+		if f.slot >= b.Wanted() || full&(1<<i) != 0 || f.room() < MinPiece {
 			continue
 		}
 
@@ -164,12 +166,8 @@ func (b *Balancer) fastest(full uint32) int {
 func (b *Balancer) horizon() time.Duration {
 	var common time.Duration
 	for i := range b.flows {
-		f := &b.flows[i]
-		if f.marks.Len() == 0 {
-			continue
-		}
-		if delay := b.sampledAt - f.marks.At(0).at; common == 0 || delay < common {
-			common = delay
+		if f := &b.flows[i]; f.marks.Len() > 0 && (common == 0 || f.delay < common) {
+			common = f.delay
 		}
 	}
 	return max(minHorizon+2*b.Path.RoundTrip, common+common/2)
@@ -190,7 +188,7 @@ func (b *Balancer) Sent(piece Piece, now time.Duration) {
 
 	f := &b.flows[piece.Socket]
 	f.given += int64(piece.Bytes)
-	f.used = true
+	f.unusedFor = 0
 	*f.marks.Push() = mark{at: now, end: f.given}
 }
 
@@ -276,7 +274,8 @@ func (b *Balancer) Sample(now time.Duration, backlogs []int) Reading {
 // The search judges by the rate of the whole rank. More sockets that only take a larger share of its link gain
 // nothing.
 func (b *Balancer) Adapt(own Reading, others int64, busyConns int) {
-	if b.draining() {
+	if b.draining {
+		b.draining = b.hasOldData()
 		return
 	}
 	if own.Busy == 0 {
@@ -294,7 +293,7 @@ func (b *Balancer) Adapt(own Reading, others int64, busyConns int) {
 	b.search.epoch.add(own.Bytes, b.silence, busyConns)
 	b.silence = 0
 
-	if b.search.epoch.isComplete(b.Path.RoundTrip) {
+	if b.search.epoch.isComplete(b.Wanted(), b.Path.RoundTrip) {
 		b.endEpoch()
 	}
 }
@@ -320,10 +319,12 @@ func (b *Balancer) restartEpoch() {
 	for i := range b.flows {
 		b.flows[i].old = b.flows[i].given
 	}
+	b.draining = b.hasOldData()
+	b.silence = 0
 }
 
-// draining reports whether data from before restartEpoch is still on its way.
-func (b *Balancer) draining() bool {
+// hasOldData reports whether data from before restartEpoch is still on its way.
+func (b *Balancer) hasOldData() bool {
 	for i := range b.flows {
 		if f := &b.flows[i]; f.delivered < f.old {
 			return true

@@ -31,14 +31,15 @@ type flow struct {
 	old       int64 // the value of given at Balancer.restartEpoch
 
 	marks   fifo.Queue[mark] // the pieces that are on their way
+	delay   time.Duration    // from when the latest delivered piece was given until its acknowledgment
 	overdue bool             // at the latest sample
 
 	// The rate is the quotient of these sums, in which old samples fade.
 	bytes float64
 	busy  time.Duration
 
-	measured bool // the rate is no longer a guess
-	used     bool // since the latest call of age
+	measured  bool // the rate is no longer a guess
+	unusedFor int  // calls of age since the latest piece
 }
 
 // A mark records when a piece was given.
@@ -64,6 +65,13 @@ func (f *flow) rate() float64 { return max(f.bytes/f.busy.Seconds(), minRate) }
 // backlog returns the bytes that were unacknowledged at the latest sample, or have been given since.
 func (f *flow) backlog() int64 { return f.given - f.delivered }
 
+// room returns the bytes that the socket may still be given. As in TCP's slow start, the backlog of a new socket grows
+// with what it has delivered, because its rate may be far from the guess.
+func (f *flow) room() int {
+	const initialWindow = 4 * MinPiece
+	return int(min(initialWindow+2*f.delivered-f.backlog(), 1<<30))
+}
+
 func (f *flow) timeFor(bytes int64) time.Duration { return seconds(float64(bytes) / f.rate()) }
 
 func (f *flow) bytesIn(d time.Duration) int { return int(min(f.rate()*d.Seconds(), 1<<30)) }
@@ -78,7 +86,7 @@ func (f *flow) sample(w window, backlog int) (bytes int64, busy time.Duration) {
 
 	due := f.marks.At(0).at + w.RoundTrip
 	mayBeBusy := max(w.end-max(w.start, due), 0)
-	bytes = f.acknowledge(backlog, w.Segment)
+	bytes = f.acknowledge(w, backlog)
 
 	wasOverdue := f.overdue
 	f.overdue = f.marks.Len() > 0 && f.marks.At(0).at+w.RoundTrip < w.end
@@ -101,28 +109,32 @@ func (f *flow) sample(w window, backlog int) (bytes int64, busy time.Duration) {
 }
 
 // acknowledge removes the marks that have been delivered, and returns the number of newly delivered bytes.
-func (f *flow) acknowledge(backlog, segment int) int64 {
-	if backlog <= segment { // the peer may be delaying this acknowledgment
+func (f *flow) acknowledge(w window, backlog int) int64 {
+	if backlog <= w.Segment { // the peer may be delaying this acknowledgment
 		backlog = 0
 	}
 
-	// The backlog can exceed what was given, since it includes headers and the overhead of TLS.
-	bytes := max(f.backlog()-int64(backlog), 0)
+	// This is negative if the backlog has older data that was not being measured, whose delivery will then count too.
+	bytes := f.backlog() - int64(backlog)
 	f.delivered += bytes
 	for f.marks.Len() > 0 && f.marks.At(0).end <= f.delivered {
-		f.marks.Remove(0)
+		f.delay = w.end - f.marks.Take(0).at
 	}
 	if f.marks.Len() == 0 { // only small messages are left, and no sample may follow
 		f.delivered = f.given
 	}
-	return bytes
+	return max(bytes, 0)
 }
 
 // record adds a sample to the rate.
 func (f *flow) record(bytes int64, busy, roundTrip time.Duration) {
 	f.bytes += float64(bytes)
 	f.busy += busy
-	f.measured = f.measured || bytes > 0
+	if !f.measured && bytes > 0 { // drop the guess
+		f.measured = true
+		f.bytes = float64(bytes)
+		f.busy = max(f.busy-guessWeight, minInterval)
+	}
 
 	// Remember at least a few pieces, however slow the socket is.
 	memory := max(minMemory, 4*roundTrip)
@@ -132,11 +144,13 @@ func (f *flow) record(bytes int64, busy, roundTrip time.Duration) {
 	}
 }
 
-// age doubles the rate of a socket that has seemed too slow for any piece since the previous call. It would otherwise
-// never be measured again.
+// age is called after each epoch. It doubles the rate of a socket that has long seemed too slow for any piece, which
+// would otherwise never be measured again.
 func (f *flow) age() {
-	if !f.used && f.marks.Len() == 0 {
+	const patience = 16 // epochs
+
+	f.unusedFor++
+	if f.unusedFor%patience == 0 && f.marks.Len() == 0 {
 		f.busy = max(f.busy/2, minPieceTime)
 	}
-	f.used = false
 }

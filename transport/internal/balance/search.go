@@ -14,10 +14,10 @@ type epoch struct {
 
 // The least that an epoch must contain to even out the bursts of TCP and the resolution of the samples.
 const (
-	minEpochBytes      = 256 << 10
+	minEpochBytes      = 128 << 10 // and as much again for each socket
 	minEpochTime       = 8 * time.Millisecond
 	minEpochRoundTrips = 4
-	minEpochSamples    = 4
+	minEpochSamples    = 8
 )
 
 func (e *epoch) add(bytes int64, busy time.Duration, busyConns int) {
@@ -27,9 +27,9 @@ func (e *epoch) add(bytes int64, busy time.Duration, busyConns int) {
 	e.busyConns += busyConns
 }
 
-func (e *epoch) isComplete(roundTrip time.Duration) bool {
+func (e *epoch) isComplete(sockets int, roundTrip time.Duration) bool {
 	longEnough := e.busy >= max(minEpochTime, minEpochRoundTrips*roundTrip)
-	return longEnough && e.bytes >= minEpochBytes && e.samples >= minEpochSamples
+	return longEnough && e.bytes >= int64(1+sockets)*minEpochBytes && e.samples >= minEpochSamples
 }
 
 func (e *epoch) rate() float64 { return e.rankBytes / e.busy.Seconds() }
