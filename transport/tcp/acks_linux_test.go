@@ -24,6 +24,7 @@ func TestFlushWithoutKernelSupport(t *testing.T) {
 				t.Run("idle peer", TestFlushNeedsNoReceive)
 				t.Run("closed peer", TestFlushAfterPeerHasClosed)
 				t.Run("dead peer", TestFlushFailsIfReceiverDies)
+				t.Run("several sockets", TestFlushCoversAllSockets)
 			})
 		})
 	}

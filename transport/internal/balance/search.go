@@ -41,7 +41,7 @@ const (
 	// firstGain justifies more than the least number of sockets. It is well above the noise.
 	firstGain = 1.25
 	// furtherGain justifies yet more, once the network has shown that it rewards them.
-	furtherGain = 1.05
+	furtherGain = 1.1
 	// certainGain is more than slow start or a late peer explains.
 	certainGain = 2
 )
@@ -229,6 +229,9 @@ func (s *search) endTrial(rate float64) {
 		s.promise = 0
 		s.more = pause{}
 		s.fewer = newPause(longPause)
+		if gain < certainGain {
+			s.more = newPause(rateEpochs) // the next gain would be smaller yet, and needs a better basis
+		}
 		if gain < certainGain && s.settled == s.least {
 			s.fewer = newPause(2 * firstPause)
 		}
