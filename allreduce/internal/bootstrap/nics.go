@@ -109,7 +109,7 @@ func (m *Mesh) decodeLayout() (*hostLayout, error) {
 // connsTo returns the number of transport.Conns between this rank and peer, which computes the same number.
 // By default, there are enough to use the ports of both evenly.
 func (m *Mesh) connsTo(peer int) int {
-	if m.links.messages == tcp.Name { // it divides the traffic of one Conn by itself
+	if m.links.messages == tcp.Name && m.NICs == nil { // it divides the traffic of one Conn by itself
 		return 1
 	}
 	if m.cfg.Conns != 0 {

@@ -10,11 +10,13 @@
 //
 // # Moving data
 //
-// A post only queues the request (conn.go). Poll writes the queued sends, each after a 32-byte frame
-// header, with one system call (send.go), and reads each payload directly into the buffer of the
-// receive that it matches (recv.go). Small messages are copied through an internal buffer instead,
-// which is cheaper. So are those that run ahead of their receives (unexpected.go). Encrypted
-// connections add a layer between the frames and the socket (tls.go).
+// A post only queues the request (conn.go). Poll turns the queued sends into frames (dispatch.go), and writes
+// those of a socket, each after a 32-byte header, with one system call (send.go). It reads each payload
+// (recv.go) directly into the buffer of the receive that it matches (arrival.go). Small messages are copied
+// through an internal buffer instead, which is cheaper. So are those that run ahead of their receives
+// (unexpected.go). Encrypted sockets add a layer below the frames (tls.go).
+//
+// A connection adds sockets (growth.go) if samples (sample.go) show that large messages gain from them.
 //
 // If the rank has spare CPUs, workers share the large transfers with the owner (workers.go).
 //

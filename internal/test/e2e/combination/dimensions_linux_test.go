@@ -77,6 +77,10 @@ var dimensions = table{
 		{name: "spare-cpus", set: addSpareCPUs, excludes: "transport=pinning,transport=shm+pinning,transport=default",
 			requires: "cluster=none,fabric=healthy,gpudirect=works,pages=ordinary"},
 	}},
+	{name: "connections", values: []value{
+		{name: "default"},
+		{name: "four", set: func(s *scenario) { s.conns = 4 }},
+	}},
 	{name: "kernel", values: []value{
 		{name: "complete"},
 		refusing("no-send-queue", seccomp.NoSendQueue),
@@ -262,7 +266,8 @@ type scenario struct {
 	operation func(*rank) // adds the rank's calls
 	traits    traits
 	algorithm string // for Tuning.Algorithm
-	elements  int    // of a message or a block
+	conns     int
+	elements  int // of a message or a block
 
 	root, late, victim position
 	lateIsUnreachable  bool // in the last round, the late rank's host receives nothing until that rank starts
@@ -381,7 +386,7 @@ var (
 	}}
 )
 
-// addSpareCPUs makes TCP use several connections and workers, whatever CPUs the machine has.
+// addSpareCPUs lets TCP use workers and try several connections, whatever CPUs the machine has.
 func addSpareCPUs(s *scenario) {
 	s.drivers = slices.Clone(s.drivers)
 	for i, d := range s.drivers {

@@ -189,6 +189,7 @@ func (r *rank) is(p position) bool { return r.g.Rank() == p.in(r.g) }
 func (r *rank) join(ctx context.Context) error {
 	config := allreduce.Config{Drivers: r.drivers, OpTimeout: r.plan.Timeout, WarnAfter: r.plan.Timeout}
 	config.Tuning.Algorithm = r.algorithm
+	config.Tuning.Conns = r.conns
 	config.Observer = r.observer
 	r.gpu.configure(&config)
 	if r.hasSpare {

@@ -45,6 +45,8 @@ type servicePlan struct {
 	State jobState
 	// OldKernel refuses the socket option that caps TCP's backoff, which Linux has had since 6.15.
 	OldKernel bool
+	// Conns is the value of allreduce.Tuning.Conns.
+	Conns int
 }
 
 const (
@@ -64,7 +66,7 @@ func serve(ctx context.Context, w *harness.Worker, plan *servicePlan) error {
 			return err
 		}
 	}
-	g, err := w.Join(ctx, allreduce.Config{})
+	g, err := w.Join(ctx, allreduce.Config{Tuning: allreduce.Tuning{Conns: plan.Conns}})
 	if err != nil {
 		return err
 	}
@@ -238,7 +240,7 @@ func reversed(ctx context.Context, g *allreduce.Group) (*allreduce.Group, error)
 
 // request runs an AllReduce, checks its result, and exchanges a message with every other rank.
 func request(ctx context.Context, g *allreduce.Group) error {
-	const elements = 10_000
+	const elements = 100_000 // enough to use several connections
 	x := slices.Repeat([]float32{1}, elements)
 	if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
 		return err

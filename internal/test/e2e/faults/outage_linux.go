@@ -182,6 +182,8 @@ func (t *trial) drawOutage(kind *outageKind) *outage {
 	default:
 		o.resume = o.length + t.upTo(6*time.Second)
 	}
+
+	o.plan.Conns = pick(t.random, []int{0, 4})
 	return o
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"strings"
 	"testing"
 	"time"
 
@@ -81,6 +82,42 @@ func TestNetworkSelection(t *testing.T) {
 		// A rank sends 4 MB in each of five steps.
 		assert.Greater(t, sentOverEth0()-before, 8_000_000, "%s: bytes over eth0", name)
 	}
+}
+
+// TestSeveralNetworks checks that both the rank that dials and the other one send on the second network of a list.
+func TestSeveralNetworks(t *testing.T) {
+	h := newHosts(t, 2, testhosts.LAN{Name: "eth1", Subnet: "10.98.0"}, testhosts.Ethernet)
+	j := harness.NewTestJob(t, "job", harness.Plan{Elements: []int{4_000_000}}, h...)
+	j.Master = "10.98.0.1"
+	j.Env = []string{"RINGO_NETWORK=eth1,eth0"}
+	start(t, j)
+	expectDone(t, 40*time.Second, j)
+
+	for i, host := range h {
+		require.NoError(t, host.Do(func() error {
+			bytes, err := testhosts.BytesSent()
+			assert.Greater(t, bytes, 1_000_000, "bytes that host %d has sent over eth0", i)
+			return err
+		}))
+	}
+}
+
+// TestListedNetworkIsDead checks that a job says so if it cannot use one of its networks, and goes on.
+func TestListedNetworkIsDead(t *testing.T) {
+	h := newHosts(t, 2, testhosts.LAN{Name: "dead1", Subnet: "10.101.0", Disconnected: true}, testhosts.Ethernet)
+	plan := endless
+	plan.Elements = []int{100_000}
+	plan.PeerTimeout = idleOrBusy(2*time.Second, 6*time.Second)
+	j := harness.NewTestJob(t, "job", plan, h...)
+	j.Env = []string{"RINGO_NETWORK=eth0,dead1"}
+	start(t, j)
+
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.HangTimeout)
+	defer cancel()
+	warning, err := j.Ranks[0].WaitForLine(ctx, func(line string) bool { return strings.Contains(line, "cannot open a further connection") })
+	require.NoError(t, err)
+	assert.Contains(t, warning, "10.101.0.2")
+	assert.Empty(t, j.Ranks[0].Events(harness.Failed))
 }
 
 // TestMTUBlackHole drops large packets to one host and checks that the errors mention the MTU.
