@@ -226,16 +226,7 @@ func (s *search) endTrial(rate float64) {
 
 	switch {
 	case triedMore && moreIsBetter:
-		s.promise = 0
-		s.more = pause{}
-		s.fewer = newPause(longPause)
-		if gain < certainGain {
-			s.more = newPause(rateEpochs) // the next gain would be smaller yet, and needs a better basis
-		}
-		if gain < certainGain && s.settled == s.least {
-			s.fewer = newPause(2 * firstPause)
-		}
-		s.settle(rate)
+		s.keepMore(rate, gain)
 	case triedMore:
 		s.promise = rate
 		s.more.extend()
@@ -249,6 +240,23 @@ func (s *search) endTrial(rate float64) {
 		s.settle(rate)
 	}
 	s.sockets = s.settled
+}
+
+// keepMore follows a successful trial with more sockets.
+func (s *search) keepMore(rate, gain float64) {
+	s.promise = 0
+	s.more = newPause(rateEpochs)
+	s.fewer = newPause(longPause)
+
+	switch {
+	case s.settled > s.least:
+	case gain >= certainGain:
+		// The network limits each socket, so a few too many do no harm. The next gain could be lost in the noise.
+		s.sockets = s.above(s.sockets)
+	default:
+		s.fewer = newPause(2 * firstPause) // check again soon
+	}
+	s.settle(rate)
 }
 
 // settle keeps the sockets of the trial, which has measured the given rate.
