@@ -54,6 +54,7 @@ var allowedImports = map[string][]string{
 	"internal/report/wrap":     {},
 
 	// Planning.
+	"internal/plan/sites":         {},
 	"internal/plan/verify":        {"internal/plan/schedule"},
 	"internal/plan/program":       {"internal/plan/schedule"},
 	"internal/test/plantest":      {"internal/plan/schedule"},

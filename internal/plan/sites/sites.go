@@ -1,0 +1,126 @@
+// Package sites divides hosts into sites, such as zones or buildings, by their round-trip times. It performs no I/O.
+package sites
+
+import (
+	"cmp"
+	"slices"
+	"time"
+)
+
+// A Link is the measured round-trip time between two hosts, which are numbered from 0.
+type Link struct {
+	A, B      int
+	RoundTrip time.Duration
+}
+
+// A round trip between sites takes minFactor times as long as one within a site, and minExcess longer. The tiers
+// of one data center differ by less than that, and the zones of a cloud region by more.
+const (
+	minFactor = 2
+	minExcess = 300 * time.Microsecond
+)
+
+// Find returns the site of each host, numbered from 0 in order of appearance, or nil if there is only one site.
+// The links need not cover all pairs, but the result is nil unless they connect all hosts. Those without a
+// positive time are ignored.
+//
+// It joins the hosts along the shortest links first, until the next one is distinctly longer. Noise only adds
+// to a round trip, so it can divide a site only if it affects all links between the parts.
+func Find(hosts int, links []Link) []int {
+	tree := spanningTree(hosts, links)
+	if len(tree) != hosts-1 {
+		return nil
+	}
+
+	joined := newPartition(hosts)
+	for i, l := range tree {
+		if i > 0 && isDistinctlyLonger(l.RoundTrip, tree[i-1].RoundTrip) {
+			return joined.numbers()
+		}
+		joined.join(l.A, l.B)
+	}
+	return nil
+}
+
+func isDistinctlyLonger(long, short time.Duration) bool {
+	return long/minFactor >= short && long-short >= minExcess
+}
+
+// spanningTree returns the shortest links that connect the hosts, in ascending order (Kruskal's algorithm).
+func spanningTree(hosts int, links []Link) []Link {
+	byRoundTrip := func(a, b Link) int { return cmp.Compare(a.RoundTrip, b.RoundTrip) }
+	joined := newPartition(hosts)
+
+	var tree []Link
+	for _, l := range slices.SortedFunc(slices.Values(links), byRoundTrip) {
+		if l.RoundTrip > 0 && joined.join(l.A, l.B) {
+			tree = append(tree, l)
+		}
+	}
+	return tree
+}
+
+// Crossings returns how often a ring passes from one site to another. ring lists the sites in the order of the ring.
+func Crossings(ring []int) int {
+	crossings := 0
+	for i, site := range ring {
+		if site != ring[(i+1)%len(ring)] {
+			crossings++
+		}
+	}
+	return crossings
+}
+
+// Interleaved reports whether a ring enters some site more than once. ring lists the site of each host, in the
+// order of the ring. Sites with a single host do not count, because that host may only have been slow to answer.
+func Interleaved(ring []int) bool {
+	sizes := map[int]int{}
+	for _, site := range ring {
+		sizes[site]++
+	}
+
+	isSingle := func(site int) bool { return sizes[site] == 1 }
+	ring = slices.DeleteFunc(slices.Clone(ring), isSingle)
+	distinct := slices.Compact(slices.Sorted(slices.Values(ring)))
+	return Crossings(ring) > len(distinct)
+}
+
+// A partition is a disjoint-set forest. It holds the parent of each host, or the host itself for a root.
+type partition []int
+
+func newPartition(hosts int) partition {
+	p := make(partition, hosts)
+	for host := range p {
+		p[host] = host
+	}
+	return p
+}
+
+func (p partition) root(host int) int {
+	for p[host] != host {
+		p[host] = p[p[host]]
+		host = p[host]
+	}
+	return host
+}
+
+// join merges the sets of a and b, and reports whether they were different.
+func (p partition) join(a, b int) bool {
+	rootA, rootB := p.root(a), p.root(b)
+	p[rootA] = rootB
+	return rootA != rootB
+}
+
+// numbers returns the set of each host, numbered in order of appearance.
+func (p partition) numbers() []int {
+	byRoot := map[int]int{}
+	numbers := make([]int, len(p))
+	for host := range p {
+		root := p.root(host)
+		if _, seen := byRoot[root]; !seen {
+			byRoot[root] = len(byRoot)
+		}
+		numbers[host] = byRoot[root]
+	}
+	return numbers
+}
