@@ -154,6 +154,7 @@ type Config struct {
 	dumpNames     *flight.DumpNames    // set by Join
 	notifier      *notifier            // set by Join
 	algorithms    tuner.Selection      // parsed Tuning.Algorithm
+	preference    *preference          // nil unless Tuning.Algorithm is from RINGO_ALGORITHM
 	profile       *calibration.Profile // the contents of Tuning.Profile
 	scope         env.Scope            // of the variables that apply to the group
 	beaconDrivers []transport.Driver   // see selectBeaconDrivers
@@ -194,6 +195,9 @@ type Tuning struct {
 	// those listed. A call that cannot use its algorithm returns [ErrNotSupported] with the reason.
 	// Barrier, BroadcastBytes, AllGatherBytes and the calls that create groups always select automatically.
 	// docs/internals/algorithms.md lists the algorithms.
+	//
+	// If the field is empty, RINGO_ALGORITHM applies, with one difference: a call that cannot use its
+	// algorithm selects automatically. Rank 0 warns of that, unless the collective has no such algorithm.
 	Algorithm string
 	// Profile names a file from "arbench tune", with the cost model for automatic selection. All ranks use
 	// rank 0's, but each rank that sets the field must have the file. The default is RINGO_PROFILE, which
@@ -215,6 +219,8 @@ type Tuning struct {
 	// rank, and a call that sends less than 512 KiB to the peer uses only the first. TCP begins with one per
 	// network, and adds more while they make large transfers faster. It opens further ones on the first message of
 	// more than 16 KiB; smaller messages always take the first.
+	//
+	// If the field is 0, RINGO_CONNS applies.
 	Conns int
 	// RegisterThreshold is the size in bytes from which RDMA registers a piece of an unregistered
 	// buffer instead of copying it. The default is 512 KiB. With -1, it always copies.
@@ -287,6 +293,9 @@ func (c *Config) fill() error {
 
 	var err error
 	c.algorithms, err = tuner.ParseSelection(c.Tuning.Algorithm)
+	if err != nil && c.preference != nil {
+		return fmt.Errorf("RINGO_ALGORITHM=%s: %w", c.Tuning.Algorithm, err)
+	}
 	return err
 }
 
@@ -354,6 +363,10 @@ func (c *Config) readVariables() error {
 	if err := c.readReductionOrder(); err != nil {
 		return err
 	}
+	if err := c.readConns(); err != nil {
+		return err
+	}
+	c.readAlgorithm()
 	c.readHint()
 
 	// Rank 0 warns on behalf of the job.
@@ -404,6 +417,28 @@ func (c *Config) readReductionOrder() error {
 	default:
 		return fmt.Errorf("RINGO_REDUCTION_ORDER=%s: want algorithm or rank", text)
 	}
+}
+
+func (c *Config) readConns() error {
+	text := c.getenv("RINGO_CONNS")
+	if text == "" || c.Tuning.Conns != 0 {
+		return nil
+	}
+	conns, err := strconv.Atoi(text)
+	if err != nil || conns < 0 || conns > maxConns {
+		return fmt.Errorf("RINGO_CONNS=%s: want 1 to %d, or 0 for the default", text, maxConns)
+	}
+	c.Tuning.Conns = conns
+	return nil
+}
+
+func (c *Config) readAlgorithm() {
+	text := c.getenv("RINGO_ALGORITHM")
+	if text == "" || text == tuner.Auto || c.Tuning.Algorithm != "" {
+		return
+	}
+	c.Tuning.Algorithm = text
+	c.preference = new(preference)
 }
 
 // readHint only warns of a malformed hint, because the job can run without one.
@@ -505,6 +540,9 @@ func (c *Config) validate() error {
 		return fmt.Errorf("Tuning.Conns is %d, want 1 to %d, or 0 for the default", c.Tuning.Conns, maxConns)
 	case c.ReductionOrder > RankOrder:
 		return fmt.Errorf("Config.ReductionOrder is %d, want AlgorithmOrder or RankOrder", c.ReductionOrder)
+	case needsRankOrder && reorderingAlgorithm != "" && c.preference != nil:
+		return fmt.Errorf("RINGO_ALGORITHM=%s: algorithm %q cannot reduce in rank order, which this job requires; "+
+			"unset the variable, or choose one such as pairwise", c.Tuning.Algorithm, reorderingAlgorithm)
 	case needsRankOrder && reorderingAlgorithm != "":
 		return fmt.Errorf("algorithm %q cannot reduce in rank order; set ReductionOrder to AlgorithmOrder", reorderingAlgorithm)
 	case c.WorldSize > 1 && !hasStore:
@@ -575,13 +613,19 @@ func (c *Config) bootstrap() bootstrap.Config {
 // sharedSettings returns "name=value" lines that must be the same on all ranks. The names appear in
 // the error if they are not.
 func (c *Config) sharedSettings() string {
+	// The source matters: with the field, a call may fail that the variable lets run.
+	algorithm := c.Tuning.Algorithm
+	if c.preference != nil {
+		algorithm += " from RINGO_ALGORITHM"
+	}
+
 	return strings.Join([]string{
 		"library version=" + linkedVersion(),
-		"algorithm=" + c.Tuning.Algorithm,
+		"algorithm=" + algorithm,
 		"reduction order=" + c.ReductionOrder.String(),
 		"sub-chunk size=" + strconv.Itoa(c.Tuning.SubChunk),
 		"depth=" + strconv.Itoa(c.Tuning.Depth),
-		"connections per peer=" + strconv.Itoa(c.Tuning.Conns),
+		"connections per peer (RINGO_CONNS)=" + strconv.Itoa(c.Tuning.Conns),
 	}, "\n")
 }
 

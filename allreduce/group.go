@@ -108,7 +108,7 @@ func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 
 	query, hosts := mesh.Topology()
 	query.RankOrder = cfg.ReductionOrder == RankOrder
-	g.planner = planner.New(planner.Config{
+	planning := planner.Config{
 		Rank:       g.rank,
 		Query:      query,
 		Profile:    &mesh.Profile.Costs,
@@ -117,7 +117,11 @@ func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 		RingOrder:  mesh.RingOrder,
 		Protocols:  mesh.Runner.Selector(),
 		Check:      g.health.CheckFingerprint,
-	})
+	}
+	if cfg.preference != nil {
+		planning.OnUnusable = g.warnOfUnusableAlgorithm
+	}
+	g.planner = planner.New(planning)
 
 	memory := buffers.Config{
 		Heap:      &heap,

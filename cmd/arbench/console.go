@@ -47,7 +47,7 @@ func setupOf(o *options, g *allreduce.Group) bench.Setup {
 		Reason:    info.Reason,
 		Interface: info.Network,
 		Encrypted: info.Encrypted,
-		Algorithm: o.algorithm,
+		Algorithm: o.requestedAlgorithm(),
 		SubChunk:  info.SubChunk,
 		Depth:     info.Depth,
 		Conns:     info.Conns,

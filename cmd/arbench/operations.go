@@ -1,8 +1,10 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 
@@ -52,10 +54,25 @@ func callsCollective(o bench.Operation) bool { return o.Collective() != 0 }
 func hasRoot(o bench.Operation) bool         { return schedule.Collective(o.Collective()).Rooted() }
 func reduces(o bench.Operation) bool         { return schedule.Collective(o.Collective()).Reduces() }
 
+// setAlgorithm handles -a.
+func (o *options) setAlgorithm(name string) (err error) {
+	o.hasAlgorithm = true
+	o.algorithm, err = algorithms.Find(name)
+	return err
+}
+
+// requestedAlgorithm returns the value of -a or, without that flag, of RINGO_ALGORITHM.
+func (o *options) requestedAlgorithm() string {
+	if o.hasAlgorithm {
+		return o.algorithm
+	}
+	return cmp.Or(os.Getenv("RINGO_ALGORITHM"), tuner.Auto)
+}
+
 // algorithmSelection applies -a to the measured collectives only, since arbench itself uses others to
 // collect the results.
 func (o *options) algorithmSelection() string {
-	if o.algorithm == tuner.Auto {
+	if !o.hasAlgorithm {
 		return ""
 	}
 

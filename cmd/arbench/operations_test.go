@@ -42,6 +42,16 @@ func TestAlgorithmSelection(t *testing.T) {
 	assert.Equal(t, "allgather:ring,allreduce:ring", o.algorithmSelection())
 }
 
+func TestAlgorithmFlagPrecedesVariable(t *testing.T) {
+	t.Setenv("RINGO_ALGORITHM", "chain")
+	for flags, want := range map[string]string{"": "chain", "-a 1": "chain", "-a auto": "auto", "-a ring": "ring"} {
+		o, err := parsed(flags)
+		require.NoError(t, err)
+		assert.Equal(t, want, o.requestedAlgorithm(), flags)
+		assert.Equal(t, want == "chain", o.algorithmSelection() == "", "%s: only an empty field leaves it to the variable", flags)
+	}
+}
+
 // TestSendsAndScenarios checks the table and the report of the operations that are not one collective.
 func TestSendsAndScenarios(t *testing.T) {
 	testenv.Long(t)

@@ -29,6 +29,7 @@ type options struct {
 	transport         string
 	subChunk          int
 	depth             int
+	hasAlgorithm      bool // -a names one, if only auto
 	conns             int
 	reductionOrder    allreduce.ReductionOrder
 	gpuPath           allreduce.GPUPath
@@ -172,7 +173,7 @@ func (o *options) declareCommunication(f *cli.Flags) {
 	f.Add("t", "transport", "NAME", "auto", "transport: auto, inproc, shm, tcp, verbs",
 		orNumber(cli.Into(&o.transport, transports.Find), o.setThreads), transports.Complete)
 	f.Add("a", "algorithm", "NAME", "auto", "algorithm: "+algorithms.Help(),
-		orNumber(cli.Into(&o.algorithm, algorithms.Find), o.setAverage), algorithms.Complete)
+		orNumber(o.setAlgorithm, o.setAverage), algorithms.Complete)
 
 	f.Add("", "device", "DEVICE", "cpu", "buffer location: cpu, cuda or cuda:N",
 		cli.Into(&o.gpu, gpuflag.Parse), gpuflag.Kinds.Complete)
@@ -196,7 +197,7 @@ func (o *options) declareCommunication(f *cli.Flags) {
 		cli.Into(&o.subChunk, bench.ParseSize), cli.NoCompletion)
 	f.Add("", "depth", "N", "", "number of sub-chunks in flight (default 4, or 2 if CPUs are oversubscribed)",
 		cli.Into(&o.depth, cli.Int), cli.NoCompletion)
-	f.Add("", "conns", "N", "", "number of connections per peer (default 1, or one per RDMA port of a rank)",
+	f.Add("", "conns", "N", "", "fixed number of connections per peer (default RINGO_CONNS, or as needed)",
 		cli.Into(&o.conns, cli.Int), cli.NoCompletion)
 
 	f.Add("", "listen", "ADDR", "", "IP address to listen on (default all)",

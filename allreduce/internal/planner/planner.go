@@ -20,7 +20,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Config describes a group. All fields except Rank, Protocols and Check are the same on all ranks, so
+// Config describes a group. All fields except Rank, Protocols and the functions are the same on all ranks, so
 // all ranks select the same algorithm.
 type Config struct {
 	Rank int
@@ -28,6 +28,10 @@ type Config struct {
 	Query      tuner.Query
 	Profile    *tuner.Profile
 	Algorithms tuner.Selection
+	// OnUnusable, if not nil, lets a call that cannot use its entry of Algorithms select automatically. It
+	// receives the error that the call would have returned, unless the collective has no such algorithm.
+	// It must be nil on all ranks or on none.
+	OnUnusable func(schedule.Collective, error)
 	// Hosts lists the ranks of each host. They share memory if Query.Shared is set.
 	Hosts [][]int
 	// RingOrder is the order of the ranks around the ring, or nil for rank order.
@@ -240,7 +244,7 @@ func (p *Planner) newTemplate(c *Call, key *templateKey) (*template, error) {
 		return nil, err
 	}
 
-	choice, err := p.cfg.Profile.Choose(p.query(key, c.Op))
+	choice, err := p.choose(p.query(key, c.Op))
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", transport.ErrNotSupported, err)
 	}
@@ -263,6 +267,22 @@ func (p *Planner) newTemplate(c *Call, key *templateKey) (*template, error) {
 	t.Fingerprint.Put(t.encoded[:])
 	t.hash = t.Fingerprint.Hash()
 	return t, nil
+}
+
+// choose selects the algorithm for q; see Config.OnUnusable.
+func (p *Planner) choose(q tuner.Query) (tuner.Choice, error) {
+	choice, unusable := p.cfg.Profile.Choose(q)
+	if unusable == nil || p.cfg.OnUnusable == nil {
+		return choice, unusable
+	}
+
+	exists := slices.Contains(tuner.AlgorithmsFor(q.Collective), q.Algorithm)
+	q.Algorithm = tuner.Auto
+	choice, err := p.cfg.Profile.Choose(q)
+	if err == nil && exists {
+		p.cfg.OnUnusable(q.Collective, unusable)
+	}
+	return choice, err
 }
 
 // query returns the tuner query for key. It must not depend on anything that differs between ranks.

@@ -60,7 +60,9 @@ var Variables = []Variable{
 	{"RINGO_INSECURE", Store, "true", "without a token or certificates, admit any process instead of requiring the user key"},
 	{"RINGO_TRANSPORT", Process, "shm,verbs", "allowed transports in order of preference: inproc, shm, verbs (RDMA), tcp; by default all"},
 	{"RINGO_REDUCTION_ORDER", Ranks, "rank", "order of reductions: algorithm (the default), or rank to match a serial loop"},
-	{"RINGO_NETWORK", Process, "eth0", "only network to listen on and send over: an interface, a subnet such as 10.99.0.0/24, or an address"},
+	{"RINGO_ALGORITHM", Ranks, "allreduce:ring", "algorithm for the calls that can use it, as in `Tuning.Algorithm`; the same on all ranks"},
+	{"RINGO_CONNS", Ranks, "4", "fixed number of connections per peer, from 1 to 16; the same on all ranks"},
+	{"RINGO_NETWORK", Process, "eth0,eth1", "only networks to listen on and send over: interfaces, subnets such as 10.9.0.0/24, or addresses"},
 	{"RINGO_PORTS", Process, "29100-29199", "listening port range; allow one port per local rank and two more for the store"},
 	{"RINGO_ADVERTISE", Process, "203.0.113.7", "address that peers use to reach this host, for example behind NAT"},
 	{"RINGO_IB_HCA", Process, "mlx5_0,mlx5_1:2", "RDMA devices or ports to use, or to exclude after `^`; by default the compute fabric"},
@@ -145,10 +147,13 @@ func isMisspelled(name string) bool {
 
 // ncclSpellings maps NCCL's variables, with Ringo's prefix, to equivalents that are spelled differently.
 var ncclSpellings = map[string]string{
-	"RINGO_SOCKET_IFNAME": "RINGO_NETWORK",
-	"RINGO_IB_DISABLE":    "RINGO_TRANSPORT",
-	"RINGO_IB_TIMEOUT":    "RINGO_PEER_TIMEOUT",
-	"RINGO_DEBUG":         "RINGO_LOG",
+	"RINGO_SOCKET_IFNAME":    "RINGO_NETWORK",
+	"RINGO_IB_DISABLE":       "RINGO_TRANSPORT",
+	"RINGO_IB_TIMEOUT":       "RINGO_PEER_TIMEOUT",
+	"RINGO_ALGO":             "RINGO_ALGORITHM",
+	"RINGO_NSOCKS_PERTHREAD": "RINGO_CONNS",
+	"RINGO_SOCKET_NTHREADS":  "RINGO_CONNS",
+	"RINGO_DEBUG":            "RINGO_LOG",
 }
 
 // nearest returns the known variable closest to name, ignoring case.

@@ -117,6 +117,7 @@ func TestUnknown(t *testing.T) {
 		"RINGO_PORT=9":          "RINGO_PORTS",
 		"RINGO_TIMEOUT=9s":      "RINGO_OP_TIMEOUT",
 		"RINGO_JOINTIMEOUT=9s":  "RINGO_JOIN_TIMEOUT",
+		"RINGO_ALGO=Ring":       "RINGO_ALGORITHM",
 		"RINGO_SOCKET_IFNAME=a": "RINGO_NETWORK",
 		"RINGO_DEBUG=INFO":      "RINGO_LOG",
 		"RINGO_store=x":         "RINGO_STORE",

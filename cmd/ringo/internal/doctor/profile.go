@@ -33,6 +33,9 @@ func (r *Report) checkProfile() {
 	if k == nil || k.Tuning.RoundTrip <= 0 || k.NIC != "" || k.getenv("RINGO_PROFILE") != "" {
 		return
 	}
+	if k.getenv("RINGO_ALGORITHM") != "" { // the tests have not timed the default algorithms
+		return
+	}
 	test, timed := k.fastestAllReduce()
 	q, complete := r.query(k)
 	if !timed || !complete {

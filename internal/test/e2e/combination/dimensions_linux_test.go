@@ -152,6 +152,7 @@ var dimensions = table{
 		groupedAlgorithm("direct-grouped"),
 		hostMeshAlgorithm("hierarchical-pairwise"),
 		hostMeshAlgorithm("hierarchical-flat"),
+		{name: "variable", set: func(s *scenario) { s.env = append(s.env, "RINGO_ALGORITHM=pairwise") }}, // which some collectives lack
 	}},
 	{name: "size", affectsBits: true, values: []value{
 		{name: "one", set: elements(1)},
