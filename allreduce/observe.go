@@ -29,6 +29,7 @@ func (g *Group) startRecorder() {
 		Ledger:     g.ledger,
 		Observer:   flight.Guard(g.cfg.Observer, g.health.Logger()),
 		Pending:    g.p2p.Pending,
+		Conns:      g.mesh.NetworkConns,
 		DumpDir:    g.cfg.dumpDir(),
 		TraceDir:   os.Getenv("RINGO_TRACE_DIR"),
 		Logger:     g.cfg.Logger,

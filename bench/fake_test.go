@@ -131,6 +131,7 @@ type fakeGroup struct {
 
 func (g fakeGroup) Rank() int                              { return g.rank }
 func (g fakeGroup) Size() int                              { return g.ranks }
+func (g fakeGroup) Info() allreduce.Info                   { return allreduce.Info{Conns: 1 + g.rank} }
 func (g fakeGroup) Name() string                           { return "world" }
 func (g fakeGroup) Alloc(n int) (Buffer, error)            { return mem.Alloc(n) }
 func (g fakeGroup) Register(mem.Memory) (io.Closer, error) { return nil, errors.ErrUnsupported }

@@ -16,6 +16,7 @@ type Group interface {
 	Name() string
 	Rank() int
 	Size() int
+	Info() allreduce.Info
 	Do(ctx context.Context, r allreduce.Request) error
 	Start(ctx context.Context, r allreduce.Request) (*allreduce.Work, error)
 	// Prepare creates a persistent request.

@@ -45,7 +45,7 @@ type Setup struct {
 	Algorithm   string       `json:"algorithm"`
 	SubChunk    int          `json:"subchunk_bytes"`
 	Depth       int          `json:"depth"`
-	Conns       int          `json:"conns"`
+	Conns       int          `json:"conns"` // per peer; [Report.Add] raises it to the most in any row
 	Mode        Mode         `json:"mode"`
 	MinBytes    int          `json:"minimum_bytes"`
 	MaxBytes    int          `json:"maximum_bytes"`
@@ -85,6 +85,8 @@ type Result struct {
 	Protocol   string      `json:"protocol,omitempty"` // see [allreduce.Choice]
 	Mode       Mode        `json:"mode"`
 	Quantiles              // of the in-place iterations
+	// Conns is the largest number of connections that a rank had to a peer at the end of the measurement.
+	Conns int `json:"conns,omitempty"`
 	// Payload is the number of bytes per iteration from which the bandwidths are computed, or 0 if
 	// that is Size. It differs for operations with uneven blocks or several calls.
 	Payload int `json:"payload_bytes,omitempty"`
@@ -168,6 +170,7 @@ func now() time.Time { return time.Now().UTC().Truncate(time.Second) }
 // Add appends a row and updates the totals.
 func (r *Report) Add(row Result) {
 	r.Results = append(r.Results, row)
+	r.Config.Conns = max(r.Config.Conns, row.Conns)
 	r.checked += row.Checked
 	r.OutOfBounds.Count += row.OutOfPlace.Wrong() + row.InPlace.Wrong()
 	r.OutOfBounds.Okay = r.OutOfBounds.Count == 0

@@ -87,6 +87,7 @@ func (s sampleRow) result(ranks int) Result {
 		Ranks:      ranks,
 		Transport:  "tcp",
 		Algorithm:  "ring",
+		Conns:      1 + min(s.size>>20, 3),
 		Mode:       Throughput,
 		Quantiles:  Quantiles{Min: s.micros / 4, P50: s.micros / 2, P95: s.micros, P99: s.micros, Max: 2 * s.micros},
 		Checked:    int64(s.size) / 2,

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/reduce"
 )
 
 // Reporter receives progress and results. Its methods run on the goroutine that calls [Run].
@@ -97,6 +98,12 @@ func (r *run) measureRow(ctx context.Context, p *point) (Result, error) {
 		return Result{}, err
 	}
 
+	// TCP adds connections during large transfers, and not between the same ranks for every operation.
+	conns := []int64{int64(r.group.Info().Conns)}
+	if err := reduceOverRanks(ctx, r.group, reduce.Max, conns); err != nil {
+		return Result{}, err
+	}
+
 	row := Result{
 		Size:        p.size(),
 		Count:       p.count,
@@ -110,6 +117,7 @@ func (r *run) measureRow(ctx context.Context, p *point) (Result, error) {
 		Ranks:       p.ranks,
 		Algorithm:   inPlace.choice.Algorithm,
 		Protocol:    inPlace.choice.Protocol,
+		Conns:       int(conns[0]),
 		Mode:        r.config.Mode,
 		Quantiles:   quantilesOf(inPlace.times),
 		Percentiles: percentilesOf(inPlace.times, r.config.Percentiles),

@@ -123,6 +123,12 @@ func resultElements(t *testing.T, row Result, ranks int) int {
 	return elements
 }
 
+// TestRowsHaveMostConnections relies on rank r of a fakeWorld having r+1 connections.
+func TestRowsHaveMostConnections(t *testing.T) {
+	seen, _ := measure(t, newFakeWorld(3), oneRowConfig(AllReduce, reduce.Int32, reduce.Sum, 4))
+	assert.Equal(t, 3, seen.rows[0].Conns)
+}
+
 // TestRepeats checks that each row has a median for the main pass and for each repeat pass.
 func TestRepeats(t *testing.T) {
 	testenv.Long(t)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/ringo-ccl/ringo/internal/report/plural"
@@ -63,8 +64,7 @@ func (t *Table) Header(s Setup) {
 		t.printComment("encryption: TLS between hosts; RINGO_PLAINTEXT=true measures without it")
 	}
 
-	t.printComment("algorithm: %s, sub-chunk %s, depth %d, %s per peer",
-		s.Algorithm, FormatSize(s.SubChunk), s.Depth, plural.Count(s.Conns, "connection"))
+	t.printComment("algorithm: %s, sub-chunk %s, depth %d", s.Algorithm, FormatSize(s.SubChunk), s.Depth)
 	t.printComment("mode: %s (%s)", s.Mode, s.Mode.describe())
 	t.printComment("iters: %d%s, warmup iters: %d, validation: %s, seed: %d",
 		s.Iterations, scalingNote(s), s.WarmUp, ifElse(s.Check, "on", "off"), s.Seed)
@@ -145,11 +145,22 @@ func (t *Table) Footer(r *Report) {
 	if p := r.summarize(func(row *Result) string { return row.Protocol }); p != "" {
 		t.printComment("Protocols            : %s", p)
 	}
+	if c := r.summarize(formatConns); c != "" {
+		t.printComment("Connections per peer : %s", c)
+	}
 	t.printComment("Checked elements     : %d", r.Checked())
 	t.printRoundedToZero(r.Results)
 	t.printComment("Out of bounds values : %d %s", r.OutOfBounds.Count, ifElse(r.OutOfBounds.Okay, "OK", "FAILED"))
 	t.printComment("Avg bus bandwidth    : %s", r.AverageBusBandwidth.Bandwidth)
 	t.printStages(r)
+}
+
+// formatConns returns row.Conns, or "" if it is unknown.
+func formatConns(row *Result) string {
+	if row.Conns == 0 {
+		return ""
+	}
+	return strconv.Itoa(row.Conns)
 }
 
 // printRoundedToZero prints the number of rows that are unintentionally empty, if there are any.

@@ -42,6 +42,8 @@ type Record struct {
 	Dropped uint64 `json:"dropped,omitempty"`
 	Wait    *Wait  `json:"wait,omitempty"`  // nil unless the rank is blocked
 	Abort   *Abort `json:"abort,omitempty"` // nil unless the group was aborted
+	// Conns is the largest number of connections to a peer at Time, or 0 if all ranks share memory.
+	Conns int `json:"conns,omitempty"`
 	// PinnedCPU is set if the rank may run on only one of several CPUs.
 	PinnedCPU *int `json:"pinned_cpu,omitempty"`
 	// CPUWait is the time that the process has waited for a CPU, divided by its CPU time.

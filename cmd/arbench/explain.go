@@ -134,7 +134,7 @@ func parseHosts(text string) ([]int, error) {
 func (e *explainOptions) print(out io.Writer) error {
 	w := bufio.NewWriter(out) // Flush reports any write error
 	q := &e.query
-	header := fmt.Sprintf("# %v on %d ranks, per host %v; profile %q; rank order %t; depth %d, 1 connection per peer",
+	header := fmt.Sprintf("# %v on %d ranks, per host %v; profile %q; rank order %t; depth %d",
 		q.Collective, q.Ranks, q.Hosts, e.profile.Name, q.RankOrder, e.profile.Depth(q))
 	fmt.Fprintln(w, wrap.Line(header, "#   ", cli.Columns))
 	fmt.Fprintf(w, "#%5s  %-21s  %9s  %8s  %s\n", "size", "algorithm", "sub-chunk", "estimate", "runner-up")

@@ -35,6 +35,7 @@ func TestSmallRun(t *testing.T) {
 		"# transport: ",
 		"# algorithm: auto",
 		"# Protocols            : allreduce ",
+		"# Connections per peer : allreduce 1\n",
 		"# Checked elements     : 87380", // (1 + 4 + ... + 16384) elements, in 2 placements on 2 ranks
 		"# Out of bounds values : 0 OK",
 		"# Avg bus bandwidth",

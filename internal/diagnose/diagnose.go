@@ -73,6 +73,8 @@ type Rank struct {
 	Operation  string  `json:"operation,omitempty"`
 	Seconds    float64 `json:"seconds,omitempty"`
 	WaitingFor *int    `json:"waiting_for,omitempty"`
+	// Conns is the largest number of connections to a peer, or 0 if it is unknown or all ranks share memory.
+	Conns int `json:"conns,omitempty"`
 
 	record *observe.Record // may be nil
 	group  *Group
@@ -257,6 +259,7 @@ func (g *Group) add(r *observe.Record) {
 	rank.identify(id.Host, id.PID, id.LaunchRank)
 	rank.record = r
 	rank.State = Idle
+	rank.Conns = r.Conns
 	if r.Wait != nil {
 		rank.WaitingFor = &r.Wait.Peer
 	}

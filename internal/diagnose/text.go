@@ -47,9 +47,11 @@ func (r *Report) String() string {
 // writeGroups writes a line for each group that is not a subgroup, and one for all subgroups.
 func (r *Report) writeGroups(b *strings.Builder) {
 	var subgroups []string
+	var ranksOfSubgroups []Rank
 	for _, g := range r.Groups {
 		if g.Subgroup {
 			subgroups = append(subgroups, strconv.Quote(g.Name))
+			ranksOfSubgroups = append(ranksOfSubgroups, g.Ranks...)
 			continue
 		}
 
@@ -57,12 +59,28 @@ func (r *Report) writeGroups(b *strings.Builder) {
 		if g.Transport != "" {
 			line += ", over " + g.Transport
 		}
-		writeWrapped(b, "", "  ", line)
+		writeWrapped(b, "", "  ", line+describeConns(g.Ranks))
 	}
 
 	if len(subgroups) > 0 {
-		writeWrapped(b, "", "  ", "Subgroups: "+abbreviate(subgroups, 4))
+		writeWrapped(b, "", "  ", "Subgroups: "+abbreviate(subgroups, 4)+describeConns(ranksOfSubgroups))
 	}
+}
+
+// describeConns returns a suffix such as ", up to 4 connections per peer", or "" if no rank reports any.
+func describeConns(ranks []Rank) string {
+	most := 0
+	for _, r := range ranks {
+		most = max(most, r.Conns)
+	}
+
+	switch most {
+	case 0:
+		return ""
+	case 1:
+		return ", 1 connection per peer"
+	}
+	return fmt.Sprintf(", up to %d connections per peer", most)
 }
 
 // A row of the table holds processes that are alike.

@@ -48,6 +48,15 @@ RANK  HOST    COMPUTE  TRANSFER  WAIT  FOR  NOW
 `, diagnose.FromRecords(g).String())
 }
 
+func TestConnections(t *testing.T) {
+	conns := func(n int) func(*observe.Record) { return func(r *observe.Record) { r.Conns = n } }
+	records := slices.Concat(world(3).with(conns(1)), newGroup("tensor", 1, 0).with(conns(2), 0).with(conns(6), 1))
+
+	text := diagnose.FromRecords(records).String()
+	assert.Contains(t, text, "size 3, 1 connection per peer\n")
+	assert.Contains(t, text, `Subgroups: "tensor", up to 6 connections per peer`)
+}
+
 func TestOneTableForAllGroups(t *testing.T) {
 	tensor := newGroup("tensor", 1, 0, 7).running(0, observe.Operation{Name: "reducescatter", Seq: 1234, Start: now - ms}, 2)
 	records := slices.Concat(world(2), tensor.without(2).aborted(2))

@@ -148,6 +148,14 @@ func (m *Mesh) InterHostTransport() string {
 	return m.links.messages
 }
 
+// NetworkConns is like [Mesh.Conns], but returns 0 if no message uses the network.
+func (m *Mesh) NetworkConns() int {
+	if !m.usesNetwork() {
+		return 0
+	}
+	return m.Conns()
+}
+
 // RequestsEncryption reports whether encryption is enabled. Only TCP supports it.
 func (m *Mesh) RequestsEncryption() bool {
 	return m.identity.HasCredentials() && !m.identity.Plaintext

@@ -65,6 +65,7 @@ func newRankWithStore(t *testing.T, wrap func(rendezvous.Store) rendezvous.Store
 		Group:      observe.Group{ID: "id", Job: "job1", Name: "world", Size: 2},
 		DumpNames:  &flight.DumpNames{Root: "world"},
 		Generation: firstGeneration(t, r.node),
+		Conns:      func() int { return 0 },
 		Pending:    func() []observe.Operation { return r.pending },
 		Ledger:     record.NewLedger(observe.Now()),
 		Logger:     slog.New(slog.NewTextHandler(&r.log, nil)),

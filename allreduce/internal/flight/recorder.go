@@ -29,6 +29,8 @@ type Config struct {
 	Observer   observe.Observer // may be nil
 	// Pending returns the incomplete sends and receives.
 	Pending func() []observe.Operation
+	// Conns returns the value of observe.Record.Conns.
+	Conns func() int
 	// DumpDir receives the record when the group is aborted, and TraceDir a full trace when it is
 	// closed or it or a related group is aborted; see health.Related. Either may be empty.
 	DumpDir, TraceDir string
@@ -85,6 +87,7 @@ func (r *Recorder) Record(limit int) *observe.Record {
 		record.PinnedCPU = &cpu
 	}
 
+	record.Conns = r.cfg.Conns()
 	record.CPUWait = hostinfo.CPUWait()
 	record.Time = observe.Now() // last, so that no time in the record is later
 	record.Uptime = time.Since(processStart)
