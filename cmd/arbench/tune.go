@@ -29,8 +29,8 @@ import (
 const tuneHelp = `Measure latency, bandwidth and reduction speed on this host and write a tuning
 profile for use with --profile or allreduce.Config. This takes a few seconds.
 
-Under a launcher, also measure the links between hosts and racks, and report
-slow hosts and links. These costs are used by ringo hint and to order rings.`
+Under a launcher, also measure the links between hosts, find sites and racks,
+and report slow hosts and links. The result orders rings and serves ringo hint.`
 
 // tuneOptions holds the flags of "arbench tune".
 type tuneOptions struct {

@@ -5,6 +5,8 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"os"
+	"path/filepath"
 	"text/tabwriter"
 	"time"
 
@@ -20,6 +22,11 @@ import (
 // tuneCluster measures the links between the hosts of a launched job. On rank 0 it adds the results
 // to p and prints a summary; p is nil on the other ranks.
 func tuneCluster(ctx context.Context, p *calibration.Profile, log io.Writer) (err error) {
+	// The locations in an earlier profile would pass for labels, and the file may be the one to create.
+	if err := os.Unsetenv("RINGO_PROFILE"); err != nil {
+		return err
+	}
+
 	var groups []*allreduce.Group
 	defer func() {
 		for _, g := range groups {
@@ -28,39 +35,64 @@ func tuneCluster(ctx context.Context, p *calibration.Profile, log io.Writer) (er
 		}
 	}()
 
-	pairs, err := joinOverNetwork(ctx, "pairs", tuner.Flat)
+	pairs, err := joinOverNetwork(ctx, "pairs", allreduce.Tuning{Algorithm: "allreduce:" + tuner.Flat})
 	if err != nil {
 		return err
 	}
 	groups = append(groups, pairs)
 
-	auto, err := joinOverNetwork(ctx, "auto", tuner.Auto)
+	report, err := links.Survey(ctx, pairs)
 	if err != nil {
 		return err
 	}
-	groups = append(groups, auto)
+	if p != nil {
+		addClusterCosts(p, report)
+	}
 
-	report, err := links.Measure(ctx, pairs, auto)
+	tuned, err := joinWithProfile(ctx, p)
 	if err != nil {
+		return err
+	}
+	groups = append(groups, tuned)
+
+	if err := report.MeasureAllReduce(ctx, tuned); err != nil {
 		return err
 	}
 	if p == nil {
 		return nil
 	}
 
-	addClusterCosts(p, report)
+	p.Overlap = report.Overlap
 	if err := p.Validate(); err != nil {
 		return err
 	}
 	return printCluster(report, log)
 }
 
-// joinOverNetwork joins the named group, in which AllReduce uses the given algorithm. The group does
-// not use shared memory, even within a host.
-func joinOverNetwork(ctx context.Context, name, algorithm string) (*allreduce.Group, error) {
+// joinWithProfile joins a group that orders its ring and selects its algorithms as a job with the profile p
+// will. p is nil except on rank 0.
+func joinWithProfile(ctx context.Context, p *calibration.Profile) (*allreduce.Group, error) {
+	tuning := allreduce.Tuning{Algorithm: tuner.Auto}
+	if p != nil {
+		dir, err := os.MkdirTemp("", "arbench")
+		if err != nil {
+			return nil, err
+		}
+		defer os.RemoveAll(dir)
+
+		tuning.Profile = filepath.Join(dir, "profile.json")
+		if err := saveProfile(p, tuning.Profile, io.Discard); err != nil {
+			return nil, err
+		}
+	}
+	return joinOverNetwork(ctx, "tuned", tuning)
+}
+
+// joinOverNetwork joins the named group. It does not use shared memory, even within a host.
+func joinOverNetwork(ctx context.Context, name string, tuning allreduce.Tuning) (*allreduce.Group, error) {
 	return allreduce.Join(ctx, allreduce.Config{
 		Name:    name,
-		Tuning:  allreduce.Tuning{Algorithm: "allreduce:" + algorithm},
+		Tuning:  tuning,
 		Drivers: []transport.Driver{defaults().verbs(tcp.Config{}), tcp.New(tcp.Config{})},
 	})
 }
@@ -74,7 +106,7 @@ const (
 // maxPSPerByte is the highest cost that a profile accepts, equivalent to 10 MB/s.
 const maxPSPerByte = 1e5
 
-// addClusterCosts copies the measurements of r into p. They replace any costs from --network.
+// addClusterCosts copies the links of r into p. They replace any costs from --network.
 func addClusterCosts(p *calibration.Profile, r *links.Report) {
 	nic := r.Topology.Levels()[nicLevel]
 	oneWayNS := int64(nic.LatencyUS * 1000)
@@ -83,7 +115,6 @@ func addClusterCosts(p *calibration.Profile, r *links.Report) {
 	p.Network = splitLatency(oneWayNS, p.Network.MessageNS)
 	p.Network.PSPerByte = min(max(psPerByte, 1), maxPSPerByte)
 	p.Topology = r.Topology
-	p.Overlap = r.Overlap
 }
 
 func printCluster(r *links.Report, log io.Writer) error {
@@ -111,7 +142,7 @@ func printTopology(w io.Writer, r *links.Report) {
 	}
 
 	if r.Inferred {
-		fmt.Fprintln(w, "\nRacks inferred from bandwidth (host locations are unknown):")
+		fmt.Fprintln(w, "\nHosts have no locations; sites are inferred from round trips, and racks from bandwidth:")
 		for _, node := range r.Topology.Nodes() {
 			fmt.Fprintf(w, "%s\t%s\t\t\n", node.Location, node.Name)
 		}

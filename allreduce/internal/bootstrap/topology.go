@@ -229,7 +229,7 @@ func groupRanks(members []member, key func(*member) string) [][]int {
 }
 
 // resolveLocations returns the location of each rank. It uses the most specific one reported by any
-// rank on the same node or by the profile's topology.
+// rank on the same node, or that in the profile's topology if it agrees and is more specific still.
 func (m *Mesh) resolveLocations() []string {
 	// A location ends with its node, as in "node=n3". That is the key of the best one so far. For ranks
 	// without a location, it is also stored under the machine.
@@ -248,7 +248,10 @@ func (m *Mesh) resolveLocations() []string {
 	}
 	if topology := m.Profile.Topology; topology != nil {
 		for _, node := range topology.Nodes() {
-			offer("node="+node.Name, topology.Location(node))
+			key := "node=" + node.Name
+			if measured := topology.Location(node); agrees(measured, best[key]) {
+				offer(key, measured)
+			}
 		}
 	}
 
@@ -266,6 +269,21 @@ func (m *Mesh) resolveLocations() []string {
 	return locations
 }
 
+// agrees reports whether measured has all domains of a reported location. It may omit the coarse levels.
+func agrees(measured, reported string) bool {
+	parts := strings.Split(measured, "/")
+	for part := range strings.SplitSeq(reported, "/") {
+		level, domain, _ := strings.Cut(part, "=")
+		omitted := isCoarse(level) && placement.Domain(measured, level) == ""
+		if domain != "" && !omitted && !slices.Contains(parts, part) {
+			return false
+		}
+	}
+	return true
+}
+
+func isCoarse(level string) bool { return level == "region" || level == "zone" }
+
 // specificity scores how much a location reveals about the network. Region and zone count little,
 // because Kubernetes pods know them even if they know nothing else.
 func specificity(location string) int {
@@ -276,7 +294,7 @@ func specificity(location string) int {
 		if domain == "" {
 			continue
 		}
-		if level == "region" || level == "zone" {
+		if isCoarse(level) {
 			score += coarseLevel
 		} else {
 			score += fineLevel

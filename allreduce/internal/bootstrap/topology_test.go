@@ -1,7 +1,9 @@
 package bootstrap
 
 import (
+	"fmt"
 	"reflect"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -12,6 +14,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -127,6 +130,59 @@ func TestRingOrderFollowsTopology(t *testing.T) {
 	m = &Mesh{Profile: calibration.Default(), cfg: Config{RingOrder: []int{1, 0}}}
 	m.orderRing()
 	assert.Equal(t, []int{1, 0}, m.RingOrder, "the configured order")
+}
+
+// TestRingOrderFollowsMeasuredSites draws jobs on the hosts of a profile and on others, in any order and with any
+// number of ranks on each.
+func TestRingOrderFollowsMeasuredSites(t *testing.T) {
+	const numSites, measuredHosts, otherHosts = 3, 12, 3
+	levels := []placement.Level{{Name: "node", GBPerS: 10}, {Name: "rack", GBPerS: 1}, {Name: "zone", GBPerS: 1}, {Name: "cluster", GBPerS: 1}}
+	var nodes []placement.Node
+	for host := range measuredHosts {
+		location := fmt.Sprintf("site%d/rack%d", host%numSites, host%(2*numSites))
+		nodes = append(nodes, placement.Node{Name: fmt.Sprint(host), Location: location})
+	}
+	profile := calibration.Default()
+	var err error
+	profile.Topology, err = placement.NewTopology(levels, nodes)
+	require.NoError(t, err)
+
+	rnd := testenv.Rand(t)
+	for range 100 {
+		var hosts, labels []string
+		var siteOf, rackOf []int // the racks are those of labels that contradict the profile
+		for range 1 + rnd.IntN(20) {
+			host := rnd.IntN(measuredHosts + otherHosts)
+			site := host % numSites
+			if host >= measuredHosts {
+				site = numSites
+			}
+			hosts = append(hosts, fmt.Sprint(host))
+			siteOf = append(siteOf, site)
+			rackOf = append(rackOf, host/4)
+			labels = append(labels, fmt.Sprintf("rack=r%d/node=%d", host/4, host))
+		}
+
+		assertEnteredOnce(t, siteOf, meshAt(hosts, nil, profile).RingOrder)
+		labeled := meshAt(hosts, labels, profile)
+		assertEnteredOnce(t, rackOf, labeled.RingOrder)
+		assert.Equal(t, labels, labeled.Locations)
+	}
+}
+
+// assertEnteredOnce checks that the ring enters no domain twice. order is nil for rank order.
+func assertEnteredOnce(t *testing.T, domainOf, order []int) {
+	t.Helper()
+	ring := slices.Clone(domainOf)
+	for position, rank := range order {
+		ring[position] = domainOf[rank]
+	}
+
+	visits := slices.Compact(ring)
+	if len(visits) > 1 && visits[0] == visits[len(visits)-1] { // the ring closes
+		visits = visits[1:]
+	}
+	assert.Len(t, visits, len(slices.Compact(slices.Sorted(slices.Values(domainOf)))))
 }
 
 func TestMeasuredNodes(t *testing.T) {

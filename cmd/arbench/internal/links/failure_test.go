@@ -101,7 +101,7 @@ func TestFirstErrorIsReturned(t *testing.T) {
 	testenv.Long(t)
 	useSmallSizes(t)
 	measure := func(ctx context.Context, p *prober) error {
-		_, err := Measure(ctx, p.g, p.g)
+		_, err := measureEverything(ctx, p.g)
 		return err
 	}
 	survey := func(ctx context.Context, p *prober) error {

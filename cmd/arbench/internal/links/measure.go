@@ -9,11 +9,11 @@ import (
 	"github.com/ringo-ccl/ringo/placement"
 )
 
-// Report is the result of Measure. It is identical on all ranks.
+// Report is the result of [Survey] and [Report.MeasureAllReduce]. It is identical on all ranks.
 type Report struct {
-	// Topology holds the hosts, their racks and the cost of each level.
+	// Topology holds the hosts, their locations and the cost of each level.
 	Topology *placement.Topology
-	// Inferred is set if host locations were unknown and racks were inferred from bandwidth.
+	// Inferred is set if host locations were unknown and the measurements have shown sites or racks.
 	Inferred bool
 	// Slow describes each unusually slow host or link. Compared is the number of hosts checked,
 	// which excludes hosts that are alone in their rack.
@@ -23,25 +23,28 @@ type Report struct {
 	Overlap float64
 	// Predictions compares the cost model with measurements.
 	Predictions []Prediction
+
+	hostOf []int // by rank: the index of its node in Topology
 }
 
-// Measure measures the links between the hosts of g, which must use a network transport and the
-// flat algorithm. auto must have the same ranks and automatic selection. All ranks must call
-// Measure. It takes a few seconds per doubling of the host count, and longer on slow links.
-func Measure(ctx context.Context, g, auto *allreduce.Group) (*Report, error) {
+// Survey measures the links between the hosts of g, which must use a network transport and the flat
+// algorithm. All ranks must call it. It takes a few seconds per doubling of the host count, and longer on
+// slow links.
+func Survey(ctx context.Context, g *allreduce.Group) (*Report, error) {
 	info := g.Info()
-	p := newProber(g, info.Hosts, info.Locations)
-	r, err := p.survey(ctx)
-	if err != nil {
-		return nil, err
-	}
+	return newProber(g, info.Hosts, info.Locations).survey(ctx)
+}
 
-	r.Predictions, err = measurePredictions(ctx, auto, r.Topology, p.hostOf)
+// MeasureAllReduce sets r.Predictions and r.Overlap. g must have the ranks of the survey and automatic
+// selection, and should have r.Topology in its profile, as the predictions assume. All ranks must call it.
+func (r *Report) MeasureAllReduce(ctx context.Context, g *allreduce.Group) error {
+	var err error
+	r.Predictions, err = measurePredictions(ctx, g, r.Topology, r.hostOf)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	r.Overlap, err = measureOverlap(ctx, auto)
-	return r, err
+	r.Overlap, err = measureOverlap(ctx, g)
+	return err
 }
 
 // A prober measures the links between the hosts of a group. Its methods that take a context are
@@ -67,7 +70,7 @@ func newProber(g *allreduce.Group, hostNames, locations []string) *prober {
 	p := &prober{g: g}
 
 	// The levels are those of rank 0, unless any rank disagrees. Without levels, survey replaces the
-	// hosts' locations with inferred racks or clears them.
+	// hosts' locations with inferred ones or clears them.
 	p.levelNames, _, _ = parseLocation(locations[0])
 	for rank, name := range hostNames {
 		levelNames, domains, node := parseLocation(locations[rank])
@@ -116,12 +119,14 @@ func (p *prober) survey(ctx context.Context) (*Report, error) {
 		return nil, err
 	}
 
-	r := &Report{}
+	r := &Report{hostOf: p.hostOf}
 	if len(p.levelNames) == 0 {
-		r.Inferred, err = p.adoptInferredRacks(ctx, m)
-		if err != nil {
-			return nil, err
+		var locations []string
+		locations, p.levelNames = m.inferLocations() // all ranks have the same m
+		for host, location := range locations {
+			p.hosts[host].location = location
 		}
+		r.Inferred = len(p.levelNames) > 0
 	}
 
 	levels, err := p.measureLevels(ctx, m)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -64,6 +65,14 @@ func twoRacks(link rankPair, _ int) float64 {
 	return nic / 4
 }
 
+// twoSites is the distance between hosts, of which the even and the odd ones share a site.
+func twoSites(link rankPair) time.Duration {
+	if link[0]%2 == link[1]%2 {
+		return 0
+	}
+	return 3 * time.Millisecond
+}
+
 func TestSurvey(t *testing.T) {
 	testenv.Long(t)
 	// Two pairs use the uplink at once.
@@ -88,6 +97,20 @@ func TestSurvey(t *testing.T) {
 			wantLevels:    twoRackLevels,
 			wantLocations: []string{"rack1", "rack2", "rack1", "rack2"},
 			wantInferred:  true,
+		},
+		{
+			name:    "inferred sites",
+			network: &fakeNetwork{locations: make([]string, 4), distance: twoSites},
+			// The latency takes a fifth of each call, while two pairs use the uplink.
+			wantLevels:    []string{"node 5 µs 10 GB/s assumed", "zone 20 µs 0.04 GB/s", "cluster 3020 µs 0.063 GB/s"},
+			wantLocations: []string{"site1", "site2", "site1", "site2"},
+			wantInferred:  true,
+		},
+		{
+			name:          "labels instead of sites",
+			network:       &fakeNetwork{locations: []string{"rack=a", "rack=b", "rack=a", "rack=b"}, distance: twoSites},
+			wantLevels:    []string{"node 5 µs 10 GB/s assumed", "rack 20 µs 0.04 GB/s", "cluster 3020 µs 0.063 GB/s"},
+			wantLocations: []string{"a", "b", "a", "b"},
 		},
 		{
 			name:          "inconsistent locations and no racks",
@@ -154,12 +177,20 @@ func useSmallSizes(t *testing.T) {
 	t.Cleanup(func() { sizes = all })
 }
 
+func measureEverything(ctx context.Context, g *allreduce.Group) (*Report, error) {
+	r, err := Survey(ctx, g)
+	if err != nil {
+		return nil, err
+	}
+	return r, r.MeasureAllReduce(ctx, g)
+}
+
 // TestMeasure runs in real time, because the overlap is measured with a real computation.
 func TestMeasure(t *testing.T) {
 	useSmallSizes(t)
 	reports := make([]*Report, 2)
 	allreducetest.Run(t, 2, func(ctx context.Context, g *allreduce.Group) (err error) {
-		reports[g.Rank()], err = Measure(ctx, g, g)
+		reports[g.Rank()], err = measureEverything(ctx, g)
 		return err
 	}, allreducetest.InProcess())
 
@@ -171,7 +202,7 @@ func TestMeasure(t *testing.T) {
 	require.Len(t, r.Topology.Nodes(), 1)
 	assert.False(t, r.Topology.Levels()[0].Assumed)
 	assert.InDelta(t, 0.5, r.Overlap, 0.5)
-	require.Len(t, r.Predictions, len(sizes))
+	require.NotEmpty(t, r.Predictions)
 	for i, p := range r.Predictions {
 		assert.Equal(t, sizes[i], p.Bytes)
 		assert.Positive(t, p.Predicted)
@@ -182,7 +213,7 @@ func TestMeasure(t *testing.T) {
 // TestSingleRank checks a group that has no link to measure.
 func TestSingleRank(t *testing.T) {
 	allreducetest.Run(t, 1, func(ctx context.Context, g *allreduce.Group) error {
-		r, err := Measure(ctx, g, g)
+		r, err := measureEverything(ctx, g)
 		if err != nil {
 			return err
 		}

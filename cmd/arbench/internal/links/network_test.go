@@ -33,6 +33,8 @@ type fakeNetwork struct {
 	locations []string
 	// bandwidth returns the GB/s of a link in its nth measurement, from 1. The default is nic.
 	bandwidth func(link rankPair, n int) float64
+	// distance returns the latency of a link in addition to the constant. The default is 0.
+	distance func(link rankPair) time.Duration
 
 	mu           sync.Mutex
 	members      map[string][]int   // of each pair, by group ID
@@ -53,7 +55,7 @@ func (n *fakeNetwork) Observe(_ context.Context, e observe.Event) {
 	case observe.OperationStarted:
 		link, measurement := n.addCall(e.Group, e.Operation.Bytes)
 		bytesPerNanosecond := n.bandwidth(link, measurement)
-		<-time.After(latency + time.Duration(float64(e.Operation.Bytes)/bytesPerNanosecond))
+		<-time.After(latency + n.distance(link) + time.Duration(float64(e.Operation.Bytes)/bytesPerNanosecond))
 	}
 }
 
@@ -89,6 +91,9 @@ func (n *fakeNetwork) run(t *testing.T, f func(context.Context, *prober) error, 
 	n.bulkCalls = map[rankPair][]int{}
 	if n.bandwidth == nil {
 		n.bandwidth = func(rankPair, int) float64 { return nic }
+	}
+	if n.distance == nil {
+		n.distance = func(rankPair) time.Duration { return 0 }
 	}
 
 	var hostNames []string

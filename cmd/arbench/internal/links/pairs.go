@@ -14,7 +14,8 @@ import (
 // sample holds the latency and bandwidth of a link. The zero value means not measured.
 type sample struct {
 	us, gbPerS  float64
-	gb, seconds float64 // volume per direction and duration of the bandwidth test
+	roundTrip   time.Duration // the shortest, which noise affects least
+	gb, seconds float64       // volume per direction and duration of the bandwidth test
 }
 
 func (s sample) measured() bool { return s.gbPerS > 0 }
@@ -153,18 +154,18 @@ const (
 	firstSize, lastSize = 128 << 10, 4 << 20
 	// minDuration is the minimum duration of the bandwidth test.
 	minDuration = 100 * time.Millisecond
-	// latencyCalls is the number of calls in the latency test.
-	latencyCalls = 50
+	// The latency test lasts for minDuration, within these numbers of round trips.
+	minRoundTrips, maxRoundTrips = 4, 25
 )
 
 // measureOwnLink measures the link between the two ranks of pair: first the latency, then the
 // bandwidth while all pairs are active. A rank whose pair is nil only keeps step with the others, and
 // gets the zero sample.
 func (p *prober) measureOwnLink(ctx context.Context, pair *allreduce.Group) (sample, error) {
-	var latency time.Duration
+	var latency, roundTrip time.Duration
 	var err error
 	if pair != nil {
-		latency, err = timeAllReduce(ctx, pair, 1, latencyCalls)
+		latency, roundTrip, err = measureLatency(ctx, pair)
 		if err != nil {
 			return sample{}, err
 		}
@@ -176,7 +177,7 @@ func (p *prober) measureOwnLink(ctx context.Context, pair *allreduce.Group) (sam
 	var elements int
 	var perCall time.Duration
 	if pair != nil {
-		elements, perCall, err = chooseSize(ctx, pair)
+		elements, perCall, err = chooseSize(ctx, pair, latency)
 		if err != nil {
 			return sample{}, err
 		}
@@ -193,18 +194,49 @@ func (p *prober) measureOwnLink(ctx context.Context, pair *allreduce.Group) (sam
 	}
 	duration := max(minDuration, time.Duration(4*slowest[0]*1e9))
 	calls := int(duration/max(perCall, 1)) + 1
-	return measureBandwidth(ctx, pair, elements, calls, latency)
+	s, err := measureBandwidth(ctx, pair, elements, calls, latency)
+	s.roundTrip = roundTrip
+	return s, err
 }
 
-// chooseSize doubles the message size until a call takes an eighth of minDuration. It returns the
-// size and the duration of a call.
-func chooseSize(ctx context.Context, pair *allreduce.Group) (elements int, perCall time.Duration, err error) {
+// measureLatency returns the median one-way latency between the ranks of pair, and their shortest round trip.
+// Both are identical on the two ranks.
+//
+// It times two calls together. If one rank is ahead, its calls take a round trip and no time in turn.
+func measureLatency(ctx context.Context, pair *allreduce.Group) (latency, shortest time.Duration, err error) {
+	var seconds []float64
+	start := time.Now()
+	for more := true; more; {
+		// Both ranks must stop together, so the calls carry their wish to continue.
+		var wish [1]float32
+		if len(seconds)+1 < minRoundTrips || (len(seconds)+1 < maxRoundTrips && time.Since(start) < minDuration) {
+			wish[0] = 1
+		}
+
+		sent := time.Now()
+		for range 2 {
+			if err := allreduce.AllReduce(ctx, pair, wish[:], reduce.Max); err != nil {
+				return 0, 0, fmt.Errorf("measure latency: %w", err)
+			}
+		}
+		seconds = append(seconds, time.Since(sent).Seconds())
+		more = wish[0] != 0
+	}
+
+	slowest := []float64{bench.Median(seconds) / 2, slices.Min(seconds)}
+	err = allreduce.AllReduce(ctx, pair, slowest, reduce.Max)
+	return time.Duration(slowest[0] * 1e9), time.Duration(slowest[1] * 1e9), err
+}
+
+// chooseSize doubles the message size until a call takes an eighth of minDuration, and four times the
+// latency. It returns the size and the duration of a call.
+func chooseSize(ctx context.Context, pair *allreduce.Group, latency time.Duration) (elements int, perCall time.Duration, err error) {
 	for elements = firstSize; ; elements *= 2 {
 		perCall, err = timeAllReduce(ctx, pair, elements, 2)
 		if err != nil {
 			return 0, 0, err
 		}
-		if perCall >= minDuration/8 || elements >= lastSize {
+		if perCall >= max(minDuration/8, 4*latency) || elements >= lastSize {
 			return elements, perCall, nil
 		}
 	}

@@ -4,9 +4,12 @@ import (
 	"context"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/observe"
 )
 
 func TestRounds(t *testing.T) {
@@ -72,11 +75,39 @@ func TestBandwidthTest(t *testing.T) {
 	}
 }
 
+// TestLatencyTestIsShort counts the calls, of which two make a round trip.
+func TestLatencyTestIsShort(t *testing.T) {
+	for distance, wantCalls := range map[time.Duration]int{0: 2 * maxRoundTrips, 10 * time.Millisecond: 12, time.Second: 2 * minRoundTrips} {
+		calls := 0
+		count := observerFunc(func(e observe.Event) {
+			if e.Kind == observe.OperationStarted && e.Group.Subgroup && e.Group.Rank == 0 && e.Operation.Bytes == elementSize {
+				calls++
+			}
+		})
+
+		n := &fakeNetwork{locations: make([]string, 2), distance: func(rankPair) time.Duration { return distance }}
+		n.bandwidth = func(rankPair, int) float64 { return nic / 100 }
+		n.run(t, func(ctx context.Context, p *prober) error {
+			pair, err := p.g.Split(ctx, 0, 0)
+			if err != nil {
+				return err
+			}
+			defer pair.Close()
+
+			oneWay, roundTrip, err := measureLatency(ctx, pair)
+			assert.InDelta(t, latency+distance, oneWay, float64(latency))
+			assert.InDelta(t, 2*oneWay, roundTrip, 2)
+			return err
+		}, count)
+		assert.Equal(t, wantCalls, calls, "distance %v", distance)
+	}
+}
+
 // TestFastLink checks that the size stops growing on a link that takes no time at all.
 func TestFastLink(t *testing.T) {
 	n := &fakeNetwork{locations: make([]string, 1)}
 	n.run(t, func(ctx context.Context, p *prober) error {
-		elements, _, err := chooseSize(ctx, p.g)
+		elements, _, err := chooseSize(ctx, p.g, latency)
 		assert.Equal(t, lastSize, elements)
 		if err != nil {
 			return err

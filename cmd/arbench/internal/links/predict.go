@@ -20,7 +20,8 @@ type Prediction struct {
 // sizes lists the message sizes in bytes for Report.Predictions.
 var sizes = []int{64 << 10, 256 << 10, 1 << 20, 4 << 20, 16 << 20}
 
-// measurePredictions measures AllReduce at each size and evaluates the cost model for it.
+// measurePredictions measures AllReduce at each size and evaluates the cost model for it. It omits the sizes
+// that would take seconds per call.
 func measurePredictions(ctx context.Context, auto *allreduce.Group, t *placement.Topology, hostOf []int) ([]Prediction, error) {
 	if auto.Size() < 2 {
 		return nil, nil
@@ -42,6 +43,9 @@ func measurePredictions(ctx context.Context, auto *allreduce.Group, t *placement
 
 		predicted := t.AllReduce(hostOf, &placement.Job{Bytes: float64(bytes)})
 		predictions = append(predictions, Prediction{Bytes: bytes, Predicted: predicted.Seconds, Measured: typical.Seconds()})
+		if typical > time.Second/4 { // the next size is four times as large
+			break
+		}
 	}
 	return predictions, nil
 }
