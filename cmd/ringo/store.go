@@ -58,13 +58,14 @@ func parseHostPort(address string) (string, error) {
 	return address, err
 }
 
-// onNetwork fills in an empty host in listen with this host's first address on network, if that is set.
-func onNetwork(listen, network string) (string, error) {
+// onNetwork fills in an empty host in listen with this host's first address on the first of networks, if
+// there are any. Every host is on all of them, so one suffices.
+func onNetwork(listen, networks string) (string, error) {
 	host, port, _ := net.SplitHostPort(listen) // parseHostPort has checked it
-	if host != "" || network == "" {
+	if host != "" || networks == "" {
 		return listen, nil
 	}
-	hosts, err := netif.HostsOn(network)
+	hosts, err := netif.HostsOn(networks)
 	if err != nil {
 		return "", cli.Usagef("%v", err)
 	}

@@ -24,3 +24,14 @@ func TestBinaryTokenFile(t *testing.T) {
 	_, err = OpenForHosts("test")
 	assert.ErrorContains(t, err, "not text")
 }
+
+func TestListOfNetworks(t *testing.T) {
+	t.Setenv("RINGO_NETWORK", "127.0.0.0/8,127.0.0.1/32")
+	s, err := OpenForHosts("test")
+	require.NoError(t, err)
+	s.Close()
+
+	t.Setenv("RINGO_NETWORK", "127.0.0.0/8,nosuch0")
+	_, err = OpenForHosts("test")
+	assert.ErrorContains(t, err, `"nosuch0" (RINGO_NETWORK)`)
+}

@@ -114,7 +114,7 @@ var (
 	anonymous = regexp.MustCompile(`^(|[\d,-]+|root|user|admin|ringo|nvidia|cuda|gpu|host|node|localhost|true|false|none|all)$`)
 	// publicVariable matches the variables whose values are settings, not names.
 	publicVariable = regexp.MustCompile(`^(GO[A-Z]+|CUDA_VISIBLE_DEVICES|(RINGO|NCCL)_(TRANSPORT|IB_\w+|\w+_LEVEL|\w+_TIMEOUT|` +
-		`REDUCTION_ORDER|LOG|DEBUG|ALGO|PROTO|NET|NETWORK|SOCKET_IFNAME))$`)
+		`REDUCTION_ORDER|LOG|DEBUG|ALGO|ALGORITHM|PROTO|NET|NETWORK|SOCKET_IFNAME))$`)
 	// quotedVariable matches the other variables whose values the library may quote.
 	quotedVariable = regexp.MustCompile(`^(RINGO_|MASTER_ADDR|SLURM_\w+_NODELIST)`)
 )
@@ -162,7 +162,9 @@ func (a *anonymizer) clearFields(k *Rank) {
 	}
 
 	for i, old := range k.Interfaces {
-		k.Interfaces[i] = Interface{Name: old.Name, Subnet: old.subnet(), MTU: old.MTU}
+		k.Interfaces[i].Subnet = old.subnet()
+		k.Interfaces[i].Alias = old.address()
+		k.Interfaces[i].Address = netip.Prefix{}
 	}
 	for i := range k.Topology.Ports {
 		k.Topology.Ports[i].GID = netip.Addr{}

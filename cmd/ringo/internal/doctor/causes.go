@@ -26,6 +26,7 @@ const (
 	limitFinite     cause.Code = "limit-finite"
 	noHugePages     cause.Code = "no-huge-pages"
 	noProfile       cause.Code = "no-profile"
+	networkUnused   cause.Code = "network-unused"
 
 	mtuMismatch      cause.Code = "mtu-mismatch"
 	smallMTU         cause.Code = "small-mtu"
@@ -106,6 +107,7 @@ var isProblem = map[cause.Code]bool{
 	limitFinite:             false,
 	noHugePages:             false,
 	noProfile:               false,
+	networkUnused:           false,
 	smallMTU:                false,
 	portUnused:              false,
 	pastPortErrors:          false,

@@ -32,6 +32,7 @@ func (r *Report) diagnose() {
 	r.checkNVLinks()
 	r.checkUniformity()
 	r.checkMTUs()
+	r.checkUnusedNetworks()
 	r.checkSharing()
 	r.checkProfile()
 	r.checkComparison()
@@ -271,8 +272,7 @@ func (r *Report) subnetsInUse() []string {
 	for _, k := range r.Ranks {
 		joinFailed := k.Transport == ""
 		for _, i := range k.Interfaces {
-			inUse := strings.HasPrefix(k.Network, i.Name+" ") // Network begins with the name of the interface
-			if inUse || joinFailed {
+			if k.uses(i) || joinFailed {
 				subnets[i.subnet()] = true
 			}
 		}

@@ -8,11 +8,13 @@ import (
 	"os"
 	"regexp"
 	"runtime"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/internal/net/netif"
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -45,11 +47,17 @@ const unlimited = -1
 
 // Interface is an address of a network interface that is up.
 type Interface struct {
-	Name    string       `json:"name"`
-	Address netip.Prefix `json:"address,omitzero"`
-	Subnet  string       `json:"subnet,omitempty"` // a pseudonym, which replaces Address
-	MTU     int          `json:"mtu"`
+	Name      string       `json:"name"`
+	Address   netip.Prefix `json:"address,omitzero"`
+	Subnet    string       `json:"subnet,omitempty"` // a pseudonym, which replaces Address
+	Alias     string       `json:"alias,omitempty"`  // a pseudonym of the address itself
+	MTU       int          `json:"mtu"`
+	Type      string       `json:"type,omitempty"` // Linux's DEVTYPE, such as "bridge"; a plain NIC has none
+	NoCarrier bool         `json:"no_carrier,omitempty"`
+	Selected  bool         `json:"selected,omitempty"` // by RINGO_NETWORK
 }
+
+func (i Interface) address() string { return cmp.Or(i.Alias, i.Address.Addr().String()) }
 
 func (i Interface) subnet() string { return cmp.Or(i.Subnet, i.Address.Masked().String()) }
 
@@ -100,6 +108,7 @@ func limit(resource int) int64 {
 
 func interfaces() (list []Interface) {
 	all, _ := net.Interfaces()
+	selected, _ := netif.On(os.Getenv("RINGO_NETWORK")) // Join reports the error
 	for _, i := range all {
 		if i.Flags&net.FlagUp == 0 {
 			continue
@@ -107,9 +116,17 @@ func interfaces() (list []Interface) {
 		addresses, _ := i.Addrs()
 		for _, a := range addresses {
 			prefix, err := netip.ParsePrefix(a.String())
-			if err == nil && prefix.Addr().IsGlobalUnicast() {
-				list = append(list, Interface{Name: i.Name, Address: prefix, MTU: i.MTU})
+			if err != nil || !prefix.Addr().IsGlobalUnicast() {
+				continue
 			}
+			list = append(list, Interface{
+				Name:      i.Name,
+				Address:   prefix,
+				MTU:       i.MTU,
+				Type:      search("/sys/class/net/"+i.Name+"/uevent", `DEVTYPE=(\w+)`),
+				NoCarrier: i.Flags&net.FlagRunning == 0,
+				Selected:  slices.Contains(selected, netif.Addr{Prefix: prefix, Device: i.Name}),
+			})
 		}
 	}
 	return list

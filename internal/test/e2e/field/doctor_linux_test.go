@@ -51,3 +51,26 @@ func TestDoctor(t *testing.T) {
 	assert.Regexp(t, `PROBLEM on rank 1 .*: the MTU on 10.99.0.0/\d+ is 1400`, report)
 	assert.Regexp(t, `PROBLEM .*cannot join.*10\.99\.0\.3`, report)
 }
+
+// TestDoctorSuggestsSecondNetwork also gives each host a container bridge, and then follows the advice.
+func TestDoctorSuggestsSecondNetwork(t *testing.T) {
+	h := newHosts(t, 2, testhosts.LAN{Name: "eth1", Subnet: "10.98.0"}, testhosts.Ethernet) // the store is on the last
+	for _, host := range h {
+		require.NoError(t, host.Run("", "ip", "link", "add", "docker0", "up", "type", "bridge"))
+		require.NoError(t, host.Run("", "ip", "address", "add", "172.17.0.1/16", "dev", "docker0"))
+	}
+	ringo, err := testenv.Build(t.TempDir(), "../../../../cmd/ringo")
+	require.NoError(t, err)
+
+	doctor := func(variables ...string) string {
+		j := harness.NewTestJob(t, "doctor", nil, h...)
+		j.Program = []string{ringo, "doctor", "--device", "cpu", "-e", "64K", "-J", os.DevNull}
+		j.Variables = harness.RingoVariables
+		j.Env = append(variables, "RINGO_TRANSPORT=tcp")
+		start(t, j)
+		harness.RequireSuccess(t, j.Ranks...)
+		return j.Ranks[0].Output()
+	}
+	assert.Regexp(t, `RINGO_NETWORK=eth0,eth1\s`, doctor())
+	assert.NotContains(t, doctor("RINGO_NETWORK=eth0,eth1"), "network-unused")
+}

@@ -131,6 +131,7 @@ func TestListeningAddresses(t *testing.T) {
 		"default":          {want: []string{"*"}},
 		"interface":        {setting: "RINGO_NETWORK=eth0", want: []string{selected, loopback}},
 		"subnet":           {setting: "RINGO_NETWORK=10.99.0.0/24", want: []string{selected, loopback}},
+		"list":             {setting: "RINGO_NETWORK=eth0,10.98.0.0/24", want: []string{other, selected, loopback}},
 		"directory":        {setting: "RINGO_NETWORK=eth0", store: fileStore(t), want: []string{selected, loopback}},
 		"store on another": {setting: "RINGO_NETWORK=eth0", store: "tcp://" + other + ":29000", want: []string{other, selected, loopback}},
 	}
