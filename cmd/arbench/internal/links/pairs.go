@@ -154,8 +154,9 @@ const (
 	firstSize, lastSize = 128 << 10, 4 << 20
 	// minDuration is the minimum duration of the bandwidth test.
 	minDuration = 100 * time.Millisecond
-	// The latency test lasts for minDuration, within these numbers of round trips.
-	minRoundTrips, maxRoundTrips = 4, 25
+	// The latency test lasts for minDuration, within these numbers of round trips. With fewer, a busy host may
+	// delay them all, and seem to be a site of its own.
+	minRoundTrips, maxRoundTrips = 12, 25
 )
 
 // measureOwnLink measures the link between the two ranks of pair: first the latency, then the

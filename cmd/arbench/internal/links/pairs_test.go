@@ -77,7 +77,7 @@ func TestBandwidthTest(t *testing.T) {
 
 // TestLatencyTestIsShort counts the calls, of which two make a round trip.
 func TestLatencyTestIsShort(t *testing.T) {
-	for distance, wantCalls := range map[time.Duration]int{0: 2 * maxRoundTrips, 10 * time.Millisecond: 12, time.Second: 2 * minRoundTrips} {
+	for distance, wantCalls := range map[time.Duration]int{0: 2 * maxRoundTrips, 4 * time.Millisecond: 28, time.Second: 2 * minRoundTrips} {
 		calls := 0
 		count := observerFunc(func(e observe.Event) {
 			if e.Kind == observe.OperationStarted && e.Group.Subgroup && e.Group.Rank == 0 && e.Operation.Bytes == elementSize {
