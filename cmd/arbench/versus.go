@@ -28,7 +28,9 @@ type versusOptions struct {
 	suite      versus.Suite
 	peersNamed bool // the peers were selected explicitly
 	preset     string
-	network    versus.Network
+
+	network      versus.Network
+	drawsNetwork bool // from seed
 
 	// Each transport is measured with each number of ranks.
 	transports []string
@@ -110,6 +112,19 @@ ones as Ringo. Naming nccl or cuda-openmpi implies --device cuda.
 runs them in 8 network namespaces of this Linux machine, on links with that rate
 and one-way delay. With --gbit, the report shows the network's lower bound.
 
+Conditions may follow the hosts, as in "--emulate 4,flow=0.1,slow=0.25":
+
+  flow=GBIT      limit each TCP connection
+  slow=SHARE     give this share of the connections a quarter of that limit
+  loss=P         lose a packet of 9,000 bytes with this probability
+  buffer=SIZE    drop what exceeds this queue at the switch's port to a host
+  sites=0011     put each host at the site with its digit
+  uplink=GBIT    limit the traffic out of each site, and into it
+  distance=TIME  add this one-way delay between sites
+  tcp=NAME       cubic (the default with drops), bbr or reno, with slow start
+
+"--emulate random" draws a network from --seed, and prints its flags.
+
 "--preset reference --hosts H1,...,H8" sums 256 MiB of float32 on 8 hosts with
 one GPU each. It compares the median of 10 calls with those of NCCL, Open MPI,
 CUDA-aware Open MPI and Baidu's ring. Other flags override the preset.`
@@ -159,7 +174,7 @@ func (o *versusOptions) declare(f *cli.Flags) {
 	f.Add("d", "datatype", "TYPE", "float32", "float32 or bfloat16", cli.Into(&shared.Type, elements.Find), elements.Complete)
 	f.Add("", "sizes", "LIST", "", "comma-separated sizes (default four random ones per operation, from 32 to 8M)",
 		cli.Into(&o.sizes, parseSizes), cli.NoCompletion)
-	f.Add("", "seed", "N", "", "seed of the sizes and of the order of the cases (default random)",
+	f.Add("", "seed", "N", "", "seed of the sizes, the order of the cases and the emulated network (default random)",
 		cli.Into(&o.seed, cli.Seed), cli.NoCompletion)
 	f.Add("b", "minbytes", "SIZE", "", "minimum size, instead of --sizes",
 		cli.Into(&o.series.First, bench.ParseSize), cli.NoCompletion)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -46,7 +47,9 @@ func (o *versusOptions) declareCluster(f *cli.Flags) {
 	f.Add("", "hosts", "LIST", "", "hosts to divide the ranks among, starting with this one; -np defaults to one rank each",
 		cli.Into(&o.suite.Hosts, cli.Strings), cli.NoCompletion)
 	f.Add("", "ssh", "COMMAND", "", `log in to --hosts with this command, as in "ssh -p 2222"`, o.setSSH, cli.NoCompletion)
-	f.Add("", "emulate", "N", "", "emulate N hosts on this machine, instead of --hosts; needs --gbit", o.setEmulated, cli.NoCompletion)
+	f.Add("", "emulate", "N[,CONDITION...]", "",
+		"emulate N hosts on this machine, instead of --hosts; needs --gbit. Or random, for a network drawn from --seed",
+		o.setEmulated, cli.NoCompletion)
 	f.Add("", "gbit", "RATE", "", "Gbit/s of each host's link in each direction, for --emulate and the lower bound",
 		cli.Into(&o.network.Gbit, cli.Float), cli.NoCompletion)
 	f.Add("", "latency", "TIME", "0s", "one-way delay between two hosts, for --emulate and the lower bound",
@@ -70,14 +73,22 @@ func (o *versusOptions) setSSH(command string) (err error) {
 	return err
 }
 
+// randomNetwork is the value of --emulate that draws the network.
+const randomNetwork = "random"
+
 func (o *versusOptions) setEmulated(text string) error {
-	hosts, err := strconv.Atoi(text)
-	if err != nil || hosts < 2 || hosts > emulate.MaxHosts {
-		return fmt.Errorf("want 2 to %d hosts", emulate.MaxHosts)
-	}
-	o.suite.Hosts = emulate.Hosts(hosts)
 	o.suite.Emulated = true
-	return nil
+	o.drawsNetwork = text == randomNetwork
+	if o.drawsNetwork {
+		return nil
+	}
+
+	spec, err := emulate.Parse(text)
+	spec.Gbit = o.network.Gbit
+	spec.Latency = o.network.Latency
+	o.network.Spec = spec
+	o.suite.Hosts = emulate.Hosts(spec.Hosts)
+	return err
 }
 
 // applyPreset sets the flags of the preset that are not on the command line.
@@ -111,8 +122,7 @@ func (o *versusOptions) applyPreset(flags *pflag.FlagSet) error {
 // completeCluster derives the options of a comparison on GPUs or several hosts, and rejects those that
 // cannot be applied to all libraries there.
 func (o *versusOptions) completeCluster(isSet func(name string) bool) error {
-	o.network.Hosts = len(o.suite.Hosts)
-	if err := o.checkNetwork(isSet); err != nil {
+	if err := o.completeNetwork(isSet); err != nil {
 		return err
 	}
 	if !o.suite.GPU && len(o.suite.Hosts) == 0 {
@@ -152,25 +162,43 @@ func (o *versusOptions) inferDevice(isSet func(name string) bool) error {
 	return nil
 }
 
-// checkNetwork checks the flags that describe the network between the hosts.
-func (o *versusOptions) checkNetwork(isSet func(name string) bool) error {
-	const minGbit, maxGbit = 0.001, 10000
-	n := o.network
-	validRate := n.Gbit >= minGbit && n.Gbit <= maxGbit // false for NaN
-
+// completeNetwork checks the flags that describe the network between the hosts, and derives the hosts from them.
+func (o *versusOptions) completeNetwork(isSet func(name string) bool) error {
+	describesLinks := isSet("gbit") || isSet("latency")
 	switch {
 	case o.suite.Emulated && (isSet("hosts") || o.suite.GPU):
 		return cli.Usagef("--emulate cannot be combined with --hosts or GPUs")
 	case isSet("ssh") && !isSet("hosts"):
 		return cli.Usagef("--ssh needs --hosts")
-	case !o.suite.Emulated && !isSet("gbit") && !isSet("latency"):
+	case o.drawsNetwork && (describesLinks || isSet("np")):
+		return cli.Usagef("--emulate %s draws the hosts and the links; omit -np, --gbit and --latency", randomNetwork)
+	}
+
+	if o.drawsNetwork {
+		o.network.Spec = emulate.Draw(o.seed)
+		o.suite.Hosts = emulate.Hosts(o.network.Hosts)
+	}
+	o.network.Hosts = len(o.suite.Hosts)
+
+	if !o.suite.Emulated && !describesLinks {
 		return nil
+	}
+	return checkLinks(o.network.Spec)
+}
+
+func checkLinks(n emulate.Spec) error {
+	validRate := n.Gbit >= emulate.MinGbit && n.Gbit <= emulate.MaxGbit // false for NaN
+	switch {
 	case n.Hosts < 2:
 		return cli.Usagef("--gbit and --latency describe the links between several hosts; add --emulate or --hosts")
 	case !validRate:
-		return cli.Usagef("--gbit is %g, want the rate of a link, from %g to %d", n.Gbit, minGbit, maxGbit)
+		return cli.Usagef("--gbit is %g, want the rate of a link, from %g to %d", n.Gbit, emulate.MinGbit, emulate.MaxGbit)
 	case n.Latency < 0 || n.Latency > emulate.MaxDelay:
 		return cli.Usagef("--latency %v: want 0 to %v", n.Latency, emulate.MaxDelay)
+	}
+
+	if err := n.Check(); err != nil {
+		return cli.Usagef("--emulate: %w", err)
 	}
 	return nil
 }
@@ -245,9 +273,13 @@ func (o *versusOptions) compareEmulated(ctx context.Context, out io.Writer) erro
 		return cli.Status(status)
 	}
 
+	if o.drawsNetwork { // the report comes too late for a run that is killed
+		fmt.Fprintf(os.Stderr, "seed %d draws the network %s\n", o.seed, o.network.Flags())
+	}
+
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
-	network, err := emulate.Start(o.network.Hosts, emulate.Link{Gbit: o.network.Gbit, Delay: o.network.Latency}, fail)
+	network, err := emulate.Start(o.network.Spec, o.seed, fail)
 	if err != nil {
 		return fmt.Errorf("--emulate: %w", err)
 	}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -10,6 +11,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/cmd/arbench/internal/emulate"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/versus"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
@@ -95,6 +97,23 @@ func TestVersusCases(t *testing.T) {
 	assert.Equal(t, selected, o.selected)
 }
 
+func TestVersusDrawsNetwork(t *testing.T) {
+	networkOf := func(flags string) emulate.Spec {
+		o := newVersusOptions()
+		c, f := cli.Subcommand("vs", "", "", nil)
+		o.declare(f)
+		require.NoError(t, c.ParseFlags(strings.Fields(flags)))
+		require.NoError(t, o.complete(c.Flags().Changed))
+		assert.Equal(t, []int{o.network.Hosts}, o.ranks)
+		return o.network.Spec
+	}
+
+	seed := testenv.Seed(t)
+	drawn := networkOf(fmt.Sprint("--emulate random --seed ", seed))
+	assert.Equal(t, emulate.Draw(seed), drawn)
+	assert.Equal(t, drawn, networkOf(drawn.Flags()))
+}
+
 func TestVersusRefusesUnfairComparisons(t *testing.T) {
 	testenv.Long(t)
 	cases := map[string]string{
@@ -109,6 +128,9 @@ func TestVersusRefusesUnfairComparisons(t *testing.T) {
 		"--emulate 1":                    "want 2 to 32 hosts",
 		"--emulate 2":                    "--gbit is 0, want the rate",
 		"--emulate 2 --hosts a,b":        "cannot be combined",
+		"--emulate 2,loss=2 --gbit 1":    `loss is "2", want a probability`,
+		"--gbit 1 --emulate 2,flow=2":    "want at most the 1 of --gbit",
+		"--emulate random --gbit 1":      "omit -np, --gbit and --latency",
 		"--gbit 1":                       "add --emulate or --hosts",
 		"gloo --hosts 127.0.0.1,b":       "gloo has no benchmark",
 	}

@@ -183,10 +183,10 @@ var allowedImports = map[string][]string{
 		"internal/report/figure"},
 	"cmd/arbench/internal/compare": {"bench", "internal/report/wrap", "cmd/arbench/internal/stats"},
 	"cmd/arbench/internal/stats":   {},
-	"cmd/arbench/internal/emulate": {"internal/sys/fifo", "internal/sys/nshost"},
+	"cmd/arbench/internal/emulate": {"bench", "internal/sys/fifo", "internal/sys/nshost"},
 	"cmd/arbench/internal/versus": {"bench", "internal/report/figure", "cmd/arbench/internal/workload",
 		"cmd/arbench/internal/stats", "internal/control/launcher", "reduce", "internal/control/rdzv",
-		"cmd/internal/cli"},
+		"cmd/internal/cli", "cmd/arbench/internal/emulate"},
 
 	"cmd/ringo/internal/doctor": {"internal/report/plural", "internal/control/ranklist", "allreduce", "bench",
 		"internal/plan/calibration", "internal/plan/tuner", "cmd/internal/counters", "cmd/ringo/internal/gpustate",

@@ -1,5 +1,5 @@
 // Package emulate runs a command on several hosts that are namespaces of one Linux machine, and connects
-// them by links with a rate and a delay (docs/adr/testing.md).
+// them by the network that a [Spec] describes (docs/adr/testing.md).
 //
 // [Isolate] restarts the command as the first process of a PID namespace. That copy calls [Start], which
 // makes it the first host and creates the others. However it ends, the kernel then kills every process on
@@ -14,7 +14,7 @@ import (
 const (
 	// MaxHosts is the largest number of hosts. All namespaces share one ARP table, of 1,024 entries by default.
 	MaxHosts = 32
-	// MaxDelay is the longest delay of a link. A round trip must take less than TCP's first timeout of 1 s.
+	// MaxDelay is the longest delay between two hosts. A round trip must take less than TCP's first timeout of 1 s.
 	MaxDelay = 400 * time.Millisecond
 
 	// PrivateDir is the directory of which each host has its own. It is also the host's TMPDIR.
@@ -33,10 +33,4 @@ func Hosts(n int) []string {
 		hosts = append(hosts, fmt.Sprintf("%s.%d", subnet, i+1))
 	}
 	return hosts
-}
-
-// Link describes the connection of each host to a non-blocking switch.
-type Link struct {
-	Gbit  float64       // Gbit/s in each direction
-	Delay time.Duration // from one host to another
 }

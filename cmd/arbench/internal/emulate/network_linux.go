@@ -24,16 +24,17 @@ const (
 
 // Network is a set of emulated hosts. It is safe for concurrent use.
 type Network struct {
-	link      Link
+	spec      Spec
 	hosts     []*nshost.Host // the first is that of this process
 	booted    []*nshost.Host // the other hosts and the bridge
 	tunSwitch *tunSwitch     // nil with netem
 }
 
 // Start makes this process the first of the hosts that [Hosts] names, and creates the others. It uses netem
-// if the kernel has it, and otherwise a switch in this process, which calls fail if it stops working. The
-// process must be [Isolated], and may call Start only once.
-func Start(hosts int, link Link, fail func(error)) (*Network, error) {
+// if the network is ideal and the kernel has it. Otherwise it uses a switch in this process, which takes its
+// random choices from seed and calls fail if it stops working. The process must be [Isolated], and may call
+// Start only once.
+func Start(spec Spec, seed uint64, fail func(error)) (*Network, error) {
 	if !Isolated() { // the following would change the real machine
 		return nil, errors.New("the process is not isolated")
 	}
@@ -43,11 +44,11 @@ func Start(hosts int, link Link, fail func(error)) (*Network, error) {
 		}
 	}
 
-	n := &Network{link: link}
-	if err := n.bootHosts(Hosts(hosts)); err != nil {
+	n := &Network{spec: spec}
+	if err := n.bootHosts(Hosts(spec.Hosts)); err != nil {
 		return nil, fmt.Errorf("%w; %s", err, privilegeAdvice)
 	}
-	if err := n.connect(fail); err != nil {
+	if err := n.connect(seed, fail); err != nil {
 		return nil, err
 	}
 	for _, h := range n.hosts {
@@ -101,7 +102,14 @@ func (n *Network) bootHosts(names []string) error {
 }
 
 // connect creates the device of each host.
-func (n *Network) connect(fail func(error)) error {
+func (n *Network) connect(seed uint64, fail func(error)) error {
+	if n.spec.Conditions() != "" { // netem cannot tell connections apart
+		if err := n.connectWithTUN(seed, fail); err != nil {
+			return fmt.Errorf("conditions need TUN: %w; run modprobe tun", err)
+		}
+		return nil
+	}
+
 	bridge, err := n.boot("bridge")
 	if err != nil {
 		return err
@@ -111,9 +119,16 @@ func (n *Network) connect(fail func(error)) error {
 		return n.connectWithNetem(bridge)
 	}
 
-	n.tunSwitch, err = newTUNSwitch(n.hosts, n.link)
-	if err != nil {
+	if err := n.connectWithTUN(seed, fail); err != nil {
 		return fmt.Errorf("neither netem (%w) nor TUN (%w) is available; run modprobe sch_netem", netemErr, err)
+	}
+	return nil
+}
+
+func (n *Network) connectWithTUN(seed uint64, fail func(error)) (err error) {
+	n.tunSwitch, err = newTUNSwitch(n.hosts, n.spec, seed)
+	if err != nil {
+		return err
 	}
 	go func() { fail(fmt.Errorf("emulated switch: %w", n.tunSwitch.run())) }()
 	return nil
@@ -130,8 +145,8 @@ func (n *Network) connectWithNetem(bridge *nshost.Host) error {
 		return err
 	}
 
-	rate := fmt.Sprintf("%.0fbit", n.link.Gbit*1e9)
-	burst := max(maxPacket, n.bytesIn(100*time.Microsecond)) // makes up for a late timer
+	rate := fmt.Sprintf("%.0fbit", n.spec.Gbit*1e9)
+	burst := max(maxPacket, bytesIn(100*time.Microsecond, n.spec.Gbit)) // makes up for a late timer
 	for i, h := range n.hosts {
 		port := fmt.Sprint("port", i)
 		err := runAll(h,
@@ -143,7 +158,7 @@ func (n *Network) connectWithNetem(bridge *nshost.Host) error {
 
 		err = runAll(bridge,
 			fmt.Sprintf("ip link set %s mtu %d master switch up", port, mtu),
-			fmt.Sprintf("tc qdisc add dev %s root netem rate %s delay %dus limit %d", port, rate, n.link.Delay.Microseconds(), queuePackets))
+			fmt.Sprintf("tc qdisc add dev %s root netem rate %s delay %dus limit %d", port, rate, n.spec.Latency.Microseconds(), queuePackets))
 		if err != nil {
 			return err
 		}
@@ -151,38 +166,68 @@ func (n *Network) connectWithNetem(bridge *nshost.Host) error {
 	return nil
 }
 
-// bytesIn returns the number of bytes that a link carries in d.
-func (n *Network) bytesIn(d time.Duration) int { return int(n.link.Gbit * float64(d) / 8) }
-
 // configure sets up the device and TCP on h.
+func (n *Network) configure(h *nshost.Host) error {
+	err := runAll(h,
+		"ip link set lo up",
+		fmt.Sprintf("ip link set %s mtu %d txqueuelen %d up", device, mtu, queuePackets),
+		fmt.Sprintf("ip address add %s/24 dev %s noprefixroute", h.Name, device))
+	if err != nil {
+		return err
+	}
+
+	// One library's connections must not start with what another's have learned.
+	if err := setSysctls(h, map[string]string{"tcp_no_metrics_save": "1"}); err != nil {
+		return err
+	}
+
+	addRoute := fmt.Sprintf("ip route add %s.0/24 dev %s", subnet, device)
+	algorithm := n.spec.congestionControl()
+	if algorithm == "" {
+		return n.configureIdealTCP(h, addRoute)
+	}
+
+	// Unlike the sysctl of a namespace, a route may name any algorithm that the kernel has.
+	if err := runAll(h, addRoute+" congctl "+algorithm); err != nil {
+		return fmt.Errorf("%w; run modprobe tcp_%s, or select another congestion control with tcp=", err, algorithm)
+	}
+	return nil
+}
+
+// configureIdealTCP takes congestion control out of the comparison, and runs addRoute with options to that end.
 //
 // A library is idle while the others take their turns, and may make only a few calls. Connections therefore
 // start with a full window and keep it, as in a long job. No packet is lost, so a retransmission would only
 // be a reaction to a long queue or to a receiver that waits for a CPU.
-func (n *Network) configure(h *nshost.Host) error {
+func (n *Network) configureIdealTCP(h *nshost.Host, addRoute string) error {
 	const linuxSendBuffer, largestBuffer = 4 << 20, 512 << 20
-	buffer := min(max(linuxSendBuffer, 2*n.bytesIn(2*n.link.Delay)), largestBuffer)
+	roundTrip := 2 * (n.spec.Latency + n.spec.Distance)
+	buffer := min(max(linuxSendBuffer, 2*bytesIn(roundTrip, n.spec.Gbit)), largestBuffer)
 	window := buffer / mtu
 
-	sysctls := map[string]string{
+	err := setSysctls(h, map[string]string{
 		"tcp_congestion_control":    "reno",
 		"tcp_slow_start_after_idle": "0",
 		"tcp_early_retrans":         "0",
-		"tcp_no_metrics_save":       "1",
 		"tcp_wmem":                  fmt.Sprint(4096, buffer, buffer),
 		"tcp_rmem":                  fmt.Sprint(4096, 2*buffer, 2*buffer),
+	})
+	if err != nil {
+		return err
 	}
-	for name, value := range sysctls {
-		if err := h.Do(func() error { return os.WriteFile("/proc/sys/net/ipv4/"+name, []byte(value), 0) }); err != nil {
-			return err
-		}
-	}
+	return runAll(h, fmt.Sprintf("%s initcwnd %d initrwnd %d rto_min 1s", addRoute, window, window))
+}
 
-	return runAll(h,
-		"ip link set lo up",
-		fmt.Sprintf("ip link set %s mtu %d txqueuelen %d up", device, mtu, queuePackets),
-		fmt.Sprintf("ip address add %s/24 dev %s noprefixroute", h.Name, device),
-		fmt.Sprintf("ip route add %s.0/24 dev %s initcwnd %d initrwnd %d rto_min 1s", subnet, device, window, window))
+// setSysctls sets variables of net.ipv4 on h.
+func setSysctls(h *nshost.Host, values map[string]string) error {
+	return h.Do(func() error {
+		for name, value := range values {
+			if err := os.WriteFile("/proc/sys/net/ipv4/"+name, []byte(value), 0); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
 }
 
 // runAll runs commands on h until one fails. Spaces separate their arguments.

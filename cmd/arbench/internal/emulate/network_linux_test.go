@@ -45,30 +45,35 @@ func isolatedTest(t *testing.T) *exec.Cmd {
 	return cmd
 }
 
-var testLink = Link{Gbit: 0.02, Delay: 50 * time.Millisecond}
+// runIsolated runs t in an isolated process.
+func runIsolated(t *testing.T) {
+	out, err := isolatedTest(t).CombinedOutput()
+	t.Logf("%s", out)
+	require.NoError(t, err)
+}
 
-func start(t *testing.T, hosts int) *Network {
-	n, err := Start(hosts, testLink, func(err error) { panic(err) })
+var ideal = Spec{Hosts: 3, Gbit: 0.02, Latency: 50 * time.Millisecond}
+
+func start(t *testing.T, spec Spec) *Network {
+	n, err := Start(spec, testenv.Seed(t), func(err error) { panic(err) })
 	require.NoError(t, err)
 	t.Cleanup(n.Close)
 	return n
 }
 
 func TestStartNeedsIsolation(t *testing.T) {
-	_, err := Start(2, testLink, nil)
+	_, err := Start(ideal, 0, nil)
 	assert.ErrorContains(t, err, "not isolated")
 }
 
 // TestNetwork logs in to every host, and downloads from one. A slow machine cannot make that too fast.
 func TestNetwork(t *testing.T) {
 	if !Isolated() {
-		out, err := isolatedTest(t).CombinedOutput()
-		t.Logf("%s", out)
-		require.NoError(t, err)
+		runIsolated(t)
 		return
 	}
 
-	n := start(t, 3)
+	n := start(t, ideal)
 	if testenv.Required("netem") {
 		require.Equal(t, "netem", n.String())
 	}
@@ -80,11 +85,59 @@ func TestNetwork(t *testing.T) {
 
 	download(t, n, 0) // resolves the addresses
 	const transfer = 300 * time.Millisecond
-	want := 4*testLink.Delay + transfer // three delays for the handshake
-	took := download(t, n, n.bytesIn(transfer))
+	want := 4*ideal.Latency + transfer // three delays for the handshake
+	took := download(t, n, bytesIn(transfer, ideal.Gbit))
 	t.Logf("%v: %v, ideally %v", n, took, want)
 	assert.GreaterOrEqual(t, took, want)
 	assert.Less(t, took, testenv.TimeLimit(2*want))
+}
+
+// needTUN skips t unless the switch in user space can run.
+func needTUN(t *testing.T) {
+	testenv.Need(t, "hosts", exec.Command("unshare", "-rn", "ip", "tuntap", "add", "mode", "tun").Run)
+}
+
+// TestLimitedConnectionBetweenSites checks that the switch applies the conditions to real connections.
+func TestLimitedConnectionBetweenSites(t *testing.T) {
+	if !Isolated() {
+		needTUN(t)
+		runIsolated(t)
+		return
+	}
+
+	spec := Spec{Hosts: 2, Gbit: 1, Flow: 0.02, Sites: "01", Distance: 25 * time.Millisecond}
+	n := start(t, spec)
+
+	const transfer = 200 * time.Millisecond
+	want := 4*spec.Distance + transfer
+	took := download(t, n, maxPacket+bytesIn(transfer, spec.Flow)) // the first packet does not wait
+	assert.GreaterOrEqual(t, took, want)
+	assert.Less(t, took, testenv.TimeLimit(2*want))
+}
+
+// TestLoss checks that an unmodified TCP repairs the loss of single packets.
+func TestLoss(t *testing.T) {
+	if !Isolated() {
+		needTUN(t)
+		runIsolated(t)
+		return
+	}
+
+	n := start(t, Spec{Hosts: 2, Gbit: 1, Loss: 0.02})
+	const packets = 1000
+	download(t, n, packets*mtu)
+	assert.Positive(t, n.tunSwitch.dropped.Load())
+	assert.Greater(t, n.tunSwitch.delivered.Load(), int64(packets))
+	assert.Regexp(t, `it dropped \d+ of \d+; TCP with cubic`, n.String())
+
+	routes, err := exec.Command("ip", "route").Output()
+	require.NoError(t, err)
+	assert.Regexp(t, `^\S+ dev eth0 scope link congctl cubic\s*$`, string(routes))
+	for _, name := range []string{"tcp_slow_start_after_idle", "tcp_early_retrans"} {
+		value, err := os.ReadFile("/proc/sys/net/ipv4/" + name)
+		require.NoError(t, err)
+		assert.NotEqual(t, "0\n", string(value), name)
+	}
 }
 
 // download returns the time in which this host connects to the second one and receives size bytes.
@@ -123,7 +176,7 @@ func TestKillLeavesNothing(t *testing.T) {
 		return
 	}
 
-	start(t, 2)
+	start(t, ideal)
 	script := fmt.Sprintf("echo daemon started; sleep %.0f; echo survived", testenv.HangTimeout.Seconds()/2)
 	daemon := exec.Command(Login, Hosts(2)[1], "setsid sh -c '"+script+"'")
 	daemon.Stdout = os.Stdout

@@ -19,7 +19,7 @@ func Isolate(context.Context) (status int, err error) { return 0, errNotLinux }
 type Network struct{}
 
 // Start returns an error.
-func Start(int, Link, func(error)) (*Network, error) { return nil, errNotLinux }
+func Start(Spec, uint64, func(error)) (*Network, error) { return nil, errNotLinux }
 
 func (*Network) String() string { return "" }
 

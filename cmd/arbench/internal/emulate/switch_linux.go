@@ -1,8 +1,10 @@
 package emulate
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"runtime"
 	"sync/atomic"
 	"time"
@@ -20,12 +22,23 @@ type tunSwitch struct {
 	start   time.Time
 	free    []*packet
 
+	offloads   int // of the devices
+	packetSize int // the most that a device returns at once
+
 	delivered atomic.Int64 // packets
 	lateness  atomic.Int64 // of all those packets, in nanoseconds
+	dropped   atomic.Int64 // packets
 }
 
-func newTUNSwitch(hosts []*nshost.Host, link Link) (*tunSwitch, error) {
-	s := &tunSwitch{fabric: newFabric(len(hosts), link), start: time.Now()}
+func newTUNSwitch(hosts []*nshost.Host, spec Spec, seed uint64) (*tunSwitch, error) {
+	// With these offloads, a system call moves up to 64 KiB, and nobody computes checksums.
+	s := &tunSwitch{start: time.Now(), offloads: unix.TUN_F_CSUM | unix.TUN_F_TSO4, packetSize: maxPacket}
+	if spec.dropsPackets() { // the kernel must divide the segments, or a drop would take several packets at once
+		s.offloads = unix.TUN_F_CSUM
+		s.packetSize = virtioHeader + mtu
+	}
+	s.fabric = newFabric(spec, rand.New(rand.NewPCG(seed, 1)), s.drop)
+
 	for _, h := range hosts {
 		if err := h.Do(s.addDevice); err != nil {
 			return nil, fmt.Errorf("/dev/net/tun: %w", err)
@@ -47,13 +60,21 @@ func (s *tunSwitch) addDevice() error {
 	if err := unix.IoctlIfreq(fd, unix.TUNSETIFF, request); err != nil {
 		return err
 	}
-	// With these offloads, a system call moves up to 64 KiB, and nobody computes checksums.
-	return unix.IoctlSetInt(fd, unix.TUNSETOFFLOAD, unix.TUN_F_CSUM|unix.TUN_F_TSO4)
+	return unix.IoctlSetInt(fd, unix.TUNSETOFFLOAD, s.offloads)
 }
 
 func (s *tunSwitch) String() string {
-	mean := time.Duration(s.lateness.Load() / max(s.delivered.Load(), 1))
-	return fmt.Sprintf("user-space switch, whose packets were %v late on average", mean.Round(time.Microsecond))
+	delivered, dropped := s.delivered.Load(), s.dropped.Load()
+	mean := time.Duration(s.lateness.Load() / max(delivered, 1))
+	text := fmt.Sprintf("user-space switch, whose packets were %v late on average", mean.Round(time.Microsecond))
+
+	if s.fabric.spec.dropsPackets() {
+		text += fmt.Sprintf("; it dropped %d of %d", dropped, delivered+dropped)
+	}
+	if algorithm := s.fabric.spec.congestionControl(); algorithm != "" {
+		text += "; TCP with " + algorithm
+	}
+	return text
 }
 
 // run forwards packets until a device fails.
@@ -106,14 +127,14 @@ func (s *tunSwitch) deliver() (time.Duration, error) {
 // accept reads a packet from a host whose device is readable.
 func (s *tunSwitch) accept(host int) error {
 	p := s.newPacket()
-	n, err := unix.Read(int(s.devices[host].Fd), p.data[:maxPacket])
+	n, err := unix.Read(int(s.devices[host].Fd), p.data[:s.packetSize])
 	if err != nil {
 		return fmt.Errorf("read from host %d: %w", host+1, err)
 	}
 	p.data = p.data[:n]
 
 	var onlyAcknowledges bool
-	p.to, onlyAcknowledges = classify(p.data)
+	p.route, onlyAcknowledges = classify(host, p.data)
 	switch {
 	case p.to < 0 || p.to >= len(s.devices):
 		s.free = append(s.free, p)
@@ -122,15 +143,20 @@ func (s *tunSwitch) accept(host int) error {
 		// would slow down every algorithm in which two hosts send to each other.
 		s.fabric.sendExpress(p, time.Since(s.start))
 	default:
-		s.fabric.send(host, p, time.Since(s.start))
+		s.fabric.send(p, time.Since(s.start))
 	}
 	return nil
+}
+
+func (s *tunSwitch) drop(p *packet) {
+	s.dropped.Add(1)
+	s.free = append(s.free, p)
 }
 
 func (s *tunSwitch) newPacket() *packet {
 	last := len(s.free) - 1
 	if last < 0 {
-		return &packet{data: make([]byte, maxPacket)}
+		return &packet{data: make([]byte, s.packetSize)}
 	}
 	p := s.free[last]
 	s.free = s.free[:last]
@@ -144,21 +170,23 @@ const (
 	tcpHeader    = 20
 )
 
-// classify returns the index of the host to which a packet is addressed, or -1 unless it is IPv4 without
-// options. It also reports whether the packet is a TCP segment without data, and without a flag other than ACK.
-func classify(data []byte) (to int, onlyAcknowledges bool) {
+// classify returns the route of a packet that host from has sent. Its destination is -1 unless the packet is
+// IPv4 without options. It also reports whether the packet is a TCP segment without data, and without a flag
+// other than ACK.
+func classify(from int, data []byte) (r route, onlyAcknowledges bool) {
 	const plainIPv4, ackFlag = 0x45, 0x10
 	if len(data) < virtioHeader+ipHeader || data[virtioHeader] != plainIPv4 {
-		return -1, false
+		return route{from: from, to: -1}, false
 	}
 
 	ip := data[virtioHeader:]
 	protocol, lastOctet, segment := ip[9], ip[19], ip[ipHeader:]
-	to = int(lastOctet) - 1
+	r = route{from: from, to: int(lastOctet) - 1}
 	if protocol != unix.IPPROTO_TCP || len(segment) < tcpHeader {
-		return to, false
+		return r, false
 	}
 
+	r.ports = binary.BigEndian.Uint32(segment)
 	dataOffset, flags := 4*int(segment[12]>>4), segment[13]
-	return to, flags == ackFlag && len(segment) == dataOffset
+	return r, flags == ackFlag && len(segment) == dataOffset
 }

@@ -1,10 +1,14 @@
 package versus
 
 import (
+	"cmp"
 	"fmt"
+	"math"
+	"slices"
 	"time"
 
 	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/cmd/arbench/internal/emulate"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 )
@@ -14,15 +18,17 @@ const boundLabel = "lower bound"
 
 // Network describes the links between the hosts. The zero value stands for a comparison on this host.
 type Network struct {
-	Hosts    int
-	Gbit     float64       // Gbit/s of each host in each direction; 0 if unknown
-	Latency  time.Duration // one way
-	Emulator fmt.Stringer  // nil for real hosts
+	emulate.Spec              // of real hosts, only their number and perhaps their links are known
+	Emulator     fmt.Stringer // nil for real hosts
 }
 
 // String returns a short description, which is empty for the zero value.
 func (n Network) String() string {
 	links := fmt.Sprintf("%g Gbit/s, %v one way", n.Gbit, n.Latency)
+	if conditions := n.Conditions(); conditions != "" {
+		links += ", " + conditions
+	}
+
 	switch {
 	case n.Emulator != nil:
 		return fmt.Sprintf("%d emulated hosts, %s", n.Hosts, links)
@@ -32,6 +38,14 @@ func (n Network) String() string {
 		return fmt.Sprintf("%d hosts", n.Hosts)
 	}
 	return ""
+}
+
+// emulationFlags returns the flags that reproduce an emulated network. It is empty for others.
+func (n Network) emulationFlags() string {
+	if n.Emulator == nil {
+		return ""
+	}
+	return n.Flags()
 }
 
 // details is like String, but also says how the network is emulated.
@@ -45,6 +59,8 @@ func (n Network) details() string {
 // lowerBound returns the microseconds that k takes with any algorithm if all ranks start together, or 0 if
 // that is unknown. The busiest link must carry its bytes, and the last of them must then arrive. The latency
 // counts once and not log(hosts) times, because a host can send to all others without waiting for them.
+//
+// A limit on each connection does not count, because a library may open any number of them. Neither do drops.
 func (c Config) lowerBound(j Job, k workload.Case) float64 {
 	n := c.Network
 	typ, err := cli.ElementType(c.Options.Type)
@@ -54,7 +70,8 @@ func (c Config) lowerBound(j Job, k workload.Case) float64 {
 
 	// Data can be combined and copied within a host, so each host counts as one rank.
 	operation := bench.Operation(k.Operation)
-	bytes := float64(operation.Payload(j.Ranks, typ, k.Bytes)) * operation.BusFactor(n.Hosts)
+	payload := float64(operation.Payload(j.Ranks, typ, k.Bytes))
+	bytes := payload * operation.BusFactor(n.Hosts)
 	ranksPerHost := j.Ranks / n.Hosts
 	latency := n.Latency
 
@@ -71,10 +88,29 @@ func (c Config) lowerBound(j Job, k workload.Case) float64 {
 	case "allgatherv", "reducescatterv", "alltoallv", "gatherv", "scatterv", "varying": // the payload is only a mean
 		return 0
 	}
+	bound := c.transferTime(bytes, n.Gbit, latency)
+
+	// Likewise, each site counts as one rank.
+	if n.Sites != "" && spansSites(k.Operation) {
+		siteBytes := payload * operation.BusFactor(n.SiteCount())
+		bound = max(bound, c.transferTime(siteBytes, cmp.Or(n.Uplink, math.Inf(1)), n.Latency+n.Distance))
+	}
+	return bound
+}
+
+// spansSites reports whether some uplink must carry an operation's bytes for one rank per site, however the
+// hosts are divided and wherever the root is.
+func spansSites(operation string) bool {
+	return slices.Contains(anyAllReduce, operation) ||
+		slices.Contains([]string{"allgather", "reducescatter", "broadcast", "reduce"}, operation)
+}
+
+// transferTime returns the microseconds that a call takes to pass bytes through a link.
+func (c Config) transferTime(bytes, gbit float64, latency time.Duration) float64 {
 	if c.Options.Mode == bench.Throughput { // consecutive calls can overlap
 		latency = 0
 	}
 
-	seconds := 8*bytes/(n.Gbit*1e9) + latency.Seconds()
+	seconds := 8*bytes/(gbit*1e9) + latency.Seconds()
 	return seconds * 1e6
 }

@@ -1,6 +1,7 @@
 package versus
 
 import (
+	"io"
 	"strings"
 	"testing"
 	"time"
@@ -8,13 +9,14 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/cmd/arbench/internal/emulate"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 )
 
 // fourHosts has links that carry 1000 bytes per microsecond.
 var fourHosts = Config{
 	Options: workload.Options{Type: "float32"},
-	Network: Network{Hosts: 4, Gbit: 8, Latency: 7 * time.Microsecond},
+	Network: Network{Spec: emulate.Spec{Hosts: 4, Gbit: 8, Latency: 7 * time.Microsecond}},
 }
 
 func TestLowerBound(t *testing.T) {
@@ -37,6 +39,44 @@ func TestLowerBound(t *testing.T) {
 		assert.InDeltaSlice(t, bounds, got, 1e-6, operation)
 	}
 	assert.Zero(t, Config{Options: fourHosts.Options}.lowerBound(Job{Auto, 4}, reduceCase))
+}
+
+func TestLowerBoundUnderConditions(t *testing.T) {
+	// The bounds of allreduce, allgather, broadcast and gather, for 64,000 bytes.
+	ideal := []float64{96 + 7, 48 + 7, 64 + 7, 48 + 7}
+	for conditions, want := range map[string][]float64{
+		"flow=1,slow=1,loss=0.1,buffer=9K":  ideal,
+		"sites=0011,uplink=16":              ideal,
+		"sites=0001,uplink=2":               {256 + 7, 128 + 7, 256 + 7, 48 + 7},
+		"sites=0123,uplink=4,distance=10us": {192 + 17, 96 + 17, 128 + 17, 48 + 7},
+		"sites=0101,distance=50us":          {96 + 7, 57, 64 + 7, 48 + 7},
+	} {
+		c := withConditions(t, conditions)
+		var got []float64
+		for _, operation := range []string{"allreduce", "allgather", "broadcast", "gather"} {
+			got = append(got, c.lowerBound(Job{Auto, 4}, workload.Case{Operation: operation, Bytes: 64_000}))
+		}
+		assert.InDeltaSlice(t, want, got, 1e-6, conditions)
+	}
+}
+
+// withConditions returns fourHosts on a network with the given conditions.
+func withConditions(t *testing.T, conditions string) Config {
+	spec, err := emulate.Parse("4," + conditions)
+	require.NoError(t, err)
+	spec.Gbit = fourHosts.Network.Gbit
+	spec.Latency = fourHosts.Network.Latency
+	return Config{Options: fourHosts.Options, Network: Network{Spec: spec, Emulator: new(strings.Builder)}}
+}
+
+func TestReportsRecordConditions(t *testing.T) {
+	r := &Results{config: withConditions(t, "flow=1,loss=0.01")}
+	for _, write := range []func(io.Writer) error{r.WriteMarkdown, r.WriteCSV, r.WriteJSON} {
+		var report strings.Builder
+		require.NoError(t, write(&report))
+		assert.Contains(t, report.String(), "4 emulated hosts, 8 Gbit/s, 7µs one way, flow=1,loss=0.01")
+		assert.Contains(t, report.String(), "--emulate 4,flow=1,loss=0.01 --gbit 8 --latency 7us")
+	}
 }
 
 func TestReportShowsBoundAndSpread(t *testing.T) {

@@ -87,6 +87,9 @@ func (r *Results) writeNotes(w io.Writer, prefix string) {
 	if r.config.Network.Hosts > 0 {
 		fmt.Fprintf(w, "%snetwork: %s\n", prefix, r.config.Network.details())
 	}
+	if flags := r.config.Network.emulationFlags(); flags != "" {
+		fmt.Fprintf(w, "%semulated with: %s\n", prefix, flags)
+	}
 	fmt.Fprintf(w, "%smeasured: %s\n", prefix, r.description())
 	fmt.Fprintf(w, "%sseed: %d; rounds: %d; duration: %.0f s\n", prefix, r.config.Seed, r.round, r.elapsed.Seconds())
 	fmt.Fprintf(w, "%sbinding: %s\n", prefix, r.describeBindings())
@@ -127,6 +130,7 @@ func (r *Results) WriteJSON(w io.Writer) error {
 		Measured string            `json:"measured"`
 		Machine  string            `json:"machine"`
 		Network  string            `json:"network,omitempty"`
+		Emulated string            `json:"emulated_with,omitempty"`
 		Seed     uint64            `json:"seed"`
 		Rounds   int               `json:"rounds"`
 		Versions map[string]string `json:"versions"`
@@ -137,6 +141,7 @@ func (r *Results) WriteJSON(w io.Writer) error {
 		Measured: r.description(),
 		Machine:  describeMachine(),
 		Network:  r.config.Network.details(),
+		Emulated: r.config.Network.emulationFlags(),
 		Seed:     r.config.Seed,
 		Rounds:   r.round,
 		Versions: r.versions(),
