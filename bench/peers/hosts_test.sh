@@ -20,5 +20,5 @@ versus openmpi,mpich,baidu --emulate 3 --gbit 0.1 --latency 1ms --sizes 256K,1M 
 grep -q 'lower bound' "$work/lines.svg"
 versus openmpi,mpich,baidu --emulate 2 -np 4 --gbit 0.1 --latency 1ms --sizes 1M -C allreduce,alltoall --quick
 versus openmpi,mpich --emulate 3,flow=0.05,loss=0.002,sites=001,uplink=0.05,distance=2ms --gbit 0.1 --sizes 1M --quick
-versus openmpi --emulate random --seed "${RINGO_TEST_SEED:-1}" --sizes 1M --quick
+versus openmpi --emulate random --seed "${RINGO_TEST_SEED:-1}" --sizes 1M --quick --forced ring,one-conn
 versus openmpi,mpich --emulate 2 --gbit 2 --latency 100us -C gradients,fused --only ring+eager1m+huge,ucx128k+huge

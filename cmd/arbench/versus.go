@@ -160,6 +160,7 @@ func (o *versusOptions) declare(f *cli.Flags) {
 	shared := &o.suite.Options // apply to all libraries
 	transports := cli.Choice{Noun: "transport", Available: []string{"shm", "tcp", versus.Auto}}
 	configurations := cli.Choice{Noun: "configuration", Available: versus.Configurations()}
+	forced := cli.Choice{Noun: "setting", Available: versus.ForcedSettings()}
 	elements := cli.Choice{Noun: "type", Available: []string{"float32", "bfloat16"}, Aliases: types.Aliases}
 
 	f.Add("", "np", "N,N,...", "2", "rank counts to benchmark", cli.Into(&o.ranks, parseRankCounts), cli.NoCompletion)
@@ -195,6 +196,8 @@ func (o *versusOptions) declare(f *cli.Flags) {
 		cli.Into(&o.suite.Quick, strconv.ParseBool), cli.NoCompletion)
 	f.Add("", "only", "LIST", "", "run only these configurations of the peers, named as in the report; overrides --quick",
 		cli.Into(&o.suite.Only, configurations.List), configurations.CompleteList)
+	f.Add("", "forced", "LIST", "", "also run Ringo as a peer, with each of these settings: "+forced.Help(),
+		cli.Into(&o.suite.Forced, forced.List), forced.CompleteList)
 
 	f.Add("", "mode", "MODE", "latency", "latency (barrier before each iteration) or throughput (no barrier)",
 		cli.Into(&shared.Mode, cli.OneOf[bench.Mode](modes)), modes.Complete)

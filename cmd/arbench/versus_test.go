@@ -43,7 +43,7 @@ func TestVersus(t *testing.T) {
 
 	r := arbench(t, "vs", "gloo,mpich", "--peers", dir, "-np", "2,3", "-t", "tcp", "-C", "allgather,allgather:1K",
 		"--sizes", "8", "--quick", "--rounds", "2", "-n", "3", "-w", "1",
-		"--baseline", string(binary), "--restart", "2", "--seed", "7",
+		"--baseline", string(binary), "--restart", "2", "--seed", "7", "--forced", "ring",
 		"-J", name("r.json"), "--csv", name("r.csv"), "--plot", name("r.svg"))
 	require.Zero(t, r.Status, "%s%s", r.Stdout, r.Stderr)
 
@@ -51,6 +51,7 @@ func TestVersus(t *testing.T) {
 		"- mpich/fake: Ringo ",
 		"benchmarking.md): gloo", // listed as not installed
 		"| allgather | 8 / 1K |",
+		"| tcp | forced ring | `Tuning.Algorithm=allreduce:ring,",
 		"- seed: 7;",
 		"| tcp, 2 ranks | unregistered | rewritten |",
 		"| tcp, 2 ranks | unregistered | unchanged |",
@@ -60,6 +61,7 @@ func TestVersus(t *testing.T) {
 	for _, want := range wantOutput {
 		assert.Contains(t, r.Stdout, want)
 	}
+	assert.NotContains(t, r.Stdout, "- failed")
 	assert.NotContains(t, r.Stdout, "| tcp, 3 ranks, slices |", "8 bytes are too few for an element per rank")
 	if len(workload.NewBinding(2)) > 0 {
 		assert.NotContains(t, r.Stdout, "cache distance: not measured")

@@ -186,7 +186,7 @@ var allowedImports = map[string][]string{
 	"cmd/arbench/internal/emulate": {"bench", "internal/sys/fifo", "internal/sys/nshost"},
 	"cmd/arbench/internal/versus": {"bench", "internal/report/figure", "cmd/arbench/internal/workload",
 		"cmd/arbench/internal/stats", "internal/control/launcher", "reduce", "internal/control/rdzv",
-		"cmd/internal/cli", "cmd/arbench/internal/emulate"},
+		"cmd/internal/cli", "cmd/arbench/internal/emulate", "allreduce"},
 
 	"cmd/ringo/internal/doctor": {"internal/report/plural", "internal/control/ranklist", "allreduce", "bench",
 		"internal/plan/calibration", "internal/plan/tuner", "cmd/internal/counters", "cmd/ringo/internal/gpustate",

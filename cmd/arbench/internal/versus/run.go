@@ -16,6 +16,9 @@ import (
 // ringo is the library of the commands that run this version of Ringo.
 const ringo = "ringo"
 
+// forced is the library of those that run it with other than the default settings. They count as a peer.
+const forced = "forced"
+
 // Auto is the transport of a job in which each library makes its own choice. Jobs on GPUs or on
 // several hosts use it.
 const Auto = workload.AutoTransport
@@ -57,10 +60,10 @@ type Command struct {
 
 func (c Command) String() string { return c.library + " " + c.config }
 
-// isRingo reports whether c runs this version of Ringo or the baseline.
-func (c Command) isRingo() bool { return c.library == ringo || c.baseline }
+// isRingo reports whether c runs any version of Ringo, with any settings.
+func (c Command) isRingo() bool { return !c.isPeer() || c.library == forced }
 
-func (c Command) isPeer() bool { return !c.isRingo() }
+func (c Command) isPeer() bool { return c.library != ringo && !c.baseline }
 
 // Config configures [Run].
 type Config struct {

@@ -1,11 +1,13 @@
 package versus
 
 import (
+	"maps"
 	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
 
+	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 )
 
@@ -126,6 +128,15 @@ var gpuSettings = []setting{
 	{peer: "baidu", name: "original", float32Only: true, fullOnly: true, flags: "--gpu"},
 	{peer: "baidu", name: "in-place", float32Only: true, flags: "--gpu --in-place"},
 }
+
+// forcedTunings holds the settings of Ringo with which its defaults can be compared, by name.
+var forcedTunings = map[string]allreduce.Tuning{
+	"ring":     {Algorithm: "allreduce:ring,allgather:ring,reducescatter:ring"},
+	"one-conn": {Conns: 1},
+}
+
+// ForcedSettings returns the values of [Suite.Forced].
+func ForcedSettings() []string { return slices.Sorted(maps.Keys(forcedTunings)) }
 
 // Configurations returns the names of the peers' configurations. Several peers may share a name.
 func Configurations() []string {

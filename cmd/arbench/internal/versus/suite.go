@@ -13,6 +13,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 )
@@ -37,6 +38,7 @@ type Suite struct {
 	Emulated bool     // Hosts share this machine, and are connected by TCP
 	Quick    bool     // skip configurations that rarely win
 	Only     []string // if not empty, the configurations of the peers to run, a subset of Configurations()
+	Forced   []string // settings with which Ringo also runs as a peer, a subset of ForcedSettings()
 	Options  workload.Options
 	Cases    []workload.Case
 
@@ -162,13 +164,17 @@ func (s *Suite) Supports(peer string, j Job) bool {
 func (s *Suite) Commands(j Job) []Command {
 	var list []Command
 	for _, memory := range s.memoryKinds(j) {
-		list = append(list, s.ringoCommand(s.Arbench, memory, j))
+		list = append(list, s.ringoCommand(s.Arbench, memory, allreduce.Tuning{}, j))
 		if s.Baseline != "" {
-			c := s.ringoCommand(s.Baseline, memory, j)
+			c := s.ringoCommand(s.Baseline, memory, allreduce.Tuning{}, j)
 			c.library = "baseline " + filepath.Base(s.Baseline)
 			c.baseline = true
 			list = append(list, c)
 		}
+	}
+
+	for _, name := range s.Forced {
+		list = append(list, s.forcedCommand(name, j))
 	}
 
 	for _, x := range s.settings(j) {
@@ -205,8 +211,9 @@ func (s *Suite) memoryKinds(j Job) []string {
 	return []string{string(bench.Unregistered), string(bench.Registered)}
 }
 
-func (s *Suite) ringoCommand(program, memory string, j Job) Command {
+func (s *Suite) ringoCommand(program, memory string, tuning allreduce.Tuning, j Job) Command {
 	rank := workload.RankConfig{Options: s.Options, Transport: j.Transport, Memory: bench.MemoryKind(memory), GPU: s.GPU}
+	rank.Tuning = tuning
 	rank.Bound = len(j.binding()) > 0
 	if len(s.Hosts) == 0 {
 		rank.LocalRanks = j.Ranks
@@ -229,6 +236,20 @@ func (s *Suite) ringoCommand(program, memory string, j Job) Command {
 		c.env = append(c.env, "RINGO_STORE=", "RINGO_JOB=", "RINGO_TOKEN=", "RINGO_TOKEN_FILE=",
 			"RINGO_TLS_CERT=", "RINGO_TLS_KEY=", "RINGO_TLS_CA=", "RINGO_PLAINTEXT=true")
 		s.place(&c, s.installed["openmpi"][0].launcher, program, "vs")
+	}
+	return c
+}
+
+// forcedCommand runs Ringo as a peer, with a setting of [Suite.Forced] and its first kind of memory.
+func (s *Suite) forcedCommand(name string, j Job) Command {
+	tuning := forcedTunings[name]
+	c := s.ringoCommand(s.Arbench, s.memoryKinds(j)[0], tuning, j)
+	c.library = forced
+	c.config = name
+
+	c.settings = "Tuning.Algorithm=" + tuning.Algorithm
+	if tuning.Conns > 0 {
+		c.settings = fmt.Sprint("Tuning.Conns=", tuning.Conns)
 	}
 	return c
 }

@@ -1,6 +1,7 @@
 package versus
 
 import (
+	"encoding/json"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -12,6 +13,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 )
@@ -107,11 +109,26 @@ func TestOnlyOverridesQuick(t *testing.T) {
 	s := Suite{Cases: []workload.Case{scanCase}, Quick: true, Only: []string{"rare"}}
 	assert.Equal(t, s.Cases, s.cases(setting{name: "rare", fullOnly: true}, Job{}))
 	assert.Empty(t, s.cases(setting{name: "default"}, Job{}))
-	assert.Equal(t, s.Cases, s.ringoCommand("arbench", "unregistered", Job{}).cases)
+	assert.Equal(t, s.Cases, s.ringoCommand("arbench", "unregistered", allreduce.Tuning{}, Job{}).cases)
 }
 
 func TestYieldOnlyWhenOversubscribed(t *testing.T) {
 	s := Suite{Bin: "bin"}
 	assert.Contains(t, s.environment("mpich", Job{"tcp", runtime.NumCPU()}), "LD_PRELOAD=bin/reno.so")
 	assert.Contains(t, s.environment("mpich", Job{"tcp", runtime.NumCPU() + 1}), "LD_PRELOAD=bin/reno.so:bin/yield.so")
+}
+
+func TestForcedSettingsReachTheRanks(t *testing.T) {
+	s := Suite{Forced: ForcedSettings(), Cases: []workload.Case{reduceCase}}
+	got := map[string]allreduce.Tuning{}
+	for _, c := range s.Commands(Job{"tcp", 2}) {
+		var rank workload.RankConfig
+		require.NoError(t, json.Unmarshal([]byte(strings.TrimPrefix(c.env[0], workload.RankVariable+"=")), &rank))
+		got[c.String()] = rank.Tuning
+		assert.Equal(t, c.library == forced, c.isPeer(), c)
+		assert.True(t, c.isRingo(), c)
+	}
+
+	want := map[string]allreduce.Tuning{"ringo unregistered": {}, "forced one-conn": {Conns: 1}, "forced ring": forcedTunings["ring"]}
+	assert.Equal(t, want, got)
 }

@@ -31,7 +31,8 @@ type RankConfig struct {
 	Transport string // "shm", "tcp" or AutoTransport
 	Memory    bench.MemoryKind
 	GPU       bool
-	Bound     bool // each rank has its own CPUs; see [BindingVariable]
+	Tuning    allreduce.Tuning `json:",omitzero"`
+	Bound     bool             // each rank has its own CPUs; see [BindingVariable]
 
 	// LocalRanks is the number of ranks that "arbench vs" launches on this host, or 0 if another
 	// launcher starts them.
@@ -80,9 +81,9 @@ func bindRank(rank int) error {
 	return restartOn(cpus)
 }
 
-// runRank runs one of Ringo's ranks. Apart from forcing TCP, it uses the default settings.
+// runRank runs one of Ringo's ranks. Apart from forcing TCP and c.Tuning, it uses the default settings.
 func runRank(ctx context.Context, c RankConfig) (err error) {
-	var config allreduce.Config
+	config := allreduce.Config{Tuning: c.Tuning}
 	if c.Transport == "tcp" {
 		config.Drivers = []transport.Driver{tcp.New(tcp.Config{Listen: "127.0.0.1"})}
 	}
