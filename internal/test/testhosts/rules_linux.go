@@ -13,12 +13,18 @@ const (
 	LargePackets = "ip length > 1400"
 	// SYNPackets matches TCP connection requests.
 	SYNPackets = "tcp flags & (syn | ack) == syn"
+	// EstablishedPackets matches the TCP segments after the handshake. It may precede another match.
+	EstablishedPackets = "tcp flags & syn == 0 "
 )
 
 // RandomPackets returns a match for the given percentage of packets, chosen at random.
 func RandomPackets(percent int) string {
 	return fmt.Sprintf("numgen random mod 100 < %d", percent)
 }
+
+// EveryNthPacket returns a match for one packet in n, starting with the one that has the index first. It counts
+// only the packets that the preceding matches select. Unlike with [RandomPackets], no two in a row match.
+func EveryNthPacket(n, first int) string { return fmt.Sprintf("numgen inc mod %d == %d", n, first) }
 
 // PacketsBetween returns a match for the packets from start to end, which are truncated to seconds. The kernel
 // keeps these times however busy the machine is. It may precede another match.
@@ -35,6 +41,21 @@ func (n *Network) Drop(from, to []*Host, match string) error {
 
 // Heal removes all rules added by Drop.
 func (n *Network) Heal() error { return n.applyRules(nil) }
+
+// SetMinRetransmission sets the shortest retransmission timeout of new TCP connections on Ethernet, in whole
+// milliseconds. 0 restores the kernel's 200 ms.
+func (n *Network) SetMinRetransmission(d time.Duration) error {
+	for _, h := range n.Hosts {
+		route := fmt.Sprintf("route change %s.0/24 dev %s proto kernel src %s", Ethernet.Subnet, Ethernet.Name, h.Addresses[0])
+		if d > 0 {
+			route += fmt.Sprintf(" rto_min %dms", d.Milliseconds())
+		}
+		if err := h.Run("", "ip", strings.Fields(route)...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
 
 // ruleset is the input of nft that replaces all rules in one transaction. The first line creates the
 // table if necessary, so that deleting it cannot fail.

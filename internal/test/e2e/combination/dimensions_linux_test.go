@@ -65,6 +65,10 @@ var dimensions = table{
 		fault("unpinnable", emulator.PinLimit(emulator.NoPinning), cause.GPUPinning),
 		fault("pin-limit", emulator.PinLimit(1<<20), cause.GPUPinning),
 	}},
+	{name: "network", values: []value{
+		{name: "reliable"},
+		{name: "lossy", set: func(s *scenario) { s.lossy = true }, excludes: "layout=one-host,layout=two-ranks", needs: emulatedHosts},
+	}},
 	{name: "security", values: []value{
 		{name: "user-key", set: func(s *scenario) { s.env = append(s.env, "RINGO_TOKEN=") }},
 		{name: "none", set: func(s *scenario) { s.env = append(s.env, "RINGO_TOKEN=", "RINGO_INSECURE=true") }},
@@ -252,6 +256,7 @@ type scenario struct {
 	cpu     func(rank int) int // returns an index into the available CPUs, which wraps around; nil if unbound
 	drivers []transport.Driver
 	refused []seccomp.Rule
+	lossy   bool // the switch drops some TCP packets
 
 	hardware *emulator.Host    // of every host; if nil, there are no NICs, and GPUs are simulated in the process
 	faults   []emulator.Change // of the last host
@@ -329,7 +334,7 @@ func groupedAlgorithm(name string) value {
 		name:     name,
 		set:      func(s *scenario) { s.algorithm = "allreduce:" + name },
 		requires: "layout=one-host,transport=shm+tcp,cluster=none,fabric=healthy,gpudirect=works,pages=ordinary,operation=allreduce-in-place",
-		excludes: "memory=gpu,memory=registered-gpu,memory=mixed,late=unreachable",
+		excludes: "memory=gpu,memory=registered-gpu,memory=mixed,late=unreachable,network=lossy",
 	}
 }
 

@@ -5,7 +5,7 @@
 // and runs each as a job of several processes that use only the public API. Every rank does this:
 //
 //	join, and form the group          dimensions layout, transport, cluster, fabric, gpudirect,
-//	                                  pages, security, binding and group
+//	                                  pages, network, security, binding and group
 //	start a receive                   pending
 //	run and verify the operation,     operation, size, root, memory, mode, late, status
 //	twice on the same buffers         and meanwhile
@@ -26,6 +26,8 @@
 //
 // The dimensions cluster, fabric, gpudirect and pages give the hosts the GPUs, the NICs and the faults of package
 // emulator. Each of their values lists the warnings that it may cause.
+//
+// With network=lossy, the switch drops TCP packets between the hosts from start to end, those of the store too.
 //
 // Ranks order their steps through the test process, not through the library. A late rank starts only when
 // the others have done all that must not need a peer, so a call that waits for one hangs. A host whose

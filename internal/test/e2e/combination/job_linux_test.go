@@ -12,6 +12,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
@@ -87,6 +88,7 @@ type job struct {
 	// These are used by the goroutine that serves the late rank, and then by cleanUp.
 	unplugged []*testhosts.Host
 	blocked   bool
+	loss      string // matches the packets that the switch drops during the whole job; empty for none
 }
 
 func (j *job) start(s *scenario, p plan) error {
@@ -116,6 +118,12 @@ func (j *job) start(s *scenario, p plan) error {
 		}
 	}
 
+	if s.lossy {
+		if err := j.startLoss(p); err != nil {
+			return err
+		}
+	}
+
 	firstCPU := p.newRand().IntN(len(j.bed.cpus)) // spreads concurrent jobs over the CPUs
 	for rank := range indexes {
 		var override harness.Override
@@ -132,6 +140,18 @@ func (j *job) start(s *scenario, p plan) error {
 		j.ranks = append(j.ranks, launcher.Ranks[rank])
 	}
 	return nil
+}
+
+// startLoss makes the switch drop TCP packets until cleanUp. A job mostly exchanges single packets, whose loss
+// only a timeout repairs. To keep it short, that timeout is lowered, and handshakes are spared.
+func (j *job) startLoss(p plan) error {
+	const interval = 30 // even the shortest job has more packets
+	j.loss = testhosts.EstablishedPackets + testhosts.EveryNthPacket(interval, p.newRand().IntN(interval))
+
+	if err := j.bed.network.SetMinRetransmission(5 * time.Millisecond); err != nil {
+		return err
+	}
+	return j.bed.network.Drop(nil, nil, j.loss)
 }
 
 // installHardware sets j.cluster and j.places, given the index of each rank's host.
@@ -246,7 +266,11 @@ func (j *job) unblock() error {
 		return nil
 	}
 	j.blocked = false
-	return j.bed.network.Heal()
+
+	if err := j.bed.network.Heal(); err != nil || j.loss == "" {
+		return err
+	}
+	return j.bed.network.Drop(nil, nil, j.loss)
 }
 
 func (j *job) unplugFinishedHosts() error {
@@ -284,6 +308,9 @@ func (j *job) cleanUp() error {
 	}
 
 	errs := []error{j.unblock()}
+	if j.loss != "" {
+		errs = append(errs, j.bed.network.Heal(), j.bed.network.SetMinRetransmission(0))
+	}
 	if j.cluster != nil {
 		errs = append(errs, j.cluster.Close())
 	}
