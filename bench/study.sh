@@ -82,6 +82,29 @@ study_small() {
     -n 10 -w 2 --budget 200ms --rounds 6 --restart 6 --only default,linear
 }
 
+# compare_on_network NAME SIZE FLAG... measures one AllReduce on an emulated network.
+compare_on_network() {
+  echo "== $1, $2iB"
+  study=$study-${1// /-} compare_with_peers openmpi --only ring+eager1m+huge --forced ring,one-conn \
+    --sizes "$2" --data rewritten -n 3 -w 0 --rounds 3 --restart 3 "${@:3}"
+}
+
+# seven networks that are not ideal, next to forced settings and MPI; SEEDS="1 2" draws the last two (4 min)
+study_networks() {
+  command -v tc >/dev/null || make -s setup FOR=iproute2
+  compare_on_network "limited connections" 8M --emulate 4,flow=0.1 --gbit 0.5 --latency 2.5ms
+  compare_on_network "unequal connections" 4M --emulate 4,flow=0.1,slow=0.25 --gbit 0.5 --latency 2.5ms \
+    --restart 1 # draws the slow connections again in each round
+  compare_on_network "two sites" 4M --emulate 8,sites=00001111,uplink=0.2,distance=10ms --gbit 0.4 --latency 250us
+  compare_on_network "small buffers" 2M --emulate 8,buffer=128K --gbit 0.2 --latency 100us
+  compare_on_network "lossy long link" 8M --emulate 4,loss=0.002 --gbit 0.2 --latency 10ms
+
+  local seed
+  for seed in ${SEEDS:-1 2}; do
+    compare_on_network "seed $seed" 2M --emulate random --seed "$seed"
+  done
+}
+
 # the share of a 1 Gbit/s link that 8 MiB reach on five layouts, with and without TLS (root; 1 min)
 study_linerate() {
   make -s setup FOR=gate
