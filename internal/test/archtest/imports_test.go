@@ -334,7 +334,7 @@ var allowedTestImports = map[string][]string{
 	"bench":                      {"transport", "transport/inproc"},
 	"cmd/arbench/internal/links": {"observe"},
 
-	"cmd/arbench/internal/emulate": {"cmd/internal/cmdtest"},
+	"cmd/arbench/internal/emulate": {"cmd/internal/cmdtest", "allreduce", "reduce"},
 
 	"ddp/gorgonia/cu":            {"ddp", "reduce", "rendezvous"},
 	"pipeline":                   {"transport/inproc", "internal/engine/hoststream"},
