@@ -71,6 +71,7 @@ var algorithms = map[Collective]map[string]algorithm{
 		"chain":              {version: 1, steps: chainSteps, chunks: chainChunkCount, partial: true},
 		"flat":               {version: 1, steps: flatSteps, chunks: oneChunk, inOrder: true},
 		"pairwise":           {version: 1, steps: pairwiseSteps, inOrder: true},
+		"pairwise-rotated":   {version: 1, steps: rotatedSteps},
 		"recursive-doubling": {version: 1, steps: recursiveDoublingSteps, chunks: oneChunk, partial: true, inOrder: true},
 		"double-tree":        {version: 1, steps: doubleTreeSteps, chunks: twoChunks, partial: true},
 		"halving-doubling": {
@@ -101,8 +102,9 @@ var algorithms = map[Collective]map[string]algorithm{
 			partial: true,
 			scratch: hierarchicalScratch,
 		},
-		"hierarchical-pairwise": hostMeshReduction(hostPairwiseSteps, hierarchicalChunks),
-		"hierarchical-flat":     hostMeshReduction(hostFlatSteps, chunkPerShard),
+		"hierarchical-pairwise": hostMeshReduction(2, hostPairwiseSteps, hierarchicalChunks),
+		"hierarchical-flat":     hostMeshReduction(1, hostFlatSteps, chunkPerShard),
+		"hierarchical-by-host":  ringByHost(byHostSteps, hierarchicalChunks),
 	},
 	ReduceScatter: {
 		"ring":     {version: 1, steps: ringReduceScatterSteps, partial: true, successorOnly: true},
@@ -120,7 +122,9 @@ var algorithms = map[Collective]map[string]algorithm{
 		"recursive-halving": {version: 1, steps: recursiveHalvingSteps, partial: true, inOrder: true, scratch: halvingScratch},
 		"direct-grouped":    groupedReduction(groupedReduceScatterSteps, nil),
 
-		"hierarchical-pairwise": hostMeshReduction(hostPairwiseReduceScatterSteps, nil),
+		"hierarchical-pairwise": hostMeshReduction(2, hostPairwiseReduceScatterSteps, nil),
+		"hierarchical-by-host":  ringByHost(byHostReduceScatterSteps, nil),
+		"pairwise-rotated":      {version: 1, steps: rotatedReduceScatterSteps},
 	},
 	AllGather: {
 		"ring":         {version: 1, steps: ringAllGatherSteps, successorOnly: true},
@@ -164,8 +168,8 @@ var algorithms = map[Collective]map[string]algorithm{
 		"direct-tree":    groupedReduction(treeReduceSteps, oneChunk),
 		"direct-grouped": groupedReduction(groupedReduceSteps, groupedChunks),
 
-		"hierarchical-pairwise": hostMeshReduction(hostPairwiseReduceSteps, relayedChunks),
-		"hierarchical-flat":     hostMeshReduction(hostFlatReduceSteps, chunkPerShard),
+		"hierarchical-pairwise": hostMeshReduction(1, hostPairwiseReduceSteps, relayedChunks),
+		"hierarchical-flat":     hostMeshReduction(1, hostFlatReduceSteps, chunkPerShard),
 	},
 	Gather: {
 		"flat":     {version: 1, steps: flatGatherSteps, inOrder: true},

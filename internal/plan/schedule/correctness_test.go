@@ -111,3 +111,26 @@ func TestSingleRank(t *testing.T) {
 		}
 	}
 }
+
+// TestRingsAndExchangesReduceAlike compares the operands and the parentheses of the plans among which a timing chooses.
+func TestRingsAndExchangesReduceAlike(t *testing.T) {
+	rng := testenv.Rand(t)
+	resultOf := func(c schedule.Collective, name string, shape schedule.Shape) string {
+		sch, err := schedule.Lookup(c, name, shape)
+		require.NoError(t, err)
+		require.NoError(t, verify.Check(sch.Plan()), "%v %s on %+v", c, name, shape)
+
+		result, err := plantest.NewInterleaver(sch.Plan()).Run(rng)
+		require.NoError(t, err)
+		return result
+	}
+
+	for n := 1; n <= 12; n++ {
+		ranks := schedule.Shape{Ranks: n, Order: rng.Perm(n)}
+		hosts := schedule.Shape{Hosts: plantest.HostsOf(n, 1+rng.IntN(3), 1+rng.IntN(3), 1+rng.IntN(3))}
+		for _, c := range []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter} {
+			assert.Equal(t, resultOf(c, "ring", ranks), resultOf(c, "pairwise-rotated", ranks), "%v on %+v", c, ranks)
+			assert.Equal(t, resultOf(c, "hierarchical-by-host", hosts), resultOf(c, "hierarchical-pairwise", hosts), "%v on %+v", c, hosts)
+		}
+	}
+}

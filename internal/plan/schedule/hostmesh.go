@@ -4,8 +4,9 @@ package schedule
 // messages directly instead of passing them around a ring. That takes one or two latencies for any number
 // of hosts.
 //
-// All of them reduce the inputs of each host, and then those partial results in the order of the hosts. The
-// tuner relies on their results being the same.
+// All of them reduce the inputs of each host, and then those partial results. Most do that in the order of the hosts.
+// The pairwise AllReduce and ReduceScatter start after the host that finishes the chunk, as byHostSteps does. The
+// tuner relies on equal orders having the same results.
 
 // hostPairwiseSteps implements AllReduce with the chunks and the bytes of hierarchicalSteps.
 func hostPairwiseSteps(r int, s *Shape) []Step {
@@ -65,7 +66,7 @@ func hostPairwiseReduceSteps(r int, s *Shape) []Step {
 	var steps, toRoot []Step
 	for c := range relayedChunks(s) {
 		shard, relay := p.relayOf(c, rootHost)
-		steps = p.appendReduceOn(steps, relay, shard, c)
+		steps = p.appendReduceOn(steps, relay, 0, shard, c)
 
 		rootOwner := p.Owners[rootHost][shard]
 		toRoot = p.appendHandOver(toRoot, p.Owners[relay][shard], rootOwner, c)
@@ -82,7 +83,7 @@ func hostFlatSteps(r int, s *Shape) []Step {
 	var steps, results []Step
 	for shard, owner := range p.Owners[p.host] {
 		steps = p.appendPartial(steps, p.hopFrom(shard, p.host), shard)
-		steps = p.appendTotal(steps, shard, shard)
+		steps = p.appendTotal(steps, 0, shard, shard)
 		results = p.appendForward(results, hop{owner: owner, from: noRank}, shard)
 	}
 	return append(steps, results...)
@@ -107,7 +108,7 @@ func hostFlatReduceSteps(r int, s *Shape) []Step {
 
 	var steps []Step
 	for shard, owner := range p.Owners[rootHost] {
-		steps = p.appendReduceOn(steps, rootHost, shard, shard)
+		steps = p.appendReduceOn(steps, rootHost, 0, shard, shard)
 		steps = p.appendHandOver(steps, owner, s.Root, shard)
 	}
 	return steps
@@ -119,7 +120,7 @@ func (p *hostPosition) appendMeshReduce(steps []Step, rings []hostRing) []Step {
 		for d := range len(p.Hosts) {
 			finisher := p.hostAt(d + 1)
 			if c := ring.chunks[finisher]; c.holder != noRank {
-				steps = p.appendReduceOn(steps, finisher, ring.shard, c.number)
+				steps = p.appendReduceOn(steps, finisher, finisher+1, ring.shard, c.number)
 				steps = p.appendHandOver(steps, p.Owners[finisher][ring.shard], c.holder, c.number)
 			}
 		}
@@ -141,17 +142,18 @@ func (p *hostPosition) appendMeshGather(steps []Step, rings []hostRing) []Step {
 }
 
 // appendReduceOn appends the steps after which chunk c is finished at the owner of its shard on the given host.
-func (p *hostPosition) appendReduceOn(steps []Step, host, shard, c int) []Step {
+// The reduction starts with host first.
+func (p *hostPosition) appendReduceOn(steps []Step, host, first, shard, c int) []Step {
 	steps = p.appendPartial(steps, p.hopToward(shard, host), c)
 	if p.host != host {
 		return steps
 	}
-	return p.appendTotal(steps, shard, c)
+	return p.appendTotal(steps, first, shard, c)
 }
 
 // appendTotal appends the steps in which this host's owner of shard reduces the partial results of all hosts
-// for chunk c.
-func (p *hostPosition) appendTotal(steps []Step, shard, c int) []Step {
+// for chunk c, starting with that of host first.
+func (p *hostPosition) appendTotal(steps []Step, first, shard, c int) []Step {
 	if p.rank != p.Owners[p.host][shard] {
 		return steps
 	}
@@ -160,7 +162,7 @@ func (p *hostPosition) appendTotal(steps []Step, shard, c int) []Step {
 	for host := range owners {
 		owners[host] = p.Owners[host][shard]
 	}
-	steps = appendRecvReduce(steps, p.rank, owners, c)
+	steps = appendRecvReduce(steps, p.rank, rotated(owners, first), c)
 	return append(steps, Step{Finish, -1, c, c + 1})
 }
 
@@ -194,9 +196,9 @@ func (p *hostPosition) otherOwners(shard, skipped int) []int {
 }
 
 // hostMeshReduction returns a reduction of this file.
-func hostMeshReduction(steps func(rank int, s *Shape) []Step, chunks func(s *Shape) int) algorithm {
+func hostMeshReduction(version int, steps func(rank int, s *Shape) []Step, chunks func(s *Shape) int) algorithm {
 	return algorithm{
-		version:  1,
+		version:  version,
 		steps:    steps,
 		chunks:   chunks,
 		prepare:  checkHosts,

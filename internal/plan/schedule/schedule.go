@@ -71,9 +71,9 @@ func (sch *Schedule) ChunksPerRound() int {
 	switch {
 	case sch.Collective.Rooted():
 		return 0
-	case sch.Name == "ring" || sch.Name == "hierarchical":
+	case sch.Name == "ring" || sch.Name == "hierarchical" || sch.Name == "hierarchical-by-host":
 		return 1
-	case sch.Name == "pairwise" && sch.Collective == AllReduce:
+	case sch.pairwise() && sch.Collective == AllReduce:
 		return sch.Ranks - 1
 	default:
 		return 0
@@ -81,7 +81,9 @@ func (sch *Schedule) ChunksPerRound() int {
 }
 
 // Mesh reports whether a rank may exchange messages with every other rank.
-func (sch *Schedule) Mesh() bool { return sch.Name == "flat" || sch.Name == "pairwise" }
+func (sch *Schedule) Mesh() bool { return sch.Name == "flat" || sch.pairwise() }
+
+func (sch *Schedule) pairwise() bool { return strings.HasPrefix(sch.Name, "pairwise") }
 
 // FanIn estimates the number of ranks whose messages meet at one receiver. It is 1 for rings and chains, and for
 // the other algorithms in which no rank receives much more than its senders do.

@@ -127,8 +127,9 @@ func otherPlans() map[string]Builder {
 
 	// The remaining collectives, and any new one, are included with all their algorithms.
 	listed := []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.AllGather, schedule.Broadcast}
+	unlisted := []string{"hierarchical-pairwise", "hierarchical-flat", "hierarchical-by-host", "pairwise-rotated"}
 	for c, name := range Algorithms() {
-		if !slices.Contains(listed, c) || name == "hierarchical-pairwise" || name == "hierarchical-flat" {
+		if !slices.Contains(listed, c) || slices.Contains(unlisted, name) {
 			plans[c.String()+" "+name] = func(n int) schedule.Plan {
 				return mustPlan(c, name, schedule.Shape{Ranks: n, Root: n / 2, Hosts: HostsOf(n, 2, 3)})
 			}
