@@ -80,26 +80,13 @@ type CompiledCall struct {
 
 // New returns a Planner with empty caches.
 func New(cfg Config) *Planner {
-	cfg.Hosts = sortHosts(cfg.Hosts, cfg.RingOrder)
+	cfg.Hosts = tuner.SortHosts(cfg.Hosts, cfg.RingOrder)
 	cfg.Query.Network = cfg.Profile.NewNetwork(&cfg.Query, cfg.Hosts, cfg.RingOrder)
 	return &Planner{
 		cfg:       cfg,
 		templates: map[templateKey]*template{},
 		programs:  map[programKey]*program.Program{},
 	}
-}
-
-// sortHosts orders hosts by the position of their first rank on the ring.
-func sortHosts(hosts [][]int, ring []int) [][]int {
-	if ring == nil {
-		return hosts
-	}
-	position := make([]int, len(ring))
-	for i, rank := range ring {
-		position[rank] = i
-	}
-	byPosition := func(a, b []int) int { return position[a[0]] - position[b[0]] }
-	return slices.SortedFunc(slices.Values(hosts), byPosition)
 }
 
 // Compile compiles compiled.Call, whose counts it copies. It reuses the memory of compiled, so a call allocates only

@@ -209,8 +209,8 @@ func TestRequiredAlgorithm(t *testing.T) {
 
 func TestSortHosts(t *testing.T) {
 	hosts := [][]int{{0, 1}, {2}, {3, 4}}
-	assert.Equal(t, hosts, sortHosts(hosts, nil))
-	assert.Equal(t, [][]int{{3, 4}, {0, 1}, {2}}, sortHosts(hosts, []int{4, 3, 0, 1, 2}))
+	assert.Equal(t, hosts, tuner.SortHosts(hosts, nil))
+	assert.Equal(t, [][]int{{3, 4}, {0, 1}, {2}}, tuner.SortHosts(hosts, []int{4, 3, 0, 1, 2}))
 	assert.Equal(t, [][]int{{0, 1}, {2}, {3, 4}}, hosts, "the argument must not be modified")
 }
 

@@ -41,7 +41,7 @@ type algorithm struct {
 	grouped      bool                    // follows the caches and sockets; see groups.go
 	logarithmic  bool                    // sends many blocks to each of log P peers, which suits only small calls
 	mesh         bool                    // requires a connection between every pair of ranks
-	hostMesh     bool                    // connects every pair of hosts, and reduces their partial results in one order
+	hostMesh     bool                    // connects every pair of hosts
 	cost         func(e *estimate) int64 // nanoseconds
 }
 
@@ -217,10 +217,9 @@ func (a *algorithm) withinHost() bool { return a.sharedMemory && !a.multiHost }
 // hierarchical reports whether a divides the data into shards.
 func (a *algorithm) hierarchical() bool { return a.multiHost && !a.grouped }
 
-// sameResult reports whether a and b compute the same bits for q.
-func (a *algorithm) sameResult(b *algorithm, q *Query) bool {
-	sameOrder := a == b || (a.rankOrder && b.rankOrder) || (a.hostMesh && b.hostMesh)
-	return sameOrder || q.Exact || !q.Collective.Reduces()
+// followsRing reports whether a sends only between neighboring hosts.
+func (a *algorithm) followsRing() bool {
+	return a.name == Ring || a.name == Chain || a.name == Hierarchical || a.name == HierarchicalOrdered
 }
 
 // exclusionReason returns why a cannot be used for q, as a phrase to follow its name, or "".

@@ -50,18 +50,21 @@ func (p *Profile) Choose(q Query) (Choice, error) {
 			q.Collective, q.Algorithm, chosen.Excluded, q.Algorithm, q.Collective)
 	}
 
-	links := q.Network.assumed
-	if q.Network.timed != nil && !q.explicit() {
-		links = q.Network.timed
-		best = p.bestWithSameResult(&q, links, candidates, best)
+	plan := q.plan(chosen.Algorithm)
+	link := q.Network.links[0]
+	if cautious := q.Network.cautious; cautious != nil && !q.explicit() {
+		plans := q.plansWithResultOf(best, candidates)
+		best = p.bestOn(cautious, q, plans)
 		chosen = candidates[best]
+		plan = plans[best]
+		link = cautious.links[0]
 	}
 
 	c := Choice{
 		Algorithm: chosen.Algorithm,
 		CostNS:    chosen.CostNS,
-		Plan:      q.plan(chosen.Algorithm),
-		Bruck:     chosen.Algorithm == Flat && q.usesBruck(links[0]),
+		Plan:      plan,
+		Bruck:     chosen.Algorithm == Flat && q.usesBruck(link),
 		Others:    slices.Delete(candidates, best, best+1),
 	}
 	c.Reason = c.explain(&q)
@@ -71,14 +74,14 @@ func (p *Profile) Choose(q Query) (Choice, error) {
 // Estimate returns the time in nanoseconds of an algorithm that [Profile.Choose] has selected for
 // the same group, possibly under another profile. q.Network must be set.
 func (p *Profile) Estimate(q *Query, name string) int64 {
-	e := newEstimate(p, q, q.Network.assumed[0])
+	e := newEstimate(p, q, q.Network.links[0])
 	return e.cost(&algorithms[indexOf(name)], e.networkTime(name))
 }
 
 // candidates returns the estimate or the reason for exclusion of each entry of algorithms, and the ranking of
 // the eligible ones. Neither depends on a timing.
 func (p *Profile) candidates(q *Query) ([]Candidate, *ranking) {
-	r := newRanking(p, q, q.Network.assumed)
+	r := newRanking(p, q)
 	candidates := make([]Candidate, len(algorithms))
 	for i := range algorithms {
 		a := &algorithms[i]
@@ -90,16 +93,16 @@ func (p *Profile) candidates(q *Query) ([]Candidate, *ranking) {
 	return candidates, r
 }
 
-// bestWithSameResult returns the index of the best candidate for links, among those with the bits of the chosen
-// one. The links come from a timing, which must not make results differ between runs.
-func (p *Profile) bestWithSameResult(q *Query, links []Link, candidates []Candidate, chosen int) int {
-	r := newRanking(p, q, links)
-	for i, c := range candidates {
-		if c.Excluded == "" && algorithms[i].sameResult(&algorithms[chosen], q) {
+// bestOn returns the index of the best algorithm for a cautious network, among those that have an entry in plans.
+func (p *Profile) bestOn(cautious *Network, q Query, plans []string) int {
+	q.Network = cautious
+	r := newRanking(p, &q)
+	for i, plan := range plans {
+		if plan != "" {
 			r.add(i)
 		}
 	}
-	return r.best()
+	return r.preferBusyRing(r.best())
 }
 
 func exclusionReasons(cs []Candidate) string {
@@ -124,10 +127,10 @@ func (c *Choice) explain(q *Query) string {
 
 	reason := fmt.Sprintf("%s: estimated %s; best alternative %s, %s", c.Algorithm, format(c.CostNS), next.Algorithm, format(next.CostNS))
 	switch {
-	case q.Network.timed != nil && q.Path.RoundTrip >= minTimedRoundTrip:
+	case q.Network.cautious != nil && q.Path.RoundTrip >= minTimedRoundTrip:
 		return fmt.Sprintf("%s; these are for a typical network, but the choice allows for a round trip of %v", reason, q.Path.RoundTrip)
-	case len(q.Network.assumed) > 1 && next.CostNS < c.CostNS:
-		return reason + "; these are for a typical network, but the choice allows for others and for incast"
+	case len(q.Network.links) > 1 && next.CostNS < c.CostNS:
+		return reason + "; these are for a typical network, but the choice allows for others, for a slow uplink and for incast"
 	}
 	return reason
 }

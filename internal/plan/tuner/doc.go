@@ -6,7 +6,8 @@
 // its variants, and a ring wins a near tie.
 //
 // Without a measured profile, the network is uncertain. path.go lists the plausible ones, and ranking.go finds
-// the algorithm that loses least on them. A timed round trip then selects among those with the same result.
+// the algorithm that loses least on them. Among the plans with its result (order.go), the tuner then selects for the
+// timed round trips and a suspected slow uplink.
 //
 // The estimates apply the Hockney model to the critical path, as in Thakur, Rabenseifner and Gropp,
 // "Optimization of Collective Communication Operations in MPICH" (2005). They also account for

@@ -53,6 +53,10 @@ func newEstimate(p *Profile, q *Query, betweenHosts Link) *estimate {
 
 // cost returns the estimated time of a, whose slowest link is busy for networkNS.
 func (e *estimate) cost(a *algorithm, networkNS int64) int64 {
+	if a.followsRing() {
+		e = e.betweenNeighbors()
+	}
+
 	q := e.q
 	e.n = q.wireBytes(a.name)
 	e.networkNS = networkNS
@@ -66,18 +70,40 @@ func (e *estimate) cost(a *algorithm, networkNS int64) int64 {
 	return ns
 }
 
+// betweenNeighbors returns a copy of e with the mean latency between neighbors on the ring.
+func (e *estimate) betweenNeighbors() *estimate {
+	near := *e
+	near.link.LatencyNS = max(e.link.LatencyNS-e.q.Network.neighborsCloserNS, 0)
+	return &near
+}
+
+// ringIsBusy reports whether a host's share of the data takes longer to send than to arrive. The pipeline then
+// hides the latencies of a ring, although its estimate includes them.
+func (e *estimate) ringIsBusy() bool {
+	return e.crossingTime(int64(e.q.Bytes)/e.hosts) >= e.betweenNeighbors().link.LatencyNS
+}
+
 // networkTime returns the time that the slowest link needs for the algorithm.
 func (e *estimate) networkTime(algorithm string) int64 {
+	_, ns := e.networkTimes(algorithm)
+	return ns
+}
+
+// networkTimes is like networkTime. Its first result omits the suspected links.
+func (e *estimate) networkTimes(algorithm string) (known, all int64) {
 	if !e.multiHost {
-		return 0
+		return 0, 0
 	}
 
 	l := e.q.Network.load(e.q, algorithm, e.link)
-	var ns int64
 	for i, level := range e.q.Network.levels {
-		ns = max(ns, e.levelTime(level, l.bytes(e.q, i))/level.links)
+		ns := e.levelTime(level, l.bytes(e.q, i)) / level.links
+		all = max(all, ns)
+		if !level.suspected {
+			known = max(known, ns)
+		}
 	}
-	return ns
+	return known, all
 }
 
 // crossingTime returns the time to send bytes once through the slowest link.

@@ -21,9 +21,13 @@ type Network struct {
 	levels []level // NICs first; empty on a single host
 	loads  map[loadKey]load
 
-	// assumed lists the links that may connect two hosts, the most typical first. It is the same in every run,
-	// unlike timed, which follows from the round trip. That is nil if there is none, or if it is not needed.
-	assumed, timed []Link
+	// links lists the links that may connect two hosts, the most typical first.
+	links []Link
+	// neighborsCloserNS is the mean time by which the latency between neighbors on the ring is below that of links.
+	neighborsCloserNS int64
+
+	// cautious is the result of newCautious, or nil. It depends on timings, while the rest is the same in every run.
+	cautious *Network
 }
 
 // A level divides the ranks into domains, such as NICs or racks.
@@ -31,6 +35,7 @@ type level struct {
 	domains   Uplink
 	psPerByte int64 // of one link, or 0 for that of the Link between hosts
 	links     int64 // parallel links of each domain
+	suspected bool  // the links may not limit anything; see newCautious
 }
 
 // NewNetwork returns the network of the group that q describes. hosts lists the ranks of each host,
@@ -38,14 +43,14 @@ type level struct {
 // ring of ranks, or nil for rank order.
 func (p *Profile) NewNetwork(q *Query, hosts [][]int, order []int) *Network {
 	n := &Network{
-		ranks:   q.Ranks,
-		hosts:   hosts,
-		rails:   railsOf(q.NICs),
-		places:  q.Places,
-		order:   order,
-		shared:  q.Shared,
-		assumed: []Link{p.Network},
-		loads:   map[loadKey]load{},
+		ranks:  q.Ranks,
+		hosts:  hosts,
+		rails:  railsOf(q.NICs),
+		places: q.Places,
+		order:  order,
+		shared: q.Shared,
+		links:  []Link{p.Network},
+		loads:  map[loadKey]load{},
 	}
 	if hosts == nil {
 		n.hosts = consecutiveHosts(q.Hosts)
@@ -72,15 +77,15 @@ func (p *Profile) NewNetwork(q *Query, hosts [][]int, order []int) *Network {
 	isMeasured := p.Network != Default().Network
 	crossesTCP := q.NICs == nil && q.Path.Distance != OneMachine
 	if crossesTCP && !isMeasured {
-		n.assumed = q.Path.assumedLinks(p.Network)
-		n.timed = q.Path.timedLinks(p.Network)
+		n.links = q.Path.assumedLinks(p.Network)
+		n.cautious = n.newCautious(q.Path, p.Network)
 	}
 	return n
 }
 
 // setMeasuredLevels takes the levels and the latency from tiers. nics and rails come from nicLevel.
 func (n *Network) setMeasuredLevels(tiers []Tier, nics level, rails int64) {
-	link := &n.assumed[0]
+	link := &n.links[0]
 	link.LatencyNS = 1
 	for _, tier := range tiers {
 		psPerByte := max(int64(1000/tier.GBPerS), 1) // at 1 GB/s, a byte takes 1000 ps
@@ -113,6 +118,19 @@ func (n *Network) setAssumedLevels(uplinks []Uplink, nics level, rails int64) {
 	}
 }
 
+// SortHosts orders hosts by the position of their first rank on the ring, which is nil for rank order.
+func SortHosts(hosts [][]int, ring []int) [][]int {
+	if ring == nil {
+		return hosts
+	}
+	position := make([]int, len(ring))
+	for i, rank := range ring {
+		position[rank] = i
+	}
+	byPosition := func(a, b []int) int { return position[a[0]] - position[b[0]] }
+	return slices.SortedFunc(slices.Values(hosts), byPosition)
+}
+
 // consecutiveHosts returns the ranks of hosts with the given sizes, numbered host by host.
 func consecutiveHosts(sizes []int) [][]int {
 	hosts := make([][]int, len(sizes))
@@ -129,8 +147,8 @@ func consecutiveHosts(sizes []int) [][]int {
 // Shape returns the parameters with which the named algorithm runs on n.
 func (n *Network) Shape(algorithm string, root int) schedule.Shape {
 	s := schedule.Shape{Ranks: n.ranks, Root: root, Hosts: n.hosts, Rails: n.rails, Places: n.places, Shared: n.shared}
-	if algorithm == Ring || algorithm == HalvingDoubling {
-		s.Order = n.order // these send their largest messages to neighbors
+	if algorithm == Ring || algorithm == HalvingDoubling || algorithm == pairwiseRotated {
+		s.Order = n.order // these send their largest messages to neighbors, or reduce like the ring
 	}
 	return s
 }
@@ -138,7 +156,7 @@ func (n *Network) Shape(algorithm string, root int) schedule.Shape {
 // Traffic returns the bytes that the named algorithm moves through the busiest link of a level, in
 // the busier direction. Level 0 is the NICs. It assumes blocks of equal size.
 func (n *Network) Traffic(q *Query, algorithm string, level int) int64 {
-	return n.load(q, algorithm, n.assumed[0]).bytes(q, level)
+	return n.load(q, algorithm, n.links[0]).bytes(q, level)
 }
 
 // load returns the traffic of the named algorithm, counting it on first use.

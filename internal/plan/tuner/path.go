@@ -1,8 +1,11 @@
 package tuner
 
 import (
+	"cmp"
 	"slices"
 	"time"
+
+	"github.com/ringo-ccl/ringo/internal/plan/sites"
 )
 
 // A Path holds what a group knows about the network between its hosts without a profile. Zero means unknown.
@@ -10,9 +13,25 @@ type Path struct {
 	Distance Distance
 	// GbitPerS is the link rate of the slowest host.
 	GbitPerS float64
-	// RoundTrip is the longest round-trip time between two hosts. Unlike everything else in a Query, it differs
-	// from run to run.
+
+	// Unlike everything else in a Query, the remaining fields differ from run to run.
+
+	// RoundTrip is the longest round-trip time between two hosts.
 	RoundTrip time.Duration
+	// WithinSite is the typical round-trip time between the hosts of one site. If it is 0, RoundTrip applies.
+	WithinSite time.Duration
+	// Sites holds the site of each rank, or is nil if all round trips are alike.
+	Sites Uplink
+}
+
+// roundTrips returns the round-trip times within a site and between the farthest hosts. Without sites, a time far
+// above the typical one is noise.
+func (p Path) roundTrips() (near, far time.Duration) {
+	near = cmp.Or(p.WithinSite, p.RoundTrip)
+	if p.Sites == nil {
+		return near, near
+	}
+	return near, p.RoundTrip
 }
 
 // Distance says how far apart the hosts of a group are.
@@ -83,18 +102,19 @@ const (
 	slowestPSPerByte = 80_000
 )
 
-// timedLinks is like assumedLinks, but judges by the round trip. It returns nil if that is unknown.
+// timedLinks is like assumedLinks, but judges by the round trip if that is known.
 func (p Path) timedLinks(rack Link) []Link {
-	if p.RoundTrip <= 0 {
-		return nil
+	_, roundTrip := p.roundTrips()
+	if roundTrip <= 0 {
+		return p.assumedLinks(rack)
 	}
-	if p.RoundTrip < minTimedRoundTrip {
+	if roundTrip < minTimedRoundTrip {
 		p.Distance = OneZone
 		return p.assumedLinks(rack)
 	}
 
-	latencyNS := min(p.RoundTrip.Nanoseconds()/2, maxNS)
-	carrying := func(bytes int64) int64 { return min(1000*latencyNS/bytes, slowestPSPerByte) }
+	latencyNS := min(roundTrip.Nanoseconds()/2, maxNS)
+	carrying := func(bytes int64) int64 { return min(ceilDiv(1000*latencyNS, bytes), slowestPSPerByte) }
 	at := func(psPerByte int64) Link {
 		return Link{LatencyNS: latencyNS, MessageNS: rack.MessageNS, PSPerByte: max(psPerByte, carrying(maxBytesInFlight))}
 	}
@@ -102,8 +122,47 @@ func (p Path) timedLinks(rack Link) []Link {
 		return []Link{at(ofNIC)}
 	}
 
-	// The extremes alone would tie a plan that doubles the bytes with one that doubles the rounds. The rate in
-	// between is a low one, because extra bytes also delay other traffic.
+	// The extremes alone would tie a plan that doubles the bytes with one that doubles the rounds. The typical rate
+	// is a low one, because extra bytes also delay other traffic.
 	slowest := carrying(minBytesInFlight)
-	return []Link{at(slowest), at(slowest / 4), at(cloudLink.PSPerByte)}
+	return []Link{at(ceilDiv(slowest, 4)), at(slowest), at(cloudLink.PSPerByte)}
+}
+
+// newCautious returns the network on which a plan has to beat the ring, if n is a TCP network that nobody has measured.
+//
+// Round trips show neither a slow uplink nor where it is. So unless the sites or the locations say more, it is
+// assumed between the two halves of the ring, with the rate of one host. A ring crosses any such link once in each
+// direction, and a pairwise exchange once for each pair.
+func (n *Network) newCautious(path Path, rack Link) *Network {
+	cautious := *n
+	cautious.loads = map[loadKey]load{}
+	cautious.links = path.timedLinks(rack)
+
+	uplink := path.Sites
+	if onlyNICs := len(n.levels) == 1; uplink == nil && onlyNICs {
+		uplink = make(Uplink, n.ranks)
+		for rank, host := range n.hostOf {
+			uplink[rank] = 2 * host / len(n.hosts)
+		}
+	}
+	if uplink != nil {
+		cautious.levels = append(slices.Clip(n.levels), level{domains: uplink, links: 1, suspected: true})
+	}
+
+	if path.Sites != nil {
+		near, far := path.roundTrips()
+		hosts := int64(len(n.hosts))
+		shortHops := hosts - int64(sites.Crossings(SitesOfHosts(path.Sites, n.hosts)))
+		cautious.neighborsCloserNS = min((far-near).Nanoseconds()/2, maxNS) * shortHops / hosts
+	}
+	return &cautious
+}
+
+// SitesOfHosts returns the site of each of the hosts, which are lists of ranks. ofRank is as in Path.Sites.
+func SitesOfHosts(ofRank Uplink, hosts [][]int) []int {
+	ofHost := make([]int, len(hosts))
+	for host, ranks := range hosts {
+		ofHost[host] = ofRank[ranks[0]]
+	}
+	return ofHost
 }

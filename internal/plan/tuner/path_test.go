@@ -12,6 +12,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 var roundTrips = []time.Duration{0, 20 * time.Microsecond, time.Millisecond, 5 * time.Millisecond, 20 * time.Millisecond}
@@ -28,34 +29,79 @@ func onPath(hosts, local int, path tuner.Path) tuner.Query {
 }
 
 func choose(t *testing.T, q tuner.Query, c schedule.Collective, bytes int) string {
+	return choiceFor(t, q, c, bytes).Algorithm
+}
+
+func choiceFor(t *testing.T, q tuner.Query, c schedule.Collective, bytes int) tuner.Choice {
 	q.Collective = c
 	q.Bytes = bytes
 	choice, err := tuner.Default().Choose(q)
 	require.NoError(t, err)
-	return choice.Algorithm
+	return choice
+}
+
+// twoSites returns a path between hosts with one rank each, whose sites are listed as in "0011".
+func twoSites(sites string, near, far time.Duration) tuner.Path {
+	path := tuner.Path{RoundTrip: far, WithinSite: near}
+	for _, digit := range sites {
+		path.Sites = append(path.Sites, int(digit-'0'))
+	}
+	return path
 }
 
 func TestTimingKeepsReductionOrder(t *testing.T) {
-	orderOf := func(algorithm string) string {
-		switch algorithm {
-		case tuner.Flat, tuner.Pairwise, tuner.Chain, tuner.HierarchicalOrdered:
+	orderOf := func(q tuner.Query, c schedule.Collective, bytes int) string {
+		plan := choiceFor(t, q, c, bytes).Plan
+		switch {
+		case slices.Contains([]string{tuner.Flat, tuner.Pairwise, tuner.Chain, tuner.HierarchicalOrdered}, plan):
 			return "by rank"
-		case tuner.HierarchicalFlat, tuner.HierarchicalPairwise:
-			return "by host"
+		case plan == "pairwise-rotated":
+			return tuner.Ring
+		case plan == "hierarchical-by-host", plan == tuner.HierarchicalFlat && c == schedule.Reduce:
+			return tuner.HierarchicalPairwise
 		}
-		return algorithm
+		return plan
 	}
 
-	for _, shape := range [][2]int{{3, 1}, {8, 1}, {70, 1}, {4, 2}, {9, 8}} {
+	rng := testenv.Rand(t)
+	for _, shape := range [][2]int{{2, 2}, {3, 1}, {8, 1}, {70, 1}, {4, 2}, {9, 8}} {
 		untimed := onPath(shape[0], shape[1], tuner.Path{})
 		for _, roundTrip := range append(roundTrips, time.Hour) {
-			timed := onPath(shape[0], shape[1], tuner.Path{RoundTrip: roundTrip})
-			for _, c := range []schedule.Collective{schedule.AllReduce, schedule.Reduce, schedule.ReduceScatter} {
-				for bytes := 4; bytes <= 1<<28; bytes *= 4 {
-					assert.Equal(t, orderOf(choose(t, untimed, c, bytes)), orderOf(choose(t, timed, c, bytes)),
-						"%v of %d bytes on %v at %v", c, bytes, shape, roundTrip)
+			path := tuner.Path{RoundTrip: roundTrip}
+			if rng.IntN(2) == 0 {
+				path.WithinSite = roundTrip / 10
+				for range shape[0] {
+					path.Sites = append(path.Sites, slices.Repeat([]int{rng.IntN(3)}, shape[1])...)
 				}
 			}
+
+			timed := onPath(shape[0], shape[1], path)
+			for _, c := range []schedule.Collective{schedule.AllReduce, schedule.Reduce, schedule.ReduceScatter} {
+				for bytes := 4; bytes <= 1<<28; bytes *= 4 {
+					assert.Equal(t, orderOf(untimed, c, bytes), orderOf(timed, c, bytes), "%v of %d bytes on %v, %+v", c, bytes, shape, path)
+				}
+			}
+		}
+	}
+}
+
+// TestLargeCallsStayOnRing draws networks whose round trips are alike, or whose sites are contiguous. Any of them may
+// have a slow uplink or small buffers.
+func TestLargeCallsStayOnRing(t *testing.T) {
+	rng := testenv.Rand(t)
+	for range 100 {
+		hosts := 3 + rng.IntN(30)
+		path := tuner.Path{RoundTrip: time.Duration(1+rng.IntN(500)) * time.Microsecond << rng.IntN(7)}
+		if rng.IntN(2) == 0 {
+			first := 1 + rng.IntN(hosts-1)
+			path = twoSites(strings.Repeat("0", first)+strings.Repeat("1", hosts-first), path.RoundTrip/4, path.RoundTrip)
+		}
+
+		// A host's share takes one latency at 400 Mbit/s.
+		share := max(32<<10, int(path.RoundTrip.Seconds()/2*50e6)+1)
+		q := onPath(hosts, 1, path)
+		for _, c := range []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.AllGather} {
+			assert.Equal(t, tuner.Ring, choose(t, q, c, hosts*share), "%v on %d hosts, %+v", c, hosts, path)
 		}
 	}
 }
@@ -76,24 +122,30 @@ func TestAllReduceSendsFewBytes(t *testing.T) {
 }
 
 func TestPathAffectsChoice(t *testing.T) {
+	const near, far = 500 * time.Microsecond, 20 * time.Millisecond
 	for _, tt := range []struct {
-		path  tuner.Path
-		exact bool
-		mib   int
-		want  string
+		path tuner.Path
+		kib  int
+		want string
 	}{
-		{mib: 4, want: tuner.Pairwise},
-		{mib: 6, want: tuner.Ring},
-		{mib: 4, path: tuner.Path{Distance: tuner.OneZone}, want: tuner.Ring},
-		{mib: 6, path: tuner.Path{Distance: tuner.SeveralZones}, want: tuner.Pairwise},
-		{mib: 4, path: tuner.Path{GbitPerS: 1}, want: tuner.Ring},
-		{mib: 6, path: tuner.Path{GbitPerS: 100}, want: tuner.Pairwise},
-		{mib: 4, path: tuner.Path{RoundTrip: time.Microsecond}, want: tuner.Pairwise},
-		{mib: 4, path: tuner.Path{RoundTrip: time.Microsecond}, exact: true, want: tuner.Ring},
+		{kib: 32, want: tuner.Pairwise},
+		{kib: 1024, want: tuner.Ring},
+		{kib: 1024, path: tuner.Path{Distance: tuner.SeveralZones}, want: tuner.Pairwise},
+		{kib: 128, path: tuner.Path{GbitPerS: 1}, want: tuner.Ring},
+		{kib: 1024, path: tuner.Path{GbitPerS: 100}, want: tuner.Pairwise},
+		{kib: 1024, path: tuner.Path{RoundTrip: time.Microsecond}, want: tuner.Ring},
+
+		{kib: 240, path: tuner.Path{RoundTrip: near}, want: tuner.Pairwise},
+		{kib: 256, path: tuner.Path{RoundTrip: near}, want: tuner.Ring},
+		{kib: 2048, path: tuner.Path{RoundTrip: near, GbitPerS: 25}, want: tuner.Pairwise},
+		{kib: 2048, path: tuner.Path{RoundTrip: far}, want: tuner.Pairwise},
+		{kib: 2048, path: tuner.Path{RoundTrip: far, WithinSite: near}, want: tuner.Ring},
+
+		{kib: 32, path: twoSites("00001111", near, far), want: tuner.Pairwise},
+		{kib: 2048, path: twoSites("00001111", near, far), want: tuner.Ring},
+		{kib: 2048, path: twoSites("01010101", near, far), want: tuner.Pairwise},
 	} {
-		q := onPath(8, 1, tt.path)
-		q.Exact = tt.exact
-		assert.Equal(t, tt.want, choose(t, q, schedule.AllReduce, tt.mib<<20), "%+v", tt)
+		assert.Equal(t, tt.want, choose(t, onPath(8, 1, tt.path), schedule.AllReduce, tt.kib<<10), "%+v", tt)
 	}
 }
 

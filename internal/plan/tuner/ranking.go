@@ -30,7 +30,9 @@ const (
 	maxExhaustiveRanks = 64
 )
 
-func newRanking(p *Profile, q *Query, links []Link) *ranking {
+func newRanking(p *Profile, q *Query) *ranking {
+	links := q.Network.links
+
 	// The estimates omit the cost of connecting all pairs of a large group, which a mere possibility does not justify.
 	if q.Collective.HasPairBlocks() && q.Ranks > program.MaxMeshRanks {
 		links = links[:1]
@@ -51,13 +53,13 @@ func (r *ranking) add(i int) int64 {
 	// Counting the traffic takes milliseconds in a large group, so skip it for an algorithm that
 	// is behind even at an infinite rate.
 	if r.q.Ranks > maxExhaustiveRanks && a.name != r.q.Algorithm {
-		lowerBounds := r.timesOf(a, func(*estimate, string) int64 { return 0 })
+		lowerBounds := r.timesOf(a, func(*estimate, string) (known, all int64) { return 0, 0 })
 		if r.isClearLoser(lowerBounds) {
 			return lowerBounds[0]
 		}
 	}
 
-	times := r.timesOf(a, (*estimate).networkTime)
+	times := r.timesOf(a, (*estimate).networkTimes)
 	if r.yieldsToRingOfHosts(a) {
 		return times[0]
 	}
@@ -73,16 +75,16 @@ func (r *ranking) add(i int) int64 {
 }
 
 // timesOf returns the time per call of a in each scenario, starting with the blocking ones.
-func (r *ranking) timesOf(a *algorithm, networkTime func(e *estimate, algorithm string) int64) []int64 {
+func (r *ranking) timesOf(a *algorithm, networkTimes func(e *estimate, algorithm string) (known, all int64)) []int64 {
 	overlaps := r.q.Collective.ReplicatesReduction() && r.q.Bytes > maxScalarsBytes && len(r.q.Hosts) > 1
 
 	times := make([]int64, len(r.estimates))
 	for network, e := range r.estimates {
-		networkNS := networkTime(e, a.name)
+		knownNS, networkNS := networkTimes(e, a.name)
 		blocking := e.cost(a, networkNS)
 		times[network] = blocking
-		if overlaps {
-			times = append(times, max(networkNS, blocking/overlappingCalls))
+		if overlaps { // two guesses together would put even the smallest calls on the ring
+			times = append(times, max(knownNS, blocking/overlappingCalls))
 		}
 	}
 	return times
@@ -146,13 +148,37 @@ func (r *ranking) preferRing(best int) int {
 	}
 
 	limit := r.times[best][0] + r.times[best][0]/20
-	for i, a := range algorithms { // Hierarchical precedes Ring
-		isRing := a.name == Ring || (a.name == Hierarchical && r.q.Shared)
-		if isRing && r.times[i] != nil && r.times[i][0] <= limit {
+	for i := range algorithms {
+		if r.competesAsRing(i) && r.times[i][0] <= limit {
 			return i
 		}
 	}
 	return best
+}
+
+// preferBusyRing returns the index of a ring whose chunks hide its latencies on the typical network, unless best puts
+// fewer bytes on the slowest link. It returns best otherwise. Leaving such a ring would gain little, and might lose
+// much on a switch with small buffers.
+func (r *ranking) preferBusyRing(best int) int {
+	e := r.estimates[0]
+	if r.q.Collective.Rooted() || e.hosts <= 2 || !e.ringIsBusy() {
+		return best
+	}
+
+	limit := e.networkTime(algorithms[best].name)
+	limit += limit / 20
+	for i, a := range algorithms {
+		if r.competesAsRing(i) && e.networkTime(a.name) <= limit {
+			return i
+		}
+	}
+	return best
+}
+
+// competesAsRing reports whether algorithms[i] has been entered and is a ring. Hierarchical precedes Ring.
+func (r *ranking) competesAsRing(i int) bool {
+	name := algorithms[i].name
+	return r.times[i] != nil && (name == Ring || (name == Hierarchical && r.q.Shared))
 }
 
 // yieldsToRingOfHosts reports whether a connects all hosts although the data is large enough for Hierarchical,
@@ -163,9 +189,8 @@ func (r *ranking) yieldsToRingOfHosts(a *algorithm) bool {
 	return a.hostMesh && !replacesChain && r.times[indexOf(Hierarchical)] != nil && r.ringIsBusy()
 }
 
-// ringIsBusy reports whether a host's share of the data takes longer to send than to arrive, on all networks.
-// The pipeline then hides the latencies of a ring, although its estimate includes them.
+// ringIsBusy reports whether a ring is busy on all networks.
 func (r *ranking) ringIsBusy() bool {
-	waits := func(e *estimate) bool { return e.crossingTime(int64(r.q.Bytes)/e.hosts) < e.link.LatencyNS }
+	waits := func(e *estimate) bool { return !e.ringIsBusy() }
 	return !slices.ContainsFunc(r.estimates, waits)
 }
