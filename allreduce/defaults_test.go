@@ -2,6 +2,7 @@ package allreduce_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"testing"
@@ -11,6 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
@@ -32,8 +34,8 @@ type timedTransport struct {
 	roundTrip time.Duration
 }
 
-func (t timedTransport) RoundTrip() time.Duration { return t.roundTrip }
-func (timedTransport) LinkRate() float64          { return 0 }
+func (t timedTransport) RoundTrip(int) time.Duration { return t.roundTrip }
+func (timedTransport) LinkRate() float64             { return 0 }
 
 // TestDefaultsTakeFewRounds runs blocking collectives in virtual time, on a network whose latency equals the
 // transfer of 625 KB.
@@ -89,42 +91,89 @@ func timeSecondCall(ctx context.Context, g *allreduce.Group, name string, bytes 
 	return time.Since(start), nil
 }
 
-// TestRoundTripChangesPlansButNotBits repeats the same sums in groups that time different round trips.
+// TestRoundTripChangesPlansButNotBits repeats the same reductions in groups that time different round trips.
 func TestRoundTripChangesPlansButNotBits(t *testing.T) {
-	for _, hosts := range [][]int{{1, 1, 1, 1, 1}, {2, 2, 3, 2}} {
-		nearPlans, nearSums := sumNoise(t, hosts, time.Microsecond)
-		farPlans, farSums := sumNoise(t, hosts, time.Second)
-		assert.NotEqual(t, nearPlans, farPlans, "hosts %v", hosts)
-		assert.True(t, slices.Equal(nearSums, farSums), "hosts %v: the sums of %v and %v differ", hosts, nearPlans, farPlans)
+	for _, tt := range []struct {
+		hosts, ringOrder []int
+		ring, exchange   string
+	}{
+		{[]int{1, 1, 1, 1, 1}, nil, "ring", "pairwise"},
+		{[]int{1, 1, 1, 1}, []int{2, 0, 3, 1}, "ring", "pairwise"},
+		{[]int{2, 2, 3, 2}, nil, "hierarchical", "hierarchical-pairwise"},
+	} {
+		near := reduceNoise(t, tt.hosts, tt.ringOrder, time.Microsecond)
+		far := reduceNoise(t, tt.hosts, tt.ringOrder, time.Second)
+
+		switched := 0
+		for i := range near {
+			assert.True(t, slices.Equal(near[i].result, far[i].result),
+				"%v: %s differs between %s and %s", tt.hosts, near[i].call, near[i].algorithm, far[i].algorithm)
+			if near[i].algorithm == tt.ring && far[i].algorithm == tt.exchange {
+				switched++
+			}
+		}
+		assert.GreaterOrEqual(t, switched, 6, "%v", tt.hosts)
 	}
 }
 
-// sumNoise returns the algorithms and rank 0's results for reductions of several sizes.
-func sumNoise(t *testing.T, hosts []int, roundTrip time.Duration) (algorithms []string, sums []float32) {
+// A reduction is the outcome of one call on rank 0.
+type reduction struct {
+	call, algorithm string
+	result          []byte
+}
+
+// reduceNoise runs reductions of several sizes, types and operators.
+func reduceNoise(t *testing.T, hosts, ringOrder []int, roundTrip time.Duration) (all []reduction) {
 	cfg := using(timedDriver{virtualNetwork(), roundTrip})
+	cfg.Tuning.RingOrder = ringOrder
 	requireNoErrors(t, runOnHosts(t, hosts, cfg, func(ctx context.Context, g *allreduce.Group) error {
 		rnd := rankRand(1, g.Rank())
-		for count := 16; count <= 64<<10; count *= 4 {
-			src := generate(count, rnd.Float32)
-			dst := make([]float32, count)
-			requests := []allreduce.Request{
-				allreduce.AllReduceRequest(dst, src, reduce.Sum),
-				allreduce.ReduceRequest(dst, src, reduce.Sum, 0),
-			}
-			for _, r := range requests {
-				if err := g.Do(ctx, r); err != nil {
-					return err
-				}
-				if g.Rank() == 0 {
-					choice, _ := g.Explain(r) // Do has validated r
-					algorithms = append(algorithms, choice.Algorithm)
-					sums = append(sums, dst...)
-				}
-			}
+		nextHalf := func() reduce.BFloat16 { return reduce.NewBFloat16(rnd.Float32()) }
+
+		var own []reduction
+		var errs []error
+		record := func(reductions []reduction, err error) {
+			own = append(own, reductions...)
+			errs = append(errs, err)
 		}
-		return nil
+		for block := 4; block <= 16<<10; block *= 16 {
+			record(reduceThreeWays(ctx, g, generate(block*g.Size(), rnd.Float32), reduce.Sum))
+		}
+
+		count := (16 << 10) * g.Size()
+		record(reduceThreeWays(ctx, g, generate(count, rnd.Float32), reduce.Avg.Wide()))
+		record(reduceThreeWays(ctx, g, generate(count, rnd.Float32), reduce.Sum.Prescale(0.3)))
+		record(reduceThreeWays(ctx, g, generate(count, nextHalf), reduce.Avg))
+		record(reduceThreeWays(ctx, g, generate(count, nextHalf), reduce.Sum.Narrow()))
+
+		if g.Rank() == 0 {
+			all = own
+		}
+		return errors.Join(errs...)
 	}))
-	return algorithms, sums
+	return all
+}
+
+// reduceThreeWays runs an AllReduce, a Reduce and a ReduceScatter of src.
+func reduceThreeWays[T any](ctx context.Context, g *allreduce.Group, src []T, op reduce.Op) (all []reduction, err error) {
+	dst := make([]T, len(src))
+	for _, r := range []allreduce.Request{
+		allreduce.AllReduceRequest(dst, src, op),
+		allreduce.ReduceRequest(dst, src, op, 0),
+		allreduce.ReduceScatterRequest(dst[:len(src)/g.Size()], src, op),
+	} {
+		if err := g.Do(ctx, r); err != nil {
+			return nil, err
+		}
+
+		choice, _ := g.Explain(r) // Do has validated r
+		all = append(all, reduction{
+			call:      fmt.Sprintf("%v with %v of %d × %T", r.Collective, op, len(src), src[0]),
+			algorithm: choice.Algorithm,
+			result:    slices.Clone(mem.Of(dst).Bytes()),
+		})
+	}
+	return all, nil
 }
 
 // TestRanksAgreeOnRoundTrip gives each rank another timing.

@@ -62,9 +62,9 @@ type modelTransport struct {
 	qps []*modelQP
 }
 
-func (mt *modelTransport) Caps() transport.Caps     { return mt.t.Caps() }
-func (mt *modelTransport) RoundTrip() time.Duration { return 2 * mt.m.delay }
-func (mt *modelTransport) LinkRate() float64        { return mt.m.rate * 8 / 1e9 }
+func (mt *modelTransport) Caps() transport.Caps        { return mt.t.Caps() }
+func (mt *modelTransport) RoundTrip(int) time.Duration { return 2 * mt.m.delay }
+func (mt *modelTransport) LinkRate() float64           { return mt.m.rate * 8 / 1e9 }
 
 type modelRegion struct{ *region }
 

@@ -217,9 +217,9 @@ func (t *verbsTransport) Network() string {
 
 // RoundTrip implements [extension.PathDescriber]. It returns that of the control connections, which pass through
 // both kernels and so take longer than a QP.
-func (t *verbsTransport) RoundTrip() time.Duration {
+func (t *verbsTransport) RoundTrip(rank int) time.Duration {
 	if control, ok := t.control.(extension.PathDescriber); ok {
-		return control.RoundTrip()
+		return control.RoundTrip(rank)
 	}
 	return 0
 }

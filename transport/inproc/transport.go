@@ -212,7 +212,7 @@ func (t *inprocTransport) isClosed() bool {
 }
 
 // RoundTrip implements [extension.PathDescriber]. It returns twice Config.Latency.
-func (t *inprocTransport) RoundTrip() time.Duration { return 2 * t.job.net.cfg.Latency }
+func (t *inprocTransport) RoundTrip(int) time.Duration { return 2 * t.job.net.cfg.Latency }
 
 // LinkRate implements [extension.PathDescriber]. It returns Config.Bandwidth in Gbit/s.
 func (t *inprocTransport) LinkRate() float64 { return t.job.net.cfg.Bandwidth * 8 / 1e9 }

@@ -122,10 +122,17 @@ func (t *tcpTransport) Network() string {
 }
 
 // RoundTrip implements [extension.PathDescriber]. It is 0 on systems other than Linux.
-func (t *tcpTransport) RoundTrip() time.Duration {
-	var longest time.Duration
-	t.VisitSockets(func(_, fd int) { longest = max(longest, minRoundTrip(fd)) })
-	return longest
+func (t *tcpTransport) RoundTrip(rank int) time.Duration {
+	var shortest time.Duration
+	t.VisitSockets(func(peer, fd int) {
+		if peer != rank {
+			return
+		}
+		if d := minRoundTrip(fd); d > 0 && (shortest == 0 || d < shortest) {
+			shortest = d
+		}
+	})
+	return shortest
 }
 
 // LinkRate implements [extension.PathDescriber].

@@ -52,6 +52,9 @@ func (m *Mesh) establish(ctx context.Context, parent *Mesh) error {
 	m.warnOfFallbacks()
 	m.warnOfFailedNICs()
 	m.warnOfGPUDirect()
+	if parent == nil { // subgroups do not know each other's warnings
+		m.warnOfInterleavedSites()
+	}
 	m.Health.Attach(m, m.Host)
 	return nil
 }

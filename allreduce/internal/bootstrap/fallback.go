@@ -27,7 +27,7 @@ func (m *Mesh) connect(ctx context.Context, parent *Mesh) error {
 		return err
 	}
 
-	if err := m.describePath(ctx, parent); err != nil {
+	if err := m.describePath(ctx, parent, peers); err != nil {
 		return err
 	}
 	if err := m.checkGPUDirect(ctx); err != nil {
@@ -118,7 +118,7 @@ func (m *Mesh) giveUp(failure *trialFailure) error {
 //
 // The two neighbors are enough to detect that the network is down. Another transport or NIC can be
 // chosen only during bootstrap, so if there is one, the result includes all peers or, in large groups,
-// those at power-of-two distances.
+// those at power-of-two distances. It also includes those that describePath needs.
 func (m *Mesh) initialPeers(hasAlternative bool) []int {
 	size := m.size()
 	self := m.rank()
@@ -133,6 +133,8 @@ func (m *Mesh) initialPeers(hasAlternative bool) []int {
 			break
 		}
 	}
+
+	peers = append(peers, m.timedPeers()...)
 
 	// Test the link that failed in the previous generation. locate may have tested another transport.
 	if link := m.Generation.SuspectLink; slices.Contains(link, self) {

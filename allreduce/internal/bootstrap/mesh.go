@@ -25,7 +25,7 @@
 //	  |   exchange a test message        ----->  did it work? (only if there is a fallback)
 //	  +-- if not, try other NICs, and    <-----
 //	      then the next transport
-//	  describe the path (path.go)        <---->  round trip and link rate (only with a network)
+//	  describe the path (path.go)        <---->  round trips and link rate (only with a network)
 //	  test GPUDirect (gpudirect.go)      <---->  the outcome (only with RDMA and GPUs)
 //	  create the pipeline.Runner
 //	confirm (after Shrink or Grow)       <---->  nothing

@@ -2,32 +2,40 @@ package bootstrap
 
 import (
 	"context"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
+	"github.com/ringo-ccl/ringo/internal/plan/sites"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
+	"github.com/ringo-ccl/ringo/internal/report/cause"
 )
 
 // A pathReport is what a rank publishes about its connections to other hosts. Zero means unknown.
 type pathReport struct {
-	RoundTrip time.Duration `json:"t,omitempty"`
+	RoundTrip time.Duration `json:"t,omitempty"` // the longest
 	GbitPerS  float64       `json:"r,omitempty"`
+	// Microseconds holds the round trip to each of the rank's timedHosts.
+	Microseconds []int32 `json:"u,omitempty"`
 }
 
-// describePath sets m.Path from the initial connections. A subgroup has none, and relies on its parent.
-func (m *Mesh) describePath(ctx context.Context, parent *Mesh) error {
+// describePath sets m.Path from the connections to peers. A subgroup has none, and relies on its parent.
+func (m *Mesh) describePath(ctx context.Context, parent *Mesh, peers []int) error {
 	// All ranks take the same branches.
 	switch {
 	case !m.usesNetwork():
 	case parent != nil:
 		m.Path = parent.Path
+		m.Path.Sites = m.inheritSites(parent)
 	default:
-		reports, err := allGather(ctx, m, "description of the network", m.reportPath())
+		reports, err := allGather(ctx, m, "description of the network", m.reportPath(peers))
 		if err != nil {
 			return err
 		}
 		m.Path = slowestPath(reports)
+		m.Path.Sites, m.Path.WithinSite = findSites(m.ringOfHosts(), reports)
 	}
 
 	m.Path.Distance = tuner.OneMachine
@@ -40,13 +48,62 @@ func (m *Mesh) describePath(ctx context.Context, parent *Mesh) error {
 // usesNetwork reports whether some messages bypass shared memory. Even on one host, their path may be long.
 func (m *Mesh) usesNetwork() bool { return m.size() > 1 && m.links.messages != m.links.memory }
 
+// ringOfHosts returns the ranks of each host, with the hosts in the order of the ring.
+func (m *Mesh) ringOfHosts() [][]int {
+	return tuner.SortHosts(groupRanks(m.members, (*member).machine), m.RingOrder)
+}
+
+// timedHosts returns the hosts to which the given one times the round trip, as positions on the ring. Each is among
+// the timedHosts of the other.
+//
+// Neighbors alone would make alternating sites look like one with long round trips. The distances 1 to 4 cover all
+// pairs of 9 hosts, and 4 sites that take turns. Their doubles find sites that take turns in blocks.
+func timedHosts(host, hosts int) []int {
+	const allDistancesUpTo = 4
+
+	var timed []int
+	for distance := 1; 2*distance <= hosts; {
+		timed = append(timed, (host+distance)%hosts, (host+hosts-distance)%hosts)
+		if distance < allDistancesUpTo {
+			distance++
+		} else {
+			distance *= 2
+		}
+	}
+	return slices.Compact(timed)
+}
+
+// timedPeers returns the first rank of each of the timedHosts, if this rank is the first of its host. The round trips
+// of RDMA are those of its control connections, and say nothing about the fabric.
+func (m *Mesh) timedPeers() []int {
+	hosts := m.ringOfHosts()
+	own := slices.IndexFunc(hosts, func(ranks []int) bool { return ranks[0] == m.rank() })
+	if own < 0 || len(hosts) <= 2 || m.NICs != nil {
+		return nil
+	}
+
+	var peers []int
+	for _, host := range timedHosts(own, len(hosts)) {
+		peers = append(peers, hosts[host][0])
+	}
+	return peers
+}
+
 // reportPath sends nothing: the transport has timed the handshakes and the test messages.
-func (m *Mesh) reportPath() pathReport {
+func (m *Mesh) reportPath(peers []int) pathReport {
 	describer, ok := m.Transport.(extension.PathDescriber)
 	if !ok {
 		return pathReport{}
 	}
-	return pathReport{RoundTrip: describer.RoundTrip(), GbitPerS: describer.LinkRate()}
+
+	report := pathReport{GbitPerS: describer.LinkRate()}
+	for _, peer := range peers {
+		report.RoundTrip = max(report.RoundTrip, describer.RoundTrip(peer))
+	}
+	for _, peer := range m.timedPeers() {
+		report.Microseconds = append(report.Microseconds, int32(describer.RoundTrip(peer).Microseconds()))
+	}
+	return report
 }
 
 // slowestPath combines the reports of all ranks. The rate is unknown unless all of them know theirs.
@@ -57,4 +114,93 @@ func slowestPath(reports []pathReport) tuner.Path {
 		path.GbitPerS = min(path.GbitPerS, r.GbitPerS)
 	}
 	return path
+}
+
+// findSites returns the values of tuner.Path.Sites and WithinSite, given the result of ringOfHosts.
+func findSites(hosts [][]int, reports []pathReport) (ofRank tuner.Uplink, withinSite time.Duration) {
+	links := timedLinks(hosts, reports)
+	ofHost := sites.Find(len(hosts), links)
+
+	var near []time.Duration
+	for _, l := range links {
+		if ofHost == nil || ofHost[l.A] == ofHost[l.B] {
+			near = append(near, l.RoundTrip)
+		}
+	}
+	if len(near) > 0 {
+		slices.Sort(near)
+		withinSite = near[len(near)/2]
+	}
+	if ofHost == nil {
+		return nil, withinSite
+	}
+
+	ofRank = make(tuner.Uplink, len(reports))
+	for host, ranks := range hosts {
+		for _, rank := range ranks {
+			ofRank[rank] = ofHost[host]
+		}
+	}
+	return ofRank, withinSite
+}
+
+// timedLinks returns the known round trips between the hosts. Most links appear twice, with the timing of each end.
+func timedLinks(hosts [][]int, reports []pathReport) []sites.Link {
+	var links []sites.Link
+	for host, ranks := range hosts {
+		timings := reports[ranks[0]].Microseconds
+		for i, other := range timedHosts(host, len(hosts)) {
+			if i < len(timings) && timings[i] > 0 {
+				links = append(links, sites.Link{A: host, B: other, RoundTrip: time.Duration(timings[i]) * time.Microsecond})
+			}
+		}
+	}
+	return links
+}
+
+// inheritSites returns the site that each rank has in parent, or nil if that is the same for all.
+func (m *Mesh) inheritSites(parent *Mesh) tuner.Uplink {
+	if parent.Path.Sites == nil {
+		return nil
+	}
+
+	siteOf := map[string]int{}
+	for rank, site := range parent.Path.Sites {
+		siteOf[parent.members[rank].ID] = site
+	}
+	ofRank := make(tuner.Uplink, m.size())
+	for rank := range ofRank {
+		ofRank[rank] = siteOf[m.members[rank].ID]
+	}
+
+	if slices.Min(ofRank) == slices.Max(ofRank) {
+		return nil
+	}
+	return ofRank
+}
+
+// warnOfInterleavedSites warns if the ring enters a site more than once. It cannot repair that, because the order of
+// the ring affects results, and so must not follow from a timing.
+func (m *Mesh) warnOfInterleavedSites() {
+	if m.Path.Sites == nil {
+		return
+	}
+	ring := tuner.SitesOfHosts(m.Path.Sites, m.ringOfHosts())
+	if !sites.Interleaved(ring) {
+		return
+	}
+
+	ranksOf := make([][]int, slices.Max(ring)+1)
+	for rank, site := range m.Path.Sites {
+		ranksOf[site] = append(ranksOf[site], rank)
+	}
+	var phrases []string
+	for _, ranks := range ranksOf {
+		phrases = append(phrases, m.Health.Phrase(ranks))
+	}
+
+	m.warnOnce(string(cause.InterleavedSites), "round trips show distinct sites, which the ring crosses more often than necessary",
+		"sites", strings.Join(phrases, "; "), "crossings", sites.Crossings(ring), "necessary", len(ranksOf),
+		"fix", "label each host, as in RINGO_PLACE=zone=a/node=n1; set Tuning.RingOrder; or run arbench tune and set RINGO_PROFILE",
+		cause.InterleavedSites.Attr())
 }

@@ -159,8 +159,8 @@ func (t *spyTransport) Caps() transport.Caps {
 	return caps
 }
 
-func (t *spyTransport) RoundTrip() time.Duration { return cmp.Or(t.spy.roundTrip, time.Microsecond) }
-func (t *spyTransport) LinkRate() float64        { return t.spy.gbitPerS }
+func (t *spyTransport) RoundTrip(int) time.Duration { return cmp.Or(t.spy.roundTrip, time.Microsecond) }
+func (t *spyTransport) LinkRate() float64           { return t.spy.gbitPerS }
 
 func (t *spyTransport) Listen(ctx context.Context) (transport.Listener, error) {
 	l, err := t.Transport.Listen(ctx)

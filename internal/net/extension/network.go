@@ -26,9 +26,9 @@ type NetworkDescriber interface {
 // A PathDescriber is a Transport that knows the speed of the network to other hosts. A group selects its
 // algorithms accordingly. The methods do not communicate, and return 0 if the value is unknown.
 type PathDescriber interface {
-	// RoundTrip returns the round-trip time to the farthest peer that has been connected. It should exclude the
-	// time that messages wait in queues or for a CPU.
-	RoundTrip() time.Duration
+	// RoundTrip returns the round-trip time to a rank that has been connected. It should exclude the time that
+	// messages wait in queues or for a CPU.
+	RoundTrip(rank int) time.Duration
 	// LinkRate returns the nominal rate of this rank's interface in Gbit/s. It can affect the order of a
 	// reduction, so it must not be measured.
 	LinkRate() float64

@@ -24,6 +24,7 @@ const (
 	Registration      Code = "registration"       // host memory cannot be registered with a NIC
 	PortDown          Code = "port-down"          // an RDMA port that the job needs is unusable
 	CrossRail         Code = "cross-rail"         // a peer on another rail is reached through a distant NIC
+	InterleavedSites  Code = "interleaved-sites"  // the ring crosses between sites more often than necessary
 
 	GPUMemory         Code = "gpu-memory"         // scratch memory or a stream cannot be created on the GPU
 	GPUPinning        Code = "gpu-pinning"        // host memory cannot be pinned for copies to and from the GPU

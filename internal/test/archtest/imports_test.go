@@ -58,7 +58,7 @@ var allowedImports = map[string][]string{
 	"internal/plan/verify":        {"internal/plan/schedule"},
 	"internal/plan/program":       {"internal/plan/schedule"},
 	"internal/test/plantest":      {"internal/plan/schedule"},
-	"internal/plan/tuner":         {"internal/plan/schedule", "internal/plan/program"},
+	"internal/plan/tuner":         {"internal/plan/schedule", "internal/plan/program", "internal/plan/sites"},
 	"internal/plan/calibration":   {"internal/plan/tuner", "placement"},
 	"allreduce/internal/locality": {"placement"},
 
@@ -140,7 +140,7 @@ var allowedImports = map[string][]string{
 		"allreduce/internal/health", "internal/control/membership", "rendezvous", "internal/sys/ctxerr",
 		"transport/tcp", "internal/net/railmatch", "internal/engine/staging", "internal/engine/ipc",
 		"transport", "mem", "pipeline", "placement", "internal/plan/program", "internal/plan/tuner",
-		"internal/plan/schedule", "internal/net/wire", "internal/sys/runclock", "internal/plan/calibration",
+		"internal/plan/schedule", "internal/net/wire", "internal/sys/runclock", "internal/plan/calibration", "internal/plan/sites",
 		"internal/sys/hostinfo", "internal/report/cause", "internal/net/extension", "internal/control/launcher",
 		"internal/control/rdzv", "internal/engine/job", "internal/engine/mempool", "internal/record"},
 	"allreduce/internal/buffers": {"allreduce/internal/errs", "mem", "reduce", "transport", "internal/engine/job",

@@ -108,6 +108,7 @@ var isProblem = map[cause.Code]bool{
 	noHugePages:             false,
 	noProfile:               false,
 	networkUnused:           false,
+	cause.InterleavedSites:  false,
 	smallMTU:                false,
 	portUnused:              false,
 	pastPortErrors:          false,
