@@ -17,11 +17,12 @@ func TestProfileHint(t *testing.T) {
 		want        bool
 	}{
 		{name: "rack", roundTrip: 30 * time.Microsecond, elapsedUS: 6500},
-		{name: "zones of unknown rate", roundTrip: time.Millisecond, elapsedUS: 7500, want: true},
-		{name: "zones of known rate", roundTrip: time.Millisecond, linkRate: 10, elapsedUS: 7500},
-		{name: "has a profile", roundTrip: time.Millisecond, elapsedUS: 7500, environment: []string{"RINGO_PROFILE=p.json"}},
+		{name: "zones of unknown rate", roundTrip: time.Millisecond, elapsedUS: 13500, want: true},
+		{name: "zones of known rate", roundTrip: time.Millisecond, linkRate: 10, elapsedUS: 13500, want: true},
+		{name: "rack of known rate", roundTrip: 30 * time.Microsecond, linkRate: 10, elapsedUS: 6500},
+		{name: "has a profile", roundTrip: time.Millisecond, elapsedUS: 13500, environment: []string{"RINGO_PROFILE=p.json"}},
 		{name: "only latency", roundTrip: time.Second, elapsedUS: 1e6},
-		{name: "no round trip", elapsedUS: 7500},
+		{name: "no round trip", elapsedUS: 13500},
 	} {
 		r := Report{WorldSize: 8}
 		for rank := range r.WorldSize {
