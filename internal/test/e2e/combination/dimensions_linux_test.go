@@ -28,6 +28,7 @@ var dimensions = table{
 		{name: "one-per-host", set: hosts(0, 1, 2), needs: emulatedHosts},
 		{name: "two-per-host", set: hosts(0, 0, 1, 1), needs: emulatedHosts},
 		{name: "uneven", set: hosts(0, 1, 0, 0), needs: emulatedHosts},
+		{name: "three-hosts", set: hosts(0, 0, 1, 2), needs: emulatedHosts}, // a timing selects a ring or a mesh of hosts
 	}},
 	{name: "transport", affectsBits: true, values: []value{
 		{name: "shm+tcp", set: drivers(shm.New(shm.Config{}), tcp.New(tcp.Config{}))},
