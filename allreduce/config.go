@@ -607,6 +607,7 @@ func (c *Config) bootstrap() bootstrap.Config {
 		MinSize:       c.MinSize,
 		PoolLimit:     poolLimit,
 		Caches:        testhook.Caches(c.hookHolder),
+		ReportsLoss:   testhook.ReportsLoss(c.hookHolder),
 	}
 }
 

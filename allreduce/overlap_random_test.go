@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
@@ -63,7 +64,15 @@ func randomCluster(rng *rand.Rand) (configs []allreduce.Config, description stri
 			configs[rank].Drivers = []transport.Driver{configs[rank].Drivers[0], remote}
 		}
 	}
-	return configs, fmt.Sprintf("hosts %v, %s, algorithm %q", hostOf, network, c.Tuning.Algorithm)
+
+	var lossy []int
+	for rank := range configs {
+		if network == "tcp" && rng.IntN(3) > 0 {
+			testhook.ReportLoss(&configs[rank])
+			lossy = append(lossy, rank)
+		}
+	}
+	return configs, fmt.Sprintf("hosts %v, %s, algorithm %q, loss on ranks %v", hostOf, network, c.Tuning.Algorithm, lossy)
 }
 
 // A callScript is a list of calls on an arena of bytes that each rank has.

@@ -36,6 +36,9 @@ type channel struct {
 	local  *localChannel    // replaces the connections on a local route
 	route  []int32          // indexes into Flow.Ops
 
+	pacer     *pacer // nil unless the sub-chunks may travel in pieces
+	peerPaces bool   // according to the fingerprint that has been received
+
 	fingerprints        staging.Span // the one to send, or one to receive per active connection
 	pendingFingerprints int          // their incomplete requests
 
@@ -52,8 +55,9 @@ type channel struct {
 	// hostBounces serves the connections whose NIC cannot access the GPU. It is nil until the run needs it.
 	hostBounces *staging.ScratchBufs
 
-	// local and bounces may point to these.
+	// local, pacer and bounces may point to these.
 	ownLocal   localChannel
+	ownPacer   pacer
 	ownBounces staging.ScratchBufs
 }
 
@@ -69,6 +73,7 @@ func (c *channel) reset(route *program.Route, sending bool) {
 	c.conns = nil
 	c.active = nil
 	c.local = nil
+	c.pacer = nil
 	c.hostBounces = nil
 	c.route = route.Ops
 	c.pendingFingerprints = 0
@@ -99,7 +104,12 @@ func (c *channel) advance() {
 }
 
 // conn returns the connection for the next sub-chunk.
-func (c *channel) conn() transport.Conn { return c.active[c.nextConn] }
+func (c *channel) conn() transport.Conn {
+	if c.pacer != nil {
+		return c.pacer
+	}
+	return c.active[c.nextConn]
+}
 
 // markPosted counts a sub-chunk as in flight and moves to the next connection.
 func (c *channel) markPosted() {

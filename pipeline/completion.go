@@ -14,8 +14,11 @@ import (
 // complete handles a successful completion of the transport.
 func (l *loop) complete(done *transport.Completion) error {
 	id := requestID(done.ID)
-	if id.kind() != subChunkDone {
+	switch id.kind() {
+	case fingerprintSent, fingerprintReceived:
 		return l.completeFingerprint(done)
+	case ackSent, ackReceived:
+		return l.completeAck(done)
 	}
 
 	s := l.subChunkOf(id)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
+	"time"
 
 	"github.com/ringo-ccl/ringo/internal/engine/ipc"
 	"github.com/ringo-ccl/ringo/internal/engine/job"
@@ -40,6 +41,12 @@ type Config struct {
 	// Outstanding is the number of bytes that must be posted to keep a link busy. Flows exceed Depth in order to post
 	// that much, as far as the queues of the transport allow.
 	Outstanding int
+	// Retransmissions returns the number of packets that this rank has had to send again. Once it grows, the rank paces
+	// the sends that converge with others. It requires transport.Caps.Overlaps, and must be nil on all ranks or on none.
+	Retransmissions func() int
+	// RoundTrip is the longest round-trip time between two ranks, which the windows of paced sends must cover.
+	// It must be the same on all ranks.
+	RoundTrip time.Duration
 	// MinStriped is the number of bytes that a job must send to a peer in order to use more than the first
 	// connection to it. It must be the same on all ranks.
 	MinStriped int

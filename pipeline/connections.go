@@ -33,6 +33,8 @@ type peer struct {
 	conns []transport.Conn
 	// These hold the fingerprints of a job that brings no scratch memory: the one to send, and one per connection.
 	sent, received staging.Span
+	// budget is the latest one that the peer has reported, or 0; see incast.go.
+	budget int
 }
 
 // open connects to the peers that are not connected yet and returns them.

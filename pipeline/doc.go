@@ -56,6 +56,7 @@
 //   - subchunk.go, window.go and channel.go, which hold its state;
 //   - completion.go, which starts operations as their dependencies complete;
 //   - fingerprint.go, which checks that the ranks have made the same call;
+//   - incast.go and pacing.go, which limit what converges on one receiver;
 //   - wait.go, which blocks when nothing can progress;
 //   - scratch.go and executor.go, which provide scratch buffers and work queues on the CPU or a GPU.
 //

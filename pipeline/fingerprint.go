@@ -50,6 +50,9 @@ func (l *loop) fingerprintRequest(c *channel, kind requestKind, route, position 
 	req.Off = c.fingerprints.Off + position*job.FingerprintSize
 	req.Len = job.FingerprintSize
 	req.Tag = steps.FingerprintTag
+	if l.pacesSends {
+		req.Tag = steps.PacedTag
+	}
 	return req
 }
 
@@ -64,19 +67,27 @@ func (l *loop) completeFingerprint(done *transport.Completion) error {
 	c := l.recvs[id.index()]
 	c.pendingFingerprints--
 
-	// A peer that runs an empty collective as steps sends just a fingerprint too. That
-	// is an error in any case, but comparing the fingerprints explains it.
-	holdsFingerprint := done.N == job.FingerprintSize && (done.Tag == steps.FingerprintTag || done.Tag == steps.RecordsTag)
-	if holdsFingerprint && l.job.Check != nil {
-		got := c.fingerprints.Bytes[id.position()*job.FingerprintSize:][:job.FingerprintSize]
-		l.job.PutFingerprint(l.expected[:], c.peer, l.job.Rank())
-		if err := l.job.Check(c.peer, l.expected[:], got); err != nil {
-			return err
-		}
+	got := c.fingerprints.Bytes[id.position()*job.FingerprintSize:]
+	if err := l.checkFingerprint(c.peer, got, done); err != nil {
+		return err
 	}
-
-	if done.N != job.FingerprintSize || done.Tag != steps.FingerprintTag {
+	if done.N != job.FingerprintSize || (done.Tag != steps.FingerprintTag && done.Tag != steps.PacedTag) {
 		return unexpectedMessage(l.tr, done, fmt.Sprintf("the fingerprint of operation %d", l.job.Seq))
 	}
+
+	l.notePeerPacing(c, done.Tag == steps.PacedTag)
 	return nil
+}
+
+// checkFingerprint compares the message that has arrived in buffer, if it is a fingerprint, with the expected one.
+func (l *loop) checkFingerprint(peer int, buffer []byte, done *transport.Completion) error {
+	// A peer that runs an empty collective as steps sends just a fingerprint too. That
+	// is an error in any case, but comparing the fingerprints explains it.
+	startsCall := done.Tag == steps.FingerprintTag || done.Tag == steps.PacedTag || done.Tag == steps.RecordsTag
+	if done.N != job.FingerprintSize || !startsCall || l.job.Check == nil {
+		return nil
+	}
+
+	l.job.PutFingerprint(l.expected[:], peer, l.job.Rank())
+	return l.job.Check(peer, l.expected[:], buffer[:job.FingerprintSize])
 }

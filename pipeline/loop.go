@@ -23,6 +23,7 @@ type shared struct {
 	steps       *steps.Engine
 	memory      *staging.Buffer // the outbox of a flow that runs alone, or else the arena
 	mappings    peerMappings
+	incast      incast
 
 	variants         map[variantKey]*program.Program // cache of program.CompileFor
 	warnedOfFallback bool                            // see loop.warnOfFallback
@@ -77,6 +78,8 @@ type flowState struct {
 	reserved      []int16     // scratch buffers for conversions; see conversionBufs
 	registrations registrations
 
+	pacing
+
 	// These are used only by flows with local routes.
 	outbox       outboxLayout
 	withinHost   bool       // all ranks are local and on devices; see mayBorrow and waitsForBatch
@@ -120,9 +123,11 @@ func (l *loop) post() (events int, err error) {
 	events += l.retryStarved()
 	for _, c := range l.recvs {
 		events += l.postReceives(c)
+		events += l.postPieces(c)
 	}
 	for _, c := range l.sends {
 		events += l.postSends(c)
+		events += l.postPieces(c)
 	}
 	return events, l.err
 }
@@ -139,7 +144,7 @@ func (l *loop) settle(hasAdvanced bool) (events int, err error) {
 
 // finished reports whether the flow is complete.
 func (l *loop) finished() bool {
-	return l.posting && l.retired == l.partition.windows && l.pendingFingerprints == 0
+	return l.posting && l.retired == l.partition.windows && l.pendingFingerprints == 0 && l.pendingAcks == 0
 }
 
 // end follows a flow that has finished.
@@ -212,6 +217,7 @@ func (l *loop) prepare(j *job.Job, exec *executor, cfg *Config) error {
 	l.depth = min(cfg.depthFor(l.partition.subChunkSize, len(l.program.Peers)), l.maxDepth)
 	l.maxWindows = min(windowsInFlight, max(1, l.partition.windows))
 	l.openChannels()
+	l.setUpPacing()
 	l.severalNICs = exec.receivesOnDevice(j) && mayUseSeveralNICs(l.connected)
 	return nil
 }

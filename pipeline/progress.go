@@ -83,7 +83,12 @@ func (q *progressQueue) pop() {
 		return
 	}
 	q.first = (q.first + 1) % job.MaxInFlight
-	q.at(0).place.Ahead = false
+
+	oldest := q.at(0)
+	oldest.place.Ahead = false
+	if oldest.isFlow && oldest.loop.pacesSends && oldest.err == nil { // it has been waiting for its turn
+		oldest.asleep = false
+	}
 }
 
 // runFlow runs the flow of j on exec. The queue must be empty, and the peers connected.

@@ -28,6 +28,7 @@ func (l *loop) receiveSubChunk(c *channel, s subChunk, size int) (ok bool) {
 	}
 
 	req := l.place.Request(l.job, s.id(subChunkDone))
+	req.Ahead = req.Ahead || l.pacesSends
 	req.Len = size
 	req.Region, req.Off = l.locate(s, s.op.To)
 	if ok := l.registerSubChunk(c, s, &req); !ok {
@@ -109,6 +110,9 @@ func (l *loop) hasUsedItsShare(c *channel) bool {
 
 // completeReceive handles the arrival of the message of s.
 func (l *loop) completeReceive(s subChunk, done *transport.Completion) error {
+	if c := l.recvs[s.op.Route]; c.pacer != nil && !l.completePiece(c, s, done) {
+		return nil
+	}
 	l.place.Tracer.End(observe.Receiving, done.ID)
 	if err := l.checkMessage(s, done); err != nil {
 		return err

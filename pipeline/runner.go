@@ -103,6 +103,7 @@ func (r *Runner) initQueue(memory *staging.Buffer) {
 		steps:       r.steps,
 		memory:      memory,
 		mappings:    peerMappings{pinner: r.cfg.Pinner},
+		incast:      newIncast(&r.cfg),
 		variants:    map[variantKey]*program.Program{},
 	}
 	r.queue.arena = arena{buffer: memory, logger: r.cfg.Logger}

@@ -222,6 +222,10 @@ func (l *loop) demand() (d job.Demand) {
 		d.Scratch += len(c.active)*job.FingerprintSize + staging.ScratchBytes(l.exactScratchBufSize(), l.exactBounces(c))
 	}
 
+	if l.pacesSends || l.converging > 0 {
+		d.Requests++ // an acknowledgment
+	}
+
 	d.Traffic = traffic.Busiest(l.program)
 	d.Scratch += staging.ScratchBytes(l.exactScratchBufSize(), l.exactScratchBufs())
 	if l.program.Mixed() {

@@ -21,6 +21,7 @@ import (
 func (l *loop) sendSubChunk(c *channel, s subChunk, size int) (ok bool) {
 	from := s.op.From[0]
 	req := l.place.Request(l.job, s.id(subChunkDone))
+	req.Ahead = req.Ahead || l.pacesSends
 	req.Len = size
 	req.Tag = l.tagOf(s)
 	req.Region, req.Off = l.locate(s, from)
@@ -104,9 +105,12 @@ func (l *loop) postDeferred(c *channel) (posted int) {
 
 // completeSend finishes s when the transport no longer needs its memory.
 func (l *loop) completeSend(s subChunk, done *transport.Completion) {
+	c := l.sends[s.op.Route]
+	if c.pacer != nil && !c.pacer.advance(done.N) {
+		return
+	}
 	l.place.Tracer.End(observe.Sending, done.ID)
 
-	c := l.sends[s.op.Route]
 	c.inFlight--
 	s.releaseBounce()
 	if scratchBuf := s.scratchBuf(); scratchBuf != noBuffer { // taken by convertForSend

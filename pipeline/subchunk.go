@@ -106,8 +106,8 @@ func (s subChunk) id(kind requestKind) uint64 {
 //	63            32        23     16 15       8 7      0
 //	|     index     | place  | window | position |  kind  |
 //
-// The index is that of an operation or, for a fingerprint, of a route. The window is the window's number
-// modulo windowsInFlight. job.Place adds the place to the requests of the transport.
+// The index is that of an operation or, for a fingerprint or an acknowledgment, of a route. The window is the
+// window's number modulo windowsInFlight. job.Place adds the place to the requests of the transport.
 type requestID uint64
 
 const (
@@ -124,6 +124,8 @@ const (
 	subChunkCopied                    // the copy or flush that delivers a received message
 	fingerprintSent
 	fingerprintReceived
+	ackSent // see pacing.go
+	ackReceived
 )
 
 func (id requestID) kind() requestKind { return requestKind(id) }

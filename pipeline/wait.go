@@ -184,7 +184,8 @@ func (l *loop) blockedOn() int {
 	}
 
 	for _, c := range l.sends {
-		if c.inFlight > 0 {
+		awaitsAck := c.pacer != nil && c.pacer.ackPosted
+		if c.inFlight > 0 || awaitsAck {
 			return c.peer
 		}
 	}

@@ -233,6 +233,7 @@ func (m *Mesh) pipelineConfig() pipeline.Config {
 	if m.Depth != 0 { // set by connect
 		c.Depth = m.Depth
 		m.fitToPath(&c)
+		m.allowPacing(&c)
 	}
 	return c
 }

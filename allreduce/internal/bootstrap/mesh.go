@@ -73,6 +73,8 @@ type Config struct {
 	MinSize, PoolLimit int
 	// Caches, if not nil, describes the processors in place of the operating system. It is for tests.
 	Caches []hostinfo.Cache
+	// ReportsLoss adds one to the count of retransmissions. It is for tests.
+	ReportsLoss bool
 
 	// Subgroups and later generations inherit these, and never modify them in place.
 	layout    *hostLayout // nil until NICs are first assigned

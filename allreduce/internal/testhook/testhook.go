@@ -35,6 +35,7 @@ type Group interface {
 type Holder struct {
 	rank   Rank
 	caches []hostinfo.Cache
+	lossy  bool
 }
 
 func (h *Holder) holder() *Holder { return h }
@@ -53,3 +54,9 @@ func DescribeCaches(config interface{ holder() *Holder }, caches []hostinfo.Cach
 
 // Caches returns the caches in h, or nil.
 func Caches(h Holder) []hostinfo.Cache { return h.caches }
+
+// ReportLoss makes the rank that joins with config, an *allreduce.Config, act as if it had lost a packet.
+func ReportLoss(config interface{ holder() *Holder }) { config.holder().lossy = true }
+
+// ReportsLoss reports whether ReportLoss has been called for h.
+func ReportsLoss(h Holder) bool { return h.lossy }

@@ -26,6 +26,7 @@ type TCP interface {
 	NetworkDescriber
 	PathDescriber
 	Sleeper
+	SocketVisitor
 }
 
 // A Caller is a Transport that can carry the control channel between processes.

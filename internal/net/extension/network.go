@@ -34,6 +34,12 @@ type PathDescriber interface {
 	LinkRate() float64
 }
 
+// A SocketVisitor is a Transport on TCP sockets, whose statistics a group reads.
+type SocketVisitor interface {
+	// VisitSockets calls visit with the peer and the descriptor of each open socket. visit must not use the transport.
+	VisitSockets(visit func(rank, fd int))
+}
+
 // A NICAssigner is a Transport that divides the NICs of a host among its ranks.
 type NICAssigner interface {
 	// Affinity returns the location of this rank within its host.

@@ -189,6 +189,26 @@ func (f *Flow) countRoutes() {
 	}
 }
 
+// countSenders computes Converges, and Senders of every route. f is a flow of rank.
+func (f *Flow) countSenders(sched *schedule.Schedule, rank int) {
+	senders, upstream := sched.Senders(rank)
+	for i := range f.In {
+		if rt := &f.In[i]; !rt.Local && !slices.Contains(upstream, rt.Peer) {
+			rt.Senders = senders
+		}
+	}
+
+	for i := range f.Out {
+		rt := &f.Out[i]
+		if senders, upstream := sched.Senders(rt.Peer); !rt.Local && !slices.Contains(upstream, rank) {
+			rt.Senders = senders
+		}
+	}
+
+	converges := func(rt Route) bool { return rt.Senders > 1 }
+	f.Converges = slices.ContainsFunc(f.In, converges) || slices.ContainsFunc(f.Out, converges)
+}
+
 // connectedPeers returns, in ascending order, the peers of the routes that are not local.
 func (f *Flow) connectedPeers() []int {
 	var peers []int

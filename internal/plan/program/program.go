@@ -97,6 +97,8 @@ type Flow struct {
 	InputRoutes int
 	// ScratchRoutes is the number of routes in In that receive into scratch buffers.
 	ScratchRoutes int
+	// Converges is true if Route.Senders exceeds 1 for some route.
+	Converges bool
 }
 
 // A Route lists, in order, the sends to one peer or the receives from it.
@@ -107,7 +109,10 @@ type Route struct {
 	// Inputs marks a local route for the sender's unmodified inputs to reductions. They are kept apart
 	// from results, so that they need not wait for those of an earlier window.
 	Inputs bool
-	Ops    []int32
+	// Senders is the number of routes that converge on the receiver, or 0 if this is not one of them; see
+	// [schedule.Schedule.Senders].
+	Senders int
+	Ops     []int32
 }
 
 // Mixed reports whether this rank's messages to the other ranks of its host, if any, take local routes.
@@ -151,6 +156,7 @@ func CompileFor(sched *schedule.Schedule, rank int, mode Mode) (*Program, error)
 	}
 	if !sched.Direct() {
 		p.Flow = newFlow(c.ops, sched.LocalRanks(rank), sched.SendsInputsLocally())
+		p.Flow.countSenders(sched, rank)
 		p.Peers = p.Flow.connectedPeers()
 	}
 	return p, nil

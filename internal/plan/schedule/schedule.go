@@ -101,6 +101,33 @@ func (sch *Schedule) FanIn() int {
 	}
 }
 
+// Senders returns the number of ranks whose messages converge on rank through the transport in a Gather, Reduce or
+// AllToAll, and 0 in the other collectives. upstream lists the ranks that precede it in a ring or chain. They do not
+// count, because they set the pace of the whole plan.
+func (sch *Schedule) Senders(rank int) (count int, upstream []int) {
+	local := sch.LocalRanks(rank)
+	if sch.Collective.HasPairBlocks() && sch.Mesh() { // listing the steps of every peer would take quadratic time
+		return sch.Ranks - max(len(local), 1), nil
+	}
+	if sch.Collective.traits().result != atRoot {
+		return 0, nil
+	}
+
+	senders := map[int]bool{}
+	for _, s := range sch.Steps(rank) {
+		switch {
+		case s.Op == RecvReduce && !slices.Contains(upstream, s.Peer):
+			upstream = append(upstream, s.Peer)
+		case s.Op == Recv || s.Op == RecvLoad || s.Op == RecvFold:
+			senders[s.Peer] = true
+		}
+	}
+	for _, peer := range slices.Concat(upstream, local) {
+		delete(senders, peer)
+	}
+	return len(senders), upstream
+}
+
 // InOrder reports whether each rank may run its steps strictly in order, although only a few of its messages
 // to a peer are buffered. That rules out algorithms in which ranks exchange many chunks at once.
 func (sch *Schedule) InOrder() bool { return sch.inOrder || sch.Direct() }

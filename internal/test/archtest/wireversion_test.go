@@ -46,6 +46,7 @@ var protocolFiles = []string{
 	"pipeline/internal/intranode/segment.go",
 	"pipeline/internal/steps/call.go",
 	"pipeline/internal/steps/network.go",
+	"pipeline/pacing.go",
 	"transport/shm/arena_linux.go",
 	"transport/shm/setupmsg_linux.go",
 	"verbs/message.go",

@@ -24,6 +24,8 @@ const (
 	FingerprintTag = 1
 	// RecordsTag marks a buffer of records.
 	RecordsTag = 2
+	// PacedTag replaces FingerprintTag in a call that the sender paces.
+	PacedTag = 3
 )
 
 // maxPosted limits the outstanding sends of a channel. Every transport accepts so many.

@@ -1,0 +1,332 @@
+package pipeline
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// A rank decides alone whether it paces a call (see incast.go), and says so in the tag of its fingerprints. On a route
+// that converges with others, it then sends each sub-chunk in pieces, and keeps at most a window of them unacknowledged:
+//
+//	sender      fingerprint, piece, piece             piece             piece, piece
+//	receiver                             ack                  ack
+//
+// The first window needs no permission, and the last no acknowledgment. Each route has a window of its own, so a late
+// sender holds up no other one.
+//
+// An acknowledgment must not get stuck behind data for which its receiver has no room yet. It therefore has the
+// preceding Seq, and a rank that paces marks all its data as Ahead, which must not delay it; see transport.Matches. A rank
+// that sends unmarked data to a peer sends it no acknowledgments. The peer learns that from the fingerprint.
+
+// A piece has the tag of its sub-chunk, with these bits inverted if they apply.
+const (
+	wantsAck   = 1 << iota
+	followsAck // the piece was sent after the call's first acknowledgment on its route had arrived
+)
+
+// The tag of an acknowledgment holds the receiver's budget and the sender's window, in units of ackUnit bytes.
+const (
+	ackUnit     = 1 << 10
+	budgetShift = 16
+	windowMask  = 1<<budgetShift - 1
+)
+
+// pacing is the state of a flow's paced routes.
+type pacing struct {
+	pacesSends  bool
+	pendingAcks int // those that have yet to be sent or received, over all routes
+
+	// These concern the routes that arrive in pieces.
+	converging int       // bytes of those that are not complete, or not known to be paced
+	firstAck   time.Time // zero until this rank has acknowledged a piece
+	delivered  int       // bytes of the pieces with followsAck
+}
+
+// A pacer is the connection of a channel whose sub-chunks may travel in pieces. It takes one sub-chunk at a time, and
+// loop.postPieces passes it on.
+type pacer struct {
+	transport.Conn
+	reverse *channel // the other direction of the connection, if the flow uses it
+
+	rest   transport.Request // of the sub-chunk; Len is 0 if there is none
+	posted bool              // a piece of it is outstanding
+	done   int               // bytes of the sub-chunk that precede rest
+
+	total, left int // bytes of the route: all, and those not yet posted by a sender or received by a receiver
+
+	acks      []int // the lengths of the pieces whose acknowledgments have not completed, oldest first
+	ackPosted bool
+
+	// These concern only a sender.
+	window  int  // bytes
+	unacked int  // bytes
+	acked   bool // an acknowledgment has arrived
+}
+
+// PostSend accepts a sub-chunk unless p has one.
+func (p *pacer) PostSend(r transport.Request) error {
+	if p.rest.Len > 0 {
+		return transport.ErrQueueFull
+	}
+	p.rest = r
+	p.done = 0
+	return nil
+}
+
+// PostRecv is like PostSend, but posts r at once. p may be dropped afterward, if the peer turns out not to pace.
+func (p *pacer) PostRecv(r transport.Request) error {
+	if p.rest.Len > 0 {
+		return transport.ErrQueueFull
+	}
+	if err := p.Conn.PostRecv(r); err != nil {
+		return err
+	}
+
+	p.rest = r
+	p.done = 0
+	p.posted = true
+	return nil
+}
+
+// advance follows the transfer of a piece of n bytes, and reports whether that completes the sub-chunk.
+func (p *pacer) advance(n int) (isLast bool) {
+	p.posted = false
+	p.rest.Off += n
+	p.rest.Len -= n
+	p.done += n
+	return p.rest.Len == 0
+}
+
+// setUpPacing gives a pacer to each channel that may need one.
+func (l *loop) setUpPacing() {
+	if l.incast.retransmissions == nil || !l.flow.Converges {
+		return
+	}
+
+	hasLongRoute := false
+	for i, c := range l.recvs {
+		if l.mayPace(c, &l.flow.In[i]) {
+			hasLongRoute = true
+			l.converging += l.addPacer(c, l.sends).total
+		}
+	}
+	for i, c := range l.sends {
+		hasLongRoute = hasLongRoute || l.mayPace(c, &l.flow.Out[i])
+	}
+
+	l.pacesSends = hasLongRoute && l.incast.hasLostPackets()
+	for i, c := range l.sends {
+		if route := &l.flow.Out[i]; l.pacesSends && l.mayPace(c, route) {
+			budget := cmp.Or(l.connections.peers[c.peer].budget, l.incast.initial)
+			p := l.addPacer(c, l.recvs)
+			p.window = p.windowFor(budget, 1, route.Senders)
+		}
+	}
+}
+
+// mayPace reports whether c may carry pieces. The answer is the same at both of its ends.
+func (l *loop) mayPace(c *channel, route *program.Route) bool {
+	return route.Senders > 1 && len(c.active) == 1 && l.routeBytes(c) > minWindow
+}
+
+// addPacer sets c.pacer and returns it. opposite lists the channels of the other direction.
+func (l *loop) addPacer(c *channel, opposite []*channel) *pacer {
+	total := l.routeBytes(c)
+	c.ownPacer = pacer{Conn: c.active[0], total: total, left: total, acks: c.ownPacer.acks[:0]}
+	c.pacer = &c.ownPacer
+
+	if i := slices.IndexFunc(opposite, func(o *channel) bool { return o.peer == c.peer }); i >= 0 {
+		c.pacer.reverse = opposite[i]
+	}
+	return c.pacer
+}
+
+// notePeerPacing follows the fingerprint of the receiving channel c.
+func (l *loop) notePeerPacing(c *channel, paces bool) {
+	c.peerPaces = paces
+	if p := c.pacer; p != nil && !paces {
+		l.converging -= p.total
+		c.pacer = nil
+	}
+}
+
+// postPieces posts the next piece and the next acknowledgment of c, if they are due. It returns the number of requests.
+func (l *loop) postPieces(c *channel) (posted int) {
+	p := c.pacer
+	if p == nil {
+		return 0
+	}
+
+	if c.sending && p.reverse != nil && p.reverse.pendingFingerprints == 0 && !p.reverse.peerPaces {
+		l.pendingAcks -= len(p.acks) // none will come
+		p.acks = p.acks[:0]
+		p.window = 2 * p.total
+	}
+
+	if p.rest.Len > 0 && !p.posted && l.postPiece(c) {
+		p.posted = true
+		posted++
+	}
+	if len(p.acks) > 0 && !p.ackPosted && l.postAck(c) {
+		p.ackPosted = true
+		posted++
+	}
+	return posted
+}
+
+// postPiece posts a request for the next piece of c, and reports whether it has done so.
+func (l *loop) postPiece(c *channel) (ok bool) {
+	p := c.pacer
+	req := p.rest
+	if !c.sending { // the sender decides on the length
+		return l.wasPosted(p.Conn.PostRecv(req))
+	}
+
+	// With two pieces per window, one is on its way while the other is being acknowledged.
+	req.Len = min(req.Len, p.window)
+	if p.window >= 2*minWindow {
+		req.Len = min(req.Len, p.window/2)
+	}
+
+	// Started calls take turns, or else their windows would add up.
+	windowIsFull := len(p.acks) > 0 && p.unacked+req.Len > p.window
+	if windowIsFull || l.place.Ahead {
+		return false
+	}
+
+	needsAck := p.left > p.window
+	if needsAck {
+		req.Tag ^= wantsAck
+	}
+	if p.acked {
+		req.Tag ^= followsAck
+	}
+	if !l.wasPosted(p.Conn.PostSend(req)) {
+		return false
+	}
+
+	p.left -= req.Len
+	p.unacked += req.Len
+	if needsAck {
+		p.acks = append(p.acks, req.Len)
+		l.pendingAcks++
+	}
+	return true
+}
+
+// postAck posts a request for the next acknowledgment of c, and reports whether it has done so.
+func (l *loop) postAck(c *channel) (ok bool) {
+	p := c.pacer
+	if c.sending {
+		if p.reverse != nil && p.reverse.pendingFingerprints > 0 { // it tells whether there will be any
+			return false
+		}
+
+		// An acknowledgment is empty, but a peer that has made another call sends a fingerprint instead. This call is
+		// the oldest, so no other one uses the buffer.
+		buffer := l.connections.peers[c.peer].received
+		req := l.ackRequest(c, ackReceived)
+		req.Region = buffer.Region
+		req.Off = buffer.Off
+		req.Len = job.FingerprintSize
+		return l.wasPosted(p.Conn.PostRecv(req))
+	}
+
+	if l.firstAck.IsZero() {
+		l.firstAck = time.Now()
+	}
+	budget := l.incast.budget
+	window := p.windowFor(budget, p.total, max(l.converging, p.total))
+	req := l.ackRequest(c, ackSent)
+	req.Tag = uint32(budget/ackUnit)<<budgetShift | uint32(window/ackUnit)
+	return l.wasPosted(p.Conn.PostSend(req))
+}
+
+// ackRequest returns an empty request for an acknowledgment of c.
+func (l *loop) ackRequest(c *channel, kind requestKind) transport.Request {
+	route := l.flow.Ops[c.route[0]].Route
+	req := l.place.Request(l.job, uint64(kind)|uint64(route)<<indexShift)
+	req.Seq--
+	req.Ahead = false
+	return req
+}
+
+// wasPosted reports whether a post has succeeded, given its result.
+func (l *loop) wasPosted(err error) bool {
+	if err != nil {
+		l.failUnlessQueueFull(err)
+	}
+	return err == nil
+}
+
+// completePiece handles the arrival of a piece of s on c, and reports whether it is the last. It then makes done describe
+// the whole sub-chunk. It leaves an unexpected message to checkMessage.
+func (l *loop) completePiece(c *channel, s subChunk, done *transport.Completion) (isLast bool) {
+	p := c.pacer
+	flags := done.Tag ^ l.tagOf(s)
+	if done.Seq != l.job.Seq || flags > wantsAck|followsAck || done.N == 0 {
+		return true
+	}
+
+	peerExpectsAcks := l.pacesSends || p.reverse == nil
+	if flags&wantsAck != 0 && peerExpectsAcks {
+		p.acks = append(p.acks, done.N)
+		l.pendingAcks++
+	}
+
+	// Other pieces may have been waiting in the socket, so they say nothing about the rate.
+	if flags&followsAck != 0 {
+		l.delivered += done.N
+		l.incast.noteDelivery(l.delivered, time.Since(l.firstAck))
+	}
+
+	p.left -= done.N
+	if p.left == 0 {
+		l.converging -= p.total
+	}
+
+	isLast = p.advance(done.N)
+	done.N = p.done
+	done.Tag ^= flags
+	return isLast
+}
+
+// completeAck handles the completion of an acknowledgment.
+func (l *loop) completeAck(done *transport.Completion) error {
+	id := requestID(done.ID)
+	if id.kind() == ackSent {
+		l.popAck(l.recvs[id.index()].pacer)
+		return nil
+	}
+
+	c := l.sends[id.index()]
+	peer := l.connections.peers[c.peer]
+	if err := l.checkFingerprint(c.peer, peer.received.Bytes, done); err != nil {
+		return err
+	}
+	if done.N != 0 || done.Seq != l.job.Seq-1 {
+		return unexpectedMessage(l.tr, done, fmt.Sprintf("an acknowledgment in operation %d", l.job.Seq))
+	}
+
+	p := c.pacer
+	p.unacked -= l.popAck(p)
+	p.acked = true
+	p.window = max(int(done.Tag&windowMask)*ackUnit, minWindow)
+	peer.budget = max(int(done.Tag>>budgetShift)*ackUnit, minBudget)
+	return nil
+}
+
+// popAck removes the oldest acknowledgment of p, and returns the length of its piece.
+func (l *loop) popAck(p *pacer) int {
+	length := p.acks[0]
+	p.acks = slices.Delete(p.acks, 0, 1)
+	p.ackPosted = false
+	l.pendingAcks--
+	return length
+}
