@@ -50,7 +50,10 @@ func (l *loop) fingerprintRequest(c *channel, kind requestKind, route, position 
 	req.Off = c.fingerprints.Off + position*job.FingerprintSize
 	req.Len = job.FingerprintSize
 	req.Tag = steps.FingerprintTag
-	if l.pacesSends {
+	switch {
+	case l.pacesSends && l.incast.lost:
+		req.Tag = steps.LossTag
+	case l.pacesSends:
 		req.Tag = steps.PacedTag
 	}
 	return req
@@ -71,19 +74,27 @@ func (l *loop) completeFingerprint(done *transport.Completion) error {
 	if err := l.checkFingerprint(c.peer, got, done); err != nil {
 		return err
 	}
-	if done.N != job.FingerprintSize || (done.Tag != steps.FingerprintTag && done.Tag != steps.PacedTag) {
+	if done.N != job.FingerprintSize || !startsFlow(done.Tag) {
 		return unexpectedMessage(l.tr, done, fmt.Sprintf("the fingerprint of operation %d", l.job.Seq))
 	}
 
-	l.notePeerPacing(c, done.Tag == steps.PacedTag)
+	if done.Tag == steps.LossTag {
+		l.incast.notePeerLoss()
+	}
+	l.notePeerPacing(c, done.Tag != steps.FingerprintTag)
 	return nil
+}
+
+// startsFlow reports whether tag marks a fingerprint of the progress loop.
+func startsFlow(tag uint32) bool {
+	return tag == steps.FingerprintTag || tag == steps.LossTag || tag == steps.PacedTag
 }
 
 // checkFingerprint compares the message that has arrived in buffer, if it is a fingerprint, with the expected one.
 func (l *loop) checkFingerprint(peer int, buffer []byte, done *transport.Completion) error {
 	// A peer that runs an empty collective as steps sends just a fingerprint too. That
 	// is an error in any case, but comparing the fingerprints explains it.
-	startsCall := done.Tag == steps.FingerprintTag || done.Tag == steps.PacedTag || done.Tag == steps.RecordsTag
+	startsCall := startsFlow(done.Tag) || done.Tag == steps.RecordsTag
 	if done.N != job.FingerprintSize || !startsCall || l.job.Check == nil {
 		return nil
 	}

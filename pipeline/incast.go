@@ -37,7 +37,8 @@ type incast struct {
 	retransmissions func() int // nil if no rank paces
 	counted         int        // its latest result
 	nextCheck       time.Time
-	lost            bool // that result was news
+	lost            bool      // that result was news
+	peerLossUntil   time.Time // see notePeerLoss
 
 	horizon time.Duration // the time for which a budget keeps the link busy
 	initial int           // the budget of any rank at first
@@ -57,6 +58,15 @@ func newIncast(cfg *Config) incast {
 		budget:          initial,
 	}
 }
+
+// shouldPace reports whether this rank or a peer has lost packets lately.
+func (in *incast) shouldPace() bool {
+	return in.hasLostPackets() || time.Now().Before(in.peerLossUntil)
+}
+
+// notePeerLoss makes this rank pace too. Otherwise it would send no acknowledgments to the peers with which it exchanges
+// blocks, and their packets would keep getting lost. It does not pass the news on, so that pacing ends.
+func (in *incast) notePeerLoss() { in.peerLossUntil = time.Now().Add(lossMemory) }
 
 // hasLostPackets reports whether this rank's connections have lost packets lately.
 func (in *incast) hasLostPackets() bool {

@@ -120,7 +120,7 @@ func (l *loop) setUpPacing() {
 		hasLongRoute = hasLongRoute || l.mayPace(c, &l.flow.Out[i])
 	}
 
-	l.pacesSends = hasLongRoute && l.incast.hasLostPackets()
+	l.pacesSends = hasLongRoute && l.incast.shouldPace()
 	for i, c := range l.sends {
 		if route := &l.flow.Out[i]; l.pacesSends && l.mayPace(c, route) {
 			budget := cmp.Or(l.connections.peers[c.peer].budget, l.incast.initial)

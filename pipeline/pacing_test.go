@@ -294,6 +294,23 @@ func TestWhenPacingApplies(t *testing.T) {
 	})
 }
 
+// TestPacingSpreadsToPeers checks that all ranks of an AllToAll pace if one has lost a packet, and that they stop again.
+func TestPacingSpreadsToPeers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		allToAll := switchCall{schedule.AllToAll, "pairwise", 128 << 10, 0}
+		g := newSwitchGroup(t, slowSwitch(), 4, pipeline.Config{})
+		g.retransmits[1]++
+		g.run(allToAll)
+		assert.Less(t, g.run(allToAll).peak, 2*budget+1<<10)
+
+		for range 3 {
+			elapse(40 * time.Second)
+			g.run(allToAll)
+		}
+		assert.Greater(t, g.run(allToAll).peak, 3*allToAll.bytes)
+	})
+}
+
 // TestRandomPacing runs overlapping calls while only some ranks pace. They must finish with the usual results.
 func TestRandomPacing(t *testing.T) {
 	seed := testenv.Seed(t)

@@ -24,8 +24,10 @@ const (
 	FingerprintTag = 1
 	// RecordsTag marks a buffer of records.
 	RecordsTag = 2
-	// PacedTag replaces FingerprintTag in a call that the sender paces.
-	PacedTag = 3
+	// LossTag replaces FingerprintTag in a call that the sender paces because it has lost packets.
+	LossTag = 3
+	// PacedTag does so if a peer of the sender has lost them.
+	PacedTag = 4
 )
 
 // maxPosted limits the outstanding sends of a channel. Every transport accepts so many.
