@@ -65,6 +65,16 @@ func minRoundTrip(fd int) time.Duration {
 	return time.Duration(info.Min_rtt) * time.Microsecond
 }
 
+// retransmissions returns the number of segments that a socket has sent again, apart from those that the peer has
+// reported as duplicates. It returns 0 if the kernel does not tell.
+func retransmissions(fd int) int {
+	info := tcpCounters(fd)
+	if info == nil || info.Total_retrans < info.Dsack_dups {
+		return 0
+	}
+	return int(info.Total_retrans - info.Dsack_dups)
+}
+
 // backlog implements stream.Config.Backlog.
 func backlog(fd int) int {
 	n, _ := unix.IoctlGetUint32(fd, unix.SIOCOUTQ) // 0 on error

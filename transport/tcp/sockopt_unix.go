@@ -30,6 +30,8 @@ func (acks) EndReceived(fd int) bool {
 
 func (acks) Acknowledge(fd int) {}
 
+func retransmissions(fd int) int { return 0 }
+
 // backlog is unknown on systems other than Linux. A socket then counts as busy while its buffer is full.
 func backlog(fd int) int { return 0 }
 

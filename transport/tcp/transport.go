@@ -135,6 +135,13 @@ func (t *tcpTransport) RoundTrip(rank int) time.Duration {
 	return shortest
 }
 
+// Retransmissions implements [extension.LossCounter]. It is 0 on systems other than Linux.
+func (t *tcpTransport) Retransmissions() int {
+	count := 0
+	t.VisitSockets(func(_, fd int) { count += retransmissions(fd) })
+	return count
+}
+
 // LinkRate implements [extension.PathDescriber].
 func (t *tcpTransport) LinkRate() float64 {
 	mbits := 0

@@ -15,14 +15,14 @@ func (m *Mesh) allowPacing(c *pipeline.Config) {
 	}
 
 	// A rank that cannot count must still understand the peers that can.
-	sockets, canCount := m.Transport.(extension.SocketVisitor)
+	counter, canCount := m.Transport.(extension.LossCounter)
 	c.RoundTrip = m.Path.RoundTrip
 	c.Retransmissions = func() (count int) {
 		if m.cfg.ReportsLoss {
 			count++
 		}
 		if canCount {
-			sockets.VisitSockets(func(_, fd int) { count += retransmissions(fd) })
+			count += counter.Retransmissions()
 		}
 		return count
 	}

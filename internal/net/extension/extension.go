@@ -26,7 +26,7 @@ type TCP interface {
 	NetworkDescriber
 	PathDescriber
 	Sleeper
-	SocketVisitor
+	LossCounter
 }
 
 // A Caller is a Transport that can carry the control channel between processes.

@@ -34,10 +34,11 @@ type PathDescriber interface {
 	LinkRate() float64
 }
 
-// A SocketVisitor is a Transport on TCP sockets, whose statistics a group reads.
-type SocketVisitor interface {
-	// VisitSockets calls visit with the peer and the descriptor of each open socket. visit must not use the transport.
-	VisitSockets(visit func(rank, fd int))
+// A LossCounter is a Transport that notices lost packets, which may be due to incast.
+type LossCounter interface {
+	// Retransmissions returns the number of packets that the open connections have had to send again, or 0 if it is
+	// unknown. It costs a system call per socket.
+	Retransmissions() int
 }
 
 // A NICAssigner is a Transport that divides the NICs of a host among its ranks.
