@@ -125,7 +125,11 @@ func (p Path) timedLinks(rack Link) []Link {
 	// The extremes alone would tie a plan that doubles the bytes with one that doubles the rounds. The typical rate
 	// is a low one, because extra bytes also delay other traffic.
 	slowest := carrying(minBytesInFlight)
-	return []Link{at(ceilDiv(slowest, 4)), at(slowest), at(cloudLink.PSPerByte)}
+	typical := ceilDiv(slowest, 4)
+	if p.Sites != nil { // the link between distant sites is often as slow as any
+		typical = carrying(4 * minBytesInFlight)
+	}
+	return []Link{at(typical), at(slowest), at(cloudLink.PSPerByte)}
 }
 
 // newCautious returns the network on which a plan has to beat the ring, if n is a TCP network that nobody has measured.

@@ -293,7 +293,7 @@ func (b *Balancer) Adapt(own Reading, others int64, busyConns int) {
 	b.search.epoch.add(own.Bytes, b.silence, busyConns)
 	b.silence = 0
 
-	if b.search.epoch.isComplete(b.Wanted(), b.Path.RoundTrip) {
+	if b.search.epochIsComplete(b.Path.RoundTrip) {
 		b.endEpoch()
 	}
 }

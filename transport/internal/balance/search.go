@@ -27,11 +27,6 @@ func (e *epoch) add(bytes int64, busy time.Duration, busyConns int) {
 	e.busyConns += busyConns
 }
 
-func (e *epoch) isComplete(sockets int, roundTrip time.Duration) bool {
-	longEnough := e.busy >= max(minEpochTime, minEpochRoundTrips*roundTrip)
-	return longEnough && e.bytes >= int64(1+sockets)*minEpochBytes && e.samples >= minEpochSamples
-}
-
 func (e *epoch) rate() float64 { return e.rankBytes / e.busy.Seconds() }
 
 // Ratios of the rate with more sockets to that with fewer.
@@ -57,8 +52,12 @@ const (
 	longPause  = 128
 	maxPause   = 2048
 	// watchedEpochs are measured before a trial. A single socket is not sampled during the rest of a pause.
-	watchedEpochs = 16
+	watchedEpochs = 8
 )
+
+// minRest is the least busy time between the trials of a connection that has a single socket. It keeps their cost
+// below a few percent even at first.
+const minRest = 600 * time.Millisecond
 
 const (
 	// firstTrial is the least number of sockets in a trial for more. With two, chance would often hide the gain.
@@ -91,7 +90,8 @@ type search struct {
 	more, fewer pause
 	trial       trial
 
-	skipped, bytesPerEpoch int64 // see skip
+	latest  epoch // with the settled number of sockets
+	skipped int64 // bytes; see skip
 }
 
 // A pause counts the epochs before the next trial in one direction.
@@ -109,7 +109,22 @@ type trial struct {
 }
 
 func newSearch(least, most int) search {
-	return search{least: least, most: most, settled: least, sockets: least, bytesPerEpoch: 64 * minEpochBytes}
+	fast := epoch{bytes: 64 * minEpochBytes, busy: minEpochTime} // stands in until the network has been the limit
+	return search{least: least, most: most, settled: least, sockets: least, latest: fast}
+}
+
+// epochIsComplete reports whether endEpoch is due.
+func (s *search) epochIsComplete(roundTrip time.Duration) bool {
+	e := &s.epoch
+
+	// The first epoch only has to show that data waits for the network. The rate is measured further while the sockets
+	// for the first trial open.
+	if s.rate == 0 {
+		return e.busy >= minEpochTime && e.bytes >= minEpochBytes && e.samples >= minEpochSamples/2
+	}
+
+	longEnough := e.busy >= max(minEpochTime, minEpochRoundTrips*roundTrip)
+	return longEnough && e.bytes >= int64(1+s.sockets)*minEpochBytes && e.samples >= minEpochSamples
 }
 
 // skip reports whether a piece need not be measured, and then counts it toward the pause.
@@ -119,8 +134,8 @@ func (s *search) skip(bytes int) bool {
 	}
 
 	s.skipped += int64(bytes)
-	s.more.left = max(s.more.left-int(s.skipped/s.bytesPerEpoch), watchedEpochs)
-	s.skipped %= s.bytesPerEpoch
+	s.more.left = max(s.more.left-int(s.skipped/s.latest.bytes), watchedEpochs)
+	s.skipped %= s.latest.bytes
 	return true
 }
 
@@ -129,7 +144,7 @@ func (s *search) addIdle() {
 	s.epoch.idle++
 	if s.epoch.idle > maxIdleSamples && s.sockets == 1 {
 		s.epoch = epoch{}
-		s.more.extend()
+		s.postponeMore()
 	}
 }
 
@@ -143,6 +158,9 @@ func (s *search) endEpoch(open int) {
 		s.observe(e)
 	case open < s.sockets && s.sockets > s.settled && s.trial.waited < openingEpochs:
 		s.trial.waited++
+		if open <= s.settled {
+			s.rate = max(s.rate, e.rate())
+		}
 	default:
 		s.continueTrial(e.rate())
 	}
@@ -152,7 +170,7 @@ func (s *search) endEpoch(open int) {
 func (s *search) observe(e epoch) {
 	s.epochs = min(s.epochs+1, rateEpochs)
 	s.rate += (e.rate() - s.rate) / float64(s.epochs)
-	s.bytesPerEpoch = e.bytes
+	s.latest = e
 	s.more.left--
 	s.fewer.left--
 
@@ -229,17 +247,25 @@ func (s *search) endTrial(rate float64) {
 		s.keepMore(rate, gain)
 	case triedMore:
 		s.promise = rate
-		s.more.extend()
+		s.postponeMore()
 	case moreIsBetter:
 		s.fewer = newPause(max(s.fewer.length, longPause/2))
 		s.fewer.extend()
 	default:
 		s.promise = s.rate
-		s.more.extend()
 		s.fewer = newPause(firstPause)
 		s.settle(rate)
+		s.postponeMore()
 	}
 	s.sockets = s.settled
+}
+
+// postponeMore extends the pause before the next trial with more sockets.
+func (s *search) postponeMore() {
+	s.more.extend()
+	if s.settled == 1 {
+		s.more = newPause(max(s.more.length, int(minRest/s.latest.busy)))
+	}
 }
 
 // keepMore follows a successful trial with more sockets.

@@ -11,8 +11,10 @@ import (
 const (
 	// intervalPerSocket limits the samples to a few percent of a CPU, however many sockets are busy.
 	intervalPerSocket = 50 * time.Microsecond
-	// minTimerDelay keeps the timer from competing with an owner that polls, and so takes the samples itself.
+	// Each run of the timer wakes a thread. It waits for at least minTimerDelay, and for standbyDelay while the owner
+	// polls often enough to take the samples itself.
 	minTimerDelay = time.Millisecond
+	standbyDelay  = 10 * time.Millisecond
 	// A connection reads its round trip again after intervals that double between these limits. That of its handshake
 	// may have included a queue.
 	minPathInterval = 20 * time.Millisecond
@@ -28,6 +30,7 @@ type sampler struct {
 
 	timer *time.Timer // nil before the first large message
 	armed bool
+	taken int // samples since the timer was armed
 
 	// Scratch space for one sample.
 	backlogs []int
@@ -60,6 +63,7 @@ func (t *Transport) startSampling(c *conn) {
 func (t *Transport) armSampler(delay time.Duration) {
 	s := &t.sampler
 	s.armed = true
+	s.taken = 0
 
 	delay = max(delay, minTimerDelay)
 	if s.timer == nil {
@@ -81,10 +85,17 @@ func (t *Transport) sampleOnTimer() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
+	s := &t.sampler
+	ownerSamples := s.taken > 0
 	t.sampleIfDue()
-	t.sampler.armed = false
-	if t.sampler.active {
-		t.armSampler(t.sampler.due - t.now())
+
+	switch {
+	case !s.active:
+		s.armed = false
+	case ownerSamples:
+		t.armSampler(max(s.due-t.now(), standbyDelay))
+	default:
+		t.armSampler(s.due - t.now())
 	}
 }
 
@@ -99,6 +110,7 @@ func (t *Transport) sampleIfDue() {
 		return
 	}
 
+	s.taken++
 	var total int64
 	busyConns := 0
 	s.readings = s.readings[:0]
