@@ -216,9 +216,9 @@ type Tuning struct {
 	// rises to at most 32, until the sub-chunks cover a round trip.
 	Depth int
 	// Conns is the number of connections per peer, from 1 to 16. By default, RDMA has one per port of a
-	// rank, and a call that sends less than 512 KiB to the peer uses only the first. TCP begins with one per
-	// network, and adds more while they make large transfers faster. It opens further ones on the first message of
-	// more than 16 KiB; smaller messages always take the first.
+	// rank, and a call that sends less than 512 KiB to the peer uses only the first. TCP begins with one.
+	// Messages of more than 16 KiB use one per listed network, and more while that makes them faster; with this
+	// field, they use that number. Smaller messages always take the first.
 	//
 	// If the field is 0, RINGO_CONNS applies.
 	Conns int

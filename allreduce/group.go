@@ -204,9 +204,11 @@ type Info struct {
 	ReductionOrder ReductionOrder
 	// Host describes how the ranks on this machine share its CPUs, which determines how they wait.
 	Host transport.Host
-	// SubChunk, Depth and Conns are the effective values of the fields in [Tuning]. Conns is the
-	// largest for any peer.
-	SubChunk, Depth, Conns int
+	// SubChunk and Depth are the effective values of the fields in [Tuning].
+	SubChunk, Depth int
+	// Conns is the largest number of connections on which this rank now sends to a peer. With TCP, it is 1 until
+	// large messages have opened more, even if [Tuning.Conns] is set.
+	Conns int
 	// Hosts holds the host name of each rank.
 	Hosts []string
 	// Locations holds the location of each rank, such as "block=b1/rack=r7/node=n3", or "" if unknown.

@@ -118,10 +118,16 @@ func TestConnsVariable(t *testing.T) {
 		c := using(tcpDriver())
 		c.Tuning.Conns = field
 		requireNoErrors(t, runGroup(t, 2, c, func(ctx context.Context, g *allreduce.Group) error {
-			err := allreduce.AllReduce(ctx, g, make([]float32, 1<<20), reduce.Sum)
+			// The connections open while large calls run.
+			for fewest := make([]int32, 100_000); int(fewest[0]) < want; {
+				fewest[0] = int32(g.Info().Conns)
+				if err := allreduce.AllReduce(ctx, g, fewest, reduce.Min); err != nil {
+					return err
+				}
+			}
 			assert.Equal(t, want, g.Info().Conns)
 			assert.Equal(t, want, g.FlightRecord().Conns)
-			return err
+			return nil
 		}))
 	}
 

@@ -68,7 +68,7 @@ func assertWorkers(t *testing.T, want bool, when string) {
 	}
 }
 
-// TestWorkersOfMessages checks that even a single Send is spread over connections and workers.
+// TestWorkersOfMessages checks that large messages in one direction come to use several connections, and workers for them.
 func TestWorkersOfMessages(t *testing.T) {
 	leak.Check(t)
 	sent := make([]int32, 2_500_001)
@@ -78,19 +78,31 @@ func TestWorkersOfMessages(t *testing.T) {
 
 	configs := []allreduce.Config{withSpareCPUs(2), withSpareCPUs(3)}
 	requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
-		for _, n := range []int{1, 8 << 10, len(sent)} {
-			received := make([]int32, n)
-			request := allreduce.RecvRequest(received, 0)
+		received := make([]int32, len(sent))
+		transfer := func(n int) error {
 			if g.Rank() == 0 {
-				request = allreduce.SendRequest(sent[:n], 1)
+				return allreduce.Send(ctx, g, sent[:n], 1)
 			}
-			if err := g.Do(ctx, request); err != nil {
+			clear(received)
+			err := allreduce.Recv(ctx, g, received[:n], 0)
+			assert.True(t, slices.Equal(sent[:n], received[:n]), "wrong data")
+			return err
+		}
+
+		if err := transfer(8 << 10); err != nil {
+			return err
+		}
+		assertWorkers(t, false, "after a small message")
+		if err := g.Barrier(ctx); err != nil {
+			return err
+		}
+
+		for workers := []int32{0}; workers[0] == 0; {
+			if err := transfer(len(sent)); err != nil {
 				return err
 			}
-
-			assert.True(t, g.Rank() == 0 || slices.Equal(sent[:n], received), "wrong data")
-			assertWorkers(t, n == len(sent), fmt.Sprintf("after %d elements", n))
-			if err := g.Barrier(ctx); err != nil {
+			workers[0] = int32(strings.Count(leak.Stacks(), "(*Transport).work("))
+			if err := allreduce.AllReduce(ctx, g, workers, reduce.Max); err != nil {
 				return err
 			}
 		}
@@ -98,19 +110,18 @@ func TestWorkersOfMessages(t *testing.T) {
 	}))
 }
 
-// TestWorkers checks the connections and workers of ranks with different numbers of spare CPUs, and that the
-// bits of a sum depend on neither.
+// TestWorkers checks the workers of ranks with different numbers of spare CPUs, and that the bits of a sum
+// depend neither on them nor on the connections.
 func TestWorkers(t *testing.T) {
 	testenv.Long(t)
 	tests := []struct {
 		spare   []int // by rank
 		conns   int   // Tuning.Conns
-		want    []int // Info.Conns, by rank
 		workers bool
 	}{
-		{spare: []int{0, 0, 0}, want: []int{1, 1, 1}},
-		{spare: []int{0, 2, 3}, want: []int{1, 3, 3}, workers: true},
-		{spare: []int{1, 1, 1}, conns: 4, want: []int{4, 4, 4}, workers: true},
+		{spare: []int{0, 0, 0}},
+		{spare: []int{0, 2, 3}, workers: true},
+		{spare: []int{1, 1, 1}, conns: 4, workers: true},
 	}
 
 	var mu sync.Mutex
@@ -126,7 +137,7 @@ func TestWorkers(t *testing.T) {
 			}
 
 			requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
-				assert.Equal(t, test.want[g.Rank()], g.Info().Conns)
+				assert.Equal(t, 1, g.Info().Conns, "before a large call")
 				data := make([]float32, 1_500_001)
 				for i := range data {
 					data[i] = 1 / float32(1+i%1000+g.Rank())

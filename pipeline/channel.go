@@ -36,7 +36,7 @@ type channel struct {
 	local  *localChannel    // replaces the connections on a local route
 	route  []int32          // indexes into Flow.Ops
 
-	pacer     *pacer // nil unless the sub-chunks may travel in pieces
+	pacer     *pacer // nil unless the sub-chunks may travel in parts
 	peerPaces bool   // according to the fingerprint that has been received
 
 	fingerprints        staging.Span // the one to send, or one to receive per active connection

@@ -68,7 +68,8 @@ func (in *incast) shouldPace() bool {
 // blocks, and their packets would keep getting lost. It does not pass the news on, so that pacing ends.
 func (in *incast) notePeerLoss() { in.peerLossUntil = time.Now().Add(lossMemory) }
 
-// hasLostPackets reports whether this rank's connections have lost packets lately.
+// hasLostPackets reports whether the latest check has counted new retransmissions. A positive result lasts for
+// lossMemory.
 func (in *incast) hasLostPackets() bool {
 	now := time.Now()
 	if now.Before(in.nextCheck) {

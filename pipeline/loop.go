@@ -123,11 +123,11 @@ func (l *loop) post() (events int, err error) {
 	events += l.retryStarved()
 	for _, c := range l.recvs {
 		events += l.postReceives(c)
-		events += l.postPieces(c)
+		events += l.postParts(c)
 	}
 	for _, c := range l.sends {
 		events += l.postSends(c)
-		events += l.postPieces(c)
+		events += l.postParts(c)
 	}
 	return events, l.err
 }

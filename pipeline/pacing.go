@@ -12,22 +12,23 @@ import (
 )
 
 // A rank decides alone whether it paces a call (see incast.go), and says so in the tag of its fingerprints. On a route
-// that converges with others, it then sends each sub-chunk in pieces, and keeps at most a window of them unacknowledged:
+// that converges with others, it then sends each sub-chunk in parts, and keeps at most a window of them unacknowledged:
 //
-//	sender      fingerprint, piece, piece             piece             piece, piece
+//	sender      fingerprint, part, part             part             part, part
 //	receiver                             ack                  ack
 //
 // The first window needs no permission, and the last no acknowledgment. Each route has a window of its own, so a late
 // sender holds up no other one.
 //
-// An acknowledgment must not get stuck behind data for which its receiver has no room yet. It therefore has the
-// preceding Seq, and a rank that paces marks all its data as Ahead, which must not delay it; see transport.Matches. A rank
-// that sends unmarked data to a peer sends it no acknowledgments. The peer learns that from the fingerprint.
+// An acknowledgment shares its stream with any data that its sender sends. The other rank stops reading at data that
+// has no receive yet, unless that is marked as Ahead; see transport.Matches. So a rank that paces marks all its data,
+// and one that does not sends no acknowledgments where it also sends data. The peer learns which from the fingerprint.
+// An acknowledgment has the preceding Seq, so that it matches no receive for data.
 
-// A piece has the tag of its sub-chunk, with these bits inverted if they apply.
+// A part has the tag of its sub-chunk, with these bits inverted if they apply.
 const (
 	wantsAck   = 1 << iota
-	followsAck // the piece was sent after the call's first acknowledgment on its route had arrived
+	followsAck // the part was sent after the call's first acknowledgment on its route had arrived
 )
 
 // The tag of an acknowledgment holds the receiver's budget and the sender's window, in units of ackUnit bytes.
@@ -42,25 +43,25 @@ type pacing struct {
 	pacesSends  bool
 	pendingAcks int // those that have yet to be sent or received, over all routes
 
-	// These concern the routes that arrive in pieces.
+	// These concern the routes that arrive in parts.
 	converging int       // bytes of those that are not complete, or not known to be paced
-	firstAck   time.Time // zero until this rank has acknowledged a piece
-	delivered  int       // bytes of the pieces with followsAck
+	firstAck   time.Time // zero until this rank has acknowledged a part
+	delivered  int       // bytes of the parts with followsAck
 }
 
-// A pacer is the connection of a channel whose sub-chunks may travel in pieces. It takes one sub-chunk at a time, and
-// loop.postPieces passes it on.
+// A pacer is the connection of a channel whose sub-chunks may travel in parts. It takes one sub-chunk at a time, and
+// loop.postParts passes it on.
 type pacer struct {
 	transport.Conn
 	reverse *channel // the other direction of the connection, if the flow uses it
 
 	rest   transport.Request // of the sub-chunk; Len is 0 if there is none
-	posted bool              // a piece of it is outstanding
+	posted bool              // a part of it is outstanding
 	done   int               // bytes of the sub-chunk that precede rest
 
 	total, left int // bytes of the route: all, and those not yet posted by a sender or received by a receiver
 
-	acks      []int // the lengths of the pieces whose acknowledgments have not completed, oldest first
+	acks      []int // the lengths of the parts whose acknowledgments have not completed, oldest first
 	ackPosted bool
 
 	// These concern only a sender.
@@ -94,7 +95,7 @@ func (p *pacer) PostRecv(r transport.Request) error {
 	return nil
 }
 
-// advance follows the transfer of a piece of n bytes, and reports whether that completes the sub-chunk.
+// advance follows the transfer of a part of n bytes, and reports whether that completes the sub-chunk.
 func (p *pacer) advance(n int) (isLast bool) {
 	p.posted = false
 	p.rest.Off += n
@@ -130,7 +131,7 @@ func (l *loop) setUpPacing() {
 	}
 }
 
-// mayPace reports whether c may carry pieces. The answer is the same at both of its ends.
+// mayPace reports whether c may carry parts. The answer is the same at both of its ends.
 func (l *loop) mayPace(c *channel, route *program.Route) bool {
 	return route.Senders > 1 && len(c.active) == 1 && l.routeBytes(c) > minWindow
 }
@@ -156,20 +157,21 @@ func (l *loop) notePeerPacing(c *channel, paces bool) {
 	}
 }
 
-// postPieces posts the next piece and the next acknowledgment of c, if they are due. It returns the number of requests.
-func (l *loop) postPieces(c *channel) (posted int) {
+// postParts posts the next part and the next acknowledgment of c, if they are due. It returns the number of requests.
+func (l *loop) postParts(c *channel) (posted int) {
 	p := c.pacer
 	if p == nil {
 		return 0
 	}
 
-	if c.sending && p.reverse != nil && p.reverse.pendingFingerprints == 0 && !p.reverse.peerPaces {
-		l.pendingAcks -= len(p.acks) // none will come
+	peerSendsNoAcks := c.sending && p.reverse != nil && p.reverse.pendingFingerprints == 0 && !p.reverse.peerPaces
+	if peerSendsNoAcks {
+		l.pendingAcks -= len(p.acks)
 		p.acks = p.acks[:0]
-		p.window = 2 * p.total
+		p.window = 2 * p.total // unlimited, since a part is half a window
 	}
 
-	if p.rest.Len > 0 && !p.posted && l.postPiece(c) {
+	if p.rest.Len > 0 && !p.posted && l.postPart(c) {
 		p.posted = true
 		posted++
 	}
@@ -180,15 +182,15 @@ func (l *loop) postPieces(c *channel) (posted int) {
 	return posted
 }
 
-// postPiece posts a request for the next piece of c, and reports whether it has done so.
-func (l *loop) postPiece(c *channel) (ok bool) {
+// postPart posts a request for the next part of c, and reports whether it has done so.
+func (l *loop) postPart(c *channel) (ok bool) {
 	p := c.pacer
 	req := p.rest
 	if !c.sending { // the sender decides on the length
 		return l.wasPosted(p.Conn.PostRecv(req))
 	}
 
-	// With two pieces per window, one is on its way while the other is being acknowledged.
+	// With two parts per window, one is on its way while the other is being acknowledged.
 	req.Len = min(req.Len, p.window)
 	if p.window >= 2*minWindow {
 		req.Len = min(req.Len, p.window/2)
@@ -265,9 +267,9 @@ func (l *loop) wasPosted(err error) bool {
 	return err == nil
 }
 
-// completePiece handles the arrival of a piece of s on c, and reports whether it is the last. It then makes done describe
+// completePart handles the arrival of a part of s on c, and reports whether it is the last. It then makes done describe
 // the whole sub-chunk. It leaves an unexpected message to checkMessage.
-func (l *loop) completePiece(c *channel, s subChunk, done *transport.Completion) (isLast bool) {
+func (l *loop) completePart(c *channel, s subChunk, done *transport.Completion) (isLast bool) {
 	p := c.pacer
 	flags := done.Tag ^ l.tagOf(s)
 	if done.Seq != l.job.Seq || flags > wantsAck|followsAck || done.N == 0 {
@@ -280,7 +282,7 @@ func (l *loop) completePiece(c *channel, s subChunk, done *transport.Completion)
 		l.pendingAcks++
 	}
 
-	// Other pieces may have been waiting in the socket, so they say nothing about the rate.
+	// Other parts may have been waiting in the socket, so they say nothing about the rate.
 	if flags&followsAck != 0 {
 		l.delivered += done.N
 		l.incast.noteDelivery(l.delivered, time.Since(l.firstAck))
@@ -322,7 +324,7 @@ func (l *loop) completeAck(done *transport.Completion) error {
 	return nil
 }
 
-// popAck removes the oldest acknowledgment of p, and returns the length of its piece.
+// popAck removes the oldest acknowledgment of p, and returns the length of its part.
 func (l *loop) popAck(p *pacer) int {
 	length := p.acks[0]
 	p.acks = slices.Delete(p.acks, 0, 1)

@@ -110,7 +110,7 @@ func (l *loop) hasUsedItsShare(c *channel) bool {
 
 // completeReceive handles the arrival of the message of s.
 func (l *loop) completeReceive(s subChunk, done *transport.Completion) error {
-	if c := l.recvs[s.op.Route]; c.pacer != nil && !l.completePiece(c, s, done) {
+	if c := l.recvs[s.op.Route]; c.pacer != nil && !l.completePart(c, s, done) {
 		return nil
 	}
 	l.place.Tracer.End(observe.Receiving, done.ID)

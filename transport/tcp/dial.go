@@ -59,6 +59,9 @@ func (t *tcpTransport) socketDialer(e endpoint, first dialResult) stream.SocketD
 	networks := min(len(own), len(e.networks))
 	if stream.IsSameHost(first.nc) {
 		networks = 1
+	} else if max(len(own), 1) != len(e.networks) && !t.loggedNetworks.Swap(true) {
+		t.Identity().Logger.Warn("tcp: a peer lists another number of networks, so some are not used; set the same RINGO_NETWORK on all hosts",
+			"own", t.cfg.Network, "peer", first.addr, "peer_networks", len(e.networks))
 	}
 	firstAddr := first.addr
 
@@ -223,8 +226,9 @@ func (t *tcpTransport) logFallback(addr string, cause dialErrors) {
 	t.Identity().Logger.Info("tcp: cannot use a peer's preferred address, falling back to "+addr, "cause", cause)
 }
 
-// connectSocket opens a TCP connection from source, or from any address if that is nil. Whenever the network reports that the host is unreachable, it
-// tries again if mayRetry says so. When ctx is done, it returns the latest such report, or else errNoResponse.
+// connectSocket opens a TCP connection from source, or from any address if that is nil. Whenever the network
+// reports that the host is unreachable, it tries again if mayRetry says so. When ctx is done, it returns the latest
+// such report, or else errNoResponse.
 func connectSocket(ctx context.Context, source net.Addr, addr string, mayRetry func() bool) (net.Conn, error) {
 	silence := errNoResponse
 	for ctx.Err() == nil {

@@ -30,7 +30,7 @@ type Config struct {
 	// ("eth0"), a subnet ("10.99.0.0/24") or any address in that subnet. It defaults to RINGO_NETWORK
 	// unless Listen is set. If it is empty, all networks are advertised and the one used for rendezvous
 	// is preferred. With a comma-separated list, which must have the same order on all hosts, large
-	// messages use all of its networks.
+	// messages use all of its networks. A list excludes Listen and Advertise.
 	Network string
 }
 
@@ -61,6 +61,10 @@ func (c Config) validate() error {
 		if _, err := netip.ParseAddr(c.Listen); err != nil {
 			return fmt.Errorf("%w: Listen is %q, want a local IP address without a port", transport.ErrInvalid, c.Listen)
 		}
+	}
+	if len(netif.Split(c.Network)) > 1 && (c.Listen != "" || c.Advertise != "") {
+		return fmt.Errorf("%w: peers would not learn of the networks %q, because Listen or RINGO_ADVERTISE names a single address; "+
+			"unset that, or select one network", transport.ErrInvalid, c.Network)
 	}
 	if c.Network != "" {
 		if _, err := localAddrsOn(c.Network); err != nil {

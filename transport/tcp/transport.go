@@ -29,6 +29,7 @@ type tcpTransport struct {
 	local atomic.Pointer[netip.Addr] // local address reported by Network
 
 	loggedFallback atomic.Bool // see logFallback
+	loggedNetworks atomic.Bool // see socketDialer
 }
 
 var _ extension.TCP = (*tcpTransport)(nil)

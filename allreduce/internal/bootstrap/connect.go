@@ -12,11 +12,12 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
+	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
 // MaxConns is the largest number of connections between two ranks.
-const MaxConns = 16
+const MaxConns = wire.MaxSockets
 
 // A connector opens connections on demand, without the store. Of two ranks, the lower one dials. Each
 // pair has Mesh.connsTo connections.

@@ -16,7 +16,7 @@ func (m *Mesh) allowPacing(c *pipeline.Config) {
 
 	// A rank that cannot count must still understand the peers that can.
 	counter, canCount := m.Transport.(extension.LossCounter)
-	c.RoundTrip = m.Path.RoundTrip
+	c.RoundTrip = m.Path.FarRoundTrip()
 	c.Retransmissions = func() (count int) {
 		if m.cfg.ReportsLoss {
 			count++

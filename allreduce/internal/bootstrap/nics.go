@@ -144,10 +144,6 @@ func (m *Mesh) fewestPorts() int {
 // Conns returns the largest number of connections on which this rank sends to a peer. With TCP, that is a number of
 // sockets, which changes over time. It is safe for concurrent use.
 func (m *Mesh) Conns() int {
-	if m.cfg.Conns != 0 {
-		return m.cfg.Conns
-	}
-
 	most := max(socketsInUse(m.Transport), m.p2p.socketsInUse())
 	for peer := range m.size() {
 		if peer != m.rank() || m.size() == 1 { // a lone rank reports the number for a peer like itself

@@ -17,8 +17,8 @@ import (
 type pathReport struct {
 	RoundTrip time.Duration `json:"t,omitempty"` // the longest
 	GbitPerS  float64       `json:"r,omitempty"`
-	// Microseconds holds the round trip to each of the rank's timedHosts.
-	Microseconds []int32 `json:"u,omitempty"`
+	// TimedHostsUS holds the round trip in microseconds to each of the rank's timedHosts.
+	TimedHostsUS []int32 `json:"u,omitempty"`
 }
 
 // describePath sets m.Path from the connections to peers. A subgroup has none, and relies on its parent.
@@ -101,7 +101,7 @@ func (m *Mesh) reportPath(peers []int) pathReport {
 		report.RoundTrip = max(report.RoundTrip, describer.RoundTrip(peer))
 	}
 	for _, peer := range m.timedPeers() {
-		report.Microseconds = append(report.Microseconds, int32(describer.RoundTrip(peer).Microseconds()))
+		report.TimedHostsUS = append(report.TimedHostsUS, int32(describer.RoundTrip(peer).Microseconds()))
 	}
 	return report
 }
@@ -118,7 +118,7 @@ func slowestPath(reports []pathReport) tuner.Path {
 
 // findSites returns the values of tuner.Path.Sites and WithinSite, given the result of ringOfHosts.
 func findSites(hosts [][]int, reports []pathReport) (ofRank tuner.Uplink, withinSite time.Duration) {
-	links := timedLinks(hosts, reports)
+	links := measuredRoundTrips(hosts, reports)
 	ofHost := sites.Find(len(hosts), links)
 
 	var near []time.Duration
@@ -144,11 +144,11 @@ func findSites(hosts [][]int, reports []pathReport) (ofRank tuner.Uplink, within
 	return ofRank, withinSite
 }
 
-// timedLinks returns the known round trips between the hosts. Most links appear twice, with the timing of each end.
-func timedLinks(hosts [][]int, reports []pathReport) []sites.Link {
+// measuredRoundTrips returns the known round trips between the hosts. Most links appear twice, with the timing of each end.
+func measuredRoundTrips(hosts [][]int, reports []pathReport) []sites.Link {
 	var links []sites.Link
 	for host, ranks := range hosts {
-		timings := reports[ranks[0]].Microseconds
+		timings := reports[ranks[0]].TimedHostsUS
 		for i, other := range timedHosts(host, len(hosts)) {
 			if i < len(timings) && timings[i] > 0 {
 				links = append(links, sites.Link{A: host, B: other, RoundTrip: time.Duration(timings[i]) * time.Microsecond})

@@ -21,8 +21,7 @@ type HostSetter interface {
 	SetHost(h transport.Host)
 }
 
-// A Multisocket is a Transport that spreads the large messages of one Conn over several sockets by itself. A group
-// opens a single Conn to each peer.
+// A Multisocket is a Transport that spreads the large messages of one Conn over several sockets by itself.
 type Multisocket interface {
 	// SetSockets fixes their number, from 1 to 16, instead of adapting it to the network. The peers must do the same.
 	// No request may have been posted.

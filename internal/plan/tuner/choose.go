@@ -127,8 +127,8 @@ func (c *Choice) explain(q *Query) string {
 
 	reason := fmt.Sprintf("%s: estimated %s; best alternative %s, %s", c.Algorithm, format(c.CostNS), next.Algorithm, format(next.CostNS))
 	switch {
-	case q.Network.cautious != nil && q.Path.RoundTrip >= minTimedRoundTrip:
-		return fmt.Sprintf("%s; these are for a typical network, but the choice allows for a round trip of %v", reason, q.Path.RoundTrip)
+	case q.Network.cautious != nil && q.Path.FarRoundTrip() >= minTimedRoundTrip:
+		return fmt.Sprintf("%s; these are for a typical network, but the choice allows for a round trip of %v", reason, q.Path.FarRoundTrip())
 	case len(q.Network.links) > 1 && next.CostNS < c.CostNS:
 		return reason + "; these are for a typical network, but the choice allows for others, for a slow uplink and for incast"
 	}

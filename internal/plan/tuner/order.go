@@ -9,8 +9,8 @@ const (
 	hierarchicalByHost = "hierarchical-by-host" // Hierarchical with the bits of HierarchicalPairwise
 )
 
-// plansWithResultOf returns, for each candidate, the plan with which it computes the same bits as all others that
-// have one, or "". They include candidates[chosen]. The result does not depend on a timing.
+// plansWithResultOf returns, for each candidate, a plan or "". All of those plans compute the same bits. The set depends
+// on chosen, but on no timing. It lacks a chosen Flat that has blocks, which sends the same messages as Pairwise.
 func (q *Query) plansWithResultOf(chosen int, candidates []Candidate) []string {
 	plans := make([]string, len(candidates))
 	isEligible := func(name string) bool { return candidates[indexOf(name)].Excluded == "" }

@@ -34,6 +34,12 @@ func (p Path) roundTrips() (near, far time.Duration) {
 	return near, p.RoundTrip
 }
 
+// FarRoundTrip is like RoundTrip, but without noise.
+func (p Path) FarRoundTrip() time.Duration {
+	_, far := p.roundTrips()
+	return far
+}
+
 // Distance says how far apart the hosts of a group are.
 type Distance int
 
@@ -104,7 +110,7 @@ const (
 
 // timedLinks is like assumedLinks, but judges by the round trip if that is known.
 func (p Path) timedLinks(rack Link) []Link {
-	_, roundTrip := p.roundTrips()
+	roundTrip := p.FarRoundTrip()
 	if roundTrip <= 0 {
 		return p.assumedLinks(rack)
 	}
@@ -126,7 +132,9 @@ func (p Path) timedLinks(rack Link) []Link {
 	// is a low one, because extra bytes also delay other traffic.
 	slowest := carrying(minBytesInFlight)
 	typical := ceilDiv(slowest, 4)
-	if p.Sites != nil { // the link between distant sites is often as slow as any
+	if p.Sites != nil {
+		// This differs only if the latency is long. The typical rate then falls to slowestPSPerByte, and not just to four
+		// times that, as it may well do between distant sites.
 		typical = carrying(4 * minBytesInFlight)
 	}
 	return []Link{at(typical), at(slowest), at(cloudLink.PSPerByte)}

@@ -83,7 +83,8 @@ func (r *ranking) timesOf(a *algorithm, networkTimes func(e *estimate, algorithm
 		knownNS, networkNS := networkTimes(e, a.name)
 		blocking := e.cost(a, networkNS)
 		times[network] = blocking
-		if overlaps { // two guesses together would put even the smallest calls on the ring
+		if overlaps {
+			// Overlap and the suspected uplink are both guesses. Assuming both would put even the smallest calls on the ring.
 			times = append(times, max(knownNS, blocking/overlappingCalls))
 		}
 	}
@@ -143,11 +144,11 @@ func (r *ranking) regret(i int) float64 {
 // does not know about. If local ranks share memory, the ring of hosts comes first, because it keeps
 // their traffic off the transport.
 func (r *ranking) preferRing(best int) int {
-	if uncertain := len(r.estimates) > 1; uncertain && !r.ringIsBusy() {
+	if uncertain := len(r.estimates) > 1; uncertain && !r.ringIsAlwaysBusy() {
 		return best
 	}
 
-	limit := r.times[best][0] + r.times[best][0]/20
+	limit := tieLimit(r.times[best][0])
 	for i := range algorithms {
 		if r.competesAsRing(i) && r.times[i][0] <= limit {
 			return i
@@ -156,17 +157,16 @@ func (r *ranking) preferRing(best int) int {
 	return best
 }
 
-// preferBusyRing returns the index of a ring whose chunks hide its latencies on the typical network, unless best puts
-// fewer bytes on the slowest link. It returns best otherwise. Leaving such a ring would gain little, and might lose
-// much on a switch with small buffers.
+// preferBusyRing follows preferRing on a cautious network. It returns the index of a ring whose chunks hide its
+// latencies on the typical link, unless best puts fewer bytes on the slowest link. It returns best otherwise. Leaving
+// such a ring would gain little, and might lose much on a switch with small buffers.
 func (r *ranking) preferBusyRing(best int) int {
 	e := r.estimates[0]
 	if r.q.Collective.Rooted() || e.hosts <= 2 || !e.ringIsBusy() {
 		return best
 	}
 
-	limit := e.networkTime(algorithms[best].name)
-	limit += limit / 20
+	limit := tieLimit(e.networkTime(algorithms[best].name))
 	for i, a := range algorithms {
 		if r.competesAsRing(i) && e.networkTime(a.name) <= limit {
 			return i
@@ -174,6 +174,9 @@ func (r *ranking) preferBusyRing(best int) int {
 	}
 	return best
 }
+
+// tieLimit returns the longest time that the model cannot tell from ns.
+func tieLimit(ns int64) int64 { return ns + ns/20 }
 
 // competesAsRing reports whether algorithms[i] has been entered and is a ring. Hierarchical precedes Ring.
 func (r *ranking) competesAsRing(i int) bool {
@@ -186,11 +189,11 @@ func (r *ranking) competesAsRing(i int) bool {
 func (r *ranking) yieldsToRingOfHosts(a *algorithm) bool {
 	// With a root, the hosts form a chain, which cannot hide its latencies. Relays avoid them with the same bytes.
 	replacesChain := a.name == HierarchicalPairwise && r.q.Collective.Rooted()
-	return a.hostMesh && !replacesChain && r.times[indexOf(Hierarchical)] != nil && r.ringIsBusy()
+	return a.hostMesh && !replacesChain && r.times[indexOf(Hierarchical)] != nil && r.ringIsAlwaysBusy()
 }
 
-// ringIsBusy reports whether a ring is busy on all networks.
-func (r *ranking) ringIsBusy() bool {
+// ringIsAlwaysBusy reports whether a ring is busy on all networks.
+func (r *ranking) ringIsAlwaysBusy() bool {
 	waits := func(e *estimate) bool { return !e.ringIsBusy() }
 	return !slices.ContainsFunc(r.estimates, waits)
 }

@@ -243,15 +243,15 @@ type Reading struct {
 // not acknowledged. The caller must pass the result to Adapt.
 func (b *Balancer) Sample(now time.Duration, backlogs []int) Reading {
 	reading := Reading{elapsed: now - b.sampledAt}
-	window := window{Path: b.Path, start: b.sampledAt, end: now}
-	window.late = reading.elapsed > 4*max(b.Interval(), time.Millisecond) // timers are no finer than that
+	sampled := interval{Path: b.Path, start: b.sampledAt, end: now}
+	sampled.late = reading.elapsed > 4*max(b.Interval(), time.Millisecond) // timers are no finer than that
 	b.sampledAt = now
-	window.stalled = b.Stalled()
+	sampled.stalled = b.Stalled()
 
 	b.measuring = false
 	for i := range b.flows {
 		f := &b.flows[i]
-		bytes, busy := f.sample(window, backlogs[i])
+		bytes, busy := f.sample(sampled, backlogs[i])
 		reading.Bytes += bytes
 		reading.Busy = max(reading.Busy, busy)
 		b.measuring = b.measuring || f.marks.Len() > 0
@@ -260,7 +260,7 @@ func (b *Balancer) Sample(now time.Duration, backlogs []int) Reading {
 	if reading.Bytes > 0 {
 		b.progressedAt = now
 	}
-	if window.stalled {
+	if sampled.stalled {
 		b.silence = 0
 		return Reading{}
 	}
@@ -285,8 +285,7 @@ func (b *Balancer) Adapt(own Reading, others int64, busyConns int) {
 
 	// A silence counts only once it has ended, and has thus turned out not to be a stall.
 	b.silence += own.Busy
-	concurrent := float64(others) * own.Busy.Seconds() / own.elapsed.Seconds()
-	b.search.epoch.rankBytes += float64(own.Bytes) + concurrent
+	b.search.epoch.addRankBytes(own, others)
 	if own.Bytes == 0 {
 		return
 	}

@@ -48,8 +48,8 @@ type mark struct {
 	end int64 // flow.given afterward
 }
 
-// A window is the time between two samples.
-type window struct {
+// An interval is the time between two samples.
+type interval struct {
 	Path
 	start, end time.Duration
 	late       bool // it is much longer than intended
@@ -76,41 +76,41 @@ func (f *flow) timeFor(bytes int64) time.Duration { return seconds(float64(bytes
 
 func (f *flow) bytesIn(d time.Duration) int { return int(min(f.rate()*d.Seconds(), 1<<30)) }
 
-// sample takes note of the current backlog. It returns the bytes that were delivered during w, and the part of w in
+// sample takes note of the current backlog. It returns the bytes that were delivered during i, and the part of i in
 // which the socket was busy, which is 0 if that is unknown.
-func (f *flow) sample(w window, backlog int) (bytes int64, busy time.Duration) {
+func (f *flow) sample(i interval, backlog int) (bytes int64, busy time.Duration) {
 	if f.marks.Len() == 0 { // it has only small messages, if any
 		f.delivered = f.given
 		return 0, 0
 	}
 
-	due := f.marks.At(0).at + w.RoundTrip
-	mayBeBusy := max(w.end-max(w.start, due), 0)
-	bytes = f.acknowledge(w, backlog)
+	due := f.marks.At(0).at + i.RoundTrip
+	mayBeBusy := max(i.end-max(i.start, due), 0)
+	bytes = f.acknowledge(i, backlog)
 
 	wasOverdue := f.overdue
-	f.overdue = f.marks.Len() > 0 && f.marks.At(0).at+w.RoundTrip < w.end
+	f.overdue = f.marks.Len() > 0 && f.marks.At(0).at+i.RoundTrip < i.end
 	switch {
-	case w.stalled:
+	case i.stalled:
 		return bytes, 0
 	case f.overdue:
 		busy = mayBeBusy
-	case wasOverdue && !w.late: // it has caught up at some time in between
+	case wasOverdue && !i.late: // it has caught up at some time in between
 		busy = mayBeBusy / 2
 	default: // the samples have missed its busy time, so they only give a lower bound on the rate
 		if longest := max(mayBeBusy, minPieceTime); f.timeFor(bytes) > longest {
-			f.record(bytes, longest, w.RoundTrip)
+			f.record(bytes, longest, i.RoundTrip)
 		}
 		return bytes, 0
 	}
 
-	f.record(bytes, busy, w.RoundTrip)
+	f.record(bytes, busy, i.RoundTrip)
 	return bytes, busy
 }
 
 // acknowledge removes the marks that have been delivered, and returns the number of newly delivered bytes.
-func (f *flow) acknowledge(w window, backlog int) int64 {
-	if backlog <= w.Segment { // the peer may be delaying this acknowledgment
+func (f *flow) acknowledge(i interval, backlog int) int64 {
+	if backlog <= i.Segment { // the peer may be delaying this acknowledgment
 		backlog = 0
 	}
 
@@ -118,7 +118,7 @@ func (f *flow) acknowledge(w window, backlog int) int64 {
 	bytes := f.backlog() - int64(backlog)
 	f.delivered += bytes
 	for f.marks.Len() > 0 && f.marks.At(0).end <= f.delivered {
-		f.delay = w.end - f.marks.Take(0).at
+		f.delay = i.end - f.marks.Take(0).at
 	}
 	if f.marks.Len() == 0 { // only small messages are left, and no sample may follow
 		f.delivered = f.given

@@ -27,6 +27,12 @@ func (e *epoch) add(bytes int64, busy time.Duration, busyConns int) {
 	e.busyConns += busyConns
 }
 
+// addRankBytes counts the bytes of a sample, and those that other connections have delivered during its busy part.
+func (e *epoch) addRankBytes(own Reading, others int64) {
+	concurrent := float64(others) * own.Busy.Seconds() / own.elapsed.Seconds()
+	e.rankBytes += float64(own.Bytes) + concurrent
+}
+
 func (e *epoch) rate() float64 { return e.rankBytes / e.busy.Seconds() }
 
 // Ratios of the rate with more sockets to that with fewer.
@@ -99,7 +105,8 @@ type pause struct{ length, left int }
 
 func newPause(length int) pause { return pause{length: length, left: length} }
 
-func (p *pause) extend() { *p = newPause(min(max(2*p.length, firstPause), maxPause)) }
+// extend begins a pause that is twice as long, and has at least the given length.
+func (p *pause) extend(atLeast int) { *p = newPause(min(max(2*p.length, atLeast), maxPause)) }
 
 // A trial holds the epochs with a number of sockets other than the settled one.
 type trial struct {
@@ -119,7 +126,7 @@ func (s *search) epochIsComplete(roundTrip time.Duration) bool {
 
 	// The first epoch only has to show that data waits for the network. The rate is measured further while the sockets
 	// for the first trial open.
-	if s.rate == 0 {
+	if isFirst := s.rate == 0; isFirst {
 		return e.busy >= minEpochTime && e.bytes >= minEpochBytes && e.samples >= minEpochSamples/2
 	}
 
@@ -158,7 +165,7 @@ func (s *search) endEpoch(open int) {
 		s.observe(e)
 	case open < s.sockets && s.sockets > s.settled && s.trial.waited < openingEpochs:
 		s.trial.waited++
-		if open <= s.settled {
+		if open <= s.settled { // the short first epoch may have seen only slow start
 			s.rate = max(s.rate, e.rate())
 		}
 	default:
@@ -249,8 +256,7 @@ func (s *search) endTrial(rate float64) {
 		s.promise = rate
 		s.postponeMore()
 	case moreIsBetter:
-		s.fewer = newPause(max(s.fewer.length, longPause/2))
-		s.fewer.extend()
+		s.fewer.extend(longPause)
 	default:
 		s.promise = s.rate
 		s.fewer = newPause(firstPause)
@@ -262,10 +268,11 @@ func (s *search) endTrial(rate float64) {
 
 // postponeMore extends the pause before the next trial with more sockets.
 func (s *search) postponeMore() {
-	s.more.extend()
+	atLeast := firstPause
 	if s.settled == 1 {
-		s.more = newPause(max(s.more.length, int(minRest/s.latest.busy)))
+		atLeast = max(atLeast, int(minRest/s.latest.busy))
 	}
+	s.more.extend(atLeast)
 }
 
 // keepMore follows a successful trial with more sockets.
@@ -274,12 +281,12 @@ func (s *search) keepMore(rate, gain float64) {
 	s.more = newPause(rateEpochs)
 	s.fewer = newPause(longPause)
 
+	isFirstGain := s.settled == s.least
 	switch {
-	case s.settled > s.least:
-	case gain >= certainGain:
+	case isFirstGain && gain >= certainGain:
 		// The network limits each socket, so a few too many do no harm. The next gain could be lost in the noise.
 		s.sockets = s.above(s.sockets)
-	default:
+	case isFirstGain:
 		s.fewer = newPause(2 * firstPause) // check again soon
 	}
 	s.settle(rate)

@@ -57,7 +57,8 @@ func (c *conn) findRecv(f *wire.Frame) int {
 	return -1
 }
 
-// mayBegin reports whether there is a place for the message of f.
+// mayBegin reports whether beginMessage, without justCompleted, would find a place for the message of f or fail the
+// connection. The owner sleeps by this answer, so the two must agree.
 func (c *conn) mayBegin(f *wire.Frame) bool {
 	return c.unexpected.arriving == nil && (c.findRecv(f) >= 0 || c.mayBuffer(f))
 }
@@ -101,13 +102,9 @@ func (p *pending) match(message uint32, n int) []byte {
 	return p.bytes()[:n]
 }
 
-// placePiece reports whether the message of the piece f has begun. It fails the connection if the piece cannot be
-// part of it. onFirst says that f is on the first socket, where it cannot overtake its Divided frame.
-func (c *conn) placePiece(f *wire.Frame, onFirst bool) bool {
+// placePiece reports whether the piece f is a part of an arriving message. Otherwise it fails the connection.
+func (c *conn) placePiece(f *wire.Frame) bool {
 	a := &c.arrivals
-	if a.isFuture(f.Message) && !onFirst {
-		return false
-	}
 
 	// With these limits, no socket is still reading into a message once its last byte has been counted.
 	if isArriving := f.Message-a.oldest < uint32(a.messages.Len()); isArriving {

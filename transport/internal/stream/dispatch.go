@@ -28,7 +28,7 @@ import (
 // order, modulo 2^32.
 type dispatch struct {
 	oldest uint32 // the number of sends.At(0)
-	sends  int    // the number of queued sends that have all their frames
+	framed int    // the number of queued sends that have all their frames
 	offset int    // the bytes of the next send that have a frame
 	held   bool   // the balancer has refused the next piece
 
@@ -42,8 +42,8 @@ func (c *conn) dispatchSends() (gave bool) {
 	d := &c.dispatch
 	d.held = false
 
-	for d.sends < c.sends.Len() {
-		p := c.sends.At(d.sends)
+	for d.framed < c.sends.Len() {
+		p := c.sends.At(d.framed)
 		switch {
 		case p.Len > balance.MinPiece && c.balances():
 			if ok := c.dispatchPiece(p); !ok {
@@ -53,7 +53,7 @@ func (c *conn) dispatchSends() (gave bool) {
 			return gave
 		default:
 			c.give(c.first, p, c.messageHeader(wire.Data, p), p.bytes())
-			d.sends++
+			d.framed++
 			if d.balancer != nil {
 				d.balancer.SentSmall(wire.FrameSize + p.Len)
 			}
@@ -122,17 +122,25 @@ func (c *conn) dispatchPiece(p *pending) bool {
 	d.offset += piece.Bytes
 	if d.offset == p.Len {
 		d.offset = 0
-		d.sends++
+		d.framed++
 	}
 	return true
 }
 
 // next returns the number of the oldest send that lacks frames.
-func (d *dispatch) next() uint32 { return d.oldest + uint32(d.sends) }
+func (d *dispatch) next() uint32 { return d.oldest + uint32(d.framed) }
 
 // messageHeader returns the Data or Divided frame of p.
 func (c *conn) messageHeader(kind wire.FrameKind, p *pending) wire.Frame {
-	return wire.Frame{Kind: kind, Job: c.t.id.Job, Len: p.Len, Seq: p.Seq, Tag: p.Tag, Ahead: p.Ahead, Sockets: c.socketsToAskFor()}
+	return wire.Frame{
+		Kind:    kind,
+		Job:     c.t.id.Job,
+		Len:     p.Len,
+		Seq:     p.Seq,
+		Tag:     p.Tag,
+		Ahead:   p.Ahead,
+		Sockets: c.socketsToAskFor(),
+	}
 }
 
 // give queues a frame of p, the oldest send that lacks frames, on s.
@@ -149,11 +157,11 @@ func (c *conn) frameWritten(message uint32) {
 	d := &c.dispatch
 	c.sends.At(int(message-d.oldest)).frames--
 
-	for d.sends > 0 && c.sends.At(0).frames == 0 {
+	for d.framed > 0 && c.sends.At(0).frames == 0 {
 		p := c.sends.At(0)
 		c.complete(&c.sends, 0, transport.Completion{Seq: p.Seq, Tag: p.Tag, N: p.Len})
 		d.oldest++
-		d.sends--
+		d.framed--
 	}
 }
 

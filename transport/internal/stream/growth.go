@@ -133,7 +133,7 @@ func (c *conn) openSockets(n int) {
 			continue
 		}
 		if err := c.reserveSlot(slot); err != nil {
-			c.noteDialFailure(err)
+			c.noteSocketFailure(err)
 			return
 		}
 		c.t.handshakes.Go(func() { c.dialSocket(slot) })
@@ -208,7 +208,7 @@ func (c *conn) dialSocket(slot int) {
 	}
 	if err != nil {
 		c.freeSlot(slot)
-		c.noteDialFailure(err)
+		c.noteSocketFailure(err)
 	}
 }
 
@@ -251,9 +251,9 @@ func (c *conn) confirm(s *socket) error {
 	return nil
 }
 
-// noteDialFailure postpones the next attempt to add a socket. The connection goes on with those that it has, so the
+// noteSocketFailure postpones the next attempt to add a socket. The connection goes on with those that it has, so the
 // failure is only logged, once per Transport.
-func (c *conn) noteDialFailure(err error) {
+func (c *conn) noteSocketFailure(err error) {
 	t := c.t
 	c.growth.redialAt = t.now() + redialDelay
 
@@ -279,8 +279,11 @@ func (t *Transport) acceptSocket(nc net.Conn, peer transport.Peer, hello wire.He
 		if c.peer != peer || c.growth.dialer || c.pipe != nil {
 			continue
 		}
-		isFree := c.growth.reserved&(1<<slot) == 0
-		if !isFree || c.reserveSlot(slot) != nil {
+		if isFree := c.growth.reserved&(1<<slot) == 0; !isFree {
+			break
+		}
+		if err := c.reserveSlot(slot); err != nil {
+			c.noteSocketFailure(err)
 			break
 		}
 
@@ -304,8 +307,10 @@ func (c *conn) awaitSocket(nc net.Conn, hello wire.Hello) {
 		return
 	}
 
-	if s != nil {
+	if err == nil {
 		s.close()
+	} else {
+		c.noteSocketFailure(err)
 	}
 	c.freeSlot(int(hello.Slot))
 	c.t.wakeOwner() // see inputHasEnded

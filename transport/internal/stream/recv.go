@@ -139,7 +139,7 @@ func (s *socket) placeFrame(justCompleted bool) bool {
 	var placed bool
 	if rx.frame.Kind == wire.Piece {
 		rx.message = rx.frame.Message
-		placed = s.c.placePiece(&rx.frame, s.isFirst())
+		placed = !s.pieceIsEarly() && s.c.placePiece(&rx.frame)
 	} else {
 		rx.message = s.c.arrivals.next()
 		placed = s.c.beginMessage(&rx.frame, justCompleted)
@@ -151,6 +151,12 @@ func (s *socket) placeFrame(justCompleted bool) bool {
 	return placed
 }
 
+// pieceIsEarly reports whether the current frame, a piece, has overtaken the beginning of its message. On the first
+// socket, that is a violation of the protocol instead.
+func (s *socket) pieceIsEarly() bool {
+	return !s.isFirst() && s.c.arrivals.isFuture(s.rx.frame.Message)
+}
+
 // isBlocked reports whether nothing can be read from the socket until a receive is posted or another socket advances.
 func (s *socket) isBlocked() bool {
 	rx := &s.rx
@@ -158,7 +164,7 @@ func (s *socket) isBlocked() bool {
 	case rx.state != unplaced:
 		return rx.state == ended
 	case rx.frame.Kind == wire.Piece:
-		return s.c.arrivals.isFuture(rx.frame.Message) && !s.isFirst()
+		return s.pieceIsEarly()
 	default:
 		return !s.c.mayBegin(&rx.frame)
 	}

@@ -86,7 +86,7 @@ type Transport struct {
 
 	fixedSockets    int   // see SetSockets; 0 if the connections decide
 	addedSockets    int   // the reserved slots of all connections
-	warnedOfSockets bool  // see noteDialFailure
+	warnedOfSockets bool  // see noteSocketFailure
 	bytes           int64 // of all completed requests
 
 	batches         []*batch      // unused ones; each goroutine that writes needs its own
