@@ -101,7 +101,9 @@ func TestWorkersOfMessages(t *testing.T) {
 			if err := transfer(len(sent)); err != nil {
 				return err
 			}
-			workers[0] = int32(strings.Count(leak.Stacks(), "(*Transport).work("))
+			if hasWorkers() {
+				workers[0] = 1
+			}
 			if err := allreduce.AllReduce(ctx, g, workers, reduce.Max); err != nil {
 				return err
 			}
