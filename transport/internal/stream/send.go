@@ -85,7 +85,9 @@ func (s *socket) progressSends() (moved int) {
 
 		moved += s.tx.written
 		s.advanceSends()
-		s.c.dispatchSends() // the socket has room again
+		if s.c.sends.Len() > 0 { // the socket has room again
+			s.c.dispatchSends()
+		}
 		if !more {
 			break
 		}
