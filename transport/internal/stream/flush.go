@@ -164,7 +164,7 @@ func (s *socket) mayBeUnacknowledged() bool {
 	if s.needsFarewell {
 		return s.hasSent && !s.farewell.confirmed
 	}
-	return pending
+	return pending && s.hasSent // otherwise it is the last byte of the handshake
 }
 
 // readRaw is like readBytes, but does not decrypt.

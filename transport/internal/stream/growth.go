@@ -47,12 +47,31 @@ const (
 // addedSockets counts the added sockets of all Transports.
 var addedSockets atomic.Int64
 
-// processSocketLimit returns the limit of addedSockets, which leaves most descriptors to the program.
-var processSocketLimit = sync.OnceValue(func() int64 {
+// descriptorLimit returns the number of descriptors that the process may have.
+var descriptorLimit = sync.OnceValue(func() int {
 	limit := unix.Rlimit{Cur: 1024}
 	_ = unix.Getrlimit(unix.RLIMIT_NOFILE, &limit) // on error, the usual limit stays
-	return int64(min(limit.Cur, math.MaxInt32) / 4)
+	return int(min(limit.Cur, math.MaxInt32))
 })
+
+// errFewDescriptors concerns all Transports of the process, so only the first of them warns of it.
+var (
+	errFewDescriptors   = errors.New("too few file descriptors are left; raise ulimit -n")
+	warnedOfDescriptors atomic.Bool
+)
+
+// hasSpareDescriptors reports whether less than half of the descriptors are in use, and less than a quarter for added
+// sockets, including those that are about to open. The program and later groups need the rest. fd is any open one.
+func hasSpareDescriptors(fd int) bool {
+	lowestFree, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
+	if err != nil {
+		return false
+	}
+	unix.Close(lowestFree)
+
+	limit := descriptorLimit()
+	return lowestFree < limit/2 && int(addedSockets.Load()) < limit/4
+}
 
 // growth holds the state of the sockets that are being added to a connection.
 type growth struct {
@@ -156,8 +175,8 @@ func (c *conn) reserveSlot(slot int) error {
 	switch {
 	case automatic && t.addedSockets >= limit:
 		return errNoMoreSockets
-	case automatic && addedSockets.Load() >= processSocketLimit():
-		return errors.New("a quarter of the file descriptors is in use for further connections; raise ulimit -n")
+	case automatic && !hasSpareDescriptors(c.first.fd):
+		return errFewDescriptors
 	}
 
 	if g.ctx == nil {
@@ -259,7 +278,8 @@ func (c *conn) noteSocketFailure(err error) {
 
 	level := slog.LevelWarn
 	routine := c.err != nil || t.closed || t.flushing || isAny(err, errNoMoreSockets, transport.ErrPeerClosed) || hasExited(err)
-	if routine || t.warnedOfSockets {
+	repeated := t.warnedOfSockets || (errors.Is(err, errFewDescriptors) && warnedOfDescriptors.Swap(true))
+	if routine || repeated {
 		level = slog.LevelDebug
 	} else {
 		t.warnedOfSockets = true

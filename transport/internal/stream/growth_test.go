@@ -3,6 +3,7 @@
 package stream
 
 import (
+	"os"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -15,7 +16,7 @@ import (
 // are enough. It returns their number.
 func reserveAll(test *testing.T, t *Transport, bytes int64, enough int) (int, error) {
 	for reserved := 0; ; {
-		c := connOn(&socket{t: t, fd: -1}, transport.Peer{})
+		c := connOn(&socket{t: t, fd: int(os.Stdout.Fd())}, transport.Peer{})
 		c.growth.bytes = bytes
 		test.Cleanup(c.endGrowth)
 
@@ -31,17 +32,17 @@ func reserveAll(test *testing.T, t *Transport, bytes int64, enough int) (int, er
 	}
 }
 
-func setProcessSocketLimit(t *testing.T, limit int64) {
-	original := processSocketLimit
-	processSocketLimit = func() int64 { return limit }
+func setDescriptorLimit(t *testing.T, limit int) {
+	original := descriptorLimit
+	descriptorLimit = func() int { return limit }
 	t.Cleanup(func() {
-		processSocketLimit = original
+		descriptorLimit = original
 		require.Zero(t, addedSockets.Load(), "slots were not freed")
 	})
 }
 
 func TestSocketsOfTransportAreBounded(t *testing.T) {
-	setProcessSocketLimit(t, 10_000)
+	setDescriptorLimit(t, 10_000)
 	tr := &Transport{bytes: 800}
 
 	light, err := reserveAll(t, tr, 99, 1000)
@@ -58,10 +59,37 @@ func TestSocketsOfTransportAreBounded(t *testing.T) {
 }
 
 func TestSocketsOfProcessAreBounded(t *testing.T) {
-	setProcessSocketLimit(t, 300)
+	setDescriptorLimit(t, 1200)
 
 	first, _ := reserveAll(t, &Transport{}, 0, 1000)
 	second, err := reserveAll(t, &Transport{}, 0, 1000)
 	require.ErrorContains(t, err, "ulimit -n")
 	require.Equal(t, 300, first+second)
+}
+
+func TestHalfOfDescriptorsStayFree(t *testing.T) {
+	f, err := os.Open(os.DevNull)
+	require.NoError(t, err)
+	lowestFree := int(f.Fd())
+	require.NoError(t, f.Close())
+
+	setDescriptorLimit(t, 2*lowestFree+2)
+	require.True(t, hasSpareDescriptors(int(os.Stdout.Fd())))
+	setDescriptorLimit(t, 2*lowestFree)
+	require.False(t, hasSpareDescriptors(int(os.Stdout.Fd())))
+}
+
+// unacknowledged is a kernel whose sockets always have unacknowledged bytes.
+type unacknowledged struct{ Acks }
+
+func (unacknowledged) Unacknowledged(int) (bool, error) { return true, nil }
+
+// TestHandshakeIsNoData checks that Flush does not depend on a socket that the peer has closed before it was used.
+func TestHandshakeIsNoData(t *testing.T) {
+	s := &socket{t: &Transport{cfg: Config{Acks: unacknowledged{}}}}
+	connOn(s, transport.Peer{})
+	require.False(t, s.mayBeUnacknowledged())
+
+	s.hasSent = true
+	require.True(t, s.mayBeUnacknowledged())
 }

@@ -192,6 +192,7 @@ func (c *conn) sendFailed(err error) {
 	c.readRemaining()
 	switch {
 	case c.released(): // the receive path has found the reason
+	case c.hasBye() && c.growth.unconfirmed > 0: // its last pieces may be on that socket, and the next write fails again
 	case c.hasBye():
 		c.fail("send", transport.ErrPeerClosed)
 	default:

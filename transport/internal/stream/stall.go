@@ -220,7 +220,7 @@ func (s *socket) checkStall(awaited bool) error {
 // it may be unknown to the peer, which would then wait for that data forever.
 func (s *socket) checkReset() {
 	s.endStall()
-	if lost := s.t.cfg.Backlog(s.fd) > 0; !lost {
+	if lost := s.hasSent && s.t.cfg.Backlog(s.fd) > 0; !lost {
 		return
 	}
 
