@@ -25,7 +25,8 @@
 //	p, err := g.Prepare(request)       // persistent; then p.Run or p.Start, repeatedly
 //
 // The collectives of a group take effect in call order. Sends and receives are independent of
-// them, so wait for a started collective before sending its result.
+// them, so wait for a started collective before sending its result. As in MPI, a collective of any size may wait
+// until all ranks have called it, even on a rank that only sends. Whether it does can change from call to call.
 //
 // # Messages
 //

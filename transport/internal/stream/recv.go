@@ -47,7 +47,9 @@ const (
 //	up to maxSpeculativeRead  one read into header and the receive buffer together, unless encrypted
 //	larger                    one read into header, and then reads into the receive buffer
 //
-// The first two can read beyond the frame. Those bytes are kept in buffered, and precede the socket's.
+// After a message that was much shorter than its receive, the first way replaces the second, as it is cheaper for
+// another short one. The first two can read beyond the frame. Those bytes are kept in buffered, and precede the
+// socket's.
 type receiver struct {
 	state       readState
 	header      [wire.FrameSize]byte
@@ -58,6 +60,7 @@ type receiver struct {
 	readBuf     []byte     // read-ahead buffer, allocated on first use
 	buffered    []byte     // bytes read from the socket but not consumed yet
 	vec         vector     // scratch space for a speculative read
+	wasShort    bool       // the previous message was small, although its receive was not
 	end         error      // why the state is ended
 	turn
 }
@@ -139,7 +142,7 @@ func (c *conn) readRemaining() {
 }
 
 // receiveAtOnce completes a receive with the current frame, and reports whether it has done so. That requires a message
-// that has been read in full and is the only one arriving. Not tracking its arrival saves 2% of a small call.
+// that has been read in full and is the only one arriving. Its arrival then needs no tracking.
 func (s *socket) receiveAtOnce() bool {
 	c := s.c
 	rx := &s.rx
@@ -158,6 +161,7 @@ func (s *socket) receiveAtOnce() bool {
 	}
 	rx.buffered = rx.buffered[rest:]
 	rx.expectHeader()
+	rx.wasShort = f.Len <= maxCoalescedSend && c.recvs.At(i).Len > maxBufferedRecv
 
 	c.completeRecv(i, f)
 	c.arrivals.oldest++
@@ -168,6 +172,7 @@ func (rx *receiver) expectHeader() {
 	rx.state = inHeader
 	rx.headerRead = 0
 	rx.payloadRead = 0
+	rx.wasShort = false
 }
 
 // placeFrame selects the destination of the current payload, and reports whether reading may continue.
@@ -303,7 +308,7 @@ func (s *socket) readSocket() (n int, more bool) {
 	oldest := c.recvs.At(0)
 	inOrder := !oldest.Ahead && !rx.frame.Ahead
 	switch {
-	case oldest.Len <= maxBufferedRecv:
+	case oldest.Len <= maxBufferedRecv, oldest.Len <= maxSpeculativeRead && rx.wasShort:
 		return 0, s.readAhead(c.readAheadLimit())
 	case oldest.Len <= maxSpeculativeRead && inOrder && s.tls == nil:
 		return s.readDirectly(oldest.bytes())
