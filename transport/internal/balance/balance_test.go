@@ -113,6 +113,18 @@ func TestSocketsFollowTheNetwork(t *testing.T) {
 	assert.Equal(t, 1, s.InUse(), "after the limit has gone")
 }
 
+// TestRingAfterExchange checks that a rate that was measured with several peers does not hide the gain of a trial.
+func TestRingAfterExchange(t *testing.T) {
+	s := newSimulation(network{links: []float64{300 * mbit}, limit: 50 * mbit, roundTrip: 4 * time.Millisecond}, 1)
+	s.otherPeers = 3
+	for s.Wanted() == 1 {
+		s.call(1, 128<<10)
+	}
+
+	s.otherPeers = 0
+	assert.Greater(t, s.efficiency(1, 768<<10), 0.8)
+}
+
 // TestQueueOfOtherTraffic checks that backlogs cover a delay that the shortest round trip does not show.
 func TestQueueOfOtherTraffic(t *testing.T) {
 	s := newSimulation(network{links: []float64{500 * mbit}, limit: 100 * mbit, roundTrip: time.Millisecond}, 1)

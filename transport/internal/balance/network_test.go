@@ -36,6 +36,8 @@ type simulation struct {
 	openAt   time.Duration // when the wanted sockets open, or 0
 	sampleAt time.Duration
 
+	otherPeers int // get as much data as this one
+
 	messageSize int
 	missing     []int // by message of the current call: the bytes that have not arrived
 	arrived     int   // messages, in order
@@ -222,7 +224,8 @@ func (s *simulation) sample() {
 			backlogs = append(backlogs, socket.backlog)
 		}
 	}
-	s.Adapt(s.Sample(s.now, backlogs), 0, 1)
+	own := s.Sample(s.now, backlogs)
+	s.Adapt(own, int64(s.otherPeers)*own.Bytes, 1+s.otherPeers)
 	s.sampleAt = s.now + max(s.Interval(), time.Duration(s.random.ExpFloat64()*float64(s.jitter)))
 }
 

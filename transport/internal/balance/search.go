@@ -33,6 +33,17 @@ func (e *epoch) addRankBytes(own Reading, others int64) {
 	e.rankBytes += float64(own.Bytes) + concurrent
 }
 
+// fanOut returns the mean number of busy connections.
+func (e *epoch) fanOut() float64 { return float64(e.busyConns) / float64(e.samples) }
+
+// resembles reports whether the rates of two epochs can be compared. If each socket is limited, that of the rank also
+// grows with the number of peers, as in an AllToAll between the calls of a ring.
+func (e *epoch) resembles(other *epoch) bool {
+	const tolerance = 1.4
+	a, b := e.fanOut(), other.fanOut()
+	return max(a, b) <= tolerance*min(a, b)
+}
+
 func (e *epoch) rate() float64 { return e.rankBytes / e.busy.Seconds() }
 
 // Ratios of the rate with more sockets to that with fewer.
@@ -92,6 +103,8 @@ type search struct {
 	epochs int     // in rate, up to rateEpochs
 	// promise is the rate that more sockets had when they were last rejected, or 0.
 	promise float64
+	// unconfirmed is set if no epoch has followed that trial. One may show that the rate before it was misleading.
+	unconfirmed bool
 
 	more, fewer pause
 	trial       trial
@@ -116,7 +129,8 @@ type trial struct {
 }
 
 func newSearch(least, most int) search {
-	fast := epoch{bytes: 64 * minEpochBytes, busy: minEpochTime} // stands in until the network has been the limit
+	// This stands in until the network has been the limit.
+	fast := epoch{bytes: 64 * minEpochBytes, busy: minEpochTime, samples: 1, busyConns: 1}
 	return search{least: least, most: most, settled: least, sockets: least, latest: fast}
 }
 
@@ -136,7 +150,7 @@ func (s *search) epochIsComplete(roundTrip time.Duration) bool {
 
 // skip reports whether a piece need not be measured, and then counts it toward the pause.
 func (s *search) skip(bytes int) bool {
-	if s.sockets > 1 || s.more.left <= watchedEpochs {
+	if s.sockets > 1 || s.more.left <= watchedEpochs || s.unconfirmed {
 		return false
 	}
 
@@ -151,6 +165,7 @@ func (s *search) addIdle() {
 	s.epoch.idle++
 	if s.epoch.idle > maxIdleSamples && s.sockets == 1 {
 		s.epoch = epoch{}
+		s.unconfirmed = false
 		s.postponeMore()
 	}
 }
@@ -168,6 +183,8 @@ func (s *search) endEpoch(open int) {
 		if open <= s.settled { // the short first epoch may have seen only slow start
 			s.rate = max(s.rate, e.rate())
 		}
+	case !e.resembles(&s.latest):
+		s.abandonTrial(e.rate())
 	default:
 		s.continueTrial(e.rate())
 	}
@@ -175,14 +192,23 @@ func (s *search) endEpoch(open int) {
 
 // observe handles an epoch with the settled number of sockets.
 func (s *search) observe(e epoch) {
+	isFirst := s.rate == 0
+	if !e.resembles(&s.latest) {
+		s.epochs = 0
+	}
 	s.epochs = min(s.epochs+1, rateEpochs)
 	s.rate += (e.rate() - s.rate) / float64(s.epochs)
+	if isFirst { // it is too short for a part in the average
+		s.epochs = 0
+	}
+
 	s.latest = e
+	s.unconfirmed = false
 	s.more.left--
 	s.fewer.left--
 
 	moreIsDue := s.more.left <= 0 || s.promise > firstGain*s.rate
-	isParallel := e.busyConns > maxBusyConns*e.samples
+	isParallel := e.fanOut() > maxBusyConns
 	switch {
 	case moreIsDue && !isParallel && s.settled < s.most:
 		s.beginTrial(s.above(s.settled))
@@ -212,6 +238,17 @@ func (s *search) below(n int) int {
 func (s *search) beginTrial(sockets int) {
 	s.sockets = sockets
 	s.trial = trial{}
+}
+
+// abandonTrial ends a trial during which the traffic has changed. The next epoch gives its rate a basis for comparison.
+func (s *search) abandonTrial(rate float64) {
+	if s.sockets > s.settled {
+		s.promise = rate
+		s.more.left = firstPause
+	} else {
+		s.fewer.left = firstPause
+	}
+	s.sockets = s.settled
 }
 
 // continueTrial handles an epoch of a trial.
@@ -254,6 +291,7 @@ func (s *search) endTrial(rate float64) {
 		s.keepMore(rate, gain)
 	case triedMore:
 		s.promise = rate
+		s.unconfirmed = true
 		s.postponeMore()
 	case moreIsBetter:
 		s.fewer.extend(longPause)
