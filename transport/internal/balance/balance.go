@@ -111,6 +111,7 @@ type Piece struct {
 // The piece goes to the socket that would deliver it first. Its size is that socket's share of the message, so that
 // all pieces arrive at about the same time.
 func (b *Balancer) Next(size, remaining int, full uint32) (piece Piece, ok bool) {
+	b.search.short = size < minLongMessage
 	if b.Wanted() == 1 {
 		return Piece{Socket: 0, Bytes: remaining}, full&1 == 0
 	}

@@ -7,9 +7,10 @@ type epoch struct {
 	bytes     int64   // of this connection
 	rankBytes float64 // of all connections of the rank, while this one was busy
 	busy      time.Duration
-	samples   int // in which bytes were delivered
-	busyConns int // the sum over those samples
-	idle      int // samples in which the connection was not busy
+	samples   int  // in which bytes were delivered
+	busyConns int  // the sum over those samples
+	idle      int  // samples in which the connection was not busy
+	short     bool // see search.short
 }
 
 // The least that an epoch must contain to even out the bursts of TCP and the resolution of the samples.
@@ -41,7 +42,7 @@ func (e *epoch) fanOut() float64 { return float64(e.busyConns) / float64(e.sampl
 func (e *epoch) resembles(other *epoch) bool {
 	const tolerance = 1.4
 	a, b := e.fanOut(), other.fanOut()
-	return max(a, b) <= tolerance*min(a, b)
+	return max(a, b) <= tolerance*min(a, b) && e.short == other.short
 }
 
 func (e *epoch) rate() float64 { return e.rankBytes / e.busy.Seconds() }
@@ -79,6 +80,8 @@ const minRest = 600 * time.Millisecond
 const (
 	// firstTrial is the least number of sockets in a trial for more. With two, chance would often hide the gain.
 	firstTrial = 4
+	// minLongMessage is the size in bytes from which a message is measured well.
+	minLongMessage = 64 << 10
 	// maxBusyConns is the number of busy connections above which a rank has enough sockets in any case.
 	maxBusyConns = 4
 	// maxIdleSamples is the number of samples after which an incomplete epoch shows that the network is not the limit.
@@ -98,6 +101,9 @@ type search struct {
 	sockets     int // the current number
 
 	epoch epoch
+	// short is set if the latest message had less than minLongMessage bytes. The time of such a message depends on when the
+	// peer reads and acknowledges it, in ways that favor more sockets. Only a certainGain counts then.
+	short bool
 
 	rate   float64 // with the settled number
 	epochs int     // in rate, up to rateEpochs
@@ -140,7 +146,7 @@ func (s *search) epochIsComplete(roundTrip time.Duration) bool {
 
 	// The first epoch only has to show that data waits for the network. The rate is measured further while the sockets
 	// for the first trial open.
-	if isFirst := s.rate == 0; isFirst {
+	if isFirst := s.rate == 0; isFirst && !s.short {
 		return e.busy >= minEpochTime && e.bytes >= minEpochBytes && e.samples >= minEpochSamples/2
 	}
 
@@ -173,6 +179,7 @@ func (s *search) addIdle() {
 // endEpoch begins a new epoch, possibly with another number of sockets. open of the wanted ones exist.
 func (s *search) endEpoch(open int) {
 	e := s.epoch
+	e.short = s.short
 	s.epoch = epoch{}
 
 	switch {
@@ -207,7 +214,11 @@ func (s *search) observe(e epoch) {
 	s.more.left--
 	s.fewer.left--
 
-	moreIsDue := s.more.left <= 0 || s.promise > firstGain*s.rate
+	promisedGain := firstGain
+	if s.short {
+		promisedGain = certainGain
+	}
+	moreIsDue := s.more.left <= 0 || s.promise > promisedGain*s.rate
 	isParallel := e.fanOut() > maxBusyConns
 	switch {
 	case moreIsDue && !isParallel && s.settled < s.most:
@@ -256,7 +267,9 @@ func (s *search) continueTrial(rate float64) {
 	t := &s.trial
 	t.epochs++
 	if t.epochs == 1 {
-		if s.gain(rate) >= clearGain {
+		gain := s.gain(rate)
+		isHopeless := s.requiredGain() == certainGain && gain < clearGain
+		if isHopeless || gain >= max(clearGain, s.requiredGain()) {
 			s.endTrial(rate)
 		}
 		return
@@ -276,15 +289,24 @@ func (s *search) gain(rate float64) float64 {
 	return s.rate / rate
 }
 
+// requiredGain returns the gain that justifies the larger number of sockets in the current trial.
+func (s *search) requiredGain() float64 {
+	triesMore := s.sockets > s.settled
+	switch {
+	case s.short && triesMore:
+		return certainGain
+	case min(s.sockets, s.settled) == s.least:
+		return firstGain
+	default:
+		return furtherGain
+	}
+}
+
 // endTrial settles on the better number of sockets.
 func (s *search) endTrial(rate float64) {
 	gain := s.gain(rate)
-	required := furtherGain
-	if min(s.sockets, s.settled) == s.least {
-		required = firstGain
-	}
 	triedMore := s.sockets > s.settled
-	moreIsBetter := gain >= required
+	moreIsBetter := gain >= s.requiredGain()
 
 	switch {
 	case triedMore && moreIsBetter:
