@@ -321,7 +321,7 @@ func (s *socket) readSocket() (n int, more bool) {
 // follows a fingerprint, it stops where that payload should begin, which would otherwise be copied twice.
 func (c *conn) readAheadLimit() int {
 	if c.recvs.Len() > 1 && c.recvs.At(1).Len > maxBufferedRecv {
-		return wire.FrameSize + c.recvs.At(0).Len + wire.FrameSize
+		return min(wire.FrameSize+c.recvs.At(0).Len+wire.FrameSize, readAheadSize)
 	}
 	return readAheadSize
 }
