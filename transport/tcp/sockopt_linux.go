@@ -102,6 +102,17 @@ func limitBackoff(fd int, d time.Duration) {
 	unix.SetsockoptInt(fd, unix.IPPROTO_TCP, tcpRTOMaxMS, int(limit.Milliseconds()))
 }
 
+// restartBBR resets the congestion control of a socket, if that is BBR. If a few small packets get through during a stall,
+// BBR takes their rate for that of a traffic policer, and then delays the next packets by minutes. It does not lower its
+// rate while it is starting.
+func restartBBR(fd int) {
+	name, _ := unix.GetsockoptString(fd, unix.IPPROTO_TCP, unix.TCP_CONGESTION) // "" on error
+	if name == "bbr" {
+		useReno(fd)
+		unix.SetsockoptString(fd, unix.IPPROTO_TCP, unix.TCP_CONGESTION, name)
+	}
+}
+
 // useReno selects Reno congestion control, which every kernel has, for a same-host connection.
 // Pacing algorithms such as BBR mistake scheduling delays for a slow link and take long to recover
 // (see docs/adr/tcp.md). On error, the system default stays in effect.

@@ -37,6 +37,9 @@ func backlog(fd int) int { return 0 }
 
 func path(fd int) balance.Path { return balance.Path{} }
 
+// restartBBR is a no-op on systems other than Linux.
+func restartBBR(fd int) {}
+
 // useReno is a no-op on systems other than Linux.
 func useReno(fd int) {}
 

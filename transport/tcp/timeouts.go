@@ -65,6 +65,7 @@ func (t *tcpTransport) hurry(fd int, on bool) {
 	if on {
 		limit /= 8
 	}
+	restartBBR(fd)
 	limitBackoff(fd, limit)
 }
 
