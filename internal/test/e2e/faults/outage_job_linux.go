@@ -71,7 +71,10 @@ func serve(ctx context.Context, w *harness.Worker, plan *servicePlan) error {
 		return err
 	}
 
-	s := &service{Worker: w, state: plan.State, world: g}
+	s := &service{Worker: w, state: plan.State, world: g, elements: 10_000}
+	if plan.Conns > 1 {
+		s.elements = 100_000 // enough to use them
+	}
 	if err := s.run(ctx); err != nil {
 		w.ReportFailure(byLaunchRank(err))
 		s.subgroup.Close()
@@ -97,6 +100,7 @@ func byLaunchRank(err error) error {
 type service struct {
 	*harness.Worker
 	state    jobState
+	elements int // of the AllReduce in a request
 	world    *allreduce.Group
 	subgroup *allreduce.Group // nil unless the state is idleSubgroup
 	message  []byte           // likewise for largeMessage
@@ -142,11 +146,11 @@ func (s *service) prepare(ctx context.Context) (err error) {
 // exercise uses all connections, and needs every rank to have a lease.
 func (s *service) exercise(ctx context.Context) error {
 	if s.subgroup != nil {
-		if err := request(ctx, s.subgroup); err != nil {
+		if err := s.request(ctx, s.subgroup); err != nil {
 			return err
 		}
 	}
-	if err := request(ctx, s.world); err != nil {
+	if err := s.request(ctx, s.world); err != nil {
 		return err
 	}
 	_, err := s.world.Agree(ctx, 0)
@@ -192,7 +196,7 @@ func (s *service) step(ctx context.Context) error {
 	case splitting:
 		return s.useNewSubgroup(ctx)
 	default:
-		return request(ctx, s.world)
+		return s.request(ctx, s.world)
 	}
 }
 
@@ -218,7 +222,7 @@ func (s *service) passLargeMessage(ctx context.Context) error {
 	if err := allreduce.Broadcast(ctx, g, s.message, 0); err != nil {
 		return err
 	}
-	return request(ctx, g)
+	return s.request(ctx, g)
 }
 
 func (s *service) useNewSubgroup(ctx context.Context) error {
@@ -226,7 +230,7 @@ func (s *service) useNewSubgroup(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := request(ctx, subgroup); err != nil {
+	if err := s.request(ctx, subgroup); err != nil {
 		subgroup.Close()
 		return err
 	}
@@ -239,9 +243,8 @@ func reversed(ctx context.Context, g *allreduce.Group) (*allreduce.Group, error)
 }
 
 // request runs an AllReduce, checks its result, and exchanges a message with every other rank.
-func request(ctx context.Context, g *allreduce.Group) error {
-	const elements = 100_000 // enough to use several connections
-	x := slices.Repeat([]float32{1}, elements)
+func (s *service) request(ctx context.Context, g *allreduce.Group) error {
+	x := slices.Repeat([]float32{1}, s.elements)
 	if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
 		return err
 	}
