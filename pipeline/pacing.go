@@ -101,8 +101,16 @@ func (p *pacer) advance(n int) (isLast bool) {
 	p.rest.Off += n
 	p.rest.Len -= n
 	p.done += n
-	return p.rest.Len == 0
+
+	isLast = p.rest.Len == 0
+	if isLast {
+		p.forget()
+	}
+	return isLast
 }
+
+// forget drops the sub-chunk, so that p does not keep the caller's buffer from being collected.
+func (p *pacer) forget() { p.rest = transport.Request{} }
 
 // setUpPacing gives a pacer to each channel that may need one.
 func (l *loop) setUpPacing() {
@@ -153,6 +161,7 @@ func (l *loop) notePeerPacing(c *channel, paces bool) {
 	c.peerPaces = paces
 	if p := c.pacer; p != nil && !paces {
 		l.converging -= p.total
+		p.forget()
 		c.pacer = nil
 	}
 }
