@@ -48,7 +48,7 @@ func (s *socket) advanceFarewell() (pending bool, discarded int, err error) {
 
 	// Read before writing. If the peer's stream has already ended, that says nothing about the data.
 	discarded, err = s.readTail()
-	if bytes.Equal(f.tail, f.bye[:]) {
+	if f.sawBye() {
 		f.confirmed = true
 	}
 	if f.ended && !f.confirmed {
@@ -77,6 +77,8 @@ func (s *socket) readTail() (int, error) {
 		return n, err
 	})
 }
+
+func (f *farewell) sawBye() bool { return bytes.Equal(f.tail, f.bye[:]) }
 
 func (f *farewell) appendInput(b []byte) {
 	f.tail = append(f.tail, b[max(0, len(b)-len(f.bye)):]...)

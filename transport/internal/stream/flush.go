@@ -116,12 +116,23 @@ func (t *Transport) flushOnce() (awaited int, discarded bool, err error) {
 // discarded. It fails the connection if no acknowledgment can arrive anymore. The end of a socket
 // whose data has been acknowledged is not an error.
 func (s *socket) flushOnce() (pending bool, discarded int) {
-	pending, discarded, err := s.checkAcknowledged()
+	if s.flushErr == nil {
+		pending, discarded, s.flushErr = s.checkAcknowledged()
+		s.flushErrAt = s.t.now()
+	}
+	err := s.flushErr
 	if err == nil {
 		return pending, discarded
 	}
 
+	// A peer that closes resets the sockets that it has yet to attach. Only the first one tells that from a failure, and
+	// may do so later.
+	mayBeClosing := !s.isFirst() && err != io.EOF && !errors.Is(err, transport.ErrNotSupported)
 	switch {
+	case mayBeClosing && s.c.first.hasSeenClose():
+		err = transport.ErrPeerClosed
+	case mayBeClosing && s.t.now()-s.flushErrAt < s.t.id.PeerTimeout/checksPerTimeout:
+		return true, discarded
 	case err == io.EOF:
 		err = transport.ErrPeerClosed
 	case !errors.Is(err, transport.ErrNotSupported):
@@ -131,6 +142,9 @@ func (s *socket) flushOnce() (pending bool, discarded int) {
 	s.c.undelivered = true
 	return false, discarded
 }
+
+// hasSeenClose reports whether the peer's Bye or FIN has been read.
+func (s *socket) hasSeenClose() bool { return s.sawEOF || s.farewell.sawBye() || s.c.hasBye() }
 
 // checkAcknowledged does the work of flushOnce. err is how the connection has ended, if data is pending.
 func (s *socket) checkAcknowledged() (pending bool, discarded int, err error) {
@@ -182,6 +196,7 @@ func (s *socket) discardInput(maxReads int, read readerFunc) (int, error) {
 		case err != nil:
 			return total, err
 		case n == 0:
+			s.sawEOF = true
 			return total, io.EOF
 		}
 		total += n

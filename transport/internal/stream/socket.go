@@ -36,6 +36,10 @@ type socket struct {
 	farewell      farewell
 	owesReceipt   bool        // the peer has asked for one in the handshake
 	receiptTimer  *time.Timer // nil unless owesReceipt
+
+	sawEOF     bool          // in discardInput
+	flushErr   error         // how the socket has ended during Flush, with data pending
+	flushErrAt time.Duration // see Transport.now
 }
 
 // newSocket duplicates nc's descriptor, so the caller must still close nc. The socket uses raw system calls
