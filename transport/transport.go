@@ -102,8 +102,9 @@ type Transport interface {
 
 	// Poll makes progress without blocking, stores up to len(done) completions in done and returns
 	// their number. Completions are in posting order for each connection and direction; with
-	// Request.Ahead, only for each Seq. An error from Poll concerns the whole transport; a
-	// failed request is reported in Completion.Err.
+	// Request.Ahead, only for each Seq. A failed request is reported in Completion.Err. An
+	// error from Poll concerns the whole transport, unless it is an OpError with a Peer: a send to
+	// that peer has completed, but its data will not arrive.
 	Poll(done []Completion) (int, error)
 
 	// Wait blocks until a completion is available, Wake is called or ctx is done, in which case it

@@ -16,7 +16,6 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/net/auth"
 	"github.com/ringo-ccl/ringo/internal/net/extension"
-	"github.com/ringo-ccl/ringo/internal/net/netif"
 	"github.com/ringo-ccl/ringo/internal/net/redial"
 	"github.com/ringo-ccl/ringo/internal/sys/runclock"
 	"github.com/ringo-ccl/ringo/internal/sys/sleep"
@@ -55,7 +54,7 @@ func (t *tcpTransport) Dial(ctx context.Context, addr string, peer transport.Pee
 // socketDialer returns the function that opens the further sockets of a connection to e, which first has begun. If
 // both ranks list several networks, the slots take them in turn, beginning with that of first.
 func (t *tcpTransport) socketDialer(e endpoint, first dialResult) stream.SocketDialer {
-	own := netif.Split(t.cfg.Network)
+	own := t.networks
 	networks := min(len(own), len(e.networks))
 	if stream.IsSameHost(first.nc) {
 		networks = 1
@@ -64,11 +63,15 @@ func (t *tcpTransport) socketDialer(e endpoint, first dialResult) stream.SocketD
 			"own", t.cfg.Network, "peer", first.addr, "peer_networks", len(e.networks))
 	}
 	firstAddr := first.addr
+	firstNetwork := 0
+	if networks > 1 {
+		firstNetwork = t.networkIndex(e, firstAddr)
+	}
 
 	return func(ctx context.Context, slot int) (net.Conn, error) {
 		to := target{addrs: []string{firstAddr}, socketID: e.socketID}
 		if networks > 1 {
-			i := (t.networkIndex(e, firstAddr) + slot) % networks
+			i := (firstNetwork + slot) % networks
 			to.addrs = t.candidates(e.on(i))
 			to.from = own[i]
 		}

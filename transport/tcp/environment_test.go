@@ -52,3 +52,14 @@ func TestNetworkByName(t *testing.T) {
 		}
 	}
 }
+
+func TestListExcludesSingleAddress(t *testing.T) {
+	t.Setenv("RINGO_NETWORK", "127.0.0.0/8,127.0.0.0/24")
+	_, err := Config{}.withEnvDefaults()
+	require.NoError(t, err)
+
+	t.Setenv("RINGO_ADVERTISE", "gate.example")
+	_, err = New(Config{}).Open(t.Context(), transport.Identity{WorldSize: 1})
+	assert.ErrorIs(t, err, transport.ErrInvalid)
+	assert.ErrorContains(t, err, "RINGO_ADVERTISE")
+}

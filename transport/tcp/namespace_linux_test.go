@@ -3,9 +3,12 @@ package tcp
 import (
 	"bytes"
 	"fmt"
+	"log/slog"
 	"os"
 	"os/exec"
 	"runtime"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -208,4 +211,51 @@ func TestLinkLocal(t *testing.T) {
 			assert.Contains(t, trs[0].(*tcpTransport).Network(), name+"a")
 		})
 	}
+}
+
+// TestSourceSelectsInterface checks two interfaces in one subnet, between which the destination cannot choose.
+func TestSourceSelectsInterface(t *testing.T) {
+	if ranInPrivateNetwork(t) {
+		return
+	}
+	testenv.Need(t, "netns", func() error {
+		return shell(`ip link add left type veth peer name right; ip link set left up; ip link set right up
+			ip addr add 10.1.0.1/24 dev left; ip addr add 10.1.0.2/24 dev right
+			until ip link show left | grep -q "state UP" && ip link show right | grep -q "state UP"; do sleep 0.01; done`)
+	})
+
+	assert.Equal(t, "10.1.0.1:0", fmt.Sprint(sourceFor("10.1.0.9:7", "left")))
+	assert.Equal(t, "10.1.0.2:0", fmt.Sprint(sourceFor("10.1.0.9:7", "right")))
+	assert.Nil(t, sourceFor("10.2.0.9:7", "right"), "a routed peer")
+}
+
+// TestUnequalListsOfNetworks checks that a rank warns once if its peer lists fewer networks, and still connects.
+func TestUnequalListsOfNetworks(t *testing.T) {
+	if ranInPrivateNetwork(t) {
+		return
+	}
+	netns := newNetns(t)
+	require.NoError(t, shell("ip addr add 10.129.0.1/24 dev "+netns+"a"))
+
+	var log bytes.Buffer
+	id := transport.Identity{WorldSize: 2, Logger: slog.New(slog.NewTextHandler(&log, nil))}
+	local, err := New(Config{Network: "10.128.0.0/24,10.129.0.0/24"}).Open(t.Context(), id)
+	require.NoError(t, err)
+	defer local.Close()
+	remote, err := New(Config{Listen: remoteIP}).Open(t.Context(), transport.Identity{Rank: 1, WorldSize: 2})
+	require.NoError(t, err)
+	defer remote.Close()
+	l := listenIn(t, netns, remote)
+
+	for index := range 2 {
+		var accepting sync.WaitGroup
+		accepting.Go(func() {
+			_, err := l.Accept(t.Context())
+			assert.NoError(t, err)
+		})
+		_, err := local.Dial(t.Context(), l.Addr(), transport.Peer{Rank: 1, Index: index})
+		require.NoError(t, err)
+		accepting.Wait()
+	}
+	assert.Equal(t, 1, strings.Count(log.String(), "set the same RINGO_NETWORK"), log.String())
 }

@@ -105,12 +105,16 @@ func limitBackoff(fd int, d time.Duration) {
 // restartBBR resets the congestion control of a socket, if that is BBR. If a few small packets get through during a stall,
 // BBR takes their rate for that of a traffic policer, and then delays the next packets by minutes. It does not lower its
 // rate while it is starting.
-func restartBBR(fd int) {
+//
+// After an error, the socket uses Reno. That happens if only a route has selected BBR, and this user may not.
+func restartBBR(fd int) error {
 	name, _ := unix.GetsockoptString(fd, unix.IPPROTO_TCP, unix.TCP_CONGESTION) // "" on error
-	if name == "bbr" {
-		useReno(fd)
-		unix.SetsockoptString(fd, unix.IPPROTO_TCP, unix.TCP_CONGESTION, name)
+	if name != "bbr" {
+		return nil
 	}
+
+	useReno(fd)
+	return unix.SetsockoptString(fd, unix.IPPROTO_TCP, unix.TCP_CONGESTION, name)
 }
 
 // useReno selects Reno congestion control, which every kernel has, for a same-host connection.

@@ -38,7 +38,7 @@ func backlog(fd int) int { return 0 }
 func path(fd int) balance.Path { return balance.Path{} }
 
 // restartBBR is a no-op on systems other than Linux.
-func restartBBR(fd int) {}
+func restartBBR(fd int) error { return nil }
 
 // useReno is a no-op on systems other than Linux.
 func useReno(fd int) {}

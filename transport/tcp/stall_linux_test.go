@@ -2,6 +2,7 @@ package tcp
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"net"
@@ -82,6 +83,52 @@ func sendIntoPartition(t *testing.T, p *remotePeer) {
 	p.partition(t)
 	send(t, p.tr, p.conns[0], 0)
 	require.NoError(t, nextCompletion(t, p.tr).Err)
+}
+
+// TestStuckSendIsReported checks that a sender learns of a dead connection while it waits for something else, as it does
+// in a ring.
+func TestStuckSendIsReported(t *testing.T) {
+	testenv.Long(t)
+	if ranInPrivateNetwork(t) {
+		return
+	}
+	leak.Check(t)
+	p := connectAcrossNetns(t, shortPeerTimeout(time.Second))
+	sendIntoPartition(t, p)
+
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.HangTimeout)
+	defer cancel()
+	var err error
+	for err == nil {
+		require.NoError(t, p.tr.Wait(ctx))
+		_, err = p.tr.Poll(nil)
+	}
+
+	require.ErrorIs(t, err, transport.ErrPeerLost)
+	opErr, ok := errors.AsType[*transport.OpError](err)
+	require.True(t, ok)
+	require.Equal(t, 1, opErr.Peer)
+}
+
+// TestRestartKeepsCongestionControl checks that the restart at a stall leaves each socket its algorithm.
+func TestRestartKeepsCongestionControl(t *testing.T) {
+	for _, name := range []string{"bbr", "cubic", "reno"} {
+		t.Run(name, func(t *testing.T) {
+			a, b := openPair(t, transport.DefaultPeerTimeout)
+			connect(t, a, b)
+
+			a.(*tcpTransport).VisitSockets(func(_, fd int) {
+				if err := unix.SetsockoptString(fd, unix.IPPROTO_TCP, unix.TCP_CONGESTION, name); err != nil {
+					t.Skipf("%s is not available: %v", name, err)
+				}
+				require.NoError(t, restartBBR(fd))
+
+				got, err := unix.GetsockoptString(fd, unix.IPPROTO_TCP, unix.TCP_CONGESTION)
+				require.NoError(t, err)
+				require.Equal(t, name, got)
+			})
+		})
+	}
 }
 
 // TestStuckSendIsReset checks that a receiver learns of a dead connection, although the send has completed and

@@ -65,8 +65,11 @@ func (t *tcpTransport) hurry(fd int, on bool) {
 	if on {
 		limit /= 8
 	}
-	restartBBR(fd)
 	limitBackoff(fd, limit)
+
+	if err := restartBBR(fd); err != nil {
+		t.Identity().Logger.Warn("tcp: a connection uses Reno after a stall; add bbr to net.ipv4.tcp_allowed_congestion_control", "cause", err)
+	}
 }
 
 // restoreKernelLimit lets the kernel give up on a socket that is about to be closed, and may have unsent data.

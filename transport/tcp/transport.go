@@ -25,8 +25,9 @@ const authPurpose = "ringo tcp data v1"
 // tcpTransport holds the TCP connections of one rank. It implements transport.Transport.
 type tcpTransport struct {
 	*stream.Transport
-	cfg   Config
-	local atomic.Pointer[netip.Addr] // local address reported by Network
+	cfg      Config
+	networks []string                   // the elements of cfg.Network
+	local    atomic.Pointer[netip.Addr] // local address reported by Network
 
 	loggedFallback atomic.Bool // see logFallback
 	loggedNetworks atomic.Bool // see socketDialer
@@ -39,7 +40,7 @@ func open(cfg Config, id transport.Identity) (transport.Transport, error) {
 }
 
 func newTransport(cfg Config, id transport.Identity) *tcpTransport {
-	t := &tcpTransport{cfg: cfg}
+	t := &tcpTransport{cfg: cfg, networks: netif.Split(cfg.Network)}
 	t.local.Store(&netip.Addr{})
 	t.Transport = stream.Open(stream.Config{
 		Name:        Name,
@@ -52,7 +53,7 @@ func newTransport(cfg Config, id transport.Identity) *tcpTransport {
 		Acks:        acks{},
 		Backlog:     backlog,
 		Path:        path,
-		Networks:    len(netif.Split(cfg.Network)),
+		Networks:    len(t.networks),
 	}, id)
 	return t
 }
@@ -111,7 +112,7 @@ func (t *tcpTransport) Network() string {
 	}
 
 	text := a.String() + linkSpeed(a.Device)
-	if a.Addr().IsLoopback() || len(netif.Split(t.cfg.Network)) < 2 {
+	if a.Addr().IsLoopback() || len(t.networks) < 2 {
 		return text
 	}
 	for _, device := range t.devices() {

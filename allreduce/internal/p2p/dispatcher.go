@@ -1,6 +1,8 @@
 package p2p
 
 import (
+	"errors"
+
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/transport"
@@ -173,11 +175,23 @@ func (d *dispatcher) advance(p *peer) error {
 // pollRoute handles the completions of r, and reports whether there were any.
 func (d *dispatcher) pollRoute(r *route) bool {
 	n, err := r.tr.Poll(d.completions)
-	d.ops.setError(err)
+	if err != nil {
+		d.ops.setError(d.pollFailed(err))
+	}
 	for i := 0; i < n && d.ops.err == nil; i++ {
 		d.ops.setError(d.complete(&d.completions[i]))
 	}
 	return n > 0
+}
+
+// pollFailed returns err, an error from Poll, if it must abort the group. The loss of a packet to a rank that has left
+// does not.
+func (d *dispatcher) pollFailed(err error) error {
+	lost, ok := errors.AsType[*transport.OpError](err)
+	if !ok || lost.Peer < 0 {
+		return err
+	}
+	return d.connector.connectionFailed(d.peers.get(lost.Peer), err)
 }
 
 // complete handles the completion of a request.

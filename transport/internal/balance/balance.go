@@ -1,7 +1,7 @@
 // Package balance decides how many sockets a connection uses for large messages, and which bytes go on which
 // (docs/adr/tcp.md). It performs no I/O and reads no clock.
 //
-// The sender of a direction decides alone. It reports the bytes that it gives to each socket, and samples how many
+// The sender of a direction decides alone. It reports the bytes that it queues on each socket, and samples how many
 // of them are still unacknowledged. That yields a rate for each socket (flow.go), by which a [Balancer] divides
 // messages, and one for the connection, by which it tries more or fewer sockets (search.go).
 //
@@ -52,7 +52,14 @@ type Balancer struct {
 	draining     bool          // the latest sample has seen data from before restartEpoch
 	sampledAt    time.Duration // or when measuring began
 	progressedAt time.Duration // the latest sample that saw an acknowledgment
-	silence      time.Duration // busy time since then, which the search has not been told yet
+	silence      silence       // since then
+}
+
+// A silence is busy time without an acknowledgment. It counts only once it has ended, and has thus turned out not to be
+// a stall.
+type silence struct {
+	busy   time.Duration
+	others float64 // the bytes that the rank's other connections have delivered meanwhile
 }
 
 // New returns a Balancer without sockets, which will want from least to most of them. It wants multiples of least
@@ -174,7 +181,7 @@ func (b *Balancer) horizon() time.Duration {
 	return max(minHorizon+2*b.Path.RoundTrip, common+common/2)
 }
 
-// Sent records that a socket has been given a piece of a large message. The caller must then call Sample for as
+// Sent records that a piece of a large message has been queued on a socket. The caller must then call Sample for as
 // long as Measuring reports true.
 func (b *Balancer) Sent(piece Piece, now time.Duration) {
 	if !b.measuring {
@@ -184,19 +191,19 @@ func (b *Balancer) Sent(piece Piece, now time.Duration) {
 		b.measuring = true
 		b.sampledAt = now
 		b.progressedAt = now
-		b.silence = 0
+		b.silence = silence{}
 	}
 
 	f := &b.flows[piece.Socket]
-	f.given += int64(piece.Bytes)
+	f.queued += int64(piece.Bytes)
 	f.unusedFor = 0
-	*f.marks.Push() = mark{at: now, end: f.given}
+	*f.marks.Push() = mark{at: now, end: f.queued}
 }
 
-// SentSmall records that the first socket has been given other bytes.
+// SentSmall records that other bytes have been queued on the first socket.
 func (b *Balancer) SentSmall(bytes int) {
 	if b.measuring {
-		b.flows[0].given += int64(bytes)
+		b.flows[0].queued += int64(bytes)
 	}
 }
 
@@ -240,7 +247,7 @@ type Reading struct {
 	elapsed time.Duration
 }
 
-// Sample updates the rates. backlogs holds, by index, the bytes that each socket has been given and that the peer has
+// Sample updates the rates. backlogs holds, by index, the bytes that have been queued on each socket and that the peer has
 // not acknowledged. The caller must pass the result to Adapt.
 func (b *Balancer) Sample(now time.Duration, backlogs []int) Reading {
 	reading := Reading{elapsed: now - b.sampledAt}
@@ -262,7 +269,7 @@ func (b *Balancer) Sample(now time.Duration, backlogs []int) Reading {
 		b.progressedAt = now
 	}
 	if sampled.stalled {
-		b.silence = 0
+		b.silence = silence{}
 		return Reading{}
 	}
 	return reading
@@ -284,14 +291,13 @@ func (b *Balancer) Adapt(own Reading, others int64, busyConns int) {
 		return
 	}
 
-	// A silence counts only once it has ended, and has thus turned out not to be a stall.
-	b.silence += own.Busy
-	b.search.epoch.addRankBytes(own, others)
+	b.silence.busy += own.Busy
+	b.silence.others += float64(others) * own.Busy.Seconds() / own.elapsed.Seconds()
 	if own.Bytes == 0 {
 		return
 	}
 	b.search.epoch.add(own.Bytes, b.silence, busyConns)
-	b.silence = 0
+	b.silence = silence{}
 
 	if b.search.epochIsComplete(b.Path.RoundTrip) {
 		b.endEpoch()
@@ -317,10 +323,10 @@ func (b *Balancer) endEpoch() {
 func (b *Balancer) restartEpoch() {
 	b.search.epoch = epoch{}
 	for i := range b.flows {
-		b.flows[i].old = b.flows[i].given
+		b.flows[i].old = b.flows[i].queued
 	}
 	b.draining = b.hasOldData()
-	b.silence = 0
+	b.silence = silence{}
 }
 
 // hasOldData reports whether data from before restartEpoch is still on its way.

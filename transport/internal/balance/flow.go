@@ -19,19 +19,19 @@ const (
 
 // A flow estimates the rate of one socket.
 //
-// The socket is busy while it has data that is overdue, that is, unacknowledged a round trip after it was given.
-// Its rate is the bytes that it delivers per busy time. That does not depend on how much it is given, or in what
+// The socket is busy while it has data that is overdue, that is, unacknowledged a round trip after it was queued.
+// Its rate is the bytes that it delivers per busy time. That does not depend on how much is queued, or in what
 // bursts, and it includes every cause of delay: a limit in the network, the congestion window, or a busy CPU.
 type flow struct {
 	slot int
 
 	// These count bytes since the socket was added.
-	given     int64
+	queued    int64
 	delivered int64
-	old       int64 // the value of given at Balancer.restartEpoch
+	old       int64 // the value of queued at Balancer.restartEpoch
 
 	marks   fifo.Queue[mark] // the pieces that are on their way
-	delay   time.Duration    // from when the latest delivered piece was given until its acknowledgment
+	delay   time.Duration    // from when the latest delivered piece was queued until its acknowledgment
 	overdue bool             // at the latest sample
 
 	// The rate is the quotient of these sums, in which old samples fade.
@@ -42,10 +42,10 @@ type flow struct {
 	unusedFor int  // calls of age since the latest piece
 }
 
-// A mark records when a piece was given.
+// A mark records when a piece was queued.
 type mark struct {
 	at  time.Duration
-	end int64 // flow.given afterward
+	end int64 // flow.queued afterward
 }
 
 // An interval is the time between two samples.
@@ -62,10 +62,10 @@ func newFlow(slot int, guess float64) flow {
 
 func (f *flow) rate() float64 { return max(f.bytes/f.busy.Seconds(), minRate) }
 
-// backlog returns the bytes that were unacknowledged at the latest sample, or have been given since.
-func (f *flow) backlog() int64 { return f.given - f.delivered }
+// backlog returns the bytes that were unacknowledged at the latest sample, or have been queued since.
+func (f *flow) backlog() int64 { return f.queued - f.delivered }
 
-// room returns the bytes that the socket may still be given. As in TCP's slow start, the backlog of a new socket grows
+// room returns the bytes that may still be queued on the socket. As in TCP's slow start, the backlog of a new socket grows
 // with what it has delivered, because its rate may be far from the guess.
 func (f *flow) room() int {
 	const initialWindow = 4 * MinPiece
@@ -80,7 +80,7 @@ func (f *flow) bytesIn(d time.Duration) int { return int(min(f.rate()*d.Seconds(
 // which the socket was busy, which is 0 if that is unknown.
 func (f *flow) sample(i interval, backlog int) (bytes int64, busy time.Duration) {
 	if f.marks.Len() == 0 { // it has only small messages, if any
-		f.delivered = f.given
+		f.delivered = f.queued
 		return 0, 0
 	}
 
@@ -121,7 +121,7 @@ func (f *flow) acknowledge(i interval, backlog int) int64 {
 		f.delay = i.end - f.marks.Take(0).at
 	}
 	if f.marks.Len() == 0 { // only small messages are left, and no sample may follow
-		f.delivered = f.given
+		f.delivered = f.queued
 	}
 	return max(bytes, 0)
 }

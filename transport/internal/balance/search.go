@@ -21,17 +21,13 @@ const (
 	minEpochSamples    = 8
 )
 
-func (e *epoch) add(bytes int64, busy time.Duration, busyConns int) {
+// add counts a sample in which bytes were delivered, and the silence that it has ended.
+func (e *epoch) add(bytes int64, before silence, busyConns int) {
 	e.bytes += bytes
-	e.busy += busy
+	e.rankBytes += float64(bytes) + before.others
+	e.busy += before.busy
 	e.samples++
 	e.busyConns += busyConns
-}
-
-// addRankBytes counts the bytes of a sample, and those that other connections have delivered during its busy part.
-func (e *epoch) addRankBytes(own Reading, others int64) {
-	concurrent := float64(others) * own.Busy.Seconds() / own.elapsed.Seconds()
-	e.rankBytes += float64(own.Bytes) + concurrent
 }
 
 // fanOut returns the mean number of busy connections.
@@ -73,9 +69,9 @@ const (
 	watchedEpochs = 8
 )
 
-// minRest is the least busy time between the trials of a connection that has a single socket. It keeps their cost
-// below a few percent even at first.
-const minRest = 600 * time.Millisecond
+// minTrialInterval is the least busy time between the trials of a connection that has a single socket. It keeps their
+// cost below a few percent even at first.
+const minTrialInterval = 600 * time.Millisecond
 
 const (
 	// firstTrial is the least number of sockets in a trial for more. With two, chance would often hide the gain.
@@ -107,8 +103,8 @@ type search struct {
 
 	rate   float64 // with the settled number
 	epochs int     // in rate, up to rateEpochs
-	// promise is the rate that more sockets had when they were last rejected, or 0.
-	promise float64
+	// rejectedRate is the rate that more sockets had when they were last rejected, or 0.
+	rejectedRate float64
 	// unconfirmed is set if no epoch has followed that trial. One may show that the rate before it was misleading.
 	unconfirmed bool
 
@@ -214,11 +210,9 @@ func (s *search) observe(e epoch) {
 	s.more.left--
 	s.fewer.left--
 
-	promisedGain := firstGain
-	if s.short {
-		promisedGain = certainGain
-	}
-	moreIsDue := s.more.left <= 0 || s.promise > promisedGain*s.rate
+	// A small gain is no reason to cut a pause short, since it may be noise.
+	rejectedIsBetter := s.rejectedRate > max(firstGain, s.requiredGain(s.above(s.settled)))*s.rate
+	moreIsDue := s.more.left <= 0 || rejectedIsBetter
 	isParallel := e.fanOut() > maxBusyConns
 	switch {
 	case moreIsDue && !isParallel && s.settled < s.most:
@@ -254,7 +248,7 @@ func (s *search) beginTrial(sockets int) {
 // abandonTrial ends a trial during which the traffic has changed. The next epoch gives its rate a basis for comparison.
 func (s *search) abandonTrial(rate float64) {
 	if s.sockets > s.settled {
-		s.promise = rate
+		s.rejectedRate = rate
 		s.more.left = firstPause
 	} else {
 		s.fewer.left = firstPause
@@ -268,8 +262,10 @@ func (s *search) continueTrial(rate float64) {
 	t.epochs++
 	if t.epochs == 1 {
 		gain := s.gain(rate)
-		isHopeless := s.requiredGain() == certainGain && gain < clearGain
-		if isHopeless || gain >= max(clearGain, s.requiredGain()) {
+		required := s.requiredGain(s.sockets)
+		isClearWin := gain >= max(clearGain, required)
+		isClearLoss := required == certainGain && gain < clearGain
+		if isClearWin || isClearLoss {
 			s.endTrial(rate)
 		}
 		return
@@ -289,13 +285,13 @@ func (s *search) gain(rate float64) float64 {
 	return s.rate / rate
 }
 
-// requiredGain returns the gain that justifies the larger number of sockets in the current trial.
-func (s *search) requiredGain() float64 {
-	triesMore := s.sockets > s.settled
+// requiredGain returns the gain that justifies the larger number of sockets in a trial of the given number.
+func (s *search) requiredGain(sockets int) float64 {
+	triesMore := sockets > s.settled
 	switch {
 	case s.short && triesMore:
 		return certainGain
-	case min(s.sockets, s.settled) == s.least:
+	case min(sockets, s.settled) == s.least:
 		return firstGain
 	default:
 		return furtherGain
@@ -306,19 +302,19 @@ func (s *search) requiredGain() float64 {
 func (s *search) endTrial(rate float64) {
 	gain := s.gain(rate)
 	triedMore := s.sockets > s.settled
-	moreIsBetter := gain >= s.requiredGain()
+	moreIsBetter := gain >= s.requiredGain(s.sockets)
 
 	switch {
 	case triedMore && moreIsBetter:
 		s.keepMore(rate, gain)
 	case triedMore:
-		s.promise = rate
+		s.rejectedRate = rate
 		s.unconfirmed = true
 		s.postponeMore()
 	case moreIsBetter:
 		s.fewer.extend(longPause)
 	default:
-		s.promise = s.rate
+		s.rejectedRate = s.rate
 		s.fewer = newPause(firstPause)
 		s.settle(rate)
 		s.postponeMore()
@@ -330,14 +326,14 @@ func (s *search) endTrial(rate float64) {
 func (s *search) postponeMore() {
 	atLeast := firstPause
 	if s.settled == 1 {
-		atLeast = max(atLeast, int(minRest/s.latest.busy))
+		atLeast = max(atLeast, int(minTrialInterval/s.latest.busy))
 	}
 	s.more.extend(atLeast)
 }
 
 // keepMore follows a successful trial with more sockets.
 func (s *search) keepMore(rate, gain float64) {
-	s.promise = 0
+	s.rejectedRate = 0
 	s.more = newPause(rateEpochs)
 	s.fewer = newPause(longPause)
 

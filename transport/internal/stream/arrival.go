@@ -228,19 +228,9 @@ func (c *conn) inputHasEnded() bool {
 	return true
 }
 
-// hasBye reports whether the peer has announced that it closes.
-func (c *conn) hasBye() bool {
-	for _, s := range c.sockets {
-		if errors.Is(s.rx.end, transport.ErrPeerClosed) {
-			return true
-		}
-	}
-	return false
-}
-
 // endReason returns why nothing more arrives.
 func (c *conn) endReason() error {
-	if c.hasBye() {
+	if c.peerClosed {
 		return transport.ErrPeerClosed
 	}
 	for _, s := range c.sockets {

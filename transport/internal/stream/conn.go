@@ -4,6 +4,7 @@ package stream
 
 import (
 	"errors"
+	"fmt"
 	"net"
 	"slices"
 
@@ -33,6 +34,7 @@ type conn struct {
 	err          error // sticky error, returned for all later requests
 	errQueueFull error // preallocated, so that a full queue costs no allocation
 	undelivered  bool  // the connection failed before the peer had acknowledged all data
+	peerClosed   bool  // a socket has shown that the peer closes the connection; see explainEnd
 
 	first   *socket
 	sockets []*socket // in the order of their addition, so first is first
@@ -157,6 +159,15 @@ func (c *conn) fail(op string, err error) {
 	}
 	c.failRequests(op, err)
 	c.release(err)
+}
+
+// explainEnd returns the error for a socket that has ended with cause. Once the peer has announced on any socket that
+// it closes, the way in which the others end says nothing: its kernel resets those that have unread data.
+func (c *conn) explainEnd(cause error) error {
+	if c.peerClosed {
+		return transport.ErrPeerClosed
+	}
+	return fmt.Errorf("%w: %w", transport.ErrPeerLost, cause)
 }
 
 // failMemoryFault fails the connection after EFAULT on a local buffer. The sockets stay open until

@@ -24,7 +24,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport/internal/balance"
 )
 
-// dispatch records how far the sends of a connection have been given to sockets. Messages are numbered in posting
+// dispatch records how far the sends of a connection have been queued on sockets. Messages are numbered in posting
 // order, modulo 2^32.
 type dispatch struct {
 	oldest uint32 // the number of sends.At(0)
@@ -37,8 +37,8 @@ type dispatch struct {
 	pathInterval time.Duration
 }
 
-// dispatchSends gives frames to the sockets for as long as they take them, and reports whether it gave any.
-func (c *conn) dispatchSends() (gave bool) {
+// dispatchSends queues frames for as long as the sockets take them, and reports whether it queued any.
+func (c *conn) dispatchSends() (queued bool) {
 	d := &c.dispatch
 	d.held = false
 
@@ -47,20 +47,20 @@ func (c *conn) dispatchSends() (gave bool) {
 		switch {
 		case p.Len > balance.MinPiece && c.balances():
 			if ok := c.dispatchPiece(p); !ok {
-				return gave
+				return queued
 			}
 		case c.first.tx.isFull():
-			return gave
+			return queued
 		default:
-			c.give(c.first, p, c.messageHeader(wire.Data, p), p.bytes())
+			c.queueFrame(c.first, p, c.messageHeader(wire.Data, p), p.bytes())
 			d.framed++
 			if d.balancer != nil {
 				d.balancer.SentSmall(wire.FrameSize + p.Len)
 			}
 		}
-		gave = true
+		queued = true
 	}
-	return gave
+	return queued
 }
 
 // isFull reports whether the sender has enough frames for its next burst. Holding back the others leaves them
@@ -86,7 +86,7 @@ func (c *conn) balances() bool {
 	return true
 }
 
-// dispatchPiece gives a socket the next piece of p, the oldest send that lacks frames. It returns false if that has
+// dispatchPiece queues the next piece of p, the oldest send that lacks frames. It returns false if that has
 // to wait.
 func (c *conn) dispatchPiece(p *pending) bool {
 	d := &c.dispatch
@@ -108,13 +108,13 @@ func (c *conn) dispatchPiece(p *pending) bool {
 	s := c.sockets[piece.Socket]
 	payload := p.bytes()[d.offset:][:piece.Bytes]
 	if s.isFirst() && piece.Bytes == p.Len {
-		c.give(s, p, c.messageHeader(wire.Data, p), payload)
+		c.queueFrame(s, p, c.messageHeader(wire.Data, p), payload)
 	} else {
 		if d.offset == 0 {
-			c.give(c.first, p, c.messageHeader(wire.Divided, p), nil)
+			c.queueFrame(c.first, p, c.messageHeader(wire.Divided, p), nil)
 		}
 		header := wire.Frame{Kind: wire.Piece, Job: c.t.id.Job, Message: d.next(), Offset: d.offset, Len: piece.Bytes}
-		c.give(s, p, header, payload)
+		c.queueFrame(s, p, header, payload)
 	}
 	d.balancer.Sent(piece, c.t.now())
 	c.t.startSampling(c)
@@ -143,8 +143,8 @@ func (c *conn) messageHeader(kind wire.FrameKind, p *pending) wire.Frame {
 	}
 }
 
-// give queues a frame of p, the oldest send that lacks frames, on s.
-func (c *conn) give(s *socket, p *pending, header wire.Frame, payload []byte) {
+// queueFrame queues a frame of p, the oldest send that lacks frames, on s.
+func (c *conn) queueFrame(s *socket, p *pending, header wire.Frame, payload []byte) {
 	*s.tx.frames.Push() = outgoingFrame{header: header, payload: payload, message: c.dispatch.next()}
 	s.tx.bytes += wire.FrameSize + len(payload)
 	s.hasSent = true

@@ -49,6 +49,7 @@ func (s *socket) advanceFarewell() (pending bool, discarded int, err error) {
 	// Read before writing. If the peer's stream has already ended, that says nothing about the data.
 	discarded, err = s.readTail()
 	if f.sawBye() {
+		s.c.peerClosed = true
 		f.confirmed = true
 	}
 	if f.ended && !f.confirmed {

@@ -5,7 +5,6 @@ package stream
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"time"
 
@@ -120,31 +119,26 @@ func (s *socket) flushOnce() (pending bool, discarded int) {
 		pending, discarded, s.flushErr = s.checkAcknowledged()
 		s.flushErrAt = s.t.now()
 	}
-	err := s.flushErr
-	if err == nil {
+	if s.flushErr == nil {
 		return pending, discarded
+	}
+
+	err := s.flushErr
+	if !errors.Is(err, transport.ErrNotSupported) {
+		err = s.c.explainEnd(err)
 	}
 
 	// A peer that closes resets the sockets that it has yet to attach. Only the first one tells that from a failure, and
 	// may do so later.
-	mayBeClosing := !s.isFirst() && err != io.EOF && !errors.Is(err, transport.ErrNotSupported)
-	switch {
-	case mayBeClosing && s.c.first.hasSeenClose():
-		err = transport.ErrPeerClosed
-	case mayBeClosing && s.t.now()-s.flushErrAt < s.t.id.PeerTimeout/checksPerTimeout:
+	isRecent := s.t.now()-s.flushErrAt < s.t.id.PeerTimeout/checksPerTimeout
+	if mayBeClosing := !s.isFirst() && errors.Is(err, transport.ErrPeerLost); mayBeClosing && isRecent {
 		return true, discarded
-	case err == io.EOF:
-		err = transport.ErrPeerClosed
-	case !errors.Is(err, transport.ErrNotSupported):
-		err = fmt.Errorf("%w: %w", transport.ErrPeerLost, err)
 	}
+
 	s.c.fail("flush", err)
 	s.c.undelivered = true
 	return false, discarded
 }
-
-// hasSeenClose reports whether the peer's Bye or FIN has been read.
-func (s *socket) hasSeenClose() bool { return s.sawEOF || s.farewell.sawBye() || s.c.hasBye() }
 
 // checkAcknowledged does the work of flushOnce. err is how the connection has ended, if data is pending.
 func (s *socket) checkAcknowledged() (pending bool, discarded int, err error) {
@@ -154,9 +148,11 @@ func (s *socket) checkAcknowledged() (pending bool, discarded int, err error) {
 	}
 
 	discarded, err = s.discardInput(readsPerDiscard, s.readRaw)
-	if pending && err == io.EOF {
+	if err == io.EOF {
+		s.c.peerClosed = true // a Bye would have been discarded unseen
+
 		// The peer's last segment acknowledges all that it has received, and may have arrived just now.
-		pending = s.mayBeUnacknowledged()
+		pending = pending && s.mayBeUnacknowledged()
 	}
 	if !pending {
 		return false, discarded, nil
@@ -196,7 +192,6 @@ func (s *socket) discardInput(maxReads int, read readerFunc) (int, error) {
 		case err != nil:
 			return total, err
 		case n == 0:
-			s.sawEOF = true
 			return total, io.EOF
 		}
 		total += n

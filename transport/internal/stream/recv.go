@@ -273,6 +273,9 @@ func (s *socket) decodeHeader() {
 func (s *socket) endInput(reason error) {
 	s.rx.state = ended
 	s.rx.end = reason
+	if errors.Is(reason, transport.ErrPeerClosed) {
+		s.c.peerClosed = true
+	}
 }
 
 // consumeBuffered moves bytes from rx.buffered to the destination, and returns their number.

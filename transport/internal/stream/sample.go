@@ -80,7 +80,7 @@ func (c *conn) needsSamples() bool {
 	return b != nil && c.err == nil && b.Measuring() && (c.dispatch.held || !b.Stalled())
 }
 
-// sampleOnTimer takes a sample for an owner that sleeps, or has turned to other work.
+// sampleOnTimer takes a sample for an owner that sleeps, or does not poll this transport.
 func (t *Transport) sampleOnTimer() {
 	t.mu.Lock()
 	defer t.mu.Unlock()

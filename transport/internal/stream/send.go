@@ -4,7 +4,6 @@ package stream
 
 import (
 	"errors"
-	"fmt"
 
 	"golang.org/x/sys/unix"
 
@@ -12,7 +11,6 @@ import (
 	"github.com/ringo-ccl/ringo/internal/sys/fifo"
 	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/internal/sys/safecopy"
-	"github.com/ringo-ccl/ringo/transport"
 )
 
 const (
@@ -40,7 +38,7 @@ type sender struct {
 	turn
 }
 
-// An outgoingFrame is a frame that a socket has been given.
+// An outgoingFrame is a frame in the queue of a socket.
 type outgoingFrame struct {
 	header  wire.Frame
 	payload []byte
@@ -192,10 +190,8 @@ func (c *conn) sendFailed(err error) {
 	c.readRemaining()
 	switch {
 	case c.released(): // the receive path has found the reason
-	case c.hasBye() && c.growth.unconfirmed > 0: // its last pieces may be on that socket, and the next write fails again
-	case c.hasBye():
-		c.fail("send", transport.ErrPeerClosed)
+	case c.peerClosed && c.growth.unconfirmed > 0: // its last pieces may be on that socket, and the next write fails again
 	default:
-		c.fail("send", fmt.Errorf("%w: %w", transport.ErrPeerLost, err))
+		c.fail("send", c.explainEnd(err))
 	}
 }

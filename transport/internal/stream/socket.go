@@ -31,13 +31,12 @@ type socket struct {
 	stall     *stallState // nil unless an acknowledgment is overdue
 	probeAddr string      // the argument for Config.Probe
 
-	hasSent       bool // it has been given a frame
+	hasSent       bool // a frame has been queued on it
 	needsFarewell bool // the kernel's count of unacknowledged bytes is unusable
 	farewell      farewell
 	owesReceipt   bool        // the peer has asked for one in the handshake
 	receiptTimer  *time.Timer // nil unless owesReceipt
 
-	sawEOF     bool          // in discardInput
 	flushErr   error         // how the socket has ended during Flush, with data pending
 	flushErrAt time.Duration // see Transport.now
 }

@@ -163,7 +163,10 @@ func (t *Transport) VisitSockets(visit func(rank, fd int)) {
 func (t *Transport) failPeer(stalled *socket, awaited bool, err error) {
 	rank := stalled.c.peer.Rank
 	if !awaited {
-		// No request returns the error, but the peer may be waiting for the data. A FIN would queue up behind that.
+		// No request returns the error, so Poll does: in a ring, the owner waits for a rank that depends on this data.
+		*t.lostSends.Push() = t.OpError("send", rank, err)
+
+		// The owner may not poll again, while the peer waits. A FIN would queue up behind the data.
 		t.log.Warn(fmt.Sprintf("%s: resetting the connection to rank %d", t.cfg.Name, rank), "cause", err)
 		unix.SetsockoptLinger(stalled.fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1})
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/sys/fifo"
 	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
@@ -84,6 +85,8 @@ type Transport struct {
 	workers  workers
 	sampler  sampler
 
+	lostSends fifo.Queue[error] // that Poll has yet to return; see failPeer
+
 	fixedSockets    int   // see SetSockets; 0 if the connections decide
 	addedSockets    int   // the reserved slots of all connections
 	warnedOfSockets bool  // see noteSocketFailure
@@ -149,6 +152,9 @@ func (t *Transport) Caps() transport.Caps {
 
 // Poll stores completions in done and returns their number. If no completion is queued, or done is
 // empty, it first performs non-blocking I/O on all connections.
+//
+// If the data of a completed send cannot be delivered, and no request is left to report that, one
+// call returns a [transport.OpError] with that peer and [transport.ErrPeerLost].
 func (t *Transport) Poll(done []transport.Completion) (int, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -157,6 +163,9 @@ func (t *Transport) Poll(done []transport.Completion) (int, error) {
 	wantsIO := len(done) == 0 || !t.done.Ready()
 	if wantsIO && !t.closed {
 		t.progress()
+	}
+	if t.lostSends.Len() > 0 && !t.done.Ready() {
+		return 0, t.lostSends.Take(0)
 	}
 	return t.done.Take(done), nil
 }
