@@ -41,10 +41,11 @@ const (
 
 // network carries the messages of one call to and from the ranks that do not share memory with this one.
 type network struct {
-	engine   *Engine
-	call     *Call
-	channels []channel // by program.Message.PeerIndex; empty within a host
-	pooled   bool      // the buffers come from the pool, and not from the call's scratch memory
+	engine    *Engine
+	call      *Call
+	channels  []channel // by program.Message.PeerIndex; empty within a host
+	successor int       // the index at which this rank would be inserted in channels
+	pooled    bool      // the buffers come from the pool, and not from the call's scratch memory
 
 	outstanding int // requests that have been posted and have not completed
 	taken       int // send buffers in use
@@ -87,6 +88,7 @@ func (n *network) reset(e *Engine, c *Call) {
 	}
 
 	peers := c.sequence.Peers
+	n.successor, _ = slices.BinarySearch(peers, c.job.Rank())
 	n.channels = slices.Grow(n.channels, len(peers))[:len(peers)]
 	for i, rank := range peers {
 		ch := &n.channels[i]
@@ -216,9 +218,11 @@ func (n *network) send(m *program.Message, data []byte) {
 	tracer.BeginPeer(observe.Sending, uint64(ch.rank), ch.rank, len(data))
 }
 
-// flush posts the buffers that hold records, up to maxPosted per channel.
+// flush posts the buffers that hold records, up to maxPosted per channel. It begins with the next higher rank. If
+// all ranks began with the same one, its link would be busy while the others are idle.
 func (n *network) flush() error {
-	for i := 0; i < len(n.channels) && n.unposted > 0; i++ {
+	for distance := 0; distance < len(n.channels) && n.unposted > 0; distance++ {
+		i := (n.successor + distance) % len(n.channels)
 		ch := &n.channels[i]
 		for ch.posted < min(len(ch.out), maxPosted) && ch.out[ch.posted].records > 0 {
 			b := &ch.out[ch.posted]

@@ -41,6 +41,7 @@ type conn struct {
 	growth  growth
 
 	sends      queue
+	isSender   bool // c is in t.senders
 	recvs      queue
 	dispatch   dispatch
 	arrivals   arrivals
@@ -134,6 +135,10 @@ func (c *conn) post(q *queue, op string, r transport.Request) error {
 	}
 
 	q.add(&r, region)
+	if q == &c.sends && c.pipe == nil && !c.isSender {
+		c.isSender = true
+		c.t.senders = append(c.t.senders, c)
+	}
 	return nil
 }
 

@@ -77,6 +77,7 @@ type Transport struct {
 	mu       sync.Mutex
 	conns    []*conn
 	sockets  []*socket // of conns
+	senders  []*conn   // those that may have sends for their sockets, by the time of the first; only the owner changes it
 	done     transport.CompletionQueue
 	closed   bool
 	killed   bool      // Kill has been called
@@ -175,6 +176,7 @@ func (t *Transport) Poll(done []transport.Completion) (int, error) {
 func (t *Transport) progress() (advanced bool) {
 	t.notePoll()
 	t.sampleIfDue()
+	t.progressSenders()
 
 	for _, c := range t.conns {
 		if c.pipe != nil {
@@ -185,14 +187,6 @@ func (t *Transport) progress() (advanced bool) {
 			continue
 		}
 
-		if c.sends.Len() > 0 {
-			c.dispatchSends()
-			for _, s := range c.sockets {
-				if !s.sendsInTurns() {
-					s.progressSends()
-				}
-			}
-		}
 		if c.recvs.Len() > 0 {
 			for _, s := range c.sockets {
 				if !s.receivesInTurns() {
@@ -207,6 +201,27 @@ func (t *Transport) progress() (advanced bool) {
 		advanced = advanced || sharedAdvanced
 	}
 	return advanced
+}
+
+// progressSenders writes to the connections in the order in which their sends were posted, which the host's link then
+// keeps. A plan chooses that order so that ranks begin with different receivers.
+func (t *Transport) progressSenders() {
+	remaining := t.senders[:0]
+	for _, c := range t.senders {
+		c.dispatchSends()
+		for _, s := range c.sockets {
+			if !s.sendsInTurns() {
+				s.progressSends()
+			}
+		}
+
+		c.isSender = c.sends.Len() > 0
+		if c.isSender {
+			remaining = append(remaining, c)
+		}
+	}
+	clear(t.senders[len(remaining):])
+	t.senders = remaining
 }
 
 // Wake makes the current or next Wait return.
