@@ -312,6 +312,10 @@ func (b *Balancer) endEpoch() {
 		}
 	}
 
+	if b.flows[0].measured {
+		b.search.noteSettledRate(b.rateOf(b.search.settled))
+	}
+
 	before := b.Wanted()
 	b.search.endEpoch(b.filled(before))
 	if b.Wanted() != before {

@@ -139,3 +139,17 @@ func TestHiddenBacklog(t *testing.T) {
 	s := newSimulation(network{links: []float64{500 * mbit}, limit: 100 * mbit, roundTrip: time.Millisecond, buffer: 512 << 10}, 1)
 	assert.Greater(t, s.efficiency(3, 8<<20), 0.75)
 }
+
+// TestSlowStartOfPeer checks that a low rate at first, which makes any trial look good, keeps no sockets in use.
+func TestSlowStartOfPeer(t *testing.T) {
+	s := newSimulation(network{links: []float64{1000 * mbit}, limit: 300 * mbit, roundTrip: 100 * time.Microsecond}, 1)
+	for s.Wanted() == 1 {
+		s.call(1, 256<<10)
+	}
+
+	s.limit = 0
+	for s.now < time.Second {
+		s.call(6, 1<<20)
+	}
+	assert.Equal(t, 1, s.InUse())
+}

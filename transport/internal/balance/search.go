@@ -172,6 +172,15 @@ func (s *search) addIdle() {
 	}
 }
 
+// noteSettledRate precedes endEpoch with the sum of the rates of the settled sockets. If they carry that much while a
+// trial adds others, they can do so alone. The rate before the trial was then lowered by something else, such as a peer
+// that was still starting.
+func (s *search) noteSettledRate(rate float64) {
+	if s.sockets > s.settled {
+		s.rate = max(s.rate, rate)
+	}
+}
+
 // endEpoch begins a new epoch, possibly with another number of sockets. open of the wanted ones exist.
 func (s *search) endEpoch(open int) {
 	e := s.epoch
@@ -342,8 +351,8 @@ func (s *search) keepMore(rate, gain float64) {
 	case isFirstGain && gain >= certainGain:
 		// The network limits each socket, so a few too many do no harm. The next gain could be lost in the noise.
 		s.sockets = s.above(s.sockets)
-	case isFirstGain:
-		s.fewer = newPause(2 * firstPause) // check again soon
+	case isFirstGain || gain < clearGain: // it may be noise, so check again soon
+		s.fewer = newPause(2 * firstPause)
 	}
 	s.settle(rate)
 }
