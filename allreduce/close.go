@@ -43,6 +43,9 @@ func (g *Group) CloseContext(ctx context.Context) error {
 func (g *Group) close(ctx context.Context) error {
 	g.interruptForClose() // makes a running collective release g.mu
 
+	g.progress.BeginWait()
+	defer g.progress.EndWait()
+
 	g.mu.Lock()
 	// Leave also succeeds for a replaced group, whose peers no longer read what a flush would wait for.
 	wasUsable := g.health.Err() == nil

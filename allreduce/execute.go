@@ -242,6 +242,7 @@ func (g *Group) runCollective(ctx context.Context, r *Request, b *boundCall) err
 			err = g.mesh.Runner.Run(ctx, job)
 		}
 		debug.SetPanicOnFault(previous)
+		g.wait.end()
 	}
 
 	// Fail before the operation ends: the error names the running operation, and the peers' access to
@@ -266,6 +267,7 @@ func (g *Group) runUserOp(ctx context.Context, b *boundCall) error {
 	returned := false
 	defer func() {
 		if !returned {
+			g.wait.end()
 			err := g.fail(ctx, errOperatorExited)
 			g.buffers.End(&b.binding)
 			g.log.End(&b.compiled.Entry, err)

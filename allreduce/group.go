@@ -66,8 +66,9 @@ type Group struct {
 	p2p        *p2p.Engine     // runs sends and receives, without mu
 	recorder   *flight.Recorder
 	log        *record.Log
-	ledger     *record.Ledger // cfg.ledger, which every call reads
-	hooks      testhook.Group // nil except under package allreducetest
+	ledger     *record.Ledger      // cfg.ledger, which every call reads
+	progress   *lifecycle.Progress // cfg.progress
+	hooks      testhook.Group      // nil except under package allreducetest
 
 	// These fields are safe for concurrent use.
 	splits      atomic.Uint64           // number of calls of Split and Sub
@@ -82,6 +83,7 @@ type Group struct {
 	last    boundCall // of the latest non-persistent collective
 	barrier *prepared // created on first use
 	window  window
+	wait    collectiveWait
 }
 
 // newGroup returns a group that owns mesh. If a peer failed late in the bootstrap, mesh is already
@@ -91,6 +93,8 @@ func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 		mu:       lifecycle.NewMutex(),
 		cfg:      cfg,
 		ledger:   cfg.ledger,
+		progress: cfg.progress,
+		wait:     collectiveWait{progress: cfg.progress},
 		rank:     mesh.Generation.Self,
 		size:     len(mesh.Generation.Members),
 		mesh:     mesh,
@@ -99,10 +103,10 @@ func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 		recorder: new(flight.Recorder),
 	}
 	g.queue.drain = g.drainQueue
-	g.queue.Heap = &heap
-	g.queue.OnHandoff = g.queue.handOff
+	g.queue.Init(&heap, g.progress, &g.queue)
 	if mesh.Runner != nil {
 		mesh.Runner.OnQueued(g.startQueued)
+		mesh.Runner.OnWait(g.wait.begin)
 		g.queue.hasRemoteRanks = mesh.Runner.HasRemoteRanks()
 	}
 
@@ -144,6 +148,7 @@ func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 		Health:      g.health,
 		Log:         g.log,
 		Heap:        &heap,
+		Progress:    g.progress,
 		Buffers:     g.buffers,
 		Pinner:      mesh.Pinner(),
 

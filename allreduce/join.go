@@ -1,6 +1,7 @@
 package allreduce
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,7 +10,9 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/bootstrap"
 	"github.com/ringo-ccl/ringo/allreduce/internal/flight"
+	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 	"github.com/ringo-ccl/ringo/allreduce/internal/locality"
+	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
 	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
@@ -64,6 +67,7 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 
 	c.dumpNames = &flight.DumpNames{Root: c.Name, Prefix: c.dumpPrefix()}
 	c.ledger = record.NewLedger(observe.Now())
+	c.progress = lifecycle.NewProgress(cmp.Or(testhook.HandoffDelay(c.hookHolder), lifecycle.HandoffDelay))
 	g := newGroup(&c, mesh)
 	g.logJoin()
 	return g, nil

@@ -36,7 +36,7 @@ type queue struct {
 	running      bool       // head is running
 	claimed      int        // number of collectives, from head on, that are in the window
 	windowIsOpen bool       // the window of the running collective would take the next one
-	advanced     bool       // a collective has completed since the latest handoff
+	advanced     bool       // a collective has completed since the latest call of CallersKeepUp
 	workerActive bool
 	closed       bool
 }
@@ -51,8 +51,8 @@ type queuedCollective struct {
 	beganInTime bool // its context was not done at the call
 }
 
-// largeRequest is the buffer size in bytes from which the worker starts at once, and not only after
-// lifecycle.HandoffDelay. Waking it is then a negligible part of the collective, even if Wait follows at once.
+// largeRequest is the buffer size in bytes from which the worker starts at once, and not only with a
+// handoff. Waking it is then a negligible part of the collective, even if Wait follows at once.
 const largeRequest = 16 << 20
 
 // maxSpareRequests limits queue.spare.
@@ -79,8 +79,8 @@ func (g *Group) enqueue(ctx context.Context, w *Work, r *Request) {
 		q.remove(w, g.health.Err())
 	case max(r.Dst.Len(), r.Src.Len()) >= largeRequest:
 		q.startWorker()
-	case !q.workerActive:
-		q.ScheduleHandoff()
+	default:
+		q.ensureDriver()
 	}
 
 	if q.windowIsOpen && q.hasRemoteRanks {
@@ -163,6 +163,9 @@ func (g *Group) awaitCollective(ctx context.Context, w *Work) bool {
 	defer q.Unlock()
 
 	q.startWorker()
+	g.progress.BeginWait()
+	defer g.progress.EndWait()
+
 	for !w.op.Complete() && ctx.Err() == nil {
 		w.op.Sleep(ctxDone)
 	}
@@ -196,10 +199,11 @@ func (g *Group) runNext(awaited *Work, ctxDone <-chan struct{}) (ran bool) {
 		return false
 	}
 
-	g.log.SetOnWorker(awaited == nil)
+	q.HaveDriver()
+	g.setOnWorker(awaited == nil)
 	returned := false
 	defer func() {
-		g.log.SetOnWorker(false)
+		g.setOnWorker(false)
 		if !returned {
 			g.abandonHead(awaited == nil)
 		}
@@ -212,7 +216,20 @@ func (g *Group) runNext(awaited *Work, ctxDone <-chan struct{}) (ran bool) {
 		q.remove(q.head, nil)
 	}
 	q.remove(q.head, err)
+
+	// After a long wait, waking the worker costs little, and the caller may not come back for the others.
+	if g.wait.long {
+		q.startWorker()
+	}
+	q.ensureDriver()
 	return true
+}
+
+// setOnWorker records whether the following collectives run on the worker. The caller holds g.mu.
+func (g *Group) setOnWorker(onWorker bool) {
+	g.wait.onWorker = onWorker
+	g.wait.long = false
+	g.log.SetOnWorker(onWorker)
 }
 
 // abandonHead fails the first queued collective, whose operator is ending the goroutine that runs it, and leaves the
@@ -296,25 +313,28 @@ func (q *queue) done(w *Work) <-chan struct{} {
 func (q *queue) startWorker() {
 	if q.head != nil && !q.workerActive {
 		q.workerActive = true
+		q.HaveDriver()
 		q.tasks.Add(1)
 		go q.drain()
 	}
 }
 
-// handOff starts the worker, unless callers of Wait are running the queue. The caller holds the lock.
-func (q *queue) handOff() {
+// ensureDriver asks for a handoff if nobody runs the queued collectives. A caller that runs one of them does so again
+// when it has finished. The caller holds the lock.
+func (q *queue) ensureDriver() {
+	if q.head != nil && !q.running && !q.workerActive {
+		q.NeedDriver()
+	}
+}
+
+// DriveInBackground implements [lifecycle.Driver].
+func (q *queue) DriveInBackground() { q.startWorker() }
+
+// CallersKeepUp implements [lifecycle.Driver].
+func (q *queue) CallersKeepUp() bool {
 	advanced := q.advanced
 	q.advanced = false
-
-	nothingQueued := q.head == nil || (q.running && q.head == q.tail)
-	if nothingQueued {
-		return
-	}
-	if advanced {
-		q.ScheduleHandoff()
-	} else {
-		q.startWorker()
-	}
+	return advanced
 }
 
 // push appends w. The caller holds the lock.

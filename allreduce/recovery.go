@@ -201,7 +201,7 @@ func (g *Group) change(ctx context.Context, op string, vote membership.Vote) (*G
 	defer cancel()
 
 	var mesh *bootstrap.Mesh
-	err := g.log.Control(ctx, op, func() (err error) {
+	err := g.control(ctx, op, func() (err error) {
 		mesh, err = g.mesh.Change(limited, vote)
 		return err
 	})
@@ -230,7 +230,7 @@ func (g *Group) change(ctx context.Context, op string, vote membership.Vote) (*G
 // out at that point only if the group is aborted, the store is unreachable or Config.OpTimeout has passed too.
 func (g *Group) Agree(ctx context.Context, flags uint64) (uint64, error) {
 	var agreed uint64
-	err := g.log.Control(ctx, observe.Agree, func() (err error) {
+	err := g.control(ctx, observe.Agree, func() (err error) {
 		agreed, err = g.mesh.Agree(ctx, flags, g.cfg.joinContext)
 		return err
 	})

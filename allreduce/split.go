@@ -146,7 +146,7 @@ func (g *Group) split(ctx context.Context, caller wire.Caller, list []int, color
 	var child *Group
 	var childErr error
 	if color != NoColor {
-		childErr = g.log.Control(ctx, record.CallerName(caller), func() (err error) {
+		childErr = g.control(ctx, record.CallerName(caller), func() (err error) {
 			child, err = g.subgroup(ctx, call, all, o.name)
 			return err
 		})

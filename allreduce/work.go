@@ -40,6 +40,9 @@ type messageWork struct {
 // network. They complete in order, with the same results as blocking calls, and other ranks may make blocking
 // calls in their place. A barrier, and a collective with GPU buffers or a user-defined operator, runs by itself.
 //
+// While any goroutine waits in a call on this group, or on another that derives from the same [Join], all their started
+// work makes progress. If none does, work of less than 16 MiB may begin a millisecond or two after Start.
+//
 // ctx applies to the operation itself, as in [Group.Do], from now until it completes.
 //
 // The algorithm is selected when r runs, so [ErrNotSupported] is returned by [Work.Wait].
@@ -171,8 +174,10 @@ func (w *Work) isExpiring() bool {
 // for the purposes of Config.OpTimeout and Config.WarnAfter. It also does in [observe.Account], unless the
 // program polls the channel, or its previous call of Wait has shown that it computes meanwhile.
 func (w *Work) Done() <-chan struct{} {
-	if !w.op.Complete() {
-		w.watched.Store(true)
+	// Only the first call hands off the started work. A program that polls the channel between its other calls would
+	// otherwise have to take that back for each of them.
+	if !w.op.Complete() && !w.watched.Swap(true) {
+		w.g.progress.HandOff()
 	}
 
 	if w.transfer != nil {

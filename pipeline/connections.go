@@ -71,7 +71,7 @@ func (c *connections) runConnector(ctx context.Context, control *job.Control, pe
 	// one of the two sees the other.
 	c.cancelConnect.Store(&cancel)
 	defer c.cancelConnect.Store(nil)
-	if err := control.Aborted(); err != nil {
+	if err := control.BeforeWait(ctx); err != nil {
 		return nil, err
 	}
 

@@ -248,7 +248,7 @@ func (d *devices) waitEvent(ctx context.Context, j *job.Job) error {
 	for {
 		done, err := dev.QueryEvent(j.WaitEvent)
 		if err == nil && !done {
-			err = d.r.control.Err(ctx)
+			err = d.r.control.BeforeWait(ctx)
 		}
 		if done || err != nil {
 			return err

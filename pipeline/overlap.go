@@ -53,6 +53,9 @@ func (r *Runner) NextIsReady() bool { return r.queue.len > 0 && r.queue.at(0).re
 // started too. Its error ends the run.
 func (r *Runner) OnQueued(startMore func() error) { r.queue.startMore = startMore }
 
+// OnWait sets the function that Run calls whenever it has to wait for a peer or a GPU.
+func (r *Runner) OnWait(f func()) { r.control.OnWait = f }
+
 // Queued tells a run that there is another job to start. It may be called from any goroutine.
 func (r *Runner) Queued() {
 	if wasDue := r.queue.queued.Swap(true); !wasDue {

@@ -51,7 +51,7 @@ func newMixedWaiter(tr transport.Transport, host transport.Host) mixedWaiter {
 
 // wait blocks until a call may be able to progress. It follows a call of progress that found nothing to do.
 func (q *progressQueue) wait(ctx context.Context) error {
-	if err := q.control.Err(ctx); err != nil {
+	if err := q.control.BeforeWait(ctx); err != nil {
 		return err
 	}
 

@@ -3,7 +3,8 @@
 // wait for it.
 //
 // Two schedulers run operations: the queue of collectives and the engine for messages. Each embeds a
-// [Tracker], whose mutex is also the scheduler's lock.
+// [Tracker], whose mutex is also the scheduler's lock. The goroutine that advances a scheduler's operations is its
+// driver: a caller that waits, or else one in the background. [Progress] decides when the latter takes over.
 package lifecycle
 
 import (
@@ -64,7 +65,7 @@ func (o *Operation) Context() context.Context { return o.ctx }
 // Finish completes o with err, which may be nil. Its buffers must no longer be accessed.
 func (o *Operation) Finish(err error) {
 	o.tracker.unwatch(o)
-	o.tracker.Heap.Recycle(o.resources.Hold)
+	o.tracker.heap.Recycle(o.resources.Hold)
 	if o.resources.Runs != nil {
 		o.resources.Runs.Add(-1)
 	}

@@ -3,29 +3,45 @@ package lifecycle
 import (
 	"context"
 	"sync"
-	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 )
 
-// HandoffDelay is how long started operations are left to their callers before a background goroutine
-// takes over. Callers usually wait sooner, and waking another goroutine takes longer than a small
-// operation.
-const HandoffDelay = 200 * time.Microsecond
+// A Driver makes progress in the background for a scheduler. Its methods are called with the lock of the Tracker held.
+type Driver interface {
+	// DriveInBackground runs the scheduler until its work is done or a caller takes over, or starts a goroutine that
+	// does so. It is called on a goroutine of its own.
+	DriveInBackground()
+	// CallersKeepUp reports whether callers have driven the scheduler since the previous call, and well enough that a
+	// background goroutine would only get in their way. That postpones a handoff by the timer, but never one for a
+	// goroutine that waits.
+	CallersKeepUp() bool
+}
 
 // A Tracker holds the running operations of one scheduler. Its mutex guards them, and whatever else the
 // scheduler puts under it. Unless a method says otherwise, its caller holds that lock.
 type Tracker struct {
 	sync.Mutex
-	// Heap is the heap of the operations' holds.
-	Heap *buffers.Heap
-	// OnHandoff runs on a goroutine of its own, with the lock held, HandoffDelay after ScheduleHandoff.
-	OnHandoff func()
+	heap   *buffers.Heap // of the operations' holds
+	latest *watcher      // kept even without operations, because most of them share a context
 
-	latest *watcher // kept even without operations, because most of them share a context
+	progress   *Progress
+	driver     Driver
+	unattended Flag // the scheduler has work and no driver
+	stopped    bool
 
-	timer     *time.Timer
-	scheduled bool // the timer is set
+	// The two handoffs, stored so that starting them does not allocate.
+	atOnce, afterDelay func()
+}
+
+// Init prepares t, and adds it to progress until Stop. The caller need not hold the lock.
+func (t *Tracker) Init(heap *buffers.Heap, progress *Progress, driver Driver) {
+	t.heap = heap
+	t.progress = progress
+	t.driver = driver
+	t.atOnce = t.handOff
+	t.afterDelay = t.handOffUnlessCallersKeepUp
+	progress.add(t)
 }
 
 // Begin starts a run of o, which is new or has been collected. o owns r from now on.
@@ -43,32 +59,58 @@ func (t *Tracker) Begin(ctx context.Context, o *Operation, owner Owner, r Resour
 	}
 }
 
-// ScheduleHandoff arranges for a call of OnHandoff, unless one is already due.
-func (t *Tracker) ScheduleHandoff() {
-	if t.scheduled {
+// NeedDriver records that the scheduler has work, and that no goroutine is driving it; see [Progress].
+func (t *Tracker) NeedDriver() {
+	if t.unattended.Load() || t.stopped {
 		return
 	}
 
-	t.scheduled = true
-	if t.timer == nil {
-		t.timer = time.AfterFunc(HandoffDelay, t.handoff)
-	} else {
-		t.timer.Reset(HandoffDelay)
+	p := t.progress
+	t.unattended.Store(true)
+	p.unattended.Add(1) // also the fence that Flag lacks
+	if p.waiters.Load() > 0 {
+		p.requestHandoff()
+	}
+	p.setTimer() // the waiter may be gone before that handoff
+}
+
+// HaveDriver records that a goroutine drives the scheduler, or that it has no work left.
+func (t *Tracker) HaveDriver() {
+	if t.unattended.Load() {
+		t.unattended.Store(false)
+		t.progress.unattended.Add(-1)
 	}
 }
 
-func (t *Tracker) handoff() {
+// handOff drives the scheduler, unless a caller has come first. The caller does not hold the lock.
+func (t *Tracker) handOff() {
 	t.Lock()
 	defer t.Unlock()
-	t.scheduled = false
-	t.OnHandoff()
+
+	if t.unattended.Load() {
+		t.HaveDriver()
+		t.driver.DriveInBackground()
+	}
 }
 
-// Stop releases the timer and the watched context. OnHandoff may still be called once.
-func (t *Tracker) Stop() {
-	if t.timer != nil {
-		t.timer.Stop()
+// handOffUnlessCallersKeepUp is the timer's form of handOff.
+func (t *Tracker) handOffUnlessCallersKeepUp() {
+	t.Lock()
+	postponed := t.unattended.Load() && t.driver.CallersKeepUp()
+	t.Unlock()
+
+	if postponed {
+		t.progress.setTimer()
+	} else {
+		t.handOff()
 	}
+}
+
+// Stop ends the handoffs, and releases the watched context.
+func (t *Tracker) Stop() {
+	t.stopped = true
+	t.HaveDriver()
+	t.progress.remove(t)
 
 	latest := t.latest
 	t.latest = nil

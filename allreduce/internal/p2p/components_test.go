@@ -15,6 +15,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
+	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -199,7 +200,7 @@ func TestLimitOfBatchWaitsForDebugger(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		resumes := time.Now().Add(time.Hour)
 		held := func() bool { return time.Now().Before(resumes) }
-		e := New(Config{Size: 2, PeerTimeout: time.Second, Held: held, Health: fakeHealth{}})
+		e := New(Config{Size: 2, PeerTimeout: time.Second, Held: held, Health: fakeHealth{}, Progress: lifecycle.NewProgress(time.Hour)})
 		e.poller.polling = true // so that nothing acts on the error
 
 		failed := make(chan time.Time, 1)

@@ -2,6 +2,7 @@ package p2p
 
 import (
 	"errors"
+	"slices"
 
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/observe"
@@ -19,6 +20,7 @@ type dispatcher struct {
 	connector  *connector
 
 	stopped      bool       // after a failure or Close; nothing is posted or polled any more
+	stepped      bool       // set by each step; see poller.CallersKeepUp
 	deferred     []deferral // see retry
 	retrying     []deferral // scratch space of retryDeferred
 	eventPending bool       // the latest step has found a WaitEvent incomplete
@@ -99,9 +101,16 @@ func (d *dispatcher) needsPoller() bool {
 	return !d.stopped && (d.ops.pending > 0 || len(d.peers.active) > 0 || d.ops.err != nil)
 }
 
+// onlyListens reports whether there is nothing to do until a message arrives. Unmatched receives and probes may exist.
+func (d *dispatcher) onlyListens() bool {
+	awaitsStep := len(d.deferred) > 0 || !d.ops.copying.empty() || d.departures.checkOrphans
+	return !awaitsStep && d.ops.err == nil && !slices.ContainsFunc(d.peers.active, (*peer).isTransferring)
+}
+
 // step posts requests and handles completions without blocking. It reports whether any request or
 // transfer completed, or the next step has something to do.
 func (d *dispatcher) step() (progressed bool) {
+	d.stepped = true
 	pending, activity := d.ops.pending, d.activity()
 	checkOrphans := d.departures.takeReview()
 

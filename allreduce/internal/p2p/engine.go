@@ -61,13 +61,14 @@ type Config struct {
 	// on all ranks.
 	BandwidthDelay int
 	// Host says how the ranks of this host share its CPUs.
-	Host    transport.Host
-	Network Network
-	Health  Health
-	Log     *record.Log
-	Buffers *buffers.Manager
-	Heap    *buffers.Heap
-	Pinner  *staging.Pinner
+	Host     transport.Host
+	Network  Network
+	Health   Health
+	Log      *record.Log
+	Buffers  *buffers.Manager
+	Heap     *buffers.Heap
+	Progress *lifecycle.Progress
+	Pinner   *staging.Pinner
 	// Mappings gives access to the GPUs of the local ranks, or is nil. The Engine closes it.
 	Mappings *ipc.Table
 }
@@ -99,9 +100,6 @@ type Engine struct {
 // New returns an Engine, which acquires no resources before its first transfer.
 func New(cfg Config) *Engine {
 	e := &Engine{cfg: cfg}
-	e.Heap = cfg.Heap
-	e.OnHandoff = e.poller.driveInBackground
-
 	e.ops = opTable{wake: e.poller.wake, gpus: copier{pinner: cfg.Pinner}}
 	e.peers = peerTable{cfg: &e.cfg, matcher: &e.matcher, gpus: &e.ops.gpus, limits: newLimits(cfg.Size, cfg.BandwidthDelay)}
 	e.departures = departures{cfg: &e.cfg, matcher: &e.matcher, ops: &e.ops, peers: &e.peers, wake: e.poller.wake}
@@ -125,6 +123,8 @@ func New(cfg Config) *Engine {
 		dispatcher: &e.dispatcher,
 	}
 	e.fast = fastPath{cfg: &e.cfg, ops: &e.ops, peers: &e.peers, connector: &e.connector, dispatcher: &e.dispatcher}
+
+	e.Init(cfg.Heap, cfg.Progress, &e.poller)
 	return e
 }
 
@@ -235,6 +235,9 @@ func (e *Engine) TryProbe(source, tag int) (status Status, found bool, err error
 	e.readAhead(t)
 
 	if e.ops.err == nil && t.withdraw(nil) {
+		// A caller that polls waits like any other. It drives this Engine itself, so that is not handed off.
+		e.HaveDriver()
+		e.cfg.Progress.HandOff()
 		e.poller.ensure()
 		return Status{}, false, nil
 	}

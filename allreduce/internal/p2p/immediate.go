@@ -9,7 +9,8 @@ import (
 )
 
 // A blocking eager message can skip the transfer, the lists and the poller, which together take longer than
-// copying 16 KiB. That requires an idle Engine and, except for an inline send, a [extension.ImmediateConn].
+// copying 16 KiB. That requires an Engine without a poller, in which at most some receives wait for other messages.
+// Except for an inline send, it also requires an [extension.ImmediateConn].
 // The packets are the same on both paths. Like a small collective, such a message is recorded without times
 // unless there is an observer.
 //
@@ -24,10 +25,16 @@ import (
 // microseconds, during which the Engine stays locked.
 const bodyPolls = 256
 
+// maxSkipped is the number of consecutive messages that may skip the queues while receives are waiting. The next one
+// makes a step, in which those receives find their messages.
+const maxSkipped = 64
+
 // immediatePeer returns the peer of m if m may skip the queues, and otherwise nil.
 func (e *Engine) immediatePeer(ctx context.Context, m *Message) *peer {
-	idle := len(e.peers.active) == 0 && e.ops.pending == 0 && !e.poller.polling
-	if !idle || !e.isOpen() || m.Peer == Any || m.Data.Device() != nil {
+	if e.poller.polling || !e.isOpen() || m.Peer == Any || m.Data.Device() != nil {
+		return nil
+	}
+	if e.dispatcher.needsPoller() && !e.fast.mayPassListeners() {
 		return nil
 	}
 
@@ -35,7 +42,7 @@ func (e *Engine) immediatePeer(ctx context.Context, m *Message) *peer {
 	if p == nil || p.packetRegion == nil || p.closing || p.broken {
 		return nil
 	}
-	if e.ops.err != nil || e.checkUsable() != nil || ctx.Err() != nil {
+	if e.checkUsable() != nil || ctx.Err() != nil {
 		return nil
 	}
 	return p
@@ -50,7 +57,7 @@ func (e *Engine) finishSend(ctx context.Context, p *peer, m *Message) error {
 		}
 	}
 
-	if p.active { // a request has been posted
+	if p.active { // a request may have been posted
 		e.settle()
 	}
 	e.fast.endSend(ctx, p, m)
@@ -73,7 +80,7 @@ func (e *Engine) finishRecv(ctx context.Context, p *peer, m *Message) (Status, e
 
 	e.fast.endRecv(ctx, p, m, size)
 
-	if p.window.isReportDue() && !p.inject(&header{kind: statusPacket}, nil) {
+	if p.window.isReportDue() && !p.inject(&header{kind: statusPacket, flags: p.flags()}, nil) {
 		e.peers.activate(p)
 	}
 	if p.active {
@@ -99,13 +106,14 @@ func (e *Engine) awaitBody(ctx context.Context, o *op) error {
 	return e.finishBlocking(ctx, t)
 }
 
-// settle makes the Engine idle again if it can, so that the next message may skip the queues too.
+// settle completes the requests of a message if it can, so that the next one may skip the queues too.
 func (e *Engine) settle() {
-	e.dispatcher.dropIdlePeers()
-	if len(e.peers.active) > 0 {
+	if e.dispatcher.onlyListens() {
+		e.dispatcher.dropIdlePeers()
+	} else {
 		e.dispatcher.step()
-		e.poller.ensure()
 	}
+	e.poller.ensure()
 }
 
 // A fastPath transfers and records the messages that skip the queues.
@@ -120,12 +128,23 @@ type fastPath struct {
 	bodyPlacer   bodyPlacer
 	unrecorded   unrecordedReceive
 	attemptStart observe.Time // of the latest message, if there is an observer
+	skipped      int          // messages that have passed waiting receives; see maxSkipped
+}
+
+// mayPassListeners reports whether a message may skip the queues although they are not empty.
+func (f *fastPath) mayPassListeners() bool {
+	f.skipped++
+	if f.skipped > maxSkipped {
+		f.skipped = 0
+		return false
+	}
+	return f.dispatcher.onlyListens()
 }
 
 // trySend sends the header of m to p, with the data if that is inline, and reports whether it did.
 func (f *fastPath) trySend(p *peer, m *Message) bool {
 	size := m.Data.Len()
-	if size > p.eagerLimit {
+	if size > p.eagerLimit || p.flags() != 0 { // a packet without them would take the flags back
 		return false
 	}
 
@@ -141,14 +160,7 @@ func (f *fastPath) trySend(p *peer, m *Message) bool {
 		}
 	}
 
-	// An idle Engine has no flags to send.
-	var h header
-	h.kind = messagePacket
-	h.length = size
-	h.tag = m.Tag
-	h.datatype = m.Type
-	h.size = size
-
+	h := header{kind: messagePacket, length: size, tag: m.Tag, datatype: m.Type, size: size}
 	if size > MaxBuffered {
 		if !p.inject(&h, nil) {
 			return false
@@ -204,6 +216,9 @@ func (pl *packetPlacer) Place(n int, seq uint32) (inline []byte, ok bool) {
 	if !m.accepts(h.tag) || !m.fits(Status{Type: h.datatype, Bytes: h.size}) {
 		return nil, false
 	}
+	if p.inbox.wantsMessage() && p.inbox.findReceive(h.tag) != nil { // that one is older
+		return nil, false
+	}
 	return m.Data.Bytes()[:n], true
 }
 
@@ -231,7 +246,7 @@ func (f *fastPath) readPackets(p *peer, wait bool) bool {
 func (f *fastPath) tryRecv(p *peer, m *Message) bool {
 	// For an announcement it is better to have submitted m by the time it arrives.
 	maySucceed := (m.Kind == Recv && m.Data.Len() <= p.eagerLimit) || (m.Kind == RecvUpTo && m.Alloc == nil)
-	if !maySucceed || !p.inbox.messages.empty() {
+	if !maySucceed || p.inbox.messages.find(m.Tag) != nil {
 		return false
 	}
 

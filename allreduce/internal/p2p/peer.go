@@ -65,21 +65,21 @@ type peer struct {
 func (p *peer) taken() uint64 { return p.arrived - uint64(p.inbox.messages.len) }
 
 // isBusy reports whether p needs a poller.
-func (p *peer) isBusy() bool {
-	if p.broken {
-		return false
-	}
-	if !p.queued.empty() {
-		return true
-	}
-	if p.conn == nil {
-		return false
+func (p *peer) isBusy() bool { return p.isTransferring() || (p.canPost() && p.expectsPacket()) }
+
+// isTransferring reports whether p is busy with anything but waiting for a message.
+func (p *peer) isTransferring() bool {
+	if !p.canPost() {
+		return !p.broken && !p.queued.empty() // these sends wait for the connection, or are to this rank
 	}
 
-	sending := p.out.outstanding() > 0 || p.out.body.op != nil || p.hasPacket()
+	sending := !p.queued.empty() || p.out.outstanding() > 0 || p.out.body.op != nil || p.hasPacket()
 	receiving := p.in.body.op != nil || p.in.bytes > 0
-	return sending || receiving || p.expectsPacket()
+	return sending || receiving || p.expectsReply()
 }
+
+// canPost reports whether p has a connection that works.
+func (p *peer) canPost() bool { return p.conn != nil && !p.broken }
 
 // protocolError returns the error for a packet from p that breaks the protocol.
 func protocolError(p *peer, format string, args ...any) error {

@@ -14,11 +14,11 @@ import (
 
 // A poller is the state of the goroutine that drives the transports.
 //
-//	            a caller waits, or the handoff is due
+//	            a caller waits, or there is a handoff
 //	no poller ----------------------------------------> polling <-----> blocked
 //	          <----------------------------------------
 //	            its transfer is done; or, in the background,
-//	            nothing is left to do or a caller waits
+//	            nothing is left to do or a caller takes over
 //
 // The poller holds the Engine's lock, except between steps and while it is blocked. Other callers sleep.
 // Whoever stops polling calls ensure.
@@ -103,21 +103,23 @@ func (p *poller) sleep(ctx context.Context, t *Transfer) {
 		p.wake()
 	}
 
+	p.cfg.Progress.BeginWait()
 	t.op.Sleep(ctx.Done())
+	p.cfg.Progress.EndWait()
 
 	i := slices.Index(p.sleepers, t)
 	p.sleepers = slices.Delete(p.sleepers, i, i+1)
 }
 
-// ensure wakes a sleeping caller or schedules background polling if there is work and no poller.
+// ensure wakes a sleeping caller or asks for a handoff if there is work and no poller.
 func (p *poller) ensure() {
-	if p.polling || !p.dispatcher.needsPoller() {
-		return
-	}
-	if len(p.sleepers) > 0 {
+	switch {
+	case p.polling || !p.dispatcher.needsPoller():
+		p.tracker.HaveDriver()
+	case len(p.sleepers) > 0:
 		p.sleepers[0].op.Wake()
-	} else {
-		p.tracker.ScheduleHandoff()
+	default:
+		p.tracker.NeedDriver()
 	}
 }
 
@@ -143,21 +145,37 @@ func (p *poller) wake() {
 	}
 }
 
-// driveInBackground polls until there is nothing to do or a caller can take over.
-func (p *poller) driveInBackground() {
+// DriveInBackground implements [lifecycle.Driver].
+func (p *poller) DriveInBackground() {
 	if p.polling {
 		return
 	}
 
-	p.drive(context.Background(), nil, func() bool { return p.dispatcher.needsPoller() && len(p.sleepers) == 0 })
+	p.drive(context.Background(), nil, p.needsBackground)
 	p.ensure()
+}
+
+// needsBackground reports whether the background goroutine should go on polling. It leaves receives that merely wait
+// for a message to any caller that needs the transports, so that the next call finds them free.
+func (p *poller) needsBackground() bool {
+	callerTakesOver := len(p.sleepers) > 0 || (p.claims > 0 && p.dispatcher.onlyListens())
+	return p.dispatcher.needsPoller() && !callerTakesOver
+}
+
+// CallersKeepUp implements [lifecycle.Driver]. Their occasional steps suffice to notice a message, but not to move data.
+func (p *poller) CallersKeepUp() bool {
+	stepped := p.dispatcher.stepped
+	p.dispatcher.stepped = false
+	return stepped && p.dispatcher.onlyListens()
 }
 
 // drive makes progress on all transfers while more returns true, which it must not once own is complete.
 func (p *poller) drive(ctx context.Context, own *Transfer, more func() bool) {
 	p.polling = true
 	p.own = own
+	p.tracker.HaveDriver()
 	p.pacer.Reset()
+
 	for more() {
 		if err := p.cfg.Health.Err(); err != nil && p.ops.err == nil {
 			if p.peers.leaving { // a peer that aborts because this rank is closing confirms the messages first
@@ -212,8 +230,10 @@ func (p *poller) ownsTransports() bool {
 
 // block waits for the transports, for a GPU or for a call of wake.
 func (p *poller) block(ctx context.Context) {
-	if p.own != nil { // a batch may have moved on to another peer
-		p.reportPeer(p.own)
+	if p.own != nil {
+		p.reportPeer(p.own) // a batch may have moved on to another peer
+		p.cfg.Progress.BeginWait()
+		defer p.cfg.Progress.EndWait()
 	}
 	p.woken = false
 

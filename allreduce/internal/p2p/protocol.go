@@ -180,14 +180,18 @@ func (p *peer) inject(h *header, inline []byte) bool {
 
 // expectsPacket reports whether anything waits for a packet from p.
 func (p *peer) expectsPacket() bool {
+	return p.expectsReply() || (!p.silent && p.inbox.wantsMessage())
+}
+
+// expectsReply reports whether p owes this rank a packet: data, an answer to a send, credit, or its last one.
+func (p *peer) expectsReply() bool {
 	if p.silent {
 		return false
 	}
 
-	forReceives := p.inbox.wantsMessage() || !p.awaitingData.empty()
 	forSends := !p.announced.empty() || p.exported.posted || (!p.queued.empty() && p.window.isLow())
 	forEnd := p.leaving || p.closing || p.signaled
-	return forReceives || forSends || forEnd
+	return !p.awaitingData.empty() || forSends || forEnd
 }
 
 // takesPacket reports whether the next packet from p can be read, and is of use.

@@ -4,6 +4,7 @@ package testhook
 
 import (
 	"io"
+	"time"
 
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/observe"
@@ -33,9 +34,10 @@ type Group interface {
 // A Holder holds the hooks. allreduce.Config embeds one, which makes it an argument for [Install] although
 // the field is not exported.
 type Holder struct {
-	rank   Rank
-	caches []hostinfo.Cache
-	lossy  bool
+	rank         Rank
+	caches       []hostinfo.Cache
+	lossy        bool
+	handoffDelay time.Duration
 }
 
 func (h *Holder) holder() *Holder { return h }
@@ -60,3 +62,11 @@ func ReportLoss(config interface{ holder() *Holder }) { config.holder().lossy = 
 
 // ReportsLoss reports whether ReportLoss has been called for h.
 func ReportsLoss(h Holder) bool { return h.lossy }
+
+// SetHandoffDelay replaces lifecycle.HandoffDelay for the rank that joins with config, an *allreduce.Config.
+func SetHandoffDelay(config interface{ holder() *Holder }, d time.Duration) {
+	config.holder().handoffDelay = d
+}
+
+// HandoffDelay returns the delay in h, or 0.
+func HandoffDelay(h Holder) time.Duration { return h.handoffDelay }

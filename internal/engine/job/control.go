@@ -11,6 +11,7 @@ import (
 // Control lets other goroutines abort runs. It is safe for concurrent use.
 type Control struct {
 	Log     *record.Log // receives the spans of a run, and the rank that it is blocked on
+	OnWait  func()      // is called by BeforeWait; may be nil
 	cause   atomic.Pointer[error]
 	gone    sync.Map    // errors by rank; see SetGone
 	anyGone atomic.Bool // spares a run the lookups
@@ -34,6 +35,15 @@ func (c *Control) Err(ctx context.Context) error {
 		return err
 	}
 	return ctx.Err()
+}
+
+// BeforeWait precedes each wait of a run for a peer or a GPU, apart from a microsecond of polling. It returns
+// c.Err(ctx).
+func (c *Control) BeforeWait(ctx context.Context) error {
+	if c.OnWait != nil {
+		c.OnWait()
+	}
+	return c.Err(ctx)
 }
 
 // CauseOr returns c.Err(ctx) if it is non-nil, and err otherwise.

@@ -227,7 +227,7 @@ func (q *Queue) Busy() bool { return q != nil && q.done < q.posted }
 func (q *Queue) Sync(ctx context.Context, control *job.Control) error {
 	var pacer spinwait.Pacer
 	for q.Busy() {
-		if err := control.Err(ctx); err != nil {
+		if err := control.BeforeWait(ctx); err != nil {
 			return err
 		}
 

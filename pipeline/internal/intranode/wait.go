@@ -114,7 +114,7 @@ func (n *Node) sleep(ctx context.Context, c Condition) error {
 
 	w := &n.waiter
 	for {
-		if err := n.control.Err(ctx); err != nil {
+		if err := n.control.BeforeWait(ctx); err != nil {
 			return err
 		}
 		if w.compared != n.calls.latest.number {

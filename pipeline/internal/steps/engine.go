@@ -293,7 +293,7 @@ func (e *Engine) waitForNetwork(ctx context.Context, peer int) error {
 	if e.node != nil {
 		e.node.Notify()
 	}
-	if err := e.control.Err(ctx); err != nil {
+	if err := e.control.BeforeWait(ctx); err != nil {
 		return err
 	}
 

@@ -1,0 +1,126 @@
+package lifecycle
+
+import (
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// HandoffDelay is how long started operations are left to their callers if no goroutine waits. Callers usually wait
+// sooner, and waking another goroutine takes longer than a small operation. An idle runtime rounds it up to 1 ms.
+const HandoffDelay = 200 * time.Microsecond
+
+// Progress finds a driver for the started operations that nobody is waiting for. All groups that derive from one Join
+// share it. It is safe for concurrent use.
+//
+// A goroutine that waits drives only the scheduler of its own operation, but its peer may need an operation of any
+// other scheduler first. Progress therefore hands each unattended scheduler to a background goroutine:
+//
+//	                NeedDriver                    some goroutine is between BeginWait and EndWait,
+//	attended -------------------> unattended      or else HandoffDelay has passed
+//	    ^    <-------------------      |
+//	    |           HaveDriver         | handoff
+//	    +------------------------------+
+//
+// The two conditions of a handoff can arise in either order. NeedDriver and BeginWait each change their own counter
+// and then load the other, so at least one of them sees both.
+//
+// Progress never touches a transport, and takes the lock of a Tracker only on a goroutine of its own.
+type Progress struct {
+	unattended atomic.Int32 // Trackers
+	waiters    atomic.Int32 // goroutines
+
+	handoffDue atomic.Bool // a goroutine is about to call handOffForWaiters
+	forWaiters func()      // that method, stored so that starting it does not allocate
+
+	delay    time.Duration
+	timerSet atomic.Bool
+	timer    *time.Timer
+
+	mu       sync.Mutex // is locked after that of a Tracker
+	trackers []*Tracker
+}
+
+// NewProgress returns a Progress without Trackers, which uses delay for HandoffDelay.
+func NewProgress(delay time.Duration) *Progress {
+	p := &Progress{delay: delay}
+	p.forWaiters = p.handOffForWaiters
+	p.timer = time.AfterFunc(time.Hour, p.handOffAfterDelay)
+	p.timer.Stop()
+	return p
+}
+
+// BeginWait records that a goroutine of the application waits until EndWait. A background driver must not call it.
+func (p *Progress) BeginWait() {
+	p.waiters.Add(1)
+	if p.unattended.Load() > 0 {
+		p.requestHandoff()
+	}
+}
+
+// EndWait undoes BeginWait.
+func (p *Progress) EndWait() { p.waiters.Add(-1) }
+
+// HandOff starts a driver for each unattended Tracker. It is for a caller that goes on to wait elsewhere, by polling or on
+// a channel.
+func (p *Progress) HandOff() {
+	if p.unattended.Load() == 0 {
+		return
+	}
+	p.forEachUnattended(func(t *Tracker) { go t.atOnce() })
+}
+
+// requestHandoff calls HandOff on another goroutine, if there still is a waiter by then. The few microseconds until
+// that runs let a short wait end without moving any work.
+func (p *Progress) requestHandoff() {
+	if p.handoffDue.CompareAndSwap(false, true) {
+		go p.forWaiters()
+	}
+}
+
+func (p *Progress) handOffForWaiters() {
+	p.handoffDue.Store(false) // first, because a later waiter that still sees it set relies on this call
+	if p.waiters.Load() > 0 {
+		p.HandOff()
+	}
+}
+
+// setTimer ensures that handOffAfterDelay follows within p.delay.
+func (p *Progress) setTimer() {
+	if !p.timerSet.Load() && p.timerSet.CompareAndSwap(false, true) {
+		p.timer.Reset(p.delay)
+	}
+}
+
+func (p *Progress) handOffAfterDelay() {
+	p.timerSet.Store(false) // first, as in handOffForWaiters
+	p.forEachUnattended(func(t *Tracker) { go t.afterDelay() })
+}
+
+func (p *Progress) forEachUnattended(f func(*Tracker)) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	for _, t := range p.trackers {
+		if t.unattended.Load() {
+			f(t)
+		}
+	}
+}
+
+func (p *Progress) add(t *Tracker) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.trackers = append(p.trackers, t)
+}
+
+func (p *Progress) remove(t *Tracker) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	p.trackers = slices.DeleteFunc(p.trackers, func(other *Tracker) bool { return other == t })
+	if len(p.trackers) == 0 && p.timer.Stop() {
+		p.timerSet.Store(false)
+	}
+}
