@@ -200,10 +200,12 @@ func (g *Group) runNext(awaited *Work, ctxDone <-chan struct{}) (ran bool) {
 	}
 
 	q.HaveDriver()
-	g.setOnWorker(awaited == nil)
+	g.wait.reset(awaited == nil, q.head != q.tail)
+	g.log.SetOnWorker(awaited == nil)
 	returned := false
 	defer func() {
-		g.setOnWorker(false)
+		g.wait.reset(false, false)
+		g.log.SetOnWorker(false)
 		if !returned {
 			g.abandonHead(awaited == nil)
 		}
@@ -223,13 +225,6 @@ func (g *Group) runNext(awaited *Work, ctxDone <-chan struct{}) (ran bool) {
 	}
 	q.ensureDriver()
 	return true
-}
-
-// setOnWorker records whether the following collectives run on the worker. The caller holds g.mu.
-func (g *Group) setOnWorker(onWorker bool) {
-	g.wait.onWorker = onWorker
-	g.wait.long = false
-	g.log.SetOnWorker(onWorker)
 }
 
 // abandonHead fails the first queued collective, whose operator is ending the goroutine that runs it, and leaves the

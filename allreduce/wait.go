@@ -2,9 +2,9 @@ package allreduce
 
 import (
 	"context"
-	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
+	"github.com/ringo-ccl/ringo/observe"
 )
 
 // A collectiveWait tells the Progress of the Join that a caller waits within a collective. The wait lasts from the
@@ -12,11 +12,20 @@ import (
 // Group.mu.
 type collectiveWait struct {
 	progress *lifecycle.Progress
-	onWorker bool // the collective has no caller
+	begun    bool
 
-	begun bool
-	since time.Time
-	long  bool // a wait has lasted for lifecycle.HandoffDelay
+	// These are set only while the queue runs a collective.
+	onWorker bool         // it has no caller
+	timed    bool         // others are queued behind it
+	since    observe.Time // when the wait began, if it is timed
+	long     bool         // a timed wait has lasted for lifecycle.HandoffDelay
+}
+
+// reset prepares w for the next collectives.
+func (w *collectiveWait) reset(onWorker, timed bool) {
+	w.onWorker = onWorker
+	w.timed = timed
+	w.long = false
 }
 
 // begin is called by the runner whenever it has to wait.
@@ -26,7 +35,9 @@ func (w *collectiveWait) begin() {
 	}
 
 	w.begun = true
-	w.since = time.Now()
+	if w.timed {
+		w.since = observe.Now()
+	}
 	w.progress.BeginWait()
 }
 
@@ -37,7 +48,9 @@ func (w *collectiveWait) end() {
 	}
 
 	w.begun = false
-	w.long = w.long || time.Since(w.since) >= lifecycle.HandoffDelay
+	if w.timed && observe.Now().Sub(w.since) >= lifecycle.HandoffDelay {
+		w.long = true
+	}
 	w.progress.EndWait()
 }
 

@@ -13,7 +13,7 @@ import (
 // the receive matches or the send is cleared, and the rest of the time is transferring. A short message
 // completes at that moment. Of several, only the last ends the stall, so that the time goes to the latest peer.
 
-// isLong reports whether the data of o takes long after the match. A send that a grown window has made eager never
+// isLong reports whether the data of o takes long after the match. A send that grown credit has made eager never
 // learns of the match, and counts as short.
 func (o *op) isLong() bool { return o.peer != nil && o.size > o.peer.eagerLimit && !o.isProbe() }
 

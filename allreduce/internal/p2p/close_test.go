@@ -41,7 +41,7 @@ func TestCloseWaitsForLateReceiver(t *testing.T) {
 
 func TestCloseDeliversHeldMessages(t *testing.T) {
 	inBothDirections(t, func(t *testing.T, a, b *rank) {
-		f := fillWindow(a, b)
+		f := useUpCredit(a, b)
 		last := a.startSend(b, 1, small)
 		closing := a.startClose()
 		assertPending(t, closing.done)
@@ -87,9 +87,9 @@ func TestCloseReportsUnreceivedMessages(t *testing.T) {
 	for name, leaveMessages := range map[string]func(a, b *rank){
 		"unread": func(a, b *rank) { a.startSend(b, 0, small) },
 		"stored": func(a, b *rank) { b.probe(a.Rank(), 0, a.startSend(b, 0, medium).status).succeeds() },
-		"held":   func(a, b *rank) { fillWindow(a, b) },
+		"held":   func(a, b *rank) { useUpCredit(a, b) },
 		"announced": func(a, b *rank) {
-			fillWindow(a, b)
+			useUpCredit(a, b)
 			b.probe(a.Rank(), 1, a.startSend(b, 1, small).status).succeeds()
 		},
 	} {

@@ -74,31 +74,31 @@ func TestSearchPassesOverEachOpOnce(t *testing.T) {
 	assert.True(t, q.find(98) == &ops[98])
 }
 
-func TestWindowWrapsAround(t *testing.T) {
-	w := window{base: 1000, credited: math.MaxUint32 - 99, charged: 200}
-	assert.Equal(t, 700, w.credit())
+func TestCreditWrapsAround(t *testing.T) {
+	w := credit{base: 1000, credited: math.MaxUint32 - 99, charged: 200}
+	assert.Equal(t, 700, w.available())
 	assert.True(t, w.acceptsReport(200, 0))
 	assert.False(t, w.acceptsReport(201, 0))
 	assert.False(t, w.acceptsReport(w.credited-1, 0))
 }
 
-func TestWindowShrinksOnlyByReturnedCredit(t *testing.T) {
+func TestCreditShrinksOnlyByReturnedCredit(t *testing.T) {
 	const extra, returned = 4 << 20, 64 << 10
 	shared := limits{extra: extra} // other peers have taken the rest
-	receiver := window{base: 1 << 20, shared: &shared, extraIn: extra, used: returned, matched: returned}
+	receiver := credit{base: 1 << 20, shared: &shared, extraIn: extra, used: returned, matched: returned}
 	receiver.resize()
 	assert.Equal(t, extra-returned, receiver.extraIn)
 	assert.Equal(t, returned, shared.spare)
 
-	sender := window{base: 1 << 20, extraOut: extra, charged: returned}
+	sender := credit{base: 1 << 20, extraOut: extra, charged: returned}
 	assert.True(t, sender.acceptsReport(returned, receiver.extraIn))
 	assert.False(t, sender.acceptsReport(returned, receiver.extraIn-extraUnit))
 }
 
-func TestPeerAsksForMessagesBehindFullWindow(t *testing.T) {
+func TestPeerAsksForMessagesBehindUsedCredit(t *testing.T) {
 	const size = 1 << 16
 	m := matcher{bySource: make([]*inbox, 1)}
-	receiver := peer{window: window{base: size, used: size}, inbox: m.inbox(0)}
+	receiver := peer{credit: credit{base: size, used: size}, inbox: m.inbox(0)}
 	assert.False(t, receiver.needsStatus())
 
 	m.add(&op{Message: Message{Kind: Recv, Peer: Any}})
@@ -106,7 +106,7 @@ func TestPeerAsksForMessagesBehindFullWindow(t *testing.T) {
 	assert.Equal(t, flagStarved, receiver.flags())
 
 	for _, starved := range []bool{false, true} {
-		sender := peer{window: window{base: size, charged: size}, starved: starved}
+		sender := peer{credit: credit{base: size, charged: size}, starved: starved}
 		_, announces := sender.planMessage(&op{ready: true})
 		assert.Equal(t, starved, announces)
 	}
@@ -157,15 +157,15 @@ func TestLatePeerLearnsOfClosing(t *testing.T) {
 	assert.Equal(t, flagClosing, peers.get(2).flags())
 }
 
-func TestAnySourceIsSilentAfterTheLastDeparture(t *testing.T) {
+func TestAnySourceSendsNoMoreAfterTheLastDeparture(t *testing.T) {
 	peers := newPeerTable(3)
 	ds := departures{cfg: peers.cfg, matcher: peers.matcher, ops: new(opTable), peers: peers}
 
-	ds.stopReceiving(peers.get(1))
-	ds.stopReceiving(peers.get(1))
-	assert.False(t, ds.isSilent(nil))
-	ds.stopReceiving(peers.get(2))
-	assert.True(t, ds.isSilent(nil))
+	ds.noteFlags(peers.get(1), flagEnd)
+	ds.noteFlags(peers.get(1), flagEnd)
+	assert.False(t, ds.sendsNoMore(nil))
+	ds.noteFlags(peers.get(2), flagEnd)
+	assert.True(t, ds.sendsNoMore(nil))
 }
 
 func BenchmarkMatchInReverseOrder(b *testing.B) {

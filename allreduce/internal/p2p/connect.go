@@ -246,11 +246,11 @@ func (c *connector) connectionFailed(p *peer, err error) error {
 	}
 
 	switch {
-	case p.silent: // p has finished, and need not wait for the last packet to it
-		c.departures.abandon(p)
+	case !p.end.peerStillSends(): // p has finished, and need not wait for the last packet to it
+		c.departures.noteDisconnect(p)
 		return nil
 	case p.activity == 0: // p may have left without ever noticing the connection
-		p.broken = true
+		p.end.connectionBroke()
 		c.tasks.Go(func() { c.explainAbsence(p, err) })
 		return nil
 	default:
@@ -271,9 +271,7 @@ func (c *connector) explainAbsence(p *peer, err error) {
 			c.ops.setError(err)
 			return
 		}
-		c.departures.stopSending(p, departure)
-		c.departures.abandon(p)
-		c.departures.stopReceiving(p)
+		c.departures.noteAbsence(p, departure)
 		c.peers.activate(p)
 	})
 }
@@ -297,7 +295,7 @@ func (c *connector) departureError(p *peer, err error) error {
 // signalAll asks the peers that have not answered to read their connections.
 func (c *connector) signalAll() {
 	for _, p := range c.peers.byRank {
-		if p != nil && p.farewell != nil && !p.closing {
+		if p != nil && p.farewell != nil && p.end.peerStillReceives() {
 			c.tasks.Go(func() {
 				err := c.cfg.Network.Signal(c.ctx, p.rank, true)
 				if err != nil && !isDisconnect(err) { // which the connection reports

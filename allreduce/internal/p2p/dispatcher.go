@@ -17,6 +17,7 @@ type dispatcher struct {
 	ops        *opTable
 	peers      *peerTable
 	departures *departures
+	farewells  *farewells
 	connector  *connector
 
 	stopped      bool       // after a failure or Close; nothing is posted or polled any more
@@ -126,7 +127,7 @@ func (d *dispatcher) step() (progressed bool) {
 	}
 	d.ops.setError(postErr)
 
-	// A peer that has become silent in this step gets its answer in the next, before a caller can react.
+	// A peer whose last packet has arrived in this step gets its answer in the next, before a caller can react.
 	if checkOrphans {
 		d.departures.failOrphans()
 	}
@@ -161,7 +162,7 @@ func (d *dispatcher) advance(p *peer) error {
 	switch {
 	case p.rank == d.cfg.Rank:
 		return d.sendToSelf(p)
-	case p.conn == nil || p.broken:
+	case !p.canPost():
 		return nil
 	}
 
@@ -207,7 +208,7 @@ func (d *dispatcher) pollFailed(err error) error {
 func (d *dispatcher) complete(c *transport.Completion) error {
 	p := d.peers.byRank[c.Peer.Rank]
 	switch {
-	case p.broken:
+	case p.end.isBroken():
 		return nil
 	case c.Err != nil:
 		return d.connector.connectionFailed(p, c.Err)
@@ -236,7 +237,7 @@ func (d *dispatcher) busyRoutes() (first, second *route) {
 func (d *dispatcher) dropIdlePeers() {
 	active := d.peers.active[:0]
 	for _, p := range d.peers.active {
-		d.departures.checkFarewell(p)
+		d.farewells.check(p)
 		p.active = p.isBusy()
 		if p.active {
 			active = append(active, p)

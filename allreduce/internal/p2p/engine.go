@@ -89,6 +89,7 @@ type Engine struct {
 	ops        opTable
 	peers      peerTable
 	departures departures
+	farewells  farewells
 	connector  connector
 	dispatcher dispatcher
 	poller     poller
@@ -103,6 +104,7 @@ func New(cfg Config) *Engine {
 	e.ops = opTable{wake: e.poller.wake, gpus: copier{pinner: cfg.Pinner}}
 	e.peers = peerTable{cfg: &e.cfg, matcher: &e.matcher, gpus: &e.ops.gpus, limits: newLimits(cfg.Size, cfg.BandwidthDelay)}
 	e.departures = departures{cfg: &e.cfg, matcher: &e.matcher, ops: &e.ops, peers: &e.peers, wake: e.poller.wake}
+	e.farewells = farewells{cfg: &e.cfg, ops: &e.ops, peers: &e.peers}
 	e.connector = connector{cfg: &e.cfg, ops: &e.ops, peers: &e.peers, departures: &e.departures, update: e.update}
 	e.dispatcher = dispatcher{
 		cfg:        &e.cfg,
@@ -110,6 +112,7 @@ func New(cfg Config) *Engine {
 		ops:        &e.ops,
 		peers:      &e.peers,
 		departures: &e.departures,
+		farewells:  &e.farewells,
 		connector:  &e.connector,
 		access:     peerAccess{table: cfg.Mappings, gpus: &e.ops.gpus, eagerLimit: e.peers.limits.eager},
 	}
@@ -119,6 +122,7 @@ func New(cfg Config) *Engine {
 		ops:        &e.ops,
 		peers:      &e.peers,
 		departures: &e.departures,
+		farewells:  &e.farewells,
 		connector:  &e.connector,
 		dispatcher: &e.dispatcher,
 	}
@@ -355,7 +359,9 @@ func (e *Engine) HandleSignal(rank int, closing bool) {
 	e.update(func() {
 		e.open()
 		p := e.peers.get(rank)
-		p.signaled = p.signaled || closing
+		if closing {
+			p.end.signaled()
+		}
 		e.connector.connect(p)
 		e.peers.activate(p)
 	})

@@ -17,10 +17,10 @@ import (
 )
 
 const (
-	overhead = 256 // the charge for a message in addition to its length
-	window   = 2 * (maxEager + overhead)
-	// perWindow is the number of the longest inline messages that fill a window.
-	perWindow = window / (maxInline + overhead)
+	overhead    = 256 // the charge for a message in addition to its length
+	creditLimit = 2 * (maxEager + overhead)
+	// perLimit is the number of the longest inline messages that use up the credit.
+	perLimit = creditLimit / (maxInline + overhead)
 )
 
 // A flood is a sequence of blocking sends with tag 0.
@@ -66,17 +66,17 @@ func (f *flood) receiveAll() {
 	f.succeeds()
 }
 
-// fillWindow leaves to with a full window of stored messages, and from with more that wait for credit.
-func fillWindow(from, to *rank) *flood {
+// useUpCredit leaves to with a full credit limit of stored messages, and from with more that wait for credit.
+func useUpCredit(from, to *rank) *flood {
 	from.t.Helper()
 	const unusedTag = 99
 	reading := to.startRecv(from.Rank(), unusedTag)
-	f := from.flood(to, maxInline, perWindow-1)
+	f := from.flood(to, maxInline, perLimit-1)
 	f.succeeds()
 	settle()
 	require.True(from.t, reading.Cancel())
 
-	for ; f.count < perWindow+10; f.count++ {
+	for ; f.count < perLimit+10; f.count++ {
 		f.data = append(f.data, byte(f.count))
 		from.do(send(f.data[f.count:][:f.n], to)).succeeds()
 	}
@@ -99,7 +99,7 @@ func TestSendsAreBufferedFromFirstCall(t *testing.T) {
 	}
 }
 
-// TestBackpressure floods a rank that is idle, or that keeps reading in search of another tag. One window
+// TestBackpressure floods a rank that is idle, or that keeps reading in search of another tag. One credit limit
 // may be stored by the receiver, and one buffered by the sender.
 func TestBackpressure(t *testing.T) {
 	testenv.Long(t)
@@ -111,7 +111,7 @@ func TestBackpressure(t *testing.T) {
 					b.startRecv(anySource, 1)
 				}
 
-				limit := 2 * window / (n + overhead)
+				limit := 2 * creditLimit / (n + overhead)
 				f := a.flood(b, n, limit+10)
 				assertPending(t, f.done)
 				assert.LessOrEqual(t, int(f.sent.Load()), limit)
@@ -121,7 +121,7 @@ func TestBackpressure(t *testing.T) {
 	}
 }
 
-func TestWantedTagBehindFullWindow(t *testing.T) {
+func TestWantedTagBehindUsedCredit(t *testing.T) {
 	finders := map[string]func(b *rank, m message){
 		"Recv":  func(*rank, message) {},
 		"Probe": func(b *rank, m message) { b.probe(anySource, 1, m.status).succeeds() },
@@ -133,7 +133,7 @@ func TestWantedTagBehindFullWindow(t *testing.T) {
 	for name, find := range finders {
 		t.Run(name, func(t *testing.T) {
 			withPair(t, setup{}, func(_ *testing.T, a, b *rank) {
-				f := fillWindow(a, b)
+				f := useUpCredit(a, b)
 				for _, n := range protocolSizes {
 					a.startSend(b, 2, maxInline)
 					m := a.startSend(b, 1, n)
@@ -155,7 +155,7 @@ func TestCreditWrapsAround(t *testing.T) {
 	testenv.Long(t)
 	withPair(t, setup{}, func(_ *testing.T, a, b *rank) {
 		a.flood(b, maxEager, math.MaxUint32/maxEager+10).receiveAll()
-		fillWindow(a, b).receiveAll()
+		useUpCredit(a, b).receiveAll()
 	})
 }
 
@@ -167,13 +167,13 @@ func TestFaultyPeer(t *testing.T) {
 	)
 	for name, fields := range map[string]map[int]uint32{
 		"unknown kind":           {kind: 9},
-		"window out of range":    {kind: math.MaxUint16 << 16},
+		"limit out of range":     {kind: math.MaxUint16 << 16},
 		"tag out of range":       {tag: math.MaxUint32},
 		"size out of range":      {kind: announce, size + 4: math.MaxUint32},
 		"length beyond size":     {kind: announce, length: medium + 1, size: medium},
 		"missing inline data":    {length: small, size: small},
-		"message beyond credit":  {length: window, size: window},
-		"announce beyond credit": {kind: announce, length: window + 1, size: 2 * window},
+		"message beyond credit":  {length: creditLimit, size: creditLimit},
+		"announce beyond credit": {kind: announce, length: creditLimit + 1, size: 2 * creditLimit},
 		"credit never used":      {credit: 1},
 		"clear without announce": {kind: clearing, size: 1},
 		"data without clear":     {kind: data},

@@ -39,7 +39,7 @@ func (e *Engine) immediatePeer(ctx context.Context, m *Message) *peer {
 	}
 
 	p := e.peers.byRank[m.Peer]
-	if p == nil || p.packetRegion == nil || p.closing || p.broken {
+	if p == nil || p.packetRegion == nil || !p.end.peerStillReceives() || p.end.isBroken() {
 		return nil
 	}
 	if e.checkUsable() != nil || ctx.Err() != nil {
@@ -80,7 +80,7 @@ func (e *Engine) finishRecv(ctx context.Context, p *peer, m *Message) (Status, e
 
 	e.fast.endRecv(ctx, p, m, size)
 
-	if p.window.isReportDue() && !p.inject(&header{kind: statusPacket, flags: p.flags()}, nil) {
+	if p.credit.isReportDue() && !p.inject(&header{kind: statusPacket}, nil) {
 		e.peers.activate(p)
 	}
 	if p.active {
@@ -144,7 +144,7 @@ func (f *fastPath) mayPassListeners() bool {
 // trySend sends the header of m to p, with the data if that is inline, and reports whether it did.
 func (f *fastPath) trySend(p *peer, m *Message) bool {
 	size := m.Data.Len()
-	if size > p.eagerLimit || p.flags() != 0 { // a packet without them would take the flags back
+	if size > p.eagerLimit {
 		return false
 	}
 
@@ -153,9 +153,9 @@ func (f *fastPath) trySend(p *peer, m *Message) bool {
 	if hasBody := size > MaxBuffered; hasBody && p.in.outstanding() > 0 {
 		return false
 	}
-	if size+messageOverhead > p.window.credit() {
+	if size+messageOverhead > p.credit.available() {
 		f.readPackets(p, false)
-		if size+messageOverhead > p.window.credit() {
+		if size+messageOverhead > p.credit.available() {
 			return false
 		}
 	}
@@ -171,7 +171,7 @@ func (f *fastPath) trySend(p *peer, m *Message) bool {
 	}
 
 	p.sent++
-	p.window.charged += uint32(h.charge())
+	p.credit.charged += uint32(h.charge())
 	return true
 }
 
@@ -266,8 +266,8 @@ func (f *fastPath) tryRecv(p *peer, m *Message) bool {
 
 	h := &pl.header
 	p.arrived++
-	p.window.used += uint32(h.charge())
-	p.window.matched += uint32(h.charge())
+	p.credit.used += uint32(h.charge())
+	p.credit.matched += uint32(h.charge())
 	return true
 }
 

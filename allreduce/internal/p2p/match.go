@@ -67,7 +67,7 @@ func (d *dispatcher) take(r, m *op) error {
 
 	p := m.peer
 	if m.Kind == stored {
-		p.window.matched += uint32(m.charge)
+		p.credit.matched += uint32(m.charge)
 		d.peers.activate(p) // which may be owed credit now
 	}
 	m.ready = false // a send to this rank must keep its data from now on

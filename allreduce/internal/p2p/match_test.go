@@ -488,8 +488,8 @@ func startNumbers(t testing.TB, g *allreduce.Group, to, n int) (sends []*allredu
 	return sends
 }
 
-// Most of these messages exceed the window. The receiver closes before it has cleared them all.
-func TestShortMessagesBehindFullWindowTakeNoRoundTrips(t *testing.T) {
+// Most of these messages exceed the credit. The receiver closes before it has cleared them all.
+func TestShortMessagesBehindUsedCreditTakeNoRoundTrips(t *testing.T) {
 	testenv.Long(t)
 	const messages = 6000
 	withPair(t, setup{driver: inproc.NewNetwork(inproc.Config{Latency: time.Millisecond})}, func(t *testing.T, a, b *rank) {

@@ -34,7 +34,7 @@ func (s selector) accepts(m planned) bool {
 	return (s.source == anySource || s.source == m.source) && (s.tag == anyTag || s.tag == m.tag)
 }
 
-// plan returns count messages among the ranks. Most are from rank 0 to rank 1, to fill that window.
+// plan returns count messages among the ranks. Most are from rank 0 to rank 1, to use up that credit.
 func plan(rnd *rand.Rand, ranks, count int) []planned {
 	short := []int{0, 1, maxInline - 1, maxInline, maxInline, maxInline + 1}
 	long := []int{pinnedFragment, pinnedFragment + 1, maxEager - 1, maxEager, maxEager + 1, large}

@@ -74,7 +74,7 @@ type op struct {
 	size      int    // of the message in bytes
 	offset    int    // the bytes before it have been assigned to a packet
 	announced bool   // a stored message whose sender waits for a clear packet
-	charge    int    // of a stored message to the window, or of a buffered send to peer.buffered
+	charge    int    // of a stored message to the credit, or of a buffered send to peer.buffered
 
 	// holds counts the reasons why the op cannot end: one until its last packet has begun, or until a
 	// stored message has been delivered; one while it is the body of a channel; and one for each
@@ -210,8 +210,8 @@ type bufferPool struct {
 }
 
 const (
-	maxPooledClass = 23 // maxLead
-	maxIdleBytes   = 2 * maxLead
+	maxPooledClass = 23 // maxUnmatchedData
+	maxIdleBytes   = 2 * maxUnmatchedData
 )
 
 // get returns n bytes with undefined contents. The result is not nil.

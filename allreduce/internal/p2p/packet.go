@@ -41,8 +41,8 @@ const (
 	Rendezvous Protocol = "rendezvous"
 )
 
-// Explain returns the protocol for a message of n bytes, and the reason for it. It assumes that the window has
-// room and has not grown.
+// Explain returns the protocol for a message of n bytes, and the reason for it. It assumes that there is
+// credit, and that it has not grown.
 func (e *Engine) Explain(n int) (Protocol, string) {
 	l := newLimits(e.cfg.Size, e.cfg.BandwidthDelay)
 	reason := fmt.Sprintf("with %d ranks, messages of up to %d bytes are eager", e.cfg.Size, l.eager)
@@ -91,7 +91,7 @@ type header struct {
 	flags packetFlags
 	// matched is the charge of all messages from the peer that receives have matched, modulo 2³².
 	matched uint32
-	// extra is the number of bytes by which the peer's window exceeds its initial size.
+	// extra is the number of bytes by which the peer's credit limit exceeds its initial value.
 	extra int
 	// length is the number of bytes of data in the packet. Those of a message of up to MaxBuffered bytes
 	// are appended to the header. Others follow in transport requests of their own, called fragments.
@@ -146,8 +146,8 @@ func (h *header) parse(b []byte) error {
 	length := le.Uint32(b[8:])
 	tag := le.Uint32(b[12:])
 	sizeOrNumber := le.Uint64(b[24:])
-	if extra > maxExtra || length > maxLead || tag > MaxTag || sizeOrNumber > math.MaxInt {
-		return errors.New("packet has a window, length, tag or size that is out of range")
+	if extra > maxExtra || length > maxUnmatchedData || tag > MaxTag || sizeOrNumber > math.MaxInt {
+		return errors.New("packet has a credit limit, length, tag or size that is out of range")
 	}
 
 	h.kind = packetKind(b[0])

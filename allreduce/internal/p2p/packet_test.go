@@ -27,7 +27,7 @@ func FuzzHeader(f *testing.F) {
 		}
 		require.LessOrEqual(t, h.kind, refusedPacket)
 		require.GreaterOrEqual(t, min(h.length, h.size, h.tag), 0)
-		require.LessOrEqual(t, h.length, maxLead)
+		require.LessOrEqual(t, h.length, maxUnmatchedData)
 		if h.kind != dataPacket {
 			require.LessOrEqual(t, h.length, h.size)
 		}

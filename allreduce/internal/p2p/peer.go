@@ -9,15 +9,15 @@ import (
 )
 
 // A peer holds the connection to one rank, and the messages to and from it. The peer of this rank itself
-// has no connection. It decides which packets are due and valid (protocol.go), and knows nothing of transfers
-// or of other peers.
+// has no connection. It decides which packets are due (outgoing.go) and which are expected and valid (incoming.go). It
+// knows nothing of other peers.
 type peer struct {
 	rank     int
 	route    *route // nil until the connection is needed
 	active   bool   // in peerTable.active
 	activity uint64 // counts the packets from the peer and the fragments in both directions
 
-	window     window
+	credit     credit
 	eagerLimit int // in bytes
 	gpus       *copier
 
@@ -25,7 +25,6 @@ type peer struct {
 	connecting   chan struct{} // nil until the connection is needed, and closed once it exists
 	conn         transport.Conn
 	immediate    extension.ImmediateConn // conn, if it supports that
-	broken       bool                    // conn has failed, and nothing more is posted
 	packetBufs   []byte                  // for packets: an incoming packet buffer, and then the outgoing ones
 	unread       []byte                  // the packets in the incoming packet buffer that have not been handled
 	packetRegion transport.MemoryRegion  // nil until the first request
@@ -36,6 +35,7 @@ type peer struct {
 	announced       keyedQueue // by number
 	sent            uint64     // number of sends so far
 	buffered        int        // charge of the buffered sends
+	dropped         int        // buffered sends that never left, because the peer was closing
 	sentApart       bool       // some data has traveled apart from the header that began its message
 	starved         bool       // the latest packet from the peer had flagStarved
 	receivesAhead   bool       // likewise for flagReceivesAhead
@@ -45,16 +45,10 @@ type peer struct {
 	toClear, awaitingData opQueue
 	toConfirm             []uint64 // numbers of the attached messages that have been received, but not cleared
 	arrived               uint64   // number of messages so far
+	sentStarved           bool     // the latest packet to the peer had flagStarved
 
-	// The end of the connection; see shutdown.go and departures.go.
-	sentFlags packetFlags // of the latest packet to the peer
-	leaving   bool        // this rank receives no more messages
-	closing   bool        // the peer receives no more messages
-	silent    bool        // the peer sends no more packets
-	signaled  bool        // the peer is closing, and its packets have to be read
-	dropped   bool        // a buffered send never left
-	departure error       // why the peer is closing or silent
-	farewell  *op         // waits for the end of the connection, or is nil
+	end      ending
+	farewell *op // waits until end is complete, or is nil
 
 	// References to GPU memory; see reference.go.
 	exported exporter
@@ -70,7 +64,7 @@ func (p *peer) isBusy() bool { return p.isTransferring() || (p.canPost() && p.ex
 // isTransferring reports whether p is busy with anything but waiting for a message.
 func (p *peer) isTransferring() bool {
 	if !p.canPost() {
-		return !p.broken && !p.queued.empty() // these sends wait for the connection, or are to this rank
+		return !p.end.isBroken() && !p.queued.empty() // these sends wait for the connection, or are to this rank
 	}
 
 	sending := !p.queued.empty() || p.out.outstanding() > 0 || p.out.body.op != nil || p.hasPacket()
@@ -79,7 +73,7 @@ func (p *peer) isTransferring() bool {
 }
 
 // canPost reports whether p has a connection that works.
-func (p *peer) canPost() bool { return p.conn != nil && !p.broken }
+func (p *peer) canPost() bool { return p.conn != nil && !p.end.isBroken() }
 
 // protocolError returns the error for a packet from p that breaks the protocol.
 func protocolError(p *peer, format string, args ...any) error {

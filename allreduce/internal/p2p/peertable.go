@@ -27,11 +27,13 @@ func (pt *peerTable) get(rank int) *peer {
 
 	p := &peer{
 		rank:       rank,
-		window:     window{base: pt.limits.window()},
+		credit:     credit{base: pt.limits.baseCredit()},
 		eagerLimit: pt.limits.eager,
 		gpus:       pt.gpus,
 		inbox:      pt.matcher.inbox(rank),
-		leaving:    pt.leaving,
+	}
+	if pt.leaving {
+		p.end.beginClosing()
 	}
 	p.out.id = sendID
 	p.in.id = recvID
@@ -47,7 +49,7 @@ func (pt *peerTable) leaveAll() {
 	pt.leaving = true
 	for _, p := range pt.byRank {
 		if p != nil {
-			p.leaving = true
+			p.end.beginClosing()
 		}
 	}
 }
@@ -73,7 +75,7 @@ func (pt *peerTable) adopt(p *peer, conn transport.Conn) {
 		p.immediate, _ = conn.(extension.ImmediateConn)
 	}
 	if !p.route.local && pt.limits.extra > 0 {
-		p.window.shared = &pt.limits
+		p.credit.shared = &pt.limits
 	}
 	close(p.connecting)
 

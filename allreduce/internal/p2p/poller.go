@@ -28,6 +28,7 @@ type poller struct {
 	ops        *opTable
 	peers      *peerTable
 	departures *departures
+	farewells  *farewells
 	connector  *connector
 	dispatcher *dispatcher
 
@@ -318,7 +319,7 @@ func (p *poller) fail(ctx context.Context) {
 	// disconnects. Leave that to it, unless a caller needs its buffers back.
 	if p.peers.leaving && !p.ops.holdsUpPeer() {
 		p.dispatcher.stop()
-		p.departures.abandonFarewells(err)
+		p.farewells.abandon(err)
 		if p.ops.pending == 0 {
 			return
 		}

@@ -85,23 +85,20 @@ func (d *dispatcher) handlePacket(p *peer, packets []byte) error {
 // noteReceived acts on the credit and the flags of h.
 func (d *dispatcher) noteReceived(p *peer, h *header) {
 	d.peers.countActivity(p)
-	p.window.credited = h.matched
-	p.window.extraOut = h.extra
+	p.credit.credited = h.matched
+	p.credit.extraOut = h.extra
 	p.receivesAhead = h.flags&flagReceivesAhead != 0
 	p.starved = h.flags&flagStarved != 0
 
-	if h.flags&flagClosing != 0 {
-		d.departures.stopSending(p, nil)
-	}
-	if h.flags&flagEnd != 0 {
-		d.departures.stopReceiving(p)
+	if h.flags&(flagClosing|flagEnd) != 0 {
+		d.departures.noteFlags(p, h.flags)
 	}
 }
 
 // handleMessage passes a new message to the receive that waits for it, or else stores it.
 func (d *dispatcher) handleMessage(p *peer, h *header, inline []byte) error {
 	p.arrived++
-	p.window.used += uint32(h.charge())
+	p.credit.used += uint32(h.charge())
 
 	r := p.inbox.findReceive(h.tag)
 	if r == nil || !d.eventCompleted(r) {
@@ -113,7 +110,7 @@ func (d *dispatcher) handleMessage(p *peer, h *header, inline []byte) error {
 	if err := d.match(r, status, p.arrived); err != nil {
 		return err
 	}
-	p.window.matched += uint32(h.charge())
+	p.credit.matched += uint32(h.charge())
 
 	if err := d.receiveData(r, h.length, inline); err != nil {
 		return err
@@ -125,7 +122,7 @@ func (d *dispatcher) handleMessage(p *peer, h *header, inline []byte) error {
 // store keeps a new message in memory of the Engine.
 func (d *dispatcher) store(p *peer, h *header, inline []byte) error {
 	m := d.ops.add()
-	m.buffer = d.ops.pool.get(h.length) // readHeader has checked the length against the window
+	m.buffer = d.ops.pool.get(h.length) // readHeader has checked the length against the credit
 	m.Message = Message{Kind: stored, Peer: p.rank, Tag: h.tag, Type: h.datatype, Data: mem.Bytes(m.buffer)}
 	m.peer = p
 	m.number = p.arrived

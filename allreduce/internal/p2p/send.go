@@ -5,7 +5,7 @@ import "github.com/ringo-ccl/ringo/mem"
 // addSend queues a new send.
 func (d *dispatcher) addSend(o *op) {
 	p := o.peer
-	if p.closing {
+	if !p.end.peerStillReceives() {
 		d.ops.setError(d.departures.errorOf(p, o))
 		return
 	}
@@ -53,7 +53,7 @@ func (d *dispatcher) stage(o *op) {
 func (d *dispatcher) tryBuffer(o *op) {
 	p := o.peer
 	charge := o.size + messageOverhead
-	fits := o.isInline() && p.buffered+charge <= p.window.base
+	fits := o.isInline() && p.buffered+charge <= p.credit.base
 	// The caller of a blocking send to itself could not go on to receive the message.
 	mustBuffer := p.rank == d.cfg.Rank && o.transfer.blocking
 	if !fits && !mustBuffer {
@@ -171,7 +171,7 @@ func (d *dispatcher) postMessage(p *peer, h *header) error {
 	}
 
 	p.queued.pop()
-	p.window.charged += uint32(h.charge())
+	p.credit.charged += uint32(h.charge())
 	p.sentApart = p.sentApart || h.kind == announcePacket || !o.isInline()
 	if h.kind == announcePacket {
 		p.announced.push(o, int(o.number))

@@ -122,7 +122,7 @@ func TestBypassDoesNotTimeBody(t *testing.T) {
 	assert.Zero(t, tally.Steady.Running)
 }
 
-// TestBypassReturnsCredit sends several windows in one direction, for which no request is needed.
+// TestBypassReturnsCredit sends several times the credit in one direction, for which no request is needed.
 func TestBypassReturnsCredit(t *testing.T) {
 	const n = 16 << 10
 	a, b := joinOverSharedMemory(t, nil)

@@ -11,19 +11,6 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A connection ends with a packet that has flagEnd in each direction:
-//
-//	rank in Shutdown                              peer
-//	  |-- flagClosing, with the final credit ------>|  its later sends to the rank fail
-//	  |-- the remaining buffered messages --------->|  stores them
-//	  |-- flagEnd --------------------------------->|  its receives fail once those are taken
-//	  |<-------------------------------- flagEnd ---|
-//
-// The peer's flagEnd shows that it has all messages in its memory. It answers in the background, when
-// it gets the signal. A peer that is in Shutdown too does not wait with its flagEnd, since it will not
-// receive the messages anyway. Each rank then learns from the final credit whether all of its own were
-// received.
-
 // Busy reports whether a send or a matched receive is incomplete, so that a peer may be waiting for it.
 func (e *Engine) Busy() bool {
 	e.Lock()
@@ -83,7 +70,7 @@ func (e *Engine) Shutdown(ctx context.Context) error {
 	case err != nil && e.cfg.Health.Err() != nil: // an abort explains why messages were not received
 		return nil
 	default:
-		return e.departures.checkReceived()
+		return e.checkReceived()
 	}
 }
 
@@ -96,14 +83,61 @@ func (e *Engine) awaitFarewells(ctx context.Context) error {
 	b := new(blockingTransfer)
 	t := &b.Transfer
 	e.begin(ctx, t, &b.op, lifecycle.Resources{})
-	e.departures.addFarewells(t)
+	e.farewells.begin(t)
+	e.poller.wake()
+
 	signals := time.AfterFunc(signalDelay, func() { e.update(e.connector.signalAll) })
 	defer signals.Stop()
 
 	if completed := e.poller.await(ctx, t); !completed {
-		e.departures.abandonFarewells(fmt.Errorf("rank %d has not confirmed them", e.cfg.Health.LaunchRank(t.ops.head().Peer)))
+		e.farewells.abandon(fmt.Errorf("rank %d has not confirmed them", e.cfg.Health.LaunchRank(t.ops.head().Peer)))
 	}
 	return t.op.Collect()
+}
+
+// mayLackMessages reports whether p, which may be nil, has not confirmed that it has all messages to it.
+func (p *peer) mayLackMessages() bool {
+	switch {
+	case p == nil:
+		return false
+	case p.hasSends() || p.dropped > 0:
+		return true
+	case p.end.peerHasAllMessages():
+		return false
+	}
+
+	// Credit is a confirmation too. But it is returned when a header matches, so it says nothing about data that follows the
+	// header, unless p is closing and has therefore completed its receives.
+	coversData := !p.sentApart || !p.end.peerStillReceives()
+	return !p.credit.allReturned() || !coversData
+}
+
+// checkReceived returns an error for the first peer with a message that will never be received. It can
+// miss one only if a connection has not ended.
+func (e *Engine) checkReceived() error {
+	self := e.cfg.Health.LaunchRank(e.cfg.Rank)
+	for _, p := range e.peers.byRank {
+		// Programs stop a listener with a message to their own rank, but it may have failed as an orphan first.
+		if p == nil || (p.rank == e.cfg.Rank && e.departures.refusedSelf) {
+			continue
+		}
+
+		peer := e.cfg.Health.LaunchRank(p.rank)
+		switch {
+		case !p.inbox.messages.empty():
+			m := p.inbox.messages.head()
+			return fmt.Errorf("%w: rank %d closed the group without receiving %d of the messages from rank %d; "+
+				"the first is #%d, with tag %d and %d bytes of %v",
+				errs.ErrMismatch, self, p.inbox.messages.len, peer, m.number, m.Tag, m.size, m.Type)
+		case p.end.absence != nil && p.sent > 0: // it has left without a packet, so its final credit is unknown
+			return fmt.Errorf("%w: rank %d closed the group without confirming any of the %d messages from rank %d",
+				errs.ErrMismatch, peer, p.sent, self)
+		case !p.end.peerStillReceives() && (p.dropped > 0 || !p.credit.allReturned()):
+			return fmt.Errorf("%w: rank %d closed the group without receiving all of the %d messages from rank %d",
+				errs.ErrMismatch, peer, p.sent, self)
+		}
+	}
+	return nil
 }
 
 // Flush follows a successful Shutdown. It waits until the peers' hosts have the last packets, for which a

@@ -40,7 +40,7 @@ type options struct {
 	noRebind   bool // regions cannot be reused for other memory
 	maxMessage int  // replaces the limit of the transport, unless it is 0
 
-	roundTrip time.Duration // the default is too short for windows to grow
+	roundTrip time.Duration // the default is too short for credit to grow
 	gbitPerS  float64
 }
 

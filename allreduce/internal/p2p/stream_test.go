@@ -174,7 +174,7 @@ func TestStreamFillsLink(t *testing.T) {
 				l := newBufferedDriver(gbitPerS, delay)
 				withPair(t, l.setup(2), func(t *testing.T, a, b *rank) {
 					exchange(a, b, small)
-					assert.Greater(t, l.stream(a, b, n, blocking), 0.8, "while the window grows")
+					assert.Greater(t, l.stream(a, b, n, blocking), 0.8, "while the credit grows")
 					assert.Greater(t, l.stream(a, b, n, blocking), 0.95, "blocking")
 					assert.Greater(t, l.stream(a, b, n, sendsStarted), 0.95, "sends started")
 					assert.Greater(t, l.stream(a, b, n, allStarted), 0.95, "all started")
@@ -217,8 +217,8 @@ func TestSendersShareMemory(t *testing.T) {
 	})
 }
 
-// TestStartedMessagesExceedWindow uses a sender whose window stays small, because idle ranks hold the memory.
-func TestStartedMessagesExceedWindow(t *testing.T) {
+// TestStartedMessagesExceedCredit uses a sender whose credit stays small, because idle ranks hold the memory.
+func TestStartedMessagesExceedCredit(t *testing.T) {
 	testenv.Long(t)
 	const n = 256 << 10
 	l := newBufferedDriver(5, 2*time.Millisecond)
@@ -232,7 +232,7 @@ func TestStartedMessagesExceedWindow(t *testing.T) {
 	})
 }
 
-func TestWantedTagBehindGrownWindow(t *testing.T) {
+func TestWantedTagBehindGrownCredit(t *testing.T) {
 	const n, count = 1 << 20, 4 // which leaves less credit than the next message needs
 	l := newBufferedDriver(10, 500*time.Microsecond)
 	withPair(t, l.setup(2), func(t *testing.T, a, b *rank) {

@@ -166,6 +166,13 @@ func (t *Transfer) withdrawUnmatched(err error) {
 	t.e.poller.wake() // it may be waiting for t, or have nothing left to wait for
 }
 
+// failOrphan ends o, an unmatched receive or probe of t whose source has left, with err. The rest of a batch continues as
+// if o had never been part of it.
+func (t *Transfer) failOrphan(o *op, err error) {
+	t.total--
+	t.withdrawOp(o, err)
+}
+
 // withdrawOp ends o, an unmatched receive or probe of t, with err. No peer knows of it.
 func (t *Transfer) withdrawOp(o *op, err error) {
 	t.e.matcher.remove(o)

@@ -1,0 +1,99 @@
+package p2p
+
+// This file decides whether to read the next packet from a peer, and validates its header. receive.go acts on it.
+//
+// Every connection that is read slows down a poll, and every message that is read early has to be stored and copied
+// again. So a rank reads only while it has a reason to.
+
+// expectsPacket reports whether anything waits for a packet from p.
+func (p *peer) expectsPacket() bool {
+	listens := p.inbox.wantsMessage() && p.end.peerStillSends()
+	return listens || p.expectsReply()
+}
+
+// expectsReply reports whether p owes this rank a packet: data, an answer to a send, credit, or its last one.
+func (p *peer) expectsReply() bool {
+	if !p.end.peerStillSends() {
+		return false
+	}
+
+	awaitsAnswer := !p.announced.empty() || p.exported.posted
+	awaitsCredit := !p.queued.empty() && p.credit.isLow()
+	return !p.awaitingData.empty() || awaitsAnswer || awaitsCredit || p.end.awaitsPeersEnd()
+}
+
+// takesPacket reports whether the next packet from p can be read, and is of use.
+func (p *peer) takesPacket() bool {
+	// A header determines where the bytes behind it belong, so their receives must be posted before that of the next one.
+	if in := &p.in; in.body.op != nil || in.headers > 0 || !in.hasRoom(p.route) {
+		return false
+	}
+
+	// p returns credit unasked once half of it is used. Nothing waits for that yet, but later sends find it.
+	creditIsDue := p.end.peerStillSends() && p.credit.available() < p.credit.limitOut()/2
+	return creditIsDue || p.expectsPacket()
+}
+
+// readHeader decodes and validates the header of the first of some packets from p, and returns the length of that
+// packet. It has no effect on p.
+func (p *peer) readHeader(h *header, packets []byte) (int, error) {
+	if err := h.parse(packets); err != nil {
+		return 0, protocolError(p, "%w", err)
+	}
+	if h.kind == dataPacket && !p.awaitsData(h.length) {
+		return 0, protocolError(p, "received %d bytes of data that were not asked for", h.length)
+	}
+
+	want := headerSize + p.inlineLength(h)
+	if len(packets) < want || (len(packets) > want && !p.route.bundles) {
+		return 0, protocolError(p, "received a packet of %d bytes, want %d", len(packets), want)
+	}
+	return want, p.checkCredit(h)
+}
+
+// awaitsData reports whether the next data packet from p may have n bytes. It belongs to the oldest cleared receive.
+func (p *peer) awaitsData(n int) bool {
+	o := p.awaitingData.head()
+	switch {
+	case o == nil:
+		return false
+	case p.imported.length > 0: // p must wait for the answer to its reference
+		return false
+	case o.isInline() && n != o.size: // such a message arrives whole
+		return false
+	}
+	return n <= o.size-o.offset
+}
+
+// inlineLength returns the number of bytes that are appended to h. The length of the whole message decides whether its
+// data is, and a data packet does not repeat that length.
+func (p *peer) inlineLength(h *header) int {
+	size := h.size
+	if h.kind == dataPacket {
+		size = p.awaitingData.head().size
+	}
+
+	switch {
+	case h.kind == referencePacket:
+		return referenceSize
+	case size <= MaxBuffered:
+		return h.length
+	default:
+		return 0
+	}
+}
+
+// checkCredit returns an error if h uses or returns more credit than there is. That bounds the data that a peer can make
+// this rank store.
+func (p *peer) checkCredit(h *header) error {
+	c := &p.credit
+	startsMessage := h.kind == messagePacket || h.kind == announcePacket
+	if startsMessage && h.charge() > c.availableToPeer() {
+		return protocolError(p, "received a message of %d bytes without credit", h.length)
+	}
+	if !c.acceptsReport(h.matched, h.extra) {
+		return protocolError(p, "received %d bytes of credit and a limit of %d, with %d of %d bytes in use",
+			h.matched-c.credited, c.base+h.extra, c.charged-c.credited, c.limitOut())
+	}
+	return nil
+}
