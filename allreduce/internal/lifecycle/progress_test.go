@@ -1,0 +1,128 @@
+package lifecycle
+
+import (
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+)
+
+// A scheduler counts its handoffs.
+type scheduler struct {
+	Tracker
+	handoffs int
+	keepUp   int // the number of further calls of CallersKeepUp that return true
+}
+
+func newScheduler(p *Progress) *scheduler {
+	s := new(scheduler)
+	s.Init(nil, p, s)
+	return s
+}
+
+func (s *scheduler) DriveInBackground() { s.handoffs++ }
+
+func (s *scheduler) CallersKeepUp() bool {
+	s.keepUp--
+	return s.keepUp >= 0
+}
+
+func (s *scheduler) locked(f func()) {
+	s.Lock()
+	defer s.Unlock()
+	f()
+}
+
+// handoffsAfter lets d pass, and returns the number of handoffs so far.
+func (s *scheduler) handoffsAfter(d time.Duration) (n int) {
+	<-time.After(d)
+	synctest.Wait()
+	s.locked(func() { n = s.handoffs })
+	return n
+}
+
+// withScheduler runs test in virtual time.
+func withScheduler(t *testing.T, test func(t *testing.T, p *Progress, s *scheduler)) {
+	synctest.Test(t, func(t *testing.T) {
+		p := NewProgress(HandoffDelay)
+		test(t, p, newScheduler(p))
+	})
+}
+
+func TestTimerHandsOffWithoutWaiter(t *testing.T) {
+	withScheduler(t, func(t *testing.T, _ *Progress, s *scheduler) {
+		s.locked(s.NeedDriver)
+		assert.Equal(t, 0, s.handoffsAfter(HandoffDelay-1))
+		assert.Equal(t, 1, s.handoffsAfter(1))
+		assert.Equal(t, 1, s.handoffsAfter(time.Hour))
+	})
+}
+
+func TestWaiterHandsOffInEitherOrder(t *testing.T) {
+	withScheduler(t, func(t *testing.T, p *Progress, s *scheduler) {
+		s.keepUp = 100
+		s.locked(s.NeedDriver)
+		p.BeginWait()
+		assert.Equal(t, 1, s.handoffsAfter(0))
+
+		s.locked(s.NeedDriver)
+		assert.Equal(t, 2, s.handoffsAfter(0))
+
+		p.EndWait()
+		s.locked(s.NeedDriver)
+		assert.Equal(t, 2, s.handoffsAfter(0))
+		p.HandOff()
+		assert.Equal(t, 3, s.handoffsAfter(0))
+	})
+}
+
+func TestCallerPreventsHandoff(t *testing.T) {
+	withScheduler(t, func(t *testing.T, p *Progress, s *scheduler) {
+		s.locked(s.NeedDriver)
+		s.locked(s.HaveDriver)
+		p.BeginWait()
+		assert.Equal(t, 0, s.handoffsAfter(time.Hour))
+		assert.False(t, p.timerSet.Load(), "an idle process has a timer")
+	})
+}
+
+func TestCallersPostponeTimer(t *testing.T) {
+	withScheduler(t, func(t *testing.T, _ *Progress, s *scheduler) {
+		s.keepUp = 3
+		s.locked(s.NeedDriver)
+		assert.Equal(t, 0, s.handoffsAfter(4*HandoffDelay-1))
+		assert.Equal(t, 1, s.handoffsAfter(1))
+	})
+}
+
+func TestStopAffectsOnlyItsTracker(t *testing.T) {
+	withScheduler(t, func(t *testing.T, p *Progress, s *scheduler) {
+		other := newScheduler(p)
+		other.locked(other.NeedDriver)
+		s.locked(s.NeedDriver)
+		s.locked(s.Stop)
+		s.locked(s.NeedDriver)
+
+		assert.Equal(t, 0, s.handoffsAfter(time.Hour))
+		assert.Equal(t, 1, other.handoffsAfter(0))
+		assert.Zero(t, p.unattended.Load())
+		assert.Len(t, p.trackers, 1)
+	})
+}
+
+// TestNoHandoffIsLost lets work and a waiter appear at the same time.
+func TestNoHandoffIsLost(t *testing.T) {
+	withScheduler(t, func(t *testing.T, p *Progress, s *scheduler) {
+		for round := 1; round <= 2000 && !t.Failed(); round++ {
+			var both sync.WaitGroup
+			both.Go(p.BeginWait)
+			both.Go(func() { s.locked(s.NeedDriver) })
+			both.Wait()
+
+			assert.Equal(t, round, s.handoffsAfter(0))
+			p.EndWait()
+		}
+	})
+}
