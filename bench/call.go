@@ -26,6 +26,10 @@ type call struct {
 	request    allreduce.Request
 	persistent Persistent // non-nil if do runs request as a persistent request
 
+	// These are nil unless the iterations share something that is not timed, such as a second group.
+	setUp    step
+	tearDown func() error
+
 	do   step   // one iteration; this is what is timed
 	want []span // what output must hold after the latest iteration
 }
@@ -198,10 +202,13 @@ func (c *call) ringRequests() (send, recv allreduce.Request) {
 }
 
 func (c *call) close() error {
-	if c.persistent == nil {
-		return nil
+	switch {
+	case c.persistent != nil:
+		return c.persistent.Close()
+	case c.tearDown != nil:
+		return c.tearDown()
 	}
-	return c.persistent.Close()
+	return nil
 }
 
 func bindCollective(c *call) { c.do = c.binder.collective(c.request) }

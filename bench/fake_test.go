@@ -135,7 +135,11 @@ func (g fakeGroup) Info() allreduce.Info                   { return allreduce.In
 func (g fakeGroup) Name() string                           { return "world" }
 func (g fakeGroup) Alloc(n int) (Buffer, error)            { return mem.Alloc(n) }
 func (g fakeGroup) Register(mem.Memory) (io.Closer, error) { return nil, errors.ErrUnsupported }
-func (g fakeGroup) Barrier(ctx context.Context) error      { return g.Do(ctx, allreduce.Request{}) }
+func (g fakeGroup) Split(context.Context, int, int, ...allreduce.SubgroupOption) (*allreduce.Group, error) {
+	return nil, errors.ErrUnsupported
+}
+
+func (g fakeGroup) Barrier(ctx context.Context) error { return g.Do(ctx, allreduce.Request{}) }
 
 func (g fakeGroup) Start(context.Context, allreduce.Request) (*allreduce.Work, error) {
 	return nil, errors.ErrUnsupported

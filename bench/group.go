@@ -22,6 +22,7 @@ type Group interface {
 	// Prepare creates a persistent request.
 	Prepare(r allreduce.Request) (Persistent, error)
 	Barrier(ctx context.Context) error
+	Split(ctx context.Context, color, key int, options ...allreduce.SubgroupOption) (*allreduce.Group, error)
 	// AllGatherBytes is [allreduce.AllGatherBytes].
 	AllGatherBytes(ctx context.Context, data []byte) ([][]byte, error)
 	Explain(r allreduce.Request) (allreduce.Choice, error)

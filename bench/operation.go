@@ -75,6 +75,14 @@ var definitions = slices.Concat(collectiveDefinitions(), unevenDefinitions(), []
 		note:     "16 sends from rank 2i to rank 2i+1, and a reply of one element. busbw = algbw = 16 x size / time.",
 	},
 	{
+		name:     "listener",
+		bind:     bindListener,
+		scenario: true,
+		paired:   true,
+		payload:  func(p *point) int { return 2 * p.size() },
+		note:     "Like pingpong, while each rank has started a receive with another tag.",
+	},
+	{
 		name:       "startwait",
 		collective: schedule.AllReduce,
 		bind:       bindStartAndWait,
@@ -89,6 +97,23 @@ var definitions = slices.Concat(collectiveDefinitions(), unevenDefinitions(), []
 		tensors:    inFlightTensors,
 		payload:    (*point).bufferLen,
 		note:       "2 to 64 allreduces of each size, started before the first wait. algbw counts all of them.",
+	},
+	{
+		name:       "acrossrecv",
+		collective: schedule.AllReduce,
+		bind:       bindAcrossRecv,
+		scenario:   true,
+		paired:     true,
+		note:       "A started allreduce, which rank 2i+1 completes before it sends the message for which rank 2i waits.",
+	},
+	{
+		name:       "twogroups",
+		collective: schedule.AllReduce,
+		bind:       bindTwoGroups,
+		scenario:   true,
+		tensors:    func(p *point) []int { return []int{p.count, p.count} },
+		payload:    (*point).bufferLen,
+		note:       "A started allreduce on each of two groups, for which even and odd ranks wait in opposite orders. algbw counts both.",
 	},
 	{
 		name:       "varying",

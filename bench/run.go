@@ -146,7 +146,7 @@ type half struct {
 
 // measureHalf times one loop and then validates one extra call.
 func (r *run) measureHalf(ctx context.Context, p *point, inPlace bool) (_ half, err error) {
-	c, l, err := r.prepare(p, inPlace)
+	c, l, err := r.prepare(ctx, p, inPlace)
 	if err != nil {
 		return half{}, err
 	}
@@ -179,7 +179,7 @@ func (r *run) measureHalf(ctx context.Context, p *point, inPlace bool) (_ half, 
 
 // prepare returns the call of p, with its input filled in, and the loop that times it. The caller must
 // close the call.
-func (r *run) prepare(p *point, inPlace bool) (*call, *loop, error) {
+func (r *run) prepare(ctx context.Context, p *point, inPlace bool) (*call, *loop, error) {
 	c, err := newCall(r.group, r.arena, p, inPlace)
 	if err != nil {
 		return nil, nil, err
@@ -191,6 +191,11 @@ func (r *run) prepare(p *point, inPlace bool) (*call, *loop, error) {
 	}
 	if r.config.Memory.registered() {
 		if err := c.makePersistent(); err != nil {
+			return nil, nil, err
+		}
+	}
+	if c.setUp != nil {
+		if err := c.setUp(ctx); err != nil {
 			return nil, nil, err
 		}
 	}
@@ -226,7 +231,7 @@ func (r *run) runRepeats(ctx context.Context, points []*point, rows []*Repeats) 
 // repeatRow times p once more in both placements, without warm-up or validation.
 func (r *run) repeatRow(ctx context.Context, p *point, row *Repeats) error {
 	for _, inPlace := range []bool{false, true} {
-		c, l, err := r.prepare(p, inPlace)
+		c, l, err := r.prepare(ctx, p, inPlace)
 		if err != nil {
 			return err
 		}

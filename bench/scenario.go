@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -16,6 +17,9 @@ import (
 const (
 	// streamLength is the number of messages in an iteration of "stream".
 	streamLength = 16
+
+	// listenerTag is that of the receive in "listener", which no message matches.
+	listenerTag = 7
 
 	// "inflight" starts as many calls as it takes to reach inFlightBytes, within these limits.
 	minInFlight   = 2
@@ -61,6 +65,83 @@ func bindPairs(c *call, messages, replyCount int) {
 			}
 		}
 		return reply(ctx)
+	}
+}
+
+// bindListener makes round trips while a started receive from the partner waits for another tag.
+func bindListener(c *call) {
+	bindPingPong(c)
+	partner := c.rank ^ 1
+	if partner == c.ranks {
+		return
+	}
+
+	c.setUp = func(ctx context.Context) error {
+		listener, err := c.group.Start(ctx, allreduce.RecvUpToRequest[byte](nil, partner, listenerTag))
+		if err != nil {
+			return err
+		}
+		c.tearDown = func() error {
+			listener.Cancel() // has no effect if the group has failed, which an iteration reports
+			return nil
+		}
+		return nil
+	}
+}
+
+// bindAcrossRecv starts an AllReduce on all ranks. Each even rank waits for it only after it has received an empty
+// message, which the next rank sends only after its own wait.
+func bindAcrossRecv(c *call) {
+	partner := c.rank ^ 1
+	nothing := func(context.Context) error { return nil }
+	before, after := nothing, nothing
+	switch {
+	case partner == c.ranks: // the last of an odd number of ranks
+	case c.rank < partner:
+		before = c.binder.recv(mem.Memory{}, partner)
+	default:
+		after = c.binder.send(mem.Memory{}, partner)
+	}
+
+	c.do = func(ctx context.Context) error {
+		work, err := c.group.Start(ctx, c.request)
+		if err != nil {
+			return err
+		}
+		if err := before(ctx); err != nil {
+			return err
+		}
+		if err := work.Wait(ctx); err != nil {
+			return err
+		}
+		return after(ctx)
+	}
+}
+
+// bindTwoGroups starts an AllReduce on the group and another on a copy of it. Odd ranks wait for them in reverse order.
+func bindTwoGroups(c *call) {
+	requests := c.tensorRequests()
+	var second *allreduce.Group
+	c.setUp = func(ctx context.Context) (err error) {
+		second, err = c.group.Split(ctx, 0, c.rank)
+		c.tearDown = second.Close
+		return err
+	}
+
+	c.do = func(ctx context.Context) error {
+		a, err := c.group.Start(ctx, requests[0])
+		if err != nil {
+			return err
+		}
+		b, err := second.Start(ctx, requests[1])
+		if err != nil {
+			return err
+		}
+
+		if c.rank%2 == 1 {
+			a, b = b, a
+		}
+		return errors.Join(a.Wait(ctx), b.Wait(ctx))
 	}
 }
 

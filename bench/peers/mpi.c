@@ -19,6 +19,8 @@ static MPI_Datatype type;
 static MPI_Op sum, user_sum;
 static int staged;
 static void *pinned;
+static MPI_Comm second = MPI_COMM_NULL;          /* of TWOGROUPS */
+static MPI_Request listener = MPI_REQUEST_NULL; /* of LISTENER */
 
 static void add_vectorized(void *in, void *to, int *n, MPI_Datatype *t) {
   (void)t;
@@ -59,9 +61,19 @@ static void begin(struct peer *p, const struct job *j) {
   if (j->count > INT_MAX) fail("element count exceeds INT_MAX", NULL);
   if (p->gpu) gpu_begin(j);
   if (staged) CUDA(cuMemHostRegister_v2, pinned = j->out, j->count * j->width, 0);
+
+  int partner = p->rank ^ 1;
+  if (j->operation == TWOGROUPS) MPI_Comm_dup(WORLD, &second);
+  if (j->operation == LISTENER && partner < p->size) MPI_Irecv(NULL, 0, MPI_BYTE, partner, LISTENER_TAG, WORLD, &listener);
 }
 
 static void end(struct peer *p) {
+  if (second != MPI_COMM_NULL) MPI_Comm_free(&second);
+  if (listener != MPI_REQUEST_NULL) {
+    MPI_Cancel(&listener);
+    MPI_Wait(&listener, MPI_STATUS_IGNORE);
+  }
+
   if (staged) CUDA(cuMemHostUnregister, pinned);
   if (p->gpu) gpu_end();
 }
@@ -108,7 +120,7 @@ static void *run(struct peer *p, const struct job *j) {
   case SCATTERV: MPI_Scatterv(in, j->counts, j->offsets, type, out, own, type, 0, WORLD); break;
   case SCAN: MPI_Scan(in, out, n, type, sum, WORLD); break;
   case BARRIER: MPI_Barrier(WORLD); break;
-  case PINGPONG:
+  case PINGPONG: case LISTENER:
     transfer(p, j, 0, n);
     transfer(p, j, 1, n);
     break;
@@ -120,6 +132,18 @@ static void *run(struct peer *p, const struct job *j) {
     for (int i = 0; i < j->ntensors; out += j->tensors[i++] * j->width)
       MPI_Iallreduce(MPI_IN_PLACE, out, j->tensors[i], type, sum, WORLD, &requests[i]);
     for (int i = 0; i < j->ntensors; i++) MPI_Wait(&requests[i], MPI_STATUS_IGNORE);
+    break;
+  case ACROSSRECV:
+    MPI_Iallreduce(MPI_IN_PLACE, out, n, type, sum, WORLD, &requests[0]);
+    if (p->rank % 2 == 0) transfer(p, j, 1, 0);
+    MPI_Wait(&requests[0], MPI_STATUS_IGNORE);
+    if (p->rank % 2 == 1) transfer(p, j, 1, 0);
+    break;
+  case TWOGROUPS:
+    MPI_Iallreduce(MPI_IN_PLACE, out, n / 2, type, sum, WORLD, &requests[0]);
+    MPI_Iallreduce(MPI_IN_PLACE, out + n / 2 * j->width, n / 2, type, sum, second, &requests[1]);
+    MPI_Wait(&requests[p->rank % 2], MPI_STATUS_IGNORE);
+    MPI_Wait(&requests[1 - p->rank % 2], MPI_STATUS_IGNORE);
     break;
   case VARYING: MPI_Allreduce(MPI_IN_PLACE, out, (int)varying_length(j), type, sum, WORLD); break;
   case USEROP: MPI_Allreduce(MPI_IN_PLACE, out, n, type, user_sum, WORLD); break;

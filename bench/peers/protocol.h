@@ -39,18 +39,18 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { MAX_SIZES = 64, MIN_ITERS = 3, PERIOD = 1009, STREAM_LENGTH = 16, MAX_TENSORS = 161, SCALE = 2 };
+enum { MAX_SIZES = 64, MIN_ITERS = 3, PERIOD = 1009, STREAM_LENGTH = 16, MAX_TENSORS = 161, SCALE = 2, LISTENER_TAG = 7 };
 enum { REWRITE_BLOCK = 1024, PROBE_BATCHES = 5, PROBE_TRIPS = 20 };
 
 enum operation {
   ALLREDUCE, REDUCE, BROADCAST, ALLGATHER, ALLGATHERV, REDUCESCATTER, REDUCESCATTERV, ALLTOALL,
-  ALLTOALLV, GATHER, GATHERV, SCATTER, SCATTERV, SCAN, BARRIER, PINGPONG, STREAM, STARTWAIT,
-  INFLIGHT, VARYING, USEROP, PRESCALED, TRAINING, GRADIENTS, FUSED
+  ALLTOALLV, GATHER, GATHERV, SCATTER, SCATTERV, SCAN, BARRIER, PINGPONG, STREAM, LISTENER, STARTWAIT,
+  INFLIGHT, ACROSSRECV, TWOGROUPS, VARYING, USEROP, PRESCALED, TRAINING, GRADIENTS, FUSED
 };
 static const char *const operation_names[] = {
   "allreduce", "reduce", "broadcast", "allgather", "allgatherv", "reducescatter", "reducescatterv", "alltoall",
-  "alltoallv", "gather", "gatherv", "scatter", "scatterv", "scan", "barrier", "pingpong", "stream", "startwait",
-  "inflight", "varying", "userop", "prescaled", "training", "gradients", "fused", NULL};
+  "alltoallv", "gather", "gatherv", "scatter", "scatterv", "scan", "barrier", "pingpong", "stream", "listener", "startwait",
+  "inflight", "acrossrecv", "twogroups", "varying", "userop", "prescaled", "training", "gradients", "fused", NULL};
 
 static inline int is_training_step(enum operation op) { return op == TRAINING || op == GRADIENTS || op == FUSED; }
 
@@ -79,7 +79,7 @@ struct job {
   void *in, *out;   /* equal for in-place operations */
   /* Blocks by rank. The receive side differs from the send side only in ALLTOALLV. */
   int *counts, *offsets, *recv_counts, *recv_offsets;
-  int ntensors, tensors[MAX_TENSORS]; /* consecutive slices for STARTWAIT, INFLIGHT, TRAINING and GRADIENTS */
+  int ntensors, tensors[MAX_TENSORS]; /* consecutive slices for STARTWAIT, INFLIGHT, TWOGROUPS, TRAINING and GRADIENTS */
   size_t calls;                       /* completed runs */
 };
 
@@ -318,7 +318,7 @@ static inline size_t count_wrong(const struct peer *p, struct job *j, const void
   case ALLTOALL: case ALLTOALLV:
     for (int r = 0; r <= last; r++) wrong += expect(p, j, got, j->recv_counts[r], r, r, block_offset(j, r, me));
     return wrong;
-  case PINGPONG: case STREAM:
+  case PINGPONG: case STREAM: case LISTENER:
     return partner > last ? 0 : expect(p, j, got, op == STREAM && me < partner ? 1 : j->count, partner, partner, 0);
   default: return expect(p, j, got, j->count, 0, last, 0);
   }
@@ -374,6 +374,7 @@ static inline struct job layout(const struct peer *p, const struct options *o, e
   if (is_training_step(op)) add_resnet50(&j);
   else if (op != BARRIER) add_tensor(&j, bytes / j.width);
   while (op == INFLIGHT && j.ntensors < 64 && (j.ntensors < 2 || j.count * j.width < 16 << 20)) add_tensor(&j, bytes / j.width);
+  if (op == TWOGROUPS) add_tensor(&j, bytes / j.width);
   j.block = j.count / (size_t)p->size;
   j.counts = (int *)alloc_bytes(4 * sizeof(int) * p->size, 0);
   j.offsets = j.counts + p->size;

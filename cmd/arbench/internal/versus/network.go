@@ -80,7 +80,7 @@ func (c Config) lowerBound(j Job, k workload.Case) float64 {
 		bytes = 0
 	case "alltoall": // every rank has its own data for every other
 		bytes *= float64(ranksPerHost)
-	case "pingpong", "stream":
+	case "pingpong", "stream", "listener":
 		if ranksPerHost%2 == 0 { // no pair spans two hosts
 			return 0
 		}

@@ -51,7 +51,7 @@ var (
 	allReduceOnly = []string{"allreduce"}
 	// blockingAllReduce lists the operations that call MPI_Allreduce.
 	blockingAllReduce = []string{"allreduce", "varying", "userop", "prescaled", "training", "fused"}
-	anyAllReduce      = append([]string{"startwait", "inflight", "gradients"}, blockingAllReduce...)
+	anyAllReduce      = append([]string{"startwait", "inflight", "acrossrecv", "twogroups", "gradients"}, blockingAllReduce...)
 )
 
 // localSettings apply to host memory with a given transport. They are each peer's default

@@ -25,7 +25,7 @@ import (
 func Operations() []string {
 	return []string{"allreduce", "reduce", "broadcast", "allgather", "allgatherv", "reducescatter", "reducescatterv",
 		"alltoall", "alltoallv", "gather", "gatherv", "scatter", "scatterv", "scan", "barrier", "pingpong", "stream",
-		"startwait", "inflight", "varying", "userop", "prescaled", "training", "gradients", "fused"}
+		"listener", "startwait", "inflight", "acrossrecv", "twogroups", "varying", "userop", "prescaled", "training", "gradients", "fused"}
 }
 
 // Data is what a rank does with its buffers between calls.
