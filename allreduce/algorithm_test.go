@@ -259,9 +259,6 @@ func TestRequestedAlgorithm(t *testing.T) {
 		"binomial":             {"broadcast"},
 		"scatter-allgather":    {"broadcast"},
 		"direct":               nil,
-		"direct-tree":          nil,
-		"direct-grouped":       nil,
-		"host-tree":            nil,
 		"hierarchical":         nil,
 		"hierarchical-ordered": nil,
 	}

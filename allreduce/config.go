@@ -608,7 +608,7 @@ func (c *Config) bootstrap() bootstrap.Config {
 		Conns:         c.Tuning.Conns,
 		MinSize:       c.MinSize,
 		PoolLimit:     poolLimit,
-		Caches:        testhook.Caches(c.hookHolder),
+		OnlineCPUs:    testhook.OnlineCPUs(c.hookHolder),
 		ReportsLoss:   testhook.ReportsLoss(c.hookHolder),
 	}
 }

@@ -12,16 +12,14 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
-	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/transport"
 )
 
-// onLargeHost returns a default configuration for a machine with 2 sockets of 2 caches of 5 cores.
+// onLargeHost returns a default configuration for a machine with 20 CPUs.
 func onLargeHost() allreduce.Config {
 	var c allreduce.Config
-	testhook.DescribeCaches(&c, []hostinfo.Cache{{Cores: 5}, {Cores: 5}, {Socket: 1, Cores: 5}, {Socket: 1, Cores: 5}})
+	testhook.SetOnlineCPUs(&c, 20)
 	return c
 }
 
@@ -70,7 +68,7 @@ func runCasesAndExplain(t *testing.T, configs []allreduce.Config, cases []matrix
 	}))
 }
 
-// TestLargeHost runs the default algorithms on a described host whose last cache is not full.
+// TestLargeHost runs the default algorithms with a CPU for each of many ranks.
 func TestLargeHost(t *testing.T) {
 	testenv.Long(t)
 	const ranks = 18
@@ -81,30 +79,9 @@ func TestLargeHost(t *testing.T) {
 		cases = append(cases, conversionCases(rnd, c, ranks, 500)...)
 	}
 
-	small, large := make([]float32, 3), make([]float32, 20_000)
-	halves := make([]reduce.Float16, 3)
-	want := map[string]allreduce.Request{
-		"direct-tree":    allreduce.AllReduceRequest(small, small, reduce.Sum),
-		"direct-grouped": allreduce.AllReduceRequest(large, large, reduce.Sum),
-		"direct":         allreduce.AllReduceRequest(halves, halves, reduce.Sum),
-	}
+	small := make([]float32, 3)
+	want := map[string]allreduce.Request{"direct": allreduce.AllReduceRequest(small, small, reduce.Sum)}
 	runCasesAndExplain(t, hostConfigs(make([]int, ranks), onLargeHost()), cases, want)
-}
-
-// TestGroupedAlgorithmsOnRequest runs them at the sizes that the tuner would not select them for, in shared memory
-// between processes where that exists.
-func TestGroupedAlgorithmsOnRequest(t *testing.T) {
-	testenv.Long(t)
-	const ranks = 11 // in caches of 5, 5 and 1
-	rnd := testenv.Rand(t)
-	for algorithm, collectives := range sorted(map[string][]schedule.Collective{
-		"direct-tree":    {schedule.AllReduce, schedule.Reduce, schedule.Broadcast},
-		"direct-grouped": {schedule.AllReduce, schedule.Reduce, schedule.AllGather, schedule.ReduceScatter},
-	}) {
-		c := withAlgorithm(onLargeHost(), algorithm)
-		c.Drivers = []transport.Driver{shmDriver(), inprocDriver()}
-		runCases(t, sameConfigs(ranks, c), exactCases(rnd, ranks, collectives, 0, 1, 1000, largeCount(150_000)))
-	}
 }
 
 // TestLargeHostAmongOthers runs the small calls of a group in which one host is large.
@@ -114,10 +91,7 @@ func TestLargeHostAmongOthers(t *testing.T) {
 	rnd := testenv.Rand(t)
 	cases := exactCases(rnd, len(hostOf), []schedule.Collective{schedule.AllReduce}, 3, 200, 5000)
 	cases = append(cases, conversionCases(rnd, schedule.AllReduce, len(hostOf), 3)...)
-
-	small := make([]float32, 3)
-	want := map[string]allreduce.Request{"host-tree": allreduce.AllReduceRequest(small, small, reduce.Sum)}
-	runCasesAndExplain(t, hostConfigs(hostOf, onLargeHost()), cases, want)
+	runCases(t, hostConfigs(hostOf, onLargeHost()), cases)
 }
 
 // TestLogarithmicBlockAlgorithms runs the AllToAll and the ReduceScatter that forward blocks, with and without

@@ -146,11 +146,6 @@ study_scale() {
   out/scale -plot out/cost-model.svg -y seconds <out/cost-model.csv
 }
 
-# latency on oversubscribed CPUs; CASES= lists RANKS:GROUP:BUSY (see bench/internal/waiting)
-study_waiting() {
-  go run ./bench/internal/waiting ${CASES:-2:one:0 8:one:0 8:session:0 8:process:0 2:one:2 8:load:2}
-}
-
 # the time to detect FAULTS=50 faults, and to recover (root; 5 min)
 study_failures() {
   make -s setup FOR=gate

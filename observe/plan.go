@@ -20,7 +20,5 @@ type Position struct {
 	Host   int  `json:"host,omitempty"`   // index in the ring of hosts
 	Ring   int  `json:"ring,omitempty"`   // index in the ring of ranks
 	Rail   int  `json:"rail,omitempty"`   // of the rank's NIC
-	Socket int  `json:"socket,omitempty"` // within the host
-	Cache  int  `json:"cache,omitempty"`  // the last-level cache, within the socket
 	Shared bool `json:"shared,omitempty"` // the ranks of each host share memory
 }

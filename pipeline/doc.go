@@ -37,7 +37,8 @@
 // [Selector.Select] (protocol.go) chooses the protocol of a job, and [Runner.Run] passes the job to the engine
 // that implements it:
 //
-//   - Package pipeline/internal/steps runs every call within a host, and small calls between hosts.
+//   - Package pipeline/internal/steps runs the direct algorithms, which are the default within a host, and
+//     small calls between hosts. A forced ring and GPU buffers use the progress loop.
 //   - The progress loop (progress.go, loop.go) runs the five stages for everything else.
 //
 // Jobs of both kinds can overlap; see [Runner.Start] (overlap.go). The progress loop then advances all of them.

@@ -30,10 +30,7 @@ func (s Selector) Select(j *job.Job) job.Method {
 	switch {
 	case m.WithinHost:
 		m.Protocol = job.Steps
-
-		// Peer access reduces in rank order, and the kind of memory must not affect results.
-		reorders := p.Schedule.Grouped() && j.Reducer != nil
-		m.TriesPeerAccess = s.peerAccess && hasDeviceKernels(j) && !reorders
+		m.TriesPeerAccess = s.peerAccess && hasDeviceKernels(j)
 	case p.Schedule.Direct() || (p.Mixed() && s.localSize == 0): // the plan needs shared memory, but cannot use it
 		m.Protocol = job.NoProtocol
 	case p.Flow == nil || s.isSmall(j.OnWire()):

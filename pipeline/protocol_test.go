@@ -83,7 +83,6 @@ func TestSelect(t *testing.T) {
 
 			{"small on GPUs", gpus, "direct-flat", 4, plain, afterPeerAccess},
 			{"large on GPUs", gpus, "direct", MiB, widened, afterPeerAccess},
-			{"another order than on GPUs", gpus, "direct-grouped", MiB, plain, withinHost},
 			{"no kernel for the operator", gpus, "direct", MiB, userOperator, withinHost},
 			{"no kernel for the datatype", gpus, "direct", MiB, widenedTo128, withinHost},
 		},

@@ -105,8 +105,7 @@ func reductionSchedules(t *testing.T, ranks, perHost int) []*schedule.Schedule {
 			if (name == "hierarchical-flat" || name == "hierarchical-pairwise") && owners > program.MaxMeshRanks {
 				continue
 			}
-			// The tuner allows the first only for small calls, and the second only on one host.
-			if name == "recursive-halving" || (name == "direct-grouped" && ranks > perHost) {
+			if name == "recursive-halving" { // the tuner allows it only for small calls
 				continue
 			}
 			sched, err := schedule.Lookup(c, name, shape)

@@ -92,7 +92,6 @@ func (e *explainOptions) complete(isSet func(name string) bool) error {
 		return cli.Usagef("--nics and --nic-rate must be at least 1")
 	}
 	q.CPUs = slices.Repeat([]int{hostinfo.OnlineCPUs()}, len(q.Hosts)) // as if all hosts were like this one
-	q.Places = placesOn(q.Hosts, hostinfo.Caches())
 	if isSet("nics") || isSet("nic-rate") {
 		q.NICs = tuner.Rails(q.Hosts, max(e.nics, 1), float64(e.nicRate))
 	}
@@ -101,19 +100,6 @@ func (e *explainOptions) complete(isSet func(name string) bool) error {
 	q.RankOrder = e.reductionOrder == allreduce.RankOrder
 	q.Network = e.profile.NewNetwork(q, nil, nil)
 	return nil
-}
-
-// placesOn returns the places of consecutive ranks on hosts of the given sizes, which all have the same caches.
-func placesOn(hosts []int, caches []hostinfo.Cache) []schedule.Place {
-	var all []schedule.Place
-	for _, ranks := range hosts {
-		places := make([]schedule.Place, ranks)
-		for i, cache := range hostinfo.AssignCaches(caches, ranks) {
-			places[i] = schedule.Place{Socket: caches[cache].Socket, Cache: cache}
-		}
-		all = append(all, places...)
-	}
-	return all
 }
 
 // parseHosts parses a list of ranks per host, such as "4,4,2".

@@ -120,7 +120,7 @@ func TestStepTimes(t *testing.T) {
 func TestShapeFromPositions(t *testing.T) {
 	records := ringTrace(4, 1, resource{})
 	for rank, r := range records {
-		r.Group.Position = observe.Position{Host: 1 - rank%2, Ring: []int{2, 0, 3, 1}[rank], Rail: rank / 2, Cache: rank, Shared: true}
+		r.Group.Position = observe.Position{Host: 1 - rank%2, Ring: []int{2, 0, 3, 1}[rank], Rail: rank / 2, Shared: true}
 	}
 
 	shape, err := newTraces(records)[0].shape(&observe.Plan{Root: 3, Reordered: true})
@@ -131,7 +131,6 @@ func TestShapeFromPositions(t *testing.T) {
 		Hosts:  [][]int{{1, 3}, {0, 2}},
 		Rails:  []int{0, 0, 1, 1},
 		Shared: true,
-		Places: []schedule.Place{{Cache: 0}, {Cache: 1}, {Cache: 2}, {Cache: 3}},
 		Order:  []int{1, 3, 0, 2},
 	}, shape)
 }

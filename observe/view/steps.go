@@ -42,7 +42,6 @@ func (t *trace) shape(p *observe.Plan) (schedule.Shape, error) {
 
 		s.Hosts[at.Host] = append(s.Hosts[at.Host], rank)
 		s.Rails = append(s.Rails, at.Rail)
-		s.Places = append(s.Places, schedule.Place{Socket: at.Socket, Cache: at.Cache})
 		if p.Reordered {
 			s.Order[at.Ring] = rank
 		}

@@ -18,8 +18,8 @@ import (
 // offerStep is the number of bytes of an offer that one poll copies.
 const offerStep = 1 << 20
 
-// An offer tells the receiver where to read a message, so that it is copied only once. No rank ever
-// writes to another's buffer, so a stopped peer cannot corrupt one that is reused after an error.
+// An offer tells the receiver where to read a message, so that it is copied only once. Unlike a
+// collective's loan, it never lets a peer write, so a stopped one cannot corrupt a buffer that is reused after an error.
 //
 // The state of an offer is in its entry:
 //

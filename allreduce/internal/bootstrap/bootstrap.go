@@ -130,7 +130,7 @@ func allGather[T any](ctx context.Context, m *Mesh, what string, own T) ([]T, er
 
 // exchangeMembers exchanges addresses and selects the transports. The result is the same on all ranks.
 func (m *Mesh) exchangeMembers(ctx context.Context, parent *Mesh) error {
-	self := member{WireVersion: wire.Version, Settings: m.settings(), Location: m.cfg.Location, CPUs: readCPUReport(m.cfg.Caches)}
+	self := member{WireVersion: wire.Version, Settings: m.settings(), Location: m.cfg.Location, CPUs: readCPUReport(m.cfg.OnlineCPUs)}
 	self.Reported = strings.Join(m.cfg.reported, "\n")
 	self.HasGPU = m.cfg.Device != nil
 

@@ -13,35 +13,22 @@ import (
 // results:
 //
 //   - Mesh.Host depends on binding and quotas, and tells the transports and engines how to wait.
-//   - onlineCPUs and the caches depend on the hardware alone, and go to the tuner, whose choices affect
-//     results.
+//   - onlineCPUs depends on the machine alone, and goes to the tuner, whose choices affect results.
 
 // A cpuReport is the part of a member record that describes the rank's CPUs.
 type cpuReport struct {
 	Kernel    string // see hostinfo.MachineID; unlike member.Machine, it spans containers
 	Online    int    // the number of CPUs of the machine
-	Caches    []hostinfo.Cache
 	Allowance hostinfo.Allowance
 }
 
-// readCPUReport describes this machine or, in a test, one with the given caches and a CPU per core.
-func readCPUReport(described []hostinfo.Cache) cpuReport {
-	r := cpuReport{
+// readCPUReport describes this machine. online, unless it is 0, replaces the number of its CPUs.
+func readCPUReport(online int) cpuReport {
+	return cpuReport{
 		Kernel:    hostinfo.MachineID(),
-		Online:    hostinfo.OnlineCPUs(),
-		Caches:    hostinfo.Caches(),
+		Online:    cmp.Or(online, hostinfo.OnlineCPUs()),
 		Allowance: hostinfo.ReadAllowance(),
 	}
-	if described == nil {
-		return r
-	}
-
-	r.Caches = described
-	r.Online = 0
-	for _, cache := range described {
-		r.Online += cache.Cores
-	}
-	return r
 }
 
 // An occupant is a rank of the job that runs on this machine, in this group or not.

@@ -173,7 +173,7 @@ func (m *member) encode() (common, own string) {
 
 func (m *member) encodeCommon() []byte {
 	profile, _ := json.Marshal(m.Profile) // cannot fail: strings and numbers only
-	b := appendNumbers(nil, m.WireVersion, m.CPUs.Online, len(m.Transports), len(m.Unavailable), len(m.CPUs.Caches))
+	b := appendNumbers(nil, m.WireVersion, m.CPUs.Online, len(m.Transports), len(m.Unavailable))
 	b = appendStrings(b, m.Settings, m.Machine, m.Location, m.CPUs.Kernel, m.Reported, strconv.FormatBool(m.HasGPU), string(profile))
 
 	for _, e := range m.Transports {
@@ -181,9 +181,6 @@ func (m *member) encodeCommon() []byte {
 	}
 	for _, f := range m.Unavailable {
 		b = appendStrings(b, f.Transport, f.Cause, strconv.FormatBool(f.Absent))
-	}
-	for _, c := range m.CPUs.Caches {
-		b = appendNumbers(b, c.Socket, c.Cores)
 	}
 	return b
 }
@@ -234,7 +231,6 @@ func (m *member) decodeCommon(part string) error {
 	m.CPUs.Online = r.number()
 	numTransports := r.number()
 	numUnavailable := r.number()
-	numCaches := r.number()
 	m.Settings = r.string()
 	m.Machine = r.string()
 	m.Location = r.string()
@@ -249,9 +245,6 @@ func (m *member) decodeCommon(part string) error {
 	}
 	for i := 0; i < numUnavailable && !r.failed; i++ {
 		m.Unavailable = append(m.Unavailable, r.openFailure())
-	}
-	for i := 0; i < numCaches && !r.failed; i++ {
-		m.CPUs.Caches = append(m.CPUs.Caches, hostinfo.Cache{Socket: r.number(), Cores: r.number()})
 	}
 	if r.failed {
 		return r.err()

@@ -46,7 +46,6 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/mempool"
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
-	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/transport"
@@ -71,8 +70,8 @@ type Config struct {
 	RingOrder          []int
 	Conns              int // per peer, or 0 for the default; see connsTo
 	MinSize, PoolLimit int
-	// Caches, if not nil, describes the processors in place of the operating system. It is for tests.
-	Caches []hostinfo.Cache
+	// OnlineCPUs, if not 0, replaces the number of CPUs of the machine. It is for tests.
+	OnlineCPUs int
 	// ReportsLoss adds one to the count of retransmissions. It is for tests.
 	ReportsLoss bool
 
@@ -174,7 +173,6 @@ func (m *Mesh) Topology() (q tuner.Query, hosts [][]int) {
 		Ranks:            m.size(),
 		Hosts:            m.links.ranksPerHost(),
 		CPUs:             m.onlineCPUs(),
-		Places:           m.links.places,
 		GPUs:             m.coarse,
 		HostsConsecutive: m.links.hostsConsecutive(),
 		NICs:             m.tunerNICs(),

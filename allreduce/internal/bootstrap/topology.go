@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
-	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/placement"
 )
@@ -16,13 +15,12 @@ import (
 // connectivity describes the transports selected for a group. It is derived from the member
 // records, so it is the same on all ranks.
 type connectivity struct {
-	messages string           // name of the message transport
-	memory   string           // name of the shared-memory transport, or ""
-	hosts    [][]int          // sorted sets of ranks that share memory, including single ranks
-	machines [][]int          // like hosts, but by machine if no memory is shared
-	places   []schedule.Place // by rank; nil if no memory is shared
-	reason   string           // see Info.Reason
-	excluded []exclusion      // the transports that the selection skipped
+	messages string      // name of the message transport
+	memory   string      // name of the shared-memory transport, or ""
+	hosts    [][]int     // sorted sets of ranks that share memory, including single ranks
+	machines [][]int     // like hosts, but by machine if no memory is shared
+	reason   string      // see Info.Reason
+	excluded []exclusion // the transports that the selection skipped
 }
 
 // An exclusion records a transport that opened on all ranks but failed to connect them.
@@ -73,12 +71,10 @@ func selectTransports(members []member, excluded ...exclusion) (connectivity, er
 			continue
 		}
 
-		places := placeRanks(members, sets)
-		sets = partition(sets, places)
+		sets = divideLargeSets(sets)
 		if fewestSoFar := l.hosts == nil || len(sets) < len(l.hosts); fewestSoFar {
 			l.memory = name
 			l.hosts = sets
-			l.places = places
 		}
 	}
 	if l.memory == "" && unshared != "" {
@@ -371,4 +367,22 @@ func nodeName(location, host string) string {
 		return host
 	}
 	return node[strings.LastIndexByte(node, '=')+1:]
+}
+
+// maxSharedRanks limits the ranks that share memory with each other, because the cost grows quadratically.
+const maxSharedRanks = 64
+
+// divideLargeSets cuts each set of more than maxSharedRanks ranks into as few equal parts as possible, by rank number.
+// These communicate like separate hosts.
+func divideLargeSets(sets [][]int) [][]int {
+	var parts [][]int
+	for _, ranks := range sets {
+		count := (len(ranks) + maxSharedRanks - 1) / maxSharedRanks
+		for i := range count {
+			start := len(ranks) * i / count
+			end := len(ranks) * (i + 1) / count
+			parts = append(parts, ranks[start:end:end])
+		}
+	}
+	return parts
 }

@@ -210,7 +210,6 @@ func sampleMember() member {
 		CPUs: cpuReport{
 			Kernel:    "k",
 			Online:    8,
-			Caches:    []hostinfo.Cache{{Cores: 3}, {Socket: 1, Cores: 5}},
 			Allowance: hostinfo.Allowance{Mask: []byte{3}, Quotas: []hostinfo.Quota{{ID: "q", MilliCPUs: 1}}, Group: "g"},
 		},
 		Transports: []endpoint{
@@ -298,4 +297,21 @@ func TestInferMachinesWithEqualHostNames(t *testing.T) {
 
 	inferMachines(members)
 	assert.Equal(t, [][]int{{0, 1}, {2}, {3}}, groupRanks(members, (*member).machine))
+}
+
+func TestLargeHostIsDivided(t *testing.T) {
+	for ranks, want := range map[int][]int{64: {64}, 65: {32, 33}, 128: {64, 64}, 130: {43, 43, 44}} {
+		members := make([]member, ranks)
+		for rank := range members {
+			members[rank] = member{
+				Member:     &membership.Member{Host: "a"},
+				Transports: []endpoint{{Name: "shm", Addr: "somewhere", Locality: "a"}},
+			}
+		}
+
+		links, err := selectTransports(members)
+		require.NoError(t, err)
+		assert.Equal(t, want, links.ranksPerHost())
+		assert.True(t, links.hostsConsecutive())
+	}
 }

@@ -23,10 +23,6 @@ func (p *Planner) Position() observe.Position {
 	if shape.Rails != nil {
 		position.Rail = shape.Rails[rank]
 	}
-	if shape.Places != nil {
-		position.Socket = shape.Places[rank].Socket
-		position.Cache = shape.Places[rank].Cache
-	}
 	return position
 }
 

@@ -80,7 +80,7 @@ func TestTunerCountsMatchSmallCalls(t *testing.T) {
 		}
 	}
 
-	inOrder := []string{tuner.Flat, tuner.Binomial, tuner.RecursiveDoubling, tuner.Bruck, tuner.RecursiveHalving, tuner.HostTree}
+	inOrder := []string{tuner.Flat, tuner.Binomial, tuner.RecursiveDoubling, tuner.Bruck, tuner.RecursiveHalving}
 	for _, algorithm := range inOrder {
 		assert.True(t, checked[algorithm], algorithm)
 	}

@@ -6,7 +6,6 @@ import (
 	"io"
 	"time"
 
-	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -35,7 +34,7 @@ type Group interface {
 // the field is not exported.
 type Holder struct {
 	rank         Rank
-	caches       []hostinfo.Cache
+	onlineCPUs   int
 	lossy        bool
 	handoffDelay time.Duration
 }
@@ -48,14 +47,12 @@ func Install(config interface{ holder() *Holder }, rank Rank) { config.holder().
 // Installed returns the Rank in h, or nil.
 func Installed(h Holder) Rank { return h.rank }
 
-// DescribeCaches makes the rank that joins with config, an *allreduce.Config, report a machine with the given
-// caches and a CPU per core. That affects the choice of algorithms, but not how the rank waits.
-func DescribeCaches(config interface{ holder() *Holder }, caches []hostinfo.Cache) {
-	config.holder().caches = caches
-}
+// SetOnlineCPUs makes the rank that joins with config, an *allreduce.Config, report a machine with n CPUs. That affects
+// the choice of algorithms, but not how the rank waits.
+func SetOnlineCPUs(config interface{ holder() *Holder }, n int) { config.holder().onlineCPUs = n }
 
-// Caches returns the caches in h, or nil.
-func Caches(h Holder) []hostinfo.Cache { return h.caches }
+// OnlineCPUs returns the number in h, or 0.
+func OnlineCPUs(h Holder) int { return h.onlineCPUs }
 
 // ReportLoss makes the rank that joins with config, an *allreduce.Config, act as if it had lost a packet.
 func ReportLoss(config interface{ holder() *Holder }) { config.holder().lossy = true }

@@ -10,22 +10,18 @@ import (
 type Shape struct {
 	Ranks int
 	Root  int     // used only by rooted collectives
-	Hosts [][]int // ranks of each host, ascending; they affect the steps of hierarchical and grouped algorithms
+	Hosts [][]int // ranks of each host, ascending; they affect the steps of hierarchical algorithms
 	// Rails holds a number for each rank, which is equal for ranks whose NICs are on the same rail. If
 	// it is nil, all ranks are on one rail. It is used only by hierarchical algorithms.
 	Rails []int
 	// Shared reports whether the ranks of each host share memory. It determines the routes of their
-	// messages (see [Shape.Mixed]). Without it, grouped algorithms ignore the hosts.
+	// messages (see [Shape.Mixed]).
 	Shared bool
-	// Places holds the socket and the cache of each rank. If it is nil, the ranks of a host share one
-	// cache. It is used only by the algorithms that follow a [GroupTree].
-	Places []Place
 	// Order, if non-nil, permutes the ranks: rank Order[i] takes position i in the algorithm. This
 	// changes the reduction order. Scan ignores it.
 	Order []int
 
-	sharding *Sharding  // set by Lookup for hierarchical algorithms
-	tree     *GroupTree // set by Lookup for grouped algorithms
+	sharding *Sharding // set by Lookup for hierarchical algorithms
 }
 
 // Mixed reports whether the messages between the ranks of a host bypass the transport and travel
@@ -50,8 +46,6 @@ type algorithm struct {
 	prepare func(s *Shape) error
 	// partial is true if ranks send partial results that other ranks reduce further.
 	partial bool
-	// grouped is true if the steps follow a GroupTree.
-	grouped bool
 	// hostMesh is true if a rank may reduce partial results from every other host.
 	hostMesh bool
 	// successorOnly is true if each rank sends to a single peer.
@@ -91,9 +85,6 @@ var algorithms = map[Collective]map[string]algorithm{
 			partial: true,
 			scratch: hierarchicalScratch,
 		},
-		"host-tree":      groupedReduction(treeSteps, oneChunk),
-		"direct-tree":    groupedReduction(treeSteps, oneChunk),
-		"direct-grouped": groupedReduction(groupedSteps, groupedChunks),
 		"hierarchical-ordered": {
 			version: 3,
 			steps:   hierarchicalOrderedSteps,
@@ -120,7 +111,6 @@ var algorithms = map[Collective]map[string]algorithm{
 			scratch: hierarchicalScratch,
 		},
 		"recursive-halving": {version: 1, steps: recursiveHalvingSteps, partial: true, inOrder: true, scratch: halvingScratch},
-		"direct-grouped":    groupedReduction(groupedReduceScatterSteps, nil),
 
 		"hierarchical-pairwise": hostMeshReduction(2, hostPairwiseReduceScatterSteps, nil),
 		"hierarchical-by-host":  ringByHost(byHostReduceScatterSteps, nil),
@@ -134,7 +124,6 @@ var algorithms = map[Collective]map[string]algorithm{
 		"direct":       {version: 2, steps: flatAllGatherSteps},
 		"hierarchical": {version: 2, steps: hierarchicalAllGatherSteps, prepare: checkHosts},
 
-		"direct-grouped":        {version: 1, steps: groupedAllGatherSteps, grouped: true},
 		"hierarchical-pairwise": {version: 1, steps: hostPairwiseAllGatherSteps, prepare: checkHosts},
 	},
 	Broadcast: {
@@ -145,7 +134,6 @@ var algorithms = map[Collective]map[string]algorithm{
 		"direct":            {version: 2, steps: flatBroadcastSteps, chunks: oneChunk},
 		"hierarchical":      {version: 2, steps: hierarchicalBroadcastSteps, chunks: chunkPerShard, prepare: checkHosts},
 
-		"direct-tree":           {version: 1, steps: treeBroadcastSteps, chunks: oneChunk, grouped: true},
 		"hierarchical-pairwise": {version: 1, steps: hostPairwiseBroadcastSteps, chunks: relayedChunks, prepare: checkHosts},
 		"hierarchical-flat":     {version: 1, steps: hostFlatBroadcastSteps, chunks: chunkPerShard, prepare: checkHosts},
 	},
@@ -165,8 +153,6 @@ var algorithms = map[Collective]map[string]algorithm{
 			partial: true,
 			scratch: hierarchicalScratch,
 		},
-		"direct-tree":    groupedReduction(treeReduceSteps, oneChunk),
-		"direct-grouped": groupedReduction(groupedReduceSteps, groupedChunks),
 
 		"hierarchical-pairwise": hostMeshReduction(1, hostPairwiseReduceSteps, relayedChunks),
 		"hierarchical-flat":     hostMeshReduction(1, hostFlatReduceSteps, chunkPerShard),
@@ -197,11 +183,6 @@ var algorithms = map[Collective]map[string]algorithm{
 	},
 }
 
-// groupedReduction returns a reduction that follows a GroupTree.
-func groupedReduction(steps func(rank int, s *Shape) []Step, chunks func(s *Shape) int) algorithm {
-	return algorithm{version: 1, steps: steps, chunks: chunks, partial: true, grouped: true, inOrder: true, scratch: groupedScratch}
-}
-
 // SendsPartialResults is like [Schedule.SendsPartialResults] but does not need a Schedule.
 func SendsPartialResults(c Collective, name string, ranks int) bool {
 	// With two ranks, the first reduction of a chunk is also its last.
@@ -228,10 +209,6 @@ func Lookup(c Collective, name string, s Shape) (*Schedule, error) {
 		if c.HasBlocks() {
 			sch.Division = divideSpareBlocks(&sch.Shape)
 		}
-	}
-
-	if a.grouped {
-		sch.tree = NewGroupTree(&sch.Shape)
 	}
 
 	sch.Chunks = max(sch.Ranks, len(sch.Division))
@@ -272,13 +249,6 @@ func (sch *Schedule) normalizeShape() error {
 	}
 	if !rooted {
 		sch.Root = 0
-	}
-
-	if !sch.grouped {
-		sch.Places = nil
-	}
-	if sch.Places != nil && len(sch.Places) != sch.Ranks {
-		return fmt.Errorf("schedule: got the places of %d ranks, want %d", len(sch.Places), sch.Ranks)
 	}
 
 	if sch.Collective.Prefix() {

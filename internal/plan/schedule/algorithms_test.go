@@ -20,7 +20,7 @@ import (
 // unevenShape returns a shape of n ranks that every algorithm accepts, with the root in the middle
 // and hosts of different sizes.
 func unevenShape(n int) schedule.Shape {
-	return schedule.Shape{Ranks: n, Root: n / 2, Hosts: plantest.HostsOf(n, 2, 3, 1), Places: plantest.Places(n, 3, 4)}
+	return schedule.Shape{Ranks: n, Root: n / 2, Hosts: plantest.HostsOf(n, 2, 3, 1)}
 }
 
 // TestLookup checks that every named algorithm is correct and that invalid arguments are rejected.

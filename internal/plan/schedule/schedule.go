@@ -62,9 +62,6 @@ func (sch *Schedule) Direct() bool { return sch.direct }
 
 func isDirect(name string) bool { return strings.HasPrefix(name, "direct") }
 
-// Grouped reports whether the algorithm follows a [GroupTree].
-func (sch *Schedule) Grouped() bool { return sch.grouped }
-
 // ChunksPerRound returns the number of chunks that every rank sends before it has to wait for a message. It returns 0
 // for the algorithms that are not rings or pairwise exchanges in several rounds.
 func (sch *Schedule) ChunksPerRound() int {
@@ -94,7 +91,7 @@ func (sch *Schedule) FanIn() int {
 		return sch.Ranks - 1
 	case sch.hostMesh:
 		return len(sch.Hosts) - 1
-	case collectsAtRoot || sch.grouped: // a tree
+	case collectsAtRoot: // a tree
 		return bits.Len(uint(sch.Ranks - 1))
 	default:
 		return 1
@@ -195,9 +192,6 @@ func (sch *Schedule) Hash() uint64 {
 	hashRanks(h, sch.Order)
 	for _, ranks := range sch.Hosts {
 		hashRanks(h, ranks)
-	}
-	for _, place := range sch.Places {
-		hashRanks(h, []int{place.Socket, place.Cache})
 	}
 	if sch.Hierarchical() {
 		for _, owners := range sch.sharding.Owners {

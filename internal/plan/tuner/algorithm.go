@@ -17,9 +17,6 @@ const (
 	RecursiveDoubling    = "recursive-doubling"
 	HalvingDoubling      = "halving-doubling"
 	Direct               = "direct"
-	DirectTree           = "direct-tree"
-	DirectGrouped        = "direct-grouped"
-	HostTree             = "host-tree"
 	Hierarchical         = "hierarchical"
 	HierarchicalOrdered  = "hierarchical-ordered"
 	HierarchicalPairwise = "hierarchical-pairwise"
@@ -37,8 +34,7 @@ type algorithm struct {
 	collectives  []schedule.Collective
 	rankOrder    bool                    // reduces left to right in rank order
 	sharedMemory bool                    // requires shared memory within each host
-	multiHost    bool                    // requires more than one host
-	grouped      bool                    // follows the caches and sockets; see groups.go
+	multiHost    bool                    // requires more than one host, and divides the data into shards
 	logarithmic  bool                    // sends many blocks to each of log P peers, which suits only small calls
 	mesh         bool                    // requires a connection between every pair of ranks
 	hostMesh     bool                    // connects every pair of hosts
@@ -53,20 +49,6 @@ var algorithms = []algorithm{
 		rankOrder:    true,
 		sharedMemory: true,
 		cost:         (*estimate).direct,
-	},
-	{
-		name:         DirectTree,
-		collectives:  []schedule.Collective{schedule.AllReduce, schedule.Reduce, schedule.Broadcast},
-		sharedMemory: true,
-		grouped:      true,
-		cost:         (*estimate).tree,
-	},
-	{
-		name:         DirectGrouped,
-		collectives:  []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.Reduce, schedule.AllGather},
-		sharedMemory: true,
-		grouped:      true,
-		cost:         (*estimate).grouped,
 	},
 	{
 		name:        Flat,
@@ -99,14 +81,6 @@ var algorithms = []algorithm{
 		sharedMemory: true,
 		multiHost:    true,
 		cost:         (*estimate).hierarchical,
-	},
-	{
-		name:         HostTree,
-		collectives:  []schedule.Collective{schedule.AllReduce},
-		sharedMemory: true,
-		multiHost:    true,
-		grouped:      true,
-		cost:         (*estimate).tree,
 	},
 	{
 		name:        Bruck,
@@ -214,9 +188,6 @@ func (a *algorithm) implements(c schedule.Collective) bool { return slices.Conta
 // withinHost reports whether a runs in the shared memory of a single host.
 func (a *algorithm) withinHost() bool { return a.sharedMemory && !a.multiHost }
 
-// hierarchical reports whether a divides the data into shards.
-func (a *algorithm) hierarchical() bool { return a.multiHost && !a.grouped }
-
 // followsRing reports whether a sends only between neighboring hosts.
 func (a *algorithm) followsRing() bool {
 	return a.name == Ring || a.name == Chain || a.name == Hierarchical || a.name == HierarchicalOrdered
@@ -248,12 +219,7 @@ func (a *algorithm) exclusionReason(p *Profile, q *Query) string {
 			return reason
 		}
 	}
-	if a.grouped {
-		if reason := a.groupedExclusion(p, q); reason != "" {
-			return reason
-		}
-	}
-	if a.hierarchical() {
+	if a.multiHost {
 		if reason := a.hierarchicalExclusion(q); reason != "" {
 			return reason
 		}

@@ -23,9 +23,6 @@ const (
 // direct estimates two barriers, between which each rank reads n bytes and writes n bytes. That is
 // what AllReduce does: n/P from every source and to every result.
 func (e *estimate) direct() int64 {
-	if e.p.hasLargeHost(e.q) {
-		return e.directOnLargeHost()
-	}
 	return 2*e.localBarrier() + e.sharedCopyTime(2*e.n)
 }
 
@@ -53,11 +50,7 @@ func (e *estimate) meshExchange() int64 {
 func (e *estimate) bruckExchange() int64 {
 	latency := rounds(e.ranks) * e.roundLatency(1)
 	if e.q.Shared && e.multiHost && e.local > 1 {
-		local := e.localBarrier()
-		if e.p.hasLargeHost(e.q) {
-			local = e.localExchange(0)
-		}
-		latency = local + rounds(e.hosts)*e.roundLatency(1)
+		latency = e.localBarrier() + rounds(e.hosts)*e.roundLatency(1)
 	}
 
 	bytes := e.exchangedBytes()

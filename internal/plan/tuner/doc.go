@@ -14,8 +14,7 @@
 // oversubscribed CPUs and for ranks that share a NIC or an uplink.
 //
 // algorithm.go lists the algorithms and their requirements, costs.go has their formulas, and
-// traffic.go counts the bytes that they move through each NIC and uplink. groups.go has the
-// requirements and the formulas for large hosts.
+// traffic.go counts the bytes that they move through each NIC and uplink.
 //
 // All ranks must select the same algorithm. They therefore use rank 0's profile, estimates use
 // integer arithmetic, and a query excludes anything that can differ between ranks, such as the kind

@@ -63,7 +63,7 @@ func (e *estimate) cost(a *algorithm, networkNS int64) int64 {
 	ns := a.cost(e)
 
 	// Where local ranks share memory, the conversion replaces a copy into it and costs nothing extra.
-	conversionIsFree := a.hierarchical() && q.Shared
+	conversionIsFree := a.multiHost && q.Shared
 	if q.widens(a.name) && !conversionIsFree {
 		ns += e.reduceTime(int64(q.Bytes + q.PartialBytes)) // to the wider type and back
 	}

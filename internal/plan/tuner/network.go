@@ -14,8 +14,6 @@ type Network struct {
 	hosts  [][]int
 	hostOf []int // by rank: the index in hosts
 	rails  []int // by rank; nil if the NICs are unknown
-	places []schedule.Place
-	tree   *schedule.GroupTree // see groups
 	order  []int
 	shared bool
 	levels []level // NICs first; empty on a single host
@@ -46,7 +44,6 @@ func (p *Profile) NewNetwork(q *Query, hosts [][]int, order []int) *Network {
 		ranks:  q.Ranks,
 		hosts:  hosts,
 		rails:  railsOf(q.NICs),
-		places: q.Places,
 		order:  order,
 		shared: q.Shared,
 		links:  []Link{p.Network},
@@ -146,7 +143,7 @@ func consecutiveHosts(sizes []int) [][]int {
 
 // Shape returns the parameters with which the named algorithm runs on n.
 func (n *Network) Shape(algorithm string, root int) schedule.Shape {
-	s := schedule.Shape{Ranks: n.ranks, Root: root, Hosts: n.hosts, Rails: n.rails, Places: n.places, Shared: n.shared}
+	s := schedule.Shape{Ranks: n.ranks, Root: root, Hosts: n.hosts, Rails: n.rails, Shared: n.shared}
 	if algorithm == Ring || algorithm == HalvingDoubling || algorithm == pairwiseRotated {
 		s.Order = n.order // these send their largest messages to neighbors, or reduce like the ring
 	}
@@ -173,7 +170,7 @@ func (n *Network) load(q *Query, algorithm string, link Link) load {
 		key.partialWidth = int64(q.PartialBytes / q.Bytes)
 
 		// A small call of these runs on a converted copy, so its results travel in the wider type too.
-		if (algorithm == RecursiveDoubling || algorithm == HostTree || algorithm == Pairwise) && q.PartialBytes <= program.MaxSmall {
+		if (algorithm == RecursiveDoubling || algorithm == Pairwise) && q.PartialBytes <= program.MaxSmall {
 			key.finalWidth = key.partialWidth
 		}
 	}

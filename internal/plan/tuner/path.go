@@ -178,3 +178,5 @@ func SitesOfHosts(ofRank Uplink, hosts [][]int) []int {
 	}
 	return ofHost
 }
+
+func ceilDiv(a, b int64) int64 { return (a + b - 1) / b }

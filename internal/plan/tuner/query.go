@@ -28,9 +28,6 @@ type Query struct {
 	// CPUs holds the number of CPUs of each host, whichever of them its ranks may use: the choice of an
 	// algorithm affects results, so it must not depend on binding. If it is nil, each rank has a CPU.
 	CPUs []int
-	// Places holds the socket and the cache of each rank. Like CPUs, it must not depend on binding. If it is
-	// nil, no grouped algorithm is selected automatically.
-	Places []schedule.Place
 	// GPUs reports whether some rank has a GPU.
 	GPUs bool
 	// HostsConsecutive reports whether the ranks of every host are consecutive.

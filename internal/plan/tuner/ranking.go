@@ -106,7 +106,7 @@ func (r *ranking) best() int {
 
 	// A ring can replace any winner but a ring or chain of hosts. With two ranks it has no advantage,
 	// because every algorithm then sends to a single neighbor.
-	if best >= 0 && r.q.Ranks > 2 && (!algorithms[best].hierarchical() || algorithms[best].hostMesh) {
+	if best >= 0 && r.q.Ranks > 2 && (!algorithms[best].multiHost || algorithms[best].hostMesh) {
 		return r.preferRing(best)
 	}
 	return best

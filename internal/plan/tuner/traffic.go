@@ -40,8 +40,6 @@ func (c *counter) count() (chunks int) {
 		return c.bruckAllGather()
 	case c.algorithm == Bruck:
 		return c.bruckAllToAll()
-	case c.algorithm == HostTree:
-		return c.tree()
 	case c.collective.HasPairBlocks():
 		return c.allToAll()
 	case c.algorithm == Ring:
@@ -128,11 +126,6 @@ func (c *counter) bruckAllToAll() (chunks int) {
 		}
 	}
 	return n
-}
-
-// tree counts the Send steps of a plan that depends on the hosts, and so cannot be in c.cache.
-func (c *counter) tree() (chunks int) {
-	return c.sendAll(listSends(c.collective, c.algorithm, c.shape))
 }
 
 // ring counts n-1 chunks to the next rank in each phase. The second phase of a Reduce sends one chunk

@@ -47,7 +47,7 @@ func TestReplay(t *testing.T) {
 
 // TestReplayKeepsOwnInput checks that an accumulator does not hide the input that waits to be folded into it.
 func TestReplayKeepsOwnInput(t *testing.T) {
-	for _, name := range []string{"direct", "direct-flat", "direct-tree", "flat", "pairwise"} {
+	for _, name := range []string{"direct", "direct-flat", "flat", "pairwise"} {
 		s, err := schedule.Lookup(schedule.AllReduce, name, schedule.Shape{Ranks: 4})
 		require.NoError(t, err)
 		rounds, err := verify.Replay(s.Plan())

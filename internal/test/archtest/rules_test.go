@@ -111,7 +111,6 @@ var cpuQueries = map[string][]string{
 	"runtime.NumCPU":         {"internal/sys/hostinfo/cpus.go"},
 	"unix.SchedGetaffinity":  {"internal/sys/hostinfo/cpus_linux.go", "transport/internal/stream/affinity_linux.go"},
 	"hostinfo.ReadAllowance": {"allreduce/internal/bootstrap/host.go"},
-	"hostinfo.Caches":        {"allreduce/internal/bootstrap/host.go"},
 	"hostinfo.OnlineCPUs":    {"allreduce/internal/bootstrap/host.go"},
 	"hostinfo.AllowedCPUs":   {"verbs/transport.go"}, // to find the nearest NIC
 

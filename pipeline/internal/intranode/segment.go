@@ -66,14 +66,9 @@ func ringOffset(ranks int) int { return entriesOffset + program.Queues*ranks*shm
 func ringSize(ranks int) int {
 	const (
 		perRank = 128 << 10
-		// On a large host, the grouped algorithms send several chunks to each peer.
-		largeHost = 16
-		limit     = 4 << 20
+		limit   = 4 << 20
 	)
-	if ranks >= largeHost {
-		return limit
-	}
-	return max(ranks, 2) * perRank
+	return min(max(ranks, 2)*perRank, limit)
 }
 
 // A segment is a rank's control segment. It is page-aligned.

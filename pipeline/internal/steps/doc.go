@@ -1,5 +1,5 @@
-// Package steps runs a collective as a [program.Sequence]: every call within a host, and small calls between
-// hosts. Each step is one of these, on one window of one chunk:
+// Package steps runs a collective as a [program.Sequence]: the direct algorithms on host memory, which are the
+// default within a host, and small calls between hosts. Each step is one of these, on one window of one chunk:
 //
 //	send     these bytes to those peers                       send.go
 //	copy     a peer's message, or own memory, to own memory   compute.go

@@ -28,7 +28,6 @@ var directRequests = []request{
 	{collective: schedule.AllReduce, algorithm: "direct"},
 	{collective: schedule.AllReduce, algorithm: "direct", inPlace: true},
 	{collective: schedule.AllReduce, algorithm: "direct-flat", inPlace: true},
-	{collective: schedule.AllReduce, algorithm: "direct-tree"},
 	{collective: schedule.Reduce, algorithm: "direct"},
 	{collective: schedule.Scan, algorithm: "direct", inPlace: true},
 	{collective: schedule.AllGather, algorithm: "direct"},

@@ -153,8 +153,6 @@ var dimensions = table{
 	}},
 	{name: "algorithm", affectsBits: true, values: []value{
 		{name: "default"},
-		groupedAlgorithm("direct-tree"),
-		groupedAlgorithm("direct-grouped"),
 		hostMeshAlgorithm("hierarchical-pairwise"),
 		hostMeshAlgorithm("hierarchical-flat"),
 		{name: "variable", set: func(s *scenario) { s.env = append(s.env, "RINGO_ALGORITHM=pairwise") }}, // which some collectives lack
@@ -326,16 +324,6 @@ func operation(addCalls func(*rank), t traits) func(*scenario) {
 	return func(s *scenario) {
 		s.operation = addCalls
 		s.traits = t
-	}
-}
-
-// groupedAlgorithm returns a value that requests an AllReduce which only a large host would select by itself.
-func groupedAlgorithm(name string) value {
-	return value{
-		name:     name,
-		set:      func(s *scenario) { s.algorithm = "allreduce:" + name },
-		requires: "layout=one-host,transport=shm+tcp,cluster=none,fabric=healthy,gpudirect=works,pages=ordinary,operation=allreduce-in-place",
-		excludes: "memory=gpu,memory=registered-gpu,memory=mixed,late=unreachable,network=lossy",
 	}
 }
 
