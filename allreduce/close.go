@@ -50,7 +50,7 @@ func (g *Group) close(ctx context.Context) error {
 	// Leave also succeeds for a replaced group, whose peers no longer read what a flush would wait for.
 	wasUsable := g.health.Err() == nil
 	leaveErr := g.log.Control(ctx, observe.Close, func() error {
-		err := g.mesh.Leave(ctx, g.p2p)
+		err := g.conns.Leave(ctx, g.p2p)
 		if wasUsable && err == nil {
 			// All messages have been confirmed, and no failure detector would end this wait anymore.
 			ctx, cancel := context.WithTimeout(ctx, g.cfg.PeerTimeout)
@@ -65,7 +65,7 @@ func (g *Group) close(ctx context.Context) error {
 		ctx, cancel = context.WithTimeout(ctx, g.cfg.OpTimeout)
 		defer cancel()
 	}
-	meshErr := g.mesh.Close(ctx, g.releaseBuffers)
+	connsErr := g.conns.Close(ctx, g.releaseBuffers)
 	g.mu.Unlock()
 
 	// The worker needs g.mu to fail the remaining work. The recorder closes last, so that observers
@@ -73,7 +73,7 @@ func (g *Group) close(ctx context.Context) error {
 	g.queue.close()
 	g.cfg.notifier.closed()
 	recorderErr := g.recorder.Close()
-	return errors.Join(leaveErr, meshErr, recorderErr)
+	return errors.Join(leaveErr, connsErr, recorderErr)
 }
 
 // interruptForClose makes this rank's operations fail with ErrClosed. It aborts the group on the other
@@ -83,7 +83,7 @@ func (g *Group) interruptForClose() {
 	if g.log.Running() != 0 || g.queue.busy.Load() || g.p2p.Busy() {
 		g.health.Publish(cause)
 	} else {
-		g.mesh.Interrupt(cause) // in case an operation is about to start
+		g.conns.Interrupt(cause) // in case an operation is about to start
 	}
 }
 
@@ -92,6 +92,6 @@ func (g *Group) interruptForClose() {
 func (g *Group) releaseBuffers() error {
 	err := g.p2p.Close()
 	g.last.binding.Release()
-	g.abandonWindow()
+	g.abandonInFlight()
 	return errors.Join(err, g.buffers.Close())
 }

@@ -112,8 +112,8 @@ func (g *Group) dispatch(ctx context.Context, r *Request) error {
 	case r.persistent != nil:
 		bound = r.persistent.bound
 	default:
-		if g.window.hasBindings {
-			g.window.forget()
+		if g.inFlight.hasBindings {
+			g.inFlight.forget()
 		}
 		bound = &g.last
 		if err := g.selectCall(bound, r); err != nil {
@@ -239,7 +239,7 @@ func (g *Group) runCollective(ctx context.Context, r *Request, b *boundCall) err
 		if compiled.UserOp {
 			err = g.runUserOp(ctx, b)
 		} else {
-			err = g.mesh.Runner.Run(ctx, job)
+			err = g.conns.Runner.Run(ctx, job)
 		}
 		debug.SetPanicOnFault(previous)
 		g.wait.end()
@@ -274,7 +274,7 @@ func (g *Group) runUserOp(ctx context.Context, b *boundCall) error {
 		}
 	}()
 
-	err := g.mesh.Runner.Run(ctx, &b.compiled.Job)
+	err := g.conns.Runner.Run(ctx, &b.compiled.Job)
 	returned = true
 	return err
 }
@@ -290,8 +290,8 @@ func (g *Group) fail(ctx context.Context, err error) error {
 		first = g.health.Fail(ctx, err)
 	}
 
-	g.mesh.Disconnect()
-	g.mesh.Runner.Drain()
+	g.conns.Disconnect()
+	g.conns.Runner.Drain()
 	return ctxerr.Attach(ctx, first)
 }
 
@@ -323,10 +323,10 @@ func (g *Group) faultOwner(r *Request, err error) int {
 		return -1
 	}
 	address := fault.Addr()
-	if r.contains(address) || g.window.contains(address) {
+	if r.contains(address) || g.inFlight.contains(address) {
 		return g.rank
 	}
-	return g.mesh.Runner.OwnerOf(address)
+	return g.conns.Runner.OwnerOf(address)
 }
 
 // contains reports whether address is in a buffer of r.

@@ -60,10 +60,10 @@ type Group struct {
 	// These fields are constant.
 	cfg        *Config // as passed to Join, with defaults
 	rank, size int
-	mesh       *bootstrap.Mesh // the connections to the other ranks
-	health     *health.Monitor // mesh.Health; holds the error that makes the group unusable
-	lost       []Member        // see Lost
-	p2p        *p2p.Engine     // runs sends and receives, without mu
+	conns      *bootstrap.Connections // the connections to the other ranks
+	health     *health.Monitor        // conns.Health; holds the error that makes the group unusable
+	lost       []Member               // see Lost
+	p2p        *p2p.Engine            // runs sends and receives, without mu
 	recorder   *flight.Recorder
 	log        *record.Log
 	ledger     *record.Ledger      // cfg.ledger, which every call reads
@@ -79,47 +79,47 @@ type Group struct {
 	closeOnce   sync.Once
 
 	// mu is held while a collective runs. It guards the transports and the fields below.
-	mu      lifecycle.Mutex
-	last    boundCall // of the latest non-persistent collective
-	barrier *prepared // created on first use
-	window  window
-	wait    collectiveWait
+	mu       lifecycle.Mutex
+	last     boundCall // of the latest non-persistent collective
+	barrier  *prepared // created on first use
+	inFlight inFlight
+	wait     collectiveWait
 }
 
-// newGroup returns a group that owns mesh. If a peer failed late in the bootstrap, mesh is already
+// newGroup returns a group that owns conns. If a peer failed late in the bootstrap, conns is already
 // aborted and may lack a runner. The group then serves only to report that error and to Shrink.
-func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
+func newGroup(cfg *Config, conns *bootstrap.Connections) *Group {
 	g := &Group{
 		mu:       lifecycle.NewMutex(),
 		cfg:      cfg,
 		ledger:   cfg.ledger,
 		progress: cfg.progress,
 		wait:     collectiveWait{progress: cfg.progress},
-		rank:     mesh.Generation.Self,
-		size:     len(mesh.Generation.Members),
-		mesh:     mesh,
-		health:   mesh.Health,
-		log:      &mesh.Health.Ops,
+		rank:     conns.Generation.Self,
+		size:     len(conns.Generation.Members),
+		conns:    conns,
+		health:   conns.Health,
+		log:      &conns.Health.Ops,
 		recorder: new(flight.Recorder),
 	}
 	g.queue.drain = g.drainQueue
 	g.queue.Init(&heap, g.progress, &g.queue)
-	if mesh.Runner != nil {
-		mesh.Runner.OnQueued(g.startQueued)
-		mesh.Runner.OnWait(g.wait.begin)
-		g.queue.hasRemoteRanks = mesh.Runner.HasRemoteRanks()
+	if conns.Runner != nil {
+		conns.Runner.OnQueued(g.startQueued)
+		conns.Runner.OnWait(g.wait.begin)
+		g.queue.hasRemoteRanks = conns.Runner.HasRemoteRanks()
 	}
 
-	query, hosts := mesh.Topology()
+	query, hosts := conns.Topology()
 	query.RankOrder = cfg.ReductionOrder == RankOrder
 	planning := planner.Config{
 		Rank:       g.rank,
 		Query:      query,
-		Profile:    &mesh.Profile.Costs,
+		Profile:    &conns.Profile.Costs,
 		Algorithms: cfg.algorithms,
 		Hosts:      hosts,
-		RingOrder:  mesh.RingOrder,
-		Protocols:  mesh.Runner.Selector(),
+		RingOrder:  conns.RingOrder,
+		Protocols:  conns.Runner.Selector(),
 		Check:      g.health.CheckFingerprint,
 	}
 	if cfg.preference != nil {
@@ -132,34 +132,34 @@ func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 		GPUDirect: cfg.Tuning.GPUPath == GPUDirectRDMA,
 		Logger:    g.health.Logger(),
 	}
-	if mesh.Runner != nil {
-		memory.Transport = mesh.Transport
-		memory.Local = mesh.Local
-		memory.Unexport = mesh.Runner.Unexport
+	if conns.Runner != nil {
+		memory.Transport = conns.Transport
+		memory.Local = conns.Local
+		memory.Unexport = conns.Runner.Unexport
 	}
 	g.buffers = buffers.NewManager(memory)
 	messages := p2p.Config{
 		Rank:        g.rank,
 		Size:        g.size,
-		Host:        mesh.Host,
+		Host:        conns.Host,
 		PeerTimeout: cfg.PeerTimeout,
 		Held:        membership.AnyHeld,
-		Network:     mesh,
+		Network:     conns,
 		Health:      g.health,
 		Log:         g.log,
 		Heap:        &heap,
 		Progress:    g.progress,
 		Buffers:     g.buffers,
-		Pinner:      mesh.Pinner(),
+		Pinner:      conns.Pinner(),
 
-		BandwidthDelay: mesh.BandwidthDelay(),
+		BandwidthDelay: conns.BandwidthDelay(),
 	}
-	if mesh.Runner != nil {
-		messages.Mappings = mesh.Runner.MessageMappings()
+	if conns.Runner != nil {
+		messages.Mappings = conns.Runner.MessageMappings()
 	}
 	g.p2p = p2p.New(messages)
 	g.health.WatchMessages(g.p2p)
-	cfg.notifier.entered(mesh.Generation)
+	cfg.notifier.entered(conns.Generation)
 
 	if rank := testhook.Installed(cfg.hookHolder); rank != nil {
 		g.hooks = rank.Opened(g.describe(), g, g.health.Failure)
@@ -170,7 +170,7 @@ func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 
 // Name returns the name of the group in errors, logs, metrics and traces. It is the same on all ranks:
 // Config.Name for a result of Join, or as described at [Group.Split]. Shrink and Grow keep it.
-func (g *Group) Name() string { return g.mesh.Name() }
+func (g *Group) Name() string { return g.conns.Name() }
 
 // Rank returns the index of this rank in the group, from 0 to Size()-1.
 func (g *Group) Rank() int { return g.rank }
@@ -180,11 +180,11 @@ func (g *Group) Size() int { return g.size }
 
 // LocalRank returns the index of this rank among the group's ranks on this host, from 0 to
 // LocalSize()-1. To select a GPU with it, call cuda.OpenForRank.
-func (g *Group) LocalRank() int { return slices.Index(g.mesh.HostRanks, g.rank) }
+func (g *Group) LocalRank() int { return slices.Index(g.conns.HostRanks, g.rank) }
 
 // LocalSize returns the number of the group's ranks on this host. Containers that cannot share memory
 // count as separate hosts.
-func (g *Group) LocalSize() int { return len(g.mesh.HostRanks) }
+func (g *Group) LocalSize() int { return len(g.conns.HostRanks) }
 
 // Info describes a group for logs and reports.
 type Info struct {
@@ -239,31 +239,31 @@ type GPUInfo struct {
 // Info describes the group.
 func (g *Group) Info() Info {
 	info := Info{
-		Encrypted:      g.mesh.RequestsEncryption() && g.mesh.InterHostTransport() == tcp.Name,
-		RoundTrip:      g.mesh.Path.RoundTrip,
-		LinkRate:       g.mesh.Path.GbitPerS,
-		NICs:           slices.Clone(g.mesh.NICs),
+		Encrypted:      g.conns.RequestsEncryption() && g.conns.InterHostTransport() == tcp.Name,
+		RoundTrip:      g.conns.Path.RoundTrip,
+		LinkRate:       g.conns.Path.GbitPerS,
+		NICs:           slices.Clone(g.conns.NICs),
 		ReductionOrder: g.cfg.ReductionOrder,
-		Host:           g.mesh.Host,
-		SubChunk:       g.mesh.SubChunk,
-		Depth:          g.mesh.Depth,
-		Conns:          g.mesh.Conns(),
-		Locations:      slices.Clone(g.mesh.Locations),
-		RingOrder:      slices.Clone(g.mesh.RingOrder),
+		Host:           g.conns.Host,
+		SubChunk:       g.conns.SubChunk,
+		Depth:          g.conns.Depth,
+		Conns:          g.conns.Conns(),
+		Locations:      slices.Clone(g.conns.Locations),
+		RingOrder:      slices.Clone(g.conns.RingOrder),
 	}
-	if e := g.mesh.GPUDirectError; e != nil {
+	if e := g.conns.GPUDirectError; e != nil {
 		info.GPUDirectError = new(*e)
 	}
-	info.Transport, info.Reason = g.mesh.Transports()
-	for _, member := range g.mesh.Generation.Members {
+	info.Transport, info.Reason = g.conns.Transports()
+	for _, member := range g.conns.Generation.Members {
 		info.Hosts = append(info.Hosts, member.Host)
 	}
 
-	if describer, ok := g.mesh.Transport.(extension.NetworkDescriber); ok {
+	if describer, ok := g.conns.Transport.(extension.NetworkDescriber); ok {
 		info.Network = describer.Network()
 	}
-	if g.mesh.Runner != nil {
-		info.GPU.PeerAccess, info.GPU.Path = g.mesh.Runner.GPUInfo()
+	if g.conns.Runner != nil {
+		info.GPU.PeerAccess, info.GPU.Path = g.conns.Runner.GPUInfo()
 	}
 	return info
 }
@@ -292,8 +292,8 @@ func (g *Group) Abort(cause error) {
 	g.health.Publish(g.health.Blame(g.rank, fmt.Errorf("%w: %w", ErrAborted, cause)))
 
 	// Without the store and the control channel, the peers can learn of the abort only from their connections.
-	published := g.mesh.Generation.State().Abort != nil
+	published := g.conns.Generation.State().Abort != nil
 	if !published {
-		g.mesh.Disconnect()
+		g.conns.Disconnect()
 	}
 }

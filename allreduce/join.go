@@ -57,7 +57,7 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	}
 
 	c.notifier = c.newNotifier()
-	mesh, err := bootstrap.Join(ctx, c.membership(), c.rendezvousContext, c.bootstrap())
+	conns, err := bootstrap.Join(ctx, c.membership(), c.rendezvousContext, c.bootstrap())
 	if errors.Is(err, ErrFinished) {
 		c.notifier.finished()
 	}
@@ -68,7 +68,7 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	c.dumpNames = &flight.DumpNames{Root: c.Name, Prefix: c.dumpPrefix()}
 	c.ledger = record.NewLedger(observe.Now())
 	c.progress = lifecycle.NewProgress(cmp.Or(testhook.HandoffDelay(c.hookHolder), lifecycle.HandoffDelay))
-	g := newGroup(&c, mesh)
+	g := newGroup(&c, conns)
 	g.logJoin()
 	return g, nil
 }
@@ -121,12 +121,12 @@ func (g *Group) logJoin() {
 		return
 	}
 
-	if hosts := g.mesh.NumHosts(); hosts > 1 {
+	if hosts := g.conns.NumHosts(); hosts > 1 {
 		info := g.Info()
 		c.Logger.Info("joined", "ranks", g.size, "hosts", hosts,
 			"transport", info.Transport, "network", info.Network, "reason", info.Reason)
 	}
-	g.mesh.LogCPULimits()
+	g.conns.LogCPULimits()
 	if c.Hint != nil {
 		g.logHintOutcome()
 	}
@@ -135,7 +135,7 @@ func (g *Group) logJoin() {
 // logHintOutcome logs whether the placement satisfies the hint, since schedulers can silently
 // ignore it.
 func (g *Group) logHintOutcome() {
-	outcome, err := g.cfg.Hint.Outcome(g.mesh.Locations)
+	outcome, err := g.cfg.Hint.Outcome(g.conns.Locations)
 	if err != nil {
 		g.cfg.Logger.Warn("cannot determine whether the placement satisfies the hint", "cause", err)
 		return

@@ -89,7 +89,7 @@ func (m *Mesh) assign(ctx context.Context, g *Group) error {
 
 	message := make([]int64, g.size+1)
 	if g.rank == root {
-		ranks, err := m.dimensions.Assign(g.mesh.MachineLocations())
+		ranks, err := m.dimensions.Assign(g.conns.MachineLocations())
 		if err != nil {
 			return err
 		}

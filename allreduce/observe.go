@@ -22,14 +22,14 @@ func (g *Group) startRecorder() {
 	g.recorder.Start(flight.Config{
 		Group:      g.describe(),
 		DumpNames:  g.cfg.dumpNames,
-		Generation: g.mesh.Generation,
+		Generation: g.conns.Generation,
 		Health:     g.health,
-		Ping:       g.mesh.Generation.Ping,
+		Ping:       g.conns.Generation.Ping,
 		Log:        g.log,
 		Ledger:     g.ledger,
 		Observer:   flight.Guard(g.cfg.Observer, g.health.Logger()),
 		Pending:    g.p2p.Pending,
-		Conns:      g.mesh.NetworkConns,
+		Conns:      g.conns.NetworkConns,
 		DumpDir:    g.cfg.dumpDir(),
 		TraceDir:   os.Getenv("RINGO_TRACE_DIR"),
 		Logger:     g.cfg.Logger,
@@ -45,9 +45,9 @@ func (g *Group) countCall(r *Request) {
 
 // describe returns the identity of g in events and flight records.
 func (g *Group) describe() observe.Group {
-	gen := g.mesh.Generation
+	gen := g.conns.Generation
 	self := &gen.Members[g.rank]
-	transportName, _ := g.mesh.Transports()
+	transportName, _ := g.conns.Transports()
 
 	return observe.Group{
 		ID:          fmt.Sprintf("%016x", gen.ID),
@@ -71,7 +71,7 @@ func (g *Group) launchRanks() []int {
 	ranks := make([]int, g.size)
 	renumbered := false
 	for rank := range ranks {
-		ranks[rank] = g.mesh.Generation.Members[rank].LaunchRank
+		ranks[rank] = g.conns.Generation.Members[rank].LaunchRank
 		renumbered = renumbered || ranks[rank] != rank
 	}
 	if !renumbered {

@@ -8,24 +8,24 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// A window is the front of the queue, whose collectives may overlap. The runner advances all that have been started
-// whenever it runs one. Each is still recorded and completes in its turn, and the window then slides on. It is
+// inFlight holds the collectives at the front of the queue that may overlap. The runner advances all that have been started
+// whenever it runs one. Each is still recorded and completes in its turn, and the next one then takes its place. It is
 // guarded by Group.mu.
 //
 //	queue   | running | started | started | claimed | claimed | queued | ...
 //	         0                             started             len
 //
 // A claimed collective waits for room in the runner, or for an earlier one that shares its memory.
-type window struct {
-	calls        [job.MaxInFlight]*windowCall // used cyclically; nil until first used
-	first        int                          // index in calls
+type inFlight struct {
+	calls        [job.MaxInFlight]*inFlightCall // used cyclically; nil until first used
+	first        int                            // index in calls
 	started, len int
 	span         addressRange // contains the buffers of the started calls
 	hasBindings  bool         // some call may still hold a binding; see forget
 }
 
-// A windowCall is a collective in the window.
-type windowCall struct {
+// An inFlightCall is one of those collectives.
+type inFlightCall struct {
 	work    *Work // guarded by the queue's lock
 	ctx     context.Context
 	request *Request
@@ -34,30 +34,30 @@ type windowCall struct {
 }
 
 // at returns the call that follows the first one by i.
-func (w *window) at(i int) *windowCall { return w.calls[uint(w.first+i)%job.MaxInFlight] }
+func (f *inFlight) at(i int) *inFlightCall { return f.calls[uint(f.first+i)%job.MaxInFlight] }
 
-// claim extends w over the collectives of q that may overlap. The caller holds the lock of q.
-func (w *window) claim(q *queue) {
+// claim extends f over the collectives of q that may overlap. The caller holds the lock of q.
+func (f *inFlight) claim(q *queue) {
 	next := q.head
-	if w.len > 0 {
-		next = w.at(w.len - 1).work.collective.next
+	if f.len > 0 {
+		next = f.at(f.len - 1).work.collective.next
 	}
 
-	for next != nil && w.len < len(w.calls) && next.collective.request.mayOverlap() {
-		if w.at(w.len) == nil {
-			w.calls[(w.first+w.len)%len(w.calls)] = new(windowCall)
+	for next != nil && f.len < len(f.calls) && next.collective.request.mayOverlap() {
+		if f.at(f.len) == nil {
+			f.calls[(f.first+f.len)%len(f.calls)] = new(inFlightCall)
 		}
-		c := w.at(w.len)
+		c := f.at(f.len)
 		c.work = next
 		c.ctx = next.op.Context()
 		c.request = next.collective.request
 
-		w.len++
+		f.len++
 		next = next.collective.next
 	}
 
-	q.claimed = w.len
-	q.windowIsOpen = next == nil && w.len < len(w.calls)
+	q.claimed = f.len
+	q.mayJoin = next == nil && f.len < len(f.calls)
 }
 
 // mayOverlap reports whether r is a collective of the user on host memory. A user-defined operator must run in its
@@ -68,37 +68,37 @@ func (r *Request) mayOverlap() bool {
 	return isPlain && isOpen && !r.usesDevice() && !planner.IsUserOp(r.Op)
 }
 
-// slide removes the first call.
-func (w *window) slide() {
-	c := w.at(0)
+// pop removes the first call.
+func (f *inFlight) pop() {
+	c := f.at(0)
 	c.work = nil
 	c.ctx = nil
 	c.request = nil
 	c.bound = nil
 
-	w.started = max(w.started-1, 0)
-	w.len--
-	w.first = (w.first + 1) % len(w.calls)
-	if w.len == 0 { // a repeated series of calls then finds its compiled calls and bindings
-		w.first = 0
+	f.started = max(f.started-1, 0)
+	f.len--
+	f.first = (f.first + 1) % len(f.calls)
+	if f.len == 0 { // a repeated series of calls then finds its compiled calls and bindings
+		f.first = 0
 	}
 }
 
-// forget drops the references to the caller's memory. The window keeps its bindings, because the next calls probably
-// have the same buffers, but only until the group compiles a call outside it. No call may be in flight.
-func (w *window) forget() {
-	for _, c := range w.calls {
+// forget drops the references to the caller's memory. The calls keep their bindings, because the next calls probably
+// have the same buffers, but only until the group compiles any other call. No call may be in flight.
+func (f *inFlight) forget() {
+	for _, c := range f.calls {
 		if c != nil {
 			c.own.binding.Release()
 		}
 	}
-	w.hasBindings = false
+	f.hasBindings = false
 }
 
 // contains reports whether address is in a buffer of a started call.
-func (w *window) contains(address uintptr) bool {
-	for i := range w.started {
-		if w.at(i).request.contains(address) {
+func (f *inFlight) contains(address uintptr) bool {
+	for i := range f.started {
+		if f.at(i).request.contains(address) {
 			return true
 		}
 	}
@@ -106,14 +106,14 @@ func (w *window) contains(address uintptr) bool {
 }
 
 // conflicts reports whether r writes memory that a started call uses, or reads memory that one writes.
-func (w *window) conflicts(r *Request) bool {
+func (f *inFlight) conflicts(r *Request) bool {
 	// Buffers in ascending or descending order need no comparison with each of the earlier ones.
-	if !w.span.overlaps(r.Dst) && !w.span.overlaps(r.Src) && r.persistent == nil {
+	if !f.span.overlaps(r.Dst) && !f.span.overlaps(r.Src) && r.persistent == nil {
 		return false
 	}
 
-	for i := range w.started {
-		earlier := w.at(i).request
+	for i := range f.started {
+		earlier := f.at(i).request
 		sharesMemory := mem.Overlap(r.Dst, earlier.Dst) || mem.Overlap(r.Dst, earlier.Src) || mem.Overlap(r.Src, earlier.Dst)
 		if sharesMemory || r == earlier { // the runs of a persistent request share their job
 			return true
@@ -137,42 +137,42 @@ func (a *addressRange) add(m mem.Memory) {
 	}
 }
 
-// runWindow runs the first call of the window, and the following ones as long as they need not wait. It returns how
+// runInFlight runs the first call in flight, and the following ones as long as they need not wait. It returns how
 // many it has run. All but the last have succeeded.
-func (g *Group) runWindow() (ran int, err error) {
-	w := &g.window
-	first := w.at(0)
+func (g *Group) runInFlight() (ran int, err error) {
+	f := &g.inFlight
+	first := f.at(0)
 	if g.health.Err() == nil {
 		if err := g.startClaimed(g.log.Begun() + 1); err != nil {
 			_ = g.fail(first.ctx, err) // the calls then fail in their turn
 		}
 	}
 
-	if w.started == 0 {
-		defer w.slide()
+	if f.started == 0 {
+		defer f.pop()
 		return 1, g.dispatch(first.ctx, first.request)
 	}
 
-	// The queue learns of these calls only afterward, so the window starts behind its head meanwhile. That is safe
+	// The queue learns of these calls only afterward, so the first call in flight is not its head meanwhile. That is safe
 	// because a ready call skips the progress loop, which alone calls startQueued.
 	for {
-		err = g.runStarted(w.at(0))
-		w.slide()
+		err = g.runStarted(f.at(0))
+		f.pop()
 		ran++
-		if err != nil || !g.mesh.Runner.NextIsReady() {
+		if err != nil || !g.conns.Runner.NextIsReady() {
 			return ran, err
 		}
 	}
 }
 
-func (c *windowCall) releaseUnlessKept() {
+func (c *inFlightCall) releaseUnlessKept() {
 	if c.bound.mustRelease() {
 		c.bound.binding.Release()
 	}
 }
 
-// runStarted completes c, which is the first call of the window.
-func (g *Group) runStarted(c *windowCall) error {
+// runStarted completes c, which is the first call in flight.
+func (g *Group) runStarted(c *inFlightCall) error {
 	defer c.releaseUnlessKept()
 	defer g.buffers.End(&c.bound.binding) // in case the call never runs
 
@@ -185,35 +185,35 @@ func (g *Group) runStarted(c *windowCall) error {
 
 // startQueued starts the collectives that have been queued since the running one began. The runner calls it.
 func (g *Group) startQueued() error {
-	if g.window.started == 0 { // the running one is alone
+	if g.inFlight.started == 0 { // the running one is alone
 		return nil
 	}
 
 	g.queue.Lock()
-	g.window.claim(&g.queue)
+	g.inFlight.claim(&g.queue)
 	g.queue.Unlock()
 	return g.startClaimed(g.log.Begun())
 }
 
 // startClaimed starts the claimed calls in order, as far as possible. firstSeq is the sequence number of the first
-// call of the window. An error must abort the group.
+// call in flight. An error must abort the group.
 func (g *Group) startClaimed(firstSeq uint64) error {
-	w := &g.window
-	if w.started == 0 {
-		w.span = addressRange{start: ^uintptr(0)}
+	f := &g.inFlight
+	if f.started == 0 {
+		f.span = addressRange{start: ^uintptr(0)}
 	}
 
-	for w.started < w.len {
-		c := w.at(w.started)
-		if c.ctx.Err() != nil || w.conflicts(c.request) {
+	for f.started < f.len {
+		c := f.at(f.started)
+		if c.ctx.Err() != nil || f.conflicts(c.request) {
 			return nil
 		}
 
-		started, err := g.startCall(c, firstSeq+uint64(w.started))
+		started, err := g.startCall(c, firstSeq+uint64(f.started))
 		if started {
-			w.started++
-			w.span.add(c.request.Dst)
-			w.span.add(c.request.Src)
+			f.started++
+			f.span.add(c.request.Dst)
+			f.span.add(c.request.Src)
 		}
 		if !started || err != nil {
 			return err
@@ -224,7 +224,7 @@ func (g *Group) startClaimed(firstSeq uint64) error {
 
 // startCall starts c as collective seq, and reports whether it has done so. Whatever is wrong with the request is
 // left for dispatch to report.
-func (g *Group) startCall(c *windowCall, seq uint64) (started bool, err error) {
+func (g *Group) startCall(c *inFlightCall, seq uint64) (started bool, err error) {
 	c.bound = &c.own
 	if p := c.request.persistent; p != nil {
 		c.bound = p.bound
@@ -234,17 +234,17 @@ func (g *Group) startCall(c *windowCall, seq uint64) (started bool, err error) {
 
 	j := &c.bound.compiled.Job
 	binding := &c.bound.binding
-	if !g.mesh.Runner.CanOverlap(j) {
+	if !g.conns.Runner.CanOverlap(j) {
 		return false, nil
 	}
 	if !g.buffers.Valid(binding) && g.bind(c.bound, c.request) != nil {
 		return false, nil
 	}
-	g.window.hasBindings = true
+	g.inFlight.hasBindings = true
 
 	j.SetSeq(seq)
 	if g.buffers.Begin(binding) == nil {
-		started, err = g.mesh.Runner.Start(j)
+		started, err = g.conns.Runner.Start(j)
 	}
 	if !started {
 		g.buffers.End(binding)
@@ -258,13 +258,13 @@ func (g *Group) startCall(c *windowCall, seq uint64) (started bool, err error) {
 	return true, err
 }
 
-// abandonWindow releases the buffers of the calls in flight, after the runner has been closed. The calls then fail
+// abandonInFlight releases the buffers of the calls in flight, after the runner has been closed. The calls then fail
 // like any that has not been started.
-func (g *Group) abandonWindow() {
-	w := &g.window
-	for i := range w.started {
-		g.buffers.End(&w.at(i).bound.binding)
+func (g *Group) abandonInFlight() {
+	f := &g.inFlight
+	for i := range f.started {
+		g.buffers.End(&f.at(i).bound.binding)
 	}
-	w.started = 0
-	w.forget()
+	f.started = 0
+	f.forget()
 }

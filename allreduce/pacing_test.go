@@ -21,7 +21,7 @@ func afterLoss() allreduce.Config {
 	return c
 }
 
-// TestPacedCallsWithCounts runs GatherV and AllToAllV with blocks on both sides of every window.
+// TestPacedCallsWithCounts runs GatherV and AllToAllV with blocks on both sides of every credit limit.
 func TestPacedCallsWithCounts(t *testing.T) {
 	const ranks = 5
 	seed := testenv.Seed(t)

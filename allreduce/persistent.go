@@ -19,8 +19,8 @@ type Persistent struct {
 
 // prepared is the state of a Persistent.
 type prepared struct {
-	request Request        // its persistent field points back to this value
-	lease   *buffers.Lease // keeps the buffers allocated and registered; nil for a barrier
+	request Request       // its persistent field points back to this value
+	pins    *buffers.Pins // keeps the buffers allocated and registered; nil for a barrier
 	closed  atomic.Bool
 	runs    atomic.Int32         // the incomplete ones, except for a blocking collective on an idle group
 	spare   atomic.Pointer[Work] // of the latest started run; see newWork
@@ -73,7 +73,7 @@ func (p *prepared) prepareCollective(g *Group, r *Request) error {
 		return err
 	}
 
-	p.lease, err = g.buffers.LeaseCollective(r.hold(nil), r.Src, r.Dst)
+	p.pins, err = g.buffers.PinCollective(r.hold(nil), r.Src, r.Dst)
 	return err
 }
 
@@ -89,7 +89,7 @@ func (p *prepared) prepareMessages(g *Group, r *Request) error {
 	for i := range messages {
 		bufs[i] = messages[i].Data
 	}
-	p.lease, err = g.buffers.LeaseMessages(r.hold(nil), bufs...)
+	p.pins, err = g.buffers.PinMessages(r.hold(nil), bufs...)
 	return err
 }
 
@@ -125,5 +125,5 @@ func (p *Persistent) Close() error {
 	empty := newPrepared(Request{kind: r.kind, Collective: r.Collective})
 	empty.closed.Store(true)
 	p.state.Store(empty)
-	return p.g.buffers.Release(state.lease)
+	return p.g.buffers.Release(state.pins)
 }

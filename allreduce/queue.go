@@ -19,7 +19,7 @@ import (
 //	           |                                    ^
 //	           +------------- failQueued -----------+
 //
-// The collectives that follow the first one may make progress with it; see window.
+// The collectives that follow the first one may make progress with it; see inFlight.
 //
 // Group.mu is locked before the Tracker.
 type queue struct {
@@ -34,8 +34,8 @@ type queue struct {
 	head, tail   *Work
 	spare        []*Request // for the copies of queued requests, so that a Work does not have to hold one
 	running      bool       // head is running
-	claimed      int        // number of collectives, from head on, that are in the window
-	windowIsOpen bool       // the window of the running collective would take the next one
+	claimed      int        // number of collectives, from head on, that are in Group.inFlight
+	mayJoin      bool       // the next collective could overlap with the running one
 	advanced     bool       // a collective has completed since the latest call of CallersKeepUp
 	workerActive bool
 	closed       bool
@@ -83,9 +83,9 @@ func (g *Group) enqueue(ctx context.Context, w *Work, r *Request) {
 		q.ensureDriver()
 	}
 
-	if q.windowIsOpen && q.hasRemoteRanks {
-		q.windowIsOpen = false
-		g.mesh.Runner.Queued()
+	if q.mayJoin && q.hasRemoteRanks {
+		q.mayJoin = false
+		g.conns.Runner.Queued()
 	}
 }
 
@@ -238,7 +238,7 @@ func (g *Group) abandonHead(onWorker bool) {
 	q.startWorker()
 }
 
-// dispatchHead runs the first queued collective, and possibly more of the window. It returns their number and the
+// dispatchHead runs the first queued collective, and possibly more of those in flight. It returns their number and the
 // error of the last. The caller holds g.mu, and the queue's lock, which is released meanwhile.
 func (g *Group) dispatchHead() (completed int, err error) {
 	q := &g.queue
@@ -247,7 +247,7 @@ func (g *Group) dispatchHead() (completed int, err error) {
 
 	// Within a host, a single collective would complete before another one could overlap with it.
 	if q.hasRemoteRanks || q.head != q.tail {
-		g.window.claim(q)
+		g.inFlight.claim(q)
 	}
 
 	q.running = true
@@ -255,12 +255,12 @@ func (g *Group) dispatchHead() (completed int, err error) {
 	defer func() { // also in a panic, which the caller's deferred Unlock would turn into a fatal error
 		q.Lock()
 		q.running = false
-		q.windowIsOpen = false
-		q.claimed = g.window.len
+		q.mayJoin = false
+		q.claimed = g.inFlight.len
 	}()
 
-	if g.window.len > 0 {
-		return g.runWindow()
+	if g.inFlight.len > 0 {
+		return g.runInFlight()
 	}
 	return 1, g.dispatch(ctx, request)
 }

@@ -32,7 +32,7 @@ type Member struct {
 // Generation returns the number of the group's membership record. It is 1 for a newly formed group or
 // subgroup, and increases by at least 1 whenever Shrink or Grow returns a new group. If the store still
 // has an earlier run of the job from which all ranks have vanished, the numbers continue after that run's.
-func (g *Group) Generation() int { return g.mesh.Generation.Generation }
+func (g *Group) Generation() int { return g.conns.Generation.Generation }
 
 // Fence returns a fencing number, which is the same on all ranks of g. It exceeds that of every group that
 // g has replaced, and those of all earlier runs with the same job ID, even if they are still working behind
@@ -42,7 +42,7 @@ func (g *Group) Generation() int { return g.mesh.Generation.Generation }
 // run, as an embedded one never does, the clocks of the hosts must therefore differ by less than the time
 // between the starts of the two runs. Fencing numbers are described in "The Chubby lock service" (Burrows,
 // OSDI 2006) as sequencers.
-func (g *Group) Fence() uint64 { return g.mesh.Generation.Fence }
+func (g *Group) Fence() uint64 { return g.conns.Generation.Fence }
 
 // MemberID returns this rank's [Member.ID].
 func (g *Group) MemberID() string { return g.member(g.rank).ID }
@@ -57,7 +57,7 @@ func (g *Group) Members() []Member {
 }
 
 func (g *Group) member(rank int) Member {
-	m := &g.mesh.Generation.Members[rank]
+	m := &g.conns.Generation.Members[rank]
 	return Member{
 		ID:         m.ID,
 		Rank:       rank,
@@ -134,7 +134,7 @@ func (g *Group) Grow(ctx context.Context) (*Group, error) {
 		return g.admit(ctx)
 	case growStoreLost:
 		// This rank may not have noticed the loss yet, and then has no details.
-		cause := cmp.Or(g.mesh.Generation.State().Lost, ErrStoreLost)
+		cause := cmp.Or(g.conns.Generation.State().Lost, ErrStoreLost)
 		return nil, fmt.Errorf("grow: %w", cause)
 	default:
 		return g, nil
@@ -167,7 +167,7 @@ const (
 )
 
 func (g *Group) decideGrow() byte {
-	state := g.mesh.Generation.State()
+	state := g.conns.Generation.State()
 	switch {
 	case state.Lost != nil:
 		return growStoreLost
@@ -200,17 +200,17 @@ func (g *Group) change(ctx context.Context, op string, vote membership.Vote) (*G
 	limited, cancel := g.cfg.joinContext(ctx)
 	defer cancel()
 
-	var mesh *bootstrap.Mesh
+	var conns *bootstrap.Connections
 	err := g.control(ctx, op, func() (err error) {
-		mesh, err = g.mesh.Change(limited, vote)
+		conns, err = g.conns.Change(limited, vote)
 		return err
 	})
 	if err != nil {
 		return nil, fmt.Errorf("%s group of %d ranks: %w", op, g.size, ctxerr.Wrap(ctx, err))
 	}
 
-	next := newGroup(g.cfg, mesh)
-	lostRanks := g.mesh.Generation.Without(&mesh.Generation.Record)
+	next := newGroup(g.cfg, conns)
+	lostRanks := g.conns.Generation.Without(&conns.Generation.Record)
 	for _, rank := range lostRanks {
 		next.lost = append(next.lost, g.member(rank))
 	}
@@ -231,7 +231,7 @@ func (g *Group) change(ctx context.Context, op string, vote membership.Vote) (*G
 func (g *Group) Agree(ctx context.Context, flags uint64) (uint64, error) {
 	var agreed uint64
 	err := g.control(ctx, observe.Agree, func() (err error) {
-		agreed, err = g.mesh.Agree(ctx, flags, g.cfg.joinContext)
+		agreed, err = g.conns.Agree(ctx, flags, g.cfg.joinContext)
 		return err
 	})
 	if err != nil {

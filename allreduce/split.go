@@ -131,7 +131,7 @@ func (g *Group) split(ctx context.Context, caller wire.Caller, list []int, color
 		Key:      int64(key),
 		NameHash: hashText(o.name),
 		ListHash: hashText(fmt.Sprint(list)),
-		Numbers:  newNumberSet(g.mesh.SubgroupNumbers()),
+		Numbers:  newNumberSet(g.conns.SubgroupNumbers()),
 	}}
 	all := make([]splitArguments, g.size)
 	if err := g.doAs(ctx, caller, AllGatherRequest(all, own)); err != nil {
@@ -225,9 +225,9 @@ func (g *Group) subgroup(ctx context.Context, call uint64, all []splitArguments,
 	limited, cancel := g.cfg.joinContext(ctx)
 	defer cancel()
 
-	mesh, err := g.mesh.Split(limited, s)
+	conns, err := g.conns.Split(limited, s)
 	if err != nil {
 		return nil, ctxerr.Wrap(ctx, err)
 	}
-	return newGroup(g.cfg, mesh), nil
+	return newGroup(g.cfg, conns), nil
 }

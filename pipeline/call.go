@@ -18,7 +18,7 @@ type call struct {
 	job    *job.Job
 	place  job.Place
 	demand job.Demand
-	end    staging.Mark // of its scratch memory in the arena
+	end    staging.Mark // of its scratch memory in the startedScratch
 
 	events int   // in the current pass over the queue
 	asleep bool  // only a completion of the transport lets it progress

@@ -4,8 +4,8 @@ import "time"
 
 // If several hosts send to one at full speed, the switch has to queue the excess. One with small buffers drops it, and a
 // sender that loses its last packets waits 200 ms for a timeout. A rank that has seen its packets get lost therefore
-// paces its sends in Gather, Reduce and AllToAll: each has a window, which is a share of its receiver's budget.
-// This file decides when to pace and how large the windows are. pacing.go moves the data.
+// paces its sends in Gather, Reduce and AllToAll: each has credit, which is a share of its receiver's budget.
+// This file decides when to pace and how large the credit is. pacing.go moves the data.
 
 const (
 	// minBudget is the budget in bytes on a slow and short link. It is half the smallest buffer that we have tested.
@@ -13,17 +13,17 @@ const (
 	// maxBudget limits what a late receiver has to buffer for one sender.
 	maxBudget = 16 << 20
 
-	// maxShares is the most parts into which a budget is divided. Smaller windows would make the CPU the bottleneck, so
+	// maxShares is the most parts into which a budget is divided. Less credit would make the CPU the bottleneck, so
 	// any further senders exceed the budget.
 	maxShares = 8
-	// minWindow is the size in bytes up to which a route is never paced.
-	minWindow = minBudget / maxShares
+	// minCredit is the size in bytes up to which a route is never paced.
+	minCredit = minBudget / maxShares
 
 	// A budget lasts for two round trips, so that it can grow, and for the time in which busy processes answer.
 	answerTime = time.Millisecond
 	// The first budget fills a link of 1 Gbit/s.
 	initialBytesPerS = 1e9 / 8
-	// From maxPacedRoundTrip on, a window that fills the link overflows a small buffer anyway, and takes long to find.
+	// From maxPacedRoundTrip on, credit that fills the link overflows a small buffer anyway, and takes long to find.
 	maxPacedRoundTrip = 2 * time.Millisecond
 
 	// lossMemory is how long a rank paces after a loss. Finding out that it must go on may cost one timeout.
@@ -97,9 +97,9 @@ func (in *incast) noteDelivery(bytes int, elapsed time.Duration) {
 	in.budget = max(in.budget, int(min(proven, maxBudget)))
 }
 
-// windowFor returns the window in bytes of the route of p, whose receiver has the given budget. The route carries part
+// creditFor returns the credit in bytes of the route of p, whose receiver has the given budget. The route carries part
 // of the whole that converges there.
-func (p *pacer) windowFor(budget, part, whole int) int {
+func (p *pacer) creditFor(budget, part, whole int) int {
 	share := max(float64(part)/float64(whole), 1.0/maxShares)
 
 	// Between ranks that exchange blocks, the acknowledgments queue behind data, which doubles the round trip.

@@ -21,7 +21,7 @@ type shared struct {
 	connections *connections
 	node        *intranode.Node // nil without local peers
 	steps       *steps.Engine
-	memory      *staging.Buffer // the outbox of a flow that runs alone, or else the arena
+	memory      *staging.Buffer // the outbox of a flow that runs alone, or else the startedScratch
 	mappings    peerMappings
 	incast      incast
 
@@ -84,7 +84,7 @@ type flowState struct {
 	outbox       outboxLayout
 	withinHost   bool       // all ranks are local and on devices; see mayBorrow and waitsForBatch
 	rawInputs    bool       // local ranks pass their inputs without converting them; see isRawInput
-	carvedOutbox job.Buffer // in the arena; zero if the flow runs alone
+	carvedOutbox job.Buffer // in the startedScratch; zero if the flow runs alone
 	ownOutbox    mem.Memory // empty until it is needed
 }
 

@@ -37,7 +37,7 @@ func (r *Runner) Start(j *job.Job) (started bool, err error) {
 	if c.place.Ahead {
 		size += c.demand.Scratch
 	}
-	memory, ok := q.arena.take(size)
+	memory, ok := q.scratch.take(size)
 	if !ok {
 		return false, nil
 	}
@@ -126,7 +126,7 @@ func (r *Runner) hasRoom(c *call) bool {
 	return ahead+c.demand.Traffic <= maxTrafficAhead
 }
 
-// beginCall begins c in its part of the arena.
+// beginCall begins c in its part of the startedScratch.
 func (r *Runner) beginCall(c *call, memory staging.Span) error {
 	outbox := memory.Cut(c.demand.Outbox)
 	var scratch *staging.Span
@@ -138,7 +138,7 @@ func (r *Runner) beginCall(c *call, memory staging.Span) error {
 		return r.steps.Start(&c.steps, scratch)
 	}
 
-	c.loop.carvedOutbox = job.Buffer{Region: outbox.Region, Shared: r.queue.arena.shared, Off: outbox.Off}
+	c.loop.carvedOutbox = job.Buffer{Region: outbox.Region, Shared: r.queue.scratch.shared, Off: outbox.Off}
 	if scratch != nil {
 		c.loop.carveScratch(scratch)
 	} else if err := c.loop.allocScratch(); err != nil {

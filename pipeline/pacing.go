@@ -12,12 +12,12 @@ import (
 )
 
 // A rank decides alone whether it paces a call (see incast.go), and says so in the tag of its fingerprints. On a route
-// that converges with others, it then sends each sub-chunk in parts, and keeps at most a window of them unacknowledged:
+// that converges with others, it then sends each sub-chunk in parts, and keeps at most its credit unacknowledged:
 //
 //	sender      fingerprint, part, part             part             part, part
 //	receiver                             ack                  ack
 //
-// The first window needs no permission, and the last no acknowledgment. Each route has a window of its own, so a late
+// The first parts need no permission, and the last no acknowledgment. Each route has credit of its own, so a late
 // sender holds up no other one.
 //
 // An acknowledgment shares its stream with any data that its sender sends. The other rank stops reading at data that
@@ -31,11 +31,11 @@ const (
 	followsAck // the part was sent after the call's first acknowledgment on its route had arrived
 )
 
-// The tag of an acknowledgment holds the receiver's budget and the sender's window, in units of ackUnit bytes.
+// The tag of an acknowledgment holds the receiver's budget and the sender's credit, in units of ackUnit bytes.
 const (
 	ackUnit     = 1 << 10
 	budgetShift = 16
-	windowMask  = 1<<budgetShift - 1
+	creditMask  = 1<<budgetShift - 1
 )
 
 // pacing is the state of a flow's paced routes.
@@ -65,7 +65,7 @@ type pacer struct {
 	ackPosted bool
 
 	// These concern only a sender.
-	window  int  // bytes
+	credit  int  // bytes
 	unacked int  // bytes
 	acked   bool // an acknowledgment has arrived
 }
@@ -134,14 +134,14 @@ func (l *loop) setUpPacing() {
 		if route := &l.flow.Out[i]; l.pacesSends && l.mayPace(c, route) {
 			budget := cmp.Or(l.connections.peers[c.peer].budget, l.incast.initial)
 			p := l.addPacer(c, l.recvs)
-			p.window = p.windowFor(budget, 1, route.Senders)
+			p.credit = p.creditFor(budget, 1, route.Senders)
 		}
 	}
 }
 
 // mayPace reports whether c may carry parts. The answer is the same at both of its ends.
 func (l *loop) mayPace(c *channel, route *program.Route) bool {
-	return route.Senders > 1 && len(c.active) == 1 && l.routeBytes(c) > minWindow
+	return route.Senders > 1 && len(c.active) == 1 && l.routeBytes(c) > minCredit
 }
 
 // addPacer sets c.pacer and returns it. opposite lists the channels of the other direction.
@@ -177,7 +177,7 @@ func (l *loop) postParts(c *channel) (posted int) {
 	if peerSendsNoAcks {
 		l.pendingAcks -= len(p.acks)
 		p.acks = p.acks[:0]
-		p.window = 2 * p.total // unlimited, since a part is half a window
+		p.credit = 2 * p.total // unlimited, since a part is half the credit
 	}
 
 	if p.rest.Len > 0 && !p.posted && l.postPart(c) {
@@ -199,19 +199,19 @@ func (l *loop) postPart(c *channel) (ok bool) {
 		return l.wasPosted(p.Conn.PostRecv(req))
 	}
 
-	// With two parts per window, one is on its way while the other is being acknowledged.
-	req.Len = min(req.Len, p.window)
-	if p.window >= 2*minWindow {
-		req.Len = min(req.Len, p.window/2)
+	// With two parts in flight, one is on its way while the other is being acknowledged.
+	req.Len = min(req.Len, p.credit)
+	if p.credit >= 2*minCredit {
+		req.Len = min(req.Len, p.credit/2)
 	}
 
-	// Started calls take turns, or else their windows would add up.
-	windowIsFull := len(p.acks) > 0 && p.unacked+req.Len > p.window
-	if windowIsFull || l.place.Ahead {
+	// Started calls take turns, or else their credit would add up.
+	lacksCredit := len(p.acks) > 0 && p.unacked+req.Len > p.credit
+	if lacksCredit || l.place.Ahead {
 		return false
 	}
 
-	needsAck := p.left > p.window
+	needsAck := p.left > p.credit
 	if needsAck {
 		req.Tag ^= wantsAck
 	}
@@ -253,9 +253,9 @@ func (l *loop) postAck(c *channel) (ok bool) {
 		l.firstAck = time.Now()
 	}
 	budget := l.incast.budget
-	window := p.windowFor(budget, p.total, max(l.converging, p.total))
+	credit := p.creditFor(budget, p.total, max(l.converging, p.total))
 	req := l.ackRequest(c, ackSent)
-	req.Tag = uint32(budget/ackUnit)<<budgetShift | uint32(window/ackUnit)
+	req.Tag = uint32(budget/ackUnit)<<budgetShift | uint32(credit/ackUnit)
 	return l.wasPosted(p.Conn.PostSend(req))
 }
 
@@ -328,7 +328,7 @@ func (l *loop) completeAck(done *transport.Completion) error {
 	p := c.pacer
 	p.unacked -= l.popAck(p)
 	p.acked = true
-	p.window = max(int(done.Tag&windowMask)*ackUnit, minWindow)
+	p.credit = max(int(done.Tag&creditMask)*ackUnit, minCredit)
 	peer.budget = max(int(done.Tag>>budgetShift)*ackUnit, minBudget)
 	return nil
 }

@@ -22,8 +22,8 @@ type progressQueue struct {
 	shared
 	calls      [job.MaxInFlight]*call // by place, used cyclically; nil until first used
 	first, len int
-	demand     job.Demand // the sum over the calls
-	arena      arena      // in shared.memory
+	demand     job.Demand     // the sum over the calls
+	scratch    startedScratch // in shared.memory
 
 	startMore func() error // see Runner.OnQueued
 	queued    atomic.Bool  // startMore is due
@@ -61,7 +61,7 @@ func (q *progressQueue) next(j *job.Job, isFlow bool) *call {
 
 // push adds the result of next.
 func (q *progressQueue) push(c *call) {
-	c.end = q.arena.Mark()
+	c.end = q.scratch.Mark()
 	q.demand.Requests += c.demand.Requests
 	q.demand.Staged += c.demand.Staged
 	q.demand.Traffic += c.demand.Traffic
@@ -71,7 +71,7 @@ func (q *progressQueue) push(c *call) {
 // pop removes the oldest call.
 func (q *progressQueue) pop() {
 	c := q.at(0)
-	q.arena.FreeTo(c.end)
+	q.scratch.FreeTo(c.end)
 	q.demand.Requests -= c.demand.Requests
 	q.demand.Staged -= c.demand.Staged
 	q.demand.Traffic -= c.demand.Traffic
@@ -79,7 +79,7 @@ func (q *progressQueue) pop() {
 
 	if q.len == 0 { // start over, so that a repeated series of jobs finds its memory allocated and cached
 		q.first = 0
-		q.arena.reset()
+		q.scratch.reset()
 		return
 	}
 	q.first = (q.first + 1) % job.MaxInFlight

@@ -106,7 +106,7 @@ func (r *Runner) initQueue(memory *staging.Buffer) {
 		incast:      newIncast(&r.cfg),
 		variants:    map[variantKey]*program.Program{},
 	}
-	r.queue.arena = arena{buffer: memory, logger: r.cfg.Logger}
+	r.queue.scratch = startedScratch{buffer: memory, logger: r.cfg.Logger}
 	if r.node != nil {
 		r.queue.waiter = newMixedWaiter(r.tr, r.cfg.Host)
 	}

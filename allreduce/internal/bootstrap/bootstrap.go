@@ -20,79 +20,79 @@ import (
 	"github.com/ringo-ccl/ringo/pipeline"
 )
 
-// newMesh returns an unconnected Mesh, which must be closed.
-func newMesh(gen *membership.Generation, cfg Config) *Mesh {
-	m := &Mesh{
+// newConnections returns Connections that are not open yet, and must be closed.
+func newConnections(gen *membership.Generation, cfg Config) *Connections {
+	cs := &Connections{
 		Generation: gen,
 		Health:     health.New(gen, cfg.Config),
 		cfg:        cfg,
 		open:       map[string]openTransport{},
 	}
-	m.closing, m.cancel = context.WithCancel(context.Background())
-	if m.Pinner() == nil { // other groups inherit these, so that a rank names each fallback once
-		m.cfg.Pipeline.Pinner = &staging.Pinner{Logger: m.Health.Logger()}
-		m.cfg.Pipeline.PeerWarnings = &ipc.Warnings{Logger: m.Health.Logger()}
+	cs.closing, cs.cancel = context.WithCancel(context.Background())
+	if cs.Pinner() == nil { // other groups inherit these, so that a rank names each fallback once
+		cs.cfg.Pipeline.Pinner = &staging.Pinner{Logger: cs.Health.Logger()}
+		cs.cfg.Pipeline.PeerWarnings = &ipc.Warnings{Logger: cs.Health.Logger()}
 	}
-	return m
+	return cs
 }
 
-// Pinner returns the Pinner that m shares with its subgroups and later generations.
-func (m *Mesh) Pinner() *staging.Pinner { return m.cfg.Pipeline.Pinner }
+// Pinner returns the Pinner that cs shares with its subgroups and later generations.
+func (cs *Connections) Pinner() *staging.Pinner { return cs.cfg.Pipeline.Pinner }
 
-// establish connects the members, as drawn in the package comment. parent is the group that m is split
+// establish connects the members, as drawn in the package comment. parent is the group that cs is split
 // from, or nil. An error aborts the generation on all ranks.
-func (m *Mesh) establish(ctx context.Context, parent *Mesh) error {
-	bound, cancel := m.Health.Bind(ctx) // ends when any rank fails
+func (cs *Connections) establish(ctx context.Context, parent *Connections) error {
+	bound, cancel := cs.Health.Bind(ctx) // ends when any rank fails
 	defer cancel()
-	if err := m.runSteps(bound, parent); err != nil {
-		return m.fail(ctx, err)
+	if err := cs.runSteps(bound, parent); err != nil {
+		return cs.fail(ctx, err)
 	}
 
-	m.closeUnusedTransports()
-	m.warnOfFallbacks()
-	m.warnOfFailedNICs()
-	m.warnOfGPUDirect()
+	cs.closeUnusedTransports()
+	cs.warnOfFallbacks()
+	cs.warnOfFailedNICs()
+	cs.warnOfGPUDirect()
 	if parent == nil { // subgroups do not know each other's warnings
-		m.warnOfInterleavedSites()
+		cs.warnOfInterleavedSites()
 	}
-	m.Health.Attach(m, m.Host)
+	cs.Health.Attach(cs, cs.Host)
 	return nil
 }
 
 // runSteps runs the steps of the bootstrap that involve other ranks.
-func (m *Mesh) runSteps(ctx context.Context, parent *Mesh) error {
-	if err := m.exchangeMembers(ctx, parent); err != nil {
+func (cs *Connections) runSteps(ctx context.Context, parent *Connections) error {
+	if err := cs.exchangeMembers(ctx, parent); err != nil {
 		return err
 	}
-	if len(m.Generation.SuspectLink) > 0 {
-		if err := m.locate(ctx); err != nil {
+	if len(cs.Generation.SuspectLink) > 0 {
+		if err := cs.locate(ctx); err != nil {
 			return err
 		}
 	}
-	if err := m.shareMemory(ctx); err != nil {
+	if err := cs.shareMemory(ctx); err != nil {
 		return err
 	}
-	if err := m.connect(ctx, parent); err != nil {
+	if err := cs.connect(ctx, parent); err != nil {
 		return err
 	}
 
-	if m.Generation.First {
+	if cs.Generation.First {
 		return nil
 	}
-	return m.Generation.Confirm(ctx)
+	return cs.Generation.Confirm(ctx)
 }
 
 // fail aborts the generation and returns the most informative error.
-func (m *Mesh) fail(ctx context.Context, err error) error {
+func (cs *Connections) fail(ctx context.Context, err error) error {
 	if _, missing := errors.AsType[*rdzv.MissingError](err); missing {
-		m.Health.AwaitAbort(health.PublishTimeout) // the missing ranks may be waiting for a straggler
+		cs.Health.AwaitAbort(health.PublishTimeout) // the missing ranks may be waiting for a straggler
 	}
-	first := m.Health.Fail(ctx, err)
+	first := cs.Health.Fail(ctx, err)
 
 	// An error that has passed through the store keeps its text, but wraps only one sentinel error. Prefer
 	// err, with all its causes, if it says the same. All ranks find the same mismatch of settings,
 	// and the same unreachable ranks.
-	if errors.Is(err, errs.ErrConfigMismatch) || errors.Is(err, membership.ErrUnreachable) || m.isOwnEarlyFailure(first, err) {
+	if errors.Is(err, errs.ErrConfigMismatch) || errors.Is(err, membership.ErrUnreachable) || cs.isOwnEarlyFailure(first, err) {
 		return err
 	}
 	return first
@@ -100,21 +100,21 @@ func (m *Mesh) fail(ctx context.Context, err error) error {
 
 // isOwnEarlyFailure reports whether first, the group's error, is the published copy of err, with which
 // this rank failed before the exchange of member records was complete.
-func (m *Mesh) isOwnEarlyFailure(first, err error) bool {
+func (cs *Connections) isOwnEarlyFailure(first, err error) bool {
 	e, ok := errors.AsType[*errs.RankError](first)
-	if !ok || e.Rank != m.rank() || m.members != nil {
+	if !ok || e.Rank != cs.rank() || cs.members != nil {
 		return false
 	}
 	return strings.HasSuffix(e.Error(), ": "+err.Error())
 }
 
 // allGather exchanges one value per rank through the store, as JSON. what names the value in errors.
-func allGather[T any](ctx context.Context, m *Mesh, what string, own T) ([]T, error) {
+func allGather[T any](ctx context.Context, cs *Connections, what string, own T) ([]T, error) {
 	encoded, err := json.Marshal(own)
 	if err != nil {
 		return nil, err
 	}
-	texts, err := m.Generation.AllGather(ctx, string(encoded))
+	texts, err := cs.Generation.AllGather(ctx, string(encoded))
 	if err != nil {
 		return nil, err
 	}
@@ -122,31 +122,31 @@ func allGather[T any](ctx context.Context, m *Mesh, what string, own T) ([]T, er
 	values := make([]T, len(texts))
 	for rank, text := range texts {
 		if err := json.Unmarshal([]byte(text), &values[rank]); err != nil {
-			return nil, fmt.Errorf("malformed %s from rank %d: %w", what, m.Health.LaunchRank(rank), err)
+			return nil, fmt.Errorf("malformed %s from rank %d: %w", what, cs.Health.LaunchRank(rank), err)
 		}
 	}
 	return values, nil
 }
 
 // exchangeMembers exchanges addresses and selects the transports. The result is the same on all ranks.
-func (m *Mesh) exchangeMembers(ctx context.Context, parent *Mesh) error {
-	self := member{WireVersion: wire.Version, Settings: m.settings(), Location: m.cfg.Location, CPUs: readCPUReport(m.cfg.OnlineCPUs)}
-	self.Reported = strings.Join(m.cfg.reported, "\n")
-	self.HasGPU = m.cfg.Device != nil
+func (cs *Connections) exchangeMembers(ctx context.Context, parent *Connections) error {
+	self := member{WireVersion: wire.Version, Settings: cs.settings(), Location: cs.cfg.Location, CPUs: readCPUReport(cs.cfg.OnlineCPUs)}
+	self.Reported = strings.Join(cs.cfg.reported, "\n")
+	self.HasGPU = cs.cfg.Device != nil
 
 	// All ranks use one profile. Rank 0 publishes it, unless they all have it from the parent.
 	var inherited *calibration.Profile
 	if parent != nil {
 		inherited = parent.Profile
-	} else if m.rank() == 0 {
-		self.Profile = m.cfg.Profile
+	} else if cs.rank() == 0 {
+		self.Profile = cs.cfg.Profile
 	}
-	if err := m.openTransports(ctx, &self); err != nil {
+	if err := cs.openTransports(ctx, &self); err != nil {
 		return err
 	}
 
 	common, own := self.encode()
-	records, err := m.Generation.AllGather(ctx, common, own)
+	records, err := cs.Generation.AllGather(ctx, common, own)
 	if err != nil {
 		return err
 	}
@@ -155,61 +155,61 @@ func (m *Mesh) exchangeMembers(ctx context.Context, parent *Mesh) error {
 		return err
 	}
 	for rank := range members {
-		members[rank].Member = &m.Generation.Members[rank]
+		members[rank].Member = &cs.Generation.Members[rank]
 	}
 	inferMachines(members)
-	return m.adoptMembers(members)
+	return cs.adoptMembers(members)
 }
 
-// adoptMembers derives the shape of the group from the records of all ranks. It sets m.members only if
+// adoptMembers derives the shape of the group from the records of all ranks. It sets cs.members only if
 // it succeeds, which is how other code tells that the exchange is complete.
-func (m *Mesh) adoptMembers(members []member) error {
+func (cs *Connections) adoptMembers(members []member) error {
 	if err := checkSettings(members); err != nil {
 		return err
 	}
 	var err error
-	m.links, err = selectTransports(members, m.links.excluded...)
+	cs.links, err = selectTransports(members, cs.links.excluded...)
 	if err != nil {
 		return err
 	}
-	m.describeHost(members)
-	for _, o := range m.open {
-		m.configure(o.tr)
+	cs.describeHost(members)
+	for _, o := range cs.open {
+		cs.configure(o.tr)
 	}
 
-	m.members = members
-	m.Profile = members[0].Profile
-	m.cfg.reported = reportedByAny(members)
-	ownMachine := members[m.rank()].machine()
+	cs.members = members
+	cs.Profile = members[0].Profile
+	cs.cfg.reported = reportedByAny(members)
+	ownMachine := members[cs.rank()].machine()
 	for rank := range members {
 		if members[rank].machine() == ownMachine {
-			m.HostRanks = append(m.HostRanks, rank)
+			cs.HostRanks = append(cs.HostRanks, rank)
 		}
 	}
-	m.orderRing()
-	m.sizeScratch()
+	cs.orderRing()
+	cs.sizeScratch()
 	return nil
 }
 
 // sizeScratch selects the sub-chunk size, and creates a pool that suits it.
-func (m *Mesh) sizeScratch() {
-	m.coarse = slices.ContainsFunc(m.members, func(r member) bool { return r.HasGPU })
+func (cs *Connections) sizeScratch() {
+	cs.coarse = slices.ContainsFunc(cs.members, func(r member) bool { return r.HasGPU })
 
-	c := m.pipelineConfig()
-	m.SubChunk = c.MaxSubChunk()
-	limit := c.PoolLimit(m.cfg.PoolLimit)
-	m.pool = mempool.NewPool(mempool.PoolConfig{Limit: limit, Logger: m.Health.Logger()})
+	c := cs.pipelineConfig()
+	cs.SubChunk = c.MaxSubChunk()
+	limit := c.PoolLimit(cs.cfg.PoolLimit)
+	cs.pool = mempool.NewPool(mempool.PoolConfig{Limit: limit, Logger: cs.Health.Logger()})
 }
 
 // settings returns the "name=value" lines that must agree between ranks.
-func (m *Mesh) settings() string {
+func (cs *Connections) settings() string {
 	// Only the first generation compares the sizes that the ranks requested. A rank that joins later
 	// may request any size that exceeds its rank.
-	size := m.size()
-	if m.Generation.First {
-		size = m.Generation.Members[m.rank()].WorldSize
+	size := cs.size()
+	if cs.Generation.First {
+		size = cs.Generation.Members[cs.rank()].WorldSize
 	}
-	return fmt.Sprintf("%s\nworld size=%d\nring order=%v", m.cfg.terms(), size, m.cfg.RingOrder)
+	return fmt.Sprintf("%s\nworld size=%d\nring order=%v", cs.cfg.terms(), size, cs.cfg.RingOrder)
 }
 
 // terms returns the settings that a rank can compare with those of a running group before it is admitted.
@@ -219,21 +219,21 @@ func (c *Config) terms() string {
 }
 
 // pipelineConfig completes Config.Pipeline with what is known about this generation.
-func (m *Mesh) pipelineConfig() pipeline.Config {
-	c := m.cfg.Pipeline
-	c.WorldSize = m.size()
-	c.Host = m.Host
-	c.Logger = m.Health.Logger()
-	c.Log = &m.Health.Ops
-	c.Coarse = m.coarse
-	if m.cfg.Conns == 0 { // connections that the user has not asked for must not slow down small calls
+func (cs *Connections) pipelineConfig() pipeline.Config {
+	c := cs.cfg.Pipeline
+	c.WorldSize = cs.size()
+	c.Host = cs.Host
+	c.Logger = cs.Health.Logger()
+	c.Log = &cs.Health.Ops
+	c.Coarse = cs.coarse
+	if cs.cfg.Conns == 0 { // connections that the user has not asked for must not slow down small calls
 		c.MinStriped = minStriped
-		c.Ports = m.fewestPorts()
+		c.Ports = cs.fewestPorts()
 	}
-	if m.Depth != 0 { // set by connect
-		c.Depth = m.Depth
-		m.fitToPath(&c)
-		m.allowPacing(&c)
+	if cs.Depth != 0 { // set by connect
+		c.Depth = cs.Depth
+		cs.fitToPath(&c)
+		cs.allowPacing(&c)
 	}
 	return c
 }

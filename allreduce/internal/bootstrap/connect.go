@@ -20,7 +20,7 @@ import (
 const MaxConns = wire.MaxSockets
 
 // A connector opens connections on demand, without the store. Of two ranks, the lower one dials. Each
-// pair has Mesh.connsTo connections.
+// pair has Connections.connsTo connections.
 //
 // All peers dial the same listener, in no particular order. A rank that waits for one peer may therefore
 // accept another, and keeps that connection until it is needed.
@@ -41,17 +41,17 @@ type connector struct {
 	conns     map[int][]transport.Conn // by rank and index
 }
 
-// newConnector returns a connector for the message transport of m.
-func newConnector(m *Mesh) *connector {
-	name := m.links.messages
+// newConnector returns a connector for the message transport of cs.
+func newConnector(cs *Connections) *connector {
+	name := cs.links.messages
 	return &connector{
-		openTransport: m.open[name],
-		rank:          m.rank(),
-		count:         m.connsTo,
-		addr:          func(rank int) string { return m.members[rank].endpoint(name).Addr },
+		openTransport: cs.open[name],
+		rank:          cs.rank(),
+		count:         cs.connsTo,
+		addr:          func(rank int) string { return cs.members[rank].endpoint(name).Addr },
 		setWaitingFor: func(int) {},
-		members:       m.members,
-		health:        m.Health,
+		members:       cs.members,
+		health:        cs.Health,
 		surveyed:      map[int]bool{},
 		conns:         map[int][]transport.Conn{},
 	}

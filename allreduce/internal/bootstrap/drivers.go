@@ -106,34 +106,34 @@ func (b *builder) Prepare(ctx context.Context, store *rdzv.Handle) error {
 
 // openTransports opens every driver that is available on this host and records the outcome in
 // self.
-func (m *Mesh) openTransports(ctx context.Context, self *member) error {
-	m.identity = m.cfg.identity(m.Generation.Store(), m.Generation.ID, m.rank(), m.size())
-	m.identity.Logger = m.Health.Logger()
-	if err := m.cfg.openDrivers(ctx, m.identity, m.open, self); err != nil {
+func (cs *Connections) openTransports(ctx context.Context, self *member) error {
+	cs.identity = cs.cfg.identity(cs.Generation.Store(), cs.Generation.ID, cs.rank(), cs.size())
+	cs.identity.Logger = cs.Health.Logger()
+	if err := cs.cfg.openDrivers(ctx, cs.identity, cs.open, self); err != nil {
 		return err
 	}
 
 	// A rank that has lost its only network transport, for example for lack of file descriptors, fails
 	// alone. After the exchange, all ranks would fail for lack of a common transport.
-	if f, lost := self.failure(m.previousTransport); lost && !self.hasNetworkTransport() {
+	if f, lost := self.failure(cs.previousTransport); lost && !self.hasNetworkTransport() {
 		return fmt.Errorf("transport %s is no longer available on this host: %s", f.Transport, f.Cause)
 	}
 	return nil
 }
 
 // openInstance opens another instance of the named transport, with a job ID of its own. If that has a choice
-// of NICs, it uses the same one as m.Transport.
-func (m *Mesh) openInstance(ctx context.Context, name string, job uint64) (openTransport, error) {
-	id := m.identity
+// of NICs, it uses the same one as cs.Transport.
+func (cs *Connections) openInstance(ctx context.Context, name string, job uint64) (openTransport, error) {
+	id := cs.identity
 	id.Job = job
-	o, err := openDriver(ctx, m.cfg.driver(name), id)
+	o, err := openDriver(ctx, cs.cfg.driver(name), id)
 	if err != nil {
 		return openTransport{}, err
 	}
 
-	m.configure(o.tr)
-	if assigner, ok := o.tr.(extension.NICAssigner); ok && m.cfg.layout != nil {
-		assigner.AssignNIC(m.cfg.layout.ranks, m.cfg.layout.self)
+	cs.configure(o.tr)
+	if assigner, ok := o.tr.(extension.NICAssigner); ok && cs.cfg.layout != nil {
+		assigner.AssignNIC(cs.cfg.layout.ranks, cs.cfg.layout.self)
 	}
 	return o, nil
 }
@@ -175,11 +175,11 @@ func (m *member) addTransport(name string, o openTransport) {
 }
 
 // closeUnusedTransports closes the candidates that were not selected.
-func (m *Mesh) closeUnusedTransports() {
-	for name, o := range m.open {
-		if name != m.links.messages && name != m.links.memory {
+func (cs *Connections) closeUnusedTransports() {
+	for name, o := range cs.open {
+		if name != cs.links.messages && name != cs.links.memory {
 			_ = o.close() // the group does not depend on it
-			delete(m.open, name)
+			delete(cs.open, name)
 		}
 	}
 }

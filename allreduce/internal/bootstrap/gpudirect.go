@@ -13,31 +13,31 @@ import (
 
 // checkGPUDirect tests whether the NICs can access Config.Device, and records the faults of all ranks.
 // The transport would do so on first use anyway, but then every rank would warn.
-func (m *Mesh) checkGPUDirect(ctx context.Context) error {
+func (cs *Connections) checkGPUDirect(ctx context.Context) error {
 	// All ranks agree on this condition, unlike on those below.
-	hasGPU := slices.ContainsFunc(m.members, func(r member) bool { return r.HasGPU })
-	if m.NICs == nil || !hasGPU || m.size() == 1 {
+	hasGPU := slices.ContainsFunc(cs.members, func(r member) bool { return r.HasGPU })
+	if cs.NICs == nil || !hasGPU || cs.size() == 1 {
 		return nil
 	}
 
 	usable := false
-	checker, canCheck := m.Transport.(extension.GPUDirectChecker)
-	if canCheck && m.cfg.Device != nil && m.cfg.Pipeline.GPUPath == job.GPUDirectRDMA {
+	checker, canCheck := cs.Transport.(extension.GPUDirectChecker)
+	if canCheck && cs.cfg.Device != nil && cs.cfg.Pipeline.GPUPath == job.GPUDirectRDMA {
 		// After an error, the first use of the GPU repeats the test.
-		m.gpuDirectFaults, usable, _ = checker.CheckGPUDirect(ctx, m.cfg.Device)
+		cs.gpuDirectFaults, usable, _ = checker.CheckGPUDirect(ctx, cs.cfg.Device)
 	}
 
 	var own gpuDirectReport
-	for _, fault := range m.gpuDirectFaults {
+	for _, fault := range cs.gpuDirectFaults {
 		own.Causes = append(own.Causes, fault.Cause)
 	}
 	if len(own.Causes) > 0 && !usable {
-		m.GPUDirectError = m.gpuDirectFaults[0]
+		cs.GPUDirectError = cs.gpuDirectFaults[0]
 		own.AllNICs = true
 	}
 
 	var err error
-	m.gpuDirectReports, err = allGather(ctx, m, "result of the GPUDirect test", own)
+	cs.gpuDirectReports, err = allGather(ctx, cs, "result of the GPUDirect test", own)
 	return err
 }
 
@@ -47,23 +47,23 @@ type gpuDirectReport struct {
 	AllNICs bool     `json:",omitempty"` // the rank has no GPUDirect RDMA at all
 }
 
-// warnOfGPUDirect logs one warning for each cause in m.gpuDirectReports, unless the job has already warned
+// warnOfGPUDirect logs one warning for each cause in cs.gpuDirectReports, unless the job has already warned
 // of it on the same hosts.
-func (m *Mesh) warnOfGPUDirect() {
+func (cs *Connections) warnOfGPUDirect() {
 	ranksByCause := map[string][]int{}
 	isNew := map[string]bool{}
-	for rank, report := range m.gpuDirectReports {
+	for rank, report := range cs.gpuDirectReports {
 		for _, code := range report.Causes {
 			ranksByCause[code] = append(ranksByCause[code], rank)
-			if m.markReported(m.members[rank].Host + " " + code) {
+			if cs.markReported(cs.members[rank].Host + " " + code) {
 				isNew[code] = true
 			}
 		}
 	}
 
-	for _, fault := range m.gpuDirectFaults {
+	for _, fault := range cs.gpuDirectFaults {
 		if isNew[fault.Cause] {
-			m.logGPUDirectFault(fault, ranksByCause[fault.Cause])
+			cs.logGPUDirectFault(fault, ranksByCause[fault.Cause])
 		}
 	}
 }
@@ -71,22 +71,22 @@ func (m *Mesh) warnOfGPUDirect() {
 // logGPUDirectFault logs a fault of this rank, whose cause the given ranks share. One of them warns, and the
 // others log their details as information. A rank whose own NICs fail goes first, because the others may
 // blame their distance to the same NIC.
-func (m *Mesh) logGPUDirectFault(fault *transport.GPUDirectError, ranks []int) {
+func (cs *Connections) logGPUDirectFault(fault *transport.GPUDirectError, ranks []int) {
 	speaker := ranks[0]
-	hasNone := func(rank int) bool { return m.gpuDirectReports[rank].AllNICs }
+	hasNone := func(rank int) bool { return cs.gpuDirectReports[rank].AllNICs }
 	if i := slices.IndexFunc(ranks, hasNone); i >= 0 {
 		speaker = ranks[i]
 	}
 
 	level := slog.LevelInfo
-	if speaker == m.rank() {
+	if speaker == cs.rank() {
 		level = slog.LevelWarn
 	}
 
 	message := "GPUDirect RDMA is unavailable, falling back to host memory"
-	if m.GPUDirectError == nil {
+	if cs.GPUDirectError == nil {
 		message = "GPUDirect RDMA is unavailable on a NIC, whose connections fall back to host memory"
 	}
-	m.Health.Logger().Log(context.Background(), level, message,
-		"device", m.cfg.Device, "affects", m.Health.Phrase(ranks), "cause", fault, "fix", fault.Fix, cause.Code(fault.Cause).Attr())
+	cs.Health.Logger().Log(context.Background(), level, message,
+		"device", cs.cfg.Device, "affects", cs.Health.Phrase(ranks), "cause", fault, "fix", fault.Fix, cause.Code(fault.Cause).Attr())
 }

@@ -12,7 +12,7 @@ import (
 // This file is the only place that decides how ranks share CPUs (docs/adr/waiting.md). It has two
 // results:
 //
-//   - Mesh.Host depends on binding and quotas, and tells the transports and engines how to wait.
+//   - Connections.Host depends on binding and quotas, and tells the transports and engines how to wait.
 //   - onlineCPUs depends on the machine alone, and goes to the tuner, whose choices affect results.
 
 // A cpuReport is the part of a member record that describes the rank's CPUs.
@@ -38,10 +38,10 @@ type occupant struct {
 	allowance  hostinfo.Allowance
 }
 
-// describeHost sets m.Host from the records of all ranks and from the occupants that m has inherited.
-func (m *Mesh) describeHost(members []member) {
-	self := &members[m.rank()]
-	occupants := m.cfg.outsiders(members)
+// describeHost sets cs.Host from the records of all ranks and from the occupants that cs has inherited.
+func (cs *Connections) describeHost(members []member) {
+	self := &members[cs.rank()]
+	occupants := cs.cfg.outsiders(members)
 	occupants = slices.Grow(occupants, len(members))
 	for rank := range members {
 		r := &members[rank]
@@ -58,14 +58,14 @@ func (m *Mesh) describeHost(members []member) {
 
 	// Launch ranks give the same order in all subgroups, which therefore agree on the home CPUs.
 	slices.SortFunc(occupants, func(a, b occupant) int { return cmp.Compare(a.launchRank, b.launchRank) })
-	m.cfg.occupants = occupants
+	cs.cfg.occupants = occupants
 
 	allowances := make([]hostinfo.Allowance, len(occupants))
 	for i, o := range occupants {
 		allowances[i] = o.allowance
 	}
 	isSelf := func(o occupant) bool { return o.launchRank == self.LaunchRank }
-	m.Host = shareCPUs(allowances, slices.IndexFunc(occupants, isSelf))
+	cs.Host = shareCPUs(allowances, slices.IndexFunc(occupants, isSelf))
 }
 
 // outsiders returns the inherited occupants that are not among members. They keep using their CPUs until
@@ -84,30 +84,30 @@ func (c *Config) outsiders(members []member) []occupant {
 	})
 }
 
-// configure passes m.Host and Config.Conns to tr.
-func (m *Mesh) configure(tr transport.Transport) {
+// configure passes cs.Host and Config.Conns to tr.
+func (cs *Connections) configure(tr transport.Transport) {
 	if setter, ok := tr.(extension.HostSetter); ok {
-		setter.SetHost(m.Host)
+		setter.SetHost(cs.Host)
 	}
-	if multisocket, ok := tr.(extension.Multisocket); ok && m.cfg.Conns != 0 {
-		multisocket.SetSockets(m.cfg.Conns)
+	if multisocket, ok := tr.(extension.Multisocket); ok && cs.cfg.Conns != 0 {
+		multisocket.SetSockets(cs.cfg.Conns)
 	}
 }
 
 // LogCPULimits reports if the host is oversubscribed although the machine has a CPU for every rank.
-func (m *Mesh) LogCPULimits() {
-	online := m.members[m.rank()].CPUs.Online
-	if m.Host.Oversubscribed() && m.Host.Ranks <= online {
-		m.cfg.Logger.Info("CPU binding, a CPU quota or GOMAXPROCS leaves some ranks of this host without a CPU of their own",
-			"ranks", m.Host.Ranks, "usable_cpus", m.Host.CPUs, "online_cpus", online)
+func (cs *Connections) LogCPULimits() {
+	online := cs.members[cs.rank()].CPUs.Online
+	if cs.Host.Oversubscribed() && cs.Host.Ranks <= online {
+		cs.cfg.Logger.Info("CPU binding, a CPU quota or GOMAXPROCS leaves some ranks of this host without a CPU of their own",
+			"ranks", cs.Host.Ranks, "usable_cpus", cs.Host.CPUs, "online_cpus", online)
 	}
 }
 
-// onlineCPUs returns the number of CPUs of each host in m.links.machines.
-func (m *Mesh) onlineCPUs() []int {
+// onlineCPUs returns the number of CPUs of each host in cs.links.machines.
+func (cs *Connections) onlineCPUs() []int {
 	var counts []int
-	for _, ranks := range m.links.machines {
-		counts = append(counts, m.members[ranks[0]].CPUs.Online)
+	for _, ranks := range cs.links.machines {
+		counts = append(counts, cs.members[ranks[0]].CPUs.Online)
 	}
 	return counts
 }

@@ -131,11 +131,11 @@ func memberOn(kernel string, launchRank int, a hostinfo.Allowance) member {
 	}
 }
 
-// described returns the mesh of members[0] in a group that inherits cfg.
-func described(cfg Config, members ...member) *Mesh {
-	m := &Mesh{Generation: &membership.Generation{}, cfg: cfg}
-	m.describeHost(members)
-	return m
+// described returns the connections of members[0] in a group that inherits cfg.
+func described(cfg Config, members ...member) *Connections {
+	cs := &Connections{Generation: &membership.Generation{}, cfg: cfg}
+	cs.describeHost(members)
+	return cs
 }
 
 func TestHostCountsOnlyItsOwnRanks(t *testing.T) {

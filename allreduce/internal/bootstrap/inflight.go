@@ -16,31 +16,31 @@ const (
 )
 
 // bytesIn returns what a link between the hosts carries in d, up to a limit that no queue reaches.
-func (m *Mesh) bytesIn(d time.Duration) int {
-	bits := float64(d.Nanoseconds()) * cmp.Or(m.Path.GbitPerS, assumedGbitPerS)
+func (cs *Connections) bytesIn(d time.Duration) int {
+	bits := float64(d.Nanoseconds()) * cmp.Or(cs.Path.GbitPerS, assumedGbitPerS)
 	return int(min(max(bits/8, 0), 1<<30))
 }
 
 // BandwidthDelay returns the bytes that a stream of messages must keep in flight. It is the same on all ranks.
-func (m *Mesh) BandwidthDelay() int {
-	if !m.usesNetwork() {
+func (cs *Connections) BandwidthDelay() int {
+	if !cs.usesNetwork() {
 		return 0
 	}
-	return m.bytesIn(cmp.Or(m.Path.RoundTrip, assumedRoundTrip))
+	return cs.bytesIn(cmp.Or(cs.Path.RoundTrip, assumedRoundTrip))
 }
 
 // fitToPath lets the pipeline keep enough data in flight, except where the user has chosen a setting.
-func (m *Mesh) fitToPath(c *pipeline.Config) {
-	if m.Path.RoundTrip == 0 {
+func (cs *Connections) fitToPath(c *pipeline.Config) {
+	if cs.Path.RoundTrip == 0 {
 		return
 	}
-	if m.cfg.Pipeline.SubChunk == 0 {
-		c.InTransit = m.bytesIn(m.Path.RoundTrip / 2)
+	if cs.cfg.Pipeline.SubChunk == 0 {
+		c.InTransit = cs.bytesIn(cs.Path.RoundTrip / 2)
 	}
 
 	// A socket takes data without a posted receive, and completes a send before it has arrived.
-	_, buffers := m.Transport.(transport.Flusher)
-	if m.cfg.Pipeline.Depth == 0 && !buffers {
-		c.Outstanding = m.bytesIn(m.Path.RoundTrip)
+	_, buffers := cs.Transport.(transport.Flusher)
+	if cs.cfg.Pipeline.Depth == 0 && !buffers {
+		c.Outstanding = cs.bytesIn(cs.Path.RoundTrip)
 	}
 }

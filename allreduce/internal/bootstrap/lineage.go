@@ -17,7 +17,7 @@ import (
 
 // Join forms the first generation of a lineage, or enters a running one; see [membership.Join]. It
 // completes store with the terms and the beacon that follow from cfg.
-func Join(ctx context.Context, store membership.Config, limit membership.Limit, cfg Config) (*Mesh, error) {
+func Join(ctx context.Context, store membership.Config, limit membership.Limit, cfg Config) (*Connections, error) {
 	store.Terms = membership.Terms{Settings: cfg.terms(), MinSize: cfg.MinSize}
 	store.OpenBeacon = func(ctx context.Context, opened *rdzv.Handle, handle membership.Handler) membership.Beacon {
 		return openBeacon(ctx, &cfg, opened, store.Launch.Rank, handle)
@@ -28,104 +28,104 @@ func Join(ctx context.Context, store membership.Config, limit membership.Limit, 
 	if err != nil {
 		return nil, err
 	}
-	b.mesh.node = node
-	return b.mesh, nil
+	b.conns.node = node
+	return b.conns, nil
 }
 
 // A builder connects the generations that package membership forms. It implements [membership.DataPlane].
 type builder struct {
 	cfg    Config
 	launch *launcher.Launch // set on a joining rank
-	base   *Mesh            // the group that is being replaced; nil on a joining rank
-	mesh   *Mesh            // the result
+	base   *Connections     // the group that is being replaced; nil on a joining rank
+	conns  *Connections     // the result
 }
 
 // Connect implements [membership.DataPlane].
 func (b *builder) Connect(ctx context.Context, gen *membership.Generation) error {
-	m := b.newMesh(gen)
-	err := m.establish(ctx, nil)
+	cs := b.newConnections(gen)
+	err := cs.establish(ctx, nil)
 	if err == nil {
-		b.mesh = m
+		b.conns = cs
 		return nil
 	}
 	if !gen.First {
-		_ = m.Close(ctx, nil) // err is more informative
+		_ = cs.Close(ctx, nil) // err is more informative
 		return err
 	}
 
 	// After the exchange of addresses, other ranks may have finished. A lost peer, or a mismatch in their
 	// first calls, then counts as a failure just after bootstrap: the first operation reports it, and all
 	// ranks can Shrink.
-	exchanged := m.members != nil
+	exchanged := cs.members != nil
 	peerLost := errors.Is(err, transport.ErrPeerLost)
 	if exchanged && (peerLost || errors.Is(err, errs.ErrMismatch)) {
-		m.Disconnect()
-		b.mesh = m
+		cs.Disconnect()
+		b.conns = cs
 		return nil
 	}
 
 	// The record may include the request of a process that had already crashed and will be restarted.
 	interrupted := !exchanged && (peerLost || errors.Is(err, errs.ErrPeerLeft))
-	err = errors.Join(err, m.Close(ctx, nil))
+	err = errors.Join(err, cs.Close(ctx, nil))
 	if interrupted {
 		return &membership.InterruptedError{Cause: err}
 	}
 	return err
 }
 
-func (b *builder) newMesh(gen *membership.Generation) *Mesh {
+func (b *builder) newConnections(gen *membership.Generation) *Connections {
 	if b.base == nil {
 		cfg := b.cfg
 		if !gen.First { // the order refers to other ranks, and the members drop theirs too
 			cfg.RingOrder = nil
 		}
-		return newMesh(gen, cfg)
+		return newConnections(gen, cfg)
 	}
 
-	m := newMesh(gen, b.base.inherit(gen))
-	m.previousTransport = b.base.links.messages
+	cs := newConnections(gen, b.base.inherit(gen))
+	cs.previousTransport = b.base.links.messages
 	hasNewMembers := len(gen.Without(&b.base.Generation.Record)) > 0
 	if !hasNewMembers { // which would not know the exclusions
-		m.links.excluded = b.base.links.excluded
+		cs.links.excluded = b.base.links.excluded
 	}
-	return m
+	return cs
 }
 
 // inherit returns the configuration for gen. A ring order is kept unless gen has additional members.
-func (m *Mesh) inherit(gen *membership.Generation) Config {
-	cfg := m.cfg
-	cfg.Profile = m.Profile
-	cfg.RingOrder = m.Generation.Translate(cfg.RingOrder, &gen.Record)
+func (cs *Connections) inherit(gen *membership.Generation) Config {
+	cfg := cs.cfg
+	cfg.Profile = cs.Profile
+	cfg.RingOrder = cs.Generation.Translate(cfg.RingOrder, &gen.Record)
 	if len(cfg.RingOrder) != len(gen.Members) {
 		cfg.RingOrder = nil
 	}
 	return cfg
 }
 
-// begin starts a call that uses m.node. The context is also canceled by Close.
-func (m *Mesh) begin(ctx context.Context) (_ context.Context, end func(), err error) {
-	if m.closing.Err() != nil {
+// begin starts a call that uses cs.node. The context is also canceled by Close.
+func (cs *Connections) begin(ctx context.Context) (_ context.Context, end func(), err error) {
+	if cs.closing.Err() != nil {
 		return nil, nil, errs.ErrClosed
 	}
-	if !m.mu.TryLock() {
+	if !cs.mu.TryLock() {
 		return nil, nil, errs.Invalidf("another call of Shrink, Grow, Agree, Split or Sub is in progress on this group")
 	}
-	if m.node == nil {
-		m.mu.Unlock()
+	if cs.node == nil {
+		cs.mu.Unlock()
 		return nil, nil, errs.Invalidf("Shrink or Grow has replaced this group; use the group it returned")
 	}
 
 	ctx, cancel := context.WithCancelCause(ctx)
-	stop := context.AfterFunc(m.closing, func() { cancel(errs.ErrClosed) })
+	stop := context.AfterFunc(cs.closing, func() { cancel(errs.ErrClosed) })
 	end = func() {
 		stop()
 		cancel(nil)
-		m.mu.Unlock()
+		cs.mu.Unlock()
 	}
 	return ctx, end, nil
 }
 
-// A Subgroup describes the result of [Mesh.Split]. It is the same on all members.
+// A Subgroup describes the result of [Connections.Split]. It is the same on all members.
 type Subgroup struct {
 	Key   string // unique among all subgroups that the parent ever has
 	Ranks []int  // in the parent, including this one
@@ -135,32 +135,32 @@ type Subgroup struct {
 }
 
 // Split forms a new lineage for s.
-func (m *Mesh) Split(ctx context.Context, s Subgroup) (*Mesh, error) {
-	ctx, end, err := m.begin(ctx)
+func (cs *Connections) Split(ctx context.Context, s Subgroup) (*Connections, error) {
+	ctx, end, err := cs.begin(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer end()
-	ctx, cancel := m.Health.Bind(ctx)
+	ctx, cancel := cs.Health.Bind(ctx)
 	defer cancel()
-	if err := m.Generation.State().Lost; err != nil {
+	if err := cs.Generation.State().Lost; err != nil {
 		return nil, err
 	}
 
-	key := fmt.Sprintf("%x.%s", m.Generation.ID, s.Key)
-	node := m.node.Child(key, slices.Index(s.Ranks, m.rank()), len(s.Ranks))
+	key := fmt.Sprintf("%x.%s", cs.Generation.ID, s.Key)
+	node := cs.node.Child(key, slices.Index(s.Ranks, cs.rank()), len(s.Ranks))
 	gen, err := node.Next(ctx, nil)
 	if err != nil {
 		return nil, errors.Join(err, node.Close())
 	}
 
-	cfg := m.inherit(gen)
+	cfg := cs.inherit(gen)
 	cfg.Name = s.Name
 	cfg.Number = s.Number
-	child := newMesh(gen, cfg)
+	child := newConnections(gen, cfg)
 	child.node = node
-	child.links.excluded = m.links.excluded
-	if err := child.establish(ctx, m); err != nil {
+	child.links.excluded = cs.links.excluded
+	if err := child.establish(ctx, cs); err != nil {
 		return nil, errors.Join(&membership.AttemptError{Group: "subgroup", Cause: err}, child.Close(ctx, nil))
 	}
 	node.Use(gen)
@@ -168,76 +168,76 @@ func (m *Mesh) Split(ctx context.Context, s Subgroup) (*Mesh, error) {
 }
 
 // Agree implements allreduce.Group.Agree.
-func (m *Mesh) Agree(ctx context.Context, flags uint64, limit membership.Limit) (uint64, error) {
-	ctx, end, err := m.begin(ctx)
+func (cs *Connections) Agree(ctx context.Context, flags uint64, limit membership.Limit) (uint64, error) {
+	ctx, end, err := cs.begin(ctx)
 	if err != nil {
 		return 0, err
 	}
 	defer end()
 
 	beganInTime := ctx.Err() == nil
-	flags, err = m.awaitAgreement(ctx, flags, limit)
+	flags, err = cs.awaitAgreement(ctx, flags, limit)
 	if errors.Is(err, membership.ErrSkipped) {
 		err = fmt.Errorf("%w: %w", errs.ErrMismatch, err)
 	}
-	return flags, m.nameMissing(err, "Agree", m.Generation, beganInTime)
+	return flags, cs.nameMissing(err, "Agree", cs.Generation, beganInTime)
 }
 
 // awaitAgreement resumes the agreement each time that limit expires only because ranks of a healthy group are late.
-func (m *Mesh) awaitAgreement(ctx context.Context, flags uint64, limit membership.Limit) (uint64, error) {
+func (cs *Connections) awaitAgreement(ctx context.Context, flags uint64, limit membership.Limit) (uint64, error) {
 	start := time.Now()
 	idle := record.IsIdle(ctx)
 	for {
 		limited, cancel := limit(ctx)
-		agreed, err := m.Generation.Agree(limited, flags)
+		agreed, err := cs.Generation.Agree(limited, flags)
 		cancel()
 
 		waited := time.Since(start)
-		expired := ctx.Err() != nil || (!idle && m.cfg.OpTimeout > 0 && waited >= m.cfg.OpTimeout)
+		expired := ctx.Err() != nil || (!idle && cs.cfg.OpTimeout > 0 && waited >= cs.cfg.OpTimeout)
 		late, ok := errors.AsType[*rdzv.MissingError](err)
-		if !ok || late.WorldSize != len(m.Generation.Members) || expired || m.Health.Err() != nil {
+		if !ok || late.WorldSize != len(cs.Generation.Members) || expired || cs.Health.Err() != nil {
 			return agreed, err
 		}
 		if !idle && len(late.Missing) > 0 { // the last one may just have arrived
-			ranks := m.Health.Phrase(late.Missing)
-			m.Health.Logger().Warn(fmt.Sprintf("agree has been waiting for %s for %v", ranks, waited.Round(time.Second)))
+			ranks := cs.Health.Phrase(late.Missing)
+			cs.Health.Logger().Warn(fmt.Sprintf("agree has been waiting for %s for %v", ranks, waited.Round(time.Second)))
 		}
 	}
 }
 
-// Change votes for a successor of m and connects it. Unless the store is lost, an error aborts m, and
+// Change votes for a successor of cs and connects it. Unless the store is lost, an error aborts cs, and
 // Change may be called again.
-func (m *Mesh) Change(ctx context.Context, vote membership.Vote) (*Mesh, error) {
-	ctx, end, err := m.begin(ctx)
+func (cs *Connections) Change(ctx context.Context, vote membership.Vote) (*Connections, error) {
+	ctx, end, err := cs.begin(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer end()
-	defer m.Health.Refresh()
+	defer cs.Health.Refresh()
 
-	vote.Collectives = m.Health.Ops.Begun()
+	vote.Collectives = cs.Health.Ops.Begun()
 	beganInTime := ctx.Err() == nil
-	b := &builder{base: m}
-	if err := m.node.Change(ctx, vote, b); err != nil {
+	b := &builder{base: cs}
+	if err := cs.node.Change(ctx, vote, b); err != nil {
 		call := "Shrink"
 		if vote.Grow {
 			call = "Grow"
 		}
-		err = m.nameMissing(err, call, m.node.Latest(), beganInTime)
+		err = cs.nameMissing(err, call, cs.node.Latest(), beganInTime)
 		if !errors.Is(err, membership.ErrStoreLost) {
-			m.Health.Publish(m.Health.Attribute(err)) // the others must not wait for this rank in an operation
+			cs.Health.Publish(cs.Health.Attribute(err)) // the others must not wait for this rank in an operation
 		}
 		return nil, err
 	}
 
-	b.mesh.node = m.node
-	m.node = nil
-	return b.mesh, nil
+	b.conns.node = cs.node
+	cs.node = nil
+	return b.conns, nil
 }
 
-// nameMissing turns a timeout of a wait in gen into an error about a rank of m. The error names the call,
+// nameMissing turns a timeout of a wait in gen into an error about a rank of cs. The error names the call,
 // because ranks that are in other calls may receive it too. No peer is to blame unless the call has begun in time.
-func (m *Mesh) nameMissing(err error, call string, gen *membership.Generation, beganInTime bool) error {
+func (cs *Connections) nameMissing(err error, call string, gen *membership.Generation, beganInTime bool) error {
 	missing, ok := errors.AsType[*rdzv.MissingError](err)
 	if !ok || missing.WorldSize != len(gen.Members) {
 		return err
@@ -245,19 +245,19 @@ func (m *Mesh) nameMissing(err error, call string, gen *membership.Generation, b
 	if !beganInTime {
 		return missing.Err
 	}
-	ranks := gen.Translate(missing.Missing, &m.Generation.Record)
+	ranks := gen.Translate(missing.Missing, &cs.Generation.Record)
 	if len(ranks) == 0 {
 		return err
 	}
 
 	cause := fmt.Errorf("%w: %s was not called by %s; to continue without a stuck rank, pass it to Shrink",
-		missing.Err, call, m.Health.Phrase(ranks))
+		missing.Err, call, cs.Health.Phrase(ranks))
 	if !errors.Is(cause, errs.ErrTimeout) { // the caller's deadline has expired, and not Config.JoinTimeout
 		cause = fmt.Errorf("%w: %w", errs.ErrTimeout, cause)
 	}
-	e := m.Health.Blame(ranks[0], cause)
-	if m.cfg.OnTimeout != nil {
-		m.cfg.OnTimeout(e.LaunchRank)
+	e := cs.Health.Blame(ranks[0], cause)
+	if cs.cfg.OnTimeout != nil {
+		cs.cfg.OnTimeout(e.LaunchRank)
 	}
 	return e
 }

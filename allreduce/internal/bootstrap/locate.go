@@ -20,27 +20,27 @@ const linkTestJob = 0x6c696e6b // "link"
 //
 // It tests the transport that the group would fall back to last, because a rank that works with that one
 // need not be evicted. It uses a second instance, so that the unfinished connections end with the test.
-func (m *Mesh) locate(ctx context.Context) error {
-	name := m.lastResort()
-	o, err := m.openInstance(ctx, name, m.identity.Job^linkTestJob)
+func (cs *Connections) locate(ctx context.Context) error {
+	name := cs.lastResort()
+	o, err := cs.openInstance(ctx, name, cs.identity.Job^linkTestJob)
 	if err != nil {
 		return fmt.Errorf("open a transport to test the links: %w", err)
 	}
 
-	test := m.startLinkTest(ctx, o, name)
-	err = m.Generation.Locate(ctx, test.await)
+	test := cs.startLinkTest(ctx, o, name)
+	err = cs.Generation.Locate(ctx, test.await)
 	closeErr := test.close()
 	if errors.Is(err, membership.ErrUnreachable) && test.firstErr != nil {
-		return fmt.Errorf("%w: rank %d: %s", err, m.Health.LaunchRank(m.rank()), test.firstErr.Error())
+		return fmt.Errorf("%w: rank %d: %s", err, cs.Health.LaunchRank(cs.rank()), test.firstErr.Error())
 	}
 	return errors.Join(err, closeErr)
 }
 
 // lastResort returns the name of the last transport that connects all members.
-func (m *Mesh) lastResort() string {
-	links := m.links
+func (cs *Connections) lastResort() string {
+	links := cs.links
 	for links.messages != links.memory { // a transport that also provides the shared memory cannot be replaced
-		fallback, err := links.without(m.members, exclusion{transport: links.messages})
+		fallback, err := links.without(cs.members, exclusion{transport: links.messages})
 		if err != nil {
 			break
 		}
@@ -55,8 +55,8 @@ func (m *Mesh) lastResort() string {
 // Goroutines dial and accept, and pass the connections to await, which owns the transport.
 type linkTest struct {
 	openTransport
-	mesh *Mesh
-	name string
+	conns *Connections
+	name  string
 
 	ctx       context.Context // ends the goroutines
 	stop      context.CancelFunc
@@ -70,19 +70,19 @@ type linkTest struct {
 	firstErr error            // of any link
 }
 
-func (m *Mesh) startLinkTest(ctx context.Context, o openTransport, name string) *linkTest {
+func (cs *Connections) startLinkTest(ctx context.Context, o openTransport, name string) *linkTest {
 	t := &linkTest{
 		openTransport: o,
-		mesh:          m,
+		conns:         cs,
 		name:          name,
-		pending:       m.Generation.PeersToTest(),
+		pending:       cs.Generation.PeersToTest(),
 		succeeded:     map[transport.Peer]int{},
 	}
 	t.ctx, t.stop = context.WithCancel(ctx)
 
 	t.tasks.Go(t.accept)
 	for _, peer := range t.pending {
-		if peer > m.rank() { // the direction in which a group dials, which matters to a firewall
+		if peer > cs.rank() { // the direction in which a group dials, which matters to a firewall
 			t.tasks.Go(func() { t.dial(transport.Peer{Rank: peer}, false) })
 		}
 	}
@@ -93,9 +93,9 @@ func (m *Mesh) startLinkTest(ctx context.Context, o openTransport, name string) 
 // only once, so every attempt takes the next. It pauses before each attempt that follows a failure,
 // including the first if afterFailure is set.
 func (t *linkTest) dial(peer transport.Peer, afterFailure bool) {
-	to := &t.mesh.members[peer.Rank]
+	to := &t.conns.members[peer.Rank]
 	for ; ; peer.Index++ {
-		if afterFailure && !sleep.For(t.ctx, membership.CappedTimeout(t.mesh.cfg.PeerTimeout)/20) {
+		if afterFailure && !sleep.For(t.ctx, membership.CappedTimeout(t.conns.cfg.PeerTimeout)/20) {
 			return // the test has ended
 		}
 
@@ -104,7 +104,7 @@ func (t *linkTest) dial(peer transport.Peer, afterFailure bool) {
 			t.add(conn)
 			return
 		}
-		t.noteError(fmt.Errorf("connect to %v: %w", t.mesh.Health.Describe(peer.Rank), err))
+		t.noteError(fmt.Errorf("connect to %v: %w", t.conns.Health.Describe(peer.Rank), err))
 		afterFailure = true
 	}
 }
@@ -187,7 +187,7 @@ func (t *linkTest) complete(peer transport.Peer, err error) {
 	case err != nil:
 		t.succeeded[peer] = failed
 		t.noteError(err)
-		if peer.Rank > t.mesh.rank() {
+		if peer.Rank > t.conns.rank() {
 			t.tasks.Go(func() { t.dial(transport.Peer{Rank: peer.Rank, Index: peer.Index + 1}, true) })
 		}
 	default:

@@ -8,17 +8,17 @@ import (
 
 // allowPacing lets the pipeline respond to lost packets, if the ranks use sockets between hosts. Other transports send
 // only what has a posted receive.
-func (m *Mesh) allowPacing(c *pipeline.Config) {
-	_, buffers := m.Transport.(transport.Flusher)
-	if m.NumHosts() == 1 || !buffers || !m.Transport.Caps().Overlaps {
+func (cs *Connections) allowPacing(c *pipeline.Config) {
+	_, buffers := cs.Transport.(transport.Flusher)
+	if cs.NumHosts() == 1 || !buffers || !cs.Transport.Caps().Overlaps {
 		return
 	}
 
 	// A rank that cannot count must still understand the peers that can.
-	counter, canCount := m.Transport.(extension.LossCounter)
-	c.RoundTrip = m.Path.FarRoundTrip()
+	counter, canCount := cs.Transport.(extension.LossCounter)
+	c.RoundTrip = cs.Path.FarRoundTrip()
 	c.Retransmissions = func() (count int) {
-		if m.cfg.ReportsLoss {
+		if cs.cfg.ReportsLoss {
 			count++
 		}
 		if canCount {

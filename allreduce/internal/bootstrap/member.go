@@ -21,7 +21,7 @@ type member struct {
 	*membership.Member // from the membership record; not encoded
 
 	WireVersion int                  // protocol version
-	Settings    string               // see Mesh.settings
+	Settings    string               // see Connections.settings
 	Machine     string               // equal for ranks that can share memory; "" if unknown, but see inferMachines
 	Location    string               // such as "block=b1/rack=r7/node=n3"; "" if unknown
 	CPUs        cpuReport            // see host.go

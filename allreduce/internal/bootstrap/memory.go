@@ -27,63 +27,63 @@ func failedToMap(outcome string) bool { return outcome != mappedWithCMA && !lack
 
 // shareMemory maps the memory of the local ranks. If that is unsupported on any host, for example for
 // lack of space or permission, all hosts fall back to message passing.
-func (m *Mesh) shareMemory(ctx context.Context) error {
-	if m.links.memory == "" {
+func (cs *Connections) shareMemory(ctx context.Context) error {
+	if cs.links.memory == "" {
 		return nil
 	}
 
-	outcome, err := m.mapLocal(ctx)
+	outcome, err := cs.mapLocal(ctx)
 	if err != nil {
 		return err
 	}
-	outcomes, err := m.Generation.AllGather(ctx, outcome)
+	outcomes, err := cs.Generation.AllGather(ctx, outcome)
 	if err != nil {
 		return err
 	}
 
 	if rank := slices.IndexFunc(outcomes, failedToMap); rank >= 0 {
-		return m.stopSharingMemory(fmt.Sprintf("rank %d: %s", m.Health.LaunchRank(rank), outcomes[rank]))
+		return cs.stopSharingMemory(fmt.Sprintf("rank %d: %s", cs.Health.LaunchRank(rank), outcomes[rank]))
 	}
-	if m.Local != nil {
-		m.decideCMA(outcomes)
+	if cs.Local != nil {
+		cs.decideCMA(outcomes)
 	}
 	return nil
 }
 
-// mapLocal maps the control segments of the local ranks, sets m.Local and tests CMA. A lack of support
+// mapLocal maps the control segments of the local ranks, sets cs.Local and tests CMA. A lack of support
 // is an outcome, from which the group can fall back, and not an error.
-func (m *Mesh) mapLocal(ctx context.Context) (outcome string, err error) {
-	ranks := m.links.localRanks(m.rank())
-	aloneOnHost := len(ranks) == 1 && len(m.links.hosts) > 1
+func (cs *Connections) mapLocal(ctx context.Context) (outcome string, err error) {
+	ranks := cs.links.localRanks(cs.rank())
+	aloneOnHost := len(ranks) == 1 && len(cs.links.hosts) > 1
 	if aloneOnHost { // nothing to map, and no reason to restrict the other hosts
 		return mappedWithCMA, nil
 	}
 
-	shared := m.open[m.links.memory].tr.(extension.SharedMemory)
+	shared := cs.open[cs.links.memory].tr.(extension.SharedMemory)
 	addrs := map[int]string{}
 	for _, rank := range ranks {
-		addrs[rank] = m.members[rank].endpoint(m.links.memory).Addr
+		addrs[rank] = cs.members[rank].endpoint(cs.links.memory).Addr
 	}
 	err = shared.Map(ctx, addrs, pipeline.SegmentSize(len(addrs)))
 	if errors.Is(err, transport.ErrNotSupported) {
 		return err.Error(), nil
 	}
 	if err != nil {
-		return "", m.mapError(ctx, ranks, err)
+		return "", cs.mapError(ctx, ranks, err)
 	}
-	m.Local = &job.LocalGroup{
+	cs.Local = &job.LocalGroup{
 		SharedMemory: shared,
 		Ranks:        ranks,
-		Rank:         m.rank(),
-		PeerTimeout:  m.cfg.PeerTimeout,
-		Held:         m.debuggerHolds,
+		Rank:         cs.rank(),
+		PeerTimeout:  cs.cfg.PeerTimeout,
+		Held:         cs.debuggerHolds,
 	}
 
 	// Only these ranks can delay the test, and the host may have many more.
-	anyHeld := func() bool { return slices.ContainsFunc(ranks, m.Generation.IsHeld) }
-	ctx, cancel := runclock.WithLimit(ctx, m.cfg.PeerTimeout/2, context.DeadlineExceeded, anyHeld)
+	anyHeld := func() bool { return slices.ContainsFunc(ranks, cs.Generation.IsHeld) }
+	ctx, cancel := runclock.WithLimit(ctx, cs.cfg.PeerTimeout/2, context.DeadlineExceeded, anyHeld)
 	defer cancel()
-	if err := m.cmaProbe.CheckCMA(ctx, m.Local); err != nil {
+	if err := cs.cmaProbe.CheckCMA(ctx, cs.Local); err != nil {
 		return mappedWithoutCMA + err.Error(), nil
 	}
 	return mappedWithCMA, nil
@@ -91,42 +91,42 @@ func (m *Mesh) mapLocal(ctx context.Context) (outcome string, err error) {
 
 // debuggerHolds implements LocalGroup.Held. A rank does not wait for a debugger after a failure, or beyond the
 // context of its Close.
-func (m *Mesh) debuggerHolds(rank int) bool {
-	leaving := m.leaving.Load()
+func (cs *Connections) debuggerHolds(rank int) bool {
+	leaving := cs.leaving.Load()
 	outOfTime := leaving != nil && (*leaving).Err() != nil
-	return !outOfTime && m.Health.Failure() == nil && m.Generation.IsHeld(rank)
+	return !outOfTime && cs.Health.Failure() == nil && cs.Generation.IsHeld(rank)
 }
 
 // mapError describes a failure to share memory with ranks. After a timeout, it blames the rank that did
 // not respond.
-func (m *Mesh) mapError(ctx context.Context, ranks []int, cause error) error {
-	err := fmt.Errorf("share memory with %s: %w", m.Health.Phrase(ranks), cause)
+func (cs *Connections) mapError(ctx context.Context, ranks []int, cause error) error {
+	err := fmt.Errorf("share memory with %s: %w", cs.Health.Phrase(ranks), cause)
 	if op, ok := errors.AsType[*transport.OpError](err); ok && op.Peer >= 0 {
-		return attributeTimeout(ctx, m.Health, 0, []int{op.Peer}, err)
+		return attributeTimeout(ctx, cs.Health, 0, []int{op.Peer}, err)
 	}
 	return err
 }
 
 // stopSharingMemory selects the transports again, without the one for shared memory.
-func (m *Mesh) stopSharingMemory(reason string) error {
-	m.Local = nil
+func (cs *Connections) stopSharingMemory(reason string) error {
+	cs.Local = nil
 
 	var err error
-	m.links, err = m.links.without(m.members, exclusion{transport: m.links.memory, reason: reason, sharedMemory: true})
+	cs.links, err = cs.links.without(cs.members, exclusion{transport: cs.links.memory, reason: reason, sharedMemory: true})
 	return err
 }
 
 // decideCMA enables CMA if it works on all ranks. Otherwise the first rank that lacks it logs why.
-func (m *Mesh) decideCMA(outcomes []string) {
+func (cs *Connections) decideCMA(outcomes []string) {
 	first := slices.IndexFunc(outcomes, lacksCMA)
-	m.Local.CMA = first < 0
-	if first != m.rank() {
+	cs.Local.CMA = first < 0
+	if first != cs.rank() {
 		return
 	}
 
-	inProcess := m.Local.SharedMemory.(transport.Transport).Caps().InProcess
+	inProcess := cs.Local.SharedMemory.(transport.Transport).Caps().InProcess
 	if !inProcess { // ranks in one process do not need CMA
-		m.Health.Logger().Info("cross-memory attach is unavailable, falling back to staging through shared memory",
+		cs.Health.Logger().Info("cross-memory attach is unavailable, falling back to staging through shared memory",
 			"cause", strings.TrimPrefix(outcomes[first], mappedWithoutCMA))
 	}
 }

@@ -38,30 +38,30 @@ func encodeAffinity(tr transport.Transport) string {
 	return string(text)
 }
 
-// assignNICs selects this rank's NIC and sets m.NICs, if m.Transport supports that on all ranks.
-func (m *Mesh) assignNICs(ctx context.Context) error {
-	m.NICs = nil // they may belong to a transport that failed its test
-	m.unboundNICs = nil
-	cannotAssign := func(r member) bool { return r.endpoint(m.links.messages).Affinity == "" }
-	if slices.ContainsFunc(m.members, cannotAssign) {
+// assignNICs selects this rank's NIC and sets cs.NICs, if cs.Transport supports that on all ranks.
+func (cs *Connections) assignNICs(ctx context.Context) error {
+	cs.NICs = nil // they may belong to a transport that failed its test
+	cs.unboundNICs = nil
+	cannotAssign := func(r member) bool { return r.endpoint(cs.links.messages).Affinity == "" }
+	if slices.ContainsFunc(cs.members, cannotAssign) {
 		return nil
 	}
 
-	if m.cfg.layout == nil {
-		layout, err := m.decodeLayout()
+	if cs.cfg.layout == nil {
+		layout, err := cs.decodeLayout()
 		if err != nil {
 			return err
 		}
-		m.cfg.layout = layout
+		cs.cfg.layout = layout
 	}
 
-	choices, err := allGather(ctx, m, "NIC description", m.cfg.layout.choose(m.Transport))
+	choices, err := allGather(ctx, cs, "NIC description", cs.cfg.layout.choose(cs.Transport))
 	if err != nil {
 		return err
 	}
 	for _, choice := range choices {
-		m.NICs = append(m.NICs, choice.Actual)
-		m.unboundNICs = append(m.unboundNICs, choice.Unbound)
+		cs.NICs = append(cs.NICs, choice.Actual)
+		cs.unboundNICs = append(cs.unboundNICs, choice.Unbound)
 	}
 	return nil
 }
@@ -92,15 +92,15 @@ func (l *hostLayout) choose(tr transport.Transport) nicChoice {
 }
 
 // decodeLayout returns the affinities that the ranks of this host published for the message transport.
-func (m *Mesh) decodeLayout() (*hostLayout, error) {
+func (cs *Connections) decodeLayout() (*hostLayout, error) {
 	layout := &hostLayout{
-		ranks: make([]extension.Affinity, len(m.HostRanks)),
-		self:  slices.Index(m.HostRanks, m.rank()),
+		ranks: make([]extension.Affinity, len(cs.HostRanks)),
+		self:  slices.Index(cs.HostRanks, cs.rank()),
 	}
-	for i, rank := range m.HostRanks {
-		text := m.members[rank].endpoint(m.links.messages).Affinity
+	for i, rank := range cs.HostRanks {
+		text := cs.members[rank].endpoint(cs.links.messages).Affinity
 		if err := json.Unmarshal([]byte(text), &layout.ranks[i]); err != nil {
-			return nil, fmt.Errorf("malformed affinity from rank %d: %w", m.Health.LaunchRank(rank), err)
+			return nil, fmt.Errorf("malformed affinity from rank %d: %w", cs.Health.LaunchRank(rank), err)
 		}
 	}
 	return layout, nil
@@ -108,17 +108,17 @@ func (m *Mesh) decodeLayout() (*hostLayout, error) {
 
 // connsTo returns the number of transport.Conns between this rank and peer, which computes the same number.
 // By default, there are enough to use the ports of both evenly.
-func (m *Mesh) connsTo(peer int) int {
-	if m.links.messages == tcp.Name && m.NICs == nil { // it divides the traffic of one Conn by itself
+func (cs *Connections) connsTo(peer int) int {
+	if cs.links.messages == tcp.Name && cs.NICs == nil { // it divides the traffic of one Conn by itself
 		return 1
 	}
-	if m.cfg.Conns != 0 {
-		return m.cfg.Conns
+	if cs.cfg.Conns != 0 {
+		return cs.cfg.Conns
 	}
-	if m.NICs == nil {
+	if cs.NICs == nil {
 		return 1
 	}
-	return connsBetween(1+len(m.NICs[m.rank()].Extra), 1+len(m.NICs[peer].Extra))
+	return connsBetween(1+len(cs.NICs[cs.rank()].Extra), 1+len(cs.NICs[peer].Extra))
 }
 
 // connsBetween returns the number of connections between two ranks that have a and b ports. The rank with
@@ -129,13 +129,13 @@ func connsBetween(a, b int) int {
 	return more - more%fewer
 }
 
-// fewestPorts returns the smallest number of ports that a rank uses, or 0 if m has no NICs.
-func (m *Mesh) fewestPorts() int {
-	if m.NICs == nil {
+// fewestPorts returns the smallest number of ports that a rank uses, or 0 if cs has no NICs.
+func (cs *Connections) fewestPorts() int {
+	if cs.NICs == nil {
 		return 0
 	}
 	fewest := MaxConns
-	for _, nic := range m.NICs {
+	for _, nic := range cs.NICs {
 		fewest = min(fewest, 1+len(nic.Extra))
 	}
 	return fewest
@@ -143,11 +143,11 @@ func (m *Mesh) fewestPorts() int {
 
 // Conns returns the largest number of connections on which this rank sends to a peer. With TCP, that is a number of
 // sockets, which changes over time. It is safe for concurrent use.
-func (m *Mesh) Conns() int {
-	most := max(socketsInUse(m.Transport), m.p2p.socketsInUse())
-	for peer := range m.size() {
-		if peer != m.rank() || m.size() == 1 { // a lone rank reports the number for a peer like itself
-			most = max(most, m.connsTo(peer))
+func (cs *Connections) Conns() int {
+	most := max(socketsInUse(cs.Transport), cs.p2p.socketsInUse())
+	for peer := range cs.size() {
+		if peer != cs.rank() || cs.size() == 1 { // a lone rank reports the number for a peer like itself
+			most = max(most, cs.connsTo(peer))
 		}
 	}
 	return most
@@ -160,26 +160,26 @@ func socketsInUse(tr transport.Transport) int {
 	return 1
 }
 
-// tunerNICs returns m.unboundNICs for the planner. A NIC's ID is the first rank that uses it.
-func (m *Mesh) tunerNICs() []tuner.NIC {
-	if m.unboundNICs == nil {
+// tunerNICs returns cs.unboundNICs for the planner. A NIC's ID is the first rank that uses it.
+func (cs *Connections) tunerNICs() []tuner.NIC {
+	if cs.unboundNICs == nil {
 		return nil
 	}
 
-	hosts := groupRanks(m.members, (*member).machine)
+	hosts := groupRanks(cs.members, (*member).machine)
 	ports := make([][]railmatch.Port, len(hosts))
 	for host, ranks := range hosts {
 		for _, rank := range ranks {
-			nic := m.unboundNICs[rank]
+			nic := cs.unboundNICs[rank]
 			ports[host] = append(ports[host], railmatch.Port{Network: nic.Network, Position: nic.Position})
 		}
 	}
 
-	nics := make([]tuner.NIC, len(m.unboundNICs))
+	nics := make([]tuner.NIC, len(cs.unboundNICs))
 	for host, rails := range railmatch.Number(ports) {
 		ids := map[string]int{} // by name, which means something only within a host
 		for i, rank := range hosts[host] {
-			nic := m.unboundNICs[rank]
+			nic := cs.unboundNICs[rank]
 			if _, seen := ids[nic.Name]; !seen {
 				ids[nic.Name] = rank
 			}

@@ -20,51 +20,51 @@ type p2pTransports struct {
 }
 
 // P2PTransport returns the name of the transport for point-to-point operations with peer.
-func (m *Mesh) P2PTransport(peer int) string {
-	if m.Local != nil && slices.Contains(m.Local.Ranks, peer) {
-		return m.links.memory
+func (cs *Connections) P2PTransport(peer int) string {
+	if cs.Local != nil && slices.Contains(cs.Local.Ranks, peer) {
+		return cs.links.memory
 	}
-	return m.links.messages
+	return cs.links.messages
 }
 
 // OpenP2P opens the named transport for point-to-point operations. Disconnect closes it.
-func (m *Mesh) OpenP2P(ctx context.Context, name string) (transport.Transport, transport.Listener, error) {
-	m.p2p.mu.Lock()
-	defer m.p2p.mu.Unlock()
-	if m.p2p.closed {
+func (cs *Connections) OpenP2P(ctx context.Context, name string) (transport.Transport, transport.Listener, error) {
+	cs.p2p.mu.Lock()
+	defer cs.p2p.mu.Unlock()
+	if cs.p2p.closed {
 		return nil, nil, transport.ErrClosed
 	}
 
-	job := ^m.identity.Job // differs from that of the collectives, and is the same on all ranks
-	o, err := m.openInstance(ctx, name, job)
+	job := ^cs.identity.Job // differs from that of the collectives, and is the same on all ranks
+	o, err := cs.openInstance(ctx, name, job)
 	if err != nil {
 		return nil, nil, fmt.Errorf("open a transport for Send and Recv: %w", err)
 	}
-	m.p2p.open = append(m.p2p.open, o)
+	cs.p2p.open = append(cs.p2p.open, o)
 	return o.tr, o.listener, nil
 }
 
 // DialP2P connects to peer on tr, the result of OpenP2P for that rank. It is safe for concurrent use.
-func (m *Mesh) DialP2P(ctx context.Context, tr transport.Transport, peer transport.Peer) (transport.Conn, error) {
-	member := &m.members[peer.Rank]
-	addr := member.endpoint(m.P2PTransport(peer.Rank)).Addr
+func (cs *Connections) DialP2P(ctx context.Context, tr transport.Transport, peer transport.Peer) (transport.Conn, error) {
+	member := &cs.members[peer.Rank]
+	addr := member.endpoint(cs.P2PTransport(peer.Rank)).Addr
 	conn, err := tr.Dial(ctx, addr, peer)
 	if err != nil {
-		return nil, connectError(m.Health, peer.Rank, err)
+		return nil, connectError(cs.Health, peer.Rank, err)
 	}
 	return conn, nil
 }
 
 // Signal has the engine of peer attend to this rank; see membership.Generation.Signal.
-func (m *Mesh) Signal(ctx context.Context, peer int, closing bool) error {
-	err := m.Generation.Signal(ctx, peer, closing)
+func (cs *Connections) Signal(ctx context.Context, peer int, closing bool) error {
+	err := cs.Generation.Signal(ctx, peer, closing)
 	if !errors.Is(err, transport.ErrPeerClosed) {
 		return err
 	}
 
 	// Like a refused connection, this does not show whether the peer has closed in good order.
 	refusal := fmt.Errorf("%w: it no longer accepts connections", transport.ErrPeerLost)
-	return connectError(m.Health, peer, &transport.OpError{Transport: m.P2PTransport(peer), Op: "dial", Peer: peer, Err: refusal})
+	return connectError(cs.Health, peer, &transport.OpError{Transport: cs.P2PTransport(peer), Op: "dial", Peer: peer, Err: refusal})
 }
 
 // socketsInUse returns the largest number of sockets on which one of the transports sends to a peer.

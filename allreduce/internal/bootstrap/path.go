@@ -21,36 +21,38 @@ type pathReport struct {
 	TimedHostsUS []int32 `json:"u,omitempty"`
 }
 
-// describePath sets m.Path from the connections to peers. A subgroup has none, and relies on its parent.
-func (m *Mesh) describePath(ctx context.Context, parent *Mesh, peers []int) error {
+// describePath sets cs.Path from the connections to peers. A subgroup has none, and relies on its parent.
+func (cs *Connections) describePath(ctx context.Context, parent *Connections, peers []int) error {
 	// All ranks take the same branches.
 	switch {
-	case !m.usesNetwork():
+	case !cs.usesNetwork():
 	case parent != nil:
-		m.Path = parent.Path
-		m.Path.Sites = m.inheritSites(parent)
+		cs.Path = parent.Path
+		cs.Path.Sites = cs.inheritSites(parent)
 	default:
-		reports, err := allGather(ctx, m, "description of the network", m.reportPath(peers))
+		reports, err := allGather(ctx, cs, "description of the network", cs.reportPath(peers))
 		if err != nil {
 			return err
 		}
-		m.Path = slowestPath(reports)
-		m.Path.Sites, m.Path.WithinSite = findSites(m.ringOfHosts(), reports)
+		cs.Path = slowestPath(reports)
+		cs.Path.Sites, cs.Path.WithinSite = findSites(cs.ringOfHosts(), reports)
 	}
 
-	m.Path.Distance = tuner.OneMachine
-	if m.NumHosts() > 1 {
-		m.Path.Distance = calibration.DistanceOf(m.Locations)
+	cs.Path.Distance = tuner.OneMachine
+	if cs.NumHosts() > 1 {
+		cs.Path.Distance = calibration.DistanceOf(cs.Locations)
 	}
 	return nil
 }
 
 // usesNetwork reports whether some messages bypass shared memory. Even on one host, their path may be long.
-func (m *Mesh) usesNetwork() bool { return m.size() > 1 && m.links.messages != m.links.memory }
+func (cs *Connections) usesNetwork() bool {
+	return cs.size() > 1 && cs.links.messages != cs.links.memory
+}
 
 // ringOfHosts returns the ranks of each host, with the hosts in the order of the ring.
-func (m *Mesh) ringOfHosts() [][]int {
-	return tuner.SortHosts(groupRanks(m.members, (*member).machine), m.RingOrder)
+func (cs *Connections) ringOfHosts() [][]int {
+	return tuner.SortHosts(groupRanks(cs.members, (*member).machine), cs.RingOrder)
 }
 
 // timedHosts returns the hosts to which the given one times the round trip, as positions on the ring. Each is among
@@ -75,10 +77,10 @@ func timedHosts(host, hosts int) []int {
 
 // timedPeers returns the first rank of each of the timedHosts, if this rank is the first of its host. The round trips
 // of RDMA are those of its control connections, and say nothing about the fabric.
-func (m *Mesh) timedPeers() []int {
-	hosts := m.ringOfHosts()
-	own := slices.IndexFunc(hosts, func(ranks []int) bool { return ranks[0] == m.rank() })
-	if own < 0 || len(hosts) <= 2 || m.NICs != nil {
+func (cs *Connections) timedPeers() []int {
+	hosts := cs.ringOfHosts()
+	own := slices.IndexFunc(hosts, func(ranks []int) bool { return ranks[0] == cs.rank() })
+	if own < 0 || len(hosts) <= 2 || cs.NICs != nil {
 		return nil
 	}
 
@@ -90,8 +92,8 @@ func (m *Mesh) timedPeers() []int {
 }
 
 // reportPath sends nothing: the transport has timed the handshakes and the test messages.
-func (m *Mesh) reportPath(peers []int) pathReport {
-	describer, ok := m.Transport.(extension.PathDescriber)
+func (cs *Connections) reportPath(peers []int) pathReport {
+	describer, ok := cs.Transport.(extension.PathDescriber)
 	if !ok {
 		return pathReport{}
 	}
@@ -100,7 +102,7 @@ func (m *Mesh) reportPath(peers []int) pathReport {
 	for _, peer := range peers {
 		report.RoundTrip = max(report.RoundTrip, describer.RoundTrip(peer))
 	}
-	for _, peer := range m.timedPeers() {
+	for _, peer := range cs.timedPeers() {
 		report.TimedHostsUS = append(report.TimedHostsUS, int32(describer.RoundTrip(peer).Microseconds()))
 	}
 	return report
@@ -159,7 +161,7 @@ func measuredRoundTrips(hosts [][]int, reports []pathReport) []sites.Link {
 }
 
 // inheritSites returns the site that each rank has in parent, or nil if that is the same for all.
-func (m *Mesh) inheritSites(parent *Mesh) tuner.Uplink {
+func (cs *Connections) inheritSites(parent *Connections) tuner.Uplink {
 	if parent.Path.Sites == nil {
 		return nil
 	}
@@ -168,9 +170,9 @@ func (m *Mesh) inheritSites(parent *Mesh) tuner.Uplink {
 	for rank, site := range parent.Path.Sites {
 		siteOf[parent.members[rank].ID] = site
 	}
-	ofRank := make(tuner.Uplink, m.size())
+	ofRank := make(tuner.Uplink, cs.size())
 	for rank := range ofRank {
-		ofRank[rank] = siteOf[m.members[rank].ID]
+		ofRank[rank] = siteOf[cs.members[rank].ID]
 	}
 
 	if slices.Min(ofRank) == slices.Max(ofRank) {
@@ -181,25 +183,25 @@ func (m *Mesh) inheritSites(parent *Mesh) tuner.Uplink {
 
 // warnOfInterleavedSites warns if the ring enters a site more than once. It cannot repair that, because the order of
 // the ring affects results, and so must not follow from a timing.
-func (m *Mesh) warnOfInterleavedSites() {
-	if m.Path.Sites == nil {
+func (cs *Connections) warnOfInterleavedSites() {
+	if cs.Path.Sites == nil {
 		return
 	}
-	ring := tuner.SitesOfHosts(m.Path.Sites, m.ringOfHosts())
+	ring := tuner.SitesOfHosts(cs.Path.Sites, cs.ringOfHosts())
 	if !sites.Interleaved(ring) {
 		return
 	}
 
 	ranksOf := make([][]int, slices.Max(ring)+1)
-	for rank, site := range m.Path.Sites {
+	for rank, site := range cs.Path.Sites {
 		ranksOf[site] = append(ranksOf[site], rank)
 	}
 	var phrases []string
 	for _, ranks := range ranksOf {
-		phrases = append(phrases, m.Health.Phrase(ranks))
+		phrases = append(phrases, cs.Health.Phrase(ranks))
 	}
 
-	m.warnOnce(string(cause.InterleavedSites), "round trips show distinct sites, which the ring crosses more often than necessary",
+	cs.warnOnce(string(cause.InterleavedSites), "round trips show distinct sites, which the ring crosses more often than necessary",
 		"sites", strings.Join(phrases, "; "), "crossings", sites.Crossings(ring), "necessary", len(ranksOf),
 		"fix", "label each host, as in RINGO_PLACE=zone=a/node=n1; set Tuning.RingOrder; or run arbench tune and set RINGO_PROFILE",
 		cause.InterleavedSites.Attr())

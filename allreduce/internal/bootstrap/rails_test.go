@@ -135,7 +135,7 @@ type railPlan struct {
 // planRenamed renames the devices of pods, assigns them to the ranks and plans.
 func planRenamed(t *testing.T, rng *rand.Rand, pods []pod) railPlan {
 	var plan railPlan
-	m := &Mesh{Generation: &membership.Generation{}, Profile: calibration.Default()}
+	cs := &Connections{Generation: &membership.Generation{}, Profile: calibration.Default()}
 	for host, p := range pods {
 		p.rename(rng)
 		assignments, err := p.topology.Assign(p.ranks)
@@ -143,15 +143,15 @@ func planRenamed(t *testing.T, rng *rand.Rand, pods []pod) railPlan {
 
 		for _, a := range assignments {
 			nic := transport.NIC{Name: a.Port.String(), Network: a.Port.Network, Position: a.Port.Position, Rate: a.Port.Rate}
-			m.members = append(m.members, member{Machine: fmt.Sprint("host", host)})
-			m.unboundNICs = append(m.unboundNICs, nic)
+			cs.members = append(cs.members, member{Machine: fmt.Sprint("host", host)})
+			cs.unboundNICs = append(cs.unboundNICs, nic)
 			plan.cables = append(plan.cables, p.cables[a.Port.PhysicalFunction])
 		}
 	}
-	m.links.machines = groupRanks(m.members, (*member).machine)
+	cs.links.machines = groupRanks(cs.members, (*member).machine)
 
-	query, hosts := m.Topology()
-	query.Ranks = len(m.members)
+	query, hosts := cs.Topology()
+	query.Ranks = len(cs.members)
 	shape := tuner.Default().NewNetwork(&query, hosts, nil).Shape(tuner.Hierarchical, 0)
 	plan.query = query
 	plan.sharding = schedule.NewSharding(&shape)

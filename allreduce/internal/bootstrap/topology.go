@@ -226,7 +226,7 @@ func groupRanks(members []member, key func(*member) string) [][]int {
 
 // resolveLocations returns the location of each rank. It uses the most specific one reported by any
 // rank on the same node, or that in the profile's topology if it agrees and is more specific still.
-func (m *Mesh) resolveLocations() []string {
+func (cs *Connections) resolveLocations() []string {
 	// A location ends with its node, as in "node=n3". That is the key of the best one so far. For ranks
 	// without a location, it is also stored under the machine.
 	best := map[string]string{}
@@ -238,11 +238,11 @@ func (m *Mesh) resolveLocations() []string {
 			best[key] = location
 		}
 	}
-	for _, r := range m.members {
+	for _, r := range cs.members {
 		offer(path.Base(r.Location), r.Location)
 		offer(r.machine(), r.Location)
 	}
-	if topology := m.Profile.Topology; topology != nil {
+	if topology := cs.Profile.Topology; topology != nil {
 		for _, node := range topology.Nodes() {
 			key := "node=" + node.Name
 			if measured := topology.Location(node); agrees(measured, best[key]) {
@@ -251,8 +251,8 @@ func (m *Mesh) resolveLocations() []string {
 		}
 	}
 
-	locations := make([]string, len(m.members))
-	for rank, r := range m.members {
+	locations := make([]string, len(cs.members))
+	for rank, r := range cs.members {
 		switch {
 		case r.Location != "":
 			locations[rank] = best[path.Base(r.Location)]
@@ -299,35 +299,35 @@ func specificity(location string) int {
 	return score
 }
 
-// orderRing sets m.Locations and, unless the user has configured a ring order, derives one from
+// orderRing sets cs.Locations and, unless the user has configured a ring order, derives one from
 // them. The result is the same on all ranks.
-func (m *Mesh) orderRing() {
-	m.Locations = m.resolveLocations()
-	m.RingOrder = m.cfg.RingOrder
-	if m.RingOrder != nil {
+func (cs *Connections) orderRing() {
+	cs.Locations = cs.resolveLocations()
+	cs.RingOrder = cs.cfg.RingOrder
+	if cs.RingOrder != nil {
 		return
 	}
 
-	order := placement.OrderLocations(m.MachineLocations())
+	order := placement.OrderLocations(cs.MachineLocations())
 	if !slices.IsSorted(order) { // nil stands for rank order
-		m.RingOrder = order
+		cs.RingOrder = order
 	}
 }
 
 // MachineLocations returns the location of each rank with its machine as the innermost level, so that the
 // ranks of a host are close to each other even without locations.
-func (m *Mesh) MachineLocations() []string {
-	locations := slices.Clone(m.Locations)
+func (cs *Connections) MachineLocations() []string {
+	locations := slices.Clone(cs.Locations)
 	for rank := range locations {
-		locations[rank] += "/" + m.members[rank].machine()
+		locations[rank] += "/" + cs.members[rank].machine()
 	}
 	return locations
 }
 
 // measuredTiers returns the links between the ranks, or nil if the profile does not cover them all.
-func (m *Mesh) measuredTiers() []tuner.Tier {
-	t := m.Profile.Topology
-	nodes := measuredNodes(t, m.members, m.Locations)
+func (cs *Connections) measuredTiers() []tuner.Tier {
+	t := cs.Profile.Topology
+	nodes := measuredNodes(t, cs.members, cs.Locations)
 	if nodes == nil {
 		return nil
 	}

@@ -64,18 +64,18 @@ func TestSelectTransports(t *testing.T) {
 	}
 }
 
-// meshAt returns an unconnected mesh with the given hosts and locations and its default ring order. If
+// connectionsAt returns unopened Connections with the given hosts and locations and its default ring order. If
 // locations is nil, no rank knows its location.
-func meshAt(hosts, locations []string, profile *calibration.Profile) *Mesh {
+func connectionsAt(hosts, locations []string, profile *calibration.Profile) *Connections {
 	if locations == nil {
 		locations = make([]string, len(hosts))
 	}
-	m := &Mesh{Profile: profile}
+	cs := &Connections{Profile: profile}
 	for rank, host := range hosts {
-		m.members = append(m.members, member{Member: &membership.Member{Host: host}, Location: locations[rank]})
+		cs.members = append(cs.members, member{Member: &membership.Member{Host: host}, Location: locations[rank]})
 	}
-	m.orderRing()
-	return m
+	cs.orderRing()
+	return cs
 }
 
 // roundRobinHosts places rank r and rank r+4 on the same host.
@@ -105,31 +105,31 @@ func twoRackProfile(t *testing.T) *calibration.Profile {
 // TestRingOrderFollowsTopology checks that the ring leaves each rack and host once, regardless of
 // how the ranks are numbered.
 func TestRingOrderFollowsTopology(t *testing.T) {
-	m := meshAt(roundRobinHosts, nil, calibration.Default())
-	assert.Equal(t, []int{0, 4, 1, 5, 2, 6, 3, 7}, m.RingOrder, "host names only")
+	cs := connectionsAt(roundRobinHosts, nil, calibration.Default())
+	assert.Equal(t, []int{0, 4, 1, 5, 2, 6, 3, 7}, cs.RingOrder, "host names only")
 
 	// Ranks 6 and 7 do not know their racks, and learn them from ranks 2 and 3.
 	locations := []string{
 		"rack=r1/node=a", "rack=r2/node=b", "rack=r1/node=c", "rack=r2/node=d",
 		"rack=r1/node=a", "rack=r2/node=b", "", "node=d",
 	}
-	m = meshAt(roundRobinHosts, locations, calibration.Default())
-	assert.Equal(t, []int{0, 4, 2, 6, 1, 5, 3, 7}, m.RingOrder, "racks from the locations")
+	cs = connectionsAt(roundRobinHosts, locations, calibration.Default())
+	assert.Equal(t, []int{0, 4, 2, 6, 1, 5, 3, 7}, cs.RingOrder, "racks from the locations")
 
 	measured := twoRackProfile(t)
-	m = meshAt(roundRobinHosts, nil, measured)
-	assert.Equal(t, []int{0, 4, 2, 6, 1, 5, 3, 7}, m.RingOrder, "racks from the profile")
+	cs = connectionsAt(roundRobinHosts, nil, measured)
+	assert.Equal(t, []int{0, 4, 2, 6, 1, 5, 3, 7}, cs.RingOrder, "racks from the profile")
 
 	pods := []string{"p0", "p1", "p2", "p3"}
-	m = meshAt(pods, []string{"zone=z/node=a", "zone=z/node=b", "zone=z/node=c", "zone=z/node=d"}, measured)
-	assert.Equal(t, []int{0, 2, 1, 3}, m.RingOrder, "the profile is more detailed than the locations")
+	cs = connectionsAt(pods, []string{"zone=z/node=a", "zone=z/node=b", "zone=z/node=c", "zone=z/node=d"}, measured)
+	assert.Equal(t, []int{0, 2, 1, 3}, cs.RingOrder, "the profile is more detailed than the locations")
 
-	m = meshAt([]string{"a", "a", "b"}, nil, measured)
-	assert.Nil(t, m.RingOrder, "rank order is already optimal")
+	cs = connectionsAt([]string{"a", "a", "b"}, nil, measured)
+	assert.Nil(t, cs.RingOrder, "rank order is already optimal")
 
-	m = &Mesh{Profile: calibration.Default(), cfg: Config{RingOrder: []int{1, 0}}}
-	m.orderRing()
-	assert.Equal(t, []int{1, 0}, m.RingOrder, "the configured order")
+	cs = &Connections{Profile: calibration.Default(), cfg: Config{RingOrder: []int{1, 0}}}
+	cs.orderRing()
+	assert.Equal(t, []int{1, 0}, cs.RingOrder, "the configured order")
 }
 
 // TestRingOrderFollowsMeasuredSites draws jobs on the hosts of a profile and on others, in any order and with any
@@ -163,8 +163,8 @@ func TestRingOrderFollowsMeasuredSites(t *testing.T) {
 			labels = append(labels, fmt.Sprintf("rack=r%d/node=%d", host/4, host))
 		}
 
-		assertEnteredOnce(t, siteOf, meshAt(hosts, nil, profile).RingOrder)
-		labeled := meshAt(hosts, labels, profile)
+		assertEnteredOnce(t, siteOf, connectionsAt(hosts, nil, profile).RingOrder)
+		labeled := connectionsAt(hosts, labels, profile)
 		assertEnteredOnce(t, rackOf, labeled.RingOrder)
 		assert.Equal(t, labels, labeled.Locations)
 	}
@@ -188,8 +188,8 @@ func assertEnteredOnce(t *testing.T, domainOf, order []int) {
 func TestMeasuredNodes(t *testing.T) {
 	measured := twoRackProfile(t)
 	nodesOf := func(hosts, locations []string) placement.Placement {
-		m := meshAt(hosts, locations, measured)
-		return measuredNodes(measured.Topology, m.members, m.Locations)
+		cs := connectionsAt(hosts, locations, measured)
+		return measuredNodes(measured.Topology, cs.members, cs.Locations)
 	}
 
 	assert.Equal(t, placement.Placement{0, 1, 2, 3, 0, 1, 2, 3}, nodesOf(roundRobinHosts, nil))
@@ -268,13 +268,13 @@ func FuzzMemberRecord(f *testing.F) {
 
 // Ranks 0 and 2 share a NIC. That of rank 3 has the same name on another machine, and an unknown rate.
 func TestTopologyHasNICs(t *testing.T) {
-	m := &Mesh{
+	cs := &Connections{
 		Generation:  &membership.Generation{},
 		Profile:     calibration.Default(),
 		members:     []member{{Machine: "a"}, {Machine: "a"}, {Machine: "a"}, {Machine: "b"}},
 		unboundNICs: []transport.NIC{{Name: "x", Rate: 400}, {Name: "y", Position: 1, Rate: 100}, {Name: "x", Rate: 400}, {Name: "x"}},
 	}
-	query, _ := m.Topology()
+	query, _ := cs.Topology()
 
 	// A NIC's ID is the lowest rank that uses it. At 400 Gbit/s, a byte takes 20 ps.
 	want := []tuner.NIC{{ID: 0, PSPerByte: 20}, {ID: 1, Rail: 1, PSPerByte: 80}, {ID: 0, PSPerByte: 20}, {ID: 3}}

@@ -51,25 +51,25 @@ func firstFailure(reports []trialReport) string {
 // timeout, and the default join timeout must leave time for another transport.
 const maxRetrials = 3
 
-// tryAllNICs tests m.Transport. If that fails and some NICs have reached no other host, it tests the
+// tryAllNICs tests cs.Transport. If that fails and some NICs have reached no other host, it tests the
 // transport again without them, and without any substitutes that fail too. It returns the first failure of any
 // rank, or nil if all ranks are connected. An error means that the ranks could not agree on the outcome.
-func (m *Mesh) tryAllNICs(ctx context.Context, peers []int) (*trialFailure, error) {
-	reports, err := m.tryTransport(ctx, peers)
+func (cs *Connections) tryAllNICs(ctx context.Context, peers []int) (*trialFailure, error) {
+	reports, err := cs.tryTransport(ctx, peers)
 	if err != nil {
 		return nil, err
 	}
-	failure := &trialFailure{text: firstFailure(reports), own: reports[m.rank()].err}
+	failure := &trialFailure{text: firstFailure(reports), own: reports[cs.rank()].err}
 	if failure.text == "" {
 		return nil, nil
 	}
-	if ports := m.failedPorts(); len(ports) > 0 { // without them, some hosts may have no rail in common
+	if ports := cs.failedPorts(); len(ports) > 0 { // without them, some hosts may have no rail in common
 		failure.text += "; failed ports: " + strings.Join(ports, ", ")
 	}
 
-	layout := m.cfg.layout
+	layout := cs.cfg.layout
 	for range maxRetrials {
-		changed, err := m.avoidUnreachableNICs(ctx, reports)
+		changed, err := cs.avoidUnreachableNICs(ctx, reports)
 		if err != nil {
 			return nil, err
 		}
@@ -77,7 +77,7 @@ func (m *Mesh) tryAllNICs(ctx context.Context, peers []int) (*trialFailure, erro
 			break
 		}
 
-		reports, err = m.tryTransport(ctx, peers)
+		reports, err = cs.tryTransport(ctx, peers)
 		if err != nil || firstFailure(reports) == "" {
 			return nil, err
 		}
@@ -86,31 +86,31 @@ func (m *Mesh) tryAllNICs(ctx context.Context, peers []int) (*trialFailure, erro
 		}
 	}
 
-	m.cfg.layout = layout // the NICs were not to blame, and a later generation may try them again
+	cs.cfg.layout = layout // the NICs were not to blame, and a later generation may try them again
 	return failure, nil
 }
 
 // avoidUnreachableNICs assigns the NICs anew after a failed test, and reports whether any rank has given one up.
-func (m *Mesh) avoidUnreachableNICs(ctx context.Context, reports []trialReport) (changed bool, err error) {
+func (cs *Connections) avoidUnreachableNICs(ctx context.Context, reports []trialReport) (changed bool, err error) {
 	incomplete := slices.ContainsFunc(reports, func(r trialReport) bool { return r.Incomplete })
-	if incomplete || m.NICs == nil {
+	if incomplete || cs.NICs == nil {
 		return false, nil
 	}
 
 	// No rank dials again before all have disconnected, because prepareTransport exchanges the NICs.
-	if err := m.connector.disconnect(); err != nil {
+	if err := cs.connector.disconnect(); err != nil {
 		return false, err
 	}
-	before := m.NICs
-	firstIndex := m.connector.firstIndex
-	m.cfg.layout = m.cfg.layout.without(unreachableNICs(reports, m.HostRanks))
-	if err := m.prepareTransport(ctx); err != nil {
+	before := cs.NICs
+	firstIndex := cs.connector.firstIndex
+	cs.cfg.layout = cs.cfg.layout.without(unreachableNICs(reports, cs.HostRanks))
+	if err := cs.prepareTransport(ctx); err != nil {
 		return false, err
 	}
-	m.connector.firstIndex = firstIndex + MaxConns
+	cs.connector.firstIndex = firstIndex + MaxConns
 
 	sameFailures := func(a, b transport.NIC) bool { return slices.Equal(a.Failed, b.Failed) }
-	return !slices.EqualFunc(before, m.NICs, sameFailures), nil
+	return !slices.EqualFunc(before, cs.NICs, sameFailures), nil
 }
 
 // unreachableNICs returns the NICs that the given ranks of one host have tried without any success.
@@ -132,18 +132,18 @@ func unreachableNICs(reports []trialReport, ranks []int) []string {
 }
 
 // tryTransport tests the connections to peers and returns the reports of all ranks.
-func (m *Mesh) tryTransport(ctx context.Context, peers []int) ([]trialReport, error) {
-	own, err := m.runTrial(ctx, peers)
+func (cs *Connections) tryTransport(ctx context.Context, peers []int) ([]trialReport, error) {
+	own, err := cs.runTrial(ctx, peers)
 	if err != nil {
 		return nil, err
 	}
 
 	// A rank may have connected before another one failed, so every rank needs all outcomes.
-	reports, err := allGather(ctx, m, "result of the transport test", own)
+	reports, err := allGather(ctx, cs, "result of the transport test", own)
 	if err != nil {
 		return nil, err
 	}
-	reports[m.rank()].err = own.err
+	reports[cs.rank()].err = own.err
 	return reports, nil
 }
 
@@ -152,29 +152,29 @@ func (m *Mesh) tryTransport(ctx context.Context, peers []int) ([]trialReport, er
 // A rank that cannot send its test messages posts a notice in the store. That ends the trial on the ranks
 // that are still trying, which might otherwise wait for it until their time is up. A lost test message
 // does not end it, because the outcomes on the other connections show which NIC is at fault.
-func (m *Mesh) runTrial(ctx context.Context, peers []int) (trialReport, error) {
-	limit := m.trialLimit(ctx)
-	trial, endTrial := m.Generation.WithLimit(ctx, limit, fmt.Errorf("%w after %v", errs.ErrTimeout, limit))
+func (cs *Connections) runTrial(ctx context.Context, peers []int) (trialReport, error) {
+	limit := cs.trialLimit(ctx)
+	trial, endTrial := cs.Generation.WithLimit(ctx, limit, fmt.Errorf("%w after %v", errs.ErrTimeout, limit))
 	defer endTrial()
 
 	// The prefix tells a notice about this transport from one about an earlier candidate.
-	prefix := m.links.messages + ": "
+	prefix := cs.links.messages + ": "
 	notice := make(chan string, 1)
 	ctx, cancel := context.WithCancel(ctx) // ends the goroutine if there is no notice
 	defer cancel()
 	go func() {
-		notice <- m.awaitFallback(ctx, prefix)
+		notice <- cs.awaitFallback(ctx, prefix)
 		endTrial()
 	}()
 
 	var report trialReport
-	err := m.connector.openPeers(trial, peers)
+	err := cs.connector.openPeers(trial, peers)
 	if err == nil {
-		report.NICs, err = m.connector.survey(trial, peers)
+		report.NICs, err = cs.connector.survey(trial, peers)
 	}
 	posted := report.NICs != nil // so the peers need nothing more from this rank
 	if err == nil {
-		err = pipeline.CheckPinning(m.Transport, m.pipelineConfig(), len(peers))
+		err = pipeline.CheckPinning(cs.Transport, cs.pipelineConfig(), len(peers))
 	}
 	if err == nil {
 		return report, nil
@@ -183,13 +183,13 @@ func (m *Mesh) runTrial(ctx context.Context, peers []int) (trialReport, error) {
 		return report, err
 	}
 
-	failure := m.Health.Attribute(err).Error()
+	failure := cs.Health.Attribute(err).Error()
 	if posted && len(notice) == 0 {
 		report.Failure = failure
 		report.err = err
 		return report, nil
 	}
-	if err := m.postFallback(ctx, prefix, failure); err != nil {
+	if err := cs.postFallback(ctx, prefix, failure); err != nil {
 		return report, err
 	}
 	report.Incomplete = true
@@ -205,23 +205,23 @@ func (m *Mesh) runTrial(ctx context.Context, peers []int) (trialReport, error) {
 
 // trialLimit returns how long tryTransport may take to connect. That exceeds the peer timeout, so that
 // the transport can diagnose a silent peer by itself, but leaves time for the fallback.
-func (m *Mesh) trialLimit(ctx context.Context) time.Duration {
-	return runclock.Remaining(ctx, 3*m.cfg.PeerTimeout) / 2
+func (cs *Connections) trialLimit(ctx context.Context) time.Duration {
+	return runclock.Remaining(ctx, 3*cs.cfg.PeerTimeout) / 2
 }
 
 // postFallback posts a fallback notice with the given prefix, unless another rank has already done so.
-func (m *Mesh) postFallback(ctx context.Context, prefix, failure string) error {
-	last := m.Generation.State().Notices[membership.Fallback]
+func (cs *Connections) postFallback(ctx context.Context, prefix, failure string) error {
+	last := cs.Generation.State().Notices[membership.Fallback]
 	if strings.HasPrefix(last.Text, prefix) {
 		return nil
 	}
-	return m.Generation.Post(ctx, membership.Fallback, last, prefix+failure)
+	return cs.Generation.Post(ctx, membership.Fallback, last, prefix+failure)
 }
 
 // awaitFallback returns the rest of the first fallback notice with the given prefix, or "" if ctx is done
 // or the store is lost.
-func (m *Mesh) awaitFallback(ctx context.Context, prefix string) string {
-	for state := range m.Generation.States(ctx) {
+func (cs *Connections) awaitFallback(ctx context.Context, prefix string) string {
+	for state := range cs.Generation.States(ctx) {
 		if state.Lost != nil {
 			break
 		}

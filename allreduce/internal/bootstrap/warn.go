@@ -11,27 +11,27 @@ import (
 // warnOnce makes rank 0 log a warning, unless the job has already warned of subject. All ranks must call
 // it. They remember the subjects and publish them to the next group, so that neither a subgroup nor a
 // replacement for rank 0 repeats the warning.
-func (m *Mesh) warnOnce(subject, message string, args ...any) {
-	if isNew := m.markReported(subject); isNew && m.rank() == 0 {
-		m.cfg.Logger.Warn(message, args...)
+func (cs *Connections) warnOnce(subject, message string, args ...any) {
+	if isNew := cs.markReported(subject); isNew && cs.rank() == 0 {
+		cs.cfg.Logger.Warn(message, args...)
 	}
 }
 
 // markReported remembers subject for warnOnce, and reports whether it is new.
-func (m *Mesh) markReported(subject string) (isNew bool) {
-	if slices.Contains(m.cfg.reported, subject) {
+func (cs *Connections) markReported(subject string) (isNew bool) {
+	if slices.Contains(cs.cfg.reported, subject) {
 		return false
 	}
-	m.cfg.reported = append(slices.Clip(m.cfg.reported), subject)
+	cs.cfg.reported = append(slices.Clip(cs.cfg.reported), subject)
 	return true
 }
 
 // failedPorts describes the failed ports of all hosts.
-func (m *Mesh) failedPorts() []string {
+func (cs *Connections) failedPorts() []string {
 	var ports []string
-	for rank, nic := range m.NICs {
+	for rank, nic := range cs.NICs {
 		for _, failed := range nic.Failed {
-			if port := m.members[rank].Host + " " + failed; !slices.Contains(ports, port) {
+			if port := cs.members[rank].Host + " " + failed; !slices.Contains(ports, port) {
 				ports = append(ports, port)
 			}
 		}
@@ -40,16 +40,16 @@ func (m *Mesh) failedPorts() []string {
 }
 
 // warnOfFailedNICs logs one warning that lists the failed ports of which the job has not warned yet.
-func (m *Mesh) warnOfFailedNICs() {
+func (cs *Connections) warnOfFailedNICs() {
 	var ports []string
-	for _, port := range m.failedPorts() {
-		if m.markReported(port) {
+	for _, port := range cs.failedPorts() {
+		if cs.markReported(port) {
 			ports = append(ports, port)
 		}
 	}
 
-	if len(ports) > 0 && m.rank() == 0 {
-		m.cfg.Logger.Warn("a port of the compute fabric has failed, falling back to the other ports of its host",
+	if len(ports) > 0 && cs.rank() == 0 {
+		cs.cfg.Logger.Warn("a port of the compute fabric has failed, falling back to the other ports of its host",
 			"cause", strings.Join(ports, ", "),
 			"fix", "check the cable and the switch port; if no test message arrived, the fault may be at either end of the rail",
 			cause.PortDown.Attr())
@@ -71,28 +71,28 @@ func reportedByAny(members []member) []string {
 
 // warnOfFallbacks warns of each transport that has failed its test, and of each that is preferred to the
 // one in use, failed to open on some rank, and is not simply absent from all hosts.
-func (m *Mesh) warnOfFallbacks() {
-	inUse := m.links.messages
-	for _, e := range m.links.excluded {
+func (cs *Connections) warnOfFallbacks() {
+	inUse := cs.links.messages
+	for _, e := range cs.links.excluded {
 		if e.sharedMemory {
-			m.warnOnce(e.transport, "ranks cannot share memory, falling back to message passing",
+			cs.warnOnce(e.transport, "ranks cannot share memory, falling back to message passing",
 				"transport", e.transport, "cause", e.reason, cause.SharedMemory.Attr())
 		} else {
-			m.warnOnce(e.transport, fmt.Sprintf("transport %s cannot connect all ranks, falling back to %s", e.transport, inUse),
+			cs.warnOnce(e.transport, fmt.Sprintf("transport %s cannot connect all ranks, falling back to %s", e.transport, inUse),
 				"cause", e.reason, cause.TransportFallback.Attr())
 		}
 	}
 
 	// Ranks may list different drivers, but only the order of rank 0, which logs, matters.
-	for _, driver := range m.cfg.Drivers {
+	for _, driver := range cs.cfg.Drivers {
 		name := driver.Name()
 		if name == inUse {
 			return // the drivers are in order of preference
 		}
-		rank, failure := mostTellingFailure(m.members, name)
-		if rank >= 0 && !absentEverywhere(m.members, name) {
-			args := append(m.Health.Process(rank).LogArgs(), "cause", failure.Cause, cause.TransportFallback.Attr())
-			m.warnOnce(name, fmt.Sprintf("transport %s is unavailable, falling back to %s", name, inUse), args...)
+		rank, failure := mostTellingFailure(cs.members, name)
+		if rank >= 0 && !absentEverywhere(cs.members, name) {
+			args := append(cs.Health.Process(rank).LogArgs(), "cause", failure.Cause, cause.TransportFallback.Attr())
+			cs.warnOnce(name, fmt.Sprintf("transport %s is unavailable, falling back to %s", name, inUse), args...)
 		}
 	}
 }

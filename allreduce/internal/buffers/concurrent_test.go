@@ -139,11 +139,11 @@ func TestRevocationDuringMessage(t *testing.T) {
 	assert.Zero(t, messages.regions)
 }
 
-func TestLeases(t *testing.T) {
+func TestPins(t *testing.T) {
 	h := new(Heap)
 	f := newFixture(t, h, shmRDMA)
 	buf := mem.Bytes(make([]byte, 256))
-	l, err := f.LeaseMessages(nil, buf)
+	l, err := f.PinMessages(nil, buf)
 	require.NoError(t, err)
 	assert.Zero(t, f.net.regions, "memory for messages is not pinned for collectives")
 	assert.True(t, staging.IsUnregistered(f.bind(buf).job.Source.Region))
@@ -154,12 +154,12 @@ func TestLeases(t *testing.T) {
 	require.NoError(t, f.Release(l))
 	assert.Equal(t, 1, f.net.regions)
 
-	// Close ends the remaining leases, and none begins afterward.
+	// Close ends the remaining pins, and none begins afterward.
 	allocated := f.alloc(64)
-	_, err = f.LeaseCollective(h.Hold(nil, allocated, "test"), allocated)
+	_, err = f.PinCollective(h.Hold(nil, allocated, "test"), allocated)
 	require.NoError(t, err)
 	require.NoError(t, f.Close())
-	_, err = f.LeaseCollective(h.Hold(nil, allocated, "test"), allocated)
+	_, err = f.PinCollective(h.Hold(nil, allocated, "test"), allocated)
 	assert.ErrorIs(t, err, errs.ErrClosed)
 	assert.NoError(t, f.Free(allocated))
 }

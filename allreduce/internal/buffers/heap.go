@@ -8,7 +8,7 @@
 //	                      ^
 //	group     Manager -> view            a slab, registered with the group's transports
 //	                  -> Registration    other memory, registered at the caller's request
-//	                  -> Lease           the Registrations and Holds of a persistent request
+//	                  -> Pins            the Registrations and Holds of a persistent request
 //	                  -> Domain          a transport for sends and receives
 //
 //	call      Binding -> operand         a buffer, resolved to a view, a Registration or neither

@@ -66,7 +66,7 @@ type Manager struct {
 	views         []*view
 	registrations []*Registration
 	closing       []*Registration // no longer in registrations, but collect has not returned
-	leases        map[*Lease]struct{}
+	pins          map[*Pins]struct{}
 	domains       []*Domain
 }
 
@@ -99,7 +99,7 @@ func NewManager(cfg Config) *Manager {
 		cfg:          cfg,
 		oneTransport: cfg.Local != nil && any(cfg.Local.SharedMemory) == any(cfg.Transport),
 		hugePages:    hugePageCandidates{},
-		leases:       map[*Lease]struct{}{},
+		pins:         map[*Pins]struct{}{},
 	}
 	if cfg.Transport != nil {
 		m.caps = cfg.Transport.Caps()
@@ -114,7 +114,7 @@ func (m *Manager) invalidate() *runningSet {
 	return &m.running
 }
 
-// Close closes all registrations and leases. Allocated buffers stay valid. No operation may be running.
+// Close closes all registrations and pins. Allocated buffers stay valid. No operation may be running.
 // The Manager does not use its transports after Close has returned.
 func (m *Manager) Close() error {
 	defer m.deregistering.Wait() // last, because collect needs m.mu to return
@@ -125,8 +125,8 @@ func (m *Manager) Close() error {
 
 	m.closed = true
 	m.invalidate()
-	for l := range m.leases {
-		m.cfg.Heap.Release(l.hold)
+	for p := range m.pins {
+		m.cfg.Heap.Release(p.hold)
 	}
 
 	var err error
@@ -140,7 +140,7 @@ func (m *Manager) Close() error {
 		err = errors.Join(err, d.close())
 	}
 
-	clear(m.leases)
+	clear(m.pins)
 	m.registrations = nil
 	m.views = nil
 	m.domains = nil

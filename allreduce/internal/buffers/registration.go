@@ -166,26 +166,26 @@ func (m *Manager) logDeferred(err error) {
 	}
 }
 
-// A Lease keeps the buffers of a persistent request allocated and registered, until it is released or
+// Pins keep the buffers of a persistent request allocated and registered, until they are released or
 // the Manager is closed.
-type Lease struct {
+type Pins struct {
 	hold          *Hold
 	registrations []*Registration // may contain nil
 }
 
-// LeaseCollective registers the buffers of a collective where possible; it works either way. The Lease
+// PinCollective registers the buffers of a collective where possible; it works either way. The result
 // takes ownership of hold. The only error is that m is closed, and hold is then released.
-func (m *Manager) LeaseCollective(hold *Hold, bufs ...mem.Memory) (*Lease, error) {
-	return m.lease(hold, bufs, m.retainForCollective)
+func (m *Manager) PinCollective(hold *Hold, bufs ...mem.Memory) (*Pins, error) {
+	return m.pin(hold, bufs, m.retainForCollective)
 }
 
-// LeaseMessages is like LeaseCollective for the buffers of messages. Their first use registers them,
+// PinMessages is like PinCollective for the buffers of messages. Their first use registers them,
 // because the transport may not be open yet.
-func (m *Manager) LeaseMessages(hold *Hold, bufs ...mem.Memory) (*Lease, error) {
-	return m.lease(hold, bufs, m.retainForMessages)
+func (m *Manager) PinMessages(hold *Hold, bufs ...mem.Memory) (*Pins, error) {
+	return m.pin(hold, bufs, m.retainForMessages)
 }
 
-func (m *Manager) lease(hold *Hold, bufs []mem.Memory, retain func(mem.Memory) *Registration) (*Lease, error) {
+func (m *Manager) pin(hold *Hold, bufs []mem.Memory, retain func(mem.Memory) *Registration) (*Pins, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.closed {
@@ -193,12 +193,12 @@ func (m *Manager) lease(hold *Hold, bufs []mem.Memory, retain func(mem.Memory) *
 		return nil, errs.ErrClosed
 	}
 
-	l := &Lease{hold: hold}
+	p := &Pins{hold: hold}
 	for _, buf := range bufs {
-		l.registrations = append(l.registrations, retain(buf))
+		p.registrations = append(p.registrations, retain(buf))
 	}
-	m.leases[l] = struct{}{}
-	return l, nil
+	m.pins[p] = struct{}{}
+	return p, nil
 }
 
 // retainForCollective is like register, but returns nil if buf is inside a registered range or cannot
@@ -230,18 +230,18 @@ func (m *Manager) retainForMessages(buf mem.Memory) *Registration {
 	return r
 }
 
-// Release ends l. It has no effect if l has ended already.
-func (m *Manager) Release(l *Lease) error {
+// Release ends p. It has no effect if p has ended already.
+func (m *Manager) Release(p *Pins) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if _, active := m.leases[l]; !active {
+	if _, active := m.pins[p]; !active {
 		return nil
 	}
-	delete(m.leases, l)
-	m.cfg.Heap.Release(l.hold)
+	delete(m.pins, p)
+	m.cfg.Heap.Release(p.hold)
 
 	var err error
-	for _, r := range l.registrations {
+	for _, r := range p.registrations {
 		err = errors.Join(err, m.deregister(r))
 	}
 	return err

@@ -9,13 +9,13 @@ import (
 
 // A Sequence is a list of steps that a rank runs in order. It does not depend on the length of the buffers.
 //
-// A long call runs it once per window, which is the same range of bytes of every chunk. To keep a rank from
-// waiting for a message that its peer is only just writing, the steps of one pass work on different windows.
+// A long call runs it once per piece, which is the same range of bytes of every chunk. To keep a rank from
+// waiting for a message that its peer is only just writing, the steps of one pass work on different pieces.
 // In a pairwise AllReduce, pass i does this:
 //
-//	lag 0  send window i of the inputs
-//	lag 1  reduce window i-1 of the own chunk, and send the result
-//	lag 2  receive window i-2 of the other results
+//	lag 0  send piece i of the inputs
+//	lag 1  reduce piece i-1 of the own chunk, and send the result
+//	lag 2  receive piece i-2 of the other results
 type Sequence struct {
 	Steps []Step
 	// Copies lists the chunks that move unchanged from the source to the result. No step depends on that.
@@ -33,11 +33,11 @@ type Sequence struct {
 	Fanout int
 }
 
-// A Step sends, copies or reduces one window of one chunk.
+// A Step sends, copies or reduces one piece of one chunk.
 type Step struct {
 	Kind  Kind  // Send, Copy or Reduce; a receive is a Copy whose operand is a message
 	Chunk int32 // index in Program.Chunks
-	// Lag is the number of windows by which the step follows the first ones.
+	// Lag is the number of pieces by which the step follows the first ones.
 	Lag int
 	// From lists the operands: one for Send and Copy, and one or more in reduction order for Reduce.
 	From []Operand
@@ -301,7 +301,7 @@ func (b *sequencer) markOverwritten() {
 	}
 }
 
-// assignLags lets the leading sends run one window ahead, and the trailing receives one window behind if the
+// assignLags lets the leading sends run one piece ahead, and the trailing receives one piece behind if the
 // peers send them only after receiving themselves. All steps that use one queue in the same direction get the
 // same lag, or else the two ends would disagree about the order of its messages.
 func (b *sequencer) assignLags() {

@@ -26,8 +26,10 @@ var (
 var protocolFiles = []string{
 	"allreduce/internal/bootstrap/member.go",
 	"allreduce/internal/p2p/packet.go",
-	"allreduce/internal/p2p/protocol.go",
-	"allreduce/internal/p2p/window.go",
+	"allreduce/internal/p2p/credit.go",
+	"allreduce/internal/p2p/ending.go",
+	"allreduce/internal/p2p/incoming.go",
+	"allreduce/internal/p2p/outgoing.go",
 	"allreduce/internal/p2p/receive.go",
 	"allreduce/internal/p2p/send.go",
 	"allreduce/internal/p2p/transfer.go",

@@ -20,8 +20,8 @@ type Call struct {
 
 	source, result, scratchBufs []byte
 
-	windowSize int // bytes
-	passes     int // over the steps; 1 if there is a single window, and then no step lags
+	pieceSize int // bytes
+	passes    int // over the steps; 1 if there is a single piece, and then no step lags
 
 	// The position of the call.
 	pass, next int      // next is an index in sequence.Steps
@@ -41,25 +41,25 @@ type Call struct {
 	network network
 }
 
-// A message is the state of a program.Message. Only a loan makes it differ from one window to the next.
+// A message is the state of a program.Message. Only a loan makes it differ from one piece to the next.
 type message struct {
 	intranode.Fragment // of an incoming message
-	// settled is set if no window of the message needs any more work: it has been lent, copied at once, or will
+	// settled is set if no piece of the message needs any more work: it has been lent, copied at once, or will
 	// be written by the peer.
 	settled bool
 	turn    uint64 // on a queue, unless the call is alone; see intranode.Turns
 }
 
 // reset prepares c, which is new or has been released, for j.
-func (c *Call) reset(j *job.Job, windowSize int) {
+func (c *Call) reset(j *job.Job, pieceSize int) {
 	sequence := j.Program.Sequence
 	c.job = j
 	c.sequence = sequence
 
-	c.windowSize = windowSize
+	c.pieceSize = pieceSize
 	c.passes = 1
-	if j.MaxChunkLen > windowSize {
-		c.passes = (j.MaxChunkLen+windowSize-1)/windowSize + sequence.MaxLag
+	if j.MaxChunkLen > pieceSize {
+		c.passes = (j.MaxChunkLen+pieceSize-1)/pieceSize + sequence.MaxLag
 	}
 
 	c.pass = 0
@@ -114,72 +114,72 @@ func (c *Call) endTurn(turns *intranode.Turns) {
 	}
 }
 
-// A window is a range of bytes of a chunk.
-type window struct {
+// A piece is a range of bytes of a chunk.
+type piece struct {
 	chunk     *job.Chunk
 	off, size int
 }
 
-// windowOf returns the window on which s works in the current pass, if there is one. An empty chunk has one
+// pieceOf returns the piece on which s works in the current pass, if there is one. An empty chunk has one
 // too, because its message shows the receiver that the calls match.
-func (c *Call) windowOf(s *program.Step) (w window, exists bool) {
+func (c *Call) pieceOf(s *program.Step) (p piece, exists bool) {
 	chunk := &c.job.Chunks[s.Chunk]
 	if c.passes == 1 {
-		return window{chunk: chunk, size: chunk.Len}, true
+		return piece{chunk: chunk, size: chunk.Len}, true
 	}
 
-	off := (c.pass - s.Lag) * c.windowSize
+	off := (c.pass - s.Lag) * c.pieceSize
 	exists = off == 0 || (off > 0 && off < chunk.Len)
-	return window{chunk: chunk, off: off, size: min(c.windowSize, chunk.Len-off)}, exists
+	return piece{chunk: chunk, off: off, size: min(c.pieceSize, chunk.Len-off)}, exists
 }
 
-// scratchBufSize returns the size in bytes of a scratch buffer, which holds one window.
-func (c *Call) scratchBufSize() int { return shmqueue.WholeLines(min(c.windowSize, c.job.MaxChunkLen)) }
+// scratchBufSize returns the size in bytes of a scratch buffer, which holds one piece.
+func (c *Call) scratchBufSize() int { return shmqueue.WholeLines(min(c.pieceSize, c.job.MaxChunkLen)) }
 
-// memory returns the bytes of w at loc, which is not Incoming.
-func (c *Call) memory(loc program.Location, w window) []byte {
+// memory returns the bytes of p at loc, which is not Incoming.
+func (c *Call) memory(loc program.Location, p piece) []byte {
 	switch loc.In {
 	case program.Source:
-		return c.source[w.chunk.Source+w.off:][:w.size]
+		return c.source[p.chunk.Source+p.off:][:p.size]
 	case program.Result:
-		return c.result[w.chunk.Result+w.off:][:w.size]
+		return c.result[p.chunk.Result+p.off:][:p.size]
 	default:
-		return c.scratchBufs[int(loc.N)*c.scratchBufSize():][:w.size]
+		return c.scratchBufs[int(loc.N)*c.scratchBufSize():][:p.size]
 	}
 }
 
-// envelope returns the envelope of a local message with the chunk of w.
-func (c *Call) envelope(w window) intranode.Envelope {
-	return intranode.Envelope{Call: c.id, Length: w.chunk.Len}
+// envelope returns the envelope of a local message with the chunk of p.
+func (c *Call) envelope(p piece) intranode.Envelope {
+	return intranode.Envelope{Call: c.id, Length: p.chunk.Len}
 }
 
-// The receiver of a chunk reads one window while the sender stages the next, so a chunk should have several. Each
+// The receiver of a chunk reads one piece while the sender stages the next, so a chunk should have several. Each
 // costs a message, and a context switch if the ranks share a CPU. That is likely only for more than two.
 const (
-	windowsPerChunk = 4
-	minWindow       = maxShort
-	minCrowdWindow  = 64 << 10
+	piecesPerChunk = 4
+	minPiece       = maxShort
+	minCrowdPiece  = 64 << 10
 	// passesPerRing is the number of passes whose fragments fit in a ring. A rank is at most two ahead of the
 	// slowest, and shmqueue.Ring guarantees only half of its size.
 	passesPerRing = 4
-	// These limits let a window's operands and result stay in the L2 cache.
-	maxPairWindow = 32 << 10
-	maxWindow     = 128 << 10
+	// These limits let a piece's operands and result stay in the L2 cache.
+	maxPairPiece = 32 << 10
+	maxPiece     = 128 << 10
 )
 
-// windowSize returns the size in bytes of the windows of j. It is the same on all ranks.
-func (e *Engine) windowSize(j *job.Job) (int, error) {
+// pieceSize returns the size in bytes of the pieces of j. It is the same on all ranks.
+func (e *Engine) pieceSize(j *job.Job) (int, error) {
 	if !j.Method.WithinHost || j.MaxChunkLen <= maxShort {
 		return j.MaxChunkLen, nil
 	}
 
-	share := (j.MaxChunkLen / windowsPerChunk) &^ (minWindow - 1)
+	share := (j.MaxChunkLen / piecesPerChunk) &^ (minPiece - 1)
 	if j.Layout.IsAllToAllV() {
-		share = maxPairWindow // a rank does not know the longest chunk
+		share = maxPairPiece // a rank does not know the longest chunk
 	}
-	size := min(max(share, minWindow), maxPairWindow)
+	size := min(max(share, minPiece), maxPairPiece)
 	if j.Layout.Ranks > 2 {
-		size = min(max(share, minCrowdWindow), maxWindow)
+		size = min(max(share, minCrowdPiece), maxPiece)
 	}
 
 	capacity := e.node.RingSize() / passesPerRing / max(j.Program.Sequence.Fanout, 1)

@@ -17,11 +17,11 @@ const (
 	cachedCopyPiece = 512 << 10
 )
 
-// copy runs the Copy s on w, and reports whether it has done so.
-func (e *Engine) copy(c *Call, s *program.Step, w window) (done bool, err error) {
+// copy runs the Copy s on p, and reports whether it has done so.
+func (e *Engine) copy(c *Call, s *program.Step, p piece) (done bool, err error) {
 	from := &s.From[0]
 	if from.Message == nil {
-		shmqueue.Copy(c.memory(s.To, w), c.memory(from.Location, w))
+		shmqueue.Copy(c.memory(s.To, p), c.memory(from.Location, p))
 		return true, nil
 	}
 
@@ -29,54 +29,54 @@ func (e *Engine) copy(c *Call, s *program.Step, w window) (done bool, err error)
 	if m.settled {
 		return true, nil
 	}
-	data, arrived, err := e.receive(c, from.Message, w)
+	data, arrived, err := e.receive(c, from.Message, p)
 	if !arrived || err != nil {
 		return false, err
 	}
 	if m.Lent {
-		return true, e.copyLent(c, s, w)
+		return true, e.copyLent(c, s, p)
 	}
 
-	c.place.Tracer.Begin(observe.Fetching, 0, w.size)
-	shmqueue.Copy(c.memory(s.To, w), data)
+	c.place.Tracer.Begin(observe.Fetching, 0, p.size)
+	shmqueue.Copy(c.memory(s.To, p), data)
 	c.place.Tracer.End(observe.Fetching, 0)
-	return true, e.consume(c, from.Message, w)
+	return true, e.consume(c, from.Message, p)
 }
 
 // copyLent is the end of copy for a message that is lent.
-func (e *Engine) copyLent(c *Call, s *program.Step, w window) (err error) {
+func (e *Engine) copyLent(c *Call, s *program.Step, p piece) (err error) {
 	from := s.From[0].Message
 	m := &c.messages[from.ID]
-	if s.To.In == program.Result { // unlike a scratch buffer, it can take all windows at once
-		w.size = w.chunk.Len
+	if s.To.In == program.Result { // unlike a scratch buffer, it can take all pieces at once
+		p.size = p.chunk.Len
 		m.settled = true
 	}
 
 	q := e.node.Queue(from.Peer, from.Queue)
-	c.place.Tracer.Begin(observe.Fetching, 0, w.size)
+	c.place.Tracer.Begin(observe.Fetching, 0, p.size)
 	if m.Data == nil {
-		err = q.ReadLent(c.memory(s.To, w), &m.Fragment, w.off)
+		err = q.ReadLent(c.memory(s.To, p), &m.Fragment, p.off)
 	} else {
-		c.copyLarge(c.memory(s.To, w), m.Data[w.off:][:w.size])
+		c.copyLarge(c.memory(s.To, p), m.Data[p.off:][:p.size])
 	}
 	c.place.Tracer.End(observe.Fetching, 0)
 
 	if err != nil {
 		return err
 	}
-	return e.consume(c, from, w)
+	return e.consume(c, from, p)
 }
 
-// reduce runs the Reduce s on w, and reports whether it has done so.
-func (e *Engine) reduce(c *Call, s *program.Step, w window) (done bool, err error) {
+// reduce runs the Reduce s on p, and reports whether it has done so.
+func (e *Engine) reduce(c *Call, s *program.Step, p piece) (done bool, err error) {
 	for i := len(c.operands); i < len(s.From); i++ {
 		from := &s.From[i]
 		if from.Message == nil {
-			c.operands = append(c.operands, c.memory(from.Location, w))
+			c.operands = append(c.operands, c.memory(from.Location, p))
 			continue
 		}
 
-		data, arrived, err := e.receive(c, from.Message, w)
+		data, arrived, err := e.receive(c, from.Message, p)
 		if !arrived || err != nil {
 			return false, err
 		}
@@ -87,11 +87,11 @@ func (e *Engine) reduce(c *Call, s *program.Step, w window) (done bool, err erro
 	if s.Finish {
 		ranks = c.job.NumInputs()
 	}
-	c.place.Tracer.Begin(observe.Reducing, 0, w.size)
+	c.place.Tracer.Begin(observe.Reducing, 0, p.size)
 	if c.job.Wire == nil {
-		c.job.Reducer.Reduce(c.memory(s.To, w), ranks, c.operands...)
+		c.job.Reducer.Reduce(c.memory(s.To, p), ranks, c.operands...)
 	} else {
-		err = e.reduceScaled(c, s, c.memory(s.To, w), ranks)
+		err = e.reduceScaled(c, s, c.memory(s.To, p), ranks)
 	}
 	c.place.Tracer.End(observe.Reducing, 0)
 	if err != nil {
@@ -101,7 +101,7 @@ func (e *Engine) reduce(c *Call, s *program.Step, w window) (done bool, err erro
 	for i := range s.From {
 		c.operands[i] = nil // do not retain the caller's buffers
 		if m := s.From[i].Message; m != nil {
-			if err := e.consume(c, m, w); err != nil {
+			if err := e.consume(c, m, p); err != nil {
 				return false, err
 			}
 		}
@@ -127,13 +127,13 @@ func (e *Engine) reduceScaled(c *Call, s *program.Step, dst []byte, ranks int) e
 	return e.stream.ReduceScaled(wire.Job.Reducer, result, ranks, e.scaled...)
 }
 
-// receive returns window w of the message from, if it has arrived. data is nil for a loan that needs
+// receive returns piece p of the message from, if it has arrived. data is nil for a loan that needs
 // cross-memory attach. The caller must call consume when it has read the data.
-func (e *Engine) receive(c *Call, from *program.Message, w window) (data []byte, arrived bool, err error) {
+func (e *Engine) receive(c *Call, from *program.Message, p piece) (data []byte, arrived bool, err error) {
 	q := e.node.Queue(from.Peer, from.Queue)
 	if q == nil {
 		c.blockedOn = from.Peer
-		return c.network.receive(from, w.size)
+		return c.network.receive(from, p.size)
 	}
 	if !c.hasTurn(&q.Receives, from) {
 		c.blockOn(q.MessageCondition(false))
@@ -144,7 +144,7 @@ func (e *Engine) receive(c *Call, from *program.Message, w window) (data []byte,
 	if !m.Lent {
 		// Polling here saves the way back from Engine.idle, if that has nothing better to do.
 		spin := c.alone && c.job.Method.WithinHost && !c.hasLocalCopies()
-		arrived, err := q.Receive(c.envelope(w), w.size, spin, &m.Fragment)
+		arrived, err := q.Receive(c.envelope(p), p.size, spin, &m.Fragment)
 		if err != nil {
 			return nil, false, err
 		}
@@ -164,14 +164,14 @@ func (e *Engine) receive(c *Call, from *program.Message, w window) (data []byte,
 	if m.Data == nil {
 		return nil, true, nil
 	}
-	return m.Data[w.off:][:w.size], true, nil
+	return m.Data[p.off:][:p.size], true, nil
 }
 
-// consume releases window w of the message from. It fails if what has been read is not valid.
-func (e *Engine) consume(c *Call, from *program.Message, w window) error {
+// consume releases piece p of the message from. It fails if what has been read is not valid.
+func (e *Engine) consume(c *Call, from *program.Message, p piece) error {
 	q := e.node.Queue(from.Peer, from.Queue)
 	if q == nil {
-		return c.network.consume(from, w.size)
+		return c.network.consume(from, p.size)
 	}
 
 	c.endTurn(&q.Receives)
@@ -205,7 +205,7 @@ func (e *Engine) copyLocally(c *Call, limit int) {
 
 	if isInPlace := len(src) == 0 || &dst[0] == &src[0]; !isInPlace {
 		n := min(len(src), limit)
-		if n > minWindow && e.node != nil {
+		if n > minPiece && e.node != nil {
 			e.node.Notify()
 		}
 		c.place.Tracer.Begin(observe.Copying, 0, n)

@@ -100,12 +100,12 @@ func (e *Engine) isLocal(rank int) bool { return e.node.Queue(rank, 0) != nil }
 
 // runCall implements Run for a job that is not short.
 func (e *Engine) runCall(ctx context.Context, j *job.Job) error {
-	window, err := e.windowSize(j)
+	piece, err := e.pieceSize(j)
 	if err != nil {
 		return err
 	}
 	c := &e.call
-	e.reset(c, j, &e.place, window)
+	e.reset(c, j, &e.place, piece)
 	if err := e.Start(c, nil); err != nil {
 		return err
 	}
@@ -123,10 +123,10 @@ func (e *Engine) runCall(ctx context.Context, j *job.Job) error {
 	}
 }
 
-// CanOverlap reports whether j may be passed to Prepare. It must have one window and connected peers.
+// CanOverlap reports whether j may be passed to Prepare. It must have one piece and connected peers.
 func (e *Engine) CanOverlap(j *job.Job) bool {
-	window, err := e.windowSize(j)
-	return err == nil && j.MaxChunkLen <= min(window, program.MaxSmall) && e.IsConnected(j)
+	piece, err := e.pieceSize(j)
+	return err == nil && j.MaxChunkLen <= min(piece, program.MaxSmall) && e.IsConnected(j)
 }
 
 // Prepare makes c a call for j at the given place, and returns what it needs. It affects nothing but c.
@@ -144,8 +144,8 @@ func (e *Engine) Prepare(c *Call, j *job.Job, place *job.Place) job.Demand {
 	return demand
 }
 
-func (e *Engine) reset(c *Call, j *job.Job, place *job.Place, windowSize int) {
-	c.reset(j, windowSize)
+func (e *Engine) reset(c *Call, j *job.Job, place *job.Place, pieceSize int) {
+	c.reset(j, pieceSize)
 	c.place = place
 	c.network.reset(e, c)
 }
@@ -226,25 +226,25 @@ func (e *Engine) endPass(ctx context.Context, c *Call) error {
 		return nil
 	}
 
-	e.node.Notify() // a call with several windows is within a host
+	e.node.Notify() // a call with several pieces is within a host
 	if c.pass%passesPerCheck == 0 {
 		return e.control.Err(ctx)
 	}
 	return nil
 }
 
-// runStep runs s on its window of the current pass, and reports whether it has done so.
+// runStep runs s on its piece of the current pass, and reports whether it has done so.
 func (e *Engine) runStep(c *Call, s *program.Step) (done bool, err error) {
-	w, exists := c.windowOf(s)
+	p, exists := c.pieceOf(s)
 	switch {
 	case !exists:
 		return true, nil
 	case s.Kind == program.Send:
-		return e.send(c, s, w)
+		return e.send(c, s, p)
 	case s.Kind == program.Copy:
-		return e.copy(c, s, w)
+		return e.copy(c, s, p)
 	default:
-		return e.reduce(c, s, w)
+		return e.reduce(c, s, p)
 	}
 }
 

@@ -36,15 +36,15 @@ var directRequests = []request{
 }
 
 // TestChunkSizesWithinHost uses the sizes at which a chunk leaves its queue entry, leaves the short
-// loop, and gets another window.
+// loop, and gets another piece.
 func TestChunkSizesWithinHost(t *testing.T) {
-	sizes := []int{0, shmqueue.MaxInline, shmqueue.MaxInline + 1, maxShort, maxShort + 1, 2 * minWindow}
+	sizes := []int{0, shmqueue.MaxInline, shmqueue.MaxInline + 1, maxShort, maxShort + 1, 2 * minPiece}
 	inGroup(t, "2 ranks", localPair, func(_ *testing.T, g *group) { g.runSizes(sizes...) })
-	inGroup(t, "3 ranks", layout{0, 0, 0}, func(_ *testing.T, g *group) { g.runSizes(0, maxShort, minCrowdWindow+1) })
+	inGroup(t, "3 ranks", layout{0, 0, 0}, func(_ *testing.T, g *group) { g.runSizes(0, maxShort, minCrowdPiece+1) })
 }
 
 // runSizes runs directRequests with chunks of the given sizes. If the collective divides its buffer, the last chunk
-// is a byte shorter, so it may have a window less.
+// is a byte shorter, so it may have a piece less.
 func (g *group) runSizes(sizes ...int) {
 	for _, q := range directRequests {
 		for _, size := range sizes {
@@ -76,10 +76,10 @@ func TestCallLongerThanRing(t *testing.T) {
 	})
 }
 
-func TestWindowsHoldWholeElements(t *testing.T) {
+func TestPiecesHoldWholeElements(t *testing.T) {
 	inGroup(t, "odd size", localPair, func(_ *testing.T, g *group) {
 		op := reduce.Func("compose", false, func(in, inout [][7]byte) { composeAll(mem.Of(in).Bytes(), mem.Of(inout).Bytes()) })
-		q := request{collective: schedule.AllReduce, algorithm: "direct", count: minWindow, op: op, elem: reduce.TypeOf[[7]byte]()}
+		q := request{collective: schedule.AllReduce, algorithm: "direct", count: minPiece, op: op, elem: reduce.TypeOf[[7]byte]()}
 		g.run([]*collective{g.prepare(q)})
 	})
 
@@ -217,7 +217,7 @@ func TestBlockedCall(t *testing.T) {
 // TestCancelBusyCall cancels a call that never waits, because its peer has lent it the whole input.
 func TestCancelBusyCall(t *testing.T) {
 	inGroup(t, "reduce", localPair, func(t *testing.T, g *group) {
-		c := g.prepare(request{collective: schedule.Reduce, algorithm: "direct-flat", count: (passesPerCheck + 1) * maxPairWindow, shared: true})
+		c := g.prepare(request{collective: schedule.Reduce, algorithm: "direct-flat", count: (passesPerCheck + 1) * maxPairPiece, shared: true})
 		g.startRank(c, 1)
 
 		ctx, cancel := context.WithCancel(t.Context())

@@ -8,12 +8,12 @@ import (
 	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 )
 
-// send sends w to all receivers of s or to none, and reports which.
-func (e *Engine) send(c *Call, s *program.Step, w window) (done bool, err error) {
+// send sends p to all receivers of s or to none, and reports which.
+func (e *Engine) send(c *Call, s *program.Step, p piece) (done bool, err error) {
 	if c.messages[s.Messages[0].ID].settled {
 		return true, nil
 	}
-	data := c.memory(s.From[0].Location, w)
+	data := c.memory(s.From[0].Location, p)
 
 	// Make sure of the room first.
 	var reader *intranode.Queue // any of the queues that carry the data
@@ -37,7 +37,7 @@ func (e *Engine) send(c *Call, s *program.Step, w window) (done bool, err error)
 		}
 	}
 
-	if w.off == 0 && w.chunk.Len >= shmqueue.MinMappedChunk && e.tryLend(c, s, w) {
+	if p.off == 0 && p.chunk.Len >= shmqueue.MinMappedChunk && e.tryLend(c, s, p) {
 		return true, nil
 	}
 
@@ -62,11 +62,11 @@ func (e *Engine) send(c *Call, s *program.Step, w window) (done bool, err error)
 			c.network.send(m, data)
 			continue
 		case reply != nil:
-			shmqueue.Copy(reply[w.off:], data)
+			shmqueue.Copy(reply[p.off:], data)
 		case isInline:
-			q.SendInline(c.envelope(w), data)
+			q.SendInline(c.envelope(p), data)
 		default:
-			q.SendStaged(c.envelope(w), offset, c.factor())
+			q.SendStaged(c.envelope(p), offset, c.factor())
 		}
 		c.endTurn(&q.Sends)
 	}
@@ -96,29 +96,29 @@ func (c *Call) factor() float64 {
 	return c.job.Wire.Prescale
 }
 
-// tryLend lends the whole chunk of w to the receivers of s, if that is possible and worthwhile.
-func (e *Engine) tryLend(c *Call, s *program.Step, w window) (lent bool) {
-	if !c.mayLend(s, w) {
+// tryLend lends the whole chunk of p to the receivers of s, if that is possible and worthwhile.
+func (e *Engine) tryLend(c *Call, s *program.Step, p piece) (lent bool) {
+	if !c.mayLend(s, p) {
 		return false
 	}
 
 	j := c.job
-	loan := intranode.Loan{Address: e.node.Address(&j.Source, w.chunk.Source), Factor: c.factor()}
+	loan := intranode.Loan{Address: e.node.Address(&j.Source, p.chunk.Source), Factor: c.factor()}
 	if isMapped := loan.Address.Segment != 0; !isMapped {
-		if !e.prefersCMA(c, s, w.chunk.Len) {
+		if !e.prefersCMA(c, s, p.chunk.Len) {
 			return false
 		}
-		loan.Address.Offset = uint64(mem.Bytes(c.source).Address()) + uint64(w.chunk.Source)
+		loan.Address.Offset = uint64(mem.Bytes(c.source).Address()) + uint64(p.chunk.Source)
 	}
 
 	// The peer can write the finished chunk while that is in its cache, and this rank need not wait for it.
 	if reply := s.Messages[0].Reply; reply != nil {
-		loan.Reply = e.node.Address(&j.Result, w.chunk.Result)
+		loan.Reply = e.node.Address(&j.Result, p.chunk.Result)
 		c.messages[reply.ID].settled = loan.Reply.Segment != 0
 	}
 
 	for _, m := range s.Messages {
-		e.node.Queue(m.Peer, m.Queue).Lend(c.envelope(w), j, loan)
+		e.node.Queue(m.Peer, m.Queue).Lend(c.envelope(p), j, loan)
 		c.messages[m.ID].settled = true
 	}
 	c.hasLent = true
@@ -146,11 +146,11 @@ func (e *Engine) prefersCMA(c *Call, s *program.Step, length int) bool {
 
 // mayLend reports whether the data of the send s stays as it is until its receivers have read it. Among other calls, a
 // loan would also make the earlier calls' completion depend on the peers' progress in this one.
-func (c *Call) mayLend(s *program.Step, w window) bool {
+func (c *Call) mayLend(s *program.Step, p piece) bool {
 	if !c.alone || !c.job.Method.WithinHost || s.From[0].In != program.Source {
 		return false
 	}
 
-	isInPlace := s.Overwritten && &c.source[w.chunk.Source] == &c.result[w.chunk.Result]
+	isInPlace := s.Overwritten && &c.source[p.chunk.Source] == &c.result[p.chunk.Result]
 	return !isInPlace
 }

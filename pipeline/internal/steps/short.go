@@ -10,10 +10,10 @@ import (
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-// maxShort is the length in bytes up to which a chunk within a host has one window and is never lent.
+// maxShort is the length in bytes up to which a chunk within a host has one piece and is never lent.
 const maxShort = shmqueue.MinMappedChunk - 1
 
-// isShort reports whether j needs no windows, loans or scratch buffers.
+// isShort reports whether j needs no pieces, loans or scratch buffers.
 func (e *Engine) isShort(j *job.Job) bool {
 	return j.Method.WithinHost && j.MaxChunkLen <= maxShort && j.Wire == nil && j.Program.Sequence.ScratchBufs == 0
 }

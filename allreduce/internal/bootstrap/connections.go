@@ -3,8 +3,8 @@
 // For each generation that package membership forms, it exchanges addresses, selects the transports, maps
 // shared memory and opens connections.
 //
-// Join, Mesh.Change and Mesh.Split obtain the generation (lineage.go). All its ranks then run these
-// steps in Mesh.establish. They have no connections yet, so they exchange what they know by all-gathers
+// Join, Connections.Change and Connections.Split obtain the generation (lineage.go). All its ranks then run these
+// steps in Connections.establish. They have no connections yet, so they exchange what they know by all-gathers
 // through the store, and each rank derives the same decisions from the result.
 //
 //	on each rank                                 all-gather through the store
@@ -81,9 +81,9 @@ type Config struct {
 	reported  []string    // see warnOnce
 }
 
-// A Mesh is one rank's connections to the other members of a generation. Its exported fields are
+// Connections holds one rank's connections to the other members of a generation. Its exported fields are
 // constant. Transport and Runner may be nil if Health reports an error.
-type Mesh struct {
+type Connections struct {
 	Generation *membership.Generation
 	Health     *health.Monitor
 	Runner     *pipeline.Runner
@@ -127,87 +127,87 @@ type Mesh struct {
 	leaving atomic.Pointer[context.Context] // the argument of Leave; see debuggerHolds
 }
 
-func (m *Mesh) rank() int { return m.Generation.Self }
-func (m *Mesh) size() int { return len(m.Generation.Members) }
+func (cs *Connections) rank() int { return cs.Generation.Self }
+func (cs *Connections) size() int { return len(cs.Generation.Members) }
 
 // Name returns the name of the group, which its successors keep.
-func (m *Mesh) Name() string { return m.cfg.Name }
+func (cs *Connections) Name() string { return cs.cfg.Name }
 
 // SubgroupNumbers returns the numbers of this process's open subgroups; see [health.Related.Numbers].
-func (m *Mesh) SubgroupNumbers() []int { return m.cfg.Related.Numbers() }
+func (cs *Connections) SubgroupNumbers() []int { return cs.cfg.Related.Numbers() }
 
 // Transports returns the names of the transports in use and why they were selected.
-func (m *Mesh) Transports() (name, reason string) {
-	return m.links.name(), m.links.reason
+func (cs *Connections) Transports() (name, reason string) {
+	return cs.links.name(), cs.links.reason
 }
 
 // InterHostTransport returns the name of the transport between hosts, or "" if there is only one host.
-func (m *Mesh) InterHostTransport() string {
-	if m.NumHosts() <= 1 {
+func (cs *Connections) InterHostTransport() string {
+	if cs.NumHosts() <= 1 {
 		return ""
 	}
-	return m.links.messages
+	return cs.links.messages
 }
 
-// NetworkConns is like [Mesh.Conns], but returns 0 if no message uses the network.
-func (m *Mesh) NetworkConns() int {
-	if !m.usesNetwork() {
+// NetworkConns is like [Connections.Conns], but returns 0 if no message uses the network.
+func (cs *Connections) NetworkConns() int {
+	if !cs.usesNetwork() {
 		return 0
 	}
-	return m.Conns()
+	return cs.Conns()
 }
 
 // RequestsEncryption reports whether encryption is enabled. Only TCP supports it.
-func (m *Mesh) RequestsEncryption() bool {
-	return m.identity.HasCredentials() && !m.identity.Plaintext
+func (cs *Connections) RequestsEncryption() bool {
+	return cs.identity.HasCredentials() && !cs.identity.Plaintext
 }
 
 // NumHosts returns the number of hosts.
-func (m *Mesh) NumHosts() int {
-	return len(groupRanks(m.members, (*member).machine))
+func (cs *Connections) NumHosts() int {
+	return len(groupRanks(cs.members, (*member).machine))
 }
 
 // Topology returns the input for algorithm selection, and the ranks of each host.
-func (m *Mesh) Topology() (q tuner.Query, hosts [][]int) {
+func (cs *Connections) Topology() (q tuner.Query, hosts [][]int) {
 	q = tuner.Query{
-		Ranks:            m.size(),
-		Hosts:            m.links.ranksPerHost(),
-		CPUs:             m.onlineCPUs(),
-		GPUs:             m.coarse,
-		HostsConsecutive: m.links.hostsConsecutive(),
-		NICs:             m.tunerNICs(),
-		Path:             m.Path,
-		Tiers:            m.measuredTiers(),
-		Uplinks:          tuner.Uplinks(m.Locations),
-		Shared:           m.links.memory != "",
+		Ranks:            cs.size(),
+		Hosts:            cs.links.ranksPerHost(),
+		CPUs:             cs.onlineCPUs(),
+		GPUs:             cs.coarse,
+		HostsConsecutive: cs.links.hostsConsecutive(),
+		NICs:             cs.tunerNICs(),
+		Path:             cs.Path,
+		Tiers:            cs.measuredTiers(),
+		Uplinks:          tuner.Uplinks(cs.Locations),
+		Shared:           cs.links.memory != "",
 	}
-	return q, m.links.machines
+	return q, cs.links.machines
 }
 
 // Interrupt implements [health.DataPlane].
-func (m *Mesh) Interrupt(err error) {
-	if m.Runner != nil {
-		m.Runner.Abort(err)
+func (cs *Connections) Interrupt(err error) {
+	if cs.Runner != nil {
+		cs.Runner.Abort(err)
 	}
 }
 
 // PeerGone implements [health.DataPlane].
-func (m *Mesh) PeerGone(rank int, err error) { m.Runner.PeerGone(rank, err) }
+func (cs *Connections) PeerGone(rank int, err error) { cs.Runner.PeerGone(rank, err) }
 
 // Disconnect closes all connections, which unblocks the peers that are waiting on them.
-func (m *Mesh) Disconnect() {
-	m.Generation.Disconnect()
-	m.p2p.disconnect()
-	for _, o := range m.open {
+func (cs *Connections) Disconnect() {
+	cs.Generation.Disconnect()
+	cs.p2p.disconnect()
+	for _, o := range cs.open {
 		o.tr.Close()
 	}
 }
 
 // Leave delivers what this rank has sent and leaves the lineage; see [health.Monitor.Settle]. It does
-// nothing if m has a successor. No collective may be running, and the caller must call Close next.
-func (m *Mesh) Leave(ctx context.Context, messages health.Messages) error {
-	m.leaving.Store(&ctx)
-	node := m.endCalls()
+// nothing if cs has a successor. No collective may be running, and the caller must call Close next.
+func (cs *Connections) Leave(ctx context.Context, messages health.Messages) error {
+	cs.leaving.Store(&ctx)
+	node := cs.endCalls()
 	if node == nil {
 		return nil
 	}
@@ -216,48 +216,48 @@ func (m *Mesh) Leave(ctx context.Context, messages health.Messages) error {
 	departing, cancel := health.WithGrace(ctx)
 	defer cancel()
 
-	flush := func(ctx context.Context) error { return transport.Flush(ctx, m.Transport) }
-	err := m.Health.Settle(ctx, flush, messages)
-	node.LeaveContext(departing, m.Health.Ops.Begun())
-	m.Health.Close()
+	flush := func(ctx context.Context) error { return transport.Flush(ctx, cs.Transport) }
+	err := cs.Health.Settle(ctx, flush, messages)
+	node.LeaveContext(departing, cs.Health.Ops.Begun())
+	cs.Health.Close()
 	return err
 }
 
-// endCalls ends a running Change, Agree or Split and rejects later ones. It returns m.node.
-func (m *Mesh) endCalls() *membership.Node {
-	m.cancel() // makes the call release m.mu
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.node
+// endCalls ends a running Change, Agree or Split and rejects later ones. It returns cs.node.
+func (cs *Connections) endCalls() *membership.Node {
+	cs.cancel() // makes the call release cs.mu
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	return cs.node
 }
 
-// Close frees all resources, after leaving the lineage if m is still in it. No operation may be running.
+// Close frees all resources, after leaving the lineage if cs is still in it. No operation may be running.
 // release, if not nil, is called once the transports no longer access the caller's buffers.
 // ctx limits the handover of an embedded store.
-func (m *Mesh) Close(ctx context.Context, release func() error) error {
-	node := m.endCalls()
-	m.mu.Lock()
-	m.node = nil
-	m.mu.Unlock()
+func (cs *Connections) Close(ctx context.Context, release func() error) error {
+	node := cs.endCalls()
+	cs.mu.Lock()
+	cs.node = nil
+	cs.mu.Unlock()
 
 	// Announce the departure first, so that a peer whose connection closes can find out why.
-	m.Health.Close()
+	cs.Health.Close()
 	if node != nil {
-		node.Leave(m.Health.Ops.Begun())
+		node.Leave(cs.Health.Ops.Begun())
 	}
-	m.Disconnect()
+	cs.Disconnect()
 
 	// Memory is deregistered after the last request has been drained, and before its transport is freed.
-	err := m.closeRunner()
+	err := cs.closeRunner()
 	if release != nil {
 		err = errors.Join(err, release())
 	}
-	for _, o := range m.open {
+	for _, o := range cs.open {
 		err = errors.Join(err, o.close())
 	}
-	err = errors.Join(err, m.p2p.close())
-	if m.pool != nil {
-		err = errors.Join(err, m.pool.Close())
+	err = errors.Join(err, cs.p2p.close())
+	if cs.pool != nil {
+		err = errors.Join(err, cs.pool.Close())
 	}
 
 	if node != nil { // last, because this may move or end an embedded store
@@ -267,14 +267,14 @@ func (m *Mesh) Close(ctx context.Context, release func() error) error {
 }
 
 // closeRunner frees the runner and the connector of a closed transport, as far as they exist.
-func (m *Mesh) closeRunner() error {
+func (cs *Connections) closeRunner() error {
 	var err error
-	if m.Runner != nil {
-		m.Runner.Drain()
-		err = m.Runner.Close()
+	if cs.Runner != nil {
+		cs.Runner.Drain()
+		err = cs.Runner.Close()
 	}
-	if m.connector != nil {
-		err = errors.Join(err, m.connector.close())
+	if cs.connector != nil {
+		err = errors.Join(err, cs.connector.close())
 	}
 	return err
 }

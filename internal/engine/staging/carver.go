@@ -17,53 +17,53 @@ func (s *Span) Cut(n int) Span {
 	return front
 }
 
-// An Arena hands out spans that are freed in the same order. A span does not wrap around:
+// A Carver hands out spans that are freed in the same order. A span does not wrap around:
 //
 //	|  in use  |        free        |  in use  | skipped |
 //	           ^ head               ^ tail
-type Arena struct {
+type Carver struct {
 	memory     Span
 	head, tail Mark
 }
 
-// A Mark is a position in an Arena. It keeps counting bytes when the Arena wraps around.
+// A Mark is a position in a Carver. It keeps counting bytes when the Carver wraps around.
 type Mark uint64
 
-// NewArena returns an Arena for all of region, which must be aligned to a cache line.
-func NewArena(region transport.MemoryRegion) Arena {
-	return Arena{memory: Span{Region: region, Bytes: region.Memory().Bytes()}}
+// NewCarver returns a Carver for all of region, which must be aligned to a cache line.
+func NewCarver(region transport.MemoryRegion) Carver {
+	return Carver{memory: Span{Region: region, Bytes: region.Memory().Bytes()}}
 }
 
-// Size returns the capacity in bytes. It is 0 for the zero Arena.
-func (a *Arena) Size() int { return len(a.memory.Bytes) }
+// Size returns the capacity in bytes. It is 0 for the zero Carver.
+func (c *Carver) Size() int { return len(c.memory.Bytes) }
 
 // Take returns n bytes that start at a cache line, or false if there is no room.
-func (a *Arena) Take(n int) (s Span, ok bool) {
-	size := Mark(a.Size())
+func (c *Carver) Take(n int) (s Span, ok bool) {
+	size := Mark(c.Size())
 	length := Mark(alignUp(n, cacheLine))
 	if length == 0 || length > size {
 		return Span{}, length == 0
 	}
 
-	start := a.head
+	start := c.head
 	if rest := size - start%size; rest < length {
 		start += rest
 	}
-	if a.tail == a.head { // nothing is in use, so skipped bytes are free at once
-		a.tail = start
+	if c.tail == c.head { // nothing is in use, so skipped bytes are free at once
+		c.tail = start
 	}
-	if start+length-a.tail > size {
+	if start+length-c.tail > size {
 		return Span{}, false
 	}
 
-	a.head = start + length
-	s = a.memory
+	c.head = start + length
+	s = c.memory
 	s.Cut(int(start % size))
 	return s.Cut(n), true
 }
 
 // Mark returns the position after the latest span.
-func (a *Arena) Mark() Mark { return a.head }
+func (c *Carver) Mark() Mark { return c.head }
 
 // FreeTo frees the spans before m.
-func (a *Arena) FreeTo(m Mark) { a.tail = max(a.tail, m) }
+func (c *Carver) FreeTo(m Mark) { c.tail = max(c.tail, m) }
