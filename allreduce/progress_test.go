@@ -37,12 +37,9 @@ func TestProgramsNeedNoTime(t *testing.T) {
 			if r.IntN(2) == 0 {
 				driver = inproc.NewNetwork(inproc.Config{}) // which has shared memory
 			}
-			configs := sameConfigs(len(p.ranks), using(driver))
-			for _, client := range attachStore(configs) {
-				defer client.Close()
-			}
 
-			assert.Zero(t, p.run(t, configs), strings.Join(p.listing, "\n"))
+			elapsed := p.run(t, sameConfigs(len(p.ranks), using(driver)))
+			assert.Zero(t, elapsed, strings.Join(p.listing, "\n"))
 		})
 	})
 }

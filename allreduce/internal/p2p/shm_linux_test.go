@@ -9,12 +9,14 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/observe"
@@ -332,4 +334,69 @@ func TestBypassReadsLastPacket(t *testing.T) {
 	a.startClose()
 	await(t, signaled)
 	assert.ErrorIs(t, b.do(recv(nil, a)).result(), allreduce.ErrPeerLeft)
+}
+
+// joinWithoutTimer is like joinOverSharedMemory, but only callers drive the ranks.
+func joinWithoutTimer(t *testing.T) (a, b *rank) {
+	configure := func(c *allreduce.Config) { testhook.SetHandoffDelay(c, time.Hour) }
+	ranks := join(t, setup{driver: shm.New(shm.Config{}), configure: configure})
+	connectQuietly(ranks[0], ranks[1])
+	return ranks[0], ranks[1]
+}
+
+func TestBypassPassesListener(t *testing.T) {
+	const messages, stopTag = 20, 7
+	for _, source := range []int{0, allreduce.AnySource} {
+		a, b := joinWithoutTimer(t)
+		listener := b.start(allreduce.RecvUpToRequest[byte](nil, source, stopTag))
+
+		// The first message goes to the request that the listener has posted.
+		sendThenRecv(a, b, small)
+		b.spy.forget()
+		for range messages {
+			sendThenRecv(a, b, small)
+			sendThenRecv(b, a, small)
+		}
+		assert.Equal(t, messages, len(b.spy.buffers(tryRecv)))
+		assert.Equal(t, messages, len(b.spy.buffers(trySend)))
+
+		require.NoError(t, allreduce.SendTagged[byte](t.Context(), a.Group, nil, b.Rank(), stopTag))
+		sendThenRecv(a, b, small)
+		assert.False(t, listener.Cancel(), "the listener has missed its message")
+	}
+}
+
+func TestBypassDoesNotOvertakeOlderReceive(t *testing.T) {
+	a, b := joinWithoutTimer(t)
+	first, second := random(small), random(small)
+	older, newer := make([]byte, small), make([]byte, small)
+
+	// A message for another tag uses up the request that the start has posted.
+	started := b.start(recv(older, a))
+	require.NoError(t, allreduce.SendTagged[byte](t.Context(), a.Group, nil, b.Rank(), 1))
+	require.NoError(t, allreduce.RecvTagged[byte](t.Context(), b.Group, nil, a.Rank(), 1))
+
+	a.do(send(first, b)).succeeds()
+	a.do(send(second, b)).succeeds()
+	b.do(recv(newer, a)).succeeds()
+	b.wait(started).succeeds()
+	assertSame(t, first, older)
+	assertSame(t, second, newer)
+}
+
+// TestBypassLetsListenerMatch only sends, and checks the limit in docs/adr/messages.md on both sides.
+func TestBypassLetsListenerMatch(t *testing.T) {
+	for sends, matches := range map[int]bool{64: false, 65: true} {
+		a, b := joinWithoutTimer(t)
+		listener := b.start(recv(nil, a))
+		a.do(send(nil, b)).succeeds()
+
+		for range sends {
+			sendThenRecv(b, a, small)
+		}
+		assert.Equal(t, matches, !listener.Cancel(), "after %d sends", sends)
+		if !matches {
+			b.do(recv(nil, a)).succeeds()
+		}
+	}
 }
