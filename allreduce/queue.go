@@ -175,6 +175,9 @@ func (g *Group) awaitCollective(ctx context.Context, w *Work) bool {
 // drainQueue is the worker goroutine. It runs queued collectives until there are none.
 func (g *Group) drainQueue() {
 	defer g.queue.tasks.Done()
+	g.progress.BeginBackground()
+	defer g.progress.EndBackground()
+
 	for {
 		g.mu.Lock()
 		if ran := g.runNext(nil, nil); !ran {

@@ -2,6 +2,7 @@ package allreduce
 
 import (
 	"context"
+	"runtime"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 	"github.com/ringo-ccl/ringo/observe"
@@ -38,7 +39,9 @@ func (w *collectiveWait) begin() {
 	if w.timed {
 		w.since = observe.Now()
 	}
-	w.progress.BeginWait()
+	if handedOff := w.progress.BeginWait(); handedOff {
+		runtime.Gosched()
+	}
 }
 
 // end follows each collective.

@@ -10,6 +10,8 @@ import (
 // A step is a part of an iteration, or a whole one, whose arguments have been computed in advance.
 type step func(context.Context) error
 
+func doNothing(context.Context) error { return nil }
+
 // A call is a point that is ready to run on one rank.
 type call struct {
 	*point
@@ -26,9 +28,9 @@ type call struct {
 	request    allreduce.Request
 	persistent Persistent // non-nil if do runs request as a persistent request
 
-	// These are nil unless the iterations share something that is not timed, such as a second group.
+	// The iterations may share something that is not timed, such as a second group.
 	setUp    step
-	tearDown func() error
+	tearDown func() error // nil if they do not
 
 	do   step   // one iteration; this is what is timed
 	want []span // what output must hold after the latest iteration
@@ -51,6 +53,7 @@ func newCall(g Group, a *arena, p *point, inPlace bool) (*call, error) {
 		group:  g,
 		rank:   g.Rank(),
 		binder: newBinder(g, p.typ, a.onDevice()),
+		setUp:  doNothing,
 	}
 
 	var err error

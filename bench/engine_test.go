@@ -2,6 +2,7 @@ package bench
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -134,7 +135,7 @@ func wrongAfter(t *testing.T, operations []Operation, faulty func(ctx context.Co
 		defer m.Close()
 
 		for _, o := range operations {
-			c, err := m.newCall(o, faultyElements*reduce.Float32.Size())
+			c, err := m.newCall(t.Context(), o, faultyElements*reduce.Float32.Size())
 			if err != nil {
 				return err
 			}
@@ -142,7 +143,7 @@ func wrongAfter(t *testing.T, operations []Operation, faulty func(ctx context.Co
 			c.do = func(ctx context.Context) error { return faulty(ctx, c, do) }
 
 			res, err := m.engine.check(t.Context(), c)
-			if err != nil {
+			if err := errors.Join(err, c.close()); err != nil {
 				return err
 			}
 			if g.Rank() == 0 {

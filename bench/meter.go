@@ -2,6 +2,7 @@ package bench
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"time"
 
@@ -62,16 +63,17 @@ func NewMeter(g Group, c MeterConfig, log *slog.Logger) (*Meter, error) {
 
 // Measure validates and times o at a size in bytes. rewrite has the meaning of [Config.Rewrite]. All
 // ranks must call it with the same arguments.
-func (m *Meter) Measure(ctx context.Context, o Operation, size int, rewrite bool) (Sample, error) {
+func (m *Meter) Measure(ctx context.Context, o Operation, size int, rewrite bool) (_ Sample, err error) {
 	e := m.engine
 	e.config.Rewrite = rewrite
 	if err := e.checkOperation(o); err != nil {
 		return Sample{}, err
 	}
-	c, err := m.newCall(o, size)
+	c, err := m.newCall(ctx, o, size)
 	if err != nil {
 		return Sample{}, err
 	}
+	defer func() { err = errors.Join(err, c.close()) }()
 
 	var checked checkResult
 	if o != Barrier {
@@ -102,7 +104,8 @@ func (m *Meter) Measure(ctx context.Context, o Operation, size int, rewrite bool
 	}, nil
 }
 
-func (m *Meter) newCall(o Operation, size int) (*call, error) {
+// newCall returns a call that is ready to run, and must be closed.
+func (m *Meter) newCall(ctx context.Context, o Operation, size int) (*call, error) {
 	var op reduce.Op
 	if o.definition().collective.Reduces() {
 		op = reduce.Sum
@@ -110,7 +113,11 @@ func (m *Meter) newCall(o Operation, size int) (*call, error) {
 
 	e := m.engine
 	p := e.config.newPoint(o, e.group.Size(), m.typ, op, size)
-	return newCall(e.group, e.arena, p, runsInPlace(o))
+	c, err := newCall(e.group, e.arena, p, runsInPlace(o))
+	if err != nil {
+		return nil, err
+	}
+	return c, c.setUp(ctx)
 }
 
 // runsInPlace reports whether a Meter runs o in place.

@@ -194,10 +194,8 @@ func (r *run) prepare(ctx context.Context, p *point, inPlace bool) (*call, *loop
 			return nil, nil, err
 		}
 	}
-	if c.setUp != nil {
-		if err := c.setUp(ctx); err != nil {
-			return nil, nil, err
-		}
+	if err := c.setUp(ctx); err != nil {
+		return nil, nil, err
 	}
 
 	l := r.newLoop(c)

@@ -42,7 +42,7 @@ func bindPairs(c *call, messages, replyCount int) {
 	partner := c.rank ^ 1
 	if partner == c.ranks { // the last of an odd number of ranks
 		c.output = c.output.Slice(0, 0)
-		c.do = func(context.Context) error { return nil }
+		c.do = doNothing
 		return
 	}
 
@@ -93,8 +93,7 @@ func bindListener(c *call) {
 // message, which the next rank sends only after its own wait.
 func bindAcrossRecv(c *call) {
 	partner := c.rank ^ 1
-	nothing := func(context.Context) error { return nil }
-	before, after := nothing, nothing
+	before, after := doNothing, doNothing
 	switch {
 	case partner == c.ranks: // the last of an odd number of ranks
 	case c.rank < partner:

@@ -1,10 +1,13 @@
 package lifecycle
 
 import (
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
 )
 
 // HandoffDelay is how long started operations are left to their callers if no goroutine waits. Callers usually wait
@@ -30,9 +33,7 @@ const HandoffDelay = 200 * time.Microsecond
 type Progress struct {
 	unattended atomic.Int32 // Trackers
 	waiters    atomic.Int32 // goroutines
-
-	handoffDue atomic.Bool // a goroutine is about to call handOffForWaiters
-	forWaiters func()      // that method, stored so that starting it does not allocate
+	background atomic.Int32 // goroutines that drive a scheduler
 
 	delay    time.Duration
 	timerSet atomic.Bool
@@ -45,46 +46,50 @@ type Progress struct {
 // NewProgress returns a Progress without Trackers, which uses delay for HandoffDelay.
 func NewProgress(delay time.Duration) *Progress {
 	p := &Progress{delay: delay}
-	p.forWaiters = p.handOffForWaiters
 	p.timer = time.AfterFunc(time.Hour, p.handOffAfterDelay)
 	p.timer.Stop()
 	return p
 }
 
 // BeginWait records that a goroutine of the application waits until EndWait. A background driver must not call it.
-func (p *Progress) BeginWait() {
+//
+// It reports whether it has handed off any work. A caller that is about to spin should then call [runtime.Gosched] first.
+// That runs the new driver on its thread at once, whereas waking another thread takes 50 µs or more.
+func (p *Progress) BeginWait() (handedOff bool) {
 	p.waiters.Add(1)
-	if p.unattended.Load() > 0 {
-		p.requestHandoff()
-	}
+	return p.HandOff()
 }
 
 // EndWait undoes BeginWait.
 func (p *Progress) EndWait() { p.waiters.Add(-1) }
 
-// HandOff starts a driver for each unattended Tracker. It is for a caller that goes on to wait elsewhere, by polling or on
-// a channel.
-func (p *Progress) HandOff() {
+// HandOff starts a driver for each unattended Tracker, and reports whether there was one. It is for a caller that goes on to
+// wait elsewhere, such as on a channel.
+func (p *Progress) HandOff() bool {
 	if p.unattended.Load() == 0 {
-		return
+		return false
 	}
-	p.forEachUnattended(func(t *Tracker) { go t.atOnce() })
+
+	p.forEachUnattended((*Tracker).HandOff)
+	return true
 }
 
-// requestHandoff calls HandOff on another goroutine, if there still is a waiter by then. The few microseconds until
-// that runs let a short wait end without moving any work.
-func (p *Progress) requestHandoff() {
-	if p.handoffDue.CompareAndSwap(false, true) {
-		go p.forWaiters()
+// Poll is HandOff for a caller that may repeat its call without ever blocking. That would keep the background drivers from
+// running if the process has a single P. The caller must hold no lock.
+func (p *Progress) Poll() {
+	switch {
+	case p.HandOff():
+		runtime.Gosched()
+	case p.background.Load() > 0:
+		spinwait.YieldIfOnlyP()
 	}
 }
 
-func (p *Progress) handOffForWaiters() {
-	p.handoffDue.Store(false) // first, because a later waiter that still sees it set relies on this call
-	if p.waiters.Load() > 0 {
-		p.HandOff()
-	}
-}
+// BeginBackground records that a goroutine drives a scheduler in the background until EndBackground.
+func (p *Progress) BeginBackground() { p.background.Add(1) }
+
+// EndBackground undoes BeginBackground.
+func (p *Progress) EndBackground() { p.background.Add(-1) }
 
 // setTimer ensures that handOffAfterDelay follows within p.delay.
 func (p *Progress) setTimer() {
@@ -94,8 +99,8 @@ func (p *Progress) setTimer() {
 }
 
 func (p *Progress) handOffAfterDelay() {
-	p.timerSet.Store(false) // first, as in handOffForWaiters
-	p.forEachUnattended(func(t *Tracker) { go t.afterDelay() })
+	p.timerSet.Store(false) // first, because a Tracker that still sees it set relies on this call
+	p.forEachUnattended(func(t *Tracker) { go t.afterDelayFunc() })
 }
 
 func (p *Progress) forEachUnattended(f func(*Tracker)) {

@@ -62,13 +62,14 @@ func TestTimerHandsOffWithoutWaiter(t *testing.T) {
 
 func TestWaiterHandsOffInEitherOrder(t *testing.T) {
 	withScheduler(t, func(t *testing.T, p *Progress, s *scheduler) {
-		s.keepUp = 100
+		s.keepUp = 5
 		s.locked(s.NeedDriver)
 		p.BeginWait()
 		assert.Equal(t, 1, s.handoffsAfter(0))
 
 		s.locked(s.NeedDriver)
 		assert.Equal(t, 2, s.handoffsAfter(0))
+		assert.Negative(t, s.keepUp, "the handoff has not waited for the callers to stop")
 
 		p.EndWait()
 		s.locked(s.NeedDriver)

@@ -5,6 +5,7 @@ import (
 	"sync"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
+	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
 )
 
 // A Driver makes progress in the background for a scheduler. Its methods are called with the lock of the Tracker held.
@@ -13,8 +14,7 @@ type Driver interface {
 	// does so. It is called on a goroutine of its own.
 	DriveInBackground()
 	// CallersKeepUp reports whether callers have driven the scheduler since the previous call, and well enough that a
-	// background goroutine would only get in their way. That postpones a handoff by the timer, but never one for a
-	// goroutine that waits.
+	// background goroutine would only get in their way.
 	CallersKeepUp() bool
 }
 
@@ -28,10 +28,11 @@ type Tracker struct {
 	progress   *Progress
 	driver     Driver
 	unattended Flag // the scheduler has work and no driver
+	standingBy bool // a goroutine is in standBy
 	stopped    bool
 
-	// The two handoffs, stored so that starting them does not allocate.
-	atOnce, afterDelay func()
+	// These methods are stored so that starting them does not allocate.
+	driveFunc, afterDelayFunc, standByFunc func()
 }
 
 // Init prepares t, and adds it to progress until Stop. The caller need not hold the lock.
@@ -39,8 +40,9 @@ func (t *Tracker) Init(heap *buffers.Heap, progress *Progress, driver Driver) {
 	t.heap = heap
 	t.progress = progress
 	t.driver = driver
-	t.atOnce = t.handOff
-	t.afterDelay = t.handOffUnlessCallersKeepUp
+	t.driveFunc = t.drive
+	t.afterDelayFunc = t.afterDelay
+	t.standByFunc = t.standBy
 	progress.add(t)
 }
 
@@ -68,10 +70,22 @@ func (t *Tracker) NeedDriver() {
 	p := t.progress
 	t.unattended.Store(true)
 	p.unattended.Add(1) // also the fence that Flag lacks
-	if p.waiters.Load() > 0 {
-		p.requestHandoff()
+	p.setTimer()
+
+	if p.waiters.Load() > 0 && !t.standingBy {
+		t.standingBy = true
+		t.driver.CallersKeepUp() // only what they do from now on counts
+		go t.standByFunc()
 	}
-	p.setTimer() // the waiter may be gone before that handoff
+}
+
+// OthersNeedDriver reports whether another scheduler of the Progress is unattended.
+func (t *Tracker) OthersNeedDriver() bool {
+	others := t.progress.unattended.Load()
+	if t.unattended.Load() {
+		others--
+	}
+	return others > 0
 }
 
 // HaveDriver records that a goroutine drives the scheduler, or that it has no work left.
@@ -82,28 +96,59 @@ func (t *Tracker) HaveDriver() {
 	}
 }
 
-// handOff drives the scheduler, unless a caller has come first. The caller does not hold the lock.
-func (t *Tracker) handOff() {
+// HandOff starts a background driver now if the scheduler is unattended. The caller need not hold the lock.
+func (t *Tracker) HandOff() {
+	if t.unattended.Load() {
+		go t.driveFunc()
+	}
+}
+
+// drive drives the scheduler, unless a caller has come first. The caller does not hold the lock.
+func (t *Tracker) drive() {
 	t.Lock()
 	defer t.Unlock()
+	t.driveIfUnattended()
+}
 
+func (t *Tracker) driveIfUnattended() {
 	if t.unattended.Load() {
 		t.HaveDriver()
 		t.driver.DriveInBackground()
 	}
 }
 
-// handOffUnlessCallersKeepUp is the timer's form of handOff.
-func (t *Tracker) handOffUnlessCallersKeepUp() {
+// afterDelay is the timer's form of drive.
+func (t *Tracker) afterDelay() {
 	t.Lock()
-	postponed := t.unattended.Load() && t.driver.CallersKeepUp()
-	t.Unlock()
+	defer t.Unlock()
 
-	if postponed {
+	switch {
+	case t.standingBy: // that goroutine decides
+	case t.unattended.Load() && t.driver.CallersKeepUp():
 		t.progress.setTimer()
-	} else {
-		t.handOff()
+	default:
+		t.driveIfUnattended()
 	}
+}
+
+// standBy is the form of drive for work that another goroutine has left while one waits. A goroutine that waits for a stop
+// message does so throughout a job. Taking the work away between any two calls of the others would make each of those cost a
+// wakeup, so standBy lets them go on for as long as they keep up.
+func (t *Tracker) standBy() {
+	for {
+		// A caller that had to wait for the lock would pay for a wakeup too.
+		if t.TryLock() {
+			if !t.driver.CallersKeepUp() || t.progress.waiters.Load() == 0 {
+				break
+			}
+			t.Unlock()
+		}
+		spinwait.Nap()
+	}
+	defer t.Unlock()
+
+	t.standingBy = false
+	t.driveIfUnattended()
 }
 
 // Stop ends the handoffs, and releases the watched context.

@@ -126,7 +126,7 @@ func New(cfg Config) *Engine {
 		connector:  &e.connector,
 		dispatcher: &e.dispatcher,
 	}
-	e.fast = fastPath{cfg: &e.cfg, ops: &e.ops, peers: &e.peers, connector: &e.connector, dispatcher: &e.dispatcher}
+	e.fast = fastPath{cfg: &e.cfg, tracker: &e.Tracker, ops: &e.ops, peers: &e.peers, connector: &e.connector, dispatcher: &e.dispatcher}
 
 	e.Init(cfg.Heap, cfg.Progress, &e.poller)
 	return e
@@ -164,6 +164,7 @@ func (e *Engine) Do(ctx context.Context, messages []Message) (Status, error) {
 	e.Lock()
 	defer e.Unlock()
 
+	e.poller.calls++
 	if len(messages) == 1 {
 		m := &messages[0]
 		if p := e.immediatePeer(ctx, m); p != nil {
@@ -231,8 +232,10 @@ func (e *Engine) TryProbe(source, tag int) (status Status, found bool, err error
 	e.Lock()
 	defer e.Unlock()
 
+	e.poller.calls++
 	b := e.freeBlocking.get()
 	defer e.freeBlocking.put(b)
+
 	t := &b.Transfer
 	e.begin(context.Background(), t, &b.op, lifecycle.Resources{})
 	e.submit(t, []Message{{Kind: poll, Peer: source, Tag: tag}})
@@ -241,7 +244,9 @@ func (e *Engine) TryProbe(source, tag int) (status Status, found bool, err error
 	if e.ops.err == nil && t.withdraw(nil) {
 		// A caller that polls waits like any other. It drives this Engine itself, so that is not handed off.
 		e.HaveDriver()
-		e.cfg.Progress.HandOff()
+		e.Unlock()
+		e.cfg.Progress.Poll()
+		e.Lock()
 		e.poller.ensure()
 		return Status{}, false, nil
 	}

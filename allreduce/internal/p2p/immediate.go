@@ -3,6 +3,7 @@ package p2p
 import (
 	"context"
 
+	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/observe"
@@ -119,6 +120,7 @@ func (e *Engine) settle() {
 // A fastPath transfers and records the messages that skip the queues.
 type fastPath struct {
 	cfg        *Config
+	tracker    *lifecycle.Tracker
 	ops        *opTable
 	peers      *peerTable
 	connector  *connector
@@ -257,7 +259,7 @@ func (f *fastPath) tryRecv(p *peer, m *Message) bool {
 	pl.receive.Type = m.Type
 	pl.receive.Data = m.Data
 	pl.receiving = true
-	matched := f.readPackets(p, true)
+	matched := f.readPackets(p, !f.tracker.OthersNeedDriver()) // the message may depend on their work
 	pl.receiving = false
 	pl.receive.Data = mem.Memory{} // so that the caller's memory can be collected
 	if !matched {

@@ -22,6 +22,10 @@ import (
 //
 // The poller holds the Engine's lock, except between steps and while it is blocked. Other callers sleep.
 // Whoever stops polling calls ensure.
+//
+// Taking the transports from a blocked poller costs as much as a hundred short messages. While nothing is to be done but
+// to wait for messages, a background poller therefore leaves them to any caller, and so does one that has turned out to
+// be a listener. It gets them back with a handoff, once the calls have stopped.
 type poller struct {
 	cfg        *Config
 	tracker    *lifecycle.Tracker
@@ -37,6 +41,8 @@ type poller struct {
 	woken   bool // wake was called since the poller entered block
 	claims  int  // goroutines in claim
 	callers int  // goroutines in await
+
+	calls uint64 // counts the calls that send, receive, probe or wait
 
 	own      *Transfer     // for which the poller waits; nil in the background
 	sleepers []*Transfer   // one element for each caller that sleeps
@@ -60,21 +66,77 @@ func (p *poller) await(ctx context.Context, t *Transfer) bool {
 	p.enterWait(t)
 	defer p.leaveWait(t)
 
+	w := waiter{progress: p.cfg.Progress}
+	defer w.end()
+
 	waiting := func() bool { return !t.op.Complete() && ctx.Err() == nil }
 	for waiting() {
-		if p.polling {
-			p.sleep(ctx, t)
-		} else {
-			p.drive(ctx, t, waiting)
+		if !p.polling {
+			p.drive(ctx, t, &w, func() bool { return waiting() && !p.shouldYield(t) })
+			if !waiting() {
+				break
+			}
+			p.ensure()
 		}
+		p.sleep(ctx, t, &w)
 	}
 	return t.op.Complete()
+}
+
+// A waiter tells Progress about one call of await, from when it first has to block until it returns. A nil waiter stands
+// for the background goroutine, which does not count.
+type waiter struct {
+	progress *lifecycle.Progress
+	begun    bool
+}
+
+// begin is like [lifecycle.Progress.BeginWait], but only the first call has an effect.
+func (w *waiter) begin() (handedOff bool) {
+	if w == nil || w.begun {
+		return false
+	}
+
+	w.begun = true
+	return w.progress.BeginWait()
+}
+
+func (w *waiter) end() {
+	if w.begun {
+		w.progress.EndWait()
+	}
+}
+
+// isListener reports whether t, for which a caller waits, seems to be a receive for a rare message. nil stands for the
+// background goroutine, which always counts as one.
+func (p *poller) isListener(t *Transfer) bool {
+	// A goroutine that receives the answers to the sends of another sees fewer calls pass.
+	const minPassingCalls = 4
+	return t == nil || (t.unmatched == t.remaining && p.calls-t.callsBefore >= minPassingCalls)
+}
+
+// shouldYield reports whether the poller, which waits for own, should leave the transports to another caller.
+func (p *poller) shouldYield(own *Transfer) bool {
+	if !p.isListener(own) {
+		return false
+	}
+	return p.nextPoller() != nil || (p.claims > 0 && p.dispatcher.onlyListens())
+}
+
+// nextPoller returns the transfer of the first sleeping caller that is no listener, or nil.
+func (p *poller) nextPoller() *Transfer {
+	for _, t := range p.sleepers {
+		if !p.isListener(t) {
+			return t
+		}
+	}
+	return nil
 }
 
 // enterWait tells the log that a caller waits for t, so that errors and status reports name its peer.
 func (p *poller) enterWait(t *Transfer) {
 	t.enterAccount()
 	t.callers++
+	t.callsBefore = p.calls
 
 	p.callers++
 	p.reportPeer(t)
@@ -98,15 +160,14 @@ func (p *poller) reportPeer(t *Transfer) {
 }
 
 // sleep waits until t has completed, the poller has quit or ctx is done. It may return early.
-func (p *poller) sleep(ctx context.Context, t *Transfer) {
+func (p *poller) sleep(ctx context.Context, t *Transfer, w *waiter) {
 	p.sleepers = append(p.sleepers, t)
-	if p.own == nil { // the poller is in the background, and leaves the polling to this caller
+	if p.polling && p.shouldYield(p.own) {
 		p.wake()
 	}
 
-	p.cfg.Progress.BeginWait()
+	w.begin()
 	t.op.Sleep(ctx.Done())
-	p.cfg.Progress.EndWait()
 
 	i := slices.Index(p.sleepers, t)
 	p.sleepers = slices.Delete(p.sleepers, i, i+1)
@@ -114,20 +175,24 @@ func (p *poller) sleep(ctx context.Context, t *Transfer) {
 
 // ensure wakes a sleeping caller or asks for a handoff if there is work and no poller.
 func (p *poller) ensure() {
-	switch {
-	case p.polling || !p.dispatcher.needsPoller():
+	if p.polling || !p.dispatcher.needsPoller() {
 		p.tracker.HaveDriver()
-	case len(p.sleepers) > 0:
-		p.sleepers[0].op.Wake()
-	default:
+		return
+	}
+
+	if t := p.nextPoller(); t != nil {
+		t.op.Wake()
+	} else {
 		p.tracker.NeedDriver()
 	}
 }
 
-// notify makes sure that a poller sees what a goroutine without a transfer has changed.
+// notify makes sure that a poller sees what a goroutine without a transfer has changed. No caller is about to wait
+// for that, so a handoff need not be delayed.
 func (p *poller) notify() {
 	p.wake()
 	p.ensure()
+	p.tracker.HandOff()
 }
 
 // wake makes a blocked poller look at the Engine again.
@@ -151,16 +216,16 @@ func (p *poller) DriveInBackground() {
 	if p.polling {
 		return
 	}
+	if len(p.sleepers) > 0 {
+		p.sleepers[0].op.Wake() // a listener that polls needs no wakeup when its message arrives
+		return
+	}
 
-	p.drive(context.Background(), nil, p.needsBackground)
+	p.cfg.Progress.BeginBackground()
+	defer p.cfg.Progress.EndBackground()
+
+	p.drive(context.Background(), nil, nil, func() bool { return p.dispatcher.needsPoller() && !p.shouldYield(nil) })
 	p.ensure()
-}
-
-// needsBackground reports whether the background goroutine should go on polling. It leaves receives that merely wait
-// for a message to any caller that needs the transports, so that the next call finds them free.
-func (p *poller) needsBackground() bool {
-	callerTakesOver := len(p.sleepers) > 0 || (p.claims > 0 && p.dispatcher.onlyListens())
-	return p.dispatcher.needsPoller() && !callerTakesOver
 }
 
 // CallersKeepUp implements [lifecycle.Driver]. Their occasional steps suffice to notice a message, but not to move data.
@@ -171,7 +236,7 @@ func (p *poller) CallersKeepUp() bool {
 }
 
 // drive makes progress on all transfers while more returns true, which it must not once own is complete.
-func (p *poller) drive(ctx context.Context, own *Transfer, more func() bool) {
+func (p *poller) drive(ctx context.Context, own *Transfer, w *waiter, more func() bool) {
 	p.polling = true
 	p.own = own
 	p.tracker.HaveDriver()
@@ -195,6 +260,10 @@ func (p *poller) drive(ctx context.Context, own *Transfer, more func() bool) {
 		case progressed || p.claims > 0:
 			p.pacer.Reset()
 			p.admitOthers()
+		case w.begin():
+			p.tracker.Unlock()
+			runtime.Gosched()
+			p.tracker.Lock()
 		default:
 			p.block(ctx)
 		}
@@ -231,10 +300,8 @@ func (p *poller) ownsTransports() bool {
 
 // block waits for the transports, for a GPU or for a call of wake.
 func (p *poller) block(ctx context.Context) {
-	if p.own != nil {
-		p.reportPeer(p.own) // a batch may have moved on to another peer
-		p.cfg.Progress.BeginWait()
-		defer p.cfg.Progress.EndWait()
+	if p.own != nil { // a batch may have moved on to another peer
+		p.reportPeer(p.own)
 	}
 	p.woken = false
 

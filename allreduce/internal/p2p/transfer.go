@@ -30,6 +30,8 @@ type Transfer struct {
 	blocking bool // the caller cannot go on to other operations
 	callers  int  // in await
 
+	callsBefore uint64 // poller.calls when the latest of them entered; see poller.isListener
+
 	call  record.Wait  // initialized while t is awaited
 	watch record.Watch // of Done
 	ended observe.Time // of the last op, or 0
@@ -43,6 +45,8 @@ type Transfer struct {
 func (t *Transfer) Await(ctx context.Context) bool {
 	t.e.Lock()
 	defer t.e.Unlock()
+
+	t.e.poller.calls++
 	return t.e.poller.await(ctx, t)
 }
 

@@ -94,3 +94,11 @@ func timespec(timeout time.Duration, ts *unix.Timespec) *unix.Timespec {
 	*ts = unix.NsecToTimespec(int64(timeout))
 	return ts
 }
+
+// Nap sleeps for about 100 µs, during which other goroutines can use the caller's P. Unlike a timer of the runtime, it is
+// as short in an idle process as in a busy one.
+func Nap() {
+	var word uint32
+	limit := unix.NsecToTimespec(int64(100*time.Microsecond - timerSlack))
+	_ = futexWait(&word, word, &limit, onlyP())
+}

@@ -53,6 +53,13 @@ func (s *Spinner) yieldToGoroutines() (yielded bool) {
 	return true
 }
 
+// YieldIfOnlyP lets the other goroutines run if they cannot do so beside the caller.
+func YieldIfOnlyP() {
+	if onlyP() {
+		runtime.Gosched()
+	}
+}
+
 // onlyP reports whether no other goroutine can run while the caller does. That says nothing about the
 // host, and the runtime or the application may change it at any time.
 func onlyP() bool { return runtime.GOMAXPROCS(0) == 1 }

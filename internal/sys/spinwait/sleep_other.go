@@ -2,7 +2,13 @@
 
 package spinwait
 
-import "time"
+import (
+	"runtime"
+	"time"
+)
 
 // sleepThread sleeps for d or longer. Only Linux has GPU support, which needs more precision.
 func sleepThread(d time.Duration) { time.Sleep(d) }
+
+// Nap lets other goroutines run. On Linux, it sleeps for about 100 µs.
+func Nap() { runtime.Gosched() }
