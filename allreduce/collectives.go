@@ -8,9 +8,8 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// Copying a Request is a measurable part of a small collective. The blocking functions therefore do
-// not call the constructors, and both set the fields one by one: the compiler would build a struct
-// literal in a temporary and copy it.
+// The blocking functions do not call the constructors, and both set the fields one by one. With struct literals and
+// Group.Do, the copies of the Request made a local collective of 64 bytes take 4% longer.
 
 // AllReduce replaces x on every rank with the element-wise reduction of all ranks' x
 // (MPI_Allreduce). len(x), T and op must be the same on all ranks; x may be empty. See the package

@@ -174,7 +174,7 @@ func (g *Group) prepareBarrier() error {
 // selectCall compiles r into b. It keeps the binding only if r repeats the last call on the same
 // host buffers.
 func (g *Group) selectCall(b *boundCall, r *Request) error {
-	c := &b.compiled.Call // see Request.setCall
+	c := &b.compiled.Call // see Request.call
 	sameCall := b.compiled.Choice != nil &&
 		c.DstLen == r.Dst.Len() &&
 		c.SrcLen == r.Src.Len() &&
@@ -201,7 +201,7 @@ func (g *Group) selectCall(b *boundCall, r *Request) error {
 
 // compile compiles the collective r into compiled.
 func (g *Group) compile(compiled *planner.CompiledCall, r *Request) error {
-	r.setCall(&compiled.Call)
+	compiled.Call = r.call()
 	err := g.planner.Compile(compiled)
 	if err != nil {
 		compiled.Call = planner.Call{} // it may still have the caller's counts

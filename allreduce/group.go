@@ -158,6 +158,7 @@ func newGroup(cfg *Config, conns *bootstrap.Connections) *Group {
 		messages.Mappings = conns.Runner.MessageMappings()
 	}
 	g.p2p = p2p.New(messages)
+	g.log.GuardMessages(g.p2p)
 	g.health.WatchMessages(g.p2p)
 	cfg.notifier.entered(conns.Generation)
 

@@ -108,18 +108,19 @@ func (r *Request) name() string {
 	}
 }
 
-// setCall stores the arguments of a collective in c. Returning a Call would copy it. Group.selectCall must
-// compare the same fields.
-func (r *Request) setCall(c *planner.Call) {
-	c.Collective = schedule.Collective(r.Collective)
-	c.Type = r.Type
-	c.Op = r.Op
-	c.Root = r.Root
-	c.DstLen = r.Dst.Len()
-	c.SrcLen = r.Src.Len()
-	c.Counts = r.Counts
-	c.RecvCounts = r.RecvCounts
-	c.Caller = r.caller
+// call returns the arguments of a collective. Group.selectCall must compare the same fields.
+func (r *Request) call() planner.Call {
+	return planner.Call{
+		Collective: schedule.Collective(r.Collective),
+		Type:       r.Type,
+		Op:         r.Op,
+		Root:       r.Root,
+		DstLen:     r.Dst.Len(),
+		SrcLen:     r.Src.Len(),
+		Counts:     r.Counts,
+		RecvCounts: r.RecvCounts,
+		Caller:     r.caller,
+	}
 }
 
 // flatten returns the members of a batch, or else r itself.
@@ -254,8 +255,7 @@ func (g *Group) validateRequest(r *Request) error {
 	r.Counts = slices.Clone(r.Counts)
 	r.RecvCounts = slices.Clone(r.RecvCounts)
 
-	var call planner.Call
-	r.setCall(&call)
+	call := r.call()
 	var layout schedule.Layout
 	err := g.planner.Layout(&layout, &call)
 	if err != nil {

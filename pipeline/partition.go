@@ -90,8 +90,8 @@ func (p *partition) subChunkOffset(window, position int) int {
 // subChunkLen returns the length of chunk's sub-chunk at a position of a window. It is 0 past the end of
 // the chunk.
 func (p *partition) subChunkLen(chunk, window, position int) int {
-	// With a call of subChunkOffset or a local variable, the function would not be inlined.
-	return max(0, min(p.subChunkSize, p.Len(chunk)-(window*subChunksPerWindow+position)*p.subChunkSize))
+	remaining := p.Len(chunk) - p.subChunkOffset(window, position)
+	return max(0, min(p.subChunkSize, remaining))
 }
 
 // MaxMessageSize returns the size of the largest message that sched sends for a buffer of the given

@@ -39,12 +39,8 @@ const (
 //	halves := mem.SliceOf[reduce.Float16](mem.Of(x).Bytes())
 //
 // TypeOf does not allocate, except the first time it sees a struct, array or invalid type.
-func TypeOf[T any]() Type { return typeOf((*T)(nil), reflectTypeOf) }
-
-// typeOf returns the Type of *pointer. Every collective call runs it, so it should stay inlinable.
-// The fallback is a parameter because a direct call would exceed the compiler's inlining budget.
-func typeOf(pointer any, fallback func(any) Type) Type {
-	switch pointer.(type) {
+func TypeOf[T any]() Type {
+	switch any((*T)(nil)).(type) {
 	case *int8:
 		return Int8
 	case *uint8:
@@ -76,12 +72,11 @@ func typeOf(pointer any, fallback func(any) Type) Type {
 	case *bool:
 		return Bool
 	}
-	return fallback(pointer)
+	return reflectTypeOf(reflect.TypeFor[T]())
 }
 
-// reflectTypeOf returns the Type of *pointer for the types that typeOf does not list.
-func reflectTypeOf(pointer any) Type {
-	t := reflect.TypeOf(pointer).Elem()
+// reflectTypeOf returns the Type of t, which TypeOf does not list.
+func reflectTypeOf(t reflect.Type) Type {
 	if scalar := scalarTypes[t.Kind()]; scalar != 0 {
 		return scalar
 	}

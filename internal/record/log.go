@@ -31,8 +31,8 @@ type Log struct {
 	awaited     awaitedMessage
 	control     controlLog
 
-	mu       sync.Mutex // guards messages
-	messages ring[message]
+	messagesMu sync.Locker // guards messages; see GuardMessages
+	messages   ring[message]
 }
 
 // Open connects l to the ledger of its process, and begins the events for observer, which may be nil.
@@ -43,6 +43,9 @@ func (l *Log) Open(group observe.Group, ledger *Ledger, observer observe.Observe
 	l.traffic = ledger.trafficOf(&group)
 	l.collectives.wait.log = l
 	l.collectives.ctx = context.Background()
+	if l.messagesMu == nil {
+		l.messagesMu = new(sync.Mutex)
+	}
 
 	if observer != nil && observer.WantsSpans() {
 		l.Tracer.Subscriber = func(span observe.Span) {

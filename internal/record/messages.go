@@ -2,6 +2,7 @@ package record
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/observe"
@@ -12,6 +13,10 @@ type message struct {
 	observe.Operation
 	follows uint64 // the number of collectives that had completed
 }
+
+// GuardMessages sets the lock that is held whenever a message ends, which is that of the engine for messages. It must precede
+// Open.
+func (l *Log) GuardMessages(mu sync.Locker) { l.messagesMu = mu }
 
 // Observed reports whether there is an observer, for which even the shortest message needs times and events. It
 // must not affect how data moves.
@@ -24,32 +29,22 @@ func (l *Log) BeginMessage(ctx context.Context, o observe.Operation) {
 	}
 }
 
-// EndMessage records that o, whose End is set, has ended with err.
+// EndMessage records that o, whose End is set, has ended with err. The caller holds the lock of GuardMessages.
 func (l *Log) EndMessage(ctx context.Context, o observe.Operation, err error) {
 	o.Failed = err != nil
-
-	l.mu.Lock()
 	*l.nextMessage() = o
-	l.mu.Unlock()
 
 	if l.Observed() {
 		l.emit(ctx, observe.Event{Kind: observe.OperationEnded, Operation: o, Err: err})
 	}
 }
 
-// AddUntimedMessage records a message that has succeeded too quickly to be timed. It has no events.
+// AddUntimedMessage is like EndMessage for a message that has succeeded too quickly to be timed. It has no events.
 func (l *Log) AddUntimedMessage(name string, seq uint64, peer, bytes int) {
-	l.mu.Lock()
-	o := l.nextMessage()
-	*o = observe.Operation{} // and then field by field, because a literal would be built elsewhere and copied
-	o.Name = name
-	o.Seq = seq
-	o.Peer = peer
-	o.Bytes = bytes
-	l.mu.Unlock()
+	*l.nextMessage() = observe.Operation{Name: name, Seq: seq, Peer: peer, Bytes: bytes}
 }
 
-// nextMessage returns the place for the next message, whose contents are stale. The caller holds l.mu.
+// nextMessage returns the place for the next message, whose contents are stale.
 func (l *Log) nextMessage() *observe.Operation {
 	m := l.messages.next()
 	m.follows = l.collectives.state().completed()
@@ -58,9 +53,9 @@ func (l *Log) nextMessage() *observe.Operation {
 
 // withMessages returns collectives and the latest messages in the order of their completion.
 func (l *Log) withMessages(collectives []observe.Operation) (all []observe.Operation) {
-	l.mu.Lock()
+	l.messagesMu.Lock()
 	messages := l.messages.all()
-	l.mu.Unlock()
+	l.messagesMu.Unlock()
 
 	for _, m := range messages {
 		for len(collectives) > 0 && collectives[0].Seq <= m.follows {

@@ -22,8 +22,7 @@ const noPeer = -1
 // A Tracer records the spans of collectives, for the goroutine that runs them. A nil Tracer records none.
 //
 // With a Subscriber, it records every span. Without one, it times only the messages of at least
-// MinTimed bytes, and keeps the latest for records. Begin, BeginPeer and End are small enough to be
-// inlined, so a span that is not recorded costs no call.
+// MinTimed bytes, and keeps the latest for records.
 type Tracer struct {
 	// Subscriber, if not nil, receives all spans.
 	Subscriber func(observe.Span)

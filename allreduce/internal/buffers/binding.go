@@ -243,15 +243,8 @@ func (m *Manager) current(b *Binding) bool {
 // Bind, and b cannot be bound again. Either way, the caller calls End after the run and after any
 // cleanup that a failure requires. Up to job.MaxInFlight bindings may be running. For one of those, Begin does nothing.
 func (m *Manager) Begin(b *Binding) error {
-	if b.hasEntry || b.exposable {
-		return m.begin(b)
-	}
-	return nil
-}
-
-// begin is the slow path of Begin, which must stay small enough to be inlined.
-func (m *Manager) begin(b *Binding) error {
-	if b.begun {
+	hasWork := b.hasEntry || b.exposable
+	if !hasWork || b.begun {
 		return nil
 	}
 	b.begun = true
@@ -330,13 +323,10 @@ func (m *Manager) expose(o *operand, b *job.Buffer) {
 
 // End undoes Begin. It does nothing if b is not running.
 func (m *Manager) End(b *Binding) {
-	if b.begun {
-		m.end(b)
+	if !b.begun {
+		return
 	}
-}
 
-// end is the slow path of End, which must stay small enough to be inlined.
-func (m *Manager) end(b *Binding) {
 	b.begun = false
 	if b.place == nil { // it has no view to expose either
 		return

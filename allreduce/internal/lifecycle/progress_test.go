@@ -118,7 +118,7 @@ func TestNoHandoffIsLost(t *testing.T) {
 	withScheduler(t, func(t *testing.T, p *Progress, s *scheduler) {
 		for round := 1; round <= 2000 && !t.Failed(); round++ {
 			var both sync.WaitGroup
-			both.Go(p.BeginWait)
+			both.Go(func() { p.BeginWait() })
 			both.Go(func() { s.locked(s.NeedDriver) })
 			both.Wait()
 

@@ -58,8 +58,8 @@ func (e *Engine) finishSend(ctx context.Context, p *peer, m *Message) error {
 		}
 	}
 
-	if p.active { // a request may have been posted
-		e.settle()
+	if p.active {
+		e.settle(p)
 	}
 	e.fast.endSend(ctx, p, m)
 	return nil
@@ -85,7 +85,7 @@ func (e *Engine) finishRecv(ctx context.Context, p *peer, m *Message) (Status, e
 		e.peers.activate(p)
 	}
 	if p.active {
-		e.settle()
+		e.settle(p)
 	}
 	return Status{Source: p.rank, Tag: tag, Type: datatype, Bytes: size}, nil
 }
@@ -107,12 +107,16 @@ func (e *Engine) awaitBody(ctx context.Context, o *op) error {
 	return e.finishBlocking(ctx, t)
 }
 
-// settle completes the requests of a message if it can, so that the next one may skip the queues too.
-func (e *Engine) settle() {
-	if e.dispatcher.onlyListens() {
-		e.dispatcher.dropIdlePeers()
-	} else {
+// settle follows a message to or from p, which is active. It completes the requests of p if it can, so that the next
+// message may skip the queues too.
+func (e *Engine) settle(p *peer) {
+	switch {
+	case p.isTransferring():
 		e.dispatcher.step()
+	case p.inbox.wantsMessage(): // the message has changed nothing for the listeners
+		return
+	default:
+		e.dispatcher.dropIdlePeers()
 	}
 	e.poller.ensure()
 }
@@ -248,7 +252,8 @@ func (f *fastPath) readPackets(p *peer, wait bool) bool {
 func (f *fastPath) tryRecv(p *peer, m *Message) bool {
 	// For an announcement it is better to have submitted m by the time it arrives.
 	maySucceed := (m.Kind == Recv && m.Data.Len() <= p.eagerLimit) || (m.Kind == RecvUpTo && m.Alloc == nil)
-	if !maySucceed || p.inbox.messages.find(m.Tag) != nil {
+	isStored := !p.inbox.messages.empty() && p.inbox.messages.find(m.Tag) != nil
+	if !maySucceed || isStored {
 		return false
 	}
 

@@ -89,6 +89,27 @@ func TestConcurrentCallers(t *testing.T) {
 	}
 }
 
+// TestBlockedListenerYields checks that a listener gets its message without a timer after other calls have displaced it.
+func TestBlockedListenerYields(t *testing.T) {
+	const stopTag = 7
+	for exchanges := range 6 {
+		withPair(t, setup{}, func(t *testing.T, a, b *rank) {
+			exchange(a, b, small)
+			listener := b.do(allreduce.RecvUpToRequest[byte](nil, a.Rank(), stopTag))
+			settle()
+			start := time.Now()
+
+			for range exchanges {
+				exchange(a, b, small)
+				exchange(b, a, large)
+			}
+			require.NoError(t, allreduce.SendTagged[byte](t.Context(), a.Group, nil, b.Rank(), stopTag))
+			listener.succeeds()
+			assert.Zero(t, time.Since(start), "after %d exchanges", exchanges)
+		})
+	}
+}
+
 // TestOperationsWhileAnotherWaits uses a rank whose transport is in the hands of another goroutine.
 func TestOperationsWhileAnotherWaits(t *testing.T) {
 	for _, blocking := range []bool{true, false} {
