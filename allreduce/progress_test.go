@@ -211,7 +211,7 @@ func (p *interleaving) addMessage(group, from, to int) {
 
 // spinWithTryProbe never blocks, so virtual time stands still meanwhile. It counts its attempts to end a stall.
 func spinWithTryProbe(ctx context.Context, g *allreduce.Group, source, tag int) error {
-	const maxAttempts = 50_000_000
+	const maxAttempts = 5_000_000
 	for attempt := 0; attempt < maxAttempts && ctx.Err() == nil; attempt++ {
 		if _, found, err := g.TryProbe(source, tag); found || err != nil {
 			return err
