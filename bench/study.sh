@@ -44,6 +44,12 @@ study_pair() {
   compare_with_peers -t shm,tcp -C all,inflight:64 --budget 1.5ms --rounds 9 --restart 3 --duration 4m
 }
 
+# waits for one operation while another has been started, next to MPI (1 min)
+study_progress() {
+  compare_with_peers -t shm,tcp -C acrossrecv:64,twogroups:64,listener:64,pingpong:64 \
+    --data unchanged --memory unregistered --rounds 6 --restart 3
+}
+
 # four and eight local ranks, next to MPI (1 min)
 study_crowded() {
   compare_with_peers -np 4,8 -C allreduce,allgather,reducescatter,alltoall,barrier \
