@@ -15,7 +15,8 @@ import (
 //	queue   | running | started | started | claimed | claimed | queued | ...
 //	         0                             started             len
 //
-// A claimed collective waits for room in the runner, or for an earlier one that shares its memory.
+// Here, a started collective is one that the runner has accepted. A claimed one waits for room in the runner, or for
+// an earlier one that shares its memory.
 type inFlight struct {
 	calls        [job.MaxInFlight]*inFlightCall // used cyclically; nil until first used
 	first        int                            // index in calls
@@ -24,7 +25,7 @@ type inFlight struct {
 	hasBindings  bool         // some call may still hold a binding; see forget
 }
 
-// An inFlightCall is one of those collectives.
+// An inFlightCall is a collective in inFlight.
 type inFlightCall struct {
 	work    *Work // guarded by the queue's lock
 	ctx     context.Context
@@ -57,7 +58,7 @@ func (f *inFlight) claim(q *queue) {
 	}
 
 	q.claimed = f.len
-	q.mayJoin = next == nil && f.len < len(f.calls)
+	q.hasRoomInFlight = next == nil && f.len < len(f.calls)
 }
 
 // mayOverlap reports whether r is a collective of the user on host memory. A user-defined operator must run in its
@@ -154,7 +155,7 @@ func (g *Group) runInFlight() (ran int, err error) {
 	}
 
 	// The queue learns of these calls only afterward, so the first call in flight is not its head meanwhile. That is safe
-	// because a ready call skips the progress loop, which alone calls startQueued.
+	// because a call for which NextIsReady holds skips the progress loop, which alone calls startQueued.
 	for {
 		err = g.runStarted(f.at(0))
 		f.pop()
@@ -252,7 +253,7 @@ func (g *Group) startCall(c *inFlightCall, seq uint64) (started bool, err error)
 		return false, err
 	}
 
-	if g.queue.hasRemoteRanks || g.log.Observed() { // within a host, it would be a measurable part of the call
+	if g.queue.hasRemoteRanks || g.log.Observed() { // within a host, announcing would be a measurable part of the call
 		g.log.Announce(seq, &c.bound.compiled.Entry)
 	}
 	return true, err

@@ -131,13 +131,21 @@ func (p *interleaving) addRequest(rank, group int, text string, r allreduce.Requ
 		return err
 	})
 
-	// A goroutine on a channel is not inside Ringo, so it does not help with what another one starts later.
-	way := oneOf(p.rand, []string{"Wait", "Wait", "Wait with another context", "Done"})
-	if way == "Done" && len(p.ranks[rank].threads) > 1 {
-		way = "Wait"
+	// A channel may be obtained long before it is used.
+	way := oneOf(p.rand, []string{"Wait", "Wait", "Wait with another context", "Done", "an early Done"})
+	var done <-chan struct{}
+	if way == "an early Done" {
+		p.add(rank, group, "calls Done", func(context.Context, *allreduce.Group) error {
+			done = w.Done()
+			return nil
+		})
 	}
+
 	p.pending = append(p.pending, func() {
 		p.add(rank, group, fmt.Sprintf("awaits step %d with %s", startStep, way), func(ctx context.Context, _ *allreduce.Group) error {
+			if done != nil {
+				<-done
+			}
 			return errors.Join(awaitWith(ctx, w, way), check())
 		})
 	})

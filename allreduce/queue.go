@@ -31,14 +31,14 @@ type queue struct {
 
 	// The Tracker's lock guards the following fields.
 	lifecycle.Tracker
-	head, tail   *Work
-	spare        []*Request // for the copies of queued requests, so that a Work does not have to hold one
-	running      bool       // head is running
-	claimed      int        // number of collectives, from head on, that are in Group.inFlight
-	mayJoin      bool       // the next collective could overlap with the running one
-	advanced     bool       // a collective has completed since the latest call of CallersKeepUp
-	workerActive bool
-	closed       bool
+	head, tail      *Work
+	spare           []*Request // for the copies of queued requests, so that a Work does not have to hold one
+	running         bool       // head is running
+	claimed         int        // number of collectives, from head on, that are in Group.inFlight
+	hasRoomInFlight bool       // the next collective could overlap with the running one
+	advanced        bool       // a collective has completed since the latest call of TakeCallerProgress
+	workerActive    bool
+	closed          bool
 }
 
 // A queuedCollective is the queue's part of a Work.
@@ -83,8 +83,9 @@ func (g *Group) enqueue(ctx context.Context, w *Work, r *Request) {
 		q.ensureDriver()
 	}
 
-	if q.mayJoin && q.hasRemoteRanks {
-		q.mayJoin = false
+	// Make the running collective pick this one up; see startQueued.
+	if q.hasRoomInFlight && q.hasRemoteRanks {
+		q.hasRoomInFlight = false
 		g.conns.Runner.Queued()
 	}
 }
@@ -146,7 +147,7 @@ func (g *Group) doQueued(ctx context.Context, r *Request) error {
 func (g *Group) awaitCollective(ctx context.Context, w *Work) bool {
 	ctxDone := ctx.Done()
 	for !w.op.Complete() && g.mu.TryLock() {
-		if ran := g.runNext(w, ctxDone); !ran {
+		if ran := g.runNext(w, ctxDone); !ran { // releases g.mu
 			break
 		}
 	}
@@ -258,7 +259,7 @@ func (g *Group) dispatchHead() (completed int, err error) {
 	defer func() { // also in a panic, which the caller's deferred Unlock would turn into a fatal error
 		q.Lock()
 		q.running = false
-		q.mayJoin = false
+		q.hasRoomInFlight = false
 		q.claimed = g.inFlight.len
 	}()
 
@@ -317,7 +318,7 @@ func (q *queue) startWorker() {
 	}
 }
 
-// ensureDriver asks for a handoff if nobody runs the queued collectives. A caller that runs one of them does so again
+// ensureDriver asks for a handoff if nobody runs the queued collectives. A caller that is running one calls ensureDriver
 // when it has finished. The caller holds the lock.
 func (q *queue) ensureDriver() {
 	if q.head != nil && !q.running && !q.workerActive {
@@ -328,8 +329,8 @@ func (q *queue) ensureDriver() {
 // DriveInBackground implements [lifecycle.Driver].
 func (q *queue) DriveInBackground() { q.startWorker() }
 
-// CallersKeepUp implements [lifecycle.Driver].
-func (q *queue) CallersKeepUp() bool {
+// TakeCallerProgress implements [lifecycle.Driver].
+func (q *queue) TakeCallerProgress() bool {
 	advanced := q.advanced
 	q.advanced = false
 	return advanced

@@ -13,11 +13,11 @@ import (
 // Group.mu.
 type collectiveWait struct {
 	progress *lifecycle.Progress
-	begun    bool
+	wait     lifecycle.Wait
 
 	// These are set only while the queue runs a collective.
-	onWorker bool         // it has no caller
-	timed    bool         // others are queued behind it
+	onWorker bool         // the worker runs it, so no caller waits here
+	timed    bool         // others are queued behind it, so runNext needs long
 	since    observe.Time // when the wait began, if it is timed
 	long     bool         // a timed wait has lasted for lifecycle.HandoffDelay
 }
@@ -31,30 +31,28 @@ func (w *collectiveWait) reset(onWorker, timed bool) {
 
 // begin is called by the runner whenever it has to wait.
 func (w *collectiveWait) begin() {
-	if w.begun || w.onWorker {
+	if w.wait.Begun() || w.onWorker {
 		return
 	}
 
-	w.begun = true
 	if w.timed {
 		w.since = observe.Now()
 	}
-	if handedOff := w.progress.BeginWait(); handedOff {
-		runtime.Gosched()
+	if handedOff := w.wait.Begin(w.progress); handedOff {
+		runtime.Gosched() // see lifecycle.Progress.BeginWait
 	}
 }
 
 // end follows each collective.
 func (w *collectiveWait) end() {
-	if !w.begun {
+	if !w.wait.Begun() {
 		return
 	}
 
-	w.begun = false
 	if w.timed && observe.Now().Sub(w.since) >= lifecycle.HandoffDelay {
 		w.long = true
 	}
-	w.progress.EndWait()
+	w.wait.End()
 }
 
 // control runs f, which waits for other ranks through the store, as the control operation with the given name.

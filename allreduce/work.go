@@ -17,9 +17,9 @@ type Work struct {
 	op lifecycle.Operation
 	// watched is set from a call of Done before the completion until the next call of Wait.
 	watched atomic.Bool
-	// overlaps is set from the start of a large request until the first call of Wait, which takes started.
-	overlaps atomic.Bool
-	started  record.Started
+	// measuresOverlap is set from the start of a large request until the first call of Wait, which takes started.
+	measuresOverlap atomic.Bool
+	started         record.Started
 
 	// One of these is used, depending on the request.
 	transfer   *p2p.Transfer // nil for a collective
@@ -41,7 +41,9 @@ type messageWork struct {
 // calls in their place. A barrier, and a collective with GPU buffers or a user-defined operator, runs by itself.
 //
 // While any goroutine waits in a call on this group, or on another that derives from the same [Join], all their started
-// work makes progress. If none does, work of less than 16 MiB may begin a millisecond or two after Start.
+// work makes progress. Work that another goroutine starts meanwhile is left to that one for as long as it keeps calling,
+// and for up to 200 µs more. If no goroutine waits, work of less than 16 MiB may begin a millisecond or two
+// after Start.
 //
 // ctx applies to the operation itself, as in [Group.Do], from now until it completes.
 //
@@ -74,10 +76,10 @@ func (g *Group) start(ctx context.Context, r *Request) (*Work, error) {
 	w.beginOverlap(r, messages)
 	if r.isP2P() {
 		g.p2p.Start(ctx, w.transfer, &w.op, messages, r.resources())
-		g.p2p.Watch(ctx, &w.op)
+		g.p2p.WatchContext(ctx, &w.op)
 	} else {
 		g.enqueue(ctx, w, r)
-		g.queue.Watch(ctx, &w.op)
+		g.queue.WatchContext(ctx, &w.op)
 	}
 
 	if p := r.persistent; p != nil {
@@ -119,7 +121,7 @@ func (w *Work) beginOverlap(r *Request, messages []p2p.Message) {
 
 	if bytes >= record.MinOverlapped {
 		w.started = w.g.log.BeginOverlap(bytes, observe.Now())
-		w.overlaps.Store(true)
+		w.measuresOverlap.Store(true)
 	}
 }
 
@@ -131,7 +133,7 @@ func (w *Work) beginOverlap(r *Request, messages []p2p.Message) {
 //
 // Wait may run the operation, and others of the group, on the calling goroutine.
 func (w *Work) Wait(ctx context.Context) error {
-	if w.overlaps.Load() && w.overlaps.Swap(false) {
+	if w.measuresOverlap.Load() && w.measuresOverlap.Swap(false) {
 		w.g.log.EndOverlap(w.started, observe.Now())
 	}
 	if w.watched.Load() {
@@ -171,13 +173,11 @@ func (w *Work) isExpiring() bool {
 }
 
 // Done returns a channel that is closed when the operation has completed. Calling it counts as waiting
-// for the purposes of Config.OpTimeout and Config.WarnAfter. It also does in [observe.Account], unless the
+// for the purposes of [Group.Start], Config.OpTimeout and Config.WarnAfter. It also does in [observe.Account], unless the
 // program polls the channel, or its previous call of Wait has shown that it computes meanwhile.
 func (w *Work) Done() <-chan struct{} {
-	// Only the first call hands off the started work. A program that polls the channel between its other calls would
-	// otherwise have to take that back for each of them.
-	if !w.op.Complete() && !w.watched.Swap(true) {
-		w.g.progress.HandOff()
+	if !w.op.Complete() {
+		w.watched.Store(true)
 	}
 
 	if w.transfer != nil {

@@ -44,7 +44,7 @@ type Config struct {
 	// Retransmissions returns the number of packets that this rank has had to send again. Once it grows, the rank paces
 	// the sends that converge with others. It requires transport.Caps.Overlaps, and must be nil on all ranks or on none.
 	Retransmissions func() int
-	// RoundTrip is the round-trip time between the farthest ranks, which the windows of paced sends must cover.
+	// RoundTrip is the round-trip time between the farthest ranks, which the credit of paced sends must cover.
 	// It must be the same on all ranks.
 	RoundTrip time.Duration
 	// MinStriped is the number of bytes that a job must send to a peer in order to use more than the first

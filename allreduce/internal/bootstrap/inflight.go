@@ -11,7 +11,7 @@ import (
 const (
 	// assumedGbitPerS replaces an unknown link rate. Virtual NICs report none, and clouds limit a flow to about this.
 	assumedGbitPerS = 10
-	// assumedRoundTrip is that between zones. Too large a credit window costs much less than too small a one.
+	// assumedRoundTrip is that between zones. Too large a credit limit costs much less than too small a one.
 	assumedRoundTrip = time.Millisecond
 )
 

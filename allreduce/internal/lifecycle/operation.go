@@ -81,12 +81,13 @@ func (o *Operation) Finish(err error) {
 	o.complete.Store(true)
 	if o.done != nil {
 		close(o.done)
+		o.tracker.progress.EndWait() // see Done
 	}
 	o.Wake()
 }
 
 // Expire passes the end of the context to the Owner, unless o has completed. It is for a blocking
-// call, which needs no [Tracker.Watch] because its caller waits with the same context.
+// call, which needs no [Tracker.WatchContext] because its caller waits with the same context.
 func (o *Operation) Expire() {
 	if !o.Complete() {
 		o.owner.Expire(o.ctx.Err())
@@ -122,7 +123,8 @@ func (o *Operation) Collect() error {
 // then begin o again. It needs no lock.
 func (o *Operation) Reuse() bool { return o.collected.Swap(false) }
 
-// Done returns a channel that is closed when o has finished.
+// Done returns a channel that is closed when o has finished. Nothing tells when a goroutine blocks on it, so one counts as
+// waiting from now until then.
 func (o *Operation) Done() <-chan struct{} {
 	if o.done != nil {
 		return o.done
@@ -131,6 +133,8 @@ func (o *Operation) Done() <-chan struct{} {
 	o.done = make(chan struct{})
 	if o.Complete() {
 		close(o.done)
+	} else {
+		o.tracker.progress.BeginWait()
 	}
 	return o.done
 }

@@ -26,6 +26,9 @@ const HandoffDelay = 200 * time.Microsecond
 //	    |           HaveDriver         | handoff
 //	    +------------------------------+
 //
+// A new wait hands off at once. Work that is left during an existing wait is handed off only when the calls on its
+// scheduler have stopped, which takes up to 200 µs to notice; see Tracker.standBy. The timer holds back likewise.
+//
 // The two conditions of a handoff can arise in either order. NeedDriver and BeginWait each change their own counter
 // and then load the other, so at least one of them sees both.
 //
@@ -43,7 +46,7 @@ type Progress struct {
 	trackers []*Tracker
 }
 
-// NewProgress returns a Progress without Trackers, which uses delay for HandoffDelay.
+// NewProgress returns a Progress without Trackers, whose timer has the given delay. That is HandoffDelay except in tests.
 func NewProgress(delay time.Duration) *Progress {
 	p := &Progress{delay: delay}
 	p.timer = time.AfterFunc(time.Hour, p.handOffAfterDelay)
@@ -57,15 +60,14 @@ func NewProgress(delay time.Duration) *Progress {
 // That runs the new driver on its thread at once, whereas waking another thread takes 50 µs or more.
 func (p *Progress) BeginWait() (handedOff bool) {
 	p.waiters.Add(1)
-	return p.HandOff()
+	return p.handOff()
 }
 
 // EndWait undoes BeginWait.
 func (p *Progress) EndWait() { p.waiters.Add(-1) }
 
-// HandOff starts a driver for each unattended Tracker, and reports whether there was one. It is for a caller that goes on to
-// wait elsewhere, such as on a channel.
-func (p *Progress) HandOff() bool {
+// handOff starts a driver for each unattended Tracker, and reports whether there was one.
+func (p *Progress) handOff() bool {
 	if p.unattended.Load() == 0 {
 		return false
 	}
@@ -74,11 +76,11 @@ func (p *Progress) HandOff() bool {
 	return true
 }
 
-// Poll is HandOff for a caller that may repeat its call without ever blocking. That would keep the background drivers from
-// running if the process has a single P. The caller must hold no lock.
+// Poll stands for BeginWait and EndWait in a call that may be repeated without ever blocking. Such a loop would keep the
+// background drivers from running if the process has a single P. The caller must hold no lock.
 func (p *Progress) Poll() {
 	switch {
-	case p.HandOff():
+	case p.handOff():
 		runtime.Gosched()
 	case p.background.Load() > 0:
 		spinwait.YieldIfOnlyP()
@@ -127,5 +129,29 @@ func (p *Progress) remove(t *Tracker) {
 	p.trackers = slices.DeleteFunc(p.trackers, func(other *Tracker) bool { return other == t })
 	if len(p.trackers) == 0 && p.timer.Stop() {
 		p.timerSet.Store(false)
+	}
+}
+
+// A Wait is a call of BeginWait that is made only if its goroutine turns out to block. The zero value has not begun.
+type Wait struct{ progress *Progress }
+
+// Begin calls BeginWait of p and returns its result, unless w has begun already.
+func (w *Wait) Begin(p *Progress) (handedOff bool) {
+	if w.Begun() {
+		return false
+	}
+
+	w.progress = p
+	return p.BeginWait()
+}
+
+// Begun reports whether w is between Begin and End.
+func (w *Wait) Begun() bool { return w.progress != nil }
+
+// End ends w if it has begun.
+func (w *Wait) End() {
+	if w.Begun() {
+		w.progress.EndWait()
+		w.progress = nil
 	}
 }

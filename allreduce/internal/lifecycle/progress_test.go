@@ -13,7 +13,7 @@ import (
 type scheduler struct {
 	Tracker
 	handoffs int
-	keepUp   int // the number of further calls of CallersKeepUp that return true
+	keepUp   int // the number of further calls of TakeCallerProgress that return true
 }
 
 func newScheduler(p *Progress) *scheduler {
@@ -24,7 +24,7 @@ func newScheduler(p *Progress) *scheduler {
 
 func (s *scheduler) DriveInBackground() { s.handoffs++ }
 
-func (s *scheduler) CallersKeepUp() bool {
+func (s *scheduler) TakeCallerProgress() bool {
 	s.keepUp--
 	return s.keepUp >= 0
 }
@@ -74,7 +74,7 @@ func TestWaiterHandsOffInEitherOrder(t *testing.T) {
 		p.EndWait()
 		s.locked(s.NeedDriver)
 		assert.Equal(t, 2, s.handoffsAfter(0))
-		p.HandOff()
+		p.Poll()
 		assert.Equal(t, 3, s.handoffsAfter(0))
 	})
 }

@@ -13,9 +13,9 @@ type Driver interface {
 	// DriveInBackground runs the scheduler until its work is done or a caller takes over, or starts a goroutine that
 	// does so. It is called on a goroutine of its own.
 	DriveInBackground()
-	// CallersKeepUp reports whether callers have driven the scheduler since the previous call, and well enough that a
-	// background goroutine would only get in their way.
-	CallersKeepUp() bool
+	// TakeCallerProgress reports whether callers have driven the scheduler since the previous call, and well enough that a
+	// background goroutine would only get in their way. Each call begins a new observation.
+	TakeCallerProgress() bool
 }
 
 // A Tracker holds the running operations of one scheduler. Its mutex guards them, and whatever else the
@@ -74,7 +74,7 @@ func (t *Tracker) NeedDriver() {
 
 	if p.waiters.Load() > 0 && !t.standingBy {
 		t.standingBy = true
-		t.driver.CallersKeepUp() // only what they do from now on counts
+		t.driver.TakeCallerProgress() // only what they do from now on counts
 		go t.standByFunc()
 	}
 }
@@ -123,22 +123,22 @@ func (t *Tracker) afterDelay() {
 	defer t.Unlock()
 
 	switch {
-	case t.standingBy: // that goroutine decides
-	case t.unattended.Load() && t.driver.CallersKeepUp():
+	case t.standingBy: // standBy decides
+	case t.unattended.Load() && t.driver.TakeCallerProgress():
 		t.progress.setTimer()
 	default:
 		t.driveIfUnattended()
 	}
 }
 
-// standBy is the form of drive for work that another goroutine has left while one waits. A goroutine that waits for a stop
-// message does so throughout a job. Taking the work away between any two calls of the others would make each of those cost a
-// wakeup, so standBy lets them go on for as long as they keep up.
+// standBy takes over work that was left while another goroutine waits, but only once callers stop advancing it. That wait
+// may last throughout a job, as for a stop message. Taking the work away between any two calls would make each of them cost
+// a wakeup.
 func (t *Tracker) standBy() {
 	for {
 		// A caller that had to wait for the lock would pay for a wakeup too.
 		if t.TryLock() {
-			if !t.driver.CallersKeepUp() || t.progress.waiters.Load() == 0 {
+			if !t.driver.TakeCallerProgress() || t.progress.waiters.Load() == 0 {
 				break
 			}
 			t.Unlock()
@@ -170,9 +170,9 @@ type watcher struct {
 	first *Operation // the others follow through Operation.next
 }
 
-// Watch arranges for Owner.Expire to be called if ctx, with which o began, ends before o does. The
+// WatchContext arranges for Owner.Expire to be called if ctx, with which o began, ends before o does. The
 // caller must not hold the lock.
-func (t *Tracker) Watch(ctx context.Context, o *Operation) {
+func (t *Tracker) WatchContext(ctx context.Context, o *Operation) {
 	done := ctx.Done()
 	if done == nil || o.Complete() {
 		return

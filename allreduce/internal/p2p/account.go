@@ -9,6 +9,8 @@ import (
 	"github.com/ringo-ccl/ringo/observe"
 )
 
+// This file records in observe.Account how long callers wait, and for whom. A stall is a wait for a peer to act.
+//
 // A transfer with a caller stalls until its peers have made the matching calls. For a long message, that is when
 // the receive matches or the send is cleared, and the rest of the time is transferring. A short message
 // completes at that moment. Of several, only the last ends the stall, so that the time goes to the latest peer.
@@ -124,7 +126,7 @@ func (t *Transfer) logEnd(o *op, err error) {
 		operation.Bytes = 0
 		err = nil
 	}
-	t.e.cfg.Log.EndMessage(t.op.Context(), operation, err)
+	t.e.cfg.Log.EndMessage(t.operation.Context(), operation, err)
 }
 
 // endOp records that o, which is still attached to t, has ended at now.

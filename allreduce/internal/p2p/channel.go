@@ -10,7 +10,7 @@ const (
 	// depth is the maximum number of outstanding requests per channel. With fragments of 64 KiB, it covers a round
 	// trip of 100 µs at 400 Gbit/s.
 	depth = 128
-	// maxSendBufs is the maximum number of headers among those of an outgoing channel. An incoming one has
+	// maxSendBufs is the maximum number of outstanding headers of an outgoing channel. An incoming one has
 	// at most one, because a header determines where the next bytes belong.
 	maxSendBufs = 8
 	// packetBufsSize is the length of peer.packetBufs.
@@ -49,7 +49,7 @@ type request struct {
 	bounce *bounce // stands in for the data, or is nil
 }
 
-// A body is the part of a packet that has not been posted: bytes [off, end) of the data of op.
+// A body holds what has yet to be posted of the data behind a packet: bytes [off, end) of the data of op.
 type body struct {
 	op       *op // nil if there is none
 	off, end int

@@ -151,7 +151,7 @@ func newPeerTable(size int) *peerTable {
 func TestLatePeerLearnsOfClosing(t *testing.T) {
 	peers := newPeerTable(3)
 	early := peers.get(1)
-	peers.leaveAll()
+	peers.beginClosing()
 
 	assert.Equal(t, flagClosing, early.flags())
 	assert.Equal(t, flagClosing, peers.get(2).flags())

@@ -16,7 +16,7 @@ import (
 
 // Of two ranks, the lower one dials their connection. An Engine accepts in the background from its first
 // use on, but does not poll unless it has work. To get its attention, a peer sends a signal on the control channel:
-// a higher rank to have it dial, and a rank in Shutdown to have it read what that has sent.
+// a higher rank to have it dial, and a rank in Shutdown to have it read its last packets.
 
 // A connector opens the transports and the connections. It waits for peers only in its tasks, which do not hold the
 // lock.
@@ -27,11 +27,11 @@ type connector struct {
 	departures *departures
 	update     func(change func()) // see Engine.update
 
-	ctx       context.Context // done when the group is aborted or closed
-	cancel    context.CancelFunc
-	tasks     sync.WaitGroup
-	routes    []*route
-	listening bool // all routes are open, for receives from any source
+	ctx        context.Context // done when the group is aborted or closed
+	cancel     context.CancelFunc
+	tasks      sync.WaitGroup
+	routes     []*route
+	acceptsAll bool // all routes are open, for receives from any source
 }
 
 // signalDelay is how long a peer has to act by itself, which saves a handshake.
@@ -131,8 +131,8 @@ func (c *connector) openRoutes() error {
 // listenToAll prepares for receives from any source. It leaves connecting to the senders, so that a rank
 // has connections only to those that send.
 func (c *connector) listenToAll() {
-	if !c.listening {
-		c.listening = true
+	if !c.acceptsAll {
+		c.acceptsAll = true
 		c.ops.setError(c.openRoutes())
 		c.tasks.Go(c.followDepartures)
 	}
@@ -152,7 +152,7 @@ func (c *connector) followDepartures() {
 
 // connect starts to connect to p in the background, unless that has happened.
 func (c *connector) connect(p *peer) {
-	if p.connecting != nil || p.rank == c.cfg.Rank || c.ops.err != nil {
+	if p.established != nil || p.rank == c.cfg.Rank || c.ops.err != nil {
 		return
 	}
 
@@ -162,14 +162,14 @@ func (c *connector) connect(p *peer) {
 		return
 	}
 	p.route = r
-	p.connecting = make(chan struct{})
+	p.established = make(chan struct{})
 
 	c.tasks.Go(func() {
 		ctx, cancel := c.cfg.Health.Await(c.ctx, p.rank) // a peer that leaves may never have listened
 		defer cancel()
 		err := c.establish(ctx, p)
 		select {
-		case <-p.connecting: // the connection will report any failure
+		case <-p.established: // the connection will report any failure
 		default:
 			c.explainAbsence(p, cmp.Or(context.Cause(ctx), err))
 		}
@@ -187,7 +187,7 @@ func (c *connector) establish(ctx context.Context, p *peer) error {
 	}
 
 	select {
-	case <-p.connecting:
+	case <-p.established:
 		return nil
 	case <-time.After(signalDelay):
 	case <-ctx.Done():
@@ -198,7 +198,7 @@ func (c *connector) establish(ctx context.Context, p *peer) error {
 	}
 
 	select {
-	case <-p.connecting:
+	case <-p.established:
 		return nil
 	case <-ctx.Done():
 		return context.Cause(ctx)
@@ -230,9 +230,9 @@ func (c *connector) admit(r *route, conn transport.Conn) error {
 	}
 
 	p := c.peers.get(from.Rank)
-	if p.connecting == nil {
+	if p.established == nil {
 		p.route = r
-		p.connecting = make(chan struct{})
+		p.established = make(chan struct{})
 	}
 	c.peers.adopt(p, conn)
 	return nil

@@ -52,14 +52,14 @@ func sharePerRank(budget, ranks int) int { return budget >> bits.Len(uint(ranks-
 // exceed half of it, so an exchange of single messages needs no extra packets.
 func (l *limits) baseCredit() int { return 2 * (l.eager + messageOverhead) }
 
-// credit is the flow control of the eager messages to and from one peer. Each has a charge, which is its length plus
-// messageOverhead. A sender may have charges up to a limit outstanding. The receiver returns them with a report, in the
+// credit is the flow control of the eager messages to and from one peer. Each message has a charge, which is its
+// length plus messageOverhead. A sender may have charges up to a limit outstanding. The receiver returns them with a report, in the
 // header of any packet, once receives have matched the messages.
 //
-// The counters are sums of charges, modulo 2³². For each direction, they are in this order:
+// The counters are sums of charges, modulo 2³². In each direction, the sender keeps the outer two of these, at most its
+// limit apart, and the receiver the inner three:
 //
-//	sender     credited <= ............................ charged     at most limitOut apart
-//	receiver   reported <= matched <= used                          at most limitIn apart
+//	credited <= reported <= matched <= used <= charged
 //
 // The receiver sets the limit with each report. As in TCP, it lowers it only by keeping credit that it would have
 // returned, so data that is on its way always has room.
@@ -137,7 +137,7 @@ func (c *credit) holdsUpSender() bool {
 
 // resize adapts the incoming limit for a report that is about to be sent.
 func (c *credit) resize() {
-	// A busy sender gets a report whenever it has used half its limit, so this factor quadruples that. Short requests
+	// A busy sender gets a report whenever it has used half its limit, so this factor quadruples the limit. Short requests
 	// and answers are reported so often that theirs does not grow.
 	const growth = 8
 	// A sender gets at most a quarter of the memory that the others leave, so n busy ones get 1/(n+3) each.

@@ -26,9 +26,9 @@ type departures struct {
 	peers   *peerTable
 	wake    func() // wakes the poller
 
-	finishedPeers int  // those that send no more packets
-	checkOrphans  bool // the next step has to call failOrphans
-	refusedSelf   bool // a receive from any source has failed when only this rank could still send
+	finishedPeers     int  // those that send no more packets
+	checkOrphans      bool // the next step has to call failOrphans
+	orphanedAnySource bool // a receive from any source has failed when only this rank could still send
 }
 
 // noteFlags acts on a packet from p that has flagClosing or flagEnd.
@@ -126,16 +126,16 @@ func (ds *departures) sendsNoMore(source *peer) bool {
 	return allHaveLeft || ds.matcher.anySource.givenUp != nil
 }
 
-// reviewOrphans makes the next step call failOrphans if a receive from source would be one. nil stands for any source.
-func (ds *departures) reviewOrphans(source *peer) {
+// scheduleOrphanCheck makes the next step call failOrphans if a receive from source would be one. nil stands for any source.
+func (ds *departures) scheduleOrphanCheck(source *peer) {
 	if ds.sendsNoMore(source) {
 		ds.checkOrphans = true
 		ds.wake()
 	}
 }
 
-// takeReview reports whether failOrphans has become due since the previous call.
-func (ds *departures) takeReview() bool {
+// takeOrphanCheck reports whether failOrphans has become due since the previous call.
+func (ds *departures) takeOrphanCheck() bool {
 	due := ds.checkOrphans
 	ds.checkOrphans = false
 	return due
@@ -173,7 +173,7 @@ func (ds *departures) failOrphansOfAnySource() {
 
 	for _, o := range waiting {
 		if o.transfer.awaited() || o.Kind == poll {
-			ds.refusedSelf = true
+			ds.orphanedAnySource = true
 			o.transfer.failOrphan(o, ds.errorOfAnySource(o))
 		}
 	}

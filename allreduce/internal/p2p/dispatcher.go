@@ -21,7 +21,7 @@ type dispatcher struct {
 	connector  *connector
 
 	stopped      bool       // after a failure or Close; nothing is posted or polled any more
-	stepped      bool       // set by each step; see poller.CallersKeepUp
+	stepped      bool       // set by each step; see poller.TakeCallerProgress
 	deferred     []deferral // see retry
 	retrying     []deferral // scratch space of retryDeferred
 	eventPending bool       // the latest step has found a WaitEvent incomplete
@@ -45,7 +45,7 @@ func (d *dispatcher) addOp(t *Transfer, m *Message, now observe.Time) {
 	o.number = o.nextNumber()
 	o.start = now
 	if o.isRecorded() && d.cfg.Log.Observed() {
-		d.cfg.Log.BeginMessage(t.op.Context(), o.describe())
+		d.cfg.Log.BeginMessage(t.operation.Context(), o.describe())
 	}
 
 	d.ops.setError(o.findDevice())
@@ -113,7 +113,10 @@ func (d *dispatcher) onlyListens() bool {
 func (d *dispatcher) step() (progressed bool) {
 	d.stepped = true
 	pending, activity := d.ops.pending, d.activity()
-	checkOrphans := d.departures.takeReview()
+
+	// The flag is taken first, so a peer whose last packet arrives in this step gets its answer in the next, before a caller
+	// can react to an orphan.
+	checkOrphans := d.departures.takeOrphanCheck()
 
 	d.ops.pollCopies()
 	d.retryDeferred()
@@ -127,7 +130,6 @@ func (d *dispatcher) step() (progressed bool) {
 	}
 	d.ops.setError(postErr)
 
-	// A peer whose last packet has arrived in this step gets its answer in the next, before a caller can react.
 	if checkOrphans {
 		d.departures.failOrphans()
 	}

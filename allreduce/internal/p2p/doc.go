@@ -40,14 +40,20 @@
 //	transfer  the sends, receives or probe of one call, which complete together
 //	op        one of those, or a stored message
 //	listener  an unmatched receive or probe
-//	packet    a header, and the data of a message of up to MaxBuffered bytes
+//	stored    a message that has arrived before its receive
+//	buffered  a send that has completed with a copy of its data
+//	charge    what a message costs in credit
+//	step      one round of posting requests and polling for completions
+//	packet    a header, and the inline data of a message of up to MaxBuffered bytes
 //	body      longer data, which follows its packet in transport requests that are called fragments
 //	bundle    several packets in one request, as RDMA uses them
 //	route     a transport, and what the peers on it share
 //
 // # Reading order
 //
-// engine.go, transfer.go and shutdown.go have the entry points. They use these components, from the top down:
+// op.go and packet.go define what the other files work on, and list.go and channel.go the queues that hold it.
+// engine.go, transfer.go and shutdown.go have the entry points, and account.go records their waits. They use these
+// components, from the top down:
 //
 //	fastPath    transfers an eager message without the queues and the poller (immediate.go)
 //	poller      decides which goroutine makes progress, and how it waits

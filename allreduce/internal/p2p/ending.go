@@ -9,7 +9,7 @@ package p2p
 //	  |<-------------------------------- flagEnd ---|
 //
 // The peer's flagEnd shows that it has all messages in its memory. It answers in the background, when it gets a signal
-// on the control channel. A peer that is in Shutdown too does not wait with its flagEnd, since it will not receive the
+// on the control channel. A peer that is in Shutdown too sends its flagEnd without waiting, since it will not receive the
 // messages anyway. Each rank then learns from the final credit whether all of its own were received.
 
 // An ending records how far a connection has ended. It has a state for the packets of each side. The zero value is an
@@ -105,7 +105,7 @@ func (e *ending) received(flags packetFlags) {
 
 // peerLeft records that the peer has left the group before any packet of it arrived, and why this rank thinks so.
 func (e *ending) peerLeft(absence error) {
-	if e.peerStillReceives() {
+	if e.peerStillReceives() { // the first explanation stays
 		e.absence = absence
 	}
 	e.own = ownBroken

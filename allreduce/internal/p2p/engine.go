@@ -26,7 +26,8 @@ type Network interface {
 	OpenP2P(ctx context.Context, name string) (transport.Transport, transport.Listener, error)
 	// DialP2P connects to peer on tr, the result of OpenP2P for it. It is safe for concurrent use.
 	DialP2P(ctx context.Context, tr transport.Transport, peer transport.Peer) (transport.Conn, error)
-	// Signal calls HandleSignal of peer. It fails like DialP2P if that has disconnected, and is safe for concurrent use.
+	// Signal calls HandleSignal of peer. closing says that this rank is in Shutdown; otherwise the peer should dial. It
+	// fails like DialP2P if the peer has disconnected, and is safe for concurrent use.
 	Signal(ctx context.Context, peer int, closing bool) error
 	// Disconnect closes all transports of the group.
 	Disconnect()
@@ -207,10 +208,10 @@ func (e *Engine) beginBlocking(ctx context.Context) *blockingTransfer {
 func (e *Engine) finishBlocking(ctx context.Context, t *Transfer) error {
 	if completed := e.poller.await(ctx, t); !completed {
 		// The transport may still be using the caller's buffers. Return only after it has released them.
-		t.op.Expire()
+		t.operation.Expire()
 		e.poller.await(context.WithoutCancel(ctx), t)
 	}
-	return t.op.Collect()
+	return t.operation.Collect()
 }
 
 // Start begins to transfer messages as t, and completes o when they are done. t and o must be new, or
@@ -242,7 +243,8 @@ func (e *Engine) TryProbe(source, tag int) (status Status, found bool, err error
 	e.readAhead(t)
 
 	if e.ops.err == nil && t.withdraw(nil) {
-		// A caller that polls waits like any other. It drives this Engine itself, so that is not handed off.
+		// Hand off the other schedulers, as a wait would. HaveDriver excludes this one, which the caller drives by
+		// polling, and ensure undoes that.
 		e.HaveDriver()
 		e.Unlock()
 		e.cfg.Progress.Poll()
@@ -251,7 +253,7 @@ func (e *Engine) TryProbe(source, tag int) (status Status, found bool, err error
 		return Status{}, false, nil
 	}
 	e.poller.await(context.Background(), t) // waits only if the group has to be aborted
-	err = t.op.Collect()
+	err = t.operation.Collect()
 	return t.status, err == nil, err
 }
 
@@ -264,11 +266,11 @@ func (e *Engine) readAhead(t *Transfer) {
 		e.poller.claim()
 		before := e.ops.live.len
 		for range stepsPerRound {
-			if t.op.Complete() || !e.poller.ownsTransports() || !e.dispatcher.step() {
+			if t.operation.Complete() || !e.poller.ownsTransports() || !e.dispatcher.step() {
 				return
 			}
 		}
-		if storedAny := e.ops.live.len > before; !storedAny {
+		if storedAny := e.ops.live.len > before; !storedAny { // only those can hide the wanted message
 			return
 		}
 		e.poller.admitOthers()
@@ -279,7 +281,7 @@ func (e *Engine) readAhead(t *Transfer) {
 func (e *Engine) begin(ctx context.Context, t *Transfer, o *lifecycle.Operation, r lifecycle.Resources) {
 	e.fast.recordReceive()
 
-	*t = Transfer{e: e, op: o}
+	*t = Transfer{e: e, operation: o}
 	e.Begin(ctx, o, t, r)
 	e.ops.pending++
 }
@@ -298,9 +300,9 @@ func (e *Engine) submit(t *Transfer, messages []Message) {
 		t.sends = t.sends || messages[i].Kind == Send
 	}
 
-	if err := t.op.Context().Err(); err != nil {
+	if err := t.operation.Context().Err(); err != nil {
 		if !t.sends {
-			t.finish(withdrawnBy(t.op.Context()))
+			t.finish(withdrawnBy(t.operation.Context()))
 			return
 		}
 		e.ops.setError(err) // before any message can leave
@@ -313,7 +315,7 @@ func (e *Engine) submit(t *Transfer, messages []Message) {
 	if t.sends {
 		e.flushSends(t)
 	}
-	if t.op.Complete() && !e.poller.polling { // or the next message could not skip the queues
+	if t.operation.Complete() && !e.poller.polling { // a peer that stays active would slow down the fast path
 		e.dispatcher.dropIdlePeers()
 	}
 	e.poller.wake()
@@ -324,7 +326,7 @@ func (e *Engine) checkUsable() error {
 	if err := e.cfg.Health.Err(); err != nil {
 		return err
 	}
-	if e.peers.leaving || e.dispatcher.stopped {
+	if e.peers.closing || e.dispatcher.stopped {
 		return errs.ErrClosed
 	}
 	return nil
@@ -428,7 +430,7 @@ func (e *Engine) Waits() (waits []health.Wait) {
 
 	for o := range e.ops.live.all() {
 		t := o.transfer
-		if t == nil || t.ops.head() != o || !t.awaited() || !o.isRecorded() || record.IsIdle(t.op.Context()) {
+		if t == nil || t.ops.head() != o || !t.awaited() || !o.isRecorded() || record.IsIdle(t.operation.Context()) {
 			continue
 		}
 
@@ -442,7 +444,8 @@ func (e *Engine) Waits() (waits []health.Wait) {
 	return waits
 }
 
-// Wanted implements [health.MessageEngine].
+// Wanted implements [health.MessageEngine]. It returns the activity of each peer for which a caller waits, or whose
+// receive has been withdrawn since the previous call. The key of any source is -1.
 func (e *Engine) Wanted() (wanted map[int]uint64) {
 	e.Lock()
 	defer e.Unlock()

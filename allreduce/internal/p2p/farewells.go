@@ -41,7 +41,7 @@ func (f *farewells) check(p *peer) {
 	if p.farewell == nil || !p.end.isComplete() {
 		return
 	}
-	if lastPacketIsPosted := p.out.outstanding() > 0 && !p.end.isBroken(); lastPacketIsPosted {
+	if lastPacketInFlight := p.out.outstanding() > 0 && !p.end.isBroken(); lastPacketInFlight {
 		return
 	}
 

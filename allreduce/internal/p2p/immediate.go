@@ -10,7 +10,7 @@ import (
 )
 
 // A blocking eager message can skip the transfer, the lists and the poller, which together take longer than
-// copying 16 KiB. That requires an Engine without a poller, in which at most some receives wait for other messages.
+// copying 16 KiB. That requires that no goroutine is polling, and that the only pending ops are listeners.
 // Except for an inline send, it also requires an [extension.ImmediateConn].
 // The packets are the same on both paths. Like a small collective, such a message is recorded without times
 // unless there is an observer.
@@ -35,7 +35,7 @@ func (e *Engine) immediatePeer(ctx context.Context, m *Message) *peer {
 	if e.poller.polling || !e.isOpen() || m.Peer == Any || m.Data.Device() != nil {
 		return nil
 	}
-	if e.dispatcher.needsPoller() && !e.fast.mayPassListeners() {
+	if e.dispatcher.needsPoller() && !e.fast.tryPassListeners() {
 		return nil
 	}
 
@@ -137,8 +137,8 @@ type fastPath struct {
 	skipped      int          // messages that have passed waiting receives; see maxSkipped
 }
 
-// mayPassListeners reports whether a message may skip the queues although they are not empty.
-func (f *fastPath) mayPassListeners() bool {
+// tryPassListeners reports whether a message may skip the queues although they are not empty, and counts it.
+func (f *fastPath) tryPassListeners() bool {
 	f.skipped++
 	if f.skipped > maxSkipped {
 		f.skipped = 0
@@ -154,8 +154,8 @@ func (f *fastPath) trySend(p *peer, m *Message) bool {
 		return false
 	}
 
-	// While a body is on its way, no packet from p may arrive: the end of the connection fails only the ops
-	// that have a transfer.
+	// A body has no transfer yet, so the end of the connection could not fail it. No receive for a packet from p may
+	// therefore be posted.
 	if hasBody := size > MaxBuffered; hasBody && p.in.outstanding() > 0 {
 		return false
 	}
@@ -229,7 +229,7 @@ func (pl *packetPlacer) Place(n int, seq uint32) (inline []byte, ok bool) {
 }
 
 // readPackets receives packets from p while f.packetPlacer accepts them. It stops after a message packet, and
-// reports whether there was one.
+// reports whether there was one. wait lets it spin briefly for each.
 func (f *fastPath) readPackets(p *peer, wait bool) bool {
 	if p.immediate == nil || p.in.outstanding() > 0 {
 		return false
@@ -349,7 +349,7 @@ func (f *fastPath) tryBody(o *op) bool {
 	}
 	for ; polls > 0 && f.ops.err == nil; polls-- {
 		f.dispatcher.pollRoute(p.route)
-		if o.holds == 1 && f.ops.err == nil {
+		if o.holds == 1 && f.ops.err == nil { // only the hold from newBodyOp is left
 			f.ops.release(o)
 			return f.ops.err == nil
 		}

@@ -23,7 +23,7 @@ func (d *dispatcher) addReceive(o *op) {
 // awaitMessage adds o to the unmatched receives.
 func (d *dispatcher) awaitMessage(o *op) {
 	d.matcher.add(o)
-	d.departures.reviewOrphans(o.peer)
+	d.departures.scheduleOrphanCheck(o.peer)
 
 	if o.peer == nil && d.matcher.anySource.waiting() == 1 {
 		for _, p := range d.peers.connected {
@@ -32,9 +32,9 @@ func (d *dispatcher) awaitMessage(o *op) {
 	}
 }
 
-// offer passes m, a new stored message or a send to this rank, to a receive. If there is none, it
+// matchOrKeep passes m, a new stored message or a send to this rank, to a receive. If there is none, it
 // keeps m and completes the probes that accept it.
-func (d *dispatcher) offer(m *op) error {
+func (d *dispatcher) matchOrKeep(m *op) error {
 	p := m.peer
 	if r := p.inbox.findReceive(m.Tag); r != nil {
 		d.matcher.remove(r)

@@ -10,8 +10,8 @@ import "github.com/ringo-ccl/ringo/allreduce/internal/errs"
 // unmatched receive accepts any stored message.
 type matcher struct {
 	bySource  []*inbox // nil until used
-	used      []*inbox
-	anySource inbox // has no messages
+	used      []*inbox // the elements of bySource that are not nil
+	anySource inbox    // has no messages
 }
 
 // An inbox is the part of a matcher for one source. Its queues are keyed by tag.

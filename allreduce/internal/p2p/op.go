@@ -23,7 +23,7 @@ const (
 	RecvUpTo      // of at most the length of Data, or of at most Limit bytes if Alloc is set
 	Probe         // completes when a matching message has arrived, and leaves it for a receive
 
-	// These occur only within the package.
+	// These occur only within the package, and must come last; see op.isRecorded.
 	poll     // a Probe that is withdrawn at once, and is not recorded
 	stored   // a message from a peer that no receive has taken yet
 	farewell // the end of a connection, for which Shutdown waits
@@ -74,7 +74,7 @@ type op struct {
 	size      int    // of the message in bytes
 	offset    int    // the bytes before it have been assigned to a packet
 	announced bool   // a stored message whose sender waits for a clear packet
-	charge    int    // of a stored message to the credit, or of a buffered send to peer.buffered
+	charge    int    // counted against the credit if it is stored, or against peer.buffered if it is buffered
 
 	// holds counts the reasons why the op cannot end: one until its last packet has begun, or until a
 	// stored message has been delivered; one while it is the body of a channel; and one for each
@@ -210,7 +210,7 @@ type bufferPool struct {
 }
 
 const (
-	maxPooledClass = 23 // maxUnmatchedData
+	maxPooledClass = 23 // the first power of two above maxUnmatchedData
 	maxIdleBytes   = 2 * maxUnmatchedData
 )
 

@@ -30,7 +30,7 @@ func (p *peer) planMessage(o *op) (header, bool) {
 		if !p.starved {
 			return header{}, false
 		}
-		if o.size <= maxAttached {
+		if o.size <= maxWithAnnouncement {
 			h.length = o.size
 		}
 
@@ -60,7 +60,7 @@ func (p *peer) defersAnnouncement(o *op) bool {
 
 	// If both sides have started several messages, their announcements share one round trip. That is better than waiting
 	// for credit whose limit is too low to fill the link.
-	isAlone := o.transfer.blocking && o.transfer.total == 1
+	isAlone := o.transfer.blocking && o.transfer.total == 1 // o is too long to be buffered, so it has a transfer
 	if !isAlone && p.receivesAhead && p.credit.isUndersized() {
 		return false
 	}

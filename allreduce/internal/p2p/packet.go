@@ -25,9 +25,9 @@ const (
 	messageOverhead = 256
 	// maxInlineCharge is the credit below which a sender may have to hold back an inline message.
 	maxInlineCharge = MaxBuffered + messageOverhead
-	// maxAttached is the length of the longest message that travels whole with its announcement, free of charge.
+	// maxWithAnnouncement is the length of the longest message that travels whole with its announcement, free of charge.
 	// It takes no more memory than the announcement itself, and its receive then needs no round trip.
-	maxAttached = messageOverhead
+	maxWithAnnouncement = messageOverhead
 	// maxBurst is the most data in one data packet. Other packets can pass between two of them.
 	maxBurst = 4 << 20
 )
@@ -111,7 +111,7 @@ func (h *header) charge() int {
 	switch {
 	case h.kind == messagePacket:
 		return h.length + messageOverhead
-	case h.size <= maxAttached:
+	case h.size <= maxWithAnnouncement:
 		return 0
 	}
 	return h.length
@@ -179,7 +179,7 @@ func (h *header) consistent() bool {
 	case messagePacket:
 		return h.length == h.size
 	case announcePacket:
-		if h.size <= maxAttached {
+		if h.size <= maxWithAnnouncement {
 			return h.length == h.size
 		}
 		// It has neither the whole message, nor a part of an inline one.

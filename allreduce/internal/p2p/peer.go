@@ -9,7 +9,7 @@ import (
 )
 
 // A peer holds the connection to one rank, and the messages to and from it. The peer of this rank itself
-// has no connection. It decides which packets are due (outgoing.go) and which are expected and valid (incoming.go). It
+// has no connection. A peer decides which packets are due (outgoing.go) and which are expected and valid (incoming.go). It
 // knows nothing of other peers.
 type peer struct {
 	rank     int
@@ -22,7 +22,7 @@ type peer struct {
 	gpus       *copier
 
 	// The connection; see connect.go.
-	connecting   chan struct{} // nil until the connection is needed, and closed once it exists
+	established  chan struct{} // nil until the connection is needed, and closed once it exists
 	conn         transport.Conn
 	immediate    extension.ImmediateConn // conn, if it supports that
 	packetBufs   []byte                  // for packets: an incoming packet buffer, and then the outgoing ones
@@ -43,7 +43,7 @@ type peer struct {
 	// Messages from the peer.
 	inbox                 *inbox
 	toClear, awaitingData opQueue
-	toConfirm             []uint64 // numbers of the attached messages that have been received, but not cleared
+	toConfirm             []uint64 // numbers of received messages that came whole with their announcement, and are not cleared
 	arrived               uint64   // number of messages so far
 	sentStarved           bool     // the latest packet to the peer had flagStarved
 

@@ -16,7 +16,7 @@ type peerTable struct {
 	connected []*peer // the peers that have a connection, and this rank if it has been used
 	active    []*peer // the peers that may be busy
 	activity  uint64  // the sum of peer.activity
-	leaving   bool    // Shutdown has begun
+	closing   bool    // this rank receives no more messages
 }
 
 // get returns the peer of the given rank.
@@ -32,7 +32,7 @@ func (pt *peerTable) get(rank int) *peer {
 		gpus:       pt.gpus,
 		inbox:      pt.matcher.inbox(rank),
 	}
-	if pt.leaving {
+	if pt.closing {
 		p.end.beginClosing()
 	}
 	p.out.id = sendID
@@ -44,9 +44,9 @@ func (pt *peerTable) get(rank int) *peer {
 	return p
 }
 
-// leaveAll notes that this rank receives no more messages.
-func (pt *peerTable) leaveAll() {
-	pt.leaving = true
+// beginClosing notes that this rank receives no more messages.
+func (pt *peerTable) beginClosing() {
+	pt.closing = true
 	for _, p := range pt.byRank {
 		if p != nil {
 			p.end.beginClosing()
@@ -77,7 +77,7 @@ func (pt *peerTable) adopt(p *peer, conn transport.Conn) {
 	if !p.route.local && pt.limits.extra > 0 {
 		p.credit.shared = &pt.limits
 	}
-	close(p.connecting)
+	close(p.established)
 
 	pt.connected = append(pt.connected, p)
 	pt.activate(p)

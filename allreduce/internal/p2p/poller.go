@@ -23,9 +23,9 @@ import (
 // The poller holds the Engine's lock, except between steps and while it is blocked. Other callers sleep.
 // Whoever stops polling calls ensure.
 //
-// Taking the transports from a blocked poller costs as much as a hundred short messages. While nothing is to be done but
-// to wait for messages, a background poller therefore leaves them to any caller, and so does one that has turned out to
-// be a listener. It gets them back with a handoff, once the calls have stopped.
+// Taking the transports from a blocked poller costs as much as a hundred short messages. If only listeners are pending, a
+// background poller therefore quits when a caller claims the transports, and so does a caller that waits for a rare
+// message. [lifecycle.Progress] restarts it when the calls stop.
 type poller struct {
 	cfg        *Config
 	tracker    *lifecycle.Tracker
@@ -42,7 +42,7 @@ type poller struct {
 	claims  int  // goroutines in claim
 	callers int  // goroutines in await
 
-	calls uint64 // counts the calls that send, receive, probe or wait
+	calls uint64 // counts Do, TryProbe and Await
 
 	own      *Transfer     // for which the poller waits; nil in the background
 	sleepers []*Transfer   // one element for each caller that sleeps
@@ -53,62 +53,40 @@ type poller struct {
 	dual    dualWait
 }
 
-// maxIdleYields is the value of the Spinner field for a wait on two transports.
+// maxIdleYields is the value of the Spinner field for a wait on two transports. It is high because sleeping on both
+// takes a second goroutine.
 const maxIdleYields = 8
 
 // await waits until t has completed or ctx is done, and reports whether t has completed.
 func (p *poller) await(ctx context.Context, t *Transfer) bool {
 	defer p.ensure()
-	if t.op.Complete() {
+	if t.operation.Complete() {
 		return true
 	}
 
 	p.enterWait(t)
 	defer p.leaveWait(t)
 
-	w := waiter{progress: p.cfg.Progress}
-	defer w.end()
+	var w lifecycle.Wait
+	defer w.End()
 
-	waiting := func() bool { return !t.op.Complete() && ctx.Err() == nil }
+	waiting := func() bool { return !t.operation.Complete() && ctx.Err() == nil }
 	for waiting() {
 		if !p.polling {
 			p.drive(ctx, t, &w, func() bool { return waiting() && !p.shouldYield(t) })
 			if !waiting() {
 				break
 			}
-			p.ensure()
+			p.ensure() // this caller has yielded, so wake the next poller
 		}
 		p.sleep(ctx, t, &w)
 	}
-	return t.op.Complete()
+	return t.operation.Complete()
 }
 
-// A waiter tells Progress about one call of await, from when it first has to block until it returns. A nil waiter stands
-// for the background goroutine, which does not count.
-type waiter struct {
-	progress *lifecycle.Progress
-	begun    bool
-}
-
-// begin is like [lifecycle.Progress.BeginWait], but only the first call has an effect.
-func (w *waiter) begin() (handedOff bool) {
-	if w == nil || w.begun {
-		return false
-	}
-
-	w.begun = true
-	return w.progress.BeginWait()
-}
-
-func (w *waiter) end() {
-	if w.begun {
-		w.progress.EndWait()
-	}
-}
-
-// isListener reports whether t, for which a caller waits, seems to be a receive for a rare message. nil stands for the
-// background goroutine, which always counts as one.
-func (p *poller) isListener(t *Transfer) bool {
+// awaitsRareMessage reports whether several other calls have come and gone while a caller waits for t. nil stands for the
+// background goroutine, for which the result is always true.
+func (p *poller) awaitsRareMessage(t *Transfer) bool {
 	// A goroutine that receives the answers to the sends of another sees fewer calls pass.
 	const minPassingCalls = 4
 	return t == nil || (t.unmatched == t.remaining && p.calls-t.callsBefore >= minPassingCalls)
@@ -116,16 +94,16 @@ func (p *poller) isListener(t *Transfer) bool {
 
 // shouldYield reports whether the poller, which waits for own, should leave the transports to another caller.
 func (p *poller) shouldYield(own *Transfer) bool {
-	if !p.isListener(own) {
+	if !p.awaitsRareMessage(own) {
 		return false
 	}
 	return p.nextPoller() != nil || (p.claims > 0 && p.dispatcher.onlyListens())
 }
 
-// nextPoller returns the transfer of the first sleeping caller that is no listener, or nil.
+// nextPoller returns the transfer of the first sleeping caller that does not wait for a rare message, or nil.
 func (p *poller) nextPoller() *Transfer {
 	for _, t := range p.sleepers {
-		if !p.isListener(t) {
+		if !p.awaitsRareMessage(t) {
 			return t
 		}
 	}
@@ -140,7 +118,7 @@ func (p *poller) enterWait(t *Transfer) {
 
 	p.callers++
 	p.reportPeer(t)
-	p.departures.reviewOrphans(nil)
+	p.departures.scheduleOrphanCheck(nil)
 }
 
 func (p *poller) leaveWait(t *Transfer) {
@@ -156,18 +134,18 @@ func (p *poller) leaveWait(t *Transfer) {
 // reportPeer tells the log which rank and message the incomplete transfer t is waiting for.
 func (p *poller) reportPeer(t *Transfer) {
 	o := t.ops.head()
-	p.cfg.Log.AwaitMessage(t.op.Context(), o.peerRank(), o.number)
+	p.cfg.Log.AwaitMessage(t.operation.Context(), o.peerRank(), o.number)
 }
 
 // sleep waits until t has completed, the poller has quit or ctx is done. It may return early.
-func (p *poller) sleep(ctx context.Context, t *Transfer, w *waiter) {
+func (p *poller) sleep(ctx context.Context, t *Transfer, w *lifecycle.Wait) {
 	p.sleepers = append(p.sleepers, t)
 	if p.polling && p.shouldYield(p.own) {
 		p.wake()
 	}
 
-	w.begin()
-	t.op.Sleep(ctx.Done())
+	w.Begin(p.cfg.Progress)
+	t.operation.Sleep(ctx.Done())
 
 	i := slices.Index(p.sleepers, t)
 	p.sleepers = slices.Delete(p.sleepers, i, i+1)
@@ -181,7 +159,7 @@ func (p *poller) ensure() {
 	}
 
 	if t := p.nextPoller(); t != nil {
-		t.op.Wake()
+		t.operation.Wake()
 	} else {
 		p.tracker.NeedDriver()
 	}
@@ -217,7 +195,7 @@ func (p *poller) DriveInBackground() {
 		return
 	}
 	if len(p.sleepers) > 0 {
-		p.sleepers[0].op.Wake() // a listener that polls needs no wakeup when its message arrives
+		p.sleepers[0].operation.Wake() // a caller that polls needs no wakeup when its message arrives
 		return
 	}
 
@@ -228,15 +206,16 @@ func (p *poller) DriveInBackground() {
 	p.ensure()
 }
 
-// CallersKeepUp implements [lifecycle.Driver]. Their occasional steps suffice to notice a message, but not to move data.
-func (p *poller) CallersKeepUp() bool {
+// TakeCallerProgress implements [lifecycle.Driver]. Their occasional steps suffice to notice a message, but not to move data.
+func (p *poller) TakeCallerProgress() bool {
 	stepped := p.dispatcher.stepped
 	p.dispatcher.stepped = false
 	return stepped && p.dispatcher.onlyListens()
 }
 
-// drive makes progress on all transfers while more returns true, which it must not once own is complete.
-func (p *poller) drive(ctx context.Context, own *Transfer, w *waiter, more func() bool) {
+// drive makes progress on all transfers while more returns true, which it must not once own is complete. own and w
+// are nil in the background.
+func (p *poller) drive(ctx context.Context, own *Transfer, w *lifecycle.Wait, more func() bool) {
 	p.polling = true
 	p.own = own
 	p.tracker.HaveDriver()
@@ -244,7 +223,7 @@ func (p *poller) drive(ctx context.Context, own *Transfer, w *waiter, more func(
 
 	for more() {
 		if err := p.cfg.Health.Err(); err != nil && p.ops.err == nil {
-			if p.peers.leaving { // a peer that aborts because this rank is closing confirms the messages first
+			if p.peers.closing { // a peer that aborts because this rank is closing confirms the messages first
 				p.dispatcher.step()
 			}
 			p.ops.setError(err)
@@ -260,7 +239,8 @@ func (p *poller) drive(ctx context.Context, own *Transfer, w *waiter, more func(
 		case progressed || p.claims > 0:
 			p.pacer.Reset()
 			p.admitOthers()
-		case w.begin():
+		case w != nil && w.Begin(p.cfg.Progress):
+			// The first wait has handed off other work. Let its driver run before blocking.
 			p.tracker.Unlock()
 			runtime.Gosched()
 			p.tracker.Lock()
@@ -384,7 +364,7 @@ func (p *poller) fail(ctx context.Context) {
 
 	// A closing rank may still be flushing its collectives, and must announce its departure before it
 	// disconnects. Leave that to it, unless a caller needs its buffers back.
-	if p.peers.leaving && !p.ops.holdsUpPeer() {
+	if p.peers.closing && !p.ops.holdsUpPeer() {
 		p.dispatcher.stop()
 		p.farewells.abandon(err)
 		if p.ops.pending == 0 {

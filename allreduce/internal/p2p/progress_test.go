@@ -110,6 +110,21 @@ func TestBlockedListenerYields(t *testing.T) {
 	}
 }
 
+// TestReplyOnChannelNeedsNoTimer lets a send displace the background goroutine that polls for its reply.
+func TestReplyOnChannelNeedsNoTimer(t *testing.T) {
+	withPair(t, setup{}, func(t *testing.T, a, b *rank) {
+		exchange(a, b, small)
+		replied := a.start(recv(make([]byte, small), b)).Done()
+		settle()
+		start := time.Now()
+
+		exchange(a, b, small)
+		b.do(send(random(small), a)).succeeds()
+		await(t, replied)
+		assert.Zero(t, time.Since(start))
+	})
+}
+
 // TestOperationsWhileAnotherWaits uses a rank whose transport is in the hands of another goroutine.
 func TestOperationsWhileAnotherWaits(t *testing.T) {
 	for _, blocking := range []bool{true, false} {

@@ -100,6 +100,7 @@ func (d *dispatcher) handleMessage(p *peer, h *header, inline []byte) error {
 	p.arrived++
 	p.credit.used += uint32(h.charge())
 
+	// If the event of r is pending, the message is stored first, and then matches r.
 	r := p.inbox.findReceive(h.tag)
 	if r == nil || !d.eventCompleted(r) {
 		return d.store(p, h, inline)
@@ -133,7 +134,7 @@ func (d *dispatcher) store(p *peer, h *header, inline []byte) error {
 	if err := d.receiveData(m, h.length, inline); err != nil {
 		return err
 	}
-	return d.offer(m)
+	return d.matchOrKeep(m)
 }
 
 // receiveData directs the n bytes of data of the current packet to o, a receive or a stored message.
@@ -165,7 +166,7 @@ func (d *dispatcher) requestRest(r *op, announced bool) {
 
 	p := r.peer
 	d.peers.activate(p)
-	if r.size > maxAttached {
+	if r.size > maxWithAnnouncement {
 		p.toClear.push(r)
 		return
 	}
@@ -181,7 +182,7 @@ func (d *dispatcher) handleClear(p *peer, h *header) error {
 	}
 
 	p.announced.remove(o)
-	if o.size <= maxAttached {
+	if o.size <= maxWithAnnouncement {
 		d.ops.release(o)
 		return nil
 	}

@@ -18,14 +18,14 @@ import (
 //	  |<------- copied or refused --------|
 //
 // A registered buffer takes one reference. Ringo does not know when other memory is freed, so it must
-// not stay mapped (docs/adr/gpus.md), and passes piece by piece through a staging area on the
+// not stay mapped (docs/adr/gpus.md), and passes in parts through a staging area on the
 // sender's GPU.
 //
 // Each direction has at most one unanswered reference. Its ops stay at the heads of peer.cleared and
 // peer.awaitingData meanwhile. After a refusal, the sender uses data packets for good.
 
-// maxPiece is the most data in a staging area.
-const maxPiece = maxBurst
+// maxStaged is the most data in a staging area.
+const maxStaged = maxBurst
 
 // A peerAccess moves the data of messages by reference. It advances op.offset, and leaves it to its caller to end
 // a complete op.
@@ -83,7 +83,7 @@ func (pa *peerAccess) postReference(o *op) (posted bool, err error) {
 // the exporter.
 func (pa *peerAccess) prepareReference(o *op) error {
 	x := &o.peer.exported
-	a, err := pa.table.Area(o.device, o.Peer, maxPiece, func(dst, src mem.Memory) error { return pa.gpus.copy(o, dst, src) })
+	a, err := pa.table.Area(o.device, o.Peer, maxStaged, func(dst, src mem.Memory) error { return pa.gpus.copy(o, dst, src) })
 	if a == nil || err != nil {
 		x.disabled = true
 		return err
@@ -105,7 +105,7 @@ func (pa *peerAccess) prepareReference(o *op) error {
 	}
 
 	x.reference = reference{area: a.Export, data: a.Export, off: ipc.PatternSize}
-	x.length = min(o.size-o.offset, maxPiece)
+	x.length = min(o.size-o.offset, maxStaged)
 	return pa.gpus.copy(o, a.Data.Slice(0, x.length), o.Data.Slice(o.offset, x.length))
 }
 
@@ -177,7 +177,8 @@ func (pa *peerAccess) handleReference(p *peer, n int, encoded []byte) error {
 	return pa.gpus.copy(r, r.Data.Slice(r.offset, n), in.source)
 }
 
-// startPatternTest tests the area of r's peer. This is the first reference of r, because its others have
+// startPatternTest reads a known pattern from the newly mapped area of r's peer, which shows whether peer access works.
+// This is the first reference of r, because its others have
 // the same area, so the test can overwrite r's buffer.
 func (pa *peerAccess) startPatternTest(r *op) error {
 	q, err := pa.gpus.queueOf(r.device)

@@ -34,7 +34,7 @@ func (d *dispatcher) prepareSend(o *op) {
 
 	o.ready = true
 
-	// flushSends may have skipped o while it was not ready.
+	// flushSends may have skipped o while it was not ready. Its caller's buffer is on a GPU, but Data no longer is.
 	stagedOrEmpty := o.device != nil && o.Data.Device() == nil
 	if stagedOrEmpty {
 		d.tryBuffer(o)
@@ -221,9 +221,9 @@ func (d *dispatcher) sendToSelf(p *peer) error {
 
 		p.queued.pop()
 		p.arrived++
-		d.departures.reviewOrphans(nil)
+		d.departures.scheduleOrphanCheck(nil)
 		d.peers.countActivity(p)
-		if err := d.offer(o); err != nil {
+		if err := d.matchOrKeep(o); err != nil {
 			return err
 		}
 	}

@@ -29,10 +29,10 @@ func (e *Engine) AnswerPeers() {
 
 // beginClosing rejects new transfers and withdraws the unmatched receives.
 func (e *Engine) beginClosing() {
-	if e.peers.leaving {
+	if e.peers.closing {
 		return
 	}
-	e.peers.leaveAll()
+	e.peers.beginClosing()
 
 	var idle []*Transfer
 	for o := range e.ops.live.all() {
@@ -92,7 +92,7 @@ func (e *Engine) awaitFarewells(ctx context.Context) error {
 	if completed := e.poller.await(ctx, t); !completed {
 		e.farewells.abandon(fmt.Errorf("rank %d has not confirmed them", e.cfg.Health.LaunchRank(t.ops.head().Peer)))
 	}
-	return t.op.Collect()
+	return t.operation.Collect()
 }
 
 // mayLackMessages reports whether p, which may be nil, has not confirmed that it has all messages to it.
@@ -117,8 +117,9 @@ func (p *peer) mayLackMessages() bool {
 func (e *Engine) checkReceived() error {
 	self := e.cfg.Health.LaunchRank(e.cfg.Rank)
 	for _, p := range e.peers.byRank {
-		// Programs stop a listener with a message to their own rank, but it may have failed as an orphan first.
-		if p == nil || (p.rank == e.cfg.Rank && e.departures.refusedSelf) {
+		// A program may stop its listener with a message to itself. If the listener has already failed as an orphan, that
+		// message is no error.
+		if p == nil || (p.rank == e.cfg.Rank && e.departures.orphanedAnySource) {
 			continue
 		}
 

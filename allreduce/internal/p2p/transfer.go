@@ -18,8 +18,8 @@ import (
 // A Transfer is a set of messages that complete together. It must not be copied. Its exported methods,
 // except for Expire, are safe for concurrent use.
 type Transfer struct {
-	e  *Engine
-	op *lifecycle.Operation
+	e         *Engine
+	operation *lifecycle.Operation
 
 	ops       list // those that are still attached
 	total     int  // number of ops
@@ -28,12 +28,12 @@ type Transfer struct {
 
 	sends    bool // some op is a send
 	blocking bool // the caller cannot go on to other operations
-	callers  int  // in await
+	callers  int  // goroutines in await for t
 
-	callsBefore uint64 // poller.calls when the latest of them entered; see poller.isListener
+	callsBefore uint64 // poller.calls when the latest of them entered; see poller.awaitsRareMessage
 
 	call  record.Wait  // initialized while t is awaited
-	watch record.Watch // of Done
+	watch record.Watch // begun once Done has been called
 	ended observe.Time // of the last op, or 0
 
 	stopLimit context.CancelFunc // see limitRest
@@ -55,11 +55,11 @@ func (t *Transfer) Done() <-chan struct{} {
 	t.e.Lock()
 	defer t.e.Unlock()
 
-	if !t.op.Complete() {
+	if !t.operation.Complete() {
 		t.requestWatch()
-		t.e.departures.reviewOrphans(nil)
+		t.e.departures.scheduleOrphanCheck(nil)
 	}
-	return t.op.Done()
+	return t.operation.Done()
 }
 
 // Status describes the message that a receive of t matched last.
@@ -78,13 +78,19 @@ func (t *Transfer) Cancel() bool {
 
 // Expire implements [lifecycle.Owner]. Any deadline can coincide with the arrival of a message, so a receive that
 // has matched continues.
+//
+//	t consists of               outcome
+//	unmatched receives only     it is withdrawn
+//	any send                    the group is aborted
+//	matched receives only       it completes as usual
+//	receives of both kinds      the unmatched ones are withdrawn; after a deadline, see limitRest
 func (t *Transfer) Expire(err error) {
 	timedOut := errors.Is(err, context.DeadlineExceeded)
 	switch {
 	case t.canWithdraw() && timedOut:
 		t.withdrawUnmatched(t.overdue(errWithdrawnAtDeadline))
 	case t.canWithdraw():
-		t.withdrawUnmatched(withdrawnBy(t.op.Context()))
+		t.withdrawUnmatched(withdrawnBy(t.operation.Context()))
 	case t.sends && timedOut:
 		t.e.ops.setError(t.overdue(health.ErrDeadline))
 	case t.sends:
@@ -114,7 +120,7 @@ func (t *Transfer) overdue(cause error) error {
 func (t *Transfer) OutlastsContext() bool {
 	t.e.Lock()
 	defer t.e.Unlock()
-	return !t.op.Complete() && !t.sends && !t.canWithdraw()
+	return !t.operation.Complete() && !t.sends && !t.canWithdraw()
 }
 
 // limitRest gives a partly matched batch the peer timeout to match the rest, and then aborts the group. Merely
@@ -145,7 +151,7 @@ func withdrawnBy(ctx context.Context) error {
 // canWithdraw reports whether all ops of t are unmatched receives. Otherwise the caller could not tell which
 // messages have been transferred.
 func (t *Transfer) canWithdraw() bool {
-	return !t.op.Complete() && t.unmatched == t.total && t.e.ops.err == nil
+	return !t.operation.Complete() && t.unmatched == t.total && t.e.ops.err == nil
 }
 
 // withdraw ends t with err if it can be withdrawn, and reports whether it did.
@@ -229,5 +235,5 @@ func (t *Transfer) finish(err error) {
 	}
 
 	t.e.ops.pending--
-	t.op.Finish(err)
+	t.operation.Finish(err)
 }

@@ -114,12 +114,15 @@ func (t *Transport) pollOnce() (ready, closed bool) {
 	}
 	for range rounds {
 		advanced := t.progress()
-		if advanced || t.done.Ready() {
+		if advanced || t.hasResult() {
 			return true, false
 		}
 	}
 	return false, false
 }
+
+// hasResult reports whether Poll would return a completion or an error. The caller must hold t.mu.
+func (t *Transport) hasResult() bool { return t.done.Ready() || t.lostSends.Len() > 0 }
 
 // Sleep is like Wait but does not spin. It is for callers that have their own spin loop and have
 // just polled.
@@ -174,7 +177,7 @@ func (t *Transport) buildPollSet() (maySleep bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	if t.done.Ready() {
+	if t.hasResult() {
 		return false
 	}
 
