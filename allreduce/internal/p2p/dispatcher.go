@@ -22,6 +22,7 @@ type dispatcher struct {
 
 	stopped      bool       // after a failure or Close; nothing is posted or polled any more
 	stepped      bool       // set by each step; see poller.TakeCallerProgress
+	arriving     bool       // the latest step has matched a started receive or one of a batch, so more may follow
 	deferred     []deferral // see retry
 	retrying     []deferral // scratch space of retryDeferred
 	eventPending bool       // the latest step has found a WaitEvent incomplete
@@ -104,7 +105,7 @@ func (d *dispatcher) needsPoller() bool {
 
 // onlyListens reports whether there is nothing to do until a message arrives. Unmatched receives and probes may exist.
 func (d *dispatcher) onlyListens() bool {
-	awaitsStep := len(d.deferred) > 0 || !d.ops.copying.empty() || d.departures.checkOrphans
+	awaitsStep := d.arriving || len(d.deferred) > 0 || !d.ops.copying.empty() || d.departures.checkOrphans
 	return !awaitsStep && d.ops.err == nil && !slices.ContainsFunc(d.peers.active, (*peer).isTransferring)
 }
 
@@ -112,6 +113,7 @@ func (d *dispatcher) onlyListens() bool {
 // transfer completed, or the next step has something to do.
 func (d *dispatcher) step() (progressed bool) {
 	d.stepped = true
+	d.arriving = false
 	pending, activity := d.ops.pending, d.activity()
 
 	// The flag is taken first, so a peer whose last packet arrives in this step gets its answer in the next, before a caller

@@ -109,8 +109,10 @@ func (d *dispatcher) assign(o *op, s Status, number uint64) {
 	o.number = number
 	o.size = s.Bytes
 
-	o.transfer.unmatched--
-	o.transfer.status = s
+	t := o.transfer
+	t.unmatched--
+	t.status = s
+	d.arriving = d.arriving || !t.blocking || t.total > 1
 	o.beginData()
 }
 

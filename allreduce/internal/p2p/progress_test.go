@@ -125,6 +125,28 @@ func TestReplyOnChannelNeedsNoTimer(t *testing.T) {
 	})
 }
 
+// TestCallsDoNotThrottleStartedReceives makes calls more often than the handoff is due. Each of them reads only one packet.
+func TestCallsDoNotThrottleStartedReceives(t *testing.T) {
+	const messages, calls = 200, 20
+	withPair(t, setup{}, func(t *testing.T, a, b *rank) {
+		exchange(a, b, small)
+		for range messages {
+			a.do(send(nil, b)).succeeds()
+		}
+		settle()
+
+		var last *allreduce.Work
+		for range messages {
+			last = b.start(recv(nil, a))
+		}
+		for range calls {
+			exchange(b, b, small)
+			<-time.After(50 * time.Microsecond)
+		}
+		assert.False(t, last.Cancel(), "the last receive has not matched")
+	})
+}
+
 // TestOperationsWhileAnotherWaits uses a rank whose transport is in the hands of another goroutine.
 func TestOperationsWhileAnotherWaits(t *testing.T) {
 	for _, blocking := range []bool{true, false} {
