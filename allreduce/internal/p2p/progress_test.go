@@ -140,7 +140,8 @@ func TestCallsDoNotThrottleStartedReceives(t *testing.T) {
 			last = b.start(recv(nil, a))
 		}
 		for range calls {
-			exchange(b, b, small)
+			require.NoError(t, allreduce.Send[byte](t.Context(), b.Group, nil, b.Rank()))
+			require.NoError(t, allreduce.Recv[byte](t.Context(), b.Group, nil, b.Rank()))
 			<-time.After(50 * time.Microsecond)
 		}
 		assert.False(t, last.Cancel(), "the last receive has not matched")
