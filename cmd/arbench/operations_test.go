@@ -56,7 +56,8 @@ func TestAlgorithmFlagPrecedesVariable(t *testing.T) {
 func TestSendsAndScenarios(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
-	names := []string{"sendrecv", "pingpong", "stream", "listener", "startwait", "inflight", "acrossrecv", "twogroups", "varying", "userop", "prescaled"}
+	names := []string{"sendrecv", "pingpong", "stream", "listener", "startwait", "inflight",
+		"acrossrecv", "twogroups", "varying", "userop", "prescaled"}
 	path := filepath.Join(t.TempDir(), "r.json")
 	r := arbench(t, "-np", "2", "--sizes", "4K", "-n", "2", "-w", "0", "-C", strings.Join(names, ","), "-J", path, "--repeats", "1")
 	require.Zero(t, r.Status, r.Stderr)
