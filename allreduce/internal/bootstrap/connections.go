@@ -173,7 +173,6 @@ func (cs *Connections) Topology() (q tuner.Query, hosts [][]int) {
 		Ranks:            cs.size(),
 		Hosts:            cs.links.ranksPerHost(),
 		CPUs:             cs.onlineCPUs(),
-		GPUs:             cs.coarse,
 		HostsConsecutive: cs.links.hostsConsecutive(),
 		NICs:             cs.tunerNICs(),
 		Path:             cs.Path,

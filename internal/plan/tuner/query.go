@@ -28,8 +28,6 @@ type Query struct {
 	// CPUs holds the number of CPUs of each host, whichever of them its ranks may use: the choice of an
 	// algorithm affects results, so it must not depend on binding. If it is nil, each rank has a CPU.
 	CPUs []int
-	// GPUs reports whether some rank has a GPU.
-	GPUs bool
 	// HostsConsecutive reports whether the ranks of every host are consecutive.
 	HostsConsecutive bool
 	// NICs holds each rank's RDMA NIC. If it is nil, each host has one NIC and uses TCP.
