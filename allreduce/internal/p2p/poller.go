@@ -210,7 +210,9 @@ func (p *poller) DriveInBackground() {
 func (p *poller) TakeCallerProgress() bool {
 	stepped := p.dispatcher.stepped
 	p.dispatcher.stepped = false
-	return stepped && p.dispatcher.onlyListens()
+
+	// A caller in claim is about to make a step. A new poller would only yield to it again, and keep it from running.
+	return (stepped || p.claims > 0) && p.dispatcher.onlyListens()
 }
 
 // drive makes progress on all transfers while more returns true, which it must not once own is complete. own and w
