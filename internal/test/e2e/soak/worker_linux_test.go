@@ -81,6 +81,11 @@ func (w *worker) joinGroups(ctx context.Context, tls bool) error {
 	c.Name = "pair"
 	c.Rank = w.world.Rank()
 	c.WorldSize = permanentRanks
+
+	// By default, a trial can add sockets in any round, and they stay open as long as their group. That would
+	// look like a leak in the pair. The other groups end with each round, so theirs must be closed.
+	c.Tuning.Conns = 1
+
 	w.pair, err = w.Join(ctx, c)
 	return err
 }
