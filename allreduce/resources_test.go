@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"runtime"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -124,7 +125,10 @@ func TestGoroutineCountIsConstant(t *testing.T) {
 	leak.Check(t)
 	var peak atomic.Int64
 	countGoroutines := reduce.Func("count", true, func(in, inout []float32) {
-		if n := int64(runtime.NumGoroutine()); n > peak.Load() {
+		if int64(runtime.NumGoroutine()) <= peak.Load() {
+			return
+		}
+		if n := goroutinesWithoutTimers(); n > peak.Load() {
 			peak.Store(n)
 		}
 	})
@@ -137,11 +141,43 @@ func TestGoroutineCountIsConstant(t *testing.T) {
 			return peak.Load()
 		}
 
+		assert.NoError(t, openSockets(ctx, g, cfg.Tuning.Conns))
+
 		small := peakAfter(2)
 		large := peakAfter(1 << 22)
 		assert.LessOrEqual(t, large, small, "goroutines at 16 MiB, compared with 8 bytes")
 		return g.Barrier(ctx)
 	}))
+}
+
+// goroutinesWithoutTimers counts the goroutines other than the callbacks of timers, which can run at any time.
+func goroutinesWithoutTimers() int64 {
+	buffer := make([]byte, 1<<20)
+	stacks := string(buffer[:runtime.Stack(buffer, true)])
+
+	all := 1 + strings.Count(stacks, "\n\ngoroutine ")
+	timers := strings.Count(stacks, "\ncreated by time.goFunc")
+	return int64(all - timers)
+}
+
+// openSockets sends large messages until every rank uses conns sockets, because opening one takes goroutines.
+// It gives up after some rounds, since not every system adds sockets.
+func openSockets(ctx context.Context, g *allreduce.Group, conns int) error {
+	data := make([]float32, 1<<22)
+	for range 10 {
+		if err := allreduce.AllReduce(ctx, g, data, reduce.Sum); err != nil {
+			return err
+		}
+
+		fewest := []int{g.Info().Conns}
+		if err := allreduce.AllReduce(ctx, g, fewest, reduce.Min); err != nil {
+			return err
+		}
+		if fewest[0] == conns {
+			break
+		}
+	}
+	return nil
 }
 
 // TestBuffersAreNotRetained checks that a group keeps only the most recent buffers reachable.
