@@ -28,11 +28,11 @@ func Dial(ctx context.Context, dialer net.Dialer, addr string) (net.Conn, error)
 
 // dialOnce makes one attempt of Dial.
 func dialOnce(ctx context.Context, dialer net.Dialer, addr string) (net.Conn, error) {
-	var socket socketCopy
-	defer socket.close()
+	var sockets socketCopies
+	defer sockets.close()
 	control := dialer.Control
 	dialer.Control = func(network, address string, raw syscall.RawConn) error {
-		if err := socket.open(raw); err != nil || control == nil {
+		if err := sockets.add(address, raw); err != nil || control == nil {
 			return err
 		}
 		return control(network, address, raw)
@@ -49,7 +49,7 @@ func dialOnce(ctx context.Context, dialer net.Dialer, addr string) (net.Conn, er
 	switch {
 	case discarded:
 		op.Err = fmt.Errorf("%w (%w)", syscall.EHOSTUNREACH, op.Err)
-	case errors.Is(err, syscall.ECONNREFUSED) && socket.receivedNothing():
+	case errors.Is(err, syscall.ECONNREFUSED) && sockets.receivedNothing(op.Addr.String()):
 		op.Err = fmt.Errorf("%w (connection refused by a firewall)", syscall.EHOSTUNREACH)
 	}
 	return nil, op

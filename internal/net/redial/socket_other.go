@@ -4,9 +4,9 @@ package redial
 
 import "syscall"
 
-// A socketCopy does nothing on systems other than Linux.
-type socketCopy struct{}
+// socketCopies does nothing on systems other than Linux.
+type socketCopies struct{}
 
-func (*socketCopy) open(syscall.RawConn) error { return nil }
-func (*socketCopy) close()                     {}
-func (*socketCopy) receivedNothing() bool      { return false }
+func (*socketCopies) add(string, syscall.RawConn) error { return nil }
+func (*socketCopies) close()                            {}
+func (*socketCopies) receivedNothing(string) bool       { return false }
