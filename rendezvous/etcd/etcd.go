@@ -190,10 +190,11 @@ func Dial(ctx context.Context, cfg Config) (rendezvous.Store, error) {
 	}
 
 	s := &store{
-		name:   "etcd at " + strings.Join(cfg.Endpoints, ","),
-		prefix: cfg.Prefix,
-		login:  login{username: cfg.Username, password: cfg.Password},
-		leases: map[rendezvous.LeaseID]context.CancelFunc{},
+		name:    "etcd at " + strings.Join(cfg.Endpoints, ","),
+		prefix:  cfg.Prefix,
+		members: len(cfg.Endpoints),
+		login:   login{username: cfg.Username, password: cfg.Password},
+		leases:  map[rendezvous.LeaseID]context.CancelFunc{},
 	}
 	client, err := newClient(cfg, &s.login)
 	if err != nil {

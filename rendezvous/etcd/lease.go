@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -99,8 +101,35 @@ func (s *store) renew(ctx context.Context, id rendezvous.LeaseID, ttl time.Durat
 			s.failing.Store(true)
 		}
 		sleep(ctx, retryDelay)
+
+		// The requests of a host that cannot receive still arrive. Each further attempt would extend its lease, and
+		// the other ranks would notice the failure that much later.
+		for ctx.Err() == nil && !s.probe(ctx, attemptTimeout) {
+			sleep(ctx, retryDelay)
+		}
 	}
 	return false
+}
+
+// probe reports whether a request that changes nothing ends within timeout, with or without an error. gRPC picks
+// the members in turn, so probe sends one request for each, and a silent member does not delay it.
+func (s *store) probe(ctx context.Context, timeout time.Duration) bool {
+	ctx, cancel := rendezvous.WithRunningTimeout(ctx, timeout)
+	defer cancel()
+
+	var ended atomic.Bool
+	var requests sync.WaitGroup
+	for range s.members {
+		requests.Go(func() {
+			_, _ = s.client.Get(ctx, s.prefix, clientv3.WithSerializable(), clientv3.WithCountOnly())
+			if ctx.Err() == nil {
+				ended.Store(true)
+				cancel()
+			}
+		})
+	}
+	requests.Wait()
+	return ended.Load()
 }
 
 func (s *store) renewOnce(ctx context.Context, id rendezvous.LeaseID, timeout time.Duration) error {

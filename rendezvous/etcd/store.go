@@ -42,11 +42,12 @@ const (
 //
 // Calls (retry) and renewals (renew) make the first two transitions. Lost and closed are final.
 type store struct {
-	name   string // for errors; contains no credentials
-	prefix string
-	client *clientv3.Client
-	login  login
-	dialed bool // Dial has succeeded; constant once the store is shared
+	name    string // for errors; contains no credentials
+	prefix  string
+	members int // number of endpoints
+	client  *clientv3.Client
+	login   login
+	dialed  bool // Dial has succeeded; constant once the store is shared
 
 	ctx       context.Context // canceled with ErrClosed or ErrLost
 	cancel    context.CancelCauseFunc
