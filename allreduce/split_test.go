@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -14,6 +15,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/transport"
 )
 
 // assertMembers checks which ranks of parent form sub, and in which order.
@@ -76,6 +78,38 @@ func TestSub(t *testing.T) {
 		assertMembers(ctx, t, g, sub, []int64{3, 0, 2})
 		return sub.Close()
 	}))
+}
+
+// The caller never sees a subgroup that cannot connect, so the error must name a rank of the parent.
+func TestSubNamesRankThatCannotConnect(t *testing.T) {
+	leak.Check(t)
+	requireNoErrors(t, runGroup(t, 3, using(noPairDriver{tcpDriver()}), func(ctx context.Context, g *allreduce.Group) error {
+		sub, err := g.Sub(ctx, []int{2, 0})
+		assert.Nil(t, sub)
+
+		switch g.Rank() {
+		case 0:
+			var rankErr *allreduce.RankError
+			if assert.ErrorAs(t, err, &rankErr) {
+				assert.Equal(t, 2, rankErr.Rank, "got %v", err)
+			}
+		case 1:
+			assert.NoError(t, err)
+		case 2:
+			assert.ErrorContains(t, err, syscall.EMFILE.Error())
+		}
+		return g.Barrier(ctx)
+	}))
+}
+
+// A noPairDriver runs out of descriptors on the first rank of a group of two.
+type noPairDriver struct{ transport.Driver }
+
+func (d noPairDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
+	if id.WorldSize == 2 && id.Rank == 0 {
+		return nil, syscall.EMFILE
+	}
+	return d.Driver.Open(ctx, id)
 }
 
 func TestSplitInvalidArguments(t *testing.T) {

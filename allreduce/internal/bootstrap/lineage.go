@@ -161,10 +161,24 @@ func (cs *Connections) Split(ctx context.Context, s Subgroup) (*Connections, err
 	child.node = node
 	child.links.excluded = cs.links.excluded
 	if err := child.establish(ctx, cs); err != nil {
-		return nil, errors.Join(&membership.AttemptError{Group: "subgroup", Cause: err}, child.Close(ctx, nil))
+		return nil, errors.Join(cs.subgroupError(s, err), child.Close(ctx, nil))
 	}
 	node.Use(gen)
 	return child, nil
+}
+
+// subgroupError returns the error for a subgroup that could not connect. The caller never sees that group, so the
+// error gives the responsible process the rank that it has in cs.
+func (cs *Connections) subgroupError(s Subgroup, err error) error {
+	if cause, ok := errors.AsType[*errs.RankError](err); ok {
+		for _, rank := range s.Ranks {
+			if cs.Health.LaunchRank(rank) == cause.LaunchRank {
+				attempt := &membership.AttemptError{Group: "subgroup", Cause: cause.Err}
+				return cs.Health.Identify(&errs.RankError{Rank: rank, Err: attempt})
+			}
+		}
+	}
+	return &membership.AttemptError{Group: "subgroup", Cause: err}
 }
 
 // Agree implements allreduce.Group.Agree.
