@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 	"runtime"
-	"strings"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -123,61 +123,41 @@ func checkSteadyState(t *testing.T, c allreduce.Config, n int) {
 // depend on the message size.
 func TestGoroutineCountIsConstant(t *testing.T) {
 	leak.Check(t)
-	var peak atomic.Int64
+	var mu sync.Mutex
+	var counts []int // of the current call, from both ranks
 	countGoroutines := reduce.Func("count", true, func(in, inout []float32) {
-		if int64(runtime.NumGoroutine()) <= peak.Load() {
-			return
-		}
-		if n := goroutinesWithoutTimers(); n > peak.Load() {
-			peak.Store(n)
-		}
+		mu.Lock()
+		defer mu.Unlock()
+		counts = append(counts, runtime.NumGoroutine())
 	})
-
-	cfg := allreduce.Config{Tuning: allreduce.Tuning{Conns: 2}}
-	requireNoErrors(t, runGroup(t, 2, cfg, func(ctx context.Context, g *allreduce.Group) error {
-		peakAfter := func(n int) int64 {
-			assert.NoError(t, allreduce.AllReduce(ctx, g, make([]float32, n), countGoroutines))
-			assert.NoError(t, g.Barrier(ctx)) // the other rank's operator has run, too
-			return peak.Load()
-		}
-
-		assert.NoError(t, openSockets(ctx, g, cfg.Tuning.Conns))
-
-		small := peakAfter(2)
-		large := peakAfter(1 << 22)
-		assert.LessOrEqual(t, large, small, "goroutines at 16 MiB, compared with 8 bytes")
-		return g.Barrier(ctx)
-	}))
-}
-
-// goroutinesWithoutTimers counts the goroutines other than the callbacks of timers, which can run at any time.
-func goroutinesWithoutTimers() int64 {
-	buffer := make([]byte, 1<<20)
-	stacks := string(buffer[:runtime.Stack(buffer, true)])
-
-	all := 1 + strings.Count(stacks, "\n\ngoroutine ")
-	timers := strings.Count(stacks, "\ncreated by time.goFunc")
-	return int64(all - timers)
-}
-
-// openSockets sends large messages until every rank uses conns sockets, because opening one takes goroutines.
-// It gives up after some rounds, since not every system adds sockets.
-func openSockets(ctx context.Context, g *allreduce.Group, conns int) error {
-	data := make([]float32, 1<<22)
-	for range 10 {
-		if err := allreduce.AllReduce(ctx, g, data, reduce.Sum); err != nil {
-			return err
-		}
-
-		fewest := []int{g.Info().Conns}
-		if err := allreduce.AllReduce(ctx, g, fewest, reduce.Min); err != nil {
-			return err
-		}
-		if fewest[0] == conns {
-			break
-		}
+	takePeak := func() int {
+		mu.Lock()
+		defer mu.Unlock()
+		peak := slices.Max(counts)
+		counts = nil
+		return peak
 	}
-	return nil
+
+	// Periodic tasks and the dial of another socket add goroutines to some calls. Those that a message of this
+	// size needs are there in every call, so compare the lowest peaks.
+	const rounds, small, large = 10, 2, 1 << 22
+	peaks := map[int][]int{}
+	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+		x := make([]float32, large)
+		for range rounds {
+			for _, n := range []int{small, large} {
+				assert.NoError(t, allreduce.AllReduce(ctx, g, x[:n], countGoroutines))
+				assert.NoError(t, g.Barrier(ctx)) // the other rank's operator has run, too
+				if g.Rank() == 0 {
+					peaks[n] = append(peaks[n], takePeak())
+				}
+				assert.NoError(t, g.Barrier(ctx))
+			}
+		}
+		return nil
+	}))
+
+	assert.LessOrEqual(t, slices.Min(peaks[large]), slices.Min(peaks[small]), "peaks by number of elements: %v", peaks)
 }
 
 // TestBuffersAreNotRetained checks that a group keeps only the most recent buffers reachable.
