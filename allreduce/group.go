@@ -105,7 +105,7 @@ func newGroup(cfg *Config, conns *bootstrap.Connections) *Group {
 	g.queue.drain = g.drainQueue
 	g.queue.Init(&heap, g.progress, &g.queue)
 	if conns.Runner != nil {
-		conns.Runner.OnQueued(g.startQueued)
+		conns.Runner.OnQueued(g.offerQueued)
 		conns.Runner.OnWait(g.wait.begin)
 		g.queue.hasRemoteRanks = conns.Runner.HasRemoteRanks()
 	}

@@ -8,21 +8,20 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// inFlight holds the collectives at the front of the queue that may overlap. The runner advances all that have been started
-// whenever it runs one. Each is still recorded and completes in its turn, and the next one then takes its place. It is
+// inFlight holds the collectives at the front of the queue that may overlap. Whenever the runner runs one, it advances all
+// that it has accepted. Each is still recorded and completes in its turn, and the next one then takes its place. It is
 // guarded by Group.mu.
 //
-//	queue   | running | started | started | claimed | claimed | queued | ...
-//	         0                             started             len
+//	queue   | running | accepted | accepted | claimed | claimed | queued | ...
+//	         0                               accepted            len
 //
-// Here, a started collective is one that the runner has accepted. A claimed one waits for room in the runner, or for
-// an earlier one that shares its memory.
+// A claimed collective waits for room in the runner, or for an earlier one that shares its memory.
 type inFlight struct {
-	calls        [job.MaxInFlight]*inFlightCall // used cyclically; nil until first used
-	first        int                            // index in calls
-	started, len int
-	span         addressRange // contains the buffers of the started calls
-	hasBindings  bool         // some call may still hold a binding; see forget
+	calls         [job.MaxInFlight]*inFlightCall // used cyclically; nil until first used
+	first         int                            // index in calls
+	accepted, len int
+	span          addressRange // contains the buffers of the accepted calls
+	hasBindings   bool         // some call may still hold a binding; see forget
 }
 
 // An inFlightCall is a collective in inFlight.
@@ -77,7 +76,7 @@ func (f *inFlight) pop() {
 	c.request = nil
 	c.bound = nil
 
-	f.started = max(f.started-1, 0)
+	f.accepted = max(f.accepted-1, 0)
 	f.len--
 	f.first = (f.first + 1) % len(f.calls)
 	if f.len == 0 { // a repeated series of calls then finds its compiled calls and bindings
@@ -96,9 +95,9 @@ func (f *inFlight) forget() {
 	f.hasBindings = false
 }
 
-// contains reports whether address is in a buffer of a started call.
+// contains reports whether address is in a buffer of an accepted call.
 func (f *inFlight) contains(address uintptr) bool {
-	for i := range f.started {
+	for i := range f.accepted {
 		if f.at(i).request.contains(address) {
 			return true
 		}
@@ -106,14 +105,14 @@ func (f *inFlight) contains(address uintptr) bool {
 	return false
 }
 
-// conflicts reports whether r writes memory that a started call uses, or reads memory that one writes.
+// conflicts reports whether r writes memory that an accepted call uses, or reads memory that one writes.
 func (f *inFlight) conflicts(r *Request) bool {
 	// Buffers in ascending or descending order need no comparison with each of the earlier ones.
 	if !f.span.overlaps(r.Dst) && !f.span.overlaps(r.Src) && r.persistent == nil {
 		return false
 	}
 
-	for i := range f.started {
+	for i := range f.accepted {
 		earlier := f.at(i).request
 		sharesMemory := mem.Overlap(r.Dst, earlier.Dst) || mem.Overlap(r.Dst, earlier.Src) || mem.Overlap(r.Src, earlier.Dst)
 		if sharesMemory || r == earlier { // the runs of a persistent request share their job
@@ -144,20 +143,20 @@ func (g *Group) runInFlight() (ran int, err error) {
 	f := &g.inFlight
 	first := f.at(0)
 	if g.health.Err() == nil {
-		if err := g.startClaimed(g.log.Begun() + 1); err != nil {
+		if err := g.offerClaimed(g.log.Begun() + 1); err != nil {
 			_ = g.fail(first.ctx, err) // the calls then fail in their turn
 		}
 	}
 
-	if f.started == 0 {
+	if f.accepted == 0 {
 		defer f.pop()
 		return 1, g.dispatch(first.ctx, first.request)
 	}
 
 	// The queue learns of these calls only afterward, so the first call in flight is not its head meanwhile. That is safe
-	// because a call for which NextIsReady holds skips the progress loop, which alone calls startQueued.
+	// because a call for which NextIsReady holds skips the progress loop, which alone calls offerQueued.
 	for {
-		err = g.runStarted(f.at(0))
+		err = g.runAccepted(f.at(0))
 		f.pop()
 		ran++
 		if err != nil || !g.conns.Runner.NextIsReady() {
@@ -172,8 +171,8 @@ func (c *inFlightCall) releaseUnlessKept() {
 	}
 }
 
-// runStarted completes c, which is the first call in flight.
-func (g *Group) runStarted(c *inFlightCall) error {
+// runAccepted completes c, which is the first call in flight.
+func (g *Group) runAccepted(c *inFlightCall) error {
 	defer c.releaseUnlessKept()
 	defer g.buffers.End(&c.bound.binding) // in case the call never runs
 
@@ -184,48 +183,48 @@ func (g *Group) runStarted(c *inFlightCall) error {
 	return g.runCollective(c.ctx, c.request, c.bound)
 }
 
-// startQueued starts the collectives that have been queued since the running one began. The runner calls it.
-func (g *Group) startQueued() error {
-	if g.inFlight.started == 0 { // the running one is alone
+// offerQueued offers the collectives that have been queued since the running one began. The runner calls it.
+func (g *Group) offerQueued() error {
+	if g.inFlight.accepted == 0 { // the running one is alone
 		return nil
 	}
 
 	g.queue.Lock()
 	g.inFlight.claim(&g.queue)
 	g.queue.Unlock()
-	return g.startClaimed(g.log.Begun())
+	return g.offerClaimed(g.log.Begun())
 }
 
-// startClaimed starts the claimed calls in order, as far as possible. firstSeq is the sequence number of the first
+// offerClaimed offers the claimed calls to the runner in order, as far as possible. firstSeq is the sequence number of the first
 // call in flight. An error must abort the group.
-func (g *Group) startClaimed(firstSeq uint64) error {
+func (g *Group) offerClaimed(firstSeq uint64) error {
 	f := &g.inFlight
-	if f.started == 0 {
+	if f.accepted == 0 {
 		f.span = addressRange{start: ^uintptr(0)}
 	}
 
-	for f.started < f.len {
-		c := f.at(f.started)
+	for f.accepted < f.len {
+		c := f.at(f.accepted)
 		if c.ctx.Err() != nil || f.conflicts(c.request) {
 			return nil
 		}
 
-		started, err := g.startCall(c, firstSeq+uint64(f.started))
-		if started {
-			f.started++
+		accepted, err := g.offer(c, firstSeq+uint64(f.accepted))
+		if accepted {
+			f.accepted++
 			f.span.add(c.request.Dst)
 			f.span.add(c.request.Src)
 		}
-		if !started || err != nil {
+		if !accepted || err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// startCall starts c as collective seq, and reports whether it has done so. Whatever is wrong with the request is
-// left for dispatch to report.
-func (g *Group) startCall(c *inFlightCall, seq uint64) (started bool, err error) {
+// offer passes c to the runner as collective seq, and reports whether that has accepted it. Whatever is wrong with the
+// request is left for dispatch to report.
+func (g *Group) offer(c *inFlightCall, seq uint64) (accepted bool, err error) {
 	c.bound = &c.own
 	if p := c.request.persistent; p != nil {
 		c.bound = p.bound
@@ -245,9 +244,9 @@ func (g *Group) startCall(c *inFlightCall, seq uint64) (started bool, err error)
 
 	j.SetSeq(seq)
 	if g.buffers.Begin(binding) == nil {
-		started, err = g.conns.Runner.Start(j)
+		accepted, err = g.conns.Runner.Start(j)
 	}
-	if !started {
+	if !accepted {
 		g.buffers.End(binding)
 		c.releaseUnlessKept()
 		return false, err
@@ -260,12 +259,12 @@ func (g *Group) startCall(c *inFlightCall, seq uint64) (started bool, err error)
 }
 
 // abandonInFlight releases the buffers of the calls in flight, after the runner has been closed. The calls then fail
-// like any that has not been started.
+// like any that it has not accepted.
 func (g *Group) abandonInFlight() {
 	f := &g.inFlight
-	for i := range f.started {
+	for i := range f.accepted {
 		g.buffers.End(&f.at(i).bound.binding)
 	}
-	f.started = 0
+	f.accepted = 0
 	f.forget()
 }

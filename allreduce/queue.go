@@ -83,7 +83,7 @@ func (g *Group) enqueue(ctx context.Context, w *Work, r *Request) {
 		q.ensureDriver()
 	}
 
-	// Make the running collective pick this one up; see startQueued.
+	// Make the running collective pick this one up; see offerQueued.
 	if q.hasRoomInFlight && q.hasRemoteRanks {
 		q.hasRoomInFlight = false
 		g.conns.Runner.Queued()

@@ -54,7 +54,7 @@ func (s Selector) isSmall(j *job.Job) bool {
 	switch {
 	case s.worldSize <= 1 || j.Layout.Ranks == 1 || j.Program.Sequence == nil:
 		return false
-	case j.Program.Schedule.Mesh(): // every peer takes a buffer
+	case j.Program.Schedule.FullyConnected(): // every peer takes a buffer
 		return j.MaxSourceLen <= program.MaxSmall && j.Layout.Ranks <= program.MaxMeshRanks
 	default:
 		return j.Layout.TotalLen() <= program.MaxSmall

@@ -27,7 +27,8 @@ const HandoffDelay = 200 * time.Microsecond
 //	    +------------------------------+
 //
 // A new wait hands off at once. Work that is left during an existing wait is handed off only when the calls on its
-// scheduler have stopped, which takes up to 200 µs to notice; see Tracker.standBy. The timer holds back likewise.
+// scheduler have stopped, which takes up to 200 µs to notice; see Tracker.standBy. The handoff after HandoffDelay
+// is also postponed while those calls continue.
 //
 // The two conditions of a handoff can arise in either order. NeedDriver and BeginWait each change their own counter
 // and then load the other, so at least one of them sees both.
@@ -76,8 +77,8 @@ func (p *Progress) handOff() bool {
 	return true
 }
 
-// Poll stands for BeginWait and EndWait in a call that may be repeated without ever blocking. Such a loop would keep the
-// background drivers from running if the process has a single P. The caller must hold no lock.
+// Poll hands off like BeginWait, for a call that may be repeated without ever blocking. It also yields, because such a
+// loop would keep the background drivers from running if the process has a single P. The caller must hold no lock.
 func (p *Progress) Poll() {
 	switch {
 	case p.handOff():

@@ -103,7 +103,7 @@ func (t *Tracker) HandOff() {
 	}
 }
 
-// drive drives the scheduler, unless a caller has come first. The caller does not hold the lock.
+// drive makes this goroutine the background driver, unless a caller has come first. The caller does not hold the lock.
 func (t *Tracker) drive() {
 	t.Lock()
 	defer t.Unlock()

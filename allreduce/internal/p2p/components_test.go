@@ -168,6 +168,19 @@ func TestAnySourceSendsNoMoreAfterTheLastDeparture(t *testing.T) {
 	assert.True(t, ds.sendsNoMore(nil))
 }
 
+// A poller that started during a claim would yield to it at once and be started again, while the caller never gets to run.
+func TestClaimPostponesBackgroundPoller(t *testing.T) {
+	d := &dispatcher{ops: &opTable{}, peers: newPeerTable(2), departures: &departures{}}
+	p := &poller{dispatcher: d}
+	assert.False(t, p.TakeCallerProgress(), "without a caller")
+
+	p.claims++
+	assert.True(t, p.TakeCallerProgress(), "during a claim")
+
+	d.arriving = true
+	assert.False(t, p.TakeCallerProgress(), "while data arrives")
+}
+
 func BenchmarkMatchInReverseOrder(b *testing.B) {
 	messages := make([]op, 16_000)
 	m := matcher{bySource: make([]*inbox, 1)}

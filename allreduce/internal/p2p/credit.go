@@ -67,15 +67,15 @@ type credit struct {
 	base   int     // the least limit in bytes, for each direction
 	shared *limits // nil unless the limits may grow
 
-	// Messages to the peer.
-	charged  uint32 // of those that this rank has sent
-	credited uint32 // of those that the peer has reported as matched
+	// The messages to the peer, and the limit for them.
+	charged  uint32 // sent by this rank
+	credited uint32 // reported as matched by the peer
 	extraOut int    // bytes that the peer has added to base
 
-	// Messages from the peer.
-	used     uint32 // of those that have arrived
-	matched  uint32 // of those that receives have matched
-	reported uint32 // of those that the peer knows to be matched
+	// The messages from the peer, and the limit for them.
+	used     uint32 // arrived at this rank
+	matched  uint32 // matched by a receive
+	reported uint32 // reported as matched to the peer
 	extraIn  int    // bytes that this rank has added to base
 }
 

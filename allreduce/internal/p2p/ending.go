@@ -57,7 +57,7 @@ type peerState uint8
 
 const (
 	peerOpen     peerState = iota
-	peerSignaled           // it is closing, says the control channel; its packets will confirm that
+	peerSignaled           // it has announced its Close on the control channel, but not yet in a packet
 	peerClosing            // it receives no more messages, but may still send
 	peerClosed             // it neither receives nor sends
 	peerAnswered           // it stays in the group, and has answered this rank's last packet with its own

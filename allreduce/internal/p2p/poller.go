@@ -206,7 +206,8 @@ func (p *poller) DriveInBackground() {
 	p.ensure()
 }
 
-// TakeCallerProgress implements [lifecycle.Driver]. Their occasional steps suffice to notice a message, but not to move data.
+// TakeCallerProgress implements [lifecycle.Driver]. The occasional steps of callers suffice to notice a message, but not
+// to move data.
 func (p *poller) TakeCallerProgress() bool {
 	stepped := p.dispatcher.stepped
 	p.dispatcher.stepped = false

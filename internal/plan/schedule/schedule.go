@@ -77,8 +77,8 @@ func (sch *Schedule) ChunksPerRound() int {
 	}
 }
 
-// Mesh reports whether a rank may exchange messages with every other rank.
-func (sch *Schedule) Mesh() bool { return sch.Name == "flat" || sch.pairwise() }
+// FullyConnected reports whether a rank may exchange messages with every other rank.
+func (sch *Schedule) FullyConnected() bool { return sch.Name == "flat" || sch.pairwise() }
 
 func (sch *Schedule) pairwise() bool { return strings.HasPrefix(sch.Name, "pairwise") }
 
@@ -87,7 +87,7 @@ func (sch *Schedule) pairwise() bool { return strings.HasPrefix(sch.Name, "pairw
 func (sch *Schedule) FanIn() int {
 	collectsAtRoot := sch.Collective.Rooted() && !sch.Collective.Replicates()
 	switch {
-	case sch.Mesh():
+	case sch.FullyConnected():
 		return sch.Ranks - 1
 	case sch.hostMesh:
 		return len(sch.Hosts) - 1
@@ -103,7 +103,7 @@ func (sch *Schedule) FanIn() int {
 // count, because they set the pace of the whole plan.
 func (sch *Schedule) Senders(rank int) (count int, upstream []int) {
 	local := sch.LocalRanks(rank)
-	if sch.Collective.HasPairBlocks() && sch.Mesh() { // listing the steps of every peer would take quadratic time
+	if sch.Collective.HasPairBlocks() && sch.FullyConnected() { // listing the steps of every peer would take quadratic time
 		return sch.Ranks - max(len(local), 1), nil
 	}
 	if sch.Collective.traits().result != atRoot {
