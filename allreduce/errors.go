@@ -48,7 +48,7 @@ var (
 )
 
 // A RankError describes the failure that aborted a group. All ranks return the first failure that any of
-// them published. Its fields are:
+// them published. [Group.Split] also returns one for a subgroup that could not connect. Its fields are:
 //
 //	Rank       int    // the rank in the group that is responsible, or -1 if there is no single one
 //	LaunchRank int    // the launch rank of that process, or -1; see [Member]

@@ -47,8 +47,8 @@ func WithName(name string) SubgroupOption {
 // open subgroups have distinct names, and a loop that closes its subgroups uses the same few names.
 //
 // Split waits for a late rank like any other collective. Once all ranks have called it, Config.JoinTimeout
-// limits the time in which a subgroup must connect. If a member keeps it from connecting, the [RankError] has
-// that member's rank in g. The other subgroups and g are aborted only if the failure affects them too.
+// limits the time in which a subgroup must connect. If a member keeps it from connecting, the other members get
+// a [RankError] with its rank in g. The other subgroups and g are aborted only if the failure affects them too.
 func (g *Group) Split(ctx context.Context, color, key int, options ...SubgroupOption) (*Group, error) {
 	if color < NoColor {
 		return nil, fmt.Errorf("%w: split: color is %d, want a non-negative value or NoColor", ErrInvalid, color)

@@ -8,10 +8,10 @@ import (
 )
 
 // NoPreemption lets running jobs keep their GPUs until they complete.
-var NoPreemption = Preemption{Name: "none", Run: offerQueued}
+var NoPreemption = Preemption{Name: "none", Run: startQueued}
 
-// offerQueued starts the queued jobs that fit on the free GPUs, in priority order.
-func offerQueued(p *Policy, v *sim.View, claims []Claim) []sim.Decision {
+// startQueued starts the queued jobs that fit on the free GPUs, in priority order.
+func startQueued(p *Policy, v *sim.View, claims []Claim) []sim.Decision {
 	var decisions []sim.Decision
 	pool := v.Free()
 	for i, c := range claims {
