@@ -88,59 +88,71 @@ func (s *store) renew(ctx context.Context, id rendezvous.LeaseID, ttl time.Durat
 	defer cancel()
 
 	interval := min(ttl/8, maxRenewInterval) // as rendezvous.Store requires
-	attemptTimeout := ttl / 6                // leaves time to try the other members
+	attemptTimeout := ttl / 6                // leaves time for further attempts
 	sleep(ctx, interval)
 
-	for ctx.Err() == nil {
-		err := s.renewOnce(ctx, id, attemptTimeout)
-		if answered := err == nil || errors.Is(err, rpctypes.ErrLeaseNotFound); answered {
-			s.failing.Store(false)
-			return err == nil
+	var ended atomic.Bool
+	keepAlive := func(ctx context.Context) (answered bool) {
+		err := s.authenticated(ctx, func(ctx context.Context) error {
+			_, err := s.client.KeepAliveOnce(ctx, clientv3.LeaseID(id))
+			return err
+		})
+		if errors.Is(err, rpctypes.ErrLeaseNotFound) {
+			ended.Store(true)
+			return true
 		}
-		if ctx.Err() == nil { // otherwise the attempt was cut short
-			s.failing.Store(true)
+		return err == nil
+	}
+
+	answered := ask(ctx, 1, attemptTimeout, keepAlive)
+	for !answered {
+		if ctx.Err() != nil { // the attempt was cut short, and says nothing about the cluster
+			return false
 		}
+		s.failing.Store(true)
 		sleep(ctx, retryDelay)
 
-		// The requests of a host that cannot receive still arrive. Each further attempt would extend its lease, and
-		// the other ranks would notice the failure that much later.
-		for ctx.Err() == nil && !s.probe(ctx, attemptTimeout) {
-			sleep(ctx, retryDelay)
+		// The requests of a host that cannot receive still arrive. Each further renewal would extend its lease, and
+		// the other ranks would notice the failure that much later. So first see that answers get through.
+		if ask(ctx, s.members, attemptTimeout, s.probe) {
+			answered = ask(ctx, s.members, attemptTimeout, keepAlive)
 		}
 	}
-	return false
+
+	s.failing.Store(false)
+	return !ended.Load()
 }
 
-// probe reports whether a request that changes nothing ends within timeout, with or without an error. gRPC picks
-// the members in turn, so probe sends one request for each, and a silent member does not delay it.
-func (s *store) probe(ctx context.Context, timeout time.Duration) bool {
+// probe sends a request that changes nothing, and reports whether a member has answered it, even with an error.
+func (s *store) probe(ctx context.Context) (answered bool) {
+	_, err := s.client.Get(ctx, s.prefix, clientv3.WithSerializable(), clientv3.WithCountOnly())
+	_, refused := errors.AsType[rpctypes.EtcdError](err)
+	return err == nil || refused
+}
+
+// ask makes n concurrent calls of request, and reports whether one is answered within timeout. The others are then
+// canceled. gRPC picks the members in turn, so with one call for each, a silent member causes no delay.
+func ask(ctx context.Context, n int, timeout time.Duration, request func(context.Context) (answered bool)) bool {
+	// Canceling a call that is only waiting for gRPC's goroutines would discard a renewal.
 	ctx, cancel := rendezvous.WithRunningTimeout(ctx, timeout)
 	defer cancel()
 
-	var ended atomic.Bool
-	var requests sync.WaitGroup
-	for range s.members {
-		requests.Go(func() {
-			_, _ = s.client.Get(ctx, s.prefix, clientv3.WithSerializable(), clientv3.WithCountOnly())
-			if ctx.Err() == nil {
-				ended.Store(true)
-				cancel()
-			}
-		})
+	var answered atomic.Bool
+	call := func() {
+		if request(ctx) {
+			answered.Store(true)
+			cancel()
+		}
 	}
-	requests.Wait()
-	return ended.Load()
-}
 
-func (s *store) renewOnce(ctx context.Context, id rendezvous.LeaseID, timeout time.Duration) error {
-	// Canceling an attempt that is only waiting for gRPC's goroutines would discard the renewal.
-	ctx, cancel := rendezvous.WithRunningTimeout(ctx, timeout)
-	defer cancel()
-
-	return s.authenticated(ctx, func(ctx context.Context) error {
-		_, err := s.client.KeepAliveOnce(ctx, clientv3.LeaseID(id))
-		return err
-	})
+	// A single call starts no goroutine, which would have to wait its turn in a busy process.
+	var others sync.WaitGroup
+	for range n - 1 {
+		others.Go(call)
+	}
+	call()
+	others.Wait()
+	return answered.Load()
 }
 
 // Revoke implements [rendezvous.Store].

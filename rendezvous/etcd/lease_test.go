@@ -16,7 +16,7 @@ import (
 
 const (
 	testTTL     = 10 * time.Second
-	testMembers = 3
+	testMembers = 7
 )
 
 // A fakeCluster passes requests to its members in turn, as gRPC does. All requests arrive, but the answers of the
@@ -25,15 +25,20 @@ type fakeCluster struct {
 	clientv3.KV
 	clientv3.Lease
 
-	silent   atomic.Int64 // number of members whose answers are lost
+	members  int64         // those that gRPC has a connection to
+	silent   atomic.Int64  // number of members whose answers are lost
+	restored chan struct{} // closed when all answers get through, including the outstanding ones
 	requests atomic.Int64
 	renewals atomic.Int64
 }
 
 func (c *fakeCluster) answer(ctx context.Context) error {
-	member := c.requests.Add(1) % testMembers
+	member := c.requests.Add(1) % c.members
 	if member < c.silent.Load() {
-		<-ctx.Done()
+		select {
+		case <-ctx.Done():
+		case <-c.restored:
+		}
 	}
 	return ctx.Err()
 }
@@ -74,7 +79,7 @@ func assertHeld(t *testing.T, lease rendezvous.Lease) {
 // Each renewal that arrives delays the time at which the other ranks notice that this one is cut off.
 func TestHostThatCannotReceiveRenewsOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var c fakeCluster
+		c := fakeCluster{members: testMembers}
 		c.silent.Store(testMembers)
 
 		<-c.holdLease(t).Expired
@@ -82,10 +87,24 @@ func TestHostThatCannotReceiveRenewsOnce(t *testing.T) {
 	})
 }
 
-func TestLeaseSurvivesSilentMember(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var c fakeCluster
-		c.silent.Store(1)
-		assertHeld(t, c.holdLease(t))
-	})
+func TestLeaseSurvivesSilentMembers(t *testing.T) {
+	for members := int64(2); members <= testMembers; members++ {
+		synctest.Test(t, func(t *testing.T) {
+			c := fakeCluster{members: members}
+			c.silent.Store(members - 1)
+			assertHeld(t, c.holdLease(t))
+		})
+	}
+}
+
+func TestLeaseSurvivesOutage(t *testing.T) {
+	const outage = testTTL * 4 / 5
+	for start := time.Duration(0); start < testTTL/4; start += 50 * time.Millisecond {
+		synctest.Test(t, func(t *testing.T) {
+			c := fakeCluster{members: testMembers, restored: make(chan struct{})}
+			time.AfterFunc(start, func() { c.silent.Store(testMembers) })
+			time.AfterFunc(start+outage, func() { close(c.restored) })
+			assertHeld(t, c.holdLease(t))
+		})
+	}
 }
