@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 	"github.com/ringo-ccl/ringo/internal/record"
@@ -24,7 +25,7 @@ import (
 // Group.mu is locked before the Tracker.
 type queue struct {
 	drain func()         // Group.drainQueue, stored so that starting it does not allocate
-	busy  lifecycle.Flag // head is not nil
+	busy  atomic.Bool    // head is not nil
 	tasks sync.WaitGroup // the worker, and the goroutines that abort the group for an expired context
 
 	hasRemoteRanks bool // constant; see pipeline.Runner.HasRemoteRanks

@@ -32,7 +32,7 @@ type Operation struct {
 	resources Resources
 
 	err       error // constant once complete is set
-	complete  Flag
+	complete  atomic.Bool
 	reusable  bool // it is a run of a persistent request
 	collected atomic.Bool
 

@@ -3,6 +3,7 @@ package lifecycle
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
@@ -27,8 +28,8 @@ type Tracker struct {
 
 	progress   *Progress
 	driver     Driver
-	unattended Flag // the scheduler has work and no driver
-	standingBy bool // a goroutine is in standBy
+	unattended atomic.Bool // the scheduler has work and no driver
+	standingBy bool        // a goroutine is in standBy
 	stopped    bool
 
 	// These methods are stored so that starting them does not allocate.
@@ -69,7 +70,7 @@ func (t *Tracker) NeedDriver() {
 
 	p := t.progress
 	t.unattended.Store(true)
-	p.unattended.Add(1) // also the fence that Flag lacks
+	p.unattended.Add(1)
 	p.setTimer()
 
 	if p.waiters.Load() > 0 && !t.standingBy {
