@@ -13,12 +13,17 @@ type Link struct {
 	RoundTrip time.Duration
 }
 
-// A round trip between sites takes minFactor times as long as one within a site, and minExcess longer. The tiers
-// of one data center differ by less than that, and the zones of a cloud region by more.
-const (
-	minFactor = 2
-	minExcess = 300 * time.Microsecond
-)
+// gaps lists the ways in which a round trip between sites can stand out from one within a site. It takes factor times
+// as long, and excess longer.
+var gaps = []struct {
+	factor float64
+	excess time.Duration
+}{
+	// The tiers of one data center differ by less, and the zones of a cloud region by more.
+	{factor: 2, excess: 300 * time.Microsecond},
+	// A busy host rarely delays all its answers this much, so a smaller factor suffices if all links are long.
+	{factor: 1.25, excess: 4 * time.Millisecond},
+}
 
 // Find returns the site of each host, numbered from 0 in order of appearance, or nil if there is only one site.
 // The links need not cover all pairs, but the result is nil unless they connect all hosts. Those without a
@@ -43,7 +48,12 @@ func Find(hosts int, links []Link) []int {
 }
 
 func isDistinctlyLonger(long, short time.Duration) bool {
-	return long/minFactor >= short && long-short >= minExcess
+	for _, gap := range gaps {
+		if float64(long) >= gap.factor*float64(short) && long-short >= gap.excess {
+			return true
+		}
+	}
+	return false
 }
 
 // spanningTree returns the shortest links that connect the hosts, in ascending order (Kruskal's algorithm).
