@@ -137,6 +137,22 @@ func TestBadHandshakesAreRejected(t *testing.T) {
 	}
 }
 
+// A client of the store also tries its port on loopback. On another host, a transport may have that port.
+func TestClientOfStoreCausesNoWarning(t *testing.T) {
+	leak.Check(t)
+	l, addr, log := startListener(t)
+	nc, err := net.Dial("tcp", addr)
+	require.NoError(t, err)
+	defer nc.Close()
+
+	_, err = auth.Client(nc, auth.Config{Protocol: "ringo store v1"})
+	require.ErrorIs(t, err, auth.ErrOtherService)
+	io.Copy(io.Discard, nc) // until the listener closes the connection
+
+	requireRankConnects(t, l)
+	require.Empty(t, log.String())
+}
+
 // requireRankConnects connects rank 0 of the job to l.
 func requireRankConnects(t *testing.T, l transport.Listener) {
 	t.Helper()

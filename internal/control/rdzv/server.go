@@ -298,8 +298,10 @@ func (s *Server) serve(pc *connlimit.PendingConn) {
 	secured, client, err := s.handshake(socket, pc)
 	stillPending := s.limiter.Done(pc, err == nil)
 	if err != nil {
+		isRoutine := isHangup(err) || errors.Is(err, auth.ErrOtherService)
+
 		// A connection that is no longer pending was evicted, which startConn has logged.
-		if stillPending && !s.isClosing() && !isHangup(err) {
+		if stillPending && !s.isClosing() && !isRoutine {
 			s.reject(conn, err)
 		}
 		return

@@ -219,6 +219,14 @@ func TestProtocolMismatch(t *testing.T) {
 	}
 }
 
+func TestOtherServiceIsNoRejection(t *testing.T) {
+	client, server := handshake(t, Config{Protocol: "ringo other v1"}, withToken("t"))
+	for _, err := range []error{client.err, server.err} {
+		require.ErrorIs(t, err, ErrOtherService)
+		assert.False(t, IsRejection(err))
+	}
+}
+
 // scriptedPeer sends fixed bytes and records what it receives.
 type scriptedPeer struct {
 	net.Conn // nil

@@ -15,6 +15,10 @@ var (
 	ErrCertificate = errors.New("authentication failed: invalid certificate")
 	// ErrProtocol indicates that the peer is not Ringo, for example a port scanner.
 	ErrProtocol = errors.New("peer does not speak this protocol")
+	// ErrOtherService indicates that the peer is another part of Ringo, such as a store instead of a transport. It wraps
+	// ErrProtocol. A server need not report it: clients try all addresses of a server, and some of those, such as
+	// loopback, lead to another host, where the same port may be in use.
+	ErrOtherService = fmt.Errorf("%w: the port belongs to another service of Ringo", ErrProtocol)
 )
 
 // IsRejection reports whether err means that the peer is Ringo, but has other credentials or another
@@ -23,7 +27,7 @@ func IsRejection(err error) bool {
 	return errors.Is(err, ErrToken) || errors.Is(err, ErrCertificate) || errors.As(err, new(*VersionError))
 }
 
-// VersionError indicates that the two sides use different Ringo protocols or protocol versions.
+// VersionError indicates that the two sides use different versions of a protocol.
 type VersionError struct {
 	Local, Remote string // for example "ringo store v1"
 }

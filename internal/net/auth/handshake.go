@@ -14,7 +14,7 @@ import (
 // Config configures one side of a connection. Without a token and certificates, connections are neither
 // authenticated nor encrypted.
 type Config struct {
-	// Protocol names what follows the handshake, in up to 32 bytes, such as "ringo store v5".
+	// Protocol names what follows the handshake and its version, in up to 32 bytes, such as "ringo store v5".
 	Protocol string
 	Token    []byte
 	TLS      TLSFiles
@@ -92,6 +92,8 @@ const (
 func (c *Config) secure(nc net.Conn, remote hello, r role) (net.Conn, error) {
 	local := c.hello()
 	switch {
+	case remote.service() != local.service():
+		return nil, fmt.Errorf("%w: local %q, remote %q", ErrOtherService, local.protocol, remote.protocol)
 	case remote.protocol != local.protocol:
 		return nil, &VersionError{Local: local.protocol, Remote: remote.protocol}
 	case remote.mode != local.mode:

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"io"
+	"strings"
 )
 
 // A hello consists of the magic, the version, the protocol's name padded with zeros, the mode, and
@@ -56,6 +57,12 @@ type hello struct {
 }
 
 func (c *Config) hello() hello { return hello{c.Protocol, c.mode()} }
+
+// service returns the protocol without its version.
+func (h hello) service() string {
+	name, _, _ := strings.Cut(h.protocol, " v")
+	return name
+}
 
 func (h hello) write(w io.Writer) error {
 	var b [helloSize]byte

@@ -244,7 +244,8 @@ func (m *mux) handleConn(pending *connlimit.PendingConn) {
 	}
 
 	nc.Close()
-	if !evicted && !isDisconnect(err) { // acceptLoop has logged an eviction
+	isRoutine := isDisconnect(err) || errors.Is(err, auth.ErrOtherService)
+	if !evicted && !isRoutine { // acceptLoop has logged an eviction
 		m.logRejection(nc.RemoteAddr(), err)
 	}
 }
