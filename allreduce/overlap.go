@@ -8,9 +8,8 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// inFlight holds the collectives at the front of the queue that may overlap. Whenever the runner runs one, it advances all
-// that it has accepted. Each is still recorded and completes in its turn, and the next one then takes its place. It is
-// guarded by Group.mu.
+// inFlight holds the collectives at the front of the queue that may overlap. The runner advances all accepted
+// collectives together, but they are recorded and completed in queue order. It is guarded by Group.mu.
 //
 //	queue   | running | accepted | accepted | claimed | claimed | queued | ...
 //	         0                               accepted            len
@@ -195,8 +194,8 @@ func (g *Group) offerQueued() error {
 	return g.offerClaimed(g.log.Begun())
 }
 
-// offerClaimed offers the claimed calls to the runner in order, as far as possible. firstSeq is the sequence number of the first
-// call in flight. An error must abort the group.
+// offerClaimed offers the claimed calls to the runner in order, as far as possible. firstSeq is the sequence
+// number of the first call in flight. An error must abort the group.
 func (g *Group) offerClaimed(firstSeq uint64) error {
 	f := &g.inFlight
 	if f.accepted == 0 {
@@ -222,8 +221,8 @@ func (g *Group) offerClaimed(firstSeq uint64) error {
 	return nil
 }
 
-// offer passes c to the runner as collective seq, and reports whether that has accepted it. Whatever is wrong with the
-// request is left for dispatch to report.
+// offer passes c to the runner as collective seq, and reports whether the runner accepted it. An invalid request is
+// not accepted; dispatch reports its error later.
 func (g *Group) offer(c *inFlightCall, seq uint64) (accepted bool, err error) {
 	c.bound = &c.own
 	if p := c.request.persistent; p != nil {
@@ -259,7 +258,7 @@ func (g *Group) offer(c *inFlightCall, seq uint64) (accepted bool, err error) {
 }
 
 // abandonInFlight releases the buffers of the calls in flight, after the runner has been closed. The calls then fail
-// like any that it has not accepted.
+// like those that were never accepted.
 func (g *Group) abandonInFlight() {
 	f := &g.inFlight
 	for i := range f.accepted {

@@ -138,8 +138,8 @@ func TestGoroutineCountIsConstant(t *testing.T) {
 		return peak
 	}
 
-	// Periodic tasks and the dial of another socket add goroutines to some calls. Those that a message of this
-	// size needs are there in every call, so compare the lowest peaks.
+	// Timers and dials add goroutines during some calls. Goroutines that depend on the message size exist during
+	// every call, so compare the lowest peak of each size.
 	const rounds, small, large = 10, 2, 1 << 22
 	peaks := map[int][]int{}
 	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {

@@ -14,7 +14,7 @@ import (
 // Config configures one side of a connection. Without a token and certificates, connections are neither
 // authenticated nor encrypted.
 type Config struct {
-	// Protocol names what follows the handshake and its version, in up to 32 bytes, such as "ringo store v5".
+	// Protocol is the name and version of the application protocol, such as "ringo store v5". It has at most 32 bytes.
 	Protocol string
 	Token    []byte
 	TLS      TLSFiles

@@ -13,8 +13,8 @@ type Link struct {
 	RoundTrip time.Duration
 }
 
-// gaps lists the ways in which a round trip between sites can stand out from one within a site. It takes factor times
-// as long, and excess longer.
+// gaps lists the thresholds that separate sites. A round trip meets one if it is at least factor times as long as a
+// round trip within a site, and longer by at least excess.
 var gaps = []struct {
 	factor float64
 	excess time.Duration

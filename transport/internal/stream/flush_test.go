@@ -18,10 +18,9 @@ import (
 // shown yet whether the peer is closing.
 func resetDuringFlush() *socket {
 	t := &Transport{id: transport.Identity{PeerTimeout: 10 * time.Second}, opened: time.Now()}
-	c := &conn{t: t}
-	c.first = &socket{t: t, c: c, fd: -1}
+	c := connOn(&socket{t: t, fd: -1}, transport.Peer{})
 	added := &socket{t: t, c: c, fd: -1, slot: 1, flushErr: syscall.ECONNRESET}
-	c.sockets = []*socket{c.first, added}
+	c.sockets = append(c.sockets, added)
 	return added
 }
 
