@@ -26,6 +26,13 @@ func NewSampler(samples, batchSize int, seed uint64) (*Sampler, error) {
 	return &Sampler{samples: samples, batchSize: batchSize, seed: seed}, nil
 }
 
+// String describes all that determines the sampler's batches.
+func (s *Sampler) String() string { return s.key().String() }
+
+func (s *Sampler) key() samplerKey {
+	return samplerKey{samples: int64(s.samples), batchSize: int64(s.batchSize), seed: s.seed}
+}
+
 // StepsPerEpoch returns the number of batches that cover the dataset.
 func (s *Sampler) StepsPerEpoch() int { return (s.samples-1)/s.batchSize + 1 }
 
@@ -36,8 +43,7 @@ func (s *Sampler) Batch(step int) []int { return s.part(step, 0, s.sizeOf(step))
 // empty. The job's next collective call, normally the reducer's step, compares the samplers of the
 // ranks that have called Shard. If their sizes or seeds differ, it returns allreduce.ErrMismatch.
 func (s *Sampler) Shard(job *Job) []int {
-	key := samplerKey{samples: int64(s.samples), batchSize: int64(s.batchSize), seed: s.seed}
-	if !slices.Contains(job.samplers, key) {
+	if key := s.key(); !slices.Contains(job.samplers, key) {
 		job.samplers = append(job.samplers, key)
 	}
 
@@ -73,6 +79,10 @@ type samplerKey struct {
 	seed               uint64
 }
 
+func (k samplerKey) String() string {
+	return fmt.Sprintf("%d samples in batches of %d with seed %d", k.samples, k.batchSize, k.seed)
+}
+
 // A samplerSummary describes, in a fixed size, the samplers that a rank has used.
 type samplerSummary struct {
 	count int64
@@ -98,7 +108,7 @@ func (s samplerSummary) matches(other samplerSummary) bool {
 }
 
 func (s samplerSummary) String() string {
-	last := fmt.Sprintf("a sampler of %d samples in batches of %d with seed %d", s.last.samples, s.last.batchSize, s.last.seed)
+	last := "a sampler of " + s.last.String()
 	if s.count > 1 {
 		return fmt.Sprintf("%s and %d more", last, s.count-1)
 	}

@@ -16,20 +16,16 @@ type purpose uint8
 const (
 	forTraining purpose = iota
 	forEvaluation
-	forRun
-	forPass
 	forConcat
 	forSaving
-	forHooks
+	forOutput
 )
 
 var purposeNames = map[purpose]string{
 	forTraining:   "running a training step",
 	forEvaluation: "running a step of ShardEval",
-	forRun:        "starting a run of a loop",
-	forPass:       "starting a pass over a dataset",
 	forConcat:     "reading a batch of Concat",
-	forHooks:      "running the hooks of a step",
+	forOutput:     "running a hook of OnRankZero",
 	forSaving:     "ending a run or saving",
 }
 
@@ -40,12 +36,13 @@ type round[N any] struct {
 	notes []N // by rank
 }
 
-// transact runs f as [ddp.Job.Exchange] does, once all ranks are known to have the same purpose.
+// transact runs f as [ddp.Job.Exchange] does, once all ranks are known to have the same purpose and
+// declared values.
 //
 // own is what this rank tells the others. Its type must follow from the purpose and contain no pointers.
-// In a ddp.Note, the first word is the purpose, and the others hold the bytes of own.
+// In a ddp.Note, the first word holds the purpose and the checksum of the values, and the others the bytes of own.
 func transact[N any](b *Backend, p purpose, own N, f func(round[N]) error) error {
-	encoded := ddp.Note{uint64(p)}
+	encoded := ddp.Note{uint64(b.calls.checksum)<<32 | uint64(p)}
 	payload := mem.Of([]N{own}).Bytes()
 	if n := copy(mem.Of(encoded[1:]).Bytes(), payload); n < len(payload) {
 		return invalidf("the note for %s has %d bytes, want at most %d", purposeNames[p], len(payload), n)
@@ -53,6 +50,9 @@ func transact[N any](b *Backend, p purpose, own N, f func(round[N]) error) error
 
 	return b.job.Exchange(b.ctx, encoded, func(r ddp.Round) error {
 		if err := requireSamePurpose(r); err != nil {
+			return err
+		}
+		if err := requireSameValues(r); err != nil {
 			return err
 		}
 		return f(round[N]{Round: r, ctx: b.ctx, notes: decodeNotes[N](r)})
@@ -66,8 +66,19 @@ func requireSamePurpose(r ddp.Round) error {
 	differs := func(rank int) bool { return purposeOf(rank) != purposeOf(senior) }
 	return r.Require(senior, differs, func(rank int) error {
 		return mismatchf("rank %d is %s, but rank %d is %s; give all ranks the same data, decide by loop.LoopStep in "+
-			"hooks, run those that stop early on all ranks, and pass every value that decides what comes next to Backend.Register",
+			"hooks, run those that stop early on all ranks, and pass every value that decides what comes next to Backend.Resume",
 			r.LaunchRank(rank), purposeNames[purposeOf(rank)], r.LaunchRank(senior), purposeNames[purposeOf(senior)])
+	})
+}
+
+func requireSameValues(r ddp.Round) error {
+	checksumOf := func(rank int) uint64 { return r.Note(rank)[0] >> 32 }
+
+	senior := r.Senior()
+	differs := func(rank int) bool { return checksumOf(rank) != checksumOf(senior) }
+	return r.Require(senior, differs, func(rank int) error {
+		return mismatchf("rank %d and rank %d have different declared values; change them alike on all ranks, not by the "+
+			"rank or the clock, and pass all that they depend on to Backend.Resume", r.LaunchRank(rank), r.LaunchRank(senior))
 	})
 }
 

@@ -23,6 +23,7 @@ import (
 type batch struct {
 	replica  *replica
 	training bool
+	loopStep int // 0 outside a loop
 	spec     any
 	header   header
 

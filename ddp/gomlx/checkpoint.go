@@ -1,12 +1,16 @@
 package gomlx
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
-	"io/fs"
-	"path/filepath"
+	"maps"
+	"slices"
+	"weak"
 
+	"github.com/gomlx/gomlx/core/tensors"
 	"github.com/gomlx/gomlx/ml/model/checkpoint"
+	"github.com/gomlx/gomlx/ml/train"
 
 	"github.com/ringo-ccl/ringo/ddp"
 )
@@ -14,16 +18,17 @@ import (
 // Save replaces h.Save. It writes a checkpoint in GoMLX's format to h's directory, which the ranks must
 // share. The checkpoint becomes visible only when it is complete. If h is nil, Save does nothing.
 //
-// All ranks must call Save together, between steps or after [ddp.ErrStopped]. The oldest rank writes, and
-// another one if that one fails, so a nil error means that the checkpoint exists. See [ddp.Job.Save].
+// All ranks must call Save together: between runs, in a hook, or after [ddp.ErrStopped]. They first compare their
+// variables, and return [ddp.ErrDiverged] if those differ. The oldest rank writes, and another one if that one
+// fails, so a nil error means that the checkpoint exists. See [ddp.Job.Save].
+//
+// The handler that was passed to [Backend.Resume] saves the whole state, which is not complete in a hook or while
+// gradients accumulate. It then writes before the next update, at the end of the run or in [Backend.Close], which
+// return its error. Between runs, update the declared values before Save: if they change after it, the next
+// step fails, since a restart would have repeated the work that they record.
 //
 // The name of the checkpoint ends with [ddp.Job.Fence]. If the directory has one with a higher number, this
 // process has been superseded, so Save writes nothing and returns an error.
-//
-// The ranks first compare the store that they are training, and return [ddp.ErrDiverged] if it differs.
-// They also compare h's store if they have trained it since the latest rank joined.
-//
-// On a joining rank, Save has no effect before the first step, since the others made that call earlier.
 func (b *Backend) Save(h *checkpoint.Handler) error {
 	if h == nil {
 		return nil
@@ -32,71 +37,45 @@ func (b *Backend) Save(h *checkpoint.Handler) error {
 	if err != nil {
 		return err
 	}
-	if b.isJoining() {
-		return b.state.err
+	if b.calls.isCatchingUp() {
+		return b.err
 	}
 
-	// Job.Save compares only the store that ran last, so compare h's store here if it is another one. All
-	// ranks decide alike: the handler keeps the store alive, so none has lost it to the garbage collector.
-	trained := b.state.models.find(own.store)
-	allHaveIt := trained != nil && trained.admissions == b.job.Admissions()
-	if allHaveIt && own.store != b.state.replica.trainer.Store() {
-		if err := b.job.Check(b.ctx, trained); err != nil {
-			return err
-		}
+	s := &b.saves
+	if !s.isResumed(own) {
+		return s.save(own)
 	}
 
-	err = b.job.Save(b.ctx, b.currentVariables(), func() error {
-		if b.missedLatestSave(own.Dir()) {
-			b.backUpInherited(own)
-		}
-		added, err := b.write(own)
-		if err != nil {
-			return err
-		}
-		return added.deleteOldest()
-	})
-	b.job.keep(own.Dir())
-	if err == nil {
-		b.recordSave(own.Dir())
+	switch inHook := len(loopMethods()) > 0; {
+	case s.savedAtStop: // the program may have counted the unfinished run since
+		return nil
+	case b.err == nil && (inHook || s.isAccumulating()):
+		s.request(saveRequest{handler: own, explicit: true})
+		return s.keepHeader()
 	}
 
-	// Job.Save has cleared the job's request, which must remain for other directories.
-	b.withdrawRequest(own.Dir())
-	if len(b.requests) > 0 {
-		b.job.RequestSave()
-	}
-	return err
+	s.betweenCalls = true
+	s.checksum = b.state.values.checksum()
+	return s.save(own)
 }
 
-// recordSave notes which ranks have seen the latest checkpoint in dir.
-func (b *Backend) recordSave(dir string) {
-	p := &b.state.position
-	if p.SavedAt == nil {
-		p.SavedAt = map[string]int{}
-	}
-	p.SavedAt[dir] = b.job.Admissions()
-}
+// SaveOnStepFn replaces h.SaveOnStepFn. It returns a hook for train.EveryNSteps, train.PeriodicCallback and
+// other schedules, which may fire at different steps on different ranks. If h is nil, the hook does nothing.
+//
+// The checkpoint is written as by [Backend.Save], after all hooks and before the next update or at the end of the
+// run. If h was passed to [Backend.Resume], the end of a run puts it off until the next run, Save or [Backend.Close].
+func (b *Backend) SaveOnStepFn(h *checkpoint.Handler) train.OnStepFn {
+	return func(*train.Loop, []*tensors.Tensor) error {
+		if h == nil || b.calls.isCatchingUp() {
+			return nil
+		}
 
-// missedLatestSave reports whether this rank joined after the job last wrote a checkpoint in dir.
-func (b *Backend) missedLatestSave(dir string) bool {
-	savedAt, found := b.state.position.SavedAt[dir]
-	return found && b.job.JoinedAt() > savedAt
-}
-
-// backUpInherited preserves a checkpoint that only other ranks have asked for. It may be the best one, and
-// nothing proves that the program has registered all that this rank needs in order to judge it.
-func (b *Backend) backUpInherited(h handler) {
-	if keepsAll := h.keep < 0; keepsAll {
-		return
+		own, err := inspectForSaving(h)
+		if err == nil {
+			b.saves.request(saveRequest{handler: own})
+		}
+		return err
 	}
-
-	logger := b.job.Logger().With("directory", filepath.Join(h.Dir(), checkpoint.BackupDir))
-	if err := h.Backup(); err != nil && !errors.Is(err, fs.ErrExist) {
-		logger.Warn("cannot back up the last checkpoint of the ranks that are gone", "cause", err)
-		return
-	}
-	logger.Info("backed up the last checkpoint of the ranks that are gone")
 }
 
 // inspectForSaving is inspect for a handler that must be able to save.
@@ -113,39 +92,303 @@ func inspectForSaving(from *checkpoint.Handler) (handler, error) {
 	return h, nil
 }
 
-// currentVariables returns the state of the trainer that ran last.
-func (b *Backend) currentVariables() ddp.State {
-	if b.state.replica == nil {
-		return ddp.Tensors{}
-	}
-	return b.state.replica
+// saves decides when checkpoints are written.
+type saves struct {
+	backend  *Backend
+	resumed  handler       // of Resume; its Handler may be nil
+	requests []saveRequest // at most one for each directory
+	header   []byte        // see keepHeader
+
+	hasState    bool // Resume has found a checkpoint with the state
+	savedAtStop bool
+	unreported  error // see abortRun
+
+	// betweenCalls means that Save has written the state since the latest call, with values of that checksum.
+	betweenCalls bool
+	checksum     uint32
+
+	// counts holds handler.count for the handlers of the state's stores, as of noteHandlers.
+	counts map[weak.Pointer[checkpoint.Handler]]int
 }
 
-// write saves a checkpoint from this rank.
-func (b *Backend) write(h handler) (*addition, error) {
-	if b.state.lacks(h.store) {
-		return nil, fmt.Errorf("save checkpoint in %s: %w", h.Dir(), errModelLost)
-	}
-
-	b.warnOfDirectSaves()
-	added, err := h.write(b.job.Fence())
-	b.saveCounts.record(b.state.models.handlers())
-
-	if err != nil {
-		return nil, fmt.Errorf("save checkpoint in %s: %w", h.Dir(), err)
-	}
-	return added, nil
+// A saveRequest is a checkpoint that has yet to be written.
+type saveRequest struct {
+	handler
+	explicit bool // all ranks have called Save
 }
 
-// warnOfDirectSaves logs the handlers whose own Save the program has called since the previous call. That
-// method involves no backend, so it cannot be made to fail.
-func (b *Backend) warnOfDirectSaves() {
-	handlers := b.state.models.handlers()
-	for _, h := range handlers {
-		if b.saveCounts.hasChanged(h) && b.job.Size() > 1 {
-			b.job.Logger().Warn("the program has called Save on a checkpoint.Handler, which can lose checkpoints in a job "+
-				"with several ranks; pass the handler to Backend.Save, RequestSave or SaveOnStepFn", "directory", h.Dir())
+func (s *saves) isResumed(h handler) bool {
+	return s.resumed.Handler != nil && h.Dir() == s.resumed.Dir()
+}
+
+func (s *saves) isAccumulating() bool {
+	r := s.backend.state.replica
+	return r != nil && r.accumulating
+}
+
+// save writes a checkpoint on the leader. All ranks call it.
+func (s *saves) save(h handler) error {
+	b := s.backend
+
+	// Job.Save compares only the state. The handler keeps its store alive, so all ranks still have any record of it.
+	record := b.state.records[weak.Make(h.store)]
+	if record != nil && b.err == nil && !slices.Contains(b.state.allStores(), h.store) {
+		if err := b.job.Check(b.ctx, record.list(h.store, "")); err != nil {
+			return err
 		}
 	}
-	b.saveCounts.record(handlers)
+
+	s.withdraw(h.Dir())
+	defer s.renewRequests()
+	return b.job.Save(b.ctx, &b.state, func() error { return s.write(h, nil) })
+}
+
+// write saves a checkpoint from this rank. If header is not nil, it replaces that of the state.
+func (s *saves) write(h handler, header []byte) (err error) {
+	b := s.backend
+	switch {
+	case h.store.Loader() == nil: // Finalize detaches all handlers
+		err = invalidf("the store has been finalized; call Backend.Save and Close before that")
+	case !s.isResumed(h):
+		err = h.write(newStoreRecord().list(h.store, ""), nil, b.job.Fence())
+	default:
+		if header == nil {
+			header, err = b.state.encodeHeader()
+		}
+		if err == nil {
+			err = s.resumed.write(b.state.variables(), header, b.job.Fence())
+		}
+	}
+
+	if err != nil {
+		return fmt.Errorf("save checkpoint in %s: %w", h.Dir(), err)
+	}
+	return nil
+}
+
+func (s *saves) request(r saveRequest) {
+	r.explicit = s.withdraw(r.Dir()).explicit || r.explicit
+	s.requests = append(s.requests, r)
+	s.backend.job.RequestSave()
+}
+
+// withdraw removes and returns the request for a directory, if there is one.
+func (s *saves) withdraw(dir string) (r saveRequest) {
+	if i := slices.IndexFunc(s.requests, func(r saveRequest) bool { return r.Dir() == dir }); i >= 0 {
+		r = s.requests[i]
+		s.requests = slices.Delete(s.requests, i, i+1)
+	}
+	return r
+}
+
+// renewRequests follows Job.Save, which clears the job's request.
+func (s *saves) renewRequests() {
+	if len(s.requests) > 0 {
+		s.backend.job.RequestSave()
+	}
+}
+
+// requestInitial precedes the first step. If all ranks failed between the first checkpoint of another handler and
+// the first with the state, GoMLX would load the former, and training would start anew from there.
+func (s *saves) requestInitial() {
+	isOther := func(h handler) bool { return !h.loadsOnly && !s.isResumed(h) }
+	if s.resumed.Handler != nil && !s.hasState && slices.ContainsFunc(s.handlers(), isOther) {
+		s.request(saveRequest{handler: s.resumed})
+	}
+}
+
+// serve writes the checkpoints that are due on any rank. All ranks call it. See write for header.
+func (s *saves) serve(isDue func(saveRequest) bool, header []byte) error {
+	b := s.backend
+	defer s.renewRequests()
+
+	anyDue := false
+	err := transact(b, forSaving, slices.ContainsFunc(s.requests, isDue), func(r round[bool]) error {
+		anyDue = slices.Contains(r.notes, true)
+		return nil
+	})
+
+	// The job's request needs clearing even if the rank that made it has failed.
+	if err != nil || (!anyDue && !b.job.SaveRequested()) {
+		return err
+	}
+
+	// Job.Save compares the variables and clears that request. It cannot write, because it would choose
+	// the oldest rank, and only a rank that made a request knows the handler.
+	if err := b.job.Save(b.ctx, &b.state, func() error { return nil }); err != nil {
+		return err
+	}
+
+	// An error in one directory must not cost the checkpoints of the others.
+	var failures []error
+	for {
+		i := slices.IndexFunc(s.requests, isDue)
+		dir, err := b.onOneRank(forSaving, i >= 0, func() (string, error) {
+			return s.requests[i].Dir(), s.write(s.requests[i].handler, header)
+		})
+
+		failures = append(failures, err)
+		if dir == "" {
+			return errors.Join(failures...)
+		}
+		s.withdraw(dir)
+	}
+}
+
+func always(saveRequest) bool { return true }
+
+// beforeStep follows a successful Job.Next.
+func (s *saves) beforeStep() error {
+	if !s.backend.job.SaveRequested() {
+		return nil
+	}
+	return s.serve(always, nil)
+}
+
+// afterStep follows each batch.
+func (s *saves) afterStep() { s.header = nil }
+
+// stop follows a Job.Next that has stopped the job. It returns that error, unless saving fails.
+func (s *saves) stop() error {
+	stopped := s.backend.err
+
+	// If the job can no longer communicate, these calls return ErrStopped, but the leader still writes the state.
+	var failures []error
+	if s.resumed.Handler != nil {
+		failures = append(failures, s.save(s.resumed))
+		s.savedAtStop = failures[0] == nil || errors.Is(failures[0], ddp.ErrStopped)
+	}
+	failures = append(failures, s.serve(always, nil))
+	s.requests = nil
+
+	failures = slices.DeleteFunc(failures, func(err error) bool { return errors.Is(err, ddp.ErrStopped) })
+	return cmp.Or(errors.Join(failures...), stopped)
+}
+
+// endRun follows the hooks at the end of a run.
+//
+// A schedule's checkpoint with the state waits for the next run. A program that resumed from this point would call
+// the finished run again, and get no metrics from it.
+func (s *saves) endRun() error {
+	s.warnOfDirectSaves()
+
+	isDue := func(r saveRequest) bool { return !s.isResumed(r.handler) || (r.explicit && !s.isAccumulating()) }
+	if err := s.serve(isDue, nil); err != nil {
+		return err
+	}
+	return s.keepHeader()
+}
+
+// abortRun is endRun for a run that a hook has ended, possibly on this rank only. The run has its error already,
+// so Close returns any of saving.
+func (s *saves) abortRun() {
+	if s.resumed.Handler == nil {
+		return
+	}
+
+	// A program that resumed from a schedule's checkpoint would train beyond the step at which it has stopped early.
+	if r := s.withdraw(s.resumed.Dir()); r.explicit {
+		s.request(r)
+		s.unreported = errors.Join(s.unreported, s.endRun())
+	}
+}
+
+// keepHeader records the state's header for the requests that Close may have to serve. By then, the program may have
+// given up halfway through updating its values.
+func (s *saves) keepHeader() (err error) {
+	if len(s.requests) > 0 {
+		s.header, err = s.backend.state.encodeHeader()
+	}
+	return err
+}
+
+// close serves the requests that no step has followed. Ranks without one close the job meanwhile.
+func (s *saves) close() error {
+	s.warnOfDirectSaves()
+
+	err := s.unreported
+	if len(s.requests) > 0 && s.backend.err == nil {
+		err = errors.Join(err, s.serve(always, s.header))
+	}
+
+	s.requests = nil
+	s.unreported = nil
+	return err
+}
+
+// checkCall returns an error if the checkpoints could not resume the program exactly, given that it now trains r.
+func (s *saves) checkCall(r *replica, isFirst bool) error {
+	b := s.backend
+	if s.betweenCalls && s.checksum != b.calls.checksum {
+		return invalidf("the program has changed a declared value after Save, so a restart from that checkpoint would " +
+			"repeat what the value records; call Save after updating the values, or use SaveOnStepFn")
+	}
+	s.betweenCalls = false
+
+	switch {
+	case !isFirst || b.calls.isCatchingUp(): // calls.arrive undoes whatever a handler has loaded
+		return nil
+	case !b.state.declared:
+		return checkFresh(handlersOf(r.trainer.Store()))
+	}
+
+	for _, h := range s.handlers() {
+		if _, known := s.counts[weak.Make(h.Handler)]; !known && !h.loadsOnly {
+			return invalidf("%s would replace the resumed variables with those of its own checkpoint; build it before Resume", h)
+		}
+	}
+	return nil
+}
+
+// checkFresh returns an error if a program without Resume is about to continue an earlier job.
+func checkFresh(handlers []handler) error {
+	for _, h := range handlers {
+		if h.loadsOnly || h.Dir() == "" {
+			continue
+		}
+
+		name, err := h.latest()
+		if err != nil {
+			return err
+		}
+		if isOwn(name) && h.count > 0 {
+			return invalidf("%s has the checkpoints of an earlier job, but without Resume, training would continue at the "+
+				"wrong place in the data; pass the handler to Backend.Resume or, to start anew from those variables, "+
+				"read them with checkpoint.Load and save in another directory", h.Dir())
+		}
+	}
+	return nil
+}
+
+// handlers returns those of the state's stores.
+func (s *saves) handlers() (list []handler) {
+	for _, store := range s.backend.state.allStores() {
+		list = append(list, handlersOf(store)...)
+	}
+	return list
+}
+
+// noteHandlers updates s.counts. It returns the handlers that have saved by themselves since its previous call.
+func (s *saves) noteHandlers() (saved []handler) {
+	maps.DeleteFunc(s.counts, func(h weak.Pointer[checkpoint.Handler], _ int) bool { return h.Value() == nil })
+	for _, h := range s.handlers() {
+		key := weak.Make(h.Handler)
+		if count, known := s.counts[key]; known && count != h.count {
+			saved = append(saved, h)
+		}
+		s.counts[key] = h.count
+	}
+	return saved
+}
+
+// warnOfDirectSaves logs the handlers whose own Save the program has called. That method involves no backend, so it
+// cannot be made to fail.
+func (s *saves) warnOfDirectSaves() {
+	b := s.backend
+	for _, h := range s.noteHandlers() {
+		if b.job.Size() > 1 || b.state.declared {
+			b.job.Logger().Warn("the program has called Save on a checkpoint.Handler, which can lose checkpoints and "+
+				"omits the state; pass the handler to Backend.Save or SaveOnStepFn", "directory", h.Dir())
+		}
+	}
 }

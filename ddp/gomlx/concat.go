@@ -8,20 +8,21 @@ import (
 // Concat returns a dataset for ranks that each read data of their own. The batch of a step is the
 // concatenation of the next batch of each rank's own, in the order of the ranks, so the batch size
 // grows with their number. The batches may differ in length, but not in their other dimensions or their
-// scalars and tables. A pass ends when all ranks have reached the end of theirs. Nothing checks that the
+// scalars and tables. An epoch ends when all ranks have reached the end of theirs. Nothing checks that the
 // ranks have different samples.
 //
 // No other rank can read the data of a rank that fails. The step is repeated without it, its remaining
 // data is missing from training, and a warning is logged. To wait for a replacement after that step,
-// set the job's MinSize to its size. A rank that joins during RunEpochs contributes from the next epoch on,
-// so that no sample counts twice. In other runs, it starts at once with its first batch.
+// set the job's MinSize to its size. A rank that resumes skips as many batches as the job has taken in the
+// epoch, so that no sample counts twice.
 //
-// Pass the result directly to one of loop's Run methods, as with [Backend.Shard].
-func (b *Backend) Concat(loop *train.Loop, own train.Dataset) train.Dataset {
-	b.state.models.unverifiedData = true
-	return b.newDataset(loop, own.Name(), func(d *shardedDataset) pass {
-		return &concatPass{reader: reader{ctx: b.ctx, source: own}, dataset: d}
-	})
+// Pass the result directly to one of loop's Run methods, as with [Backend.Shard]. All results of Concat for one
+// store share their count of epochs.
+func (b *Backend) Concat(loop *train.Loop, own EpochFunc) train.Dataset {
+	const key = "concatenation" // the name may differ between the ranks
+	return b.attach(&shardedDataset{loop: loop, name: own(0).Name(), key: key, open: func(d *shardedDataset) pass {
+		return &concatPass{reader: reader{ctx: b.ctx, source: own(d.cursor().Epoch)}, dataset: d}
+	}})
 }
 
 // A concatPass is a pass of Concat.
@@ -33,7 +34,6 @@ type concatPass struct {
 	measuredAt int    // the job's admissions when the ranks counted its rows, or -1
 	spec       any    // of this rank's latest batch
 	perRow     []int  // of the previous batch
-	sitsOut    bool   // this rank has joined in the middle of the epoch
 }
 
 func (p *concatPass) more() (bool, error) {
@@ -41,8 +41,8 @@ func (p *concatPass) more() (bool, error) {
 		return false, err
 	}
 
-	// The other ranks have already found that the pass continues.
-	if p.dataset.backend.isJoining() {
+	// On a joining rank, the others have already found that the pass continues.
+	if p.dataset.backend.stepBegun {
 		p.measuredAt = -1
 		return true, nil
 	}
@@ -52,13 +52,7 @@ func (p *concatPass) more() (bool, error) {
 }
 
 func (p *concatPass) take() (*batch, error) {
-	d := p.dataset
-	if p.measuredAt < 0 && d.byEpochs && d.cursor.Batch > 0 {
-		p.sitsOut = true
-		p.current.release()
-	}
-
-	if p.measuredAt != d.backend.job.Admissions() {
+	if p.measuredAt != p.dataset.backend.job.Admissions() {
 		if err := p.measure(); err != nil {
 			return nil, err
 		}
@@ -71,10 +65,11 @@ func (p *concatPass) take() (*batch, error) {
 
 // readOwn makes p.current a batch with the rows of this rank, which has none after the end of its data.
 func (p *concatPass) readOwn() error {
-	if !p.sitsOut {
-		if err := p.advance(); err != nil {
-			return err
-		}
+	if err := p.advance(); err != nil {
+		return err
+	}
+	if err := p.skipTo(p.dataset.cursor().Batch); err != nil {
+		return err
 	}
 
 	x := p.takeAhead()

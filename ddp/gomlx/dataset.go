@@ -1,417 +1,383 @@
 package gomlx
 
 import (
+	"errors"
 	"iter"
 	"math"
+	"slices"
 
 	"github.com/gomlx/gomlx/core/tensors"
 	"github.com/gomlx/gomlx/ml/model"
 	"github.com/gomlx/gomlx/ml/train"
-
-	"github.com/ringo-ccl/ringo/allreduce"
 )
 
-// TrainStep replaces trainer.TrainStep in a program without a train.Loop. All ranks pass the same whole
-// batch, and divide it as with [Backend.Shard]. Like trainer.TrainStep, it takes ownership of the batch.
-// It also returns the errors of [ddp.Job.Next].
-//
-// A rank that joins a running job takes part in the job's step with its first call, whose batch is
-// ignored. That call advances trainer.GlobalStep, so select the batches and end the loop by that, or by
-// a counter that was passed to [Backend.Register].
-func (b *Backend) TrainStep(trainer *train.Trainer, data train.Batch) ([]*tensors.Tensor, error) {
-	r, err := b.replicaOf(trainer)
-	if err != nil {
-		return nil, err
-	}
-	x, err := newSharedBatch(data)
-	if err != nil {
-		return nil, err
-	}
-	defer x.release()
-
-	x.replica = r
-	x.training = true
-	x.advice = "have passed different batches to TrainStep, or have different registered values; pass the whole batch " +
-		"on all ranks, and select it by trainer.GlobalStep or by a counter that was passed to Backend.Register"
-	x.checksum = func() (uint32, error) {
-		sum, err := x.checksumWithRows()
-		return sum ^ b.state.calls.checksum, err // one comparison covers the registered values too
-	}
-	if err := b.startTrainStep(x); err != nil {
-		return nil, err
-	}
-
-	placeholders, err := x.placeholders()
-	if err != nil {
-		return nil, err
-	}
-	results, err := trainer.TrainStep(placeholders)
-	if err != nil {
-		return nil, err
-	}
-
-	b.hooks.checksum = b.state.calls.checksum // what the program does next counts as the hooks of this step
-	b.reportLoss(results, 0)
-	return results, nil
-}
-
-// startTrainStep starts the job's step for x. On a joining rank, x then describes the job's batch.
-func (b *Backend) startTrainStep(x *batch) error {
-	s := &b.state
-	joining := b.isJoining() // prepare changes that
-	b.enter(x.replica, singleStep)
-
-	admissions := b.job.Admissions()
-	s.batch = x
-	err := b.prepare(x.replica, x.training)
-	s.batch = nil
-	if err != nil {
-		return err
-	}
-
-	// Ranks that have just joined get no rows, so the parts of the others are not known yet.
-	x.unpredictable = joining || b.job.Admissions() != admissions
-	if !joining {
-		return nil
-	}
-
-	if err := b.checkResumable(singleStep); err != nil {
-		return err
-	}
-	return x.adoptHeader(s.position.Header)
-}
-
-// A cursor is the position of a loop and of its dataset.
+// A cursor is the position of the next batch in a dataset. It is part of the state.
 type cursor struct {
-	Step, StartStep, EndStep, Epoch int
-	Counts                          map[string]int // see counters
-
-	Batch int    // the batches of this pass that precede the current one
-	Order uint32 // see sharedPass
+	Epoch, Batch int
+	Order        uint32 // identifies the epoch's data; see sharedPass
 }
 
-// A pass is one iteration over the data of a shardedDataset.
+func (c cursor) nextEpoch() cursor { return cursor{Epoch: c.Epoch + 1} }
+
+// A pass is one iteration over an epoch, from the cursor of its shardedDataset on.
 type pass interface {
-	// more reports whether there is another batch, before the step starts.
+	// more reports whether there is another batch, before the step starts. Its first call returns errOtherData if
+	// the epoch is not the one that the cursor was in.
 	more() (bool, error)
-	// take returns the batch at the dataset's cursor, which has moved since more on a joining rank. It
-	// returns nil if the pass has ended after all.
+	// take returns that batch, once the step has started. It returns nil if the pass has ended after all.
 	take() (*batch, error)
 	close()
 }
 
-// A shardedDataset yields placeholders for the batches of its passes.
+var errOtherData = errors.New("the epoch has other data")
+
+// A shardedDataset is the result of Shard, Sample or Concat. It yields placeholders for the batches of its passes.
 type shardedDataset struct {
 	backend *Backend
+	loop    *train.Loop
 	name    string
-	trainer *train.Trainer
+	key     string // under which the trainer's store has the cursor
 	open    func(*shardedDataset) pass
+	seeks   bool // a pass starts at any batch without reading the earlier ones
 
-	loop  *train.Loop   // nil for ShardEval
-	hooks *loopHooks    // of loop
-	local train.Dataset // the source of ShardEval
+	hooks *loopHooks // of loop
+	run   *run       // from the start of a run until its end
+}
 
-	cursor   cursor
-	byEpochs bool // the loop's latest run on this dataset is RunEpochs
-	busy     bool // a pass is in progress
+// A run is one call of a loop on a shardedDataset.
+type run struct {
+	replica *replica
+	call    *call // in the state's position, unless the run is nested
+	nested  bool  // a hook has started it
 
-	// In the previous pass, the number of batches, and those that preceded this rank's first step.
+	continues bool // it was interrupted, and has not read a batch since
+	busy      bool // a pass is in progress
+
+	// In the previous pass of RunEpochs, the number of batches, and those that preceded the interruption.
 	batches, skipped int
 }
+
+func (d *shardedDataset) cursor() cursor     { return d.run.replica.record().cursors[d.key] }
+func (d *shardedDataset) setCursor(c cursor) { d.run.replica.record().cursors[d.key] = c }
 
 // loopKey identifies the adapter's hooks and its entry in train.Loop.SharedData.
 const loopKey = "ringo"
 
-func (b *Backend) newDataset(loop *train.Loop, name string, open func(*shardedDataset) pass) train.Dataset {
+// attach completes d, and adds the adapter's hooks to its loop.
+func (b *Backend) attach(d *shardedDataset) train.Dataset {
+	loop := d.loop
 	hooks, found := loop.SharedData[loopKey].(*loopHooks)
 	if !found {
 		hooks = &loopHooks{}
 		loop.SharedData[loopKey] = hooks
 
 		// These priorities put the adapter's hooks before and after those of the program.
-		loop.OnStart(loopKey, math.MinInt, hooks.start)
-		loop.OnStep(loopKey, math.MinInt, b.reportLoopStep)
-		loop.OnStep(loopKey, math.MinInt, b.beforeHooks)
-		loop.OnStep(loopKey, math.MaxInt, b.afterHooks)
-		loop.OnEnd(loopKey, math.MinInt, b.beforeHooks)
-		loop.OnEnd(loopKey, math.MaxInt, hooks.end)
+		loop.OnStart(loopKey, math.MinInt, hooks.beforeStart)
+		loop.OnStart(loopKey, math.MaxInt, hooks.afterStart)
+		loop.OnStep(loopKey, math.MinInt, hooks.afterStep)
+		loop.OnEnd(loopKey, math.MinInt, hooks.beforeEnd)
+		loop.OnEnd(loopKey, math.MaxInt, hooks.afterEnd)
 	}
-	return &shardedDataset{backend: b, name: name, trainer: loop.Trainer, loop: loop, hooks: hooks, open: open}
+
+	d.backend = b
+	d.hooks = hooks
+	return d
 }
 
 // loopHooks tracks the dataset of the run that is in progress.
-type loopHooks struct {
-	current  *shardedDataset
-	counters counters
-	hasRun   bool      // on this rank
-	outer    stepHooks // of another loop, one of whose hooks has started the run
-}
+type loopHooks struct{ current *shardedDataset }
 
-// isInPass reports whether a loop that has the adapter's hooks is reading its dataset.
-func isInPass(loop *train.Loop) bool {
-	h, _ := loop.SharedData[loopKey].(*loopHooks)
-	return h != nil && h.current != nil && h.current.busy
-}
-
-// resumeOuter returns to the hooks of the other loop, if there is one.
-func (h *loopHooks) resumeOuter(b *Backend) {
-	if h.outer.loop != nil {
-		b.hooks.stepHooks = h.outer
-	}
-}
-
-func (h *loopHooks) start(loop *train.Loop, data train.Dataset) error {
-	h.current = nil // a run that fails does not call end
+func (h *loopHooks) beforeStart(loop *train.Loop, data train.Dataset) error {
+	h.current = nil // a run that fails does not call the hooks of its end
 
 	d, ok := data.(*shardedDataset)
 	if !ok || d.loop != loop {
 		return invalidf("dataset %q is not the result of Backend.Shard, Sample or Concat for this loop; "+
 			"apply them last, after other transformations and prefetching", data.Name())
 	}
-	b := d.backend
-	r, err := b.replicaOf(d.trainer)
-	if err != nil {
+	if err := d.start(); err != nil {
 		return err
 	}
-
-	// Hooks also seem to be running after one has failed at the end of a run.
-	if outer := b.hooks.loop; outer != nil && !isInPass(outer) {
-		b.hooks.loop = nil
-	}
-	h.outer = b.hooks.stepHooks
 
 	h.current = d
-	h.counters.watch(loop)
-	d.byEpochs = loop.EndStep < 0 // RunEpochs does not know its last step yet
-	d.skipped = 0
-	b.enter(r, loopRun)
-	b.loops.begin(loop, &b.state.position)
+	return nil
+}
 
-	isFirstRun := !h.hasRun
-	h.hasRun = true
-
-	// There are two cases in which the loops are not aligned here. Before its first step, a rank is going to
-	// receive the counters with the state. After an error of this rank alone, the others are still in their run.
-	interrupted := b.state.interrupted
-	b.state.interrupted = false
-	if b.state.phase() != active || interrupted {
+func (h *loopHooks) afterStart(loop *train.Loop, _ train.Dataset) error {
+	d := h.current
+	if !d.run.continues {
 		return nil
 	}
-	return d.alignLoops(isFirstRun && b.mayHaveMissed(loop))
-}
-
-// A runNote is what the ranks tell each other at the start of a run.
-type runNote struct {
-	valuesChecksum     uint32 // of the registered values
-	startStep, endStep int    // of the loop
-	outdated           bool   // see Backend.mayHaveMissed
-}
-
-// alignLoops compares the registered values, and copies the loop's counters from the most senior rank.
-// On a rank that has joined during a run of another loop, they are still those of the program's start.
-func (d *shardedDataset) alignLoops(outdated bool) error {
-	b, loop := d.backend, d.loop
-	own := runNote{valuesChecksum: b.state.calls.checksum, startStep: loop.StartStep, endStep: loop.EndStep, outdated: outdated}
-
-	var latest runNote
-	err := transact(b, forRun, own, func(r round[runNote]) error {
-		senior := r.Senior()
-
-		// Among the ranks that started the job, only some may have loaded a checkpoint.
-		latest = r.notes[senior]
-		for rank, n := range r.notes {
-			if !r.IsJunior(rank, senior) && n.startStep > latest.startStep {
-				latest = n
-			}
-		}
-
-		differs := func(rank int) bool { return r.notes[rank].valuesChecksum != r.notes[senior].valuesChecksum }
-		return r.Require(senior, differs, func(rank int) error {
-			return mismatchf("rank %d and rank %d start a run with different registered values; change them in the same "+
-				"way on all ranks, and register every counter that decides which run comes next", r.LaunchRank(rank), r.LaunchRank(senior))
-		})
-	})
-	if err != nil {
+	if err := d.backend.calls.arrive(d.run.replica); err != nil {
 		return err
 	}
-
-	if latest.outdated {
-		return b.leave(errorf(allreduce.ErrPeerLost, "all ranks that knew the step of this loop are gone; "+
-			"create the loop anew before each run"))
-	}
-
-	loop.StartStep = latest.startStep
-	if err := d.hooks.counters.move(loop, loop.StartStep, nil); err != nil {
-		return b.leave(err)
-	}
-	return d.setEndStep(latest.endStep)
+	return d.setEndStep(loop.EndStep)
 }
 
-// end completes the saves that the program's hooks have requested in the last step.
-func (h *loopHooks) end(loop *train.Loop, results []*tensors.Tensor) error {
-	b := h.current.backend
+func (h *loopHooks) afterStep(loop *train.Loop, results []*tensors.Tensor) error {
+	d := h.current
+	c := d.cursor()
+	c.Batch++
+	d.setCursor(c)
+	d.run.call.Step = loop.LoopStep + 1
+
+	d.backend.reportLoopStep(loop, results)
+	return nil
+}
+
+func (h *loopHooks) beforeEnd(loop *train.Loop, _ []*tensors.Tensor) error {
+	r := h.current.run
+	if r.nested {
+		return nil
+	}
+
+	reached := r.call.Kind == runToGlobalStep && int(loop.Trainer.GlobalStep()) >= r.call.Target
+	h.current.backend.calls.end(finished, reached)
+	return nil
+}
+
+func (h *loopHooks) afterEnd(*train.Loop, []*tensors.Tensor) error {
+	d, r := h.current, h.current.run
 	h.current = nil
-	defer h.resumeOuter(b)
-	b.warnOfDirectSaves()
+	d.run = nil
 
-	if b.state.phase() != active { // the run had no batches
+	if r.nested {
 		return nil
 	}
-	if err := b.afterHooks(loop, results); err != nil {
+	return d.backend.saves.endRun()
+}
+
+// start begins a run, and moves the loop to the step at which it was interrupted, if it was.
+func (d *shardedDataset) start() (err error) {
+	b, loop := d.backend, d.loop
+	own, depth := describeRun(loop)
+	own.Dataset = d.key
+
+	r := &run{call: &own, nested: depth > 1}
+	if r.replica, err = b.replicaOf(loop.Trainer); err != nil {
 		return err
 	}
-	return b.saveDue()
+	if r.continues, err = b.beginCall(r.replica, own, r.nested); err != nil {
+		return err
+	}
+	if !r.nested {
+		r.call = &b.state.position.Call
+	}
+	d.run = r
+
+	if r.continues {
+		d.moveLoop()
+		return nil
+	}
+
+	// GoMLX starts a pass with each run. RunToGlobalStep must not, or a longer training would skip samples.
+	keepsPlace := own.Kind == runToGlobalStep || (own.Kind == runSteps && d.seeks)
+	if c := d.cursor(); c.Batch > 0 && !keepsPlace {
+		d.setCursor(c.nextEpoch())
+	}
+	return nil
+}
+
+// describeRun returns the call that is starting loop, and the number of runs in progress, including that one.
+func describeRun(loop *train.Loop) (own call, depth int) {
+	own = call{Kind: runSteps, Start: loop.StartStep, Step: loop.StartStep, End: loop.EndStep}
+
+	methods := loopMethods()
+	switch {
+	case loop.EndStep < 0: // RunEpochs does not know its last step yet
+		own.Kind = runEpochs
+	case len(methods) > 1 && methods[1] == "RunToGlobalStep": // it calls RunSteps with the steps that remain
+		own.Kind = runToGlobalStep
+		own.Target = int(loop.Trainer.GlobalStep()) + loop.EndStep - loop.StartStep
+	}
+
+	for _, name := range methods {
+		if name != "RunToGlobalStep" {
+			depth++
+		}
+	}
+	return own, depth
+}
+
+// loopMethods returns the Run methods of train.Loop that are on the stack, the innermost first. GoMLX does not
+// tell a hook which one has called it, and has no hook for a run that fails, so no flag could replace this.
+func loopMethods() (names []string) {
+	const prefix = gomlxModule + "/ml/train.(*Loop)."
+	methods := []string{"RunSteps", "RunEpochs", "RunToGlobalStep"}
+
+	for _, caller := range callers() {
+		if i := slices.IndexFunc(methods, func(name string) bool { return caller == prefix+name }); i >= 0 {
+			names = append(names, methods[i])
+		}
+	}
+	return names
+}
+
+// moveLoop prepares the loop for the rest of an interrupted run.
+func (d *shardedDataset) moveLoop() {
+	loop, c := d.loop, d.run.call
+	if c.Status == finished && c.Kind == runSteps {
+		d.backend.logOnLeader().Warn("the checkpoint has completed this call of RunSteps; to train further, use RunToGlobalStep",
+			"step", c.Step)
+	}
+
+	// RunSteps begins at StartStep, so that can have its original value only afterward; see enterRun.
+	loop.StartStep = c.Step
+	loop.LoopStep = c.Step
+	loop.EndStep = c.End
+}
+
+// enterRun completes moveLoop, once GoMLX has initialized its counters. It reports whether the pass takes place.
+func (d *shardedDataset) enterRun() bool {
+	loop, c := d.loop, d.run.call
+	loop.StartStep = c.Start
+	wasFinished := c.Status == finished
+	c.Status = running
+	if c.Kind != runEpochs {
+		return true
+	}
+
+	if wasFinished { // only RunEpochs knows whether it has more epochs now
+		loop.Epoch = c.Epochs - 1
+		d.run.continues = false
+		d.run.batches = 1
+		d.run.skipped = 1
+		return false
+	}
+	loop.Epoch = c.Epochs
+	return true
 }
 
 func (d *shardedDataset) Name() string { return d.name }
 
-// ShortName implements train.HasShortName.
-func (d *shardedDataset) ShortName() string {
-	if source, ok := d.local.(train.HasShortName); ok {
-		return source.ShortName()
-	}
-	const length = 3 // as GoMLX abbreviates other datasets
-	return d.name[:min(len(d.name), length)]
-}
-
 func (d *shardedDataset) Iter() iter.Seq2[train.Batch, error] {
 	return func(yield func(train.Batch, error) bool) {
+		r := d.run
+		if d.hooks.current != d || r.busy {
+			yield(train.Batch{}, invalidf("the result of Shard, Sample or Concat can be read only by its loop; "+
+				"evaluate on the original dataset or on the result of ShardEval"))
+			return
+		}
+
+		r.busy = true
+		defer func() { r.busy = false }()
 		if err := d.iterate(yield); err != nil {
+			d.backend.calls.interrupted = !r.nested
 			yield(train.Batch{}, err)
 		}
 	}
 }
 
-// iterate makes one pass. It returns nil if yield ends it.
+// iterate yields the rest of an epoch for RunEpochs, and otherwise epochs without end.
 func (d *shardedDataset) iterate(yield func(train.Batch, error) bool) error {
-	b := d.backend
-	training := d.loop != nil
-	outsideItsRun := training && d.hooks.current != d
-	if d.busy || outsideItsRun {
-		return invalidf("the result of Shard, Sample or Concat can be read only by its loop; " +
-			"evaluate on the original dataset or on the result of ShardEval")
-	}
-	d.busy = true
-	defer func() { d.busy = false }()
-	if training {
-		defer d.endPass()
-	}
-
-	if !training && b.state.phase() == waiting {
-		// The other ranks made this evaluation before their first step, when the model was as it is here.
-		d.local.Iter()(yield)
+	r := d.run
+	if r.continues && !d.enterRun() {
 		return nil
-	}
-	if !training && b.state.phase() == holding {
-		return b.leave(mismatchf("this rank cannot join at step %d: its program evaluates before it trains, while the "+
-			"other ranks are in a run; evaluate after each run, or only if the registered counters are 0", b.job.Step()))
-	}
-
-	r, err := b.replicaOf(d.trainer)
-	if err != nil {
-		return err
 	}
 	if err := d.correctEndStep(); err != nil {
 		return err
 	}
 
-	d.cursor = cursor{}
+	for {
+		first := d.cursor()
+		complete, err := d.readEpoch(yield)
+
+		// A new run may have other data under the same name. It then starts as it would in plain GoMLX.
+		if errors.Is(err, errOtherData) && !r.continues {
+			d.setCursor(first.nextEpoch())
+			continue
+		}
+		if errors.Is(err, errOtherData) {
+			return d.backend.leave(mismatchf("cannot resume at batch %d of epoch %d, because dataset %q has other data now; "+
+				"let its batches depend only on the epoch", first.Batch, first.Epoch, d.name))
+		}
+		if !complete {
+			return err
+		}
+
+		last := d.cursor()
+		d.setCursor(last.nextEpoch())
+		r.continues = false
+		if r.call.Kind == runEpochs {
+			r.call.Epochs++
+			r.batches = last.Batch
+			r.skipped = first.Batch
+			return nil
+		}
+		if isEmpty := last.Batch == 0; isEmpty { // GoMLX reports that
+			return nil
+		}
+	}
+}
+
+// readEpoch yields the batches from the cursor on. It reports whether it has reached the end of the epoch.
+func (d *shardedDataset) readEpoch(yield func(train.Batch, error) bool) (complete bool, err error) {
 	p := d.open(d)
 	defer p.close()
 
-	for ; ; d.cursor.Batch++ {
-		x, err := d.next(p, r)
-		if x == nil { // the end of the pass, or an error
-			d.batches = d.cursor.Batch
-			b.state.interrupted = training && err != nil
-			return err
+	for {
+		if more, err := p.more(); err != nil || !more {
+			return err == nil, err
+		}
+		if err := d.startStep(); err != nil {
+			return false, err
+		}
+		x, err := p.take()
+		if x == nil {
+			return err == nil, err
 		}
 
-		x.replica = r
-		x.training = training
+		x.replica = d.run.replica
+		x.training = true
+		x.loopStep = d.loop.LoopStep
 		placeholders, err := x.placeholders()
-		if err != nil || !yield(placeholders, nil) {
-			return err
+		if err != nil {
+			return false, err
+		}
+		if !yield(placeholders, nil) {
+			d.leaveRun()
+			return false, nil
 		}
 	}
 }
 
-// endPass follows each pass of a loop.
-func (d *shardedDataset) endPass() {
-	b := d.backend
-	b.afterFailedHook(d.loop)
-	d.hooks.resumeOuter(b)
+func (d *shardedDataset) startStep() error {
+	b, loop, r := d.backend, d.loop, d.run
+	r.call.End = loop.EndStep
+	b.calls.rehash()
 
-	// What hooks have changed does not tell a joining rank which run comes next.
-	b.state.calls.checksum = b.state.registry.checksum()
+	isFirst := loop.LoopStep-loop.StartStep < max(loop.Trainer.NumAccumulatingSteps(), 1)
+	if isFirst && !r.replica.accumulating && train.NewLoop(loop.Trainer).LoopStep != loop.LoopStep {
+		r.call.Obstacle = "the step of the loop is not the global step, at which a new loop would start; " +
+			"create a loop just before each run"
+	}
+	return b.startStep(r.replica, r.nested)
 }
 
-// next returns the next batch of p, or nil at its end.
-func (d *shardedDataset) next(p pass, r *replica) (*batch, error) {
-	if more, err := p.more(); err != nil || !more {
-		return nil, err
+// leaveRun follows the last batch that the loop has asked for.
+func (d *shardedDataset) leaveRun() {
+	isComplete := d.run.call.Kind != runEpochs && d.loop.LoopStep >= d.loop.EndStep
+	if isComplete || d.run.nested {
+		return
 	}
 
-	var err error
-	if training := d.loop != nil; training {
-		err = d.startStep(r)
-	} else {
-		err = d.backend.prepare(r, training)
-	}
-	if err != nil {
-		return nil, err
-	}
-	return p.take()
-}
-
-// startStep prepares a training step, and moves the loop to the job's position.
-func (d *shardedDataset) startStep(r *replica) error {
-	const training = true
-
-	b, loop := d.backend, d.loop
-	position := &b.state.position
-	joining := b.isJoining() // prepare changes that
-
-	// Offer this rank's position to joining ranks, unless it is holding that of the job already.
-	if b.state.phase() != holding {
-		d.cursor.Step = loop.LoopStep
-		d.cursor.StartStep = loop.StartStep
-		d.cursor.EndStep = loop.EndStep
-		d.cursor.Epoch = loop.Epoch
-		d.cursor.Counts = d.hooks.counters.counts
-		position.Cursor = d.cursor
-	}
-	if err := b.prepare(r, training); err != nil {
-		return err
-	}
-
-	// If this rank has received the state, the position is now that of its source.
-	d.cursor = position.Cursor
-	if err := d.hooks.counters.move(loop, d.cursor.Step, d.cursor.Counts); err != nil {
-		return b.leave(err)
-	}
-	loop.StartStep = d.cursor.StartStep
-	loop.EndStep = d.cursor.EndStep
-	loop.Epoch = d.cursor.Epoch
-
-	if !joining {
-		return nil
-	}
-	d.skipped = d.cursor.Batch
-	b.loops.join(loop, position)
-	return b.checkResumable(loopRun)
+	d.backend.calls.end(aborted, false)
+	d.backend.saves.abortRun()
 }
 
 // correctEndStep repairs the last step, which RunEpochs has just extrapolated from the part of the
-// previous epoch that this rank saw. Learning rate schedules depend on it.
+// previous epoch that this process saw. Learning rate schedules depend on it.
 func (d *shardedDataset) correctEndStep() error {
-	seen, skipped := d.batches-d.skipped, d.skipped
-	d.skipped = 0
-	if !d.byEpochs || skipped == 0 || seen == 0 {
-		return nil
-	}
+	loop, r := d.loop, d.run
+	seen, skipped := r.batches-r.skipped, r.skipped
+	r.skipped = 0
 
-	loop := d.loop
+	switch {
+	case skipped == 0:
+		return nil
+	case seen == 0:
+		return d.setEndStep(-1) // as in the first epoch
+	}
 	remainingEpochs := (loop.EndStep - loop.LoopStep) / seen
 	return d.setEndStep(loop.EndStep + remainingEpochs*skipped)
 }
@@ -419,6 +385,6 @@ func (d *shardedDataset) correctEndStep() error {
 // setEndStep sets the loop's field, and the variable through which graphs read it.
 func (d *shardedDataset) setEndStep(end int) error {
 	d.loop.EndStep = end
-	v := d.trainer.Store().GetVariable(model.JoinPath(train.TrainerAbsoluteScope, train.TrainLastStepVarName))
+	v := d.loop.Trainer.Store().GetVariable(model.JoinPath(train.TrainerAbsoluteScope, train.TrainLastStepVarName))
 	return v.SetValue(tensors.FromScalar(int64(end)))
 }

@@ -28,9 +28,7 @@ func (e *execution) divideShared() error {
 	x := e.batch
 	found := e.step.findBatch(x.header)
 	x.header.setRows(found.Rows, found.PerRow)
-	if !x.borrowed {
-		x.end = found.Rows
-	}
+	x.end = found.Rows
 
 	if !x.keepsLocal() { // any choice gives the result of one process
 		return nil

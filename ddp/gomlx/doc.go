@@ -2,12 +2,15 @@
 //
 //	backend, err := gomlx.Wrap(compute.New())
 //	defer backend.Close()
-//	_, err = loop.RunSteps(backend.Shard(loop, dataset), steps)
+//	_, err = loop.RunSteps(backend.Shard(loop, gomlx.Epochs(dataset)), steps)
 //
 // The program then gives the result of one process on the whole batch, up to the order of
-// floating-point additions, on any number of ranks and while ranks fail, leave and join. Where that is
-// not possible, it stops with an error that names the cause and the fix. docs/guides/training.md lists the
-// conditions, of which the main one is to pass what it remembers between steps to [Backend.Register].
+// floating-point additions, on any number of ranks. After failures, it gives the result of one process that was
+// stopped and resumed. That takes three rules:
+//
+//   - Declare what the program remembers, with [Backend.Resume].
+//   - Make the data depend only on the epoch or, with [Backend.Sample], on the index and the step.
+//   - Write through [Backend.Save] and [Backend.OnRankZero], and open logs for appending.
 //
 // GoMLX builds each step for the whole batch, as it would without this package. The [Backend] follows
 // the batch axis through that graph, runs it on this rank's samples, and adds up each sum over the batch

@@ -4,19 +4,24 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"hash/crc32"
+	"io"
 	"maps"
 	"os"
 	"path/filepath"
 	"reflect"
+	"regexp"
+	"slices"
 	"strconv"
 	"strings"
-	"weak"
 
 	"github.com/gomlx/gomlx/core/tensors"
 	"github.com/gomlx/gomlx/ml/model"
 	"github.com/gomlx/gomlx/ml/model/checkpoint"
+	"github.com/gomlx/gomlx/support/sets"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/ddp"
 )
 
 // A handler is a checkpoint.Handler that any rank can save with.
@@ -28,11 +33,18 @@ type handler struct {
 	*checkpoint.Handler
 
 	// GoMLX exports none of these; see docs/adr/training.md.
-	config   *checkpoint.Config
-	keep     int // the number of checkpoints to retain, or negative for all
-	count    int // increases with each call of Handler.Save
 	store    *model.Store
 	previous model.Loader // of the store, before the handler was attached to it
+	count    int          // 0 if the directory was empty; increases with each call of Handler.Save
+	config   *checkpoint.Config
+
+	// These are from config.
+	keep           int  // the number of checkpoints to retain, or negative for all
+	loadsOnly      bool // it comes from checkpoint.Load
+	format         checkpoint.BinFormat
+	includesParams bool
+	excludedParams sets.Set[string] // from loading
+	excluded       sets.Set[*model.Variable]
 }
 
 // inspect reads the settings of a handler of the program.
@@ -50,8 +62,16 @@ func readHandler(from *checkpoint.Handler) (h handler, known bool) {
 	known = readField(from, "config", &h.config) &&
 		readField(from, "checkpointsCount", &h.count) &&
 		readField(from, "store", &h.store) &&
-		readField(from, "prevStoreLoader", &h.previous) &&
-		readField(cmp.Or(h.config, new(checkpoint.Config)), "keep", &h.keep)
+		readField(from, "prevStoreLoader", &h.previous)
+
+	config := cmp.Or(h.config, new(checkpoint.Config))
+	known = known &&
+		readField(config, "keep", &h.keep) &&
+		readField(config, "mustLoad", &h.loadsOnly) &&
+		readField(config, "binFormat", &h.format) &&
+		readField(config, "includeParams", &h.includesParams) &&
+		readField(config, "paramsToExclude", &h.excludedParams) &&
+		readField(config, "varsToExclude", &h.excluded)
 	return h, known
 }
 
@@ -82,124 +102,261 @@ func handlersOf(store *model.Store) (list []handler) {
 	}
 }
 
-// saveCounts holds the counts that handlers had at some time.
-type saveCounts map[weak.Pointer[checkpoint.Handler]]int
-
-// record replaces the counts with those of the given handlers.
-func (c *saveCounts) record(handlers []handler) {
-	*c = saveCounts{}
-	for _, h := range handlers {
-		(*c)[weak.Make(h.Handler)] = h.count
+// dropLoadedValues frees the values that h has read, and that no variable has taken.
+func (h handler) dropLoadedValues() {
+	for _, value := range h.LoadedVariables() {
+		_ = value.FinalizeAll() // at worst, the garbage collector frees it
 	}
+	clear(h.LoadedVariables())
 }
 
-// hasChanged reports whether h's count differs from the recorded one. It is false if none was recorded.
-func (c saveCounts) hasChanged(h handler) bool {
-	count, found := c[weak.Make(h.Handler)]
-	return found && count != h.count
+// pathOfKey returns the path of the variable that has the given key in a checkpoint.
+func pathOfKey(key string) string {
+	_, relative, _ := strings.Cut(key, model.RootScopePath) // after a private prefix
+	return model.RootScopePath + relative
 }
 
-// write adds a checkpoint with the given fencing number to the directory.
-func (h handler) write(fence uint64) (*addition, error) {
-	// Finalize detaches all handlers. GoMLX would panic.
-	if h.store.Loader() == nil {
-		return nil, invalidf("the store has been finalized; call Backend.Save before that")
+// A checkpoint with the state has the first store's variables under their own paths, as plain GoMLX expects. All
+// else is in variables below ownPath, which plain GoMLX loads only on request.
+const manifestPath = ownPath + "state"
+
+// A manifest is the variable at manifestPath. It is encoded with encoding/gob.
+type manifest struct {
+	Header    []byte
+	Variables []manifestEntry
+}
+
+// A manifestEntry holds what GoMLX's format omits about a variable.
+type manifestEntry struct {
+	Name, Type      string
+	Local, Excluded bool
+}
+
+// resumedParam marks the store of Resume, and thus any checkpoint that the program writes with Handler.Save.
+const resumedParam = ownPath + "resumed"
+
+// contents returns a temporary store with what a checkpoint of h contains. header is nil unless list is the state.
+func (h handler) contents(list variables, header []byte) (*model.Store, error) {
+	store := model.NewStore()
+	for path, value := range h.store.IterParams() {
+		if h.includesParams && path != resumedParam {
+			store.SetParam(path, value)
+		}
 	}
 
-	dir := h.Dir()
-	staging, err := os.MkdirTemp(dir, "incomplete-")
+	m := manifest{Header: header}
+	for _, v := range list {
+		entry := manifestEntry{Name: v.name, Type: v.typeName(), Local: v.local, Excluded: h.excluded.Has(v.Variable)}
+		m.Variables = append(m.Variables, entry)
+		if entry.Excluded {
+			continue
+		}
+
+		value, err := v.Value()
+		if err == nil {
+			err = addVariable(store, v.name, value)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	if header == nil {
+		return store, nil
+	}
+
+	encoded, err := encode(m)
 	if err != nil {
 		return nil, err
+	}
+	return store, addVariable(store, manifestPath, tensors.FromFlatDataAndDimensions(encoded, len(encoded)))
+}
+
+// readState returns the state in the latest checkpoint, which has the given name, and puts its variables into the
+// inbox. It returns nil if the checkpoint has no state.
+func (h handler) readState(name string, in inbox) ([]ddp.Tensor, error) {
+	if !isOwn(name) {
+		if _, marked := h.store.GetParam(resumedParam); marked || h.store.GetVariable(manifestPath) != nil {
+			return nil, errors.New("it lacks the state, because it was not written by Backend.Save or has been renamed")
+		}
+		return nil, nil
+	}
+	if err := h.verify(name); err != nil {
+		return nil, err
+	}
+
+	// The program's store may have a mixture of this checkpoint and those of other handlers.
+	store := model.NewStore()
+	if _, err := checkpoint.Load(store).Dir(h.Dir()).Done(); err != nil {
+		return nil, err
+	}
+
+	encoded, err := valueOf(store, manifestPath)
+	if err != nil || encoded == nil {
+		return nil, err
+	}
+	var m manifest
+	if err := decode(encoded, &m); err != nil {
+		return nil, err
+	}
+
+	h.dropLoadedValues()
+	return h.tensorsOf(m, store, in)
+}
+
+// tensorsOf implements readState for a store that has loaded the checkpoint.
+func (h handler) tensorsOf(m manifest, store *model.Store, in inbox) ([]ddp.Tensor, error) {
+	header, err := h.withoutExcludedParams(m.Header)
+	if err != nil {
+		return nil, err
+	}
+
+	list := []ddp.Tensor{headerTensor(header)}
+	for _, entry := range m.Variables {
+		t := ddp.Tensor{Name: entry.Name, Type: entry.Type, Local: entry.Local}
+		if !entry.Excluded {
+			if t.Data, err = in.move(store, entry.Name); err != nil {
+				return nil, err
+			}
+		}
+		list = append(list, t)
+	}
+	return list, nil
+}
+
+// withoutExcludedParams removes the hyperparameters from a header that the program sets anew in each launch.
+func (h handler) withoutExcludedParams(encoded []byte) ([]byte, error) {
+	header, err := decodeHeader([]ddp.Tensor{headerTensor(encoded)})
+	if err != nil || len(header.Stores) == 0 {
+		return encoded, err
+	}
+
+	maps.DeleteFunc(header.Stores[0].Params, func(path string, _ any) bool {
+		_, key := model.SplitPath(path)
+		return !h.includesParams || h.excludedParams.Has(key) || h.excludedParams.Has(path)
+	})
+	return encode(header)
+}
+
+// The adapter appends a checksum of both files and the job's fencing number to GoMLX's name of a checkpoint. Its
+// temporary directories end with that number too.
+const (
+	checksumLabel = "-crc-"
+	fenceLabel    = "-fence-"
+	stagingPrefix = "incomplete-"
+)
+
+var (
+	checksumPattern = regexp.MustCompile(checksumLabel + `([0-9a-f]{8})`)
+	fencePattern    = regexp.MustCompile(fenceLabel + `([0-9]+)`)
+)
+
+// isOwn reports whether the adapter has written the checkpoint with the given name.
+func isOwn(name string) bool { return checksumPattern.MatchString(name) }
+
+// fenceOf returns the fencing number in a name, or 0.
+func fenceOf(name string) (fence uint64) {
+	if match := fencePattern.FindStringSubmatch(name); match != nil {
+		fence, _ = strconv.ParseUint(match[1], 10, 64) // the largest value if it is out of range
+	}
+	return fence
+}
+
+// suffixes are those of a checkpoint's files. GoMLX lists checkpoints by their JSON files, so those are added last
+// and removed first.
+var suffixes = []string{checkpoint.BinDataSuffix, checkpoint.JsonNameSuffix}
+
+// latest returns the name of the latest checkpoint, or "".
+func (h handler) latest() (string, error) {
+	names, err := h.ListCheckpoints()
+	if len(names) == 0 {
+		return "", err
+	}
+	return names[len(names)-1], nil
+}
+
+// verify compares the files of a checkpoint with the checksum in its name.
+func (h handler) verify(name string) error {
+	got, err := checksumFiles(filepath.Join(h.Dir(), name))
+	if err != nil {
+		return err
+	}
+	if want := checksumPattern.FindStringSubmatch(name)[1]; got != want {
+		return fmt.Errorf("it is damaged: its checksum is %s, want %s", got, want)
+	}
+	return nil
+}
+
+// checksumFiles returns the checksum of the checkpoint at path, as it appears in names.
+func checksumFiles(path string) (string, error) {
+	sum := crc32.NewIEEE()
+	for _, suffix := range suffixes {
+		f, err := os.Open(path + suffix)
+		if err != nil {
+			return "", err
+		}
+
+		_, err = io.Copy(sum, f)
+		if err := errors.Join(err, f.Close()); err != nil {
+			return "", err
+		}
+	}
+	return fmt.Sprintf("%08x", sum.Sum32()), nil
+}
+
+// write adds a checkpoint with the given fencing number to the directory, and then deletes the oldest ones.
+func (h handler) write(list variables, header []byte, fence uint64) error {
+	dir := h.Dir()
+	staging, err := os.MkdirTemp(dir, fmt.Sprint(stagingPrefix, "*", fenceLabel, fence))
+	if err != nil {
+		return err
 	}
 	defer os.RemoveAll(staging)
 
-	staged, err := h.saveIn(staging)
+	staged, err := h.saveIn(staging, list, header)
 	if err != nil {
-		return nil, err
+		return err
+	}
+	checksum, err := checksumFiles(filepath.Join(staging, staged))
+	if err != nil {
+		return err
 	}
 
 	// If a newer group saves after this check, it does not matter: the name below sorts before that group's,
 	// and only checkpoints from this list are deleted.
 	existing, err := h.ListCheckpoints()
 	if err != nil {
-		return nil, err
+		return err
 	}
 	if err := checkFence(existing, fence); err != nil {
-		return nil, err
+		return err
 	}
 
 	renumbered, err := renumber(staged, existing)
 	if err != nil {
-		return nil, err
-	}
-
-	// GoMLX lists checkpoints by their JSON files, so those are added last and removed first.
-	name := fmt.Sprint(renumbered, fenceLabel, fence)
-	for _, suffix := range []string{checkpoint.BinDataSuffix, checkpoint.JsonNameSuffix} {
-		if err := syncAndRename(filepath.Join(staging, staged+suffix), filepath.Join(dir, name+suffix)); err != nil {
-			return nil, err
-		}
-	}
-
-	return &addition{handler: h, name: name, earlier: existing}, nil
-}
-
-// An addition is a checkpoint that has been written, and has not displaced any yet.
-type addition struct {
-	handler
-	name    string
-	earlier []string
-}
-
-// deleteOldest deletes as many of the earlier checkpoints as now exceed a.keep.
-func (a *addition) deleteOldest() error {
-	for a.keep > 0 && len(a.earlier)+1 > a.keep {
-		if err := a.remove(a.earlier[0]); err != nil {
-			return err
-		}
-		a.earlier = a.earlier[1:]
-	}
-	return nil
-}
-
-// remove deletes a checkpoint.
-func (h handler) remove(name string) error {
-	path := filepath.Join(h.Dir(), name)
-	if err := os.RemoveAll(path + checkpoint.JsonNameSuffix); err != nil {
 		return err
 	}
-	return os.RemoveAll(path + checkpoint.BinDataSuffix)
-}
-
-// fenceLabel precedes the fencing number at the end of a checkpoint's name.
-const fenceLabel = "-fence-"
-
-// checkFence returns an error if one of the checkpoints comes from a later group than that with the given number.
-func checkFence(checkpoints []string, own uint64) error {
-	for _, name := range checkpoints {
-		_, text, _ := strings.Cut(name, fenceLabel)
-		if fence, err := strconv.ParseUint(text, 10, 64); err == nil && fence > own {
-			return errorf(allreduce.ErrEvicted, "a later group or run has written %s, and this one has the fencing number %d; "+
-				"stop the older copy of the job or, if a clock was ahead, remove %q from the names of those files",
-				name, own, fenceLabel+text)
-		}
+	name := fmt.Sprint(renumbered, checksumLabel, checksum, fenceLabel, fence)
+	if err := publish(filepath.Join(staging, staged), filepath.Join(dir, name)); err != nil {
+		return err
 	}
-	return nil
+	return errors.Join(h.deleteOldest(existing), h.deleteLeftovers(fence))
 }
 
 // saveIn writes a checkpoint to an empty directory and returns its name.
-func (h handler) saveIn(dir string) (string, error) {
-	// This redirects the program's own handler, which shares the configuration.
-	original := h.Dir()
-	h.config.Dir(dir)
-	defer h.config.Dir(original)
-
-	h.dropSupersededValues()
-	if err := h.Save(); err != nil {
+func (h handler) saveIn(dir string, list variables, header []byte) (string, error) {
+	store, err := h.contents(list, header)
+	if err != nil {
+		return "", err
+	}
+	writer, err := checkpoint.Build(store).Dir(dir).WithCompression(h.format).Done()
+	if err != nil {
+		return "", err
+	}
+	if err := writer.Save(); err != nil {
 		return "", err
 	}
 
-	names, err := h.ListCheckpoints()
+	names, err := writer.ListCheckpoints()
 	if err != nil {
 		return "", err
 	}
@@ -209,17 +366,16 @@ func (h handler) saveIn(dir string) (string, error) {
 	return names[0], nil
 }
 
-// dropSupersededValues deletes h's loaded values of variables that the store already has, for example from
-// another handler. Handler.Save would write both values, and loading would pick the old one.
-func (h handler) dropSupersededValues() {
-	variables := variablesByPath(h.store)
-	maps.DeleteFunc(h.LoadedVariables(), func(key string, _ *tensors.Tensor) bool { return variables[pathOfKey(key)] != nil })
-}
-
-// pathOfKey returns the path of the variable that has the given key in a checkpoint.
-func pathOfKey(key string) string {
-	_, relative, _ := strings.Cut(key, model.RootScopePath) // after a private prefix
-	return model.RootScopePath + relative
+// checkFence returns an error if one of the checkpoints comes from a later group than that with the given number.
+func checkFence(checkpoints []string, own uint64) error {
+	for _, name := range checkpoints {
+		if fence := fenceOf(name); fence > own {
+			return errorf(allreduce.ErrEvicted, "a later group or run has written %s, and this one has the fencing number %d; "+
+				"stop the older copy of the job or, if a clock was ahead, remove %q from the names of those files",
+				name, own, fmt.Sprint(fenceLabel, fence))
+		}
+	}
+	return nil
 }
 
 // renumber returns name with a sequence number above those of the existing checkpoints.
@@ -243,13 +399,54 @@ func renumber(name string, existing []string) (string, error) {
 	return fmt.Sprintf(format, next, rest), nil
 }
 
-func syncAndRename(from, to string) error {
-	f, err := os.Open(from)
+// publish moves the files of a checkpoint, and returns once they would survive a loss of power.
+func publish(from, to string) error {
+	for _, suffix := range suffixes {
+		if err := syncPath(from + suffix); err != nil {
+			return err
+		}
+		if err := os.Rename(from+suffix, to+suffix); err != nil {
+			return err
+		}
+	}
+
+	_ = syncPath(filepath.Dir(to)) // some file systems cannot sync a directory
+	return nil
+}
+
+func syncPath(path string) error {
+	f, err := os.Open(path)
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(f.Sync(), f.Close()); err != nil {
-		return err
+	return errors.Join(f.Sync(), f.Close())
+}
+
+// deleteOldest deletes as many of the checkpoints before the latest as exceed h.keep.
+func (h handler) deleteOldest(earlier []string) error {
+	for ; h.keep > 0 && len(earlier)+1 > h.keep; earlier = earlier[1:] {
+		for _, suffix := range slices.Backward(suffixes) {
+			if err := os.RemoveAll(filepath.Join(h.Dir(), earlier[0]+suffix)); err != nil {
+				return err
+			}
+		}
 	}
-	return os.Rename(from, to)
+	return nil
+}
+
+// deleteLeftovers deletes the parts of checkpoints that the writers of earlier groups did not complete or remove.
+func (h handler) deleteLeftovers(fence uint64) error {
+	entries, err := os.ReadDir(h.Dir())
+	for _, entry := range entries {
+		name := entry.Name()
+		base, isData := strings.CutSuffix(name, checkpoint.BinDataSuffix)
+		isIndex := func(other os.DirEntry) bool { return other.Name() == base+checkpoint.JsonNameSuffix }
+
+		isEarlier := fenceOf(name) > 0 && fenceOf(name) < fence
+		isOrphan := isData && isEarlier && !slices.ContainsFunc(entries, isIndex)
+		if isOrphan || (isEarlier && strings.HasPrefix(name, stagingPrefix)) {
+			_ = os.RemoveAll(filepath.Join(h.Dir(), name)) // its writer may still be adding to it
+		}
+	}
+	return err
 }

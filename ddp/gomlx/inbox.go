@@ -61,24 +61,42 @@ func (in inbox) discard() {
 	clear(in.entries)
 }
 
-// deliver makes t, an argument of Restore, the variable at path. It creates the variable if need be.
-func (in inbox) deliver(store *model.Store, path string, t ddp.Tensor) (err error) {
+// move makes a variable of a temporary store the entry of the same name, and returns its memory.
+func (in inbox) move(from *model.Store, name string) ([]byte, error) {
+	v := from.GetVariable(name)
+	if v == nil {
+		return nil, fmt.Errorf("variable %s is missing", name)
+	}
+	value, err := v.Value()
+	if err != nil {
+		return nil, err
+	}
+
+	e := inboxEntry{value: value}
+	err = withBytes(value, func(data []byte) { e.data = data })
+	in.entries[name] = e
+	return e.data, err
+}
+
+// deliver makes t, an argument of Restore, the variable at path, which it returns. It creates the variable if
+// need be. The result is nil only if neither the store nor the inbox has it.
+func (in inbox) deliver(store *model.Store, path string, t ddp.Tensor) (v *model.Variable, err error) {
 	e, found := in.entries[t.Name]
 	delete(in.entries, t.Name)
+	v = store.GetVariable(path)
 
 	// If t is not the entry, the variable is equal already, and the entry is from a source that has failed.
 	received := found && (len(t.Data) == 0 || mem.Overlap(mem.Bytes(e.data), mem.Bytes(t.Data)))
 	if !received {
-		return nil
+		return v, nil
 	}
 
 	frozen := strings.HasPrefix(t.Type, frozenPrefix)
-	v := store.GetVariable(path)
 	switch {
 	case v == nil:
 		v, err = store.CreateVariable(path, e.value)
 	case !v.Shape().Equal(e.value.Shape()):
-		return mismatchf("variable %s is %v on this rank, but %v in the job; use the same model on all ranks",
+		return nil, fmt.Errorf("variable %s is %v in the program, but %v in the state; use the same model",
 			path, v.Shape(), e.value.Shape())
 	case frozen:
 		// No step consumes the old tensor, so the program may still be using it, for example as a table.
@@ -87,9 +105,9 @@ func (in inbox) deliver(store *model.Store, path string, t ddp.Tensor) (err erro
 		err = v.SetValue(e.value)
 	}
 	if err != nil {
-		return fmt.Errorf("set variable %s: %w", path, err)
+		return nil, fmt.Errorf("set variable %s: %w", path, err)
 	}
 
 	v.SetTrainable(!frozen)
-	return nil
+	return v, nil
 }

@@ -27,9 +27,9 @@ type loader struct {
 	checksum   uint32 // of the samples of this step's check, or 0 if none was due
 }
 
-// isDue reports whether a step has a check. synchronized is true, among other times, if ranks have just joined.
-func (l *loader) isDue(step int, synchronized bool) bool {
-	return l.checkEvery > 0 && (step < checkedSteps || step%l.checkEvery == 0 || synchronized)
+// isDue reports whether a step has a check.
+func (l *loader) isDue(step int, justAdmitted bool) bool {
+	return l.checkEvery > 0 && (step < checkedSteps || step%l.checkEvery == 0 || justAdmitted)
 }
 
 // begin returns the divided batch of a step, with the rows [first, end). due is the same on all ranks.

@@ -38,10 +38,14 @@ func (r *reader) advance() error {
 	return err
 }
 
-// restart reads the first batch of another pass.
-func (r *reader) restart() error {
-	r.close()
-	return r.advance()
+// skipTo reads on until r.ahead is the batch with the given index, or the pass has ended.
+func (r *reader) skipTo(index int) error {
+	for r.ahead != nil && r.read <= index {
+		if err := r.advance(); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // takeAhead returns r.ahead, of which the caller takes ownership.
@@ -63,8 +67,6 @@ func (r *reader) close() {
 	if r.stop != nil {
 		r.stop()
 	}
-	r.pull = nil
-	r.read = 0
 }
 
 // newSharedBatch returns a batch of which this rank has all rows.

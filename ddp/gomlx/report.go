@@ -6,11 +6,11 @@ import (
 	"github.com/gomlx/gomlx/ml/train"
 )
 
-// reportLoopStep is a hook that passes a loop's loss and length to the job's scheduler.
-func (b *Backend) reportLoopStep(loop *train.Loop, results []*tensors.Tensor) error {
+// reportLoopStep passes a loop's loss and length to the job's scheduler.
+func (b *Backend) reportLoopStep(loop *train.Loop, results []*tensors.Tensor) {
 	// The end of a run is taken for that of training only until the program has shown that it has several.
 	steps := 0
-	if b.state.calls.count == 1 && loop.EndStep >= 0 {
+	if b.calls.count == 1 && loop.EndStep >= 0 {
 		batchesLeft := loop.EndStep - loop.LoopStep - 1
 		batchesPerStep := max(loop.Trainer.NumAccumulatingSteps(), 1)
 		stepsLeft := (batchesLeft + batchesPerStep - 1) / batchesPerStep // including one that is under way
@@ -18,7 +18,6 @@ func (b *Backend) reportLoopStep(loop *train.Loop, results []*tensors.Tensor) er
 	}
 
 	b.reportLoss(results, steps)
-	return nil
 }
 
 // reportLoss passes the batch's loss, the first of a step's results, to [ddp.Job.ReportLoss]. Reading it waits

@@ -17,24 +17,24 @@ import (
 // therefore depend only on its index and on loop.LoopStep, which can seed random augmentation.
 type LoadFunc func(indices []int) (train.Batch, error)
 
-// Sample returns a dataset that loads only this rank's part of the sampler's batch for loop.LoopStep.
-// It continues at the right position after a checkpoint, on any number of ranks. If a rank fails, the
-// others load its samples. The sampler must be the same on all ranks, or the step fails with
-// allreduce.ErrMismatch.
+// Sample returns a dataset that loads only this rank's part of each batch of the sampler. If a rank fails, the
+// others load its samples. The sampler must be the same on all ranks, or the step fails with allreduce.ErrMismatch.
+//
+// The job counts the batches on which it has trained each store with each sampler, whatever the global step is.
+// RunEpochs starts with a new epoch, and other runs continue with the next batch.
 //
 // In the first 8 steps, every ddp.Config.CheckEvery steps and when a rank joins, each rank also loads up to 32
 // samples of the batch together, in halves and one by one. If they differ, the step fails with
 // allreduce.ErrInvalid, and if they differ between ranks, with allreduce.ErrMismatch.
 // With a negative CheckEvery, only their shapes are compared.
 //
-// Pass the result directly to one of loop's Run methods, as with [Backend.Shard]. For RunEpochs, a pass
-// ends with the sampler's epoch. Otherwise the dataset is endless.
+// Pass the result directly to one of loop's Run methods, as with [Backend.Shard].
 func (b *Backend) Sample(loop *train.Loop, sampler *ddp.Sampler, load LoadFunc) train.Dataset {
-	b.state.models.unverifiedData = true
 	l := &loader{load: load, checkEvery: b.job.Config().CheckEvery}
-	return b.newDataset(loop, "sampler", func(d *shardedDataset) pass {
+	name := sampler.String()
+	return b.attach(&shardedDataset{loop: loop, name: name, key: name, seeks: true, open: func(d *shardedDataset) pass {
 		return &sampledPass{dataset: d, sampler: sampler, loader: l}
-	})
+	}})
 }
 
 // A sampledPass is a pass of Sample.
@@ -45,23 +45,18 @@ type sampledPass struct {
 }
 
 func (p *sampledPass) more() (bool, error) {
-	d := p.dataset
-	if !d.byEpochs || d.cursor.Batch == 0 { // a new pass may start at the boundary that ended the last one
-		return true, nil
-	}
-
-	epochEnds := d.loop.LoopStep%p.sampler.StepsPerEpoch() == 0
-	return !epochEnds, nil
+	return p.dataset.cursor().Batch < p.sampler.StepsPerEpoch(), nil
 }
 
 func (p *sampledPass) take() (*batch, error) {
 	job := p.dataset.backend.Job()
-	step := p.dataset.loop.LoopStep
+	c := p.dataset.cursor()
+	step := c.Epoch*p.sampler.StepsPerEpoch() + c.Batch
 	indices := slices.Clone(p.sampler.Batch(step))
 
 	// A rank without rows loads one for the shapes and the tables.
 	part := share(len(indices), job.Rank(), job.Size())
-	due := p.loader.isDue(step, p.dataset.backend.state.replica.justSynchronized)
+	due := p.loader.isDue(step, p.dataset.backend.justAdmitted)
 	x, err := p.loader.begin(due, indices, part.First, max(part.End, 1))
 	if err != nil {
 		return nil, err
@@ -69,7 +64,7 @@ func (p *sampledPass) take() (*batch, error) {
 
 	x.advice = "have different samplers, or their function returns different samples, shapes, scalars or tables; " +
 		"pass the same size, batch size and seed to ddp.NewSampler on all ranks, pass what selects the data to " +
-		"Backend.Register, or use Backend.Shard if those tensors depend on the batch"
+		"Backend.Resume, or use Backend.Shard if those tensors depend on the batch"
 	x.checksum = func() (uint32, error) {
 		// Each rank loads other rows, so the ranks compare the indices and the samples of a check.
 		sum, err := x.checksumWithoutRows()

@@ -2,126 +2,134 @@ package gomlx
 
 import (
 	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"weak"
 
 	"github.com/gomlx/gomlx/ml/model"
 
 	"github.com/ringo-ccl/ringo/ddp"
 )
 
-// state is the ddp.Restorer that the backend passes to Job.Next. Its tensors are the encoded position,
-// the variables of the current replica, and those of the registered stores.
+// state is all that a program needs in order to continue: the declared values and stores, and its position. It
+// has one form, a list of tensors that begins with a header, whether it goes to another rank or to a checkpoint.
+//
+// In a program that does not call Resume, the state is the store that is being trained. It is compared and, at
+// the start, copied, but never loaded.
 type state struct {
-	job      *ddp.Job
+	backend *Backend
+	inbox   inbox
+	records map[weak.Pointer[model.Store]]*storeRecord
+
+	declared bool // the program has called Resume
+	values   values
+	stores   []*model.Store // that of the checkpoints comes first
 	position position
-	replica  *replica // of the latest call
-	batch    *batch   // of a call of TrainStep, while it starts the step
-	registry registry
-	models   models
-	calls    calls
-	inbox    inbox
 
-	// received is the job's state in the phase holding, and otherwise nil.
-	received []ddp.Tensor
-
-	stepBegun   bool  // Job.Next has succeeded for the coming update
-	interrupted bool  // the latest run ended with a dataset error, which other ranks may not have had
-	err         error // of the latest Job.Next, or why this rank has left
+	replica *replica     // of the latest call
+	metrics *model.Store // holds the loaded training metrics until there is a replica
+	loading bool         // Resume is running
 }
 
-// A position is the part of the state that is not a variable. It is encoded with encoding/gob.
-type position struct {
-	Cursor       cursor
-	Orders       orders
-	SeveralLoops bool // have trained the same store; see loopHistory
-	Resumable    bool // a program that starts with the registered values reaches the current call first
-
-	Requested           []string       // the directories in which requests have been served
-	SavedAt             map[string]int // by directory, ddp.Job.Admissions at the latest checkpoint
-	LeaderChangesValues bool           // a hook of OnRankZero has changed a registered value
-
-	// These are filled in only for sending.
-	Variables   int                        // the number of tensors of the replica
-	Registered  map[string][]byte          // see registry.encode
-	Params      hyperparameters            // of the replica's store
-	StoreParams map[string]hyperparameters // of the registered stores, by name
-	Header      []byte                     // of the batch, in TrainStep
-	Alternating int                        // see models
-	Stranded    bool                       // see models.anyStranded; only for joining ranks
+func newState(b *Backend) state {
+	return state{
+		backend: b,
+		inbox:   newInbox(b),
+		records: map[weak.Pointer[model.Store]]*storeRecord{},
+		metrics: model.NewStore(),
+	}
 }
 
-const positionName = "position"
+// A stateHeader is the part of the state that is not a variable. It is encoded with encoding/gob.
+type stateHeader struct {
+	Version  int
+	Step     int // of the job
+	Position position
+	Values   []encodedValue
+	Stores   []storeHeader // of the declared stores
+}
 
-// Tensors implements ddp.State.
-func (s *state) Tensors() ([]ddp.Tensor, error) {
-	if s.phase() == holding { // the older ranks have failed, or the state is being checked
-		return s.received, nil
+// stateVersion changes whenever a stateHeader or a manifest changes its meaning.
+const stateVersion = 1
+
+// headerName is the name of the tensor that holds the stateHeader.
+const headerName = ownPath + "header"
+
+type storeHeader struct {
+	Params        map[string]any // the hyperparameters, which schedules and searches may have changed
+	Cursors       map[string]cursor
+	Uninitialized []string // the paths of the variables without a value
+}
+
+func (s *state) recordOf(store *model.Store) *storeRecord {
+	key := weak.Make(store)
+	if s.records[key] == nil {
+		// Forget the stores that the program has dropped.
+		maps.DeleteFunc(s.records, func(p weak.Pointer[model.Store], _ *storeRecord) bool { return p.Value() == nil })
+		s.records[key] = newStoreRecord()
+	}
+	return s.records[key]
+}
+
+// allStores returns the declared stores, and that of the latest call.
+func (s *state) allStores() []*model.Store {
+	if s.replica == nil || slices.Contains(s.stores, s.replica.trainer.Store()) {
+		return s.stores
+	}
+	return append(slices.Clip(s.stores), s.replica.trainer.Store())
+}
+
+// storePrefix returns what precedes the paths of the i-th store in the names of the state.
+func storePrefix(i int) string {
+	if i == 0 {
+		return ""
+	}
+	return fmt.Sprint(ownPath, "store_", i+1)
+}
+
+func (s *state) variables() (list variables) {
+	for i, store := range s.allStores() {
+		list = append(list, s.recordOf(store).list(store, storePrefix(i))...)
 	}
 
-	variables, err := s.replica.Tensors()
+	if s.replica != nil {
+		return append(list, s.replica.metrics()...)
+	}
+	for v := range s.metrics.IterVariables() {
+		list = append(list, variable{Variable: v, name: v.Path(), local: true})
+	}
+	return list
+}
+
+// offer makes all variables of this rank the shared ones, unless Restore then replaces them.
+func (s *state) offer() {
+	for _, store := range s.allStores() {
+		s.recordOf(store).offer(store)
+	}
+}
+
+func (s *state) encodeHeader() ([]byte, error) {
+	values, err := s.values.encode()
 	if err != nil {
 		return nil, err
 	}
-	registered, err := s.registry.encode()
-	if err != nil {
-		return nil, err
-	}
-	otherVariables, err := s.registry.variables()
-	if err != nil {
-		return nil, err
-	}
 
-	p := s.position
-	p.Variables = len(variables)
-	p.Registered = registered
-	p.Params = hyperparametersOf(s.replica.trainer.Store())
-	p.StoreParams = s.registry.hyperparameters()
-	p.Alternating = s.models.alternating
-
-	// anyStranded may run the garbage collector, so ask only if the answer decides whether a rank can join.
-	p.Stranded = s.job.SendingState() && p.Resumable && s.models.anyStranded(&s.registry)
-
-	p.Header = nil
-	if s.batch != nil && s.job.SendingState() {
-		if p.Header, err = s.batch.encodeHeader(); err != nil {
-			return nil, err
-		}
+	h := stateHeader{Version: stateVersion, Step: s.backend.job.Step(), Position: s.backend.calls.position(), Values: values}
+	for _, store := range s.stores {
+		h.Stores = append(h.Stores, storeHeader{
+			Params:        hyperparametersOf(store),
+			Cursors:       s.recordOf(store).cursors,
+			Uninitialized: uninitializedOf(store),
+		})
 	}
-
-	encoded, err := encode(p)
-	if err != nil {
-		return nil, err
-	}
-	list := []ddp.Tensor{{Name: positionName, Data: encoded, Local: true}}
-	return append(append(list, variables...), otherVariables...), nil
+	return encode(h)
 }
-
-// Allocate implements ddp.Restorer.
-func (s *state) Allocate(t ddp.Tensor, size int) ([]byte, error) {
-	if t.Name == positionName {
-		return make([]byte, size), nil
-	}
-	return s.inbox.allocate(t)
-}
-
-// Restore implements ddp.Restorer.
-func (s *state) Restore(list []ddp.Tensor) error {
-	var p position
-	valid := len(list) > 0 && list[0].Name == positionName && decode(list[0].Data, &p) == nil
-	if !valid || p.Variables < 0 || p.Variables >= len(list) {
-		return errors.New("it does not come from this version of the GoMLX adapter")
-	}
-
-	s.position = p
-	s.received = list
-	return nil
-}
-
-// hyperparameters holds those of a store, by path. Schedules and searches may have changed them.
-type hyperparameters = map[string]any
 
 // hyperparametersOf returns those whose types encoding/gob can decode without registration.
-func hyperparametersOf(store *model.Store) hyperparameters {
-	params := hyperparameters{}
+func hyperparametersOf(store *model.Store) map[string]any {
+	params := map[string]any{}
 	for path, value := range store.IterParams() {
 		switch value.(type) {
 		case bool, string, float32, float64, int, int8, int16, int32, int64, uint, uint8, uint16, uint32, uint64,
@@ -133,131 +141,139 @@ func hyperparametersOf(store *model.Store) hyperparameters {
 	return params
 }
 
-// receiveRegistered sets one registered value or store from the received state.
-func (s *state) receiveRegistered(name string) error {
-	if store := s.registry.stores[name]; store != nil && s.job.JoinedAt() > 0 {
-		store.SetParams(s.position.StoreParams[name])
+func uninitializedOf(store *model.Store) (paths []string) {
+	for v := range store.IterVariables() {
+		if !v.HasValue() {
+			paths = append(paths, v.Path())
+		}
 	}
-	return s.registry.decode(name, s.position.Registered, s.received[1+s.position.Variables:], s.inbox)
+	return paths
 }
 
-// apply hands the received state to the program, which ends the phase holding.
-func (s *state) apply(joined bool) error {
-	for name := range s.position.Registered {
-		if !s.registry.has(name) {
-			return mismatchf("the job has registered %q, but this rank has not; call Register before the first step", name)
-		}
+// Tensors implements ddp.State.
+func (s *state) Tensors() ([]ddp.Tensor, error) {
+	if s.backend.IsFinalized() {
+		return nil, invalidf("the backend has been finalized")
 	}
 
-	if joined {
-		// Register has already set the registered values and stores, but the program may have configured
-		// the stores since.
-		s.replica.trainer.Store().SetParams(s.position.Params)
-		for name, store := range s.registry.stores {
-			store.SetParams(s.position.StoreParams[name])
-		}
-	} else {
-		for _, name := range s.registry.names() {
-			if err := s.receiveRegistered(name); err != nil {
-				return err
-			}
-		}
-		s.calls.checksum = s.registry.checksum()
+	list, err := s.variables().Tensors()
+	if err != nil {
+		return nil, err
 	}
-
-	s.models.alternating = s.position.Alternating
-	variables := s.received[1:][:s.position.Variables]
-	s.received = nil
-	return s.replica.Restore(variables)
+	header, err := s.encodeHeader()
+	if err != nil {
+		return nil, err
+	}
+	return slices.Insert(list, 0, headerTensor(header)), nil
 }
 
-// prepare gives all ranks the variables of r and, for training, starts a step unless gradients are being
-// accumulated. On a joining rank, it moves b.state.position to that of the job.
-func (b *Backend) prepare(r *replica, training bool) error {
-	s := &b.state
-	if training && errors.Is(s.err, ddp.ErrStopped) {
-		return errTrainsAfterStop
+func headerTensor(header []byte) ddp.Tensor {
+	return ddp.Tensor{Name: headerName, Data: header, Local: true}
+}
+
+// Allocate implements ddp.Restorer.
+func (s *state) Allocate(t ddp.Tensor, size int) ([]byte, error) {
+	if t.Name == headerName {
+		return make([]byte, size), nil
+	}
+	return s.inbox.allocate(t)
+}
+
+// Restore implements ddp.Restorer.
+func (s *state) Restore(list []ddp.Tensor) error {
+	if s.loading {
+		return s.load(list)
 	}
 
-	switched := r != s.replica
-	s.replica = r
-
-	if s.phase() == active {
-		if err := b.refresh(r, switched); err != nil {
+	// The job's first step is starting, at the same place on all ranks.
+	for i, store := range s.allStores() {
+		if _, err := s.recordOf(store).restore(store, storePrefix(i), list, s.inbox); err != nil {
 			return err
 		}
 	}
+	return s.restoreMetrics(list)
+}
 
-	var nextErr error
-	beginsStep := training && !s.stepBegun
-	if beginsStep || !b.job.Started() {
-		b.job.SetAdmitting(training && s.calls.admission != deferred)
-		nextErr = b.next()
+func decodeHeader(list []ddp.Tensor) (h stateHeader, err error) {
+	valid := len(list) > 0 && list[0].Name == headerName && decode(list[0].Data, &h) == nil
+	if !valid || h.Version != stateVersion || h.Step < 0 {
+		return h, errors.New("the state does not come from this version of the GoMLX adapter")
 	}
+	return h, nil
+}
 
-	// After a stop, the ranks still have the job's state, and may have to save it.
-	if nextErr != nil && !errors.Is(nextErr, ddp.ErrStopped) {
-		return nextErr
-	}
-	if s.phase() == holding {
-		if err := s.apply(b.job.JoinedAt() > 0); err != nil {
-			return b.leave(err)
-		}
-	}
-	if !r.isCurrent() { // Next has copied it
-		r.markSynchronized()
-	}
-	if err := b.synchronizeStores(); err != nil {
+// load replaces the whole state. The tensors that differ from the program's variables are in the inbox.
+func (s *state) load(list []ddp.Tensor) error {
+	h, err := decodeHeader(list)
+	if err != nil {
 		return err
 	}
-	s.inbox.discard()
+	if obstacle := h.Position.obstacle(); obstacle != "" {
+		return errors.New(obstacle)
+	}
+	if len(h.Stores) != len(s.stores) {
+		return fmt.Errorf("the state has %d stores, but the program declares %d", len(h.Stores), len(s.stores))
+	}
+	if err := s.values.decode(h.Values); err != nil {
+		return err
+	}
 
-	if training && b.job.SaveRequested() {
-		if err := b.saveDue(); err != nil {
+	for i, store := range s.stores {
+		if err := s.loadStore(store, h.Stores[i], storePrefix(i), list); err != nil {
 			return err
 		}
 	}
-	return nextErr
+	if err := s.restoreMetrics(list); err != nil {
+		return err
+	}
+
+	s.position = h.Position
+	if job := s.backend.job; !job.Started() && !job.Joining() {
+		return job.SetStep(h.Step)
+	}
+	return nil
 }
 
-// refresh synchronizes or checks a replica that Job.Next has not covered, because it was not in use.
-func (b *Backend) refresh(r *replica, switched bool) error {
-	if !r.isCurrent() {
-		return r.synchronize()
+// loadStore makes a store equal to one of the state.
+func (s *state) loadStore(store *model.Store, h storeHeader, prefix string, list []ddp.Tensor) error {
+	record := s.recordOf(store)
+	restored, err := record.restore(store, prefix, list, s.inbox)
+	if err != nil {
+		return err
 	}
-	if !switched {
-		return nil
-	}
-	b.state.models.add(r)
 
-	every := b.job.Config().CheckEvery
-	if every < 0 || b.job.Step()-r.checkedAt < every {
-		return nil
+	// Any other variable comes from another checkpoint, such as the best one, or from an earlier stage.
+	for _, attached := range handlersOf(store) {
+		attached.dropLoadedValues()
 	}
-	r.checkedAt = b.job.Step()
-	return b.job.Check(b.ctx, r)
-}
-
-// next calls Job.Next.
-func (b *Backend) next() error {
-	s := &b.state
-	if s.phase() == starting {
-		// The rank with the latest checkpoint provides the state.
-		s.replica.offerVariables()
-		if err := b.job.SetStep(int(s.replica.trainer.GlobalStep())); err != nil {
-			return err
+	for path, v := range variablesByPath(store) {
+		switch {
+		case restored[path] || !v.HasValue() || strings.HasPrefix(path, metricsPath):
+		case slices.Contains(h.Uninitialized, path):
+			err = errors.Join(err, v.Reset())
+		default:
+			err = errors.Join(err, store.DeleteVariable(path))
 		}
 	}
 
-	s.models.collected = false // the program may have dropped a store since the previous step
-	s.err = b.job.Next(b.ctx, s)
-	s.stepBegun = s.err == nil
-	b.warnOfLateLeader()
-	return s.err
+	store.SetParams(h.Params)
+	clear(record.cursors)
+	maps.Copy(record.cursors, h.Cursors)
+	return err
 }
 
-// endStep follows each update of the weights.
-func (b *Backend) endStep() {
-	b.job.EndStep()
-	b.state.stepBegun = false
+func (s *state) restoreMetrics(list []ddp.Tensor) error {
+	if s.replica != nil {
+		return s.replica.restoreMetrics(list)
+	}
+
+	for _, t := range list {
+		if !strings.HasPrefix(t.Name, sharedMetricsPath) {
+			continue
+		}
+		if _, err := s.inbox.deliver(s.metrics, t.Name, t); err != nil {
+			return err
+		}
+	}
+	return nil
 }

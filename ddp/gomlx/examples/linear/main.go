@@ -46,7 +46,7 @@ func run() error {
 	adam := optimizer.Adam().LearningRate(0.1).Done()
 	trainer := train.NewTrainer(backend, store, line, loss.MeanSquaredError, adam, nil, nil)
 	loop := train.NewLoop(trainer)
-	_, err = loop.RunEpochs(backend.Shard(loop, data), 100) // instead of data
+	_, err = loop.RunEpochs(backend.Shard(loop, gomlx.Epochs(data)), 100) // instead of data
 	if err != nil {
 		return err
 	}

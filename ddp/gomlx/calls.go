@@ -1,0 +1,330 @@
+package gomlx
+
+// A call is a run of a loop, or a TrainStep. The job passes on its state, stops, and writes the checkpoints of a
+// schedule only in Job.Next, just before a step. The state then describes the call to which that step belongs.
+//
+// A program that resumes runs from its start, and its first call must be that one. Only the program can see to
+// that, so this file has two duties: to verify the first call after Resume and move it to the right step, and to
+// notice beforehand if a call could not be the first (docs/adr/training.md).
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"weak"
+)
+
+// A position says where a program is in its training. It is part of the state.
+type position struct {
+	Call       call // the latest one; zero if the program has moved past it
+	Undeclared bool // the program has trained a store that is not part of the state
+}
+
+// obstacle returns why no program can resume at p, or "".
+func (p position) obstacle() string {
+	if p.Undeclared {
+		return "the program has trained a store that it has not passed to Resume"
+	}
+	return p.Call.Obstacle
+}
+
+// A callKind is the method by which the program trains.
+type callKind uint8
+
+const (
+	noCall callKind = iota
+	runSteps
+	runToGlobalStep
+	runEpochs
+	trainStep
+)
+
+func (k callKind) String() string {
+	switch k {
+	case runSteps:
+		return "RunSteps"
+	case runToGlobalStep:
+		return "RunToGlobalStep"
+	case runEpochs:
+		return "RunEpochs"
+	case trainStep:
+		return "TrainStep"
+	}
+	return "no call"
+}
+
+// A callStatus says how far a call has come.
+type callStatus uint8
+
+const (
+	finished callStatus = iota
+	aborted             // by an error of a hook, with which a program may end a stage or pause its training
+	running             // also after a stop, or an error of the dataset
+)
+
+// A call describes one call of the program.
+type call struct {
+	// These identify it.
+	Kind    callKind
+	Store   int     // the index among the declared stores, or -1
+	Dataset string  // see shardedDataset.key
+	Batch   uint32  // the checksum of the batch of TrainStep
+	Target  int     // the argument of RunToGlobalStep
+	Fields  []field // the declared values at the start of a run
+
+	Status           callStatus
+	Start, Step, End int // of the loop; Step is the next one
+	Epochs           int // that RunEpochs has completed
+
+	Counted  bool   // see calls.beginsIteration
+	Obstacle string // why a program that resumes would not arrive here
+}
+
+func (c call) String() string {
+	if c.Kind == trainStep {
+		return fmt.Sprintf("TrainStep on store %d", c.Store+1)
+	}
+	return fmt.Sprintf("%v on store %d and dataset %q", c.Kind, c.Store+1, c.Dataset)
+}
+
+// difference returns why own, a new call, is not a repetition of c, or "".
+func (c call) difference(own call) string {
+	switch {
+	case own.Kind != c.Kind || own.Store != c.Store || own.Dataset != c.Dataset:
+		return fmt.Sprintf("the program's first call is %v", own)
+	case own.Batch != c.Batch:
+		return "the program's first call has another batch"
+	case own.Kind == runSteps && own.End != c.End && own.End-own.Start != c.End-c.Start:
+		// A program passes either the original number of steps, or the number that remains.
+		return fmt.Sprintf("it had %d steps, and now has %d (only RunToGlobalStep can change the end)", c.End-c.Start, own.End-own.Start)
+	case own.Target != c.Target && c.Status == finished:
+		return "it has reached its target"
+	}
+	return ""
+}
+
+// maxDeferral is the number of steps for which the job puts off Job.Next while no program could resume there. It
+// covers one iteration of a program that alternates between trainers, and limits the delay of a stop.
+const maxDeferral = 16
+
+// calls follows the calls of the program. Those that a hook makes are not among them: they belong to a step.
+type calls struct {
+	backend *Backend
+	count   int
+
+	// checksum identifies the declared values at the start of the latest step, or at the end of the latest run.
+	// It is the same on all ranks.
+	checksum uint32
+	changed  bool // the values have changed between the previous call and the latest one
+	repeats  bool // a program that resumed now would make a call again that has ended
+
+	lead        weak.Pointer[replica] // of the latest Job.Next
+	resumableAt int                   // the job's step at the latest Job.Next without an obstacle
+	warned      bool
+
+	backup      backup  // from Resume until the first call, if the state has one
+	loaded      []field // the declared values in backup
+	interrupted bool    // the latest run has ended with an error of its dataset, which other ranks may not have had
+	verifies    bool    // the next step continues a run, so its model must not have changed
+}
+
+// position returns the current position, for the state.
+func (c *calls) position() position {
+	s := &c.backend.state
+	p := s.position
+
+	// If the values have changed since the end of a call, they lead to the next one.
+	if p.Call.Status != running && !s.loading && s.values.checksum() != c.checksum {
+		p.Call = call{}
+	}
+	return p
+}
+
+// resume follows the loading of the state.
+func (c *calls) resume() (err error) {
+	s := &c.backend.state
+	c.checksum = s.values.checksum()
+	c.resumableAt = c.backend.job.Step()
+	c.backend.saves.noteHandlers()
+
+	if s.position.Call.Kind != noCall {
+		c.loaded = s.values.fields()
+		c.backup, err = s.backUp()
+	}
+	return err
+}
+
+// isCatchingUp reports whether the program has yet to reach the step at which the job is.
+func (c *calls) isCatchingUp() bool {
+	return c.backend.job.Joining() || (c.backup != nil && c.backend.state.position.Call.Status == running)
+}
+
+var errNotResumed = mismatchf("this rank cannot join the running job, because the program has not called Resume")
+
+// begin starts own, a call that trains r. It reports whether that continues the call of the position, in which
+// case the caller must also call arrive.
+func (c *calls) begin(r *replica, own call) (continues bool, err error) {
+	b, s := c.backend, &c.backend.state
+	if b.job.Joining() {
+		return false, b.leave(errNotResumed)
+	}
+
+	c.count++
+	c.changed = c.rehash()
+	if err := b.saves.checkCall(r, c.count == 1); err != nil {
+		return false, b.leave(err)
+	}
+
+	own.Store = slices.Index(s.stores, r.trainer.Store())
+	if continues, err = c.continues(own); err != nil {
+		return false, b.leave(err)
+	}
+	c.interrupted = false
+	if continues {
+		return true, nil
+	}
+
+	c.backup = nil
+	c.repeats = c.repeats && !c.changed
+	if c.repeats {
+		own.Obstacle = "nothing that the program has passed to Resume tells this call from the previous one; " +
+			"count its runs in a declared value"
+	}
+	if own.Kind != trainStep {
+		own.Fields = s.values.fields()
+	}
+	own.Status = running
+	own.Counted = s.position.Call.Counted
+
+	s.position.Call = own
+	s.position.Undeclared = s.position.Undeclared || own.Store < 0
+	return false, nil
+}
+
+// rehash updates c.checksum, and reports whether it has changed.
+func (c *calls) rehash() (changed bool) {
+	previous := c.checksum
+	c.checksum = c.backend.state.values.checksum()
+	return c.checksum != previous
+}
+
+// continues reports whether own continues the call of the position, which it then updates.
+func (c *calls) continues(own call) (bool, error) {
+	if c.backup == nil && !c.interrupted {
+		return false, nil
+	}
+
+	last := &c.backend.state.position.Call
+	difference := cmp.Or(last.difference(own), c.valueDifference())
+	switch {
+	case difference != "" && c.isCatchingUp():
+		return false, mismatchf("cannot resume %v: %s; let the values that the program passes to Resume lead to the call "+
+			"that was interrupted, and update them after the work that they record", *last, difference)
+	case difference != "":
+		return false, nil
+	case own.Start != last.Step && last.Status != finished:
+		// GoMLX has given the loop's step to hooks such as those of EveryNSteps.
+		return false, mismatchf("cannot resume %v at step %d, because the loop starts at step %d; build checkpoint handlers "+
+			"before Resume, create loops after it, and reset the global step only after a run", *last, last.Step, own.Start)
+	}
+
+	if own.Target != last.Target {
+		last.Target = own.Target
+		last.End = own.End
+	}
+	return true, nil
+}
+
+// valueDifference describes a declared value that the program has changed since Resume, or returns "". A program
+// may have set a value as it did before the interrupted run, such as a sum that the hooks add to.
+func (c *calls) valueDifference() string {
+	if !c.changed {
+		return ""
+	}
+
+	s := &c.backend.state
+	atStart := s.position.Call.Fields
+	for i, f := range s.values.fields() {
+		isReset := i < len(atStart) && f == atStart[i]
+		if !isReset && (c.backup == nil || f != c.loaded[i]) {
+			return "the program has changed " + f.Name + " on its way there"
+		}
+	}
+	return ""
+}
+
+// arrive completes the start of a call that continues the position, after any hooks of that start.
+func (c *calls) arrive(r *replica) error {
+	b, s := c.backend, &c.backend.state
+	if c.backup == nil {
+		return nil
+	}
+
+	s.replica = r
+	err := s.revert(c.backup)
+	c.backup = nil
+	if err != nil {
+		return b.leave(err)
+	}
+
+	c.rehash()
+	c.lead = weak.Make(r)
+	c.verifies = s.position.Call.Step > s.position.Call.Start && !b.job.Started()
+	return nil
+}
+
+// isDue reports whether the job calls Job.Next before the coming step, which trains r.
+func (c *calls) isDue(r *replica) bool {
+	b, s := c.backend, &c.backend.state
+	switch {
+	case r.accumulating: // the trainer's count of batches is not part of the state
+		return false
+	case !s.declared || s.position.Undeclared || !b.job.Started() || b.job.Step()-c.resumableAt >= maxDeferral:
+		return true
+	}
+	return s.position.Call.Obstacle == "" && c.beginsIteration(r)
+}
+
+// beginsIteration reports whether the coming step is likely to be the first that a program takes after it has
+// resumed. In a loop, every step is. A program may call TrainStep several times before it counts an iteration, in a
+// declared value or by the global step. If the answer is wrong, the first call after Resume fails.
+func (c *calls) beginsIteration(r *replica) bool {
+	current := c.backend.state.position.Call
+	return current.Kind != trainStep || (r == c.lead.Value() && (c.changed || !current.Counted))
+}
+
+// beforeNext precedes Job.Next for a step that trains r.
+func (c *calls) beforeNext(r *replica) {
+	b, s := c.backend, &c.backend.state
+	c.lead = weak.Make(r)
+	s.position.Call.Counted = c.changed || (c.count == 1 && len(s.values) > 0)
+
+	obstacle := s.position.obstacle()
+	if obstacle == "" {
+		c.resumableAt = b.job.Step()
+	} else if s.declared && !c.warned {
+		c.warned = true
+		b.logOnLeader().Warn("no rank can join here, and no restart can resume here", "step", b.job.Step(), "cause", obstacle)
+	}
+}
+
+// end records the end of a run. reached reports whether RunToGlobalStep would do nothing if it were called again.
+func (c *calls) end(status callStatus, reached bool) {
+	p := &c.backend.state.position
+	p.Call.Status = status
+	c.repeats = c.repeats || !reached
+
+	// A hook that ends a run may have recorded that in a declared value.
+	if changed := c.rehash(); changed && status == aborted {
+		p.Call = call{}
+	}
+}
+
+// checkEnd returns an error if the program closes the job without having continued the interrupted call.
+func (c *calls) checkEnd() error {
+	if c.backup == nil || !c.isCatchingUp() {
+		return nil
+	}
+	return mismatchf("the program has ended without continuing %v, which was interrupted; update declared values after "+
+		"the work that they record, and do not call Resume only to evaluate a checkpoint", c.backend.state.position.Call)
+}

@@ -1,0 +1,87 @@
+package gomlx
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+
+	"github.com/gomlx/gomlx/core/tensors"
+	"github.com/gomlx/gomlx/ml/train"
+)
+
+// OnRankZero returns a hook that calls f on one rank only, the leader; see [ddp.Job.IsLeader]. It is for output,
+// such as a line of a log. If the leader fails in f, its successor calls f again.
+//
+// The other ranks wait for f, so the hook must fire on all of them at the same step, as those of
+// train.EveryNSteps do. In a hook that fires by the clock, test IsLeader instead.
+//
+// f must not change the state or communicate. Its error is returned on all ranks, on the others only as text, so a
+// hook that stops early belongs on all ranks.
+func (b *Backend) OnRankZero(f train.OnStepFn) train.OnStepFn {
+	return func(loop *train.Loop, results []*tensors.Tensor) error {
+		if b.calls.isCatchingUp() {
+			return b.err
+		}
+
+		const eligible = true
+		_, err := b.onOneRank(forOutput, eligible, func() (string, error) {
+			before := b.state.values.checksum()
+			err := f(loop, results)
+			if b.state.values.checksum() != before {
+				err = invalidf("a hook of OnRankZero has changed a declared value on one rank only; run it on all ranks")
+			}
+			return "output", err
+		})
+		return err
+	}
+}
+
+// An outcome is what one rank tells the others about its work. It is encoded with encoding/gob.
+type outcome struct{ Subject, Failure string }
+
+// onOneRank calls f on the most senior of the eligible ranks, and on the next one if that one fails. It returns
+// the results of f on all ranks. subject is empty if no rank is eligible, or if this one has left the job.
+func (b *Backend) onOneRank(p purpose, eligible bool, f func() (subject string, err error)) (subject string, err error) {
+	// The chosen rank remains the most senior one for as long as it survives, so it calls f only once.
+	var own, result outcome
+	var ownErr error
+
+	err = transact(b, p, eligible, func(r round[bool]) error {
+		result = outcome{}
+		chosen := r.SeniorAmong(func(rank int) bool { return r.notes[rank] })
+		if chosen < 0 {
+			return nil
+		}
+
+		if chosen == r.Group().Rank() && own.Subject == "" {
+			if own.Subject, ownErr = f(); ownErr != nil {
+				own.Failure = fmt.Sprintf("ddp/gomlx: rank %d: %v", r.LaunchRank(chosen), ownErr)
+			}
+		}
+
+		encoded, err := encode(own)
+		if err != nil {
+			return err
+		}
+		if encoded, err = r.broadcast(encoded, chosen); err != nil {
+			return err
+		}
+		return decode(encoded, &result)
+	})
+
+	switch {
+	case err != nil:
+		return "", err
+	case ownErr == nil && result.Failure != "":
+		return result.Subject, errors.New(result.Failure)
+	}
+	return result.Subject, ownErr
+}
+
+// logOnLeader returns a logger for what all ranks observe alike.
+func (b *Backend) logOnLeader() *slog.Logger {
+	if b.job.IsLeader() {
+		return b.job.Logger()
+	}
+	return slog.New(slog.DiscardHandler)
+}

@@ -1,0 +1,177 @@
+package gomlx
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/gomlx/gomlx/core/tensors"
+	"github.com/gomlx/gomlx/ml/model"
+	"github.com/gomlx/gomlx/ml/train"
+	"github.com/gomlx/gomlx/ml/train/optimizer"
+
+	"github.com/ringo-ccl/ringo/ddp"
+)
+
+// TrainStep replaces trainer.TrainStep in a program without a train.Loop. All ranks pass the same whole
+// batch, and divide it as with [Backend.Shard]. Like trainer.TrainStep, it takes ownership of the batch.
+// It also returns the errors of [ddp.Job.Next].
+//
+// Select the batches and end the loop by trainer.GlobalStep, or by a counter that was passed to [Backend.Resume].
+// If the program makes several calls before it increments that counter, the job stops and admits ranks only at
+// the first of them, for up to 16 steps in a row.
+func (b *Backend) TrainStep(trainer *train.Trainer, data train.Batch) ([]*tensors.Tensor, error) {
+	r, err := b.replicaOf(trainer)
+	if err != nil {
+		return nil, err
+	}
+	x, err := newSharedBatch(data)
+	if err != nil {
+		return nil, err
+	}
+	defer x.release()
+
+	x.replica = r
+	x.training = true
+	x.advice = "have passed different batches to TrainStep; pass the whole batch on all ranks, and select it by " +
+		"trainer.GlobalStep or by a counter that was passed to Backend.Resume"
+
+	nested := len(loopMethods()) > 0
+	if err := b.startTrainStep(x, nested); err != nil {
+		return nil, err
+	}
+	if !nested { // only the program knows which call follows
+		defer func() { b.state.position.Call = call{Counted: b.state.position.Call.Counted} }()
+	}
+
+	placeholders, err := x.placeholders()
+	if err != nil {
+		return nil, err
+	}
+	results, err := trainer.TrainStep(placeholders)
+	if err != nil {
+		return nil, err
+	}
+
+	b.reportLoss(results, 0)
+	return results, nil
+}
+
+func (b *Backend) startTrainStep(x *batch, nested bool) (err error) {
+	own := call{Kind: trainStep}
+	if b.state.declared {
+		if own.Batch, err = x.checksum(); err != nil {
+			return err
+		}
+	}
+
+	continues, err := b.beginCall(x.replica, own, nested)
+	if err == nil && continues {
+		err = b.calls.arrive(x.replica)
+	}
+	if err != nil {
+		return err
+	}
+	return b.startStep(x.replica, nested)
+}
+
+// errTrainsAfterStop does not wrap ddp.ErrStopped, which the program has evidently taken for the end of one run.
+var errTrainsAfterStop = invalidf("the job has stopped and cannot train any more; to end only one run, " +
+	"return an error from a hook that runs on all ranks")
+
+// errEndedElsewhere is the argument of ddp.Job.FailAfterClose.
+var errEndedElsewhere = mismatchf("a rank has ended training and closed the job, but this one continues; to stop early, " +
+	"decide alike on all ranks, and pass the values that decide it, such as counters or the best loss, to " +
+	"Backend.Resume; to end all of the job's training from one rank, call Job.Stop")
+
+// beginCall is calls.begin for any call, including one that a hook makes.
+func (b *Backend) beginCall(r *replica, own call, nested bool) (continues bool, err error) {
+	switch {
+	case errors.Is(b.err, ddp.ErrStopped):
+		return false, errTrainsAfterStop
+	case b.err != nil:
+		return false, b.err
+	case !nested:
+		return b.calls.begin(r, own)
+	}
+
+	s := &b.state
+	s.position.Undeclared = s.position.Undeclared || !slices.Contains(s.stores, r.trainer.Store())
+	return false, nil
+}
+
+// use makes r the replica of the coming step or evaluation.
+func (b *Backend) use(r *replica) error {
+	s := &b.state
+	switched := r != s.replica
+	s.replica = r
+
+	switch {
+	case slices.Contains(s.stores, r.trainer.Store()):
+		return nil
+	case !b.job.Started() && !s.declared:
+		return b.offerStep(r.trainer.Store())
+	case switched:
+		return r.checkIfDue()
+	}
+	return nil
+}
+
+// offerStep makes the rank that has loaded the latest checkpoint into store the source of the initial variables.
+func (b *Backend) offerStep(store *model.Store) error {
+	if store.GetVariable(globalStepPath) == nil {
+		return nil
+	}
+	return b.job.SetStep(int(optimizer.GetGlobalStep(store)))
+}
+
+// startStep precedes each batch that trains r. A step that a hook takes is part of the step of that hook.
+func (b *Backend) startStep(r *replica, nested bool) error {
+	if err := b.use(r); err != nil {
+		return err
+	}
+	if b.stepBegun || nested || !b.calls.isDue(r) {
+		return nil
+	}
+
+	b.calls.beforeNext(r)
+	if !b.job.Started() {
+		b.state.offer()
+		b.saves.requestInitial()
+	}
+	return b.next()
+}
+
+// next calls Job.Next, and writes the checkpoints that are due. A joining rank does all of this in Resume.
+func (b *Backend) next() error {
+	admissions := b.job.Admissions()
+	b.justAdmitted = !b.job.Started()
+	b.err = b.job.Next(b.ctx, &b.state)
+	b.justAdmitted = b.justAdmitted || b.job.Admissions() != admissions
+
+	b.state.inbox.discard()
+	b.stepBegun = b.err == nil
+
+	stopped := errors.Is(b.err, ddp.ErrStopped)
+	if b.err != nil && !stopped {
+		return b.err
+	}
+
+	if b.state.loading {
+		b.calls.rehash()
+	}
+	if stopped {
+		return b.saves.stop()
+	}
+	return b.saves.beforeStep()
+}
+
+// endStep follows each batch that has trained r. updated reports whether it has changed the weights.
+func (b *Backend) endStep(r *replica, updated bool) {
+	r.accumulating = !updated
+	b.stepBegun = false
+	b.justAdmitted = false
+	b.saves.afterStep()
+	if updated {
+		b.job.EndStep()
+	}
+}

@@ -1,0 +1,267 @@
+package gomlx
+
+import (
+	"encoding"
+	"encoding/gob"
+	"fmt"
+	"math"
+	"reflect"
+	"strings"
+)
+
+// values holds the pointers that the program has passed to Resume.
+type values []reflect.Value
+
+// An encodedValue is a declared value in the state's header.
+type encodedValue struct {
+	Type string // see describeType
+	Data []byte
+}
+
+// checkValue returns an error unless encoding/gob can copy all that pointer refers to.
+func checkValue(pointer any) error {
+	v := reflect.ValueOf(pointer)
+	if v.Kind() != reflect.Pointer || v.IsNil() {
+		return fmt.Errorf("it is a %T, want a non-nil pointer", pointer)
+	}
+	if _, err := describeType(v.Type(), map[reflect.Type]bool{}); err != nil {
+		return err
+	}
+	if inner := innerPointer(v.Elem()); inner != nil {
+		return fmt.Errorf("it holds a %v, whose target would not be restored; declare that pointer itself", inner)
+	}
+
+	_, err := encode(pointer)
+	return err
+}
+
+func (list values) encode() ([]encodedValue, error) {
+	encoded := make([]encodedValue, len(list))
+	for i, pointer := range list {
+		data, err := encode(pointer.Interface())
+		if err != nil {
+			return nil, invalidf("declared value %d: %v", i+1, err)
+		}
+		encoded[i] = encodedValue{Type: typeOf(pointer), Data: data}
+	}
+	return encoded, nil
+}
+
+// decode sets the values from the result of encode in another process. After an error, it has changed none.
+func (list values) decode(encoded []encodedValue) error {
+	if len(encoded) != len(list) {
+		return fmt.Errorf("the state has %d values, but the program declares %d", len(encoded), len(list))
+	}
+
+	// The decoder leaves alone the fields that are zero in the encoding, so it needs new values.
+	decoded := make(values, len(list))
+	for i, pointer := range list {
+		if own := typeOf(pointer); own != encoded[i].Type {
+			return fmt.Errorf("value %d is a %s in the state, but a %s in the program", i+1, encoded[i].Type, own)
+		}
+		decoded[i] = reflect.New(pointer.Type().Elem())
+		if err := decode(encoded[i].Data, decoded[i].Interface()); err != nil {
+			return fmt.Errorf("value %d: %w", i+1, err)
+		}
+	}
+
+	for i, pointer := range list {
+		if hash(pointer) != hash(decoded[i]) { // otherwise the program's slices and maps stay in place
+			pointer.Elem().Set(decoded[i].Elem())
+		}
+	}
+	return nil
+}
+
+// checksum identifies the current values. It is 0 if there are none.
+func (list values) checksum() uint32 {
+	var sum uint64
+	for i, pointer := range list {
+		sum += combine(uint64(i), hash(pointer))
+	}
+	return uint32(sum ^ sum>>32)
+}
+
+// A field is a declared value or, if that is a struct, one of its fields at any depth.
+type field struct {
+	Name string
+	Hash uint64
+}
+
+func (list values) fields() (fields []field) {
+	for i, pointer := range list {
+		fields = appendFields(fields, fmt.Sprint("value ", i+1), pointer.Elem())
+	}
+	return fields
+}
+
+func appendFields(fields []field, name string, v reflect.Value) []field {
+	if v.Kind() != reflect.Struct || encodesItself(v.Type()) {
+		return append(fields, field{Name: name, Hash: hash(v)})
+	}
+
+	for f, value := range v.Fields() {
+		fields = appendFields(fields, "field "+f.Name+" of "+name, value)
+	}
+	return fields
+}
+
+// hash is equal for values that encoding/gob treats as equal. The encoding itself will not do, because it lists
+// the entries of a map in random order. Zero and empty values have the hash 0, since gob omits them.
+func hash(v reflect.Value) uint64 {
+	switch kind := v.Kind(); {
+	case v.IsZero():
+		return 0
+	case kind == reflect.Pointer || kind == reflect.Interface:
+		return hash(v.Elem())
+	case v.Type().PkgPath() != "" && encodesItself(v.Type()): // only a defined type has methods
+		return hashBytes(marshal(v))
+	case kind == reflect.Struct:
+		return hashStruct(v)
+	case kind == reflect.Slice || kind == reflect.Array:
+		return hashList(v)
+	case kind == reflect.Map:
+		return hashMap(v)
+	case kind == reflect.String:
+		return hashBytes([]byte(v.String()))
+	case v.CanInt():
+		return uint64(v.Int())
+	case v.CanUint():
+		return v.Uint()
+	case v.CanFloat():
+		return math.Float64bits(v.Float())
+	case v.CanComplex():
+		return combine(math.Float64bits(real(v.Complex())), math.Float64bits(imag(v.Complex())))
+	}
+	return 1 // true, or something that gob omits
+}
+
+func hashStruct(v reflect.Value) (sum uint64) {
+	for i := range v.NumField() {
+		if !v.Field(i).CanInterface() { // gob omits it
+			continue
+		}
+		if h := hash(v.Field(i)); h != 0 {
+			sum += combine(uint64(i), h)
+		}
+	}
+	return sum
+}
+
+func hashList(v reflect.Value) (sum uint64) {
+	// The values are hashed in each step, and may include a selection of samples or a copy of the weights.
+	element := v.Type().Elem()
+	isNumber := element.Kind() >= reflect.Bool && element.Kind() <= reflect.Complex128
+	if v.Kind() == reflect.Slice && isNumber && !encodesItself(element) {
+		size := v.Len() * int(element.Size())
+		return hashBytes(reflect.SliceAt(reflect.TypeFor[byte](), v.UnsafePointer(), size).Bytes())
+	}
+
+	for i := range v.Len() {
+		sum += combine(uint64(i), hash(v.Index(i)))
+	}
+	return sum
+}
+
+func hashMap(v reflect.Value) (sum uint64) {
+	for key, element := range v.Seq2() {
+		sum += combine(hash(key), hash(element))
+	}
+	return sum
+}
+
+func hashBytes(data []byte) uint64 { return uint64(len(data))<<32 | uint64(updateCRC32(0, data)) }
+
+// combine returns a hash of an ordered pair.
+func combine(x, y uint64) uint64 { return mix(mix(x+1) + y) }
+
+// mix is the output function of SplitMix64.
+func mix(x uint64) uint64 {
+	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
+	x = (x ^ x>>27) * 0x94d049bb133111eb
+	return x ^ x>>31
+}
+
+// encodesItself reports whether encoding/gob calls a method of t instead of copying its fields.
+func encodesItself(t reflect.Type) bool {
+	pointer := reflect.PointerTo(t)
+	return pointer.Implements(reflect.TypeFor[gob.GobEncoder]()) || pointer.Implements(reflect.TypeFor[encoding.BinaryMarshaler]())
+}
+
+// marshal calls that method of v. Its error is left to values.encode.
+func marshal(v reflect.Value) (data []byte) {
+	pointer := reflect.New(v.Type())
+	pointer.Elem().Set(v)
+
+	switch encoder := pointer.Interface().(type) {
+	case gob.GobEncoder:
+		data, _ = encoder.GobEncode()
+	case encoding.BinaryMarshaler:
+		data, _ = encoder.MarshalBinary()
+	}
+	return data
+}
+
+// typeOf is describeType for a pointer that has passed checkValue.
+func typeOf(pointer reflect.Value) string {
+	text, _ := describeType(pointer.Type().Elem(), map[reflect.Type]bool{})
+	return text
+}
+
+// describeType returns the structure of t, for a comparison: encoding/gob ignores the fields that only one side
+// has. It returns an error for a field that gob would silently omit. enclosing holds the types that contain t.
+func describeType(t reflect.Type, enclosing map[reflect.Type]bool) (string, error) {
+	if encodesItself(t) || enclosing[t] {
+		return t.Name(), nil
+	}
+	enclosing[t] = true
+	defer delete(enclosing, t)
+
+	var names []string
+	var parts []reflect.Type
+	switch t.Kind() {
+	case reflect.Pointer, reflect.Slice, reflect.Array:
+		names = []string{""}
+		parts = []reflect.Type{t.Elem()}
+	case reflect.Map:
+		names = []string{"", ""}
+		parts = []reflect.Type{t.Key(), t.Elem()}
+	case reflect.Struct:
+		for f := range t.Fields() {
+			if kind := f.Type.Kind(); !f.IsExported() || kind == reflect.Func || kind == reflect.Chan {
+				return "", fmt.Errorf("field %s would not be copied; declare only exported fields that hold data", f.Name)
+			}
+			names = append(names, f.Name+" ")
+			parts = append(parts, f.Type)
+		}
+	default:
+		return t.Kind().String(), nil
+	}
+
+	for i, part := range parts {
+		text, err := describeType(part, enclosing)
+		if err != nil {
+			return "", err
+		}
+		names[i] += text
+	}
+	return fmt.Sprintf("%v{%s}", t.Kind(), strings.Join(names, "; ")), nil
+}
+
+// innerPointer returns the type of a pointer in v that is not nil, if there is one. The program may hold a copy
+// of it. Decoding cannot write through it either, because the job's pointer may refer to something else by then.
+func innerPointer(v reflect.Value) reflect.Type {
+	if v.Kind() == reflect.Pointer && !v.IsNil() {
+		return v.Type()
+	}
+	if v.Kind() != reflect.Struct || encodesItself(v.Type()) {
+		return nil
+	}
+
+	for _, value := range v.Fields() {
+		if t := innerPointer(value); t != nil {
+			return t
+		}
+	}
+	return nil
+}

@@ -1,0 +1,199 @@
+package gomlx
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"weak"
+
+	"github.com/gomlx/gomlx/core/tensors"
+	"github.com/gomlx/gomlx/ml/model"
+	"github.com/gomlx/gomlx/ml/train/metric"
+
+	"github.com/ringo-ccl/ringo/ddp"
+	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/record"
+)
+
+const (
+	// metricsPath begins the paths of GoMLX's metrics, whose scopes have a random name in each process.
+	metricsPath = model.RootScopePath + metric.Scope + model.ScopeSeparator
+
+	// ownPath begins the names of all parts of the state other than the variables of its first store. The
+	// names are valid paths, since they are also those in a checkpoint.
+	ownPath = model.RootScopePath + "ringo" + model.ScopeSeparator
+
+	// frozenPrefix begins the type of a variable that is not trainable.
+	frozenPrefix = "non-trainable "
+)
+
+// A variable is a part of the state.
+type variable struct {
+	*model.Variable
+	name  string // the same on all ranks
+	local bool   // see ddp.Tensor.Local
+}
+
+// tensor returns a view of v, or of a copy in host memory, that is valid until v changes.
+func (v variable) tensor() (ddp.Tensor, error) {
+	t := ddp.Tensor{Name: v.name, Type: v.typeName(), Shape: v.Shape().Dimensions, Local: v.local}
+
+	value, err := v.Value()
+	if err == nil {
+		err = withBytes(value, func(data []byte) { t.Data = data })
+	}
+	if err != nil {
+		return t, fmt.Errorf("read variable %s: %w", v.Path(), err)
+	}
+	return t, nil
+}
+
+func (v variable) typeName() string {
+	if v.Trainable {
+		return v.DType().String()
+	}
+	return frozenPrefix + v.DType().String()
+}
+
+// variables is a list that implements ddp.State.
+type variables []variable
+
+func (list variables) Tensors() ([]ddp.Tensor, error) {
+	all := make([]ddp.Tensor, len(list))
+	for i, v := range list {
+		var err error
+		if all[i], err = v.tensor(); err != nil {
+			return nil, err
+		}
+	}
+	return all, nil
+}
+
+// A storeRecord holds what the adapter knows about a store. It does not keep the store alive.
+type storeRecord struct {
+	// shared lists the paths of the variables that all ranks had at the latest synchronization, in the order
+	// of their source. That order decides the one of gradients in a store that a joining rank fills.
+	shared []string
+	// seen holds all variables that this rank had then. Any other one has yet to be synchronized.
+	seen map[weak.Pointer[model.Variable]]bool
+
+	cursors map[string]cursor // by the key of each dataset on which the store has been trained
+}
+
+func newStoreRecord() *storeRecord {
+	return &storeRecord{seen: map[weak.Pointer[model.Variable]]bool{}, cursors: map[string]cursor{}}
+}
+
+// list returns the variables of store that have a value, except for metrics. Their names begin with prefix.
+func (r *storeRecord) list(store *model.Store, prefix string) (list variables) {
+	loadCheckpoints(store)
+
+	remaining := variablesByPath(store)
+	for _, path := range r.shared {
+		// The program may have deleted or replaced it. Each train.NewTrainer deletes the learning rate.
+		if v := remaining[path]; v != nil && v.HasValue() && r.hasSeen(v) {
+			// Evaluations advance a generator locally.
+			list = append(list, variable{Variable: v, name: prefix + path, local: record.IsRandomState(path)})
+			delete(remaining, path)
+		}
+	}
+
+	for v := range store.IterVariables() {
+		if remaining[v.Path()] != nil && v.HasValue() && !isAuxiliary(v.Path()) {
+			list = append(list, variable{Variable: v, name: prefix + v.Path(), local: true})
+		}
+	}
+	return list
+}
+
+func (r *storeRecord) hasSeen(v *model.Variable) bool { return r.seen[weak.Make(v)] }
+
+// offer makes all variables of store the shared ones, unless restore then replaces them.
+func (r *storeRecord) offer(store *model.Store) {
+	loadCheckpoints(store)
+
+	r.shared = nil
+	clear(r.seen)
+	for v := range store.IterVariables() {
+		if !v.HasValue() {
+			continue
+		}
+		r.seen[weak.Make(v)] = true
+		if !isAuxiliary(v.Path()) {
+			r.shared = append(r.shared, v.Path())
+		}
+	}
+}
+
+// restore sets variables of store from the tensors whose names begin with prefix. It creates those that this
+// rank's program has not reached yet, and returns the paths of all.
+func (r *storeRecord) restore(store *model.Store, prefix string, list []ddp.Tensor, in inbox) (map[string]bool, error) {
+	restored := map[string]bool{}
+	r.shared = nil
+	for _, t := range list {
+		path, found := strings.CutPrefix(t.Name, prefix)
+		if !found || !strings.HasPrefix(path, model.RootScopePath) || isAuxiliary(path) {
+			continue
+		}
+
+		v, err := in.deliver(store, path, t)
+		if err != nil {
+			return nil, err
+		}
+		restored[path] = true
+		if v == nil { // the program has excluded it from checkpoints, and has yet to create it
+			continue
+		}
+
+		r.seen[weak.Make(v)] = true
+		if !t.Local || record.IsRandomState(path) {
+			r.shared = append(r.shared, path)
+		}
+	}
+	return restored, nil
+}
+
+// isAuxiliary reports whether a variable of a store is a metric, or was part of the state in a checkpoint.
+func isAuxiliary(path string) bool {
+	return strings.HasPrefix(path, metricsPath) || strings.HasPrefix(path, ownPath)
+}
+
+func variablesByPath(store *model.Store) map[string]*model.Variable {
+	byPath := map[string]*model.Variable{}
+	for v := range store.IterVariables() {
+		byPath[v.Path()] = v
+	}
+	return byPath
+}
+
+// loadCheckpoints creates all variables of the store's checkpoints. GoMLX would load each one on first use.
+// By then, the only rank that has the checkpoint might have failed.
+func loadCheckpoints(store *model.Store) {
+	for _, h := range handlersOf(store) {
+		for _, key := range slices.Sorted(maps.Keys(h.LoadedVariables())) {
+			if path := pathOfKey(key); !isAuxiliary(path) {
+				store.GetVariable(path) // loads it
+			}
+		}
+		h.dropLoadedValues()
+	}
+}
+
+// valueOf returns the bytes of a variable of store, or nil if it has none.
+func valueOf(store *model.Store, path string) (data []byte, err error) {
+	v := store.GetVariable(path)
+	if v == nil {
+		return nil, nil
+	}
+
+	t, err := variable{Variable: v}.tensor()
+	return t.Data, err
+}
+
+// addVariable adds a variable to a temporary store. It does not copy value, so the store must not be finalized.
+func addVariable(store *model.Store, path string, value *tensors.Tensor) error {
+	if _, err := store.CreateVariable(path, value); err != nil {
+		return fmt.Errorf("variable %s: %w", path, err)
+	}
+	return nil
+}
