@@ -1,7 +1,6 @@
 package gomlx
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -95,9 +94,33 @@ func (b *Backend) checkConventions() error {
 		return changedError("the fields of checkpoint.Handler")
 	}
 
+	if err := b.checkLoop(); err != nil {
+		return err
+	}
+
 	p := probe{backend: b, store: model.NewStore()}
 	defer p.close()
-	return cmp.Or(p.check(p.train()), p.checkLoop())
+	return p.check(p.train())
+}
+
+// checkLoop verifies that describeRun recognizes a run.
+func (b *Backend) checkLoop() error {
+	const target = 2
+	var own call
+	var depth int
+
+	identity := func(_ *model.Scope, x *graph.Node) *graph.Node { return x }
+	loop := train.NewLoop(train.NewTrainer(b, model.NewStore(), identity, nil, nil, nil, nil))
+	loop.OnStart(loopKey, 0, func(*train.Loop, train.Dataset) error {
+		own, depth = describeRun(loop)
+		return errNotSharded
+	})
+	_, _ = loop.RunToGlobalStep(nil, target) // the hook ends it
+
+	if own.Kind != runToGlobalStep || own.Target != target || depth == 0 {
+		return changedError("the methods that run a loop")
+	}
+	return nil
 }
 
 // A probe is a trainer of one weight. Its batch is not sharded, so its step is recorded and then rejected
@@ -105,7 +128,6 @@ func (b *Backend) checkConventions() error {
 type probe struct {
 	backend *Backend
 	store   *model.Store
-	trainer *train.Trainer
 	exec    *model.Exec
 	step    *step
 }
@@ -116,13 +138,13 @@ func (p *probe) train() error {
 		return graph.Mul(x, scope.VariableWithValue("weight", float32(1)).NodeValue(x))
 	}
 	sgd := optimizer.StochasticGradientDescent().Done()
-	p.trainer = train.NewTrainer(p.backend, p.store, network, loss.MeanSquaredError, sgd, nil, nil)
-	p.trainer.OnExecCreation(func(exec *model.Exec, _ train.GraphType) { p.exec = exec })
+	trainer := train.NewTrainer(p.backend, p.store, network, loss.MeanSquaredError, sgd, nil, nil)
+	trainer.OnExecCreation(func(exec *model.Exec, _ train.GraphType) { p.exec = exec })
 
 	column := func() []*tensors.Tensor {
 		return []*tensors.Tensor{tensors.FromScalarAndDimensions(float32(1), 1, 1)}
 	}
-	_, err := p.trainer.TrainStep(train.Batch{Inputs: column(), Labels: column()})
+	_, err := trainer.TrainStep(train.Batch{Inputs: column(), Labels: column()})
 	return err
 }
 
@@ -151,25 +173,6 @@ func (p *probe) check(err error) error {
 		if v.IsMetric() != strings.HasPrefix(v.Name, metricsPath) {
 			return changedError("the scopes of metrics")
 		}
-	}
-	return nil
-}
-
-// checkLoop verifies that describeRun recognizes a run.
-func (p *probe) checkLoop() error {
-	const target = 2
-	var own call
-	var depth int
-
-	loop := train.NewLoop(p.trainer)
-	loop.OnStart("probe", 0, func(*train.Loop, train.Dataset) error {
-		own, depth = describeRun(loop)
-		return errNotSharded
-	})
-	_, _ = loop.RunToGlobalStep(nil, target) // the hook ends it
-
-	if own.Kind != runToGlobalStep || own.Target != target || depth == 0 {
-		return changedError("the methods that run a loop")
 	}
 	return nil
 }
