@@ -8,7 +8,7 @@
 package main
 
 import (
-	"errors"
+	"context"
 	"flag"
 	"fmt"
 	"log"
@@ -35,7 +35,7 @@ var (
 	batchSize     = flag.Int("batch", 1024, "samples per step, over all ranks")
 	textFile      = flag.String("text", "", "ASCII text `file` to train on (default: Opticks, from GOROOT)")
 	plotFile      = flag.String("plot", "loss.svg", "SVG `file` for the loss plot")
-	checkpointDir = flag.String("checkpoint", "", "`directory` to resume from, and to save to at the end or on a stop")
+	checkpointDir = flag.String("checkpoint", "", "`directory` to resume from, and to save to")
 	kill          = flag.Bool("kill", false, "kill the last rank a third of the way through, for the launcher to replace")
 )
 
@@ -47,7 +47,7 @@ func main() {
 }
 
 func run() error {
-	const seed = 1
+	const seed, checkpointSteps = 1, 100
 
 	training, heldOut, err := readText(*textFile)
 	if err != nil {
@@ -73,16 +73,21 @@ func run() error {
 		}
 	}
 
+	job := backend.Job()
+	report := &progress{job: job}
+	if err := backend.Resume(saved, store, &report.losses); err != nil {
+		return err
+	}
+
 	adam := optimizer.Adam().LearningRate(0.006).Done()
 	trainer := train.NewTrainer(backend, store, network, loss.SparseCategoricalCrossEntropyLogits, adam, nil, nil)
 	loop := train.NewLoop(trainer)
 
-	job := backend.Job()
 	fmt.Printf("rank %d computes with %s on %s\n", job.Rank(), backend.Name(), backend.DeviceDescription(0))
 
-	report := &progress{job: job}
 	loop.OnStep("progress", 0, report.onStep)
-	if *kill && !job.Joining() {
+	train.EveryNSteps(loop, checkpointSteps, "checkpoint", 0, backend.SaveOnStepFn(saved))
+	if *kill && job.JoinedAt() == 0 {
 		hook := slowUntilReplaced(job)
 		if job.Rank() == job.Size()-1 {
 			hook = killSelf
@@ -90,16 +95,11 @@ func run() error {
 		loop.OnStep("kill", 0, hook)
 	}
 
-	// A stop is not a failure: all ranks have the same weights, and save them for the next run.
-	_, err = loop.RunToGlobalStep(backend.Sample(loop, sampler, training.load), *steps)
-	if err != nil && !errors.Is(err, ddp.ErrStopped) {
+	if _, err := loop.RunToGlobalStep(backend.Sample(loop, sampler, training.load), *steps); err != nil {
 		return err
 	}
 	if err := backend.Save(saved); err != nil {
 		return err
-	}
-	if err != nil {
-		return err // stopped, with steps left
 	}
 	return summarize(backend, trainer, report, training, heldOut)
 }
@@ -129,12 +129,17 @@ func slowUntilReplaced(job *ddp.Job) train.OnStepFn {
 // summarize evaluates the model on all ranks and prints the results on the leader.
 func summarize(backend *gomlx.Backend, trainer *train.Trainer, report *progress, training, heldOut text) error {
 	results, err := trainer.Eval(backend.ShardEval(trainer, sequential{heldOut}))
-	if err != nil || !backend.Job().IsLeader() {
+	if err != nil {
 		return err
 	}
 
-	heldOutLoss := tensors.ToScalar[float32](results[0])
-	fmt.Printf("held-out loss: %.3f nats per byte (trigram model: %.3f)\n", heldOutLoss, trigramLoss(training, heldOut))
+	return backend.Job().Save(context.Background(), ddp.Tensors{}, func() error {
+		return printResults(backend, trainer, report, tensors.ToScalar[float32](results[0]), trigramLoss(training, heldOut))
+	})
+}
+
+func printResults(backend *gomlx.Backend, trainer *train.Trainer, report *progress, heldOutLoss float32, baseline float64) error {
+	fmt.Printf("held-out loss: %.3f nats per byte (trigram model: %.3f)\n", heldOutLoss, baseline)
 	fmt.Printf("throughput: %.0f samples/s\n", report.throughput())
 
 	generated, err := generate(backend, trainer.Store(), "The Rays of Light ", 300)

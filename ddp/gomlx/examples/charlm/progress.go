@@ -13,20 +13,25 @@ import (
 	"github.com/ringo-ccl/ringo/ddp"
 )
 
-// progress records the loss on every rank, because any of them may become rank 0.
+// progress records the loss on every rank, because any of them may become the leader.
 type progress struct {
-	job         *ddp.Job
-	history     []margaid.Value
+	job    *ddp.Job
+	losses []float32 // by step; part of the job's state
+
+	// These cover the steps of this process.
+	steps       int
 	first, last time.Time // the ends of steps, which excludes compilation
 }
 
 func (p *progress) onStep(loop *train.Loop, results []*tensors.Tensor) error {
 	p.last = time.Now()
-	if p.history == nil {
+	if p.steps == 0 {
 		p.first = p.last
 	}
+	p.steps++
+
 	step, loss := p.job.Step(), tensors.ToScalar[float32](results[0])
-	p.history = append(p.history, margaid.MakeValue(float64(step), float64(loss)))
+	p.losses = append(p.losses, loss)
 	if step%50 == 0 && p.job.IsLeader() {
 		fmt.Printf("step %3d/%d  loss %.3f  ranks %d  %.0f samples/s\n", step, loop.EndStep, loss, p.job.Size(), p.throughput())
 	}
@@ -35,19 +40,21 @@ func (p *progress) onStep(loop *train.Loop, results []*tensors.Tensor) error {
 
 // throughput returns the samples per second of the whole job.
 func (p *progress) throughput() float64 {
-	if len(p.history) < 2 {
+	if p.steps < 2 {
 		return 0
 	}
-	return float64(*batchSize*(len(p.history)-1)) / p.last.Sub(p.first).Seconds()
+	return float64(*batchSize*(p.steps-1)) / p.last.Sub(p.first).Seconds()
 }
 
 func (p *progress) plot(file string) error {
-	if len(p.history) < 2 {
+	if len(p.losses) < 2 {
 		fmt.Println("too few steps for a plot")
 		return nil
 	}
 	series := margaid.NewSeries()
-	series.Add(p.history...)
+	for i, loss := range p.losses {
+		series.Add(margaid.MakeValue(float64(i+1), float64(loss)))
+	}
 	chart := margaid.New(800, 450, margaid.WithBackgroundColor("white"), margaid.WithInset(70),
 		margaid.WithAutorange(margaid.XAxis, series), margaid.WithAutorange(margaid.YAxis, series))
 	chart.Line(series, margaid.UsingStrokeWidth(1))
