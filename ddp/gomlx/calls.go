@@ -11,13 +11,13 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"weak"
 )
 
 // A position says where a program is in its training. It is part of the state.
 type position struct {
-	Call       call // the latest one; zero if the program has moved past it
-	Undeclared bool // the program has trained a store that is not part of the state
+	Call       call  // the latest one; zero if the program has moved past it
+	Signs      signs // at the start of the latest iteration with TrainStep
+	Undeclared bool  // the program has trained a store that is not part of the state
 }
 
 // obstacle returns why no program can resume at p, or "".
@@ -76,8 +76,8 @@ type call struct {
 	Start, Step, End int // of the loop; Step is the next one
 	Epochs           int // that RunEpochs has completed
 
-	Counted  bool   // see calls.beginsIteration
-	Obstacle string // why a program that resumes would not arrive here
+	Results  []column // of the last step of a finished run
+	Obstacle string   // why a program that resumes would not arrive here
 }
 
 func (c call) String() string {
@@ -97,8 +97,8 @@ func (c call) difference(own call) string {
 	case own.Kind == runSteps && own.End != c.End && own.End-own.Start != c.End-c.Start:
 		// A program passes either the original number of steps, or the number that remains.
 		return fmt.Sprintf("it had %d steps, and now has %d (only RunToGlobalStep can change the end)", c.End-c.Start, own.End-own.Start)
-	case own.Target != c.Target && c.Status == finished:
-		return "it has reached its target"
+	case c.Status == finished && (own.Target != c.Target || len(c.Results) == 0):
+		return "it has reached its target, or has taken no step"
 	}
 	return ""
 }
@@ -118,8 +118,8 @@ type calls struct {
 	changed  bool // the values have changed between the previous call and the latest one
 	repeats  bool // a program that resumed now would make a call again that has ended
 
-	lead        weak.Pointer[replica] // of the latest Job.Next
-	resumableAt int                   // the job's step at the latest Job.Next without an obstacle
+	iterations  iterations
+	resumableAt int // the job's step at the latest Job.Next without an obstacle
 	warned      bool
 
 	backup      backup  // from Resume until the first call, if the state has one
@@ -175,6 +175,12 @@ func (c *calls) begin(r *replica, own call) (continues bool, err error) {
 		return false, b.leave(err)
 	}
 
+	if own.Kind == trainStep {
+		c.iterations.observe(r, s.values.counters())
+	} else {
+		c.iterations = iterations{}
+	}
+
 	own.Store = slices.Index(s.stores, r.trainer.Store())
 	if continues, err = c.continues(own); err != nil {
 		return false, b.leave(err)
@@ -194,7 +200,6 @@ func (c *calls) begin(r *replica, own call) (continues bool, err error) {
 		own.Fields = s.values.fields()
 	}
 	own.Status = running
-	own.Counted = s.position.Call.Counted
 
 	s.position.Call = own
 	s.position.Undeclared = s.position.Undeclared || own.Store < 0
@@ -268,7 +273,6 @@ func (c *calls) arrive(r *replica) error {
 	}
 
 	c.rehash()
-	c.lead = weak.Make(r)
 	c.verifies = s.position.Call.Step > s.position.Call.Start && !b.job.Started()
 	return nil
 }
@@ -276,28 +280,23 @@ func (c *calls) arrive(r *replica) error {
 // isDue reports whether the job calls Job.Next before the coming step, which trains r.
 func (c *calls) isDue(r *replica) bool {
 	b, s := c.backend, &c.backend.state
+	waited := b.job.Step() - c.resumableAt
+
 	switch {
 	case r.accumulating: // the trainer's count of batches is not part of the state
 		return false
-	case !s.declared || s.position.Undeclared || !b.job.Started() || b.job.Step()-c.resumableAt >= maxDeferral:
+	case !s.declared || s.position.Undeclared || !b.job.Started() || waited >= maxDeferral:
 		return true
+	case s.position.Call.Obstacle != "":
+		return false
 	}
-	return s.position.Call.Obstacle == "" && c.beginsIteration(r)
+	return s.position.Call.Kind != trainStep || c.iterations.isStart(s.position.Signs, waited)
 }
 
-// beginsIteration reports whether the coming step is likely to be the first that a program takes after it has
-// resumed. In a loop, every step is. A program may call TrainStep several times before it counts an iteration, in a
-// declared value or by the global step. If the answer is wrong, the first call after Resume fails.
-func (c *calls) beginsIteration(r *replica) bool {
-	current := c.backend.state.position.Call
-	return current.Kind != trainStep || (r == c.lead.Value() && (c.changed || !current.Counted))
-}
-
-// beforeNext precedes Job.Next for a step that trains r.
-func (c *calls) beforeNext(r *replica) {
+// beforeNext precedes Job.Next.
+func (c *calls) beforeNext() {
 	b, s := c.backend, &c.backend.state
-	c.lead = weak.Make(r)
-	s.position.Call.Counted = c.changed || (c.count == 1 && len(s.values) > 0)
+	s.position.Signs = c.iterations.start()
 
 	obstacle := s.position.obstacle()
 	if obstacle == "" {

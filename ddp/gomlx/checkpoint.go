@@ -267,13 +267,19 @@ func (s *saves) stop() error {
 
 // endRun follows the hooks at the end of a run.
 //
-// A schedule's checkpoint with the state waits for the next run. A program that resumed from this point would call
-// the finished run again, and get no metrics from it.
+// A program that resumed from here would call the finished run again, and repeat those hooks. So the state waits for
+// the next run if only a schedule has asked for it, or if the hooks have changed a declared value.
 func (s *saves) endRun() error {
+	b := s.backend
 	s.warnOfDirectSaves()
 
-	isDue := func(r saveRequest) bool { return !s.isResumed(r.handler) || (r.explicit && !s.isAccumulating()) }
-	if err := s.serve(isDue, nil); err != nil {
+	isRepeatable := b.state.values.checksum() == b.calls.checksum
+	isDue := func(r saveRequest) bool {
+		return !s.isResumed(r.handler) || (r.explicit && isRepeatable && !s.isAccumulating())
+	}
+
+	s.header = nil
+	if err := s.serve(isDue, nil); err != nil || !isRepeatable {
 		return err
 	}
 	return s.keepHeader()

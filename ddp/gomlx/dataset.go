@@ -55,6 +55,7 @@ type run struct {
 
 	// In the previous pass of RunEpochs, the number of batches, and those that preceded the interruption.
 	batches, skipped int
+	wasFinished      bool // it has been repeatEnd instead
 }
 
 func (d *shardedDataset) cursor() cursor     { return d.run.replica.record().cursors[d.key] }
@@ -125,7 +126,7 @@ func (h *loopHooks) afterStep(loop *train.Loop, results []*tensors.Tensor) error
 	return nil
 }
 
-func (h *loopHooks) beforeEnd(loop *train.Loop, _ []*tensors.Tensor) error {
+func (h *loopHooks) beforeEnd(loop *train.Loop, results []*tensors.Tensor) (err error) {
 	r := h.current.run
 	if r.nested {
 		return nil
@@ -133,7 +134,8 @@ func (h *loopHooks) beforeEnd(loop *train.Loop, _ []*tensors.Tensor) error {
 
 	reached := r.call.Kind == runToGlobalStep && int(loop.Trainer.GlobalStep()) >= r.call.Target
 	h.current.backend.calls.end(finished, reached)
-	return nil
+	r.call.Results, err = columnsOf(results)
+	return err
 }
 
 func (h *loopHooks) afterEnd(*train.Loop, []*tensors.Tensor) error {
@@ -216,36 +218,43 @@ func loopMethods() (names []string) {
 // moveLoop prepares the loop for the rest of an interrupted run.
 func (d *shardedDataset) moveLoop() {
 	loop, c := d.loop, d.run.call
-	if c.Status == finished && c.Kind == runSteps {
-		d.backend.logOnLeader().Warn("the checkpoint has completed this call of RunSteps; to train further, use RunToGlobalStep",
-			"step", c.Step)
+	loop.LoopStep = c.Step
+	loop.EndStep = c.End
+
+	if c.Status == finished {
+		if c.Kind == runSteps {
+			d.backend.logOnLeader().Warn("the checkpoint has completed this call of RunSteps; to train further, use RunToGlobalStep",
+				"step", c.Step)
+		}
+		loop.LoopStep-- // see repeatEnd
 	}
 
 	// RunSteps begins at StartStep, so that can have its original value only afterward; see enterRun.
-	loop.StartStep = c.Step
-	loop.LoopStep = c.Step
-	loop.EndStep = c.End
+	loop.StartStep = loop.LoopStep
 }
 
-// enterRun completes moveLoop, once GoMLX has initialized its counters. It reports whether the pass takes place.
-func (d *shardedDataset) enterRun() bool {
-	loop, c := d.loop, d.run.call
-	loop.StartStep = c.Start
-	wasFinished := c.Status == finished
+// enterRun completes moveLoop, once GoMLX has initialized its counters.
+func (d *shardedDataset) enterRun() {
+	c := d.run.call
 	c.Status = running
-	if c.Kind != runEpochs {
-		return true
+	d.loop.StartStep = c.Start
+	if c.Kind == runEpochs {
+		d.loop.Epoch = c.Epochs
+	}
+}
+
+// repeatEnd replaces the first pass of a run that has finished already. It leaves the loop at the end of the last
+// step and epoch, since only RunEpochs knows whether it has more epochs now.
+func (d *shardedDataset) repeatEnd(yield func(train.Batch, error) bool) {
+	r := d.run
+	d.enterRun()
+	if r.call.Kind == runEpochs {
+		d.loop.Epoch--
 	}
 
-	if wasFinished { // only RunEpochs knows whether it has more epochs now
-		loop.Epoch = c.Epochs - 1
-		d.run.continues = false
-		d.run.batches = 1
-		d.run.skipped = 1
-		return false
-	}
-	loop.Epoch = c.Epochs
-	return true
+	r.continues = false
+	r.wasFinished = true
+	repeatResults(d.loop, r.call.Results, yield)
 }
 
 func (d *shardedDataset) Name() string { return d.name }
@@ -271,8 +280,12 @@ func (d *shardedDataset) Iter() iter.Seq2[train.Batch, error] {
 // iterate yields the rest of an epoch for RunEpochs, and otherwise epochs without end.
 func (d *shardedDataset) iterate(yield func(train.Batch, error) bool) error {
 	r := d.run
-	if r.continues && !d.enterRun() {
+	if r.continues && r.call.Status == finished {
+		d.repeatEnd(yield)
 		return nil
+	}
+	if r.continues {
+		d.enterRun()
 	}
 	if err := d.correctEndStep(); err != nil {
 		return err
@@ -370,10 +383,12 @@ func (d *shardedDataset) leaveRun() {
 func (d *shardedDataset) correctEndStep() error {
 	loop, r := d.loop, d.run
 	seen, skipped := r.batches-r.skipped, r.skipped
+	wasFinished := r.wasFinished
 	r.skipped = 0
+	r.wasFinished = false
 
 	switch {
-	case skipped == 0:
+	case skipped == 0 && !wasFinished:
 		return nil
 	case seen == 0:
 		return d.setEndStep(-1) // as in the first epoch

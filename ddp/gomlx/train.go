@@ -17,8 +17,8 @@ import (
 // It also returns the errors of [ddp.Job.Next].
 //
 // Select the batches and end the loop by trainer.GlobalStep, or by a counter that was passed to [Backend.Resume].
-// If the program makes several calls before it increments that counter, the job stops and admits ranks only at
-// the first of them, for up to 16 steps in a row.
+// One iteration may make up to 16 calls, and increments its counter after the last. The job stops and admits ranks
+// only between iterations, which it recognizes by that counter and by the return to the first trainer.
 func (b *Backend) TrainStep(trainer *train.Trainer, data train.Batch) ([]*tensors.Tensor, error) {
 	r, err := b.replicaOf(trainer)
 	if err != nil {
@@ -40,7 +40,7 @@ func (b *Backend) TrainStep(trainer *train.Trainer, data train.Batch) ([]*tensor
 		return nil, err
 	}
 	if !nested { // only the program knows which call follows
-		defer func() { b.state.position.Call = call{Counted: b.state.position.Call.Counted} }()
+		defer func() { b.state.position.Call = call{} }()
 	}
 
 	placeholders, err := x.placeholders()
@@ -133,7 +133,7 @@ func (b *Backend) startStep(r *replica, nested bool) error {
 		return nil
 	}
 
-	b.calls.beforeNext(r)
+	b.calls.beforeNext()
 	if !b.job.Started() {
 		b.state.offer()
 		b.saves.requestInitial()

@@ -82,6 +82,26 @@ func (list values) checksum() uint32 {
 	return uint32(sum ^ sum>>32)
 }
 
+// counters identifies the integers among the values and their fields.
+func (list values) counters() (sum uint64) {
+	for _, pointer := range list {
+		sum = addCounters(sum, pointer.Elem())
+	}
+	return sum
+}
+
+func addCounters(sum uint64, v reflect.Value) uint64 {
+	switch {
+	case v.CanInt() || v.CanUint():
+		return combine(sum, hash(v))
+	case v.Kind() == reflect.Struct && !encodesItself(v.Type()):
+		for _, value := range v.Fields() {
+			sum = addCounters(sum, value)
+		}
+	}
+	return sum
+}
+
 // A field is a declared value or, if that is a struct, one of its fields at any depth.
 type field struct {
 	Name string

@@ -109,8 +109,7 @@ func (b *Backend) checkLoop() error {
 	var own call
 	var depth int
 
-	identity := func(_ *model.Scope, x *graph.Node) *graph.Node { return x }
-	loop := train.NewLoop(train.NewTrainer(b, model.NewStore(), identity, nil, nil, nil, nil))
+	loop := train.NewLoop(idleTrainer(b, 0))
 	loop.OnStart(loopKey, 0, func(*train.Loop, train.Dataset) error {
 		own, depth = describeRun(loop)
 		return errNotSharded

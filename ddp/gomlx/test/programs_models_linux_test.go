@@ -205,8 +205,9 @@ func trainGAN(backend *gomlx.Backend, dir string) (result, error) {
 	}
 
 	for progress.Iteration < iterations {
-		for i, trainer := range []*train.Trainer{discriminator, discriminator, generator} {
-			batch := must(load(span((3*progress.Iteration+i)*batchSize, batchSize)))
+		// With one batch for all calls, nothing but the result would show a restart within an iteration.
+		for _, trainer := range []*train.Trainer{discriminator, discriminator, generator} {
+			batch := must(load(span(progress.Iteration*batchSize, batchSize)))
 			metrics, err := backend.TrainStep(trainer, batch)
 			if err != nil {
 				return nil, err
