@@ -61,6 +61,9 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	if errors.Is(err, ErrFinished) {
 		c.notifier.finished()
 	}
+	if _, refused := errors.AsType[*membership.RefusedError](err); refused {
+		c.notifier.refused()
+	}
 	if err != nil {
 		return nil, fmt.Errorf("join as rank %d of %d: %w", c.Rank, c.WorldSize, ctxerr.Wrap(ctx, err))
 	}

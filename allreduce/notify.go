@@ -42,6 +42,13 @@ func (n *notifier) finished() {
 	n.write(notify.State{Finished: true})
 }
 
+// refused reports that the running job has other settings than this process.
+func (n *notifier) refused() {
+	if n.hasJobRanks {
+		n.report(func(path string) error { return notify.Refuse(path, n.standIn) })
+	}
+}
+
 // entered reports that this process is a member of a new group.
 func (n *notifier) entered(generation *membership.Generation) {
 	n.mu.Lock()

@@ -78,6 +78,12 @@ func CompareSettings(reference, other string) (name, want, got string, differ bo
 	return "", "", "", false
 }
 
+// A RefusedError is returned by Join if a running group has other settings than this rank.
+type RefusedError struct{ Cause error }
+
+func (e *RefusedError) Error() string { return e.Cause.Error() }
+func (e *RefusedError) Unwrap() error { return e.Cause }
+
 // settingsError describes how the settings of a joining rank differ from those of a group.
 func settingsError(group, own string) error {
 	if name, want, got, differ := CompareSettings(group, own); differ {

@@ -257,7 +257,7 @@ func (a *applicant) getReady(ctx context.Context, r *Record) (ready bool, err er
 		return false, nil
 	}
 	if probeErr == nil && r.Settings != a.m.terms.Settings { // the members are alive, and not a crashed run
-		return false, settingsError(r.Settings, a.m.terms.Settings)
+		return false, &RefusedError{Cause: settingsError(r.Settings, a.m.terms.Settings)}
 	}
 
 	a.mu.Lock()

@@ -13,6 +13,7 @@
 //	awaited RANK                precedes member, if a timeout has expired while the process waited for that launch rank
 //	member ID GENERATION SIZE   Join, Shrink or Grow has returned this group
 //	finished                    Join has returned ErrFinished
+//	refused                     the running job cannot use the process, for a reason that a restart would not remove
 //
 // docs/reference/launchers.md documents the format for launch scripts, and deploy/slurm/train.sh depends on it.
 package notify
@@ -33,6 +34,9 @@ type State struct {
 	Group    Group // the latest group of which it has been a member
 	Lost     []int // the launch ranks that had failed by then, and had not returned
 	Finished bool  // the job finished before the process could become a member
+	// Refused means that the process came to a running job and differs from it, or cannot take its state. So would
+	// its replacement, until the job starts again.
+	Refused bool
 	// Awaited is the launch rank for which the process was waiting when a timeout expired in any of its
 	// groups. It is nil if there was no timeout, or if the process has recovered from it.
 	Awaited *int
@@ -56,6 +60,7 @@ const (
 	lostFormat    = "lost %d\n"
 	awaitedFormat = "awaited %d\n"
 	finishedLine  = "finished\n"
+	refusedLine   = "refused\n"
 	closedLine    = "closed\n"
 	sharedLine    = "shared\n"
 )
@@ -89,6 +94,17 @@ func Append(path string, s State) error {
 	}
 
 	return appendLines(path, lines)
+}
+
+// Refuse sets Refused in the state of the file at path, unless another group than standIn speaks for the job.
+func Refuse(path, standIn string) error {
+	appendMu.Lock()
+	defer appendMu.Unlock()
+
+	if standIn != "" && !read(path).admits(standIn) {
+		return nil
+	}
+	return appendLines(path, []byte(refusedLine))
 }
 
 // Release records that the named stand-in is closed, if it speaks for the job.
@@ -165,6 +181,9 @@ func read(path string) file {
 		case finishedLine:
 			f.last = State{Finished: true, StandIn: next.StandIn}
 			next = State{}
+			continue
+		case refusedLine:
+			f.last.Refused = true
 			continue
 		case closedLine:
 			f.closed = true

@@ -31,6 +31,21 @@ func TestStandIn(t *testing.T) {
 	}
 }
 
+func TestRefuse(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "rank")
+	member := State{Group: Group{1, 2, 3}}
+	require.NoError(t, Append(path, member))
+
+	require.NoError(t, Refuse(path, "side group"))
+	assert.Equal(t, member, Read(path))
+
+	require.NoError(t, Refuse(path, ""))
+	assert.Equal(t, State{Group: member.Group, Refused: true}, Read(path))
+
+	require.NoError(t, Append(path, member))
+	assert.Equal(t, member, Read(path), "the process has joined after all")
+}
+
 func TestClosedStandInIsReplaced(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "rank")
 	warmUp := State{StandIn: "warm-up", Group: Group{1, 2, 1}, Lost: []int{1}}
