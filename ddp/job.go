@@ -61,6 +61,9 @@ type Config struct {
 // differ from it joined later, only they fail, and the others log a warning. Otherwise all ranks fail.
 // So they do on [ErrDiverged], because each rank has contributed to the state of the others.
 //
+// A rank that joined later and fails with [allreduce.ErrMismatch] or [allreduce.ErrNotSupported] would do so
+// again. "ringo run" therefore ignores its exit status, and restarts it only if all ranks start again.
+//
 // Only Stop, Leave and RequestSave may be called concurrently with other methods.
 type Job struct {
 	cfg Config
@@ -357,6 +360,9 @@ func (j *Job) usable() error {
 // Abort makes this rank leave the job at once after a local error, as if it had failed, so that the others
 // neither wait for it nor conclude that training has finished. Later calls return an error that wraps
 // cause. It has no effect on a rank that has already left.
+//
+// On a rank that joined later than the leader, a cause that wraps [allreduce.ErrMismatch] or
+// [allreduce.ErrNotSupported] also tells the launcher not to replace this process; see [Job].
 func (j *Job) Abort(cause error) { _ = j.fail(cause) }
 
 // fail leaves the job at once, so that the other ranks do not wait for this one, and returns the error
@@ -364,6 +370,9 @@ func (j *Job) Abort(cause error) { _ = j.fail(cause) }
 func (j *Job) fail(cause error) error {
 	if j.err == nil {
 		j.err = fmt.Errorf("ddp: step %d: %w", j.step, cause)
+		if j.isRefused(cause) {
+			j.reportRefusal()
+		}
 		j.leader = false
 		j.scheduler.close()
 		j.closeGroups()

@@ -10,7 +10,6 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/control/env"
-	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/internal/control/progress"
 )
 
@@ -64,7 +63,7 @@ var firstGroups sync.Map
 // speaksForJob reports whether a job with the group c may use dir. That is true of the launcher's group, and
 // of another with the launcher's ranks if it comes first, because the program may have no other.
 func speaksForJob(c *allreduce.Config, dir progress.Dir) bool {
-	group := launcher.Group{Name: c.Name, Rank: c.Rank, WorldSize: c.WorldSize, HasStore: c.Store != nil}
+	group := launcherGroupOf(c)
 	scope := group.Scope(os.Getenv)
 	if scope < env.Ranks {
 		return false

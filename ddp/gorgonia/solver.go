@@ -57,6 +57,12 @@ type Solver[T ddp.Float] struct {
 // Gorgonia's solvers keep their state private, so a rank can join a running job only if inner is a
 // VanillaSolver or implements [ddp.State], as [Adam] does. With any solver, the job survives failures.
 func NewSolver[T ddp.Float](ctx context.Context, job *ddp.Job, inner gg.Solver, weights gg.Nodes) (_ *Solver[T], err error) {
+	defer func() {
+		if err != nil && job.Joining() {
+			job.Abort(err) // the others need not wait for this rank, nor the launcher replace it
+		}
+	}()
+
 	if job.Joining() && hasPrivateState(inner) {
 		return nil, fmt.Errorf("ddp/gorgonia: %w: a joining rank cannot receive the private state of %T; "+
 			"use NewAdam or another solver that implements ddp.State", allreduce.ErrNotSupported, inner)

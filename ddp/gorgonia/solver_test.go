@@ -169,6 +169,7 @@ func TestJoiningRanks(t *testing.T) {
 	rejected := inJob(func(job *ddp.Job) {
 		_, err := gorgonia.NewSolver[float64](t.Context(), job, gg.NewRMSPropSolver(), nil)
 		assert.ErrorContains(t, err, "private state of *gorgonia.RMSPropSolver")
+		assert.ErrorIs(t, job.Next(t.Context(), ddp.Tensors{}), err, "the rank must have left for that reason")
 		cluster.Start(2, 3, member((*ddp.Job).Stop))
 	})
 

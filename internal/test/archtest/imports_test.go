@@ -259,7 +259,7 @@ var allowedImports = map[string][]string{
 	"examples/sharded":              {"allreduce", "reduce"},
 	"examples/workerpool":           {"allreduce"},
 	"ddp": {"allreduce", "internal/sys/ctxerr", "internal/control/progress", "mem", "reduce",
-		"internal/sys/preempt", "internal/sys/sleep", "internal/control/env", "internal/control/launcher"},
+		"internal/sys/preempt", "internal/sys/sleep", "internal/control/env", "internal/control/launcher", "internal/control/notify"},
 
 	// Cluster simulator.
 	"sim":                   {"placement"},

@@ -1,0 +1,43 @@
+package ddp
+
+import (
+	"cmp"
+	"errors"
+	"os"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/control/env"
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
+	"github.com/ringo-ccl/ringo/internal/control/notify"
+)
+
+// isRefused reports whether this rank has come to a running job, and its replacement would fail with cause too.
+func (j *Job) isRefused(cause error) bool {
+	joinedLater := j.Joining() || (j.joinedAt > 0 && !j.leader)
+	wouldRecur := errors.Is(cause, allreduce.ErrMismatch) || errors.Is(cause, allreduce.ErrNotSupported)
+	return joinedLater && wouldRecur
+}
+
+// reportRefusal tells the launcher not to replace this process. An exit status would not do, because the
+// program chooses it.
+func (j *Job) reportRefusal() {
+	path := os.Getenv(notify.Variable)
+	group := launcherGroupOf(&j.cfg.Group)
+	scope := group.Scope(os.Getenv)
+	if path == "" || scope < env.Ranks {
+		return
+	}
+
+	standIn := ""
+	if scope == env.Ranks {
+		standIn = cmp.Or(group.Name, launcher.DefaultName)
+	}
+	if err := notify.Refuse(path, standIn); err != nil {
+		j.Logger().Warn("cannot write RINGO_NOTIFY_FILE, so the launcher may restart this rank in vain", "cause", err)
+	}
+}
+
+// launcherGroupOf returns the settings of c that determine what its group shares with the launcher's job.
+func launcherGroupOf(c *allreduce.Config) launcher.Group {
+	return launcher.Group{Name: c.Name, Rank: c.Rank, WorldSize: c.WorldSize, HasStore: c.Store != nil}
+}
