@@ -23,6 +23,7 @@ member() { echo "member $1 $1 $2" >>"$RINGO_NOTIFY_FILE"; : >"in-$1-$RINGO_RANK"
 awaited() { echo "awaited $1" >>"$RINGO_NOTIFY_FILE"; } # RANK; precedes member
 lost() { echo "lost $1" >>"$RINGO_NOTIFY_FILE"; } # RANK; precedes member
 finished() { echo finished >>"$RINGO_NOTIFY_FILE"; }
+refused() { echo refused >>"$RINGO_NOTIFY_FILE"; }
 await() { for file; do until [ -e "$file" ]; do sleep 0.01; done; done; }
 await_exit() { await "pid-$1"; while kill -0 "$(cat "pid-$1")" 2>/dev/null; do sleep 0.01; done; }
 
@@ -65,6 +66,24 @@ func TestRunResult(t *testing.T) {
 			name:  "replacement fails with ErrFinished while a member works on",
 			flags: "--restarts 1 --grace 0s",
 			cases: `0) member 1 2; member 2 1; await_exit 1+;; 1) member 1 2; exit 9;; 1+) finished; exit 1;;`,
+		},
+		{
+			name:  "spare is refused",
+			flags: "--spares 1 --restarts 1",
+			cases: `0|1) member 1 2; await_exit 2;; 2) refused; exit 1;; 2+) kill -9 $PPID;;`,
+		},
+		{
+			name:   "member leaves the job to a replacement that is refused",
+			flags:  "--restarts 3",
+			cases:  `0) member 3 2; await in-3-1;; 1) member 1 2; exit 9;; 1+) member 3 2; refused;;`,
+			status: cli.Failed,
+		},
+		{
+			name:      "survivor fails after a refusal, and no restart is left",
+			flags:     "--restarts 1",
+			cases:     `0) member 2 1; await_exit 1+; exit 5;; 1) member 1 2; exit 9;; 1+) refused; exit 1;;`,
+			status:    5,
+			rootCause: "rank 0",
 		},
 		{
 			name:  "restart after a rank has left",

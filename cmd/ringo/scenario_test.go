@@ -67,6 +67,8 @@ func runScenario(scenario string) int {
 		return exitCode(hangInGrid())
 	case "outlast-spare":
 		return outlastSpare()
+	case "ddp":
+		return runTraining()
 	case "recover":
 		return failRank1Once()
 	}

@@ -26,10 +26,9 @@ import (
 
 const runHelp = `Launch PROGRAM as -np ranks and supervise them.
 
-Each rank receives RINGO_RANK, RINGO_WORLD_SIZE and the other variables that
-allreduce.Join reads, as well as those set by torchrun. ringo hosts the
-rendezvous store, so any rank can be replaced, including rank 0. If RINGO_STORE
-is a ringo:// or etcd:// address, the ranks use that store instead.
+Each rank receives the variables that allreduce.Join reads, such as RINGO_RANK,
+and those of torchrun. ringo hosts the rendezvous store, so even rank 0 can be
+replaced. A ringo:// or etcd:// address in RINGO_STORE selects another store.
 
 The ranks run on this host, or fill the slots of --hosts or --hostfile in order.
 -np then defaults to all slots that --spares leaves. Other hosts need only ssh
@@ -43,15 +42,15 @@ use Slurm or Kubernetes instead.
 
 Signals are forwarded to the ranks; a second termination signal kills them. If a
 rank fails, the others have the --grace period to exit. With --restarts they
-keep running and the failed rank is restarted: it calls allreduce.Join, and the
-others admit it with Group.Grow. With --max-np, each SIGTTIN sent to ringo
-adds a rank to the running group in the same way.
+keep running, and can admit its replacement with Group.Grow. With --max-np, each
+SIGTTIN adds a rank likewise. Each failed process costs one restart, including a
+replacement that loses all members while joining. One that differs from the job
+costs none, and returns only if all ranks start again.
 
 With --spares, more processes wait in Join, and Group.Shrink gives them the
 places of failed ranks. Without that flag, RINGO_SPARES=N makes spares of the
 last N of the -np processes, as it does under other launchers. Once no member
 is left, ringo stops the spares and replacements, and ignores their status.
-Whenever ringo stops a rank, it says why.
 
 Rank 0 inherits standard input unless it is a terminal. The exit status is 0 if
 no failure has ended the job and all members of its last group exit with 0,
@@ -273,6 +272,7 @@ func (o *runOptions) run(program []string) int {
 		OnAdd:        reporter.onAdd,
 		OnReaped:     cluster.store.ProcessExited,
 		OnExit:       reporter.onExit,
+		OnReturn:     reporter.onReturn,
 		OnStop:       func(message string) { reporter.logf("%s", message) },
 	})
 }
@@ -375,10 +375,22 @@ func (r *runReporter) onAdd(rank int, err error) {
 	r.logf("added rank %d", rank)
 }
 
+func (r *runReporter) onReturn(rank int, err error) {
+	if err != nil {
+		r.logf("cannot restart rank %d: %v", rank, err)
+		return
+	}
+	r.logf("no member is left, so rank %d starts again with the others", rank)
+}
+
 // onExit reports and records a failure, unless the supervisor had told the process to stop or the job
 // did not use it. It always returns true, since false would make the supervisor kill the other ranks.
 func (r *runReporter) onExit(o ranks.Outcome, restarting bool) bool {
 	if !o.Failed() || o.Stopped || o.Unused {
+		return true
+	}
+	if o.Part.Refused {
+		r.logf("%s: it cannot join the running job, which continues without it", describeExit(o))
 		return true
 	}
 
@@ -476,19 +488,33 @@ func (r *runReporter) finish(outcomes []ranks.Outcome, completed bool) int {
 	}
 
 	r.rootCause = r.findRootCause(outcomes)
-	if r.rootCause == nil { // success, or stopped by a signal
-		for _, o := range outcomes {
-			if o.Failed() {
-				return o.ExitCode()
-			}
-		}
-		return cli.OK
+	if r.rootCause == nil {
+		return r.statusWithoutRootCause(outcomes)
 	}
 
 	if !r.singleRank() { // otherwise onExit has said it all
 		r.reportRootCause(outcomes)
 	}
 	return r.rootCause.ExitCode()
+}
+
+// statusWithoutRootCause returns the exit status of a job that has no complete group, although no rank has
+// failed by itself. It was stopped by a signal, for example, or does not use the library.
+func (r *runReporter) statusWithoutRootCause(outcomes []ranks.Outcome) int {
+	for _, o := range outcomes {
+		if o.Failed() && !o.Part.Refused {
+			return o.ExitCode()
+		}
+	}
+
+	// The others may have exited with 0 because they have left the job to this rank.
+	for _, o := range outcomes {
+		if o.Part.Refused {
+			r.logf("the job has not finished: rank %d could not join it, and no other rank is left", o.Rank)
+			return cli.Failed
+		}
+	}
+	return cli.OK
 }
 
 // reportRootCause prints the summary of the failures. If r.rootCause is the result of a timeout, it ends

@@ -44,8 +44,9 @@ type Outcome struct {
 // StatusLost is the Status of a process whose host was lost. ssh exits with the same if its connection fails.
 const StatusLost = 255
 
-// Failed reports whether the process was killed or exited with a nonzero status, other than for a suspension.
-func (o *Outcome) Failed() bool { return o.Status != 0 && !o.Suspended() }
+// Failed reports whether the process was killed, exited with a nonzero status other than for a suspension, or was
+// refused by the running job.
+func (o *Outcome) Failed() bool { return (o.Status != 0 && !o.Suspended()) || o.Part.Refused }
 
 // Suspended reports whether the process was a member of a job that has stopped on request, with work left.
 func (o *Outcome) Suspended() bool { return o.Status == progress.StatusStopped && o.Part.IsMember() }

@@ -35,6 +35,10 @@ import (
 // more. They have finishGrace to exit, and then the job goes to terminating. If one of them has turned
 // out to be a member by then, the job is running again.
 //
+// A process that the running job has refused neither fails the job nor is restarted, since its replacement
+// would be refused too. Its rank stays vacant until all members have failed. It then starts again without
+// using up a restart, because the first Join of the next run waits for all ranks.
+//
 // The first signal leads to terminating from every state, with a new grace period. The job goes
 // straight to killed if OnExit returns false or one of the initial ranks cannot be started.
 type Supervisor struct {
@@ -62,6 +66,8 @@ type Supervisor struct {
 	OnReaped func(pid int)
 	// OnExit, if non-nil, is called for each process that exits. Returning false kills all ranks.
 	OnExit func(o Outcome, restarted bool) bool
+	// OnReturn, if non-nil, is called with the result of each attempt to start a refused rank again.
+	OnReturn func(rank int, err error)
 	// OnStop, if non-nil, is called with a sentence that gives the reason whenever ranks are told to exit.
 	OnStop func(message string)
 	// Watchdog, if non-nil, kills the local ranks if this process is killed.
@@ -173,7 +179,7 @@ func (c *Supervisor) Run(ctx context.Context, signals <-chan os.Signal) ([]Outco
 func (c *Supervisor) Completed() bool {
 	// A member that has left before the last group may outlast it. It must not matter which exits first.
 	failsJob := func(o Outcome) bool {
-		return o.Failed() && c.roster.needs(o.Rank, o.Part) && (o.Stopped || !c.tolerant)
+		return o.Failed() && !o.Part.Refused && c.roster.needs(o.Rank, o.Part) && (o.Stopped || !c.tolerant)
 	}
 	return c.roster.completed && !c.failed && !slices.ContainsFunc(c.outcomes, failsJob)
 }
@@ -338,7 +344,7 @@ func (c *Supervisor) handleExit(o Outcome) {
 
 	// A replacement is of no use if nobody is left to admit it or to start again with it.
 	tooLate := c.roster.incomplete && c.isOver()
-	needsReplacement := o.Failed() && !o.Unused && c.state == running && !tooLate
+	needsReplacement := o.Failed() && !o.Unused && !o.Part.Refused && c.state == running && !tooLate
 	restarted := false
 	if needsReplacement && c.Restarts > 0 {
 		o.RestartErr = c.start(o.Rank, true)
@@ -346,7 +352,7 @@ func (c *Supervisor) handleExit(o Outcome) {
 	}
 	if restarted {
 		c.Restarts--
-	} else {
+	} else if !o.Part.Refused { // a refused rank may still return
 		c.roster.recordFinal(o)
 	}
 
@@ -363,7 +369,62 @@ func (c *Supervisor) handleExit(o Outcome) {
 		c.deadline = time.Now().Add(c.FailureGrace)
 		c.failed = true
 	}
+	if c.startsAgain(o.Part.Lost) {
+		c.returnRefused()
+	}
 	c.finishIfOver()
+}
+
+// startsAgain reports whether the job has lost all members, and their replacements can form a new first group
+// once the refused ranks return. The ranks in lost are no members, whatever they have last reported.
+func (c *Supervisor) startsAgain(lost []int) bool {
+	if c.state != running || c.roster.incomplete {
+		return false
+	}
+
+	anyWaits := false
+	for rank, p := range c.processes {
+		isRequired := rank < c.Ranks-c.Spares
+		if p == nil {
+			if isRequired && !c.isVacant(rank) {
+				return false
+			}
+			continue
+		}
+
+		part := p.Part()
+		isMember := part.IsMember() && !part.Refused && !slices.Contains(lost, rank)
+		isExpected := !p.extra && !part.IsMember()
+		if isMember || isExpected {
+			return false
+		}
+		if isRequired && !part.Refused {
+			anyWaits = true
+		}
+	}
+	return anyWaits
+}
+
+// isVacant reports whether the last process of rank was refused.
+func (c *Supervisor) isVacant(rank int) bool {
+	return c.processes[rank] == nil && c.outcomes[rank].Part.Refused
+}
+
+// returnRefused starts the vacant ranks again, except for added ones, which are not part of a first group.
+func (c *Supervisor) returnRefused() {
+	for rank := range c.Ranks {
+		if !c.isVacant(rank) {
+			continue
+		}
+
+		err := c.start(rank, true)
+		if err != nil && !c.isSpare(rank) {
+			c.roster.incomplete = true
+		}
+		if c.OnReturn != nil {
+			c.OnReturn(rank, err)
+		}
+	}
 }
 
 // isUnused returns the value of o.Unused.
