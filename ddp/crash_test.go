@@ -3,7 +3,6 @@ package ddp_test
 import (
 	"context"
 	"fmt"
-	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -11,16 +10,22 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
 	"github.com/ringo-ccl/ringo/ddp"
+	"github.com/ringo-ccl/ringo/internal/test/recoverytest"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
-// A rank of the example crashes at each of its operations in turn, from the first Next to Close. The
-// checkpoint must always hold the weights of one process.
+func TestExampleRecovers(t *testing.T) {
+	recoverytest.Run(t, 2, func(ctx context.Context, job *ddp.Job, dir string, weights []float64) error {
+		return train(ctx, job, dir, weights, 8)
+	})
+}
+
+// A rank of the example crashes at each of its operations in turn, from Resume to Close. The checkpoint must
+// always hold the weights of one process.
 func TestExampleSurvivesEveryCrash(t *testing.T) {
 	testenv.Long(t)
-	// run returns the saved weights.
-	run := func(t *testing.T, ranks int, options ...allreducetest.Option) (weights []float64) {
-		var saved atomic.Pointer[[]float64]
+	// launch returns the weights with which rank 0 ends.
+	launch := func(t *testing.T, dir string, ranks, epochs int, options ...allreducetest.Option) (result []float64) {
 		options = append(options, allreducetest.InProcess(), allreducetest.Timeout(testenv.HangTimeout))
 		allreducetest.NewCluster(t, options...).Run(ranks, func(ctx context.Context, group allreduce.Config) error {
 			job, err := ddp.Join(ctx, ddp.Config{Group: group, NoSignals: true})
@@ -29,29 +34,24 @@ func TestExampleSurvivesEveryCrash(t *testing.T) {
 			}
 			defer job.Close()
 
-			err = train(ctx, job, 1, func(weights []float64) error {
-				saved.Store(&weights)
-				return nil
-			})
-			if err == nil {
-				assert.NotNil(t, saved.Load(), "Save returned before the checkpoint was written")
+			weights := make([]float64, 2)
+			if group.Rank == 0 {
+				result = weights
 			}
-			return err
+			return train(ctx, job, dir, weights, epochs)
 		})
-
-		if p := saved.Load(); p != nil {
-			weights = *p
-		}
-		return weights
+		return result
 	}
-	want := run(t, 1)
+	want := launch(t, t.TempDir(), 1, 1)
 
-	// Join has 1 operation, the copy of the state 6, each of the 4 steps 5, Save 3 and Close 1.
-	const operations = 1 + 6 + 4*5 + 3 + 1
+	// Join has 1 operation, Resume 8, the copy of the state 6, each of the 4 steps 5, Checkpoint 3 and Close 1.
+	const operations = 1 + 8 + 6 + 4*5 + 3 + 1
 	for operation := 2; operation <= operations; operation++ {
 		for _, victim := range []int{0, 2} {
 			t.Run(fmt.Sprintf("rank %d at %d", victim, operation), func(t *testing.T) {
-				assert.InDeltaSlice(t, want, run(t, 3, allreducetest.FailRank(victim, operation)), 1e-12)
+				dir := t.TempDir()
+				launch(t, dir, 3, 1, allreducetest.FailRank(victim, operation))
+				assert.InDeltaSlice(t, want, launch(t, dir, 1, 0), 1e-12)
 			})
 		}
 	}

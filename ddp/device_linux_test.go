@@ -305,3 +305,19 @@ func TestNewDeviceReducerErrors(t *testing.T) {
 		assert.ErrorContains(t, err, "out of memory")
 	})
 }
+
+func TestCheckpointOfDeviceTensor(t *testing.T) {
+	dir := t.TempDir()
+	want := ramp[float32](pieceBytes/4+3, 1) // two pieces
+	for _, initial := range [][]float32{want, make([]float32, len(want))} {
+		newCluster(t, Config{}).run(1, func(ctx context.Context, j *Job) {
+			g := newGPU[float32](t, j)
+			weights := g.upload(initial)
+			state := Tensors{NewDeviceTensor[float32]("weights", weights)}
+
+			require.NoError(t, j.Resume(ctx, dir, state))
+			assert.True(t, slices.Equal(want, g.view(weights)))
+			require.NoError(t, j.Checkpoint(ctx, state))
+		})
+	}
+}

@@ -7,6 +7,7 @@
 //	job, err := ddp.Join(ctx, ddp.Config{})
 //	defer job.Close()
 //	state := ddp.Tensors{ddp.NewTensor("weights", weights)}
+//	err = job.Resume(ctx, "checkpoints", state)
 //	sampler, err := ddp.NewSampler(len(data), batchSize, seed)
 //	reducer, err := ddp.NewReducer[float32](ctx, job, []int{len(weights)})
 //	defer reducer.Close()
@@ -20,13 +21,14 @@
 //		})
 //		update(weights, reducer.Mean(0))
 //	}
-//	err = job.Save(ctx, state, writeCheckpoint)
+//	err = job.Checkpoint(ctx, state)
 //
 // The example is the complete program. The loop needs no code for failures. A step takes effect on all
 // surviving ranks or on none, and they recompute the samples of a rank that fails, so the result is that
 // of one process, up to rounding. A process that joins later receives the state and the step in
-// [Job.Next]. On SIGTERM a rank leaves at the next step. SIGUSR1, sent to any rank, stops all of them at
-// the same step.
+// [Job.Next]. If no rank has survived, [Job.Resume] loads them from the latest checkpoint, on any number of
+// ranks. On SIGTERM a rank leaves at the next step. SIGUSR1, sent to any rank, stops all of them at the
+// same step.
 //
 // On a GPU, use [NewDeviceTensor] and [NewDeviceReducer] instead.
 //

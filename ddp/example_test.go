@@ -1,37 +1,48 @@
 package ddp_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"os"
 
 	"github.com/ringo-ccl/ringo/ddp"
 )
 
-// This program fits a line. It has the same result alone, under a launcher, and when ranks fail.
+// This program fits a line. It has the same result alone, under a launcher, when ranks fail, and when it is
+// stopped and started again.
 func Example() {
-	ctx := context.Background()
-	job, err := ddp.Join(ctx, ddp.Config{})
-	if errors.Is(err, ddp.ErrFinished) {
-		return // this replacement is not needed
-	}
+	dir, err := os.MkdirTemp("", "checkpoints") // a real program keeps its directory
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
+	defer os.RemoveAll(dir)
 
-	const epochs = 20
-	err = train(ctx, job, epochs, func(weights []float64) error {
-		_, err := fmt.Printf("y = %.2fx + %.2f\n", weights[0], weights[1]) // in place of a checkpoint
-		return err
-	})
-	if errors.Is(err, ddp.ErrLeft) || errors.Is(err, ddp.ErrStopped) || errors.Is(err, ddp.ErrFinished) {
-		err = nil // another rank saves
-	}
-	if err := errors.Join(err, job.Close()); err != nil {
+	if err := run(context.Background(), dir); err != nil { // a real program passes the error to ddp.Exit
 		fmt.Println(err)
 	}
 	// Output: y = 3.00x + 1.00
+}
+
+func run(ctx context.Context, dir string) error {
+	job, err := ddp.Join(ctx, ddp.Config{})
+	if err != nil {
+		return err
+	}
+
+	const epochs = 20
+	weights := make([]float64, 2)
+	err = train(ctx, job, dir, weights, epochs)
+	if err := errors.Join(err, job.Close()); err != nil {
+		return err
+	}
+
+	if job.IsLeader() {
+		fmt.Printf("y = %.2fx + %.2f\n", weights[0], weights[1])
+	}
+	return nil
 }
 
 const (
@@ -41,10 +52,8 @@ const (
 	learningRate = 0.3
 )
 
-// train runs one rank. It calls write on one of the ranks that reach the end.
-func train(ctx context.Context, job *ddp.Job, epochs int, write func(weights []float64) error) error {
-	weights := make([]float64, 2)
-	state := &ddp.Tensors{ddp.NewTensor("weights", weights)}
+// train runs one rank.
+func train(ctx context.Context, job *ddp.Job, dir string, weights []float64, epochs int) error {
 	sampler, err := ddp.NewSampler(samples, batchSize, seed)
 	if err != nil {
 		return err
@@ -63,9 +72,13 @@ func train(ctx context.Context, job *ddp.Job, epochs int, write func(weights []f
 		return nil
 	}
 
+	state := &ddp.Tensors{ddp.NewTensor("weights", weights)}
+	if err := job.Resume(ctx, dir, state); err != nil {
+		return err
+	}
 	for job.Step() < epochs*sampler.StepsPerEpoch() {
 		if err := job.Next(ctx, state); errors.Is(err, ddp.ErrStopped) {
-			break
+			return cmp.Or(job.Checkpoint(ctx, state), err)
 		} else if err != nil {
 			return err
 		}
@@ -76,8 +89,14 @@ func train(ctx context.Context, job *ddp.Job, epochs int, write func(weights []f
 		for i, mean := range reducer.Mean(0) {
 			weights[i] -= learningRate * mean
 		}
+
+		if job.Step()%sampler.StepsPerEpoch() == 0 {
+			if err := job.Checkpoint(ctx, state); err != nil {
+				return err
+			}
+		}
 	}
-	return job.Save(ctx, state, func() error { return write(weights) })
+	return nil
 }
 
 // gradient returns the gradient of the mean squared error over the given samples of y = 3x + 1.

@@ -16,7 +16,7 @@ const StatusStopped = progress.StatusStopped
 // Exit ends the process with the status for err, the result of training:
 //
 //   - 0 for nil, and for [ErrLeft] and [ErrFinished], since the job does not need this process.
-//   - [StatusStopped] for [ErrStopped]. Return that error after [Job.Save] has succeeded.
+//   - [StatusStopped] for [ErrStopped]. Return that error after [Job.Checkpoint] has succeeded.
 //   - 1 for any other error.
 //
 // Unless the status is 0, it prints err to standard error. Deferred functions do not run, so call it last:

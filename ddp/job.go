@@ -19,7 +19,7 @@ import (
 // Errors returned by this package wrap these values or those of package allreduce.
 var (
 	// ErrStopped means that all ranks have stopped before the same step, with equal state. They
-	// should call [Job.Save], and then pass this error to [Exit]. See [Job.Stop].
+	// should call [Job.Checkpoint], and then pass this error to [Exit]. See [Job.Stop].
 	ErrStopped = errors.New("job stopped on request")
 	// ErrLeft means that this rank has left the job to the others. See [Job.Leave].
 	ErrLeft = errors.New("rank left the job on request")
@@ -113,6 +113,7 @@ type Job struct {
 	state         State    // of the latest Next
 	checksums     []uint32 // by tensor that is not Local
 	views         viewWatch
+	checkpoints   checkpoints
 
 	stop, leave, save request
 	preempted         atomic.Bool // by the scheduler
@@ -251,7 +252,7 @@ func (j *Job) Size() int { return j.size }
 
 // Fence returns the fencing number of the current ranks; see [allreduce.Group.Fence]. It is 0 on a spare
 // that has yet to join. A rank that was evicted during [Job.Save], or an older copy of a requeued job, may
-// still be writing. Put this number in the names of checkpoints, and resume from the highest.
+// still be writing, so [Job.Checkpoint] puts this number in the names of its files.
 func (j *Job) Fence() uint64 {
 	if j.whole == nil {
 		return 0
@@ -265,8 +266,9 @@ func (j *Job) Step() int { return j.step }
 // EndStep adds one to [Job.Step], for adapters that run their steps with [Job.Exchange].
 func (j *Job) EndStep() { j.step++ }
 
-// SetStep sets the number of completed steps after loading a checkpoint. Call it before the first
-// [Job.Next], which copies the step and the state of the most advanced rank to the others.
+// SetStep sets the number of completed steps, for adapters that load their runtime's checkpoints instead of
+// calling [Job.Resume]. Call it before the first [Job.Next], which copies the step and the state of the most
+// advanced rank to the others.
 func (j *Job) SetStep(step int) error {
 	if step < 0 || j.Started() {
 		return invalidf("SetStep(%d): want a step of 0 or more, before the first call of Next", step)

@@ -90,14 +90,22 @@ func (m manifest) validate() error {
 
 // compareManifests returns an error with the first difference between this rank's manifest and root's.
 func (j *Job) compareManifests(own, other manifest, root int) error {
-	got, want := own.lines(), other.lines()
-	for i := range min(len(got), len(want)) {
-		if got[i] != want[i] {
-			return fmt.Errorf("%w: rank %d has %s, but rank %d has %s; use the same model and settings on all ranks",
-				allreduce.ErrMismatch, j.launchRank, got[i], j.launchRankOf(root), want[i])
-		}
+	if got, want, differ := firstDifference(own, other); differ {
+		return fmt.Errorf("%w: rank %d has %s, but rank %d has %s; use the same model and settings on all ranks",
+			allreduce.ErrMismatch, j.launchRank, got, j.launchRankOf(root), want)
 	}
 	return nil
+}
+
+// firstDifference returns the first lines in which two manifests differ.
+func firstDifference(a, b manifest) (inA, inB string, differ bool) {
+	linesA, linesB := a.lines(), b.lines()
+	for i := range min(len(linesA), len(linesB)) {
+		if linesA[i] != linesB[i] {
+			return linesA[i], linesB[i], true
+		}
+	}
+	return "", "", false
 }
 
 // lines returns one line for each setting and tensor that must be the same on all ranks.

@@ -8,6 +8,8 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 )
 
+// Save writes results, such as an exported model. To write a state for resuming, use [Job.Checkpoint].
+//
 // Save checks state as [Job.Check] does, and then calls write on the most senior rank. If that rank
 // fails, a survivor calls write, so write should replace its file atomically. All ranks must call Save.
 // If it returns nil on any rank, write has returned nil on some rank. An error of write is returned on
@@ -35,15 +37,31 @@ func (j *Job) Save(ctx context.Context, state State, write func() error) error {
 			return err
 		}
 		return invalidf("Save: this rank has joined a running job and has no state yet; call Next first")
-	case !j.Started():
+	}
+
+	writeErr, err := j.writeOnSenior(ctx, state, write)
+	if err != nil {
+		return err
+	}
+
+	j.clearSaveRequest()
+	if writeErr == nil {
+		j.scheduler.setPosition(j.rank, j.step)
+		j.scheduler.reportSave()
+	}
+	return writeErr
+}
+
+// writeOnSenior runs the transaction of Save. Unless that fails with err, writeErr is the result of write.
+func (j *Job) writeOnSenior(ctx context.Context, state State, write func() error) (writeErr, err error) {
+	if !j.Started() {
 		state = nil // the ranks' states may still differ
 	}
 
 	// The callback runs again after a rank has failed. The writer stays the most senior rank for as long as
 	// it survives, so it writes only once, and then only repeats its result.
 	wrote := false
-	var writeErr error
-	err := j.doChecked(ctx, callSave, state, func(g *allreduce.Group) error {
+	err = j.doChecked(ctx, callSave, state, func(g *allreduce.Group) error {
 		writer := j.senior()
 		if j.rank == writer && !wrote {
 			writeErr = j.write(write)
@@ -61,15 +79,9 @@ func (j *Job) Save(ctx context.Context, state State, write func() error) error {
 		return err
 	})
 	if err != nil {
-		return err
+		return nil, err
 	}
-
-	j.clearSaveRequest()
-	if writeErr == nil {
-		j.scheduler.setPosition(j.rank, j.step)
-		j.scheduler.reportSave()
-	}
-	return writeErr
+	return writeErr, nil
 }
 
 // saveAlone implements Save for a job that can no longer communicate.

@@ -17,8 +17,8 @@ type Tensor struct {
 	Data []byte
 	// DeviceData replaces Data for an array on a GPU; see [NewDeviceTensor].
 	DeviceData mem.Memory
-	// Local exempts the tensor from the divergence check. It is still copied at the start and to
-	// joining ranks. All ranks must mark the same tensors.
+	// Local exempts the tensor from the divergence check. It is still copied at the start, to joining
+	// ranks and into checkpoints. All ranks must mark the same tensors.
 	Local bool
 }
 
@@ -59,7 +59,8 @@ func (t Tensor) memory() mem.Memory {
 func (t Tensor) String() string { return infoOf(t).String() }
 
 // State is what a rank needs to continue training: the weights, the optimizer's state and, unless it
-// follows from the step, the position in the data.
+// follows from the step, the position in the data. It is all that a joining rank receives, and all that
+// [Job.Resume] restores, besides the step.
 type State interface {
 	// Tensors returns the arrays in the same order on all ranks. The job calls it only to copy or
 	// check them, and does not retain the result.

@@ -34,6 +34,9 @@ func (j *Job) Next(ctx context.Context, state State) error {
 	if state == nil {
 		return invalidf("Next: state is nil")
 	}
+	if err := j.amendCheckpoint(ctx, state); err != nil {
+		return err
+	}
 
 	j.state = state
 	j.inNext = true

@@ -66,6 +66,7 @@ const (
 	callCheck
 	callSave
 	callClose
+	callResume
 )
 
 func (c call) String() string {
@@ -79,6 +80,7 @@ func (c call) String() string {
 		callCheck:    "comparing the state",
 		callSave:     "saving",
 		callClose:    "closing",
+		callResume:   "resuming",
 	}[c]
 }
 

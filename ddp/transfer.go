@@ -144,7 +144,7 @@ func (t *transfer) prepare(own, source manifest) error {
 }
 
 // allocate asks the Restorer for the memory of the tensors that it lacks.
-func (t *transfer) allocate(own, source manifest) error {
+func (t *transfer) allocate(own, source manifest) (err error) {
 	key := func(info tensorInfo) string { return fmt.Sprint(info, info.Checksum) }
 	existing := map[string]Tensor{}
 	for i, info := range own.Tensors {
@@ -159,17 +159,26 @@ func (t *transfer) allocate(own, source manifest) error {
 		}
 
 		t.needed[i] = true
-		t.tensors[i] = info.view()
-		data, err := t.restorer.Allocate(t.tensors[i], info.Bytes)
-		if err != nil {
+		if t.tensors[i], err = allocateTensor(t.restorer, info); err != nil {
 			return err
 		}
-		if len(data) != info.Bytes {
-			return fmt.Errorf("got %d bytes from Allocate for tensor %v", len(data), info)
-		}
-		t.tensors[i].Data = data
 	}
 	return nil
+}
+
+// allocateTensor returns the tensor that info describes, with memory from r.
+func allocateTensor(r Restorer, info tensorInfo) (Tensor, error) {
+	tensor := info.view()
+	data, err := r.Allocate(tensor, info.Bytes)
+	if err != nil {
+		return Tensor{}, err
+	}
+	if len(data) != info.Bytes {
+		return Tensor{}, fmt.Errorf("got %d bytes from Allocate for tensor %v", len(data), info)
+	}
+
+	tensor.Data = data
+	return tensor, nil
 }
 
 // stage places the needed tensors in t.staging.

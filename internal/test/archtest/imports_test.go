@@ -298,6 +298,8 @@ var allowedImports = map[string][]string{
 
 	"internal/test/e2e/harness": {"allreduce", "reduce", "transport", "internal/sys/sleep", "internal/test/etcdtest",
 		"internal/test/testhosts"},
+	"internal/test/recoverytest": {"allreduce", "allreduce/allreducetest", "ddp", "observe", "internal/test/testenv"},
+
 	"internal/test/emulator": {"internal/test/e2e/harness", "internal/test/testenv", "internal/test/testhosts"},
 	"internal/test/e2e/faults": {"internal/report/quantile", "internal/sys/sleep", "internal/test/e2e/harness",
 		"internal/test/etcdtest", "internal/test/testhosts", "internal/test/seccomp", "transport", "allreduce", "reduce"},
@@ -312,6 +314,7 @@ var allowedTestImports = map[string][]string{
 	"allreduce":                  {"internal/sys/sleep"},
 	"ddp":                        {"rendezvous", "transport"},
 	"ddp/gomlx":                  {"observe", "rendezvous"},
+	"ddp/gorgonia":               {"observe"},
 	"placement":                  {"internal/plan/calibration"},
 	"internal/test/archtest":     {"internal/net/wire"},
 	"internal/test/e2e/training": {"allreduce", "ddp", "reduce", "internal/report/quantile"},
@@ -392,6 +395,7 @@ var testSupport = []string{
 	"internal/test/plantest",
 	"internal/test/testenv",
 	"internal/test/testhosts",
+	"internal/test/recoverytest",
 	"internal/test/reducetest",
 	"rendezvous/rendezvoustest",
 	"transport/transporttest",

@@ -1,0 +1,248 @@
+package ddp
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"reflect"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+)
+
+// checkpoints is what a job knows about its checkpoints.
+type checkpoints struct {
+	dir checkpointDir // "" until Resume
+
+	// These describe the latest call of Checkpoint, until the following Next.
+	taken   bool
+	step    int
+	written []tensorInfo // with checksums; nil unless this rank was the writer
+
+	warned bool // of a state that has changed after Checkpoint
+}
+
+// Resume loads state and [Job.Step] from the latest checkpoint in dir, if there is one, and makes dir the
+// directory of [Job.Checkpoint]. All ranks must call it once, before the first [Job.Next]. The number of ranks
+// may differ from that of the job that wrote the checkpoint. Each job needs a directory of its own.
+//
+// Afterward, all ranks have the state and the step of the most advanced one, so they need not share dir. On a
+// rank that is [Job.Joining], Resume reads nothing and returns at once, and the first Next supplies both.
+//
+// If the latest checkpoint on any rank is damaged, comes from a job that started later than this one, or has
+// other tensors than a state that is no [Restorer], all ranks leave the job with an error that names the file.
+// The contents of state are then undefined, and dir is unchanged.
+func (j *Job) Resume(ctx context.Context, dir string, state State) error {
+	if err := j.usable(); err != nil {
+		return err
+	}
+	switch {
+	case dir == "" || state == nil:
+		return invalidf("Resume: dir is empty or state is nil")
+	case j.Started() || j.checkpoints.dir != "":
+		return invalidf("Resume: call it once, before the first call of Next")
+	}
+
+	j.checkpoints.dir = checkpointDir(dir)
+	if j.Joining() {
+		return nil
+	}
+
+	// The ranks leave only after the commit. Otherwise one that has not seen the failure could take their
+	// departure for a crash, and train from an older checkpoint.
+	failure := j.loadLatest(state)
+	err := j.do(ctx, status{call: callResume}, func(g *allreduce.Group) (err error) {
+		failure, err = shareFailure(ctx, g, failure)
+		if failure != nil || err != nil {
+			return err
+		}
+		return j.adoptMostAdvanced(ctx, state)
+	})
+	if err == nil && failure != nil {
+		return j.fail(failure)
+	}
+	return err
+}
+
+// loadLatest reads the state and the step from the latest checkpoint that this rank can see.
+func (j *Job) loadLatest(state State) error {
+	dir := j.checkpoints.dir
+	id, found, err := dir.latest()
+	if err != nil {
+		return fmt.Errorf("rank %d cannot look for checkpoints: %w", j.launchRank, err)
+	}
+	if !found {
+		return nil
+	}
+
+	if err := j.load(id, state); err != nil {
+		return fmt.Errorf("rank %d cannot resume from %s: %w", j.launchRank, dir.path(id), err)
+	}
+	return nil
+}
+
+func (j *Job) load(id checkpointID, state State) error {
+	if id.fence > j.Fence() { // it would hide all checkpoints of this job
+		return fmt.Errorf("its fencing number exceeds this job's, %d; stop the later job that uses the directory, "+
+			"or correct the clocks, or lower the number in the name", j.Fence())
+	}
+
+	f, err := os.Open(j.checkpoints.dir.path(id))
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	info, err := f.Stat()
+	if err != nil {
+		return err
+	}
+
+	step, err := readArchive(f, info.Size(), state)
+	if err != nil {
+		return err
+	}
+	j.step = step
+	return nil
+}
+
+// shareFailure returns own if it is not nil, and otherwise the text of the first such failure in g.
+func shareFailure(ctx context.Context, g *allreduce.Group, own error) (failure, err error) {
+	var text []byte
+	if own != nil {
+		text = []byte(own.Error())
+	}
+	texts, err := allreduce.AllGatherBytes(ctx, g, text)
+	if own != nil || err != nil {
+		return own, err
+	}
+
+	for _, text := range texts {
+		if len(text) > 0 {
+			return errorOf(text), nil
+		}
+	}
+	return nil, nil
+}
+
+// adoptMostAdvanced copies the state and the step from the most senior rank. The first Next would do that too,
+// but a program that has resumed after its last step never calls it.
+func (j *Job) adoptMostAdvanced(ctx context.Context, state State) error {
+	step := int(j.statuses[j.senior()].step)
+
+	const wanted = true // only the tensors that differ are sent
+	copied, err := j.transfer(ctx, state, wanted)
+	if copied { // even after an error, the step must match the state: this rank may be the next source
+		j.step = step
+	}
+	return err
+}
+
+// Checkpoint writes state and [Job.Step] to the directory of [Job.Resume]. It is a call of [Job.Save], so all
+// ranks must make it, one of them writes, and an error of the write leaves the job usable. All ranks that
+// resume get the writer's Local tensors.
+//
+// A program that resumes continues with [Job.Next], as a joining rank does. So call Checkpoint when the state
+// is ready for that: after the step's update and any counters, after the last step, or after [ErrStopped]. If
+// the state changes before the Next that follows at the same step, that call writes the checkpoint again
+// and logs a warning, because a failure in between would have lost the change.
+//
+// A nil error means that the checkpoint is on stable storage. It appears atomically, with the name
+// checkpoint-FENCE-STEP.zip. The latest is the one with the highest [Job.Fence], and then the highest step.
+// Checkpoint deletes the earlier ones except for one, and what killed writers have left behind.
+func (j *Job) Checkpoint(ctx context.Context, state State) error {
+	c := &j.checkpoints
+	if c.dir == "" {
+		return invalidf("Checkpoint: the job has no directory; call Resume first")
+	}
+
+	c.written = nil
+	if err := j.Save(ctx, state, func() error { return j.writeCheckpoint(state) }); err != nil {
+		return err
+	}
+	c.taken = true
+	c.step = j.step
+	return nil
+}
+
+func (j *Job) writeCheckpoint(state State) error {
+	tensors, err := state.Tensors()
+	if err != nil {
+		return err
+	}
+
+	c := &j.checkpoints
+	id := checkpointID{fence: j.Fence(), step: j.step}
+	var written []tensorInfo
+	err = c.dir.create(id, func(f *os.File) (err error) {
+		written, err = writeArchive(f, j.step, tensors)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	c.written = written
+
+	if err := c.dir.prune(id); err != nil {
+		j.Logger().Warn("cannot delete old checkpoints", "cause", err)
+	}
+	return nil
+}
+
+// amendCheckpoint begins a call of Next. It makes a checkpoint of this step hold the state that the step starts
+// with. Ranks receive the state only later in Next, so all that take part have made the same calls of Checkpoint.
+func (j *Job) amendCheckpoint(ctx context.Context, state State) error {
+	c := &j.checkpoints
+	isDue := c.taken && c.step == j.step
+	c.taken = false
+	if !isDue {
+		return nil
+	}
+
+	writeErr, err := j.writeOnSenior(ctx, state, func() error { return j.rewriteIfChanged(state) })
+	if writeErr != nil {
+		return j.fail(writeErr)
+	}
+	return err
+}
+
+func (j *Job) rewriteIfChanged(state State) error {
+	c := &j.checkpoints
+	if c.written == nil { // the writer has failed, and only it knew the contents
+		return j.writeCheckpoint(state)
+	}
+
+	tensors, err := state.Tensors()
+	if err != nil {
+		return err
+	}
+	current, err := describeContents(tensors)
+	if err != nil {
+		return err
+	}
+	if reflect.DeepEqual(current, c.written) {
+		return nil
+	}
+
+	if !c.warned {
+		c.warned = true
+		j.Logger().Warn("the state has changed between Checkpoint and Next, so the checkpoint is written again; "+
+			"call Checkpoint after the step's last change", "step", j.step)
+	}
+	return j.writeCheckpoint(state)
+}
+
+// describeContents returns the descriptions of the tensors with their checksums. The result is not nil.
+func describeContents(tensors []Tensor) ([]tensorInfo, error) {
+	var copier copier
+	defer copier.close()
+	sums, err := copier.checksums(tensors)
+	if err != nil {
+		return nil, err
+	}
+
+	infos := make([]tensorInfo, len(tensors))
+	for i, t := range tensors {
+		infos[i] = infoOf(t)
+		infos[i].Checksum = sums[i]
+	}
+	return infos, nil
+}

@@ -1,0 +1,345 @@
+package ddp
+
+import (
+	"archive/zip"
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
+)
+
+// putCheckpoint writes a checkpoint as another job would have, and returns its path.
+func putCheckpoint(t *testing.T, dir string, id checkpointID, tensors ...Tensor) string {
+	require.NoError(t, checkpointDir(dir).create(id, func(f *os.File) error {
+		_, err := writeArchive(f, id.step, tensors)
+		return err
+	}))
+	return checkpointDir(dir).path(id)
+}
+
+// readDir returns the contents of the files in dir, by name.
+func readDir(t *testing.T, dir string) map[string]string {
+	entries, err := os.ReadDir(dir)
+	require.NoError(t, err)
+
+	files := map[string]string{}
+	for _, entry := range entries {
+		data, err := os.ReadFile(filepath.Join(dir, entry.Name()))
+		require.NoError(t, err)
+		files[entry.Name()] = string(data)
+	}
+	return files
+}
+
+func counter(value int64) Tensor { return NewTensor("counter", []int64{value}) }
+
+func TestResumeRestoresAllTensors(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "new")
+	newCluster(t, Config{}).run(2, func(ctx context.Context, j *Job) {
+		state := Tensors(someTensors())
+		assert.ErrorIs(t, j.Checkpoint(ctx, state), allreduce.ErrInvalid)
+		require.NoError(t, j.Resume(ctx, dir, state))
+		assert.ErrorIs(t, j.Resume(ctx, dir, state), allreduce.ErrInvalid)
+
+		require.NoError(t, j.Next(ctx, state))
+		j.EndStep()
+		require.NoError(t, j.Checkpoint(ctx, state))
+		assert.FileExists(t, filepath.Join(dir, fmt.Sprintf("checkpoint-%d-1.zip", j.Fence())))
+	})
+
+	newCluster(t, Config{}).run(3, func(ctx context.Context, j *Job) {
+		state := Tensors(someTensors())
+		for _, tensor := range state {
+			clear(tensor.Data)
+		}
+		require.NoError(t, j.Resume(ctx, dir, state))
+		assert.Equal(t, Tensors(someTensors()), state)
+		assert.Equal(t, 1, j.Step())
+	})
+
+	newCluster(t, Config{}).run(2, func(ctx context.Context, j *Job) {
+		state := &lazyState{}
+		require.NoError(t, j.Resume(ctx, dir, state))
+		assert.Equal(t, fmt.Sprint(someTensors()), fmt.Sprint(state.tensors))
+		for i, want := range someTensors() {
+			assert.True(t, bytes.Equal(want.Data, state.tensors[i].Data), want.Name)
+		}
+	})
+}
+
+// No rank calls Next, as after the last step.
+func TestResumeWithoutSharedDirectory(t *testing.T) {
+	dirs := []string{t.TempDir(), t.TempDir(), t.TempDir()}
+	putCheckpoint(t, dirs[1], checkpointID{fence: 1, step: 5}, counter(50))
+	putCheckpoint(t, dirs[2], checkpointID{fence: 1, step: 7}, counter(70))
+
+	newCluster(t, Config{}).run(3, func(ctx context.Context, j *Job) {
+		state := Tensors{counter(0)}
+		require.NoError(t, j.Resume(ctx, dirs[j.Rank()], state))
+		assert.Equal(t, Tensors{counter(70)}, state)
+		assert.Equal(t, 7, j.Step())
+	})
+}
+
+// Only rank 1 can see the checkpoint, and an older one would fit.
+func TestResumeRejects(t *testing.T) {
+	latest := checkpointID{fence: 1, step: 2}
+	tests := map[string]struct {
+		id      checkpointID
+		tensors []Tensor
+		cut     bool
+		want    string
+	}{
+		"truncated":    {latest, []Tensor{counter(1)}, true, "damaged: .*move it away"},
+		"name":         {latest, []Tensor{NewTensor("c", []int64{1})}, false, `has tensor "c" .*state has tensor "counter".*another directory`},
+		"shape":        {latest, []Tensor{NewTensor("counter", []int64{1}, 1, 1)}, false, `int64\[1 1\]`},
+		"type":         {latest, []Tensor{NewTensor("counter", []float64{1})}, false, "float64"},
+		"fewer":        {latest, nil, false, "it has no more tensors"},
+		"more":         {latest, []Tensor{counter(1), counter(2)}, false, "the state has no more tensors"},
+		"of later job": {checkpointID{fence: math.MaxUint64}, []Tensor{counter(1)}, false, "stop the later job"},
+	}
+	for name, test := range tests {
+		t.Run(name, func(t *testing.T) {
+			dirs := []string{t.TempDir(), t.TempDir(), t.TempDir()}
+			putCheckpoint(t, dirs[1], checkpointID{fence: 1, step: 1}, counter(1))
+			path := putCheckpoint(t, dirs[1], test.id, test.tensors...)
+			if test.cut {
+				require.NoError(t, os.Truncate(path, 100))
+			}
+			before := readDir(t, dirs[1])
+
+			newCluster(t, Config{}).run(3, func(ctx context.Context, j *Job) {
+				state := Tensors{counter(0)}
+				err := j.Resume(ctx, dirs[j.Rank()], state)
+				require.ErrorContains(t, err, "rank 1 cannot resume from "+path)
+				assert.Regexp(t, test.want, err)
+
+				assert.Equal(t, err, j.Next(ctx, state))
+				assert.Equal(t, err, j.Checkpoint(ctx, state))
+			})
+			assert.Equal(t, before, readDir(t, dirs[1]))
+		})
+	}
+}
+
+func TestCheckpointPrunes(t *testing.T) {
+	dir := t.TempDir()
+	newCluster(t, Config{}).run(1, func(ctx context.Context, j *Job) {
+		state := Tensors{counter(0)}
+		require.NoError(t, j.Resume(ctx, dir, state))
+
+		earlier := checkpointID{fence: j.Fence() - 1, step: 100}
+		later := checkpointID{fence: j.Fence() + 1}
+		kept := []string{later.name(completeName), later.name(partialName), earlier.name(completeName) + ".bad", "notes"}
+		for _, name := range append(kept, earlier.name(completeName), earlier.name(partialName)) {
+			require.NoError(t, os.WriteFile(filepath.Join(dir, name), nil, 0o600))
+		}
+
+		for range 11 { // the order of the steps is not that of the names
+			require.NoError(t, j.Next(ctx, state))
+			j.EndStep()
+			require.NoError(t, j.Checkpoint(ctx, state))
+		}
+
+		files := readDir(t, dir)
+		kept = append(kept, checkpointID{j.Fence(), 10}.name(completeName), checkpointID{j.Fence(), 11}.name(completeName))
+		assert.Len(t, files, len(kept))
+		for _, name := range kept {
+			assert.Contains(t, files, name)
+		}
+	})
+}
+
+func TestLatestCheckpointHasHighestFence(t *testing.T) {
+	dir := t.TempDir()
+	for _, id := range []checkpointID{{9, 500}, {10, 9}, {10, 10}} {
+		putCheckpoint(t, dir, id)
+	}
+	id, _, err := checkpointDir(dir).latest()
+	require.NoError(t, err)
+	assert.Equal(t, checkpointID{10, 10}, id)
+}
+
+func TestFailedWriteKeepsCheckpoint(t *testing.T) {
+	dir := t.TempDir()
+	id := checkpointID{fence: 1, step: 1}
+	putCheckpoint(t, dir, id, counter(1))
+	before := readDir(t, dir)
+
+	err := checkpointDir(dir).create(id, func(f *os.File) error {
+		_, err := f.WriteString("half")
+		assert.Equal(t, before[id.name(completeName)], readDir(t, dir)[id.name(completeName)], "during the write")
+		return errors.Join(err, errCrashed)
+	})
+	assert.ErrorIs(t, err, errCrashed)
+	assert.Equal(t, before, readDir(t, dir))
+}
+
+// The program counts a step only after its checkpoint.
+func TestNextAmendsCheckpoint(t *testing.T) {
+	tests := map[string]struct {
+		increment   int64
+		writerFails bool
+		warnings    int
+	}{
+		"unchanged":    {},
+		"changed":      {increment: 1, warnings: 1},
+		"writer fails": {increment: 1, writerFails: true},
+	}
+	for name, test := range tests {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			var log logBuffer
+			newCluster(t, Config{}, log.option()).run(2, func(ctx context.Context, j *Job) {
+				count := []int64{0}
+				state := Tensors{NewTensor("counter", count)}
+				require.NoError(t, j.Resume(ctx, dir, state))
+				require.NoError(t, j.Next(ctx, state))
+				j.EndStep()
+				require.NoError(t, j.Checkpoint(ctx, state))
+
+				// The other rank must have committed, or else it would write for that reason.
+				_, err := j.Mean(ctx, 0, 1)
+				require.NoError(t, err)
+				if test.writerFails && j.IsLeader() {
+					_ = crash(j)
+					return
+				}
+				count[0] += test.increment
+				require.NoError(t, j.Next(ctx, state))
+			})
+			assert.Equal(t, test.warnings, strings.Count(log.String(), "written again"))
+
+			newCluster(t, Config{}).run(1, func(ctx context.Context, j *Job) {
+				state := Tensors{counter(-1)}
+				require.NoError(t, j.Resume(ctx, dir, state))
+				assert.Equal(t, Tensors{counter(test.increment)}, state)
+			})
+		})
+	}
+}
+
+// Rank 1 has no checkpoint, and must end with a matching state and step whenever rank 0 fails.
+func TestResumeSurvivesEveryCrash(t *testing.T) {
+	dir := t.TempDir()
+	putCheckpoint(t, dir, checkpointID{fence: 1, step: 7}, counter(7))
+
+	// Join has 1 operation, Resume 9 with the tensor, and Close 1.
+	for operation := 2; operation <= 11; operation++ {
+		cluster := allreducetest.NewCluster(t, allreducetest.InProcess(), allreducetest.FailRank(0, operation))
+		cluster.Run(3, func(ctx context.Context, group allreduce.Config) error {
+			j, err := Join(ctx, Config{Group: group, NoSignals: true})
+			if err != nil {
+				return err
+			}
+			defer j.Close()
+
+			state := Tensors{counter(0)}
+			dirs := []string{dir, t.TempDir(), dir}
+			if err := j.Resume(ctx, dirs[group.Rank], state); err != nil {
+				return err
+			}
+			assert.Equal(t, Tensors{counter(7)}, state)
+			assert.Equal(t, 7, j.Step())
+			return nil
+		})
+	}
+}
+
+func TestArchiveAllocatesNoCopy(t *testing.T) {
+	state := Tensors{NewTensor("large", make([]byte, 2*pieceBytes))}
+	f, err := os.Create(filepath.Join(t.TempDir(), "archive"))
+	require.NoError(t, err)
+	defer f.Close()
+
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	_, err = writeArchive(f, 1, state)
+	require.NoError(t, err)
+	size, err := f.Seek(0, io.SeekCurrent)
+	require.NoError(t, err)
+	_, err = readArchive(f, size, state)
+	require.NoError(t, err)
+
+	runtime.ReadMemStats(&after)
+	assert.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(pieceBytes))
+}
+
+func archiveOf(t testing.TB, step int, tensors []Tensor) []byte {
+	var b bytes.Buffer
+	_, err := writeArchive(&b, step, tensors)
+	require.NoError(t, err)
+	return b.Bytes()
+}
+
+// A changed bit must give an error, unless it is in a field that has no effect on the result.
+func TestArchiveDetectsDamage(t *testing.T) {
+	archive := archiveOf(t, 12, someTensors())
+	for bit := range 8 * len(archive) {
+		archive[bit/8] ^= 1 << (bit % 8)
+		state := &lazyState{}
+		step, err := readArchive(bytes.NewReader(archive), int64(len(archive)), state)
+		archive[bit/8] ^= 1 << (bit % 8)
+
+		if err == nil {
+			require.Equal(t, archive, archiveOf(t, step, state.tensors), "bit %d", bit)
+		} else {
+			require.ErrorContains(t, err, "damaged", "bit %d", bit)
+			require.Zero(t, state.restores)
+		}
+	}
+}
+
+func FuzzReadArchive(f *testing.F) {
+	f.Add(archiveOf(f, 0, nil))
+	f.Add(archiveOf(f, 12, someTensors()))
+	f.Fuzz(func(t *testing.T, data []byte) {
+		_, _ = readArchive(bytes.NewReader(data), int64(len(data)), Tensors(someTensors())) // must not panic
+		checkRoundTrip(t, data)
+	})
+}
+
+// FuzzIndex reaches the checks behind the index's checksum, which FuzzReadArchive hardly passes.
+func FuzzIndex(f *testing.F) {
+	f.Add([]byte(`{"Version":1,"Step":3,"Tensors":[{"Name":"a\\n","Type":"uint8","Shape":[0],"Bytes":0}]}`))
+	f.Fuzz(func(t *testing.T, index []byte) {
+		var b bytes.Buffer
+		archive := zip.NewWriter(&b)
+		_, err := archive.CreateHeader(&zip.FileHeader{Name: entryName(0)})
+		require.NoError(t, err)
+		entry, err := archive.CreateHeader(&zip.FileHeader{Name: indexName})
+		require.NoError(t, err)
+		_, err = entry.Write(index)
+		require.NoError(t, errors.Join(err, archive.Close()))
+
+		checkRoundTrip(t, b.Bytes())
+	})
+}
+
+// checkRoundTrip checks that an archive is rejected, or has contents that can be written and read again.
+func checkRoundTrip(t *testing.T, data []byte) {
+	state := &lazyState{}
+	step, err := readArchive(bytes.NewReader(data), int64(len(data)), state)
+	if err != nil {
+		return
+	}
+	require.GreaterOrEqual(t, step, 0)
+
+	data = archiveOf(t, step, state.tensors)
+	again, err := readArchive(bytes.NewReader(data), int64(len(data)), Tensors(state.tensors))
+	require.NoError(t, err)
+	require.Equal(t, step, again)
+}

@@ -1,0 +1,137 @@
+package ddp
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"syscall"
+)
+
+// A checkpointID identifies a checkpoint. A writer that the job has evicted, or that belongs to an earlier run,
+// has a lower fencing number. Its checkpoints therefore precede those of the current ranks, whatever their steps.
+type checkpointID struct {
+	fence uint64
+	step  int
+}
+
+func (id checkpointID) compare(other checkpointID) int {
+	return cmp.Or(cmp.Compare(id.fence, other.fence), cmp.Compare(id.step, other.step))
+}
+
+// The names of a checkpoint, and of the file in which it is written.
+const (
+	completeName = "checkpoint-%d-%d.zip"
+	partialName  = "." + completeName + ".partial"
+)
+
+func (id checkpointID) name(format string) string { return fmt.Sprintf(format, id.fence, id.step) }
+
+// A checkpointDir is the path of a directory with checkpoints. Its methods ignore all other files.
+type checkpointDir string
+
+func (d checkpointDir) path(id checkpointID) string { return d.pathAs(completeName, id) }
+
+func (d checkpointDir) pathAs(format string, id checkpointID) string {
+	return filepath.Join(string(d), id.name(format))
+}
+
+// list returns the IDs of the files whose names have the given format, from the earliest to the latest.
+func (d checkpointDir) list(format string) ([]checkpointID, error) {
+	entries, err := os.ReadDir(string(d))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+
+	var ids []checkpointID
+	for _, entry := range entries {
+		var id checkpointID
+		_, err := fmt.Sscanf(entry.Name(), format, &id.fence, &id.step)
+		if err == nil && id.name(format) == entry.Name() { // Sscanf accepts a suffix such as ".bad"
+			ids = append(ids, id)
+		}
+	}
+	slices.SortFunc(ids, checkpointID.compare)
+	return ids, nil
+}
+
+func (d checkpointDir) latest() (id checkpointID, found bool, err error) {
+	ids, err := d.list(completeName)
+	if len(ids) == 0 {
+		return id, false, err
+	}
+	return ids[len(ids)-1], true, nil
+}
+
+// create adds or replaces a checkpoint with the contents from write. After a crash or a power failure at any
+// point, the checkpoint is either complete or as it was before.
+func (d checkpointDir) create(id checkpointID, write func(*os.File) error) error {
+	if err := os.MkdirAll(string(d), 0o777); err != nil {
+		return err
+	}
+	f, err := os.Create(d.pathAs(partialName, id))
+	if err != nil {
+		return err
+	}
+
+	err = write(f)
+	if err == nil {
+		err = f.Sync()
+	}
+	err = errors.Join(err, f.Close())
+	if err == nil {
+		err = os.Rename(f.Name(), d.path(id))
+	}
+	if err != nil {
+		_ = os.Remove(f.Name()) // otherwise the next prune does
+		return err
+	}
+	return d.sync()
+}
+
+// sync makes a rename durable, where the file system offers a way.
+func (d checkpointDir) sync() error {
+	if runtime.GOOS == "windows" {
+		return nil
+	}
+
+	f, err := os.Open(string(d))
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+
+	err = f.Sync()
+	if errors.Is(err, syscall.EINVAL) || errors.Is(err, errors.ErrUnsupported) {
+		return nil
+	}
+	return err
+}
+
+// prune deletes the files that precede the checkpoint own, except for the latest complete one. It never
+// touches a later file, because the caller may have been superseded.
+func (d checkpointDir) prune(own checkpointID) error {
+	return errors.Join(d.removeBefore(own, completeName, 1), d.removeBefore(own, partialName, 0))
+}
+
+// removeBefore deletes the files with the given format that precede own, except for the latest keep.
+func (d checkpointDir) removeBefore(own checkpointID, format string, keep int) error {
+	ids, err := d.list(format)
+	if err != nil {
+		return err
+	}
+
+	earlier, _ := slices.BinarySearchFunc(ids, own, checkpointID.compare)
+	var errs []error
+	for _, id := range ids[:max(earlier-keep, 0)] {
+		err := os.Remove(d.pathAs(format, id))
+		if !errors.Is(err, fs.ErrNotExist) { // a superseded writer may be pruning too
+			errs = append(errs, err)
+		}
+	}
+	return errors.Join(errs...)
+}
