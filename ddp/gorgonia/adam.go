@@ -13,7 +13,8 @@ import (
 // Adam is the optimizer of Kingma and Ba (2015). Unlike Gorgonia's AdamSolver, it exposes its state, so
 // that joining ranks can receive it and checkpoints can include it.
 type Adam[T ddp.Float] struct {
-	// The hyperparameters may change between steps, in the same way on all ranks.
+	// The hyperparameters may change between steps, in the same way on all ranks. They are not part of
+	// the state, so compute them from the job's step.
 	LearningRate, Beta1, Beta2, Epsilon float64
 
 	weights        gg.Nodes

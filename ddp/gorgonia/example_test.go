@@ -1,9 +1,11 @@
 package gorgonia_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"os"
 
 	gg "gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
@@ -14,14 +16,20 @@ import (
 
 // This program fits a line. Each epoch visits every sample once, on any number of ranks.
 func Example() {
-	err := run(context.Background())
-	if err != nil && !errors.Is(err, ddp.ErrFinished) { // a spare or replacement may not be needed
+	dir, err := os.MkdirTemp("", "checkpoints") // a real program keeps its directory
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer os.RemoveAll(dir)
+
+	if err := run(context.Background(), dir); err != nil { // a real program passes the error to ddp.Exit
 		fmt.Println(err)
 	}
 	// Output: y = 3.00x + 1.00
 }
 
-func run(ctx context.Context) error {
+func run(ctx context.Context, dir string) error {
 	m, err := newLine()
 	if err != nil {
 		return err
@@ -34,12 +42,12 @@ func run(ctx context.Context) error {
 	}
 
 	const epochs = 10
-	err = train(ctx, job, m, epochs)
+	err = train(ctx, job, dir, m, epochs)
 	if err := errors.Join(err, job.Close()); err != nil {
 		return err
 	}
 
-	if job.Rank() == 0 {
+	if job.IsLeader() {
 		w := m.weights[0].Value().Data().([]float64)
 		fmt.Printf("y = %.2fx + %.2f\n", w[0], w[1])
 	}
@@ -54,19 +62,25 @@ const (
 )
 
 // train runs one rank.
-func train(ctx context.Context, job *ddp.Job, m *line, epochs int) error {
+func train(ctx context.Context, job *ddp.Job, dir string, m *line, epochs int) error {
 	sampler, err := ddp.NewSampler(exampleSamples, exampleBatchSize, exampleSeed)
 	if err != nil {
 		return err
 	}
 	sgd := gg.NewVanillaSolver(gg.WithLearnRate(exampleLearningRate))
-	solver, err := gorgonia.NewSolver[float64](ctx, job, sgd, m.weights)
+	solver, err := gorgonia.ResumeSolver[float64](ctx, job, dir, sgd, m.weights)
 	if err != nil {
 		return err
 	}
 	defer solver.Close()
 
 	for job.Step() < epochs*sampler.StepsPerEpoch() {
+		if job.Step()%sampler.StepsPerEpoch() == 0 {
+			if err := solver.Checkpoint(); err != nil {
+				return err
+			}
+		}
+
 		shard := sampler.Shard(job)
 		if err := m.bind(shard); err != nil {
 			return err
@@ -76,12 +90,14 @@ func train(ctx context.Context, job *ddp.Job, m *line, epochs int) error {
 		}
 
 		solver.Samples = len(shard)
-		if err := solver.Step(gg.NodesToValueGrads(m.weights)); err != nil {
+		if err := solver.Step(gg.NodesToValueGrads(m.weights)); errors.Is(err, ddp.ErrStopped) {
+			return cmp.Or(solver.Checkpoint(), err)
+		} else if err != nil {
 			return err
 		}
 		m.machine.Reset()
 	}
-	return nil
+	return solver.Checkpoint()
 }
 
 // A line is a linear model. A graph has a fixed number of rows, so it has room for a whole batch, which

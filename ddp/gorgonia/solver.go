@@ -2,7 +2,7 @@
 //
 //	job, err := ddp.Join(ctx, ddp.Config{})
 //	defer job.Close()
-//	solver, err := gorgonia.NewSolver[float32](ctx, job, gg.NewVanillaSolver(), weights)
+//	solver, err := gorgonia.ResumeSolver[float32](ctx, job, "checkpoints", gg.NewVanillaSolver(), weights)
 //	defer solver.Close()
 //	for job.Step() < steps {
 //		shard := sampler.Shard(job)
@@ -10,6 +10,7 @@
 //		solver.Samples = len(shard)
 //		err = solver.Step(gg.NodesToValueGrads(weights))
 //	}
+//	err = solver.Checkpoint()
 //
 // Here gg is gorgonia.org/gorgonia. The example is the complete program. Gorgonia has no hook in the
 // backward pass, so communication starts after it. Only values in host memory are supported.
@@ -56,16 +57,53 @@ type Solver[T ddp.Float] struct {
 //
 // Gorgonia's solvers keep their state private, so a rank can join a running job only if inner is a
 // VanillaSolver or implements [ddp.State], as [Adam] does. With any solver, the job survives failures.
-func NewSolver[T ddp.Float](ctx context.Context, job *ddp.Job, inner gg.Solver, weights gg.Nodes) (_ *Solver[T], err error) {
-	defer func() {
-		if err != nil && job.Joining() {
-			job.Abort(err) // the others need not wait for this rank, nor the launcher replace it
-		}
-	}()
+func NewSolver[T ddp.Float](ctx context.Context, job *ddp.Job, inner gg.Solver, weights gg.Nodes) (*Solver[T], error) {
+	s, err := newSolver[T](ctx, job, inner, weights)
+	if err != nil {
+		return nil, refuse(job, err)
+	}
+	if err := s.start(); err != nil {
+		return nil, err
+	}
+	return s, nil
+}
 
+// ResumeSolver is like [NewSolver], but first loads the weights, the state of inner and the job's step from
+// the latest checkpoint in dir, if there is one; see [ddp.Job.Resume]. [Solver.Checkpoint] writes to dir.
+//
+// It returns [allreduce.ErrNotSupported] unless inner is a VanillaSolver or implements [ddp.State], because
+// any other solver would resume with its initial state.
+func ResumeSolver[T ddp.Float](ctx context.Context, job *ddp.Job, dir string, inner gg.Solver, weights gg.Nodes) (*Solver[T], error) {
+	if hasPrivateState(inner) {
+		return nil, refuse(job, privateStateError("a checkpoint cannot hold", inner))
+	}
+	s, err := newSolver[T](ctx, job, inner, weights)
+	if err != nil {
+		return nil, refuse(job, err)
+	}
+
+	if err := job.Resume(ctx, dir, &s.state); err != nil {
+		return nil, err
+	}
+	if err := s.start(); err != nil {
+		return nil, err
+	}
+	return s, nil
+}
+
+// refuse returns err. A joining rank first leaves with it, so that the others do not wait for that rank, and
+// the launcher does not replace it.
+func refuse(job *ddp.Job, err error) error {
+	if job.Joining() {
+		job.Abort(err)
+	}
+	return err
+}
+
+// newSolver checks the arguments without communicating.
+func newSolver[T ddp.Float](ctx context.Context, job *ddp.Job, inner gg.Solver, weights gg.Nodes) (*Solver[T], error) {
 	if job.Joining() && hasPrivateState(inner) {
-		return nil, fmt.Errorf("ddp/gorgonia: %w: a joining rank cannot receive the private state of %T; "+
-			"use NewAdam or another solver that implements ddp.State", allreduce.ErrNotSupported, inner)
+		return nil, privateStateError("a joining rank cannot receive", inner)
 	}
 
 	s := &Solver[T]{
@@ -86,18 +124,26 @@ func NewSolver[T ddp.Float](ctx context.Context, job *ddp.Job, inner gg.Solver, 
 		return nil, fmt.Errorf("ddp/gorgonia: %w: cannot add the solver %T to a job that already has a solver or has "+
 			"called Next; pass the weights of all models to one call of NewSolver", allreduce.ErrNotSupported, inner)
 	}
-	if err := job.Next(ctx, &s.state); err != nil {
-		return nil, err
+	return s, nil
+}
+
+// start starts the first step.
+func (s *Solver[T]) start() (err error) {
+	if err := s.job.Next(s.ctx, &s.state); err != nil {
+		return err
 	}
 
-	sizes := make([]int, len(weights))
-	for i, w := range weights {
+	sizes := make([]int, len(s.state.weights))
+	for i, w := range s.state.weights {
 		sizes[i] = size(w)
 	}
-	if s.reducer, err = ddp.NewReducer[T](ctx, job, sizes); err != nil {
-		return nil, err
-	}
-	return s, nil
+	s.reducer, err = ddp.NewReducer[T](s.ctx, s.job, sizes)
+	return err
+}
+
+func privateStateError(problem string, solver gg.Solver) error {
+	return fmt.Errorf("ddp/gorgonia: %w: %s the private state of %T; use NewAdam or another solver that implements ddp.State",
+		allreduce.ErrNotSupported, problem, solver)
 }
 
 // hasPrivateState reports whether solver may have state that a job cannot copy.
@@ -136,6 +182,13 @@ func (s *Solver[T]) Step(model []gg.ValueGrad) error {
 	s.reportCost()
 	return s.job.Next(s.ctx, &s.state)
 }
+
+// Checkpoint writes the weights, the inner solver's state and the job's step to the directory of
+// [ResumeSolver]; see [ddp.Job.Checkpoint]. All ranks must call it.
+//
+// Call it at the top of the loop, after the loop, or after [ddp.ErrStopped]. Step admits joining ranks at its
+// end, and these begin at the top of the loop, so they would miss a call that follows Step inside the loop.
+func (s *Solver[T]) Checkpoint() error { return s.job.Checkpoint(s.ctx, &s.state) }
 
 // reportCost passes the cost of this rank's samples to the job's scheduler, if there is one.
 func (s *Solver[T]) reportCost() {

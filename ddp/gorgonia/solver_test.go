@@ -246,6 +246,7 @@ func TestExampleVisitsEverySampleOnce(t *testing.T) {
 	}
 
 	for _, ranks := range []int{1, 3, 5} {
+		dir := t.TempDir()
 		newCluster(t).Run(ranks, inJob(func(job *ddp.Job) {
 			machines.Lock()
 			m, err := newLine()
@@ -254,7 +255,7 @@ func TestExampleVisitsEverySampleOnce(t *testing.T) {
 			defer m.machine.Close()
 
 			m.machine = serialMachine{m.machine}
-			require.NoError(t, train(t.Context(), job, m, epochs))
+			require.NoError(t, train(t.Context(), job, dir, m, epochs))
 			assert.InDeltaSlice(t, want, m.weights[0].Value().Data(), 1e-12, "%d ranks", ranks)
 		}))
 	}
