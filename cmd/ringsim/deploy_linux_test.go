@@ -19,8 +19,8 @@ import (
 // train runs examples/scheduled. It takes hours, unless it resumes from a checkpoint.
 const train = `#!/bin/sh
 cd "$RINGSIM_DIR"
-if [ -e checkpoint ]; then
-	read step _ <checkpoint
+step=$(ls | sed -n 's/^checkpoint-.*-\(.*\)\.zip$/\1/p' | sort -n | tail -n 1)
+if [ "$step" ]; then
 	echo $step >>resumed
 	RINGSIM_DURATION=$((step + 5))ms
 fi
@@ -144,7 +144,9 @@ func testKilledScheduler(d deployment) {
 	// The lock on the log lasts until the launcher exits.
 	require.NoError(d.t, exec.Command("flock", "-w", "60", filepath.Join(d.dir, "job-1", "output.log"), "true").Run())
 	assert.Equal(d.t, "75\n75\n", d.read("statuses"), d.read("output.log"))
-	step, _, _ := strings.Cut(d.read("checkpoint"), " ")
+	stopped := regexp.MustCompile(`step (\d+): job stopped on request`).FindStringSubmatch(d.read("output.log"))
+	require.NotNil(d.t, stopped, d.read("output.log"))
+	step := stopped[1]
 
 	log, err := d.command(rows, "train").CombinedOutput()
 	require.NoError(d.t, err, "%s", log)

@@ -9,18 +9,14 @@ import (
 	"context"
 	"errors"
 	"flag"
-	"fmt"
-	"io/fs"
 	"log"
-	"os"
-	"path/filepath"
 	"time"
 
 	"github.com/ringo-ccl/ringo/ddp"
 )
 
 func main() {
-	dir := flag.String("dir", ".", "directory of the checkpoint")
+	dir := flag.String("dir", ".", "directory of the checkpoints")
 	duration := flag.Duration("duration", 10*time.Second, "total time of all steps")
 	step := flag.Duration("step", 250*time.Millisecond, "time per step, including communication")
 	flag.Parse()
@@ -28,31 +24,32 @@ func main() {
 		log.Fatal("-step must be positive")
 	}
 
-	checkpoint := filepath.Join(*dir, "checkpoint")
 	steps := int(*duration / *step)
-	ddp.Exit(run(context.Background(), checkpoint, steps, *step))
+	ddp.Exit(run(context.Background(), *dir, steps, *step))
 }
 
-func run(ctx context.Context, checkpoint string, steps int, stepTime time.Duration) error {
+func run(ctx context.Context, dir string, steps int, stepTime time.Duration) error {
 	job, err := ddp.Join(ctx, ddp.Config{})
 	if err != nil {
 		return err
 	}
 	defer job.Close()
 
-	weights := []float64{0}
-	if err := load(checkpoint, job, weights); err != nil {
+	return resumeAndTrain(ctx, job, dir, []float64{0}, steps, stepTime)
+}
+
+func resumeAndTrain(ctx context.Context, job *ddp.Job, dir string, weights []float64, steps int, stepTime time.Duration) error {
+	state := ddp.Tensors{ddp.NewTensor("weights", weights)}
+	if err := job.Resume(ctx, dir, state); err != nil {
 		return err
 	}
-
-	state := ddp.Tensors{ddp.NewTensor("weights", weights)}
-	err = train(ctx, job, state, weights, steps, stepTime)
+	err := train(ctx, job, state, weights, steps, stepTime)
 
 	// Preemption is not a failure: all ranks have stopped at the same step, with the same weights.
 	if err != nil && !errors.Is(err, ddp.ErrStopped) {
 		return err
 	}
-	if err := job.Save(ctx, state, func() error { return save(checkpoint, job, weights) }); err != nil {
+	if err := job.Checkpoint(ctx, state); err != nil {
 		return err
 	}
 	return err // the exit status tells a stop from the end of training
@@ -89,29 +86,4 @@ func train(ctx context.Context, job *ddp.Job, state ddp.State, weights []float64
 		job.ReportLoss(residual*residual, steps)
 	}
 	return nil
-}
-
-// load restores the step and the weights if there is a checkpoint.
-func load(file string, job *ddp.Job, weights []float64) error {
-	text, err := os.ReadFile(file)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-
-	var step int
-	if _, err := fmt.Sscan(string(text), &step, &weights[0]); err != nil {
-		return fmt.Errorf("%s: %w", file, err)
-	}
-	return job.SetStep(step)
-}
-
-// save replaces the checkpoint atomically.
-func save(file string, job *ddp.Job, weights []float64) error {
-	if err := os.WriteFile(file+".new", fmt.Appendln(nil, job.Step(), weights[0]), 0o666); err != nil {
-		return err
-	}
-	return os.Rename(file+".new", file)
 }

@@ -23,7 +23,8 @@ func (c *cluster) deploy(ringsim string, args ...string) string {
 const (
 	preemptionTrace = "job_id,submit_s,duration_s,gpus\n1,0,9999,3\n2,0.001,0.01,2\n3,0.001,0.01,1\n"
 	preemptionJob   = `echo "devices $SLURMD_NODENAME:$CUDA_VISIBLE_DEVICES."
-if read step weight <"$RINGSIM_DIR/checkpoint"; then echo "resumed at step $step"; RINGSIM_DURATION=$((step + 5))ms; fi
+step=$(ls "$RINGSIM_DIR" | sed -n 's/^checkpoint-.*-\(.*\)\.zip$/\1/p' | sort -n | tail -n 1)
+if [ "$step" ]; then echo "resumed at step $step"; RINGSIM_DURATION=$((step + 5))ms; fi
 timeout 100 %s -dir "$RINGSIM_DIR" -step 1ms -duration $RINGSIM_DURATION`
 )
 

@@ -126,7 +126,9 @@ func (tr *trial) compareDeployment(policy string) {
 
 	// Despite preemptions, every job must have run all its steps, of which there are four per second.
 	for i, j := range tr.jobs {
-		assert.Regexp(tr.t, fmt.Sprintf("^%g ", 4*j.duration), tr.read(fmt.Sprintf("job-%d/checkpoint", i+1)))
+		final, err := filepath.Glob(tr.path(fmt.Sprintf("job-%d/checkpoint-*-%g.zip", i+1, 4*j.duration)))
+		require.NoError(tr.t, err)
+		assert.NotEmpty(tr.t, final, "job %d", i+1)
 	}
 
 	measured := tr.column(tr.read("real.csv"), "jct_s")
