@@ -59,7 +59,11 @@ func (j *trainingJob) finish(status int, counts map[string]int) {
 	}
 }
 
-const refusal = "it cannot join the running job"
+// Parts of a job's output.
+const (
+	refusal   = "it cannot join the running job"
+	fromStart = "training from step 0\n"
+)
 
 func TestRunRefusedReplacement(t *testing.T) {
 	t.Parallel()
@@ -102,7 +106,7 @@ func TestRunRefusedRankReturns(t *testing.T) {
 			j.create("proceed")
 			j.await("rank 1 starts again", 1)
 			j.create("resume")
-			j.finish(cli.OK, map[string]int{refusal: 1, "restarting": 3, "finished with 3 ranks": 3})
+			j.finish(cli.OK, map[string]int{refusal: 1, "restarting": 3, fromStart: 3, "finished with 3 ranks": 3})
 		})
 	}
 }
@@ -117,12 +121,12 @@ func TestRunRefusalBelowMinSize(t *testing.T) {
 func TestRunRestartsAllRanks(t *testing.T) {
 	t.Parallel()
 	j := startTraining(t, "0.1=doomed 1.1=doomed 2.1=doomed", "-np", "3", "--restarts", "3")
-	j.await("training from step", 3)
+	j.await("saved", 3)
 	j.create("hold")
 	j.create("proceed")
 	j.await("restarting", 3)
 	j.create("resume")
-	j.finish(cli.OK, map[string]int{"finished with 3 ranks": 3})
+	j.finish(cli.OK, map[string]int{fromStart: 3, "finished with 3 ranks": 3})
 }
 
 // The last ranks with the state die while they are passing it to a replacement, which costs one more restart.
@@ -134,5 +138,5 @@ func TestRunRestartsAfterLosingState(t *testing.T) {
 	j.create("proceed")
 	j.await("restarting", 3)
 	j.create("resume")
-	j.finish(cli.OK, map[string]int{"the training state are gone": 1, "restarting": 4, "finished with 3 ranks": 3})
+	j.finish(cli.OK, map[string]int{"the training state are gone": 1, "restarting": 4, fromStart: 3, "finished with 3 ranks": 3})
 }

@@ -89,6 +89,9 @@ func trainAs(action string) error {
 	if action == "stall" {
 		state = stallingState{tensors}
 	}
+	if err := job.Resume(ctx, "checkpoints", state); err != nil {
+		return err
+	}
 
 	for done := false; !done || action == "doomed"; {
 		isFirst := !job.Started()
@@ -98,6 +101,9 @@ func trainAs(action string) error {
 		if isFirst {
 			fmt.Println("training from step", job.Step())
 		}
+		if count[0] != int64(job.Step()) {
+			return fmt.Errorf("the count is %d at step %d", count[0], job.Step())
+		}
 		if action == "panic" {
 			job.Abort(errOtherProgram)
 			panic(errOtherProgram)
@@ -105,6 +111,12 @@ func trainAs(action string) error {
 
 		if done, err = countStep(ctx, job, count); err != nil {
 			return err
+		}
+		if err := job.Checkpoint(ctx, state); err != nil {
+			return err
+		}
+		if isFirst {
+			fmt.Println("saved")
 		}
 		if action == "die" {
 			die()
