@@ -140,3 +140,12 @@ func TestRunRestartsAfterLosingState(t *testing.T) {
 	j.create("resume")
 	j.finish(cli.OK, map[string]int{"the training state are gone": 1, "restarting": 4, fromStart: 3, "finished with 3 ranks": 3})
 }
+
+// Unlike a killed rank, the survivor closes its group, so the store takes the run for finished.
+func TestRunRestartsBelowMinSize(t *testing.T) {
+	testenv.NeedTimed(t) // the ranks must also start within the timeout
+	j := startTraining(t, "1.1=die 1.2=shape", "-np", "2", "--restarts", "2", "-x", "RINGO_MIN_SIZE=2", "-x", "RINGO_JOIN_TIMEOUT=2s")
+	j.await("rank 1 starts again", 1)
+	j.create("proceed")
+	j.finish(cli.OK, map[string]int{refusal: 1, fromStart: 2, "finished with 2 ranks": 2})
+}
