@@ -19,7 +19,7 @@ import (
 // Errors returned by this package wrap these values or those of package allreduce.
 var (
 	// ErrStopped means that all ranks have stopped before the same step, with equal state. They
-	// should call [Job.Save], and then pass this error to [Exit]. See [Job.Stop].
+	// should call [Job.Checkpoint], and then pass this error to [Exit]. See [Job.Stop].
 	ErrStopped = errors.New("job stopped on request")
 	// ErrLeft means that this rank has left the job to the others. See [Job.Leave].
 	ErrLeft = errors.New("rank left the job on request")
@@ -60,6 +60,9 @@ type Config struct {
 // most senior rank has the lowest [Job.JoinedAt], and the lowest rank among equals. If all ranks that
 // differ from it joined later, only they fail, and the others log a warning. Otherwise all ranks fail.
 // So they do on [ErrDiverged], because each rank has contributed to the state of the others.
+//
+// A rank that joined later and fails with [allreduce.ErrMismatch] or [allreduce.ErrNotSupported] would do so
+// again. "ringo run" therefore ignores its exit status, and restarts it only if all ranks start again.
 //
 // Only Stop, Leave and RequestSave may be called concurrently with other methods.
 type Job struct {
@@ -110,6 +113,7 @@ type Job struct {
 	state         State    // of the latest Next
 	checksums     []uint32 // by tensor that is not Local
 	views         viewWatch
+	checkpoints   checkpoints
 
 	stop, leave, save request
 	preempted         atomic.Bool // by the scheduler
@@ -248,7 +252,7 @@ func (j *Job) Size() int { return j.size }
 
 // Fence returns the fencing number of the current ranks; see [allreduce.Group.Fence]. It is 0 on a spare
 // that has yet to join. A rank that was evicted during [Job.Save], or an older copy of a requeued job, may
-// still be writing. Put this number in the names of checkpoints, and resume from the highest.
+// still be writing, so [Job.Checkpoint] puts this number in the names of its files.
 func (j *Job) Fence() uint64 {
 	if j.whole == nil {
 		return 0
@@ -262,8 +266,9 @@ func (j *Job) Step() int { return j.step }
 // EndStep adds one to [Job.Step], for adapters that run their steps with [Job.Exchange].
 func (j *Job) EndStep() { j.step++ }
 
-// SetStep sets the number of completed steps after loading a checkpoint. Call it before the first
-// [Job.Next], which copies the step and the state of the most advanced rank to the others.
+// SetStep sets the number of completed steps, for adapters that load their runtime's checkpoints instead of
+// calling [Job.Resume]. Call it before the first [Job.Next], which copies the step and the state of the most
+// advanced rank to the others.
 func (j *Job) SetStep(step int) error {
 	if step < 0 || j.Started() {
 		return invalidf("SetStep(%d): want a step of 0 or more, before the first call of Next", step)
@@ -357,6 +362,9 @@ func (j *Job) usable() error {
 // Abort makes this rank leave the job at once after a local error, as if it had failed, so that the others
 // neither wait for it nor conclude that training has finished. Later calls return an error that wraps
 // cause. It has no effect on a rank that has already left.
+//
+// On a rank that joined later than the leader, a cause that wraps [allreduce.ErrMismatch] or
+// [allreduce.ErrNotSupported] also tells the launcher not to replace this process; see [Job].
 func (j *Job) Abort(cause error) { _ = j.fail(cause) }
 
 // fail leaves the job at once, so that the other ranks do not wait for this one, and returns the error
@@ -364,6 +372,9 @@ func (j *Job) Abort(cause error) { _ = j.fail(cause) }
 func (j *Job) fail(cause error) error {
 	if j.err == nil {
 		j.err = fmt.Errorf("ddp: step %d: %w", j.step, cause)
+		if j.isRefused(cause) {
+			j.reportRefusal()
+		}
 		j.leader = false
 		j.scheduler.close()
 		j.closeGroups()

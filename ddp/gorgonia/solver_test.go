@@ -169,6 +169,7 @@ func TestJoiningRanks(t *testing.T) {
 	rejected := inJob(func(job *ddp.Job) {
 		_, err := gorgonia.NewSolver[float64](t.Context(), job, gg.NewRMSPropSolver(), nil)
 		assert.ErrorContains(t, err, "private state of *gorgonia.RMSPropSolver")
+		assert.ErrorIs(t, job.Next(t.Context(), ddp.Tensors{}), err, "the rank must have left for that reason")
 		cluster.Start(2, 3, member((*ddp.Job).Stop))
 	})
 
@@ -245,6 +246,7 @@ func TestExampleVisitsEverySampleOnce(t *testing.T) {
 	}
 
 	for _, ranks := range []int{1, 3, 5} {
+		dir := t.TempDir()
 		newCluster(t).Run(ranks, inJob(func(job *ddp.Job) {
 			machines.Lock()
 			m, err := newLine()
@@ -253,7 +255,7 @@ func TestExampleVisitsEverySampleOnce(t *testing.T) {
 			defer m.machine.Close()
 
 			m.machine = serialMachine{m.machine}
-			require.NoError(t, train(t.Context(), job, m, epochs))
+			require.NoError(t, train(t.Context(), job, dir, m, epochs))
 			assert.InDeltaSlice(t, want, m.weights[0].Value().Data(), 1e-12, "%d ranks", ranks)
 		}))
 	}
