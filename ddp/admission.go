@@ -76,7 +76,7 @@ func (j *Job) currentStage() stage {
 		return ready
 	case j.Joining():
 		return preparing
-	case j.Started() && j.inNext && !j.refusesJoins:
+	case j.Started() && j.inNext:
 		// Admission waits for the start, at which the ranks agree on one state. A rank that received a state
 		// earlier could outlive its source, and then differ from the ranks that choose another source.
 		return admitting
@@ -280,13 +280,10 @@ func stopTimer(t *time.Timer) {
 	}
 }
 
-// admit lets joining ranks into the whole group and, if all ranks accept joins, also into the group of the
-// transactions. It reports whether anything has changed.
-func (j *Job) admit(ctx context.Context, allAccept bool) (changed bool, err error) {
-	if j.inSubgroup() {
-		if !allAccept { // the waiting ranks cannot take part in Grow
-			return false, nil
-		}
+// admit lets joining ranks into the whole group and into that of the transactions. It reports whether anything has
+// changed.
+func (j *Job) admit(ctx context.Context) (changed bool, err error) {
+	if j.inSubgroup() { // the waiting ranks cannot take part in Grow
 		return true, j.convene(ctx, admitting)
 	}
 

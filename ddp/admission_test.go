@@ -139,20 +139,16 @@ func TestJoiningRankWaitsForNext(t *testing.T) {
 					}
 					for j.whole.Size() == 2 {
 						compute()
-						_, err := j.admit(ctx, false)
+						_, err := j.admit(ctx)
 						require.NoError(t, err)
 					}
 
 					mean, err := j.Mean(ctx, float64(j.Rank()), 1)
 					require.NoError(t, err)
 					assert.Equal(t, 0.5, mean)
-
-					j.SetAdmitting(false)
-					require.NoError(t, m.train(ctx, 2))
 					assert.Equal(t, 2, j.Size())
 
 					if !finishes {
-						j.SetAdmitting(true)
 						require.NoError(t, m.train(ctx, 3))
 						assert.Equal(t, 3, j.Size())
 					}
@@ -241,7 +237,7 @@ func TestBrokenLinkInSubgroup(t *testing.T) {
 			}
 			for !j.inSubgroup() {
 				compute()
-				_, err := j.admit(ctx, false)
+				_, err := j.admit(ctx)
 
 				// The others may be ahead. Rank 4 may then have crashed, and the link may have failed.
 				err = j.recover(ctx, err)

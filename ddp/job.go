@@ -116,9 +116,8 @@ type Job struct {
 	checkpoints   checkpoints
 
 	stop, leave, save request
-	preempted         atomic.Bool // by the scheduler
-	afterClose        error       // see FailAfterClose
-	refusesJoins      bool
+	preempted         atomic.Bool      // by the scheduler
+	afterClose        error            // see FailAfterClose
 	scheduler         *schedulerClient // nil unless the job is Scheduled
 }
 
@@ -291,16 +290,6 @@ func (j *Job) Admissions() int { return int(j.history.admissions) }
 // the ranks that started the job, and while [Job.Joining] is true.
 func (j *Job) JoinedAt() int { return int(j.joinedAt) }
 
-// SetAdmitting sets whether [Job.Next] admits joining ranks, which otherwise keep waiting in [Join].
-// The default is true. Next admits them only if it is true on all ranks.
-func (j *Job) SetAdmitting(admitting bool) { j.refusesJoins = !admitting }
-
-// SendingState reports whether [Job.Next] is calling State.Tensors to pass the state to joining ranks, so
-// that Tensors can skip work that only those need. Outside Tensors, the result is meaningless.
-func (j *Job) SendingState() bool {
-	return j.rank == j.senior() && j.anyRank(func(s status) bool { return s.origin == late })
-}
-
 // FailAfterClose makes [Job.Next] fail with cause once another rank has called [Job.Close], for programs in
 // which that means that training is over. By default, the others continue. A rank does not count if it has
 // called [Job.Leave], or if it joined later than one that remains. All ranks must make this call, or none.
@@ -334,9 +323,6 @@ func (j *Job) Logger() *slog.Logger { return cmp.Or(j.cfg.Group.Logger, slog.Def
 // Stop makes [Job.Next] return [ErrStopped] on all ranks before the same step. One rank's call is
 // enough. The ranks can still evaluate the model afterward.
 func (j *Job) Stop() { j.stop.made.Store(true) }
-
-// StopCalled reports whether this rank has called [Job.Stop] or has stopped with the others.
-func (j *Job) StopCalled() bool { return j.stop.made.Load() }
 
 // preempt is Stop on behalf of the scheduler.
 func (j *Job) preempt() { j.preempted.Store(true) }

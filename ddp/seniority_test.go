@@ -131,7 +131,7 @@ func TestSeniority(t *testing.T) {
 	})
 }
 
-func TestSetAdmitting(t *testing.T) {
+func TestCollectivesOfNext(t *testing.T) {
 	newCluster(t, Config{}).run(2, func(ctx context.Context, j *Job) {
 		operations := func() uint64 {
 			before := j.group.FlightRecord().Collectives
@@ -140,9 +140,6 @@ func TestSetAdmitting(t *testing.T) {
 		}
 		require.NoError(t, j.Next(ctx, Tensors{}))
 		assert.EqualValues(t, 2, operations(), "the exchange and Grow")
-
-		j.SetAdmitting(j.Rank() == 0)
-		assert.EqualValues(t, 1, operations(), "only the exchange")
 	})
 }
 

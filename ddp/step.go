@@ -121,7 +121,6 @@ func (j *Job) startStep(ctx context.Context, start *stepStart) (stop, err error)
 		someStop := j.anyRank(func(s status) bool { return s.stop })
 		someLeave := j.anyRank(func(s status) bool { return s.leave })
 		someStay := j.anyRank(func(s status) bool { return !s.leave })
-		someRefuse := j.anyRank(func(s status) bool { return s.refusesJoins })
 		someWaitedOut := j.anyRank(func(s status) bool { return s.waitedOut })
 		tooFew := j.whole.Size() < j.minSize
 
@@ -144,12 +143,10 @@ func (j *Job) startStep(ctx context.Context, start *stepStart) (stop, err error)
 		case tooFew && someWaitedOut:
 			return j.giveUpWaiting()
 		case tooFew:
-			err = j.awaitReplacements(ctx, start, !someRefuse)
-		case someRefuse:
-			return nil, nil
+			err = j.awaitReplacements(ctx, start)
 		default:
 			var changed bool
-			changed, err = j.admit(ctx, true)
+			changed, err = j.admit(ctx)
 			if !changed {
 				return nil, err // nobody joined, so the step can start unless Grow failed
 			}
@@ -173,7 +170,6 @@ func (j *Job) beginStep(ctx context.Context, start *stepStart) (err error) {
 	own.stop = j.stop.pending() || j.preempted.Load()
 	own.leave = j.leave.pending()
 	own.save = j.save.pending()
-	own.refusesJoins = j.refusesJoins
 	own.waitedOut = !start.deadline.IsZero() && j.joinTimeout > 0 && time.Now().After(start.deadline)
 
 	timer := j.watchJoiners()
@@ -197,7 +193,7 @@ func (j *Job) beginStep(ctx context.Context, start *stepStart) (err error) {
 const replacementPoll = 20 * time.Millisecond
 
 // awaitReplacements admits the processes that are waiting to join, or pauses if there are none.
-func (j *Job) awaitReplacements(ctx context.Context, start *stepStart, allAccept bool) error {
+func (j *Job) awaitReplacements(ctx context.Context, start *stepStart) error {
 	if start.deadline.IsZero() {
 		start.deadline = time.Now().Add(j.joinTimeout)
 		if j.speaksForJob() {
@@ -207,7 +203,7 @@ func (j *Job) awaitReplacements(ctx context.Context, start *stepStart, allAccept
 
 	j.scheduler.setPosition(j.rank, j.step) // the rank that listened for a stop may be the one that failed
 
-	changed, err := j.admit(ctx, allAccept)
+	changed, err := j.admit(ctx)
 	if changed || err != nil {
 		return err
 	}

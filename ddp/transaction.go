@@ -30,7 +30,6 @@ type status struct {
 	origin                  origin
 	checked                 bool
 	stop, leave, save       bool // requests
-	refusesJoins            bool
 	waitedOut               bool // see stepStart.deadline
 }
 

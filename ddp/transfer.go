@@ -115,7 +115,8 @@ func (t *transfer) describe() (manifest, error) {
 		m.Tensors[i].Checksum = sum
 	}
 
-	if j.SendingState() {
+	someJoin := j.anyRank(func(s status) bool { return s.origin == late })
+	if j.rank == t.root && someJoin {
 		m.Stale = j.views.findStale(t.own, sums)
 	}
 	return m, nil

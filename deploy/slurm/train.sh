@@ -58,6 +58,10 @@ run_task() {
       break
     fi
 
+    if [[ $part == refused ]]; then
+      break # the running job would refuse the next process too
+    fi
+
     # The job cannot start again once a task has ended, so another Join would only time out as well.
     if [[ -z $part ]] && compgen -G "$directory/*.ended" >/dev/null; then
       break
