@@ -109,6 +109,22 @@ func (e *Expr) Pad(x compute.Value, axis, before, after int) compute.Value {
 	})
 }
 
+// Concatenate joins values along their first axis.
+func (e *Expr) Concatenate(values []compute.Value) compute.Value {
+	if len(values) == 1 {
+		return values[0]
+	}
+	return e.do(func() (compute.Value, error) { return e.F.Concatenate(0, values...) })
+}
+
+// RandomBits returns the next state of a random number generator, and its output.
+func (e *Expr) RandomBits(state compute.Value, shape shapes.Shape, algorithm compute.RNGAlgorithm) (next, bits compute.Value) {
+	if e.Err == nil {
+		next, bits, e.Err = e.F.RNGBitGenerator(state, shape, algorithm)
+	}
+	return next, bits
+}
+
 // Reduce applies a method such as compute.Function.ReduceSum to the given axes.
 func (e *Expr) Reduce(method func(compute.Function, compute.Value, ...int) (compute.Value, error),
 	x compute.Value, axes ...int) compute.Value {

@@ -426,11 +426,7 @@ func (b *stageBuilder) pack(m *message) compute.Value {
 	if padding > 0 {
 		parts = append(parts, b.Broadcast(b.Scalar(m.dtype, 0), shapes.Make(m.dtype, padding)))
 	}
-
-	if len(parts) == 1 || b.Err != nil {
-		return parts[0]
-	}
-	return b.Check(b.F.Concatenate(0, parts...))
+	return b.Concatenate(parts)
 }
 
 // unpack returns the result of a sum.
