@@ -1,15 +1,21 @@
 package gomlx_test
 
 import (
+	"fmt"
 	"slices"
 	"testing"
 
 	"github.com/gomlx/compute"
+	"github.com/gomlx/compute/dtypes"
+	"github.com/gomlx/compute/shapes"
 	"github.com/gomlx/gomlx/core/graph"
+	"github.com/gomlx/gomlx/ml/layers"
+	"github.com/gomlx/gomlx/ml/layers/attention"
 	"github.com/gomlx/gomlx/ml/model"
 	"github.com/stretchr/testify/assert"
 
 	"github.com/ringo-ccl/ringo/ddp/gomlx"
+	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/testenv"
 )
 
 // generators have states of two, three and five words. XLA has only Philox, so GoMLX decomposes the others.
@@ -67,6 +73,37 @@ func TestKeepLocalWithEachGenerator(t *testing.T) {
 
 			slices.Sort(all)
 			assert.Len(t, slices.CompactFunc(all, func(x, y float64) bool { return max(x-y, y-x) < tolerance }), 32, algorithm)
+		})
+	}
+}
+
+// Each rank draws only the numbers of its rows, which must be those that one process has there.
+func TestRandomLayers(t *testing.T) {
+	random := testenv.Rand(t)
+	for range byBackend(5, 1) {
+		width := 1 + random.IntN(9)
+		batch := 2 + random.IntN(8)
+		ranks := 2 + random.IntN(byBackend(4, 2))
+
+		o := middle(func(scope *model.Scope, x *graph.Node) *graph.Node {
+			g := x.Graph()
+			rate := graph.Const(g, 0.3)
+			x = graph.Reshape(dense(scope, "wide", x, 3*width), rows(x), 3, width)
+			x = graph.Add(x, scope.RandomNormal(g, x.Shape()))
+			x = graph.Add(x, layers.DropPath(scope, x, rate))
+			x = graph.Add(x, attention.SelfAttention(scope, x, 1, width).WithDropout(rate).Done())
+
+			shift := scope.RandomIntN(g, int32(3), shapes.Make(dtypes.Int32, rows(x), 1, 1))
+			x = graph.Add(x, graph.ConvertDType(shift, x.DType()))
+			scale := scope.RandomUniform(g, shapes.Make(dtypes.BFloat16, rows(x), 1, width))
+			x = graph.Mul(x, graph.ConvertDType(scale, x.DType()))
+			return layers.DropoutStatic(scope, graph.Reshape(x, -1, width), 0.3)
+		})
+		o.optimizer = sgd
+
+		t.Run(fmt.Sprintf("width %d, %d rows, %d ranks", width, batch, ranks), func(t *testing.T) {
+			want := reference(o, batch, 3)
+			onRanks(t, ranks, func(b *gomlx.Backend) { assertSame(t, want, must(runSteps(b, o, batch, 3)), tolerance) })
 		})
 	}
 }

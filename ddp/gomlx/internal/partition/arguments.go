@@ -63,6 +63,9 @@ const (
 	selectAndScatterStrides argument[[]int]    = 3
 	selectAndScatterPadding argument[[][2]int] = 4
 
+	rngShape     argument[shapes.Shape]         = 1
+	rngAlgorithm argument[compute.RNGAlgorithm] = 2
+
 	sliceStarts  argument[[]int] = 1
 	sliceLimits  argument[[]int] = 2
 	sliceStrides argument[[]int] = 3

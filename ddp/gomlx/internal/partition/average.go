@@ -16,8 +16,8 @@ var ErrAllGather = errors.New("the graph gathers a value")
 // Average returns a program that runs g, which was built for the rows of part alone, as it is. The
 // marks named Mean become means over the ranks, weighted by their rows, and so do the results that
 // would otherwise differ between the ranks. The other arguments are those of [Split].
-func Average(g *record.Function, perRow []int, part Part, scratch compute.Builder) (*Program, error) {
-	e := newEmitter(scratch, part)
+func Average(g *record.Function, perRow []int, part Part, target *Target) (*Program, error) {
+	e := newEmitter(g, part, target)
 	copies := map[*record.Value]compute.Value{}
 	differs := map[*record.Value]bool{} // between the ranks
 	for i, v := range g.Parameters {

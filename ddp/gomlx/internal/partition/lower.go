@@ -14,16 +14,15 @@ import (
 // Split returns the program that computes the results of g from one part of the batch.
 //
 // Parameter i of g has perRow[i] elements per row along its first axis, and is the same on all ranks if
-// that is 0 or missing. scratch checks the new operations and is not compiled. If g cannot be divided,
-// the error is a [MixError], for every part.
-func Split(g *record.Function, perRow []int, part Part, scratch compute.Builder) (*Program, error) {
+// that is 0 or missing. If g cannot be divided, the error is a [MixError], for every part.
+func Split(g *record.Function, perRow []int, part Part, target *Target) (*Program, error) {
 	a, err := analyze(g, part.Rows, perRow)
 	if err != nil {
 		return nil, err
 	}
 
 	l := &lowering{
-		emitter:  newEmitter(scratch, part),
+		emitter:  newEmitter(g, part, target),
 		analysis: a,
 		values:   map[form]compute.Value{},
 		terms:    map[*record.Value]compute.Value{},
@@ -51,16 +50,18 @@ type emitter struct {
 	record.Expr
 	program *Program
 	part    Part
+	target  *Target
 }
 
-func newEmitter(scratch compute.Builder, part Part) *emitter {
+func newEmitter(g *record.Function, part Part, target *Target) *emitter {
 	// A rank without rows needs only the structure of the program, which is the same for all parts.
 	if part.First == part.End {
 		part = Part{Rows: part.Rows, First: 0, End: 1, Index: 0, Count: part.Count}
 	}
 
-	f := record.NewBuilder(scratch).Graph()
-	return &emitter{Expr: record.Expr{F: f}, program: &Program{Function: f}, part: part}
+	// The backend's builder only checks the new operations, and is not compiled.
+	f := record.NewBuilder(target.backend.Builder(g.Builder().Name())).Graph()
+	return &emitter{Expr: record.Expr{F: f}, program: &Program{Function: f}, part: part, target: target}
 }
 
 // Values of Term.Exact.
@@ -139,13 +140,15 @@ func (l *lowering) value(v *record.Value, want layout) compute.Value {
 	}
 
 	// A layout that no split of v's operation produces is cut from the whole value. The cases from the
-	// third on build that whole value.
+	// fourth on build that whole value.
 	own := l.layouts[v]
 	switch s := l.splitFor(v, want); {
 	case s != nil:
 		for i, output := range l.applySplit(v.Op, s) {
 			l.values[form{v.Op.Outputs[i], s.layouts[len(v.Op.Inputs)+i]}] = output
 		}
+	case l.canSkipTo(v, want):
+		l.values[key] = l.skipTo(v, want)
 	case want != whole:
 		l.values[key] = l.cut(l.value(v, whole), v, want)
 	case own != whole:

@@ -116,6 +116,7 @@ type program struct {
 	*rand.Rand
 	g        *graph.Graph
 	recorder *recorder
+	target   *partition.Target
 	rows     int
 
 	// By parameter.
@@ -126,7 +127,7 @@ type program struct {
 
 func newProgram(random *rand.Rand, backend compute.Backend, rows int) *program {
 	r := &recorder{Backend: backend}
-	return &program{Rand: random, g: graph.NewGraph(r, "test"), recorder: r, rows: rows}
+	return &program{Rand: random, g: graph.NewGraph(r, "test"), recorder: r, target: partition.NewTarget(backend, 0), rows: rows}
 }
 
 // weight adds a parameter that is the same on all ranks.
@@ -214,7 +215,7 @@ func (p *program) randomParts() []partition.Part {
 
 // divide returns the program of a part.
 func (p *program) divide(part partition.Part) (*partition.Program, error) {
-	return partition.Split(p.recorder.builder.Graph(), p.perRow, part, p.recorder.Backend.Builder("scratch"))
+	return partition.Split(p.recorder.builder.Graph(), p.perRow, part, p.target)
 }
 
 // assertNoRepeats checks that divided computes no value twice, which could round it in two ways.
