@@ -135,7 +135,8 @@ func hash(v reflect.Value) uint64 {
 	case kind == reflect.Pointer || kind == reflect.Interface:
 		return hash(v.Elem())
 	case v.Type().PkgPath() != "" && encodesItself(v.Type()): // only a defined type has methods
-		return hashBytes(marshal(v))
+		// A value can equal the zero value without being it, like a big.Int that has been reset.
+		return hashBytes(marshal(v)) - hashBytes(marshal(reflect.Zero(v.Type())))
 	case kind == reflect.Struct:
 		return hashStruct(v)
 	case kind == reflect.Slice || kind == reflect.Array:
