@@ -216,6 +216,7 @@ func (s *saves) serve(isDue func(saveRequest) bool, header []byte) error {
 	// Job.Save compares the variables and clears that request. It cannot write, because it would choose
 	// the oldest rank, and only a rank that made a request knows the handler.
 	if err := b.job.Save(b.ctx, &b.state, func() error { return nil }); err != nil {
+		s.requests = nil // this rank has left the job, so Close could only repeat the error
 		return err
 	}
 
