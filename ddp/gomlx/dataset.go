@@ -374,6 +374,12 @@ func (d *shardedDataset) leaveRun() {
 		return
 	}
 
+	// GoMLX could not even build the step, as with variables of other shapes, and the run returns that error.
+	if d.backend.calls.verifies {
+		_ = d.backend.leave(mismatchf("the first step after the checkpoint has failed; resume with the same model"))
+		return
+	}
+
 	d.backend.calls.end(aborted, false)
 	d.backend.saves.abortRun()
 }
