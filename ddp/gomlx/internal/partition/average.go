@@ -63,12 +63,12 @@ func Average(g *record.Function, perRow []int, part Part, target *Target) (*Prog
 		}
 	}
 
-	var results []compute.Value
-	for _, v := range g.Results {
+	results := make([]compute.Value, len(g.Results))
+	for _, i := range g.ResultOrder() {
+		v := g.Results[i]
+		results[i] = copies[v]
 		if differs[v] {
-			results = append(results, e.mean(copies[v], v))
-		} else {
-			results = append(results, copies[v])
+			results[i] = e.mean(copies[v], v)
 		}
 	}
 	return e.finish(results)
