@@ -203,9 +203,14 @@ func TestEvalOfEndlessDatasetHonorsContext(t *testing.T) {
 }
 
 // newVisitCounter returns a program whose variable counts how often it has trained on each of n indices.
-func newVisitCounter(b *gomlx.Backend, n int) (p *program, visits func() []float64) {
+// It calls Resume if there is something to declare.
+func newVisitCounter(b *gomlx.Backend, n int, declared ...any) (p *program, visits func() []float64) {
 	store := model.NewStore()
 	counts := store.VariableWithValue("/counts", make([]float64, n))
+	if len(declared) > 0 {
+		must(0, b.Resume(nil, append(declared, store)...))
+	}
+
 	lookUp := func(_ *model.Scope, indices *graph.Node) *graph.Node {
 		return graph.Gather(counts.NodeValue(indices), graph.InsertAxes(indices, -1))
 	}
@@ -218,7 +223,7 @@ func newVisitCounter(b *gomlx.Backend, n int) (p *program, visits func() []float
 
 func loadIndices(indices []int) (train.Batch, error) { return train.Batch{Inputs: list(indices)}, nil }
 
-// shuffledIndices returns a dataset whose order differs between the ranks.
+// shuffledIndices returns a dataset whose own seed differs between the ranks.
 func shuffledIndices(t *testing.T, b *gomlx.Backend, n, batch int) *dataset.InMemoryDataset {
 	seed := testenv.Rand(t).Int64() + int64(b.Job().Rank())
 	d := must(dataset.InMemoryFromData(b, "indices", []any{span(0, n)}, nil))
@@ -238,7 +243,7 @@ func TestEverySampleOncePerEpoch(t *testing.T) {
 			own := files[p.ringo.Job().Rank()]
 			own.batch = batch
 			own.load = loadIndices
-			return p.ringo.Concat(p.Loop, own)
+			return p.concat(own)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -251,16 +256,37 @@ func TestEverySampleOncePerEpoch(t *testing.T) {
 	}
 }
 
-func TestSeededShuffleKeepsItsOrder(t *testing.T) {
+func TestShuffleIsSeededByTheEpoch(t *testing.T) {
 	run := func(backend compute.Backend) *program {
 		d := must(dataset.InMemory(backend, samples{batch: 10, end: 20}, true))
 		p := newProgram(backend, options{})
-		must(p.RunEpochs(p.shard(d.BatchSize(8, false).Shuffle().WithRand(rand.New(rand.NewSource(5)))), 3))
+		must(p.RunEpochs(p.shuffle(d.BatchSize(8, false)), 3))
 		return p
 	}
 
 	want := run(plainBackend())
 	onRanks(t, 2, func(b *gomlx.Backend) { assertSame(t, want, run(b), tolerance) })
+}
+
+// Fine-tuning starts at the first batch, whatever the global step is.
+func TestSampleAfterPretraining(t *testing.T) {
+	const n, batch = 45, 8
+	sampler := must(ddp.NewSampler(n, batch, 1))
+	for name, run := range map[string]func(*program, train.Dataset) ([]*tensors.Tensor, error){
+		"RunEpochs": func(p *program, d train.Dataset) ([]*tensors.Tensor, error) { return p.RunEpochs(d, 1) },
+		"RunSteps": func(p *program, d train.Dataset) ([]*tensors.Tensor, error) {
+			return p.RunSteps(d, sampler.StepsPerEpoch())
+		},
+	} {
+		onRanks(t, 2, func(b *gomlx.Backend) {
+			p, visits := newVisitCounter(b, n)
+			must(0, optimizer.GetGlobalStepVar(p.Trainer.Store()).SetValue(tensors.FromScalar(int64(1001))))
+			p.Loop = train.NewLoop(p.Trainer)
+
+			must(run(p, b.Sample(p.Loop, sampler, loadIndices)))
+			assert.Equal(t, slices.Repeat([]float64{1}, n), visits(), name)
+		})
+	}
 }
 
 func TestConcatIsOneBatch(t *testing.T) {
@@ -273,7 +299,7 @@ func TestConcatIsOneBatch(t *testing.T) {
 			return o.load([][]int{indices[:2], indices[2:]}[b.Job().Rank()])
 		}}
 		p := newProgram(b, o)
-		must(p.RunSteps(b.Concat(p.Loop, own), 5))
+		must(p.RunSteps(p.concat(own), 5))
 		assertSame(t, want, p, tolerance)
 	})
 }
@@ -316,7 +342,7 @@ func TestConcatBeyondThePlanLimit(t *testing.T) {
 			compiled = append(compiled, inner.built > 0)
 			inner.built = 0
 		})
-		must(p.RunSteps(b.Concat(p.Loop, own), len(lengths)))
+		must(p.RunSteps(p.concat(own), len(lengths)))
 
 		assertSame(t, want, p, tolerance)
 		assert.Equal(t, []bool{false, true, true}, compiled[maxPlans:])
@@ -347,13 +373,24 @@ func TestRanksThatDisagree(t *testing.T) {
 		},
 		`cannot be concatenated`: func(b *gomlx.Backend, rank int) error {
 			p := newProgram(b, options{})
-			return run(p, b.Concat(p.Loop, samples{batch: 1, load: func([]int) (train.Batch, error) {
+			return run(p, p.concat(samples{batch: 1, load: func([]int) (train.Batch, error) {
 				return train.Batch{Inputs: list([][]float64{make([]float64, 3+rank)})}, nil
 			}}))
 		},
 		`ending a run|starting a step`: func(b *gomlx.Backend, rank int) error {
 			p := newProgram(b, options{})
 			return run(p, p.shard(samples{batch: 4, end: 8 + 4*rank}))
+		},
+		`rank 1 is running a hook of OnRankZero, but rank 0 is ending a run`: func(b *gomlx.Backend, rank int) error {
+			p := newProgram(b, options{})
+			train.EveryNSteps(p.Loop, 2-rank, "output", 0, b.OnRankZero(func(*train.Loop, []*tensors.Tensor) error { return nil }))
+			return run(p, p.shard(samples{batch: 4, end: 4}))
+		},
+		`different declared values`: func(b *gomlx.Backend, rank int) error {
+			value := []float32{0}
+			p := must(resumeProgram(b, options{}, &value))
+			p.afterStep(func() { value[0] = float32(1 + rank) })
+			return run(p, p.shard(samples{batch: 4, end: 4}))
 		},
 		`different graphs.*(variable /|$)`: func(b *gomlx.Backend, rank int) error {
 			_, err := runSteps(b, middle(func(scope *model.Scope, x *graph.Node) *graph.Node {
@@ -450,8 +487,7 @@ func TestCloseLogsItsError(t *testing.T) {
 
 			p := must(runSteps(b, options{}, 4, 1))
 			if damaged && group.Rank == 1 {
-				biases := p.Trainer.Store().GetVariable("/last/dense/biases").MustValue()
-				tensors.MustMutableFlatData(biases, func(x []float64) { x[0]++ })
+				damage(p.Trainer.Store())
 			}
 			return nil
 		})
@@ -475,7 +511,7 @@ func TestIncompleteConversion(t *testing.T) {
 		assert.ErrorContains(t, err, "did not come from the backend")
 
 		p = newProgram(plainBackend(), options{})
-		_, err = p.RunSteps(b.Shard(p.Loop, data), 1)
+		_, err = p.RunSteps(b.Shard(p.Loop, gomlx.Epochs(data)), 1)
 		assert.ErrorContains(t, err, "another backend")
 
 		p = newProgram(b, options{})
@@ -483,17 +519,11 @@ func TestIncompleteConversion(t *testing.T) {
 		assert.ErrorContains(t, err, "apply them last")
 		_, err = p.Trainer.Eval(p.shard(data))
 		assert.ErrorContains(t, err, "only by its loop")
-
-		assert.ErrorContains(t, b.Register("value", 1), "non-nil pointer")
-		assert.ErrorContains(t, b.Register("value", &[]struct{ Best, count int }{}), "field count would not be copied")
-		assert.ErrorContains(t, b.Register("value", &map[struct{ Fold, run int }]bool{}), "field run would not be copied")
-		must(p.RunSteps(p.shard(data), 1))
-		assert.ErrorContains(t, b.Register("value", new(int)), "before the first step")
 	})
 }
 
-// Register cannot foresee the types in an interface, so the checksum of a step may meet unexported fields.
-func TestRegisteredInterfaceWithUnexportedField(t *testing.T) {
+// Resume cannot foresee the types in an interface, so the checksum of a step may meet unexported fields.
+func TestDeclaredInterfaceWithUnexportedField(t *testing.T) {
 	type result struct {
 		Loss     float64
 		measured time.Time
@@ -502,8 +532,7 @@ func TestRegisteredInterfaceWithUnexportedField(t *testing.T) {
 
 	onRanks(t, 2, func(b *gomlx.Backend) {
 		var best any = result{Loss: 1, measured: time.Unix(int64(b.Job().Rank()), 0)}
-		require.NoError(t, b.Register("best", &best))
-		assert.NoError(t, newProgram(b, options{}).trainStep(span(0, 4)))
+		assert.NoError(t, must(resumeProgram(b, options{}, &best)).trainStep(span(0, 4)))
 	})
 }
 

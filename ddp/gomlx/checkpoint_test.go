@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"os"
+	"path/filepath"
 	"runtime"
+	"slices"
 	"testing"
 
 	"github.com/gomlx/gomlx/core/tensors"
@@ -30,10 +32,12 @@ func savedStep(dir string) int {
 func TestStopOnTwoRanksAndResumeOnThree(t *testing.T) {
 	o := modelCases["plain batch normalization"].options
 	run := func(b *gomlx.Backend, dir string, afterStep func()) (*program, error) {
-		o := o
-		o.checkpoint = dir
-		p := newProgram(b, o)
-		must(checkpoint.Build(p.Trainer.Store()).Dir(t.TempDir()).Done()) // must not hide the first handler
+		store := newStore(b)
+		saved := handlerIn(dir, store)
+		handlerIn(t.TempDir(), store) // must not hide the first handler
+		require.NoError(t, b.Resume(saved, store))
+
+		p := newProgramIn(b, store, o)
 		p.afterStep(afterStep)
 		_, err := p.RunToGlobalStep(b.Sample(p.Loop, must(ddp.NewSampler(50, 8, 1)), load), 30)
 		return p, err
@@ -44,13 +48,12 @@ func TestStopOnTwoRanksAndResumeOnThree(t *testing.T) {
 
 	dir := t.TempDir()
 	onRanks(t, 2, func(b *gomlx.Backend) {
-		p, err := run(b, dir, func() {
+		_, err := run(b, dir, func() {
 			if b.Job().Step() == 10 && b.Job().Rank() == 1 {
 				b.Job().Stop()
 			}
 		})
 		require.ErrorIs(t, err, ddp.ErrStopped)
-		require.NoError(t, p.save())
 		assert.Equal(t, 10, savedStep(dir), "on every rank")
 	})
 
@@ -110,7 +113,7 @@ func TestSaveOnStepFn(t *testing.T) {
 				assert.Equal(t, p.LoopStep-1, savedStep(latestDir))
 			}
 			if p.LoopStep == 2 && b.Job().Rank() == 0 {
-				assert.NoError(t, b.RequestSave(best))
+				assert.NoError(t, b.SaveOnStepFn(best)(p.Loop, nil))
 			}
 		})
 		if b.Job().Rank() == 1 {
@@ -138,10 +141,11 @@ func TestFailedSaveKeepsPreviousCheckpoint(t *testing.T) {
 	assert.Equal(t, 3, savedStep(dir))
 }
 
+const biasesPath = "/last/dense/biases"
+
 // damage changes a variable on this rank.
-func (p *program) damage() {
-	biases := p.Trainer.Store().GetVariable("/last/dense/biases").MustValue()
-	tensors.MustMutableFlatData(biases, func(x []float64) { x[0]++ })
+func damage(store *model.Store) {
+	tensors.MustMutableFlatData(store.GetVariable(biasesPath).MustValue(), func(x []float64) { x[0]++ })
 }
 
 func TestDamageAtTheEndIsReported(t *testing.T) {
@@ -149,15 +153,15 @@ func TestDamageAtTheEndIsReported(t *testing.T) {
 	for name, end := range map[string]func(*program) error{
 		"Save":  func(p *program) error { return p.save() },
 		"Close": func(p *program) error { return p.ringo.Close() },
-		"RequestSave": func(p *program) error {
-			return errors.Join(p.ringo.RequestSave(p.checkpoint), p.trainStep([]int{0, 1}))
+		"SaveOnStepFn": func(p *program) error {
+			return errors.Join(p.requestSave(), p.trainStep([]int{0, 1}))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			newCluster(t).Run(3, onBackend(ddp.Config{}, func(b *gomlx.Backend) {
 				p := must(runSteps(b, options{checkpoint: dir}, 4, 3))
 				if b.Job().Rank() == 0 {
-					p.damage()
+					damage(p.Trainer.Store())
 				}
 
 				err := end(p)
@@ -179,59 +183,46 @@ func TestDamageToAnEarlierModelIsReported(t *testing.T) {
 		require.NoError(t, b.Save(earlier))
 
 		if b.Job().Rank() == 1 {
-			biases := store.GetVariable("/last/dense/biases").MustValue()
-			tensors.MustMutableFlatData(biases, func(x []float64) { x[0]++ })
+			damage(store)
 		}
 		assert.ErrorIs(t, b.Save(earlier), ddp.ErrDiverged)
 	}))
 }
 
-// The leader writes a requested checkpoint at once. Whichever call finds its damage must delete it.
-func TestDivergenceRetractsRequestedCheckpoints(t *testing.T) {
+// The store is declared, but another one is being trained.
+func TestDamageToAnIdleStoreIsReported(t *testing.T) {
 	skipOnXLA(t)
-	batch := []int{0, 1}
-	for name, detect := range map[string]func(earlier, current *program) error{
-		"Save of an earlier model": func(earlier, _ *program) error { return earlier.save() },
-		"step of an earlier model": func(earlier, _ *program) error { return earlier.trainStep(batch) },
-		"second request": func(earlier, current *program) error {
-			return errors.Join(earlier.ringo.RequestSave(earlier.checkpoint), current.trainStep(batch))
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			dir := t.TempDir()
-			onRanks(t, 2, func(b *gomlx.Backend) {
-				earlier := must(runSteps(b, options{checkpoint: dir}, 4, 1))
-				require.NoError(t, b.RequestSave(earlier.checkpoint)) // this one must remain
-				require.NoError(t, earlier.trainStep(batch))
-				current := must(runSteps(b, options{}, 4, 1))
+	onRanks(t, 2, func(b *gomlx.Backend) {
+		idle := model.NewStore()
+		idle.VariableWithValue(biasesPath, []float64{0})
+		p := must(resumeProgram(b, options{}, idle))
+		train.EveryNSteps(p.Loop, 2, "damage", 0, b.OnRankZero(func(*train.Loop, []*tensors.Tensor) error {
+			damage(idle)
+			return nil
+		}))
 
-				if b.Job().Rank() == 0 {
-					earlier.damage()
-					current.damage()
-				}
-				require.NoError(t, b.RequestSave(earlier.checkpoint))
-				assert.ErrorIs(t, detect(earlier, current), ddp.ErrDiverged)
-				_ = b.Close() // it repeats the error if the request is still pending
-			})
-			assert.Equal(t, 1, savedStep(dir))
-		})
-	}
+		_, err := p.RunSteps(p.shard(samples{batch: 2}), 4)
+		assert.ErrorIs(t, err, ddp.ErrDiverged)
+		assert.ErrorContains(t, err, "store_2"+biasesPath)
+		assert.Equal(t, 2, p.LoopStep)
+	})
 }
 
 func TestHandlersThatCannotSave(t *testing.T) {
 	onRanks(t, 1, func(b *gomlx.Backend) {
 		assert.NoError(t, b.Save(nil))
-		assert.NoError(t, b.RequestSave(nil))
-		assert.ErrorContains(t, b.Save(new(checkpoint.Handler)), "create it with checkpoint.Build")
+		assert.NoError(t, b.SaveOnStepFn(nil)(nil, nil))
 
-		keepsNone := must(checkpoint.Build(model.NewStore()).Dir(t.TempDir()).Keep(0).Done())
-		assert.ErrorContains(t, b.Save(keepsNone), "keeps 0 checkpoints")
-
-		p := newProgram(b, options{checkpoint: t.TempDir()})
-		require.NoError(t, p.trainStep([]int{0, 1}))
-		p.Trainer.Store().Finalize()
-		assert.ErrorContains(t, b.RequestSave(p.checkpoint), "the store has been finalized")
-		assert.ErrorContains(t, newProgram(b, options{}).trainStep([]int{0, 1}), "the store has been finalized")
+		embedded := checkpoint.Build(model.NewStore()).FromEmbed("{}", make([]byte, 64))
+		for message, h := range map[string]*checkpoint.Handler{
+			"create it with checkpoint.Build": new(checkpoint.Handler),
+			"keeps 0 checkpoints":             must(checkpoint.Build(model.NewStore()).Dir(t.TempDir()).Keep(0).Done()),
+			"has no directory":                must(embedded.Done()),
+		} {
+			assert.ErrorContains(t, b.Save(h), message)
+			assert.ErrorContains(t, b.SaveOnStepFn(h)(nil, nil), message)
+			assert.ErrorContains(t, b.Resume(h), message)
+		}
 	})
 }
 
@@ -265,7 +256,7 @@ func TestRequestSavesWithTheGivenHandler(t *testing.T) {
 		must(evaluated.Trainer.Eval(b.ShardEval(evaluated.Trainer, samples{batch: 4, end: 4})))
 
 		if b.Job().Rank() == 1 {
-			require.NoError(t, b.RequestSave(p.checkpoint))
+			require.NoError(t, p.requestSave())
 		}
 		runtime.GC() // only the request refers to the trained store now
 
@@ -285,7 +276,10 @@ func TestFailedRequestIsReportedOnAllRanks(t *testing.T) {
 		}
 
 		_, err := p.RunSteps(p.shard(samples{batch: 4}), 2)
-		assert.ErrorContains(t, err, "rank 1: save checkpoint in "+dir)
+		assert.ErrorContains(t, err, "save checkpoint in "+dir)
+		if b.Job().Rank() == 0 {
+			assert.ErrorContains(t, err, "rank 1: ")
+		}
 	})
 }
 
@@ -296,7 +290,7 @@ func TestCloseServesRequests(t *testing.T) {
 			p := newProgram(b, options{checkpoint: dir})
 			require.NoError(t, p.trainStep([]int{0, 1}))
 			if b.Job().Rank() < requesters {
-				require.NoError(t, b.RequestSave(p.checkpoint))
+				require.NoError(t, p.requestSave())
 			}
 		})
 		assert.Equal(t, 1, savedStep(dir))
@@ -307,65 +301,61 @@ func TestRequestThatCloseCannotServe(t *testing.T) {
 	onRanks(t, 1, func(b *gomlx.Backend) {
 		p := newProgram(b, options{checkpoint: t.TempDir()})
 		require.NoError(t, p.trainStep([]int{0, 1}))
+		require.NoError(t, p.requestSave())
 		p.Trainer.Store().Finalize()
-		assert.ErrorContains(t, b.RequestSave(p.checkpoint), "the store has been finalized")
-		assert.ErrorContains(t, b.Close(), "complete RequestSave")
+		assert.ErrorContains(t, b.Close(), "the store has been finalized")
 	})
 }
 
+// The checkpoint waits for the update.
 func TestRequestWhileGradientsAccumulate(t *testing.T) {
 	dir := t.TempDir()
 	onRanks(t, 2, func(b *gomlx.Backend) {
-		p := newProgram(b, options{checkpoint: dir, accumulate: 2})
+		p := must(resumeProgram(b, options{checkpoint: dir, accumulate: 2}))
 		train.EveryNSteps(p.Loop, 3, "save", 2, b.SaveOnStepFn(p.checkpoint))
-		must(p.RunSteps(p.shard(samples{batch: 4}), 4))
+		must(p.RunSteps(p.shard(samples{batch: 4}), 5))
 	})
-	assert.Equal(t, 1, savedStep(dir))
+	assert.Equal(t, 2, savedStep(dir))
 }
 
-// After a restart, the first handler supplies the variables, and the second one still has its old values.
+// The second handler has the variables of an earlier step, which must not replace those of the first.
 func TestTwoHandlersAfterRestart(t *testing.T) {
 	latestDir, bestDir := t.TempDir(), t.TempDir()
 	for _, step := range []int{2, 4} {
+		want := reference(options{}, 4, step)
 		onRanks(t, 2, func(b *gomlx.Backend) {
-			p := newProgram(b, options{checkpoint: latestDir})
-			best := must(checkpoint.Build(p.Trainer.Store()).Dir(bestDir).Done())
-			must(p.RunToGlobalStep(p.shard(samples{batch: 4}), step))
-			require.NoError(t, p.save())
+			store := newStore(b)
+			latest, best := handlerIn(latestDir, store), handlerIn(bestDir, store)
+			require.NoError(t, b.Resume(latest))
+
+			p := newProgramIn(b, store, options{})
+			must(p.RunToGlobalStep(p.shard(samples{batch: 4}), step-1))
 			require.NoError(t, b.Save(best))
+			must(p.RunToGlobalStep(p.shard(samples{batch: 4}), step))
+			require.NoError(t, b.Save(latest))
+			assertVariables(t, want.variables(), p.variables(), tolerance)
 		})
 
 		assert.Equal(t, step, savedStep(latestDir))
-		assert.Equal(t, step, savedStep(bestDir))
+		assert.Equal(t, step-1, savedStep(bestDir))
 	}
 }
 
-// The only rank that has the second model fails right after a rank has joined during a step of the first.
-func TestSaveOfModelThatWasNeverReceived(t *testing.T) {
+func TestLeftoversOfKilledWritersAreRemoved(t *testing.T) {
+	skipOnXLA(t)
 	dir := t.TempDir()
-	indices := []int{0, 1}
-	cluster := newCluster(t)
+	const later = "-fence-18446744073709551615"
+	removed := []string{"incomplete-1-fence-1", "checkpoint-n0000000-crc-00000000-fence-1.bin"}
+	kept := []string{"incomplete-2" + later, "checkpoint-n0000001-crc-00000000" + later + ".bin", "incomplete-notes", "weights.bin"}
+	for _, name := range slices.Concat(removed, kept) {
+		require.NoError(t, os.WriteFile(filepath.Join(dir, name), nil, 0o600))
+	}
 
-	joiner := onBackend(ddp.Config{}, func(b *gomlx.Backend) {
-		first, second := newProgram(b, options{}), newProgram(b, options{checkpoint: dir})
-		require.NoError(t, first.trainStep(indices))
-		assert.ErrorContains(t, second.save(), "failed before this rank received it")
-	})
-
-	cluster.Run(1, onBackend(ddp.Config{}, func(b *gomlx.Backend) {
-		first, second := newProgram(b, options{}), newProgram(b, options{})
-		for round := 0; ; round++ {
-			require.NoError(t, first.trainStep(indices))
-			if b.Job().Size() == 2 {
-				b.Job().Abort(errors.New("crash"))
-				return
-			}
-
-			require.NoError(t, second.trainStep(indices))
-			if round == 2 {
-				cluster.Start(1, 2, joiner)
-			}
-		}
-	}))
-	assert.Empty(t, must(os.ReadDir(dir)))
+	onRanks(t, 1, func(b *gomlx.Backend) { require.NoError(t, must(resumeProgram(b, options{checkpoint: dir})).save()) })
+	for _, name := range removed {
+		assert.NoFileExists(t, filepath.Join(dir, name))
+	}
+	for _, name := range kept {
+		assert.FileExists(t, filepath.Join(dir, name))
+	}
 }

@@ -64,7 +64,7 @@ func runWorker() {
 	defer b.Close()
 
 	job := b.Job()
-	p := newProgram(b, options{model: inFloat32(network(nil))})
+	p := must(resumeProgram(b, options{model: inFloat32(network(nil))}))
 	p.afterStep(func() {
 		weights := crc32.ChecksumIEEE(mem.Of(p.weights()).Bytes())
 		must(0, json.NewEncoder(os.Stdout).Encode(report{job.Step(), job.Rank(), job.Size(), weights, time.Now()}))

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"maps"
 	"math"
+	oldrand "math/rand"
 	"math/rand/v2"
 	"os"
 	"reflect"
@@ -23,6 +24,7 @@ import (
 	_ "github.com/gomlx/go-xla/compute/xla"
 	"github.com/gomlx/gomlx/core/graph"
 	"github.com/gomlx/gomlx/core/tensors"
+	"github.com/gomlx/gomlx/ml/dataset"
 	"github.com/gomlx/gomlx/ml/layers"
 	"github.com/gomlx/gomlx/ml/model"
 	"github.com/gomlx/gomlx/ml/model/checkpoint"
@@ -192,7 +194,7 @@ type options struct {
 	optimizer  func() optimizer.Interface
 	load       gomlx.LoadFunc
 	accumulate int
-	checkpoint string
+	checkpoint string // a directory
 	keepLocal  bool
 	noMetrics  bool
 	afterBatch func(*program) // follows each micro-batch, in a loop or not
@@ -210,8 +212,8 @@ type program struct {
 	ringo      *gomlx.Backend
 	checkpoint *checkpoint.Handler
 	afterBatch func(*program)
-	metrics    map[int][]float64    // by loop step
-	final      map[string][]float64 // the variables, if the loop has been dropped
+	metrics    map[int][]float64 // by loop step
+	epochs     map[string]int    // without Ringo, the passes over each dataset
 }
 
 // newStore returns an empty store. Only the first rank 0 has the seed of a program without Ringo.
@@ -230,6 +232,36 @@ func newProgram(backend compute.Backend, o options) *program {
 	return newProgramIn(backend, newStore(backend), o)
 }
 
+// resume is Backend.Resume for a program that may run without Ringo.
+func resume(backend compute.Backend, saved *checkpoint.Handler, more ...any) error {
+	if b, ok := backend.(*gomlx.Backend); ok {
+		return b.Resume(saved, more...)
+	}
+	return nil
+}
+
+// resumeProgram is newProgram after a call of Resume, which declares the program's store and more.
+func resumeProgram(backend compute.Backend, o options, more ...any) (*program, error) {
+	store := newStore(backend)
+	saved := handlerIn(o.checkpoint, store)
+	if err := resume(backend, saved, append([]any{store}, more...)...); err != nil {
+		return nil, err
+	}
+
+	o.checkpoint = ""
+	p := newProgramIn(backend, store, o)
+	p.checkpoint = saved
+	return p, nil
+}
+
+// handlerIn returns nil if dir is empty.
+func handlerIn(dir string, store *model.Store) *checkpoint.Handler {
+	if dir == "" {
+		return nil
+	}
+	return must(checkpoint.Build(store).Dir(dir).Keep(2).Done())
+}
+
 func newProgramIn(backend compute.Backend, store *model.Store, o options) *program {
 	if o.model == nil {
 		o.model = network(nil)
@@ -244,11 +276,9 @@ func newProgramIn(backend compute.Backend, store *model.Store, o options) *progr
 		o.afterBatch = func(*program) {}
 	}
 
-	p := &program{afterBatch: o.afterBatch, metrics: map[int][]float64{}}
+	p := &program{afterBatch: o.afterBatch, metrics: map[int][]float64{}, epochs: map[string]int{}}
 	p.ringo, _ = backend.(*gomlx.Backend)
-	if o.checkpoint != "" {
-		p.checkpoint = must(checkpoint.Build(store).Dir(o.checkpoint).Keep(2).Done())
-	}
+	p.checkpoint = handlerIn(o.checkpoint, store)
 	update := o.optimizer()
 	if o.keepLocal && p.ringo != nil {
 		update = p.ringo.KeepLocal(update)
@@ -278,10 +308,44 @@ func (p *program) shard(source train.Dataset) train.Dataset {
 	if p.ringo == nil {
 		return source
 	}
-	return p.ringo.Shard(p.Loop, source)
+	return p.ringo.Shard(p.Loop, gomlx.Epochs(source))
+}
+
+// shuffle is shard for a dataset that gets the epoch as its seed.
+func (p *program) shuffle(source *dataset.InMemoryDataset) train.Dataset {
+	if p.ringo == nil {
+		return seededByEpoch{InMemoryDataset: source.Shuffle(), epochs: p.epochs}
+	}
+	return p.shard(source.Shuffle())
+}
+
+type seededByEpoch struct {
+	*dataset.InMemoryDataset
+	epochs map[string]int
+}
+
+func (d seededByEpoch) Iter() iter.Seq2[train.Batch, error] {
+	d.WithRand(oldrand.New(oldrand.NewSource(int64(d.epochs[d.Name()]))))
+	d.epochs[d.Name()]++
+	return d.InMemoryDataset.Iter()
+}
+
+// sample is Backend.Sample for a loop that has started at step 0, and that has no other data.
+func (p *program) sample(sampler *ddp.Sampler, load gomlx.LoadFunc) train.Dataset {
+	if p.ringo == nil {
+		return samples{batch: 1, load: func([]int) (train.Batch, error) { return load(sampler.Batch(p.LoopStep)) }}
+	}
+	return p.ringo.Sample(p.Loop, sampler, load)
+}
+
+func (p *program) concat(own train.Dataset) train.Dataset {
+	return p.ringo.Concat(p.Loop, gomlx.Epochs(own))
 }
 
 func (p *program) save() error { return p.ringo.Save(p.checkpoint) }
+
+// requestSave does what a schedule does when it fires on this rank.
+func (p *program) requestSave() error { return p.ringo.SaveOnStepFn(p.checkpoint)(p.Loop, nil) }
 
 func (p *program) trainStep(indices []int) error { return p.trainOn(must(load(indices))) }
 
@@ -318,10 +382,6 @@ func floats(all ...*tensors.Tensor) (values []float64) {
 
 // variables returns the floating-point variables of the model and the optimizer, by path.
 func (p *program) variables() map[string][]float64 {
-	if p.Loop == nil {
-		return p.final
-	}
-
 	all := map[string][]float64{}
 	for v := range p.Trainer.Store().IterVariables() {
 		if v.DType().IsFloat() && !strings.HasPrefix(v.Path(), "/metrics/") {

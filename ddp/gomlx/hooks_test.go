@@ -6,7 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/gomlx/compute"
@@ -76,28 +76,37 @@ func withReplacements(t *testing.T, ranks int, crashes []crash, f func(b *gomlx.
 
 // A validation runs every third step. Its loss is lowest at bestStep, and its patience ends at stopStep.
 type validation struct {
-	where      string // "all ranks", "OnRankZero" or "Rank"
-	action     string // "RequestSave", "Save", "error" or "Stop"
-	registered bool
+	where    string // "all ranks", "OnRankZero" or "Rank"
+	action   string // "Save", "Save the state", "error" or "Stop"
+	declared bool
 }
 
 const bestStep, stopStep, lastStep = 6, 18, 33
 
 var errPatience = errors.New("no improvement")
 
+func (v validation) saves() bool { return strings.HasPrefix(v.action, "Save") }
+
 // run trains with the validation. It returns nil if the run ends at the same step as in one process.
 func (v validation) run(b *gomlx.Backend, dir string, arm func(*train.Loop)) error {
 	store := newStore(b)
-	saved := must(checkpoint.Build(store).Dir(dir).Keep(1).Done())
+	saved := handlerIn(dir, store)
+	best := struct{ Loss, Step int }{Loss: math.MaxInt}
+
+	var resumed *checkpoint.Handler
+	if v.action == "Save the state" {
+		resumed = saved
+	}
+	state := []any{store}
+	if v.declared {
+		state = append(state, &best)
+	}
+	if err := b.Resume(resumed, state...); err != nil {
+		return err
+	}
+
 	p := newProgramIn(b, store, options{optimizer: sgd})
 	arm(p.Loop)
-
-	best := struct{ Loss, Step int }{Loss: math.MaxInt}
-	if v.registered {
-		if err := b.Register("best", &best); err != nil {
-			return err
-		}
-	}
 
 	hook := func(loop *train.Loop, _ []*tensors.Tensor) error {
 		if v.where == "Rank" && b.Job().Rank() != 0 {
@@ -111,9 +120,7 @@ func (v validation) run(b *gomlx.Backend, dir string, arm func(*train.Loop)) err
 		}
 
 		switch since := step - best.Step; {
-		case since == 0 && v.action == "RequestSave":
-			return b.RequestSave(saved)
-		case since == 0 && v.action == "Save":
+		case since == 0 && v.saves():
 			return b.Save(saved)
 		case since == stopStep-bestStep && v.action == "error":
 			return errPatience
@@ -152,22 +159,16 @@ func TestHooksThatRemember(t *testing.T) {
 	type failures map[string]int
 	exact := failures{"none": 0, "follower": 0, "leader": 0, "leader before the best": 0, "leader at the best": 0, "both": 0}
 	for v, want := range map[validation]failures{
-		{"all ranks", "RequestSave", true}:  exact,
-		{"all ranks", "error", true}:        exact,
-		{"OnRankZero", "RequestSave", true}: exact,
-		{"OnRankZero", "error", true}:       {"none": 0, "leader": 0},
-		{"OnRankZero", "Stop", true}:        exact,
-		{"all ranks", "Save", true}:         {"both": 0},
+		{"all ranks", "Save", true}:           exact,
+		{"all ranks", "Save the state", true}: exact,
+		{"all ranks", "error", true}:          exact,
+		{"all ranks", "Stop", true}:           exact,
 
-		{"all ranks", "RequestSave", false}:  {"follower": 0, "leader": 0, "leader at the best": 0, "both": 2},
-		{"all ranks", "error", false}:        {"none": 0, "follower": 1, "leader": 1},
-		{"all ranks", "Stop", false}:         {"follower": 0, "leader": 0},
-		{"OnRankZero", "RequestSave", false}: {"follower": 0, "leader": 2},
-		{"OnRankZero", "Stop", false}:        {"follower": 0, "leader": 2},
-		{"OnRankZero", "error", false}:       {"none": 1, "leader": 2},
-		{"Rank", "RequestSave", false}:       {"follower": 0, "leader": 2},
-		{"Rank", "Stop", true}:               {"none": 2},
-		{"Rank", "error", false}:             {"none": 1},
+		{"all ranks", "error", false}: {"none": 0, "follower": 1, "leader": 1},
+		{"all ranks", "Stop", false}:  {"follower": 0, "leader": 0},
+		{"OnRankZero", "Stop", false}: {"follower": 0},
+		{"Rank", "Stop", true}:        {"none": 2},
+		{"Rank", "error", false}:      {"none": 1},
 	} {
 		for fault, failing := range want {
 			t.Run(fmt.Sprint(v, fault), func(t *testing.T) {
@@ -179,12 +180,12 @@ func TestHooksThatRemember(t *testing.T) {
 					if err != nil {
 						failed++
 						assert.ErrorIs(t, err, allreduce.ErrMismatch)
-						assert.ErrorContains(t, err, "Backend.Register")
+						assert.ErrorContains(t, err, "Backend.Resume")
 					}
 				}
 
 				assert.Equal(t, failing, failed)
-				if v.action == "RequestSave" || v.action == "Save" {
+				if v.saves() {
 					assert.Equal(t, bestStep, savedStep(dir))
 				}
 			})
@@ -192,26 +193,14 @@ func TestHooksThatRemember(t *testing.T) {
 	}
 }
 
-// Both ranks are replaced between two validations, so nothing shows that the new ones lack the best loss.
-func TestInheritedCheckpointIsBackedUp(t *testing.T) {
-	skipOnXLA(t)
-	dir := t.TempDir()
-	crashes := []crash{{rank: 0, step: 7}, {rank: 1, step: 8}}
-	errs := withReplacements(t, 2, crashes, func(b *gomlx.Backend, arm func(*train.Loop)) error {
-		return validation{where: "all ranks", action: "Save"}.run(b, dir, arm)
-	})
-	require.NoError(t, errors.Join(errs...))
-	assert.Equal(t, bestStep, savedStep(filepath.Join(dir, checkpoint.BackupDir)))
-}
-
-// The replacements load checkpoints, so their hooks start both before and after the job's place in a period.
+// The replacements load checkpoints of other steps than the job's, which must not shift their schedules.
 func TestSchedulesSurviveAllRanks(t *testing.T) {
 	skipOnXLA(t)
 	dir := t.TempDir()
 	crashes := []crash{{rank: 0, step: 5}, {rank: 2, step: 9}, {rank: 1, step: 14}}
 
 	errs := withReplacements(t, 3, crashes, func(b *gomlx.Backend, arm func(*train.Loop)) error {
-		p := newProgram(b, options{checkpoint: dir})
+		p := must(resumeProgram(b, options{checkpoint: dir}))
 		arm(p.Loop)
 		train.EveryNSteps(p.Loop, 4, "save", 0, b.SaveOnStepFn(p.checkpoint))
 
@@ -232,73 +221,45 @@ func TestSchedulesSurviveAllRanks(t *testing.T) {
 	assert.Equal(t, 20, savedStep(dir))
 }
 
-func TestHooksThatChangeValuesDifferently(t *testing.T) {
+// The hook saves other weights than those that it leaves behind, with a handler that is not that of Resume.
+func TestSaveInAHookWritesAtOnce(t *testing.T) {
 	skipOnXLA(t)
+	dir := t.TempDir()
 	onRanks(t, 2, func(b *gomlx.Backend) {
-		value := []float32{0}
-		assert.ErrorContains(t, b.Register("outer", &struct{ Inner *[]float32 }{&value}), "register that pointer itself")
-		require.NoError(t, b.Register("value", &value))
-		p := newProgram(b, options{})
-		p.afterStep(func() { value[0] = float32(1 + b.Job().Rank()) })
+		p := newProgram(b, options{checkpoint: dir})
+		var want []float64
+		p.afterStep(func() {
+			want = p.variables()[biasesPath]
+			assert.NoError(t, p.save())
+			damage(p.Trainer.Store())
+		})
+		must(p.RunSteps(p.shard(samples{batch: 2}), 1))
 
-		_, err := p.RunSteps(p.shard(samples{batch: 2}), 1)
-		assert.ErrorContains(t, err, "changed the registered values differently")
+		store := model.NewStore()
+		must(checkpoint.Load(store).Dir(dir).Done())
+		assert.Equal(t, want, floats(store.GetVariable(biasesPath).MustValue()))
 	})
 }
 
-const biasesPath = "/last/dense/biases"
-
-func setFirstBias(p *program, x float64) {
-	biases := p.Trainer.Store().GetVariable(biasesPath).MustValue()
-	tensors.MustMutableFlatData(biases, func(flat []float64) { flat[0] = x })
-}
-
-// The hook saves other weights than those that it leaves behind, and ends the run.
-func TestRequestSavesTheVariablesOfItsTime(t *testing.T) {
+func TestErrorsOfOnRankZeroReachAllRanks(t *testing.T) {
 	skipOnXLA(t)
-	for requester := range 2 {
-		dir := t.TempDir()
+	for message, hook := range map[string]func(declared *int) error{
+		errPatience.Error(): func(*int) error { return errPatience },
+		"has changed a declared value on one rank only": func(declared *int) error {
+			*declared++
+			return nil
+		},
+	} {
 		onRanks(t, 2, func(b *gomlx.Backend) {
-			p := newProgram(b, options{checkpoint: dir})
-			p.OnStep("save", 0, func(*train.Loop, []*tensors.Tensor) error {
-				setFirstBias(p, 7)
-				if b.Job().Rank() == requester {
-					assert.NoError(t, b.RequestSave(p.checkpoint))
-				}
-				setFirstBias(p, 0)
-				return errPatience
-			})
-			_, err := p.RunSteps(p.shard(samples{batch: 2}), forever)
-			require.ErrorIs(t, err, errPatience)
+			var declared int
+			p := must(resumeProgram(b, options{}, &declared))
+			p.OnStep("output", 0, b.OnRankZero(func(*train.Loop, []*tensors.Tensor) error { return hook(&declared) }))
 
-			switch {
-			case requester == 0:
-				store := model.NewStore()
-				must(checkpoint.Load(store).Dir(dir).Done())
-				assert.EqualValues(t, 7, floats(store.GetVariable(biasesPath).MustValue())[0])
-			case b.Job().Rank() == requester:
-				assert.ErrorContains(t, b.Close(), "has changed since RequestSave")
-			}
+			_, err := p.RunSteps(p.shard(samples{batch: 2}), 3)
+			assert.ErrorContains(t, err, message)
+			assert.Zero(t, p.LoopStep)
 		})
 	}
-}
-
-func TestOnRankZeroMustNotChangeVariables(t *testing.T) {
-	onRanks(t, 2, func(b *gomlx.Backend) {
-		store := model.NewStore()
-		average := store.VariableWithValue("/average", 0.0)
-		require.NoError(t, b.Register("average", store))
-
-		p := newProgram(b, options{})
-		p.OnStep("average", 0, b.OnRankZero(func(*train.Loop, []*tensors.Tensor) error {
-			must(p.Trainer.Eval(samples{batch: 2, end: 2}))
-			return average.SetValue(tensors.FromScalar(float64(p.LoopStep)))
-		}))
-
-		_, err := p.RunSteps(p.shard(samples{batch: 2}), 3)
-		assert.ErrorContains(t, err, "changed variable /average on one rank only")
-		assert.Equal(t, 1, p.LoopStep)
-	})
 }
 
 // The joining rank has selected other data, long after the first steps.
@@ -306,7 +267,7 @@ func TestJoiningRankLoadsOtherSamples(t *testing.T) {
 	skipOnXLA(t)
 	cluster := newCluster(t)
 	run := func(b *gomlx.Backend, offset int, afterStep func()) error {
-		p := newProgram(b, options{})
+		p := must(resumeProgram(b, options{}))
 		p.afterStep(afterStep)
 		_, err := p.RunSteps(b.Sample(p.Loop, must(ddp.NewSampler(48, 4, 1)), func(indices []int) (train.Batch, error) {
 			for i := range indices {
@@ -340,21 +301,20 @@ func TestHooksAcrossRuns(t *testing.T) {
 			Run     int
 			FiredAt []int
 		}
-		if err := register(backend, "progress", &progress); err != nil {
-			return nil, err
-		}
-
-		p := newProgram(backend, options{})
-		arm(p.Loop)
-		train.EveryNSteps(p.Loop, 4, "record", 0, func(*train.Loop, []*tensors.Tensor) error {
-			progress.FiredAt = append(progress.FiredAt, int(p.Trainer.GlobalStep()))
-			if progress.Run%2 == 0 {
-				return errPatience
-			}
-			return nil
-		})
+		store := newStore(backend)
+		must(0, resume(backend, nil, store, &progress))
 
 		for ; progress.Run < 6; progress.Run++ {
+			p := newProgramIn(backend, store, options{})
+			arm(p.Loop)
+			train.EveryNSteps(p.Loop, 4, "record", 0, func(*train.Loop, []*tensors.Tensor) error {
+				progress.FiredAt = append(progress.FiredAt, p.StartStep, int(p.Trainer.GlobalStep()))
+				if progress.Run%2 == 0 {
+					return errPatience
+				}
+				return nil
+			})
+
 			if _, err := p.RunSteps(p.shard(samples{batch: 2}), 6); err != nil && !errors.Is(err, errPatience) {
 				return nil, err
 			}
@@ -373,31 +333,6 @@ func TestHooksAcrossRuns(t *testing.T) {
 	assert.NoError(t, errors.Join(errs...))
 }
 
-// The leader fails before a hook whose input a later hook resets.
-func TestHookThatCannotBeRepeated(t *testing.T) {
-	skipOnXLA(t)
-	onRanks(t, 2, func(b *gomlx.Backend) {
-		var values struct{ Sum, Total int }
-		require.NoError(t, b.Register("values", &values))
-		crashes := b.Job().IsLeader()
-
-		p := newProgram(b, options{})
-		p.afterStep(func() { values.Sum++ })
-		p.OnStep("total", 1, b.OnRankZero(func(*train.Loop, []*tensors.Tensor) error {
-			if crashes && p.LoopStep == 2 {
-				b.Job().Abort(errCrash)
-			}
-			values.Total += values.Sum
-			return nil
-		}))
-		p.afterStep(func() { values.Sum = 0 })
-
-		if _, err := p.RunSteps(p.shard(samples{batch: 2}), 4); !crashes {
-			assert.ErrorContains(t, err, "cannot be repeated")
-		}
-	})
-}
-
 func TestStopFromTheLeadersHook(t *testing.T) {
 	skipOnXLA(t)
 	onRanks(t, 2, func(b *gomlx.Backend) {
@@ -409,7 +344,7 @@ func TestStopFromTheLeadersHook(t *testing.T) {
 
 		_, err := p.RunSteps(p.shard(samples{batch: 2}), forever)
 		assert.ErrorIs(t, err, ddp.ErrStopped)
-		assert.Equal(t, 3, p.LoopStep)
+		assert.Equal(t, 4, p.LoopStep, "after the update")
 
 		_, err = p.RunSteps(p.shard(samples{batch: 2}), 1)
 		assert.ErrorIs(t, err, allreduce.ErrInvalid)
@@ -417,16 +352,15 @@ func TestStopFromTheLeadersHook(t *testing.T) {
 	})
 }
 
-// On a replacement, the program initializes a store after Register has filled it.
-func TestStoreThatIsSetUpAfterRegister(t *testing.T) {
+// On a replacement, the program initializes a store after Resume has filled it.
+func TestStoreThatIsSetUpAfterResume(t *testing.T) {
 	skipOnXLA(t)
 	errs := withReplacements(t, 2, []crash{{rank: 0, step: 2}, {rank: 1, step: 4}}, func(b *gomlx.Backend, arm func(*train.Loop)) error {
 		store := model.NewStore()
-		require.NoError(t, b.Register("other", store))
+		p := must(resumeProgram(b, options{}, store))
 		steps := store.VariableWithValue("/steps", 0.0)
 		must(0, steps.SetValue(tensors.FromScalar(0.0)))
 
-		p := newProgram(b, options{})
 		arm(p.Loop)
 		p.afterStep(func() { must(0, steps.SetValue(tensors.FromScalar(floats(steps.MustValue())[0]+1))) })
 		_, err := p.RunSteps(p.shard(samples{batch: 2}), 6)
@@ -441,39 +375,21 @@ func TestStoreThatIsSetUpAfterRegister(t *testing.T) {
 // Both ranks are replaced between two runs of a loop.
 func TestLoopThatNoRankHasRun(t *testing.T) {
 	skipOnXLA(t)
-	crashes := []crash{{rank: 0, step: 5}, {rank: 1, step: 6}}
-	for _, loopsFirst := range []bool{false, true} {
-		errs := withReplacements(t, 2, crashes, func(b *gomlx.Backend, arm func(*train.Loop)) (err error) {
-			var programs [2]*program
-			for i := range programs {
-				store := newStore(b)
-				if loopsFirst {
-					programs[i] = newProgramIn(b, store, options{})
-				}
-				require.NoError(t, b.Register(fmt.Sprint(i), store))
-				if !loopsFirst {
-					programs[i] = newProgramIn(b, store, options{})
-				}
-				arm(programs[i].Loop)
-			}
+	errs := withReplacements(t, 2, []crash{{rank: 0, step: 5}, {rank: 1, step: 6}}, func(b *gomlx.Backend, arm func(*train.Loop)) error {
+		var run int
+		programs := must(resumePair(b, options{}, &run))
+		arm(programs[1].Loop)
 
-			var run int
-			for err = b.Register("run", &run); run < 3 && err == nil; run++ {
-				p := programs[run%2]
-				_, err = p.RunSteps(p.shard(samples{batch: 2}), 4)
+		for ; run < 3; run++ {
+			p := programs[run%2]
+			if _, err := p.RunSteps(p.shard(samples{batch: 2}), 4); err != nil {
+				return err
 			}
-			if err == nil {
-				assert.Equal(t, 8, programs[0].LoopStep)
-			}
-			return err
-		})
-
-		if loopsFirst {
-			assert.ErrorContains(t, errors.Join(errs...), "create the loop anew")
-		} else {
-			assert.NoError(t, errors.Join(errs...))
 		}
-	}
+		assert.Equal(t, 8, programs[0].LoopStep)
+		return nil
+	})
+	assert.NoError(t, errors.Join(errs...))
 }
 
 // The hook saves and ends the run, so the program does not expect an error of its own.
@@ -481,16 +397,14 @@ func TestFailedRequestOfTheLastHook(t *testing.T) {
 	skipOnXLA(t)
 	dir := t.TempDir()
 	onRanks(t, 2, func(b *gomlx.Backend) {
-		p := newProgram(b, options{checkpoint: dir})
+		p := must(resumeProgram(b, options{checkpoint: dir}))
 		p.Trainer.Store().SetParam("not JSON", func() {})
 		p.OnStep("save", 0, func(*train.Loop, []*tensors.Tensor) error {
-			return cmp.Or(b.RequestSave(p.checkpoint), errPatience)
+			return cmp.Or(p.save(), errPatience)
 		})
 
 		_, err := p.RunSteps(p.shard(samples{batch: 2}), forever)
-		if b.Job().IsLeader() {
-			assert.ErrorContains(t, err, "save checkpoint in "+dir)
-		}
+		assert.ErrorIs(t, err, errPatience)
 		assert.ErrorContains(t, b.Close(), "save checkpoint in "+dir)
 	})
 }
@@ -504,7 +418,7 @@ func TestRequestForAnExportedStore(t *testing.T) {
 		saved := must(checkpoint.Build(exported).Dir(dir).Keep(-1).Done())
 		save := b.SaveOnStepFn(saved)
 
-		p := newProgram(b, options{})
+		p := must(resumeProgram(b, options{}))
 		arm(p.Loop)
 		p.OnStep("export", 1, func(loop *train.Loop, results []*tensors.Tensor) error {
 			step := optimizer.GetGlobalStepVar(exported)
@@ -520,72 +434,29 @@ func TestRequestForAnExportedStore(t *testing.T) {
 	assert.Equal(t, 7, savedStep(dir))
 }
 
-// The leader fails in a hook, and the next one changes a variable on all ranks.
-func TestHookWhoseVariablesHaveChanged(t *testing.T) {
-	skipOnXLA(t)
-	for name, test := range map[string]struct {
-		failsAt   int
-		remembers bool
-	}{
-		"first call": {failsAt: 0, remembers: true},
-		"later call": {failsAt: 2, remembers: true},
-		"report":     {failsAt: 2},
-	} {
-		t.Run(name, func(t *testing.T) {
-			onRanks(t, 2, func(b *gomlx.Backend) {
-				var biases []float64
-				require.NoError(t, b.Register("biases", &biases))
-				crashes := b.Job().IsLeader()
-
-				p := newProgram(b, options{})
-				p.OnStep("record", 0, b.OnRankZero(func(*train.Loop, []*tensors.Tensor) error {
-					if crashes && p.LoopStep == test.failsAt {
-						b.Job().Abort(errCrash)
-					}
-					if test.remembers {
-						biases = append(biases, p.variables()[biasesPath][0])
-					}
-					return nil
-				}))
-				p.afterStep(func() { setFirstBias(p, 0) })
-
-				_, err := p.RunSteps(p.shard(samples{batch: 2}), 4)
-				switch {
-				case crashes:
-				case test.remembers:
-					assert.ErrorContains(t, err, "cannot be repeated")
-				default:
-					assert.NoError(t, err)
-				}
-			})
-		})
-	}
-}
-
 // One hook runs another loop. The leader fails in the next hook, which its successor must repeat.
-func TestHookThatRunsALoop(t *testing.T) {
+func TestOnRankZeroOutlivesTheLeader(t *testing.T) {
 	skipOnXLA(t)
+	var steps results[int]
 	onRanks(t, 2, func(b *gomlx.Backend) {
-		var steps []int
-		require.NoError(t, b.Register("steps", &steps))
 		crashes := b.Job().IsLeader()
+		pair := must(resumePair(b, options{}))
+		outer, inner := pair[0], pair[1]
 
-		outer := newProgram(b, options{})
-		inner := newProgram(b, options{})
 		outer.afterStep(func() { must(inner.RunEpochs(inner.shard(samples{batch: 2, end: 2}), 2)) })
 		outer.OnStep("record", 2, b.OnRankZero(func(*train.Loop, []*tensors.Tensor) error {
 			if crashes && outer.LoopStep == 2 {
 				b.Job().Abort(errCrash)
+				return errCrash
 			}
-			steps = append(steps, outer.LoopStep)
+			steps.add(outer.LoopStep)
 			return nil
 		}))
 
-		if _, err := outer.RunSteps(outer.shard(samples{batch: 2}), 4); !crashes {
-			require.NoError(t, err)
-			assert.Equal(t, []int{0, 1, 2, 3}, steps)
-		}
+		_, err := outer.RunSteps(outer.shard(samples{batch: 2}), 4)
+		assert.Equal(t, crashes, err != nil, "%v", err)
 	})
+	assert.Equal(t, []int{0, 1, 2, 3}, steps.all)
 }
 
 // The leader fails while it writes the program's results.
@@ -609,72 +480,15 @@ func TestExportAfterTraining(t *testing.T) {
 	assert.Equal(t, []int64{3}, exported.all)
 }
 
-// Two loops take turns on one store. Both ranks are replaced in one run of the first, or in different ones.
-func TestLoopsThatShareAStore(t *testing.T) {
-	skipOnXLA(t)
-	run := func(backend compute.Backend, anew bool, arm func(*train.Loop)) (starts []int, err error) {
-		var turn int
-		if err := register(backend, "turn", &turn); err != nil {
-			return nil, err
-		}
-
-		store := newStore(backend)
-		create := func() *program {
-			p := newProgramIn(backend, store, options{optimizer: sgd})
-			arm(p.Loop)
-			return p
-		}
-
-		programs := []*program{create(), create()}
-		for ; turn < 6 && err == nil; turn++ {
-			p := programs[turn%2]
-			if anew {
-				p = create()
-			}
-			_, err = p.RunSteps(p.shard(samples{batch: 2}), 4)
-			starts = append(starts, p.StartStep)
-		}
-		return starts, err
-	}
-
-	for name, test := range map[string]struct {
-		secondCrash    int
-		anew, rejected bool
-	}{
-		"one run":            {secondCrash: 10, rejected: true},
-		"different runs":     {secondCrash: 14},
-		"new loop each time": {secondCrash: 10, anew: true},
-	} {
-		t.Run(name, func(t *testing.T) {
-			want := must(run(plainBackend(), test.anew, func(*train.Loop) {}))
-			crashes := []crash{{rank: 0, step: 9}, {rank: 1, step: test.secondCrash}}
-			err := errors.Join(withReplacements(t, 2, crashes, func(b *gomlx.Backend, arm func(*train.Loop)) error {
-				got, err := run(b, test.anew, arm)
-				if err == nil {
-					assert.Equal(t, want[len(want)-len(got):], got)
-				}
-				return err
-			})...)
-
-			if test.rejected {
-				assert.ErrorContains(t, err, "create the loop anew")
-			} else {
-				assert.NoError(t, err)
-			}
-		})
-	}
-}
-
 // The program changes hyperparameters of both stores, and uses them after both ranks have been replaced.
 func TestHyperparametersOutliveTheRanks(t *testing.T) {
 	skipOnXLA(t)
 	errs := withReplacements(t, 2, []crash{{rank: 0, step: 3}, {rank: 1, step: 4}}, func(b *gomlx.Backend, arm func(*train.Loop)) error {
 		var run int
 		idle := model.NewStore()
-		require.NoError(t, errors.Join(b.Register("run", &run), b.Register("idle", idle)))
+		p := must(resumeProgram(b, options{}, &run, idle))
 		idle.SetParam("rate", 1.0)
 
-		p := newProgram(b, options{})
 		arm(p.Loop)
 		for ; run < 3; run++ {
 			if _, err := p.RunSteps(p.shard(samples{batch: 2}), 2); err != nil {

@@ -119,9 +119,11 @@ var inputCases = map[string]options{
 func trainBy(backend compute.Backend, method string, o options, sizes ...int) (p *program, err error) {
 	o.optimizer = sgd
 	p = newProgram(backend, o)
-	for step, size := range sizes {
+	taken := map[int]int{} // the batches of each size, which has its own sampler
+	for _, size := range sizes {
 		sampler := must(ddp.NewSampler(100*size, size, 1))
-		indices := slices.Clone(sampler.Batch(step))
+		indices := slices.Clone(sampler.Batch(taken[size]))
+		taken[size]++
 		data := samples{batch: 1, end: 1, load: func([]int) (train.Batch, error) { return o.load(indices) }}
 
 		switch b := p.ringo; {
@@ -137,7 +139,7 @@ func trainBy(backend compute.Backend, method string, o options, sizes ...int) (p
 			if first == end {
 				data.first = data.end
 			}
-			_, err = p.RunSteps(b.Concat(p.Loop, data), 1)
+			_, err = p.RunSteps(p.concat(data), 1)
 		}
 		if err != nil {
 			return nil, err
@@ -310,7 +312,7 @@ func TestConcatEndsWithOneRow(t *testing.T) {
 			first, end := b.Job().Shard(len(indices))
 			return o.load(indices[first:end])
 		}}
-		must(p.RunEpochs(b.Concat(p.Loop, own), 1))
+		must(p.RunEpochs(p.concat(own), 1))
 		assertSame(t, want, p, tolerance)
 	})
 }

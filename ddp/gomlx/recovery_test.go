@@ -6,10 +6,9 @@ import (
 	"flag"
 	"fmt"
 	"maps"
-	"math/rand"
-	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/gomlx/compute"
@@ -44,12 +43,14 @@ func ticking(p *program, tick func() error) *program {
 	return p
 }
 
-// register is Backend.Register for a program that may run without Ringo.
-func register(backend compute.Backend, name string, pointer any) error {
-	if b, ok := backend.(*gomlx.Backend); ok {
-		return b.Register(name, pointer)
+// resumePair is resumeProgram for two programs, each with its own store.
+func resumePair(backend compute.Backend, o options, more ...any) ([]*program, error) {
+	store := newStore(backend)
+	first, err := resumeProgram(backend, o, append(more, store)...)
+	if err != nil {
+		return nil, err
 	}
-	return nil
+	return []*program{first, newProgramIn(backend, store, o)}, nil
 }
 
 // A fault is what happens to a job of three ranks.
@@ -178,68 +179,66 @@ func (s *scenario) alone(updates int) outcome {
 
 const forever = 1_000_000
 
-// A feed trains a new program without end, on the same data with and without Ringo. Its batches have
-// five rows, and an epoch ends with one of two. The exception is Concat, which needs Ringo.
-type feed func(backend compute.Backend, o options, tick func() error) (*program, error)
+// A feed trains a program without end, on the same data with and without Ringo. Its batches have five rows, and
+// an epoch ends with one of two. The exception is Concat, which needs Ringo. epoch is a declared value.
+type feed func(p *program, load gomlx.LoadFunc, epoch *int, tick func() error) error
+
+// run trains a new program.
+func (f feed) run(backend compute.Backend, o options, tick func() error) ([]*program, error) {
+	var epoch int
+	p, err := resumeProgram(backend, o, &epoch)
+	if err != nil {
+		return nil, err
+	}
+	return []*program{p}, f(ticking(p, tick), o.load, &epoch, tick)
+}
+
+// with returns the endless function for the given options.
+func (f feed) with(o options) endless {
+	return func(backend compute.Backend, tick func() error) ([]*program, error) { return f.run(backend, o, tick) }
+}
 
 var feeds = map[string]feed{
-	"Shard": func(backend compute.Backend, o options, tick func() error) (*program, error) {
-		p := ticking(newProgram(backend, o), tick)
-		_, err := p.RunSteps(p.shard(samples{batch: 5, load: o.load}), forever)
-		return p, err
+	"Shard": func(p *program, load gomlx.LoadFunc, _ *int, _ func() error) error {
+		_, err := p.RunSteps(p.shard(samples{batch: 5, load: load}), forever)
+		return err
 	},
 
-	"shuffled epochs": func(backend compute.Backend, o options, tick func() error) (*program, error) {
-		d := must(dataset.InMemory(backend, samples{batch: 17, end: 17, load: o.load}, true))
-		d.BatchSize(5, false).Shuffle().WithRand(rand.New(rand.NewSource(1)))
-
-		p := ticking(newProgram(backend, o), tick)
-		_, err := p.RunEpochs(p.shard(d), forever)
-		return p, err
+	"shuffled epochs": func(p *program, load gomlx.LoadFunc, _ *int, _ func() error) error {
+		d := must(dataset.InMemory(p.Trainer.Backend(), samples{batch: 17, end: 17, load: load}, true))
+		_, err := p.RunEpochs(p.shuffle(d.BatchSize(5, false)), forever)
+		return err
 	},
 
-	"one run per epoch": func(backend compute.Backend, o options, tick func() error) (*program, error) {
-		var epoch int
-		err := register(backend, "epoch", &epoch)
-		p := ticking(newProgram(backend, o), tick)
-		for ; err == nil; epoch++ {
-			_, err = p.RunEpochs(p.shard(samples{batch: 5, first: 17 * epoch, end: 17 * (epoch + 1), load: o.load}), 1)
+	"one run per epoch": func(p *program, load gomlx.LoadFunc, epoch *int, _ func() error) (err error) {
+		for ; err == nil; *epoch++ {
+			first := 17 * *epoch
+			_, err = p.RunEpochs(p.shard(samples{batch: 5, first: first, end: first + 17, load: load}), 1)
 		}
-		return p, err
+		return err
 	},
 
-	"Sample": func(backend compute.Backend, o options, tick func() error) (*program, error) {
-		sampler := must(ddp.NewSampler(17, 5, 1))
-		p := ticking(newProgram(backend, o), tick)
-
-		var d train.Dataset = samples{batch: 1, load: func(step []int) (train.Batch, error) { return o.load(sampler.Batch(step[0])) }}
-		if p.ringo != nil {
-			d = p.ringo.Sample(p.Loop, sampler, o.load)
-		}
-		_, err := p.RunSteps(d, forever)
-		return p, err
+	"Sample": func(p *program, load gomlx.LoadFunc, _ *int, _ func() error) error {
+		_, err := p.RunSteps(p.sample(must(ddp.NewSampler(17, 5, 1)), load), forever)
+		return err
 	},
 
-	"Concat": func(backend compute.Backend, o options, tick func() error) (*program, error) {
-		p := ticking(newProgram(backend, o), tick)
+	"Concat": func(p *program, load gomlx.LoadFunc, _ *int, _ func() error) error {
 		own := ownSamples(processOf(p.ringo))
-		own.load = o.load
-		_, err := p.RunSteps(p.ringo.Concat(p.Loop, own), forever)
-		return p, err
+		own.load = load
+		_, err := p.RunSteps(p.concat(own), forever)
+		return err
 	},
 
-	"TrainStep": func(backend compute.Backend, o options, tick func() error) (*program, error) {
-		p := newProgram(backend, o)
-		for {
-			// A joining rank's first call advances the global step, so read it for each micro-batch.
-			for micro := range max(o.accumulate, 1) {
-				step := int(p.Trainer.GlobalStep())
-				if err := p.trainOn(must(o.load(span(10*step+micro, 5-step%2*3)))); err != nil {
-					return p, err
+	"TrainStep": func(p *program, load gomlx.LoadFunc, _ *int, tick func() error) error {
+		for step := int(p.Trainer.GlobalStep()); ; step++ {
+			for micro := range max(p.Trainer.NumAccumulatingSteps(), 1) {
+				if err := p.trainOn(must(load(span(10*step+micro, 5-step%2*3)))); err != nil {
+					return err
 				}
 			}
 			if err := tick(); err != nil {
-				return p, err
+				return err
 			}
 		}
 	},
@@ -297,10 +296,7 @@ func TestCombinations(t *testing.T) {
 				return
 			}
 
-			runScenario(t, f, func(backend compute.Backend, tick func() error) ([]*program, error) {
-				p, err := feeds[feedName](backend, o, tick)
-				return []*program{p}, err
-			})
+			runScenario(t, f, feeds[feedName].with(o))
 		})
 	}
 }
@@ -316,11 +312,7 @@ func TestCrashAtEachOperationOfAStep(t *testing.T) {
 
 	for operation := 40; operation < 52; operation++ {
 		t.Run(fmt.Sprint(operation), func(t *testing.T) {
-			runScenario(t, fault{victim: operation % 3, crashAt: operation, replace: operation == 40},
-				func(backend compute.Backend, tick func() error) ([]*program, error) {
-					p, err := feeds["Sample"](backend, o, tick)
-					return []*program{p}, err
-				})
+			runScenario(t, fault{victim: operation % 3, crashAt: operation, replace: operation == 40}, feeds["Sample"].with(o))
 		})
 	}
 }
@@ -330,11 +322,7 @@ func TestSpare(t *testing.T) {
 	o := options{optimizer: momentum, load: load}
 	for i, name := range []string{"Shard", "shuffled epochs", "one run per epoch", "Sample", "TrainStep"} {
 		t.Run(name, func(t *testing.T) {
-			runScenario(t, fault{victim: i % 3, crashAt: 40 + i, spare: true},
-				func(backend compute.Backend, tick func() error) ([]*program, error) {
-					p, err := feeds[name](backend, o, tick)
-					return []*program{p}, err
-				})
+			runScenario(t, fault{victim: i % 3, crashAt: 40 + i, spare: true}, feeds[name].with(o))
 		})
 	}
 }
@@ -343,7 +331,7 @@ func TestReplacementReceivesAllState(t *testing.T) {
 	testenv.Long(t)
 	for name, program := range map[string]endless{
 		"second optimizer": func(backend compute.Backend, tick func() error) ([]*program, error) {
-			first := newProgram(backend, options{optimizer: momentum})
+			first := must(resumeProgram(backend, options{optimizer: momentum}))
 			second := newProgramIn(backend, first.Trainer.Store(), options{optimizer: func() optimizer.Interface {
 				return optimizer.Adam().Scope("second").LearningRate(0.001).Epsilon(0.1).Done()
 			}})
@@ -351,49 +339,53 @@ func TestReplacementReceivesAllState(t *testing.T) {
 		},
 
 		"second store": func(backend compute.Backend, tick func() error) ([]*program, error) {
-			first := newProgram(backend, options{optimizer: momentum})
-			second := newProgram(backend, options{optimizer: momentum})
-			return []*program{first, second}, alternate(first, second, tick)
+			pair := must(resumePair(backend, options{optimizer: momentum}))
+			return pair, alternate(pair[0], pair[1], tick)
 		},
 
-		"a model per fold": func(backend compute.Backend, tick func() error) (last []*program, err error) {
-			var fold int
-			for err = register(backend, "fold", &fold); err == nil; fold++ {
-				store := model.NewStore()
-				store.SetParam(model.ParamInitialSeed, int64(1+fold))
-				p := ticking(newProgramIn(backend, store, options{optimizer: momentum}), tick)
-
-				// The program must not keep the model, which a joining rank would lack.
-				_, err = p.RunSteps(p.shard(samples{batch: 5, first: 100 * fold}), 4)
-				if len(p.metrics) > 0 {
-					last = []*program{{final: p.variables()}}
-				}
+		"teacher of an earlier stage": func(backend compute.Backend, tick func() error) (pair []*program, err error) {
+			var stage int
+			pair = must(resumePair(backend, options{optimizer: momentum}, &stage))
+			teacher, student := ticking(pair[0], tick), ticking(pair[1], tick)
+			if stage == 0 {
+				_, err = teacher.RunSteps(teacher.shard(samples{batch: 5}), 2)
+				stage++
 			}
-			return last, err
+			if err == nil {
+				_, err = student.RunSteps(student.shard(samples{batch: 5}), forever)
+			}
+			return pair, err
 		},
 
-		"registered teacher": func(backend compute.Backend, tick func() error) ([]*program, error) {
-			return twoStages(backend, true, tick)
-		},
-
-		"two loops and a map": func(backend compute.Backend, tick func() error) ([]*program, error) {
+		"two loops and a map": func(backend compute.Backend, tick func() error) (pair []*program, err error) {
 			counters := map[string]int{"round": 0, "a": 1, "b": 2, "c": 3}
-			err := register(backend, "counters", &counters)
-			first := ticking(newProgram(backend, options{optimizer: momentum}), tick)
-			second := ticking(newProgram(backend, options{optimizer: momentum}), tick)
+			pair = must(resumePair(backend, options{optimizer: momentum}, &counters))
+			first, second := ticking(pair[0], tick), ticking(pair[1], tick)
 
-			// Both shuffle anew in each pass.
-			var data [2]*dataset.InMemoryDataset
-			for i := range data {
-				data[i] = must(dataset.InMemory(backend, samples{batch: 10, end: 10}, true))
-				data[i].BatchSize(5, false).Shuffle().WithRand(rand.New(rand.NewSource(int64(i))))
-			}
+			shuffled := first.shuffle(inMemory(backend, 0))
+			sampled := second.sample(must(ddp.NewSampler(17, 4, 1)), load)
 			for ; err == nil; counters["round"]++ {
-				if _, err = first.RunEpochs(first.shard(data[0]), 1); err == nil {
-					_, err = second.RunEpochs(second.shard(data[1]), 1)
+				if _, err = first.RunEpochs(shuffled, 1); err == nil {
+					_, err = second.RunSteps(sampled, 2)
 				}
 			}
-			return []*program{first, second}, err
+			return pair, err
+		},
+
+		"evaluation before each run": func(backend compute.Backend, tick func() error) (_ []*program, err error) {
+			var epoch int
+			p := ticking(must(resumeProgram(backend, options{optimizer: momentum}, &epoch)), tick)
+			var validation train.Dataset = samples{batch: 4, end: 8}
+			if p.ringo != nil {
+				validation = p.ringo.ShardEval(p.Trainer, validation)
+			}
+
+			for ; err == nil; epoch++ {
+				if _, err = p.Trainer.Eval(validation); err == nil {
+					_, err = p.RunEpochs(p.shard(samples{batch: 4, end: 8}), 1)
+				}
+			}
+			return []*program{p}, err
 		},
 
 		"unfreezing and a changed hyperparameter": func(backend compute.Backend, tick func() error) ([]*program, error) {
@@ -401,7 +393,7 @@ func TestReplacementReceivesAllState(t *testing.T) {
 				return graph.MulScalar(x, model.GetParamOr(scope, "gain", 1.0))
 			})
 			o.optimizer = momentum
-			p := newProgram(backend, o)
+			p := must(resumeProgram(backend, o))
 			biases := p.Trainer.Store().VariableWithValue("/first/dense/biases", make([]float64, features)).SetTrainable(false)
 			p.afterStep(func() {
 				if p.LoopStep == 3 {
@@ -421,7 +413,7 @@ func TestReplacementReceivesAllState(t *testing.T) {
 				return x
 			})
 			o.optimizer = momentum
-			p := ticking(newProgram(backend, o), tick)
+			p := ticking(must(resumeProgram(backend, o)), tick)
 			_, err := p.RunEpochs(p.shard(samples{batch: 5, end: 35}), 10_000)
 			return []*program{p}, err
 		},
@@ -453,7 +445,7 @@ func TestJoiningMidEpochKeepsLastStep(t *testing.T) {
 	var finished results[*program]
 	var rank rankFunc
 	rank = onBackend(strict, func(b *gomlx.Backend) {
-		p := newProgram(b, o)
+		p := must(resumeProgram(b, o))
 		p.afterStep(func() {
 			if job := b.Job(); job.Step() == replaceAt && job.Rank() == 1 {
 				job.Leave()
@@ -477,30 +469,8 @@ func TestJoiningMidEpochKeepsLastStep(t *testing.T) {
 	}
 }
 
-// twoStages trains a teacher for two steps, and then a student without end.
-func twoStages(backend compute.Backend, registerTeacher bool, tick func() error) ([]*program, error) {
-	teacher := ticking(newProgram(backend, options{optimizer: momentum}), tick)
-	student := ticking(newProgram(backend, options{optimizer: momentum}), tick)
-
-	var stage int
-	err := register(backend, "stage", &stage)
-	if err == nil && registerTeacher {
-		err = register(backend, "teacher", teacher.Trainer.Store())
-	}
-
-	if err == nil && stage == 0 {
-		_, err = teacher.RunSteps(teacher.shard(samples{batch: 5}), 2)
-		stage++
-	}
-	if err == nil {
-		_, err = student.RunSteps(student.shard(samples{batch: 5}), forever)
-	}
-	return []*program{teacher, student}, err
-}
-
 // alternate trains first in every iteration, and second whenever first's global step is odd.
 func alternate(first, second *program, tick func() error) error {
-	// A joining rank knows only the global step of a store that it has trained.
 	step := func(p *program) error {
 		if err := p.trainStep(span(int(first.Trainer.GlobalStep()), 5)); err != nil {
 			return err
@@ -522,7 +492,7 @@ func alternate(first, second *program, tick func() error) error {
 	}
 }
 
-// The ranks shuffle differently, and one of them crashes.
+// The ranks have different seeds, and one of them crashes.
 func TestShuffledEpochsThroughFailure(t *testing.T) {
 	const n, batch, epochs = 45, 8, 4
 	newCluster(t, allreducetest.FailRank(0, 55)).Run(3, func(ctx context.Context, group allreduce.Config) error {
@@ -549,7 +519,7 @@ func TestConcatThroughFailure(t *testing.T) {
 
 			p, visits := newVisitCounter(b, 3*perRank)
 			own := samples{batch: 3, first: group.Rank * perRank, end: (group.Rank + 1) * perRank, load: loadIndices}
-			if _, err := p.RunEpochs(b.Concat(p.Loop, own), 1); err != nil {
+			if _, err := p.RunEpochs(p.concat(own), 1); err != nil {
 				return err
 			}
 
@@ -567,253 +537,172 @@ func TestConcatThroughFailure(t *testing.T) {
 	}
 }
 
+// The joining rank fails, says why once, and leaves the job to the others.
 func TestJoiningRankThatDoesNotFit(t *testing.T) {
-	usual := func(b *gomlx.Backend, o options, tick func() error) (*program, error) {
-		o.optimizer = momentum
-		o.load = load
-		return feeds["Shard"](b, o, tick)
-	}
-	noTick := func() error { return nil }
-
-	for message, joiner := range map[string]func(*gomlx.Backend) error{
-		"different graphs": func(b *gomlx.Backend) error {
-			_, err := usual(b, middle(func(_ *model.Scope, x *graph.Node) *graph.Node { return graph.Sin(x) }), noTick)
-			return err
-		},
-		"different batches": func(b *gomlx.Backend) error {
-			p := newProgram(b, options{optimizer: momentum})
-			_, err := p.RunSteps(p.shard(samples{batch: 5, first: 1}), forever)
-			return err
-		},
-		"ends before batch": func(b *gomlx.Backend) error {
-			p := newProgram(b, options{optimizer: momentum})
-			_, err := p.RunSteps(p.shard(samples{batch: 5, end: 5}), forever)
-			return err
-		},
-		"on this rank, but": func(b *gomlx.Backend) error {
-			p := newProgram(b, options{})
-			p.Trainer.Store().VariableWithValue("/last/dense/biases", []float64{1})
-			_, err := p.RunSteps(p.shard(samples{batch: 5}), forever)
-			return err
-		},
-		"but the job has not": func(b *gomlx.Backend) error { return b.Register("epoch", new(int)) },
-		"Backend.Register":    func(b *gomlx.Backend) error { return newProgram(b, options{}).trainStep(span(0, 5)) },
-	} {
-		t.Run(message, func(t *testing.T) {
-			cluster := newCluster(t)
-			cluster.Run(2, onBackend(strict, func(b *gomlx.Backend) {
-				job := b.Job()
-				p, err := usual(b, options{}, func() error {
-					if job.Step() == 2 && job.Rank() == 0 {
-						cluster.Start(2, 3, onBackend(strict, func(b *gomlx.Backend) {
-							err := joiner(b)
-							assert.ErrorIs(t, err, allreduce.ErrMismatch)
-							assert.ErrorContains(t, err, message)
-						}))
-					}
-					if job.Admissions() > 0 {
-						job.Stop()
-					}
-					return nil
-				})
-
-				require.ErrorIs(t, err, ddp.ErrStopped)
-				assert.Equal(t, 2, job.Size())
-				assertSame(t, reference(options{optimizer: momentum}, 5, job.Step()), p, 1e-7)
-			}))
-		})
-	}
-}
-
-// In each of these programs, a joining rank would go wrong.
-func TestProgramsThatCannotBeJoined(t *testing.T) {
-	data := samples{batch: 4, end: 8}
-	epoch := func(p *program) error {
-		_, err := p.RunEpochs(p.shard(data), 1)
+	usual := options{optimizer: momentum}
+	data := samples{batch: 5}
+	run := func(p *program, data samples) error {
+		_, err := p.RunSteps(p.shard(data), forever)
 		return err
 	}
 
-	for message, run := range map[string]func(b *gomlx.Backend, p *program) error{
-		"pass the program's counters": func(_ *gomlx.Backend, p *program) (err error) {
-			for err == nil {
-				err = epoch(p)
-			}
-			return err
-		},
-		"change it after each run": func(b *gomlx.Backend, p *program) error {
-			var n int
-			err := b.Register("epoch", &n)
-			for err == nil {
-				n++
-				err = epoch(p)
-			}
-			return err
-		},
-		"evaluate after each run": func(b *gomlx.Backend, p *program) error {
-			var n int
-			err := b.Register("epoch", &n)
-			for ; err == nil; n++ {
-				if _, err = p.Trainer.Eval(b.ShardEval(p.Trainer, data)); err == nil {
-					err = epoch(p)
-				}
-			}
-			return err
-		},
-		"different registered values": func(b *gomlx.Backend, p *program) error {
-			var registered int
-			err := b.Register("epoch", &registered)
-			for hidden := 1; err == nil; hidden++ {
-				err = epoch(p)
-				registered = hidden
-			}
-			return err
-		},
-		"pass that model's store": func(b *gomlx.Backend, p *program) error {
-			earlier := newProgram(b, options{})
-			defer runtime.KeepAlive(earlier)
-
-			var n int
-			err := b.Register("epoch", &n)
-			if err == nil && n == 0 {
-				err = epoch(earlier)
-			}
-			for ; err == nil; n++ {
-				err = epoch(p)
-			}
-			return err
-		},
-	} {
-		t.Run(message, func(t *testing.T) {
-			cluster := newCluster(t)
-			joiner := onBackend(strict, func(b *gomlx.Backend) { assert.ErrorContains(t, run(b, newProgram(b, options{})), message) })
-
-			cluster.Run(1, onBackend(strict, func(b *gomlx.Backend) {
-				job := b.Job()
-				p := newProgram(b, options{})
-				p.afterStep(func() {
-					if job.Step() == 7 {
-						cluster.Start(1, 2, joiner)
-					}
-					if job.Admissions() > 0 && job.Size() == 1 {
-						job.Stop()
-					}
-				})
-				assert.ErrorIs(t, run(b, p), ddp.ErrStopped)
-			}))
-		})
-	}
-}
-
-// Each round trains one model on data that may come from the other, as in a GAN. Sample and Concat do not
-// compare rows, so nothing would show that a joining rank has used a model which it has yet to receive.
-func TestAlternatingModelsWithUncomparedData(t *testing.T) {
-	skipOnXLA(t)
-	for name, data := range map[string]func(*program) train.Dataset{
-		"Sample": func(p *program) train.Dataset { return p.ringo.Sample(p.Loop, must(ddp.NewSampler(17, 4, 1)), load) },
-		"Concat": func(p *program) train.Dataset { return p.ringo.Concat(p.Loop, samples{batch: 2}) },
-	} {
-		for _, registered := range []bool{false, true} {
-			t.Run(fmt.Sprintf("%s/registered=%t", name, registered), func(t *testing.T) {
-				cluster := newCluster(t)
-				var rank func(*gomlx.Backend)
-				rank = func(b *gomlx.Backend) {
-					job := b.Job()
-					pair := []*program{newProgram(b, options{}), newProgram(b, options{})}
-
-					var round int
-					err := b.Register("round", &round)
-					for i, p := range pair {
-						if registered {
-							err = errors.Join(err, b.Register(fmt.Sprint("model ", i), p.Trainer.Store()))
-						}
-					}
-
-					for ; err == nil; round++ {
-						for _, p := range pair {
-							if err == nil {
-								_, err = p.RunSteps(data(p), 1)
-							}
-						}
-						if err == nil && job.Step() == 4 {
-							cluster.Start(1, 2, onBackend(strict, rank))
-						}
-						if job.Admissions() > 0 {
-							job.Stop()
-						}
-					}
-
-					if job.JoinedAt() > 0 && !registered {
-						assert.ErrorContains(t, err, "pass that model's store to Backend.Register")
-					} else {
-						assert.ErrorIs(t, err, ddp.ErrStopped)
-					}
-				}
-				cluster.Run(1, onBackend(strict, rank))
-			})
-		}
-	}
-}
-
-// A registered value changes between the two runs of an epoch. That admits a rank during the second run,
-// which its program takes for the first. It must not go on to train for another run.
-func TestJoiningRankMistakesTheRun(t *testing.T) {
-	skipOnXLA(t)
-	evaluate := func(p *program) error {
-		_, err := p.Trainer.Eval(p.ringo.ShardEval(p.Trainer, samples{batch: 4, end: 4}))
-		return err
-	}
-
-	for name, c := range map[string]struct {
-		betweenRuns func(*program) error
-		epochs      int
-		message     string
+	for name, test := range map[string]struct {
+		message string
+		joiner  func(*gomlx.Backend) error
 	}{
-		"evaluation":                   {evaluate, 2, "pass every value that decides what comes next"},
-		"evaluation in the last epoch": {evaluate, 1, "has ended training"},
-		"saving in the last epoch":     {(*program).save, 1, "has ended training"},
+		"no Resume": {"has not called Resume", func(b *gomlx.Backend) error { return run(newProgram(b, usual), data) }},
+		"graph": {"different graphs", func(b *gomlx.Backend) error {
+			o := middle(func(_ *model.Scope, x *graph.Node) *graph.Node { return graph.Sin(x) })
+			o.optimizer = momentum
+			return run(must(resumeProgram(b, o)), data)
+		}},
+		"batches": {"has other data now", func(b *gomlx.Backend) error {
+			return run(must(resumeProgram(b, usual)), samples{batch: 5, first: 1})
+		}},
+		"shorter epoch": {"has other data now", func(b *gomlx.Backend) error {
+			return run(must(resumeProgram(b, usual)), samples{batch: 5, end: 5})
+		}},
+		"shape": {"in the program, but", func(b *gomlx.Backend) error {
+			store := newStore(b)
+			store.VariableWithValue(biasesPath, []float64{1})
+			return b.Resume(nil, store)
+		}},
+		"values": {"the state has 0 values, but the program declares 1", func(b *gomlx.Backend) error {
+			return b.Resume(nil, newStore(b), new(int))
+		}},
+		"call": {"first call is TrainStep", func(b *gomlx.Backend) error { return must(resumeProgram(b, usual)).trainStep(span(0, 5)) }},
+		"hook that saves": {"is starting a step, but rank 2 is saving", func(b *gomlx.Backend) error {
+			p := must(resumeProgram(b, usual))
+			best := handlerIn(t.TempDir(), p.Trainer.Store())
+			p.OnStep("best", 0, func(*train.Loop, []*tensors.Tensor) error { return b.Save(best) })
+			return run(p, data)
+		}},
+		"loop before Resume": {"create loops after it", func(b *gomlx.Backend) error {
+			p := newProgram(b, usual)
+			must(0, b.Resume(nil, p.Trainer.Store()))
+			return run(p, data)
+		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			cluster := newCluster(t)
-			dir := t.TempDir()
+			var log jobLog
+			var failed atomic.Bool
+			cluster := newCluster(t, log.option())
+			joiner := onBackend(strict, func(b *gomlx.Backend) {
+				defer failed.Store(true)
+				err := test.joiner(b)
+				assert.ErrorIs(t, err, allreduce.ErrMismatch)
+				assert.ErrorContains(t, err, test.message)
+			})
 
-			var rank func(*gomlx.Backend)
-			rank = func(b *gomlx.Backend) {
+			cluster.Run(2, onBackend(strict, func(b *gomlx.Backend) {
 				job := b.Job()
-				p := newProgram(b, options{checkpoint: dir})
+				p := must(resumeProgram(b, usual))
 				p.afterStep(func() {
-					if job.Step() == 2 {
-						cluster.Start(1, 2, onBackend(strict, rank))
+					if job.Step() == 2 && job.Rank() == 0 {
+						cluster.Start(2, 3, joiner)
 					}
-					if job.Admissions() > 0 { // each run ends as soon as the rank has joined
-						p.EndStep = p.LoopStep + 1
+					if failed.Load() {
+						job.Stop()
 					}
 				})
-				run := func(steps int) error {
-					_, err := p.RunSteps(p.shard(samples{batch: 4}), steps)
+
+				require.ErrorIs(t, run(p, data), ddp.ErrStopped)
+				assert.Equal(t, 2, job.Size())
+				assertSame(t, reference(usual, 5, job.Step()), p, recoveryTolerance)
+			}))
+			assert.Empty(t, log.containing("level=ERROR"), "Close repeats the error")
+		})
+	}
+}
+
+// In each of these programs, a joining rank would go wrong. n is a declared value.
+func TestProgramsThatCannotBeJoined(t *testing.T) {
+	steps := func(p *program, n int) error {
+		_, err := p.RunSteps(p.shard(samples{batch: 4}), n)
+		return err
+	}
+
+	for message, test := range map[string]struct {
+		warns bool // the job can tell beforehand
+		run   func(p *program, n *int) error
+	}{
+		"count its runs in a declared value": {true, func(p *program, _ *int) (err error) {
+			for err == nil {
+				err = steps(p, 2)
+			}
+			return err
+		}},
+		"has trained a store that it has not passed to Resume": {true, func(p *program, n *int) (err error) {
+			for ; err == nil; *n++ {
+				err = steps(newProgram(p.ringo, options{afterBatch: p.afterBatch}), 2)
+			}
+			return err
+		}},
+		"create a loop just before each run": {true, func(p *program, _ *int) error {
+			other := newProgramIn(p.ringo, p.Trainer.Store(), options{afterBatch: p.afterBatch})
+			if p.Trainer.GlobalStep() == 0 {
+				must(p.RunToGlobalStep(p.shard(samples{batch: 4}), 2))
+			}
+			return steps(other, forever)
+		}},
+		"has changed value 1 on its way there": {false, func(p *program, n *int) (err error) {
+			for err == nil {
+				*n++
+				err = steps(p, 2)
+			}
+			return err
+		}},
+		"different declared values": {false, func(p *program, n *int) (err error) {
+			for hidden := 1; err == nil; hidden++ {
+				err = steps(p, 2)
+				*n = hidden
+			}
+			return err
+		}},
+		"steps, and now has 1": {false, func(p *program, n *int) error {
+			if err := steps(p, 1); err != nil {
+				return err
+			}
+			*n++
+			return steps(p, forever)
+		}},
+	} {
+		t.Run(message, func(t *testing.T) {
+			run := func(b *gomlx.Backend, afterBatch func(*program)) error {
+				var n int
+				p, err := resumeProgram(b, options{afterBatch: afterBatch}, &n)
+				if err != nil {
 					return err
 				}
-
-				var progress struct{ Epoch, Reports int }
-				err := b.Register("progress", &progress)
-				for ; err == nil && progress.Epoch < c.epochs; progress.Epoch++ {
-					if err = run(1); err != nil {
-						break
-					}
-					if err = c.betweenRuns(p); err != nil {
-						break
-					}
-					progress.Reports++
-					err = run(forever)
-				}
-
-				if job.JoinedAt() == 0 {
-					assert.NoError(t, err)
-					return
-				}
-				assert.ErrorIs(t, err, allreduce.ErrMismatch)
-				assert.ErrorContains(t, err, c.message)
+				return test.run(p, &n)
 			}
-			cluster.Run(1, onBackend(strict, rank))
+
+			var failed atomic.Bool
+			joiner := onBackend(strict, func(b *gomlx.Backend) {
+				defer failed.Store(true)
+				err := run(b, nil)
+				assert.ErrorIs(t, err, allreduce.ErrMismatch)
+				assert.ErrorContains(t, err, message)
+			})
+
+			var log jobLog
+			cluster := newCluster(t, log.option())
+			cluster.Run(1, onBackend(strict, func(b *gomlx.Backend) {
+				assert.ErrorIs(t, run(b, func(*program) {
+					if b.Job().Step() == 7 {
+						cluster.Start(1, 2, joiner)
+					}
+					if failed.Load() {
+						b.Job().Stop()
+					}
+				}), ddp.ErrStopped)
+			}))
+
+			if warnings := log.containing("no rank can join here"); !test.warns {
+				assert.Empty(t, warnings)
+			} else if assert.Len(t, warnings, 1) {
+				assert.Contains(t, warnings[0], message)
+			}
 		})
 	}
 }
@@ -822,13 +711,13 @@ func TestJoiningRankMistakesTheRun(t *testing.T) {
 func TestJoiningRankDoesNotContinueAlone(t *testing.T) {
 	cluster := newCluster(t)
 	joiner := onBackend(strict, func(b *gomlx.Backend) {
-		p := newProgram(b, options{})
+		p := must(resumeProgram(b, options{}))
 		require.NoError(t, p.trainStep(span(0, 4)))
 		assert.ErrorContains(t, p.trainStep(span(0, 4)), "has ended training")
 	})
 
 	cluster.Run(1, onBackend(strict, func(b *gomlx.Backend) {
-		p := newProgram(b, options{})
+		p := must(resumeProgram(b, options{}))
 		for b.Job().Admissions() == 0 {
 			require.NoError(t, p.trainStep(span(0, 4)))
 			if b.Job().Step() == 1 {
@@ -844,7 +733,7 @@ func TestReplacementOutlivesRankThatClosesEarly(t *testing.T) {
 	var rank rankFunc
 	rank = func(ctx context.Context, group allreduce.Config) error {
 		return onBackend(strict, func(b *gomlx.Backend) {
-			p := newProgram(b, options{})
+			p := must(resumeProgram(b, options{}))
 			for stepsTogether := 0; stepsTogether < 4; stepsTogether += b.Job().Admissions() {
 				if group.Rank == 0 && stepsTogether == 1 {
 					b.Job().Leave()
@@ -872,9 +761,7 @@ func TestReplacementsAfterCloseDuringRun(t *testing.T) {
 	rank = func(b *gomlx.Backend) {
 		job := b.Job()
 		var run int
-		require.NoError(t, b.Register("run", &run))
-
-		p := ticking(newProgram(b, options{}), func() error {
+		p := ticking(must(resumeProgram(b, options{}, &run)), func() error {
 			switch {
 			case job.Step() == 1:
 				cluster.Start(1, 2, onBackend(strict, rank))
@@ -904,7 +791,7 @@ func TestReplacementsAfterCloseDuringRun(t *testing.T) {
 	cluster.Run(1, onBackend(strict, rank))
 }
 
-// A rank joins in the middle of an epoch of unseeded shuffling or of Concat. Each later epoch has the
+// A rank joins in the middle of an epoch of shuffling or of Concat. Each later epoch has the
 // samples of all ranks once, and none counts twice before.
 func TestJoiningRankKeepsEpochs(t *testing.T) {
 	const n, batch = 45, 4
@@ -912,7 +799,7 @@ func TestJoiningRankKeepsEpochs(t *testing.T) {
 		"Shard": func(p *program, _ int) train.Dataset { return p.shard(shuffledIndices(t, p.ringo, n, batch)) },
 		"Concat": func(p *program, launchRank int) train.Dataset {
 			first := launchRank * n / 3
-			return p.ringo.Concat(p.Loop, samples{batch: 2, first: first, end: first + n/3, load: loadIndices})
+			return p.concat(samples{batch: 2, first: first, end: first + n/3, load: loadIndices})
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -920,20 +807,19 @@ func TestJoiningRankKeepsEpochs(t *testing.T) {
 			var rank rankFunc
 			rank = func(ctx context.Context, group allreduce.Config) error {
 				return onBackend(strict, func(b *gomlx.Backend) {
-					p, visits := newVisitCounter(b, n)
+					var progress struct {
+						Epoch, EpochsWithAll int
+						Before               []float64
+					}
+					p, visits := newVisitCounter(b, n, &progress)
 					p.afterStep(func() {
 						if b.Job().Step() == 14 && group.Rank == 0 {
 							cluster.Start(2, 3, rank)
 						}
 					})
 
-					var progress struct {
-						Epoch, EpochsWithAll int
-						Before               []float64
-					}
-					require.NoError(t, b.Register("progress", &progress))
 					for d := shard(p, group.Rank); progress.EpochsWithAll < 2; progress.Epoch++ {
-						complete := b.Job().Size() == 3 && !b.Job().Joining() && p.LoopStep > 0
+						complete := progress.EpochsWithAll > 0
 						must(p.RunEpochs(d, 1))
 						assertOneEpoch(t, progress.Before, visits(), complete || name == "Shard")
 

@@ -55,8 +55,7 @@ func (r *replay) program(backend compute.Backend, tick func() error) ([]*program
 	o := r.options
 	o.afterBatch = func(*program) { r.record(b) }
 
-	p, err := feeds[r.feedName](b, o, tick)
-	return []*program{p}, err
+	return feeds[r.feedName].run(b, o, tick)
 }
 
 // record notes that a process has completed its next micro-batch.
@@ -76,10 +75,6 @@ func (r *replay) record(b *gomlx.Backend) {
 		batches.first = b.Job().Step() * r.accumulate
 	}
 	batches.end = batches.first + 1
-
-	if ignored := r.feedName == "TrainStep" && b.Job().JoinedAt() > 0; ignored {
-		batches.first++
-	}
 }
 
 // check compares the outcomes of a scenario with the replay.
@@ -116,8 +111,7 @@ func (r *replay) parts(m membership, batches int) [][][]int {
 		for batch := range all {
 			for _, process := range m.at(batch) {
 				own := ownSamples(process)
-				earlier := batch - m[process].first
-				all[batch] = append(all[batch], span(own.first+earlier*own.batch, own.batch))
+				all[batch] = append(all[batch], span(own.first+batch*own.batch, own.batch))
 			}
 		}
 		return all
@@ -160,7 +154,7 @@ func (r *replay) wholeBatches(n int) (batches [][]int) {
 		batches = append(batches, indices)
 	}
 
-	_, err := feeds[r.feedName](plainBackend(), o, func() error {
+	_, err := feeds[r.feedName].run(plainBackend(), o, func() error {
 		if len(batches) == n {
 			return ddp.ErrStopped
 		}

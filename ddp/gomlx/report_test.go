@@ -54,9 +54,8 @@ func testPreemption(t *testing.T, o options, train func(*program) error, wantSte
 	o.afterBatch = func(*program) { assert.NoError(t, os.RemoveAll(grantFile)) }
 	var firstMetrics []float64
 	onRanks(t, 2, func(b *gomlx.Backend) {
-		p := newProgram(b, o)
+		p := must(resumeProgram(b, o))
 		require.ErrorIs(t, train(p), ddp.ErrStopped)
-		require.NoError(t, p.save())
 		if b.Job().Rank() == 0 {
 			firstMetrics = p.metrics[0] // nil without a loop
 		}

@@ -2,8 +2,8 @@ package gomlx_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
-	"math/rand"
 	"testing"
 
 	"github.com/gomlx/compute"
@@ -21,82 +21,43 @@ import (
 
 const stepsPerEpoch = 3
 
-// unshuffled returns a dataset with stepsPerEpoch batches.
-func unshuffled(backend compute.Backend, first int) *dataset.InMemoryDataset {
+// inMemory returns a dataset with stepsPerEpoch batches, and a name of its own.
+func inMemory(backend compute.Backend, first int) *dataset.InMemoryDataset {
 	const batch = 4
 	source := samples{batch: batch, first: first, end: first + stepsPerEpoch*batch}
-	return must(dataset.InMemory(backend, source, true)).BatchSize(batch, false)
+	d := must(dataset.InMemory(backend, source, true)).BatchSize(batch, false)
+	d.SetName(fmt.Sprint("from ", first))
+	return d
 }
 
-func shuffled(d *dataset.InMemoryDataset, seed int) *dataset.InMemoryDataset {
-	return d.Shuffle().WithRand(rand.New(rand.NewSource(int64(seed))))
-}
-
-// A schedule prepares datasets, and returns a function that selects the one for an epoch.
-type schedule func(compute.Backend) func(epoch int) train.Dataset
-
-// run trains for six epochs. It calls registered once the rank has the job's state.
-func (s schedule) run(backend compute.Backend, arm func(*train.Loop), registered func()) (*program, error) {
-	datasetOf := s(backend)
-
-	var epoch int
-	if err := register(backend, "epoch", &epoch); err != nil {
-		return nil, err
-	}
-	registered()
-
-	p := newProgram(backend, options{})
-	arm(p.Loop)
-	for ; epoch < 6; epoch++ {
-		if _, err := p.RunEpochs(p.shard(datasetOf(epoch)), 1); err != nil {
-			return p, err
-		}
-	}
-	return p, nil
-}
-
-// reference runs s without Ringo.
-func (s schedule) reference() *program {
-	return must(s.run(plainBackend(), func(*train.Loop) {}, func() {}))
-}
-
-// oneShuffle returns a schedule with one dataset, which is seeded once.
-func oneShuffle(seed int) schedule {
-	return func(backend compute.Backend) func(int) train.Dataset {
-		d := shuffled(unshuffled(backend, 0), seed)
-		return func(int) train.Dataset { return d }
-	}
-}
-
-// outliveSource returns the result of a rank that joins at the given step, and takes only that one. The only
+// outliveSource returns the result of a rank that joins at the given step, with the samples from first on. The only
 // other rank fails as soon as it has passed on the state.
-func outliveSource(t *testing.T, step int, original, replacement schedule) (p *program, err error) {
-	awaitJoiner := allreducetest.Configure(func(c *allreduce.Config) { c.MinSize = 2 })
-	cluster := newCluster(t, awaitJoiner)
+func outliveSource(t *testing.T, step, first int) (p *program, err error) {
+	cluster := newCluster(t, allreducetest.Configure(func(c *allreduce.Config) { c.MinSize = 2 }))
 	sourceCtx, failSource := context.WithCancel(t.Context())
 	defer failSource()
 
 	joiner := onBackend(ddp.Config{}, func(b *gomlx.Backend) {
-		stop := func(loop *train.Loop) {
-			loop.OnStep("stop", 0, func(*train.Loop, []*tensors.Tensor) error { return errPatience })
-		}
-		p, err = replacement.run(b, stop, failSource)
+		p = must(resumeProgram(b, options{}))
+		failSource()
+		p.OnStep("stop", 1, func(*train.Loop, []*tensors.Tensor) error { return errPatience })
+		data := inMemory(b, first)
+		data.SetName("from 0") // as on the other ranks
+		_, err = p.RunEpochs(p.shuffle(data), forever)
 	})
 
 	cluster.Run(2, func(_ context.Context, group allreduce.Config) error {
 		b := must(gomlx.Join(sourceCtx, plainBackend(), ddp.Config{Group: group}))
 		defer b.Close()
 
-		arm := func(loop *train.Loop) {
-			loop.OnStep("crash", 0, func(*train.Loop, []*tensors.Tensor) error {
-				if group.Rank == 1 && b.Job().Step() == step {
-					b.Job().Abort(errCrash)
-					cluster.Start(1, 2, joiner)
-				}
-				return nil
-			})
-		}
-		_, err := original.run(b, arm, func() {})
+		p := must(resumeProgram(b, options{}))
+		p.afterStep(func() {
+			if group.Rank == 1 && b.Job().Step() == step {
+				b.Job().Abort(errCrash)
+				cluster.Start(1, 2, joiner)
+			}
+		})
+		_, err := p.RunEpochs(p.shuffle(inMemory(b, 0)), forever)
 		assert.Error(t, err)
 		return nil
 	})
@@ -105,21 +66,23 @@ func outliveSource(t *testing.T, step int, original, replacement schedule) (p *p
 
 func TestOrderOutlivesItsSource(t *testing.T) {
 	skipOnXLA(t)
-	want := oneShuffle(1).reference()
+	want := newProgram(plainBackend(), options{})
+	must(want.RunEpochs(want.shuffle(inMemory(want.Trainer.Backend(), 0)), 2))
+
 	for step := stepsPerEpoch; step < 2*stepsPerEpoch; step++ {
 		t.Run(fmt.Sprint(step), func(t *testing.T) {
-			p, err := outliveSource(t, step, oneShuffle(1), oneShuffle(1))
+			p, err := outliveSource(t, step, 0)
 			require.ErrorIs(t, err, errPatience)
 			assert.InDeltaSlice(t, want.metrics[step], p.metrics[step], tolerance)
 
-			_, err = outliveSource(t, step, oneShuffle(1), oneShuffle(2))
-			assert.ErrorContains(t, err, "different batches")
+			_, err = outliveSource(t, step, 1)
+			assert.ErrorContains(t, err, "has other data now")
 		})
 	}
 }
 
-// The ranks shuffle differently, and the first one crashes at each operation of the first step.
-func TestCrashWhileRanksAgreeOnAnOrder(t *testing.T) {
+// The first rank crashes at each operation of Resume and the first step.
+func TestCrashAtTheStart(t *testing.T) {
 	skipOnXLA(t)
 	for operation := 1; operation <= 24; operation++ {
 		newCluster(t, allreducetest.FailRank(0, operation)).Run(2, func(ctx context.Context, group allreduce.Config) error {
@@ -129,62 +92,65 @@ func TestCrashWhileRanksAgreeOnAnOrder(t *testing.T) {
 			}
 			defer b.Close()
 
-			p := newProgram(b, options{optimizer: sgd})
-			_, err = p.RunEpochs(p.shard(shuffled(unshuffled(b, 0), group.Rank)), 2)
+			p, err := resumeProgram(b, options{optimizer: sgd})
+			if err == nil {
+				_, err = p.RunEpochs(p.shuffle(inMemory(b, 0)), 2)
+			}
 			return err
 		})
 	}
 }
 
-// Both ranks are replaced in epochs 1 to 3, so none of those that read a dataset in epoch 0 is left in epoch 4.
+// Both ranks are replaced in runs 1 to 3, so none of those that read a dataset in run 0 is left in run 4.
 func TestDatasetThatNoRankHasRead(t *testing.T) {
 	skipOnXLA(t)
-	isRare := func(epoch int) bool { return epoch%4 == 0 }
-	alternating := func(prepare func(d *dataset.InMemoryDataset, epoch int) train.Dataset) schedule {
-		return func(backend compute.Backend) func(int) train.Dataset {
-			usual := shuffled(unshuffled(backend, 0), 1)
-			rare := shuffled(unshuffled(backend, 100), 1)
-			return func(epoch int) train.Dataset {
-				if isRare(epoch) {
-					return prepare(rare, epoch)
-				}
-				return usual
+	run := func(backend compute.Backend, arm func(*train.Loop)) (p *program, err error) {
+		var run int
+		p = must(resumeProgram(backend, options{}, &run))
+		arm(p.Loop)
+
+		usual, rare := inMemory(backend, 0), inMemory(backend, 100)
+		for ; run < 6 && err == nil; run++ {
+			data := usual
+			if run%4 == 0 {
+				data = rare
 			}
+			_, err = p.RunEpochs(p.shuffle(data), 1)
 		}
+		return p, err
 	}
 
-	// Each of two trials has a new dataset with the same seed.
-	trials := func(backend compute.Backend) func(int) train.Dataset {
-		datasets := []train.Dataset{shuffled(unshuffled(backend, 0), 1), shuffled(unshuffled(backend, 0), 1)}
-		return func(epoch int) train.Dataset { return datasets[epoch/4] }
-	}
+	want := must(run(plainBackend(), func(*train.Loop) {}))
+	errs := withReplacements(t, 2, []crash{{rank: 0, step: 4}, {rank: 1, step: 8}}, func(b *gomlx.Backend, arm func(*train.Loop)) error {
+		p, err := run(b, arm)
+		if err == nil {
+			assertSame(t, want, p, tolerance)
+		}
+		return err
+	})
+	assert.NoError(t, errors.Join(errs...))
+}
 
-	for name, test := range map[string]struct {
-		schedule schedule
-		rejected bool
-	}{
-		"seeded once":      {alternating(func(d *dataset.InMemoryDataset, _ int) train.Dataset { return d }), true},
-		"seeded each time": {alternating(func(d *dataset.InMemoryDataset, epoch int) train.Dataset { return shuffled(d, epoch) }), false},
-		"not shuffled":     {alternating(func(*dataset.InMemoryDataset, int) train.Dataset { return samples{batch: 4, end: 12} }), false},
-		"trials":           {trials, false},
-	} {
-		t.Run(name, func(t *testing.T) {
-			want := test.schedule.reference()
-			errs := withReplacements(t, 2, []crash{{rank: 0, step: 4}, {rank: 1, step: 8}}, func(b *gomlx.Backend, arm func(*train.Loop)) error {
-				p, err := test.schedule.run(b, arm, func() {})
-				if err == nil {
-					assertSame(t, want, p, tolerance)
-				}
-				return err
-			})
+func TestJoiningRankRereadsOneEpoch(t *testing.T) {
+	skipOnXLA(t)
+	const batches, crashAt, steps = 4, 22, 23 // the crash is in epoch 5, after two of its batches
 
-			for _, err := range errs {
-				if test.rejected {
-					assert.ErrorContains(t, err, "would repeat one of their shuffles")
-				} else {
-					assert.NoError(t, err)
-				}
-			}
-		})
-	}
+	errs := withReplacements(t, 2, []crash{{rank: 1, step: crashAt}}, func(b *gomlx.Backend, arm func(*train.Loop)) error {
+		p := must(resumeProgram(b, options{}))
+		arm(p.Loop)
+
+		var epochs []int // of the batches that this rank has read
+		_, err := p.RunToGlobalStep(b.Shard(p.Loop, func(epoch int) train.Dataset {
+			return samples{batch: 2, end: 2 * batches, load: func(indices []int) (train.Batch, error) {
+				epochs = append(epochs, epoch)
+				return load(indices)
+			}}
+		}), steps)
+
+		if b.Job().JoinedAt() > 0 {
+			assert.Equal(t, []int{5, 5, 5}, epochs)
+		}
+		return err
+	})
+	assert.NoError(t, errors.Join(errs...))
 }
