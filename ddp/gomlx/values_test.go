@@ -1,0 +1,123 @@
+package gomlx
+
+import (
+	"math"
+	"math/big"
+	"reflect"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+type (
+	indices []int
+	scores  struct {
+		Best    float64
+		History []float32
+	}
+	progress struct {
+		Epoch  int
+		Scores scores
+		Next   *progress
+	}
+)
+
+// declare returns a pointer to a copy of value, as a list.
+func declare(value any) values {
+	pointer := reflect.New(reflect.TypeOf(value))
+	pointer.Elem().Set(reflect.ValueOf(value))
+	return values{pointer}
+}
+
+// The values of each row have one type, and all differ.
+var distinctValues = [][]any{
+	{false, true},
+	{0, 1, -1, 1 << 32, 1<<32 + 1},
+	{0.0, 1.0, math.Inf(1), math.NaN()},
+	{0i, 1i, 1 + 0i},
+	{"", "a", "b", "\x00"},
+	{[]int{}, []int{0}, []int{0, 0}, []int{1, 2}, []int{2, 1}},
+	{indices(nil), indices{0}, indices{1}},
+	{[2]int{}, [2]int{0, 1}, [2]int{1, 0}},
+	{[]string{}, []string{""}, []string{"a", "b"}, []string{"ab", ""}},
+	{[][]int{}, [][]int{{}}, [][]int{{1}, {}}, [][]int{{}, {1}}},
+	{map[string]int{}, map[string]int{"": 0}, map[string]int{"a": 1, "b": 2, "c": 3}, map[string]int{"a": 2, "b": 1, "c": 3}},
+	{map[int][]int{1: {}}, map[int][]int{2: nil}, map[int][]int{1: {0}}},
+	{
+		progress{Scores: scores{History: []float32{}}},
+		progress{Epoch: 1},
+		progress{Scores: scores{Best: 1}},
+		progress{Scores: scores{History: []float32{0}}},
+		progress{Next: &progress{Epoch: 1}},
+	},
+	{time.Time{}, time.Unix(1, 0), time.Unix(1, 1), time.Now()},
+	{*big.NewInt(0), *big.NewInt(1), *big.NewInt(-1), *new(big.Int).Lsh(big.NewInt(1), 100)},
+}
+
+func TestChecksumChangesWithTheValue(t *testing.T) {
+	for _, row := range distinctValues {
+		seen := map[uint32]any{}
+		for _, value := range row {
+			sum := declare(value).checksum()
+			assert.NotContains(t, seen, sum, "%#v", value)
+			seen[sum] = value
+		}
+	}
+}
+
+func TestChecksumSurvivesACopy(t *testing.T) {
+	// encoding/gob omits these fields, so they arrive as zero values.
+	negativeZero := math.Copysign(0, -1)
+	omitted := []any{scores{Best: negativeZero}, scores{Best: 1}}
+	emptied := new(big.Int).Sub(big.NewInt(1), big.NewInt(1))
+	zeros := []any{*emptied, big.Int{}, *big.NewInt(1)}
+
+	for _, row := range append(distinctValues, omitted, zeros) {
+		for _, value := range row {
+			source := declare(value)
+			encoded, err := source.encode()
+			require.NoError(t, err)
+
+			for _, previous := range row {
+				target := declare(previous)
+				require.NoError(t, target.decode(encoded))
+				assert.Equal(t, source.checksum(), target.checksum(), "%#v over %#v", value, previous)
+			}
+		}
+	}
+}
+
+func TestFailedDecodeChangesNothing(t *testing.T) {
+	encoded, err := append(declare(1), declare("a")...).encode()
+	require.NoError(t, err)
+
+	target := append(declare(2), declare(3)...)
+	assert.ErrorContains(t, target.decode(encoded), "value 2 is a string in the state, but a int in the program")
+	assert.Equal(t, 2, target[0].Elem().Interface())
+}
+
+func TestValuesThatCannotBeDeclared(t *testing.T) {
+	for message, pointer := range map[string]any{
+		"it is a *int, want a non-nil pointer": (*int)(nil),
+		"field count would not be copied":      &[]struct{ Best, count int }{},
+		"field run would not be copied":        &map[struct{ Fold, run int }]bool{},
+		"field Done would not be copied":       &struct{ Done func() }{},
+		"declare that pointer itself":          &progress{Next: new(progress)},
+	} {
+		assert.ErrorContains(t, checkValue(pointer), message)
+	}
+}
+
+func BenchmarkChecksum(b *testing.B) {
+	selection := make(indices, 200_000)
+	for i := range selection {
+		selection[i] = i
+	}
+
+	list := declare(selection)
+	for b.Loop() {
+		list.checksum()
+	}
+}
