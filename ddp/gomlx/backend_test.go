@@ -270,12 +270,11 @@ func TestShuffleIsSeededByTheEpoch(t *testing.T) {
 
 // Fine-tuning starts at the first batch, whatever the global step is.
 func TestSampleAfterPretraining(t *testing.T) {
-	const n, batch = 45, 8
-	sampler := must(ddp.NewSampler(n, batch, 1))
+	const n, batch, steps = 45, 8, 6
 	for name, run := range map[string]func(*program, train.Dataset) ([]*tensors.Tensor, error){
 		"RunEpochs": func(p *program, d train.Dataset) ([]*tensors.Tensor, error) { return p.RunEpochs(d, 1) },
 		"RunSteps": func(p *program, d train.Dataset) ([]*tensors.Tensor, error) {
-			return p.RunSteps(d, sampler.StepsPerEpoch())
+			return p.RunSteps(d, steps)
 		},
 	} {
 		onRanks(t, 2, func(b *gomlx.Backend) {
@@ -283,7 +282,7 @@ func TestSampleAfterPretraining(t *testing.T) {
 			must(0, optimizer.GetGlobalStepVar(p.Trainer.Store()).SetValue(tensors.FromScalar(int64(1001))))
 			p.Loop = train.NewLoop(p.Trainer)
 
-			must(run(p, b.Sample(p.Loop, sampler, loadIndices)))
+			must(run(p, b.Sample(p.Loop, must(ddp.NewSampler(n, batch, 1)), loadIndices)))
 			assert.Equal(t, slices.Repeat([]float64{1}, n), visits(), name)
 		})
 	}

@@ -207,6 +207,11 @@ func TestIncompatibleCheckpoints(t *testing.T) {
 			declared.Runs++
 			return allSteps(p)
 		})},
+		"variable replaced on the way": {"in the program, but", resuming(options{}, func(p *program, _ *tally) error {
+			must(0, p.Trainer.Store().DeleteVariable(biasesPath))
+			p.Trainer.Store().VariableWithValue(biasesPath, []float64{1})
+			return allSteps(p)
+		})},
 		"no call": {"has ended without continuing RunSteps", declaring(new(tally))},
 		"no Resume": {"pass the handler to Backend.Resume", func(b *gomlx.Backend, store *model.Store, _ *checkpoint.Handler) error {
 			return allSteps(newProgramIn(b, store, options{}))
@@ -265,6 +270,27 @@ func TestRelaunchAfterTheEnd(t *testing.T) {
 	dir = t.TempDir()
 	trainIn(dir, (*program).runSteps, 2)
 	assert.Len(t, trainIn(dir, (*program).runSteps, 2).containing("has completed this call of RunSteps"), 1)
+}
+
+// After the stop, the program counts its unfinished run and saves. The second launch also has a later end.
+func TestSaveAfterAStopKeepsItsCheckpoint(t *testing.T) {
+	skipOnXLA(t)
+	dir := t.TempDir()
+	var declared tally
+	mustLaunch(t, func(b *gomlx.Backend) error {
+		p := must(resumeProgram(b, options{checkpoint: dir, afterBatch: stopping}, &declared))
+		assert.ErrorIs(t, p.runTo(stepsInAll), ddp.ErrStopped)
+		declared.Runs++
+		return p.save()
+	})
+
+	var p *program
+	mustLaunch(t, func(b *gomlx.Backend) error {
+		p = must(resumeProgram(b, options{checkpoint: dir}, &declared))
+		return p.runTo(stepsInAll + 1)
+	})
+	assert.Zero(t, declared.Runs)
+	assertSame(t, reference(options{}, 4, stepsInAll+1), p, tolerance)
 }
 
 func TestPlainGoMLXReadsTheState(t *testing.T) {
