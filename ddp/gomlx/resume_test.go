@@ -223,9 +223,10 @@ func TestIncompatibleCheckpoints(t *testing.T) {
 
 func TestTrainStepResumesWithItsBatch(t *testing.T) {
 	skipOnXLA(t)
+	const steps = 20 // without a declared counter, the job takes the first 16 calls for one iteration
 	dir := t.TempDir()
 	from := func(first int, p *program) (err error) {
-		for step := first; step < stepsInAll && err == nil; step++ {
+		for step := first; step < steps && err == nil; step++ {
 			err = p.trainStep(span(4*step, 4))
 		}
 		return err
@@ -247,7 +248,7 @@ func TestTrainStepResumesWithItsBatch(t *testing.T) {
 		p = must(resumeProgram(b, options{checkpoint: dir}))
 		return from(int(p.Trainer.GlobalStep()), p)
 	})
-	assertSame(t, reference(options{}, 4, stepsInAll), p, tolerance)
+	assertSame(t, reference(options{}, 4, steps), p, tolerance)
 }
 
 // The program has saved after its only run, and is launched again.
