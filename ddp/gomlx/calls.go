@@ -125,7 +125,9 @@ type calls struct {
 	backup      backup  // from Resume until the first call, if the state has one
 	loaded      []field // the declared values in backup
 	interrupted bool    // the latest run has ended with an error of its dataset, which other ranks may not have had
-	verifies    bool    // the next step continues a run, so its model must not have changed
+
+	fromCheckpoint bool // the coming step is the first after a checkpoint; see execution.verifyModel
+	withinRun      bool // and other steps of the same run have preceded it
 }
 
 // position returns the current position, for the state.
@@ -145,6 +147,7 @@ func (c *calls) resume() (err error) {
 	s := &c.backend.state
 	c.checksum = s.values.checksum()
 	c.resumableAt = c.backend.job.Step()
+	c.fromCheckpoint = c.backend.saves.hasState && c.resumableAt > 0
 	c.backend.saves.noteHandlers()
 
 	if s.position.Call.Kind != noCall {
@@ -191,6 +194,7 @@ func (c *calls) begin(r *replica, own call) (continues bool, err error) {
 	}
 
 	c.backup = nil
+	c.withinRun = false
 	c.repeats = c.repeats && !c.changed
 	if c.repeats {
 		own.Obstacle = "nothing that the program has passed to Resume tells this call from the previous one; " +
@@ -273,7 +277,7 @@ func (c *calls) arrive(r *replica) error {
 	}
 
 	c.rehash()
-	c.verifies = s.position.Call.Step > s.position.Call.Start && !b.job.Started()
+	c.withinRun = c.fromCheckpoint && s.position.Call.Step > s.position.Call.Start
 	return nil
 }
 

@@ -375,7 +375,7 @@ func (d *shardedDataset) leaveRun() {
 	}
 
 	// GoMLX could not even build the step, as with variables of other shapes, and the run returns that error.
-	if d.backend.calls.verifies {
+	if d.backend.calls.withinRun {
 		_ = d.backend.leave(mismatchf("the first step after the checkpoint has failed; resume with the same model"))
 		return
 	}
