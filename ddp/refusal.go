@@ -11,7 +11,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/control/notify"
 )
 
-// isRefused reports whether this rank has come to a running job, and its replacement would fail with cause too.
+// isRefused reports whether this rank has come to a running job, and its replacement would probably fail with cause too.
 func (j *Job) isRefused(cause error) bool {
 	joinedLater := j.Joining() || (j.joinedAt > 0 && !j.leader)
 	wouldRecur := errors.Is(cause, allreduce.ErrMismatch) || errors.Is(cause, allreduce.ErrNotSupported)

@@ -19,12 +19,14 @@ const (
 	forConcat
 	forSaving
 	forOutput
+	forResuming
 )
 
 var purposeNames = map[purpose]string{
 	forTraining:   "running a training step",
 	forEvaluation: "running a step of ShardEval",
 	forConcat:     "reading a batch of Concat",
+	forResuming:   "resuming",
 	forOutput:     "running a hook of OnRankZero",
 	forSaving:     "ending a run or saving",
 }

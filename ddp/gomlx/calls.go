@@ -1,14 +1,13 @@
 package gomlx
 
-// A call is a run of a loop, or a TrainStep. The job passes on its state, stops, and writes the checkpoints of a
-// schedule only in Job.Next, just before a step. The state then describes the call to which that step belongs.
+// A call is a run of a loop, or a TrainStep. The job passes on its state and stops only in Job.Next, just before a
+// step, and writes most checkpoints there. The state then describes the call to which that step belongs.
 //
 // A program that resumes runs from its start, and its first call must be that one. Only the program can see to
 // that, so this file has two duties: to verify the first call after Resume and move it to the right step, and to
 // notice beforehand if a call could not be the first (docs/adr/training.md).
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 )
@@ -115,45 +114,65 @@ type calls struct {
 	// checksum identifies the declared values at the start of the latest step, or at the end of the latest run.
 	// It is the same on all ranks.
 	checksum uint32
-	changed  bool // the values have changed between the previous call and the latest one
-	repeats  bool // a program that resumed now would make a call again that has ended
+
+	// These describe the declared values at the end of the latest run, or at the start of the latest TrainStep.
+	counters uint64         // see values.counters
+	atEnd    []encodedValue // only for a run
+
+	repeats bool // a program that resumed now would make a call again that has ended
 
 	iterations  iterations
 	resumableAt int // the job's step at the latest Job.Next without an obstacle
 	warned      bool
 
-	backup      backup  // from Resume until the first call, if the state has one
-	loaded      []field // the declared values in backup
-	interrupted bool    // the latest run has ended with an error of its dataset, which other ranks may not have had
+	backup        backup  // from Resume until the first call, if the state has one
+	loaded        []field // the declared values in backup
+	datasetFailed bool    // the latest run has ended with an error of its dataset, which other ranks may not have had
 
 	fromCheckpoint bool // the coming step is the first after a checkpoint; see execution.verifyModel
 	withinRun      bool // and other steps of the same run have preceded it
 }
 
-// position returns the current position, for the state.
-func (c *calls) position() position {
+// snapshot returns the position and the declared values for the state.
+//
+// After a run, a program that resumes calls that run again, unless a counter has changed since. It then repeats what
+// has followed the run, and so needs the values from before that. asOfEnd asks for those in any case.
+func (c *calls) snapshot(asOfEnd bool) (position, []encodedValue, error) {
 	s := &c.backend.state
 	p := s.position
 
-	// If the values have changed since the end of a call, they lead to the next one.
-	if p.Call.Status != running && !s.loading && s.values.checksum() != c.checksum {
+	if hasEnded := p.Call.Kind != noCall && p.Call.Status != running && !s.loading; hasEnded {
+		if asOfEnd || s.values.counters() == c.counters {
+			return p, c.atEnd, nil
+		}
 		p.Call = call{}
 	}
-	return p
+
+	values, err := s.values.encode()
+	return p, values, err
 }
 
-// resume follows the loading of the state.
+// noteEnd records the declared values at the end of a run.
+func (c *calls) noteEnd() (err error) {
+	s := &c.backend.state
+	c.counters = s.values.counters()
+	c.atEnd, err = s.values.encode()
+	return err
+}
+
+// resume takes note of the state that Resume has loaded.
 func (c *calls) resume() (err error) {
 	s := &c.backend.state
-	c.checksum = s.values.checksum()
+	c.rehash()
 	c.resumableAt = c.backend.job.Step()
 	c.fromCheckpoint = c.backend.saves.hasState && c.resumableAt > 0
 	c.backend.saves.noteHandlers()
 
-	if s.position.Call.Kind != noCall {
-		c.loaded = s.values.fields()
-		c.backup, err = s.backUp()
+	if err := c.noteEnd(); err != nil || s.position.Call.Kind == noCall {
+		return err
 	}
+	c.loaded = s.values.fields()
+	c.backup, err = s.backUp()
 	return err
 }
 
@@ -173,32 +192,36 @@ func (c *calls) begin(r *replica, own call) (continues bool, err error) {
 	}
 
 	c.count++
-	c.changed = c.rehash()
+	changed := c.rehash()
+	previousCounters := c.counters
+	c.counters = s.values.counters()
 	if err := b.saves.checkCall(r, c.count == 1); err != nil {
 		return false, b.leave(err)
 	}
 
 	if own.Kind == trainStep {
-		c.iterations.observe(r, s.values.counters())
+		c.iterations.observe(r, c.counters)
 	} else {
 		c.iterations = iterations{}
 	}
 
 	own.Store = slices.Index(s.stores, r.trainer.Store())
-	if continues, err = c.continues(own); err != nil {
+	if continues, err = c.tryToContinue(own, changed); err != nil {
 		return false, b.leave(err)
 	}
-	c.interrupted = false
+	c.datasetFailed = false
 	if continues {
 		return true, nil
 	}
 
 	c.backup = nil
 	c.withinRun = false
-	c.repeats = c.repeats && !c.changed
+
+	// Other values do not count. A program may append its results to one, and still loop over its trials undeclared.
+	c.repeats = c.repeats && c.counters == previousCounters
 	if c.repeats {
-		own.Obstacle = "nothing that the program has passed to Resume tells this call from the previous one; " +
-			"count its runs in a declared value"
+		own.Obstacle = "no counter that the program has passed to Resume tells this call from the previous one; " +
+			"count its runs in a declared integer"
 	}
 	if own.Kind != trainStep {
 		own.Fields = s.values.fields()
@@ -217,14 +240,18 @@ func (c *calls) rehash() (changed bool) {
 	return c.checksum != previous
 }
 
-// continues reports whether own continues the call of the position, which it then updates.
-func (c *calls) continues(own call) (bool, error) {
-	if c.backup == nil && !c.interrupted {
+// tryToContinue reports whether own continues the call of the position, which it then updates.
+func (c *calls) tryToContinue(own call, valuesChanged bool) (bool, error) {
+	if c.backup == nil && !c.datasetFailed {
 		return false, nil
 	}
 
 	last := &c.backend.state.position.Call
-	difference := cmp.Or(last.difference(own), c.valueDifference())
+	difference := last.difference(own)
+	if difference == "" && valuesChanged {
+		difference = c.valueDifference()
+	}
+
 	switch {
 	case difference != "" && c.isCatchingUp():
 		return false, mismatchf("cannot resume %v: %s; let the values that the program passes to Resume lead to the call "+
@@ -247,10 +274,6 @@ func (c *calls) continues(own call) (bool, error) {
 // valueDifference describes a declared value that the program has changed since Resume, or returns "". A program
 // may have set a value as it did before the interrupted run, such as a sum that the hooks add to.
 func (c *calls) valueDifference() string {
-	if !c.changed {
-		return ""
-	}
-
 	s := &c.backend.state
 	atStart := s.position.Call.Fields
 	for i, f := range s.values.fields() {
@@ -277,6 +300,7 @@ func (c *calls) arrive(r *replica) error {
 	}
 
 	c.rehash()
+	c.counters = s.values.counters()
 	c.withinRun = c.fromCheckpoint && s.position.Call.Step > s.position.Call.Start
 	return nil
 }
@@ -297,7 +321,7 @@ func (c *calls) isDue(r *replica) bool {
 	return s.position.Call.Kind != trainStep || c.iterations.isStart(s.position.Signs, waited)
 }
 
-// beforeNext precedes Job.Next.
+// beforeNext completes the position that Job.Next may pass on, and warns if nobody could resume there.
 func (c *calls) beforeNext() {
 	b, s := c.backend, &c.backend.state
 	s.position.Signs = c.iterations.start()
@@ -312,7 +336,7 @@ func (c *calls) beforeNext() {
 }
 
 // end records the end of a run. reached reports whether RunToGlobalStep would do nothing if it were called again.
-func (c *calls) end(status callStatus, reached bool) {
+func (c *calls) end(status callStatus, reached bool) error {
 	p := &c.backend.state.position
 	p.Call.Status = status
 	c.repeats = c.repeats || !reached
@@ -320,7 +344,9 @@ func (c *calls) end(status callStatus, reached bool) {
 	// A hook that ends a run may have recorded that in a declared value.
 	if changed := c.rehash(); changed && status == aborted {
 		p.Call = call{}
+		c.repeats = false
 	}
+	return c.noteEnd()
 }
 
 // checkEnd returns an error if the program closes the job without having continued the interrupted call.

@@ -23,8 +23,8 @@ import (
 // fails, so a nil error means that the checkpoint exists. See [ddp.Job.Save].
 //
 // The handler that was passed to [Backend.Resume] saves the whole state, which is not complete in a hook or while
-// gradients accumulate. It then writes before the next update, at the end of the run or in [Backend.Close], which
-// return its error. Between runs, update the declared values before Save: if they change after it, the next
+// gradients accumulate. It then writes before the next update, at the successful end of the run or in
+// [Backend.Close], which return its error. Between runs, update the declared values before Save: if they change after it, the next
 // step fails, since a restart would have repeated the work that they record.
 //
 // The name of the checkpoint ends with [ddp.Job.Fence]. If the directory has one with a higher number, this
@@ -42,7 +42,7 @@ func (b *Backend) Save(h *checkpoint.Handler) error {
 	}
 
 	s := &b.saves
-	if !s.isResumed(own) {
+	if !s.holdsState(own) {
 		return s.save(own)
 	}
 
@@ -51,7 +51,7 @@ func (b *Backend) Save(h *checkpoint.Handler) error {
 		return nil
 	case b.err == nil && (inHook || s.isAccumulating()):
 		s.request(saveRequest{handler: own, explicit: true})
-		return s.keepHeader()
+		return nil
 	}
 
 	s.betweenCalls = true
@@ -95,13 +95,11 @@ func inspectForSaving(from *checkpoint.Handler) (handler, error) {
 // saves decides when checkpoints are written.
 type saves struct {
 	backend  *Backend
-	resumed  handler       // of Resume; its Handler may be nil
+	state    handler       // of Resume; its Handler may be nil
 	requests []saveRequest // at most one for each directory
-	header   []byte        // see keepHeader
 
 	hasState    bool // Resume has found a checkpoint with the state
 	savedAtStop bool
-	unreported  error // see abortRun
 
 	// betweenCalls means that Save has written the state since the latest call, with values of that checksum.
 	betweenCalls bool
@@ -117,8 +115,8 @@ type saveRequest struct {
 	explicit bool // all ranks have called Save
 }
 
-func (s *saves) isResumed(h handler) bool {
-	return s.resumed.Handler != nil && h.Dir() == s.resumed.Dir()
+func (s *saves) holdsState(h handler) bool {
+	return s.state.Handler != nil && h.Dir() == s.state.Dir()
 }
 
 func (s *saves) isAccumulating() bool {
@@ -130,34 +128,29 @@ func (s *saves) isAccumulating() bool {
 func (s *saves) save(h handler) error {
 	b := s.backend
 
-	// Job.Save compares only the state. The handler keeps its store alive, so all ranks still have any record of it.
+	// Job.Save compares only the state. The handler keeps its store alive, so all ranks still have any record of it,
+	// unless some have joined later, which takes Resume.
 	record := b.state.records[weak.Make(h.store)]
-	if record != nil && b.err == nil && !slices.Contains(b.state.allStores(), h.store) {
+	if record != nil && b.err == nil && !b.state.declared && !slices.Contains(b.state.allStores(), h.store) {
 		if err := b.job.Check(b.ctx, record.list(h.store, "")); err != nil {
 			return err
 		}
 	}
 
 	s.withdraw(h.Dir())
-	defer s.renewRequests()
-	return b.job.Save(b.ctx, &b.state, func() error { return s.write(h, nil) })
+	return b.job.Save(b.ctx, &b.state, func() error { return s.write(h, false) })
 }
 
-// write saves a checkpoint from this rank. If header is not nil, it replaces that of the state.
-func (s *saves) write(h handler, header []byte) (err error) {
+// write saves a checkpoint from this rank. See calls.snapshot for asOfEnd.
+func (s *saves) write(h handler, asOfEnd bool) (err error) {
 	b := s.backend
 	switch {
 	case h.store.Loader() == nil: // Finalize detaches all handlers
 		err = invalidf("the store has been finalized; call Backend.Save and Close before that")
-	case !s.isResumed(h):
-		err = h.write(newStoreRecord().list(h.store, ""), nil, b.job.Fence())
+	case s.holdsState(h):
+		err = s.writeState(asOfEnd)
 	default:
-		if header == nil {
-			header, err = b.state.encodeHeader()
-		}
-		if err == nil {
-			err = s.resumed.write(b.state.variables(), header, b.job.Fence())
-		}
+		err = h.write(contents{variables: newStoreRecord().list(h.store, "")}, b.job.Fence())
 	}
 
 	if err != nil {
@@ -166,10 +159,24 @@ func (s *saves) write(h handler, header []byte) (err error) {
 	return nil
 }
 
+func (s *saves) writeState(asOfEnd bool) error {
+	state := &s.backend.state
+	header, err := state.header(asOfEnd)
+	if err != nil {
+		return err
+	}
+	encoded, err := encode(header)
+	if err != nil {
+		return err
+	}
+
+	c := contents{variables: state.variables(), header: encoded, unresumable: header.Position.obstacle() != ""}
+	return s.state.write(c, s.backend.job.Fence())
+}
+
 func (s *saves) request(r saveRequest) {
 	r.explicit = s.withdraw(r.Dir()).explicit || r.explicit
 	s.requests = append(s.requests, r)
-	s.backend.job.RequestSave()
 }
 
 // withdraw removes and returns the request for a directory, if there is one.
@@ -181,26 +188,18 @@ func (s *saves) withdraw(dir string) (r saveRequest) {
 	return r
 }
 
-// renewRequests follows Job.Save, which clears the job's request.
-func (s *saves) renewRequests() {
-	if len(s.requests) > 0 {
-		s.backend.job.RequestSave()
-	}
-}
-
 // requestInitial precedes the first step. If all ranks failed between the first checkpoint of another handler and
 // the first with the state, GoMLX would load the former, and training would start anew from there.
 func (s *saves) requestInitial() {
-	isOther := func(h handler) bool { return !h.loadsOnly && !s.isResumed(h) }
-	if s.resumed.Handler != nil && !s.hasState && slices.ContainsFunc(s.handlers(), isOther) {
-		s.request(saveRequest{handler: s.resumed})
+	isOther := func(h handler) bool { return !h.loadsOnly && !s.holdsState(h) }
+	if s.state.Handler != nil && !s.hasState && slices.ContainsFunc(s.handlers(), isOther) {
+		s.request(saveRequest{handler: s.state})
 	}
 }
 
-// serve writes the checkpoints that are due on any rank. All ranks call it. See write for header.
-func (s *saves) serve(isDue func(saveRequest) bool, header []byte) error {
+// serve writes the checkpoints that are due on any rank. All ranks call it. See calls.snapshot for asOfEnd.
+func (s *saves) serve(isDue func(saveRequest) bool, asOfEnd bool) error {
 	b := s.backend
-	defer s.renewRequests()
 
 	anyDue := false
 	err := transact(b, forSaving, slices.ContainsFunc(s.requests, isDue), func(r round[bool]) error {
@@ -225,7 +224,7 @@ func (s *saves) serve(isDue func(saveRequest) bool, header []byte) error {
 	for {
 		i := slices.IndexFunc(s.requests, isDue)
 		dir, err := b.onOneRank(forSaving, i >= 0, func() (string, error) {
-			return s.requests[i].Dir(), s.write(s.requests[i].handler, header)
+			return s.requests[i].Dir(), s.write(s.requests[i].handler, asOfEnd)
 		})
 
 		failures = append(failures, err)
@@ -238,89 +237,58 @@ func (s *saves) serve(isDue func(saveRequest) bool, header []byte) error {
 
 func always(saveRequest) bool { return true }
 
-// beforeStep follows a successful Job.Next.
+// beforeStep writes the checkpoints that any rank had requested before Job.Next.
 func (s *saves) beforeStep() error {
 	if !s.backend.job.SaveRequested() {
 		return nil
 	}
-	return s.serve(always, nil)
+	return s.serve(always, false)
 }
 
-// afterStep follows each batch.
-func (s *saves) afterStep() { s.header = nil }
-
-// stop follows a Job.Next that has stopped the job. It returns that error, unless saving fails.
+// stop writes the state and the requested checkpoints of a job that has stopped. It returns ErrStopped, unless saving fails.
 func (s *saves) stop() error {
 	stopped := s.backend.err
 
 	// If the job can no longer communicate, these calls return ErrStopped, but the leader still writes the state.
 	var failures []error
-	if s.resumed.Handler != nil {
-		failures = append(failures, s.save(s.resumed))
+	if s.state.Handler != nil {
+		failures = append(failures, s.save(s.state))
 		s.savedAtStop = failures[0] == nil || errors.Is(failures[0], ddp.ErrStopped)
 	}
-	failures = append(failures, s.serve(always, nil))
+	failures = append(failures, s.serve(always, false))
 	s.requests = nil
 
 	failures = slices.DeleteFunc(failures, func(err error) bool { return errors.Is(err, ddp.ErrStopped) })
 	return cmp.Or(errors.Join(failures...), stopped)
 }
 
-// endRun follows the hooks at the end of a run.
+// endRun writes the checkpoints that are due at the end of a run.
 //
-// A program that resumed from here would call the finished run again, and repeat those hooks. So the state waits for
-// the next run if only a schedule has asked for it, or if the hooks have changed a declared value.
+// A program that resumed from here would call the finished run again, and RunToGlobalStep would return no metrics. So
+// the state waits for the next run if only a schedule has asked for it.
 func (s *saves) endRun() error {
-	b := s.backend
 	s.warnOfDirectSaves()
 
-	isRepeatable := b.state.values.checksum() == b.calls.checksum
-	isDue := func(r saveRequest) bool {
-		return !s.isResumed(r.handler) || (r.explicit && isRepeatable && !s.isAccumulating())
-	}
-
-	s.header = nil
-	if err := s.serve(isDue, nil); err != nil || !isRepeatable {
-		return err
-	}
-	return s.keepHeader()
+	isDue := func(r saveRequest) bool { return !s.holdsState(r.handler) || (r.explicit && !s.isAccumulating()) }
+	return s.serve(isDue, true)
 }
 
-// abortRun is endRun for a run that a hook has ended, possibly on this rank only. The run has its error already,
-// so Close returns any of saving.
+// abortRun withdraws a schedule's request for the state when a hook has ended a run. A program that resumed from that
+// checkpoint would train beyond the step at which it has stopped early.
 func (s *saves) abortRun() {
-	if s.resumed.Handler == nil {
-		return
-	}
-
-	// A program that resumed from a schedule's checkpoint would train beyond the step at which it has stopped early.
-	if r := s.withdraw(s.resumed.Dir()); r.explicit {
-		s.request(r)
-		s.unreported = errors.Join(s.unreported, s.endRun())
-	}
+	s.requests = slices.DeleteFunc(s.requests, func(r saveRequest) bool { return s.holdsState(r.handler) && !r.explicit })
 }
 
-// keepHeader records the state's header for the requests that Close may have to serve. By then, the program may have
-// given up halfway through updating its values.
-func (s *saves) keepHeader() (err error) {
-	if len(s.requests) > 0 {
-		s.header, err = s.backend.state.encodeHeader()
-	}
-	return err
-}
-
-// close serves the requests that no step has followed. Ranks without one close the job meanwhile.
+// close serves the requests that no step has followed. Ranks without one close the job meanwhile. The program may
+// have given up halfway through updating its values, so they are those at the end of its last run.
 func (s *saves) close() error {
 	s.warnOfDirectSaves()
-
-	err := s.unreported
-	if len(s.requests) > 0 && s.backend.err == nil {
-		err = errors.Join(err, s.serve(always, s.header))
+	if len(s.requests) == 0 || s.backend.err != nil {
+		return nil
 	}
 
-	s.requests = nil
-	s.unreported = nil
-	return err
+	defer func() { s.requests = nil }()
+	return s.serve(always, true)
 }
 
 // checkCall returns an error if the checkpoints could not resume the program exactly, given that it now trains r.

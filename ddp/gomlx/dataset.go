@@ -51,11 +51,12 @@ type run struct {
 	nested  bool  // a hook has started it
 
 	continues bool // it was interrupted, and has not read a batch since
+	reached   bool // see calls.end
 	busy      bool // a pass is in progress
 
 	// In the previous pass of RunEpochs, the number of batches, and those that preceded the interruption.
 	batches, skipped int
-	wasFinished      bool // it has been repeatEnd instead
+	wasFinished      bool // that pass has only repeated the end of a finished run
 }
 
 func (d *shardedDataset) cursor() cursor     { return d.run.replica.record().cursors[d.key] }
@@ -132,10 +133,11 @@ func (h *loopHooks) beforeEnd(loop *train.Loop, results []*tensors.Tensor) (err 
 		return nil
 	}
 
-	reached := r.call.Kind == runToGlobalStep && int(loop.Trainer.GlobalStep()) >= r.call.Target
-	h.current.backend.calls.end(finished, reached)
-	r.call.Results, err = columnsOf(results)
-	return err
+	r.reached = r.call.Kind == runToGlobalStep && int(loop.Trainer.GlobalStep()) >= r.call.Target
+	if r.call.Results, err = columnsOf(results); err != nil {
+		return err
+	}
+	return h.current.backend.calls.end(finished, r.reached)
 }
 
 func (h *loopHooks) afterEnd(*train.Loop, []*tensors.Tensor) error {
@@ -145,6 +147,12 @@ func (h *loopHooks) afterEnd(*train.Loop, []*tensors.Tensor) error {
 
 	if r.nested {
 		return nil
+	}
+
+	if r.reached { // a program that resumes would not repeat the hooks of the end
+		if err := d.backend.calls.noteEnd(); err != nil {
+			return err
+		}
 	}
 	return d.backend.saves.endRun()
 }
@@ -271,7 +279,8 @@ func (d *shardedDataset) Iter() iter.Seq2[train.Batch, error] {
 		r.busy = true
 		defer func() { r.busy = false }()
 		if err := d.iterate(yield); err != nil {
-			d.backend.calls.interrupted = !r.nested
+			d.backend.calls.datasetFailed = !r.nested
+			d.backend.calls.rehash() // the hooks of the last step do not make the next call another one
 			yield(train.Batch{}, err)
 		}
 	}
@@ -380,7 +389,9 @@ func (d *shardedDataset) leaveRun() {
 		return
 	}
 
-	d.backend.calls.end(aborted, false)
+	if err := d.backend.calls.end(aborted, false); err != nil {
+		_ = d.backend.leave(err) // the run has its error already, and the next call returns this one
+	}
 	d.backend.saves.abortRun()
 }
 

@@ -135,8 +135,15 @@ type manifestEntry struct {
 // resumedParam marks the store of Resume, and thus any checkpoint that the program writes with Handler.Save.
 const resumedParam = ownPath + "resumed"
 
-// contents returns a temporary store with what a checkpoint of h contains. header is nil unless list is the state.
-func (h handler) contents(list variables, header []byte) (*model.Store, error) {
+// contents is what a checkpoint holds besides hyperparameters.
+type contents struct {
+	variables   variables
+	header      []byte // nil unless the variables are those of the state
+	unresumable bool   // the header's position has an obstacle
+}
+
+// storeOf returns a temporary store with all that a checkpoint of h contains.
+func (h handler) storeOf(c contents) (*model.Store, error) {
 	store := model.NewStore()
 	for path, value := range h.store.IterParams() {
 		if h.includesParams && path != resumedParam {
@@ -144,8 +151,8 @@ func (h handler) contents(list variables, header []byte) (*model.Store, error) {
 		}
 	}
 
-	m := manifest{Header: header}
-	for _, v := range list {
+	m := manifest{Header: c.header}
+	for _, v := range c.variables {
 		entry := manifestEntry{Name: v.name, Type: v.typeName(), Local: v.local, Excluded: h.excluded.Has(v.Variable)}
 		m.Variables = append(m.Variables, entry)
 		if entry.Excluded {
@@ -160,7 +167,7 @@ func (h handler) contents(list variables, header []byte) (*model.Store, error) {
 			return nil, err
 		}
 	}
-	if header == nil {
+	if c.header == nil {
 		return store, nil
 	}
 
@@ -240,9 +247,10 @@ func (h handler) withoutExcludedParams(encoded []byte) ([]byte, error) {
 // The adapter appends a checksum of both files and the job's fencing number to GoMLX's name of a checkpoint. Its
 // temporary directories end with that number too.
 const (
-	checksumLabel = "-crc-"
-	fenceLabel    = "-fence-"
-	stagingPrefix = "incomplete-"
+	checksumLabel    = "-crc-"
+	fenceLabel       = "-fence-"
+	stagingPrefix    = "incomplete-"
+	unresumableLabel = "-unresumable"
 )
 
 var (
@@ -304,7 +312,7 @@ func checksumFiles(path string) (string, error) {
 }
 
 // write adds a checkpoint with the given fencing number to the directory, and then deletes the oldest ones.
-func (h handler) write(list variables, header []byte, fence uint64) error {
+func (h handler) write(c contents, fence uint64) error {
 	dir := h.Dir()
 	staging, err := os.MkdirTemp(dir, fmt.Sprint(stagingPrefix, "*", fenceLabel, fence))
 	if err != nil {
@@ -312,7 +320,7 @@ func (h handler) write(list variables, header []byte, fence uint64) error {
 	}
 	defer os.RemoveAll(staging)
 
-	staged, err := h.saveIn(staging, list, header)
+	staged, err := h.saveIn(staging, c)
 	if err != nil {
 		return err
 	}
@@ -335,6 +343,13 @@ func (h handler) write(list variables, header []byte, fence uint64) error {
 	if err != nil {
 		return err
 	}
+
+	// A checkpoint from which no program can resume must not displace one from which it can.
+	if c.unresumable {
+		renumbered += unresumableLabel
+		existing = slices.DeleteFunc(existing, func(name string) bool { return !strings.Contains(name, unresumableLabel) })
+	}
+
 	name := fmt.Sprint(renumbered, checksumLabel, checksum, fenceLabel, fence)
 	if err := publish(filepath.Join(staging, staged), filepath.Join(dir, name)); err != nil {
 		return err
@@ -343,8 +358,8 @@ func (h handler) write(list variables, header []byte, fence uint64) error {
 }
 
 // saveIn writes a checkpoint to an empty directory and returns its name.
-func (h handler) saveIn(dir string, list variables, header []byte) (string, error) {
-	store, err := h.contents(list, header)
+func (h handler) saveIn(dir string, c contents) (string, error) {
+	store, err := h.storeOf(c)
 	if err != nil {
 		return "", err
 	}

@@ -234,10 +234,15 @@ func newProgram(backend compute.Backend, o options) *program {
 
 // resume is Backend.Resume for a program that may run without Ringo.
 func resume(backend compute.Backend, saved *checkpoint.Handler, more ...any) error {
-	if b, ok := backend.(*gomlx.Backend); ok {
-		return b.Resume(saved, more...)
+	b, ok := backend.(*gomlx.Backend)
+	if !ok {
+		return nil
 	}
-	return nil
+
+	if r, found := restarts.Load(b); found && saved == nil {
+		saved = r.(*restart).attach(more)
+	}
+	return b.Resume(saved, more...)
 }
 
 // resumeProgram is newProgram after a call of Resume, which declares the program's store and more.

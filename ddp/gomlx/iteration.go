@@ -9,7 +9,7 @@ import "weak"
 type signs uint8
 
 const (
-	counted  signs = 1 << iota // a declared integer has changed since the previous call
+	counted  signs = 1 << iota // a declared counter has changed since the previous call
 	returned                   // the program has come back from other trainers to that of the latest start
 
 	undecided // in position.Signs only: the program has yet to show how it iterates
@@ -49,7 +49,8 @@ func (it *iterations) isStart(want signs, waited int) bool {
 	switch {
 	case it.signs == undecided:
 		return true
-	case waited >= maxDeferral/2 && it.signs&counted != 0: // the program has begun a stage with other trainers
+	case waited >= maxDeferral/2 && it.signs&counted != 0:
+		// A stage with other trainers has begun. Its counter is a better choice than the call at the limit.
 		return true
 	case it.previous != it.lead:
 		return false

@@ -15,6 +15,8 @@ import (
 // The other ranks wait for f, so the hook must fire on all of them at the same step, as those of
 // train.EveryNSteps do. In a hook that fires by the clock, test IsLeader instead.
 //
+// Between runs, the program may call the hook itself, with nil for the metrics.
+//
 // f must not change the state or communicate. Its error is returned on all ranks, on the others only as text, so a
 // hook that stops early belongs on all ranks.
 func (b *Backend) OnRankZero(f train.OnStepFn) train.OnStepFn {

@@ -16,6 +16,7 @@ import (
 	"github.com/gomlx/gomlx/core/tensors"
 	"github.com/gomlx/gomlx/ml/dataset"
 	"github.com/gomlx/gomlx/ml/model"
+	"github.com/gomlx/gomlx/ml/model/checkpoint"
 	"github.com/gomlx/gomlx/ml/train"
 	"github.com/gomlx/gomlx/ml/train/optimizer"
 	"github.com/gomlx/gomlx/ml/train/optimizer/cosineschedule"
@@ -106,8 +107,14 @@ func play(t *testing.T, f fault, program endless) *scenario {
 	return s
 }
 
+// runScenario runs a program under a fault. A program that takes a replacement must also survive the loss of all
+// ranks, and a stop.
 func runScenario(t *testing.T, f fault, program endless) {
 	s := play(t, f, program)
+	if f.replace && !testing.Short() {
+		s.relaunch(t, func(job *ddp.Job) { job.Abort(errKilled) })
+		s.relaunch(t, (*ddp.Job).Stop)
+	}
 
 	references := map[int]outcome{}
 	for _, got := range s.results.all {
@@ -161,6 +168,68 @@ func (s *scenario) rank(ctx context.Context, group allreduce.Config) error {
 	}
 	s.results.add(outcome{updates: job.Step(), programs: programs})
 	return nil
+}
+
+var errKilled = errors.New("killed")
+
+// A restart gives checkpoints to the program of one rank, which has none of its own.
+type restart struct {
+	dir   string
+	saved *checkpoint.Handler
+}
+
+// restarts holds a *restart for some backends; see resume.
+var restarts sync.Map
+
+// attach returns a handler for the first store among the arguments of Resume.
+func (r *restart) attach(declared []any) *checkpoint.Handler {
+	for _, x := range declared {
+		if store, ok := x.(*model.Store); ok && r.saved == nil {
+			r.saved = handlerIn(r.dir, store)
+		}
+	}
+	return r.saved
+}
+
+// relaunch interrupts three ranks some steps after a checkpoint, and continues on two.
+func (s *scenario) relaunch(t *testing.T, interrupt func(*ddp.Job)) {
+	dir := t.TempDir()
+	launch := func(ranks int, tick func(b *gomlx.Backend, saved *checkpoint.Handler, steps int) error) {
+		newCluster(t).Run(ranks, onBackend(strict, func(b *gomlx.Backend) {
+			r := &restart{dir: dir}
+			restarts.Store(b, r)
+			defer restarts.Delete(b)
+
+			steps := 0
+			programs, err := s.program(b, func() error {
+				steps++
+				return tick(b, r.saved, steps)
+			})
+			if ranks == 2 && assert.ErrorIs(t, err, ddp.ErrStopped) {
+				assert.Greater(t, b.Job().Step(), steps, "the job has started anew")
+				for _, p := range programs[1:] {
+					clear(p.metrics) // the state has the moving averages of the interrupted call only
+				}
+				s.results.add(outcome{updates: b.Job().Step(), programs: programs})
+			}
+		}))
+	}
+
+	launch(3, func(b *gomlx.Backend, saved *checkpoint.Handler, steps int) error {
+		if steps == joinAt {
+			return b.SaveOnStepFn(saved)(nil, nil)
+		}
+		if steps >= joinAt+overlap && must(saved.HasCheckpoints()) {
+			interrupt(b.Job())
+		}
+		return nil
+	})
+	launch(2, func(b *gomlx.Backend, _ *checkpoint.Handler, steps int) error {
+		if steps == aftermath {
+			b.Job().Stop()
+		}
+		return nil
+	})
 }
 
 // alone runs the program without Ringo.
@@ -626,7 +695,7 @@ func TestProgramsThatCannotBeJoined(t *testing.T) {
 		warns bool // the job can tell beforehand
 		run   func(p *program, n *int) error
 	}{
-		"count its runs in a declared value": {true, func(p *program, _ *int) (err error) {
+		"count its runs in a declared integer": {true, func(p *program, _ *int) (err error) {
 			for err == nil {
 				err = steps(p, 2)
 			}

@@ -2,6 +2,7 @@ package gomlx
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"reflect"
 	"slices"
@@ -35,7 +36,7 @@ import (
 // All ranks call Resume once, after building their checkpoint handlers and before creating loops. The ranks of a
 // running job wait from then until the joining one takes its first step, so load data earlier.
 //
-// The program must then find its own way to the run that was interrupted, by the declared values or with
+// The program must then find its own way to the run that was interrupted, by declared counters or with
 // RunToGlobalStep. That run continues at the next batch. Until it starts, [Backend.Save] and hooks of
 // [Backend.OnRankZero] do nothing, since those calls were made before. Changes to the stores are undone when it
 // starts, for which the rank keeps a copy of the state in host memory. If the program arrives at another run, or with
@@ -108,13 +109,16 @@ func (b *Backend) declare(saved *checkpoint.Handler, more []any) error {
 	b.state.declared = true
 	b.state.stores = stores
 	b.state.values = pointers
-	b.saves.resumed = own
+	b.saves.state = own
 	return nil
 }
 
 // loadAtStart gives all ranks of a new job the most advanced state that any of them has found.
 func (b *Backend) loadAtStart() error {
-	if err := b.loadCheckpoint(); err != nil {
+	// If a rank left alone, the others would take that for a crash, and train from an older state.
+	failure := b.loadCheckpoint()
+	_, err := b.onOneRank(forResuming, failure != nil, func() (string, error) { return "checkpoint", failure })
+	if err := cmp.Or(failure, err); err != nil {
 		return err
 	}
 
@@ -125,7 +129,7 @@ func (b *Backend) loadAtStart() error {
 
 // loadCheckpoint loads the state from the latest checkpoint, if there is one.
 func (b *Backend) loadCheckpoint() error {
-	h := b.saves.resumed
+	h := b.saves.state
 	if h.Handler == nil {
 		return nil
 	}
@@ -141,7 +145,7 @@ func (b *Backend) loadCheckpoint() error {
 	}
 	if err != nil {
 		return mismatchf("cannot resume from %s in %s: %v; to continue from an earlier checkpoint, remove the two "+
-			"files of this one; to start anew from its variables, read it with checkpoint.Load and save in another directory",
+			"files of each later one; to start anew from its variables, read it with checkpoint.Load and save in another directory",
 			name, h.Dir(), err)
 	}
 
@@ -167,7 +171,7 @@ func (s *state) backUp() (backup, error) {
 	return list, err
 }
 
-// revert undoes all changes since backUp, except those of the position.
+// revert loads a backup again, except for its position.
 func (s *state) revert(list backup) error {
 	current := map[string]variable{}
 	for _, v := range s.variables() {

@@ -110,13 +110,14 @@ func (s *state) offer() {
 	}
 }
 
-func (s *state) encodeHeader() ([]byte, error) {
-	values, err := s.values.encode()
+// header returns the current header; see calls.snapshot for asOfEnd.
+func (s *state) header(asOfEnd bool) (stateHeader, error) {
+	position, values, err := s.backend.calls.snapshot(asOfEnd)
 	if err != nil {
-		return nil, err
+		return stateHeader{}, err
 	}
 
-	h := stateHeader{Version: stateVersion, Step: s.backend.job.Step(), Position: s.backend.calls.position(), Values: values}
+	h := stateHeader{Version: stateVersion, Step: s.backend.job.Step(), Position: position, Values: values}
 	for _, store := range s.stores {
 		h.Stores = append(h.Stores, storeHeader{
 			Params:        hyperparametersOf(store),
@@ -124,7 +125,7 @@ func (s *state) encodeHeader() ([]byte, error) {
 			Uninitialized: uninitializedOf(store),
 		})
 	}
-	return encode(h)
+	return h, nil
 }
 
 // hyperparametersOf returns those whose types encoding/gob can decode without registration.
@@ -160,11 +161,13 @@ func (s *state) Tensors() ([]ddp.Tensor, error) {
 	if err != nil {
 		return nil, err
 	}
-	header, err := s.encodeHeader()
+	header, err := s.header(false)
 	if err != nil {
 		return nil, err
 	}
-	return slices.Insert(list, 0, headerTensor(header)), nil
+
+	encoded, err := encode(header)
+	return slices.Insert(list, 0, headerTensor(encoded)), err
 }
 
 func headerTensor(header []byte) ddp.Tensor {

@@ -46,9 +46,9 @@ func FuzzLoadState(f *testing.F) {
 	}
 
 	h := reset()
-	header, err := b.state.encodeHeader()
+	list, err := b.state.Tensors()
 	require.NoError(f, err)
-	contents, err := h.contents(b.state.variables(), header)
+	contents, err := h.storeOf(contents{variables: b.state.variables(), header: list[0].Data})
 	require.NoError(f, err)
 	valid, err := valueOf(contents, manifestPath)
 	require.NoError(f, err)

@@ -106,9 +106,9 @@ func (b *Backend) use(r *replica) error {
 	s.replica = r
 
 	switch {
-	case slices.Contains(s.stores, r.trainer.Store()):
+	case s.declared: // Job.Next compares all declared stores
 		return nil
-	case !b.job.Started() && !s.declared:
+	case !b.job.Started():
 		return b.offerStep(r.trainer.Store())
 	case switched:
 		return r.checkIfDue()
@@ -143,6 +143,11 @@ func (b *Backend) startStep(r *replica, nested bool) error {
 
 // next calls Job.Next, and writes the checkpoints that are due. A joining rank does all of this in Resume.
 func (b *Backend) next() error {
+	// Any call of Job.Save clears the job's request, including one of the program.
+	if len(b.saves.requests) > 0 {
+		b.job.RequestSave()
+	}
+
 	admissions := b.job.Admissions()
 	b.justAdmitted = !b.job.Started()
 	b.err = b.job.Next(b.ctx, &b.state)
@@ -170,7 +175,6 @@ func (b *Backend) endStep(r *replica, updated bool) {
 	r.accumulating = !updated
 	b.stepBegun = false
 	b.justAdmitted = false
-	b.saves.afterStep()
 	if updated {
 		b.job.EndStep()
 	}

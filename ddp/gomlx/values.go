@@ -82,7 +82,7 @@ func (list values) checksum() uint32 {
 	return uint32(sum ^ sum>>32)
 }
 
-// counters identifies the integers among the values and their fields.
+// counters identifies the integers, booleans and strings among the values, their fields and their maps.
 func (list values) counters() (sum uint64) {
 	for _, pointer := range list {
 		sum = addCounters(sum, pointer.Elem())
@@ -92,7 +92,7 @@ func (list values) counters() (sum uint64) {
 
 func addCounters(sum uint64, v reflect.Value) uint64 {
 	switch {
-	case v.CanInt() || v.CanUint():
+	case isCounter(v.Type()) || (v.Kind() == reflect.Map && isCounter(v.Type().Elem())):
 		return combine(sum, hash(v))
 	case v.Kind() == reflect.Struct && !encodesItself(v.Type()):
 		for _, value := range v.Fields() {
@@ -100,6 +100,10 @@ func addCounters(sum uint64, v reflect.Value) uint64 {
 		}
 	}
 	return sum
+}
+
+func isCounter(t reflect.Type) bool {
+	return (t.Kind() >= reflect.Bool && t.Kind() <= reflect.Uintptr) || t.Kind() == reflect.String
 }
 
 // A field is a declared value or, if that is a struct, one of its fields at any depth.

@@ -27,17 +27,23 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
+// rankCommand returns one rank of a job in dir, whose store is another directory.
+func rankCommand(t testing.TB, dir, store string, rank, size int, command []string) *exec.Cmd {
+	cmd := exec.CommandContext(t.Context(), command[0], command[1:]...)
+	cmd.Dir = dir
+	cmd.Env = append(os.Environ(), runMain, "RINGO_JOB=charlm", "RINGO_STORE=file://"+store, "GOMAXPROCS=1",
+		"GOMLX_BACKEND=go:ops_sequential", fmt.Sprint("RINGO_RANK=", rank), fmt.Sprint("RINGO_WORLD_SIZE=", size))
+	return cmd
+}
+
 // launch runs the commands as the ranks of a job in dir and returns the output of rank 0.
 func launch(t testing.TB, dir string, commands ...[]string) string {
 	store, outputs := t.TempDir(), make([][]byte, len(commands))
 	var ranks sync.WaitGroup
 	for rank, command := range commands {
 		ranks.Go(func() {
-			cmd := exec.CommandContext(t.Context(), command[0], command[1:]...)
-			cmd.Dir, cmd.Env = dir, append(os.Environ(), runMain, "RINGO_JOB=charlm", "RINGO_STORE=file://"+store, "GOMAXPROCS=1",
-				"GOMLX_BACKEND=go:ops_sequential", fmt.Sprint("RINGO_RANK=", rank), fmt.Sprint("RINGO_WORLD_SIZE=", len(commands)))
 			var err error
-			outputs[rank], err = cmd.CombinedOutput()
+			outputs[rank], err = rankCommand(t, dir, store, rank, len(commands), command).CombinedOutput()
 			assert.NoError(t, err, "rank %d: %s", rank, outputs[rank])
 		})
 	}
