@@ -2,6 +2,7 @@ package ddp
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"reflect"
@@ -25,8 +26,10 @@ type checkpoints struct {
 // directory of [Job.Checkpoint]. All ranks must call it once, before the first [Job.Next]. The number of ranks
 // may differ from that of the job that wrote the checkpoint. Each job needs a directory of its own.
 //
-// Afterward, all ranks have the state and the step of the most advanced one, so they need not share dir. On a
-// rank that is [Job.Joining], Resume reads nothing and returns at once, and the first Next supplies both.
+// Afterward, all ranks have the state and the step of the most advanced one, so they need not share dir. A
+// rank that is [Job.Joining] receives both from the running job, and gets the errors of Next except for [ErrStopped].
+// The others are then in a step and wait for it, so load data earlier. Its first Next enters that step, and until
+// then [Job.Save] and Checkpoint do nothing.
 //
 // If the latest checkpoint on any rank is damaged, comes from a job that started later than this one, or has
 // other tensors than a state that is no [Restorer], all ranks leave the job with an error that names the file.
@@ -44,7 +47,7 @@ func (j *Job) Resume(ctx context.Context, dir string, state State) error {
 
 	j.checkpoints.dir = checkpointDir(dir)
 	if j.Joining() {
-		return nil
+		return j.resumeRunning(ctx, state)
 	}
 
 	// The ranks leave only after the commit. Otherwise one that has not seen the failure could take their
@@ -62,6 +65,20 @@ func (j *Job) Resume(ctx context.Context, dir string, state State) error {
 	}
 	return err
 }
+
+// resumeRunning makes the first call of Next for a joining rank, and keeps its result for that of the program.
+func (j *Job) resumeRunning(ctx context.Context, state State) error {
+	err := j.Next(ctx, state)
+	if err != nil && !errors.Is(err, ErrStopped) {
+		return err
+	}
+
+	j.early = &earlyNext{err: err}
+	return nil
+}
+
+// An earlyNext is the result of a call of Next that Resume has made.
+type earlyNext struct{ err error }
 
 // loadLatest reads the state and the step from the latest checkpoint that this rank can see.
 func (j *Job) loadLatest(state State) error {
@@ -152,6 +169,10 @@ func (j *Job) Checkpoint(ctx context.Context, state State) error {
 	c := &j.checkpoints
 	if c.dir == "" {
 		return invalidf("Checkpoint: the job has no directory; call Resume first")
+	}
+
+	if j.early != nil {
+		return nil
 	}
 
 	c.written = nil

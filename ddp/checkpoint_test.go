@@ -95,6 +95,38 @@ func TestResumeWithoutSharedDirectory(t *testing.T) {
 }
 
 // Only rank 1 can see the checkpoint, and an older one would fit.
+// A program may compute its epoch from the step, or write a checkpoint, before its first Next.
+func TestResumeOnJoiningRank(t *testing.T) {
+	dir := t.TempDir()
+	c := newCluster(t, Config{})
+	state := func(value int64) Tensors { return Tensors{counter(value)} }
+
+	joiner := func(ctx context.Context, j *Job) {
+		own := state(0)
+		require.NoError(t, j.Resume(ctx, dir, own))
+		assert.Equal(t, state(7), own)
+		assert.Equal(t, 5, j.Step())
+
+		require.NoError(t, j.Checkpoint(ctx, own))
+		require.NoError(t, j.Next(ctx, own))
+		assert.NoError(t, j.Check(ctx, own))
+	}
+
+	c.run(1, func(ctx context.Context, j *Job) {
+		own := state(7)
+		require.NoError(t, j.SetStep(5))
+		require.NoError(t, j.Next(ctx, own))
+
+		c.start(1, 2, joiner)
+		for j.Size() == 1 {
+			compute()
+			require.NoError(t, j.Next(ctx, own))
+		}
+		assert.NoError(t, j.Check(ctx, own))
+	})
+	assert.Empty(t, readDir(t, dir))
+}
+
 func TestResumeRejects(t *testing.T) {
 	latest := checkpointID{fence: 1, step: 2}
 	tests := map[string]struct {

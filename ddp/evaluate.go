@@ -24,7 +24,7 @@ func (j *Job) do(ctx context.Context, own status, f func(*allreduce.Group) error
 	if err := j.standBy(ctx); err != nil {
 		return err
 	}
-	if j.Joining() {
+	if j.Joining() || j.early != nil {
 		return j.fail(fmt.Errorf("%w: this rank joined a running job and must start a step before %v", allreduce.ErrMismatch, own.call))
 	}
 

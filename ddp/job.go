@@ -114,6 +114,7 @@ type Job struct {
 	checksums     []uint32 // by tensor that is not Local
 	views         viewWatch
 	checkpoints   checkpoints
+	early         *earlyNext // until the program's first Next
 
 	stop, leave, save request
 	preempted         atomic.Bool      // by the scheduler
@@ -344,6 +345,9 @@ func (j *Job) usable() error {
 	}
 	return nil
 }
+
+// Err returns why this rank has left the job, or nil if it has not.
+func (j *Job) Err() error { return j.err }
 
 // Abort makes this rank leave the job at once after a local error, as if it had failed, so that the others
 // neither wait for it nor conclude that training has finished. Later calls return an error that wraps

@@ -30,6 +30,8 @@ func (j *Job) Save(ctx context.Context, state State, write func() error) error {
 	switch {
 	case state == nil || write == nil:
 		return invalidf("Save: state or write is nil")
+	case j.early != nil && j.err == nil: // the other ranks have made this call before their Next
+		return nil
 	case j.isolated:
 		return j.saveAlone(write)
 	case j.err == nil && j.Joining(): // a rank that has left gets j.err from doChecked

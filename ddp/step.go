@@ -34,6 +34,11 @@ func (j *Job) Next(ctx context.Context, state State) error {
 	if state == nil {
 		return invalidf("Next: state is nil")
 	}
+	if early := j.early; early != nil {
+		j.early = nil
+		j.state = state
+		return early.err
+	}
 	if err := j.amendCheckpoint(ctx, state); err != nil {
 		return err
 	}

@@ -27,6 +27,18 @@ func (p position) obstacle() string {
 	return p.Call.Obstacle
 }
 
+// isExact reports whether a program that resumed at p would get the result of one that went on. If not, the state
+// at the next step or at an earlier one does that.
+func (p position) isExact() bool {
+	switch p.Call.Status {
+	case aborted: // the run could not return the hook's error again
+		return false
+	case finished: // nothing would undo what the program does between the earlier runs
+		return !p.Call.Follows
+	}
+	return true
+}
+
 // A callKind is the method by which the program trains.
 type callKind uint8
 
@@ -74,7 +86,9 @@ type call struct {
 	Status           callStatus
 	Start, Step, End int // of the loop; Step is the next one
 	Epochs           int // that RunEpochs has completed
+	AllEpochs        int // the argument of RunEpochs, or 0 until its first epoch has shown it
 
+	Follows  bool     // other runs have preceded it since a counter last changed
 	Results  []column // of the last step of a finished run
 	Obstacle string   // why a program that resumes would not arrive here
 }
@@ -168,7 +182,13 @@ func (c *calls) resume() (err error) {
 	c.fromCheckpoint = c.backend.saves.hasState && c.resumableAt > 0
 	c.backend.saves.noteHandlers()
 
-	if err := c.noteEnd(); err != nil || s.position.Call.Kind == noCall {
+	if s.position.Call.Kind == noCall {
+		c.backend.saves.betweenCalls = c.fromCheckpoint
+		c.backend.saves.checksum = c.checksum
+		return c.noteEnd()
+	}
+
+	if err := c.noteEnd(); err != nil {
 		return err
 	}
 	c.loaded = s.values.fields()
@@ -218,7 +238,9 @@ func (c *calls) begin(r *replica, own call) (continues bool, err error) {
 	c.withinRun = false
 
 	// Other values do not count. A program may append its results to one, and still loop over its trials undeclared.
-	c.repeats = c.repeats && c.counters == previousCounters
+	isCounted := c.counters != previousCounters
+	own.Follows = !isCounted && c.count > 1 && s.position.Call.Kind != noCall
+	c.repeats = c.repeats && !isCounted
 	if c.repeats {
 		own.Obstacle = "no counter that the program has passed to Resume tells this call from the previous one; " +
 			"count its runs in a declared integer"
@@ -258,7 +280,7 @@ func (c *calls) tryToContinue(own call, valuesChanged bool) (bool, error) {
 			"that was interrupted, and update them after the work that they record", *last, difference)
 	case difference != "":
 		return false, nil
-	case own.Start != last.Step && last.Status != finished:
+	case own.Start != last.Step && last.Status == running:
 		// GoMLX has given the loop's step to hooks such as those of EveryNSteps.
 		return false, mismatchf("cannot resume %v at step %d, because the loop starts at step %d; build checkpoint handlers "+
 			"before Resume, create loops after it, and reset the global step only after a run", *last, last.Step, own.Start)
@@ -343,7 +365,6 @@ func (c *calls) end(status callStatus, reached bool) error {
 
 	// A hook that ends a run may have recorded that in a declared value.
 	if changed := c.rehash(); changed && status == aborted {
-		p.Call = call{}
 		c.repeats = false
 	}
 	return c.noteEnd()

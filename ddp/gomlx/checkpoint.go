@@ -50,20 +50,20 @@ func (b *Backend) Save(h *checkpoint.Handler) error {
 	case s.savedAtStop: // the program may have counted the unfinished run since
 		return nil
 	case b.err == nil && (inHook || s.isAccumulating()):
-		s.request(saveRequest{handler: own, explicit: true})
+		s.request(own)
 		return nil
 	}
 
 	s.betweenCalls = true
 	s.checksum = b.state.values.checksum()
-	return s.save(own)
+	return s.saveState()
 }
 
 // SaveOnStepFn replaces h.SaveOnStepFn. It returns a hook for train.EveryNSteps, train.PeriodicCallback and
 // other schedules, which may fire at different steps on different ranks. If h is nil, the hook does nothing.
 //
 // The checkpoint is written as by [Backend.Save], after all hooks and before the next update or at the end of the
-// run. If h was passed to [Backend.Resume], the end of a run puts it off until the next run, Save or [Backend.Close].
+// run. If a hook ends the run with an error, it is written with the next one or in [Backend.Close].
 func (b *Backend) SaveOnStepFn(h *checkpoint.Handler) train.OnStepFn {
 	return func(*train.Loop, []*tensors.Tensor) error {
 		if h == nil || b.calls.isCatchingUp() {
@@ -72,7 +72,7 @@ func (b *Backend) SaveOnStepFn(h *checkpoint.Handler) train.OnStepFn {
 
 		own, err := inspectForSaving(h)
 		if err == nil {
-			b.saves.request(saveRequest{handler: own})
+			b.saves.request(own)
 		}
 		return err
 	}
@@ -95,24 +95,20 @@ func inspectForSaving(from *checkpoint.Handler) (handler, error) {
 // saves decides when checkpoints are written.
 type saves struct {
 	backend  *Backend
-	state    handler       // of Resume; its Handler may be nil
-	requests []saveRequest // at most one for each directory
+	state    handler   // of Resume; its Handler may be nil
+	requests []handler // at most one for each directory
 
+	supersedes  bool // a restart would repeat what has followed the latest run, so the next step saves again
 	hasState    bool // Resume has found a checkpoint with the state
 	savedAtStop bool
 
-	// betweenCalls means that Save has written the state since the latest call, with values of that checksum.
+	// betweenCalls means that Save has written the state since the latest call, with values of that checksum. Resume
+	// may have loaded that checkpoint.
 	betweenCalls bool
 	checksum     uint32
 
 	// counts holds handler.count for the handlers of the state's stores, as of noteHandlers.
 	counts map[weak.Pointer[checkpoint.Handler]]int
-}
-
-// A saveRequest is a checkpoint that has yet to be written.
-type saveRequest struct {
-	handler
-	explicit bool // all ranks have called Save
 }
 
 func (s *saves) holdsState(h handler) bool {
@@ -170,22 +166,49 @@ func (s *saves) writeState(asOfEnd bool) error {
 		return err
 	}
 
-	c := contents{variables: state.variables(), header: encoded, unresumable: header.Position.obstacle() != ""}
+	c := contents{variables: state.variables(), header: encoded}
+	switch p := header.Position; {
+	case p.obstacle() != "":
+		c.label = unresumableLabel
+	case !p.isExact():
+		c.label = inexactLabel
+	}
 	return s.state.write(c, s.backend.job.Fence())
 }
 
-func (s *saves) request(r saveRequest) {
-	r.explicit = s.withdraw(r.Dir()).explicit || r.explicit
-	s.requests = append(s.requests, r)
+// saveState writes the state on the leader, after the checkpoints that it may refer to. All ranks call it.
+func (s *saves) saveState() error {
+	b := s.backend
+	err := s.serve(false, false)
+	if errors.Is(err, ddp.ErrStopped) { // the job can no longer communicate, but its leader can still write
+		err = nil
+	}
+
+	position, _, _ := b.calls.snapshot(false) // the writer reports the error
+	s.supersedes = position.Call.Kind != noCall && position.Call.Status != running
+	return errors.Join(err, s.save(s.state))
 }
 
-// withdraw removes and returns the request for a directory, if there is one.
-func (s *saves) withdraw(dir string) (r saveRequest) {
-	if i := slices.IndexFunc(s.requests, func(r saveRequest) bool { return r.Dir() == dir }); i >= 0 {
-		r = s.requests[i]
-		s.requests = slices.Delete(s.requests, i, i+1)
+func (s *saves) request(h handler) {
+	s.withdraw(h.Dir())
+	s.requests = append(s.requests, h)
+}
+
+func (s *saves) withdraw(dir string) {
+	s.requests = slices.DeleteFunc(s.requests, func(h handler) bool { return h.Dir() == dir })
+}
+
+// announce precedes Job.Next, through which the ranks learn of each other's requests.
+func (s *saves) announce() {
+	if s.supersedes {
+		s.request(s.state)
+		s.supersedes = false
 	}
-	return r
+
+	// Any call of Job.Save clears the job's request, including one of the program.
+	if len(s.requests) > 0 {
+		s.backend.job.RequestSave()
+	}
 }
 
 // requestInitial precedes the first step. If all ranks failed between the first checkpoint of another handler and
@@ -193,16 +216,18 @@ func (s *saves) withdraw(dir string) (r saveRequest) {
 func (s *saves) requestInitial() {
 	isOther := func(h handler) bool { return !h.loadsOnly && !s.holdsState(h) }
 	if s.state.Handler != nil && !s.hasState && slices.ContainsFunc(s.handlers(), isOther) {
-		s.request(saveRequest{handler: s.state})
+		s.request(s.state)
 	}
 }
 
-// serve writes the checkpoints that are due on any rank. All ranks call it. See calls.snapshot for asOfEnd.
-func (s *saves) serve(isDue func(saveRequest) bool, asOfEnd bool) error {
+// serve writes the checkpoints that any rank has requested, with or without that of the state. All ranks call it.
+// See calls.snapshot for asOfEnd.
+func (s *saves) serve(withState, asOfEnd bool) error {
 	b := s.backend
+	isOther := func(h handler) bool { return !s.holdsState(h) }
 
 	anyDue := false
-	err := transact(b, forSaving, slices.ContainsFunc(s.requests, isDue), func(r round[bool]) error {
+	err := transact(b, forSaving, slices.ContainsFunc(s.requests, isOther) || (withState && len(s.requests) > 0), func(r round[bool]) error {
 		anyDue = slices.Contains(r.notes, true)
 		return nil
 	})
@@ -215,16 +240,23 @@ func (s *saves) serve(isDue func(saveRequest) bool, asOfEnd bool) error {
 	// Job.Save compares the variables and clears that request. It cannot write, because it would choose
 	// the oldest rank, and only a rank that made a request knows the handler.
 	if err := b.job.Save(b.ctx, &b.state, func() error { return nil }); err != nil {
-		s.requests = nil // this rank has left the job, so Close could only repeat the error
 		return err
 	}
 
-	// An error in one directory must not cost the checkpoints of the others.
+	// The state comes last, since it may record that another checkpoint, such as the best one, exists.
+	if err := s.writeRequests(isOther, asOfEnd); err != nil || !withState {
+		return err
+	}
+	return s.writeRequests(s.holdsState, asOfEnd)
+}
+
+// writeRequests writes the selected requests of all ranks. An error in one directory does not stop the others.
+func (s *saves) writeRequests(selected func(handler) bool, asOfEnd bool) error {
 	var failures []error
 	for {
-		i := slices.IndexFunc(s.requests, isDue)
-		dir, err := b.onOneRank(forSaving, i >= 0, func() (string, error) {
-			return s.requests[i].Dir(), s.write(s.requests[i].handler, asOfEnd)
+		i := slices.IndexFunc(s.requests, selected)
+		dir, err := s.backend.onOneRank(forSaving, i >= 0, func() (string, error) {
+			return s.requests[i].Dir(), s.write(s.requests[i], asOfEnd)
 		})
 
 		failures = append(failures, err)
@@ -235,68 +267,55 @@ func (s *saves) serve(isDue func(saveRequest) bool, asOfEnd bool) error {
 	}
 }
 
-func always(saveRequest) bool { return true }
-
 // beforeStep writes the checkpoints that any rank had requested before Job.Next.
 func (s *saves) beforeStep() error {
 	if !s.backend.job.SaveRequested() {
 		return nil
 	}
-	return s.serve(always, false)
+	return s.serve(true, false)
 }
 
-// stop writes the state and the requested checkpoints of a job that has stopped. It returns ErrStopped, unless saving fails.
-func (s *saves) stop() error {
-	stopped := s.backend.err
-
-	// If the job can no longer communicate, these calls return ErrStopped, but the leader still writes the state.
-	var failures []error
-	if s.state.Handler != nil {
-		failures = append(failures, s.save(s.state))
-		s.savedAtStop = failures[0] == nil || errors.Is(failures[0], ddp.ErrStopped)
+// stop writes the state and the requested checkpoints of a job that has stopped. It returns ErrStopped, unless
+// saving fails.
+func (s *saves) stop() (err error) {
+	if s.state.Handler == nil {
+		err = s.serve(false, false)
+	} else {
+		err = s.saveState()
+		s.savedAtStop = err == nil || errors.Is(err, ddp.ErrStopped)
 	}
-	failures = append(failures, s.serve(always, false))
-	s.requests = nil
 
-	failures = slices.DeleteFunc(failures, func(err error) bool { return errors.Is(err, ddp.ErrStopped) })
-	return cmp.Or(errors.Join(failures...), stopped)
+	s.requests = nil
+	return cmp.Or(err, s.backend.err)
 }
 
-// endRun writes the checkpoints that are due at the end of a run.
-//
-// A program that resumed from here would call the finished run again, and RunToGlobalStep would return no metrics. So
-// the state waits for the next run if only a schedule has asked for it.
+// endRun writes the requested checkpoints at the end of a run. The state waits for the next step unless a program
+// can resume from here.
 func (s *saves) endRun() error {
 	s.warnOfDirectSaves()
 
-	isDue := func(r saveRequest) bool { return !s.holdsState(r.handler) || (r.explicit && !s.isAccumulating()) }
-	return s.serve(isDue, true)
-}
-
-// abortRun withdraws a schedule's request for the state when a hook has ended a run. A program that resumed from that
-// checkpoint would train beyond the step at which it has stopped early.
-func (s *saves) abortRun() {
-	s.requests = slices.DeleteFunc(s.requests, func(r saveRequest) bool { return s.holdsState(r.handler) && !r.explicit })
+	p := s.backend.state.position
+	return s.serve(p.isExact() && p.obstacle() == "" && !s.isAccumulating(), true)
 }
 
 // close serves the requests that no step has followed. Ranks without one close the job meanwhile. The program may
 // have given up halfway through updating its values, so they are those at the end of its last run.
 func (s *saves) close() error {
 	s.warnOfDirectSaves()
-	if len(s.requests) == 0 || s.backend.err != nil {
+	if len(s.requests) == 0 || s.backend.job.Err() != nil {
 		return nil
 	}
 
 	defer func() { s.requests = nil }()
-	return s.serve(always, true)
+	return s.serve(true, true)
 }
 
 // checkCall returns an error if the checkpoints could not resume the program exactly, given that it now trains r.
 func (s *saves) checkCall(r *replica, isFirst bool) error {
 	b := s.backend
 	if s.betweenCalls && s.checksum != b.calls.checksum {
-		return invalidf("the program has changed a declared value after Save, so a restart from that checkpoint would " +
-			"repeat what the value records; call Save after updating the values, or use SaveOnStepFn")
+		return invalidf("the program has changed a declared value between Save and the next step, so a restart " +
+			"repeats what the value records; count each run in a declared integer, and call Save after updating all values")
 	}
 	s.betweenCalls = false
 
@@ -315,7 +334,7 @@ func (s *saves) checkCall(r *replica, isFirst bool) error {
 	return nil
 }
 
-// checkFresh returns an error if a program without Resume is about to continue an earlier job.
+// checkFresh returns an error if a program that has no state to resume is about to continue an earlier job.
 func checkFresh(handlers []handler) error {
 	for _, h := range handlers {
 		if h.loadsOnly || h.Dir() == "" {
@@ -327,8 +346,8 @@ func checkFresh(handlers []handler) error {
 			return err
 		}
 		if isOwn(name) && h.count > 0 {
-			return invalidf("%s has the checkpoints of an earlier job, but without Resume, training would continue at the "+
-				"wrong place in the data; pass the handler to Backend.Resume or, to start anew from those variables, "+
+			return invalidf("%s has the checkpoints of an earlier job, but training would continue from them without "+
+				"its state; pass that job's handler to Backend.Resume or, to start anew from those variables, "+
 				"read them with checkpoint.Load and save in another directory", h.Dir())
 		}
 	}

@@ -132,12 +132,21 @@ func (h *loopHooks) beforeEnd(loop *train.Loop, results []*tensors.Tensor) (err 
 	if r.nested {
 		return nil
 	}
+	if err := h.current.countEpochs(); err != nil {
+		return err
+	}
 
 	r.reached = r.call.Kind == runToGlobalStep && int(loop.Trainer.GlobalStep()) >= r.call.Target
 	if r.call.Results, err = columnsOf(results); err != nil {
 		return err
 	}
-	return h.current.backend.calls.end(finished, r.reached)
+	b := h.current.backend
+	if err := b.calls.end(finished, r.reached); err != nil || r.reached {
+		return err
+	}
+
+	// A program that resumes from here repeats the hooks of the end, so they must not have changed the state yet.
+	return b.saves.endRun()
 }
 
 func (h *loopHooks) afterEnd(*train.Loop, []*tensors.Tensor) error {
@@ -296,6 +305,9 @@ func (d *shardedDataset) iterate(yield func(train.Batch, error) bool) error {
 	if r.continues {
 		d.enterRun()
 	}
+	if err := d.countEpochs(); err != nil {
+		return err
+	}
 	if err := d.correctEndStep(); err != nil {
 		return err
 	}
@@ -392,7 +404,23 @@ func (d *shardedDataset) leaveRun() {
 	if err := d.backend.calls.end(aborted, false); err != nil {
 		_ = d.backend.leave(err) // the run has its error already, and the next call returns this one
 	}
-	d.backend.saves.abortRun()
+}
+
+// countEpochs derives the argument of RunEpochs from the last step, which it has extrapolated from its previous pass.
+func (d *shardedDataset) countEpochs() error {
+	loop, r := d.loop, d.run
+	seen := r.batches - r.skipped
+	if seen == 0 {
+		return nil
+	}
+
+	all := loop.Epoch + (loop.EndStep-loop.LoopStep)/seen
+	if all < r.call.AllEpochs {
+		return d.backend.leave(mismatchf("the interrupted call of RunEpochs had %d epochs, and now has %d; "+
+			"pass the same number, since the run continues in the epoch that it had reached", r.call.AllEpochs, all))
+	}
+	r.call.AllEpochs = all
+	return nil
 }
 
 // correctEndStep repairs the last step, which RunEpochs has just extrapolated from the part of the
@@ -401,6 +429,7 @@ func (d *shardedDataset) correctEndStep() error {
 	loop, r := d.loop, d.run
 	seen, skipped := r.batches-r.skipped, r.skipped
 	wasFinished := r.wasFinished
+	r.batches = 0
 	r.skipped = 0
 	r.wasFinished = false
 

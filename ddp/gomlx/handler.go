@@ -137,9 +137,9 @@ const resumedParam = ownPath + "resumed"
 
 // contents is what a checkpoint holds besides hyperparameters.
 type contents struct {
-	variables   variables
-	header      []byte // nil unless the variables are those of the state
-	unresumable bool   // the header's position has an obstacle
+	variables variables
+	header    []byte // nil unless the variables are those of the state
+	label     string // unresumableLabel, inexactLabel or none
 }
 
 // storeOf returns a temporary store with all that a checkpoint of h contains.
@@ -178,7 +178,7 @@ func (h handler) storeOf(c contents) (*model.Store, error) {
 	return store, addVariable(store, manifestPath, tensors.FromFlatDataAndDimensions(encoded, len(encoded)))
 }
 
-// readState returns the state in the latest checkpoint, which has the given name, and puts its variables into the
+// readState returns the state in the checkpoint with the given name, and puts its variables into the
 // inbox. It returns nil if the checkpoint has no state.
 func (h handler) readState(name string, in inbox) ([]ddp.Tensor, error) {
 	if !isOwn(name) {
@@ -192,8 +192,8 @@ func (h handler) readState(name string, in inbox) ([]ddp.Tensor, error) {
 	}
 
 	// The program's store may have a mixture of this checkpoint and those of other handlers.
-	store := model.NewStore()
-	if _, err := checkpoint.Load(store).Dir(h.Dir()).Done(); err != nil {
+	store, err := h.read(name)
+	if err != nil {
 		return nil, err
 	}
 
@@ -208,6 +208,23 @@ func (h handler) readState(name string, in inbox) ([]ddp.Tensor, error) {
 
 	h.dropLoadedValues()
 	return h.tensorsOf(m, store, in)
+}
+
+// read returns a temporary store with a checkpoint. GoMLX reads only the latest one of a directory.
+func (h handler) read(name string) (*model.Store, error) {
+	path := filepath.Join(h.Dir(), name)
+	index, err := os.ReadFile(path + checkpoint.JsonNameSuffix)
+	if err != nil {
+		return nil, err
+	}
+	data, err := os.ReadFile(path + checkpoint.BinDataSuffix)
+	if err != nil {
+		return nil, err
+	}
+
+	store := model.NewStore()
+	_, err = checkpoint.Build(store).FromEmbed(string(index), data).Done()
+	return store, err
 }
 
 // tensorsOf implements readState for a store that has loaded the checkpoint.
@@ -247,10 +264,9 @@ func (h handler) withoutExcludedParams(encoded []byte) ([]byte, error) {
 // The adapter appends a checksum of both files and the job's fencing number to GoMLX's name of a checkpoint. Its
 // temporary directories end with that number too.
 const (
-	checksumLabel    = "-crc-"
-	fenceLabel       = "-fence-"
-	stagingPrefix    = "incomplete-"
-	unresumableLabel = "-unresumable"
+	checksumLabel = "-crc-"
+	fenceLabel    = "-fence-"
+	stagingPrefix = "incomplete-"
 )
 
 var (
@@ -260,6 +276,21 @@ var (
 
 // isOwn reports whether the adapter has written the checkpoint with the given name.
 func isOwn(name string) bool { return checksumPattern.MatchString(name) }
+
+// These labels in a name mark a state at whose position there is an obstacle, or which is not exact.
+const (
+	unresumableLabel = "-unresumable"
+	inexactLabel     = "-inexact"
+)
+
+func labelOf(name string) string {
+	for _, label := range []string{unresumableLabel, inexactLabel} {
+		if strings.Contains(name, label) {
+			return label
+		}
+	}
+	return ""
+}
 
 // fenceOf returns the fencing number in a name, or 0.
 func fenceOf(name string) (fence uint64) {
@@ -345,16 +376,18 @@ func (h handler) write(c contents, fence uint64) error {
 	}
 
 	// A checkpoint from which no program can resume must not displace one from which it can.
-	if c.unresumable {
-		renumbered += unresumableLabel
-		existing = slices.DeleteFunc(existing, func(name string) bool { return !strings.Contains(name, unresumableLabel) })
+	// One from which it can displaces all of those.
+	displaced := slices.DeleteFunc(slices.Clone(existing), func(name string) bool { return labelOf(name) != c.label })
+	displaced = displaced[:h.excess(len(displaced))]
+	if c.label == "" && h.keep > 0 {
+		displaced = append(displaced, slices.DeleteFunc(existing, func(name string) bool { return labelOf(name) == "" })...)
 	}
 
-	name := fmt.Sprint(renumbered, checksumLabel, checksum, fenceLabel, fence)
+	name := fmt.Sprint(renumbered, c.label, checksumLabel, checksum, fenceLabel, fence)
 	if err := publish(filepath.Join(staging, staged), filepath.Join(dir, name)); err != nil {
 		return err
 	}
-	return errors.Join(h.deleteOldest(existing), h.deleteLeftovers(fence))
+	return errors.Join(h.remove(displaced), h.deleteLeftovers(fence))
 }
 
 // saveIn writes a checkpoint to an empty directory and returns its name.
@@ -437,11 +470,18 @@ func syncPath(path string) error {
 	return errors.Join(f.Sync(), f.Close())
 }
 
-// deleteOldest deletes as many of the checkpoints before the latest as exceed h.keep.
-func (h handler) deleteOldest(earlier []string) error {
-	for ; h.keep > 0 && len(earlier)+1 > h.keep; earlier = earlier[1:] {
+// excess returns how many of n earlier checkpoints exceed h.keep once there is a new one.
+func (h handler) excess(n int) int {
+	if h.keep < 0 {
+		return 0
+	}
+	return max(n+1-h.keep, 0)
+}
+
+func (h handler) remove(names []string) error {
+	for _, name := range names {
 		for _, suffix := range slices.Backward(suffixes) {
-			if err := os.RemoveAll(filepath.Join(h.Dir(), earlier[0]+suffix)); err != nil {
+			if err := os.RemoveAll(filepath.Join(h.Dir(), name+suffix)); err != nil {
 				return err
 			}
 		}

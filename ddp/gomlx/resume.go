@@ -36,8 +36,8 @@ import (
 // All ranks call Resume once, after building their checkpoint handlers and before creating loops. The ranks of a
 // running job wait from then until the joining one takes its first step, so load data earlier.
 //
-// The program must then find its own way to the run that was interrupted, by declared counters or with
-// RunToGlobalStep. That run continues at the next batch. Until it starts, [Backend.Save] and hooks of
+// The program must then find its own way to the run that was interrupted, by declared counters.
+// That run continues at the next batch. Until it starts, [Backend.Save] and hooks of
 // [Backend.OnRankZero] do nothing, since those calls were made before. Changes to the stores are undone when it
 // starts, for which the rank keeps a copy of the state in host memory. If the program arrives at another run, or with
 // other values, that run returns [allreduce.ErrMismatch]. A job warns when it enters a run that no program could
@@ -130,13 +130,12 @@ func (b *Backend) loadAtStart() error {
 // loadCheckpoint loads the state from the latest checkpoint, if there is one.
 func (b *Backend) loadCheckpoint() error {
 	h := b.saves.state
-	if h.Handler == nil {
-		return nil
-	}
-
-	name, err := h.latest()
-	if err != nil || name == "" {
+	name, err := b.chooseCheckpoint()
+	if err != nil {
 		return err
+	}
+	if name == "" {
+		return checkFresh(b.saves.handlers())
 	}
 
 	list, err := h.readState(name, b.state.inbox)
@@ -156,6 +155,32 @@ func (b *Backend) loadCheckpoint() error {
 	b.saves.hasState = true
 	b.logOnLeader().Info("resuming from a checkpoint", "checkpoint", name)
 	return nil
+}
+
+// chooseCheckpoint returns the name of the checkpoint to resume from, or "" if there is none.
+func (b *Backend) chooseCheckpoint() (string, error) {
+	h := b.saves.state
+	if h.Handler == nil {
+		return "", nil
+	}
+	names, err := h.ListCheckpoints()
+	if len(names) == 0 {
+		return "", err
+	}
+
+	const inexact = "it follows a run that a hook has ended, or one of several runs, and no declared counter records that"
+	latest := names[len(names)-1]
+	names = slices.DeleteFunc(names, func(name string) bool { return labelOf(name) == inexactLabel })
+	if len(names) == 0 {
+		return "", mismatchf("cannot resume from %s in %s: %s; update a counter before Save or, to start anew from its "+
+			"variables, read it with checkpoint.Load and save in another directory", latest, h.Dir(), inexact)
+	}
+
+	name := names[len(names)-1]
+	if name != latest {
+		b.logOnLeader().Warn("repeating the steps before the latest checkpoint", "checkpoint", latest, "cause", inexact)
+	}
+	return name, nil
 }
 
 // A backup is a copy of the state as Resume has loaded it. On its way to the interrupted run, a program repeats

@@ -213,7 +213,7 @@ func TestIncompatibleCheckpoints(t *testing.T) {
 			return allSteps(p)
 		})},
 		"no call": {"has ended without continuing RunSteps", declaring(new(tally))},
-		"no Resume": {"pass the handler to Backend.Resume", func(b *gomlx.Backend, store *model.Store, _ *checkpoint.Handler) error {
+		"no Resume": {"pass that job's handler to Backend.Resume", func(b *gomlx.Backend, store *model.Store, _ *checkpoint.Handler) error {
 			return allSteps(newProgramIn(b, store, options{}))
 		}},
 	} {
@@ -377,7 +377,7 @@ func TestMisuseOfResume(t *testing.T) {
 			handlerIn(dir, p.Trainer.Store())
 			return p.runSteps(1)
 		},
-		"has changed a declared value after Save": func(b *gomlx.Backend, dir string) error {
+		"has changed a declared value between Save": func(b *gomlx.Backend, dir string) error {
 			var declared tally
 			p := must(resumeProgram(b, options{checkpoint: dir}, &declared))
 			must(0, errors.Join(p.runSteps(1), p.save()))
@@ -409,4 +409,96 @@ func TestNoOutputOnTheWayToTheInterruptedRun(t *testing.T) {
 	})
 	assert.Equal(t, "2 3 ", output.String())
 	assert.Empty(t, filesIn(otherDir))
+}
+
+// No restart could return a hook's error again, so it takes the steps up to that hook once more.
+func TestCheckpointAfterHookError(t *testing.T) {
+	skipOnXLA(t)
+	errEnough := errors.New("enough")
+	run := func(dir string, period int) (steps []int, err error) {
+		_, err = launch(t, func(b *gomlx.Backend) error {
+			p, err := resumeProgram(b, options{checkpoint: dir})
+			if err != nil {
+				return err
+			}
+
+			train.EveryNSteps(p.Loop, period, "save", 0, b.SaveOnStepFn(p.checkpoint))
+			p.OnStep("stop", 1, func(loop *train.Loop, _ []*tensors.Tensor) error {
+				if steps = append(steps, loop.LoopStep); loop.LoopStep == 4 {
+					return errEnough
+				}
+				return nil
+			})
+			assert.ErrorIs(t, p.runSteps(forever), errEnough)
+			return p.save()
+		})
+		return steps, err
+	}
+
+	dir := t.TempDir()
+	assert.Equal(t, []int{0, 1, 2, 3, 4}, must(run(dir, 3)))
+	assert.Equal(t, 5, savedStep(dir))
+	for range 3 { // more often than the handler keeps checkpoints
+		assert.Equal(t, []int{3, 4}, must(run(dir, 3)))
+	}
+
+	dir = t.TempDir()
+	must(run(dir, forever))
+	_, err := run(dir, forever)
+	assert.ErrorContains(t, err, "update a counter before Save")
+}
+
+func TestRunEpochsWithTheRemainingNumber(t *testing.T) {
+	skipOnXLA(t)
+	dir := t.TempDir()
+	run := func(epochs int) error {
+		_, err := launch(t, func(b *gomlx.Backend) error {
+			p := must(resumeProgram(b, options{checkpoint: dir, afterBatch: stopping}))
+			_, err := p.RunEpochs(p.shard(samples{batch: 4, end: 4}), epochs)
+			return err
+		})
+		return err
+	}
+
+	require.ErrorIs(t, run(5), ddp.ErrStopped)
+	assert.ErrorContains(t, run(5-stopAt), "had 5 epochs, and now has 3")
+	assert.NoError(t, run(5))
+}
+
+// GoMLX has loaded the best checkpoint, which the program would go on to replace with a worse one.
+func TestOtherCheckpointsWithoutTheState(t *testing.T) {
+	skipOnXLA(t)
+	best := t.TempDir()
+	run := func(b *gomlx.Backend) error {
+		store := newStore(b)
+		kept := handlerIn(best, store)
+		if err := b.Resume(handlerIn(t.TempDir(), store)); err != nil {
+			return err
+		}
+		return errors.Join(allSteps(newProgramIn(b, store, options{})), b.Save(kept))
+	}
+
+	mustLaunch(t, run)
+	_, err := launch(t, run)
+	assert.ErrorContains(t, err, "without its state")
+}
+
+// Results that are appended to a declared value do not tell a restart which trial it is in.
+func TestTrialsWithoutACounter(t *testing.T) {
+	skipOnXLA(t)
+	dir := t.TempDir()
+	run := func(b *gomlx.Backend) error {
+		var losses []float64
+		p, err := resumeProgram(b, options{checkpoint: dir}, &losses)
+		for trial := 0; trial < 2 && err == nil; trial++ {
+			err = p.runSteps(2)
+			losses = append(losses, p.metrics[p.LoopStep-1]...)
+			err = errors.Join(err, p.save())
+		}
+		return err
+	}
+
+	mustLaunch(t, run)
+	_, err := launch(t, run)
+	assert.ErrorContains(t, err, "count its runs in a declared integer")
 }

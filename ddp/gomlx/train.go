@@ -143,10 +143,7 @@ func (b *Backend) startStep(r *replica, nested bool) error {
 
 // next calls Job.Next, and writes the checkpoints that are due. A joining rank does all of this in Resume.
 func (b *Backend) next() error {
-	// Any call of Job.Save clears the job's request, including one of the program.
-	if len(b.saves.requests) > 0 {
-		b.job.RequestSave()
-	}
+	b.saves.announce()
 
 	admissions := b.job.Admissions()
 	b.justAdmitted = !b.job.Started()

@@ -251,6 +251,7 @@ var allowedImports = map[string][]string{
 	"ddp/gomlx/internal/record":     {},
 	"ddp/gomlx/internal/record/gen": {},
 	"ddp/gomlx/examples/charlm":     {"ddp", "ddp/gomlx"},
+	"ddp/gomlx/test":                {},
 	"ddp/gomlx/examples/linear":     {"ddp", "ddp/gomlx"},
 	"ddp/gorgonia":                  {"allreduce", "ddp", "mem"},
 	"ddp/gorgonia/test":             {"allreduce", "ddp", "ddp/gorgonia", "internal/control/progress"},
@@ -313,6 +314,7 @@ const anything = "*"
 var allowedTestImports = map[string][]string{
 	"allreduce":                  {"internal/sys/sleep"},
 	"ddp":                        {"rendezvous", "transport"},
+	"ddp/gomlx/test":             {"ddp", "ddp/gomlx", "observe"},
 	"ddp/gomlx":                  {"observe", "rendezvous"},
 	"ddp/gorgonia":               {"observe"},
 	"placement":                  {"internal/plan/calibration"},
