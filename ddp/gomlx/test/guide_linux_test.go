@@ -19,20 +19,15 @@ import (
 	"github.com/ringo-ccl/ringo/ddp/gomlx"
 )
 
-func init() {
-	programs["guide/steps"] = func(backend *gomlx.Backend, dir string) (result, error) {
-		samples := inMemory(backend, "training", 0, 50).Shuffle()
-		data := func(epoch int) train.Dataset {
-			return samples.WithRand(rand.New(rand.NewSource(int64(epoch))))
-		}
-
-		store := newStore()
-		err := trainSteps(backend, store, data, filepath.Join(dir, "latest"))
-		return variablesOf(store), err
+func trainShuffled(backend *gomlx.Backend, dir string) (result, error) {
+	samples := inMemory(backend, "training", 0, 50).Shuffle()
+	data := func(epoch int) train.Dataset {
+		return samples.WithRand(rand.New(rand.NewSource(int64(epoch))))
 	}
-	programs["guide/epochs"] = trainEpochs
-	programs["guide/sample"] = trainSamples
-	programs["hooks"] = trainWithHooks
+
+	store := newStore()
+	err := trainSteps(backend, store, data, filepath.Join(dir, "latest"))
+	return variablesOf(store), err
 }
 
 func trainSteps(backend *gomlx.Backend, store *model.Store, data gomlx.EpochFunc, dir string) error {

@@ -17,11 +17,6 @@ import (
 	"github.com/ringo-ccl/ringo/ddp/gomlx"
 )
 
-func init() {
-	programs["mining"] = mineHardSamples
-	programs["augmentation"] = alternateDatasets
-}
-
 // mineHardSamples trains each epoch on the samples with the highest loss, and on fewer of them each time.
 func mineHardSamples(backend *gomlx.Backend, dir string) (result, error) {
 	const examples, epochs, dropped = 64, 8, 5

@@ -13,12 +13,6 @@ import (
 	"github.com/ringo-ccl/ringo/ddp/gomlx"
 )
 
-func init() {
-	programs["pruning"] = pruneTrials
-	programs["ends"] = decayAtEnds
-	programs["targets"] = runToTargets
-}
-
 // pruneTrials ends each trial in a hook, which saves first.
 func pruneTrials(backend *gomlx.Backend, dir string) (result, error) {
 	errPruned := errors.New("pruned")

@@ -25,13 +25,6 @@ import (
 	"github.com/ringo-ccl/ringo/ddp/gomlx"
 )
 
-func init() {
-	programs["plateau"] = reduceOnPlateau
-	programs["average"] = averageWeights
-	programs["accumulation"] = accumulateGradients
-	programs["batchnorm"] = normalizeBatches
-}
-
 var crossEntropy = loss.SparseCategoricalCrossEntropyLogits
 
 func newHandler(store *model.Store, dir, name string) *checkpoint.Handler {
@@ -100,7 +93,7 @@ func reduceOnPlateau(backend *gomlx.Backend, dir string) (result, error) {
 			progress.BadEpochs = 0
 			progress.Rate /= 2
 			rate := optimizer.LearningRateVar(store.RootScope(), dtypes.Float64, progress.Rate)
-			rate.MustSetValue(tensors.FromScalar(progress.Rate))
+			must(0, rate.SetValue(tensors.FromScalar(progress.Rate)))
 		}
 
 		err = backend.Job().Save(context.Background(), ddp.Tensors{}, func() error {
@@ -146,7 +139,7 @@ func averageWeights(backend *gomlx.Backend, dir string) (result, error) {
 				continue
 			}
 			if average := averaged.GetVariable(v.Path()); average != nil {
-				average.MustSetValue(blend.MustCall(average.MustValue(), v.MustValue())[0])
+				must(0, average.SetValue(blend.MustCall(average.MustValue(), v.MustValue())[0]))
 			} else if _, err := v.CloneToStore(averaged); err != nil {
 				return err
 			}

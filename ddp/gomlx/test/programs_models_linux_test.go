@@ -20,13 +20,6 @@ import (
 	"github.com/ringo-ccl/ringo/ddp/gomlx"
 )
 
-func init() {
-	programs["finetune"] = fineTune
-	programs["search"] = searchRates
-	programs["gan"] = trainGAN
-	programs["distill"] = distill
-}
-
 // loadPretrained loads a body from a checkpoint of plain GoMLX, which stands for a downloaded one.
 func loadPretrained(store *model.Store) error {
 	dir := must(os.MkdirTemp("", "pretrained"))

@@ -33,7 +33,25 @@ type program func(backend *gomlx.Backend, dir string) (result, error)
 // A result holds numbers by name, such as variables and losses.
 type result map[string][]float64
 
-var programs = map[string]program{}
+var programs = map[string]program{
+	"guide/steps":  trainShuffled,
+	"guide/epochs": trainEpochs,
+	"guide/sample": trainSamples,
+	"hooks":        trainWithHooks,
+	"mining":       mineHardSamples,
+	"augmentation": alternateDatasets,
+	"pruning":      pruneTrials,
+	"ends":         decayAtEnds,
+	"targets":      runToTargets,
+	"plateau":      reduceOnPlateau,
+	"average":      averageWeights,
+	"accumulation": accumulateGradients,
+	"batchnorm":    normalizeBatches,
+	"finetune":     fineTune,
+	"search":       searchRates,
+	"gan":          trainGAN,
+	"distill":      distill,
+}
 
 // orderVariable is the environment variable that makes the test binary a rank. It holds an order as JSON.
 const orderVariable = "TRAINING_TEST_ORDER"
@@ -143,8 +161,8 @@ func (s *saboteur) arm(job *ddp.Job) {
 // watchWrites causes the fault when enough temporary directories of checkpoints have appeared.
 func (s *saboteur) watchWrites() {
 	seen := map[string]bool{}
-	for len(seen) < s.Fault.Write {
-		time.Sleep(100 * time.Microsecond)
+	for poll := time.Tick(100 * time.Microsecond); len(seen) < s.Fault.Write; {
+		<-poll
 		names, _ := filepath.Glob(filepath.Join(s.Dir, "*", "incomplete-*")) // the pattern is valid
 		for _, name := range names {
 			seen[name] = true
