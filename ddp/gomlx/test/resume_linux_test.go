@@ -15,6 +15,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -171,6 +172,15 @@ func (r reference) interrupt(t *testing.T, l launch) outcome {
 		last = second.run(t)
 		last.output = first.output + last.output
 	}
+
+	// If a rank is killed after the job's last exchange, the others exit without it, and nobody is left to replace
+	// it. The launcher reports that kill, since it cannot know what the rank had left to do.
+	const killed = 128 + int(syscall.SIGKILL)
+	if last.status == killed && len(last.reports) > 0 && (first.activity == "closing" || first.activity == exiting) {
+		first.activity += ", too late for a restart"
+		last.status = 0
+	}
+
 	r.check(t, l, last)
 	return first
 }

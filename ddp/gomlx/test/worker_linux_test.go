@@ -124,6 +124,7 @@ func runRank(text string) error {
 	if err := backend.Close(); err != nil {
 		return err
 	}
+	s.closed.Store(true)
 
 	encoded, err := json.Marshal(report{Result: r, Operations: int(s.operations.Load()), Joined: backend.Job().JoinedAt() > 0})
 	if err != nil {
@@ -137,6 +138,7 @@ type saboteur struct {
 	order
 	job        atomic.Pointer[ddp.Job] // nil unless this rank causes the fault
 	operations atomic.Int64
+	closed     atomic.Bool
 }
 
 func (o order) path(parts ...any) string { return filepath.Join(o.Control, fmt.Sprint(parts...)) }
@@ -209,8 +211,13 @@ func (s *saboteur) strike() {
 	select {}
 }
 
+const exiting = "exiting"
+
 // activity says what the job is doing.
 func (s *saboteur) activity() string {
+	if s.closed.Load() {
+		return exiting
+	}
 	if names, _ := filepath.Glob(filepath.Join(s.Dir, "*", "incomplete-*")); names != nil {
 		return "writing a checkpoint"
 	}
