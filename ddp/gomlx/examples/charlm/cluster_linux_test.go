@@ -64,7 +64,7 @@ func (r *training) weights(t *testing.T) (all []float32) {
 	loaded := handler.LoadedVariables()
 	for _, name := range slices.Sorted(maps.Keys(loaded)) {
 		ofOptimizer := strings.Contains(strings.ToLower(name), "optimizer")
-		ofMetric := strings.Contains(name, "metrics")
+		ofMetric := strings.Contains(name, "metric")
 		if value := loaded[name]; value.DType() == dtypes.Float32 && !ofOptimizer && !ofMetric {
 			all = append(all, tensors.MustCopyFlatData[float32](value)...)
 		}
