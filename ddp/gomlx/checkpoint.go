@@ -24,8 +24,9 @@ import (
 //
 // The handler that was passed to [Backend.Resume] saves the whole state, which is not complete in a hook or while
 // gradients accumulate. It then writes before the next update, at the successful end of the run or in
-// [Backend.Close], which return its error. Between runs, update the declared values before Save: if they change after it, the next
-// step fails, since a restart would have repeated the work that they record.
+// [Backend.Close], which return its error. Between runs, update the declared values before Save: if they change
+// after it, the next step fails, since a restart would have repeated the work that they record. After a run that a
+// hook has ended, first count that run in a declared integer; otherwise a restart uses the checkpoint before.
 //
 // The name of the checkpoint ends with [ddp.Job.Fence]. If the directory has one with a higher number, this
 // process has been superseded, so Save writes nothing and returns an error.
