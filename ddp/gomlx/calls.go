@@ -100,6 +100,9 @@ func (c call) String() string {
 	return fmt.Sprintf("%v on store %d and dataset %q", c.Kind, c.Store+1, c.Dataset)
 }
 
+// hasEnded reports whether c is a call that has finished or was aborted.
+func (c call) hasEnded() bool { return c.Kind != noCall && c.Status != running }
+
 // difference returns why own, a new call, is not a repetition of c, or "".
 func (c call) difference(own call) string {
 	switch {
@@ -116,7 +119,7 @@ func (c call) difference(own call) string {
 	return ""
 }
 
-// maxDeferral is the number of steps for which the job puts off Job.Next while no program could resume there. It
+// maxDeferral limits the steps for which the job skips Job.Next at positions that cannot be resumed. It
 // covers one iteration of a program that alternates between trainers, and limits the delay of a stop.
 const maxDeferral = 16
 
@@ -155,7 +158,7 @@ func (c *calls) snapshot(asOfEnd bool) (position, []encodedValue, error) {
 	s := &c.backend.state
 	p := s.position
 
-	if hasEnded := p.Call.Kind != noCall && p.Call.Status != running && !s.loading; hasEnded {
+	if p.Call.hasEnded() && !s.loading {
 		if asOfEnd || s.values.counters() == c.counters {
 			return p, c.atEnd, nil
 		}
@@ -174,7 +177,7 @@ func (c *calls) noteEnd() (err error) {
 	return err
 }
 
-// resume takes note of the state that Resume has loaded.
+// resume records the state that Resume has loaded.
 func (c *calls) resume() (err error) {
 	s := &c.backend.state
 	c.rehash()
@@ -182,15 +185,15 @@ func (c *calls) resume() (err error) {
 	c.fromCheckpoint = c.backend.saves.hasState && c.resumableAt > 0
 	c.backend.saves.noteHandlers()
 
-	if s.position.Call.Kind == noCall {
-		c.backend.saves.betweenCalls = c.fromCheckpoint
-		c.backend.saves.checksum = c.checksum
-		return c.noteEnd()
-	}
-
 	if err := c.noteEnd(); err != nil {
 		return err
 	}
+	if s.position.Call.Kind == noCall {
+		c.backend.saves.betweenCalls = c.fromCheckpoint
+		c.backend.saves.checksum = c.checksum
+		return nil
+	}
+
 	c.loaded = s.values.fields()
 	c.backup, err = s.backUp()
 	return err

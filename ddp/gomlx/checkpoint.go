@@ -186,7 +186,7 @@ func (s *saves) saveState() error {
 	}
 
 	position, _, _ := b.calls.snapshot(false) // the writer reports the error
-	s.supersedes = position.Call.Kind != noCall && position.Call.Status != running
+	s.supersedes = position.Call.hasEnded()
 	return errors.Join(err, s.save(s.state))
 }
 
@@ -227,8 +227,9 @@ func (s *saves) serve(withState, asOfEnd bool) error {
 	b := s.backend
 	isOther := func(h handler) bool { return !s.holdsState(h) }
 
+	hasDue := slices.ContainsFunc(s.requests, isOther) || (withState && len(s.requests) > 0)
 	anyDue := false
-	err := transact(b, forSaving, slices.ContainsFunc(s.requests, isOther) || (withState && len(s.requests) > 0), func(r round[bool]) error {
+	err := transact(b, forSaving, hasDue, func(r round[bool]) error {
 		anyDue = slices.Contains(r.notes, true)
 		return nil
 	})

@@ -395,7 +395,7 @@ func (d *shardedDataset) leaveRun() {
 		return
 	}
 
-	// GoMLX could not even build the step, as with variables of other shapes, and the run returns that error.
+	// GoMLX has failed to build the step, for example because a variable has another shape. The run returns that error.
 	if d.backend.calls.withinRun {
 		_ = d.backend.leave(mismatchf("the first step after the checkpoint has failed; resume with the same model"))
 		return

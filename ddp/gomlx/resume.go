@@ -40,8 +40,8 @@ import (
 // That run continues at the next batch. Until it starts, [Backend.Save] and hooks of
 // [Backend.OnRankZero] do nothing, since those calls were made before. Changes to the stores are undone when it
 // starts, for which the rank keeps a copy of the state in host memory. If the program arrives at another run, or with
-// other values, that run returns [allreduce.ErrMismatch]. A job warns when it enters a run that no program could
-// find again.
+// other values, that run returns [allreduce.ErrMismatch]. The job logs a warning when it starts a run
+// that cannot be resumed.
 //
 // The values must change alike on all ranks, which is checked in each step. They are copied with encoding/gob, so
 // the fields of a struct must be exported, and pointers among them must be nil at first. Copying replaces slices
