@@ -27,7 +27,7 @@ compare_with_peers() {
   local out=out/vs-$study
   bin/arbench vs --quick --limit 30s "$@" ${BASELINE:+--baseline "bin/peers/ringo.$BASELINE"} \
     --csv "$out.csv" -J "$out.json" ${VSFLAGS-} | tee "$out.md"
-  if grep -q '^- failed' "$out.md"; then
+  if grep -Eq '^- (failed|no verdict)' "$out.md"; then
     failed=1
   fi
 }
@@ -35,7 +35,7 @@ compare_with_peers() {
 # compare_on_hosts FLAG... does the same on 8 emulated hosts. A call takes seconds there, so the one that
 # validates the result is the only warm-up.
 compare_on_hosts() {
-  command -v tc >/dev/null || make -s setup FOR=iproute2
+  command -v ip >/dev/null || make -s setup FOR=iproute2
   compare_with_peers --emulate 8 --data rewritten -n 3 -w 0 --limit 5m "$@"
 }
 
@@ -97,7 +97,7 @@ compare_on_network() {
 
 # seven networks that are not ideal, next to forced settings and MPI; SEEDS="1 2" draws the last two (4 min)
 study_networks() {
-  command -v tc >/dev/null || make -s setup FOR=iproute2
+  command -v ip >/dev/null || make -s setup FOR=iproute2
   compare_on_network "limited connections" 8M --emulate 4,flow=0.1 --gbit 0.5 --latency 2.5ms
   compare_on_network "unequal connections" 4M --emulate 4,flow=0.1,slow=0.25 --gbit 0.5 --latency 2.5ms \
     --restart 1 # draws the slow connections again in each round

@@ -10,9 +10,10 @@ versus() {
   echo "== $*"
   bin/arbench vs --rounds 1 -n 1 -w 0 --data rewritten "$@" >"$work/out"
   awk -F ' [|] ' '
+    function seconds(text) { return text * (text ~ / s$/ ? 1 : text ~ / ms$/ ? 1e-3 : 1e-6) }
     /^- failed/ { failed = 1 }
-    $2 == "*lower bound*" { bound = $5 + 0 }
-    $4 ~ /% to / && ($2 == "Ringo" ? 1 : $5 + 0) < 0.9 * bound { failed = 1 }
+    $2 == "*lower bound*" { bound = seconds($3) }
+    $4 ~ /% to / && seconds($3) < 0.9 * bound { failed = 1 }
     END { exit failed || !bound }' "$work/out"
 }
 
@@ -22,3 +23,9 @@ versus openmpi,mpich,baidu --emulate 2 -np 4 --gbit 0.1 --latency 1ms --sizes 1M
 versus openmpi,mpich --emulate 3,flow=0.05,loss=0.002,sites=001,uplink=0.05,distance=2ms --gbit 0.1 --sizes 1M --quick
 versus openmpi --emulate random --seed "${RINGO_TEST_SEED:-1}" --sizes 1M --quick --forced ring,one-conn
 versus openmpi,mpich --emulate 2 --gbit 2 --latency 100us -C gradients,fused --only ring+eager1m+huge,ucx128k+huge
+
+# No machine carries this network. The one that the report names instead must get a verdict.
+versus openmpi --emulate 4 --gbit 400 --latency 100us --sizes 4M --only default --rounds 3
+advice=$(sed -n 's/^- no verdict: .* try \(.*\)\. Small.*/\1/p' "$work/out")
+versus openmpi ${advice:?the report names no network} --sizes 4M --only default --rounds 3
+grep -q '| undecided |' "$work/out"

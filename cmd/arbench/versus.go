@@ -108,9 +108,10 @@ between the caches of those cores.
 Every rank reports its host and GPU. A peer is compared only if it used the same
 ones as Ringo. Naming nccl or cuda-openmpi implies --device cuda.
 
-"--hosts" runs the ranks on real hosts. "--emulate 8 --gbit 1 --latency 100us"
+"--hosts" runs the ranks on real hosts. "--emulate 8 --gbit 0.2 --latency 1ms"
 runs them in 8 network namespaces of this Linux machine, on links with that rate
-and one-way delay. With --gbit, the report shows the network's lower bound.
+and one-way delay. If the machine cannot carry those, the report has no verdict
+and names a rate that it can. With --gbit, it shows the network's lower bound.
 
 Conditions may follow the hosts, as in "--emulate 4,flow=0.1,slow=0.25":
 

@@ -67,6 +67,12 @@ func TestFillErrors(t *testing.T) {
 	}
 }
 
+func TestRefusesWeakComparisons(t *testing.T) {
+	assert.NoError(t, checkComparisons("- seed: 1; rounds: 6; duration: 1 s\n- seed: 2; rounds: 12; duration: 1 s\n"))
+	assert.ErrorContains(t, checkComparisons("- seed: 1; rounds: 6; x\n- seed: 2; rounds: 5; x\n"), "too few rounds")
+	assert.ErrorContains(t, checkComparisons("- no verdict: try --gbit 1\n"), "try --gbit 1")
+}
+
 func TestMissingValueIsNotTakenFromEarlierRow(t *testing.T) {
 	format := logFormat{
 		columns:  "section | a | b",

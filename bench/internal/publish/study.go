@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"io/fs"
 	"path"
@@ -21,6 +22,10 @@ type study struct {
 var (
 	completeOutput = regexp.MustCompile(`(?s)^commit: (\S+)\nmachine: ([^\n]+)\n.*\noutcome: (ok|failed)\n$`)
 	markdownTable  = regexp.MustCompile(`(?m)^(\|.*)\n\|[-:| ]+\n((?:\|.*\n)+)`)
+
+	// These match the conditions in the reports of arbench vs. A confidence interval takes six rounds.
+	tooFewRounds = regexp.MustCompile(`(?m)^- seed: \d+; rounds: [0-5];`)
+	noVerdict    = regexp.MustCompile(`(?m)^- no verdict: .*`)
 )
 
 func readStudy(root fs.FS, dir, name string) (*study, error) {
@@ -39,12 +44,26 @@ func readStudy(root fs.FS, dir, name string) (*study, error) {
 	if strings.HasSuffix(s.commit, "-dirty") {
 		return nil, fmt.Errorf("%s measured uncommitted changes; commit them and run make study NAME=%s", file, name)
 	}
+	if err := checkComparisons(output); err != nil && dir == outputDir {
+		return nil, fmt.Errorf("%s: %w", file, err)
+	}
 
 	s.tables = parseTables(output)
 	for _, format := range logFormats[name] {
 		s.tables = append(s.tables, format.extract(output))
 	}
 	return s, nil
+}
+
+// checkComparisons returns an error unless every comparison in the output of a study can have a verdict.
+func checkComparisons(output string) error {
+	if line := noVerdict.FindString(output); line != "" {
+		return errors.New(strings.TrimPrefix(line, "- "))
+	}
+	if tooFewRounds.MatchString(output) {
+		return errors.New("a comparison has too few rounds for a confidence interval; want at least 6")
+	}
+	return nil
 }
 
 // keepRows deletes the rows that do not have value in the named column.

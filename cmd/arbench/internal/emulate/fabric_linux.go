@@ -163,10 +163,7 @@ func (f *fabric) send(p *packet, now time.Duration) {
 
 // sendExpress lets p pass all stages without waiting or being dropped.
 func (f *fabric) sendExpress(p *packet, now time.Duration) {
-	p.due = now + f.spec.Latency
-	if f.spec.crossesSites(p.from, p.to) {
-		p.due += f.spec.Distance
-	}
+	p.due = now + f.spec.delay(p.from, p.to)
 	f.arriving.add(p)
 }
 

@@ -5,9 +5,10 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"runtime"
+	"runtime/debug"
 	"strings"
 	"syscall"
-	"time"
 
 	"github.com/ringo-ccl/ringo/internal/sys/nshost"
 )
@@ -26,19 +27,17 @@ const (
 type Network struct {
 	spec      Spec
 	hosts     []*nshost.Host // the first is that of this process
-	booted    []*nshost.Host // the other hosts and the bridge
-	tunSwitch *tunSwitch     // nil with netem
+	tunSwitch *tunSwitch
 }
 
-// Start makes this process the first of the hosts that [Hosts] names, and creates the others. It uses netem
-// if the network is ideal and the kernel has it. Otherwise it uses a switch in this process, which takes its
-// random choices from seed and calls fail if it stops working. The process must be [Isolated], and may call
-// Start only once.
+// Start makes this process the first of the hosts that [Hosts] names, and creates the others. They are connected
+// by a switch in this process, which takes its random choices from seed and calls fail if it stops working.
+// The process must be [Isolated], and may call Start only once. Start disables its garbage collector.
 func Start(spec Spec, seed uint64, fail func(error)) (*Network, error) {
 	if !Isolated() { // the following would change the real machine
 		return nil, errors.New("the process is not isolated")
 	}
-	for _, program := range []string{"ip", "tc", "nsenter"} {
+	for _, program := range []string{"ip", "nsenter"} {
 		if _, err := exec.LookPath(program); err != nil {
 			return nil, fmt.Errorf("%w; install iproute2 and util-linux", err)
 		}
@@ -59,27 +58,17 @@ func Start(spec Spec, seed uint64, fail func(error)) (*Network, error) {
 	return n, n.writeLogin()
 }
 
-// String says how the links are emulated and, if that is known, how accurate they have been so far.
-func (n *Network) String() string {
-	if n.tunSwitch == nil {
-		return "netem"
-	}
-	return n.tunSwitch.String()
-}
+// String says how accurate the links have been so far, and how TCP runs on them.
+func (n *Network) String() string { return n.tunSwitch.String() }
+
+// Record returns the totals of all packets so far.
+func (n *Network) Record() Record { return n.tunSwitch.Record() }
 
 // Close destroys the other hosts. Their processes and the switch end with this process.
 func (n *Network) Close() {
-	for _, h := range n.booted {
+	for _, h := range n.hosts[1:] {
 		h.Halt()
 	}
-}
-
-func (n *Network) boot(name string) (*nshost.Host, error) {
-	h, err := nshost.Boot(name, 0)
-	if err == nil {
-		n.booted = append(n.booted, h)
-	}
-	return h, err
 }
 
 func (n *Network) bootHosts(names []string) error {
@@ -92,7 +81,7 @@ func (n *Network) bootHosts(names []string) error {
 	n.hosts = []*nshost.Host{{Name: names[0]}}
 
 	for _, name := range names[1:] {
-		h, err := n.boot(name)
+		h, err := nshost.Boot(name, 0)
 		if err != nil {
 			return err
 		}
@@ -101,68 +90,19 @@ func (n *Network) bootHosts(names []string) error {
 	return nil
 }
 
-// connect creates the device of each host.
-func (n *Network) connect(seed uint64, fail func(error)) error {
-	if n.spec.Conditions() != "" { // netem cannot tell connections apart
-		if err := n.connectWithTUN(seed, fail); err != nil {
-			return fmt.Errorf("conditions need TUN: %w; run modprobe tun", err)
-		}
-		return nil
-	}
-
-	bridge, err := n.boot("bridge")
-	if err != nil {
-		return err
-	}
-	netemErr := runAll(bridge, "tc qdisc add dev lo root netem")
-	if netemErr == nil {
-		return n.connectWithNetem(bridge)
-	}
-
-	if err := n.connectWithTUN(seed, fail); err != nil {
-		return fmt.Errorf("neither netem (%w) nor TUN (%w) is available; run modprobe sch_netem", netemErr, err)
-	}
-	return nil
-}
-
-func (n *Network) connectWithTUN(seed uint64, fail func(error)) (err error) {
+// connect creates the device of each host, and starts the switch.
+func (n *Network) connect(seed uint64, fail func(error)) (err error) {
 	n.tunSwitch, err = newTUNSwitch(n.hosts, n.spec, seed)
 	if err != nil {
-		return err
+		return fmt.Errorf("%w; run modprobe tun, or give a container that device", err)
 	}
+
+	// The switch keeps one of the runtime's processors even while it waits. It reuses its packets, so a
+	// collection would free almost nothing, but stop it until the other threads get a CPU.
+	runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + 1)
+	debug.SetGCPercent(-1)
+
 	go func() { fail(fmt.Errorf("emulated switch: %w", n.tunSwitch.run())) }()
-	return nil
-}
-
-// connectWithNetem links each host to a bridge:
-//
-//	host: eth0 (tbf: rate) ----> bridge ----> port (netem: rate and delay) ----> host: eth0
-//
-// The sender does not use netem, which hides its queue from TCP. A whole window would then wait there, ahead
-// of the host's other connections.
-func (n *Network) connectWithNetem(bridge *nshost.Host) error {
-	if err := runAll(bridge, "ip link add name switch up type bridge mcast_snooping 0"); err != nil {
-		return err
-	}
-
-	rate := fmt.Sprintf("%.0fbit", n.spec.Gbit*1e9)
-	burst := max(maxPacket, bytesIn(100*time.Microsecond, n.spec.Gbit)) // makes up for a late timer
-	for i, h := range n.hosts {
-		port := fmt.Sprint("port", i)
-		err := runAll(h,
-			fmt.Sprintf("ip link add %s type veth peer name %s netns %d", device, port, bridge.PID()),
-			fmt.Sprintf("tc qdisc add dev %s root tbf rate %s burst %d limit %d", device, rate, burst, queuePackets*mtu))
-		if err != nil {
-			return err
-		}
-
-		err = runAll(bridge,
-			fmt.Sprintf("ip link set %s mtu %d master switch up", port, mtu),
-			fmt.Sprintf("tc qdisc add dev %s root netem rate %s delay %dus limit %d", port, rate, n.spec.Latency.Microseconds(), queuePackets))
-		if err != nil {
-			return err
-		}
-	}
 	return nil
 }
 

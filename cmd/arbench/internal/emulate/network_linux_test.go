@@ -34,10 +34,7 @@ func TestMain(m *testing.M) {
 // isolatedTest returns a command that runs t in an isolated process.
 func isolatedTest(t *testing.T) *exec.Cmd {
 	testenv.Long(t)
-	if !testenv.Required("netem") {
-		const probe = "tc qdisc add dev lo root netem || ip tuntap add mode tun"
-		testenv.Need(t, "hosts", exec.Command("unshare", "-rnpf", "--mount-proc", "sh", "-c", probe).Run)
-	}
+	testenv.Need(t, "hosts", exec.Command("unshare", "-rnpf", "--mount-proc", "ip", "tuntap", "add", "mode", "tun").Run)
 
 	timeout := testenv.HangTimeout.String()
 	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.v", "-test.run", "^"+t.Name()+"$", "-test.timeout", timeout)
@@ -74,9 +71,6 @@ func TestNetwork(t *testing.T) {
 	}
 
 	n := start(t, ideal)
-	if testenv.Required("netem") {
-		require.Equal(t, "netem", n.String())
-	}
 	for _, host := range Hosts(3) {
 		out, err := exec.Command(Login, "-x", host, "uname", "-n").CombinedOutput()
 		require.NoError(t, err, "%s", out)
@@ -86,21 +80,40 @@ func TestNetwork(t *testing.T) {
 	download(t, n, 0) // resolves the addresses
 	const transfer = 300 * time.Millisecond
 	want := 4*ideal.Latency + transfer // three delays for the handshake
+	before := n.Record()
 	took := download(t, n, bytesIn(transfer, ideal.Gbit))
 	t.Logf("%v: %v, ideally %v", n, took, want)
 	assert.GreaterOrEqual(t, took, want)
 	assert.Less(t, took, testenv.TimeLimit(2*want))
+
+	r := n.Record().Since(before)
+	assert.InEpsilon(t, transfer, r.Transmission, 0.5)
+	assert.Equal(t, time.Duration(r.Packets)*ideal.Latency, r.Delay)
+	assert.GreaterOrEqual(t, r.Active, transfer)
+	assert.Less(t, r.MeanLateness(), testenv.TimeLimit(time.Millisecond))
 }
 
-// needTUN skips t unless the switch in user space can run.
-func needTUN(t *testing.T) {
-	testenv.Need(t, "hosts", exec.Command("unshare", "-rn", "ip", "tuntap", "add", "mode", "tun").Run)
+// TestOverload emulates a network that no machine can carry: a packet takes nanoseconds on it.
+func TestOverload(t *testing.T) {
+	if !Isolated() {
+		runIsolated(t)
+		return
+	}
+
+	spec := Spec{Hosts: 2, Gbit: MaxGbit}
+	n := start(t, spec)
+	download(t, n, 4<<20)
+
+	r := n.Record()
+	assert.Positive(t, r.CPU)
+	assert.Positive(t, r.Lateness)
+	assert.Greater(t, spec.Strain(r), 1.0)
+	assert.Less(t, spec.Feasible(r).Gbit, 100.0)
 }
 
 // TestLimitedConnectionBetweenSites checks that the switch applies the conditions to real connections.
 func TestLimitedConnectionBetweenSites(t *testing.T) {
 	if !Isolated() {
-		needTUN(t)
 		runIsolated(t)
 		return
 	}
@@ -118,7 +131,6 @@ func TestLimitedConnectionBetweenSites(t *testing.T) {
 // TestLoss checks that an unmodified TCP repairs the loss of single packets.
 func TestLoss(t *testing.T) {
 	if !Isolated() {
-		needTUN(t)
 		runIsolated(t)
 		return
 	}
@@ -126,9 +138,8 @@ func TestLoss(t *testing.T) {
 	n := start(t, Spec{Hosts: 2, Gbit: 1, Loss: 0.02})
 	const packets = 1000
 	download(t, n, packets*mtu)
-	assert.Positive(t, n.tunSwitch.dropped.Load())
-	assert.Greater(t, n.tunSwitch.delivered.Load(), int64(packets))
-	assert.Regexp(t, `it dropped \d+ of \d+; TCP with cubic`, n.String())
+	assert.Greater(t, n.Record().Packets, int64(packets))
+	assert.Regexp(t, `; [1-9]\d* of \d+ were dropped; TCP with cubic`, n.String())
 
 	routes, err := exec.Command("ip", "route").Output()
 	require.NoError(t, err)

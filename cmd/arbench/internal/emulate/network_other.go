@@ -23,5 +23,8 @@ func Start(Spec, uint64, func(error)) (*Network, error) { return nil, errNotLinu
 
 func (*Network) String() string { return "" }
 
+// Record returns the zero value.
+func (*Network) Record() Record { return Record{} }
+
 // Close does nothing.
 func (*Network) Close() {}

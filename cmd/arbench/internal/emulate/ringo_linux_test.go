@@ -36,7 +36,6 @@ func testAddsConnections(t *testing.T, encrypted bool) {
 		runRanks(t, limitedConnections.Hosts, fmt.Sprint("RINGO_PLAINTEXT=", !encrypted))
 	default:
 		t.Parallel()
-		needTUN(t)
 		runIsolated(t)
 	}
 }

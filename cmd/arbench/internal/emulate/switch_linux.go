@@ -2,11 +2,9 @@ package emulate
 
 import (
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"math/rand/v2"
-	"runtime"
-	"sync/atomic"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -15,7 +13,7 @@ import (
 )
 
 // A tunSwitch passes packets between the TUN devices of the hosts at the times that its fabric computes.
-// Only String may be called concurrently with run.
+// Only String and Record may be called concurrently with run.
 type tunSwitch struct {
 	devices []unix.PollFd // by host
 	fabric  *fabric
@@ -25,9 +23,9 @@ type tunSwitch struct {
 	offloads   int // of the devices
 	packetSize int // the most that a device returns at once
 
-	delivered atomic.Int64 // packets
-	lateness  atomic.Int64 // of all those packets, in nanoseconds
-	dropped   atomic.Int64 // packets
+	mu      sync.Mutex
+	totals  Record // without the CPU time
+	dropped int64  // packets
 }
 
 func newTUNSwitch(hosts []*nshost.Host, spec Spec, seed uint64) (*tunSwitch, error) {
@@ -64,12 +62,12 @@ func (s *tunSwitch) addDevice() error {
 }
 
 func (s *tunSwitch) String() string {
-	delivered, dropped := s.delivered.Load(), s.dropped.Load()
-	mean := time.Duration(s.lateness.Load() / max(delivered, 1))
-	text := fmt.Sprintf("user-space switch, whose packets were %v late on average", mean.Round(time.Microsecond))
+	s.mu.Lock()
+	defer s.mu.Unlock()
 
+	text := fmt.Sprintf("packets were %v late on average", s.totals.MeanLateness().Round(time.Microsecond))
 	if s.fabric.spec.dropsPackets() {
-		text += fmt.Sprintf("; it dropped %d of %d", dropped, delivered+dropped)
+		text += fmt.Sprintf("; %d of %d were dropped", s.dropped, s.totals.Packets+s.dropped)
 	}
 	if algorithm := s.fabric.spec.congestionControl(); algorithm != "" {
 		text += "; TCP with " + algorithm
@@ -77,22 +75,38 @@ func (s *tunSwitch) String() string {
 	return text
 }
 
+// Record returns the totals so far. The CPU time is that of the process, which should do little else.
+func (s *tunSwitch) Record() Record {
+	s.mu.Lock()
+	r := s.totals
+	s.mu.Unlock()
+
+	var cpu unix.Timespec
+	_ = unix.ClockGettime(unix.CLOCK_PROCESS_CPUTIME_ID, &cpu) // fails only for an unknown clock
+	r.CPU = time.Duration(cpu.Nano())
+	return r
+}
+
 // run forwards packets until a device fails.
 func (s *tunSwitch) run() error {
-	// The switch must preempt spinning ranks. Without the privilege it is less punctual, which String shows.
-	runtime.LockOSThread()
-	_ = unix.SchedSetAttr(0, &unix.SchedAttr{Policy: unix.SCHED_FIFO, Priority: 1, Flags: unix.SCHED_FLAG_RESET_ON_FORK}, 0)
-
+	var priority realTimePriority
+	previous := time.Since(s.start)
 	for {
+		priority.follow()
 		next, err := s.deliver()
 		if err != nil {
 			return err
 		}
 
-		timeout := unix.NsecToTimespec(int64(max(next-time.Since(s.start), 0)))
-		if _, err := unix.Ppoll(s.devices, &timeout, nil); err != nil && !errors.Is(err, unix.EINTR) {
+		if err := rawPoll(s.devices, max(next-time.Since(s.start), 0)); err != nil {
 			return fmt.Errorf("poll: %w", err)
 		}
+
+		now := time.Since(s.start)
+		if carriedPackets := next != never; carriedPackets {
+			s.countActivity(now - previous)
+		}
+		previous = now
 
 		// One packet per host, so that a burst does not hold up the deliveries.
 		for host, d := range s.devices {
@@ -115,19 +129,37 @@ func (s *tunSwitch) deliver() (time.Duration, error) {
 			return retry, nil
 		}
 
-		if _, err := unix.Write(int(s.devices[p.to].Fd), p.data); err != nil {
+		if _, err := rawTransfer(unix.SYS_WRITE, s.devices[p.to].Fd, p.data); err != nil {
 			return 0, fmt.Errorf("write to host %d: %w", p.to+1, err)
 		}
-		s.delivered.Add(1)
-		s.lateness.Add(int64(now - p.due))
+		s.countDelivery(p, now)
 		s.free = append(s.free, p)
 	}
+}
+
+// countActivity records a period in which packets were on their way.
+func (s *tunSwitch) countActivity(period time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.totals.Active += period
+}
+
+// countDelivery records that p was delivered now.
+func (s *tunSwitch) countDelivery(p *packet, now time.Duration) {
+	spec := &s.fabric.spec
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.totals.Packets++
+	s.totals.Delay += spec.delay(p.from, p.to)
+	s.totals.Transmission += spec.transmission(len(p.data))
+	s.totals.Lateness += now - p.due
 }
 
 // accept reads a packet from a host whose device is readable.
 func (s *tunSwitch) accept(host int) error {
 	p := s.newPacket()
-	n, err := unix.Read(int(s.devices[host].Fd), p.data[:s.packetSize])
+	n, err := rawTransfer(unix.SYS_READ, s.devices[host].Fd, p.data[:s.packetSize])
 	if err != nil {
 		return fmt.Errorf("read from host %d: %w", host+1, err)
 	}
@@ -149,8 +181,11 @@ func (s *tunSwitch) accept(host int) error {
 }
 
 func (s *tunSwitch) drop(p *packet) {
-	s.dropped.Add(1)
 	s.free = append(s.free, p)
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.dropped++
 }
 
 func (s *tunSwitch) newPacket() *packet {

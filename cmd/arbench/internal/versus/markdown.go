@@ -23,6 +23,9 @@ func (r *Results) WriteMarkdown(out io.Writer) error {
 	tables := r.tables()
 
 	fmt.Fprint(w, "## Summary\n")
+	if reason := r.describeOverloads(); reason != "" {
+		fmt.Fprintf(w, "\n**No verdict:** %s\n", reason)
+	}
 	summarized := slices.DeleteFunc(slices.Clone(tables), func(t table) bool { return t.Summary.Cells == 0 })
 	if len(summarized) > 0 {
 		writeOverview(w, summarized)
@@ -243,7 +246,7 @@ func (columns cellColumns) header() []string {
 // row describes c and the peer configuration that has the lowest ratio.
 func (columns cellColumns) row(c cell) []string {
 	comparison := blanks(len(ratioColumns) + 1)
-	if c.hasRatio() {
+	if len(c.Ratios) > 0 {
 		comparison = append(c.Ratios[0].columns(), c.Verdict)
 	}
 
@@ -259,13 +262,13 @@ func (columns cellColumns) row(c cell) []string {
 
 // writeLibraries writes the lower bound, the result of every configuration, and the placement that they share.
 func (t table) writeLibraries(w io.Writer) {
-	writeHeader(w, "case", "library", "median", "fastest and slowest call", "time relative to Ringo")
+	writeHeader(w, "case", "library", "median", "fastest and slowest call", "time relative to Ringo", "share of the lower bound")
 	for _, c := range t.Cells {
 		if c.Time == 0 { // the conditions list the failure
 			continue
 		}
 		if c.LowerBound > 0 {
-			writeRow(w, c.String(), "*"+boundLabel+"*", formatDuration(c.LowerBound), "-", formatFactor(c.LowerBound/c.Time))
+			writeRow(w, c.String(), "*"+boundLabel+"*", formatDuration(c.LowerBound), "-", formatFactor(c.LowerBound/c.Time), "-")
 		}
 		for _, q := range c.entries() {
 			calls := fmt.Sprintf("%+.1f%% to %+.1f%%", 100*(q.Spread.Fastest/q.Time-1), 100*(q.Spread.Slowest/q.Time-1))
@@ -273,7 +276,7 @@ func (t table) writeLibraries(w io.Writer) {
 			if q.hasInterval() {
 				relative += " (" + q.interval() + ")"
 			}
-			writeRow(w, c.String(), q.Peer, formatDuration(q.Time), calls, relative)
+			writeRow(w, c.String(), q.Peer, formatDuration(q.Time), calls, relative, q.Share.String())
 		}
 	}
 
@@ -295,6 +298,16 @@ func (q ratio) interval() string {
 		return "-"
 	}
 	return fmt.Sprintf("%.2f–%.2f", q.Low, q.High)
+}
+
+func (s share) String() string {
+	switch {
+	case s.Median == 0:
+		return "-"
+	case s.High == 0:
+		return fmt.Sprintf("%.1f%%", 100*s.Median)
+	}
+	return fmt.Sprintf("%.1f%% (%.1f–%.1f)", 100*s.Median, 100*s.Low, 100*s.High)
 }
 
 func formatSize(k workload.Case) string {

@@ -18,8 +18,22 @@ const boundLabel = "lower bound"
 
 // Network describes the links between the hosts. The zero value stands for a comparison on this host.
 type Network struct {
-	emulate.Spec              // of real hosts, only their number and perhaps their links are known
-	Emulator     fmt.Stringer // nil for real hosts
+	emulate.Spec          // of real hosts, only their number and perhaps their links are known
+	Emulator     Emulator // nil for real hosts
+}
+
+// An Emulator carries the packets between emulated hosts. [emulate.Network] implements it.
+type Emulator interface {
+	fmt.Stringer
+	Record() emulate.Record
+}
+
+// record returns the totals of the emulator. They are zero for real hosts.
+func (n Network) record() emulate.Record {
+	if n.Emulator == nil {
+		return emulate.Record{}
+	}
+	return n.Emulator.Record()
 }
 
 // String returns a short description, which is empty for the zero value.
@@ -48,12 +62,69 @@ func (n Network) emulationFlags() string {
 	return n.Flags()
 }
 
-// details is like String, but also says how the network is emulated.
+// details is like String, but also says how well the network is emulated.
 func (n Network) details() string {
 	if n.Emulator == nil {
 		return n.String()
 	}
 	return fmt.Sprintf("%v; %v", n, n.Emulator)
+}
+
+// An overload is a case in which the machine did not carry the emulated network.
+type overload struct {
+	contender string         // that strained the machine most
+	traffic   emulate.Record // of its typical round
+}
+
+// findOverload returns the overload of k in job, or nil. Like a time, the strain of a contender is the median of its
+// rounds, so one disturbed round does not count.
+func (n Network) findOverload(job []*contender, k workload.Case) *overload {
+	byStrain := func(a, b emulate.Record) int { return cmp.Compare(n.Strain(a), n.Strain(b)) }
+
+	var worst overload
+	for _, c := range job {
+		rounds := slices.SortedFunc(slices.Values(c.traffic[k]), byStrain)
+		if len(rounds) == 0 {
+			continue
+		}
+		if typical := rounds[len(rounds)/2]; byStrain(typical, worst.traffic) > 0 {
+			worst = overload{c.String(), typical}
+		}
+	}
+
+	if n.Strain(worst.traffic) <= 1 {
+		return nil
+	}
+	return &worst
+}
+
+// describeOverloads says which cases have no verdict, and on which network all would have one. It is empty
+// unless the machine failed to carry an emulated network.
+func (r *Results) describeOverloads() string {
+	var overloaded []cell
+	for _, t := range r.tables() {
+		for _, c := range t.Cells {
+			if c.overload != nil {
+				overloaded = append(overloaded, c)
+			}
+		}
+	}
+	if len(overloaded) == 0 {
+		return ""
+	}
+
+	feasible := func(c cell) emulate.Spec { return r.config.Network.Feasible(c.overload.traffic) }
+	worst := slices.MinFunc(overloaded, func(a, b cell) int { return cmp.Compare(feasible(a).Gbit, feasible(b).Gbit) })
+	cases := worst.String()
+	if others := len(overloaded) - 1; others > 0 {
+		cases += fmt.Sprintf(" and %d more", others)
+	}
+
+	traffic := worst.overload.traffic
+	return fmt.Sprintf("this machine could not carry the network in %s. With %s, the switch took %.0f%% of a CPU, and its "+
+		"packets were %v late. It can carry about %g Gbit/s, so try %s. Small calls may only need a longer --latency.",
+		cases, worst.overload.contender, 100*traffic.Load(), traffic.MeanLateness().Round(time.Microsecond),
+		feasible(worst).Gbit, feasible(worst).Flags())
 }
 
 // lowerBound returns the microseconds that k takes with any algorithm if all ranks start together, or 0 if

@@ -66,7 +66,78 @@ func withConditions(t *testing.T, conditions string) Config {
 	require.NoError(t, err)
 	spec.Gbit = fourHosts.Network.Gbit
 	spec.Latency = fourHosts.Network.Latency
-	return Config{Options: fourHosts.Options, Network: Network{Spec: spec, Emulator: new(strings.Builder)}}
+	return Config{Options: fourHosts.Options, Network: Network{Spec: spec, Emulator: new(fakeEmulator)}}
+}
+
+// A fakeEmulator takes the same CPU time for each measurement.
+type fakeEmulator struct {
+	cost   time.Duration
+	totals emulate.Record
+}
+
+func (*fakeEmulator) String() string { return "fake" }
+
+// Record adds one second in which four links are busy.
+func (e *fakeEmulator) Record() emulate.Record {
+	e.totals.Packets += 1000
+	e.totals.Transmission += 4 * time.Second
+	e.totals.Active += time.Second
+	e.totals.CPU += e.cost
+	return e.totals
+}
+
+func TestNoVerdictOnOverloadedMachine(t *testing.T) {
+	compare := func(cost time.Duration) *Results {
+		config := configOf(fake(ringo, goodReply), fake("peer", slowReply))
+		config.Rounds = 6
+		config.Restart = 6
+		config.Network = Network{Spec: fourHosts.Network.Spec, Emulator: &fakeEmulator{cost: cost}}
+		r, err := Run(t.Context(), config)
+		require.NoError(t, err)
+		return r
+	}
+
+	report := markdown(t, compare(100*time.Millisecond))
+	assert.Contains(t, report, "| 3.00 | 3.00–3.00 | ahead |")
+	assert.NotContains(t, strings.ToLower(report), "no verdict")
+
+	r := compare(900 * time.Millisecond)
+	report = markdown(t, r)
+	assert.Regexp(t, `No verdict:\*\* .* allreduce:1M and 1 more\. .* 90% of a CPU.* try --emulate 4 --gbit [12]\.\d --latency 7us\.`, report)
+	assert.Contains(t, report, "| allreduce:1M | 2 | 6 | peer x | - | - | none |")
+	assert.NotContains(t, report, "3.00")
+
+	plot := func(w io.Writer) error { return r.Plot(w, "svg") }
+	for _, write := range []func(io.Writer) error{r.WriteCSV, r.WriteJSON, plot} {
+		var output strings.Builder
+		require.NoError(t, write(&output))
+		assert.Contains(t, output.String(), "could not carry")
+		assert.NotContains(t, output.String(), `"ratio"`)
+	}
+}
+
+// TestOverloadOfTypicalRound checks that any library can overload the machine, but a single round cannot.
+func TestOverloadOfTypicalRound(t *testing.T) {
+	punctual := emulate.Record{Packets: 1, Transmission: time.Millisecond, Active: time.Millisecond}
+	late := punctual
+	late.Lateness = time.Millisecond
+
+	own, peer := timed(ringo), timed("peer")
+	job := []*contender{own, peer}
+	own.traffic[reduceCase] = []emulate.Record{punctual, late, punctual}
+	assert.Nil(t, fourHosts.Network.findOverload(job, reduceCase))
+
+	peer.traffic[reduceCase] = []emulate.Record{late, punctual, late}
+	assert.Equal(t, &overload{"peer x", late}, fourHosts.Network.findOverload(job, reduceCase))
+	assert.Nil(t, fourHosts.Network.findOverload(job, scanCase))
+}
+
+func TestShareOfLowerBound(t *testing.T) {
+	own := timed(ringo, 100, 125, 125, 200, 200, 250)
+	peer := timed("peer", 400, 400, 400, 400, 400)
+	c := view{bound: 100}.compare([]*contender{own, peer}, own, reduceCase)
+	assert.Equal(t, "65.0% (40.0–100.0)", c.Share.String())
+	assert.Equal(t, "25.0%", c.Ratios[0].Share.String(), "five rounds give no interval")
 }
 
 func TestReportsRecordConditions(t *testing.T) {
@@ -90,9 +161,9 @@ func TestReportShowsBoundAndSpread(t *testing.T) {
 	report := markdown(t, r)
 	assert.Contains(t, report, "- network: 4 hosts, assuming 8 Gbit/s, 7µs one way\n")
 	assert.Contains(t, report, `
-| allreduce:1M | *lower bound* | 1.58 ms | - | 0.79 |
-| allreduce:1M | Ringo | 2.00 ms | -5.0% to +10.0% | - |
-| allreduce:1M | mpich x | 3.00 ms | -1.0% to +2.0% | 1.50 |
+| allreduce:1M | *lower bound* | 1.58 ms | - | 0.79 | - |
+| allreduce:1M | Ringo | 2.00 ms | -5.0% to +10.0% | - | 79.0% |
+| allreduce:1M | mpich x | 3.00 ms | -1.0% to +2.0% | 1.50 | 52.7% |
 `)
 
 	var image strings.Builder

@@ -31,7 +31,7 @@ func (r *Results) Plot(w io.Writer, format string) error {
 	cases := slices.DeleteFunc(slices.Clone(r.config.Cases), func(k workload.Case) bool { return k.Data != data })
 	all := findDistances(r.samples())
 	p := figure.NewLogLog("message size (bytes)", "time (µs), median of rounds")
-	p.Title.Text = fmt.Sprintf("%s, %s data\n%s\n%v", cases[0].Operation, data, r.description(), r.config.Network)
+	p.Title.Text = fmt.Sprintf("%s, %s data\n%s\n%v", cases[0].Operation, data, r.description(), r.networkTitle())
 	labels := append(r.labels(), boundLabel)
 
 	empty := true
@@ -67,6 +67,15 @@ func (r *Results) Plot(w io.Writer, format string) error {
 		return errNoResults
 	}
 	return figure.Write(w, p, figure.Height, format)
+}
+
+// networkTitle describes the network in the title of a plot.
+func (r *Results) networkTitle() string {
+	title := r.config.Network.String()
+	if r.describeOverloads() != "" {
+		title += "\nno verdict: the machine could not carry this network"
+	}
+	return title
 }
 
 // label names the curve that c contributes to. Each of Ringo's memory kinds has its own.
@@ -152,7 +161,7 @@ func (r *Results) plotBars(w io.Writer, format string, t table) error {
 
 	unit, length := timeUnit(c.Time)
 	p := plot.New()
-	p.Title.Text = fmt.Sprintf("%v, %s, %d ranks\n%v", c.Case, r.config.Options.Type, t.Ranks, r.config.Network)
+	p.Title.Text = fmt.Sprintf("%v, %s, %d ranks\n%v", c.Case, r.config.Options.Type, t.Ranks, r.networkTitle())
 	p.X.Label.Text = fmt.Sprintf("time (%s): median, with the fastest and the slowest call; lower is better", unit)
 
 	names := make([]string, len(entries))

@@ -90,6 +90,9 @@ func (r *Results) writeNotes(w io.Writer, prefix string) {
 	if flags := r.config.Network.emulationFlags(); flags != "" {
 		fmt.Fprintf(w, "%semulated with: %s\n", prefix, flags)
 	}
+	if reason := r.describeOverloads(); reason != "" {
+		fmt.Fprintf(w, "%sno verdict: %s\n", prefix, reason)
+	}
 	fmt.Fprintf(w, "%smeasured: %s\n", prefix, r.description())
 	fmt.Fprintf(w, "%sseed: %d; rounds: %d; duration: %.0f s\n", prefix, r.config.Seed, r.round, r.elapsed.Seconds())
 	fmt.Fprintf(w, "%sbinding: %s\n", prefix, r.describeBindings())
@@ -131,6 +134,7 @@ func (r *Results) WriteJSON(w io.Writer) error {
 		Machine  string            `json:"machine"`
 		Network  string            `json:"network,omitempty"`
 		Emulated string            `json:"emulated_with,omitempty"`
+		Overload string            `json:"no_verdict,omitempty"`
 		Seed     uint64            `json:"seed"`
 		Rounds   int               `json:"rounds"`
 		Versions map[string]string `json:"versions"`
@@ -142,6 +146,7 @@ func (r *Results) WriteJSON(w io.Writer) error {
 		Machine:  describeMachine(),
 		Network:  r.config.Network.details(),
 		Emulated: r.config.Network.emulationFlags(),
+		Overload: r.describeOverloads(),
 		Seed:     r.config.Seed,
 		Rounds:   r.round,
 		Versions: r.versions(),

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ringo-ccl/ringo/cmd/arbench/internal/emulate"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 )
 
@@ -104,6 +105,7 @@ type contender struct {
 	placement     placement
 	version       string
 	samples       map[workload.Case]map[int]workload.Result // by round
+	traffic       map[workload.Case][]emulate.Record        // during each sample
 	startFailures int
 	caseFailures  map[workload.Case]int
 	failures      []string
@@ -113,6 +115,7 @@ func newContender(c Command) *contender {
 	return &contender{
 		Command:      c,
 		samples:      map[workload.Case]map[int]workload.Result{},
+		traffic:      map[workload.Case][]emulate.Record{},
 		caseFailures: map[workload.Case]int{},
 	}
 }
@@ -309,7 +312,9 @@ func (r *Results) measure(ctx context.Context, c *contender, k workload.Case) {
 
 	limited, cancel := r.withLimit(ctx)
 	defer cancel()
+	before := r.config.Network.record()
 	result, err := c.running.measure(limited, k)
+	traffic := r.config.Network.record().Since(before)
 	if err == nil && result.Wrong != 0 {
 		err = fmt.Errorf("%d wrong elements", result.Wrong)
 	}
@@ -324,6 +329,7 @@ func (r *Results) measure(ctx context.Context, c *contender, k workload.Case) {
 		c.samples[k] = map[int]workload.Result{}
 	}
 	c.samples[k][r.round] = result
+	c.traffic[k] = append(c.traffic[k], traffic)
 }
 
 // fail records a failure unless the comparison was interrupted.

@@ -158,8 +158,13 @@ func (r *Results) table(job []*contender, own *contender, data workload.Data, v 
 		if k.Data != data {
 			continue
 		}
+
+		v.bound = r.config.lowerBound(own.job, k)
 		c := v.compare(job, own, k)
-		c.LowerBound = r.config.lowerBound(own.job, k)
+		if reason := r.config.Network.findOverload(job, k); reason != nil {
+			c.withhold(reason)
+		}
+
 		t.Cells = append(t.Cells, c)
 		if reportedAlone := slices.Contains(r.config.Selected, k); !reportedAlone {
 			summarized = append(summarized, c)

@@ -16,6 +16,7 @@ const (
 	ahead     = "ahead"
 	behind    = "behind"
 	undecided = "undecided"
+	noVerdict = "none" // the machine did not carry the emulated network
 )
 
 // A callRange is the range of single calls over all rounds, in microseconds. It omits the slowest 1% of the
@@ -25,12 +26,21 @@ type callRange struct {
 	Slowest float64 `json:"slowest_us"`
 }
 
+// A share is the lower bound divided by a time, as the median over rounds. It is zero without a bound.
+type share struct {
+	Median float64 `json:"median"`
+	// Low and High bound its confidence interval. They are 0 if there are too few rounds.
+	Low  float64 `json:"low,omitempty"`
+	High float64 `json:"high,omitempty"`
+}
+
 // A ratio compares one peer configuration with Ringo in one case.
 type ratio struct {
 	Peer   string    `json:"peer"`
 	Time   float64   `json:"peer_us"`
 	Spread callRange `json:"peer_spread"`
-	Median float64   `json:"ratio"` // over rounds, of the peer's time divided by Ringo's
+	Share  share     `json:"peer_share,omitzero"`
+	Median float64   `json:"ratio,omitempty"` // over rounds, of the peer's time divided by Ringo's
 	// Low and High bound a distribution-free confidence interval for Median. They are 0 if there are
 	// too few rounds.
 	Low    float64 `json:"low,omitempty"`
@@ -47,16 +57,30 @@ type cell struct {
 	Time       float64   `json:"ringo_us"`
 	Spread     callRange `json:"ringo_spread"`
 	LowerBound float64   `json:"lower_bound_us,omitempty"`
+	Share      share     `json:"ringo_share,omitzero"`
 	Speedup    float64   `json:"speedup,omitempty"` // the baseline's time divided by Ringo's
 	Verdict    string    `json:"verdict"`
 	Ratios     []ratio   `json:"ratios"` // lowest first; the first is the ratio of the cell
+
+	overload *overload // nil unless the verdict is noVerdict
 }
 
-func (c cell) hasRatio() bool { return len(c.Ratios) > 0 }
+func (c cell) hasRatio() bool { return len(c.Ratios) > 0 && c.overload == nil }
+
+// withhold removes every comparison from c, and keeps only the times.
+func (c *cell) withhold(reason *overload) {
+	c.overload = reason
+	c.Verdict = noVerdict
+	c.Share = share{}
+	c.Speedup = 0
+	for i, q := range c.Ratios {
+		c.Ratios[i] = ratio{Peer: q.Peer, Time: q.Time, Spread: q.Spread, Rounds: q.Rounds}
+	}
+}
 
 // entries returns the results of Ringo and of every peer configuration.
 func (c cell) entries() []ratio {
-	own := ratio{Peer: "Ringo", Time: c.Time, Spread: c.Spread}
+	own := ratio{Peer: "Ringo", Time: c.Time, Spread: c.Spread, Share: c.Share}
 	return append([]ratio{own}, c.Ratios...)
 }
 
@@ -65,6 +89,7 @@ type view struct {
 	mode     bench.Mode
 	distance distance
 	all      distances
+	bound    float64 // the lower bound of the case in microseconds, or 0
 }
 
 // times returns the statistic by which the samples of k are compared, by round.
@@ -100,6 +125,23 @@ func (v view) spread(c *contender, k workload.Case) callRange {
 	return s
 }
 
+// share returns c's share of the lower bound.
+func (v view) share(c *contender, k workload.Case) share {
+	var values []float64
+	for _, time := range v.times(c, k) {
+		values = append(values, v.bound/time)
+	}
+	if len(values) == 0 || v.bound == 0 {
+		return share{}
+	}
+
+	e := stats.Summarize(values)
+	if !e.Confident {
+		return share{Median: e.Median}
+	}
+	return share{e.Median, e.Low, e.High}
+}
+
 // ratio pairs the samples of peer and own by round. It reports false if there is no pair, or if
 // their placements differ.
 func (v view) ratio(peer, own *contender, k workload.Case) (ratio, bool) {
@@ -115,7 +157,14 @@ func (v view) ratio(peer, own *contender, k workload.Case) (ratio, bool) {
 	}
 
 	e := stats.Summarize(values)
-	q := ratio{Peer: peer.String(), Time: v.median(peer, k), Spread: v.spread(peer, k), Median: e.Median, Rounds: len(values)}
+	q := ratio{
+		Peer:   peer.String(),
+		Time:   v.median(peer, k),
+		Spread: v.spread(peer, k),
+		Share:  v.share(peer, k),
+		Median: e.Median,
+		Rounds: len(values),
+	}
 	if e.Confident {
 		q.Low, q.High = e.Low, e.High
 	}
@@ -130,7 +179,7 @@ func (v view) ratio(peer, own *contender, k workload.Case) (ratio, bool) {
 
 // compare judges own against the other contenders of job.
 func (v view) compare(job []*contender, own *contender, k workload.Case) cell {
-	c := cell{Case: k, Time: v.median(own, k), Spread: v.spread(own, k)}
+	c := cell{Case: k, Time: v.median(own, k), Spread: v.spread(own, k), LowerBound: v.bound, Share: v.share(own, k)}
 	var peers []*contender // that support k
 	for _, other := range job {
 		switch {

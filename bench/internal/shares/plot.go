@@ -1,0 +1,105 @@
+package main
+
+import (
+	"fmt"
+	"image/color"
+	"io"
+
+	"gonum.org/v1/plot"
+	"gonum.org/v1/plot/plotter"
+	"gonum.org/v1/plot/plotutil"
+	"gonum.org/v1/plot/text"
+	"gonum.org/v1/plot/vg"
+
+	"github.com/ringo-ccl/ringo/internal/report/figure"
+)
+
+// Lengths on the x axis, on which the centers of the networks are 1 apart.
+const (
+	barWidth    = 0.12
+	legendWidth = 1.05
+)
+
+// draw writes a group of bars for each network, in format "svg" or "png".
+func draw(w io.Writer, format string, networks []network) error {
+	p := plot.New()
+	p.Title.Text = "AllReduce on emulated networks: median and 95% confidence interval; higher is better"
+	p.Y.Label.Text = "share of the lower bound (%)"
+	p.Legend.Top = true
+	p.Legend.TextStyle.Font.Size = 11
+	p.Legend.Padding = vg.Points(4)
+
+	var names []string
+	for group, n := range networks {
+		names = append(names, n.name)
+		for i, s := range allSeries {
+			offset := float64(i) - float64(len(allSeries)-1)/2
+			bar, err := addBar(p, float64(group)+offset*barWidth, n.results[i].Share, s.fill())
+			if err != nil {
+				return err
+			}
+			if group == 0 {
+				p.Legend.Add(s.label, bar)
+			}
+		}
+	}
+
+	p.NominalX(names...)
+	p.X.Min = -0.5
+	p.X.Max = float64(len(networks)) - 0.5 + legendWidth
+	p.Y.Max = 105 // leaves room for a label
+	p.Y.Tick.Marker = plot.TickerFunc(percentTicks)
+	return figure.Write(w, p, 4*vg.Inch, format)
+}
+
+// addBar draws a share at x, with its interval and its value.
+func addBar(p *plot.Plot, x float64, s share, fill color.Color) (*plotter.Polygon, error) {
+	median, low, high := 100*s.Median, 100*s.Low, 100*s.High
+	left, right := x-barWidth/2, x+barWidth/2
+
+	bar, err := plotter.NewPolygon(plotter.XYs{{X: left}, {X: left, Y: median}, {X: right, Y: median}, {X: right}})
+	if err != nil {
+		return nil, err
+	}
+	bar.Color = fill
+	bar.LineStyle.Color = color.White
+
+	whisker, err := plotter.NewYErrorBars(plotutil.ErrorPoints{
+		XYs:     plotter.XYs{{X: x, Y: median}},
+		YErrors: plotter.YErrors{{Low: median - low, High: high - median}},
+	})
+	if err != nil {
+		return nil, err
+	}
+
+	value, err := plotter.NewLabels(plotter.XYLabels{
+		XYs:    plotter.XYs{{X: x, Y: high}},
+		Labels: []string{fmt.Sprintf("%.0f", median)},
+	})
+	if err != nil {
+		return nil, err
+	}
+	value.Offset.Y = vg.Points(3)
+	value.TextStyle[0].XAlign = text.XCenter
+	value.TextStyle[0].Font.Variant = "Sans"
+
+	p.Add(bar, whisker, value)
+	return bar, nil
+}
+
+// fill returns the color of the bars of s.
+func (s series) fill() color.Color {
+	c := color.NRGBAModel.Convert(figure.Color(s.color)).(color.NRGBA)
+	if s.pale {
+		c.A = 0x70
+	}
+	return c
+}
+
+func percentTicks(_, _ float64) []plot.Tick {
+	var ticks []plot.Tick
+	for percent := 0; percent <= 100; percent += 25 {
+		ticks = append(ticks, plot.Tick{Value: float64(percent), Label: fmt.Sprint(percent)})
+	}
+	return ticks
+}

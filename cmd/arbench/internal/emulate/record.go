@@ -1,0 +1,120 @@
+package emulate
+
+import (
+	"math"
+	"runtime"
+	"time"
+)
+
+// The limits within which the machine counts as carrying a network; see docs/adr/testing.md.
+const (
+	// maxLateness limits the lateness of the packets, as a share of their delay and transmission.
+	maxLateness = 0.25
+	// maxLoad limits the switch's share of a CPU while all links are busy, and hide its work.
+	maxLoad = 0.6
+	// maxExposedLoad limits that share while the packets are only under way, and its work adds to their delay.
+	maxExposedLoad = 0.2
+
+	// headroom is the factor by which [Spec.Feasible] stays within those limits. A slower network costs more
+	// per byte, because the switch sleeps between its packets.
+	headroom = 2
+)
+
+// A Record holds the totals of the switch over some period.
+type Record struct {
+	Packets int64 // that it delivered
+
+	// The sums over those packets.
+	Delay        time.Duration // between their hosts
+	Transmission time.Duration // for which they occupied the sender's link
+	Lateness     time.Duration // because the switch was waiting for a CPU, or busy with other packets
+
+	Active time.Duration // during which any packet was on its way
+	CPU    time.Duration // that the switch took
+}
+
+// Since returns the part of r that follows an earlier record of the same network.
+func (r Record) Since(earlier Record) Record {
+	return Record{
+		Packets:      r.Packets - earlier.Packets,
+		Delay:        r.Delay - earlier.Delay,
+		Transmission: r.Transmission - earlier.Transmission,
+		Lateness:     r.Lateness - earlier.Lateness,
+		Active:       r.Active - earlier.Active,
+		CPU:          r.CPU - earlier.CPU,
+	}
+}
+
+// MeanLateness returns the lateness per packet.
+func (r Record) MeanLateness() time.Duration { return r.Lateness / time.Duration(max(r.Packets, 1)) }
+
+// Load returns the share of a CPU that the switch took while it had packets.
+func (r Record) Load() float64 { return float64(r.CPU) / float64(max(r.Active, 1)) }
+
+// Strain returns how close the machine came to its limits during r, which is 0 without packets. Above 1 it
+// did not carry the network s: the packets were late, or the CPUs decided how long a call took.
+//
+// Punctual packets alone prove nothing, because ranks that lack CPU time simply send more slowly.
+func (s Spec) Strain(r Record) float64 {
+	if r.Packets == 0 {
+		return 0
+	}
+
+	allowedLateness := maxLateness * float64(r.Delay+r.Transmission)
+
+	linksBusy := s.linksBusy(r)
+	linksIdle := max(float64(r.Active)-linksBusy, 0)
+	allowedCPU := loadLimit()*linksBusy + maxExposedLoad*linksIdle
+
+	return max(float64(r.Lateness)/allowedLateness, float64(r.CPU)/allowedCPU)
+}
+
+// Feasible returns s with lower rates, at which the machine can probably carry the traffic of r with any
+// delays. The strain of r must exceed 1.
+func (s Spec) Feasible(r Record) Spec {
+	// A lower rate lengthens only the transmissions, so they alone must cover the lateness and the CPU time.
+	byLateness := float64(r.Lateness) / (maxLateness * float64(r.Transmission))
+	byLoad := float64(r.CPU) / (loadLimit() * s.linksBusy(r))
+	factor := headroom * max(byLateness, byLoad)
+
+	for _, rate := range []*float64{&s.Gbit, &s.Flow, &s.Uplink} {
+		if *rate > 0 {
+			*rate = roundRate(*rate / factor)
+		}
+	}
+	if s.Uplink > float64(s.Hosts)*s.Gbit { // because of the rounding
+		s.Uplink = roundRate(float64(s.Hosts) * s.Gbit)
+	}
+	return s
+}
+
+// linksBusy returns the nanoseconds for which the average link was busy during r.
+func (s Spec) linksBusy(r Record) float64 { return float64(r.Transmission) / float64(s.Hosts) }
+
+// loadLimit returns maxLoad, or half of it if there is no other CPU for the ranks, which need as much again.
+func loadLimit() float64 {
+	if runtime.NumCPU() == 1 {
+		return maxLoad / 2
+	}
+	return maxLoad
+}
+
+// roundRate rounds gbit down to a whole number of Mbit/s with at most two significant digits, but not to 0.
+func roundRate(gbit float64) float64 {
+	mbit := max(math.Floor(1000*gbit), 1)
+	unit := math.Pow10(max(int(math.Log10(mbit))-1, 0))
+	return math.Floor(mbit/unit) * unit / 1000
+}
+
+// transmission returns the time for which some bytes occupy a host's link. It is positive.
+func (s Spec) transmission(bytes int) time.Duration {
+	return time.Duration(math.Ceil(float64(8*bytes) / s.Gbit))
+}
+
+// delay returns the one-way delay between two hosts, given by their indexes.
+func (s Spec) delay(from, to int) time.Duration {
+	if s.crossesSites(from, to) {
+		return s.Latency + s.Distance
+	}
+	return s.Latency
+}
