@@ -90,7 +90,7 @@ bench: ## run the microbenchmarks and compare the reduction kernels with C
 	go test -run '^$$' -bench . -benchmem -benchtime $(BENCHTIME) -timeout 60m ./reduce/... ./transport/... ./allreduce
 
 .PHONY: peers
-peers: ## install Open MPI and MPICH; MPI="PREFIX ..." uses other installations
+peers: ## install Open MPI, MPICH and PyTorch; MPI="PREFIX ..." uses other installations
 	$(MAKE) -C bench/peers
 
 .PHONY: bench-vs

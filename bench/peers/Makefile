@@ -1,10 +1,11 @@
 # Builds the benchmark programs for `arbench vs` into bin/peers at the repository root.
 #
-#   make                      install Open MPI 5 and MPICH 5 from conda-forge with micromamba, and build.
+#   make                      install Open MPI 5, MPICH 5 and PyTorch from conda-forge with micromamba, and build.
 #                             Without micromamba, this is the same as the next line.
-#   make MICROMAMBA=          install Debian's or Ubuntu's Open MPI, MPICH and Gloo, and build
-#   make build                build only, for the system's Open MPI, Gloo and (if found) MPICH
+#   make MICROMAMBA=          install Debian's or Ubuntu's Open MPI and MPICH, and build
+#   make build                build only, for the system's Open MPI and (if found) MPICH
 #   make MPI="PREFIX ..."     install nothing and build for the MPI installations in these prefixes
+#   make build PYTORCH=PREFIX also build Gloo, for the PyTorch in PREFIX/include and PREFIX/lib
 #   make clean
 #
 # Each MPI installation yields a program mpi.NAME and a launcher mpiexec.NAME, where NAME is the
@@ -13,26 +14,25 @@
 BIN      ?= ../../bin/peers
 OPT      ?= -O3 -march=native
 CFLAGS   ?= $(OPT) -std=gnu11 -Wall -Wextra
-# Gloo's old headers compare signed with unsigned, hence no -Wextra here.
-CXXFLAGS ?= $(OPT) -std=gnu++17
+CXXFLAGS ?= $(OPT) -std=gnu++20 -Wall -Wextra
 
 MICROMAMBA ?= $(shell command -v micromamba)
-CONDA      := $(abspath ../../.cache/tools/peers)
+CONDA      := $(abspath ../../.cache/tools)
 
 SYSTEM_MPI = openmpi $(if $(shell command -v mpicc.mpich),mpich)
-PROGRAMS = $(BIN)/yield.so $(BIN)/reno.so $(if $(MPI),,$(BIN)/gloo)
+PROGRAMS = $(BIN)/yield.so $(BIN)/reno.so $(if $(PYTORCH),$(BIN)/gloo)
 
 .PHONY: all build clean
 ifdef MPI
 all: build
 else ifneq ($(MICROMAMBA),)
 all:
-	../../.ci/setup peers
-	@$(MAKE) --no-print-directory build MPI="$(CONDA)/openmpi $(CONDA)/mpich"
+	../../.ci/setup peers pytorch
+	@$(MAKE) --no-print-directory build MPI="$(CONDA)/peers/openmpi $(CONDA)/peers/mpich" PYTORCH=$(CONDA)/pytorch
 else
 all:
 	../../.ci/setup system_peers
-	@echo "bench/peers: using the distribution's MPI packages, which may be old; with micromamba, this installs version 5"
+	@echo "bench/peers: using the distribution's MPI packages, which may be old; with micromamba, this installs version 5 and Gloo"
 	@$(MAKE) --no-print-directory build
 endif
 
@@ -58,11 +58,19 @@ endif
 $(BIN):
 	mkdir -p $@
 
-$(BIN)/gloo: gloo.cc protocol.h | $(BIN)
-	$(CXX) $(CXXFLAGS) -o $@ $< -lgloo -lpthread -lm
+# gloo.cc explains the empty headers.
+EMPTY_HEADERS = $(patsubst %,$(BIN)/include/gloo/%.h,algorithm common/error context rendezvous/store transport/device)
+
+$(EMPTY_HEADERS):
+	mkdir -p $(@D)
+	touch $@
+
+$(BIN)/gloo: gloo.cc protocol.h $(EMPTY_HEADERS) $(PYTORCH)/lib/libtorch_cpu.so
+	$(CXX) $(CXXFLAGS) -I$(BIN)/include -isystem $(PYTORCH)/include -isystem $(PYTORCH)/include/torch/csrc/api/include \
+	  -o $@ $< -L$(PYTORCH)/lib $(RPATH)$(abspath $(PYTORCH))/lib -ltorch_cpu -lc10 -lpthread
 
 $(BIN)/%.so: %.c | $(BIN)
 	$(CC) $(CFLAGS) -shared -fPIC -o $@ $< -ldl
 
 clean:
-	rm -f $(PROGRAMS) $(BIN)/mpi.* $(BIN)/baidu.* $(BIN)/nccl.* $(BIN)/mpiexec.*
+	rm -rf $(PROGRAMS) $(BIN)/gloo $(BIN)/include $(BIN)/mpi.* $(BIN)/baidu.* $(BIN)/nccl.* $(BIN)/mpiexec.*

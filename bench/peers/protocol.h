@@ -400,7 +400,7 @@ static inline void read_all(const void *from, size_t n) {
   const unsigned char *b = (const unsigned char *)from;
   uint64_t sum = 0;
   for (size_t i = 0; i < n; i += 64) sum += b[i];
-  sink += sum;
+  sink = sink + sum;
 }
 
 /* Microseconds per iteration, identical on all ranks. elapsed includes the untimed parts. */
@@ -461,7 +461,7 @@ static inline double median(double *us, int n) {
 /* Returns how many iterations of us microseconds fit in seconds, from MIN_ITERS to limit. */
 static inline int fit(double seconds, double us, int limit) {
   double n = us > 0 ? seconds * 1e6 / us : limit;
-  if (n < MIN_ITERS) n = MIN_ITERS;
+  if (n < (double)MIN_ITERS) n = MIN_ITERS;
   return n > limit ? limit : (int)n;
 }
 
@@ -545,7 +545,7 @@ static inline double round_trip(const struct peer *p, uint64_t *line) {
       while (count % 2 != (uint64_t)p->rank);
       __atomic_store_n(line, count + 1, __ATOMIC_SEQ_CST);
     }
-    ns[batch] = (now_us() - start) * 1e3 / PROBE_TRIPS;
+    ns[batch] = (now_us() - start) * 1e3 / (double)PROBE_TRIPS;
   }
   return median(ns, PROBE_BATCHES);
 }

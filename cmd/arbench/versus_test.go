@@ -134,7 +134,7 @@ func TestVersusRefusesUnfairComparisons(t *testing.T) {
 		"--gbit 1 --emulate 2,flow=2":    "want at most the 1 of --gbit",
 		"--emulate random --gbit 1":      "omit -np, --gbit and --latency",
 		"--gbit 1":                       "add --emulate or --hosts",
-		"gloo --hosts 127.0.0.1,b":       "gloo has no benchmark",
+		"intelmpi --hosts 127.0.0.1,b":   "intelmpi has no benchmark",
 	}
 	for args, want := range cases {
 		r := arbench(t, strings.Fields("vs "+args)...)

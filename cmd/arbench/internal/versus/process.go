@@ -72,6 +72,14 @@ func launch(ctx context.Context, c Command) (*process, error) {
 		env = append(env, workload.LineVariable+"="+line)
 	}
 
+	if c.peer == "gloo" { // rank 0 serves PyTorch's store
+		storePort, err := reservePort()
+		if err != nil {
+			return nil, err
+		}
+		env = append(env, "MASTER_ADDR="+host, fmt.Sprint("MASTER_PORT=", storePort))
+	}
+
 	// ctx limits only the start. The command and its store live as long as running.
 	running, kill := context.WithCancel(context.Background())
 	if c.isRingo() && len(c.hosts) > 0 {
@@ -93,6 +101,28 @@ func launch(ctx context.Context, c Command) (*process, error) {
 		return nil, p.fail(ctx)
 	}
 	return p, nil
+}
+
+// reservePort returns a port on which another process can listen. It leaves the port in TIME_WAIT, so
+// that the kernel does not assign it to one of the other commands, which start at the same time.
+func reservePort() (int, error) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return 0, err
+	}
+	defer listener.Close()
+
+	client, err := net.Dial("tcp", listener.Addr().String())
+	if err != nil {
+		return 0, err
+	}
+	defer client.Close()
+
+	server, err := listener.Accept()
+	if err != nil {
+		return 0, err
+	}
+	return listener.Addr().(*net.TCPAddr).Port, server.Close() // the side that closes first enters TIME_WAIT
 }
 
 // serveStore serves the store of Ringo's ranks until running is done. It returns the variables with

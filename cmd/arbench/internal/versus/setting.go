@@ -48,7 +48,8 @@ const (
 )
 
 var (
-	allReduceOnly = []string{"allreduce"}
+	allReduceOnly  = []string{"allreduce"}
+	glooOperations = []string{"allreduce", "allgather", "broadcast"}
 	// blockingAllReduce lists the operations that call MPI_Allreduce.
 	blockingAllReduce = []string{"allreduce", "varying", "userop", "prescaled", "training", "fused"}
 	anyAllReduce      = append([]string{"startwait", "inflight", "acrossrecv", "twogroups", "gradients"}, blockingAllReduce...)
@@ -85,13 +86,7 @@ var localSettings = []setting{
 	{peer: "intelmpi", name: "heap", transport: "shm", env: "I_MPI_SHM_HEAP=1", flags: "--alloc-mem"},
 	{peer: "othermpi", name: "default+huge", transport: "shm", flags: "--huge"},
 
-	{peer: "gloo", name: "default", transport: "tcp", operations: []string{"allreduce", "allgather", "broadcast"}},
-	{peer: "gloo", name: "halving_doubling", transport: "tcp", operations: allReduceOnly, float32Only: true, fullOnly: true,
-		flags: "--alg halving_doubling"},
-	{peer: "gloo", name: "new_bcube", transport: "tcp", operations: allReduceOnly, from: small, to: large, fullOnly: true,
-		flags: "--alg new_bcube"},
-	{peer: "gloo", name: "ring", transport: "tcp", operations: allReduceOnly, to: small, float32Only: true, fullOnly: true,
-		flags: "--alg ring"},
+	{peer: "gloo", name: "default", transport: "tcp", operations: glooOperations},
 
 	{peer: "baidu", name: "original", operations: allReduceOnly, to: large, float32Only: true, fullOnly: true},
 	{peer: "baidu", name: "in-place", operations: allReduceOnly, to: large, float32Only: true, flags: "--in-place"},
@@ -114,6 +109,7 @@ var autoSettings = []setting{
 	{peer: "mpich", name: "ucx128k+huge", env: ucxSegments, flags: "--huge"},
 	{peer: "mpich", name: "ring+ucx128k+huge", operations: anyAllReduce, from: small, fullOnly: true,
 		env: mpichRing + " " + ucxSegments, flags: "--huge"},
+	{peer: "gloo", name: "default", operations: glooOperations},
 	{peer: "baidu", name: "original", operations: allReduceOnly, float32Only: true, fullOnly: true},
 	{peer: "baidu", name: "in-place", operations: allReduceOnly, float32Only: true, flags: "--in-place"},
 }
@@ -190,6 +186,8 @@ func (s *Suite) environment(peer string, j Job) []string {
 	switch peer {
 	case "openmpi", "baidu":
 		env = append(env, openMPIEnvironment(j)...)
+	case "gloo": // under Open MPI's launcher
+		env = append(openMPIEnvironment(j), "GLOO_SOCKET_IFNAME=lo")
 	case "mpich":
 		env = append(env, mpichEnvironment(j)...)
 	case "intelmpi":
@@ -213,7 +211,14 @@ func (s *Suite) environment(peer string, j Job) []string {
 // emulatedEnvironment is the environment on emulated hosts. UCX would take them for one machine and bypass
 // the network, and no library can tell that they share its CPUs.
 func (s *Suite) emulatedEnvironment(peer string, j Job) []string {
-	env := []string{"UCX_TLS=tcp,self", "UCX_NET_DEVICES=eth0", "FI_PROVIDER=tcp", "OMPI_MCA_pml=ob1", "OMPI_MCA_btl=self,vader,tcp"}
+	env := []string{
+		"UCX_TLS=tcp,self",
+		"UCX_NET_DEVICES=eth0",
+		"FI_PROVIDER=tcp",
+		"OMPI_MCA_pml=ob1",
+		"OMPI_MCA_btl=self,vader,tcp",
+		"GLOO_SOCKET_IFNAME=eth0",
+	}
 	if j.Ranks < runtime.NumCPU() { // the network needs a CPU too
 		return env
 	}

@@ -58,13 +58,8 @@ func (s *Suite) Discover(ctx context.Context) (missing []string, err error) {
 
 	// The programs are named KIND or KIND.INSTALLATION; see bench/peers/Makefile.
 	for _, e := range entries {
-		program := filepath.Join(s.Bin, e.Name())
-		kind, name, _ := strings.Cut(e.Name(), ".")
-		switch kind {
-		case "gloo":
-			s.installed[kind] = []installation{{name: kind, program: program}}
-		case "mpi":
-			if err := s.addMPI(ctx, name, program); err != nil {
+		if name, isMPI := strings.CutPrefix(e.Name(), "mpi."); isMPI {
+			if err := s.addMPI(ctx, name, filepath.Join(s.Bin, e.Name())); err != nil {
 				return nil, err
 			}
 		}
@@ -100,16 +95,20 @@ func (s *Suite) addMPI(ctx context.Context, name, program string) error {
 
 // addOpenMPIPrograms records the peers that run on the named installation of Open MPI.
 func (s *Suite) addOpenMPIPrograms(name, launcher string, cudaAware bool) {
-	add := func(peer, kind string) {
-		program := filepath.Join(s.Bin, kind+"."+name)
-		s.installed[peer] = []installation{{name: peer, program: program, launcher: launcher}}
+	add := func(peer, file string) {
+		s.installed[peer] = []installation{{name: peer, program: filepath.Join(s.Bin, file), launcher: launcher}}
 	}
-	add("nccl", "nccl")
+	add("nccl", "nccl."+name)
 	if cudaAware {
-		add("cuda-openmpi", "mpi")
+		add("cuda-openmpi", "mpi."+name)
 	}
 	if cudaAware || !s.GPU {
-		add("baidu", "baidu")
+		add("baidu", "baidu."+name)
+	}
+
+	// Gloo needs only the launcher, and is built only if PyTorch is installed.
+	if _, err := os.Stat(filepath.Join(s.Bin, "gloo")); err == nil {
+		add("gloo", "gloo")
 	}
 }
 
@@ -302,7 +301,7 @@ func (s *Suite) hostSlots(j Job) string {
 }
 
 // forwarded matches the variables that ranks on other hosts inherit, besides Open MPI's own.
-var forwarded = regexp.MustCompile(`^((ARBENCH|RINGO|NCCL|UCX|UCC|CUDA)_\w+|LD_LIBRARY_PATH)=`)
+var forwarded = regexp.MustCompile(`^((ARBENCH|RINGO|NCCL|GLOO|MASTER|UCX|UCC|CUDA)_\w+|LD_LIBRARY_PATH)=`)
 
 // forwardingFlags returns the flags that make Open MPI's launcher pass the relevant variables of env
 // to other hosts.
@@ -328,15 +327,17 @@ func (s *Suite) peerCommand(x setting, in installation, j Job) Command {
 		connections: j.Ranks,
 	}
 
+	if x.peer == "gloo" { // place forwards only the variables that it sees; launch sets their values
+		c.env = append(c.env, "MASTER_ADDR=", "MASTER_PORT=")
+	}
+
 	ranks := strconv.Itoa(j.Ranks)
 	switch {
 	case j.Transport == Auto && x.peer == "mpich":
 		s.placeWithHydra(&c, in)
 	case j.Transport == Auto:
 		s.place(&c, in.launcher, in.program)
-	case x.peer == "gloo":
-		c.args = []string{in.program, "--np", ranks}
-	case x.peer == "openmpi", x.peer == "baidu":
+	case x.peer == "openmpi", x.peer == "baidu", x.peer == "gloo":
 		// --oversubscribe allows more ranks than physical cores. The ranks bind themselves.
 		c.args = []string{in.launcher, "--oversubscribe", "--bind-to", "none", "-n", ranks, in.program}
 	default:
