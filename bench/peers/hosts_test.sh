@@ -17,9 +17,9 @@ versus() {
     END { exit failed || !bound }' "$work/out"
 }
 
-versus openmpi,mpich,baidu --emulate 3 --gbit 0.1 --latency 1ms --sizes 256K,1M --plot "$work/lines.svg"
+versus openmpi,mpich,gloo,baidu --emulate 3 --gbit 0.1 --latency 1ms --sizes 256K,1M --plot "$work/lines.svg"
 grep -q 'lower bound' "$work/lines.svg"
-versus openmpi,mpich,baidu --emulate 2 -np 4 --gbit 0.1 --latency 1ms --sizes 1M -C allreduce,alltoall --quick
+versus openmpi,mpich,gloo,baidu --emulate 2 -np 4 --gbit 0.1 --latency 1ms --sizes 1M -C allreduce,alltoall --quick
 versus openmpi,mpich --emulate 3,flow=0.05,loss=0.002,sites=001,uplink=0.05,distance=2ms --gbit 0.1 --sizes 1M --quick
 versus openmpi --emulate random --seed "${RINGO_TEST_SEED:-1}" --sizes 1M --quick --forced ring,one-conn
 versus openmpi,mpich --emulate 2 --gbit 2 --latency 100us -C gradients,fused --only ring+eager1m+huge,ucx128k+huge
@@ -29,3 +29,10 @@ versus openmpi --emulate 4 --gbit 400 --latency 100us --sizes 4M --only default 
 advice=$(sed -n 's/^- no verdict: .* try \(.*\)\. Small.*/\1/p' "$work/out")
 versus openmpi ${advice:?the report names no network} --sizes 4M --only default --rounds 3
 grep -q '| undecided |' "$work/out"
+
+# Gloo's other operations, on this host.
+bin/arbench vs gloo -t tcp -np 3 -C allreduce,allgather,broadcast -d bfloat16 --sizes 40004 --rounds 1 >"$work/out"
+grep '^- gloo: Gloo of PyTorch' "$work/out"
+if grep -q '^- failed' "$work/out"; then
+  exit 1
+fi

@@ -4,6 +4,7 @@
  *
  * Additional options:
  *   --alloc-mem   allocate the buffers with MPI_Alloc_mem
+ *   --buckets N   divide the operation allreduce into N concurrent calls, each on a communicator of its own
  *   --gpu         pass GPU buffers to a CUDA-aware MPI
  *   --gpu-staged  use GPU buffers, and copy them to and from pinned host memory in each timed call
  *   --version     print the implementation's version; needs no launcher
@@ -21,6 +22,10 @@ static int staged;
 static void *pinned;
 static MPI_Comm second = MPI_COMM_NULL;          /* of TWOGROUPS */
 static MPI_Request listener = MPI_REQUEST_NULL; /* of LISTENER */
+
+enum { MAX_BUCKETS = 64 };
+static int buckets = 1;
+static MPI_Comm bucket_comms[MAX_BUCKETS]; /* MPICH spreads communicators over its VCIs, each with its own connections */
 
 static void add_vectorized(void *in, void *to, int *n, MPI_Datatype *t) {
   (void)t;
@@ -100,12 +105,33 @@ static void scale(const struct job *j) {
   else for (size_t i = 0; i < j->count; i++) half[i] = to_bf16(from_bf16(half[i]) * SCALE);
 }
 
+static void create_bucket_comms(void) {
+  for (int i = 0; i < buckets; i++) {
+    MPI_Comm_dup(WORLD, &bucket_comms[i]);
+    MPI_Barrier(bucket_comms[i]); /* MPICH can hang if several VCIs connect at once */
+  }
+}
+
+static void allreduce_buckets(const struct job *j) {
+  MPI_Request requests[MAX_BUCKETS];
+  for (int i = 0; i < buckets; i++) {
+    size_t from = j->count * i / buckets, to = j->count * (i + 1) / buckets;
+    MPI_Iallreduce(MPI_IN_PLACE, (char *)j->out + from * j->width, (int)(to - from), type, sum, bucket_comms[i], &requests[i]);
+  }
+  MPI_Status statuses[MAX_BUCKETS];
+  MPI_Waitall(buckets, requests, statuses);
+}
+
 static void *run(struct peer *p, const struct job *j) {
   MPI_Request requests[MAX_TENSORS];
   char *in = j->in, *out = j->out;
   int n = (int)j->count, own = j->counts[p->rank];
   switch (j->operation) {
-  case ALLREDUCE: case FUSED: MPI_Allreduce(MPI_IN_PLACE, out, n, type, sum, WORLD); break;
+  case ALLREDUCE:
+    if (buckets > 1) allreduce_buckets(j);
+    else MPI_Allreduce(MPI_IN_PLACE, out, n, type, sum, WORLD);
+    break;
+  case FUSED: MPI_Allreduce(MPI_IN_PLACE, out, n, type, sum, WORLD); break;
   case REDUCE: MPI_Reduce(in, out, n, type, sum, 0, WORLD); break;
   case BROADCAST: MPI_Bcast(out, n, type, 0, WORLD); break;
   case ALLGATHER: MPI_Allgather(in, own, type, out, own, type, WORLD); break;
@@ -167,12 +193,15 @@ int main(int argc, char **argv) {
     if (!strcmp(argv[i], "--alloc-mem")) p.alloc = alloc_mem, p.free = MPI_Free_mem;
     else if (!strcmp(argv[i], "--gpu")) p.run = run_on_gpu;
     else if (!strcmp(argv[i], "--gpu-staged")) p.run = run_on_gpu, staged = 1;
+    else if (!strcmp(argv[i], "--buckets") && i + 1 < argc) buckets = atoi(argv[++i]);
     else if (!common_option(&o, argc, argv, &i)) fail("unknown option", argv[i]);
   }
+  if (buckets < 1 || buckets > MAX_BUCKETS) fail("want --buckets of 1 to 64", NULL);
   if (p.run == run_on_gpu) gpu_open(&p);
   mpi_start(&p, &argc, &argv);
   if (p.gpu && !staged) require_cuda_aware();
   choose(o.element);
+  if (buckets > 1) create_bucket_comms();
   p.config = sum == MPI_SUM ? "default" : "user-op";
   serve(&p, &o);
   mpi_finish();

@@ -27,8 +27,9 @@ type setting struct {
 
 // Size boundaries used in settings.
 const (
-	small = 64 << 10
-	large = 16 << 20
+	small  = 64 << 10
+	medium = 1 << 20
+	large  = 16 << 20
 )
 
 const (
@@ -43,8 +44,27 @@ const (
 		"OMPI_MCA_btl_tcp_max_send_size=1048576"
 	openMPILinear = openMPIAlgorithm + "1 OMPI_MCA_coll_tuned_bcast_algorithm=1 OMPI_MCA_coll_tuned_gather_algorithm=1 " +
 		"OMPI_MCA_coll_tuned_alltoall_algorithm=1"
-	mpichRing   = "MPIR_CVAR_ALLREDUCE_INTRA_ALGORITHM=ring MPIR_CVAR_IALLREDUCE_INTRA_ALGORITHM=tsp_ring"
+	openMPIRabenseifner = "OMPI_MCA_coll_libnbc_iallreduce_algorithm=3" // started calls
+
+	// With btl_tcp_links alone, Open MPI uses few of the connections. It stripes evenly only without the flag
+	// "put", and sends the first part of a message, and all of an eager one, on the first connection.
+	openMPILinks = "OMPI_MCA_btl_tcp_links=16 OMPI_MCA_pml_ob1_max_send_per_range=16 OMPI_MCA_pml_ob1_send_pipeline_depth=64 " +
+		"OMPI_MCA_btl_tcp_flags=send,inplace,need-ack,need-csum OMPI_MCA_btl_tcp_rndv_eager_limit=8192"
+
+	// The ring ends with an AllGatherV, which by default waits for each piece of 32 KiB.
+	mpichRing = "MPIR_CVAR_ALLREDUCE_INTRA_ALGORITHM=ring MPIR_CVAR_IALLREDUCE_INTRA_ALGORITHM=tsp_ring " +
+		"MPIR_CVAR_ALLGATHERV_PIPELINE_MSG_SIZE=0"
+	mpichRabenseifner = "MPIR_CVAR_IALLREDUCE_INTRA_ALGORITHM=sched_reduce_scatter_allgather" // started calls
+	mpichChain        = "MPIR_CVAR_ALLREDUCE_INTRA_ALGORITHM=nb MPIR_CVAR_IALLREDUCE_INTRA_ALGORITHM=tsp_tree " +
+		"MPIR_CVAR_IALLREDUCE_TREE_TYPE=kary MPIR_CVAR_IALLREDUCE_TREE_KVAL=1 " +
+		"MPIR_CVAR_IALLREDUCE_TREE_PIPELINE_CHUNK_SIZE=65536 MPIR_CVAR_IALLREDUCE_TREE_BUFFER_PER_CHILD=1"
+
+	// Each virtual communication interface (VCI) has its own connections. With UCX, which has only one
+	// connection per network interface, MPICH 5.0 hangs while it starts several VCIs over TCP.
+	mpichVCIs = "MPIR_CVAR_CH4_NETMOD=ofi MPIR_CVAR_CH4_NUM_VCIS=8"
+
 	ucxSegments = "UCX_TCP_TX_SEG_SIZE=128k UCX_TCP_RX_SEG_SIZE=128k"
+	ucxEager    = ucxSegments + " UCX_RNDV_THRESH=inf"
 )
 
 var (
@@ -112,6 +132,25 @@ var autoSettings = []setting{
 	{peer: "gloo", name: "default", operations: glooOperations},
 	{peer: "baidu", name: "original", operations: allReduceOnly, float32Only: true, fullOnly: true},
 	{peer: "baidu", name: "in-place", operations: allReduceOnly, float32Only: true, flags: "--in-place"},
+
+	// These use several connections, which matters if each is limited or loses packets.
+	{peer: "openmpi", name: "ring+links16", operations: allReduceOnly, from: medium, fullOnly: true,
+		env: openMPIRing + " " + openMPILinks},
+	{peer: "openmpi", name: "ring+links16+buckets4", operations: allReduceOnly, from: medium, fullOnly: true,
+		env: openMPIRing + " " + openMPILinks, flags: "--buckets 4"},
+	{peer: "mpich", name: "ring+vcis8+buckets16", operations: allReduceOnly, from: medium, fullOnly: true,
+		env: mpichRing + " " + mpichVCIs, flags: "--buckets 16"},
+	{peer: "gloo", name: "devices4+buckets8", operations: allReduceOnly, from: medium, fullOnly: true, flags: "--devices 4 --buckets 8"},
+	{peer: "gloo", name: "devices8+buckets8", operations: allReduceOnly, from: medium, flags: "--devices 8 --buckets 8"},
+	{peer: "gloo", name: "devices8+buckets16", operations: allReduceOnly, from: medium, fullOnly: true, flags: "--devices 8 --buckets 16"},
+
+	// If the first half of the ranks is at one site and the second at another, these send the array between
+	// them only once in each direction.
+	{peer: "openmpi", name: "rabenseifner+buckets32", operations: allReduceOnly, from: medium, fullOnly: true,
+		env: openMPIRabenseifner + " " + openMPIEager, flags: "--buckets 32"},
+	{peer: "mpich", name: "rabenseifner+buckets32", operations: allReduceOnly, from: medium, fullOnly: true,
+		env: mpichRabenseifner + " " + ucxEager, flags: "--buckets 32"},
+	{peer: "mpich", name: "chain", operations: allReduceOnly, from: medium, to: large, fullOnly: true, env: mpichChain + " " + ucxEager},
 }
 
 // gpuSettings apply to GPU memory. In all of them the input and the result are on the GPU.

@@ -2,6 +2,8 @@ package versus
 
 import (
 	"encoding/json"
+	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -61,6 +63,32 @@ func TestCommands(t *testing.T) {
 		assert.Equal(t, map[string]bool{ringo: true, "openmpi": true, "openmpi/new": true, "mpich/mv": true}, hasAllCases, j)
 		assert.False(t, s.Supports("baidu", j), "baidu supports only float32")
 	}
+}
+
+func TestGlooRunsUnderOpenMPI(t *testing.T) {
+	s := Suite{Bin: t.TempDir(), Peers: []string{"gloo"}, Only: []string{"default"}, Hosts: []string{"a", "b"}, Emulated: true}
+	s.Cases = []workload.Case{reduceCase}
+	require.NoError(t, os.WriteFile(filepath.Join(s.Bin, "mpi.new"), []byte("#!/bin/sh\necho Open MPI"), 0o755))
+	require.NoError(t, os.WriteFile(filepath.Join(s.Bin, "gloo"), nil, 0o755))
+
+	missing, err := s.Discover(t.Context())
+	require.NoError(t, err)
+	assert.Empty(t, missing)
+
+	commands := s.Commands(Job{Auto, 2})
+	require.Len(t, commands, 2)
+	args := commands[1].args
+	assert.Equal(t, filepath.Join(s.Bin, "mpiexec.new"), args[0])
+	assert.Subset(t, args, []string{"MASTER_ADDR", "MASTER_PORT", "GLOO_SOCKET_IFNAME", filepath.Join(s.Bin, "gloo")})
+}
+
+func TestReservedPortAcceptsAListener(t *testing.T) {
+	port, err := reservePort()
+	require.NoError(t, err)
+
+	listener, err := net.Listen("tcp", fmt.Sprint(":", port))
+	require.NoError(t, err)
+	assert.NoError(t, listener.Close())
 }
 
 // TestAllRanksAreBoundAlike also checks that the baseline is neither this version nor a peer.
