@@ -18,6 +18,7 @@ type setting struct {
 	transport          string   // empty: any
 	operations         []string // empty: any
 	from, to           int      // sizes in bytes; 0: any
+	minRanks           int
 	float32Only        bool
 	fullOnly           bool // skipped with --quick
 	oversubscribedOnly bool
@@ -48,6 +49,7 @@ const (
 
 	// With btl_tcp_links alone, Open MPI uses few of the connections. It stripes evenly only without the flag
 	// "put", and sends the first part of a message, and all of an eager one, on the first connection.
+	// Version 5.0 often hangs if two ranks send to each other, so this needs a ring of three or more.
 	openMPILinks = "OMPI_MCA_btl_tcp_links=16 OMPI_MCA_pml_ob1_max_send_per_range=16 OMPI_MCA_pml_ob1_send_pipeline_depth=64 " +
 		"OMPI_MCA_btl_tcp_flags=send,inplace,need-ack,need-csum OMPI_MCA_btl_tcp_rndv_eager_limit=8192"
 
@@ -134,9 +136,9 @@ var autoSettings = []setting{
 	{peer: "baidu", name: "in-place", operations: allReduceOnly, float32Only: true, flags: "--in-place"},
 
 	// These use several connections, which matters if each is limited or loses packets.
-	{peer: "openmpi", name: "ring+links16", operations: allReduceOnly, from: medium, fullOnly: true,
+	{peer: "openmpi", name: "ring+links16", operations: allReduceOnly, from: medium, minRanks: 3, fullOnly: true,
 		env: openMPIRing + " " + openMPILinks},
-	{peer: "openmpi", name: "ring+links16+buckets4", operations: allReduceOnly, from: medium, fullOnly: true,
+	{peer: "openmpi", name: "ring+links16+buckets4", operations: allReduceOnly, from: medium, minRanks: 3, fullOnly: true,
 		env: openMPIRing + " " + openMPILinks, flags: "--buckets 4"},
 	{peer: "mpich", name: "ring+vcis8+buckets16", operations: allReduceOnly, from: medium, fullOnly: true,
 		env: mpichRing + " " + mpichVCIs, flags: "--buckets 16"},

@@ -130,7 +130,8 @@ func (s *Suite) cases(x setting, j Job) []workload.Case {
 	wrongTransport := x.transport != "" && x.transport != j.Transport
 	wrongType := x.float32Only && s.Options.Type != "float32"
 	wrongLoad := x.oversubscribedOnly && !j.oversubscribed()
-	if wrongTransport || wrongType || wrongLoad || s.skips(x) {
+	tooFewRanks := j.Ranks < x.minRanks
+	if wrongTransport || wrongType || wrongLoad || tooFewRanks || s.skips(x) {
 		return nil
 	}
 

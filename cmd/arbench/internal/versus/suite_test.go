@@ -131,6 +131,8 @@ func TestSettingCovers(t *testing.T) {
 	assert.Equal(t, []workload.Case{scanCase}, s.cases(setting{to: small}, Job{}))
 	assert.Equal(t, []workload.Case{reduceCase, training}, s.cases(setting{from: small}, Job{}))
 	assert.Equal(t, []workload.Case{reduceCase}, s.cases(setting{operations: allReduceOnly}, Job{}))
+	assert.Empty(t, s.cases(setting{minRanks: 3}, Job{Ranks: 2}))
+	assert.Equal(t, s.Cases, s.cases(setting{minRanks: 3}, Job{Ranks: 3}))
 }
 
 func TestOnlyOverridesQuick(t *testing.T) {
