@@ -142,7 +142,6 @@ var autoSettings = []setting{
 		env: openMPIRing + " " + openMPILinks, flags: "--buckets 4"},
 	{peer: "mpich", name: "ring+vcis8+buckets16", operations: allReduceOnly, from: medium, fullOnly: true,
 		env: mpichRing + " " + mpichVCIs, flags: "--buckets 16"},
-	{peer: "gloo", name: "devices4+buckets8", operations: allReduceOnly, from: medium, fullOnly: true, flags: "--devices 4 --buckets 8"},
 	{peer: "gloo", name: "devices8+buckets8", operations: allReduceOnly, from: medium, flags: "--devices 8 --buckets 8"},
 	{peer: "gloo", name: "devices8+buckets16", operations: allReduceOnly, from: medium, fullOnly: true, flags: "--devices 8 --buckets 16"},
 
