@@ -50,6 +50,7 @@ type queuedCollective struct {
 	watch   record.Watch // of Work.Done
 
 	beganInTime bool // its context was not done at the call
+	blocking    bool // it is not from Start
 }
 
 // largeRequest is the buffer size in bytes from which the worker starts at once, and not only with a
@@ -60,7 +61,7 @@ const largeRequest = 16 << 20
 const maxSpareRequests = 256
 
 // enqueue begins w as a run of r, behind the other collectives of g.
-func (g *Group) enqueue(ctx context.Context, w *Work, r *Request) {
+func (g *Group) enqueue(ctx context.Context, w *Work, r *Request, blocking bool) {
 	if g.hooks != nil {
 		g.hooks.Queued()
 	}
@@ -72,7 +73,7 @@ func (g *Group) enqueue(ctx context.Context, w *Work, r *Request) {
 	q.Lock()
 	defer q.Unlock()
 
-	w.collective = queuedCollective{g: g, request: q.retain(r), beganInTime: beganInTime}
+	w.collective = queuedCollective{g: g, request: q.retain(r), beganInTime: beganInTime, blocking: blocking}
 	q.Begin(ctx, &w.op, &w.collective, resources)
 	q.push(w)
 	switch {
@@ -129,7 +130,7 @@ func (c *queuedCollective) Expire(err error) {
 // doQueued runs r behind the collectives that are queued or running, and waits for it.
 func (g *Group) doQueued(ctx context.Context, r *Request) error {
 	w := &Work{g: g}
-	g.enqueue(ctx, w, r)
+	g.enqueue(ctx, w, r, true)
 	if completed := g.awaitCollective(ctx, w); !completed {
 		g.queue.Lock()
 		w.op.Expire()
@@ -250,8 +251,10 @@ func (g *Group) dispatchHead() (completed int, err error) {
 	ctx := q.head.op.Context()
 	request := q.head.collective.request
 
-	// Within a host, a single collective would complete before another one could overlap with it.
-	if q.hasRemoteRanks || q.head != q.tail {
+	// Within a host, a single collective would complete before another one could overlap with it. A single blocking
+	// one runs as in an idle group. Which buffers stay bound would otherwise depend on whether the worker still held g.mu.
+	expectsMore := q.hasRemoteRanks && !q.head.collective.blocking
+	if expectsMore || q.head != q.tail {
 		g.inFlight.claim(q)
 	}
 

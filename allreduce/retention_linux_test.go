@@ -439,6 +439,15 @@ func checkCollected(t *testing.T, groups []*allreduce.Group, devices []*reducete
 
 // The parts of an array are small enough to stay bound, as the buckets of a gradient often are.
 func TestArrayOfSmallBuffersIsCollected(t *testing.T) {
+	t.Run("idle", func(t *testing.T) { checkArrayIsCollected(t, false) })
+
+	// A blocking call also goes through the queue if the worker has yet to notice that it is empty.
+	t.Run("queued", func(t *testing.T) { checkArrayIsCollected(t, true) })
+}
+
+// checkArrayIsCollected starts a sum of each part of an array, and ends with a blocking one. If queued is set, that has
+// to wait for a barrier.
+func checkArrayIsCollected(t *testing.T, queued bool) {
 	const parts, partLen = 64, 1000
 	allreducetest.Run(t, 2, func(ctx context.Context, g *allreduce.Group) error {
 		array := make([]float32, parts*partLen)
@@ -454,6 +463,12 @@ func TestArrayOfSmallBuffersIsCollected(t *testing.T) {
 		}
 		for _, w := range works {
 			if err := w.Wait(ctx); err != nil {
+				return err
+			}
+		}
+
+		if queued {
+			if _, err := g.Start(ctx, allreduce.BarrierRequest()); err != nil {
 				return err
 			}
 		}
