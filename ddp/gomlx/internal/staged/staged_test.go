@@ -9,6 +9,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"os"
+	"os/exec"
 	"reflect"
 	"slices"
 	"strings"
@@ -281,9 +282,30 @@ func (p *program) assertDivided(t *testing.T, parts []partition.Part, want [][]f
 	}
 }
 
+// noFusion makes XLA compute each value once. Its fusion may compute one twice and round it in two ways. The gradient of
+// a maximum compares such copies for equality, so it is then wrong, whether the program is divided or not.
+const noFusion = "--xla_disable_hlo_passes=fusion"
+
+// runWithoutFusion runs t in a new process, because XLA reads its flags only once.
+func runWithoutFusion(t *testing.T) {
+	_, subtests, _ := strings.Cut(flag.Lookup("test.run").Value.String(), "/")
+	run := fmt.Sprintf("-test.run=^%s$/%s", t.Name(), subtests)
+
+	cmd := exec.CommandContext(t.Context(), must(os.Executable()), "-test.v", run, fmt.Sprint("-programs=", *programs))
+	cmd.Env = append(os.Environ(), "XLA_FLAGS="+os.Getenv("XLA_FLAGS")+" "+noFusion)
+	cmd.Stdout = t.Output()
+	cmd.Stderr = cmd.Stdout
+	require.NoError(t, cmd.Run())
+}
+
 // TestRandomPrograms checks that a program and its gradient give the same results on several ranks as
 // on one, unless the program mixes rows and is rejected.
 func TestRandomPrograms(t *testing.T) {
+	if onXLA && !strings.Contains(os.Getenv("XLA_FLAGS"), noFusion) {
+		runWithoutFusion(t)
+		return
+	}
+
 	random := testenv.Rand(t)
 	backend := newBackend(t)
 
