@@ -58,30 +58,32 @@ func requireInterleavingsAgree(t *testing.T, p schedule.Plan, rng *rand.Rand) {
 }
 
 // stepMutants returns the variants of p with one step removed, repeated, swapped or changed. Unlike
-// mutants, it uses all operations.
+// mutations, it uses all operations.
 func stepMutants(p schedule.Plan) []schedule.Plan {
-	m := mutator{original: p}
+	var mutants []schedule.Plan
+	add := func(m mutation) { mutants = append(mutants, m.apply(p)) }
+
 	for r, steps := range p.Steps {
 		for i, s := range steps {
 			id := stepID{r, i}
-			m.remove(id)
-			m.repeat(id)
+			add(remove(id))
+			add(repeat(id))
 			if i > 0 {
-				m.swap(id, i-1)
+				add(swap(id, i-1))
 			}
 
 			for op := schedule.Send; op <= schedule.Store; op++ {
 				if op != s.Op {
-					m.replace(id, schedule.Step{Op: op, Peer: s.Peer, Lo: s.Lo, Hi: s.Hi})
+					add(replace(id, schedule.Step{Op: op, Peer: s.Peer, Lo: s.Lo, Hi: s.Hi}))
 				}
 			}
 			for peer := range p.Ranks {
 				if peer != s.Peer {
-					m.replace(id, schedule.Step{Op: s.Op, Peer: peer, Lo: s.Lo, Hi: s.Hi})
+					add(replace(id, schedule.Step{Op: s.Op, Peer: peer, Lo: s.Lo, Hi: s.Hi}))
 				}
 			}
-			m.replace(id, schedule.Step{Op: s.Op, Peer: s.Peer, Lo: s.Lo + 1, Hi: s.Hi + 1})
+			add(replace(id, schedule.Step{Op: s.Op, Peer: s.Peer, Lo: s.Lo + 1, Hi: s.Hi + 1}))
 		}
 	}
-	return m.mutants
+	return mutants
 }

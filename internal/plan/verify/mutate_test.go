@@ -36,7 +36,7 @@ func TestMutants(t *testing.T) {
 }
 
 func testMutants(t *testing.T, p schedule.Plan, pairs int) {
-	singles := mutants(p)
+	singles := mutations(p)
 	if len(singles) == 0 {
 		require.Equal(t, 1, p.Ranks, "only a lone rank can have no steps")
 		return
@@ -52,13 +52,13 @@ func testMutants(t *testing.T, p schedule.Plan, pairs int) {
 		}
 	}
 
-	for _, mutant := range singles {
-		compare(mutant)
+	for _, m := range singles {
+		compare(m.apply(p))
 	}
 	for range pairs {
-		doubles := mutants(singles[rng.IntN(len(singles))])
-		if len(doubles) > 0 {
-			compare(doubles[rng.IntN(len(doubles))])
+		mutant := singles[rng.IntN(len(singles))].apply(p)
+		if seconds := mutations(mutant); len(seconds) > 0 {
+			compare(seconds[rng.IntN(len(seconds))].apply(mutant))
 		}
 	}
 
@@ -86,93 +86,89 @@ func compareWithReference(t *testing.T, p schedule.Plan, rng *rand.Rand) bool {
 	return true
 }
 
-// A mutator collects variants of a plan.
-type mutator struct {
-	original schedule.Plan
-	mutants  []schedule.Plan
-}
+// A mutation changes the steps of a plan in place.
+type mutation func(steps [][]schedule.Step)
 
-// add adds a copy of the original plan and returns its steps, for the caller to change.
-func (m *mutator) add() [][]schedule.Step {
-	p := m.original
+// apply returns a changed copy of p.
+func (m mutation) apply(p schedule.Plan) schedule.Plan {
 	p.Steps = slices.Clone(p.Steps)
 	for r := range p.Steps {
 		p.Steps[r] = slices.Clone(p.Steps[r])
 	}
-	m.mutants = append(m.mutants, p)
-	return p.Steps
+	m(p.Steps)
+	return p
 }
 
-// remove adds one mutant without the given steps, which must belong to different ranks.
-func (m *mutator) remove(ids ...stepID) {
-	steps := m.add()
-	for _, id := range ids {
-		steps[id.rank] = slices.Delete(steps[id.rank], id.i, id.i+1)
+// remove deletes the given steps, which must belong to different ranks.
+func remove(ids ...stepID) mutation {
+	return func(steps [][]schedule.Step) {
+		for _, id := range ids {
+			steps[id.rank] = slices.Delete(steps[id.rank], id.i, id.i+1)
+		}
 	}
 }
 
 // repeat is like remove, but the steps run twice in a row.
-func (m *mutator) repeat(ids ...stepID) {
-	steps := m.add()
-	for _, id := range ids {
-		steps[id.rank] = slices.Insert(steps[id.rank], id.i, steps[id.rank][id.i])
+func repeat(ids ...stepID) mutation {
+	return func(steps [][]schedule.Step) {
+		for _, id := range ids {
+			steps[id.rank] = slices.Insert(steps[id.rank], id.i, steps[id.rank][id.i])
+		}
 	}
 }
 
-// repeatAtEnd adds a mutant in which a step is also its rank's last.
-func (m *mutator) repeatAtEnd(id stepID) {
-	steps := m.add()
-	steps[id.rank] = append(steps[id.rank], steps[id.rank][id.i])
+// repeatAtEnd makes a step also its rank's last.
+func repeatAtEnd(id stepID) mutation {
+	return func(steps [][]schedule.Step) { steps[id.rank] = append(steps[id.rank], steps[id.rank][id.i]) }
 }
 
-// replace adds a mutant that has s in place of a step.
-func (m *mutator) replace(id stepID, s schedule.Step) {
-	steps := m.add()
-	steps[id.rank][id.i] = s
+// replace puts s in place of a step.
+func replace(id stepID, s schedule.Step) mutation {
+	return func(steps [][]schedule.Step) { steps[id.rank][id.i] = s }
 }
 
-// swap adds a mutant in which a step changes places with step j of its rank.
-func (m *mutator) swap(id stepID, j int) {
-	steps := m.add()[id.rank]
-	steps[id.i], steps[j] = steps[j], steps[id.i]
-}
-
-// redirect adds one mutant in which the given steps work on chunk.
-func (m *mutator) redirect(chunk int, ids ...stepID) {
-	steps := m.add()
-	for _, id := range ids {
-		s := &steps[id.rank][id.i]
-		s.Lo, s.Hi = chunk, chunk+1
+// swap makes a step change places with step j of its rank.
+func swap(id stepID, j int) mutation {
+	return func(steps [][]schedule.Step) {
+		own := steps[id.rank]
+		own[id.i], own[j] = own[j], own[id.i]
 	}
 }
 
-// mutants returns every variant of p that changes one step, swaps two steps of a rank, or changes
+// redirect makes the given steps work on chunk.
+func redirect(chunk int, ids ...stepID) mutation {
+	return func(steps [][]schedule.Step) {
+		for _, id := range ids {
+			s := &steps[id.rank][id.i]
+			s.Lo, s.Hi = chunk, chunk+1
+		}
+	}
+}
+
+// mutations returns every mutation of p that changes one step, swaps two steps of a rank, or changes
 // both ends of a message consistently.
-func mutants(p schedule.Plan) []schedule.Plan {
-	m := mutator{original: p}
+func mutations(p schedule.Plan) []mutation {
+	var all []mutation
 	for r, steps := range p.Steps {
 		for i, s := range steps {
 			id := stepID{r, i}
-			m.remove(id)
-			m.repeat(id)
-			m.repeatAtEnd(id)
+			all = append(all, remove(id), repeat(id), repeatAtEnd(id))
 			for _, v := range variants(p, s) {
-				m.replace(id, v)
+				all = append(all, replace(id, v))
 			}
 			for j := range i {
-				m.swap(id, j)
+				all = append(all, swap(id, j))
 			}
 
 			if recv, ok := matchingReceive(p, id); ok {
-				m.remove(id, recv)
-				m.repeat(id, recv)
+				all = append(all, remove(id, recv), repeat(id, recv))
 				for c := range p.Chunks {
-					m.redirect(c, id, recv)
+					all = append(all, redirect(c, id, recv))
 				}
 			}
 		}
 	}
-	return m.mutants
+	return all
 }
 
 // variants returns s with another operation, peer or range, including values just out of bounds.
