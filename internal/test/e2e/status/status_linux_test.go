@@ -55,9 +55,8 @@ func buildRingo(t *testing.T) string {
 	testenv.Long(t)
 	testhosts.New(t, 1) // skips the test if hosts cannot be emulated
 
-	ringo := filepath.Join(t.TempDir(), "ringo")
-	output, err := exec.Command("go", "build", "-buildvcs=false", "-o", ringo, "github.com/ringo-ccl/ringo/cmd/ringo").CombinedOutput()
-	require.NoError(t, err, "%s", output)
+	ringo, err := testenv.Build(t.TempDir(), "../../../../cmd/ringo")
+	require.NoError(t, err)
 	return ringo
 }
 
