@@ -38,9 +38,10 @@ run: ## benchmark AllReduce on NP=4 local ranks: the default, then the pipelined
 	@test $(NP) -le $(CPUS) || \
 	  echo "Note: the $(NP) ranks outnumber the $(CPUS) CPUs, so the times include waiting for a CPU. Try: make run NP=$(CPUS)"
 
-# Many tests wait for a process, so two packages run per CPU. Linking takes longer than most tests, and -o
-# lets the next run reuse the binaries that are unchanged. It needs distinct package names in each module.
-SHORT_TESTS := $(NO_ETCD) go test -short -vet=off -p $$((2 * $(CPUS)))
+# Many tests wait for a process, so two packages run per CPU. Linking takes longer than most tests, so it omits
+# DWARF, and -o lets the next run reuse the binaries that are unchanged. That needs distinct package names in
+# each module.
+SHORT_TESTS := $(NO_ETCD) go test -short -vet=off -ldflags=-w -p $$((2 * $(CPUS)))
 
 .PHONY: test
 test: ## run gofmt, vet and the short tests; use before every commit

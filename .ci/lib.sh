@@ -147,8 +147,8 @@ report() {
 
 # test_units FLAG... runs the unit tests, and shares their binaries with make test.
 test_units() {
-  go_test "$@" -o out/test/ $(unit_packages ./...)
-  go_test "$@" -parallel 4 -o out/test/cmd/ $(unit_packages ./cmd/...)
+  go_test "$@" -ldflags=-w -o out/test/ $(unit_packages ./...)
+  go_test "$@" -parallel 4 -ldflags=-w -o out/test/cmd/ $(unit_packages ./cmd/...)
 }
 
 # Omitting DWARF shortens the build.

@@ -53,7 +53,7 @@ rules() {
 
 unit() {
   echo "== package cuda"
-  go test -count 1 ./cuda/...
+  go test -count 1 -vet off ./cuda/...
   check_leaks
 }
 
