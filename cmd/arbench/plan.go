@@ -132,7 +132,8 @@ func makePlan(c schedule.Collective, algorithm string, s schedule.Shape) (schedu
 			algorithm = tuner.Flat
 		}
 	}
-	if _, err := algorithms.Find(algorithm); err != nil {
+	name, err := algorithms.Find(algorithm)
+	if err != nil {
 		return schedule.Plan{}, cli.Usagef("-a %s: %w", algorithm, err)
 	}
 
@@ -147,7 +148,7 @@ func makePlan(c schedule.Collective, algorithm string, s schedule.Shape) (schedu
 	}
 
 	s.Hosts = schedule.TwoRanksPerHost(s.Ranks)
-	sched, err := schedule.Lookup(c, algorithm, s)
+	sched, err := schedule.Lookup(c, name, s)
 	if err != nil {
 		return schedule.Plan{}, err
 	}

@@ -18,17 +18,13 @@ import (
 
 // Values of the enumerated flags.
 var (
-	algorithms      = cli.Choice{Noun: "algorithm", Available: append([]string{"auto"}, tuner.Algorithms()...)}
 	transports      = cli.Choice{Noun: "transport", Available: []string{"auto", "inproc", "shm", "tcp", "verbs"}}
-	collectives     = cli.Choice{Noun: "collective", Available: namesOf(bench.Operations())}
-	planCollectives = cli.Choice{Noun: "data-moving collective", Available: namesOf(schedule.Collectives())}
-	operators       = cli.Choice{Noun: "operator", Available: namesOf(reduce.Ops())}
+	algorithms      = cli.Choice{Noun: "algorithm", Available: append([]string{"auto"}, tuner.Algorithms()...), Advice: algorithmAdvice}
+	collectives     = cli.Choice{Noun: "collective", Available: namesOf(bench.Operations()), Aliases: collectiveAliases}
+	planCollectives = cli.Choice{Noun: "data-moving collective", Available: namesOf(schedule.Collectives()), Aliases: collectiveAliases}
+	operators       = cli.Choice{Noun: "operator", Available: namesOf(reduce.Ops()), Aliases: operatorAliases, Advice: operatorAdvice}
+	types           = cli.Choice{Noun: "type", Available: namesOf(reduce.Types()), Aliases: typeAliases, Advice: typeAdvice}
 
-	types = cli.Choice{
-		Noun:      "type",
-		Available: namesOf(reduce.Types()),
-		Aliases:   map[string]string{"half": "float16", "float": "float32", "double": "float64"},
-	}
 	memoryKinds = cli.Choice{
 		Noun:      "memory kind",
 		Available: []string{string(bench.Registered), string(bench.Unregistered), string(bench.HugePages)},
@@ -40,6 +36,43 @@ var (
 	bits        = cli.Choice{Noun: "value", Available: []string{"0", "1"}}
 	gpuPaths    = cli.Choice{Noun: "GPU path", Available: []string{"direct", "staged", "hosted"}}
 )
+
+// The words of PyTorch, NCCL and MPI that differ from Ringo's by more than [cli.Choice.Find] ignores.
+var (
+	collectiveAliases = map[string]string{
+		"allgatherintotensor": "allgather",
+		"alltoallsingle":      "alltoall",
+		"bcast":               "broadcast",
+		"reducescatterblock":  "reducescatter",
+		"reducescattertensor": "reducescatter",
+		"mpireducescatter":    "reducescatterv", // unlike NCCL's, it takes a count for each rank
+	}
+
+	// The integers have the sizes of C on 64-bit Linux.
+	typeAliases = map[string]string{
+		"char": "int8", "short": "int16", "int": "int32", "long": "int64", "longlong": "int64",
+		"unsignedchar": "uint8", "mpibyte": "uint8", "unsigned": "uint32", "unsignedlong": "uint64",
+		"bf16": "bfloat16",
+		"half": "float16", "fp16": "float16",
+		"float": "float32", "fp32": "float32",
+		"double": "float64", "fp64": "float64",
+		"cbool": "bool", "cfloat": "complex64", "cdouble": "complex128",
+	}
+	typeAdvice = map[string]string{"fp8": noFP8, "f8e4m3": noFP8, "f8e5m2": noFP8}
+
+	algorithmAdvice = map[string]string{"tree": "NCCL's Tree is double-tree"}
+
+	operatorAliases = map[string]string{"product": "prod", "mean": "avg", "band": "and", "bor": "or", "bxor": "xor"}
+	operatorAdvice  = map[string]string{
+		"mulsum":    "use -C prescaled",
+		"premulsum": "use -C prescaled",
+		"land":      "use -d bool -o and",
+		"lor":       "use -d bool -o or",
+		"lxor":      "use -d bool -o xor",
+	}
+)
+
+const noFP8 = "there are no FP8 reductions; int8 moves the same bytes"
 
 // namesOf formats each value with fmt.Sprint.
 func namesOf[T any](values []T) []string {

@@ -58,7 +58,7 @@ type versusOptions struct {
 // Values of the enumerated arguments of "arbench vs".
 var (
 	versusPeers      = cli.Choice{Noun: "peer", Available: versus.Peers()}
-	versusOperations = cli.Choice{Noun: "operation", Available: workload.Operations()}
+	versusOperations = cli.Choice{Noun: "operation", Available: workload.Operations(), Aliases: collectiveAliases}
 	versusData       = cli.Choice{Noun: "kind of data", Available: []string{string(workload.Rewritten), string(workload.Unchanged)}}
 )
 
@@ -162,7 +162,7 @@ func (o *versusOptions) declare(f *cli.Flags) {
 	transports := cli.Choice{Noun: "transport", Available: []string{"shm", "tcp", versus.Auto}}
 	configurations := cli.Choice{Noun: "configuration", Available: versus.Configurations()}
 	forced := cli.Choice{Noun: "setting", Available: versus.ForcedSettings()}
-	elements := cli.Choice{Noun: "type", Available: []string{"float32", "bfloat16"}, Aliases: types.Aliases}
+	elements := cli.Choice{Noun: "type", Available: []string{"float32", "bfloat16"}, Aliases: typeAliases}
 
 	f.Add("", "np", "N,N,...", "2", "rank counts to benchmark", cli.Into(&o.ranks, parseRankCounts), cli.NoCompletion)
 	f.Add("t", "transport", "LIST", "",

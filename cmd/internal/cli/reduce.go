@@ -2,6 +2,7 @@ package cli
 
 import (
 	"fmt"
+	"strings"
 
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -13,15 +14,14 @@ func ElementType(name string) (reduce.Type, error) { return byName("type", reduc
 func Operator(name string) (reduce.Op, error) { return byName("operator", reduce.Ops(), name) }
 
 func byName[T fmt.Stringer](noun string, values []T, name string) (T, error) {
-	choice := Choice{Noun: noun}
+	var names []string
 	for _, v := range values {
 		if v.String() == name {
 			return v, nil
 		}
-		choice.Available = append(choice.Available, v.String())
+		names = append(names, v.String())
 	}
 
 	var none T
-	_, err := choice.Find(name) // fails, with a suggestion
-	return none, err
+	return none, fmt.Errorf("unknown %s %q; available: %s", noun, name, strings.Join(names, ", "))
 }
