@@ -34,7 +34,7 @@ type doctorOptions struct {
 	calls     int
 	ncclTests string
 	plot      string
-	progress  doctorProgress
+	progress  *doctorProgress
 }
 
 // fullFlags is the title of the flags that need --full.
@@ -124,6 +124,7 @@ func (d *doctorOptions) config(c *cobra.Command, args []string) doctor.Config {
 		Calls:    d.calls,
 		Args:     args,
 		Save:     d.save,
+		Begin:    d.progress.begin,
 		Progress: d.progress.show,
 	}
 	if d.full && !c.Flags().Changed("maxbytes") {
@@ -143,8 +144,12 @@ func (d *doctorOptions) run(c *cobra.Command, args []string) error {
 	if d.from != "" {
 		return diagnoseFile(d.from, c.OutOrStdout())
 	}
+
+	d.progress = startDoctorProgress(os.Stderr)
+	defer d.progress.stop()
 	config := d.config(c, args)
 	if doctor.IsWorker() {
+		d.progress.stop() // its parent shows the progress
 		return doctor.RunWorker(config)
 	}
 

@@ -38,6 +38,7 @@ const (
 	stepPaths    = "test all paths"
 	stepClose    = "close the group"
 	stepReport   = "exchange reports"
+	stepAwait    = "hear from the other ranks"
 )
 
 const sysfsRoot = "/sys"
@@ -78,9 +79,20 @@ func (p *probe) record(step string, err error) {
 
 func oneLine(text string) string { return strings.ReplaceAll(text, "\n", "; ") }
 
+// announceStep passes the start of a step on to Config.Begin, and returns the function to call at its end.
+func (p *probe) announceStep(name string) (end func()) {
+	speaks := p.launch.Rank == 0 || name == stepStore
+	if p.Begin == nil || !speaks {
+		return func() {}
+	}
+	return p.Begin(name)
+}
+
 // step runs f with a timeout, records its error and reports whether it succeeded. A call into a broken
 // driver cannot be interrupted, so f is abandoned if it does not return.
 func step[T any](ctx context.Context, p *probe, name string, f func(context.Context) (T, error)) (T, bool) {
+	defer p.announceStep(name)()
+
 	limited, cancel := context.WithTimeoutCause(ctx, p.Timeout, fmt.Errorf("%w after %v", allreduce.ErrTimeout, p.Timeout))
 	defer cancel()
 

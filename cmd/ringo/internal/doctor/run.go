@@ -31,6 +31,9 @@ type Config struct {
 	Args []string
 	// Write receives the report on rank 0, and on each rank that cannot reach rank 0.
 	Write func(*Report) error
+	// Begin is called at the start of a step, and its result at the end. The name can follow "trying to". Steps
+	// may overlap. Ranks other than 0 announce only the step in which rank 0 cannot know of them. It may be nil.
+	Begin func(step string) (end func())
 
 	// Full tests every path instead of the default one. The remaining fields apply only then.
 	Full bool
@@ -92,7 +95,7 @@ func Run(ctx context.Context, c Config) error {
 // seem missing.
 func (p *probe) connectAndInspect(ctx context.Context) (x *exchange, ok bool) {
 	// A worker replaces the observations of p, so this step records its failure elsewhere.
-	connecting := &probe{Config: p.Config}
+	connecting := &probe{Config: p.Config, launch: p.launch}
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		x, ok = step(ctx, connecting, stepStore, func(ctx context.Context) (*exchange, error) { return connect(ctx, p.launch, p) })
@@ -253,6 +256,8 @@ func (x *exchange) submit(ctx context.Context, k Rank) (verdict string, err erro
 
 // lead runs the tests on rank 0, writes the report and publishes the verdict.
 func (x *exchange) lead(ctx context.Context, p *probe, r *Report) error {
+	defer p.announceStep(stepAwait)() // this is what rank 0 does between its other steps
+
 	// Collect from the start, because the key of a rank that crashes disappears.
 	collecting, stopCollecting := context.WithCancel(ctx)
 	defer stopCollecting()

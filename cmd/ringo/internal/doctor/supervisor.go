@@ -54,6 +54,8 @@ func (p *probe) inspectGPUs(ctx context.Context) {
 	if p.OpenGPU == nil {
 		return
 	}
+
+	defer p.announceStep(stepDriver)()
 	if output, err := p.runWorker(ctx, listOnly, plan{}); err != nil {
 		p.record(stepDriver, errors.New(describeExit(err, output)))
 	}
