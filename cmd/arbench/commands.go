@@ -36,7 +36,20 @@ func newRoot(args []string) *cobra.Command {
 	root.AddCommand(planCommand(), tuneCommand(), compareCommand(), versusCommand(), viewCommand(),
 		cli.ManCommand("arbench"), ncclTestsTopic)
 	cli.Configure(root, args)
+	adviseOnCollectiveAsCommand(root, args)
 	return root
+}
+
+// adviseOnCollectiveAsCommand answers "arbench all_reduce_perf", since nccl-tests has a program for each collective.
+func adviseOnCollectiveAsCommand(root *cobra.Command, args []string) {
+	if len(args) == 0 {
+		return
+	}
+	if name, err := collectives.Find(args[0]); err == nil {
+		root.Args = func(*cobra.Command, []string) error {
+			return cli.Usagef("unknown command %q; select a collective with -C, as in: arbench -C %s", args[0], name)
+		}
+	}
 }
 
 // measureCommand returns the root command without subcommands, and the options its flags set.
@@ -46,13 +59,14 @@ func measureCommand() (*cobra.Command, *options) {
 		Short:             "benchmark and validate collective operations",
 		Long:              arbenchHelp,
 		Example:           examples,
-		Annotations:       map[string]string{cli.ExitStatus: exitStatus, cli.HiddenGroup: compatGroup, cli.RunsAsRank: "true"},
+		Annotations:       map[string]string{cli.ExitStatus: exitStatus, cli.HiddenGroup: compatGroup},
 		Version:           cli.VersionLine("arbench"),
 		Args:              cli.NoArguments,
 		ValidArgsFunction: cli.NoCompletion,
 		SilenceErrors:     true,
 		SilenceUsage:      true,
 	}
+	cli.RunsAsRank(c, "arbench")
 	cli.AcceptUnderscores(c)
 	c.Flags().SortFlags = false
 

@@ -42,7 +42,7 @@ type tuneOptions struct {
 func tuneCommand() *cobra.Command {
 	o := &tuneOptions{}
 	c, f := cli.Subcommand("tune", "measure link costs and write a tuning profile", tuneHelp, o.run)
-	c.Annotations = map[string]string{cli.RunsAsRank: "true"}
+	cli.RunsAsRank(c, "arbench tune")
 	f.Add("o", "output", "FILE", "",
 		"output file, or - for stdout (default ringo/profile.json in the user configuration directory)",
 		cli.Into(&o.output, cli.String), cli.Files)

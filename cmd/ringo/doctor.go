@@ -65,7 +65,7 @@ file has no host names, user names, addresses or UUIDs, so you can share it.
 Start it like your job, with the same launcher and environment. Without a
 launcher it checks this host. The exit status is 1 if there is a problem.`,
 		func(c *cobra.Command) error { return d.run(c, args) })
-	c.Annotations = map[string]string{cli.RunsAsRank: "true"}
+	cli.RunsAsRank(c, "ringo doctor")
 
 	f.Add("", "np", "N", "", "number of ranks without a launcher (default one per GPU, and at least 2)",
 		cli.Into(&d.ranks, cli.Int), cli.NoCompletion)
@@ -99,6 +99,8 @@ func (d *doctorOptions) checkFlags(c *cobra.Command) error {
 		return cli.Usagef("-np %d: want 1 to %d", d.ranks, ranks.Max)
 	case d.timeout <= 0:
 		return cli.Usagef("--timeout %v: want a positive duration", d.timeout)
+	case !d.full && needsFull == "-n":
+		return cli.Usagef("-n requires --full; the number of ranks is -np")
 	case !d.full && needsFull != "" && needsFull != "--full":
 		return cli.Usagef("%s requires --full", needsFull)
 	case d.full && d.bytes < 1<<10:

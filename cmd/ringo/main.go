@@ -62,6 +62,7 @@ func newRoot(args []string) *cobra.Command {
 		SilenceErrors: true,
 		SilenceUsage:  true,
 	}
+	cli.Advise(root, "to launch a program, use ringo run", "n", "np", "nproc-per-node", "H", "host", "hosts", "hostfile")
 	cli.AcceptUnderscores(root)
 	root.AddCommand(
 		launch.Command(args),

@@ -113,6 +113,26 @@ func TestHostsPlacement(t *testing.T) {
 	}, slices.Collect(strings.Lines(r.Stdout)))
 }
 
+func TestRanksPerHost(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	hosts := newFakeHosts(t, "")
+	for _, c := range []struct {
+		flags []string
+		want  string // the host and the local size of each rank
+	}{
+		{[]string{"-n", "3"}, "/3 /3 /3"},
+		{[]string{"--nproc_per_node=2"}, "/2 /2"},
+		{hosts.flags("a,b:4", "--nproc-per-node", "2"), "a/2 a/2 b/2 b/2"},
+		{hosts.flags("a,b", "--nproc-per-node", "2", "-n3"), "a/2 a/2 b/1"},
+	} {
+		program := []string{"--label=false", "sh", "-c", "echo $FAKE_HOST/$LOCAL_WORLD_SIZE"}
+		r := ringo(t, slices.Concat([]string{"run"}, c.flags, program)...)
+		assert.Zero(t, r.Status, r.Stderr)
+		assert.ElementsMatch(t, strings.Fields(c.want), strings.Fields(r.Stdout), c.flags)
+	}
+}
+
 func TestHostsArgumentsAndEnvironment(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()

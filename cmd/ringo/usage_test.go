@@ -35,6 +35,21 @@ func TestUsageErrors(t *testing.T) {
 	})
 }
 
+func TestFlagsOfOtherLaunchers(t *testing.T) {
+	binary.CheckUsageErrors(t, map[string]string{
+		"-np 2 ./train":                 "unknown flag -np; to launch a program, use ringo run",
+		"doctor -n 2":                   "the number of ranks is -np",
+		"run -n many x":                 "-np many: want an integer",
+		"run -npernode 2 x":             "unknown flag -npernode; use --nproc-per-node",
+		"run -host a,b x":               "unknown flag -host; use --hosts",
+		"run --n 2 x":                   "unknown flag --n (did you mean -np",
+		"run -N2 x":                     "name the nodes with --hosts",
+		"run --max_restarts=3 x":        "use --restarts",
+		"run --nproc-per-node gpu x":    "--nproc-per-node gpu: want a number",
+		"run --nproc-per-node 2 -n 3 x": "needs 3 slots, but --nproc-per-node 2 gives it 2",
+	})
+}
+
 func TestHelp(t *testing.T) {
 	testenv.Long(t)
 	binary.CheckHelp(t, map[string]string{
@@ -57,6 +72,7 @@ func TestVersion(t *testing.T) {
 	r := ringo(t, "--version")
 	assert.Zero(t, r.Status)
 	assert.Regexp(t, `^ringo \S+, library \S+, go`, r.Stdout)
+	assert.Equal(t, r.Stdout, ringo(t, "version").Stdout)
 }
 
 func TestCompletion(t *testing.T) {

@@ -104,20 +104,40 @@ func invalidValueError(c *cobra.Command, err *pflag.InvalidValueError, args []st
 	return Usagef("%s %s: %w", flagName(f), err.GetValue(), err.Unwrap())
 }
 
-// RunsAsRank is the key of an annotation that is "true" on a command that a launcher can start as one
-// rank of a job.
-const RunsAsRank = "runs-as-rank"
+// advicePrefix, followed by the name of a flag, is the key of the annotation that Advise sets.
+const advicePrefix = "advice for "
+
+// Advise makes c answer the given flags of other tools, which it does not have, with advice.
+func Advise(c *cobra.Command, advice string, flags ...string) {
+	if c.Annotations == nil {
+		c.Annotations = map[string]string{}
+	}
+	for _, name := range flags {
+		c.Annotations[advicePrefix+name] = advice
+	}
+}
+
+// RunsAsRank makes c answer the flags of launchers. A launcher can start c, whose full name is path, as one rank
+// of a job.
+func RunsAsRank(c *cobra.Command, path string) {
+	Advise(c, "pass it to a launcher, as in: ringo run --hosts a,b "+path, "H", "host", "hosts", "hostfile")
+	Advise(c, "pass it to a launcher, as in: ringo run --nproc-per-node 4 "+path, "nproc-per-node")
+}
 
 // unknownFlagError returns the error for the flag named word, with the dashes that the user typed.
 func unknownFlagError(c *cobra.Command, word string, args []string) error {
 	dashes := "--"
-	if len(word) == 1 || slices.Contains(args, "-"+word) {
+	isShorthand := len(word) == 1 && !slices.Contains(args, "--"+word)
+	if isShorthand || slices.Contains(args, "-"+word) {
 		dashes = "-"
 	}
 
-	isLauncherFlag := word == "hosts" || word == "hostfile"
-	if isLauncherFlag && c.Annotations[RunsAsRank] == "true" {
-		return Usagef("unknown flag %s%s; pass it to a launcher, as in: ringo run --hosts a,b %s", dashes, word, c.CommandPath())
+	name, _, _ := strings.Cut(word, "=")
+	if dashes == "-" {
+		name = strings.TrimRight(name, "0123456789") // the value in -N2
+	}
+	if advice := c.Annotations[advicePrefix+strings.ReplaceAll(name, "_", "-")]; advice != "" {
+		return Usagef("unknown flag %s%s; %s", dashes, word, advice)
 	}
 	return Usagef("unknown flag %s%s%s; see %s -h", dashes, word, DidYouMean(similarFlags(c, word)), c.CommandPath())
 }
@@ -138,6 +158,7 @@ func similarFlags(c *cobra.Command, word string) []string {
 // line. Call it after setting root.Args and adding all subcommands.
 func Configure(root *cobra.Command, args []string) {
 	root.SetVersionTemplate("{{.Version}}\n")
+	root.AddCommand(versionCommand())
 	root.SetHelpCommand(helpCommand())
 	root.InitDefaultCompletionCmd()
 	configureCompletion(root)

@@ -124,7 +124,8 @@ func NormalizeDashes(c *cobra.Command, args []string) []string {
 	return normalized
 }
 
-// longFlagNames returns the flag names of root and its subcommands that have several letters.
+// longFlagNames returns the flag names of root and its subcommands that have several letters. It includes
+// those of [Advise], or pflag would read mpirun's -host as -h -o -s -t.
 func longFlagNames(root *cobra.Command) map[string]bool {
 	isLong := map[string]bool{}
 	for _, c := range append(root.Commands(), root) {
@@ -132,13 +133,18 @@ func longFlagNames(root *cobra.Command) map[string]bool {
 		c.InitDefaultHelpFlag()
 		c.InitDefaultVersionFlag()
 		c.Flags().VisitAll(func(f *pflag.Flag) { isLong[f.Name] = len(f.Name) > 1 })
+		for key := range c.Annotations {
+			if name, ok := strings.CutPrefix(key, advicePrefix); ok {
+				isLong[name] = len(name) > 1
+			}
+		}
 	}
 	return isLong
 }
 
-// flagName returns the shortest spelling of f, including dashes.
+// flagName returns the usual spelling of f, including dashes. That is the shortest one, except for -np.
 func flagName(f *pflag.Flag) string {
-	if f.Shorthand != "" {
+	if f.Shorthand != "" && f.Name != "np" {
 		return "-" + f.Shorthand
 	}
 	return LongForm(f.Name)

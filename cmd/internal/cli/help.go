@@ -81,12 +81,14 @@ func shownGroups(c *cobra.Command) []FlagGroup {
 }
 
 // ranksFlag matches pflag's rendering of -np with two dashes.
-var ranksFlag = regexp.MustCompile(`(?m)^      --np (\S+)`)
+var ranksFlag = regexp.MustCompile(`(?m)^  (?:    |(-n, ))--np (\S+)`)
 
 // usageOf formats the flags of a group. It spells -np with one dash, and pads it so that its
 // description stays in the same column.
 func usageOf(g FlagGroup) string {
-	return ranksFlag.ReplaceAllString(g.Flags.FlagUsagesWrapped(Columns), "  -np $1     ")
+	return ranksFlag.ReplaceAllStringFunc(g.Flags.FlagUsagesWrapped(Columns), func(flag string) string {
+		return fmt.Sprintf("%-*s", len(flag), ranksFlag.ReplaceAllString(flag, "  ${1}-np $2"))
+	})
 }
 
 func indented(text string) string {

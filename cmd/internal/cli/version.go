@@ -5,6 +5,8 @@ import (
 	"runtime"
 	"runtime/debug"
 
+	"github.com/spf13/cobra"
+
 	"github.com/ringo-ccl/ringo/allreduce"
 )
 
@@ -29,4 +31,11 @@ func VersionLine(program string) string {
 		library = "library"
 	}
 	return fmt.Sprintf("%s, %s %s, %s", ProgramName(program), library, allreduce.Version, GoVersion())
+}
+
+// versionCommand returns the "version" subcommand, which prints the same as --version.
+func versionCommand() *cobra.Command {
+	c, _ := Subcommand("version", "print the version", "Print the versions of the command, the library and Go.",
+		func(c *cobra.Command) error { return WriteErr(fmt.Fprintln(c.OutOrStdout(), c.Root().Version)) })
+	return c
 }

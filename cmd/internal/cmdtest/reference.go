@@ -49,7 +49,8 @@ func (l flagList) link() string {
 func reference(root *cobra.Command) string {
 	commands := []*cobra.Command{root}
 	for _, c := range root.Commands() {
-		if c.IsAvailableCommand() && c.Name() != "completion" && c.Name() != "man" {
+		isShared := slices.Contains([]string{"completion", "man", "version"}, c.Name())
+		if c.IsAvailableCommand() && !isShared {
 			commands = append(commands, c)
 		}
 	}

@@ -22,6 +22,7 @@ import (
 type hostOptions struct {
 	layout  remote.Layout // once the options are complete, exactly the slots that the job can use
 	lists   []string      // the values of --hosts
+	perHost int           // the value of --nproc-per-node, or 0
 	ssh     string
 	exports []string // as NAME=VALUE
 }
@@ -31,6 +32,8 @@ func (o *hostOptions) addFlags(f *cli.Flags) {
 		o.addHosts, cli.NoCompletion)
 	f.Add("", "hostfile", "FILE", "", `read the hosts from FILE, with lines such as "a slots=4"`,
 		cli.Into(&o.layout, readHostfile), cli.Files)
+	f.Add("", "nproc-per-node", "N", "", "launch N processes on each host; overrides its slots",
+		cli.Into(&o.perHost, parsePerHost), cli.NoCompletion)
 	f.Add("x", "export", "NAME[=VALUE]", "", "pass an environment variable to all ranks; may be repeated", o.export, cli.NoCompletion)
 	f.Add("", "ssh", "COMMAND", "ssh", `log in with this command, as in "ssh -p 2222"`, cli.Into(&o.ssh, cli.String), cli.NoCompletion)
 }
@@ -40,6 +43,26 @@ func (o *hostOptions) addHosts(list string) (err error) {
 	o.lists = append(o.lists, list)
 	o.layout, err = remote.ParseHosts(strings.Join(o.lists, ","))
 	return err
+}
+
+// parsePerHost parses the value of --nproc-per-node. torchrun also accepts auto, cpu and gpu, but the slots must
+// be known before ringo connects to any host.
+func parsePerHost(text string) (int, error) {
+	n, err := strconv.Atoi(text)
+	if err != nil || n < 1 || n > ranks.Max {
+		return 0, fmt.Errorf("want a number from 1 to %d, such as that of each host's GPUs", ranks.Max)
+	}
+	return n, nil
+}
+
+// setSlots gives each host n slots. Without hosts, the job has only this one.
+func (o *hostOptions) setSlots(n int) {
+	if o.layout == nil {
+		o.layout = remote.Layout{{Name: "localhost"}}
+	}
+	for i := range o.layout {
+		o.layout[i].Slots = n
+	}
 }
 
 func readHostfile(path string) (remote.Layout, error) {

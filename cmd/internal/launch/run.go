@@ -106,7 +106,7 @@ func Command(args []string) *cobra.Command {
 	c.Flags().SetInterspersed(false) // flags after PROGRAM are its own
 
 	f := &cli.Flags{Command: c, Group: "Flags"}
-	f.Add("", "np", "N", "4", "number of ranks to launch", cli.Into(&o.ranks, cli.Int), cli.NoCompletion)
+	f.Add("n", "np", "N", "4", "number of ranks to launch", cli.Into(&o.ranks, cli.Int), cli.NoCompletion)
 	f.Add("", "spares", "N", "", "launch N more processes that take the places of failed ranks; the job keeps going",
 		cli.Into(&o.spares, cli.Int), cli.NoCompletion)
 	f.Add("", "max-np", "N", "", "add a rank on each SIGTTIN, up to N ranks", cli.Into(&o.maxRanks, cli.Int), cli.NoCompletion)
@@ -122,6 +122,7 @@ func Command(args []string) *cobra.Command {
 
 	f.Group = "Hosts"
 	o.hostOptions.addFlags(f)
+	adviseOnOtherLaunchers(c)
 	return c
 }
 
@@ -137,6 +138,9 @@ func (o *runOptions) complete(isSet func(flag string) bool) error {
 		return cli.Usagef(`--ssh: want a command, such as "ssh -p 2222"`)
 	}
 
+	if o.perHost > 0 {
+		o.setSlots(o.perHost)
+	}
 	slots := o.layout.Slots()
 	if o.layout != nil && !isSet("np") {
 		o.ranks = max(slots-max(o.spares, 0), 1)
@@ -151,9 +155,13 @@ func (o *runOptions) complete(isSet func(flag string) bool) error {
 	}
 
 	needed := o.highestRank() + 1
-	if o.layout == nil {
-		o.layout = remote.Layout{{Name: "localhost", Slots: needed}}
-	} else if slots < needed {
+	switch {
+	case o.layout == nil:
+		o.setSlots(needed)
+	case slots < needed && o.perHost > 0:
+		return cli.Usagef("the job needs %d slots, but --nproc-per-node %d gives it %d; raise that, or add --hosts",
+			needed, o.perHost, slots)
+	case slots < needed:
 		return cli.Usagef("the job needs %d slots, but the hosts have %d; give a host more with HOST:N or slots=N", needed, slots)
 	}
 	o.layout = o.layout.Prefix(needed)
@@ -214,6 +222,9 @@ const (
 func suggestProgram(name string) string {
 	if strings.HasSuffix(name, ".go") {
 		return "; compile it with go build, and pass the executable"
+	}
+	if strings.HasSuffix(name, ".py") {
+		return "; name the interpreter, as in: python3 " + name
 	}
 	if _, err := exec.LookPath("./" + name); err == nil {
 		return "; pass ./" + name + " for the file in this directory"
