@@ -21,6 +21,7 @@ type InUseError struct {
 	Job      string    // job ID of the existing server
 	Server   string    // the existing server, for example "rank 0 (host node-3, pid 12)"
 	Since    time.Time // its start time
+	Launcher string    // of this process, if it was to serve; see launcher.Launch
 }
 
 // Error describes the existing server and how to resolve the conflict.
@@ -31,11 +32,10 @@ func (e *InUseError) Error() string {
 	}
 	inUse := fmt.Sprintf("%s is in use by %s, serving %s since %s", e.Location, e.Server, describeJob(e.Job), since)
 
-	const fix = "use a different RINGO_STORE or launcher port"
 	if e.Job == e.LocalJob {
-		return fmt.Sprintf("%s; stop that process, or %s and a unique RINGO_JOB for each concurrent run", inUse, fix)
+		return fmt.Sprintf("%s; stop that process, or %s", inUse, adviceFor(e.Launcher).sameJob)
 	}
-	return fmt.Sprintf("%s; this process belongs to %s: %s", inUse, describeJob(e.LocalJob), fix)
+	return fmt.Sprintf("%s; this process belongs to %s: use a different RINGO_STORE or launcher port", inUse, describeJob(e.LocalJob))
 }
 
 func describeJob(job string) string {

@@ -279,7 +279,7 @@ func (o *opener) portConflict(ctx context.Context, port string, listenErr error)
 		return listenErr
 	}
 	location := fmt.Sprintf("port %s of host %s", port, hostname())
-	return fmt.Errorf("rendezvous: %w", occupant.inUseError(location, o.Job))
+	return fmt.Errorf("rendezvous: %w", o.inUseError(occupant, location))
 }
 
 // checkAddress verifies, as far as is possible locally, that host:port leads to server. It returns
@@ -324,9 +324,9 @@ func (o *opener) wrongHostError(host, port, status string) error {
 	addrs := localAddrs(port)
 	withoutLoopback := addrs[:len(addrs)-1]
 	return fmt.Errorf("rendezvous: %s cannot serve the store: %s is not an address of this host, %s (%s), and %s; "+
-		"give each process its own RINGO_RANK, start this rank on that host, set RINGO_STORE=tcp://%s on all ranks, "+
-		"or set RINGO_SERVE=true on this rank if the port is forwarded to it",
-		o.client.Name, net.JoinHostPort(host, port), hostname(), strings.Join(withoutLoopback, ", "), status, addrs[0])
+		"%s, set RINGO_STORE=tcp://%s on all ranks, or set RINGO_SERVE=true on this rank if the port is forwarded to it",
+		o.client.Name, net.JoinHostPort(host, port), hostname(), strings.Join(withoutLoopback, ", "), status,
+		adviceFor(o.Launcher).wrongHost, addrs[0])
 }
 
 // dialDirectory connects to the store whose address is published in d.
@@ -435,7 +435,7 @@ func (o *opener) tryClaimDirectory(
 func (o *opener) directoryConflict(ctx context.Context, d directory, existing addressFile) error {
 	peer, err := probeServer(ctx, o.client, existing.endpoints(o.Token))
 	if err == nil && peer.Server == existing.Server {
-		return peer.inUseError("directory "+d.dir, o.Job)
+		return o.inUseError(peer, "directory "+d.dir)
 	}
 	if isConflict(err) { // for example, it has another token
 		return fmt.Errorf("directory %s is in use by another job: %w", d.dir, err)

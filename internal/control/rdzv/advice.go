@@ -1,0 +1,51 @@
+package rdzv
+
+// rankZeroAdvice says what to do if a rank 0 cannot serve the store, which often means that there is another rank 0.
+// Who can correct that depends on the launcher. Slurm and MPI never assign a rank twice, so the other one belongs
+// to another run, and setting RINGO_RANK would contradict them.
+type rankZeroAdvice struct {
+	wrongHost string // the store's address belongs to another host
+	sameJob   string // a server with the same job ID holds the address
+}
+
+// adviceFor returns the advice for a process with the given launcher.Launch.Launcher.
+func adviceFor(launcher string) rankZeroAdvice {
+	const unsetBoth = "unset RINGO_STORE and RINGO_JOB, so that each run gets its own from "
+
+	switch launcher {
+	case "slurm":
+		return rankZeroAdvice{
+			wrongHost: "unset RINGO_STORE and keep task 0 on the first node of the step",
+			sameJob:   unsetBoth + "srun",
+		}
+	case "openmpi", "mpich":
+		return rankZeroAdvice{
+			wrongHost: "unset RINGO_STORE and start rank 0 on mpirun's host (in a Slurm allocation, on its first node)",
+			sameJob:   unsetBoth + "mpirun",
+		}
+	case "torchrun":
+		return rankZeroAdvice{
+			wrongHost: "give each torchrun its own --node-rank, with 0 on the host of --master-addr",
+			sameJob:   "give each node its own --node-rank, and each concurrent run its own --master-port and --rdzv-id",
+		}
+	case "kubernetes":
+		return rankZeroAdvice{
+			wrongHost: "check that JOB_NAME and RINGO_SERVICE name this Job and its headless service",
+			sameJob:   "give each Job its own RINGO_JOB and its own port in RINGO_SERVICE",
+		}
+	}
+
+	// The user has assigned the ranks, perhaps by accident: the variables override those of any launcher.
+	const ownRank = "give each process its own RINGO_RANK (under a launcher, unset it)"
+	return rankZeroAdvice{
+		wrongHost: ownRank + ", start this rank on that host",
+		sameJob:   ownRank + ", and each concurrent run its own RINGO_STORE and RINGO_JOB",
+	}
+}
+
+// inUseError returns the error of a rank that was to serve at location, but has found occupant there.
+func (o *opener) inUseError(occupant hello, location string) *InUseError {
+	err := occupant.inUseError(location, o.Job)
+	err.Launcher = o.Launcher
+	return err
+}
