@@ -16,6 +16,10 @@
 //	                      tests run. Indentation is ignored. It can be combined with "file".
 //	<!-- needs: WHAT -->  The block cannot run here. Only its uses of the three commands are checked.
 //
+// A reader follows all pages in one module, whereas the test runs them in parallel, each in its own. It therefore
+// checks that no two pages leave the same file, or files in the same directory, and that none leaves a Go package
+// at the top, where it would collide with the reader's own.
+//
 // Commands run only on Linux, and not with -short. To test one page:
 //
 //	go test ./internal/test/doctest -run '/^tutorial.md'

@@ -55,21 +55,23 @@ func TestMain(m *testing.M) {
 
 func TestCommands(t *testing.T) {
 	testenv.Long(t)
+	var shared sharedModule
 	for _, p := range loadPages(t) {
 		if !p.isGuide() {
 			continue
 		}
 		t.Run(path.Base(p.path), func(t *testing.T) {
 			t.Parallel()
-			if err := runPage(t, p); err != nil {
+			if err := runPage(t, p, &shared); err != nil {
 				t.Error(err)
 			}
 		})
 	}
 }
 
-// runPage runs the blocks of p, and returns the steps that failed or printed something else.
-func runPage(t *testing.T, p *page) error {
+// runPage runs the blocks of p, and returns the steps that failed or printed something else. It adds
+// the files that they leave to shared.
+func runPage(t *testing.T, p *page, shared *sharedModule) error {
 	steps := sessionOf(p)
 	if len(steps) == 0 {
 		return nil
@@ -84,7 +86,7 @@ func runPage(t *testing.T, p *page) error {
 	providePrograms(t, script)
 	shellErr := runShell(t, script, dir)
 
-	var errs []error
+	errs := []error{shared.add(p.path, os.DirFS(dir+"/myjob"))}
 	for i, s := range steps {
 		// The file is missing after a syntax error, which shellErr describes.
 		output, _ := os.ReadFile(fmt.Sprintf("%s/%d.out", dir, i))
@@ -268,7 +270,8 @@ func TestRunningDetectsProblems(t *testing.T) {
 		{"```console\n$ seq 2\n2\n1\n```", `lacks "1"`},
 		{"```console\n$ echo 12\n1\n```", `lacks "1"`},
 		{"<!-- file: a.go -->\n```go\npackage a\nvar _ = b\n```", "undefined: b"},
+		{"```sh\ntouch main.go\n```", "main.go is at the top"},
 	} {
-		assertProblem(t, c.want, runPage(t, parsePage("README.md", c.text)), c.text)
+		assertProblem(t, c.want, runPage(t, parsePage("README.md", c.text), new(sharedModule)), c.text)
 	}
 }

@@ -94,6 +94,6 @@ func TestUsageCheckDetectsProblems(t *testing.T) {
 		{"ringo run --hosts a,b ringo doctor --bogus", "unknown flag"},
 	} {
 		p := parsePage("README.md", "<!-- needs: a cluster -->\n```sh\n"+c.script+"\n```")
-		assertProblem(t, c.want, runPage(t, p), c.script)
+		assertProblem(t, c.want, runPage(t, p, new(sharedModule)), c.script)
 	}
 }
