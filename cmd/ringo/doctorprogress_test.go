@@ -18,17 +18,17 @@ func TestDoctorProgressWithoutTerminal(t *testing.T) {
 
 		endWait := p.begin("wait")
 		endJoin := p.begin("join")
-		time.Sleep(5 * time.Second)
+		<-time.After(5 * time.Second)
 		endJoin()
-		time.Sleep(10 * time.Second)
+		<-time.After(10 * time.Second)
 		endWait()
-		time.Sleep(time.Minute) // as on a rank other than 0
+		<-time.After(time.Minute) // as on a rank other than 0
 
 		p.show(doctor.Position{Path: "gpu", Index: 1, Paths: 2})
 		p.show(doctor.Position{Path: "gpu", Index: 1, Paths: 2, Done: 0.5})
-		time.Sleep(15 * time.Second) // the path hangs
+		<-time.After(15 * time.Second) // the path hangs
 		p.stop()
-		time.Sleep(time.Minute)
+		<-time.After(time.Minute)
 
 		assert.Equal(t, `ringo: after 2s, trying to join
 ringo: after 12s, trying to wait
