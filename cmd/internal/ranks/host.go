@@ -110,7 +110,6 @@ func (l *Local) Start(rank int, cmd *exec.Cmd, reporting Reporting) (Process, er
 		return nil, err
 	}
 
-	l.Watchdog.Add(cmd.Process.Pid) // first, because nothing would kill the rank's children until then
 	l.started = append(l.started, p)
 	l.lowerPriority(cmd.Process.Pid)
 	return p, nil

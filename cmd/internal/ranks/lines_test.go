@@ -65,9 +65,12 @@ func TestLongLine(t *testing.T) {
 	}
 }
 
-// TestReadGroups checks that malformed and truncated lines are ignored.
-func TestReadGroups(t *testing.T) {
+// TestReadTargets checks that malformed and truncated lines are ignored.
+func TestReadTargets(t *testing.T) {
 	// Group 12 is removed again, 1 and x are invalid, and the line of 67 has no end.
-	groups := readGroups(strings.NewReader("+12\n+345\n\n-12\n+1\n+x\n+67"))
+	groups, _ := readTargets(strings.NewReader("+12\n+345\n\n-12\n+1\n+x\n+67"))
 	assert.Equal(t, map[int]bool{345: true}, groups)
+
+	_, marks := readTargets(strings.NewReader("+_RINGO_START=A\n+_RINGO_START=B\n+12\n-_RINGO_START=A\n+x\n+_RINGO_START=C"))
+	assert.Equal(t, map[string]bool{"_RINGO_START=B": true}, marks)
 }

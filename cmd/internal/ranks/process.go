@@ -130,7 +130,7 @@ func (p *process) start() error {
 	}
 
 	cmd.SysProcAttr = SysProcAttr()
-	if err := cmd.Start(); err != nil {
+	if err := p.host.Watchdog.Start(cmd); err != nil {
 		p.closeOutput()
 		return err
 	}
@@ -194,8 +194,8 @@ func (p *process) Part() notify.State { return notify.Read(p.notifyFile) }
 
 // Wait implements Process. It also kills the rest of the process group.
 func (p *process) Wait() Outcome {
-	// Copying begins only here, after the watchdog and the launcher have been told the PID. Whoever kills
-	// this process in response to the rank's output would otherwise leave the rank's children running.
+	// Copying begins only here, after the watchdog and the launcher have been told the PID. Both can then
+	// act on the rank if someone kills this process in response to the rank's output.
 	for _, pipe := range p.output {
 		p.copying.Go(func() { p.copyOutput(pipe.to, pipe.from) })
 	}

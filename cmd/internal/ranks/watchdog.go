@@ -2,28 +2,36 @@ package ranks
 
 import (
 	"bufio"
+	"crypto/rand"
 	"fmt"
 	"io"
 	"os"
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
+	"time"
 )
 
 // Watchdog is a helper process that kills the ranks' process groups when its parent exits for any
 // reason. Pdeathsig alone would kill the ranks but not their children.
 //
-// If the parent is killed between the start of a rank and Add, any children that the rank already has survive.
+// A rank may have children before its parent knows its PID. The parent therefore first announces a mark, which
+// the rank and its children inherit in their environment, and then replaces it with the process group.
 type Watchdog struct {
 	cmd *exec.Cmd
 	to  *os.File // write end of the watchdog's standard input, which also ends if this process dies
 }
 
-// watchdogVariable is set in the environment of the watchdog process.
-const watchdogVariable = "_RINGO_WATCHDOG"
+const (
+	// watchdogVariable is set in the environment of the watchdog process.
+	watchdogVariable = "_RINGO_WATCHDOG"
+	// markPrefix and a random text make up the entry that marks an environment.
+	markPrefix = "_RINGO_START="
+)
 
 // Executable is like [os.Executable], but also works without /proc if the working directory has not changed.
 func Executable() (string, error) {
@@ -69,18 +77,34 @@ func (w *Watchdog) Close() error {
 	return w.cmd.Wait()
 }
 
-// Add makes w, which may be nil, responsible for a process group. Write errors mean that the watchdog
-// is gone and are ignored.
-func (w *Watchdog) Add(group int) {
-	if w != nil {
-		_, _ = fmt.Fprintf(w.to, "+%d\n", group)
+// Start starts cmd, which must create a process group, and makes w responsible for that group. w may be nil.
+// Start is safe for concurrent use.
+func (w *Watchdog) Start(cmd *exec.Cmd) error {
+	mark := w.announce(cmd)
+	defer w.send("-" + mark)
+
+	if err := cmd.Start(); err != nil {
+		return err
 	}
+	w.send("+" + strconv.Itoa(cmd.Process.Pid))
+	return nil
 }
 
-// Remove undoes Add, once the leader of the group has exited.
-func (w *Watchdog) Remove(group int) {
+// announce adds a new mark to the environment of cmd, and makes w responsible for the processes that have it.
+func (w *Watchdog) announce(cmd *exec.Cmd) (mark string) {
+	mark = markPrefix + rand.Text()
+	cmd.Env = append(cmd.Environ(), mark)
+	w.send("+" + mark)
+	return mark
+}
+
+// Remove undoes Start, once the leader of the group has exited.
+func (w *Watchdog) Remove(group int) { w.send("-" + strconv.Itoa(group)) }
+
+// send writes a line for readTargets. Write errors mean that the watchdog is gone and are ignored.
+func (w *Watchdog) send(line string) {
 	if w != nil {
-		_, _ = fmt.Fprintf(w.to, "-%d\n", group)
+		_, _ = fmt.Fprintln(w.to, line)
 	}
 }
 
@@ -92,35 +116,74 @@ func RunWatchdog() bool {
 	}
 
 	signal.Ignore(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
-	groups := readGroups(os.Stdin)
+	groups, marks := readTargets(os.Stdin)
 	for group := range groups {
 		_ = syscall.Kill(-group, syscall.SIGKILL) // the group may already be gone
 	}
-	if len(groups) > 0 { // last, because the write may block
+	if len(marks) > 0 {
+		killMarked(marks)
+	}
+
+	if len(groups)+len(marks) > 0 { // last, because the write may block
 		fmt.Fprintln(os.Stderr, "ringo: killed the ranks on this host: the process that started them has died")
 	}
 	return true
 }
 
-// readGroups applies "+PGID" and "-PGID" lines until EOF and returns the remaining groups.
-func readGroups(from io.Reader) map[int]bool {
-	groups := map[int]bool{}
+// readTargets applies the lines "+PGID", "-PGID", "+MARK" and "-MARK" until EOF, and returns what remains.
+func readTargets(from io.Reader) (groups map[int]bool, marks map[string]bool) {
+	groups = map[int]bool{}
+	marks = map[string]bool{}
 	lines := bufio.NewReader(from)
 	for {
 		line, err := lines.ReadString('\n')
 		if err != nil {
-			return groups
+			return groups, marks
 		}
 
-		// Killing "group" 1 would signal every process, and 0 the watchdog's own group.
-		group, err := strconv.Atoi(strings.Trim(line, "+-\n"))
-		if err != nil || group <= 1 {
-			continue
+		target := strings.Trim(line, "+-\n")
+		if strings.HasPrefix(target, markPrefix) {
+			setMember(marks, target, line[0] == '+')
+		} else if group, err := strconv.Atoi(target); err == nil && group >= lowestGroup {
+			setMember(groups, group, line[0] == '+')
 		}
-		if line[0] == '+' {
-			groups[group] = true
-		} else {
-			delete(groups, group)
+	}
+}
+
+func setMember[K comparable](set map[K]bool, key K, isMember bool) {
+	if isMember {
+		set[key] = true
+	} else {
+		delete(set, key)
+	}
+}
+
+// lowestGroup is the lowest process group that can be killed. "Group" 1 would signal every process, and 0 the
+// watchdog's own group.
+const lowestGroup = 2
+
+// killMarked kills the groups of the processes that have one of the marks. It finds none without /proc.
+//
+// It searches several times, because it cannot see a process that is created during a search, or the environment
+// of one that is in the middle of execve.
+func killMarked(marks map[string]bool) {
+	isMark := func(entry string) bool { return marks[entry] }
+	for _, pause := range []time.Duration{0, 20 * time.Millisecond, 200 * time.Millisecond} {
+		time.Sleep(pause)
+
+		entries, _ := os.ReadDir("/proc")
+		for _, entry := range entries {
+			pid, err := strconv.Atoi(entry.Name())
+			if err != nil {
+				continue
+			}
+			environ, _ := os.ReadFile(fmt.Sprintf("/proc/%d/environ", pid)) // empty if it has exited or is another user's
+			if !slices.ContainsFunc(strings.Split(string(environ), "\x00"), isMark) {
+				continue
+			}
+			if group, err := syscall.Getpgid(pid); err == nil && group >= lowestGroup {
+				_ = syscall.Kill(-group, syscall.SIGKILL)
+			}
 		}
 	}
 }

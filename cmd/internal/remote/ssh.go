@@ -103,13 +103,12 @@ func startSession(ssh, host string, watchdog *ranks.Watchdog, scriptArgs ...stri
 	s.cmd.WaitDelay = time.Second // a ControlPersist master may inherit standard error
 	// Without a controlling terminal, ssh gets no Ctrl-C, and not even a jump host can prompt.
 	s.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
-	if err := s.cmd.Start(); err != nil {
+	if err := watchdog.Start(s.cmd); err != nil {
 		to.Close()
 		from.Close()
 		return nil, err
 	}
 
-	watchdog.Add(s.cmd.Process.Pid)
 	go func() {
 		_ = s.cmd.Wait() // the status is read from ProcessState
 		watchdog.Remove(s.cmd.Process.Pid)

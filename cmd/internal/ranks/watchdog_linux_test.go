@@ -1,0 +1,54 @@
+package ranks
+
+import (
+	"io"
+	"os"
+	"os/exec"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
+)
+
+func TestMain(m *testing.M) {
+	if !RunWatchdog() {
+		m.Run()
+	}
+}
+
+// TestWatchdogKillsStartingRank closes the watchdog between the two steps of Start, as the death of the launcher does.
+func TestWatchdogKillsStartingRank(t *testing.T) {
+	w, err := StartWatchdog()
+	require.NoError(t, err)
+
+	// The first process has a mark too, but the watchdog is no longer responsible for it.
+	bystander := exec.CommandContext(t.Context(), "sleep", "1000")
+	bystander.SysProcAttr = SysProcAttr()
+	require.NoError(t, w.Start(bystander))
+	w.Remove(bystander.Process.Pid)
+
+	// The second exits, as it would by Pdeathsig. Only its child then holds the pipe open.
+	output, childEnd, err := os.Pipe()
+	require.NoError(t, err)
+	defer output.Close()
+	rank := exec.CommandContext(t.Context(), "sh", "-c", "while :; do sleep 1; done &")
+	rank.SysProcAttr = SysProcAttr()
+	rank.Stdout = childEnd
+	w.announce(rank)
+	require.NoError(t, rank.Run())
+	childEnd.Close()
+
+	require.NoError(t, w.Close())
+	require.NoError(t, output.SetReadDeadline(time.Now().Add(testenv.TimeLimit(5*time.Second))))
+	if _, err := io.ReadAll(output); err != nil {
+		_ = syscall.Kill(-rank.Process.Pid, syscall.SIGKILL)
+		t.Errorf("the child of the rank is still running: %v", err)
+	}
+
+	require.NoError(t, bystander.Process.Signal(syscall.SIGTERM))
+	assert.EqualError(t, bystander.Wait(), "signal: terminated")
+}
