@@ -178,6 +178,7 @@ func (cs *Connections) Topology() (q tuner.Query, hosts [][]int) {
 		Path:             cs.Path,
 		Tiers:            cs.measuredTiers(),
 		Uplinks:          tuner.Uplinks(cs.Locations),
+		Locations:        cs.Locations,
 		Shared:           cs.links.memory != "",
 	}
 	return q, cs.links.machines

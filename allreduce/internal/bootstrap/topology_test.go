@@ -281,6 +281,15 @@ func TestTopologyHasNICs(t *testing.T) {
 	assert.Equal(t, want, query.NICs)
 }
 
+func TestTopologyHasNodesOfPods(t *testing.T) {
+	locations := []string{"node=a", "node=b", "node=a"}
+	cs := connectionsAt([]string{"pod-0", "pod-1", "pod-2"}, locations, calibration.Default())
+	cs.Generation = &membership.Generation{}
+
+	query, _ := cs.Topology()
+	assert.Equal(t, locations, query.Locations)
+}
+
 func TestConnsBetween(t *testing.T) {
 	connsByPorts := map[[2]int]int{{1, 1}: 1, {4, 4}: 4, {4, 1}: 4, {4, 2}: 4, {4, 3}: 3, {8, 3}: 6, {40, 5}: 15, {40, 40}: MaxConns}
 	for ports, want := range connsByPorts {

@@ -70,12 +70,18 @@ func (p *Profile) NewNetwork(q *Query, hosts [][]int, order []int) *Network {
 	}
 	n.setAssumedLevels(q.Uplinks, nics, rails)
 
+	// The pods of a node are separate hosts, but their TCP traffic to other nodes shares its NIC. With RDMA, each may
+	// have a NIC of its own.
+	if nodes := sharedNodes(q.Locations, n.hosts); nodes != nil && q.NICs == nil {
+		n.levels = append(n.levels, level{domains: nodes, links: 1})
+	}
+
 	// The default latency lies in the middle of those of RDMA fabrics, but at the low end of those of TCP.
 	isMeasured := p.Network != Default().Network
 	crossesTCP := q.NICs == nil && q.Path.Distance != OneMachine
 	if crossesTCP && !isMeasured {
 		n.links = q.Path.assumedLinks(p.Network)
-		n.cautious = n.newCautious(q.Path, p.Network)
+		n.cautious = n.newCautious(q, p.Network)
 	}
 	return n
 }

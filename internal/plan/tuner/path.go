@@ -145,13 +145,14 @@ func (p Path) timedLinks(rack Link) []Link {
 // Round trips show neither a slow uplink nor where it is. So unless the sites or the locations say more, it is
 // assumed between the two halves of the ring, with the rate of one host. A ring crosses any such link once in each
 // direction, and a pairwise exchange once for each pair.
-func (n *Network) newCautious(path Path, rack Link) *Network {
+func (n *Network) newCautious(q *Query, rack Link) *Network {
+	path := q.Path
 	cautious := *n
 	cautious.loads = map[loadKey]load{}
 	cautious.links = path.timedLinks(rack)
 
 	uplink := path.Sites
-	if onlyNICs := len(n.levels) == 1; uplink == nil && onlyNICs {
+	if uplink == nil && len(q.Uplinks) == 0 {
 		uplink = make(Uplink, n.ranks)
 		for rank, host := range n.hostOf {
 			uplink[rank] = 2 * host / len(n.hosts)

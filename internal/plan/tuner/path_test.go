@@ -1,6 +1,7 @@
 package tuner_test
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -201,4 +202,24 @@ func lossesAgainst(t *testing.T, measured *tuner.Profile, q tuner.Query) (losses
 		}
 	}
 	return losses
+}
+
+// On 4 nodes with 8 pods each, a pairwise exchange sends 12 times the data through each node's NIC.
+func TestPodsShareTheNICOfTheirNode(t *testing.T) {
+	const nodes, podsPerNode, bytes = 4, 8, 64 << 10
+	const nodeLevel = 1 // after that of the pods' own interfaces
+
+	separate := onPath(nodes*podsPerNode, 1, tuner.Path{RoundTrip: 100 * time.Microsecond})
+	pods := separate
+	pods.Bytes = bytes
+	for rank := range pods.Ranks {
+		pods.Locations = append(pods.Locations, fmt.Sprint("node=n", rank/podsPerNode))
+	}
+	pods.Network = tuner.Default().NewNetwork(&pods, nil, nil)
+
+	forHosts := choose(t, separate, schedule.AllReduce, bytes)
+	forPods := choose(t, pods, schedule.AllReduce, bytes)
+	require.NotEqual(t, forHosts, forPods)
+	assert.EqualValues(t, 12*bytes, pods.Network.Traffic(&pods, forHosts, nodeLevel))
+	assert.LessOrEqual(t, pods.Network.Traffic(&pods, forPods, nodeLevel), int64(2*bytes))
 }

@@ -38,6 +38,8 @@ type Query struct {
 	Tiers []Tier
 	// Uplinks describes the racks and higher levels. It is used if Tiers is nil.
 	Uplinks []Uplink
+	// Locations is as for [Uplinks], or nil. It shows which hosts are on one node, and is used if Tiers and NICs are nil.
+	Locations []string
 	// Network is the result of [Profile.NewNetwork]. If it is nil, each host has consecutive ranks.
 	Network *Network
 	// Sends, if not nil, speeds up queries about many groups of the same size.

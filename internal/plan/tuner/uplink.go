@@ -1,6 +1,9 @@
 package tuner
 
-import "strings"
+import (
+	"strconv"
+	"strings"
+)
 
 // An Uplink describes one level of the network, such as the racks. It holds the index of each rank's
 // domain. The ranks of a domain share its link to the others.
@@ -30,6 +33,32 @@ func Uplinks(locations []string) []Uplink {
 		}
 	}
 	return uplinks
+}
+
+// sharedNodes returns the node of each rank, or nil unless there are several nodes, and some have several of the hosts.
+// locations is as for Uplinks, or nil. A host whose location names no node is a node of its own.
+func sharedNodes(locations []string, hosts [][]int) Uplink {
+	if locations == nil {
+		return nil
+	}
+
+	paths := make([][]string, len(locations))
+	for host, ranks := range hosts {
+		node := locations[ranks[0]]
+		innermost := node[strings.LastIndexByte(node, '/')+1:]
+		if name, isNode := strings.CutPrefix(innermost, "node="); !isNode || name == "" {
+			node = strconv.Itoa(host)
+		}
+		for _, rank := range ranks {
+			paths[rank] = []string{node}
+		}
+	}
+
+	u, nodes := groupByPrefix(paths, 1)
+	if nodes == 1 || nodes == len(hosts) {
+		return nil
+	}
+	return u
 }
 
 // pathAboveNode splits a location into its levels and removes the node. The last level is the node

@@ -28,3 +28,22 @@ func TestUplinks(t *testing.T) {
 		assert.Equal(t, c.want, Uplinks(strings.Split(c.locations, ",")), c.name)
 	}
 }
+
+func TestSharedNodes(t *testing.T) {
+	hosts := [][]int{{0, 3}, {1}, {2}}
+	assert.Nil(t, sharedNodes(nil, hosts))
+	for _, c := range []struct {
+		name, locations string
+		want            Uplink
+	}{
+		{"unknown", ",,,", nil},
+		{"a node for each host", "node=a,node=b,node=c,node=a", nil},
+		{"one node", "node=a,node=a,node=a,node=a", nil},
+		{"no node names", "rack=1,rack=1,rack=2,rack=1", nil},
+		{"empty node names", "node=,node=,node=b,node=", nil},
+		{"pods", "zone=z/node=a,zone=z/node=b,zone=z/node=a,zone=z/node=a", Uplink{0, 1, 0, 0}},
+		{"partly unknown", ",node=b,node=b,", Uplink{0, 1, 1, 0}},
+	} {
+		assert.Equal(t, c.want, sharedNodes(strings.Split(c.locations, ","), hosts), c.name)
+	}
+}

@@ -85,6 +85,7 @@ func (r *Report) query(first *Rank) (q tuner.Query, complete bool) {
 
 	q.Shared = len(q.Hosts) < q.Ranks
 	q.Uplinks = tuner.Uplinks(locations)
+	q.Locations = locations
 	q.Path = tuner.Path{Distance: calibration.DistanceOf(locations), GbitPerS: first.Tuning.LinkRate, RoundTrip: first.Tuning.RoundTrip}
 	return q, q.Ranks == r.WorldSize && len(q.Hosts) > 1
 }
