@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -17,6 +18,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
+	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -43,6 +45,87 @@ func TestJoinNamesMissingRanks(t *testing.T) {
 		_, err := allreduce.Join(t.Context(), cfg)
 		require.ErrorContains(t, err, "1 of 4 joined; missing 0, 2, 3")
 		assert.Equal(t, defaultJoinTimeout, time.Since(start))
+		assert.ErrorIs(t, err, allreduce.ErrTimeout)
+		assert.Empty(t, rendezvousErrors(err))
+	})
+}
+
+// rendezvousErrors returns the errors of package rendezvous that err matches.
+func rendezvousErrors(err error) []error {
+	all := []error{rendezvous.ErrUnreachable, rendezvous.ErrDenied, rendezvous.ErrInUse, rendezvous.ErrLost}
+	return slices.DeleteFunc(all, func(target error) bool { return !errors.Is(err, target) })
+}
+
+func TestJoinWithDuplicateRank(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		cfg.WorldSize = 2
+		cfg.Logger = discard
+		store := rdzv.NewMemory()
+
+		errs := concurrently(2, func(int) error {
+			c := cfg
+			c.Store = store.Client()
+			_, err := allreduce.Join(t.Context(), c)
+			return err
+		})
+		assert.Equal(t, []error{rendezvous.ErrInUse}, rendezvousErrors(errors.Join(errs...)), "%v", errs)
+	})
+}
+
+// A retryListener calls onRetry for each connection but the first.
+type retryListener struct {
+	net.Listener
+	accepted int
+	onRetry  func()
+}
+
+func (l *retryListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	l.accepted++
+	if l.accepted > 1 {
+		l.onRetry()
+	}
+	return conn, err
+}
+
+// TestJoinMatchesStoreErrors checks that a program can tell why it cannot use the store that its variables name.
+func TestJoinMatchesStoreErrors(t *testing.T) {
+	const token = "the-token-of-the-store"
+	t.Setenv("RINGO_WORLD_SIZE", "2")
+
+	for _, tt := range []struct {
+		name, rank, job, token string
+		want                   error
+	}{
+		{"other token", "1", "a", "another-token-of-16-bytes", rendezvous.ErrDenied},
+		{"other job", "1", "b", token, rendezvous.ErrInUse},
+		{"second server", "0", "a", token, rendezvous.ErrInUse},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			// Join would wait 5 s for the occupant to leave. Once it tries again, it has seen the first answer.
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			l, err := net.Listen("tcp", "127.0.0.1:0")
+			require.NoError(t, err)
+			server := rdzv.ServeListener(&retryListener{Listener: l, onRetry: cancel}, rdzv.ServerConfig{Token: []byte(token), Job: "a"})
+			defer server.Close()
+
+			t.Setenv("RINGO_STORE", "tcp://"+server.Addr())
+			t.Setenv("RINGO_RANK", tt.rank)
+			t.Setenv("RINGO_JOB", tt.job)
+			t.Setenv("RINGO_TOKEN", tt.token)
+			_, err = allreduce.Join(ctx, allreduce.Config{Logger: discard})
+			assert.Equal(t, []error{tt.want}, rendezvousErrors(err), "%v", err)
+		})
+	}
+
+	t.Run("no store", func(t *testing.T) {
+		t.Setenv("RINGO_STORE", "tcp://127.0.0.1:1")
+		t.Setenv("RINGO_RANK", "1")
+		t.Setenv("RINGO_TOKEN", token)
+		_, err := allreduce.Join(t.Context(), allreduce.Config{JoinTimeout: time.Millisecond, Logger: discard})
+		assert.ErrorIs(t, err, allreduce.ErrTimeout)
+		assert.Equal(t, []error{rendezvous.ErrUnreachable}, rendezvousErrors(err), "%v", err)
 	})
 }
 

@@ -111,17 +111,21 @@ type Lease = struct {
 	Expired <-chan struct{}
 }
 
-// Errors returned by stores, usually wrapped. Test for them with errors.Is.
+// Errors returned by stores, [Dial], [Serve] and allreduce.Join, usually wrapped. Test for them with errors.Is.
 var (
 	// ErrClosed indicates that this client was closed.
 	ErrClosed = rdzv.ErrClosed
 	// ErrLost is permanent: a store without saved state shut down or its process exited, another store
 	// with the same credentials answers at its address, or it dropped this client for violating the protocol.
 	ErrLost = rdzv.ErrLost
-	// ErrDenied indicates that the store does not accept this client's credentials, requires a job
-	// ID, or forbids the request.
+	// ErrDenied indicates that the store has other credentials or another version than this client,
+	// requires a job ID, or forbids the request.
 	ErrDenied = rdzv.ErrDenied
-	// ErrUnreachable indicates that a call's context was done while the client was disconnected.
+	// ErrInUse indicates that another job or program has the store's port or directory, or that another
+	// process has joined with the same rank.
+	ErrInUse = rdzv.ErrInUse
+	// ErrUnreachable indicates that a call's context was done before the client could connect, or while
+	// it was disconnected.
 	ErrUnreachable = rdzv.ErrUnreachable
 	// ErrLeaseExpired indicates that a transaction refers to a lease that has ended.
 	ErrLeaseExpired = rdzv.ErrLeaseExpired

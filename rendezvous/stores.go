@@ -42,7 +42,7 @@ type Server struct {
 }
 
 // Serve listens on addr ("host:port"; an empty host means all interfaces, port 0 any free port) and
-// serves a store there until Close. ctx bounds only the call.
+// serves a store there until Close. ctx bounds only the call. If the port is taken, it returns [ErrInUse].
 func Serve(ctx context.Context, addr string, config ServerConfig) (*Server, error) {
 	server, err := rdzv.Serve(ctx, addr, rdzv.ServerConfig{
 		Token:    config.Token,
@@ -79,9 +79,9 @@ type ClientConfig struct {
 }
 
 // Dial connects to the [Server] at addr ("host:port"), trying all addresses of the host in parallel.
-// Because ranks start in any order, it retries until ctx is done. It fails early if the address is
-// occupied for 5 s by another job, by a server with a different token or version, or by an unrelated
-// service.
+// Because ranks start in any order, it retries until ctx is done, and then returns [ErrUnreachable].
+// It fails early if the address is occupied for 5 s: with [ErrDenied] by a server with other credentials
+// or another version, and with [ErrInUse] by another job or an unrelated service.
 //
 // The client reconnects by itself, and only ever to the same store; see [ErrLost].
 func Dial(ctx context.Context, addr string, config ClientConfig) (Store, error) {

@@ -28,6 +28,16 @@ func TestRegisterScheme(t *testing.T) {
 	assert.NoError(t, h.Close())
 }
 
+func TestServeOnTakenPort(t *testing.T) {
+	config := rendezvous.ServerConfig{Insecure: true}
+	first, err := rendezvous.Serve(t.Context(), "127.0.0.1:0", config)
+	require.NoError(t, err)
+	defer first.Close()
+
+	_, err = rendezvous.Serve(t.Context(), first.Addr(), config)
+	assert.ErrorIs(t, err, rendezvous.ErrInUse)
+}
+
 func TestRegisterSchemeRejectsMisuse(t *testing.T) {
 	open := func(context.Context, *url.URL, rendezvous.ClientConfig) (rendezvous.Store, error) {
 		return rendezvous.NewMemory(), nil

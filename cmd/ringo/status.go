@@ -145,7 +145,7 @@ func connectToJob(ctx context.Context, l launcher.Launch) (rendezvous.Store, err
 		return store, nil
 	case errors.As(err, &other):
 		return nil, fmt.Errorf("the store serves another job; to query that one, set RINGO_JOB=%q", other.Job)
-	case errors.Is(err, rendezvous.ErrDenied) && l.Job == "":
+	case errors.Is(err, rdzv.ErrNeedsJob):
 		return nil, errors.New("jobs share this store; set RINGO_JOB to the ID of the one to query")
 	case errors.Is(err, context.DeadlineExceeded):
 		return nil, fmt.Errorf("%w\nIf the job is running with these settings, the process that serves its store "+

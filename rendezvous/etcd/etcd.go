@@ -178,7 +178,7 @@ func loadTLS(options url.Values) (*tls.Config, error) {
 }
 
 // Dial connects to an etcd cluster and verifies access to cfg.Prefix. It retries until ctx is done,
-// unless a certificate or the password is rejected.
+// and then returns [rendezvous.ErrUnreachable]. A rejected certificate or password gives [rendezvous.ErrDenied].
 func Dial(ctx context.Context, cfg Config) (rendezvous.Store, error) {
 	if len(cfg.Endpoints) == 0 || cfg.Prefix == "" {
 		return nil, errors.New("etcd: Config.Endpoints and Config.Prefix must not be empty")

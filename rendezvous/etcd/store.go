@@ -139,10 +139,10 @@ func (s *store) interruptedError(ctx context.Context, lastErr error) error {
 	}
 
 	if lastErr == nil {
-		if !s.failing.Load() {
+		if s.dialed && !s.failing.Load() {
 			return err
 		}
-		lastErr = errors.New("no response") // to another call or a renewal
+		lastErr = errors.New("no response") // to Dial, another call or a renewal
 	}
 	return fmt.Errorf("%w: %w: %s: %w", err, rendezvous.ErrUnreachable, s.name, lastErr)
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/netip"
 	"slices"
@@ -273,7 +274,7 @@ func (d *storeDialer) handshake(conn net.Conn, target endpoint) (hello, error) {
 	case opClosed:
 		return server, errShutdown
 	case opNeedsJob:
-		return server, errNeedsJob
+		return server, ErrNeedsJob
 	}
 	return server, fmt.Errorf("server rejected this client: %s", sanitize(string(answer.value)))
 }
@@ -334,15 +335,16 @@ func (r *dialRounds) collectResults(ctx context.Context) (*client, error) {
 
 		case <-ctx.Done():
 			elapsed := time.Since(r.history.start).Round(time.Millisecond)
-			return nil, fmt.Errorf("rendezvous: no store at %s after %v (tried %d times; last error: %s): %w",
+			err := fmt.Errorf("rendezvous: no store at %s after %v (tried %d times; last error: %s): %w",
 				r.dialer.name, elapsed, r.history.tries, r.history.summary(), ctxerr.Of(ctx))
+			return nil, withKind(r.history.kind(), err)
 		}
 	}
 }
 
 // recordFailure returns an error if further attempts are pointless.
 func (r *dialRounds) recordFailure(ctx context.Context, a attempt) error {
-	if errors.Is(a.err, errNeedsJob) {
+	if errors.Is(a.err, ErrNeedsJob) {
 		return a.err
 	}
 	if errors.Is(a.err, errShutdown) {
@@ -350,7 +352,7 @@ func (r *dialRounds) recordFailure(ctx context.Context, a attempt) error {
 	}
 
 	deadline, hasDeadline := ctx.Deadline()
-	timedOut := hasDeadline && !time.Now().Before(deadline)
+	timedOut := ctx.Err() != nil || (hasDeadline && !time.Now().Before(deadline))
 	if timedOut && r.history.lastErr[a.endpoint.addr] != nil {
 		return nil // keep the earlier error, which is more informative than the deadline
 	}
@@ -394,7 +396,7 @@ func (h *dialHistory) add(a attempt, conflictTimeout time.Duration) error {
 	if time.Since(h.conflictSince) < conflictTimeout {
 		return nil
 	}
-	return a.err
+	return withKind(conflictKind(a.err), a.err)
 }
 
 // anyEndpointMayWork reports whether an endpoint failed for a reason other than a conflict, so that the
@@ -406,6 +408,16 @@ func (h *dialHistory) anyEndpointMayWork() bool {
 		}
 	}
 	return false
+}
+
+// kind returns the sentinel error for a dial whose context has ended, which may be sooner than a conflict would end it.
+func (h *dialHistory) kind() error {
+	for _, addr := range slices.Sorted(maps.Keys(h.lastErr)) {
+		if kind := conflictKind(h.lastErr[addr]); kind != nil {
+			return kind
+		}
+	}
+	return ErrUnreachable
 }
 
 // summary formats the most recent errors.
@@ -430,9 +442,17 @@ func (h *dialHistory) summary() string {
 }
 
 // isConflict reports whether err means that another job or service occupies the address.
-func isConflict(err error) bool {
-	_, otherStore := errors.AsType[*InUseError](err)
-	return otherStore || auth.IsRejection(err) || errors.Is(err, auth.ErrProtocol)
+func isConflict(err error) bool { return conflictKind(err) != nil }
+
+// conflictKind returns the sentinel error for the occupant that has caused err, or nil if there is none.
+func conflictKind(err error) error {
+	switch {
+	case auth.IsRejection(err):
+		return ErrDenied
+	case errors.Is(err, ErrInUse), errors.Is(err, auth.ErrProtocol):
+		return ErrInUse
+	}
+	return nil
 }
 
 // isUnusedLoopback reports whether a loopback address refused the connection. Such an address is

@@ -44,6 +44,7 @@ func TestDialDeadline(t *testing.T) {
 
 		_, err := n.dialContext(ctx)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
+		assert.ErrorIs(t, err, ErrUnreachable)
 		for _, word := range []string{virtualAddr, "connection refused", "tried 5 times", "after 200ms"} {
 			assert.ErrorContains(t, err, word)
 		}
@@ -83,8 +84,26 @@ func TestDialGivesUpOnAnotherJob(t *testing.T) {
 
 		_, err := n.dialContext(t.Context())
 		assert.ErrorAs(t, err, new(*InUseError))
+		assert.ErrorIs(t, err, ErrInUse)
 		assert.WithinRange(t, time.Now(), due, due.Add(maxBackoff))
 	})
+}
+
+// A dial that ends before it would give up still reports the occupant, unless that has gone.
+func TestDialDeadlineDuringConflict(t *testing.T) {
+	for leaves, want := range map[bool]error{false: ErrInUse, true: ErrUnreachable} {
+		synctest.Test(t, func(t *testing.T) {
+			n := newNetwork(t)
+			n.serve(ServerConfig{Job: "other"})
+			time.AfterFunc(time.Second, func() { n.down.Store(leaves) })
+			ctx, cancel := context.WithTimeout(t.Context(), defaultConflictTimeout/2)
+			defer cancel()
+
+			_, err := n.dialContext(ctx)
+			assert.ErrorIs(t, err, context.DeadlineExceeded)
+			assert.ErrorIs(t, err, want)
+		})
+	}
 }
 
 func TestDialBeforeServe(t *testing.T) {
@@ -118,6 +137,7 @@ func TestDialForeignProtocol(t *testing.T) {
 
 	_, err := Dial(t.Context(), l.Addr().String(), failFast)
 	assert.ErrorIs(t, err, auth.ErrProtocol)
+	assert.ErrorIs(t, err, ErrInUse)
 }
 
 func TestDialVersionMismatch(t *testing.T) {
@@ -134,6 +154,7 @@ func TestDialVersionMismatch(t *testing.T) {
 	_, err := Dial(t.Context(), l.Addr().String(), failFast)
 	var version *auth.VersionError
 	assert.ErrorAs(t, err, &version)
+	assert.ErrorIs(t, err, ErrDenied)
 }
 
 func TestDialInvalidAddress(t *testing.T) {

@@ -8,10 +8,19 @@ import (
 	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 )
 
-// errNeedsJob is the answer of a shared store to a job without an ID. The store could not tell the ranks
+// ErrNeedsJob is the answer of a shared store to a job without an ID. The store could not tell the ranks
 // of two such jobs apart, so they would form one group.
-var errNeedsJob = fmt.Errorf("%w: jobs share this store, but this one has no ID; "+
+var ErrNeedsJob = fmt.Errorf("%w: jobs share this store, but this one has no ID; "+
 	"set RINGO_JOB on all ranks to a name that is unique to the run (with torchrun, pass --rdzv-id)", ErrDenied)
+
+// A kindError prints as err, which says more than kind, but matches both.
+type kindError struct{ kind, err error }
+
+func (e *kindError) Error() string   { return e.err.Error() }
+func (e *kindError) Unwrap() []error { return []error{e.err, e.kind} }
+
+// withKind makes err match kind, one of the sentinel errors of this package.
+func withKind(kind, err error) error { return &kindError{kind: kind, err: err} }
 
 // InUseError indicates that the store's port or directory is in use by another job, or by another
 // server with the same job ID.
@@ -37,6 +46,9 @@ func (e *InUseError) Error() string {
 	}
 	return fmt.Sprintf("%s; this process belongs to %s: use a different RINGO_STORE or launcher port", inUse, describeJob(e.LocalJob))
 }
+
+// Unwrap returns [ErrInUse].
+func (e *InUseError) Unwrap() error { return ErrInUse }
 
 func describeJob(job string) string {
 	if job == "" {
@@ -74,6 +86,9 @@ func (e *DuplicateRankError) Error() string {
 	return fmt.Sprintf("rank %d is both %s and %s: each process needs its own rank",
 		e.Rank, e.First, e.Second)
 }
+
+// Unwrap returns [ErrInUse].
+func (e *DuplicateRankError) Unwrap() error { return ErrInUse }
 
 // maxRanges limits the number of ranges that FormatMissing prints.
 const maxRanges = 16

@@ -139,8 +139,8 @@ func addrsIn(networks []netip.Prefix, port string) []string {
 // listenError explains the failure to listen on addr.
 func listenError(addr string, err error) error {
 	if errors.Is(err, connlimit.ErrAddrInUse) {
-		return fmt.Errorf("rendezvous: %s is in use, possibly by another job; "+
-			"set RINGO_STORE=tcp://HOST:PORT with a free port on all ranks: %w", addr, err)
+		return withKind(ErrInUse, fmt.Errorf("rendezvous: %s is in use, possibly by another job; "+
+			"set RINGO_STORE=tcp://HOST:PORT with a free port on all ranks: %w", addr, err))
 	}
 	return fmt.Errorf("rendezvous: serve the store on %s: %w", addr, err)
 }

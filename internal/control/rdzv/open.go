@@ -314,7 +314,7 @@ func (o *opener) checkAddress(ctx context.Context, host, port string, server *Se
 		return netip.Addr{}, o.wrongHostError(host, port, "no store responds there")
 	}
 	if peer.Server != server.hello.Server {
-		return netip.Addr{}, o.wrongHostError(host, port, peer.label()+" serves a store there")
+		return netip.Addr{}, withKind(ErrInUse, o.wrongHostError(host, port, peer.label()+" serves a store there"))
 	}
 	return netip.Addr{}, nil
 }
@@ -438,7 +438,7 @@ func (o *opener) directoryConflict(ctx context.Context, d directory, existing ad
 		return o.inUseError(peer, "directory "+d.dir)
 	}
 	if isConflict(err) { // for example, it has another token
-		return fmt.Errorf("directory %s is in use by another job: %w", d.dir, err)
+		return withKind(ErrInUse, fmt.Errorf("directory %s is in use by another job: %w", d.dir, err))
 	}
 	return nil
 }

@@ -109,6 +109,7 @@ func TestStoreInUse(t *testing.T) {
 				_, err := openFailFast(t.Context(), launch(store, intruder.job, intruder.rank))
 				var inUse *InUseError
 				require.ErrorAs(t, err, &inUse, "%+v", intruder)
+				assert.ErrorIs(t, err, ErrInUse, "%+v", intruder)
 				assert.Equal(t, "a", inUse.Job, "%+v", intruder)
 				assert.Equal(t, intruder.job, inUse.LocalJob, "%+v", intruder)
 				assert.LessOrEqual(t, time.Since(inUse.Since), time.Hour, "%+v", intruder)

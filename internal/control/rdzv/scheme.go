@@ -27,7 +27,7 @@ func openScheme(ctx context.Context, u *url.URL, config ClientConfig) (*Handle, 
 		return nil, fmt.Errorf("rendezvous: no store is registered for %s://; %s", u.Scheme, fix)
 	}
 	if config.Job == "" {
-		return nil, fmt.Errorf("rendezvous: %s:// store: %w", u.Scheme, errNeedsJob)
+		return nil, fmt.Errorf("rendezvous: %s:// store: %w", u.Scheme, ErrNeedsJob)
 	}
 
 	s, err := open.(openFunc)(ctx, u, config)

@@ -94,6 +94,7 @@ func TestWrongToken(t *testing.T) {
 	for _, token := range []string{"wrong-token-for-tests", ""} {
 		_, err := Dial(t.Context(), s.Addr(), ClientConfig{Token: []byte(token), conflictTimeout: noConflictWait})
 		assert.ErrorIs(t, err, auth.ErrToken, "token %q", token)
+		assert.ErrorIs(t, err, ErrDenied, "token %q", token)
 		assert.ErrorContains(t, err, s.Addr(), "token %q", token)
 		lines.next(t, "refused", "different job token")
 	}

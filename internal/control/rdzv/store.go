@@ -120,6 +120,7 @@ var (
 	ErrClosed       = errors.New("rendezvous store closed")
 	ErrLost         = errors.New("rendezvous store lost")
 	ErrDenied       = errors.New("rendezvous store denied access")
+	ErrInUse        = errors.New("rendezvous address or rank in use")
 	ErrUnreachable  = errors.New("rendezvous store unreachable")
 	ErrLeaseExpired = errors.New("rendezvous lease expired")
 	ErrTooLarge     = errors.New("too large for the rendezvous store")

@@ -85,6 +85,20 @@ func TestUnreachable(t *testing.T) {
 	}
 }
 
+// The context ends during the first attempt, as it does if a firewall drops the packets.
+func TestSilentCluster(t *testing.T) {
+	t.Parallel()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	defer l.Close()
+
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
+	defer cancel()
+	err = openError(ctx, t, "etcd://"+l.Addr().String())
+	assert.ErrorIs(t, err, context.DeadlineExceeded)
+	assert.ErrorIs(t, err, rendezvous.ErrUnreachable)
+}
+
 func writeFile(t *testing.T, data []byte) string {
 	name := filepath.Join(t.TempDir(), "file")
 	require.NoError(t, os.WriteFile(name, data, 0o600))
