@@ -55,7 +55,13 @@ func Write(w io.Writer, p *plot.Plot, height vg.Length, format string) error {
 	if err != nil {
 		return fmt.Errorf("plot: %w", err)
 	}
-	canvas := draw.Crop(draw.New(image), margin, -1.5*margin, margin, -margin) // left, right, bottom, top
+
+	// The margins need a background too, or a dark page would hide the text that reaches into them.
+	whole := draw.New(image)
+	whole.SetColor(color.White)
+	whole.Fill(whole.Rectangle.Path())
+
+	canvas := draw.Crop(whole, margin, -1.5*margin, margin, -margin) // left, right, bottom, top
 	style(p)
 	p.Draw(canvas)
 
@@ -63,7 +69,13 @@ func Write(w io.Writer, p *plot.Plot, height vg.Length, format string) error {
 	if _, err := image.WriteTo(&buf); err != nil {
 		return fmt.Errorf("plot: %w", err)
 	}
-	_, err = w.Write(buf.Bytes())
+	data := buf.Bytes()
+	if format == "svg" {
+		// Few readers have the font for which the text was laid out. Arial and Helvetica have the same widths.
+		const family = "font-family:Liberation Sans"
+		data = bytes.ReplaceAll(data, []byte(family), []byte(family+",Arial,Helvetica,sans-serif"))
+	}
+	_, err = w.Write(data)
 	return err
 }
 

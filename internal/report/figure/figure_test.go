@@ -2,6 +2,7 @@ package figure
 
 import (
 	"math"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -26,4 +27,14 @@ func TestSizeTicks(t *testing.T) {
 	require.GreaterOrEqual(t, len(wide), 6)
 	assert.LessOrEqual(t, len(wide), 12)
 	assert.Equal(t, "4", wide[0])
+}
+
+func TestSVGSuitsAnyPage(t *testing.T) {
+	p := New("x", "y")
+	p.X.Min, p.X.Max = 1, 8
+
+	var svg strings.Builder
+	require.NoError(t, Write(&svg, p, Height, "svg"))
+	assert.Contains(t, svg.String(), `<path d="M0,0L648,0L648,396L0,396Z" style="fill:#FFFFFF" />`)
+	assert.Equal(t, strings.Count(svg.String(), "<text"), strings.Count(svg.String(), ",sans-serif;"))
 }
