@@ -33,6 +33,7 @@ import (
 var (
 	steps         = flag.Int("steps", 500, "train until this step")
 	batchSize     = flag.Int("batch", 1024, "samples per step, over all ranks")
+	printSteps    = flag.Int("print", 50, "steps between lines of progress, or 0 for none")
 	textFile      = flag.String("text", "", "ASCII text `file` to train on (default: Opticks, from GOROOT)")
 	plotFile      = flag.String("plot", "loss.svg", "SVG `file` for the loss plot")
 	checkpointDir = flag.String("checkpoint", "", "`directory` to resume from, and to save to")

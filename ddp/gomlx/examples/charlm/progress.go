@@ -32,8 +32,10 @@ func (p *progress) onStep(loop *train.Loop, results []*tensors.Tensor) error {
 
 	step, loss := p.job.Step(), tensors.ToScalar[float32](results[0])
 	p.losses = append(p.losses, loss)
-	if step%50 == 0 && p.job.IsLeader() {
-		fmt.Printf("step %3d/%d  loss %.3f  ranks %d  %.0f samples/s\n", step, loop.EndStep, loss, p.job.Size(), p.throughput())
+
+	isDue := *printSteps > 0 && step%*printSteps == 0
+	if isDue && p.job.IsLeader() {
+		fmt.Printf("step %3d/%d  loss %.6f  ranks %d  %.0f samples/s\n", step, loop.EndStep, loss, p.job.Size(), p.throughput())
 	}
 	return nil
 }
