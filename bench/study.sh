@@ -176,7 +176,19 @@ study_status() {
 # bucketing, overlap and a large model (root; 7 GiB)
 study_ddp() {
   make -s setup FOR=gate
-  measure $e2e/training -run '^$' -bench . -benchtime 1x
+  measure $e2e/training -run '^$' -bench . -skip CharLM -benchtime 1x
+}
+
+# the language model on 1, 2 and 4 emulated hosts in ROUNDS=6, and its loss through failures (root; 5 min)
+study_charlm() {
+  make -s setup FOR="gate xla"
+  use_xla cpu
+  go build -o out/charlm/ ./cmd/ringo
+  with_gomlx_go go -C ddp/gomlx build -o "$root/out/charlm/" ./examples/charlm
+
+  local charlm=("$e2e/training" -run '^$' -programs "$root/out/charlm" -plot "$root/out/results/charlm.svg")
+  measure "${charlm[@]}" -bench CharLMSteps -benchtime "${ROUNDS:-6}x"
+  measure "${charlm[@]}" -bench CharLMFailures -benchtime 1x
 }
 
 # the GoMLX adapter's overhead, and its scaling next to PyTorch DDP (25 min)
