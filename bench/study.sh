@@ -179,7 +179,7 @@ study_ddp() {
   measure $e2e/training -run '^$' -bench . -skip CharLM -benchtime 1x
 }
 
-# the language model on 1, 2 and 4 emulated hosts in ROUNDS=6, and its loss through failures (root; 5 min)
+# the language model on 1, 2 and 4 emulated hosts in ROUNDS=6, and its loss through failures (root; 6 min)
 study_charlm() {
   make -s setup FOR="gate xla"
   use_xla cpu
