@@ -99,7 +99,7 @@ bench-vs: ## compare with the peers (7 min, 8 GiB; BASELINE=REVISION, VSFLAGS=);
 	bench/study.sh pair crowded large chart
 
 .PHONY: bench-ring
-bench-ring: ## sum 256 MiB on 8 emulated hosts with Ringo and the peers (7 min, 17 GiB); writes out/vs-ring.*
+bench-ring: ## sum 256 MiB on 8 emulated hosts with Ringo and the peers (25 min, 17 GiB); writes out/vs-ring.*
 	bench/study.sh ring
 
 .PHONY: study

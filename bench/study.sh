@@ -36,7 +36,7 @@ compare_with_peers() {
 # validates the result is the only warm-up.
 compare_on_hosts() {
   command -v ip >/dev/null || make -s setup FOR=iproute2
-  compare_with_peers --emulate 8 --data rewritten -n 3 -w 0 --limit 5m "$@"
+  compare_with_peers --emulate 8 --data rewritten -n 1 -w 0 --rounds 6 --restart 3 --limit 5m "$@"
 }
 
 # all operations on two local ranks, next to MPI (4 min)
@@ -56,10 +56,10 @@ study_crowded() {
     --data rewritten --memory unregistered --budget 4ms --rounds 6 --restart 6
 }
 
-# 256 MiB on eight local ranks, next to MPI (1 min, 8 GiB)
+# 256 MiB on eight local ranks, next to MPI (2 min, 8 GiB)
 study_large() {
   # The other configurations took over twice as long on two cores.
-  compare_with_peers -np 8 -C allreduce:256M --data rewritten --memory unregistered --rounds 3 --restart 3 \
+  compare_with_peers -np 8 -C allreduce:256M --data rewritten --memory unregistered --rounds 6 --restart 3 \
     --only segmented256k+huge,segmented64k+huge
 }
 
@@ -68,46 +68,75 @@ study_chart() {
   compare_with_peers -b 64 -e 16M -f 8 --data rewritten --budget 4ms --rounds 9 --restart 9 --plot out/results/chart.svg
 }
 
-# 256 MiB on eight emulated hosts, next to MPI (7 min, 17 GiB)
+# 256 MiB on eight emulated hosts, next to MPI and Gloo (25 min, 17 GiB)
 study_ring() {
-  # 56 Gbit/s and 2 µs, slowed down until two cores can drive all eight links.
-  compare_on_hosts openmpi,mpich,baidu --gbit 1 --latency 100us --sizes 256M --rounds 2 --plot out/results/ring.svg \
-    --only default,default+huge,ring+eager1m+huge,segmented512k+eager1m+huge,ring+ucx128k+huge,in-place
+  # 56 Gbit/s and 2 µs, slowed down until two cores can carry all eight links.
+  compare_on_hosts openmpi,mpich,gloo,baidu --gbit 0.3 --latency 375us --sizes 256M --plot out/results/ring.svg \
+    --only default,default+huge,ring+eager1m+huge,ring+ucx128k+huge,in-place
 }
 
-# the gradients of ResNet-50 on eight emulated hosts, next to MPI (4 min)
+# the gradients of ResNet-50 on eight emulated hosts, next to MPI (17 min)
 study_gradients() {
-  # 25 Gbit/s and 50 µs, 50 times slower.
-  compare_on_hosts openmpi,mpich --gbit 0.5 --latency 2.5ms -C gradients,fused --rounds 1 \
+  # 25 Gbit/s and 50 µs, about 80 times slower.
+  compare_on_hosts openmpi,mpich --gbit 0.3 --latency 4ms -C gradients,fused \
     --only default,ring+eager1m+huge,ucx128k+huge,ring+ucx128k+huge
 }
 
-# small calls on the same network, next to MPI (1 min)
+# small calls on a still slower network, next to MPI (1 min)
 study_small() {
-  compare_on_hosts openmpi --gbit 0.5 --latency 2.5ms -C allreduce:4K,broadcast:4K,gather:4K,alltoall:4K \
-    -n 10 -w 2 --budget 200ms --rounds 6 --restart 6 --only default,linear
+  # 25 Gbit/s and 50 µs, 250 times slower.
+  compare_on_hosts openmpi --gbit 0.1 --latency 12.5ms -C allreduce:4K,broadcast:4K,gather:4K,alltoall:4K \
+    -n 10 -w 2 --budget 400ms --restart 6 --only default,linear
 }
+
+# The networks of the studies overview and networks, each with the size of its AllReduce.
+rack=(8M --emulate "4" --gbit 0.5 --latency 250us)
+limited_connections=(8M --emulate "4,flow=0.1" --gbit 0.5 --latency 2.5ms)
+two_sites=(4M --emulate "8,sites=00001111,uplink=0.15,distance=10ms" --gbit 0.3 --latency 250us)
+lossy_long_link=(8M --emulate "4,loss=0.002" --gbit 0.2 --latency 10ms)
 
 # compare_on_network NAME SIZE FLAG... measures one AllReduce on an emulated network.
 compare_on_network() {
+  command -v ip >/dev/null || make -s setup FOR=iproute2
   echo "== $1, $2iB"
-  study=$study-${1// /-} compare_with_peers openmpi --only ring+eager1m+huge --forced ring,one-conn \
-    --sizes "$2" --data rewritten -n 3 -w 0 --rounds 3 --restart 3 "${@:3}"
+  study=$study-${1// /-} compare_with_peers --sizes "$2" --data rewritten -w 0 --limit 90s "${@:3}"
 }
 
-# seven networks that are not ideal, next to forced settings and MPI; SEEDS="1 2" draws the last two (4 min)
+# compare_all_libraries NAME CONFIGURATIONS SIZE FLAG... measures each library's default and the configurations
+# that a search found to be the best on that network. It adds the report to $reports.
+compare_all_libraries() {
+  compare_on_network "$1" "${@:3}" openmpi,mpich,gloo --only "default,default+huge,$2" \
+    -n 3 --budget 1s --rounds 9 --restart 3
+  reports+=("$1=out/vs-$study-${1// /-}.json")
+}
+
+# each library's share of the lower bound on four networks, which is the chart in the README (15 min)
+study_overview() {
+  local reports=() connections=ring+links16,ring+links16+buckets4,ring+vcis8+buckets16
+  compare_all_libraries "rack" rabenseifner+buckets32,ring+ucx128k+huge,ring+vcis8+buckets16 "${rack[@]}"
+  compare_all_libraries "limited connections" $connections,devices8+buckets8 "${limited_connections[@]}"
+  compare_all_libraries "two sites" rabenseifner+buckets32,ring+eager1m+huge,devices8+buckets8 "${two_sites[@]}"
+  compare_all_libraries "lossy long link" $connections,devices8+buckets16 "${lossy_long_link[@]}"
+  go run ./bench/internal/shares out/results/overview.svg "${reports[@]}"
+}
+
+# compare_forced NAME SIZE FLAG... measures Ringo's defaults next to two forced settings and Open MPI's ring.
+compare_forced() {
+  compare_on_network "$1" "$2" openmpi --only ring+eager1m+huge --forced ring,one-conn -n 3 --rounds 6 --restart 3 "${@:3}"
+}
+
+# seven networks that are not ideal, next to forced settings and MPI; SEEDS="1 2" draws the last two (8 min)
 study_networks() {
-  command -v ip >/dev/null || make -s setup FOR=iproute2
-  compare_on_network "limited connections" 8M --emulate 4,flow=0.1 --gbit 0.5 --latency 2.5ms
-  compare_on_network "unequal connections" 4M --emulate 4,flow=0.1,slow=0.25 --gbit 0.5 --latency 2.5ms \
+  compare_forced "limited connections" "${limited_connections[@]}"
+  compare_forced "unequal connections" 4M --emulate 4,flow=0.1,slow=0.25 --gbit 0.5 --latency 2.5ms \
     --restart 1 # draws the slow connections again in each round
-  compare_on_network "two sites" 4M --emulate 8,sites=00001111,uplink=0.2,distance=10ms --gbit 0.4 --latency 250us
-  compare_on_network "small buffers" 2M --emulate 8,buffer=128K --gbit 0.2 --latency 100us
-  compare_on_network "lossy long link" 8M --emulate 4,loss=0.002 --gbit 0.2 --latency 10ms
+  compare_forced "two sites" "${two_sites[@]}"
+  compare_forced "small buffers" 2M --emulate 8,buffer=128K --gbit 0.1 --latency 200us
+  compare_forced "lossy long link" "${lossy_long_link[@]}"
 
   local seed
   for seed in ${SEEDS:-1 2}; do
-    compare_on_network "seed $seed" 2M --emulate random --seed "$seed"
+    compare_forced "seed $seed" 2M --emulate random --seed "$seed"
   done
 }
 

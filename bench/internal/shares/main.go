@@ -38,7 +38,7 @@ var allSeries = []series{
 	{label: "Ringo, default", prefix: "ringo", color: 0},
 	{label: "Open MPI, default", prefix: "openmpi default", color: 1, pale: true},
 	{label: "Open MPI, tuned", prefix: "openmpi", color: 1},
-	{label: "MPICH, default", prefix: "mpich default", color: 2, pale: true},
+	{label: "MPICH, default", prefix: "mpich default+huge", color: 2, pale: true},
 	{label: "MPICH, tuned", prefix: "mpich", color: 2},
 	{label: "Gloo, default", prefix: "gloo default", color: 3, pale: true},
 	{label: "Gloo, tuned", prefix: "gloo", color: 3},
@@ -131,8 +131,8 @@ func (s series) best(results []result) result {
 	return best
 }
 
-// includes reports whether a configuration belongs to s. A prefix matches whole words, so "mpich default" does
-// not include "mpich default+huge".
+// includes reports whether a configuration belongs to s. A prefix matches whole words, so "openmpi default" does
+// not include "openmpi default+huge".
 func (s series) includes(configuration string) bool {
 	return strings.HasPrefix(configuration+" ", s.prefix+" ")
 }

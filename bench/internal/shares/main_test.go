@@ -16,8 +16,8 @@ const sampleReport = `{"tables": [{"cells": [{
 		{"peer": "forced ring", "peer_share": {"median": 0.95, "low": 0.9, "high": 0.96}},
 		{"peer": "openmpi ring", "peer_share": {"median": 0.8, "low": 0.7, "high": 0.85}},
 		{"peer": "openmpi default", "peer_share": {"median": 0.5, "low": 0.4, "high": 0.6}},
-		{"peer": "mpich default+huge", "peer_share": {"median": 0.45, "low": 0.4, "high": 0.5}},
-		{"peer": "mpich default", "peer_share": {"median": 0.4, "low": 0.3, "high": 0.5}},
+		{"peer": "mpich ring", "peer_share": {"median": 0.45, "low": 0.4, "high": 0.5}},
+		{"peer": "mpich default+huge", "peer_share": {"median": 0.4, "low": 0.3, "high": 0.5}},
 		{"peer": "gloo default", "peer_share": {"median": 0.7, "low": 0.6, "high": 0.8}},
 		{"peer": "gloo buckets", "peer_share": {"median": 0.6, "low": 0.5, "high": 0.7}}
 	]}]}]}`

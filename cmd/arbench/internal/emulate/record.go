@@ -11,7 +11,7 @@ const (
 	// maxLateness limits the lateness of the packets, as a share of their delay and transmission.
 	maxLateness = 0.25
 	// maxLoad limits the switch's share of a CPU while all links are busy, and hide its work.
-	maxLoad = 0.6
+	maxLoad = 0.75
 	// maxExposedLoad limits that share while the packets are only under way, and its work adds to their delay.
 	maxExposedLoad = 0.2
 

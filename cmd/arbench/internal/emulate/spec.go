@@ -214,11 +214,17 @@ func (s Spec) congestionControl() string {
 	return s.TCP
 }
 
+// maxDroppingGbit limits the total rate of a drawn network that drops packets. The switch must handle each of
+// those packets by itself, and not 64 KiB at once.
+const maxDroppingGbit = 1
+
 // Draw returns the random network of a seed. It has at least one condition, and two cores can drive it.
 func Draw(seed uint64) Spec {
 	random := rand.New(rand.NewPCG(seed, 0))
 	for {
-		if s := draw(random); s.Conditions() != "" {
+		s := draw(random)
+		tooFast := s.dropsPackets() && float64(s.Hosts)*s.Gbit > maxDroppingGbit
+		if s.Conditions() != "" && !tooFast {
 			return s
 		}
 	}
