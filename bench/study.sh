@@ -17,7 +17,8 @@ measure() {
   go test -count 1 -v -timeout 30m "$@" || failed=1
 }
 
-# compare_with_peers FLAG... runs arbench vs, and also writes out/vs-STUDY.md, .csv and .json.
+# compare_with_peers FLAG... runs arbench vs, and also writes out/vs-STUDY.md, .csv and .json. No study uses
+# --restart, because rounds of the same processes are not independent, which makes the intervals too narrow.
 compare_with_peers() {
   GOFLAGS='' make -s build peers >&2
   if [ -n "${BASELINE-}" ]; then
@@ -36,36 +37,36 @@ compare_with_peers() {
 # validates the result is the only warm-up.
 compare_on_hosts() {
   command -v ip >/dev/null || make -s setup FOR=iproute2
-  compare_with_peers --emulate 8 --data rewritten -n 1 -w 0 --rounds 6 --restart 3 --limit 5m "$@"
+  compare_with_peers --emulate 8 --data rewritten -n 1 -w 0 --rounds 6 --limit 5m "$@"
 }
 
-# all operations on two local ranks, next to MPI (4 min)
+# all operations on two local ranks, next to MPI (6 min)
 study_pair() {
-  compare_with_peers -t shm,tcp -C all,inflight:64 --budget 1.5ms --rounds 9 --restart 3 --duration 4m
+  compare_with_peers -t shm,tcp -C all,inflight:64 --budget 1.5ms --rounds 6
 }
 
 # waits for one operation while another has been started, next to MPI (1 min)
 study_progress() {
   compare_with_peers -t shm,tcp -C acrossrecv:64,twogroups:64,listener:64,pingpong:64 \
-    --data unchanged --memory unregistered --rounds 6 --restart 3
+    --data unchanged --memory unregistered --rounds 6
 }
 
 # four and eight local ranks, next to MPI (1 min)
 study_crowded() {
   compare_with_peers -np 4,8 -C allreduce,allgather,reducescatter,alltoall,barrier \
-    --data rewritten --memory unregistered --budget 4ms --rounds 6 --restart 6
+    --data rewritten --memory unregistered --budget 4ms --rounds 6
 }
 
 # 256 MiB on eight local ranks, next to MPI (2 min, 8 GiB)
 study_large() {
   # The other configurations took over twice as long on two cores.
-  compare_with_peers -np 8 -C allreduce:256M --data rewritten --memory unregistered --rounds 6 --restart 3 \
+  compare_with_peers -np 8 -C allreduce:256M --data rewritten --memory unregistered --rounds 6 \
     --only segmented256k+huge,segmented64k+huge
 }
 
 # a chart of AllReduce on two local ranks, next to MPI (1 min)
 study_chart() {
-  compare_with_peers -b 64 -e 16M -f 8 --data rewritten --budget 4ms --rounds 9 --restart 9 --plot out/results/chart.svg
+  compare_with_peers -b 64 -e 16M -f 8 --data rewritten --budget 4ms --rounds 9 --plot out/results/chart.svg
 }
 
 # 256 MiB on eight emulated hosts, next to MPI and Gloo (25 min, 17 GiB)
@@ -86,7 +87,7 @@ study_gradients() {
 study_small() {
   # 25 Gbit/s and 50 µs, 250 times slower.
   compare_on_hosts openmpi --gbit 0.1 --latency 12.5ms -C allreduce:4K,broadcast:4K,gather:4K,alltoall:4K \
-    -n 10 -w 2 --budget 400ms --restart 6 --only default,linear
+    -n 10 -w 2 --budget 400ms --only default,linear
 }
 
 # The networks of the studies overview and networks, each with the size of its AllReduce.
@@ -99,37 +100,39 @@ lossy_long_link=(8M --emulate "4,loss=0.002" --gbit 0.2 --latency 10ms)
 compare_on_network() {
   command -v ip >/dev/null || make -s setup FOR=iproute2
   echo "== $1, $2iB"
-  study=$study-${1// /-} compare_with_peers --sizes "$2" --data rewritten -w 0 --limit 90s "${@:3}"
+  study=$study-${1// /-} compare_with_peers --sizes "$2" --data rewritten \
+    -n 3 -w 3 --budget 1s --rounds 6 --limit 90s "${@:3}"
 }
 
 # compare_all_libraries NAME CONFIGURATIONS SIZE FLAG... measures each library's default and the configurations
-# that a search found to be the best on that network. It adds the report to $reports.
+# that were best there in shorter trials. It adds the report to $reports.
 compare_all_libraries() {
-  compare_on_network "$1" "${@:3}" openmpi,mpich,gloo --only "default,default+huge,$2" \
-    -n 3 --budget 1s --rounds 9 --restart 3
+  compare_on_network "$1" "${@:3}" openmpi,mpich,gloo --only "default,default+huge,$2"
   reports+=("$1=out/vs-$study-${1// /-}.json")
 }
 
-# each library's share of the lower bound on four networks, which is the chart in the README (15 min)
+# each library's share of the lower bound on four networks, which is the chart in the README (20 min)
 study_overview() {
-  local reports=() connections=ring+links16,ring+links16+buckets4,ring+vcis8+buckets16
-  compare_all_libraries "rack" rabenseifner+buckets32,ring+ucx128k+huge,ring+vcis8+buckets16 "${rack[@]}"
+  local reports=()
+  local rings=ring+eager1m+huge,ring+ucx128k+huge
+  local connections=ring+links16,ring+links16+buckets4,ring+vcis8+buckets16
+
+  compare_all_libraries "rack" $rings,rabenseifner+buckets32,ring+vcis8+buckets16 "${rack[@]}"
   compare_all_libraries "limited connections" $connections,devices8+buckets8 "${limited_connections[@]}"
-  compare_all_libraries "two sites" rabenseifner+buckets32,ring+eager1m+huge,devices8+buckets8 "${two_sites[@]}"
+  compare_all_libraries "two sites" rabenseifner+buckets32,ring+eager1m+huge,chain,devices8+buckets8 "${two_sites[@]}"
   compare_all_libraries "lossy long link" $connections,devices8+buckets16 "${lossy_long_link[@]}"
   go run ./bench/internal/shares out/results/overview.svg "${reports[@]}"
 }
 
 # compare_forced NAME SIZE FLAG... measures Ringo's defaults next to two forced settings and Open MPI's ring.
 compare_forced() {
-  compare_on_network "$1" "$2" openmpi --only ring+eager1m+huge --forced ring,one-conn -n 3 --rounds 6 --restart 3 "${@:3}"
+  compare_on_network "$1" "$2" openmpi --only ring+eager1m+huge --forced ring,one-conn "${@:3}"
 }
 
-# seven networks that are not ideal, next to forced settings and MPI; SEEDS="1 2" draws the last two (8 min)
+# seven networks that are not ideal, next to forced settings and MPI; SEEDS="1 2" draws the last two (15 min)
 study_networks() {
   compare_forced "limited connections" "${limited_connections[@]}"
-  compare_forced "unequal connections" 4M --emulate 4,flow=0.1,slow=0.25 --gbit 0.5 --latency 2.5ms \
-    --restart 1 # draws the slow connections again in each round
+  compare_forced "unequal connections" 4M --emulate 4,flow=0.1,slow=0.25 --gbit 0.5 --latency 2.5ms
   compare_forced "two sites" "${two_sites[@]}"
   compare_forced "small buffers" 2M --emulate 8,buffer=128K --gbit 0.1 --latency 200us
   compare_forced "lossy long link" "${lossy_long_link[@]}"

@@ -15,6 +15,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+
+	"github.com/ringo-ccl/ringo/internal/report/bytesize"
 )
 
 // A share is the lower bound divided by a time, with its 95% confidence interval.
@@ -46,8 +48,9 @@ var allSeries = []series{
 
 // A network holds one result for each of allSeries.
 type network struct {
-	name    string
-	results []result
+	name       string
+	conditions string // its hosts, their rate and the size of the call, in two lines
+	results    []result
 }
 
 func main() {
@@ -66,11 +69,11 @@ func run(args []string, out io.Writer) error {
 	var networks []network
 	for _, arg := range reports {
 		name, path, _ := strings.Cut(arg, "=")
-		results, err := readResults(path)
+		n, err := readNetwork(name, path)
 		if err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
-		networks = append(networks, network{name, results})
+		networks = append(networks, n)
 	}
 
 	writeTable(out, "share of the lower bound", networks, func(r result) string {
@@ -85,39 +88,49 @@ func run(args []string, out io.Writer) error {
 	return os.WriteFile(imagePath, image.Bytes(), 0o644)
 }
 
-// readResults returns the result of each of allSeries in a report.
-func readResults(path string) ([]result, error) {
-	data, err := os.ReadFile(path)
-	if err != nil {
-		return nil, err
-	}
-
-	var report struct {
-		Tables []struct {
-			Cells []struct {
-				Share  share `json:"ringo_share"`
-				Ratios []result
-			}
+// A report holds the fields that this command needs from the output of arbench vs -J.
+type report struct {
+	Network string // as in "4 emulated hosts, 0.5 Gbit/s, 250µs one way"
+	Failed  []string
+	Tables  []struct {
+		Cells []struct {
+			Size   int
+			Share  share `json:"ringo_share"`
+			Ratios []result
 		}
 	}
-	if err := json.Unmarshal(data, &report); err != nil {
-		return nil, fmt.Errorf("%s: %w", path, err)
-	}
-	if len(report.Tables) != 1 || len(report.Tables[0].Cells) != 1 {
-		return nil, fmt.Errorf("%s: want a report of one case, with one kind of memory and data", path)
-	}
-	cell := report.Tables[0].Cells[0]
-	all := append([]result{{"ringo", cell.Share}}, cell.Ratios...)
+}
 
-	var results []result
+// readNetwork reads the report of a network.
+func readNetwork(name, path string) (network, error) {
+	data, err := os.ReadFile(path)
+	if err != nil {
+		return network{}, err
+	}
+	var r report
+	if err := json.Unmarshal(data, &r); err != nil {
+		return network{}, fmt.Errorf("%s: %w", path, err)
+	}
+
+	links := strings.Split(r.Network, ", ")
+	switch {
+	case len(links) < 2 || len(r.Tables) != 1 || len(r.Tables[0].Cells) != 1:
+		return network{}, fmt.Errorf("%s: want a report of one case, on a network with a known rate", path)
+	case len(r.Failed) > 0: // the missing configuration might be a library's best
+		return network{}, fmt.Errorf("%s has a failure: %s", path, r.Failed[0])
+	}
+
+	cell := r.Tables[0].Cells[0]
+	all := append([]result{{"ringo", cell.Share}}, cell.Ratios...)
+	n := network{name: name, conditions: fmt.Sprintf("%s\n%s, %siB", links[0], links[1], bytesize.Short(cell.Size))}
 	for _, s := range allSeries {
 		best := s.best(all)
 		if best.Share.High == 0 {
-			return nil, fmt.Errorf("%s has no confidence interval for %s; that takes a verdict and six rounds", path, s.label)
+			return network{}, fmt.Errorf("%s has no confidence interval for %s; that takes a verdict and six rounds", path, s.label)
 		}
-		results = append(results, best)
+		n.results = append(n.results, best)
 	}
-	return results, nil
+	return n, nil
 }
 
 // best returns the result of s with the largest share, or the zero value if there is none.

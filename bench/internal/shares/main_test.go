@@ -10,7 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-const sampleReport = `{"tables": [{"cells": [{
+const sampleReport = `{"network": "4 hosts, 1 Gbit/s, 1ms one way", "tables": [{"cells": [{
+	"size": 4194304,
 	"ringo_share": {"median": 0.9, "low": 0.89, "high": 0.91},
 	"ratios": [
 		{"peer": "forced ring", "peer_share": {"median": 0.95, "low": 0.9, "high": 0.96}},
@@ -54,12 +55,14 @@ func TestTunedIsTheBestConfiguration(t *testing.T) {
 `)
 	assert.Contains(t, output, "| Open MPI, tuned | openmpi ring |")
 	assert.Contains(t, image, "a rack")
+	assert.Contains(t, image, "1 Gbit/s, 4MiB")
 }
 
 func TestRefusesIncompleteReports(t *testing.T) {
 	for want, damage := range map[string]*strings.Replacer{
 		"interval for Ringo":         strings.NewReplacer(`, "low": 0.89, "high": 0.91`, ""),
 		"interval for Gloo, default": strings.NewReplacer("gloo default", "gloo other"),
+		"has a failure: timed out":   strings.NewReplacer(`"tables"`, `"failed": ["timed out"], "tables"`),
 		"want a report of one case":  strings.NewReplacer(`"cells": [`, `"cells": [{}, `),
 	} {
 		_, _, err := summarize(t, damage.Replace(sampleReport))

@@ -31,7 +31,7 @@ func draw(w io.Writer, format string, networks []network) error {
 
 	var names []string
 	for group, n := range networks {
-		names = append(names, n.name)
+		names = append(names, n.name+"\n"+n.conditions)
 		for i, s := range allSeries {
 			offset := float64(i) - float64(len(allSeries)-1)/2
 			bar, err := addBar(p, float64(group)+offset*barWidth, n.results[i].Share, s.fill())
@@ -49,7 +49,7 @@ func draw(w io.Writer, format string, networks []network) error {
 	p.X.Max = float64(len(networks)) - 0.5 + legendWidth
 	p.Y.Max = 105 // leaves room for a label
 	p.Y.Tick.Marker = plot.TickerFunc(percentTicks)
-	return figure.Write(w, p, 4*vg.Inch, format)
+	return figure.Write(w, p, 4.4*vg.Inch, format)
 }
 
 // addBar draws a share at x, with its interval and its value.

@@ -205,7 +205,7 @@ var allowedImports = map[string][]string{
 		"mem", "reduce", "transport", "transport/tcp", "internal/plan/schedule"},
 	"cmd/arbench/internal/workload/standalone": {"cmd/arbench/internal/workload", "cmd/internal/cli"},
 
-	"bench/internal/shares":      {"internal/report/figure"},
+	"bench/internal/shares":      {"internal/report/bytesize", "internal/report/figure"},
 	"bench/internal/publish":     {},
 	"cmd/arbench/internal/links": {"allreduce", "bench", "internal/plan/sites", "placement", "reduce"},
 	"bench/internal/scale": {"allreduce", "reduce", "bench", "internal/report/figure", "internal/plan/tuner", "mem",

@@ -138,5 +138,5 @@ func (o Options) verdict(ratio, p float64) Verdict {
 
 func timeOf(samples []float64) Time {
 	e := stats.Summarize(samples)
-	return Time{Median: e.Median, Low: e.Low, High: e.High, Samples: len(samples)}
+	return Time{Median: e.Center, Low: e.Low, High: e.High, Samples: len(samples)}
 }

@@ -52,7 +52,7 @@ func Isolate(ctx context.Context) (status int, err error) {
 func isolatedEnvironment() []string {
 	// Within an allocation, MPI's launchers would look for the hosts among its nodes.
 	env := slices.DeleteFunc(os.Environ(), func(variable string) bool { return strings.HasPrefix(variable, "SLURM_") })
-	path := os.Getenv("PATH") + ":/usr/sbin:/sbin" // for ip and tc
+	path := os.Getenv("PATH") + ":/usr/sbin:/sbin" // for ip
 	return append(env, isolatedVariable+"=1", "TMPDIR="+PrivateDir, "PATH="+path)
 }
 

@@ -1,6 +1,7 @@
 package emulate
 
 import (
+	"sync/atomic"
 	"time"
 	"unsafe"
 
@@ -19,6 +20,7 @@ import (
 type realTimePriority struct {
 	thread   int             // that has the priority, or 0
 	original *unix.SchedAttr // of that thread
+	denied   atomic.Bool     // may be read by other goroutines
 }
 
 // follow moves the priority to the thread on which the calling goroutine runs.
@@ -29,11 +31,14 @@ func (p *realTimePriority) follow() {
 	}
 
 	if p.original != nil {
+		p.original.Flags |= unix.SCHED_FLAG_RESET_ON_FORK // only root could clear it again
 		_ = unix.SchedSetAttr(p.thread, p.original, 0)
 	}
+
 	p.thread = thread
 	p.original, _ = unix.SchedGetAttr(thread, 0)
-	_ = unix.SchedSetAttr(thread, &unix.SchedAttr{Policy: unix.SCHED_FIFO, Priority: 1, Flags: unix.SCHED_FLAG_RESET_ON_FORK}, 0)
+	err := unix.SchedSetAttr(thread, &unix.SchedAttr{Policy: unix.SCHED_FIFO, Priority: 1, Flags: unix.SCHED_FLAG_RESET_ON_FORK}, 0)
+	p.denied.Store(err != nil)
 }
 
 // rawPoll waits until a descriptor is ready, the timeout expires or a signal arrives. The goroutine keeps its

@@ -8,8 +8,9 @@ import (
 
 // The limits within which the machine counts as carrying a network; see docs/adr/testing.md.
 const (
-	// maxLateness limits the lateness of the packets, as a share of their delay and transmission.
-	maxLateness = 0.25
+	// maxLateness limits the lateness of the packets, as a share of their delay and transmission. They may
+	// lose as much again before the switch reads them, which it cannot measure.
+	maxLateness = 0.15
 	// maxLoad limits the switch's share of a CPU while all links are busy, and hide its work.
 	maxLoad = 0.75
 	// maxExposedLoad limits that share while the packets are only under way, and its work adds to their delay.
@@ -52,9 +53,10 @@ func (r Record) MeanLateness() time.Duration { return r.Lateness / time.Duration
 func (r Record) Load() float64 { return float64(r.CPU) / float64(max(r.Active, 1)) }
 
 // Strain returns how close the machine came to its limits during r, which is 0 without packets. Above 1 it
-// did not carry the network s: the packets were late, or the CPUs decided how long a call took.
+// did not carry the network s: the packets were late, or the switch took too much CPU time.
 //
-// Punctual packets alone prove nothing, because ranks that lack CPU time simply send more slowly.
+// Punctual packets alone prove nothing, because ranks that lack CPU time simply send more slowly. The limits on
+// the switch leave enough for ranks that only copy and add. They do not show whether a library needs more.
 func (s Spec) Strain(r Record) float64 {
 	if r.Packets == 0 {
 		return 0

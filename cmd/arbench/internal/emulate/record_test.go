@@ -22,8 +22,8 @@ func TestStrainAtItsLimits(t *testing.T) {
 		field   func(*Record) *time.Duration
 		limit   time.Duration
 	}{
-		{"lateness on full links", fullLinks, lateness, 1000 * ms},
-		{"lateness with a long delay", longDelay, lateness, 1000 * ms},
+		{"lateness on full links", fullLinks, lateness, 600 * ms},
+		{"lateness with a long delay", longDelay, lateness, 600 * ms},
 		{"load on full links", fullLinks, cpu, time.Duration(loadLimit() * float64(time.Second))},
 		{"load with a long delay", longDelay, cpu, 200 * ms},
 	}

@@ -20,6 +20,8 @@ type tunSwitch struct {
 	start   time.Time
 	free    []*packet
 
+	priority realTimePriority
+
 	offloads   int // of the devices
 	packetSize int // the most that a device returns at once
 
@@ -66,6 +68,9 @@ func (s *tunSwitch) String() string {
 	defer s.mu.Unlock()
 
 	text := fmt.Sprintf("packets were %v late on average", s.totals.MeanLateness().Round(time.Microsecond))
+	if s.priority.denied.Load() {
+		text += " (the switch has no real-time priority, which needs root)"
+	}
 	if s.fabric.spec.dropsPackets() {
 		text += fmt.Sprintf("; %d of %d were dropped", s.dropped, s.totals.Packets+s.dropped)
 	}
@@ -89,10 +94,9 @@ func (s *tunSwitch) Record() Record {
 
 // run forwards packets until a device fails.
 func (s *tunSwitch) run() error {
-	var priority realTimePriority
 	previous := time.Since(s.start)
 	for {
-		priority.follow()
+		s.priority.follow()
 		next, err := s.deliver()
 		if err != nil {
 			return err

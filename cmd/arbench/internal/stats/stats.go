@@ -1,5 +1,5 @@
 // Package stats holds the statistics of "arbench compare" and "arbench vs". Times are skewed and often
-// bimodal, so nothing here assumes a particular distribution.
+// bimodal, so nothing here assumes that they have a particular distribution.
 package stats
 
 import (
@@ -9,26 +9,47 @@ import (
 	"golang.org/x/perf/benchmath"
 )
 
-// confidence is the level of all intervals. It takes at least 6 samples to reach.
-const confidence = 0.95
+const (
+	// confidence is the level of all intervals.
+	confidence = 0.95
+	// minSamples is the number of samples that the interval of a median needs to reach that level.
+	minSamples = 6
+)
 
-// An Estimate is the median of some samples with its 95% confidence interval.
+// An Estimate is a median or a mean of some samples, with its 95% confidence interval.
 type Estimate struct {
-	Median    float64
+	Center    float64
 	Low, High float64
-	// Confident reports whether there are enough samples for the interval. If not, Low and High are
-	// the smallest and the largest sample.
+	// Confident reports whether there are enough samples for the interval.
 	Confident bool
 }
 
-// Summarize returns the estimate of samples, which must not be empty.
+// Summarize estimates the median of samples, which must not be empty. If they are too few, Low and High are the
+// smallest and the largest.
 func Summarize(samples []float64) Estimate {
 	summary := benchmath.AssumeNothing.Summary(newSample(samples), confidence)
 	return Estimate{
-		Median:    summary.Center,
+		Center:    summary.Center,
 		Low:       max(summary.Lo, slices.Min(samples)),
 		High:      min(summary.Hi, slices.Max(samples)),
 		Confident: !math.IsInf(summary.Lo, 0) && !math.IsInf(summary.Hi, 0),
+	}
+}
+
+// GeometricMean estimates the geometric mean of samples, which must be positive and not empty. The interval is
+// that of Student's t distribution for the mean of their logarithms.
+func GeometricMean(samples []float64) Estimate {
+	var logarithms []float64
+	for _, x := range samples {
+		logarithms = append(logarithms, math.Log(x))
+	}
+
+	summary := benchmath.AssumeNormal.Summary(newSample(logarithms), confidence)
+	return Estimate{
+		Center:    math.Exp(summary.Center),
+		Low:       math.Exp(summary.Lo),
+		High:      math.Exp(summary.Hi),
+		Confident: len(samples) >= minSamples,
 	}
 }
 

@@ -81,8 +81,8 @@ func TestDistancesAreSeparate(t *testing.T) {
 
 	report := markdown(t, r)
 	assert.Contains(t, report, "near (round trip 100 ns) in 40.0% of the samples, and far (400 ns) in 40.0%; 20.0% of")
-	assert.Contains(t, report, "| shared cache | **2.00** | 0 of 1 |")
-	assert.Contains(t, report, "| separate caches | **0.50** | 1 of 1 |")
+	assert.Contains(t, report, "| shared cache | **2.00** | - | 0 of 1 |")
+	assert.Contains(t, report, "| separate caches | **0.50** | - | 1 of 1 |")
 }
 
 // TestAbsentPeerIsNoWin checks that Ringo gets no ratio at a distance at which the fastest peer was not

@@ -97,13 +97,15 @@ func writeOverview(w io.Writer, tables []table) {
 		return
 	}
 
-	writeHeader(w, "rewritten data", "cache distance", "speed relative to the best peer", fmt.Sprint("cells below ", lossRatio))
+	writeHeader(w, "rewritten data", "cache distance", "speed relative to the best peer", "95% interval",
+		fmt.Sprint("cells below ", lossRatio))
 	for _, t := range tables {
 		s := t.Summary
 		writeRow(w,
 			fmt.Sprintf("%v, %s", t.Job, cmp.Or(memoryLabels[t.Memory], t.Memory)),
 			cmp.Or(distanceLabels[t.distance.Name], "-"),
 			fmt.Sprintf("**%.2f**", s.GeoMean),
+			formatInterval(s.Low, s.High),
 			fmt.Sprintf("%d of %d", s.Losses, s.Compared))
 	}
 }
@@ -268,7 +270,7 @@ func (t table) writeLibraries(w io.Writer) {
 			continue
 		}
 		if c.LowerBound > 0 {
-			writeRow(w, c.String(), "*"+boundLabel+"*", formatDuration(c.LowerBound), "-", formatFactor(c.LowerBound/c.Time), "-")
+			writeRow(w, c.String(), "*"+boundLabel+"*", formatDuration(c.LowerBound), "-", formatFactor(c.Share.Median), "-")
 		}
 		for _, q := range c.entries() {
 			calls := fmt.Sprintf("%+.1f%% to %+.1f%%", 100*(q.Spread.Fastest/q.Time-1), 100*(q.Spread.Slowest/q.Time-1))
@@ -293,11 +295,14 @@ func (q ratio) columns() []string {
 	return []string{formatTime(q.Time), q.Peer, formatFactor(q.Median), q.interval()}
 }
 
-func (q ratio) interval() string {
-	if !q.hasInterval() {
+func (q ratio) interval() string { return formatInterval(q.Low, q.High) }
+
+// formatInterval formats the confidence interval of a ratio, whose limits are 0 if there is none.
+func formatInterval(low, high float64) string {
+	if high == 0 {
 		return "-"
 	}
-	return fmt.Sprintf("%.2f–%.2f", q.Low, q.High)
+	return fmt.Sprintf("%.2f–%.2f", low, high)
 }
 
 func (s share) String() string {

@@ -103,7 +103,8 @@ func TestNoVerdictOnOverloadedMachine(t *testing.T) {
 
 	r := compare(900 * time.Millisecond)
 	report = markdown(t, r)
-	assert.Regexp(t, `No verdict:\*\* .* allreduce:1M and 1 more\. .* 90% of a CPU.* try --emulate 4 --gbit [12]\.\d --latency 7us\.`, report)
+	assert.Regexp(t, `No verdict:\*\* .* allreduce:1M and 1 more\. .* 90% of a CPU`, report)
+	assert.Regexp(t, `try --emulate 4 --gbit (3\.3|1\.6) --latency 7us\.`, report, "with several CPUs, or one")
 	assert.Contains(t, report, "| allreduce:1M | 2 | 6 | peer x | - | - | none |")
 	assert.NotContains(t, report, "3.00")
 
@@ -135,7 +136,7 @@ func TestOverloadOfTypicalRound(t *testing.T) {
 func TestShareOfLowerBound(t *testing.T) {
 	own := timed(ringo, 100, 125, 125, 200, 200, 250)
 	peer := timed("peer", 400, 400, 400, 400, 400)
-	c := view{bound: 100}.compare([]*contender{own, peer}, own, reduceCase)
+	c := view{}.compare([]*contender{own, peer}, own, reduceCase, 100)
 	assert.Equal(t, "65.0% (40.0–100.0)", c.Share.String())
 	assert.Equal(t, "25.0%", c.Ratios[0].Share.String(), "five rounds give no interval")
 }

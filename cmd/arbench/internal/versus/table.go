@@ -2,10 +2,10 @@ package versus
 
 import (
 	"cmp"
-	"math"
 	"slices"
 
 	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/cmd/arbench/internal/stats"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 )
 
@@ -33,6 +33,8 @@ type summary struct {
 	Compared int `json:"compared"` // cells with a ratio
 
 	GeoMean       float64        `json:"geomean_ratio"`
+	Low           float64        `json:"geomean_low,omitempty"`  // of its confidence interval; 0 if there are too few cells
+	High          float64        `json:"geomean_high,omitempty"` // likewise
 	LowerQuartile float64        `json:"lower_quartile"`
 	UpperQuartile float64        `json:"upper_quartile"`
 	Losses        int            `json:"losses"` // cells below lossRatio
@@ -79,13 +81,17 @@ func summarize(cells []cell) summary {
 	byValue := func(a, b extreme) int { return cmp.Compare(a.Value, b.Value) }
 	if len(speedups) > 0 {
 		slices.SortStableFunc(speedups, byValue)
-		s.Speedup = geometricMean(speedups)
+		s.Speedup = geometricMean(speedups).Center
 		s.WorstSpeedup = speedups[:min(worstCells, len(speedups))]
 	}
 	if n := len(ratios); n > 0 {
 		slices.SortStableFunc(ratios, byValue)
 		s.Compared = n
-		s.GeoMean = geometricMean(ratios)
+		mean := geometricMean(ratios)
+		s.GeoMean = mean.Center
+		if mean.Confident {
+			s.Low, s.High = mean.Low, mean.High
+		}
 		s.LowerQuartile = ratios[n/4].Value
 		s.UpperQuartile = ratios[n-1-n/4].Value
 		s.Worst = ratios[:min(worstCells, n)]
@@ -95,12 +101,13 @@ func summarize(cells []cell) summary {
 	return s
 }
 
-func geometricMean(list []extreme) float64 {
-	var logSum float64
+// geometricMean treats the cases as a random sample, so its interval covers the draw of the sizes and the noise.
+func geometricMean(list []extreme) stats.Estimate {
+	var values []float64
 	for _, x := range list {
-		logSum += math.Log(x.Value)
+		values = append(values, x.Value)
 	}
-	return math.Exp(logSum / float64(len(list)))
+	return stats.GeometricMean(values)
 }
 
 // samples returns the samples of all contenders.
@@ -159,8 +166,7 @@ func (r *Results) table(job []*contender, own *contender, data workload.Data, v 
 			continue
 		}
 
-		v.bound = r.config.lowerBound(own.job, k)
-		c := v.compare(job, own, k)
+		c := v.compare(job, own, k, r.config.lowerBound(own.job, k))
 		if reason := r.config.Network.findOverload(job, k); reason != nil {
 			c.withhold(reason)
 		}

@@ -89,7 +89,6 @@ type view struct {
 	mode     bench.Mode
 	distance distance
 	all      distances
-	bound    float64 // the lower bound of the case in microseconds, or 0
 }
 
 // times returns the statistic by which the samples of k are compared, by round.
@@ -125,21 +124,21 @@ func (v view) spread(c *contender, k workload.Case) callRange {
 	return s
 }
 
-// share returns c's share of the lower bound.
-func (v view) share(c *contender, k workload.Case) share {
+// share returns c's share of the lower bound, which is in microseconds.
+func (v view) share(c *contender, k workload.Case, bound float64) share {
 	var values []float64
 	for _, time := range v.times(c, k) {
-		values = append(values, v.bound/time)
+		values = append(values, bound/time)
 	}
-	if len(values) == 0 || v.bound == 0 {
+	if len(values) == 0 || bound == 0 {
 		return share{}
 	}
 
 	e := stats.Summarize(values)
 	if !e.Confident {
-		return share{Median: e.Median}
+		return share{Median: e.Center}
 	}
-	return share{e.Median, e.Low, e.High}
+	return share{e.Center, e.Low, e.High}
 }
 
 // ratio pairs the samples of peer and own by round. It reports false if there is no pair, or if
@@ -161,8 +160,7 @@ func (v view) ratio(peer, own *contender, k workload.Case) (ratio, bool) {
 		Peer:   peer.String(),
 		Time:   v.median(peer, k),
 		Spread: v.spread(peer, k),
-		Share:  v.share(peer, k),
-		Median: e.Median,
+		Median: e.Center,
 		Rounds: len(values),
 	}
 	if e.Confident {
@@ -177,9 +175,9 @@ func (v view) ratio(peer, own *contender, k workload.Case) (ratio, bool) {
 	return q, true
 }
 
-// compare judges own against the other contenders of job.
-func (v view) compare(job []*contender, own *contender, k workload.Case) cell {
-	c := cell{Case: k, Time: v.median(own, k), Spread: v.spread(own, k), LowerBound: v.bound, Share: v.share(own, k)}
+// compare judges own against the other contenders of job. bound is the lower bound of k in microseconds, or 0.
+func (v view) compare(job []*contender, own *contender, k workload.Case, bound float64) cell {
+	c := cell{Case: k, Time: v.median(own, k), Spread: v.spread(own, k), LowerBound: bound, Share: v.share(own, k, bound)}
 	var peers []*contender // that support k
 	for _, other := range job {
 		switch {
@@ -192,7 +190,7 @@ func (v view) compare(job []*contender, own *contender, k workload.Case) cell {
 	}
 
 	var complete bool
-	c.Ratios, complete = v.ratios(peers, own, k)
+	c.Ratios, complete = v.ratios(peers, own, k, bound)
 	c.Verdict = verdict(c.Ratios, c.Time, complete)
 	return c
 }
@@ -201,7 +199,7 @@ func (v view) compare(job []*contender, own *contender, k workload.Case) cell {
 //
 // It returns none if a configuration that works has no pair at this distance, because that one might
 // be the fastest.
-func (v view) ratios(peers []*contender, own *contender, k workload.Case) (ratios []ratio, complete bool) {
+func (v view) ratios(peers []*contender, own *contender, k workload.Case, bound float64) (ratios []ratio, complete bool) {
 	libraries := map[string]bool{}
 	measured := map[string]bool{}
 	for _, peer := range peers {
@@ -209,6 +207,7 @@ func (v view) ratios(peers []*contender, own *contender, k workload.Case) (ratio
 		q, ok := v.ratio(peer, own, k)
 		if ok {
 			measured[peer.library] = true
+			q.Share = v.share(peer, k, bound)
 			ratios = append(ratios, q)
 		} else if v.distance.Name != "" && len(peer.samples[k]) > 0 {
 			return nil, false

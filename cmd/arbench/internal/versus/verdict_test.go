@@ -35,7 +35,7 @@ func steady(library string, t float64) *contender {
 }
 
 // judge compares the first contender with the others.
-func judge(job ...*contender) cell { return view{}.compare(job, job[0], reduceCase) }
+func judge(job ...*contender) cell { return view{}.compare(job, job[0], reduceCase, 0) }
 
 // TestBimodalMachine uses samples constructed to match a run that was reported as "x1.44 ahead":
 // Ringo took 497.4 µs, MPICH 262.1 µs with ratios of 1.44 [0.42–2.06], and Open MPI 410.4 µs with
@@ -98,12 +98,24 @@ func TestSummary(t *testing.T) {
 	peer.samples[scanCase] = steady("a", 5).samples[reduceCase]
 
 	report := markdown(t, &Results{config: Config{Cases: cases}, jobs: [][]*contender{{own, peer}}})
-	assert.Contains(t, report, "| shm, 2 ranks, x | - | **2.00** | 1 of 2 |")
+	assert.Contains(t, report, "| shm, 2 ranks, x | - | **2.00** | - | 1 of 2 |")
 	assert.Contains(t, report,
 		"| shm, 2 ranks | x | rewritten | - | 2 of 3 | **2.00** | 1 (50%) | 0.50–8.00 | 1 / 1 | 9 | ±0% | 0.50 scan:64, 8.00 allreduce:1M |")
 	assert.Contains(t, report, "| allreduce | 1M | 8.00▲ |")
 	assert.Contains(t, report, "| barrier | - | - |")
 	assert.Contains(t, report, "| scan:64 | 10 | 5 | a x | 0.50 | 0.50–0.50 | behind |")
+}
+
+func TestIntervalOfGeometricMean(t *testing.T) {
+	var cells []cell
+	for _, median := range []float64{0.5, 0.5, 0.5, 2, 2, 2} {
+		cells = append(cells, cell{Ratios: []ratio{{Median: median}}})
+	}
+
+	// The logarithms have a standard error of ln 2 / √5, and Student's t is 2.571.
+	s := summarize(cells)
+	assert.InDeltaSlice(t, []float64{0.451, 1, 2.219}, []float64{s.Low, s.GeoMean, s.High}, 0.001)
+	assert.Zero(t, summarize(cells[1:]).High)
 }
 
 func TestNoise(t *testing.T) {
