@@ -394,3 +394,20 @@ func TestTrafficIsLinear(t *testing.T) {
 		assert.Less(t, perMember, 40, "messages per member")
 	})
 }
+
+func TestOpenSessionWithDoneContext(t *testing.T) {
+	c := &Config{Store: rdzv.NewMemory(), Log: slog.New(slog.DiscardHandler)}
+	s := newSession(newProcess(operatingSystem{}), sessionKey{}, c.Log)
+	defer s.close(t.Context())
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+
+	for range 30 { // a select chooses at random
+		require.NoError(t, s.open(ctx, c))
+	}
+
+	s.opening <- struct{}{} // as another call does while it dials
+	err := s.open(ctx, c)
+	assert.ErrorIs(t, err, context.Canceled)
+	assert.ErrorIs(t, err, rendezvous.ErrUnreachable)
+}

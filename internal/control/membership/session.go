@@ -66,12 +66,10 @@ func newSession(p *process, key sessionKey, log *slog.Logger) *session {
 
 // open sets s.store and starts following it, unless an earlier call has done so.
 func (s *session) open(ctx context.Context, c *Config) error {
-	select {
-	case s.opening <- struct{}{}:
-		defer func() { <-s.opening }()
-	case <-ctx.Done():
-		return ctxerr.Of(ctx)
+	if err := s.lockOpening(ctx); err != nil {
+		return err
 	}
+	defer func() { <-s.opening }()
 	if s.store != nil {
 		return nil
 	}
@@ -100,6 +98,22 @@ func (s *session) open(ctx context.Context, c *Config) error {
 		s.fail(err)
 	})
 	return nil
+}
+
+// lockOpening acquires s.opening. It fails only if ctx is done while another call is still opening the store.
+func (s *session) lockOpening(ctx context.Context) error {
+	select {
+	case s.opening <- struct{}{}:
+		return nil
+	default: // the select below would choose at random if ctx is already done
+	}
+
+	select {
+	case s.opening <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return fmt.Errorf("%w (another call of Join is still connecting): %w", rendezvous.ErrUnreachable, ctxerr.Of(ctx))
+	}
 }
 
 // A movableStore is a client of a store that, if it is embedded, moves to another process when its own closes.
