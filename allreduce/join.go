@@ -31,8 +31,9 @@ import (
 // values. If a rank fails after the rendezvous, the others get a [*RankError] that identifies it,
 // from Join or from their first operation.
 //
-// Problems with the store match the errors of package rendezvous: ErrUnreachable, ErrDenied, ErrInUse or
-// ErrLost. [ErrTimeout] without any of them means that Join was waiting for other ranks.
+// If the store is unreachable, rejects this rank, is occupied or is lost, the error matches ErrUnreachable,
+// ErrDenied, ErrInUse or ErrLost of package rendezvous. [ErrTimeout] without any of them means that Join was
+// waiting for other ranks. Local problems, such as an invalid address or an unwritable directory, match none.
 //
 // A process may call Join any number of times; groups that are open at the same time should have
 // distinct values of Config.Name.

@@ -125,7 +125,7 @@ var (
 	// process has joined with the same rank.
 	ErrInUse = rdzv.ErrInUse
 	// ErrUnreachable indicates that a call's context was done before the client could connect, or while
-	// it was disconnected.
+	// it was disconnected, or that the serving rank has found no store at an address of another host.
 	ErrUnreachable = rdzv.ErrUnreachable
 	// ErrLeaseExpired indicates that a transaction refers to a lease that has ended.
 	ErrLeaseExpired = rdzv.ErrLeaseExpired

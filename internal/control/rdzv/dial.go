@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"net"
 	"net/netip"
 	"slices"
@@ -363,6 +362,7 @@ func (r *dialRounds) recordFailure(ctx context.Context, a attempt) error {
 type dialHistory struct {
 	start         time.Time
 	tries         int
+	endpoints     []endpoint
 	lastErr       map[string]error // by address, for the current endpoints
 	lookupErr     error            // error from listing the endpoints
 	conflictSince time.Time        // when all endpoints became occupied; zero if they are not
@@ -370,6 +370,7 @@ type dialHistory struct {
 
 // setEndpoints discards the errors of endpoints that are no longer candidates.
 func (h *dialHistory) setEndpoints(endpoints []endpoint, err error) {
+	h.endpoints = endpoints
 	h.lookupErr = err
 	for addr := range h.lastErr {
 		if !containsAddr(endpoints, addr) {
@@ -399,11 +400,12 @@ func (h *dialHistory) add(a attempt, conflictTimeout time.Duration) error {
 	return withKind(conflictKind(a.err), a.err)
 }
 
-// anyEndpointMayWork reports whether an endpoint failed for a reason other than a conflict, so that the
-// server may still appear there.
+// anyEndpointMayWork reports whether an endpoint has yet to answer or has failed for a reason other than a
+// conflict, so that the server may still appear there.
 func (h *dialHistory) anyEndpointMayWork() bool {
-	for addr, err := range h.lastErr {
-		if !isConflict(err) && !isUnusedLoopback(addr, err) {
+	for _, e := range h.endpoints {
+		err := h.lastErr[e.addr]
+		if !isConflict(err) && !isUnusedLoopback(e.addr, err) {
 			return true
 		}
 	}
@@ -412,8 +414,12 @@ func (h *dialHistory) anyEndpointMayWork() bool {
 
 // kind returns the sentinel error for a dial whose context has ended, which may be sooner than a conflict would end it.
 func (h *dialHistory) kind() error {
-	for _, addr := range slices.Sorted(maps.Keys(h.lastErr)) {
-		if kind := conflictKind(h.lastErr[addr]); kind != nil {
+	if h.anyEndpointMayWork() {
+		return ErrUnreachable
+	}
+
+	for _, e := range h.endpoints {
+		if kind := conflictKind(h.lastErr[e.addr]); kind != nil {
 			return kind
 		}
 	}

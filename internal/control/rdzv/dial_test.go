@@ -2,6 +2,7 @@ package rdzv
 
 import (
 	"context"
+	"errors"
 	"io"
 	"net"
 	"strings"
@@ -13,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/net/auth"
+	"github.com/ringo-ccl/ringo/internal/net/connlimit"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
@@ -103,6 +105,34 @@ func TestDialDeadlineDuringConflict(t *testing.T) {
 			assert.ErrorIs(t, err, context.DeadlineExceeded)
 			assert.ErrorIs(t, err, want)
 		})
+	}
+}
+
+// An unrelated service at one address of a host says nothing about the store at another.
+func TestDialConflictAtOneAddress(t *testing.T) {
+	occupied := endpoint{addr: "192.0.2.1:1"}
+	for name, test := range map[string]struct {
+		addr string
+		err  error // nil if the attempt is still running
+		want error
+	}{
+		"silent":          {"192.0.2.2:1", nil, ErrUnreachable},
+		"timed out":       {"192.0.2.2:1", context.DeadlineExceeded, ErrUnreachable},
+		"refused":         {"192.0.2.2:1", connlimit.ErrRefused, ErrUnreachable},
+		"also occupied":   {"192.0.2.2:1", auth.ErrProtocol, ErrInUse},
+		"unused loopback": {"[::1]:1", connlimit.ErrRefused, ErrInUse},
+	} {
+		other := endpoint{addr: test.addr}
+		h := dialHistory{lastErr: map[string]error{}}
+		h.setEndpoints([]endpoint{other, occupied}, nil)
+		if test.err != nil {
+			require.NoError(t, h.add(attempt{endpoint: other, err: test.err}, time.Hour), name)
+		}
+
+		const noWait = 0
+		givesUp := h.add(attempt{endpoint: occupied, err: auth.ErrProtocol}, noWait) != nil
+		assert.Equal(t, errors.Is(test.want, ErrInUse), givesUp, name)
+		assert.Equal(t, test.want, h.kind(), name)
 	}
 }
 

@@ -311,7 +311,7 @@ func (o *opener) checkAddress(ctx context.Context, host, port string, server *Se
 	}
 	peer, err := probeServer(ctx, o.client, endpoints)
 	if err != nil {
-		return netip.Addr{}, o.wrongHostError(host, port, "no store responds there")
+		return netip.Addr{}, withKind(ErrUnreachable, o.wrongHostError(host, port, "no store responds there"))
 	}
 	if peer.Server != server.hello.Server {
 		return netip.Addr{}, withKind(ErrInUse, o.wrongHostError(host, port, peer.label()+" serves a store there"))
@@ -437,8 +437,8 @@ func (o *opener) directoryConflict(ctx context.Context, d directory, existing ad
 	if err == nil && peer.Server == existing.Server {
 		return o.inUseError(peer, "directory "+d.dir)
 	}
-	if isConflict(err) { // for example, it has another token
-		return withKind(ErrInUse, fmt.Errorf("directory %s is in use by another job: %w", d.dir, err))
+	if kind := conflictKind(err); kind != nil { // for example ErrDenied, if it has another token
+		return withKind(ErrInUse, fmt.Errorf("directory %s is in use by another job: %w", d.dir, withKind(kind, err)))
 	}
 	return nil
 }

@@ -125,6 +125,20 @@ func TestStoreInUse(t *testing.T) {
 	}
 }
 
+// The message names both problems, so the error matches both.
+func TestDirectoryInUseWithAnotherToken(t *testing.T) {
+	l := launch(embeddedStores(t)["file"], "a", 0)
+	l.Token = []byte(rightToken)
+	server, err := Open(t.Context(), l, nil)
+	require.NoError(t, err)
+	defer server.Close()
+
+	l.Token = []byte(auth.NewToken())
+	_, err = openFailFast(t.Context(), l)
+	assert.ErrorIs(t, err, ErrInUse)
+	assert.ErrorIs(t, err, ErrDenied)
+}
+
 func TestOpenWaitsForAnEarlierRun(t *testing.T) {
 	for scheme, store := range embeddedStores(t) {
 		t.Run(scheme, func(t *testing.T) {
@@ -246,6 +260,7 @@ func TestWrongHostIsSilent(t *testing.T) {
 		start := time.Now()
 		_, err := o.checkAddress(t.Context(), "192.0.2.1", "1", newNetwork(t).server)
 		assert.ErrorContains(t, err, "no store responds there")
+		assert.ErrorIs(t, err, ErrUnreachable)
 		assert.ErrorContains(t, err, "its own RINGO_RANK", "the user may have started rank 0 on two hosts")
 		assert.Equal(t, probeTimeout, time.Since(start))
 	})
