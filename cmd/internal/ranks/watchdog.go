@@ -14,6 +14,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 )
 
 // Watchdog is a helper process that kills the ranks' process groups when its parent exits for any
@@ -167,16 +169,18 @@ const lowestGroup = 2
 // It searches several times, because it cannot see a process that is created during a search, or the environment
 // of one that is in the middle of execve.
 func killMarked(marks map[string]bool) {
+	// Reading an environment blocks while its process holds the lock of its memory map, as one that is stuck in a driver
+	// may. Those that are older than the watchdog cannot have a mark.
+	since, err := startTime(os.Getpid())
+	if err != nil {
+		return
+	}
+
 	isMark := func(entry string) bool { return marks[entry] }
 	for _, pause := range []time.Duration{0, 20 * time.Millisecond, 200 * time.Millisecond} {
 		time.Sleep(pause)
 
-		entries, _ := os.ReadDir("/proc")
-		for _, entry := range entries {
-			pid, err := strconv.Atoi(entry.Name())
-			if err != nil {
-				continue
-			}
+		for _, pid := range processesSince(since) {
 			environ, _ := os.ReadFile(fmt.Sprintf("/proc/%d/environ", pid)) // empty if it has exited or is another user's
 			if !slices.ContainsFunc(strings.Split(string(environ), "\x00"), isMark) {
 				continue
@@ -186,4 +190,28 @@ func killMarked(marks map[string]bool) {
 			}
 		}
 	}
+}
+
+// processesSince returns the processes whose startTime is at least since.
+func processesSince(since uint64) (pids []int) {
+	entries, _ := os.ReadDir("/proc")
+	for _, entry := range entries {
+		pid, err := strconv.Atoi(entry.Name())
+		if err != nil {
+			continue
+		}
+		if start, err := startTime(pid); err == nil && start >= since {
+			pids = append(pids, pid)
+		}
+	}
+	return pids
+}
+
+// startTime returns when a process was created, in clock ticks since boot.
+func startTime(pid int) (uint64, error) {
+	p, err := hostinfo.ReadProcess(strconv.Itoa(pid))
+	if err != nil {
+		return 0, err
+	}
+	return strconv.ParseUint(p.Start, 10, 64)
 }

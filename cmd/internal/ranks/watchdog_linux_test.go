@@ -4,6 +4,8 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"strconv"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -18,6 +20,47 @@ func TestMain(m *testing.M) {
 	if !RunWatchdog() {
 		m.Run()
 	}
+}
+
+// linesOfStart returns what Start sends to a watchdog, and its error.
+func linesOfStart(t *testing.T, cmd *exec.Cmd) ([]string, error) {
+	from, to, err := os.Pipe()
+	require.NoError(t, err)
+	defer from.Close()
+
+	startErr := (&Watchdog{to: to}).Start(cmd)
+	to.Close()
+	sent, err := io.ReadAll(from)
+	require.NoError(t, err)
+	return strings.Fields(string(sent)), startErr
+}
+
+func TestStartReplacesMarkWithGroup(t *testing.T) {
+	var mark strings.Builder
+	cmd := exec.CommandContext(t.Context(), "printenv", strings.TrimSuffix(markPrefix, "="))
+	cmd.Stdout = &mark
+
+	lines, err := linesOfStart(t, cmd)
+	require.NoError(t, err)
+	require.NoError(t, cmd.Wait(), "the child has no mark")
+
+	entry := markPrefix + strings.TrimSpace(mark.String())
+	assert.Equal(t, []string{"+" + entry, "+" + strconv.Itoa(cmd.Process.Pid), "-" + entry}, lines)
+}
+
+// The announcement comes before the start, so it is sent even if that fails.
+func TestFailedStartWithdrawsMark(t *testing.T) {
+	lines, err := linesOfStart(t, exec.CommandContext(t.Context(), "/dev/null"))
+	require.Error(t, err)
+	require.Len(t, lines, 2)
+	assert.Equal(t, "+"+strings.TrimPrefix(lines[1], "-"), lines[0])
+}
+
+func TestProcessesSince(t *testing.T) {
+	start, err := startTime(os.Getpid())
+	require.NoError(t, err)
+	assert.Contains(t, processesSince(start), os.Getpid())
+	assert.NotContains(t, processesSince(start+1), os.Getpid())
 }
 
 // TestWatchdogKillsStartingRank closes the watchdog between the two steps of Start, as the death of the launcher does.
