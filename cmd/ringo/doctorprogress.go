@@ -28,7 +28,7 @@ type doctorProgress struct {
 	timer   *time.Timer // nil after stop
 	began   time.Time
 	steps   []string        // that are running, oldest first
-	at      doctor.Position // zero before the first path
+	at      doctor.Position // zero unless a path is running
 	bar     *cli.Progress   // of that path; nil without a terminal
 	percent int             // of that path
 }
@@ -68,11 +68,14 @@ func (p *doctorProgress) show(at doctor.Position) {
 		p.bar.Stop()
 		p.bar = nil
 		p.percent = 0
-		if file, ok := p.out.(*os.File); ok {
-			p.bar = cli.StartProgress(file, p.pathLabel(), 100)
-		}
+	}
+	if at.Path == "" {
+		return
 	}
 
+	if file, ok := p.out.(*os.File); ok && isNewPath {
+		p.bar = cli.StartProgress(file, p.pathLabel(), 100)
+	}
 	percent := min(int(100*at.Done), 100)
 	p.bar.Add(percent - p.percent)
 	p.percent = percent

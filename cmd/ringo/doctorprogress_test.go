@@ -11,6 +11,23 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/doctor"
 )
 
+func TestDoctorProgressNamesStepAfterPath(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out strings.Builder
+		p := startDoctorProgress(&out)
+
+		defer p.begin("wait")()
+		p.show(doctor.Position{Path: "gpu", Paths: 1})
+		p.show(doctor.Position{})
+		<-time.After(15 * time.Second) // another rank hangs
+		p.stop()
+
+		assert.Equal(t, `[                    ]   0%  path 1 of 1: gpu
+ringo: after 10s, trying to wait
+`, out.String())
+	})
+}
+
 func TestDoctorProgressWithoutTerminal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out strings.Builder

@@ -170,6 +170,7 @@ func (x *exchange) testPath(ctx context.Context, p *probe, index int, plan plan)
 	}()
 
 	p.showProgress(index, 0)
+	defer p.endProgress()
 	if name == ncclPath {
 		p.runNCCLTests(running, plan)
 	} else {
@@ -188,6 +189,12 @@ func (x *exchange) testPath(ctx context.Context, p *probe, index int, plan plan)
 func (p *probe) showProgress(index int, done float64) {
 	if p.launch.Rank == 0 && index != listOnly {
 		p.Progress(Position{Path: dataPaths[index].name, Index: index, Paths: len(dataPaths), Done: done})
+	}
+}
+
+func (p *probe) endProgress() {
+	if p.launch.Rank == 0 {
+		p.Progress(Position{})
 	}
 }
 

@@ -107,6 +107,18 @@ func TestWaitEndsIfStoreIsFrozen(t *testing.T) {
 	})
 }
 
+func TestProgressEndsWithPath(t *testing.T) {
+	x := &exchange{store: &rdzv.Handle{Store: rendezvous.NewMemory()}}
+	defer x.store.Close()
+
+	var paths []string
+	p := &probe{rank: Rank{Paths: []Outcome{{Path: ncclPath}}}}
+	p.Progress = func(at Position) { paths = append(paths, at.Path) }
+
+	require.NoError(t, x.testPath(t.Context(), p, len(dataPaths)-1, plan{Command: []string{"/dev/null"}}))
+	assert.Equal(t, []string{ncclPath, ""}, paths)
+}
+
 func TestAnonymize(t *testing.T) {
 	const message = "ALICE on wopr (wopr.norad.example, node2.lab.example): open /home/bob/key: dial [fd00:17::5]:29000 or " +
 		"192.168.7.7:1 via enx0c42a1b2c3d4 (0c:42:a1:b2:c3:d4), GUID b83f:d203:00a6:1f2c, " +

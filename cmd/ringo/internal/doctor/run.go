@@ -43,7 +43,7 @@ type Config struct {
 	NCCL NCCLTests
 	// Save receives the observations so far on rank 0, before each path.
 	Save func(*Report)
-	// Progress is called on rank 0.
+	// Progress is called on rank 0 during each path, and with the zero Position at its end.
 	Progress func(Position)
 }
 
