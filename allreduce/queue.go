@@ -50,8 +50,16 @@ type queuedCollective struct {
 	watch   record.Watch // of Work.Done
 
 	beganInTime bool // its context was not done at the call
-	blocking    bool // it is not from Start
+	origin      origin
 }
+
+// An origin is the kind of call that has queued a collective.
+type origin uint8
+
+const (
+	fromStart origin = iota
+	fromBlockingCall
+)
 
 // largeRequest is the buffer size in bytes from which the worker starts at once, and not only with a
 // handoff. Waking it is then a negligible part of the collective, even if Wait follows at once.
@@ -61,7 +69,7 @@ const largeRequest = 16 << 20
 const maxSpareRequests = 256
 
 // enqueue begins w as a run of r, behind the other collectives of g.
-func (g *Group) enqueue(ctx context.Context, w *Work, r *Request, blocking bool) {
+func (g *Group) enqueue(ctx context.Context, w *Work, r *Request, from origin) {
 	if g.hooks != nil {
 		g.hooks.Queued()
 	}
@@ -73,7 +81,7 @@ func (g *Group) enqueue(ctx context.Context, w *Work, r *Request, blocking bool)
 	q.Lock()
 	defer q.Unlock()
 
-	w.collective = queuedCollective{g: g, request: q.retain(r), beganInTime: beganInTime, blocking: blocking}
+	w.collective = queuedCollective{g: g, request: q.retain(r), beganInTime: beganInTime, origin: from}
 	q.Begin(ctx, &w.op, &w.collective, resources)
 	q.push(w)
 	switch {
@@ -130,7 +138,7 @@ func (c *queuedCollective) Expire(err error) {
 // doQueued runs r behind the collectives that are queued or running, and waits for it.
 func (g *Group) doQueued(ctx context.Context, r *Request) error {
 	w := &Work{g: g}
-	g.enqueue(ctx, w, r, true)
+	g.enqueue(ctx, w, r, fromBlockingCall)
 	if completed := g.awaitCollective(ctx, w); !completed {
 		g.queue.Lock()
 		w.op.Expire()
@@ -253,7 +261,7 @@ func (g *Group) dispatchHead() (completed int, err error) {
 
 	// Within a host, a single collective would complete before another one could overlap with it. A single blocking
 	// one runs as in an idle group. Which buffers stay bound would otherwise depend on whether the worker still held g.mu.
-	expectsMore := q.hasRemoteRanks && !q.head.collective.blocking
+	expectsMore := q.hasRemoteRanks && q.head.collective.origin == fromStart
 	if expectsMore || q.head != q.tail {
 		g.inFlight.claim(q)
 	}

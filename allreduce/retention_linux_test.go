@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"math/rand/v2"
 	"runtime"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 	"weak"
@@ -17,6 +19,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
+	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/test/reducetest"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
@@ -439,49 +442,88 @@ func checkCollected(t *testing.T, groups []*allreduce.Group, devices []*reducete
 
 // The parts of an array are small enough to stay bound, as the buckets of a gradient often are.
 func TestArrayOfSmallBuffersIsCollected(t *testing.T) {
-	t.Run("idle", func(t *testing.T) { checkArrayIsCollected(t, false) })
+	t.Run("idle", func(t *testing.T) {
+		allreducetest.Run(t, 2, func(ctx context.Context, g *allreduce.Group) error {
+			return checkArrayIsCollected(ctx, t, g, func() error { return nil })
+		})
+	})
 
-	// A blocking call also goes through the queue if the worker has yet to notice that it is empty.
-	t.Run("queued", func(t *testing.T) { checkArrayIsCollected(t, true) })
+	// A blocking call also goes through the queue if the worker has yet to notice that it is empty. Here, that of rank 0
+	// has to wait for a barrier, which rank 1 enters only afterward.
+	t.Run("queued", func(t *testing.T) {
+		hook := &queueHook{queued: make(chan struct{})}
+		c := using(tcpDriver())
+		testhook.Install(&c, hook)
+
+		requireNoErrors(t, runGroup(t, 2, c, func(ctx context.Context, g *allreduce.Group) error {
+			return checkArrayIsCollected(ctx, t, g, func() error {
+				if g.Rank() == 0 {
+					_, err := g.Start(ctx, allreduce.BarrierRequest())
+					hook.armed.Store(true)
+					return err
+				}
+
+				select {
+				case <-hook.queued:
+				case <-ctx.Done():
+				}
+				return g.Barrier(ctx)
+			})
+		}))
+	})
 }
 
-// checkArrayIsCollected starts a sum of each part of an array, and ends with a blocking one. If queued is set, that has
-// to wait for a barrier.
-func checkArrayIsCollected(t *testing.T, queued bool) {
+// A queueHook closes queued when the first collective enters a queue after armed has been set.
+type queueHook struct {
+	armed  atomic.Bool
+	queued chan struct{}
+}
+
+func (h *queueHook) Opened(observe.Group, io.Closer, func() error) testhook.Group { return h }
+
+func (*queueHook) Calling(bool) error { return nil }
+func (*queueHook) Waiting()           {}
+func (*queueHook) Agreed()            {}
+
+func (h *queueHook) Queued() {
+	if h.armed.Swap(false) {
+		close(h.queued)
+	}
+}
+
+// checkArrayIsCollected starts a sum of each part of an array and waits for them. It then calls between, and ends with
+// a blocking sum.
+func checkArrayIsCollected(ctx context.Context, t *testing.T, g *allreduce.Group, between func() error) error {
 	const parts, partLen = 64, 1000
-	allreducetest.Run(t, 2, func(ctx context.Context, g *allreduce.Group) error {
-		array := make([]float32, parts*partLen)
-		pointer := weak.Make(&array[0])
+	array := make([]float32, parts*partLen)
+	pointer := weak.Make(&array[0])
 
-		var works []*allreduce.Work
-		for part := range slices.Chunk(array, partLen) {
-			w, err := g.Start(ctx, allreduce.AllReduceRequest(part, part, reduce.Sum))
-			if err != nil {
-				return err
-			}
-			works = append(works, w)
-		}
-		for _, w := range works {
-			if err := w.Wait(ctx); err != nil {
-				return err
-			}
-		}
-
-		if queued {
-			if _, err := g.Start(ctx, allreduce.BarrierRequest()); err != nil {
-				return err
-			}
-		}
-		if err := allreduce.AllReduce(ctx, g, array[:partLen], reduce.Sum); err != nil {
+	var works []*allreduce.Work
+	for part := range slices.Chunk(array, partLen) {
+		w, err := g.Start(ctx, allreduce.AllReduceRequest(part, part, reduce.Sum))
+		if err != nil {
 			return err
 		}
-
-		// A local peer may still be finishing the call.
-		if err := g.Barrier(ctx); err != nil {
+		works = append(works, w)
+	}
+	for _, w := range works {
+		if err := w.Wait(ctx); err != nil {
 			return err
 		}
-		runtime.GC()
-		assert.Nil(t, pointer.Value())
-		return nil
-	})
+	}
+
+	if err := between(); err != nil {
+		return err
+	}
+	if err := allreduce.AllReduce(ctx, g, array[:partLen], reduce.Sum); err != nil {
+		return err
+	}
+
+	// A local peer may still be finishing the call.
+	if err := g.Barrier(ctx); err != nil {
+		return err
+	}
+	runtime.GC()
+	assert.Nil(t, pointer.Value(), "rank %d", g.Rank())
+	return nil
 }

@@ -78,7 +78,7 @@ func (g *Group) start(ctx context.Context, r *Request) (*Work, error) {
 		g.p2p.Start(ctx, w.transfer, &w.op, messages, r.resources())
 		g.p2p.WatchContext(ctx, &w.op)
 	} else {
-		g.enqueue(ctx, w, r, false)
+		g.enqueue(ctx, w, r, fromStart)
 		g.queue.WatchContext(ctx, &w.op)
 	}
 
