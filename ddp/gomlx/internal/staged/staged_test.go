@@ -286,11 +286,18 @@ func (p *program) assertDivided(t *testing.T, parts []partition.Part, want [][]f
 // a maximum compares such copies for equality, so it is then wrong, whether the program is divided or not.
 const noFusion = "--xla_disable_hlo_passes=fusion"
 
-// runWithoutFusion runs t in a new process, because XLA reads its flags only once.
-func runWithoutFusion(t *testing.T) {
-	_, subtests, _ := strings.Cut(flag.Lookup("test.run").Value.String(), "/")
-	run := fmt.Sprintf("-test.run=^%s$/%s", t.Name(), subtests)
+var usesFusion = onXLA && !strings.Contains(os.Getenv("XLA_FLAGS"), noFusion)
 
+// hasExtremum reports whether f may compute a maximum or a minimum.
+func hasExtremum(f *record.Function) bool {
+	return slices.ContainsFunc(f.Live(), func(o *record.Op) bool {
+		return strings.Contains(o.Name, "Max") || strings.Contains(o.Name, "Min") || o.Name == "ReduceWindow"
+	})
+}
+
+// runWithoutFusion runs the subtest t in a new process, because XLA reads its flags only once.
+func runWithoutFusion(t *testing.T) {
+	run := "-test.run=^" + strings.ReplaceAll(t.Name(), "/", "$/^") + "$"
 	cmd := exec.CommandContext(t.Context(), must(os.Executable()), "-test.v", run, fmt.Sprint("-programs=", *programs))
 	cmd.Env = append(os.Environ(), "XLA_FLAGS="+os.Getenv("XLA_FLAGS")+" "+noFusion)
 	cmd.Stdout = t.Output()
@@ -301,11 +308,6 @@ func runWithoutFusion(t *testing.T) {
 // TestRandomPrograms checks that a program and its gradient give the same results on several ranks as
 // on one, unless the program mixes rows and is rejected.
 func TestRandomPrograms(t *testing.T) {
-	if onXLA && !strings.Contains(os.Getenv("XLA_FLAGS"), noFusion) {
-		runWithoutFusion(t)
-		return
-	}
-
 	random := testenv.Rand(t)
 	backend := newBackend(t)
 
@@ -345,6 +347,11 @@ func TestRandomPrograms(t *testing.T) {
 
 			gathers := slices.ContainsFunc(divided.Sums, func(term partition.Term) bool { return term.Exact })
 			require.False(t, gathers && !r.mixed && !r.gathered, "a program of sums gathers a value")
+
+			if usesFusion && hasExtremum(r.recorder.builder.Graph()) {
+				runWithoutFusion(t)
+				return
+			}
 			r.assertDivided(t, parts, want)
 		})
 	}
