@@ -11,9 +11,12 @@
  */
 #include "protocol.h"
 
+#include <cerrno>
 #include <chrono>
 #include <exception>
+#include <optional>
 #include <string>
+#include <system_error>
 #include <vector>
 
 // PyTorch links Gloo statically and does not install its headers, so the Makefile supplies empty ones.
@@ -58,12 +61,33 @@ const char *required_variable(const char *name) {
   return value;
 }
 
+// Returns a socket for the store, which has no authentication and would otherwise listen on all interfaces. It returns
+// none if host is a name, which may resolve to loopback here and to another address on the other hosts.
+std::optional<int> listen_at(const char *host, const char *port) {
+  addrinfo hints{}, *address;
+  hints.ai_socktype = SOCK_STREAM;
+  hints.ai_flags = AI_NUMERICHOST;
+  if (getaddrinfo(host, port, &hints, &address)) return std::nullopt;
+
+  int fd = socket(address->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
+  int on = 1; // arbench vs reserves the port by leaving it in TIME_WAIT
+  setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof on);
+  if (bind(fd, address->ai_addr, address->ai_addrlen) || listen(fd, SOMAXCONN)) {
+    throw std::system_error(errno, std::generic_category(), std::string("listen at ") + host + ", which must be an address of this host");
+  }
+  freeaddrinfo(address);
+  return fd;
+}
+
 void create_group(int rank, int size) {
+  const char *host = required_variable("MASTER_ADDR");
+  const char *port = required_variable("MASTER_PORT");
   c10d::TCPStoreOptions at;
-  at.port = static_cast<uint16_t>(atoi(required_variable("MASTER_PORT")));
+  at.port = static_cast<uint16_t>(atoi(port));
   at.isServer = rank == 0;
   at.numWorkers = size;
-  auto store = c10::make_intrusive<c10d::TCPStore>(required_variable("MASTER_ADDR"), at);
+  if (at.isServer) at.masterListenFd = listen_at(host, port);
+  auto store = c10::make_intrusive<c10d::TCPStore>(host, at);
 
   using Options = c10d::ProcessGroupGloo::Options;
   auto options = Options::create_default(); // reads GLOO_SOCKET_IFNAME
