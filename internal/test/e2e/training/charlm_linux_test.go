@@ -12,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -31,6 +32,7 @@ const (
 	linkRate = 1e9 // bits per second
 
 	// These describe charlm and its defaults.
+	seed            = 1
 	batchSize       = 1024
 	gradientBytes   = 4 * (128*16 + 3*(128*128+128))
 	checkpointSteps = 100
@@ -149,34 +151,60 @@ func (s *site) records(ranks int) []*observe.Record {
 	return groups[i]
 }
 
-// timeSteps runs a job, and returns the milliseconds per step and the percentage of the ranks' time for which
-// they were blocked in Ringo. The latter is NaN without a launcher.
-func (s *site) timeSteps(hosts int) (step, waiting float64) {
-	const warmUp, first, last = 25, 50, 200 // multiples of warmUp
+// rankTimes holds the sums over the ranks of a job.
+type rankTimes struct {
+	blocked time.Duration // in Ringo
+	elapsed time.Duration
+}
 
-	// addTimes adds the seconds that the ranks have spent so far.
-	var blocked, elapsed float64
-	addTimes := func(sign float64) {
-		if hosts == noLauncher {
-			return
-		}
-		for _, r := range s.records(hosts) {
-			total := r.Account.Total
-			blocked += sign * (total.Transferring + total.Waiting()).Seconds()
-			elapsed += sign * total.Elapsed().Seconds()
+// timesSoFar queries the running job. It returns zero without a launcher.
+func (s *site) timesSoFar(hosts int) (times rankTimes) {
+	if hosts == noLauncher {
+		return times
+	}
+	for _, r := range s.records(hosts) {
+		total := r.Account.Total
+		times.blocked += total.Transferring + total.Waiting()
+		times.elapsed += total.Elapsed()
+	}
+	return times
+}
+
+// latestStep returns the last step that a job has printed so far, or 0.
+func latestStep(job *testhosts.Process) int {
+	lines, _ := job.Lines()
+	for _, line := range slices.Backward(lines) {
+		if p, ok := parseProgress(line); ok {
+			return p.step
 		}
 	}
+	return 0
+}
 
-	// The queries cost CPU time, so they lie outside the timed steps.
-	job := s.start(hosts, "-steps", "1000000", "-print", fmt.Sprint(warmUp))
-	s.awaitStep(job, warmUp)
-	addTimes(-1)
-	seconds := s.awaitStep(job, last).seconds() - s.awaitStep(job, first).seconds()
-	addTimes(+1)
+// timeSteps runs a job, and returns the milliseconds per step and the percentage of the ranks' time for which
+// they were blocked in Ringo. The latter is 0 without a launcher.
+func (s *site) timeSteps(hosts int) (step, waiting float64) {
+	const (
+		printSteps = 25
+		timedSteps = 6 * printSteps
+	)
+	job := s.start(hosts, "-steps", "1000000", "-print", fmt.Sprint(printSteps))
+	s.awaitStep(job, printSteps) // warms up
+
+	// The queries cost CPU time, so the timed steps begin after the first has returned.
+	before := s.timesSoFar(hosts)
+	first := s.awaitStep(job, latestStep(job)+printSteps)
+	last := s.awaitStep(job, first.step+timedSteps)
+	after := s.timesSoFar(hosts)
 
 	job.Signal(syscall.SIGTERM)
 	s.wait(job)
-	return 1000 * seconds / (last - first), 100 * blocked / elapsed
+
+	step = 1000 * (last.seconds() - first.seconds()) / timedSteps
+	if hosts != noLauncher {
+		waiting = 100 * float64(after.blocked-before.blocked) / float64(after.elapsed-before.elapsed)
+	}
+	return step, waiting
 }
 
 // BenchmarkCharLMSteps measures the steps of the language model at the same total batch size. Each iteration is
@@ -196,7 +224,9 @@ func BenchmarkCharLMSteps(b *testing.B) {
 	}
 	b.ReportMetric(0, "ns/op")
 
-	fmt.Printf("\nwithout a launcher: %.2f ms per step\n", steps[noLauncher])
+	// bench/internal/publish reads this line, and rejects too few rounds.
+	fmt.Printf("\n- seed: %d; rounds: %d; duration: %.0f s\n", seed, len(steps[noLauncher]), b.Elapsed().Seconds())
+	fmt.Printf("without a launcher: %.2f ms per step\n", steps[noLauncher])
 	for _, hosts := range hostCounts {
 		fmt.Printf("%d of the hosts: %.2f ms per step, %.1f percent waiting\n", hosts, steps[hosts], shares[hosts])
 	}
