@@ -22,7 +22,7 @@ func Uplinks(locations []string) []Uplink {
 	paths := make([][]string, len(locations))
 	levels := 0
 	for rank, location := range locations {
-		paths[rank] = pathAboveNode(location)
+		paths[rank], _ = splitNode(location)
 		levels = max(levels, len(paths[rank]))
 	}
 
@@ -44,32 +44,36 @@ func sharedNodes(locations []string, hosts [][]int) Uplink {
 
 	paths := make([][]string, len(locations))
 	for host, ranks := range hosts {
-		node := locations[ranks[0]]
-		innermost := node[strings.LastIndexByte(node, '/')+1:]
-		if name, isNode := strings.CutPrefix(innermost, "node="); !isNode || name == "" {
-			node = strconv.Itoa(host)
+		location := locations[ranks[0]]
+		path := []string{"node", location}
+		if _, node := splitNode(location); node == "" {
+			path = []string{"host", strconv.Itoa(host)}
 		}
 		for _, rank := range ranks {
-			paths[rank] = []string{node}
+			paths[rank] = path
 		}
 	}
 
-	u, nodes := groupByPrefix(paths, 1)
+	u, nodes := groupByPrefix(paths, 2)
 	if nodes == 1 || nodes == len(hosts) {
 		return nil
 	}
 	return u
 }
 
-// pathAboveNode splits a location into its levels and removes the node. The last level is the node
-// unless it has another name, as in "rack=r7".
-func pathAboveNode(location string) []string {
+// splitNode splits a location into the levels above the node and the node's name, which may be "". The last level
+// is the node unless it has another name, as in "rack=r7".
+func splitNode(location string) (above []string, node string) {
 	path := strings.Split(location, "/")
 	last := len(path) - 1
-	if name, _, named := strings.Cut(path[last], "="); named && name != "node" {
-		return path
+	level, domain, named := strings.Cut(path[last], "=")
+	switch {
+	case !named:
+		return path[:last], path[last]
+	case level == "node":
+		return path[:last], domain
 	}
-	return path[:last]
+	return path, ""
 }
 
 // groupByPrefix puts the ranks whose paths agree in the first depth levels into one domain. It

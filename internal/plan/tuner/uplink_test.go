@@ -42,6 +42,8 @@ func TestSharedNodes(t *testing.T) {
 		{"no node names", "rack=1,rack=1,rack=2,rack=1", nil},
 		{"empty node names", "node=,node=,node=b,node=", nil},
 		{"pods", "zone=z/node=a,zone=z/node=b,zone=z/node=a,zone=z/node=a", Uplink{0, 1, 0, 0}},
+		{"unnamed levels", "r1/a,r1/b,r1/a,r1/a", Uplink{0, 1, 0, 0}},
+		{"node named like a host", ",0,0,", Uplink{0, 1, 1, 0}},
 		{"partly unknown", ",node=b,node=b,", Uplink{0, 1, 1, 0}},
 	} {
 		assert.Equal(t, c.want, sharedNodes(strings.Split(c.locations, ","), hosts), c.name)
