@@ -93,7 +93,7 @@ study_small() {
 # The networks of the studies overview and networks, each with the size of its AllReduce.
 rack=(8M --emulate "4" --gbit 0.5 --latency 250us)
 limited_connections=(8M --emulate "4,flow=0.1" --gbit 0.5 --latency 2.5ms)
-two_sites=(4M --emulate "8,sites=00001111,uplink=0.15,distance=10ms" --gbit 0.3 --latency 250us)
+two_sites=(4M --emulate "8,sites=00001111,uplink=0.06,distance=25ms" --gbit 0.12 --latency 625us)
 lossy_long_link=(8M --emulate "4,loss=0.002" --gbit 0.2 --latency 10ms)
 
 # compare_on_network NAME SIZE FLAG... measures one AllReduce on an emulated network.
@@ -111,7 +111,7 @@ compare_all_libraries() {
   reports+=("$1=out/vs-$study-${1// /-}.json")
 }
 
-# each library's share of the lower bound on four networks, which is the chart in the README (20 min)
+# each library's share of the lower bound on four networks, as a chart (30 min)
 study_overview() {
   local reports=()
   local rings=ring+eager1m+huge,ring+ucx128k+huge

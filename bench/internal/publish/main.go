@@ -60,8 +60,12 @@ func publish(studies []string) error {
 
 // save copies the output and the chart of a study to dataDir, if they can be published.
 func save(root fs.FS, name string) error {
-	if _, err := readStudy(root, outputDir, name); err != nil {
+	s, err := readStudy(root, outputDir, name)
+	if err != nil {
 		return err
+	}
+	if s.weakness != nil {
+		return fmt.Errorf("study %s: %w", name, s.weakness)
 	}
 
 	files, err := fs.Glob(root, path.Join(outputDir, name+".*"))

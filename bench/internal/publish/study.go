@@ -17,6 +17,8 @@ type study struct {
 	machine string
 	failed  bool
 	tables  []table
+
+	weakness error // of its comparisons with other libraries, or nil
 }
 
 var (
@@ -44,10 +46,8 @@ func readStudy(root fs.FS, dir, name string) (*study, error) {
 	if strings.HasSuffix(s.commit, "-dirty") {
 		return nil, fmt.Errorf("%s measured uncommitted changes; commit them and run make study NAME=%s", file, name)
 	}
-	if err := checkComparisons(output); err != nil && dir == outputDir {
-		return nil, fmt.Errorf("%s: %w", file, err)
-	}
 
+	s.weakness = checkComparisons(output)
 	s.tables = parseTables(output)
 	for _, format := range logFormats[name] {
 		s.tables = append(s.tables, format.extract(output))
@@ -61,7 +61,7 @@ func checkComparisons(output string) error {
 		return errors.New(strings.TrimPrefix(line, "- "))
 	}
 	if tooFewRounds.MatchString(output) {
-		return errors.New("a comparison has too few rounds for a confidence interval; want at least 6")
+		return errors.New("too few rounds for a confidence interval, which takes six")
 	}
 	return nil
 }
@@ -78,6 +78,9 @@ func (s *study) caption() string {
 	text := fmt.Sprintf("Study `%s` at commit %s, on %s.", s.name, s.commit, s.machine)
 	if s.failed {
 		text += " Some of its checks failed."
+	}
+	if s.weakness != nil {
+		text += fmt.Sprintf(" Caution: %v.", s.weakness)
 	}
 	return "<sub>" + text + "</sub>"
 }

@@ -49,8 +49,9 @@ func (r Record) Since(earlier Record) Record {
 // MeanLateness returns the lateness per packet.
 func (r Record) MeanLateness() time.Duration { return r.Lateness / time.Duration(max(r.Packets, 1)) }
 
-// Load returns the share of a CPU that the switch took while it had packets.
-func (r Record) Load() float64 { return float64(r.CPU) / float64(max(r.Active, 1)) }
+// Load returns the share of a CPU that the switch took while it had packets. Without a delay, it works
+// mostly before and after a packet is on its way, which counts as a full CPU.
+func (r Record) Load() float64 { return float64(r.CPU) / float64(max(r.Active, r.CPU, 1)) }
 
 // Strain returns how close the machine came to its limits during r, which is 0 without packets. Above 1 it
 // did not carry the network s: the packets were late, or the switch took too much CPU time.
