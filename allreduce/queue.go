@@ -260,7 +260,7 @@ func (g *Group) dispatchHead() (completed int, err error) {
 	request := q.head.collective.request
 
 	// Within a host, a single collective would complete before another one could overlap with it. A single blocking
-	// one runs as in an idle group. Which buffers stay bound would otherwise depend on whether the worker still held g.mu.
+	// collective runs as in an idle group. Which buffers stay bound would otherwise depend on whether the worker still held g.mu.
 	expectsMore := q.hasRemoteRanks && q.head.collective.origin == fromStart
 	if expectsMore || q.head != q.tail {
 		g.inFlight.claim(q)

@@ -98,7 +98,7 @@ func (n *Network) connect(seed uint64, fail func(error)) (err error) {
 	}
 
 	// The switch keeps one of the runtime's processors even while it waits. It reuses its packets, so a
-	// collection would free almost nothing, but stop it until the other threads get a CPU.
+	// garbage collection would free almost nothing, and would pause the switch until the other threads get a CPU.
 	runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + 1)
 	debug.SetGCPercent(-1)
 

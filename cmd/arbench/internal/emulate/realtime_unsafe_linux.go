@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file keeps the switch punctual while spinning ranks occupy every CPU. Its thread has a real-time priority,
-// but the runtime's other threads wait behind the ranks, so the switch must never need one of them:
+// The switch must deliver packets on time while spinning ranks occupy every CPU. Its thread has a real-time
+// priority, but the runtime's other threads wait behind the ranks, so it must never depend on one of them:
 //
 //   - Its system calls bypass the scheduler. Otherwise the monitor thread would lock the goroutine to take its
 //     processor, and might lose its CPU to the switch, which would then spin on that lock for up to 150 ms.

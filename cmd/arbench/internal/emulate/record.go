@@ -11,9 +11,9 @@ const (
 	// maxLateness limits the lateness of the packets, as a share of their delay and transmission. They may
 	// lose as much again before the switch reads them, which it cannot measure.
 	maxLateness = 0.15
-	// maxLoad limits the switch's share of a CPU while all links are busy, and hide its work.
+	// maxLoad limits the switch's share of a CPU while all links are busy, so that its work overlaps with theirs.
 	maxLoad = 0.75
-	// maxExposedLoad limits that share while the packets are only under way, and its work adds to their delay.
+	// maxExposedLoad limits that share while the links are idle, so that its work adds to the delay.
 	maxExposedLoad = 0.2
 
 	// headroom is the factor by which [Spec.Feasible] stays within those limits. A slower network costs more
@@ -56,7 +56,7 @@ func (r Record) Load() float64 { return float64(r.CPU) / float64(max(r.Active, r
 // Strain returns how close the machine came to its limits during r, which is 0 without packets. Above 1 it
 // did not carry the network s: the packets were late, or the switch took too much CPU time.
 //
-// Punctual packets alone prove nothing, because ranks that lack CPU time simply send more slowly. The limits on
+// Low lateness is not sufficient, because ranks that lack CPU time send more slowly. The limits on
 // the switch leave enough for ranks that only copy and add. They do not show whether a library needs more.
 func (s Spec) Strain(r Record) float64 {
 	if r.Packets == 0 {
