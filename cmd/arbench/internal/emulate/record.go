@@ -109,9 +109,9 @@ func roundRate(gbit float64) float64 {
 	return math.Floor(mbit/unit) * unit / 1000
 }
 
-// transmission returns the time for which some bytes occupy a host's link. It is positive.
-func (s Spec) transmission(bytes int) time.Duration {
-	return time.Duration(math.Ceil(float64(8*bytes) / s.Gbit))
+// transmission returns the time for which some bytes occupy a link with the given rate. It is positive.
+func transmission(bytes int, gbit float64) time.Duration {
+	return time.Duration(math.Ceil(float64(8*bytes) / gbit))
 }
 
 // delay returns the one-way delay between two hosts, given by their indexes.

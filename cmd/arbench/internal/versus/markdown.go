@@ -23,7 +23,7 @@ func (r *Results) WriteMarkdown(out io.Writer) error {
 	tables := r.tables()
 
 	fmt.Fprint(w, "## Summary\n")
-	if reason := r.describeOverloads(); reason != "" {
+	if reason := r.config.Network.describeOverloads(tables); reason != "" {
 		fmt.Fprintf(w, "\n**No verdict:** %s\n", reason)
 	}
 	summarized := slices.DeleteFunc(slices.Clone(tables), func(t table) bool { return t.Summary.Cells == 0 })
@@ -36,7 +36,7 @@ func (r *Results) WriteMarkdown(out io.Writer) error {
 	fmt.Fprintf(w, "\n%s\n", legend)
 
 	fmt.Fprint(w, "\n## Conditions\n\n")
-	r.writeNotes(w, "- ")
+	r.writeNotes(w, "- ", tables)
 	r.writeSettings(w)
 
 	fmt.Fprint(w, "\n## Operations\n")

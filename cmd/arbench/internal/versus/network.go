@@ -98,11 +98,11 @@ func (n Network) findOverload(job []*contender, k workload.Case) *overload {
 	return &worst
 }
 
-// describeOverloads says which cases have no verdict, and on which network all would have one. It is empty
-// unless the machine failed to carry an emulated network.
-func (r *Results) describeOverloads() string {
+// describeOverloads says which cases of the tables have no verdict, and on which network all would have one. It
+// is empty unless the machine failed to carry an emulated network.
+func (n Network) describeOverloads(tables []table) string {
 	var overloaded []cell
-	for _, t := range r.tables() {
+	for _, t := range tables {
 		for _, c := range t.Cells {
 			if c.overload != nil {
 				overloaded = append(overloaded, c)
@@ -113,7 +113,7 @@ func (r *Results) describeOverloads() string {
 		return ""
 	}
 
-	feasible := func(c cell) emulate.Spec { return r.config.Network.Feasible(c.overload.traffic) }
+	feasible := func(c cell) emulate.Spec { return n.Feasible(c.overload.traffic) }
 	worst := slices.MinFunc(overloaded, func(a, b cell) int { return cmp.Compare(feasible(a).Gbit, feasible(b).Gbit) })
 	cases := worst.String()
 	if others := len(overloaded) - 1; others > 0 {

@@ -23,15 +23,17 @@ var errNoResults = errors.New("plot: no results")
 // All cases must have the same operation. It shows rewritten data if there is any, and the most
 // frequent distance. A single result is drawn as one bar per configuration instead.
 func (r *Results) Plot(w io.Writer, format string) error {
-	if tables := r.tables(); len(tables) == 1 && len(tables[0].Cells) == 1 {
-		return r.plotBars(w, format, tables[0])
+	tables := r.tables()
+	network := r.config.Network.title(tables)
+	if len(tables) == 1 && len(tables[0].Cells) == 1 {
+		return r.plotBars(w, format, tables[0], network)
 	}
 
 	data := r.config.kindsOfData()[0]
 	cases := slices.DeleteFunc(slices.Clone(r.config.Cases), func(k workload.Case) bool { return k.Data != data })
 	all := findDistances(r.samples())
 	p := figure.NewLogLog("message size (bytes)", "time (µs), median of rounds")
-	p.Title.Text = fmt.Sprintf("%s, %s data\n%s\n%v", cases[0].Operation, data, r.description(), r.networkTitle())
+	p.Title.Text = fmt.Sprintf("%s, %s data\n%s\n%v", cases[0].Operation, data, r.description(), network)
 	labels := append(r.labels(), boundLabel)
 
 	empty := true
@@ -69,10 +71,10 @@ func (r *Results) Plot(w io.Writer, format string) error {
 	return figure.Write(w, p, figure.Height, format)
 }
 
-// networkTitle describes the network in the title of a plot.
-func (r *Results) networkTitle() string {
-	title := r.config.Network.String()
-	if r.describeOverloads() != "" {
+// title describes the network in the title of a plot of the tables.
+func (n Network) title(tables []table) string {
+	title := n.String()
+	if n.describeOverloads(tables) != "" {
 		title += "\nno verdict: the machine could not carry this network"
 	}
 	return title
@@ -147,7 +149,7 @@ func (c Config) boundCurve(j Job, cases []workload.Case) plotter.XYs {
 }
 
 // plotBars draws the only cell of t: its lower bound, and the median and the spread of each configuration.
-func (r *Results) plotBars(w io.Writer, format string, t table) error {
+func (r *Results) plotBars(w io.Writer, format string, t table, network string) error {
 	c := t.Cells[0]
 	if c.Time == 0 {
 		return errNoResults
@@ -161,7 +163,7 @@ func (r *Results) plotBars(w io.Writer, format string, t table) error {
 
 	unit, length := timeUnit(c.Time)
 	p := plot.New()
-	p.Title.Text = fmt.Sprintf("%v, %s, %d ranks\n%v", c.Case, r.config.Options.Type, t.Ranks, r.networkTitle())
+	p.Title.Text = fmt.Sprintf("%v, %s, %d ranks\n%v", c.Case, r.config.Options.Type, t.Ranks, network)
 	p.X.Label.Text = fmt.Sprintf("time (%s): median, with the fastest and the slowest call; lower is better", unit)
 
 	names := make([]string, len(entries))

@@ -82,7 +82,7 @@ func (r *Results) failures() []string {
 }
 
 // writeNotes writes the conditions, versions, missing peers and failures, one per line.
-func (r *Results) writeNotes(w io.Writer, prefix string) {
+func (r *Results) writeNotes(w io.Writer, prefix string, tables []table) {
 	fmt.Fprintf(w, "%smachine: %s\n", prefix, describeMachine())
 	if r.config.Network.Hosts > 0 {
 		fmt.Fprintf(w, "%snetwork: %s\n", prefix, r.config.Network.details())
@@ -90,7 +90,7 @@ func (r *Results) writeNotes(w io.Writer, prefix string) {
 	if flags := r.config.Network.emulationFlags(); flags != "" {
 		fmt.Fprintf(w, "%semulated with: %s\n", prefix, flags)
 	}
-	if reason := r.describeOverloads(); reason != "" {
+	if reason := r.config.Network.describeOverloads(tables); reason != "" {
 		fmt.Fprintf(w, "%sno verdict: %s\n", prefix, reason)
 	}
 	fmt.Fprintf(w, "%smeasured: %s\n", prefix, r.description())
@@ -114,7 +114,7 @@ func (r *Results) writeNotes(w io.Writer, prefix string) {
 func (r *Results) WriteCSV(out io.Writer) error {
 	w := bufio.NewWriter(out)
 	fmt.Fprintln(w, "round,transport,ranks,library,config,operation,bytes,data,"+workload.ResultColumns)
-	r.writeNotes(w, "# ")
+	r.writeNotes(w, "# ", r.tables())
 
 	for _, c := range r.contenders() {
 		for _, k := range c.cases {
@@ -129,6 +129,7 @@ func (r *Results) WriteCSV(out io.Writer) error {
 
 // WriteJSON writes the comparison with every peer configuration.
 func (r *Results) WriteJSON(w io.Writer) error {
+	tables := r.tables()
 	report := struct {
 		Measured string            `json:"measured"`
 		Machine  string            `json:"machine"`
@@ -146,13 +147,13 @@ func (r *Results) WriteJSON(w io.Writer) error {
 		Machine:  describeMachine(),
 		Network:  r.config.Network.details(),
 		Emulated: r.config.Network.emulationFlags(),
-		Overload: r.describeOverloads(),
+		Overload: r.config.Network.describeOverloads(tables),
 		Seed:     r.config.Seed,
 		Rounds:   r.round,
 		Versions: r.versions(),
 		Missing:  r.config.Missing,
 		Failed:   r.failures(),
-		Tables:   r.tables(),
+		Tables:   tables,
 	}
 
 	e := json.NewEncoder(w)
