@@ -119,15 +119,13 @@ func (d *doctorOptions) checkFlags(c *cobra.Command) error {
 
 func (d *doctorOptions) config(c *cobra.Command, args []string) doctor.Config {
 	config := doctor.Config{
-		Timeout:  d.timeout,
-		Bytes:    d.bytes,
-		Write:    d.write,
-		Full:     d.full,
-		Calls:    d.calls,
-		Args:     args,
-		Save:     d.save,
-		Begin:    d.progress.begin,
-		Progress: d.progress.show,
+		Timeout: d.timeout,
+		Bytes:   d.bytes,
+		Write:   d.write,
+		Full:    d.full,
+		Calls:   d.calls,
+		Args:    args,
+		Save:    d.save,
 	}
 	if d.full && !c.Flags().Changed("maxbytes") {
 		config.Bytes = fullBytes
@@ -147,13 +145,15 @@ func (d *doctorOptions) run(c *cobra.Command, args []string) error {
 		return diagnoseFile(d.from, c.OutOrStdout())
 	}
 
-	d.progress = startDoctorProgress(os.Stderr)
-	defer d.progress.stop()
 	config := d.config(c, args)
 	if doctor.IsWorker() {
-		d.progress.stop() // its parent shows the progress
-		return doctor.RunWorker(config)
+		return doctor.RunWorker(config) // its parent shows the progress
 	}
+
+	d.progress = startDoctorProgress(os.Stderr)
+	defer d.progress.stop()
+	config.Begin = d.progress.begin
+	config.Progress = d.progress.show
 
 	ctx, stop := cli.InterruptContext()
 	defer stop()
