@@ -33,11 +33,16 @@ compare_with_peers() {
   fi
 }
 
-# compare_on_hosts FLAG... does the same on 8 emulated hosts. A call takes seconds there, so the one that
-# validates the result is the only warm-up.
-compare_on_hosts() {
+# compare_emulated FLAG... does the same on emulated hosts.
+compare_emulated() {
   command -v ip >/dev/null || make -s setup FOR=iproute2
-  compare_with_peers --emulate 8 --data rewritten -n 1 -w 0 --rounds 6 --limit 5m "$@"
+  compare_with_peers --data rewritten --rounds 6 "$@"
+}
+
+# compare_on_hosts FLAG... compares on 8 hosts. A call takes seconds there, so the one that validates the result
+# is the only warm-up.
+compare_on_hosts() {
+  compare_emulated --emulate 8 -n 1 -w 0 --limit 5m "$@"
 }
 
 # all operations on two local ranks, next to MPI (6 min)
@@ -98,10 +103,8 @@ lossy_long_link=(8M --emulate "4,loss=0.002" --gbit 0.2 --latency 10ms)
 
 # compare_on_network NAME SIZE FLAG... measures one AllReduce on an emulated network.
 compare_on_network() {
-  command -v ip >/dev/null || make -s setup FOR=iproute2
   echo "== $1, $2iB"
-  study=$study-${1// /-} compare_with_peers --sizes "$2" --data rewritten \
-    -n 3 -w 3 --budget 1s --rounds 6 --limit 90s "${@:3}"
+  study=$study-${1// /-} compare_emulated --sizes "$2" -n 3 -w 3 --budget 1s --limit 90s "${@:3}"
 }
 
 # compare_all_libraries NAME CONFIGURATIONS SIZE FLAG... measures each library's default and the configurations
