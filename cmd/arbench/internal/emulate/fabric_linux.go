@@ -79,7 +79,7 @@ type link struct {
 // carry delays p until the link is free, and then occupies the link.
 func (l *link) carry(p *packet) {
 	p.due = max(p.due, l.busyUntil)
-	l.busyUntil = p.due + transmission(len(p.data), l.gbit)
+	l.busyUntil = p.due + transmissionTime(len(p.data), l.gbit)
 	p.tail = max(p.tail, l.busyUntil)
 }
 

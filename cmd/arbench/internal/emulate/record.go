@@ -109,8 +109,8 @@ func roundRate(gbit float64) float64 {
 	return math.Floor(mbit/unit) * unit / 1000
 }
 
-// transmission returns the time for which some bytes occupy a link with the given rate. It is positive.
-func transmission(bytes int, gbit float64) time.Duration {
+// transmissionTime returns the time for which some bytes occupy a link with the given rate. It is positive.
+func transmissionTime(bytes int, gbit float64) time.Duration {
 	return time.Duration(math.Ceil(float64(8*bytes) / gbit))
 }
 

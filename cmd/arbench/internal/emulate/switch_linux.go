@@ -156,7 +156,7 @@ func (s *tunSwitch) countDelivery(p *packet, now time.Duration) {
 	defer s.mu.Unlock()
 	s.totals.Packets++
 	s.totals.Delay += spec.delay(p.from, p.to)
-	s.totals.Transmission += transmission(len(p.data), spec.Gbit)
+	s.totals.Transmission += transmissionTime(len(p.data), spec.Gbit)
 	s.totals.Lateness += now - p.due
 }
 
