@@ -1,7 +1,17 @@
 // Package workload implements the control protocol between "arbench vs" and the ranks that it
 // measures, and Ringo's side of it, which answers each request with a [bench.Meter].
-// docs/internals/benchmarks.md specifies the protocol, and bench/peers/protocol.h implements it for other
-// libraries.
+// bench/peers/protocol.h implements it for other libraries.
+//
+// Every rank connects to the address in ARBENCH_CONTROL="HOST PORT TOKEN" and sends the line
+//
+//	TOKEN RANK HOSTNAME MEMORY VERSION
+//
+// where MEMORY is "host" or the PCI address of its GPU. It then answers each line OPERATION BYTES DATA with
+//
+//	iters,min_us,median_us,p99_us,wrong,mean_us,cpu_us,before_ns,after_ns
+//
+// The last two are the round trips of the cache line in the file ARBENCH_LINE, or 0. ARBENCH_CPUS lists the
+// CPUs of each rank.
 package workload
 
 import (
