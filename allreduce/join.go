@@ -33,7 +33,8 @@ import (
 //
 // If the store is unreachable, rejects this rank, is occupied or is lost, the error matches ErrUnreachable,
 // ErrDenied, ErrInUse or ErrLost of package rendezvous. [ErrTimeout] without any of them means that Join was
-// waiting for other ranks. Local problems, such as an invalid address or an unwritable directory, match none.
+// waiting for other ranks, or that the store has only just stopped responding. Local problems, such as an invalid
+// address or an unwritable directory, match none, and a closed Config.Store matches rendezvous.ErrClosed.
 //
 // A process may call Join any number of times; groups that are open at the same time should have
 // distinct values of Config.Name.

@@ -1,9 +1,11 @@
 package allreduce_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"slices"
 	"sync"
@@ -69,6 +71,29 @@ func TestJoinWithDuplicateRank(t *testing.T) {
 			return err
 		})
 		assert.Equal(t, []error{rendezvous.ErrInUse}, rendezvousErrors(errors.Join(errs...)), "%v", errs)
+	})
+}
+
+// TestJoinWarnsOfDuplicateRank checks that a duplicate is named even if Join ends before it is certain.
+func TestJoinWarnsOfDuplicateRank(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		cfg.WorldSize = 3
+		cfg.JoinTimeout = 4 * time.Second
+		store := rdzv.NewMemory()
+
+		ranks := []int{0, 1, 1}
+		logs := make([]bytes.Buffer, len(ranks))
+		concurrently(len(ranks), func(i int) error {
+			time.Sleep(time.Duration(i) * time.Millisecond) // the first process coordinates
+			c := cfg
+			c.Rank = ranks[i]
+			c.Store = store.Client()
+			c.Logger = slog.New(slog.NewTextHandler(&logs[i], nil))
+			_, err := allreduce.Join(t.Context(), c)
+			return err
+		})
+		assert.Contains(t, logs[0].String(), "rank 1 is both")
+		assert.Contains(t, logs[2].String(), "rank 1 is both")
 	})
 }
 

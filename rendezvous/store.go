@@ -122,7 +122,8 @@ var (
 	// requires a job ID, or forbids the request.
 	ErrDenied = rdzv.ErrDenied
 	// ErrInUse indicates that another job or program has the store's port or directory, or that another
-	// process has joined with the same rank.
+	// process has joined with the same rank. A rank waits out one peer timeout before it reports the latter,
+	// in case it replaces a process that has crashed.
 	ErrInUse = rdzv.ErrInUse
 	// ErrUnreachable indicates that a call's context was done before the client could connect, or while
 	// it was disconnected, or that the serving rank has found no store at an address of another host.

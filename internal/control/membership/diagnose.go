@@ -186,11 +186,18 @@ func (r *progressReporter) log(waited time.Duration) {
 		return
 	}
 
+	if err := m.public.duplicateOf(&m.self); err != nil {
+		log.Warn(err.Error() + "; waiting in case the first has crashed")
+	}
+
 	if !m.all.loaded {
 		return // only the coordinator knows who is missing
 	}
 	if unreadable := len(m.all.unreadable); unreadable > 0 {
 		log.Warn(describeUnreadable(unreadable))
+	}
+	if others := m.all.duplicates.value; len(others) > 0 {
+		log.Warn(others[0].err().Error())
 	}
 	t := m.all.tally()
 	size, missing := t.awaited(m.self.WorldSize, hasVoted)

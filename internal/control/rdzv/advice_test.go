@@ -36,3 +36,10 @@ func TestAdviceFitsLauncher(t *testing.T) {
 		assert.NoError(t, first.Close())
 	}
 }
+
+// TestAdviceForOverriddenRank has two ranks 0 of one launcher, of which one has its rank from RINGO_RANK.
+func TestAdviceForOverriddenRank(t *testing.T) {
+	assert.ErrorContains(t, &InUseError{Job: "openmpi 1"}, "unset RINGO_RANK")
+	assert.ErrorContains(t, &InUseError{LocalJob: "openmpi 1"}, "unset RINGO_RANK")
+	assert.NotContains(t, (&InUseError{Job: "openmpi 1", LocalJob: "openmpi 2"}).Error(), "RINGO_RANK")
+}

@@ -22,7 +22,7 @@ import (
 // Dial connects to the [Server] at addr ("host:port"), trying all addresses of the host in
 // parallel. Because ranks start in any order, it retries until ctx is done. It fails early if the
 // address is occupied for 5 s by another job ([InUseError]), by a server with a different token or
-// version, or by an unrelated service.
+// version, or by an unrelated service that speaks first.
 //
 // The client reconnects by itself, and only ever to the same store; see [ErrLost].
 func Dial(ctx context.Context, addr string, config ClientConfig) (Store, error) {
@@ -432,7 +432,7 @@ func (h *dialHistory) summary() string {
 		return h.lookupErr.Error()
 	}
 	if len(h.lastErr) == 0 {
-		return "no response yet"
+		return "no response; a firewall may drop the packets, or another program may have the port"
 	}
 
 	const maxShown = 4

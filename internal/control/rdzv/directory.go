@@ -149,9 +149,6 @@ func (d directory) wrapError(err error) error {
 	if _, ok := errors.AsType[*InUseError](err); ok { // it names the directory already
 		return fmt.Errorf("rendezvous: %w", err)
 	}
-	if errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("rendezvous: %s: the store server has not published its address yet: %w", d.dir, err)
-	}
 	return fmt.Errorf("rendezvous: directory %s: %w", d.dir, err)
 }
 

@@ -44,7 +44,12 @@ func (e *InUseError) Error() string {
 	if e.Job == e.LocalJob {
 		return fmt.Sprintf("%s; stop that process, or %s", inUse, adviceFor(e.Launcher).sameJob)
 	}
-	return fmt.Sprintf("%s; this process belongs to %s: use a different RINGO_STORE or launcher port", inUse, describeJob(e.LocalJob))
+
+	advice := "use a different RINGO_STORE or launcher port"
+	if e.Job == "" || e.LocalJob == "" { // a process whose RINGO_RANK contradicts its launcher does not use that job ID
+		advice += " or, if one launcher has started both, unset RINGO_RANK"
+	}
+	return fmt.Sprintf("%s; this process belongs to %s: %s", inUse, describeJob(e.LocalJob), advice)
 }
 
 // Unwrap returns [ErrInUse].

@@ -335,6 +335,9 @@ func (o *opener) dialDirectory(ctx context.Context, d directory) (*Handle, error
 	var latest addressFile
 	listEndpoints := func(context.Context) ([]endpoint, error) {
 		af, err := d.read()
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil, fmt.Errorf("rendezvous: %s: the store server has not published its address yet: %w", d.dir, err)
+		}
 		if err != nil {
 			return nil, d.wrapError(err)
 		}

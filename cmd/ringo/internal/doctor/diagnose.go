@@ -155,7 +155,7 @@ var stepFixes = map[string]string{
 	stepDriver:   checkDriver,
 	stepGPU:      checkDriver,
 	stepGPUTest:  checkDriver,
-	stepStore:    "use the same RINGO_STORE, RINGO_TOKEN and RINGO_JOB on all ranks, and open the store's port",
+	stepStore:    "follow the error's advice; all ranks need the same RINGO_STORE, RINGO_TOKEN and RINGO_JOB, and an open port",
 	stepJoin:     "correct what the error names; if it names a peer, compare the settings and check the firewall; " + troubleshooting,
 	stepHostTest: "check the rank and link that the error names, or raise --timeout; " + troubleshooting,
 	stepPaths:    "pass --full to all ranks; check rank 0's output and the connection to the store",
