@@ -356,6 +356,18 @@ func TestHostsSuspend(t *testing.T) {
 	assert.Zero(t, r.Wait(t, time.Minute), r.Stderr)
 }
 
+// TestHostsInterrupt checks that ringo disconnects from the hosts before it ends itself with SIGINT.
+func TestHostsInterrupt(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	r := startOnHosts(t, "idle")
+
+	require.NoError(t, r.Cmd.Process.Signal(syscall.SIGINT))
+	r.Wait(t, time.Minute)
+	assert.Equal(t, syscall.SIGINT, r.Cmd.ProcessState.Sys().(syscall.WaitStatus).Signal())
+	assert.NotContains(t, r.Stderr.String(), "has died")
+}
+
 // TestHostsLauncherGone checks that the ranks and their children end with a killed or a silent launcher.
 func TestHostsLauncherGone(t *testing.T) {
 	testenv.Long(t)

@@ -5,6 +5,7 @@ package jobstore
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"net"
 	"net/url"
@@ -72,6 +73,9 @@ func listenOnNetwork() (net.Listener, []string, error) {
 	addrs, err := netif.All()
 	if network != "" {
 		addrs, err = netif.On(network)
+	}
+	if _, ok := errors.AsType[*netif.NoMatchError](err); ok {
+		return nil, nil, fmt.Errorf("%w; if only the other hosts have it, pass it with -x RINGO_NETWORK=%s instead", err, network)
 	}
 	if err != nil {
 		return nil, nil, err

@@ -95,7 +95,10 @@ func Command(args []string) *cobra.Command {
 		},
 		RunE: func(_ *cobra.Command, normalized []string) error {
 			program := args[len(args)-len(normalized):]
-			status := o.run(program)
+			status, interrupted := o.run(program)
+			if interrupted { // only now, because the signal skips deferred calls
+				cli.ReraiseInterrupt()
+			}
 			if status != cli.OK {
 				return cli.Status(status)
 			}
@@ -232,15 +235,15 @@ func suggestProgram(name string) string {
 	return ""
 }
 
-// run launches program and returns the exit status.
-func (o *runOptions) run(program []string) int {
+// run launches program. It returns the exit status, and whether that is because ringo itself got SIGINT.
+func (o *runOptions) run(program []string) (status int, interrupted bool) {
 	needsLocalFile := slices.ContainsFunc(o.layout, remote.Entry.IsLocal) || remote.IsCopied(program[0])
 	if _, err := exec.LookPath(program[0]); err != nil && needsLocalFile {
 		fmt.Fprintf(os.Stderr, "ringo: %v%s\n", err, suggestProgram(program[0]))
 		if errors.Is(err, fs.ErrPermission) {
-			return exitNotExecutable
+			return exitNotExecutable, false
 		}
-		return exitNotFound
+		return exitNotFound, false
 	}
 
 	cluster, err := o.openCluster(program[0])
@@ -248,12 +251,12 @@ func (o *runOptions) run(program []string) int {
 		for line := range strings.SplitSeq(err.Error(), "\n") { // one for each host
 			fmt.Fprintf(os.Stderr, "ringo: %s\n", line)
 		}
-		return cli.StatusOf(err)
+		return cli.StatusOf(err), false
 	}
 	defer cluster.close()
 	watchdog, err := cluster.startWatchdog()
 	if err != nil {
-		return cli.Finish("ringo", err)
+		return cli.Finish("ringo", err), false
 	}
 	defer watchdog.Close()
 
@@ -268,7 +271,7 @@ func (o *runOptions) run(program []string) int {
 		return cmd, nil
 	}
 
-	return reporter.supervise(&ranks.Supervisor{
+	status = reporter.supervise(&ranks.Supervisor{
 		Ranks:        o.processes(),
 		Spares:       o.spares,
 		MaxRanks:     o.maxRanks,
@@ -286,6 +289,7 @@ func (o *runOptions) run(program []string) int {
 		OnReturn:     reporter.onReturn,
 		OnStop:       func(message string) { reporter.logf("%s", message) },
 	})
+	return status, status == exitInterrupted && reporter.rootCause == nil
 }
 
 // runReporter labels the output of ranks launched by "ringo run" and reports their failures.
@@ -326,10 +330,6 @@ func (r *runReporter) supervise(supervisor *ranks.Supervisor) int {
 	complete := r.flush(supervisor, signals)
 	if !complete && status == cli.OK {
 		status = cli.Failed
-	}
-
-	if status == exitInterrupted && r.rootCause == nil { // ringo itself was interrupted
-		cli.ReraiseInterrupt()
 	}
 	return status
 }
