@@ -24,6 +24,9 @@ versus openmpi,mpich --emulate 3,flow=0.05,loss=0.002,sites=001,uplink=0.05,dist
 versus openmpi --emulate random --seed "${RINGO_TEST_SEED:-1}" --sizes 1M --quick --forced ring,one-conn
 versus openmpi,mpich --emulate 2 --gbit 2 --latency 100us -C gradients,fused --only ring+eager1m+huge,ucx128k+huge
 
+# The data in a host's queue delays the store's packets by more than the default peer timeout.
+versus openmpi --emulate 2 --gbit 0.004 --sizes 4M --only default --limit 2m
+
 # No machine carries this network. The one that the report names instead must get a verdict.
 versus openmpi --emulate 4 --gbit 400 --latency 100us --sizes 4M --only default --rounds 3
 advice=$(sed -n 's/^- no verdict: .* try \(.*\)\. Small.*/\1/p' "$work/out")

@@ -381,6 +381,9 @@ func (o *versusOptions) compare(ctx context.Context, out io.Writer) error {
 	results, runErr := versus.Run(ctx, config)
 	progress.Stop()
 
+	if runErr != nil && results.Empty() {
+		return runErr
+	}
 	if runErr == nil {
 		runErr = results.Err()
 	}

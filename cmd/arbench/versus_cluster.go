@@ -22,6 +22,7 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/gpuflag"
 	"github.com/ringo-ccl/ringo/cuda"
+	"github.com/ringo-ccl/ringo/transport"
 )
 
 // The peers and flags of the reference experiment. The budget is large enough
@@ -284,6 +285,12 @@ func (o *versusOptions) compareEmulated(ctx context.Context, out io.Writer) erro
 		return fmt.Errorf("--emulate: %w", err)
 	}
 	defer network.Close()
+
+	// The store's packets wait behind the data, which on a very slow link resembles an outage.
+	timeout := 10 * o.network.QueueDelay()
+	if timeout > transport.DefaultPeerTimeout && os.Getenv("RINGO_PEER_TIMEOUT") == "" {
+		os.Setenv("RINGO_PEER_TIMEOUT", timeout.String())
+	}
 
 	o.suite.SSH = []string{emulate.Login}
 	o.network.Emulator = network

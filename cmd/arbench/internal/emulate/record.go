@@ -1,6 +1,7 @@
 package emulate
 
 import (
+	"cmp"
 	"math"
 	"runtime"
 	"time"
@@ -112,6 +113,12 @@ func roundRate(gbit float64) float64 {
 // transmissionTime returns the time for which some bytes occupy a link with the given rate. It is positive.
 func transmissionTime(bytes int, gbit float64) time.Duration {
 	return time.Duration(math.Ceil(float64(8*bytes) / gbit))
+}
+
+// QueueDelay returns the time in which the slowest link carries one connection's full send buffer.
+func (s Spec) QueueDelay() time.Duration {
+	const sendBuffer = 4 << 20 // the kernel's default limit
+	return transmissionTime(sendBuffer, min(s.Gbit, cmp.Or(s.Uplink, s.Gbit)))
 }
 
 // delay returns the one-way delay between two hosts, given by their indexes.

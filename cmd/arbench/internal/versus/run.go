@@ -158,6 +158,9 @@ type Results struct {
 // contenders returns the contenders of all jobs.
 func (r *Results) contenders() []*contender { return slices.Concat(r.jobs...) }
 
+// Empty reports whether nothing was measured.
+func (r *Results) Empty() bool { return len(r.samples()) == 0 }
+
 // Err returns an error if one of Ringo's measurements failed or had wrong results, if a peer used
 // other memory, GPUs or hosts than Ringo, or if a required peer has no result for a case.
 func (r *Results) Err() error {

@@ -76,6 +76,9 @@ func (s *Suite) Discover(ctx context.Context) (missing []string, err error) {
 func (s *Suite) addMPI(ctx context.Context, name, program string) error {
 	out, err := exec.CommandContext(ctx, program, "--version").CombinedOutput()
 	version := string(out)
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
 	if err != nil {
 		return fmt.Errorf("%s --version: %w: %.200s; rebuild or remove it", program, err, oneLine(version))
 	}
@@ -229,6 +232,10 @@ func (s *Suite) ringoCommand(program, memory string, tuning allreduce.Tuning, j 
 		env:         []string{workload.RankVariable + "=" + string(config)},
 		connections: j.Ranks,
 	}
+
+	// The report quotes only the start of a failed command's output, which should be the error.
+	c.env = append(c.env, "RINGO_LOG=error")
+
 	if len(s.Hosts) > 0 {
 		// place forwards only the variables that it sees, so name those of the store here; launch sets
 		// their values later. The other empty ones override the user's credentials. The peers do not
