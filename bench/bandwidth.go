@@ -11,10 +11,14 @@ type Bandwidth float64
 
 func (b Bandwidth) defined() bool { return !math.IsNaN(float64(b)) }
 
-// String formats b like nccl-tests: with two decimals, or fewer for large values.
+// String formats b like nccl-tests: with two decimals, or fewer for large values. Below 1 GB/s it has four, so
+// that it still shows the rate of a slow link.
 func (b Bandwidth) String() string {
 	if !b.defined() {
 		return "-"
+	}
+	if 0 < b && b < 1 {
+		return fmt.Sprintf("%.4f", float64(b))
 	}
 	return formatNumber(float64(b), 6)
 }

@@ -54,7 +54,12 @@ func measurementColumns(group string, get func(*Result) Measurement) []column {
 	}
 }
 
-func formatTime(micros float64) string { return formatNumber(micros, 7) }
+func formatTime(micros float64) string {
+	if micros >= 1e7 { // fill the column rather than round to two digits
+		return formatNumber(micros, 8)
+	}
+	return formatNumber(micros, 7)
+}
 
 func formatWrong(n *int64) string {
 	if n == nil {

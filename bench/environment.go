@@ -12,7 +12,7 @@ var (
 		`|(LOCAL_|GROUP_)?(RANK|WORLD_SIZE)|MASTER_(ADDR|PORT)|OMPI_COMM_WORLD_\w+|PMI_(RANK|SIZE)|JOB_COMPLETION_INDEX` +
 		`|SLURM_(JOB_(ID|NODELIST|PARTITION)|NTASKS|PROCID|STEP_(ID|NODELIST|NUM_TASKS)|CPUS_PER_TASK|CPU_BIND))=`)
 	// rendezvousVar matches Ringo's rendezvous variables, which do not affect performance.
-	rendezvousVar = regexp.MustCompile(`^RINGO_((LOCAL_)?(RANK|WORLD_SIZE)|JOB|STORE|SERVE)=`)
+	rendezvousVar = regexp.MustCompile(`^RINGO_((LOCAL_)?(RANK|WORLD_SIZE)|JOB|STORE|SERVE|NOTIFY_FILE)=`)
 	// secretVar matches names that suggest a credential. It overrides relevantVar.
 	secretVar = regexp.MustCompile(`(?i)^[^=]*(TOKEN|SECRET|PASS|KEY|CRED|AUTH|JWT|COOKIE|CERT)[^=]*=`)
 )

@@ -273,6 +273,11 @@ func TestFormatNumber(t *testing.T) {
 	}
 }
 
+func TestFormatsKeepDigitsOfSlowLink(t *testing.T) {
+	assert.Equal(t, "0.0229", Bandwidth(0.02292).String())
+	assert.Equal(t, "11712345", formatTime(11_712_345))
+}
+
 // TestLargestPerSeries checks that LargestBusBW considers the largest size of each series, since
 // collectives round sizes differently.
 func TestLargestPerSeries(t *testing.T) {

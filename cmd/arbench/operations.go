@@ -32,7 +32,7 @@ func parseOperations(text string) ([]bench.Operation, error) {
 	var list []bench.Operation
 	for word := range strings.SplitSeq(text, ",") {
 		selected := plainOperations()
-		if word != "all" {
+		if !strings.EqualFold(word, "all") {
 			name, err := collectives.Find(word)
 			if err != nil {
 				return nil, err

@@ -51,14 +51,18 @@ var (
 	// The integers have the sizes of C on 64-bit Linux.
 	typeAliases = map[string]string{
 		"char": "int8", "short": "int16", "int": "int32", "long": "int64", "longlong": "int64",
-		"unsignedchar": "uint8", "mpibyte": "uint8", "unsigned": "uint32", "unsignedlong": "uint64",
+		"unsignedchar": "uint8", "mpibyte": "uint8", "unsignedshort": "uint16", "unsigned": "uint32",
+		"unsignedlong": "uint64", "unsignedlonglong": "uint64",
 		"bf16": "bfloat16",
 		"half": "float16", "fp16": "float16",
 		"float": "float32", "fp32": "float32",
 		"double": "float64", "fp64": "float64",
 		"cbool": "bool", "cfloat": "complex64", "cdouble": "complex128",
 	}
-	typeAdvice = map[string]string{"fp8": noFP8, "f8e4m3": noFP8, "f8e5m2": noFP8}
+	typeAdvice = map[string]string{
+		"fp8": noFP8, "f8e4m3": noFP8, "f8e5m2": noFP8,
+		"float8e4m3": noFP8, "float8e4m3fn": noFP8, "float8e5m2": noFP8,
+	}
 
 	algorithmAdvice = map[string]string{"tree": "NCCL's Tree is double-tree"}
 

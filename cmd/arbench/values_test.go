@@ -18,6 +18,7 @@ func TestNamesOfOtherLibraries(t *testing.T) {
 		"-C MPI_Reduce_scatter,MPI_Bcast -d MPI_INT32_T -o MPI_BXOR": "-C reducescatterv,broadcast -d int32 -o xor",
 		"-C dist.all_to_all_single -d torch.long":                    "-C alltoall -d int64",
 		"-C reduce_scatter -d fp32 -o dist.ReduceOp.PRODUCT":         "-C reducescatter -d float32 -o prod",
+		"-C ALL -d MPI_UNSIGNED_SHORT --device CPU":                  "-C all -d uint16 --device cpu",
 	} {
 		got, err := parsed(theirs)
 		require.NoError(t, err, theirs)
@@ -28,6 +29,8 @@ func TestNamesOfOtherLibraries(t *testing.T) {
 
 	_, err := parsed("-o mulsum")
 	assert.ErrorContains(t, err, "use -C prescaled")
+	_, err = parsed("-d torch.float8_e4m3fn")
+	assert.ErrorContains(t, err, noFP8)
 }
 
 func TestAliasesLeadToNames(t *testing.T) {

@@ -75,7 +75,7 @@ func (c Choice) similar(name, bare string) []string {
 func (c Choice) List(text string) ([]string, error) {
 	var names []string
 	for word := range strings.SplitSeq(text, ",") {
-		if word == "all" {
+		if fold(word) == "all" {
 			return c.Available, nil
 		}
 		name, err := c.Find(word)

@@ -24,6 +24,7 @@ var Kinds = cli.Choice{Noun: "device", Available: []string{"cpu", "cuda"}}
 
 // Parse parses "cpu", "cuda" or "cuda:N".
 func Parse(text string) (Selection, error) {
+	text = strings.ToLower(text)
 	switch text {
 	case "cpu":
 		return Selection{}, nil
