@@ -16,7 +16,9 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"os/signal"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
@@ -37,10 +39,15 @@ func main() {
 		listen:  func() (net.Listener, error) { return net.Listen("tcp", *address) },
 	}
 
-	// A rank that is told to stop must not exit with 0, or the launcher would not replace it.
-	if err := s.run(context.Background(), allreduce.Config{}); err != nil {
+	ctx, _ := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+
+	// A replacement may need a long time to load its part of the model, so the others wait without a limit.
+	if err := s.run(ctx, allreduce.Config{JoinTimeout: -1}); err != nil {
 		log.Fatal(err)
 	}
+
+	// A rank that is told to stop must not exit with 0, or the launcher would not replace it.
+	log.Fatal(context.Cause(ctx))
 }
 
 // A server is one rank. It outlives its groups.
@@ -80,8 +87,8 @@ func (s *server) run(ctx context.Context, cfg allreduce.Config) error {
 	return nil
 }
 
-// serve serves requests until a group fails or ctx is done, and then closes world. It returns an error
-// if this process cannot continue.
+// serve serves requests until a group fails, or until ctx is done and the running requests have finished.
+// It then closes world, and returns an error if this process cannot continue.
 func (s *server) serve(ctx context.Context, world *allreduce.Group) error {
 	if world.Rank() == 0 && s.web == nil {
 		if err := s.startHTTP(); err != nil {
@@ -91,7 +98,7 @@ func (s *server) serve(ctx context.Context, world *allreduce.Group) error {
 	}
 
 	session := &session{free: make(chan *allreduce.Group, numLanes)}
-	session.ctx, session.end = context.WithCancelCause(ctx)
+	session.ctx, session.end = context.WithCancelCause(context.WithoutCancel(ctx))
 	session.add(world)
 	for range numLanes {
 		lane, err := world.Split(ctx, 0, world.Rank())
@@ -106,7 +113,7 @@ func (s *server) serve(ctx context.Context, world *allreduce.Group) error {
 			continue
 		}
 		go func() {
-			session.end(s.work(ctx, lane))
+			session.end(s.work(context.WithoutCancel(ctx), lane))
 			session.free <- lane
 		}()
 	}
@@ -115,9 +122,29 @@ func (s *server) serve(ctx context.Context, world *allreduce.Group) error {
 	if session.ctx.Err() == nil {
 		log.Printf("process %d is ready", os.Getpid())
 	}
-	<-session.ctx.Done()
+
+	select {
+	case <-session.ctx.Done():
+	case <-ctx.Done():
+		s.drain(session)
+		session.end(context.Cause(ctx))
+	}
 	log.Printf("stopped serving: %v", context.Cause(session.ctx))
 	return session.close(s.timeout)
+}
+
+// drain lets the running requests finish, for at most s.timeout. The launcher signals all ranks at once, and
+// only rank 0 knows the requests, so a worker goes on until that rank ends the session.
+func (s *server) drain(session *session) {
+	log.Print("finishing the running requests")
+	ctx, cancel := context.WithTimeout(session.ctx, s.timeout)
+	defer cancel()
+
+	if s.web != nil {
+		_ = s.web.Shutdown(ctx) // it fails only if ctx is done
+		return
+	}
+	<-ctx.Done()
 }
 
 // startHTTP serves HTTP in the background.

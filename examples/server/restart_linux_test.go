@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -29,21 +30,27 @@ func TestMain(m *testing.M) {
 	main()
 }
 
-// hangAfterSignal makes all steps that follow SIGUSR1 hang.
+// hangAfterSignal makes all steps that follow SIGUSR1 hang until SIGUSR2.
 func hangAfterSignal() {
 	var stuck atomic.Bool
+	released := make(chan struct{})
 	signals := make(chan os.Signal, 1)
-	signal.Notify(signals, syscall.SIGUSR1)
+	signal.Notify(signals, syscall.SIGUSR1, syscall.SIGUSR2)
 	go func() {
 		<-signals
 		stuck.Store(true)
 		fmt.Println("will hang")
+
+		<-signals
+		stuck.Store(false)
+		close(released)
 	}()
 
 	original := multiply
 	multiply = func(product, state []int64, rank, ranks int) {
 		if stuck.Load() {
-			select {}
+			fmt.Println("hangs")
+			<-released
 		}
 		original(product, state, rank, ranks)
 	}
@@ -51,11 +58,13 @@ func hangAfterSignal() {
 
 // A job is the server under "ringo run".
 type job struct {
-	t   *testing.T
-	log string // the path of its output
+	t        *testing.T
+	launcher *os.Process
+	log      string // the path of its output
 }
 
-func startJob(t *testing.T) *job {
+// startJob starts a server with the given limit on a step, which is also the launcher's grace period.
+func startJob(t *testing.T, timeout time.Duration) *job {
 	dir := t.TempDir()
 	ringo, err := testenv.Build(dir, "../../cmd/ringo")
 	require.NoError(t, err)
@@ -65,13 +74,14 @@ func startJob(t *testing.T) *job {
 	require.NoError(t, err)
 	defer output.Close()
 
-	cmd := exec.Command(ringo, "run", "-np", "3", "--restarts", "10", self, "-listen", "127.0.0.1:0", "-timeout", "4s")
+	cmd := exec.Command(ringo, "run", "-np", "3", "--restarts", "10", "--grace", timeout.String(),
+		self, "-listen", "127.0.0.1:0", "-timeout", timeout.String())
 	cmd.Env = append(os.Environ(), rankVariable+"=1", "HOME="+dir)
 	cmd.Stdout = output
 	cmd.Stderr = output
 	require.NoError(t, cmd.Start())
 
-	j := &job{t: t, log: output.Name()}
+	j := &job{t: t, launcher: cmd.Process, log: output.Name()}
 	t.Cleanup(func() {
 		assert.NoError(t, cmd.Process.Signal(syscall.SIGTERM))
 		_ = cmd.Wait() // its status reports the signal
@@ -104,7 +114,7 @@ func (j *job) pid(rank, n int) int {
 
 func TestRestarts(t *testing.T) {
 	testenv.Long(t)
-	j := startJob(t)
+	j := startJob(t, 4*time.Second)
 	client := newClient(t, j.find(`listening on (\S+)\n`, 1))
 	req := request{Seed: 7, Steps: 5}
 	client.awaitHealthy(t)
@@ -127,4 +137,26 @@ func TestRestarts(t *testing.T) {
 	assert.Equal(t, j.pid(0, 1), j.pid(0, 3))
 	client.awaitHealthy(t)
 	require.NoError(t, client.check(t.Context(), req))
+}
+
+func TestSignalLetsRequestsFinish(t *testing.T) {
+	testenv.Long(t)
+	j := startJob(t, testenv.HangTimeout)
+	client := newClient(t, j.find(`listening on (\S+)\n`, 1))
+	client.awaitHealthy(t)
+
+	// Hold a request on a worker until all ranks have the signal.
+	worker := j.pid(2, 1)
+	require.NoError(t, syscall.Kill(worker, syscall.SIGUSR1))
+	j.find(`(will hang)`, 1)
+	result := make(chan error, 1)
+	go func() { result <- client.check(t.Context(), request{Seed: 7, Steps: 5}) }()
+	j.find(`(hangs)`, 1)
+
+	require.NoError(t, j.launcher.Signal(syscall.SIGTERM))
+	j.find(`(finishing the running requests)`, 3)
+	require.NoError(t, syscall.Kill(worker, syscall.SIGUSR2))
+
+	assert.NoError(t, <-result)
+	j.find(`(stopped serving)`, 3)
 }
