@@ -37,13 +37,6 @@ archives:
   - wrap_in_directory: true
     files:
       - { src: out/share, dst: share }
-      - { src: docs, dst: share/doc/ringo/docs }
-      - { src: deploy, dst: share/doc/ringo/deploy }
-      - { src: LICENSE, dst: share/doc/ringo/LICENSE }
-      - { src: README.md, dst: share/doc/ringo/README.md }
-      - { src: CHANGELOG.md, dst: share/doc/ringo/CHANGELOG.md }
-      - { src: CONTRIBUTING.md, dst: share/doc/ringo/CONTRIBUTING.md }
-      - { src: SECURITY.md, dst: share/doc/ringo/SECURITY.md }
 
 checksum:
   name_template: checksums.txt

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Writes the man pages, completions and third-party licenses of the archives to out/share. GoReleaser runs it.
+# Writes the man pages, completions, documents and third-party licenses of the archives to out/share. GoReleaser runs it.
 source "$(dirname "$0")/lib.sh"
 share=$root/out/share
 licenses=$share/doc/ringo/licenses
@@ -18,6 +18,25 @@ for name in "${commands[@]}"; do
   "$work/$name" completion zsh >"$share/zsh/site-functions/_$name"
   "$work/$name" completion fish >"$share/fish/vendor_completions.d/$name.fish"
 done
+
+# link_to_source PAGE makes the page's links to files that the archive lacks lead to the release's source.
+link_to_source() {
+  local target path
+  for target in $(grep -oP '\]\(\K[\w./-]+(?=[#)])' "$1" | sort -u); do
+    path=$(realpath -m --relative-to . "$(dirname "$1")/$target")
+    if [ ! -e "$path" ]; then
+      sed -i "s,](${target//./\\.}\([#)]\),](https://$module/blob/$GORELEASER_CURRENT_TAG/$path\1,g" "$1"
+    fi
+  done
+}
+
+cp -r docs deploy LICENSE {README,CHANGELOG,CONTRIBUTING,SECURITY}.md "$share/doc/ringo"
+(
+  cd "$share/doc/ringo"
+  for page in $(find . -name '*.md'); do
+    link_to_source "$page"
+  done
+)
 
 # linked_modules prints the path and directory of everything that the commands link, other than Ringo.
 linked_modules() {

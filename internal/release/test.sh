@@ -221,6 +221,9 @@ check_contents() {
   for file in "${files[@]}"; do
     [ -s "share/$file" ] || fail "$archive lacks share/$file"
   done
+
+  prints "(https://$module/blob/v0.1.0/examples/server/main.go)" cat share/doc/ringo/docs/guides/serving.md
+  prints "(tutorial.md)" cat share/doc/ringo/docs/guides/serving.md
 }
 
 # check_glibc TARGET CPU [EMULATOR] runs the unpacked commands with the loader and libraries of glibc 2.28.
