@@ -24,10 +24,24 @@ const StatusStopped = progress.StatusStopped
 //	func main() { ddp.Exit(run()) }
 func Exit(err error) {
 	status := exitStatus(err)
+	if status == StatusStopped {
+		err = stopReason(err)
+	}
 	if status != 0 {
 		fmt.Fprintln(os.Stderr, err)
 	}
 	os.Exit(status) //nolint:forbidigo // the program calls Exit for this purpose
+}
+
+// stopReason returns the error that wraps ErrStopped most closely. The outer ones tend to call the stop a failure.
+func stopReason(err error) error {
+	for {
+		inner := errors.Unwrap(err)
+		if !errors.Is(errors.Unwrap(inner), ErrStopped) {
+			return err
+		}
+		err = inner
+	}
 }
 
 func exitStatus(err error) int {

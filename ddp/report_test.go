@@ -102,3 +102,9 @@ func TestExitStatus(t *testing.T) {
 		assert.Equal(t, want, exitStatus(fmt.Errorf("step 1: %w", err)), err)
 	}
 }
+
+func TestStopReason(t *testing.T) {
+	reason := fmt.Errorf("ddp: step 5: %w", ErrStopped)
+	assert.Equal(t, reason, stopReason(fmt.Errorf("loop: %w", fmt.Errorf("failed reading: %w", reason))))
+	assert.Equal(t, ErrStopped, stopReason(ErrStopped))
+}

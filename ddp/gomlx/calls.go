@@ -378,6 +378,7 @@ func (c *calls) checkEnd() error {
 	if c.backup == nil || !c.isCatchingUp() {
 		return nil
 	}
-	return mismatchf("the program has ended without continuing %v, which was interrupted; update declared values after "+
-		"the work that they record, and do not call Resume only to evaluate a checkpoint", c.backend.state.position.Call)
+	return mismatchf("the program has ended without continuing %v, which was interrupted; do not move its end before "+
+		"that step, update declared values after the work that they record, and do not call Resume only to evaluate a checkpoint",
+		c.backend.state.position.Call)
 }

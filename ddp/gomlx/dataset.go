@@ -323,7 +323,7 @@ func (d *shardedDataset) iterate(yield func(train.Batch, error) bool) error {
 		}
 		if errors.Is(err, errOtherData) {
 			return d.backend.leave(mismatchf("cannot resume at batch %d of epoch %d, because dataset %q has other data now; "+
-				"let its batches depend only on the epoch", first.Batch, first.Epoch, d.name))
+				"keep the data and the batch size, and let the batches depend only on the epoch", first.Batch, first.Epoch, d.name))
 		}
 		if !complete {
 			return err

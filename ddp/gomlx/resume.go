@@ -153,7 +153,7 @@ func (b *Backend) loadCheckpoint() error {
 		return b.offerStep(h.store)
 	}
 	b.saves.hasState = true
-	b.logOnLeader().Info("resuming from a checkpoint", "checkpoint", name)
+	b.logOnLeader().Info("resuming from a checkpoint, which also sets the learning rate and the hyperparameters", "checkpoint", name)
 	return nil
 }
 

@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/gomlx/compute/shapes"
 	"github.com/gomlx/gomlx/core/tensors"
 	"github.com/gomlx/gomlx/ml/model"
 	"github.com/gomlx/gomlx/ml/model/checkpoint"
@@ -80,7 +81,7 @@ func trainEpochs(backend *gomlx.Backend, dir string) (result, error) {
 		if err != nil {
 			return nil, err
 		}
-		if loss := tensors.ToScalar[float64](results[0]); loss < progress.BestLoss {
+		if loss := shapes.ConvertTo[float64](results[0].Value()); loss < progress.BestLoss {
 			progress.BestLoss = loss
 			progress.BestEpoch = progress.Epoch
 			if err := backend.Save(best); err != nil {
@@ -157,7 +158,7 @@ func trainWithHooks(backend *gomlx.Backend, dir string) (result, error) {
 			return err
 		}
 
-		if loss := tensors.ToScalar[float64](results[0]); loss < best.Loss {
+		if loss := shapes.ConvertTo[float64](results[0].Value()); loss < best.Loss {
 			best.Loss = loss
 			best.Step = loop.LoopStep
 			return backend.Save(kept)
