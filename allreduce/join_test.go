@@ -84,7 +84,7 @@ func TestJoinWarnsOfDuplicateRank(t *testing.T) {
 		ranks := []int{0, 1, 1}
 		logs := make([]bytes.Buffer, len(ranks))
 		concurrently(len(ranks), func(i int) error {
-			time.Sleep(time.Duration(i) * time.Millisecond) // the first process coordinates
+			<-time.After(time.Duration(i) * time.Millisecond) // in virtual time, so the first process coordinates
 			c := cfg
 			c.Rank = ranks[i]
 			c.Store = store.Client()

@@ -108,14 +108,10 @@ func runRank(ctx context.Context, o *options, config allreduce.Config, openGPU f
 	if failure := cmp.Or(err, closeErr); errors.Is(failure, allreduce.ErrMismatch) {
 		return fmt.Errorf("%w; pass the same flags to all ranks, including those for output files", failure)
 	}
-
-	interrupted := ctx.Err() != nil
-	if err != nil && interrupted {
-		return context.Cause(ctx) // err only says which call was running
-	}
 	if err != nil {
 		return err
 	}
+	interrupted := ctx.Err() != nil
 	if closeErr != nil && !interrupted {
 		return fmt.Errorf("close group: %w", closeErr)
 	}

@@ -186,8 +186,10 @@ func (r *progressReporter) log(waited time.Duration) {
 		return
 	}
 
-	if err := m.public.duplicateOf(&m.self); err != nil {
-		log.Warn(err.Error() + "; waiting in case the first has crashed")
+	// All ranks see the duplicates, but only the coordinator speaks of those of others.
+	concerns := func(d duplicate) bool { return m.all.loaded || d.second.ID == m.self.ID }
+	if i := slices.IndexFunc(m.public.duplicates.value, concerns); i >= 0 {
+		log.Warn(m.public.duplicates.value[i].err().Error() + "; waiting in case the first has crashed")
 	}
 
 	if !m.all.loaded {
@@ -195,9 +197,6 @@ func (r *progressReporter) log(waited time.Duration) {
 	}
 	if unreadable := len(m.all.unreadable); unreadable > 0 {
 		log.Warn(describeUnreadable(unreadable))
-	}
-	if others := m.all.duplicates.value; len(others) > 0 {
-		log.Warn(others[0].err().Error())
 	}
 	t := m.all.tally()
 	size, missing := t.awaited(m.self.WorldSize, hasVoted)
