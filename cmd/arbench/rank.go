@@ -170,7 +170,7 @@ func (o *options) measureCycles(ctx context.Context, g *allreduce.Group, reporte
 			if unbounded && signaled(ctx) {
 				return total, nil
 			}
-			return total, err
+			return total, cmp.Or(context.Cause(ctx), err) // after a signal, err only says which call was running
 		}
 		endCycle()
 	}
@@ -197,7 +197,7 @@ func (o *options) checkResults(r *bench.Report, wrong int64) error {
 		return fmt.Errorf("validation failed: %d wrong elements", n)
 	}
 	if o.minBusBW > 0 && !r.AverageBusBandwidth.Okay {
-		measured := float64(r.LargestBusBW()) // a Bandwidth prints a slow link as 0.00
+		measured := float64(r.LargestBusBW())
 		return fmt.Errorf("bus bandwidth at the largest size is %.4g GB/s, below --min-busbw %g", measured, o.minBusBW)
 	}
 	return nil

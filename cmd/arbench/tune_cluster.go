@@ -167,10 +167,8 @@ func printSlowLinks(w io.Writer, r *links.Report) {
 	switch {
 	case unchecked > 0:
 		fmt.Fprintf(w, "%d of %d hosts are alone in their racks and were not checked for slow links.\n", unchecked, hosts)
-	case len(r.Slow) == 0 && hosts < 4: // with fewer, a slow host's links are not a minority
-		fmt.Fprintf(w, "Finding a slow host or link takes at least 4 hosts, but there are %d.\n", hosts)
 	case len(r.Slow) == 0:
-		fmt.Fprintln(w, "No slow hosts or links found.")
+		fmt.Fprintln(w, "No slow hosts or links found. That is reliable only for racks of at least 4 hosts.")
 	}
 }
 

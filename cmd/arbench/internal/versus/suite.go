@@ -1,6 +1,7 @@
 package versus
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -234,7 +235,7 @@ func (s *Suite) ringoCommand(program, memory string, tuning allreduce.Tuning, j 
 	}
 
 	// The report quotes only the start of a failed command's output, which should be the error.
-	c.env = append(c.env, "RINGO_LOG=error")
+	c.env = append(c.env, "RINGO_LOG="+cmp.Or(os.Getenv("RINGO_LOG"), "error"))
 
 	if len(s.Hosts) > 0 {
 		// place forwards only the variables that it sees, so name those of the store here; launch sets
