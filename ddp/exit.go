@@ -19,7 +19,8 @@ const StatusStopped = progress.StatusStopped
 //   - [StatusStopped] for [ErrStopped]. Return that error after [Job.Checkpoint] has succeeded.
 //   - 1 for any other error.
 //
-// Unless the status is 0, it prints err to standard error. Deferred functions do not run, so call it last:
+// Unless the status is 0, it prints err to standard error; of a stop, only the step and the reason. Deferred
+// functions do not run, so call it last:
 //
 //	func main() { ddp.Exit(run()) }
 func Exit(err error) {
@@ -37,7 +38,8 @@ func Exit(err error) {
 func stopReason(err error) error {
 	for {
 		inner := errors.Unwrap(err)
-		if !errors.Is(errors.Unwrap(inner), ErrStopped) {
+		innerWrapsStop := errors.Is(errors.Unwrap(inner), ErrStopped)
+		if !innerWrapsStop {
 			return err
 		}
 		err = inner

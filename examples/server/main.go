@@ -31,7 +31,7 @@ var errStuck = errors.New("this rank is stuck in a request, and must be restarte
 
 func main() {
 	address := flag.String("listen", "localhost:8080", "the `address` on which rank 0 serves HTTP")
-	timeout := flag.Duration("timeout", 10*time.Second, "the longest `time` that one step may take")
+	timeout := flag.Duration("timeout", 10*time.Second, "the longest `time` for one step, and for finishing the requests after SIGTERM")
 	flag.Parse()
 
 	s := &server{
@@ -41,7 +41,8 @@ func main() {
 
 	ctx, _ := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 
-	// A replacement may need a long time to load its part of the model, so the others wait without a limit.
+	// A replacement may need a long time to load its part of the model, so Join has no time limit.
+	// It still logs which ranks are missing.
 	if err := s.run(ctx, allreduce.Config{JoinTimeout: -1}); err != nil {
 		log.Fatal(err)
 	}
