@@ -33,7 +33,7 @@ link_to_source() {
 cp -r docs deploy LICENSE {README,CHANGELOG,CONTRIBUTING,SECURITY}.md "$share/doc/ringo"
 (
   cd "$share/doc/ringo"
-  for page in $(find . -name '*.md'); do
+  find . -name '*.md' | while read -r page; do
     link_to_source "$page"
   done
 )
