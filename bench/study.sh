@@ -62,7 +62,7 @@ study_crowded() {
     --data rewritten --memory unregistered --budget 4ms --rounds 6
 }
 
-# 256 MiB on eight local ranks, next to MPI (2 min, 8 GiB)
+# 256 MiB on eight local ranks, next to MPI (3 min, 8 GiB)
 study_large() {
   # The other configurations took over twice as long on two cores.
   compare_with_peers -np 8 -C allreduce:256M --data rewritten --memory unregistered --rounds 6 \
@@ -132,7 +132,7 @@ compare_forced() {
   compare_on_network "$1" "$2" openmpi --only ring+eager1m+huge --forced ring,one-conn "${@:3}"
 }
 
-# seven networks that are not ideal, next to forced settings and MPI; SEEDS="1 2" draws the last two (15 min)
+# seven networks that are not ideal, next to forced settings and MPI; SEEDS="1 2" draws the last two (22 min)
 study_networks() {
   compare_forced "limited connections" "${limited_connections[@]}"
   compare_forced "unequal connections" 4M --emulate 4,flow=0.1,slow=0.25 --gbit 0.5 --latency 2.5ms
