@@ -140,7 +140,7 @@ func (n *Network) configure(h *nshost.Host) error {
 // start with a full window and keep it, as in a long job. No packet is lost, so a retransmission would only
 // be a reaction to a long queue or to a receiver that waits for a CPU.
 func (n *Network) configureIdealTCP(h *nshost.Host, addRoute string) error {
-	const linuxSendBuffer, largestBuffer = 4 << 20, 512 << 20
+	const largestBuffer = 512 << 20
 	roundTrip := 2 * (n.spec.Latency + n.spec.Distance)
 	buffer := min(max(linuxSendBuffer, 2*bytesIn(roundTrip, n.spec.Gbit)), largestBuffer)
 	window := buffer / mtu

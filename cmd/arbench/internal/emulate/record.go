@@ -115,10 +115,12 @@ func transmissionTime(bytes int, gbit float64) time.Duration {
 	return time.Duration(math.Ceil(float64(8*bytes) / gbit))
 }
 
+// linuxSendBuffer is the kernel's default limit on a TCP send buffer, in bytes.
+const linuxSendBuffer = 4 << 20
+
 // QueueDelay returns the time in which the slowest link carries one connection's full send buffer.
 func (s Spec) QueueDelay() time.Duration {
-	const sendBuffer = 4 << 20 // the kernel's default limit
-	return transmissionTime(sendBuffer, min(s.Gbit, cmp.Or(s.Uplink, s.Gbit)))
+	return transmissionTime(linuxSendBuffer, min(s.Gbit, cmp.Or(s.Uplink, s.Gbit)))
 }
 
 // delay returns the one-way delay between two hosts, given by their indexes.
