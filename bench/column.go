@@ -55,7 +55,7 @@ func measurementColumns(group string, get func(*Result) Measurement) []column {
 }
 
 func formatTime(micros float64) string {
-	if micros >= 1e7 { // fill the column rather than round to two digits
+	if micros >= 1e7 { // use the full column width to avoid scientific notation
 		return formatNumber(micros, 8)
 	}
 	return formatNumber(micros, 7)

@@ -19,7 +19,7 @@ const StatusStopped = progress.StatusStopped
 //   - [StatusStopped] for [ErrStopped]. Return that error after [Job.Checkpoint] has succeeded.
 //   - 1 for any other error.
 //
-// Unless the status is 0, it prints err to standard error; of a stop, only the step and the reason. Deferred
+// Unless the status is 0, it prints err to standard error, omitting any outer wrappers of a stop. Deferred
 // functions do not run, so call it last:
 //
 //	func main() { ddp.Exit(run()) }
@@ -34,7 +34,7 @@ func Exit(err error) {
 	os.Exit(status) //nolint:forbidigo // the program calls Exit for this purpose
 }
 
-// stopReason returns the error that wraps ErrStopped most closely. The outer ones tend to call the stop a failure.
+// stopReason returns the innermost error that wraps ErrStopped. Outer messages often describe the stop as a failure.
 func stopReason(err error) error {
 	for {
 		inner := errors.Unwrap(err)

@@ -122,7 +122,7 @@ var (
 	// requires a job ID, or forbids the request.
 	ErrDenied = rdzv.ErrDenied
 	// ErrInUse indicates that another job or program has the store's port or directory, or that another
-	// process has joined with the same rank. A rank waits out one peer timeout before it reports the latter,
+	// process has joined with the same rank. A rank reports a duplicate only after the peer timeout,
 	// in case it replaces a process that has crashed.
 	ErrInUse = rdzv.ErrInUse
 	// ErrUnreachable indicates that a call's context was done before the client could connect, or while

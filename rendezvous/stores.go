@@ -82,7 +82,7 @@ type ClientConfig struct {
 // Because ranks start in any order, it retries until ctx is done, and then returns [ErrUnreachable].
 // It fails early if the address is occupied for 5 s: with [ErrDenied] by a server with other credentials
 // or another version, and with [ErrInUse] by another job or an unrelated service. A service that waits
-// for its client to speak, such as an HTTP server, counts as unreachable.
+// for a request, such as an HTTP server, counts as unreachable.
 //
 // The client reconnects by itself, and only ever to the same store; see [ErrLost].
 func Dial(ctx context.Context, addr string, config ClientConfig) (Store, error) {

@@ -135,7 +135,7 @@ func (s *server) serve(ctx context.Context, world *allreduce.Group) error {
 }
 
 // drain lets the running requests finish, for at most s.timeout. The launcher signals all ranks at once, and
-// only rank 0 knows the requests, so a worker goes on until that rank ends the session.
+// only rank 0 tracks the requests, so a worker continues until that rank ends the session.
 func (s *server) drain(session *session) {
 	log.Print("finishing the running requests")
 	ctx, cancel := context.WithTimeout(session.ctx, s.timeout)

@@ -63,7 +63,7 @@ type job struct {
 	log      string // the path of its output
 }
 
-// startJob starts a server with the given limit on a step, which is also the launcher's grace period.
+// startJob starts a server and passes timeout as its -timeout and as the launcher's --grace.
 func startJob(t *testing.T, timeout time.Duration) *job {
 	dir := t.TempDir()
 	ringo, err := testenv.Build(dir, "../../cmd/ringo")

@@ -75,7 +75,7 @@ func listenOnNetwork() (net.Listener, []string, error) {
 		addrs, err = netif.On(network)
 	}
 	if _, ok := errors.AsType[*netif.NoMatchError](err); ok {
-		return nil, nil, fmt.Errorf("%w; if only the other hosts have it, pass it with -x RINGO_NETWORK=%s instead", err, network)
+		return nil, nil, fmt.Errorf("%w; for a network that only the remote hosts have, use -x RINGO_NETWORK=%s instead", err, network)
 	}
 	if err != nil {
 		return nil, nil, err

@@ -96,7 +96,7 @@ func Command(args []string) *cobra.Command {
 		RunE: func(_ *cobra.Command, normalized []string) error {
 			program := args[len(args)-len(normalized):]
 			status, interrupted := o.run(program)
-			if interrupted { // only now, because the signal skips deferred calls
+			if interrupted { // after run's deferred cleanup, which the signal would skip
 				cli.ReraiseInterrupt()
 			}
 			if status != cli.OK {

@@ -186,7 +186,7 @@ func (r *progressReporter) log(waited time.Duration) {
 		return
 	}
 
-	// All ranks see the duplicates, but only the coordinator speaks of those of others.
+	// To avoid a warning from every rank, only the duplicate itself and the coordinator log it.
 	concerns := func(d duplicate) bool { return m.all.loaded || d.second.ID == m.self.ID }
 	if i := slices.IndexFunc(m.public.duplicates.value, concerns); i >= 0 {
 		log.Warn(m.public.duplicates.value[i].err().Error() + "; waiting in case the first has crashed")

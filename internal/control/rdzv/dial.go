@@ -22,7 +22,7 @@ import (
 // Dial connects to the [Server] at addr ("host:port"), trying all addresses of the host in
 // parallel. Because ranks start in any order, it retries until ctx is done. It fails early if the
 // address is occupied for 5 s by another job ([InUseError]), by a server with a different token or
-// version, or by an unrelated service that speaks first.
+// version, or by an unrelated service that sends a greeting.
 //
 // The client reconnects by itself, and only ever to the same store; see [ErrLost].
 func Dial(ctx context.Context, addr string, config ClientConfig) (Store, error) {

@@ -46,7 +46,7 @@ func (e *InUseError) Error() string {
 	}
 
 	advice := "use a different RINGO_STORE or launcher port"
-	if e.Job == "" || e.LocalJob == "" { // a process whose RINGO_RANK contradicts its launcher does not use that job ID
+	if e.Job == "" || e.LocalJob == "" { // overriding the launcher's rank also discards its job ID
 		advice += " or, if one launcher has started both, unset RINGO_RANK"
 	}
 	return fmt.Sprintf("%s; this process belongs to %s: %s", inUse, describeJob(e.LocalJob), advice)

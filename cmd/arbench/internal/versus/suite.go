@@ -234,7 +234,7 @@ func (s *Suite) ringoCommand(program, memory string, tuning allreduce.Tuning, j 
 		connections: j.Ranks,
 	}
 
-	// The report quotes only the start of a failed command's output, which should be the error.
+	// The report truncates a failed command's output, so log messages must not precede the error.
 	c.env = append(c.env, "RINGO_LOG="+cmp.Or(os.Getenv("RINGO_LOG"), "error"))
 
 	if len(s.Hosts) > 0 {
