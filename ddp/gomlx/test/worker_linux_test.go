@@ -10,6 +10,7 @@ import (
 	"runtime"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -126,7 +127,11 @@ func runRank(text string) error {
 	}
 	s.closed.Store(true)
 
-	encoded, err := json.Marshal(report{Result: r, Operations: int(s.operations.Load()), Joined: backend.Job().JoinedAt() > 0})
+	s.mu.Lock()
+	operations := s.operations
+	s.mu.Unlock()
+
+	encoded, err := json.Marshal(report{Result: r, Operations: operations, Joined: backend.Job().JoinedAt() > 0})
 	if err != nil {
 		return err
 	}
@@ -136,9 +141,13 @@ func runRank(text string) error {
 // A saboteur is the observer that causes the fault of an order.
 type saboteur struct {
 	order
-	job        atomic.Pointer[ddp.Job] // nil unless this rank causes the fault
-	operations atomic.Int64
-	closed     atomic.Bool
+	job    atomic.Pointer[ddp.Job] // nil unless this rank causes the fault
+	closed atomic.Bool
+
+	// strike holds mu, so that no operation starts between its report and the fault. Writing the report can take
+	// longer than the rest of the program.
+	mu         sync.Mutex
+	operations int
 }
 
 func (o order) path(parts ...any) string { return filepath.Join(o.Control, fmt.Sprint(parts...)) }
@@ -180,7 +189,12 @@ func (s *saboteur) Observe(_ context.Context, e observe.Event) {
 		return
 	}
 
-	switch isDue := int(s.operations.Add(1)) == s.Fault.Operation && s.job.Load() != nil; {
+	s.mu.Lock()
+	s.operations++
+	isDue := s.operations == s.Fault.Operation && s.job.Load() != nil
+	s.mu.Unlock()
+
+	switch {
 	case isDue && s.Fault.Delay == 0:
 		s.strike()
 	case isDue:
@@ -190,6 +204,9 @@ func (s *saboteur) Observe(_ context.Context, e observe.Event) {
 
 // strike causes the fault, unless an earlier process has.
 func (s *saboteur) strike() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
 	if _, err := os.Stat(s.path("fault")); err == nil {
 		return
 	}
