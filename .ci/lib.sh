@@ -170,7 +170,7 @@ test_overlap_race() {
 
 # test_hosts FLAG... runs jobs on emulated hosts.
 test_hosts() {
-  go_test "$@" -parallel 8 $e2e/{field,slurm,ssh,linerate,soak,harness,faults}
+  go_test "$@" -parallel 8 $e2e/{field,slurm,ssh,linerate,soak,harness,faults,ulimit}
 }
 
 test_etcd() {

@@ -212,12 +212,34 @@ func (c *connector) accept(r *route, listener transport.Listener) {
 		if errors.Is(err, transport.ErrClosed) { // whoever has closed the transport reports why
 			return
 		}
+		if errors.Is(err, extension.ErrCannotAccept) {
+			c.update(func() {
+				if c.expectsDial(r) {
+					c.ops.setError(err)
+				}
+			})
+			continue
+		}
 		if err != nil {
 			c.update(func() { c.ops.setError(err) })
 			return
 		}
 		c.update(func() { c.ops.setError(c.admit(r, conn)) })
 	}
+}
+
+// expectsDial reports whether an operation is waiting for a connection that a peer has yet to dial on r.
+func (c *connector) expectsDial(r *route) bool {
+	for rank, p := range c.peers.byRank[:c.cfg.Rank] {
+		isAwaited := c.peers.matcher.anySource.waiting() > 0
+		if p != nil {
+			isAwaited = p.awaitsConnection()
+		}
+		if isAwaited && c.cfg.Network.P2PTransport(rank) == r.name {
+			return true
+		}
+	}
+	return false
 }
 
 // admit acts on a connection that a peer has dialed.

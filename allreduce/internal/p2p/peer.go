@@ -72,6 +72,14 @@ func (p *peer) isTransferring() bool {
 	return sending || receiving || p.expectsReply()
 }
 
+// awaitsConnection reports whether an operation is waiting for p to be connected.
+func (p *peer) awaitsConnection() bool {
+	if p.conn != nil || p.end.isBroken() {
+		return false
+	}
+	return p.inbox.wantsMessage() || !p.queued.empty() || p.farewell != nil
+}
+
 // canPost reports whether p has a connection that works.
 func (p *peer) canPost() bool { return p.conn != nil && !p.end.isBroken() }
 

@@ -39,3 +39,8 @@ type Caller interface {
 
 // ErrUnreachable means that a Call did not even reach the host of the peer.
 var ErrUnreachable = errors.New("host unreachable")
+
+// ErrCannotAccept is wrapped by the error of a Listener's Accept if the operating system has kept refusing to accept
+// for the peer timeout, usually for lack of file descriptors. That does not prove that a peer has dialed. No
+// connection is lost, so a caller that expects none can call Accept again.
+var ErrCannotAccept = errors.New("cannot accept connections")

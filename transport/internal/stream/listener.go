@@ -8,7 +8,9 @@ import (
 	"fmt"
 	"net"
 	"sync"
+	"time"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -25,11 +27,12 @@ import (
 // A second connection replaces one that is still in ready, and is otherwise rejected as a duplicate.
 // Connections with diverted indexes skip ready.
 type listener struct {
-	t       *Transport
-	mux     *mux
-	addr    string
-	quit    chan struct{} // closed with the listener
-	readyCh chan struct{} // capacity 1; signals that ready may be non-empty
+	t        *Transport
+	mux      *mux
+	addr     string
+	quit     chan struct{} // closed with the listener
+	readyCh  chan struct{} // capacity 1; signals that ready may be non-empty
+	failures chan error    // unbuffered; receives an error every acceptRetryDelay while the mux cannot accept
 
 	mu      sync.Mutex
 	closed  bool
@@ -69,10 +72,11 @@ func (t *Transport) Serve(
 	addr func(net.Addr, uint64) (string, error),
 ) (transport.Listener, error) {
 	l := &listener{
-		t:       t,
-		quit:    make(chan struct{}),
-		readyCh: make(chan struct{}, 1),
-		claimed: map[transport.Peer]bool{},
+		t:        t,
+		quit:     make(chan struct{}),
+		readyCh:  make(chan struct{}, 1),
+		failures: make(chan error),
+		claimed:  map[transport.Peer]bool{},
 	}
 	err := attachToMux(ctx, l, socket, open)
 	if err != nil {
@@ -120,12 +124,24 @@ func (l *listener) Accept(ctx context.Context) (transport.Conn, error) {
 
 // awaitIncoming dequeues the oldest connection, waiting for one if necessary.
 func (l *listener) awaitIncoming(ctx context.Context) (incomingConn, error) {
+	// A dialer waits for as long as this process is alive, so this side must give up if it cannot accept.
+	var firstFailure, lastFailure time.Time
+
 	for {
 		if in, ok := l.dequeue(); ok {
 			return in, nil
 		}
 		select {
 		case <-l.readyCh:
+		case err := <-l.failures:
+			if time.Since(lastFailure) > maxFailureGap {
+				firstFailure = time.Now()
+			}
+			lastFailure = time.Now()
+
+			if limit := l.t.id.PeerTimeout; lastFailure.Sub(firstFailure) >= limit {
+				return incomingConn{}, fmt.Errorf("%w for %v (check ulimit -n): %w", extension.ErrCannotAccept, limit, err)
+			}
 		case <-ctx.Done():
 			return incomingConn{}, context.Cause(ctx)
 		case <-l.quit:

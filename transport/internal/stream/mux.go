@@ -30,6 +30,8 @@ const (
 	maxClosedRoutes = 4096
 	// acceptRetryDelay is the pause after accept(2) fails.
 	acceptRetryDelay = 50 * time.Millisecond
+	// maxFailureGap separates two series of failures of accept(2). In between, it has worked or the process was suspended.
+	maxFailureGap = 20 * acceptRetryDelay
 )
 
 // muxes holds the listening sockets of this process. It is locked before mux.mu.
@@ -206,6 +208,7 @@ func (m *mux) acceptLoop() {
 		}
 		if err != nil { // out of file descriptors, or the peer has already disconnected
 			m.logRejection(m.socket.Addr(), fmt.Errorf("accept: %w", err))
+			m.reportFailure(err)
 			select {
 			case <-time.After(acceptRetryDelay):
 				continue
@@ -220,6 +223,19 @@ func (m *mux) acceptLoop() {
 			m.logRejection(evicted.RemoteAddr(), errors.New("evicted: too many pending handshakes"))
 		}
 		m.wg.Go(func() { m.handleConn(pending) })
+	}
+}
+
+// reportFailure passes an error of the socket to the listeners that are waiting in Accept.
+func (m *mux) reportFailure(err error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	for _, l := range m.listeners {
+		select {
+		case l.failures <- err:
+		default:
+		}
 	}
 }
 

@@ -1,0 +1,2 @@
+// Package ulimit tests jobs with a rank that runs out of file descriptors after Join.
+package ulimit
