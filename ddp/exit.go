@@ -19,8 +19,8 @@ const StatusStopped = progress.StatusStopped
 //   - [StatusStopped] for [ErrStopped]. Return that error after [Job.Checkpoint] has succeeded.
 //   - 1 for any other error.
 //
-// Unless the status is 0, it prints err to standard error, omitting any outer wrappers of a stop. Deferred
-// functions do not run, so call it last:
+// Unless the status is 0, it prints err to standard error. For [ErrStopped], it prints only the step and
+// the reason. Deferred functions do not run, so call it last:
 //
 //	func main() { ddp.Exit(run()) }
 func Exit(err error) {

@@ -144,8 +144,8 @@ type saboteur struct {
 	job    atomic.Pointer[ddp.Job] // nil unless this rank causes the fault
 	closed atomic.Bool
 
-	// strike holds mu, so that no operation starts between its report and the fault. Writing the report can take
-	// longer than the rest of the program.
+	// mu guards operations. strike also holds it, so that no operation can start after it has recorded the
+	// activity and before it causes the fault.
 	mu         sync.Mutex
 	operations int
 }

@@ -40,7 +40,7 @@ type Caller interface {
 // ErrUnreachable means that a Call did not even reach the host of the peer.
 var ErrUnreachable = errors.New("host unreachable")
 
-// ErrCannotAccept is wrapped by the error of a Listener's Accept if the operating system has kept refusing to accept
-// for the peer timeout, usually for lack of file descriptors. That does not prove that a peer has dialed. No
-// connection is lost, so a caller that expects none can call Accept again.
+// ErrCannotAccept indicates that accept(2) has failed continuously for the peer timeout, usually because the
+// process is out of file descriptors. It can occur even if no peer has dialed. Pending connections remain
+// queued, and the caller may retry Accept.
 var ErrCannotAccept = errors.New("cannot accept connections")

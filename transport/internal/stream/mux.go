@@ -30,7 +30,8 @@ const (
 	maxClosedRoutes = 4096
 	// acceptRetryDelay is the pause after accept(2) fails.
 	acceptRetryDelay = 50 * time.Millisecond
-	// maxFailureGap separates two series of failures of accept(2). In between, it has worked or the process was suspended.
+	// maxFailureGap is the longest interval between failures of accept(2) that count as consecutive. A longer
+	// one means that the error had cleared or that the process was suspended.
 	maxFailureGap = 20 * acceptRetryDelay
 )
 
@@ -226,7 +227,7 @@ func (m *mux) acceptLoop() {
 	}
 }
 
-// reportFailure passes an error of the socket to the listeners that are waiting in Accept.
+// reportFailure sends an error from accept(2) to each listener that is blocked in Accept.
 func (m *mux) reportFailure(err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -21,7 +21,7 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(harness.Main(m.Run, work)) }
 
-// starved is the rank that runs out of descriptors. As the highest rank, it dials nobody, so only its accepts fail.
+// starved is the rank that runs out of descriptors. It is the highest rank, so it accepts and never dials.
 const starved = 2
 
 // A scenario is what the starved rank does without descriptors.
@@ -105,7 +105,8 @@ func receiveFromRank0(ctx context.Context, g *allreduce.Group, s scenario, resto
 	return allreduce.Recv(ctx, g, make([]int32, 1), source)
 }
 
-// forbidDescriptors makes every attempt to open a file or socket fail, until restore is called.
+// forbidDescriptors makes every attempt to open a file or socket fail, until restore is called. Unlike
+// [harness.Rank.ForbidNewDescriptors], it keeps the hard limit, so that the rank can undo it.
 func forbidDescriptors() (restore func() error, err error) {
 	var old unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &old); err != nil {
