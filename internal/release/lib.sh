@@ -27,6 +27,12 @@ fail() {
 # It also sets $newest_go to the go command that can read every go.mod.
 isolate_module_cache() {
   newest_go=$(with_gomlx_go go env GOROOT)/bin/go
+
+  # Select the caller's toolchain by PATH. GOTOOLCHAIN would also apply to $newest_go, and download that
+  # toolchain into each module cache.
+  PATH=$(go env GOROOT)/bin:$PATH
+  export GOTOOLCHAIN=local
+
   GOPROXY=file://$(go env GOMODCACHE)/cache/download,$(go env GOPROXY)
   export GOPROXY GOMODCACHE=$work/mod GOFLAGS="-modcacherw -trimpath"
   export GONOSUMDB=$module GONOPROXY="" GOPRIVATE=""

@@ -77,7 +77,7 @@ test_tags() {
 
   local before tags
   before=$(git show-ref)
-  try release v0.9.0 DRYRUN=1
+  try release v0.9.0 DRYRUN=1 GOTOOLCHAIN="$(go env GOVERSION)" # which is too old for ddp/gomlx
   prints '^+## \[0.9.0\]' cat "$out/release.diff"
   prints '^+const Version = "0.9.0"' cat "$out/release.diff"
   [ "$(git show-ref)$(git status --porcelain)" = "$before" ] || fail "the rehearsal changed the repository"
