@@ -176,7 +176,7 @@ func (r reference) interrupt(t *testing.T, l launch) outcome {
 	// If a rank is killed after the job's last exchange, the others exit without it, and nobody is left to replace
 	// it. The launcher reports that kill, since it cannot know what the rank had left to do.
 	const killed = 128 + int(syscall.SIGKILL)
-	if last.status == killed && len(last.reports) > 0 && (first.activity == "closing" || first.activity == exiting) {
+	if last.status == killed && len(last.reports) > 0 && first.activity == closing {
 		first.activity += ", too late for a restart"
 		last.status = 0
 	}

@@ -122,10 +122,11 @@ func runRank(text string) error {
 	if err != nil {
 		return err
 	}
+
+	s.closing.Store(true)
 	if err := backend.Close(); err != nil {
 		return err
 	}
-	s.closed.Store(true)
 
 	s.mu.Lock()
 	operations := s.operations
@@ -141,8 +142,8 @@ func runRank(text string) error {
 // A saboteur is the observer that causes the fault of an order.
 type saboteur struct {
 	order
-	job    atomic.Pointer[ddp.Job] // nil unless this rank causes the fault
-	closed atomic.Bool
+	job     atomic.Pointer[ddp.Job] // nil unless this rank causes the fault
+	closing atomic.Bool             // from before the call of Backend.Close until the process exits
 
 	// mu guards operations. strike also holds it, so that no operation can start after it has recorded the
 	// activity and before it causes the fault.
@@ -228,22 +229,23 @@ func (s *saboteur) strike() {
 	select {}
 }
 
-const exiting = "exiting"
+const closing = "closing"
 
 // activity says what the job is doing.
 func (s *saboteur) activity() string {
-	if s.closed.Load() {
-		return exiting
-	}
 	if names, _ := filepath.Glob(filepath.Join(s.Dir, "*", "incomplete-*")); names != nil {
 		return "writing a checkpoint"
+	}
+
+	// The stacks cannot show this: Close may return while they are being collected.
+	if s.closing.Load() {
+		return closing
 	}
 
 	stacks := make([]byte, 1<<20)
 	stacks = stacks[:runtime.Stack(stacks, true)]
 	for _, known := range [][2]string{
 		{"gomlx.(*Backend).Resume", "resuming"},
-		{"gomlx.(*Backend).Close", "closing"},
 		{"gomlx.(*saves).endRun", "ending a run"},
 		{"gomlx.(*saves)", "saving"},
 		{"train.(*Trainer).Eval", "evaluating"},
