@@ -52,7 +52,7 @@ func TestPlatformAlloc(t *testing.T) {
 }
 
 func TestPlatformFlightRecord(t *testing.T) {
-	dir := testenv.FlatTempDir(t)
+	dir := testenv.TempDir(t)
 	configs := sameConfigs(2, allreduce.Config{DumpDir: dir})
 	ops := []reduce.Op{reduce.Sum, reduce.Max}
 	errs := runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {

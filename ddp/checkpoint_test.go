@@ -19,6 +19,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // putCheckpoint writes a checkpoint as another job would have, and returns its path.
@@ -47,7 +48,7 @@ func readDir(t *testing.T, dir string) map[string]string {
 func counter(value int64) Tensor { return NewTensor("counter", []int64{value}) }
 
 func TestResumeRestoresAllTensors(t *testing.T) {
-	dir := filepath.Join(t.TempDir(), "new")
+	dir := filepath.Join(testenv.TempDir(t), "new")
 	newCluster(t, Config{}).run(2, func(ctx context.Context, j *Job) {
 		state := Tensors(someTensors())
 		assert.ErrorIs(t, j.Checkpoint(ctx, state), allreduce.ErrInvalid)
@@ -82,7 +83,7 @@ func TestResumeRestoresAllTensors(t *testing.T) {
 
 // No rank calls Next, as after the last step.
 func TestResumeWithoutSharedDirectory(t *testing.T) {
-	dirs := []string{t.TempDir(), t.TempDir(), t.TempDir()}
+	dirs := []string{testenv.TempDir(t), testenv.TempDir(t), testenv.TempDir(t)}
 	putCheckpoint(t, dirs[1], checkpointID{fence: 1, step: 5}, counter(50))
 	putCheckpoint(t, dirs[2], checkpointID{fence: 1, step: 7}, counter(70))
 
@@ -97,7 +98,7 @@ func TestResumeWithoutSharedDirectory(t *testing.T) {
 // Only rank 1 can see the checkpoint, and an older one would fit.
 // A program may compute its epoch from the step, or write a checkpoint, before its first Next.
 func TestResumeOnJoiningRank(t *testing.T) {
-	dir := t.TempDir()
+	dir := testenv.TempDir(t)
 	c := newCluster(t, Config{})
 	state := func(value int64) Tensors { return Tensors{counter(value)} }
 
@@ -145,7 +146,7 @@ func TestResumeRejects(t *testing.T) {
 	}
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
-			dirs := []string{t.TempDir(), t.TempDir(), t.TempDir()}
+			dirs := []string{testenv.TempDir(t), testenv.TempDir(t), testenv.TempDir(t)}
 			putCheckpoint(t, dirs[1], checkpointID{fence: 1, step: 1}, counter(1))
 			path := putCheckpoint(t, dirs[1], test.id, test.tensors...)
 			if test.cut {
@@ -168,7 +169,7 @@ func TestResumeRejects(t *testing.T) {
 }
 
 func TestCheckpointPrunes(t *testing.T) {
-	dir := t.TempDir()
+	dir := testenv.TempDir(t)
 	newCluster(t, Config{}).run(1, func(ctx context.Context, j *Job) {
 		state := Tensors{counter(0)}
 		require.NoError(t, j.Resume(ctx, dir, state))
@@ -196,7 +197,7 @@ func TestCheckpointPrunes(t *testing.T) {
 }
 
 func TestLatestCheckpointHasHighestFence(t *testing.T) {
-	dir := t.TempDir()
+	dir := testenv.TempDir(t)
 	for _, id := range []checkpointID{{9, 500}, {10, 9}, {10, 10}} {
 		putCheckpoint(t, dir, id)
 	}
@@ -206,7 +207,7 @@ func TestLatestCheckpointHasHighestFence(t *testing.T) {
 }
 
 func TestFailedWriteKeepsCheckpoint(t *testing.T) {
-	dir := t.TempDir()
+	dir := testenv.TempDir(t)
 	id := checkpointID{fence: 1, step: 1}
 	putCheckpoint(t, dir, id, counter(1))
 	before := readDir(t, dir)
@@ -233,7 +234,7 @@ func TestNextAmendsCheckpoint(t *testing.T) {
 	}
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
-			dir := t.TempDir()
+			dir := testenv.TempDir(t)
 			var log logBuffer
 			newCluster(t, Config{}, log.option()).run(2, func(ctx context.Context, j *Job) {
 				count := []int64{0}
@@ -266,7 +267,7 @@ func TestNextAmendsCheckpoint(t *testing.T) {
 
 // Rank 1 has no checkpoint, and must end with a matching state and step whenever rank 0 fails.
 func TestResumeSurvivesEveryCrash(t *testing.T) {
-	dir := t.TempDir()
+	dir := testenv.TempDir(t)
 	putCheckpoint(t, dir, checkpointID{fence: 1, step: 7}, counter(7))
 
 	// Join has 1 operation, Resume 9 with the tensor, and Close 1.
@@ -280,7 +281,7 @@ func TestResumeSurvivesEveryCrash(t *testing.T) {
 			defer j.Close()
 
 			state := Tensors{counter(0)}
-			dirs := []string{dir, t.TempDir(), dir}
+			dirs := []string{dir, testenv.TempDir(t), dir}
 			if err := j.Resume(ctx, dirs[group.Rank], state); err != nil {
 				return err
 			}
@@ -293,7 +294,7 @@ func TestResumeSurvivesEveryCrash(t *testing.T) {
 
 func TestArchiveAllocatesNoCopy(t *testing.T) {
 	state := Tensors{NewTensor("large", make([]byte, 2*pieceBytes))}
-	f, err := os.Create(filepath.Join(t.TempDir(), "archive"))
+	f, err := os.Create(filepath.Join(testenv.TempDir(t), "archive"))
 	require.NoError(t, err)
 	defer f.Close()
 

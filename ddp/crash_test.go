@@ -42,14 +42,14 @@ func TestExampleSurvivesEveryCrash(t *testing.T) {
 		})
 		return result
 	}
-	want := launch(t, t.TempDir(), 1, 1)
+	want := launch(t, testenv.TempDir(t), 1, 1)
 
 	// Join has 1 operation, Resume 8, the copy of the state 6, each of the 4 steps 5, Checkpoint 3 and Close 1.
 	const operations = 1 + 8 + 6 + 4*5 + 3 + 1
 	for operation := 2; operation <= operations; operation++ {
 		for _, victim := range []int{0, 2} {
 			t.Run(fmt.Sprintf("rank %d at %d", victim, operation), func(t *testing.T) {
-				dir := t.TempDir()
+				dir := testenv.TempDir(t)
 				launch(t, dir, 3, 1, allreducetest.FailRank(victim, operation))
 				assert.InDeltaSlice(t, want, launch(t, dir, 1, 0), 1e-12)
 			})

@@ -18,7 +18,7 @@ import (
 
 // TestSchedulerStopsJob revokes the lease after the first rank 0 has left, so its successor must notice.
 func TestSchedulerStopsJob(t *testing.T) {
-	dir := progress.Dir(testenv.FlatTempDir(t))
+	dir := progress.Dir(testenv.TempDir(t))
 	require.NoError(t, dir.Create())
 	t.Setenv(progress.Variable, string(dir))
 
@@ -68,7 +68,7 @@ func TestReportsHoldTheFirstLossAndThenMeans(t *testing.T) {
 }
 
 func TestJoinNeedsTheSchedulersDirectory(t *testing.T) {
-	t.Setenv(progress.Variable, testenv.FlatTempDir(t))
+	t.Setenv(progress.Variable, testenv.TempDir(t))
 	_, err := Join(t.Context(), Config{})
 	assert.ErrorContains(t, err, "give all ranks access to the scheduler's directory")
 }
@@ -76,7 +76,7 @@ func TestJoinNeedsTheSchedulersDirectory(t *testing.T) {
 func TestOnlyOneGroupSpeaksToTheScheduler(t *testing.T) {
 	t.Setenv("RINGO_RANK", "0")
 	t.Setenv("RINGO_WORLD_SIZE", "2")
-	dir := progress.Dir(testenv.FlatTempDir(t))
+	dir := progress.Dir(testenv.TempDir(t))
 	require.NoError(t, dir.Create())
 	t.Setenv(progress.Variable, string(dir))
 

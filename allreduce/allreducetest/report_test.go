@@ -15,6 +15,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -202,10 +203,7 @@ func TestAgreeIsProgress(t *testing.T) {
 }
 
 func TestEnvironmentIsIgnored(t *testing.T) {
-	// Not t.TempDir, whose cleanup needs a system call that Wine lacks.
-	dumps, err := os.MkdirTemp("", "dumps")
-	require.NoError(t, err)
-	t.Cleanup(func() { assert.NoError(t, os.Remove(dumps)) })
+	dumps := testenv.TempDir(t)
 
 	for name, value := range map[string]string{
 		"RINGO_TRANSPORT":  "shm,verbs",

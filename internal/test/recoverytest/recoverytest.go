@@ -31,7 +31,7 @@ const interruptAt = 50
 func Run(t *testing.T, size int, p Program) {
 	want := make([]float64, size)
 	newCluster(t).Run(1, func(ctx context.Context, group allreduce.Config) error {
-		return runRank(ctx, group, func(job *ddp.Job) error { return p(ctx, job, t.TempDir(), want) })
+		return runRank(ctx, group, func(job *ddp.Job) error { return p(ctx, job, testenv.TempDir(t), want) })
 	})
 
 	for name, test := range map[string]func(*trial){
@@ -48,7 +48,7 @@ func Run(t *testing.T, size int, p Program) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			test(&trial{t: t, program: p, dir: t.TempDir(), want: want, initial: make([]float64, size)})
+			test(&trial{t: t, program: p, dir: testenv.TempDir(t), want: want, initial: make([]float64, size)})
 		})
 	}
 }

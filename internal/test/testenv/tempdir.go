@@ -6,9 +6,9 @@ import (
 	"testing"
 )
 
-// FlatTempDir is like t.TempDir for a directory without subdirectories. It also works under Wine 8, which
-// lacks a system call of os.RemoveAll.
-func FlatTempDir(t testing.TB) string {
+// TempDir is like t.TempDir, but also works under Wine 8, which lacks a system call of os.RemoveAll. The
+// tests that .ci/windows runs must use it.
+func TempDir(t testing.TB) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "ringo")
 	if err != nil {
@@ -16,13 +16,28 @@ func FlatTempDir(t testing.TB) string {
 	}
 
 	t.Cleanup(func() {
-		files, _ := os.ReadDir(dir) // removing dir reports any file that is left
-		for _, file := range files {
-			_ = os.Remove(filepath.Join(dir, file.Name()))
-		}
-		if err := os.Remove(dir); err != nil {
+		if err := removeTree(dir); err != nil {
 			t.Error(err)
 		}
 	})
 	return dir
+}
+
+// removeTree removes dir and all that it contains, using only os.Remove.
+func removeTree(dir string) error {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return err
+	}
+
+	for _, entry := range entries {
+		remove := os.Remove
+		if entry.IsDir() {
+			remove = removeTree
+		}
+		if err := remove(filepath.Join(dir, entry.Name())); err != nil {
+			return err
+		}
+	}
+	return os.Remove(dir)
 }
