@@ -5,10 +5,10 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"sync"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 )
 
@@ -30,7 +30,7 @@ type inquiry struct {
 	related *Related
 	abort   func(*errs.RankError) error
 
-	reporting sync.Mutex // serializes the queries for warnings and comparisons
+	reporting lifecycle.Mutex // serializes the queries for warnings and comparisons
 }
 
 // reportSlow acts on the watchdog's verdict about collective seq.

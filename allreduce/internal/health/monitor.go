@@ -23,6 +23,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/transport"
@@ -121,7 +122,7 @@ func New(gen *membership.Generation, cfg Config) *Monitor {
 	m.relay = relay{self: gen.Self, size: len(gen.Members), timeout: cfg.PeerTimeout, hostsStore: gen.Store().Serves, send: gen.Relay}
 	m.relay.init()
 
-	m.inquiry = inquiry{blamer: m.blamer, ctx: m.ctx, board: gen, related: cfg.Related, abort: m.Publish}
+	m.inquiry = inquiry{blamer: m.blamer, ctx: m.ctx, board: gen, related: cfg.Related, abort: m.Publish, reporting: lifecycle.NewMutex()}
 	m.watchdog = watchdog{blamer: m.blamer, cfg: &m.cfg, latch: &m.latch, peers: &m.peers, abort: m.Publish, reportSlow: m.inquiry.reportSlow}
 	m.closer = closer{blamer: m.blamer, latch: &m.latch, aborter: m, cfg: &m.cfg, gen: gen, peers: &m.peers}
 

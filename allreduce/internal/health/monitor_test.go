@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -168,6 +169,21 @@ func TestMismatchedCalls(t *testing.T) {
 		beginCollective(j.monitors[0], wire.Fingerprint{Root: 1})
 		beginCollective(j.monitors[1], wire.Fingerprint{Root: 0})
 		expect(t, j.monitors[2], failure{rank: -1, kind: errs.ErrMismatch})
+	})
+}
+
+// Rank 2 does not reply, so each query lasts until its timeout. Virtual time must go on while the second one waits.
+func TestQueriesTakeTurns(t *testing.T) {
+	withJob(t, func(t *testing.T, j *testJob) {
+		j.monitors[2].Close()
+		start := time.Now()
+
+		var queries sync.WaitGroup
+		for range 2 {
+			queries.Go(func() { j.monitors[0].inquiry.reportSlow(1, verdict{compare: true}) })
+		}
+		queries.Wait()
+		assert.Equal(t, 2*statusTimeout, time.Since(start))
 	})
 }
 

@@ -132,7 +132,7 @@ var allowedImports = map[string][]string{
 	"allreduce/internal/errs":     {"internal/control/membership", "internal/control/ranklist"},
 	"allreduce/internal/flight": {"allreduce/internal/errs", "allreduce/internal/health", "observe", "internal/record",
 		"transport", "internal/sys/hostinfo", "internal/control/membership", "internal/net/wire", "internal/net/extension"},
-	"allreduce/internal/health": {"internal/control/ranklist", "allreduce/internal/errs",
+	"allreduce/internal/health": {"internal/control/ranklist", "allreduce/internal/errs", "allreduce/internal/lifecycle",
 		"internal/control/membership", "rendezvous", "transport", "reduce", "internal/sys/ctxerr", "internal/sys/sleep",
 		"internal/sys/hostinfo", "internal/plan/schedule", "internal/net/wire", "internal/record",
 		"internal/control/rdzv", "internal/engine/job"},
