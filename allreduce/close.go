@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -12,7 +13,7 @@ func (g *Group) Close() error { return g.CloseContext(context.Background()) }
 
 // CloseContext leaves the group and releases its goroutines, file descriptors and staging memory,
 // whatever it returns. Memory from [Alloc] stays valid. An embedded store moves to another rank when its
-// process closes its last group. A second call waits for the first and returns [ErrClosed].
+// process closes its last group. A second call waits for the first or for ctx, and returns [ErrClosed].
 //
 // If it returns nil, everything that this rank has sent has reached the peers, even if this process and
 // its host disappear at once. It waits for that, and for the peers with which it has exchanged messages
@@ -35,9 +36,17 @@ func (g *Group) CloseContext(ctx context.Context) error {
 		return nil
 	}
 
-	err := ErrClosed
-	g.closeOnce.Do(func() { err = g.close(ctx) })
-	return err
+	if first := !g.closing.Swap(true); first {
+		defer close(g.closed)
+		return g.close(ctx)
+	}
+
+	select {
+	case <-g.closed:
+		return ErrClosed
+	case <-ctx.Done():
+		return ctxerr.Wrap(ctx, ErrClosed)
+	}
 }
 
 func (g *Group) close(ctx context.Context) error {

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -226,6 +227,34 @@ func TestCloseTimesOut(t *testing.T) {
 		start := time.Now()
 		requireBlame(t, 1, allreduce.ErrTimeout, groups[0].Close())
 		assertTimedOutAfter(t, start, opTimeout)
+	})
+}
+
+// The first Close waits for a flush that never ends.
+func TestSecondCloseWaitsForFirst(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		cfg.OpTimeout = opTimeout
+		configs := sameConfigs(2, cfg)
+		configs[0].Drivers = []transport.Driver{unflushableDriver{Driver: cfg.Drivers[0]}}
+		attachStore(configs)
+		groups := joinGroups(t, configs)
+		requireNoErrors(t, concurrently(2, func(rank int) error { return groups[rank].Barrier(t.Context()) }))
+
+		start := time.Now()
+		first := make(chan error, 1)
+		go func() { first <- groups[0].Close() }()
+		synctest.Wait()
+
+		ctx, cancel := context.WithTimeout(t.Context(), opTimeout/2)
+		defer cancel()
+		err := groups[0].CloseContext(ctx)
+		assert.ErrorIs(t, err, allreduce.ErrClosed)
+		assert.ErrorIs(t, err, context.DeadlineExceeded)
+		assert.Equal(t, opTimeout/2, time.Since(start))
+
+		assert.Equal(t, allreduce.ErrClosed, groups[0].Close())
+		assertTimedOutAfter(t, start, opTimeout)
+		assert.ErrorIs(t, <-first, allreduce.ErrTimeout)
 	})
 }
 

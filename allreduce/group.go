@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -76,7 +75,8 @@ type Group struct {
 	queue       queue                   // the collectives that have to wait for their turn
 	planner     *planner.Planner
 	buffers     *buffers.Manager
-	closeOnce   sync.Once
+	closing     atomic.Bool   // set by the first call of Close
+	closed      chan struct{} // closed when that call returns
 
 	// mu is held while a collective runs. It guards the transports and the fields below.
 	mu       lifecycle.Mutex
@@ -101,6 +101,7 @@ func newGroup(cfg *Config, conns *bootstrap.Connections) *Group {
 		health:   conns.Health,
 		log:      &conns.Health.Ops,
 		recorder: new(flight.Recorder),
+		closed:   make(chan struct{}),
 	}
 	g.queue.drain = g.drainQueue
 	g.queue.Init(&heap, g.progress, &g.queue)
