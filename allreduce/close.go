@@ -13,7 +13,8 @@ func (g *Group) Close() error { return g.CloseContext(context.Background()) }
 
 // CloseContext leaves the group and releases its goroutines, file descriptors and staging memory,
 // whatever it returns. Memory from [Alloc] stays valid. An embedded store moves to another rank when its
-// process closes its last group. A second call waits for the first or for ctx, and returns [ErrClosed].
+// process closes its last group. A second call waits for the first and returns [ErrClosed]. If its ctx is
+// done before that, the error also matches ctx.Err(), and the first call continues.
 //
 // If it returns nil, everything that this rank has sent has reached the peers, even if this process and
 // its host disappear at once. It waits for that, and for the peers with which it has exchanged messages
@@ -43,8 +44,14 @@ func (g *Group) CloseContext(ctx context.Context) error {
 
 	select {
 	case <-g.closed:
-		return ErrClosed
 	case <-ctx.Done():
+	}
+
+	// If both have happened, the error must say that the group is closed.
+	select {
+	case <-g.closed:
+		return ErrClosed
+	default:
 		return ctxerr.Wrap(ctx, ErrClosed)
 	}
 }

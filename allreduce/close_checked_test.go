@@ -255,6 +255,10 @@ func TestSecondCloseWaitsForFirst(t *testing.T) {
 		assert.Equal(t, allreduce.ErrClosed, groups[0].Close())
 		assertTimedOutAfter(t, start, opTimeout)
 		assert.ErrorIs(t, <-first, allreduce.ErrTimeout)
+
+		for range 20 { // a select would choose at random
+			assert.Equal(t, allreduce.ErrClosed, groups[0].CloseContext(ctx))
+		}
 	})
 }
 
