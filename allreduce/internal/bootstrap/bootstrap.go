@@ -10,6 +10,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
+	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/engine/ipc"
@@ -27,6 +28,7 @@ func newConnections(gen *membership.Generation, cfg Config) *Connections {
 		Health:     health.New(gen, cfg.Config),
 		cfg:        cfg,
 		open:       map[string]openTransport{},
+		mu:         lifecycle.NewMutex(),
 	}
 	cs.closing, cs.cancel = context.WithCancel(context.Background())
 	if cs.Pinner() == nil { // other groups inherit these, so that a rank names each fallback once

@@ -37,10 +37,10 @@ package bootstrap
 import (
 	"context"
 	"errors"
-	"sync"
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
+	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/mempool"
@@ -121,7 +121,7 @@ type Connections struct {
 
 	closing context.Context // canceled by Close
 	cancel  context.CancelFunc
-	mu      sync.Mutex       // held during Change, Agree and Split; guards node
+	mu      lifecycle.Mutex  // held during Change, Agree and Split; guards node
 	node    *membership.Node // nil once it has passed to a successor
 
 	leaving atomic.Pointer[context.Context] // the argument of Leave; see debuggerHolds

@@ -122,7 +122,14 @@ func New(gen *membership.Generation, cfg Config) *Monitor {
 	m.relay = relay{self: gen.Self, size: len(gen.Members), timeout: cfg.PeerTimeout, hostsStore: gen.Store().Serves, send: gen.Relay}
 	m.relay.init()
 
-	m.inquiry = inquiry{blamer: m.blamer, ctx: m.ctx, board: gen, related: cfg.Related, abort: m.Publish, reporting: lifecycle.NewMutex()}
+	m.inquiry = inquiry{
+		blamer:    m.blamer,
+		ctx:       m.ctx,
+		board:     gen,
+		related:   cfg.Related,
+		abort:     m.Publish,
+		reporting: lifecycle.NewMutex(),
+	}
 	m.watchdog = watchdog{blamer: m.blamer, cfg: &m.cfg, latch: &m.latch, peers: &m.peers, abort: m.Publish, reportSlow: m.inquiry.reportSlow}
 	m.closer = closer{blamer: m.blamer, latch: &m.latch, aborter: m, cfg: &m.cfg, gen: gen, peers: &m.peers}
 

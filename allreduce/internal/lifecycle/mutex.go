@@ -6,7 +6,8 @@ import (
 )
 
 // A Mutex is a lock that may be held while waiting for other ranks. Its waiters sleep on a channel, because a
-// goroutine that waits for a [sync.Mutex] stops the virtual time of package testing/synctest.
+// goroutine that waits for a [sync.Mutex] stops the virtual time of package testing/synctest. Create one with
+// [NewMutex]; the zero value is not usable.
 type Mutex struct {
 	mu       sync.Mutex
 	waiters  atomic.Int32

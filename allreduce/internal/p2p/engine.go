@@ -263,7 +263,7 @@ func (e *Engine) readAhead(t *Transfer) {
 	const maxRounds, stepsPerRound = 1024, 64
 
 	for range maxRounds {
-		e.poller.claim()
+		e.poller.claimUnlessFailed()
 		before := e.ops.live.len
 		for range stepsPerRound {
 			if t.operation.Complete() || !e.poller.ownsTransports() || !e.dispatcher.step() {
@@ -335,7 +335,7 @@ func (e *Engine) checkUsable() error {
 // flushSends tries to transmit the sends of t, which has just been submitted, and buffers those that
 // must not wait for their peers.
 func (e *Engine) flushSends(t *Transfer) {
-	e.poller.claim()
+	e.poller.claimUnlessFailed()
 	if e.poller.ownsTransports() {
 		e.dispatcher.step()
 	}

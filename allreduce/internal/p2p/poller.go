@@ -39,7 +39,7 @@ type poller struct {
 	polling bool // there is a poller
 	blocked bool // the poller has released the lock but owns the transports
 	woken   bool // wake was called since the poller entered block
-	claims  int  // goroutines in claim
+	claims  int  // goroutines in requestTransports
 	callers int  // goroutines in await
 
 	calls uint64 // counts Do, TryProbe and Await
@@ -268,11 +268,24 @@ func (p *poller) admitOthers() {
 // claim waits until no poller is blocked in a transport. The caller holds the lock, which is released
 // meanwhile.
 func (p *poller) claim() {
-	p.claims++
 	for p.blocked {
-		p.wake()
-		p.admitOthers()
+		p.requestTransports()
 	}
+}
+
+// claimUnlessFailed is like claim, but gives up after an error. The poller then aborts the group, which wake cannot
+// interrupt and which can take longer than the peer timeout.
+func (p *poller) claimUnlessFailed() {
+	for p.blocked && p.ops.err == nil {
+		p.requestTransports()
+	}
+}
+
+// requestTransports wakes the blocked poller and lets it run.
+func (p *poller) requestTransports() {
+	p.claims++
+	p.wake()
+	p.admitOthers()
 	p.claims--
 }
 

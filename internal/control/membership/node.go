@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/control/launcher"
@@ -60,7 +60,8 @@ type Node struct {
 
 	wake      chan struct{} // an input of the machine has changed
 	stopped   chan struct{} // closed when run has removed the node's keys, or has lost the store
-	leaveOnce sync.Once
+	departing atomic.Bool   // set by the first call of Leave
+	departed  chan struct{} // closed when that call returns
 
 	// Only the calls that may not be concurrent use these fields.
 	latest *Generation // the result of the last Next
@@ -133,15 +134,16 @@ func (n *Node) Child(name string, rank, size int) *Node {
 func (s *session) addNode(f *family, l lineage, m machine) *Node {
 	f.open.Add(1)
 	n := &Node{
-		session: s,
-		family:  f,
-		lineage: l,
-		ttl:     f.ttl,
-		lease:   f.lease,
-		wake:    make(chan struct{}, 1),
-		stopped: make(chan struct{}),
-		m:       m,
-		changed: make(chan struct{}),
+		session:  s,
+		family:   f,
+		lineage:  l,
+		ttl:      f.ttl,
+		lease:    f.lease,
+		wake:     make(chan struct{}, 1),
+		stopped:  make(chan struct{}),
+		departed: make(chan struct{}),
+		m:        m,
+		changed:  make(chan struct{}),
 	}
 	s.nodes = append(s.nodes, n)
 	if s.public != nil {
@@ -280,12 +282,19 @@ func (n *Node) knowsOfAbort() bool { return n.m.aborted() || n.peers.relayed != 
 
 // Leave announces that this member departs after the given number of collectives. If the store does not
 // respond within the peer timeout, the announcement continues in the background for as long as the process
-// has other nodes, and the others may see a failure instead. Only the first call has an effect.
+// has other nodes, and the others may see a failure instead. Only the first call has an effect, and the later
+// ones wait for it.
 func (n *Node) Leave(collectives uint64) { n.LeaveContext(context.Background(), collectives) }
 
 // LeaveContext is like Leave, but also stops waiting for the store when ctx is done.
 func (n *Node) LeaveContext(ctx context.Context, collectives uint64) {
-	n.leaveOnce.Do(func() { n.depart(ctx, collectives) })
+	if first := !n.departing.Swap(true); !first {
+		n.sys.wait(ctx, n.departed, time.Time{})
+		return
+	}
+
+	defer close(n.departed)
+	n.depart(ctx, collectives)
 }
 
 func (n *Node) depart(ctx context.Context, collectives uint64) {

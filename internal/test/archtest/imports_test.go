@@ -137,7 +137,7 @@ var allowedImports = map[string][]string{
 		"internal/sys/hostinfo", "internal/plan/schedule", "internal/net/wire", "internal/record",
 		"internal/control/rdzv", "internal/engine/job"},
 	"allreduce/internal/bootstrap": {"internal/control/ranklist", "internal/sys/sleep", "allreduce/internal/errs",
-		"allreduce/internal/health", "internal/control/membership", "rendezvous", "internal/sys/ctxerr",
+		"allreduce/internal/health", "allreduce/internal/lifecycle", "internal/control/membership", "rendezvous", "internal/sys/ctxerr",
 		"transport/tcp", "internal/net/railmatch", "internal/engine/staging", "internal/engine/ipc",
 		"transport", "mem", "pipeline", "placement", "internal/plan/program", "internal/plan/tuner",
 		"internal/plan/schedule", "internal/net/wire", "internal/sys/runclock", "internal/plan/calibration", "internal/plan/sites",
