@@ -52,7 +52,7 @@ func TestTryProbeSleepsDuringAbort(t *testing.T) {
 		defer sending.Wait()
 		sending.Go(func() { assert.ErrorIs(t, allreduce.Send(ctx, g, make([]byte, 8<<20), 1), context.Canceled) })
 
-		time.Sleep(time.Second + storeDelay/2)
+		time.Sleep(time.Second + storeDelay/2) //nolint:forbidigo // virtual time
 		_, _, err := g.TryProbe(1, 0)
 		assert.Error(t, err)
 	})
@@ -67,8 +67,8 @@ func TestCloseSleepsDuringAbortOfShrink(t *testing.T) {
 			assert.Error(t, err)
 		})
 
-		time.Sleep(time.Second)
-		_ = groups[0].Close() // it need only return
+		time.Sleep(time.Second) //nolint:forbidigo // virtual time
+		_ = groups[0].Close()   // it need only return
 	})
 }
 
@@ -86,7 +86,7 @@ func TestCloseSleepsDuringSecondJoin(t *testing.T) {
 			assert.Error(t, err) // rank 1 does not join again
 		})
 
-		time.Sleep(storeDelay / 2)
+		time.Sleep(storeDelay / 2) //nolint:forbidigo // virtual time
 		assert.ErrorIs(t, groups[0].Close(), allreduce.ErrAborted)
 	})
 }
