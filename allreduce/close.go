@@ -47,7 +47,7 @@ func (g *Group) CloseContext(ctx context.Context) error {
 	case <-ctx.Done():
 	}
 
-	// If both have happened, the error must say that the group is closed.
+	// If both channels are ready, prefer g.closed: the error must not suggest that the first call is still running.
 	select {
 	case <-g.closed:
 		return ErrClosed

@@ -215,14 +215,21 @@ func (t unflushableTransport) Flush(ctx context.Context) error {
 	}
 }
 
+// joinUnflushable returns a group of two in which the Close of rank 0 blocks until opTimeout expires.
+func joinUnflushable(t *testing.T, cfg allreduce.Config) []*allreduce.Group {
+	cfg.OpTimeout = opTimeout
+	configs := sameConfigs(2, cfg)
+	configs[0].Drivers = []transport.Driver{unflushableDriver{Driver: cfg.Drivers[0]}}
+	attachStore(configs)
+
+	groups := joinGroups(t, configs)
+	requireNoErrors(t, concurrently(2, func(rank int) error { return groups[rank].Barrier(t.Context()) }))
+	return groups
+}
+
 func TestCloseTimesOut(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
-		cfg.OpTimeout = opTimeout
-		configs := sameConfigs(2, cfg)
-		configs[0].Drivers = []transport.Driver{unflushableDriver{Driver: cfg.Drivers[0]}}
-		attachStore(configs)
-		groups := joinGroups(t, configs)
-		requireNoErrors(t, concurrently(2, func(rank int) error { return groups[rank].Barrier(t.Context()) }))
+		groups := joinUnflushable(t, cfg)
 
 		start := time.Now()
 		requireBlame(t, 1, allreduce.ErrTimeout, groups[0].Close())
@@ -230,15 +237,9 @@ func TestCloseTimesOut(t *testing.T) {
 	})
 }
 
-// The first Close waits for a flush that never ends.
 func TestSecondCloseWaitsForFirst(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
-		cfg.OpTimeout = opTimeout
-		configs := sameConfigs(2, cfg)
-		configs[0].Drivers = []transport.Driver{unflushableDriver{Driver: cfg.Drivers[0]}}
-		attachStore(configs)
-		groups := joinGroups(t, configs)
-		requireNoErrors(t, concurrently(2, func(rank int) error { return groups[rank].Barrier(t.Context()) }))
+		groups := joinUnflushable(t, cfg)
 
 		start := time.Now()
 		first := make(chan error, 1)

@@ -14,8 +14,8 @@ import (
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
-// The tests in this file overlap a call with one that is waiting for the store. If it spins or waits for a
-// sync.Mutex meanwhile, virtual time stops and the test hangs.
+// The tests in this file make a second call while a first one is waiting for the store. If the second call spins or
+// blocks on a sync.Mutex, virtual time stops and the test hangs.
 
 const storeDelay = 10 * time.Millisecond
 
@@ -72,7 +72,7 @@ func TestCloseSleepsDuringAbortOfShrink(t *testing.T) {
 	})
 }
 
-// Join makes the aborted group leave, because it needs that group's rank.
+// A second Join reuses the rank of the aborted group, so it announces that group's departure first.
 func TestCloseSleepsDuringSecondJoin(t *testing.T) {
 	withSlowStore(t, func(t *testing.T, groups []*allreduce.Group, first allreduce.Config) {
 		groups[0].Abort(errors.New("disk full"))

@@ -143,7 +143,7 @@ func runRank(text string) error {
 type saboteur struct {
 	order
 	job     atomic.Pointer[ddp.Job] // nil unless this rank causes the fault
-	closing atomic.Bool             // from before the call of Backend.Close until the process exits
+	closing atomic.Bool             // set just before Backend.Close is called
 
 	// mu guards operations. strike also holds it, so that no operation can start after it has recorded the
 	// activity and before it causes the fault.
@@ -237,7 +237,7 @@ func (s *saboteur) activity() string {
 		return "writing a checkpoint"
 	}
 
-	// The stacks cannot show this: Close may return while they are being collected.
+	// Close may return before the stacks are collected, so use a flag instead.
 	if s.closing.Load() {
 		return closing
 	}

@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// TempDir is like t.TempDir, but also works under Wine 8, which lacks a system call of os.RemoveAll. The
-// tests that .ci/windows runs must use it.
+// TempDir is like t.TempDir, but also works under Wine 8, where os.RemoveAll fails. The tests
+// that .ci/windows runs must use it.
 func TempDir(t testing.TB) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "ringo")
