@@ -23,6 +23,8 @@ type LAN struct {
 	Subnet string
 	// Disconnected leaves the interfaces up but unable to reach each other.
 	Disconnected bool
+	// Rate limits what each host sends, in tc syntax, such as "400mbit". The default is no limit.
+	Rate string
 }
 
 // Ethernet is the default LAN.
@@ -107,7 +109,25 @@ func (n *Network) open(hosts int, lans []LAN) error {
 	if err := n.connect(lans); err != nil {
 		return err
 	}
-	return n.configureHosts(lans)
+	if err := n.configureHosts(lans); err != nil {
+		return err
+	}
+	return n.limitHosts(lans)
+}
+
+// limitHosts applies the rates of the LANs that have one.
+func (n *Network) limitHosts(lans []LAN) error {
+	for _, lan := range lans {
+		if lan.Rate == "" {
+			continue
+		}
+		for _, h := range n.Hosts {
+			if err := h.limit(lan.Name, lan.Rate, n.queue()); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // bootAll creates the switch and the hosts.

@@ -84,19 +84,28 @@ func TestNetworkSelection(t *testing.T) {
 	}
 }
 
-// TestSeveralNetworks checks that both the rank that dials and the other one send on the second network of a list.
+// TestSeveralNetworks checks that both the rank that dials and the other one use the networks of a list in
+// proportion to their speeds. The links must be slower than the CPUs. Otherwise the first network alone is as fast as
+// both, and the shares are arbitrary.
 func TestSeveralNetworks(t *testing.T) {
-	h := newHosts(t, 2, testhosts.LAN{Name: "eth1", Subnet: "10.98.0"}, testhosts.Ethernet)
+	slow := testhosts.LAN{Name: "eth1", Subnet: "10.98.0", Rate: "30mbit"}
+	fast := testhosts.Ethernet
+	fast.Rate = "90mbit"
+	h := newHosts(t, 2, slow, fast)
+
 	j := harness.NewTestJob(t, "job", harness.Plan{Elements: []int{4_000_000}}, h...)
 	j.Master = "10.98.0.1"
 	j.Env = []string{"RINGO_NETWORK=eth1,eth0"}
 	start(t, j)
 	expectDone(t, 40*time.Second, j)
 
+	const total = 5 * 16e6 // a rank sends 16 MB in each of five steps
 	for i, host := range h {
 		require.NoError(t, host.Do(func() error {
 			bytes, err := testhosts.BytesSent()
-			assert.Greater(t, bytes, 1_000_000, "bytes that host %d has sent over eth0", i)
+			share := float64(bytes) / total
+			t.Logf("host %d has sent %.2f of its data over eth0", i, share)
+			assert.InDelta(t, 0.75, share, 0.15, "share of eth0 on host %d", i)
 			return err
 		}))
 	}
