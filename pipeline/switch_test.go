@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -113,7 +114,7 @@ func (s *virtualSwitch) occupy(free *time.Time, bytes int) time.Duration {
 
 // after calls f with the lock held.
 func (s *virtualSwitch) after(d time.Duration, f func()) {
-	time.AfterFunc(d, func() {
+	testenv.AfterFunc(d, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		f()

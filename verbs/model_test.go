@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/net/ibv"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
@@ -218,7 +219,7 @@ func (qp *modelQP) schedule(at time.Time, happen func()) {
 	}
 	qp.events = slices.Insert(qp.events, i, modelEvent{at, happen})
 
-	time.AfterFunc(time.Until(at), func() {
+	testenv.AfterFunc(time.Until(at), func() {
 		qp.m.mu.Lock()
 		defer qp.m.mu.Unlock()
 		if qp.c != nil {
