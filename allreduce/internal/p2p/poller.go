@@ -273,8 +273,8 @@ func (p *poller) claim() {
 	}
 }
 
-// claimUnlessFailed is like claim, but gives up after an error. The poller then aborts the group, which wake cannot
-// interrupt and which can take longer than the peer timeout.
+// claimUnlessFailed is like claim, but returns early after an error. The poller is then aborting the
+// group. An abort can take longer than the peer timeout, and wake does not interrupt it.
 func (p *poller) claimUnlessFailed() {
 	for p.blocked && p.ops.err == nil {
 		p.requestTransports()

@@ -2,10 +2,11 @@ package testenv
 
 import "time"
 
-// AfterFunc is like [time.AfterFunc], but waits for at least a nanosecond. Use it in a synctest bubble if d can be zero.
+// AfterFunc is like [time.AfterFunc], but waits for at least one nanosecond. Use it in a synctest
+// bubble if d can be zero or negative.
 //
-// The runtime of Go 1.26 runs an expired timer on the thread that sets it, while another thread may be running the
-// bubble's other timers. They share one context of the race detector, which then crashes.
+// In a bubble, Go 1.26 runs such a timer immediately on the calling thread. The race detector can
+// crash if another thread is running one of the bubble's timers at the same time.
 func AfterFunc(d time.Duration, f func()) *time.Timer {
 	return time.AfterFunc(max(d, time.Nanosecond), f)
 }

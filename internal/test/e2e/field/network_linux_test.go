@@ -84,9 +84,8 @@ func TestNetworkSelection(t *testing.T) {
 	}
 }
 
-// TestSeveralNetworks checks that both the rank that dials and the other one use the networks of a list in
-// proportion to their speeds. The links must be slower than the CPUs. Otherwise the first network alone is as fast as
-// both, and the shares are arbitrary.
+// TestSeveralNetworks checks that both ends of a connection use the listed networks in proportion to
+// their speeds. The links are rate-limited because the shares are arbitrary if the CPU is the bottleneck.
 func TestSeveralNetworks(t *testing.T) {
 	slow := testhosts.LAN{Name: "eth1", Subnet: "10.98.0", Rate: "30mbit"}
 	fast := testhosts.Ethernet
