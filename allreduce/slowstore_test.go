@@ -29,7 +29,7 @@ func (s slowStore) Txn(ctx context.Context, conds []rendezvous.Cond, ops ...rend
 	return s.Store.Txn(ctx, conds, ops...)
 }
 
-// withSlowStore runs test on a group of two, and passes it the configuration of rank 0.
+// withSlowStore runs test on a group of two, and passes it a configuration with which rank 0 can join again.
 func withSlowStore(t *testing.T, test func(t *testing.T, groups []*allreduce.Group, first allreduce.Config)) {
 	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
 		cfg.WorldSize = 2
@@ -42,20 +42,41 @@ func withSlowStore(t *testing.T, test func(t *testing.T, groups []*allreduce.Gro
 	})
 }
 
-func TestTryProbeSleepsDuringAbort(t *testing.T) {
-	withSlowStore(t, func(t *testing.T, groups []*allreduce.Group, _ allreduce.Config) {
-		g := groups[0]
-		ctx, cancel := context.WithCancel(t.Context())
-		time.AfterFunc(time.Second, cancel)
+// assertSleeps checks that virtual time passes during call, and thus that the first call was still waiting.
+func assertSleeps(t *testing.T, call func()) {
+	t.Helper()
+	start := time.Now()
+	call()
+	assert.Positive(t, time.Since(start), "the call did not wait")
+}
 
-		var sending sync.WaitGroup
-		defer sending.Wait()
-		sending.Go(func() { assert.ErrorIs(t, allreduce.Send(ctx, g, make([]byte, 8<<20), 1), context.Canceled) })
+func TestMessagesSleepDuringAbort(t *testing.T) {
+	calls := map[string]func(ctx context.Context, g *allreduce.Group) error{
+		"Send": func(ctx context.Context, g *allreduce.Group) error {
+			return allreduce.Send(ctx, g, []byte{1}, 1)
+		},
+		"TryProbe": func(_ context.Context, g *allreduce.Group) error {
+			_, _, err := g.TryProbe(1, 0)
+			return err
+		},
+	}
 
-		time.Sleep(time.Second + storeDelay/2) //nolint:forbidigo // virtual time
-		_, _, err := g.TryProbe(1, 0)
-		assert.Error(t, err)
-	})
+	for name, call := range sorted(calls) {
+		t.Run(name, func(t *testing.T) {
+			withSlowStore(t, func(t *testing.T, groups []*allreduce.Group, _ allreduce.Config) {
+				g := groups[0]
+				ctx, cancel := context.WithCancel(t.Context())
+				time.AfterFunc(time.Second, cancel)
+
+				var sending sync.WaitGroup
+				defer sending.Wait()
+				sending.Go(func() { assert.ErrorIs(t, allreduce.Send(ctx, g, make([]byte, 8<<20), 1), context.Canceled) })
+
+				time.Sleep(time.Second + storeDelay/2) //nolint:forbidigo // virtual time
+				assertSleeps(t, func() { assert.Error(t, call(t.Context(), g)) })
+			})
+		})
+	}
 }
 
 func TestCloseSleepsDuringAbortOfShrink(t *testing.T) {
@@ -68,7 +89,7 @@ func TestCloseSleepsDuringAbortOfShrink(t *testing.T) {
 		})
 
 		time.Sleep(time.Second) //nolint:forbidigo // virtual time
-		_ = groups[0].Close()   // it need only return
+		assertSleeps(t, func() { _ = groups[0].Close() })
 	})
 }
 
@@ -87,6 +108,6 @@ func TestCloseSleepsDuringSecondJoin(t *testing.T) {
 		})
 
 		time.Sleep(storeDelay / 2) //nolint:forbidigo // virtual time
-		assert.ErrorIs(t, groups[0].Close(), allreduce.ErrAborted)
+		assertSleeps(t, func() { assert.ErrorIs(t, groups[0].Close(), allreduce.ErrAborted) })
 	})
 }

@@ -170,6 +170,31 @@ func TestLeaveIsBriefAfterRelayedAbort(t *testing.T) {
 	})
 }
 
+func TestSecondLeaveWaitsForFirst(t *testing.T) {
+	withJob(t, func(t *testing.T, j *job) {
+		j.clients[1].Pause()
+		defer j.clients[1].Resume()
+
+		n := j.nodes[1]
+		start := time.Now()
+		first := make(chan time.Duration, 1)
+		go func() {
+			n.Leave(0)
+			first <- time.Since(start)
+		}()
+		synctest.Wait()
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		n.LeaveContext(ctx, 0)
+		assert.Equal(t, time.Second, time.Since(start), "with a context")
+
+		n.Leave(0)
+		waited := time.Since(start)
+		assert.Equal(t, <-first, waited, "without a context")
+	})
+}
+
 func TestAgreeInOlderGenerationReportsEviction(t *testing.T) {
 	withJob(t, func(t *testing.T, j *job) {
 		next(t, &Vote{}, j.nodes...)
