@@ -212,7 +212,8 @@ func (p *poller) TakeCallerProgress() bool {
 	stepped := p.dispatcher.stepped
 	p.dispatcher.stepped = false
 
-	// A caller in claim is about to make a step. A new poller would only yield to it again, and keep it from running.
+	// A caller that has requested the transports is about to make a step. A new poller would only yield to it
+	// again, and keep it from running.
 	return (stepped || p.claims > 0) && p.dispatcher.onlyListens()
 }
 
@@ -273,8 +274,9 @@ func (p *poller) claim() {
 	}
 }
 
-// claimUnlessFailed is like claim, but returns early after an error. The poller is then aborting the
-// group. An abort can take longer than the peer timeout, and wake does not interrupt it.
+// claimUnlessFailed is like claim, but returns early after an error, so the caller must check
+// ownsTransports. An error makes the poller abort the group, which can take longer than the peer timeout,
+// and wake does not interrupt it.
 func (p *poller) claimUnlessFailed() {
 	for p.blocked && p.ops.err == nil {
 		p.requestTransports()
