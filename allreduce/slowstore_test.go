@@ -42,7 +42,8 @@ func withSlowStore(t *testing.T, test func(t *testing.T, groups []*allreduce.Gro
 	})
 }
 
-// assertSleeps checks that virtual time passes during call, and thus that the first call was still waiting.
+// assertSleeps checks that virtual time advances during call. Otherwise a test would also pass if its two calls
+// did not overlap.
 func assertSleeps(t *testing.T, call func()) {
 	t.Helper()
 	start := time.Now()

@@ -24,7 +24,7 @@ type LAN struct {
 	// Disconnected leaves the interfaces up but unable to reach each other.
 	Disconnected bool
 	// Rate limits what each host sends, in tc syntax, such as "400mbit". The default is no limit.
-	// The link has the default of [Network.Queue].
+	// A limited link queues packets for up to 100 ms, regardless of [Network.Queue].
 	Rate string
 }
 
