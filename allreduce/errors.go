@@ -50,8 +50,8 @@ var (
 // A RankError describes the failure that aborted a group. All ranks return the first failure that any of
 // them published. [Group.Split] also returns one for a subgroup that could not connect. Its fields are:
 //
-//	Rank       int    // the rank in the group that is responsible, or -1 if there is no single one
-//	LaunchRank int    // the launch rank of that process, or -1; see [Member]
+//	Rank       int    // the rank in the group that is responsible, or -1 if the group has no such rank
+//	LaunchRank int    // the launch rank of the responsible process, or -1; see [Member]
 //	Host       string // its host name and process ID
 //	Group      string // the name of the group, if it is a subgroup or Rank differs from LaunchRank
 //	Op         string // the operation, such as "allreduce", or "" if none was running
@@ -61,4 +61,7 @@ var (
 //
 // Pass Rank to the methods of the group, such as Shrink. The text of the error gives launch ranks, which
 // identify a process in all groups, as in `rank 3 (node1, pid 12, rank 1 of "tensor")`.
+//
+// After an [ErrTimeout] in a subgroup, the straggler may be a process that is not in that subgroup, but for which one
+// of its members is waiting. Rank is then -1, and LaunchRank and Host identify the straggler.
 type RankError = errs.RankError

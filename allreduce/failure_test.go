@@ -97,7 +97,7 @@ type slowQueryStore struct {
 }
 
 func (s slowQueryStore) Watch(ctx context.Context, prefix string) iter.Seq2[rendezvous.Update, error] {
-	if strings.HasSuffix(prefix, "/reply/") {
+	if strings.HasSuffix(prefix, "/gen/") {
 		s.onQuery()
 		<-s.resume
 	}

@@ -92,11 +92,16 @@ type generatedProgram struct {
 	open    []*participant // those that have no step for Close yet
 	paused  time.Duration  // the sum of all pauses
 	listing []string
+
+	groups   [][]*participant
+	recovers bool // a rank does not close a group after an error, so that it can call Shrink
 }
 
 type programStep struct {
-	text string
-	run  func(context.Context) error
+	index   int // in the listing
+	text    string
+	run     func(context.Context) error
+	listens bool // it starts a listener, which outlasts it
 }
 
 // A participant is one rank of one group.
@@ -109,6 +114,7 @@ type participant struct {
 	listens          bool
 
 	g      *allreduce.Group
+	closed bool
 	joined chan struct{}  // closed when Join or Split has returned
 	steps  sync.WaitGroup // those that precede Close
 
@@ -189,6 +195,7 @@ func (p *generatedProgram) addGroup(name string, launchRanks []int) []*participa
 		}
 	}
 	p.open = append(p.open, group...)
+	p.groups = append(p.groups, group)
 	return group
 }
 
@@ -196,7 +203,8 @@ func (p *generatedProgram) anyThread() int { return p.rand.IntN(threadsPerRank) 
 
 // add appends a step of m to one of the goroutines of its rank.
 func (p *generatedProgram) add(m *participant, thread int, text string, run func(context.Context) error) {
-	text = fmt.Sprintf("%d: rank %d, goroutine %d: %s %s", len(p.listing), m.launchRank, thread, m.name, text)
+	index := len(p.listing)
+	text = fmt.Sprintf("%d: rank %d, goroutine %d: %s %s", index, m.launchRank, thread, m.name, text)
 	p.listing = append(p.listing, text)
 
 	precedesClose := slices.Contains(p.open, m)
@@ -204,7 +212,7 @@ func (p *generatedProgram) add(m *participant, thread int, text string, run func
 		m.steps.Add(1)
 	}
 	steps := &p.threads[m.launchRank][thread]
-	*steps = append(*steps, programStep{text: text, run: func(ctx context.Context) error {
+	*steps = append(*steps, programStep{index: index, text: text, run: func(ctx context.Context) error {
 		if precedesClose {
 			defer m.steps.Done()
 		}
@@ -230,7 +238,11 @@ func (p *generatedProgram) addClose(m *participant) {
 		for _, f := range m.beforeClose {
 			err = errors.Join(err, f())
 		}
+		if p.recovers && (err != nil || ctx.Err() != nil) {
+			return err
+		}
 
+		m.closed = true
 		err = errors.Join(err, m.g.CloseContext(ctx))
 		if m.afterClose != nil {
 			err = errors.Join(err, m.afterClose())
@@ -366,8 +378,14 @@ func (p *generatedProgram) addListener(m *participant) {
 		source = allreduce.AnySource
 	}
 
-	p.add(m, p.anyThread(), fmt.Sprintf("listens to %d until its %s", source, end), func(ctx context.Context) error {
+	idles := p.rand.IntN(2) == 0
+
+	thread := p.anyThread()
+	p.add(m, thread, fmt.Sprintf("listens to %d until its %s (idle: %v)", source, end, idles), func(ctx context.Context) error {
 		listening, cancel := context.WithCancel(ctx)
+		if idles {
+			listening = allreduce.Idle(listening)
+		}
 		result := make(chan error, 1)
 		go func() {
 			defer cancel()
@@ -393,6 +411,9 @@ func (p *generatedProgram) addListener(m *participant) {
 		}
 		return nil
 	})
+
+	steps := p.threads[m.launchRank][thread]
+	steps[len(steps)-1].listens = true
 }
 
 // run runs p, and reports the first step that fails or hangs.

@@ -9,6 +9,7 @@ import (
 	"context"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/observe"
@@ -25,6 +26,7 @@ type Log struct {
 	observer observe.Observer // may be nil
 	ledger   *Ledger
 	traffic  *traffic
+	isOpen   atomic.Bool // for the methods that other ranks' queries call at any time
 
 	collectives collectives
 	counters    counters
@@ -46,6 +48,7 @@ func (l *Log) Open(group observe.Group, ledger *Ledger, observer observe.Observe
 	if l.messagesMu == nil {
 		l.messagesMu = new(sync.Mutex)
 	}
+	l.isOpen.Store(true)
 
 	if observer != nil && observer.WantsSpans() {
 		l.Tracer.Subscriber = func(span observe.Span) {
@@ -95,12 +98,41 @@ func (l *Log) WaitingFor() int {
 	return l.CollectivePeer()
 }
 
-// OperationIdles reports whether the result of Operation has a context from WithIdle.
-func (l *Log) OperationIdles() bool {
-	if seq := l.Running(); seq != 0 {
-		return l.Idles(seq)
+// CollectiveAwaited reports whether a caller waits for the running collective, and for how long it has done so. A
+// started collective also runs while the program does something else.
+func (l *Log) CollectiveAwaited() (waited time.Duration, awaited bool) {
+	if !l.isOpen.Load() {
+		return 0, false
 	}
-	return l.awaited.isWaiting() && atomic.LoadUint64(&l.awaited.idle) != 0
+
+	c := &l.collectives
+	if since := c.wait.awaitedSince(); since != 0 {
+		return observe.Now().Sub(since), true
+	}
+	return 0, !c.isOnWorker()
+}
+
+// SinceLastCall returns the time since the process last began or ended a call that had to wait, in any group.
+func (l *Log) SinceLastCall() time.Duration {
+	if !l.isOpen.Load() {
+		return 0
+	}
+
+	l.ledger.mu.Lock()
+	defer l.ledger.mu.Unlock()
+	return observe.Now().Sub(l.ledger.lastEvent)
+}
+
+// RunningControl returns the names of the running control operations.
+func (l *Log) RunningControl() (names []string) {
+	c := &l.control
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	for _, o := range c.running {
+		names = append(names, o.Name)
+	}
+	return names
 }
 
 // maxWaits limits the processes in a record's account, so that the records of a job grow linearly with its size.

@@ -73,20 +73,13 @@ type awaitedMessage struct {
 	waiting uint64 // 1 while any caller waits
 	peer    uint64 // one more than the rank, so that zero means none
 	seq     uint64
-	idle    uint64 // 1 if it has a context from WithIdle
 }
 
 func (a *awaitedMessage) isWaiting() bool { return atomic.LoadUint64(&a.waiting) != 0 }
 
 // AwaitMessage records that a caller waits for message seq of rank. They are 0 and -1 if it may come from any rank.
-// ctx is that of the message. Calls of AwaitMessage and EndMessageWait must not overlap.
-func (l *Log) AwaitMessage(ctx context.Context, rank int, seq uint64) {
-	var idle uint64
-	if IsIdle(ctx) {
-		idle = 1
-	}
-
-	store(&l.awaited.idle, idle)
+// Calls of AwaitMessage and EndMessageWait must not overlap.
+func (l *Log) AwaitMessage(rank int, seq uint64) {
 	store(&l.awaited.seq, seq)
 	store(&l.awaited.peer, uint64(rank+1))
 	store(&l.awaited.waiting, 1)

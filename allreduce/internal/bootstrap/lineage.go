@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
+	"sync"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
@@ -12,6 +14,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/record"
+	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -189,12 +192,12 @@ func (cs *Connections) Agree(ctx context.Context, flags uint64, limit membership
 	}
 	defer end()
 
-	beganInTime := ctx.Err() == nil
+	start := newCallStart(ctx)
 	flags, err = cs.awaitAgreement(ctx, flags, limit)
 	if errors.Is(err, membership.ErrSkipped) {
 		err = fmt.Errorf("%w: %w", errs.ErrMismatch, err)
 	}
-	return flags, cs.nameMissing(err, "Agree", cs.Generation, beganInTime)
+	return flags, cs.nameMissing(err, "Agree", cs.Generation, start)
 }
 
 // awaitAgreement resumes the agreement each time that limit expires only because ranks of a healthy group are late.
@@ -230,14 +233,18 @@ func (cs *Connections) Change(ctx context.Context, vote membership.Vote) (*Conne
 	defer cs.Health.Refresh()
 
 	vote.Collectives = cs.Health.Ops.Begun()
-	beganInTime := ctx.Err() == nil
+	start := newCallStart(ctx)
 	b := &builder{base: cs}
-	if err := cs.node.Change(ctx, vote, b); err != nil {
+
+	stopAnnouncing := cs.announceExclusion(ctx, vote.Exclude)
+	err = cs.node.Change(ctx, vote, b)
+	stopAnnouncing()
+	if err != nil {
 		call := "Shrink"
 		if vote.Grow {
 			call = "Grow"
 		}
-		err = cs.nameMissing(err, call, cs.node.Latest(), beganInTime)
+		err = cs.nameMissing(err, call, cs.node.Latest(), start)
 		if !errors.Is(err, membership.ErrStoreLost) {
 			cs.Health.Publish(cs.Health.Attribute(err)) // the others must not wait for this rank in an operation
 		}
@@ -249,14 +256,47 @@ func (cs *Connections) Change(ctx context.Context, vote membership.Vote) (*Conne
 	return b.conns, nil
 }
 
+// exclusionDelay is how long Change waits before it announces the ranks that it excludes. Usually all other ranks have
+// voted by then, and the store is spared the announcement.
+const exclusionDelay = time.Second
+
+// announceExclusion ends the waits of other members for the excluded ranks, unless stop is called within exclusionDelay.
+// Those members could otherwise never vote; see membership.Generation.AnnounceExclusion.
+func (cs *Connections) announceExclusion(ctx context.Context, excluded []int) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var announcing sync.WaitGroup
+	if len(excluded) > 0 {
+		announcing.Go(func() {
+			if stillVoting := sleep.For(ctx, exclusionDelay); stillVoting {
+				cs.Generation.AnnounceExclusion(ctx, excluded)
+			}
+		})
+	}
+
+	return func() {
+		cancel()
+		announcing.Wait()
+	}
+}
+
+// A callStart describes the beginning of Agree, Shrink or Grow.
+type callStart struct {
+	time   time.Time
+	inTime bool // the caller's context was not done yet
+}
+
+func newCallStart(ctx context.Context) callStart {
+	return callStart{time: time.Now(), inTime: ctx.Err() == nil}
+}
+
 // nameMissing turns a timeout of a wait in gen into an error about a rank of cs. The error names the call,
 // because ranks that are in other calls may receive it too. No peer is to blame unless the call has begun in time.
-func (cs *Connections) nameMissing(err error, call string, gen *membership.Generation, beganInTime bool) error {
+func (cs *Connections) nameMissing(err error, call string, gen *membership.Generation, start callStart) error {
 	missing, ok := errors.AsType[*rdzv.MissingError](err)
 	if !ok || missing.WorldSize != len(gen.Members) {
 		return err
 	}
-	if !beganInTime {
+	if !start.inTime {
 		return missing.Err
 	}
 	ranks := gen.Translate(missing.Missing, &cs.Generation.Record)
@@ -264,14 +304,9 @@ func (cs *Connections) nameMissing(err error, call string, gen *membership.Gener
 		return err
 	}
 
-	cause := fmt.Errorf("%w: %s was not called by %s; to continue without a stuck rank, pass it to Shrink",
-		missing.Err, call, cs.Health.Phrase(ranks))
+	cause := fmt.Errorf("%w: %s was not called by %s", missing.Err, call, cs.Health.Phrase(ranks))
 	if !errors.Is(cause, errs.ErrTimeout) { // the caller's deadline has expired, and not Config.JoinTimeout
 		cause = fmt.Errorf("%w: %w", errs.ErrTimeout, cause)
 	}
-	e := cs.Health.Blame(ranks[0], cause)
-	if cs.cfg.OnTimeout != nil {
-		cs.cfg.OnTimeout(e.LaunchRank)
-	}
-	return e
+	return cs.Health.Missed(strings.ToLower(call), ranks, time.Since(start.time), cause)
 }

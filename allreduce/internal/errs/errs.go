@@ -30,8 +30,8 @@ func Invalidf(format string, args ...any) error {
 // A RankError describes the failure that aborted a group. All ranks return the first failure that
 // any of them published.
 type RankError struct {
-	Rank       int    // the rank in the group that is responsible, or -1 if there is no single one
-	LaunchRank int    // the launch rank of that process, or -1
+	Rank       int    // the rank in the group that is responsible, or -1 if the group has no such rank
+	LaunchRank int    // the launch rank of the responsible process, or -1
 	Host       string // its host name and process ID
 	Group      string // the name of the group, if it is a subgroup or Rank differs from LaunchRank
 	Op         string // the operation, such as "allreduce", or "" if none was running
@@ -51,6 +51,10 @@ func (e *RankError) Error() string {
 		fmt.Fprintf(&b, "%v: ", ranklist.Process{LaunchRank: e.Rank, Host: e.Host})
 	case e.Rank >= 0:
 		fmt.Fprintf(&b, "%v: ", ranklist.Process{LaunchRank: e.LaunchRank, Host: e.Host, Group: e.Group, Rank: e.Rank})
+	case e.Host != "" && e.Group == "": // a process outside of the group
+		fmt.Fprintf(&b, "%v: ", ranklist.Process{LaunchRank: e.LaunchRank, Host: e.Host})
+	case e.Host != "":
+		fmt.Fprintf(&b, "%v: group %q: ", ranklist.Process{LaunchRank: e.LaunchRank, Host: e.Host}, e.Group)
 	case e.Group != "":
 		fmt.Fprintf(&b, "group %q: ", e.Group)
 	}

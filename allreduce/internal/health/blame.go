@@ -21,6 +21,7 @@ import (
 var (
 	errLeft      = fmt.Errorf("%w: it closed the group, but this operation needs it", errs.ErrPeerLeft)
 	errShrinking = fmt.Errorf("%w: it called Shrink, so all ranks must do the same", errs.ErrAborted)
+	errExcluded  = fmt.Errorf("%w: another rank called Shrink to exclude it, so all ranks must call Shrink", errs.ErrAborted)
 	// errGone describes a rank whose departure cannot be told from its failure.
 	errGone = fmt.Errorf("%w or %w: it no longer accepts connections", errs.ErrPeerLeft, transport.ErrPeerLost)
 )
@@ -157,11 +158,32 @@ func (b *blamer) waitingStage(peer int) string {
 	return fmt.Sprintf("rank %d was waiting for rank %d", b.self(), b.LaunchRank(peer))
 }
 
-const stallReason = "the peer has not called the matching Send or Recv, or is waiting for another rank"
+// blameStraggler returns an error that wraps cause, and names the process of late if there is one.
+func (b *blamer) blameStraggler(late straggler, stage string, cause error) *errs.RankError {
+	rank := -1
+	if late.member != nil {
+		rank = b.rankOf(late.member)
+	}
 
-// Overdue returns the error for a message that has run out of time. It wraps cause, and names the peer.
-func (b *blamer) Overdue(wait Wait, cause error) *errs.RankError {
-	e := b.rankError(wait.Peer, b.waitingStage(wait.Peer), fmt.Errorf("%w: %s", cause, stallReason))
+	e := b.rankError(rank, stage, fmt.Errorf("%w: %s", cause, late.reason))
+	if isOutsider := late.member != nil && rank < 0; isOutsider {
+		e.LaunchRank = late.member.LaunchRank
+		e.Host = late.member.Label()
+	}
+	return e
+}
+
+// messageError is like blameStraggler for the message of wait.
+func (b *blamer) messageError(late straggler, wait Wait, cause error) *errs.RankError {
+	e := b.blameStraggler(late, b.waitingStage(wait.Peer), cause)
+	e.Op = wait.Name
+	e.Seq = wait.Seq
+	return e
+}
+
+// Unanswered is like Monitor.Overdue, but does not look for the straggler, and names no rank.
+func (b *blamer) Unanswered(wait Wait, cause error) *errs.RankError {
+	e := b.rankError(-1, b.waitingStage(wait.Peer), cause)
 	e.Op = wait.Name
 	e.Seq = wait.Seq
 	return e

@@ -101,5 +101,5 @@ type messageClock struct {
 type peerClock struct {
 	activity  uint64 // when it started
 	quiet     time.Duration
-	shrinking time.Duration // the part of quiet in which the peer was known to be in Shrink
+	shrinking time.Duration // the part of quiet in which the peer was known to be in Shrink, or excluded by it
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -40,6 +41,7 @@ type closer struct {
 	cfg      *Config
 	gen      *membership.Generation
 	peers    *peers
+	inquiry  *inquiry
 	interval time.Duration // of polls
 
 	receiver atomic.Int64 // one more than the rank that it is waiting for
@@ -101,11 +103,11 @@ func (c *closer) awaitDelivery(ctx context.Context, d *delivery, beganInTime boo
 		case c.stopped():
 			return c.endDelivery(ctx, d)
 		case beganInTime && errors.Is(ctx.Err(), context.DeadlineExceeded):
-			return c.abandon(d, c.awaitedBy(d), ctxerr.Attach(ctx, ErrDeadline))
+			return c.timeOut(d, v.waited, ctxerr.Attach(ctx, ErrDeadline))
 		case ctx.Err() != nil:
-			return c.abandon(d, c.rank, fmt.Errorf("%w by the caller's context: %w", errs.ErrAborted, ctxerr.Of(ctx)))
+			return c.abandon(d, &c.members[c.rank], fmt.Errorf("%w by the caller's context: %w", errs.ErrAborted, ctxerr.Of(ctx)))
 		case v.expired > 0:
-			return c.abandon(d, c.awaitedBy(d), timedOutAfter(v.expired))
+			return c.timeOut(d, v.waited, timedOutAfter(v.expired))
 		}
 
 		c.receiver.Store(int64(c.awaitedBy(d)) + 1)
@@ -148,15 +150,24 @@ func (c *closer) isOwnDeparture(failure error) bool {
 	return errors.Is(e, errs.ErrPeerLeft) || errors.Is(e, membership.ErrEvicted)
 }
 
+// timeOut is like abandon for a delivery that has waited in vain for the given time. It blames the straggler.
+func (c *closer) timeOut(d *delivery, waited time.Duration, cause error) error {
+	var late straggler
+	if peer := c.awaitedBy(d); peer >= 0 {
+		late = c.inquiry.findStraggler(c.ctx, c.newCall(peerCall, observe.Close, 0, peer), waited, urgentStatusTimeout)
+	}
+	return c.abandon(d, late.member, cause)
+}
+
 // abandon ends d because the time is up, and aborts the group, since the peers would wait for the rest of
-// the data. It returns nil if nothing is left to deliver.
-func (c *closer) abandon(d *delivery, culprit int, cause error) error {
+// the data. It returns nil if nothing is left to deliver. culprit may be nil.
+func (c *closer) abandon(d *delivery, culprit *membership.Member, cause error) error {
 	if delivered := d.stop(); delivered {
 		return nil
 	}
 
 	// Return e itself, because the copy in the store does not wrap the context's error.
-	e := c.rankError(culprit, "", fmt.Errorf("close %w: %s", cause, c.undelivered(d)))
+	e := c.blameStraggler(straggler{member: culprit, reason: c.undelivered(d)}, "", fmt.Errorf("close %w", cause))
 	c.Publish(e)
 	return e
 }

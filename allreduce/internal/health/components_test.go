@@ -80,15 +80,6 @@ func TestWatchdogRestartsTheClockOfAnActivePeer(t *testing.T) {
 	assert.Equal(t, []stall{{Wait{ID: 2}, verdict{waited: time.Second}}}, stalls)
 }
 
-func TestInquiryPrefersAnUnresponsiveRank(t *testing.T) {
-	q := &inquiry{blamer: newTestBlamer()}
-	statuses := map[int]status{0: {Running: 5, Waiting: 1}, 1: {Begun: 4}}
-	assert.Equal(t, 2, q.pickStraggler(5, statuses).rank)
-
-	statuses[2] = statuses[0]
-	assert.Equal(t, 1, q.pickStraggler(5, statuses).rank)
-}
-
 func TestAnySourceNeedsOnlyTheLastSender(t *testing.T) {
 	w := &watchdog{blamer: newTestBlamer()}
 	_, ok := w.neededPeer(&membership.State{}, -1)

@@ -53,15 +53,6 @@ func (e *remoteError) Is(target error) bool {
 	return e.unsupported && target == transport.ErrNotSupported
 }
 
-// An indirectTimeout is the timeout of a collective whose straggler is itself waiting for another process.
-type indirectTimeout struct {
-	err     error
-	awaited int // the launch rank of that process
-}
-
-func (e *indirectTimeout) Error() string { return e.err.Error() }
-func (e *indirectTimeout) Unwrap() error { return e.err }
-
 // truncated returns an error of the same kind as err, with at most limit bytes of its text.
 func truncated(err error, limit int) error {
 	text := err.Error()
@@ -82,7 +73,10 @@ type encodedError struct {
 	Seq               uint64
 	Stage, Kind, Text string
 	Unsupported       bool `json:",omitempty"`
-	Awaited           *int `json:",omitempty"` // see indirectTimeout
+
+	// These fields identify a responsible process that is not in the group.
+	LaunchRank int    `json:",omitempty"`
+	Host       string `json:",omitempty"`
 }
 
 // encodeCause returns the form in which e is sent to the other ranks.
@@ -96,8 +90,9 @@ func encodeCause(e *errs.RankError) []byte {
 		Text:        e.Err.Error(),
 		Unsupported: errors.Is(e.Err, transport.ErrNotSupported),
 	}
-	if timeout, ok := errors.AsType[*indirectTimeout](e.Err); ok {
-		encoded.Awaited = &timeout.awaited
+	if e.Rank < 0 && e.Host != "" {
+		encoded.LaunchRank = e.LaunchRank
+		encoded.Host = e.Host
 	}
 
 	b, _ := json.Marshal(encoded) // cannot fail: strings and numbers only
@@ -113,11 +108,8 @@ func decodeCause(b []byte) *errs.RankError {
 		return &errs.RankError{Rank: -1, Err: &remoteError{text: text, kind: errs.ErrAborted}}
 	}
 
-	var err error = &remoteError{text: e.Text, kind: kindByName(e.Kind), unsupported: e.Unsupported}
-	if e.Awaited != nil {
-		err = &indirectTimeout{err: err, awaited: *e.Awaited}
-	}
-	return &errs.RankError{Rank: e.Rank, Op: e.Op, Seq: e.Seq, Stage: e.Stage, Err: err}
+	err := &remoteError{text: e.Text, kind: kindByName(e.Kind), unsupported: e.Unsupported}
+	return &errs.RankError{Rank: e.Rank, LaunchRank: e.LaunchRank, Host: e.Host, Op: e.Op, Seq: e.Seq, Stage: e.Stage, Err: err}
 }
 
 // kindName returns the name in errorKinds that stands for err.

@@ -5,6 +5,8 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"iter"
+	"sync"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
@@ -16,19 +18,20 @@ import (
 type board interface {
 	State() membership.State
 	Post(ctx context.Context, topic membership.Topic, last membership.Notice, text string) error
-	Ask(ctx context.Context, text string) map[int]string
+	Ask(ctx context.Context, to membership.Address, text string) iter.Seq[membership.Answers]
 	Reply(ctx context.Context, query membership.Notice, status string) error
 }
 
-// An inquiry diagnoses a collective that takes too long: a waiting rank posts a query, and every rank replies with
-// its status, even if its program is busy elsewhere. The replies show which rank is late. A rank whose calls differ
-// from those in the query aborts the group first. It is safe for concurrent use.
+// An inquiry diagnoses a call that takes too long: a waiting rank posts a query, and every rank of the group replies with
+// its status, even if its program is busy elsewhere. If the replies show that a late rank is waiting in another group,
+// the inquiry asks that group too. chain.go then finds the straggler. A rank whose collectives differ from those in
+// the query aborts the group before it replies. An inquiry is safe for concurrent use.
 type inquiry struct {
 	*blamer
-	ctx     context.Context // done when the group has stopped
-	board   board
-	related *Related
-	abort   func(*errs.RankError) error
+	ctx    context.Context // done when the group has stopped
+	board  board
+	status func() status
+	abort  func(*errs.RankError) error
 
 	reporting lifecycle.Mutex // serializes the queries for warnings and comparisons
 }
@@ -61,18 +64,21 @@ func (q *inquiry) abortOnTimeout(seq uint64, timeout time.Duration) {
 // timeoutError returns an error that wraps cause and names the rank that is delaying collective seq. The ranks have
 // the given time to respond.
 func (q *inquiry) timeoutError(seq uint64, cause error, patience time.Duration) *errs.RankError {
-	late := q.findStraggler(seq, patience)
-	err := fmt.Errorf("%w: %s", cause, late.reason)
-	if late.awaited != nil {
-		err = &indirectTimeout{err: err, awaited: *late.awaited}
-	}
+	late := q.findCollectiveStraggler(seq, patience)
 
 	// Without a straggler, what this rank was waiting for is the best clue.
 	stage := ""
-	if late.rank < 0 {
+	if late.member == nil {
 		stage = q.stage()
 	}
-	return q.rankError(late.rank, stage, err)
+	return q.blameStraggler(late, stage, cause)
+}
+
+// overdue returns an error that wraps cause and names the rank that is delaying the message of wait. The ranks have the
+// given time to respond.
+func (q *inquiry) overdue(ctx context.Context, wait Wait, cause error, patience time.Duration) *errs.RankError {
+	late := q.findStraggler(ctx, q.messageCall(wait), wait.Waited, patience)
+	return q.messageError(late, wait, cause)
 }
 
 // warnStraggler makes all ranks log the rank that is delaying collective seq.
@@ -80,14 +86,14 @@ func (q *inquiry) warnStraggler(seq uint64, waited time.Duration) {
 	// Read the notice before the query. If another rank posts a warning meanwhile, Post drops this one.
 	previous := q.board.State().Notices[membership.Warning]
 	name, _ := q.ops.Operation()
-	late := q.findStraggler(seq, statusTimeout)
+	late := q.findCollectiveStraggler(seq, statusTimeout)
 	if q.ops.Running() != seq || q.ctx.Err() != nil {
 		return
 	}
 
 	who := "the other ranks"
-	if late.rank >= 0 {
-		who = q.Describe(late.rank).String()
+	if late.member != nil {
+		who = q.describeMember(late.member).String()
 	}
 	text := fmt.Sprintf("%s #%d has been waiting for %s for %v: %s", name, seq, who, roundWait(waited), late.reason)
 
@@ -101,82 +107,113 @@ func (q *inquiry) warnStraggler(seq uint64, waited time.Duration) {
 	q.log.Warn(text)
 }
 
-// A straggler is the rank that is delaying a collective.
-type straggler struct {
-	rank    int    // -1 if there is none
-	reason  string // an explanation, even if rank is -1
-	awaited *int   // the launch rank for which it is waiting before it can enter the collective, or nil
+// findCollectiveStraggler is findStraggler for collective seq. The group is aborted instead if the ranks' collectives
+// do not match.
+func (q *inquiry) findCollectiveStraggler(seq uint64, patience time.Duration) straggler {
+	name, _ := q.ops.Operation()
+	waited, _ := q.ops.CollectiveAwaited()
+	return q.findStraggler(q.ctx, q.newCall(collectiveCall, name, seq), waited, patience)
 }
 
-// findStraggler queries all ranks and returns the one that is delaying collective seq. The group is aborted
-// instead if the ranks' calls do not match.
-func (q *inquiry) findStraggler(seq uint64, patience time.Duration) straggler {
+// findStraggler returns the process that is delaying c, which has been waiting for the given time. The ranks have the
+// time patience to respond, in all groups together.
+func (q *inquiry) findStraggler(ctx context.Context, c call, waited, patience time.Duration) straggler {
 	if len(q.members) == 1 {
-		return straggler{rank: -1, reason: "the group has no other ranks"}
+		return straggler{reason: "the group has no other ranks"}
 	}
 
-	statuses := q.ask(query{Straggler: true, History: q.history()}, patience)
-	if len(statuses) == 0 {
-		return straggler{rank: -1, reason: "no rank responded to a status query through the store"}
-	}
+	var asking sync.WaitGroup
+	defer asking.Wait()
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
 
-	// A rank that has closed the group does not respond, but its departure tells how far it has come.
-	for _, d := range q.board.State().Departures {
-		if _, responded := statuses[d.Rank]; !responded && d.Final() {
-			statuses[d.Rank] = status{Begun: d.Collectives, Waiting: -1}
+	start := time.Now()
+	s := survey{}
+	var askedEarly []*answers
+	updates := make(chan func())
+	for {
+		result := s.conclude(&c, waited)
+		if result.final {
+			return result.straggler
+		}
+
+		for _, address := range result.unasked {
+			group := &answers{statuses: map[int]*status{}, left: map[int]uint64{}}
+			s[address] = group
+			if time.Since(start) <= patience/2 {
+				askedEarly = append(askedEarly, group)
+			}
+			asking.Go(func() { q.collect(ctx, address, c.Kind == collectiveCall, group, updates) })
+		}
+
+		select {
+		case update := <-updates:
+			update()
+		case <-ctx.Done():
+			// A rank that has not replied is suspect only if it had time, and if the store has worked for the others.
+			for _, group := range askedEarly {
+				group.overdue = len(group.statuses) > 0
+			}
+			return s.conclude(&c, waited).straggler
 		}
 	}
-	return q.pickStraggler(seq, statuses)
 }
 
-// pickStraggler returns the rank that is most likely delaying collective seq, given the ranks' statuses.
-func (q *inquiry) pickStraggler(seq uint64, statuses map[int]status) straggler {
-	var unresponsive, notEntered, behind, waitingForGPU []int
-	for rank := range q.members {
-		s, responded := statuses[rank]
-		switch {
-		case !responded:
-			unresponsive = append(unresponsive, rank)
-		case s.Running == 0 && s.Begun < seq:
-			notEntered = append(notEntered, rank)
-		case s.Running != 0 && s.Running < seq:
-			behind = append(behind, rank)
-		case s.Running == seq && s.Waiting == rank:
-			waitingForGPU = append(waitingForGPU, rank)
-		}
+// collect asks the group at address until ctx is done. Only the receiver of updates may access group, so collect sends
+// it a function that adds the answers. forCollective is the value of query.Straggler for the group of q.
+func (q *inquiry) collect(ctx context.Context, address membership.Address, forCollective bool, group *answers, updates chan<- func()) {
+	var asked query
+	if address == q.address {
+		asked = query{Straggler: forCollective, History: q.history()}
 	}
 
-	// The classes are in order of suspicion, because a rank in one may be holding up those in the next.
-	switch {
-	case len(unresponsive) > 0:
-		reason := fmt.Sprintf("no response from %s (stopped, overloaded or unreachable)", q.Phrase(unresponsive))
-		return straggler{rank: unresponsive[0], reason: reason}
-
-	case len(notEntered) > 0:
-		s := statuses[notEntered[0]]
-		reason := fmt.Sprintf("not entered by %s; its last collective was #%d", q.Phrase(notEntered), s.Begun)
-		if s.Blocked != "" {
-			reason += ", and its " + s.Blocked
+	for arrived := range q.board.Ask(ctx, address, asked.String()) {
+		select {
+		case updates <- func() { group.add(arrived) }:
+		case <-ctx.Done():
+			return
 		}
-		return straggler{rank: notEntered[0], reason: reason, awaited: s.Awaited}
-
-	case len(behind) > 0:
-		s := statuses[behind[0]]
-		reason := fmt.Sprintf("still in %s #%d on %s", s.Op, s.Running, q.Phrase(behind))
-		if s.Waiting >= 0 {
-			reason += fmt.Sprintf(", waiting for rank %d", q.LaunchRank(s.Waiting))
-		}
-		return straggler{rank: behind[0], reason: reason}
-
-	case len(waitingForGPU) > 0:
-		reason := fmt.Sprintf("Request.WaitEvent has not completed on %s", q.Phrase(waitingForGPU))
-		return straggler{rank: waitingForGPU[0], reason: reason}
 	}
-	return straggler{rank: -1, reason: "all ranks have entered it and are responsive; the network or a host is slow"}
 }
 
-// compareCalls makes the other ranks abort the group if their latest calls differ from this rank's.
-func (q *inquiry) compareCalls() { q.ask(query{History: q.history()}, statusTimeout) }
+// add adds the answers that have arrived. It ignores malformed ones.
+func (a *answers) add(arrived membership.Answers) {
+	if arrived.Replaced {
+		a.replaced = true
+		return
+	}
+
+	a.members = arrived.Members
+	for _, d := range arrived.Left {
+		a.left[d.Rank] = d.Collectives
+	}
+	for rank, reply := range arrived.Replies {
+		s := new(status)
+		if err := json.Unmarshal([]byte(reply), s); err == nil {
+			a.statuses[rank] = s
+		}
+	}
+}
+
+// compareCalls makes the other ranks abort the group if their latest calls differ from this rank's. It returns when
+// all have replied, or statusTimeout has passed.
+//
+// If another rank asks at the same moment, only one of their histories is posted. A rank that stays stalled posts its own
+// later; see collectiveClock.sawQuery.
+func (q *inquiry) compareCalls() {
+	ctx, cancel := context.WithTimeout(q.ctx, statusTimeout)
+	defer cancel()
+
+	replied := map[int]bool{}
+	for arrived := range q.board.Ask(ctx, q.address, query{History: q.history()}.String()) {
+		for rank := range arrived.Replies {
+			replied[rank] = true
+		}
+		if len(replied) == len(q.members) {
+			return
+		}
+	}
+}
 
 const (
 	// statusTimeout is how long ranks have to respond to a status query.
@@ -187,7 +224,7 @@ const (
 
 // A query asks all ranks for their status.
 type query struct {
-	Straggler bool    `json:",omitempty"` // it leads to a warning or an error, and does not only compare the calls
+	Straggler bool    `json:",omitempty"` // it leads to a warning or an error about a collective of the group
 	History   history // of the rank that asks
 }
 
@@ -198,53 +235,25 @@ func parseQuery(text string) *query {
 	return asked
 }
 
-// A status is a rank's response to a query.
-type status struct {
-	Running uint64 // sequence number of the running collective, or 0
-	Begun   uint64 // number of collectives started
-	Op      string // name of the running collective or point-to-point operation
-	Waiting int    // the rank that it is waiting for, or -1
-	Blocked string // describes a wait in any group of the process, or is ""
-	Awaited *int   // the launch rank that Blocked names, or nil
-}
-
-// ask returns the statuses of the ranks that respond in time. If another rank asks at the same moment, only one
-// of their histories is posted. A rank that stays stalled posts its own later; see collectiveClock.sawQuery.
-func (q *inquiry) ask(asked query, patience time.Duration) map[int]status {
-	ctx, cancel := context.WithTimeout(q.ctx, patience)
-	defer cancel()
+// String returns the text of the notice.
+func (asked query) String() string {
 	text, _ := json.Marshal(asked) // cannot fail: numbers and bytes only
-	replies := q.board.Ask(ctx, string(text))
-
-	statuses := map[int]status{}
-	for rank, reply := range replies {
-		var s status
-		if err := json.Unmarshal([]byte(reply), &s); err == nil {
-			statuses[rank] = s
-		}
-	}
-	return statuses
+	return string(text)
 }
 
 // reply answers the query of any rank, including this one, that the given notice holds.
-func (q *inquiry) reply(notice membership.Notice, asked *query) {
+func (q *inquiry) reply(ctx context.Context, notice membership.Notice, asked *query) {
 	// This comes first, so that the rank that asks does not report a timeout instead.
-	state := q.board.State()
-	if err := cmp.Or(q.findMismatch(&asked.History), q.findMismatchWithClosed(&state)); err != nil {
-		q.abort(q.Attribute(err))
-		return
+	if isRunning := q.ctx.Err() == nil; isRunning {
+		state := q.board.State()
+		if err := cmp.Or(q.findMismatch(&asked.History), q.findMismatchWithClosed(&state)); err != nil {
+			q.abort(q.Attribute(err))
+			return
+		}
 	}
 
-	s := status{Running: q.ops.Running(), Begun: q.ops.Begun(), Waiting: q.ops.WaitingFor()}
-	s.Op, _ = q.ops.Operation()
-	if blocked, op, peer := q.related.blockedGroup(q.blamer); blocked != nil {
-		awaited := blocked.LaunchRank(peer)
-		s.Awaited = &awaited
-		s.Blocked = fmt.Sprintf("%s%s is waiting for rank %d", op, blocked.inGroup(), awaited)
-	}
-
-	text, _ := json.Marshal(s)                     // cannot fail: strings and numbers only
-	_ = q.board.Reply(q.ctx, notice, string(text)) // the querying rank reports a missing reply
+	text, _ := json.Marshal(q.status())          // cannot fail: strings and numbers only
+	_ = q.board.Reply(ctx, notice, string(text)) // the querying rank reports a missing reply
 }
 
 // roundWait rounds the duration in a warning to seconds, or to milliseconds if it is shorter than one.

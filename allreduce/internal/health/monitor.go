@@ -9,7 +9,7 @@
 //	peers     turns the states of the awaited ranks into errors
 //	relay     passes the first failure on, so that the peers do not depend on the store to learn of it
 //	watchdog  has the clocks of the waiting operations
-//	inquiry   asks the other ranks why a collective is slow
+//	inquiry   asks the other ranks why a call is slow, and finds the straggler
 //	closer    delivers the data of a closing rank and compares its calls
 package health
 
@@ -45,9 +45,9 @@ type Config struct {
 	// see [Related.Numbers].
 	Name   string
 	Number int
-	// OnTimeout, if not nil, receives the launch rank for which this process was waiting when a timeout aborted
-	// the group. It is called before the operations return.
-	OnTimeout func(awaited int)
+	// OnTimeout, if not nil, receives the launch rank of the straggler when a timeout has aborted the group, unless that
+	// is this process. It is called before the operations return.
+	OnTimeout func(straggler int)
 	// Related is shared by the groups that derive from one call of Join. It may be nil.
 	Related *Related
 }
@@ -75,8 +75,8 @@ type DataPlane interface {
 //	                     +---------+   replaced: the store has the next generation
 //	                                   closed:   this rank called Close
 //
-// The goroutine follow runs from New, and the watchdog from Attach, until the monitor stops. Stopping is
-// final, and the first error stays the cause.
+// The watchdog runs from Attach until the monitor stops. Stopping is final, and the first error stays the cause. The
+// goroutine follow runs from New until Close, because a rank that waits in Shrink may still have to ask the others.
 //
 // All ranks should stop with the same error. A rank therefore does not use its own error at once, but
 // sends it through the store, where the first one wins:
@@ -104,9 +104,12 @@ type Monitor struct {
 	gen       *membership.Generation
 	plane     atomic.Pointer[DataPlane] // nil while connecting
 	tasks     sync.WaitGroup            // the goroutines that Close waits for
-	timeout   sync.Once                 // see Config.OnTimeout
+	stopping  sync.Once                 // see setError
 	expiring  atomic.Bool               // Expire has been called
 	onRelated atomic.Pointer[func()]    // see OnRelatedAbort
+
+	lifetime context.Context // canceled by Close
+	finish   context.CancelFunc
 }
 
 // New starts monitoring gen. The caller must call Close.
@@ -116,6 +119,7 @@ func New(gen *membership.Generation, cfg Config) *Monitor {
 	}
 	m := &Monitor{cfg: cfg, gen: gen}
 	m.init()
+	m.lifetime, m.finish = context.WithCancel(context.Background())
 	m.blamer = &blamer{roster: newRoster(gen, &cfg), ops: &m.Ops, peerTimeout: cfg.PeerTimeout}
 	m.peers = peers{blame: m.blamer, detector: gen}
 
@@ -126,12 +130,12 @@ func New(gen *membership.Generation, cfg Config) *Monitor {
 		blamer:    m.blamer,
 		ctx:       m.ctx,
 		board:     gen,
-		related:   cfg.Related,
+		status:    m.status,
 		abort:     m.Publish,
 		reporting: lifecycle.NewMutex(),
 	}
-	m.watchdog = watchdog{blamer: m.blamer, cfg: &m.cfg, latch: &m.latch, peers: &m.peers, abort: m.Publish, reportSlow: m.inquiry.reportSlow}
-	m.closer = closer{blamer: m.blamer, latch: &m.latch, aborter: m, cfg: &m.cfg, gen: gen, peers: &m.peers}
+	m.watchdog = watchdog{blamer: m.blamer, cfg: &m.cfg, latch: &m.latch, peers: &m.peers, abort: m.Publish, inquiry: &m.inquiry}
+	m.closer = closer{blamer: m.blamer, latch: &m.latch, aborter: m, cfg: &m.cfg, gen: gen, peers: &m.peers, inquiry: &m.inquiry}
 
 	cfg.Related.add(m)
 	m.tasks.Go(m.follow)
@@ -181,31 +185,40 @@ func (m *Monitor) ClosingFor() int { return int(m.closer.receiver.Load()) - 1 }
 // Close stops the monitor. Unless there was an earlier error, Err then reports errs.ErrClosed.
 func (m *Monitor) Close() {
 	m.setError(errs.ErrClosed)
+	m.rememberFailed(m.messageCalls()...)
 	m.cfg.Related.remove(m)
+	m.finish()
 	m.relay.close()
 	m.tasks.Wait()
 }
 
-// follow reacts to the state of the generation until the first error.
+// follow reacts to the state of the generation until the first error, and answers queries until Close.
 func (m *Monitor) follow() {
 	var lastQuery, lastWarning membership.Notice
 	passed := 0 // the number of signals
-	for state := range m.gen.States(m.ctx) {
-		m.adopt(&state)
-		if m.stopped() {
+	for state := range m.gen.States(m.lifetime) {
+		if !m.stopped() {
+			m.adopt(&state)
+		}
+		if state.Replaced {
 			return
 		}
-		m.heedRelay()
-		m.heedPeers(&state)
-		m.passSignals(state.Signals[passed:])
-		passed = len(state.Signals)
 
 		if notice := state.Notices[membership.Query]; notice != lastQuery {
 			lastQuery = notice
 			asked := parseQuery(notice.Text)
 			m.watchdog.collective.sawQuery(asked)
-			m.tasks.Go(func() { m.inquiry.reply(notice, asked) }) // a slow store must not hold up this loop
+			m.tasks.Go(func() { m.inquiry.reply(m.lifetime, notice, asked) }) // a slow store must not hold up this loop
 		}
+		if m.stopped() {
+			continue
+		}
+
+		m.heedRelay()
+		m.heedPeers(&state)
+		m.passSignals(state.Signals[passed:])
+		passed = len(state.Signals)
+
 		if warning := state.Notices[membership.Warning]; warning != lastWarning {
 			lastWarning = warning
 			m.log.Warn(warning.Text)
@@ -271,8 +284,11 @@ func (m *Monitor) adopt(state *membership.State) {
 func (m *Monitor) setError(err error) error {
 	first := m.claim(m.withOperation(err))
 
-	// At this point, the operation still shows what it was waiting for.
-	m.timeout.Do(func() { m.reportTimeout(first) })
+	// At this point, the collective still shows what it was waiting for.
+	m.stopping.Do(func() {
+		m.rememberFailed(m.collectiveCalls()...)
+		m.reportTimeout(first)
+	})
 	m.release(func(err error) {
 		if plane := m.plane.Load(); plane != nil {
 			(*plane).Interrupt(err)
@@ -415,6 +431,35 @@ func (m *Monitor) Expire() error {
 	return m.Publish(m.inquiry.timeoutError(m.Ops.Begun(), ErrDeadline, urgentStatusTimeout))
 }
 
+// Overdue returns the error for a message whose deadline has passed. It wraps cause, and names the straggler as Expire
+// does, but does not abort the group. It returns early if ctx is done.
+func (m *Monitor) Overdue(ctx context.Context, wait Wait, cause error) *errs.RankError {
+	ctx, cancel := m.Bind(ctx)
+	defer cancel()
+	return m.inquiry.overdue(ctx, wait, cause, urgentStatusTimeout)
+}
+
+// Missed returns the error for the control operation op, which ranks have not called within the given time. It wraps
+// cause, and names the straggler. Missed also works in an aborted group.
+func (m *Monitor) Missed(op string, ranks []int, waited time.Duration, cause error) *errs.RankError {
+	c := m.newCall(peerCall, op, 0, ranks...)
+	late := m.inquiry.findStraggler(m.lifetime, c, waited, urgentStatusTimeout)
+	m.rememberFailed(m.newOwnCall(controlCall, op, 0))
+
+	if late.noAnswers { // the store has shown which ranks are missing, and nothing says that they are waiting
+		late.member = &m.members[ranks[0]]
+	}
+	if late.member != nil {
+		late.reason += "; to continue without a stuck rank, pass it to Shrink"
+	}
+	e := m.blameStraggler(late, "", cause)
+	m.reportTimeout(e)
+	return e
+}
+
+// Collectives returns the number of collectives that this process has begun in all related groups.
+func (m *Monitor) Collectives() uint64 { return m.cfg.Related.collectives() }
+
 // OnRelatedAbort sets the function that NotifyRelated of another group calls, until m is closed.
 func (m *Monitor) OnRelatedAbort(f func()) { m.onRelated.Store(&f) }
 
@@ -428,27 +473,14 @@ func (m *Monitor) NotifyRelated() {
 	}
 }
 
-// reportTimeout calls Config.OnTimeout if cause is a timeout, and this process is waiting for another. The
-// rank that cause names may be waiting too, so the launcher follows these reports to one that is not.
+// reportTimeout calls Config.OnTimeout if cause is a timeout that names another process.
 func (m *Monitor) reportTimeout(cause error) {
 	e, ok := errors.AsType[*errs.RankError](cause)
 	if !ok || !errors.Is(e, errs.ErrTimeout) || m.cfg.OnTimeout == nil {
 		return
 	}
 
-	waitsForStraggler := m.Ops.Running() != 0 && e.Rank >= 0 && e.Rank != m.gen.Self
-	if !waitsForStraggler {
-		if group, _, peer := m.cfg.Related.blockedGroup(m.blamer); group != nil {
-			m.cfg.OnTimeout(group.LaunchRank(peer))
-		}
-		return
+	if e.LaunchRank >= 0 && e.Rank != m.gen.Self {
+		m.cfg.OnTimeout(e.LaunchRank)
 	}
-
-	// Report the straggler, not the neighbor from which this rank expects data. If the straggler is itself
-	// waiting, report the process that it waits for: the launcher may kill it before it can do so.
-	awaited := e.LaunchRank
-	if timeout, ok := errors.AsType[*indirectTimeout](e.Err); ok {
-		awaited = timeout.awaited
-	}
-	m.cfg.OnTimeout(awaited)
 }

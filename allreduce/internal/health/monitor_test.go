@@ -19,7 +19,6 @@ import (
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
-	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
@@ -255,6 +254,7 @@ func TestWatchdogPoll(t *testing.T) {
 type stuckReceive struct{}
 
 func (stuckReceive) Waits() []Wait               { return []Wait{{Peer: -1}} }
+func (stuckReceive) Awaited() []Wait             { return []Wait{{Peer: -1}} }
 func (stuckReceive) HandleSignal(int, bool)      {}
 func (stuckReceive) GiveUp(int, *errs.RankError) {}
 func (stuckReceive) Wanted() map[int]uint64      { return map[int]uint64{-1: 0} }
@@ -288,7 +288,7 @@ func TestWatchFindsFrozenPeerWithoutStore(t *testing.T) {
 	})
 }
 
-// The launcher follows the reports of timeouts to a process that is not waiting, and a wait for work must not count.
+// Every rank but the straggler itself tells the launcher who has made it time out.
 func TestDeadlineIsReportedToLauncher(t *testing.T) {
 	withJob(t, func(t *testing.T, j *testJob) {
 		reports := make(chan int, len(j.monitors))
@@ -297,7 +297,6 @@ func TestDeadlineIsReportedToLauncher(t *testing.T) {
 		}
 		beginCollective(j.monitors[0], wire.Fingerprint{})
 		beginCollective(j.monitors[1], wire.Fingerprint{})
-		j.monitors[2].Ops.AwaitMessage(record.WithIdle(t.Context()), 0, 1)
 
 		require.ErrorIs(t, j.monitors[0].Expire(), errs.ErrTimeout)
 		synctest.Wait()

@@ -19,6 +19,7 @@ type detector interface {
 	State() membership.State
 	States(ctx context.Context) iter.Seq[membership.State]
 	Check(awaited ...int)
+	Excluded() []int
 	Resolve(ctx context.Context, rank int) membership.State
 	AwaitStore(ctx context.Context, done func(*membership.State) bool) membership.State
 }

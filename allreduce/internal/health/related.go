@@ -11,12 +11,14 @@ type Related struct {
 	mu       sync.Mutex
 	monitors []*Monitor
 	closed   uint64 // the collectives of the monitors that have been removed
+	failed   []call // since the latest group has formed; see Monitor.rememberFailed
 }
 
 func (r *Related) add(m *Monitor) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.monitors = append(r.monitors, m)
+	r.failed = nil
 }
 
 // remove removes m, unless that has been done.
@@ -59,23 +61,18 @@ func (r *Related) open() []*Monitor {
 	return slices.Clone(r.monitors)
 }
 
-// blockedGroup returns a group of this process in which an operation is waiting for another rank, with the
-// name of the operation and that rank. It prefers own, and returns nil if there is no such group. A wait for work
-// does not count, because it explains no delay.
-func (r *Related) blockedGroup(own *blamer) (group *blamer, op string, peer int) {
-	groups := []*blamer{own}
-	for _, m := range r.open() {
-		groups = append(groups, m.blamer)
-	}
+// addFailed adds calls to r.failed, and keeps only the latest maxCalls.
+func (r *Related) addFailed(calls []call) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 
-	for _, group := range groups {
-		op, _ := group.ops.Operation()
-		if op == "" || group.ops.OperationIdles() {
-			continue
-		}
-		if peer := group.ops.WaitingFor(); peer >= 0 && peer != group.rank {
-			return group, op, peer
-		}
-	}
-	return nil, "", -1
+	r.failed = slices.Concat(calls, r.failed)
+	r.failed = r.failed[:min(len(r.failed), maxCalls)]
+}
+
+// failedCalls returns r.failed, the latest first. The caller must not modify the result.
+func (r *Related) failedCalls() []call {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.failed
 }

@@ -16,6 +16,7 @@ import (
 // A roster names the ranks and the calls of a group. The components of a group work with its own ranks, but
 // messages show launch ranks. It is immutable.
 type roster struct {
+	address  membership.Address
 	members  []membership.Member
 	rank     int // of this process
 	name     string
@@ -24,7 +25,7 @@ type roster struct {
 }
 
 func newRoster(gen *membership.Generation, cfg *Config) *roster {
-	r := &roster{members: gen.Members, rank: gen.Self, name: cfg.Name, subgroup: gen.IsSubgroup()}
+	r := &roster{address: gen.Address(), members: gen.Members, rank: gen.Self, name: cfg.Name, subgroup: gen.IsSubgroup()}
 	r.log = cfg.Logger.With(r.Process(gen.Self).LogArgs()...)
 	return r
 }
@@ -40,6 +41,19 @@ func (r *roster) Describe(rank int) ranklist.Process {
 	p := r.Process(rank)
 	p.Host = r.members[rank].Label()
 	return p
+}
+
+// rankOf returns the rank of m in the group, or -1 if its process is not a member.
+func (r *roster) rankOf(m *membership.Member) int {
+	return slices.IndexFunc(r.members, func(other membership.Member) bool { return other.ID == m.ID })
+}
+
+// describeMember is like Describe for a process that need not be in the group.
+func (r *roster) describeMember(m *membership.Member) ranklist.Process {
+	if rank := r.rankOf(m); rank >= 0 {
+		return r.Describe(rank)
+	}
+	return ranklist.Process{LaunchRank: m.LaunchRank, Host: m.Label()}
 }
 
 // LaunchRank returns the launch rank of a rank of the group. It returns any other number unchanged, since
@@ -116,7 +130,8 @@ type translatedError struct {
 func (e *translatedError) Error() string { return e.text }
 func (e *translatedError) Unwrap() error { return e.err }
 
-// Identify sets the fields of e that follow from e.Rank, and returns e.
+// Identify sets the fields of e that follow from e.Rank, and returns e. If e names a process outside of the group, it
+// keeps the launch rank and the host of that process.
 func (r *roster) Identify(e *errs.RankError) *errs.RankError {
 	if r.isMember(e.Rank) {
 		p := r.Describe(e.Rank)
@@ -126,7 +141,9 @@ func (r *roster) Identify(e *errs.RankError) *errs.RankError {
 		return e
 	}
 
-	e.LaunchRank = -1
+	if e.Host == "" {
+		e.LaunchRank = -1
+	}
 	if r.subgroup {
 		e.Group = r.name
 	}

@@ -3,12 +3,14 @@ package health
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -20,12 +22,24 @@ type Wait struct {
 	Peer int    // -1 for any source
 	// Activity changes whenever data moves between this rank and Peer.
 	Activity uint64
+
+	Waited   time.Duration // set only for Monitor.Overdue
+	Underway bool          // Peer has made the matching call, and only the data is missing
+	Idle     bool          // it has a context from record.WithIdle
+
+	// Collectives is the result of Monitor.Collectives when the wait began. If the program polls for the message, the
+	// wait began with the first poll, and Ended is the end of the latest one. Ended is 0 while a caller waits.
+	Collectives uint64
+	Ended       observe.Time
 }
 
 // A MessageEngine is what the monitor needs of the point-to-point engine while the group is in use.
 type MessageEngine interface {
 	// Waits returns the current waits, except those with a context from record.WithIdle.
 	Waits() []Wait
+	// Awaited returns each message that a caller waits for, or did until the group was aborted. It also returns the
+	// latest receive from each source that has ended without a message, unless a message has arrived since.
+	Awaited() []Wait
 	// Wanted returns the Wait.Activity of each peer, or of -1 for any source, that a caller waits for or has polled
 	// since the previous call.
 	Wanted() map[int]uint64
@@ -43,7 +57,7 @@ type watchdog struct {
 	latch      *latch
 	peers      *peers
 	abort      func(*errs.RankError) error
-	reportSlow func(seq uint64, v verdict)
+	inquiry    *inquiry
 	engine     atomic.Pointer[MessageEngine]
 	collective collectiveClock
 
@@ -119,6 +133,10 @@ func (w *watchdog) pollCollective(elapsed time.Duration) {
 		w.abort(e)
 		return
 	}
+	if excluded := w.peers.detector.Excluded(); len(excluded) > 0 {
+		w.abort(w.Blame(excluded[0], errExcluded))
+		return
+	}
 	w.peers.need(membership.AnyRank, v.waited)
 	if w.ops.Idles(seq) { // see pollIdle; the ranks still compare their calls, ever more rarely
 		v = verdict{compare: v.compare}
@@ -128,10 +146,10 @@ func (w *watchdog) pollCollective(elapsed time.Duration) {
 
 	switch {
 	case v.expired > 0:
-		w.reportSlow(seq, v)
+		w.inquiry.reportSlow(seq, v)
 	case v.warn || v.compare:
 		// A query can take statusTimeout, and polling must continue meanwhile.
-		w.reports.Go(func() { w.reportSlow(seq, v) })
+		w.reports.Go(func() { w.inquiry.reportSlow(seq, v) })
 	}
 }
 
@@ -208,13 +226,26 @@ func (w *watchdog) pollMessages(engine MessageEngine, elapsed time.Duration) {
 
 		// Leave the timeout to a running collective that has one, whose error can name the straggler among all ranks.
 		if seq := w.ops.Running(); s.expired > 0 && (seq == 0 || w.ops.Idles(seq)) {
-			w.abort(w.Overdue(s.Wait, timedOutAfter(s.expired)))
+			w.abortOnTimeout(engine, s)
 			return
 		}
 	}
 }
 
-// pollPeers has the detector look after the quiet peers that engine wants, and gives up those that are in Shrink.
+// abortOnTimeout aborts the group because s has exceeded Config.OpTimeout.
+func (w *watchdog) abortOnTimeout(engine MessageEngine, s stall) {
+	s.Waited = s.waited
+	e := w.inquiry.overdue(w.latch.ctx, s.Wait, timedOutAfter(s.expired), statusTimeout)
+
+	// The message may have arrived during the query.
+	isUnchanged := func(wait Wait) bool { return wait.ID == s.ID && wait.Activity == s.Activity }
+	if slices.ContainsFunc(engine.Waits(), isUnchanged) {
+		w.abort(e)
+	}
+}
+
+// pollPeers has the detector look after the quiet peers that engine wants, and gives up those that are in Shrink
+// or are being excluded by it.
 func (w *watchdog) pollPeers(engine MessageEngine, elapsed time.Duration) {
 	var awaited []int
 	for peer, activity := range engine.Wanted() {
@@ -229,6 +260,7 @@ func (w *watchdog) pollPeers(engine MessageEngine, elapsed time.Duration) {
 	}
 
 	state := w.peers.detector.State()
+	excluded := w.peers.detector.Excluded()
 	var longest time.Duration
 	for _, peer := range awaited {
 		c := w.wanted[peer]
@@ -238,9 +270,9 @@ func (w *watchdog) pollPeers(engine MessageEngine, elapsed time.Duration) {
 			w.peers.need(rank, c.quiet)
 		}
 
-		if rank := w.shrinkingPeer(&state, peer); rank >= 0 {
+		if rank, cause := w.unavailablePeer(&state, excluded, peer); cause != nil {
 			if c.shrinking >= membership.CappedTimeout(w.peerTimeout)/20 { // for its last messages to arrive
-				engine.GiveUp(peer, w.rankError(rank, w.waitingStage(peer), errShrinking))
+				engine.GiveUp(peer, w.rankError(rank, w.waitingStage(peer), cause))
 			}
 			c.shrinking += elapsed
 		}
@@ -268,28 +300,36 @@ func (w *watchdog) neededPeer(state *membership.State, peer int) (needed int, ok
 	return needed, true
 }
 
-// shrinkingPeer returns a rank whose call of Shrink leaves a wait for peer without a partner, or -1. Other ranks
-// may well have messages to exchange before they follow it.
-func (w *watchdog) shrinkingPeer(state *membership.State, peer int) int {
-	if peer >= 0 {
-		if state.Peer(peer) == membership.Shrinking {
-			return peer
+// unavailablePeer returns a rank and a cause if Shrink leaves a wait for peer without a partner, and otherwise a nil cause.
+// Other ranks may well have messages to exchange before they call Shrink too.
+func (w *watchdog) unavailablePeer(state *membership.State, excluded []int, peer int) (unavailable int, cause error) {
+	causeFor := func(rank int) error {
+		switch {
+		case state.Peer(rank) == membership.Shrinking:
+			return errShrinking
+		case slices.Contains(excluded, rank):
+			return errExcluded
 		}
-		return -1
+		return nil
+	}
+	if peer >= 0 {
+		return peer, causeFor(peer)
 	}
 
-	shrinking := -1
 	for rank := range w.members {
-		switch s := state.Peer(rank); {
-		case rank == w.rank:
-		case s == membership.Shrinking:
-			shrinking = rank
-		case s != membership.Left:
-			return -1
+		if rank == w.rank || state.Peer(rank) == membership.Left {
+			continue
+		}
+		unavailable = rank
+		cause = causeFor(rank)
+		if maySend := cause == nil; maySend {
+			break
 		}
 	}
-	return shrinking
+	return unavailable, cause
 }
+
+const stallReason = "the peer has not called the matching Send or Recv, or is waiting for another rank"
 
 func (w *watchdog) warnOfWait(state *membership.State, wait Wait, waited time.Duration) {
 	peer := "any rank"

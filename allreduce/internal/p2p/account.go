@@ -25,6 +25,7 @@ func (t *Transfer) openAccount(now observe.Time) {
 		return
 	}
 
+	t.collectives = t.e.cfg.Health.Collectives()
 	t.call.Init(t.e.cfg.Log)
 	t.beginStall(now)
 }

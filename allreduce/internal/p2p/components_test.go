@@ -203,7 +203,7 @@ type fakeHealth struct {
 
 func (fakeHealth) Err() error { return nil }
 
-func (fakeHealth) Overdue(_ health.Wait, cause error) *errs.RankError {
+func (fakeHealth) Overdue(_ context.Context, _ health.Wait, cause error) *errs.RankError {
 	return &errs.RankError{Err: cause}
 }
 
@@ -219,7 +219,8 @@ func TestLimitOfBatchWaitsForDebugger(t *testing.T) {
 		failed := make(chan time.Time, 1)
 		e.ops.wake = func() { failed <- time.Now() }
 
-		batch := &Transfer{e: e, total: 2}
+		batch := &Transfer{e: e, total: 2, operation: new(lifecycle.Operation)}
+		e.Begin(t.Context(), batch.operation, batch, lifecycle.Resources{})
 		batch.attach(&op{Message: Message{Kind: Recv}})
 		batch.limitRest()
 		defer batch.stopLimit()

@@ -52,8 +52,8 @@
 // # Reading order
 //
 // op.go and packet.go define what the other files work on, and list.go and channel.go the queues that hold it.
-// engine.go, transfer.go and shutdown.go have the entry points, and account.go records their waits. They use these
-// components, from the top down:
+// engine.go, transfer.go and shutdown.go have the entry points, account.go records their waits, and overdue.go
+// handles their deadlines. They use these components, from the top down:
 //
 //	fastPath    transfers an eager message without the queues and the poller (immediate.go)
 //	poller      decides which goroutine makes progress, and how it waits

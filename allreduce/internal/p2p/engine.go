@@ -45,10 +45,14 @@ type Health interface {
 	AwaitClosing(ctx context.Context, rank int)
 	Absence(ctx context.Context, rank int) error
 
+	// The straggler.
+	Collectives() uint64
+	Overdue(ctx context.Context, wait health.Wait, cause error) *errs.RankError
+
 	// The wording of errors.
 	LaunchRank(rank int) int
 	PeerLeft(rank int) *errs.RankError
-	Overdue(wait health.Wait, cause error) *errs.RankError
+	Unanswered(wait health.Wait, cause error) *errs.RankError
 	CheckFingerprint(peer int, own, received []byte) error
 }
 
@@ -97,6 +101,8 @@ type Engine struct {
 	fast       fastPath
 
 	freeBlocking freeList[blockingTransfer]
+	abortedWaits []health.Wait // see noteAbort
+	lastInquiry  observe.Time  // on behalf of a receive; see expireReceives
 }
 
 // New returns an Engine, which acquires no resources before its first transfer.
@@ -126,6 +132,7 @@ func New(cfg Config) *Engine {
 		farewells:  &e.farewells,
 		connector:  &e.connector,
 		dispatcher: &e.dispatcher,
+		onAbort:    e.noteAbort,
 	}
 	e.fast = fastPath{cfg: &e.cfg, tracker: &e.Tracker, ops: &e.ops, peers: &e.peers, connector: &e.connector, dispatcher: &e.dispatcher}
 
@@ -434,12 +441,7 @@ func (e *Engine) Waits() (waits []health.Wait) {
 			continue
 		}
 
-		wait := health.Wait{ID: o.id, Name: o.Name(), Seq: o.number, Peer: -1, Activity: e.peers.activity}
-		if o.peer != nil {
-			wait.Peer = o.peer.rank
-			wait.Activity = o.peer.activity
-		}
-		waits = append(waits, wait)
+		waits = append(waits, e.describeWait(o))
 	}
 	return waits
 }

@@ -272,6 +272,7 @@ func (f *fastPath) tryRecv(p *peer, m *Message) bool {
 	}
 
 	h := &pl.header
+	p.inbox.noteMatch(h.tag)
 	p.arrived++
 	p.credit.used += uint32(h.charge())
 	p.credit.matched += uint32(h.charge())

@@ -108,6 +108,7 @@ func (d *dispatcher) assign(o *op, s Status, number uint64) {
 	o.Tag = s.Tag
 	o.number = number
 	o.size = s.Bytes
+	o.peer.inbox.noteMatch(s.Tag)
 
 	t := o.transfer
 	t.unmatched--

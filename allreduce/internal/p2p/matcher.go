@@ -22,6 +22,7 @@ type inbox struct {
 
 	wanted  bool            // see Engine.Wanted
 	givenUp *errs.RankError // see Engine.GiveUp
+	missed  miss
 }
 
 // inbox returns the inbox of source, which may be Any.

@@ -35,6 +35,7 @@ type poller struct {
 	farewells  *farewells
 	connector  *connector
 	dispatcher *dispatcher
+	onAbort    func() // called before an abort ends the transfers
 
 	polling bool // there is a poller
 	blocked bool // the poller has released the lock but owns the transports
@@ -134,7 +135,7 @@ func (p *poller) leaveWait(t *Transfer) {
 // reportPeer tells the log which rank and message the incomplete transfer t is waiting for.
 func (p *poller) reportPeer(t *Transfer) {
 	o := t.ops.head()
-	p.cfg.Log.AwaitMessage(t.operation.Context(), o.peerRank(), o.number)
+	p.cfg.Log.AwaitMessage(o.peerRank(), o.number)
 }
 
 // sleep waits until t has completed, the poller has quit or ctx is done. It may return early.
@@ -379,6 +380,7 @@ func (p *poller) fail(ctx context.Context) {
 	err = p.cfg.Health.Fail(ctx, err)
 	p.tracker.Lock()
 	p.blocked = false
+	p.onAbort()
 
 	// A closing rank may still be flushing its collectives, and must announce its departure before it
 	// disconnects. Leave that to it, unless a caller needs its buffers back.

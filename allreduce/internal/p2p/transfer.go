@@ -1,7 +1,6 @@
 package p2p
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -36,9 +35,12 @@ type Transfer struct {
 	watch record.Watch // begun once Done has been called
 	ended observe.Time // of the last op, or 0
 
-	stopLimit context.CancelFunc // see limitRest
-	status    Status
-	err       error
+	collectives uint64 // the result of Health.Collectives when t last became awaited
+
+	stopLimit   context.CancelFunc // see limitRest
+	stopInquiry context.CancelFunc // see inquire
+	status      Status
+	err         error
 }
 
 // Await waits until t has completed or ctx is done, and reports whether t has completed.
@@ -47,7 +49,13 @@ func (t *Transfer) Await(ctx context.Context) bool {
 	defer t.e.Unlock()
 
 	t.e.poller.calls++
-	return t.e.poller.await(ctx, t)
+	completed := t.e.poller.await(ctx, t)
+	if !completed {
+		if o := t.oldestWait(); o.isUnmatched() { // the caller may be polling
+			t.e.noteMiss(o)
+		}
+	}
+	return completed
 }
 
 // Done returns a channel that is closed when t has completed. From now on, t counts as awaited.
@@ -84,15 +92,18 @@ func (t *Transfer) Cancel() bool {
 //	any send                    the group is aborted
 //	matched receives only       it completes as usual
 //	receives of both kinds      the unmatched ones are withdrawn; after a deadline, see limitRest
+//
+// After a deadline, t may first go on for as long as it takes to find the straggler; see overdue.go.
 func (t *Transfer) Expire(err error) {
 	timedOut := errors.Is(err, context.DeadlineExceeded)
 	switch {
+	case t.stopInquiry != nil: // the deadline has been reported before
 	case t.canWithdraw() && timedOut:
-		t.withdrawUnmatched(t.overdue(errWithdrawnAtDeadline))
+		t.expireReceives()
 	case t.canWithdraw():
 		t.withdrawUnmatched(withdrawnBy(t.operation.Context()))
 	case t.sends && timedOut:
-		t.e.ops.setError(t.overdue(health.ErrDeadline))
+		t.abortWithStraggler(health.ErrDeadline)
 	case t.sends:
 		t.e.ops.setError(err)
 	case t.unmatched == 0 || t.e.ops.err != nil: // t ends by itself
@@ -101,19 +112,6 @@ func (t *Transfer) Expire(err error) {
 	case t.stopLimit == nil:
 		t.limitRest()
 	}
-}
-
-var errWithdrawnAtDeadline = fmt.Errorf("%w: %w", errs.ErrWithdrawn, health.ErrDeadline)
-
-// overdue returns an error that wraps cause, and names the peer of the oldest message of t that is not yet
-// underway, or else of the oldest. t is incomplete.
-func (t *Transfer) overdue(cause error) error {
-	o := t.ops.head()
-	for o != nil && o.underway {
-		o = t.after(o)
-	}
-	o = cmp.Or(o, t.ops.head())
-	return t.e.cfg.Health.Overdue(health.Wait{Name: o.Name(), Seq: o.number, Peer: o.peerRank()}, cause)
 }
 
 // OutlastsContext reports whether t would continue after the end of its context; see Expire.
@@ -136,7 +134,7 @@ func (t *Transfer) limitRest() {
 		}
 		cause := fmt.Errorf("%w: %d of %d receives of a batch have not matched %v after its deadline (RINGO_PEER_TIMEOUT; "+
 			"to poll a batch, start it and pass the deadline to Wait)", errs.ErrTimeout, t.unmatched, t.total, e.cfg.PeerTimeout)
-		e.ops.setError(t.overdue(cause))
+		t.abortWithStraggler(cause)
 	}
 
 	limit, _ := runclock.WithLimit(pending, e.cfg.PeerTimeout, nil, e.cfg.Held) // stop releases it
@@ -185,6 +183,7 @@ func (t *Transfer) failOrphan(o *op, err error) {
 
 // withdrawOp ends o, an unmatched receive or probe of t, with err. No peer knows of it.
 func (t *Transfer) withdrawOp(o *op, err error) {
+	t.e.noteMiss(o)
 	t.e.matcher.remove(o)
 	t.unmatched--
 	o.detach(err)
@@ -232,6 +231,9 @@ func (t *Transfer) finish(err error) {
 	}
 	if t.stopLimit != nil {
 		t.stopLimit()
+	}
+	if t.stopInquiry != nil {
+		t.stopInquiry()
 	}
 
 	t.e.ops.pending--

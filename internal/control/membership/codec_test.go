@@ -54,7 +54,7 @@ func TestRepeatedStringsAreStoredOnce(t *testing.T) {
 
 func TestReferenceOutOfRange(t *testing.T) {
 	for _, reference := range [][2]int64{{-4, -1}, {-4, 100}, {-100, 0}, {math.MinInt64, 0}, {-4, math.MaxInt64}} {
-		b := []byte{formatPlain, 0, 0} // a reply up to its status
+		b := []byte{formatPlain, 0, 0, 0} // a reply up to its status
 		b = binary.AppendVarint(b, reference[0])
 		b = binary.AppendVarint(b, reference[1])
 		require.ErrorIs(t, decode(b, new(reply)), errMalformed, "negated length and offset: %v", reference)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"iter"
 	"slices"
-	"strconv"
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
@@ -176,6 +175,7 @@ const (
 	Fallback                  // a transport does not connect all members
 	Inspection                // see Inspect
 	FirstToClose              // describes the collectives of the first member that closed
+	Exclusion                 // see AnnounceExclusion
 	numTopics
 )
 
@@ -265,43 +265,9 @@ func (g *Generation) Post(ctx context.Context, topic Topic, last Notice, text st
 	return g.execute(ctx, write(put).when(key, last.Revision))
 }
 
-// Reply answers a notice of the topic Query.
-func (g *Generation) Reply(ctx context.Context, query Notice, status string) error {
-	key := replyPrefix + strconv.Itoa(g.Self)
-	value := encode(&reply{rank: g.Self, query: uint64(query.Revision), status: status})
-	return g.execute(ctx, write(rendezvous.Put(key, value, 0)))
-}
-
 // execute runs tx unless g has been replaced. A condition that does not hold is not an error.
 func (g *Generation) execute(ctx context.Context, tx *txn) error {
 	tx.when(recordKey, g.revision)
 	_, err := g.node.execute(ctx, g.node.lineage, tx)
 	return err
-}
-
-// Ask posts a query and returns the replies that arrive before ctx is done, by rank. Concurrent queries
-// share their replies.
-func (g *Generation) Ask(ctx context.Context, text string) map[int]string {
-	replies := map[int]string{}
-	previous := g.State().Notices[Query]
-	if err := g.Post(ctx, Query, previous, text); err != nil {
-		return replies
-	}
-
-	for u := range g.node.store.Watch(ctx, g.node.lineage.key(replyPrefix)) {
-		for _, kv := range u.Put {
-			var r reply
-			if err := decode(kv.Value, &r); err != nil {
-				continue
-			}
-			// Replies to earlier queries stay in the store until they are overwritten.
-			if r.query > uint64(previous.Revision) {
-				replies[r.rank] = r.status
-			}
-		}
-		if len(replies) == len(g.Members) {
-			break
-		}
-	}
-	return replies
 }

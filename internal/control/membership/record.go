@@ -343,12 +343,13 @@ func (d *duplicates) code(c *codec) {
 // reply is a member's answer to the status query that was written at the given revision.
 type reply struct {
 	rank   int
+	record uint64 // the ID of the generation
 	query  uint64
 	status string
 }
 
 func (r *reply) code(c *codec) {
 	c.int(&r.rank)
-	c.uint(&r.query)
+	c.uint(&r.record, &r.query)
 	c.string(&r.status)
 }

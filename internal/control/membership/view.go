@@ -37,6 +37,7 @@ var topicKeys = [numTopics]string{
 	Fallback:     "pub/gen/fallback",
 	Inspection:   "pub/gen/inspection",
 	FirstToClose: "pub/gen/first-to-close",
+	Exclusion:    "pub/gen/exclusion",
 }
 
 // absent is the revision of a key that does not exist.

@@ -1,0 +1,232 @@
+package health
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/observe"
+)
+
+// This file lets a process describe what it is waiting for. chain.go combines the descriptions of several processes.
+
+// A status is a rank's response to a query.
+type status struct {
+	// These fields describe the collectives of the group that was asked.
+	Running uint64 // sequence number of the running collective, or 0
+	Begun   uint64 // number of collectives started
+	Op      string // name of the running collective
+	Waiting int    // the rank whose data that collective needs next, or -1
+
+	// These fields describe the process, in all groups that derive from its call of Join.
+	Calls []call
+	Quiet time.Duration // since a call last began or ended
+}
+
+// A callKind says which ranks a call needs.
+type callKind int
+
+const (
+	collectiveCall callKind = iota // needs the ranks that have not entered collective Seq
+	peerCall                       // needs Peers, as a send or a receive does
+	anySourceCall                  // needs one of the other ranks
+	controlCall                    // needs the ranks that are not in a controlCall too, as Agree and Shrink do
+)
+
+// A call is an operation in which a process waits for other ranks, or has recently done so in vain.
+type call struct {
+	Group   membership.Address
+	InGroup string `json:",omitempty"` // see roster.inGroup
+	Caller  int    // the rank of its process in Group
+	Kind    callKind
+	Op      string
+	Seq     uint64 `json:",omitempty"`
+	Peers   []int  `json:",omitempty"`
+
+	// Underway is set if the peer has made the matching call, and only the data is missing.
+	Underway bool `json:",omitempty"`
+	// Listens is set for a receive that may wait beside the work of its process; see listenerCollectives.
+	Listens bool `json:",omitempty"`
+	// Age is the time since the call has ended without its data, or 0 while it is still waiting.
+	Age time.Duration `json:",omitempty"`
+
+	ended       observe.Time // 0 while it is still waiting
+	collectives uint64       // the result of Related.collectives when it began
+	idle        bool
+}
+
+// String returns a text such as `barrier #7 in "row"`.
+func (c *call) String() string {
+	if c.Seq == 0 {
+		return c.Op + c.InGroup
+	}
+	return fmt.Sprintf("%s #%d%s", c.Op, c.Seq, c.InGroup)
+}
+
+const (
+	// listenerCollectives is the number of collectives that a process must begin during a receive before that receive
+	// counts as a listener: a goroutine that waits for a rare message, such as a request to stop, while another goroutine
+	// does the work. A single collective would be too little evidence, because two goroutines may just have raced.
+	listenerCollectives = 2
+
+	// maxCalls limits the size of a status.
+	maxCalls = 32
+)
+
+// status returns this rank's response to a query in the group of m.
+func (m *Monitor) status() status {
+	s := status{
+		Running: m.Ops.Running(),
+		Begun:   m.Ops.Begun(),
+		Waiting: m.Ops.CollectivePeer(),
+		Calls:   m.cfg.Related.calls(),
+		Quiet:   m.Ops.SinceLastCall(),
+	}
+	s.Op, _ = m.Ops.Operation()
+	return s
+}
+
+// newCall returns a call in the group of b.
+func (b *blamer) newCall(kind callKind, op string, seq uint64, peers ...int) call {
+	return call{Group: b.address, InGroup: b.inGroup(), Caller: b.rank, Kind: kind, Op: op, Seq: seq, Peers: peers}
+}
+
+// messageCall returns the call that wait stands for.
+func (b *blamer) messageCall(wait Wait) call {
+	c := b.newCall(anySourceCall, wait.Name, wait.Seq)
+	if wait.Peer >= 0 {
+		c.Kind = peerCall
+		c.Peers = []int{wait.Peer}
+	}
+
+	c.Underway = wait.Underway
+	c.ended = wait.Ended
+	c.collectives = wait.Collectives
+	c.idle = wait.Idle
+	return c
+}
+
+// newOwnCall is like newCall for a call that the program is making right now.
+func (m *Monitor) newOwnCall(kind callKind, op string, seq uint64) call {
+	c := m.newCall(kind, op, seq)
+	c.collectives = m.Collectives()
+	return c
+}
+
+// collectiveCalls returns the running collective of the group, if the program waits for it. A wait for work does not
+// count, because it explains no delay.
+func (m *Monitor) collectiveCalls() []call {
+	seq := m.Ops.Running()
+	_, awaited := m.Ops.CollectiveAwaited()
+	if seq == 0 || !awaited || m.Ops.Idles(seq) {
+		return nil
+	}
+
+	name, _ := m.Ops.Operation()
+	return []call{m.newOwnCall(collectiveCall, name, seq)}
+}
+
+// messageCalls returns the messages of the group that the program waits for, or has waited for in vain.
+func (m *Monitor) messageCalls() (calls []call) {
+	engine := m.watchdog.engine.Load()
+	if engine == nil || len(m.members) == 1 {
+		return nil
+	}
+
+	for _, wait := range (*engine).Awaited() {
+		if wait.Peer != m.rank { // a message to this rank itself depends on no other process
+			calls = append(calls, m.messageCall(wait))
+		}
+	}
+	return calls
+}
+
+// controlCalls returns the calls of the group that wait for other ranks through the store, and a running Close.
+func (m *Monitor) controlCalls() (calls []call) {
+	for _, name := range m.Ops.RunningControl() {
+		if name != observe.Close {
+			calls = append(calls, m.newCall(controlCall, name, 0))
+			continue
+		}
+
+		c := m.newCall(peerCall, name, 0)
+		if peer := m.ClosingFor(); peer >= 0 {
+			c.Peers = []int{peer}
+		}
+		calls = append(calls, c)
+	}
+	return calls
+}
+
+// calls returns the value of status.Calls.
+func (r *Related) calls() []call {
+	var all []call
+	for _, m := range r.open() {
+		all = append(all, m.controlCalls()...)
+		all = append(all, m.collectiveCalls()...)
+		if !m.isReplaced() {
+			all = append(all, m.messageCalls()...)
+		}
+	}
+	all = append(all, r.failedCalls()...)
+
+	collectives := r.collectives()
+	now := observe.Now()
+	var calls, listeners []call
+	for _, c := range all {
+		if c.ended != 0 {
+			c.Age = max(now.Sub(c.ended), 1)
+		}
+
+		since := collectives - c.collectives // the collectives that the process has begun after c
+		receives := c.Op == observe.Recv || c.Op == observe.Probe
+		c.Listens = receives && (c.idle || since >= listenerCollectives)
+		mayPoll := receives && c.Age <= longestPollPause
+		switch {
+		case receives && c.idle && since > 0: // the program has said that it waits for work, and works meanwhile
+		case c.ended != 0 && since > 0 && !mayPoll: // the program has gone on without the data
+		case c.Listens:
+			listeners = appendDistinct(listeners, c)
+		default:
+			calls = appendDistinct(calls, c)
+		}
+	}
+
+	calls = append(calls, listeners...)
+	return calls[:min(len(calls), maxCalls)]
+}
+
+// longestPollPause is how long a listener that polls is assumed to sleep between its calls, at most.
+const longestPollPause = 2 * time.Second
+
+// appendDistinct appends c to calls, unless these are numerous or have one that says the same about its process.
+func appendDistinct(calls []call, c call) []call {
+	isAlike := func(other call) bool {
+		sameRanks := other.Group == c.Group && other.Kind == c.Kind && slices.Equal(other.Peers, c.Peers)
+		return sameRanks && other.Underway == c.Underway && other.Age == 0
+	}
+	if len(calls) == maxCalls || slices.ContainsFunc(calls, isAlike) {
+		return calls
+	}
+	return append(calls, c)
+}
+
+// rememberFailed records calls of the group that are ending without their data, so that they outlast the group.
+//
+// Several ranks often time out at almost the same moment. If rank 1 has just given up on rank 2, it is in no call when
+// the query of rank 0 arrives. It must still say that it was waiting, or rank 0 would take it for the straggler.
+func (m *Monitor) rememberFailed(calls ...call) {
+	if m.isReplaced() { // the program has recovered
+		return
+	}
+
+	now := observe.Now()
+	for i := range calls {
+		calls[i].ended = cmp.Or(calls[i].ended, now)
+	}
+	m.cfg.Related.addFailed(calls)
+}
+
+func (m *Monitor) isReplaced() bool { return m.stopped() && m.gen.State().Replaced }
