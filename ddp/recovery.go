@@ -68,18 +68,20 @@ func (j *Job) shrink(ctx context.Context, cause error) (*allreduce.Group, error)
 		return nil, err
 	}
 	g, err := j.whole.Shrink(ctx, stragglers...)
-
-	// A joining rank may have been stuck already when another rank failed.
-	if errors.Is(err, allreduce.ErrTimeout) && len(j.joiners.ranks) > 0 {
-		excluded := slices.Clone(j.joiners.ranks)
-
-		// A rank with the state that has missed Shrink too is stuck, so evict it.
-		if e, ok := errors.AsType[*allreduce.RankError](err); ok && e.Rank >= 0 && j.evictsStuck {
-			excluded = append(excluded, e.Rank)
-		}
-		return j.whole.Shrink(ctx, excluded...)
+	if !errors.Is(err, allreduce.ErrTimeout) {
+		return g, err
 	}
-	return g, err
+
+	// Some rank has not called Shrink, although cause does not name it. A joining rank may have been stuck already when
+	// another rank failed, and a timeout names nobody if several ranks could be the straggler.
+	excluded := slices.Clone(j.joiners.ranks)
+	if rank := j.straggler(err); rank >= 0 && j.evictsStuck {
+		excluded = append(excluded, rank)
+	}
+	if len(excluded) == 0 {
+		return nil, err
+	}
+	return j.whole.Shrink(ctx, excluded...)
 }
 
 // dissolveSubgroup closes the subgroup, if there is one. It returns an error if this rank must leave the job.
@@ -114,23 +116,26 @@ func (j *Job) stragglers(cause error) []int {
 		ranks = slices.Clone(j.joiners.ranks)
 	}
 
-	e, ok := errors.AsType[*allreduce.RankError](cause)
-	blamesRank := ok && e.Rank >= 0
-	if !blamesRank || !errors.Is(cause, allreduce.ErrTimeout) {
+	straggler := j.straggler(cause)
+	if straggler < 0 {
 		return ranks
 	}
 
 	// The wait of a joining rank spans any number of the others' calls. If it exceeds the operation timeout,
 	// that does not show that one of them is stuck. They see that timeout as a failed admission.
-	blamesRankWithState := !slices.Contains(j.joiners.ranks, e.Rank)
-	switch {
-	case j.Joining():
+	blamesRankWithState := !slices.Contains(j.joiners.ranks, straggler)
+	if j.Joining() || (errors.Is(cause, errAdmission) && blamesRankWithState) {
 		return ranks
-	case errors.Is(cause, errAdmission) && blamesRankWithState:
-		return ranks
-	case j.inSubgroup(): // e.Rank is a rank of the subgroup
-		return append(ranks, j.wholeRank(e.Rank))
-	default:
-		return append(ranks, e.Rank)
 	}
+	return append(ranks, straggler)
+}
+
+// straggler returns the rank in the whole group of the process that err names, if err is a timeout, and otherwise -1.
+// err may come from a subgroup, in which the process has another rank or is no member at all.
+func (j *Job) straggler(err error) int {
+	e, ok := errors.AsType[*allreduce.RankError](err)
+	if !ok || !errors.Is(err, allreduce.ErrTimeout) {
+		return -1
+	}
+	return slices.IndexFunc(j.whole.Members(), func(m allreduce.Member) bool { return m.LaunchRank == e.LaunchRank })
 }

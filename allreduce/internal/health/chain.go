@@ -46,9 +46,8 @@ type answers struct {
 
 // A straggler is the process that is delaying a call.
 type straggler struct {
-	member    *membership.Member // nil if there is none
-	reason    string             // an explanation, even if member is nil
-	noAnswers bool               // none of the ranks that the call needs has answered
+	member *membership.Member // nil if there is none
+	reason string             // an explanation, even if member is nil
 }
 
 // A link is one step in a chain of waits: call, which belongs to the process of the previous link, needs member.
@@ -73,6 +72,7 @@ type search struct {
 	// The processes at which a chain ends.
 	outside  []*link // are in no call
 	doubtful []*link // have only doubtful calls
+	unproven []*link // have other calls, but only receives that may be new listeners
 	silent   []*link // have not answered in time
 	slow     []*link // are within a collective, and need no other rank for it
 	left     []*link // have closed the group
@@ -116,6 +116,13 @@ func (s survey) choose(c *call, certain, all *search) straggler {
 	answered := slices.Concat(all.outside, all.doubtful)
 	suspects := slices.Concat(answered, all.silent)
 
+	// Suppose that rank 1 receives from rank 2, and rank 2 from rank 1. Rank 1 has begun a collective meanwhile, so its
+	// receive is likely a listener. But rank 1 may just as well be waiting in earnest, while rank 2 hangs beside a
+	// listener that it has started only recently.
+	if len(all.doubtful) == 1 && !all.doubtful[0].status.onlyListens() {
+		suspects = append(suspects, all.unproven...)
+	}
+
 	switch {
 	case len(answered) == 0 && len(certain.silent) > 0:
 		first := certain.silent[0]
@@ -135,7 +142,7 @@ func (s survey) choose(c *call, certain, all *search) straggler {
 	case len(certain.left) > 0:
 		return s.blame(certain.left[0])
 	case all.pending:
-		return straggler{reason: "the ranks did not respond to a status query through the store", noAnswers: len(all.links) == 0}
+		return straggler{reason: "the ranks did not respond to a status query through the store"}
 	case all.cycle != nil:
 		return straggler{reason: "the ranks are waiting for each other: " + s.describeChain(cmp.Or(certain.cycle, all.cycle))}
 	case c.Kind == collectiveCall && len(all.links) == 0:
@@ -255,6 +262,11 @@ func (s *status) isSlowWithin(seq uint64, rank int) bool {
 	return s.Waiting == rank || (s.Running < seq && s.Waiting < 0)
 }
 
+// onlyListens reports whether all calls of the process are known to be listeners.
+func (s *status) onlyListens() bool {
+	return !slices.ContainsFunc(s.Calls, func(c call) bool { return c.Role != listens })
+}
+
 func (s *status) isInControlCall(group membership.Address) bool {
 	return slices.ContainsFunc(s.Calls, func(c call) bool { return c.Kind == controlCall && c.Group == group })
 }
@@ -272,11 +284,14 @@ func (s *search) visit(l *link) {
 
 	calls := l.status.Calls
 	isCertain := func(c call) bool { return !s.isDoubtful(&c) }
+	isBlocking := func(c call) bool { return isCertain(c) && c.Role == blocks }
 	switch {
 	case len(calls) == 0:
 		s.outside = append(s.outside, l)
 	case !slices.ContainsFunc(calls, isCertain):
 		s.doubtful = append(s.doubtful, l)
+	case !slices.ContainsFunc(calls, isBlocking):
+		s.unproven = append(s.unproven, l)
 	}
 
 	s.onPath[id] = true
@@ -291,7 +306,7 @@ func (s *search) visit(l *link) {
 // isDoubtful reports whether the process of c may hang elsewhere in spite of c. That is true for a listener. It is also
 // true for a call that has ended in the first half of the delay, because its process has since been outside of it for
 // longer than within.
-func (s *search) isDoubtful(c *call) bool { return c.Listens || c.Age > s.waited/2 }
+func (s *search) isDoubtful(c *call) bool { return c.Role >= likelyListens || c.Age > s.waited/2 }
 
 // blame returns the process at the end of a chain as the straggler.
 func (s survey) blame(end *link) straggler {

@@ -446,9 +446,6 @@ func (m *Monitor) Missed(op string, ranks []int, waited time.Duration, cause err
 	late := m.inquiry.findStraggler(m.lifetime, c, waited, urgentStatusTimeout)
 	m.rememberFailed(m.newOwnCall(controlCall, op, 0))
 
-	if late.noAnswers { // the store has shown which ranks are missing, and nothing says that they are waiting
-		late.member = &m.members[ranks[0]]
-	}
 	if late.member != nil {
 		late.reason += "; to continue without a stuck rank, pass it to Shrink"
 	}

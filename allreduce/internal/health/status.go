@@ -47,14 +47,13 @@ type call struct {
 
 	// Underway is set if the peer has made the matching call, and only the data is missing.
 	Underway bool `json:",omitempty"`
-	// Listens is set for a receive that may wait beside the work of its process; see listenerCollectives.
-	Listens bool `json:",omitempty"`
+	Role     role `json:",omitempty"`
 	// Age is the time since the call has ended without its data, or 0 while it is still waiting.
 	Age time.Duration `json:",omitempty"`
 
-	ended       observe.Time // 0 while it is still waiting
-	collectives uint64       // the result of Related.collectives when it began
-	idle        bool
+	ended         observe.Time // 0 while it is still waiting
+	collectives   uint64       // the result of Related.collectives when it began
+	idle, limited bool         // as in Wait
 }
 
 // String returns a text such as `barrier #7 in "row"`.
@@ -65,15 +64,48 @@ func (c *call) String() string {
 	return fmt.Sprintf("%s #%d%s", c.Op, c.Seq, c.InGroup)
 }
 
+// A role says whether a call keeps its process from working.
+//
+// A receive need not do so. It may belong to a listener: a goroutine that waits for a rare message, such as a request to
+// stop, while another goroutine does the work. Go does not tell which goroutine matters, so the evidence is what else
+// the process has done since the receive began.
+type role int
+
 const (
-	// listenerCollectives is the number of collectives that a process must begin during a receive before that receive
-	// counts as a listener: a goroutine that waits for a rare message, such as a request to stop, while another goroutine
-	// does the work. A single collective would be too little evidence, because two goroutines may just have raced.
-	listenerCollectives = 2
+	blocks        role = iota // any call but a receive, and a single receive with a deadline
+	mayListen                 // a receive during which the process has begun no collective
+	likelyListens             // a receive during which it has begun a few
+	listens                   // a receive during which it has begun listenerCollectives, or that has a context from Idle
+)
+
+const (
+	// listenerCollectives exceeds the number of collectives by which one goroutine of a program commonly runs ahead
+	// of another.
+	listenerCollectives = 8
+
+	// longestPollPause is how long a listener that polls is assumed to sleep between its calls, at most.
+	longestPollPause = 2 * time.Second
 
 	// maxCalls limits the size of a status.
 	maxCalls = 32
 )
+
+func (c *call) receives() bool { return c.Op == observe.Recv || c.Op == observe.Probe }
+
+// roleAfter returns the role of c if its process has begun the given number of collectives since c began.
+func (c *call) roleAfter(collectives uint64) role {
+	switch {
+	case !c.receives():
+		return blocks
+	case c.idle || collectives >= listenerCollectives:
+		return listens
+	case collectives > 0:
+		return likelyListens
+	case c.limited:
+		return blocks
+	}
+	return mayListen
+}
 
 // status returns this rank's response to a query in the group of m.
 func (m *Monitor) status() status {
@@ -105,6 +137,7 @@ func (b *blamer) messageCall(wait Wait) call {
 	c.ended = wait.Ended
 	c.collectives = wait.Collectives
 	c.idle = wait.Idle
+	c.limited = wait.Limited
 	return c
 }
 
@@ -181,13 +214,13 @@ func (r *Related) calls() []call {
 		}
 
 		since := collectives - c.collectives // the collectives that the process has begun after c
-		receives := c.Op == observe.Recv || c.Op == observe.Probe
-		c.Listens = receives && (c.idle || since >= listenerCollectives)
-		mayPoll := receives && c.Age <= longestPollPause
+		c.Role = c.roleAfter(since)
+
+		mayPoll := c.receives() && c.Age <= longestPollPause
 		switch {
-		case receives && c.idle && since > 0: // the program has said that it waits for work, and works meanwhile
+		case c.receives() && c.idle && since > 0: // the program has said that it waits for work, and works meanwhile
 		case c.ended != 0 && since > 0 && !mayPoll: // the program has gone on without the data
-		case c.Listens:
+		case c.Role >= likelyListens:
 			listeners = appendDistinct(listeners, c)
 		default:
 			calls = appendDistinct(calls, c)
@@ -198,14 +231,11 @@ func (r *Related) calls() []call {
 	return calls[:min(len(calls), maxCalls)]
 }
 
-// longestPollPause is how long a listener that polls is assumed to sleep between its calls, at most.
-const longestPollPause = 2 * time.Second
-
 // appendDistinct appends c to calls, unless these are numerous or have one that says the same about its process.
 func appendDistinct(calls []call, c call) []call {
 	isAlike := func(other call) bool {
 		sameRanks := other.Group == c.Group && other.Kind == c.Kind && slices.Equal(other.Peers, c.Peers)
-		return sameRanks && other.Underway == c.Underway && other.Age == 0
+		return sameRanks && other.Underway == c.Underway && other.Role == c.Role && other.Age == 0
 	}
 	if len(calls) == maxCalls || slices.ContainsFunc(calls, isAlike) {
 		return calls

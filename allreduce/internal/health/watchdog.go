@@ -25,6 +25,7 @@ type Wait struct {
 
 	Waited   time.Duration // set only for Monitor.Overdue
 	Underway bool          // Peer has made the matching call, and only the data is missing
+	Limited  bool          // its context has a deadline, and it is not one of several polls
 	Idle     bool          // it has a context from record.WithIdle
 
 	// Collectives is the result of Monitor.Collectives when the wait began. If the program polls for the message, the

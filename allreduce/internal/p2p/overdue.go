@@ -80,14 +80,17 @@ func (e *Engine) noteMiss(o *op) *miss {
 
 // describeWait describes o, which is attached to a transfer.
 func (e *Engine) describeWait(o *op) health.Wait {
+	ctx := o.transfer.operation.Context()
+	_, hasDeadline := ctx.Deadline()
 	wait := health.Wait{
+		Limited:     hasDeadline,
 		ID:          o.id,
 		Name:        o.Name(),
 		Seq:         o.number,
 		Peer:        -1,
 		Activity:    e.peers.activity,
 		Underway:    o.underway,
-		Idle:        record.IsIdle(o.transfer.operation.Context()),
+		Idle:        record.IsIdle(ctx),
 		Collectives: o.transfer.collectives,
 	}
 	if o.peer != nil {
@@ -122,6 +125,7 @@ func (e *Engine) currentWaits() (waits []health.Wait) {
 		m := &e.matcher.inbox(o.Peer).missed
 		if isPoll := o.isUnmatched() && m.exists() && m.tag == o.Tag; isPoll {
 			wait.Collectives = m.wait.Collectives
+			wait.Limited = false
 		}
 		waits = append(waits, wait)
 	}

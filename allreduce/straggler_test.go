@@ -1,0 +1,463 @@
+package allreduce_test
+
+// This file tests which rank a timeout names if the rank that a call needs is itself waiting.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/rendezvous"
+)
+
+// stallLimit is the deadline or the OpTimeout in these tests.
+const stallLimit = 4 * time.Second
+
+func receiveFrom(peer int) rankFunc {
+	return func(ctx context.Context, g *allreduce.Group) error {
+		return allreduce.Recv(ctx, g, make([]int32, 1), peer)
+	}
+}
+
+func sendLongTo(peer int) rankFunc {
+	return func(ctx context.Context, g *allreduce.Group) error {
+		return allreduce.Send(ctx, g, make([]byte, 8<<20), peer)
+	}
+}
+
+// pollFor receives from peer with the given deadline again and again, and returns the last error when ctx is done.
+func pollFor(peer int, deadline time.Duration) rankFunc {
+	return func(ctx context.Context, g *allreduce.Group) error {
+		for {
+			brief, cancel := context.WithTimeout(ctx, deadline)
+			err := receiveFrom(peer)(brief, g)
+			cancel()
+			if !errors.Is(err, allreduce.ErrWithdrawn) || ctx.Err() != nil {
+				return err
+			}
+		}
+	}
+}
+
+func probeFor(peer int) rankFunc {
+	return func(ctx context.Context, g *allreduce.Group) error { return pollWithTryProbe(ctx, g, peer, 0) }
+}
+
+func waitInTurnsFor(peer int) rankFunc {
+	return func(ctx context.Context, g *allreduce.Group) error {
+		work, err := g.Start(ctx, allreduce.RecvRequest(make([]int32, 1), peer))
+		for ; err == nil || errors.Is(err, context.DeadlineExceeded); <-time.After(time.Second / 3) {
+			brief, cancel := context.WithTimeout(ctx, time.Millisecond)
+			err = work.Wait(brief)
+			cancel()
+		}
+		return err
+	}
+}
+
+func agreeOnNothing(ctx context.Context, g *allreduce.Group) error {
+	_, err := g.Agree(ctx, 0)
+	return err
+}
+
+// inBackground makes a rank of g call f without a time limit. It returns when that call is blocked.
+func inBackground(t *testing.T, g *allreduce.Group, f rankFunc) <-chan error {
+	ctx, cancel := context.WithCancel(t.Context())
+	result := make(chan error, 1)
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		result <- f(ctx, g)
+	}()
+	t.Cleanup(func() {
+		cancel()
+		<-done
+	})
+
+	synctest.Wait()
+	return result
+}
+
+// withinStallLimit calls f with a deadline, and checks that it returns on time.
+func withinStallLimit(t *testing.T, g *allreduce.Group, f rankFunc) error {
+	ctx, cancel := context.WithTimeout(t.Context(), stallLimit)
+	defer cancel()
+
+	start := time.Now()
+	err := f(ctx, g)
+	assert.LessOrEqual(t, time.Since(start), stallLimit+expiryBound)
+	return err
+}
+
+// subgroup returns the handles of a subgroup of c by the ranks in c, with nil for those that are not listed.
+func (c *cluster) subgroup(name string, ranks ...int) []*allreduce.Group {
+	groups := make([]*allreduce.Group, c.groups[0].Size())
+	requireNoErrors(c.t, concurrently(len(groups), func(rank int) (err error) {
+		groups[rank], err = c.groups[rank].Sub(c.t.Context(), ranks, allreduce.WithName(name))
+		return err
+	}))
+
+	c.t.Cleanup(func() {
+		concurrently(len(groups), func(rank int) error { return groups[rank].Close() })
+	})
+	return groups
+}
+
+// Rank 0 needs rank 1, which is waiting for rank 2, which hangs.
+func TestTimeoutFollowsWaits(t *testing.T) {
+	limitedCalls := map[string]rankFunc{
+		"barrier":    runBarrier,
+		"recv":       receiveFrom(1),
+		"any source": receiveFrom(allreduce.AnySource),
+		"send":       sendLongTo(1),
+		"polling":    pollFor(1, 7*time.Millisecond),
+		"agree":      agreeOnNothing,
+		"started": func(ctx context.Context, g *allreduce.Group) error {
+			return startAndWait(ctx, g, allreduce.RecvRequest(make([]int32, 1), 1))
+		},
+	}
+	waits := map[string]rankFunc{ // in a group in which the hanging process has rank 0
+		"barrier":    runBarrier,
+		"recv":       receiveFrom(0),
+		"any source": receiveFrom(allreduce.AnySource),
+		"send":       sendLongTo(0),
+		"polling":    pollFor(0, 7*time.Millisecond),
+		"probing":    probeFor(0),
+		"started":    waitInTurnsFor(0),
+		"agree":      agreeOnNothing,
+	}
+
+	for callName, call := range sorted(limitedCalls) {
+		for waitName, wait := range sorted(waits) {
+			t.Run(callName+"/"+waitName, func(t *testing.T) {
+				inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+					c := newCluster(t, 3, cfg)
+					pair := c.subgroup("pair", 2, 1)
+
+					inBackground(t, pair[1], wait)
+					requireBlame(t, 2, allreduce.ErrTimeout, withinStallLimit(t, c.groups[0], call))
+				})
+			})
+		}
+	}
+}
+
+// All stages of a pipeline reach their limits at the same moment. Each calls Shrink with the rank that its error names.
+func TestPipelineLosesOnlyStuckStage(t *testing.T) {
+	const stages = 5
+	for _, limit := range []string{"deadline", "OpTimeout"} {
+		t.Run(limit, func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+				if limit == "OpTimeout" {
+					cfg.OpTimeout = stallLimit / 2
+				}
+				c := newCluster(t, stages, cfg)
+
+				c.requireOn(func(rank int) error {
+					err := withinStallLimit(t, c.groups[rank], receiveFrom(rank+1))
+					assertBlames(t, err, stages-1)
+					return c.shrinkExcluding(rank, stragglersIn(c.groups[rank], err)...)
+				}, 0, 1, 2, 3)
+				assert.Equal(t, stages-1, c.groups[0].Size())
+			})
+		})
+	}
+}
+
+// Rank 1 has given up on rank 2 a moment before rank 0 gives up on rank 1, and is in no call at that time.
+func TestTimeoutSeesWaitThatHasJustEnded(t *testing.T) {
+	waits := map[string]rankFunc{"barrier": runBarrier, "recv": receiveFrom(0), "send": sendLongTo(0), "agree": agreeOnNothing}
+	for name, wait := range sorted(waits) {
+		for _, closes := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, "/closes=", closes), func(t *testing.T) {
+				inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+					c := newCluster(t, 3, cfg)
+					front := c.subgroup("front", 0, 1)
+					back := c.subgroup("back", 2, 1)
+
+					inBackground(t, back[1], func(_ context.Context, g *allreduce.Group) error {
+						err := withinStallLimit(t, g, wait)
+						if closes {
+							g.Close()
+						}
+						return err
+					})
+					<-time.After(time.Second)
+
+					var e *allreduce.RankError
+					require.ErrorAs(t, withinStallLimit(t, front[0], receiveFrom(1)), &e)
+					assert.Equal(t, 2, e.LaunchRank, e)
+				})
+			})
+		}
+	}
+}
+
+// The chain leads through groups of which rank 0 is not a member, and the world is closed.
+func TestTimeoutNamesProcessOutsideOfGroup(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		c := newCluster(t, 4, cfg)
+		first := c.subgroup("first", 0, 1)
+		second := c.subgroup("second", 1, 2)
+		third := c.subgroup("third", 2, 3)
+		c.requireOn(func(rank int) error { return c.groups[rank].Close() }, 0, 1, 2, 3)
+
+		inBackground(t, second[1], runBarrier)
+		inBackground(t, third[2], receiveFrom(1))
+		errs := []error{withinStallLimit(t, first[0], runBarrier), awaitEnd(first[1])}
+
+		for _, err := range errs {
+			var e *allreduce.RankError
+			require.ErrorAs(t, err, &e)
+			assert.Equal(t, -1, e.Rank)
+			assert.Equal(t, 3, e.LaunchRank)
+			assert.Regexp(t, `^rank 3 \(.*, pid \d+\): group "first": barrier #1: timed out .*: not entered by rank 1; `+
+				`rank 1 waits in barrier #1 in "second" for rank 2, rank 2 waits in recv #1 in "third" for rank 3; `+
+				`rank 3 has not made the matching call$`, e.Error())
+		}
+	})
+}
+
+func TestTimeoutDescribesCycle(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		c := newCluster(t, 3, cfg)
+		inBackground(t, c.groups[1], receiveFrom(2))
+		inBackground(t, c.groups[2], sendLongTo(0))
+
+		err := withinStallLimit(t, c.groups[0], receiveFrom(1))
+		requireBlame(t, -1, allreduce.ErrTimeout, err)
+		assert.ErrorContains(t, err, "the ranks are waiting for each other: rank 1 waits in recv #1 for rank 2, "+
+			"rank 2 waits in send #1 for rank 0, rank 0 waits in recv #1 for rank 1")
+	})
+}
+
+// Rank 1 cannot answer, and rank 2 admits that it has not entered the call.
+func TestAbsentRankIsBetterSuspectThanSilentOne(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		c := newCluster(t, 3, cfg)
+		inBackground(t, c.groups[1], runBarrier)
+		c.clients[1].Pause()
+		defer c.clients[1].Resume()
+
+		requireBlame(t, 2, allreduce.ErrTimeout, withinStallLimit(t, c.groups[0], runBarrier))
+	})
+}
+
+// Rank 1 is between two calls when rank 0 times out, whereas rank 2 has made none for a long time.
+func TestTimeoutPrefersRankWithoutRecentCalls(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		c := newCluster(t, 3, cfg)
+		alone := c.subgroup("alone", 1)
+		inBackground(t, alone[1], func(ctx context.Context, g *allreduce.Group) error {
+			<-time.After(stallLimit - time.Second)
+			return agreeOnNothing(ctx, g)
+		})
+
+		requireBlame(t, 2, allreduce.ErrTimeout, withinStallLimit(t, c.groups[0], runBarrier))
+	})
+}
+
+// Rank 1 hangs while one of its goroutines listens to rank 0 or 2. Rank 2 takes no part in the work, and is in no call.
+func TestListenerDoesNotExcuseStraggler(t *testing.T) {
+	idly := func(f rankFunc) rankFunc {
+		return func(ctx context.Context, g *allreduce.Group) error { return f(allreduce.Idle(ctx), g) }
+	}
+	tests := map[string]struct {
+		listen rankFunc
+		steps  int // the collectives that begin beside the listener
+		want   int
+	}{
+		"established":           {listen: receiveFrom(0), steps: 1, want: 1},
+		"polling":               {listen: pollFor(0, 7*time.Millisecond), steps: 1, want: 1},
+		"probing":               {listen: probeFor(0), steps: 1, want: 1},
+		"idle":                  {listen: idly(receiveFrom(0)), want: 1},
+		"idle, to a bystander":  {listen: idly(receiveFrom(2)), steps: 1, want: 1},
+		"may be a deadlock":     {listen: receiveFrom(0), want: -1},
+		"may be waiting for it": {listen: receiveFrom(2), steps: 1, want: -1},
+	}
+
+	for name, test := range sorted(tests) {
+		t.Run(name, func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+				c := newCluster(t, 3, cfg)
+				workers := c.subgroup("workers", 0, 1)
+
+				inBackground(t, c.groups[1], test.listen)
+				<-time.After(time.Second)
+				for range test.steps {
+					c.requireOn(func(rank int) error { return workers[rank].Barrier(t.Context()) }, 0, 1)
+				}
+
+				requireBlame(t, test.want, allreduce.ErrTimeout, withinStallLimit(t, workers[0], runBarrier))
+			})
+		})
+	}
+}
+
+// Ranks 0 and 1 wait for each other without deadlines. Either may hang beside a listener, unless the receive of rank 1 has
+// outlasted so many collectives that it must be one.
+func TestListenerBesideUnlimitedReceive(t *testing.T) {
+	for steps, want := range map[int]int{7: -1, 8: 1} {
+		inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+			cfg.OpTimeout = stallLimit
+			c := newCluster(t, 2, cfg)
+
+			inBackground(t, c.groups[1], receiveFrom(0))
+			for range steps {
+				c.requireOn(c.barrier, 0, 1)
+			}
+			requireBlame(t, want, allreduce.ErrTimeout, receiveFrom(1)(t.Context(), c.groups[0]))
+		})
+	}
+}
+
+// Rank 1 polls for a message in each step, and receives it. That must not make its later polls look like a listener.
+func TestMessageEndsPolling(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		c := newCluster(t, 3, cfg)
+		front := c.subgroup("front", 0, 1)
+
+		for range 2 {
+			received := inBackground(t, c.groups[1], pollFor(2, 7*time.Millisecond))
+			<-time.After(time.Second)
+			require.NoError(t, allreduce.Send(t.Context(), c.groups[2], []int32{1}, 1))
+			require.NoError(t, <-received)
+			c.requireOn(c.barrier, 0, 1, 2)
+		}
+
+		inBackground(t, c.groups[1], pollFor(2, 7*time.Millisecond))
+		var e *allreduce.RankError
+		require.ErrorAs(t, withinStallLimit(t, front[0], runBarrier), &e)
+		assert.Equal(t, 2, e.LaunchRank, e)
+	})
+}
+
+// Rank 1 waits for the hanging rank 2 without a limit, and so cannot call Shrink until its wait is ended.
+func TestExclusionEndsWaitsForExcludedRank(t *testing.T) {
+	waits := map[string]func(c *cluster) (*allreduce.Group, rankFunc){
+		"recv": func(c *cluster) (*allreduce.Group, rankFunc) { return c.groups[1], receiveFrom(2) },
+		"send": func(c *cluster) (*allreduce.Group, rankFunc) { return c.groups[1], sendLongTo(2) },
+		"any source": func(c *cluster) (*allreduce.Group, rankFunc) {
+			return c.groups[1], receiveFrom(allreduce.AnySource)
+		},
+		"recv in a subgroup": func(c *cluster) (*allreduce.Group, rankFunc) {
+			return c.subgroup("pair", 2, 1)[1], receiveFrom(0)
+		},
+		"barrier in a subgroup": func(c *cluster) (*allreduce.Group, rankFunc) {
+			return c.subgroup("pair", 2, 1)[1], runBarrier
+		},
+	}
+
+	for name, prepare := range sorted(waits) {
+		t.Run(name, func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+				c := newCluster(t, 3, cfg)
+				g, wait := prepare(c)
+
+				start := time.Now()
+				c.requireOn(func(rank int) error {
+					if rank == 0 {
+						return c.shrinkExcluding(0, 2)
+					}
+					assert.ErrorIs(t, wait(t.Context(), g), allreduce.ErrAborted)
+					return c.shrink(1)
+				}, 0, 1)
+
+				assert.Equal(t, 2, c.groups[0].Size())
+				assert.Less(t, time.Since(start), 3*time.Second)
+			})
+		})
+	}
+}
+
+// A subgroup excludes rank 2, which remains a member of the world.
+func TestExclusionFromSubgroupSparesParent(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		c := newCluster(t, 3, cfg)
+		all := c.subgroup("all", 0, 1, 2)
+
+		inBackground(t, all[0], func(ctx context.Context, g *allreduce.Group) error {
+			_, err := g.Shrink(ctx, 2)
+			return err
+		})
+		received := inBackground(t, c.groups[1], receiveFrom(2))
+
+		<-time.After(10 * time.Second)
+		require.NoError(t, allreduce.Send(t.Context(), c.groups[2], []int32{1}, 1))
+		assert.NoError(t, <-received)
+	})
+}
+
+// A queryCounter counts the status queries that its rank posts.
+type queryCounter struct {
+	rendezvous.Store
+	queries *atomic.Int32
+}
+
+func (s queryCounter) Txn(ctx context.Context, conds []rendezvous.Cond, ops ...rendezvous.Op) (bool, error) {
+	if len(ops) > 0 && strings.HasSuffix(ops[0].Key, "/query") {
+		s.queries.Add(1)
+	}
+	return s.Store.Txn(ctx, conds, ops...)
+}
+
+// Polls must return on time and post few queries, even if their peer cannot answer.
+func TestPollingStaysCheap(t *testing.T) {
+	const duration = 8 * time.Second // below the peer timeout
+	for _, deadline := range []time.Duration{time.Millisecond, 19 * time.Millisecond, 200 * time.Millisecond} {
+		t.Run(deadline.String(), func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+				var queries atomic.Int32
+				configs := sameConfigs(2, cfg)
+				clients := attachStore(configs)
+				configs[0].Store = queryCounter{Store: clients[0], queries: &queries}
+
+				requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
+					if g.Rank() == 1 {
+						return g.Barrier(allreduce.Idle(ctx))
+					}
+
+					clients[1].Pause()
+					late := 0
+					for start := time.Now(); time.Since(start) < duration; {
+						before := time.Now()
+						brief, cancel := context.WithTimeout(ctx, deadline)
+						assert.ErrorIs(t, receiveFrom(1)(brief, g), allreduce.ErrWithdrawn)
+						cancel()
+						if time.Since(before) > deadline {
+							late++
+						}
+					}
+					clients[1].Resume()
+
+					assert.LessOrEqual(t, late, 2, "polls that have waited for a query")
+					assert.LessOrEqual(t, int(queries.Load()), 12)
+					return g.Barrier(ctx)
+				}))
+			})
+		})
+	}
+}
+
+func TestVeryShortDeadlineOfReceiveNamesNobody(t *testing.T) {
+	for deadline, want := range map[time.Duration]int{19 * time.Millisecond: -1, 20 * time.Millisecond: 1} {
+		inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+			c := newCluster(t, 2, cfg)
+			ctx, cancel := context.WithTimeout(t.Context(), deadline)
+			defer cancel()
+
+			err := receiveFrom(1)(ctx, c.groups[0])
+			requireBlame(t, want, allreduce.ErrTimeout, err)
+			assert.ErrorIs(t, err, allreduce.ErrWithdrawn)
+		})
+	}
+}
