@@ -77,10 +77,13 @@
 // [context.WithoutCancel], and let the ranks agree to stop; see docs/guides/serving.md.
 //
 // A deadline limits one call as Config.OpTimeout limits all: the ranks get an [ErrTimeout] whose [*RankError]
-// names the straggler, or rank -1 if none is found. Finding it delays the return by a round trip to the store, or by
-// up to 2 seconds if a rank or the store does not respond. Split, Sub and Close can then take a few more. A
-// cancellation, or a deadline that had expired before the call, names the caller and is no ErrTimeout. In each
-// case, the caller's error also wraps that of the context.
+// names the straggler. If the call needs a rank that is itself waiting, in any group of the same [Join], the straggler
+// is the rank at the end of that chain of waits. The error names rank -1 if the waits form a cycle, or if there is no
+// telling which rank is late; docs/reference/failures.md has the rules.
+//
+// Finding the straggler delays the return by a round trip to the store, or by up to 2 seconds if a rank or the store
+// does not respond. Split, Sub and Close can then take a few more. A cancellation, or a deadline that had expired
+// before the call, names the caller and is no ErrTimeout. In each case, the caller's error also wraps that of the context.
 //
 // A receive or probe that has not matched a message does not abort the group, but returns [ErrWithdrawn]; see
 // [Recv]. To wait for work without warnings or a timeout, use [Idle].

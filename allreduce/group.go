@@ -285,11 +285,15 @@ func (g *Group) Done() <-chan struct{} { return g.health.Watch().Done() }
 func (g *Group) Err() error { return context.Cause(g.health.Watch()) }
 
 // Abort aborts the group on all ranks, for use when this rank cannot continue. Running and later
-// operations return an error that wraps [ErrAborted] and includes the text of cause. Abort does not
-// wait for them to return.
+// operations return an error that wraps [ErrAborted] and includes the text of cause. It names this rank, and is
+// never an [ErrTimeout]. Abort does not wait for the operations to return.
 func (g *Group) Abort(cause error) {
 	if cause == nil {
 		cause = errors.New("no cause given")
+	}
+	if errors.Is(cause, ErrTimeout) {
+		// The error names this rank. If it were a timeout, the other ranks would exclude this one as the straggler.
+		cause = errors.New(cause.Error())
 	}
 	g.health.Publish(g.health.Blame(g.rank, fmt.Errorf("%w: %w", ErrAborted, cause)))
 

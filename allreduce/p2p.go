@@ -76,9 +76,12 @@ func SendRequest[T any](src []T, peer int) Request {
 //
 // If ctx is done before a message has matched, the receive is withdrawn: the error wraps [ErrWithdrawn]
 // and that of ctx, and the group remains usable. If a deadline has expired during the wait, it is also an
-// [ErrTimeout] that names peer. Once a message has matched, ctx no longer applies: the receive runs until it
-// completes, its peer fails or Config.OpTimeout expires. Polling with a deadline thus never loses a message.
-// See [Batch] for polling several receives at once.
+// [ErrTimeout] that names the straggler; see "Contexts" in the package comment. Once a message has matched, ctx no
+// longer applies: the receive runs until it completes, its peer fails or Config.OpTimeout expires.
+//
+// Polling with a deadline thus never loses a message. A loop that polls looks for the straggler only in the
+// background, about once per second, so its errors may name no rank or repeat an earlier answer. See [Batch] for
+// polling several receives at once.
 //
 // It fails with [ErrPeerLeft] once peer has closed the group and left no matching message or, for
 // AnySource, all other ranks have. The group remains usable.

@@ -80,7 +80,10 @@ func (g *Group) Lost() []Member { return slices.Clone(g.lost) }
 // fails with [ErrPeerLeft] does not interrupt them either, so call [Group.Abort] first if they must follow at once.
 //
 // Shrink also evicts, without waiting for them, the ranks that any caller lists in exclude. Use this for
-// a rank that is alive but stuck, as named by an [ErrTimeout]. After a link failure, it tests the links in
+// a rank that is alive but stuck, as named by an [ErrTimeout]. If another rank is waiting for an excluded one, in g or
+// in a subgroup of g, its call fails with [ErrAborted] after about a second, so that it can call Shrink too.
+//
+// After a link failure, Shrink tests the links in
 // parallel for most of Config.PeerTimeout, and keeps a large set of ranks that all reach each other. An
 // eviction also aborts the subgroups of g that contain the rank.
 //
@@ -89,8 +92,8 @@ func (g *Group) Lost() []Member { return slices.Clone(g.lost) }
 // for spares or replacements until Config.JoinTimeout expires, and then returns [ErrTooFewRanks].
 //
 // Shrink returns [ErrEvicted] on a rank that is not in the new group, and [ErrStoreLost] without the
-// store. If a live rank does not call it within Config.JoinTimeout, it returns a [*RankError] that names
-// the rank, and may be called again. If ctx is done, the error wraps its error and cause.
+// store. If a live rank does not call it within Config.JoinTimeout, it returns an [ErrTimeout] that names
+// the straggler, and may be called again. If ctx is done, the error wraps its error and cause.
 func (g *Group) Shrink(ctx context.Context, exclude ...int) (*Group, error) {
 	for _, rank := range exclude {
 		if rank < 0 || rank >= g.size {

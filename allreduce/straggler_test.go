@@ -397,6 +397,20 @@ func TestExclusionFromSubgroupSparesParent(t *testing.T) {
 	})
 }
 
+// Rank 0 passes its timeout to Abort, to interrupt the others. They must not take rank 0 for the straggler.
+func TestAbortAfterTimeoutIsNoTimeout(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		c := newCluster(t, 3, cfg)
+		c.groups[0].Abort(withinStallLimit(t, c.groups[0], receiveFrom(2)))
+
+		for rank := range 2 {
+			err := awaitEnd(c.groups[rank])
+			assert.ErrorIs(t, err, allreduce.ErrAborted)
+			assert.NotErrorIs(t, err, allreduce.ErrTimeout)
+		}
+	})
+}
+
 // A queryCounter counts the status queries that its rank posts.
 type queryCounter struct {
 	rendezvous.Store

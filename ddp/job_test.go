@@ -2,6 +2,7 @@ package ddp
 
 import (
 	"context"
+	"errors"
 	"io"
 	"math"
 	"slices"
@@ -272,6 +273,42 @@ func TestStuckRankIsEvicted(t *testing.T) {
 
 			defer finished.Done()
 			assert.NoError(t, m.train(ctx, 2))
+		})
+	})
+}
+
+// The ranks form a pipeline in a subgroup that numbers them in reverse. Rank 2 hangs, and rank 0 waits for it through rank 1.
+func TestOnlyEndOfChainIsEvicted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var finished sync.WaitGroup
+		finished.Add(2)
+
+		newVirtualCluster(t, Config{Group: allreduce.Config{OpTimeout: time.Minute}}).run(3, func(ctx context.Context, j *Job) {
+			launchRank := j.Rank()
+			err := j.Do(ctx, func(g *allreduce.Group) error {
+				if g.Size() < 3 {
+					return nil
+				}
+				stages, err := g.Sub(ctx, []int{2, 1, 0})
+				if err != nil {
+					return err
+				}
+				defer stages.Close()
+
+				if launchRank == 2 {
+					finished.Wait()
+					return errors.New("stuck")
+				}
+				return allreduce.Recv(ctx, stages, make([]int32, 1), stages.Rank()-1)
+			})
+			if launchRank == 2 {
+				return
+			}
+
+			defer finished.Done()
+			assert.NoError(t, err)
+			assert.Equal(t, 2, j.Size())
+			assert.Equal(t, launchRank, j.Rank())
 		})
 	})
 }

@@ -57,7 +57,7 @@ func (m *model) train(ctx context.Context) error {
 		next, err := m.trainWithGroup(ctx, g)
 		if err != nil {
 			log.Printf("step %d: %v", m.step, err)
-			if next, err = g.Shrink(ctx, stragglers(err)...); err != nil {
+			if next, err = shrink(ctx, g, err); err != nil {
 				g.Close()
 				return err
 			}
@@ -73,6 +73,16 @@ func (m *model) train(ctx context.Context) error {
 		}
 		g = next
 	}
+}
+
+// shrink returns a group without the ranks that have failed or are stuck. cause is the error of an operation on g.
+func shrink(ctx context.Context, g *allreduce.Group, cause error) (*allreduce.Group, error) {
+	next, err := g.Shrink(ctx, stragglers(cause)...)
+	if errors.Is(err, allreduce.ErrTimeout) {
+		// A rank is stuck, but cause did not say which. This error names the rank that has not called Shrink.
+		return g.Shrink(ctx, stragglers(err)...)
+	}
+	return next, err
 }
 
 // stragglers returns the rank that made an operation exceed RINGO_OP_TIMEOUT, if any. It is still alive,

@@ -39,7 +39,7 @@ type blamer struct {
 // can match several cases, so their order matters.
 func (b *blamer) Attribute(err error) *errs.RankError {
 	if rankErr, ok := errors.AsType[*errs.RankError](err); ok {
-		return rankErr
+		return b.translate(rankErr)
 	}
 	op, fromTransport := errors.AsType[*transport.OpError](err)
 	missing, fromStore := errors.AsType[*rdzv.MissingError](err)

@@ -162,6 +162,17 @@ func TestStraggler(t *testing.T) {
 	})
 }
 
+// An operation can fail with the error of another group, if that was the cause of a canceled context. The process that
+// has rank 0 in the other group has rank 2 here.
+func TestErrorOfOtherGroupKeepsItsProcess(t *testing.T) {
+	withJob(t, func(t *testing.T, j *testJob) {
+		m := j.monitors[0]
+		foreign := &errs.RankError{Rank: 0, LaunchRank: 2, Host: m.Describe(2).Host, Group: "pair", Err: errs.ErrTimeout}
+		m.Fail(t.Context(), foreign)
+		expect(t, j.monitors[1], failure{rank: 2, kind: errs.ErrTimeout})
+	})
+}
+
 // Ranks 0 and 1 each wait for the other as the root. The watchdog finds that long before the timeout.
 func TestMismatchedCalls(t *testing.T) {
 	withJob(t, func(t *testing.T, j *testJob) {

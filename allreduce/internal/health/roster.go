@@ -130,6 +130,21 @@ type translatedError struct {
 func (e *translatedError) Error() string { return e.text }
 func (e *translatedError) Unwrap() error { return e.err }
 
+// translate returns e with the rank that its process has in this group. e may come from another group, for example as
+// the cause of a canceled context, and the same number would then stand for another process here.
+func (r *roster) translate(e *errs.RankError) *errs.RankError {
+	isNamed := func(m membership.Member) bool { return m.LaunchRank == e.LaunchRank && m.Label() == e.Host }
+	rank := slices.IndexFunc(r.members, isNamed)
+	if e.Host == "" || rank == e.Rank {
+		return e
+	}
+
+	translated := *e // other goroutines may be reading e
+	translated.Rank = rank
+	translated.Group = ""
+	return r.Identify(&translated)
+}
+
 // Identify sets the fields of e that follow from e.Rank, and returns e. If e names a process outside of the group, it
 // keeps the launch rank and the host of that process.
 func (r *roster) Identify(e *errs.RankError) *errs.RankError {

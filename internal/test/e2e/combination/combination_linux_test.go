@@ -67,7 +67,7 @@ func generatorForMachine(t *testing.T) *generator {
 		}
 
 		// A healthy rank on a busy machine can miss a short timeout.
-		if dimensions.scenario(dimensions.with(0, c)).shortTimeout && !testenv.Timed() {
+		if s := dimensions.scenario(dimensions.with(0, c)); (s.shortTimeout || s.hasShortDeadline) && !testenv.Timed() {
 			g.disable(c)
 			t.Run(dimensions.name(c), func(t *testing.T) { testenv.NeedTimed(t) })
 		}

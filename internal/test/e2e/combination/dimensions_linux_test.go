@@ -210,6 +210,10 @@ var dimensions = table{
 		{name: "close", set: ending((*rank).closeAtOnce)},
 		{name: "deadline", set: ending((*rank).missDeadline)},
 		{name: "queued-deadline", set: ending((*rank).missDeadlineInQueue)},
+		{name: "hang", set: func(s *scenario) {
+			s.ending = (*rank).hang
+			s.hasShortDeadline = true
+		}},
 		{name: "abort", set: ending((*rank).abort)},
 		{name: "kill", set: ending((*rank).kill)},
 		{name: "mismatch", set: ending((*rank).mismatch)},
@@ -285,6 +289,8 @@ type scenario struct {
 	resolvePending step // if not nil, a receive is pending during the operation, and this step follows
 	shortTimeout   bool // OpTimeout and WarnAfter are short
 	ending         step // closes the group
+
+	hasShortDeadline bool // the ending depends on real time
 }
 
 // A step is a part of a rank's work.

@@ -34,7 +34,8 @@
 // ranks have closed their groups by then is unplugged, so data that Close has not delivered is lost.
 //
 // The seed determines the combinations and the delays of their faults. No job is repeated. Those with
-// pending=past-timeout have a short OpTimeout, and run only with RINGO_TEST_TIMED=1.
+// pending=past-timeout have a short OpTimeout, and those with ending=hang a short deadline. Both run only with
+// RINGO_TEST_TIMED=1.
 //
 // To add a value or a dimension, add it to the table in dimensions_linux_test.go. If a defect needs three
 // or more particular values, add them to regressions. A failure prints the command that runs its job alone.

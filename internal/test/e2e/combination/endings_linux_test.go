@@ -201,6 +201,48 @@ func (r *rank) runUntilDeadline(ctx context.Context) error {
 	return r.check("barrier", err, want)
 }
 
+// hang makes the victim hang. Each following rank waits for a message from its predecessor, like the stages of a
+// pipeline. The last of them calls a barrier with a deadline instead, whose error must name the victim on all ranks.
+func (r *rank) hang(ctx context.Context) error {
+	const (
+		unsentTag = pendingTag + 1
+		deadline  = 500 * time.Millisecond
+	)
+	want := expectation{anyOf: []error{allreduce.ErrTimeout}, blames: true}
+
+	var err error
+	switch {
+	case r.is(r.victim):
+		r.reach(waiting)
+		r.awaitOthers(failed, 0)
+		err = r.runBarrier(ctx)
+		if err == nil { // in a group of two, the other rank has entered this one
+			err = r.runBarrier(ctx)
+		}
+
+	case r.next() == r.victim.in(r.g):
+		r.awaitOthers(waiting, 0)
+		limited, cancel := context.WithTimeout(ctx, deadline)
+		defer cancel()
+		err = r.runBarrier(limited)
+
+	default:
+		var work *allreduce.Work
+		work, err = r.g.Start(ctx, allreduce.RecvUpToRequest([]int32{0}, r.previous(), unsentTag))
+		if err != nil {
+			return err
+		}
+		work.Done() // the rank counts as waiting from now on
+		r.reach(waiting)
+		err = work.Wait(ctx)
+	}
+
+	if err := r.check("the call that needs the victim", err, want); err != nil {
+		return err
+	}
+	return r.closeAborted(ctx, want)
+}
+
 // runFailingRound runs the operation while the group fails, and reports whether it failed on this rank. It
 // returns an error unless that was as expected, or the result is right.
 func (r *rank) runFailingRound(ctx context.Context, want expectation) (bool, error) {

@@ -76,6 +76,7 @@ const (
 	withdrawn point = "withdrawn" // the pending receive can no longer match
 	verified  point = "verified"  // only the ending remains
 	allocated point = "allocated" // the ending has its buffers
+	waiting   point = "waiting"   // the rank waits for a message that will not come
 	failed    point = "failed"    // the ending has made all calls fail
 	crashing  point = "crashing"  // the rank is about to kill itself
 	closed    point = "closed"
