@@ -55,7 +55,7 @@ func (g *Group) do(ctx context.Context, r *Request) error {
 		return err
 	}
 	if r.isP2P() {
-		return g.doMessages(ctx, r)
+		return g.noteResult(g.doMessages(ctx, r))
 	}
 
 	// A free lock does not prove that the group is idle: started collectives may be queued without
@@ -63,11 +63,11 @@ func (g *Group) do(ctx context.Context, r *Request) error {
 	if g.mu.TryLock() {
 		if !g.queue.busy.Load() {
 			defer g.mu.Unlock()
-			return g.dispatch(ctx, r)
+			return g.noteResult(g.dispatch(ctx, r))
 		}
 		g.mu.Unlock()
 	}
-	return g.doQueued(ctx, r)
+	return g.noteResult(g.doQueued(ctx, r))
 }
 
 // A boundCall is a compiled call and the buffers it last ran on. It must not be copied.

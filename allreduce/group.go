@@ -282,7 +282,12 @@ func (g *Group) Done() <-chan struct{} { return g.health.Watch().Done() }
 
 // Err returns nil until the channel of [Group.Done] is closed, and from then on always the same error. That wraps a
 // [*RankError] after a failure, and [ErrClosed] after Close. Err does not block, so it suits a health check.
-func (g *Group) Err() error { return context.Cause(g.health.Watch()) }
+func (g *Group) Err() error {
+	if err := context.Cause(g.health.Watch()); err != nil {
+		return g.noteResult(err)
+	}
+	return nil
+}
 
 // Abort aborts the group on all ranks, for use when this rank cannot continue. Running and later
 // operations return an error that wraps [ErrAborted] and includes the text of cause. It names this rank, and is

@@ -62,7 +62,9 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	}
 
 	c.notifier = c.newNotifier()
+	c.notifier.joining(c.WorldSize - c.Spares)
 	conns, err := bootstrap.Join(ctx, c.membership(), c.rendezvousContext, c.bootstrap())
+	c.notifier.joinReturned(err)
 	if errors.Is(err, ErrFinished) {
 		c.notifier.finished()
 	}

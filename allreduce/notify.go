@@ -1,12 +1,16 @@
 package allreduce
 
 import (
+	"errors"
 	"log/slog"
+	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/control/notify"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
 )
 
@@ -18,13 +22,26 @@ type notifier struct {
 	standIn     string // see notify.State.StandIn
 	logger      *slog.Logger
 
+	launchRank   int
+	reportsWaits bool        // see notify.Waits
+	hasNeeds     atomic.Bool // notify.Waits.Needed may not be empty; set under mu
+
 	mu    sync.Mutex
 	state notify.State // as last written
 	open  int          // groups
+	// needs lists what has been reported since the last member line. Each is reported only once, so that the file
+	// does not grow while a program polls a rank that has left.
+	needs []need
+}
+
+// A need is the reason for which a call has failed.
+type need struct {
+	launchRank int  // of the process that was gone
+	aborted    bool // the group is no longer usable
 }
 
 func (c *Config) newNotifier() *notifier {
-	n := &notifier{logger: c.Logger.With("rank", c.Rank)}
+	n := &notifier{logger: c.Logger.With("rank", c.Rank), launchRank: c.Rank}
 	n.hasJobRanks = c.scope >= env.Ranks
 	if c.scope == env.Ranks { // the program may have no other group
 		n.standIn = c.Name
@@ -32,7 +49,76 @@ func (c *Config) newNotifier() *notifier {
 	if isPrivate := c.WorldSize == 1 && !n.hasJobRanks; !isPrivate {
 		n.path = c.getenvUnscoped(notify.Variable)
 	}
+	n.reportsWaits = n.hasJobRanks && notify.AcceptsWaits(n.path, c.Rank)
 	return n
+}
+
+// joining reports that Join begins to wait for the first count launch ranks. The caller must call joinReturned.
+func (n *notifier) joining(count int) {
+	n.reportWait(func(path string) error { return notify.BeginJoin(path, count) })
+}
+
+// joinReturned reports that the wait of Join has ended with err.
+func (n *notifier) joinReturned(err error) {
+	if late, ok := errors.AsType[*rdzv.MissingError](err); ok {
+		n.reportWait(func(path string) error { return notify.Need(path, late.Missing...) })
+	}
+	n.reportWait(notify.EndWait)
+}
+
+// changing reports that Shrink or Grow begins to wait for a group of at least minSize members. The caller must
+// call end afterward.
+func (n *notifier) changing(minSize int) (end func()) {
+	if minSize <= 1 { // this process is enough
+		return func() {}
+	}
+
+	n.reportWait(func(path string) error { return notify.BeginChange(path, minSize) })
+	return func() { n.reportWait(notify.EndWait) }
+}
+
+// noteResult tells the launcher if a call on g has failed because another rank was gone, or has succeeded after
+// such a failure. It returns err, which is the result of the call.
+//
+// The report is made here and not when the group aborts. Suppose that rank 2 has done its work and exits without
+// Close, while rank 0 is still saving the results. That aborts the group on rank 0, but rank 0 makes no further
+// call. If the saving fails, rank 2 is not to blame.
+func (g *Group) noteResult(err error) error {
+	if err != nil || g.cfg.notifier.hasNeeds.Load() {
+		g.cfg.notifier.callReturned(err, g.health.Err() != nil)
+	}
+	return err
+}
+
+// callReturned implements Group.noteResult. aborted is whether the group of the call is no longer usable.
+func (n *notifier) callReturned(err error, aborted bool) {
+	if !n.reportsWaits {
+		return
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+
+	if err == nil {
+		// In an aborted group, Wait still succeeds for an operation that had completed before the failure.
+		if !aborted && n.hasNeeds.Swap(false) {
+			n.report(notify.Recover)
+		}
+		return
+	}
+
+	e, ok := errors.AsType[*RankError](err)
+	namesPeer := ok && e.Rank >= 0 && e.LaunchRank != n.launchRank
+	isGone := errors.Is(err, ErrPeerLost) || errors.Is(err, ErrPeerLeft) || errors.Is(err, ErrClosed)
+	if !namesPeer || !isGone {
+		return
+	}
+
+	reason := need{launchRank: e.LaunchRank, aborted: aborted}
+	if !slices.Contains(n.needs, reason) {
+		n.needs = append(n.needs, reason)
+		n.hasNeeds.Store(true)
+		n.report(func(path string) error { return notify.Need(path, e.LaunchRank) })
+	}
 }
 
 // finished reports that the job has finished without this process.
@@ -98,9 +184,20 @@ func (n *notifier) write(s notify.State) {
 		return
 	}
 
+	// The new state replaces the needed ranks in the file.
+	n.needs = nil
+	n.hasNeeds.Store(false)
+
 	n.state = s
 	s.StandIn = n.standIn
 	n.report(func(path string) error { return notify.Append(path, s) })
+}
+
+// reportWait is like report for a line of notify.Waits.
+func (n *notifier) reportWait(update func(path string) error) {
+	if n.reportsWaits {
+		n.report(update)
+	}
 }
 
 // report calls update with the file, if there is one.

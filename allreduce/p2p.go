@@ -160,7 +160,7 @@ func (g *Group) TryProbe(source, tag int) (status Status, found bool, err error)
 		return Status{}, false, err
 	}
 	s, found, err := g.p2p.TryProbe(source, tag)
-	return newStatus(s), found, err
+	return newStatus(s), found, g.noteResult(err)
 }
 
 // transferSlice runs a send or a receive of x. It is transfer written out, because the copies of the
@@ -180,7 +180,8 @@ func transferSlice[T any](ctx context.Context, g *Group, kind p2p.Kind, x []T, p
 	if err := g.admitMessage(m); err != nil {
 		return p2p.Status{}, err
 	}
-	return g.p2p.Do(ctx, messages[:])
+	status, err := g.p2p.Do(ctx, messages[:])
+	return status, g.noteResult(err)
 }
 
 // transfer validates and runs m.
@@ -188,7 +189,8 @@ func (g *Group) transfer(ctx context.Context, m p2p.Message) (p2p.Status, error)
 	if err := g.admitMessage(&m); err != nil {
 		return p2p.Status{}, err
 	}
-	return g.p2p.Do(ctx, []p2p.Message{m})
+	status, err := g.p2p.Do(ctx, []p2p.Message{m})
+	return status, g.noteResult(err)
 }
 
 // admitMessage begins a call that consists of m.

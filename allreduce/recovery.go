@@ -203,6 +203,9 @@ func (g *Group) change(ctx context.Context, op string, vote membership.Vote) (*G
 	limited, cancel := g.cfg.joinContext(ctx)
 	defer cancel()
 
+	endWait := g.cfg.notifier.changing(g.cfg.MinSize)
+	defer endWait()
+
 	var conns *bootstrap.Connections
 	err := g.control(ctx, op, func() (err error) {
 		conns, err = g.conns.Change(limited, vote)

@@ -69,7 +69,7 @@ func (g *Group) start(ctx context.Context, r *Request) (*Work, error) {
 		err = g.validateRequest(r)
 	}
 	if err != nil {
-		return nil, err
+		return nil, g.noteResult(err)
 	}
 
 	w := g.newWork(r)
@@ -152,7 +152,7 @@ func (w *Work) Wait(ctx context.Context) error {
 	if !completed {
 		return context.Cause(ctx)
 	}
-	return w.op.Collect()
+	return w.g.noteResult(w.op.Collect())
 }
 
 // await reports whether w has completed before ctx was done.

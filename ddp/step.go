@@ -76,6 +76,8 @@ type stepStart struct {
 
 	// deadline ends the wait for replacements. It is zero until the job is first seen to be too small.
 	deadline time.Time
+	// endWait tells the launcher that the wait for replacements is over. It is nil until that wait begins.
+	endWait func()
 }
 
 // agreeOnStep runs the transaction of Next. stop wraps ErrStopped if the job stops instead of taking a step.
@@ -85,6 +87,12 @@ func (j *Job) agreeOnStep(ctx context.Context) (stop, err error) {
 	}
 
 	start := stepStart{own: status{call: callNext, samplers: j.takeSamplers()}}
+	defer func() {
+		if start.endWait != nil {
+			start.endWait()
+		}
+	}()
+
 	err = j.transact(ctx, func() (err error) {
 		stop, err = j.startStep(ctx, &start)
 		if stop == nil {
@@ -201,6 +209,7 @@ const replacementPoll = 20 * time.Millisecond
 func (j *Job) awaitReplacements(ctx context.Context, start *stepStart) error {
 	if start.deadline.IsZero() {
 		start.deadline = time.Now().Add(j.joinTimeout)
+		start.endWait = j.reportShortage()
 		if j.speaksForJob() {
 			j.Logger().Warn("waiting for replacements", "step", j.step, "ranks", j.whole.Size(), "min_size", j.minSize)
 		}

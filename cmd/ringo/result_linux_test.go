@@ -24,6 +24,7 @@ awaited() { echo "awaited $1" >>"$RINGO_NOTIFY_FILE"; } # RANK; precedes member
 lost() { echo "lost $1" >>"$RINGO_NOTIFY_FILE"; } # RANK; precedes member
 finished() { echo finished >>"$RINGO_NOTIFY_FILE"; }
 refused() { echo refused >>"$RINGO_NOTIFY_FILE"; }
+report() { echo "$*" >>"$RINGO_NOTIFY_FILE"; } # LINE
 await() { for file; do until [ -e "$file" ]; do sleep 0.01; done; done; }
 await_exit() { await "pid-$1"; while kill -0 "$(cat "pid-$1")" 2>/dev/null; do sleep 0.01; done; }
 
@@ -122,11 +123,37 @@ func TestRunResult(t *testing.T) {
 			reason: "rank.* 1: the launcher has received that signal",
 		},
 		{
-			name:   "member has not reported when it is terminated",
-			flags:  "--spares 1 --grace 0s",
-			cases:  `0) member 1 2;; 1) member 2 2;; 2) sleep 600;;`,
-			status: 128 + int(syscall.SIGTERM),
-			reason: "to rank 2: no member is left",
+			name:      "spare fails without having reported that it is a member",
+			flags:     "--spares 1",
+			cases:     `0) member 1 2; exit 9;; 1) lost 0; member 2 2;; 2) await_exit 0; await_exit 1; exit 5;;`,
+			status:    9,
+			rootCause: "rank 0",
+		},
+		{
+			name:      "rank exits with 0 while another needs it",
+			cases:     `0) member 1 2; echo bye;; 1) member 1 2; report needed 0; exit 5;;`,
+			status:    5,
+			rootCause: `rank 0 \(pid \d+\) exited with status 0 while rank 1 still needed it; last output:\n  bye`,
+		},
+		{
+			name:      "rank gives up because of one that has exited with 0",
+			flags:     "-np 3",
+			cases:     `0) member 1 3; report needed 1; exit 5;; 1) member 1 3; report needed 2;; 2) member 1 3;;`,
+			status:    5,
+			rootCause: "rank 2 .* while rank 1 still needed it",
+		},
+		{
+			name:      "rank is killed after it has needed another",
+			cases:     `0) member 1 2;; 1) member 1 2; report needed 0; kill -9 $$;;`,
+			status:    exitKilled,
+			rootCause: "rank 1 .* signal 9",
+		},
+		{
+			name:      "rank needed the predecessor of one that exits with 0",
+			flags:     "--restarts 1",
+			cases:     `0) member 1 2; exit 9;; 0+) ;; 1) member 1 2; report needed 0; await_exit 0+; exit 5;;`,
+			status:    5,
+			rootCause: "rank 1 .* status 5",
 		},
 		{
 			name:      "members fail and the spare succeeds",
@@ -221,6 +248,62 @@ func TestRunResult(t *testing.T) {
 	}
 }
 
+// TestRunLeavesProcessesRunning checks jobs that the launcher has no reason to end. In each, one process keeps
+// working for longer than the launcher would take to stop it.
+func TestRunLeavesProcessesRunning(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	tests := []struct {
+		name, flags, cases string
+		status             int
+	}{
+		{
+			name:  "admitted spare cannot report",
+			flags: "--spares 1",
+			cases: `0) member 1 2; exit 9;; 1) lost 0; member 2 2;; 2) await_exit 0; await_exit 1; work;;`,
+		},
+		{
+			name:   "no process can report",
+			flags:  "--spares 1",
+			cases:  `0) exit 9;; 2) await_exit 0; await_exit 1; work;;`,
+			status: 9,
+		},
+		{
+			name:  "program without the library",
+			cases: `1) await_exit 0; work;;`,
+		},
+		{
+			name:  "spare exits before the first group forms",
+			flags: "--spares 1",
+			cases: `0) report joining 2; await_exit 2; work;; 1) await_exit 0;;`,
+		},
+		{
+			name:  "replacement waits to be admitted after another has exited",
+			flags: "-np 3 --restarts 2",
+			cases: `0) member 1 3; await_exit 1+; work; member 2 1;; 1|2) await in-1-0; member 1 3; exit 9;;
+				2+) report joining 3; await_exit 0;;`,
+		},
+		{
+			name:  "spare can take the place",
+			flags: "--spares 1",
+			cases: `0) member 1 2;; 1) member 1 2; report needed 0; report changing 2; work;; 2) await_exit 1;;`,
+		},
+	}
+
+	// The jobs run at the same time, since they do nothing but wait.
+	const work = "work() { sleep 3; echo saved; }\n"
+	var jobs []*cmdtest.Process
+	for _, test := range tests {
+		script := scriptedRank + work + "case $process in " + test.cases + " esac"
+		args := slices.Concat([]string{"run", "-np", "2", "--grace", "0s"}, strings.Fields(test.flags), []string{"sh", "-c", script})
+		jobs = append(jobs, cmdtest.Start(t, binary.Command(t, args...)))
+	}
+	for i, test := range tests {
+		assert.Contains(t, jobs[i].ReadRest(), "saved", test.name)
+		assert.Equal(t, test.status, jobs[i].Wait(t, time.Minute), "%s: %s", test.name, jobs[i].Stderr)
+	}
+}
+
 // TestRunSparesSetting checks that the flag adds processes, whereas the variable counts among them.
 func TestRunSparesSetting(t *testing.T) {
 	testenv.Long(t)
@@ -269,7 +352,7 @@ func TestRunIgnoresUnusedSpare(t *testing.T) {
 	testenv.Long(t)
 	r := cmdtest.Run(t, execute(t, "outlast-spare", "-np", "2", "--spares", "1", "--restarts", "1"))
 	assert.Zero(t, r.Status, r.Stderr)
-	assert.Equal(t, 1, strings.Count(r.Stdout, "notified: finished\n"), r.Stdout)
+	assert.Equal(t, 1, strings.Count(r.Stdout, "notified that the job has finished: true\n"), r.Stdout)
 	assert.NotContains(t, r.Stderr, "ringo: rank 2")
 }
 

@@ -67,6 +67,8 @@ func runScenario(scenario string) int {
 		return exitCode(hangInGrid())
 	case "outlast-spare":
 		return outlastSpare()
+	case "early-exit":
+		return exitCode(exitEarly())
 	case "ddp":
 		return runTraining()
 	case "recover":
@@ -266,9 +268,10 @@ func evictFromSecondGroup() error {
 	err = job.Barrier(ctx)
 	_ = second.Close() // it has aborted
 
-	part := notify.Read(os.Getenv(notify.Variable))
+	text, readErr := os.ReadFile(os.Getenv(notify.Variable))
+	part := notify.Parse(text)
 	fmt.Printf("size %d, lost %v\n", part.Group.Size, part.Lost)
-	return errors.Join(err, job.Close())
+	return errors.Join(err, readErr, job.Close())
 }
 
 // useSpare kills the first process of rank 0. The others shrink the group, which MinSize holds at three.
@@ -330,7 +333,7 @@ func outlastSpare() int {
 	g, err := allreduce.Join(context.Background(), allreduce.Config{})
 	if errors.Is(err, allreduce.ErrFinished) {
 		text, _ := os.ReadFile(os.Getenv("RINGO_NOTIFY_FILE")) // the test expects its contents
-		fmt.Printf("notified: %s", text)
+		fmt.Println("notified that the job has finished:", notify.Parse(text).Finished)
 		_ = os.WriteFile("dismissed", nil, 0o644) // otherwise the test times out
 	}
 	if err != nil {

@@ -18,6 +18,7 @@ import (
 // for the second process of launch rank 1. The actions are:
 //
 //	die        is killed after the first step
+//	quit       exits with status 0 after the first step
 //	doomed     is killed once the file "proceed" exists
 //	shape      has another model
 //	setting    has another setting of the group
@@ -117,6 +118,9 @@ func trainAs(action string) error {
 		}
 		if isFirst {
 			fmt.Println("saved")
+		}
+		if action == "quit" {
+			syscall.Exit(0) // without closing the job
 		}
 		if action == "die" {
 			die()

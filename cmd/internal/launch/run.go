@@ -59,7 +59,12 @@ Otherwise it is that of the root cause, 128+N if it was killed by signal N, or
 255 if its host was lost. The root cause is the first failure from which the job
 did not recover. If that rank exited by itself, a later SIGKILL from outside,
 such as an out-of-memory kill, or the loss of a host takes its place. If it had
-timed out, the summary names the rank that kept it waiting.`
+timed out, the summary names the rank that kept it waiting.
+
+A rank that exits with 0 is not restarted. If another rank then fails because it
+still needed that rank, the summary names the rank that exited. If others wait
+for it in Join, or for a replacement that RINGO_MIN_SIZE requires, ringo stops
+them after the --grace period and exits with 1.`
 
 const runExamples = `ringo run -np 4 ./train -lr 0.1
 ringo run -np 4 --spares 1 --restarts 3 -- ./train
@@ -287,6 +292,7 @@ func (o *runOptions) run(program []string) (status int, interrupted bool) {
 		OnReaped:     cluster.store.ProcessExited,
 		OnExit:       reporter.onExit,
 		OnReturn:     reporter.onReturn,
+		OnEarlyExit:  reporter.onEarlyExit,
 		OnStop:       func(message string) { reporter.logf("%s", message) },
 	})
 	return status, status == exitInterrupted && reporter.rootCause == nil
@@ -316,9 +322,12 @@ func (r *runReporter) supervise(supervisor *ranks.Supervisor) int {
 
 	status := cli.Failed
 	outcomes, err := supervisor.Run(context.Background(), signals)
-	if err != nil {
+	switch {
+	case err != nil:
 		r.logf("%v", err)
-	} else {
+	case supervisor.EarlyExit() != nil:
+		r.reportEarlyExit(supervisor.EarlyExit(), outcomes)
+	default:
 		status = r.finish(outcomes, supervisor.Completed())
 	}
 
@@ -394,6 +403,11 @@ func (r *runReporter) onReturn(rank int, err error) {
 	r.logf("no member is left, so rank %d starts again with the others", rank)
 }
 
+func (r *runReporter) onEarlyExit(e ranks.EarlyExit) {
+	r.logf("%s, but rank %d is waiting for it; stopping the job in %v unless that wait ends",
+		describeExit(e.Outcome), e.NeededBy, r.grace)
+}
+
 // onExit reports and records a failure, unless the supervisor had told the process to stop or the job
 // did not use it. It always returns true, since false would make the supervisor kill the other ranks.
 func (r *runReporter) onExit(o ranks.Outcome, restarting bool) bool {
@@ -459,11 +473,13 @@ func (f *failure) supersedes(earlier *failure) bool {
 		return generation > earlierGeneration
 	}
 
-	// Unlike an exit status, SIGKILL or the loss of a host cannot result from another rank's failure.
-	isExternal := f.Signal == syscall.SIGKILL || f.Lost != nil
 	earlierExited := earlier.Signal == 0 && earlier.Lost == nil
-	return isExternal && earlierExited
+	return f.isExternal() && earlierExited
 }
+
+// isExternal reports whether f is SIGKILL or the loss of a host. Unlike an exit status, these cannot result from what
+// another rank has done.
+func (f *failure) isExternal() bool { return f.Signal == syscall.SIGKILL || f.Lost != nil }
 
 // followTimeouts returns the process that has made first time out, directly or through others that were
 // waiting too. It returns nil if first was not waiting, or if the waits form a cycle.
@@ -503,7 +519,12 @@ func (r *runReporter) finish(outcomes []ranks.Outcome, completed bool) int {
 		return r.statusWithoutRootCause(outcomes)
 	}
 
-	if !r.singleRank() { // otherwise onExit has said it all
+	early := ranks.EarlyExitBehind(&r.rootCause.Outcome, outcomes)
+	switch {
+	case r.singleRank(): // onExit has said it all
+	case early != nil && !r.rootCause.isExternal():
+		r.reportEarlyExit(early, outcomes)
+	default:
 		r.reportRootCause(outcomes)
 	}
 	return r.rootCause.ExitCode()
@@ -543,6 +564,17 @@ func (r *runReporter) reportRootCause(outcomes []ranks.Outcome) {
 		r.reportFailures(outcomes, culprit.Rank)
 	}
 
+	r.logRootCause(text, culprit)
+}
+
+// reportEarlyExit prints the summary of a job that has failed because of e.
+func (r *runReporter) reportEarlyExit(e *ranks.EarlyExit, outcomes []ranks.Outcome) {
+	r.reportFailures(outcomes, -1)
+	r.logRootCause(fmt.Sprintf("%s while rank %d still needed it", describeExit(e.Outcome), e.NeededBy), &e.Outcome)
+}
+
+// logRootCause prints the last line of a summary, followed by the last output of culprit.
+func (r *runReporter) logRootCause(text string, culprit *ranks.Outcome) {
 	if len(culprit.LastOutput) > 0 {
 		text += "; last output:\n  " + strings.Join(culprit.LastOutput, "\n  ")
 	}

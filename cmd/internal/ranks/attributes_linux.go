@@ -18,6 +18,15 @@ func SysProcAttr() *syscall.SysProcAttr {
 	return attributes
 }
 
+// createInMemory returns a new file that belongs to no directory, and so needs no space on any disk.
+func createInMemory(name string) (*os.File, error) {
+	fd, err := unix.MemfdCreate(name, unix.MFD_CLOEXEC)
+	if err != nil {
+		return nil, err
+	}
+	return os.NewFile(uintptr(fd), name), nil
+}
+
 // setTimerSlack sets the timer slack of the calling thread; see PR_SET_TIMERSLACK(2const).
 func setTimerSlack(slack time.Duration) {
 	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(slack.Nanoseconds()), 0, 0, 0) // best effort

@@ -3,6 +3,8 @@
 package ranks
 
 import (
+	"errors"
+	"os"
 	"syscall"
 	"time"
 )
@@ -12,6 +14,9 @@ import (
 func SysProcAttr() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true}
 }
+
+// createInMemory fails, because only Linux lets other processes open such a file by a path.
+func createInMemory(string) (*os.File, error) { return nil, errors.ErrUnsupported }
 
 // setTimerSlack does nothing, because only Linux has this setting.
 func setTimerSlack(time.Duration) {}

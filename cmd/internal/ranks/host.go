@@ -1,13 +1,9 @@
 package ranks
 
 import (
-	"fmt"
 	"io"
-	"os"
 	"os/exec"
-	"path/filepath"
 	"runtime"
-	"strconv"
 	"syscall"
 
 	"github.com/ringo-ccl/ringo/internal/control/notify"
@@ -25,7 +21,7 @@ type Reporting int
 // The values of Reporting.
 const (
 	NoReporting       Reporting = iota
-	OptionalReporting           // if the host has a writable temporary directory
+	OptionalReporting           // unless the host cannot create the file
 	RequiredReporting
 )
 
@@ -79,11 +75,11 @@ type Local struct {
 	OnReaped func(pid int)
 	// Watchdog, if non-nil, kills the ranks if this process is killed.
 	Watchdog *Watchdog
-	// TempDir is where the processes report their parts. The default is os.TempDir.
+	// TempDir is where the processes report their parts if this host cannot keep their files in memory. The default
+	// is os.TempDir.
 	TempDir string
 
-	started   []*process // in the order of their starts
-	notifyDir string     // holds one file per process; "" until the first is needed
+	started []*process // in the order of their starts
 }
 
 // Start implements Host. cmd.Stdout and cmd.Stderr may be Outputs. Start closes cmd.ExtraFiles.
@@ -95,41 +91,24 @@ func (l *Local) Start(rank int, cmd *exec.Cmd, reporting Reporting) (Process, er
 	}
 	l.limitThreads(cmd)
 
+	// Even without a file, the process must not inherit that of a job in which this launcher is a rank.
+	cmd.Env = append(cmd.Environ(), notify.Variable+"=", notify.HandleVariable+"=")
+
 	p := &process{host: l, rank: rank, cmd: cmd}
 	if reporting != NoReporting {
 		var err error
-		p.notifyFile, err = l.nextNotifyFile()
+		p.notifyFile, err = newNotifyFile(l.TempDir, rank, cmd)
 		if err != nil && reporting == RequiredReporting {
 			return nil, err
 		}
 	}
-	// Even without a file, the process must not inherit that of a job in which this launcher is a rank.
-	cmd.Env = append(cmd.Environ(), notify.Variable+"="+p.notifyFile)
 
 	if err := p.start(); err != nil {
+		p.notifyFile.close()
 		return nil, err
 	}
 
 	l.started = append(l.started, p)
 	l.lowerPriority(cmd.Process.Pid)
 	return p, nil
-}
-
-// nextNotifyFile returns the path of the file for the next process.
-func (l *Local) nextNotifyFile() (string, error) {
-	if l.notifyDir == "" {
-		dir, err := os.MkdirTemp(l.TempDir, "ringo-run-")
-		if err != nil {
-			return "", fmt.Errorf("%w; set TMPDIR to a writable directory", err)
-		}
-		l.notifyDir = dir
-	}
-	return filepath.Join(l.notifyDir, strconv.Itoa(len(l.started))), nil
-}
-
-// Close removes the temporary files. All processes must have exited.
-func (l *Local) Close() {
-	if l.notifyDir != "" {
-		_ = os.RemoveAll(l.notifyDir) // at worst, a few small files remain
-	}
 }

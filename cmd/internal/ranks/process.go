@@ -80,7 +80,7 @@ type process struct {
 	lines   *LineWriter    // one of the writers of output, or nil
 	copying sync.WaitGroup // the goroutines that read output
 
-	notifyFile string // "" if there is none
+	notifyFile *notifyFile // nil if there is none
 
 	exited     context.Context // canceled once the process has been reaped
 	markExited context.CancelFunc
@@ -190,7 +190,7 @@ func readBuffered(pipe *os.File, buf []byte) (int, error) {
 }
 
 // Part implements Process.
-func (p *process) Part() notify.State { return notify.Read(p.notifyFile) }
+func (p *process) Part() notify.State { return p.notifyFile.state() }
 
 // Wait implements Process. It also kills the rest of the process group.
 func (p *process) Wait() Outcome {
@@ -207,6 +207,8 @@ func (p *process) Wait() Outcome {
 	p.host.Watchdog.Remove(o.PID)
 
 	o.Part = p.Part()
+	p.notifyFile.close()
+
 	p.drainOutput()
 	if p.lines != nil {
 		o.LastOutput = p.lines.Last()

@@ -39,6 +39,9 @@ import (
 // would be refused too. Its rank stays vacant until all members have failed. It then starts again without
 // using up a restart, because the first Join of the next run waits for all ranks.
 //
+// A running job also goes to terminating if a process has waited for FailureGrace for a rank that has exited
+// with status 0, and that nothing will replace; see EarlyExit.
+//
 // The first signal leads to terminating from every state, with a new grace period. The job goes
 // straight to killed if OnExit returns false or one of the initial ranks cannot be started.
 type Supervisor struct {
@@ -68,6 +71,8 @@ type Supervisor struct {
 	OnExit func(o Outcome, restarted bool) bool
 	// OnReturn, if non-nil, is called with the result of each attempt to start a refused rank again.
 	OnReturn func(rank int, err error)
+	// OnEarlyExit, if non-nil, is called when a process begins to wait for a rank that has exited too early.
+	OnEarlyExit func(e EarlyExit)
 	// OnStop, if non-nil, is called with a sentence that gives the reason whenever ranks are told to exit.
 	OnStop func(message string)
 	// Watchdog, if non-nil, kills the local ranks if this process is killed.
@@ -85,8 +90,11 @@ type Supervisor struct {
 	outcomes  []Outcome     // by rank
 	roster    roster
 	tolerant  bool // the job may survive the failure of a member
-	failed    bool // the job has entered the state failing
+	failed    bool // the job has entered the state failing, or earlyExit has ended it
 	finished  bool // the job has entered the state finishing, and has not resumed
+
+	earlyExit *EarlyExit // that has ended the job, or nil
+	waitEnds  time.Time  // when an early exit will end the job; zero unless a process is waiting because of one
 
 	canceled      <-chan struct{} // Done of Run's context; nil once the cancellation has been handled
 	firstSignal   syscall.Signal  // the first termination signal that this process received, or 0
@@ -132,12 +140,12 @@ func Notify(signals ...os.Signal) chan os.Signal {
 // killGrace is the delay between SIGTERM and SIGKILL after FailureGrace expires.
 const killGrace = 2 * time.Second
 
-// finishGrace is the time in which a waiting spare learns that the job has finished. A process that may
-// still have work to do gets FailureGrace if that is longer; see mayBeWorking.
+// finishGrace is the time in which a waiting spare learns that the job has finished. A process that has learned
+// it may still have work to do, and gets FailureGrace if that is longer.
 const finishGrace = time.Second
 
-// recheckInterval is how often the Supervisor checks whether the job is over, besides after each exit. The
-// part of a remote process may arrive after the exits of those that have finished without it.
+// recheckInterval is how often the Supervisor looks for early exits, and checks whether the job is over besides
+// after each exit. The part of a remote process may arrive after the exits of those that have finished without it.
 const recheckInterval = time.Second
 
 // Run starts the ranks and waits for them. For each rank, it returns the outcome of the last process that
@@ -149,7 +157,6 @@ func (c *Supervisor) Run(ctx context.Context, signals <-chan os.Signal) ([]Outco
 		c.Remote = noRemote{}
 	}
 	c.local = Local{OnReaped: c.OnReaped, Watchdog: c.Watchdog}
-	defer c.local.Close()
 	for rank := range c.Ranks {
 		if c.isLocal(rank) {
 			c.local.Ranks++
@@ -181,7 +188,7 @@ func (c *Supervisor) Completed() bool {
 	failsJob := func(o Outcome) bool {
 		return o.Failed() && !o.Part.Refused && c.roster.needs(o.Rank, o.Part) && (o.Stopped || !c.tolerant)
 	}
-	return c.roster.completed && !c.failed && !slices.ContainsFunc(c.outcomes, failsJob)
+	return c.roster.hasSucceeded() && !c.failed && !slices.ContainsFunc(c.outcomes, failsJob)
 }
 
 // startAll starts the initial ranks. That can take seconds, so it handles signals meanwhile, and skips
@@ -242,6 +249,7 @@ func (c *Supervisor) supervise(signals <-chan os.Signal) {
 			if c.roster.incomplete {
 				c.finishIfOver()
 			}
+			c.checkEarlyExits()
 		}
 	}
 }
@@ -291,7 +299,7 @@ func (c *Supervisor) add(rank int) error {
 	return nil
 }
 
-// isOver reports whether the running processes have no job to work on: none is a member or is expected
+// isOver reports whether the running processes have no job to work on: none may be a member or is expected
 // in the first group, and they cannot form a new one.
 func (c *Supervisor) isOver() bool {
 	onlySpares := c.Spares > 0
@@ -301,7 +309,7 @@ func (c *Supervisor) isOver() bool {
 		}
 		part := p.Part()
 		isExpected := !p.extra && !part.IsMember()
-		if isExpected || c.roster.needs(rank, part) {
+		if isExpected || c.roster.needs(rank, part) || c.roster.mayBeMember(part) {
 			return false
 		}
 		if !c.isSpare(rank) {
@@ -338,6 +346,7 @@ func (c *Supervisor) handleExit(o Outcome) {
 	c.alive--
 
 	o.Unused = c.isUnused(o)
+	c.roster.recordExit(o)
 	if !o.Unused {
 		c.outcomes[o.Rank] = o
 	}
@@ -432,14 +441,7 @@ func (c *Supervisor) isUnused(o Outcome) bool {
 	if o.Part.Finished {
 		return true
 	}
-	if !c.finished || c.roster.needs(o.Rank, o.Part) {
-		return false
-	}
-
-	// If no failure explains why a group lacks a member, this process may be that member.
-	anyFailed := slices.ContainsFunc(c.outcomes, func(earlier Outcome) bool { return earlier.Failed() })
-	mayBeMember := c.roster.lacksMember() && !anyFailed
-	return !mayBeMember
+	return c.finished && !c.roster.needs(o.Rank, o.Part)
 }
 
 // finishIfOver moves a running job to the state finishing if only extra processes remain.
@@ -502,7 +504,7 @@ func (c *Supervisor) handleDeadline() {
 		c.state = running
 		c.deadline = time.Time{}
 		c.finished = false
-	case c.state == finishing && c.mayBeWorking() && time.Now().Before(c.finishBy):
+	case c.state == finishing && c.anyHasLeftJoin() && time.Now().Before(c.finishBy):
 		c.deadline = time.Now().Add(recheckInterval)
 	case c.state == finishing:
 		c.dismiss()
@@ -513,11 +515,10 @@ func (c *Supervisor) handleDeadline() {
 	}
 }
 
-// mayBeWorking reports whether an extra process is doing more than waiting in Join: it has returned from there,
-// or may be the member that a successful group still lacks, and not have reported that yet.
-func (c *Supervisor) mayBeWorking() bool {
+// anyHasLeftJoin reports whether an extra process is doing more than waiting, because its Join has returned ErrFinished.
+func (c *Supervisor) anyHasLeftJoin() bool {
 	hasReturned := func(p *supervised) bool { return p != nil && p.Part().Finished }
-	return c.roster.lacksMember() || slices.ContainsFunc(c.processes, hasReturned)
+	return slices.ContainsFunc(c.processes, hasReturned)
 }
 
 // dismiss terminates the processes that remain when the job is over.

@@ -16,12 +16,14 @@
 //	refused                     the running job cannot use the process, for a reason that a restart would not remove
 //
 // docs/reference/launchers.md documents the format for launch scripts, and deploy/slurm/train.sh depends on it.
+// The file of "ringo run" has further lines, which [Waits] describes.
 package notify
 
 import (
 	"errors"
 	"fmt"
-	"os"
+	"io"
+	"math"
 	"strings"
 	"sync"
 )
@@ -29,7 +31,7 @@ import (
 // Variable is the environment variable that names the file. Each process needs its own.
 const Variable = "RINGO_NOTIFY_FILE"
 
-// State is the part that a process has in its job. The zero State means that it has not joined.
+// State is the part that a process has in its job. The zero State means that it has reported nothing.
 type State struct {
 	Group    Group // the latest group of which it has been a member
 	Lost     []int // the launch ranks that had failed by then, and had not returned
@@ -43,6 +45,8 @@ type State struct {
 	// StandIn is "" for the launcher's group. Otherwise it is the name of another group with the launcher's
 	// ranks, which speaks for the job until the launcher's group does, unless an earlier one is still open.
 	StandIn string
+	// Waits is a result of Parse. Append ignores it.
+	Waits Waits
 }
 
 // IsMember reports whether the process is or was a member of a group.
@@ -76,8 +80,12 @@ func Append(path string, s State) error {
 
 	var lines []byte
 	if s.StandIn != "" {
-		if f := read(path); !f.admits(s.StandIn) {
-			return f.share()
+		f, err := read(path)
+		if err != nil {
+			return err
+		}
+		if !f.admits(s.StandIn) {
+			return f.share(path)
 		}
 		lines = fmt.Appendf(lines, standInFormat, s.StandIn)
 	}
@@ -101,8 +109,11 @@ func Refuse(path, standIn string) error {
 	appendMu.Lock()
 	defer appendMu.Unlock()
 
-	if standIn != "" && !read(path).admits(standIn) {
-		return nil
+	if standIn != "" {
+		f, err := read(path)
+		if err != nil || !f.admits(standIn) {
+			return err
+		}
 	}
 	return appendLines(path, []byte(refusedLine))
 }
@@ -112,8 +123,9 @@ func Release(path, standIn string) error {
 	appendMu.Lock()
 	defer appendMu.Unlock()
 
-	if read(path).last.StandIn != standIn {
-		return nil
+	f, err := read(path)
+	if err != nil || f.last.StandIn != standIn {
+		return err
 	}
 	return appendLines(path, []byte(closedLine))
 }
@@ -123,11 +135,16 @@ func Release(path, standIn string) error {
 func Share(path string) error {
 	appendMu.Lock()
 	defer appendMu.Unlock()
-	return read(path).share()
+
+	f, err := read(path)
+	if err != nil {
+		return err
+	}
+	return f.share(path)
 }
 
 func appendLines(path string, lines []byte) error {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
+	f, err := open(path)
 	if err != nil {
 		return err
 	}
@@ -135,9 +152,9 @@ func appendLines(path string, lines []byte) error {
 	return errors.Join(err, f.Close())
 }
 
-// Read returns the last state in the file at path, or the zero State if there is none.
-func Read(path string) State {
-	f := read(path)
+// Parse returns the last state in the text of a file, or the zero State if there is none.
+func Parse(text []byte) State {
+	f := parse(text)
 	if f.shared && f.last.StandIn != "" {
 		f.last.Lost = nil
 	}
@@ -146,7 +163,6 @@ func Read(path string) State {
 
 // A file is the content of a process's file.
 type file struct {
-	path   string
 	last   State
 	closed bool // the group of last is closed
 	shared bool
@@ -164,56 +180,65 @@ func (f file) admits(standIn string) bool {
 }
 
 // share implements Share. The caller holds appendMu.
-func (f file) share() error {
+func (f file) share(path string) error {
 	if f.shared || f.hasJobsGroup() {
 		return nil
 	}
-	return appendLines(f.path, []byte(sharedLine))
+	return appendLines(path, []byte(sharedLine))
 }
 
-func read(path string) file {
-	text, _ := os.ReadFile(path) // the file is missing until the process joins
+func read(path string) (file, error) {
+	f, err := open(path)
+	if err != nil {
+		return file{}, err
+	}
+	defer f.Close()
 
-	f := file{path: path}
+	// An inherited descriptor shares its offset with other processes, so the read must not depend on the offset.
+	text, err := io.ReadAll(io.NewSectionReader(f, 0, math.MaxInt64))
+	return parse(text), err
+}
+
+func parse(text []byte) file {
+	var f file
 	var next State // from the lines that precede a member line
+	var waits Waits
 	for line := range strings.Lines(string(text)) {
-		switch line {
-		case finishedLine:
+		var rank int
+		var g Group
+		switch {
+		case !strings.HasSuffix(line, "\n"): // the process is still writing the line
+		case waits.apply(line):
+		case line == finishedLine:
 			f.last = State{Finished: true, StandIn: next.StandIn}
 			next = State{}
-			continue
-		case refusedLine:
+		case line == refusedLine:
 			f.last.Refused = true
-			continue
-		case closedLine:
+		case line == closedLine:
 			f.closed = true
-			continue
-		case sharedLine:
+		case line == sharedLine:
 			f.shared = true
-			continue
-		}
-		if _, err := fmt.Sscanf(line, standInFormat, &next.StandIn); err == nil {
-			continue
-		}
-
-		var rank int
-		if _, err := fmt.Sscanf(line, lostFormat, &rank); err == nil {
+			waits.Needed = nil // the program has gone on with another group
+		case scan(line, standInFormat, &next.StandIn):
+		case scan(line, lostFormat, &rank):
 			next.Lost = append(next.Lost, rank)
-			continue
-		}
-		if _, err := fmt.Sscanf(line, awaitedFormat, &rank); err == nil {
+		case scan(line, awaitedFormat, &rank):
 			next.Awaited = &rank
-			continue
-		}
-
-		var g Group
-		_, err := fmt.Sscanf(line, memberFormat, &g.ID, &g.Generation, &g.Size)
-		if err == nil && strings.HasSuffix(line, "\n") { // the process may be writing the line
+		case scan(line, memberFormat, &g.ID, &g.Generation, &g.Size):
 			f.last = next
 			f.last.Group = g
 			f.closed = false
 			next = State{}
+			waits.Needed = nil
 		}
 	}
+
+	f.last.Waits = waits
 	return f
+}
+
+// scan reports whether line has the given format, and stores its fields in values.
+func scan(line, format string, values ...any) bool {
+	_, err := fmt.Sscanf(line, format, values...)
+	return err == nil
 }

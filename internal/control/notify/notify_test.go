@@ -1,12 +1,22 @@
 package notify
 
 import (
+	"os"
 	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
+
+// stateIn returns the last state in the file at path, which need not exist.
+func stateIn(t *testing.T, path string) State {
+	text, err := os.ReadFile(path)
+	if !os.IsNotExist(err) {
+		require.NoError(t, err)
+	}
+	return Parse(text)
+}
 
 func TestStandIn(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "rank")
@@ -22,12 +32,12 @@ func TestStandIn(t *testing.T) {
 		{State{Group: Group{5, 1, 2}, Lost: []int{1}}, true},
 		{State{StandIn: "a b\n", Finished: true}, false},
 	} {
-		want := Read(path)
+		want := stateIn(t, path)
 		if step.counts {
 			want = step.state
 		}
 		require.NoError(t, Append(path, step.state))
-		assert.Equal(t, want, Read(path), "after %+v", step.state)
+		assert.Equal(t, want, stateIn(t, path), "after %+v", step.state)
 	}
 }
 
@@ -37,13 +47,13 @@ func TestRefuse(t *testing.T) {
 	require.NoError(t, Append(path, member))
 
 	require.NoError(t, Refuse(path, "side group"))
-	assert.Equal(t, member, Read(path))
+	assert.Equal(t, member, stateIn(t, path))
 
 	require.NoError(t, Refuse(path, ""))
-	assert.Equal(t, State{Group: member.Group, Refused: true}, Read(path))
+	assert.Equal(t, State{Group: member.Group, Refused: true}, stateIn(t, path))
 
 	require.NoError(t, Append(path, member))
-	assert.Equal(t, member, Read(path), "the process has joined after all")
+	assert.Equal(t, member, stateIn(t, path), "the process has joined after all")
 }
 
 func TestClosedStandInIsReplaced(t *testing.T) {
@@ -53,10 +63,10 @@ func TestClosedStandInIsReplaced(t *testing.T) {
 
 	require.NoError(t, Append(path, warmUp))
 	require.NoError(t, Release(path, warmUp.StandIn))
-	assert.Equal(t, warmUp, Read(path))
+	assert.Equal(t, warmUp, stateIn(t, path))
 
 	require.NoError(t, Append(path, training))
-	assert.Equal(t, training, Read(path))
+	assert.Equal(t, training, stateIn(t, path))
 }
 
 func TestStandInBesideAnotherGroupLosesNoRank(t *testing.T) {
@@ -67,6 +77,6 @@ func TestStandInBesideAnotherGroupLosesNoRank(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "rank")
 		require.NoError(t, Append(path, State{StandIn: "a", Group: Group{1, 2, 1}, Lost: []int{1}}))
 		require.NoError(t, join(path))
-		assert.Equal(t, State{StandIn: "a", Group: Group{1, 2, 1}}, Read(path), name)
+		assert.Equal(t, State{StandIn: "a", Group: Group{1, 2, 1}}, stateIn(t, path), name)
 	}
 }

@@ -156,7 +156,7 @@ var allowedImports = map[string][]string{
 	"allreduce": {"internal/sys/hostinfo", "internal/sys/runclock", "mem", "internal/plan/schedule", "reduce",
 		"transport", "rendezvous", "internal/control/membership", "internal/plan/program", "pipeline",
 		"internal/engine/job", "allreduce/internal/testhook", "internal/engine/staging", "internal/plan/tuner",
-		"internal/plan/calibration", "placement", "internal/control/notify", "allreduce/internal/errs",
+		"internal/plan/calibration", "placement", "internal/control/notify", "internal/control/rdzv", "allreduce/internal/errs",
 		"allreduce/internal/buffers", "allreduce/internal/planner", "allreduce/internal/lifecycle",
 		"allreduce/internal/bootstrap", "allreduce/internal/health", "allreduce/internal/p2p", "transport/inproc",
 		"transport/shm", "transport/tcp", "verbs", "internal/control/env", "allreduce/internal/locality",
