@@ -36,8 +36,9 @@ type agent struct {
 	silence  chan struct{} // receives whenever the launcher has been silent for too long
 	timeout  time.Duration // see Config.Timeout
 
-	dir     string // private, and removed by the bootstrap script
-	program string // path
+	dir     string       // private, and removed by the bootstrap script
+	program string       // path
+	copy    *programCopy // nil if the host has the program itself
 	local   ranks.Local
 
 	children  map[int]*child // those that are running, by their number in messages
@@ -202,8 +203,15 @@ func (a *agent) start(number int, s *start) error {
 		syscall.Stdout: newOutput(a.conn, number, syscall.Stdout),
 		syscall.Stderr: newOutput(a.conn, number, syscall.Stderr),
 	}}
+	path := a.program
+	if a.copy != nil {
+		var err error
+		if path, err = a.copy.executablePath(); err != nil {
+			return err
+		}
+	}
 	cmd := &exec.Cmd{
-		Path:   a.program,
+		Path:   path,
 		Args:   s.Args,
 		Env:    append(os.Environ(), s.Env...),
 		Stdout: c.outputs[syscall.Stdout],

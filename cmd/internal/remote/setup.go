@@ -80,7 +80,11 @@ func (a *agent) obtainProgram(p programInfo) (string, error) {
 
 	// The copy keeps its name, for ps(1). That may be the agent's name too.
 	path := filepath.Join(a.dir, "bin", filepath.Base(p.Path))
-	if err := a.fetchProgram(path); err != nil {
+	err := a.fetchProgram(path)
+	if err == nil {
+		a.copy, err = holdCopy(a.dir, path)
+	}
+	if err != nil {
 		return "", fmt.Errorf("cannot copy the program: %w; %s", err, directoryAdvice)
 	}
 	return path, nil
