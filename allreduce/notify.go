@@ -84,34 +84,39 @@ func (n *notifier) changing(minSize int) (end func()) {
 // Close, while rank 0 is still saving the results. That aborts the group on rank 0, but rank 0 makes no further
 // call. If the saving fails, rank 2 is not to blame.
 func (g *Group) noteResult(err error) error {
-	if err != nil || g.cfg.notifier.hasNeeds.Load() {
-		g.cfg.notifier.callReturned(err, g.health.Err() != nil)
+	n := g.cfg.notifier
+	switch {
+	case !n.reportsWaits:
+	case err != nil:
+		n.callFailed(err, g.health.Err() != nil)
+	case n.hasNeeds.Load() && g.health.Err() == nil: // Wait may succeed for an operation that has preceded an abort
+		n.recovered()
 	}
 	return err
 }
 
-// callReturned implements Group.noteResult. aborted is whether the group of the call is no longer usable.
-func (n *notifier) callReturned(err error, aborted bool) {
-	if !n.reportsWaits {
-		return
-	}
+// recovered reports that the program goes on without the ranks that it has needed.
+func (n *notifier) recovered() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
-	if err == nil {
-		// In an aborted group, Wait still succeeds for an operation that had completed before the failure.
-		if !aborted && n.hasNeeds.Swap(false) {
-			n.report(notify.Recover)
-		}
+	if hadNeeds := n.hasNeeds.Swap(false); hadNeeds {
+		n.report(notify.Recover)
+	}
+}
+
+// callFailed reports err if it says that another rank is gone. aborted is whether the group of the call is no longer usable.
+func (n *notifier) callFailed(err error, aborted bool) {
+	e, ok := errors.AsType[*RankError](err)
+	if namesPeer := ok && e.Rank >= 0 && e.LaunchRank != n.launchRank; !namesPeer {
+		return
+	}
+	if isGone := errors.Is(e, ErrPeerLost) || errors.Is(e, ErrPeerLeft) || errors.Is(e, ErrClosed); !isGone {
 		return
 	}
 
-	e, ok := errors.AsType[*RankError](err)
-	namesPeer := ok && e.Rank >= 0 && e.LaunchRank != n.launchRank
-	isGone := errors.Is(err, ErrPeerLost) || errors.Is(err, ErrPeerLeft) || errors.Is(err, ErrClosed)
-	if !namesPeer || !isGone {
-		return
-	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
 
 	reason := need{launchRank: e.LaunchRank, aborted: aborted}
 	if !slices.Contains(n.needs, reason) {

@@ -4,7 +4,6 @@ import (
 	"os"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 
@@ -21,14 +20,13 @@ func TestRunNamesEarlyExit(t *testing.T) {
 		early     = `rank 0 \(.*\) exited with status 0 while rank \d still needed it`
 		ownReason = `rank 1 \(.*\) exited with status 1`
 	)
-	shortJoin := "RINGO_JOIN_TIMEOUT=" + cmdtest.Timeout(time.Second).String()
-	tests := []struct {
+	type job struct {
 		mode, flags, rootCause string
 		remote                 bool
-	}{
+	}
+	tests := []job{
 		{mode: "before Join", flags: "--grace 0s", rootCause: early},
 		{mode: "before Join", flags: "--grace 0s --spares 1 --restarts 1", rootCause: early, remote: true},
-		{mode: "before Join", flags: "--grace 1h -x " + shortJoin, rootCause: early},
 		{mode: "before another Join", flags: "--grace 0s", rootCause: early},
 		{mode: "before Shrink", flags: "--grace 0s --keep-going -x RINGO_MIN_SIZE=2", rootCause: early},
 		{mode: "without Close", rootCause: early},
@@ -38,6 +36,9 @@ func TestRunNamesEarlyExit(t *testing.T) {
 		{mode: "before Wait", rootCause: early},
 		{mode: "finished", rootCause: ownReason},
 		{mode: "handled", rootCause: ownReason},
+	}
+	if testenv.Timed() { // rank 1 must reach the store within its timeout
+		tests = append(tests, job{mode: "before Join", flags: "--grace 1h -x RINGO_JOIN_TIMEOUT=2s", rootCause: early})
 	}
 
 	for _, test := range tests {
