@@ -172,7 +172,7 @@ func (n *notifier) closed() {
 	}
 }
 
-// timedOut reports that a timeout has expired while this process was waiting for the given launch rank.
+// timedOut reports that a timeout has named the given launch rank as the straggler.
 func (n *notifier) timedOut(awaited int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

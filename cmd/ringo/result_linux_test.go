@@ -191,19 +191,12 @@ func TestRunResult(t *testing.T) {
 			rootCause: "rank 2",
 		},
 		{
-			name:  "timeout behind a rank that waits too",
+			name:  "timeout",
 			flags: "-np 3 --grace 0s",
-			cases: `0) await in-1-1 in-1-2; awaited 1; member 1 3; exit 5;; 1) awaited 2; member 1 3; sleep 600;;
+			cases: `0) await in-1-1 in-1-2; awaited 2; member 1 3; exit 5;; 1) member 1 3; sleep 600;;
 				2) echo loading; member 1 3; sleep 600;;`,
 			status:    5,
 			rootCause: `rank 2 \(pid \d+\) kept rank 0 waiting until it timed out; last output:\n  loading`,
-		},
-		{
-			name:      "timeout in a deadlock",
-			flags:     "--grace 0s",
-			cases:     `0) await in-1-1; awaited 1; member 1 2; exit 5;; 1) awaited 0; member 1 2; sleep 600;;`,
-			status:    5,
-			rootCause: "rank 0 .* status 5",
 		},
 		{
 			name:      "failure after a recovery from a timeout",
@@ -366,7 +359,7 @@ func TestRootCauseOfTimeoutInSubgroup(t *testing.T) {
 			cmd.Env = append(cmd.Env, "RINGO_OP_TIMEOUT="+cmdtest.Timeout(2*time.Second).String())
 			r := cmdtest.Run(t, cmd)
 			assert.Equal(t, cli.Failed, r.Status)
-			assert.Regexp(t, `rank 2 \(.*, rank 1 of "column"\): .*its barrier in "row" is waiting for rank 3`, r.Stdout)
+			assert.Regexp(t, `rank 3 \(.*\): group "column": .*rank 2 waits in barrier #1 in "row" for rank 3`, r.Stdout)
 			assert.Regexp(t, `root cause: rank 3 \(pid \d+\) kept rank 0 waiting`, r.Stderr)
 		})
 	}

@@ -481,20 +481,14 @@ func (f *failure) supersedes(earlier *failure) bool {
 // another rank has done.
 func (f *failure) isExternal() bool { return f.Signal == syscall.SIGKILL || f.Lost != nil }
 
-// followTimeouts returns the process that has made first time out, directly or through others that were
-// waiting too. It returns nil if first was not waiting, or if the waits form a cycle.
-func followTimeouts(first *ranks.Outcome, outcomes []ranks.Outcome) *ranks.Outcome {
-	var awaited *ranks.Outcome
-	next := first.Part.Awaited
-	for range outcomes { // a longer chain is a cycle
-		if next == nil || *next < 0 || *next >= len(outcomes) {
-			return awaited
-		}
-
-		awaited = &outcomes[*next]
-		next = awaited.Part.Awaited
+// stragglerBehind returns the process that has made failed time out, or nil if it has reported none. The library has
+// already followed the waits to their end.
+func stragglerBehind(failed *ranks.Outcome, outcomes []ranks.Outcome) *ranks.Outcome {
+	rank := failed.Part.Awaited
+	if rank == nil || *rank < 0 || *rank >= len(outcomes) {
+		return nil
 	}
-	return nil
+	return &outcomes[*rank]
 }
 
 func describeProcess(o ranks.Outcome) string {
@@ -556,7 +550,7 @@ func (r *runReporter) reportRootCause(outcomes []ranks.Outcome) {
 	text := describeExit(*culprit)
 
 	exitedByItself := culprit.Signal == 0 && culprit.Lost == nil
-	if late := followTimeouts(culprit, outcomes); late != nil && exitedByItself {
+	if late := stragglerBehind(culprit, outcomes); late != nil && exitedByItself {
 		text = fmt.Sprintf("%s kept rank %d waiting until it timed out", describeProcess(*late), culprit.Rank)
 		culprit = late
 		r.reportFailures(outcomes, -1)

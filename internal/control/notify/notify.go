@@ -10,7 +10,7 @@
 //	closed                      that group is closed, so another may stand in
 //	shared                      the process has a further group, so the ranks that a stand-in has lost may be healthy
 //	lost RANK                   precedes member, for each launch rank that has failed and not returned
-//	awaited RANK                precedes member, if a timeout has expired while the process waited for that launch rank
+//	awaited RANK                precedes member, if a timeout has named that launch rank as the straggler
 //	member ID GENERATION SIZE   Join, Shrink or Grow has returned this group
 //	finished                    Join has returned ErrFinished
 //	refused                     the running job cannot use the process, for a reason that a restart would not remove
@@ -39,8 +39,8 @@ type State struct {
 	// Refused means that the process came to a running job and differs from it, or cannot take its state. So would
 	// its replacement, until the job starts again.
 	Refused bool
-	// Awaited is the launch rank for which the process was waiting when a timeout expired in any of its
-	// groups. It is nil if there was no timeout, or if the process has recovered from it.
+	// Awaited is the launch rank of the straggler that a timeout has named in any group of the process.
+	// It is nil if no timeout has named one, or if the process has recovered from it.
 	Awaited *int
 	// StandIn is "" for the launcher's group. Otherwise it is the name of another group with the launcher's
 	// ranks, which speaks for the job until the launcher's group does, unless an earlier one is still open.
