@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"slices"
+	"strings"
 
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/sys/fifo"
@@ -173,6 +174,23 @@ func (c *conn) explainEnd(cause error) error {
 		return transport.ErrPeerClosed
 	}
 	return fmt.Errorf("%w: %w", transport.ErrPeerLost, cause)
+}
+
+// withAddresses adds the addresses of c to err, which says that the peer has ended a socket, if c leads to another
+// host. A peer ends all its sockets when one of them stalls (see failPeer), and this side cannot tell which one
+// that was. The result therefore names every network in use.
+func (c *conn) withAddresses(err error) error {
+	if !c.remote {
+		return err
+	}
+
+	var ends []string
+	for _, s := range c.sockets {
+		if !slices.Contains(ends, s.ends) {
+			ends = append(ends, s.ends)
+		}
+	}
+	return fmt.Errorf("%w (%s)", err, strings.Join(ends, ", and "))
 }
 
 // failMemoryFault fails the connection after EFAULT on a local buffer. The sockets stay open until

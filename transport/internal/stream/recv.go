@@ -397,14 +397,14 @@ func (s *socket) checkRead(n int, err error, want int) bool {
 	case err == nil && (n > 0 || want == 0):
 		return true
 	case err == nil: // EOF without a Bye frame
-		s.endInput(fmt.Errorf("%w: connection closed unexpectedly", transport.ErrPeerLost))
+		s.endInput(s.c.withAddresses(fmt.Errorf("%w: connection closed unexpectedly", transport.ErrPeerLost)))
 	case err == unix.EAGAIN: // nothing has arrived
 	case err == unix.EFAULT:
 		s.c.failMemoryFault("recv")
 	case errors.Is(err, errModified): // keep the socket open, so that the peer does not report a loss first
 		s.c.failRequests("recv", err)
 	default:
-		s.endInput(fmt.Errorf("%w: %w", transport.ErrPeerLost, err))
+		s.endInput(s.c.withAddresses(fmt.Errorf("%w: %w", transport.ErrPeerLost, err)))
 	}
 	return false
 }

@@ -30,6 +30,7 @@ type socket struct {
 	acked     uint64      // the latest AckState.Acked
 	stall     *stallState // nil unless an acknowledgment is overdue
 	probeAddr string      // the argument for Config.Probe
+	ends      string      // see describeEnds
 
 	hasSent       bool // a frame has been queued on it
 	needsFarewell bool // the kernel's count of unacknowledged bytes is unusable
@@ -58,8 +59,16 @@ func (t *Transport) newSocket(nc net.Conn, dialer bool) (*socket, error) {
 	}
 	if t.cfg.Probe != nil {
 		s.probeAddr = probeAddr(nc, dialer)
+		s.ends = describeEnds(nc)
 	}
 	return s, nil
+}
+
+// describeEnds returns the IP addresses of nc for an error, as in "from 10.0.0.1 to 10.0.0.2".
+func describeEnds(nc net.Conn) string {
+	local, _, _ := net.SplitHostPort(nc.LocalAddr().String())
+	remote, _, _ := net.SplitHostPort(nc.RemoteAddr().String())
+	return fmt.Sprintf("from %s to %s", local, remote)
 }
 
 // takeSession takes over the TLS session of nc, if it has one. Afterward, nc can only be closed.

@@ -214,7 +214,7 @@ func (s *socket) checkStall(awaited bool) error {
 	}
 
 	// A retry that this check is the first to see may still be on its way.
-	err := stall.verdict(s.t.id.PeerTimeout)
+	err := stall.verdict(s.t.id.PeerTimeout, s.ends)
 	stall.countRetry(acks.Retries)
 	return err
 }
@@ -325,23 +325,23 @@ func (s *stallState) countRetry(retries int) {
 	}
 }
 
-// verdict implements the table above the type.
-func (s *stallState) verdict(peerTimeout time.Duration) error {
+// verdict implements the table above the type. ends names the addresses of the socket.
+func (s *stallState) verdict(peerTimeout time.Duration, ends string) error {
 	if s.checks < checksPerTimeout {
 		return nil
 	}
 
 	stalledFor := (time.Duration(s.checks) * (peerTimeout / checksPerTimeout)).Round(time.Millisecond)
+	stalled := fmt.Errorf("%w: no data acknowledged for %v on the connection %s", transport.ErrPeerLost, stalledFor, ends)
 	cleanPath := s.cleanFor >= cleanLimit
 	switch {
 	case s.silentFor >= silenceLimit:
-		return fmt.Errorf("%w: no data acknowledged for %v, and the host does not respond", transport.ErrPeerLost, stalledFor)
+		return fmt.Errorf("%w, and the host does not respond", stalled)
 	case s.lastRetryAt < outageLimit:
 		return nil
 	case cleanPath && s.failedClean >= retriesOnCleanPath, s.failed >= retriesOnLossyPath:
-		return fmt.Errorf("%w: no data acknowledged for %v although the host responds to small packets (MTU black hole, "+
-			"or a firewall has dropped the connection); lower this host's MTU to the path MTU, allowing for any tunnels",
-			transport.ErrPeerLost, stalledFor)
+		return fmt.Errorf("%w, although the host responds to small packets (MTU black hole, or a firewall has dropped "+
+			"the connection); lower this host's MTU to the path MTU, allowing for any tunnels", stalled)
 	}
 	return nil
 }
