@@ -36,9 +36,13 @@ func (e endpoint) String() string {
 // addrs returns the addresses on all networks, best first.
 func (e endpoint) addrs() []string { return slices.Concat(e.networks...) }
 
-// on returns e without the networks other than the i-th.
-func (e endpoint) on(i int) endpoint {
-	e.networks = e.networks[i : i+1]
+// on returns e with only the networks that have the given indexes.
+func (e endpoint) on(networks ...int) endpoint {
+	all := e.networks
+	e.networks = nil
+	for _, i := range networks {
+		e.networks = append(e.networks, all[i])
+	}
 	return e
 }
 

@@ -26,54 +26,94 @@ import (
 // Dial connects to the rank whose listener has the address addr. It tries that rank's IP addresses
 // in order of preference and returns once the peer has accepted the connection or ctx is done.
 func (t *tcpTransport) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
+	return t.DialOn(ctx, addr, peer, nil)
+}
+
+// DialOn implements [extension.Multinetwork]. If networks is empty, it uses all of them.
+func (t *tcpTransport) DialOn(ctx context.Context, addr string, peer transport.Peer, networks []int) (transport.Conn, error) {
 	e, err := parseEndpoint(addr)
 	if err != nil {
 		return nil, t.OpError("dial", peer.Rank, fmt.Errorf("%w: %w", transport.ErrInvalid, err))
 	}
-	candidates := t.candidates(e)
-	if len(candidates) == 0 {
+
+	to := target{addrs: t.candidates(e), socketID: e.socketID}
+	if len(networks) == 0 {
+		for i := range t.commonNetworks(e) {
+			networks = append(networks, i)
+		}
+	} else {
+		to = t.targetOn(e, networks...)
+	}
+	if len(to.addrs) == 0 {
 		return nil, t.OpError("dial", peer.Rank, fmt.Errorf(
 			"%w: peer is on another host but listens on loopback only (%s); "+
 				"set its Listen or Advertise address to one that this host can reach", transport.ErrPeerLost, addr))
 	}
 
-	first, err := t.dialPreferred(ctx, target{addrs: candidates, socketID: e.socketID})
+	first, err := t.dialPreferred(ctx, to)
 	if err != nil {
 		return nil, t.OpError("dial", peer.Rank, fmt.Errorf("%s: %w", addr, err))
 	}
 
 	// The peer accepts each connection only once, so the rest of the handshake cannot start over.
 	limitSilence(first.nc, kernelLimit(t.Identity().PeerTimeout))
-	c, err := t.Connect(ctx, first.nc, peer, t.socketDialer(e, first))
+	c, err := t.Connect(ctx, first.nc, peer, t.socketDialer(e, first, networks))
 	if err != nil {
 		return nil, t.OpError("dial", peer.Rank, fmt.Errorf("%s: %w", addr, err))
 	}
 	return c, nil
 }
 
+// Networks implements [extension.Multinetwork].
+func (t *tcpTransport) Networks(addr string) []string {
+	e, err := parseEndpoint(addr)
+	if err != nil {
+		return []string{addr} // Dial reports the error
+	}
+
+	var best []string
+	for _, addrs := range e.networks[:t.commonNetworks(e)] {
+		firstRemote := slices.IndexFunc(addrs, func(addr string) bool { return !isLoopback(addr) })
+		best = append(best, addrs[max(firstRemote, 0)])
+	}
+	return best
+}
+
+// commonNetworks returns the number of networks that a connection to e can use, which is at least 1.
+func (t *tcpTransport) commonNetworks(e endpoint) int {
+	return min(max(len(t.networks), 1), len(e.networks))
+}
+
+// targetOn returns the addresses of e on the given networks, with a source on the first of them.
+func (t *tcpTransport) targetOn(e endpoint, networks ...int) target {
+	to := target{addrs: t.candidates(e.on(networks...)), socketID: e.socketID}
+	if networks[0] < len(t.networks) {
+		to.from = t.networks[networks[0]]
+	}
+	return to
+}
+
 // socketDialer returns the function that opens the further sockets of a connection to e, which first has begun. If
-// both ranks list several networks, the slots take them in turn, beginning with that of first.
-func (t *tcpTransport) socketDialer(e endpoint, first dialResult) stream.SocketDialer {
-	own := t.networks
-	networks := min(len(own), len(e.networks))
-	if stream.IsSameHost(first.nc) {
-		networks = 1
-	} else if max(len(own), 1) != len(e.networks) && !t.loggedNetworks.Swap(true) {
+// the connection has several networks, the slots take them in turn, beginning with that of first.
+func (t *tcpTransport) socketDialer(e endpoint, first dialResult, networks []int) stream.SocketDialer {
+	sameHost := stream.IsSameHost(first.nc)
+	if !sameHost && max(len(t.networks), 1) != len(e.networks) && !t.loggedNetworks.Swap(true) {
 		t.Identity().Logger.Warn("tcp: a peer lists another number of networks, so some are not used; set the same RINGO_NETWORK on all hosts",
 			"own", t.cfg.Network, "peer", first.addr, "peer_networks", len(e.networks))
 	}
+
 	firstAddr := first.addr
-	firstNetwork := 0
-	if networks > 1 {
-		firstNetwork = t.networkIndex(e, firstAddr)
+	selectsNetwork := !sameHost && t.commonNetworks(e) > 1
+	start := 0
+	if selectsNetwork {
+		hasFirstAddr := func(network int) bool { return slices.Contains(t.candidates(e.on(network)), firstAddr) }
+		start = max(slices.IndexFunc(networks, hasFirstAddr), 0)
 	}
 
 	return func(ctx context.Context, slot int) (net.Conn, error) {
 		to := target{addrs: []string{firstAddr}, socketID: e.socketID}
-		if networks > 1 {
-			i := (firstNetwork + slot) % networks
-			to.addrs = t.candidates(e.on(i))
-			to.from = own[i]
+		if selectsNetwork {
+			to = t.targetOn(e, networks[(start+slot)%len(networks)])
 		}
 		if len(to.addrs) == 0 {
 			return nil, fmt.Errorf("the peer has no address on the network %q", to.from)
@@ -86,16 +126,6 @@ func (t *tcpTransport) socketDialer(e endpoint, first dialResult) stream.SocketD
 		limitSilence(winner.nc, kernelLimit(t.Identity().PeerTimeout))
 		return winner.nc, nil
 	}
-}
-
-// networkIndex returns the index in e.networks of addr, which is one of the candidates of e.
-func (t *tcpTransport) networkIndex(e endpoint, addr string) int {
-	for i := range e.networks {
-		if slices.Contains(t.candidates(e.on(i)), addr) {
-			return i
-		}
-	}
-	return 0
 }
 
 // Call sends a request of the control channel to the rank that listens at addr, and returns its response.
@@ -243,6 +273,9 @@ func connectSocket(ctx context.Context, source net.Addr, addr string, mayRetry f
 		if op, ok := errors.AsType[*net.OpError](err); ok {
 			err = op.Err // without the address, which dialErrors adds
 		}
+		if errors.Is(err, syscall.EADDRNOTAVAIL) {
+			err = explainUnavailableAddr(ctx, source, addr, err)
+		}
 		switch {
 		case ctx.Err() != nil, os.IsTimeout(err): // the kernel gives up after about two minutes
 		case redial.IsUnreachable(err) && mayRetry():
@@ -253,6 +286,29 @@ func connectSocket(ctx context.Context, source net.Addr, addr string, mayRetry f
 		}
 	}
 	return nil, silence
+}
+
+// explainUnavailableAddr returns the error for a connection from source to addr that has failed with err, which
+// is EADDRNOTAVAIL. The result wraps that errno only if this host has run out of ports.
+//
+// The kernel reports the same errno if the host has no source address, for example while an interface is down, or
+// for an IPv6 peer of a host without IPv6. That is like a missing route. A UDP socket tells the two apart without
+// sending anything, because it needs the same source address but no TCP port.
+func explainUnavailableAddr(ctx context.Context, source net.Addr, addr string, err error) error {
+	var dialer net.Dialer
+	if local, ok := source.(*net.TCPAddr); ok {
+		dialer.LocalAddr = &net.UDPAddr{IP: local.IP, Zone: local.Zone}
+	}
+	socket, udpErr := dialer.DialContext(ctx, "udp", addr)
+	if udpErr == nil {
+		socket.Close()
+	}
+
+	if errors.Is(udpErr, syscall.EADDRNOTAVAIL) || redial.IsUnreachable(udpErr) {
+		return fmt.Errorf("%w (this host has no address from which to connect)", syscall.ENETUNREACH)
+	}
+	return fmt.Errorf("%w (this host is out of ephemeral ports; widen net.ipv4.ip_local_port_range, "+
+		"or set RINGO_CONNS=1 to open fewer connections)", err)
 }
 
 // probeHost implements stream.Config.Probe. A TCP handshake uses only small packets and a new port, so this tells
@@ -446,8 +502,10 @@ func (failed dialErrors) Error() string {
 		fmt.Fprintf(&b, "%s: %v", attempt.addr, attempt.err)
 	}
 
-	if len(failed.unresponsive()) > 0 {
+	mayBeFirewall := errors.Is(failed, errNoResponse) || errors.Is(failed, syscall.EHOSTUNREACH)
+	if mayBeFirewall {
 		b.WriteString(" (if a firewall blocks this port, set RINGO_PORTS to an open range; " +
+			"if it limits the number of connections, set RINGO_CONNS=1; " +
 			"if this network does not connect the hosts, set RINGO_NETWORK)")
 	}
 	return b.String()

@@ -167,6 +167,7 @@ func TestDialNoResponse(t *testing.T) {
 
 		assert.ErrorContains(t, err, dead+": no response")
 		assert.ErrorContains(t, err, "firewall")
+		assert.ErrorContains(t, err, "RINGO_CONNS")
 		if c.callerTimeout < c.peerTimeout {
 			assert.ErrorIs(t, err, context.DeadlineExceeded)
 		} else {
@@ -174,4 +175,14 @@ func TestDialNoResponse(t *testing.T) {
 		}
 		tr.Close()
 	}
+}
+
+// TestMissingSourceAddress checks that a vanished local address counts as an outage. The kernel reports it with the
+// same errno as a lack of ports, for which a rank blames itself.
+func TestMissingSourceAddress(t *testing.T) {
+	vanished := &net.TCPAddr{IP: net.ParseIP("192.0.2.77")}
+	_, err := connectSocket(t.Context(), vanished, "127.0.0.1:1", func() bool { return false })
+
+	assert.ErrorIs(t, err, unix.ENETUNREACH)
+	assert.NotErrorIs(t, err, unix.EADDRNOTAVAIL)
 }

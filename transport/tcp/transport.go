@@ -157,6 +157,26 @@ func (t *tcpTransport) LinkRate() float64 {
 	return float64(mbits) / 1000
 }
 
+// jumboMTU is the largest MTU that Ethernet switches commonly support.
+const jumboMTU = 9216
+
+// MTU implements [extension.Multinetwork]. It considers all interfaces, because the routes decide which of them
+// a connection uses.
+func (t *tcpTransport) MTU() int {
+	devices, err := net.Interfaces()
+	if err != nil { // as in a sandbox without netlink
+		return jumboMTU
+	}
+
+	largest := 0
+	for _, device := range devices {
+		if device.Flags&net.FlagUp != 0 && device.Flags&net.FlagLoopback == 0 {
+			largest = max(largest, device.MTU)
+		}
+	}
+	return largest
+}
+
 // recordLocalAddr saves the local address of nc for Network. Connections to other hosts take
 // precedence.
 func (t *tcpTransport) recordLocalAddr(nc *net.TCPConn) {

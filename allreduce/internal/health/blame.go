@@ -72,11 +72,11 @@ func (b *blamer) Attribute(err error) *errs.RankError {
 	}
 }
 
-// isExhausted reports whether this process ran out of file descriptors or memory, which is never a
-// peer's fault.
+// isExhausted reports whether this process ran out of file descriptors, memory or ephemeral ports, which is never
+// a peer's fault. Package tcp does not pass on EADDRNOTAVAIL if its cause is a missing local address.
 func isExhausted(err error) bool {
 	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) ||
-		errors.Is(err, syscall.ENOMEM) || errors.Is(err, syscall.ENOBUFS)
+		errors.Is(err, syscall.ENOMEM) || errors.Is(err, syscall.ENOBUFS) || errors.Is(err, syscall.EADDRNOTAVAIL)
 }
 
 // Blame returns an error that attributes a failure of the running operation to rank.

@@ -22,6 +22,7 @@ type TCP interface {
 	transport.Flusher
 	Caller
 	HostSetter
+	Multinetwork
 	Multisocket
 	NetworkDescriber
 	PathDescriber

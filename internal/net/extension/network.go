@@ -34,6 +34,19 @@ type PathDescriber interface {
 	LinkRate() float64
 }
 
+// A Multinetwork is a Transport that can spread one Conn over several networks, which all ranks list in the same
+// order. Its methods are safe for concurrent use.
+type Multinetwork interface {
+	// Networks returns an element for each network that Dial uses for the listener at addr. The element is the
+	// address that other hosts try first on that network.
+	Networks(addr string) []string
+	// DialOn is like Dial, but the connection uses only the given networks, which are indexes in the result of
+	// Networks. There must be at least one.
+	DialOn(ctx context.Context, addr string, peer transport.Peer, networks []int) (transport.Conn, error)
+	// MTU returns an upper bound on the size of the packets that this rank sends to other hosts.
+	MTU() int
+}
+
 // A LossCounter is a Transport that notices lost packets, which may be due to incast.
 type LossCounter interface {
 	// Retransmissions returns the number of packets that the open connections have had to send again, or 0 if it is
