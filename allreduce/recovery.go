@@ -81,11 +81,12 @@ func (g *Group) Lost() []Member { return slices.Clone(g.lost) }
 //
 // Shrink also evicts, without waiting for them, the ranks that any caller lists in exclude. Use this for
 // a rank that is alive but stuck, as named by an [ErrTimeout]. If another rank is waiting for an excluded one, in g or
-// in a subgroup of g, its call fails with [ErrAborted] after about a second, so that it can call Shrink too.
-//
-// After a link failure, Shrink tests the links in
-// parallel for most of Config.PeerTimeout, and keeps a large set of ranks that all reach each other. An
+// in a subgroup of g, its call fails with [ErrAborted] after about a second, so that it can call Shrink too. An
 // eviction also aborts the subgroups of g that contain the rank.
+//
+// After a link failure or a timeout, in g or in a related group, Shrink tests the links in parallel. If some are
+// broken, that takes most of Config.PeerTimeout. The new group then avoids the networks in RINGO_NETWORK that
+// have failed, or else keeps only a large set of ranks that all reach each other.
 //
 // The new group can have new members, which lack the application's state; see [Member.Late]. Spares take
 // the ranks of the members that are gone. If fewer than Config.MinSize ranks would remain, Shrink waits

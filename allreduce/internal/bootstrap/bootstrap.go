@@ -30,6 +30,7 @@ func newConnections(gen *membership.Generation, cfg Config) *Connections {
 		open:       map[string]openTransport{},
 		mu:         lifecycle.NewMutex(),
 	}
+	cs.knownSuspect = cfg.history.suspect.Load()
 	cs.closing, cs.cancel = context.WithCancel(context.Background())
 	if cs.Pinner() == nil { // other groups inherit these, so that a rank names each fallback once
 		cs.cfg.Pipeline.Pinner = &staging.Pinner{Logger: cs.Health.Logger()}
@@ -135,6 +136,7 @@ func (cs *Connections) exchangeMembers(ctx context.Context, parent *Connections)
 	self := member{WireVersion: wire.Version, Settings: cs.settings(), Location: cs.cfg.Location, CPUs: readCPUReport(cs.cfg.OnlineCPUs)}
 	self.Reported = strings.Join(cs.cfg.reported, "\n")
 	self.HasGPU = cs.cfg.Device != nil
+	self.Avoided = cs.cfg.history.avoidedNetworks()
 
 	// All ranks use one profile. Rank 0 publishes it, unless they all have it from the parent.
 	var inherited *calibration.Profile
@@ -182,6 +184,7 @@ func (cs *Connections) adoptMembers(members []member) error {
 	cs.members = members
 	cs.Profile = members[0].Profile
 	cs.cfg.reported = reportedByAny(members)
+	cs.avoidNetworks(avoidedByAny(members))
 	ownMachine := members[cs.rank()].machine()
 	for rank := range members {
 		if members[rank].machine() == ownMachine {

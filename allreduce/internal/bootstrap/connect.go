@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
+	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -28,7 +29,8 @@ type connector struct {
 	openTransport
 	rank          int
 	count         func(rank int) int
-	firstIndex    int                   // the first Peer.Index to use, because the transport accepts each only once
+	firstIndex    int // the first Peer.Index to use, because the transport accepts each only once
+	avoided       membership.NetworkSet
 	addr          func(rank int) string // on this transport
 	setWaitingFor func(rank int)        // for the diagnosis of a blocked collective; set once there is a Runner
 	members       []member
@@ -48,6 +50,7 @@ func newConnector(cs *Connections) *connector {
 		openTransport: cs.open[name],
 		rank:          cs.rank(),
 		count:         cs.connsTo,
+		avoided:       cs.avoided,
 		addr:          func(rank int) string { return cs.members[rank].endpoint(name).Addr },
 		setWaitingFor: func(int) {},
 		members:       cs.members,
@@ -147,7 +150,7 @@ func (c *connector) open(ctx context.Context, peer int) error {
 	}
 
 	for index := range c.count(peer) {
-		conn, err := c.tr.Dial(ctx, c.addr(peer), transport.Peer{Rank: peer, Index: c.firstIndex + index})
+		conn, err := dialAvoiding(ctx, c.tr, c.addr(peer), transport.Peer{Rank: peer, Index: c.firstIndex + index}, c.avoided)
 		if err != nil {
 			return c.dialError(ctx, peer, err)
 		}

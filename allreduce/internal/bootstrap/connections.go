@@ -15,7 +15,8 @@
 //	  select transports and ring order
 //	  describe the host (host.go)
 //	locate (locate.go), after a link failure
-//	  test many links in parallel        <---->  the broken ones, in several rounds
+//	  test many links on each network    <---->  the broken ones, in several rounds
+//	  give up networks, or else ranks
 //	shareMemory (memory.go)
 //	  map the local control segments     ----->  did it work? can the rank use CMA?
 //	  or else fall back to messages      <-----
@@ -79,6 +80,8 @@ type Config struct {
 	layout    *hostLayout // nil until NICs are first assigned
 	occupants []occupant  // in the order of their launch ranks
 	reported  []string    // see warnOnce
+
+	history *linkHistory // shared by all groups that derive from one call of Join
 }
 
 // Connections holds one rank's connections to the other members of a generation. Its exported fields are
@@ -115,6 +118,9 @@ type Connections struct {
 	pool              *mempool.Pool // scratch memory of Runner; nil while members is
 	coarse            bool          // some member has a GPU; see pipeline.Config.Coarse
 	previousTransport string        // for messages in the group that this one replaces, if any
+
+	avoided      membership.NetworkSet // the networks that no connection uses; the same on all ranks
+	knownSuspect *suspectLink          // the one in cfg.history when this generation was formed
 
 	// Peers read cmaProbe by its address, so it must not be on a stack, which can move.
 	cmaProbe pipeline.Probe
@@ -186,6 +192,7 @@ func (cs *Connections) Topology() (q tuner.Query, hosts [][]int) {
 
 // Interrupt implements [health.DataPlane].
 func (cs *Connections) Interrupt(err error) {
+	cs.noteSuspectLink(err)
 	if cs.Runner != nil {
 		cs.Runner.Abort(err)
 	}

@@ -26,6 +26,7 @@ func Join(ctx context.Context, store membership.Config, limit membership.Limit, 
 		return openBeacon(ctx, &cfg, opened, store.Launch.Rank, handle)
 	}
 
+	cfg.history = new(linkHistory)
 	b := &builder{cfg: cfg, launch: &store.Launch}
 	node, err := membership.Join(ctx, store, limit, b)
 	if err != nil {
@@ -233,6 +234,9 @@ func (cs *Connections) Change(ctx context.Context, vote membership.Vote) (*Conne
 	defer cs.Health.Refresh()
 
 	vote.Collectives = cs.Health.Ops.Begun()
+	if !vote.Grow {
+		vote.SuspectLink = cs.untestedSuspect()
+	}
 	start := newCallStart(ctx)
 	b := &builder{base: cs}
 

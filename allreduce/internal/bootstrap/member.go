@@ -30,6 +30,8 @@ type member struct {
 	Profile     *calibration.Profile // set only for rank 0
 	Unavailable []openFailure        // transports that failed to open
 	Reported    string               // the lines of Config.reported
+
+	Avoided membership.NetworkSet // see linkHistory
 }
 
 // An endpoint is a rank's address on one transport.
@@ -173,7 +175,7 @@ func (m *member) encode() (common, own string) {
 
 func (m *member) encodeCommon() []byte {
 	profile, _ := json.Marshal(m.Profile) // cannot fail: strings and numbers only
-	b := appendNumbers(nil, m.WireVersion, m.CPUs.Online, len(m.Transports), len(m.Unavailable))
+	b := appendNumbers(nil, m.WireVersion, m.CPUs.Online, int(m.Avoided), len(m.Transports), len(m.Unavailable))
 	b = appendStrings(b, m.Settings, m.Machine, m.Location, m.CPUs.Kernel, m.Reported, strconv.FormatBool(m.HasGPU), string(profile))
 
 	for _, e := range m.Transports {
@@ -229,6 +231,7 @@ func (m *member) decodeCommon(part string) error {
 	}
 
 	m.CPUs.Online = r.number()
+	m.Avoided = membership.NetworkSet(r.number())
 	numTransports := r.number()
 	numUnavailable := r.number()
 	m.Settings = r.string()

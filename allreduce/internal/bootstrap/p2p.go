@@ -48,7 +48,7 @@ func (cs *Connections) OpenP2P(ctx context.Context, name string) (transport.Tran
 func (cs *Connections) DialP2P(ctx context.Context, tr transport.Transport, peer transport.Peer) (transport.Conn, error) {
 	member := &cs.members[peer.Rank]
 	addr := member.endpoint(cs.P2PTransport(peer.Rank)).Addr
-	conn, err := tr.Dial(ctx, addr, peer)
+	conn, err := dialAvoiding(ctx, tr, addr, peer, cs.avoided)
 	if err != nil {
 		return nil, connectError(cs.Health, peer.Rank, err)
 	}

@@ -205,6 +205,7 @@ func sampleMember() member {
 		HasGPU:      true,
 		Settings:    "a=b\nc=d",
 		Reported:    "verbs\nshm",
+		Avoided:     0b110,
 		Machine:     "m",
 		Location:    "r/n",
 		CPUs: cpuReport{

@@ -651,22 +651,29 @@ func (t *tally) excluded() []bool {
 	return excluded
 }
 
-// suspectLink returns the ranks in next of the two members whose connection aborted this generation.
-// It returns nil if there was no such abort, or if next omits either end.
+// suspectLink returns the ranks in next of the two members whose connection aborted this generation, or else of
+// a link that a voter suspects. It returns nil if next has both ends of no such link.
 func (t *tally) suspectLink(next *Record) []int {
-	old := &t.record.value
-	abort := &t.abort.value
-	concernsLink := abort.Kind == LinkFailure || abort.Kind == Stalled
-	if !concernsLink || !old.has(abort.Rank) || !old.has(abort.Reporter) {
-		return nil
+	var suspects [][]int
+	if abort := &t.abort.value; abort.Kind == LinkFailure || abort.Kind == Stalled {
+		suspects = append(suspects, []int{abort.Reporter, abort.Rank})
+	}
+	for _, p := range t.requests {
+		if p != nil {
+			suspects = append(suspects, p.vote.SuspectLink)
+		}
 	}
 
-	reporter := next.Rank(old.Members[abort.Reporter].ID)
-	peer := next.Rank(old.Members[abort.Rank].ID)
-	if reporter < 0 || peer < 0 {
-		return nil
+	old := &t.record.value
+	for _, ends := range suspects {
+		if len(ends) != 2 || !old.has(ends[0]) || !old.has(ends[1]) {
+			continue
+		}
+		if remaining := old.Translate(ends, next); len(remaining) == 2 {
+			return remaining
+		}
 	}
-	return []int{reporter, peer}
+	return nil
 }
 
 // summarize publishes departures, suspects and the existence of joining ranks.

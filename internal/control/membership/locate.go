@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -124,28 +125,81 @@ func (g *Generation) PeersToTest() []int {
 	return peers
 }
 
-// A LinkTest exchanges a message with each of PeersToTest in parallel. It returns when all have succeeded
-// or ctx is done, with the peers that have not. The next call continues where this one has stopped.
-type LinkTest func(ctx context.Context) (pending []int, err error)
+// A NetworkSet is a set of the networks that connect the hosts. Bit i stands for the i-th element of
+// RINGO_NETWORK. A job that does not list any has only network 0.
+type NetworkSet uint16
+
+// MaxNetworks is the number of networks that a NetworkSet can hold, and AllNetworks holds them all.
+const (
+	MaxNetworks            = 16
+	AllNetworks NetworkSet = 1<<MaxNetworks - 1
+)
+
+// Has reports whether s contains the network with the given index.
+func (s NetworkSet) Has(network int) bool { return s&(1<<network) != 0 }
+
+// A LinkFault says that the link between two ranks has not passed its test on some networks.
+//
+// Two ranks use their first network in place of any network that one of them does not have. If the first
+// network fails, Networks therefore includes those too. For ranks with a single network, it is AllNetworks.
+type LinkFault struct {
+	Ends     [2]int
+	Networks NetworkSet
+}
+
+// A LinkReport is what one member has found out about its links so far.
+type LinkReport struct {
+	Faults []LinkFault
+	// Progress grows whenever the test of a link advances, and has an upper bound.
+	Progress int
+}
+
+func (r *LinkReport) code(c *codec) {
+	codeList(c, &r.Faults, (*LinkFault).code)
+	c.int(&r.Progress)
+}
+
+func (f *LinkFault) code(c *codec) {
+	networks := int(f.Networks)
+	c.int(&f.Ends[0], &f.Ends[1], &networks)
+	f.Networks = NetworkSet(networks)
+}
+
+// A LinkTest tests the links to PeersToTest in parallel. It returns when they have all passed or ctx is done.
+// The next call continues where this one has stopped. It is enough that one end of a link reports it.
+type LinkTest func(ctx context.Context) (LinkReport, error)
+
+// A Diagnosis is the result of Locate.
+type Diagnosis struct {
+	// Faults lists the links that have not passed the test, in order.
+	Faults []LinkFault
+	// Dropped holds the ranks that must leave the group, in order.
+	Dropped []int
+	// Avoided holds the networks that the other ranks must not use.
+	Avoided NetworkSet
+}
 
 // Locate waits in short rounds, each of which ends with an all-gather. A rank that is suspended for a
 // while therefore delays the test instead of failing it, and a slow test goes on while it makes progress.
 const (
 	roundsPerTimeout = 10
-	minRounds        = 6 // a transport may spend half of the peer timeout on a peer's first address
-	maxIdleRounds    = 3
-	maxRound         = 6 * time.Second // lets the test end well within the default join timeout
+	// minRounds must pass before a rank is dropped, because a transport may spend half of the peer timeout on a
+	// peer's first address. To give up a network costs only bandwidth, so that can happen sooner.
+	minRounds     = 6
+	maxIdleRounds = 3
+	maxRound      = 6 * time.Second // lets the test end well within the default join timeout
 )
 
 // Locate finds out which links are broken. All members must call it after a link has failed, that is,
 // if the generation has a SuspectLink.
 //
-// It returns nil if all tested links work. Otherwise it aborts the generation and returns ErrUnreachable.
-// All members then vote for the same successor, a large set of ranks without a broken link.
-func (g *Generation) Locate(ctx context.Context, test LinkTest) error {
-	var broken []link
+// It succeeds if all tested links work, at least without some of the networks. Otherwise it aborts the
+// generation and returns ErrUnreachable together with the diagnosis. All members then vote for the same
+// successor, a large set of ranks without a broken link.
+func (g *Generation) Locate(ctx context.Context, test LinkTest) (Diagnosis, error) {
+	var latest LinkReport
 	for round, idle := 1, 0; round <= minRounds || idle < maxIdleRounds; round++ {
-		pending, err := g.testRound(ctx, test)
+		report, err := g.testRound(ctx, test)
 
 		// The others do not wait for a rank that they drop. Their next record deletes the result of the last
 		// round, possibly before that rank has read it, and the previous round then tells it why it is evicted.
@@ -153,54 +207,110 @@ func (g *Generation) Locate(ctx context.Context, test LinkTest) error {
 		if err != nil && mayBeLast && g.State().Evicted {
 			break
 		}
-		if err != nil || len(pending) == 0 {
-			return err
+		if err != nil || len(report.Faults) == 0 {
+			return Diagnosis{}, err
 		}
 
 		idle++
-		if len(pending) != len(broken) {
+		if report.Progress != latest.Progress || len(report.Faults) != len(latest.Faults) {
 			idle = 0
 		}
-		broken = pending
+		latest = report
+
+		if idle >= maxIdleRounds {
+			if d := g.diagnoseLinks(latest.Faults); len(d.Dropped) == 0 {
+				return d, nil
+			}
+		}
 	}
 
-	g.unreachable = g.ranksToDrop(g.linksToTest(), broken)
-	g.Abort(Abort{Kind: Unreachable, Rank: g.unreachable[0], Reporter: noReporter})
-	return fmt.Errorf("%s: %w", ranklist.Phrase(g.launchRanks(g.unreachable)), ErrUnreachable)
+	d := g.diagnoseLinks(latest.Faults)
+	if len(d.Dropped) == 0 { // this rank has missed the last round, and was evicted for another reason
+		return Diagnosis{}, ErrEvicted
+	}
+	g.unreachable = d.Dropped
+	g.Abort(Abort{Kind: Unreachable, Rank: d.Dropped[0], Reporter: noReporter})
+	return d, fmt.Errorf("%s: %w", ranklist.Phrase(g.launchRanks(d.Dropped)), ErrUnreachable)
 }
 
-// pendingPeers is a member's contribution to a round of Locate.
-type pendingPeers []int
-
-func (p *pendingPeers) code(c *codec) { c.ints((*[]int)(p)) }
-
-// testRound returns the links that have not passed the test at both ends after one more round, in order.
-func (g *Generation) testRound(ctx context.Context, test LinkTest) ([]link, error) {
+// testRound lets the test run for one more round, and returns the sum of the reports of all members.
+func (g *Generation) testRound(ctx context.Context, test LinkTest) (LinkReport, error) {
 	round, cancel := g.node.sys.withRunTimeout(ctx, min(g.node.ttl/roundsPerTimeout, maxRound))
 	own, err := test(round)
 	cancel()
 	if err != nil {
-		return nil, err
+		return LinkReport{}, err
 	}
 
-	values, err := g.AllGather(ctx, string(encode((*pendingPeers)(&own))))
+	values, err := g.AllGather(ctx, string(encode(&own)))
 	if err != nil {
-		return nil, err
+		return LinkReport{}, err
 	}
 
-	var links []link
+	var sum LinkReport
+	failed := map[link]NetworkSet{}
 	for rank, value := range values {
-		var peers pendingPeers
-		if err := decode([]byte(value), &peers); err != nil {
-			return nil, fmt.Errorf("link test of rank %d: %w", g.Members[rank].LaunchRank, err)
+		var report LinkReport
+		if err := decode([]byte(value), &report); err != nil {
+			return LinkReport{}, fmt.Errorf("link test of rank %d: %w", g.Members[rank].LaunchRank, err)
 		}
-		for _, peer := range peers {
-			if g.has(peer) && peer != rank {
-				links = append(links, linkOf(rank, peer))
+
+		sum.Progress += report.Progress
+		for _, f := range report.Faults {
+			a, b := f.Ends[0], f.Ends[1]
+			if g.has(a) && g.has(b) && a != b && f.Networks != 0 {
+				failed[linkOf(a, b)] |= f.Networks
 			}
 		}
 	}
-	return sortLinks(links), nil
+
+	for _, l := range slices.SortedFunc(maps.Keys(failed), compareLinks) {
+		sum.Faults = append(sum.Faults, LinkFault{Ends: l, Networks: failed[l]})
+	}
+	return sum, nil
+}
+
+// diagnoseLinks decides how the group gets rid of the given faults, which are in order. It keeps as many ranks
+// as it can, and then all networks that work between those ranks.
+//
+// For example, three ranks have the networks 0 and 1. If only network 1 of rank 2 is broken, all ranks stay and
+// avoid network 1. If both networks of rank 2 are broken, the other two ranks go on and use both networks.
+func (r *Record) diagnoseLinks(faults []LinkFault) Diagnosis {
+	tested := r.linksToTest()
+	brokenOnFirst := linksBrokenOn(0, faults)
+	d := Diagnosis{Faults: faults, Dropped: r.ranksToDrop(tested, brokenOnFirst)}
+	for network := 1; network < MaxNetworks && len(d.Dropped) > 0; network++ {
+		broken := linksBrokenOn(network, faults)
+		if slices.Equal(broken, brokenOnFirst) { // as for all networks that the job does not have
+			continue
+		}
+		if dropped := r.ranksToDrop(tested, broken); slices.Compare(r.weight(dropped), r.weight(d.Dropped)) < 0 {
+			d.Dropped = dropped
+		}
+	}
+
+	for _, f := range faults {
+		if !d.Drops(f) {
+			d.Avoided |= f.Networks
+		}
+	}
+	return d
+}
+
+// Drops reports whether d drops at least one end of the link of f.
+func (d *Diagnosis) Drops(f LinkFault) bool {
+	return slices.Contains(d.Dropped, f.Ends[0]) || slices.Contains(d.Dropped, f.Ends[1])
+}
+
+// linksBrokenOn returns the links of those faults that include network.
+func linksBrokenOn(network int, faults []LinkFault) []link {
+	var links []link
+	for _, f := range faults {
+		if f.Networks.Has(network) {
+			links = append(links, f.Ends)
+		}
+	}
+	return links
 }
 
 // ranksToDrop returns the ranks without which no broken link remains, in order. Both lists of links are

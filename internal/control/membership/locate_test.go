@@ -1,8 +1,10 @@
 package membership
 
 import (
+	"context"
 	"fmt"
 	"slices"
+	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -78,4 +80,89 @@ func TestNewRanksYield(t *testing.T) {
 		r.Members[rank].New = true
 	}
 	assert.Equal(t, []int{0, 1, 2}, drop(r, func(a, b int) bool { return a < 3 && b == 4 }))
+}
+
+func TestNetworksYieldBeforeRanks(t *testing.T) {
+	// The job has two networks, so the first one stands in for all others.
+	const second NetworkSet = 1 << 1
+	const first = AllNetworks &^ second
+
+	tests := []struct {
+		name        string
+		faults      []LinkFault
+		wantDropped []int
+		wantAvoided NetworkSet
+	}{
+		{
+			name:        "first network of a host",
+			faults:      []LinkFault{{link{0, 2}, first}, {link{1, 2}, first}},
+			wantAvoided: first,
+		},
+		{
+			name:        "second network of all hosts",
+			faults:      []LinkFault{{link{0, 1}, second}, {link{0, 2}, second}, {link{1, 2}, second}},
+			wantAvoided: second,
+		},
+		{
+			name:        "both networks of a host",
+			faults:      []LinkFault{{link{0, 2}, AllNetworks}, {link{1, 2}, AllNetworks}},
+			wantDropped: []int{2},
+		},
+		{
+			name:        "first network of all hosts, and second network of one",
+			faults:      []LinkFault{{link{0, 1}, AllNetworks}, {link{0, 2}, AllNetworks}, {link{1, 2}, first}},
+			wantDropped: []int{0},
+			wantAvoided: first,
+		},
+		{
+			name:        "another network on each of two links",
+			faults:      []LinkFault{{link{0, 1}, first}, {link{1, 2}, second}},
+			wantDropped: []int{1},
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			d := recordOf(3, 1).diagnoseLinks(test.faults)
+			assert.Equal(t, test.wantDropped, d.Dropped)
+			assert.Equal(t, test.wantAvoided, d.Avoided)
+		})
+	}
+}
+
+// A slow link needs many more rounds than a broken one is given, and passes because each of them shows progress.
+func TestSlowLinkPasses(t *testing.T) {
+	withJob(t, func(t *testing.T, j *job) {
+		var members sync.WaitGroup
+		for _, gen := range j.gens {
+			rounds := 0
+			test := func(ctx context.Context) (LinkReport, error) {
+				<-ctx.Done()
+				rounds++
+
+				report := LinkReport{Progress: rounds}
+				if rounds < 3*minRounds {
+					report.Faults = []LinkFault{{link{0, 2}, AllNetworks}}
+				}
+				return report, nil
+			}
+
+			members.Go(func() {
+				d, err := gen.Locate(t.Context(), test)
+				assert.NoError(t, err)
+				assert.Zero(t, d)
+			})
+		}
+		members.Wait()
+	})
+}
+
+func TestVoteRequestsLinkTest(t *testing.T) {
+	withJob(t, func(t *testing.T, j *job) {
+		vote := &Vote{Exclude: []int{0}, SuspectLink: []int{1, 2}}
+		j.nodes[0].Close()
+
+		for _, gen := range next(t, vote, j.nodes[1:]...) {
+			assert.Equal(t, []int{0, 1}, gen.SuspectLink)
+		}
+	})
 }

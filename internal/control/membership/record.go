@@ -73,7 +73,7 @@ type Record struct {
 	Terms
 	Members []Member // by rank
 
-	// SuspectLink holds the two ranks whose connection failed in the previous generation, or is empty.
+	// SuspectLink holds the two ranks whose connection has failed or may have, or is empty.
 	SuspectLink []int
 	// Evicted holds the IDs of the members of the previous generation that were omitted without having left.
 	Evicted []string
@@ -208,6 +208,9 @@ type Vote struct {
 	Grow        bool   // admit joining ranks, provided that all voters agree
 	Exclude     []int  // ranks to evict without waiting for them
 	Collectives uint64 // the number that the voter has started in this generation
+	// SuspectLink is empty, or holds two ranks whose link may be broken although the abort of this generation
+	// does not say so. The link may have failed in a subgroup, for example.
+	SuspectLink []int
 }
 
 // A Departure reports that a rank will start no more operations in this generation.
@@ -277,6 +280,7 @@ func (p *presence) code(c *codec) {
 	c.bool(&p.voted, &p.vote.Grow, &p.closing, &p.sawAbort)
 	c.ints(&p.banned)
 	c.ints(&p.vote.Exclude)
+	c.ints(&p.vote.SuspectLink)
 	c.uint(&p.vote.Collectives, &p.flags, &p.collectives)
 	c.int(&p.gatherRound, &p.agreeRound)
 	c.strings(&p.values)

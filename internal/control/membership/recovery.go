@@ -45,6 +45,7 @@ func (n *Node) Use(gen *Generation) {
 // lineage until one connects. After an error, it may be called again.
 func (n *Node) Change(ctx context.Context, vote Vote, plane DataPlane) error {
 	vote.Exclude = n.inUse.Translate(vote.Exclude, &n.latest.Record)
+	vote.SuspectLink = n.inUse.Translate(vote.SuspectLink, &n.latest.Record)
 	err := n.succeed(ctx, vote)
 	if err == nil {
 		err = n.connect(ctx, plane)

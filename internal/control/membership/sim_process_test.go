@@ -444,7 +444,7 @@ func (p *simProcess) connect(ctx context.Context, gen *Generation) (exchanged bo
 
 	if len(gen.SuspectLink) > 0 {
 		s.onLocate()
-		if err := gen.Locate(ctx, p.linkTest(gen)); err != nil {
+		if _, err := gen.Locate(ctx, p.linkTest(gen)); err != nil {
 			return true, err
 		}
 	}
@@ -476,7 +476,7 @@ func (p *simProcess) linkTest(gen *Generation) LinkTest {
 	group := s.groups[gen.ID]
 	pending := gen.PeersToTest()
 	group.testing[gen.Self] = true
-	return func(ctx context.Context) ([]int, error) {
+	return func(ctx context.Context) (LinkReport, error) {
 		for pause := time.Millisecond; ctx.Err() == nil && len(pending) > 0; pause *= 4 {
 			sleep(ctx, p, pause)
 			pending = slices.DeleteFunc(pending, func(rank int) bool {
@@ -484,7 +484,12 @@ func (p *simProcess) linkTest(gen *Generation) LinkTest {
 				return group.testing[rank] && !peer.paused && !peer.dead && !s.isBroken(p, peer)
 			})
 		}
-		return pending, nil
+
+		var report LinkReport
+		for _, peer := range pending {
+			report.Faults = append(report.Faults, LinkFault{Ends: [2]int{gen.Self, peer}, Networks: AllNetworks})
+		}
+		return report, nil
 	}
 }
 
