@@ -26,6 +26,9 @@ type LAN struct {
 	// Rate limits what each host sends, in tc syntax, such as "400mbit". The default is no limit.
 	// A limited link queues packets for up to 100 ms, regardless of [Network.Queue].
 	Rate string
+	// MTU, if not 0, replaces the default of 1500. The hosts then also segment their packets as for a wire, so that
+	// a rule of [Network.Drop] sees no longer ones.
+	MTU int
 }
 
 // Ethernet is the default LAN.
@@ -162,6 +165,9 @@ func (n *Network) connect(lans []LAN) error {
 		for _, lan := range lans {
 			port := h.port(lan)
 			fmt.Fprintf(&commands, "link add %s type veth peer name %s netns %d\n", port, lan.Name, h.PID())
+			if lan.MTU != 0 {
+				fmt.Fprintf(&commands, "link set %s mtu %d\n", port, lan.MTU)
+			}
 			if !lan.Disconnected {
 				fmt.Fprintf(&commands, "link set %s master %s\n", port, lan.Name)
 			}
@@ -180,6 +186,9 @@ func (n *Network) configureHosts(lans []LAN) error {
 			address := fmt.Sprintf("%s.%d", lan.Subnet, i+1)
 			h.Addresses = append(h.Addresses, address)
 			fmt.Fprintf(&commands, "addr add %s/24 dev %s\n", address, lan.Name)
+			if lan.MTU != 0 {
+				fmt.Fprintf(&commands, "link set %s mtu %d gso_max_segs 1\n", lan.Name, lan.MTU)
+			}
 			fmt.Fprintf(&commands, "link set %s up\n", lan.Name)
 		}
 

@@ -17,6 +17,11 @@ const (
 	EstablishedPackets = "tcp flags & syn == 0 "
 )
 
+// PacketsAbove returns a match for the packets on lan that are longer than the given number of bytes.
+func PacketsAbove(lan LAN, bytes int) string {
+	return fmt.Sprintf("ip daddr %s.0/24 ip length > %d", lan.Subnet, bytes)
+}
+
 // RandomPackets returns a match for the given percentage of packets, chosen at random.
 func RandomPackets(percent int) string {
 	return fmt.Sprintf("numgen random mod 100 < %d", percent)

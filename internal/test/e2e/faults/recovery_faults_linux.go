@@ -54,8 +54,9 @@ var recoveryFaults = []recoveryFault{
 	{"partition into halves", disturbance(cutOff(2, outbound|inbound))},
 	{"host cannot send", disturbance(cutOff(1, outbound))},
 	{"host cannot receive", disturbance(cutOff(1, inbound))},
-	{"host loses its data network", cutDataNetwork(outbound | inbound)},
-	{"host cannot send data", cutDataNetwork(outbound)},
+	{"host loses its data network", cutDataNetwork(outbound|inbound, "")},
+	{"host cannot send data", cutDataNetwork(outbound, "")},
+	{"host receives no large packets", cutDataNetwork(inbound, testhosts.LargePackets)},
 	{"one-way partition", disturbance((*round).blockOnePath)},
 	{"transient packet loss", disturbance(dropBriefly(testhosts.RandomPackets(5)))},
 	{"transient firewall", disturbance(dropBriefly(testhosts.SYNPackets))},
@@ -393,23 +394,24 @@ func cutOff(n int, blocked directions) func(*round) {
 		rest := append([]*testhosts.Host{r.spared, r.storeHost}, r.targets[n:]...)
 
 		r.impair(victims, fenced)
-		r.block(victims, rest, blocked)
+		r.block(victims, rest, blocked, "")
 	}
 }
 
-func (r *round) block(victims, rest []*testhosts.Host, blocked directions) {
+// block drops the packets that match between victims and rest; see testhosts.Network.Drop.
+func (r *round) block(victims, rest []*testhosts.Host, blocked directions, match string) {
 	if blocked&outbound != 0 {
-		r.check(harness.Block(r.net, victims, rest))
+		r.check(r.net.Drop(victims, rest, match))
 	}
 	if blocked&inbound != 0 {
-		r.check(harness.Block(r.net, rest, victims))
+		r.check(r.net.Drop(rest, victims, match))
 	}
 }
 
 // cutDataNetwork separates a host from the other hosts, but not from the store. Only the number of ranks on
 // each side then shows which one has the fault, so the healthy ranks must be the majority, and no other fault
-// may follow.
-func cutDataNetwork(blocked directions) injector {
+// may follow. If match is not empty, only the packets that match are lost.
+func cutDataNetwork(blocked directions, match string) injector {
 	return func(r *round) bool {
 		host := r.targets[0]
 		inside := r.ranksWhere(func(p *process) bool { return p.Host == host })
@@ -420,7 +422,7 @@ func cutDataNetwork(blocked directions) injector {
 
 		r.closed = true
 		r.impair(only(host), fenced)
-		r.block(only(host), append(only(r.spared), r.targets[1:]...), blocked)
+		r.block(only(host), append(only(r.spared), r.targets[1:]...), blocked, match)
 		return true
 	}
 }

@@ -27,6 +27,9 @@ type Plan struct {
 	// WithoutRankZero makes the other ranks train in a subgroup, while rank 0 finishes at once and hands
 	// the embedded store over to one of them.
 	WithoutRankZero bool
+	// InSubgroup runs the steps in a subgroup of all ranks. After a failure, the ranks still recover the parent,
+	// and split the result again. It excludes Grow.
+	InSubgroup bool
 	// These timeouts are copied to allreduce.Config.
 	JoinTimeout, OpTimeout, PeerTimeout time.Duration
 

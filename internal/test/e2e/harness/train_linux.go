@@ -1,6 +1,7 @@
 package harness
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -159,7 +160,12 @@ func (t *trainer) useGroup(ctx context.Context, g *allreduce.Group) (*allreduce.
 		return nil, err
 	}
 
-	next, err := t.runSteps(ctx, g, buffer)
+	var next *allreduce.Group
+	if t.plan.InSubgroup {
+		err = t.runStepsInSubgroup(ctx, g, buffer)
+	} else {
+		next, err = t.runSteps(ctx, g, buffer)
+	}
 	callFailed := err != nil && !errors.Is(err, errToldToLeave) && !errors.Is(err, errWrongResult)
 	if callFailed {
 		t.ReportFailure(err)
@@ -175,6 +181,17 @@ func (t *trainer) useGroup(ctx context.Context, g *allreduce.Group) (*allreduce.
 		return nil, err
 	}
 	return next, nil
+}
+
+// runStepsInSubgroup implements Plan.InSubgroup.
+func (t *trainer) runStepsInSubgroup(ctx context.Context, g *allreduce.Group, buffer *buffer) error {
+	sub, err := g.Split(ctx, 0, g.Rank())
+	if err != nil {
+		return err
+	}
+
+	_, err = t.runSteps(ctx, sub, buffer)
+	return cmp.Or(err, sub.Close())
 }
 
 // runSteps runs steps on g until the last one, an error or the growth of the group. Only in the last
