@@ -271,8 +271,11 @@ func (g *Group) Info() Info {
 }
 
 // Done returns a channel that is closed when the group is aborted, replaced or closed on this rank. It needs no
-// running operation: it is closed about Config.PeerTimeout after a peer has exited without Close, frozen or become
-// unreachable, or sooner.
+// running operation: it is closed about Config.PeerTimeout after a peer has exited without Close, frozen or lost
+// its connection to both the store and its peers, or sooner.
+//
+// Ringo does not watch idle data connections. If only the network for data fails, and the ranks still reach the
+// store, the channel therefore stays open until an operation waits on a broken link.
 //
 // A peer that closes the group has not failed, so the channel stays open until an operation that needs the peer
 // aborts the group. Only the store can tell the two apart. While that is unavailable, a rank that has called Done or
