@@ -73,10 +73,14 @@ const (
 	maxPacket = 64 << 10
 	// packetsPerMessage ensures that a message fills a packet, even if TLS or the kernel sends its start separately.
 	packetsPerMessage = 2
+
 	// TCP fills at most half of the peer's receive window with one packet, and that window starts at about 64 KiB.
-	// Packets above maxInitialPacket appear only once it has grown, for which windowRoundTrips are enough.
-	maxInitialPacket = 16 << 10
-	windowRoundTrips = 8
+	// Packets above maxInitialPacket may therefore need a larger window, which Linux opens only if much data arrives
+	// at once. In measurements with the largest MTU, one message of 8 packets was always enough, while a dozen
+	// messages of 2 packets often were not. The further round trips then have packets of full size.
+	maxInitialPacket    = 16 << 10
+	packetsToGrowWindow = 8
+	windowRoundTrips    = 3
 )
 
 func (cs *Connections) startLinkTest(ctx context.Context, o openTransport, name string) *linkTest {
@@ -130,6 +134,7 @@ func (t *linkTest) sizeMessages() {
 	packet := min(multi.MTU(), maxPacket)
 	t.size = max(probeSize, packetsPerMessage*packet)
 	if packet > maxInitialPacket {
+		t.size = packetsToGrowWindow * packet
 		t.roundTrips = windowRoundTrips
 	}
 }
@@ -137,7 +142,7 @@ func (t *linkTest) sizeMessages() {
 // bufferSize returns the room that the messages of e need. A peer that has dialed may have a larger MTU.
 func (t *linkTest) bufferSize(e *exchange) int {
 	if e.path == nil && t.name == tcp.Name {
-		return packetsPerMessage * maxPacket
+		return packetsToGrowWindow * maxPacket
 	}
 	return t.size
 }

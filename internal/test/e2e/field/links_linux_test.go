@@ -45,7 +45,7 @@ func TestShrinkAroundBlackHole(t *testing.T) {
 		{name: "first network", networks: 2, mtu: 1500, badNetwork: 0, longest: 1400},
 		{name: "jumbo frames on the third network", networks: 3, mtu: 9000, badNetwork: 2, longest: 8000},
 		{name: "jumbo frames on the only network", networks: 1, mtu: 9000, longest: 8000},
-		{name: "largest MTU", networks: 1, mtu: 65535, longest: 60000},
+		{name: "largest MTU", networks: 1, mtu: 65535, longest: 65000},
 		{name: "subgroup", networks: 2, mtu: 1500, badNetwork: 1, longest: 1400, inSubgroup: true},
 		{name: "timeout", networks: 2, mtu: 1500, badNetwork: 1, longest: 1400, opTimeout: 10 * time.Second},
 	}
