@@ -278,5 +278,6 @@ func damaged(cause error) error {
 }
 
 func incompatible(cause error) error {
-	return fmt.Errorf("the file does not fit the program: %w; use the model that wrote it, or another directory", cause)
+	return fmt.Errorf("the file does not fit the program: %w; use the model and the sampler that wrote it, "+
+		"or another directory", cause)
 }

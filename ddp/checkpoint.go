@@ -31,9 +31,10 @@ type checkpoints struct {
 // The others are then in a step and wait for it, so load data earlier. Its first Next enters that step, and until
 // then [Job.Save] and Checkpoint do nothing.
 //
-// If the latest checkpoint on any rank is damaged, comes from a job that started later than this one, or has
-// other tensors than a state that is no [Restorer], all ranks leave the job with an error that names the file.
-// The contents of state are then undefined, and dir is unchanged.
+// If the latest checkpoint on any rank is damaged, or has other tensors than a state that is no [Restorer], all
+// ranks leave the job with an error that names the file. The contents of state are then undefined, and the
+// checkpoints are unchanged. The same happens with [ErrSuperseded] if another job has written that checkpoint since
+// the launcher first started this one; see [Job.Claim].
 func (j *Job) Resume(ctx context.Context, dir string, state State) error {
 	if err := j.usable(); err != nil {
 		return err
@@ -88,7 +89,7 @@ func (j *Job) loadLatest(state State) error {
 		return fmt.Errorf("rank %d cannot look for checkpoints: %w", j.launchRank, err)
 	}
 	if !found {
-		return nil
+		return j.Claim(string(dir), 0)
 	}
 
 	if err := j.load(id, state); err != nil {
@@ -98,11 +99,6 @@ func (j *Job) loadLatest(state State) error {
 }
 
 func (j *Job) load(id checkpointID, state State) error {
-	if id.fence > j.Fence() { // it would hide all checkpoints of this job
-		return fmt.Errorf("its fencing number exceeds this job's, %d; stop the later job that uses the directory, "+
-			"or correct the clocks, or lower the number in the name", j.Fence())
-	}
-
 	f, err := os.Open(j.checkpoints.dir.path(id))
 	if err != nil {
 		return err
@@ -118,23 +114,19 @@ func (j *Job) load(id checkpointID, state State) error {
 		return err
 	}
 	j.step = step
-	return nil
+	return j.Claim(string(j.checkpoints.dir), id.fence)
 }
 
-// shareFailure returns own if it is not nil, and otherwise the text of the first such failure in g.
+// shareFailure returns own if it is not nil, and otherwise the first such failure in g; see decodeError.
 func shareFailure(ctx context.Context, g *allreduce.Group, own error) (failure, err error) {
-	var text []byte
-	if own != nil {
-		text = []byte(own.Error())
-	}
-	texts, err := allreduce.AllGatherBytes(ctx, g, text)
+	failures, err := allreduce.AllGatherBytes(ctx, g, encodeError(own))
 	if own != nil || err != nil {
 		return own, err
 	}
 
-	for _, text := range texts {
-		if len(text) > 0 {
-			return errorOf(text), nil
+	for _, encoded := range failures {
+		if len(encoded) > 0 {
+			return decodeError(encoded), nil
 		}
 	}
 	return nil, nil
@@ -165,6 +157,9 @@ func (j *Job) adoptMostAdvanced(ctx context.Context, state State) error {
 // A nil error means that the checkpoint is on stable storage. It appears atomically, with the name
 // checkpoint-FENCE-STEP.zip. The latest is the one with the highest [Job.Fence], and then the highest step.
 // Checkpoint deletes the earlier ones except for one, and what killed writers have left behind.
+//
+// If a job that started later has written to the directory, no launch would find a checkpoint of this one.
+// Checkpoint then writes nothing, and all ranks leave the job with [ErrSuperseded].
 func (j *Job) Checkpoint(ctx context.Context, state State) error {
 	c := &j.checkpoints
 	if c.dir == "" {
@@ -185,12 +180,20 @@ func (j *Job) Checkpoint(ctx context.Context, state State) error {
 }
 
 func (j *Job) writeCheckpoint(state State) error {
+	c := &j.checkpoints
+	latest, _, err := c.dir.latest() // its fencing number is 0 if there is none
+	if err != nil {
+		return err
+	}
+	if err := j.Claim(string(c.dir), latest.fence); err != nil {
+		return err
+	}
+
 	tensors, err := state.Tensors()
 	if err != nil {
 		return err
 	}
 
-	c := &j.checkpoints
 	id := checkpointID{fence: j.Fence(), step: j.step}
 	var written []tensorInfo
 	err = c.dir.create(id, func(f *os.File) (err error) {

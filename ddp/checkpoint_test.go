@@ -176,7 +176,7 @@ func TestCheckpointPrunes(t *testing.T) {
 
 		earlier := checkpointID{fence: j.Fence() - 1, step: 100}
 		later := checkpointID{fence: j.Fence() + 1}
-		kept := []string{later.name(completeName), later.name(partialName), earlier.name(completeName) + ".bad", "notes"}
+		kept := []string{later.name(partialName), earlier.name(completeName) + ".bad", "notes"}
 		for _, name := range append(kept, earlier.name(completeName), earlier.name(partialName)) {
 			require.NoError(t, os.WriteFile(filepath.Join(dir, name), nil, 0o600))
 		}
@@ -194,6 +194,59 @@ func TestCheckpointPrunes(t *testing.T) {
 			assert.Contains(t, files, name)
 		}
 	})
+}
+
+// A later job may publish a checkpoint just after this one has looked for any.
+func TestPruneKeepsLaterCheckpoints(t *testing.T) {
+	dir := testenv.TempDir(t)
+	for _, id := range []checkpointID{{1, 5}, {2, 1}, {2, 2}} {
+		putCheckpoint(t, dir, id)
+	}
+	require.NoError(t, checkpointDir(dir).prune(checkpointID{1, 5}))
+	assert.Len(t, readDir(t, dir), 3)
+}
+
+// Only the writer can see the checkpoint of the later job.
+func TestCheckpointAfterLaterJob(t *testing.T) {
+	dirs := []string{testenv.TempDir(t), testenv.TempDir(t), testenv.TempDir(t)}
+	newCluster(t, Config{}).run(3, func(ctx context.Context, j *Job) {
+		state := Tensors{counter(0)}
+		require.NoError(t, j.Resume(ctx, dirs[j.Rank()], state))
+		require.NoError(t, j.Next(ctx, state))
+		if j.IsLeader() {
+			putCheckpoint(t, dirs[0], checkpointID{fence: math.MaxUint64}, counter(1))
+		}
+
+		err := j.Checkpoint(ctx, state)
+		assert.ErrorIs(t, err, ErrSuperseded)
+		assert.ErrorIs(t, err, allreduce.ErrEvicted)
+		assert.ErrorContains(t, err, "give each job its own directory")
+		assert.Equal(t, err, j.Next(ctx, state))
+	})
+	assert.Len(t, readDir(t, dirs[0]), 1)
+}
+
+func TestResumeWithAnotherSampler(t *testing.T) {
+	dir := testenv.TempDir(t)
+	launch := func(samples, batchSize int, seed uint64) (err error) {
+		newCluster(t, Config{}).run(1, func(ctx context.Context, j *Job) {
+			sampler, samplerErr := NewSampler(samples, batchSize, seed)
+			require.NoError(t, samplerErr)
+
+			state := Tensors{counter(0), sampler.Tensor()}
+			if err = j.Resume(ctx, dir, state); err == nil {
+				err = j.Checkpoint(ctx, state)
+			}
+		})
+		return err
+	}
+
+	const saved = "sampler of 100 samples in batches of 8 with seed 1.*"
+	require.NoError(t, launch(100, 8, 1))
+	assert.Regexp(t, saved+"101 samples", launch(101, 8, 1))
+	assert.Regexp(t, saved+"batches of 16", launch(100, 16, 1))
+	assert.Regexp(t, saved+"seed 2", launch(100, 8, 2))
+	assert.NoError(t, launch(100, 8, 1))
 }
 
 func TestLatestCheckpointHasHighestFence(t *testing.T) {

@@ -90,16 +90,16 @@ func (d checkpointDir) create(id checkpointID, write func(*os.File) error) error
 		_ = os.Remove(f.Name()) // otherwise the next prune does
 		return err
 	}
-	return d.sync()
+	return syncDir(string(d))
 }
 
-// sync makes a rename durable, where the file system offers a way.
-func (d checkpointDir) sync() error {
+// syncDir makes the new entries of a directory durable, where the file system offers a way.
+func syncDir(path string) error {
 	if runtime.GOOS == "windows" {
 		return nil
 	}
 
-	f, err := os.Open(string(d))
+	f, err := os.Open(path)
 	if err != nil {
 		return err
 	}

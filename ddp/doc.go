@@ -6,9 +6,9 @@
 //
 //	job, err := ddp.Join(ctx, ddp.Config{})
 //	defer job.Close()
-//	state := ddp.Tensors{ddp.NewTensor("weights", weights)}
-//	err = job.Resume(ctx, "checkpoints", state)
 //	sampler, err := ddp.NewSampler(len(data), batchSize, seed)
+//	state := ddp.Tensors{ddp.NewTensor("weights", weights), sampler.Tensor()}
+//	err = job.Resume(ctx, "checkpoints", state)
 //	reducer, err := ddp.NewReducer[float32](ctx, job, []int{len(weights)})
 //	defer reducer.Close()
 //	for job.Step() < steps {

@@ -72,7 +72,7 @@ func train(ctx context.Context, job *ddp.Job, dir string, weights []float64, epo
 		return nil
 	}
 
-	state := &ddp.Tensors{ddp.NewTensor("weights", weights)}
+	state := &ddp.Tensors{ddp.NewTensor("weights", weights), sampler.Tensor()}
 	if err := job.Resume(ctx, dir, state); err != nil {
 		return err
 	}

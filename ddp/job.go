@@ -25,6 +25,9 @@ var (
 	ErrLeft = errors.New("rank left the job on request")
 	// ErrDiverged means that a tensor of the [State] is no longer the same on all ranks.
 	ErrDiverged = errors.New("replicas diverged")
+	// ErrSuperseded means that another job has written to the directory of this job's checkpoints. All ranks have
+	// left the job, and "ringo run" does not restart them. It wraps [allreduce.ErrEvicted].
+	ErrSuperseded = fmt.Errorf("%w: another job uses the checkpoint directory", allreduce.ErrEvicted)
 	// ErrFinished means that the job has ended without needing this spare or replacement, which should exit
 	// with status 0. It is [allreduce.ErrFinished].
 	ErrFinished = allreduce.ErrFinished
@@ -354,7 +357,8 @@ func (j *Job) Err() error { return j.err }
 // cause. It has no effect on a rank that has already left.
 //
 // On a rank that joined later than the leader, a cause that wraps [allreduce.ErrMismatch] or
-// [allreduce.ErrNotSupported] also tells the launcher not to replace this process; see [Job].
+// [allreduce.ErrNotSupported] also tells the launcher not to replace this process; see [Job]. On any rank, so does
+// a cause that wraps [ErrSuperseded].
 func (j *Job) Abort(cause error) { _ = j.fail(cause) }
 
 // fail leaves the job at once, so that the other ranks do not wait for this one, and returns the error

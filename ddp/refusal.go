@@ -11,8 +11,13 @@ import (
 	"github.com/ringo-ccl/ringo/internal/control/notify"
 )
 
-// isRefused reports whether this rank has come to a running job, and its replacement would probably fail with cause too.
+// isRefused reports whether a replacement of this rank would probably fail with cause too. That is so if another job
+// has taken over the checkpoints, or if this rank has come to a running job that it does not fit.
 func (j *Job) isRefused(cause error) bool {
+	if errors.Is(cause, ErrSuperseded) {
+		return true
+	}
+
 	joinedLater := j.Joining() || (j.joinedAt > 0 && !j.leader)
 	wouldRecur := errors.Is(cause, allreduce.ErrMismatch) || errors.Is(cause, allreduce.ErrNotSupported)
 	return joinedLater && wouldRecur

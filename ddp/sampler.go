@@ -7,9 +7,9 @@ import (
 )
 
 // A Sampler selects the samples of each step. The selection depends only on the seed and the step, so
-// it needs no checkpoint and is the same for any number of ranks. Each epoch visits every sample once,
-// in a new pseudorandom order, and its last batch may be short. Memory use does not depend on the size
-// of the dataset.
+// it is the same for any number of ranks. Each epoch visits every sample once, in a new pseudorandom
+// order, and its last batch may be short. Memory use does not depend on the size of the dataset.
+// A program that resumes should put [Sampler.Tensor] into its state.
 //
 // The slices that a Sampler returns are valid until its next call. It is not safe for concurrent use.
 type Sampler struct {
@@ -28,6 +28,13 @@ func NewSampler(samples, batchSize int, seed uint64) (*Sampler, error) {
 
 // String describes all that determines the sampler's batches.
 func (s *Sampler) String() string { return s.key().String() }
+
+// Tensor returns an empty tensor whose name describes the sampler. Add it to the [State], so that checkpoints
+// record the sampler. [Job.Resume] then fails if a later launch has another number of samples, batch size or seed.
+// Without it, that launch would continue at the saved step, which now stands for another place in the data.
+//
+// A [Restorer] may have other tensors than a checkpoint, so it must compare the name itself in Restore.
+func (s *Sampler) Tensor() Tensor { return NewTensor("sampler of "+s.String(), []uint8{}) }
 
 func (s *Sampler) key() samplerKey {
 	return samplerKey{samples: int64(s.samples), batchSize: int64(s.batchSize), seed: s.seed}

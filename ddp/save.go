@@ -13,7 +13,8 @@ import (
 // Save checks state as [Job.Check] does, and then calls write on the most senior rank. If that rank
 // fails, a survivor calls write, so write should replace its file atomically. All ranks must call Save.
 // If it returns nil on any rank, write has returned nil on some rank. An error of write is returned on
-// all ranks, on the others only as text, and leaves the job usable.
+// all ranks, on the others only as text, and leaves the job usable. The exception is an error that wraps
+// [ErrSuperseded], with which all ranks leave the job.
 //
 // The others wait for write without a limit by default, and log a straggler warning after
 // Config.Group.WarnAfter. An OpTimeout must exceed the time of a write. So must JoinTimeout, if the job
@@ -46,6 +47,12 @@ func (j *Job) Save(ctx context.Context, state State, write func() error) error {
 		return err
 	}
 
+	// Only now is it certain that another job is the cause. A writer that this job has evicted also finds later
+	// checkpoints, but it cannot complete the transaction, and the launcher should replace it.
+	if errors.Is(writeErr, ErrSuperseded) {
+		return j.fail(writeErr)
+	}
+
 	j.clearSaveRequest()
 	if writeErr == nil {
 		j.scheduler.setPosition(j.rank, j.step)
@@ -70,13 +77,13 @@ func (j *Job) writeOnSenior(ctx context.Context, state State, write func() error
 			wrote = true
 		}
 
-		var text []byte
-		if wrote && writeErr != nil {
-			text = []byte(writeErr.Error()) // never empty
+		var encoded []byte
+		if wrote {
+			encoded = encodeError(writeErr)
 		}
-		text, err := allreduce.BroadcastBytes(ctx, g, text, writer)
+		encoded, err := allreduce.BroadcastBytes(ctx, g, encoded, writer)
 		if !wrote {
-			writeErr = errorOf(text)
+			writeErr = decodeError(encoded)
 		}
 		return err
 	})
@@ -108,12 +115,36 @@ func (j *Job) write(f func() error) error {
 	return nil
 }
 
-// errorOf returns an error with the given text, or nil if it is empty.
-func errorOf(text []byte) error {
-	if len(text) == 0 {
+// An error travels to other ranks as one of these bytes, followed by its text.
+const (
+	plainError byte = iota
+	supersededError
+)
+
+// encodeError returns nil if err is nil.
+func encodeError(err error) []byte {
+	if err == nil {
 		return nil
 	}
-	return errors.New(string(text))
+
+	kind := plainError
+	if errors.Is(err, ErrSuperseded) {
+		kind = supersededError
+	}
+	return append([]byte{kind}, err.Error()...)
+}
+
+// decodeError returns an error with the text of the original one. It wraps ErrSuperseded if the original did.
+func decodeError(encoded []byte) error {
+	if len(encoded) == 0 {
+		return nil
+	}
+
+	text := string(encoded[1:])
+	if encoded[0] == supersededError {
+		return &remoteError{text: text, kind: ErrSuperseded}
+	}
+	return errors.New(text)
 }
 
 // RequestSave makes [Job.SaveRequested] true on all ranks after the same call of [Job.Next]. One rank's

@@ -31,7 +31,12 @@ func (w *viewWatch) findStale(tensors []Tensor, sums []uint32) string {
 	changed, unchanged := sizeCounts{}, sizeCounts{}
 	var suspects []Tensor
 	for i, t := range tensors {
-		if size := t.memory().Len(); sums[i] == w.initial[i] {
+		size := t.memory().Len()
+		if size == 0 { // it only has a name, like that of Sampler.Tensor
+			continue
+		}
+
+		if sums[i] == w.initial[i] {
 			unchanged[size]++
 			suspects = append(suspects, t)
 		} else {

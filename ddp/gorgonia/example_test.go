@@ -68,7 +68,7 @@ func train(ctx context.Context, job *ddp.Job, dir string, m *line, epochs int) e
 		return err
 	}
 	sgd := gg.NewVanillaSolver(gg.WithLearnRate(exampleLearningRate))
-	solver, err := gorgonia.ResumeSolver[float64](ctx, job, dir, sgd, m.weights)
+	solver, err := gorgonia.ResumeSolver[float64](ctx, job, dir, sampler, sgd, m.weights)
 	if err != nil {
 		return err
 	}

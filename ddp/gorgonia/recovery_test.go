@@ -2,6 +2,7 @@ package gorgonia_test
 
 import (
 	"context"
+	"errors"
 	"math"
 	"sync"
 	"sync/atomic"
@@ -164,7 +165,7 @@ func TestAdamResumes(t *testing.T) {
 		newCluster(t).Run(ranks, inJob(func(job *ddp.Job) {
 			first, end := job.Shard(batchSize)
 			n := newNetwork(t, first, end, launch)
-			solver, err := gorgonia.ResumeSolver[float64](t.Context(), job, dir, gorgonia.NewAdam[float64](n.weights, 0.01), n.weights)
+			solver, err := gorgonia.ResumeSolver[float64](t.Context(), job, dir, nil, gorgonia.NewAdam[float64](n.weights, 0.01), n.weights)
 			require.NoError(t, err)
 			defer solver.Close()
 
@@ -179,10 +180,32 @@ func TestAdamResumes(t *testing.T) {
 	}
 }
 
+func TestResumeWithAnotherSampler(t *testing.T) {
+	dir := t.TempDir()
+	launch := func(batchSize int) (err error) {
+		newCluster(t).Run(1, inJob(func(job *ddp.Job) {
+			sampler, samplerErr := ddp.NewSampler(100, batchSize, 1)
+			require.NoError(t, samplerErr)
+
+			var solver *gorgonia.Solver[float64]
+			weights := newNetwork(t, 0, 2, 0).weights
+			solver, err = gorgonia.ResumeSolver[float64](t.Context(), job, dir, sampler, gg.NewVanillaSolver(), weights)
+			if err == nil {
+				err = errors.Join(solver.Checkpoint(), solver.Close())
+			}
+		}))
+		return err
+	}
+
+	require.NoError(t, launch(8))
+	assert.Regexp(t, "batches of 8 .* batches of 16 ", launch(16))
+	assert.NoError(t, launch(8))
+}
+
 func TestPrivateStateDoesNotResume(t *testing.T) {
 	newCluster(t).Run(1, inJob(func(job *ddp.Job) {
 		weights := newNetwork(t, 0, 2, 0).weights
-		_, err := gorgonia.ResumeSolver[float64](t.Context(), job, t.TempDir(), gg.NewAdamSolver(), weights)
+		_, err := gorgonia.ResumeSolver[float64](t.Context(), job, t.TempDir(), nil, gg.NewAdamSolver(), weights)
 		assert.ErrorIs(t, err, allreduce.ErrNotSupported)
 		assert.ErrorContains(t, err, "a checkpoint cannot hold the private state of *gorgonia.AdamSolver; use NewAdam")
 

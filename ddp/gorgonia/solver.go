@@ -2,7 +2,7 @@
 //
 //	job, err := ddp.Join(ctx, ddp.Config{})
 //	defer job.Close()
-//	solver, err := gorgonia.ResumeSolver[float32](ctx, job, "checkpoints", gg.NewVanillaSolver(), weights)
+//	solver, err := gorgonia.ResumeSolver[float32](ctx, job, "checkpoints", sampler, gg.NewVanillaSolver(), weights)
 //	defer solver.Close()
 //	for job.Step() < steps {
 //		shard := sampler.Shard(job)
@@ -71,9 +71,14 @@ func NewSolver[T ddp.Float](ctx context.Context, job *ddp.Job, inner gg.Solver, 
 // ResumeSolver is like [NewSolver], but first loads the weights, the state of inner and the job's step from
 // the latest checkpoint in dir, if there is one; see [ddp.Job.Resume]. [Solver.Checkpoint] writes to dir.
 //
+// The checkpoints record sampler, so ResumeSolver fails if it differs from that of the job that wrote them; see
+// [ddp.Sampler.Tensor]. Pass nil if the program selects its samples in another way.
+//
 // It returns [allreduce.ErrNotSupported] unless inner is a VanillaSolver or implements [ddp.State], because
 // any other solver would resume with its initial state.
-func ResumeSolver[T ddp.Float](ctx context.Context, job *ddp.Job, dir string, inner gg.Solver, weights gg.Nodes) (*Solver[T], error) {
+func ResumeSolver[T ddp.Float](ctx context.Context, job *ddp.Job, dir string, sampler *ddp.Sampler,
+	inner gg.Solver, weights gg.Nodes,
+) (*Solver[T], error) {
 	if hasPrivateState(inner) {
 		return nil, refuse(job, privateStateError("a checkpoint cannot hold", inner))
 	}
@@ -82,6 +87,7 @@ func ResumeSolver[T ddp.Float](ctx context.Context, job *ddp.Job, dir string, in
 		return nil, refuse(job, err)
 	}
 
+	s.state.sampler = sampler
 	if err := job.Resume(ctx, dir, &s.state); err != nil {
 		return nil, err
 	}
@@ -218,6 +224,7 @@ func (s *Solver[T]) Close() error { return s.reducer.Close() }
 type state[T ddp.Float] struct {
 	weights gg.Nodes
 	solver  gg.Solver
+	sampler *ddp.Sampler // may be nil
 }
 
 func (s *state[T]) Tensors() (list []ddp.Tensor, err error) {
@@ -227,6 +234,10 @@ func (s *state[T]) Tensors() (list []ddp.Tensor, err error) {
 			return nil, err
 		}
 		list = append(list, ddp.NewTensor(w.Name(), data, w.Shape()...))
+	}
+
+	if s.sampler != nil {
+		list = append(list, s.sampler.Tensor())
 	}
 
 	// A joining rank with another solver would make the whole job diverge.

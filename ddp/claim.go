@@ -1,0 +1,123 @@
+package ddp
+
+// Two jobs may be given the same checkpoint directory by mistake. Fencing numbers decide between them while both
+// run: the job that started later goes on, and the other one fails when it next wants to write.
+//
+// That does not suffice if a launcher restarts ranks. Suppose that job A has the fencing number 100, and that job B
+// starts later with 200. All ranks of A are killed, and their replacements form a group with the number 300. B's
+// checkpoints now look like those of an earlier launch, so A would resume from them and deliver B's model.
+//
+// The launcher's job ID stays the same over restarts. Each job therefore keeps a list under that ID in the directory.
+// It holds the fencing number that the job found at its first start, and those with which it has written. A's list
+// lacks 200, so its replacements know that B has written in the meantime.
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+)
+
+// Claim returns [ErrSuperseded] if another job has taken over the checkpoint directory dir. It is for adapters that
+// write their runtime's checkpoints, since [Job.Resume] and [Job.Checkpoint] call it themselves. latest is the
+// [Job.Fence] with which the latest checkpoint in dir was written, or 0 if there is none.
+//
+// Call Claim after loading that checkpoint, and before writing each new one. It does not communicate. Return its
+// error from the function of [Job.Save], or pass it to [Job.Abort] on all ranks.
+//
+// The directory has been taken over if latest exceeds this job's fencing number. It has also been taken over if
+// the launcher has restarted all ranks, and another job has written the checkpoint since their first start. To
+// recognize that case, Claim keeps empty files in dir/.ringo-jobs. It only logs a warning if it cannot create them.
+func (j *Job) Claim(dir string, latest uint64) error {
+	if latest > j.Fence() {
+		return fmt.Errorf("%w: the latest checkpoint in %s has the fencing number %d, and this job has only %d; "+
+			"stop the later job, or give each job its own directory; if a clock was ahead, lower the number in the names "+
+			"of the files", ErrSuperseded, dir, latest, j.Fence())
+	}
+
+	id := j.launchID()
+	if id == "" { // without a launcher, each start is a new job
+		return nil
+	}
+	list := fenceListOf(dir, id)
+
+	// A job that is training loads nothing, so it may write over the checkpoints of an older job.
+	if j.Started() {
+		j.addFences(list, j.Fence())
+		return nil
+	}
+
+	isRestart := !list.isEmpty()
+	if isRestart && latest != 0 && !list.contains(latest) {
+		return fmt.Errorf("%w: the latest checkpoint in %s, with the fencing number %d, was written after job %q "+
+			"first started, but not by that job; give each job its own directory or, to continue from that checkpoint, "+
+			"remove %s", ErrSuperseded, dir, latest, id, list)
+	}
+
+	// The other ranks are doing the same. If one of them finds the list no longer empty, it must find latest in it.
+	j.addFences(list, latest, j.Fence())
+	return nil
+}
+
+// launchID returns the job ID that the launcher has given to this process, or "".
+func (j *Job) launchID() string {
+	launch, err := launcherGroupOf(&j.cfg.Group).Launch(os.Getenv)
+	if err != nil { // Join has read the same variables
+		return ""
+	}
+	return launch.Job
+}
+
+// addFences adds to list in the given order. A failure is no error, because a program may resume from a read-only
+// directory, and one that cannot write its checkpoints learns that anyway.
+func (j *Job) addFences(list fenceList, fences ...uint64) {
+	for _, fence := range fences {
+		if err := list.add(fence); err != nil {
+			j.Logger().Warn("cannot record this job in the checkpoint directory, so a restart may not recognize "+
+				"which job has written a checkpoint", "cause", err)
+			return
+		}
+	}
+}
+
+// A fenceList holds the fencing numbers of the checkpoints from which one job may resume. It is the path of a
+// directory with an empty file for each number, so that ranks can add to it at the same time, and may be killed
+// at any point.
+type fenceList string
+
+// fenceListOf returns the list of a job. A job ID may contain any character, so the path has a hash of it.
+func fenceListOf(dir, jobID string) fenceList {
+	hash := sha256.Sum256([]byte(jobID))
+	return fenceList(filepath.Join(dir, ".ringo-jobs", hex.EncodeToString(hash[:8])))
+}
+
+func (l fenceList) path(fence uint64) string {
+	return filepath.Join(string(l), strconv.FormatUint(fence, 10))
+}
+
+// isEmpty also reports true if the list cannot be read.
+func (l fenceList) isEmpty() bool {
+	entries, _ := os.ReadDir(string(l))
+	return len(entries) == 0
+}
+
+func (l fenceList) contains(fence uint64) bool {
+	_, err := os.Stat(l.path(fence))
+	return err == nil
+}
+
+// add returns once the number would survive a loss of power, like the checkpoint that follows it.
+func (l fenceList) add(fence uint64) error {
+	if l.contains(fence) {
+		return nil
+	}
+	if err := os.MkdirAll(string(l), 0o777); err != nil {
+		return err
+	}
+	if err := os.WriteFile(l.path(fence), nil, 0o666); err != nil {
+		return err
+	}
+	return syncDir(string(l))
+}
