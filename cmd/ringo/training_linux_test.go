@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -25,7 +26,14 @@ type trainingJob struct {
 
 // startTraining starts a job with the given value of scriptVariable.
 func startTraining(t *testing.T, script string, flags ...string) *trainingJob {
+	return startTrainingWith(t, testenv.TempDir(t), script, flags...)
+}
+
+// startTrainingWith is startTraining for a job that keeps its checkpoints in dir.
+func startTrainingWith(t *testing.T, dir, script string, flags ...string) *trainingJob {
 	cmd := execute(t, "ddp", append(flags, "-x", scriptVariable+"="+script)...)
+	require.NoError(t, os.Symlink(dir, filepath.Join(cmd.Dir, "checkpoints")))
+
 	output, err := cmd.StdoutPipe()
 	require.NoError(t, err)
 	cmd.Stderr = cmd.Stdout
@@ -61,7 +69,7 @@ func (j *trainingJob) finish(status int, counts map[string]int) {
 
 // Parts of a job's output.
 const (
-	refusal   = "it cannot join the running job"
+	refusal   = "a restart would not help"
 	fromStart = "training from step 0\n"
 )
 
@@ -148,4 +156,63 @@ func TestRunRestartsBelowMinSize(t *testing.T) {
 	j.await("rank 1 starts again", 1)
 	j.create("proceed")
 	j.finish(cli.OK, map[string]int{refusal: 1, fromStart: 2, "finished with 2 ranks": 2})
+}
+
+// trainToEnd runs a job of one rank, which writes a checkpoint to dir.
+func trainToEnd(t *testing.T, dir string) {
+	j := startTrainingWith(t, dir, "", "-np", "1")
+	j.create("proceed")
+	j.finish(cli.OK, map[string]int{"finished with": 1})
+}
+
+// A second job writes to the directory while the first one is held up. The first one must fail, and must neither
+// load nor hide the checkpoints of the second.
+func TestRunTwoJobsInOneDirectory(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		ranks    int
+		script   string
+		heldUp   string // each rank causes this output
+		restarts int
+	}{
+		"running":                {2, "0.1=pause 1.1=pause", "saved", 0},
+		"running alone":          {1, "0.1=pause", "saved", 0},
+		"killed":                 {2, "0.1=die 1.1=die 0.2=late 1.2=late", "restarting", 2},
+		"killed before any save": {1, "0.1=crash 0.2=late", "restarting", 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			dir := testenv.TempDir(t)
+			first := startTrainingWith(t, dir, test.script, "-np", strconv.Itoa(test.ranks), "--restarts", "5")
+			first.await(test.heldUp, test.ranks)
+
+			trainToEnd(t, dir)
+			want, err := filepath.Glob(filepath.Join(dir, "*.zip"))
+			require.NoError(t, err)
+
+			first.create("resume")
+			first.finish(cli.Failed, map[string]int{
+				"another job uses the checkpoint directory": test.ranks,
+				refusal:         test.ranks,
+				"restarting":    test.restarts,
+				"finished with": 0,
+			})
+
+			got, err := filepath.Glob(filepath.Join(dir, "*.zip"))
+			require.NoError(t, err)
+			assert.Equal(t, want, got)
+		})
+	}
+}
+
+// The checkpoint is that of another job, but it was there when this one first started.
+func TestRunRestartsSecondLaunchBeforeItsFirstSave(t *testing.T) {
+	t.Parallel()
+	dir := testenv.TempDir(t)
+	trainToEnd(t, dir)
+
+	second := startTrainingWith(t, dir, "0.1=crash 0.2=die", "-np", "1", "--restarts", "2")
+	second.await("restarting", 2)
+	second.create("proceed")
+	second.finish(cli.OK, map[string]int{fromStart: 0, "finished with 1 ranks": 1})
 }

@@ -17,9 +17,12 @@ import (
 // scriptVariable tells the scenario "ddp" what its processes do. It has words such as "1.2=abort", which stands
 // for the second process of launch rank 1. The actions are:
 //
+//	crash      is killed just after Resume
 //	die        is killed after the first step
 //	quit       exits with status 0 after the first step
 //	doomed     is killed once the file "proceed" exists
+//	late       waits for the file "resume" before it joins
+//	pause      waits for the file "resume" after the first step
 //	shape      has another model
 //	setting    has another setting of the group
 //	abort      calls Abort while it is joining, and ends with log.Fatal
@@ -56,7 +59,7 @@ func scriptedAction() string {
 }
 
 func trainAs(action string) error {
-	if _, err := os.Stat("hold"); err == nil {
+	if _, err := os.Stat("hold"); err == nil || action == "late" {
 		awaitFiles("resume", 1)
 	}
 	if action == "doomed" {
@@ -93,6 +96,9 @@ func trainAs(action string) error {
 	if err := job.Resume(ctx, "checkpoints", state); err != nil {
 		return err
 	}
+	if action == "crash" {
+		die()
+	}
 
 	for done := false; !done || action == "doomed"; {
 		isFirst := !job.Started()
@@ -124,6 +130,9 @@ func trainAs(action string) error {
 		}
 		if action == "die" {
 			die()
+		}
+		if action == "pause" {
+			awaitFiles("resume", 1)
 		}
 	}
 	fmt.Println("finished with", job.Size(), "ranks")

@@ -415,7 +415,7 @@ func (r *runReporter) onExit(o ranks.Outcome, restarting bool) bool {
 		return true
 	}
 	if o.Part.Refused {
-		r.logf("%s: it cannot join the running job, which continues without it", describeExit(o))
+		r.logf("%s: it has reported that a restart would not help; any other ranks continue without it", describeExit(o))
 		return true
 	}
 
@@ -536,7 +536,7 @@ func (r *runReporter) statusWithoutRootCause(outcomes []ranks.Outcome) int {
 	// The others may have exited with 0 because they have left the job to this rank.
 	for _, o := range outcomes {
 		if o.Part.Refused {
-			r.logf("the job has not finished: rank %d could not join it, and no other rank is left", o.Rank)
+			r.logf("the job has not finished: rank %d could not take part in it, and no other rank is left", o.Rank)
 			return cli.Failed
 		}
 	}
