@@ -531,7 +531,7 @@ func TestDeclaredInterfaceWithUnexportedField(t *testing.T) {
 
 	onRanks(t, 2, func(b *gomlx.Backend) {
 		var best any = result{Loss: 1, measured: time.Unix(int64(b.Job().Rank()), 0)}
-		assert.NoError(t, must(resumeProgram(b, options{}, &best)).trainStep(span(0, 4)))
+		assert.NoError(t, must(resumeProgram(b, options{}, &best)).iteration(span(0, 4)))
 	})
 }
 

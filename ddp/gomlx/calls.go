@@ -1,7 +1,7 @@
 package gomlx
 
-// A call is a run of a loop, or a TrainStep. The job passes on its state and stops only in Job.Next, just before a
-// step, and writes most checkpoints there. The state then describes the call to which that step belongs.
+// A call is a run of a loop, or a Backend.Next. The job passes on its state and stops only in Job.Next, and writes most
+// checkpoints there. That is just before a step of a run, or in Backend.Next. The state then describes that call.
 //
 // A program that resumes runs from its start, and its first call must be that one. Only the program can see to
 // that, so this file has two duties: to verify the first call after Resume and move it to the right step, and to
@@ -14,9 +14,8 @@ import (
 
 // A position says where a program is in its training. It is part of the state.
 type position struct {
-	Call       call  // the latest one; zero if the program has moved past it
-	Signs      signs // at the start of the latest iteration with TrainStep
-	Undeclared bool  // the program has trained a store that is not part of the state
+	Call       call // the latest one; zero if the program has moved past it
+	Undeclared bool // the program has trained a store that is not part of the state
 }
 
 // obstacle returns why no program can resume at p, or "".
@@ -47,7 +46,7 @@ const (
 	runSteps
 	runToGlobalStep
 	runEpochs
-	trainStep
+	nextCall // also each TrainStep of a program that does not call Resume
 )
 
 func (k callKind) String() string {
@@ -58,8 +57,8 @@ func (k callKind) String() string {
 		return "RunToGlobalStep"
 	case runEpochs:
 		return "RunEpochs"
-	case trainStep:
-		return "TrainStep"
+	case nextCall:
+		return "Next"
 	}
 	return "no call"
 }
@@ -77,9 +76,8 @@ const (
 type call struct {
 	// These identify it.
 	Kind    callKind
-	Store   int     // the index among the declared stores, or -1
+	Store   int     // the index among the declared stores, or -1; 0 for Next
 	Dataset string  // see shardedDataset.key
-	Batch   uint32  // the checksum of the batch of TrainStep
 	Target  int     // the argument of RunToGlobalStep
 	Fields  []field // the declared values at the start of a run
 
@@ -94,8 +92,8 @@ type call struct {
 }
 
 func (c call) String() string {
-	if c.Kind == trainStep {
-		return fmt.Sprintf("TrainStep on store %d", c.Store+1)
+	if c.Kind == nextCall {
+		return "Backend.Next"
 	}
 	return fmt.Sprintf("%v on store %d and dataset %q", c.Kind, c.Store+1, c.Dataset)
 }
@@ -108,8 +106,6 @@ func (c call) difference(own call) string {
 	switch {
 	case own.Kind != c.Kind || own.Store != c.Store || own.Dataset != c.Dataset:
 		return fmt.Sprintf("the program's first call is %v", own)
-	case own.Batch != c.Batch:
-		return "the program's first call has another batch"
 	case own.Kind == runSteps && own.End != c.End && own.End-own.Start != c.End-c.Start:
 		// A program passes either the original number of steps, or the number that remains.
 		return fmt.Sprintf("it had %d steps, and now has %d (only RunToGlobalStep can change the end)", c.End-c.Start, own.End-own.Start)
@@ -120,10 +116,11 @@ func (c call) difference(own call) string {
 }
 
 // maxDeferral limits the steps for which the job skips Job.Next at positions that cannot be resumed. It
-// covers one iteration of a program that alternates between trainers, and limits the delay of a stop.
+// covers the short runs of a program that alternates between loops, and limits the delay of a stop.
 const maxDeferral = 16
 
-// calls follows the calls of the program. Those that a hook makes are not among them: they belong to a step.
+// calls follows the calls of the program. The steps and runs of a hook are not among them, since they belong to the
+// step of that hook. Neither are those that belong to an iteration.
 type calls struct {
 	backend *Backend
 	count   int
@@ -132,13 +129,15 @@ type calls struct {
 	// It is the same on all ranks.
 	checksum uint32
 
-	// These describe the declared values at the end of the latest run, or at the start of the latest TrainStep.
+	// These describe the declared values at the end of the latest run, or at the latest Next.
 	counters uint64         // see values.counters
 	atEnd    []encodedValue // only for a run
 
 	repeats bool // a program that resumed now would make a call again that has ended
 
-	iterations  iterations
+	iteration     *iteration       // nil unless one is in progress
+	accumulatedAt map[*replica]int // the job's step at the latest batch of each trainer that accumulates in iterations
+
 	resumableAt int // the job's step at the latest Job.Next without an obstacle
 	warned      bool
 
@@ -206,8 +205,8 @@ func (c *calls) isCatchingUp() bool {
 
 var errNotResumed = mismatchf("this rank cannot join the running job, because the program has not called Resume")
 
-// begin starts own, a call that trains r. It reports whether that continues the call of the position, in which
-// case the caller must also call arrive.
+// begin starts own, a call that trains r, which is nil for Next. It reports whether own continues the call of the
+// position, in which case the caller must also call arrive.
 func (c *calls) begin(r *replica, own call) (continues bool, err error) {
 	b, s := c.backend, &c.backend.state
 	if b.job.Joining() {
@@ -215,6 +214,7 @@ func (c *calls) begin(r *replica, own call) (continues bool, err error) {
 	}
 
 	c.count++
+	c.iteration = nil
 	changed := c.rehash()
 	previousCounters := c.counters
 	c.counters = s.values.counters()
@@ -222,13 +222,10 @@ func (c *calls) begin(r *replica, own call) (continues bool, err error) {
 		return false, b.leave(err)
 	}
 
-	if own.Kind == trainStep {
-		c.iterations.observe(r, c.counters)
-	} else {
-		c.iterations = iterations{}
+	if r != nil {
+		own.Store = slices.Index(s.stores, r.trainer.Store())
+		clear(c.accumulatedAt) // a rank that joins during the run could not know them
 	}
-
-	own.Store = slices.Index(s.stores, r.trainer.Store())
 	if continues, err = c.tryToContinue(own, changed); err != nil {
 		return false, b.leave(err)
 	}
@@ -248,7 +245,7 @@ func (c *calls) begin(r *replica, own call) (continues bool, err error) {
 		own.Obstacle = "no counter that the program has passed to Resume tells this call from the previous one; " +
 			"count its runs in a declared integer"
 	}
-	if own.Kind != trainStep {
+	if own.Kind != nextCall {
 		own.Fields = s.values.fields()
 	}
 	own.Status = running
@@ -330,27 +327,20 @@ func (c *calls) arrive(r *replica) error {
 	return nil
 }
 
-// isDue reports whether the job calls Job.Next before the coming step, which trains r.
-func (c *calls) isDue(r *replica) bool {
+// isDue reports whether the job calls Job.Next at the current position.
+func (c *calls) isDue() bool {
 	b, s := c.backend, &c.backend.state
 	waited := b.job.Step() - c.resumableAt
 
-	switch {
-	case r.accumulating: // the trainer's count of batches is not part of the state
-		return false
-	case !s.declared || s.position.Undeclared || !b.job.Started() || waited >= maxDeferral:
+	if !s.declared || s.position.Undeclared || !b.job.Started() || waited >= maxDeferral {
 		return true
-	case s.position.Call.Obstacle != "":
-		return false
 	}
-	return s.position.Call.Kind != trainStep || c.iterations.isStart(s.position.Signs, waited)
+	return s.position.Call.Obstacle == ""
 }
 
-// beforeNext completes the position that Job.Next may pass on, and warns if nobody could resume there.
+// beforeNext warns if nobody could resume at the position that Job.Next may pass on.
 func (c *calls) beforeNext() {
 	b, s := c.backend, &c.backend.state
-	s.position.Signs = c.iterations.start()
-
 	obstacle := s.position.obstacle()
 	if obstacle == "" {
 		c.resumableAt = b.job.Step()

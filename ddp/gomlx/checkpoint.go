@@ -28,8 +28,11 @@ import (
 // after it, the next step fails, since a restart would have repeated the work that they record. After a run that a
 // hook has ended, first count that run in a declared integer; otherwise a restart uses the checkpoint before.
 //
-// The name of the checkpoint ends with [ddp.Job.Fence]. If the directory has one with a higher number, this
-// process has been superseded, so Save writes nothing and returns an error.
+// In a loop over [Backend.TrainStep], call Save between iterations. If another TrainStep follows it without a
+// [Backend.Next], that step returns allreduce.ErrInvalid, since a restart would repeat a part of the iteration.
+//
+// The name of the checkpoint ends with [ddp.Job.Fence]. If the directory has one with a higher number, another job
+// has taken it over. Save then writes nothing, and all ranks leave the job with [ddp.ErrSuperseded].
 func (b *Backend) Save(h *checkpoint.Handler) error {
 	if h == nil {
 		return nil
@@ -118,7 +121,7 @@ func (s *saves) holdsState(h handler) bool {
 
 func (s *saves) isAccumulating() bool {
 	r := s.backend.state.replica
-	return r != nil && r.accumulating
+	return (r != nil && r.accumulating) || s.backend.calls.anyAccumulates()
 }
 
 // save writes a checkpoint on the leader. All ranks call it.
@@ -135,7 +138,11 @@ func (s *saves) save(h handler) error {
 	}
 
 	s.withdraw(h.Dir())
-	return b.job.Save(b.ctx, &b.state, func() error { return s.write(h, false) })
+	err := b.job.Save(b.ctx, &b.state, func() error { return s.write(h, false) })
+	if errors.Is(err, ddp.ErrSuperseded) {
+		return b.leave(err)
+	}
+	return err
 }
 
 // write saves a checkpoint from this rank. See calls.snapshot for asOfEnd.
@@ -147,7 +154,7 @@ func (s *saves) write(h handler, asOfEnd bool) (err error) {
 	case s.holdsState(h):
 		err = s.writeState(asOfEnd)
 	default:
-		err = h.write(contents{variables: newStoreRecord().list(h.store, "")}, b.job.Fence())
+		err = h.write(contents{variables: newStoreRecord().list(h.store, "")}, b.job)
 	}
 
 	if err != nil {
@@ -174,7 +181,7 @@ func (s *saves) writeState(asOfEnd bool) error {
 	case !p.isExact():
 		c.label = inexactLabel
 	}
-	return s.state.write(c, s.backend.job.Fence())
+	return s.state.write(c, s.backend.job)
 }
 
 // saveState writes the state on the leader, after the checkpoints that it may refer to. All ranks call it.
@@ -261,6 +268,10 @@ func (s *saves) writeRequests(selected func(handler) bool, asOfEnd bool) error {
 			return s.requests[i].Dir(), s.write(s.requests[i], asOfEnd)
 		})
 
+		if errors.Is(err, ddp.ErrSuperseded) {
+			return s.backend.leave(err)
+		}
+
 		failures = append(failures, err)
 		if dir == "" {
 			return errors.Join(failures...)
@@ -309,10 +320,12 @@ func (s *saves) close() error {
 	}
 
 	defer func() { s.requests = nil }()
+	s.backend.calls.abandonIteration()
 	return s.serve(true, true)
 }
 
 // checkCall returns an error if the checkpoints could not resume the program exactly, given that it now trains r.
+// Only a program that has called Resume may pass nil.
 func (s *saves) checkCall(r *replica, isFirst bool) error {
 	b := s.backend
 	if s.betweenCalls && s.checksum != b.calls.checksum {

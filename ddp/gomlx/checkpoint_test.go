@@ -102,6 +102,40 @@ func TestOlderRunCannotSave(t *testing.T) {
 	assert.Equal(t, 3, savedStep(dir))
 }
 
+// Each rank must leave with an error that keeps its launcher from restarting it, although only one of them writes.
+func TestAllRanksAreSuperseded(t *testing.T) {
+	skipOnXLA(t)
+	for name, save := range map[string]func(*program) error{
+		"Save": (*program).save,
+		"SaveOnStepFn": func(p *program) error {
+			must(0, p.requestSave())
+			return p.runSteps(1)
+		},
+	} {
+		dir := t.TempDir()
+		onRanks(t, 2, func(b *gomlx.Backend) {
+			p := must(runSteps(b, options{checkpoint: dir}, 4, 1))
+			if b.Job().IsLeader() {
+				onRanks(t, 1, func(later *gomlx.Backend) { must(0, must(runSteps(later, options{checkpoint: dir}, 4, 3)).save()) })
+			}
+
+			assert.ErrorIs(t, save(p), ddp.ErrSuperseded, name)
+			assert.ErrorIs(t, b.Job().Err(), ddp.ErrSuperseded, name)
+		})
+		assert.Equal(t, 3, savedStep(dir))
+	}
+}
+
+// The older job was still loading its data. It might never save, and end with the other job's model.
+func TestOlderRunCannotResume(t *testing.T) {
+	skipOnXLA(t)
+	older := must(gomlx.Wrap(plainBackend(), nil))
+	defer older.Close()
+
+	_, err := resumeProgram(older, options{checkpoint: stoppedJob(t, checkpoint.BinGZIP)}, new(tally))
+	assert.ErrorIs(t, err, ddp.ErrSuperseded)
+}
+
 // The hooks fire on different ranks, like that of train.PeriodicCallback, and for different checkpoints.
 func TestSaveOnStepFn(t *testing.T) {
 	latestDir, bestDir := t.TempDir(), t.TempDir()

@@ -48,7 +48,7 @@ type shardedDataset struct {
 type run struct {
 	replica *replica
 	call    *call // in the state's position, unless the run is nested
-	nested  bool  // a hook has started it
+	nested  bool  // it belongs to the step of a hook, or to an iteration
 
 	continues bool // it was interrupted, and has not read a batch since
 	reached   bool // see calls.end
@@ -172,11 +172,12 @@ func (d *shardedDataset) start() (err error) {
 	own, depth := describeRun(loop)
 	own.Dataset = d.key
 
-	r := &run{call: &own, nested: depth > 1}
+	p := b.parentOfRun(depth)
+	r := &run{call: &own, nested: p != noParent}
 	if r.replica, err = b.replicaOf(loop.Trainer); err != nil {
 		return err
 	}
-	if r.continues, err = b.beginCall(r.replica, own, r.nested); err != nil {
+	if r.continues, err = b.beginCall(r.replica, own, p); err != nil {
 		return err
 	}
 	if !r.nested {
@@ -195,6 +196,22 @@ func (d *shardedDataset) start() (err error) {
 		d.setCursor(c.nextEpoch())
 	}
 	return nil
+}
+
+// parentOfRun returns the parent of a run that is starting. See describeRun for depth.
+func (b *Backend) parentOfRun(depth int) parent {
+	if depth > 1 {
+		return parentHook
+	}
+	if !b.calls.includesRun() {
+		return noParent
+	}
+
+	b.innerRunNotice.Do(func() {
+		b.logOnLeader().Info("this run is part of the iteration that Next has started, so stops, joining ranks and the " +
+			"checkpoints of hooks wait for its end; if it starts a new stage, first count that in a declared integer")
+	})
+	return parentIteration
 }
 
 // describeRun returns the call that is starting loop, and the number of runs in progress, including that one.

@@ -20,7 +20,6 @@ import (
 	"github.com/gomlx/gomlx/ml/model/checkpoint"
 	"github.com/gomlx/gomlx/support/sets"
 
-	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/ddp"
 )
 
@@ -254,11 +253,14 @@ func (h handler) withoutExcludedParams(encoded []byte) ([]byte, error) {
 		return encoded, err
 	}
 
-	maps.DeleteFunc(header.Stores[0].Params, func(path string, _ any) bool {
-		_, key := model.SplitPath(path)
-		return !h.includesParams || h.excludedParams.Has(key) || h.excludedParams.Has(path)
-	})
+	maps.DeleteFunc(header.Stores[0].Params, func(path string, _ any) bool { return h.excludesParam(path) })
 	return encode(header)
+}
+
+// excludesParam reports whether h leaves the hyperparameter at path as the program has set it.
+func (h handler) excludesParam(path string) bool {
+	_, key := model.SplitPath(path)
+	return !h.includesParams || h.excludedParams.Has(key) || h.excludedParams.Has(path)
 }
 
 // The adapter appends a checksum of both files and the job's fencing number to GoMLX's name of a checkpoint. Its
@@ -342,9 +344,10 @@ func checksumFiles(path string) (string, error) {
 	return fmt.Sprintf("%08x", sum.Sum32()), nil
 }
 
-// write adds a checkpoint with the given fencing number to the directory, and then deletes the oldest ones.
-func (h handler) write(c contents, fence uint64) error {
+// write adds a checkpoint of job to the directory, and then deletes the oldest ones.
+func (h handler) write(c contents, job *ddp.Job) error {
 	dir := h.Dir()
+	fence := job.Fence()
 	staging, err := os.MkdirTemp(dir, fmt.Sprint(stagingPrefix, "*", fenceLabel, fence))
 	if err != nil {
 		return err
@@ -366,7 +369,7 @@ func (h handler) write(c contents, fence uint64) error {
 	if err != nil {
 		return err
 	}
-	if err := checkFence(existing, fence); err != nil {
+	if err := job.Claim(dir, highestFence(existing)); err != nil {
 		return err
 	}
 
@@ -414,16 +417,12 @@ func (h handler) saveIn(dir string, c contents) (string, error) {
 	return names[0], nil
 }
 
-// checkFence returns an error if one of the checkpoints comes from a later group than that with the given number.
-func checkFence(checkpoints []string, own uint64) error {
+// highestFence returns the highest fencing number in the names of checkpoints, or 0.
+func highestFence(checkpoints []string) (highest uint64) {
 	for _, name := range checkpoints {
-		if fence := fenceOf(name); fence > own {
-			return errorf(allreduce.ErrEvicted, "a later group or run has written %s, and this one has the fencing number %d; "+
-				"stop the older copy of the job or, if a clock was ahead, remove %q from the names of those files",
-				name, own, fmt.Sprint(fenceLabel, fence))
-		}
+		highest = max(highest, fenceOf(name))
 	}
-	return nil
+	return highest
 }
 
 // renumber returns name with a sequence number above those of the existing checkpoints.

@@ -352,6 +352,22 @@ func (p *program) save() error { return p.ringo.Save(p.checkpoint) }
 // requestSave does what a schedule does when it fires on this rank.
 func (p *program) requestSave() error { return p.ringo.SaveOnStepFn(p.checkpoint)(p.Loop, nil) }
 
+// next is Backend.Next for a program that may run without Ringo.
+func (p *program) next() error {
+	if p.ringo == nil {
+		return nil
+	}
+	return p.ringo.Next()
+}
+
+// iteration is an iteration with one step.
+func (p *program) iteration(indices []int) error {
+	if err := p.next(); err != nil {
+		return err
+	}
+	return p.trainStep(indices)
+}
+
 func (p *program) trainStep(indices []int) error { return p.trainOn(must(load(indices))) }
 
 func (p *program) trainOn(data train.Batch) error {

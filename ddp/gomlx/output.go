@@ -7,6 +7,8 @@ import (
 
 	"github.com/gomlx/gomlx/core/tensors"
 	"github.com/gomlx/gomlx/ml/train"
+
+	"github.com/ringo-ccl/ringo/ddp"
 )
 
 // OnRankZero returns a hook that calls f on one rank only, the leader; see [ddp.Job.IsLeader]. It is for output,
@@ -39,7 +41,16 @@ func (b *Backend) OnRankZero(f train.OnStepFn) train.OnStepFn {
 }
 
 // An outcome is what one rank tells the others about its work. It is encoded with encoding/gob.
-type outcome struct{ Subject, Failure string }
+type outcome struct {
+	Subject, Failure string
+	Superseded       bool // the failure wraps ddp.ErrSuperseded
+}
+
+// A supersededError is the text of another rank's error that wraps ddp.ErrSuperseded.
+type supersededError string
+
+func (e supersededError) Error() string { return string(e) }
+func (e supersededError) Unwrap() error { return ddp.ErrSuperseded }
 
 // onOneRank calls f on the most senior of the eligible ranks, and on the next one if that one fails. It returns
 // the results of f on all ranks. subject is empty if no rank is eligible, or if this one has left the job.
@@ -58,6 +69,7 @@ func (b *Backend) onOneRank(p purpose, eligible bool, f func() (subject string, 
 		if chosen == r.Group().Rank() && own.Subject == "" {
 			if own.Subject, ownErr = f(); ownErr != nil {
 				own.Failure = fmt.Sprintf("ddp/gomlx: rank %d: %v", r.LaunchRank(chosen), ownErr)
+				own.Superseded = errors.Is(ownErr, ddp.ErrSuperseded)
 			}
 		}
 
@@ -74,6 +86,8 @@ func (b *Backend) onOneRank(p purpose, eligible bool, f func() (subject string, 
 	switch {
 	case err != nil:
 		return "", err
+	case ownErr == nil && result.Superseded:
+		return result.Subject, supersededError(result.Failure)
 	case ownErr == nil && result.Failure != "":
 		return result.Subject, errors.New(result.Failure)
 	}

@@ -301,6 +301,9 @@ var feeds = map[string]feed{
 
 	"TrainStep": func(p *program, load gomlx.LoadFunc, _ *int, tick func() error) error {
 		for step := int(p.Trainer.GlobalStep()); ; step++ {
+			if err := p.next(); err != nil {
+				return err
+			}
 			for micro := range max(p.Trainer.NumAccumulatingSteps(), 1) {
 				if err := p.trainOn(must(load(span(10*step+micro, 5-step%2*3)))); err != nil {
 					return err
@@ -548,6 +551,9 @@ func alternate(first, second *program, tick func() error) error {
 	}
 
 	for {
+		if err := first.next(); err != nil {
+			return err
+		}
 		if err := step(first); err != nil {
 			return err
 		}
@@ -639,7 +645,7 @@ func TestJoiningRankThatDoesNotFit(t *testing.T) {
 		"values": {"the state has 0 values, but the program declares 1", func(b *gomlx.Backend) error {
 			return b.Resume(nil, newStore(b), new(int))
 		}},
-		"call": {"first call is TrainStep", func(b *gomlx.Backend) error { return must(resumeProgram(b, usual)).trainStep(span(0, 5)) }},
+		"call": {"first call is Backend.Next", func(b *gomlx.Backend) error { return must(resumeProgram(b, usual)).next() }},
 		"hook that saves": {"is starting a step, but rank 2 is saving", func(b *gomlx.Backend) error {
 			p := must(resumeProgram(b, usual))
 			best := handlerIn(t.TempDir(), p.Trainer.Store())
@@ -781,14 +787,14 @@ func TestJoiningRankDoesNotContinueAlone(t *testing.T) {
 	cluster := newCluster(t)
 	joiner := onBackend(strict, func(b *gomlx.Backend) {
 		p := must(resumeProgram(b, options{}))
-		require.NoError(t, p.trainStep(span(0, 4)))
-		assert.ErrorContains(t, p.trainStep(span(0, 4)), "has ended training")
+		require.NoError(t, p.iteration(span(0, 4)))
+		assert.ErrorContains(t, p.iteration(span(0, 4)), "has ended training")
 	})
 
 	cluster.Run(1, onBackend(strict, func(b *gomlx.Backend) {
 		p := must(resumeProgram(b, options{}))
 		for b.Job().Admissions() == 0 {
-			require.NoError(t, p.trainStep(span(0, 4)))
+			require.NoError(t, p.iteration(span(0, 4)))
 			if b.Job().Step() == 1 {
 				cluster.Start(1, 2, joiner)
 			}
@@ -808,7 +814,7 @@ func TestReplacementOutlivesRankThatClosesEarly(t *testing.T) {
 					b.Job().Leave()
 					return
 				}
-				require.NoError(t, p.trainStep(span(0, 4)))
+				require.NoError(t, p.iteration(span(0, 4)))
 				if group.Rank == 0 && b.Job().Step() == 1 {
 					cluster.Start(2, 3, rank)
 				}

@@ -25,7 +25,7 @@ func TestSchedulerPreempts(t *testing.T) {
 	}
 	byTrainStep := func(p *program) (err error) {
 		for err == nil {
-			err = p.trainStep(span(0, 8))
+			err = p.iteration(span(0, 8))
 		}
 		return err
 	}

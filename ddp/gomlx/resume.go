@@ -36,8 +36,8 @@ import (
 // All ranks call Resume once, after building their checkpoint handlers and before creating loops. The ranks of a
 // running job wait from then until the joining one takes its first step, so load data earlier.
 //
-// The program must then find its own way to the run that was interrupted, by declared counters.
-// That run continues at the next batch. Until it starts, [Backend.Save] and hooks of
+// The program must then find its own way to the run or the call of [Backend.Next] that was interrupted, by declared
+// counters. A run continues at the next batch. Until it starts, [Backend.Save] and hooks of
 // [Backend.OnRankZero] do nothing, since those calls were made before. Changes to the stores are undone when it
 // starts, for which the rank keeps a copy of the state in host memory. If the program arrives at another run, or with
 // other values, that run returns [allreduce.ErrMismatch]. The job logs a warning when it starts a run
@@ -46,6 +46,14 @@ import (
 // The values must change alike on all ranks, which is checked in each step. They are copied with encoding/gob, so
 // the fields of a struct must be exported, and pointers among them must be nil at first. Copying replaces slices
 // and maps. Of a store's hyperparameters, the state includes booleans, numbers, strings and slices of those.
+//
+// The state includes the learning rate, so a restart keeps a rate that a hook has lowered. To let a later launch
+// change the rate, set the hyperparameter optimizer.ParamLearningRate before Resume, and pass its name to the handler's
+// ExcludeParams. If its value differs from that of the launch that wrote the checkpoint, training continues from the
+// same position at the new rate.
+//
+// Each job needs its own directory. Resume returns [ddp.ErrSuperseded] if another job has written the checkpoint
+// since the launcher first started this one.
 //
 // Resume returns allreduce.ErrMismatch if the checkpoint is damaged or if the state does not fit the declaration.
 // The rank then leaves the job, so it cannot overwrite the checkpoint. On a joining rank, Resume also returns the
@@ -110,6 +118,9 @@ func (b *Backend) declare(saved *checkpoint.Handler, more []any) error {
 	b.state.stores = stores
 	b.state.values = pointers
 	b.saves.state = own
+	if saved != nil {
+		b.state.launchRates = launchRatesOf(own.store)
+	}
 	return nil
 }
 
@@ -135,12 +146,24 @@ func (b *Backend) loadCheckpoint() error {
 		return err
 	}
 	if name == "" {
-		return checkFresh(b.saves.handlers())
+		err = checkFresh(b.saves.handlers())
+	} else {
+		err = b.loadNamed(name)
 	}
 
+	if err != nil || h.Handler == nil {
+		return err
+	}
+	return b.job.Claim(h.Dir(), fenceOf(name))
+}
+
+// loadNamed loads the state from the checkpoint with the given name.
+func (b *Backend) loadNamed(name string) error {
+	h := b.saves.state
+	var rates []any
 	list, err := h.readState(name, b.state.inbox)
 	if err == nil && list != nil {
-		err = b.state.load(list)
+		rates, err = b.state.loadWithRates(h, list)
 	}
 	if err != nil {
 		return mismatchf("cannot resume from %s in %s: %v; to continue from an earlier checkpoint, remove the two "+
@@ -153,7 +176,8 @@ func (b *Backend) loadCheckpoint() error {
 		return b.offerStep(h.store)
 	}
 	b.saves.hasState = true
-	b.logOnLeader().Info("resuming from a checkpoint, which also sets the learning rate and the hyperparameters", "checkpoint", name)
+	b.logOnLeader().Info("resuming from a checkpoint, which also sets the hyperparameters that the handler does not exclude",
+		append([]any{"checkpoint", name}, rates...)...)
 	return nil
 }
 

@@ -221,36 +221,6 @@ func TestIncompatibleCheckpoints(t *testing.T) {
 	}
 }
 
-func TestTrainStepResumesWithItsBatch(t *testing.T) {
-	skipOnXLA(t)
-	const steps = 20 // without a declared counter, the job takes the first 16 calls for one iteration
-	dir := t.TempDir()
-	from := func(first int, p *program) (err error) {
-		for step := first; step < steps && err == nil; step++ {
-			err = p.trainStep(span(4*step, 4))
-		}
-		return err
-	}
-
-	_, err := launch(t, func(b *gomlx.Backend) error {
-		return from(0, must(resumeProgram(b, options{checkpoint: dir, afterBatch: stopping})))
-	})
-	require.ErrorIs(t, err, ddp.ErrStopped)
-
-	err = refusal(t, dir, func(b *gomlx.Backend, store *model.Store, saved *checkpoint.Handler) error {
-		must(0, b.Resume(saved))
-		return from(0, newProgramIn(b, store, options{}))
-	})
-	assert.ErrorContains(t, err, "first call has another batch")
-
-	var p *program
-	mustLaunch(t, func(b *gomlx.Backend) error {
-		p = must(resumeProgram(b, options{checkpoint: dir}))
-		return from(int(p.Trainer.GlobalStep()), p)
-	})
-	assertSame(t, reference(options{}, 4, steps), p, tolerance)
-}
-
 // The program has saved after its only run, and is launched again.
 func TestRelaunchAfterTheEnd(t *testing.T) {
 	skipOnXLA(t)

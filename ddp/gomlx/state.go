@@ -28,7 +28,9 @@ type state struct {
 	stores   []*model.Store // that of the checkpoints comes first
 	position position
 
-	replica *replica     // of the latest call
+	launchRates launchRates // of the store of the checkpoints
+
+	replica *replica     // of the latest step or evaluation; see forgetTrainer
 	metrics *model.Store // holds the loaded training metrics until there is a replica
 	loading bool         // Resume is running
 }
@@ -49,10 +51,12 @@ type stateHeader struct {
 	Position position
 	Values   []encodedValue
 	Stores   []storeHeader // of the declared stores
+
+	LaunchRates launchRates
 }
 
 // stateVersion changes whenever a stateHeader or a manifest changes its meaning.
-const stateVersion = 1
+const stateVersion = 2
 
 // headerName is the name of the tensor that holds the stateHeader.
 const headerName = ownPath + "header"
@@ -79,6 +83,14 @@ func (s *state) allStores() []*model.Store {
 		return s.stores
 	}
 	return append(slices.Clip(s.stores), s.replica.trainer.Store())
+}
+
+// forgetTrainer removes the latest trainer's metrics from the state, before Backend.Next passes it on. A rank that
+// resumes there could not tell to which trainer they belong. A joining rank gets them with each trainer's first step.
+func (s *state) forgetTrainer() {
+	if !s.position.Undeclared { // otherwise nobody can resume, and Job.Next should still compare the trainer's store
+		s.replica = nil
+	}
 }
 
 // storePrefix returns what precedes the paths of the i-th store in the names of the state.
@@ -118,6 +130,7 @@ func (s *state) header(asOfEnd bool) (stateHeader, error) {
 	}
 
 	h := stateHeader{Version: stateVersion, Step: s.backend.job.Step(), Position: position, Values: values}
+	h.LaunchRates = s.launchRates
 	for _, store := range s.stores {
 		h.Stores = append(h.Stores, storeHeader{
 			Params:        hyperparametersOf(store),
@@ -252,6 +265,7 @@ func (s *state) loadStore(store *model.Store, h storeHeader, prefix string, list
 	for path, v := range variablesByPath(store) {
 		switch {
 		case restored[path] || !v.HasValue() || strings.HasPrefix(path, metricsPath):
+		case isRate(path) && !s.loading: // Resume has left it to the program, which has created it since; see rate.go
 		case slices.Contains(h.Uninitialized, path):
 			err = errors.Join(err, v.Reset())
 		default:

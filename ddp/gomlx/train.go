@@ -14,11 +14,12 @@ import (
 
 // TrainStep replaces trainer.TrainStep in a program without a train.Loop. All ranks pass the same whole
 // batch, and divide it as with [Backend.Shard]. Like trainer.TrainStep, it takes ownership of the batch.
-// It also returns the errors of [ddp.Job.Next].
 //
-// Select the batches and end the loop by trainer.GlobalStep, or by a counter that was passed to [Backend.Resume].
-// One iteration may make up to 16 calls, and increments its counter after the last. The job stops and admits ranks
-// only between iterations, which it recognizes by that counter and by the return to the first trainer.
+// A program that has called [Backend.Resume] starts each iteration of its loop with [Backend.Next]. Without that
+// call, TrainStep returns allreduce.ErrInvalid, except in a hook. In other programs, TrainStep itself returns the
+// errors of [ddp.Job.Next].
+//
+// Select the batches and end the loop by trainer.GlobalStep, or by values that were passed to Resume.
 func (b *Backend) TrainStep(trainer *train.Trainer, data train.Batch) ([]*tensors.Tensor, error) {
 	r, err := b.replicaOf(trainer)
 	if err != nil {
@@ -35,8 +36,12 @@ func (b *Backend) TrainStep(trainer *train.Trainer, data train.Batch) ([]*tensor
 	x.advice = "have passed different batches to TrainStep; pass the whole batch on all ranks, and select it by " +
 		"trainer.GlobalStep or by a counter that was passed to Backend.Resume"
 
-	nested := len(loopMethods()) > 0
-	if err := b.startTrainStep(x, nested); err != nil {
+	p := b.parentOfTrainStep()
+	if _, err := b.beginCall(r, call{Kind: nextCall}, p); err != nil {
+		return nil, err
+	}
+	nested := p != noParent
+	if err := b.startStep(r, nested); err != nil {
 		return nil, err
 	}
 	if !nested { // only the program knows which call follows
@@ -56,22 +61,14 @@ func (b *Backend) TrainStep(trainer *train.Trainer, data train.Batch) ([]*tensor
 	return results, nil
 }
 
-func (b *Backend) startTrainStep(x *batch, nested bool) (err error) {
-	own := call{Kind: trainStep}
-	if b.state.declared {
-		if own.Batch, err = x.checksum(); err != nil {
-			return err
-		}
+func (b *Backend) parentOfTrainStep() parent {
+	switch {
+	case len(loopMethods()) > 0:
+		return parentHook
+	case b.state.declared:
+		return parentIteration
 	}
-
-	continues, err := b.beginCall(x.replica, own, nested)
-	if err == nil && continues {
-		err = b.calls.arrive(x.replica)
-	}
-	if err != nil {
-		return err
-	}
-	return b.startStep(x.replica, nested)
+	return noParent
 }
 
 // errTrainsAfterStop does not wrap ddp.ErrStopped, which the program has evidently taken for the end of one run.
@@ -83,15 +80,37 @@ var errEndedElsewhere = mismatchf("a rank has ended training and closed the job,
 	"decide alike on all ranks, and pass the values that decide it, such as counters or the best loss, to " +
 	"Backend.Resume; to end all of the job's training from one rank, call Job.Stop")
 
-// beginCall is calls.begin for any call, including one that a hook makes.
-func (b *Backend) beginCall(r *replica, own call, nested bool) (continues bool, err error) {
-	switch {
-	case errors.Is(b.err, ddp.ErrStopped):
-		return false, errTrainsAfterStop
-	case b.err != nil:
-		return false, b.err
-	case !nested:
+// checkCanTrain returns an error if the job has stopped, or if this rank has left it.
+func (b *Backend) checkCanTrain() error {
+	if errors.Is(b.err, ddp.ErrStopped) {
+		return errTrainsAfterStop
+	}
+	return b.err
+}
+
+// A parent is what a run or a TrainStep belongs to. The job calls Job.Next only in those without one.
+type parent uint8
+
+const (
+	noParent parent = iota
+	parentHook
+	parentIteration
+)
+
+// beginCall is calls.begin for any run or TrainStep, including one that has a parent.
+func (b *Backend) beginCall(r *replica, own call, p parent) (continues bool, err error) {
+	if err := b.checkCanTrain(); err != nil {
+		return false, err
+	}
+
+	switch p {
+	case noParent:
 		return b.calls.begin(r, own)
+	case parentIteration:
+		if err := b.calls.continueIteration(); err != nil {
+			return false, err
+		}
+	case parentHook:
 	}
 
 	s := &b.state
@@ -124,12 +143,20 @@ func (b *Backend) offerStep(store *model.Store) error {
 	return b.job.SetStep(int(optimizer.GetGlobalStep(store)))
 }
 
-// startStep precedes each batch that trains r. A step that a hook takes is part of the step of that hook.
+// startStep precedes each batch that trains r. nested reports whether its run or TrainStep has a parent.
 func (b *Backend) startStep(r *replica, nested bool) error {
 	if err := b.use(r); err != nil {
 		return err
 	}
-	if b.stepBegun || nested || !b.calls.isDue(r) {
+	if nested || r.accumulating { // the trainer's count of batches is not part of the state
+		return nil
+	}
+	return b.nextIfDue()
+}
+
+// nextIfDue calls next, unless the current position should be skipped, or a joining rank has called it in Resume.
+func (b *Backend) nextIfDue() error {
+	if b.stepBegun || !b.calls.isDue() {
 		return nil
 	}
 
@@ -170,6 +197,7 @@ func (b *Backend) next() error {
 // endStep follows each batch that has trained r. updated reports whether it has changed the weights.
 func (b *Backend) endStep(r *replica, updated bool) {
 	r.accumulating = !updated
+	b.calls.noteBatch(r)
 	b.stepBegun = false
 	b.justAdmitted = false
 	if updated {

@@ -198,6 +198,10 @@ func trainGAN(backend *gomlx.Backend, dir string) (result, error) {
 	}
 
 	for progress.Iteration < iterations {
+		if err := backend.Next(); err != nil {
+			return nil, err
+		}
+
 		// With one batch for all calls, nothing but the result would show a restart within an iteration.
 		for _, trainer := range []*train.Trainer{discriminator, discriminator, generator} {
 			batch := must(load(span(progress.Iteration*batchSize, batchSize)))

@@ -1,0 +1,157 @@
+package gomlx
+
+// A program without a train.Loop calls Next at the start of each iteration, and then TrainStep any number of times.
+// If it resumes, it runs from its start and enters its loop at the top. The job therefore takes its state only in
+// Next, and the steps that follow are not calls of their own (see calls.go).
+
+import "errors"
+
+// Next starts an iteration of a loop over [Backend.TrainStep]. All ranks call it, and not from a hook:
+//
+//	for progress.Iteration < iterations {
+//		if err := backend.Next(); err != nil {
+//			return err
+//		}
+//		// Select the batches, and call TrainStep any number of times.
+//		progress.Iteration++
+//	}
+//
+// The job stops and admits ranks only in Next, so keep iterations short. A program that resumes continues there, so
+// the values that it has passed to [Backend.Resume], or the trainer's global step, must lead it to that iteration.
+// While a trainer is accumulating gradients, stops and admissions wait for the Next that follows its update.
+//
+// Call [Backend.Save] at the end of an iteration, after updating the declared values. A run of a train.Loop that
+// starts before any declared counter has changed is a part of the iteration, so the job does not stop within that run.
+//
+// Next returns the errors of [ddp.Job.Next], and [ddp.ErrStopped] only after it has written a checkpoint. It returns
+// allreduce.ErrMismatch if the job was interrupted in a run, or if the program has changed a declared value on its
+// way from Resume. In a program that does not call Resume, Next does nothing, and each TrainStep is an iteration.
+func (b *Backend) Next() error {
+	if len(loopMethods()) > 0 {
+		return invalidf("Next: a hook has called it, but the steps of a hook belong to its run; remove the call")
+	}
+	if err := b.checkCanTrain(); err != nil || !b.state.declared {
+		return err
+	}
+
+	c := &b.calls
+	continues, err := c.begin(nil, call{Kind: nextCall})
+	if err == nil && continues {
+		err = c.arrive(nil)
+	}
+	if err != nil {
+		return err
+	}
+
+	if !b.saves.isAccumulating() {
+		b.state.forgetTrainer()
+		if err := b.nextIfDue(); err != nil {
+			return err
+		}
+	}
+
+	// An iteration may take no step, and the following one must call Job.Next all the same.
+	b.stepBegun = false
+	c.startIteration()
+	return nil
+}
+
+// An iteration is what follows a call of Next. It lasts until the next one, or until a run starts that is a call of
+// its own.
+type iteration struct {
+	// These describe the declared values at the start; see values.checksum and values.counters.
+	checksum uint32
+	counters uint64
+
+	hasTrained bool
+}
+
+// startIteration follows a successful Next.
+func (c *calls) startIteration() {
+	c.iteration = &iteration{checksum: c.checksum, counters: c.counters}
+
+	// A checkpoint from here on is between two calls. But if no program can resume at this Next, neither can it from a
+	// Save just after it.
+	if p := &c.backend.state.position; p.Call.Obstacle == "" {
+		p.Call = call{}
+	}
+}
+
+// isInUncountedIteration reports whether an iteration has started, and no declared counter has changed since.
+func (c *calls) isInUncountedIteration() bool {
+	return c.iteration != nil && c.iteration.counters == c.backend.state.values.counters()
+}
+
+// includesRun reports whether a run that starts now is a part of the iteration, like the steps of TrainStep.
+//
+// Until a counter changes, the declared values lead a program that resumes to the iteration's Next and not to the run,
+// so the job must not take its state in the run. A program without counters finds its way by the global step, which
+// the iteration has advanced.
+func (c *calls) includesRun() bool {
+	hasCounters := c.backend.state.values.counters() != 0
+	return hasCounters && c.isInUncountedIteration()
+}
+
+var errWithoutNext = invalidf("TrainStep: the program has called Resume, but has not started an iteration; " +
+	"call Backend.Next at the top of the loop over TrainStep")
+
+const savedWithinIteration = "the program has called Save within an iteration, whose first part a restart would " +
+	"repeat; call Save after the iteration's last step, or call Next more often and count those calls in a declared integer"
+
+// continueIteration precedes each TrainStep of a program that has called Resume, and each run within an iteration.
+func (c *calls) continueIteration() error {
+	b, it := c.backend, c.iteration
+	if it == nil {
+		return b.leave(errWithoutNext)
+	}
+
+	// A Save just after Next has written the state of that Next.
+	if b.saves.betweenCalls && (it.hasTrained || b.saves.checksum != it.checksum) {
+		return c.retractCheckpoint()
+	}
+	b.saves.betweenCalls = false
+
+	it.hasTrained = true
+	b.state.position.Call = call{}
+	c.rehash()
+	return nil
+}
+
+// retractCheckpoint leaves the job, because the latest Save has turned out not to be the end of its iteration.
+//
+// A launcher may now restart the ranks, which would resume from that checkpoint and get a wrong result. So it first
+// writes a later one that no program can resume from, and that gives the reason.
+func (c *calls) retractCheckpoint() error {
+	b := c.backend
+	b.state.position.Call = call{Kind: nextCall, Status: running, Obstacle: savedWithinIteration}
+	saveErr := b.saves.saveState()
+	return b.leave(errors.Join(invalidf("%s", savedWithinIteration), saveErr))
+}
+
+// abandonIteration precedes the checkpoints that Close writes. Unless a counter shows that the latest iteration is
+// complete, the program may have given up between its steps, and a restart must use an earlier checkpoint.
+func (c *calls) abandonIteration() {
+	if c.isInUncountedIteration() && c.iteration.hasTrained {
+		c.backend.state.position.Call = call{Kind: nextCall, Status: aborted}
+	}
+}
+
+// noteBatch follows each batch that has trained r.
+func (c *calls) noteBatch(r *replica) {
+	if c.iteration != nil && r.accumulating {
+		c.accumulatedAt[r] = c.backend.job.Step()
+	} else {
+		delete(c.accumulatedAt, r)
+	}
+}
+
+// anyAccumulates reports whether a trainer of the iterations holds gradients that it has yet to apply. A trainer that
+// has had no batch for maxDeferral steps does not count, because the program has probably moved on to another stage.
+func (c *calls) anyAccumulates() bool {
+	for r, step := range c.accumulatedAt {
+		if c.backend.job.Step()-step >= maxDeferral {
+			delete(c.accumulatedAt, r)
+		}
+	}
+	return len(c.accumulatedAt) > 0
+}

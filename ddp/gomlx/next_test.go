@@ -1,0 +1,212 @@
+package gomlx_test
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/gomlx/gomlx/core/tensors"
+	"github.com/gomlx/gomlx/ml/train"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/ddp"
+	"github.com/ringo-ccl/ringo/ddp/gomlx"
+)
+
+// nextBatch trains on the batch that reference has at the trainer's global step.
+func (p *program) nextBatch() error { return p.trainStep(span(4*int(p.Trainer.GlobalStep()), 4)) }
+
+// iterate calls Next and then body, until declared has counted n iterations.
+func (p *program) iterate(declared *tally, n int, body func() error) error {
+	for ; declared.Runs < n; declared.Runs++ {
+		if err := p.next(); err != nil {
+			return err
+		}
+		if err := body(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// stopAndResume asks for a stop after stopAt steps, and launches the program again. It checks that the result is that
+// of the program without Ringo, and returns the step at which the job has stopped.
+func stopAndResume(t *testing.T, o options, run func(*program, *tally) error, declaresTally bool) (stoppedAt int) {
+	t.Helper()
+	want := newProgram(plainBackend(), o)
+	require.NoError(t, run(want, new(tally)))
+
+	o.checkpoint = t.TempDir()
+	start := func(b *gomlx.Backend, o options) (*program, error) {
+		var declared tally
+		var values []any
+		if declaresTally {
+			values = append(values, &declared)
+		}
+		p := must(resumeProgram(b, o, values...))
+		return p, run(p, &declared)
+	}
+
+	interrupted := o
+	interrupted.afterBatch = stopping
+	mustLaunch(t, func(b *gomlx.Backend) error {
+		_, err := start(b, interrupted)
+		assert.ErrorIs(t, err, ddp.ErrStopped)
+		stoppedAt = b.Job().Step()
+		return nil
+	})
+
+	onRanks(t, 2, func(b *gomlx.Backend) {
+		p, err := start(b, o)
+		require.NoError(t, err)
+		assertVariables(t, want.variables(), p.variables(), recoveryTolerance)
+	})
+	return stoppedAt
+}
+
+func TestStopWaitsForNext(t *testing.T) {
+	skipOnXLA(t)
+	const stepsPerIteration = maxDeferral + 4
+	stoppedAt := stopAndResume(t, options{optimizer: momentum}, func(p *program, declared *tally) error {
+		return p.iterate(declared, 2, func() (err error) {
+			for i := 0; i < stepsPerIteration && err == nil; i++ {
+				err = p.trainStep(span(declared.Runs, 4))
+			}
+			return err
+		})
+	}, true)
+	assert.Equal(t, stepsPerIteration, stoppedAt)
+}
+
+// maxDeferral is the number of steps after which the job gives up waiting for a run that can be resumed.
+const maxDeferral = 16
+
+func TestRunWithinAnIteration(t *testing.T) {
+	skipOnXLA(t)
+	stoppedAt := stopAndResume(t, options{optimizer: momentum}, func(p *program, declared *tally) error {
+		return p.iterate(declared, 2, func() error { return errors.Join(p.runSteps(maxDeferral+1), p.nextBatch()) })
+	}, true)
+	assert.Equal(t, maxDeferral+2, stoppedAt)
+}
+
+// The run is a stage of its own, so the job stops within it.
+func TestRunAfterIterations(t *testing.T) {
+	skipOnXLA(t)
+	for _, declaresTally := range []bool{true, false} {
+		stoppedAt := stopAndResume(t, options{optimizer: momentum}, func(p *program, declared *tally) error {
+			if p.Trainer.GlobalStep() == 0 {
+				must(0, p.iterate(declared, 1, p.nextBatch))
+			}
+
+			p.LoopStep = int(p.Trainer.GlobalStep()) // as in a new loop
+			return p.runTo(stepsInAll)
+		}, declaresTally)
+		assert.Equal(t, stopAt, stoppedAt)
+	}
+}
+
+// The trainers take turns. The second one updates its weights in every turn, and the first in every third.
+func TestNextWaitsForAllUpdates(t *testing.T) {
+	skipOnXLA(t)
+	mustLaunch(t, func(b *gomlx.Backend) error {
+		var declared tally
+		first := must(resumeProgram(b, options{accumulate: 3}, &declared))
+		second := newProgramIn(b, first.Trainer.Store(), options{})
+
+		err := first.iterate(&declared, forever, func() error {
+			b.Job().Stop()
+			return errors.Join(first.nextBatch(), second.nextBatch())
+		})
+		assert.ErrorIs(t, err, ddp.ErrStopped)
+		assert.Equal(t, 3, declared.Runs)
+		return nil
+	})
+}
+
+func TestIterationWithoutSteps(t *testing.T) {
+	skipOnXLA(t)
+	onRanks(t, 2, func(b *gomlx.Backend) {
+		must(resumeProgram(b, options{}))
+		require.NoError(t, b.Next())
+		b.Job().Stop()
+		assert.ErrorIs(t, b.Next(), ddp.ErrStopped)
+	})
+}
+
+func TestMisuseOfNext(t *testing.T) {
+	skipOnXLA(t)
+	for name, test := range map[string]struct {
+		message string
+		misuse  func(*program, *tally) error
+	}{
+		"no Next": {"call Backend.Next", func(p *program, _ *tally) error { return p.nextBatch() }},
+		"no Next after a run": {"call Backend.Next", func(p *program, declared *tally) error {
+			must(0, errors.Join(p.iterate(declared, 1, p.nextBatch), p.runSteps(1)))
+			return p.nextBatch()
+		}},
+		"in a hook": {"a hook has called it", func(p *program, _ *tally) error {
+			p.OnStep("next", 0, func(*train.Loop, []*tensors.Tensor) error { return p.next() })
+			return p.runSteps(1)
+		}},
+		"counter after Save": {"has changed a declared value between Save", func(p *program, declared *tally) error {
+			return p.iterate(declared, 2, func() error { return errors.Join(p.nextBatch(), p.save()) })
+		}},
+	} {
+		_, err := launch(t, func(b *gomlx.Backend) error {
+			var declared tally
+			return test.misuse(must(resumeProgram(b, options{checkpoint: t.TempDir()}, &declared)), &declared)
+		})
+		assert.ErrorIs(t, err, allreduce.ErrInvalid, name)
+		assert.ErrorContains(t, err, test.message, name)
+	}
+}
+
+// A restart would repeat the first step, so it must fail too.
+func TestSaveWithinAnIteration(t *testing.T) {
+	skipOnXLA(t)
+	const message = "has called Save within an iteration"
+	dir := t.TempDir()
+	_, err := launch(t, func(b *gomlx.Backend) error {
+		p := must(resumeProgram(b, options{checkpoint: dir}, new(tally)))
+		must(0, errors.Join(p.next(), p.nextBatch(), p.save()))
+		return p.nextBatch()
+	})
+	assert.ErrorIs(t, err, allreduce.ErrInvalid)
+	assert.ErrorContains(t, err, message)
+
+	assert.ErrorContains(t, refusal(t, dir, runningAllSteps(options{})), message)
+}
+
+func TestSaveJustAfterNext(t *testing.T) {
+	skipOnXLA(t)
+	dir := t.TempDir()
+	for iterations := 2; iterations <= 3; iterations++ {
+		mustLaunch(t, func(b *gomlx.Backend) error {
+			var declared tally
+			p := must(resumeProgram(b, options{checkpoint: dir}, &declared))
+			err := p.iterate(&declared, iterations, func() error { return errors.Join(p.save(), p.nextBatch()) })
+			assertVariables(t, reference(options{}, 4, iterations).variables(), p.variables(), tolerance)
+			return err
+		})
+	}
+}
+
+// The program gives up in its second iteration, and Close serves a request from that iteration.
+func TestCloseWithinAnIteration(t *testing.T) {
+	skipOnXLA(t)
+	dir := t.TempDir()
+	var declared tally
+	mustLaunch(t, func(b *gomlx.Backend) error {
+		p := must(resumeProgram(b, options{checkpoint: dir}, &declared))
+		must(0, errors.Join(p.iterate(&declared, 1, p.nextBatch), p.save()))
+		return errors.Join(p.next(), p.nextBatch(), p.requestSave())
+	})
+
+	mustLaunch(t, func(b *gomlx.Backend) error {
+		p := must(resumeProgram(b, options{checkpoint: dir}, &declared))
+		assert.Equal(t, 1, declared.Runs)
+		assert.EqualValues(t, 1, p.Trainer.GlobalStep())
+		return nil
+	})
+}

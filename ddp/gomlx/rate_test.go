@@ -1,0 +1,86 @@
+package gomlx_test
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/gomlx/compute/dtypes"
+	"github.com/gomlx/gomlx/core/tensors"
+	"github.com/gomlx/gomlx/ml/model"
+	"github.com/gomlx/gomlx/ml/model/checkpoint"
+	"github.com/gomlx/gomlx/ml/train/optimizer"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/ddp"
+	"github.com/ringo-ccl/ringo/ddp/gomlx"
+)
+
+// The first launch starts at firstRate. A hook lowers the variable and the hyperparameter to loweredRate, and stops
+// the job within its run.
+func TestRateOfSecondLaunch(t *testing.T) {
+	skipOnXLA(t)
+	const firstRate, loweredRate, newRate = 0.5, 0.25, 0.125
+	byName := func(c *checkpoint.Config) { c.ExcludeParams(optimizer.ParamLearningRate) }
+
+	for name, test := range map[string]struct {
+		exclude    func(*checkpoint.Config)
+		rate, want float64 // of the second launch
+		pointer    string  // when the program gets the pointer to the variable: "before" or "after" Resume, or never
+	}{
+		"same command":          {byName, firstRate, loweredRate, ""},
+		"not excluded":          {func(*checkpoint.Config) {}, newRate, loweredRate, ""},
+		"new rate":              {byName, newRate, newRate, ""},
+		"all excluded":          {func(c *checkpoint.Config) { c.ExcludeAllParams() }, newRate, newRate, ""},
+		"pointer before Resume": {byName, newRate, newRate, "before"},
+		"pointer after Resume":  {byName, newRate, newRate, "after"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			run := func(b *gomlx.Backend, rate float64) (last float64, err error) {
+				store := newStore(b)
+				store.SetParam(optimizer.ParamLearningRate, rate)
+				p := newProgramIn(b, store, options{optimizer: func() optimizer.Interface { return optimizer.Adam().Done() }})
+				config := checkpoint.Build(store).Dir(dir)
+				test.exclude(config)
+				saved := must(config.Done())
+
+				var variable *model.Variable
+				takePointer := func(when string) {
+					if when == test.pointer {
+						variable = optimizer.LearningRateVar(store.RootScope(), dtypes.Float64, rate)
+					}
+				}
+				takePointer("before")
+				require.NoError(t, b.Resume(saved))
+				takePointer("after")
+
+				p.LoopStep = int(p.Trainer.GlobalStep()) // as in a new loop
+				p.afterStep(func() {
+					takePointer("")
+					if b.Job().Step() == stopAt {
+						must(0, variable.SetValue(tensors.FromScalar(loweredRate)))
+						store.SetParam(optimizer.ParamLearningRate, loweredRate)
+						b.Job().Stop()
+					}
+					last = floats(variable.MustValue())[0]
+				})
+				err = allSteps(p)
+				assert.Len(t, p.metrics, stopAt, "each launch takes half of the steps")
+				return last, err
+			}
+
+			_, err := launch(t, func(b *gomlx.Backend) error {
+				_, err := run(b, firstRate)
+				return err
+			})
+			require.ErrorIs(t, err, ddp.ErrStopped)
+
+			var log jobLog
+			newCluster(t, log.option()).Run(2, onBackend(strict, func(b *gomlx.Backend) {
+				assert.Equal(t, test.want, must(run(b, test.rate)))
+			}))
+			assert.Len(t, log.containing(fmt.Sprint("learning_rate=", test.want)), 1)
+		})
+	}
+}
