@@ -15,6 +15,7 @@ import (
 	"github.com/gomlx/gomlx/ml/model"
 	"github.com/gomlx/gomlx/ml/model/checkpoint"
 	"github.com/gomlx/gomlx/ml/train"
+	"github.com/gomlx/gomlx/ml/train/optimizer"
 
 	"github.com/ringo-ccl/ringo/ddp"
 	"github.com/ringo-ccl/ringo/ddp/gomlx"
@@ -32,10 +33,13 @@ func trainShuffled(backend *gomlx.Backend, dir string) (result, error) {
 }
 
 func trainSteps(backend *gomlx.Backend, store *model.Store, data gomlx.EpochFunc, dir string) error {
-	const steps, period = 30, 4
-	trainer := newTrainer(backend, store)
+	const steps, period, rate = 30, 4, 0.1
 
-	saved, err := checkpoint.Build(store).Dir(dir).Keep(3).Done()
+	store.SetParam(optimizer.ParamLearningRate, rate)
+	adam := optimizer.Adam().Epsilon(0.01).Done() // it reads the rate from the store
+	trainer := train.NewTrainer(backend, store, classifier, crossEntropy, adam, nil, nil)
+
+	saved, err := checkpoint.Build(store).Dir(dir).Keep(3).ExcludeParams(optimizer.ParamLearningRate).Done()
 	if err != nil {
 		return err
 	}

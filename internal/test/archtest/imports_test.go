@@ -253,6 +253,7 @@ var allowedImports = map[string][]string{
 	"ddp/gomlx/internal/record/gen": {},
 	"ddp/gomlx/examples/charlm":     {"ddp", "ddp/gomlx"},
 	"ddp/gomlx/test":                {},
+	"ddp/gomlx/examples/trainstep":  {"ddp", "ddp/gomlx"},
 	"ddp/gomlx/examples/linear":     {"ddp", "ddp/gomlx"},
 	"ddp/gorgonia":                  {"allreduce", "ddp", "mem"},
 	"ddp/gorgonia/test":             {"allreduce", "ddp", "ddp/gorgonia", "internal/control/progress"},
