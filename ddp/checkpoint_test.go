@@ -221,7 +221,7 @@ func TestCheckpointAfterLaterJob(t *testing.T) {
 		assert.ErrorIs(t, err, ErrSuperseded)
 		assert.ErrorIs(t, err, allreduce.ErrEvicted)
 		assert.ErrorContains(t, err, "give each job its own directory")
-		assert.Equal(t, err, j.Next(ctx, state))
+		assert.ErrorIs(t, j.Next(ctx, state), ErrSuperseded)
 	})
 	assert.Len(t, readDir(t, dirs[0]), 1)
 }

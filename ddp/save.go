@@ -50,7 +50,8 @@ func (j *Job) Save(ctx context.Context, state State, write func() error) error {
 	// Only now is it certain that another job is the cause. A writer that this job has evicted also finds later
 	// checkpoints, but it cannot complete the transaction, and the launcher should replace it.
 	if errors.Is(writeErr, ErrSuperseded) {
-		return j.fail(writeErr)
+		j.Abort(writeErr)
+		return writeErr
 	}
 
 	j.clearSaveRequest()
