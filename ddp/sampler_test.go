@@ -85,3 +85,13 @@ func TestOrdersAreUniform(t *testing.T) {
 		assert.InDelta(t, 1000, count, 130, "%v", order) // four standard deviations
 	}
 }
+
+// The tensor never changes, but it holds no weights that could have moved.
+func TestSamplerTensorIsNotStale(t *testing.T) {
+	s, err := NewSampler(4, 4, 1)
+	require.NoError(t, err)
+	tensors := []Tensor{s.Tensor(), NewTensor("first half", make([]float32, 2)), NewTensor("second half", make([]float32, 2))}
+
+	w := viewWatch{initial: []uint32{0, 1, 2}, gradients: sizeCounts{16: 1}}
+	assert.Contains(t, w.findStale(tensors, w.initial), "first half")
+}

@@ -18,6 +18,7 @@ import "errors"
 //
 // The job stops and admits ranks only in Next, so keep iterations short. A program that resumes continues there, so
 // the values that it has passed to [Backend.Resume], or the trainer's global step, must lead it to that iteration.
+// In a loop over epochs and batches, either declare both counters, or call Next only once for each epoch.
 // While a trainer is accumulating gradients, stops and admissions wait for the Next that follows its update.
 //
 // Call [Backend.Save] at the end of an iteration, after updating the declared values. A run of a train.Loop that

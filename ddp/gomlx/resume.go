@@ -36,12 +36,12 @@ import (
 // All ranks call Resume once, after building their checkpoint handlers and before creating loops. The ranks of a
 // running job wait from then until the joining one takes its first step, so load data earlier.
 //
-// The program must then find its own way to the run or the call of [Backend.Next] that was interrupted, by declared
-// counters. A run continues at the next batch. Until it starts, [Backend.Save] and hooks of
-// [Backend.OnRankZero] do nothing, since those calls were made before. Changes to the stores are undone when it
-// starts, for which the rank keeps a copy of the state in host memory. If the program arrives at another run, or with
-// other values, that run returns [allreduce.ErrMismatch]. The job logs a warning when it starts a run
-// that cannot be resumed.
+// The program must then find its own way, by declared counters, to the call that was interrupted. That is either a
+// [Backend.Next] or a run of a loop, which continues at the next batch. Until the program arrives, [Backend.Save] and
+// hooks of [Backend.OnRankZero] do nothing, since those calls were made before. Changes to the stores are undone on
+// arrival, for which the rank keeps a copy of the state in host memory. If the program arrives at another call, or
+// with other values, that call returns [allreduce.ErrMismatch]. The job logs a warning when it starts a call that
+// cannot be resumed.
 //
 // The values must change alike on all ranks, which is checked in each step. They are copied with encoding/gob, so
 // the fields of a struct must be exported, and pointers among them must be nil at first. Copying replaces slices
