@@ -69,6 +69,10 @@ func agreeOnNothing(ctx context.Context, g *allreduce.Group) error {
 	return err
 }
 
+func idly(f rankFunc) rankFunc {
+	return func(ctx context.Context, g *allreduce.Group) error { return f(allreduce.Idle(ctx), g) }
+}
+
 // inBackground makes a rank of g call f without a time limit. It returns when that call is blocked.
 func inBackground(t *testing.T, g *allreduce.Group, f rankFunc) <-chan error {
 	ctx, cancel := context.WithCancel(t.Context())
@@ -268,21 +272,19 @@ func TestTimeoutPrefersRankWithoutRecentCalls(t *testing.T) {
 
 // Rank 1 hangs while one of its goroutines listens to rank 0 or 2. Rank 2 takes no part in the work, and is in no call.
 func TestListenerDoesNotExcuseStraggler(t *testing.T) {
-	idly := func(f rankFunc) rankFunc {
-		return func(ctx context.Context, g *allreduce.Group) error { return f(allreduce.Idle(ctx), g) }
-	}
 	tests := map[string]struct {
 		listen rankFunc
 		steps  int // the collectives that begin beside the listener
 		want   int
 	}{
-		"established":           {listen: receiveFrom(0), steps: 1, want: 1},
-		"polling":               {listen: pollFor(0, 7*time.Millisecond), steps: 1, want: 1},
-		"probing":               {listen: probeFor(0), steps: 1, want: 1},
-		"idle":                  {listen: idly(receiveFrom(0)), want: 1},
-		"idle, to a bystander":  {listen: idly(receiveFrom(2)), steps: 1, want: 1},
-		"may be a deadlock":     {listen: receiveFrom(0), want: -1},
-		"may be waiting for it": {listen: receiveFrom(2), steps: 1, want: -1},
+		"established":             {listen: receiveFrom(0), steps: 1, want: 1},
+		"polling":                 {listen: pollFor(0, 7*time.Millisecond), steps: 1, want: 1},
+		"probing":                 {listen: probeFor(0), steps: 1, want: 1},
+		"idle":                    {listen: idly(receiveFrom(0)), want: 1},
+		"idle, to a bystander":    {listen: idly(receiveFrom(2)), steps: 1, want: 1},
+		"may be waiting for work": {listen: idly(runBarrier), want: -1},
+		"may be a deadlock":       {listen: receiveFrom(0), want: -1},
+		"may be waiting for it":   {listen: receiveFrom(2), steps: 1, want: -1},
 	}
 
 	for name, test := range sorted(tests) {
@@ -316,6 +318,49 @@ func TestListenerBesideUnlimitedReceive(t *testing.T) {
 				c.requireOn(c.barrier, 0, 1)
 			}
 			requireBlame(t, want, allreduce.ErrTimeout, receiveFrom(1)(t.Context(), c.groups[0]))
+		})
+	}
+}
+
+// Rank 1 waits for work from rank 2, which hangs. Rank 0 waits for the result.
+func TestTimeoutFollowsWaitForWork(t *testing.T) {
+	for _, madeLaterCall := range []bool{false, true} {
+		inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+			c := newCluster(t, 3, cfg)
+			inBackground(t, c.groups[1], idly(receiveFrom(2)))
+
+			want := 2
+			if madeLaterCall { // by another goroutine, which may hang now
+				require.NoError(t, allreduce.SendTagged(t.Context(), c.groups[1], []int32{1}, 0, 7))
+				want = -1
+			}
+			requireBlame(t, want, allreduce.ErrTimeout, withinStallLimit(t, c.groups[0], receiveFrom(1)))
+		})
+	}
+}
+
+// Each stage of a pipeline checks for a request to stop before it receives. Rank 2 hangs after its check.
+func TestCheckForStopDoesNotMislead(t *testing.T) {
+	for name, controller := range map[string]int{"first stage": 0, "bystander": 3} {
+		t.Run(name, func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+				cfg.OpTimeout = stallLimit
+				c := newCluster(t, 4, cfg)
+				checkForStop := func(rank int) {
+					_, _, err := c.groups[rank].TryProbe(controller, 99)
+					require.NoError(t, err)
+				}
+
+				if controller == 0 {
+					checkForStop(2)
+				}
+				result := inBackground(t, c.groups[0], receiveFrom(1))
+
+				<-time.After(stallLimit - time.Second)
+				checkForStop(1)
+				inBackground(t, c.groups[1], receiveFrom(2))
+				requireBlame(t, 2, allreduce.ErrTimeout, <-result)
+			})
 		})
 	}
 }
@@ -354,6 +399,9 @@ func TestExclusionEndsWaitsForExcludedRank(t *testing.T) {
 		},
 		"barrier in a subgroup": func(c *cluster) (*allreduce.Group, rankFunc) {
 			return c.subgroup("pair", 2, 1)[1], runBarrier
+		},
+		"agree in a subgroup": func(c *cluster) (*allreduce.Group, rankFunc) {
+			return c.subgroup("pair", 2, 1)[1], agreeOnNothing
 		},
 	}
 

@@ -194,7 +194,13 @@ func (cs *Connections) Agree(ctx context.Context, flags uint64, limit membership
 	defer end()
 
 	start := newCallStart(ctx)
+	ctx, stopWatching := cs.Health.UntilExclusion(ctx)
+	defer stopWatching()
+
 	flags, err = cs.awaitAgreement(ctx, flags, limit)
+	if exclusion, ok := errors.AsType[*errs.RankError](context.Cause(ctx)); ok && errors.Is(err, context.Canceled) {
+		return 0, exclusion
+	}
 	if errors.Is(err, membership.ErrSkipped) {
 		err = fmt.Errorf("%w: %w", errs.ErrMismatch, err)
 	}
@@ -297,20 +303,28 @@ func newCallStart(ctx context.Context) callStart {
 // because ranks that are in other calls may receive it too. No peer is to blame unless the call has begun in time.
 func (cs *Connections) nameMissing(err error, call string, gen *membership.Generation, start callStart) error {
 	missing, ok := errors.AsType[*rdzv.MissingError](err)
-	if !ok || missing.WorldSize != len(gen.Members) {
+	if !ok {
 		return err
 	}
 	if !start.inTime {
 		return missing.Err
 	}
-	ranks := gen.Translate(missing.Missing, &cs.Generation.Record)
-	if len(ranks) == 0 {
-		return err
-	}
 
-	cause := fmt.Errorf("%w: %s was not called by %s", missing.Err, call, cs.Health.Phrase(ranks))
+	cause := missing.Err
 	if !errors.Is(cause, errs.ErrTimeout) { // the caller's deadline has expired, and not Config.JoinTimeout
 		cause = fmt.Errorf("%w: %w", errs.ErrTimeout, cause)
 	}
+
+	// The missing ranks were read after the wait had ended. Another rank may have excluded the straggler by then, or the
+	// list may belong to the next generation.
+	var ranks []int
+	if missing.WorldSize == len(gen.Members) {
+		ranks = gen.Translate(missing.Missing, &cs.Generation.Record)
+	}
+	if len(ranks) == 0 {
+		return cs.Health.Blame(-1, fmt.Errorf("%w: no member of the group is missing any longer; call %s again", cause, call))
+	}
+
+	cause = fmt.Errorf("%w: %s was not called by %s", cause, call, cs.Health.Phrase(ranks))
 	return cs.Health.Missed(strings.ToLower(call), ranks, time.Since(start.time), cause)
 }

@@ -75,7 +75,7 @@ type search struct {
 	unproven []*link // have other calls, but only receives that may be new listeners
 	silent   []*link // have not answered in time
 	slow     []*link // are within a collective, and need no other rank for it
-	left     []*link // have closed the group
+	left     []*link // have closed the group, and are never named
 	cycle    *link   // leads to a process that is already in its chain
 
 	unasked []membership.Address // the groups that the survey lacks
@@ -119,8 +119,14 @@ func (s survey) choose(c *call, certain, all *search) straggler {
 	// Suppose that rank 1 receives from rank 2, and rank 2 from rank 1. Rank 1 has begun a collective meanwhile, so its
 	// receive is likely a listener. But rank 1 may just as well be waiting in earnest, while rank 2 hangs beside a
 	// listener that it has started only recently.
-	if len(all.doubtful) == 1 && !all.doubtful[0].status.onlyListens() {
+	if len(all.doubtful) == 1 && !all.onlyListens(all.doubtful[0]) {
 		suspects = append(suspects, all.unproven...)
+	}
+
+	// Workers that wait for work are doubtful, but not if they are waiting for the one process that is in no call.
+	mayHang := func(l *link) bool { return !l.awaitsWork() }
+	if len(all.outside) == 1 && !slices.ContainsFunc(all.doubtful, mayHang) {
+		suspects = slices.Concat(all.outside, all.silent)
 	}
 
 	switch {
@@ -140,7 +146,7 @@ func (s survey) choose(c *call, certain, all *search) straggler {
 	case len(certain.slow) > 0:
 		return s.blame(certain.slow[0])
 	case len(certain.left) > 0:
-		return s.blame(certain.left[0])
+		return straggler{reason: fmt.Sprintf("%s closed the group without making the matching call", phrase(certain.left))}
 	case all.pending:
 		return straggler{reason: "the ranks did not respond to a status query through the store"}
 	case all.cycle != nil:
@@ -209,9 +215,10 @@ func (c *call) candidates(size int) (ranks []int) {
 func (s *search) examine(l *link, group *answers, rank int) {
 	c := l.call
 	if collectives, hasLeft := group.left[rank]; hasLeft {
-		// A call that needs this rank is about to fail with ErrPeerLeft, so it does not hold up anyone else.
-		if l.previous == nil && c.Kind == collectiveCall && collectives < c.Seq {
-			l.status = &status{Begun: collectives}
+		// The rank may be healthy, and have closed the group only to recover from the same delay. If c needs it, c is
+		// about to fail with ErrPeerLeft.
+		isNeeded := c.Kind == peerCall || (c.Kind == collectiveCall && collectives < c.Seq)
+		if isNeeded && l.previous == nil {
 			s.left = append(s.left, l)
 		}
 		return
@@ -262,9 +269,16 @@ func (s *status) isSlowWithin(seq uint64, rank int) bool {
 	return s.Waiting == rank || (s.Running < seq && s.Waiting < 0)
 }
 
-// onlyListens reports whether all calls of the process are known to be listeners.
-func (s *status) onlyListens() bool {
-	return !slices.ContainsFunc(s.Calls, func(c call) bool { return c.Role != listens })
+// onlyListens reports whether each call of the process of l is known to be a listener, or is a poll that it has given up.
+func (s *search) onlyListens(l *link) bool {
+	mayMatter := func(c call) bool { return c.Role != listens && (!c.Polls || !s.hasEndedLongAgo(&c)) }
+	return !slices.ContainsFunc(l.status.Calls, mayMatter)
+}
+
+// awaitsWork reports whether the latest call of the process of l, in the group in which it is needed, is a wait for work.
+// Its goroutine then has nothing to do until that work arrives.
+func (l *link) awaitsWork() bool {
+	return slices.ContainsFunc(l.status.Calls, func(c call) bool { return c.AwaitsWork && c.Group == l.call.Group })
 }
 
 func (s *status) isInControlCall(group membership.Address) bool {
@@ -283,30 +297,58 @@ func (s *search) visit(l *link) {
 	s.links[id] = l
 
 	calls := l.status.Calls
-	isCertain := func(c call) bool { return !s.isDoubtful(&c) }
-	isBlocking := func(c call) bool { return isCertain(c) && c.Role == blocks }
+	var blocking, possible []*call // the calls that are not doubtful
+	for i := range calls {
+		switch c := &calls[i]; {
+		case s.isDoubtful(c):
+		case c.Role == blocks:
+			blocking = append(blocking, c)
+		default:
+			possible = append(possible, c)
+		}
+	}
+
+	// The process is waiting for each of its blocking calls. Of several receives that may be listeners, only one need
+	// matter, and there is no telling which.
+	certain := blocking
 	switch {
 	case len(calls) == 0:
 		s.outside = append(s.outside, l)
-	case !slices.ContainsFunc(calls, isCertain):
+	case len(blocking) > 0:
+	case len(possible) == 0:
 		s.doubtful = append(s.doubtful, l)
-	case !slices.ContainsFunc(calls, isBlocking):
+	default:
 		s.unproven = append(s.unproven, l)
+		certain = mostTelling(possible)
 	}
 
 	s.onPath[id] = true
 	for i := range calls {
-		if s.guesses || isCertain(calls[i]) {
+		if s.guesses || slices.Contains(certain, &calls[i]) {
 			s.follow(l, &calls[i])
 		}
 	}
 	s.onPath[id] = false
 }
 
-// isDoubtful reports whether the process of c may hang elsewhere in spite of c. That is true for a listener. It is also
-// true for a call that has ended in the first half of the delay, because its process has since been outside of it for
+// mostTelling returns the one of receives for which their process is evidently waiting, or nil. A receive in which a
+// caller blocks takes precedence over polls, such as a quick check for a request to stop.
+func mostTelling(receives []*call) []*call {
+	if len(receives) > 1 {
+		receives = slices.DeleteFunc(receives, func(c *call) bool { return c.Polls })
+	}
+	if len(receives) > 1 {
+		return nil
+	}
+	return receives
+}
+
+// isDoubtful reports whether the process of c may hang elsewhere in spite of c.
+func (s *search) isDoubtful(c *call) bool { return c.Role >= likelyListens || s.hasEndedLongAgo(c) }
+
+// hasEndedLongAgo reports whether c has ended in the first half of the delay. Its process has then been outside of c for
 // longer than within.
-func (s *search) isDoubtful(c *call) bool { return c.Role >= likelyListens || c.Age > s.waited/2 }
+func (s *search) hasEndedLongAgo(c *call) bool { return c.Age > s.waited/2 }
 
 // blame returns the process at the end of a chain as the straggler.
 func (s survey) blame(end *link) straggler {
@@ -347,9 +389,8 @@ func (s survey) describeEnd(end *link) string {
 func (s survey) absentFrom(c *call) (launchRanks []int) {
 	group := s[c.Group]
 	for rank := range group.members {
-		collectives, hasLeft := group.left[rank]
-		status := group.statuses[rank]
-		if (hasLeft && collectives < c.Seq) || (!hasLeft && status != nil && status.hasNotEntered(c.Seq)) {
+		_, hasLeft := group.left[rank]
+		if status := group.statuses[rank]; !hasLeft && status != nil && status.hasNotEntered(c.Seq) {
 			launchRanks = append(launchRanks, group.members[rank].LaunchRank)
 		}
 	}

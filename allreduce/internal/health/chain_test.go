@@ -79,6 +79,15 @@ func TestConclusion(t *testing.T) {
 	}
 }
 
+func TestRankThatHasLeftIsNotNamed(t *testing.T) {
+	s := surveyOf(inBarrier(), nil)
+	s[membership.Address{}].left = map[int]uint64{1: 4}
+
+	late := s.conclude(&barrier5, time.Second)
+	assert.Nil(t, late.member)
+	assert.Equal(t, "rank 1 closed the group without making the matching call", late.reason)
+}
+
 func TestSilenceCountsOnlyOnceOverdue(t *testing.T) {
 	s := surveyOf(inBarrier(), receiving(0, listens), nil)
 	s[membership.Address{}].overdue = false

@@ -26,6 +26,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/record"
+	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -452,6 +453,31 @@ func (m *Monitor) Missed(op string, ranks []int, waited time.Duration, cause err
 	e := m.blameStraggler(late, "", cause)
 	m.reportTimeout(e)
 	return e
+}
+
+// UntilExclusion returns a context for a wait through the store that needs all ranks. In a subgroup, it is canceled with
+// an *errs.RankError if a parent group is excluding one of them. The watchdog does the same for the other waits, but
+// does not run in an aborted group. The caller must call stop.
+func (m *Monitor) UntilExclusion(ctx context.Context) (_ context.Context, stop func()) {
+	if !m.subgroup { // the store does not wait for a rank that is being excluded from the group itself
+		return ctx, func() {}
+	}
+
+	const interval = 250 * time.Millisecond
+	ctx, cancel := context.WithCancelCause(ctx)
+	var watching sync.WaitGroup
+	watching.Go(func() {
+		for sleep.For(ctx, interval) {
+			if excluded := m.gen.Excluded(); len(excluded) > 0 {
+				cancel(m.Blame(excluded[0], errExcluded))
+			}
+		}
+	})
+
+	return ctx, func() {
+		cancel(nil)
+		watching.Wait()
+	}
 }
 
 // Collectives returns the number of collectives that this process has begun in all related groups.

@@ -48,6 +48,10 @@ type call struct {
 	// Underway is set if the peer has made the matching call, and only the data is missing.
 	Underway bool `json:",omitempty"`
 	Role     role `json:",omitempty"`
+	// Polls is set for TryProbe, and for a receive that repeats one that has ended without a message.
+	Polls bool `json:",omitempty"`
+	// AwaitsWork is set for a receive with a context from Idle that no other call has followed.
+	AwaitsWork bool `json:",omitempty"`
 	// Age is the time since the call has ended without its data, or 0 while it is still waiting.
 	Age time.Duration `json:",omitempty"`
 
@@ -75,7 +79,7 @@ const (
 	blocks        role = iota // any call but a receive, and a single receive with a deadline
 	mayListen                 // a receive during which the process has begun no collective
 	likelyListens             // a receive during which it has begun a few
-	listens                   // a receive during which it has begun listenerCollectives, or that has a context from Idle
+	listens                   // one during which it has begun listenerCollectives; or a receive or collective with Idle
 )
 
 const (
@@ -95,9 +99,11 @@ func (c *call) receives() bool { return c.Op == observe.Recv || c.Op == observe.
 // roleAfter returns the role of c if its process has begun the given number of collectives since c began.
 func (c *call) roleAfter(collectives uint64) role {
 	switch {
+	case c.idle && (c.receives() || c.Kind == collectiveCall):
+		return listens
 	case !c.receives():
 		return blocks
-	case c.idle || collectives >= listenerCollectives:
+	case collectives >= listenerCollectives:
 		return listens
 	case collectives > 0:
 		return likelyListens
@@ -137,7 +143,9 @@ func (b *blamer) messageCall(wait Wait) call {
 	c.ended = wait.Ended
 	c.collectives = wait.Collectives
 	c.idle = wait.Idle
-	c.limited = wait.Limited
+	c.limited = wait.Limited && !wait.Polls
+	c.Polls = wait.Polls
+	c.AwaitsWork = wait.Idle && wait.Latest && !wait.Polls
 	return c
 }
 
@@ -148,17 +156,18 @@ func (m *Monitor) newOwnCall(kind callKind, op string, seq uint64) call {
 	return c
 }
 
-// collectiveCalls returns the running collective of the group, if the program waits for it. A wait for work does not
-// count, because it explains no delay.
+// collectiveCalls returns the running collective of the group, if the program waits for it.
 func (m *Monitor) collectiveCalls() []call {
 	seq := m.Ops.Running()
 	_, awaited := m.Ops.CollectiveAwaited()
-	if seq == 0 || !awaited || m.Ops.Idles(seq) {
+	if seq == 0 || !awaited {
 		return nil
 	}
 
 	name, _ := m.Ops.Operation()
-	return []call{m.newOwnCall(collectiveCall, name, seq)}
+	c := m.newOwnCall(collectiveCall, name, seq)
+	c.idle = m.Ops.Idles(seq)
+	return []call{c}
 }
 
 // messageCalls returns the messages of the group that the program waits for, or has waited for in vain.
@@ -235,7 +244,7 @@ func (r *Related) calls() []call {
 func appendDistinct(calls []call, c call) []call {
 	isAlike := func(other call) bool {
 		sameRanks := other.Group == c.Group && other.Kind == c.Kind && slices.Equal(other.Peers, c.Peers)
-		return sameRanks && other.Underway == c.Underway && other.Role == c.Role && other.Age == 0
+		return sameRanks && other.Underway == c.Underway && other.Role == c.Role && other.Polls == c.Polls && other.Age == 0
 	}
 	if len(calls) == maxCalls || slices.ContainsFunc(calls, isAlike) {
 		return calls

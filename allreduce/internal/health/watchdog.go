@@ -25,7 +25,9 @@ type Wait struct {
 
 	Waited   time.Duration // set only for Monitor.Overdue
 	Underway bool          // Peer has made the matching call, and only the data is missing
-	Limited  bool          // its context has a deadline, and it is not one of several polls
+	Limited  bool          // its context has a deadline
+	Polls    bool          // it is a TryProbe, or repeats a receive that has ended without a message
+	Latest   bool          // the program has made no other call with messages in the group since it began to wait
 	Idle     bool          // it has a context from record.WithIdle
 
 	// Collectives is the result of Monitor.Collectives when the wait began. If the program polls for the message, the

@@ -37,7 +37,7 @@ const (
 // A miss records that receives or probes from one source have ended without a message. It lasts until a message with
 // their tag matches, so a program that polls has a single miss for all its attempts. The zero value means that there is none.
 type miss struct {
-	wait health.Wait // of the latest attempt, but with the Collectives of the first
+	wait health.Wait // of the first attempt, but Ended is that of the latest
 	tag  int
 
 	unanswered time.Duration   // the sum of the waits that have reached their deadlines
@@ -46,6 +46,11 @@ type miss struct {
 }
 
 func (m *miss) exists() bool { return m.wait.Ended != 0 }
+
+// isRepeatedBy reports whether one of waits is a further attempt for the message of m.
+func (m *miss) isRepeatedBy(waits []health.Wait) bool {
+	return slices.ContainsFunc(waits, func(wait health.Wait) bool { return wait.Polls && wait.Peer == m.wait.Peer })
+}
 
 // noteMatch ends the misses that a message from this source with the given tag answers.
 func (in *inbox) noteMatch(tag int) {
@@ -62,8 +67,11 @@ func (m *miss) noteMatch(tag int) {
 // noteMiss records that the caller of o, an unmatched receive or probe, stops waiting for it.
 func (e *Engine) noteMiss(o *op) *miss {
 	m := &e.matcher.inbox(o.Peer).missed
-	if !m.exists() || m.tag != o.Tag {
+	if m.exists() && m.tag == o.Tag {
+		m.wait.Polls = m.wait.Polls || m.wait.ID != o.id
+	} else {
 		m.wait = e.describeWait(o)
+		m.wait.Polls = o.Kind == poll
 		m.tag = o.Tag
 		if t := o.transfer; !t.blocking && !t.awaited() { // t.collectives is not set
 			m.wait.Collectives = e.cfg.Health.Collectives()
@@ -105,9 +113,10 @@ func (e *Engine) Awaited() []health.Wait {
 	e.Lock()
 	defer e.Unlock()
 
-	waits := append(e.currentWaits(), e.abortedWaits...)
+	current := e.currentWaits()
+	waits := slices.Concat(current, e.abortedWaits)
 	for _, in := range append(slices.Clip(e.matcher.used), &e.matcher.anySource) {
-		if in.missed.exists() {
+		if in.missed.exists() && !in.missed.isRepeatedBy(current) {
 			waits = append(waits, in.missed.wait)
 		}
 	}
@@ -122,10 +131,11 @@ func (e *Engine) currentWaits() (waits []health.Wait) {
 		}
 
 		wait := e.describeWait(o)
+		wait.Latest = o.transfer.callsBefore == e.poller.calls
 		m := &e.matcher.inbox(o.Peer).missed
-		if isPoll := o.isUnmatched() && m.exists() && m.tag == o.Tag; isPoll {
+		if repeats := o.isUnmatched() && m.exists() && m.tag == o.Tag; repeats {
 			wait.Collectives = m.wait.Collectives
-			wait.Limited = false
+			wait.Polls = true
 		}
 		waits = append(waits, wait)
 	}
