@@ -29,10 +29,12 @@ type notifier struct {
 	mu    sync.Mutex
 	state notify.State // as last written
 	open  int          // groups
-	// needs lists what has been reported since the last member line. Each is reported only once, so that the file
-	// does not grow while a program polls a rank that has left.
+	// needs lists what has been reported since the last member line. Beyond maxNeeds, each is reported only
+	// once, so that the file does not grow while a program polls a rank that has left.
 	needs []need
 }
+
+const maxNeeds = 64
 
 // A need is the reason for which a call has failed.
 type need struct {
@@ -119,7 +121,8 @@ func (n *notifier) callFailed(err error, aborted bool) {
 	defer n.mu.Unlock()
 
 	reason := need{launchRank: e.LaunchRank, aborted: aborted}
-	if !slices.Contains(n.needs, reason) {
+	repeatsAfterRecovery := !n.hasNeeds.Load() && len(n.needs) < maxNeeds
+	if !slices.Contains(n.needs, reason) || repeatsAfterRecovery {
 		n.needs = append(n.needs, reason)
 		n.hasNeeds.Store(true)
 		n.report(func(path string) error { return notify.Need(path, e.LaunchRank) })

@@ -210,7 +210,12 @@ func (h *hangingProgram) closeSubgroups(launchRank int) {
 // recover shrinks world as the guide says.
 func (h *hangingProgram) recover(world *allreduce.Group, cause error) {
 	ctx := h.t.Context()
-	survivors, err := world.Shrink(ctx, stragglersIn(world, cause)...)
+	stuck := stragglersIn(world, cause)
+	if errors.Is(cause, allreduce.ErrTimeout) && stuck == nil {
+		world.Abort(cause)
+	}
+
+	survivors, err := world.Shrink(ctx, stuck...)
 	if errors.Is(err, allreduce.ErrTimeout) {
 		h.checkTimeout("Shrink", err)
 		survivors, err = world.Shrink(ctx, stragglersIn(world, err)...)

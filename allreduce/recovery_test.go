@@ -488,6 +488,24 @@ func TestBrokenLink(t *testing.T) {
 	}
 }
 
+// A receive that reaches its deadline aborts nothing, but a broken link may be the reason why its message has not come.
+func TestShrinkTestsLinksAfterDeadlineOfReceive(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		brokenLink := faultyDriver{dial: func(rank, peer int) error {
+			if rank == 1 && peer == 3 { // which are not ring neighbors
+				return &transport.OpError{Op: "dial", Peer: peer, Err: errors.New("no route")}
+			}
+			return nil
+		}}
+		cfg.Drivers = withFaultAndNoFallback(cfg.Drivers[0], brokenLink)
+		c := newCluster(t, 4, cfg)
+
+		require.ErrorIs(t, withinStallLimit(t, c.groups[0], receiveFrom(1)), allreduce.ErrWithdrawn)
+		c.on(c.shrink, 0, 1, 2, 3)
+		assert.Equal(t, 3, c.groups[0].Size())
+	})
+}
+
 // TestChildProcessJoinsAlone checks that a private group ignores the environment of a job, as a process
 // that a rank has started would inherit it.
 func TestChildProcessJoinsAlone(t *testing.T) {

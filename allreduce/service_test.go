@@ -331,6 +331,7 @@ func TestLaterCallDoesNotHideStraggler(t *testing.T) {
 		c := newCluster(t, 3, cfg)
 		c.clients[2].Pause()
 		defer c.clients[2].Resume()
+		inBackground(t, c.groups[1], runBarrier)
 
 		err := withDeadline(t.Context(), c.groups[0], func(ctx context.Context, g *allreduce.Group) error {
 			if _, err := g.Start(ctx, allreduce.BarrierRequest()); err != nil {

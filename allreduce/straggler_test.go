@@ -52,9 +52,10 @@ func probeFor(peer int) rankFunc {
 	return func(ctx context.Context, g *allreduce.Group) error { return pollWithTryProbe(ctx, g, peer, 0) }
 }
 
-func waitInTurnsFor(peer int) rankFunc {
+// waitInTurns starts r, and then waits for it for a moment three times per second.
+func waitInTurns(r allreduce.Request) rankFunc {
 	return func(ctx context.Context, g *allreduce.Group) error {
-		work, err := g.Start(ctx, allreduce.RecvRequest(make([]int32, 1), peer))
+		work, err := g.Start(ctx, r)
 		for ; err == nil || errors.Is(err, context.DeadlineExceeded); <-time.After(time.Second / 3) {
 			brief, cancel := context.WithTimeout(ctx, time.Millisecond)
 			err = work.Wait(brief)
@@ -136,8 +137,11 @@ func TestTimeoutFollowsWaits(t *testing.T) {
 		"send":       sendLongTo(0),
 		"polling":    pollFor(0, 7*time.Millisecond),
 		"probing":    probeFor(0),
-		"started":    waitInTurnsFor(0),
 		"agree":      agreeOnNothing,
+
+		"started recv":    waitInTurns(allreduce.RecvRequest(make([]int32, 1), 0)),
+		"started send":    waitInTurns(allreduce.SendRequest(make([]byte, 8<<20), 0)),
+		"started barrier": waitInTurns(allreduce.BarrierRequest()),
 	}
 
 	for callName, call := range sorted(limitedCalls) {
@@ -363,6 +367,39 @@ func TestCheckForStopDoesNotMislead(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Rank 1 hangs, while one of its goroutines keeps receiving the heartbeats of rank 2.
+func TestSenderOfHeartbeatsIsNotNamed(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		c := newCluster(t, 3, cfg)
+		inBackground(t, c.groups[2], func(ctx context.Context, g *allreduce.Group) (err error) {
+			for ; err == nil; <-time.After(700 * time.Millisecond) {
+				err = allreduce.Send(ctx, g, []int32{1}, 1)
+			}
+			return err
+		})
+		inBackground(t, c.groups[1], func(ctx context.Context, g *allreduce.Group) (err error) {
+			for err == nil {
+				err = receiveFrom(2)(ctx, g)
+			}
+			return err
+		})
+
+		requireBlame(t, -1, allreduce.ErrTimeout, withinStallLimit(t, c.groups[0], receiveFrom(1)))
+	})
+}
+
+func TestDeadlineOfReceiveIsExactWithoutStore(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		c := newCluster(t, 2, cfg)
+		c.store.Close()
+		synctest.Wait()
+
+		start := time.Now()
+		requireBlame(t, -1, allreduce.ErrTimeout, withinStallLimit(t, c.groups[0], receiveFrom(1)))
+		assert.Equal(t, stallLimit, time.Since(start))
+	})
 }
 
 // Rank 1 polls for a message in each step, and receives it. That must not make its later polls look like a listener.

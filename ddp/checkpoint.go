@@ -109,12 +109,17 @@ func (j *Job) load(id checkpointID, state State) error {
 		return err
 	}
 
+	// This comes first, because the checkpoint of another job may not even fit the state.
+	if err := j.Claim(string(j.checkpoints.dir), id.fence); err != nil {
+		return err
+	}
+
 	step, err := readArchive(f, info.Size(), state)
 	if err != nil {
 		return err
 	}
 	j.step = step
-	return j.Claim(string(j.checkpoints.dir), id.fence)
+	return nil
 }
 
 // shareFailure returns own if it is not nil, and otherwise the first such failure in g; see decodeError.

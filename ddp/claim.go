@@ -24,7 +24,7 @@ import (
 // write their runtime's checkpoints, since [Job.Resume] and [Job.Checkpoint] call it themselves. latest is the
 // [Job.Fence] with which the latest checkpoint in dir was written, or 0 if there is none.
 //
-// Call Claim after loading that checkpoint, and before writing each new one. It does not communicate. Return its
+// Call Claim when resuming from that checkpoint, and before writing each new one. It does not communicate. Return its
 // error from the function of [Job.Save], or pass it to [Job.Abort] on all ranks.
 //
 // The directory has been taken over if latest exceeds this job's fencing number. It has also been taken over if

@@ -86,7 +86,7 @@ func (j *Job) shrink(ctx context.Context, cause error) (*allreduce.Group, error)
 
 // dissolveSubgroup closes the subgroup, if there is one. It returns an error if this rank must leave the job.
 //
-// Shrink tests the links only in a group that has seen one fail. So if the whole group has already been
+// A link may fail in the subgroup and still pass the test of the whole group. So if the whole group has already been
 // shrunk to no effect, the subgroup decides which end of a broken link must go. All its ranks must
 // agree on that. j.retries would not do, because a rank that is one transaction ahead has counted differently.
 func (j *Job) dissolveSubgroup(ctx context.Context, cause error) error {

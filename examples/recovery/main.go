@@ -77,7 +77,12 @@ func (m *model) train(ctx context.Context) error {
 
 // shrink returns a group without the ranks that have failed or are stuck. cause is the error of an operation on g.
 func shrink(ctx context.Context, g *allreduce.Group, cause error) (*allreduce.Group, error) {
-	next, err := g.Shrink(ctx, stragglers(cause)...)
+	stuck := stragglers(cause)
+	if errors.Is(cause, allreduce.ErrTimeout) && stuck == nil {
+		g.Abort(cause) // end the waits of the other ranks, so that they call Shrink too
+	}
+
+	next, err := g.Shrink(ctx, stuck...)
 	if errors.Is(err, allreduce.ErrTimeout) {
 		// A rank is stuck, but cause did not say which. This error names the rank that has not called Shrink.
 		return g.Shrink(ctx, stragglers(err)...)

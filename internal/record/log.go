@@ -30,6 +30,7 @@ type Log struct {
 
 	collectives collectives
 	counters    counters
+	abandoned   atomic.Pointer[abandonment]
 	awaited     awaitedMessage
 	control     controlLog
 
@@ -110,6 +111,25 @@ func (l *Log) CollectiveAwaited() (waited time.Duration, awaited bool) {
 		return observe.Now().Sub(since), true
 	}
 	return 0, !c.isOnWorker()
+}
+
+// AbandonCollective records that a caller has stopped waiting for the running collective, which continues.
+func (l *Log) AbandonCollective() {
+	l.abandoned.Store(&abandonment{seq: l.Running(), at: observe.Now()})
+}
+
+// An abandonment is a call of AbandonCollective.
+type abandonment struct {
+	seq uint64
+	at  observe.Time
+}
+
+// AbandonedAt returns the time of the latest AbandonCollective for collective seq, or 0.
+func (l *Log) AbandonedAt(seq uint64) observe.Time {
+	if a := l.abandoned.Load(); a != nil && a.seq == seq {
+		return a.at
+	}
+	return 0
 }
 
 // SinceLastCall returns the time since the process last began or ended a call that had to wait, in any group.

@@ -31,6 +31,7 @@ func newConnections(gen *membership.Generation, cfg Config) *Connections {
 		mu:         lifecycle.NewMutex(),
 	}
 	cs.knownSuspect = cfg.history.suspect.Load()
+	cs.knownTimeouts = cs.Health.Timeouts()
 	cs.closing, cs.cancel = context.WithCancel(context.Background())
 	if cs.Pinner() == nil { // other groups inherit these, so that a rank names each fallback once
 		cs.cfg.Pipeline.Pinner = &staging.Pinner{Logger: cs.Health.Logger()}

@@ -38,6 +38,7 @@ package bootstrap
 import (
 	"context"
 	"errors"
+	"sync"
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
@@ -119,8 +120,10 @@ type Connections struct {
 	coarse            bool          // some member has a GPU; see pipeline.Config.Coarse
 	previousTransport string        // for messages in the group that this one replaces, if any
 
-	avoided      membership.NetworkSet // the networks that no connection uses; the same on all ranks
-	knownSuspect *suspectLink          // the one in cfg.history when this generation was formed
+	avoided       membership.NetworkSet // the networks that no connection uses; the same on all ranks
+	knownSuspect  *suspectLink          // the one in cfg.history when this generation was formed
+	knownTimeouts uint64                // the result of Health.Timeouts at that time
+	interrupted   sync.Once
 
 	// Peers read cmaProbe by its address, so it must not be on a stack, which can move.
 	cmaProbe pipeline.Probe
@@ -192,7 +195,7 @@ func (cs *Connections) Topology() (q tuner.Query, hosts [][]int) {
 
 // Interrupt implements [health.DataPlane].
 func (cs *Connections) Interrupt(err error) {
-	cs.noteSuspectLink(err)
+	cs.interrupted.Do(cs.noteSuspectLink) // Close calls Interrupt again
 	if cs.Runner != nil {
 		cs.Runner.Abort(err)
 	}

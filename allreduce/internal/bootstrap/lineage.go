@@ -242,6 +242,7 @@ func (cs *Connections) Change(ctx context.Context, vote membership.Vote) (*Conne
 	vote.Collectives = cs.Health.Ops.Begun()
 	if !vote.Grow {
 		vote.SuspectLink = cs.untestedSuspect()
+		vote.TestLinks = cs.hasUntestedTimeout()
 	}
 	start := newCallStart(ctx)
 	b := &builder{base: cs}

@@ -2,10 +2,8 @@ package bootstrap
 
 import (
 	"context"
-	"errors"
 	"sync/atomic"
 
-	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/transport"
@@ -44,28 +42,27 @@ func avoidedByAny(members []member) membership.NetworkSet {
 	return avoided
 }
 
-// noteSuspectLink makes the next Shrink of any related group test the links, if a broken link may have caused err,
-// which has aborted cs.
-func (cs *Connections) noteSuspectLink(err error) {
-	var a, b int
-	switch abort := cs.Generation.State().Abort; {
-	case abort != nil && abort.Kind == membership.LinkFailure:
-		a = abort.Reporter
-		b = abort.Rank
-	case errors.Is(err, errs.ErrTimeout) && cs.usesNetwork():
-		// A limit that is shorter than the peer timeout expires before the transport can report a stalled link.
-		// Any link will do to request the test, which covers all hosts.
-		a = cs.rank()
-		b = (a + 1) % cs.size()
-	default:
+// noteSuspectLink makes the next Shrink of any related group test the links, if a broken link has aborted cs.
+func (cs *Connections) noteSuspectLink() {
+	abort := cs.Generation.State().Abort
+	if abort == nil || abort.Kind != membership.LinkFailure {
 		return
 	}
 
+	a := abort.Reporter
+	b := abort.Rank
 	if min(a, b) < 0 || max(a, b) >= cs.size() { // the abort comes from another process
 		return
 	}
 	members := cs.Generation.Members
 	cs.cfg.history.suspect.Store(&suspectLink{members[a].ID, members[b].ID})
+}
+
+// hasUntestedTimeout reports whether a call in any related group has timed out on this rank since cs was formed, and a
+// link may be the cause. A limit that is shorter than the peer timeout expires before the transport can report a
+// stalled link.
+func (cs *Connections) hasUntestedTimeout() bool {
+	return cs.Health.Timeouts() != cs.knownTimeouts && cs.usesNetwork()
 }
 
 // untestedSuspect returns the ranks of a link that has become suspect since cs was formed, or nil.

@@ -28,12 +28,15 @@ func (cs *Connections) locate(ctx context.Context) error {
 	test := cs.startLinkTest(ctx, o, name)
 	diagnosis, err := cs.Generation.Locate(ctx, test.await)
 	closeErr := test.close()
-	unreachable := errors.Is(err, membership.ErrUnreachable)
+	unreachable := len(diagnosis.Dropped) > 0
 	if err != nil && !unreachable {
 		return errors.Join(err, closeErr)
 	}
 
 	cs.warnOfAvoidedNetworks(name, &diagnosis)
+	if cs.Generation.IsSubgroup() { // it may lack the link for which the other groups avoid a network
+		diagnosis.Avoided |= cs.cfg.history.avoidedNetworks()
+	}
 	cs.avoidNetworks(diagnosis.Avoided)
 	if !unreachable {
 		return closeErr

@@ -72,7 +72,7 @@ type search struct {
 	// The processes at which a chain ends.
 	outside  []*link // are in no call
 	doubtful []*link // have only doubtful calls
-	unproven []*link // have other calls, but only receives that may be new listeners
+	unproven []*link // are only in receives without a deadline, which may be listeners that are too new to be recognized
 	silent   []*link // have not answered in time
 	slow     []*link // are within a collective, and need no other rank for it
 	left     []*link // have closed the group, and are never named
@@ -116,9 +116,9 @@ func (s survey) choose(c *call, certain, all *search) straggler {
 	answered := slices.Concat(all.outside, all.doubtful)
 	suspects := slices.Concat(answered, all.silent)
 
-	// Suppose that rank 1 receives from rank 2, and rank 2 from rank 1. Rank 1 has begun a collective meanwhile, so its
-	// receive is likely a listener. But rank 1 may just as well be waiting in earnest, while rank 2 hangs beside a
-	// listener that it has started only recently.
+	// Suppose that ranks 1 and 2 each wait for a message from the other. Only rank 1 has begun a collective since, so
+	// rank 1 seems to hang beside a listener. But the receive of rank 1 may be a real wait, and rank 2 may hang beside a
+	// listener that is too new to be recognized. Both ranks are therefore suspects.
 	if len(all.doubtful) == 1 && !all.onlyListens(all.doubtful[0]) {
 		suspects = append(suspects, all.unproven...)
 	}
@@ -312,6 +312,8 @@ func (s *search) visit(l *link) {
 	// matter, and there is no telling which.
 	certain := blocking
 	switch {
+	case len(calls) == 0 && s.mayBeFlowing(l):
+		s.doubtful = append(s.doubtful, l.previous, l)
 	case len(calls) == 0:
 		s.outside = append(s.outside, l)
 	case len(blocking) > 0:
@@ -329,6 +331,14 @@ func (s *search) visit(l *link) {
 		}
 	}
 	s.onPath[id] = false
+}
+
+// mayBeFlowing reports whether the wait of l, for a process that is in no call, may be just the pause between two
+// messages. For example, a process hangs while one of its goroutines receives a heartbeat every second. That receive has
+// begun only lately, and its sender has lately made a call. Either process may then be the straggler.
+func (s *search) mayBeFlowing(l *link) bool {
+	beganLately := l.previous != nil && l.call.receives() && l.call.Waited < s.waited/2
+	return beganLately && l.status.Quiet < s.waited/2
 }
 
 // mostTelling returns the one of receives for which their process is evidently waiting, or nil. A receive in which a
@@ -429,5 +439,5 @@ func phrase(links []*link) string {
 		launchRanks = append(launchRanks, l.member.LaunchRank)
 	}
 	slices.Sort(launchRanks)
-	return ranklist.Phrase(launchRanks)
+	return ranklist.Phrase(slices.Compact(launchRanks))
 }

@@ -105,7 +105,7 @@ func (c *closer) awaitDelivery(ctx context.Context, d *delivery, beganInTime boo
 		case beganInTime && errors.Is(ctx.Err(), context.DeadlineExceeded):
 			return c.timeOut(d, v.waited, ctxerr.Attach(ctx, ErrDeadline))
 		case ctx.Err() != nil:
-			return c.abandon(d, &c.members[c.rank], fmt.Errorf("%w by the caller's context: %w", errs.ErrAborted, ctxerr.Of(ctx)))
+			return c.abandon(d, straggler{member: &c.members[c.rank]}, fmt.Errorf("%w by the caller's context: %w", errs.ErrAborted, ctxerr.Of(ctx)))
 		case v.expired > 0:
 			return c.timeOut(d, v.waited, timedOutAfter(v.expired))
 		}
@@ -156,18 +156,24 @@ func (c *closer) timeOut(d *delivery, waited time.Duration, cause error) error {
 	if peer := c.awaitedBy(d); peer >= 0 {
 		late = c.inquiry.findStraggler(c.ctx, c.newCall(peerCall, observe.Close, 0, peer), waited, urgentStatusTimeout)
 	}
-	return c.abandon(d, late.member, cause)
+	return c.abandon(d, late, cause)
 }
 
 // abandon ends d because the time is up, and aborts the group, since the peers would wait for the rest of
-// the data. It returns nil if nothing is left to deliver. culprit may be nil.
-func (c *closer) abandon(d *delivery, culprit *membership.Member, cause error) error {
+// the data. It returns nil if nothing is left to deliver.
+func (c *closer) abandon(d *delivery, late straggler, cause error) error {
 	if delivered := d.stop(); delivered {
 		return nil
 	}
 
+	if late.reason == "" {
+		late.reason = c.undelivered(d)
+	} else {
+		late.reason = c.undelivered(d) + ": " + late.reason
+	}
+
 	// Return e itself, because the copy in the store does not wrap the context's error.
-	e := c.blameStraggler(straggler{member: culprit, reason: c.undelivered(d)}, "", fmt.Errorf("close %w", cause))
+	e := c.blameStraggler(late, "", fmt.Errorf("close %w", cause))
 	c.Publish(e)
 	return e
 }

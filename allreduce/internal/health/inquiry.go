@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"iter"
 	"sync"
@@ -28,10 +29,11 @@ type board interface {
 // the query aborts the group before it replies. An inquiry is safe for concurrent use.
 type inquiry struct {
 	*blamer
-	ctx    context.Context // done when the group has stopped
-	board  board
-	status func() status
-	abort  func(*errs.RankError) error
+	ctx     context.Context // done when the group has stopped
+	board   board
+	related *Related
+	status  func() status
+	abort   func(*errs.RankError) error
 
 	reporting lifecycle.Mutex // serializes the queries for warnings and comparisons
 }
@@ -64,6 +66,7 @@ func (q *inquiry) abortOnTimeout(seq uint64, timeout time.Duration) {
 // timeoutError returns an error that wraps cause and names the rank that is delaying collective seq. The ranks have
 // the given time to respond.
 func (q *inquiry) timeoutError(seq uint64, cause error, patience time.Duration) *errs.RankError {
+	q.related.timeouts.Add(1)
 	late := q.findCollectiveStraggler(seq, patience)
 
 	// Without a straggler, what this rank was waiting for is the best clue.
@@ -77,7 +80,9 @@ func (q *inquiry) timeoutError(seq uint64, cause error, patience time.Duration) 
 // overdue returns an error that wraps cause and names the rank that is delaying the message of wait. The ranks have the
 // given time to respond.
 func (q *inquiry) overdue(ctx context.Context, wait Wait, cause error, patience time.Duration) *errs.RankError {
-	late := q.findStraggler(ctx, q.messageCall(wait), wait.Waited, patience)
+	q.related.timeouts.Add(1)
+	c := q.messageCall(wait)
+	late := q.findStraggler(ctx, c, c.Waited, patience)
 	return q.messageError(late, wait, cause)
 }
 
@@ -122,6 +127,10 @@ func (q *inquiry) findStraggler(ctx context.Context, c call, waited, patience ti
 		return straggler{reason: "the group has no other ranks"}
 	}
 
+	if state := q.board.State(); state.Storeless() {
+		return straggler{reason: "the store is unavailable, so the other ranks cannot be asked which of them is late"}
+	}
+
 	var asking sync.WaitGroup
 	defer asking.Wait()
 	ctx, cancel := context.WithTimeout(ctx, patience)
@@ -151,8 +160,9 @@ func (q *inquiry) findStraggler(ctx context.Context, c call, waited, patience ti
 			update()
 		case <-ctx.Done():
 			// A rank that has not replied is suspect only if it had time, and if the store has worked for the others.
+			hadTime := errors.Is(ctx.Err(), context.DeadlineExceeded)
 			for _, group := range askedEarly {
-				group.overdue = len(group.statuses) > 0
+				group.overdue = hadTime && len(group.statuses) > 0
 			}
 			return s.conclude(&c, waited).straggler
 		}

@@ -131,6 +131,7 @@ func New(gen *membership.Generation, cfg Config) *Monitor {
 		blamer:    m.blamer,
 		ctx:       m.ctx,
 		board:     gen,
+		related:   cfg.Related,
 		status:    m.status,
 		abort:     m.Publish,
 		reporting: lifecycle.NewMutex(),
@@ -482,6 +483,10 @@ func (m *Monitor) UntilExclusion(ctx context.Context) (_ context.Context, stop f
 
 // Collectives returns the number of collectives that this process has begun in all related groups.
 func (m *Monitor) Collectives() uint64 { return m.cfg.Related.collectives() }
+
+// Timeouts returns how often a collective or a message of this process has run out of time and looked for the
+// straggler, in all related groups.
+func (m *Monitor) Timeouts() uint64 { return m.cfg.Related.timeouts.Load() }
 
 // OnRelatedAbort sets the function that NotifyRelated of another group calls, until m is closed.
 func (m *Monitor) OnRelatedAbort(f func()) { m.onRelated.Store(&f) }

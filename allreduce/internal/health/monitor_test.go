@@ -266,6 +266,7 @@ type stuckReceive struct{}
 
 func (stuckReceive) Waits() []Wait               { return []Wait{{Peer: -1}} }
 func (stuckReceive) Awaited() []Wait             { return []Wait{{Peer: -1}} }
+func (stuckReceive) Calls() uint64               { return 0 }
 func (stuckReceive) HandleSignal(int, bool)      {}
 func (stuckReceive) GiveUp(int, *errs.RankError) {}
 func (stuckReceive) Wanted() map[int]uint64      { return map[int]uint64{-1: 0} }

@@ -3,11 +3,18 @@ package health
 import (
 	"slices"
 	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/ringo-ccl/ringo/observe"
 )
 
 // Related holds the open monitors of a group, its subgroups and its successors on one rank. The zero value
 // is empty.
 type Related struct {
+	timeouts   atomic.Uint64 // see Monitor.Timeouts
+	lastActive atomic.Int64  // an observe.Time; see noteActivity
+
 	mu       sync.Mutex
 	monitors []*Monitor
 	closed   uint64 // the collectives of the monitors that have been removed
@@ -42,6 +49,15 @@ func (r *Related) collectives() uint64 {
 		n += m.Ops.Begun()
 	}
 	return n
+}
+
+// noteActivity records that the program has made a call after the given time. Calls that need not wait do not read
+// the clock, so the watchdogs look for them.
+func (r *Related) noteActivity(after observe.Time) { r.lastActive.Store(int64(after)) }
+
+// sinceActivity returns the time since that of the latest noteActivity.
+func (r *Related) sinceActivity() time.Duration {
+	return observe.Now().Sub(observe.Time(r.lastActive.Load()))
 }
 
 // Numbers returns the Config.Number of each open subgroup.

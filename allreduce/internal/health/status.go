@@ -22,7 +22,7 @@ type status struct {
 
 	// These fields describe the process, in all groups that derive from its call of Join.
 	Calls []call
-	Quiet time.Duration // since a call last began or ended
+	Quiet time.Duration // since the program last made a call, or returned from one that had to wait
 }
 
 // A callKind says which ranks a call needs.
@@ -52,6 +52,8 @@ type call struct {
 	Polls bool `json:",omitempty"`
 	// AwaitsWork is set for a receive with a context from Idle that no other call has followed.
 	AwaitsWork bool `json:",omitempty"`
+	// Waited is the time since a message began to wait, or since the first poll for it. It is 0 for other calls.
+	Waited time.Duration `json:",omitempty"`
 	// Age is the time since the call has ended without its data, or 0 while it is still waiting.
 	Age time.Duration `json:",omitempty"`
 
@@ -120,7 +122,7 @@ func (m *Monitor) status() status {
 		Begun:   m.Ops.Begun(),
 		Waiting: m.Ops.CollectivePeer(),
 		Calls:   m.cfg.Related.calls(),
-		Quiet:   m.Ops.SinceLastCall(),
+		Quiet:   min(m.Ops.SinceLastCall(), m.cfg.Related.sinceActivity()),
 	}
 	s.Op, _ = m.Ops.Operation()
 	return s
@@ -140,6 +142,7 @@ func (b *blamer) messageCall(wait Wait) call {
 	}
 
 	c.Underway = wait.Underway
+	c.Waited = observe.Now().Sub(wait.Began)
 	c.ended = wait.Ended
 	c.collectives = wait.Collectives
 	c.idle = wait.Idle
@@ -156,17 +159,22 @@ func (m *Monitor) newOwnCall(kind callKind, op string, seq uint64) call {
 	return c
 }
 
-// collectiveCalls returns the running collective of the group, if the program waits for it.
+// collectiveCalls returns the running collective of the group, if the program waits for it or has waited in vain.
 func (m *Monitor) collectiveCalls() []call {
 	seq := m.Ops.Running()
-	_, awaited := m.Ops.CollectiveAwaited()
-	if seq == 0 || !awaited {
+	if seq == 0 {
 		return nil
 	}
 
 	name, _ := m.Ops.Operation()
 	c := m.newOwnCall(collectiveCall, name, seq)
 	c.idle = m.Ops.Idles(seq)
+	if _, awaited := m.Ops.CollectiveAwaited(); !awaited {
+		c.ended = m.Ops.AbandonedAt(seq)
+		if neverAwaited := c.ended == 0; neverAwaited {
+			return nil
+		}
+	}
 	return []call{c}
 }
 

@@ -23,17 +23,16 @@ type Wait struct {
 	// Activity changes whenever data moves between this rank and Peer.
 	Activity uint64
 
-	Waited   time.Duration // set only for Monitor.Overdue
-	Underway bool          // Peer has made the matching call, and only the data is missing
-	Limited  bool          // its context has a deadline
-	Polls    bool          // it is a TryProbe, or repeats a receive that has ended without a message
-	Latest   bool          // the program has made no other call with messages in the group since it began to wait
-	Idle     bool          // it has a context from record.WithIdle
+	Underway bool // Peer has made the matching call, and only the data is missing
+	Limited  bool // its context has a deadline
+	Polls    bool // it is a TryProbe, or repeats a receive that has ended without a message
+	Latest   bool // the program has made no other call with messages in the group since it began to wait
+	Idle     bool // it has a context from record.WithIdle
 
-	// Collectives is the result of Monitor.Collectives when the wait began. If the program polls for the message, the
+	// Collectives is the result of Monitor.Collectives at the time Began. If the program polls for the message, the
 	// wait began with the first poll, and Ended is the end of the latest one. Ended is 0 while a caller waits.
-	Collectives uint64
-	Ended       observe.Time
+	Collectives  uint64
+	Began, Ended observe.Time
 }
 
 // A MessageEngine is what the monitor needs of the point-to-point engine while the group is in use.
@@ -43,6 +42,8 @@ type MessageEngine interface {
 	// Awaited returns each message that a caller waits for, or did until the group was aborted. It also returns the
 	// latest receive from each source that has ended without a message, unless a message has arrived since.
 	Awaited() []Wait
+	// Calls returns a number that changes whenever the program sends, receives or probes.
+	Calls() uint64
 	// Wanted returns the Wait.Activity of each peer, or of -1 for any source, that a caller waits for or has polled
 	// since the previous call.
 	Wanted() map[int]uint64
@@ -68,6 +69,7 @@ type watchdog struct {
 	messages  map[uint64]*messageClock // by Wait.ID
 	wanted    map[int]*peerClock       // by Wait.Peer
 	unchecked time.Duration            // since pollIdle has last had peers checked
+	calls     uint64                   // the result of MessageEngine.Calls at the previous poll
 	reports   sync.WaitGroup
 }
 
@@ -110,9 +112,18 @@ func (w *watchdog) run(ctx context.Context, interval time.Duration) {
 		w.pollCollective(elapsed)
 		w.pollIdle(elapsed)
 		if engine := w.engine.Load(); engine != nil {
+			w.pollActivity(*engine, elapsed)
 			w.pollMessages(*engine, elapsed)
 			w.pollPeers(*engine, elapsed)
 		}
+	}
+}
+
+// pollActivity records whether the program has used engine since the previous poll.
+func (w *watchdog) pollActivity(engine MessageEngine, elapsed time.Duration) {
+	if calls := engine.Calls(); calls != w.calls {
+		w.calls = calls
+		w.cfg.Related.noteActivity(observe.Now() - observe.Time(elapsed))
 	}
 }
 
@@ -237,7 +248,6 @@ func (w *watchdog) pollMessages(engine MessageEngine, elapsed time.Duration) {
 
 // abortOnTimeout aborts the group because s has exceeded Config.OpTimeout.
 func (w *watchdog) abortOnTimeout(engine MessageEngine, s stall) {
-	s.Waited = s.waited
 	e := w.inquiry.overdue(w.latch.ctx, s.Wait, timedOutAfter(s.expired), statusTimeout)
 
 	// The message may have arrived during the query.

@@ -25,7 +25,9 @@ func (t *Transfer) openAccount(now observe.Time) {
 		return
 	}
 
-	t.collectives = t.e.cfg.Health.Collectives()
+	if t.attempts == 0 {
+		t.collectives = t.e.cfg.Health.Collectives()
+	}
 	t.call.Init(t.e.cfg.Log)
 	t.beginStall(now)
 }

@@ -68,12 +68,12 @@ func (m *miss) noteMatch(tag int) {
 func (e *Engine) noteMiss(o *op) *miss {
 	m := &e.matcher.inbox(o.Peer).missed
 	if m.exists() && m.tag == o.Tag {
-		m.wait.Polls = m.wait.Polls || m.wait.ID != o.id
+		m.wait.Polls = m.wait.Polls || m.wait.ID != o.id // a receive with a deadline is noted twice
 	} else {
 		m.wait = e.describeWait(o)
 		m.wait.Polls = o.Kind == poll
 		m.tag = o.Tag
-		if t := o.transfer; !t.blocking && !t.awaited() { // t.collectives is not set
+		if t := o.transfer; !t.blocking && !t.awaited() && t.attempts == 0 { // t.collectives is not set
 			m.wait.Collectives = e.cfg.Health.Collectives()
 		}
 	}
@@ -97,6 +97,7 @@ func (e *Engine) describeWait(o *op) health.Wait {
 		Seq:         o.number,
 		Peer:        -1,
 		Activity:    e.peers.activity,
+		Began:       o.start,
 		Underway:    o.underway,
 		Idle:        record.IsIdle(ctx),
 		Collectives: o.transfer.collectives,
@@ -123,18 +124,32 @@ func (e *Engine) Awaited() []health.Wait {
 	return waits
 }
 
-// currentWaits describes the messages that callers are waiting for.
+// Calls implements [health.MessageEngine].
+func (e *Engine) Calls() uint64 {
+	e.Lock()
+	defer e.Unlock()
+	return e.poller.calls
+}
+
+// currentWaits describes the incomplete messages that callers are waiting for, or have waited for in vain.
 func (e *Engine) currentWaits() (waits []health.Wait) {
 	for o := range e.ops.live.all() {
-		if o.transfer == nil || !o.transfer.awaited() || !o.isRecorded() {
+		t := o.transfer
+		if t == nil || !o.isRecorded() || (!t.awaited() && t.attempts == 0) {
 			continue
 		}
 
 		wait := e.describeWait(o)
-		wait.Latest = o.transfer.callsBefore == e.poller.calls
+		wait.Latest = t.callsBefore == e.poller.calls
+		wait.Polls = t.attempts > 1
+		if !t.awaited() {
+			wait.Ended = t.gaveUp
+		}
+
 		m := &e.matcher.inbox(o.Peer).missed
 		if repeats := o.isUnmatched() && m.exists() && m.tag == o.Tag; repeats {
 			wait.Collectives = m.wait.Collectives
+			wait.Began = m.wait.Began
 			wait.Polls = true
 		}
 		waits = append(waits, wait)
@@ -146,7 +161,7 @@ func (e *Engine) currentWaits() (waits []health.Wait) {
 func (e *Engine) noteAbort() {
 	now := observe.Now()
 	for _, wait := range e.currentWaits() {
-		wait.Ended = now
+		wait.Ended = cmp.Or(wait.Ended, now)
 		e.abortedWaits = append(e.abortedWaits, wait)
 	}
 }
@@ -186,10 +201,7 @@ func (t *Transfer) abortWithStraggler(cause error) {
 		return
 	}
 
-	o := t.oldestWait()
-	wait := e.describeWait(o)
-	wait.Waited = observe.Now().Sub(o.start)
-	t.inquire(wait, cause, func(err *errs.RankError) { e.ops.setError(err) })
+	t.inquire(e.describeWait(t.oldestWait()), cause, func(err *errs.RankError) { e.ops.setError(err) })
 }
 
 var errWithdrawnAtDeadline = fmt.Errorf("%w: %w", errs.ErrWithdrawn, health.ErrDeadline)
@@ -206,7 +218,7 @@ func (t *Transfer) expireReceives() {
 	m.unanswered += waited
 
 	wait := e.describeWait(o)
-	wait.Waited = m.unanswered
+	wait.Began = now - observe.Time(m.unanswered)
 	interval := inquiryInterval(e.cfg.Size, earlier)
 	isDue := m.unanswered >= minUnanswered && (e.lastInquiry == 0 || now.Sub(e.lastInquiry) >= interval)
 
@@ -249,7 +261,8 @@ func (m *miss) setResult(wait health.Wait, err *errs.RankError) {
 }
 
 // inquiryInterval returns the least time between two inquiries on behalf of receives, in a group of the given size.
-// unanswered is the time for which the program has already polled in vain.
+// unanswered is the time for which the program has already polled in vain. A receive that has by itself waited for
+// the interval always inquires.
 //
 // All ranks may be polling, and every rank replies to each inquiry. An interval that grows with the square of the size
 // therefore keeps the load on the store below 1,000 replies per second.

@@ -35,7 +35,10 @@ type Transfer struct {
 	watch record.Watch // begun once Done has been called
 	ended observe.Time // of the last op, or 0
 
-	collectives uint64 // the result of Health.Collectives when t last became awaited
+	// These fields are for Engine.Awaited.
+	collectives uint64       // the result of Health.Collectives when t first became awaited
+	attempts    int          // the calls of Await that have returned before the completion
+	gaveUp      observe.Time // the end of the latest of them
 
 	stopLimit   context.CancelFunc // see limitRest
 	stopInquiry context.CancelFunc // see inquire
@@ -51,9 +54,8 @@ func (t *Transfer) Await(ctx context.Context) bool {
 	t.e.poller.calls++
 	completed := t.e.poller.await(ctx, t)
 	if !completed {
-		if o := t.oldestWait(); o.isUnmatched() { // the caller may be polling
-			t.e.noteMiss(o)
-		}
+		t.gaveUp = observe.Now()
+		t.attempts++
 	}
 	return completed
 }

@@ -652,7 +652,7 @@ func (t *tally) excluded() []bool {
 }
 
 // suspectLink returns the ranks in next of the two members whose connection aborted this generation, or else of
-// a link that a voter suspects. It returns nil if next has both ends of no such link.
+// a link that a voter suspects. It returns nil if next has both ends of no such link, and no voter asks for a test.
 func (t *tally) suspectLink(next *Record) []int {
 	var suspects [][]int
 	if abort := &t.abort.value; abort.Kind == LinkFailure || abort.Kind == Stalled {
@@ -672,6 +672,12 @@ func (t *tally) suspectLink(next *Record) []int {
 		if remaining := old.Translate(ends, next); len(remaining) == 2 {
 			return remaining
 		}
+	}
+
+	// The test covers all hosts, so any link will do to request it.
+	wantsTest := func(p *presence) bool { return p.vote.TestLinks }
+	if t.anyPresent(wantsTest) && len(next.Members) >= 2 {
+		return []int{0, 1}
 	}
 	return nil
 }

@@ -211,6 +211,8 @@ type Vote struct {
 	// SuspectLink is empty, or holds two ranks whose link may be broken although the abort of this generation
 	// does not say so. The link may have failed in a subgroup, for example.
 	SuspectLink []int
+	// TestLinks asks for a test of the links although the voter suspects none in particular.
+	TestLinks bool
 }
 
 // A Departure reports that a rank will start no more operations in this generation.
@@ -277,7 +279,7 @@ func (p *presence) code(c *codec) {
 		return
 	}
 
-	c.bool(&p.voted, &p.vote.Grow, &p.closing, &p.sawAbort)
+	c.bool(&p.voted, &p.vote.Grow, &p.vote.TestLinks, &p.closing, &p.sawAbort)
 	c.ints(&p.banned)
 	c.ints(&p.vote.Exclude)
 	c.ints(&p.vote.SuspectLink)

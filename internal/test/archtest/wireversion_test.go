@@ -35,6 +35,7 @@ var protocolFiles = []string{
 	"allreduce/internal/p2p/transfer.go",
 	"cuda/peer.go",
 	"internal/control/membership/channel.go",
+	"internal/control/membership/query.go",
 	"internal/control/membership/record.go",
 	"internal/net/wire/fingerprint.go",
 	"internal/net/wire/frame.go",
