@@ -99,18 +99,20 @@ func (l *Log) WaitingFor() int {
 	return l.CollectivePeer()
 }
 
-// CollectiveAwaited reports whether a caller waits for the running collective, and for how long it has done so. A
-// started collective also runs while the program does something else.
-func (l *Log) CollectiveAwaited() (waited time.Duration, awaited bool) {
-	if !l.isOpen.Load() {
-		return 0, false
-	}
-
+// CollectiveAwaited reports whether a caller waits for the running collective. A started collective also runs while
+// the program does something else.
+func (l *Log) CollectiveAwaited() bool {
 	c := &l.collectives
-	if since := c.wait.awaitedSince(); since != 0 {
-		return observe.Now().Sub(since), true
+	return l.isOpen.Load() && (!c.isOnWorker() || c.wait.awaitedSince() != 0)
+}
+
+// SinceStart returns the time since the latest collective began, or first had to wait. It is 0 if that was not timed.
+func (l *Log) SinceStart() time.Duration {
+	start := observe.Time(atomic.LoadUint64(&l.collectives.entries[l.Begun()%entryCount].start))
+	if start == 0 {
+		return 0
 	}
-	return 0, !c.isOnWorker()
+	return observe.Now().Sub(start)
 }
 
 // AbandonCollective records that a caller has stopped waiting for the running collective, which continues.

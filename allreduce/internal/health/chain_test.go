@@ -103,7 +103,7 @@ func TestLongChainHasShortDescription(t *testing.T) {
 	for rank := 1; rank < size-1; rank++ {
 		statuses = append(statuses, receiving(rank+1, blocks))
 	}
-	statuses = append(statuses, &status{Begun: 4})
+	statuses = append(statuses, &status{Begun: 4, Quiet: time.Second})
 
 	late := surveyOf(statuses...).conclude(&barrier5, time.Second)
 	require.NotNil(t, late.member)

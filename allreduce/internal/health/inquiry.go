@@ -116,8 +116,7 @@ func (q *inquiry) warnStraggler(seq uint64, waited time.Duration) {
 // do not match.
 func (q *inquiry) findCollectiveStraggler(seq uint64, patience time.Duration) straggler {
 	name, _ := q.ops.Operation()
-	waited, _ := q.ops.CollectiveAwaited()
-	return q.findStraggler(q.ctx, q.newCall(collectiveCall, name, seq), waited, patience)
+	return q.findStraggler(q.ctx, q.newCall(collectiveCall, name, seq), q.ops.SinceStart(), patience)
 }
 
 // findStraggler returns the process that is delaying c, which has been waiting for the given time. The ranks have the

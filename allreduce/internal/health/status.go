@@ -169,7 +169,7 @@ func (m *Monitor) collectiveCalls() []call {
 	name, _ := m.Ops.Operation()
 	c := m.newOwnCall(collectiveCall, name, seq)
 	c.idle = m.Ops.Idles(seq)
-	if _, awaited := m.Ops.CollectiveAwaited(); !awaited {
+	if !m.Ops.CollectiveAwaited() {
 		c.ended = m.Ops.AbandonedAt(seq)
 		if neverAwaited := c.ended == 0; neverAwaited {
 			return nil
