@@ -226,6 +226,21 @@ func TestCheckpointAfterLaterJob(t *testing.T) {
 	assert.Len(t, readDir(t, dirs[0]), 1)
 }
 
+// The job has found checkpoint 20 at its first start. If that one is removed, a restart may use an earlier one.
+func TestClaimAfterRestart(t *testing.T) {
+	t.Setenv("RINGO_RANK", "0")
+	t.Setenv("RINGO_WORLD_SIZE", "1")
+	t.Setenv("RINGO_JOB", "restarted")
+	j, err := Join(t.Context(), Config{})
+	require.NoError(t, err)
+	defer j.Close()
+
+	dir := testenv.TempDir(t)
+	require.NoError(t, j.Claim(dir, 20))
+	assert.ErrorIs(t, j.Claim(dir, 30), ErrSuperseded)
+	assert.NoError(t, j.Claim(dir, 10))
+}
+
 func TestResumeWithAnotherSampler(t *testing.T) {
 	dir := testenv.TempDir(t)
 	launch := func(samples, batchSize int, seed uint64) (err error) {

@@ -50,7 +50,7 @@ func (j *Job) Claim(dir string, latest uint64) error {
 	}
 
 	isRestart := !list.isEmpty()
-	if isRestart && latest != 0 && !list.contains(latest) {
+	if isRestart && latest != 0 && !list.contains(latest) && !list.startsAfter(latest) {
 		return fmt.Errorf("%w: the latest checkpoint in %s, with the fencing number %d, was written after job %q "+
 			"first started, but not by that job; give each job its own directory or, to continue from that checkpoint, "+
 			"remove %s", ErrSuperseded, dir, latest, id, list)
@@ -105,6 +105,18 @@ func (l fenceList) isEmpty() bool {
 
 func (l fenceList) contains(fence uint64) bool {
 	_, err := os.Stat(l.path(fence))
+	return err == nil
+}
+
+// startsAfter reports whether fence is below all numbers in l. Such a checkpoint precedes the one that the job found at
+// its first start, and becomes the latest if that one is removed.
+func (l fenceList) startsAfter(fence uint64) bool {
+	entries, err := os.ReadDir(string(l))
+	for _, entry := range entries {
+		if listed, err := strconv.ParseUint(entry.Name(), 10, 64); err == nil && listed <= fence {
+			return false
+		}
+	}
 	return err == nil
 }
 
