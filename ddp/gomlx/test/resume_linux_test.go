@@ -53,13 +53,19 @@ type outcome struct {
 	activity string // at the time of the fault, or "" if the job ended before it
 }
 
-func (l launch) run(t *testing.T) outcome {
-	l.Control = t.TempDir()
+// launcherPath skips the test if the ringo command is missing.
+func launcherPath(t *testing.T) string {
 	path, err := exec.LookPath(*launcher)
 	if err != nil && !testenv.Required("all") {
 		t.Skipf("%v; pass -ringo", err)
 	}
 	require.NoError(t, err)
+	return path
+}
+
+func (l launch) run(t *testing.T) outcome {
+	l.Control = t.TempDir()
+	path := launcherPath(t)
 
 	// A rank that starts while others are being killed finds the state gone, and is restarted once more.
 	cmd := exec.CommandContext(t.Context(), path, "run", "-np", fmt.Sprint(l.ranks), "--restarts", fmt.Sprint(2*l.ranks), "--", os.Args[0])

@@ -75,14 +75,16 @@ type fault struct {
 	Operation int           // after the start of which it happens, counting that rank's collectives from 1
 	Write     int           // replaces Operation by the start of a checkpoint's files, counting from 1
 	Delay     time.Duration // after that
+	Gate      string        // a file that the rank first creates; it then waits until the test has removed it
 }
 
 type faultKind string
 
 const (
-	killOne faultKind = "kill one rank"
-	killAll faultKind = "kill all ranks"
-	stopAll faultKind = "stop"
+	killOne  faultKind = "kill one rank"
+	killAll  faultKind = "kill all ranks"
+	stopAll  faultKind = "stop"
+	holdOnly faultKind = "only wait at the gate"
 )
 
 // A report is what a rank leaves when its program has succeeded.
@@ -211,12 +213,21 @@ func (s *saboteur) strike() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	if _, err := os.Stat(s.path("fault")); err == nil {
+	if exists(s.path("fault")) {
 		return
 	}
 	_ = s.publish(s.path("fault"), []byte(s.activity())) // the test notices if it is missing
 
+	if gate := s.Fault.Gate; gate != "" {
+		_ = os.WriteFile(gate, nil, 0o666) // the test notices if it is missing
+		for exists(gate) {
+			time.Sleep(10 * time.Millisecond)
+		}
+	}
+
 	switch s.Fault.Kind {
+	case holdOnly:
+		return
 	case stopAll:
 		s.job.Load().Stop()
 		return
@@ -230,6 +241,11 @@ func (s *saboteur) strike() {
 	}
 	_ = syscall.Kill(os.Getpid(), syscall.SIGKILL)
 	select {}
+}
+
+func exists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
 }
 
 const closing = "closing"
