@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
-	"maps"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -228,33 +227,19 @@ func (h handler) read(name string) (*model.Store, error) {
 
 // tensorsOf implements readState for a store that has loaded the checkpoint.
 func (h handler) tensorsOf(m manifest, store *model.Store, in inbox) ([]ddp.Tensor, error) {
-	header, err := h.withoutExcludedParams(m.Header)
-	if err != nil {
-		return nil, err
-	}
-
-	list := []ddp.Tensor{headerTensor(header)}
+	list := []ddp.Tensor{headerTensor(m.Header)}
 	for _, entry := range m.Variables {
 		t := ddp.Tensor{Name: entry.Name, Type: entry.Type, Local: entry.Local}
 		if !entry.Excluded {
-			if t.Data, err = in.move(store, entry.Name); err != nil {
+			data, err := in.move(store, entry.Name)
+			if err != nil {
 				return nil, err
 			}
+			t.Data = data
 		}
 		list = append(list, t)
 	}
 	return list, nil
-}
-
-// withoutExcludedParams removes the hyperparameters from a header that the program sets anew in each launch.
-func (h handler) withoutExcludedParams(encoded []byte) ([]byte, error) {
-	header, err := decodeHeader([]ddp.Tensor{headerTensor(encoded)})
-	if err != nil || len(header.Stores) == 0 {
-		return encoded, err
-	}
-
-	maps.DeleteFunc(header.Stores[0].Params, func(path string, _ any) bool { return h.excludesParam(path) })
-	return encode(header)
 }
 
 // excludesParam reports whether h leaves the hyperparameter at path as the program has set it.

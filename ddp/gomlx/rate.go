@@ -10,6 +10,7 @@ package gomlx
 
 import (
 	"cmp"
+	"maps"
 	"strings"
 
 	"github.com/gomlx/compute/shapes"
@@ -25,6 +26,12 @@ var rateSuffix = model.ScopeSeparator + optimizer.Scope + model.ScopeSeparator +
 
 func isRate(path string) bool { return strings.HasSuffix(path, rateSuffix) }
 
+// hasRateName is true for both the hyperparameters and the variables with a learning rate.
+func hasRateName(path string) bool {
+	_, name := model.SplitPath(path)
+	return name == optimizer.ParamLearningRate
+}
+
 // launchRates holds the hyperparameters with learning rates, by path, as the program had set them when it called
 // Resume. The later values would not do for a comparison of two launches, because a hook may change them too.
 type launchRates map[string]float64
@@ -32,7 +39,7 @@ type launchRates map[string]float64
 func launchRatesOf(store *model.Store) launchRates {
 	rates := launchRates{}
 	for path, value := range store.IterParams() {
-		if _, key := model.SplitPath(path); key != optimizer.ParamLearningRate {
+		if !hasRateName(path) {
 			continue
 		}
 
@@ -56,13 +63,27 @@ func (rates launchRates) lookUp(path string) (param string, rate float64) {
 	return param, rates[param]
 }
 
-// loadWithRates is load for a checkpoint of h, except for the variables for which this launch has other rates.
+// loadWithRates is load for a checkpoint of h, except for what h excludes and for the rates that this launch changes.
 // It returns the rates with which training continues, as attributes for a log.
 func (s *state) loadWithRates(h handler, list []ddp.Tensor) (attributes []any, err error) {
 	header, err := decodeHeader(list)
 	if err != nil {
 		return nil, err
 	}
+	s.rates.saved = header.LaunchRates
+	s.rates.excludes = h.excludesParam
+
+	// While the launch rate stays the same, its hyperparameter is loaded even if h excludes it. The program may have
+	// lowered it, and may compute the next rate from it.
+	if len(header.Stores) > 0 {
+		maps.DeleteFunc(header.Stores[0].Params, func(path string, _ any) bool {
+			return h.excludesParam(path) && !s.rates.isUnchanged(path)
+		})
+	}
+	if list[0].Data, err = encode(header); err != nil {
+		return nil, err
+	}
+
 	held := variablesByPath(h.store) // those that the program has created or used by itself
 	if err := s.load(list); err != nil {
 		return nil, err
@@ -73,29 +94,56 @@ func (s *state) loadWithRates(h handler, list []ddp.Tensor) (attributes []any, e
 			continue
 		}
 
-		param, rate := s.launchRates.lookUp(v.name)
-		oldParam, oldRate := header.LaunchRates.lookUp(v.name)
-		isNew := rate != oldRate && h.excludesParam(cmp.Or(param, oldParam))
-
-		var shown any = rate
-		switch {
-		case !isNew:
+		var shown any
+		if s.rates.isNew(v.name) {
+			shown, err = s.rates.apply(h.store, v, held[v.name] != nil)
+		} else {
 			shown, err = scalarOf(v.Variable)
-		case held[v.name] != nil && param != "": // the program may have kept a pointer to it
-			err = v.SetValue(tensors.MustFromAnyValue(shapes.CastAsDType(rate, v.DType())))
-		default: // the optimizer creates it again
-			err = h.store.DeleteVariable(v.name)
 		}
 		if err != nil {
 			return nil, err
 		}
-
-		if isNew && param == "" {
-			shown = "the optimizer's"
-		}
 		attributes = append(attributes, strings.TrimPrefix(v.name, model.RootScopePath), shown)
 	}
 	return attributes, nil
+}
+
+// rates compares the launch rates of this launch with those of its checkpoint. Its methods take the path of a
+// hyperparameter or a variable in the store of the checkpoints.
+type rates struct {
+	own, saved launchRates
+	excludes   func(param string) bool // nil unless this rank has loaded a checkpoint
+}
+
+// isUnchanged reports whether path has a learning rate that both launches have set to the same value.
+func (r rates) isUnchanged(path string) bool {
+	param, own := r.own.lookUp(path)
+	_, saved := r.saved.lookUp(path)
+	return hasRateName(path) && param != "" && own == saved
+}
+
+// isNew reports whether path has a learning rate that this launch changes.
+func (r rates) isNew(path string) bool {
+	if r.excludes == nil || !hasRateName(path) {
+		return false
+	}
+
+	param, own := r.own.lookUp(path)
+	savedParam, saved := r.saved.lookUp(path)
+	return own != saved && r.excludes(cmp.Or(param, savedParam))
+}
+
+// apply gives v this launch's rate, and returns that rate for a log. isHeld reports whether the program may have a
+// pointer to v. Otherwise v is deleted, and the optimizer creates it again.
+func (r rates) apply(store *model.Store, v variable, isHeld bool) (shown any, err error) {
+	param, rate := r.own.lookUp(v.name)
+	switch {
+	case param == "":
+		return "the optimizer's", store.DeleteVariable(v.name)
+	case isHeld:
+		return rate, v.SetValue(tensors.MustFromAnyValue(shapes.CastAsDType(rate, v.DType())))
+	}
+	return rate, store.DeleteVariable(v.name)
 }
 
 func scalarOf(v *model.Variable) (any, error) {

@@ -84,3 +84,53 @@ func TestRateOfSecondLaunch(t *testing.T) {
 		})
 	}
 }
+
+// Before each run but the first, the program halves the hyperparameter and creates a trainer, which reads it. It is
+// stopped in its second run.
+func TestRateOfLaterStages(t *testing.T) {
+	skipOnXLA(t)
+	const firstRate, stepsPerStage = 0.5, 2
+	for name, test := range map[string]struct {
+		rate       float64 // of the second launch
+		isRelative bool    // the program reads the hyperparameter, and halves it after each run
+	}{
+		"same command": {firstRate, true},
+		"new rate":     {firstRate / 8, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			run := func(rate float64) (used []float64, err error) {
+				_, err = launch(t, func(b *gomlx.Backend) error {
+					store := newStore(b)
+					store.SetParam(optimizer.ParamLearningRate, rate)
+					saved := must(checkpoint.Build(store).Dir(dir).ExcludeParams(optimizer.ParamLearningRate).Done())
+					stage := 0
+					must(0, b.Resume(saved, &stage))
+
+					for ; stage < 3; stage++ {
+						if !test.isRelative {
+							store.SetParam(optimizer.ParamLearningRate, rate/float64(int(1)<<stage))
+						}
+						p := newProgramIn(b, store, options{optimizer: func() optimizer.Interface { return optimizer.Adam().Done() }})
+						p.afterStep(func() {
+							used = append(used, floats(optimizer.LearningRateVar(store.RootScope(), dtypes.Float64, 0).MustValue())...)
+							if b.Job().Step() == stepsPerStage+1 {
+								b.Job().Stop()
+							}
+						})
+						if err := p.runSteps(stepsPerStage); err != nil {
+							return err
+						}
+						store.SetParam(optimizer.ParamLearningRate, model.GetRootParamOr(store, optimizer.ParamLearningRate, 0.0)/2)
+					}
+					return nil
+				})
+				return used, err
+			}
+
+			_, err := run(firstRate)
+			require.ErrorIs(t, err, ddp.ErrStopped)
+			assert.Equal(t, []float64{test.rate / 2, test.rate / 4, test.rate / 4}, must(run(test.rate)))
+		})
+	}
+}

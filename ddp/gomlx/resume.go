@@ -50,7 +50,7 @@ import (
 // The state includes the learning rate, so a restart keeps a rate that a hook has lowered. To let a later launch
 // change the rate, set the hyperparameter optimizer.ParamLearningRate before Resume, and pass its name to the handler's
 // ExcludeParams. If its value differs from that of the launch that wrote the checkpoint, training continues from the
-// same position at the new rate.
+// same position at the new rate. Otherwise the checkpoint sets the hyperparameter too.
 //
 // Each job needs its own directory. Resume returns [ddp.ErrSuperseded] if another job has written the checkpoint
 // since the launcher first started this one.
@@ -119,7 +119,7 @@ func (b *Backend) declare(saved *checkpoint.Handler, more []any) error {
 	b.state.values = pointers
 	b.saves.state = own
 	if saved != nil {
-		b.state.launchRates = launchRatesOf(own.store)
+		b.state.rates.own = launchRatesOf(own.store)
 	}
 	return nil
 }
@@ -220,8 +220,10 @@ func (s *state) backUp() (backup, error) {
 	return list, err
 }
 
-// revert loads a backup again, except for its position.
+// revert loads a backup again, except for its position and for the learning rates that this launch changes.
 func (s *state) revert(list backup) error {
+	list = slices.DeleteFunc(list, func(t ddp.Tensor) bool { return !isAuxiliary(t.Name) && s.rates.isNew(t.Name) })
+
 	current := map[string]variable{}
 	for _, v := range s.variables() {
 		current[v.name] = v

@@ -28,7 +28,7 @@ type state struct {
 	stores   []*model.Store // that of the checkpoints comes first
 	position position
 
-	launchRates launchRates // of the store of the checkpoints
+	rates rates // of the store of the checkpoints
 
 	replica *replica     // of the latest step or evaluation; see forgetTrainer
 	metrics *model.Store // holds the loaded training metrics until there is a replica
@@ -130,7 +130,7 @@ func (s *state) header(asOfEnd bool) (stateHeader, error) {
 	}
 
 	h := stateHeader{Version: stateVersion, Step: s.backend.job.Step(), Position: position, Values: values}
-	h.LaunchRates = s.launchRates
+	h.LaunchRates = s.rates.own
 	for _, store := range s.stores {
 		h.Stores = append(h.Stores, storeHeader{
 			Params:        hyperparametersOf(store),
@@ -273,6 +273,10 @@ func (s *state) loadStore(store *model.Store, h storeHeader, prefix string, list
 		}
 	}
 
+	// On its way from Resume, the program may have derived the rate of the interrupted stage from a new launch rate.
+	if isFirstStore := prefix == ""; isFirstStore && !s.loading {
+		maps.DeleteFunc(h.Params, func(path string, _ any) bool { return s.rates.isNew(path) })
+	}
 	store.SetParams(h.Params)
 	clear(record.cursors)
 	maps.Copy(record.cursors, h.Cursors)
