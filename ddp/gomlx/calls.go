@@ -16,6 +16,7 @@ import (
 type position struct {
 	Call       call // the latest one; zero if the program has moved past it
 	Undeclared bool // the program has trained a store that is not part of the state
+	Trailing   trailingRuns
 }
 
 // obstacle returns why no program can resume at p, or "".
@@ -136,9 +137,10 @@ type calls struct {
 	repeats bool // a program that resumed now would make a call again that has ended
 
 	iteration     *iteration       // nil unless one is in progress
+	runSite       site             // of the latest run without a parent
 	accumulatedAt map[*replica]int // the job's step at the latest batch of each trainer that accumulates in iterations
 
-	resumableAt int // the job's step at the latest Job.Next without an obstacle
+	resumableAt int // the job's step at the latest Job.Next without an obstacle; see also followRun
 	warned      bool
 
 	backup        backup  // from Resume until the first call, if the state has one
@@ -214,6 +216,7 @@ func (c *calls) begin(r *replica, own call) (continues bool, err error) {
 	}
 
 	c.count++
+	previous, afterSave := c.iteration, b.saves.betweenCalls
 	c.iteration = nil
 	changed := c.rehash()
 	previousCounters := c.counters
@@ -225,6 +228,9 @@ func (c *calls) begin(r *replica, own call) (continues bool, err error) {
 	if r != nil {
 		own.Store = slices.Index(s.stores, r.trainer.Store())
 		clear(c.accumulatedAt) // a rank that joins during the run could not know them
+	}
+	if own.Kind != nextCall {
+		c.runSite = currentSite()
 	}
 	if continues, err = c.tryToContinue(own, changed); err != nil {
 		return false, b.leave(err)
@@ -241,12 +247,16 @@ func (c *calls) begin(r *replica, own call) (continues bool, err error) {
 	isCounted := c.counters != previousCounters
 	own.Follows = !isCounted && c.count > 1 && s.position.Call.Kind != noCall
 	c.repeats = c.repeats && !isCounted
+	if own.Kind != nextCall {
+		own.Fields = s.values.fields()
+		c.followRun(own, previous, afterSave)
+	} else if err := c.endTrailingRuns(); err != nil {
+		return false, err
+	}
+
 	if c.repeats {
 		own.Obstacle = "no counter that the program has passed to Resume tells this call from the previous one; " +
 			"count its runs in a declared integer"
-	}
-	if own.Kind != nextCall {
-		own.Fields = s.values.fields()
 	}
 	own.Status = running
 
@@ -275,6 +285,8 @@ func (c *calls) tryToContinue(own call, valuesChanged bool) (bool, error) {
 	}
 
 	switch {
+	case c.missesTrailingRun(own):
+		return false, c.setAsideTentative()
 	case difference != "" && c.isCatchingUp():
 		return false, mismatchf("cannot resume %v: %s; let the values that the program passes to Resume lead to the call "+
 			"that was interrupted, and update them after the work that they record", *last, difference)
@@ -330,12 +342,15 @@ func (c *calls) arrive(r *replica) error {
 // isDue reports whether the job calls Job.Next at the current position.
 func (c *calls) isDue() bool {
 	b, s := c.backend, &c.backend.state
-	waited := b.job.Step() - c.resumableAt
-
-	if !s.declared || s.position.Undeclared || !b.job.Started() || waited >= maxDeferral {
+	if !s.declared || s.position.Undeclared || !b.job.Started() {
 		return true
 	}
-	return s.position.Call.Obstacle == ""
+	if s.position.Trailing.waitsForNext(b.job.Step()) {
+		return false
+	}
+
+	waited := b.job.Step() - c.resumableAt
+	return s.position.Call.Obstacle == "" || waited >= maxDeferral
 }
 
 // beforeNext warns if nobody could resume at the position that Job.Next may pass on.

@@ -180,6 +180,8 @@ func (s *saves) writeState(asOfEnd bool) error {
 		c.label = unresumableLabel
 	case !p.isExact():
 		c.label = inexactLabel
+	case p.isTentative():
+		c.label = tentativeLabel
 	}
 	return s.state.write(c, s.backend.job)
 }
@@ -303,12 +305,13 @@ func (s *saves) stop() (err error) {
 }
 
 // endRun writes the requested checkpoints at the end of a run. The state waits for the next step unless a program
-// can resume from here.
+// can resume from here. After a trailing run, that is unknown, because the rest of an iteration may follow.
 func (s *saves) endRun() error {
 	s.warnOfDirectSaves()
 
 	p := s.backend.state.position
-	return s.serve(p.isExact() && p.obstacle() == "" && !s.isAccumulating(), true)
+	canResume := p.isExact() && p.obstacle() == "" && !p.Trailing.Active
+	return s.serve(canResume && !s.isAccumulating(), true)
 }
 
 // close serves the requests that no step has followed. Ranks without one close the job meanwhile. The program may
@@ -321,7 +324,10 @@ func (s *saves) close() error {
 
 	defer func() { s.requests = nil }()
 	s.backend.calls.abandonIteration()
-	return s.serve(true, true)
+
+	// After a trailing run, the program may have counted the iteration, which a restart must then not repeat.
+	asOfEnd := !s.backend.state.position.Trailing.Active
+	return s.serve(true, asOfEnd)
 }
 
 // checkCall returns an error if the checkpoints could not resume the program exactly, given that it now trains r.

@@ -137,7 +137,7 @@ const resumedParam = ownPath + "resumed"
 type contents struct {
 	variables variables
 	header    []byte // nil unless the variables are those of the state
-	label     string // unresumableLabel, inexactLabel or none
+	label     string // see labelOf
 }
 
 // storeOf returns a temporary store with all that a checkpoint of h contains.
@@ -264,14 +264,16 @@ var (
 // isOwn reports whether the adapter has written the checkpoint with the given name.
 func isOwn(name string) bool { return checksumPattern.MatchString(name) }
 
-// These labels in a name mark a state at whose position there is an obstacle, or which is not exact.
+// These labels in a name mark a state at whose position there is an obstacle, which is not exact, or which is
+// within a trailing run.
 const (
 	unresumableLabel = "-unresumable"
 	inexactLabel     = "-inexact"
+	tentativeLabel   = "-tentative"
 )
 
 func labelOf(name string) string {
-	for _, label := range []string{unresumableLabel, inexactLabel} {
+	for _, label := range []string{unresumableLabel, inexactLabel, tentativeLabel} {
 		if strings.Contains(name, label) {
 			return label
 		}
@@ -363,7 +365,7 @@ func (h handler) write(c contents, job *ddp.Job) error {
 		return err
 	}
 
-	// A checkpoint from which no program can resume must not displace one from which it can.
+	// A checkpoint from which the program may be unable to resume must not displace one from which it can.
 	// One from which it can displaces all of those.
 	displaced := slices.DeleteFunc(slices.Clone(existing), func(name string) bool { return labelOf(name) != c.label })
 	displaced = displaced[:h.excess(len(displaced))]
@@ -466,6 +468,34 @@ func (h handler) remove(names []string) error {
 	for _, name := range names {
 		for _, suffix := range slices.Backward(suffixes) {
 			if err := os.RemoveAll(filepath.Join(h.Dir(), name+suffix)); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// asideDir returns the directory for checkpoints that the program has been unable to use. GoMLX does not look there.
+func (h handler) asideDir() string { return filepath.Join(h.Dir(), "unreachable") }
+
+// setAsideTentative moves the tentative checkpoints to asideDir.
+func (h handler) setAsideTentative(job *ddp.Job) error {
+	names, err := h.ListCheckpoints()
+	if err != nil {
+		return err
+	}
+	if err := job.Claim(h.Dir(), highestFence(names)); err != nil {
+		return err
+	}
+
+	// The oldest goes first. If this rank is killed meanwhile, the next launch finds the latest one and continues.
+	names = slices.DeleteFunc(names, func(name string) bool { return labelOf(name) != tentativeLabel })
+	if err := os.MkdirAll(h.asideDir(), 0o777); err != nil {
+		return err
+	}
+	for _, name := range names {
+		for _, suffix := range slices.Backward(suffixes) {
+			if err := os.Rename(filepath.Join(h.Dir(), name+suffix), filepath.Join(h.asideDir(), name+suffix)); err != nil {
 				return err
 			}
 		}

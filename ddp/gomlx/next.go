@@ -23,6 +23,7 @@ import "errors"
 //
 // Call [Backend.Save] at the end of an iteration, after updating the declared values. A run of a train.Loop that
 // starts before any declared counter has changed is a part of the iteration, so the job does not stop within that run.
+// A run that starts later may be a new stage. The job stops within it unless another Next follows soon.
 //
 // Next returns the errors of [ddp.Job.Next], and [ddp.ErrStopped] only after it has written a checkpoint. It returns
 // allreduce.ErrMismatch if the job was interrupted in a run, or if the program has changed a declared value on its
@@ -64,17 +65,20 @@ type iteration struct {
 	checksum uint32
 	counters uint64
 
-	hasTrained bool
+	site        site // of its Next
+	isResumable bool // its Next has no obstacle
+	hasTrained  bool
 }
 
 // startIteration follows a successful Next.
 func (c *calls) startIteration() {
-	c.iteration = &iteration{checksum: c.checksum, counters: c.counters}
+	c.iteration = &iteration{checksum: c.checksum, counters: c.counters, site: currentSite()}
 
-	// A checkpoint from here on is between two calls. But if no program can resume at this Next, neither can it from a
-	// Save just after it.
+	// The program has moved past this Next, so the position forgets it. An obstacle must stay, because a Save that
+	// follows at once writes the same state, from which no program can resume either.
 	if p := &c.backend.state.position; p.Call.Obstacle == "" {
 		p.Call = call{}
+		c.iteration.isResumable = true
 	}
 }
 
@@ -87,17 +91,18 @@ func (c *calls) isInUncountedIteration() bool {
 //
 // Until a counter changes, the declared values lead a program that resumes to the iteration's Next and not to the run,
 // so the job must not take its state in the run. A program without counters finds its way by the global step, which
-// the iteration has advanced.
+// the iteration has advanced. See trailing.go for the runs that are not included.
 func (c *calls) includesRun() bool {
 	hasCounters := c.backend.state.values.counters() != 0
 	return hasCounters && c.isInUncountedIteration()
 }
 
 var errWithoutNext = invalidf("TrainStep: the program has called Resume, but has not started an iteration; " +
-	"call Backend.Next at the top of the loop over TrainStep")
+	"call Backend.Next at the top of the loop over TrainStep; if the iteration also runs a train.Loop, " +
+	"count the iteration in a declared integer, and change no counter before that run")
 
 const savedWithinIteration = "the program has called Save within an iteration, whose first part a restart would " +
-	"repeat; call Save after the iteration's last step, or call Next more often and count those calls in a declared integer"
+	"repeat; call Save after the iteration's last step or run, or call Next more often and count those calls in a declared integer"
 
 // continueIteration precedes each TrainStep of a program that has called Resume, and each run within an iteration.
 func (c *calls) continueIteration() error {
@@ -106,8 +111,9 @@ func (c *calls) continueIteration() error {
 		return b.leave(errWithoutNext)
 	}
 
-	// A Save just after Next has written the state of that Next.
-	if b.saves.betweenCalls && (it.hasTrained || b.saves.checksum != it.checksum) {
+	// A Save is harmless only just after Next, where it has written the state of that Next.
+	isAsAtNext := !it.hasTrained && b.saves.checksum == it.checksum
+	if b.saves.betweenCalls && !isAsAtNext {
 		return c.retractCheckpoint()
 	}
 	b.saves.betweenCalls = false

@@ -90,7 +90,7 @@ func TestRunWithinAnIteration(t *testing.T) {
 	assert.Equal(t, maxDeferral+2, stoppedAt)
 }
 
-// The run is a stage of its own, so the job stops within it.
+// The run is a stage of its own, so the job stops within it once it has given up waiting for a Next.
 func TestRunAfterIterations(t *testing.T) {
 	skipOnXLA(t)
 	for _, declaresTally := range []bool{true, false} {
@@ -100,9 +100,9 @@ func TestRunAfterIterations(t *testing.T) {
 			}
 
 			p.LoopStep = int(p.Trainer.GlobalStep()) // as in a new loop
-			return p.runTo(stepsInAll)
+			return p.runTo(maxDeferral + stepsInAll)
 		}, declaresTally)
-		assert.Equal(t, stopAt, stoppedAt)
+		assert.Equal(t, 1+maxDeferral, stoppedAt)
 	}
 }
 

@@ -41,6 +41,7 @@ var programs = map[string]program{
 	"guide/trainstep": trainWithoutLoop,
 	"generator":       drawBatches,
 	"mixed":           mixStepsAndRuns,
+	"trailing":        countBeforeRuns,
 	"hooks":           trainWithHooks,
 	"mining":          mineHardSamples,
 	"augmentation":    alternateDatasets,
