@@ -234,7 +234,11 @@ func (r *rank) hang(ctx context.Context) error {
 		}
 		work.Done() // the rank counts as waiting from now on
 		r.reach(waiting)
+
 		err = work.Wait(ctx)
+		if errors.Is(err, allreduce.ErrPeerLeft) { // the source has learned of the timeout first, and left
+			err = r.runBarrier(ctx)
+		}
 	}
 
 	if err := r.check("the call that needs the victim", err, want); err != nil {
