@@ -86,15 +86,23 @@ func (n *notifier) changing(minSize int) (end func()) {
 // Close, while rank 0 is still saving the results. That aborts the group on rank 0, but rank 0 makes no further
 // call. If the saving fails, rank 2 is not to blame.
 func (g *Group) noteResult(err error) error {
+	// This function must be small enough to be inlined, because a call would be a measurable part of a short message.
+	if err != nil || g.cfg.notifier.hasNeeds.Load() {
+		g.reportResult(err)
+	}
+	return err
+}
+
+// reportResult is the slow path of noteResult.
+func (g *Group) reportResult(err error) {
 	n := g.cfg.notifier
 	switch {
 	case !n.reportsWaits:
 	case err != nil:
 		n.callFailed(err, g.health.Err() != nil)
-	case n.hasNeeds.Load() && g.health.Err() == nil: // Wait may succeed for an operation that has preceded an abort
+	case g.health.Err() == nil: // Wait may succeed for an operation that has preceded an abort
 		n.recovered()
 	}
-	return err
 }
 
 // recovered reports that the program goes on without the ranks that it has needed.
