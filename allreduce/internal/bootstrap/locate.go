@@ -5,9 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"math/bits"
+	"os"
 	"slices"
+	"syscall"
 
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
+	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 )
 
 // linkTestJob distinguishes the job ID of a link test from those of the collectives and the messages.
@@ -19,6 +23,10 @@ const linkTestJob = 0x6c696e6b // "link"
 // need not be evicted. It uses a second instance, so that the unfinished connections end with the test.
 // It also tests the networks that the job has been avoiding, which may have been repaired.
 func (cs *Connections) locate(ctx context.Context) error {
+	if err := cs.awaitDescriptor(ctx); err != nil {
+		return err
+	}
+
 	name := cs.lastResort()
 	o, err := cs.openInstance(ctx, name, cs.identity.Job^linkTestJob)
 	if err != nil {
@@ -47,6 +55,32 @@ func (cs *Connections) locate(ctx context.Context) error {
 		err = fmt.Errorf("%w; rank %d: %s", err, cs.Health.LaunchRank(cs.rank()), test.firstErr.Error())
 	}
 	return err
+}
+
+// awaitDescriptor returns an error if this process has no file descriptor to spare for as long as the peer timeout.
+//
+// Such a rank could accept no connection, so the link test would drop it and blame the network. The listener does report
+// the shortage, but only after the peer timeout, and the test is over by then.
+func (cs *Connections) awaitDescriptor(ctx context.Context) error {
+	const attempts = 100
+	limit := cs.cfg.PeerTimeout
+
+	for attempt := 0; ; attempt++ {
+		f, err := os.Open(os.DevNull)
+		if err == nil {
+			return f.Close()
+		}
+		if isShortage := errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE); !isShortage {
+			return nil // a sandbox may lack the file
+		}
+
+		if attempt == attempts {
+			return fmt.Errorf("%w for %v (check ulimit -n): %w", extension.ErrCannotAccept, limit, err)
+		}
+		if !sleep.For(ctx, limit/attempts) {
+			return context.Cause(ctx)
+		}
+	}
 }
 
 // reasonToDrop returns the fault of a link to a rank that d drops. If possible, this rank is one of its ends.

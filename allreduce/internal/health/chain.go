@@ -416,7 +416,8 @@ func (s survey) describeChain(end *link) string {
 	var waits []string
 	first := end
 	for ; first.previous != nil; first = first.previous {
-		waits = append(waits, fmt.Sprintf("rank %d waits in %v for rank %d", first.previous.member.LaunchRank, first.call, first.member.LaunchRank))
+		waiter := first.previous.member
+		waits = append(waits, fmt.Sprintf("rank %d waits in %v for rank %d", waiter.LaunchRank, first.call, first.member.LaunchRank))
 	}
 	slices.Reverse(waits)
 
