@@ -3,6 +3,7 @@ package allreduce
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -212,6 +213,11 @@ func (g *Group) change(ctx context.Context, op string, vote membership.Vote) (*G
 		conns, err = g.conns.Change(limited, vote)
 		return err
 	})
+	if _, wasConnecting := errors.AsType[*membership.AttemptError](err); wasConnecting {
+		// If the join timeout has expired, the failure of a connection need not say so. The caller must still
+		// recognize a timeout, after which it can call again.
+		err = ctxerr.Attach(limited, err)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("%s group of %d ranks: %w", op, g.size, ctxerr.Wrap(ctx, err))
 	}

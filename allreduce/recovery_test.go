@@ -488,6 +488,41 @@ func TestBrokenLink(t *testing.T) {
 	}
 }
 
+// A lateDriver does not open the transport of a link test in time while stalls is set. That is the second transport
+// that each rank of a new group opens.
+type lateDriver struct {
+	transport.Driver
+	stalls *atomic.Bool
+	opened *[3]atomic.Int32 // by rank, since stalls was set
+}
+
+func (d lateDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
+	if d.stalls.Load() && d.opened[id.Rank].Add(1) == 2 {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
+	return d.Driver.Open(ctx, id)
+}
+
+// The join timeout expires when the ranks have already voted, and are connecting.
+func TestShrinkCanBeRepeatedAfterTimeoutWhileConnecting(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		var stalls atomic.Bool
+		cfg.Drivers = []transport.Driver{lateDriver{Driver: cfg.Drivers[0], stalls: &stalls, opened: new([3]atomic.Int32)}}
+		c := newCluster(t, 3, cfg)
+		require.ErrorIs(t, withinStallLimit(t, c.groups[0], runBarrier), allreduce.ErrTimeout)
+		excludeLast := func(rank int) error { return c.shrinkExcluding(rank, 2) }
+
+		stalls.Store(true)
+		for _, err := range c.on(excludeLast, 0, 1) {
+			assert.ErrorIs(t, err, allreduce.ErrTimeout)
+		}
+
+		stalls.Store(false)
+		c.requireOn(excludeLast, 0, 1)
+	})
+}
+
 // A receive that reaches its deadline aborts nothing, but a broken link may be the reason why its message has not come.
 func TestShrinkTestsLinksAfterDeadlineOfReceive(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
