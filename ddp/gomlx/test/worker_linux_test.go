@@ -222,7 +222,7 @@ func (s *saboteur) strike() {
 	if gate := s.Fault.Gate; gate != "" {
 		_ = os.WriteFile(gate, nil, 0o666) // the test notices if it is missing
 		for exists(gate) {
-			time.Sleep(10 * time.Millisecond)
+			time.Sleep(10 * time.Millisecond) //nolint:forbidigo // it polls for an event: another process removes the file
 		}
 	}
 
