@@ -7,6 +7,7 @@ import (
 	"runtime/debug"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
+	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/record"
@@ -292,7 +293,7 @@ func (g *Group) fail(ctx context.Context, err error) error {
 
 	g.conns.Disconnect()
 	g.conns.Runner.Drain()
-	return ctxerr.Attach(ctx, first)
+	return errs.AttachContext(ctx, first)
 }
 
 // attributeFault attributes a memory fault to the rank that owns the buffer, which may not be the

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
@@ -458,7 +459,8 @@ func TestExclusionEndsWaitsForExcludedRank(t *testing.T) {
 				}, 0, 1)
 
 				assert.Equal(t, 2, c.groups[0].Size())
-				assert.Less(t, time.Since(start), 3*time.Second)
+				assert.GreaterOrEqual(t, time.Since(start), time.Second)
+				assert.Less(t, time.Since(start), 2*time.Second)
 			})
 		})
 	}
@@ -494,6 +496,49 @@ func TestAbortAfterTimeoutIsNoTimeout(t *testing.T) {
 			assert.NotErrorIs(t, err, allreduce.ErrTimeout)
 		}
 	})
+}
+
+// Two goroutines of rank 0 share a context, as with errgroup.WithContext. The first times out because rank 2 hangs, and
+// its error becomes the cause with which the call of the second is canceled. That call aborts its group, but neither
+// rank 0 nor rank 1 may conclude that rank 0 is the straggler.
+func TestTimeoutAsCauseOfCancellation(t *testing.T) {
+	calls := map[string]rankFunc{
+		"barrier": runBarrier,
+		"send":    sendLongTo(1),
+		"recv":    receiveFrom(1),
+		"agree":   agreeOnNothing,
+		"split": func(ctx context.Context, g *allreduce.Group) error {
+			_, err := g.Split(ctx, 0, 0)
+			return err
+		},
+	}
+
+	for name, call := range sorted(calls) {
+		for _, ranks := range [][]int{{0, 1}, {2, 1, 0}} {
+			t.Run(fmt.Sprint(name, ranks), func(t *testing.T) {
+				inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+					c := newCluster(t, 3, cfg)
+					sub := c.subgroup("sub", ranks...)
+
+					shared, cancel := context.WithCancelCause(t.Context())
+					canceled := inBackground(t, sub[0], func(_ context.Context, g *allreduce.Group) error { return call(shared, g) })
+					cancel(withinStallLimit(t, c.groups[0], receiveFrom(2)))
+
+					own := <-canceled
+					assert.ErrorIs(t, own, context.Canceled)
+					assert.ErrorIs(t, own, context.Cause(shared))
+
+					<-time.After(time.Second) // for an abort to reach rank 1
+					for rank, err := range []error{own, sub[1].Err()} {
+						e, ok := errors.AsType[*allreduce.RankError](err)
+						if ok && errors.Is(err, allreduce.ErrTimeout) {
+							assert.Equal(t, 2, e.LaunchRank, "rank %d: %v", rank, err)
+						}
+					}
+				})
+			})
+		}
+	}
 }
 
 // A queryCounter counts the status queries that its rank posts.
@@ -557,6 +602,37 @@ func TestVeryShortDeadlineOfReceiveNamesNobody(t *testing.T) {
 			err := receiveFrom(1)(ctx, c.groups[0])
 			requireBlame(t, want, allreduce.ErrTimeout, err)
 			assert.ErrorIs(t, err, allreduce.ErrWithdrawn)
+		})
+	}
+}
+
+// In a group of 100 ranks, receives with a short deadline start an inquiry only once in 10 s.
+func TestIntervalOfInquiriesInLargeGroup(t *testing.T) {
+	testenv.Long(t)
+	namedByTimeout := func(ctx context.Context, g *allreduce.Group, source int) int {
+		ctx, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
+		defer cancel()
+
+		e := new(allreduce.RankError)
+		assert.ErrorAs(t, receiveFrom(source)(ctx, g), &e)
+		return e.Rank
+	}
+
+	for interval, want := range map[time.Duration]int{10*time.Second - time.Millisecond: -1, 10 * time.Second: 2} {
+		inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+			requireNoErrors(t, runRanks(t, sameConfigs(100, cfg), func(ctx context.Context, g *allreduce.Group) error {
+				if g.Rank() != 0 {
+					<-time.After(2 * interval) // in no call, so that a timeout can name this rank
+					return nil
+				}
+
+				secondStart := time.After(interval)
+				assert.Equal(t, 1, namedByTimeout(ctx, g, 1))
+
+				<-secondStart
+				assert.Equal(t, want, namedByTimeout(ctx, g, 2))
+				return nil
+			}))
 		})
 	}
 }

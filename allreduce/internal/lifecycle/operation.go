@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
-	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
+	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 )
 
 // An Operation is the state of one run of a request. It must not be copied.
@@ -73,7 +73,7 @@ func (o *Operation) Finish(err error) {
 	// The error of an aborted group is shared by all ranks, and need not be this operation's own.
 	o.err = nil
 	if err != nil {
-		o.err = ctxerr.Attach(o.ctx, err)
+		o.err = errs.AttachContext(o.ctx, err)
 	}
 	o.ctx = nil
 	o.resources = Resources{}
