@@ -165,7 +165,11 @@ func (b *blamer) blameStraggler(late straggler, stage string, cause error) *errs
 		rank = b.rankOf(late.member)
 	}
 
-	e := b.rankError(rank, stage, fmt.Errorf("%w: %s", cause, late.reason))
+	if late.reason != "" {
+		cause = fmt.Errorf("%w: %s", cause, late.reason)
+	}
+
+	e := b.rankError(rank, stage, cause)
 	if isOutsider := late.member != nil && rank < 0; isOutsider {
 		e.LaunchRank = late.member.LaunchRank
 		e.Host = late.member.Label()
@@ -183,10 +187,7 @@ func (b *blamer) messageError(late straggler, wait Wait, cause error) *errs.Rank
 
 // Unanswered is like Monitor.Overdue, but does not look for the straggler, and names no rank.
 func (b *blamer) Unanswered(wait Wait, cause error) *errs.RankError {
-	e := b.rankError(-1, b.waitingStage(wait.Peer), cause)
-	e.Op = wait.Name
-	e.Seq = wait.Seq
-	return e
+	return b.messageError(straggler{}, wait, cause)
 }
 
 // PeerLeft returns the error for an operation that needs rank, which has closed the group.

@@ -47,7 +47,7 @@ type answers struct {
 // A straggler is the process that is delaying a call.
 type straggler struct {
 	member *membership.Member // nil if there is none
-	reason string             // an explanation, even if member is nil
+	reason string             // an explanation, even if member is nil; "" only if there has been no search
 }
 
 // A link is one step in a chain of waits: call, which belongs to the process of the previous link, needs member.

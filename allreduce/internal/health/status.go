@@ -70,18 +70,28 @@ func (c *call) String() string {
 	return fmt.Sprintf("%s #%d%s", c.Op, c.Seq, c.InGroup)
 }
 
-// A role says whether a call keeps its process from working.
+// A role says whether a call explains why its process makes no progress.
 //
-// A receive need not do so. It may belong to a listener: a goroutine that waits for a rare message, such as a request to
-// stop, while another goroutine does the work. Go does not tell which goroutine matters, so the evidence is what else
-// the process has done since the receive began.
+// A receive need not explain that. It may belong to a listener: a goroutine that waits for a rare message, such as a
+// request to stop, while another goroutine does the work. If the working goroutine hangs, the process is the straggler
+// even though it is in a call. Go does not reveal which goroutine does the work, so the evidence is the number of
+// collectives that the process has begun while the receive was waiting. The more there were, the less the work can
+// have depended on the receive.
+//
+// The roles are ordered by how likely the call is to be a listener.
 type role int
 
 const (
-	blocks        role = iota // any call but a receive, and a single receive with a deadline
-	mayListen                 // a receive during which the process has begun no collective
-	likelyListens             // a receive during which it has begun a few
-	listens                   // one during which it has begun listenerCollectives; or a receive or collective with Idle
+	// blocks is the role of sends, collectives and control calls. A receive also has it if it has a deadline, does not
+	// repeat an earlier receive, and the process has begun no collective since.
+	blocks role = iota
+	// mayListen is the role of any other receive during which the process has begun no collective.
+	mayListen
+	// likelyListens is the role of a receive during which the process has begun fewer than listenerCollectives.
+	likelyListens
+	// listens is the role of a receive during which the process has begun at least listenerCollectives. It is also the
+	// role of a receive or collective whose context is from Idle.
+	listens
 )
 
 const (

@@ -29,10 +29,13 @@ type Wait struct {
 	Latest   bool // the program has made no other call with messages in the group since it began to wait
 	Idle     bool // it has a context from record.WithIdle
 
-	// Collectives is the result of Monitor.Collectives at the time Began. If the program polls for the message, the
-	// wait began with the first poll, and Ended is the end of the latest one. Ended is 0 while a caller waits.
-	Collectives  uint64
+	// Began is when the program began to wait, and Ended is when it gave up. Ended is 0 while a caller is still waiting.
+	// If the program polls for the message, all its polls form one wait, from the start of the first to the end of the latest.
 	Began, Ended observe.Time
+
+	// Collectives is the number of collectives that the process had begun at the time Began. Comparing it with the
+	// current number shows whether the process has gone on working during the wait; see role.
+	Collectives uint64
 }
 
 // A MessageEngine is what the monitor needs of the point-to-point engine while the group is in use.

@@ -651,8 +651,11 @@ func (t *tally) excluded() []bool {
 	return excluded
 }
 
-// suspectLink returns the ranks in next of the two members whose connection aborted this generation, or else of
-// a link that a voter suspects. It returns nil if next has both ends of no such link, and no voter asks for a test.
+// suspectLink returns the two ends of a link that the generation next must test before it is used, as ranks of next.
+// It returns nil if no test is needed.
+//
+// A link is suspect if its failure has aborted this generation, or if a member has named it in its vote. It no longer
+// matters if one of its ends is not in next. A member may also ask for a test without suspecting a particular link.
 func (t *tally) suspectLink(next *Record) []int {
 	var suspects [][]int
 	if abort := &t.abort.value; abort.Kind == LinkFailure || abort.Kind == Stalled {
