@@ -121,7 +121,7 @@ func (s *saves) holdsState(h handler) bool {
 
 func (s *saves) isAccumulating() bool {
 	r := s.backend.state.replica
-	return (r != nil && r.accumulating) || s.backend.calls.anyAccumulates()
+	return (r != nil && r.accumulating) || len(s.backend.calls.accumulatedAt) > 0
 }
 
 // save writes a checkpoint on the leader. All ranks call it.

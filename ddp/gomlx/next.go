@@ -4,7 +4,10 @@ package gomlx
 // If it resumes, it runs from its start and enters its loop at the top. The job therefore takes its state only in
 // Next, and the steps that follow are not calls of their own (see calls.go).
 
-import "errors"
+import (
+	"errors"
+	"maps"
+)
 
 // Next starts an iteration of a loop over [Backend.TrainStep]. All ranks call it, and not from a hook:
 //
@@ -37,6 +40,7 @@ func (b *Backend) Next() error {
 	}
 
 	c := &b.calls
+	c.forgetIdleTrainers()
 	continues, err := c.begin(nil, call{Kind: nextCall})
 	if err == nil && continues {
 		err = c.arrive(nil)
@@ -65,6 +69,7 @@ type iteration struct {
 	checksum uint32
 	counters uint64
 
+	start       int  // the job's step at its Next
 	site        site // of its Next
 	isResumable bool // its Next has no obstacle
 	hasTrained  bool
@@ -72,7 +77,7 @@ type iteration struct {
 
 // startIteration follows a successful Next.
 func (c *calls) startIteration() {
-	c.iteration = &iteration{checksum: c.checksum, counters: c.counters, site: currentSite()}
+	c.iteration = &iteration{checksum: c.checksum, counters: c.counters, start: c.backend.job.Step(), site: currentSite()}
 
 	// The program has moved past this Next, so the position forgets it. An obstacle must stay, because a Save that
 	// follows at once writes the same state, from which no program can resume either.
@@ -152,13 +157,14 @@ func (c *calls) noteBatch(r *replica) {
 	}
 }
 
-// anyAccumulates reports whether a trainer of the iterations holds gradients that it has yet to apply. A trainer that
-// has had no batch for maxDeferral steps does not count, because the program has probably moved on to another stage.
-func (c *calls) anyAccumulates() bool {
-	for r, step := range c.accumulatedAt {
-		if c.backend.job.Step()-step >= maxDeferral {
-			delete(c.accumulatedAt, r)
-		}
+// forgetIdleTrainers precedes each Next. A program may end a stage while its trainer holds gradients, and never use
+// that trainer again. If the job waited for the trainer's update, it could no longer stop or write checkpoints.
+//
+// The job therefore gives up on a trainer that has had no batch for maxDeferral steps, and then none for a whole
+// iteration. The steps alone would not do, because other trainers may take any number of them within one iteration.
+func (c *calls) forgetIdleTrainers() {
+	if c.iteration == nil {
+		return
 	}
-	return len(c.accumulatedAt) > 0
+	maps.DeleteFunc(c.accumulatedAt, func(_ *replica, step int) bool { return c.iteration.start-step >= maxDeferral })
 }

@@ -106,22 +106,38 @@ func TestRunAfterIterations(t *testing.T) {
 	}
 }
 
-// The trainers take turns. The second one updates its weights in every turn, and the first in every third.
+// The first trainer updates its weights after every third batch. The second one updates them after each batch.
 func TestNextWaitsForAllUpdates(t *testing.T) {
 	skipOnXLA(t)
-	mustLaunch(t, func(b *gomlx.Backend) error {
-		var declared tally
-		first := must(resumeProgram(b, options{accumulate: 3}, &declared))
-		second := newProgramIn(b, first.Trainer.Store(), options{})
+	for name, test := range map[string]struct {
+		firstUntil  int // the first trainer has one batch in each iteration before this one
+		secondSteps int // in each iteration
+		stoppedAt   int // in iterations
+	}{
+		"trainers take turns":    {forever, 1, 3},
+		"long iterations":        {forever, maxDeferral, 3},
+		"first trainer is ended": {1, maxDeferral, 2},
+	} {
+		mustLaunch(t, func(b *gomlx.Backend) error {
+			var declared tally
+			first := must(resumeProgram(b, options{accumulate: 3}, &declared))
+			second := newProgramIn(b, first.Trainer.Store(), options{})
 
-		err := first.iterate(&declared, forever, func() error {
-			b.Job().Stop()
-			return errors.Join(first.nextBatch(), second.nextBatch())
+			err := first.iterate(&declared, forever, func() (err error) {
+				b.Job().Stop()
+				if declared.Runs < test.firstUntil {
+					err = first.nextBatch()
+				}
+				for range test.secondSteps {
+					err = errors.Join(err, second.nextBatch())
+				}
+				return err
+			})
+			assert.ErrorIs(t, err, ddp.ErrStopped, name)
+			assert.Equal(t, test.stoppedAt, declared.Runs, name)
+			return nil
 		})
-		assert.ErrorIs(t, err, ddp.ErrStopped)
-		assert.Equal(t, 3, declared.Runs)
-		return nil
-	})
+	}
 }
 
 func TestIterationWithoutSteps(t *testing.T) {
