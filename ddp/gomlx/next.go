@@ -140,10 +140,20 @@ func (c *calls) retractCheckpoint() error {
 	return b.leave(errors.Join(invalidf("%s", savedWithinIteration), saveErr))
 }
 
-// abandonIteration precedes the checkpoints that Close writes. Unless a counter shows that the latest iteration is
-// complete, the program may have given up between its steps, and a restart must use an earlier checkpoint.
+// abandonIteration precedes the checkpoint that Close writes. It marks the position as inexact in two cases, so that a
+// restart uses an earlier checkpoint:
+//
+//   - The latest iteration has trained, and no counter has changed since its Next. The program may have given up
+//     between two steps, and a restart would repeat the first of them.
+//   - A trainer holds gradients that it has not applied. The state lacks the number of batches that they come from, so
+//     a restart would update the weights after the wrong batch.
 func (c *calls) abandonIteration() {
-	if c.isInUncountedIteration() && c.iteration.hasTrained {
+	if c.iteration == nil {
+		return
+	}
+
+	mayBeIncomplete := c.iteration.hasTrained && c.isInUncountedIteration()
+	if mayBeIncomplete || c.backend.saves.isAccumulating() {
 		c.backend.state.position.Call = call{Kind: nextCall, Status: aborted}
 	}
 }

@@ -226,3 +226,26 @@ func TestCloseWithinAnIteration(t *testing.T) {
 		return nil
 	})
 }
+
+// The first launch ends after one of the three batches of an update, so Close serves its last Save.
+func TestCloseWhileGradientsAccumulate(t *testing.T) {
+	skipOnXLA(t)
+	o := options{optimizer: momentum, accumulate: 3}
+	want := reference(o, 4, 9)
+
+	o.checkpoint = t.TempDir()
+	var p *program
+	for _, iterations := range []int{4, 9} {
+		mustLaunch(t, func(b *gomlx.Backend) error {
+			var declared tally
+			p = must(resumeProgram(b, o, &declared))
+			for declared.Runs < iterations {
+				must(0, p.iteration(span(4*declared.Runs, 4)))
+				declared.Runs++
+				must(0, p.save())
+			}
+			return nil
+		})
+	}
+	assertVariables(t, want.variables(), p.variables(), recoveryTolerance)
+}

@@ -192,7 +192,8 @@ func (b *Backend) chooseCheckpoint() (string, error) {
 		return "", err
 	}
 
-	const inexact = "it follows a run that a hook has ended, or one of several runs, and no declared counter records that"
+	const inexact = "it was written while gradients were accumulating, or no declared counter records the work before it " +
+		"(an iteration, a run that a hook has ended, or one of several runs)"
 	latest := names[len(names)-1]
 	names = slices.DeleteFunc(names, func(name string) bool { return labelOf(name) == inexactLabel })
 	if len(names) == 0 {
