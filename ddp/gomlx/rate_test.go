@@ -134,3 +134,27 @@ func TestRateOfLaterStages(t *testing.T) {
 		})
 	}
 }
+
+// The program has a variable of its own with the name of the learning rate, outside the scope of the optimizer.
+func TestNewRateKeepsOtherVariables(t *testing.T) {
+	skipOnXLA(t)
+	const path, value = "/schedule/learning_rate", 7.0
+	dir := t.TempDir()
+	run := func(rate float64, o options) (store *model.Store, err error) {
+		_, err = launch(t, func(b *gomlx.Backend) error {
+			store = newStore(b)
+			store.SetParam(optimizer.ParamLearningRate, rate)
+			store.RootScope().In("schedule").VariableWithValue(optimizer.ParamLearningRate, value).SetTrainable(false)
+			must(0, b.Resume(must(checkpoint.Build(store).Dir(dir).ExcludeParams(optimizer.ParamLearningRate).Done())))
+			return allSteps(newProgramIn(b, store, o))
+		})
+		return store, err
+	}
+
+	_, err := run(0.5, options{afterBatch: stopping})
+	require.ErrorIs(t, err, ddp.ErrStopped)
+
+	v := must(run(0.25, options{})).GetVariable(path)
+	require.NotNil(t, v)
+	assert.Equal(t, []float64{value}, floats(v.MustValue()))
+}

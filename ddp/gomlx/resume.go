@@ -223,7 +223,8 @@ func (s *state) backUp() (backup, error) {
 
 // revert loads a backup again, except for its position and for the learning rates that this launch changes.
 func (s *state) revert(list backup) error {
-	list = slices.DeleteFunc(list, func(t ddp.Tensor) bool { return !isAuxiliary(t.Name) && s.rates.isNew(t.Name) })
+	isNewRate := func(t ddp.Tensor) bool { return isRate(t.Name) && !isAuxiliary(t.Name) && s.rates.isNew(t.Name) }
+	list = slices.DeleteFunc(list, isNewRate)
 
 	current := map[string]variable{}
 	for _, v := range s.variables() {
