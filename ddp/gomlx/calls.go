@@ -120,8 +120,8 @@ func (c call) difference(own call) string {
 // covers the short runs of a program that alternates between loops, and limits the delay of a stop.
 const maxDeferral = 16
 
-// calls follows the calls of the program. The steps and runs of a hook are not among them, since they belong to the
-// step of that hook. Neither are those that belong to an iteration.
+// calls follows the calls of the program. A TrainStep or a run that a hook starts is not a call, because it belongs to
+// the step after which the hook runs. A TrainStep or a run that belongs to an iteration is not a call either.
 type calls struct {
 	backend *Backend
 	count   int
@@ -227,7 +227,7 @@ func (c *calls) begin(r *replica, own call) (continues bool, err error) {
 
 	if r != nil {
 		own.Store = slices.Index(s.stores, r.trainer.Store())
-		clear(c.accumulatedAt) // a rank that joins during the run could not know them
+		clear(c.accumulatedAt) // a rank that joins during the run starts with an empty map, and all ranks must agree
 	}
 	if own.Kind != nextCall {
 		c.runSite = currentSite()

@@ -304,8 +304,9 @@ func (s *saves) stop() (err error) {
 	return cmp.Or(err, s.backend.err)
 }
 
-// endRun writes the requested checkpoints at the end of a run. The state waits for the next step unless a program
-// can resume from here. After a trailing run, that is unknown, because the rest of an iteration may follow.
+// endRun writes the requested checkpoints at the end of a run. The checkpoint with the state is written only if a
+// program can resume from here, and otherwise waits for the next step. It always waits after a trailing run, because the
+// run may be in the middle of an iteration; see trailing.go.
 func (s *saves) endRun() error {
 	s.warnOfDirectSaves()
 
@@ -325,7 +326,8 @@ func (s *saves) close() error {
 	defer func() { s.requests = nil }()
 	s.backend.calls.abandonIteration()
 
-	// After a trailing run, the program may have counted the iteration, which a restart must then not repeat.
+	// A trailing run may have been in the body of a loop, and the program may have counted that iteration after the run.
+	// With the values from the end of the run, a restart would repeat the iteration, so Close writes the current ones.
 	asOfEnd := !s.backend.state.position.Trailing.Active
 	return s.serve(true, asOfEnd)
 }

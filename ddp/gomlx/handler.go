@@ -264,8 +264,8 @@ var (
 // isOwn reports whether the adapter has written the checkpoint with the given name.
 func isOwn(name string) bool { return checksumPattern.MatchString(name) }
 
-// These labels in a name mark a state at whose position there is an obstacle, which is not exact, or which is
-// within a trailing run.
+// A label in the name of a checkpoint means that a program may be unable to resume from it. See position.obstacle,
+// position.isExact and position.isTentative, in the order of the labels.
 const (
 	unresumableLabel = "-unresumable"
 	inexactLabel     = "-inexact"
@@ -365,8 +365,8 @@ func (h handler) write(c contents, job *ddp.Job) error {
 		return err
 	}
 
-	// A checkpoint from which the program may be unable to resume must not displace one from which it can.
-	// One from which it can displaces all of those.
+	// Keep applies to each label separately, so that a checkpoint with a label never deletes one from which the program
+	// can certainly resume. A new checkpoint without a label also deletes all checkpoints that have one.
 	displaced := slices.DeleteFunc(slices.Clone(existing), func(name string) bool { return labelOf(name) != c.label })
 	displaced = displaced[:h.excess(len(displaced))]
 	if c.label == "" && h.keep > 0 {
@@ -488,7 +488,8 @@ func (h handler) setAsideTentative(job *ddp.Job) error {
 		return err
 	}
 
-	// The oldest goes first. If this rank is killed meanwhile, the next launch finds the latest one and continues.
+	// The checkpoints are moved from the oldest to the latest. If this rank is killed meanwhile, the next launch still
+	// loads the latest tentative checkpoint, and moves the rest.
 	names = slices.DeleteFunc(names, func(name string) bool { return labelOf(name) != tentativeLabel })
 	if err := os.MkdirAll(h.asideDir(), 0o777); err != nil {
 		return err

@@ -1,8 +1,12 @@
 package gomlx
 
 // A program without a train.Loop calls Next at the start of each iteration, and then TrainStep any number of times.
-// If it resumes, it runs from its start and enters its loop at the top. The job therefore takes its state only in
-// Next, and the steps that follow are not calls of their own (see calls.go).
+// When such a program resumes, it runs from its start and enters its loop at the top. It cannot continue between two
+// steps of an iteration. The job therefore stops and admits ranks only in Next, and calls.go follows only the calls of
+// Next, and not the steps between them.
+//
+// A counter is a declared integer, boolean or string. The program has counted an iteration once any counter differs
+// from its value at the iteration's Next.
 
 import (
 	"errors"
@@ -62,8 +66,8 @@ func (b *Backend) Next() error {
 	return nil
 }
 
-// An iteration is what follows a call of Next. It lasts until the next one, or until a run starts that is a call of
-// its own.
+// An iteration is what the program does after a call of Next. It lasts until the following Next, or until the program
+// starts a run that includesRun does not include.
 type iteration struct {
 	// These describe the declared values at the start; see values.checksum and values.counters.
 	checksum uint32
@@ -71,16 +75,16 @@ type iteration struct {
 
 	start       int  // the job's step at its Next
 	site        site // of its Next
-	isResumable bool // its Next has no obstacle
+	isResumable bool // a program can resume at its Next; see call.Obstacle
 	hasTrained  bool
 }
 
-// startIteration follows a successful Next.
+// startIteration records the iteration that a successful Next has started.
 func (c *calls) startIteration() {
 	c.iteration = &iteration{checksum: c.checksum, counters: c.counters, start: c.backend.job.Step(), site: currentSite()}
 
-	// The program has moved past this Next, so the position forgets it. An obstacle must stay, because a Save that
-	// follows at once writes the same state, from which no program can resume either.
+	// The program is about to leave this Next, so the position no longer names it. The exception is a Next at which no
+	// program can resume. A Save just after that Next writes the same state, so its checkpoint needs the same obstacle.
 	if p := &c.backend.state.position; p.Call.Obstacle == "" {
 		p.Call = call{}
 		c.iteration.isResumable = true
@@ -94,9 +98,11 @@ func (c *calls) isInUncountedIteration() bool {
 
 // includesRun reports whether a run that starts now is a part of the iteration, like the steps of TrainStep.
 //
-// Until a counter changes, the declared values lead a program that resumes to the iteration's Next and not to the run,
-// so the job must not take its state in the run. A program without counters finds its way by the global step, which
-// the iteration has advanced. See trailing.go for the runs that are not included.
+// While the counters have the values that they had at Next, they would lead a program that resumes to that Next, and
+// not to the run. The job must then not stop or admit ranks within the run.
+//
+// A program that declares no counters finds its place by the trainer's global step. The iteration has already advanced
+// that step, so the run may be a new stage. See trailing.go for the runs that are not included.
 func (c *calls) includesRun() bool {
 	hasCounters := c.backend.state.values.counters() != 0
 	return hasCounters && c.isInUncountedIteration()
@@ -116,7 +122,8 @@ func (c *calls) continueIteration() error {
 		return b.leave(errWithoutNext)
 	}
 
-	// A Save is harmless only just after Next, where it has written the state of that Next.
+	// If the program has called Save since Next, a restart from that checkpoint would begin this iteration again. That
+	// is correct only if the iteration had neither trained nor changed a declared value before the Save.
 	isAsAtNext := !it.hasTrained && b.saves.checksum == it.checksum
 	if b.saves.betweenCalls && !isAsAtNext {
 		return c.retractCheckpoint()
@@ -131,8 +138,9 @@ func (c *calls) continueIteration() error {
 
 // retractCheckpoint leaves the job, because the latest Save has turned out not to be the end of its iteration.
 //
-// A launcher may now restart the ranks, which would resume from that checkpoint and get a wrong result. So it first
-// writes a later one that no program can resume from, and that gives the reason.
+// The checkpoint of that Save is already in the directory. If a launcher restarted the ranks, they would resume from it,
+// and repeat or skip a part of the iteration without an error. retractCheckpoint therefore first writes a later
+// checkpoint with an obstacle. A restart loads the later checkpoint, and fails with the text of the obstacle.
 func (c *calls) retractCheckpoint() error {
 	b := c.backend
 	b.state.position.Call = call{Kind: nextCall, Status: running, Obstacle: savedWithinIteration}
@@ -158,7 +166,8 @@ func (c *calls) abandonIteration() {
 	}
 }
 
-// noteBatch follows each batch that has trained r.
+// noteBatch records, after each batch that has trained r, whether r holds gradients that it has yet to apply. An
+// iteration may use several trainers, and Next must wait for the updates of all of them.
 func (c *calls) noteBatch(r *replica) {
 	if c.iteration != nil && r.accumulating {
 		c.accumulatedAt[r] = c.backend.job.Step()

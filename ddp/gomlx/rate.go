@@ -26,14 +26,16 @@ var rateSuffix = model.ScopeSeparator + optimizer.Scope + model.ScopeSeparator +
 
 func isRate(path string) bool { return strings.HasSuffix(path, rateSuffix) }
 
-// hasRateName is true for both the hyperparameters and the variables with a learning rate.
+// hasRateName reports whether the last element of path is the name of the learning rate. Unlike isRate, it is also true
+// for the hyperparameters, which may be in any scope.
 func hasRateName(path string) bool {
 	_, name := model.SplitPath(path)
 	return name == optimizer.ParamLearningRate
 }
 
 // launchRates holds the hyperparameters with learning rates, by path, as the program had set them when it called
-// Resume. The later values would not do for a comparison of two launches, because a hook may change them too.
+// Resume. A checkpoint records them next to the current hyperparameters. The current ones cannot show whether the author
+// has asked for another rate, because a hook may have changed them during training.
 type launchRates map[string]float64
 
 func launchRatesOf(store *model.Store) launchRates {
@@ -63,8 +65,9 @@ func (rates launchRates) lookUp(path string) (param string, rate float64) {
 	return param, rates[param]
 }
 
-// loadWithRates is load for a checkpoint of h, except for what h excludes and for the rates that this launch changes.
-// It returns the rates with which training continues, as attributes for a log.
+// loadWithRates loads the state from a checkpoint of h. Unlike load, it skips the hyperparameters that h excludes, and
+// replaces the learning rates that this launch changes. It returns the rates with which training continues, as
+// attributes for a log.
 func (s *state) loadWithRates(h handler, list []ddp.Tensor) (attributes []any, err error) {
 	header, err := decodeHeader(list)
 	if err != nil {
@@ -73,8 +76,8 @@ func (s *state) loadWithRates(h handler, list []ddp.Tensor) (attributes []any, e
 	s.rates.saved = header.LaunchRates
 	s.rates.excludes = h.excludesParam
 
-	// While the launch rate stays the same, its hyperparameter is loaded even if h excludes it. The program may have
-	// lowered it, and may compute the next rate from it.
+	// If both launches have set the same rate, the hyperparameter is loaded even though h excludes it. The earlier
+	// launch may have lowered the hyperparameter, and the program may compute the rate of its next stage from it.
 	if len(header.Stores) > 0 {
 		maps.DeleteFunc(header.Stores[0].Params, func(path string, _ any) bool {
 			return h.excludesParam(path) && !s.rates.isUnchanged(path)
@@ -84,7 +87,7 @@ func (s *state) loadWithRates(h handler, list []ddp.Tensor) (attributes []any, e
 		return nil, err
 	}
 
-	held := variablesByPath(h.store) // those that the program has created or used by itself
+	held := variablesByPath(h.store) // the program may have pointers to the variables that exist before loading
 	if err := s.load(list); err != nil {
 		return nil, err
 	}
@@ -133,8 +136,9 @@ func (r rates) isNew(path string) bool {
 	return own != saved && r.excludes(cmp.Or(param, savedParam))
 }
 
-// apply gives v this launch's rate, and returns that rate for a log. isHeld reports whether the program may have a
-// pointer to v. Otherwise v is deleted, and the optimizer creates it again.
+// apply gives v this launch's rate, and returns that rate for a log. It normally deletes v, so that the optimizer
+// creates the variable again from the hyperparameter. If isHeld is true, the program may have a pointer to v, which must
+// stay valid, so apply sets the value instead.
 func (r rates) apply(store *model.Store, v variable, isHeld bool) (shown any, err error) {
 	param, rate := r.own.lookUp(v.name)
 	switch {

@@ -85,8 +85,9 @@ func (s *state) allStores() []*model.Store {
 	return append(slices.Clip(s.stores), s.replica.trainer.Store())
 }
 
-// forgetTrainer removes the latest trainer's metrics from the state, before Backend.Next passes it on. A rank that
-// resumes there could not tell to which trainer they belong. A joining rank gets them with each trainer's first step.
+// forgetTrainer removes the latest trainer's metrics from the state, before Backend.Next sends the state to a joining
+// rank or writes it. An iteration may use several trainers, so a rank that resumes at Next could not tell to which of
+// them the metrics belong. A joining rank gets the metrics later, with each trainer's first step.
 func (s *state) forgetTrainer() {
 	if !s.position.Undeclared { // otherwise nobody can resume, and Job.Next should still compare the trainer's store
 		s.replica = nil
@@ -273,7 +274,8 @@ func (s *state) loadStore(store *model.Store, h storeHeader, prefix string, list
 		}
 	}
 
-	// On its way from Resume, the program may have derived the rate of the interrupted stage from a new launch rate.
+	// Between Resume and its first call, the program may have computed the rate of the interrupted stage from a new
+	// launch rate, and stored the result in the hyperparameter. Reverting to the backup must not undo that.
 	if isFirstStore := prefix == ""; isFirstStore && !s.loading {
 		maps.DeleteFunc(h.Params, func(path string, _ any) bool { return s.rates.isNew(path) })
 	}

@@ -12,9 +12,16 @@ package gomlx
 // On the right, the run is a new stage. It may last for days, so the job must be able to stop within it. On the
 // left, a program that resumes enters the following iteration, and never reaches the interrupted run.
 //
-// The job therefore first waits for a Next. On the left, that Next also shows how long to wait in later iterations.
-// If no Next comes in time, the job takes its state within the run, but labels those checkpoints as tentative. They
-// do not displace the others, and a launch that does not reach the run sets them aside.
+// The job therefore does not stop or admit ranks during the first maxDeferral steps of a trailing run, in case a Next
+// follows. If a Next does follow, the job remembers how long the run was, and waits twice as long in later iterations.
+//
+// If no Next comes in time, the job treats the run as a new stage, and may stop within it. Since that is a guess, it
+// labels the checkpoints from within the run as tentative, and keeps the checkpoints from before the run. If a later
+// launch loads a tentative checkpoint and then calls Next, the guess was wrong. That launch moves the tentative
+// checkpoints out of the way and fails, and the launch after it resumes from before the run.
+//
+// For example, the program on the left waits 16 steps in its first run, and could be stopped in the other 84. In all
+// later runs it would wait 200 steps, so it stops only in Next.
 
 import (
 	"runtime"
@@ -23,16 +30,19 @@ import (
 
 // trailingRuns describes the trailing runs since the latest Next. It is part of the position.
 type trailingRuns struct {
-	Active bool // there has been one
-	Start  int  // the job's step at the start of the first one
-	Saved  bool // the program has called Save just before one of them, as if the iteration were over
+	Active bool // a trailing run has started since the latest Next
+	Start  int  // the job's step at the start of the first of these runs
+	Saved  bool // the program has called Save just before one of these runs, as if the iteration were over
 
 	// InnerSteps is the largest number of steps that trailing runs have taken within any earlier iteration.
 	InnerSteps int
 }
 
-// waitsForNext reports whether the job skips Job.Next at the given step, since the runs may be part of an iteration.
-// It allows for runs that grow from one iteration to the next, as they do with a growing dataset.
+// waitsForNext reports whether the job skips Job.Next at the given step, because a Backend.Next may still follow.
+// The factor of 2 allows for runs that grow from one iteration to the next, as they do with a growing dataset.
+//
+// After a Save, the job does not wait. The program has then said that the iteration is over, and endTrailingRuns
+// returns an error if that turns out to be untrue.
 func (t trailingRuns) waitsForNext(step int) bool {
 	return t.Active && !t.Saved && step-t.Start < max(maxDeferral, 2*t.InnerSteps)
 }
@@ -40,40 +50,51 @@ func (t trailingRuns) waitsForNext(step int) bool {
 // isTentative reports whether p is within a trailing run.
 func (p position) isTentative() bool { return p.Trailing.Active && p.Call.Status == running }
 
-// followRun records own, a new run without a parent. previous is the iteration that it ends, or nil. afterSave
-// reports whether Save has written the state since the latest call.
+// followRun updates the position's trailingRuns at the start of own, a run that belongs to no hook and no iteration.
+// previous is the iteration that was in progress until now, or nil if the latest call was not a Next. afterSave reports
+// whether Save has written the state since the latest call.
 func (c *calls) followRun(own call, previous *iteration, afterSave bool) {
 	b, p := c.backend, &c.backend.state.position
 	t := &p.Trailing
 
 	switch {
-	case previous != nil && !c.runSite.precedes(previous.site): // a run above Next is the first call of its iteration
+	// This is the first run after a Next. If it is above that Next in the source, the program has gone back to the top
+	// of its loop. A program that resumes gets to such a run before it gets to Next, so the run is not a trailing one.
+	case previous != nil && !c.runSite.precedes(previous.site):
 		t.Active = true
 		t.Start = b.job.Step()
 		t.Saved = afterSave && previous.hasTrained
 
-		// The wait for a Next must not use up the steps for which the job skips an obstacle that follows.
+		// At a position with an obstacle, isDue skips Job.Next until maxDeferral steps after resumableAt. The job is now
+		// going to skip up to maxDeferral steps for another reason. If those counted, it would stop at once at an
+		// obstacle that follows the run, instead of waiting for a position at which the program can resume.
 		if previous.isResumable {
 			c.resumableAt = t.Start + maxDeferral
 		}
 
-		// If the run is part of the iteration, a restart from that Save would silently skip it. A checkpoint at the
-		// run's first step makes that restart fail.
+		// Suppose that the program has just called Save, and that this run is in the body of its loop. A restart from
+		// that checkpoint would enter the following iteration, and skip the run without an error. The job therefore
+		// writes another checkpoint before the run's first step. A restart that loads it must reach the run, or fail.
 		b.saves.supersedes = b.saves.supersedes || t.Saved
 
+	// This run follows another trailing run.
 	case t.Active:
 		t.Saved = t.Saved || afterSave
 
-		// The runs so far fit into the last iteration, so a program that resumes will not repeat them. If it does,
-		// the difference makes it fail.
+		// In earlier iterations, the trailing runs took at least as many steps as they have taken now. The runs so far
+		// were thus probably in the body of the loop, and own may be the stage after the loop. A program that resumes
+		// would skip the loop and get to own first, so own needs no obstacle. If this guess is wrong, the program gets
+		// to an earlier run instead. The guess is made only if own differs from the previous run, so that this mistake
+		// is an error.
 		if t.InnerSteps > 0 && b.job.Step()-t.Start <= t.InnerSteps && p.Call.difference(own) != "" {
 			c.repeats = false
 		}
 	}
 }
 
-// endTrailingRuns precedes a new Next. If the program has jumped back to that Next, and has not
-// counted its latest run, then the trailing runs were part of the previous iteration.
+// endTrailingRuns resets the position's trailingRuns at the start of a Next, and decides in hindsight whether those runs
+// were in the body of the loop. They were if this Next is above the latest run in the source, and no counter has changed
+// since that run. RunToGlobalStep is exempt, because it does nothing when it is repeated; see calls.end.
 func (c *calls) endTrailingRuns() error {
 	b := c.backend
 	t := &b.state.position.Trailing
@@ -93,8 +114,12 @@ func (c *calls) endTrailingRuns() error {
 	return nil
 }
 
-// missesTrailingRun reports whether a new job has loaded a tentative checkpoint, and own shows that the program
-// cannot use it. It is false after a Save, because the checkpoint of that Save would skip the run.
+// missesTrailingRun reports whether this launch has loaded a tentative checkpoint that the program cannot use, because
+// own, its first call, is a Next and not the interrupted run.
+//
+// It returns false if the program had called Save just before the run. If the tentative checkpoints were set aside, the
+// next launch would resume from that Save, and skip the run without an error. It also returns false on a joining rank,
+// whose state has not come from a checkpoint.
 func (c *calls) missesTrailingRun(own call) bool {
 	b, p := c.backend, c.backend.state.position
 	return own.Kind == nextCall && p.isTentative() && !p.Trailing.Saved && !b.job.Started()
@@ -141,7 +166,8 @@ func (s site) frames() (list []runtime.Frame) {
 	return list
 }
 
-// precedes reports whether s is on an earlier line than other, in the function in which their stacks part.
+// precedes reports whether s is above other in the source. It compares the two stacks from the outermost frame inward,
+// and the first frame in which they differ decides. If that frame has different functions, the result is false.
 func (s site) precedes(other site) bool {
 	own, others := s.frames(), other.frames()
 	for i := range min(len(own), len(others)) {

@@ -88,7 +88,8 @@ func (b *Backend) checkCanTrain() error {
 	return b.err
 }
 
-// A parent is what a run or a TrainStep belongs to. The job calls Job.Next only in those without one.
+// A parent is what a run or a TrainStep belongs to: the step after which a hook has started it, or an iteration. The job
+// calls Job.Next only before the steps of a run or a TrainStep that has no parent.
 type parent uint8
 
 const (
