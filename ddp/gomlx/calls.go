@@ -17,6 +17,10 @@ type position struct {
 	Call       call // the latest one; zero if the program has moved past it
 	Undeclared bool // the program has trained a store that is not part of the state
 	Trailing   trailingRuns
+
+	// ByGlobalStep is set if no counter has changed between the latest two calls of Next. The loop over TrainStep then
+	// finds its place by the trainer's global step, whatever else the program has declared.
+	ByGlobalStep bool
 }
 
 // obstacle returns why no program can resume at p, or "".
@@ -236,6 +240,7 @@ func (c *calls) begin(r *replica, own call) (continues bool, err error) {
 		return false, b.leave(err)
 	}
 	c.datasetFailed = false
+	s.position.Trailing.Closed = false // set if the state is from an earlier launch
 	if continues {
 		return true, nil
 	}
@@ -247,6 +252,9 @@ func (c *calls) begin(r *replica, own call) (continues bool, err error) {
 	isCounted := c.counters != previousCounters
 	own.Follows = !isCounted && c.count > 1 && s.position.Call.Kind != noCall
 	c.repeats = c.repeats && !isCounted
+	if own.Kind == nextCall && previous != nil {
+		s.position.ByGlobalStep = !isCounted
+	}
 	if own.Kind != nextCall {
 		own.Fields = s.values.fields()
 		c.followRun(own, previous, afterSave)
@@ -290,7 +298,7 @@ func (c *calls) tryToContinue(own call, valuesChanged bool) (bool, error) {
 	case difference != "" && c.isCatchingUp():
 		return false, mismatchf("cannot resume %v: %s; let the values that the program passes to Resume lead to the call "+
 			"that was interrupted, and update them after the work that they record", *last, difference)
-	case difference != "":
+	case difference != "", c.followsInnerRun():
 		return false, nil
 	case own.Start != last.Step && last.Status == running:
 		// GoMLX has given the loop's step to hooks such as those of EveryNSteps.

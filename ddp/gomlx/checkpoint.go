@@ -328,7 +328,10 @@ func (s *saves) close() error {
 
 	// A trailing run may have been in the body of a loop, and the program may have counted that iteration after the run.
 	// With the values from the end of the run, a restart would repeat the iteration, so Close writes the current ones.
-	asOfEnd := !s.backend.state.position.Trailing.Active
+	// If the program has not counted it, the checkpoint is tentative.
+	trailing := &s.backend.state.position.Trailing
+	trailing.Closed = true
+	asOfEnd := !trailing.Active
 	return s.serve(true, asOfEnd)
 }
 

@@ -101,11 +101,12 @@ func (c *calls) isInUncountedIteration() bool {
 // While the counters have the values that they had at Next, they would lead a program that resumes to that Next, and
 // not to the run. The job must then not stop or admit ranks within the run.
 //
-// A program that declares no counters finds its place by the trainer's global step. The iteration has already advanced
-// that step, so the run may be a new stage. See trailing.go for the runs that are not included.
+// A loop that does not count its iterations finds its place by the trainer's global step. The iteration has already
+// advanced that step, so the run may be a new stage. See trailing.go for the runs that are not included.
 func (c *calls) includesRun() bool {
-	hasCounters := c.backend.state.values.counters() != 0
-	return hasCounters && c.isInUncountedIteration()
+	s := &c.backend.state
+	countsIterations := s.values.counters() != 0 && !s.position.ByGlobalStep
+	return countsIterations && c.isInUncountedIteration()
 }
 
 var errWithoutNext = invalidf("TrainStep: the program has called Resume, but has not started an iteration; " +

@@ -33,6 +33,7 @@ type trailingRuns struct {
 	Active bool // a trailing run has started since the latest Next
 	Start  int  // the job's step at the start of the first of these runs
 	Saved  bool // the program has called Save just before one of these runs, as if the iteration were over
+	Closed bool // the state is from Close, which may have come between such a run and the rest of its iteration
 
 	// InnerSteps is the largest number of steps that trailing runs have taken within any earlier iteration.
 	InnerSteps int
@@ -47,8 +48,17 @@ func (t trailingRuns) waitsForNext(step int) bool {
 	return t.Active && !t.Saved && step-t.Start < max(maxDeferral, 2*t.InnerSteps)
 }
 
-// isTentative reports whether p is within a trailing run.
-func (p position) isTentative() bool { return p.Trailing.Active && p.Call.Status == running }
+// seemInner reports whether the trailing runs up to the given step were probably in the body of the loop. That is
+// the case if the trailing runs of an earlier iteration have taken at least as many steps.
+func (t trailingRuns) seemInner(step int) bool {
+	return t.Active && t.InnerSteps > 0 && step-t.Start <= t.InnerSteps
+}
+
+// isTentative reports whether a program can resume at p only by calling a trailing run again. That applies within the
+// run. It also applies if the program has closed the job after the run, and has changed no counter in between.
+func (p position) isTentative() bool {
+	return p.Trailing.Active && (p.Call.Status == running || (p.Trailing.Closed && p.Call.hasEnded()))
+}
 
 // followRun updates the position's trailingRuns at the start of own, a run that belongs to no hook and no iteration.
 // previous is the iteration that was in progress until now, or nil if the latest call was not a Next. afterSave reports
@@ -81,12 +91,11 @@ func (c *calls) followRun(own call, previous *iteration, afterSave bool) {
 	case t.Active:
 		t.Saved = t.Saved || afterSave
 
-		// In earlier iterations, the trailing runs took at least as many steps as they have taken now. The runs so far
-		// were thus probably in the body of the loop, and own may be the stage after the loop. A program that resumes
+		// If the runs so far were in the body of the loop, own may be the stage after the loop. A program that resumes
 		// would skip the loop and get to own first, so own needs no obstacle. If this guess is wrong, the program gets
 		// to an earlier run instead. The guess is made only if own differs from the previous run, so that this mistake
 		// is an error.
-		if t.InnerSteps > 0 && b.job.Step()-t.Start <= t.InnerSteps && p.Call.difference(own) != "" {
+		if t.seemInner(b.job.Step()) && p.Call.difference(own) != "" {
 			c.repeats = false
 		}
 	}
@@ -114,6 +123,13 @@ func (c *calls) endTrailingRuns() error {
 	return nil
 }
 
+// followsInnerRun reports whether the state is from the end of a run in the body of the loop. A program that resumes
+// does not call that run again. If its first run looks the same, it is the stage after the loop, and must not be skipped.
+func (c *calls) followsInnerRun() bool {
+	p := c.backend.state.position
+	return p.Call.Status == finished && p.Trailing.seemInner(c.backend.job.Step())
+}
+
 // missesTrailingRun reports whether this launch has loaded a tentative checkpoint that the program cannot use, because
 // own, its first call, is a Next and not the interrupted run.
 //
@@ -136,7 +152,7 @@ func (c *calls) setAsideTentative() error {
 	if err != nil {
 		return err
 	}
-	return mismatchf("cannot resume %v, because the program's first call is Backend.Next; the checkpoints from within "+
+	return mismatchf("cannot resume %v, because the program's first call is Backend.Next; the checkpoints from "+
 		"that run are now in %s, so launch again to continue from before it; if the run is part of an iteration, "+
 		"update the declared counters after it", b.state.position.Call, h.asideDir())
 }

@@ -251,3 +251,102 @@ func TestCheckpointAtTheEndOfTrailingRun(t *testing.T) {
 		assert.Equal(t, want, startedAt)
 	}
 }
+
+// The program returns an error between a run and the count of the iteration, and Close writes the checkpoint that a hook
+// has requested. Resuming from that checkpoint would repeat the iteration.
+func TestCloseBeforeTheCountIsSetAside(t *testing.T) {
+	skipOnXLA(t)
+	errEvaluation := errors.New("evaluation failed")
+	failing := func(failAt int) mixture {
+		return func(p *program, c *counts) error {
+			for ; c.Iterations < 3; c.Iterations++ {
+				if err := p.iteration(span(c.Iterations, 4)); err != nil {
+					return err
+				}
+				c.Batches++
+				if err := p.runInNewLoop(2); err != nil {
+					return err
+				}
+				if p.ringo != nil && c.Iterations == failAt {
+					return errEvaluation
+				}
+			}
+			return nil
+		}
+	}
+
+	dir := t.TempDir()
+	_, _, err := failing(1).launchIn(t, dir, 0)
+	require.ErrorIs(t, err, errEvaluation)
+
+	_, _, err = failing(-1).launchIn(t, dir, 0)
+	require.ErrorContains(t, err, "launch again")
+
+	startedAt, _, err := failing(-1).launchIn(t, dir, 0)
+	require.NoError(t, err)
+	assert.Equal(t, 3, startedAt)
+}
+
+// runAndSave takes steps without a hook that saves, and then calls Save.
+func (p *program) runAndSave(steps int) error {
+	p.LoopStep = int(p.Trainer.GlobalStep()) // as in a new loop
+	if err := p.runSteps(steps); err != nil || p.ringo == nil {
+		return err
+	}
+	return p.save()
+}
+
+// The stage after the loop looks like the run at the end of the last iteration, after which the program has crashed.
+func TestStageAfterEqualTrailingRun(t *testing.T) {
+	skipOnXLA(t)
+	errCrash := errors.New("crash")
+	crashing := func(crashes bool) mixture {
+		return func(p *program, c *counts) error {
+			for c.Iterations < 2 {
+				if err := p.iteration(span(c.Iterations, 4)); err != nil {
+					return err
+				}
+				c.Iterations++
+				if err := p.runAndSave(3); err != nil {
+					return err
+				}
+			}
+
+			if crashes && p.ringo != nil {
+				return errCrash
+			}
+			p.LoopStep = int(p.Trainer.GlobalStep())
+			return p.runSteps(3)
+		}
+	}
+
+	dir := t.TempDir()
+	_, _, err := crashing(true).launchIn(t, dir, 0)
+	require.ErrorIs(t, err, errCrash)
+
+	startedAt, endedAt, err := crashing(false).launchIn(t, dir, 0)
+	require.NoError(t, err)
+	assert.Equal(t, 8, startedAt)
+	assert.Equal(t, 11, endedAt)
+}
+
+// The loop goes by the global step, and never changes the counters that the program has declared. The run after the loop
+// is a stage of its own, so a second launch of the finished job takes no step.
+func TestStageAfterLoopByGlobalStep(t *testing.T) {
+	skipOnXLA(t)
+	m := mixture(func(p *program, _ *counts) error {
+		for p.Trainer.GlobalStep() < 2 {
+			if err := errors.Join(p.next(), p.nextBatch()); err != nil {
+				return err
+			}
+		}
+		return p.runAndSave(3)
+	})
+
+	dir := t.TempDir()
+	for range 2 {
+		_, endedAt, err := m.launchIn(t, dir, 0)
+		require.NoError(t, err)
+		assert.Equal(t, 5, endedAt)
+	}
+}
