@@ -651,8 +651,8 @@ func (t *tally) excluded() []bool {
 	return excluded
 }
 
-// suspectLink returns the two ends of a link that the generation next must test before it is used, as ranks of next.
-// It returns nil if no test is needed.
+// suspectLink reports which link the members of the new generation, next, must test before they communicate. It
+// returns the ranks that the two ends of the link have in that generation, or nil if no test is needed.
 //
 // A link is suspect if its failure has aborted this generation, or if a member has named it in its vote. It no longer
 // matters if one of its ends is not in next. A member may also ask for a test without suspecting a particular link.
