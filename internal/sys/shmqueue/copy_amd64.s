@@ -34,3 +34,10 @@ next:
 
 	SFENCE
 	RET
+
+// func vendorPrefix() uint32
+TEXT ·vendorPrefix(SB), NOSPLIT, $0-4
+	XORL AX, AX
+	CPUID
+	MOVL BX, ret+0(FP)
+	RET

@@ -2,7 +2,10 @@
 
 package shmqueue
 
-const hasFastStrings = false
+const (
+	hasFastStrings       = false
+	gainsFromNonTemporal = false
+)
 
 // copyString copies src to dst.
 func copyString(dst, src []byte) { copy(dst, src) }

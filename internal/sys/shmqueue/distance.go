@@ -11,6 +11,10 @@ import (
 // do not wait for the line, are faster. They in turn make the reader load from memory, which loses if it is
 // near. The topology in sysfs cannot decide this, because threads migrate and virtual CPUs move. So the
 // writer times a load of the reader's counter now and then, and compares that with the latency of memory.
+//
+// That timing does not prove that the CPUs share no cache. On an Intel Xeon (Skylake), a load from another core of the
+// same mesh is nearly as slow as one from memory, and non-temporal stores made a large AllReduce a fifth slower. They
+// are therefore used only on AMD CPUs, where they tripled the rate between two chiplets.
 
 const (
 	// sampleInterval is the number of bytes that a queue carries between two samples. A sample takes as long

@@ -168,6 +168,7 @@ func TestConcurrentReaders(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(queues)
 			f.ring.clock = newFakeMachine(ticks).clock()
+			f.ring.nonTemporal = true
 
 			var readers sync.WaitGroup
 			defer readers.Wait()
@@ -202,10 +203,36 @@ func TestConcurrentReaders(t *testing.T) {
 }
 
 // Fill writes exactly the bytes of its source, whatever their length and alignment.
+// TestFragmentOutlivesConsumption checks the promise of IsCompact with fragments of random sizes.
+func TestFragmentOutlivesConsumption(t *testing.T) {
+	random := testenv.Rand(t)
+	ring := newFixture(1).ring
+	type fragment struct{ offset, size int }
+
+	var recent []fragment
+	total := 0
+	for range 10_000 {
+		size := WholeLines(1 + random.IntN(ring.Size()/4))
+		offset, ok := ring.Reserve(size) // nothing is held, as if the reader were infinitely fast
+		require.True(t, ok)
+
+		total += size
+		for total > ring.Size()*3/4 {
+			total -= recent[0].size
+			recent = recent[1:]
+		}
+		for _, f := range recent {
+			require.False(t, offset < f.offset+f.size && f.offset < offset+size, "%d bytes at %d overwrite %+v", size, offset, f)
+		}
+		recent = append(recent, fragment{offset: offset, size: size})
+	}
+}
+
 func TestFillNonTemporal(t *testing.T) {
 	f := newFixture(1)
 	f.ring.clock = newFakeMachine(farTicks).clock()
 	f.ring.distances[0].votes = maxVotes
+	f.ring.nonTemporal = true
 
 	for extra := range 2 * CacheLine {
 		src := pattern(extra, minNonTemporal+extra+extra%16)[extra%16:]

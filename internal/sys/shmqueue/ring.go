@@ -26,9 +26,10 @@ type Ring struct {
 	latest     []uint64 // by sector and then by queue: the number of the last message that starts there
 	blocker    int      // index in latest of the message for which Reserve last failed
 
-	clock          *clock     // nil if all stores are cached
+	clock          *clock     // nil if distances are unknown
 	distances      []distance // by queue
 	oversubscribed bool
+	nonTemporal    bool // Fill uses non-temporal stores for a far reader
 
 	compact   bool
 	untilSkip int // bytes; see skipInterval
@@ -45,6 +46,8 @@ func NewRing(b []byte, queues []*Writer) *Ring {
 		latest:     make([]uint64, sectors*len(queues)),
 		clock:      cpuClock,
 		distances:  make([]distance, len(queues)),
+
+		nonTemporal: gainsFromNonTemporal,
 	}
 }
 
@@ -58,6 +61,10 @@ func (r *Ring) SetOversubscribed(oversubscribed bool) { r.oversubscribed = overs
 // SetCompact selects whether Reserve returns to the start of each half of the ring as soon as it can. The ring then
 // takes less room in the cache, but a burst of fragments may get little more than half of it. The default is false.
 func (r *Ring) SetCompact(compact bool) { r.compact = compact }
+
+// IsCompact returns the latest argument of SetCompact. A ring that is not compact uses its bytes strictly in turn. A fragment
+// then stays intact, consumed or not, for as long as it and all later ones take at most three quarters of the ring.
+func (r *Ring) IsCompact() bool { return r.compact }
 
 // Reserve returns the offset of a new fragment of n bytes. If there is no room, it returns false; see Blocker.
 func (r *Ring) Reserve(n int) (offset int, ok bool) {
@@ -154,11 +161,12 @@ const (
 )
 
 // Fill copies src to the fragment at offset, which the latest Reserve has returned. queue is the index of a
-// queue on which it will be published. The distance of that queue's reader decides between cached and
-// non-temporal stores; see distance.go.
+// queue on which it will be published. On some CPUs, the distance of that queue's reader decides between
+// cached and non-temporal stores; see distance.go.
 func (r *Ring) Fill(offset int, src []byte, queue int) {
 	dst := r.bytes[offset:][:len(src)]
-	if len(src) >= minNonTemporal && r.IsFar(queue, len(src)) {
+	isFar := len(src) >= minNonTemporal && r.IsFar(queue, len(src)) // also keeps the estimate current for other callers
+	if isFar && r.nonTemporal {
 		whole := len(src) &^ (CacheLine - 1)
 		copy(dst[whole:], src[whole:])
 		copyLines(dst, src[:whole])
@@ -172,6 +180,9 @@ func (r *Ring) Fill(offset int, src []byte, queue int) {
 		prefetch.Write(r.bytes[r.head:min(r.head+len(src), r.free)])
 	}
 }
+
+// BypassesCache reports whether Fill currently uses non-temporal stores for the queue with the given index.
+func (r *Ring) BypassesCache(queue int) bool { return r.nonTemporal && r.IsFar(queue, 0) }
 
 // IsFar reports whether the reader of the queue with the given index shares no cache with this CPU. It returns
 // false if that is unknown. n is the number of bytes that the answer is for, which paces the measurements.

@@ -55,8 +55,10 @@ const (
 	staged                  // in the sender's ring
 	lentMapped              // in the sender's buffer, which the receiver maps
 	lentPrivate             // in the sender's buffer, which the receiver reads with cross-memory attach
+	question                // like staged, but the receiver may overwrite it with its answer
+	answer                  // in the receiver's ring, in place of a question
 
-	formBits = 2
+	formBits = 3
 )
 
 // A reference locates data that is not in its entry. It fits in the entry's first cache line.
@@ -164,8 +166,40 @@ func (n *Node) RingCondition() Condition {
 // SendStaged sends the fragment at the given offset of the ring. The receiver also gets the factor.
 func (q *Queue) SendStaged(e Envelope, offset int, factor float64) {
 	q.n.ring.Hold(offset, q.index)
+	q.sendReference(e, staged, offset, factor)
+}
 
-	r := referenceIn(q.nextEntry(e, staged))
+// SendQuestion is like SendStaged, but lets the receiver overwrite the fragment with its answer; see [Queue.Answer].
+//
+// The ring does not protect the answer. The caller must receive it before the question and all later fragments exceed
+// three quarters of the ring, and must not pass the fragment on another queue.
+func (q *Queue) SendQuestion(e Envelope, offset int, factor float64) {
+	form := question
+	if q.n.ring.IsCompact() { // it may reuse the fragment at once
+		form = staged
+	}
+
+	q.n.ring.Hold(offset, q.index)
+	q.sendReference(e, form, offset, factor)
+}
+
+// ShouldAnswer reports whether Answer is possible and worthwhile for f, which has arrived on q.
+func (q *Queue) ShouldAnswer(f *Fragment) bool {
+	return f.isQuestion && !q.n.ring.BypassesCache(q.index)
+}
+
+// Answer sends data in place of the fragment f, which has the same length and has arrived from the same peer.
+//
+// This CPU has just read the cache lines of f, and can overwrite them without fetching them. Those of its own ring would
+// first have to be taken back from the peer.
+func (q *Queue) Answer(e Envelope, f *Fragment, data []byte) {
+	shmqueue.Copy(f.Data, data)
+	q.sendReference(e, answer, f.offset, 0)
+}
+
+// sendReference sends a fragment that lies at the given offset of a ring.
+func (q *Queue) sendReference(e Envelope, f form, offset int, factor float64) {
+	r := referenceIn(q.nextEntry(e, f))
 	r.address.Offset = uint64(offset)
 	r.factor = factor
 	q.out.Publish()
@@ -254,6 +288,9 @@ type Fragment struct {
 	// Factor is the sender's, unless the fragment is inline.
 	Factor float64
 
+	isQuestion bool // see Queue.SendQuestion
+	offset     int  // of a question, in the sender's ring
+
 	// Lent is set if the fragment is the sender's own buffer. It then covers the whole message.
 	Lent bool
 	// Reply, if not nil, is the lender's memory for the answer; see Loan.
@@ -283,12 +320,17 @@ func (q *Queue) Receive(e Envelope, size int, spin bool, f *Fragment) (ok bool, 
 
 	form := form(s.Header[1] % (1 << formBits))
 	r := referenceIn(s)
+	fitsInRing := r.address.Offset <= uint64(q.n.ring.Size()-size)
+	f.isQuestion = form == question
 	switch {
 	case form == inline && size <= shmqueue.MaxInline:
 		f.Data = s.Data[:size]
-	case form == staged && r.address.Offset <= uint64(q.n.ring.Size()-size):
-		f.Data = q.peer.segment[q.ringOffset+int(r.address.Offset):][:size]
+	case (form == staged || form == question) && fitsInRing:
+		f.offset = int(r.address.Offset)
+		f.Data = q.peer.segment[q.ringOffset+f.offset:][:size]
 		f.Factor = r.factor
+	case form == answer && fitsInRing:
+		f.Data = q.n.own[q.ringOffset+int(r.address.Offset):][:size]
 	case form == lentMapped || form == lentPrivate:
 		return true, q.borrow(r, form, e.Length, f)
 	default:

@@ -1,6 +1,7 @@
 package intranode
 
 import (
+	"bytes"
 	"testing"
 	"testing/synctest"
 
@@ -137,11 +138,41 @@ func TestSendWaitsForSlowestReader(t *testing.T) {
 	})
 }
 
+// TestAnswerReplacesQuestion checks where an answer lies, and that a compact ring asks for none.
+func TestAnswerReplacesQuestion(t *testing.T) {
+	for _, compact := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			a, b := newPair(t)
+			a.ring.SetCompact(compact)
+			input, result := bytes.Repeat([]byte{1}, 1000), bytes.Repeat([]byte{2}, 1000)
+			e := Envelope{Call: enterAll(a, b), Length: len(input)}
+
+			offset, _ := a.Queue(1, 0).Stage(input)
+			a.Queue(1, 0).SendQuestion(e, offset, 1)
+			var f Fragment
+			_, err := b.Queue(0, 0).Receive(e, len(input), false, &f)
+			require.NoError(t, err)
+			require.Equal(t, input, f.Data)
+			require.Equal(t, !compact, b.Queue(0, 0).ShouldAnswer(&f))
+			if compact {
+				return
+			}
+
+			b.Queue(0, 1).Answer(e, &f, result)
+			got, err := a.Queue(1, 1).Await(t.Context(), len(result))
+			require.NoError(t, err)
+			assert.Equal(t, result, got)
+			assert.Same(t, &f.Data[0], &got[0])
+		})
+	}
+}
+
 func TestReceiveRejectsMalformedEntry(t *testing.T) {
 	const size = shmqueue.MaxInline + 1
 	senders := map[string]func(*Queue, Envelope){
 		"too long for the entry": func(q *Queue, e Envelope) { q.SendInline(e, nil) },
 		"beyond the ring":        func(q *Queue, e Envelope) { q.SendStaged(e, q.n.RingSize()-size+1, 0) },
+		"answer beyond the ring": func(q *Queue, e Envelope) { q.sendReference(e, answer, q.n.RingSize()-size+1, 0) },
 	}
 	for name, send := range senders {
 		t.Run(name, func(t *testing.T) {

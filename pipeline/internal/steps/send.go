@@ -41,6 +41,10 @@ func (e *Engine) send(c *Call, s *program.Step, p piece) (done bool, err error) 
 		return true, nil
 	}
 
+	if reader != nil && e.tryAnswer(c, s, p, data) {
+		return true, nil
+	}
+
 	// An inline fragment has no room for a factor.
 	offset := 0
 	isInline := len(data) <= shmqueue.MaxInline && c.job.Wire == nil
@@ -65,12 +69,36 @@ func (e *Engine) send(c *Call, s *program.Step, p piece) (done bool, err error) 
 			shmqueue.Copy(reply[p.off:], data)
 		case isInline:
 			q.SendInline(c.envelope(p), data)
+		case c.alone && m.Reply != nil: // the reply comes within passesPerRing-1 passes, and no other call stages meanwhile
+			q.SendQuestion(c.envelope(p), offset, c.factor())
 		default:
 			q.SendStaged(c.envelope(p), offset, c.factor())
 		}
 		c.endTurn(&q.Sends)
 	}
 	return true, nil
+}
+
+// tryAnswer writes data, which is a finished piece, over the input that the only receiver of s has staged for that piece.
+// It reports whether that was possible. Several receivers are better served by one copy that all of them read.
+func (e *Engine) tryAnswer(c *Call, s *program.Step, p piece, data []byte) (answered bool) {
+	m := s.Messages[0]
+	if len(s.Messages) > 1 || m.Request == nil {
+		return false
+	}
+
+	// The step that has received the input has the same lag as s, so the fragment is still that of p.
+	input := &c.messages[m.Request.ID].Fragment
+	if !e.node.QueueOf(m.Request).ShouldAnswer(input) {
+		return false
+	}
+
+	q := e.node.QueueOf(m)
+	c.place.Tracer.Begin(observe.Copying, 0, len(data))
+	q.Answer(c.envelope(p), input, data)
+	c.place.Tracer.End(observe.Copying, 0)
+	c.endTurn(&q.Sends)
+	return true
 }
 
 // blockOn records that the next step of c cannot proceed until condition holds.
