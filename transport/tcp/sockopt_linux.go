@@ -19,8 +19,8 @@ const probeGracePeriod = 2 * time.Second
 // Incoming data does not prove that the connection works, since a host that receives nothing can
 // still send.
 func ackState(fd int) stream.AckState {
-	info := tcpCounters(fd)
-	if info == nil {
+	info, ok := tcpCounters(fd)
+	if !ok {
 		return stream.AckState{}
 	}
 
@@ -44,22 +44,22 @@ func ackState(fd int) stream.AckState {
 }
 
 // reportsAcks reports whether ackState works for fd.
-func reportsAcks(fd int) bool { return tcpCounters(fd) != nil }
+func reportsAcks(fd int) bool {
+	_, ok := tcpCounters(fd)
+	return ok
+}
 
-// tcpCounters returns the state of a connection, or nil if the kernel does not count its segments.
-func tcpCounters(fd int) *unix.TCPInfo {
-	info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
-	if err != nil || info.Segs_in == 0 { // a kernel that counts has counted the handshake
-		return nil
-	}
-	return info
+// tcpCounters returns the state of a connection, and reports whether the kernel counts its segments.
+func tcpCounters(fd int) (unix.TCPInfo, bool) {
+	info := tcpInfo(fd)
+	return info, info.Segs_in > 0 // a kernel that counts has counted the handshake
 }
 
 // minRoundTrip returns the shortest round trip that the kernel has timed on a connection, or 0. The peer's kernel
 // sends the acknowledgments, so busy processes do not prolong it.
 func minRoundTrip(fd int) time.Duration {
-	info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
-	if err != nil || info.Min_rtt == math.MaxUint32 { // no sample yet
+	info := tcpInfo(fd)
+	if info.Min_rtt == math.MaxUint32 { // no sample yet
 		return 0
 	}
 	return time.Duration(info.Min_rtt) * time.Microsecond
@@ -68,8 +68,8 @@ func minRoundTrip(fd int) time.Duration {
 // retransmissions returns the number of segments that a socket has sent again, apart from those that the peer has
 // reported as duplicates. It returns 0 if the kernel does not tell.
 func retransmissions(fd int) int {
-	info := tcpCounters(fd)
-	if info == nil || info.Total_retrans < info.Dsack_dups {
+	info, ok := tcpCounters(fd)
+	if !ok || info.Total_retrans < info.Dsack_dups {
 		return 0
 	}
 	return int(info.Total_retrans - info.Dsack_dups)
@@ -84,7 +84,21 @@ func backlog(fd int) int {
 // path implements stream.Config.Path.
 func path(fd int) balance.Path {
 	segment, _ := unix.GetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_MAXSEG) // 0 on error
-	return balance.Path{RoundTrip: minRoundTrip(fd), Segment: segment}
+	return balance.Path{RoundTrip: minRoundTrip(fd), Segment: segment, Retransmissions: retransmissions(fd)}
+}
+
+// setSendBuffer implements stream.Config.SetSendBuffer. It has no effect before Linux 5.14, which could not return to
+// autotuning.
+func setSendBuffer(fd, bytes int) {
+	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_BUF_LOCK, 0); err != nil || bytes == 0 {
+		return
+	}
+
+	// Linux would silently reduce a size above net.core.wmem_max, which is this by default.
+	const largest = 208 << 10
+	if bytes <= largest {
+		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUF, bytes)
+	}
 }
 
 // setUserTimeout makes the kernel end a connection after d without an acknowledgment or with a full window, instead

@@ -37,6 +37,9 @@ func backlog(fd int) int { return 0 }
 
 func path(fd int) balance.Path { return balance.Path{} }
 
+// setSendBuffer is a no-op on systems other than Linux, which report no losses.
+func setSendBuffer(fd, bytes int) {}
+
 // restartBBR is a no-op on systems other than Linux.
 func restartBBR(fd int) error { return nil }
 

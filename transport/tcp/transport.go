@@ -43,17 +43,18 @@ func newTransport(cfg Config, id transport.Identity) *tcpTransport {
 	t := &tcpTransport{cfg: cfg, networks: netif.Split(cfg.Network)}
 	t.local.Store(&netip.Addr{})
 	t.Transport = stream.Open(stream.Config{
-		Name:        Name,
-		Purpose:     authPurpose,
-		SetOptions:  t.setOptions,
-		BeforeClose: restoreKernelLimit,
-		AckState:    ackState,
-		Hurry:       t.hurry,
-		Probe:       probeHost,
-		Acks:        acks{},
-		Backlog:     backlog,
-		Path:        path,
-		Networks:    len(t.networks),
+		Name:          Name,
+		Purpose:       authPurpose,
+		SetOptions:    t.setOptions,
+		BeforeClose:   restoreKernelLimit,
+		AckState:      ackState,
+		Hurry:         t.hurry,
+		Probe:         probeHost,
+		Acks:          acks{},
+		Backlog:       backlog,
+		Path:          path,
+		SetSendBuffer: setSendBuffer,
+		Networks:      len(t.networks),
 	}, id)
 	return t
 }

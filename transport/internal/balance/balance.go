@@ -2,8 +2,30 @@
 // (docs/adr/tcp.md). It performs no I/O and reads no clock.
 //
 // The sender of a direction decides alone. It reports the bytes that it queues on each socket, and samples how many
-// of them are still unacknowledged. That yields a rate for each socket (flow.go), by which a [Balancer] divides
+// of them are still unacknowledged. That yields a rate for each socket (socketrate.go), by which a [Balancer] divides
 // messages, and one for the connection, by which it tries more or fewer sockets (search.go).
+//
+// # The search
+//
+// A single socket may be slow because the network limits each socket, or because the link is full. The two look alike
+// until the sender tries more sockets. It measures in epochs, each of which has at least 8 ms in which data was waiting
+// for the network. A trial uses more sockets for three epochs, and is compared with the two epochs before it.
+//
+// Suppose that a link has 500 Mbit/s, and that a cloud limits each socket to 100 Mbit/s:
+//
+//	time   sockets  Mbit/s
+//	0      1        100     The first two epochs give the rate to beat.
+//	0.1 s  4        400     The first trial needs a gain of 25%, and finds 300%. That much proves a limit on
+//	                        each socket, so the search doubles the number once more without a trial.
+//	0.2 s  8        500
+//	0.3 s  16       500     Further trials need a gain of 10%. This one fails, and the search returns to 8.
+//	0.9 s  16       500     It repeats the trial after 0.6 s, then after 1.2 s, 2.4 s and so on, up to 30 s.
+//	16 s   1        100     The limit may have gone, so the search starts over. It finds 8 again, and keeps
+//	                        them for 64 s this time, and for 256 s from then on.
+//
+// Without that limit, the first trial would have failed too. The search would have stayed with one socket, and repeated
+// the trial with 4 at the same growing intervals. A packet that is lost on a long path counts as proof of a limit, because
+// it shrinks the congestion window of its socket for many round trips.
 //
 // Instants are durations since any fixed one. Rates are in bytes per second.
 package balance
@@ -35,20 +57,25 @@ type Path struct {
 	RoundTrip time.Duration
 	// Segment is the number of bytes in a full segment. The peer may delay the acknowledgment of a single one.
 	Segment int
+	// Retransmissions is the number of segments that the first socket has had to send again.
+	Retransmissions int
 }
+
+// isShort reports whether a socket soon recovers from a lost packet. A loss on such a path suggests that a switch has
+// overflowed.
+func (p Path) isShort() bool { return p.RoundTrip < minLossyRoundTrip }
 
 // A Balancer holds what is known about one direction of a connection. It is not safe for concurrent use.
 //
 // Each socket has a slot, on which both ends agree, and an index, which is its position among the calls of AddSocket.
 // A Balancer that wants n sockets uses the slots below n, as far as they are filled.
 type Balancer struct {
-	// Path may be updated at any time.
-	Path Path
+	rank    *Rank
+	path    Path
+	sockets []socketRate // by index
+	search  search
 
-	flows  []flow // by index
-	search search
-
-	measuring    bool          // some flow has marks
+	measuring    bool          // some socket has marks
 	draining     bool          // the latest sample has seen data from before restartEpoch
 	sampledAt    time.Duration // or when measuring began
 	progressedAt time.Duration // the latest sample that saw an acknowledgment
@@ -64,17 +91,32 @@ type silence struct {
 
 // New returns a Balancer without sockets, which will want from least to most of them. It wants multiples of least
 // where possible, so that each of that many networks gets the same number.
-func New(least, most int) *Balancer { return &Balancer{search: newSearch(least, most)} }
+func New(rank *Rank, least, most int) *Balancer {
+	return &Balancer{rank: rank, search: newSearch(least, most)}
+}
+
+// SetPath updates what is known about the path. The caller should do so regularly while it sends large messages.
+func (b *Balancer) SetPath(path Path, now time.Duration) {
+	hasLoss := path.Retransmissions > b.path.Retransmissions
+	b.path = path
+
+	switch {
+	case hasLoss && path.isShort():
+		b.rank.noteLoss(now)
+	case hasLoss:
+		b.search.lossy = true
+	}
+}
 
 // AddSocket fills a slot. The first call must fill slot 0.
 func (b *Balancer) AddSocket(slot int) {
 	// A cautious guess, because an underestimate is corrected sooner than a backlog on a slow socket is delivered.
 	guess := unknownRate
-	if inUse := b.filled(b.search.settled); inUse > 0 && b.flows[0].measured {
+	if inUse := b.filled(b.search.settled); inUse > 0 && b.sockets[0].measured {
 		guess = b.rateOf(b.search.settled) / float64(inUse) / 2
 	}
 
-	b.flows = append(b.flows, newFlow(slot, guess))
+	b.sockets = append(b.sockets, newSocketRate(slot, guess))
 	b.restartEpoch()
 }
 
@@ -87,8 +129,8 @@ func (b *Balancer) InUse() int { return b.filled(b.search.settled) }
 // filled returns the number of sockets in the first n slots.
 func (b *Balancer) filled(n int) int {
 	count := 0
-	for i := range b.flows {
-		if b.flows[i].slot < n {
+	for i := range b.sockets {
+		if b.sockets[i].slot < n {
 			count++
 		}
 	}
@@ -98,9 +140,9 @@ func (b *Balancer) filled(n int) int {
 // rateOf returns the total rate of the sockets in the first n slots.
 func (b *Balancer) rateOf(n int) float64 {
 	total := 0.0
-	for i := range b.flows {
-		if f := &b.flows[i]; f.slot < n {
-			total += f.rate()
+	for i := range b.sockets {
+		if s := &b.sockets[i]; s.slot < n {
+			total += s.rate()
 		}
 	}
 	return total
@@ -123,39 +165,40 @@ func (b *Balancer) Next(size, remaining int, full uint32) (piece Piece, ok bool)
 		return Piece{Socket: 0, Bytes: remaining}, full&1 == 0
 	}
 
-	index := b.fastest(full)
-	if index < 0 {
+	// If that socket is full, waiting for it is still faster than using another.
+	index := b.fastest()
+	if index < 0 || full&(1<<index) != 0 {
 		return Piece{}, false
 	}
-	f := &b.flows[index]
+	s := &b.sockets[index]
 
 	// Data that a socket has taken cannot move to another. Keep the rest until the rates are better known.
 	horizon := b.horizon()
-	if b.Path.RoundTrip > 0 && f.timeFor(f.backlog()) > horizon {
+	if b.path.RoundTrip > 0 && s.timeFor(s.backlog()) > horizon {
 		return Piece{}, false
 	}
 
-	smallest := max(MinPiece, f.bytesIn(minPieceTime))
-	share := int(float64(size) * f.rate() / b.rateOf(b.Wanted()))
-	bytes := max(smallest, min(share, f.bytesIn(horizon/2)))
-	bytes = min(bytes, f.room())
+	smallest := max(MinPiece, s.bytesIn(minPieceTime))
+	share := int(float64(size) * s.rate() / b.rateOf(b.Wanted()))
+	bytes := max(smallest, min(share, s.bytesIn(horizon/2)))
+	bytes = min(bytes, s.room())
 	if remaining-bytes < min(smallest, bytes)/2 {
 		bytes = remaining
 	}
 	return Piece{Socket: index, Bytes: bytes}, true
 }
 
-// fastest returns the index of the socket that would be the first to deliver a small piece, or -1 if all are full.
-func (b *Balancer) fastest(full uint32) int {
+// fastest returns the index of the socket that would be the first to deliver a small piece, or -1 if none has room.
+func (b *Balancer) fastest() int {
 	best := -1
 	var bestTime time.Duration
-	for i := range b.flows {
-		f := &b.flows[i]
-		if f.slot >= b.Wanted() || full&(1<<i) != 0 || f.room() < MinPiece {
+	for i := range b.sockets {
+		s := &b.sockets[i]
+		if s.slot >= b.Wanted() || s.room() < MinPiece {
 			continue
 		}
 
-		arrival := f.timeFor(f.backlog() + MinPiece)
+		arrival := s.timeFor(s.backlog() + MinPiece)
 		if i > 0 {
 			arrival += detourTime
 		}
@@ -169,23 +212,25 @@ func (b *Balancer) fastest(full uint32) int {
 
 // horizon returns the longest backlog that a socket may have.
 //
-// It exceeds any delay that all sockets have in common. Otherwise a queue that other traffic has filled would
-// shrink the backlogs, and with them the rates, to nothing.
+// A longer backlog would only wait in some queue, and the retransmission of a lost packet would wait behind it. But the
+// horizon exceeds any delay that all sockets have in common even when they have no backlog. Otherwise a queue that other
+// traffic has filled would shrink the backlogs, and with them the rates, to nothing.
 func (b *Balancer) horizon() time.Duration {
 	var common time.Duration
-	for i := range b.flows {
-		if f := &b.flows[i]; f.marks.Len() > 0 && (common == 0 || f.delay < common) {
-			common = f.delay
+	for i := range b.sockets {
+		if s := &b.sockets[i]; s.marks.Len() > 0 && (common == 0 || s.delay < common) {
+			common = s.delay
 		}
 	}
-	return max(minHorizon+2*b.Path.RoundTrip, common+common/2)
+	return max(minHorizon+2*b.path.RoundTrip, minHorizon+common)
 }
 
 // Sent records that a piece of a large message has been queued on a socket. The caller must then call Sample for as
 // long as Measuring reports true.
 func (b *Balancer) Sent(piece Piece, now time.Duration) {
+	b.rank.noteSend(b, piece.Bytes)
 	if !b.measuring {
-		if skip := b.search.skip(piece.Bytes); skip {
+		if b.search.rests(now) && !b.overflows(now) { // the size of a small send buffer follows the rate
 			return
 		}
 		b.measuring = true
@@ -194,16 +239,17 @@ func (b *Balancer) Sent(piece Piece, now time.Duration) {
 		b.silence = silence{}
 	}
 
-	f := &b.flows[piece.Socket]
-	f.queued += int64(piece.Bytes)
-	f.unusedFor = 0
-	*f.marks.Push() = mark{at: now, end: f.queued}
+	s := &b.sockets[piece.Socket]
+	s.queued += int64(piece.Bytes)
+	s.unusedFor = 0
+	isAlone := s.marks.Len() == 0
+	*s.marks.Push() = mark{at: now, end: s.queued, isAlone: isAlone}
 }
 
 // SentSmall records that other bytes have been queued on the first socket.
 func (b *Balancer) SentSmall(bytes int) {
 	if b.measuring {
-		b.flows[0].queued += int64(bytes)
+		b.sockets[0].queued += int64(bytes)
 	}
 }
 
@@ -217,10 +263,10 @@ func (b *Balancer) Stalled() bool {
 	const bytesPerAck = 64 << 10
 
 	limit := maxSilence
-	if first := &b.flows[0]; first.measured {
+	if first := &b.sockets[0]; first.measured {
 		limit = min(limit, 4*first.timeFor(bytesPerAck))
 	}
-	return b.sampledAt-b.progressedAt > minHorizon+2*b.Path.RoundTrip+limit
+	return b.sampledAt-b.progressedAt > minHorizon+2*b.path.RoundTrip+limit
 }
 
 // Interval returns the time after which the next sample is due.
@@ -230,8 +276,8 @@ func (b *Balancer) Interval() time.Duration {
 	}
 
 	// Sample a few times per round trip, but not much more often than acknowledgments arrive.
-	interval := b.Path.RoundTrip / 4
-	if b.flows[0].measured {
+	interval := b.path.RoundTrip / 4
+	if b.sockets[0].measured {
 		interval = max(interval, seconds(MinPiece/b.rateOf(b.Wanted())))
 	}
 	return min(max(interval, minInterval), maxInterval)
@@ -251,18 +297,18 @@ type Reading struct {
 // not acknowledged. The caller must pass the result to Adapt.
 func (b *Balancer) Sample(now time.Duration, backlogs []int) Reading {
 	reading := Reading{elapsed: now - b.sampledAt}
-	sampled := interval{Path: b.Path, start: b.sampledAt, end: now}
+	sampled := interval{Path: b.path, start: b.sampledAt, end: now}
 	sampled.late = reading.elapsed > 4*max(b.Interval(), time.Millisecond) // timers are no finer than that
 	b.sampledAt = now
 	sampled.stalled = b.Stalled()
 
 	b.measuring = false
-	for i := range b.flows {
-		f := &b.flows[i]
-		bytes, busy := f.sample(sampled, backlogs[i])
+	for i := range b.sockets {
+		s := &b.sockets[i]
+		bytes, busy := s.sample(sampled, backlogs[i])
 		reading.Bytes += bytes
 		reading.Busy = max(reading.Busy, busy)
-		b.measuring = b.measuring || f.marks.Len() > 0
+		b.measuring = b.measuring || s.marks.Len() > 0
 	}
 
 	if reading.Bytes > 0 {
@@ -287,7 +333,7 @@ func (b *Balancer) Adapt(own Reading, others int64, busyConns int) {
 		return
 	}
 	if own.Busy == 0 {
-		b.search.addIdle()
+		b.search.addIdle(b.sampledAt)
 		return
 	}
 
@@ -299,25 +345,22 @@ func (b *Balancer) Adapt(own Reading, others int64, busyConns int) {
 	b.search.epoch.add(own.Bytes, b.silence, busyConns)
 	b.silence = silence{}
 
-	if b.search.epochIsComplete(b.Path.RoundTrip) {
+	if b.search.epoch.isComplete(b.Wanted(), b.path.RoundTrip) {
 		b.endEpoch()
 	}
 }
 
 // endEpoch passes a complete epoch to the search.
 func (b *Balancer) endEpoch() {
-	for i := range b.flows {
-		if f := &b.flows[i]; f.slot < b.Wanted() {
-			f.age()
+	for i := range b.sockets {
+		if s := &b.sockets[i]; s.slot < b.Wanted() {
+			s.age()
 		}
 	}
 
-	if b.flows[0].measured {
-		b.search.noteSettledRate(b.rateOf(b.search.settled))
-	}
-
 	before := b.Wanted()
-	b.search.endEpoch(b.filled(before))
+	b.search.overflows = b.overflows(b.sampledAt)
+	b.search.endEpoch(b.sampledAt, b.filled(before))
 	if b.Wanted() != before {
 		b.restartEpoch()
 	}
@@ -326,8 +369,8 @@ func (b *Balancer) endEpoch() {
 // restartEpoch follows a change of the sockets in use. The data that is on its way shows nothing about the new ones.
 func (b *Balancer) restartEpoch() {
 	b.search.epoch = epoch{}
-	for i := range b.flows {
-		b.flows[i].old = b.flows[i].queued
+	for i := range b.sockets {
+		b.sockets[i].old = b.sockets[i].queued
 	}
 	b.draining = b.hasOldData()
 	b.silence = silence{}
@@ -335,8 +378,8 @@ func (b *Balancer) restartEpoch() {
 
 // hasOldData reports whether data from before restartEpoch is still on its way.
 func (b *Balancer) hasOldData() bool {
-	for i := range b.flows {
-		if f := &b.flows[i]; f.delivered < f.old {
+	for i := range b.sockets {
+		if s := &b.sockets[i]; s.delivered < s.old {
 			return true
 		}
 	}

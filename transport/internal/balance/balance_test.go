@@ -94,37 +94,6 @@ func TestOneSocketSufficesWithoutLimit(t *testing.T) {
 	assert.EqualValues(t, 1, sockets[len(sockets)*95/100], "the noise may mislead a few trials")
 }
 
-func TestSocketsFollowTheNetwork(t *testing.T) {
-	s := newSimulation(network{links: []float64{500 * mbit}, roundTrip: 2 * time.Millisecond}, 1)
-	callUntil := func(done func() bool) {
-		for start := s.now; !done() && s.now-start < 5*time.Minute; {
-			s.call(6, 2<<20)
-		}
-	}
-	callUntil(func() bool { return s.now > time.Minute })
-	assert.Equal(t, 1, s.InUse())
-
-	s.limit = 100 * mbit
-	callUntil(func() bool { return s.InUse() >= 8 })
-	assert.GreaterOrEqual(t, s.InUse(), 8, "after a limit has appeared")
-
-	s.limit = 0
-	callUntil(func() bool { return s.InUse() == 1 })
-	assert.Equal(t, 1, s.InUse(), "after the limit has gone")
-}
-
-// TestRingAfterExchange checks that a rate that was measured with several peers does not hide the gain of a trial.
-func TestRingAfterExchange(t *testing.T) {
-	s := newSimulation(network{links: []float64{300 * mbit}, limit: 50 * mbit, roundTrip: 4 * time.Millisecond}, 1)
-	s.otherPeers = 3
-	for s.Wanted() == 1 {
-		s.call(1, 128<<10)
-	}
-
-	s.otherPeers = 0
-	assert.Greater(t, s.efficiency(1, 768<<10), 0.8)
-}
-
 // TestQueueOfOtherTraffic checks that backlogs cover a delay that the shortest round trip does not show.
 func TestQueueOfOtherTraffic(t *testing.T) {
 	s := newSimulation(network{links: []float64{500 * mbit}, limit: 100 * mbit, roundTrip: time.Millisecond}, 1)
@@ -140,16 +109,29 @@ func TestHiddenBacklog(t *testing.T) {
 	assert.Greater(t, s.efficiency(3, 8<<20), 0.75)
 }
 
-// TestSlowStartOfPeer checks that a low rate at first, which makes any trial look good, keeps no sockets in use.
-func TestSlowStartOfPeer(t *testing.T) {
-	s := newSimulation(network{links: []float64{1000 * mbit}, limit: 300 * mbit, roundTrip: 100 * time.Microsecond}, 1)
-	for s.Wanted() == 1 {
-		s.call(1, 256<<10)
-	}
+// TestBacklogIsBounded checks that several sockets do not build a long queue, behind which a retransmission would wait.
+func TestBacklogIsBounded(t *testing.T) {
+	s := newSimulation(network{links: []float64{200 * mbit}, limit: 90 * mbit, roundTrip: 20 * time.Millisecond}, 1)
+	s.callUntil(2*time.Second, 2<<20)
 
-	s.limit = 0
-	for s.now < time.Second {
-		s.call(6, 1<<20)
-	}
-	assert.Equal(t, 1, s.InUse())
+	var longestQueue time.Duration
+	s.onStep = func() { longestQueue = max(longestQueue, s.linkFree[0]-s.now) }
+	assert.Greater(t, s.efficiency(0, 8<<20), 0.95)
+	assert.Less(t, longestQueue, 120*time.Millisecond)
+}
+
+// TestSocketRecovers checks that a socket is used again after it has been too slow for any piece.
+func TestSocketRecovers(t *testing.T) {
+	s := newSimulation(network{links: []float64{800 * mbit}, limit: 50 * mbit, roundTrip: time.Millisecond}, 1)
+	s.callUntil(time.Second, 2<<20)
+
+	victim := s.sockets[1]
+	victim.slowdown = 50
+	s.callUntil(s.now+3*time.Second, 2<<20)
+
+	victim.slowdown = 1
+	s.callUntil(s.now+5*time.Second, 2<<20)
+	before := victim.sent
+	s.call(6, 2<<20)
+	assert.Greater(t, victim.sent-before, 12<<20/len(s.sockets)/2, "half of an equal share")
 }

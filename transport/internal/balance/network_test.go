@@ -20,6 +20,10 @@ type network struct {
 	queue     time.Duration // the delay that other traffic adds
 	buffer    int           // if not 0, the kernel hides its backlog, and a socket is full at this many bytes
 	jitter    time.Duration // the mean delay of a sample
+
+	handshake  time.Duration // the time to open a socket, beyond its round trips
+	maxSockets int           // if not 0, no more can be opened
+	slowStart  int           // the bytes that a new socket sends at a quarter of its limit
 }
 
 // A simulation runs a Balancer in virtual time. Its rank is part of a ring of equal ranks: each message that arrives
@@ -36,7 +40,11 @@ type simulation struct {
 	openAt   time.Duration // when the wanted sockets open, or 0
 	sampleAt time.Duration
 
-	otherPeers int // get as much data as this one
+	otherPeers int    // get as much data as this one
+	onStep     func() // if not nil, may change the network whenever time has passed
+	// othersFillLink gives those peers the rest of the link instead.
+	othersFillLink bool
+	samples        int // taken so far
 
 	messageSize int
 	missing     []int // by message of the current call: the bytes that have not arrived
@@ -46,12 +54,13 @@ type simulation struct {
 }
 
 type simSocket struct {
-	slow    bool
-	free    time.Duration
-	limited fifo.Queue[packet] // wait for the socket's limit
-	flying  fifo.Queue[packet] // wait for their arrival
-	acking  fifo.Queue[packet]
-	backlog int
+	slowdown float64 // divides the limit
+	sent     int     // bytes
+	free     time.Duration
+	limited  fifo.Queue[packet] // wait for the socket's limit
+	flying   fifo.Queue[packet] // wait for their arrival
+	acking   fifo.Queue[packet]
+	backlog  int
 }
 
 type packet struct {
@@ -62,14 +71,14 @@ type packet struct {
 func newSimulation(n network, seed uint64) *simulation {
 	s := &simulation{
 		network:     n,
-		Balancer:    New(len(n.links), 16),
+		Balancer:    New(new(Rank), len(n.links), 16),
 		random:      rand.New(rand.NewPCG(seed, 0)),
 		step:        min(seconds(64<<10/n.links[0]), 500*time.Microsecond),
 		linkFree:    make([]time.Duration, len(n.links)),
 		messageSize: 256 << 10,
 	}
 	if n.buffer == 0 {
-		s.Path = Path{RoundTrip: n.roundTrip, Segment: 1448}
+		s.SetPath(Path{RoundTrip: n.roundTrip, Segment: 1448}, 0)
 	}
 	s.open()
 	return s
@@ -77,7 +86,12 @@ func newSimulation(n network, seed uint64) *simulation {
 
 func (s *simulation) open() {
 	s.AddSocket(len(s.sockets))
-	s.sockets = append(s.sockets, &simSocket{slow: s.random.Float64() < s.slowShare})
+
+	socket := &simSocket{slowdown: 1}
+	if s.random.Float64() < s.slowShare {
+		socket.slowdown = 4
+	}
+	s.sockets = append(s.sockets, socket)
 }
 
 // call sends the given number of chunks, of which the first is available at once. It returns their rate.
@@ -98,6 +112,20 @@ func (s *simulation) call(chunks, chunkBytes int) float64 {
 		s.advance()
 	}
 	return rate
+}
+
+// losePacket reports a retransmission to the Balancer.
+func (s *simulation) losePacket() {
+	path := s.path
+	path.Retransmissions++
+	s.SetPath(path, s.now)
+}
+
+// callUntil makes calls with chunks of the given size until the time is reached.
+func (s *simulation) callUntil(end time.Duration, chunkBytes int) {
+	for s.now < end {
+		s.call(6, chunkBytes)
+	}
 }
 
 // send gives pieces to the sockets until the given number of messages is sent, or the Balancer refuses.
@@ -146,17 +174,23 @@ func (s *simulation) unwritten(i int) int {
 func (s *simulation) enqueue(socket *simSocket, p packet) {
 	p.due = max(s.now, socket.free)
 	if limit := s.limit; limit > 0 {
-		if socket.slow {
+		limit /= socket.slowdown
+		if isNew := socket != s.sockets[0] && socket.sent < s.slowStart; isNew {
 			limit /= 4
 		}
 		socket.free = p.due + seconds(float64(p.bytes)/limit)
 	}
+	socket.sent += p.bytes
 	*socket.limited.Push() = p
 }
 
 // advance lets one step of time pass.
 func (s *simulation) advance() {
 	s.now += s.step
+	if s.onStep != nil {
+		s.onStep()
+	}
+
 	for moved := true; moved; {
 		moved = false
 		for i := range s.sockets { // one packet of each in turn, as a NIC takes them
@@ -206,16 +240,18 @@ func (s *simulation) deliver(socket *simSocket) {
 // openWanted adds the missing sockets after the round trips of their handshakes.
 func (s *simulation) openWanted() {
 	switch {
-	case len(s.sockets) >= s.Wanted():
+	case len(s.sockets) >= s.Wanted() || len(s.sockets) == s.maxSockets:
 		s.openAt = 0
 	case s.openAt == 0:
-		s.openAt = s.now + 5*(s.roundTrip+s.queue)
+		s.openAt = s.now + 5*(s.roundTrip+s.queue) + s.handshake
 	case s.now >= s.openAt:
 		s.open()
 	}
 }
 
 func (s *simulation) sample() {
+	s.samples++
+
 	var backlogs []int
 	for i, socket := range s.sockets {
 		if s.buffer > 0 {
@@ -225,7 +261,11 @@ func (s *simulation) sample() {
 		}
 	}
 	own := s.Sample(s.now, backlogs)
-	s.Adapt(own, int64(s.otherPeers)*own.Bytes, 1+s.otherPeers)
+	others := int64(s.otherPeers) * own.Bytes
+	if s.othersFillLink {
+		others = int64(s.links[0]*own.elapsed.Seconds()) - own.Bytes
+	}
+	s.Adapt(own, others, 1+s.otherPeers)
 	s.sampleAt = s.now + max(s.Interval(), time.Duration(s.random.ExpFloat64()*float64(s.jitter)))
 }
 

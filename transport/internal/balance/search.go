@@ -1,16 +1,19 @@
 package balance
 
-import "time"
+import (
+	"math"
+	"slices"
+	"time"
+)
 
-// An epoch is a measurement of the rate with one set of sockets.
+// An epoch is one measurement of the rate, with one set of sockets.
 type epoch struct {
 	bytes     int64   // of this connection
 	rankBytes float64 // of all connections of the rank, while this one was busy
 	busy      time.Duration
-	samples   int  // in which bytes were delivered
-	busyConns int  // the sum over those samples
-	idle      int  // samples in which the connection was not busy
-	short     bool // see search.short
+	samples   int // in which bytes were delivered
+	busyConns int // the sum over those samples
+	idle      int // samples in which the connection was not busy
 }
 
 // The least that an epoch must contain to even out the bursts of TCP and the resolution of the samples.
@@ -30,23 +33,35 @@ func (e *epoch) add(bytes int64, before silence, busyConns int) {
 	e.busyConns += busyConns
 }
 
+// isComplete reports whether e is long enough for a connection with so many sockets.
+func (e *epoch) isComplete(sockets int, roundTrip time.Duration) bool {
+	longEnough := e.busy >= max(minEpochTime, minEpochRoundTrips*roundTrip)
+	return longEnough && e.bytes >= int64(1+sockets)*minEpochBytes && e.samples >= minEpochSamples
+}
+
 // fanOut returns the mean number of busy connections.
 func (e *epoch) fanOut() float64 { return float64(e.busyConns) / float64(e.samples) }
 
 // resembles reports whether the rates of two epochs can be compared. If each socket is limited, that of the rank also
 // grows with the number of peers, as in an AllToAll between the calls of a ring.
 func (e *epoch) resembles(other *epoch) bool {
-	const tolerance = 1.4
 	a, b := e.fanOut(), other.fanOut()
-	return max(a, b) <= tolerance*min(a, b) && e.short == other.short
+	return max(a, b) <= fanOutTolerance*min(a, b)
 }
 
-func (e *epoch) rate() float64 { return e.rankBytes / e.busy.Seconds() }
+// fanOutTolerance is the factor by which the numbers of busy connections may differ for the same traffic.
+const fanOutTolerance = 1.4
 
-// Ratios of the rate with more sockets to that with fewer.
+// rate returns the rate of the whole rank, or what that would be if all its connections were as slow as this one.
+//
+// A connection that only takes a larger share of the rank's link gains nothing. But a call lasts until its slowest
+// connection has finished, so one that falls behind the others loses, even if they fill the link meanwhile.
+func (e *epoch) rate() float64 {
+	return min(e.rankBytes, float64(e.bytes)*e.fanOut()) / e.busy.Seconds()
+}
+
+// A gain is the ratio of the rate with more sockets to the rate with fewer.
 const (
-	// clearGain decides a trial after its first epoch, which is otherwise ignored because of slow start.
-	clearGain = 1.5
 	// firstGain justifies more than the least number of sockets. It is well above the noise.
 	firstGain = 1.25
 	// furtherGain justifies yet more, once the network has shown that it rewards them.
@@ -57,40 +72,53 @@ const (
 
 // Numbers of epochs.
 const (
-	trialEpochs   = 3
-	rateEpochs    = 4 // are averaged in search.rate
-	openingEpochs = 8 // may pass while the sockets for a trial open
-
-	// Each trial that changes nothing doubles the pause before the next in its direction.
-	firstPause = 8
-	longPause  = 128
-	maxPause   = 2048
-	// watchedEpochs are measured before a trial. A single socket is not sampled during the rest of a pause.
-	watchedEpochs = 8
+	// trialEpochs is the length of a trial. Its first epoch does not count, because new sockets are still in slow start.
+	trialEpochs = 3
+	// recentEpochs is the number of epochs before a trial with which it is compared. A single one may have seen only slow
+	// start, or a peer that was late.
+	recentEpochs = 2
+	// openingEpochs may pass while the sockets for a trial open. The trial then goes ahead with those that exist.
+	openingEpochs = 8
 )
 
-// minTrialInterval is the least busy time between the trials of a connection that has a single socket. It keeps their
-// cost below a few percent even at first.
-const minTrialInterval = 600 * time.Millisecond
+var (
+	// pauses separates the trials that fail.
+	pauses = backoff{first: 600 * time.Millisecond, factor: 2, longest: 30 * time.Second}
+	// lifetimes limits how long added sockets are used before the search starts over. That slows the job down for two
+	// epochs, so the lifetime grows for as long as each search adds sockets again.
+	lifetimes = backoff{first: 16 * time.Second, factor: 4, longest: 256 * time.Second}
+)
 
 const (
 	// firstTrial is the least number of sockets in a trial for more. With two, chance would often hide the gain.
 	firstTrial = 4
 	// minLongMessage is the size in bytes from which a message is measured well.
 	minLongMessage = 64 << 10
-	// maxBusyConns is the number of busy connections above which a rank has enough sockets in any case.
-	maxBusyConns = 4
+	// minLossyRoundTrip is the round trip from which a socket takes long to recover from a lost packet. On a shorter path,
+	// a loss rather means that a switch has overflowed, which more sockets would make worse.
+	minLossyRoundTrip = 2 * time.Millisecond
 	// maxIdleSamples is the number of samples after which an incomplete epoch shows that the network is not the limit.
 	maxIdleSamples = 256
 )
 
-// A search looks for the smallest number of sockets that fills the link. Nothing but a trial tells a limit on each
-// socket from the limit of the link.
+// A backoff holds a time that is postponed by growing intervals.
+type backoff struct {
+	first, longest time.Duration
+	factor         time.Duration
+
+	interval time.Duration // the latest one, or 0
+	due      time.Duration
+}
+
+// postpone begins the next longer interval.
+func (b *backoff) postpone(now time.Duration) {
+	b.interval = min(max(b.factor*b.interval, b.first), b.longest)
+	b.due = now + b.interval
+}
+
+// A search looks for a number of sockets that fills the link. The package comment follows one from start to end.
 //
-//	         a pause ends, or the rate falls below that of an earlier trial
-//	settled ----------------------------------------------------------------> on trial
-//	        <----------------------------------------------------------------
-//	         trialEpochs later: the better number stays, or the smaller of two equals
+// Each rule below has a simulated network in search_test.go on which the search fails without it.
 type search struct {
 	least, most int
 	settled     int // the number of sockets outside of trials
@@ -101,134 +129,102 @@ type search struct {
 	// peer reads and acknowledges it, in ways that favor more sockets. Only a certainGain counts then.
 	short bool
 
-	rate   float64 // with the settled number
-	epochs int     // in rate, up to rateEpochs
-	// rejectedRate is the rate that more sockets had when they were last rejected, or 0.
-	rejectedRate float64
-	// unconfirmed is set if no epoch has followed that trial. One may show that the rate before it was misleading.
-	unconfirmed bool
+	// lossy is set if a packet has been lost on a path of at least minLossyRoundTrip, since the search last acted on
+	// a loss.
+	lossy bool
+	// overflows is the latest result of Balancer.overflows.
+	overflows bool
 
-	more, fewer pause
-	trial       trial
+	recent []epoch // up to recentEpochs with the settled number, oldest first
+	trial  []epoch // those of the current trial
+	waited int     // epochs of the current trial in which sockets were missing
 
-	latest  epoch // with the settled number of sockets
-	skipped int64 // bytes; see skip
-}
+	triedAt          time.Duration // when the latest trial began
+	leastTriedFanOut float64       // at the beginning of any trial since the number has settled
 
-// A pause counts the epochs before the next trial in one direction.
-type pause struct{ length, left int }
-
-func newPause(length int) pause { return pause{length: length, left: length} }
-
-// extend begins a pause that is twice as long, and has at least the given length.
-func (p *pause) extend(atLeast int) { *p = newPause(min(max(2*p.length, atLeast), maxPause)) }
-
-// A trial holds the epochs with a number of sockets other than the settled one.
-type trial struct {
-	waited int     // epochs in which sockets were missing
-	epochs int     // the others
-	sum    float64 // of their rates, without the first
+	nextTrial backoff
+	expiry    backoff // of the added sockets
 }
 
 func newSearch(least, most int) search {
-	// This stands in until the network has been the limit.
-	fast := epoch{bytes: 64 * minEpochBytes, busy: minEpochTime, samples: 1, busyConns: 1}
-	return search{least: least, most: most, settled: least, sockets: least, latest: fast}
+	s := search{least: least, most: most, expiry: lifetimes}
+	s.settle(least)
+	return s
 }
 
-// epochIsComplete reports whether endEpoch is due.
-func (s *search) epochIsComplete(roundTrip time.Duration) bool {
-	e := &s.epoch
-
-	// The first epoch only has to show that data waits for the network. The rate is measured further while the sockets
-	// for the first trial open.
-	if isFirst := s.rate == 0; isFirst && !s.short {
-		return e.busy >= minEpochTime && e.bytes >= minEpochBytes && e.samples >= minEpochSamples/2
-	}
-
-	longEnough := e.busy >= max(minEpochTime, minEpochRoundTrips*roundTrip)
-	return longEnough && e.bytes >= int64(1+s.sockets)*minEpochBytes && e.samples >= minEpochSamples
+// rests reports whether a single socket need not be measured now. That saves the system calls of the samples during all
+// but the end of a long pause.
+func (s *search) rests(now time.Duration) bool {
+	return s.sockets == 1 && now < s.nextTrial.due-pauses.first
 }
 
-// skip reports whether a piece need not be measured, and then counts it toward the pause.
-func (s *search) skip(bytes int) bool {
-	if s.sockets > 1 || s.more.left <= watchedEpochs || s.unconfirmed {
-		return false
-	}
-
-	s.skipped += int64(bytes)
-	s.more.left = max(s.more.left-int(s.skipped/s.latest.bytes), watchedEpochs)
-	s.skipped %= s.latest.bytes
-	return true
-}
-
-// addIdle counts a sample in which the connection was not busy.
-func (s *search) addIdle() {
+// addIdle counts a sample in which the connection was not busy. A single socket that is hardly ever busy is enough, so
+// that counts like a rejected trial.
+func (s *search) addIdle(now time.Duration) {
 	s.epoch.idle++
 	if s.epoch.idle > maxIdleSamples && s.sockets == 1 {
 		s.epoch = epoch{}
-		s.unconfirmed = false
-		s.postponeMore()
-	}
-}
-
-// noteSettledRate precedes endEpoch with the sum of the rates of the settled sockets. If they carry that much while a
-// trial adds others, they can do so alone. The rate before the trial was then lowered by something else, such as a peer
-// that was still starting.
-func (s *search) noteSettledRate(rate float64) {
-	if s.sockets > s.settled {
-		s.rate = max(s.rate, rate)
+		s.nextTrial.postpone(now)
 	}
 }
 
 // endEpoch begins a new epoch, possibly with another number of sockets. open of the wanted ones exist.
-func (s *search) endEpoch(open int) {
+func (s *search) endEpoch(now time.Duration, open int) {
 	e := s.epoch
-	e.short = s.short
 	s.epoch = epoch{}
 
 	switch {
 	case s.sockets == s.settled:
-		s.observe(e)
-	case open < s.sockets && s.sockets > s.settled && s.trial.waited < openingEpochs:
-		s.trial.waited++
-		if open <= s.settled { // the short first epoch may have seen only slow start
-			s.rate = max(s.rate, e.rate())
-		}
-	case !e.resembles(&s.latest):
-		s.abandonTrial(e.rate())
+		s.remember(e)
+		s.beginTrialIfDue(now, e.fanOut())
+	case open <= s.settled && s.waited < openingEpochs: // the sockets for the trial are still opening
+		s.remember(e)
+		s.waited++
 	default:
-		s.continueTrial(e.rate())
+		s.trial = append(s.trial, e)
+		if len(s.trial) == trialEpochs {
+			s.endTrial(now)
+		}
 	}
 }
 
-// observe handles an epoch with the settled number of sockets.
-func (s *search) observe(e epoch) {
-	isFirst := s.rate == 0
-	if !e.resembles(&s.latest) {
-		s.epochs = 0
+// remember records an epoch with the settled number of sockets.
+func (s *search) remember(e epoch) {
+	if len(s.recent) == recentEpochs {
+		s.recent = slices.Delete(s.recent, 0, 1)
 	}
-	s.epochs = min(s.epochs+1, rateEpochs)
-	s.rate += (e.rate() - s.rate) / float64(s.epochs)
-	if isFirst { // it is too short for a part in the average
-		s.epochs = 0
-	}
+	s.recent = append(s.recent, e)
+}
 
-	s.latest = e
-	s.unconfirmed = false
-	s.more.left--
-	s.fewer.left--
-
-	// A small gain is no reason to cut a pause short, since it may be noise.
-	rejectedIsBetter := s.rejectedRate > max(firstGain, s.requiredGain(s.above(s.settled)))*s.rate
-	moreIsDue := s.more.left <= 0 || rejectedIsBetter
-	isParallel := e.fanOut() > maxBusyConns
+// beginTrialIfDue follows an epoch with the settled number of sockets, in which fanOut connections of the rank were busy.
+func (s *search) beginTrialIfDue(now time.Duration, fanOut float64) {
+	// The sockets to all peers share the rank's link, so the limit applies to all of them together.
+	mayAdd := fanOut*float64(s.settled) < float64(s.most) && s.settled < s.most
 	switch {
-	case moreIsDue && !isParallel && s.settled < s.most:
-		s.beginTrial(s.above(s.settled))
-	case s.fewer.left <= 0 && s.settled > s.least:
-		s.beginTrial(s.below(s.settled))
+	case s.settled > s.least && now >= s.expiry.due:
+		s.settle(s.least)
+	case mayAdd && s.lossy && s.settled == s.least:
+		// A trial would tell little, because losses make the rate of one socket swing by a factor of two.
+		s.lossy = false
+		s.add(now, s.plenty())
+	case mayAdd && s.isTrialDue(now, fanOut) && len(s.recent) == recentEpochs:
+		s.sockets = s.above(s.settled)
+		s.triedAt = now
+		s.leastTriedFanOut = min(s.leastTriedFanOut, fanOut)
 	}
+}
+
+// isTrialDue reports whether the next trial may begin, given that fanOut connections of the rank are busy.
+func (s *search) isTrialDue(now time.Duration, fanOut float64) bool {
+	// More sockets make an overflow worse. But the packets may also have been dropped by a limit on each socket, so the
+	// trials do not stop altogether.
+	if s.overflows {
+		return now >= s.triedAt+pauses.longest
+	}
+
+	// Three limited sockets to three peers may fill the link in an AllToAll. That says nothing about the single one of a ring.
+	hasFewerPeers := fanOut*fanOutTolerance < s.leastTriedFanOut
+	return hasFewerPeers || now >= s.nextTrial.due
 }
 
 // above returns the next larger number of sockets.
@@ -240,126 +236,72 @@ func (s *search) above(n int) int {
 	return min(next, s.most)
 }
 
-// below is the inverse of above.
-func (s *search) below(n int) int {
-	previous := s.least
-	for s.above(previous) < n {
-		previous = s.above(previous)
-	}
-	return previous
-}
+// plenty returns the number of sockets for a network that has proved to limit each socket. Too many then cost little, and
+// too few a lot. So it is a step further than the first trial, which also provides for larger messages than the current ones.
+func (s *search) plenty() int { return s.above(s.above(s.least)) }
 
-func (s *search) beginTrial(sockets int) {
-	s.sockets = sockets
-	s.trial = trial{}
-}
+// endTrial settles on the better number of sockets.
+func (s *search) endTrial(now time.Duration) {
+	gain := leastGain(s.recent, s.trial[1:])
+	s.trial = s.trial[:0]
+	s.waited = 0
 
-// abandonTrial ends a trial during which the traffic has changed. The next epoch gives its rate a basis for comparison.
-func (s *search) abandonTrial(rate float64) {
-	if s.sockets > s.settled {
-		s.rejectedRate = rate
-		s.more.left = firstPause
-	} else {
-		s.fewer.left = firstPause
-	}
-	s.sockets = s.settled
-}
-
-// continueTrial handles an epoch of a trial.
-func (s *search) continueTrial(rate float64) {
-	t := &s.trial
-	t.epochs++
-	if t.epochs == 1 {
-		gain := s.gain(rate)
-		required := s.requiredGain(s.sockets)
-		isClearWin := gain >= max(clearGain, required)
-		isClearLoss := required == certainGain && gain < clearGain
-		if isClearWin || isClearLoss {
-			s.endTrial(rate)
-		}
-		return
-	}
-
-	t.sum += rate
-	if t.epochs == trialEpochs {
-		s.endTrial(t.sum / (trialEpochs - 1))
-	}
-}
-
-// gain compares the rate of the current trial with the settled one. The larger number of sockets is the numerator.
-func (s *search) gain(rate float64) float64 {
-	if s.sockets > s.settled {
-		return rate / s.rate
-	}
-	return s.rate / rate
-}
-
-// requiredGain returns the gain that justifies the larger number of sockets in a trial of the given number.
-func (s *search) requiredGain(sockets int) float64 {
-	triesMore := sockets > s.settled
+	isFirstStep := s.settled == s.least
 	switch {
-	case s.short && triesMore:
+	case isFirstStep && gain >= certainGain:
+		s.add(now, s.plenty())
+	case gain >= s.requiredGain():
+		s.add(now, s.sockets)
+	default:
+		s.sockets = s.settled
+		s.nextTrial.postpone(now)
+		if isFirstStep {
+			s.expiry = lifetimes
+		}
+	}
+}
+
+// leastGain returns the least gain of an epoch of a trial over an earlier epoch that it resembles, or 0 if there is none.
+//
+// Where the CPUs are the limit, rates vary by half from epoch to epoch, and more sockets only add work. Comparing the
+// means would often mistake that noise for a gain.
+func leastGain(before, trial []epoch) float64 {
+	gain := 0.0
+	for _, old := range before {
+		for _, e := range trial {
+			if ratio := e.rate() / old.rate(); e.resembles(&old) && (gain == 0 || ratio < gain) {
+				gain = ratio
+			}
+		}
+	}
+	return gain
+}
+
+// requiredGain returns the gain that justifies the sockets of the current trial.
+func (s *search) requiredGain() float64 {
+	switch {
+	case s.short:
 		return certainGain
-	case min(sockets, s.settled) == s.least:
+	case s.settled == s.least:
 		return firstGain
 	default:
 		return furtherGain
 	}
 }
 
-// endTrial settles on the better number of sockets.
-func (s *search) endTrial(rate float64) {
-	gain := s.gain(rate)
-	triedMore := s.sockets > s.settled
-	moreIsBetter := gain >= s.requiredGain(s.sockets)
-
-	switch {
-	case triedMore && moreIsBetter:
-		s.keepMore(rate, gain)
-	case triedMore:
-		s.rejectedRate = rate
-		s.unconfirmed = true
-		s.postponeMore()
-	case moreIsBetter:
-		s.fewer.extend(longPause)
-	default:
-		s.rejectedRate = s.rate
-		s.fewer = newPause(firstPause)
-		s.settle(rate)
-		s.postponeMore()
+// add settles on a larger number of sockets.
+func (s *search) add(now time.Duration, sockets int) {
+	if s.settled == s.least {
+		s.expiry.postpone(now)
 	}
-	s.sockets = s.settled
+	s.settle(sockets)
 }
 
-// postponeMore extends the pause before the next trial with more sockets.
-func (s *search) postponeMore() {
-	atLeast := firstPause
-	if s.settled == 1 {
-		atLeast = max(atLeast, int(minTrialInterval/s.latest.busy))
-	}
-	s.more.extend(atLeast)
-}
-
-// keepMore follows a successful trial with more sockets.
-func (s *search) keepMore(rate, gain float64) {
-	s.rejectedRate = 0
-	s.more = newPause(rateEpochs)
-	s.fewer = newPause(longPause)
-
-	isFirstGain := s.settled == s.least
-	switch {
-	case isFirstGain && gain >= certainGain:
-		// The network limits each socket, so a few too many do no harm. The next gain could be lost in the noise.
-		s.sockets = s.above(s.sockets)
-	case isFirstGain || gain < clearGain: // it may be noise, so check again soon
-		s.fewer = newPause(2 * firstPause)
-	}
-	s.settle(rate)
-}
-
-// settle keeps the sockets of the trial, which has measured the given rate.
-func (s *search) settle(rate float64) {
-	s.settled = s.sockets
-	s.rate = rate
-	s.epochs = 0 // the next epoch replaces the rate, which may still have been rising
+// settle uses the given number of sockets from now on. The next trial is due as soon as their rate is known.
+func (s *search) settle(sockets int) {
+	s.settled = sockets
+	s.sockets = sockets
+	s.recent = s.recent[:0]
+	s.nextTrial = pauses
+	s.leastTriedFanOut = math.Inf(1)
 }

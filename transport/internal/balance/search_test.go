@@ -1,11 +1,254 @@
 package balance
 
 import (
+	"math/rand/v2"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 )
+
+// Each rule of the search has a test in this file that fails without it.
+
+// limited returns a simulation of a link with 400 Mbit/s, whose sockets have the given limit in Mbit/s, or 0 for none.
+func limited(limit float64) *simulation {
+	return newSimulation(network{links: []float64{400 * mbit}, limit: limit * mbit, roundTrip: 4 * time.Millisecond}, 1)
+}
+
+// fastLink returns a simulation of a link with 1 Gbit/s within a rack. Its epochs are as short as they can be.
+func fastLink(limit float64) *simulation {
+	return newSimulation(network{links: []float64{1000 * mbit}, limit: limit * mbit, roundTrip: 100 * time.Microsecond}, 1)
+}
+
+// numbersUntil returns the successive numbers of sockets that s wants, in trials or not, until the time is reached.
+func (s *simulation) numbersUntil(end time.Duration) []int {
+	numbers := []int{s.Wanted()}
+	s.onStep = func() { numbers = slices.Compact(append(numbers, s.Wanted())) }
+	s.callUntil(end, 2<<20)
+	s.onStep = nil
+	return numbers
+}
+
+// TestSearchOfThePackageComment follows the example in the package comment.
+func TestSearchOfThePackageComment(t *testing.T) {
+	s := newSimulation(network{links: []float64{500 * mbit}, limit: 100 * mbit, roundTrip: time.Millisecond}, 1)
+	assert.Equal(t, []int{1, 4, 8, 16, 8}, s.numbersUntil(600*time.Millisecond))
+
+	// Four more trials with 16 follow, after pauses of 0.6, 1.2, 2.4 and 4.8 seconds.
+	assert.Equal(t, []int{8, 16, 8, 16, 8, 16, 8, 16, 8}, s.numbersUntil(15*time.Second))
+	assert.Equal(t, []int{8, 1, 4, 8, 16, 8}, s.numbersUntil(16900*time.Millisecond))
+	assert.NotContains(t, s.numbersUntil(80*time.Second), 1)
+	assert.Contains(t, s.numbersUntil(82*time.Second), 1)
+}
+
+func TestSocketsFollowTheNetwork(t *testing.T) {
+	s := limited(0)
+	s.callUntil(3*time.Minute, 2<<20)
+	assert.Equal(t, 1, s.InUse())
+
+	s.limit = 80 * mbit
+	s.callUntil(s.now+31*time.Second, 2<<20)
+	assert.Equal(t, 8, s.InUse(), "after a limit has appeared")
+
+	s.limit = 0
+	s.callUntil(s.now+65*time.Second, 2<<20)
+	assert.Equal(t, 1, s.InUse(), "after the limit has gone")
+}
+
+// TestSmallFurtherGain has a link that 8 sockets fill to 85%.
+func TestSmallFurtherGain(t *testing.T) {
+	assert.Greater(t, limited(42.5).efficiency(2, 4<<20), 0.95)
+}
+
+// TestSecondSocketIsUnlucky checks that the first trial does not depend on a single new socket.
+func TestSecondSocketIsUnlucky(t *testing.T) {
+	s := limited(100)
+	s.onStep = func() {
+		if len(s.sockets) > 1 {
+			s.sockets[1].slowdown = 8
+		}
+	}
+	assert.Greater(t, s.efficiency(1, 2<<20), 0.9)
+}
+
+// TestMessagesGrow begins with single messages of only four pieces, which cannot show the gain of more than four sockets.
+func TestMessagesGrow(t *testing.T) {
+	s := limited(50)
+	for s.now < 5*time.Second {
+		s.call(1, 4*MinPiece)
+	}
+	assert.Greater(t, s.efficiency(0, 1<<20), 0.85)
+}
+
+// TestShortMessagesNeedCertainGain has a gain of 1.6, which short messages also show on real networks without any limit.
+func TestShortMessagesNeedCertainGain(t *testing.T) {
+	for size, want := range map[int]int{minLongMessage - 1: 1, minLongMessage: 4} {
+		s := limited(250)
+		s.messageSize = size
+		s.callUntil(500*time.Millisecond, 32*size)
+		assert.Equal(t, want, s.InUse(), "messages of %d bytes", size)
+	}
+}
+
+// TestPeerStartsSlowly checks that a low rate at first, which would make any trial look good, keeps no sockets in use.
+func TestPeerStartsSlowly(t *testing.T) {
+	s := fastLink(300)
+	s.onStep = func() {
+		if s.now > 3*time.Millisecond {
+			s.limit = 0
+		}
+	}
+	s.callUntil(300*time.Millisecond, 256<<10)
+	assert.Equal(t, 1, s.InUse())
+}
+
+// TestMistakeIsCorrected has a limit that ends just when the first trial begins.
+func TestMistakeIsCorrected(t *testing.T) {
+	s := fastLink(600)
+	for s.Wanted() == 1 {
+		s.call(1, 256<<10)
+	}
+
+	s.limit = 0
+	s.callUntil(15900*time.Millisecond, 1<<20)
+	assert.Equal(t, 4, s.InUse())
+	s.callUntil(16200*time.Millisecond, 1<<20)
+	assert.Equal(t, 1, s.InUse())
+}
+
+// TestBusyCPU has a link whose rate drops to 55% for a part of the time, whatever the number of sockets.
+func TestBusyCPU(t *testing.T) {
+	mistakes := 0
+	for seed := range uint64(40) {
+		s := fastLink(0)
+		random := rand.New(rand.NewPCG(seed, 2))
+		var changeAt time.Duration
+		s.onStep = func() {
+			if s.now >= changeAt {
+				s.links[0] = []float64{550 * mbit, 1000 * mbit}[random.IntN(2)]
+				changeAt = s.now + 8*time.Millisecond
+			}
+		}
+
+		s.callUntil(300*time.Millisecond, 1<<20)
+		if s.InUse() > 1 {
+			mistakes++
+		}
+	}
+	assert.LessOrEqual(t, mistakes, 8)
+}
+
+// TestLostPacket checks the round trip of 2 ms on both sides, on a link that one socket fills until it loses a packet.
+func TestLostPacket(t *testing.T) {
+	for roundTrip, want := range map[time.Duration]int{2 * time.Millisecond: 8, 1999 * time.Microsecond: 1} {
+		s := newSimulation(network{links: []float64{400 * mbit}, roundTrip: roundTrip}, 1)
+		s.callUntil(400*time.Millisecond, 256<<10)
+		s.losePacket()
+		s.callUntil(500*time.Millisecond, 256<<10)
+		assert.Equal(t, want, s.InUse(), "at %v", roundTrip)
+
+		s.callUntil(20*time.Second, 2<<20)
+		assert.Equal(t, 1, s.InUse(), "long after the only loss, at %v", roundTrip)
+	}
+}
+
+// TestPeersFillTheLink has four other peers, whose connections take whatever this one leaves of the link. A fair share
+// is 80 Mbit/s, and more than that gains nothing.
+func TestPeersFillTheLink(t *testing.T) {
+	for limit, wantsMore := range map[float64]bool{40: true, 100: false} {
+		s := limited(limit)
+		s.otherPeers = 4
+		s.othersFillLink = true
+		s.callUntil(time.Second, 1<<20)
+		assert.Equal(t, wantsMore, s.InUse() > 1, "%v Mbit/s per socket", limit)
+	}
+}
+
+// TestRingAfterExchange checks that a rate that was measured with several peers does not hide the gain of a trial.
+func TestRingAfterExchange(t *testing.T) {
+	s := newSimulation(network{links: []float64{300 * mbit}, limit: 50 * mbit, roundTrip: 4 * time.Millisecond}, 1)
+	s.otherPeers = 3
+	for s.Wanted() == 1 {
+		s.call(1, 128<<10)
+	}
+
+	s.otherPeers = 0
+	assert.Greater(t, s.efficiency(1, 768<<10), 0.8)
+}
+
+// TestRingAfterFailedTrial checks that a trial that has failed with several peers does not delay the next one in a ring.
+func TestRingAfterFailedTrial(t *testing.T) {
+	s := limited(100)
+	s.otherPeers = 3
+	s.othersFillLink = true
+	for s.search.nextTrial.interval == 0 {
+		s.call(1, 256<<10)
+	}
+
+	s.otherPeers = 0
+	s.othersFillLink = false
+	s.callUntil(s.now+300*time.Millisecond, 256<<10)
+	assert.Equal(t, 8, s.InUse())
+}
+
+// TestManyPeers checks the limit of 16 busy sockets per rank on both sides.
+func TestManyPeers(t *testing.T) {
+	for peers, want := range map[int]int{5: 8, 15: 8, 16: 1} {
+		s := limited(20)
+		s.otherPeers = peers - 1
+		s.callUntil(3*time.Second, 2<<20)
+		assert.Equal(t, want, s.InUse(), "%d peers", peers)
+	}
+}
+
+func TestNewSocketsStartSlowly(t *testing.T) {
+	s := limited(100)
+	s.slowStart = 192 << 10
+	s.callUntil(500*time.Millisecond, 1<<20)
+	assert.Equal(t, 8, s.InUse())
+}
+
+func TestSocketsOpenSlowly(t *testing.T) {
+	s := fastLink(400)
+	s.handshake = 70 * time.Millisecond
+	s.callUntil(500*time.Millisecond, 1<<20)
+	assert.GreaterOrEqual(t, s.InUse(), 4)
+}
+
+// TestLifetimeShrinks checks that a limit that has long gone does not prolong the effect of a later mistake.
+func TestLifetimeShrinks(t *testing.T) {
+	s := limited(100)
+	s.callUntil(20*time.Second, 2<<20)
+	s.limit = 0
+	s.callUntil(85*time.Second, 2<<20)
+
+	s.limit = 100 * mbit
+	for s.InUse() == 1 {
+		s.call(6, 2<<20)
+	}
+	s.limit = 0
+	s.callUntil(s.now+17*time.Second, 2<<20)
+	assert.Equal(t, 1, s.InUse())
+}
+
+// TestSamplesBecomeRare checks the cost of the search where a single socket is all there is, or all that is needed.
+func TestSamplesBecomeRare(t *testing.T) {
+	cannotOpen := fastLink(200)
+	cannotOpen.maxSockets = 1
+	neverBusy := fastLink(0)
+	neverBusy.links[0] *= 1000
+
+	for name, s := range map[string]*simulation{"no limit": fastLink(0), "sockets cannot open": cannotOpen, "never busy": neverBusy} {
+		s.callUntil(500*time.Millisecond, 256<<10)
+		perSecond := 2 * s.samples
+
+		s.callUntil(20*time.Second, 256<<10)
+		s.samples = 0
+		s.callUntil(50*time.Second, 256<<10)
+		assert.Less(t, s.samples, 2*perSecond, "%s: the samples of 30 seconds", name)
+	}
+}
 
 // TestGainThatKeepsSockets checks the limits in docs/adr/tcp.md on both sides.
 func TestGainThatKeepsSockets(t *testing.T) {
@@ -24,20 +267,22 @@ func TestGainThatKeepsSockets(t *testing.T) {
 		{1, 64<<10 - 1, 1.99, 1},
 		{1, 64<<10 - 1, 2.01, 8},
 	} {
-		b := New(1, 16)
+		b := New(new(Rank), 1, 16)
 		b.AddSocket(0)
 		b.Next(test.messageSize, test.messageSize, 0)
 
 		s := &b.search
 		s.settled = test.sockets
 		s.sockets = test.sockets
-		s.fewer = newPause(longPause)
+		s.expiry.due = time.Hour
 		measure := func(rate float64) {
 			s.epoch.add(int64(rate), silence{busy: time.Second}, 1)
-			s.endEpoch(s.sockets)
+			s.endEpoch(0, s.sockets)
 		}
 
-		measure(100 * mbit)
+		for range recentEpochs {
+			measure(100 * mbit)
+		}
 		assert.Greater(t, s.sockets, test.sockets, "no trial has begun")
 		for s.sockets != s.settled {
 			measure(test.gain * 100 * mbit)
@@ -48,7 +293,7 @@ func TestGainThatKeepsSockets(t *testing.T) {
 
 // TestStallIsNotMeasured checks that neither the time of a stall nor what other connections deliver in it is counted.
 func TestStallIsNotMeasured(t *testing.T) {
-	b := New(1, 16)
+	b := New(new(Rank), 1, 16)
 	b.AddSocket(0)
 	b.Sent(Piece{Bytes: 1 << 20}, 0)
 

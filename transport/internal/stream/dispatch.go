@@ -32,9 +32,8 @@ type dispatch struct {
 	offset int    // the bytes of the next send that have a frame
 	held   bool   // the balancer has refused the next piece
 
-	balancer     *balance.Balancer // nil before the first large message, and if one socket is all there can be
-	pathDue      time.Duration     // when the balancer's Path is read again
-	pathInterval time.Duration
+	balancer *balance.Balancer // nil before the first large message, and if one socket is all there can be
+	pathDue  time.Duration     // see updatePath
 }
 
 // dispatchSends queues frames for as long as the sockets take them, and reports whether it queued any.
@@ -77,11 +76,10 @@ func (c *conn) balances() bool {
 		return false
 	}
 
-	b := balance.New(least, most)
+	b := balance.New(&c.t.sampler.rank, least, most)
 	for _, s := range c.sockets {
 		b.AddSocket(s.slot)
 	}
-	b.Path = c.t.cfg.Path(c.first.fd)
 	c.dispatch.balancer = b
 	return true
 }
@@ -90,6 +88,8 @@ func (c *conn) balances() bool {
 // to wait.
 func (c *conn) dispatchPiece(p *pending) bool {
 	d := &c.dispatch
+	now := c.t.now()
+	c.updatePath(now)
 	c.openSockets(d.balancer.Wanted())
 
 	var full uint32
@@ -116,7 +116,7 @@ func (c *conn) dispatchPiece(p *pending) bool {
 		header := wire.Frame{Kind: wire.Piece, Job: c.t.id.Job, Message: d.next(), Offset: d.offset, Len: piece.Bytes}
 		c.queueFrame(s, p, header, payload)
 	}
-	d.balancer.Sent(piece, c.t.now())
+	d.balancer.Sent(piece, now)
 	c.t.startSampling(c)
 
 	d.offset += piece.Bytes
@@ -125,6 +125,28 @@ func (c *conn) dispatchPiece(p *pending) bool {
 		d.framed++
 	}
 	return true
+}
+
+// updatePath tells the balancer about the path and applies its size of the send buffers, unless that has been done within
+// pathInterval.
+func (c *conn) updatePath(now time.Duration) {
+	// The round trip of the handshake may have included a queue, and packets may have been lost since.
+	const pathInterval = 20 * time.Millisecond
+
+	d := &c.dispatch
+	if now < d.pathDue {
+		return
+	}
+	d.pathDue = now + pathInterval
+	d.balancer.SetPath(c.t.cfg.Path(c.first.fd), now)
+
+	size := d.balancer.SendBuffer(now)
+	for _, s := range c.sockets {
+		if s.sendBuffer != size {
+			s.sendBuffer = size
+			c.t.cfg.SetSendBuffer(s.fd, size)
+		}
+	}
 }
 
 // next returns the number of the oldest send that lacks frames.

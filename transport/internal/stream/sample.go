@@ -15,16 +15,14 @@ const (
 	// polls often enough to take the samples itself.
 	minTimerDelay = time.Millisecond
 	standbyDelay  = 10 * time.Millisecond
-	// A connection reads its round trip again after intervals that double between these limits. That of its handshake
-	// may have included a queue.
-	minPathInterval = 20 * time.Millisecond
-	maxPathInterval = time.Minute
 )
 
 // A sampler tells the balancers of a Transport what has been acknowledged. No event reports that, so it looks at
 // intervals while large messages are on their way. The owner takes the samples if it polls, and a timer otherwise.
 // It is guarded by Transport.mu.
 type sampler struct {
+	rank balance.Rank
+
 	active bool
 	due    time.Duration // the time of the next sample; see Transport.now
 
@@ -157,17 +155,12 @@ func (s *sampler) schedule(now time.Duration) {
 
 // sample passes the backlogs of the sockets to the balancer.
 func (c *conn) sample(now time.Duration) balance.Reading {
-	d := &c.dispatch
-	if now >= d.pathDue {
-		d.balancer.Path = c.t.cfg.Path(c.first.fd)
-		d.pathInterval = min(max(2*d.pathInterval, minPathInterval), maxPathInterval)
-		d.pathDue = now + d.pathInterval
-	}
+	c.updatePath(now)
 
 	backlogs := c.t.sampler.backlogs[:0]
 	for _, s := range c.sockets {
 		backlogs = append(backlogs, s.tx.bytes+c.t.cfg.Backlog(s.fd))
 	}
 	c.t.sampler.backlogs = backlogs
-	return d.balancer.Sample(now, backlogs)
+	return c.dispatch.balancer.Sample(now, backlogs)
 }

@@ -32,6 +32,8 @@ type socket struct {
 	probeAddr string      // the argument for Config.Probe
 	ends      string      // see describeEnds
 
+	sendBuffer int // the latest argument of Config.SetSendBuffer
+
 	hasSent       bool // a frame has been queued on it
 	needsFarewell bool // the kernel's count of unacknowledged bytes is unusable
 	farewell      farewell

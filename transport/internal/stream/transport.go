@@ -45,6 +45,9 @@ type Config struct {
 	Backlog func(fd int) int
 	// Path describes the network behind a socket. Backlog requires it.
 	Path func(fd int) balance.Path
+	// SetSendBuffer limits the bytes that a socket accepts before they are acknowledged, as far as the kernel allows. 0
+	// leaves that to the kernel again. Backlog requires it.
+	SetSendBuffer func(fd, bytes int)
 	// Networks is the number of networks that the slots of a connection to another host use in turn, or 0 for one.
 	Networks int
 	// CheckPeer can reject an authenticated connection that is incoming or carries a call.

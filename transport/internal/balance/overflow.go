@@ -1,0 +1,69 @@
+package balance
+
+import "time"
+
+// In a plan that follows sites, each host sends to three or four others at once, and receives from as many. Now and then
+// several of them send to the same host at full speed. A switch with small buffers then drops packets, and a socket that
+// loses its last ones waits 200 ms for a timeout. TCP does not prevent that, because it keeps raising its window until the
+// next loss.
+//
+// Suppose that a rank loses a packet on a short path while it is sending to several peers. For the next minute, it then
+// shrinks the send buffers of all its short paths whenever it sends to several peers. That bounds the bytes on their way.
+// The rest waits in the sender, where nothing is dropped. In a ring, a rank sends to one peer, and its buffers stay large.
+
+const (
+	// overflowMemory is how long a loss is remembered. Finding out that the buffers must remain small costs another loss.
+	overflowMemory = time.Minute
+	// soloBytes is the number of bytes that a rank must send to one peer in a row to count as sending only to that peer.
+	// It is the largest window of the pipeline.
+	soloBytes = 4 << 20
+
+	// A small buffer holds what its socket delivers in two round trips and refillTime, in which a busy process notices
+	// that there is room.
+	refillTime = time.Millisecond
+	// minSendBuffer was measured on a switch with 128 KiB per port. With a third more, timeouts returned. With a third
+	// less, the links were idle for a tenth of the time.
+	minSendBuffer = 24 << 10
+)
+
+// A Rank holds what the Balancers of one rank have in common. The zero value is ready to use.
+type Rank struct {
+	latestSender  *Balancer
+	untilSolo     int           // bytes that latestSender has yet to send; positive while the rank sends to several peers
+	overflowUntil time.Duration // overflowMemory after the latest loss that may have been an overflow
+}
+
+// noteSend records that b has sent a piece of so many bytes.
+func (r *Rank) noteSend(b *Balancer, bytes int) {
+	if r.latestSender != nil && r.latestSender != b {
+		r.untilSolo = soloBytes
+	}
+	r.latestSender = b
+	r.untilSolo = max(r.untilSolo-bytes, 0)
+}
+
+func (r *Rank) hasSeveralPeers() bool { return r.untilSolo > 0 }
+
+// noteLoss records that a packet has been lost on a short path.
+func (r *Rank) noteLoss(now time.Duration) {
+	if r.hasSeveralPeers() {
+		r.overflowUntil = now + overflowMemory
+	}
+}
+
+// overflows reports whether the packets of b are likely to overflow a switch.
+func (b *Balancer) overflows(now time.Duration) bool {
+	return now < b.rank.overflowUntil && b.rank.hasSeveralPeers() && b.path.isShort()
+}
+
+// SendBuffer returns the bytes that the kernel should accept for each socket before they are acknowledged. It returns 0 if
+// the kernel should decide.
+func (b *Balancer) SendBuffer(now time.Duration) int {
+	if !b.overflows(now) {
+		return 0
+	}
+
+	socketRate := b.rateOf(b.Wanted()) / float64(b.filled(b.Wanted()))
+	inFlight := socketRate * (2*b.path.RoundTrip + refillTime).Seconds()
+	return max(int(min(inFlight, 1<<30)), minSendBuffer)
+}
