@@ -21,4 +21,6 @@ type Position struct {
 	Ring   int  `json:"ring,omitempty"`   // index in the ring of ranks
 	Rail   int  `json:"rail,omitempty"`   // of the rank's NIC
 	Shared bool `json:"shared,omitempty"` // the ranks of each host share memory
+	// Site lists the zones or racks that the plans follow, outermost first, as in "0/3". It is empty if there are none.
+	Site string `json:"site,omitempty"`
 }

@@ -38,6 +38,9 @@ type Config struct {
 	// InTransit is the number of bytes that a link carries in one latency. Rings exceed SubChunk, up to 1 MiB, in order
 	// to have that much in flight. It must be the same on all ranks.
 	InTransit int
+	// InTransitWithinSite is a low estimate of InTransit for the links within a zone or rack. The plans that follow sites
+	// use small sub-chunks, but keep at least that much in flight. It must be the same on all ranks.
+	InTransitWithinSite int
 	// Outstanding is the number of bytes that must be posted to keep a link busy. Flows exceed Depth in order to post
 	// that much, as far as the queues of the transport allow.
 	Outstanding int

@@ -22,6 +22,21 @@ func (c *Config) subChunkFor(sched *schedule.Schedule) int {
 	return size
 }
 
+// A plan that follows sites leaves the uplinks idle while its first window is reduced within the sites, and while its
+// last one is distributed there. It therefore aims for siteWindows windows. Sub-chunks of less than minSiteSubChunk
+// bytes would lose more to the cost of each message than they gain.
+const (
+	siteWindows     = 4
+	minSiteSubChunk = 32 << 10
+)
+
+// siteSubChunk returns the largest sub-chunk size in bytes that suits a plan that follows sites.
+func (c *Config) siteSubChunk(layout *schedule.Layout) int {
+	chunkSize := layout.TotalLen() / layout.Chunks
+	toFillLink := c.InTransitWithinSite / (subChunksPerWindow - 1)
+	return alignUp(max(chunkSize/(siteWindows*subChunksPerWindow), minSiteSubChunk, toFillLink), pageSize)
+}
+
 // depthFor returns the depth of a flow that has sub-chunks of size bytes and so many peers.
 func (c *Config) depthFor(size, peers int) int {
 	if c.Outstanding == 0 || c.Coarse { // coarse sub-chunks are large enough

@@ -209,7 +209,7 @@ func (l *loop) prepare(j *job.Job, exec *executor, cfg *Config) error {
 		asyncResult:   exec.hostReduction && j.DoneEvent != nil,
 		fused:         exec.device != nil && canFuse(j),
 		connected:     l.connected[:0],
-		heldChunks:    heldChunks(j, p),
+		heldChunks:    heldChunks(j, p, exec.hostReduction),
 		starved:       l.starved[:0],
 		reserved:      l.reserved[:0],
 		registrations: registrations{budget: maxRegistered},

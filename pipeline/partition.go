@@ -58,6 +58,9 @@ func partitionOf(j *job.Job, cfg *Config) partition {
 	}
 
 	limit := min(cfg.subChunkFor(sched), subChunkLimit(sched, layout, converts))
+	if sched.FollowsSites() {
+		limit = min(limit, cfg.siteSubChunk(layout))
+	}
 	return newPartition(layout, subChunkSize(layout, limit))
 }
 

@@ -30,11 +30,12 @@ func jobWith(groups string) (*placement.Job, error) {
 	return placement.ParseJob([]byte(`{"version": 1, "ranks": 4, "step_s": 10, "groups": [` + groups + `]}`))
 }
 
-// Halving-doubling on two racks of four sends the data once through each uplink, and 1.5 times within the racks.
+// Halving-doubling on two racks of four sends the data once through each uplink, and 1.5 times within the racks. Larger
+// calls follow the racks, and do not stall.
 func TestUplinkStall(t *testing.T) {
 	const (
-		bytes    = 4 << 20
-		crossing = 2 * (bytes + 256<<10) / 1e9 // with one message for each change of partner
+		bytes    = 512 << 10
+		crossing = 2 * (bytes + 2*bytes/8) / 1e9 // with one chunk for each of two changes of partner
 		stall    = 1.5 * bytes / 2 / 1e9
 	)
 
@@ -75,7 +76,7 @@ func TestGroups(t *testing.T) {
 	}{
 		"allreduce":                 {collective("allreduce"), "ABCD", 1.5},
 		"allgather":                 {collective("allgather"), "ABCD", 0.75},
-		"reducescatter":             {collective("reducescatter"), "ABEF", 1.5},
+		"reducescatter":             {collective("reducescatter"), "ABEF", 1},
 		"broadcast":                 {collective("broadcast"), "ABEF", 2},
 		"alltoall":                  {collective("alltoall"), "ABEF", 2},
 		"alltoallv into a NIC":      {skewed, "ABCD", 3},
@@ -89,7 +90,7 @@ func TestGroups(t *testing.T) {
 		"pipelines share an uplink": {`{"ranks": [0, 1], ` + bothWays + `}, {"ranks": [2, 3], ` + bothWays + `}`, "AEBF", 32 - 7},
 		"opposite pipelines":        {`{"ranks": [0, 1], ` + bothWays + `}, {"ranks": [2, 3], ` + bothWays + `}`, "AEFB", 16},
 		"the last bucket remains":   {`{"overlap": 0.75, "window_s": 6, ` + buckets + `}`, "ABCD", 1.5},
-		"the window is full":        {`{"overlap": 0.75, "window_s": 6, ` + buckets + `}`, "ABEF", 12 - 6},
+		"the window is full":        {`{"overlap": 0.75, "window_s": 6, ` + buckets + `}`, "ABEF", 8 - 6},
 		"hidden groups fill a link": {
 			`{"name": "a", "overlap": 1, ` + buckets + `}, {"name": "b", "overlap": 1, ` + buckets + `}`, "ABCD", 12 - 10},
 	} {
@@ -117,7 +118,7 @@ func TestOneGroupEqualsTheSimpleForm(t *testing.T) {
 
 	assert.Equal(t, want.Nodes, got.Nodes)
 	assert.Equal(t, want.Bytes, got.Bytes)
-	assert.Greater(t, want.Levels[2].Slowdown, 1.5)
+	assert.Greater(t, want.Levels[2].Slowdown, 1.1)
 	for i := range want.Levels {
 		assert.Equal(t, want.Levels[i].Slowdown, got.Levels[i].Slowdown)
 	}

@@ -121,6 +121,7 @@ func TestShapeFromPositions(t *testing.T) {
 	records := ringTrace(4, 1, resource{})
 	for rank, r := range records {
 		r.Group.Position = observe.Position{Host: 1 - rank%2, Ring: []int{2, 0, 3, 1}[rank], Rail: rank / 2, Shared: true}
+		r.Group.Position.Site = fmt.Sprint(rank % 2)
 	}
 
 	shape, err := newTraces(records)[0].shape(&observe.Plan{Root: 3, Reordered: true})
@@ -130,6 +131,7 @@ func TestShapeFromPositions(t *testing.T) {
 		Root:   3,
 		Hosts:  [][]int{{1, 3}, {0, 2}},
 		Rails:  []int{0, 0, 1, 1},
+		Sites:  []string{"0", "1", "0", "1"},
 		Shared: true,
 		Order:  []int{1, 3, 0, 2},
 	}, shape)

@@ -42,6 +42,7 @@ func (t *trace) shape(p *observe.Plan) (schedule.Shape, error) {
 
 		s.Hosts[at.Host] = append(s.Hosts[at.Host], rank)
 		s.Rails = append(s.Rails, at.Rail)
+		s.Sites = append(s.Sites, at.Site)
 		if p.Reordered {
 			s.Order[at.Ring] = rank
 		}

@@ -126,7 +126,7 @@ func TestWaitCountsOtherJobs(t *testing.T) {
 		return onRacks(t, "fifo", withHints, large, small)[1].Start
 	}
 	assert.Equal(t, time.Second, smallStart(0))
-	assert.Greater(t, smallStart(1e9), time.Hour)
+	assert.GreaterOrEqual(t, smallStart(1e9), time.Hour)
 }
 
 // TestBackfillKeepsLastGPUs offers six scattered GPUs to a job that wastes nothing on them. The job

@@ -57,7 +57,7 @@ func (cs *Connections) establish(ctx context.Context, parent *Connections) error
 	cs.warnOfFailedNICs()
 	cs.warnOfGPUDirect()
 	if parent == nil { // subgroups do not know each other's warnings
-		cs.warnOfInterleavedSites()
+		cs.warnOfSites()
 	}
 	cs.Health.Attach(cs, cs.Host)
 	return nil

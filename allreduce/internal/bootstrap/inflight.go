@@ -11,13 +11,20 @@ import (
 const (
 	// assumedGbitPerS replaces an unknown link rate. Virtual NICs report none, and clouds limit a flow to about this.
 	assumedGbitPerS = 10
+	// slowGbitPerS replaces an unknown link rate where too high a guess would cost more than too low a one.
+	slowGbitPerS = 1
 	// assumedRoundTrip is that between zones. Too large a credit limit costs much less than too small a one.
 	assumedRoundTrip = time.Millisecond
 )
 
-// bytesIn returns what a link between the hosts carries in d, up to a limit that no queue reaches.
+// bytesIn returns what a link between the hosts carries in d.
 func (cs *Connections) bytesIn(d time.Duration) int {
-	bits := float64(d.Nanoseconds()) * cmp.Or(cs.Path.GbitPerS, assumedGbitPerS)
+	return bytesAt(cmp.Or(cs.Path.GbitPerS, assumedGbitPerS), d)
+}
+
+// bytesAt returns what a link with the given rate carries in d, up to a limit that no queue reaches.
+func bytesAt(gbitPerS float64, d time.Duration) int {
+	bits := float64(d.Nanoseconds()) * gbitPerS
 	return int(min(max(bits/8, 0), 1<<30))
 }
 
@@ -36,6 +43,7 @@ func (cs *Connections) fitToPath(c *pipeline.Config) {
 	}
 	if cs.cfg.Pipeline.SubChunk == 0 {
 		c.InTransit = cs.bytesIn(cs.Path.RoundTrip / 2)
+		c.InTransitWithinSite = bytesAt(cmp.Or(cs.Path.GbitPerS, slowGbitPerS), cmp.Or(cs.Path.WithinSite, cs.Path.RoundTrip)/2)
 	}
 
 	// A socket takes data without a posted receive, and completes a send before it has arrived.

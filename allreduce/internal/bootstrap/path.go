@@ -181,16 +181,17 @@ func (cs *Connections) inheritSites(parent *Connections) tuner.Uplink {
 	return ofRank
 }
 
-// warnOfInterleavedSites warns if the ring enters a site more than once. It cannot repair that, because the order of
-// the ring affects results, and so must not follow from a timing.
-func (cs *Connections) warnOfInterleavedSites() {
+// howToLabelSites is the fix for both warnings about sites.
+const howToLabelSites = "set RINGO_PLACE=zone=NAME on each host: under ssh or Slurm in a script that starts the program, " +
+	"and on Kubernetes from the pod's label topology.kubernetes.io/zone; or run arbench tune and set RINGO_PROFILE"
+
+// warnOfSites warns if the round trips show sites that reductions do not follow. The group cannot repair that, because
+// the order of a reduction affects its result, and so must not follow from a timing.
+func (cs *Connections) warnOfSites() {
 	if cs.Path.Sites == nil {
 		return
 	}
 	ring := tuner.SitesOfHosts(cs.Path.Sites, cs.ringOfHosts())
-	if !sites.Interleaved(ring) {
-		return
-	}
 
 	ranksOf := make([][]int, slices.Max(ring)+1)
 	for rank, site := range cs.Path.Sites {
@@ -200,9 +201,16 @@ func (cs *Connections) warnOfInterleavedSites() {
 	for _, ranks := range ranksOf {
 		phrases = append(phrases, cs.Health.Phrase(ranks))
 	}
+	list := strings.Join(phrases, "; ")
 
-	cs.warnOnce(string(cause.InterleavedSites), "round trips show distinct sites, which the ring crosses more often than necessary",
-		"sites", strings.Join(phrases, "; "), "crossings", sites.Crossings(ring), "necessary", len(ranksOf),
-		"fix", "label each host, as in RINGO_PLACE=zone=a/node=n1; set Tuning.RingOrder; or run arbench tune and set RINGO_PROFILE",
-		cause.InterleavedSites.Attr())
+	query, hosts := cs.Topology()
+	switch {
+	case sites.Interleaved(ring):
+		cs.warnOnce(string(cause.InterleavedSites), "round trips show distinct sites, which the ring crosses more often than necessary",
+			"sites", list, "crossings", sites.Crossings(ring), "necessary", len(ranksOf),
+			"fix", howToLabelSites, cause.InterleavedSites.Attr())
+	case sites.Count(ring) > 1 && query.HasOnlyTimedSites(hosts):
+		cs.warnOnce(string(cause.UnlabeledSites), "round trips show distinct sites; with labels, large sums would send less data between them",
+			"sites", list, "fix", howToLabelSites, cause.UnlabeledSites.Attr())
+	}
 }

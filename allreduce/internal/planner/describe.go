@@ -16,6 +16,7 @@ func (p *Planner) Position() observe.Position {
 		Host:   slices.IndexFunc(shape.Hosts, func(ranks []int) bool { return slices.Contains(ranks, rank) }),
 		Ring:   rank,
 		Shared: shape.Shared,
+		Site:   p.cfg.Query.Network.SiteOf(rank),
 	}
 	if shape.Order != nil {
 		position.Ring = slices.Index(shape.Order, rank)

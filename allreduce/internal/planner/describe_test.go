@@ -30,5 +30,5 @@ func TestDescribe(t *testing.T) {
 func TestPosition(t *testing.T) {
 	cfg, _ := twoRacks(shape{hosts: 4, localSize: 2}, true)
 	cfg.Rank = 3 // on the first host of the second rack
-	assert.Equal(t, observe.Position{Host: 2, Ring: 5, Shared: true}, New(cfg).Position())
+	assert.Equal(t, observe.Position{Host: 2, Ring: 5, Shared: true, Site: "1"}, New(cfg).Position())
 }

@@ -14,6 +14,9 @@ type Shape struct {
 	// Rails holds a number for each rank, which is equal for ranks whose NICs are on the same rail. If
 	// it is nil, all ranks are on one rail. It is used only by hierarchical algorithms.
 	Rails []int
+	// Sites holds the sites of each rank as a path from the outermost to the innermost, such as "zone1/rack3". If it is
+	// nil, all ranks are in one site. It is used only by the algorithms that follow sites; see [SiteTree].
+	Sites []string
 	// Shared reports whether the ranks of each host share memory. It determines the routes of their
 	// messages (see [Shape.Mixed]).
 	Shared bool
@@ -21,7 +24,10 @@ type Shape struct {
 	// changes the reduction order. Scan ignores it.
 	Order []int
 
-	sharding *Sharding // set by Lookup for hierarchical algorithms
+	// Lookup sets the remaining fields for hierarchical algorithms.
+	sharding                          *Sharding
+	rings                             []hostRing // nil in a rooted collective
+	reductionPaths, distributionPaths *SiteTree
 }
 
 // Mixed reports whether the messages between the ranks of a host bypass the transport and travel
@@ -44,6 +50,9 @@ type algorithm struct {
 	chunks func(s *Shape) int
 	// prepare validates and normalizes s.Hosts. It is nil unless the algorithm is hierarchical.
 	prepare func(s *Shape) error
+	// followsSites is true if the paths of a hierarchical algorithm depend on Shape.Sites. If reducesInRing is true as
+	// well, only those of finished chunks do.
+	followsSites, reducesInRing bool
 	// partial is true if ranks send partial results that other ranks reduce further.
 	partial bool
 	// hostMesh is true if a rank may reduce partial results from every other host.
@@ -95,7 +104,19 @@ var algorithms = map[Collective]map[string]algorithm{
 		},
 		"hierarchical-pairwise": hostMeshReduction(2, hostPairwiseSteps, hierarchicalChunks),
 		"hierarchical-flat":     hostMeshReduction(1, hostFlatSteps, chunkPerShard),
-		"hierarchical-by-host":  ringByHost(byHostSteps, hierarchicalChunks),
+		"hierarchical-by-host":  ringByHost(1, byHostSteps, hierarchicalChunks),
+
+		"hierarchical-sites": {
+			version:      1,
+			steps:        hierarchicalSteps,
+			chunks:       hierarchicalChunks,
+			prepare:      checkSites,
+			followsSites: true,
+			partial:      true,
+			scratch:      siteScratch,
+		},
+		"hierarchical-sites-ring":    distributingBySite(hierarchicalSteps),
+		"hierarchical-sites-by-host": distributingBySite(byHostSteps),
 	},
 	ReduceScatter: {
 		"ring":     {version: 1, steps: ringReduceScatterSteps, partial: true, successorOnly: true},
@@ -104,16 +125,24 @@ var algorithms = map[Collective]map[string]algorithm{
 		"pairwise": {version: 1, steps: flatReduceScatterSteps},
 		"direct":   {version: 2, steps: flatReduceScatterSteps},
 		"hierarchical": {
-			version: 2,
+			version: 3,
 			steps:   hierarchicalReduceScatterSteps,
 			prepare: checkHosts,
 			partial: true,
 			scratch: hierarchicalScratch,
 		},
+		"hierarchical-sites": {
+			version:      1,
+			steps:        hierarchicalReduceScatterSteps,
+			prepare:      checkSites,
+			followsSites: true,
+			partial:      true,
+			scratch:      siteScratch,
+		},
 		"recursive-halving": {version: 1, steps: recursiveHalvingSteps, partial: true, inOrder: true, scratch: halvingScratch},
 
-		"hierarchical-pairwise": hostMeshReduction(2, hostPairwiseReduceScatterSteps, nil),
-		"hierarchical-by-host":  ringByHost(byHostReduceScatterSteps, nil),
+		"hierarchical-pairwise": hostMeshReduction(3, hostPairwiseReduceScatterSteps, nil),
+		"hierarchical-by-host":  ringByHost(2, byHostReduceScatterSteps, nil),
 		"pairwise-rotated":      {version: 1, steps: rotatedReduceScatterSteps},
 	},
 	AllGather: {
@@ -122,9 +151,16 @@ var algorithms = map[Collective]map[string]algorithm{
 		"flat":         {version: 1, steps: flatAllGatherSteps, inOrder: true},
 		"pairwise":     {version: 1, steps: flatAllGatherSteps},
 		"direct":       {version: 2, steps: flatAllGatherSteps},
-		"hierarchical": {version: 2, steps: hierarchicalAllGatherSteps, prepare: checkHosts},
+		"hierarchical": {version: 3, steps: hierarchicalAllGatherSteps, prepare: checkHosts},
 
-		"hierarchical-pairwise": {version: 1, steps: hostPairwiseAllGatherSteps, prepare: checkHosts},
+		"hierarchical-pairwise": {version: 2, steps: hostPairwiseAllGatherSteps, prepare: checkHosts},
+		"hierarchical-sites": {
+			version:      1,
+			steps:        hierarchicalAllGatherSteps,
+			prepare:      checkSites,
+			followsSites: true,
+			scratch:      siteScratch,
+		},
 	},
 	Broadcast: {
 		"flat":              {version: 1, steps: flatBroadcastSteps, chunks: oneChunk, inOrder: true},
@@ -183,6 +219,21 @@ var algorithms = map[Collective]map[string]algorithm{
 	},
 }
 
+// distributingBySite returns an AllReduce that reduces around a single ring of hosts with the given steps, and follows
+// the sites only to distribute the results. It computes the same bits for any sites, so they may come from a measurement.
+func distributingBySite(steps func(rank int, s *Shape) []Step) algorithm {
+	return algorithm{
+		version:       1,
+		steps:         steps,
+		chunks:        hierarchicalChunks,
+		prepare:       checkSites,
+		followsSites:  true,
+		reducesInRing: true,
+		partial:       true,
+		scratch:       siteScratch,
+	}
+}
+
 // SendsPartialResults is like [Schedule.SendsPartialResults] but does not need a Schedule.
 func SendsPartialResults(c Collective, name string, ranks int) bool {
 	// With two ranks, the first reduction of a chunk is also its last.
@@ -205,10 +256,7 @@ func Lookup(c Collective, name string, s Shape) (*Schedule, error) {
 	}
 
 	if a.prepare != nil {
-		sch.sharding = NewSharding(&sch.Shape)
-		if c.HasBlocks() {
-			sch.Division = divideSpareBlocks(&sch.Shape)
-		}
+		sch.setUpHierarchy()
 	}
 
 	sch.Chunks = max(sch.Ranks, len(sch.Division))
@@ -216,6 +264,31 @@ func Lookup(c Collective, name string, s Shape) (*Schedule, error) {
 		sch.Chunks = a.chunks(&sch.Shape)
 	}
 	return sch, nil
+}
+
+// setUpHierarchy sets what the steps of all ranks of a hierarchical algorithm have in common.
+func (sch *Schedule) setUpHierarchy() {
+	s := &sch.Shape
+	s.sharding = NewSharding(s)
+
+	singleRing := newSiteTree(s.Hosts, nil)
+	s.reductionPaths = singleRing
+	s.distributionPaths = singleRing
+	if s.Sites != nil {
+		if sites := NewSiteTree(s); !sites.Flat() {
+			s.distributionPaths = sites
+		}
+	}
+	if !sch.reducesInRing {
+		s.reductionPaths = s.distributionPaths
+	}
+
+	switch {
+	case sch.Collective.HasBlocks():
+		s.rings, sch.Division = blockRings(s)
+	case !sch.Collective.Rooted():
+		s.rings = shardRings(s)
+	}
 }
 
 // WithinHost returns a schedule of c for the ranks of a single host, in which all messages take local
@@ -262,6 +335,9 @@ func (sch *Schedule) normalizeShape() error {
 
 // normalizeHosts is the part of normalizeShape that concerns the hosts.
 func (sch *Schedule) normalizeHosts() error {
+	if !sch.followsSites {
+		sch.Sites = nil
+	}
 	if sch.prepare != nil {
 		return sch.prepare(&sch.Shape)
 	}

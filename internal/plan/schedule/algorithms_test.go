@@ -5,6 +5,7 @@ import (
 	"hash/fnv"
 	"os"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 
@@ -18,9 +19,14 @@ import (
 )
 
 // unevenShape returns a shape of n ranks that every algorithm accepts, with the root in the middle
-// and hosts of different sizes.
+// and hosts and sites of different sizes.
 func unevenShape(n int) schedule.Shape {
-	return schedule.Shape{Ranks: n, Root: n / 2, Hosts: plantest.HostsOf(n, 2, 3, 1)}
+	s := schedule.Shape{Ranks: n, Root: n / 2, Hosts: plantest.HostsOf(n, 2, 3, 1)}
+	for host, ranks := range s.Hosts {
+		site := fmt.Sprint(host%5%2, "/", host/5)
+		s.Sites = append(s.Sites, slices.Repeat([]string{site}, len(ranks))...)
+	}
+	return s
 }
 
 // TestLookup checks that every named algorithm is correct and that invalid arguments are rejected.

@@ -5,25 +5,19 @@ package schedule
 // earlier hosts, which takes a second pass over the chunk.
 func byHostSteps(r int, s *Shape) []Step {
 	p := positionOf(r, s)
-	rings := p.shardRings()
-	steps := p.appendReduceByHost(nil, rings)
-	return p.appendRingGather(steps, rings)
+	steps := p.appendReduceByHost(nil)
+	return p.appendRingGather(steps)
 }
 
 func byHostReduceScatterSteps(r int, s *Shape) []Step {
 	p := positionOf(r, s)
-	return p.appendReduceByHost(nil, p.blockRings())
+	return p.appendReduceByHost(nil)
 }
 
 // appendReduceByHost is like appendRingReduce.
-func (p *hostPosition) appendReduceByHost(steps []Step, rings []hostRing) []Step {
-	for _, ring := range rings {
-		for visited := range len(p.Hosts) {
-			finisher := p.hostAt(-visited - 1)
-			if c := ring.chunks[finisher]; c.holder != noRank {
-				steps = p.appendHopByHost(steps, p.hop(ring.shard, visited), c)
-			}
-		}
+func (p *hostPosition) appendReduceByHost(steps []Step) []Step {
+	for _, v := range p.reductionVisits() {
+		steps = p.appendHopByHost(steps, v.hop, v.ringChunk)
 	}
 	return steps
 }
@@ -31,11 +25,11 @@ func (p *hostPosition) appendReduceByHost(steps []Step, rings []hostRing) []Step
 // appendHopByHost is like appendCollect.
 func (p *hostPosition) appendHopByHost(steps []Step, h hop, chunk ringChunk) []Step {
 	c := chunk.number
-	steps = p.appendPartial(steps, hop{owner: h.owner, from: noRank}, c)
+	steps = p.appendPartial(steps, hop{owner: h.owner}, c)
 
 	isOwner := p.rank == h.owner
-	if isOwner && h.from != noRank {
-		steps = append(steps, Step{RecvReduce, h.from, c, c + 1})
+	if isOwner && h.from != nil {
+		steps = append(steps, Step{RecvReduce, h.from[0], c, c + 1})
 	}
 
 	switch {
@@ -50,6 +44,6 @@ func (p *hostPosition) appendHopByHost(steps []Step, h hop, chunk ringChunk) []S
 }
 
 // ringByHost returns a reduction of this file. As in a mesh of hosts, the local reductions wait for no other host.
-func ringByHost(steps func(rank int, s *Shape) []Step, chunks func(s *Shape) int) algorithm {
-	return algorithm{version: 1, steps: steps, chunks: chunks, prepare: checkHosts, partial: true, scratch: hostMeshScratch}
+func ringByHost(version int, steps func(rank int, s *Shape) []Step, chunks func(s *Shape) int) algorithm {
+	return algorithm{version: version, steps: steps, chunks: chunks, prepare: checkHosts, partial: true, scratch: hostMeshScratch}
 }

@@ -7,117 +7,119 @@ import "slices"
 // between hosts, so it stays on one rail. Every step between hosts has its own messages within the
 // host, so the two kinds of traffic overlap.
 
-// A hostRing passes one chunk per host around the owners of a shard.
-type hostRing struct {
-	shard int
-	// chunks holds, by host, the chunk that is finished there or that starts there.
-	chunks []ringChunk
-}
+// A hostRing passes chunks around the owners of a shard. Unless the reduction follows sites, it has one chunk for each
+// host, at the index of that host.
+type hostRing []ringChunk
 
 // A ringChunk is a chunk together with the rank that needs its reduction or that provides it.
 type ringChunk struct {
 	number int
+	shard  int
 	holder int // noRank if the ring has no chunk for this host
+	host   int // of the holder
+	turn   int // gives the chunks of one host different gateways in the other sites; see SiteTree.laneOf
+}
+
+// chunksOf returns the chunks that the rings have.
+func chunksOf(rings []hostRing) []ringChunk {
+	isMissing := func(c ringChunk) bool { return c.holder == noRank }
+	return slices.DeleteFunc(slices.Concat(rings...), isMissing)
 }
 
 // hierarchicalSteps implements AllReduce as a ReduceScatter followed by an AllGather, each on a ring
-// of hosts. Each shard has its own ring, and therefore one chunk per host.
+// of hosts. Each shard has its own ring. If the algorithm follows sites, so do the chunks; see [SiteTree].
 func hierarchicalSteps(r int, s *Shape) []Step {
 	p := positionOf(r, s)
-	rings := p.shardRings()
-	steps := p.appendRingReduce(nil, rings)
-	return p.appendRingGather(steps, rings)
+	steps := p.appendRingReduce(nil)
+	return p.appendRingGather(steps)
 }
-
-// shardRings returns the rings of an AllReduce.
-func (p *hostPosition) shardRings() []hostRing {
-	rings := make([]hostRing, p.Shards())
-	for shard := range rings {
-		rings[shard].shard = shard
-		for host, owners := range p.Owners {
-			c := ringChunk{number: shard*len(p.Hosts) + host, holder: owners[shard]}
-			rings[shard].chunks = append(rings[shard].chunks, c)
-		}
-	}
-	return rings
-}
-
-func hierarchicalChunks(s *Shape) int { return s.sharding.Shards() * len(s.Hosts) }
-
-func chunkPerShard(s *Shape) int { return s.sharding.Shards() }
 
 // hierarchicalReduceScatterSteps is the first half of hierarchicalSteps, on the ranks' blocks.
 func hierarchicalReduceScatterSteps(r int, s *Shape) []Step {
 	p := positionOf(r, s)
-	return p.appendRingReduce(nil, p.blockRings())
+	return p.appendRingReduce(nil)
 }
 
 // hierarchicalAllGatherSteps is the second half of hierarchicalSteps, also on blocks.
 func hierarchicalAllGatherSteps(r int, s *Shape) []Step {
 	p := positionOf(r, s)
-	return p.appendRingGather(nil, p.blockRings())
+	return p.appendRingGather(nil)
 }
 
-// divideSpareBlocks divides the block of each spare rank into one part per shard. If it stayed whole,
-// one shard would have up to twice the bytes of the others.
-func divideSpareBlocks(s *Shape) Division {
-	sh := s.sharding
-	spares := slices.Concat(sh.Spares...)
-	extra := make([]int, len(spares)*(sh.Shards()-1))
-	for spare, block := range spares {
-		if s.Order != nil {
-			block = s.Order[block]
-		}
-		for shard := 1; shard < sh.Shards(); shard++ {
-			extra[sh.extraChunk(spare, shard)] = block
-		}
-	}
-	return Divide(s.Ranks, extra)
-}
+// hierarchicalChunks gives each shard one chunk per lane. Without sites, that is one per host.
+func hierarchicalChunks(s *Shape) int { return s.sharding.Shards() * s.reductionPaths.Lanes() }
 
-// blockRings returns the rings of a collective with blocks. Each shard has a ring for the blocks of
-// its owners, followed by one for its parts of the blocks of each host's first spare rank, and so on.
-func (p *hostPosition) blockRings() []hostRing {
-	var rings []hostRing
-	for shard := range p.Shards() {
-		rings = append(rings, p.ownersRing(shard))
-		for spare := range p.LargestHost() - p.Shards() {
-			rings = append(rings, p.sparesRing(shard, spare))
+func chunkPerShard(s *Shape) int { return s.sharding.Shards() }
+
+// shardRings returns the rings of an AllReduce.
+func shardRings(s *Shape) []hostRing {
+	paths := s.reductionPaths
+	lanes := paths.Lanes()
+
+	rings := make([]hostRing, s.sharding.Shards())
+	for shard := range rings {
+		for lane := range lanes {
+			host := paths.root.gateway(lane)
+			rings[shard] = append(rings[shard], ringChunk{
+				number: shard*lanes + lane,
+				shard:  shard,
+				holder: s.sharding.Owners[host][shard],
+				host:   host,
+				turn:   lane/paths.places[host].period + shard,
+			})
 		}
 	}
 	return rings
 }
 
-// ownersRing returns the ring for the blocks of the owners of shard.
-func (p *hostPosition) ownersRing(shard int) hostRing {
-	ring := hostRing{shard: shard, chunks: make([]ringChunk, len(p.Hosts))}
-	for host, owners := range p.Owners {
-		owner := owners[shard]
-		ring.chunks[host] = ringChunk{number: owner, holder: owner}
-		if p.HomeShard(host, owner) != shard { // it owns several shards, and its block is in another
-			ring.chunks[host].holder = noRank
+// blockRings returns the rings of a collective with blocks, and the division of the blocks into their chunks.
+//
+// Each shard has a ring for the blocks of its owners. The block of a spare rank is divided among all shards, because one
+// shard would otherwise have up to twice the bytes of the others. So each shard has another ring for its parts of the
+// blocks of each host's first spare rank, and so on. Unequal sites divide all of these further; see SiteTree.blockParts.
+func blockRings(s *Shape) (rings []hostRing, division Division) {
+	sh := s.sharding
+	parts := s.distributionPaths.blockParts(sh.Shards())
+	ringsPerPart := 1 + s.LargestHost() - sh.Shards()
+
+	for shard := range sh.Shards() {
+		for n := range ringsPerPart {
+			for part := range parts {
+				ring := make(hostRing, len(s.Hosts))
+				for host := range ring {
+					ring[host] = ringChunk{shard: shard, holder: sh.holder(host, shard, n), host: host, turn: shard*parts + part}
+				}
+				rings = append(rings, ring)
+			}
 		}
 	}
-	return ring
+	return rings, numberParts(s, rings)
 }
 
-// sparesRing returns the ring for shard's part of the block of the nth spare rank of each host.
-func (p *hostPosition) sparesRing(shard, n int) hostRing {
-	ring := hostRing{shard: shard, chunks: make([]ringChunk, len(p.Hosts))}
-	earlierSpares := 0
-	for host, spares := range p.Spares {
-		c := &ring.chunks[host]
-		switch {
-		case n >= len(spares):
-			c.holder = noRank
-		case shard == 0:
-			*c = ringChunk{number: spares[n], holder: spares[n]}
-		default:
-			*c = ringChunk{number: p.Ranks + p.extraChunk(earlierSpares+n, shard), holder: spares[n]}
+// numberParts numbers the chunks of the rings as parts of their holders' blocks.
+func numberParts(s *Shape, rings []hostRing) Division {
+	var extra []int
+	hasFirstPart := make([]bool, s.Ranks)
+	for _, ring := range rings {
+		for host, c := range ring {
+			switch {
+			case c.holder == noRank:
+			case !hasFirstPart[c.holder]:
+				hasFirstPart[c.holder] = true
+				ring[host].number = c.holder
+			default:
+				ring[host].number = s.Ranks + len(extra)
+				extra = append(extra, c.holder)
+			}
 		}
-		earlierSpares += len(spares)
 	}
-	return ring
+
+	if s.Order != nil { // the holders are positions in it
+		for i, position := range extra {
+			extra[i] = s.Order[position]
+		}
+	}
+	return Divide(s.Ranks, extra)
 }
 
 // hierarchicalBroadcastSteps scatters the shards within the root's host and pipelines each along a
@@ -176,10 +178,10 @@ func hierarchicalOrderedChunks(s *Shape) int {
 	return s.sharding.Shards() * links
 }
 
-// A hop is one host's part in the path of a chunk through all hosts.
+// A hop is one host's part in the path of a chunk through all hosts, in terms of the owners of its shard.
 type hop struct {
 	owner int   // on this host
-	from  int   // the previous rank on the path, or noRank
+	from  []int // the previous ranks on the path; only a reduction can have several
 	to    []int // the next ones
 }
 
@@ -188,40 +190,77 @@ func (p *hostPosition) hop(shard, visited int) hop { return p.directedHop(shard,
 
 // directedHop is like hop for a path in the given direction around the ring, which is 1 or -1.
 func (p *hostPosition) directedHop(shard, visited, direction int) hop {
-	h := hop{owner: p.Owners[p.host][shard], from: noRank}
+	h := hop{owner: p.Owners[p.host][shard]}
 	if visited > 0 {
-		h.from = p.Owners[p.hostAt(-direction)][shard]
+		h.from = p.ownersOn(shard, p.hostAt(-direction))
 	}
 	if visited < len(p.Hosts)-1 {
-		h.to = []int{p.Owners[p.hostAt(direction)][shard]}
+		h.to = p.ownersOn(shard, p.hostAt(direction))
 	}
 	return h
 }
 
-// appendRingReduce appends the steps after which each chunk of the rings is finished at its holder.
-func (p *hostPosition) appendRingReduce(steps []Step, rings []hostRing) []Step {
+// ownersOn returns the owners of shard on the given hosts, or nil if there are none.
+func (p *hostPosition) ownersOn(shard int, hosts ...int) []int {
+	var owners []int
+	for _, host := range hosts {
+		owners = append(owners, p.Owners[host][shard])
+	}
+	return owners
+}
+
+// A visit is the hop of a chunk of a ring.
+type visit struct {
+	ringChunk
+	hop
+	visited []int // see passage
+}
+
+// visits returns this host's hops for the chunks of all rings. path is a method of paths.
+//
+// The hops are in the order in which their chunks can arrive: first those that start on this host, then those that
+// have passed one other host, and so on. All hosts sort by the same rule, and passage.visited grows along each path.
+// The two ends of a connection therefore agree on the order of its messages, and no hop waits for a later one.
+func (p *hostPosition) visits(paths *SiteTree, path func(*SiteTree, *passage, ringChunk, int)) []visit {
+	// A ring of hosts finishes before the next one starts, which bounds its scratch space. That would leave an uplink
+	// idle while each ring works within the sites, so those rings run together.
+	rings := p.rings
+	if !paths.Flat() {
+		rings = []hostRing{slices.Concat(rings...)}
+	}
+
+	var all []visit
 	for _, ring := range rings {
-		for visited := range len(p.Hosts) {
-			// A chunk starts one host after the host that finishes it.
-			finisher := p.hostAt(-visited - 1)
-			if c := ring.chunks[finisher]; c.holder != noRank {
-				steps = p.appendCollect(steps, p.hop(ring.shard, visited), c.number, c.holder)
-			}
+		start := len(all)
+		for _, c := range chunksOf([]hostRing{ring}) {
+			var at passage
+			path(paths, &at, c, p.host)
+			h := hop{owner: p.Owners[p.host][c.shard], from: p.ownersOn(c.shard, at.from...), to: p.ownersOn(c.shard, at.to...)}
+			all = append(all, visit{ringChunk: c, hop: h, visited: at.visited})
 		}
+		slices.SortStableFunc(all[start:], func(a, b visit) int { return slices.Compare(a.visited, b.visited) })
+	}
+	return all
+}
+
+// reductionVisits returns the visits of the reduction.
+func (p *hostPosition) reductionVisits() []visit {
+	return p.visits(p.reductionPaths, (*SiteTree).reduction)
+}
+
+// appendRingReduce appends the steps after which each chunk of the rings is finished at its holder.
+func (p *hostPosition) appendRingReduce(steps []Step) []Step {
+	for _, v := range p.reductionVisits() {
+		steps = p.appendCollect(steps, v.hop, v.number, v.holder)
 	}
 	return steps
 }
 
 // appendRingGather appends the steps that distribute each chunk of the rings from its holder to all
 // ranks.
-func (p *hostPosition) appendRingGather(steps []Step, rings []hostRing) []Step {
-	for _, ring := range rings {
-		for visited := range len(p.Hosts) {
-			origin := p.hostAt(-visited)
-			if c := ring.chunks[origin]; c.holder != noRank {
-				steps = p.appendSpread(steps, p.hop(ring.shard, visited), c.number, c.holder)
-			}
-		}
+func (p *hostPosition) appendRingGather(steps []Step) []Step {
+	for _, v := range p.visits(p.distributionPaths, (*SiteTree).distribution) {
+		steps = p.appendSpread(steps, v.hop, v.number, v.holder)
 	}
 	return steps
 }
@@ -250,11 +289,11 @@ func (p *hostPosition) appendHandOver(steps []Step, from, to, c int) []Step {
 // appendSpread appends one hop of the distribution of chunk c from rank origin. On the first host,
 // origin hands the chunk to the owner, which does not send it back.
 func (p *hostPosition) appendSpread(steps []Step, h hop, c, origin int) []Step {
-	if h.from == noRank && h.owner != origin {
+	if h.from == nil && h.owner != origin {
 		if p.rank == origin {
 			return append(steps, Step{Send, h.owner, c, c + 1})
 		}
-		h.from = origin
+		h.from = []int{origin}
 	}
 	return p.appendForward(steps, h, c)
 }
@@ -275,11 +314,8 @@ func (p *hostPosition) appendPartial(steps []Step, h hop, c int) []Step {
 		return append(steps, Step{Send, h.owner, c, c + 1})
 	}
 
-	// The partial result of the earlier hosts is the first operand.
-	inputs := p.local
-	if h.from != noRank {
-		inputs = append([]int{h.from}, inputs...)
-	}
+	// The partial results of the earlier hosts are the first operands.
+	inputs := slices.Concat(h.from, p.local)
 	if len(inputs) > 1 {
 		steps = appendRecvReduce(steps, p.rank, inputs, c)
 	}
@@ -297,15 +333,15 @@ func (p *hostPosition) appendForward(steps []Step, h hop, c int) []Step {
 		return append(steps, Step{Recv, h.owner, c, c + 1})
 	}
 
-	if h.from != noRank {
-		steps = append(steps, Step{Recv, h.from, c, c + 1})
+	for _, previous := range h.from {
+		steps = append(steps, Step{Recv, previous, c, c + 1})
 	}
 	for _, next := range h.to {
 		steps = append(steps, Step{Send, next, c, c + 1})
 	}
 	for d := 1; d < len(p.local); d++ {
 		peer := p.local[(p.index+d)%len(p.local)]
-		if peer != h.from { // the chunk may have come from its origin on this host
+		if !slices.Contains(h.from, peer) { // the chunk may have come from its origin on this host
 			steps = append(steps, Step{Send, peer, c, c + 1})
 		}
 	}
@@ -330,9 +366,20 @@ func hierarchicalScratch(sch *Schedule) Scratch {
 	return Scratch{Chunks: len(sch.Hosts) * shardsPerRank * ringsPerShard(sch), Peers: 2 * largest}
 }
 
-func ringsPerShard(sch *Schedule) int {
-	if sch.Collective.HasBlocks() {
-		return 1 + sch.LargestHost() - sch.Shards()
+func ringsPerShard(sch *Schedule) int { return max(len(sch.rings)/sch.Shards(), 1) }
+
+// siteScratch returns the scratch space of a plan that follows sites. A gateway receives from its own site and from
+// another one, either of which may be far ahead. It must therefore be able to hold all chunks of its shards.
+func siteScratch(sch *Schedule) Scratch {
+	smallest, largest := sizeRange(sch.Hosts)
+	shardsPerRank := sch.Shards() / smallest
+	chunksPerShard := len(sch.rings[0]) * ringsPerShard(sch)
+
+	// At each level, a rank receives from one neighbor, which can be a different host for each chunk.
+	peers := 0
+	for _, at := range sch.reductionPaths.places {
+		lanes := (chunksPerShard + at.period - 1) / at.period
+		peers = max(peers, len(at.levels)*lanes)
 	}
-	return 1
+	return Scratch{Chunks: shardsPerRank * chunksPerShard, Peers: largest + shardsPerRank*peers}
 }

@@ -11,19 +11,18 @@ package schedule
 // hostPairwiseSteps implements AllReduce with the chunks and the bytes of hierarchicalSteps.
 func hostPairwiseSteps(r int, s *Shape) []Step {
 	p := positionOf(r, s)
-	rings := p.shardRings()
-	steps := p.appendMeshReduce(nil, rings)
-	return p.appendMeshGather(steps, rings)
+	steps := p.appendMeshReduce(nil)
+	return p.appendMeshGather(steps)
 }
 
 func hostPairwiseReduceScatterSteps(r int, s *Shape) []Step {
 	p := positionOf(r, s)
-	return p.appendMeshReduce(nil, p.blockRings())
+	return p.appendMeshReduce(nil)
 }
 
 func hostPairwiseAllGatherSteps(r int, s *Shape) []Step {
 	p := positionOf(r, s)
-	return p.appendMeshGather(nil, p.blockRings())
+	return p.appendMeshGather(nil)
 }
 
 // relayedChunks gives each shard one chunk per host other than the root's. That host relays the chunk between
@@ -84,7 +83,7 @@ func hostFlatSteps(r int, s *Shape) []Step {
 	for shard, owner := range p.Owners[p.host] {
 		steps = p.appendPartial(steps, p.hopFrom(shard, p.host), shard)
 		steps = p.appendTotal(steps, 0, shard, shard)
-		results = p.appendForward(results, hop{owner: owner, from: noRank}, shard)
+		results = p.appendForward(results, hop{owner: owner}, shard)
 	}
 	return append(steps, results...)
 }
@@ -115,13 +114,13 @@ func hostFlatReduceSteps(r int, s *Shape) []Step {
 }
 
 // appendMeshReduce is like appendRingReduce. Each host starts with its successor to avoid incast.
-func (p *hostPosition) appendMeshReduce(steps []Step, rings []hostRing) []Step {
-	for _, ring := range rings {
+func (p *hostPosition) appendMeshReduce(steps []Step) []Step {
+	for _, ring := range p.rings {
 		for d := range len(p.Hosts) {
 			finisher := p.hostAt(d + 1)
-			if c := ring.chunks[finisher]; c.holder != noRank {
-				steps = p.appendReduceOn(steps, finisher, finisher+1, ring.shard, c.number)
-				steps = p.appendHandOver(steps, p.Owners[finisher][ring.shard], c.holder, c.number)
+			if c := ring[finisher]; c.holder != noRank {
+				steps = p.appendReduceOn(steps, finisher, finisher+1, c.shard, c.number)
+				steps = p.appendHandOver(steps, p.Owners[finisher][c.shard], c.holder, c.number)
 			}
 		}
 	}
@@ -129,12 +128,12 @@ func (p *hostPosition) appendMeshReduce(steps []Step, rings []hostRing) []Step {
 }
 
 // appendMeshGather is like appendRingGather.
-func (p *hostPosition) appendMeshGather(steps []Step, rings []hostRing) []Step {
-	for _, ring := range rings {
+func (p *hostPosition) appendMeshGather(steps []Step) []Step {
+	for _, ring := range p.rings {
 		for d := range len(p.Hosts) {
 			origin := p.hostAt(-d)
-			if c := ring.chunks[origin]; c.holder != noRank {
-				steps = p.appendSpread(steps, p.hopFrom(ring.shard, origin), c.number, c.holder)
+			if c := ring[origin]; c.holder != noRank {
+				steps = p.appendSpread(steps, p.hopFrom(c.shard, origin), c.number, c.holder)
 			}
 		}
 	}
@@ -168,9 +167,9 @@ func (p *hostPosition) appendTotal(steps []Step, first, shard, c int) []Step {
 
 // hopToward returns the hop for a chunk of shard that goes from this host directly to the given one.
 func (p *hostPosition) hopToward(shard, host int) hop {
-	h := hop{owner: p.Owners[p.host][shard], from: noRank}
+	h := hop{owner: p.Owners[p.host][shard]}
 	if p.host != host {
-		h.to = []int{p.Owners[host][shard]}
+		h.to = p.ownersOn(shard, host)
 	}
 	return h
 }
@@ -179,9 +178,9 @@ func (p *hostPosition) hopToward(shard, host int) hop {
 func (p *hostPosition) hopFrom(shard, host int) hop {
 	owner := p.Owners[p.host][shard]
 	if p.host == host {
-		return hop{owner: owner, from: noRank, to: p.otherOwners(shard, host)}
+		return hop{owner: owner, to: p.otherOwners(shard, host)}
 	}
-	return hop{owner: owner, from: p.Owners[host][shard]}
+	return hop{owner: owner, from: p.ownersOn(shard, host)}
 }
 
 // otherOwners returns the owners of shard, except on this host and on the skipped one.

@@ -56,6 +56,9 @@ func (sch *Schedule) Plan() Plan {
 // Hierarchical reports whether the algorithm divides the data into shards; see [Sharding].
 func (sch *Schedule) Hierarchical() bool { return sch.sharding != nil }
 
+// FollowsSites reports whether the algorithm is one of those whose paths depend on [Shape.Sites].
+func (sch *Schedule) FollowsSites() bool { return sch.followsSites }
+
 // Direct reports whether the algorithm is meant for the ranks of one host, and requires that all of them
 // share memory.
 func (sch *Schedule) Direct() bool { return sch.direct }
@@ -68,7 +71,7 @@ func (sch *Schedule) ChunksPerRound() int {
 	switch {
 	case sch.Collective.Rooted():
 		return 0
-	case sch.Name == "ring" || sch.Name == "hierarchical" || sch.Name == "hierarchical-by-host":
+	case sch.Name == "ring" || sch.Name == "hierarchical" || sch.Name == "hierarchical-by-host" || sch.followsSites:
 		return 1
 	case sch.pairwise() && sch.Collective == AllReduce:
 		return sch.Ranks - 1
@@ -91,6 +94,8 @@ func (sch *Schedule) FanIn() int {
 		return sch.Ranks - 1
 	case sch.hostMesh:
 		return len(sch.Hosts) - 1
+	case sch.followsSites && !sch.distributionPaths.Flat(): // a neighbor in the site, and a gateway of another site
+		return 2
 	case collectsAtRoot: // a tree
 		return bits.Len(uint(sch.Ranks - 1))
 	default:
@@ -197,6 +202,9 @@ func (sch *Schedule) Hash() uint64 {
 		for _, owners := range sch.sharding.Owners {
 			hashRanks(h, owners)
 		}
+	}
+	for _, site := range sch.Sites {
+		fmt.Fprintf(h, "%q", site)
 	}
 	return h.Sum64()
 }

@@ -29,10 +29,18 @@ func (sh *Sharding) Shards() int { return len(sh.Owners[0]) }
 // a spare rank, whose block is divided among all shards.
 func (sh *Sharding) HomeShard(host, rank int) int { return slices.Index(sh.Owners[host], rank) }
 
-// extraChunk returns the index, among the extra chunks of a [Division], of shard's part of a spare rank's
-// block. spare counts the spare ranks of all hosts in order. shard must not be 0, whose part keeps the
-// number of the block.
-func (sh *Sharding) extraChunk(spare, shard int) int { return spare*(sh.Shards()-1) + shard - 1 }
+// holder returns the rank of a host whose block travels on the nth ring of shard, or noRank. Ring 0 is for the owners,
+// and ring n > 0 for the nth spare rank of each host.
+func (sh *Sharding) holder(host, shard, n int) int {
+	owner := sh.Owners[host][shard]
+	switch {
+	case n == 0 && sh.HomeShard(host, owner) == shard: // otherwise it owns several shards, and its block is in another
+		return owner
+	case n > 0 && n <= len(sh.Spares[host]):
+		return sh.Spares[host][n-1]
+	}
+	return noRank
+}
 
 // NewSharding returns the sharding of s.Hosts. It gives a shard owners on the same rail wherever the
 // hosts allow that. The owners do not depend on the order of the hosts.

@@ -81,18 +81,25 @@ func Crossings(ring []int) int {
 	return crossings
 }
 
-// Interleaved reports whether a ring enters some site more than once. ring lists the site of each host, in the
-// order of the ring. Sites with a single host do not count, because that host may only have been slow to answer.
-func Interleaved(ring []int) bool {
+// Count returns the number of sites. ring lists the site of each host, in the order of the ring. Sites with a single host
+// do not count, because that host may only have been slow to answer.
+func Count(ring []int) int {
+	distinct := slices.Compact(slices.Sorted(slices.Values(withoutSingleHosts(ring))))
+	return len(distinct)
+}
+
+// Interleaved reports whether a ring enters some site more than once. It considers the same sites as Count.
+func Interleaved(ring []int) bool { return Crossings(withoutSingleHosts(ring)) > Count(ring) }
+
+// withoutSingleHosts returns a copy of ring without the sites that have only one host.
+func withoutSingleHosts(ring []int) []int {
 	sizes := map[int]int{}
 	for _, site := range ring {
 		sizes[site]++
 	}
 
 	isSingle := func(site int) bool { return sizes[site] == 1 }
-	ring = slices.DeleteFunc(slices.Clone(ring), isSingle)
-	distinct := slices.Compact(slices.Sorted(slices.Values(ring)))
-	return Crossings(ring) > len(distinct)
+	return slices.DeleteFunc(slices.Clone(ring), isSingle)
 }
 
 // A partition is a disjoint-set forest. It holds the parent of each host, or the host itself for a root.

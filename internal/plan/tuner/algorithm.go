@@ -18,6 +18,7 @@ const (
 	HalvingDoubling      = "halving-doubling"
 	Direct               = "direct"
 	Hierarchical         = "hierarchical"
+	HierarchicalSites    = "hierarchical-sites"
 	HierarchicalOrdered  = "hierarchical-ordered"
 	HierarchicalPairwise = "hierarchical-pairwise"
 	HierarchicalFlat     = "hierarchical-flat"
@@ -65,6 +66,12 @@ var algorithms = []algorithm{
 		rankOrder: true,
 		mesh:      true,
 		cost:      (*estimate).pairwise,
+	},
+	{
+		name:        HierarchicalSites,
+		collectives: []schedule.Collective{schedule.AllReduce, schedule.AllGather, schedule.ReduceScatter},
+		multiHost:   true,
+		cost:        (*estimate).hierarchical,
 	},
 	{
 		name: Hierarchical,
@@ -190,8 +197,11 @@ func (a *algorithm) withinHost() bool { return a.sharedMemory && !a.multiHost }
 
 // followsRing reports whether a sends only between neighboring hosts.
 func (a *algorithm) followsRing() bool {
-	return a.name == Ring || a.name == Chain || a.name == Hierarchical || a.name == HierarchicalOrdered
+	return a.isRing() || a.name == Chain || a.name == HierarchicalOrdered || a.name == HierarchicalSites
 }
+
+// isRing reports whether a is the ring of ranks or that of hosts.
+func (a *algorithm) isRing() bool { return a.name == Ring || a.name == Hierarchical }
 
 // exclusionReason returns why a cannot be used for q, as a phrase to follow its name, or "".
 func (a *algorithm) exclusionReason(p *Profile, q *Query) string {
@@ -272,6 +282,8 @@ func (a *algorithm) hierarchicalExclusion(q *Query) string {
 		return "requires consecutive ranks on each host"
 	case slices.Max(q.Hosts) > maxHierarchicalLocal:
 		return fmt.Sprintf("is limited to %d ranks per host", maxHierarchicalLocal)
+	case a.name == HierarchicalSites:
+		return sitesExclusion(q)
 	case a.hostMesh && q.meshOwners() > program.MaxMeshRanks:
 		return fmt.Sprintf("is limited to %d hosts, or fewer if their sizes differ", program.MaxMeshRanks)
 	case a.hostMesh && q.Path.Distance == OneMachine && !requested:

@@ -50,25 +50,59 @@ func (p *Profile) Choose(q Query) (Choice, error) {
 			q.Collective, q.Algorithm, chosen.Excluded, q.Algorithm, q.Collective)
 	}
 
-	plan := q.plan(chosen.Algorithm)
+	s := selection{index: best, plan: q.plan(chosen.Algorithm)}
 	link := q.Network.links[0]
-	if cautious := q.Network.cautious; cautious != nil && !q.explicit() {
-		plans := q.plansWithResultOf(best, candidates)
-		best = p.bestOn(cautious, q, plans)
-		chosen = candidates[best]
-		plan = plans[best]
-		link = cautious.links[0]
+	if !q.explicit() {
+		s, link = p.refine(&q, s, candidates)
 	}
+	best = s.index
+	chosen = candidates[best]
 
 	c := Choice{
 		Algorithm: chosen.Algorithm,
 		CostNS:    chosen.CostNS,
-		Plan:      plan,
+		Plan:      s.plan,
 		Bruck:     chosen.Algorithm == Flat && q.usesBruck(link),
 		Others:    slices.Delete(candidates, best, best+1),
 	}
 	c.Reason = c.explain(&q)
 	return c, nil
+}
+
+// A selection is an entry of algorithms, and the plan with which it runs.
+type selection struct {
+	index int
+	plan  string
+}
+
+// refine adapts the best algorithm on the assumed networks to the sites and the round trips. It also returns the link
+// for which it has selected.
+func (p *Profile) refine(q *Query, s selection, candidates []Candidate) (selection, Link) {
+	network := q.Network
+	sites := indexOf(HierarchicalSites)
+	mayFollowSites := candidates[sites].Excluded == "" && !q.hasMeasuredSites()
+
+	// Locations are the same in every run, so they may determine the order of a reduction.
+	isLarge := q.Bytes/max(len(q.Hosts), 1) >= minSiteShare
+	if mayFollowSites && !network.sites.timed && isLarge && network.savesOnUplinks(q, HierarchicalSites) {
+		return selection{index: sites, plan: HierarchicalSites}, network.links[0]
+	}
+	if network.cautious == nil {
+		return s, network.links[0]
+	}
+
+	// Timings may choose only among the plans with the same result.
+	network = network.cautious
+	plans := q.plansWithResultOf(s.index, candidates)
+	s.index = p.bestOn(network, *q, plans)
+	s.plan = plans[s.index]
+
+	if mayFollowSites && algorithms[s.index].isRing() {
+		if plan := q.sitesPlanLike(s.plan); plan != "" && network.savesOnUplinks(q, plan) {
+			s = selection{index: sites, plan: plan}
+		}
+	}
+	return s, network.links[0]
 }
 
 // Estimate returns the time in nanoseconds of an algorithm that [Profile.Choose] has selected for

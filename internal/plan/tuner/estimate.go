@@ -72,8 +72,11 @@ func (e *estimate) cost(a *algorithm, networkNS int64) int64 {
 
 // betweenNeighbors returns a copy of e with the mean latency between neighbors on the ring.
 func (e *estimate) betweenNeighbors() *estimate {
+	n := e.q.Network
+	savedPerNearHop := max(e.link.LatencyNS-n.nearLatencyNS, 0)
+
 	near := *e
-	near.link.LatencyNS = max(e.link.LatencyNS-e.q.Network.neighborsCloserNS, 0)
+	near.link.LatencyNS -= savedPerNearHop * n.nearHops / e.hosts
 	return &near
 }
 
@@ -93,6 +96,10 @@ func (e *estimate) networkTime(algorithm string) int64 {
 func (e *estimate) networkTimes(algorithm string) (known, all int64) {
 	if !e.multiHost {
 		return 0, 0
+	}
+
+	if algorithm == HierarchicalSites { // its variants send different messages
+		algorithm = e.q.sitesPlan()
 	}
 
 	l := e.q.Network.load(e.q, algorithm, e.link)

@@ -5,6 +5,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/internal/plan/sites"
 )
 
 // A Network maps the ranks of a group to the NICs and uplinks that they share. It caches the traffic
@@ -16,13 +17,14 @@ type Network struct {
 	rails  []int // by rank; nil if the NICs are unknown
 	order  []int
 	shared bool
+	sites  siteMap
 	levels []level // NICs first; empty on a single host
 	loads  map[loadKey]load
 
 	// links lists the links that may connect two hosts, the most typical first.
 	links []Link
-	// neighborsCloserNS is the mean time by which the latency between neighbors on the ring is below that of links.
-	neighborsCloserNS int64
+	// nearHops of the hops around the ring of hosts stay within a site, where the latency is at most nearLatencyNS.
+	nearHops, nearLatencyNS int64
 
 	// cautious is the result of newCautious, or nil. It depends on timings, while the rest is the same in every run.
 	cautious *Network
@@ -63,6 +65,8 @@ func (p *Profile) NewNetwork(q *Query, hosts [][]int, order []int) *Network {
 		}
 	}
 
+	n.sites = findSites(q, n.hosts)
+
 	nics, rails := nicLevel(q, n.hosts)
 	if len(q.Tiers) > 0 {
 		n.setMeasuredLevels(q.Tiers, nics, rails)
@@ -82,8 +86,18 @@ func (p *Profile) NewNetwork(q *Query, hosts [][]int, order []int) *Network {
 	if crossesTCP && !isMeasured {
 		n.links = q.Path.assumedLinks(p.Network)
 		n.cautious = n.newCautious(q, p.Network)
+		if len(q.Uplinks) > 0 { // the hosts of one zone or rack are close, whatever lies between those
+			n.setNearHops(q.Uplinks[0], cloudLink.LatencyNS)
+		}
 	}
 	return n
+}
+
+// setNearHops records that the latency within each of the domains is at most latencyNS.
+func (n *Network) setNearHops(domains Uplink, latencyNS int64) {
+	crossings := sites.Crossings(SitesOfHosts(domains, n.hosts))
+	n.nearHops = int64(len(n.hosts) - crossings)
+	n.nearLatencyNS = latencyNS
 }
 
 // setMeasuredLevels takes the levels and the latency from tiers. nics and rails come from nicLevel.
@@ -152,6 +166,9 @@ func (n *Network) Shape(algorithm string, root int) schedule.Shape {
 	s := schedule.Shape{Ranks: n.ranks, Root: root, Hosts: n.hosts, Rails: n.rails, Shared: n.shared}
 	if algorithm == Ring || algorithm == HalvingDoubling || algorithm == pairwiseRotated {
 		s.Order = n.order // these send their largest messages to neighbors, or reduce like the ring
+	}
+	if followsSites(algorithm) {
+		s.Sites = n.sites.paths
 	}
 	return s
 }

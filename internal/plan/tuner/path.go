@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"slices"
 	"time"
-
-	"github.com/ringo-ccl/ringo/internal/plan/sites"
 )
 
 // A Path holds what a group knows about the network between its hosts without a profile. Zero means unknown.
@@ -163,10 +161,8 @@ func (n *Network) newCautious(q *Query, rack Link) *Network {
 	}
 
 	if path.Sites != nil {
-		near, far := path.roundTrips()
-		hosts := int64(len(n.hosts))
-		shortHops := hosts - int64(sites.Crossings(SitesOfHosts(path.Sites, n.hosts)))
-		cautious.neighborsCloserNS = min((far-near).Nanoseconds()/2, maxNS) * shortHops / hosts
+		near, _ := path.roundTrips()
+		cautious.setNearHops(path.Sites, min(near.Nanoseconds()/2, maxNS))
 	}
 	return &cautious
 }

@@ -50,20 +50,24 @@ func twoSites(sites string, near, far time.Duration) tuner.Path {
 	return path
 }
 
-func TestTimingKeepsReductionOrder(t *testing.T) {
-	orderOf := func(q tuner.Query, c schedule.Collective, bytes int) string {
-		plan := choiceFor(t, q, c, bytes).Plan
-		switch {
-		case slices.Contains([]string{tuner.Flat, tuner.Pairwise, tuner.Chain, tuner.HierarchicalOrdered}, plan):
-			return "by rank"
-		case plan == "pairwise-rotated":
-			return tuner.Ring
-		case plan == "hierarchical-by-host", plan == tuner.HierarchicalFlat && c == schedule.Reduce:
-			return tuner.HierarchicalPairwise
-		}
-		return plan
+// orderOf returns the same name for all plans that reduce in the same order.
+func orderOf(t *testing.T, q tuner.Query, c schedule.Collective, bytes int) string {
+	plan := choiceFor(t, q, c, bytes).Plan
+	isRingOfHosts := plan == tuner.Hierarchical || plan == "hierarchical-sites-ring"
+	switch {
+	case slices.Contains([]string{tuner.Flat, tuner.Pairwise, tuner.Chain, tuner.HierarchicalOrdered}, plan):
+		return "by rank"
+	case plan == "pairwise-rotated", isRingOfHosts && len(q.Hosts) == q.Ranks:
+		return tuner.Ring
+	case isRingOfHosts:
+		return tuner.Hierarchical
+	case strings.HasSuffix(plan, "-by-host"), plan == tuner.HierarchicalFlat && c == schedule.Reduce:
+		return tuner.HierarchicalPairwise
 	}
+	return plan
+}
 
+func TestTimingKeepsReductionOrder(t *testing.T) {
 	rng := testenv.Rand(t)
 	for _, shape := range [][2]int{{2, 2}, {3, 1}, {8, 1}, {70, 1}, {4, 2}, {9, 8}} {
 		untimed := onPath(shape[0], shape[1], tuner.Path{})
@@ -79,7 +83,7 @@ func TestTimingKeepsReductionOrder(t *testing.T) {
 			timed := onPath(shape[0], shape[1], path)
 			for _, c := range []schedule.Collective{schedule.AllReduce, schedule.Reduce, schedule.ReduceScatter} {
 				for bytes := 4; bytes <= 1<<28; bytes *= 4 {
-					assert.Equal(t, orderOf(untimed, c, bytes), orderOf(timed, c, bytes), "%v of %d bytes on %v, %+v", c, bytes, shape, path)
+					assert.Equal(t, orderOf(t, untimed, c, bytes), orderOf(t, timed, c, bytes), "%v of %d bytes on %v, %+v", c, bytes, shape, path)
 				}
 			}
 		}
@@ -101,8 +105,12 @@ func TestLargeCallsStayOnRing(t *testing.T) {
 		// A host's share takes one latency at 400 Mbit/s.
 		share := max(32<<10, int(path.RoundTrip.Seconds()/2*50e6)+1)
 		q := onPath(hosts, 1, path)
+		rings := []string{tuner.Ring}
+		if path.Sites != nil {
+			rings = append(rings, tuner.HierarchicalSites)
+		}
 		for _, c := range []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.AllGather} {
-			assert.Equal(t, tuner.Ring, choose(t, q, c, hosts*share), "%v on %d hosts, %+v", c, hosts, path)
+			assert.Contains(t, rings, choose(t, q, c, hosts*share), "%v on %d hosts, %+v", c, hosts, path)
 		}
 	}
 }
@@ -143,7 +151,7 @@ func TestPathAffectsChoice(t *testing.T) {
 		{kib: 2048, path: tuner.Path{RoundTrip: far, WithinSite: near}, want: tuner.Ring},
 
 		{kib: 32, path: twoSites("00001111", near, far), want: tuner.Pairwise},
-		{kib: 2048, path: twoSites("00001111", near, far), want: tuner.Ring},
+		{kib: 2048, path: twoSites("00001111", near, far), want: tuner.HierarchicalSites},
 		{kib: 2048, path: twoSites("01010101", near, far), want: tuner.Pairwise},
 	} {
 		assert.Equal(t, tt.want, choose(t, onPath(8, 1, tt.path), schedule.AllReduce, tt.kib<<10), "%+v", tt)

@@ -96,6 +96,10 @@ const maxOneHopBytes = 48 << 10
 
 // plan returns the name of the plan with which the named algorithm runs q.
 func (q *Query) plan(algorithm string) string {
+	if algorithm == HierarchicalSites {
+		return q.sitesPlan()
+	}
+
 	hasSeveralHops := q.Collective.Reduces() && !q.Collective.HasBlocks()
 	if algorithm != Direct || !hasSeveralHops {
 		return algorithm

@@ -60,7 +60,7 @@ func (r *ranking) add(i int) int64 {
 	}
 
 	times := r.timesOf(a, (*estimate).networkTimes)
-	if r.yieldsToRingOfHosts(a) {
+	if r.yieldsToRingOfHosts(a) || (a.name == HierarchicalSites && !r.q.hasMeasuredSites()) {
 		return times[0]
 	}
 

@@ -44,11 +44,11 @@ func (c *counter) count() (chunks int) {
 		return c.allToAll()
 	case c.algorithm == Ring:
 		return c.ring()
+	case followsSites(c.algorithm):
+		return c.sitePaths()
 	case c.algorithm == Hierarchical || c.algorithm == HierarchicalPairwise || c.algorithm == HierarchicalFlat:
 		sh := schedule.NewSharding(&c.shape)
-		if !c.shape.Shared {
-			c.withinHosts(sh)
-		}
+		c.withinHosts(sh, 1)
 		if c.algorithm == Hierarchical {
 			return c.hostRing(sh)
 		}
@@ -190,6 +190,38 @@ func (c *counter) hostRing(sh *schedule.Sharding) (chunks int) {
 	return chunks
 }
 
+// sitePaths counts the messages of a plan that follows sites.
+func (c *counter) sitePaths() (chunks int) {
+	sched, err := schedule.Lookup(c.collective, c.algorithm, c.shape)
+	if err != nil {
+		return 1 // compiling the plan reports the error
+	}
+
+	// The plan's chunks are not those of hostRing, which withinHosts counts. Count in a unit that divides both.
+	sh := schedule.NewSharding(&c.shape)
+	perRingChunk := sched.Chunks
+	if sched.Division != nil {
+		perRingChunk = sched.Division[0].Count
+	}
+	for shard := range sh.Shards() {
+		chunks += c.chunksIn(sh, shard) * perRingChunk
+	}
+	layout := sched.Layout(1, chunks)
+	if c.collective.HasBlocks() {
+		layout.Count = chunks / c.shape.Ranks
+	}
+
+	c.withinHosts(sh, perRingChunk)
+	for t := range sched.Transfers() {
+		if units := layout.Len(t.Chunk); t.Final {
+			c.send(t.From, t.To, 0, units)
+		} else {
+			c.send(t.From, t.To, units, 0)
+		}
+	}
+	return chunks
+}
+
 // hostMesh counts the direct messages between the owners of each shard, in the same unit as hostRing.
 func (c *counter) hostMesh(sh *schedule.Sharding) (chunks int) {
 	hosts := c.shape.Hosts
@@ -234,9 +266,13 @@ func oneIf(condition bool) int {
 	return 0
 }
 
-// withinHosts counts the messages of a hierarchical plan between ranks of the same host, in the same
-// unit as hostRing.
-func (c *counter) withinHosts(sh *schedule.Sharding) {
+// withinHosts counts the messages of a hierarchical plan between ranks of the same host, unless those share memory. A
+// chunk of hostRing counts as the given number of units.
+func (c *counter) withinHosts(sh *schedule.Sharding, units int) {
+	if c.shape.Shared {
+		return
+	}
+
 	for shard := range sh.Shards() {
 		chunks := c.chunksIn(sh, shard)
 		for host, ranks := range c.shape.Hosts {
@@ -247,7 +283,7 @@ func (c *counter) withinHosts(sh *schedule.Sharding) {
 				if c.collective.Rooted() && rank == c.root {
 					own = chunks
 				}
-				c.withOwner(rank, sh.Owners[host][shard], chunks, own)
+				c.withOwner(rank, sh.Owners[host][shard], units*chunks, units*own)
 			}
 		}
 	}

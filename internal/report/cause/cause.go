@@ -25,6 +25,7 @@ const (
 	PortDown          Code = "port-down"          // an RDMA port that the job needs is unusable
 	CrossRail         Code = "cross-rail"         // a peer on another rail is reached through a distant NIC
 	InterleavedSites  Code = "interleaved-sites"  // the ring crosses between sites more often than necessary
+	UnlabeledSites    Code = "unlabeled-sites"    // only round trips show the sites, so reductions cannot follow them
 
 	GPUMemory         Code = "gpu-memory"         // scratch memory or a stream cannot be created on the GPU
 	GPUPinning        Code = "gpu-pinning"        // host memory cannot be pinned for copies to and from the GPU

@@ -109,6 +109,7 @@ var isProblem = map[cause.Code]bool{
 	noProfile:               false,
 	networkUnused:           false,
 	cause.InterleavedSites:  false,
+	cause.UnlabeledSites:    false,
 	smallMTU:                false,
 	portUnused:              false,
 	pastPortErrors:          false,

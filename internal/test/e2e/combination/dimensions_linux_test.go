@@ -29,6 +29,10 @@ var dimensions = table{
 		{name: "two-per-host", set: hosts(0, 0, 1, 1), needs: emulatedHosts},
 		{name: "uneven", set: hosts(0, 1, 0, 0), needs: emulatedHosts},
 		{name: "three-hosts", set: hosts(0, 0, 1, 2), needs: emulatedHosts}, // a timing selects a ring or a mesh of hosts
+		{name: "two-sites", set: func(s *scenario) {
+			s.hosts = []int{0, 1, 2, 0}
+			s.zones = []string{"a", "b", "a"}
+		}, needs: emulatedHosts},
 	}},
 	{name: "transport", affectsBits: true, values: []value{
 		{name: "shm+tcp", set: drivers(shm.New(shm.Config{}), tcp.New(tcp.Config{}))},
@@ -155,6 +159,8 @@ var dimensions = table{
 		{name: "default"},
 		hostMeshAlgorithm("hierarchical-pairwise"),
 		hostMeshAlgorithm("hierarchical-flat"),
+		{name: "hierarchical-sites", set: func(s *scenario) { s.algorithm = "allreduce:hierarchical-sites" },
+			requires: "layout=two-sites,group=world,operation=allreduce-in-place"},
 		{name: "variable", set: func(s *scenario) { s.env = append(s.env, "RINGO_ALGORITHM=pairwise") }}, // which some collectives lack
 	}},
 	{name: "size", affectsBits: true, values: []value{
@@ -239,6 +245,10 @@ var regressions = []string{
 	"layout=one-per-host,operation=broadcast,size=4KB,root=last,late=unreachable,kernel=no-acks",
 	// Credit windows grow only if the round trip is long or, as here, unknown.
 	"layout=one-per-host,operation=stream,size=1MB,kernel=no-acks,late=last",
+	// Only large calls follow the sites by default.
+	"layout=two-sites,operation=allreduce,size=1MB,mode=overlapped,network=lossy",
+	"layout=two-sites,operation=reducescatterv,size=1MB,memory=mixed,group=shrunk",
+	"layout=two-sites,operation=allgatherv,size=1MB,memory=gpu,transport=tcp,ending=kill",
 	// The first small Send waits for the receiver.
 	"operation=send,root=first,late=last",
 	// Prepare waits for a collective that waits for a peer.
@@ -255,6 +265,7 @@ var regressions = []string{
 // A scenario holds the effects of a combination's values. The test and each rank derive it from the names.
 type scenario struct {
 	hosts   []int              // the host of each rank of the group
+	zones   []string           // by host; nil if the ranks have no locations
 	env     []string           // added to the environment of the ranks
 	cpu     func(rank int) int // returns an index into the available CPUs, which wraps around; nil if unbound
 	drivers []transport.Driver

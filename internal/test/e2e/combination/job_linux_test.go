@@ -130,6 +130,9 @@ func (j *job) start(s *scenario, p plan) error {
 		if j.cluster != nil {
 			override.Env = j.cluster.Env(j.places[rank])
 		}
+		if s.zones != nil {
+			override.Env = append(override.Env, "RINGO_PLACE=zone="+s.zones[indexes[rank]])
+		}
 		if s.cpu != nil {
 			cpu := j.bed.cpus[(firstCPU+s.cpu(rank))%len(j.bed.cpus)]
 			override.Wrapper = []string{"taskset", "-c", strconv.Itoa(cpu)}

@@ -1,0 +1,179 @@
+package tuner
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+)
+
+// HierarchicalSites is the ring of hosts with paths that enter each zone or rack only once; see [schedule.SiteTree].
+// Without a profile, the tuner does not know whether an uplink limits anything, so the estimates of the two are the
+// same. It therefore first selects an algorithm as if HierarchicalSites did not exist. Profile.refine then decides
+// whether to replace that algorithm, by the size of the call and by the traffic on the uplinks.
+
+// Variants of the AllReduce of HierarchicalSites, which follow the sites only to distribute the results.
+const (
+	sitesWithRingOrder   = "hierarchical-sites-ring"    // has the bits of Hierarchical
+	sitesWithByHostOrder = "hierarchical-sites-by-host" // has the bits of hierarchicalByHost
+)
+
+// minSiteShare is the size of a call, in bytes per host, from which known sites determine the order of its reduction.
+// A cloud network carries about that much in one latency. A smaller call may be faster as a pairwise exchange, which has
+// no variant with the bits of HierarchicalSites, so the round trips could no longer select it.
+const minSiteShare = 128 << 10
+
+// maxSiteChunks limits the chunks of the shards that one rank owns in HierarchicalSites. A reduction may have to hold
+// all of them in scratch memory, which makes its sub-chunks smaller: 16 KiB at this limit.
+const maxSiteChunks = 256
+
+// A siteMap holds the sites that HierarchicalSites follows.
+type siteMap struct {
+	paths []string // as in schedule.Shape.Sites; nil if there are no sites that would change the paths
+	lanes int      // see schedule.SiteTree.Lanes
+	timed bool     // the sites come from round trips, so they may differ in the next run
+}
+
+// findSites returns the sites of the hosts. It prefers the levels of a profile to those of the locations, and both to
+// the round trips.
+func findSites(q *Query, hosts [][]int) siteMap {
+	levels := q.Uplinks
+	if len(q.Tiers) > 0 {
+		levels = nil
+		for _, tier := range slices.Backward(q.Tiers[1:]) {
+			levels = append(levels, tier.Domains)
+		}
+	}
+	if known := newSiteMap(levels, hosts); known.paths != nil || q.Path.Sites == nil {
+		return known
+	}
+
+	sites := newSiteMap([]Uplink{q.Path.Sites}, hosts)
+	sites.timed = sites.paths != nil
+	return sites
+}
+
+// newSiteMap returns the sites that the levels describe, the outermost of which comes first.
+func newSiteMap(levels []Uplink, hosts [][]int) siteMap {
+	if len(levels) == 0 {
+		return siteMap{lanes: len(hosts)}
+	}
+
+	paths := make([]string, len(levels[0]))
+	names := make([]string, len(levels))
+	for rank := range paths {
+		for i, domains := range levels {
+			names[i] = strconv.Itoa(domains[rank])
+		}
+		paths[rank] = strings.Join(names, "/")
+	}
+
+	tree := schedule.NewSiteTree(&schedule.Shape{Hosts: hosts, Sites: paths})
+	if tree.Flat() {
+		return siteMap{lanes: len(hosts)}
+	}
+	return siteMap{paths: paths, lanes: tree.Lanes()}
+}
+
+// HasOnlyTimedSites reports whether the round trips show sites that neither the locations nor a profile do. hosts lists
+// the ranks of each host.
+func (q *Query) HasOnlyTimedSites(hosts [][]int) bool { return findSites(q, hosts).timed }
+
+// SiteOf returns the sites of rank as in [schedule.Shape.Sites], or "" if plans do not follow any.
+func (n *Network) SiteOf(rank int) string {
+	if n.sites.paths == nil {
+		return ""
+	}
+	return n.sites.paths[rank]
+}
+
+// followsSites reports whether the named plan is that of HierarchicalSites or one of its variants.
+func followsSites(plan string) bool { return strings.HasPrefix(plan, HierarchicalSites) }
+
+// hasMeasuredSites reports whether a profile gives the sites and the rates of their uplinks. HierarchicalSites then
+// competes by its estimate.
+func (q *Query) hasMeasuredSites() bool { return len(q.Tiers) > 0 && !q.Network.sites.timed }
+
+// sitesExclusion is the part of exclusionReason that concerns HierarchicalSites.
+func sitesExclusion(q *Query) string {
+	sites := &q.Network.sites
+	requested := q.Algorithm == HierarchicalSites
+	shardsPerRank := slices.Max(q.Hosts) / slices.Min(q.Hosts)
+	switch {
+	case sites.lanes*shardsPerRank > maxSiteChunks:
+		return "is limited to " + strconv.Itoa(maxSiteChunks) + " hosts, or fewer if the sites or the hosts differ in size"
+	case requested:
+		return ""
+	case sites.paths == nil:
+		return "has no advantage unless the hosts are in several zones or racks"
+	case q.NICs != nil:
+		return "is not selected automatically with RDMA"
+	}
+	return ""
+}
+
+// sitesPlan returns the plan of HierarchicalSites that needs no more than what q knows about the sites. Sites that were
+// only timed must not affect the order of a reduction.
+func (q *Query) sitesPlan() string {
+	switch {
+	case !q.Network.sites.timed || !q.orderAffectsResult():
+		return HierarchicalSites
+	case q.Collective.Replicates():
+		return sitesWithRingOrder
+	default: // a ReduceScatter distributes nothing
+		return Hierarchical
+	}
+}
+
+// sitesPlanLike returns the plan of HierarchicalSites that computes the same bits as the given plan of a ring, or "" if
+// there is none.
+func (q *Query) sitesPlanLike(ring string) string {
+	oneRankPerHost := len(q.Hosts) == q.Ranks
+	switch {
+	case !q.orderAffectsResult():
+		return HierarchicalSites
+	case !q.Collective.Replicates():
+		return ""
+	case ring == hierarchicalByHost:
+		return sitesWithByHostOrder
+	case ring == Hierarchical || oneRankPerHost:
+		return sitesWithRingOrder
+	}
+	return ""
+}
+
+// maxLossBetweenRacks limits the factor by which a plan that follows racks may raise the traffic of a host. A ring takes
+// no more from a rack's uplink than from one host's link, so that uplink rarely limits it. Between zones there is no such
+// limit, because clouds charge for each byte.
+const maxLossBetweenRacks = 1.1
+
+// savesOnUplinks reports whether plan, which follows the sites, is a better bet on n than a single ring of hosts.
+//
+// Each uplink may or may not be the bottleneck. If one is, the plan gains the factor by which it lowers the traffic on that
+// uplink. If none is, the plan may lose a little, because the hosts of a large site send more than those of a small one.
+// The gain must exceed both that loss and the error of the model.
+func (n *Network) savesOnUplinks(q *Query, plan string) bool {
+	gain, loss := 1.0, 1.0
+	for level := range n.levels {
+		withSites := float64(n.Traffic(q, plan, level))
+		withRing := float64(n.Traffic(q, Hierarchical, level))
+		if withSites > 0 && withRing > 0 {
+			gain = max(gain, withRing/withSites)
+			loss = max(loss, withSites/withRing)
+		}
+	}
+
+	if loss > maxLossBetweenRacks && !q.spansZones(plan) {
+		return false
+	}
+
+	const modelError = 1.05 // as in tieLimit
+	return gain > max(loss, modelError)
+}
+
+// spansZones reports whether the sites are known to be far apart, by anything on which the choice of plan may depend.
+func (q *Query) spansZones(plan string) bool {
+	timingMayDecide := plan != HierarchicalSites || !q.orderAffectsResult()
+	return q.Path.Distance == SeveralZones || (timingMayDecide && q.Path.Sites != nil)
+}

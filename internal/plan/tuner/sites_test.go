@@ -1,0 +1,134 @@
+package tuner_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/internal/plan/tuner"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
+)
+
+// uplinkOf returns the domain of each rank, given that of each host as a digit.
+func uplinkOf(sites string, ranksPerHost int) tuner.Uplink {
+	var u tuner.Uplink
+	for _, digit := range sites {
+		u = append(u, slices.Repeat([]int{int(digit - '0')}, ranksPerHost)...)
+	}
+	return u
+}
+
+// A siteSource gives a query the sites of its ranks.
+type siteSource func(q *tuner.Query, sites tuner.Uplink)
+
+func labeled(q *tuner.Query, sites tuner.Uplink) { q.Uplinks = []tuner.Uplink{sites} }
+
+func timed(q *tuner.Query, sites tuner.Uplink) {
+	q.Path = tuner.Path{RoundTrip: 20 * time.Millisecond, WithinSite: 500 * time.Microsecond, Sites: sites}
+}
+
+// profiled returns a source whose hosts have 1 GB/s, and whose uplinks have the given rate.
+func profiled(uplinkGBPerS float64) siteSource {
+	return func(q *tuner.Query, sites tuner.Uplink) {
+		var hostOf []int
+		for host, ranks := range q.Hosts {
+			hostOf = append(hostOf, slices.Repeat([]int{host}, ranks)...)
+		}
+		q.Tiers = []tuner.Tier{{Domains: hostOf, LatencyUS: 20, GBPerS: 1}, {Domains: sites, LatencyUS: 20, GBPerS: uplinkGBPerS}}
+	}
+}
+
+func inZones(q *tuner.Query, _ tuner.Uplink) { q.Path.Distance = tuner.SeveralZones }
+
+func withRDMA(q *tuner.Query, _ tuner.Uplink) { q.NICs = tuner.Rails(q.Hosts, 1, 100) }
+
+func withIntegers(q *tuner.Query, _ tuner.Uplink) { q.Exact = true }
+
+func inRankOrder(q *tuner.Query, _ tuner.Uplink) { q.RankOrder = true }
+
+func onRequest(q *tuner.Query, _ tuner.Uplink) { q.Algorithm = tuner.HierarchicalSites }
+
+func inSites(sites string, ranksPerHost int, sources ...siteSource) tuner.Query {
+	q := onPath(len(sites), ranksPerHost, tuner.Path{})
+	for _, source := range sources {
+		source(&q, uplinkOf(sites, ranksPerHost))
+	}
+	q.Network = tuner.Default().NewNetwork(&q, nil, nil)
+	return q
+}
+
+func TestLargeCallsFollowSites(t *testing.T) {
+	const full, ringOrder = tuner.HierarchicalSites, "hierarchical-sites-ring"
+	for name, test := range map[string]struct {
+		query                               tuner.Query
+		allReduce, reduceScatter, allGather string
+	}{
+		"labels":              {inSites("00001111", 1, labeled), full, full, full},
+		"unequal sites":       {inSites("00011", 2, labeled), full, full, full},
+		"three sites":         {inSites("001122", 4, labeled), full, full, full},
+		"labels and timings":  {inSites("00001111", 1, labeled, timed), full, full, full},
+		"timings":             {inSites("00001111", 1, timed), ringOrder, tuner.Ring, full},
+		"timings of hosts":    {inSites("00001111", 2, timed), ringOrder, tuner.Hierarchical, full},
+		"timings, integers":   {inSites("00001111", 1, timed, withIntegers), full, full, full},
+		"timings, on request": {inSites("00001111", 1, timed, onRequest), ringOrder, tuner.Hierarchical, full},
+		"slow uplink":         {inSites("00011", 1, profiled(0.3)), full, full, full},
+		"rank order":          {inSites("00001111", 1, labeled, inRankOrder), tuner.Chain, tuner.Chain, full},
+
+		"RDMA":               {inSites("00001111", 2, labeled, withRDMA), tuner.Hierarchical, tuner.Hierarchical, tuner.Hierarchical},
+		"RDMA, on request":   {inSites("00001111", 2, labeled, withRDMA, onRequest), full, full, full},
+		"a site per host":    {inSites("0123", 1, labeled), tuner.Ring, tuner.Ring, tuner.Ring},
+		"one distant host":   {inSites("00000001", 1, labeled), full, tuner.Ring, tuner.Ring},
+		"racks of 3 and 1":   {inSites("0001", 1, labeled), tuner.Ring, tuner.Ring, tuner.Ring},
+		"racks of 4 and 1":   {inSites("00001", 1, labeled), full, tuner.Ring, tuner.Ring},
+		"zones of 3 and 1":   {inSites("0001", 1, labeled, inZones), full, tuner.Ring, tuner.Ring},
+		"fast uplink, 3 + 1": {inSites("0001", 2, profiled(10)), tuner.Hierarchical, tuner.Hierarchical, tuner.Hierarchical},
+	} {
+		const bytes = 64 << 20
+		assert.Equal(t, test.allReduce, choiceFor(t, test.query, schedule.AllReduce, bytes).Plan, name)
+		assert.Equal(t, test.reduceScatter, choiceFor(t, test.query, schedule.ReduceScatter, bytes).Plan, name)
+		assert.Equal(t, test.allGather, choiceFor(t, test.query, schedule.AllGather, bytes).Plan, name)
+	}
+}
+
+// TestLimitsOfSitePlans checks the numbers in docs/internals/algorithms.md on both sides.
+func TestLimitsOfSitePlans(t *testing.T) {
+	planFor := func(hostsPerSite, bytesPerHost int) string {
+		q := inSites(strings.Repeat("0", hostsPerSite)+strings.Repeat("1", hostsPerSite), 1, labeled)
+		return choiceFor(t, q, schedule.AllReduce, q.Ranks*bytesPerHost).Plan
+	}
+
+	assert.Equal(t, tuner.HierarchicalSites, planFor(3, 128<<10))
+	assert.NotEqual(t, tuner.HierarchicalSites, planFor(3, 128<<10-4))
+	assert.Equal(t, tuner.HierarchicalSites, planFor(128, 1<<20))
+	assert.NotEqual(t, tuner.HierarchicalSites, planFor(129, 1<<20))
+}
+
+// TestTimingKeepsOrderOfLabeledSites is like TestTimingKeepsReductionOrder for hosts with locations, which the timings
+// may contradict.
+func TestTimingKeepsOrderOfLabeledSites(t *testing.T) {
+	rng := testenv.Rand(t)
+	for range 20 {
+		hosts, local := 3+rng.IntN(8), 1+rng.IntN(2)
+		draw := func() (sites string) {
+			for range hosts {
+				sites += string(rune('0' + rng.IntN(3)))
+			}
+			return sites
+		}
+		labels := draw()
+		otherTimings := func(q *tuner.Query, _ tuner.Uplink) { timed(q, uplinkOf(draw(), local)) }
+
+		untimed := inSites(labels, local, labeled)
+		contradicted := inSites(labels, local, labeled, otherTimings)
+		for _, c := range []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter} {
+			for bytes := 4; bytes <= 1<<26; bytes *= 4 {
+				assert.Equal(t, orderOf(t, untimed, c, bytes), orderOf(t, contradicted, c, bytes),
+					"%v of %d bytes on %s × %d, %+v", c, bytes, labels, local, contradicted.Path)
+			}
+		}
+	}
+}
