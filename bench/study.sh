@@ -122,7 +122,8 @@ study_overview() {
 
   compare_all_libraries "rack" $rings,rabenseifner+buckets32,ring+vcis8+buckets16 "${rack[@]}"
   compare_all_libraries "limited connections" $connections,devices8+buckets8 "${limited_connections[@]}"
-  compare_all_libraries "two sites" rabenseifner+buckets32,ring+eager1m+huge,chain,devices8+buckets8 "${two_sites[@]}"
+  compare_all_libraries "two sites" rabenseifner+buckets32,ring+eager1m+huge,chain,devices8+buckets8 "${two_sites[@]}" \
+    --forced labels
   compare_all_libraries "lossy long link" $connections,devices8+buckets16 "${lossy_long_link[@]}"
   go run ./bench/internal/shares out/results/overview.svg "${reports[@]}"
 }

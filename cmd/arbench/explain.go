@@ -27,8 +27,9 @@ type explainOptions struct {
 	sizes          bench.Sizes
 	query          tuner.Query
 	transport      string
-	nics           int // per host; 0 if --nics is not given
-	nicRate        int // in Gbit/s; 0 selects the rate of the profile
+	sites          []int // the number of hosts in each
+	nics           int   // per host; 0 if --nics is not given
+	nicRate        int   // in Gbit/s; 0 selects the rate of the profile
 	reductionOrder allreduce.ReductionOrder
 	profile        *calibration.Profile
 }
@@ -53,6 +54,8 @@ func (e *explainOptions) declare(f *cli.Flags) {
 
 	f.Add("", "hosts", "N,N,...", "", "number of ranks on each host; overrides -np",
 		cli.Into(&e.query.Hosts, parseHosts), cli.NoCompletion)
+	f.Add("", "sites", "N,N,...", "", "number of those hosts in each labeled zone or rack (default all in one)",
+		cli.Into(&e.sites, parseSites), cli.NoCompletion)
 	f.Add("", "nics", "N", "", "number of RDMA NICs on each host (default TCP on one NIC)", cli.Into(&e.nics, cli.Int), cli.NoCompletion)
 	f.Add("", "nic-rate", "GBITS", "", "link rate of each RDMA NIC in Gbit/s (default from the profile)",
 		cli.Into(&e.nicRate, cli.Int), cli.NoCompletion)
@@ -86,6 +89,10 @@ func (e *explainOptions) complete(isSet func(name string) bool) error {
 		return cli.Usagef("-np %d: want 1 to %d ranks", q.Ranks, schedule.MaxRanks)
 	}
 
+	if err := e.assignSites(); err != nil {
+		return err
+	}
+
 	invalidNICs := isSet("nics") && e.nics < 1
 	invalidRate := isSet("nic-rate") && e.nicRate < 1
 	if invalidNICs || invalidRate {
@@ -102,17 +109,52 @@ func (e *explainOptions) complete(isSet func(name string) bool) error {
 	return nil
 }
 
+// assignSites puts consecutive hosts of the query into the sites.
+func (e *explainOptions) assignSites() error {
+	if e.sites == nil {
+		return nil
+	}
+
+	q := &e.query
+	var siteOfHost []int
+	for site, hosts := range e.sites {
+		siteOfHost = append(siteOfHost, slices.Repeat([]int{site}, min(hosts, len(q.Hosts)+1))...)
+	}
+	if len(siteOfHost) != len(q.Hosts) {
+		return cli.Usagef("--sites %v: want numbers that add up to the %d hosts of --hosts", e.sites, len(q.Hosts))
+	}
+
+	var locations []string
+	for host, ranks := range q.Hosts {
+		location := fmt.Sprintf("rack=%d/node=%d", siteOfHost[host], host)
+		locations = append(locations, slices.Repeat([]string{location}, ranks)...)
+	}
+	q.Uplinks = tuner.Uplinks(locations)
+	q.Path.Distance = calibration.DistanceOf(locations)
+	return nil
+}
+
 // parseHosts parses a list of ranks per host, such as "4,4,2".
 func parseHosts(text string) ([]int, error) {
-	var hosts []int
+	return parseCounts(text, "want the number of ranks on each host, as in 4,4,2")
+}
+
+// parseSites parses a list of hosts per site, such as "3,2".
+func parseSites(text string) ([]int, error) {
+	return parseCounts(text, "want the number of hosts in each site, as in 3,2")
+}
+
+// parseCounts parses a list of positive numbers. The error for any other text has the given message.
+func parseCounts(text, message string) ([]int, error) {
+	var counts []int
 	for word := range strings.SplitSeq(text, ",") {
 		n, err := strconv.Atoi(word)
 		if err != nil || n < 1 {
-			return nil, errors.New("want the number of ranks on each host, as in 4,4,2")
+			return nil, errors.New(message)
 		}
-		hosts = append(hosts, n)
+		counts = append(counts, n)
 	}
-	return hosts, nil
+	return counts, nil
 }
 
 // print writes a table with the tuner's choice for each size. If the tuner rejects a size, the table

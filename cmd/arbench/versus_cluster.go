@@ -181,6 +181,11 @@ func (o *versusOptions) completeNetwork(isSet func(name string) bool) error {
 	}
 	o.network.Hosts = len(o.suite.Hosts)
 
+	o.suite.Sites = o.network.Sites
+	if o.suite.Sites == "" && slices.Contains(o.suite.Forced, versus.Labels) {
+		return cli.Usagef("--forced %s needs a network with sites, as in --emulate 4,sites=0011,distance=5ms", versus.Labels)
+	}
+
 	if !o.suite.Emulated && !describesLinks {
 		return nil
 	}

@@ -34,10 +34,13 @@ type series struct {
 	prefix string // of the configurations of which it shows the best
 	color  int    // an index for figure.Color
 	pale   bool
+	// optional is set if only some networks have the series. Its result is zero on the others.
+	optional bool
 }
 
 var allSeries = []series{
 	{label: "Ringo, default", prefix: "ringo", color: 0},
+	{label: "Ringo, sites labeled", prefix: "forced labels", color: 4, optional: true},
 	{label: "Open MPI, default", prefix: "openmpi default", color: 1, pale: true},
 	{label: "Open MPI, tuned", prefix: "openmpi", color: 1},
 	{label: "MPICH, default", prefix: "mpich default+huge", color: 2, pale: true},
@@ -125,7 +128,8 @@ func readNetwork(name, path string) (network, error) {
 	n := network{name: name, conditions: fmt.Sprintf("%s\n%s, %siB", links[0], links[1], bytesize.Short(cell.Size))}
 	for _, s := range allSeries {
 		best := s.best(all)
-		if best.Share.High == 0 {
+		isAbsent := s.optional && best.Configuration == ""
+		if best.Share.High == 0 && !isAbsent {
 			return network{}, fmt.Errorf("%s has no confidence interval for %s; that takes a verdict and six rounds", path, s.label)
 		}
 		n.results = append(n.results, best)
@@ -161,7 +165,11 @@ func writeTable(w io.Writer, title string, networks []network, format func(resul
 	for i, s := range allSeries {
 		fmt.Fprintf(w, "| %s |", s.label)
 		for _, n := range networks {
-			fmt.Fprintf(w, " %s |", format(n.results[i]))
+			text := "-"
+			if r := n.results[i]; r.Configuration != "" {
+				text = format(r)
+			}
+			fmt.Fprintf(w, " %s |", text)
 		}
 		fmt.Fprintln(w)
 	}

@@ -46,6 +46,7 @@ func TestTunedIsTheBestConfiguration(t *testing.T) {
 | share of the lower bound | a rack |
 |---|---|
 | Ringo, default | 90% (89.0–91.0) |
+| Ringo, sites labeled | - |
 | Open MPI, default | 50% (40.0–60.0) |
 | Open MPI, tuned | 80% (70.0–85.0) |
 | MPICH, default | 40% (30.0–50.0) |
@@ -56,6 +57,14 @@ func TestTunedIsTheBestConfiguration(t *testing.T) {
 	assert.Contains(t, output, "| Open MPI, tuned | openmpi ring |")
 	assert.Contains(t, image, "a rack")
 	assert.Contains(t, image, "1 Gbit/s, 4MiB")
+}
+
+func TestLabeledSitesHaveTheirOwnBar(t *testing.T) {
+	output, image, err := summarize(t, strings.Replace(sampleReport, "forced ring", "forced labels", 1))
+	require.NoError(t, err)
+
+	assert.Contains(t, output, "| Ringo, default | 90% (89.0–91.0) |\n| Ringo, sites labeled | 95% (90.0–96.0) |")
+	assert.Contains(t, image, "Ringo, sites labeled")
 }
 
 func TestRefusesIncompleteReports(t *testing.T) {

@@ -16,7 +16,7 @@ import (
 
 // Lengths on the x axis, on which the centers of the networks are 1 apart.
 const (
-	barWidth    = 0.12
+	barWidth    = 0.115
 	legendWidth = 1.05
 )
 
@@ -30,17 +30,23 @@ func draw(w io.Writer, format string, networks []network) error {
 	p.Legend.Padding = vg.Points(4)
 
 	var names []string
+	inLegend := make([]*plotter.Polygon, len(allSeries))
 	for group, n := range networks {
 		names = append(names, n.name+"\n"+n.conditions)
-		for i, s := range allSeries {
-			offset := float64(i) - float64(len(allSeries)-1)/2
-			bar, err := addBar(p, float64(group)+offset*barWidth, n.results[i].Share, s.fill())
+
+		present := n.presentSeries()
+		for position, i := range present {
+			offset := float64(position) - float64(len(present)-1)/2
+			bar, err := addBar(p, float64(group)+offset*barWidth, n.results[i].Share, allSeries[i].fill())
 			if err != nil {
 				return err
 			}
-			if group == 0 {
-				p.Legend.Add(s.label, bar)
-			}
+			inLegend[i] = bar
+		}
+	}
+	for i, bar := range inLegend {
+		if bar != nil {
+			p.Legend.Add(allSeries[i].label, bar)
 		}
 	}
 
@@ -50,6 +56,17 @@ func draw(w io.Writer, format string, networks []network) error {
 	p.Y.Max = 105 // leaves room for a label
 	p.Y.Tick.Marker = plot.TickerFunc(percentTicks)
 	return figure.Write(w, p, 4.4*vg.Inch, format)
+}
+
+// presentSeries returns the indexes in allSeries of those for which n has a result.
+func (n network) presentSeries() []int {
+	var present []int
+	for i, r := range n.results {
+		if r.Configuration != "" {
+			present = append(present, i)
+		}
+	}
+	return present
 }
 
 // addBar draws a share at x, with its interval and its value.

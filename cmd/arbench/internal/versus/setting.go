@@ -169,7 +169,11 @@ var gpuSettings = []setting{
 var forcedTunings = map[string]allreduce.Tuning{
 	"ring":     {Algorithm: "allreduce:ring,allgather:ring,reducescatter:ring"},
 	"one-conn": {Conns: 1},
+	Labels:     {},
 }
+
+// Labels is the forced setting that tells each rank its site in [Suite.Sites], and leaves the tuning alone.
+const Labels = "labels"
 
 // ForcedSettings returns the values of [Suite.Forced].
 func ForcedSettings() []string { return slices.Sorted(maps.Keys(forcedTunings)) }

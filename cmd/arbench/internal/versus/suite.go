@@ -14,7 +14,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 )
@@ -37,6 +36,7 @@ type Suite struct {
 	Hosts    []string // the first is this host; empty for this host only
 	SSH      []string // the command that logs in to Hosts; empty for the default of each launcher
 	Emulated bool     // Hosts share this machine, and are connected by TCP
+	Sites    string   // the site of each of Hosts as a digit, or empty if that is unknown
 	Quick    bool     // skip configurations that rarely win
 	Only     []string // if not empty, the configurations of the peers to run, a subset of Configurations()
 	Forced   []string // settings with which Ringo also runs as a peer, a subset of ForcedSettings()
@@ -168,9 +168,9 @@ func (s *Suite) Supports(peer string, j Job) bool {
 func (s *Suite) Commands(j Job) []Command {
 	var list []Command
 	for _, memory := range s.memoryKinds(j) {
-		list = append(list, s.ringoCommand(s.Arbench, memory, allreduce.Tuning{}, j))
+		list = append(list, s.ringoCommand(s.Arbench, memory, "", j))
 		if s.Baseline != "" {
-			c := s.ringoCommand(s.Baseline, memory, allreduce.Tuning{}, j)
+			c := s.ringoCommand(s.Baseline, memory, "", j)
 			c.library = "baseline " + filepath.Base(s.Baseline)
 			c.baseline = true
 			list = append(list, c)
@@ -215,9 +215,15 @@ func (s *Suite) memoryKinds(j Job) []string {
 	return []string{string(bench.Unregistered), string(bench.Registered)}
 }
 
-func (s *Suite) ringoCommand(program, memory string, tuning allreduce.Tuning, j Job) Command {
+// ringoCommand returns the command for a build of Ringo. forcedSetting is empty or one of ForcedSettings().
+func (s *Suite) ringoCommand(program, memory, forcedSetting string, j Job) Command {
 	rank := workload.RankConfig{Options: s.Options, Transport: j.Transport, Memory: bench.MemoryKind(memory), GPU: s.GPU}
-	rank.Tuning = tuning
+	rank.Tuning = forcedTunings[forcedSetting]
+	if forcedSetting == Labels {
+		for _, site := range s.Sites {
+			rank.Sites += strings.Repeat(string(site), j.Ranks/len(s.Sites))
+		}
+	}
 	rank.Bound = len(j.binding()) > 0
 	if len(s.Hosts) == 0 {
 		rank.LocalRanks = j.Ranks
@@ -250,14 +256,17 @@ func (s *Suite) ringoCommand(program, memory string, tuning allreduce.Tuning, j 
 
 // forcedCommand runs Ringo as a peer, with a setting of [Suite.Forced] and its first kind of memory.
 func (s *Suite) forcedCommand(name string, j Job) Command {
-	tuning := forcedTunings[name]
-	c := s.ringoCommand(s.Arbench, s.memoryKinds(j)[0], tuning, j)
+	c := s.ringoCommand(s.Arbench, s.memoryKinds(j)[0], name, j)
 	c.library = forced
 	c.config = name
 
-	c.settings = "Tuning.Algorithm=" + tuning.Algorithm
-	if tuning.Conns > 0 {
+	switch tuning := forcedTunings[name]; {
+	case name == Labels:
+		c.settings = "RINGO_PLACE=zone=SITE"
+	case tuning.Conns > 0:
 		c.settings = fmt.Sprint("Tuning.Conns=", tuning.Conns)
+	default:
+		c.settings = "Tuning.Algorithm=" + tuning.Algorithm
 	}
 	return c
 }

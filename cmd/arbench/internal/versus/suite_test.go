@@ -139,7 +139,7 @@ func TestOnlyOverridesQuick(t *testing.T) {
 	s := Suite{Cases: []workload.Case{scanCase}, Quick: true, Only: []string{"rare"}}
 	assert.Equal(t, s.Cases, s.cases(setting{name: "rare", fullOnly: true}, Job{}))
 	assert.Empty(t, s.cases(setting{name: "default"}, Job{}))
-	assert.Equal(t, s.Cases, s.ringoCommand("arbench", "unregistered", allreduce.Tuning{}, Job{}).cases)
+	assert.Equal(t, s.Cases, s.ringoCommand("arbench", "unregistered", "", Job{}).cases)
 }
 
 func TestYieldOnlyWhenOversubscribed(t *testing.T) {
@@ -149,16 +149,21 @@ func TestYieldOnlyWhenOversubscribed(t *testing.T) {
 }
 
 func TestForcedSettingsReachTheRanks(t *testing.T) {
-	s := Suite{Forced: ForcedSettings(), Cases: []workload.Case{reduceCase}}
-	got := map[string]allreduce.Tuning{}
-	for _, c := range s.Commands(Job{"tcp", 2}) {
+	s := Suite{Forced: ForcedSettings(), Sites: "01", Cases: []workload.Case{reduceCase}}
+	got := map[string]workload.RankConfig{}
+	for _, c := range s.Commands(Job{"tcp", 4}) {
 		var rank workload.RankConfig
 		require.NoError(t, json.Unmarshal([]byte(strings.TrimPrefix(c.env[0], workload.RankVariable+"=")), &rank))
-		got[c.String()] = rank.Tuning
+		got[c.String()] = workload.RankConfig{Tuning: rank.Tuning, Sites: rank.Sites}
 		assert.Equal(t, c.library == forced, c.isPeer(), c)
 		assert.True(t, c.isRingo(), c)
 	}
 
-	want := map[string]allreduce.Tuning{"ringo unregistered": {}, "forced one-conn": {Conns: 1}, "forced ring": forcedTunings["ring"]}
+	want := map[string]workload.RankConfig{
+		"ringo unregistered": {},
+		"forced labels":      {Sites: "0011"},
+		"forced one-conn":    {Tuning: allreduce.Tuning{Conns: 1}},
+		"forced ring":        {Tuning: forcedTunings["ring"]},
+	}
 	assert.Equal(t, want, got)
 }

@@ -32,6 +32,7 @@ type RankConfig struct {
 	Memory    bench.MemoryKind
 	GPU       bool
 	Tuning    allreduce.Tuning `json:",omitzero"`
+	Sites     string           `json:",omitempty"` // if not empty, the zone of each rank as a digit, which it passes to Join
 	Bound     bool             // each rank has its own CPUs; see [BindingVariable]
 
 	// LocalRanks is the number of ranks that "arbench vs" launches on this host, or 0 if another
@@ -62,6 +63,9 @@ func RunRanks(encoded string) error {
 		if err := bindRank(launcher.Rank); err != nil {
 			return err
 		}
+		if err := labelRank(c.Sites, launcher.Rank); err != nil {
+			return err
+		}
 		return runRank(ctx, c)
 	})
 	return cli.Status(status)
@@ -79,6 +83,14 @@ func bindRank(rank int) error {
 		return err
 	}
 	return restartOn(cpus)
+}
+
+// labelRank sets the location of the rank as a user would, if sites is not empty; see RankConfig.Sites.
+func labelRank(sites string, rank int) error {
+	if rank >= len(sites) {
+		return nil
+	}
+	return os.Setenv("RINGO_PLACE", "zone="+sites[rank:rank+1])
 }
 
 // runRank runs one of Ringo's ranks. Apart from forcing TCP and c.Tuning, it uses the default settings.
