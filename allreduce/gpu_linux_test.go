@@ -154,6 +154,18 @@ func TestDeviceLocalRoutes(t *testing.T) {
 	compareOnHosts(t, rnd, configs, collectives)
 }
 
+// TestDeviceSites runs the plans that follow sites on GPU buffers, whose results wait in scratch memory.
+func TestDeviceSites(t *testing.T) {
+	testenv.Long(t)
+	rnd := testenv.Rand(t)
+	path := pick(rnd, "direct", "staged", "host-reduce")
+	configs, description := randomSites(rnd, gpuConfig(path))
+	t.Log(path, description)
+
+	collectives := []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.AllGather}
+	compareOnHosts(t, rnd, configs, slices.Repeat(collectives, 2))
+}
+
 // compareOnHosts compares random cases of the collectives with their results in host memory. In the first
 // half, all buffers are on GPUs.
 func compareOnHosts(t *testing.T, rnd *rand.Rand, configs []allreduce.Config, collectives []schedule.Collective) {

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/cmd/internal/cmdtest"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
@@ -225,6 +226,15 @@ func TestExplainChoice(t *testing.T) {
 	for line := range strings.Lines(r.Stdout) {
 		assert.LessOrEqual(t, utf8.RuneCountInString(line), cli.Columns+len("\n"), line)
 	}
+}
+
+func TestExplainChoiceWithSites(t *testing.T) {
+	explain := func(args ...string) cmdtest.Result {
+		return arbench(t, append([]string{"plan", "--explain", "--hosts", "2,2,2,2", "-b", "4M", "-e", "4M"}, args...)...)
+	}
+	assert.Regexp(t, `(?m)^    4M  hierarchical  `, explain().Stdout)
+	assert.Regexp(t, `(?m)^    4M  hierarchical-sites  `, explain("--sites", "2,2").Stdout)
+	assert.Contains(t, explain("--sites", "2,3").Stderr, "add up to the 4 hosts")
 }
 
 // TestExplainChoiceUsesSizeClasses uses a size that counts as small only before rounding.

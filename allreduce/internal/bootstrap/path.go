@@ -182,8 +182,8 @@ func (cs *Connections) inheritSites(parent *Connections) tuner.Uplink {
 }
 
 // howToLabelSites is the fix for both warnings about sites.
-const howToLabelSites = "set RINGO_PLACE=zone=NAME on each host: under ssh or Slurm in a script that starts the program, " +
-	"and on Kubernetes from the pod's label topology.kubernetes.io/zone; or run arbench tune and set RINGO_PROFILE"
+const howToLabelSites = "set RINGO_PLACE=zone=NAME on each host, under ssh or Slurm in a script that starts the program; " +
+	"on Kubernetes, set RINGO_NODE from spec.nodeName and let the pods read nodes; or run arbench tune and set RINGO_PROFILE"
 
 // warnOfSites warns if the round trips show sites that reductions do not follow. The group cannot repair that, because
 // the order of a reduction affects its result, and so must not follow from a timing.
