@@ -3,7 +3,8 @@
 //
 // The sender of a direction decides alone. It reports the bytes that it queues on each socket, and samples how many
 // of them are still unacknowledged. That yields a rate for each socket (socketrate.go), by which a [Balancer] divides
-// messages, and one for the connection, by which it tries more or fewer sockets (search.go).
+// messages, and one for the connection, by which it tries more sockets (search.go). After a packet has been
+// lost in a crowded switch, it also limits the send buffers (overflow.go).
 //
 // # The search
 //
@@ -72,6 +73,7 @@ func (p Path) isShort() bool { return p.RoundTrip < minLossyRoundTrip }
 type Balancer struct {
 	rank    *Rank
 	path    Path
+	hasPath bool         // SetPath has been called
 	sockets []socketRate // by index
 	search  search
 
@@ -97,8 +99,10 @@ func New(rank *Rank, least, most int) *Balancer {
 
 // SetPath updates what is known about the path. The caller should do so regularly while it sends large messages.
 func (b *Balancer) SetPath(path Path, now time.Duration) {
-	hasLoss := path.Retransmissions > b.path.Retransmissions
+	// The first count may be from long ago.
+	hasLoss := b.hasPath && path.Retransmissions > b.path.Retransmissions
 	b.path = path
+	b.hasPath = true
 
 	switch {
 	case hasLoss && path.isShort():
@@ -325,8 +329,8 @@ func (b *Balancer) Sample(now time.Duration, backlogs []int) Reading {
 // the bytes that the rank's other connections have delivered meanwhile, and busyConns counts the connections that
 // were busy.
 //
-// The search judges by the rate of the whole rank. More sockets that only take a larger share of its link gain
-// nothing.
+// The search needs both, because more sockets that only take a larger share of the rank's link gain nothing; see
+// epoch.rate.
 func (b *Balancer) Adapt(own Reading, others int64, busyConns int) {
 	if b.draining {
 		b.draining = b.hasOldData()

@@ -129,8 +129,8 @@ type search struct {
 	// peer reads and acknowledges it, in ways that favor more sockets. Only a certainGain counts then.
 	short bool
 
-	// lossy is set if a packet has been lost on a path of at least minLossyRoundTrip, since the search last acted on
-	// a loss.
+	// lossy is set if a packet has been lost on a path of at least minLossyRoundTrip, since the latest epoch with the
+	// settled number of sockets.
 	lossy bool
 	// overflows is the latest result of Balancer.overflows.
 	overflows bool
@@ -155,7 +155,7 @@ func newSearch(least, most int) search {
 // rests reports whether a single socket need not be measured now. That saves the system calls of the samples during all
 // but the end of a long pause.
 func (s *search) rests(now time.Duration) bool {
-	return s.sockets == 1 && now < s.nextTrial.due-pauses.first
+	return s.sockets == 1 && !s.lossy && now < s.nextTrial.due-pauses.first
 }
 
 // addIdle counts a sample in which the connection was not busy. A single socket that is hardly ever busy is enough, so
@@ -164,6 +164,7 @@ func (s *search) addIdle(now time.Duration) {
 	s.epoch.idle++
 	if s.epoch.idle > maxIdleSamples && s.sockets == 1 {
 		s.epoch = epoch{}
+		s.lossy = false
 		s.nextTrial.postpone(now)
 	}
 }
@@ -198,14 +199,19 @@ func (s *search) remember(e epoch) {
 
 // beginTrialIfDue follows an epoch with the settled number of sockets, in which fanOut connections of the rank were busy.
 func (s *search) beginTrialIfDue(now time.Duration, fanOut float64) {
-	// The sockets to all peers share the rank's link, so the limit applies to all of them together.
+	// The sockets to all peers share the rank's link. A rank that already keeps s.most of them busy adds none, although one
+	// step may exceed that number.
 	mayAdd := fanOut*float64(s.settled) < float64(s.most) && s.settled < s.most
+
+	// A loss says nothing about the network at a later time, so it counts now or never.
+	lossy := s.lossy
+	s.lossy = false
+
 	switch {
 	case s.settled > s.least && now >= s.expiry.due:
 		s.settle(s.least)
-	case mayAdd && s.lossy && s.settled == s.least:
+	case mayAdd && lossy && s.settled == s.least:
 		// A trial would tell little, because losses make the rate of one socket swing by a factor of two.
-		s.lossy = false
 		s.add(now, s.plenty())
 	case mayAdd && s.isTrialDue(now, fanOut) && len(s.recent) == recentEpochs:
 		s.sockets = s.above(s.settled)
@@ -222,7 +228,8 @@ func (s *search) isTrialDue(now time.Duration, fanOut float64) bool {
 		return now >= s.triedAt+pauses.longest
 	}
 
-	// Three limited sockets to three peers may fill the link in an AllToAll. That says nothing about the single one of a ring.
+	// A trial may have failed in an AllToAll, where three limited sockets to three peers fill the link. A ring has one peer
+	// and may still gain, so it does not wait for the pause. The search notices the change only if it is not resting.
 	hasFewerPeers := fanOut*fanOutTolerance < s.leastTriedFanOut
 	return hasFewerPeers || now >= s.nextTrial.due
 }
@@ -236,8 +243,9 @@ func (s *search) above(n int) int {
 	return min(next, s.most)
 }
 
-// plenty returns the number of sockets for a network that has proved to limit each socket. Too many then cost little, and
-// too few a lot. So it is a step further than the first trial, which also provides for larger messages than the current ones.
+// plenty returns twice the sockets of the first trial. Once the network has proved to limit each socket, spare sockets cost
+// little and missing ones cost much. Small messages could not show the gain of so many in a trial, but later and larger
+// ones need them.
 func (s *search) plenty() int { return s.above(s.above(s.least)) }
 
 // endTrial settles on the better number of sockets.

@@ -153,6 +153,29 @@ func TestLostPacket(t *testing.T) {
 	}
 }
 
+func TestLossEndsRest(t *testing.T) {
+	s := limited(0)
+	s.callUntil(12*time.Second, 2<<20)
+	s.losePacket()
+	s.callUntil(s.now+300*time.Millisecond, 256<<10)
+	assert.Equal(t, 8, s.InUse())
+}
+
+// TestOldLossesDoNotCount has losses before the first large message, and while the connection has several sockets.
+func TestOldLossesDoNotCount(t *testing.T) {
+	s := limited(0)
+	s.hasPath = false
+	s.losePacket()
+	s.callUntil(time.Second, 2<<20)
+	assert.Equal(t, 1, s.InUse())
+
+	s.losePacket()
+	s.callUntil(2*time.Second, 2<<20)
+	s.losePacket()
+	s.callUntil(20*time.Second, 2<<20)
+	assert.Equal(t, 1, s.InUse())
+}
+
 // TestPeersFillTheLink has four other peers, whose connections take whatever this one leaves of the link. A fair share
 // is 80 Mbit/s, and more than that gains nothing.
 func TestPeersFillTheLink(t *testing.T) {
