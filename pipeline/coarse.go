@@ -59,9 +59,9 @@ func coarseLimit(sched *schedule.Schedule, layout *schedule.Layout, converts boo
 	collective := layout.Collective
 	limit := defaultCoarseSubChunk
 
-	if collective.Reduces() {
+	if collective.Reduces() || sched.FollowsSites() {
 		// At these sizes, the scratch buffers that receive operands matter even if the result holds the partial sums.
-		scratch := scratchOf(sched, converts)
+		scratch := mostScratchOf(sched, converts)
 		scratch.Peers = sched.Scratch().Peers
 		limit = min(limit, coarseScale*maxWindowScratch/scratchBufsPerWindow(scratch))
 	}

@@ -57,11 +57,16 @@ func partitionOf(j *job.Job, cfg *Config) partition {
 		return newPartition(layout, coarseSubChunkSize(sched, layout, converts, cfg.SubChunk, max(cfg.Ports, 1)))
 	}
 
-	limit := min(cfg.subChunkFor(sched), subChunkLimit(sched, layout, converts))
+	return newPartition(layout, cfg.fineSubChunkSize(sched, layout, converts))
+}
+
+// fineSubChunkSize returns the sub-chunk size in bytes without Coarse. converts is set if the job has a wire datatype.
+func (c *Config) fineSubChunkSize(sched *schedule.Schedule, layout *schedule.Layout, converts bool) int {
+	limit := min(c.subChunkFor(sched), subChunkLimit(sched, layout, converts))
 	if sched.FollowsSites() {
-		limit = min(limit, cfg.siteSubChunk(layout))
+		limit = min(limit, c.siteSubChunk(layout))
 	}
-	return newPartition(layout, subChunkSize(layout, limit))
+	return subChunkSize(layout, limit)
 }
 
 // newPartition returns the partition of layout into sub-chunks of size bytes.
@@ -107,15 +112,14 @@ func MaxMessageSize(sched *schedule.Schedule, bytes, elem, maxSub int) int {
 	}
 	layout := sched.Layout(elem, count)
 
-	limit := subChunkLimit(sched, &layout, false)
-	size := subChunkSize(&layout, min(maxSub, limit))
-	return min(layout.MaxChunkLen(), size)
+	cfg := Config{SubChunk: maxSub}
+	return min(layout.MaxChunkLen(), cfg.fineSubChunkSize(sched, &layout, false))
 }
 
 // subChunkLimit returns the largest sub-chunk size that suits sched, which is a power of two. converts
 // is set if the job has a wire datatype.
 func subChunkLimit(sched *schedule.Schedule, layout *schedule.Layout, converts bool) int {
-	limit := maxWindowScratch / scratchBufsPerWindow(scratchOf(sched, converts))
+	limit := maxWindowScratch / scratchBufsPerWindow(mostScratchOf(sched, converts))
 
 	if sched.Mixed() {
 		limit = min(limit, maxOutboxCell(sched, maxOutbox))
@@ -137,12 +141,20 @@ func scratchBufsPerWindow(scratch schedule.Scratch) int {
 // scratchOf returns the scratch space of sched if it cannot work in the result buffer, because the
 // partial results have a wire datatype or because the result holds only one block of them. In a
 // hierarchical Reduce, the ranks that hold several partial results at a time have no result at all.
-func scratchOf(sched *schedule.Schedule, converts bool) schedule.Scratch {
+//
+// staged is set for a program.Staged, in which even results wait in scratch buffers. That matters in a plan that follows
+// sites, because one site may be far ahead of another.
+func scratchOf(sched *schedule.Schedule, converts, staged bool) schedule.Scratch {
 	reducesToRoot := sched.Hierarchical() && sched.Collective.Rooted() && sched.Collective.Reduces()
-	if converts || sched.Collective.ReducesBlocks() || reducesToRoot {
+	if converts || sched.Collective.ReducesBlocks() || reducesToRoot || (staged && sched.FollowsSites()) {
 		return sched.Scratch()
 	}
 	return schedule.Scratch{}
+}
+
+// mostScratchOf is like scratchOf for the size of sub-chunks. That is the same on all ranks, any of which may be staged.
+func mostScratchOf(sched *schedule.Schedule, converts bool) schedule.Scratch {
+	return scratchOf(sched, converts, true)
 }
 
 // subChunkSize returns the sub-chunk size in bytes, which is the same on all ranks. It aims for one

@@ -1,8 +1,10 @@
 package pipeline
 
 import (
+	"fmt"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
@@ -45,4 +47,27 @@ func checkCovers(t *testing.T, p *partition, chunk, maxSize int) {
 		}
 	}
 	require.Equal(t, p.Len(chunk), covered, "%+v: chunk %d", *p.Layout, chunk)
+}
+
+// TestSubChunksOfSitePlans checks each bound on the sub-chunks of an AllReduce on two sites.
+func TestSubChunksOfSitePlans(t *testing.T) {
+	for name, test := range map[string]struct{ hosts, chunk, inTransit, want int }{
+		"the minimum":        {hosts: 8, chunk: 256 << 10, want: 32 << 10},
+		"four windows":       {hosts: 8, chunk: 1 << 20, want: 64 << 10},
+		"the configured one": {hosts: 8, chunk: 64 << 20, want: DefaultSubChunk},
+		"a long link":        {hosts: 8, chunk: 1 << 20, inTransit: 3 * 96 << 10, want: 96 << 10},
+		"scratch memory":     {hosts: 256, chunk: 64 << 20, want: 16 << 10},
+	} {
+		shape := schedule.Shape{Ranks: test.hosts}
+		for host := range test.hosts {
+			shape.Hosts = append(shape.Hosts, []int{host})
+			shape.Sites = append(shape.Sites, fmt.Sprint(host%2))
+		}
+		sched, err := schedule.Lookup(schedule.AllReduce, "hierarchical-sites", shape)
+		require.NoError(t, err)
+
+		layout := sched.Layout(1, test.hosts*test.chunk)
+		cfg := Config{SubChunk: DefaultSubChunk, InTransitWithinSite: test.inTransit}
+		assert.Equal(t, test.want, cfg.fineSubChunkSize(sched, &layout, false), name)
+	}
 }

@@ -28,10 +28,7 @@ const oneSourceWindows = 2
 // Flow.PeakScratchBufs assumes that the operations run in order, so the schedule's own figure applies if
 // it is higher. staged is set if p is a program.Staged.
 func heldChunks(j *job.Job, p *program.Program, staged bool) int {
-	bySchedule := scratchOf(p.Schedule, j.Wire != nil).Chunks
-	if staged && p.Schedule.FollowsSites() { // even results wait in scratch buffers, and one site may be far ahead
-		bySchedule = p.Schedule.Scratch().Chunks
-	}
+	bySchedule := scratchOf(p.Schedule, j.Wire != nil, staged).Chunks
 	bySchedule = min(bySchedule, p.Flow.ScratchBufs) // it is a bound for all ranks, and this one may use fewer
 	return max(p.Flow.PeakScratchBufs, bySchedule)
 }

@@ -91,6 +91,7 @@ func reductionSchedules(t *testing.T, ranks, perHost int) []*schedule.Schedule {
 	for rank := range ranks {
 		host := rank / perHost
 		shape.Hosts[host] = append(shape.Hosts[host], rank)
+		shape.Sites = append(shape.Sites, fmt.Sprint(host%2))
 	}
 
 	var all []*schedule.Schedule

@@ -11,7 +11,8 @@ import (
 const (
 	// assumedGbitPerS replaces an unknown link rate. Virtual NICs report none, and clouds limit a flow to about this.
 	assumedGbitPerS = 10
-	// slowGbitPerS replaces an unknown link rate where too high a guess would cost more than too low a one.
+	// slowGbitPerS replaces an unknown link rate for InTransitWithinSite. Too high a guess would enlarge the sub-chunks,
+	// which leaves the uplinks idle for longer at the start and the end of a call.
 	slowGbitPerS = 1
 	// assumedRoundTrip is that between zones. Too large a credit limit costs much less than too small a one.
 	assumedRoundTrip = time.Millisecond

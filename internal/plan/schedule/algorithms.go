@@ -51,7 +51,7 @@ type algorithm struct {
 	// prepare validates and normalizes s.Hosts. It is nil unless the algorithm is hierarchical.
 	prepare func(s *Shape) error
 	// followsSites is true if the paths of a hierarchical algorithm depend on Shape.Sites. If reducesInRing is true as
-	// well, only those of finished chunks do.
+	// well, the reduction ignores the sites, and only the distribution follows them.
 	followsSites, reducesInRing bool
 	// partial is true if ranks send partial results that other ranks reduce further.
 	partial bool

@@ -104,14 +104,28 @@ func (t *SiteTree) locate(s *site, at place) {
 	}
 }
 
+// maxEvenLanes limits the lanes that are added only to load the hosts of each site evenly. More lanes make smaller chunks,
+// and in large sites one lane more or less matters little to a host.
+const maxEvenLanes = 64
+
 // Lanes returns the number of lanes that make every host a gateway and give all of the outermost sites an equal share.
 // It is the number of hosts if all sites of a level are equally large, and otherwise greater.
+//
+// For example, sites of 3, 2 and 2 hosts need at least 9 lanes. But then one host of a small site would be the gateway of
+// twice as many chunks as the other. With 18 lanes, all hosts of a site have the same number.
 func (t *SiteTree) Lanes() int {
-	lanes := 0
+	least := 0
 	for _, at := range t.places {
-		lanes = max(lanes, at.period)
+		least = max(least, at.period)
 	}
-	return lanes
+
+	for lanes := least; lanes <= maxEvenLanes; lanes += least {
+		isUneven := func(at place) bool { return lanes%at.period != 0 }
+		if !slices.ContainsFunc(t.places, isUneven) {
+			return lanes
+		}
+	}
+	return least
 }
 
 // Flat reports whether the paths are those of a single ring. That is the case if all hosts are in the same sites, or if
@@ -129,8 +143,8 @@ func (at place) isOnSeveralRings() bool {
 	return rings > 1
 }
 
-// maxBlockParts limits the parts of all blocks of a shard together. With more hosts than half of this, one block more
-// or less makes a difference of at most 3% to a host.
+// maxBlockParts limits the number of hosts times the parts of a block. With more than 32 hosts, blocks therefore stay whole.
+// A host then receives at most one block too many, which is 3% of its traffic.
 const maxBlockParts = 64
 
 // blockParts returns the number of parts into which a plan with so many shards divides each block.
@@ -143,7 +157,7 @@ func (t *SiteTree) blockParts(shards int) int {
 		return 1
 	}
 
-	// Add parts until those of all shards together can be dealt evenly to the gateways of the largest site.
+	// Add parts until those of all shards together can be dealt evenly to the gateways of each site.
 	gateways := t.Lanes() / len(t.root.members)
 	parts := 1
 	for (parts*shards)%gateways != 0 && parts < maxBlockParts/hosts {

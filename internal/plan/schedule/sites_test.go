@@ -121,7 +121,8 @@ func TestTrafficOfSitePlans(t *testing.T) {
 		{schedule.AllReduce, ringOrder, "a a a a b b b b", 1.375, 1.375, 1.75},
 		{schedule.AllReduce, full, "a a a b b", 1, 1, 5. / 3},
 		{schedule.AllReduce, full, "a a b", 1, 1, 1.5},
-		{schedule.AllReduce, full, "a a a b b c", 4. / 3, 4. / 3, 17. / 9},
+		{schedule.AllReduce, full, "a a a b b c", 4. / 3, 4. / 3, 16. / 9},
+		{schedule.AllReduce, full, "a a a b b c c", 4. / 3, 4. / 3, 16. / 9},
 		{schedule.AllReduce, full, "a/1 a/1 a/2 a/2 b/1 b/1 b/2 b/2", 1, 1.5, 1.75},
 
 		{schedule.ReduceScatter, full, "a a a a b b b b", 0.5, 0.5, 0.875},

@@ -113,7 +113,8 @@ func (p *Profile) Estimate(q *Query, name string) int64 {
 }
 
 // candidates returns the estimate or the reason for exclusion of each entry of algorithms, and the ranking of
-// the eligible ones. Neither depends on a timing.
+// the eligible ones. The ranking does not depend on a timing. Of the candidates, only that of HierarchicalSites does, which
+// enters the ranking only if a profile gives the sites.
 func (p *Profile) candidates(q *Query) ([]Candidate, *ranking) {
 	r := newRanking(p, q)
 	candidates := make([]Candidate, len(algorithms))

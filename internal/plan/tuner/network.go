@@ -26,7 +26,8 @@ type Network struct {
 	// nearHops of the hops around the ring of hosts stay within a site, where the latency is at most nearLatencyNS.
 	nearHops, nearLatencyNS int64
 
-	// cautious is the result of newCautious, or nil. It depends on timings, while the rest is the same in every run.
+	// cautious is the result of newCautious, or nil. It depends on timings, and so do the sites if sites.timed is set.
+	// The rest is the same in every run.
 	cautious *Network
 }
 

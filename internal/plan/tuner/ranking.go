@@ -60,7 +60,8 @@ func (r *ranking) add(i int) int64 {
 	}
 
 	times := r.timesOf(a, (*estimate).networkTimes)
-	if r.yieldsToRingOfHosts(a) || (a.name == HierarchicalSites && !r.q.hasMeasuredSites()) {
+	isLeftToRefine := a.name == HierarchicalSites && !r.q.hasMeasuredSites() // see Profile.refine
+	if r.yieldsToRingOfHosts(a) || isLeftToRefine {
 		return times[0]
 	}
 

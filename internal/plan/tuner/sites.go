@@ -20,12 +20,14 @@ const (
 )
 
 // minSiteShare is the size of a call, in bytes per host, from which known sites determine the order of its reduction.
-// A cloud network carries about that much in one latency. A smaller call may be faster as a pairwise exchange, which has
-// no variant with the bits of HierarchicalSites, so the round trips could no longer select it.
+//
+// For a small call, the round trips choose between a ring and a pairwise exchange, which give the same bits.
+// HierarchicalSites gives other bits, so selecting it rules out that choice. It is therefore selected only from a size that
+// a cloud network carries in about one latency.
 const minSiteShare = 128 << 10
 
-// maxSiteChunks limits the chunks of the shards that one rank owns in HierarchicalSites. A reduction may have to hold
-// all of them in scratch memory, which makes its sub-chunks smaller: 16 KiB at this limit.
+// maxSiteChunks limits the chunks of the shards that one rank owns in an AllReduce with HierarchicalSites. The rank may have
+// to hold all of them in scratch memory, so more chunks make the sub-chunks smaller: 16 KiB at this limit.
 const maxSiteChunks = 256
 
 // A siteMap holds the sites that HierarchicalSites follows.
@@ -50,8 +52,17 @@ func findSites(q *Query, hosts [][]int) siteMap {
 	}
 
 	sites := newSiteMap([]Uplink{q.Path.Sites}, hosts)
+	if !sites.fitsScratch(q) { // a timing must not make a call fail that requests HierarchicalSites
+		return newSiteMap(nil, hosts)
+	}
 	sites.timed = sites.paths != nil
 	return sites
+}
+
+// fitsScratch reports whether the sites are within maxSiteChunks on the hosts of q.
+func (m *siteMap) fitsScratch(q *Query) bool {
+	shardsPerRank := slices.Max(q.Hosts) / slices.Min(q.Hosts)
+	return m.lanes*shardsPerRank <= maxSiteChunks
 }
 
 // newSiteMap returns the sites that the levels describe, the outermost of which comes first.
@@ -99,9 +110,8 @@ func (q *Query) hasMeasuredSites() bool { return len(q.Tiers) > 0 && !q.Network.
 func sitesExclusion(q *Query) string {
 	sites := &q.Network.sites
 	requested := q.Algorithm == HierarchicalSites
-	shardsPerRank := slices.Max(q.Hosts) / slices.Min(q.Hosts)
 	switch {
-	case sites.lanes*shardsPerRank > maxSiteChunks:
+	case !sites.fitsScratch(q):
 		return "is limited to " + strconv.Itoa(maxSiteChunks) + " hosts, or fewer if the sites or the hosts differ in size"
 	case requested:
 		return ""
@@ -164,16 +174,10 @@ func (n *Network) savesOnUplinks(q *Query, plan string) bool {
 		}
 	}
 
-	if loss > maxLossBetweenRacks && !q.spansZones(plan) {
+	if loss > maxLossBetweenRacks && q.Path.Distance != SeveralZones {
 		return false
 	}
 
-	const modelError = 1.05 // as in tieLimit
+	const modelError = 1.05 // the same margin as in tieLimit
 	return gain > max(loss, modelError)
-}
-
-// spansZones reports whether the sites are known to be far apart, by anything on which the choice of plan may depend.
-func (q *Query) spansZones(plan string) bool {
-	timingMayDecide := plan != HierarchicalSites || !q.orderAffectsResult()
-	return q.Path.Distance == SeveralZones || (timingMayDecide && q.Path.Sites != nil)
 }

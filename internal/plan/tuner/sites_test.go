@@ -78,6 +78,9 @@ func TestLargeCallsFollowSites(t *testing.T) {
 		"slow uplink":         {inSites("00011", 1, profiled(0.3)), full, full, full},
 		"rank order":          {inSites("00001111", 1, labeled, inRankOrder), tuner.Chain, tuner.Chain, full},
 
+		"racks of 3 and 2":    {inSites("00011", 1, labeled), full, full, full},
+		"racks of 3, 2 and 2": {inSites("0001122", 1, labeled), full, full, full},
+
 		"RDMA":               {inSites("00001111", 2, labeled, withRDMA), tuner.Hierarchical, tuner.Hierarchical, tuner.Hierarchical},
 		"RDMA, on request":   {inSites("00001111", 2, labeled, withRDMA, onRequest), full, full, full},
 		"a site per host":    {inSites("0123", 1, labeled), tuner.Ring, tuner.Ring, tuner.Ring},
@@ -94,6 +97,11 @@ func TestLargeCallsFollowSites(t *testing.T) {
 	}
 }
 
+// TestTimedSitesKeepTheOrderByHost has a size at which several ranks per host reduce in the order of a pairwise exchange.
+func TestTimedSitesKeepTheOrderByHost(t *testing.T) {
+	assert.Equal(t, "hierarchical-sites-by-host", choiceFor(t, inSites("000111", 2, timed), schedule.AllReduce, 512<<10).Plan)
+}
+
 // TestLimitsOfSitePlans checks the numbers in docs/internals/algorithms.md on both sides.
 func TestLimitsOfSitePlans(t *testing.T) {
 	planFor := func(hostsPerSite, bytesPerHost int) string {
@@ -105,6 +113,12 @@ func TestLimitsOfSitePlans(t *testing.T) {
 	assert.NotEqual(t, tuner.HierarchicalSites, planFor(3, 128<<10-4))
 	assert.Equal(t, tuner.HierarchicalSites, planFor(128, 1<<20))
 	assert.NotEqual(t, tuner.HierarchicalSites, planFor(129, 1<<20))
+}
+
+// TestTimingCannotFailRequest has timed sites that are too unequal for the algorithm, on hosts that are few enough for it.
+func TestTimingCannotFailRequest(t *testing.T) {
+	q := inSites(strings.Repeat("0", 130)+strings.Repeat("1", 70), 1, timed, onRequest)
+	assert.Equal(t, tuner.HierarchicalSites, choiceFor(t, q, schedule.AllReduce, 64<<20).Algorithm)
 }
 
 // TestTimingKeepsOrderOfLabeledSites is like TestTimingKeepsReductionOrder for hosts with locations, which the timings

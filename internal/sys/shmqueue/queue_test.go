@@ -202,7 +202,6 @@ func TestConcurrentReaders(t *testing.T) {
 	}
 }
 
-// Fill writes exactly the bytes of its source, whatever their length and alignment.
 // TestFragmentOutlivesConsumption checks the promise of IsCompact with fragments of random sizes.
 func TestFragmentOutlivesConsumption(t *testing.T) {
 	random := testenv.Rand(t)
@@ -228,6 +227,7 @@ func TestFragmentOutlivesConsumption(t *testing.T) {
 	}
 }
 
+// Fill writes exactly the bytes of its source, whatever their length and alignment.
 func TestFillNonTemporal(t *testing.T) {
 	f := newFixture(1)
 	f.ring.clock = newFakeMachine(farTicks).clock()

@@ -147,7 +147,7 @@ func (q *Queue) SendInline(e Envelope, data []byte) {
 }
 
 // Stage copies a fragment to the ring and returns its offset, or false if there is no room. The caller must
-// pass it to SendStaged, on q and any other queues, before it stages the next one.
+// pass it to SendStaged, on q and any other queues, or to SendQuestion, before it stages the next one.
 func (q *Queue) Stage(data []byte) (offset int, ok bool) {
 	ring := q.n.ring
 	offset, ok = ring.Reserve(len(data))

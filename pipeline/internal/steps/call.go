@@ -160,7 +160,10 @@ const (
 	minPiece       = maxShort
 	minCrowdPiece  = 64 << 10
 	// passesPerRing is the number of passes whose fragments fit in a ring. A rank is at most two ahead of the
-	// slowest, and shmqueue.Ring guarantees only half of its size.
+	// slowest, and shmqueue.Ring.Reserve guarantees only half of its size.
+	//
+	// Answers rely on this number too. A rank reads the answer to a question at most two passes later, so the fragments of
+	// three passes must stay intact. The ring promises that for three quarters of its size; see Queue.SendQuestion.
 	passesPerRing = 4
 	// These limits let a piece's operands and result stay in the L2 cache.
 	maxPairPiece = 32 << 10

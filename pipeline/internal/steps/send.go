@@ -69,7 +69,7 @@ func (e *Engine) send(c *Call, s *program.Step, p piece) (done bool, err error) 
 			shmqueue.Copy(reply[p.off:], data)
 		case isInline:
 			q.SendInline(c.envelope(p), data)
-		case c.alone && m.Reply != nil: // the reply comes within passesPerRing-1 passes, and no other call stages meanwhile
+		case c.alone && m.Reply != nil: // no other call stages anything before the answer is read; see passesPerRing
 			q.SendQuestion(c.envelope(p), offset, c.factor())
 		default:
 			q.SendStaged(c.envelope(p), offset, c.factor())
