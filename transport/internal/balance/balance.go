@@ -73,7 +73,7 @@ func (p Path) isShort() bool { return p.RoundTrip < minLossyRoundTrip }
 type Balancer struct {
 	rank    *Rank
 	path    Path
-	hasPath bool         // SetPath has been called
+	losses  lossDetector
 	sockets []socketRate // by index
 	search  search
 
@@ -99,10 +99,8 @@ func New(rank *Rank, least, most int) *Balancer {
 
 // SetPath updates what is known about the path. The caller should do so regularly while it sends large messages.
 func (b *Balancer) SetPath(path Path, now time.Duration) {
-	// The first count may be from long ago.
-	hasLoss := b.hasPath && path.Retransmissions > b.path.Retransmissions
 	b.path = path
-	b.hasPath = true
+	hasLoss := b.losses.update(path, now)
 
 	switch {
 	case hasLoss && path.isShort():

@@ -114,10 +114,21 @@ func (s *simulation) call(chunks, chunkBytes int) float64 {
 	return rate
 }
 
-// losePacket reports a retransmission to the Balancer.
-func (s *simulation) losePacket() {
+// losePacket reports a retransmission to the Balancer, and waits until that has turned out to be a loss.
+func (s *simulation) losePacket() { s.retransmit(true) }
+
+// retransmit reports a retransmission. Unless it is needed, the peer reports a duplicate within two round trips.
+func (s *simulation) retransmit(needed bool) {
 	path := s.path
 	path.Retransmissions++
+	s.SetPath(path, s.now)
+	s.now += 2 * s.roundTrip
+	s.SetPath(path, s.now)
+
+	if !needed {
+		path.Retransmissions--
+	}
+	s.now++
 	s.SetPath(path, s.now)
 }
 

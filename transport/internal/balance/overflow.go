@@ -65,5 +65,7 @@ func (b *Balancer) SendBuffer(now time.Duration) int {
 
 	socketRate := b.rateOf(b.Wanted()) / float64(b.filled(b.Wanted()))
 	inFlight := socketRate * (2*b.path.RoundTrip + refillTime).Seconds()
-	return max(int(min(inFlight, 1<<30)), minSendBuffer)
+
+	// The peer delays the acknowledgment of a single segment by 40 ms, so the buffer must hold at least two.
+	return max(int(min(inFlight, 1<<30)), minSendBuffer, 2*b.path.Segment)
 }

@@ -47,6 +47,14 @@ func TestWhenSendBuffersShrink(t *testing.T) {
 	assert.Zero(t, s.SendBuffer(s.now), "after 4 MiB to one peer")
 }
 
+func TestSendBufferHoldsTwoSegments(t *testing.T) {
+	s := withOtherPeer(slowLink(100 * time.Microsecond))
+	s.call(1, 1<<20)
+	s.path.Segment = 65483
+	s.losePacket()
+	assert.Equal(t, 2*65483, s.SendBuffer(s.now))
+}
+
 // TestLossInRingIsNoOverflow checks that a loss counts only if the rank was sending to several peers at the time.
 func TestLossInRingIsNoOverflow(t *testing.T) {
 	s := slowLink(100 * time.Microsecond)

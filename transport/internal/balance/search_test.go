@@ -153,6 +153,13 @@ func TestLostPacket(t *testing.T) {
 	}
 }
 
+func TestNeedlessRetransmissionIsNoLoss(t *testing.T) {
+	s := limited(0)
+	s.retransmit(false)
+	s.callUntil(time.Second, 2<<20)
+	assert.Equal(t, 1, s.InUse())
+}
+
 func TestLossEndsRest(t *testing.T) {
 	s := limited(0)
 	s.callUntil(12*time.Second, 2<<20)
@@ -164,7 +171,7 @@ func TestLossEndsRest(t *testing.T) {
 // TestOldLossesDoNotCount has losses before the first large message, and while the connection has several sockets.
 func TestOldLossesDoNotCount(t *testing.T) {
 	s := limited(0)
-	s.hasPath = false
+	s.losses = lossDetector{}
 	s.losePacket()
 	s.callUntil(time.Second, 2<<20)
 	assert.Equal(t, 1, s.InUse())
