@@ -167,6 +167,7 @@ func (e *explainOptions) print(out io.Writer) error {
 	fmt.Fprintln(w, wrap.Line(header, "#   ", cli.Columns))
 	fmt.Fprintf(w, "#%5s  %-21s  %9s  %8s  %s\n", "size", "algorithm", "sub-chunk", "estimate", "runner-up")
 
+	followsSites := false
 	for _, size := range e.sizes.List() {
 		q.Bytes = tuner.SizeClass(size)
 		choice, err := e.profile.Choose(*q)
@@ -177,6 +178,13 @@ func (e *explainOptions) print(out io.Writer) error {
 		fmt.Fprintf(w, "%6s  %-21s  %9s  %8v  %s\n",
 			bench.FormatSize(size), choice.Algorithm, e.subChunk(choice.Algorithm, size),
 			threeDigits(choice.CostNS), runnerUp(choice.Others))
+		followsSites = followsSites || choice.Algorithm == tuner.HierarchicalSites
+	}
+
+	if followsSites {
+		const note = "# " + tuner.HierarchicalSites + " sends less data between the sites. It can be selected although its estimate " +
+			"is not the lowest, because the estimates take an uplink to be as fast as a host's link."
+		fmt.Fprintln(w, wrap.Line(note, "# ", cli.Columns))
 	}
 	return w.Flush()
 }

@@ -206,11 +206,15 @@ func (cs *Connections) warnOfSites() {
 	query, hosts := cs.Topology()
 	switch {
 	case sites.Interleaved(ring):
+		fix := howToLabelSites
+		if cs.cfg.RingOrder != nil { // it overrides the locations
+			fix = "list the ranks of each site together in Tuning.RingOrder, or leave it nil and " + fix
+		}
 		cs.warnOnce(string(cause.InterleavedSites), "round trips show distinct sites, which the ring crosses more often than necessary",
 			"sites", list, "crossings", sites.Crossings(ring), "necessary", len(ranksOf),
-			"fix", howToLabelSites, cause.InterleavedSites.Attr())
-	case sites.Count(ring) > 1 && query.HasOnlyTimedSites(hosts):
-		cs.warnOnce(string(cause.UnlabeledSites), "round trips show distinct sites; with labels, large sums would send less data between them",
+			"fix", fix, cause.InterleavedSites.Attr())
+	case query.HasUnlabeledSites(hosts):
+		cs.warnOnce(string(cause.UnlabeledSites), "round trips show distinct sites; with labels, large sums can send less data between them",
 			"sites", list, "fix", howToLabelSites, cause.UnlabeledSites.Attr())
 	}
 }

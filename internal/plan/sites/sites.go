@@ -91,15 +91,46 @@ func Count(ring []int) int {
 // Interleaved reports whether a ring enters some site more than once. It considers the same sites as Count.
 func Interleaved(ring []int) bool { return Crossings(withoutSingleHosts(ring)) > Count(ring) }
 
+// Agree reports whether labeled groups the hosts as the sites in ring do. Both list a number for each host, in the same
+// order. It considers the same sites as Count.
+func Agree(ring, labeled []int) bool {
+	sizes := sizesOf(ring)
+	labelOf := map[int]int{} // by site
+	siteOf := map[int]int{}  // by label
+
+	for host, site := range ring {
+		if sizes[site] == 1 {
+			continue
+		}
+
+		label := labeled[host]
+		if _, known := labelOf[site]; !known {
+			labelOf[site] = label
+		}
+		if _, known := siteOf[label]; !known {
+			siteOf[label] = site
+		}
+		if labelOf[site] != label || siteOf[label] != site {
+			return false
+		}
+	}
+	return true
+}
+
 // withoutSingleHosts returns a copy of ring without the sites that have only one host.
 func withoutSingleHosts(ring []int) []int {
+	sizes := sizesOf(ring)
+	isSingle := func(site int) bool { return sizes[site] == 1 }
+	return slices.DeleteFunc(slices.Clone(ring), isSingle)
+}
+
+// sizesOf returns the number of hosts in each site.
+func sizesOf(ring []int) map[int]int {
 	sizes := map[int]int{}
 	for _, site := range ring {
 		sizes[site]++
 	}
-
-	isSingle := func(site int) bool { return sizes[site] == 1 }
-	return slices.DeleteFunc(slices.Clone(ring), isSingle)
+	return sizes
 }
 
 // A partition is a disjoint-set forest. It holds the parent of each host, or the host itself for a root.

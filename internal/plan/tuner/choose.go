@@ -162,6 +162,8 @@ func (c *Choice) explain(q *Query) string {
 
 	reason := fmt.Sprintf("%s: estimated %s; best alternative %s, %s", c.Algorithm, format(c.CostNS), next.Algorithm, format(next.CostNS))
 	switch {
+	case c.Algorithm == HierarchicalSites && !q.hasMeasuredSites():
+		return reason + "; these assume fast uplinks, but the choice sends less data between the zones or racks"
 	case q.Network.cautious != nil && q.Path.FarRoundTrip() >= minTimedRoundTrip:
 		return fmt.Sprintf("%s; these are for a typical network, but the choice allows for a round trip of %v", reason, q.Path.FarRoundTrip())
 	case len(q.Network.links) > 1 && next.CostNS < c.CostNS:

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/internal/plan/sites"
 )
 
 // HierarchicalSites is the ring of hosts with paths that enter each zone or rack only once; see [schedule.SiteTree].
@@ -37,26 +38,32 @@ type siteMap struct {
 	timed bool     // the sites come from round trips, so they may differ in the next run
 }
 
-// findSites returns the sites of the hosts. It prefers the levels of a profile to those of the locations, and both to
-// the round trips.
-func findSites(q *Query, hosts [][]int) siteMap {
-	levels := q.Uplinks
-	if len(q.Tiers) > 0 {
-		levels = nil
-		for _, tier := range slices.Backward(q.Tiers[1:]) {
-			levels = append(levels, tier.Domains)
-		}
+// knownLevels returns the levels of sites that are the same in every run, with the outermost first. It prefers those of a
+// profile to those of the locations.
+func (q *Query) knownLevels() []Uplink {
+	if len(q.Tiers) == 0 {
+		return q.Uplinks
 	}
-	if known := newSiteMap(levels, hosts); known.paths != nil || q.Path.Sites == nil {
+
+	var levels []Uplink
+	for _, tier := range slices.Backward(q.Tiers[1:]) {
+		levels = append(levels, tier.Domains)
+	}
+	return levels
+}
+
+// findSites returns the sites of the hosts. It uses the round trips only if no known level would change the paths.
+func findSites(q *Query, hosts [][]int) siteMap {
+	if known := newSiteMap(q.knownLevels(), hosts); known.paths != nil || q.Path.Sites == nil {
 		return known
 	}
 
-	sites := newSiteMap([]Uplink{q.Path.Sites}, hosts)
-	if !sites.fitsScratch(q) { // a timing must not make a call fail that requests HierarchicalSites
+	measured := newSiteMap([]Uplink{q.Path.Sites}, hosts)
+	if !measured.fitsScratch(q) { // a timing must not make a call fail that requests HierarchicalSites
 		return newSiteMap(nil, hosts)
 	}
-	sites.timed = sites.paths != nil
-	return sites
+	measured.timed = measured.paths != nil
+	return measured
 }
 
 // fitsScratch reports whether the sites are within maxSiteChunks on the hosts of q.
@@ -87,9 +94,18 @@ func newSiteMap(levels []Uplink, hosts [][]int) siteMap {
 	return siteMap{paths: paths, lanes: tree.Lanes()}
 }
 
-// HasOnlyTimedSites reports whether the round trips show sites that neither the locations nor a profile do. hosts lists
-// the ranks of each host.
-func (q *Query) HasOnlyTimedSites(hosts [][]int) bool { return findSites(q, hosts).timed }
+// HasUnlabeledSites reports whether the round trips show sites that plans would follow if locations or a profile named
+// them. That includes zones whose hosts have only the names of their racks. hosts lists the ranks of each host.
+func (q *Query) HasUnlabeledSites(hosts [][]int) bool {
+	// A user who has named the zones knows best, even if some of them are too close for the round trips to tell apart.
+	if q.Path.Sites == nil || q.Path.Distance == SeveralZones || q.NICs != nil {
+		return false
+	}
+
+	timed := SitesOfHosts(q.Path.Sites, hosts)
+	agrees := func(level Uplink) bool { return sites.Agree(timed, SitesOfHosts(level, hosts)) }
+	return sites.Count(timed) > 1 && !slices.ContainsFunc(slices.Concat(q.Uplinks, q.knownLevels()), agrees)
+}
 
 // SiteOf returns the sites of rank as in [schedule.Shape.Sites], or "" if plans do not follow any.
 func (n *Network) SiteOf(rank int) string {
@@ -108,14 +124,14 @@ func (q *Query) hasMeasuredSites() bool { return len(q.Tiers) > 0 && !q.Network.
 
 // sitesExclusion is the part of exclusionReason that concerns HierarchicalSites.
 func sitesExclusion(q *Query) string {
-	sites := &q.Network.sites
+	found := &q.Network.sites
 	requested := q.Algorithm == HierarchicalSites
 	switch {
-	case !sites.fitsScratch(q):
+	case !found.fitsScratch(q):
 		return "is limited to " + strconv.Itoa(maxSiteChunks) + " hosts, or fewer if the sites or the hosts differ in size"
 	case requested:
 		return ""
-	case sites.paths == nil:
+	case found.paths == nil:
 		return "has no advantage unless the hosts are in several zones or racks"
 	case q.NICs != nil:
 		return "is not selected automatically with RDMA"

@@ -115,6 +115,38 @@ func TestLimitsOfSitePlans(t *testing.T) {
 	assert.NotEqual(t, tuner.HierarchicalSites, planFor(129, 1<<20))
 }
 
+func TestUnlabeledSites(t *testing.T) {
+	labels := func(sites string) siteSource {
+		return func(q *tuner.Query, _ tuner.Uplink) { q.Uplinks = append(q.Uplinks, uplinkOf(sites, 1)) }
+	}
+
+	for name, test := range map[string]struct {
+		query tuner.Query
+		want  bool
+	}{
+		"no labels":          {inSites("00001111", 1, timed), true},
+		"only racks":         {inSites("00001111", 1, timed, labels("00112233")), true},
+		"some labels":        {inSites("000111", 1, timed, labels("012111")), true},
+		"zones and racks":    {inSites("00001111", 1, timed, labels("11110000"), labels("00112233")), false},
+		"a slow host":        {inSites("00021111", 1, timed, labels("00001111")), false},
+		"two close zones":    {inSites("000011", 1, timed, labels("001122"), inZones), false},
+		"a profile":          {inSites("00001111", 1, timed, profiled(1)), false},
+		"RDMA":               {inSites("00001111", 1, timed, withRDMA), false},
+		"only a single host": {inSites("00000001", 1, timed), false},
+	} {
+		var hosts [][]int
+		for rank := range test.query.Ranks {
+			hosts = append(hosts, []int{rank})
+		}
+		assert.Equal(t, test.want, test.query.HasUnlabeledSites(hosts), name)
+	}
+}
+
+func TestReasonNamesTheSites(t *testing.T) {
+	choice := choiceFor(t, inSites("00001111", 1, labeled), schedule.AllReduce, 64<<20)
+	assert.Contains(t, choice.Reason, "less data between the zones or racks")
+}
+
 // TestTimingCannotFailRequest has timed sites that are too unequal for the algorithm, on hosts that are few enough for it.
 func TestTimingCannotFailRequest(t *testing.T) {
 	q := inSites(strings.Repeat("0", 130)+strings.Repeat("1", 70), 1, timed, onRequest)
