@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// A site is a set of hosts that share an uplink, such as a zone or a rack. Sites can be nested. A SiteTree determines
-// the path of a chunk through all hosts, so that the chunk enters and leaves each site only once.
+// A SiteTree determines the path of a chunk through all hosts, so that the chunk enters and leaves each site only once.
+// A site is a set of hosts that share an uplink, such as a zone or a rack. Sites can be nested.
 //
 // Without sites, the hosts form one ring, and a reduction starts after the host that finishes the chunk. With sites, the
 // same rule applies at every level. The hosts of each site form a ring, which reduces the chunk into one of them: the
