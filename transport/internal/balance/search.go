@@ -208,6 +208,9 @@ func (s *search) beginTrialIfDue(now time.Duration, fanOut float64) {
 	s.lossy = false
 
 	switch {
+	case s.settled > s.least && lossy:
+		// The reason for the sockets still holds. Starting over would slow the job down until the next loss.
+		s.expiry.postpone(now)
 	case s.settled > s.least && now >= s.expiry.due:
 		s.settle(s.least)
 	case mayAdd && lossy && s.settled == s.least:

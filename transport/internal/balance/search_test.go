@@ -168,18 +168,24 @@ func TestLossEndsRest(t *testing.T) {
 	assert.Equal(t, 8, s.InUse())
 }
 
-// TestOldLossesDoNotCount has losses before the first large message, and while the connection has several sockets.
-func TestOldLossesDoNotCount(t *testing.T) {
+// TestOldLossDoesNotCount has a loss before the first large message.
+func TestOldLossDoesNotCount(t *testing.T) {
 	s := limited(0)
 	s.losses = lossDetector{}
 	s.losePacket()
 	s.callUntil(time.Second, 2<<20)
 	assert.Equal(t, 1, s.InUse())
+}
 
+// TestFurtherLossKeepsSockets checks that a second loss begins the next lifetime, which is 64 seconds.
+func TestFurtherLossKeepsSockets(t *testing.T) {
+	s := limited(0)
 	s.losePacket()
-	s.callUntil(2*time.Second, 2<<20)
+	s.callUntil(10*time.Second, 2<<20)
 	s.losePacket()
-	s.callUntil(20*time.Second, 2<<20)
+	assert.NotContains(t, s.numbersUntil(73*time.Second), 1)
+
+	s.callUntil(76*time.Second, 2<<20)
 	assert.Equal(t, 1, s.InUse())
 }
 
