@@ -115,25 +115,38 @@ func estimatePlan(algorithm string, q tuner.Query, s shape, bytes float64, local
 		p.busy = append(p.busy, repeats*sent/(tier.GBPerS*1e9))
 	}
 
-	if algorithm == tuner.HalvingDoubling && len(tiers) > 1 {
-		p.stall = uplinkStall(s, tiers, p.busy)
-		p.seconds += p.stall
+	switch {
+	case len(tiers) < 2:
+	case algorithm == tuner.HalvingDoubling:
+		p.stall = uplinkStall(s, tiers, p.busy, 1)
+	case algorithm == tuner.HierarchicalSites:
+		p.stall = uplinkStall(s, tiers, p.busy, siteWindows(bytes/float64(q.Ranks)))
 	}
+	p.seconds += p.stall
 	return p
 }
 
-// uplinkStall returns the time that halving-doubling needs beyond that of its busiest link. A ring uses all
-// links at once, but here an uplink waits for the rounds within its domain. Half of their time counts, because
+// siteWindows estimates the number of windows in which package pipeline runs a plan that follows sites, given the bytes of a
+// chunk. It aims for four, each of which has between 128 KiB and 1 MiB of every chunk.
+func siteWindows(chunkBytes float64) float64 {
+	window := min(max(chunkBytes/4, 128<<10), 1<<20)
+	return max(chunkBytes/window, 1)
+}
+
+// uplinkStall returns the time that a plan needs beyond that of its busiest link, if it works within each domain first. A
+// ring uses all links at once, but here an uplink waits for the rounds within its domain. Half of their time counts, because
 // a round passes on only half of what the previous one delivers. That is an approximation, chosen to match
 // measurements on racks of two and four hosts.
-func uplinkStall(s shape, tiers []Tier, busy []float64) float64 {
+//
+// If the plan runs in several overlapping windows, the uplink waits only at the start of the first and the end of the last.
+func uplinkStall(s shape, tiers []Tier, busy []float64, windows float64) float64 {
 	busiest := slices.Max(busy)
 	longest := busiest
 	for i := 1; i < len(tiers); i++ {
 		// The NICs of a domain share the bytes that leave it, and spend their remaining time within it.
 		domainGBPerS := float64(s.mostNICs(tiers[i].Domains)) * tiers[0].GBPerS
 		within := busy[0] - busy[i]*tiers[i].GBPerS/domainGBPerS
-		longest = max(longest, busy[i]+within/2)
+		longest = max(longest, busy[i]+within/2/windows)
 	}
 	return longest - busiest
 }

@@ -30,8 +30,7 @@ func jobWith(groups string) (*placement.Job, error) {
 	return placement.ParseJob([]byte(`{"version": 1, "ranks": 4, "step_s": 10, "groups": [` + groups + `]}`))
 }
 
-// Halving-doubling on two racks of four sends the data once through each uplink, and 1.5 times within the racks. Larger
-// calls follow the racks, and do not stall.
+// Halving-doubling on two racks of four sends the data once through each uplink, and 1.5 times within the racks.
 func TestUplinkStall(t *testing.T) {
 	const (
 		bytes    = 512 << 10
@@ -51,6 +50,15 @@ func TestUplinkStall(t *testing.T) {
 		cost := slowUplinks(t).AllReduce(parsePlacement("AEBFCGDH"), job)
 		assert.Equal(t, "halving-doubling", cost.Algorithm)
 		assert.InEpsilon(t, c.calls*crossing+c.stalls*stall, cost.Seconds, 0.001, "%+v", c)
+	}
+}
+
+// The plan that follows racks sends the same bytes as halving-doubling, but stalls for only one of its windows.
+func TestStallOfOneWindow(t *testing.T) {
+	for bytes, windows := range map[float64]float64{1 << 20: 1, 2 << 20: 2, 16 << 20: 4, 64 << 20: 8} {
+		cost := slowUplinks(t).AllReduce(parsePlacement("AEBFCGDH"), &placement.Job{Ranks: 8, Bytes: bytes})
+		assert.Equal(t, "hierarchical-sites", cost.Algorithm)
+		assert.InEpsilon(t, (2*bytes+1.5*bytes/2/windows)/1e9, cost.Seconds, 0.001, "%v bytes", bytes)
 	}
 }
 
