@@ -273,6 +273,18 @@ func TestSlurmConfigurationAffectsGrant(t *testing.T) {
 	}
 }
 
+// TestSwitchesWithoutWait has jobs that should not wait. Slurm would take a missing time for its longest wait.
+func TestSwitchesWithoutWait(t *testing.T) {
+	for name, change := range map[string]func(*placement.Job){
+		"it hardly communicates": func(j *placement.Job) { j.Bytes = 1e3 },
+		"it is about to end":     func(j *placement.Job) { j.RemainingS = 0.01 },
+	} {
+		in := render.Input{Cluster: &inventory.Cluster{Format: inventory.SlurmTree}, Hint: hint(t, cluster(t, false), change)}
+		_, inserted, _ := strings.Cut(patchScript(t, in, "#!/bin/sh\n#SBATCH -N2\n"), "BEGIN")
+		assert.Equal(t, "--switches=1@0-00:00:01", sbatchOptions(inserted), name)
+	}
+}
+
 func TestSwitchesCoverRequiredNodes(t *testing.T) {
 	const conf = "SwitchName=a Nodes=g[1-16]\nSwitchName=b Nodes=g[17-32]\nSwitchName=s Switches=a,b"
 	c, err := inventory.Parse(inventory.Options{}, inventory.File{Text: []byte(conf)})

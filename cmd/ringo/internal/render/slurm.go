@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 
+	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/placement/inventory"
 )
 
@@ -71,7 +72,7 @@ func (r *request) slurmSwitches() string {
 	}
 
 	option := fmt.Sprintf("--switches=%d", max(r.leavesNeeded(), required))
-	if seconds := int(math.Round(r.Levels[leafLevel].WaitS)); seconds > 0 {
+	if seconds, isKnown := r.slurmWait(); isKnown {
 		option += "@" + slurmDuration(seconds)
 	}
 
@@ -98,6 +99,25 @@ func (r *request) slurmSwitches() string {
 		r.unsupported("Waiting longer than Slurm's max_switch_wait (default 5 minutes).")
 	}
 	return option
+}
+
+// slurmWait returns the seconds for which the job should wait for the fewest leaf switches, and reports whether that is known.
+//
+// Without a time, Slurm waits for as long as its max_switch_wait permits. A job that gains nothing from waiting therefore
+// gets one second.
+func (r *request) slurmWait() (seconds int, isKnown bool) {
+	leaf, outer := r.Levels[leafLevel], r.Levels[leafLevel+1]
+	if leaf.WaitS > 0 {
+		return max(int(math.Round(leaf.WaitS)), 1), true
+	}
+
+	// The hint predicts only the step from one leaf switch to several, and only if it knows the link costs.
+	isPredicted := leaf.Domains == 1 && !leaf.Required && outer.AllReduceS > 0
+
+	// WaitS is also 0 if the job's duration is unknown, so ask whether any duration would justify a wait.
+	anyJob := placement.Job{RemainingS: 1}
+	gainsNothing := anyJob.MaxWait(outer.Slowdown-1) <= anyJob.MaxWait(leaf.Slowdown-1)
+	return 1, isPredicted && gainsNothing
 }
 
 // leavesNeeded returns the fewest leaf switches for the job's ranks and nodes. The script may ask for
