@@ -134,15 +134,12 @@ func (r *Runner) Selector() Selector {
 // After an error, the caller must close the transport and call [Runner.Drain] before reusing the
 // buffers. A panic in a user-defined operator or from a memory fault is returned as an error.
 func (r *Runner) Run(ctx context.Context, j *job.Job) (err error) {
-	err = errPanicked // unless a return statement replaces it
 	defer func() {
-		if err == nil {
-			return
-		}
 		if v := recover(); v != nil {
 			err = recoveredError(v)
 		}
 	}()
+
 	if err := r.control.Aborted(); err != nil {
 		return err
 	}
@@ -170,9 +167,6 @@ func (r *Runner) Run(ctx context.Context, j *job.Job) (err error) {
 		return r.runProtocol(ctx, j, j.Method.Protocol)
 	}
 }
-
-// errPanicked is the initial result of Run, which lets a successful run skip the call of recover.
-var errPanicked = errors.New("pipeline: job panicked")
 
 var errNoProtocol = errors.New("pipeline: the job has no protocol: its Method is not set, " +
 	"or its program requires shared memory and the Runner has no local group")

@@ -55,36 +55,27 @@ func tcpCounters(fd int) (unix.TCPInfo, bool) {
 	return info, info.Segs_in > 0 // a kernel that counts has counted the handshake
 }
 
-// minRoundTrip returns the shortest round trip that the kernel has timed on a connection, or 0. The peer's kernel
-// sends the acknowledgments, so busy processes do not prolong it.
-func minRoundTrip(fd int) time.Duration {
-	info := tcpInfo(fd)
-	if info.Min_rtt == math.MaxUint32 { // no sample yet
-		return 0
-	}
-	return time.Duration(info.Min_rtt) * time.Microsecond
-}
-
-// retransmissions returns the number of segments that a socket has sent again, apart from those that the peer has
-// reported as duplicates. It returns 0 if the kernel does not tell.
-func retransmissions(fd int) int {
-	info, ok := tcpCounters(fd)
-	if !ok || info.Total_retrans < info.Dsack_dups {
-		return 0
-	}
-	return int(info.Total_retrans - info.Dsack_dups)
-}
-
 // backlog implements stream.Config.Backlog.
 func backlog(fd int) int {
 	n, _ := unix.IoctlGetUint32(fd, unix.SIOCOUTQ) // 0 on error
 	return int(n)
 }
 
-// path implements stream.Config.Path.
+// path implements stream.Config.Path. What the kernel does not tell is 0.
 func path(fd int) balance.Path {
-	segment, _ := unix.GetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_MAXSEG) // 0 on error
-	return balance.Path{RoundTrip: minRoundTrip(fd), Segment: segment, Retransmissions: retransmissions(fd)}
+	info, hasCounters := tcpCounters(fd)
+	p := balance.Path{Segment: int(info.Snd_mss)}
+
+	// The peer's kernel sends the acknowledgments, so busy processes do not prolong the shortest round trip.
+	if hasSample := info.Min_rtt != math.MaxUint32; hasSample {
+		p.RoundTrip = time.Duration(info.Min_rtt) * time.Microsecond
+	}
+
+	// A retransmission was needless if the peer has reported it as a duplicate.
+	if hasCounters && info.Total_retrans > info.Dsack_dups {
+		p.Retransmissions = int(info.Total_retrans - info.Dsack_dups)
+	}
+	return p
 }
 
 // setSendBuffer implements stream.Config.SetSendBuffer. It has no effect before Linux 5.14, which could not return to

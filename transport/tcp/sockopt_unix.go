@@ -30,11 +30,10 @@ func (acks) EndReceived(fd int) bool {
 
 func (acks) Acknowledge(fd int) {}
 
-func retransmissions(fd int) int { return 0 }
-
 // backlog is unknown on systems other than Linux. A socket then counts as busy while its buffer is full.
 func backlog(fd int) int { return 0 }
 
+// path is unknown on systems other than Linux.
 func path(fd int) balance.Path { return balance.Path{} }
 
 // setSendBuffer is a no-op on systems other than Linux, which report no losses.
@@ -51,6 +50,3 @@ func setUserTimeout(fd int, d time.Duration) {}
 
 // limitBackoff is a no-op on systems other than Linux.
 func limitBackoff(fd int, d time.Duration) {}
-
-// minRoundTrip is unknown on systems other than Linux.
-func minRoundTrip(fd int) time.Duration { return 0 }

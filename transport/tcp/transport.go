@@ -131,7 +131,7 @@ func (t *tcpTransport) RoundTrip(rank int) time.Duration {
 		if peer != rank {
 			return
 		}
-		if d := minRoundTrip(fd); d > 0 && (shortest == 0 || d < shortest) {
+		if d := path(fd).RoundTrip; d > 0 && (shortest == 0 || d < shortest) {
 			shortest = d
 		}
 	})
@@ -141,7 +141,7 @@ func (t *tcpTransport) RoundTrip(rank int) time.Duration {
 // Retransmissions implements [extension.LossCounter]. It is 0 on systems other than Linux.
 func (t *tcpTransport) Retransmissions() int {
 	count := 0
-	t.VisitSockets(func(_, fd int) { count += retransmissions(fd) })
+	t.VisitSockets(func(_, fd int) { count += path(fd).Retransmissions })
 	return count
 }
 

@@ -222,8 +222,9 @@ type visit struct {
 // have passed one other host, and so on. All hosts sort by the same rule, and passage.visited grows along each path.
 // The two ends of a connection therefore agree on the order of its messages, and no hop waits for a later one.
 func (p *hostPosition) visits(paths *SiteTree, path func(*SiteTree, *passage, ringChunk, int)) []visit {
-	// A ring of hosts finishes before the next one starts, which bounds its scratch space. That would leave an uplink
-	// idle while each ring works within the sites, so those rings run together.
+	// A ring of hosts finishes before the next one starts, which bounds its scratch space. With sites, the uplink
+	// would then be idle at the start and end of every ring, while the chunks move within a site. A plan that follows
+	// sites therefore treats the chunks of all rings as those of a single ring.
 	rings := p.rings
 	if !paths.Flat() {
 		rings = []hostRing{slices.Concat(rings...)}
@@ -354,8 +355,8 @@ func (p *hostPosition) appendForward(steps []Step, h hop, c int) []Step {
 // the same connections. Some rank can then always make progress with two chunks per ring. A rank that
 // owns several shards must be able to hold all their chunks, or one ring could starve another.
 func hierarchicalScratch(sch *Schedule) Scratch {
-	smallest, largest := sizeRange(sch.Hosts)
-	shardsPerRank := sch.Shards() / smallest
+	_, largest := sizeRange(sch.Hosts)
+	shardsPerRank := mostShardsPerRank(sch)
 
 	switch {
 	case shardsPerRank == 1:
@@ -366,13 +367,19 @@ func hierarchicalScratch(sch *Schedule) Scratch {
 	return Scratch{Chunks: len(sch.Hosts) * shardsPerRank * ringsPerShard(sch), Peers: 2 * largest}
 }
 
+// mostShardsPerRank returns the number of shards that each rank of the smallest host owns.
+func mostShardsPerRank(sch *Schedule) int {
+	smallest, _ := sizeRange(sch.Hosts)
+	return sch.Shards() / smallest
+}
+
 func ringsPerShard(sch *Schedule) int { return max(len(sch.rings)/sch.Shards(), 1) }
 
 // siteScratch returns the scratch space of a plan that follows sites. A gateway receives from its own site and from
 // another one, either of which may be far ahead. It must therefore be able to hold all chunks of its shards.
 func siteScratch(sch *Schedule) Scratch {
-	smallest, largest := sizeRange(sch.Hosts)
-	shardsPerRank := sch.Shards() / smallest
+	_, largest := sizeRange(sch.Hosts)
+	shardsPerRank := mostShardsPerRank(sch)
 	chunksPerShard := len(sch.rings[0]) * ringsPerShard(sch)
 
 	// At each level, a rank receives from one neighbor, which can be a different host for each chunk.

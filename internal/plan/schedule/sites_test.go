@@ -190,3 +190,13 @@ func TestSitesAffectTheHash(t *testing.T) {
 	_, err := schedule.Lookup(schedule.AllReduce, "hierarchical-sites", shape)
 	assert.ErrorContains(t, err, "the sites of 3 ranks, want 4")
 }
+
+// TestFanInOfSitePlans checks the estimate by which the engine decides how many calls may overlap.
+func TestFanInOfSitePlans(t *testing.T) {
+	fanIn := func(name, sites string) int { return lookUp(t, schedule.AllReduce, name, inSites(sites)).FanIn() }
+
+	assert.Equal(t, 2, fanIn("hierarchical-sites", "a a a b b b"))
+	assert.Equal(t, 2, fanIn("hierarchical-sites-ring", "a a a b b b"))
+	assert.Equal(t, 1, fanIn("hierarchical-sites", "a a a a a a"), "a single site has a plain ring")
+	assert.Equal(t, 1, fanIn("hierarchical", "a a a b b b"))
+}

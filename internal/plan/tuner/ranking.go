@@ -176,8 +176,11 @@ func (r *ranking) preferBusyRing(best int) int {
 	return best
 }
 
+// modelErrorPercent is the difference between two estimates below which the model cannot tell which plan is faster.
+const modelErrorPercent = 5
+
 // tieLimit returns the longest time that the model cannot tell from ns.
-func tieLimit(ns int64) int64 { return ns + ns/20 }
+func tieLimit(ns int64) int64 { return ns + ns/(100/modelErrorPercent) }
 
 // competesAsRing reports whether algorithms[i] has been entered and is a ring. Hierarchical precedes Ring.
 func (r *ranking) competesAsRing(i int) bool {

@@ -194,6 +194,5 @@ func (n *Network) savesOnUplinks(q *Query, plan string) bool {
 		return false
 	}
 
-	const modelError = 1.05 // the same margin as in tieLimit
-	return gain > max(loss, modelError)
+	return gain > max(loss, 1+modelErrorPercent/100.0)
 }

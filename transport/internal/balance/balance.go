@@ -361,8 +361,7 @@ func (b *Balancer) endEpoch() {
 	}
 
 	before := b.Wanted()
-	b.search.overflows = b.overflows(b.sampledAt)
-	b.search.endEpoch(b.sampledAt, b.filled(before))
+	b.search.endEpoch(b.sampledAt, b.filled(before), b.overflows(b.sampledAt))
 	if b.Wanted() != before {
 		b.restartEpoch()
 	}

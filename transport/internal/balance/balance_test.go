@@ -74,9 +74,13 @@ func TestLinkIsFilled(t *testing.T) {
 				test.change(&n, random)
 				return newSimulation(n, seed).efficiency(test.warmUp, chunkBytes)
 			})
-			t.Logf("worst %.2f, 10%% %.2f, median %.2f", shares[0], shares[len(shares)/10], shares[len(shares)/2])
-			assert.GreaterOrEqual(t, shares[0], test.worst)
-			assert.GreaterOrEqual(t, shares[len(shares)/2], test.median)
+
+			worst := shares[0]
+			median := shares[len(shares)/2]
+			t.Logf("worst %.2f, 10%% %.2f, median %.2f", worst, shares[len(shares)/10], median)
+
+			assert.GreaterOrEqual(t, worst, test.worst)
+			assert.GreaterOrEqual(t, median, test.median)
 		})
 	}
 }

@@ -21,8 +21,8 @@ const (
 	// A small buffer holds what its socket delivers in two round trips and refillTime, in which a busy process notices
 	// that there is room.
 	refillTime = time.Millisecond
-	// minSendBuffer was measured on a switch with 128 KiB per port. With a third more, timeouts returned. With a third
-	// less, the links were idle for a tenth of the time.
+	// minSendBuffer comes from one run per size on an emulated switch with 128 KiB per port, so it is only roughly right.
+	// With 32 KiB, a socket waited for a timeout. With 16 KiB, the links were idle for a tenth of the time.
 	minSendBuffer = 24 << 10
 )
 

@@ -132,8 +132,6 @@ type search struct {
 	// lossy is set if a packet has been lost on a path of at least minLossyRoundTrip, since the latest epoch with the
 	// settled number of sockets.
 	lossy bool
-	// overflows is the latest result of Balancer.overflows.
-	overflows bool
 
 	recent []epoch // up to recentEpochs with the settled number, oldest first
 	trial  []epoch // those of the current trial
@@ -169,15 +167,16 @@ func (s *search) addIdle(now time.Duration) {
 	}
 }
 
-// endEpoch begins a new epoch, possibly with another number of sockets. open of the wanted ones exist.
-func (s *search) endEpoch(now time.Duration, open int) {
+// endEpoch begins a new epoch, possibly with another number of sockets. open is the number of wanted sockets that exist, and
+// overflows reports whether their packets are likely to overflow a switch.
+func (s *search) endEpoch(now time.Duration, open int, overflows bool) {
 	e := s.epoch
 	s.epoch = epoch{}
 
 	switch {
 	case s.sockets == s.settled:
 		s.remember(e)
-		s.beginTrialIfDue(now, e.fanOut())
+		s.beginTrialIfDue(now, e.fanOut(), overflows)
 	case open <= s.settled && s.waited < openingEpochs: // the sockets for the trial are still opening
 		s.remember(e)
 		s.waited++
@@ -198,7 +197,7 @@ func (s *search) remember(e epoch) {
 }
 
 // beginTrialIfDue follows an epoch with the settled number of sockets, in which fanOut connections of the rank were busy.
-func (s *search) beginTrialIfDue(now time.Duration, fanOut float64) {
+func (s *search) beginTrialIfDue(now time.Duration, fanOut float64, overflows bool) {
 	// The sockets to all peers share the rank's link. A rank that already keeps s.most of them busy adds none, although one
 	// step may exceed that number.
 	mayAdd := fanOut*float64(s.settled) < float64(s.most) && s.settled < s.most
@@ -216,7 +215,7 @@ func (s *search) beginTrialIfDue(now time.Duration, fanOut float64) {
 	case mayAdd && lossy && s.settled == s.least:
 		// A trial would tell little, because losses make the rate of one socket swing by a factor of two.
 		s.add(now, s.plenty())
-	case mayAdd && s.isTrialDue(now, fanOut) && len(s.recent) == recentEpochs:
+	case mayAdd && s.isTrialDue(now, fanOut, overflows) && len(s.recent) == recentEpochs:
 		s.sockets = s.above(s.settled)
 		s.triedAt = now
 		s.leastTriedFanOut = min(s.leastTriedFanOut, fanOut)
@@ -224,10 +223,10 @@ func (s *search) beginTrialIfDue(now time.Duration, fanOut float64) {
 }
 
 // isTrialDue reports whether the next trial may begin, given that fanOut connections of the rank are busy.
-func (s *search) isTrialDue(now time.Duration, fanOut float64) bool {
+func (s *search) isTrialDue(now time.Duration, fanOut float64, overflows bool) bool {
 	// More sockets make an overflow worse. But the packets may also have been dropped by a limit on each socket, so the
 	// trials do not stop altogether.
-	if s.overflows {
+	if overflows {
 		return now >= s.triedAt+pauses.longest
 	}
 

@@ -313,7 +313,7 @@ func TestGainThatKeepsSockets(t *testing.T) {
 		s.expiry.due = time.Hour
 		measure := func(rate float64) {
 			s.epoch.add(int64(rate), silence{busy: time.Second}, 1)
-			s.endEpoch(0, s.sockets)
+			s.endEpoch(0, s.sockets, false)
 		}
 
 		for range recentEpochs {
