@@ -142,6 +142,13 @@ func TestUnlabeledSites(t *testing.T) {
 	}
 }
 
+// TestNeighborsInAZoneAreClose has a call that is small enough for the latency to decide. The labels show that only two of the
+// ring's eight hops have the latency between zones, so the ring beats a pairwise exchange.
+func TestNeighborsInAZoneAreClose(t *testing.T) {
+	q := inSites("00001111", 4, labeled, inZones)
+	assert.Equal(t, "hierarchical-sites-ring", choiceFor(t, q, schedule.AllReduce, 256<<10).Plan)
+}
+
 func TestReasonNamesTheSites(t *testing.T) {
 	choice := choiceFor(t, inSites("00001111", 1, labeled), schedule.AllReduce, 64<<20)
 	assert.Contains(t, choice.Reason, "less data between the zones or racks")

@@ -24,9 +24,11 @@
 //	16 s   1        100     The limit may have gone, so the search starts over. It finds 8 again, and keeps
 //	                        them for 64 s this time, and for 256 s from then on.
 //
-// Without that limit, the first trial would have failed too. The search would have stayed with one socket, and repeated
-// the trial with 4 at the same growing intervals. A packet that is lost on a long path counts as proof of a limit, because
-// it shrinks the congestion window of its socket for many round trips.
+// The times of 16 s, 64 s and 256 s count only while the connection sends, as this one does all the time.
+//
+// Without a limit on each socket, the first trial would have failed too. The search would have stayed with one socket, and
+// repeated the trial with 4 at the same growing intervals. A packet that is lost on a long path counts as proof of a limit,
+// because it shrinks the congestion window of its socket for many round trips.
 //
 // Instants are durations since any fixed one. Rates are in bytes per second.
 package balance
@@ -330,6 +332,8 @@ func (b *Balancer) Sample(now time.Duration, backlogs []int) Reading {
 // The search needs both, because more sockets that only take a larger share of the rank's link gain nothing; see
 // epoch.rate.
 func (b *Balancer) Adapt(own Reading, others int64, busyConns int) {
+	b.search.sendingTime += own.elapsed
+
 	if b.draining {
 		b.draining = b.hasOldData()
 		return

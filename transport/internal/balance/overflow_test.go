@@ -65,6 +65,14 @@ func TestLossInRingIsNoOverflow(t *testing.T) {
 	assert.Zero(t, s.SendBuffer(s.now))
 }
 
+// TestDistantPeerKeepsItsBuffer has a rank that loses a packet on its way to another, nearby peer.
+func TestDistantPeerKeepsItsBuffer(t *testing.T) {
+	s := withOtherPeer(slowLink(10 * time.Millisecond))
+	s.call(1, 1<<20)
+	s.rank.noteLoss(s.now)
+	assert.Zero(t, s.SendBuffer(s.now))
+}
+
 // TestSendBufferFollowsTheRate has a link that becomes four times as fast while the search rests.
 func TestSendBufferFollowsTheRate(t *testing.T) {
 	s := withOtherPeer(fastLink(0))

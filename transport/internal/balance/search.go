@@ -86,6 +86,9 @@ var (
 	pauses = backoff{first: 600 * time.Millisecond, factor: 2, longest: 30 * time.Second}
 	// lifetimes limits how long added sockets are used before the search starts over. That slows the job down for two
 	// epochs, so the lifetime grows for as long as each search adds sockets again.
+	//
+	// Only the time in which the connection sends counts. Otherwise a job that makes one call per minute would spend most
+	// of its first calls on searches.
 	lifetimes = backoff{first: 16 * time.Second, factor: 4, longest: 256 * time.Second}
 )
 
@@ -141,7 +144,9 @@ type search struct {
 	leastTriedFanOut float64       // at the beginning of any trial since the number has settled
 
 	nextTrial backoff
-	expiry    backoff // of the added sockets
+
+	sendingTime time.Duration // the total time for which large messages have been measured on their way
+	expiry      backoff       // the sendingTime at which the added sockets are given up
 }
 
 func newSearch(least, most int) search {
@@ -209,12 +214,12 @@ func (s *search) beginTrialIfDue(now time.Duration, fanOut float64, overflows bo
 	switch {
 	case s.settled > s.least && lossy:
 		// The reason for the sockets still holds. Starting over would slow the job down until the next loss.
-		s.expiry.postpone(now)
-	case s.settled > s.least && now >= s.expiry.due:
+		s.expiry.postpone(s.sendingTime)
+	case s.settled > s.least && s.sendingTime >= s.expiry.due:
 		s.settle(s.least)
-	case mayAdd && lossy && s.settled == s.least:
+	case mayAdd && lossy:
 		// A trial would tell little, because losses make the rate of one socket swing by a factor of two.
-		s.add(now, s.plenty())
+		s.add(s.plenty())
 	case mayAdd && s.isTrialDue(now, fanOut, overflows) && len(s.recent) == recentEpochs:
 		s.sockets = s.above(s.settled)
 		s.triedAt = now
@@ -259,9 +264,9 @@ func (s *search) endTrial(now time.Duration) {
 	isFirstStep := s.settled == s.least
 	switch {
 	case isFirstStep && gain >= certainGain:
-		s.add(now, s.plenty())
+		s.add(s.plenty())
 	case gain >= s.requiredGain():
-		s.add(now, s.sockets)
+		s.add(s.sockets)
 	default:
 		s.sockets = s.settled
 		s.nextTrial.postpone(now)
@@ -300,9 +305,9 @@ func (s *search) requiredGain() float64 {
 }
 
 // add settles on a larger number of sockets.
-func (s *search) add(now time.Duration, sockets int) {
+func (s *search) add(sockets int) {
 	if s.settled == s.least {
-		s.expiry.postpone(now)
+		s.expiry.postpone(s.sendingTime)
 	}
 	s.settle(sockets)
 }

@@ -56,6 +56,17 @@ func TestSocketsFollowTheNetwork(t *testing.T) {
 	assert.Equal(t, 1, s.InUse(), "after the limit has gone")
 }
 
+// TestRareCallsKeepSockets has a job that computes for a minute between its calls.
+func TestRareCallsKeepSockets(t *testing.T) {
+	s := limited(80)
+	s.callUntil(time.Second, 2<<20)
+
+	for range 10 {
+		s.now += time.Minute
+		assert.NotContains(t, s.numbersUntil(s.now+time.Millisecond), 1)
+	}
+}
+
 // TestSmallFurtherGain has a link that 8 sockets fill to 85%.
 func TestSmallFurtherGain(t *testing.T) {
 	assert.Greater(t, limited(42.5).efficiency(2, 4<<20), 0.95)
@@ -214,18 +225,23 @@ func TestRingAfterExchange(t *testing.T) {
 }
 
 // TestRingAfterFailedTrial checks that a trial that has failed with several peers does not delay the next one in a ring.
+// That also holds if an earlier search has had its trials in a ring.
 func TestRingAfterFailedTrial(t *testing.T) {
-	s := limited(100)
-	s.otherPeers = 3
-	s.othersFillLink = true
-	for s.search.nextTrial.interval == 0 {
-		s.call(1, 256<<10)
-	}
+	for _, firstRing := range []time.Duration{0, time.Second} {
+		s := limited(100)
+		s.callUntil(firstRing, 256<<10)
 
-	s.otherPeers = 0
-	s.othersFillLink = false
-	s.callUntil(s.now+300*time.Millisecond, 256<<10)
-	assert.Equal(t, 8, s.InUse())
+		s.otherPeers = 3
+		s.othersFillLink = true
+		for s.InUse() > 1 || s.search.nextTrial.interval == 0 {
+			s.call(1, 256<<10)
+		}
+
+		s.otherPeers = 0
+		s.othersFillLink = false
+		s.callUntil(s.now+300*time.Millisecond, 256<<10)
+		assert.Equal(t, 8, s.InUse(), "after a first ring of %v", firstRing)
+	}
 }
 
 // TestManyPeers checks the limit of 16 busy sockets per rank on both sides.
@@ -236,6 +252,13 @@ func TestManyPeers(t *testing.T) {
 		s.callUntil(3*time.Second, 2<<20)
 		assert.Equal(t, want, s.InUse(), "%d peers", peers)
 	}
+}
+
+func TestLossWithManyPeersAddsNothing(t *testing.T) {
+	s := limited(20)
+	s.otherPeers = 15
+	s.losePacket()
+	assert.Equal(t, []int{1}, s.numbersUntil(time.Second))
 }
 
 func TestNewSocketsStartSlowly(t *testing.T) {
@@ -284,6 +307,29 @@ func TestSamplesBecomeRare(t *testing.T) {
 		s.callUntil(50*time.Second, 256<<10)
 		assert.Less(t, s.samples, 2*perSecond, "%s: the samples of 30 seconds", name)
 	}
+}
+
+// TestLossOnIdleLinkIsForgotten checks that the search rests again if no epoch follows a loss.
+func TestLossOnIdleLinkIsForgotten(t *testing.T) {
+	s := limited(0)
+	s.links[0] *= 1000
+	s.callUntil(20*time.Second, 32<<10)
+	s.losePacket()
+
+	s.callUntil(25*time.Second, 32<<10)
+	assert.True(t, s.search.rests(s.now))
+}
+
+// TestRarelyBusySocketsExpire has small messages on a long path, so that the connection is idle in most samples.
+func TestRarelyBusySocketsExpire(t *testing.T) {
+	s := newSimulation(network{links: []float64{100 * mbit}, limit: 15 * mbit, roundTrip: 60 * time.Millisecond}, 1)
+	s.callUntil(8*time.Second, 2<<20)
+	assert.Greater(t, s.InUse(), 1)
+
+	s.limit = 0
+	s.links[0] = 10 * mbit
+	s.callUntil(50*time.Second, MinPiece+1)
+	assert.Equal(t, 1, s.InUse())
 }
 
 // TestGainThatKeepsSockets checks the limits in docs/adr/tcp.md on both sides.
