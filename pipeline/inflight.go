@@ -34,7 +34,15 @@ const (
 func (c *Config) siteSubChunk(layout *schedule.Layout) int {
 	chunkSize := layout.TotalLen() / layout.Chunks
 	toFillLink := c.InTransitWithinSite / (subChunksPerWindow - 1)
-	return alignUp(max(chunkSize/(siteWindows*subChunksPerWindow), minSiteSubChunk, toFillLink), pageSize)
+
+	// On a long path, use fewer windows rather than a last one that is nearly empty. Its few sub-chunks would wait for the
+	// latency at every hop, with nothing else to send meanwhile.
+	windows := siteWindows
+	for windows > 1 && windows*subChunksPerWindow*toFillLink > chunkSize {
+		windows--
+	}
+
+	return alignUp(max(ceilDiv(chunkSize, windows*subChunksPerWindow), minSiteSubChunk, toFillLink), pageSize)
 }
 
 // depthFor returns the depth of a flow that has sub-chunks of size bytes and so many peers.

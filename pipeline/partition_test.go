@@ -55,7 +55,8 @@ func TestSubChunksOfSitePlans(t *testing.T) {
 		"the minimum":        {hosts: 8, chunk: 256 << 10, want: 32 << 10},
 		"four windows":       {hosts: 8, chunk: 1 << 20, want: 64 << 10},
 		"the configured one": {hosts: 8, chunk: 64 << 20, want: DefaultSubChunk},
-		"a long link":        {hosts: 8, chunk: 1 << 20, inTransit: 3 * 96 << 10, want: 96 << 10},
+		"two whole windows":  {hosts: 8, chunk: 1 << 20, inTransit: 3 * 96 << 10, want: 128 << 10},
+		"one window":         {hosts: 8, chunk: 512 << 10, inTransit: 3 * 96 << 10, want: 128 << 10},
 		"scratch memory":     {hosts: 256, chunk: 64 << 20, want: 16 << 10},
 	} {
 		shape := schedule.Shape{Ranks: test.hosts}
