@@ -29,42 +29,19 @@ func TestRepository(t *testing.T) {
 	}
 }
 
-// TestImportTables checks that the tables refer only to listed packages and allow no cycle.
-func TestImportTables(t *testing.T) {
-	checkTargetsAreListed(t, allowedImports)
-	checkTargetsAreListed(t, allowedTestImports)
-	checkTargetsAreListed(t, map[string][]string{"tests": testSupport})
-	acyclic := map[string]bool{}
-	for pkg := range allowedImports {
-		checkNoCycle(t, pkg, nil, acyclic)
-	}
-}
+// TestGuideShowsLayers checks that the architecture guide lists the same layers, from the top down.
+func TestGuideShowsLayers(t *testing.T) {
+	guide, err := os.ReadFile(rootDir + "/docs/internals/architecture.md")
+	require.NoError(t, err)
 
-func checkTargetsAreListed(t *testing.T, table map[string][]string) {
-	for from, imports := range table {
-		for _, to := range imports {
-			if _, listed := allowedImports[to]; !listed && to != anything {
-				t.Errorf("%s may import %s, which has no entry in allowedImports", from, to)
-			}
-		}
-	}
-}
+	rest := string(guide)
+	for i, l := range slices.Backward(layers) {
+		heading := fmt.Sprintf("| %d, %s |", i+1, l.name)
 
-// checkNoCycle follows all chains of allowed imports from pkg, which was reached through importers. It skips
-// the packages in acyclic, and adds those that it has checked.
-func checkNoCycle(t *testing.T, pkg string, importers []string, acyclic map[string]bool) {
-	if acyclic[pkg] {
-		return
+		var found bool
+		_, rest, found = strings.Cut(rest, heading)
+		require.True(t, found, "the table of layers lacks %q, or has it in another place", heading)
 	}
-
-	chain := append(slices.Clip(importers), pkg)
-	if slices.Contains(importers, pkg) {
-		t.Fatalf("allowedImports has a cycle: %v", chain)
-	}
-	for _, imported := range allowedImports[pkg] {
-		checkNoCycle(t, imported, chain, acyclic)
-	}
-	acyclic[pkg] = true
 }
 
 // TestRulesDetectViolations guards against rules that pass because they no longer match anything.
@@ -75,11 +52,15 @@ func TestRulesDetectViolations(t *testing.T) {
 		want       string // part of the report
 	}
 	violations := map[string][]violation{
-		"imports": {
+		"layers": {
 			{"mem/a.go", importLocal + `/reduce"`, "mem may not import reduce"},
-			{"mem/a.go", importLocal + `/internal/test/leak"`, "mem may not import internal/test/leak"},
-			{"mem/a_test.go", importLocal + `/transport/tcp"`, "mem may not import transport/tcp"},
-			{"new/a.go", "package p", "add package new"},
+			{"transport/a.go", importLocal + `/transport/tcp"`, "transport may not import transport/tcp"},
+			{"internal/sys/sleep/a.go", importLocal + `/internal/sys/safecopy"`, "is above the layer foundations"},
+			{"internal/plan/tuner/a.go", importLocal + `/mem"`, "planning depends on nothing else"},
+			{"cmd/ringo/a.go", importLocal + `/internal/test/leak"`, "only for tests"},
+			{"memory/a.go", "package p", "add package memory"},
+		},
+		"unsafe": {
 			{"mem/a.go", "//go:build never\n\npackage p; import \"C\"", "cgo is allowed only"},
 			{"mem/unsafe.go", `package p; import "unsafe"`, "must be named *_unsafe.go"},
 		},

@@ -29,6 +29,15 @@ func submatches(pattern, text string) []string {
 	return found
 }
 
+// TestWorkflowRunsEveryStep checks the lists by which two machines divide the gate.
+func TestWorkflowRunsEveryStep(t *testing.T) {
+	lists := submatches(`^ +- (\w[\w ]+)$`, readText(t, ".github/workflows/ci.yml"))
+	inWorkflow := strings.Fields(strings.Join(lists, " "))
+
+	steps := submatches(`^check_(\w+)\(\)`, readText(t, ".ci/run"))
+	assert.ElementsMatch(t, steps, append(inWorkflow, "compile"))
+}
+
 func TestEveryAreaIsDocumented(t *testing.T) {
 	areas := submatches(`^check_(\w+)\(\)`, readText(t, ".ci/full"))
 	require.NotEmpty(t, areas)

@@ -1,413 +1,143 @@
 package archtest
 
-// root is the import path of the root module. The tables below name packages relative to it.
+import (
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// root is the import path of the root module. This file names packages relative to it.
 const root = "github.com/ringo-ccl/ringo"
 
-// allowedImports lists the repository packages that each package may import directly. Every
-// package needs an entry.
-var allowedImports = map[string][]string{
-	// Foundations.
-	"internal/sys/hostmem":      {"internal/report/bytesize"},
-	"mem":                       {"internal/report/bytesize", "internal/sys/preempt", "internal/sys/hostmem"},
-	"placement":                 {"internal/plan/tuner", "internal/plan/schedule", "observe"},
-	"internal/plan/schedule":    {},
-	"internal/test/archtest":    {},
-	"internal/net/auth":         {},
-	"internal/net/connlimit":    {},
-	"internal/net/railmatch":    {},
-	"internal/net/redial":       {"internal/sys/sleep"},
-	"internal/net/netif":        {},
-	"internal/sys/ctxerr":       {},
-	"internal/sys/hostinfo":     {},
-	"internal/control/hostlist": {},
-	"internal/control/env":      {},
-	"internal/test/doctest":     {},
-	"internal/test/etcdtest":    {"internal/sys/sleep"},
-	"internal/test/kubetest":    {"internal/sys/sleep"},
-	"internal/test/leak":        {"internal/test/testenv"},
-	"internal/test/seccomp":     {"internal/test/testenv"},
-	"internal/test/testenv":     {},
-	"internal/test/testhosts":   {"internal/test/testenv", "internal/sys/nshost"},
-	"internal/sys/nshost":       {},
-	"internal/sys/runclock":     {"internal/sys/sleep"},
-	"internal/sys/sleep":        {},
-	"internal/sys/spinwait":     {},
-	"internal/control/ranklist": {},
-	"observe":                   {"internal/control/ranklist"},
-	"internal/sys/prefetch":     {},
-	"internal/control/notify":   {},
-	"internal/control/progress": {},
-	"internal/sys/fifo":         {},
-	"internal/sys/preempt":      {},
-	"internal/sys/shmqueue":     {"internal/sys/preempt", "internal/sys/prefetch"},
-	"internal/sys/safecopy":     {"transport", "internal/sys/preempt"},
-	"internal/net/wire":         {},
-
-	// Helpers for messages, tables and charts.
-	"internal/report/bytesize": {},
-	"internal/report/cause":    {},
-	"internal/report/plural":   {},
-	"internal/report/quantile": {},
-	"internal/report/busbw":    {},
-	"internal/report/figure":   {"internal/report/bytesize"},
-	"internal/report/ticks":    {},
-	"internal/report/wrap":     {},
-
-	// Planning.
-	"internal/plan/sites":         {},
-	"internal/plan/verify":        {"internal/plan/schedule"},
-	"internal/plan/program":       {"internal/plan/schedule"},
-	"internal/test/plantest":      {"internal/plan/schedule"},
-	"internal/plan/tuner":         {"internal/plan/schedule", "internal/plan/program", "internal/plan/sites"},
-	"internal/plan/calibration":   {"internal/plan/tuner", "placement"},
-	"allreduce/internal/locality": {"placement"},
-
-	// Reduction, rendezvous and transports.
-	"reduce":      {"mem", "internal/sys/spinwait", "internal/sys/preempt"},
-	"reduce/_asm": {},
-	"internal/test/reducetest": {"transport", "mem", "reduce", "internal/test/testenv",
-		"internal/engine/hoststream", "internal/net/extension"},
-	"internal/control/launcher": {"internal/sys/hostinfo", "internal/control/hostlist", "transport", "internal/net/auth",
-		"internal/net/netif", "internal/control/env", "internal/control/notify"},
-	"rendezvous": {"transport", "internal/sys/runclock", "internal/control/rdzv"},
-	"internal/control/rdzv": {"internal/control/env", "internal/control/launcher", "internal/control/ranklist",
-		"internal/net/auth", "internal/net/connlimit", "internal/net/netif", "internal/sys/ctxerr",
-		"internal/sys/hostinfo", "internal/sys/runclock", "internal/sys/sleep", "transport", "internal/net/redial"},
-	"rendezvous/etcd":           {"rendezvous"},
-	"rendezvous/etcd/test":      {"rendezvous", "rendezvous/etcd"},
-	"rendezvous/rendezvoustest": {"rendezvous", "internal/test/leak", "internal/control/rdzv"},
-	"transport":                 {"mem"},
-	"transport/transporttest": {"internal/report/bytesize", "mem", "transport", "internal/test/leak", "internal/test/testenv",
-		"internal/sys/hostinfo", "internal/net/extension"},
-	"transport/inproc": {"mem", "transport", "internal/net/wire", "internal/test/leak", "internal/net/auth",
-		"internal/sys/fifo", "internal/sys/preempt", "internal/net/extension"},
-	"transport/internal/stream": {"mem", "internal/sys/fifo", "transport", "internal/net/wire", "internal/net/auth", "internal/net/connlimit",
-		"internal/net/redial", "internal/sys/hostinfo",
-		"internal/sys/runclock", "internal/sys/sleep", "internal/sys/spinwait", "internal/sys/safecopy", "internal/sys/preempt",
-		"internal/net/extension", "transport/internal/balance"},
-	"transport/internal/balance": {"internal/sys/fifo"},
-	"transport/tcp": {"transport", "transport/internal/stream", "internal/net/auth", "internal/net/connlimit", "internal/control/env",
-		"internal/sys/runclock", "internal/sys/sleep", "internal/net/netif", "internal/net/redial", "internal/net/extension",
-		"transport/internal/balance"},
-	"transport/shm": {"mem", "transport", "transport/internal/stream", "internal/sys/shmqueue", "internal/sys/safecopy",
-		"internal/sys/spinwait", "internal/sys/preempt", "internal/sys/hostinfo", "internal/sys/sleep",
-		"internal/net/extension", "internal/sys/hostmem"},
-	"verbs": {"mem", "internal/sys/fifo", "reduce", "internal/sys/runclock", "transport", "internal/net/ibv", "internal/sys/spinwait",
-		"internal/sys/hostinfo", "internal/report/cause", "internal/net/extension", "internal/net/topo"},
-	"internal/net/ibv": {},
-	"internal/net/topo": {"transport", "internal/net/ibv", "internal/net/railmatch", "internal/report/cause",
-		"internal/net/extension"},
-	"internal/net/extension": {"mem", "transport"},
-	"cuda": {"mem", "reduce", "transport", "internal/control/launcher", "internal/sys/preempt",
-		"internal/net/extension"},
-	"ddp/gorgonia/cu":   {"allreduce", "cuda", "mem"},
-	"cuda/internal/ptx": {},
-
-	// Execution engine and main API.
-	"internal/control/membership": {"transport", "rendezvous", "internal/control/ranklist", "internal/net/auth",
-		"internal/sys/ctxerr", "internal/sys/hostinfo", "internal/sys/runclock", "internal/net/extension",
-		"internal/control/launcher", "internal/control/rdzv"},
-	"internal/record": {"observe", "internal/plan/schedule", "internal/net/wire", "internal/sys/shmqueue"},
-	"internal/engine/job": {"internal/net/wire", "mem", "internal/plan/schedule", "internal/plan/program", "reduce",
-		"transport", "internal/record", "internal/net/extension"},
-	"internal/engine/mempool":    {"internal/report/bytesize", "internal/sys/hostmem", "mem"},
-	"internal/engine/hoststream": {"internal/sys/preempt", "mem", "reduce"},
-	"internal/engine/ipc":        {"mem", "reduce", "transport", "internal/report/cause", "internal/net/extension"},
-	"internal/engine/staging": {"internal/sys/spinwait", "mem", "reduce", "transport", "internal/engine/job",
-		"internal/record", "observe", "internal/report/cause", "internal/net/extension", "internal/engine/hoststream",
-		"internal/engine/mempool"},
-	"pipeline/internal/steps": {"mem", "reduce", "transport", "internal/plan/program", "internal/engine/job",
-		"internal/engine/staging", "internal/record", "observe", "internal/sys/shmqueue", "internal/sys/preempt",
-		"pipeline/internal/intranode", "internal/engine/hoststream", "internal/sys/hostmem"},
-	"pipeline/internal/intranode": {"internal/sys/shmqueue", "mem", "internal/plan/program", "internal/net/wire", "reduce", "transport",
-		"internal/engine/job", "internal/engine/staging", "internal/record", "observe", "internal/engine/ipc",
-		"internal/net/extension"},
-	"pipeline": {"mem", "internal/plan/schedule", "internal/plan/program", "reduce", "transport",
-		"internal/engine/job", "internal/record", "observe", "internal/engine/staging", "internal/sys/spinwait",
-		"pipeline/internal/intranode", "pipeline/internal/steps", "internal/engine/ipc", "internal/report/cause",
-		"internal/net/extension", "internal/engine/mempool"},
-	"allreduce/allreducetest": {"allreduce", "observe", "transport", "transport/inproc", "transport/tcp",
-		"internal/control/ranklist", "allreduce/internal/testhook", "reduce", "internal/control/rdzv"},
-	"allreduce/internal/testhook": {"observe"},
-	"allreduce/internal/errs":     {"internal/control/membership", "internal/control/ranklist", "internal/sys/ctxerr"},
-	"allreduce/internal/flight": {"allreduce/internal/errs", "allreduce/internal/health", "observe", "internal/record",
-		"transport", "internal/sys/hostinfo", "internal/control/membership", "internal/net/wire", "internal/net/extension"},
-	"allreduce/internal/health": {"internal/control/ranklist", "allreduce/internal/errs", "allreduce/internal/lifecycle",
-		"internal/control/membership", "rendezvous", "transport", "reduce", "internal/sys/ctxerr", "internal/sys/sleep",
-		"internal/sys/hostinfo", "internal/plan/schedule", "internal/net/wire", "internal/record",
-		"internal/control/rdzv", "internal/engine/job", "observe"},
-	"allreduce/internal/bootstrap": {"internal/control/ranklist", "internal/sys/sleep", "allreduce/internal/errs",
-		"allreduce/internal/health", "allreduce/internal/lifecycle", "internal/control/membership", "rendezvous", "internal/sys/ctxerr",
-		"transport/tcp", "internal/net/railmatch", "internal/engine/staging", "internal/engine/ipc",
-		"transport", "mem", "pipeline", "placement", "internal/plan/program", "internal/plan/tuner",
-		"internal/plan/schedule", "internal/net/wire", "internal/sys/runclock", "internal/plan/calibration", "internal/plan/sites",
-		"internal/sys/hostinfo", "internal/report/cause", "internal/net/extension", "internal/control/launcher",
-		"internal/control/rdzv", "internal/engine/job", "internal/engine/mempool", "internal/record"},
-	"allreduce/internal/buffers": {"allreduce/internal/errs", "mem", "reduce", "transport", "internal/engine/job",
-		"internal/engine/staging", "internal/sys/preempt", "internal/report/cause", "internal/sys/shmqueue",
-		"internal/net/extension", "internal/engine/mempool", "internal/sys/hostmem"},
-	"allreduce/internal/planner": {"allreduce/internal/errs", "mem", "reduce", "transport", "pipeline", "observe", "internal/record",
-		"internal/engine/job", "internal/plan/program", "internal/plan/schedule", "internal/plan/tuner", "internal/net/wire"},
-	"allreduce/internal/lifecycle": {"allreduce/internal/buffers", "allreduce/internal/errs", "internal/sys/shmqueue",
-		"internal/sys/spinwait"},
-	"allreduce/internal/p2p": {"allreduce/internal/buffers", "allreduce/internal/health", "mem", "reduce", "transport", "internal/engine/ipc",
-		"internal/sys/fifo", "internal/sys/safecopy", "internal/sys/spinwait", "internal/net/wire", "internal/engine/staging", "internal/record",
-		"observe", "allreduce/internal/errs", "allreduce/internal/lifecycle", "internal/sys/ctxerr", "internal/sys/runclock",
-		"internal/net/extension"},
-	"allreduce": {"internal/sys/hostinfo", "internal/sys/runclock", "mem", "internal/plan/schedule", "reduce",
-		"transport", "rendezvous", "internal/control/membership", "internal/plan/program", "pipeline",
-		"internal/engine/job", "allreduce/internal/testhook", "internal/engine/staging", "internal/plan/tuner",
-		"internal/plan/calibration", "placement", "internal/control/notify", "internal/control/rdzv", "allreduce/internal/errs",
-		"allreduce/internal/buffers", "allreduce/internal/planner", "allreduce/internal/lifecycle",
-		"allreduce/internal/bootstrap", "allreduce/internal/health", "allreduce/internal/p2p", "transport/inproc",
-		"transport/shm", "transport/tcp", "verbs", "internal/control/env", "allreduce/internal/locality",
-		"internal/net/wire", "internal/record", "observe", "allreduce/internal/flight", "internal/net/auth",
-		"internal/sys/ctxerr", "internal/report/cause", "internal/net/extension", "internal/control/launcher",
-		"internal/control/rdzv"},
-
-	"observe/otel":            {"observe"},
-	"observe/prometheus":      {"observe"},
-	"observe/prometheus/test": {"allreduce", "observe/prometheus", "reduce", "rendezvous"},
-	"observe/view": {"internal/report/busbw", "internal/control/ranklist", "observe", "rendezvous",
-		"internal/diagnose", "internal/plan/schedule", "internal/plan/verify", "internal/control/launcher",
-		"internal/control/rdzv"},
-	"internal/test/e2e/soak": {},
-	"internal/test/pictures": {},
-	"internal/diagnose": {"internal/report/quantile", "observe", "rendezvous", "internal/control/membership",
-		"internal/control/ranklist", "internal/report/plural", "internal/report/wrap"},
-
-	// Benchmarks and commands.
-	"bench": {"internal/sys/spinwait", "internal/report/busbw", "internal/report/wrap", "internal/report/plural",
-		"internal/report/bytesize", "internal/plan/schedule", "rendezvous", "reduce", "mem", "allreduce", "observe",
-		"internal/engine/mempool"},
-	"bench/chart": {"internal/report/ticks", "bench", "internal/report/plural", "observe",
-		"internal/report/figure"},
-	"cmd/arbench/internal/compare": {"bench", "internal/report/wrap", "cmd/arbench/internal/stats"},
-	"cmd/arbench/internal/stats":   {},
-	"cmd/arbench/internal/emulate": {"bench", "internal/sys/fifo", "internal/sys/nshost"},
-	"cmd/arbench/internal/versus": {"bench", "internal/report/figure", "cmd/arbench/internal/workload",
-		"cmd/arbench/internal/stats", "internal/control/launcher", "reduce", "internal/control/rdzv",
-		"cmd/internal/cli", "cmd/arbench/internal/emulate", "allreduce"},
-
-	"cmd/ringo/internal/doctor": {"internal/report/plural", "internal/control/ranklist", "allreduce", "bench",
-		"internal/plan/calibration", "internal/plan/tuner", "cmd/internal/counters", "cmd/ringo/internal/gpustate",
-		"cmd/ringo/internal/pcie", "cuda", "internal/control/env", "mem", "reduce", "rendezvous", "transport",
-		"internal/net/topo", "internal/sys/hostinfo", "internal/report/cause", "internal/report/wrap",
-		"cmd/internal/ranks", "cmd/ringo/internal/nccltests", "internal/sys/sleep", "internal/control/launcher",
-		"internal/control/rdzv", "internal/plan/schedule", "cmd/internal/cli", "internal/net/netif"},
-	"cmd/ringo/internal/nccltests": {"bench", "reduce"},
-	"cmd/ringo/internal/statedir":  {},
-	"cmd/internal/remote": {"cmd/internal/ranks", "internal/control/notify", "internal/sys/hostinfo", "rendezvous",
-		"internal/control/launcher"},
-	"cmd/ringo/internal/pcie":     {},
-	"cmd/ringo/internal/gpustate": {"cuda"},
-
-	"cmd/arbench/internal/workload": {"allreduce", "bench", "cmd/internal/cli", "cmd/internal/selflaunch", "cuda",
-		"mem", "reduce", "transport", "transport/tcp", "internal/plan/schedule"},
-	"cmd/arbench/internal/workload/standalone": {"cmd/arbench/internal/workload", "cmd/internal/cli"},
-
-	"bench/internal/shares":      {"internal/report/bytesize", "internal/report/figure"},
-	"bench/internal/publish":     {},
-	"cmd/arbench/internal/links": {"allreduce", "bench", "internal/plan/sites", "placement", "reduce"},
-	"bench/internal/scale": {"allreduce", "reduce", "bench", "internal/report/figure", "internal/plan/tuner", "mem",
-		"pipeline", "internal/engine/job",
-		"internal/plan/program", "internal/plan/schedule", "internal/report/quantile", "transport", "transport/inproc"},
-	"cmd/arbench":         {anything},
-	"cmd/ringo":           {anything},
-	"examples/quickstart": {"allreduce", "reduce"},
-	"examples/scheduled":  {"ddp"},
-	"examples/recovery":   {"allreduce", "reduce"},
-
-	"cmd/internal/cli": {"allreduce", "bench", "internal/plan/calibration", "cmd/internal/outfile",
-		"internal/report/wrap", "reduce"},
-	"cmd/internal/cmdtest": {"cmd/internal/cli", "internal/test/testenv"},
-	"cmd/internal/launch": {"cmd/internal/cli", "cmd/internal/jobstore", "cmd/internal/ranks", "cmd/internal/remote",
-		"internal/control/env", "internal/control/notify", "internal/control/ranklist"},
-	"cmd/internal/netflag": {"cmd/internal/cli", "internal/plan/calibration", "placement"},
-	"cmd/internal/outfile": {},
-	"cmd/internal/gpuflag": {"cmd/internal/cli", "cuda"},
-	"cmd/internal/jobstore": {"cmd/internal/cli", "internal/control/env", "internal/control/launcher",
-		"internal/net/auth", "internal/net/connlimit", "internal/net/netif", "internal/control/rdzv"},
-	"cmd/internal/selflaunch": {"allreduce", "cmd/internal/cli", "cmd/internal/jobstore", "cmd/internal/ranks",
-		"internal/control/ranklist", "internal/control/launcher"},
-	"cmd/internal/viewer":   {"cmd/internal/cli", "observe/view"},
-	"cmd/internal/counters": {"bench", "internal/net/topo"},
-	"cmd/internal/ranks":    {"internal/control/notify", "internal/control/ranklist", "internal/control/progress", "internal/sys/hostinfo"},
-	"cmd/ringo/internal/kubectl": {"internal/sys/sleep", "placement", "placement/inventory", "cmd/ringo/internal/jobspec",
-		"cmd/ringo/internal/render"},
-	"cmd/ringo/internal/render":         {"placement", "placement/inventory", "cmd/ringo/internal/jobspec"},
-	"cmd/ringo/internal/jobspec":        {"placement/inventory", "internal/control/hostlist"},
-	"placement/inventory/examples/gang": {"placement", "placement/inventory"},
-	"placement/inventory":               {"placement", "internal/control/hostlist"},
-
-	// Support for the tests of the GoMLX adapter.
-	"ddp/gomlx/internal/testenv":    {},
-	"ddp/gomlx/internal/testplugin": {},
-
-	// Training.
-	"ddp/gomlx": {"allreduce", "cuda", "ddp", "mem", "reduce",
-		"ddp/gomlx/internal/record", "ddp/gomlx/internal/partition", "ddp/gomlx/internal/staged"},
-	"ddp/gomlx/internal/staged": {"allreduce", "mem", "reduce",
-		"ddp/gomlx/internal/record", "ddp/gomlx/internal/partition"},
-	"ddp/gomlx/internal/partition":  {"ddp/gomlx/internal/record"},
-	"ddp/gomlx/internal/record":     {},
-	"ddp/gomlx/internal/record/gen": {},
-	"ddp/gomlx/examples/charlm":     {"ddp", "ddp/gomlx"},
-	"ddp/gomlx/test":                {},
-	"ddp/gomlx/examples/trainstep":  {"ddp", "ddp/gomlx"},
-	"ddp/gomlx/examples/linear":     {"ddp", "ddp/gomlx"},
-	"ddp/gorgonia":                  {"allreduce", "ddp", "mem"},
-	"ddp/gorgonia/test":             {"allreduce", "ddp", "ddp/gorgonia", "internal/control/progress"},
-	"examples/pipelined":            {"allreduce", "reduce"},
-	"examples/server":               {"allreduce", "reduce"},
-	"examples/sharded":              {"allreduce", "reduce"},
-	"examples/workerpool":           {"allreduce"},
-	"ddp": {"allreduce", "internal/sys/ctxerr", "internal/control/progress", "mem", "reduce",
-		"internal/sys/preempt", "internal/sys/sleep", "internal/control/env", "internal/control/launcher", "internal/control/notify"},
-
-	// Cluster simulator.
-	"sim":                   {"placement"},
-	"sim/internal/allocate": {},
-	"sim/internal/goodput":  {"sim"},
-	"sim/workload":          {"sim"},
-	"sim/policy":            {"sim", "sim/internal/allocate", "placement"},
-	"sim/describe":          {"sim", "placement"},
-	"sim/deploy": {"sim", "placement", "internal/control/launcher",
-		"internal/control/progress", "internal/diagnose", "internal/control/rdzv"},
-	"sim/report":            {"internal/report/ticks", "sim"},
-	"sim/remote":            {"sim", "sim/internal/goodput", "sim/workload", "placement"},
-	"sim/kube":              {"sim", "sim/remote", "placement"},
-	"sim/kube/ringsim-kube": {"sim/kube", "sim/remote"},
-	"sim/internal/validate": {"sim", "sim/internal/allocate", "sim/internal/goodput", "sim/policy", "sim/workload"},
-
-	"cmd/ringsim/internal/experiment": {"sim", "sim/policy", "sim/workload"},
-
-	"cmd/ringsim": {anything},
-
-	// End-to-end tests.
-	"internal/test/e2e/cluster":  {"internal/report/cause", "transport"},
-	"internal/test/e2e/debugger": {},
-	"internal/test/e2e/field":    {},
-	"internal/test/e2e/racks":    {},
-	"internal/test/e2e/linerate": {},
-	"internal/test/e2e/slurm":    {},
-	"internal/test/e2e/ssh":      {},
-	"internal/test/e2e/ulimit":   {},
-	"internal/test/e2e/status":   {},
-	"internal/test/e2e/torchrun": {},
-	"internal/test/e2e/training": {},
-
-	"internal/test/e2e/combination": {},
-	"internal/test/e2e/kube":        {},
-	"internal/test/e2e/kubernetes":  {},
-
-	"internal/test/e2e/harness": {"allreduce", "reduce", "transport", "internal/sys/sleep", "internal/test/etcdtest",
-		"internal/test/testhosts"},
-	"internal/test/recoverytest": {"allreduce", "allreduce/allreducetest", "ddp", "observe", "internal/test/testenv"},
-
-	"internal/test/emulator": {"internal/test/e2e/harness", "internal/test/testenv", "internal/test/testhosts"},
-	"internal/test/e2e/faults": {"internal/report/quantile", "internal/sys/sleep", "internal/test/e2e/harness",
-		"internal/test/etcdtest", "internal/test/testhosts", "internal/test/seccomp", "transport", "allreduce", "reduce"},
-	"cmd/internal/faults": {"internal/test/e2e/faults", "rendezvous/etcd"},
+// layers lists the packages from the bottom up. A package may import those of its own layer and of lower ones. Test files
+// may import any layer. docs/internals/architecture.md shows the same layers.
+//
+// As for the go command, "a/..." means the package a and all packages below it. If several patterns match a package, the
+// longest one decides. So "transport" is in the second layer, and "transport/tcp" in the fifth.
+var layers = []layer{
+	{"foundations", []string{
+		"mem", "internal/sys/...", "internal/report/...",
+		"internal/control/env", "internal/control/hostlist", "internal/control/notify", "internal/control/progress",
+		"internal/control/ranklist",
+	}},
+	{"interfaces and plans", []string{
+		"transport", "observe", "reduce/...", "internal/net/...", "internal/plan/...", "internal/record", "internal/sys/safecopy",
+	}},
+	{"execution", []string{"internal/engine/...", "pipeline/..."}},
+	{"control", []string{"internal/control/...", "rendezvous/..."}},
+	{"transports and devices", []string{"transport/...", "verbs", "cuda/..."}},
+	{"placement", []string{"placement/...", "internal/plan/calibration"}},
+	{"API", []string{"allreduce/..."}},
+	{"applications", []string{"ddp/...", "bench/...", "sim/...", "observe/...", "internal/diagnose", "examples/..."}},
+	{"commands", []string{"cmd/..."}},
 }
 
-// anything is a wildcard that allows every import.
-const anything = "*"
-
-// allowedTestImports lists the additional packages that a package's tests may import.
-var allowedTestImports = map[string][]string{
-	"allreduce":              {"internal/sys/sleep"},
-	"ddp":                    {"rendezvous", "transport"},
-	"ddp/gomlx/test":         {"ddp", "ddp/gomlx", "observe"},
-	"ddp/gomlx":              {"observe", "rendezvous"},
-	"ddp/gorgonia":           {"observe"},
-	"placement":              {"internal/plan/calibration"},
-	"internal/test/archtest": {"internal/net/wire"},
-	"internal/test/e2e/training": {"allreduce", "ddp", "observe", "reduce", "internal/report/quantile",
-		"internal/report/figure", "internal/report/ticks"},
-	"observe/otel":           {"allreduce", "reduce"},
-	"internal/test/e2e/soak": {"allreduce", "reduce", "rendezvous", "transport", "transport/tcp"},
-	"internal/test/pictures": {"allreduce", "reduce"},
-	"observe/view":           {"allreduce", "reduce"},
-	"allreduce/internal/buffers": {"internal/plan/program", "internal/plan/schedule",
-		"internal/sys/shmqueue"},
-	"allreduce/internal/bootstrap": {"transport/inproc", "transport/shm", "observe",
-		"internal/net/topo"},
-	"allreduce/internal/health":  {"internal/control/launcher"},
-	"allreduce/internal/planner": {"placement"},
-	"allreduce/internal/flight":  {"rendezvous", "internal/control/launcher", "internal/control/rdzv"},
-	"allreduce/internal/p2p": {"allreduce", "allreduce/internal/testhook", "rendezvous", "transport/inproc",
-		"transport/shm", "transport/tcp"},
-	"cuda": {"allreduce", "rendezvous", "internal/plan/schedule", "transport/shm", "transport/inproc",
-		"transport/tcp", "internal/control/rdzv", "internal/engine/hoststream", "internal/engine/mempool"},
-	"bench":                      {"transport", "transport/inproc"},
-	"cmd/arbench/internal/links": {"observe"},
-
-	"cmd/arbench/internal/emulate": {"cmd/internal/cmdtest", "allreduce", "reduce"},
-
-	"ddp/gorgonia/cu":            {"ddp", "reduce", "rendezvous"},
-	"pipeline":                   {"transport/inproc", "internal/engine/hoststream"},
-	"sim":                        {"sim/workload", "sim/policy"},
-	"sim/kube":                   {"sim/workload", "placement/inventory"},
-	"sim/policy":                 {"sim/workload"},
-	"observe":                    {"allreduce", "reduce"},
-	"observe/prometheus":         {"allreduce", "reduce"},
-	"sim/report":                 {"sim/policy", "sim/workload"},
-	"sim/deploy":                 {"sim/policy", "sim/workload"},
-	"sim/remote":                 {"sim/policy"},
-	"internal/test/e2e/racks":    {"internal/plan/calibration", "internal/sys/sleep", "allreduce", "ddp", "placement", "reduce"},
-	"internal/plan/tuner":        {"internal/plan/calibration", "placement"},
-	"internal/test/e2e/debugger": {"allreduce", "reduce", "transport"},
-	"internal/test/e2e/ulimit":   {"allreduce"},
-	"internal/test/e2e/linerate": {"allreduce", "reduce", "internal/report/quantile"},
-	"internal/test/e2e/slurm":    {"allreduce", "placement"},
-	"internal/test/e2e/kube":     {"placement"},
-	"internal/test/e2e/torchrun": {"allreduce", "reduce", "rendezvous"},
-	"cmd/ringo/internal/doctor":  {"internal/net/extension"},
-	"transport":                  {"transport/inproc"},
-	"transport/inproc":           {"allreduce", "reduce", "rendezvous"},
-	"transport/shm":              {"allreduce", "reduce", "rendezvous"},
-	"transport/tcp":              {"mem", "internal/net/auth", "internal/net/wire", "allreduce", "reduce", "rendezvous"},
-	"transport/transporttest":    {"transport/inproc"},
-	"internal/test/e2e/status":   {"allreduce", "observe", "reduce", "internal/diagnose"},
-	"verbs":                      {"allreduce", "rendezvous", "transport/inproc", "transport/shm", "transport/tcp"},
-
-	"pipeline/internal/intranode": {"internal/plan/schedule", "transport/inproc"},
-	"pipeline/internal/steps":     {"internal/plan/schedule", "transport/inproc", "internal/net/extension"},
-
-	"internal/test/e2e/cluster": {"internal/report/cause", "transport", "observe", "allreduce", "cuda", "mem",
-		"reduce", "internal/plan/schedule"},
-	"internal/test/e2e/combination": {"allreduce", "mem", "reduce", "transport", "transport/shm", "transport/tcp",
-		"internal/sys/sleep", "cuda", "internal/report/cause", "observe", "internal/diagnose", "internal/net/extension",
-		"internal/control/launcher", "internal/control/rdzv"},
-
-	"bench/internal/scale":  {"internal/engine/mempool"},
-	"internal/control/rdzv": {"rendezvous"},
-	"internal/diagnose":     {"internal/control/launcher", "internal/control/rdzv"},
-	"reduce":                {"internal/engine/hoststream"},
-	"rendezvous":            {"internal/control/launcher"},
-	"rendezvous/etcd/test":  {"internal/control/launcher", "internal/control/rdzv"},
+type layer struct {
+	name     string
+	patterns []string
 }
 
-// testSupport lists the packages that any test may import.
+// testSupport lists the packages that exist only for tests. Like test files, they may import any package, and no other code
+// may import them.
 var testSupport = []string{
-	"internal/plan/verify",
-	"allreduce/allreducetest",
-	"ddp/gomlx/internal/testenv",
-	"internal/test/e2e/harness",
-	"internal/test/emulator",
-	"internal/test/etcdtest",
-	"internal/test/kubetest",
-	"internal/test/leak",
-	"internal/test/seccomp",
-	"internal/test/plantest",
-	"internal/test/testenv",
-	"internal/test/testhosts",
-	"internal/test/recoverytest",
-	"internal/test/reducetest",
-	"rendezvous/rendezvoustest",
+	"internal/test/...",
 	"transport/transporttest",
+	"rendezvous/rendezvoustest",
+	"cmd/internal/cmdtest",
+	"cmd/internal/faults",
 }
 
 // cgoPackages lists the packages that may import "C".
 var cgoPackages = []string{"cmd/ringo/internal/gpustate", "cuda", "internal/net/ibv"}
+
+// matches reports whether a pattern of layers or testSupport includes pkg.
+func matches(pattern, pkg string) bool {
+	dir, isTree := strings.CutSuffix(pattern, "/...")
+	return pkg == dir || isTree && strings.HasPrefix(pkg, dir+"/")
+}
+
+func isTestSupport(pkg string) bool {
+	return slices.ContainsFunc(testSupport, func(pattern string) bool { return matches(pattern, pkg) })
+}
+
+// layerOf returns the index of the layer of pkg, or -1 if it has none.
+func layerOf(pkg string) int {
+	found := -1
+	longest := ""
+	for i, l := range layers {
+		for _, pattern := range l.patterns {
+			if pattern == pkg {
+				return i
+			}
+			if matches(pattern, pkg) && len(pattern) > len(longest) {
+				found = i
+				longest = pattern
+			}
+		}
+	}
+	return found
+}
+
+// isPlanning reports whether pkg computes plans. These packages perform no I/O, so that every plan can be verified by itself.
+func isPlanning(pkg string) bool {
+	return matches("internal/plan/...", pkg) && pkg != "internal/plan/calibration"
+}
+
+// whyForbidden returns the reason why the package from, which is no test code, must not import the package to. It returns ""
+// if the import is allowed.
+func whyForbidden(from, to string) string {
+	switch {
+	case isTestSupport(to):
+		return "that package is only for tests"
+	case isPlanning(from) && !isPlanning(to):
+		return "planning depends on nothing else"
+	case layerOf(to) > layerOf(from):
+		return "the layer " + layers[layerOf(to)].name + " is above the layer " + layers[layerOf(from)].name
+	}
+	return ""
+}
+
+// checkLayers reports the imports between Ringo's packages that the layers do not allow.
+func checkLayers(r *repository, report reporter) {
+	for _, f := range r.files {
+		dir := path.Dir(f.path)
+		if f.test || isTestSupport(dir) {
+			continue
+		}
+		if layerOf(dir) < 0 {
+			report("%s: add package %s to a layer in internal/test/archtest/imports_test.go", f.path, dir)
+			continue
+		}
+
+		for _, spec := range f.syntax.Imports {
+			pkg, local := strings.CutPrefix(stringValue(spec.Path), root+"/")
+			if !local {
+				continue
+			}
+			if reason := whyForbidden(dir, pkg); reason != "" {
+				report("%s: %s may not import %s: %s", f.path, dir, pkg, reason)
+			}
+		}
+	}
+}
+
+var unsafeFile = regexp.MustCompile(`_unsafe(_[a-z0-9]+)*\.go$`)
+
+// checkUnsafeImports confines cgo and package unsafe.
+func checkUnsafeImports(r *repository, report reporter) {
+	for _, f := range r.files {
+		if slices.Contains(cgoPackages, path.Dir(f.path)) {
+			continue
+		}
+
+		for _, spec := range f.syntax.Imports {
+			switch pkg := stringValue(spec.Path); {
+			case pkg == "C":
+				report("%s: cgo is allowed only in %s", f.path, strings.Join(cgoPackages, ", "))
+			case pkg == "unsafe" && !unsafeFile.MatchString(f.path):
+				report("%s: a file that imports unsafe must be named *_unsafe.go", f.path)
+			}
+		}
+	}
+}

@@ -18,44 +18,14 @@ type rule func(r *repository, report reporter)
 type reporter func(format string, args ...any)
 
 var rules = map[string]rule{
-	"imports":     checkImports,
+	"layers":      checkLayers,
+	"unsafe":      checkUnsafeImports,
 	"collectives": checkCollectives,
 	"cpus":        checkCPUCounts,
 	"documented":  checkPackageDocs,
 	"modules":     checkModules,
 	"internal":    checkInternalImports,
 	"errors":      checkErrorDocs,
-}
-
-var unsafeFile = regexp.MustCompile(`_unsafe(_[a-z0-9]+)*\.go$`)
-
-// checkImports enforces the import tables and confines cgo and package unsafe.
-func checkImports(r *repository, report reporter) {
-	for _, f := range r.files {
-		dir := path.Dir(f.path)
-		allowed, ok := allowedImports[dir]
-		if !ok {
-			report("%s: add package %s to internal/test/archtest/imports_test.go", f.path, dir)
-			continue
-		}
-		if f.test {
-			allowed = slices.Concat(allowed, allowedTestImports[dir], testSupport, []string{dir})
-		}
-		anyAllowed := slices.Contains(allowed, anything)
-		cgo := slices.Contains(cgoPackages, dir)
-
-		for _, spec := range f.syntax.Imports {
-			pkg, local := strings.CutPrefix(stringValue(spec.Path), root+"/")
-			switch {
-			case local && !anyAllowed && !slices.Contains(allowed, pkg):
-				report("%s: %s may not import %s; see internal/test/archtest/imports_test.go", f.path, dir, pkg)
-			case pkg == "C" && !cgo:
-				report("%s: cgo is allowed only in %s", f.path, strings.Join(cgoPackages, ", "))
-			case pkg == "unsafe" && !cgo && !unsafeFile.MatchString(f.path):
-				report("%s: a file that imports unsafe must be named *_unsafe.go", f.path)
-			}
-		}
-	}
 }
 
 var collectives = []string{

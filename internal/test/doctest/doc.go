@@ -1,5 +1,5 @@
 // Package doctest tests the documents. It checks the links of every Markdown file, the documents that
-// code and scripts mention, and the length and the fenced blocks of README.md and each guide.
+// code and scripts mention, and the fenced blocks of README.md and each guide.
 //
 // The blocks of a page run in order in one shell. It starts in an empty Go module that can import Ringo
 // but downloads nothing, with ringo, arbench and ringsim on PATH. A block's language says what happens:

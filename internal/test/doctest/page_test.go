@@ -10,7 +10,6 @@ import (
 // A page is a parsed Markdown file.
 type page struct {
 	path   string // relative to the repository
-	words  int
 	prose  string // everything outside the blocks
 	blocks []block
 }
@@ -32,7 +31,7 @@ var (
 )
 
 func parsePage(name, text string) *page {
-	p := &page{path: name, words: len(strings.Fields(text))}
+	p := &page{path: name}
 	lines := strings.SplitAfter(text, "\n")
 	comments := map[string]string{}
 

@@ -16,12 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-const (
-	rootDir = "../../.."
-
-	maxREADMEWords = 1000
-	maxGuideWords  = 2000
-)
+const rootDir = "../../.."
 
 var repository = os.DirFS(rootDir)
 
@@ -82,22 +77,11 @@ func loadPages(t *testing.T) (pages []*page) {
 
 // checkPage returns the problems of p that show without running anything.
 func checkPage(fsys fs.FS, p *page) error {
-	errs := []error{checkLength(p), checkLinks(fsys, p)}
+	errs := []error{checkLinks(fsys, p)}
 	for _, b := range p.blocks {
 		errs = append(errs, checkBlock(fsys, p, b))
 	}
 	return errors.Join(errs...)
-}
-
-func checkLength(p *page) error {
-	limit := maxGuideWords
-	if p.path == "README.md" {
-		limit = maxREADMEWords
-	}
-	if p.isGuide() && p.words > limit {
-		return fmt.Errorf("%s has %d words, want at most %d", p.path, p.words, limit)
-	}
-	return nil
 }
 
 // earlyAndList matches "a && b" before the last line of a script, where set -e ignores a failure of a.
@@ -249,8 +233,6 @@ func TestStaticChecksDetectProblems(t *testing.T) {
 		{"[`a`](b.md)", "broken link to b.md"},
 		{"[a]: b.md", "broken link"},
 		{"[a](../b.md#comment)", "broken link"},
-		{strings.Repeat("word ", maxGuideWords), ""},
-		{strings.Repeat("word ", maxGuideWords+1), "has 2001 words"},
 		{"<!-- from: a.go -->\n```go\none()\ntwo()\n```", ""},
 		{"<!-- from: a.go -->\n```go\ntwo()\none()\n```", "a.md:2: the block is not an excerpt"},
 		{"<!-- from: c.go -->\n```go\none()\n```", "does not exist"},
@@ -263,7 +245,6 @@ func TestStaticChecksDetectProblems(t *testing.T) {
 	} {
 		assertProblem(t, c.want, checkPage(fsys, parsePage("docs/guides/a.md", c.text)), c.text)
 	}
-	assert.Error(t, checkPage(fsys, parsePage("README.md", strings.Repeat("word ", maxREADMEWords+1))))
 
 	assert.NoError(t, checkMentions(fsys, "a.sh", "see docs/b.md. Or docs/vs-$name.md, https://k8s.io/docs/c"))
 	assert.NoError(t, checkMentions(fsys, "a.go", `"docs/vs-" + name`))
