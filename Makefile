@@ -43,14 +43,18 @@ run: ## benchmark AllReduce on NP=4 local ranks: the default, then the pipelined
 # each module.
 SHORT_TESTS := $(NO_ETCD) go test -short -vet=off -ldflags=-w -p $$((2 * $(CPUS)))
 
+# The packages that make test runs, in the root module and in the module cmd. The gate leaves out those that it runs in full.
+TEST_ROOT := ./...
+TEST_CMD  := ./cmd/...
+
 .PHONY: test
 test: ## run gofmt, vet and the short tests; use before every commit
 	@files=$$(find . -name '*.go' -not -path './.*' -not -path '*/testdata/*' -not -path '*/node_modules/*' | xargs gofmt -l) && \
 	  test -z "$$files" || { echo "not formatted; run gofmt -w on:"; echo "$$files"; exit 1; }
 	$(NO_ETCD) go vet $(PACKAGES)
 	@echo "== short tests only; .ci/run adds lint, long tests, the race detector, etcd, RDMA and CUDA"
-	$(SHORT_TESTS) -o out/test/ ./...
-	$(SHORT_TESTS) -o out/test/cmd/ ./cmd/...
+	$(SHORT_TESTS) -o out/test/ $(TEST_ROOT)
+	$(SHORT_TESTS) -o out/test/cmd/ $(TEST_CMD)
 
 # GoMLX needs a newer Go than the library. The go command downloads the one in ddp/gomlx/go.work.
 .PHONY: train

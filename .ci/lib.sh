@@ -61,9 +61,16 @@ within_gomlx() {
   with_gomlx_go within ddp/gomlx "$@"
 }
 
-# unit_packages PATTERN... lists packages, without the end-to-end suites and the long simulations.
+# The end-to-end suites and the long simulations do not count as unit tests.
+not_unit='/internal/test/e2e/|/(sim/policy|experiment)$'
+
+# unit_packages PATTERN... lists the packages with unit tests, and other_packages PATTERN... lists the rest.
 unit_packages() {
-  go list "$@" | grep -Ev '/internal/test/e2e/|/(sim/policy|experiment)$'
+  go list "$@" | grep -Ev "$not_unit"
+}
+
+other_packages() {
+  go list "$@" | grep -E "$not_unit"
 }
 
 # list_checks prints the names of the calling script's checks, in their order.

@@ -14,10 +14,17 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
+  # Two machines divide the steps of the gate. The step compile only prepares others that run on the same machine.
   gate:
+    strategy:
+      fail-fast: false
+      matrix:
+        steps:
+          - short lint cross generated unit etcd cuda
+          - training combination cluster hosts race
     uses: ./.github/workflows/debian.yml
     with:
-      command: .ci/run
+      command: .ci/run ${{ matrix.steps }}
 
   short:
     name: ${{ matrix.os }}, Go ${{ matrix.go }}

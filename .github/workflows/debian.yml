@@ -20,10 +20,21 @@ jobs:
       image: golang:1.26-bookworm
       # The tests create namespaces, expect orphans to be reaped, and need more than 64 MiB of shared memory.
       options: --privileged --init --shm-size 8g
+    env:
+      GOCACHE: /cache/go-build
+      GOMODCACHE: /cache/go-mod
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      # A saved cache cannot change, so each commit saves its own and starts from the latest one of the same command.
+      # Only the gate has caches, because those of the weekly areas would exceed the repository's quota.
+      - uses: actions/cache@v4
+        if: startsWith(inputs.command, '.ci/run')
+        with:
+          path: /cache
+          key: go ${{ inputs.command }} at ${{ github.sha }}
+          restore-keys: go ${{ inputs.command }} at
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
