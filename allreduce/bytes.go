@@ -9,11 +9,13 @@ import (
 	"github.com/ringo-ccl/ringo/internal/record"
 )
 
-// BroadcastBytes returns root's data on every rank. Only root needs to know the length: it gets data
-// back, while the other ranks ignore data and get a new slice. BroadcastBytes runs two collectives,
-// so no other goroutine may issue operations on g meanwhile.
+// BroadcastBytes returns root's data on every rank. Only root needs to know the length. On root, the result is
+// data itself. The other ranks ignore their data argument and get a newly allocated slice. BroadcastBytes runs
+// two collectives, one for the length and one for the contents, so no other goroutine may issue operations on g
+// meanwhile.
 //
-// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
+// If ctx ends during the call, the group is aborted on all ranks. Do not pass the context of a client's
+// request; see [AllReduce].
 func BroadcastBytes(ctx context.Context, g *Group, data []byte, root int) ([]byte, error) {
 	const caller = wire.BroadcastBytes
 	length := []int{len(data)}
@@ -40,7 +42,8 @@ func BroadcastBytes(ctx context.Context, g *Group, data []byte, root int) ([]byt
 // They share one allocation, but appending to one does not overwrite another. AllGatherBytes runs two
 // collectives, so no other goroutine may issue operations on g meanwhile.
 //
-// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
+// If ctx ends during the call, the group is aborted on all ranks. Do not pass the context of a client's
+// request; see [AllReduce].
 func AllGatherBytes(ctx context.Context, g *Group, data []byte) ([][]byte, error) {
 	const caller = wire.AllGatherBytes
 	lengths := make([]int, g.Size())

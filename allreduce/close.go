@@ -11,27 +11,37 @@ import (
 // Close is [Group.CloseContext] with a context that is never done.
 func (g *Group) Close() error { return g.CloseContext(context.Background()) }
 
-// CloseContext leaves the group and releases its goroutines, file descriptors and staging memory,
-// whatever it returns. Memory from [Alloc] stays valid. An embedded store moves to another rank when its
-// process closes its last group. A second call waits for the first and returns [ErrClosed]. If its ctx is
-// done before that, the error also matches ctx.Err(), and the first call continues.
+// CloseContext leaves the group and releases its goroutines, file descriptors and staging memory, even if it
+// returns an error. Memory from [Alloc] stays valid. If the rendezvous store runs inside this process and this
+// is the process's last open group, the store moves to another rank.
 //
-// If it returns nil, everything that this rank has sent has reached the peers, even if this process and
-// its host disappear at once. It waits for that, and for the peers with which it has exchanged messages
-// to answer, which they do in the background. It is not a barrier: ranks may close in any order.
-// Operations that this rank has completed still succeed on its peers. A later one that needs it fails with
-// [ErrPeerLeft], also during the wait, which aborts the group unless it is a receive or a probe.
+// If CloseContext returns nil, everything that this rank has sent has reached the peers, even if this process
+// and its host disappear at once. To guarantee that, it waits for the data to arrive, and for an answer from
+// each peer with which this rank has exchanged messages. The peers answer in the background, without making a
+// call.
 //
-// The wait can last until a late peer receives the data, and is logged after Config.WarnAfter. If ctx is
-// done or Config.OpTimeout expires first, CloseContext aborts the group and reports what it could not
-// deliver; a store that does not respond can add a few seconds. It withdraws unmatched receives, and
-// aborts the group if any other operation is queued or running here.
+// CloseContext is not a barrier: ranks may close in any order. Operations that this rank has completed still
+// succeed on its peers. If a peer makes a further call that needs this rank, that call fails with
+// [ErrPeerLeft], even while CloseContext is still waiting. Such a failure aborts the group, unless the call is
+// a receive or a probe.
 //
-// It returns [ErrMismatch] if this rank's collectives differ from those of the first rank that closed, or
-// if it knows of a message that was never received; see "Mismatched calls" in the package comment. If the
-// group is aborted, it does not wait, and returns the cause wrapped in [ErrAborted]. If Shrink or Grow has
-// replaced the group, it returns nil. So it does for the nil group of a rank that [Group.Split] or
-// [Group.Sub] has left out.
+// If a peer is late in receiving the data, the wait can last until it does so. CloseContext logs a warning
+// after Config.WarnAfter. If ctx is done or Config.OpTimeout expires first, CloseContext aborts the group and
+// reports what it could not deliver. It can return a few seconds later still if the store does not respond.
+//
+// Complete this rank's operations first. CloseContext withdraws the receives that have not matched a message,
+// and aborts the group if any other operation is queued or running on this rank.
+//
+// The result is:
+//
+//   - [ErrMismatch] if this rank's collectives differ from those of the first rank that closed, or if this rank
+//     knows of a message that was never received; see "Mismatched calls" in the package comment.
+//   - The cause of the abort, wrapped in [ErrAborted], if the group is already aborted. CloseContext then does
+//     not wait for any data.
+//   - nil if Shrink or Grow has replaced the group.
+//   - nil if g is nil, as it is on a rank that [Group.Split] or [Group.Sub] has left out.
+//   - [ErrClosed] for a second call, which waits for the first call to return. If the second call's ctx is done
+//     earlier, its error also matches ctx.Err(), and the first call continues.
 func (g *Group) CloseContext(ctx context.Context) error {
 	if g == nil {
 		return nil
@@ -63,12 +73,14 @@ func (g *Group) close(ctx context.Context) error {
 	defer g.progress.EndWait()
 
 	g.mu.Lock()
-	// Leave also succeeds for a replaced group, whose peers no longer read what a flush would wait for.
+	// Leave returns nil for a replaced group too. Such a group must skip the flush below, because its peers no
+	// longer read their connections.
 	wasUsable := g.health.Err() == nil
 	leaveErr := g.log.Control(ctx, observe.Close, func() error {
 		err := g.conns.Leave(ctx, g.p2p)
 		if wasUsable && err == nil {
-			// All messages have been confirmed, and no failure detector would end this wait anymore.
+			// The peers have confirmed all messages. This rank has left the group, so nothing would end the flush if a
+			// peer failed now. Limit it with a timeout.
 			ctx, cancel := context.WithTimeout(ctx, g.cfg.PeerTimeout)
 			defer cancel()
 			g.p2p.Flush(ctx)

@@ -8,15 +8,17 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// The blocking functions do not call the constructors, and both set the fields one by one. With struct literals and
-// Group.Do, the copies of the Request made a local collective of 64 bytes take 4% longer.
+// Each blocking function repeats the assignments of its Request constructor, and both set the fields one by
+// one. This avoids copies of the Request. With struct literals and Group.Do, those copies made a collective of
+// 64 bytes within a host take 4% longer.
 
 // AllReduce replaces x on every rank with the element-wise reduction of all ranks' x
 // (MPI_Allreduce). len(x), T and op must be the same on all ranks; x may be empty. See the package
 // documentation for the rules on element types, buffers and errors that apply to all collectives.
 //
-// If ctx is done first, the group is aborted on all ranks. So do not pass the context of a client's
-// request to this or any other collective; see "Contexts" in the package comment.
+// If ctx is done before the call completes, the group is aborted on all ranks. A server must therefore not pass
+// the context of a client's request to this or any other collective, or one client that disconnects would stop
+// all ranks; see "Contexts" in the package comment.
 func AllReduce[T any](ctx context.Context, g *Group, x []T, op reduce.Op) error {
 	return AllReduceTo(ctx, g, x, x, op)
 }
@@ -24,7 +26,8 @@ func AllReduce[T any](ctx context.Context, g *Group, x []T, op reduce.Op) error 
 // AllReduceTo is the out-of-place form of [AllReduce]. dst and src have the same length and are
 // either the same slice or disjoint.
 //
-// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
+// If ctx ends during the call, the group is aborted on all ranks. Do not pass the context of a client's
+// request; see [AllReduce].
 func AllReduceTo[T any](ctx context.Context, g *Group, dst, src []T, op reduce.Op) error {
 	var r Request
 	r.Collective = CollectiveAllReduce
@@ -45,7 +48,8 @@ func AllReduceRequest[T any](dst, src []T, op reduce.Op) (r Request) {
 // dst and src have the same length and are either the same slice or disjoint. Other ranks ignore
 // dst, which may be nil.
 //
-// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
+// If ctx ends during the call, the group is aborted on all ranks. Do not pass the context of a client's
+// request; see [AllReduce].
 func Reduce[T any](ctx context.Context, g *Group, dst, src []T, op reduce.Op, root int) error {
 	var r Request
 	r.Collective = CollectiveReduce
@@ -68,7 +72,8 @@ func ReduceRequest[T any](dst, src []T, op reduce.Op, root int) (r Request) {
 // r (MPI_Reduce_scatter_block). len(src) is Size() × len(dst). To run in place, pass this rank's
 // block of src as dst; the other blocks are not modified.
 //
-// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
+// If ctx ends during the call, the group is aborted on all ranks. Do not pass the context of a client's
+// request; see [AllReduce].
 func ReduceScatter[T any](ctx context.Context, g *Group, dst, src []T, op reduce.Op) error {
 	var r Request
 	r.Collective = CollectiveReduceScatter
@@ -88,7 +93,8 @@ func ReduceScatterRequest[T any](dst, src []T, op reduce.Op) (r Request) {
 // ReduceScatterV is [ReduceScatter] with counts[r] elements in block r (MPI_Reduce_scatter). counts
 // is the same on all ranks, len(src) is its sum, and len(dst) is counts[Rank()].
 //
-// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
+// If ctx ends during the call, the group is aborted on all ranks. Do not pass the context of a client's
+// request; see [AllReduce].
 func ReduceScatterV[T any](ctx context.Context, g *Group, dst, src []T, counts []int, op reduce.Op) error {
 	var r Request
 	r.Collective = CollectiveReduceScatter
@@ -111,7 +117,8 @@ func ReduceScatterVRequest[T any](dst, src []T, counts []int, op reduce.Op) (r R
 // rank order (MPI_Scan). dst and src have the same length and are either the same slice or
 // disjoint.
 //
-// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
+// If ctx ends during the call, the group is aborted on all ranks. Do not pass the context of a client's
+// request; see [AllReduce].
 func Scan[T any](ctx context.Context, g *Group, dst, src []T, op reduce.Op) error {
 	var r Request
 	r.Collective = CollectiveScan
@@ -131,7 +138,8 @@ func ScanRequest[T any](dst, src []T, op reduce.Op) (r Request) {
 // AllGather concatenates all ranks' src, in rank order, in dst on every rank (MPI_Allgather).
 // len(dst) is Size() × len(src). To run in place, pass this rank's block of dst as src.
 //
-// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
+// If ctx ends during the call, the group is aborted on all ranks. Do not pass the context of a client's
+// request; see [AllReduce].
 func AllGather[T any](ctx context.Context, g *Group, dst, src []T) error {
 	var r Request
 	r.Collective = CollectiveAllGather
@@ -150,7 +158,8 @@ func AllGatherRequest[T any](dst, src []T) (r Request) {
 // same on all ranks, len(dst) is its sum, and len(src) is counts[Rank()]. If each rank knows only
 // its own count, AllGather the counts first, or use [AllGatherBytes].
 //
-// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
+// If ctx ends during the call, the group is aborted on all ranks. Do not pass the context of a client's
+// request; see [AllReduce].
 func AllGatherV[T any](ctx context.Context, g *Group, dst, src []T, counts []int) error {
 	var r Request
 	r.Collective = CollectiveAllGather
@@ -171,7 +180,8 @@ func AllGatherVRequest[T any](dst, src []T, counts []int) (r Request) {
 // is Size() × len(src), and src may be root's block of dst. Other ranks ignore dst, which may be
 // nil.
 //
-// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
+// If ctx ends during the call, the group is aborted on all ranks. Do not pass the context of a client's
+// request; see [AllReduce].
 func Gather[T any](ctx context.Context, g *Group, dst, src []T, root int) error {
 	var r Request
 	r.Collective = CollectiveGather
@@ -191,7 +201,8 @@ func GatherRequest[T any](dst, src []T, root int) (r Request) {
 // GatherV is [Gather] with counts[r] elements from rank r. Unlike MPI_Gatherv, it requires the same
 // counts on all ranks.
 //
-// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
+// If ctx ends during the call, the group is aborted on all ranks. Do not pass the context of a client's
+// request; see [AllReduce].
 func GatherV[T any](ctx context.Context, g *Group, dst, src []T, counts []int, root int) error {
 	var r Request
 	r.Collective = CollectiveGather
@@ -213,7 +224,8 @@ func GatherVRequest[T any](dst, src []T, counts []int, root int) (r Request) {
 // Scatter copies block r of root's src to dst on rank r (MPI_Scatter). On root, len(src) is Size()
 // × len(dst), and dst may be root's block of src. Other ranks ignore src, which may be nil.
 //
-// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
+// If ctx ends during the call, the group is aborted on all ranks. Do not pass the context of a client's
+// request; see [AllReduce].
 func Scatter[T any](ctx context.Context, g *Group, dst, src []T, root int) error {
 	var r Request
 	r.Collective = CollectiveScatter
@@ -233,7 +245,8 @@ func ScatterRequest[T any](dst, src []T, root int) (r Request) {
 // ScatterV is [Scatter] with counts[r] elements for rank r. Unlike MPI_Scatterv, it requires the
 // same counts on all ranks.
 //
-// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
+// If ctx ends during the call, the group is aborted on all ranks. Do not pass the context of a client's
+// request; see [AllReduce].
 func ScatterV[T any](ctx context.Context, g *Group, dst, src []T, counts []int, root int) error {
 	var r Request
 	r.Collective = CollectiveScatter
@@ -255,7 +268,8 @@ func ScatterVRequest[T any](dst, src []T, counts []int, root int) (r Request) {
 // AllToAll copies block j of src on rank i to block i of dst on rank j (MPI_Alltoall). dst and src
 // are disjoint and have the same length, a multiple of Size().
 //
-// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
+// If ctx ends during the call, the group is aborted on all ranks. Do not pass the context of a client's
+// request; see [AllReduce].
 func AllToAll[T any](ctx context.Context, g *Group, dst, src []T) error {
 	var r Request
 	r.Collective = CollectiveAllToAll
@@ -275,7 +289,8 @@ func AllToAllRequest[T any](dst, src []T) (r Request) {
 // contiguous. If a sender and a receiver disagree, the receiver returns [ErrMismatch]. To obtain
 // recvCounts, call AllToAll on sendCounts.
 //
-// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
+// If ctx ends during the call, the group is aborted on all ranks. Do not pass the context of a client's
+// request; see [AllReduce].
 func AllToAllV[T any](ctx context.Context, g *Group, dst, src []T, sendCounts, recvCounts []int) error {
 	var r Request
 	r.Collective = CollectiveAllToAll
@@ -297,7 +312,8 @@ func AllToAllVRequest[T any](dst, src []T, sendCounts, recvCounts []int) (r Requ
 // Broadcast copies root's x to x on every other rank (MPI_Bcast). len(x), T and root must be the
 // same on all ranks.
 //
-// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
+// If ctx ends during the call, the group is aborted on all ranks. Do not pass the context of a client's
+// request; see [AllReduce].
 func Broadcast[T any](ctx context.Context, g *Group, x []T, root int) error {
 	return BroadcastTo(ctx, g, x, x, root)
 }
@@ -306,7 +322,8 @@ func Broadcast[T any](ctx context.Context, g *Group, x []T, root int) error {
 // including root. On root, dst and src have the same length and are either the same slice or
 // disjoint. Other ranks ignore src, which may be nil.
 //
-// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
+// If ctx ends during the call, the group is aborted on all ranks. Do not pass the context of a client's
+// request; see [AllReduce].
 func BroadcastTo[T any](ctx context.Context, g *Group, dst, src []T, root int) error {
 	var r Request
 	r.Collective = CollectiveBroadcast
@@ -325,7 +342,8 @@ func BroadcastRequest[T any](dst, src []T, root int) (r Request) {
 
 // Barrier returns when every rank has called it (MPI_Barrier).
 //
-// The end of ctx aborts the group, so do not pass that of a client's request; see [AllReduce].
+// If ctx ends during the call, the group is aborted on all ranks. Do not pass the context of a client's
+// request; see [AllReduce].
 func (g *Group) Barrier(ctx context.Context) error {
 	return g.do(ctx, &Request{kind: barrierRequest})
 }
@@ -344,8 +362,8 @@ func setBuffers[T any](r *Request, dst, src []T) {
 	}
 }
 
-// requireCounts replaces nil counts, which would select equal blocks, with counts that fail
-// validation.
+// requireCounts replaces nil counts with an empty slice, which fails validation. In a Request, nil counts mean
+// blocks of equal length, so a call such as AllGatherV with nil counts would otherwise run as an AllGather.
 func requireCounts(counts []int) []int {
 	if counts == nil {
 		return []int{}

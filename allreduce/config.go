@@ -48,9 +48,11 @@ const poolLimit = 48 << 20
 // launcher's environment; without a launcher, the group has a single rank. A field that is set takes
 // precedence over its environment variable. Groups created from a group inherit its configuration.
 //
-// The launcher's group is the one without a Name or a Store, whose WorldSize is 0 or the launcher's. Other
-// groups do not affect the job's result, and ignore the variables that describe the job, except for the
-// store or the ranks that they take from it. See "Other groups" in docs/reference/launchers.md.
+// A process may join further groups besides the one that the launcher (such as mpirun or Slurm) has set up. A
+// Config describes the launcher's group if it has no Name, no Store, and a WorldSize that is 0 or the same as
+// the launcher's. As a rule, only that group decides whether the launcher reports the job as successful, and
+// only that group reads the variables that describe the job. Any other group still uses the launcher's store if
+// Store is nil, and the launcher's ranks if WorldSize is 0. See "Other groups" in docs/reference/launchers.md.
 type Config struct {
 	// Name distinguishes groups that are joined concurrently through one store, and identifies the
 	// group in errors, logs, metrics and traces. The default is "world".
@@ -58,17 +60,20 @@ type Config struct {
 	// Rank is the index of this process, from 0 to WorldSize-1. If both are 0, they come from the
 	// environment; see docs/reference/launchers.md.
 	//
-	// A WorldSize of 1 without a Store yields a private group, even in a process that has inherited the
-	// environment of a job.
+	// A WorldSize of 1 without a Store yields a group that contains only this process and contacts no other, even
+	// if the process has inherited the environment of a larger job.
 	Rank, WorldSize int
-	// MinSize is the smallest group that Shrink and Grow may return. Below it, they wait for replacements;
-	// see [ErrTooFewRanks]. It must be the same on all ranks and does not apply to subgroups. The default
-	// is RINGO_MIN_SIZE or 1.
+	// MinSize is the smallest group that Shrink and Grow may return. If fewer ranks remain, these calls wait for
+	// replacements; see [ErrTooFewRanks]. It must be the same on all ranks and does not apply to subgroups. The
+	// default is RINGO_MIN_SIZE or 1.
 	MinSize int
-	// Spares is the number of ranks, counted from the last, that stand by instead of joining, so that the
-	// group has WorldSize-Spares ranks. A spare waits in Join, without JoinTimeout while the job runs, until
-	// [Group.Shrink] gives it the rank of a member that is gone. A restarted rank whose place has been
-	// taken becomes a spare too. It must be the same on all ranks. The default is RINGO_SPARES or 0.
+	// Spares is the number of processes that wait to replace a failed rank instead of joining the group. They are
+	// the highest ranks: with a WorldSize of 10 and 2 spares, ranks 0 to 7 form the group, and ranks 8 and 9 are
+	// spares. A spare blocks in Join until [Group.Shrink] gives it the rank of a member that is gone. JoinTimeout
+	// does not limit that wait while the job runs. If a failed rank is restarted after a spare has taken its
+	// place, it becomes a spare itself.
+	//
+	// Spares must be the same on all ranks. The default is RINGO_SPARES or 0.
 	Spares int
 	// Store is this rank's client of the rendezvous store. The caller closes it after the last
 	// group that uses it. If it is nil, Join opens the store that the environment specifies.
@@ -87,26 +92,30 @@ type Config struct {
 	// checked. A token, if set, must still match. The default comes from RINGO_TLS_CERT, RINGO_TLS_KEY
 	// and RINGO_TLS_CA.
 	TLS transport.TLSFiles
-	// Plaintext leaves TCP payloads unencrypted and unprotected after authentication, for trusted
-	// networks. It must be the same on all ranks. RINGO_PLAINTEXT=true also sets it. It is the default
-	// with the user key, unless RINGO_PLAINTEXT is false.
+	// Plaintext turns off the encryption and the integrity protection of TCP payloads, for trusted networks. Ranks
+	// still authenticate each other when they connect. It must be the same on all ranks. RINGO_PLAINTEXT=true also
+	// sets it. A job that authenticates with the user key (see Token) uses plaintext by default; set
+	// RINGO_PLAINTEXT=false to encrypt its payloads.
 	Plaintext bool
-	// Insecure lets a job without a token or certificates run without the user key too. Any process that
-	// can reach the job's ports can then join it. RINGO_INSECURE=true also sets it.
+	// Insecure turns off authentication for a job that has neither a token nor certificates, and would otherwise
+	// use the user key (see Token). Any process that can reach the job's ports can then join it.
+	// RINGO_INSECURE=true also sets it.
 	Insecure bool
 	// Drivers lists the allowed transports in order of preference. Messages use the first one that
 	// connects all ranks, and ranks on the same host share memory if a driver supports it. The
 	// default is [DefaultDrivers].
 	//
-	// RINGO_TRANSPORT restricts the list. For example, "shm,verbs" requires RDMA between hosts,
-	// and "tcp" uses TCP even within a host. Join fails if no allowed transport connects all ranks.
+	// RINGO_TRANSPORT restricts the list, even if this field is set, and its order replaces the order of the list.
+	// For example, "shm,verbs" requires RDMA between hosts, and "tcp" uses TCP even within a host. Join fails if
+	// no allowed transport connects all ranks.
 	Drivers []transport.Driver
 	// Device is the GPU that this rank uses, such as a cuda.Device. It selects the nearest RDMA NIC and
 	// does not restrict the buffers. By default, local rank i is assumed to use the host's GPU i in
 	// PCI order; see docs/guides/rdma.md.
 	//
-	// Set it if you pass GPU buffers. If any rank does, the whole group divides its messages into pieces
-	// of megabytes, which need far fewer kernel launches but more scratch memory; see docs/guides/cuda.md.
+	// Set Device if you pass GPU buffers. If any rank sets it, all ranks of the group divide their data into
+	// pieces of several megabytes (see Tuning.SubChunk). Larger pieces need far fewer kernel launches, but more
+	// scratch memory; see docs/guides/cuda.md.
 	Device mem.Device
 	// Hint is the placement hint that was given to the scheduler. Rank 0 logs whether the actual
 	// placement satisfies it. The default comes from RINGO_HINT.
@@ -122,30 +131,35 @@ type Config struct {
 	// Observer, if not nil, receives an event for every operation. Combine several with
 	// observe.Multi.
 	Observer observe.Observer
-	// DumpDir is the directory to which each rank writes its [Group.FlightRecord] when the group is
-	// aborted, or "none". The default is RINGO_DUMP_DIR or, unless Store is set or the world size is 1,
-	// ringo/dumps/JOB in [os.UserCacheDir], which keeps the last 20 jobs.
+	// DumpDir is the directory to which each rank writes its [Group.FlightRecord] when the group is aborted. The
+	// value "none" turns that off. The default is RINGO_DUMP_DIR. Without that variable, the records go to
+	// ringo/dumps/JOB in [os.UserCacheDir], where those of the last 20 jobs are kept. That last default does not
+	// apply if Store is set or the world size is 1; nothing is written then.
 	DumpDir string
 
-	// JoinTimeout limits Join, Shrink and, after a failure, Agree. It also limits Split, Sub and Grow, from the
-	// time when all ranks have called them. The default is RINGO_JOIN_TIMEOUT or 2 minutes. A negative value
-	// means no limit.
+	// JoinTimeout limits Join and Shrink, and also Agree once the group has failed. For Split, Sub and Grow, it
+	// limits only the time after all ranks have made the call; until then, they wait like any collective. The
+	// default is RINGO_JOIN_TIMEOUT or 2 minutes. A negative value means no limit.
 	JoinTimeout time.Duration
-	// OpTimeout limits each operation. When it expires, the group is aborted with an error that
-	// names the straggler. Failed ranks are detected without it. The default is RINGO_OP_TIMEOUT
-	// or no limit. A negative value means no limit. See [Idle] for the exception.
+	// OpTimeout limits each operation. When it expires, the group is aborted with an error that names the
+	// straggler, which is the rank that the others are waiting for. It is needed only for ranks that are alive but
+	// stuck, because PeerTimeout detects those that have failed. The default is RINGO_OP_TIMEOUT or no limit. A
+	// negative value means no limit. It does not apply to calls with a context from [Idle].
 	//
-	// Each send, receive and probe has its own clock, which runs only while a caller waits: in a
-	// blocking call, in [Work.Wait], or after [Work.Done]. It starts again when a collective begins or
-	// data moves between this rank and that peer, except in a send of up to [MaxBufferedSend] bytes.
+	// Each send, receive and probe is timed separately, and only while a caller waits for it: in a blocking call,
+	// in [Work.Wait], or after a call of [Work.Done]. Its time starts again from zero whenever this rank begins a
+	// collective, receives data from the peer, or sends the peer more than [MaxBufferedSend] bytes in one message.
+	// A receive for a rare message therefore does not time out while the rank keeps running collectives.
 	OpTimeout time.Duration
-	// PeerTimeout is how long a rank may be frozen or unreachable before it counts as failed. A group
-	// survives a network outage of 4/5 of it; see docs/reference/failures.md. Like JoinTimeout, it pauses while a
-	// debugger holds a rank on the same Linux host. The default is RINGO_PEER_TIMEOUT or 10 seconds.
+	// PeerTimeout is how long a rank may be frozen or unreachable before it counts as failed. The default is
+	// RINGO_PEER_TIMEOUT or 10 seconds. With the default or a longer value, a group survives a network outage that
+	// lasts 4/5 of PeerTimeout; see docs/reference/failures.md. While a debugger has stopped a rank on the same
+	// Linux host, neither PeerTimeout nor JoinTimeout advances.
 	PeerTimeout time.Duration
-	// WarnAfter is how long an operation runs before the ranks log the straggler. The warning is
-	// repeated whenever the time doubles. The default is 30 seconds. A negative value disables it.
-	// Messages are timed as for OpTimeout.
+	// WarnAfter is how long an operation may wait before the ranks log a warning that names the straggler. The
+	// default is 30 seconds. The warning is repeated whenever the wait has doubled, so by default after 60
+	// seconds, 120 seconds and so on. A negative value disables it. Sends, receives and probes are timed as
+	// described for OpTimeout.
 	WarnAfter time.Duration
 
 	// Join derives these fields.
@@ -198,34 +212,41 @@ type Tuning struct {
 	// Barrier, BroadcastBytes, AllGatherBytes and the calls that create groups always select automatically.
 	// docs/internals/algorithms.md lists the algorithms.
 	//
-	// If the field is empty, RINGO_ALGORITHM applies, with one difference: a call that cannot use its
-	// algorithm selects automatically. Rank 0 warns of that, unless the collective has no such algorithm.
+	// If the field is empty, RINGO_ALGORITHM applies, with one difference: a call that cannot use the variable's
+	// algorithm does not fail, but selects another automatically. Rank 0 then logs a warning, unless the named
+	// algorithm does not exist for that kind of collective at all.
 	Algorithm string
-	// Profile names a file from "arbench tune", with the cost model for automatic selection. All ranks use
-	// rank 0's, but each rank that sets the field must have the file. The default is RINGO_PROFILE, which
-	// only rank 0 reads, or else a built-in model, which the group adjusts to its transport, link rate,
-	// locations and round trip.
+	// Profile names a file written by "arbench tune". It holds the measured costs from which algorithms are
+	// selected. All ranks use the profile of rank 0, but Join fails on any rank that sets this field and cannot
+	// read the file. The default is RINGO_PROFILE, which only rank 0 reads. Without either, the group uses
+	// built-in costs, adjusted to its transport, link rate, round-trip time and the locations of its ranks.
 	Profile string
 	// RingOrder is the order of the ranks around the ring, a permutation of 0 to WorldSize-1. By
 	// default the ring enters and leaves each host and rack once.
 	RingOrder []int
-	// SubChunk is the maximum size in bytes of one pipelined message. The default is 256 KiB, or 4 MiB
-	// if any rank of the group sets [Config.Device] and among the GPUs of a single host. By default, rings use
-	// up to 1 MiB if the link needs that to stay busy.
+	// SubChunk is the maximum size in bytes of one message of a pipelined collective. The default is 256 KiB. It
+	// is 4 MiB if any rank of the group sets [Config.Device], and for transfers among the GPUs of a single host.
+	// If the field is 0, ring algorithms may also raise the size to at most 1 MiB, if smaller messages would not
+	// keep the link busy.
 	SubChunk int
-	// Depth is the number of sub-chunks in flight per connection. The default is 4, or 2 if
-	// SubChunk is set to more than 256 KiB or a host has more ranks than online CPUs. With RDMA, the default
-	// rises to at most 32, until the sub-chunks cover a round trip.
+	// Depth is the number of sub-chunks (see SubChunk) in flight per connection. The default is 4. It is 2 if
+	// SubChunk is set to more than 256 KiB, or if a host has more ranks than online CPUs. With RDMA, the default
+	// is raised, to at most 32, until the data in flight keeps the link busy for a whole round trip.
 	Depth int
-	// Conns is the number of connections per peer, from 1 to 16. By default, RDMA has one per port of a
-	// rank, and a call that sends less than 512 KiB to the peer uses only the first. TCP begins with one.
-	// Messages of more than 16 KiB use one per listed network, and more while that makes them faster; with this
-	// field, they use that number. Smaller messages always take the first.
+	// Conns is the number of connections per peer, from 1 to 16. If it is 0, RINGO_CONNS applies. Without either,
+	// the number depends on the transport:
 	//
-	// If the field is 0, RINGO_CONNS applies.
+	//   - RDMA opens one connection for each NIC port of a rank. A call that sends less than 512 KiB to a peer
+	//     uses only the first connection.
+	//   - TCP begins with one connection. For messages of more than 16 KiB, it opens one on each network that
+	//     RINGO_NETWORK lists, and adds more as long as they make the transfer faster.
+	//
+	// With TCP, a number that is set applies only to messages of more than 16 KiB. Smaller messages always use the
+	// first connection.
 	Conns int
-	// RegisterThreshold is the size in bytes from which RDMA registers a piece of an unregistered
-	// buffer instead of copying it. The default is 512 KiB. With -1, it always copies.
+	// RegisterThreshold decides how RDMA transfers a piece of a buffer that is not registered with the NIC. A
+	// piece of at least this many bytes is registered for the transfer, and a smaller one is copied through memory
+	// that is already registered. The default is 512 KiB. With -1, all pieces are copied.
 	RegisterThreshold int
 	// GPUPath selects how GPU buffers reach the network. The default is GPUDirectRDMA.
 	GPUPath GPUPath
@@ -238,9 +259,9 @@ type Tuning struct {
 type GPUPath uint8
 
 const (
-	// GPUDirectRDMA lets the NIC access GPU memory and reduces on the GPU. If the transport cannot
-	// access GPU memory, it falls back to HostStaging for a collective that combines shared memory
-	// with the network, as when hosts have several ranks, and to HostReduction otherwise.
+	// GPUDirectRDMA lets the NIC access GPU memory and reduces on the GPU. If the transport cannot access GPU
+	// memory, a collective falls back to another path. It uses HostStaging if it combines shared memory with the
+	// network, as when each host has several ranks, and HostReduction otherwise.
 	GPUDirectRDMA = GPUPath(job.GPUDirectRDMA)
 	// HostStaging copies messages through host memory and reduces on the GPU.
 	HostStaging = GPUPath(job.HostStaging)
@@ -394,7 +415,8 @@ func (c *Config) readTimeouts() error {
 }
 
 func (c *Config) readSizes() error {
-	// This may be the program's only group, for which the user has meant the variable.
+	// RINGO_MIN_SIZE applies only to the launcher's group. This group has the launcher's ranks, but also a Name or
+	// a Store. It may be the program's only group, so tell the user that the variable has no effect on it.
 	missesMinSize := c.scope == env.Ranks && c.MinSize == 0 && c.getenvUnscoped("RINGO_MIN_SIZE") != ""
 	if missesMinSize && c.Rank == 0 {
 		c.Logger.Info("RINGO_MIN_SIZE does not apply to a group with a Name or a Store; set Config.MinSize", "group", c.Name)
@@ -616,7 +638,8 @@ func (c *Config) bootstrap() bootstrap.Config {
 // sharedSettings returns "name=value" lines that must be the same on all ranks. The names appear in
 // the error if they are not.
 func (c *Config) sharedSettings() string {
-	// The source matters: with the field, a call may fail that the variable lets run.
+	// Ranks must also agree on where the algorithm was set. A call that cannot use the algorithm fails if it comes
+	// from Tuning.Algorithm, but runs with another one if it comes from the variable.
 	algorithm := c.Tuning.Algorithm
 	if c.preference != nil {
 		algorithm += " from RINGO_ALGORITHM"

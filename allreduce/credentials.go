@@ -9,12 +9,14 @@ import (
 	"github.com/ringo-ccl/ringo/internal/net/auth"
 )
 
-// processToken authenticates the ranks of groups that exist within this process. They need no file, but
-// their transports listen like any others.
+// processToken authenticates the ranks of a group that all live in this process. They can share a token in
+// memory, and need no key file. They still need authentication, because their transports listen on sockets that
+// other processes can reach.
 var processToken = sync.OnceValue(auth.NewToken)
 
-// readCredentials combines the credentials in c with the launcher's. The store connection takes them from
-// c.launch, and must use the same as the transports.
+// readCredentials combines the credentials in c with the launcher's; those in c take precedence. It stores the
+// result in c.launch too, because the connection to the store reads its credentials from there, and must use
+// the same ones as the transports.
 func (c *Config) readCredentials() error {
 	if len(c.Token) > 0 {
 		c.launch.Token = c.Token
@@ -54,8 +56,8 @@ func (c *Config) setDefaultToken() error {
 	// Only the user key and the process token get here. The store connection must use the same.
 	c.launch.Token = c.Token
 
-	// A token that the user has not asked for must not cost throughput. A request for encryption holds for
-	// all groups of the process.
+	// The user has not asked for this token, so do not slow the job down by encrypting payloads. The exception is
+	// RINGO_PLAINTEXT=false, which asks for encryption in all groups of the process.
 	plaintext, parseErr := strconv.ParseBool(c.getenvUnscoped("RINGO_PLAINTEXT"))
 	if wantsEncryption := parseErr == nil && !plaintext; !wantsEncryption {
 		c.Plaintext = true

@@ -11,9 +11,12 @@
 //	defer g.Close()
 //	return allreduce.AllReduce(ctx, g, gradients, reduce.Avg)
 //
-// Ranks on the same host communicate through shared memory. Between hosts, they use RDMA if it is
-// available and TCP otherwise. [Group.Split] and [Group.Sub] create subgroups, and [NewMesh] creates those
-// of a grid from ranks that are close to each other.
+// Ranks on the same host communicate through shared memory. Between hosts, they use RDMA if it is available and
+// TCP otherwise. The ranks find each other through the rendezvous store, a key-value service that by default
+// runs inside rank 0 and is then called the embedded store.
+//
+// [Group.Split] and [Group.Sub] create subgroups. [NewMesh] arranges the ranks in a grid with subgroups along
+// each axis, and puts ranks that are close to each other in the same subgroup.
 //
 // # Requests
 //
@@ -24,9 +27,12 @@
 //	work, err := g.Start(ctx, request) // asynchronous; then work.Wait
 //	p, err := g.Prepare(request)       // persistent; then p.Run or p.Start, repeatedly
 //
-// The collectives of a group take effect in call order. Sends and receives are independent of
-// them, so wait for a started collective before sending its result. As in MPI, a collective of any size may wait
-// until all ranks have called it, even on a rank that only sends. Whether it does can change from call to call.
+// The collectives of a group take effect in call order. Sends and receives are not ordered with respect to
+// collectives. To send the result of a started collective, first wait for the collective to complete.
+//
+// As in MPI, a collective of any size may block until all ranks have called it, even on a rank that only sends,
+// such as the root of a Broadcast. It may also return earlier, and the behavior can change from call to call,
+// so a program must rely on neither.
 //
 // # Messages
 //
@@ -47,10 +53,11 @@
 // dst while an operation runs. src is modified only if the operation is in place. After an error the
 // contents of dst are undefined, and both buffers may be reused.
 //
-// Once an operation has completed, or a [Persistent] or [Registration] has been closed, the group does not keep its
-// buffers from being garbage collected. The exception is a collective that is repeated on the same buffers of at
-// most 256 KiB each. The group may refer to those, and so to the arrays that they are part of, until later
-// collectives replace them.
+// Once an operation has completed, or a [Persistent] or [Registration] has been closed, the group does not keep
+// its buffers from being garbage collected. There is one exception. If a collective is repeated on the same
+// buffers, and each has at most 256 KiB, the group may keep references to them in order to speed up the next
+// call. If such a buffer is part of a larger array, the whole array stays in memory until later collectives on
+// other buffers replace the references.
 //
 // # Reproducibility
 //
@@ -72,18 +79,25 @@
 //
 // # Contexts
 //
-// A collective or send that ends because of its context aborts the group on all ranks. So never pass the
-// context of a client's request: one client that disconnects would stop the service. Detach it with
-// [context.WithoutCancel], and let the ranks agree to stop; see docs/guides/serving.md.
+// If the context of a collective or a send ends before the call completes, the group is aborted on all ranks. A
+// server must therefore never pass the context of a client's request: one client that disconnects would stop
+// the service. Detach such a context with [context.WithoutCancel]. To stop the work early, let the ranks agree
+// on that; see docs/guides/serving.md.
 //
-// A deadline limits one call as Config.OpTimeout limits all: the ranks get an [ErrTimeout] whose [*RankError]
-// names the straggler. If the call needs a rank that is itself waiting, in any group of the same [Join], the straggler
-// is the rank at the end of that chain of waits. The error names rank -1 if the waits form a cycle, or if there is no
-// telling which rank is late; docs/reference/failures.md has the rules.
+// A deadline has the same effect on one call as Config.OpTimeout has on every call. When it expires, the ranks
+// get an [ErrTimeout] whose [*RankError] names the straggler, the rank that is holding up the call. Suppose
+// that rank 0 waits in a Barrier for rank 1, which waits in a Recv for rank 2, which is in an endless loop. The
+// straggler is then rank 2, at the end of the chain of waits. Ringo follows such chains through all groups that
+// derive from the same [Join]. The error names rank -1 if the waits form a cycle, or if Ringo cannot tell which
+// rank is late; docs/reference/failures.md has the rules.
 //
-// Finding the straggler delays the return by a round trip to the store, or by up to 2 seconds if a rank or the store
-// does not respond. Split, Sub and Close can then take a few more. A cancellation, or a deadline that had expired
-// before the call, names the caller and is no ErrTimeout. In each case, the caller's error also wraps that of the context.
+// To find the straggler, a rank asks the others through the store. The call therefore returns one round trip
+// after its deadline, or up to 2 seconds after it if a rank or the store does not respond. Split, Sub and Close
+// can take a few more seconds in that case.
+//
+// If the context is canceled, or its deadline had already expired when the call was made, no other rank is at
+// fault. The error then names the calling rank and does not match ErrTimeout. Whichever way the context ends,
+// the error on the calling rank also wraps the context's error.
 //
 // A receive or probe that has not matched a message does not abort the group, but returns [ErrWithdrawn]; see
 // [Recv]. To wait for work without warnings or a timeout, use [Idle].

@@ -58,8 +58,10 @@ func selectDrivers(drivers []transport.Driver, list string) ([]transport.Driver,
 	return selected, nil
 }
 
-// selectBeaconDrivers returns the drivers that may carry the control channel between processes, best first: TCP,
-// which RDMA needs too, and then the Unix socket of shared memory.
+// selectBeaconDrivers returns the drivers that may carry the control channel, through which ranks ping each
+// other and pass on failures without the store. The best come first: TCP, then the driver with which RDMA sets
+// up its connections, then the Unix socket of the shared memory driver. It returns nil if all ranks are in this
+// process.
 func (c *Config) selectBeaconDrivers(allowed []transport.Driver) []transport.Driver {
 	opensStore := c.Store == nil && c.launch.Store != ""
 	if oneProcess := !opensStore && (c.Store == nil || c.Store.InProcess()); oneProcess {
@@ -81,7 +83,7 @@ func (c *Config) selectBeaconDrivers(allowed []transport.Driver) []transport.Dri
 			if d.Control() != nil {
 				control = append(control, d.Control())
 			}
-		default: // a custom transport cannot carry it, but the ranks use TCP for the store anyway
+		default: // a custom transport cannot carry the channel, but TCP works if the ranks reach the store with it
 			if opensStore {
 				control = append(control, tcp.New(tcp.Config{Network: c.launch.Network}))
 			}

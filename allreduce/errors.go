@@ -14,16 +14,17 @@ var (
 	// ErrMismatch means that the ranks' calls differ in the collective, count, element type,
 	// operator or root, or were made in a different order.
 	ErrMismatch = errs.ErrMismatch
-	// ErrTimeout means that Config.OpTimeout, Config.JoinTimeout, the deadline of an operation or the
-	// limit of a partly matched [Batch] expired.
+	// ErrTimeout means that Config.OpTimeout, Config.JoinTimeout or the deadline of an operation expired, or that
+	// a [Batch] of receives got only some of its messages in time.
 	ErrTimeout = errs.ErrTimeout
 	// ErrPeerLost means that a rank's process exited or its host became unreachable.
 	ErrPeerLost = transport.ErrPeerLost
-	// ErrPeerLeft means that an operation needs a rank that has closed the group or, for a receive from
-	// [AnySource], that all other ranks have. It aborts the group, except in a receive or probe.
+	// ErrPeerLeft means that an operation needs a rank that has closed the group. For a receive from [AnySource],
+	// it means that all other ranks have closed the group. After a receive or a probe, the group remains usable.
+	// Any other operation that fails this way aborts the group.
 	ErrPeerLeft = errs.ErrPeerLeft
-	// ErrEvicted means that the other ranks have continued without this one. It must stop acting for
-	// the job, and can return only through Join.
+	// ErrEvicted means that the other ranks have formed a new group without this one. This process must stop
+	// acting for the job, for example by writing checkpoints. To take part again, it must call Join.
 	ErrEvicted = membership.ErrEvicted
 	// ErrTooFewRanks means that fewer than Config.MinSize ranks remain, and that no replacement has
 	// arrived within Config.JoinTimeout.
@@ -34,7 +35,8 @@ var (
 	// ErrStoreLost means that Shrink, Grow, Agree, Split or Sub failed because the rendezvous store is
 	// gone, as happens to the embedded store when its rank exits without Close.
 	ErrStoreLost = membership.ErrStoreLost
-	// ErrClosed means that this rank has closed the group, or another rank did so during an operation.
+	// ErrClosed means that this rank has closed the group, or that another rank called Close while one of its
+	// operations was still pending.
 	ErrClosed = errs.ErrClosed
 	// ErrWithdrawn means that a receive or probe ended before it matched a message, through its context,
 	// [Work.Cancel] or Close. The group remains usable.
@@ -59,8 +61,10 @@ var (
 //	Stage      string // what the reporting rank was doing
 //	Err        error  // the underlying error
 //
-// Pass Rank to the methods of the group, such as Shrink. The text of the error gives launch ranks, which
-// identify a process in all groups, as in `rank 3 (node1, pid 12, rank 1 of "tensor")`.
+// A launch rank is the rank with which a process called Join. It identifies the process in all groups, whereas
+// its Rank differs in subgroups and after Shrink. Pass Rank to the methods of the group, such as Shrink. The
+// text of the error shows launch ranks: `rank 3 (node1, pid 12, rank 1 of "tensor")` is the process with launch
+// rank 3, which has rank 1 in the subgroup "tensor".
 //
 // After an [ErrTimeout] in a subgroup, the straggler may be a process that is not in that subgroup, but for which one
 // of its members is waiting. Rank is then -1, and LaunchRank and Host identify the straggler.

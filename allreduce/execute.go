@@ -28,9 +28,10 @@ import (
 
 // Do runs r and waits for it. A collective runs after those started earlier.
 //
-// If ctx is done first, even while r is still queued, Do aborts the group, because the other ranks cannot
-// complete the operation. The error then also wraps that of ctx. The exception is a receive; see [Recv].
-// So do not pass the context of a client's request; see "Contexts" in the package comment.
+// If ctx is done first, Do aborts the group, even if r is still queued, because the other ranks cannot complete
+// the operation without this one. The error then also wraps the error of ctx. A server must therefore not pass
+// the context of a client's request; see "Contexts" in the package comment. A receive is the exception: it is
+// withdrawn, and the group remains usable; see [Recv].
 func (g *Group) Do(ctx context.Context, r Request) error {
 	return g.do(ctx, &r)
 }
@@ -40,7 +41,8 @@ func (g *Group) Do(ctx context.Context, r Request) error {
 // begins with it, or with a context derived from it. A failed peer and the end of ctx still end them.
 func Idle(ctx context.Context) context.Context { return record.WithIdle(ctx) }
 
-// doAs runs a collective that is a step of the API call caller.
+// doAs runs the collective r as one step of a larger API call, such as Split. caller identifies that call, so
+// that errors and records show its name.
 func (g *Group) doAs(ctx context.Context, caller wire.Caller, r Request) error {
 	r.caller = caller
 	return g.do(ctx, &r)
@@ -71,20 +73,22 @@ func (g *Group) do(ctx context.Context, r *Request) error {
 	return g.noteResult(g.doQueued(ctx, r))
 }
 
-// A boundCall is a compiled call and the buffers it last ran on. It must not be copied.
+// A boundCall is a compiled call together with its binding, which attaches the caller's buffers to the call's
+// job (see package buffers). It must not be copied.
 type boundCall struct {
 	compiled     planner.CompiledCall
 	binding      buffers.Binding
 	dst, src     uintptr // addresses of the buffers
 	repeats      bool    // the call is persistent, or the previous one had the same buffers
-	keepsBinding bool    // after a run
+	keepsBinding bool    // the binding stays in place after a run, for the next call to reuse
 }
 
 // mustRelease reports whether the binding of b ends with its run.
 func (b *boundCall) mustRelease() bool { return !b.keepsBinding || b.binding.Temporary() }
 
-// maxKeptBinding is the buffer size in bytes up to which binding is a measurable part of a call. The package
-// documentation promises that the group keeps no larger buffer.
+// maxKeptBinding is the size in bytes of the largest buffer whose binding is kept for the next call. For larger
+// buffers, binding again is not a measurable part of the call. The package documentation promises that the
+// group keeps no larger buffer reachable.
 const maxKeptBinding = 256 << 10
 
 // dispatch plans r, binds its buffers and runs it. The caller holds g.mu.
@@ -137,8 +141,8 @@ func (g *Group) dispatch(ctx context.Context, r *Request) error {
 
 // bind checks the buffers and events of r, and sets them in the job of b.
 //
-// They need no new check while the binding is valid. A request with events is bound for one run only (see also
-// selectCall).
+// Callers skip bind, and thus these checks, as long as the binding of b is valid. A request with GPU events
+// never keeps its binding, so its events are checked and set for every run (see also selectCall).
 func (g *Group) bind(b *boundCall, r *Request) error {
 	job := &b.compiled.Job
 	dst, src, err := r.checkBuffers(&job.Layout)
@@ -158,7 +162,8 @@ func (g *Group) bind(b *boundCall, r *Request) error {
 	return nil
 }
 
-// prepareBarrier sets g.barrier on first use. As a persistent request, it does not displace g.last.
+// prepareBarrier sets g.barrier on first use. The barrier is a persistent request with its own compiled call. A
+// loop that alternates a collective with Barrier thus still finds its collective in g.last.
 func (g *Group) prepareBarrier() error {
 	if g.barrier != nil {
 		return nil
@@ -246,8 +251,8 @@ func (g *Group) runCollective(ctx context.Context, r *Request, b *boundCall) err
 		g.wait.end()
 	}
 
-	// Fail before the operation ends: the error names the running operation, and the peers' access to
-	// the buffers must be revoked before another group may expose them.
+	// Call fail before the two End calls below. The error takes its operation name from the log, and the peers
+	// must lose access to the buffers before another group may expose the same buffers.
 	if err == nil {
 		err = g.buffers.CheckBinding(&b.binding)
 	}
@@ -262,8 +267,9 @@ func (g *Group) runCollective(ctx context.Context, r *Request, b *boundCall) err
 
 var errOperatorExited = fmt.Errorf("%w: a user-defined operator called runtime.Goexit, as t.Fatal does", ErrAborted)
 
-// runUserOp runs the job of b, which has a user-defined operator. If that ends the goroutine, it aborts the group,
-// or the peers would wait forever.
+// runUserOp runs the job of b, which has a user-defined operator. The operator may end the goroutine with
+// runtime.Goexit, as t.Fatal does. runUserOp then aborts the group, because the peers would otherwise wait
+// forever.
 func (g *Group) runUserOp(ctx context.Context, b *boundCall) error {
 	returned := false
 	defer func() {

@@ -21,11 +21,12 @@ type Choice struct {
 	//   - "rendezvous": a send waits for its receive before it transfers most of the data. Shorter sends
 	//     are "eager", and fall back to this while the peer has too many messages left to receive.
 	//
-	// It is the same on all ranks, except that only a rank whose buffers are on a GPU and whose
-	// [Tuning] allows peer access reports "gpu-peer-access".
+	// Protocol is the same on all ranks, with one exception. A rank reports "gpu-peer-access" only if its own
+	// buffers are on a GPU and its own [Tuning] allows peer access.
 	Protocol string
 	// CostNS is the time that the cost model predicts for the collective, in nanoseconds. Without a measured
-	// profile, it is for a typical network, and an algorithm with a higher cost may suit the actual one better.
+	// profile (see Tuning.Profile), the prediction assumes a typical network. On the actual network, an algorithm
+	// with a higher CostNS may then be the better one.
 	CostNS int64
 	// Reason explains the selection to a person. Its wording may change.
 	Reason string
@@ -37,8 +38,9 @@ type Choice struct {
 type Candidate struct {
 	// Algorithm is the name of the algorithm.
 	Algorithm string
-	// CostNS is the predicted time in nanoseconds, or 0 if the algorithm is excluded. With more than 64
-	// ranks, it is only a lower bound for algorithms that are clearly slower than another.
+	// CostNS is the predicted time in nanoseconds, or 0 if the algorithm is excluded. In a group of more than 64
+	// ranks, an algorithm that is clearly slower than another is not evaluated in full, and its CostNS is only a
+	// lower bound.
 	CostNS int64
 	// Excluded explains why the algorithm cannot be used for this collective, or is "" if it can.
 	Excluded string

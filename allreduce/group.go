@@ -196,10 +196,12 @@ type Info struct {
 	Reason string
 	// Network describes the interface between hosts, as in "eth0 10.0.0.5/24, 100 Gbit/s", if known.
 	Network string
-	// RoundTrip is the longest round-trip time between the hosts that Join has connected, and LinkRate the rate
-	// in Gbit/s of the slowest host's interface. They are the same on all ranks, and a subgroup has those of
-	// its parent. They are 0 in shared memory and if unknown, as the rate of a virtual interface is. With RDMA, the
-	// round trip is that of the control connections.
+	// RoundTrip is the longest round-trip time between the hosts that Join has connected. With RDMA, it is
+	// measured on the connections that set up RDMA, not on RDMA itself. LinkRate is the rate in Gbit/s of the
+	// slowest host's network interface.
+	//
+	// Both are the same on all ranks, and a subgroup reports the values of its parent. They are 0 for a group that
+	// uses only shared memory, and if they are unknown. For example, a virtual interface has no known rate.
 	RoundTrip time.Duration
 	LinkRate  float64
 	// Encrypted reports whether TLS protects the data between hosts; see [Config.Token]. It is false for RDMA,
@@ -224,9 +226,9 @@ type Info struct {
 	RingOrder []int
 	// GPU describes this rank's latest collective on GPU buffers.
 	GPU GPUInfo
-	// GPUDirectError says why this rank's RDMA NICs do not access the memory of [Config.Device], whose data
-	// then passes through the host. It is nil if there was no test, or if one of the rank's own NICs has
-	// passed it. Only the connections through a NIC that has failed are staged then.
+	// GPUDirectError says why this rank's RDMA NICs cannot access the memory of [Config.Device], so that GPU data
+	// passes through host memory. It is nil if that access was not tested, or if at least one of the rank's NICs
+	// passed the test. If only some NICs failed, only the data on their connections passes through host memory.
 	GPUDirectError *transport.GPUDirectError
 }
 
@@ -270,21 +272,26 @@ func (g *Group) Info() Info {
 	return info
 }
 
-// Done returns a channel that is closed when the group is aborted, replaced or closed on this rank. It needs no
-// running operation: it is closed about Config.PeerTimeout after a peer has exited without Close, frozen or lost
-// its connection to both the store and its peers, or sooner.
+// Done returns a channel that is closed when the group is aborted, replaced or closed on this rank. It reports
+// a failed peer even while no operation is running. The channel is closed at most about Config.PeerTimeout
+// after a peer has exited without Close, has frozen, or has lost its connections to both the store and the
+// other ranks.
 //
 // Ringo does not watch idle data connections. If only the network for data fails, and the ranks still reach the
 // store, the channel therefore stays open until an operation waits on a broken link.
 //
-// A peer that closes the group has not failed, so the channel stays open until an operation that needs the peer
-// aborts the group. Only the store can tell the two apart. While that is unavailable, a rank that has called Done or
-// Err pings four peers in each tenth of PeerTimeout. It closes the channel if one has disappeared for either reason,
-// and the operations that do not need that peer can still complete.
+// A peer that calls Close has not failed. The channel stays open until some operation needs that peer and
+// aborts the group.
+//
+// While the store is unavailable, a rank cannot tell a peer that has closed the group from one that has
+// crashed. A rank that has called Done or Err then pings its peers in turn, four in each tenth of PeerTimeout,
+// and closes the channel if a peer has disappeared for either reason. That alone does not abort the group, so
+// operations that do not need the missing peer can still complete.
 func (g *Group) Done() <-chan struct{} { return g.health.Watch().Done() }
 
-// Err returns nil until the channel of [Group.Done] is closed, and from then on always the same error. That wraps a
-// [*RankError] after a failure, and [ErrClosed] after Close. Err does not block, so it suits a health check.
+// Err returns nil until the channel of [Group.Done] is closed, and from then on always the same error. The
+// error wraps a [*RankError] after a failure, and [ErrClosed] after Close. Err does not block, so it suits a
+// health check.
 func (g *Group) Err() error {
 	if err := context.Cause(g.health.Watch()); err != nil {
 		return g.noteResult(err)
@@ -292,9 +299,9 @@ func (g *Group) Err() error {
 	return nil
 }
 
-// Abort aborts the group on all ranks, for use when this rank cannot continue. Running and later
-// operations return an error that wraps [ErrAborted] and includes the text of cause. It names this rank, and is
-// never an [ErrTimeout]. Abort does not wait for the operations to return.
+// Abort aborts the group on all ranks, for use when this rank cannot continue. Running and later operations
+// return an error that wraps [ErrAborted], includes the text of cause, and names this rank. The error never
+// matches [ErrTimeout], even if cause does. Abort does not wait for the operations to return.
 func (g *Group) Abort(cause error) {
 	if cause == nil {
 		cause = errors.New("no cause given")

@@ -31,18 +31,26 @@ import (
 // values. If a rank fails after the rendezvous, the others get a [*RankError] that identifies it,
 // from Join or from their first operation.
 //
-// If the store is unreachable, rejects this rank, is occupied or is lost, the error matches ErrUnreachable,
-// ErrDenied, ErrInUse or ErrLost of package rendezvous. [ErrTimeout] without any of them means that Join was
-// waiting for other ranks, or that the store has only just stopped responding. Local problems, such as an invalid
-// address or an unwritable directory, match none, and a closed Config.Store matches rendezvous.ErrClosed.
+// Problems with the store have their own errors in package rendezvous:
+//
+//   - ErrUnreachable: this rank cannot reach the store.
+//   - ErrDenied: the store rejects this rank's credentials.
+//   - ErrInUse: the store's port or directory, or this rank's number, is already taken.
+//   - ErrLost: the store was running, but is gone.
+//   - ErrClosed: Config.Store has been closed.
+//
+// An [ErrTimeout] that matches none of these means that Join was waiting for other ranks, or that the store
+// stopped responding only just before the timeout. Local problems, such as an invalid address or an unwritable
+// directory, match none of these errors.
 //
 // A process may call Join any number of times; groups that are open at the same time should have
 // distinct values of Config.Name.
 //
-// A rank that fails before the rendezvous is complete can simply be restarted. If it
-// is restarted later, its Join blocks until the surviving ranks admit it with [Group.Grow]. The
-// same applies to an additional rank, whose world size only has to exceed its rank. Such a rank first
-// opens its drivers and checks its settings and its connections, so that it cannot stall the members.
+// A rank that fails before all ranks have found each other can simply be restarted. If it is restarted after
+// the group has formed, its Join blocks until the surviving ranks admit it with [Group.Grow]. A process that is
+// added to a running job is admitted in the same way. Its WorldSize need not match the job's, and only has to
+// exceed its own Rank. Before a late process asks for admission, it opens its drivers and checks its settings
+// and its connections, so that a misconfigured process cannot stall the members.
 //
 // On a spare (see Config.Spares), Join blocks until a member fails and the spare takes its place. A spare
 // or a replacement that is no longer needed gets [ErrFinished].
@@ -83,7 +91,9 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	return g, nil
 }
 
-// dumpPrefix keeps the dumps of another group without a name from replacing those of the launcher's group.
+// dumpPrefix returns the prefix for the names of this group's flight record files. A group without a Name that
+// is not the launcher's has the same default name as the launcher's group, and would overwrite its files
+// without a prefix.
 func (c *Config) dumpPrefix() string {
 	if c.scope != env.Job && c.Name == launcher.DefaultName {
 		return "other-"
@@ -96,8 +106,9 @@ func (c *Config) joinContext(ctx context.Context) (context.Context, context.Canc
 	return c.withJoinTimeout(ctx, membership.AnyHeld)
 }
 
-// rendezvousContext is joinContext for ranks that do not know each other yet. A missing one may be at a breakpoint
-// before its call of Join, so the limit also pauses for any local process that runs the same program.
+// rendezvousContext is like joinContext, for the time before the ranks know each other. A missing rank may be
+// stopped at a breakpoint before its call of Join, so its process ID is unknown. The limit therefore also
+// pauses while a debugger holds any local process that runs the same program.
 func (c *Config) rendezvousContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	warned := map[int]bool{} // by PID
 	isHeld := func(pid int) bool {
@@ -117,8 +128,9 @@ func (c *Config) withJoinTimeout(ctx context.Context, anyHeld func() bool) (cont
 		return context.WithCancel(ctx)
 	}
 
-	// If hundreds of local ranks looked at each other from the start, that would take longer than joining.
-	// Time at a breakpoint counts until the first look, which leaves at least half of the limit.
+	// Delay the first check for a debugger. If hundreds of local ranks inspected each other's processes from the
+	// start, that would take longer than joining. Until the first check, time at a breakpoint counts against the
+	// limit, so the check comes after half of the limit at the latest.
 	firstLook := time.Now().Add(min(hostinfo.DebuggerInterval(c.WorldSize), c.JoinTimeout/2))
 	paused := func() bool { return !time.Now().Before(firstLook) && anyHeld() }
 	return runclock.WithLimit(ctx, c.JoinTimeout, fmt.Errorf("%w after %v", ErrTimeout, c.JoinTimeout), paused)

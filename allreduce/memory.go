@@ -42,13 +42,15 @@ func Alloc[T any](g *Group, n int) ([]T, error) {
 // maxAlloc is the largest allocation in bytes. It leaves room to round sizes up without overflow.
 const maxAlloc = math.MaxInt / 2
 
-// Free frees x, which must be a whole slice returned by [Alloc] and must not be used afterward. It
-// returns [ErrInvalid] if a collective of g, or a started or persistent request of any group, uses x.
-// A blocking Send or Recv, or a blocking call on a group other than g, may go undetected and must have
-// returned.
+// Free frees x, which must be a whole slice returned by [Alloc] and must not be used afterward.
 //
-// g may be any group, open or closed; pass the one that used x last. Free deregisters the memory from g.
-// Other open groups that used x keep its pages until their next collective or Close.
+// Complete all operations on x first. Free returns [ErrInvalid] if x is in use by a collective of g, or by a
+// started or persistent request of any group. It may fail to notice a blocking Send or Recv, or a blocking call
+// on a group other than g, so the caller must make sure that those have returned.
+//
+// g may be any group, open or closed. Pass the group that used x last, because Free deregisters the memory only
+// from g. If other open groups have used x, its pages stay in memory until each of those groups runs its next
+// collective or is closed.
 func Free[T any](g *Group, x []T) error {
 	if cap(x) == 0 {
 		return nil

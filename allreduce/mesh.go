@@ -135,8 +135,8 @@ func (m *Mesh) Close() error { return m.CloseContext(context.Background()) }
 
 // CloseContext closes all groups of the mesh like [Group.CloseContext], and returns their joined errors.
 func (m *Mesh) CloseContext(ctx context.Context) error {
-	// Closing a group waits for peers to receive its data. Those peers may be blocked in another group
-	// until this rank leaves it, so the groups must close at the same time.
+	// Close the groups concurrently. Closing group A waits until the peers have received its data. A peer may be
+	// blocked in group B until this rank leaves B, so closing A before B could deadlock.
 	errs := make([]error, len(m.groups))
 	var closing sync.WaitGroup
 	for i, group := range m.groups {

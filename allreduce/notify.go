@@ -14,8 +14,9 @@ import (
 	"github.com/ringo-ccl/ringo/internal/report/cause"
 )
 
-// A notifier tells the launcher what part this process has in the job; see package notify. The groups that
-// derive from one call of Join share one. It is safe for concurrent use.
+// A notifier tells the launcher what this process is doing in the job, so that the launcher can decide the
+// job's result and which rank caused a failure. It appends lines to the file in RINGO_NOTIFY_FILE; see package
+// notify. The groups that derive from one call of Join share one notifier. It is safe for concurrent use.
 type notifier struct {
 	path        string // "" if no launcher listens
 	hasJobRanks bool   // the groups are the launcher's, or may stand in for it
@@ -29,14 +30,15 @@ type notifier struct {
 	mu    sync.Mutex
 	state notify.State // as last written
 	open  int          // groups
-	// needs lists what has been reported since the last member line. Beyond maxNeeds, each is reported only
-	// once, so that the file does not grow while a program polls a rank that has left.
+	// needs lists the failed calls that have been reported since write last recorded a state. A need is normally
+	// reported again if the program has recovered in between. Once the list has maxNeeds entries, only new needs
+	// are reported, so that the file does not keep growing while a program polls a rank that has left.
 	needs []need
 }
 
 const maxNeeds = 64
 
-// A need is the reason for which a call has failed.
+// A need records that a call has failed because it needed a process that was gone.
 type need struct {
 	launchRank int  // of the process that was gone
 	aborted    bool // the group is no longer usable
@@ -105,7 +107,8 @@ func (g *Group) reportResult(err error) {
 	}
 }
 
-// recovered reports that the program goes on without the ranks that it has needed.
+// recovered tells the launcher that a call has succeeded after earlier calls failed for lack of a rank. The
+// missing ranks then no longer explain a later failure of this process.
 func (n *notifier) recovered() {
 	n.mu.Lock()
 	defer n.mu.Unlock()

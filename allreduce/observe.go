@@ -36,7 +36,9 @@ func (g *Group) startRecorder() {
 	})
 }
 
-// countCall tells the ledger about a call while another goroutine is blocked.
+// countCall tells the ledger that the program makes a call while another goroutine is blocked in one. That is
+// evidence that the blocked call is not holding up the program. Sends do not count; see
+// record.Ledger.CountCall.
 func (g *Group) countCall(r *Request) {
 	if r.kind != sendRequest {
 		g.ledger.CountCall(observe.Now())

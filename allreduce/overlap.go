@@ -8,13 +8,16 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// inFlight holds the collectives at the front of the queue that may overlap. The runner advances all accepted
-// collectives together, but they are recorded and completed in queue order. It is guarded by Group.mu.
+// inFlight holds the collectives at the front of the queue that may overlap in time. A collective is claimed
+// when it is added to inFlight, and accepted when the runner (pipeline.Runner) has started it. The runner
+// advances all accepted collectives together, but they are recorded and completed in queue order. inFlight is
+// guarded by Group.mu.
 //
 //	queue   | running | accepted | accepted | claimed | claimed | queued | ...
 //	         0                               accepted            len
 //
-// A claimed collective waits for room in the runner, or for an earlier one that shares its memory.
+// A collective stays claimed but not accepted while the runner has no room for it, or while an earlier
+// collective uses the same memory.
 type inFlight struct {
 	calls         [job.MaxInFlight]*inFlightCall // used cyclically; nil until first used
 	first         int                            // index in calls
@@ -59,8 +62,9 @@ func (f *inFlight) claim(q *queue) {
 	q.hasRoomInFlight = next == nil && f.len < len(f.calls)
 }
 
-// mayOverlap reports whether r is a collective of the user on host memory. A user-defined operator must run in its
-// turn; see runUserOp.
+// mayOverlap reports whether r may run together with other collectives. That requires a valid collective on
+// host memory, other than a barrier. A collective with a user-defined operator runs alone, so that the operator
+// is only ever called within runUserOp.
 func (r *Request) mayOverlap() bool {
 	isOpen := r.persistent == nil || !r.persistent.closed.Load()
 	isPlain := r.kind == collectiveRequest && r.err == nil && r.Tag == 0
@@ -78,13 +82,15 @@ func (f *inFlight) pop() {
 	f.accepted = max(f.accepted-1, 0)
 	f.len--
 	f.first = (f.first + 1) % len(f.calls)
-	if f.len == 0 { // a repeated series of calls then finds its compiled calls and bindings
+	if f.len == 0 { // if the same series of calls follows, each finds its compiled call and binding in its old slot
 		f.first = 0
 	}
 }
 
-// forget drops the references to the caller's memory. The calls keep their bindings, because the next calls probably
-// have the same buffers, but only until the group compiles any other call. No call may be in flight.
+// forget releases the bindings of all slots, which refer to the caller's memory. A slot keeps its binding after
+// its call has completed, because the program will probably repeat the call with the same buffers. The group
+// calls forget when it runs a non-persistent collective outside of inFlight, and when it closes. No call may be
+// in flight.
 func (f *inFlight) forget() {
 	for _, c := range f.calls {
 		if c != nil {
@@ -152,8 +158,9 @@ func (g *Group) runInFlight() (ran int, err error) {
 		return 1, g.dispatch(first.ctx, first.request)
 	}
 
-	// The queue learns of these calls only afterward, so the first call in flight is not its head meanwhile. That is safe
-	// because a call for which NextIsReady holds skips the progress loop, which alone calls offerQueued.
+	// The calls that this loop completes are removed from the queue only after it returns. Meanwhile, the queue
+	// and inFlight begin with different calls, so offerQueued must not run. It cannot: only the runner's progress
+	// loop calls offerQueued, and a call for which NextIsReady is true skips that loop.
 	for {
 		err = g.runAccepted(f.at(0))
 		f.pop()

@@ -41,11 +41,11 @@ func newStatus(s p2p.Status) Status {
 // may be reused when Send returns, which can be before peer has received the message; [Group.Close]
 // waits for it to arrive.
 //
-// A send of up to [MaxBufferedSend] bytes does not wait for peer, as long as the messages that peer has
-// yet to receive from this rank take at most 256 KiB, counting 256 bytes extra for each. Other sends may
-// wait for the matching receive, so two ranks that both call Send before Recv can deadlock. Start the
-// receive first with [Group.Start], or use [Batch]. A blocking send from a rank to itself is always
-// buffered.
+// A send of up to [MaxBufferedSend] bytes is buffered, and returns without waiting for peer. That holds as long
+// as the messages from this rank that peer has not yet received total at most 256 KiB, where each message
+// counts as its length plus 256 bytes. Any other send may wait for the matching receive, so two ranks that both
+// call Send before Recv can deadlock. To avoid that, start the receive first with [Group.Start], or use
+// [Batch]. A blocking send from a rank to itself is always buffered.
 //
 // Sends and receives progress independently of each other and of collectives, including those started
 // earlier.
@@ -56,15 +56,17 @@ func Send[T any](ctx context.Context, g *Group, src []T, peer int) error {
 
 // SendTagged is like [Send] with a tag from 0 to [MaxTag], by which receives select their messages.
 //
-// Messages do not overtake each other (MPI 4.1, section 3.5). A receive gets the earliest message from
-// its source that it accepts, and a message goes to the earliest receive that accepts it. A receive can
-// pass over any number of unreceived messages, in amortized constant time for each.
+// Messages do not overtake each other (MPI 4.1, section 3.5). If several messages from one source match a
+// receive, it gets the one that was sent first. If several pending receives match a message, it goes to the one
+// that was issued first. A receive can skip any number of earlier messages with other tags, in amortized
+// constant time for each, and those remain available to later receives.
 func SendTagged[T any](ctx context.Context, g *Group, src []T, peer, tag int) error {
 	_, err := transferSlice(ctx, g, p2p.Send, src, peer, tag)
 	return err
 }
 
-// SendRequest returns the request that [Send] runs. Set its Tag for that of [SendTagged].
+// SendRequest returns the request that [Send] runs. To send with a tag, as [SendTagged] does, set its Tag
+// field.
 func SendRequest[T any](src []T, peer int) Request {
 	r := Request{kind: sendRequest, peer: peer}
 	setBuffers(&r, nil, src)
@@ -74,17 +76,18 @@ func SendRequest[T any](src []T, peer int) Request {
 // Recv receives the next message with tag 0 from rank peer, which may be [AnySource], into dst. If the
 // message has a different type or length, Recv aborts the group with [ErrMismatch].
 //
-// If ctx is done before a message has matched, the receive is withdrawn: the error wraps [ErrWithdrawn]
-// and that of ctx, and the group remains usable. If a deadline has expired during the wait, it is also an
-// [ErrTimeout] that names the straggler; see "Contexts" in the package comment. Once a message has matched, ctx no
-// longer applies: the receive runs until it completes, its peer fails or Config.OpTimeout expires.
+// If ctx is done before a message has matched, the receive is withdrawn: the error wraps [ErrWithdrawn] and the
+// error of ctx, and the group remains usable. If a deadline expired during the wait, the error is also an
+// [ErrTimeout] that names the straggler; see "Contexts" in the package comment. Once a message has matched, ctx
+// no longer applies: the receive runs until it completes, its peer fails or Config.OpTimeout expires.
 //
-// Polling with a deadline thus never loses a message. A loop that polls looks for the straggler only in the
-// background, about once per second, so its errors may name no rank or repeat an earlier answer. See [Batch] for
-// polling several receives at once.
+// A program can therefore poll by calling Recv with a short deadline in a loop, and never loses a message.
+// Finding the straggler after each such call would be expensive, so Ringo does that in the background, about
+// once per second. The errors of a polling loop may thus name no rank, or the rank that an earlier search
+// found. See [Batch] for polling several receives at once.
 //
-// It fails with [ErrPeerLeft] once peer has closed the group and left no matching message or, for
-// AnySource, all other ranks have. The group remains usable.
+// Recv fails with [ErrPeerLeft] if peer has closed the group and left no matching message. With AnySource, it
+// fails once that is true of all other ranks. In both cases, the group remains usable.
 func Recv[T any](ctx context.Context, g *Group, dst []T, peer int) error {
 	_, err := transferSlice(ctx, g, p2p.Recv, dst, peer, 0)
 	return err
@@ -96,7 +99,7 @@ func RecvTagged[T any](ctx context.Context, g *Group, dst []T, peer, tag int) er
 	return err
 }
 
-// RecvRequest returns the request that [Recv] runs. Set its Tag for that of [RecvTagged].
+// RecvRequest returns the request that [Recv] runs. To select a tag, as [RecvTagged] does, set its Tag field.
 func RecvRequest[T any](dst []T, peer int) Request {
 	r := Request{kind: recvRequest, peer: peer}
 	setBuffers(&r, dst, nil)
@@ -145,9 +148,10 @@ func RecvNew[T any](ctx context.Context, g *Group, maxCount, source, tag int) ([
 	return dst, newStatus(status), nil
 }
 
-// Probe waits for a message that [RecvUpTo] with the same source and tag would get, and describes it
-// without receiving it (MPI_Probe). It treats ctx and departed ranks like [Recv]. Another
-// goroutine may take the message before the caller does, which [RecvNew] rules out.
+// Probe waits for a message that [RecvUpTo] with the same source and tag would get, and describes it without
+// receiving it (MPI_Probe). If ctx ends or the source closes the group, Probe fails in the same way as [Recv].
+// Another goroutine may receive the message between Probe and the caller's own receive. [RecvNew] avoids that
+// race, because it finds the length and receives the message in one step.
 func (g *Group) Probe(ctx context.Context, source, tag int) (Status, error) {
 	s, err := g.transfer(ctx, p2p.Message{Kind: p2p.Probe, Peer: source, Tag: tag})
 	return newStatus(s), err
@@ -163,8 +167,8 @@ func (g *Group) TryProbe(source, tag int) (status Status, found bool, err error)
 	return newStatus(s), found, g.noteResult(err)
 }
 
-// transferSlice runs a send or a receive of x. It is transfer written out, because the copies of the
-// Message made a local round trip take 4% longer.
+// transferSlice runs a send or a receive of x. It repeats the body of transfer instead of calling it, because
+// copying the Message made a round trip within a host take 4% longer.
 func transferSlice[T any](ctx context.Context, g *Group, kind p2p.Kind, x []T, peer, tag int) (p2p.Status, error) {
 	var messages [1]p2p.Message
 	m := &messages[0]
@@ -232,10 +236,17 @@ func formatSelector(value int, wildcard string) string {
 // same way. A batch may contain other batches, but no collectives, and a receive buffer must not
 // overlap any other buffer in it. Tags and events belong on the requests in it, not on the batch.
 //
-// A batch with a send aborts the group when its context ends. A batch of receives is withdrawn instead (see [Recv]),
-// unless one of them has matched. Canceling the context then gives up the others, with an error that does not wrap
-// [ErrWithdrawn]. After a deadline they have Config.PeerTimeout to match, or the group is aborted with [ErrTimeout].
-// To poll for messages that may be further apart, start the batch and pass the deadline to [Work.Wait].
+// If the context of a batch ends before the batch has completed, the outcome depends on the batch:
+//
+//   - If it contains a send, the group is aborted.
+//   - If it contains only receives, and none has matched a message, all are withdrawn as described for [Recv].
+//   - If some receives have matched and the context is canceled, the unmatched ones are given up. The error
+//     does not wrap [ErrWithdrawn], because the batch has consumed messages.
+//   - If some receives have matched and the deadline expires, the others get another Config.PeerTimeout to
+//     match. If they do not, the group is aborted with [ErrTimeout].
+//
+// To poll for messages that may arrive more than Config.PeerTimeout apart, start the batch without a deadline,
+// and pass the deadline to [Work.Wait].
 //
 // If a receive fails with [ErrPeerLeft], the batch returns that error once its other requests have completed.
 func Batch(requests ...Request) Request {

@@ -22,7 +22,7 @@ type prepared struct {
 	request Request       // its persistent field points back to this value
 	pins    *buffers.Pins // keeps the buffers allocated and registered; nil for a barrier
 	closed  atomic.Bool
-	runs    atomic.Int32         // the incomplete ones, except for a blocking collective on an idle group
+	runs    atomic.Int32         // number of incomplete runs; a blocking collective that bypasses the queue is not counted
 	spare   atomic.Pointer[Work] // of the latest started run; see newWork
 
 	messages []p2p.Message // of a point-to-point request
@@ -105,8 +105,9 @@ func (p *Persistent) Run(ctx context.Context) error {
 	return p.g.do(ctx, &p.state.Load().request)
 }
 
-// Start queues the request and returns immediately, like [Group.Start]. To avoid allocating, p
-// reuses a Work whose Wait has returned the result, so do not use that Work after running p again.
+// Start queues the request and returns immediately, like [Group.Start]. To avoid allocating, Start may return
+// the same Work as for the previous run, once Wait has returned that run's result. Do not use the Work of a
+// finished run after running p again.
 func (p *Persistent) Start(ctx context.Context) (*Work, error) {
 	return p.g.start(ctx, &p.state.Load().request)
 }

@@ -12,8 +12,9 @@ import (
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-// A queue holds the collectives of a group that have to wait for their turn, in order. Whoever holds
-// Group.mu may run the first of them: a caller that waits, or else the worker goroutine.
+// A queue holds the collectives of a group that have to wait for their turn, in order. Whoever holds Group.mu
+// may run the first of them. That is preferably a caller that is waiting for a collective anyway. Otherwise it
+// is the worker, a goroutine that is started on demand and exits when the queue is empty.
 //
 //	enqueue           runNext            remove
 //	------> queued -----------> running -------> complete
@@ -22,7 +23,8 @@ import (
 //
 // The collectives that follow the first one may make progress with it; see inFlight.
 //
-// Group.mu is locked before the Tracker.
+// A goroutine that needs both locks takes Group.mu first, and then the queue's own lock, which is in the
+// Tracker.
 type queue struct {
 	drain func()         // Group.drainQueue, stored so that starting it does not allocate
 	busy  atomic.Bool    // head is not nil
@@ -61,8 +63,9 @@ const (
 	fromBlockingCall
 )
 
-// largeRequest is the buffer size in bytes from which the worker starts at once, and not only with a
-// handoff. Waking it is then a negligible part of the collective, even if Wait follows at once.
+// largeRequest is the buffer size in bytes from which enqueue starts the worker at once. A smaller collective
+// is first left for the caller to run in Wait, and goes to the worker only when lifecycle.Progress hands it
+// off. For a large collective, waking the worker is a negligible cost, even if Wait follows at once.
 const largeRequest = 16 << 20
 
 // maxSpareRequests limits queue.spare.
@@ -117,8 +120,8 @@ func (q *queue) retain(r *Request) *Request {
 	return request
 }
 
-// Expire implements [lifecycle.Owner]. The other ranks will wait for the collective, so it cannot simply
-// be dropped.
+// Expire implements [lifecycle.Owner]. It is called when the context of a queued collective has ended with err.
+// It aborts the group instead of dropping the collective, because the other ranks would wait for it forever.
 func (c *queuedCollective) Expire(err error) {
 	g := c.g
 	q := &g.queue
@@ -233,7 +236,8 @@ func (g *Group) runNext(awaited *Work, ctxDone <-chan struct{}) (ran bool) {
 	}
 	q.remove(q.head, err)
 
-	// After a long wait, waking the worker costs little, and the caller may not come back for the others.
+	// This collective had to wait long, and others are queued behind it. The caller may now return to the program
+	// and leave them unattended, so start the worker. Compared with the wait, that costs little.
 	if g.wait.long {
 		q.startWorker()
 	}
@@ -241,8 +245,9 @@ func (g *Group) runNext(awaited *Work, ctxDone <-chan struct{}) (ran bool) {
 	return true
 }
 
-// abandonHead fails the first queued collective, whose operator is ending the goroutine that runs it, and leaves the
-// others to a new worker. The caller holds the queue's lock.
+// abandonHead is called when a user-defined operator is ending the goroutine that runs the first queued
+// collective, as with runtime.Goexit. It fails that collective, and starts a new worker for the others. The
+// caller holds the queue's lock.
 func (g *Group) abandonHead(onWorker bool) {
 	q := &g.queue
 	q.remove(q.head, cmp.Or(g.health.Err(), errOperatorExited))
@@ -259,8 +264,12 @@ func (g *Group) dispatchHead() (completed int, err error) {
 	ctx := q.head.op.Context()
 	request := q.head.collective.request
 
-	// Within a host, a single collective would complete before another one could overlap with it. A single blocking
-	// collective runs as in an idle group. Which buffers stay bound would otherwise depend on whether the worker still held g.mu.
+	// Use inFlight only if another collective may overlap with this one: either one is queued already, or this one
+	// was started with Start and crosses the network, so that more may arrive while it runs. Within a host, it
+	// would complete before the next one arrives.
+	//
+	// A single blocking collective may be in the queue only because the worker still held g.mu. It must run as it
+	// would in an idle group, or timing would decide which buffers stay bound.
 	expectsMore := q.hasRemoteRanks && q.head.collective.origin == fromStart
 	if expectsMore || q.head != q.tail {
 		g.inFlight.claim(q)
@@ -281,9 +290,13 @@ func (g *Group) dispatchHead() (completed int, err error) {
 	return 1, g.dispatch(ctx, request)
 }
 
-// next returns the first queued collective, if there is one that a caller may run while it waits for
-// awaited. The caller must be able to return when ctxDone is closed. Unless that is nil, it therefore
-// runs only collectives whose context has the same channel. The caller holds the lock.
+// next returns the first queued collective if the calling goroutine may run it, and otherwise nil. awaited is
+// the work that the goroutine is waiting for, and ctxDone is the Done channel of the context of that wait. Once
+// awaited has completed, the goroutine runs nothing more.
+//
+// The goroutine must be able to return when ctxDone is closed, but a running collective stops only for its own
+// context. Unless ctxDone is nil, the goroutine may therefore run only a collective whose context has the same
+// Done channel. The caller holds the lock.
 func (q *queue) next(awaited *Work, ctxDone <-chan struct{}) *Work {
 	w := q.head
 	if w == nil {
@@ -330,8 +343,9 @@ func (q *queue) startWorker() {
 	}
 }
 
-// ensureDriver asks for a handoff if nobody runs the queued collectives. A caller that is running one calls ensureDriver
-// when it has finished. The caller holds the lock.
+// ensureDriver tells lifecycle.Progress if collectives are queued and no goroutine is running them, so that
+// Progress eventually starts the worker. While a collective is running, it does nothing, because runNext calls
+// ensureDriver again afterward. The caller holds the lock.
 func (q *queue) ensureDriver() {
 	if q.head != nil && !q.running && !q.workerActive {
 		q.NeedDriver()

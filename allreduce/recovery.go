@@ -25,24 +25,30 @@ type Member struct {
 	Rank, LaunchRank int
 	// Host is the host name.
 	Host string
-	// Late reports that the member has joined a job that was already running, as a spare, a replacement
-	// or an additional rank. It then had none of the job's state.
+	// Late reports whether the member joined a job that was already running, as a spare, a replacement or an
+	// additional rank. Such a member starts without the application's state, so another rank has to send it.
 	Late bool
 }
 
-// Generation returns the number of the group's membership record. It is 1 for a newly formed group or
-// subgroup, and increases by at least 1 whenever Shrink or Grow returns a new group. If the store still
-// has an earlier run of the job from which all ranks have vanished, the numbers continue after that run's.
+// Generation returns the version number of the group's membership. It is 1 for a newly formed group or
+// subgroup, and increases by at least 1 whenever Shrink or Grow returns a new group. A new run of a job does
+// not always start at 1: if the store still holds an earlier run whose ranks have all vanished, the numbering
+// continues from that run.
 func (g *Group) Generation() int { return g.conns.Generation.Generation }
 
-// Fence returns a fencing number, which is the same on all ranks of g. It exceeds that of every group that
-// g has replaced, and those of all earlier runs with the same job ID, even if they are still working behind
-// a partition. Include it in the names of checkpoints, or have the storage reject a smaller number.
+// Fence returns a fencing number, with which storage can tell the current group from an outdated one. For
+// example, a rank that was cut off from the network may still be writing checkpoints after the others have
+// continued without it. Include the number in the names of checkpoints, or have the storage reject writes with
+// a smaller number than it has already seen.
 //
-// A run starts from the time in microseconds since 1970. If the store does not remember the previous
-// run, as an embedded one never does, the clocks of the hosts must therefore differ by less than the time
-// between the starts of the two runs. Fencing numbers are described in "The Chubby lock service" (Burrows,
-// OSDI 2006) as sequencers.
+// The number is the same on all ranks of g. It is greater than that of every group that g has replaced, and
+// than those of all earlier runs with the same job ID, even if such a run is still working behind a network
+// partition.
+//
+// The first number of a run is based on the current time in microseconds since 1970. If the store does not
+// remember the previous run, which an embedded store never does, only the clocks order the two runs. The clocks
+// of the hosts must then differ by less than the time between the starts of the runs. Fencing numbers are
+// described in "The Chubby lock service" (Burrows, OSDI 2006) as sequencers.
 func (g *Group) Fence() uint64 { return g.conns.Generation.Fence }
 
 // MemberID returns this rank's [Member.ID].
@@ -77,25 +83,30 @@ func (g *Group) Lost() []Member { return slices.Clone(g.lost) }
 // and all get the same group even if more ranks fail meanwhile. The new group replaces g, which the caller
 // must still close.
 //
-// Receives from a rank that is in Shrink fail, but the other ranks can still exchange messages. A receive that
-// fails with [ErrPeerLeft] does not interrupt them either, so call [Group.Abort] first if they must follow at once.
+// Calling Shrink on a group that is not aborted does not stop all communication. Receives from the calling rank
+// fail, but the other ranks can still exchange messages with each other. Likewise, a receive that fails with
+// [ErrPeerLeft] does not interrupt the other ranks. If all ranks must stop and call Shrink at once, call
+// [Group.Abort] first.
 //
-// Shrink also evicts, without waiting for them, the ranks that any caller lists in exclude. Use this for
-// a rank that is alive but stuck, as named by an [ErrTimeout]. If another rank is waiting for an excluded one, in g or
-// in a subgroup of g, its call fails with [ErrAborted] after about a second, so that it can call Shrink too. An
-// eviction also aborts the subgroups of g that contain the rank.
+// Shrink also removes every rank that any caller lists in exclude, and does not wait for those ranks to call
+// it. Use this for a rank that is alive but stuck, such as the straggler that an [ErrTimeout] names. A healthy
+// rank may still be blocked in a call that waits for the excluded rank, in g or in a subgroup of g. That call
+// fails with [ErrAborted] after about a second, so that the healthy rank can call Shrink too. Removing a rank
+// also aborts the subgroups of g that contain it.
 //
-// After a link failure or a timeout, in g or in a related group, Shrink tests the links in parallel. If some are
-// broken, that takes most of Config.PeerTimeout. The new group then avoids the networks in RINGO_NETWORK that
-// have failed, or else keeps only a large set of ranks that all reach each other.
+// After a link failure or a timeout, in g or in another group that derives from the same [Join], Shrink tests
+// the links between the ranks in parallel. If some are broken, the test takes most of Config.PeerTimeout. If
+// RINGO_NETWORK lists several networks and one of them still connects all ranks, the new group keeps all ranks
+// and avoids the broken networks. Otherwise it keeps a large set of ranks that can all reach each other, and
+// leaves out the rest.
 //
 // The new group can have new members, which lack the application's state; see [Member.Late]. Spares take
 // the ranks of the members that are gone. If fewer than Config.MinSize ranks would remain, Shrink waits
 // for spares or replacements until Config.JoinTimeout expires, and then returns [ErrTooFewRanks].
 //
-// Shrink returns [ErrEvicted] on a rank that is not in the new group, and [ErrStoreLost] without the
-// store. If a live rank does not call it within Config.JoinTimeout, it returns an [ErrTimeout] that names
-// the straggler, and may be called again. If ctx is done, the error wraps its error and cause.
+// Shrink returns [ErrEvicted] on a rank that is not in the new group, and [ErrStoreLost] if the store is gone.
+// If a live rank does not call Shrink within Config.JoinTimeout, the callers get an [ErrTimeout] that names the
+// straggler, and may call Shrink again. If ctx is done, the error wraps the error and the cause of ctx.
 func (g *Group) Shrink(ctx context.Context, exclude ...int) (*Group, error) {
 	for _, rank := range exclude {
 		if rank < 0 || rank >= g.size {
@@ -105,17 +116,19 @@ func (g *Group) Shrink(ctx context.Context, exclude ...int) (*Group, error) {
 	return g.change(ctx, observe.Shrink, membership.Vote{Exclude: exclude})
 }
 
-// Grow admits the processes that are waiting in [Join] with a launch rank that no member has, even beyond
-// the initial size. It is collective, and is typically called between training steps. If no process is
-// waiting, it returns g at the cost of a small Broadcast. It also returns g, and logs a warning, while
-// messages have been sent but not received, because they would be lost.
+// Grow adds to the group the processes that are waiting in [Join], provided that no member has the same launch
+// rank. The group may grow beyond its initial size. All ranks must call Grow, typically between training steps.
+//
+// If no process is waiting, Grow returns g itself, at the cost of a small Broadcast. It also returns g, and
+// logs a warning, if any message has been sent on g but not yet received, because a new group would lose that
+// message. Receive all messages and call Grow again.
 //
 // Otherwise it returns a new group, ordered by launch rank, that replaces g; the caller must still close
 // g. Ranks that fail meanwhile are omitted as in [Group.Shrink]. After [ErrStoreLost], g may remain
 // usable. After other errors, call Shrink.
 //
-// An embedded store moves when its rank closes, and processes that start later cannot find it. To admit
-// those, use a standalone store.
+// If the store runs inside a rank and that rank closes the group, the store moves to another rank. A process
+// that starts afterward cannot find the store there, so Grow cannot admit it. A standalone store avoids this.
 func (g *Group) Grow(ctx context.Context) (*Group, error) {
 	request, err := g.takeGrowRequest()
 	if err != nil {
@@ -239,8 +252,9 @@ func (g *Group) change(ctx context.Context, op string, vote membership.Vote) (*G
 // store, so it is much slower than AllReduce and is not ordered with other operations. Its errors are
 // those of [Group.Shrink]. After a timeout, the next call resumes the agreement with the original flags.
 //
-// Agree waits for a late rank like a collective, and logs a warning after each Config.JoinTimeout. It times
-// out at that point only if the group is aborted, the store is unreachable or Config.OpTimeout has passed too.
+// In a healthy group, Agree waits for a late rank like a collective does. Each time Config.JoinTimeout has
+// passed, it logs a warning and keeps waiting. It returns a timeout at such a point only if the group is
+// aborted, the store is unreachable, or Config.OpTimeout has passed too.
 func (g *Group) Agree(ctx context.Context, flags uint64) (uint64, error) {
 	var agreed uint64
 	err := g.control(ctx, observe.Agree, func() (err error) {

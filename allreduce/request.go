@@ -157,7 +157,8 @@ func (r *Request) usesDevice() bool {
 	return r.Dst.Device() != nil || r.Src.Device() != nil || r.WaitEvent != nil || r.DoneEvent != nil
 }
 
-// resources returns what a started run of r keeps in use. A persistent request has a hold of its own.
+// resources returns what a started run of r must keep in use until it completes. Normally that is a hold on the
+// buffers, which makes Free fail. A persistent request already holds its buffers, so its run is only counted.
 func (r *Request) resources() lifecycle.Resources {
 	if p := r.persistent; p != nil {
 		return lifecycle.Resources{Runs: &p.runs}

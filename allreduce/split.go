@@ -27,9 +27,9 @@ type subgroupOptions struct {
 // WithName sets the name of a subgroup, such as "tensor"; see [Group.Name]. If its members pass different
 // names, they get [ErrMismatch] and the parent remains usable. An empty name selects the default.
 //
-// Subgroups without a common member can share a name. The open groups of one process should not, because
-// the name selects the series of their metrics. For the same reason, it should not contain a counter such as
-// the training step.
+// Subgroups without a common member can share a name. Two groups that are open in the same process should have
+// different names, because metrics are labeled with the name. A name should not contain a counter such as the
+// training step, because each new name creates new time series.
 func WithName(name string) SubgroupOption {
 	return func(o *subgroupOptions) { o.name = name }
 }
@@ -42,13 +42,16 @@ func WithName(name string) SubgroupOption {
 // connections on demand, so operations of different groups never block each other. The failure of a
 // rank aborts only the groups that contain it, and each can Shrink on its own.
 //
-// Unless [WithName] sets one, a subgroup has a name such as "world/2.0": the name of g, the lowest number
-// that no open subgroup has on any rank of g, and the index of color among all colors in ascending order. So
-// open subgroups have distinct names, and a loop that closes its subgroups uses the same few names.
+// Unless [WithName] sets a name, a subgroup has one of the form PARENT/N.C, such as "world/2.0". PARENT is the
+// name of g. N is the lowest number, from 1, that no open subgroup on any rank of g is using. C is the index of
+// color among the colors that the ranks have passed, in ascending order. For example, a first Split with the
+// colors 5 and 9 creates "world/1.0" and "world/1.1". Open subgroups thus have distinct names, and a loop that
+// closes its subgroups reuses the same few names.
 //
-// Split waits for a late rank like any other collective. Once all ranks have called it, Config.JoinTimeout
-// limits the time in which a subgroup must connect. If a member keeps it from connecting, the other members get
-// a [RankError] with its rank in g. The other subgroups and g are aborted only if the failure affects them too.
+// Split waits for a late rank like any other collective. Once all ranks have called it, each subgroup has
+// Config.JoinTimeout to connect. If a subgroup cannot connect because of one member, its other members get a
+// [RankError] whose Rank is that member's rank in g. The other subgroups and g are aborted only if the failure
+// affects them too, as a crash of the member does for g.
 func (g *Group) Split(ctx context.Context, color, key int, options ...SubgroupOption) (*Group, error) {
 	if color < NoColor {
 		return nil, fmt.Errorf("%w: split: color is %d, want a non-negative value or NoColor", ErrInvalid, color)
@@ -156,8 +159,9 @@ func (g *Group) split(ctx context.Context, caller wire.Caller, list []int, color
 		return nil, ctxerr.Attach(ctx, g.health.Expire())
 	}
 
-	// No rank may return before all subgroups have formed, because it might take the store with it. A rank
-	// whose subgroup has failed enters the barrier too, since the others are waiting for it.
+	// No rank may return before all subgroups have formed. The rank that runs the embedded store might otherwise
+	// exit while other subgroups still need the store to connect. A rank whose subgroup has failed enters the
+	// barrier too, since the others are waiting for it.
 	if err := g.doAs(ctx, caller, barrierAllReduce()); err != nil {
 		if child != nil {
 			_ = child.Close() // err is more informative
@@ -215,7 +219,8 @@ func (g *Group) subgroup(ctx context.Context, call uint64, all []splitArguments,
 	s.Name, s.Number = defaultName(g.Name(), all, color)
 	s.Name = cmp.Or(name, s.Name)
 
-	// If any two members differ, each differs from one of them. So none goes on to wait for the others.
+	// If the names are not all equal, every member finds one that differs from its own. All members therefore fail
+	// here, and none is left waiting for the others to connect.
 	for _, rank := range s.Ranks {
 		if all[rank].NameHash != own.NameHash {
 			return nil, fmt.Errorf("%w: this rank names the subgroup %q, but rank %d does not; pass the same WithName on all members",

@@ -8,8 +8,9 @@ import (
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-// A collectiveWait tells the Progress of the Join that a caller waits within a collective. The wait lasts from the
-// first time that the runner has to wait until the collective ends, so most small collectives have none. It is guarded by
+// A collectiveWait tells lifecycle.Progress when a caller is blocked in a collective, so that Progress can run
+// other started work in the background meanwhile. The wait lasts from the first time that the runner has to
+// wait until the collective ends. Most small collectives never have to wait. A collectiveWait is guarded by
 // Group.mu.
 type collectiveWait struct {
 	progress *lifecycle.Progress

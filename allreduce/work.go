@@ -36,14 +36,20 @@ type messageWork struct {
 // of the calls, on a background goroutine or in [Work.Wait]. The caller must not access the buffers until the
 // work has completed.
 //
-// Up to 64 collectives that do not depend on each other's buffers overlap, so they share the latency of the
-// network. They complete in order, with the same results as blocking calls, and other ranks may make blocking
-// calls in their place. A barrier, and a collective with GPU buffers or a user-defined operator, runs by itself.
+// Up to 64 started collectives can run at the same time if they do not depend on each other's buffers, so that
+// their network latencies overlap. They still complete in order, with the same results as blocking calls. A
+// collective that this rank starts may be a blocking call on other ranks. A barrier, and a collective with GPU
+// buffers or a user-defined operator, never overlaps with another collective.
 //
-// While any goroutine waits in a call on this group, or on another that derives from the same [Join], all their started
-// work makes progress. Work that another goroutine starts meanwhile is left to that one for as long as it keeps calling,
-// and for up to 200 µs more. If no goroutine waits, work of less than 16 MiB may begin a millisecond or two
-// after Start.
+// Started work makes progress without a call of Wait, but does not always begin at once. Callers often wait
+// right after Start, and running small work in Wait is faster than waking another goroutine. The rules cover
+// all groups that derive from the same [Join]:
+//
+//   - When any goroutine begins to wait in a call on one of these groups, all their started work makes
+//     progress.
+//   - If goroutine A is already waiting when goroutine B starts work, that work is left for B to run as long as
+//     B keeps making calls. It moves to the background up to 200 µs after B's last call.
+//   - If no goroutine waits, work of less than 16 MiB may begin a millisecond or two after Start.
 //
 // ctx applies to the operation itself, as in [Group.Do], from now until it completes.
 //
@@ -107,7 +113,8 @@ func (g *Group) newWork(r *Request) *Work {
 	return &m.work
 }
 
-// beginOverlap begins to measure the computing beside r, whose messages are given if it has any.
+// beginOverlap begins to measure how long the program computes between starting r and waiting for it. It does
+// so only for large requests. messages holds the messages of r if it is a send, a receive or a batch.
 func (w *Work) beginOverlap(r *Request, messages []p2p.Message) {
 	bytes := 0
 	if !r.isP2P() {
@@ -128,8 +135,9 @@ func (w *Work) beginOverlap(r *Request, messages []p2p.Message) {
 // Wait waits for the operation to complete and returns its error. If ctx is done first, Wait returns
 // the context's cause and the operation continues. Wait may be called more than once.
 //
-// To limit the operation, pass the deadline to [Group.Start]. If that deadline has expired too, and aborts the
-// group, Wait returns the operation's error, which names the straggler.
+// A deadline that is passed only to Wait therefore does not limit the operation. To do that, pass the deadline
+// to [Group.Start]. If both deadlines have expired, and the operation's deadline aborts the group, Wait returns
+// the operation's error instead of the context's, because that error names the straggler.
 //
 // Wait may run the operation, and others of the group, on the calling goroutine.
 func (w *Work) Wait(ctx context.Context) error {
@@ -143,7 +151,8 @@ func (w *Work) Wait(ctx context.Context) error {
 
 	completed := w.await(ctx)
 	if !completed && w.isExpiring() {
-		// The limit is for a user-defined operator that does not return.
+		// The operation is about to fail with a better error, so wait for that. Limit the wait, because a
+		// user-defined operator may never return.
 		grace, cancel := context.WithTimeout(context.WithoutCancel(ctx), health.ExpiryTimeout)
 		completed = w.await(grace)
 		cancel()
@@ -175,9 +184,12 @@ func (w *Work) isExpiring() bool {
 	return w.op.Overdue() || w.op.Complete()
 }
 
-// Done returns a channel that is closed when the operation has completed. Calling it counts as waiting
-// for the purposes of [Group.Start], Config.OpTimeout and Config.WarnAfter. It also does in [observe.Account], unless the
-// program polls the channel, or its previous call of Wait has shown that it computes meanwhile.
+// Done returns a channel that is closed when the operation has completed.
+//
+// Ringo cannot see whether the program blocks on the channel, so it treats a call of Done as the start of a
+// wait: the operation runs in the background (see [Group.Start]), and Config.OpTimeout and Config.WarnAfter
+// apply to it. [observe.Account] also counts the time as waiting, unless the program polls the channel, or its
+// previous call of Wait has shown that it computes after calling Done.
 func (w *Work) Done() <-chan struct{} {
 	if !w.op.Complete() {
 		w.watched.Store(true)

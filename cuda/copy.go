@@ -30,8 +30,9 @@ func overlap(a, b mem.Memory) bool {
 	return a.Address() < b.Address()+uintptr(b.Len()) && b.Address() < a.Address()+uintptr(a.Len())
 }
 
-// addToBatch holds c back until the stream gets another kind of operation. The copies of a batch run
-// concurrently, so one that depends on them starts a new batch.
+// addToBatch adds c to s.batch instead of enqueuing it, so that several copies can share one driver call. The
+// batch is enqueued when it is full, or when the stream gets any other kind of operation. The copies of a
+// batch run concurrently, so if c must follow one of them, the batch is enqueued first and c starts the next.
 func (s *stream) addToBatch(c deviceCopy) {
 	if c.dst.Address() == c.src.Address() {
 		return
@@ -45,11 +46,11 @@ func (s *stream) addToBatch(c deviceCopy) {
 // postBatch enqueues the copies that have been held back, with one driver call.
 func (s *stream) postBatch() {
 	batch := s.batch
-	s.batch = s.batch[:0] // first, because post calls this method
+	s.batch = s.batch[:0] // empty it first, because s.post below calls postBatch again
 
 	switch len(batch) {
 	case 0:
-	case 1: // a copy engine leaves the multiprocessors to the application
+	case 1: // unlike a kernel, a plain copy leaves the GPU's multiprocessors to the application
 		c := batch[0]
 		s.post("cuMemcpyDtoDAsync", func() error { return copyDtoD(c.dst, c.src, s.handle) })
 	default:

@@ -59,10 +59,12 @@ func OpenLocal() (Device, error) {
 	return OpenForRank(localRank)
 }
 
-// OpenForRank opens the GPU of the rank with the given index on this host, for programs that determine
-// that index themselves. The ordinal is localRank modulo [Count], which is right both if every rank sees
-// all GPUs of the host and if it sees only its own, as under srun --gpus-per-task=1. If there are more
-// ranks than GPUs, ranks share them. Each call needs a matching Close.
+// OpenForRank opens the GPU of the rank with the given index on this host, for programs that determine that
+// index themselves. Each call needs a matching Close.
+//
+// The ordinal is localRank modulo [Count]. If every rank sees all GPUs of the host, local rank 3 thus opens
+// GPU 3. If each rank sees only its own GPU, as under srun --gpus-per-task=1, it opens ordinal 0, which is
+// that GPU. If there are more ranks than GPUs, ranks share them.
 func OpenForRank(localRank int) (Device, error) {
 	if localRank < 0 {
 		return nil, fmt.Errorf("cuda: select the GPU of local rank %d: want 0 or more", localRank)

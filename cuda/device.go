@@ -36,7 +36,8 @@ type device struct {
 
 var errClosed = errors.New("the device was closed")
 
-// A deviceKey identifies the caller's context, or else the primary context of a GPU.
+// A deviceKey identifies an open device. It holds the context that was passed to OpenContext or, for a device
+// from Open, the ordinal of the GPU whose primary context it uses.
 type deviceKey struct {
 	context handle
 	ordinal int // if context is 0
@@ -117,7 +118,7 @@ func (d *device) initialize() error {
 		}
 	}
 
-	// For a context of the caller, this is the first opportunity to learn its GPU.
+	// Ask the context for its GPU, because a device from OpenContext does not know it yet.
 	var current gpu
 	err := d.do("cuCtxGetDevice", func() (err error) {
 		current, err = currentGPU()
@@ -173,8 +174,9 @@ func (d *device) whileOpen(call string, f func() error) error {
 	return d.wrapError(call, f())
 }
 
-// inContext runs f while context is current. That is a setting of the thread, which the application may also use
-// for CUDA, so it gets its own context back.
+// inContext runs f while context is the current CUDA context. The current context is a setting of the OS
+// thread, so the goroutine stays on its thread meanwhile. The application may use the same thread for its own
+// CUDA calls, so the previous context is restored afterward.
 func inContext(context handle, f func() error) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -248,7 +250,7 @@ func (d *device) Free(m mem.Memory) error {
 	return d.do("cuMemFree", func() error { return memFree(m.Address()) })
 }
 
-// AllocationID returns the driver's buffer ID.
+// AllocationID returns the driver's ID of the allocation that contains m.
 func (d *device) AllocationID(m mem.Memory) (uint64, error) {
 	var id uint64
 	err := d.whileOpen("cuPointerGetAttribute", func() (err error) {
@@ -296,8 +298,10 @@ func (d *device) Close() error {
 		return nil
 	}
 
-	// users stays at 1 from here on, so that the caller can try again after an error. A device that is in use
-	// may be in a long driver call, so check that before waiting for the lock too.
+	// This is the last reference. users stays at 1, so that the caller can call Close again after an error.
+	//
+	// checkUnused runs twice. The first check returns the error at once, whereas d.mu could be held for a long
+	// driver call of a stream. The second finds a stream or registration that was created in between.
 	if err := d.checkUnused(); err != nil {
 		return err
 	}

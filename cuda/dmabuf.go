@@ -16,8 +16,9 @@ var _ extension.DMABufExporter = (*device)(nil)
 // ExportDMABuf exports the pages that contain m as a DMA-BUF. If the driver cannot, it returns fd
 // -1, and the caller may still register the addresses through nvidia-peermem.
 //
-// On many GPUs, a NIC's writes are not visible to kernels or peer GPUs until they are flushed.
-// Before this call, no NIC can write to the GPU, so the Flush method of its streams does nothing.
+// On many GPUs, a NIC's writes are not visible to kernels or peer GPUs until they are flushed. No NIC can
+// write to the GPU before the first call of ExportDMABuf, so until then the Flush method of its streams does
+// nothing. ExportDMABuf turns flushing on by setting d.visible to what the GPU guarantees without a flush.
 func (d *device) ExportDMABuf(m mem.Memory) (fd, off int, err error) {
 	if !d.gpu.supportsRDMA() {
 		return 0, 0, fmt.Errorf("%s: %w: the GPU does not support GPUDirect RDMA", d.name, errors.ErrUnsupported)
@@ -33,7 +34,8 @@ func (d *device) ExportDMABuf(m mem.Memory) (fd, off int, err error) {
 	end := (m.Address() + uintptr(m.Len()) + pageMask) &^ pageMask
 
 	err = d.do("cuMemGetHandleForAddressRange", func() error {
-		// Not all memory supports this; docs/guides/cuda.md tells applications to synchronize.
+		// Ignore the error, because not all memory supports this setting. For such memory, the application must
+		// synchronize after its own copies, as docs/guides/cuda.md says.
 		_ = setSyncMemops(m.Address())
 
 		var exportErr error

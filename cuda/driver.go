@@ -269,8 +269,9 @@ func memFree(address uintptr) error {
 	return driverError(C.cuMemFree_v2(C.address(address)))
 }
 
-// bufferID returns the ID of the allocation that contains address. Every use of a registered buffer needs it, so
-// it makes context current by itself, which saves two of three cgo calls.
+// bufferID returns the ID of the allocation that contains address. It is called for every use of a registered
+// buffer, so it must be fast. It therefore pushes the context, queries the ID and pops the context in one cgo
+// call, where device.do would take three. It need not run within device.do.
 func bufferID(context handle, address uintptr) (uint64, error) {
 	r := C.buffer_id(C.handle(context), C.address(address))
 	return uint64(r.id), driverError(r.result)
@@ -409,7 +410,8 @@ func (g gpu) supportsRDMA() bool {
 	return byAddress || g.attribute(C.CU_DEVICE_ATTRIBUTE_DMA_BUF_SUPPORTED) != 0
 }
 
-// rdmaOrdering returns the scope that needs no flush, and whether flushRDMAWrites works.
+// rdmaOrdering returns the scope in which a NIC's writes to g are visible without a flush, and whether the
+// driver supports flushRDMAWrites.
 func (g gpu) rdmaOrdering() (withoutFlush scope, canFlush bool) {
 	flushOptions := g.attribute(C.CU_DEVICE_ATTRIBUTE_GPU_DIRECT_RDMA_FLUSH_WRITES_OPTIONS)
 	ordering := g.attribute(C.CU_DEVICE_ATTRIBUTE_GPU_DIRECT_RDMA_WRITES_ORDERING) // has the values of scope

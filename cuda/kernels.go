@@ -233,8 +233,9 @@ func (s *stream) ReduceScaled(r *reduce.Reducer, dst reduce.Operand, ranks int, 
 		p.wideDst = 1
 	}
 
-	// Operands of different types have no common head, so vectors require that all of them are aligned.
-	// The number of vectors is computed for type t, even if dst has a wider type.
+	// The kernel uses vectors only if every buffer starts at a vector boundary. Skipping a few leading
+	// elements, as setLayout does, would not align buffers whose elements differ in size. The number of vectors
+	// is computed for type t, even if dst has a wider type.
 	t = t.Component()
 	count := dst.Memory.Len() / dst.Type.Component().Size()
 	p.n = uint64(count)

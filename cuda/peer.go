@@ -14,8 +14,8 @@ import (
 // processID identifies this process. It is random because PIDs are not unique across containers.
 var processID = rand.Uint64()
 
-// exported is the content of a handle from Export. The exporter does not know who will import it, so it
-// describes the memory in both ways.
+// exported is the content of a handle from Export. The exporter does not know whether the importer is in the
+// same process or in another, so the handle describes the memory for both cases.
 type exported struct {
 	Process uint64
 	Len     uint64
@@ -29,8 +29,9 @@ type exported struct {
 	Allocation ipcHandle
 }
 
-// Export fails for memory from a pool or the virtual memory API, which neither CUDA IPC nor peer
-// access between contexts covers.
+// Export returns a handle with which another rank of this host can read m; see Import. It fails for memory
+// from a CUDA memory pool or the virtual memory API, which neither CUDA IPC nor peer access between contexts
+// covers.
 func (d *device) Export(m mem.Memory) ([]byte, error) {
 	e := exported{
 		Process: processID,
@@ -48,8 +49,9 @@ func (d *device) Export(m mem.Memory) ([]byte, error) {
 	return binary.Append(nil, binary.LittleEndian, e)
 }
 
-// Import uses CUDA IPC between processes. Within one, where the driver refuses IPC handles, it uses peer
-// access.
+// Import gives this device access to the memory of a handle from Export. If the handle comes from another
+// process, it maps the memory with CUDA IPC. The driver refuses IPC handles from the same process, so in that
+// case it enables peer access to the exporter's context instead.
 func (d *device) Import(encoded []byte) (m mem.Memory, release func() error, err error) {
 	var e exported
 	n, err := binary.Decode(encoded, binary.LittleEndian, &e)

@@ -15,7 +15,9 @@ import (
 // records an event, and Completed queries it.
 //
 // Driver calls take microseconds, so a stream avoids them where it can. Consecutive copies between GPU
-// buffers share a kernel (see copy.go), and a marker that follows no new work shares the previous event.
+// buffers share a kernel (see copy.go). If no work has been enqueued since the last marker, Mark records no
+// new event. It gives the pending marker the new number instead, or completes the number at once if none is
+// pending.
 //
 // A stream is healthy until its first error, and failed from then on. A failed stream skips all
 // operations and retires no more markers, and Completed returns the error.
@@ -68,8 +70,9 @@ func (s *stream) do(call string, f func() error) {
 	}
 }
 
-// Flush calls the driver only if this GPU needs it. The call blocks until the data is visible, so it
-// precedes all later operations and markers.
+// Flush makes the NIC's completed writes to this GPU visible in the wanted scope. It calls the driver only if
+// the GPU does not already guarantee that. The driver call is not enqueued but blocks until the data is
+// visible, so all later operations and markers see the data.
 func (s *stream) Flush(wanted reduce.Scope) error {
 	needed := scopeAllDevices
 	if wanted == reduce.ThisDevice {
@@ -175,7 +178,9 @@ func (s *stream) retireMarkers() error {
 	return nil
 }
 
-// Record returns the error of a failed stream, on which e would complete although work was skipped.
+// Record records the caller's event e after all work on the stream. If the stream has failed, it returns the
+// stream's error instead. A failed stream skips work, so e would otherwise signal a result that was never
+// computed.
 func (s *stream) Record(e reduce.Event) error {
 	event, err := s.d.asEvent(e)
 	if err != nil {

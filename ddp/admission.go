@@ -1,8 +1,13 @@
 package ddp
 
-// Ranks without the state enter the group through Grow in Next, or through Shrink in the middle of any call.
-// They can receive the state only in Next. Until then, the ranks that have it work in a subgroup
-// (docs/adr/training.md).
+// A joining rank is a process that has entered a running job and does not have its state yet. It can enter the
+// group at two points: when the others call Grow in Next, or when they call Shrink after a failure, which can
+// happen in the middle of any call. But it can receive the state only in Next, the one place where all programs
+// are known to be at the start of a step (docs/adr/training.md).
+//
+// A Job therefore has two groups. The whole group includes the joining ranks. Until the next call of Next, the
+// ranks that have the state work in a subgroup without them. Whenever the whole group changes, its ranks
+// convene: each sends a greeting that says whether it has the state and which call it is in.
 //
 //	             ranks with the state                        joining ranks
 //	new group    convene -------------- greetings ---------- convene
@@ -10,8 +15,12 @@ package ddp
 //	Next         convene -------------- greetings ----------    | ErrFinished if they come from Close
 //	             replicate ------------ the state ---------> replicate
 //
-// The ranks with the state evict a joining rank that keeps them waiting. It has nothing to lose, so it joins
-// again when it is ready.
+// For example, rank 2 of three fails during a reducer's step, and Shrink brings in a spare. All three convene,
+// and ranks 0 and 1 repeat the step in their subgroup while the spare waits. In their next call of Next, all
+// convene again, and the spare receives the state.
+//
+// If a joining rank keeps the others waiting, they evict it. It has no state to lose, and joins again when it
+// is ready.
 
 import (
 	"cmp"
@@ -26,8 +35,9 @@ import (
 )
 
 const (
-	// readyTimeout is how long the job waits for a joining rank to get from Join to Next. It is enough for a
-	// program that has loaded its data earlier, and spares that program two changes of the group.
+	// readyTimeout is how long the job waits for a joining rank to get from Join to Next. A program that has
+	// loaded its data before Join makes it in time. A slower one is evicted and joins again, which costs two more
+	// changes of the group.
 	readyTimeout = time.Second
 
 	// maxJoins limits how often one process can delay the job by joining it.
@@ -77,8 +87,8 @@ func (j *Job) currentStage() stage {
 	case j.Joining():
 		return preparing
 	case j.Started() && j.inNext:
-		// Admission waits for the start, at which the ranks agree on one state. A rank that received a state
-		// earlier could outlive its source, and then differ from the ranks that choose another source.
+		// The job admits ranks only after its first Next has made all states equal. Before that, a joining rank could
+		// copy the state of rank 0, rank 0 could fail, and the others could then choose a different state.
 		return admitting
 	default:
 		return busy
@@ -157,9 +167,12 @@ func (j *Job) closeGroups() {
 	}
 }
 
-// convene catches up with the commits of all ranks, and selects the group for the next transactions. All
-// ranks of the whole group call it, whichever call they are in. A joining rank returns only once the others
-// admit it or finish.
+// convene follows each change of the whole group, and each Next or Close for which joining ranks are waiting.
+// All ranks of the whole group call it, whichever call they are in. They exchange greetings, from which each
+// learns the highest number of commits (see transaction.go), and select the group for the next transactions.
+//
+// That is the whole group if no rank is joining, or if all ranks with the state are in Next. Otherwise it is
+// the subgroup of the ranks with the state. A joining rank returns only once the others admit it or finish.
 func (j *Job) convene(ctx context.Context, own stage) error {
 	j.closeSubgroup()
 	defer stopTimer(j.watchJoiners())
@@ -176,7 +189,8 @@ func (j *Job) convene(ctx context.Context, own stage) error {
 		byJoinedAt := func(a, b int) int { return cmp.Compare(greetings[a].joinedAt, greetings[b].joinedAt) }
 		j.leader = j.whole.Rank() == slices.MinFunc(withState, byJoinedAt)
 
-		// A rank that is behind must first commit, so it is not in the same call as the others.
+		// A rank with fewer commits is still in an earlier call, whatever its stage says. It has to finish that call
+		// first.
 		allAre := func(s stage) bool {
 			differs := func(rank int) bool { return greetings[rank].stage != s || greetings[rank].commits != j.commits }
 			return !slices.ContainsFunc(withState, differs)
@@ -204,7 +218,8 @@ func (j *Job) convene(ctx context.Context, own stage) error {
 			return j.use(subgroup)
 		}
 
-		// The job is making progress, however often this rank has to recover while it waits.
+		// This is a joining rank, and the others are making progress. Recoveries during its wait therefore do not
+		// count toward maxRetries.
 		j.retries = 0
 	}
 }
@@ -253,8 +268,12 @@ func (j *Job) use(g *allreduce.Group) (err error) {
 	return err
 }
 
-// watchJoiners returns a timer that aborts the group if joining ranks hold it up, or nil if they cannot.
-// Call it only just after an exchange, so that no other rank can be the one that is late.
+// watchJoiners returns a timer that aborts the whole group if joining ranks hold it up, or nil if no joining
+// rank takes part. The limit is readyTimeout if a joining rank has yet to call Next, and otherwise the join
+// timeout.
+//
+// The timer blames the joining ranks for any delay. So call it only just after an exchange, which shows that
+// the ranks with the state have all arrived.
 func (j *Job) watchJoiners() *time.Timer {
 	g, watched, limit := j.whole, j.joiners, j.joinTimeout
 
@@ -280,8 +299,9 @@ func stopTimer(t *time.Timer) {
 	}
 }
 
-// admit lets joining ranks into the whole group and into that of the transactions. It reports whether anything has
-// changed.
+// admit lets joining ranks take part in the transactions. If some are already waiting in the whole group, it
+// convenes with them. Otherwise it calls Grow for any processes that want to join. It reports whether the group
+// has changed.
 func (j *Job) admit(ctx context.Context) (changed bool, err error) {
 	if j.inSubgroup() { // the waiting ranks cannot take part in Grow
 		return true, j.convene(ctx, admitting)
@@ -310,7 +330,7 @@ func (j *Job) mayRejoin(err error) bool {
 		return false
 	case j.Joining():
 		return !errors.Is(err, allreduce.ErrStoreLost) && !errors.Is(err, ErrFinished)
-	default: // it may hold the only copy of the state, unless the others have gone on
+	default: // it has the state, perhaps the only copy; discard that only if the others have gone on without it
 		return errors.Is(err, allreduce.ErrEvicted)
 	}
 }
@@ -319,7 +339,8 @@ func (j *Job) mayRejoin(err error) bool {
 func (j *Job) rejoin(ctx context.Context) (*allreduce.Group, error) {
 	j.closeGroups()
 
-	// If this rank has received the state, the others have not learned of it.
+	// Start over as a rank without the state. Even if this rank has received it, the others have evicted it before
+	// they learned of that.
 	j.origin = late
 	j.joinedAt = 0
 	j.history = history{}

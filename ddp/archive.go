@@ -5,8 +5,8 @@ package ddp
 //	tensors/0, tensors/1, ...   the memory of each tensor
 //	index.json                  the step, and the description and CRC-32 of each tensor
 //
-// The archive has the CRC-32 of the index, so a checksum covers every byte that a job uses. The index comes
-// last, because the checksums are known only after the single pass over the tensors.
+// ZIP itself stores a CRC-32 of the index, so every byte that a job uses is covered by a checksum. The index
+// comes last, because the tensors' checksums are known only after they have been written.
 
 import (
 	"archive/zip"

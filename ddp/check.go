@@ -76,7 +76,8 @@ func (j *Job) checksum(state State) (stateChecksum, error) {
 		j.checksums = append(j.checksums, sum)
 	}
 
-	// Another polynomial keeps equal changes in two tensors from canceling out.
+	// Combine the checksums with a different CRC polynomial than the one that has produced them. With the same
+	// one, equal changes in two tensors could cancel out.
 	total := crc32.Checksum(mem.Of(j.checksums).Bytes(), crc32.MakeTable(crc32.Castagnoli))
 	return stateChecksum{valid: true, total: total, tensors: tensors}, nil
 }

@@ -26,15 +26,19 @@ type checkpoints struct {
 // directory of [Job.Checkpoint]. All ranks must call it once, before the first [Job.Next]. The number of ranks
 // may differ from that of the job that wrote the checkpoint. Each job needs a directory of its own.
 //
-// Afterward, all ranks have the state and the step of the most advanced one, so they need not share dir. A
-// rank that is [Job.Joining] receives both from the running job, and gets the errors of Next except for [ErrStopped].
-// The others are then in a step and wait for it, so load data earlier. Its first Next enters that step, and until
-// then [Job.Save] and Checkpoint do nothing.
+// Afterward, all ranks have the state and the step of the rank that has loaded the highest step, so dir need
+// not be on a shared file system.
 //
-// If the latest checkpoint on any rank is damaged, or has other tensors than a state that is no [Restorer], all
-// ranks leave the job with an error that names the file. The contents of state are then undefined, and the
-// checkpoints are unchanged. The same happens with [ErrSuperseded] if another job has written that checkpoint since
-// the launcher first started this one; see [Job.Claim].
+// A rank that is [Job.Joining] loads no checkpoint. Resume instead calls Next for it, which receives the state
+// and the step from the running job, and returns any error of Next except for [ErrStopped]. The other ranks
+// have then begun a step and wait for this one, so load data before Resume. The program's own first Next
+// returns at once, with ErrStopped if the job is stopping, and the rank takes part in that step. Between Resume
+// and that Next, [Job.Save] and Checkpoint do nothing.
+//
+// If the latest checkpoint on any rank is damaged, all ranks leave the job with an error that names the file.
+// They also do so if its tensors differ from those of state, unless state is a [Restorer]. The contents of
+// state are then undefined, and the checkpoints are unchanged. If another job has written that checkpoint since
+// the launcher first started this job, all ranks leave in the same way with [ErrSuperseded]; see [Job.Claim].
 func (j *Job) Resume(ctx context.Context, dir string, state State) error {
 	if err := j.usable(); err != nil {
 		return err
@@ -51,8 +55,8 @@ func (j *Job) Resume(ctx context.Context, dir string, state State) error {
 		return j.resumeRunning(ctx, state)
 	}
 
-	// The ranks leave only after the commit. Otherwise one that has not seen the failure could take their
-	// departure for a crash, and train from an older checkpoint.
+	// If a rank cannot load its checkpoint, all ranks first learn of that and commit, and only then leave. If that
+	// rank left at once, the others could take its departure for a crash, and train on from an older checkpoint.
 	failure := j.loadLatest(state)
 	err := j.do(ctx, status{call: callResume}, func(g *allreduce.Group) (err error) {
 		failure, err = shareFailure(ctx, g, failure)
@@ -67,7 +71,8 @@ func (j *Job) Resume(ctx context.Context, dir string, state State) error {
 	return err
 }
 
-// resumeRunning makes the first call of Next for a joining rank, and keeps its result for that of the program.
+// resumeRunning implements Resume on a joining rank. It calls Next to receive the state, and keeps the result,
+// which the program's own first call of Next will return.
 func (j *Job) resumeRunning(ctx context.Context, state State) error {
 	err := j.Next(ctx, state)
 	if err != nil && !errors.Is(err, ErrStopped) {
@@ -109,7 +114,8 @@ func (j *Job) load(id checkpointID, state State) error {
 		return err
 	}
 
-	// This comes first, because the checkpoint of another job may not even fit the state.
+	// Claim before reading. The checkpoint of another job may not fit the state, and the error should then name
+	// the other job as the cause.
 	if err := j.Claim(string(j.checkpoints.dir), id.fence); err != nil {
 		return err
 	}
@@ -122,7 +128,8 @@ func (j *Job) load(id checkpointID, state State) error {
 	return nil
 }
 
-// shareFailure returns own if it is not nil, and otherwise the first such failure in g; see decodeError.
+// shareFailure tells all ranks of g whether any has failed. failure is own if that is not nil, and otherwise
+// the error of the lowest rank that has one, as decodeError returns it. err is an error of the exchange itself.
 func shareFailure(ctx context.Context, g *allreduce.Group, own error) (failure, err error) {
 	failures, err := allreduce.AllGatherBytes(ctx, g, encodeError(own))
 	if own != nil || err != nil {
@@ -154,17 +161,22 @@ func (j *Job) adoptMostAdvanced(ctx context.Context, state State) error {
 // ranks must make it, one of them writes, and an error of the write leaves the job usable. All ranks that
 // resume get the writer's Local tensors.
 //
-// A program that resumes continues with [Job.Next], as a joining rank does. So call Checkpoint when the state
-// is ready for that: after the step's update and any counters, after the last step, or after [ErrStopped]. If
-// the state changes before the Next that follows at the same step, that call writes the checkpoint again
-// and logs a warning, because a failure in between would have lost the change.
+// A program that resumes from the checkpoint continues with [Job.Next], as a joining rank does. So call
+// Checkpoint when the state is ready for the next step: after the step's update and after advancing any
+// counters in the state, after the last step, or after [ErrStopped].
+//
+// If the program changes the state between Checkpoint and the following Next, without taking a step, Next
+// writes the checkpoint again and logs a warning. Move the call of Checkpoint after that change, because a
+// failure between the two writes would lose it.
 //
 // A nil error means that the checkpoint is on stable storage. It appears atomically, with the name
-// checkpoint-FENCE-STEP.zip. The latest is the one with the highest [Job.Fence], and then the highest step.
-// Checkpoint deletes the earlier ones except for one, and what killed writers have left behind.
+// checkpoint-FENCE-STEP.zip. The latest checkpoint is the one with the highest [Job.Fence], and then the
+// highest step. Checkpoint keeps the new checkpoint and the one before it. It deletes older ones, and partial
+// files that killed writers have left behind.
 //
-// If a job that started later has written to the directory, no launch would find a checkpoint of this one.
-// Checkpoint then writes nothing, and all ranks leave the job with [ErrSuperseded].
+// If a job that started later has written to the directory, its checkpoints have a higher fencing number, so
+// Resume would never choose a checkpoint of this job. Checkpoint then writes nothing, and all ranks leave the
+// job with [ErrSuperseded].
 func (j *Job) Checkpoint(ctx context.Context, state State) error {
 	c := &j.checkpoints
 	if c.dir == "" {
@@ -216,8 +228,11 @@ func (j *Job) writeCheckpoint(state State) error {
 	return nil
 }
 
-// amendCheckpoint begins a call of Next. It makes a checkpoint of this step hold the state that the step starts
-// with. Ranks receive the state only later in Next, so all that take part have made the same calls of Checkpoint.
+// amendCheckpoint is called at the start of Next. If the program has called Checkpoint at this step and has
+// changed the state since, it writes the checkpoint again.
+//
+// It runs a transaction, so all ranks must agree on whether a checkpoint was taken. They do: joining ranks are
+// admitted only later in Next, so all ranks that take part here have made the same calls of Checkpoint.
 func (j *Job) amendCheckpoint(ctx context.Context, state State) error {
 	c := &j.checkpoints
 	isDue := c.taken && c.step == j.step
@@ -235,7 +250,7 @@ func (j *Job) amendCheckpoint(ctx context.Context, state State) error {
 
 func (j *Job) rewriteIfChanged(state State) error {
 	c := &j.checkpoints
-	if c.written == nil { // the writer has failed, and only it knew the contents
+	if c.written == nil { // the rank that wrote the checkpoint is gone, and only it had the checksums
 		return j.writeCheckpoint(state)
 	}
 

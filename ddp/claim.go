@@ -7,9 +7,10 @@ package ddp
 // starts later with 200. All ranks of A are killed, and their replacements form a group with the number 300. B's
 // checkpoints now look like those of an earlier launch, so A would resume from them and deliver B's model.
 //
-// The launcher's job ID stays the same over restarts. Each job therefore keeps a list under that ID in the directory.
-// It holds the fencing number that the job found at its first start, and those with which it has written. A's list
-// lacks 200, so its replacements know that B has written in the meantime.
+// The launcher's job ID stays the same over restarts. Each job therefore keeps a list of fencing numbers in the
+// directory, under that ID. The list holds the number of the checkpoint that the job found at its first start,
+// and the numbers of its own groups. A's list lacks 200, so its replacements know that B has written in the
+// meantime.
 
 import (
 	"crypto/sha256"
@@ -56,7 +57,8 @@ func (j *Job) Claim(dir string, latest uint64) error {
 			"remove %s", ErrSuperseded, dir, latest, id, list)
 	}
 
-	// The other ranks are doing the same. If one of them finds the list no longer empty, it must find latest in it.
+	// Add latest first. The other ranks are running this code at the same time, and one that finds the list no
+	// longer empty takes this for a restart. It would fail above unless latest is in the list.
 	j.addFences(list, latest, j.Fence())
 	return nil
 }
@@ -108,8 +110,9 @@ func (l fenceList) contains(fence uint64) bool {
 	return err == nil
 }
 
-// startsAfter reports whether fence is below all numbers in l. Such a checkpoint precedes the one that the job found at
-// its first start, and becomes the latest if that one is removed.
+// startsAfter reports whether fence is below all numbers in l. A checkpoint with such a number is older than
+// the one that the job found at its first start, so no other job has written it since. It becomes the latest if
+// a user removes the newer ones, for example because they are damaged.
 func (l fenceList) startsAfter(fence uint64) bool {
 	entries, err := os.ReadDir(string(l))
 	for _, entry := range entries {

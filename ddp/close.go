@@ -11,12 +11,14 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 )
 
-// closeTimeout exceeds the default time to detect a failure, but not that for straggler warnings.
+// closeTimeout limits the wait in Close. It is longer than the default time to detect a failed rank, so that
+// Close can take part in a recovery. It is shorter than the default time after which a wait logs a straggler
+// warning.
 const closeTimeout = 25 * time.Second
 
-// Close leaves the job. It first waits up to 25 seconds for the other ranks to reach their next call,
-// because after a failure they may need this rank to learn that the last step took effect.
-// Closing a job again has no effect.
+// Close leaves the job. It first waits up to 25 seconds for the other ranks to reach their next call. If a rank
+// fails at the end of the last step, this rank may be the only one that knows that the step took effect, and
+// the others need to learn that from it. Closing a job again has no effect.
 //
 // Ranks that close together at the same step compare the state of their latest [Job.Next], and return
 // [ErrDiverged] if it differs. They skip this if Config.CheckEvery is negative or State.Tensors fails.
@@ -50,7 +52,7 @@ func (j *Job) Close() error {
 		return nil
 	}
 
-	// A failure of another rank after the exchange does not affect this rank's results either.
+	// This rank's results are complete, so a failure of another rank from now on is not reported as an error.
 	j.closeSubgroup()
 	err := j.whole.CloseContext(ctx)
 	if divergence != nil {
@@ -62,8 +64,9 @@ func (j *Job) Close() error {
 	return err
 }
 
-// finalExchange takes part in one more exchange, in a smaller group if need be. It returns an error only if
-// the final states differ.
+// finalExchange takes part in one more exchange of statuses, which tells the other ranks that this one is
+// closing. If a rank fails meanwhile, it recovers and repeats the exchange. It returns an error only if the
+// final states differ.
 func (j *Job) finalExchange(ctx context.Context, sums stateChecksum) (divergence error) {
 	// A failed recovery ends the loop by setting j.err. A joining rank has nothing that the others could need.
 	for j.usable() == nil && !j.Joining() {

@@ -23,12 +23,15 @@
 //	}
 //	err = job.Checkpoint(ctx, state)
 //
-// The example is the complete program. The loop needs no code for failures. A step takes effect on all
-// surviving ranks or on none, and they recompute the samples of a rank that fails, so the result is that
-// of one process, up to rounding. A process that joins later receives the state and the step in
-// [Job.Next]. If no rank has survived, [Job.Resume] loads them from the latest checkpoint, on any number of
-// ranks. On SIGTERM a rank leaves at the next step. SIGUSR1, sent to any rank, stops all of them at the
-// same step.
+// The package's example is the complete program. The loop needs no code for failures:
+//
+//   - A step takes effect on all surviving ranks or on none. If a rank fails, the others recompute its samples,
+//     so the result is the same as that of a single process, up to rounding.
+//   - A process that joins later receives the state and the step in [Job.Next].
+//   - If no rank has survived, [Job.Resume] loads the state and the step from the latest checkpoint, on any
+//     number of ranks.
+//   - SIGTERM makes the rank that gets it leave at the next step. SIGUSR1, sent to any rank, stops all ranks at
+//     the same step.
 //
 // On a GPU, use [NewDeviceTensor] and [NewDeviceReducer] instead.
 //

@@ -37,7 +37,7 @@ var (
 // BucketBytes, BFloat16 and CheckEvery.
 type Config struct {
 	// Group configures communication. With fewer ranks than its MinSize, the job starts no further step;
-	// see [Job.Next]. If it has an OpTimeout, a rank that exceeds it is evicted.
+	// see [Job.Next]. If it has an OpTimeout, a rank that keeps the others waiting for longer is evicted.
 	Group allreduce.Config
 	// BucketBytes is the size from which a [Reducer] closes a bucket of gradients. Smaller buckets
 	// start earlier, and larger ones need fewer messages. The default is 1 MiB.
@@ -55,17 +55,25 @@ type Config struct {
 
 // A Job is one rank's view of a training run whose ranks may change.
 //
-// All ranks must make the calls that take a context, and the steps of their reducers, in the same
-// order. These calls recover from the failure of other ranks. If one of them cannot, or its context is
-// done, this rank leaves the job, and later calls return the same error.
+// All ranks must make the calls that take a context, and the steps of their reducers, in the same order. These
+// calls recover from the failure of other ranks. If a call cannot recover, or its context is done, this rank
+// leaves the job, and later calls return the same error.
 //
-// If the ranks differ in a call, a reducer, a sampler or their model, seniority decides who fails. The
-// most senior rank has the lowest [Job.JoinedAt], and the lowest rank among equals. If all ranks that
-// differ from it joined later, only they fail, and the others log a warning. Otherwise all ranks fail.
-// So they do on [ErrDiverged], because each rank has contributed to the state of the others.
+// The ranks may turn out to differ: they make different calls, or have different reducers, samplers or models.
+// Seniority then decides who fails. The most senior rank is the one that has had the job's state the longest:
+// it has the lowest [Job.JoinedAt], and the lowest rank among equals. If all ranks that differ from it joined
+// later than it did, only they fail, and the others log a warning and continue. Otherwise all ranks fail.
 //
-// A rank that joined later and fails with [allreduce.ErrMismatch] or [allreduce.ErrNotSupported] would do so
-// again. "ringo run" therefore ignores its exit status, and restarts it only if all ranks start again.
+// For example, ranks 0 to 3 start a job, and a fifth rank joins it later. If the fifth rank has another model,
+// it fails alone. If rank 2 has another model, all four fail at the start, because rank 2 did not join later
+// than rank 0.
+//
+// [ErrDiverged] always fails all ranks, even if the rank that differs joined later. That rank's gradients have
+// already gone into the state of the others.
+//
+// If a rank that joined later fails with [allreduce.ErrMismatch] or [allreduce.ErrNotSupported], a restarted
+// process would fail in the same way. "ringo run" therefore ignores its exit status, and restarts it only if
+// all ranks start again.
 //
 // Only Stop, Leave and RequestSave may be called concurrently with other methods.
 type Job struct {
@@ -80,7 +88,7 @@ type Job struct {
 	joinTimeout time.Duration // not positive if there is no limit
 	evictsStuck bool          // there is an OpTimeout
 
-	whole    *allreduce.Group // includes the joining ranks; nil on a spare until its first Next
+	whole    *allreduce.Group // all ranks, with or without the state (admission.go); nil on a spare until it joins
 	joiners  *joiners         // of whole
 	joins    int              // calls of allreduce.Join
 	entering bool             // this rank has joined a running job, and its first Next has not returned
@@ -89,7 +97,7 @@ type Job struct {
 	// unallocated holds the reducers that wait for the first Next to allocate their memory.
 	unallocated []*reducer
 
-	group      *allreduce.Group // of the transactions: whole, or its subgroup of the ranks with the state
+	group      *allreduce.Group // runs the transactions: whole, or its subgroup of the ranks with the state
 	rank, size int
 	launchRank int  // of this process, for errors
 	leader     bool // see IsLeader
@@ -117,7 +125,7 @@ type Job struct {
 	checksums     []uint32 // by tensor that is not Local
 	views         viewWatch
 	checkpoints   checkpoints
-	early         *earlyNext // until the program's first Next
+	early         *earlyNext // the result of a Next that Resume has made, until the program calls Next
 
 	stop, leave, save request
 	preempted         atomic.Bool      // by the scheduler
@@ -128,12 +136,13 @@ type Job struct {
 // Join adds this process to the job that its launcher describes; see [allreduce.Join]. Without a
 // launcher, the job has one rank.
 //
-// If the job is already running, Join returns when its ranks next call [Job.Next]. They wait up to a second
-// for this rank's first Next. If it needs longer, for example to load data, they continue, and that call
-// joins again.
+// If the job is already running, Join returns when its ranks next call [Job.Next]. They then wait up to a
+// second for this rank to call Next too. If this rank needs longer, for example to load data, they continue
+// without it, and its first Next joins the job again.
 //
-// On one of the Config.Group.Spares, Join returns at once, so that the program can prepare. Its first Next
-// waits until the job needs it. Until then, Rank and Size are those of the launcher.
+// On a spare (see Config.Group.Spares), Join returns at once, so that the program can prepare. The spare's
+// first Next waits until the job needs it. Until then, Rank and Size return the values that the launcher has
+// set.
 //
 // Join or the first Next returns [ErrFinished] if the job ends without this rank.
 func Join(ctx context.Context, c Config) (*Job, error) {
@@ -182,15 +191,17 @@ func Join(ctx context.Context, c Config) (*Job, error) {
 	return j, nil
 }
 
-// leaveOnSIGTERM is called once this rank has a state. Until then, the signal can simply end the process.
+// leaveOnSIGTERM makes SIGTERM act like Leave. A joining rank calls it only once it has received the state.
+// Until then, it has no part in any step, so the signal can simply end the process.
 func (j *Job) leaveOnSIGTERM() {
 	if !j.cfg.NoSignals {
 		j.leave.notify(syscall.SIGTERM)
 	}
 }
 
-// standBy makes a spare join. Its first collective call does so, even if that is not Next: a program that has
-// loaded the final checkpoint takes no step, and must learn that the job has finished.
+// standBy makes a spare wait until the job needs it, and then join. It does nothing on a rank that has joined.
+// Any collective call does this, not only Next: a spare whose program has loaded the final checkpoint never
+// calls Next, and must still learn that the job has finished.
 func (j *Job) standBy(ctx context.Context) error {
 	if j.whole != nil || j.err != nil {
 		return j.err
@@ -246,16 +257,19 @@ func (j *Job) joinGroup(ctx context.Context) (*allreduce.Group, error) {
 // A replacement can become rank 0, so use [Job.IsLeader] to select the rank that reports results.
 func (j *Job) Rank() int { return j.rank }
 
-// IsLeader reports whether this is the most senior rank, whose program has seen the most of the job. The
-// leader is rank 0 at first, and changes only when it fails or leaves.
+// IsLeader reports whether this is the most senior rank (see [Job]), whose program has seen the most steps of
+// the job. The leader is rank 0 at first, and changes only when it fails or leaves.
 func (j *Job) IsLeader() bool { return j.leader }
 
 // Size returns the current number of ranks.
 func (j *Job) Size() int { return j.size }
 
-// Fence returns the fencing number of the current ranks; see [allreduce.Group.Fence]. It is 0 on a spare
-// that has yet to join. A rank that was evicted during [Job.Save], or an older copy of a requeued job, may
-// still be writing, so [Job.Checkpoint] puts this number in the names of its files.
+// Fence returns the fencing number of the current group, which grows whenever the job's ranks change or the job
+// is launched again; see [allreduce.Group.Fence]. It is 0 on a spare that has yet to join.
+//
+// [Job.Checkpoint] puts this number in the names of its files. A rank that was evicted during [Job.Save], or an
+// older copy of a requeued job, may still be writing. Its files have a lower number, so they are not taken for
+// later than those of the current ranks.
 func (j *Job) Fence() uint64 {
 	if j.whole == nil {
 		return 0
@@ -294,9 +308,12 @@ func (j *Job) Admissions() int { return int(j.history.admissions) }
 // the ranks that started the job, and while [Job.Joining] is true.
 func (j *Job) JoinedAt() int { return int(j.joinedAt) }
 
-// FailAfterClose makes [Job.Next] fail with cause once another rank has called [Job.Close], for programs in
-// which that means that training is over. By default, the others continue. A rank does not count if it has
-// called [Job.Leave], or if it joined later than one that remains. All ranks must make this call, or none.
+// FailAfterClose makes [Job.Next] fail with cause once another rank has called [Job.Close]. It is for programs
+// in which one rank's Close means that training is over. By default, the other ranks continue without that
+// rank. All ranks must call FailAfterClose, or none.
+//
+// Two kinds of Close do not have this effect: that of a rank that has called [Job.Leave], and that of a rank
+// that joined later than the most senior one.
 func (j *Job) FailAfterClose(cause error) { j.afterClose = cause }
 
 // Shard returns this rank's part [first, end) of a batch of n samples in the current step. The sizes
@@ -331,9 +348,11 @@ func (j *Job) Stop() { j.stop.made.Store(true) }
 // preempt is Stop on behalf of the scheduler.
 func (j *Job) preempt() { j.preempted.Store(true) }
 
-// Leave makes this rank's next call of [Job.Next] return [ErrLeft]. The others continue without losing
-// samples. If they cannot continue, are already fewer than MinSize, or all leave, the last ones get
-// [ErrStopped].
+// Leave makes this rank's next call of [Job.Next] return [ErrLeft]. The others continue without losing samples.
+//
+// In three cases the job stops instead, so that it can save its state. If all ranks leave at the same step, or
+// the job already has fewer than MinSize ranks, Next returns [ErrStopped] on all ranks, including this one. If
+// the others cannot continue after this rank has left, they get ErrStopped.
 func (j *Job) Leave() { j.leave.made.Store(true) }
 
 // usable returns an error unless a collective call may begin.

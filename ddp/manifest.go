@@ -119,18 +119,21 @@ func (m manifest) lines() []string {
 		lines = append(lines, fmt.Sprint("tensor ", t))
 	}
 
-	// The last line makes lists of different lengths differ within the shorter one.
+	// If one rank has more tensors than another, its first extra tensor is compared with this line, so
+	// firstDifference needs no special case for lists of different lengths.
 	return append(lines, "no more tensors")
 }
 
-// shareDifferences tells all ranks whether any of them has found that it differs from the others. own is
-// nil, or wraps ErrMismatch or ErrDiverged. A rank that differs gets own. The others get the error of one
-// such rank, which is recoverable if all of these are junior and none has diverged. A rank that has diverged
-// has computed gradients from wrong weights, so the state of the others is wrong as well.
+// shareDifferences tells all ranks whether any of them has found that it differs from the others. own is this
+// rank's finding: nil, or an error that wraps ErrMismatch or ErrDiverged.
+//
+// A rank that differs returns own. The others return the error of one such rank. Their error is recoverable, so
+// that they continue, if all ranks that differ are junior and none has diverged. A rank that has diverged has
+// computed gradients from wrong weights, so the state of the others is wrong as well.
 func (j *Job) shareDifferences(ctx context.Context, own error) error {
 	err := j.exchangeDifferences(ctx, own)
 	if own != nil {
-		return own // also after a failure, because this rank's state must not become a source
+		return own // even if the exchange has failed: this rank must leave, or its state might become a source
 	}
 	return err
 }

@@ -72,8 +72,10 @@ func (j *Job) shrink(ctx context.Context, cause error) (*allreduce.Group, error)
 		return g, err
 	}
 
-	// Some rank has not called Shrink, although cause does not name it. A joining rank may have been stuck already when
-	// another rank failed, and a timeout names nobody if several ranks could be the straggler.
+	// Shrink has timed out because some rank has not called it, and cause did not name that rank. This happens if
+	// a joining rank was already stuck when another rank failed, or if the first timeout could not tell which of
+	// several ranks was the straggler. Try again without the joining ranks and, if there is an OpTimeout, without
+	// the rank that Shrink's own error names.
 	excluded := slices.Clone(j.joiners.ranks)
 	if rank := j.straggler(err); rank >= 0 && j.evictsStuck {
 		excluded = append(excluded, rank)
@@ -86,9 +88,13 @@ func (j *Job) shrink(ctx context.Context, cause error) (*allreduce.Group, error)
 
 // dissolveSubgroup closes the subgroup, if there is one. It returns an error if this rank must leave the job.
 //
-// A link may fail in the subgroup and still pass the test of the whole group. So if the whole group has already been
-// shrunk to no effect, the subgroup decides which end of a broken link must go. All its ranks must
-// agree on that. j.retries would not do, because a rank that is one transaction ahead has counted differently.
+// Shrink tests the connections between the ranks, and evicts one end of a broken link. But a link may fail in
+// the subgroup and still pass the test of the whole group, so that recovery would repeat without effect. If the
+// previous Shrink of the whole group has removed no rank, the subgroup is therefore shrunk first, which decides
+// who must go.
+//
+// All ranks of the subgroup must agree on whether to do that, so the condition uses j.unshrunk. j.retries would
+// not do, because a rank that is one transaction ahead has counted differently.
 func (j *Job) dissolveSubgroup(ctx context.Context, cause error) error {
 	defer j.closeSubgroup()
 
@@ -121,8 +127,9 @@ func (j *Job) stragglers(cause error) []int {
 		return ranks
 	}
 
-	// The wait of a joining rank spans any number of the others' calls. If it exceeds the operation timeout,
-	// that does not show that one of them is stuck. They see that timeout as a failed admission.
+	// A joining rank waits in convene while the others make any number of calls. That wait can exceed the
+	// operation timeout although no rank is stuck, and the error then names a rank with the state. Do not evict
+	// that rank. The ranks with the state recognize such a timeout by errAdmission.
 	blamesRankWithState := !slices.Contains(j.joiners.ranks, straggler)
 	if j.Joining() || (errors.Is(cause, errAdmission) && blamesRankWithState) {
 		return ranks

@@ -21,13 +21,15 @@ type Float interface{ float32 | float64 }
 // consecutive gradients into buckets, and reduces each bucket in the background as soon as it and all
 // earlier ones are ready.
 //
-// A step consists of any number of calls of Accumulate, then Begin and Ready for each gradient. Make
-// these calls in [Reducer.Run], which repeats them after a failure so that no samples are lost. If they
-// cannot be repeated, make them directly and then call [Reducer.Wait]. Both report the errors of them all.
+// A step consists of any number of calls of Accumulate, then one of Begin, and then one of Ready for each
+// gradient. Make these calls in the callback of [Reducer.Run], which repeats them after a failure so that no
+// samples are lost. If they cannot be repeated, make them directly and then call [Reducer.Wait]. Accumulate,
+// Begin and Ready return no errors; Run or Wait reports them.
 //
-// A Reducer holds one copy of the gradients, which Run sums in place. Wait must be able to send them again
-// after a failure, so on several ranks its first step allocates a second copy. With Config.BFloat16, the
-// second copy is in that type, and Run needs it too. Later steps do not allocate.
+// With Run, a Reducer holds one copy of the gradients, and sums it in place. Wait cannot recompute the
+// gradients after a failure, so it must keep them intact to send them again. On several ranks, the first step
+// that uses Wait therefore allocates a second copy for the result. With Config.BFloat16, both Run and Wait use
+// a second copy, in bfloat16. Later steps do not allocate.
 //
 // A Reducer is not safe for concurrent use. For gradients on a GPU, use a [DeviceReducer].
 //
@@ -285,8 +287,8 @@ func (r *reducer) ready(i int, g gradient) {
 	r.startBuckets()
 }
 
-// Run runs a step and returns the number of samples that the means cover. Both are the same on all
-// ranks on which it succeeds. Without any samples, the means are zero.
+// Run runs a step and returns the number of samples that the means cover. That number and the means are the
+// same on all ranks on which Run succeeds. Without any samples, the means are zero.
 //
 // compute selects this rank's samples with [Sampler.Shard] or [Job.Shard], and passes their gradients
 // to Accumulate, Begin and Ready. If it does not call Begin, the last micro-batch is empty. If a rank
@@ -307,7 +309,7 @@ func (r *reducer) Run(ctx context.Context, compute func() error) (samples int, e
 		r.resetStep()
 		j.divideSamples()
 		if err := compute(); err != nil {
-			return j.fail(err) // even if it looks recoverable, because buckets may be running
+			return j.fail(err) // do not retry even a recoverable error, because buckets may still be running
 		}
 
 		if r.ctx == nil {
@@ -323,9 +325,10 @@ func (r *reducer) Run(ctx context.Context, compute func() error) (samples int, e
 	return r.endStep(err)
 }
 
-// Wait completes a step outside [Reducer.Run], and has the same results. The samples of a rank that
-// failed during the step may be missing. Rank 0 then logs a warning, with their number if the program
-// has used [Sampler.Shard] or [Job.Shard].
+// Wait completes a step whose calls were made outside [Reducer.Run], and has the same results as Run. Unlike
+// Run, it cannot recompute the samples of a rank that fails during the step, so the means may lack them. Rank 0
+// then logs a warning, which includes the number of missing samples if the program has used [Sampler.Shard] or
+// [Job.Shard].
 func (r *reducer) Wait() (samples int, err error) {
 	j := r.job
 	switch {
@@ -355,7 +358,8 @@ func (r *reducer) omitRemaining() {
 	}
 }
 
-// warnOfMissingSamples logs a committed step that fewer ranks completed than shared its batch.
+// warnOfMissingSamples logs a warning if the step has committed with fewer ranks than its batch was divided
+// among.
 func (r *reducer) warnOfMissingSamples() {
 	j := r.job
 	missingRanks := j.shards - r.group.Size()
@@ -377,7 +381,8 @@ func (r *reducer) endStep(err error) (int, error) {
 		return 0, err
 	}
 
-	// Until the commit, a repeated attempt could need input.
+	// The means belong in input. They can be put there only now, because until the commit a repeated attempt could
+	// need this rank's gradients.
 	if r.job.cfg.BFloat16 {
 		if err := r.space.convert(r.input, r.wire, 1); err != nil {
 			return 0, r.job.fail(err)
@@ -390,8 +395,9 @@ func (r *reducer) endStep(err error) (int, error) {
 	return r.total, nil
 }
 
-// reportGradients tells the job's viewWatch which means are not zero, in the first steps. Behind a layer
-// that starts with zeros, they take a few to appear.
+// reportGradients tells the job's viewWatch which gradients have had a mean that is not zero. It looks at the
+// first few steps and not only the first: if a layer's weights start as zeros, the gradients that pass through
+// it are zero at first.
 func (r *reducer) reportGradients() {
 	const watchedSteps = 8
 	if r.steps > watchedSteps || !r.job.views.active() {
@@ -403,7 +409,7 @@ func (r *reducer) reportGradients() {
 			continue
 		}
 
-		// Reading a device's memory is not worth a copy.
+		// A mean on a device is assumed not to be zero, because checking it is not worth a copy.
 		mean := r.means().part(s.span)
 		if mean.Kind() == mem.OnDevice || slices.ContainsFunc(mean.Bytes(), func(b byte) bool { return b != 0 }) {
 			r.job.views.addGradient(mean.Len())
@@ -485,7 +491,8 @@ func (r *reducer) prepare() (err error) {
 		dst, src, op = r.wire, r.wire, reduce.Sum.Narrow()
 	}
 
-	// Otherwise Prepare would register each bucket, and peer GPUs can map only a limited number of ranges.
+	// Register each array on a GPU as a whole. Prepare would otherwise register each bucket separately, and peer
+	// GPUs can map only a limited number of ranges.
 	if src.Kind() == mem.OnDevice {
 		arrays := []array{src}
 		if r.output.Len() > 0 {
@@ -533,8 +540,9 @@ func (r *reducer) unprepare() error {
 	return errors.Join(errs...)
 }
 
-// awaitTotal completes the exchange of sample counts. Knowing the total in advance saves a pass over
-// the result, and makes the weights exact for equal batches on 2ⁿ ranks.
+// awaitTotal completes the exchange of sample counts. With the total known in advance, each rank can scale its
+// gradients while it copies them, which saves a pass over the result. With equal batches on 2ⁿ ranks, the scale
+// factor is also exactly 2⁻ⁿ, and adds no rounding error.
 func (r *reducer) awaitTotal() {
 	if r.counting == nil {
 		return

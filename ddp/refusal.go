@@ -23,8 +23,8 @@ func (j *Job) isRefused(cause error) bool {
 	return joinedLater && wouldRecur
 }
 
-// reportRefusal tells the launcher not to replace this process. An exit status would not do, because the
-// program chooses it.
+// reportRefusal tells the launcher, through RINGO_NOTIFY_FILE, not to replace this process. It cannot use an
+// exit status for that, because the program chooses the status.
 func (j *Job) reportRefusal() {
 	path := os.Getenv(notify.Variable)
 	group := launcherGroupOf(&j.cfg.Group)

@@ -60,8 +60,10 @@ type schedulerClient struct {
 // firstGroups holds, for each scheduler's directory, the group of the first job that has used it.
 var firstGroups sync.Map
 
-// speaksForJob reports whether a job with the group c may use dir. That is true of the launcher's group, and
-// of another with the launcher's ranks if it comes first, because the program may have no other.
+// speaksForJob reports whether a Job with the group configuration c may report to the scheduler through dir. A
+// process can have several Jobs, but the scheduler knows only one. A Job that uses the launcher's own group may
+// report. A Job whose group has the launcher's ranks under another name may report only if it is the first in
+// this process to ask, because the program may have no Job with the launcher's group.
 func speaksForJob(c *allreduce.Config, dir progress.Dir) bool {
 	group := launcherGroupOf(c)
 	scope := group.Scope(os.Getenv)
@@ -158,7 +160,7 @@ func (s *schedulerClient) addLoss(loss float64, steps int) {
 
 	s.steps = steps
 	switch {
-	case !s.leading: // not reported, but if this rank becomes rank 0, its next loss is not the first
+	case !s.leading: // only set hasLoss, so that a later rank 0 does not report a second first loss
 	case !s.hasLoss:
 		s.firstLoss = &progress.Report{Kind: progress.Running, Step: s.step, Steps: steps, Loss: loss}
 	default:

@@ -30,10 +30,12 @@ func NewSampler(samples, batchSize int, seed uint64) (*Sampler, error) {
 func (s *Sampler) String() string { return s.key().String() }
 
 // Tensor returns an empty tensor whose name describes the sampler. Add it to the [State], so that checkpoints
-// record the sampler. [Job.Resume] then fails if a later launch has another number of samples, batch size or seed.
-// Without it, that launch would continue at the saved step, which now stands for another place in the data.
+// record the sampler. [Job.Resume] then fails if a later launch has another number of samples, batch size or
+// seed. Without the tensor, that launch would continue at the saved step, but the step would select other
+// samples, so some would be skipped or repeated.
 //
-// A [Restorer] may have other tensors than a checkpoint, so it must compare the name itself in Restore.
+// Resume does not compare the tensors of a [Restorer] with those of the checkpoint, so a Restorer must check
+// this tensor's name itself, in Restore.
 func (s *Sampler) Tensor() Tensor { return NewTensor("sampler of "+s.String(), []uint8{}) }
 
 func (s *Sampler) key() samplerKey {
@@ -97,8 +99,9 @@ type samplerSummary struct {
 	hash  uint64 // of all keys, in any order
 }
 
-// takeSamplers summarizes the samplers that were used since its previous call. A transaction calls it
-// before its callback, which a failure may interrupt at a different point on each rank.
+// takeSamplers summarizes the samplers that were used since its previous call. A transaction calls it once,
+// before its callback, and not in each attempt. A failure may interrupt the callback at a different point on
+// each rank, so the samplers that the callback has used could differ although the program is correct.
 func (j *Job) takeSamplers() (s samplerSummary) {
 	for _, key := range j.samplers {
 		s.count++

@@ -16,13 +16,14 @@ import (
 // all ranks, on the others only as text, and leaves the job usable. The exception is an error that wraps
 // [ErrSuperseded], with which all ranks leave the job.
 //
-// The others wait for write without a limit by default, and log a straggler warning after
-// Config.Group.WarnAfter. An OpTimeout must exceed the time of a write. So must JoinTimeout, if the job
-// is to survive the failure of another rank meanwhile.
+// By default, the others wait for write without a limit, and log a straggler warning after
+// Config.Group.WarnAfter. If you set an OpTimeout, it must exceed the time that write takes. JoinTimeout must
+// exceed that time too if the job is to survive the failure of another rank during a write, because the
+// recovery has to wait for the writer.
 //
-// Save works after [ErrStopped]. If the job stopped because the embedded store is
-// gone, it can no longer communicate. Then the leader writes without a check, and the others get an
-// error that wraps ErrStopped.
+// Save works after [ErrStopped]. There is one special case: if the job stopped because the rank with the
+// embedded store has left, the remaining ranks can no longer communicate. The leader then calls write without
+// checking the state, and the others get an error that wraps ErrStopped.
 //
 // Before the first [Job.Next], the most advanced rank writes without a check. A rank that is still
 // [Job.Joining] gets [allreduce.ErrInvalid], and stays in the job. A spare first waits as it would in Next, and
@@ -31,7 +32,7 @@ func (j *Job) Save(ctx context.Context, state State, write func() error) error {
 	switch {
 	case state == nil || write == nil:
 		return invalidf("Save: state or write is nil")
-	case j.early != nil && j.err == nil: // the other ranks have made this call before their Next
+	case j.early != nil && j.err == nil: // Resume has made this rank's Next, and the other ranks are already past their Save
 		return nil
 	case j.isolated:
 		return j.saveAlone(write)
@@ -47,8 +48,9 @@ func (j *Job) Save(ctx context.Context, state State, write func() error) error {
 		return err
 	}
 
-	// Only now is it certain that another job is the cause. A writer that this job has evicted also finds later
-	// checkpoints, but it cannot complete the transaction, and the launcher should replace it.
+	// Leave the job only after the transaction has committed, which proves that another job is the cause. A writer
+	// that this job has evicted also finds checkpoints with a higher fencing number, namely those of its own job.
+	// But it fails above, without ErrSuperseded, so that the launcher replaces it.
 	if errors.Is(writeErr, ErrSuperseded) {
 		j.Abort(writeErr)
 		return writeErr

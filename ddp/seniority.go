@@ -42,14 +42,15 @@ func (j *Job) seniorAmong(eligible func(rank int) bool) int {
 	return best
 }
 
-// isJunior reports whether rank joined later than reference. Such a rank cannot fail the others: if it
-// differs from the reference, it fails alone.
+// isJunior reports whether rank joined later than reference. If such a rank differs from the reference, it
+// fails alone, and the others continue.
 func (j *Job) isJunior(rank, reference int) bool {
 	return j.statuses[rank].seniority() > j.statuses[reference].seniority()
 }
 
-// findOutlier returns the lowest rank that differs from reference. It returns a junior rank only if all
-// that differ are junior, so the result decides whether the others continue.
+// findOutlier returns a rank that differs from reference: the lowest one that is not junior to reference or, if
+// all that differ are junior, the lowest of them. The others can therefore continue exactly if the result is
+// junior.
 func (j *Job) findOutlier(reference int, differs func(rank int) bool) (outlier int, found bool) {
 	for rank := range j.statuses {
 		if !differs(rank) {
@@ -65,8 +66,9 @@ func (j *Job) findOutlier(reference int, differs func(rank int) bool) (outlier i
 	return outlier, found
 }
 
-// requireAgreement returns nil if no rank differs from reference. A rank that differs gets its own
-// description. The others get that of the outlier, which is recoverable if the outlier is junior.
+// requireAgreement returns nil if no rank differs from reference. On a rank that differs, it returns describe
+// of that rank. On the others, it returns describe of the result of findOutlier. If that outlier is junior,
+// their error is recoverable, so they continue without it.
 func (j *Job) requireAgreement(reference int, differs func(rank int) bool, describe func(rank int) error) error {
 	if differs(j.rank) {
 		return describe(j.rank)
@@ -82,8 +84,8 @@ func (j *Job) requireAgreement(reference int, differs func(rank int) bool, descr
 	return describe(outlier)
 }
 
-// dropping returns the error with which the other ranks continue without a junior one. It has only
-// the text of cause, which is not recoverable.
+// dropping returns the error with which the other ranks continue without a junior one. It includes only the
+// text of cause, because an error that wrapped ErrMismatch would not be recoverable.
 func dropping(cause error) error {
 	return fmt.Errorf("%w because it differs from the older ranks: %s", errDeparture, cause.Error())
 }

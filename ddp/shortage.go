@@ -8,14 +8,14 @@ import (
 	"github.com/ringo-ccl/ringo/internal/control/notify"
 )
 
-// reportShortage tells the launcher that the job waits for replacements of the ranks that it has just lost. If one
-// of them has exited with status 0, the launcher starts no replacement, and can end the wait early. The caller
-// must call end when the wait is over.
+// reportShortage tells the launcher that the job waits for replacements of the ranks that it has just lost. The
+// launcher does not replace a rank that has exited with status 0. With this report, it can tell that the job is
+// waiting in vain, and end the wait early. The caller must call end when the wait is over.
 func (j *Job) reportShortage() (end func()) {
 	path := os.Getenv(notify.Variable)
 	hasJobRanks := launcherGroupOf(&j.cfg.Group).Scope(os.Getenv) >= env.Ranks
 	self := j.whole.Members()[j.whole.Rank()]
-	leftOnRequest := j.history.leaveSeenIn > j.commits // which is no fault; see giveUpWaiting
+	leftOnRequest := j.history.leaveSeenIn > j.commits // then the wait ends in a stop and not a failure; see giveUpWaiting
 	if !hasJobRanks || leftOnRequest || !notify.AcceptsWaits(path, self.LaunchRank) {
 		return func() {}
 	}

@@ -75,21 +75,24 @@ type State interface {
 // only that rank.
 type Restorer interface {
 	State
-	// Allocate returns size bytes of host memory, into which the job receives the tensor that t describes.
-	// Unless this rank is joining, it must not be memory of the current state: if the source fails, the job
-	// starts over without calling Restore, and this rank may be the next source.
+	// Allocate returns size bytes of host memory, into which the job receives the tensor that t describes. Unless
+	// this rank is joining, the memory must not be part of the current state. If the source fails midway, the job
+	// starts over without calling Restore, and may choose this rank as the next source, so its state must still be
+	// intact.
 	Allocate(t Tensor, size int) ([]byte, error)
-	// Restore replaces the state with the tensors of the source, in the source's order. It may retain them.
-	// Each has the memory of the latest Allocate for its name or, if this rank already has an equal
-	// tensor, is that result of Tensors.
+	// Restore replaces the state with the tensors of the source, in the source's order. It may retain them. A
+	// tensor that was received has the memory from the latest Allocate for its name. If this rank already had an
+	// equal tensor, the job passes that one, as Tensors has returned it.
 	Restore([]Tensor) error
 }
 
 // Tensors is a [State] whose arrays never move. If an update allocates new ones, implement State instead.
 // Convert Tensors to State once, or pass its address, to avoid an allocation in each step.
 //
-// If arrays that appear to be weights have not changed since the first step, although their gradients were
-// not zero, a joining rank gets [allreduce.ErrMismatch]. The leader warns of that after Config.CheckEvery steps.
+// The job tries to detect arrays that have moved. If arrays that appear to be weights have not changed since
+// the first step, although their gradients were not zero, a joining rank gets [allreduce.ErrMismatch] instead
+// of old weights. The leader warns of that after Config.CheckEvery steps. If the weights are frozen on purpose,
+// implement State, which is not checked in this way.
 type Tensors []Tensor
 
 // Tensors returns t.
@@ -102,7 +105,8 @@ func (j *Job) Sync(ctx context.Context, state State) error {
 		return invalidf("Sync: state is nil")
 	}
 
-	// A failure can leave the copy on some ranks only. The next attempt then overwrites all but one.
+	// After a failure, some ranks may have the copy and others not. That does no harm, because the next attempt
+	// again copies one rank's state to all others.
 	return j.do(ctx, status{call: callSync}, func(*allreduce.Group) error {
 		const wanted = true // by every rank, whatever it has now
 		_, err := j.transfer(ctx, state, wanted)

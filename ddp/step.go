@@ -12,18 +12,23 @@ import (
 
 // Next starts a step. Call it before selecting the step's samples, and after the previous update.
 //
-// The first call copies the state and the step from the most advanced rank, or from rank 0 among
-// equals. If the names, shapes or types of the tensors differ, it returns [allreduce.ErrMismatch] with
-// the first difference, unless state is a [Restorer]. Later calls admit joining ranks in the same way,
-// except that a difference fails only the joining rank. The job retains state for [Job.Close].
+// The first call makes all ranks equal. It copies the state and the step from the rank with the highest step,
+// or from the lowest such rank. If the names, shapes or types of the ranks' tensors differ, it returns
+// [allreduce.ErrMismatch] with the first difference, unless state is a [Restorer]. Later calls copy the state
+// to joining ranks in the same way, except that a difference fails only the joining rank. The job retains state
+// for [Job.Close].
 //
 // A joining rank receives the state directly into its tensors. Any other rank receives only the tensors in
-// which it differs, and keeps its own until all have arrived, in case the source fails.
+// which it differs. It needs extra memory for them, because it overwrites its own only after all have arrived,
+// in case the source fails.
 //
 // The others wait up to Config.Group.JoinTimeout for a joining rank to receive the state, and then continue
-// without it. With fewer ranks than Config.Group.MinSize, Next waits as long for replacements. It then
-// returns [allreduce.ErrTooFewRanks], and also ErrStopped if a rank has left on request in this call. A call
-// of Stop or Leave on any rank ends that wait with ErrStopped on all.
+// without it.
+//
+// If the job has fewer ranks than Config.Group.MinSize, Next waits up to JoinTimeout for replacements. If too
+// few arrive, it returns [allreduce.ErrTooFewRanks]. That error also matches ErrStopped if a rank has left on
+// request during this call, so that a preempted job saves its state. A call of Stop or Leave on any rank ends
+// the wait early, with ErrStopped on all ranks.
 //
 // Next returns [ErrStopped] or [ErrLeft] on request. Every Config.CheckEvery steps it compares
 // checksums of the state, and returns [ErrDiverged] with the rank and the tensor if they differ.
@@ -59,7 +64,8 @@ func (j *Job) Next(ctx context.Context, state State) error {
 		err = fmt.Errorf("ddp: step %d: %w", j.step, stop)
 	}
 
-	// The scheduler is heard only from now on, so a job makes progress even if its leases are shorter than its startup.
+	// The job starts to obey the cluster scheduler's requests to stop only after a successful Next. It thus takes
+	// at least one step, even if the scheduler revokes its lease before startup is over.
 	j.scheduler.setPosition(j.rank, j.step)
 	if err == nil {
 		j.scheduler.start(j)
@@ -102,7 +108,9 @@ func (j *Job) agreeOnStep(ctx context.Context) (stop, err error) {
 		// Adopt the request, so that a repeated attempt also stops if the rank that made it has failed.
 		j.Stop()
 
-		// Only a stop needs the barrier: a rank that missed the exchange assumes that training continues.
+		// Next normally ends without a barrier. A rank whose exchange has failed, and that then learns that another
+		// rank has committed, assumes that training continues. That would be wrong after a stop, so the barrier makes
+		// sure that all ranks have seen the stop.
 		return j.barrier(j.group, ctx)
 	})
 	return stop, err
@@ -122,7 +130,9 @@ func (j *Job) completeEntry(ctx context.Context) error {
 	return nil
 }
 
-// startStep exchanges statuses until the ranks have stopped changing, are enough, and all have the state.
+// startStep is one attempt of Next. Each round exchanges statuses and then deals with one obstacle, such as a
+// rank that lacks the state, a rank that leaves, or too few ranks. It returns when a round finds no obstacle
+// and no process wants to join, or when the job stops.
 func (j *Job) startStep(ctx context.Context, start *stepStart) (stop, err error) {
 	for {
 		j.divideSamples()
@@ -215,7 +225,7 @@ func (j *Job) awaitReplacements(ctx context.Context, start *stepStart) error {
 		}
 	}
 
-	j.scheduler.setPosition(j.rank, j.step) // the rank that listened for a stop may be the one that failed
+	j.scheduler.setPosition(j.rank, j.step) // only rank 0 listens to the scheduler, and the old rank 0 may have failed
 
 	changed, err := j.admit(ctx)
 	if changed || err != nil {
@@ -249,7 +259,8 @@ func (j *Job) replicate(ctx context.Context) error {
 		return err
 	}
 
-	// Even after an error, the step must match the state: this rank may be the next source.
+	// This rank now has the source's state, so take its step too, even if the transfer has returned an error.
+	// After the recovery, this rank may be the source for others.
 	if j.Joining() {
 		j.history.admissions++ // the others learn it in the next exchange
 		j.joinedAt = j.history.admissions
@@ -260,8 +271,9 @@ func (j *Job) replicate(ctx context.Context) error {
 	return err
 }
 
-// checkIsDue reports whether the step is a multiple of CheckEvery, or has passed one since the latest
-// Next, as it can with several reducers.
+// checkIsDue reports whether this Next has to compare the ranks' states. It does if the step is a multiple of
+// CheckEvery, or has passed a multiple since the latest Next. With several reducers, the step can advance by
+// more than one between two calls of Next.
 func (j *Job) checkIsDue() bool {
 	n := j.cfg.CheckEvery
 	if j.origin != replicated || n <= 0 {
@@ -270,8 +282,9 @@ func (j *Job) checkIsDue() bool {
 	return j.step%n == 0 || j.step/n > j.startedAt/n
 }
 
-// continueAfterLeave forms a group of the ranks that stay. If the store is gone, they still have equal
-// state, so it renumbers them and reports a stop, which lets the oldest one save a checkpoint.
+// continueAfterLeave forms a group of the ranks that stay. That is impossible if the store is gone, as when it
+// was embedded in the rank that has left. The remaining ranks still have equal state then, so
+// continueAfterLeave renumbers them and reports a stop, which lets the most senior one save a checkpoint.
 func (j *Job) continueAfterLeave(ctx context.Context) error {
 	j.history.leaveSeenIn = j.commits + 1
 

@@ -1,10 +1,14 @@
 package ddp
 
-// Every collective call of a Job is a transaction (docs/adr/training.md). The ranks exchange a
-// status, compute a result without overwriting their inputs, and commit with a barrier. If any rank
-// passes the barrier, all ranks hold the result. After a failure, the survivors therefore only
-// compare their numbers of commits: a rank that is behind commits too, and otherwise all repeat the
-// transaction.
+// Every collective call of a Job is a transaction (docs/adr/training.md). The ranks exchange a status, compute
+// a result without overwriting their inputs, and then pass a barrier. A rank that passes the barrier commits:
+// it counts the transaction as complete. By then all ranks hold the result, because all have entered the
+// barrier.
+//
+// After a failure, the survivors therefore only have to compare their numbers of commits. Suppose that rank 2
+// dies during the barrier of transaction 8, which succeeds on rank 0 and fails on rank 1. In the recovery, rank
+// 1 sees that rank 0 has 8 commits, and commits the result that it already holds. If neither had committed,
+// both would repeat the transaction.
 
 import (
 	"context"
@@ -33,9 +37,10 @@ type status struct {
 	waitedOut               bool // see stepStart.deadline
 }
 
-// A history holds facts that all ranks must know. Its fields only grow, and every exchange takes
-// their maxima. They need no barrier: a rank that has missed a fact learns it in the same exchange
-// that tells it to commit. Transactions are numbered from 1, so 0 means never.
+// A history holds facts that all ranks must know. Its fields only grow, and in every exchange each rank takes
+// the maximum of each field over all ranks. The facts need no barrier. If a rank misses one because of a
+// failure, the greeting that tells it to commit also carries the history. Transactions are numbered from 1, so
+// 0 means never.
 type history struct {
 	admissions      int64
 	closeSeenIn     int64 // the latest transaction in which a rank was seen to close; see Job.FailAfterClose
@@ -83,19 +88,20 @@ func (c call) String() string {
 	}[c]
 }
 
-// origin describes a rank's state. A higher value makes a better source for the other ranks.
+// origin says where a rank's state comes from. A higher value makes a better source for the other ranks.
 type origin uint8
 
 const (
-	late       origin = iota // its own, in a job that was already running
-	initial                  // its own, at the start of the job
-	replicated               // the job's
+	late       origin = iota // its own initial state; it is joining a job that was already running
+	initial                  // its own initial state; the job has not had its first Next
+	replicated               // the job's common state
 )
 
 // errDeparture means that other ranks are about to leave the group.
 var errDeparture = errors.New("a rank left")
 
-// transact calls attempt, once per group, until it succeeds on this rank or is known to have on another.
+// transact runs a transaction. It calls attempt and, after a failure, recovers and calls attempt again in the
+// new group. It returns nil once attempt has succeeded on this rank, or is known to have succeeded on another.
 func (j *Job) transact(ctx context.Context, attempt func() error) error {
 	j.retries = 0
 
@@ -124,10 +130,11 @@ func (j *Job) transact(ctx context.Context, attempt func() error) error {
 	return nil
 }
 
-// awaitDeparture waits until a rank has left. The ranks that must leave may still be in the exchange that
-// tells them so, which a recovery would abort. They would then stay, and the attempt would fail again.
+// awaitDeparture waits until a rank that has to leave has done so. Recovering at once would be too early: that
+// rank may still be in the exchange that tells it to leave, and the recovery would abort the exchange. The rank
+// would then stay, and the next attempt would fail in the same way.
 func (j *Job) awaitDeparture(ctx context.Context) {
-	_ = j.group.Barrier(ctx) // it can only fail
+	_ = j.group.Barrier(ctx) // the departing rank never enters it, so it fails once that rank has left
 }
 
 // setStatus makes s, completed with the job's own fields, the input of the next exchange.

@@ -7,8 +7,9 @@ package ddp
 //  3. Each tensor passes in pieces along a chain, from the source through the ranks that need it.
 //  4. A rank that has received all of its tensors adopts them.
 //
-// If the source fails, the ranks start over with another one, so none that could be chosen may have a
-// mixture of two states. A joining rank is never chosen, and receives in place.
+// If the source fails, the ranks start over with another source. A rank that could become that source must
+// never hold a mixture of two states, so it receives into separate memory, and overwrites its state only in
+// phase 4. A joining rank never becomes the source, and receives directly into its tensors.
 
 import (
 	"context"
@@ -83,7 +84,9 @@ func (j *Job) transfer(ctx context.Context, state State, wanted bool) (copied bo
 		difference = t.adopt()
 	}
 
-	// The ranks outside the chains wait here, and cannot tell a stuck joining rank from the one before it.
+	// The ranks that receive nothing wait here for the chains. If this wait times out, the error may blame a rank
+	// that is merely sending to a stuck joining rank. Marking the error keeps that sender from being evicted; see
+	// Job.stragglers.
 	err = j.shareDifferences(ctx, difference)
 	if errors.Is(err, allreduce.ErrTimeout) {
 		err = j.markAdmission(err)
@@ -212,8 +215,10 @@ func (t *transfer) stage(source manifest) (err error) {
 // noRank is the neighbor at either end of a chain.
 const noRank = -1
 
-// relayAll passes each tensor to the ranks that need it. All chains follow the ring that starts at the source,
-// and all ranks take the tensors in the same order, so no two can wait for each other.
+// relayAll passes each tensor along a chain, from the source through the ranks that need it. For example, if
+// rank 2 of five is the source and ranks 0 and 3 need a tensor, its chain is 2, 3, 0. All chains follow the
+// order of the ranks from the source on, and all ranks take the tensors in the same order, so no two ranks can
+// wait for each other.
 func (t *transfer) relayAll(ctx context.Context) error {
 	j, n := t.job, len(t.needed)
 	needs := make([]bool, j.size*n)
@@ -279,8 +284,8 @@ func (t *transfer) obtain(ctx context.Context, tensor Tensor, off, n, from int) 
 	return piece, t.copier.write(tensor, off, piece)
 }
 
-// adopt makes the received tensors the state. Its error is a difference from the source, so this rank fails,
-// and cannot pass on a partial state.
+// adopt makes the received tensors the state. If that fails midway, this rank has a partial state, which it
+// must not pass on. The error therefore counts as a difference from the source, which makes this rank fail.
 func (t *transfer) adopt() error {
 	if t.restorer != nil {
 		return t.cannotRestore(t.restorer.Restore(t.tensors))

@@ -4,11 +4,13 @@ package ddp
 const staleAdvice = "has not changed despite nonzero gradients; if its array has moved or is frozen, " +
 	"implement ddp.State with a method that returns the current arrays, instead of using ddp.Tensors"
 
-// A viewWatch notices that a state of type Tensors refers to arrays that the program no longer uses, as when
-// an optimizer allocates new weights. Such arrays pass every check, and would give a joining rank old weights.
+// A viewWatch notices when a state of type Tensors is stale: it refers to arrays that the program no longer
+// uses, as when an optimizer allocates new weights in each update. The old arrays never change and are equal on
+// all ranks, so they pass every check, and a joining rank would receive old weights.
 //
-// It cannot tell them from weights that the program chooses not to update. So it never ends the job, and
-// trusts every other type of State.
+// The sign of staleness is a tensor that has not changed although its gradient was not zero. Frozen weights
+// look the same. A viewWatch therefore never ends the job: it only logs a warning and keeps ranks from joining.
+// It does not watch other types of State, so a program with frozen weights can implement State itself.
 type viewWatch struct {
 	initial   []uint32   // the checksums at this rank's first step
 	since     int        // that step
@@ -22,7 +24,8 @@ func (w *viewWatch) addGradient(size int) { w.gradients[size]++ }
 
 // findStale describes a tensor that should have changed, or returns "". sums holds their checksums.
 //
-// Only its size links a gradient to its weights, and the optimizer's arrays have that size too.
+// Nothing tells which tensor a gradient belongs to, so findStale matches them by size. That is ambiguous,
+// because the optimizer's arrays, such as momentum, have the same size as the weights.
 func (w *viewWatch) findStale(tensors []Tensor, sums []uint32) string {
 	if len(w.gradients) == 0 || len(sums) != len(w.initial) {
 		return ""
@@ -44,13 +47,16 @@ func (w *viewWatch) findStale(tensors []Tensor, sums []uint32) string {
 		}
 	}
 
-	// An optimizer updates the same number of arrays for each gradient, so a size with fewer has lost some.
+	// An optimizer updates the same number of arrays for each gradient, for example the weights and two moments.
+	// Estimate that number from the size with the most changed arrays per gradient. If fewer arrays of another
+	// size have changed, an unchanged tensor of that size is stale.
 	arraysPerGradient := 1
 	for size, n := range w.gradients {
 		arraysPerGradient = max(arraysPerGradient, (changed[size]+n-1)/n)
 	}
 
-	// If the unchanged tensors could be all of the weights, the changes may be those of the optimizer's arrays.
+	// If there is an unchanged tensor for every gradient, all weights may be stale, and the tensors that have
+	// changed may be only the optimizer's.
 	couldBeAll := unchanged.contains(w.gradients)
 	for _, t := range suspects {
 		size := t.memory().Len()
@@ -60,7 +66,8 @@ func (w *viewWatch) findStale(tensors []Tensor, sums []uint32) string {
 		}
 	}
 
-	// A gradient may span several tensors, whose elements may be smaller than its own.
+	// Matching by size fails if one gradient covers several tensors, or if the tensors have a smaller element type
+	// than the gradient. So also compare the total bytes.
 	const maxRatio = 4 // of float64 to float16
 	tooLittle := changed.bytes()*maxRatio < w.gradients.bytes()
 	if len(suspects) > 0 && (tooLittle || unchanged.bytes() == w.gradients.bytes()) {

@@ -11,8 +11,9 @@ import (
 	"github.com/ringo-ccl/ringo/internal/sys/hostmem"
 )
 
-// Block owns page-aligned memory outside the Go heap (see the package documentation for
-// exceptions). Accessing the memory after Close faults. A Block is not safe for concurrent use.
+// Block owns page-aligned memory outside the Go heap. Accessing the memory after Close crashes the program.
+// Builds with -race, and some systems, use the Go heap instead; see the package documentation. A Block is not
+// safe for concurrent use.
 type Block struct {
 	pages  []byte // whole pages; nil once closed
 	n      int

@@ -2,8 +2,8 @@ package mem
 
 import "fmt"
 
-// Kind is the location of a [Memory]. It determines which transports can send from the memory
-// without staging.
+// Kind is the location of a [Memory]. It determines which transports can send from the memory directly,
+// without first copying it to another buffer.
 type Kind uint8
 
 const (

@@ -14,8 +14,9 @@ func Of[T any](s []T) Memory {
 func At(d Device, address uintptr, n int) Memory {
 	m := Memory{loc: &location{kind: OnDevice, device: d}}
 	if n > 0 {
-		// This is unsafe.Pointer(address), which go vet rejects because a uintptr does not keep Go
-		// memory alive. Device memory is not Go memory, and the slice is never dereferenced.
+		// The next line means unsafe.Pointer(address). go vet rejects that form, because a uintptr does not keep
+		// Go memory alive. Here the conversion is safe: device memory is not Go memory, and the slice is never
+		// dereferenced.
 		start := *(*unsafe.Pointer)(unsafe.Pointer(&address))
 		m.b = unsafe.Slice((*byte)(start), n)
 	}

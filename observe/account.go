@@ -6,20 +6,21 @@ import (
 	"time"
 )
 
-// An Account says where the time of a process has gone, over the group that it has joined and all groups
-// derived from that. It holds only durations on the process's own clock, so accounts from different hosts
-// can be compared without synchronized clocks.
+// An Account says how a process has spent its time. It covers the group that the process has joined and all
+// groups derived from that group. Its totals are durations on the process's own clock, so accounts from
+// different hosts can be compared without synchronized clocks.
 type Account struct {
 	// Start is the time at which Join returned. It distinguishes the accounts of a process that has called
 	// Join more than once.
 	Start Time `json:"start"`
 	// Total covers the time since Start.
 	Total Totals `json:"total"`
-	// Recent covers the last one to two minutes, or more if the process rarely blocks. It is zero
-	// while it would equal Total.
+	// Recent covers the last one to two minutes, or longer if the process makes few calls that block. It is zero
+	// early in a run, as long as it would cover the same time as Total.
 	Recent Totals `json:"recent,omitzero"`
-	// Traffic describes the process's groups in the order of their creation, including closed ones. It has the 32
-	// that were active last, and the 64 largest tallies of each. placement.Measure turns it into a job description.
+	// Traffic describes the process's groups in the order of their creation, including closed ones. It is
+	// limited to the 32 groups that were most recently active, and to the 64 tallies of each group that have the
+	// most bytes. placement.Measure turns it into a job description.
 	Traffic []Traffic `json:"traffic,omitempty"`
 }
 
@@ -41,11 +42,15 @@ type Accountant interface {
 
 // Totals divide a period into computing, transferring and waiting.
 //
-// A process transfers or waits only while one of its goroutines is blocked in a call, so an operation that
-// overlaps with computation costs nothing until Work.Wait is called. Work.Done counts like Work.Wait,
-// unless the program seems to compute beside the channel. A call counts as computing if it stays blocked
-// while another goroutine computes for 5 ms between its calls, as in a goroutine that listens for control
-// messages.
+// A process counts as transferring or waiting only while one of its goroutines is blocked in a call. A
+// started operation therefore costs nothing until the program calls Work.Wait. Two cases cannot be observed
+// directly, so Ringo estimates them:
+//
+//   - The time from a call of Work.Done until the operation completes counts like Work.Wait, unless the
+//     program seems to compute instead of blocking on the channel.
+//   - One goroutine may stay blocked, as in a Recv for control messages, while another does the real work.
+//     Once the other goroutine has computed for 5 ms between its own calls, the blocked call no longer
+//     counts.
 type Totals struct {
 	// Computing is the time outside of Ringo, including sleeping and I/O, and the time for which a
 	// collective has waited for the application's GPU work.

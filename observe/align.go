@@ -7,21 +7,26 @@ import (
 	"slices"
 )
 
-// Align shifts the times in records to the clock of the first record's host. It returns the hosts for which
-// that is impossible, because no chain of timed operations connects them to that host. Those are aligned
-// only with each other, where they are connected.
+// Align shifts the times in records to the clock of the first record's host. It infers the offsets between
+// the hosts' clocks from the timed operations that the hosts have in common. It returns the hosts that no
+// chain of such operations connects to the first host. These hosts are aligned only with each other, as far
+// as they are connected.
 //
-// Two facts bound the offsets between hosts: no rank ends a synchronizing collective before all have started
-// it, and no receive ends before its send starts. A host whose times satisfy the bounds, as with synchronized
-// clocks, is left unchanged. Otherwise Align uses the offset within the bounds at which operations that wait
-// for each other typically end together. The remaining error between two hosts that communicate is at most
-// their time in the shortest such collective, or the shortest round trip, and adds up along a chain of hosts.
+// Two facts limit the possible offsets. No rank ends a synchronizing collective, such as an AllReduce, before
+// all ranks have started it. And no receive ends before its send has started. If a host's times already agree
+// with these facts, as they do with synchronized clocks, Align leaves them unchanged. Otherwise it chooses,
+// within the limits, the offset at which operations that wait for each other typically end at the same time.
 //
-// Messages in only one direction bound an offset on only one side. A receiver whose clock is ahead is then
-// detected only if some of them have a [Stall], and yet none of those sends overlaps its receive.
+// Between two hosts that communicate, the remaining error is at most the duration of their shortest
+// synchronizing collective, or their shortest round trip. The errors add up along a chain of hosts.
 //
-// Drift within the records is not corrected. If it makes the bounds contradict each other, each host gets
-// the offset that satisfies the most of them (Marzullo, 1984).
+// If messages go in only one direction, they limit the offset on only one side. A receiver whose clock is
+// behind is detected, because it seems to receive messages before they are sent. A receiver whose clock is
+// ahead merely seems to be late. Align corrects its clock only if some messages have a [Stall], which shows
+// that one side waited for the other, and yet none of those sends overlaps its receive.
+//
+// Align does not correct clocks that drift during the records. If drift makes the limits contradict each
+// other, each host gets the offset that satisfies the most of them (Marzullo, 1984).
 func Align(records []*Record) (unaligned []string) {
 	var clocks []*clock // in the order of the records
 	clockOf := map[string]*clock{}
@@ -69,8 +74,8 @@ type exchange struct {
 	// waits is set if the parts wait for each other, so that they end at about the same time.
 	waits bool
 
-	// If anchored is set, start and end are the latest start and the earliest end, after the shift, of the
-	// parts whose clocks have been estimated.
+	// anchored is set once the offset of at least one part's clock has been estimated. start and end are then
+	// the latest start and the earliest end among such parts, with their offsets added.
 	anchored   bool
 	start, end Time
 }
@@ -170,7 +175,8 @@ func messageExchanges(records []*Record, clockOf map[string]*clock) (exchanges [
 	return exchanges
 }
 
-// estimateFrom estimates the offsets of all clocks that are connected to reference, each from those before it.
+// estimateFrom estimates the offsets of all clocks that are connected to reference. It visits the clocks one
+// by one, starting at reference, and fits each to the clocks that it has already visited.
 func estimateFrom(reference *clock) {
 	// Clocks that are reached through a collective go first, because it bounds their offsets on both sides.
 	byCollective := []*clock{reference}
@@ -247,13 +253,16 @@ func (c *clock) estimate() Time {
 	slices.SortFunc(bounds, func(a, b bound) int { return cmp.Or(cmp.Compare(a.at, b.at), b.step-a.step) })
 	smallest := closestOffset(bounds, 0)
 
-	// Bounds on one side also allow a clock that is hours off, so 0 then needs further evidence.
+	// An offset of 0 that satisfies the bounds does not prove that the clocks are synchronized. If all bounds
+	// are on one side, a clock that is hours off satisfies them too. So also require bounds on both sides, or an
+	// exchange whose parts wait for each other and overlap without any shift.
 	isSynchronized := smallest == 0 && (overlaps || (hasLower && hasUpper))
 	if isSynchronized || len(together) == 0 {
 		return smallest
 	}
 
-	// The middle of the bounds would be off by half the time for which one host waits for the other.
+	// Aim for the median offset at which the exchanges end together. The middle between the bounds would be
+	// worse: if one host always waits for the other, it is off by half of that wait.
 	slices.Sort(together)
 	return closestOffset(bounds, together[len(together)/2])
 }
@@ -285,13 +294,15 @@ func closestOffset(bounds []bound, target Time) Time {
 	return best
 }
 
-// maxPasses limits the time that reconcile spends on contradictory bounds. One pass corrects at least one more host
-// of each chain, so it suffices for any job on that many hosts.
+// maxPasses limits the time that reconcile spends on bounds that contradict each other. If the bounds can be
+// satisfied, each pass settles at least one more host, so the limit suffices for any job on up to that many
+// hosts.
 const maxPasses = 256
 
-// reconcile raises the offsets as little as is needed to satisfy all bounds (Bellman-Ford). Where hosts are
-// connected in a cycle, as in a grid, the estimates for the first ones may have left no room for the last. If the
-// bounds contradict each other, reconcile keeps the estimates.
+// reconcile raises the offsets by as little as is needed to satisfy all bounds, with the Bellman-Ford
+// algorithm. This is necessary if the hosts communicate in a cycle, such as A with B, B with C, and C with A.
+// estimateFrom fixes the offsets of A and B before it looks at C, and there may then be no offset for C that
+// fits both. If the bounds contradict each other, reconcile keeps the estimates.
 func reconcile(clocks []*clock, exchanges []*exchange) {
 	estimates := map[*clock]Time{}
 	for _, c := range clocks {
@@ -309,7 +320,8 @@ func reconcile(clocks []*clock, exchanges []*exchange) {
 			return
 		}
 
-		// If there is a solution, the smallest leaves some offset unchanged.
+		// Adding the same amount to all offsets changes nothing, so the smallest solution leaves at least one
+		// offset as it was. If all have been raised, there is no solution.
 		if !slices.ContainsFunc(clocks, func(c *clock) bool { return c.offset == estimates[c] }) {
 			break
 		}
@@ -331,7 +343,9 @@ func (e *exchange) delayReceivers() (changed bool) {
 		}
 	}
 
-	// The flight recorder may time a collective from after its start, so two parts on one host need not overlap.
+	// Skip the parts on the same host as the last sender, which no offset could separate from it. They can seem
+	// to end before that sender starts, because the flight recorder times a small collective only from its first
+	// wait.
 	for _, p := range e.parts {
 		if p.receives && p.clock != last && p.end+p.clock.offset < start {
 			p.clock.offset = start - p.end

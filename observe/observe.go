@@ -1,8 +1,11 @@
 // Package observe describes what a rank does as a stream of events.
 //
-// Set allreduce.Config.Observer to receive the events of a group and of the groups derived from it.
-// A [Trace] keeps them in memory as [Record] values, which is also the format of the flight recorder.
-// [WritePerfetto] draws the records of all ranks on one clock.
+// Set allreduce.Config.Observer to receive the events of a group and of the groups derived from it. A [Trace]
+// keeps them in memory as [Record] values. The flight recorder, a short history that every group keeps even
+// without an observer, produces the same type. [WritePerfetto] draws the records of all ranks on one clock.
+//
+// An [Operation] is one call, such as an AllReduce. A collective moves its data in small parts, called
+// sub-chunks, and a [Span] is the time that one of them spends in one [Stage], such as being sent or reduced.
 package observe
 
 import (
@@ -28,13 +31,15 @@ type Observer interface {
 // Kind is the type of an [Event].
 type Kind uint8
 
-// The kinds of events. A group's first event is GroupOpened and its last is GroupClosed. Its collectives
-// start and end one after the other, but sends and receives overlap anything. The spans of a collective
-// arrive before its end. If it makes progress behind earlier ones, they can precede its start, and then
-// come with the context of the oldest; Span.Seq tells whose they are.
+// The kinds of events. A group's first event is GroupOpened and its last is GroupClosed. The events of its
+// collectives do not overlap: one collective ends before the next starts. The events of sends and receives
+// can come at any time, and so can ControlStarted and ControlEnded; see [Operation.Control]. Calls with
+// invalid arguments have no events.
 //
-// Calls with invalid arguments have no events. ControlStarted and
-// ControlEnded describe control operations, which also overlap anything; see [Operation.Control].
+// The spans of a collective arrive before its OperationEnded, but not always after its OperationStarted.
+// Suppose that a program starts collectives 7 and 8 without waiting. Collective 8 can then move data while 7
+// is still running. Its spans arrive before its own OperationStarted, and with the context of collective 7.
+// Use Span.Seq to tell which collective a span belongs to.
 const (
 	GroupOpened Kind = iota
 	OperationStarted
@@ -95,8 +100,9 @@ func (g *Group) Process() string {
 	return ranklist.NewProcess(g.LaunchRank, g.Host, g.Name, g.Rank, g.Subgroup).String()
 }
 
-// Time is an instant in nanoseconds since the Unix epoch. It starts from the host's clock when the
-// process starts, and is monotonic afterward. See [Align] for times from several hosts.
+// Time is an instant in nanoseconds since the Unix epoch. A process reads the host's wall clock once, when it
+// starts, and adds monotonic time from then on, so later changes of the wall clock have no effect. See
+// [Align] for times from several hosts.
 type Time int64
 
 var processStart = time.Now()
@@ -114,8 +120,8 @@ const (
 	Probe = "probe"
 )
 
-// The names of the operations that are steps of other calls. Split, Sub and Grow consist of collectives and
-// a control operation, which all bear the name of the call.
+// The names of the operations that implement other calls of the API. One call of Split, Sub or Grow appears
+// as several operations, namely collectives and a control operation, which all have the name of the call.
 const (
 	BroadcastBytes = "broadcastbytes"
 	AllGatherBytes = "allgatherbytes"
@@ -135,11 +141,12 @@ const AnyPeer = -1
 type Operation struct {
 	// Name is that of the program's call in lower case, such as "allreduce", "barrier", Send or Split.
 	Name string `json:"name"`
-	// ID pairs the events for the start and the end of a send, receive or probe, whose Peer, Seq and Bytes
-	// can change in between. It is 0 for a collective.
+	// ID is the same in the events for the start and the end of a send, receive or probe. Use it to pair these
+	// events, because Peer, Seq and Bytes can change in between. It is 0 for a collective.
 	ID uint64 `json:"-"`
-	// Seq counts from 1, either the collectives of the group or the messages to or from Peer. It is the
-	// same on all ranks that take part. Until a receive has matched, it is an estimate, or 0.
+	// Seq is the number of a collective among those of its group, or of a message among those to or from Peer.
+	// It counts from 1, and is the same on all ranks that take part. Until a receive has matched a message, its
+	// Seq is only an estimate, or 0.
 	Seq       uint64 `json:"seq"`
 	Peer      int    `json:"peer,omitempty"`      // of a send, receive or probe; may be AnyPeer
 	Bytes     int    `json:"bytes,omitempty"`     // in the larger of this rank's buffers
@@ -150,8 +157,9 @@ type Operation struct {
 	Call  string `json:"call,omitempty"`
 	Start Time   `json:"start,omitempty"`
 	End   Time   `json:"end,omitempty"` // 0 while the operation runs
-	// Ahead is the time before Start for which a started collective was in flight while earlier ones still ran.
-	// Within a host, it is recorded only with an Observer.
+	// A started collective can move data while earlier ones are still running, but its Start is only when its
+	// own turn comes. Ahead is the time for which it was already in flight before Start. Within a host, Ahead is
+	// recorded only if the group has an Observer.
 	Ahead time.Duration `json:"ahead,omitempty"`
 	// Withdrawn is set if a receive or probe has ended with allreduce.ErrWithdrawn. It has then neither
 	// failed nor moved any data.
@@ -162,8 +170,9 @@ type Operation struct {
 	// group. These go through the store and are not ordered with the collectives. Their Seq is 0, except that
 	// it counts the agreements for Agree.
 	Control bool `json:"control,omitempty"`
-	// Background is set for a started operation in Record.Running that no caller is waiting for. If a caller
-	// began to wait for a collective after its Start, Awaited is that time.
+	// Background is set in Record.Running for a started operation for which the program is not waiting yet.
+	// Awaited is the time at which the program began to wait for a started collective, if that was after its
+	// Start.
 	Background bool `json:"background,omitempty"`
 	Awaited    Time `json:"awaited,omitempty"`
 	// Stall is the longest wait of a completed operation for another rank. It is zero if there was none.
@@ -171,8 +180,10 @@ type Operation struct {
 }
 
 // A Stall is a period in which an operation moved no data because it needed Peer, a rank of the same group.
-// That rank may itself have been waiting for another. A stall lasts at least 100 µs. In a collective between
-// hosts, it also exceeds the time that the buffer, or 1 MiB of it, needs at 1 Gbit/s.
+// That rank may itself have been waiting for another.
+//
+// Periods of less than 100 µs do not count as stalls. For a collective between hosts, the threshold is higher
+// by the time that its buffer needs at 1 Gbit/s, where at most 1 MiB counts. It is thus at most about 8.5 ms.
 type Stall struct {
 	Peer  int  `json:"peer"`
 	Start Time `json:"start"`

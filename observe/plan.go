@@ -8,14 +8,15 @@ type Plan struct {
 	// Name is the algorithm, or the variant of it that was selected, as listed by "arbench plan".
 	Name string `json:"name"`
 	Root int    `json:"root,omitempty"` // 0 unless the collective has a root
-	// Reordered is set if the ranks took their places in the order of Position.Ring.
+	// Reordered is set if the algorithm arranged the ranks by Position.Ring instead of by their numbers.
 	Reordered bool `json:"reordered,omitempty"`
 	// Bruck is set if the inputs reached the ranks by a Bruck allgather instead of one message each.
 	Bruck bool `json:"bruck,omitempty"`
 }
 
-// A Position is the place of a rank in the topology for which the plans of its group are made. Its numbers
-// have a meaning only in comparison with those of the other ranks.
+// A Position is the place of a rank in the topology that its group uses to plan collectives. The numbers are
+// indexes, and say nothing about the hardware by themselves. For example, two ranks with equal Host are on
+// the same host.
 type Position struct {
 	Host   int  `json:"host,omitempty"`   // index in the ring of hosts
 	Ring   int  `json:"ring,omitempty"`   // index in the ring of ranks

@@ -18,10 +18,16 @@ import (
 
 // A Record is the recent history of one rank's group, from a [Trace] or the flight recorder.
 //
-// To stay cheap, the flight recorder times a collective of less than 4 KiB, or 128 KiB on one host, only
-// from the moment it has to wait; if it never waits, its Start and End are 0. It keeps only the spans of
-// messages of at least 4 KiB. Start and End are also 0 for a small send or receive that completes at once
-// in shared memory. A group with an [Observer] times all operations.
+// A Trace times all operations, and so does the flight recorder of a group that has an [Observer]. Otherwise,
+// the flight recorder saves time by leaving out some measurements:
+//
+//   - It times a small collective only from the moment at which the collective has to wait. If it never
+//     waits, its Start and End are usually 0. Small means less than 4 KiB, or less than 128 KiB if all ranks
+//     are on one host.
+//   - It does not time a small send or receive that completes at once in shared memory. Start and End are
+//     then 0.
+//
+// The flight recorder keeps only the spans of messages of at least 4 KiB.
 type Record struct {
 	Group Group `json:"group"`
 	Time  Time  `json:"time"` // when the record was taken
@@ -48,14 +54,16 @@ type Record struct {
 	PinnedCPU *int `json:"pinned_cpu,omitempty"`
 	// CPUWait is the time that the process has waited for a CPU, divided by its CPU time.
 	CPUWait float64 `json:"cpu_wait,omitempty"`
-	// Account covers all groups of the process, and the time before the operations above. It may be nil.
+	// Account covers all groups of the process since Join, and not only the operations in this record. It may be
+	// nil.
 	Account *Account `json:"account,omitempty"`
 	// Sample is set in the dump of an aborted group, and for the processes that "ringo status" blames.
 	Sample *Sample `json:"sample,omitempty"`
 }
 
-// Blocking returns the operations that callers are waiting for: a control operation, or else a collective,
-// or else any number of sends, receives and probes.
+// Blocking returns the operations for which the program is waiting. If a control operation is running, it
+// returns only that. Otherwise, if the program waits for a collective, it returns only the collective.
+// Otherwise it returns all sends, receives and probes for which the program waits.
 func (r *Record) Blocking() []Operation {
 	for _, o := range slices.Backward(r.Control) {
 		if o.End == 0 {
@@ -85,7 +93,7 @@ func (r *Record) Blocked() time.Duration {
 		if start := max(o.Start, o.Awaited); start != 0 {
 			since = min(since, start)
 		}
-		if !o.IsP2P() { // messages that complete meanwhile do not unblock it
+		if !o.IsP2P() { // messages that complete meanwhile are no progress for this operation
 			return r.Time.Sub(since)
 		}
 	}

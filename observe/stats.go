@@ -8,9 +8,11 @@ import (
 	"time"
 )
 
-// Stats summarizes the spans of a rank's collectives, other than barriers. The arrays are indexed by
-// [Stage]. While started collectives overlap, the totals include parts of those that are still running,
-// and an interval may count once for each of them.
+// Stats summarizes the spans of a rank's collectives, other than barriers. The arrays are indexed by [Stage].
+//
+// Whenever a collective ends, all spans that have ended by then are added. If started collectives overlap,
+// the totals therefore include parts of collectives that are still running, and the same period may be
+// counted once for each of the collectives.
 type Stats struct {
 	// Time is the time during which at least one sub-chunk was in each stage.
 	Time [StageCount]time.Duration
@@ -19,8 +21,8 @@ type Stats struct {
 	// Busy is the time during which at least one stage was active, and Overlapped the time during
 	// which at least two were.
 	Busy, Overlapped time.Duration
-	// Last holds the latest collective with its spans, preceded by the barrier before it, if there was
-	// one. It is nil if there was no collective.
+	// Last holds the latest collective with its spans. If a barrier directly preceded that collective, Last also
+	// holds the barrier, which helps [Align]. It is nil if there was no collective.
 	Last *Record
 }
 

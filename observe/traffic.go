@@ -7,8 +7,9 @@ import (
 	"time"
 )
 
-// Traffic counts the operations that a process has completed in one group. Groups with the same name and members
-// share one Traffic, as do those that a loop creates and closes.
+// Traffic counts the operations that a process has completed in one group. Groups with the same name and the
+// same members share one Traffic. A loop that creates and closes such a group again and again thus adds to
+// one Traffic.
 type Traffic struct {
 	// Group, Rank, Size and LaunchRanks are as in [Group].
 	Group       string `json:"group"`
@@ -19,9 +20,11 @@ type Traffic struct {
 	Dimension *Dimension `json:"dimension,omitempty"`
 	// Tallies is ordered by Bytes, the most first.
 	Tallies []Tally `json:"tallies,omitempty"`
-	// Overlapped counts the bytes of the started collectives and receives beside which the program has computed
-	// before it called Work.Wait. Window is the length of that computing. Neither depends on how long the
-	// operations took. Both omit operations of less than 64 KiB, or of less than 1/64 of the largest.
+	// Overlapped and Window describe how much communication the program could hide behind computing. Overlapped
+	// is the total size of the started collectives and receives for which the program computed between starting
+	// them and calling Work.Wait. Window is the total time of that computing. Neither depends on how long the
+	// operations took. Both ignore operations of less than 64 KiB, and those of less than 1/64 of the size of
+	// the largest.
 	Overlapped int64         `json:"overlapped,omitempty"`
 	Window     time.Duration `json:"window,omitempty"`
 }
@@ -36,21 +39,23 @@ type Dimension struct {
 	Bytes   float64 `json:"bytes,omitempty"`
 }
 
-// The names of the tallies that are not those of a collective, Send or Recv.
+// The names of the tallies for Barrier and AllToAllV, which are counted apart from the collectives that
+// implement them.
 const (
 	Barrier   = "barrier"
 	AllToAllV = "alltoallv"
 )
 
-// A Tally counts the calls of one operation whose sizes are in the same class. Of calls in quick succession, the
-// latest may be missing until the group is closed.
+// A Tally counts the calls of one operation whose sizes are in the same class. If calls follow each other
+// quickly, they are added in batches, so the latest ones may be missing until the group is closed.
 type Tally struct {
 	// Name is that of a collective, such as "allreduce", or Barrier, AllToAllV, Send or Recv.
 	Name string `json:"name"`
 	// Class is 0 below 4 KiB, 1 below 128 KiB, and otherwise 2. It is always 0 for AllToAllV.
 	Class int `json:"class,omitempty"`
-	// Peer is the other rank of a send or receive. Concurrent is set if the latest of them was started or was part
-	// of a batch. Eager is set if it did not have to wait for the matching call.
+	// These fields apply to sends and receives. Peer is the other rank. Concurrent is set if the latest call was
+	// nonblocking or part of a batch. Eager is set if the latest call did not have to wait for the peer's
+	// matching call.
 	Peer       int  `json:"peer,omitempty"`
 	Concurrent bool `json:"concurrent,omitempty"`
 	Eager      bool `json:"eager,omitempty"`
@@ -70,8 +75,9 @@ type Tally struct {
 type Interval struct {
 	Start Time `json:"start"`
 	End   Time `json:"end"`
-	// Calls, Bytes and Running describe the calls that have ended after Start. Running is the duration of the
-	// collectives that were timed, or the time that messages have needed once both sides had made their calls.
+	// Calls, Bytes and Running are sums over the calls that ended after Start and no later than End. For
+	// collectives, Running is the duration of those that were timed. For messages, it is the time that they took
+	// after both sides had made their calls.
 	Calls   int64         `json:"calls"`
 	Bytes   int64         `json:"bytes"`
 	Running time.Duration `json:"running,omitempty"`

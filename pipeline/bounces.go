@@ -16,7 +16,7 @@ func newBounceSet(alloc staging.Allocator) *bounceSet {
 	return &bounceSet{alloc: alloc, byEndpoint: map[endpoint]*staging.ScratchBufs{}}
 }
 
-// of returns the bounce buffers of c. There are none until they are reset.
+// of returns the bounce buffers of c. The result holds no buffers until the caller calls its Reset method.
 func (b *bounceSet) of(c endpoint) *staging.ScratchBufs {
 	bounces := b.byEndpoint[c]
 	if bounces == nil {

@@ -12,24 +12,25 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A call is a job in a progressQueue. It hides which protocol the job has.
+// A call is a job in a progressQueue. It gives the queue one set of methods for both kinds of job: a flow,
+// which a loop runs, and a sequence of steps, which the steps.Engine runs.
 type call struct {
 	engine *steps.Engine
 	job    *job.Job
 	place  job.Place
 	demand job.Demand
-	end    staging.Mark // of its scratch memory in the startedScratch
+	end    staging.Mark // where its scratch memory ends in the startedScratch
 
 	events int   // in the current pass over the queue
 	asleep bool  // only a completion of the transport lets it progress
-	err    error // its result once it is the oldest; see deferError
+	err    error // an error that is returned only once the call is the oldest; see deferError
 
 	isFlow bool
 	loop   loop       // if isFlow is set
 	steps  steps.Call // otherwise
 	onWire wireCopy   // if job.Method.OnCopy is set
 
-	// A job that starts ahead of its turn uses these instead of the Runner's.
+	// A job that starts while earlier jobs are in flight uses these, because the oldest job is using the Runner's.
 	executor *executor
 	tracer   record.Tracer
 }
@@ -44,8 +45,11 @@ func newCall(s *shared, index int) *call {
 	return c
 }
 
-// deferError stops c and returns nil if err concerns only c and the later calls. Otherwise it returns err. A peer
-// that has closed has completed its part of the earlier calls, so they can still succeed.
+// deferError postpones an error that cannot affect the calls before c. It then stops c, saves err until c is
+// the oldest call, and returns nil. It returns any other error unchanged.
+//
+// Suppose that calls 1 and 2 are in flight, and a peer closes its group after call 1. Call 2 gets
+// ErrPeerClosed. But the peer has done its part of call 1, which must still be allowed to succeed.
 func (c *call) deferError(err error) error {
 	if !c.place.Ahead || !errors.Is(err, transport.ErrPeerClosed) {
 		return err
@@ -126,7 +130,8 @@ func (c *call) finish(ctx context.Context) error {
 	return nil
 }
 
-// condition returns what c needs from a local rank, if it can do nothing without that.
+// condition returns the event in shared memory that c is waiting for. ok is false if c is not blocked by a
+// local rank in this way.
 func (c *call) condition() (condition intranode.Condition, ok bool) {
 	if c.isFlow {
 		return c.loop.missingPeer()

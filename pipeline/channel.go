@@ -37,10 +37,10 @@ type channel struct {
 	route  []int32          // indexes into Flow.Ops
 
 	pacer     *pacer // nil unless the sub-chunks may travel in parts
-	peerPaces bool   // according to the fingerprint that has been received
+	peerPaces bool   // the peer has said in its fingerprint that it paces this call
 
 	fingerprints        staging.Span // the one to send, or one to receive per active connection
-	pendingFingerprints int          // their incomplete requests
+	pendingFingerprints int          // requests for fingerprints that have not completed
 
 	// The cursor is at the next sub-chunk to be posted.
 	window     int // its number
@@ -52,10 +52,11 @@ type channel struct {
 	bounces  *staging.ScratchBufs // bounce buffers; valid only in runs with unregistered memory
 	deferred []deferredSend       // oldest first
 
-	// hostBounces serves the connections whose NIC cannot access the GPU. It is nil until the run needs it.
+	// hostBounces holds bounce buffers in host memory, for connections whose NIC cannot access the GPU. It is nil
+	// until the run needs it.
 	hostBounces *staging.ScratchBufs
 
-	// local, pacer and bounces may point to these.
+	// The fields local, pacer and bounces may point to these, which saves allocating them.
 	ownLocal   localChannel
 	ownPacer   pacer
 	ownBounces staging.ScratchBufs
@@ -178,8 +179,8 @@ func (l *loop) maxMessages(c *channel) int {
 func (l *loop) nextSubChunk(c *channel) (s subChunk, size int, ok bool) {
 	limit := l.depth * max(len(c.active), 1) // a local channel has no connections
 	for c.inFlight < limit && c.window < l.started {
-		// A window does not wait for its empty sub-chunks, so its struct may have been reused.
-		// Measure the sub-chunk by the cursor, not by the window's number.
+		// A window can retire before the cursor has passed its empty sub-chunks, and a later window may then be using
+		// its struct. Therefore compute the length from c.window, and not from the number in that struct.
 		opIndex := c.route[c.routeIndex]
 		op := &l.flow.Ops[opIndex]
 		length := l.partition.subChunkLen(l.chunkOf(op), c.window, c.position)

@@ -5,10 +5,13 @@ import (
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 )
 
-// A group with GPUs uses coarse sub-chunks (see docs/adr/gpus.md). Those of other groups fit in a CPU
-// cache, but a GPU processes such a piece in less time than the driver needs to launch the work. Both
-// ends of a message must agree on its size, and the ranks do not know what kind of memory the others
-// pass to a call. Config.Coarse therefore applies to all ranks and all calls of the group.
+// A group with GPUs uses coarse sub-chunks, which are much larger than usual (see docs/adr/gpus.md). Other
+// groups use sub-chunks that fit in a CPU cache, but a GPU processes so little data in less time than the
+// driver needs to launch the work.
+//
+// Both ends of a message must agree on its size, and a rank does not know what kind of memory its peers pass to
+// a call. Config.Coarse therefore applies to all ranks and all calls of the group, even to calls on host
+// memory.
 
 const (
 	// defaultCoarseSubChunk is the default maximum sub-chunk size in bytes with [Config.Coarse].
@@ -17,14 +20,15 @@ const (
 	// coarseScale is the factor by which the limits on scratch memory grow with Config.Coarse.
 	coarseScale = 4
 
-	// minCoarseSubChunk is the smallest size in bytes into which a chunk is split only to overlap the
-	// stages. Its transfer over PCIe takes about as long as the driver calls for it.
+	// minCoarseSubChunk is the smallest sub-chunk size in bytes that is chosen merely so that the stages can
+	// overlap. Moving this many bytes over PCIe takes about as long as the driver calls that start the transfer.
 	minCoarseSubChunk = 512 << 10
 	// minCoarseSubChunks is the number of sub-chunks, over all chunks, that keeps the five stages busy.
 	minCoarseSubChunks = 8
 
-	// HostReduction keeps a whole window of the buffer in pinned memory. maxStagedWindow leaves room for
-	// several of them, unless that would take sub-chunks of less than minStagedSubChunk bytes.
+	// The GPU path HostReduction keeps a whole window of the buffer in pinned host memory. maxStagedWindow limits
+	// the size of a window in bytes, so that several windows fit there. The limit yields if it would require
+	// sub-chunks of less than minStagedSubChunk bytes.
 	maxStagedWindow   = maxStagingBytes
 	minStagedSubChunk = 1 << 20
 
@@ -32,9 +36,9 @@ const (
 	maxCoarseOutbox = 64 << 20
 )
 
-// coarseSubChunkSize is like subChunkSize for a group with GPUs. It divides the longest chunk evenly into
-// as few sub-chunks as the limits allow, provided that there are enough to form a pipeline and to use
-// all ports of a rank.
+// coarseSubChunkSize is like subChunkSize for a group with GPUs. It divides the longest chunk into equal
+// sub-chunks, and into as few as the limits on their size allow. It uses more if the stages could not overlap
+// otherwise, or to give each of the rank's NICs (ports) an equal number.
 func coarseSubChunkSize(sched *schedule.Schedule, layout *schedule.Layout, converts bool, maxSize, ports int) int {
 	size := min(maxSize, coarseLimit(sched, layout, converts))
 
@@ -73,8 +77,10 @@ func coarseLimit(sched *schedule.Schedule, layout *schedule.Layout, converts boo
 		limit = min(limit, maxOutboxCell(sched, maxCoarseOutbox))
 	}
 
-	// A hierarchical flow takes HostReduction only on request or where a GPU cannot reduce, and a job that
-	// converts never stages single sub-chunks. Neither does the protocol PeerAccess.
+	// stagedLimit matters only where HostReduction copies single sub-chunks to the host. That is rare in three
+	// cases. A hierarchical flow with local routes uses HostReduction only on request or if the GPU cannot reduce.
+	// A job with a wire datatype copies its whole buffer instead. And the protocol PeerAccess does not copy to the
+	// host.
 	rarelyStaged := converts || (sched.Mixed() && (sched.Hierarchical() || len(sched.Hosts) == 1))
 	if !rarelyStaged {
 		limit = min(limit, stagedLimit(sched, layout))
@@ -82,7 +88,8 @@ func coarseLimit(sched *schedule.Schedule, layout *schedule.Layout, converts boo
 	return floorPowerOfTwo(limit)
 }
 
-// stagedLimit returns the largest sub-chunk size in bytes that suits HostReduction.
+// stagedLimit returns the largest sub-chunk size in bytes for which a window fits in the pinned memory of
+// HostReduction; see maxStagedWindow.
 func stagedLimit(sched *schedule.Schedule, layout *schedule.Layout) int {
 	chunks := sched.Chunks
 	if layout.Collective.HasPairBlocks() { // a rank holds only those that it sends or receives

@@ -32,31 +32,34 @@ type Config struct {
 	// Coarse sizes the sub-chunks for GPUs instead of CPU caches, whatever memory a job uses. It must be
 	// the same on all ranks, and needs a larger pool; see [Config.PoolLimit].
 	Coarse bool
-	// Depth is the number of sub-chunks in flight per connection and direction. Zero means
-	// [DefaultDepth].
+	// Depth is the number of sub-chunks in flight per connection and direction. Zero means [DefaultDepth].
 	Depth int
-	// InTransit is the number of bytes that a link carries in one latency. Rings exceed SubChunk, up to 1 MiB, in order
-	// to have that much in flight. It must be the same on all ranks.
+	// InTransit is the number of bytes that a link carries during its one-way latency. If sub-chunks of SubChunk
+	// bytes are too small for a ring to keep this much in flight, the ring uses larger ones, of up to 1 MiB. It
+	// must be the same on all ranks.
 	InTransit int
-	// InTransitWithinSite is a low estimate of InTransit for the links within a zone or rack. The plans that follow sites
-	// use small sub-chunks, but keep at least that much in flight. It must be the same on all ranks.
+	// InTransitWithinSite is a low estimate of InTransit for the links within a zone or rack. The plans that
+	// follow sites prefer small sub-chunks, but choose them large enough to keep this many bytes in flight. It
+	// must be the same on all ranks.
 	InTransitWithinSite int
-	// Outstanding is the number of bytes that must be posted to keep a link busy. Flows exceed Depth in order to post
-	// that much, as far as the queues of the transport allow.
+	// Outstanding is the number of bytes that must be posted to keep a link busy. If Depth sub-chunks are less
+	// than that, a flow uses a greater depth, as far as the queues of the transport allow.
 	Outstanding int
-	// Retransmissions returns the number of packets that this rank has had to send again. Once it grows, the rank paces
-	// the sends that converge with others. It requires transport.Caps.Overlaps, and must be nil on all ranks or on none.
+	// Retransmissions returns the number of packets that this rank has had to send again. When the number grows,
+	// the rank starts to pace its sends to receivers that have several senders; see incast.go. If it is nil, the
+	// rank never paces. It requires transport.Caps.Overlaps, and must be nil on all ranks or on none.
 	Retransmissions func() int
-	// RoundTrip is the round-trip time between the farthest ranks, which the credit of paced sends must cover.
-	// It must be the same on all ranks.
+	// RoundTrip is the round-trip time between the farthest ranks. It determines how much a pacing rank may send
+	// without an acknowledgment. It must be the same on all ranks.
 	RoundTrip time.Duration
-	// MinStriped is the number of bytes that a job must send to a peer in order to use more than the first
-	// connection to it. It must be the same on all ranks.
+	// MinStriped applies if there are several connections to a peer. A job that sends fewer than MinStriped bytes
+	// to that peer uses only the first connection. It must be the same on all ranks.
 	MinStriped int
-	// Ports is the number of NICs that each rank has at least, and over which Coarse therefore spreads a
-	// chunk. It must be the same on all ranks. Zero means 1.
+	// Ports is the smallest number of NICs that any rank has. With Coarse, a chunk is divided so that each of that
+	// many NICs gets an equal share. It must be the same on all ranks. Zero means 1.
 	Ports int
-	// WorldSize is the number of ranks. Zero leaves small calls to the progress loop.
+	// WorldSize is the number of ranks. If it is zero, small calls between hosts run in the progress loop instead
+	// of as steps.
 	WorldSize int
 	// Host determines how long this rank spins before it yields or sleeps.
 	Host transport.Host
@@ -78,8 +81,8 @@ type Config struct {
 	PeerWarnings *ipc.Warnings
 }
 
-// Validate returns c with defaults applied. It fails if a field is out of range or the scratch
-// scratch buffers would need more than two thirds of poolLimit bytes.
+// Validate returns c with defaults applied. It fails if a field is out of range, or if the scratch buffers
+// would need more than two thirds of poolLimit bytes.
 func (c Config) Validate(poolLimit int) (Config, error) {
 	c.applyDefaults()
 
@@ -94,7 +97,7 @@ func (c Config) Validate(poolLimit int) (Config, error) {
 
 	// A ring must be able to run at full depth. Other flows lower theirs if necessary.
 	size := c.SubChunk
-	if c.Coarse && size == defaultCoarseSubChunk { // the caller has not asked for this size, so the depth may yield
+	if c.Coarse && size == defaultCoarseSubChunk { // a default size must not fail; flows lower their depth instead
 		size = DefaultSubChunk
 	}
 	ringBytes := size * scratchBufsNeeded(c.Depth, 1, oneSourceWindows*subChunksPerWindow)
@@ -121,8 +124,8 @@ func (c *Config) applyDefaults() {
 	}
 }
 
-// withinHost returns the configuration for the protocol PeerAccess, given one whose defaults have not been
-// applied. All ranks are then known to use GPUs, and none uses a NIC.
+// withinHost returns the configuration for the protocol PeerAccess. The defaults of c must not have been
+// applied yet. In that protocol all ranks use GPUs and none uses a NIC, so it always has coarse sub-chunks.
 func (c Config) withinHost() Config {
 	c.Coarse = true
 	c.Ports = 1
@@ -142,8 +145,8 @@ func (c Config) MaxSubChunk() int {
 	}
 }
 
-// PoolLimit returns the size in bytes of the pool that c needs, given the size that suffices without
-// Coarse.
+// PoolLimit returns the size in bytes of the memory pool that c needs. base is the size that would suffice
+// without Coarse.
 func (c Config) PoolLimit(base int) int { return base * c.scratchScale() }
 
 // scratchScale returns the factor for the limits on scratch memory.

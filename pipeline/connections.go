@@ -25,15 +25,16 @@ type connections struct {
 
 	alloc staging.Allocator
 	pages []staging.Block // for fingerprints
-	spare staging.Span    // the rest of the last one
+	spare staging.Span    // the unused part of the last page
 }
 
 // A peer is a connected rank.
 type peer struct {
 	conns []transport.Conn
-	// These hold the fingerprints of a job that brings no scratch memory: the one to send, and one per connection.
+	// sent and received are buffers for fingerprints: one to send, and one to receive for each connection. A job
+	// that starts while earlier jobs are in flight has its own buffers instead; see loop.carveScratch.
 	sent, received staging.Span
-	// budget is the latest one that the peer has reported, or 0; see incast.go.
+	// budget is the pacing budget in bytes that the peer has last reported, or 0; see incast.go.
 	budget int
 }
 
@@ -67,8 +68,8 @@ func (c *connections) runConnector(ctx context.Context, control *job.Control, pe
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 
-	// Runner.Abort stores its error and then loads cancelConnect. This does the reverse, so at least
-	// one of the two sees the other.
+	// Runner.Abort stores its error and then loads cancelConnect. This function stores cancelConnect and then
+	// loads the error. So either Abort cancels the connector, or BeforeWait returns the error.
 	c.cancelConnect.Store(&cancel)
 	defer c.cancelConnect.Store(nil)
 	if err := control.BeforeWait(ctx); err != nil {

@@ -16,8 +16,8 @@ import (
 //
 // On a device, a reduction of floating-point numbers does its conversions in the same kernel.
 
-// Indexes into flowState.reserved. The scratch buffers that follow them form a stack for convertForSend, which
-// never takes so many that it reaches these.
+// Indexes into flowState.reserved. The scratch buffers after these indexes form a stack, from which
+// convertForSend takes its buffers. It never takes so many that it reaches the buffers at these indexes.
 const (
 	reservedForReductions = 0
 	reservedForOutbox     = 1 // only in flows with local routes
@@ -123,8 +123,9 @@ func canFuse(j *job.Job) bool {
 	return t == reduce.F16 || t == reduce.BF16 || t == reduce.Float32 || t == reduce.Float64
 }
 
-// isRawInput reports whether op is a local message with an input that the sender does not convert,
-// because the receiver's reduction does. Both ends get the same answer.
+// isRawInput reports whether op is a local message that carries an input in the datatype of the buffers. The
+// sender does not convert such an input, because the receiver's reduction kernel converts it while reading it.
+// Both ends get the same answer.
 func (l *loop) isRawInput(op *program.Op) bool {
 	if !l.rawInputs {
 		return false
@@ -135,9 +136,12 @@ func (l *loop) isRawInput(op *program.Op) bool {
 	return l.flow.In[op.Route].Inputs
 }
 
-// reduceFused has the result of reduceConverted, but converts the operands and the result in the kernel
-// that reduces them. If another operation only finishes the output, its kernel follows at once, so that
-// the two share an event.
+// reduceFused has the same result as reduceConverted, but a single GPU kernel converts the operands, reduces
+// them and converts the result.
+//
+// In a Scan, a second operation finishes the output of s; see program.Flow.FinishOf. Its kernel is enqueued
+// right behind that of s, so that one GPU event covers both. When the turn of that second operation comes, it
+// only has to be marked as done.
 func (l *loop) reduceFused(s subChunk, dst mem.Memory, ranks, length int) error {
 	for _, dep := range s.op.Deps {
 		if finish, ok := l.flow.FinishOf(dep); ok && finish == s.opIndex { // it has already run
@@ -182,7 +186,8 @@ func (l *loop) enqueueFused(id uint64, s subChunk, dst mem.Memory, ranks, length
 		return q.ReduceScaled(id, wire.Job.Reducer, result, ranks, l.typed...)
 	}
 
-	// The elements have different offsets, so one GPU thread would overwrite the input of another.
+	// The result would overwrite an operand whose elements have another size, so one GPU thread could overwrite
+	// the input of another. Reduce into a scratch buffer, and copy from there.
 	scratch := result
 	scratch.Memory = l.executor.scratchBufs.Memory(l.reserved[reservedForReductions], result.Memory.Len())
 	if err := q.ReduceScaled(staging.NoID, wire.Job.Reducer, scratch, ranks, l.typed...); err != nil {

@@ -60,8 +60,8 @@ func (l *loop) useBounce(c *channel, s subChunk, req *transport.Request) (ok boo
 	return true
 }
 
-// useHostBounce is useBounce for a connection whose NIC cannot access the GPU. What another NIC has written
-// there has been flushed; see needsFlush.
+// useHostBounce is like useBounce for a connection whose NIC cannot access the GPU. If another NIC has written
+// the data to the GPU, that write has already been flushed; see needsFlush.
 func (l *loop) useHostBounce(c *channel, s subChunk, req *transport.Request) (ok bool) {
 	if c.hostBounces == nil {
 		l.setError(l.allocHostBounces(c))

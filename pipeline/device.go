@@ -55,7 +55,7 @@ type devices struct {
 	flow       job.Job
 
 	pending  *staging.Queue // has the latest job's unfinished work, if any
-	reported bool           // the latest job has returned an error, so drain need not look for one
+	reported bool           // the latest job has returned an error, so drain need not check its pending work
 	asyncErr error          // error from pending work that no job reported
 
 	path string       // of the current job; see gpuInfo
@@ -324,8 +324,10 @@ func (d *devices) deviceExecutor(dev reduce.Device, mixed bool) *executor {
 			}
 		}
 
-		// The partial sums of local ranks are on the devices already (see docs/adr/gpus.md). A rank without
-		// local peers follows them, because a window of such a plan may be too large for pinned memory.
+		// The transport cannot access the GPU. If the plan has local routes, still reduce on the GPU, because the
+		// partial sums of the local ranks are on the GPUs already (see docs/adr/gpus.md). A rank that has a host to
+		// itself does the same, because a window of such a plan may be too large for the pinned memory of
+		// HostReduction.
 		if mixed {
 			return d.executorFor(executorKey{dev, job.HostStaging})
 		}

@@ -38,10 +38,24 @@
 // that implements it:
 //
 //   - Package pipeline/internal/steps runs the direct algorithms, which are the default within a host, and
-//     small calls between hosts. A forced ring and GPU buffers use the progress loop.
+//     small calls between hosts. A forced ring, and GPUs that read each other's memory, use the progress loop.
 //   - The progress loop (progress.go, loop.go) runs the five stages for everything else.
 //
 // Jobs of both kinds can overlap; see [Runner.Start] (overlap.go). The progress loop then advances all of them.
+//
+// # Terms
+//
+// docs/reference/glossary.md defines the general terms. The comments in this package also use these:
+//
+//   - A job is one rank's part in one collective call: a compiled program, with buffers and an operator.
+//   - A flow is a program as a graph of sends, receives, reductions and copies, which the progress loop runs.
+//   - A route lists a flow's sends to one peer, or its receives from one peer. A local route leads to a rank of
+//     the same host, and bypasses the transport.
+//   - The depth is the number of sub-chunks that may be in flight per connection and direction.
+//   - The wire datatype is the type in which partial results travel, if the elements are converted or prescaled
+//     first; see convert.go.
+//
+// # Concurrency
 //
 // The goroutine that calls Run owns all state, so the data path needs no locks. Dependencies
 // between operations come from the compiled program, never from timing. The reduction order of a

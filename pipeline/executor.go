@@ -70,8 +70,9 @@ func newCPUExecutor(tracer *record.Tracer) *executor {
 	return e
 }
 
-// withHeadroom makes alloc leave a twelfth of the pool for the buffers of steps and fingerprints. Unlike
-// scratch buffers and bounce buffers, those have no fallback.
+// withHeadroom returns an allocator like alloc that leaves a twelfth of the pool free for the buffers of steps
+// and fingerprints. A flow can run with fewer scratch buffers or bounce buffers, but a call fails if it cannot
+// get those other buffers.
 func withHeadroom(alloc staging.Allocator, pool *mempool.Pool) staging.Allocator {
 	return func(bytes int) (staging.Block, error) {
 		stats := pool.Stats()
@@ -102,7 +103,7 @@ func (e *executor) openQueues(tracer *record.Tracer) error {
 	}
 	e.listQueues()
 
-	// The copies between local ranks are not limited, because those of one batch run concurrently.
+	// The queue e.local has no MaxBatch, because the copies of one of its batches run concurrently.
 	e.work.MaxBatch = maxBatch
 	e.out.MaxBatch = maxBatch
 	e.in.MaxBatch = maxBatch
@@ -122,8 +123,9 @@ func (e *executor) canAccess(m mem.Memory) bool {
 	return memoryOnDevice == worksOnDevice
 }
 
-// receivesOnDevice reports whether the transport may write to device memory during j, which needs flushes.
-// That includes host staging, if it is a fallback and the result is still registered with the transport.
+// receivesOnDevice reports whether the transport may write to device memory during j. Such writes must be
+// flushed before the GPU reads them. They can occur even with HostStaging: if that is only a fallback, the
+// result may still be registered with the transport.
 func (e *executor) receivesOnDevice(j *job.Job) bool {
 	if e.device == nil {
 		return false

@@ -12,8 +12,8 @@ import (
 // data follows without waiting for an answer. If two ranks have made different calls, the receiver
 // therefore sees the difference before it sees any data, and can report it instead of a wrong message.
 
-// postFingerprints starts the fingerprint exchange on every connection of the flow. Local ranks compare their
-// headers instead.
+// postFingerprints starts the fingerprint exchange on every connection of the flow. Local routes carry no
+// fingerprints, because local ranks compare their calls in shared memory; see intranode.Flow.
 func (l *loop) postFingerprints() error {
 	for route, c := range l.recvs {
 		for index, conn := range c.active {
@@ -39,8 +39,8 @@ func (l *loop) postFingerprints() error {
 	return nil
 }
 
-// fingerprintRequest returns a request for the fingerprint at a position of the buffer of c, which has the given
-// route. It counts the request as pending.
+// fingerprintRequest returns a request to send or receive the fingerprint with the given position in
+// c.fingerprints, and counts the request as pending. route is the index of c in l.sends or l.recvs.
 func (l *loop) fingerprintRequest(c *channel, kind requestKind, route, position int) transport.Request {
 	c.pendingFingerprints++
 	l.pendingFingerprints++
@@ -92,8 +92,9 @@ func startsFlow(tag uint32) bool {
 
 // checkFingerprint compares the message that has arrived in buffer, if it is a fingerprint, with the expected one.
 func (l *loop) checkFingerprint(peer int, buffer []byte, done *transport.Completion) error {
-	// A peer that runs an empty collective as steps sends just a fingerprint too. That
-	// is an error in any case, but comparing the fingerprints explains it.
+	// A peer that runs an empty collective as steps also sends a message with only a fingerprint, but with
+	// RecordsTag. This rank runs a flow, so the calls differ in any case. Comparing the fingerprints produces an
+	// error that says how they differ.
 	startsCall := startsFlow(done.Tag) || done.Tag == steps.RecordsTag
 	if done.N != job.FingerprintSize || !startsCall || l.job.Check == nil {
 		return nil

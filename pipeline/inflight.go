@@ -8,9 +8,10 @@ const maxRingSubChunk = 1 << 20
 
 // subChunkFor returns the maximum sub-chunk size of sched in bytes, without Coarse.
 //
-// A rank of a ring sends a sub-chunk only for one that it has received, so a link never carries more than one window.
-// All but one of its sub-chunks must fill the link, while that one is being received. The same holds for a
-// pairwise AllReduce, with a window for each peer.
+// In a ring, a rank sends a sub-chunk only in return for one that it has received, so a link never carries more
+// than the sub-chunks of one window. While one of them is being received, the others must fill the link. If
+// they are too small to add up to InTransit, the size is doubled until they do, up to about maxRingSubChunk.
+// The same holds for a pairwise AllReduce, except that it has a window in flight for each peer.
 func (c *Config) subChunkFor(sched *schedule.Schedule) int {
 	wanted := min(c.InTransit/(subChunksPerWindow-1), maxRingSubChunk)
 	chunks := sched.ChunksPerRound()
@@ -22,9 +23,10 @@ func (c *Config) subChunkFor(sched *schedule.Schedule) int {
 	return size
 }
 
-// A plan that follows sites leaves the uplinks idle while its first window is reduced within the sites, and while its
-// last one is distributed there. It therefore aims for siteWindows windows. Sub-chunks of less than minSiteSubChunk
-// bytes would lose more to the cost of each message than they gain.
+// In a plan that follows sites, the uplinks are idle while the first window is reduced within the sites, and
+// while the last window is distributed there. Smaller windows shorten these periods, so the plan aims for
+// siteWindows windows. But sub-chunks of less than minSiteSubChunk bytes would lose more to the fixed cost of
+// each message than they gain.
 const (
 	siteWindows     = 4
 	minSiteSubChunk = 32 << 10
@@ -45,14 +47,15 @@ func (c *Config) siteSubChunk(layout *schedule.Layout) int {
 	return alignUp(max(ceilDiv(chunkSize, windows*subChunksPerWindow), minSiteSubChunk, toFillLink), pageSize)
 }
 
-// depthFor returns the depth of a flow that has sub-chunks of size bytes and so many peers.
+// depthFor returns the depth of a flow with sub-chunks of size bytes and the given number of peers.
 func (c *Config) depthFor(size, peers int) int {
 	if c.Outstanding == 0 || c.Coarse { // coarse sub-chunks are large enough
 		return c.Depth
 	}
 
-	// The peers share the link, but half of them may only send. Besides those in transit, one sub-chunk is leaving and
-	// one is being reduced.
+	// Divide the outstanding bytes among the peers that this rank sends to. These may be only half of its peers,
+	// as in a ring. Then add two sub-chunks to those in transit: one that is leaving, and one that is being
+	// reduced.
 	perPeer := c.Outstanding / (size * max(peers/2, 1))
 	return max(c.Depth, min(perPeer+2, maxDepth))
 }

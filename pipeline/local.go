@@ -26,7 +26,7 @@ import (
 //	completeLocalSends done <------------------------- publishRead         counts it as read
 //
 // A send thus completes only when the receiver has read it, and no rank writes to a peer. See mayBorrow
-// for an exception to the former.
+// for the one case in which a send completes earlier.
 type localChannel struct {
 	intranode.RouteEnd
 	inputs  bool           // see program.Route
@@ -53,7 +53,8 @@ func (c *localChannel) retire(n int) {
 	c.pending = slices.Delete(c.pending, 0, n)
 }
 
-// publishSent publishes the messages that are ready, given the latest complete copy into the outbox.
+// publishSent tells the receiver which messages are ready to be read. copiedSeq is the sequence number of the
+// latest copy into the outbox that has completed.
 func (c *localChannel) publishSent(copiedSeq uint64) {
 	published := c.Count()
 	ready := published
@@ -91,8 +92,8 @@ func (c *localChannel) publishRead(ws *windows) error {
 	return nil
 }
 
-// hasLocalFlow reports whether the flow uses l.local. On the devices of one host, even a group of one rank does,
-// although it has no local routes.
+// hasLocalFlow reports whether the flow uses l.local. Every flow with local routes does. So does a flow of the
+// protocol PeerAccess in a group of one rank, although it has no routes.
 func (l *loop) hasLocalFlow() bool { return l.program.Mixed() || l.withinHost }
 
 // beginOnDevices tries to begin the flow in the device memory of the local ranks. If it returns false and a nil
@@ -105,7 +106,8 @@ func (l *loop) beginOnDevices(ctx context.Context) (agreed bool, err error) {
 	return l.local.BeginOnDevices(ctx, l.job, intranode.Device{Device: exec.device, Queue: exec.local})
 }
 
-// missingPeer returns what to wait for, if the flow needs a local rank to begin it.
+// missingPeer reports whether the flow cannot post anything yet because a local rank has not begun it. If so,
+// it returns the condition to wait for.
 func (l *loop) missingPeer() (c intranode.Condition, missing bool) {
 	if l.posting || !l.program.Mixed() {
 		return c, false
@@ -121,8 +123,9 @@ func (l *loop) setUpLocalChannels() error {
 		}
 	}
 
-	// On devices, every local rank has a fused executor that can read the memory of the others. In a
-	// hierarchical plan and within a host, it also borrows every input.
+	// A sender may skip converting its inputs only if every receiver converts them in its reduction. On devices,
+	// all local ranks have such fused reductions and can read each other's memory. In a hierarchical plan and
+	// within a host, they also reduce every input directly from the sender's memory.
 	l.rawInputs = l.fused && l.local.OnDevices() && (l.program.Schedule.Hierarchical() || l.withinHost)
 	l.outbox = l.outboxLayout()
 	l.borrowed = resized(l.borrowed, l.executor.scratchBufs.Count())
@@ -223,12 +226,13 @@ func (l *loop) postLocalReceives(c *channel) (posted int) {
 	return posted
 }
 
-// waitsForBatch reports whether c holds back its next message until the other channels of its direction
-// can post theirs, so that all the copies share one kernel and one event. canPost reports whether a peer
-// allows that.
+// waitsForBatch reports whether c should hold back its next message, because another channel of the same
+// direction cannot post its corresponding message yet. If all channels post together, their copies share one
+// GPU kernel and one event. canPost reports whether a channel's peer is ready for the next message.
 //
-// Only the flows within a host wait, because all their ranks take the same steps. A message never waits
-// for a later sub-chunk, nor an input for a result, so the earliest unfinished sub-chunk can always proceed.
+// Only flows of the protocol PeerAccess wait, because all their ranks take the same steps. The wait cannot
+// deadlock: a message never waits for a later sub-chunk, and an input never waits for a result, so the earliest
+// unfinished sub-chunk can always proceed.
 func (l *loop) waitsForBatch(c *channel, channels []*channel, canPost func(*localChannel) bool) bool {
 	if !l.withinHost {
 		return false
@@ -269,12 +273,16 @@ func (l *loop) receiveLocal(s subChunk, message mem.Memory) (reader subChunk) {
 	return s
 }
 
-// mayBorrow reports whether the receive s may leave its message in the sender's memory until it has been
-// reduced.
+// mayBorrow reports whether the receive s may borrow its message, which means leaving it in the sender's memory
+// until it has been reduced. The send then completes only after that reduction.
 //
-// Within a host, it may even if the reduction waits for this rank's own sends. Those of a Scan go only to
-// higher ranks, so they form no cycle. Those of a small AllReduce go through the outbox (see
-// intranode.AlwaysCopies), and complete without waiting for the receiver. Flow.End waits for it instead.
+// Borrowing can deadlock if the reduction waits for one of this rank's own sends: two ranks that exchange a
+// chunk would each wait for the other's reduction. Flow.MayBorrow rules that out. With the protocol PeerAccess,
+// it cannot happen, although the reductions of two collectives wait for sends:
+//
+//   - The sends of a Scan go only to higher ranks, so they form no cycle.
+//   - The sends of a small AllReduce go through the outbox (see intranode.AlwaysCopies), and complete as soon
+//     as the data has been copied there. Flow.End waits for the receivers instead.
 func (l *loop) mayBorrow(s subChunk) bool {
 	if l.withinHost {
 		return l.flow.FeedsReduce(s.opIndex)
@@ -282,8 +290,9 @@ func (l *loop) mayBorrow(s subChunk) bool {
 	return l.flow.MayBorrow(s.opIndex)
 }
 
-// publishLocal tells the local peers which messages are ready and which have been read. It must run
-// before the next send is posted, because it also validates the data that has been read.
+// publishLocal tells the local peers which messages are ready and which have been read. It also checks that no
+// sender has aborted while its message was being read. It must therefore run before the next send is posted,
+// which might otherwise forward invalid data.
 func (l *loop) publishLocal() {
 	copiedSeq := l.executor.local.DoneSeq()
 	for _, c := range l.sends {
@@ -326,7 +335,8 @@ func (l *loop) messageInPlace(sender int, s subChunk, size int) mem.Memory {
 	chunk := l.chunkOf(s.op)
 	source, result := l.local.Buffers(sender)
 
-	// The receiver does not know where the sender keeps a partial result.
+	// Only inputs and final results can be read in place. The receiver does not know where the sender keeps a
+	// partial result or a converted input.
 	reduces := layout.Collective.Reduces()
 	if reduces && !s.op.Final {
 		isInput := l.program.Schedule.SendsInputsLocally()

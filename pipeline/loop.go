@@ -42,7 +42,7 @@ type loop struct {
 	// These are kept between runs, so that a repeated collective allocates nothing.
 	windows  windows
 	channels []*channel
-	borrowed []reduce.Operand // by scratch buffer: a local message that a reduction reads in its place
+	borrowed []reduce.Operand // by scratch buffer: a local message that a reduction reads instead of that buffer
 	ids      []uint64         // of completed work; see pollQueues
 	operands []mem.Memory     // see reduceSubChunk
 	typed    []reduce.Operand // see reduceFused
@@ -132,8 +132,9 @@ func (l *loop) post() (events int, err error) {
 	return events, l.err
 }
 
-// settle handles what has been reduced or copied, which the next call of post sends. It returns the number of
-// events. hasAdvanced is set if post or complete has had any since the previous call.
+// settle handles the reductions and copies that have completed, so that the next call of post can send their
+// output. It returns the number of events. hasAdvanced is set if post or complete has had an event since the
+// previous call of settle.
 func (l *loop) settle(hasAdvanced bool) (events int, err error) {
 	events = l.pollQueues()
 	if (hasAdvanced || events > 0) && l.err == nil && l.program.Mixed() {
@@ -147,7 +148,8 @@ func (l *loop) finished() bool {
 	return l.posting && l.retired == l.partition.windows && l.pendingFingerprints == 0 && l.pendingAcks == 0
 }
 
-// end follows a flow that has finished.
+// end cleans up after a flow that has finished. It waits until the local ranks no longer need this rank's
+// header; see intranode.Flow.End.
 func (l *loop) end(ctx context.Context) error {
 	clear(l.operands[:cap(l.operands)]) // do not retain the caller's buffers
 	if l.hasLocalFlow() {
@@ -168,8 +170,9 @@ type variantKey struct {
 	mode    program.Mode
 }
 
-// programFor returns the form of j's program that exec can run. The plain form keeps partial results
-// in the result buffer, which exec may be unable to access and whose elements may be too narrow.
+// programFor returns the form of j's program that exec can run. The plain form keeps partial results in the
+// result buffer. That does not work if exec reduces on the CPU and the buffer is on a GPU, or if the partial
+// results are wider than the buffer's elements.
 func (l *loop) programFor(j *job.Job, exec *executor) (*program.Program, error) {
 	key := variantKey{program: j.Program}
 	switch {
@@ -192,7 +195,8 @@ func (l *loop) programFor(j *job.Job, exec *executor) (*program.Program, error) 
 	return variant, nil
 }
 
-// prepare resets the loop for j, whose peers must be connected. It affects nothing but l.
+// prepare resets the loop for j, whose peers must be connected. It changes only l, and sends nothing, so the
+// caller may still decide not to start j.
 func (l *loop) prepare(j *job.Job, exec *executor, cfg *Config) error {
 	p, err := l.programFor(j, exec)
 	if err != nil {

@@ -9,8 +9,9 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// peerMappings pins the outboxes and buffers of local peers from which a device copies. It pins whole mappings,
-// because registrations must not overlap, and a copy must not cross the end of one.
+// peerMappings tracks the outboxes and buffers of local peers that this process has mapped, and pins a mapping
+// when a GPU first copies from it. It always pins a whole mapping and not just one message, because pinned
+// ranges must not overlap, and a GPU copy must not cross the end of a pinned range.
 type peerMappings struct {
 	pinner   *staging.Pinner
 	mappings []peerMapping
@@ -37,7 +38,8 @@ func (p *peerMappings) find(m mem.Memory) int {
 	})
 }
 
-// pin must precede a copy from message, which is in host memory, on the queue q of d.
+// pin pins the mapping that contains message, which is in host memory. It must be called before each copy from
+// message on the queue q of d.
 func (p *peerMappings) pin(message mem.Memory, d reduce.Device, q *staging.Queue) {
 	i := p.find(message)
 	if i < 0 {
@@ -64,8 +66,8 @@ func (p *peerMappings) release(m *peerMapping) {
 		return
 	}
 
-	// A peer that has aborted frees its memory without waiting for this rank's copies. They wait for nothing
-	// but the device, so they end soon.
+	// A peer that has aborted frees its memory without waiting for this rank's copies from it, so some may still
+	// be running. Wait for them before unpinning. They depend only on the device, so they end soon.
 	if m.reader.Busy() {
 		_ = reduce.Synchronize(m.reader.Stream) // the next Poll returns the error
 	}

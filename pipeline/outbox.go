@@ -38,13 +38,14 @@ func newOutboxLayout(routes, longestMessage, capacity int) outboxLayout {
 	return outboxLayout{routes: routes, cells: cells, cellSize: cellSize}
 }
 
-// maxOutboxCell returns the size in bytes of the largest sub-chunk that suits an outbox of the given
-// capacity on any host of sched.
+// maxOutboxCell returns the largest sub-chunk size in bytes for which an outbox of the given capacity has
+// minOutboxCells cells for each route, on every host of sched.
 func maxOutboxCell(sched *schedule.Schedule, capacity int) int {
 	return capacity / (sched.LocalRoutes(sched.LargestHost()) * minOutboxCells)
 }
 
-// outboxCapacity returns the limit in bytes on the outboxes of so many local ranks. It is a power of two.
+// outboxCapacity returns the maximum size in bytes of each outbox on a host with localRanks ranks. It is a
+// power of two.
 func (c *Config) outboxCapacity(localRanks int) int {
 	if !c.Coarse {
 		return maxOutbox
@@ -68,7 +69,7 @@ func (b outboxLayout) hasRoom(c *localChannel) bool { return c.next()-c.PeerCoun
 
 // nextCell returns the first size bytes of the cell for the next message of c.
 func (b outboxLayout) nextCell(c *localChannel, size int) mem.Memory {
-	route := c.Index % b.routes // a rank that sends to one peer has room only for that one
+	route := c.Index % b.routes // if a rank sends to only one peer, its outbox has only one route
 	cell := int(c.next() % uint64(b.cells))
 	return c.outbox.Slice((route*b.cells+cell)*b.cellSize, size)
 }

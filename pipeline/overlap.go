@@ -5,23 +5,27 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 )
 
-// Jobs overlap by starting ahead of their turn. Their messages are the same as if they ran one by one, so the ranks
-// need not agree on it (see docs/adr/pipeline.md). The oldest job can always finish, because it never
-// needs what a later one holds:
+// Jobs overlap when a job starts ahead of its turn, that is, while earlier jobs are still in flight. It sends
+// the same messages as if it ran alone, so the ranks need not agree on which jobs overlap (see
+// docs/adr/pipeline.md). The oldest job can always finish, because it never needs anything that a later job
+// holds:
 //
 //   - The transport matches messages by the sequence number of their job; see transport.Matches.
 //   - Each flow has its own routes to the local ranks, and steps take turns on the queues.
 //   - A job starts only if all of its job.Demand is available, and keeps that until it completes.
 
-// maxTrafficAhead limits the job.Demand.Traffic of the jobs behind the oldest, which a late receiver may have
-// to buffer. It covers three round trips at 400 Gbit/s and 50 µs.
+// maxTrafficAhead limits the total job.Demand.Traffic, in bytes, of all jobs in flight except the oldest. A
+// receiver that has not started those jobs yet may have to buffer their messages. The limit covers three round
+// trips at 400 Gbit/s and a latency of 50 µs.
 const maxTrafficAhead = 16 << 20
 
-// Start lets j make progress together with the other started jobs, and reports whether it does. That requires room
-// beside them. j must have host buffers and satisfy [Runner.CanOverlap]. Start never blocks, and does not access the buffers.
+// Start adds j to the jobs that make progress together, and reports whether it has done so. It returns false if
+// the jobs in flight leave too little memory or queue space for j. j must have host buffers and satisfy
+// [Runner.CanOverlap]. Start never blocks, and does not access the buffers.
 //
-// The caller must pass all started jobs to Run, in the same order, before any other one. None of them may write
-// memory that another one uses. An error is like one of Run.
+// The caller must pass all started jobs to Run, in the order in which it started them, before it runs any other
+// job. No started job may write memory that another one uses. After an error, the caller must clean up as after
+// an error of Run.
 func (r *Runner) Start(j *job.Job) (started bool, err error) {
 	q := &r.queue
 	if q.len == job.MaxInFlight {
@@ -32,7 +36,7 @@ func (r *Runner) Start(j *job.Job) (started bool, err error) {
 		return false, err
 	}
 
-	// Apart from its outbox, the first job uses the same memory as a blocking one.
+	// The oldest job takes only its outbox from q.scratch. Its other scratch memory is that of a blocking job.
 	size := c.demand.Outbox
 	if c.place.Ahead {
 		size += c.demand.Scratch
@@ -49,8 +53,9 @@ func (r *Runner) Start(j *job.Job) (started bool, err error) {
 // NextIsReady reports whether there is a started job, and Run would complete the first one without waiting.
 func (r *Runner) NextIsReady() bool { return r.queue.len > 0 && r.queue.at(0).ready() }
 
-// OnQueued sets the function that Run calls after [Runner.Queued]. It may call Start if the running job has been
-// started too. Its error ends the run.
+// OnQueued sets the function that a running job calls after another goroutine has called [Runner.Queued]. If
+// the running job was itself passed to Start, the function may call Start for further jobs. If the function
+// returns an error, Run returns that error.
 func (r *Runner) OnQueued(startMore func() error) { r.queue.startMore = startMore }
 
 // OnWait sets the function that Run calls whenever it has to wait for a peer or a GPU.
@@ -71,8 +76,8 @@ func (r *Runner) HasRemoteRanks() bool {
 	return r.node.HasRemoteRanks
 }
 
-// CanOverlap reports whether j can be in flight with other jobs if its buffers are on the host. It cannot while
-// it lacks connections.
+// CanOverlap reports whether j can be in flight together with other jobs, provided that its buffers are on the
+// host. It returns false as long as a connection that j needs has not been opened.
 func (r *Runner) CanOverlap(j *job.Job) bool {
 	switch {
 	case j.Method.SegmentSize > 0 || r.devices.pending != nil:
@@ -106,15 +111,17 @@ func (r *Runner) prepareCall(j *job.Job) (*call, error) {
 	return c, nil
 }
 
-// hasRoom reports whether the transport, the ring and the receivers can take c in addition to the calls in flight.
+// hasRoom reports whether c fits beside the calls in flight: in the transport's queues, in this rank's ring
+// buffer in shared memory, and within maxTrafficAhead.
 func (r *Runner) hasRoom(c *call) bool {
 	q := &r.queue
 	if q.demand.Requests+c.demand.Requests > r.caps.QueueDepth {
 		return false
 	}
 
-	// The ring guarantees half of its size from the oldest unread fragment on. That may belong to the newest
-	// call, so the calls before and after it get half of that each.
+	// The ring buffer guarantees room for only half of its size, counted from the oldest fragment that a peer has
+	// not read. That fragment may belong to the newest call in flight. The calls up to that one and the calls that
+	// follow it must fit in that half together, so the calls in flight may stage only a quarter.
 	if r.node != nil && q.demand.Staged+c.demand.Staged > r.node.RingSize()/4 {
 		return false
 	}

@@ -11,19 +11,26 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A rank decides alone whether it paces a call (see incast.go), and says so in the tag of its fingerprints. On a route
-// that converges with others, it then sends each sub-chunk in parts, and keeps at most its credit unacknowledged:
+// Each rank decides by itself whether it paces a call (see incast.go), and announces the decision in the tag of
+// its fingerprints. A pacing rank limits each route to a receiver that has several senders. It sends each
+// sub-chunk of such a route in parts, and never has more bytes unacknowledged than its credit:
 //
 //	sender      fingerprint, part, part             part             part, part
 //	receiver                             ack                  ack
 //
-// The first parts need no permission, and the last no acknowledgment. Each route has credit of its own, so a late
-// sender holds up no other one.
+// The first parts leave without waiting for the receiver, and the last parts are not acknowledged. Each route
+// has its own credit, so a late sender does not hold up the other senders.
 //
-// An acknowledgment shares its stream with any data that its sender sends. The other rank stops reading at data that
-// has no receive yet, unless that is marked as Ahead; see transport.Matches. So a rank that paces marks all its data,
-// and one that does not sends no acknowledgments where it also sends data. The peer learns which from the fingerprint.
-// An acknowledgment has the preceding Seq, so that it matches no receive for data.
+// It is more complicated if two ranks send data to each other, as in an AllToAll. B's acknowledgments to A then
+// travel on the same connection as B's data, possibly behind data for which A has not posted a receive yet. A's
+// transport stops reading at such data, and would not see the acknowledgment, unless the data is marked as
+// Ahead; see transport.Matches. Therefore:
+//
+//   - If B paces, it marks all its data as Ahead.
+//   - If B does not pace, it sends A no acknowledgments. A learns that from B's fingerprint, and then sends to
+//     B without a limit.
+//
+// An acknowledgment carries the call's Seq minus one, so that it never matches a receive for data.
 
 // A part has the tag of its sub-chunk, with these bits inverted if they apply.
 const (
@@ -44,19 +51,19 @@ type pacing struct {
 	pendingAcks int // those that have yet to be sent or received, over all routes
 
 	// These concern the routes that arrive in parts.
-	converging int       // bytes of those that are not complete, or not known to be paced
+	converging int       // total bytes of the incomplete routes whose senders pace, or may turn out to
 	firstAck   time.Time // zero until this rank has acknowledged a part
 	delivered  int       // bytes of the parts with followsAck
 }
 
-// A pacer is the connection of a channel whose sub-chunks may travel in parts. It takes one sub-chunk at a time, and
-// loop.postParts passes it on.
+// A pacer wraps the connection of a channel whose sub-chunks may travel in parts. It accepts one sub-chunk at a
+// time, which loop.postParts then posts on the real connection, part by part.
 type pacer struct {
 	transport.Conn
 	reverse *channel // the other direction of the connection, if the flow uses it
 
-	rest   transport.Request // of the sub-chunk; Len is 0 if there is none
-	posted bool              // a part of it is outstanding
+	rest   transport.Request // what remains of the current sub-chunk; Len is 0 if there is none
+	posted bool              // a request for a part of it is outstanding
 	done   int               // bytes of the sub-chunk that precede rest
 
 	total, left int // bytes of the route: all, and those not yet posted by a sender or received by a receiver
@@ -70,7 +77,8 @@ type pacer struct {
 	acked   bool // an acknowledgment has arrived
 }
 
-// PostSend accepts a sub-chunk unless p has one.
+// PostSend accepts a sub-chunk, which loop.postParts sends later. It returns transport.ErrQueueFull if p is
+// still busy with the previous one.
 func (p *pacer) PostSend(r transport.Request) error {
 	if p.rest.Len > 0 {
 		return transport.ErrQueueFull
@@ -80,7 +88,8 @@ func (p *pacer) PostSend(r transport.Request) error {
 	return nil
 }
 
-// PostRecv is like PostSend, but posts r at once. p may be dropped afterward, if the peer turns out not to pace.
+// PostRecv is like PostSend, but also posts r on the real connection at once. If the peer's fingerprint then
+// shows that it does not pace, the channel drops p, and r receives the whole sub-chunk.
 func (p *pacer) PostRecv(r transport.Request) error {
 	if p.rest.Len > 0 {
 		return transport.ErrQueueFull
@@ -95,7 +104,8 @@ func (p *pacer) PostRecv(r transport.Request) error {
 	return nil
 }
 
-// advance follows the transfer of a part of n bytes, and reports whether that completes the sub-chunk.
+// advance records that a part of n bytes has been transferred, and reports whether it was the last part of the
+// sub-chunk.
 func (p *pacer) advance(n int) (isLast bool) {
 	p.posted = false
 	p.rest.Off += n
@@ -156,7 +166,8 @@ func (l *loop) addPacer(c *channel, opposite []*channel) *pacer {
 	return c.pacer
 }
 
-// notePeerPacing follows the fingerprint of the receiving channel c.
+// notePeerPacing records whether the peer of the receiving channel c paces, as its fingerprint has announced.
+// If it does not, c needs no pacer.
 func (l *loop) notePeerPacing(c *channel, paces bool) {
 	c.peerPaces = paces
 	if p := c.pacer; p != nil && !paces {
@@ -199,13 +210,15 @@ func (l *loop) postPart(c *channel) (ok bool) {
 		return l.wasPosted(p.Conn.PostRecv(req))
 	}
 
-	// With two parts in flight, one is on its way while the other is being acknowledged.
+	// A part is half of the credit, unless that would be too small. One part can then be on its way while the
+	// other is being acknowledged.
 	req.Len = min(req.Len, p.credit)
 	if p.credit >= 2*minCredit {
 		req.Len = min(req.Len, p.credit/2)
 	}
 
-	// Started calls take turns, or else their credit would add up.
+	// Only the oldest call sends parts. If overlapping calls did so too, their credits would add up to more than
+	// the receiver's budget.
 	lacksCredit := len(p.acks) > 0 && p.unacked+req.Len > p.credit
 	if lacksCredit || l.place.Ahead {
 		return false
@@ -235,12 +248,12 @@ func (l *loop) postPart(c *channel) (ok bool) {
 func (l *loop) postAck(c *channel) (ok bool) {
 	p := c.pacer
 	if c.sending {
-		if p.reverse != nil && p.reverse.pendingFingerprints > 0 { // it tells whether there will be any
+		if p.reverse != nil && p.reverse.pendingFingerprints > 0 { // the peer's fingerprint says whether it sends acks
 			return false
 		}
 
-		// An acknowledgment is empty, but a peer that has made another call sends a fingerprint instead. This call is
-		// the oldest, so no other one uses the buffer.
+		// An acknowledgment is empty. But a peer that has made a different call sends a fingerprint instead, so
+		// provide room for one. Only the oldest call sends parts, so no other call is using this buffer.
 		buffer := l.connections.peers[c.peer].received
 		req := l.ackRequest(c, ackReceived)
 		req.Region = buffer.Region
@@ -276,8 +289,9 @@ func (l *loop) wasPosted(err error) bool {
 	return err == nil
 }
 
-// completePart handles the arrival of a part of s on c, and reports whether it is the last. It then makes done describe
-// the whole sub-chunk. It leaves an unexpected message to checkMessage.
+// completePart handles the arrival of a part of s on c, and reports whether it is the last part. If so, it
+// changes done to describe the whole sub-chunk. It also returns true for an unexpected message, so that
+// checkMessage reports the error.
 func (l *loop) completePart(c *channel, s subChunk, done *transport.Completion) (isLast bool) {
 	p := c.pacer
 	flags := done.Tag ^ l.tagOf(s)
@@ -291,7 +305,8 @@ func (l *loop) completePart(c *channel, s subChunk, done *transport.Completion) 
 		l.pendingAcks++
 	}
 
-	// Other parts may have been waiting in the socket, so they say nothing about the rate.
+	// Only parts that were sent after the first acknowledgment show the rate of the link. Earlier parts may have
+	// been waiting in the socket since before this rank entered the call.
 	if flags&followsAck != 0 {
 		l.delivered += done.N
 		l.incast.noteDelivery(l.delivered, time.Since(l.firstAck))

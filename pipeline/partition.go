@@ -23,9 +23,10 @@ const (
 	maxWindowScratch = 24 << 20
 )
 
-// A hierarchical flow cannot hide the local work on its first and last messages. It aims for
-// hierarchicalSubChunks sub-chunks per shard, of at least minHierarchicalSubChunk bytes. Smaller
-// ones lose more to wakeups than they gain.
+// In a hierarchical flow, the network is idle while the first sub-chunks are collected within the hosts, and
+// while the last ones are distributed there. Smaller sub-chunks shorten these periods, so the flow aims for
+// hierarchicalSubChunks sub-chunks per shard. But sub-chunks of less than minHierarchicalSubChunk bytes lose
+// more to wakeups than they gain.
 const (
 	hierarchicalSubChunks   = 32
 	minHierarchicalSubChunk = 32 << 10
@@ -47,8 +48,8 @@ type partition struct {
 	perWindow      int // sub-chunks of the largest chunk in one window
 }
 
-// partitionOf returns the partition of j in its wire datatype. The sub-chunk size is the same on all
-// ranks.
+// partitionOf returns the partition of j, with sizes in bytes of its wire datatype. The sub-chunk size is the
+// same on all ranks.
 func partitionOf(j *job.Job, cfg *Config) partition {
 	sched := j.Program.Schedule
 	layout := &j.OnWire().Layout
@@ -138,12 +139,14 @@ func scratchBufsPerWindow(scratch schedule.Scratch) int {
 	return max(1, subChunksPerWindow*scratch.Chunks+2*scratch.Peers)
 }
 
-// scratchOf returns the scratch space of sched if it cannot work in the result buffer, because the
-// partial results have a wire datatype or because the result holds only one block of them. In a
-// hierarchical Reduce, the ranks that hold several partial results at a time have no result at all.
+// scratchOf returns the scratch space that sched needs for partial results. It returns zero if they can be kept
+// in the result buffer. They cannot in these cases:
 //
-// staged is set for a program.Staged, in which even results wait in scratch buffers. That matters in a plan that follows
-// sites, because one site may be far ahead of another.
+//   - converts is set, so they have a wire datatype.
+//   - The collective is a ReduceScatter, whose result holds only one block.
+//   - It is a hierarchical Reduce, in which ranks without a result buffer hold several partial results.
+//   - staged is set and the plan follows sites. A program.Staged keeps even finished results in scratch
+//     buffers, and they can pile up there if one site is far ahead of another.
 func scratchOf(sched *schedule.Schedule, converts, staged bool) schedule.Scratch {
 	reducesToRoot := sched.Hierarchical() && sched.Collective.Rooted() && sched.Collective.Reduces()
 	if converts || sched.Collective.ReducesBlocks() || reducesToRoot || (staged && sched.FollowsSites()) {
@@ -152,7 +155,8 @@ func scratchOf(sched *schedule.Schedule, converts, staged bool) schedule.Scratch
 	return schedule.Scratch{}
 }
 
-// mostScratchOf is like scratchOf for the size of sub-chunks. That is the same on all ranks, any of which may be staged.
+// mostScratchOf is like scratchOf, but always assumes a staged program. It serves to choose the sub-chunk size,
+// which must be the same on all ranks, although a rank does not know whether its peers run staged programs.
 func mostScratchOf(sched *schedule.Schedule, converts bool) schedule.Scratch {
 	return scratchOf(sched, converts, true)
 }
@@ -166,7 +170,7 @@ func subChunkSize(layout *schedule.Layout, maxSize int) int {
 	}
 
 	size := maxSize
-	if !layout.IsAllToAllV() { // otherwise the ranks would disagree
+	if !layout.IsAllToAllV() { // in an AllToAllV, the ranks do not agree on MaxChunkLen
 		size = ceilDiv(layout.MaxChunkLen(), subChunksPerWindow)
 		size = max(size, minSubChunk)
 		size = min(alignUp(size, pageSize), maxSize)
@@ -178,8 +182,9 @@ func subChunkSize(layout *schedule.Layout, maxSize int) int {
 // rank may forward half of all blocks.
 func maxForwardedSubChunk(ranks int) int { return maxForwardedBytes / (subChunksPerWindow * ranks) }
 
-// wholeElements rounds a sub-chunk size down to whole elements. A larger element is split if it is only
-// moved. If it is reduced, it is one sub-chunk.
+// wholeElements rounds a sub-chunk size down to whole elements. If one element is larger than size, the result
+// depends on the collective. A reduction cannot split an element, so its sub-chunks are one element long. Other
+// collectives keep the size, and split the element.
 func wholeElements(layout *schedule.Layout, size int) int {
 	if layout.Elem > size && !layout.Collective.Reduces() {
 		return size
@@ -187,8 +192,9 @@ func wholeElements(layout *schedule.Layout, size int) int {
 	return layout.WholeElements(size)
 }
 
-// scratchBufSize returns a scratch buffer size of at most limit for messages of up to longest bytes. It takes the
-// next power of two above longest, because every change of size repartitions the scratch buffers.
+// scratchBufSize returns the size in bytes of a scratch buffer for messages of up to longest bytes. It rounds
+// up to the next power of two, but to at most limit. Calls of similar sizes thus get the same size, and need
+// not divide the scratch memory anew.
 func scratchBufSize(longest, limit int) int {
 	rounded := 1 << bits.Len(uint(longest))
 	return min(limit, max(pageSize, rounded))

@@ -14,8 +14,9 @@ import (
 // one scratch buffer of the largest sub-chunk, usually because of the locked memory limit. It lets a
 // caller reject a transport before it creates a Runner.
 //
-// With GPUs, that is deliberately more than [Runner.Connect] needs: a later collective on host buffers
-// needs such a scratch buffer (4 MiB by default), and by then the transport cannot be replaced.
+// With GPUs, it deliberately checks for more memory than [Runner.Connect] needs. A later collective on host
+// buffers needs a scratch buffer of the full size (4 MiB by default), and by then it is too late to switch to
+// another transport.
 func CheckPinning(tr transport.Transport, cfg Config, peers int) error {
 	if !tr.Caps().PinsMemory {
 		return nil

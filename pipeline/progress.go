@@ -17,7 +17,7 @@ const pollBatch = 64
 const cancelCheckInterval = 64
 
 // A progressQueue holds the calls in flight and runs the progress loop for all of them. They complete in order.
-// A blocking flow is a queue of one; see overlap.go for how more are admitted.
+// A blocking flow runs as the only call in the queue. overlap.go describes how further calls are admitted.
 type progressQueue struct {
 	shared
 	calls      [job.MaxInFlight]*call // by place, used cyclically; nil until first used
@@ -29,11 +29,11 @@ type progressQueue struct {
 	queued    atomic.Bool  // startMore is due
 
 	waiter      mixedWaiter
-	pacer       spinwait.Pacer // of the wait for a device since the latest event
+	pacer       spinwait.Pacer // paces the polling of a device; reset by every event
 	completions [pollBatch]transport.Completion
 }
 
-// at returns the call that follows the oldest one by i.
+// at returns the ith call in flight. The oldest is number 0.
 func (q *progressQueue) at(i int) *call { return q.calls[uint(q.first+i)%job.MaxInFlight] }
 
 // next returns a call for j that push may add to the queue, which must not be full.
@@ -59,7 +59,7 @@ func (q *progressQueue) next(j *job.Job, isFlow bool) *call {
 	return c
 }
 
-// push adds the result of next.
+// push adds c, which next has returned, to the end of the queue.
 func (q *progressQueue) push(c *call) {
 	c.end = q.scratch.Mark()
 	q.demand.Requests += c.demand.Requests
@@ -86,7 +86,7 @@ func (q *progressQueue) pop() {
 
 	oldest := q.at(0)
 	oldest.place.Ahead = false
-	if oldest.isFlow && oldest.loop.pacesSends && oldest.err == nil { // it has been waiting for its turn
+	if oldest.isFlow && oldest.loop.pacesSends && oldest.err == nil { // only the oldest call may send parts; see postPart
 		oldest.asleep = false
 	}
 }
@@ -232,9 +232,11 @@ func (q *progressQueue) poll() error {
 	return nil
 }
 
-// rootCause returns the mismatch in a fingerprint that has already arrived, or else err. A message
-// that is too long breaks the connection, and the next post can fail before the fingerprint that
-// explains it has been read.
+// rootCause returns the error to report for a run that has failed with err. If two ranks make calls of
+// different sizes, a message may be too long for its receive, which breaks the connection with ErrTruncated. A
+// post can report that error before the loop has handled the peer's fingerprint. rootCause therefore looks for
+// a fingerprint that has already arrived, and returns the mismatch that it shows. If there is none, it returns
+// err.
 func (q *progressQueue) rootCause(err error) error {
 	for errors.Is(err, transport.ErrTruncated) {
 		polled, _ := q.tr.Poll(q.completions[:]) // the run has failed already

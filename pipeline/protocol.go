@@ -11,7 +11,7 @@ import (
 // A Selector chooses the protocols of jobs. It holds the properties of a group that the choice depends
 // on; see [Runner.Selector].
 type Selector struct {
-	// worldSize is the number of ranks. Zero leaves small calls to the progress loop.
+	// worldSize is the number of ranks. If it is zero, small calls between hosts use the progress loop.
 	worldSize int
 	// localSize is the number of ranks in the [job.LocalGroup], or 0 if there is none.
 	localSize int
@@ -35,7 +35,7 @@ func (s Selector) Select(j *job.Job) job.Method {
 		m.Protocol = job.NoProtocol
 	case p.Flow == nil || s.isSmall(j.OnWire()):
 		m.Protocol = job.Steps
-		m.OnCopy = j.Wire != nil // unlike the progress loop, these steps do not convert
+		m.OnCopy = j.Wire != nil // steps cannot convert here, so they run on a converted copy
 	default:
 		m.Protocol = job.Pipelined
 	}
@@ -44,12 +44,14 @@ func (s Selector) Select(j *job.Job) job.Method {
 
 // runsDirect reports whether j has a direct algorithm, and s can run it.
 func (s Selector) runsDirect(j *job.Job) bool {
-	// Steps can scale and widen the inputs of a reduction, but have no wider memory for partial results.
+	// Steps can scale and widen the inputs while they reduce them. But they cannot pass on partial results in a
+	// wire datatype, because they have no memory for elements of that width.
 	sched := j.Program.Schedule
 	return sched.Direct() && s.localSize == j.Layout.Ranks && (j.Wire == nil || !sched.SendsPartialResults())
 }
 
-// isSmall reports whether j should run as steps although its messages may have to be copied to a transport.
+// isSmall reports whether j, which does not have a direct algorithm, is small enough to run as steps. Steps
+// copy each message to a remote peer into a buffer for the transport, which pays off only for small messages.
 func (s Selector) isSmall(j *job.Job) bool {
 	switch {
 	case s.worldSize <= 1 || j.Layout.Ranks == 1 || j.Program.Sequence == nil:

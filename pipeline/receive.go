@@ -93,16 +93,17 @@ func (l *loop) releaseDestination(s subChunk) {
 	}
 }
 
-// hasUsedItsShare reports whether c must leave the remaining scratch buffers to the other peers. Otherwise fast
-// peers could take them all and deadlock a reduction that needs a straggler's data.
+// hasUsedItsShare reports whether c must leave the remaining scratch buffers to the other peers. Suppose that a
+// reduction needs a sub-chunk from each of peers A and B, and B is late. Without a limit, later sub-chunks from
+// A could fill all scratch buffers. B's sub-chunk could then never be received, and the flow would deadlock.
 func (l *loop) hasUsedItsShare(c *channel) bool {
 	sources := l.flow.ScratchRoutes
 	if sources <= 1 {
 		return false
 	}
 
-	// The sources divide the scratch buffers that remain after all other uses. At depth 0, scratchBufsNeeded counts
-	// only those.
+	// Each source gets an equal share of the scratch buffers that are not needed for anything but receives. With a
+	// depth of 0, scratchBufsNeeded counts only those other uses.
 	otherUses := scratchBufsNeeded(0, sources, l.heldScratchBufs(l.maxWindows)) + l.conversionBufs()
 	share := (l.executor.scratchBufs.Count() - otherUses) / sources
 	return c.inFlight >= max(l.depth, share)
@@ -133,9 +134,10 @@ func (l *loop) completeReceive(s subChunk, done *transport.Completion) error {
 
 // noteReceives tells the queues if any of the completions is that of a receive into device memory.
 //
-// A NIC's write can complete before the GPU sees it, so whatever reads it first must flush (see
-// docs/adr/gpus.md). That is a reduction, a copy, a peer (see needsFlush) or, after the run, the
-// caller. Noting all completions before handling any lets one flush cover them.
+// A receive can complete before the GPU sees the data that the NIC has written. Whoever reads the data first
+// must therefore flush it (see docs/adr/gpus.md). That reader is a reduction, a copy, a peer (see needsFlush)
+// or, after the run, the caller. The loop notes all completions of a poll before it handles any of them, so
+// that one flush covers them all.
 func (l *loop) noteReceives(completions []transport.Completion) {
 	for i := range completions {
 		if completions[i].Err != nil { // the run ends
@@ -182,8 +184,9 @@ func mayUseSeveralNICs(channels []*channel) bool {
 	return false
 }
 
-// markReceived completes s when its data has reached the destination. If s feeds a reduction, it counts
-// as in flight until that is done, so that the depth also limits the scratch buffers that await reduction.
+// markReceived completes the receive s, whose data has reached its destination. If s is an operand of a
+// reduction, it still counts as in flight until the reduction is done. The depth thus also limits the number of
+// scratch buffers that wait to be reduced.
 func (l *loop) markReceived(s subChunk) {
 	if !l.flow.FeedsReduce(s.opIndex) {
 		l.recvs[s.op.Route].inFlight--

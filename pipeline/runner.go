@@ -246,12 +246,14 @@ func (r *Runner) Connect(ctx context.Context, peers []int) error {
 	return r.reserveScratch(newPeers)
 }
 
-// reservedBuffers returns the number of buffers for small calls with so many connected peers: one per direction,
-// and a few for the long messages of a Bruck allgather. No small call uses more peers than a full mesh has.
+// reservedBuffers returns the number of buffers that small calls need with the given number of connected peers:
+// one per peer and direction, and a few more for the long messages of a Bruck allgather. No small call has more
+// than program.MaxMeshRanks peers.
 func reservedBuffers(peers int) int { return 2*min(peers, program.MaxMeshRanks) + 4 }
 
-// maxReservedPeers limits the reservations in a group that is too large for a full mesh. One
-// AllToAll would otherwise pin the whole pool.
+// maxReservedPeers is the number of peers for which reserveScratch pins memory in advance, in a group of more
+// than program.MaxMeshRanks ranks. Without this limit, one AllToAll, which connects to every rank, would pin
+// the whole pool.
 const maxReservedPeers = 4
 
 // reserveScratch allocates scratch buffers for all connected peers and bounce buffers for the new ones, as far as
@@ -299,8 +301,9 @@ func (r *Runner) Abort(err error) {
 	}
 }
 
-// PeerGone reports that rank has exited or closed its transport. A run that waits for the network and for local
-// ranks at once cannot notice that by itself. If it still needs rank in shared memory, it then returns a
+// PeerGone reports that rank has exited or closed its transport. A run that waits for both the network and the
+// local ranks sleeps in the transport, and would not notice by itself that a local rank is gone. If the run
+// still needs a message from rank in shared memory, or needs rank to read one, it returns a
 // [*transport.OpError] that wraps err.
 func (r *Runner) PeerGone(rank int, err error) {
 	r.control.SetGone(rank, err)
@@ -361,8 +364,8 @@ func (r *Runner) MessageMappings() *ipc.Table {
 	return r.node.MessageMappings()
 }
 
-// OwnerOf returns the local rank whose buffer the failed job has mapped at address, or -1. It must precede
-// [Runner.Drain].
+// OwnerOf returns the local rank that owns the buffer that the failed job has mapped at address, or -1. It must
+// be called before [Runner.Drain].
 func (r *Runner) OwnerOf(address uintptr) int {
 	if r.node == nil {
 		return -1

@@ -18,23 +18,26 @@ func scratchCapacity(poolLimit int) int { return poolLimit / 3 * 2 }
 // from each source and keeps up to held more until they are forwarded.
 func scratchBufsNeeded(depth, sources, held int) int { return depth*sources + held + 1 }
 
-// oneSourceWindows is the number of windows for which a flow with one source, such as a ring, needs
-// scratch buffers. A rank's nth send matches its successor's nth receive, and its nth receive is forwarded one
-// window later. Sends and receives summed around the ring advance together, so some rank always holds
-// at most one window and can make progress.
+// oneSourceWindows is the number of windows for which a flow that receives from only one peer, such as a ring,
+// needs scratch buffers, even if more windows are in flight.
+//
+// That many cannot deadlock. A rank holds a sub-chunk from its receive until it forwards it, which is one
+// window of sends later. Each send of one rank is a receive of the next, so the ring as a whole never receives
+// more than it sends. The ranks therefore cannot all be holding more than one window, and a rank that holds at
+// most one has room to receive.
 const oneSourceWindows = 2
 
 // heldChunks returns the number of chunks that one window of p may keep in scratch buffers.
-// Flow.PeakScratchBufs assumes that the operations run in order, so the schedule's own figure applies if
-// it is higher. staged is set if p is a program.Staged.
+// Flow.PeakScratchBufs gives that number if the operations run in order. They may run out of order, so the
+// schedule's own bound applies if it is higher. staged is set if p is a program.Staged.
 func heldChunks(j *job.Job, p *program.Program, staged bool) int {
 	bySchedule := scratchOf(p.Schedule, j.Wire != nil, staged).Chunks
 	bySchedule = min(bySchedule, p.Flow.ScratchBufs) // it is a bound for all ranks, and this one may use fewer
 	return max(p.Flow.PeakScratchBufs, bySchedule)
 }
 
-// heldScratchBufs returns the number of scratch buffers in which so many windows may keep data until it
-// is forwarded.
+// heldScratchBufs returns the number of scratch buffers that the given number of windows may fill with data
+// that waits to be forwarded.
 func (l *loop) heldScratchBufs(windows int) int {
 	return windows * l.partition.perWindow * l.heldChunks
 }
@@ -70,11 +73,12 @@ func (l *loop) allocScratchBufs() error {
 	return nil
 }
 
-// shrinkToFit lowers the depth, and then the window count, until the flow needs at most capacity scratch buffers.
-// It returns the number of scratch buffers to allocate, which exceeds capacity if that is impossible.
+// shrinkToFit lowers the depth, and then the number of windows in flight, until the flow needs at most capacity
+// scratch buffers. It returns the number of scratch buffers to allocate. That number exceeds capacity if even
+// one window at depth 1 needs more.
 func (l *loop) shrinkToFit(capacity int) (scratchBufs int) {
-	// Coarse windows are so large that two suffice, whereas at depth 1 no message arrives during a
-	// reduction.
+	// With coarse sub-chunks, give up windows before depth. Coarse windows are so large that two suffice, whereas
+	// at depth 1 no message could arrive during a reduction.
 	for l.cfg.Coarse && l.scratchDemand() > capacity && l.maxWindows > 2 {
 		l.maxWindows--
 	}
@@ -86,17 +90,19 @@ func (l *loop) shrinkToFit(capacity int) (scratchBufs int) {
 		l.maxWindows--
 	}
 
-	// Scratch buffers for the further connections are optional, so they take only what remains.
+	// If a route has several connections, the extra scratch buffers for them are optional. Add only as many as
+	// fit.
 	scratchBufs = l.scratchDemand()
 	scratchBufs = max(scratchBufs, min(scratchBufs+l.extraScratchBufs(), capacity))
 
-	// No job needs more scratch buffers than it would use without reuse. For a small job, that limit applies.
+	// A small job may need fewer still: at most one scratch buffer for each sub-chunk of each operation that takes
+	// one.
 	withoutReuse := l.flow.ScratchBufs*l.partition.perWindow*l.partition.windows + l.conversionBufs()
 	return min(scratchBufs, withoutReuse)
 }
 
-// extraScratchBufs returns the number of scratch buffers, beyond scratchDemand, that let all connections
-// of a route receive at full depth. Coarse scratch buffers are too large for that.
+// extraScratchBufs returns the number of scratch buffers, beyond scratchDemand, that let all connections of a
+// route receive at full depth. It returns 0 with coarse sub-chunks, for which they would take too much memory.
 func (l *loop) extraScratchBufs() int {
 	if l.cfg.Coarse {
 		return 0
@@ -144,8 +150,8 @@ func (l *loop) allocBounces() error {
 		c.bounces = exec.bounces.of(c.endpoint)
 		err := c.bounces.Reset(l.partition.scratchBufSize, l.bounceCount(c))
 
-		// The host accepts fewer than it wants. It even accepts none if the scratch buffers are registered,
-		// because it can register the job's buffers on demand.
+		// On the host, the flow can run with fewer bounce buffers than it has asked for. It can even run without any
+		// if the scratch buffers are registered, because it can register the job's buffers on demand.
 		tolerable := onHost && (c.bounces.Count() > 0 || !unregisteredScratch)
 		if err != nil && !tolerable {
 			return exec.allocError(err)
@@ -154,8 +160,8 @@ func (l *loop) allocBounces() error {
 	return nil
 }
 
-// allocHostBounces sets c.hostBounces. That cannot precede the run, because a new connection selects its NIC
-// only while it is polled.
+// allocHostBounces sets c.hostBounces. It is called during the run, and not before: whether c needs these
+// buffers depends on its NIC, and a new connection selects its NIC only while the transport is polled.
 func (l *loop) allocHostBounces(c *channel) error {
 	set := l.executor.hostBounces
 	inUse := slices.ContainsFunc(l.connected, func(c *channel) bool { return c.hostBounces != nil })
@@ -173,9 +179,9 @@ func (l *loop) allocHostBounces(c *channel) error {
 	return nil
 }
 
-// trimBounces frees the buffers of set if they exceed the capacity, not counting one for each channel, which
-// the flow needs anyway. Those of an on-device executor are not in the pool, so nothing else keeps them from
-// accumulating.
+// trimBounces frees all buffers of set if they take more than the executor's capacity, plus one buffer for each
+// channel of this flow. The bounce buffers of an on-device executor do not come from the pool, so nothing else
+// would stop them from accumulating as collectives use more peers.
 func (l *loop) trimBounces(set *bounceSet) error {
 	needed := 2 * l.partition.scratchBufSize * len(l.connected) // a block is rounded up to a power of two
 	return set.trim(l.executor.capacity + needed)
@@ -234,8 +240,8 @@ func (l *loop) demand() (d job.Demand) {
 	return d
 }
 
-// carveScratch replaces allocScratch for a flow that starts ahead of its turn. memory has the size that demand has
-// returned.
+// carveScratch replaces allocScratch for a flow that starts while earlier jobs are in flight. It cuts all the
+// flow's buffers from memory, which has the size that demand has returned in Scratch.
 func (l *loop) carveScratch(memory *staging.Span) {
 	for _, c := range l.connected {
 		c.fingerprints = memory.Cut(len(c.active) * job.FingerprintSize)

@@ -10,9 +10,9 @@ import (
 // larger job is split into segments, which run one after another as collectives of their own.
 const maxDeviceCopy = 64 << 20
 
-// segmentSize returns the number of bytes of j to run at a time, or 0 for all of them. It splits the
-// jobs that might need a host copy if they were on a device. Whether they are must not matter, because
-// the kind of memory can differ between ranks.
+// segmentSize returns the number of bytes of j to run at a time, or 0 for all of them. It splits every job that
+// might need a host copy if its buffers were on a GPU, even if they are in host memory. All ranks must split a
+// job alike, and a rank does not know what kind of memory its peers use.
 func segmentSize(j *job.Job, withinHost bool) int {
 	layout := &j.Layout
 	if layout.Count*layout.Elem <= maxDeviceCopy || layout.Collective.HasBlocks() {

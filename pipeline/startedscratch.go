@@ -10,14 +10,16 @@ import (
 // startedScratchSize is the size in bytes of a startedScratch.
 const startedScratchSize = maxOutbox
 
-// startedScratch divides scratch memory among the started calls. While there are none, a flow that runs alone has its
-// outbox in the same buffer, and may replace the memory. It is therefore opened anew after each reset.
+// startedScratch divides scratch memory among the started calls. It shares its staging.Buffer with the flows
+// that run alone, which keep their outbox there while no started call is in flight. Such a flow may reallocate
+// the buffer. startedScratch therefore forgets the memory whenever the queue becomes empty, and reserves it
+// again for the next started call.
 type startedScratch struct {
 	buffer *staging.Buffer
 	logger *slog.Logger
 
 	staging.Carver                        // zero until a call needs memory
-	shared         transport.MemoryRegion // its registration for the local ranks
+	shared         transport.MemoryRegion // the same memory, registered for access by the local ranks
 	failed         bool                   // it could not be opened, and is not tried again
 }
 

@@ -35,8 +35,8 @@ import (
 // Every path ends in markDone, which starts the dependents. Messages between local ranks take a
 // shorter path; see localChannel.
 //
-// A subChunk only refers to state, which is in its window. It is passed by value, and with more than
-// four fields the compiler would no longer keep it in registers.
+// A subChunk holds no state itself, but refers to the state in its window. It is passed by value. Do not add a
+// fifth field, or the compiler will no longer keep it in registers.
 type subChunk struct {
 	window   *window
 	op       *program.Op
@@ -185,8 +185,9 @@ func (l *loop) bytesAt(s subChunk, loc program.Location, size int) mem.Memory {
 	return region.Memory().Slice(off, size)
 }
 
-// elementsAt returns all elements of s in loc, given l.lengthOf(s). Scratch buffers have the wire datatype, and
-// the source and result have the job's own.
+// elementsAt returns all elements of s in loc. length is l.lengthOf(s), which is the size in a scratch buffer.
+// In the source and the result, the size may be smaller, because they hold the job's own datatype and not the
+// wire datatype.
 func (l *loop) elementsAt(s subChunk, loc program.Location, length int) mem.Memory {
 	if loc.In != program.Scratch {
 		length = l.bufferBytes(length)

@@ -9,9 +9,10 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A mixedWaiter holds what a rank with local peers needs to wait for the transport and for the local
-// ranks at once. The transport's own spinning would not notice the local ranks, so the loop does the
-// spinning if the transport can sleep without it.
+// A mixedWaiter lets a rank wait for the transport and for its local peers at the same time. A transport's Wait
+// spins for a while before it sleeps, but does not look at shared memory meanwhile. If the transport can also
+// sleep without spinning (extension.Sleeper), the progress loop therefore does the spinning itself, and checks
+// both.
 type mixedWaiter struct {
 	spinner  spinwait.Spinner
 	spins    bool          // false if sleep does its own spinning
@@ -24,7 +25,8 @@ const (
 	// socketBulkSpin limits spinning in flows with large messages. It covers the gaps between them on a
 	// fast link, and wastes little CPU time on a slow one.
 	socketBulkSpin = 30 * time.Microsecond
-	// maxIdleYields is high because a wakeup by a local peer takes two context switches.
+	// maxIdleYields is the value for spinwait.Spinner.MaxIdleYields. It is high because sleeping is expensive
+	// here: a wakeup by a local peer takes two context switches.
 	maxIdleYields = 8
 )
 
@@ -133,8 +135,9 @@ func (q *progressQueue) block(ctx context.Context, sleep func(context.Context) e
 	return nil
 }
 
-// checkLocalPeers returns an error if the flow needs a local rank that is gone; see [Runner.PeerGone]. It reads
-// that rank's counters only after it has learned this, when they are final.
+// checkLocalPeers returns an error if the flow needs a local rank that is gone; see [Runner.PeerGone]. It first
+// checks that a rank is gone, and only then reads its counters. In the other order, it could miss a message
+// that the rank published just before it left.
 func (l *loop) checkLocalPeers() error {
 	for _, c := range l.recvs {
 		if err := l.control.Gone(c.peer); err != nil && c.local != nil && l.awaitsLocalMessage(c) {
@@ -161,7 +164,8 @@ func (l *loop) awaitsLocalMessage(c *channel) bool {
 // blockedOn returns the rank that the flow is most likely waiting for, or -1. That is the source of the
 // earliest outstanding receive, or else a rank with an outstanding fingerprint or send, or else a local rank.
 func (l *loop) blockedOn() int {
-	// Receives are posted ahead. The source of a later one may itself be waiting for that of an earlier one.
+	// Receives are posted long before their data is due, so an outstanding receive does not prove that its source
+	// is late. That source may itself be waiting for the source of an earlier receive.
 	var earliest *channel
 	for _, c := range l.recvs {
 		awaitsNetwork := c.local == nil && c.inFlight > 0

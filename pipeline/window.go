@@ -27,7 +27,7 @@ const windowsInFlight = 4
 type window struct {
 	number      int // within the collective
 	pending     int // sub-chunks that are not done, over all operations
-	asyncCopies int // those of them that are queued and may outlast the run; see isAsyncCopy
+	asyncCopies int // pending sub-chunks whose copy is queued and may outlast the run; see isAsyncCopy
 
 	done        []uint8                  // by operation; one bit per position
 	scratchBufs []int16                  // by entryOf; a scratch buffer or noBuffer
@@ -121,8 +121,9 @@ func (l *loop) advanceWindows() (events int) {
 	return events
 }
 
-// canRetire reports whether w is complete. It may still have asynchronous copies if all windows have
-// started, because no other window of this run will then reuse it.
+// canRetire reports whether w is complete. As an exception, w may retire while copies to a GPU result are still
+// running (see isAsyncCopy), provided that all windows have started. No later window of this run will then
+// reuse its struct.
 func (l *loop) canRetire(w *window) bool {
 	if w.pending == 0 {
 		return true

@@ -6,8 +6,9 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// A wireCopy holds the buffers of a small reduction in the wire datatype, because steps do not convert elements.
-// It has no effect on a job without Method.OnCopy.
+// A wireCopy holds a copy of the buffers of a small reduction between hosts, converted to the wire datatype.
+// The steps run on this copy, because they do not convert the elements that they send. The methods do nothing
+// for a job without Method.OnCopy.
 type wireCopy struct {
 	original *job.Job // nil if there is no copy
 	loaded   bool

@@ -13,9 +13,9 @@ import (
 // runWithinHost runs j with the protocol PeerAccess. j's own program is meant for host memory, so it is
 // replaced with a flow whose routes are all local.
 //
-// It returns false and a nil error if the ranks must use host memory. A rank that lacks streams or
-// scratch buffers does not announce itself, so its peers take it for one with host buffers and fall back
-// too.
+// It returns false and a nil error if the ranks must use host memory. That includes the case that this rank
+// cannot get streams or scratch buffers on its GPU. It then never announces that it wants peer access, so its
+// peers treat it like a rank with host buffers, and fall back too.
 func (d *devices) runWithinHost(ctx context.Context, j *job.Job) (done bool, err error) {
 	dev, _, err := d.deviceOf(j)
 	if err != nil {

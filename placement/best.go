@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// Best returns the one of [Candidates] with the highest predicted throughput, in ranks × steps per
-// second. The arguments and errors are the same.
+// Best returns the placement among the [Candidates] that has the highest predicted throughput, which is the
+// number of ranks times the steps per second. Its arguments and errors are those of Candidates.
 func Best(t *Topology, free []int, j *Job) (Placement, error) {
 	candidates, err := Candidates(t, free, j)
 	if err != nil {
@@ -30,11 +30,19 @@ func Best(t *Topology, free []int, j *Job) (Placement, error) {
 	return best, nil
 }
 
-// Candidates returns a few distinct placements for j. The first uses the fewest nodes, and the
-// second the innermost level that can hold the job. The first is omitted if it violates a constraint
-// or equals the second. Each takes the domain with the fewest slots left over (best fit). An elastic
-// job (see Job.Min) gets such candidates for the largest size that fits each level, smallest size
-// first. The ranks of each domain are consecutive.
+// Candidates returns a few distinct placements for j that are worth comparing. For a job of a fixed size,
+// there are at most two:
+//
+//   - The first uses the fewest nodes, even if they are in different racks. It is omitted if it violates a
+//     constraint of j or equals the second.
+//   - The second lies within one domain of the innermost level that has room for the job, such as one rack,
+//     even if that takes more nodes.
+//
+// If several domains have room, a candidate takes the one with the fewest slots left over (best fit). In each
+// candidate, the ranks of a domain are consecutive.
+//
+// An elastic job (see Job.Min) gets such candidates for several sizes, smallest first: for each level, the
+// largest size that fits in one of its domains.
 //
 // free[i] is the number of free slots on t.Nodes()[i]; nil means that all slots are free. If the
 // job does not fit, Candidates returns a [*CapacityError].
@@ -64,13 +72,15 @@ func Candidates(t *Topology, free []int, j *Job) (candidates []Placement, err er
 	return candidates, nil
 }
 
-// emptiest returns a copy of free without the nodes that are too full to be among the fewest nodes
-// for ranks. The ranks must fit.
+// emptiest returns a copy of free that keeps only the nodes with the most free slots, and has 0 for the
+// others. A placement on the kept nodes thus needs few nodes. For example, with 8, 8, 4 and 2 free slots and
+// 12 ranks, it keeps the two nodes with 8. The ranks must fit in free.
 func emptiest(free []int, ranks int) []int {
 	ascending := slices.Sorted(slices.Values(free))
 
-	// Take nodes from the emptiest down until the ranks fit. The last one sets the threshold, except
-	// that any node that holds all ranks is as good as the emptiest.
+	// Take nodes, starting with the most free slots, until the ranks fit. The last node taken sets the threshold
+	// for keeping a node. The threshold never exceeds ranks, because all nodes that hold the whole job are
+	// equally good.
 	threshold := 0
 	unplaced := ranks
 	for i := len(ascending) - 1; unplaced > 0; i-- {
@@ -155,7 +165,8 @@ func (s *search) countCapacity(free []int, segmentLevel int) {
 		s.capacity[segmentLevel][d] = s.wholeSegments(slots)
 	}
 
-	// Add each of those domains to its outer domains once. Any of its nodes shows which they are.
+	// Add the capacity of each domain of segmentLevel to the domains that enclose it. The loop finds these
+	// through the domain's nodes, so it must skip all but the first node of each domain.
 	counted := make([]bool, t.counts[segmentLevel])
 	for n := range t.nodes {
 		d := t.domains[segmentLevel][n]
@@ -181,7 +192,8 @@ func (s *search) capacityError(j *Job) *CapacityError {
 	}
 }
 
-// sizes returns the largest allowed number of ranks that fits each level, without duplicates.
+// sizes returns the numbers of ranks that are worth trying for j, in ascending order and without duplicates.
+// For each level, that is the largest size that j allows and that fits in one domain of the level.
 func (s *search) sizes(j *Job) (sizes []int) {
 	for _, capacity := range s.capacity[:s.outermost+1] {
 		ranks := s.wholeSegments(min(j.Ranks, slices.Max(capacity)))
@@ -211,8 +223,9 @@ func (s *search) place(ranks int) Placement {
 	return nil
 }
 
-// bestFit returns the domain of level with the smallest capacity that is at least ranks, or -1. Ties go
-// to the domain whose surroundings are fullest, which keeps other racks free for large jobs.
+// bestFit returns the domain of level with the smallest capacity that is at least ranks, or -1. Of two equal
+// domains, it takes the one whose enclosing domain has less capacity. For example, it prefers a free node in
+// a busy rack to one in an empty rack, which keeps the empty rack available for a large job.
 func (s *search) bestFit(level, ranks int) int {
 	best := -1 // a node of the best domain
 	for n, d := range s.t.domains[level] {
@@ -226,8 +239,8 @@ func (s *search) bestFit(level, ranks int) int {
 	return int(s.t.domains[level][best])
 }
 
-// tighter reports whether node u has less capacity around it than node v, at the first level from the
-// given one outward at which they differ.
+// tighter reports whether node u is in a domain with less capacity than node v. It compares their domains at
+// the given level first, and moves outward while the capacities are equal.
 func (s *search) tighter(level, u, v int) bool {
 	for ; level < len(s.t.levels); level++ {
 		capacity, domains := s.capacity[level], s.t.domains[level]

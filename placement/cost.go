@@ -39,10 +39,12 @@ func (c *Cost) Links() []int {
 	return ids
 }
 
-// AllReduce predicts the AllReduce of j, or the operations of its groups, with placement p. j must be valid.
-// The length of p overrides j.Ranks. If the two differ and [Job.FixedSize] is true, the job cannot run
-// with p, and Seconds is +Inf; [Score] returns an error instead.
-// It assumes that the ranks know their locations. The package documentation describes the model.
+// AllReduce predicts the cost of one step's communication if j runs with placement p. That is the AllReduce
+// of j, or the operations of j.Groups. j must be valid. The prediction assumes that the ranks know their
+// locations; the package documentation describes the model.
+//
+// The number of ranks is len(p), whatever j.Ranks says. If the two differ and [Job.FixedSize] is true, the
+// job cannot run with p, and Seconds is +Inf. [Score] returns an error in that case.
 func (t *Topology) AllReduce(p Placement, j *Job) *Cost {
 	switch {
 	case len(p) != j.Ranks && j.FixedSize():
@@ -82,7 +84,8 @@ func (t *Topology) collectiveCost(p Placement, q query) *Cost {
 	return c
 }
 
-// linkID identifies the link out of node's domain at level. No level has more domains than there are nodes.
+// linkID returns a unique number for the link that leads out of node's domain at level. Each level gets a
+// range of len(t.nodes) numbers, which suffices because no level has more domains than there are nodes.
 func (t *Topology) linkID(level, node int) int {
 	return level*len(t.nodes) + int(t.domains[level][node])
 }
@@ -95,7 +98,8 @@ func (t *Topology) MinAllReduce(j *Job) float64 {
 	return t.spanningSeconds(level, j)
 }
 
-// spanningSeconds returns the Seconds of j's cost if it needs a domain of level; see spanning.
+// spanningSeconds returns Cost.Seconds for j if its ranks are spread over one domain of level, and do not
+// share a smaller domain. See spanning for the placement that it assumes.
 func (t *Topology) spanningSeconds(level int, j *Job) float64 {
 	s := t.spanning(level, j.Ranks)
 	if len(j.Groups) == 0 {
@@ -144,8 +148,9 @@ func (tr *Traffic) AllReduce(c *Cost, share float64) float64 {
 	return c.Seconds + (contended - alone)
 }
 
-// Candidates is like the function [Candidates], but appends placements that avoid the busy uplinks of
-// each level. Best fit alone tends to put a job that spans racks next to others that do.
+// Candidates is like the function [Candidates], but appends placements that avoid domains whose uplinks other
+// jobs keep busy. Best fit alone prefers racks that are already partly used. It therefore tends to put a job
+// that spans racks into the same racks as other such jobs, where they all compete for the uplinks.
 func (tr *Traffic) Candidates(free []int, j *Job) ([]Placement, error) {
 	all, err := Candidates(tr.t, free, j)
 	if err != nil {
@@ -231,8 +236,9 @@ func (t *Topology) tiers(common int, domains func(level int) []int, bytes float6
 	return tiers
 }
 
-// tier returns the latency and bandwidth of l. If l has measured Times and bytes is positive, they are
-// those of the line through the times for 0 and for bytes, provided that it rises.
+// tier returns the latency and bandwidth of l for messages of the given size. If l has measured Times, they
+// come from a straight line through the times for 0 bytes and for that size. Without measurements, or if the
+// second time is not longer than the first, they are l.LatencyUS and l.GBPerS.
 func (l *Level) tier(bytes float64) Tier {
 	latency, total := l.seconds(0), l.seconds(bytes)
 	if len(l.Times) < 2 || total <= latency {
@@ -241,8 +247,10 @@ func (l *Level) tier(bytes float64) Tier {
 	return Tier{LatencyUS: latency * 1e6, GBPerS: bytes / (total - latency) / 1e9}
 }
 
-// tierDomains returns the level whose domains own the links of a tier. Nodes own the NICs, which are
-// tier 0. The domains that the NICs connect own the uplinks of tier 1, and so on.
+// tierDomains returns the level at which each domain has one link of the given tier. Tier 0 consists of the
+// NICs, which belong to the nodes (level 0). With the levels node, rack and cluster, tier 1 consists of the
+// uplinks, which belong to the racks (level 1). NVLink levels have no tier, and shift the levels of the
+// uplinks outward.
 func (t *Topology) tierDomains(tier int) int {
 	if tier == 0 {
 		return 0

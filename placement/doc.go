@@ -1,9 +1,10 @@
 // Package placement chooses nodes and a ring order for the ranks of a job, and predicts how
 // placement affects AllReduce time.
 //
-// A [Topology] is a hierarchy of levels, such as node, rack and cluster. A domain is one instance
-// of a level, such as rack 7. A location is the path of domains that contain a rank, outermost
-// first: "block=b1/rack=r7/node=n3".
+// A [Topology] is a hierarchy of levels, such as node, rack and cluster. The node is the innermost level, and
+// the cluster the outermost. A domain is one instance of a level, such as rack 7. Its nodes reach other
+// domains through a shared link, its uplink. A location is the path of domains that contain a rank, outermost
+// first: "block=b1/rack=r7/node=n3". A slot is the room for one rank on a node.
 //
 // [Advise] turns a topology and a [Job] into a [Hint], which "ringo hint" translates for a
 // specific scheduler. [Best] places a job, [Order] orders its ring, and [Score] and [Explain]
@@ -20,6 +21,7 @@
 // time from the topology's latencies and bandwidths (R. Hockney, "The communication challenge for
 // MPP", 1994). Each rank is assumed to have its own CPU, and reductions to overlap with transfers.
 //
-// The selection depends on the transport, which a topology does not name. The model assumes RDMA if the job
-// uses several NICs of a node, and otherwise TCP on NICs that do not report their rate.
+// The choice of the algorithm also depends on the transport, which a topology does not name. If the job uses
+// several NICs of a node, the model assumes RDMA. Otherwise it assumes TCP, on NICs that do not report their
+// rate to the library.
 package placement

@@ -12,17 +12,20 @@ import (
 
 // A Group describes what some ranks of a [Job] communicate in each step.
 type Group struct {
-	// Name identifies the purpose of the group, such as "data". Groups with the same name run at the same
-	// time and share the links. Those with different names take turns.
+	// Name identifies the purpose of the group, such as "data". The model assumes that groups with the same name
+	// communicate at the same time and share the links, and that groups with different names communicate one
+	// after the other.
 	Name string `json:"name"`
 	// Ranks lists the members by their ranks in the job, or by their positions in Job.Mesh. It is empty if all
 	// ranks are members.
 	Ranks []int `json:"ranks,omitempty"`
 	// Operations run one after the other, unless they overlap with computing.
 	Operations []Operation `json:"operations"`
-	// Overlap is the fraction of the operations other than sends, from 0 to 1, that the program starts before
-	// it has finished computing. WindowS is the time in seconds per step for which it computes beside them.
-	// Overlap hides at most that time. The default of WindowS is Job.StepS.
+	// Overlap is the fraction of the group's communication, from 0 to 1, that the program starts before it has
+	// finished computing. It does not apply to operations named "send". WindowS is the time in seconds per step
+	// for which the program computes while those operations run, and defaults to Job.StepS. The computing hides
+	// at most WindowS seconds of communication. For example, if the operations take 1 s, Overlap is 0.8 and
+	// WindowS is 0.5, they lengthen the step by 0.5 s.
 	Overlap float64 `json:"overlap,omitempty"`
 	WindowS float64 `json:"window_s,omitempty"`
 }
@@ -114,7 +117,8 @@ func (g *Group) bytes(ranks int) (bytes float64) {
 	return bytes
 }
 
-// phases returns the indexes of the groups that run at the same time, in the order of j.Groups.
+// phases divides j.Groups into phases, and returns the indexes of the groups in each. A phase consists of the
+// groups with the same name, which run at the same time. The phases are in the order of their first groups.
 func (j *Job) phases() (phases [][]int) {
 	phaseOf := map[string]int{}
 	for i, g := range j.Groups {
@@ -142,8 +146,9 @@ func (j *Job) BytesPerStep() float64 {
 	return bytes
 }
 
-// FixedSize reports whether the description of j holds only for j.Ranks ranks, because it has a mesh or lists
-// ranks or messages.
+// FixedSize reports whether j describes the job only at its size of j.Ranks, so that nothing can be predicted
+// for another number of ranks. That is the case if j has a mesh, or if one of its groups lists ranks or
+// messages.
 func (j *Job) FixedSize() bool {
 	return len(j.Mesh) > 0 || slices.ContainsFunc(j.Groups, func(g Group) bool { return len(g.Ranks) > 0 || g.hasMessages() })
 }

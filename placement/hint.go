@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// Hint describes a job's gang size and topology preferences to a scheduler. The environment
-// variable RINGO_HINT carries its JSON encoding.
+// Hint tells a scheduler how many ranks of a job must start together, and how close together they should be.
+// The environment variable RINGO_HINT carries its JSON encoding.
 type Hint struct {
 	Version int    `json:"version"`
 	Name    string `json:"name"`
@@ -53,9 +53,9 @@ type Preference struct {
 	Domains int `json:"domains,omitempty"`
 	// Required marks the outermost level that the job may span.
 	Required bool `json:"required,omitempty"`
-	// AllReduceS is the Seconds of the predicted [Cost]. Slowdown is the step time
-	// relative to the innermost level that can hold the job. Both are 0 if they would depend on
-	// an assumed cost.
+	// AllReduceS is the predicted communication time per step; see [Cost]. Slowdown is the step time at this
+	// level divided by that at the innermost level that can hold the job. Both are 0 if the prediction would
+	// depend on a link cost that is only a default; see Level.Assumed.
 	AllReduceS float64 `json:"allreduce_s,omitempty"`
 	Slowdown   float64 `json:"slowdown,omitempty"`
 	// WaitS is the time in seconds to wait for a domain of this level before accepting the next
@@ -163,7 +163,8 @@ func (t *Topology) preferences(j *Job, empty *search) []Preference {
 		prefs = append(prefs, pref)
 	}
 
-	// A level is worth the additional wait that avoiding the next outer level justifies.
+	// Suppose that spanning a block is worth a wait of 100 s to avoid, and spanning the cluster 300 s. The job
+	// should then wait the difference, 200 s, for a block before it accepts the cluster.
 	for i := 0; i < empty.outermost; i++ { // the job cannot go beyond the outermost level that it may span
 		if !t.assumed(i+1, j) {
 			waitHere := j.MaxWait(prefs[i].Slowdown - 1) // a slowdown of 1.2 is a waste of 0.2
@@ -172,7 +173,8 @@ func (t *Topology) preferences(j *Job, empty *search) []Preference {
 		}
 	}
 
-	// Assumed costs only rank placements. A time that follows from them would be made up.
+	// Default link costs are good enough to tell which placement is better, but a time computed from them would
+	// be made up. Omit such times.
 	for i := range prefs {
 		if t.assumed(i, j) {
 			prefs[i].AllReduceS = 0
@@ -242,8 +244,8 @@ func (h *Hint) FeasibleLevels() (feasible []Preference) {
 	return feasible
 }
 
-// explain describes the predicted performance at each feasible level. assumed says that some level has
-// no prediction, because it would depend on an assumed cost.
+// explain returns sentences that describe the predicted performance at each feasible level. The caller sets
+// assumed if some level has no prediction because one of its link costs is only a default.
 func (h *Hint) explain(j *Job, assumed bool) (reasons []string) {
 	levels := h.FeasibleLevels()
 	preferred := slices.IndexFunc(h.Levels, func(pref Preference) bool { return pref.Name == levels[0].Name })

@@ -109,16 +109,22 @@ func (j *Job) StepTime(allReduce float64) float64 {
 // DefaultClusterLoad is the default of Job.ClusterLoad.
 const DefaultClusterLoad = 0.8
 
-// toleratedWaste is the waste that is not worth any wait, during which GPUs would be idle.
+// toleratedWaste is the fraction of its GPU time that a job may waste without waiting for a better placement.
+// A wait has a cost too, because the GPUs that the job declines stay idle.
 const toleratedWaste = 0.05
 
-// MaxWait returns how many seconds j should wait to avoid a placement that wastes the given fraction
-// of its GPU time. The first 5% are tolerated.
+// MaxWait returns how many seconds j should wait to avoid a placement that wastes the given fraction of its
+// GPU time. A placement on which a step takes 1.25 times as long has a waste of 0.25. The first 0.05 are
+// tolerated, so the result is
 //
-// The job itself would lose RemainingS × waste. It would also keep its GPUs from other jobs for that
-// long, and those jobs delay further ones. As in the busy period of a queue, the total delay is
-// 1/(1 - ClusterLoad) times the first. In a strict queue, a wait delays the other jobs in the same way,
-// so that factor cancels.
+//	RemainingS × (waste - 0.05) / (1 - ClusterLoad)
+//
+// The numerator is the time that the job itself would lose. The job would also keep its GPUs from other jobs
+// for that much longer, and those jobs would in turn delay others. As in the busy period of a queue, all
+// these delays add up to 1/(1 - ClusterLoad) times the first.
+//
+// With StrictQueue, the result is only the numerator. A waiting job then holds up all later jobs, so the cost
+// of waiting is multiplied by the same factor as the cost of running slowly.
 func (j *Job) MaxWait(waste float64) float64 {
 	ownLoss := j.RemainingS * max(waste-toleratedWaste, 0)
 	if j.StrictQueue {

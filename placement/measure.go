@@ -11,14 +11,20 @@ import (
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-// Measure returns the description of the job that has written records, with its Ranks, StepS, Groups and Mesh. The
-// records must be of one run. They can come from allreduce.Group.FlightRecord on each rank, or from [observe.Load].
-// One record per process suffices, and a process may be missing if each of its groups has another member with a record.
+// Measure derives a job description from the records of one run. It sets Ranks, StepS, Groups and Mesh. The
+// records can come from allreduce.Group.FlightRecord on each rank, or from [observe.Load]. One record per
+// process suffices. A process needs no record at all if, in each of its groups, another member has one.
 //
-// A step is the period at which the program repeats its calls: that of its rarest regular operation. A program that
-// makes the same call twice per iteration, and no other, thus has two steps per iteration, which affects no slowdown.
-// StepS is the measured time of a step less that of its communication. It includes the time for which ranks wait for
-// each other's computing, as in the bubble of a pipeline. Operations at the start or the end of the run are omitted.
+// Records do not say where a training step begins, so Measure infers the step from how often the calls
+// repeat. It takes the operation of the main loop that repeats least often, and counts one step per call. It
+// disregards a small operation that is far rarer than the large ones, such as one for logging. Operations
+// that run only at the start or the end of the program are left out of the description.
+//
+// If a program makes the same call twice per iteration and no other call, Measure finds two steps per
+// iteration. Each has half the computing and half the traffic, so predicted slowdowns are the same.
+//
+// StepS is the measured time of a step minus the time of its communication. It includes the time for which
+// ranks wait for each other's computing, as the stages of a pipeline do.
 //
 // Measure returns an error if no operation has been repeated at least four times.
 func Measure(records []*observe.Record) (*Job, error) {
@@ -27,7 +33,8 @@ func Measure(records []*observe.Record) (*Job, error) {
 		return nil, fmt.Errorf("placement: no rank has repeated an operation %d times; measure the job after more steps", minCalls)
 	}
 
-	// A process whose step is a fraction of the others' has no part in the rarest operation.
+	// The job's step is the median of the processes' periods. A process that takes no part in the job's rarest
+	// operation sees only a fraction of the step as its period.
 	var periods []float64
 	busiest := 0.0 // share of computing
 	for _, p := range processes {
@@ -53,7 +60,9 @@ func Measure(records []*observe.Record) (*Job, error) {
 		}
 	}
 
-	// The time that overlap can hide depends on StepS, so exposed starts from the lower bound that the busiest process gives.
+	// StepS is the step minus the communication that computing does not hide. How much is hidden depends on
+	// StepS itself. To break the cycle, compute the communication with a lower bound for StepS: the computing
+	// time of the process that computes most.
 	lowerBound := min(busiest, 1) * step
 	j.StepS = lowerBound
 	communication := j.exposed(seconds)
@@ -65,9 +74,10 @@ func Measure(records []*observe.Record) (*Job, error) {
 	return j, nil
 }
 
-// LongestPause returns the longest interruption of the steps that [Measure] averages, as for a checkpoint,
-// and its share of their time. It returns zeros if there was none of at least three steps. It sees only
-// the latest operations, which the records list individually.
+// LongestPause looks for an interruption, such as a checkpoint, that distorts the step time that [Measure]
+// averages. It returns the longest pause between two operations, and its share of the period that Measure
+// averages over. It returns zeros if no pause lasted at least three steps. It can find a pause only among the
+// latest operations, because a record lists only those individually.
 func LongestPause(records []*observe.Record) (pause time.Duration, share float64) {
 	const minSteps = 3
 
@@ -111,13 +121,17 @@ func longestGap(operations []observe.Operation, i observe.Interval) (gap time.Du
 }
 
 const (
-	// minCalls is the number of calls from which an operation can be regular.
+	// An operation is regular if it belongs to the main loop of the program. minCalls is the fewest calls for
+	// which an operation can count as regular.
 	minCalls = 4
-	// An operation is heavy if it has this share of the regular bytes of its process.
+	// An operation is heavy if it moves at least this share of the bytes of all regular operations of its
+	// process, and light otherwise.
 	heavyShare = 0.05
-	// A light operation that is this many times rarer than the heavy ones, such as one for logging, does not define the step.
+	// A light operation defines the step only if it is at most this many times rarer than the rarest heavy one.
+	// An even rarer one, such as an AllReduce for logging, probably does not run in every step.
 	maxLightRatio = 8
-	// Programs with a barrier usually have one per step, however many buckets they have.
+	// maxBarrierRatio replaces maxLightRatio for barriers. A program with a barrier usually has one per step,
+	// however many AllReduce calls the step makes for its gradients.
 	maxBarrierRatio = 256
 )
 
@@ -125,10 +139,10 @@ const (
 type process struct {
 	account   *observe.Account
 	traffic   []observe.Traffic // with only the regular tallies
-	steady    observe.Interval  // over which period is averaged
+	steady    observe.Interval  // the interval over which period is averaged
 	period    float64           // of its step, in seconds
-	seconds   float64           // that the totals of its tallies would take at its steady pace
-	computing float64           // share of its time
+	seconds   float64           // the number of steps that its tallies cover, times period
+	computing float64           // fraction of the steady interval in which it computed
 }
 
 // measureProcesses returns the processes that have regular operations, in the order of their launch ranks.
@@ -158,7 +172,8 @@ func isRepeated(t observe.Tally) bool {
 
 // regularTraffic returns the traffic of a process without the operations that do not belong to its main loop.
 func regularTraffic(all []observe.Traffic) (regular []observe.Traffic) {
-	// A group that has changed its members appears several times. The latest that has run for some steps counts.
+	// A group whose members have changed, as after Shrink, has one entry for each set of members. Keep only the
+	// latest entry that has repeated an operation.
 	var current []observe.Traffic
 	for _, t := range all {
 		if slices.ContainsFunc(t.Tallies, isRepeated) {
@@ -167,7 +182,9 @@ func regularTraffic(all []observe.Traffic) (regular []observe.Traffic) {
 		}
 	}
 
-	// A few calls can span a long time, as do barriers between the phases of a program. Many calls can be a short burst.
+	// Find the interval of the main loop. The longest interval could be that of a few barriers between the
+	// phases of the program, and the one with the most calls could be a short burst. So weigh each interval by
+	// both its duration and its calls, and count at most manyCalls calls.
 	const manyCalls = 64
 	var loop observe.Interval
 	weight := func(i observe.Interval) float64 { return i.Duration().Seconds() * float64(min(i.Calls, manyCalls)) }
@@ -190,8 +207,10 @@ func regularTraffic(all []observe.Traffic) (regular []observe.Traffic) {
 	return regular
 }
 
-// covers reports whether i covers a good part of the main loop. That is judged by the time or else by the bytes, since
-// a single pause may take most of the time.
+// covers reports whether an operation whose calls span the interval i belongs to the main loop. That is the
+// case if i overlaps at least a quarter of the loop's time. A single pause may take most of that time,
+// however. So i also qualifies if it overlaps the loop and the process moved more than a quarter of the
+// loop's bytes during i.
 func covers(i, loop observe.Interval) bool {
 	shared := min(i.End, loop.End).Sub(max(i.Start, loop.Start))
 	byTime := shared >= loop.Duration()/4
@@ -216,7 +235,9 @@ func (p *process) measureStep() {
 	p.period = steady.Duration().Seconds() / float64(steady.Calls)
 	p.computing = steady.Computing.Seconds() / steady.Duration().Seconds()
 
-	// The marker's total may include calls outside the loop, such as barriers. The bytes hardly do.
+	// Estimate how many steps the tallies cover. The marker's total count can be too high, because it includes
+	// calls outside the loop, such as barriers during setup. Such calls move few bytes, so it is more accurate
+	// to divide the total bytes by the bytes per step.
 	steps := float64(marker.Calls)
 	if bytes > 0 && steady.AllBytes > 0 {
 		steps = bytes / float64(steady.AllBytes) * float64(steady.Calls)
@@ -224,7 +245,13 @@ func (p *process) measureStep() {
 	p.seconds = steps * p.period
 }
 
-// stepMarker returns the tally that has one call per step. bytes is the sum over all tallies.
+// stepMarker returns the tally of the operation that seems to have one call per step. bytes is the sum over
+// all tallies.
+//
+// By default, that is the heavy operation with the fewest calls. A light operation replaces it if it is
+// somewhat rarer. For example, with 400 large AllReduce calls for gradients and 100 small ones for the loss,
+// the loss marks the step. With only 10 small ones, the ratio exceeds maxLightRatio, and the large calls mark
+// the step.
 func stepMarker(tallies []observe.Tally, bytes float64) observe.Tally {
 	byCalls := slices.SortedStableFunc(slices.Values(tallies), func(a, b observe.Tally) int { return cmp.Compare(a.Calls, b.Calls) })
 	heavy := slices.IndexFunc(byCalls, func(t observe.Tally) bool { return float64(t.Bytes) >= heavyShare*bytes })
@@ -237,8 +264,8 @@ func stepMarker(tallies []observe.Tally, bytes float64) observe.Tally {
 			maxRatio = maxBarrierRatio
 		}
 
-		// The ratio is rounded, since the totals can end within a step. If it is 1, the heavy operation has the
-		// more reliable times.
+		// The limits allow for rounding, because the record may have been taken in the middle of a step. If both
+		// operations are equally frequent, keep the heavy one, whose times are more reliable.
 		if ratio >= 1.5 && ratio <= maxRatio+0.5 {
 			return t
 		}

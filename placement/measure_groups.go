@@ -11,7 +11,8 @@ import (
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-// This file combines the views that the members of a group have of it.
+// Each process counts only its own calls. This file combines the counts of a group's members into one
+// description of the group.
 
 // A measuredGroup holds what the members of a group have counted.
 type measuredGroup struct {
@@ -23,7 +24,7 @@ type measuredGroup struct {
 // A member is one process's view of a group.
 type member struct {
 	*observe.Traffic
-	period, seconds float64 // see process
+	period, seconds float64 // copied from its process
 }
 
 // collectGroups returns the groups of processes, ordered by name and members.
@@ -52,8 +53,9 @@ func collectGroups(processes []*process) ([]*measuredGroup, error) {
 	}), nil
 }
 
-// phaseName gives the subgroups of one call of Split the same name, such as "world/2" for their default names
-// "world/2.0" and "world/2.1".
+// phaseName returns the name that a group gets in a job description. The subgroups that one call of Split
+// creates have default names such as "world/2.0" and "world/2.1". They run at the same time, which a
+// description expresses by equal names, so both become "world/2".
 func phaseName(group string) string {
 	parts := strings.Split(group, "/")
 	for i := 1; i < len(parts); i++ { // the first part names the root, and each further one a Split
@@ -73,7 +75,9 @@ func launchRanks(t *observe.Traffic) []int {
 	return sequence(t.Size)
 }
 
-// numberRanks returns the mesh of the job, if it has one, and the rank in its description of each launch rank.
+// numberRanks numbers the processes for the job description, and returns the number of each by launch rank.
+// If all processes belong to one mesh, it also returns the mesh, and the numbers are their positions in it.
+// Otherwise the mesh is nil, and the numbers count from 0 in the order of the launch ranks.
 func numberRanks(groups []*measuredGroup, processes []*process) (Mesh, map[int]int) {
 	inJob := map[int]bool{} // by launch rank
 	for _, g := range groups {
@@ -82,7 +86,8 @@ func numberRanks(groups []*measuredGroup, processes []*process) (Mesh, map[int]i
 		}
 	}
 
-	// A rank may be in no group with regular traffic, or in none that has a record. It still needs a slot.
+	// The groups above miss a rank that has no regular traffic, or whose groups have no member with a record.
+	// Such a rank still needs a slot.
 	for _, launchRank := range allRanks(processes) {
 		inJob[launchRank] = true
 	}
@@ -104,8 +109,9 @@ func numberRanks(groups []*measuredGroup, processes []*process) (Mesh, map[int]i
 	return nil, rankOf
 }
 
-// allRanks returns the launch ranks of the largest group of processes, even if it is idle. It returns nil if any
-// group has changed its members, since an idle group may then list ranks that have failed.
+// allRanks returns the launch ranks of the largest group that any of processes belongs to, even if that group
+// has no traffic. It returns nil if the members of any group have changed during the run, because an unused
+// group may then still list ranks that have failed.
 func allRanks(processes []*process) []int {
 	largest := &observe.Traffic{}
 	for _, p := range processes {
@@ -125,8 +131,8 @@ func allRanks(processes []*process) []int {
 	return launchRanks(largest)
 }
 
-// measureMesh returns the latest mesh of processes, and the position of each launch rank in it. It returns nil
-// unless they all belong to the same one.
+// measureMesh returns the mesh that processes have created last, and the position of each launch rank in it.
+// It returns nil if a process has no mesh, or if their meshes do not fit together.
 func measureMesh(processes []*process) (mesh Mesh, positions map[int]int) {
 	positions = map[int]int{}
 	for _, p := range processes {
@@ -237,8 +243,9 @@ type measuredOperation struct {
 	seconds float64
 }
 
-// callsPerStep returns how often m makes the calls of t. The totals can end within a step, and include calls outside
-// the loop, so a result that is close to a whole number stands for that number.
+// callsPerStep returns how many calls of t the member makes per step. Dividing the totals is slightly
+// inexact, because the record may have been taken in the middle of a step, and the totals include calls
+// outside the main loop. A result that is close to a whole number is therefore rounded to it.
 func (m member) callsPerStep(t *observe.Tally, step float64) float64 {
 	const (
 		minError   = 0.02 // relative, for a very long run
@@ -273,8 +280,9 @@ func (g *measuredGroup) collectives(step float64) (operations []measuredOperatio
 		class int
 	}
 
-	// All members make the same calls, but a stall can lie in the steady interval of only some. Count the calls
-	// on the member whose period is closest to the job's step.
+	// All members make the same calls, but their measured periods can differ, because a pause may fall into the
+	// steady interval of only some of them. Take the number of calls from the member whose period is closest to
+	// the job's step.
 	members := slices.SortedStableFunc(slices.Values(g.members), func(a, b member) int {
 		return cmp.Compare(math.Abs(a.period-step), math.Abs(b.period-step))
 	})
@@ -298,7 +306,7 @@ func (g *measuredGroup) collectives(step float64) (operations []measuredOperatio
 		}
 	}
 
-	// A barrier has no size, and that of an AllToAllV is in its blocks.
+	// A barrier has no size. An AllToAllV is described by its individual messages instead of a size.
 	for _, o := range byKey {
 		switch o.Name {
 		case opBarrier:
@@ -341,17 +349,20 @@ func (g *measuredGroup) allToAllVBlocks() (blocks []Message) {
 	return blocks
 }
 
-// A flow is a repeated message, as its two sides have counted it. One of the tallies may be nil.
+// A flow is a message that one member sends to another again and again. sent and received are the tallies of
+// its two sides. One of them is nil if that side has no record of the message.
 type flow struct {
 	from, to, class int
 	sent, received  *observe.Tally
 	calls           float64 // per step
 }
 
-// tally returns the view of the receiver if that is known. Only the receiver sees when the data has arrived.
+// tally returns the receiver's tally, or the sender's if there is none. The receiver's times are more useful,
+// because only the receiver sees when the data has arrived.
 func (f *flow) tally() *observe.Tally { return cmp.Or(f.received, f.sent) }
 
-// blocksSender reports whether the sender of f waits while the message travels. It does not if a socket buffer takes it.
+// blocksSender reports whether the sender of f waits while the message travels. It does not wait if it only
+// starts the send, or if the message fits in a buffer, such as that of a socket.
 func (f *flow) blocksSender() bool {
 	sender := cmp.Or(f.sent, f.received) // without a record of the sender, assume that both sides are alike
 	if sender.Concurrent || sender.Eager {
@@ -426,7 +437,8 @@ func (g *measuredGroup) messages(step float64) (operations []measuredOperation) 
 		operations = append(operations, measuredOperation{Operation: send, seconds: secondsPerCall(t)})
 	}
 
-	// The batch is as frequent as its most frequent flow. A rarer flow is spread over all of its calls.
+	// The batch gets as many calls as its most frequent flow. A rarer flow is spread evenly over those calls:
+	// one that runs half as often contributes half of its bytes to each call.
 	for _, f := range concurrent {
 		share := f.calls / batch.Calls
 		bytes := math.Round(share * bytesPerCall(f.tally()))

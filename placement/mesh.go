@@ -31,9 +31,10 @@ type Dimension struct {
 	Size int `json:"size"`
 	// Pattern is the kind of traffic within a group. The default is Ring.
 	Pattern Pattern `json:"pattern,omitempty"`
-	// Bytes is how much a member sends per step: about twice the buffer for an AllReduce, the buffer for
-	// an AllToAll, and the activations for one neighbor in a pipeline. Only the ratios matter. Set it for
-	// all dimensions or for none. Without it, each dimension takes precedence over all earlier ones.
+	// Bytes is how much a member sends per step: about twice the buffer for an AllReduce, the buffer for an
+	// AllToAll, and the activations for one neighbor in a pipeline. Only the ratios between the dimensions
+	// matter. Set it for all dimensions or for none. If it is not set, the last dimension gets the closest
+	// ranks, whatever that costs the others, then the one before it, and so on.
 	Bytes float64 `json:"bytes,omitempty"`
 }
 
@@ -119,10 +120,10 @@ func (m Mesh) String() string {
 // Assign returns the rank at each position of m, given the location of each rank as for [OrderLocations].
 // It returns an error if [Mesh.Resolve] does.
 //
-// Assign minimizes the bytes that leave a domain, summed over all levels. It packs the groups of the
-// heaviest dimension into the innermost domains, and then searches for better assignments with a bounded
-// effort, which matters if the domains do not hold whole groups. The result depends only on the arguments.
-// It is rank order unless another assignment is better.
+// Assign tries to minimize the bytes that leave a domain, summed over all levels. It first packs the groups
+// of the dimension with the most traffic into the innermost domains. It then spends a bounded effort on
+// searching for a better assignment, which matters if the groups do not fit evenly into the domains. The
+// result depends only on the arguments. Rank i gets position i unless another assignment is better.
 func (m Mesh) Assign(locations []string) ([]int, error) {
 	m, err := m.Resolve(len(locations))
 	if err != nil {
@@ -136,8 +137,8 @@ func (m Mesh) coordinate(position, dimension int) int {
 	return position / m.stride(dimension) % m[dimension].Size
 }
 
-// Origin returns the first position of the group that contains a position in the given dimension, which
-// identifies that group. All sizes must be set.
+// Origin returns the first position of the group of the given dimension that contains position. All members
+// of a group get the same result, so it identifies the group. All sizes of m must be set; see [Mesh.Resolve].
 func (m Mesh) Origin(position, dimension int) int {
 	return position - m.coordinate(position, dimension)*m.stride(dimension)
 }

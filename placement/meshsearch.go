@@ -8,7 +8,8 @@ import (
 )
 
 const (
-	// searchEffort bounds the members that a search visits, and keeps it near 0.2 s on one core.
+	// searchEffort limits how many group members a search examines in total, over all the swaps that it tries.
+	// The search then takes about 0.2 s on one core.
 	searchEffort = 20_000_000
 
 	// swapsPerPair is how often an attempt tries to swap each pair of positions, if the effort allows it.
@@ -22,8 +23,9 @@ const (
 	weightScale = 1 << 30
 )
 
-// A meshCost measures the traffic of an assignment between domains. Costs are compared lexicographically,
-// and lower is better. For a mesh of n dimensions, it has n+1 elements:
+// A meshCost measures how much traffic an assignment of ranks to positions sends between domains. Its unit is
+// the crossing, which is one flow of data that leaves a domain. Costs are compared lexicographically, and
+// lower is better. For a mesh of n dimensions, a cost has n+1 elements:
 //
 //   - If the dimensions have Bytes, element 0 is the weighted sum of their crossings, and the next n-1
 //     stay zero. Otherwise each dimension has an element of its own, the last dimension first.
@@ -57,8 +59,10 @@ func newMeshSearch(m Mesh, locations []string) *meshSearch {
 	}
 }
 
-// distinctLevels returns the domain of each rank at each level that can tell assignments apart, innermost
-// first. Levels that divide the ranks alike count once.
+// distinctLevels returns the domain of each rank at each level that matters for an assignment, innermost
+// first. It omits a level if all ranks share one domain or if each rank has its own, because all assignments
+// are then equal at that level. It also omits a level that divides the ranks exactly as the next outer one
+// does.
 func distinctLevels(locations []string) [][]int {
 	var levels [][]int
 	outerDomains := 1
@@ -117,7 +121,8 @@ func (s *meshSearch) best() []int {
 		}
 	}
 
-	// The weights do not determine the best nesting, because the sizes and patterns matter too.
+	// Putting the heaviest dimension innermost is not always best, because the sizes and patterns of the
+	// dimensions matter too. So start once with each dimension innermost.
 	var starts [][]int
 	for _, nesting := range s.nestings() {
 		start := s.pack(nesting)
@@ -125,8 +130,8 @@ func (s *meshSearch) best() []int {
 		consider(start)
 	}
 
-	// A large mesh gets one short attempt from the best start. A small one gets attempts from all starts,
-	// and then from random ones.
+	// Improve the starting assignments, best first. For a large mesh, the budget allows only one short attempt.
+	// For a small one, it allows attempts from all starts, and then from random assignments.
 	slices.SortStableFunc(starts, func(a, b []int) int { return slices.Compare(s.cost(a), s.cost(b)) })
 	attempts, swaps := s.budget()
 	random := rand.New(rand.NewPCG(0, 0))
@@ -193,9 +198,12 @@ func (s *meshSearch) pack(nesting []int) []int {
 	return assignment
 }
 
-// combine concatenates every size units, which are lists of ranks. Each domain forms as many complete
-// results as it can, and passes its other units to the enclosing domain. A unit is located where its first
-// rank is. The argument and the result are in ring order.
+// combine joins units, which are lists of ranks, into larger units that consist of size of them each. It
+// joins units that are close together, where a unit counts as being at its first rank. The argument and the
+// result are in ring order.
+//
+// For example, let size be 2, and let two nodes of one rack have three units each. Each node joins two of its
+// own units, and the rack joins the two that are left over.
 func (s *meshSearch) combine(units [][]int, size int) [][]int {
 	startingAt := make([][]int, len(s.ring)) // the results, by first rank
 	wholeCluster := make([]int, len(s.ring)) // a level with all ranks in domain 0
@@ -216,8 +224,9 @@ func (s *meshSearch) combine(units [][]int, size int) [][]int {
 	return results
 }
 
-// combineWithin concatenates every size units of the same domain. domains holds the domain of each rank.
-// It also returns the units that are left over, in their order and in the memory of units.
+// combineWithin does the work of combine for one level, whose domain of each rank is in domains. Within each
+// domain, it joins as many sets of size units as it can. It also returns the units that are left over, in
+// their original order. leftOver reuses the memory of units.
 func combineWithin(domains []int, units [][]int, size int) (complete, leftOver [][]int) {
 	waiting := map[int][][]int{}       // by domain
 	used := make([]bool, len(domains)) // by rank
@@ -249,7 +258,8 @@ func (s *meshSearch) improve(start []int, swaps int, random *rand.Rand) []int {
 	best := slices.Clone(current)
 	bestCost := slices.Clone(cost)
 
-	// The first entries tolerate a little more than the start, so that the search can leave it.
+	// history holds the costs of earlier assignments. Its initial entries accept any value of the tie-breaker,
+	// so that the search can move away from the start even if every swap makes that value worse.
 	const swapsPerEntry = 200
 	history := make([]meshCost, swaps/swapsPerEntry+1)
 	for i := range history {
@@ -286,7 +296,7 @@ func (s *meshSearch) improve(start []int, swaps int, random *rand.Rand) []int {
 	return best
 }
 
-// tolerance returns cost with any value for the tie-breaker.
+// tolerance returns a copy of cost whose tie-breaking element has the largest possible value.
 func (s *meshSearch) tolerance(cost meshCost) meshCost {
 	tolerated := slices.Clone(cost)
 	tolerated[len(s.mesh)] = math.MaxInt64

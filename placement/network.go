@@ -21,9 +21,11 @@ type Network struct {
 	// LatencyUS is the latency between two nodes on one switch, in microseconds. The default is 20. Each
 	// further level of switches adds 10.
 	LatencyUS float64
-	// Oversubscription is the total rate of a domain's NICs divided by the rate of its uplink, for each
-	// level of switches, innermost first. The last ratio also applies to further levels. All uplinks of a
-	// level are sized for its largest domain. The default is 2, but at least the rate of one node's NICs.
+	// Oversubscription is the total rate of a domain's NICs divided by the rate of its uplink. It has one ratio
+	// for each level of switches, innermost first, and the last ratio also applies to all further levels. For
+	// example, with a ratio of 4, a rack with eight NICs of 100 Gbit/s has an uplink of 200 Gbit/s. All uplinks
+	// of a level get the rate of its largest domain. The default ratio is 2, except that a default uplink is
+	// never slower than the NICs of one node together.
 	Oversubscription []float64
 	// Measured holds the levels of a profile from "arbench tune". The other fields override it.
 	Measured []Level
@@ -54,8 +56,9 @@ const bitsPerByte = 8
 // a default. A level whose bandwidth is a default is marked Assumed. SetCosts returns all defaults that
 // it used, or an error if a field of n is out of range.
 //
-// Levels without costs that follow the node and whose names start with "accelerator" become NVLink
-// domains. nodes should include those that the job cannot use, since they share the uplinks.
+// A level that directly follows the node, or another NVLink level, is marked as NVLink if it has no bandwidth
+// yet and its name starts with "accelerator". nodes should also include the nodes that the job cannot use,
+// because the rate of an uplink is computed from the NICs of all nodes below it.
 func (n Network) SetCosts(levels []Level, nodes []Node) ([]Assumption, error) {
 	if err := n.validate(); err != nil {
 		return nil, err
@@ -155,7 +158,8 @@ func (c *costSetter) measuredIndex(level int) int {
 		return 1 + level - c.nic
 	}
 
-	// An outer level describes the uplinks of the domains below it, so their names must match.
+	// The depths differ, so match by name. A level holds the costs of the uplinks of the level below it. Look
+	// for the measured level whose next inner level has the same name as this level's next inner one.
 	for m := 2; m < len(c.Measured); m++ {
 		if c.Measured[m-1].Name == c.levels[level-1].Name {
 			return m
@@ -207,7 +211,8 @@ func (c *costSetter) setNICs() {
 
 // setUplinks sets the bandwidth of the links out of the domains below level.
 func (c *costSetter) setUplinks(level int) {
-	// The domains below the cluster are named by the first part of a location, and so on.
+	// parts is the number of leading parts of a location that identify a domain below level. It is 1 if level is
+	// the cluster, 2 for the next inner level, and so on.
 	parts := len(c.levels) - level
 	nicsByDomain := map[string]int{}
 	mostInDomain := 1

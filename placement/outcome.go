@@ -16,15 +16,17 @@ type Outcome struct {
 	Factor float64
 	// Violated names the required level if the placement violates it, and is empty otherwise.
 	Violated string
-	// Split names the level below Preferred, unless that is the node or there is none. The ranks occupy
-	// Domains of its domains, and Fewest could hold them.
+	// The remaining fields tell whether the ranks are more scattered within Preferred than necessary. Split
+	// names the next inner level, such as "rack" if Preferred is "block". Domains is the number of racks that
+	// the ranks occupy, and Fewest the number that could hold them. All three are zero if that inner level is
+	// the node or does not exist.
 	Split           string
 	Domains, Fewest int
 }
 
-// Outcome compares the hint with the location of each rank, not of each pod or node. A location has
-// the form "block=b1/rack=r7/node=n3". Outcome returns an error if one lacks a level needed for the
-// comparison.
+// Outcome compares the hint with the actual placement. locations must have one element per rank, even if
+// several ranks share a pod or node. A location has the form "block=b1/rack=r7/node=n3". Outcome returns an
+// error if a location lacks a level that the comparison needs.
 func (h *Hint) Outcome(locations []string) (Outcome, error) {
 	if len(h.Levels) < 2 || len(locations) == 0 {
 		return Outcome{}, errors.New("placement: checking a hint requires at least two levels and one rank")
@@ -51,7 +53,8 @@ func (h *Hint) Outcome(locations []string) (Outcome, error) {
 		}
 	}
 
-	// Nodes are left out, because a batch script may ask for more of them than its ranks need.
+	// Do not compare the number of nodes with the fewest possible. A batch script may deliberately ask for more
+	// nodes than its ranks need.
 	if below := preferred - 1; below > nodeLevel {
 		split := h.Levels[below]
 		o.Split = split.Name

@@ -126,24 +126,31 @@ func estimatePlan(algorithm string, q tuner.Query, s shape, bytes float64, local
 	return p
 }
 
-// siteWindows estimates the number of windows in which package pipeline runs a plan that follows sites, given the bytes of a
-// chunk. It aims for four, each of which has between 128 KiB and 1 MiB of every chunk.
+// siteWindows estimates into how many windows package pipeline divides the algorithm hierarchical-sites,
+// given the bytes of one chunk. A window is a part of every chunk, and runs as a small collective of its own.
+// The pipeline aims for four windows, but keeps a window's part of each chunk between 128 KiB and 1 MiB.
 func siteWindows(chunkBytes float64) float64 {
 	window := min(max(chunkBytes/4, 128<<10), 1<<20)
 	return max(chunkBytes/window, 1)
 }
 
-// uplinkStall returns the time that a plan needs beyond that of its busiest link, if it works within each domain first. A
-// ring uses all links at once, but here an uplink waits for the rounds within its domain. Half of their time counts, because
-// a round passes on only half of what the previous one delivers. That is an approximation, chosen to match
-// measurements on racks of two and four hosts.
+// uplinkStall returns the seconds by which a plan takes longer than its busiest link transmits, because its
+// uplinks have to wait for data. busy holds the transmission time of each tier.
 //
-// If the plan runs in several overlapping windows, the uplink waits only at the start of the first and the end of the last.
+// A ring uses all links at once, so its busiest link determines its time. Other algorithms first reduce
+// within each domain, such as a rack, and the uplink is idle until those rounds have produced something to
+// send. The estimate adds half of the time of those rounds to the uplink's time, because each round passes on
+// only half of the data that the previous one delivered. This approximation was chosen to match measurements
+// on racks of two and four hosts.
+//
+// If the plan runs as several overlapping windows, the uplink waits only at the start of the first window and
+// at the end of the last, so the wait is divided by the number of windows.
 func uplinkStall(s shape, tiers []Tier, busy []float64, windows float64) float64 {
 	busiest := slices.Max(busy)
 	longest := busiest
 	for i := 1; i < len(tiers); i++ {
-		// The NICs of a domain share the bytes that leave it, and spend their remaining time within it.
+		// Find the time that a NIC spends on traffic within its domain. That is its total time, minus its share of
+		// the bytes that leave the domain through the uplink.
 		domainGBPerS := float64(s.mostNICs(tiers[i].Domains)) * tiers[0].GBPerS
 		within := busy[0] - busy[i]*tiers[i].GBPerS/domainGBPerS
 		longest = max(longest, busy[i]+within/2/windows)
@@ -187,8 +194,8 @@ func (s shape) nics(gbPerS float64) (nics []tuner.NIC) {
 	return nics
 }
 
-// defaultAlgorithm returns the choice of a group that knows its NICs and locations but has no
-// measured profile. It is on TCP unless a node uses several NICs, which takes RDMA.
+// defaultAlgorithm returns the algorithm that a real group would select if it knows its NICs and locations,
+// but has no profile from "arbench tune". It assumes RDMA if a node uses several NICs, and TCP otherwise.
 func (t *Topology) defaultAlgorithm(q tuner.Query, s shape, tiers []Tier) string {
 	if len(tiers) > 0 {
 		if slices.ContainsFunc(s, func(n shapeNode) bool { return n.nics > 1 }) {
@@ -208,8 +215,8 @@ func (t *Topology) defaultAlgorithm(q tuner.Query, s shape, tiers []Tier) string
 	return choice.Algorithm
 }
 
-// path returns what Join learns about a TCP network within a domain of the level common. It omits the rate,
-// which a virtual NIC does not report.
+// path returns what Join would learn about the TCP network of a job whose ranks share a domain of the level
+// common. It leaves the rate unknown, as it is for a virtual NIC, which does not report one.
 func (t *Topology) path(common int, tiers []Tier) tuner.Path {
 	among := func(levels []Level) func(string) bool {
 		return func(name string) bool {
@@ -249,8 +256,10 @@ const (
 	maxTunedPSPerByte  = 100_000 // the highest cost that the tuner accepts
 )
 
-// timeScale returns the factor by which all times are multiplied for the tuner. The tuner counts whole
-// picoseconds per byte, which is too coarse for NVLink, so the slowest link gets the highest cost.
+// timeScale returns a factor by which all times are multiplied before they go to the tuner, and divided
+// afterward. The tuner counts whole picoseconds per byte. NVLink takes about one picosecond per byte, so
+// rounding would distort its cost. The factor is the largest one possible: it gives the slowest link the
+// highest cost that the tuner accepts.
 func timeScale(local Tier, tiers []Tier) float64 {
 	slowest := local.GBPerS
 	for _, tier := range tiers {
@@ -268,7 +277,8 @@ func scaledProfile(local Tier, hosts []int, scale float64) *tuner.Profile {
 	}
 	p := &tuner.Profile{Shared: link, Loopback: link, Network: link}
 
-	// The tuner counts a rank's own part of the data, which does not cross the link.
+	// For shared memory, the tuner charges a rank for all of the data, including its own part, which crosses no
+	// link. Lower the cost per byte by that part.
 	p.Shared.PSPerByte -= link.PSPerByte / int64(slices.Max(hosts))
 	return p
 }

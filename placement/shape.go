@@ -41,8 +41,9 @@ func (t *Topology) shapeOf(p Placement) (s shape, nodes []int) {
 	return s, nodes
 }
 
-// spanning returns the shape of ranks that need a domain of level: they are packed on the largest
-// nodes, but in at least two domains of the next inner level.
+// spanning returns a typical shape for a job that is spread over one domain of level, and does not share a
+// smaller one. For the level "block", for example, the ranks are in one block but in at least two racks.
+// Apart from that, they are packed as tightly as the largest nodes and domains of t allow.
 func (t *Topology) spanning(level, ranks int) shape {
 	largest := t.largestNode()
 
@@ -63,7 +64,8 @@ func (t *Topology) spanning(level, ranks int) shape {
 		}
 	}
 
-	// Ranks that would fit in one subdomain are split in half, in whole nodes if they need several.
+	// If the ranks would fit in one subdomain, force them into two by allowing only half of them in each. If
+	// they need several nodes, round that half up to whole nodes.
 	limit := ranks
 	if level > 0 && ranks <= t.maxSlots[level-1] {
 		limit = (ranks + 1) / 2

@@ -6,18 +6,20 @@ import (
 	"slices"
 )
 
-// This file has the cost of a job with groups. A step consists of computing and of one phase per group name:
+// This file computes the cost of a job that has Groups. A step consists of computing and of one phase for
+// each group name. The groups with that name run at the same time, and the phases follow each other:
 //
 //	"pipeline"   group 0   send=====  send=====
 //	             group 1   send=====  send=====
 //	"data"       group 2                         allreduce=========
 //	             group 3                         allreduce======
 //
-// The operations of a phase that have the same name share the links, and the phase lasts as long as its slowest group.
+// Within a phase, operations with the same name share the links, such as the AllReduce calls of groups 2 and
+// 3. A phase lasts as long as its slowest group.
 
 // A link is one direction of a rank's connection, of a node's NICs or of an uplink.
 type link struct {
-	id      int // see Topology.linkID; the connection of a rank has the complement of the rank
+	id      int // from Topology.linkID, or ^rank (which is negative) for the connection of a rank
 	inbound bool
 }
 
@@ -117,7 +119,9 @@ func (p Placement) of(ranks []int) Placement {
 	return nodes
 }
 
-// A stage identifies the operations of a phase that run at the same time.
+// A stage identifies the operations of a phase that run at the same time and so compete for links. These are
+// the operations with the same name, except that the sends of a forward and a backward pass are separate
+// stages.
 type stage struct {
 	name     string
 	backward bool
@@ -127,7 +131,8 @@ func (o *Operation) stage() stage {
 	return stage{name: o.Name, backward: o.Name == opSend && o.Messages[0].To < o.Messages[0].From}
 }
 
-// contend returns the seconds per call of each operation of g, given the load of all groups of its phase.
+// contend returns the seconds per call of each operation of g, including the delay from other groups that use
+// the same links. calls holds the costs on an idle network, and shared the load of all groups of g's phase.
 func (j *Job) contend(g *Group, calls []call, shared stageLoads) []float64 {
 	own := stageLoads{}
 	for n, c := range calls {
@@ -140,7 +145,8 @@ func (j *Job) contend(g *Group, calls []call, shared stageLoads) []float64 {
 		o := &g.Operations[n]
 		s := o.stage()
 
-		// Each link is slower by the ratio of all its load to that of g.
+		// A shared link slows g down by the ratio of its total load to the load from g. With two equal groups, for
+		// example, it takes twice as long.
 		contended := c.busy
 		for id, busy := range c.load {
 			if busy > 0 {
@@ -157,8 +163,10 @@ func (j *Job) contend(g *Group, calls []call, shared stageLoads) []float64 {
 	return seconds
 }
 
-// hiddenStalls returns the fraction of the stalls of g in which another call uses the uplink. Calls that overlap
-// with computing run together, since the program has not waited for them. The longest stall of a step remains.
+// hiddenStalls returns the fraction of g's stall time (see uplinkStall) that does not lengthen the step.
+//
+// If the program starts several calls without waiting for them, one call can use the uplink while another is
+// stalled. g.Overlap is the fraction of such calls. The longest single stall of a step is never hidden.
 func (g *Group) hiddenStalls(calls []call) float64 {
 	var total, longest float64
 	for n, c := range calls {
@@ -172,8 +180,9 @@ func (g *Group) hiddenStalls(calls []call) float64 {
 	return min(g.Overlap, 1-longest/total)
 }
 
-// sendDelay returns the mean time that other pipelines add to a call of send. inLockstep is what they would add if all
-// of them sent at the same moments, which they do not.
+// sendDelay returns the mean time that other pipelines on the same links add to one call of send. inLockstep
+// is the delay per call if all pipelines sent at exactly the same moments. The real delay is shorter, because
+// one pipeline can send while another computes.
 func (j *Job) sendDelay(g *Group, send *Operation, inLockstep float64) float64 {
 	calls := max(send.calls(), 1)
 	delay := calls * inLockstep
@@ -183,14 +192,17 @@ func (j *Job) sendDelay(g *Group, send *Operation, inLockstep float64) float64 {
 	if slices.ContainsFunc(g.Operations, isReverse) {
 		computing /= 2
 
-		// If the link served whole messages in turn, the first pipeline would begin its backward pass, in the
-		// idle direction, one delay before the last. If it were perfectly fair, all would begin together. TCP
-		// is in between, so the two passes together save half a delay.
+		// The pipeline has a forward and a backward pass, which use opposite directions of the link. Suppose that
+		// the link carried whole messages one after the other. The first pipeline would then begin its backward
+		// pass one inLockstep before the last pipeline, and have the other direction to itself for that long. If
+		// the link were perfectly fair, all pipelines would begin together and save nothing. TCP is in between, so
+		// assume that the two passes together save half of inLockstep, or a quarter each.
 		delay -= inLockstep / 4
 	}
 
-	// While a pipeline computes between two messages, the others use the link. A pass of m microbatches through
-	// s stages computes for m + s - 1 such gaps (Y. Huang et al., "GPipe", 2019).
+	// While a pipeline computes between two of its messages, the other pipelines can use the link, so each such
+	// gap absorbs some of the delay. A pass of m microbatches through s stages computes for m + s - 1 gaps (Y.
+	// Huang et al., "GPipe", 2019).
 	gap := computing / (calls + float64(g.size(j.Ranks)-1))
 	return max(delay-(calls-1)*gap, 0) / calls
 }
@@ -252,7 +264,7 @@ func (t *Topology) messagesCall(p Placement, j *Job, ranks []int, messages []Mes
 		for i, tier := range t.route(u, v, j, m.Bytes) {
 			latency = max(latency, tier.LatencyUS/1e6)
 			seconds := m.Bytes / (tier.GBPerS * 1e9)
-			if i == 0 { // a rank has one connection or NIC, whatever its node has
+			if i == 0 { // a rank uses only one connection or NIC, even if its node has several
 				c.load[link{id: ^from}] += seconds
 				c.load[link{id: ^to, inbound: true}] += seconds
 			}
@@ -303,13 +315,14 @@ func (j *Job) exposed(seconds [][]float64) (total float64) {
 	return total
 }
 
-// notHidden returns what remains of seconds of communication, of which the fraction overlap can run during
-// window seconds of computing.
+// notHidden returns the part of a communication time that computing does not hide. Computing hides the
+// fraction overlap of the given seconds, but never more than window seconds.
 func notHidden(seconds, overlap, window float64) float64 {
 	return max(seconds*(1-overlap), seconds-window)
 }
 
-// exposed returns the time by which g lengthens a step, given that of one call of each operation, and that of computing.
+// exposed returns the time by which the communication of g lengthens a step. seconds holds the time of one
+// call of each operation, and computing is the compute time of a step.
 func (g *Group) exposed(seconds []float64, computing float64) float64 {
 	total := 0.0
 	var forward, backward []hop
@@ -340,16 +353,21 @@ func (g *Group) exposed(seconds []float64, computing float64) float64 {
 	return total + passTime(forward, computing) + passTime(backward, computing)
 }
 
-// A hop is a message that is repeated in a pass through a pipeline. from is less than to.
+// A hop is a message from one member of a pipeline to another, which is sent once per microbatch. from is
+// less than to. For a backward pass, both are negated to keep that order.
 type hop struct {
 	from, to       int
 	calls, seconds float64
 	blocks         string
 }
 
-// passTime returns the time that hops add to a pass whose members compute for the given seconds. The first microbatch
-// crosses the longest chain of hops. The others follow at the pace of the member that is blocked the longest, or of
-// the slowest hop.
+// passTime returns the time that hops add to one pass through a pipeline, whose members compute for the given
+// seconds.
+//
+// The first microbatch must cross the hops one after the other, so it adds the time of the longest chain of
+// hops. Later microbatches cross different hops at the same time. They add only the time of the bottleneck,
+// which is the member that spends the most time blocked in its messages, or a hop that is slower than the
+// computing beside it. The result is at least the total time for which any one member is blocked.
 func passTime(hops []hop, computing float64) float64 {
 	slices.SortStableFunc(hops, func(a, b hop) int { return a.from - b.from })
 

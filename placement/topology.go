@@ -31,7 +31,7 @@ type Level struct {
 	// NVLink marks an NVLink domain of several nodes. Such levels directly follow the node. Their
 	// bandwidth is per GPU, and the next other level describes the NICs. See Job.MultiNodeNVLink.
 	NVLink bool `json:"nvlink,omitempty"`
-	// Assumed marks costs that are defaults rather than measurements.
+	// Assumed marks costs that are only defaults, because nobody has stated or measured them.
 	Assumed bool `json:"assumed,omitempty"`
 }
 
@@ -85,8 +85,8 @@ func validName(name string) bool {
 	return len(name) <= maxLength && namePattern.MatchString(name)
 }
 
-// namePattern leaves the length to validName. A counted repetition would take a millisecond to compile at
-// the start of every rank.
+// namePattern does not limit the length, which validName checks separately. A pattern such as {1,253} would
+// take a millisecond to compile, at the start of every rank.
 var namePattern = regexp.MustCompile(`^[\w.-]+$`)
 
 // NewTopology validates its arguments and returns a Topology that retains both slices. The first
@@ -253,8 +253,8 @@ func (t *Topology) Levels() []Level { return t.levels }
 // Nodes returns the nodes. The caller must not modify the result.
 func (t *Topology) Nodes() []Node { return t.nodes }
 
-// Domain returns the index of the domain of a level that contains a node. Levels and nodes are indexes too.
-// The result is less than the number of nodes.
+// Domain returns the index of the domain that contains a node at a level. level is an index into
+// [Topology.Levels], and node an index into [Topology.Nodes]. The result is less than the number of nodes.
 func (t *Topology) Domain(level, node int) int { return int(t.domains[level][node]) }
 
 // Location returns the full location of n with level names, such as "block=b1/rack=r7/node=n3".

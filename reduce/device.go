@@ -72,17 +72,19 @@ type Stream interface {
 	// address. It does not retain r or xs. A device returns errors.ErrUnsupported for user-defined
 	// operators and for types that it does not implement.
 	Reduce(r *Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error
-	// ReduceScaled is like Reduce, but converts the inputs to the type of r and the result to that of
-	// dst, as by Convert. r must be a Narrow reducer of an accumulator type of a floating-point or
-	// complex type t, and each operand must have one of these two types. dst must not overlap an input,
-	// except that they may be identical if their types are equal.
+	// ReduceScaled is like Reduce, but multiplies each input by its factor and converts it to the type of r, and
+	// converts the result to the type of dst, as Convert does.
+	//
+	// Only two types may be involved: a floating-point or complex type t, and an accumulator type of t. r must
+	// be a Narrow reducer of the accumulator type, and each operand must have one of the two types. dst must not
+	// overlap an input, except that they may be identical if their types are equal.
 	ReduceScaled(r *Reducer, dst Operand, ranks int, xs ...Operand) error
 	// Convert enqueues the equivalent of the function Convert, on memory that the device can
 	// address.
 	Convert(dst mem.Memory, to Type, src mem.Memory, from Type, factor float64) error
-	// Flush makes the data of completed RDMA receives into the device's memory visible in scope s: to
-	// later operations of this stream, and to others once a later marker has completed. Without it,
-	// they may read the earlier contents.
+	// Flush makes the data that completed RDMA receives have written to the device's memory visible in scope s.
+	// Later operations of this stream see the data. Other readers in the scope see it once a marker that was
+	// enqueued after Flush has completed. Without Flush, any of them may still read the earlier contents.
 	Flush(s Scope) error
 	// Mark enqueues a marker and returns its sequence number, starting at 1.
 	Mark() (uint64, error)

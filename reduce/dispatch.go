@@ -5,9 +5,9 @@ import "github.com/ringo-ccl/ringo/internal/sys/preempt"
 // asmKernel computes dst = a ∘ b over n bytes, a multiple of blockSize.
 type asmKernel func(dst, a, b *byte, n int)
 
-// instructionSet holds the assembly kernels for one instruction set. An operation without an entry
-// falls back to a slower instruction set or to portable Go. The runtime cannot preempt assembly, so
-// every caller passes it one piece at a time.
+// instructionSet holds the assembly kernels for one instruction set. An operation without an entry falls back
+// to a slower instruction set or to portable Go. The runtime cannot preempt assembly, so callers pass a
+// kernel at most preempt.MaxBytes at a time.
 type instructionSet struct {
 	name      string
 	supported bool // by this CPU

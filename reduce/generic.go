@@ -52,8 +52,11 @@ func genericKernel(o opcode, t Type) kernel {
 	return sum128
 }
 
-// typedKernel adapts a loop over typed slices to a kernel. The loops reslice a and b to len(dst) so
-// that the compiler can eliminate bounds checks. If it were inlined, the calls in the kernel would not be.
+// typedKernel adapts a loop over typed slices to a kernel. The loops reslice a and b to len(dst) so that the
+// compiler can eliminate bounds checks.
+//
+// typedKernel must not be inlined, because the compiler would then no longer inline the calls within the
+// closure that it returns.
 //
 //go:noinline
 func typedKernel[T any](loop func(dst, a, b []T)) kernel {

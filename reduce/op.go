@@ -257,8 +257,8 @@ func (op Op) accumulates() bool { return op.Valid() && op.code.isArithmetic() }
 // Accumulator returns the type in which op reduces elements of type t before rounding the result to
 // t. It returns t if op does not widen t or does not support it.
 //
-// The accumulator is also the wire datatype of partial results: [Convert] converts inputs to it and
-// results from it, and op.Narrow() reduces the values in between.
+// Partial results also travel between ranks in the accumulator type. A collective uses [Convert] to convert
+// the inputs to that type, reduces them with op.Narrow(), and converts the final result back to t.
 func (op Op) Accumulator(t Type) Type {
 	if !op.Supports(t) || !op.accumulates() || op.precision == narrow {
 		return t

@@ -61,8 +61,8 @@ func (op Op) Reducer(t Type) (*Reducer, error) {
 		r.narrow = converterFor(t, acc)
 	}
 
-	// A single arithmetic operation gives the same bits with or without a wider accumulator, but a
-	// complex product consists of several.
+	// Two inputs need no wider accumulator, because a single sum or product is rounded only once either way. The
+	// exception is a complex product, which consists of several operations.
 	complexProduct := op.code == opProd && t.isComplex()
 	if acc == t || !complexProduct {
 		r.pair = fastest(variants).Kernel
@@ -122,8 +122,9 @@ func (r *Reducer) Reduce(dst []byte, ranks int, xs ...[]byte) {
 	}
 }
 
-// prefersPair reports whether r.pair is the fastest correct way to reduce two inputs of n bytes.
-// It handles a partial last block with a scalar loop, which is slow for the half types.
+// prefersPair reports whether r.pair is the fastest correct way to reduce two inputs of n bytes. r.pair
+// handles a partial last block with a scalar loop, which is slow for float16 and bfloat16. For those types,
+// r.simd is faster if that block has more than maxScalarTail bytes.
 func (r *Reducer) prefersPair(n int) bool {
 	if r.pair == nil {
 		return false

@@ -14,12 +14,18 @@
 //
 // # Failure detection
 //
-// A TCP client reconnects and resumes its leases and watches. A lease that is not revoked ends when
-// it goes unrenewed for its TTL, or at once if its process is gone from the server's host. Neither
-// side counts time during which it was itself suspended. A process whose goroutines wait long for
-// their turn keeps its leases and its clients, on any host. On Linux, a directly connected process on the
-// same host does not time out while it waits for a CPU either, nor does any process on that host while a
-// debugger holds it.
+// Each rank holds a lease, which its client renews in the background. If a TCP client loses its connection,
+// it reconnects and resumes its leases and watches. A lease that is not revoked ends when it has not been
+// renewed for its time to live (TTL). If the client runs on the server's host, its lease also ends as soon as
+// its process exits.
+//
+// A process that is only delayed does not time out in these cases:
+//
+//   - Neither the client nor the server counts the time during which it was itself suspended.
+//   - A process has so many runnable goroutines that it cannot renew or answer in time. It then still sends
+//     signs of life, so a client keeps its leases and a server keeps its clients.
+//   - On Linux, the client and the server are on the same host, and a debugger holds one of them.
+//   - On Linux, they are on the same host with no proxy between them, and one of them is waiting for a CPU.
 //
 // # Security
 //

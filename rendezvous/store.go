@@ -34,9 +34,10 @@ type Store interface {
 	// It resumes after an outage, with a new snapshot if the missed changes are no longer available.
 	// Unless the caller stops early, the sequence ends with an error.
 	Watch(ctx context.Context, prefix string) iter.Seq2[Update, error]
-	// Grant creates a lease and renews it in the background. ctx bounds only the call. ttl must be
-	// positive and may be rounded up. Losing the connection does not end a lease. Renewals must follow
-	// each other within ttl/8 and within 7.5 s, or an outage that is shorter than ttl can cost a rank.
+	// Grant creates a lease and renews it in the background. ctx bounds only the call. ttl must be positive and
+	// may be rounded up. Losing the connection does not end a lease. An implementation must renew at least every
+	// ttl/8 or every 7.5 s, whichever is shorter. With rarer renewals, an outage that the job should survive can
+	// expire the lease and evict a rank.
 	Grant(ctx context.Context, ttl time.Duration) (Lease, error)
 	// Revoke ends a lease of any client and deletes its keys. It ignores unknown leases.
 	Revoke(ctx context.Context, id LeaseID) error
@@ -48,8 +49,9 @@ type Store interface {
 	Close() error
 }
 
-// The built-in stores cannot import this package, because it imports them. The following types are
-// therefore unnamed, which makes them identical to those that package rdzv declares.
+// The built-in stores are in package rdzv, which cannot import this package because this package imports it.
+// The following types are therefore aliases of unnamed types. Package rdzv declares the same aliases, so the
+// types are identical in both packages.
 
 // KeyValue is the state of a key.
 type KeyValue = struct {

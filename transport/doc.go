@@ -9,7 +9,7 @@
 // # Contract
 //
 // Each rule starts with the name of the transporttest.Run subtest that verifies it. A request
-// "completes" when Poll returns its [Completion].
+// "completes" when Poll returns its [Completion], and is "outstanding" from its post until then.
 //
 // Messages:
 //
@@ -37,7 +37,8 @@
 // Queues:
 //
 //  13. QueueFull: a Conn accepts QueueDepth (at least 4) sends and as many receives. A request
-//     counts until its Completion is polled. Further posts return ErrQueueFull and have no effect.
+//     may count until its Completion is polled. A post that finds the queue full returns ErrQueueFull
+//     and has no effect.
 //  14. InvalidRange: a post returns ErrInvalid and has no effect if its range is out of bounds, if
 //     it has a length but no region, or if the region is closed or belongs to another Transport.
 //  15. RegionInUse: closing a region with an outstanding request returns ErrRegionInUse and leaves
@@ -58,10 +59,11 @@
 //     locally and ErrPeerClosed at the peer. A send that was already transmitted may succeed.
 //     Later posts fail. Transport.Close does this for all connections and interrupts Wait.
 //  22. CloseDelivers: a send that completed successfully is delivered even if the sender closes
-//     the connection immediately. With Caps.Overlaps, that includes a receive that is posted after
-//     another request has failed with ErrPeerClosed.
-//  23. PeerDeath: if the peer dies, every outstanding request completes with ErrPeerLost within
-//     Identity.PeerTimeout, which also wakes a sleeping Wait.
+//     the connection immediately. With Caps.Overlaps, the message is delivered even if its receive is
+//     posted only after another request on the connection has failed with ErrPeerClosed.
+//  23. PeerDeath: if the peer dies, every outstanding request completes with ErrPeerLost, which
+//     also wakes a sleeping Wait. If the peer's host is silent, that happens soon after
+//     Identity.PeerTimeout.
 //
 // Connections:
 //
@@ -84,19 +86,21 @@
 //     requests may be called from any goroutine, and do not wait for the owner's Wait to return.
 //  30. NoLeak: Close releases all goroutines, file descriptors and child processes.
 //  31. SteadyStateAllocs: in steady state, posting and polling do not allocate, except in TLS.
-//  32. Immediate: the shortcut that a built-in transport has for small messages keeps their order.
-//     Other transports have nothing to implement.
+//  32. Immediate: some built-in transports can move a small message without a request. Such a message
+//     keeps its place in the order. Other transports have nothing to implement.
 //  33. Flush: once the Flush of a Flusher has returned nil, every completed send is delivered even if
 //     the sender dies. Flush succeeds after a peer that has received everything has closed.
 //
-// With Caps.Overlaps:
+// With Caps.Overlaps, several collectives share a connection. Request.Seq is the number of a request's
+// collective, and Request.Ahead is set if the rank has not finished an earlier one:
 //
-//  34. Ahead: each send takes the oldest receive that it [Matches]. An unmatched request with Ahead
-//     does not delay those with an earlier Seq. An unmatched send may delay those with a later Seq,
-//     and the failure of their receives. The sender must limit the bytes that it posts ahead of an
-//     earlier send, because the receiver may have to buffer them.
-//  35. AheadMismatch: requests with different Seq match if the later one is not Ahead, and rule 7
-//     also holds for a send that was passed.
+//  34. Ahead: each send takes the oldest receive that it [Matches]. A request with Ahead that has no
+//     match yet does not delay requests with an earlier Seq. A send that has no match yet may delay
+//     the sends with a later Seq. If the connection fails, the receives for those sends may also learn
+//     of it late. The sender must limit the bytes that it posts ahead of an earlier send, because the
+//     receiver may have to buffer them.
+//  35. AheadMismatch: a send and a receive with different Seq match if the one with the later Seq does
+//     not have Ahead. Rule 7 also holds for a send that later sends have overtaken.
 //  36. Overlap: however requests are interleaved, those with the same Seq match and complete in
 //     posting order.
 //

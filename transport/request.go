@@ -28,9 +28,13 @@ func (r *Request) Check(maxMessage int, registered bool) error {
 // Matches reports whether a send may be delivered to a receive. Each send takes the oldest receive that it matches.
 // Only Seq and Ahead matter, and Seq wraps around.
 //
-// Requests with the same Seq always match. Otherwise, the side with the later Seq can still post a partner for the
-// earlier request only if it is ahead. If it is not, the two match, so that the receiver sees the difference
-// instead of waiting. Without Ahead, requests therefore match in posting order.
+// Requests with the same Seq always match. Requests with different Seq match unless the one with the later Seq
+// has Ahead set. Without Ahead, requests therefore match in posting order.
+//
+// Suppose that a send has Seq 6, and the oldest receive has Seq 5. If the send has Ahead, the sender may still
+// post a send with Seq 5, so the receive waits for that. If the send does not have Ahead, no send with Seq 5
+// will ever come. The two then match, so that the receiver sees the wrong Seq in its Completion instead of
+// waiting forever.
 func Matches(send, recv *Request) bool {
 	switch lead := int32(send.Seq - recv.Seq); {
 	case lead > 0:

@@ -37,18 +37,17 @@ type Identity struct {
 	// RendezvousIP is this host's address on the network used for rendezvous, if any. Inter-node
 	// transports try that network first.
 	RendezvousIP netip.Addr
-	// Loopback reports that all ranks are on this host, and that none can join from another. Transports then
-	// listen only on loopback, unless their configuration names an address.
+	// Loopback reports that all ranks are on this host, and that no rank can join from another host. Transports
+	// then listen only on loopback, unless their configuration names an address.
 	Loopback bool
 	// Device is the GPU that holds most of the rank's buffers, or nil if there is none or it is unknown.
 	Device mem.Device
 	// Logger receives diagnostics such as rejected connections. If nil, they are discarded. Its attributes
 	// already identify the process.
 	Logger *slog.Logger
-	// PeerTimeout is how long a peer may be unreachable. Its outstanding requests
-	// fail with ErrPeerLost soon afterward. Zero means DefaultPeerTimeout. A peer that is
-	// stopped or not receiving is still reachable, and time in which the caller was
-	// suspended does not count.
+	// PeerTimeout is how long a peer may be unreachable. Soon after that time, the outstanding requests for the
+	// peer fail with ErrPeerLost. Zero means DefaultPeerTimeout. A peer whose process is stopped, or does not
+	// receive, still counts as reachable. Time in which this process was suspended does not count.
 	PeerTimeout time.Duration
 }
 
@@ -100,11 +99,13 @@ type Transport interface {
 	// then.
 	Register(m mem.Memory) (MemoryRegion, error)
 
-	// Poll makes progress without blocking, stores up to len(done) completions in done and returns
-	// their number. Completions are in posting order for each connection and direction; with
-	// Request.Ahead, only for each Seq. A failed request is reported in Completion.Err. An
-	// error from Poll concerns the whole transport, unless it is an OpError with a Peer: a send to
-	// that peer has completed, but its data will not arrive.
+	// Poll makes progress without blocking, stores up to len(done) completions in done and returns their number.
+	// For each connection and direction, completions are in posting order. If Request.Ahead is used, only requests
+	// with the same Seq keep that order.
+	//
+	// A failed request is reported in Completion.Err. An error from Poll itself normally concerns the whole
+	// transport. The exception is an OpError with a Peer. It means that a send to that peer has already completed
+	// successfully, but that its data will not arrive.
 	Poll(done []Completion) (int, error)
 
 	// Wait blocks until a completion is available, Wake is called or ctx is done, in which case it
@@ -139,8 +140,8 @@ type Listener interface {
 	io.Closer
 }
 
-// Conn is a reliable, ordered, full-duplex connection between two ranks. In each direction,
-// receives match sends in posting order, except as [Matches] says.
+// Conn is a reliable, ordered, full-duplex connection between two ranks. In each direction, receives match
+// sends in posting order, unless requests have Ahead set; see [Matches].
 //
 // Wrapping a built-in Transport or Conn in another type hides its private features, such as direct access
 // to shared memory and the checks for GPUDirect RDMA. Use such wrappers only with host memory.
@@ -167,8 +168,9 @@ type Request struct {
 	// Seq and Tag are values that a send delivers to the Completion of the matching receive. Tag is ignored
 	// in a receive. Seq affects matching only together with Ahead.
 	Seq, Tag uint32
-	// Ahead indicates that the caller may still post requests with an earlier Seq in this direction. This
-	// request must not delay them; see [Matches]. It requires Caps.Overlaps.
+	// Ahead indicates that the caller may still post requests with an earlier Seq in this direction, because it
+	// has not finished an earlier collective. The transport must not let this request delay those; see [Matches].
+	// Ahead requires Caps.Overlaps.
 	Ahead bool
 	// ID is returned unchanged in the Completion.
 	ID uint64
@@ -205,8 +207,8 @@ type Caps struct {
 	// Kinds lists the kinds of memory that Register accepts. Even if it includes mem.OnDevice,
 	// Register returns ErrNotSupported for a device that the transport cannot access.
 	Kinds []mem.Kind
-	// InProcess is true if the transport reaches only ranks in the same process. An unreachable
-	// rank may then still be on the same host.
+	// InProcess is true if the transport reaches only ranks in the same process. If it cannot reach a rank, that
+	// does not show that the rank is on another host.
 	InProcess bool
 	// PinsMemory is true if Register pins pages, which takes time per page and counts against
 	// RLIMIT_MEMLOCK. Otherwise registration is nearly free.
@@ -229,14 +231,15 @@ func (c Caps) Supports(k mem.Kind) bool {
 // Transport promises that a completed send no longer depends on the sender's process or host. A type
 // that wraps a Flusher must therefore forward Flush.
 type Flusher interface {
-	// Flush waits until the peers' hosts have the data of all completed sends. It waits for a live peer
-	// however late that reads, and fails with ErrPeerLost or ErrPeerClosed if a connection ends without
-	// the data. If ctx is done first, it returns an *OpError that names an awaited peer and wraps
-	// ctx.Err(). It checks at least once.
+	// Flush waits until the peers' hosts have the data of all completed sends. It keeps waiting for a live peer,
+	// however late that peer reads. It fails with ErrPeerLost or ErrPeerClosed if a connection ends before the
+	// data has arrived. If ctx is done first, it returns an *OpError that names a peer that still lacks data, and
+	// wraps ctx.Err(). Even if ctx is already done, it returns nil if all data has arrived.
 	//
-	// Flush discards incoming messages, so that ranks in Flush cannot block each other. No request may be
-	// outstanding, and none may be posted afterward. Flush may be called again. A peer that posts further
-	// requests may already see the connection as closed, and data for a peer that has closed may count as discarded.
+	// Call Flush only just before Close: no request may be outstanding, and none may be posted afterward. Flush
+	// itself may be called again. It discards incoming messages, so that two ranks in Flush cannot block each
+	// other. Once Flush has begun, a peer that posts further requests may already see the connection as closed. If
+	// a peer has closed, Flush may treat the data for it as unwanted and succeed.
 	Flush(ctx context.Context) error
 }
 

@@ -32,18 +32,22 @@ type Config struct {
 	StrictOrdering bool
 	// CrossNIC (RINGO_CROSS_NIC) specifies which rails reach each other. The default is CrossNICSubnet.
 	CrossNIC CrossNIC
-	// GPUDirectLevel (RINGO_NET_GDR_LEVEL) is the greatest distance between a GPU and a NIC that accesses
-	// its memory, as named by nvidia-smi topo -m: "PIX", "PXB", "PHB", "NODE" or "SYS". "LOC" disables
-	// GPUDirect RDMA. By default, the limit is "PXB" for the rank's own NICs, or "NODE" on a Grace CPU, and
-	// there is none for the NICs of other rails.
+	// GPUDirectLevel (RINGO_NET_GDR_LEVEL) is the greatest distance between a GPU and a NIC at which the NIC
+	// accesses the GPU's memory directly. The values are those of nvidia-smi topo -m: "PIX", "PXB", "PHB",
+	// "NODE" or "SYS". "LOC" disables GPUDirect RDMA.
+	//
+	// By default, the limit is "PXB", or "NODE" on a Grace CPU, and applies only to the NICs that are assigned
+	// to the rank. A NIC that the rank uses only to reach a peer on another rail may then be at any distance. A
+	// level that you set applies to all NICs.
 	GPUDirectLevel string
 	// TopologyFile (RINGO_TOPO_FILE, or else NCCL_TOPO_FILE) is an NCCL topology file that overrides the
 	// PCI locations in sysfs. The default is /var/run/nvidia-topologyd/virtualTopology.xml, if it exists.
 	TopologyFile string
 }
 
-// CrossNIC specifies when two ranks on different rails connect through their own NICs. Otherwise one
-// of them uses its host's NIC on the other's rail.
+// CrossNIC specifies whether NICs on different rails can reach each other (see the package documentation). If
+// they can, two ranks on different rails each connect through their own NIC. If they cannot, one of the two
+// ranks uses another NIC of its host, which is on the same rail as the peer's.
 type CrossNIC uint8
 
 // The comments give the values of RINGO_CROSS_NIC.

@@ -24,9 +24,12 @@ import (
 //	                               v
 //	Close or any other error --> failed (err is set)
 //
-// While connecting, requests are only queued. The draining state exists because the control connection
-// can overtake the QP: when a peer sends its last message and exits, that message may still be in the
-// completion queue (CQ).
+// While a conn is connecting, requests are only queued.
+//
+// The draining state exists because news on the control connection can overtake the data on the QP. Suppose
+// that a peer sends its last message and exits. This end may see the control connection end while that
+// message is still in the completion queue (CQ). The conn therefore keeps the error in deferredErr, and fails
+// only after the CQs have been emptied and the message has been delivered.
 type conn struct {
 	t            *verbsTransport
 	index        int // in t.conns
@@ -47,7 +50,7 @@ type conn struct {
 	err         error // sticky error, returned for all later requests
 
 	unmatched  requestQueue // sends without a credit, in posting order
-	sends      requestQueue // those with one, in the order of matching
+	sends      requestQueue // sends with a credit, in the order in which they got it
 	posted     int          // number of sends, oldest first, posted to the QP
 	recvs      requestQueue
 	advertised int                 // number of receives, oldest first, for which a credit was sent
@@ -84,7 +87,7 @@ func (t *verbsTransport) newConn(control transport.Conn) (transport.Conn, error)
 		return nil, t.opError("connect", peer.Rank, transport.ErrClosed)
 	}
 
-	if len(t.conns) == 0 { // only now is it certain that the assignment is final and has any effect
+	if len(t.conns) == 0 { // warn only at the first connection, when the ports are final and really used
 		t.warnOfUnaffordablePorts()
 	}
 
@@ -224,10 +227,12 @@ func (c *conn) fail(op string, err error) {
 	c.handshake.close()
 }
 
-// completePostedSends reports success for sends already posted to the QP. A peer that closed
-// gracefully may have received them even though its ACKs were lost. As with a socket, a completed
-// send means only that the buffer can be reused. It stops at a truncated send, whose payload was never
-// written.
+// completePostedSends reports success for the sends that have been posted to the QP. It is called after the
+// peer has closed the connection gracefully. The peer may have received these sends even though their ACKs
+// were lost, so an error could be wrong. Success is always allowed: as with a socket, a completed send means
+// only that the buffer can be reused.
+//
+// It stops at the first truncated send, whose payload was never written.
 func (c *conn) completePostedSends() {
 	for c.posted > 0 && !c.sends.At(0).truncated() {
 		c.completeOldestSend()

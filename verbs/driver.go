@@ -28,8 +28,9 @@ type Driver struct {
 	gpus  gpuTests
 }
 
-// gpuTests holds what the transports of a Driver know about GPUDirect RDMA, so that later groups repeat
-// neither the tests nor the warning; see gpudirect.go.
+// gpuTests holds the outcomes of the GPUDirect RDMA tests, and the faults that have been logged. Each group
+// opens new transports, but all transports of a Driver share one gpuTests, so later groups repeat neither the
+// tests nor the warnings. See gpudirect.go.
 type gpuTests struct {
 	mu       sync.Mutex // held during a test; must not be held while acquiring verbsTransport.mu
 	outcomes map[gpuAndPort]error
@@ -107,7 +108,7 @@ func (d *Driver) Open(ctx context.Context, id transport.Identity) (transport.Tra
 	return d.open(ctx, cfg, id, topology, rails)
 }
 
-// warnOfUnusablePorts logs the ports that Config.Devices requests in vain.
+// warnOfUnusablePorts logs each port that Config.Devices requests but that cannot be used.
 func warnOfUnusablePorts(id transport.Identity, ports []topo.Port) {
 	for _, p := range ports {
 		if p.Requested && p.Unusable != "" {
@@ -130,9 +131,11 @@ func openError(err error) error {
 // linkRetryInterval is the time between attempts to use a link that may be flapping.
 const linkRetryInterval = 100 * time.Millisecond
 
-// awaitPorts gives the rails of the last Open longestOutage to come back up. A link flap during
-// Split or the first Send would otherwise move the rank to another NIC or transport. It fails only if
-// ctx is done.
+// awaitPorts waits until the ports that were usable at the previous Open are up, but at most for
+// longestOutage. It fails only if ctx is done.
+//
+// A running job opens further transports, as in Split or at its first Send. If a link happened to be down for
+// a moment just then, the rank would otherwise move to another NIC, or to another kind of transport.
 func (d *Driver) awaitPorts(ctx context.Context, id transport.Identity) error {
 	ports := d.ports.Load()
 	if ports == nil {

@@ -31,7 +31,8 @@ func (t *verbsTransport) CheckGPUDirect(ctx context.Context, d mem.Device) (faul
 	return faults, usable, err
 }
 
-// admitDevice is CheckGPUDirect for Register, which has to report the outcome itself.
+// admitDevice tests the ports with d on behalf of Register, and returns an error if none may access d. It
+// logs the faults itself, unlike CheckGPUDirect, which leaves that to the group.
 func (t *verbsTransport) admitDevice(d mem.Device) error {
 	faults, usable, err := t.checkDevice(context.Background(), d)
 	if err != nil {
@@ -55,8 +56,10 @@ func (t *verbsTransport) warnOfFault(d mem.Device, fault *transport.GPUDirectErr
 	}
 }
 
-// checkDevice is CheckGPUDirect without the reporting. The caller must not hold t.mu, or a test would block
-// the transport's owner.
+// checkDevice tests d with each rail that a connection of this rank may use. It returns the faults, one for
+// each cause, and whether at least one of the rank's own rails can access d. It logs nothing.
+//
+// The caller must not hold t.mu, or the transport's owner would be blocked for the duration of the tests.
 func (t *verbsTransport) checkDevice(ctx context.Context, d mem.Device) (faults []*transport.GPUDirectError, usable bool, err error) {
 	t.mu.Lock()
 	assigned := t.assigned
@@ -64,7 +67,9 @@ func (t *verbsTransport) checkDevice(ctx context.Context, d mem.Device) (faults 
 
 	for i, rail := range assigned.PossibleRails(t.cfg.CrossNIC) {
 		isOwn := i < len(assigned.OwnRails())
-		if !isOwn && !usable { // the other rails alone carry too little to justify registering GPU memory
+		// The own rails come first. If none of them works, give up: the other rails carry too little of
+		// this rank's traffic to justify registering GPU memory.
+		if !isOwn && !usable {
 			break
 		}
 
@@ -88,7 +93,8 @@ func (t *verbsTransport) checkDevice(ctx context.Context, d mem.Device) (faults 
 	return faults, usable, nil
 }
 
-// fixForOneNIC is the advice if a registration fails although others succeed, so no kernel module is missing.
+// fixForOneNIC is the advice for a NIC that cannot register GPU memory although another NIC can. The usual
+// advice, to load a kernel module, would be wrong in that case.
 const fixForOneNIC = "check the kernel log, the NIC's driver and firmware, and the GPU's BAR1 size"
 
 // addFault adds a copy of the fault of p to faults, or merges it into the one with the same cause.
@@ -104,7 +110,8 @@ func addFault(faults []*transport.GPUDirectError, fault *transport.GPUDirectErro
 
 // checkPair returns the reason why the NIC of a rail must not access d, or nil.
 func (t *verbsTransport) checkPair(ctx context.Context, d mem.Device, a *topo.Assignment, rail int) error {
-	// The default limit applies only to the rank's own NICs. Every NIC of another rail would exceed it.
+	// A limit on the distance that the user has set applies to every NIC. The default limit applies only to the
+	// rank's own NICs, because the NICs of all other rails would exceed it.
 	level := t.cfg.GPUDirectLevel
 	if level != topo.DistanceUnknown || slices.Contains(a.OwnRails(), rail) {
 		if err := t.topology.CheckGPUDirect(pciAddress(d), a.Rails[rail], level); err != nil {
@@ -114,8 +121,11 @@ func (t *verbsTransport) checkPair(ctx context.Context, d mem.Device, a *topo.As
 	return t.testPort(ctx, a.Rails[rail], d)
 }
 
-// CanAccess implements [extension.GPUDirectConn]. It registers the region with the connection's NIC. Register
-// has tested the likely rails. For any other, the test runs here, once, and blocks the transport meanwhile.
+// CanAccess implements [extension.GPUDirectConn]. It tries to register the region with the connection's NIC.
+//
+// A NIC must pass the pattern test (see loopback) before it may access a GPU. Register has already tested the
+// rails that this rank's connections are likely to use. If this connection is on another rail, the test runs
+// here, once, and blocks the transport meanwhile.
 func (c *conn) CanAccess(memory transport.MemoryRegion) bool {
 	c.t.mu.Lock()
 	defer c.t.mu.Unlock()
@@ -146,8 +156,11 @@ func (c *conn) CanAccess(memory transport.MemoryRegion) bool {
 	return false
 }
 
-// testPort returns the outcome of the pattern test between p and d, which runs once per Driver. A test that
-// could not run is repeated by the next transport.
+// testPort returns the outcome of the pattern test between p and d; see loopback. The Driver remembers a pass
+// or a failure, so each pair is tested once.
+//
+// If the test could not run because of the NIC, only this transport remembers that, and the next transport
+// tries again. If it could not run because of the GPU, the next call tries again.
 func (t *verbsTransport) testPort(ctx context.Context, p topo.Port, d mem.Device) error {
 	gpu, ok := d.(reduce.Device)
 	if !ok {
@@ -182,7 +195,8 @@ func (t *verbsTransport) testPort(ctx context.Context, p topo.Port, d mem.Device
 	return err
 }
 
-// markReported records that someone warns of a cause for d, and reports whether that is new.
+// markReported records that the caller is about to report the cause code for d. It returns false if that
+// cause has already been reported for d.
 func (g *gpuTests) markReported(d mem.Device, code cause.Code) (isNew bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

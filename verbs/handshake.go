@@ -16,8 +16,14 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// handshakeState holds the state of QP setup. The two ends are symmetric: each sends three messages
-// over the control connection, and answers each of the peer's messages with its own next one.
+// handshakeState holds the state of QP setup. Both ends do the same. Each sends three messages over the
+// control connection, and sends the second and the third in response to the peer's previous message:
+//
+//   - The offer lists the rails of this end, so that both can select the rail for the connection.
+//   - The address identifies this end's new QP.
+//   - Ready says that this end has connected its QP to the peer's.
+//
+// The states of one end are:
 //
 //	    | beginHandshake: send the offer
 //	    v
@@ -36,9 +42,11 @@ import (
 //	    v
 //	established
 //
-// Nothing is sent on the QP before the peer is ready, since its QP would drop the packets. Afterward,
-// one receive stays posted on the control connection to detect a disconnect. A close reason may arrive
-// in place of any message.
+// Nothing is sent on the QP before the peer is ready, since the peer's QP would drop the packets. After the
+// handshake, one receive stays posted on the control connection to detect a disconnect.
+//
+// An end that fails sends the text of its error, the close reason, before it closes the control connection. A
+// close reason may therefore arrive in place of any message.
 type handshakeState struct {
 	region transport.MemoryRegion // an outgoing and an incoming buffer for each step
 	active bool                   // counted in verbsTransport.connecting
@@ -113,8 +121,9 @@ func (c *conn) handleControl(done *transport.Completion) {
 		return
 	}
 
-	// Do not fail the connection yet; see the draining state of conn. Each outstanding control request
-	// reports an error, so keep the first one, or a close reason that preceded it.
+	// The control connection has ended. Do not fail the conn yet, because the CQ may still hold the peer's last
+	// messages; see the draining state of conn. Every outstanding control request reports an error now. Keep
+	// deferredErr if it is set, because it holds the first of these errors or the peer's close reason.
 	if done.Err != nil {
 		if c.deferredErr == nil {
 			c.deferredErr = unwrapOpError(done.Err)
@@ -201,7 +210,7 @@ func (c *conn) createQP(railIndex int) error {
 		return c.t.addMemlockHint(err, unknownSize)
 	}
 	c.queues = c.qp
-	c.cq.free-- // together with c.qp, because destroyQP returns the place only if there is a QP
+	c.cq.free-- // only now that c.qp is set, because destroyQP undoes this only if there is a QP
 
 	if c.qp.MaxInline < messageSize {
 		return fmt.Errorf("%w: device %v supports %d bytes of inline data, need %d",
@@ -283,8 +292,9 @@ func (c *conn) connectQP() error {
 	return nil
 }
 
-// stall schedules another call of connectQP. The timer only wakes up the transport's owner, whose next
-// poll makes the call: c still counts as connecting, so progress does not skip pollControl.
+// stall schedules another call of connectQP after linkRetryInterval. The timer does not make that call. It
+// only wakes up the transport's owner, whose next poll reaches retryStalled through pollControl. That poll is
+// certain to call pollControl, because c still counts as connecting.
 func (c *conn) stall() {
 	c.handshake.retryAt = time.Now().Add(linkRetryInterval)
 	c.t.stalled = append(c.t.stalled, c)
@@ -341,7 +351,8 @@ func (c *conn) sendControl(step int, encoded []byte) error {
 
 	err := c.control.PostSend(request)
 	if errors.Is(err, transport.ErrPeerClosed) || errors.Is(err, transport.ErrPeerLost) {
-		// Leave the error to the posted receives, which may hold a close reason.
+		// The posted receives will report that the peer is gone. One of them may hold its close reason, which
+		// says more than this error.
 		return nil
 	}
 	return err

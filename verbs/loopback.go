@@ -25,11 +25,13 @@ import (
 // patternSize is the size in bytes of a test pattern. It spans several packets and pages.
 const patternSize = 16 << 10
 
-// A loopback tests whether one NIC can read and write the memory of one GPU. Registration alone does not
-// show that: PCIe ACS or an IOMMU lets it succeed, and then makes the DMA fail or go astray.
+// A loopback runs the pattern test, which checks that one NIC can read and write the memory of one GPU. A
+// successful registration does not prove that. With PCIe ACS or an IOMMU, the registration can succeed while
+// the NIC's accesses then fail or reach the wrong memory.
 //
-// The NIC writes patterns to itself through two QPs. They belong to a device context of their own, so
-// neither their errors nor their asynchronous events affect a connection.
+// The test connects two QPs of the same NIC to each other. Through them, the NIC copies random bytes from the
+// GPU to the host and from the host to the GPU, and the test compares what arrives. The QPs belong to a
+// device context of their own, so neither their errors nor their asynchronous events affect a connection.
 type loopback struct {
 	cfg         topo.Settings
 	peerTimeout time.Duration
@@ -83,7 +85,7 @@ func (l *loopback) run(ctx context.Context) error {
 		return l.untestable(err)
 	}
 
-	// Without this control, a port that does not work at all would be blamed on the GPU.
+	// First write from host memory to host memory. If even that fails, the port is at fault and not the GPU.
 	l.newPattern()
 	if err := l.write(ctx, l.result, l.pattern); err != nil {
 		return l.untestable(err)
@@ -166,12 +168,14 @@ func (l *loopback) write(ctx context.Context, dst, src buffer) error {
 
 // await waits for n successful work completions.
 func (l *loopback) await(ctx context.Context, n int) error {
-	// The QPs give up after about the peer timeout at most, so this limit is only for a NIC that does not.
+	// A QP normally reports an error within about the peer timeout. This longer limit is only for a NIC that
+	// reports nothing.
 	limit := 3 * l.peerTimeout / 2
 	ctx, cancel := runclock.WithTimeout(ctx, limit, fmt.Errorf("it did not complete within %v", limit))
 	defer cancel()
 
-	var flushed error // of the receive, which may precede the error of the write
+	// If the write fails, the receive may be flushed first. Keep polling for the write's more useful error.
+	var flushed error
 	var wcs [1]ibv.WC
 	for n > 0 {
 		polled, err := l.cq.Poll(wcs[:])

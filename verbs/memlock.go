@@ -32,7 +32,8 @@ func memlockLimit() int64 {
 	return int64(limit.Cur)
 }
 
-// memlockApplies reports whether there is a limit from which CAP_IPC_LOCK does not exempt this process.
+// memlockApplies reports whether this process can lock only a limited amount of memory: RLIMIT_MEMLOCK is
+// finite, and the process lacks CAP_IPC_LOCK.
 func memlockApplies() bool {
 	return memlockLimit() != noMemlockLimit && !hostinfo.CanLockAllMemory()
 }
@@ -40,8 +41,11 @@ func memlockApplies() bool {
 // memlockPerRail is the locked memory in bytes that a group's scratch buffers may need on each NIC.
 const memlockPerRail = 64 << 20
 
-// affordableRails returns rails, or only those of one network if the locked memory limit is too low to
-// register the scratch buffers on the rails of all peers.
+// affordableRails returns the rails that the host can use within the locked memory limit.
+//
+// To reach peers on other rails, a rank may have to register its scratch buffers with every NIC of its host,
+// and each registration counts against the limit. If the limit allows that, the result is all of rails.
+// Otherwise it is only the rails of one network, so that no connection has to move to another rail.
 func affordableRails(rails []topo.Port, policy topo.CrossNIC) []topo.Port {
 	if policy == topo.CrossNICAlways {
 		return rails // no connection moves to the rail of its peer
@@ -52,7 +56,8 @@ func affordableRails(rails []topo.Port, policy topo.CrossNIC) []topo.Port {
 		return rails
 	}
 
-	// All hosts must keep the same rail, however they are cabled.
+	// All hosts must keep the same network. Select it by its name, because the order of the ports depends on
+	// how each host is cabled.
 	first := slices.MinFunc(usable, func(a, b topo.Port) int { return topo.CompareNatural(sharedNetwork(a), sharedNetwork(b)) })
 	if policy == topo.CrossNICNever {
 		return []topo.Port{first} // each rail counts as a network of its own
@@ -60,7 +65,9 @@ func affordableRails(rails []topo.Port, policy topo.CrossNIC) []topo.Port {
 	return topo.FilterPorts(rails, func(p topo.Port) bool { return p.Network == first.Network })
 }
 
-// sharedNetwork returns p.Network, or "" if that has no room for another host beside a router.
+// sharedNetwork returns the name by which other hosts know the network of p, which is p.Network. It returns
+// "" for a subnet of at most four addresses, such as a /30. That only links this port to a router, so no
+// other host shares it.
 func sharedNetwork(p topo.Port) string {
 	subnet, err := netip.ParsePrefix(p.Network)
 	if err == nil && subnet.Addr().BitLen()-subnet.Bits() <= 2 {
@@ -69,8 +76,8 @@ func sharedNetwork(p topo.Port) string {
 	return p.Network
 }
 
-// dropUnaffordablePorts leaves the rank only as many ports as it can register its scratch buffers with,
-// but at least one. The caller must hold t.mu.
+// dropUnaffordablePorts takes extra ports away from the rank if the locked memory limit is too low for them.
+// Each port needs memlockPerRail bytes. The rank always keeps its first port. The caller must hold t.mu.
 func (t *verbsTransport) dropUnaffordablePorts() {
 	t.unaffordable = 0
 	if !memlockApplies() {
@@ -104,7 +111,7 @@ func (t *verbsTransport) warnOfUnaffordableRails(numRails int, using []topo.Port
 	})
 }
 
-// unknownSize stands for the size of NIC queues, which only the provider knows.
+// unknownSize is passed to addMemlockHint for the queues of a NIC, whose size only the NIC's driver knows.
 const unknownSize = 0
 
 // addMemlockHint adds advice to err if RLIMIT_MEMLOCK is its likely cause. requested is a number of

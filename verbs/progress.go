@@ -43,8 +43,8 @@ func (t *verbsTransport) progress() bool {
 		return true // the next call fails the connections
 	}
 
-	// Give up on a connection only when the CQs are empty. Until then, they may hold its last messages,
-	// or proof that its QP works.
+	// Fail a draining or silent connection only when the CQs are empty. Until then, they may hold the peer's
+	// last messages, or a completion that proves to the watchdog that the QP works.
 	if !busy && t.draining {
 		t.failDrainingConns()
 	}
@@ -175,8 +175,9 @@ func (t *verbsTransport) spin(ctx context.Context) (done bool, err error) {
 	}
 }
 
-// spinDuration returns how long Wait spins for a port of the given rate in Gbit/s. Slow ports
-// extend the default to the transfer time of 4 MiB, or a few sub-chunks in each direction.
+// spinDuration returns how long Wait spins for a port of the given rate in Gbit/s. That is
+// extension.SpinDuration, or on a slow port the time to transfer 4 MiB, which covers a few sub-chunks in each
+// direction.
 func spinDuration(rate float64) time.Duration {
 	if rate <= 0 {
 		return extension.SpinDuration
@@ -189,8 +190,9 @@ func spinDuration(rate float64) time.Duration {
 
 // Sleep is like Wait but does not spin. It is for callers that have their own spin loop.
 func (t *verbsTransport) Sleep(ctx context.Context) error {
-	// Arm first and drain second. A completion that arrived before its CQ was armed causes no event,
-	// so the opposite order could miss one.
+	// A CQ raises an event only for a completion that arrives after the CQ was armed. Therefore arm the CQs
+	// first, and then poll them until they are empty. In the opposite order, a completion could arrive between
+	// the two steps, and nothing would end the sleep.
 	if err := t.arm(); err != nil {
 		return t.opError("wait", noPeer, err)
 	}
@@ -218,8 +220,9 @@ func (t *verbsTransport) Sleep(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// sleepOnControl blocks until the control transport has work or is woken up. The watchers of the
-// rails wake it up for completion events, so one wait covers both kinds of connections.
+// sleepOnControl blocks until the control transport has work or is woken up. When a CQ raises an event, the
+// watcher of its rail wakes up the control transport. This one wait therefore covers both the control
+// connections and the QPs.
 func (t *verbsTransport) sleepOnControl(ctx context.Context) error {
 	if s, ok := t.control.(extension.Sleeper); ok {
 		return s.Sleep(ctx)

@@ -7,8 +7,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// queueDepth is the maximum number of outstanding requests per connection and direction. It is the largest for
-// which the QP's receive queue has 256 entries; see numRecvBuffers. Drivers round that up to a power of two.
+// queueDepth is the maximum number of outstanding requests per connection and direction. NIC drivers round
+// the size of a QP's receive queue up to a power of two. With this depth, that queue needs exactly 256
+// entries (see numRecvBuffers), so a larger depth would double it.
 const queueDepth = 120
 
 // pending is a request that has not completed.
@@ -70,5 +71,6 @@ func (c *conn) findRecv(notification message) (i int, found bool) {
 	return 0, false
 }
 
-// request returns what transport.Matches needs of the peer's request behind m.
+// request describes the peer's send or receive that caused m, with only the fields that transport.Matches
+// reads.
 func (m message) request() transport.Request { return transport.Request{Seq: m.seq, Ahead: m.ahead} }

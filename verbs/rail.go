@@ -39,14 +39,16 @@ type rail struct {
 	loggedFallback bool // that DMA-BUF is unavailable
 }
 
-// A sharedCQ is a completion queue for a limited number of connections, so that it cannot overflow.
+// A sharedCQ is a completion queue that several connections use. It takes only as many connections as it has
+// room for if all their WRs complete at once, so it cannot overflow.
 type sharedCQ struct {
 	*ibv.CQ
 	free int // number of connections that it can still take
 }
 
-// A rail's first CQ serves 10 connections and each further one 41, if the device supports these sizes.
-// NICs add one entry, round up to a power of two and lock 64 bytes per entry.
+// The sizes of a rail's CQs, in entries. The first CQ serves 10 connections and each further one 41, if the
+// device supports these sizes. A NIC adds one entry to the requested size, rounds up to a power of two and
+// locks 64 bytes per entry. Each size is therefore one less than a power of two.
 const (
 	firstCQSize = 1<<13 - 1
 	laterCQSize = 1<<15 - 1

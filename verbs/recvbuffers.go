@@ -36,7 +36,8 @@ func (rb *recvBuffers) open(c *conn, pd *ibv.PD) error {
 		return err
 	}
 
-	// Strict ordering keeps a notification from overtaking its payload.
+	// Payload buffers may use PCIe relaxed ordering, but these buffers must not. Otherwise a notification could
+	// become visible in memory before the payload that it announces.
 	const relaxed = false
 	rb.mr, err = pd.Register(rb.block.Memory().Address(), size, relaxed)
 	if err != nil {

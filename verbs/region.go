@@ -22,10 +22,12 @@ import (
 //	              v
 //	            closed
 //
-// Each NIC needs a memory region (MR) of its own. Register creates one on the rank's rail, and a
-// connection on another rail adds one when it first transfers the region. All of them last until Close
-// and no longer: a cached MR would keep referring to the old pages if the application mapped new ones
-// at the same address (docs/adr/memory.md).
+// Each NIC needs a memory region (MR) of its own. Register creates an MR on the rank's own rail. A connection
+// on another rail adds an MR when it first transfers the region.
+//
+// Close destroys all MRs instead of caching them for a later Register. If the application unmapped the memory
+// and mapped new pages at the same address, a cached MR would still refer to the old pages
+// (docs/adr/memory.md).
 type region struct {
 	t       *verbsTransport
 	m       mem.Memory
@@ -35,10 +37,12 @@ type region struct {
 	closed  bool
 }
 
-// Register registers m with the rank's NIC, and later with any other NIC that transfers it. The pages
-// stay pinned until the region is closed, and host memory counts against RLIMIT_MEMLOCK once per NIC.
-// For GPU memory that none of the rank's own NICs may access, the error wraps transport.ErrNotSupported.
-// Whether a connection can use other GPU memory is up to [extension.GPUDirectConn].
+// Register registers m with the rank's NIC, and later with any other NIC that transfers it. The pages stay
+// pinned until the region is closed, and host memory counts against RLIMIT_MEMLOCK once per NIC.
+//
+// If m is GPU memory and none of the rank's own NICs may access it, the error wraps
+// transport.ErrNotSupported. If Register succeeds for GPU memory, the NIC of a particular connection may
+// still be unable to access it. Ask [extension.GPUDirectConn] before posting a request.
 func (t *verbsTransport) Register(m mem.Memory) (transport.MemoryRegion, error) {
 	if m.Kind() == mem.OnDevice && m.Len() > 0 {
 		if err := t.admitDevice(m.Device()); err != nil {
@@ -79,8 +83,9 @@ func (r *region) open() error {
 		return err
 	}
 
-	// If locked memory can run out on another rail, find out now, while the caller can still copy
-	// instead. A later failure would break the connection.
+	// Other rails normally register the region when they first need it. If that exceeded the locked memory
+	// limit, the connection would fail. So if there is a limit, register on all rails in use now. After an
+	// error here, the caller can still copy the data through another buffer.
 	severalRails := len(t.rails) > 1 || len(t.assigned.Extra) > 0
 	mayRunOut := severalRails && memlockApplies()
 	if !mayRunOut {
@@ -126,7 +131,8 @@ func (r *region) admitRail(rail *rail) error {
 	t := r.t
 	gpu := r.m.Device()
 
-	// Register has tested every rail that is expected here, but a peer with other rails can force any.
+	// Register has already tested the rails that connections normally use, so this usually finds a saved
+	// outcome. But a peer whose host has different rails can force a connection onto any rail.
 	if err := t.checkPair(context.Background(), gpu, &t.assigned, rail.index); err != nil {
 		return err
 	}

@@ -53,7 +53,9 @@ func (c *conn) handleErrorWC(wc *ibv.WC) {
 		return
 	}
 
-	// The two queues of a QP complete in any order, so the WR that has caused the flush may still follow.
+	// When a WR fails, the QP flushes all its other WRs, and their status does not say why. The send and
+	// receive queues complete in any order, so the WC of the failed WR may still be in the CQ. Defer this
+	// error, so that the real cause can take its place.
 	if c.deferredErr == nil {
 		c.deferredErr = c.errorOf(wc)
 	}

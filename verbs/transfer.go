@@ -21,27 +21,32 @@ import (
 //	                    ---- msgPayload (length, Seq, Tag) -->  handleMessage: complete
 //	handleWC: complete  <--- ACK from the NIC ----------------
 //
-// A send and its credit may be ready in either order, and the sender matches them (queue.go). The QP
-// preserves the order of messages, so they need not name a request: both kinds carry Seq and Ahead,
-// from which the receiver finds the same match.
+// A send may be posted before or after its credit arrives. The sender pairs the two with transport.Matches
+// (queue.go), which usually means in posting order.
 //
-// If the payload exceeds the credit, the sender skips the write and sends msgTruncated instead of
-// msgPayload. Both ends then fail where they would have completed.
+// A notification does not say which credit the sender has used. The receiver works that out by applying
+// transport.Matches to its advertised receives. It finds the same pair as the sender, because credits and
+// notifications both carry the Seq and Ahead of their requests, and the QP delivers them in order.
+//
+// If the payload is longer than the buffer in the credit, the sender skips the write and sends msgTruncated
+// instead of msgPayload. The connection then fails with transport.ErrTruncated: at the receiver when
+// msgTruncated arrives, and at the sender when the NIC acknowledges it.
 
 const (
 	// maxBatch is the maximum number of work requests (WRs) posted in one call.
 	maxBatch = 32
 	// wrsPerSend counts the RDMA write and the notification.
 	wrsPerSend = 2
-	// signalInterval is the number of consecutive messages of which at least one is signaled.
+	// signalInterval limits the runs of unsignaled messages: of this many in a row, at least one is signaled.
 	signalInterval = maxBatch / 2
-	// maxSendWR is the size of the QP's send queue, which takes locked memory. Further WRs wait for the
-	// ACKs of the peer's NIC. They never wait for its process, which has a buffer for every message.
+	// maxSendWR is the size of the QP's send queue, which takes locked memory. If the queue is full, further
+	// WRs wait until the peer's NIC has acknowledged earlier ones. That cannot deadlock even if the peer's
+	// process is busy, because the peer has already posted a buffer for every message.
 	maxSendWR = 256
 )
 
-// hasRoom reports whether count more WRs fit both after c.wrs[:n] and in the send queue, where one entry is
-// reserved for a probe.
+// hasRoom reports whether count more WRs can be added to the batch, which has n so far. They must fit both in
+// c.wrs and in the QP's send queue. One entry of the send queue is kept free for the watchdog's probe.
 func (c *conn) hasRoom(n, count int) bool {
 	return n+count <= maxBatch && int(c.issued-c.retired)+count < maxSendWR
 }
@@ -115,8 +120,9 @@ func (c *conn) appendSends(n int) int {
 // setMessageWR makes c.wrs[i] a send of m. The send is inline, which means that posting copies the
 // message, so c.inlineData needs no registration and can be reused at once.
 func (c *conn) setMessageWR(i int, m message, kind requestKind) {
-	// A notification is signaled because its completion completes the send. Nothing waits for a
-	// credit, but only completions free the entries of the send queue.
+	// A notification is always signaled, because its completion is what completes the caller's send. Nothing
+	// waits for the completion of a credit. Some credits must be signaled anyway, because the entries of the
+	// send queue are freed only when a signaled WR completes.
 	c.unsignaled++
 	signaled := kind == wrPayload || c.unsignaled >= signalInterval
 	if signaled {

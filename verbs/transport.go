@@ -33,8 +33,8 @@ type verbsTransport struct {
 	ports      []topo.Port // the host's rails, including those that are down
 	maxMessage int         // in bytes
 
-	// untestable holds the pattern tests that could not run. The cause may pass, so the next transport
-	// tries again. It is guarded by gpus.mu.
+	// untestable holds the errors of pattern tests that could not run. The cause may be temporary, so these are
+	// not shared through gpus, and the next transport tries again. It is guarded by gpus.mu.
 	untestable map[gpuAndPort]error
 
 	spinner spinwait.Spinner // used only by the goroutine in Wait
@@ -104,9 +104,9 @@ func (d *Driver) open(ctx context.Context, cfg topo.Settings, id transport.Ident
 	}
 	t.control = control
 
-	// Until the caller knows better, assume that this rank is alone on its host. Open its rail now, in
-	// order to fail while the group can still fall back to another transport. openRail needs no lock
-	// here, because no caller has t yet.
+	// The caller will call AssignNIC once it knows the other ranks of this host. Until then, assume that this
+	// rank is alone. Open its rail now, so that a broken device fails Open, when the group can still fall back
+	// to another transport. openRail needs no lock here, because no caller has t yet.
 	t.AssignNIC([]extension.Affinity{t.Affinity()}, 0)
 	if _, err := t.openRail(t.assigned.OwnRail()); err != nil {
 		t.Close()
@@ -115,8 +115,9 @@ func (d *Driver) open(ctx context.Context, cfg topo.Settings, id transport.Ident
 	return t, nil
 }
 
-// controlJobMask gives control connections their own job ID. The rank may also use the control
-// driver for data, and both transports then listen on the same port.
+// controlJobMask is XORed into the job ID of the control transport. The rank may also use the control driver
+// for data, and the two transports then listen on the same port. Different job IDs keep their connections
+// apart.
 const controlJobMask = 0x5645524253 // "VERBS"
 
 // controlIdentity returns the identity with which the rank id opens its control transport.
@@ -138,7 +139,8 @@ func (t *verbsTransport) Caps() transport.Caps {
 	}
 }
 
-// SetHost implements [extension.HostSetter]. The control transport only sleeps, and so does not need h.
+// SetHost implements [extension.HostSetter]. h only affects how a wait spins. It is not passed on to the
+// control transport, because this transport does the spinning and uses the control transport only to sleep.
 func (t *verbsTransport) SetHost(h transport.Host) {
 	t.spinner.Oversubscribed = h.Oversubscribed()
 	t.spinner.YieldSuffices = h.YieldSuffices
@@ -183,8 +185,9 @@ func (t *verbsTransport) AssignNIC(local []extension.Affinity, self int) transpo
 	return nic
 }
 
-// closeOtherRails releases the rails that an earlier assignment has opened, such as the guess of open,
-// unless they may be in use.
+// closeOtherRails closes the open rails other than the rank's own, such as the one that open chose before the
+// other local ranks were known. It does nothing while any connection or region exists, since these may use
+// them.
 func (t *verbsTransport) closeOtherRails() {
 	connected := slices.ContainsFunc(t.conns, func(c *conn) bool { return c.err == nil })
 	if connected || t.regions > 0 {
@@ -215,8 +218,8 @@ func (t *verbsTransport) Network() string {
 	return strings.Join(ports, " + ")
 }
 
-// RoundTrip implements [extension.PathDescriber]. It returns that of the control connections, which pass through
-// both kernels and so take longer than a QP.
+// RoundTrip implements [extension.PathDescriber]. It returns the round-trip time of the control connections
+// to rank. That overestimates the time of a QP, because the control connections pass through both kernels.
 func (t *verbsTransport) RoundTrip(rank int) time.Duration {
 	if control, ok := t.control.(extension.PathDescriber); ok {
 		return control.RoundTrip(rank)
@@ -224,8 +227,9 @@ func (t *verbsTransport) RoundTrip(rank int) time.Duration {
 	return 0
 }
 
-// LinkRate implements [extension.PathDescriber]. It returns 0 under a low locked memory limit, because a group
-// registers larger scratch buffers for a faster link.
+// LinkRate implements [extension.PathDescriber]. It returns the rate of the rank's port, or 0 for unknown if
+// the locked memory limit is low. A group that learns of a fast link registers larger scratch buffers, which
+// might not fit within such a limit.
 func (t *verbsTransport) LinkRate() float64 {
 	if memlockApplies() && memlockLimit() < memlockPerRail {
 		return 0
@@ -264,9 +268,9 @@ func (t *verbsTransport) Close() error {
 	return errors.Join(controlErr, devicesErr)
 }
 
-// releaseDevices releases what a closed transport no longer needs: its goroutines at once, and its
-// devices when no region is left, since a region belongs to their protection domains. The caller must
-// hold t.mu.
+// releaseDevices does nothing until the transport is closed. It then stops the goroutines of the rails. It
+// also closes their devices, but only if no region is open, because the MRs of a region belong to the
+// devices' protection domains. The Close of the last region calls it again. The caller must hold t.mu.
 func (t *verbsTransport) releaseDevices() error {
 	if !t.closed {
 		return nil

@@ -11,8 +11,13 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A watchdog detects QPs that neither complete their WRs nor report an error. The retry limit can be
-// more than twice the peer timeout, only the device enforces it, and heartbeats do not pass through the QP.
+// A watchdog detects QPs that neither complete their WRs nor report an error. Two other mechanisms do not
+// suffice. The group's heartbeats do not pass through the QP, so they continue if only RDMA is broken. The
+// QP's retry limit depends on the device to enforce it, and can take more than twice the peer timeout.
+//
+// While any connection awaits an ACK, the watchdog checks it checksPerTimeout times per peer timeout. With a
+// timeout of 10 s, that is every 1.25 s. At the second check without a completion, it posts a probe. If still
+// nothing has completed 11.25 s after the first check, it fails the connection. Its states are:
 //
 //	       postWRs           timer
 //	idle -----------> armed -------> due
@@ -86,13 +91,17 @@ func (c *conn) awaitsAck() bool {
 	return c.established && hasStartedRequests && hasUnconfirmedWRs
 }
 
-// checkSendQueue probes a QP that has been silent for a while, and eventually fails the connection.
+// checkSendQueue makes one check of a connection that awaits an ACK. If no WR has completed for
+// checksBeforeProbe checks, it probes the QP. If none has for 9/8 of the peer timeout, plus an allowance for
+// the size of the oldest send, it fails the connection.
 func (c *conn) checkSendQueue() {
 	peerTimeout := c.t.id.PeerTimeout
 	idle := time.Duration(c.idleChecks) * peerTimeout / checksPerTimeout // since the first idle check
 	c.idleChecks++
 
-	limit := peerTimeout + peerTimeout/8 // leaves a failed host to the failure detector
+	// Wait a little longer than the peer timeout. If the peer's whole host has failed, the group's failure
+	// detector should report that first.
+	limit := peerTimeout + peerTimeout/8
 	if c.posted > 0 {
 		limit += time.Duration(c.sends.At(0).Len) * maxTimePerByte
 	}
@@ -107,8 +116,11 @@ func (c *conn) checkSendQueue() {
 	}
 }
 
-// probe posts an empty RDMA write, which the peer's NIC acknowledges even if its process is busy. The
-// completion also confirms the unsignaled credits before it, which have none of their own.
+// probe posts an empty, signaled RDMA write, which the peer's NIC acknowledges even if its process is busy.
+//
+// A connection that has only sent unsignaled credits gets no completion even if the QP works. The probe's
+// completion confirms those credits too, so that the watchdog does not fail a receive that is merely waiting
+// for a slow sender.
 func (c *conn) probe() {
 	c.probing = true
 	c.countSignaledWR()

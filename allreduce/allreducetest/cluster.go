@@ -93,11 +93,13 @@ func (c *Cluster) Run(n int, f func(ctx context.Context, config allreduce.Config
 	c.Wait()
 }
 
-// Start calls f on a new goroutine, as if a launcher had started one rank of a job of the given size. f
-// passes config to allreduce.Join. The groups that it leaves open are closed when it returns. To set its
-// own Observer, it must combine that with config.Observer through observe.Multi.
+// Start calls f on a new goroutine, as if a launcher had started one rank of a job of the given size. f must
+// pass config to allreduce.Join. The groups that f leaves open are closed when it returns. The cluster follows
+// the rank's progress through config.Observer, so f must not replace that field. To add an Observer, combine
+// the two with observe.Multi.
 //
-// A running rank may call Start to add or replace a rank. Faults apply only to the first start of a rank.
+// A running rank may call Start to add or replace a rank. [FailRank] and [DelayRank] apply only to the first
+// start of a rank, and not to its replacement.
 func (c *Cluster) Start(rank, size int, f func(ctx context.Context, config allreduce.Config) error) {
 	ctx, cancel := context.WithCancel(c.ctx)
 	p := &process{

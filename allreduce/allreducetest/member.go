@@ -90,9 +90,10 @@ func (m *member) release() {
 	m.failure = nil
 }
 
-// abandonedCollective reports whether m started a collective and never waited for it. That is no
-// mistake if it closed the group itself, or if the group failed for another reason than a departure, which
-// the collective itself provokes when the peers return. The caller holds cluster.mu.
+// abandonedCollective reports whether m started a collective and returned without waiting for it. That is not
+// counted as a mistake if m closed the group itself, or if the group failed. A failure because a rank closed
+// the group is no excuse, however, since the abandoned collective itself causes such a failure when the ranks
+// return. The caller holds cluster.mu.
 func (m *member) abandonedCollective() bool {
 	return m.unwaited && m.leftOpen && (m.abortErr == nil || isDeparture(m.abortErr))
 }

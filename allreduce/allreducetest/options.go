@@ -47,16 +47,23 @@ func Configure(f func(*allreduce.Config)) Option {
 	return func(s *settings) { s.configure = append(s.configure, f) }
 }
 
-// FailRank makes a rank crash as it calls an operation. rank is the rank with which it joined.
-// operation counts, from 1, its calls that run or start a collective, a send, a receive or a batch, in
-// all its groups and whether or not they succeed. Split and Sub count as two operations, NewMesh as
-// one plus two per dimension, Grow, BroadcastBytes and AllGatherBytes as the collectives that they run, and
-// Shrink and Agree not at all. The test fails if the rank never gets that far, or if all ranks crash.
+// FailRank makes a rank crash when it calls an operation, before that operation runs. rank is the rank with
+// which it joined, and operation is the number of the call, from 1. For example, FailRank(1, 3) crashes rank 1
+// at its third operation. The test fails if the rank never gets that far, or if all ranks crash.
 //
-// The crash waits until the other ranks have completed the collectives that the rank called earlier, or
-// else until nothing has progressed for the [Timeout]. Their next operation that needs the rank returns
-// an [allreduce.RankError] that names it and wraps [allreduce.ErrPeerLost], and they can continue with
-// Shrink. Messages that they have not yet received may be lost, even if Send has returned.
+// Each call that runs or starts a collective, a send, a receive or a batch counts as one operation, in any of
+// the rank's groups and whether or not it succeeds. Other calls count as follows:
+//
+//   - Split and Sub count as two operations.
+//   - NewMesh counts as one, plus two per dimension.
+//   - Grow, BroadcastBytes and AllGatherBytes count as the number of collectives that they run.
+//   - Shrink and Agree do not count.
+//
+// So that a test fails at the same point in every run, the crash waits until the other ranks have completed all
+// collectives that the rank called earlier. If they make no progress for the [Timeout], it happens anyway.
+// After the crash, any operation that needs the rank returns an [allreduce.RankError] that names it and wraps
+// [allreduce.ErrPeerLost], and the other ranks can continue with Shrink. Messages from the crashed rank that
+// have not been received may be lost, even if its Send had returned.
 //
 // The crashed rank stays blocked in the call until the other ranks have returned. It then resumes so
 // that it can clean up: its context is canceled, and that operation and all later ones return an error

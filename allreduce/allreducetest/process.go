@@ -91,7 +91,8 @@ func (p *process) run(f func() error) {
 
 // finish records the result of p and releases its resources.
 func (p *process) finish(err error) {
-	// Closing a group can make the peers fail, so the result comes first.
+	// Record the result before closing the groups. Closing can make the peers fail, and their errors must not
+	// count as the first.
 	p.fail(err)
 	p.fail(p.closeGroups())
 	p.store.Close()

@@ -17,8 +17,9 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// describeFailures reports the failure that stopped the ranks. Later errors are probably its consequences
-// and are left out, except for panics, and for errors that a hang may have held back.
+// describeFailures reports the failure that stopped the ranks. The errors of other ranks are probably its
+// consequences, and are left out. There are two exceptions. Panics are always reported. After a hang, so are
+// the ranks' own errors, because a rank may have failed first and then hung in a deferred collective call.
 func (c *Cluster) describeFailures() []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -49,9 +50,9 @@ func isOwnError(err error) bool {
 	return !fromGroup && !canceled
 }
 
-// rootCause returns the process whose failure stopped the ranks, or nil. That is not always the first to
-// return: a failing rank runs its deferred Close first, and its peers may then overtake it. The caller
-// holds c.mu.
+// rootCause returns the process whose failure stopped the ranks, or nil. That is not always the first process
+// to return. If rank 1 fails, it first runs its deferred Close. That can make rank 0 fail and return before
+// rank 1 does. The caller holds c.mu.
 func (c *Cluster) rootCause() *process {
 	cause := c.firstFailed
 	if cause == nil {

@@ -31,18 +31,20 @@ var purposeNames = map[purpose]string{
 	forSaving:     "ending a run or saving",
 }
 
-// A round is one attempt at a transaction, in which each rank has sent a note of type N.
+// A round is one attempt at a transaction. Each rank starts it by sending a note of type N to all others, which
+// describes what the rank is about to do. If a rank fails, the survivors start another round.
 type round[N any] struct {
 	ddp.Round
 	ctx   context.Context
 	notes []N // by rank
 }
 
-// transact runs f as [ddp.Job.Exchange] does, once all ranks are known to have the same purpose and
-// declared values.
+// transact runs f as a transaction, as [ddp.Job.Exchange] does. Before it calls f, it checks that all ranks
+// have passed the same purpose and have the same declared values.
 //
-// own is what this rank tells the others. Its type must follow from the purpose and contain no pointers.
-// In a ddp.Note, the first word holds the purpose and the checksum of the values, and the others the bytes of own.
+// own is this rank's note. It must contain no pointers, and all calls with the same purpose must use the same
+// type N. In the ddp.Note that is sent, the first word holds the purpose and the checksum of the declared
+// values, and the other words hold the bytes of own.
 func transact[N any](b *Backend, p purpose, own N, f func(round[N]) error) error {
 	encoded := ddp.Note{uint64(b.calls.checksum)<<32 | uint64(p)}
 	payload := mem.Of([]N{own}).Bytes()
@@ -115,7 +117,8 @@ type batchNoter interface{ batch() batchNote }
 
 func (n batchNote) batch() batchNote { return n }
 
-// requireSameBatch is [ddp.Round.Require] for the checksums of x, among the ranks that have rows.
+// requireSameBatch checks that all ranks that have rows have the same checksum for the batch x.
+// [ddp.Round.Require] decides which ranks get the error.
 func requireSameBatch[N batchNoter](r round[N], x *batch) error {
 	reference := seniorWithRows(r)
 	if reference < 0 {
@@ -132,7 +135,8 @@ func requireSameBatch[N batchNoter](r round[N], x *batch) error {
 	})
 }
 
-// seniorWithRows returns the most senior rank that has rows, or -1.
+// seniorWithRows returns the most senior rank that has rows, or -1. The most senior rank is the one that has
+// had the job's state for the longest time.
 func seniorWithRows[N batchNoter](r round[N]) int {
 	return r.SeniorAmong(func(rank int) bool { return r.notes[rank].batch().available > 0 })
 }

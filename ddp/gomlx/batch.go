@@ -19,7 +19,9 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// A batch is the data of one step on all ranks, of which this rank may hold only some rows.
+// A batch is the data of one step on all ranks. A row is one sample, and this rank may hold only some of the
+// rows. A tensor that holds no samples, such as class weights, is called a table, and every rank needs all of
+// it.
 type batch struct {
 	replica  *replica
 	training bool
@@ -27,8 +29,9 @@ type batch struct {
 	spec     any
 	header   header
 
-	// tensors holds the inputs and then the labels. Once the batch is divided, they have the rows
-	// [first, end). If borrowed is set, they are copies of another rank's, and this one contributes no rows.
+	// tensors holds the inputs and then the labels. Once the batch is divided, they have the rows [first, end). If
+	// borrowed is set, this rank has run out of data in Concat. The tensors are then copies from another rank,
+	// which provide the shapes and the tables, and this rank contributes no rows.
 	tensors    []*tensors.Tensor
 	first, end int
 	borrowed   bool
@@ -38,11 +41,14 @@ type batch struct {
 	// contributions is set only for Concat, whose batch consists of the rows that the ranks hold.
 	contributions *contributions
 
-	// checksum identifies what must be the same on all ranks, and advice is the error if it is not.
+	// checksum covers those parts of the batch that must be the same on all ranks. If the checksums differ, advice
+	// completes the error message "rank 1 and rank 0 ...".
 	checksum func() (uint32, error)
 	advice   string
 
-	// unpredictable means that this rank's part is not known before the step, even if no rank fails.
+	// unpredictable means that this rank's part cannot be determined before the transaction, so its plan is not
+	// compiled in advance. That happens if the ranks of Concat have different tables, because the transaction then
+	// decides which of them must leave.
 	unpredictable bool
 }
 
@@ -88,7 +94,7 @@ func (h header) shapes(rows int) (list []shapes.Shape) {
 	return list
 }
 
-// perRow returns the argument of the same name for package partition.
+// perRow returns the PerRow of each column, in the form that package partition takes.
 func (h header) perRow() []int {
 	list := make([]int, len(h.Columns))
 	for i, c := range h.Columns {
@@ -97,7 +103,7 @@ func (h header) perRow() []int {
 	return list
 }
 
-// setRows sets the number of rows, and the result of perRow.
+// setRows sets the number of rows, and the PerRow of each column.
 func (h *header) setRows(rows int, perRow []int) {
 	h.Rows = rows
 	for i, n := range perRow {
@@ -208,7 +214,8 @@ func updateCRC32(sum uint32, data []byte) uint32 {
 	return sum
 }
 
-// placeholders returns the batch that GoMLX gets.
+// placeholders returns the batch to pass to GoMLX. Its tensors have shapes but no data, and lead step.Execute
+// back to x.
 func (x *batch) placeholders() (train.Batch, error) {
 	all := x.header.shapes(x.header.Rows)
 	if x.contributions != nil {
@@ -231,7 +238,8 @@ func (x *batch) placeholders() (train.Batch, error) {
 // keepsLocal reports whether KeepLocal applies to the batch.
 func (x *batch) keepsLocal() bool { return x.training && x.replica.backend.local }
 
-// share returns the part of one of several ranks that each can read any of the given number of rows.
+// share divides rows evenly among the given number of ranks, and returns the part of the rank with the given
+// index. If there are more ranks than rows, the last ranks get none.
 func share(rows, index, ranks int) partition.Part {
 	count := min(ranks, rows)
 	if index >= count {
@@ -275,7 +283,8 @@ func (x *batch) partOf(rank int, available []int) partition.Part {
 	return share(x.header.Rows, index, count)
 }
 
-// idlePart returns the part of a rank without rows, if the given number of other ranks can provide some.
+// idlePart returns the part of a rank that has no rows. rows is the size of the whole batch, and ranks is the
+// number of ranks that can provide rows.
 func idlePart(rows, ranks int) partition.Part {
 	return partition.Part{Rows: rows, Count: min(ranks, rows)}
 }

@@ -1,8 +1,8 @@
 package gomlx
 
-// GoMLX ties a tensor to the backend that its buffer names, and refuses to use it with another one. All
-// buffers that GoMLX sees must therefore name the wrapper. Device numbers are converted here too; see
-// rankDevice.
+// GoMLX asks a tensor's buffer for its backend, and refuses to use the tensor with any other backend. The
+// program uses the Backend of this package, so every buffer that GoMLX sees is wrapped to report that Backend.
+// The wrappers also convert device numbers; see rankDevice.
 
 import (
 	"github.com/gomlx/compute"
@@ -26,7 +26,7 @@ func (x buffer) CopyToDevice(device compute.DeviceNum) (compute.Buffer, error) {
 	return x.backend.wrap(x.Buffer.CopyToDevice(x.backend.own.swap(device)))
 }
 
-// wrap takes the results of a function of the wrapped backend.
+// wrap wraps a buffer that a method of the wrapped backend has returned, or passes on its error.
 func (b *Backend) wrap(inner compute.Buffer, err error) (compute.Buffer, error) {
 	if err != nil {
 		return nil, err

@@ -1,11 +1,66 @@
 package gomlx
 
-// A call is a run of a loop, or a Backend.Next. The job passes on its state and stops only in Job.Next, and writes most
-// checkpoints there. That is just before a step of a run, or in Backend.Next. The state then describes that call.
+// This file lets a program continue where an earlier process was interrupted. Go cannot save a stack, so a
+// process that resumes runs the program from its start. Resume loads the state, and the program's own control
+// flow must then lead it back to the interrupted place. The adapter checks that it does. These terms are used
+// throughout the package:
 //
-// A program that resumes runs from its start, and its first call must be that one. Only the program can see to
-// that, so this file has two duties: to verify the first call after Resume and move it to the right step, and to
-// notice beforehand if a call could not be the first (docs/adr/training.md).
+//   - The declared values and stores are those that the program has passed to Resume. A counter is a declared
+//     integer, boolean or string. The state consists of the declared values, the declared stores and the
+//     position.
+//   - A run is one call of RunSteps, RunEpochs or RunToGlobalStep on a train.Loop. A call is a run or a
+//     Backend.Next.
+//   - The position records which call the program was in, and at which step.
+//   - The arrival is the moment at which a process that has loaded a state makes the call of its position
+//     again.
+//   - An obstacle is a reason, known in advance, why a process that loaded the state would not arrive
+//     correctly.
+//
+// The job admits ranks, stops and writes most checkpoints in Job.Next. The adapter calls Job.Next just before a
+// step of a run, and in Backend.Next. Take this program, in which halve changes a variable of the store:
+//
+//	var progress struct{ Stage int }
+//	backend.Resume(saved, &progress)
+//	for progress.Stage < 3 {
+//		halve(store)
+//		loop := train.NewLoop(trainer)
+//		train.EveryNSteps(loop, 20, "save", 0, backend.SaveOnStepFn(saved))
+//		loop.RunSteps(backend.Shard(loop, data), 100)
+//		progress.Stage++
+//		backend.Save(saved)
+//	}
+//
+// All ranks are killed after 150 steps. The latest checkpoint holds the variables after 140 steps, Stage = 1,
+// and the position "RunSteps from step 100 to 200, running, next step 140". After the restart:
+//
+//  1. Resume loads the checkpoint. Since the position names a call, calls.resume keeps a backup of the state.
+//  2. The program enters its loop with Stage = 1, and calls halve for the second time in this stage. It is now
+//     catching up: Save and the hooks of OnRankZero would do nothing.
+//  3. The program calls RunSteps. calls.begin compares this call with the position: the method, the store, the
+//     dataset, the number of steps, the loop's step and the declared values. Any difference is an ErrMismatch.
+//  4. This is the arrival. The loop moves to step 140, and calls.arrive restores the backup, which undoes the
+//     second halving. The run takes its remaining 60 steps.
+//
+// A kill at another time leaves another position in the latest checkpoint:
+//
+//   - After the second run, but before Save, the position is that run with the status finished, and Stage is
+//     still 1. The program arrives as above, but the run takes no step, and returns the results of its last
+//     step again.
+//   - After Save, and until the checkpoint of step 220, Stage is 2. The counter shows that the program has
+//     moved past the second run, so the position names no call. There is no backup and no arrival. The halving
+//     takes effect, as it should, and the third run starts normally.
+//
+// If only one rank is killed, its replacement does the same four things. It gets the state from a
+// survivor, as of the survivors' next step, instead of from a checkpoint.
+//
+// Now suppose that Stage is not declared. A restart would begin with Stage = 0, and its first run would be
+// mistaken for the interrupted one. calls.begin foresees this when the second run starts, because no counter
+// has changed since the first, and records an obstacle. The job then skips Job.Next for up to maxDeferral
+// steps, in case a call without an obstacle follows. After that it logs a warning, and labels its checkpoints
+// as unresumable. Training goes on, but Resume returns ErrMismatch in any process that loads such a state. A
+// kill during the first run does no harm, because that run has no obstacle.
+//
+// See also next.go for loops over TrainStep, and docs/adr/training.md for the reasons.
 
 import (
 	"fmt"
@@ -14,16 +69,18 @@ import (
 
 // A position says where a program is in its training. It is part of the state.
 type position struct {
-	Call       call // the latest one; zero if the program has moved past it
+	Call       call // the latest call; zero if the program has moved past it
 	Undeclared bool // the program has trained a store that is not part of the state
 	Trailing   trailingRuns
 
-	// ByGlobalStep is set if no counter has changed between the latest two calls of Next. The loop over TrainStep then
-	// finds its place by the trainer's global step, whatever else the program has declared.
+	// ByGlobalStep is set if no counter has changed between the latest two calls of Next. The adapter then assumes
+	// that the loop over TrainStep selects its iteration by the trainer's global step, even if the program has
+	// declared counters for other purposes.
 	ByGlobalStep bool
 }
 
-// obstacle returns why no program can resume at p, or "".
+// obstacle returns the reason why no program can resume at p, or "" if there is none. An undeclared store is an
+// obstacle for the rest of the job. Any other obstacle lasts only for one call.
 func (p position) obstacle() string {
 	if p.Undeclared {
 		return "the program has trained a store that it has not passed to Resume"
@@ -31,13 +88,16 @@ func (p position) obstacle() string {
 	return p.Call.Obstacle
 }
 
-// isExact reports whether a program that resumed at p would get the result of one that went on. If not, the state
-// at the next step or at an earlier one does that.
+// isExact reports whether a program that resumed at p would get the same result as a program that was never
+// interrupted. Resume skips a checkpoint whose position is not exact, and repeats the steps since an earlier
+// checkpoint.
 func (p position) isExact() bool {
 	switch p.Call.Status {
-	case aborted: // the run could not return the hook's error again
+	case aborted: // a hook's error ended the run, and a repeated run could not return that error
 		return false
-	case finished: // nothing would undo what the program does between the earlier runs
+	// Suppose that the program has made runs A and B, with no change of a counter in between. A restart would call
+	// A again, and nothing would undo what the program does between A and B.
+	case finished:
 		return !p.Call.Follows
 	}
 	return true
@@ -73,13 +133,13 @@ type callStatus uint8
 
 const (
 	finished callStatus = iota
-	aborted             // by an error of a hook, with which a program may end a stage or pause its training
-	running             // also after a stop, or an error of the dataset
+	aborted             // a hook has returned an error, as programs do to end a stage or to pause
+	running             // in progress, or interrupted by a stop or by an error of the dataset
 )
 
 // A call describes one call of the program.
 type call struct {
-	// These identify it.
+	// These fields identify the call.
 	Kind    callKind
 	Store   int     // the index among the declared stores, or -1; 0 for Next
 	Dataset string  // see shardedDataset.key
@@ -87,13 +147,13 @@ type call struct {
 	Fields  []field // the declared values at the start of a run
 
 	Status           callStatus
-	Start, Step, End int // of the loop; Step is the next one
-	Epochs           int // that RunEpochs has completed
-	AllEpochs        int // the argument of RunEpochs, or 0 until its first epoch has shown it
+	Start, Step, End int // the loop's first step, its next step, and the step before which it ends
+	Epochs           int // the number of epochs that RunEpochs has completed
+	AllEpochs        int // the argument of RunEpochs, or 0 until countEpochs has derived it
 
-	Follows  bool     // other runs have preceded it since a counter last changed
-	Results  []column // of the last step of a finished run
-	Obstacle string   // why a program that resumes would not arrive here
+	Follows  bool     // no counter has changed between the previous run and this call
+	Results  []column // the metrics of the last step, once the run has finished
+	Obstacle string   // why a program that resumes would not arrive at this call, or ""
 }
 
 func (c call) String() string {
@@ -106,7 +166,8 @@ func (c call) String() string {
 // hasEnded reports whether c is a call that has finished or was aborted.
 func (c call) hasEnded() bool { return c.Kind != noCall && c.Status != running }
 
-// difference returns why own, a new call, is not a repetition of c, or "".
+// difference compares own, a call that the program is starting, with c, the call of the position. It returns ""
+// if own can continue c, and otherwise the reason why it cannot.
 func (c call) difference(own call) string {
 	switch {
 	case own.Kind != c.Kind || own.Store != c.Store || own.Dataset != c.Dataset:
@@ -120,45 +181,58 @@ func (c call) difference(own call) string {
 	return ""
 }
 
-// maxDeferral limits the steps for which the job skips Job.Next at positions that cannot be resumed. It
-// covers the short runs of a program that alternates between loops, and limits the delay of a stop.
+// maxDeferral is the number of steps for which the job skips Job.Next at positions that have an obstacle.
+//
+// Suppose that each round of a program has two runs of 5 steps, and that it counts only the rounds. The second
+// run has an obstacle, so a stop that is requested during that run waits for the first run of the next round.
+// The limit keeps a long run with an obstacle from delaying a stop indefinitely.
 const maxDeferral = 16
 
-// calls follows the calls of the program. A TrainStep or a run that a hook starts is not a call, because it belongs to
-// the step after which the hook runs. A TrainStep or a run that belongs to an iteration is not a call either.
+// calls keeps the position up to date as the program makes its calls, and checks the arrival. A TrainStep or a
+// run that a hook starts does not count as a call, because it belongs to the step after which the hook runs.
+// Neither does a TrainStep or a run that belongs to an iteration; see next.go.
 type calls struct {
 	backend *Backend
 	count   int
 
-	// checksum identifies the declared values at the start of the latest step, or at the end of the latest run.
-	// It is the same on all ranks.
+	// checksum identifies the declared values at the start of the latest step, or at the end of the latest run. It
+	// must be the same on all ranks, which transact checks.
 	checksum uint32
 
 	// These describe the declared values at the end of the latest run, or at the latest Next.
 	counters uint64         // see values.counters
-	atEnd    []encodedValue // only for a run
+	atEnd    []encodedValue // the values themselves; set only at the end of a run and in Resume
 
-	repeats bool // a program that resumed now would make a call again that has ended
+	// repeats means that a run has ended and no counter has changed since, so that a program that resumed now
+	// would call that run again. A call that begins while repeats is set gets an obstacle.
+	repeats bool
 
-	iteration     *iteration       // nil unless one is in progress
-	runSite       site             // of the latest run without a parent
+	iteration     *iteration       // nil unless an iteration is in progress
+	runSite       site             // where the program started the latest run without a parent
 	accumulatedAt map[*replica]int // the job's step at the latest batch of each trainer that accumulates in iterations
 
 	resumableAt int // the job's step at the latest Job.Next without an obstacle; see also followRun
 	warned      bool
 
-	backup        backup  // from Resume until the first call, if the state has one
+	backup        backup  // kept from Resume until the first call, if the loaded position names a call
 	loaded        []field // the declared values in backup
 	datasetFailed bool    // the latest run has ended with an error of its dataset, which other ranks may not have had
 
 	fromCheckpoint bool // the coming step is the first after a checkpoint; see execution.verifyModel
-	withinRun      bool // and other steps of the same run have preceded it
+	withinRun      bool // fromCheckpoint is set, and the checkpoint is from the middle of a run
 }
 
-// snapshot returns the position and the declared values for the state.
+// snapshot returns the position and the declared values to put into the state.
 //
-// After a run, a program that resumes calls that run again, unless a counter has changed since. It then repeats what
-// has followed the run, and so needs the values from before that. asOfEnd asks for those in any case.
+// Between runs, the result depends on whether a counter has changed since the end of the latest run:
+//
+//   - If none has, a program that resumes calls that run again, and then repeats the code after it. snapshot
+//     returns the run as the position, and the values as they were at its end. With the current values, a
+//     statement after the run such as "total += loss" would take effect twice.
+//   - If one has, the program has moved past the run. snapshot returns a position without a call, and the
+//     current values.
+//
+// If asOfEnd is true, snapshot returns the first kind of result even if a counter has changed.
 func (c *calls) snapshot(asOfEnd bool) (position, []encodedValue, error) {
 	s := &c.backend.state
 	p := s.position
@@ -204,15 +278,18 @@ func (c *calls) resume() (err error) {
 	return err
 }
 
-// isCatchingUp reports whether the program has yet to reach the step at which the job is.
+// isCatchingUp reports whether the program is still repeating code that the job has already run. That is the
+// case on a joining rank that lacks the state, and between Resume and the arrival at a call that was
+// interrupted while it was running.
 func (c *calls) isCatchingUp() bool {
 	return c.backend.job.Joining() || (c.backup != nil && c.backend.state.position.Call.Status == running)
 }
 
 var errNotResumed = mismatchf("this rank cannot join the running job, because the program has not called Resume")
 
-// begin starts own, a call that trains r, which is nil for Next. It reports whether own continues the call of the
-// position, in which case the caller must also call arrive.
+// begin records the start of own, a call that trains r. For Next, r is nil. It reports whether own continues
+// the call of the position, in which case the caller must also call arrive. Otherwise own becomes the
+// position's call.
 func (c *calls) begin(r *replica, own call) (continues bool, err error) {
 	b, s := c.backend, &c.backend.state
 	if b.job.Joining() {
@@ -248,7 +325,9 @@ func (c *calls) begin(r *replica, own call) (continues bool, err error) {
 	c.backup = nil
 	c.withinRun = false
 
-	// Other values do not count. A program may append its results to one, and still loop over its trials undeclared.
+	// Only a change of a counter shows that the program can tell this call from the previous one. A program may,
+	// for example, append each trial's result to a declared slice, and still loop over its trials with an
+	// undeclared index.
 	isCounted := c.counters != previousCounters
 	own.Follows = !isCounted && c.count > 1 && s.position.Call.Kind != noCall
 	c.repeats = c.repeats && !isCounted
@@ -280,7 +359,12 @@ func (c *calls) rehash() (changed bool) {
 	return c.checksum != previous
 }
 
-// tryToContinue reports whether own continues the call of the position, which it then updates.
+// tryToContinue reports whether own continues the call of the position. That is possible for the first call
+// after Resume, and for a run that the program retries after an error of its dataset. If own is a
+// RunToGlobalStep with another target, the position gets the new end.
+//
+// A call that differs from the position is an error while the program is catching up. Otherwise it is just a
+// new call.
 func (c *calls) tryToContinue(own call, valuesChanged bool) (bool, error) {
 	if c.backup == nil && !c.datasetFailed {
 		return false, nil
@@ -301,7 +385,8 @@ func (c *calls) tryToContinue(own call, valuesChanged bool) (bool, error) {
 	case difference != "", c.followsInnerRun():
 		return false, nil
 	case own.Start != last.Step && last.Status == running:
-		// GoMLX has given the loop's step to hooks such as those of EveryNSteps.
+		// It is too late to correct the step, because hooks such as those of EveryNSteps have already got it from
+		// GoMLX.
 		return false, mismatchf("cannot resume %v at step %d, because the loop starts at step %d; build checkpoint handlers "+
 			"before Resume, create loops after it, and reset the global step only after a run", *last, last.Step, own.Start)
 	}
@@ -313,8 +398,11 @@ func (c *calls) tryToContinue(own call, valuesChanged bool) (bool, error) {
 	return true, nil
 }
 
-// valueDifference describes a declared value that the program has changed since Resume, or returns "". A program
-// may have set a value as it did before the interrupted run, such as a sum that the hooks add to.
+// valueDifference describes a declared value that the program has changed since Resume, or returns "".
+//
+// It permits one change: the program may set a value to what it was at the start of the interrupted run. For
+// example, a program sets a declared sum to 0 before each run, and its hooks add to the sum. On its way to the
+// interrupted run, it sets the sum to 0 again, and arrive then restores the loaded sum.
 func (c *calls) valueDifference() string {
 	s := &c.backend.state
 	atStart := s.position.Call.Fields
@@ -327,7 +415,9 @@ func (c *calls) valueDifference() string {
 	return ""
 }
 
-// arrive completes the start of a call that continues the position, after any hooks of that start.
+// arrive restores the backup, and so undoes what the program has done to the state since Resume. It is for a
+// call that continues the position. For a run, it is called after the program's OnStart hooks, so it undoes
+// their changes too.
 func (c *calls) arrive(r *replica) error {
 	b, s := c.backend, &c.backend.state
 	if c.backup == nil {
@@ -347,7 +437,9 @@ func (c *calls) arrive(r *replica) error {
 	return nil
 }
 
-// isDue reports whether the job calls Job.Next at the current position.
+// isDue reports whether the adapter should call Job.Next at the current position. It returns false for a
+// limited number of steps if a better position may follow soon: during a call with an obstacle (see
+// maxDeferral), and at the start of a trailing run (see trailing.go).
 func (c *calls) isDue() bool {
 	b, s := c.backend, &c.backend.state
 	if !s.declared || s.position.Undeclared || !b.job.Started() {
@@ -361,7 +453,8 @@ func (c *calls) isDue() bool {
 	return s.position.Call.Obstacle == "" || waited >= maxDeferral
 }
 
-// beforeNext warns if nobody could resume at the position that Job.Next may pass on.
+// beforeNext precedes each Job.Next, which may send the state to a joining rank or stop the job. It logs a
+// warning the first time that the position has an obstacle there.
 func (c *calls) beforeNext() {
 	b, s := c.backend, &c.backend.state
 	obstacle := s.position.obstacle()
@@ -379,7 +472,8 @@ func (c *calls) end(status callStatus, reached bool) error {
 	p.Call.Status = status
 	c.repeats = c.repeats || !reached
 
-	// A hook that ends a run may have recorded that in a declared value.
+	// If a hook has ended the run, and a declared value has changed in that step, assume that the hook has
+	// recorded the end in that value. A program that resumes would then skip the run.
 	if changed := c.rehash(); changed && status == aborted {
 		c.repeats = false
 	}

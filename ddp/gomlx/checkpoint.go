@@ -22,11 +22,15 @@ import (
 // variables, and return [ddp.ErrDiverged] if those differ. The oldest rank writes, and another one if that one
 // fails, so a nil error means that the checkpoint exists. See [ddp.Job.Save].
 //
-// The handler that was passed to [Backend.Resume] saves the whole state, which is not complete in a hook or while
-// gradients accumulate. It then writes before the next update, at the successful end of the run or in
-// [Backend.Close], which return its error. Between runs, update the declared values before Save: if they change
-// after it, the next step fails, since a restart would have repeated the work that they record. After a run that a
-// hook has ended, first count that run in a declared integer; otherwise a restart uses the checkpoint before.
+// The handler that was passed to [Backend.Resume] saves the whole state. In a hook, and while gradients
+// accumulate, that state is incomplete, so Save only requests a checkpoint and returns nil. The checkpoint is
+// then written before the next update, at the successful end of the run, or in [Backend.Close]. If writing
+// fails, the run or Close returns the error.
+//
+// Between runs, update the declared values before Save. If they change between Save and the next step, that
+// step fails, because a restart would have repeated the work that they record. If a hook has ended a run with
+// an error, count that run in a declared integer before Save. Otherwise a restart ignores this checkpoint, and
+// uses the one before.
 //
 // In a loop over [Backend.TrainStep], call Save between iterations. If another TrainStep follows it without a
 // [Backend.Next], that step returns allreduce.ErrInvalid, since a restart would repeat a part of the iteration.
@@ -51,7 +55,9 @@ func (b *Backend) Save(h *checkpoint.Handler) error {
 	}
 
 	switch inHook := len(loopMethods()) > 0; {
-	case s.savedAtStop: // the program may have counted the unfinished run since
+	// The stop has already written the state. The program may since have counted the unfinished run, so a second
+	// checkpoint could make a restart skip the rest of that run.
+	case s.savedAtStop:
 		return nil
 	case b.err == nil && (inHook || s.isAccumulating()):
 		s.request(own)
@@ -66,8 +72,9 @@ func (b *Backend) Save(h *checkpoint.Handler) error {
 // SaveOnStepFn replaces h.SaveOnStepFn. It returns a hook for train.EveryNSteps, train.PeriodicCallback and
 // other schedules, which may fire at different steps on different ranks. If h is nil, the hook does nothing.
 //
-// The checkpoint is written as by [Backend.Save], after all hooks and before the next update or at the end of the
-// run. If a hook ends the run with an error, it is written with the next one or in [Backend.Close].
+// The hook only requests a checkpoint. It is written as by [Backend.Save], after all hooks of the step and
+// before the next update, or at the end of the run. If a hook ends the run with an error, the checkpoint is
+// written in the next run or in [Backend.Close].
 func (b *Backend) SaveOnStepFn(h *checkpoint.Handler) train.OnStepFn {
 	return func(*train.Loop, []*tensors.Tensor) error {
 		if h == nil || b.calls.isCatchingUp() {
@@ -99,19 +106,23 @@ func inspectForSaving(from *checkpoint.Handler) (handler, error) {
 // saves decides when checkpoints are written.
 type saves struct {
 	backend  *Backend
-	state    handler   // of Resume; its Handler may be nil
-	requests []handler // at most one for each directory
+	state    handler   // the handler that was passed to Resume; its Handler may be nil
+	requests []handler // the checkpoints that this rank has asked for, at most one per directory
 
-	supersedes  bool // a restart would repeat what has followed the latest run, so the next step saves again
+	// supersedes means that the state must be saved again before the next step. The latest checkpoint names a run
+	// that has ended, so a restart from it would repeat the code after that run. See also followRun.
+	supersedes  bool
 	hasState    bool // Resume has found a checkpoint with the state
 	savedAtStop bool
 
-	// betweenCalls means that Save has written the state since the latest call, with values of that checksum. Resume
-	// may have loaded that checkpoint.
+	// betweenCalls means that Save has written the state since the latest call, or that Resume has loaded such a
+	// checkpoint. checksum identifies the declared values in that checkpoint, and checkCall compares it with the
+	// values at the next call.
 	betweenCalls bool
 	checksum     uint32
 
-	// counts holds handler.count for the handlers of the state's stores, as of noteHandlers.
+	// counts holds handler.count for each handler of the state's stores, as of the latest call of noteHandlers. A
+	// count changes only if the program calls Handler.Save directly.
 	counts map[weak.Pointer[checkpoint.Handler]]int
 }
 
@@ -128,8 +139,10 @@ func (s *saves) isAccumulating() bool {
 func (s *saves) save(h handler) error {
 	b := s.backend
 
-	// Job.Save compares only the state. The handler keeps its store alive, so all ranks still have any record of it,
-	// unless some have joined later, which takes Resume.
+	// Job.Save checks that the ranks agree on the state, but h may belong to a store that was trained earlier and
+	// is no longer part of it. Compare that store separately. This is a collective, so all ranks must have a
+	// record of the store, or none. That holds because the handler keeps the store alive, and because no rank can
+	// have joined later in a program without Resume.
 	record := b.state.records[weak.Make(h.store)]
 	if record != nil && b.err == nil && !b.state.declared && !slices.Contains(b.state.allStores(), h.store) {
 		if err := b.job.Check(b.ctx, record.list(h.store, "")); err != nil {
@@ -186,7 +199,8 @@ func (s *saves) writeState(asOfEnd bool) error {
 	return s.state.write(c, s.backend.job)
 }
 
-// saveState writes the state on the leader, after the checkpoints that it may refer to. All ranks call it.
+// saveState writes the state on the leader. It first writes the requested checkpoints of other handlers,
+// because a declared value may record that they exist. All ranks call it.
 func (s *saves) saveState() error {
 	b := s.backend
 	err := s.serve(false, false)
@@ -208,21 +222,27 @@ func (s *saves) withdraw(dir string) {
 	s.requests = slices.DeleteFunc(s.requests, func(h handler) bool { return h.Dir() == dir })
 }
 
-// announce precedes Job.Next, through which the ranks learn of each other's requests.
+// announce tells the job whether this rank has requested a checkpoint. It is called just before Job.Next, which
+// passes the request on to all ranks.
 func (s *saves) announce() {
 	if s.supersedes {
 		s.request(s.state)
 		s.supersedes = false
 	}
 
-	// Any call of Job.Save clears the job's request, including one of the program.
+	// Repeat the request before every Job.Next, because any call of Job.Save clears it, including a call by the
+	// program.
 	if len(s.requests) > 0 {
 		s.backend.job.RequestSave()
 	}
 }
 
-// requestInitial precedes the first step. If all ranks failed between the first checkpoint of another handler and
-// the first with the state, GoMLX would load the former, and training would start anew from there.
+// requestInitial requests a checkpoint of the state before the job's first step, if the program has other
+// handlers too.
+//
+// Suppose that a second handler saves the best model at step 50, the state is first saved at step 100, and all
+// ranks are killed at step 70. Without an initial checkpoint, the restart would find no state. GoMLX would load
+// the best model, and training would start at the beginning with those weights.
 func (s *saves) requestInitial() {
 	isOther := func(h handler) bool { return !h.loadsOnly && !s.holdsState(h) }
 	if s.state.Handler != nil && !s.hasState && slices.ContainsFunc(s.handlers(), isOther) {
@@ -230,8 +250,8 @@ func (s *saves) requestInitial() {
 	}
 }
 
-// serve writes the checkpoints that any rank has requested, with or without that of the state. All ranks call it.
-// See calls.snapshot for asOfEnd.
+// serve writes the checkpoints that any rank has requested. If withState is false, a request for the handler of
+// Resume stays pending. All ranks call it. See calls.snapshot for asOfEnd.
 func (s *saves) serve(withState, asOfEnd bool) error {
 	b := s.backend
 	isOther := func(h handler) bool { return !s.holdsState(h) }
@@ -243,13 +263,14 @@ func (s *saves) serve(withState, asOfEnd bool) error {
 		return nil
 	})
 
-	// The job's request needs clearing even if the rank that made it has failed.
+	// Go on if the job has a request but no rank does. The rank that made the request has then failed, and
+	// Job.Save must still clear it.
 	if err != nil || (!anyDue && !b.job.SaveRequested()) {
 		return err
 	}
 
-	// Job.Save compares the variables and clears that request. It cannot write, because it would choose
-	// the oldest rank, and only a rank that made a request knows the handler.
+	// Job.Save compares the variables and clears the job's request. It is not used for writing, because it would
+	// choose the oldest rank, and only a rank that has requested a checkpoint knows the handler.
 	if err := b.job.Save(b.ctx, &b.state, func() error { return nil }); err != nil {
 		return err
 	}
@@ -315,8 +336,9 @@ func (s *saves) endRun() error {
 	return s.serve(canResume && !s.isAccumulating(), true)
 }
 
-// close serves the requests that no step has followed. Ranks without one close the job meanwhile. The program may
-// have given up halfway through updating its values, so they are those at the end of its last run.
+// close writes the checkpoints that are still requested when the program calls Close. Ranks that have no
+// request do not take part, and go on to close the job. The checkpoint normally gets the declared values from
+// the end of the last run, because the program may have returned an error halfway through updating them.
 func (s *saves) close() error {
 	s.warnOfDirectSaves()
 	if len(s.requests) == 0 || s.backend.job.Err() != nil {
@@ -335,8 +357,9 @@ func (s *saves) close() error {
 	return s.serve(true, asOfEnd)
 }
 
-// checkCall returns an error if the checkpoints could not resume the program exactly, given that it now trains r.
-// Only a program that has called Resume may pass nil.
+// checkCall checks, at the start of a call that trains r, for three misuses of checkpoints: a declared value
+// has changed since Save, a handler was built after Resume, or a program without Resume is continuing the
+// checkpoints of an earlier job. isFirst says whether this is the process's first call. r is nil for Next.
 func (s *saves) checkCall(r *replica, isFirst bool) error {
 	b := s.backend
 	if s.betweenCalls && s.checksum != b.calls.checksum {
@@ -380,7 +403,7 @@ func checkFresh(handlers []handler) error {
 	return nil
 }
 
-// handlers returns those of the state's stores.
+// handlers returns the checkpoint handlers that are attached to the state's stores.
 func (s *saves) handlers() (list []handler) {
 	for _, store := range s.backend.state.allStores() {
 		list = append(list, handlersOf(store)...)
@@ -388,7 +411,8 @@ func (s *saves) handlers() (list []handler) {
 	return list
 }
 
-// noteHandlers updates s.counts. It returns the handlers that have saved by themselves since its previous call.
+// noteHandlers updates s.counts. It returns the handlers on which the program has called Handler.Save directly
+// since the previous call of noteHandlers.
 func (s *saves) noteHandlers() (saved []handler) {
 	maps.DeleteFunc(s.counts, func(h weak.Pointer[checkpoint.Handler], _ int) bool { return h.Value() == nil })
 	for _, h := range s.handlers() {
@@ -401,8 +425,8 @@ func (s *saves) noteHandlers() (saved []handler) {
 	return saved
 }
 
-// warnOfDirectSaves logs the handlers whose own Save the program has called. That method involves no backend, so it
-// cannot be made to fail.
+// warnOfDirectSaves logs a warning for each handler on which the program has called Handler.Save instead of
+// Backend.Save. Handler.Save does not go through the backend, so the adapter cannot make it return an error.
 func (s *saves) warnOfDirectSaves() {
 	b := s.backend
 	for _, h := range s.noteHandlers() {

@@ -5,11 +5,11 @@ import (
 	"github.com/gomlx/gomlx/ml/train"
 )
 
-// Concat returns a dataset for ranks that each read data of their own. The batch of a step is the
-// concatenation of the next batch of each rank's own, in the order of the ranks, so the batch size
-// grows with their number. The batches may differ in length, but not in their other dimensions or their
-// scalars and tables. An epoch ends when all ranks have reached the end of theirs. Nothing checks that the
-// ranks have different samples.
+// Concat returns a dataset for ranks that each read data of their own. In each step, every rank reads its next
+// batch from own, and the job trains on the concatenation of these batches in the order of the ranks. The batch
+// size therefore grows with the number of ranks. The batches may differ in length, but not in their other
+// dimensions or their scalars and tables. An epoch ends when all ranks have reached the end of their data.
+// Nothing checks that the ranks have different samples.
 //
 // No other rank can read the data of a rank that fails. The step is repeated without it, its remaining
 // data is missing from training, and a warning is logged. To wait for a replacement after that step,
@@ -30,10 +30,12 @@ type concatPass struct {
 	reader
 	dataset *shardedDataset
 
-	current    *batch // from more until take
-	measuredAt int    // the job's admissions when the ranks counted its rows, or -1
-	spec       any    // of this rank's latest batch
-	perRow     []int  // of the previous batch
+	current *batch // from more until take
+	// measuredAt is the value of Job.Admissions at the latest call of measure, or -1 if more has skipped that
+	// call. If ranks have joined since, take must measure again.
+	measuredAt int
+	spec       any   // of this rank's latest batch
+	perRow     []int // header.perRow of the previous batch
 }
 
 func (p *concatPass) more() (bool, error) {
@@ -88,7 +90,9 @@ func (p *concatPass) readOwn() error {
 	return nil
 }
 
-// measure sets the contributions of p.current, to nil if no rank has rows. GoMLX needs them to build the graph.
+// measure tells all ranks how many rows each has, and stores the result in p.current.contributions. That is nil
+// if no rank has rows. The lengths must be known before the step, because GoMLX builds the graph from the
+// batch's shapes.
 func (p *concatPass) measure() error {
 	b, x := p.dataset.backend, p.current
 	own, err := p.ownNote()
@@ -117,7 +121,9 @@ func (p *concatPass) measure() error {
 	return nil
 }
 
-// ownNote describes p.current, except for the first axes. Any number of rows counts as one.
+// ownNote returns a note whose checksum covers what must be equal on all ranks: the scalars of p.current, and
+// its shapes without their first dimensions. Its field available is 1 if this rank has any rows, and 0
+// otherwise.
 func (p *concatPass) ownNote() (batchNote, error) {
 	x := p.current
 	if x.tensors == nil || x.borrowed {

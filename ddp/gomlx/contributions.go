@@ -10,9 +10,10 @@ import (
 	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/partition"
 )
 
-// contributions describes the batches that the ranks contribute to one batch of Concat. A tensor that differs
-// between them must hold samples. One that does not may be a table or, say, a mask of ones, which only
-// the graph can tell.
+// contributions describes the batches that the ranks contribute to one batch of Concat. It helps to decide
+// which tensors hold samples, and must be concatenated. A tensor that differs between the ranks must hold
+// samples. A tensor that is equal on all ranks may be a table, or it may hold samples that happen to be equal,
+// such as a mask of ones. Only the graph can tell these two apart.
 type contributions struct {
 	rank, size int              // of the job when they were gathered
 	holders    []int            // the ranks that have rows
@@ -80,7 +81,9 @@ func ratio(column, base []contribution) int {
 	return n
 }
 
-// isPlain reports whether the columns that vary have one length, and no other could hold samples.
+// isPlain reports whether the data alone shows which columns hold samples. That is the case if all columns that
+// vary have the same length on each rank, and no other column's length is a multiple or a divisor of that
+// length.
 func (p *contributions) isPlain() bool {
 	first := slices.IndexFunc(p.columns, varies)
 	return first >= 0 && !slices.ContainsFunc(p.columns, func(column []contribution) bool {
@@ -91,8 +94,10 @@ func (p *contributions) isPlain() bool {
 	})
 }
 
-// setLengths turns the shapes of this rank's batch into those for which GoMLX builds the first graph.
-// Unless the concatenation is plain, they are those of the longest batch, which the model is sure to accept.
+// setLengths changes list from the shapes of this rank's batch to the shapes for which GoMLX first builds the
+// graph. If the data shows which columns hold samples (see isPlain), and keepLocal is false, these are the
+// shapes of the concatenated batch. Otherwise they are the shapes of the longest batch of any rank, which the
+// model is sure to accept. That graph then shows which columns hold samples.
 func (p *contributions) setLengths(list []shapes.Shape, keepLocal bool) {
 	byHolder := make([]int, len(p.holders))
 	byColumn := make([]int, len(p.columns))
@@ -116,7 +121,8 @@ func (p *contributions) setLengths(list []shapes.Shape, keepLocal bool) {
 	}
 }
 
-// divide is execution.divide for x, given what the graph for some number of its rows shows.
+// divide implements execution.divide for x, a batch of Concat. found is the analysis of a graph for x, which
+// may have been built for fewer rows than x has.
 func (p *contributions) divide(x *batch, found *partition.Batch) (partition.Part, error) {
 	// With KeepLocal, each rank runs its batch as it is, whichever tensors count as samples.
 	local := x.keepsLocal()
@@ -126,7 +132,8 @@ func (p *contributions) divide(x *batch, found *partition.Batch) (partition.Part
 		rows = p.columns[found.Input]
 	}
 
-	// The graph for one row cannot tell a table of length 1 from a sample, but the previous step may.
+	// In a graph for one row, a table of length 1 looks like a sample. Follow the decision of the previous step
+	// instead, if that step has divided any column.
 	byHistory := found.Rows == 1 && slices.ContainsFunc(p.columns, wasDivided)
 
 	perRow := make([]int, len(p.columns))
@@ -143,7 +150,8 @@ func (p *contributions) divide(x *batch, found *partition.Batch) (partition.Part
 
 		switch {
 		case differs(column) && perRow[i] == 0:
-			// The step compares the tables, and decides which ranks get the error.
+			// The ranks have different values of a table, which is an error. Leave it to the step's transaction, which
+			// compares the tables and decides which ranks get the error.
 			x.unpredictable = true
 			x.advice = fmt.Sprintf("have different values of %s, whose first axis is not that of the samples; "+
 				"make it the same on all ranks, or use Backend.Shard", x.header.name(i))

@@ -14,29 +14,31 @@ import (
 // A cursor is the position of the next batch in a dataset. It is part of the state.
 type cursor struct {
 	Epoch, Batch int
-	Order        uint32 // identifies the epoch's data; see sharedPass
+	Order        uint32 // with Shard, the checksum of the epoch's first batch; 0 until it is known
 }
 
 func (c cursor) nextEpoch() cursor { return cursor{Epoch: c.Epoch + 1} }
 
-// A pass is one iteration over an epoch, from the cursor of its shardedDataset on.
+// A pass reads one epoch of a shardedDataset, starting at the dataset's cursor.
 type pass interface {
-	// more reports whether there is another batch, before the step starts. Its first call returns errOtherData if
-	// the epoch is not the one that the cursor was in.
+	// more reports whether there is another batch. It is called before the step starts. Its first call returns
+	// errOtherData if the epoch's data differs from the data to which the cursor refers.
 	more() (bool, error)
-	// take returns that batch, once the step has started. It returns nil if the pass has ended after all.
+	// take returns the next batch. It is called after Job.Next, which may have changed the ranks. It returns nil
+	// if the pass has ended after all, because the last rank with data has left.
 	take() (*batch, error)
 	close()
 }
 
 var errOtherData = errors.New("the epoch has other data")
 
-// A shardedDataset is the result of Shard, Sample or Concat. It yields placeholders for the batches of its passes.
+// A shardedDataset is the result of Shard, Sample or Concat. The batches that it yields to the loop consist of
+// placeholders, which have the shapes of the whole batch but no data.
 type shardedDataset struct {
 	backend *Backend
 	loop    *train.Loop
 	name    string
-	key     string // under which the trainer's store has the cursor
+	key     string // the key of its cursor in storeRecord.cursors
 	open    func(*shardedDataset) pass
 	seeks   bool // a pass starts at any batch without reading the earlier ones
 
@@ -47,14 +49,15 @@ type shardedDataset struct {
 // A run is one call of a loop on a shardedDataset.
 type run struct {
 	replica *replica
-	call    *call // in the state's position, unless the run is nested
+	call    *call // points into the state's position, unless the run is nested
 	nested  bool  // it belongs to the step of a hook, or to an iteration
 
-	continues bool // it was interrupted, and has not read a batch since
+	continues bool // it continues an interrupted run, and is still in its first pass
 	reached   bool // see calls.end
 	busy      bool // a pass is in progress
 
-	// In the previous pass of RunEpochs, the number of batches, and those that preceded the interruption.
+	// These describe the previous pass of RunEpochs, for countEpochs and correctEndStep. batches is the length of
+	// its epoch, and skipped is the number of batches that had been trained before the interruption.
 	batches, skipped int
 	wasFinished      bool // that pass has only repeated the end of a finished run
 }
@@ -145,7 +148,8 @@ func (h *loopHooks) beforeEnd(loop *train.Loop, results []*tensors.Tensor) (err 
 		return err
 	}
 
-	// A program that resumes from here repeats the hooks of the end, so they must not have changed the state yet.
+	// Write the requested checkpoints before the program's OnEnd hooks run. A program that resumes from such a
+	// checkpoint runs those hooks again, so it must not contain their changes.
 	return b.saves.endRun()
 }
 
@@ -158,7 +162,9 @@ func (h *loopHooks) afterEnd(*train.Loop, []*tensors.Tensor) error {
 		return nil
 	}
 
-	if r.reached { // a program that resumes would not repeat the hooks of the end
+	// RunToGlobalStep returns at once if its target has been reached, so a program that resumes would not run the
+	// OnEnd hooks again. The checkpoint must therefore include their changes to the declared values.
+	if r.reached {
 		if err := d.backend.calls.noteEnd(); err != nil {
 			return err
 		}
@@ -190,7 +196,8 @@ func (d *shardedDataset) start() (err error) {
 		return nil
 	}
 
-	// GoMLX starts a pass with each run. RunToGlobalStep must not, or a longer training would skip samples.
+	// In plain GoMLX, each run starts a new epoch. RunToGlobalStep continues the current epoch instead. Otherwise,
+	// training to step 100 and then to step 200 would skip samples that one run to step 200 uses.
 	keepsPlace := own.Kind == runToGlobalStep || (own.Kind == runSteps && d.seeks)
 	if c := d.cursor(); c.Batch > 0 && !keepsPlace {
 		d.setCursor(c.nextEpoch())
@@ -235,8 +242,10 @@ func describeRun(loop *train.Loop) (own call, depth int) {
 	return own, depth
 }
 
-// loopMethods returns the Run methods of train.Loop that are on the stack, the innermost first. GoMLX does not
-// tell a hook which one has called it, and has no hook for a run that fails, so no flag could replace this.
+// loopMethods returns the names of the Run methods of train.Loop that are on the stack, the innermost first.
+// The result is empty unless the caller is inside a run, as a hook is. The adapter has to inspect the stack,
+// because GoMLX does not tell a hook which method has called it. It could not keep a flag for a run in progress
+// either, because no hook is called when a run fails.
 func loopMethods() (names []string) {
 	const prefix = gomlxModule + "/ml/train.(*Loop)."
 	methods := []string{"RunSteps", "RunEpochs", "RunToGlobalStep"}
@@ -263,7 +272,8 @@ func (d *shardedDataset) moveLoop() {
 		loop.LoopStep-- // see repeatEnd
 	}
 
-	// RunSteps begins at StartStep, so that can have its original value only afterward; see enterRun.
+	// RunSteps begins counting at StartStep, so StartStep must be the next step for now. enterRun restores its
+	// original value once the loop has begun.
 	loop.StartStep = loop.LoopStep
 }
 
@@ -277,8 +287,10 @@ func (d *shardedDataset) enterRun() {
 	}
 }
 
-// repeatEnd replaces the first pass of a run that has finished already. It leaves the loop at the end of the last
-// step and epoch, since only RunEpochs knows whether it has more epochs now.
+// repeatEnd replaces the first pass of a run that had already finished when the checkpoint was written.
+// moveLoop has set the loop back by one step, and repeatEnd takes that step without training, to give the loop
+// the saved results. It also sets RunEpochs back by one epoch. The loop is then at the end of its last step and
+// epoch, and RunEpochs continues if the program has asked for more epochs than before.
 func (d *shardedDataset) repeatEnd(yield func(train.Batch, error) bool) {
 	r := d.run
 	d.enterRun()
@@ -306,7 +318,9 @@ func (d *shardedDataset) Iter() iter.Seq2[train.Batch, error] {
 		defer func() { r.busy = false }()
 		if err := d.iterate(yield); err != nil {
 			d.backend.calls.datasetFailed = !r.nested
-			d.backend.calls.rehash() // the hooks of the last step do not make the next call another one
+			// The program may retry the run. Include what the hooks of the last step have changed in the checksum, so
+			// that those changes do not make the retry look like a different call.
+			d.backend.calls.rehash()
 			yield(train.Batch{}, err)
 		}
 	}
@@ -333,7 +347,8 @@ func (d *shardedDataset) iterate(yield func(train.Batch, error) bool) error {
 		first := d.cursor()
 		complete, err := d.readEpoch(yield)
 
-		// A new run may have other data under the same name. It then starts as it would in plain GoMLX.
+		// A new run may use other data under the name of an earlier dataset. The cursor does not apply to that data,
+		// so the run starts a new epoch, as it would in plain GoMLX.
 		if errors.Is(err, errOtherData) && !r.continues {
 			d.setCursor(first.nextEpoch())
 			continue
@@ -355,7 +370,7 @@ func (d *shardedDataset) iterate(yield func(train.Batch, error) bool) error {
 			r.skipped = first.Batch
 			return nil
 		}
-		if isEmpty := last.Batch == 0; isEmpty { // GoMLX reports that
+		if isEmpty := last.Batch == 0; isEmpty { // GoMLX returns an error for an empty dataset
 			return nil
 		}
 	}
@@ -405,14 +420,16 @@ func (d *shardedDataset) startStep() error {
 	return b.startStep(r.replica, r.nested)
 }
 
-// leaveRun follows the last batch that the loop has asked for.
+// leaveRun is called when the loop stops asking for batches. If that happens before the run's last step, a step
+// or a hook has failed, and leaveRun records the run as aborted.
 func (d *shardedDataset) leaveRun() {
 	isComplete := d.run.call.Kind != runEpochs && d.loop.LoopStep >= d.loop.EndStep
 	if isComplete || d.run.nested {
 		return
 	}
 
-	// GoMLX has failed to build the step, for example because a variable has another shape. The run returns that error.
+	// withinRun is still set if the first step after a checkpoint has not executed. GoMLX has then failed to build
+	// it, for example because a variable has another shape. The run returns GoMLX's error.
 	if d.backend.calls.withinRun {
 		_ = d.backend.leave(mismatchf("the first step after the checkpoint has failed; resume with the same model"))
 		return
@@ -423,7 +440,10 @@ func (d *shardedDataset) leaveRun() {
 	}
 }
 
-// countEpochs derives the argument of RunEpochs from the last step, which it has extrapolated from its previous pass.
+// countEpochs works out the number of epochs that the program has passed to RunEpochs, which GoMLX does not
+// expose. After each pass, RunEpochs sets EndStep to the current step plus the remaining epochs times the
+// batches of that pass, and countEpochs inverts this formula. It returns an error if a resumed run has fewer
+// epochs than the interrupted one had.
 func (d *shardedDataset) countEpochs() error {
 	loop, r := d.loop, d.run
 	seen := r.batches - r.skipped
@@ -440,8 +460,12 @@ func (d *shardedDataset) countEpochs() error {
 	return nil
 }
 
-// correctEndStep repairs the last step, which RunEpochs has just extrapolated from the part of the
-// previous epoch that this process saw. Learning rate schedules depend on it.
+// correctEndStep repairs the loop's EndStep after the first pass of a resumed RunEpochs. Learning rate
+// schedules depend on it.
+//
+// RunEpochs estimates EndStep from the length of its previous pass. Suppose that an epoch has 100 batches, the
+// run has resumed at batch 70, and two more epochs remain. RunEpochs has seen 30 batches, and expects 60 more
+// steps. correctEndStep adds 2 × 70.
 func (d *shardedDataset) correctEndStep() error {
 	loop, r := d.loop, d.run
 	seen, skipped := r.batches-r.skipped, r.skipped

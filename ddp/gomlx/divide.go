@@ -6,8 +6,9 @@ import (
 	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/partition"
 )
 
-// divide decides which tensors of the batch hold samples, and thus how many rows it has. It returns this
-// rank's part unless a rank fails. Ranks that have the same batch and graph get the same errors.
+// divide decides which tensors of the batch hold samples, and thus how many rows the batch has. It returns the
+// part that this rank will compute if no rank fails. Ranks that have the same batch and graph get the same
+// errors.
 func (e *execution) divide() (expected partition.Part, err error) {
 	if err := e.step.dynamicErr; err != nil {
 		return expected, err
@@ -17,7 +18,7 @@ func (e *execution) divide() (expected partition.Part, err error) {
 	if x.contributions != nil {
 		return e.divideConcatenated()
 	}
-	if x.load == nil { // Sample has found out from its function
+	if x.load == nil { // with Sample, the loader has already found the tensors with samples
 		err = e.divideShared()
 	}
 	return share(x.header.Rows, e.job.Rank(), e.job.Size()), err
@@ -30,7 +31,9 @@ func (e *execution) divideShared() error {
 	x.header.setRows(found.Rows, found.PerRow)
 	x.end = found.Rows
 
-	if !x.keepsLocal() { // any choice gives the result of one process
+	// Without KeepLocal, the result is that of one process even if a table is mistaken for samples, or the
+	// reverse.
+	if !x.keepsLocal() {
 		return nil
 	}
 	if len(found.Unproven) > 0 {
@@ -52,7 +55,8 @@ func (e *execution) divideConcatenated() (partition.Part, error) {
 		return expected, err
 	}
 
-	// The graph for one row proves nothing, so the one for all rows must confirm the choice.
+	// The graph was built for a single row, in which the batch axis cannot be told from other axes of length 1.
+	// Decide again with the graph for all rows.
 	s, err := e.stepFor(expected.Rows)
 	if err != nil {
 		return expected, err
@@ -60,7 +64,8 @@ func (e *execution) divideConcatenated() (partition.Part, error) {
 	return x.contributions.divide(x, s.findBatch(x.header))
 }
 
-// nameUnproven adds to an error of planFor that it may come from dividing a table.
+// nameUnproven adds a hint to an error of planFor, if the adapter has divided an input without proof that it
+// holds samples. The input may really be a table, and dividing it may have caused the error.
 func (e *execution) nameUnproven(err error) error {
 	if e.step.found == nil {
 		return err

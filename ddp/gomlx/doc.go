@@ -12,10 +12,15 @@
 //   - Make the data depend only on the epoch or, with [Backend.Sample], on the index and the step.
 //   - Write through [Backend.Save] and [Backend.OnRankZero], and open logs for appending.
 //
-// GoMLX builds each step for the whole batch, as it would without this package. The [Backend] follows
-// the batch axis through that graph, runs it on this rank's samples, and adds up each sum over the batch
-// across the ranks: gradients, masked losses, batch normalization and metrics alike. An operation that
-// relates samples in another way needs [Gather] or [Backend.KeepLocal].
+// GoMLX builds the graph of each step for the whole batch, as it would without this package. The [Backend]
+// follows the batch axis through that graph, and runs the graph on this rank's samples. Wherever the graph sums
+// over the batch, the ranks add up their partial sums. That covers gradients, masked losses, batch
+// normalization and metrics alike. An operation that relates samples in another way needs [Gather] or
+// [Backend.KeepLocal].
+//
+// In this package, a run is one call of RunSteps, RunEpochs or RunToGlobalStep on a train.Loop, and a hook is a
+// callback of that loop. The declared values and stores are those that the program has passed to Resume. A
+// counter is a declared integer, boolean or string.
 //
 // See docs/guides/training.md for a guide.
 package gomlx

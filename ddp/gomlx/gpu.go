@@ -16,8 +16,9 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// A rankDevice is the device of the wrapped backend on which this rank computes. GoMLX uses device 0 unless
-// a program says otherwise, so the wrapper exchanges the numbers of the two.
+// A rankDevice is the device of the wrapped backend on which this rank computes. GoMLX uses device 0 unless a
+// program says otherwise, so the Backend swaps that number with this rank's. On the rank with GPU 2, for
+// example, GoMLX's device 0 is GPU 2, and its device 2 is GPU 0.
 type rankDevice compute.DeviceNum
 
 // swap converts a device number of the wrapper to one of the wrapped backend, or back.
@@ -39,8 +40,8 @@ func (own rankDevice) swapAll(devices []compute.DeviceNum) []compute.DeviceNum {
 	return swapped
 }
 
-// isCUDA reports whether backend is XLA with its CUDA plug-in. Importing that backend would link it into
-// programs that do not use it.
+// isCUDA reports whether backend is XLA with its CUDA plug-in. It tests for a method rather than a type,
+// because importing the XLA backend would link it into programs that do not use it.
 func isCUDA(backend compute.Backend) bool {
 	xla, ok := backend.(interface{ IsCUDA() bool })
 	return ok && !backend.IsFinalized() && xla.IsCUDA()
@@ -73,8 +74,9 @@ func warnOfSharedDevice(logger *slog.Logger, backend compute.Backend) {
 	}
 }
 
-// openGPU returns the GPU that holds the buffers of a device of a CUDA backend. PJRT does not promise that
-// the address of a buffer means anything, so openGPU first reads a known buffer through it.
+// openGPU returns the GPU that holds the buffers of a device of a CUDA backend. PJRT, the interface of XLA's
+// plug-ins, does not promise that the address of a buffer is a usable GPU address. openGPU therefore uploads a
+// known pattern, and returns an error unless it can read the pattern at the buffer's address.
 func openGPU(backend compute.Backend, device compute.DeviceNum) (cuda.Device, error) {
 	pattern := []int32{0x52696e67, 0x6f2c2072, 0x65616420, 0x6d652e0a} // arbitrary, but unlikely to be there by chance
 	buffer, err := backend.BufferFromFlatData(device, pattern, shapes.Make(dtypes.Int32, len(pattern)))

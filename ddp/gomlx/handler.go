@@ -24,15 +24,15 @@ import (
 
 // A handler is a checkpoint.Handler that any rank can save with.
 //
-// Handler.Save alone is not safe for this. It numbers its files with a counter of its own, so a process
-// that takes over from another would delete its new checkpoints as the oldest. And if a process is killed
-// while it saves, the directory no longer loads.
+// Handler.Save is not safe for this. Each handler numbers its files with its own counter. If one rank took over
+// saving from another, its counter would be behind, and it would delete its new checkpoints as if they were the
+// oldest. Also, if a process is killed in Handler.Save, GoMLX can no longer load the directory.
 type handler struct {
 	*checkpoint.Handler
 
 	// GoMLX exports none of these; see docs/adr/training.md.
 	store    *model.Store
-	previous model.Loader // of the store, before the handler was attached to it
+	previous model.Loader // the store's loader before this handler was attached
 	count    int          // 0 if the directory was empty; increases with each call of Handler.Save
 	config   *checkpoint.Config
 
@@ -41,7 +41,7 @@ type handler struct {
 	loadsOnly      bool // it comes from checkpoint.Load
 	format         checkpoint.BinFormat
 	includesParams bool
-	excludedParams sets.Set[string] // from loading
+	excludedParams sets.Set[string] // the hyperparameters that are not loaded
 	excluded       sets.Set[*model.Variable]
 }
 
@@ -54,7 +54,8 @@ func inspect(from *checkpoint.Handler) (handler, error) {
 	return h, nil
 }
 
-// readHandler reports whether this version of GoMLX has the fields that it reads. That does not depend on from.
+// readHandler copies the unexported fields of from. known reports whether this version of GoMLX has all of
+// those fields, which is the same for every handler.
 func readHandler(from *checkpoint.Handler) (h handler, known bool) {
 	h.Handler = from
 	known = readField(from, "config", &h.config) &&
@@ -114,8 +115,9 @@ func pathOfKey(key string) string {
 	return model.RootScopePath + relative
 }
 
-// A checkpoint with the state has the first store's variables under their own paths, as plain GoMLX expects. All
-// else is in variables below ownPath, which plain GoMLX loads only on request.
+// In a checkpoint with the state, the variables of the first store have their usual paths, so that plain GoMLX
+// can load them. The rest of the state is in variables below ownPath, which plain GoMLX loads only if a program
+// asks for them.
 const manifestPath = ownPath + "state"
 
 // A manifest is the variable at manifestPath. It is encoded with encoding/gob.
@@ -130,7 +132,9 @@ type manifestEntry struct {
 	Local, Excluded bool
 }
 
-// resumedParam marks the store of Resume, and thus any checkpoint that the program writes with Handler.Save.
+// resumedParam is a hyperparameter that Resume sets in the first store. The adapter omits it from its own
+// checkpoints, but Handler.Save writes it. readState can thus recognize a checkpoint that the program has
+// written directly, and that lacks the state.
 const resumedParam = ownPath + "resumed"
 
 // contents is what a checkpoint holds besides hyperparameters.
@@ -189,7 +193,8 @@ func (h handler) readState(name string, in inbox) ([]ddp.Tensor, error) {
 		return nil, err
 	}
 
-	// The program's store may have a mixture of this checkpoint and those of other handlers.
+	// Read the files again instead of using the program's store, in which other handlers may have replaced some
+	// variables.
 	store, err := h.read(name)
 	if err != nil {
 		return nil, err
@@ -208,7 +213,8 @@ func (h handler) readState(name string, in inbox) ([]ddp.Tensor, error) {
 	return h.tensorsOf(m, store, in)
 }
 
-// read returns a temporary store with a checkpoint. GoMLX reads only the latest one of a directory.
+// read loads the named checkpoint into a temporary store. It passes the contents of the files to GoMLX, because
+// GoMLX would read only the latest checkpoint of a directory.
 func (h handler) read(name string) (*model.Store, error) {
 	path := filepath.Join(h.Dir(), name)
 	index, err := os.ReadFile(path + checkpoint.JsonNameSuffix)
@@ -248,8 +254,8 @@ func (h handler) excludesParam(path string) bool {
 	return !h.includesParams || h.excludedParams.Has(key) || h.excludedParams.Has(path)
 }
 
-// The adapter appends a checksum of both files and the job's fencing number to GoMLX's name of a checkpoint. Its
-// temporary directories end with that number too.
+// The adapter appends a checksum of both files and the job's fencing number (see ddp.Job.Fence) to GoMLX's name
+// of a checkpoint. The names of its temporary directories also end with the fencing number.
 const (
 	checksumLabel = "-crc-"
 	fenceLabel    = "-fence-"
@@ -264,8 +270,11 @@ var (
 // isOwn reports whether the adapter has written the checkpoint with the given name.
 func isOwn(name string) bool { return checksumPattern.MatchString(name) }
 
-// A label in the name of a checkpoint means that a program may be unable to resume from it. See position.obstacle,
-// position.isExact and position.isTentative, in the order of the labels.
+// A label in the name of a checkpoint means that a program may be unable to resume from it:
+//
+//   - An unresumable checkpoint has an obstacle, and Resume fails if it would load one; see position.obstacle.
+//   - Resume skips an inexact checkpoint, and loads an earlier one; see position.isExact.
+//   - Resume loads a tentative checkpoint, but the program may not arrive at its call; see trailing.go.
 const (
 	unresumableLabel = "-unresumable"
 	inexactLabel     = "-inexact"
@@ -289,8 +298,9 @@ func fenceOf(name string) (fence uint64) {
 	return fence
 }
 
-// suffixes are those of a checkpoint's files. GoMLX lists checkpoints by their JSON files, so those are added last
-// and removed first.
+// suffixes holds the endings of a checkpoint's two files, in the order in which they are added. GoMLX finds
+// checkpoints by their JSON files, so adding that file last and removing it first hides an incomplete
+// checkpoint.
 var suffixes = []string{checkpoint.BinDataSuffix, checkpoint.JsonNameSuffix}
 
 // latest returns the name of the latest checkpoint, or "".
@@ -350,8 +360,9 @@ func (h handler) write(c contents, job *ddp.Job) error {
 		return err
 	}
 
-	// If a newer group saves after this check, it does not matter: the name below sorts before that group's,
-	// and only checkpoints from this list are deleted.
+	// This rank may have been evicted without knowing it, and the remaining ranks may save after this check. That
+	// does no harm. The name that is chosen below sorts before the name of their checkpoint, and this rank deletes
+	// only checkpoints that are in this list.
 	existing, err := h.ListCheckpoints()
 	if err != nil {
 		return err
@@ -504,7 +515,8 @@ func (h handler) setAsideTentative(job *ddp.Job) error {
 	return nil
 }
 
-// deleteLeftovers deletes the parts of checkpoints that the writers of earlier groups did not complete or remove.
+// deleteLeftovers deletes what killed writers have left behind: temporary directories, and data files without a
+// JSON file. It deletes only those with a lower fencing number than fence.
 func (h handler) deleteLeftovers(fence uint64) error {
 	entries, err := os.ReadDir(h.Dir())
 	for _, entry := range entries {

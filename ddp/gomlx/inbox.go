@@ -14,8 +14,9 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// An inbox holds the tensors into which the job receives variables. They become the values of those
-// variables without a copy, once all have arrived.
+// An inbox holds new tensors into which the job receives variables from another rank. The program's variables
+// stay unchanged until all tensors have arrived, in case the source fails halfway. The tensors then become the
+// values of the variables, without a copy.
 type inbox struct {
 	backend compute.Backend
 	entries map[string]inboxEntry // by the name of the ddp.Tensor
@@ -32,7 +33,7 @@ func newInbox(backend compute.Backend) inbox {
 
 // allocate returns the memory of a new tensor like t.
 func (in inbox) allocate(t ddp.Tensor) ([]byte, error) {
-	if e, found := in.entries[t.Name]; found { // from a source that has failed
+	if e, found := in.entries[t.Name]; found { // left over from a transfer whose source has failed
 		_ = e.value.FinalizeAll() // at worst, the garbage collector frees it
 	}
 
@@ -78,14 +79,16 @@ func (in inbox) move(from *model.Store, name string) ([]byte, error) {
 	return e.data, err
 }
 
-// deliver makes t, an argument of Restore, the variable at path, which it returns. It creates the variable if
-// need be. The result is nil only if neither the store nor the inbox has it.
+// deliver sets the variable at path to the received tensor t, which is an argument of Restore, and returns the
+// variable. It creates the variable if the store lacks it. The result is nil only if the store lacks the
+// variable and nothing was received for it.
 func (in inbox) deliver(store *model.Store, path string, t ddp.Tensor) (v *model.Variable, err error) {
 	e, found := in.entries[t.Name]
 	delete(in.entries, t.Name)
 	v = store.GetVariable(path)
 
-	// If t is not the entry, the variable is equal already, and the entry is from a source that has failed.
+	// The job sends only the tensors that differ. If t's data is not in the inbox, the variable already has the
+	// right value, and any entry with that name is left over from a source that has failed.
 	received := found && (len(t.Data) == 0 || mem.Overlap(mem.Bytes(e.data), mem.Bytes(t.Data)))
 	if !received {
 		return v, nil
@@ -99,7 +102,8 @@ func (in inbox) deliver(store *model.Store, path string, t ddp.Tensor) (v *model
 		return nil, fmt.Errorf("variable %s is %v in the program, but %v in the state; use the same model",
 			path, v.Shape(), e.value.Shape())
 	case frozen:
-		// No step consumes the old tensor, so the program may still be using it, for example as a table.
+		// Do not free the old tensor. Steps do not replace the value of such a variable, so the program may have kept
+		// the tensor for other uses, for example as a table.
 		err = v.SetValuePreservingOld(e.value)
 	default:
 		err = v.SetValue(e.value)

@@ -13,17 +13,20 @@ import (
 )
 
 const (
-	// checkedSteps is the number of first steps with a check. A function may mix only some of its batches.
+	// checkedSteps is the number of steps at the start of training that all have a check. One step would not be
+	// enough, because a LoadFunc may mix samples in only some of its batches.
 	checkedSteps = 8
-	// checkedRows limits the cost of a check, which does not shrink with the number of ranks.
+	// checkedRows limits the samples of a check. Every rank loads all of them, so more ranks do not make a check
+	// cheaper.
 	checkedRows = 32
 )
 
-// A loader loads parts of batches, and checks that they are what one process would load.
+// A loader loads parts of batches for Sample. From time to time it runs a check, which verifies that the parts
+// hold the same data as a batch that is loaded in one call.
 type loader struct {
 	load       LoadFunc
 	checkEvery int    // of ddp.Config
-	known      header // of the latest check
+	known      header // the shapes that the latest check has found
 	checksum   uint32 // of the samples of this step's check, or 0 if none was due
 }
 
@@ -32,7 +35,8 @@ func (l *loader) isDue(step int, justAdmitted bool) bool {
 	return l.checkEvery > 0 && (step < checkedSteps || step%l.checkEvery == 0 || justAdmitted)
 }
 
-// begin returns the divided batch of a step, with the rows [first, end). due is the same on all ranks.
+// begin returns the batch with the given indices, of which it loads the rows [first, end). If due is true, it
+// also runs a check. due must be the same on all ranks.
 func (l *loader) begin(due bool, indices []int, first, end int) (*batch, error) {
 	l.checksum = 0
 	x, err := l.read(indices[first:end])
@@ -47,7 +51,8 @@ func (l *loader) begin(due bool, indices []int, first, end int) (*batch, error) 
 		return x, nil
 	}
 
-	// All ranks check the same samples, so that they fail together. The shapes may change with the step.
+	// All ranks check the same samples, so that they fail together. Unexpected shapes also cause a check, which
+	// learns the new ones, because a LoadFunc may change its shapes from step to step.
 	if due || l.checkShapes(x, end-first) != nil {
 		err = l.check(indices[:min(len(indices), checkedRows)], due)
 		if err := cmp.Or(err, l.checkShapes(x, end-first)); err != nil {
@@ -81,7 +86,8 @@ func (l *loader) read(indices []int) (*batch, error) {
 	return newBatch(data)
 }
 
-// check learns which tensors hold samples, and compares at least two samples with parts of them.
+// check loads the given samples together, in halves and one by one, and returns an error if the results differ.
+// It also records in l.known which tensors hold samples. indices must have at least two elements.
 func (l *loader) check(indices []int, due bool) (err error) {
 	defer func() {
 		if err != nil { // a program that tries again must get the same error
@@ -101,7 +107,8 @@ func (l *loader) check(indices []int, due bool) (err error) {
 		}
 	}
 
-	// Single samples come last. They show most, but a function that pairs samples may not expect them.
+	// Load the halves before the single samples. Single samples reveal the most dependences, but a function that
+	// pairs samples may not expect to get only one.
 	n := len(indices)
 	parts := [][2]int{{n / 2, n}, {0, n / 2}}
 	for row := range n {
@@ -126,7 +133,9 @@ func (l *loader) check(indices []int, due bool) (err error) {
 	return nil
 }
 
-// learn divides the columns whose length depends on the number of rows.
+// learn sets l.known from the headers of whole, which has the given number of rows, and of a smaller part. A
+// tensor whose length differs between the two holds samples. Any other is a table, which every rank needs in
+// full.
 func (l *loader) learn(whole, part header, rows int) {
 	l.known = whole
 	for i, c := range whole.Columns[:min(len(whole.Columns), len(part.Columns))] {
@@ -165,7 +174,9 @@ func (l *loader) compare(whole, part *batch, first, end int) error {
 	return dependenceError(l.known.name(i))
 }
 
-// checkRepeatable tells random numbers from a dependence on other samples, which needs another fix.
+// checkRepeatable is called after a check has failed. It loads the same indices again, and returns an error if
+// the result differs from whole. The cause is then unseeded randomness rather than a dependence between
+// samples, and the user needs other advice.
 func (l *loader) checkRepeatable(whole *batch, indices []int) error {
 	again, err := l.read(indices)
 	if err != nil {
@@ -212,8 +223,8 @@ func dependenceError(what string) error {
 		"a part of the batch; load whole batches in a train.Dataset, and pass that to Backend.Shard", what)
 }
 
-// nearlyEqual allows for rounding. A function may run a model, whose order of additions depends on the
-// number of rows.
+// nearlyEqual reports whether x and y are equal, allowing for rounding in float32 and float64. A LoadFunc may
+// run a model, whose order of additions depends on the number of rows.
 func nearlyEqual(dtype dtypes.DType, x, y []byte) bool {
 	switch {
 	case bytes.Equal(x, y):
@@ -226,7 +237,8 @@ func nearlyEqual(dtype dtypes.DType, x, y []byte) bool {
 	return false
 }
 
-// within reports whether no elements differ by more than a fraction of the largest one that differs.
+// within reports whether x and y, read as slices of T, are close. Among the elements that differ, the largest
+// difference must be less than fraction times the largest magnitude.
 func within[T float32 | float64](x, y []byte, fraction float64) bool {
 	n := len(x) / int(reflect.TypeFor[T]().Size())
 	xs, ys := make([]T, n), make([]T, n)

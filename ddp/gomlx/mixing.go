@@ -61,8 +61,9 @@ func mark(name string, x *graph.Node) *graph.Node {
 // no communication, and a contrastive loss compares only the samples of one rank. Metrics and variables
 // that the model updates, such as moving averages, are averaged over the ranks.
 //
-// With Shard and TrainStep, a step fails if an input holds row numbers, or if its graph does not show
-// whether an input holds samples.
+// With Shard and TrainStep, each rank must cut its samples from the whole batch. The step fails if the graph
+// does not show whether an input holds samples or a fixed table. It also fails if the adapter finds an input
+// that holds row numbers of the whole batch, which would be wrong in one rank's part.
 //
 // Pass the result to train.NewTrainer. The choice applies to all trainers of b, so each of their
 // optimizers must pass through KeepLocal. inner must implement train.OptimizeWithGradients, as all of
@@ -72,7 +73,8 @@ func (b *Backend) KeepLocal(inner optimizer.Interface) optimizer.Interface {
 	return averagingOptimizer{inner}
 }
 
-// An averagingOptimizer marks the gradients, which the graph alone does not reveal.
+// An averagingOptimizer marks each gradient in the recorded graph, so that partition.Average knows which values
+// to average over the ranks. The graph itself does not show which values are gradients.
 type averagingOptimizer struct{ optimizer.Interface }
 
 func (o averagingOptimizer) UpdateGraph(scope *model.Scope, _ *graph.Graph, loss *graph.Node) {
@@ -86,7 +88,8 @@ func (o averagingOptimizer) UpdateGraphWithGradients(scope *model.Scope, gradien
 		panic(unsupportedf("KeepLocal: optimizer %T does not implement train.OptimizeWithGradients", o.Interface))
 	}
 
-	// The marks are sent in this order. The backward pass reaches the last variables first.
+	// The ranks send the gradients in the order of their marks. Mark the last variables first, because the
+	// backward pass computes their gradients first.
 	means := make([]*graph.Node, len(gradients))
 	for i, gradient := range slices.Backward(gradients) {
 		means[i] = mark(partition.Mean, gradient)

@@ -28,9 +28,11 @@ import (
 // In a loop over epochs and batches, either declare both counters, or call Next only once for each epoch.
 // While a trainer is accumulating gradients, stops and admissions wait for the Next that follows its update.
 //
-// Call [Backend.Save] at the end of an iteration, after updating the declared values. A run of a train.Loop that
-// starts before any declared counter has changed is a part of the iteration, so the job does not stop within that run.
-// A run that starts later may be a new stage. The job stops within it unless another Next follows soon.
+// Call [Backend.Save] at the end of an iteration, after updating the declared values. An iteration may also run
+// a train.Loop. If that run starts before any declared counter has changed, it is a part of the iteration, and
+// the job does not stop within it. If it starts after a counter has changed, it may be a new stage of training.
+// Unless the program has just called Save, the job then waits at least 16 steps for another Next. After that,
+// it can stop within the run.
 //
 // Next returns the errors of [ddp.Job.Next], and [ddp.ErrStopped] only after it has written a checkpoint. It returns
 // allreduce.ErrMismatch if the job was interrupted in a run, or if the program has changed a declared value on its
@@ -60,7 +62,8 @@ func (b *Backend) Next() error {
 		}
 	}
 
-	// An iteration may take no step, and the following one must call Job.Next all the same.
+	// Only endStep resets stepBegun otherwise. If this iteration takes no step, the following Next must still call
+	// Job.Next.
 	b.stepBegun = false
 	c.startIteration()
 	return nil

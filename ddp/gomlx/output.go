@@ -19,8 +19,9 @@ import (
 //
 // Between runs, the program may call the hook itself, with nil for the metrics.
 //
-// f must not change the state or communicate. Its error is returned on all ranks, on the others only as text, so a
-// hook that stops early belongs on all ranks.
+// f must not change the state or communicate. If f returns an error, the hook returns it on all ranks, but the
+// other ranks get only its text, so errors.Is does not match there. Do not use OnRankZero for a hook that stops
+// training early with a sentinel error; run that hook on all ranks.
 func (b *Backend) OnRankZero(f train.OnStepFn) train.OnStepFn {
 	return func(loop *train.Loop, results []*tensors.Tensor) error {
 		if b.calls.isCatchingUp() {
@@ -52,10 +53,12 @@ type supersededError string
 func (e supersededError) Error() string { return string(e) }
 func (e supersededError) Unwrap() error { return ddp.ErrSuperseded }
 
-// onOneRank calls f on the most senior of the eligible ranks, and on the next one if that one fails. It returns
-// the results of f on all ranks. subject is empty if no rank is eligible, or if this one has left the job.
+// onOneRank calls f on the most senior of the ranks that pass true for eligible. If that rank dies, the next
+// most senior one calls f. All ranks call onOneRank, and all get the results of f. f must return a subject that
+// is not empty. The subject of the result is empty if no rank is eligible, or if this rank has left the job.
 func (b *Backend) onOneRank(p purpose, eligible bool, f func() (subject string, err error)) (subject string, err error) {
-	// The chosen rank remains the most senior one for as long as it survives, so it calls f only once.
+	// The transaction is repeated if any rank fails. The chosen rank is then chosen again if it has survived, and
+	// sends the outcome that it has kept in own instead of calling f a second time.
 	var own, result outcome
 	var ownErr error
 
@@ -94,7 +97,8 @@ func (b *Backend) onOneRank(p purpose, eligible bool, f func() (subject string, 
 	return result.Subject, ownErr
 }
 
-// logOnLeader returns a logger for what all ranks observe alike.
+// logOnLeader returns a logger that discards its output on all ranks but the leader. It is for messages that
+// every rank would log alike.
 func (b *Backend) logOnLeader() *slog.Logger {
 	if b.job.IsLeader() {
 		return b.job.Logger()

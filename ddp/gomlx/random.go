@@ -29,7 +29,8 @@ func (e *execution) readInput(v *record.Value) (flat any, err error) {
 	return flat, e.inputs[v.Index].ToFlatData(flat)
 }
 
-// randomChecksum identifies the states of this rank's generators, which may not fit in a note.
+// randomChecksum returns a hash of the states of this rank's random number generators. The ranks exchange this
+// hash, because the states themselves may not fit in a note.
 func (e *execution) randomChecksum() (uint64, error) {
 	h := fnv.New64a()
 	for _, v := range e.step.randomStates {
@@ -42,14 +43,15 @@ func (e *execution) randomChecksum() (uint64, error) {
 	return h.Sum64(), nil
 }
 
-// shareRandomStates makes the attempt, which runs s, use the generators of the senior rank. They differ
-// from the others after an evaluation on one rank.
+// shareRandomStates makes the attempt, which runs s, use the states of the senior rank's random number
+// generators on all ranks. The states can differ if one rank has run an evaluation by itself.
 func (e *execution) shareRandomStates(r round[stepNote], s *step) error {
 	if !r.anyNote(func(n stepNote) bool { return n.random != r.own().random }) {
 		return nil
 	}
 
-	// With KeepLocal, s depends on the rank, so it must not decide the number of broadcasts.
+	// Iterate over the generators of e.step, which is the same on all ranks. With KeepLocal, s may differ between
+	// the ranks, which could then make different numbers of broadcasts.
 	for _, v := range e.step.randomStates {
 		flat, err := e.readInput(v)
 		if err != nil {

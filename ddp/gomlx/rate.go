@@ -1,12 +1,16 @@
 package gomlx
 
-// GoMLX keeps the learning rate in two places. The program sets a hyperparameter. An optimizer copies that into a
-// variable when it builds its first graph, and from then on reads only the variable, which hooks may change.
+// GoMLX keeps the learning rate in two places. The program sets a hyperparameter. An optimizer copies the
+// hyperparameter into a variable when it builds its first graph, and from then on reads only the variable,
+// which hooks may change.
 //
-// In plain GoMLX, NewTrainer deletes the variable, so each launch starts from the hyperparameter. The adapter restores
-// the variable instead, because a restart must not undo what a hook has done. It makes an exception if the author asks
-// for another rate: the handler excludes the hyperparameter from loading, and the program sets another value than it
-// did in the launch that wrote the checkpoint.
+// In plain GoMLX, NewTrainer deletes the variable, so each launch starts from the hyperparameter. The adapter
+// restores the variable instead, because a restart must not undo what a hook has done. It makes an exception if
+// the user asks for another rate: the handler excludes the hyperparameter from loading, and the program sets
+// another value than it did in the launch that wrote the checkpoint.
+//
+// For example, such a program sets 0.1, and a hook lowers the rate to 0.01. A second launch that sets 0.1 again
+// continues at 0.01. One that sets 0.05 continues at 0.05.
 
 import (
 	"cmp"
@@ -111,8 +115,8 @@ func (s *state) loadWithRates(h handler, list []ddp.Tensor) (attributes []any, e
 	return attributes, nil
 }
 
-// rates compares the launch rates of this launch with those of its checkpoint. Its methods take the path of a
-// hyperparameter or a variable in the store of the checkpoints.
+// rates compares the launch rates of this launch (own) with those in its checkpoint (saved). Its methods take
+// the path of a hyperparameter or a variable in the store of Resume's handler.
 type rates struct {
 	own, saved launchRates
 	excludes   func(param string) bool // nil unless this rank has loaded a checkpoint

@@ -8,7 +8,8 @@ import (
 	"github.com/gomlx/gomlx/ml/train"
 )
 
-// A reader reads a train.Dataset one batch ahead, because a step must not start after the last one.
+// A reader reads a train.Dataset one batch ahead. The adapter must know that there is another batch before it
+// starts a step with Job.Next.
 type reader struct {
 	ctx    context.Context
 	source train.Dataset

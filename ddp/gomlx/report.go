@@ -8,7 +8,8 @@ import (
 
 // reportLoopStep passes a loop's loss and length to the job's scheduler.
 func (b *Backend) reportLoopStep(loop *train.Loop, results []*tensors.Tensor) {
-	// The end of a run is taken for that of training only until the program has shown that it has several.
+	// During the program's first run, assume that training ends with that run. Once there is a second call, the
+	// total number of steps is unknown, which 0 stands for.
 	steps := 0
 	if b.calls.count == 1 && loop.EndStep >= 0 {
 		batchesLeft := loop.EndStep - loop.LoopStep - 1
@@ -20,8 +21,8 @@ func (b *Backend) reportLoopStep(loop *train.Loop, results []*tensors.Tensor) {
 	b.reportLoss(results, steps)
 }
 
-// reportLoss passes the batch's loss, the first of a step's results, to [ddp.Job.ReportLoss]. Reading it waits
-// for the device, so it does so only if a scheduler listens.
+// reportLoss passes the batch's loss, which is the first of a step's results, to [ddp.Job.ReportLoss]. Reading
+// the loss waits for the device, so reportLoss does nothing unless the job has a scheduler.
 func (b *Backend) reportLoss(results []*tensors.Tensor, steps int) {
 	if b.job.Scheduled() {
 		b.job.ReportLoss(shapes.ConvertTo[float64](results[0].Value()), steps)

@@ -1,7 +1,9 @@
 package gomlx
 
-// A program that resumes after the last step of a run calls that run again. It expects the metrics of that step, and
-// so do the hooks of the run's end, such as those of GoMLX's plots. A loop gets its metrics only from a step.
+// A program that resumes after the last step of a run calls that run again. The run must return the metrics of
+// that step, and pass them to its OnEnd hooks, such as those of GoMLX's plots. The position has a copy of the
+// metrics, but a train.Loop gets its metrics only by taking a step. This file therefore makes the loop take one
+// step with a trainer that does nothing, and replaces that step's results.
 
 import (
 	"slices"

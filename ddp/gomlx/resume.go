@@ -15,12 +15,13 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// Resume declares the state of the program, and loads it: from the other ranks if this one joins a running job,
-// and otherwise from the latest checkpoint of saved, if there is one. Without Resume, no rank can join a running
-// job, and the survivors of a failure finish alone.
+// Resume declares the state of the program, and loads it. If this rank joins a running job, the state comes
+// from the other ranks. Otherwise it comes from the latest checkpoint of the handler saved, if there is one.
+// Without Resume, no rank can join a running job, and the survivors of a failure finish alone.
 //
-// The state consists of the store of saved, further stores and pointers to Go values in more, and the position in
-// the current run and in each dataset. Declare all that the program remembers, and every store that it trains:
+// The state consists of the store of saved, the arguments in more, and the position in the current run and in
+// each dataset. Each argument in more is a further *model.Store or a pointer to a Go value. Declare all that
+// the program remembers, and every store that it trains:
 //
 //	var progress struct{ Epoch int }
 //	err := backend.Resume(saved, &progress)
@@ -33,15 +34,18 @@ import (
 // saved holds the whole state, and a stop writes one before it returns [ddp.ErrStopped]. Plain GoMLX can read these
 // checkpoints. A checkpoint of plain GoMLX in that directory provides the initial variables.
 //
-// All ranks call Resume once, after building their checkpoint handlers and before creating loops. The ranks of a
-// running job wait from then until the joining one takes its first step, so load data earlier.
+// All ranks call Resume once, after building their checkpoint handlers and before creating loops. When a rank
+// joins, the running ranks wait from its call of Resume until its first step, so load data before Resume.
 //
-// The program must then find its own way, by declared counters, to the call that was interrupted. That is either a
-// [Backend.Next] or a run of a loop, which continues at the next batch. Until the program arrives, [Backend.Save] and
-// hooks of [Backend.OnRankZero] do nothing, since those calls were made before. Changes to the stores are undone on
-// arrival, for which the rank keeps a copy of the state in host memory. If the program arrives at another call, or
-// with other values, that call returns [allreduce.ErrMismatch]. The job logs a warning when it starts a call that
-// cannot be resumed.
+// After Resume, the program's own control flow must lead to the call that was interrupted, which is a run of a
+// loop or a [Backend.Next]. In the example, a program that was interrupted in epoch 3 gets progress.Epoch = 3,
+// and its first RunEpochs continues that epoch at the next batch. If the program makes another call first, or
+// has changed a declared value on the way, that call returns [allreduce.ErrMismatch]. During training, the job
+// logs a warning if it starts a call to which a program could not find its way back.
+//
+// Until the program arrives at the interrupted call, [Backend.Save] and hooks of [Backend.OnRankZero] do
+// nothing, because the job has already made those calls. Changes to the stores are undone on arrival. For that
+// purpose, the rank keeps a copy of the state in host memory until then.
 //
 // The values must change alike on all ranks, which is checked in each step. They are copied with encoding/gob, so
 // the fields of a struct must be exported, and pointers among them must be nil at first. Copying replaces slices
@@ -67,7 +71,8 @@ func (b *Backend) Resume(saved *checkpoint.Handler, more ...any) error {
 		return err
 	}
 
-	s.replica = nil // of an evaluation
+	// The program may have evaluated a trainer before Resume, which has set the replica.
+	s.replica = nil
 	s.loading = true
 	defer func() { s.loading = false }()
 
@@ -126,7 +131,8 @@ func (b *Backend) declare(saved *checkpoint.Handler, more []any) error {
 
 // loadAtStart gives all ranks of a new job the most advanced state that any of them has found.
 func (b *Backend) loadAtStart() error {
-	// If a rank left alone, the others would take that for a crash, and train from an older state.
+	// If one rank cannot load the checkpoint, all ranks must fail. If only that rank left the job, the others
+	// would assume that it had crashed, and might train on from an older state.
 	failure := b.loadCheckpoint()
 	_, err := b.onOneRank(forResuming, failure != nil, func() (string, error) { return "checkpoint", failure })
 	if err := cmp.Or(failure, err); err != nil {
@@ -209,7 +215,8 @@ func (b *Backend) chooseCheckpoint() (string, error) {
 }
 
 // A backup is a copy of the state as Resume has loaded it. On its way to the interrupted run, a program repeats
-// what it did before that run, such as loading pretrained variables or resetting an optimizer.
+// what it did before that run, such as loading pretrained variables or resetting an optimizer. calls.arrive
+// undoes those changes by loading the backup.
 type backup []ddp.Tensor
 
 func (s *state) backUp() (backup, error) {
@@ -221,7 +228,8 @@ func (s *state) backUp() (backup, error) {
 	return list, err
 }
 
-// revert loads a backup again, except for its position and for the learning rates that this launch changes.
+// revert restores the state from a backup. It keeps the current position, and any learning rate that this
+// launch has asked to change; see rate.go.
 func (s *state) revert(list backup) error {
 	isNewRate := func(t ddp.Tensor) bool { return isRate(t.Name) && !isAuxiliary(t.Name) && s.rates.isNew(t.Name) }
 	list = slices.DeleteFunc(list, isNewRate)

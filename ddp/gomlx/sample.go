@@ -20,13 +20,14 @@ type LoadFunc func(indices []int) (train.Batch, error)
 // Sample returns a dataset that loads only this rank's part of each batch of the sampler. If a rank fails, the
 // others load its samples. The sampler must be the same on all ranks, or the step fails with allreduce.ErrMismatch.
 //
-// The job counts the batches on which it has trained each store with each sampler, whatever the global step is.
-// RunEpochs starts with a new epoch, and other runs continue with the next batch.
+// The job keeps its place in the data separately for each store and each sampler, and does not derive it from
+// the global step. RunEpochs starts with a new epoch, and other runs continue with the next batch.
 //
-// In the first 8 steps, every ddp.Config.CheckEvery steps and when a rank joins, each rank also loads up to 32
-// samples of the batch together, in halves and one by one. If they differ, the step fails with
-// allreduce.ErrInvalid, and if they differ between ranks, with allreduce.ErrMismatch.
-// With a negative CheckEvery, only their shapes are compared.
+// Sample checks that a sample does not depend on the others in its call of load. In the first 8 steps, every
+// ddp.Config.CheckEvery steps and when a rank joins, each rank loads up to 32 samples of the batch three times:
+// together, in halves and one by one. If the results differ, the step fails with allreduce.ErrInvalid. If they
+// differ between ranks, it fails with allreduce.ErrMismatch. With a negative CheckEvery, only their shapes are
+// compared.
 //
 // Pass the result directly to one of loop's Run methods, as with [Backend.Shard].
 func (b *Backend) Sample(loop *train.Loop, sampler *ddp.Sampler, load LoadFunc) train.Dataset {
@@ -54,7 +55,8 @@ func (p *sampledPass) take() (*batch, error) {
 	step := c.Epoch*p.sampler.StepsPerEpoch() + c.Batch
 	indices := slices.Clone(p.sampler.Batch(step))
 
-	// A rank without rows loads one for the shapes and the tables.
+	// A rank that has no share of the batch still loads one sample. It needs the shapes, and the tensors that are
+	// not divided, such as class weights.
 	part := share(len(indices), job.Rank(), job.Size())
 	due := p.loader.isDue(step, p.dataset.backend.justAdmitted)
 	x, err := p.loader.begin(due, indices, part.First, max(part.End, 1))

@@ -13,8 +13,9 @@ import (
 // call, so seed any shuffling and augmentation with the epoch.
 type EpochFunc = func(epoch int) train.Dataset
 
-// Epochs returns the function for a dataset that needs no seed, or for a *dataset.InMemoryDataset. The latter
-// gets the epoch as the seed of its shuffling, and is made finite.
+// Epochs returns an EpochFunc that returns source for every epoch. source must yield the same batches each
+// time, or be a *dataset.InMemoryDataset. For an InMemoryDataset, the function seeds the shuffling with the
+// epoch, and makes the dataset finite.
 func Epochs(source train.Dataset) EpochFunc {
 	return func(epoch int) train.Dataset {
 		if inMemory, ok := source.(*dataset.InMemoryDataset); ok {
@@ -24,19 +25,21 @@ func Epochs(source train.Dataset) EpochFunc {
 	}
 }
 
-// Shard returns a dataset whose batches are those of data, divided among the ranks along their first
-// axis. Pass it directly to one of loop's Run methods, which then return the errors of [ddp.Job.Next].
-// Its batches hold no data, so apply other transformations and prefetching in data instead.
+// Shard returns a dataset whose batches are those of data, divided among the ranks along their first axis. Pass
+// it directly to one of loop's Run methods, which then return the errors of [ddp.Job.Next]. The batches of the
+// result are only placeholders, so do not wrap it in other datasets. Apply transformations and prefetching
+// inside data instead.
 //
 // A tensor that the graph uses as a table, such as class weights, goes to all ranks whatever its length. If the
 // ranks have different batches, the step fails with allreduce.ErrMismatch.
 //
-// The job counts epochs over all runs, for each store and each name of data(0). RunSteps and RunToGlobalStep go on
-// to the next epoch when one ends. RunEpochs and RunSteps start with a new epoch, whereas RunToGlobalStep continues
-// the current one.
+// The job counts epochs across runs, separately for each store and each dataset. It identifies a dataset by the
+// name of data(0). RunSteps and RunToGlobalStep go on to the next epoch when one ends. If the previous run has
+// ended within an epoch, RunToGlobalStep continues that epoch, whereas RunEpochs and RunSteps start a new one.
 //
-// Every rank reads all batches. To continue within an epoch, it rereads that epoch up to the position, while any
-// other ranks wait. So let an epoch end, or use [Backend.Sample], which avoids both.
+// Every rank reads all batches. A rank that joins or resumes within an epoch rereads that epoch up to the
+// current batch, while the other ranks wait. So do not use an endless epoch. With [Backend.Sample], a rank
+// reads only its own samples, and rereads nothing.
 func (b *Backend) Shard(loop *train.Loop, data EpochFunc) train.Dataset {
 	name := data(0).Name()
 	return b.attach(&shardedDataset{loop: loop, name: name, key: name, open: func(d *shardedDataset) pass {
@@ -44,7 +47,8 @@ func (b *Backend) Shard(loop *train.Loop, data EpochFunc) train.Dataset {
 	}})
 }
 
-// A sharedPass is a pass of Shard. Its order is the checksum of the epoch's first batch.
+// A sharedPass is a pass of Shard. It keeps the checksum of the epoch's first batch in cursor.Order, so that a
+// later pass can detect that the epoch has other data.
 type sharedPass struct {
 	reader
 	dataset *shardedDataset
@@ -62,7 +66,7 @@ func (p *sharedPass) more() (bool, error) {
 	return p.ahead != nil, nil
 }
 
-// seek moves from the first batch to that of the cursor.
+// seek checks that the epoch's first batch matches the cursor, and then skips to the cursor's batch.
 func (p *sharedPass) seek() (err error) {
 	var order uint32
 	if p.ahead != nil {
@@ -100,7 +104,8 @@ func (p *sharedPass) take() (*batch, error) {
 // norm.UpdateBatchNormAverages. All ranks must make these calls together, and all get the result of one
 // process, even if some fail. Without ShardEval, each rank that makes them does all the work by itself.
 //
-// Each pass reads Epochs(source)(0). A program that resumes makes the passes that precede its first step by itself.
+// Each pass reads Epochs(source)(0). Between Resume and the interrupted call, a rank evaluates the whole
+// dataset by itself, because the other ranks are past that evaluation.
 func (b *Backend) ShardEval(trainer *train.Trainer, source train.Dataset) train.Dataset {
 	return evalDataset{backend: b, trainer: trainer, source: source}
 }

@@ -16,8 +16,8 @@ import (
 // state is all that a program needs in order to continue: the declared values and stores, and its position. It
 // has one form, a list of tensors that begins with a header, whether it goes to another rank or to a checkpoint.
 //
-// In a program that does not call Resume, the state is the store that is being trained. It is compared and, at
-// the start, copied, but never loaded.
+// In a program that does not call Resume, the state is only the store that is being trained. The ranks copy its
+// variables from one rank at the start and compare them later, but no rank can join or resume.
 type state struct {
 	backend *Backend
 	inbox   inbox
@@ -25,10 +25,10 @@ type state struct {
 
 	declared bool // the program has called Resume
 	values   values
-	stores   []*model.Store // that of the checkpoints comes first
+	stores   []*model.Store // the declared stores; that of Resume's handler comes first
 	position position
 
-	rates rates // of the store of the checkpoints
+	rates rates // the learning rates in the store of Resume's handler
 
 	replica *replica     // of the latest step or evaluation; see forgetTrainer
 	metrics *model.Store // holds the loaded training metrics until there is a replica
@@ -116,7 +116,7 @@ func (s *state) variables() (list variables) {
 	return list
 }
 
-// offer makes all variables of this rank the shared ones, unless Restore then replaces them.
+// offer calls storeRecord.offer for each store, before the ranks synchronize the state.
 func (s *state) offer() {
 	for _, store := range s.allStores() {
 		s.recordOf(store).offer(store)
@@ -142,7 +142,8 @@ func (s *state) header(asOfEnd bool) (stateHeader, error) {
 	return h, nil
 }
 
-// hyperparametersOf returns those whose types encoding/gob can decode without registration.
+// hyperparametersOf returns the hyperparameters of store that are part of the state. They are limited to the
+// types that encoding/gob can decode without registration.
 func hyperparametersOf(store *model.Store) map[string]any {
 	params := map[string]any{}
 	for path, value := range store.IterParams() {
@@ -202,7 +203,9 @@ func (s *state) Restore(list []ddp.Tensor) error {
 		return s.load(list)
 	}
 
-	// The job's first step is starting, at the same place on all ranks.
+	// Outside Resume, the job calls Restore only before its first step, to give all ranks the same initial
+	// variables. All ranks are at the same place in the program, so the position and the declared values need no
+	// copying.
 	for i, store := range s.allStores() {
 		if _, err := s.recordOf(store).restore(store, storePrefix(i), list, s.inbox); err != nil {
 			return err
@@ -219,7 +222,8 @@ func decodeHeader(list []ddp.Tensor) (h stateHeader, err error) {
 	return h, nil
 }
 
-// load replaces the whole state. The tensors that differ from the program's variables are in the inbox.
+// load replaces the whole state with list. The data of each tensor that differs from the program's variable
+// must be in the inbox.
 func (s *state) load(list []ddp.Tensor) error {
 	h, err := decodeHeader(list)
 	if err != nil {
@@ -251,7 +255,7 @@ func (s *state) load(list []ddp.Tensor) error {
 	return nil
 }
 
-// loadStore makes a store equal to one of the state.
+// loadStore makes store equal to the store in list whose names begin with prefix, and whose header is h.
 func (s *state) loadStore(store *model.Store, h storeHeader, prefix string, list []ddp.Tensor) error {
 	record := s.recordOf(store)
 	restored, err := record.restore(store, prefix, list, s.inbox)
@@ -259,7 +263,8 @@ func (s *state) loadStore(store *model.Store, h storeHeader, prefix string, list
 		return err
 	}
 
-	// Any other variable comes from another checkpoint, such as the best one, or from an earlier stage.
+	// Remove the variables that the state lacks. They come from another handler's checkpoint, such as that of the
+	// best model, or from an earlier stage of the program.
 	for _, attached := range handlersOf(store) {
 		attached.dropLoadedValues()
 	}

@@ -157,7 +157,8 @@ func (c *calls) setAsideTentative() error {
 		"update the declared counters after it", b.state.position.Call, h.asideDir())
 }
 
-// A site is a place in the program. It holds the program counters of a stack, the innermost first.
+// A site is the place in the program's source from which a call was made. It holds the program counters of the
+// stack, the innermost first.
 type site []uintptr
 
 func currentSite() site {

@@ -44,7 +44,7 @@ func (b *Backend) TrainStep(trainer *train.Trainer, data train.Batch) ([]*tensor
 	if err := b.startStep(r, nested); err != nil {
 		return nil, err
 	}
-	if !nested { // only the program knows which call follows
+	if !nested { // after this step, the adapter cannot know the program's next call
 		defer func() { b.state.position.Call = call{} }()
 	}
 
@@ -71,7 +71,9 @@ func (b *Backend) parentOfTrainStep() parent {
 	return noParent
 }
 
-// errTrainsAfterStop does not wrap ddp.ErrStopped, which the program has evidently taken for the end of one run.
+// errTrainsAfterStop is for a program that has got ddp.ErrStopped and still starts another run or step. It does
+// not wrap ErrStopped, because such a program evidently treats that error as the normal end of a run, and would
+// ignore it again.
 var errTrainsAfterStop = invalidf("the job has stopped and cannot train any more; to end only one run, " +
 	"return an error from a hook that runs on all ranks")
 
@@ -88,8 +90,9 @@ func (b *Backend) checkCanTrain() error {
 	return b.err
 }
 
-// A parent is what a run or a TrainStep belongs to: the step after which a hook has started it, or an iteration. The job
-// calls Job.Next only before the steps of a run or a TrainStep that has no parent.
+// A parent says what a run or a TrainStep is nested in: a hook of another run, an iteration that Backend.Next
+// has started, or nothing. A program cannot resume inside a hook or an iteration, so the adapter calls Job.Next
+// only before steps that have no parent.
 type parent uint8
 
 const (
@@ -136,7 +139,9 @@ func (b *Backend) use(r *replica) error {
 	return nil
 }
 
-// offerStep makes the rank that has loaded the latest checkpoint into store the source of the initial variables.
+// offerStep sets the job's step to the global step in store, which a checkpoint may have provided. At the
+// start, the job copies the variables of the rank with the highest step, so all ranks get those of the latest
+// checkpoint that any rank has loaded.
 func (b *Backend) offerStep(store *model.Store) error {
 	if store.GetVariable(globalStepPath) == nil {
 		return nil
@@ -149,13 +154,16 @@ func (b *Backend) startStep(r *replica, nested bool) error {
 	if err := b.use(r); err != nil {
 		return err
 	}
-	if nested || r.accumulating { // the trainer's count of batches is not part of the state
+	// Do not stop or admit ranks between the batches of one update. The trainer's count of accumulated batches is
+	// not part of the state, so a rank that resumed here would update after the wrong batch.
+	if nested || r.accumulating {
 		return nil
 	}
 	return b.nextIfDue()
 }
 
-// nextIfDue calls next, unless the current position should be skipped, or a joining rank has called it in Resume.
+// nextIfDue calls next, with two exceptions. A joining rank has already made the call for its first step in
+// Resume. And the job skips positions that are bad for resuming; see calls.isDue.
 func (b *Backend) nextIfDue() error {
 	if b.stepBegun || !b.calls.isDue() {
 		return nil

@@ -53,7 +53,8 @@ func (list values) decode(encoded []encodedValue) error {
 		return fmt.Errorf("the state has %d values, but the program declares %d", len(encoded), len(list))
 	}
 
-	// The decoder leaves alone the fields that are zero in the encoding, so it needs new values.
+	// Decode into new values. encoding/gob omits fields that are zero, so decoding into the program's values would
+	// leave their old contents in such fields.
 	decoded := make(values, len(list))
 	for i, pointer := range list {
 		if own := typeOf(pointer); own != encoded[i].Type {
@@ -66,7 +67,7 @@ func (list values) decode(encoded []encodedValue) error {
 	}
 
 	for i, pointer := range list {
-		if hash(pointer) != hash(decoded[i]) { // otherwise the program's slices and maps stay in place
+		if hash(pointer) != hash(decoded[i]) { // keep an equal value, whose slices and maps the program may share
 			pointer.Elem().Set(decoded[i].Elem())
 		}
 	}
@@ -82,7 +83,9 @@ func (list values) checksum() uint32 {
 	return uint32(sum ^ sum>>32)
 }
 
-// counters identifies the integers, booleans and strings among the values, their fields and their maps.
+// counters returns a hash of all counters: the integers, booleans and strings among the declared values and
+// their struct fields, and the maps of such values. Floats and slices are not counters. The hash is 0 if the
+// program has declared no counters.
 func (list values) counters() (sum uint64) {
 	for _, pointer := range list {
 		sum = addCounters(sum, pointer.Elem())
@@ -130,8 +133,9 @@ func appendFields(fields []field, name string, v reflect.Value) []field {
 	return fields
 }
 
-// hash is equal for values that encoding/gob treats as equal. The encoding itself will not do, because it lists
-// the entries of a map in random order. Zero and empty values have the hash 0, since gob omits them.
+// hash returns the same result for values that encoding/gob treats as equal. Hashing the encoding would not
+// work, because gob lists the entries of a map in random order. Zero and empty values have the hash 0, since
+// gob omits them.
 func hash(v reflect.Value) uint64 {
 	switch kind := v.Kind(); {
 	case v.IsZero():
@@ -139,7 +143,8 @@ func hash(v reflect.Value) uint64 {
 	case kind == reflect.Pointer || kind == reflect.Interface:
 		return hash(v.Elem())
 	case v.Type().PkgPath() != "" && encodesItself(v.Type()): // only a defined type has methods
-		// A value can equal the zero value without being it, like a big.Int that has been reset.
+		// Subtract the hash of the zero value, so that a value with the same encoding also gets the hash 0. A big.Int
+		// that has been reset is an example, although IsZero is false for it.
 		return hashBytes(marshal(v)) - hashBytes(marshal(reflect.Zero(v.Type())))
 	case kind == reflect.Struct:
 		return hashStruct(v)
@@ -174,7 +179,8 @@ func hashStruct(v reflect.Value) (sum uint64) {
 }
 
 func hashList(v reflect.Value) (sum uint64) {
-	// The values are hashed in each step, and may include a selection of samples or a copy of the weights.
+	// Hash a slice of numbers as one block of bytes. The values are hashed in each step, and may be large, such as
+	// a selection of samples or a copy of the weights.
 	element := v.Type().Elem()
 	isNumber := element.Kind() >= reflect.Bool && element.Kind() <= reflect.Complex128
 	if v.Kind() == reflect.Slice && isNumber && !encodesItself(element) {
@@ -213,7 +219,8 @@ func encodesItself(t reflect.Type) bool {
 	return pointer.Implements(reflect.TypeFor[gob.GobEncoder]()) || pointer.Implements(reflect.TypeFor[encoding.BinaryMarshaler]())
 }
 
-// marshal calls that method of v. Its error is left to values.encode.
+// marshal returns the result of v's GobEncode or MarshalBinary method. It ignores an error, because
+// values.encode reports the same one.
 func marshal(v reflect.Value) (data []byte) {
 	pointer := reflect.New(v.Type())
 	pointer.Elem().Set(v)
@@ -233,8 +240,10 @@ func typeOf(pointer reflect.Value) string {
 	return text
 }
 
-// describeType returns the structure of t, for a comparison: encoding/gob ignores the fields that only one side
-// has. It returns an error for a field that gob would silently omit. enclosing holds the types that contain t.
+// describeType returns a description of the structure of t. Comparing descriptions detects that a declared type
+// has changed, which encoding/gob would not: it ignores the fields that only one side has. describeType returns
+// an error for a field that gob would silently omit. enclosing holds the types that contain t, to end the
+// recursion.
 func describeType(t reflect.Type, enclosing map[reflect.Type]bool) (string, error) {
 	if encodesItself(t) || enclosing[t] {
 		return t.Name(), nil
@@ -273,8 +282,11 @@ func describeType(t reflect.Type, enclosing map[reflect.Type]bool) (string, erro
 	return fmt.Sprintf("%v{%s}", t.Kind(), strings.Join(names, "; ")), nil
 }
 
-// innerPointer returns the type of a pointer in v that is not nil, if there is one. The program may hold a copy
-// of it. Decoding cannot write through it either, because the job's pointer may refer to something else by then.
+// innerPointer returns the type of a non-nil pointer in v or its struct fields, or nil if there is none.
+//
+// Resume rejects such a pointer. Loading the state would replace it, and any copy that the program holds would
+// still point to the old data. Writing through the pointer instead would be wrong too, because the running job
+// may have changed its own pointer to refer to another object.
 func innerPointer(v reflect.Value) reflect.Type {
 	if v.Kind() == reflect.Pointer && !v.IsNil() {
 		return v.Type()

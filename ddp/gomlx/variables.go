@@ -71,10 +71,12 @@ func (list variables) Tensors() ([]ddp.Tensor, error) {
 
 // A storeRecord holds what the adapter knows about a store. It does not keep the store alive.
 type storeRecord struct {
-	// shared lists the paths of the variables that all ranks had at the latest synchronization, in the order
-	// of their source. That order decides the one of gradients in a store that a joining rank fills.
+	// shared lists the paths of the variables that all ranks had at the latest synchronization, in the order that
+	// they had on the source rank. A joining rank creates its variables in this order, which determines the order
+	// of its gradients.
 	shared []string
-	// seen holds all variables that this rank had then. Any other one has yet to be synchronized.
+	// seen holds all variables that this rank had at that synchronization. Any other variable is new, and may
+	// differ between the ranks.
 	seen map[weak.Pointer[model.Variable]]bool
 
 	cursors map[string]cursor // by the key of each dataset on which the store has been trained
@@ -92,7 +94,8 @@ func (r *storeRecord) list(store *model.Store, prefix string) (list variables) {
 	for _, path := range r.shared {
 		// The program may have deleted or replaced it. Each train.NewTrainer deletes the learning rate.
 		if v := remaining[path]; v != nil && v.HasValue() && r.hasSeen(v) {
-			// Evaluations advance a generator locally.
+			// The ranks do not compare the state of a random number generator, because an evaluation on one rank
+			// advances it there only.
 			list = append(list, variable{Variable: v, name: prefix + path, local: record.IsRandomState(path)})
 			delete(remaining, path)
 		}
@@ -108,7 +111,9 @@ func (r *storeRecord) list(store *model.Store, prefix string) (list variables) {
 
 func (r *storeRecord) hasSeen(v *model.Variable) bool { return r.seen[weak.Make(v)] }
 
-// offer makes all variables of store the shared ones, unless restore then replaces them.
+// offer prepares a synchronization of store, by recording all of its variables as shared. That is right on the
+// rank that turns out to be the source. On the other ranks, restore then replaces the list with that of the
+// source.
 func (r *storeRecord) offer(store *model.Store) {
 	loadCheckpoints(store)
 
@@ -125,8 +130,8 @@ func (r *storeRecord) offer(store *model.Store) {
 	}
 }
 
-// restore sets variables of store from the tensors whose names begin with prefix. It creates those that this
-// rank's program has not reached yet, and returns the paths of all.
+// restore sets the variables of store from the tensors whose names begin with prefix. It creates any variable
+// that this rank's program has not created yet. It returns the paths of all variables that the tensors name.
 func (r *storeRecord) restore(store *model.Store, prefix string, list []ddp.Tensor, in inbox) (map[string]bool, error) {
 	restored := map[string]bool{}
 	r.shared = nil
@@ -166,8 +171,9 @@ func variablesByPath(store *model.Store) map[string]*model.Variable {
 	return byPath
 }
 
-// loadCheckpoints creates all variables of the store's checkpoints. GoMLX would load each one on first use.
-// By then, the only rank that has the checkpoint might have failed.
+// loadCheckpoints creates all variables that the store's handlers have read from checkpoints, so that they can
+// be sent to the other ranks now. GoMLX would create each variable only on its first use. By then, the only
+// rank that has read the checkpoint might have failed.
 func loadCheckpoints(store *model.Store) {
 	for _, h := range handlersOf(store) {
 		for _, key := range slices.Sorted(maps.Keys(h.LoadedVariables())) {

@@ -87,8 +87,9 @@ func pointerTo[T any](field reflect.Value) *T {
 	return (*T)(field.Addr().UnsafePointer())
 }
 
-// checkConventions checks what the adapter assumes about GoMLX beyond its API. A change in any of it would
-// compile, and most would give wrong results without an error.
+// checkConventions verifies what the adapter assumes about GoMLX beyond its API, such as the names of graphs
+// and parameters. If a later version of GoMLX changed any of these, the adapter would still compile, and in
+// most cases would give wrong results without an error.
 func (b *Backend) checkConventions() error {
 	if _, known := readHandler(new(checkpoint.Handler)); !known {
 		return changedError("the fields of checkpoint.Handler")
@@ -122,8 +123,8 @@ func (b *Backend) checkLoop() error {
 	return nil
 }
 
-// A probe is a trainer of one weight. Its batch is not sharded, so its step is recorded and then rejected
-// without being compiled.
+// A probe trains a model with one weight, so that checkConventions can inspect the graph that GoMLX builds. Its
+// batch is not sharded, so the adapter records the step and then rejects it without compiling it.
 type probe struct {
 	backend *Backend
 	store   *model.Store
@@ -147,7 +148,7 @@ func (p *probe) train() error {
 	return err
 }
 
-// check takes the result of train.
+// check returns an error if the recorded step breaks a convention. err is the result of p.train.
 func (p *probe) check(err error) error {
 	switch {
 	case err != nil && !errors.Is(err, errNotSharded):

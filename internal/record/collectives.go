@@ -11,7 +11,8 @@ import (
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-// A Template is what many collectives have in common. It is immutable, so that an entry can refer to it.
+// A Template holds the properties that many calls of a collective have in common, whatever their lengths. It
+// is immutable, so an entry of the log can point to it instead of copying it.
 type Template struct {
 	Fingerprint wire.Fingerprint // without the sequence number and the lengths
 	Algorithm   string
@@ -25,7 +26,7 @@ type Collective struct {
 	Hash        uint64           // of Fingerprint
 	WithinHost  bool
 
-	Size       int // of the job in bytes, which determines whether it is timed
+	Size       int // bytes that the engine works on; determines whether the call is timed
 	Bytes      int // as in observe.Operation
 	TallyBytes int // as in observe.Tally
 
@@ -34,7 +35,8 @@ type Collective struct {
 	ElemSize       int
 }
 
-// collectives is the part of a Log that whoever runs the collectives writes, without a lock.
+// collectives is the part of a Log that describes the collectives. Only the goroutine that is running a
+// collective writes it, and does so without a lock.
 //
 // Reading the clock would be a measurable part of a small collective, so not all are timed:
 //
@@ -44,19 +46,19 @@ type Collective struct {
 type collectives struct {
 	// These fields are accessed atomically.
 	_         align64
-	edges     uint64 // a state
+	edges     uint64 // holds a value of type state
 	peer      uint64 // one more than the result of CollectivePeer
 	onWorker  uint64 // 1 or 0; see SetOnWorker
 	announced uint64 // see Announce
 	idle      uint64 // the sequence number of the latest collective with a context from WithIdle
 
-	wait   Wait // of all callers, because one that waits for a queued collective also waits for the running one
+	wait   Wait // shared by all callers, since waiting for a queued collective means waiting for the running one
 	digest uint64
 
 	// These fields describe the running collective if it is timed.
 	start          observe.Time
 	timedFromStart bool
-	isSample       bool // it stands for sampleInterval untimed ones
+	isSample       bool // its time serves as an estimate for sampleInterval small collectives
 	longest        observe.Stall
 	ctx            context.Context
 	region         *trace.Region
@@ -64,7 +66,8 @@ type collectives struct {
 	entries [entryCount]entry // by sequence number modulo entryCount
 }
 
-// A state counts the beginnings and the ends of collectives, so that either takes a single store.
+// A state counts how often a collective has begun or ended. For example, 5 means that two collectives have
+// ended and the third is running. With both counts in one word, a beginning or an end takes a single store.
 type state uint64
 
 func (s state) begun() uint64     { return uint64(s+1) / 2 }
@@ -76,8 +79,9 @@ func (c *collectives) state() state { return state(atomic.LoadUint64(&c.edges)) 
 
 func (c *collectives) isOnWorker() bool { return atomic.LoadUint64(&c.onWorker) != 0 }
 
-// store sets a word that has one writer. Readers only take samples, so it need not be a fence, which would cost as
-// much as a tenth of a small call.
+// store sets a word that has only one writer. Readers on other goroutines merely sample the word and can
+// accept a slightly old value. The store therefore needs no memory fence, which would cost as much as a tenth
+// of a small call.
 func store(word *uint64, value uint64) {
 	if atomic.LoadUint64(word) != value {
 		shmqueue.StoreRelease(word, value)
@@ -85,12 +89,14 @@ func store(word *uint64, value uint64) {
 }
 
 const (
-	// digestFactor is odd, so that no earlier call drops out of the digest.
+	// digestFactor multiplies the digest before each call is added. It is odd, because an even factor would
+	// eventually shift the earlier calls out of the 64 bits.
 	digestFactor = 0x9e3779b97f4a7c15
-	// minTimedWithinHost replaces MinTimed in shared memory, where a call of that size takes under a microsecond.
+	// minTimedWithinHost is the size in bytes from which a collective within a host is always timed. It is
+	// larger than MinTimed, because in shared memory a call of MinTimed bytes takes less than a microsecond.
 	minTimedWithinHost = 128 << 10
-	// sampleInterval is the distance between the small collectives that are timed to estimate the time of the
-	// others. It is prime, so that the sample does not follow the period of a program.
+	// Every sampleInterval-th collective is timed even if it is small, and serves as an estimate for the untimed
+	// ones. The number is prime, so that the sample does not always hit the same call of a program's loop.
 	sampleInterval = 251
 )
 
@@ -143,8 +149,9 @@ func (c *collectives) beginTiming(now observe.Time) {
 	}
 }
 
-// SetOnWorker records whether the following collectives run on a goroutine that is not the application's. Their
-// time then counts only while a caller is in CollectiveWait.
+// SetOnWorker records whether the following collectives run on a background goroutine of the library, instead
+// of on the application's. Such a collective does not hold up the application by itself. The ledger therefore
+// charges its time only while a caller is blocked in the Wait that CollectiveWait returns.
 func (l *Log) SetOnWorker(onWorker bool) {
 	var value uint64
 	if onWorker {
@@ -156,15 +163,17 @@ func (l *Log) SetOnWorker(onWorker bool) {
 // CollectiveWait returns the Wait for the callers of collectives that another goroutine runs.
 func (l *Log) CollectiveWait() *Wait { return &l.collectives.wait }
 
-// SetWaitingFor records the rank that the running collective is blocked on, or -1 if it continues. A repeated call
-// means that it has been woken, and blocks again. Calls must not overlap.
+// SetWaitingFor records that the running collective is blocked on rank, or that it is no longer blocked if
+// rank is -1. Two calls with a rank in a row mean that the collective was woken and has blocked again. Calls
+// must not overlap.
 func (l *Log) SetWaitingFor(rank int) {
 	if rank < 0 && l.CollectivePeer() < 0 {
 		return
 	}
 
-	// A small collective has only microseconds of work left, so its stall may last until the next one or the end.
-	// That saves a reading of the clock. The bootstrap waits outside of any collective.
+	// When a small collective is unblocked, do not read the clock. Its stall then ends only when the next stall
+	// begins or the collective ends, which is just microseconds later. Also record no stall if no collective is
+	// running, as when the bootstrap of the group waits.
 	c := &l.collectives
 	if c.timedFromStart || (rank >= 0 && c.state().isRunning()) {
 		now := observe.Now()
@@ -183,7 +192,7 @@ func (c *collectives) beginStall(rank int, now observe.Time) {
 	if c.start == 0 {
 		c.beginTiming(now)
 	}
-	c.isSample = false // the collectives that stall are all timed, so it stands only for itself
+	c.isSample = false // every collective that stalls is timed, so this one is no estimate for the untimed ones
 	c.wait.BeginStall(rank, now)
 }
 
@@ -193,7 +202,7 @@ func (c *collectives) endStall(now observe.Time) {
 	}
 
 	stall := c.wait.EndStall(now)
-	if stall.Peer == c.longest.Peer && stall.Start == c.longest.End { // a wakeup has interrupted it
+	if stall.Peer == c.longest.Peer && stall.Start == c.longest.End { // the same stall continued after a wakeup
 		stall.Start = c.longest.Start
 	}
 	if stall.End.Sub(stall.Start) > c.longest.End.Sub(c.longest.Start) {
@@ -211,7 +220,7 @@ func (l *Log) End(call *Collective, err error) {
 	}
 
 	switch {
-	case err != nil: // it does not count
+	case err != nil: // failed calls are not counted
 	case call.Received != nil:
 		l.countAllToAllV(call, running)
 	default:
@@ -240,7 +249,8 @@ func (l *Log) endTimed(seq uint64, err error) time.Duration {
 	if !c.isOnWorker() {
 		c.wait.Leave(now)
 
-		// A longer sample has been interrupted, by the scheduler or by the setup of a first call.
+		// Charge the untimed collectives with the time of this sample. Ignore a sample of minStall or more, which
+		// is not typical: the scheduler has interrupted it, or it included the setup of a first call.
 		if c.isSample && running < minStall {
 			l.ledger.addUntimed((sampleInterval - 1) * running)
 		}
@@ -277,5 +287,6 @@ func (l *Log) Idles(seq uint64) bool {
 	return seq != 0 && seq == atomic.LoadUint64(&l.collectives.idle)
 }
 
-// Digest returns a hash of all collectives. The caller holds the lock under which they run.
+// Digest returns a hash of the fingerprints of all collectives so far, by which ranks can check that they
+// have made the same calls. The caller holds the lock under which collectives run.
 func (l *Log) Digest() uint64 { return l.collectives.digest }

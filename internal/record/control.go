@@ -12,8 +12,8 @@ import (
 // maxControl is the number of completed control operations that a record has.
 const maxControl = 8
 
-// A controlLog holds the control operations of a group; see observe.Operation.Control. It is safe for
-// concurrent use.
+// A controlLog holds the control operations of a group. These are operations such as Agree and Shrink that go
+// through the store; see observe.Operation.Control. It is safe for concurrent use.
 type controlLog struct {
 	unreported sync.WaitGroup // operations whose end the observer has yet to receive
 
@@ -95,7 +95,8 @@ func (c *controlLog) latest() []observe.Operation {
 	return operations
 }
 
-// close waits until the running operations, which closing the group has interrupted, have been reported.
+// close stops the recording of new operations, and waits until the observer has received the end of each
+// running one. Closing the group has already interrupted those operations.
 func (c *controlLog) close() {
 	c.mu.Lock()
 	c.closed = true

@@ -8,9 +8,13 @@ import (
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-// A small operation has no time for a lock or the clock. It only adds to a counter, which belongs to whoever runs the
-// group's collectives or messages. The counter passes its sums to a tally after each call or, while the calls follow
-// each other quickly, after up to maxStride of them.
+// This file counts calls and bytes. The totals are in the tallies of the Ledger, but updating a tally takes
+// the Ledger's lock and a reading of the clock, which is too slow for every small operation.
+//
+// An operation therefore only adds to a counter, which needs no lock of its own, because only the goroutine
+// that runs the group's collectives or messages uses it. The counter publishes its sums to the tally once per
+// stride of calls. The stride is 1 while calls are rare, and grows up to maxStride while they follow each
+// other quickly.
 
 const (
 	// The stride doubles if its calls took less than minStrideTime, and returns to 1 after more than maxStrideTime.
@@ -21,7 +25,8 @@ const (
 
 const sizeClasses = 3
 
-// sizeClass keeps the bulk of a step apart from small calls of the same operation, such as that for the loss.
+// sizeClass returns the class of a call's size. Each class has its own tally, so that the large calls of a
+// training step are not averaged with small calls of the same operation, such as the AllReduce of the loss.
 func sizeClass(bytes int) int {
 	switch {
 	case bytes < 4<<10:
@@ -44,7 +49,8 @@ type counter struct {
 	published observe.Time
 }
 
-// count adds a call, and reports whether the sums are due.
+// count adds a call, and reports whether the stride is complete, in which case the caller must publish the
+// sums.
 func (c *counter) count(bytes int) (due bool) {
 	c.pending.calls++
 	c.pending.bytes += int64(bytes)
@@ -62,7 +68,8 @@ type counters struct {
 	peers []*peerCounters
 }
 
-// maxCollectives exceeds all values of schedule.Collective. None has the value 0, which stands for a barrier.
+// maxCollectives exceeds all values of schedule.Collective. No collective has the value 0, so the counters
+// use that index for barriers.
 const maxCollectives = 16
 
 type peerCounters struct{ sends, receives [sizeClasses]counter }
@@ -107,8 +114,9 @@ func (l *Log) countAllToAllV(call *Collective, running time.Duration) {
 	}
 }
 
-// CountMessage counts a send or a receive. running is the time since both sides have made their calls, or 0 if it is
-// eager. Calls of CountMessage must not overlap.
+// CountMessage counts a send or a receive. running is the time that the message took after both sides had
+// made their calls. It is 0 for an eager message, which did not wait for the other side. Calls of
+// CountMessage must not overlap.
 func (l *Log) CountMessage(isSend bool, peer, bytes int, mode Mode, running time.Duration) {
 	if l.counters.peers == nil {
 		l.counters.peers = make([]*peerCounters, l.group.Size)

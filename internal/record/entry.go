@@ -8,15 +8,18 @@ import (
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-// entryCount exceeds RingSize, so that collectives can continue while a reader copies that many. It is a power of
-// two, which saves a division.
+// entryCount is the number of entries, which are reused in a cycle. A reader copies the latest RingSize of
+// them while further collectives run. The spare entries let those collectives proceed without overwriting
+// what the reader still needs. The number is a power of two, which saves a division.
 const entryCount = 2 * RingSize
 
-// align64 aligns the following words on 32-bit systems. They are not atomic.Uint64, which has no cheap store.
+// align64 aligns the following fields for atomic access on 32-bit systems. Those fields are plain uint64
+// values, because atomic.Uint64 has no store without a memory fence; see store.
 type align64 [0]atomic.Uint64
 
-// An entry is a collective whose fields can be read while they are being replaced. A reader loads them atomically,
-// and checks afterward that the entry has not been reused; see [Log.Call].
+// An entry describes one collective. There is no lock, so a later collective may overwrite the entry while
+// another goroutine reads it. A reader therefore loads the fields atomically, and checks afterward that the
+// entry has not been reused; see [Log.Call].
 type entry struct {
 	template           atomic.Pointer[Template]
 	_                  align64
@@ -24,7 +27,9 @@ type entry struct {
 	bytes              uint64
 	start              uint64 // 0 unless it is timed
 
-	// Collective aheadSeq, which may be an earlier one, began to make progress before its turn at this time.
+	// A started collective can begin to send while earlier ones are still running. aheadSince is the time at
+	// which collective number aheadSeq did so. Reusing the entry does not reset these fields, so they apply only
+	// if aheadSeq is the number of the entry's current collective.
 	aheadSince, aheadSeq uint64
 
 	// These fields are stale unless the collective is timed and has ended.
@@ -80,8 +85,9 @@ func (c *collectives) operation(seq uint64, ended bool) observe.Operation {
 	return o
 }
 
-// Announce records the call of collective seq, which sends messages before it begins. All earlier ones must have
-// been announced or begun.
+// Announce records the call of a started collective, number seq, that is about to send messages although
+// Begin has not been called for it. Call and Calls then know its fingerprint. All earlier collectives must
+// have been announced or begun.
 func (l *Log) Announce(seq uint64, call *Collective) {
 	c := &l.collectives
 	e := &c.entries[seq%entryCount]
@@ -116,16 +122,18 @@ func (l *Log) Call(seq uint64) *wire.Fingerprint {
 	f.Bytes = atomic.LoadUint64(&e.length)
 	f.CountsHash = uint32(atomic.LoadUint64(&e.countsHash))
 
-	// Check only after the loads that the entry has not been reused. Begin overwrites one before it
-	// increments the count, so the next collective may already have done that.
+	// Check that the entry has not been reused. This must follow the loads, or it would miss a reuse during
+	// them. Begin overwrites an entry before it increments the count, so assume that the next collective has
+	// already overwritten its entry.
 	if next := l.latest() + 1; next >= seq+entryCount {
 		return nil
 	}
 	return &f
 }
 
-// addCollectives adds the running and the latest collectives to r. They continue meanwhile, so it describes them as
-// of one instant, and starts with the newest, whose entries last the longest.
+// addCollectives adds the running and the latest collectives to r. Further collectives may run meanwhile, so
+// it reads the state once and describes that instant. It goes from the newest entry to the oldest, and stops
+// at the first one that has been overwritten.
 func (l *Log) addCollectives(r *observe.Record, describe func(wire.Fingerprint) string) {
 	c := &l.collectives
 	state := c.state()
@@ -134,7 +142,7 @@ func (l *Log) addCollectives(r *observe.Record, describe func(wire.Fingerprint) 
 	for seq := state.begun(); seq > 0 && len(r.Operations) < RingSize; seq-- {
 		ended := seq <= state.completed()
 		o := c.operation(seq, ended)
-		call := l.Call(seq) // which also validates o
+		call := l.Call(seq) // nil if the entry was reused while o was being read
 		if call == nil {
 			break
 		}

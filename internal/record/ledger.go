@@ -12,46 +12,52 @@ import (
 )
 
 const (
-	// A period of Account.Recent ends after this time and this number of calls. The calls make it cover
-	// several steps of a job whose steps are long.
+	// Account.Recent covers the previous period and the current one. A period ends once it has lasted
+	// periodLength and also has had periodCalls blocking calls. The second condition makes a period cover
+	// several steps even if each step takes minutes.
 	periodLength = time.Minute
 	periodCalls  = 32
 )
 
 // A Ledger keeps the [observe.Account] of a process. It is safe for concurrent use.
 //
-// It learns when callers block and when operations stall, which both happen only on slow paths. Whatever
-// time it is not told about is computing:
+// The Ledger is told when a caller blocks in a [Wait] and when an operation stalls. Both happen only on slow
+// paths. While a caller is blocked, time is charged to waiting if the operation is stalled, and otherwise to
+// transferring. All other time counts as computing:
 //
 //	caller      ----------Enter============================Leave----------
 //	operation        BeginStall~~~~~~~EndStall    BeginStall~EndStall
 //	charged to  computing  | waiting  |      transferring      | computing
 //
-// The second stall is too short to count. The first counts only from the time at which the caller blocks.
+// In this example, the first stall counts as waiting only from the time at which the caller blocks. The
+// second is shorter than minStall, so it counts as transferring.
 type Ledger struct {
 	anyBlocked atomic.Bool // blocked is not empty
 
 	mu sync.Mutex
-	// blocked holds the waits that have callers and have not been overtaken: first those for messages, and otherwise
-	// the oldest first. Only the last accrues time, so that concurrent calls do not count twice.
+	// blocked holds the waits in which a caller is blocked, except for those that have been overtaken (see
+	// overtake.go). Only the last element accrues time, so that concurrent calls are not counted twice. The
+	// waits for messages come first and all others after them, each kind with the oldest first. Time thus goes
+	// to the newest wait for a collective or control operation, and to a message only if there is no such wait.
 	blocked   []*Wait
-	accrued   observe.Time  // up to when that has happened
+	accrued   observe.Time  // the time up to which accrue has run
 	lastEvent observe.Time  // when a call last began or ended
 	gap       time.Duration // since a call last accrued time
-	// uncharged is the computing time since the latest call of Account, from which estimates may be taken.
+	// uncharged is the computing time that Account has not reported yet. addUntimed may still turn it into
+	// transferring.
 	uncharged time.Duration
 
 	watchEnded            observe.Time // the latest time of Watch.End
 	computesBesideWatches bool         // see CollectWatched
 
 	total, previous, current period
-	charged                  time.Duration // as transferring or waiting
+	charged                  time.Duration // total time that has been charged as transferring or waiting
 
 	traffic []*traffic // the oldest first
 	bytes   int64      // in all tallies
 }
 
-// A period holds the totals since start. Its computing time is the remainder.
+// A period holds the totals since start. Whatever time is neither transferring nor waiting is computing.
 type period struct {
 	start        observe.Time
 	calls        uint64
@@ -119,7 +125,8 @@ func (l *Ledger) sum(periods ...*period) observe.Totals {
 		return cmp.Or(cmp.Compare(b.Time, a.Time), a.LaunchRank-b.LaunchRank)
 	})
 
-	// A call is charged to the period in which it ends, so the sum can exceed the length of a period.
+	// A call is charged in full to the period in which it ends. The charged time can therefore exceed the length
+	// of the periods, which must not make the computing time negative.
 	t.Computing = max(l.accrued.Sub(periods[0].start)-t.Elapsed(), 0)
 	return t
 }
@@ -129,8 +136,9 @@ func addWaits(byLaunchRank map[int]observe.Waits, w observe.Waits) {
 	byLaunchRank[w.LaunchRank] = w
 }
 
-// accrue gives the time up to now to the last blocked wait. Goroutines read the clock before they lock
-// l.mu, so now may lie in the past.
+// accrue advances the ledger to now. The time since the previous call goes to the last element of l.blocked,
+// or to computing if nothing is blocked. Goroutines read the clock before they lock l.mu, so now may be
+// earlier than l.accrued, in which case accrue does nothing.
 func (l *Ledger) accrue(now observe.Time) {
 	if now <= l.accrued {
 		return
@@ -184,12 +192,13 @@ func (l *Ledger) unblock(w *Wait) {
 	}
 }
 
-// addUntimed charges d as transferring, for calls that have not used a Wait.
+// addUntimed moves d from computing to transferring. d is the estimated time of calls that were not timed,
+// and that have therefore counted as computing so far.
 func (l *Ledger) addUntimed(d time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	// An estimate must not take back computing time that Account has reported.
+	// The totals of Account must never decrease, so take only computing time that it has not reported yet.
 	d = min(d, l.uncharged)
 	l.uncharged -= d
 	l.chargeTransfer(d)

@@ -1,8 +1,18 @@
-// Package record keeps the log of operations. The engines write it, and the watchdog, Close, the flight
-// recorder and observers read it.
+// Package record keeps the log of operations. The engines that run collectives and messages write it. The
+// watchdog, Close, the flight recorder and observers read it.
 //
 // Each group has a [Log] with its running and latest operations. The logs of a process add their times and
-// counts to one [Ledger].
+// counts to one [Ledger], which divides the time of the process into computing, transferring and waiting.
+//
+// The package uses these terms:
+//
+//   - An operation is timed if the clock is read at its start and its end. Most small operations are not,
+//     because that would be a measurable part of their latency.
+//   - A stall is a period in which an operation cannot progress until another rank does something.
+//   - A [Wait] stands for something in which goroutines of the application block, such as the collectives of
+//     a group.
+//   - A span is the time that one part of a collective's data spends in one stage, such as being sent.
+//   - A tally holds the total calls and bytes of one kind of operation; see [observe.Tally].
 package record
 
 import (
@@ -26,7 +36,7 @@ type Log struct {
 	observer observe.Observer // may be nil
 	ledger   *Ledger
 	traffic  *traffic
-	isOpen   atomic.Bool // for the methods that other ranks' queries call at any time
+	isOpen   atomic.Bool // lets the methods that answer other ranks' queries run even before Open
 
 	collectives collectives
 	counters    counters
@@ -79,8 +89,8 @@ func (l *Log) emit(ctx context.Context, e observe.Event) {
 	}
 }
 
-// Operation returns the name and the number of the running collective, or else of the awaited message, or else
-// zero values.
+// Operation returns the name and the sequence number of the running collective. If there is none, it
+// describes the message for which a caller is waiting. If there is neither, it returns "" and 0.
 func (l *Log) Operation() (name string, seq uint64) {
 	if call := l.Call(l.Running()); call != nil {
 		return CallName(call), call.Seq
@@ -91,7 +101,7 @@ func (l *Log) Operation() (name string, seq uint64) {
 	return "", 0
 }
 
-// WaitingFor returns the rank that the result of Operation is waiting for, or -1.
+// WaitingFor returns the rank for which the operation that [Log.Operation] describes is waiting, or -1.
 func (l *Log) WaitingFor() int {
 	if l.awaited.isWaiting() && l.Running() == 0 {
 		return l.MessagePeer()
@@ -99,14 +109,16 @@ func (l *Log) WaitingFor() int {
 	return l.CollectivePeer()
 }
 
-// CollectiveAwaited reports whether a caller waits for the running collective. A started collective also runs while
-// the program does something else.
+// CollectiveAwaited reports whether the application is waiting for the running collective. That is always
+// true of a blocking call. A started collective, however, can run while the application does something else.
 func (l *Log) CollectiveAwaited() bool {
 	c := &l.collectives
 	return l.isOpen.Load() && (!c.isOnWorker() || c.wait.awaitedSince() != 0)
 }
 
-// SinceStart returns the time since the latest collective began, or first had to wait. It is 0 if that was not timed.
+// SinceStart returns the time since the latest collective began. For a small collective, which is timed only
+// once it has to wait, the time counts from its first wait. The result is 0 if the collective has not been
+// timed.
 func (l *Log) SinceStart() time.Duration {
 	start := observe.Time(atomic.LoadUint64(&l.collectives.entries[l.Begun()%entryCount].start))
 	if start == 0 {
@@ -157,7 +169,8 @@ func (l *Log) RunningControl() (names []string) {
 	return names
 }
 
-// maxWaits limits the processes in a record's account, so that the records of a job grow linearly with its size.
+// maxWaits limits how many other processes the account in a record lists as having been waited for. Without a
+// limit, the records of a job would grow with the square of its size.
 const maxWaits = 32
 
 // Record returns the account, the running collective, the control operations, and the latest operations and

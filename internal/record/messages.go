@@ -14,12 +14,12 @@ type message struct {
 	follows uint64 // the number of collectives that had completed
 }
 
-// GuardMessages sets the lock that is held whenever a message ends, which is that of the engine for messages. It must precede
-// Open.
+// GuardMessages sets the lock that guards the log of messages. The engine for messages passes its own lock,
+// which it already holds whenever a message ends. GuardMessages must be called before Open.
 func (l *Log) GuardMessages(mu sync.Locker) { l.messagesMu = mu }
 
-// Observed reports whether there is an observer, for which even the shortest message needs times and events. It
-// must not affect how data moves.
+// Observed reports whether the group has an observer. If it has, even the shortest message must be timed and
+// must emit events. Callers must not use the result to change how data moves.
 func (l *Log) Observed() bool { return l.observer != nil }
 
 // BeginMessage records the start of a send, a receive or a probe.
@@ -77,8 +77,8 @@ type awaitedMessage struct {
 
 func (a *awaitedMessage) isWaiting() bool { return atomic.LoadUint64(&a.waiting) != 0 }
 
-// AwaitMessage records that a caller waits for message seq of rank. They are 0 and -1 if it may come from any rank.
-// Calls of AwaitMessage and EndMessageWait must not overlap.
+// AwaitMessage records that a caller waits for message number seq to or from rank. If the message may come
+// from any rank, rank is -1 and seq is 0. Calls of AwaitMessage and EndMessageWait must not overlap.
 func (l *Log) AwaitMessage(rank int, seq uint64) {
 	store(&l.awaited.seq, seq)
 	store(&l.awaited.peer, uint64(rank+1))

@@ -16,7 +16,7 @@ var callerNames = [...]string{
 	wire.AllGatherBytes: observe.AllGatherBytes,
 }
 
-// CallerName returns the name of an API call that has collectives as steps.
+// CallerName returns the name of an API call, such as Split, that is implemented with collectives.
 func CallerName(c wire.Caller) string {
 	if int(c) >= len(callerNames) { // a peer may have sent it
 		return "unknown call"

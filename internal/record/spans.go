@@ -33,11 +33,12 @@ type Tracer struct {
 
 	mu       sync.Mutex // guards messages
 	messages ring[observe.Span]
-	parent   *Tracer // keeps the messages instead, if not nil
+	parent   *Tracer // if not nil, the spans go to parent.messages instead
 }
 
-// TraceAhead makes t record the spans of a collective that starts before its turn, as l.Tracer would. seq holds the
-// low bits of its sequence number.
+// TraceAhead prepares t to record the spans of a started collective that makes progress while an earlier one
+// is still running. That earlier collective is using l.Tracer, so the later one needs a Tracer of its own,
+// which delivers its spans to the same places. seq holds the low 32 bits of the collective's sequence number.
 func (l *Log) TraceAhead(t *Tracer, seq uint32) {
 	latest := l.Tracer.seq
 	t.seq = latest + uint64(seq-uint32(latest))
@@ -51,9 +52,10 @@ type openSpan struct {
 	observe.Span
 }
 
-// A messageClass is a sequence of messages that are numbered together, so that a send can be matched
-// with its receive. Small messages have their own, so that ranks agree on the numbers of the large ones
-// whether or not they trace the small ones.
+// A messageClass is a sequence of messages that are numbered together. Sender and receiver number them alike,
+// so that the span of a send can be matched with that of its receive. Small messages are numbered separately,
+// because only a rank with a Subscriber sees them. Otherwise, two ranks of which only one has a Subscriber
+// would give different numbers to the same large message.
 type messageClass struct {
 	peer  int
 	stage observe.Stage

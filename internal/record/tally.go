@@ -12,8 +12,8 @@ import (
 // This file has the Ledger's side of observe.Traffic. The Ledger's lock guards all of it.
 
 const (
-	// maxGroups and maxTallies bound the size of an account. A message that one side omits is usually in the
-	// account of the other.
+	// maxGroups and maxTallies bound the size of an account. If a process has to omit the tally of some message,
+	// the account of the process at the other end usually still has it.
 	maxGroups  = 32
 	maxTallies = 64
 )
@@ -53,8 +53,11 @@ type stamp struct {
 }
 
 const (
-	// The steady interval begins at the oldest of the latest marks stamps whose numbers are powers of two. It thus
-	// omits the first eighth to quarter of the stamps. It also omits the last few.
+	// A tally reports a steady interval, which leaves out the start and the end of the program. It cannot keep
+	// all its stamps, so it keeps only the latest few, and as marks the latest three whose numbers are powers of
+	// two. The interval runs from the oldest mark to the stamp omittedLast before the latest one. After 100
+	// stamps, for example, the marks are stamps 16, 32 and 64, and the interval runs from stamp 16 to stamp 98.
+	// It thus always omits the first eighth to quarter of the stamps.
 	marks       = 3
 	omittedLast = 2
 	// minTrimmed is the number of stamps from which any are omitted.
@@ -137,8 +140,8 @@ func (t *traffic) report() observe.Traffic {
 	return report
 }
 
-// trafficOf returns the traffic of g, which it creates if necessary. It then
-// forgets the traffic that has been idle the longest, if there is too much.
+// trafficOf returns the traffic of g, which it creates if necessary. If the ledger already has maxGroups of
+// them, it first discards the one that has been unused the longest.
 func (l *Ledger) trafficOf(g *observe.Group) *traffic {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -11,8 +11,10 @@ import (
 // time that a peer needs for its part of the transfer.
 const minStall = 100 * time.Microsecond
 
-// A Wait is something in which callers block: the collectives of a group, a control operation, or one transfer of
-// messages. It is safe for concurrent use, and must not be copied.
+// A Wait stands for something in which the application's goroutines block: the collectives of a group, a
+// control operation, or one transfer of messages. Its callers are the goroutines between Enter and Leave.
+// Independently of them, whoever runs the operation reports its stalls with BeginStall and EndStall; see
+// [Ledger] for how the two combine. A Wait is safe for concurrent use, and must not be copied.
 type Wait struct {
 	log       *Log
 	isMessage bool
@@ -25,12 +27,12 @@ type Wait struct {
 	// The Ledger's lock guards these fields.
 	callers        int // including the watches that count as blocked
 	watches        int
-	since          observe.Time  // when it last had neither callers nor watches
+	since          observe.Time  // since when it has had callers or watches without a break
 	isBlocked      bool          // it is in Ledger.blocked
 	computedBeside time.Duration // see Ledger.CountCall
 	callsBeside    int
 	unsettled      time.Duration // accrued, but not yet charged
-	charged        time.Duration // as waiting, for the stall that began at chargedFor
+	charged        time.Duration // already charged as waiting for the stall that began at chargedFor
 	chargedFor     observe.Time
 }
 
@@ -62,7 +64,8 @@ func (w *Wait) enter(now observe.Time) {
 	}
 }
 
-// attend precedes the addition of a caller or a watch. The caller holds the Ledger's lock.
+// attend sets w.since if nobody has been waiting for w. Call it before adding a caller or a watch. The caller
+// holds the Ledger's lock.
 func (w *Wait) attend(now observe.Time) {
 	if w.callers+w.watches == 0 {
 		w.since = now
@@ -101,8 +104,9 @@ func (w *Wait) leave(now observe.Time) {
 	}
 }
 
-// expectNetwork lengthens the shortest stall that counts, by the time that a message of up to n bytes may
-// need between hosts without anyone being late.
+// expectNetwork raises the threshold from which a stall counts as waiting. Between hosts, a message of n
+// bytes takes time to arrive even if no rank is late. expectNetwork adds that time, at an assumed 1 Gbit/s,
+// to minStall. An n of 0 restores the normal threshold.
 func (w *Wait) expectNetwork(n int) {
 	const (
 		perByte  = 8 * time.Nanosecond // 1 Gbit/s
@@ -116,8 +120,9 @@ func (w *Wait) expectNetwork(n int) {
 // Stalled reports whether a stall has begun and not ended.
 func (w *Wait) Stalled() bool { return w.stallStart.Load() != 0 }
 
-// BeginStall records that the operation cannot progress without peer. That is a rank of the group, or
-// observe.AnyPeer, or the rank itself for its GPU. There must be no current stall.
+// BeginStall records that the operation cannot progress without peer. peer is a rank of the group, or
+// observe.AnyPeer if the rank is unknown. A rank that waits for its own GPU passes its own number. There must
+// be no current stall.
 func (w *Wait) BeginStall(peer int, now observe.Time) {
 	w.SetPeer(peer)
 	w.stallStart.Store(int64(now))
@@ -149,7 +154,8 @@ func (w *Wait) EndStall(now observe.Time) observe.Stall {
 	return stall
 }
 
-// stall returns the current stall if it counts by now, and otherwise zero.
+// stall returns the current stall if it has lasted long enough by now to count as waiting, and otherwise
+// zero.
 func (w *Wait) stall(now observe.Time) observe.Stall {
 	start := observe.Time(w.stallStart.Load())
 	if start == 0 || now.Sub(start) < minStall+time.Duration(w.extraStall.Load()) {

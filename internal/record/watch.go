@@ -2,13 +2,20 @@ package record
 
 import "github.com/ringo-ccl/ringo/observe"
 
-// A Watch stands for the goroutines that may be receiving from the channel of one operation. The ledger cannot see
-// them block, so a Watch counts like a caller from the first request for the channel until the completion. It does
-// so only if the program has collected its previous result as a blocked receiver would:
+// A Watch accounts for a program that waits for a started operation by receiving from the channel of
+// Work.Done. The ledger sees the program request the channel, but cannot see whether it then blocks on the
+// channel or computes.
+//
+// The ledger therefore guesses from the program's previous behavior. A program that blocks on the channel
+// calls Work.Wait right after the operation completes. A program that computes calls it at some other time:
 //
 //	blocked      Done=============Wait
 //	computing    Done-----------------------Wait
 //	                             ^ completion
+//
+// If the program behaved like the first line last time, or if this is the first time, a Watch counts as a
+// blocked caller from the first request for the channel until the operation completes. Otherwise that time
+// counts as computing.
 //
 // The zero value has not begun. A Watch is not safe for concurrent use.
 type Watch struct {
@@ -26,7 +33,9 @@ func (w *Watch) Request(wait *Wait, now observe.Time) {
 	defer l.mu.Unlock()
 
 	if w.Begun() {
-		// The program polls the channel between other work, unless another operation has just woken its select.
+		// The program requests the channel again. If another operation has just ended, a loop around a select may
+		// simply have been woken, and is still blocked. After a longer pause, the program must be polling the
+		// channel between other work, so stop counting it as blocked.
 		if isPoll := now.Sub(max(l.lastEvent, l.watchEnded)) >= minComputing; isPoll {
 			w.unblock(now)
 		}
@@ -61,11 +70,14 @@ func (w *Watch) unblock(now observe.Time) {
 	}
 }
 
-// CollectWatched records that the application asks for the result of a watched operation.
+// CollectWatched records that the application calls Work.Wait for an operation whose channel it has
+// requested. complete says whether the operation has completed. From this, the ledger decides whether later
+// watches count as blocked; see [Watch].
 func (l *Ledger) CollectWatched(now observe.Time, complete bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	// A program may receive from several channels before it collects any result, so the latest completion counts.
+	// Measure from the latest completion of any watched operation. A program may block on several channels in
+	// turn, and call Wait only after all of them are ready.
 	l.computesBesideWatches = !complete || now.Sub(l.watchEnded) >= minComputing
 }

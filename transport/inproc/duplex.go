@@ -59,8 +59,8 @@ func (x *duplex) fail(side int, localErr, remoteErr error) {
 	}
 }
 
-// failTruncated fails both ends with ErrTruncated after deliver has broken one direction, even if the
-// cause was a memory fault. That direction keeps its own errors.
+// failTruncated fails the rest of the duplex after deliver has broken one direction. The broken direction keeps
+// its own errors. The other direction gets ErrTruncated at both ends, even if the cause was a memory fault.
 func (x *duplex) failTruncated() {
 	x.fail(0, transport.ErrTruncated, transport.ErrTruncated)
 }

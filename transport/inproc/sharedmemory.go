@@ -290,7 +290,8 @@ func (t *inprocTransport) Address(r transport.MemoryRegion, off int) (extension.
 	return extension.Address{Segment: reg.segment, Offset: uint64(off)}, true
 }
 
-// Revoke returns ErrNotSupported. A goroutine cannot be suspended separately from its process.
+// Revoke returns ErrNotSupported. Revocation protects against a peer process that is stopped and writes later,
+// and a goroutine cannot be stopped separately from its process.
 func (t *inprocTransport) Revoke(r transport.MemoryRegion, off, n int) error {
 	return opError("revoke", noPeer, fmt.Errorf("%w: all ranks share one address space", transport.ErrNotSupported))
 }

@@ -24,7 +24,8 @@ func (t *inprocTransport) Poll(done []transport.Completion) (int, error) {
 		return n, nil
 	}
 
-	// A closed transport fails only when its queue is empty. n is also 0 if done has no room.
+	// A closed transport reports ErrClosed only after all its completions have been polled. n == 0 does not show
+	// that, because done may be empty.
 	if t.completions.ready.Load() == 0 && t.isClosed() {
 		return 0, opError("poll", noPeer, transport.ErrClosed)
 	}

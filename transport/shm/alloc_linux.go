@@ -19,8 +19,9 @@ const revokeStep = 16 << 20
 
 // allocation implements extension.Allocation. It is freed once it and all its regions are closed.
 //
-// Each of its pages starts out shared, and revoke makes it private without changing its address or
-// its contents:
+// After a failed collective, a slow peer might still write to the allocation. revoke prevents that by making
+// its pages private to this process, without changing their addresses or contents. Each page goes through these
+// states:
 //
 //	         mapPrivate                   forceCopy             punchHole
 //	shared  ------------>  copy-on-write  ---------->  copied  ----------->  shared page released

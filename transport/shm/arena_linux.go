@@ -141,7 +141,8 @@ func (a *arena) release() {
 	}
 }
 
-// subscribe makes notify increment counter, the arenaEpoch of a header or of an endpoint.
+// subscribe makes notify increment counter, which is the arenaEpoch of a header or of an endpoint. Peers watch
+// that counter to learn that a segment has been freed or revoked.
 func (a *arena) subscribe(counter *uint64) {
 	arenas.mu.Lock()
 	defer arenas.mu.Unlock()

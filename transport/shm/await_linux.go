@@ -36,8 +36,9 @@ func (t *shmTransport) Notify() {
 			continue
 		}
 
-		// The swap saves the system call if p has woken meanwhile, and in later calls until it has. p
-		// sees the flag before it sleeps again.
+		// Wake p only if this call resets waitingFor. The swap fails if p has woken meanwhile, and after it, further
+		// calls of Notify skip p. Both save a system call. They lose no wakeup, because p checks the flag before it
+		// sleeps again.
 		if atomic.CompareAndSwapUint64(&h.waitingFor, thisRank, awake) {
 			h.wake()
 		}
@@ -192,8 +193,9 @@ func (g *localGroup) sleepOnce(c *condition, timeout time.Duration) (ok bool) {
 
 // failedPeer returns a peer that has died, or that has closed without setting the flag.
 //
-// Testing a liveness lock takes a system call, so a rank tests only two: that of the awaited
-// rank and that of its own neighbor. It records a death in the peer's header for the other ranks.
+// Testing a liveness lock takes a system call, so a rank tests only two: that of the rank that it waits for,
+// and that of its neighbor, the next local rank. If it finds a peer dead, it records that in the peer's header,
+// where all other ranks see it without a system call.
 func (g *localGroup) failedPeer(c *condition) (rank int, cause error) {
 	for i, p := range g.peers {
 		gone := atomic.LoadUint64(&p.header.dead) != 0
@@ -201,8 +203,8 @@ func (g *localGroup) failedPeer(c *condition) (rank int, cause error) {
 			gone = !g.file.alive(p.index)
 		}
 
-		// Test the lock before closing. A peer that closes stores closing and then releases the lock,
-		// so in the other order it could be taken for dead.
+		// Load the closing field only after testing the lock. A peer that closes stores closing and then releases the
+		// lock. In the other order, it could do both between the two checks, and be taken for dead.
 		closed := atomic.LoadUint64(&p.header.closing) != 0
 		switch {
 		case closed && p.rank == c.rank && !c.satisfied(): // a rank may close as soon as it has set the flag

@@ -103,7 +103,8 @@ func (c *controlFile) open(fd, ranks int) error {
 		return fmt.Errorf("lock control file: %w", err)
 	}
 
-	// Look at the lock as a peer does, which would take this rank for dead if the kernel only pretended.
+	// Check that the lock is visible through another file description, as it must be to a peer. If the kernel
+	// reports success without really locking, peers would take this rank for dead.
 	if !received.alive(c.me) {
 		return errors.New("lock control file: open file description locks have no effect")
 	}

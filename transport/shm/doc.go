@@ -13,7 +13,9 @@ package shm
 
 // # Reading order
 //
-// The package has two halves. Each works without the other, but both use the arena:
+// The package has two halves. One implements transport.Conn for messages. The other implements
+// extension.SharedMemory, through which collectives access their local peers' memory directly. Each works
+// without the other, but both use the arena, the file that holds a process's shared allocations:
 //
 //	            Messages                          SharedMemory
 //	setup       pipe_linux.go                     setup_linux.go, setupleader_linux.go
@@ -25,13 +27,18 @@ package shm
 //
 // # Messages
 //
-// Each connection has an unnamed file with one queue per direction; it does not require Map. Small
-// messages are copied through the queue without system calls. The receiver copies a large message
-// straight from the send buffer, through a mapping if the buffer lies in any allocation of the
-// sending process. Other large messages are pipelined through the queue, or read with cross-memory
-// attach (CMA). CMA is used from 128 KiB if the two CPUs share no cache, and otherwise from 2 MiB while
-// such a message travels in the other direction too. Large or oversubscribed groups use it for every message
-// that exceeds the queue. A Unix socket wakes a sleeping peer and signals its death.
+// Each connection has an unnamed file with one queue per direction, and works without a call of Map. A Unix
+// socket wakes a sleeping peer and signals its death. A message travels in one of three ways:
+//
+//   - It is copied into the queue and out again, without system calls. This is the default. A large message is
+//     split into fragments, so that the two copies overlap.
+//   - If it has more than 32 KiB and lies in a shared allocation of the sending process, the receiver maps that
+//     allocation and copies the message straight from the send buffer.
+//   - The receiver reads it from the send buffer with cross-memory attach (CMA), that is, process_vm_readv(2).
+//     CMA is used from 128 KiB if the two CPUs share no cache. If they share one, it is used from 2 MiB, and
+//     only while the sender also waits for a message of at least that size from the same peer. A large or
+//     oversubscribed group instead uses CMA for every message of more than 32 KiB that does not fit in the
+//     queue.
 //
 // # Memory
 //
@@ -53,9 +60,10 @@ package shm
 //
 // # Synchronization
 //
-// Each flag in a control segment has a single writer and increases monotonically. The writer writes
-// the data and then stores the flag; a reader loads the flag and then reads the data. Go's atomic
-// operations are sequentially consistent, so no further barriers are needed.
+// A control segment is the memory in which a rank publishes its state to its local peers, as 64-bit flags. Each
+// flag has a single writer and only increases. The writer writes the data and then stores the flag; a reader
+// loads the flag and then reads the data. Go's atomic operations are sequentially consistent, so no further
+// barriers are needed.
 //
 // A rank that has spun for long enough sleeps on a futex in its header. It publishes what it waits
 // for and then checks the flag once more. A writer stores its flag and then checks the headers for

@@ -47,7 +47,7 @@ type localGroup struct {
 	regions map[uint64][]*region // open regions from Share, by segment offset
 	file    *controlFile         // nil before Map and after Unmap
 	header  *header              // of this rank
-	spareFD int                  // held until Map, so that a rank out of descriptors can accept a status query
+	spareFD int                  // freed when Map begins, so that a rank out of descriptors can accept a status query
 
 	// These fields pass connections from the listener to Map. They are also guarded by mu.
 	conns     []setupConn

@@ -18,8 +18,10 @@ import (
 // offerStep is the number of bytes of an offer that one poll copies.
 const offerStep = 1 << 20
 
-// An offer tells the receiver where to read a message, so that it is copied only once. Unlike a
-// collective's loan, it never lets a peer write, so a stopped one cannot corrupt a buffer that is reused after an error.
+// An offer tells the receiver where to read a message in the sender's memory, so that the message is copied
+// only once. A collective may let a peer write to its buffer, but an offer allows only reading. A receiver that
+// is stopped, and resumes after the send has failed, therefore cannot corrupt a buffer that the application has
+// reused.
 //
 // The state of an offer is in its entry:
 //
@@ -30,9 +32,9 @@ const offerStep = 1 << 20
 //	           | the send fails, or the sender closes
 //	           +------------------------------------------->  offerWithdrawn
 //
-// Each transition is a compare-and-swap, so exactly one end decides. The receiver makes its own
-// after the copy, and the sender before it returns the buffer to the application. If the receiver
-// wins, the buffer was therefore intact during the whole copy.
+// Each transition is a compare-and-swap, so exactly one end decides. The receiver sets offerTaken only after it
+// has copied the message. The sender sets offerWithdrawn before it returns the buffer to the application. If
+// the receiver's swap succeeds, the application therefore cannot have changed the buffer during the copy.
 type offer struct {
 	extension.Address        // in the sender's arena; if Segment is 0, Offset is a virtual address
 	arenaEpoch        uint64 // the sender's, from before it checked that the segment is shared
@@ -63,8 +65,8 @@ func isOpen(s *shmqueue.Entry) bool {
 // prefersCMA reports whether the peer should read n bytes of non-shared memory with cross-memory attach (CMA).
 // The system call and pinning the pages make that single copy slower than two that overlap in a shared cache.
 func (p *pipe) prefersCMA(n int) bool {
-	// The copies overlap only if each rank has a CPU and the ring is long enough. Otherwise staging pays
-	// only if the send need not wait.
+	// The two copies overlap only if each rank has a CPU and the ring is long enough. Otherwise copying through
+	// the ring pays only if the whole message fits, so that the sender need not wait for the receiver.
 	ring := p.tx.ring
 	if p.t.Host().Oversubscribed() || ring.Size() < minPipelinedRing {
 		return n > ring.Size()
@@ -86,8 +88,9 @@ func (p *pipe) makeOffer(b []byte) (offer, bool) {
 	if a, off := findAllocation(p.t.cfg, m); a != nil {
 		p.sendArenaOnce(a.arena)
 		if p.arena != nil {
-			// Load the epoch before revoked. Another goroutine may be in Revoke, which stores them in
-			// the opposite order, so either this check fails or the one in readArena does.
+			// Another goroutine may be in Revoke, which sets revoked and then increments the epoch. Load the two in the
+			// opposite order. Then either this code sees revoked, or the offer carries the old epoch, and the receiver's
+			// check in readArena fails.
 			o.arenaEpoch = atomic.LoadUint64(&p.self.arenaEpoch)
 			if !a.revoked.Load() {
 				o.Address = extension.Address{Segment: uint64(a.segment.off), Offset: uint64(off)}

@@ -15,8 +15,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
-// A rank's outgoing rings take ringBudget bytes per connection index if it is connected to every other rank,
-// subject to the limits on the size of one ring.
+// A rank that has one connection to every other rank divides ringBudget bytes among its outgoing rings. Each
+// ring has at least minRing and at most maxRing bytes, so a very large group exceeds the budget.
 const (
 	ringBudget = 1 << 20
 	minRing    = 16 << 10
@@ -106,8 +106,9 @@ const (
 //	3. if wakeup is still set,     3. if it is set, clear it and
 //	   sleep on the socket            write to the socket
 //
-// Whichever does step 1 last sees the other's store in step 2. The sleeper's step 2 may read the socket
-// and discard a wakeup, which is why its step 3 checks that none has been sent.
+// Whichever side does step 1 last sees the other side's store in step 2. The sleeper's step 2 may also read the
+// socket, and so discard the byte that was meant to wake it. The peer clears wakeup before it writes that byte,
+// which is why the sleeper checks in step 3 that wakeup is still set.
 type pipe struct {
 	t          *shmTransport
 	fd         int    // the socket, which package stream owns

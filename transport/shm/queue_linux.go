@@ -12,9 +12,11 @@ import (
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
-// Each direction of a pipe is a queue with a ring of its own; see package shmqueue. A message travels in one or
-// more fragments, each of which takes an entry, or as an offer; see offer_linux.go. The two header words of
-// an entry describe the message, and its kind determines the rest:
+// Each direction of a pipe is a queue of small entries, with a ring buffer for longer data; see package
+// shmqueue. A message is copied in one or more fragments, each of which takes an entry. A fragment is inline if
+// it fits in its entry, and staged if it lies in the ring. Alternatively, one entry holds an offer, which tells
+// the receiver where to read the send buffer; see offer_linux.go. The two header words of an entry describe the
+// message, and the entry's kind determines the rest:
 //
 //	Header[0]   | seq (32 bits)    | tag (32)               |
 //	Header[1]   | length (32 bits) | kind (8) | inline (8)  |
@@ -32,7 +34,8 @@ const (
 )
 
 const (
-	// maxPrefix is the number of inline bytes that a staged fragment can have. Its entry takes one cache line.
+	// maxPrefix is the most bytes that a staged fragment can have inline, in addition to its bytes in the ring.
+	// With that limit, its entry still fits in one cache line.
 	maxPrefix = shmqueue.ShortInline - 8
 
 	// A message is split into about fragmentsPerMessage fragments of at least minFragment bytes, so
@@ -85,7 +88,7 @@ func (p *pipe) putFragment(e stream.Envelope, prefix, b []byte) bool {
 	}
 
 	if size := len(prefix) + len(b); size <= shmqueue.MaxInline {
-		copy(s.Data[len(prefix):], b) // first, because the receiver polls the other cache line
+		copy(s.Data[len(prefix):], b) // before the prefix, which lies in the cache line that the receiver polls
 		copy(s.Data[:], prefix)
 		tx.publish(s, e, inlineEntry, size)
 		return true
@@ -95,7 +98,7 @@ func (p *pipe) putFragment(e stream.Envelope, prefix, b []byte) bool {
 	if !ok {
 		return false
 	}
-	tx.ring.SetOversubscribed(p.t.Host().Oversubscribed()) // which is not known yet when the pipe opens
+	tx.ring.SetOversubscribed(p.t.Host().Oversubscribed()) // here, because the Host may be unknown when the pipe opens
 	tx.ring.Fill(offset, b, 0)
 	tx.ring.Hold(offset, 0)
 

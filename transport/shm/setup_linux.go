@@ -50,8 +50,9 @@ const (
 // all followers, so that every rank returns the same error. That is why the followers acknowledge
 // the arenas: one that cannot hold them must say so before any rank's Map succeeds.
 //
-// A follower that cannot connect has no way to report it. After statusDelay, the leader therefore
-// connects to each missing follower with statusIndex, where the follower's Map sends its outcome.
+// A follower that cannot connect to the leader has no way to report that. After statusDelay, the leader
+// therefore dials each missing follower itself, with statusIndex. The follower sends the outcome of its Map on
+// that connection.
 type setup struct {
 	t           *shmTransport
 	addrs       map[int]string

@@ -82,8 +82,8 @@ func forceCopy(b []byte) error {
 	return err
 }
 
-// populate write-faults every page of b. The kernel holds the lock of the address space meanwhile, and
-// the runtime needs that to grow the heap, so each call covers one piece.
+// populate write-faults every page of b. It does so in pieces, because the kernel holds the lock of the address
+// space during each system call, and the Go runtime needs that lock to grow the heap.
 func populate(b []byte) error {
 	for piece := range slices.Chunk(b, preempt.MaxBytes) {
 		err := unix.Madvise(piece, unix.MADV_POPULATE_WRITE)
@@ -157,8 +157,9 @@ func readCMA(dst []byte, pid int, from uintptr) error {
 	return nil
 }
 
-// processVMReadv calls process_vm_readv(2) with one buffer on each side. Like a copy, it keeps the
-// goroutine's P, which the runtime would otherwise pass to another thread after 20 µs.
+// processVMReadv calls process_vm_readv(2) with one buffer on each side. It uses a raw system call, so that the
+// goroutine keeps its P as it would during an ordinary copy. Otherwise the runtime would pass the P to another
+// thread after 20 µs.
 func processVMReadv(pid int, local *unix.Iovec, remote *unix.RemoteIovec) (n uintptr, errno syscall.Errno) {
 	n, _, errno = syscall.RawSyscall6(unix.SYS_PROCESS_VM_READV, uintptr(pid),
 		uintptr(unsafe.Pointer(local)), 1, uintptr(unsafe.Pointer(remote)), 1, 0)

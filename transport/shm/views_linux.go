@@ -14,14 +14,16 @@ type viewCache struct {
 	arena *arena              // nil until the peer has sent it
 	views map[uint64]*segment // by segment offset
 	epoch uint64              // of the arena when views was last validated
-	stale []*segment          // freed by the peer; they stay mapped until it lends a new segment
+	stale []*segment          // views that the peer has freed; they stay mapped until view maps a new segment
 
 	added, removed func(mem.Memory) // nil, or the arguments of WatchMappings
 }
 
-// view returns n bytes at a, and maps their segment on first use. epoch is the arena's, from no earlier than a.
+// view returns n bytes at the address a, and maps their segment on first use. epoch is the peer's arenaEpoch,
+// which changes whenever the peer frees or revokes a segment. It must have been read no earlier than a was.
 func (c *viewCache) view(a extension.Address, n int, epoch uint64) ([]byte, error) {
-	// If the peer frees a segment after its label was read, the epoch changes again and the next call finds it.
+	// After a change of the epoch, retire the views whose segments have been freed. If the peer frees another one
+	// during this loop, the epoch changes again, and the next call finds that segment.
 	if epoch != c.epoch {
 		c.epoch = epoch
 		for _, s := range c.views {

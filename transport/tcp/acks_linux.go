@@ -9,14 +9,16 @@ import (
 // acks implements stream.Acks.
 type acks struct{}
 
-// Unacknowledged uses a count that keeps its value when the connection fails.
+// Unacknowledged uses SIOCOUTQ. That count keeps its value when the connection fails, so lost data does not
+// look acknowledged.
 func (acks) Unacknowledged(fd int) (bool, error) {
 	n, err := unix.IoctlGetUint32(fd, unix.SIOCOUTQ)
 	if n > 0 || err != nil {
 		return true, err
 	}
 
-	// A filter can report success without storing a count. Unlike the kernel, it also accepts a null pointer.
+	// A count of 0 may be false, because a sandbox's system call filter can report success without storing a
+	// count. Such a filter also accepts a null pointer, which the kernel rejects.
 	if unix.IoctlSetInt(fd, unix.SIOCOUTQ, 0) == nil {
 		return true, errors.ErrUnsupported
 	}
@@ -36,7 +38,7 @@ func (acks) EndReceived(fd int) bool {
 	return ready > 0
 }
 
-// Acknowledge saves up to 40 ms.
+// Acknowledge sends a delayed acknowledgment now, which saves the peer up to 40 ms.
 func (acks) Acknowledge(fd int) { unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_QUICKACK, 1) }
 
 // socketState returns the state of TCP's state machine.

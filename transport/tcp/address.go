@@ -20,8 +20,8 @@ import (
 type endpoint struct {
 	host     string // identity of the machine and network namespace
 	socketID uint64 // identifies the listening socket, since addresses are not unique
-	// networks has an element for each one in Config.Network, or else a single one. An element holds alternatives of
-	// the form "ip:port" or "name:port", best first.
+	// networks has one element for each network in Config.Network, or a single element if none is configured. Each
+	// element lists alternative addresses of the form "ip:port" or "name:port", best first.
 	networks [][]string
 }
 

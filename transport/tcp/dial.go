@@ -93,8 +93,9 @@ func (t *tcpTransport) targetOn(e endpoint, networks ...int) target {
 	return to
 }
 
-// socketDialer returns the function that opens the further sockets of a connection to e, which first has begun. If
-// the connection has several networks, the slots take them in turn, beginning with that of first.
+// socketDialer returns the function that opens the further sockets of a connection to e. first is the result of
+// dialing its first socket. If the connection has several networks, the slots use them in turn, beginning with
+// the network of the first socket. Otherwise all slots dial the address of the first socket.
 func (t *tcpTransport) socketDialer(e endpoint, first dialResult, networks []int) stream.SocketDialer {
 	sameHost := stream.IsSameHost(first.nc)
 	if !sameHost && max(len(t.networks), 1) != len(e.networks) && !t.loggedNetworks.Swap(true) {
@@ -211,7 +212,8 @@ func (t *tcpTransport) dialPreferred(ctx context.Context, to target) (dialResult
 
 	winner, failed, err := t.dialParallel(ctx, to, headStart)
 	if err == nil && winner.addr != to.addrs[0] && winner.retried {
-		// An outage has hit all networks, and chance has decided which was the first to answer.
+		// Even the winner's first request went unanswered, so an outage has probably hit all networks. Chance has
+		// then decided which was the first to answer. Dial again, so that the preferred address gets a fair chance.
 		winner.nc.Close()
 		winner, failed, err = t.dialParallel(ctx, to, headStart)
 	}
@@ -226,9 +228,9 @@ func (t *tcpTransport) dialPreferred(ctx context.Context, to target) (dialResult
 	return winner, nil
 }
 
-// dialParallel returns the first connection to one of the addresses that authenticates with the socket
-// ID. The second attempt starts after headStart. failed includes the attempts that were still connecting
-// when the winner canceled them.
+// dialParallel dials the addresses of to in a dialRace, and returns the first connection that authenticates and
+// has the right socket ID. The second address is dialed after headStart. failed lists the attempts that did not
+// succeed, including those that were still connecting when the winner was found.
 func (t *tcpTransport) dialParallel(ctx context.Context, to target, headStart time.Duration) (
 	winner dialResult, failed dialErrors, err error,
 ) {
@@ -291,9 +293,10 @@ func connectSocket(ctx context.Context, source net.Addr, addr string, mayRetry f
 // explainUnavailableAddr returns the error for a connection from source to addr that has failed with err, which
 // is EADDRNOTAVAIL. The result wraps that errno only if this host has run out of ports.
 //
-// The kernel reports the same errno if the host has no source address, for example while an interface is down, or
-// for an IPv6 peer of a host without IPv6. That is like a missing route. A UDP socket tells the two apart without
-// sending anything, because it needs the same source address but no TCP port.
+// The kernel also reports EADDRNOTAVAIL if the host has no source address, for example while an interface is
+// down, or for an IPv6 peer of a host without IPv6. That case is reported like a missing route. Connecting a
+// UDP socket tells the two cases apart without sending anything, because it needs the same source address but
+// no TCP port.
 func explainUnavailableAddr(ctx context.Context, source net.Addr, addr string, err error) error {
 	var dialer net.Dialer
 	if local, ok := source.(*net.TCPAddr); ok {
@@ -342,9 +345,10 @@ type dialResult struct {
 // A dialRace dials the addresses of one peer as in Happy Eyeballs (RFC 8305). Each attempt has a
 // goroutine. The first to authenticate wins.
 //
-// One timer starts the attempts in order. Starting the first sets it to headStart and any other to
-// fallbackDelay, and a connection sets it to authFallbackDelay. It fires at once if an attempt fails, or
-// learns that its address is unreachable.
+// One timer starts the attempts, in the order of the addresses. The second attempt starts headStart after the
+// first, and each further one fallbackDelay after the previous one. If an attempt connects, the next one is
+// postponed by authFallbackDelay, to give it time to authenticate. If an attempt fails, or learns that its
+// address is unreachable, the next one starts at once.
 type dialRace struct {
 	t *tcpTransport
 	target
@@ -401,8 +405,8 @@ func (r *dialRace) startNext(ctx context.Context) {
 	go func() { r.results <- r.attempt(ctx, addr) }()
 }
 
-// attempt connects to addr and authenticates. Only silence of the peer's host limits it, because a reachable
-// peer may be starved of CPU.
+// attempt connects to addr and authenticates. It times out only if the peer's host is silent. A peer whose host
+// answers may take any time, because its process may be starved of CPU.
 func (r *dialRace) attempt(ctx context.Context, addr string) dialResult {
 	limit := dialLimit(r.t.Identity().PeerTimeout)
 	restarts := limit / handshakeSilence // together, they last for the limit
@@ -430,15 +434,17 @@ func (r *dialRace) attempt(ctx context.Context, addr string) dialResult {
 	}
 }
 
-// handleUnreachable starts the next attempt, and reports whether the calling one should wait for a route. That
-// is not worth delaying an answer from the preferred address, such as a refusal: many hosts have an address
-// that is never reachable.
+// handleUnreachable is called by an attempt whose address is unreachable. It starts the next attempt, and
+// reports whether the caller should keep trying, in case an outage ends. The caller should not if the preferred
+// address has already failed, for example with a refusal. Many hosts have an address that is never reachable,
+// and waiting for it would only delay that error.
 func (r *dialRace) handleUnreachable() (mayRetry bool) {
 	r.tryNextAfter(0)
 	return !r.preferredFailed.Load()
 }
 
-// tryNextAfter has run set its timer. It does not block, because run may have returned.
+// tryNextAfter asks the run method to start the next attempt after delay. It does not block, because run may
+// have returned.
 func (r *dialRace) tryNextAfter(delay time.Duration) {
 	select {
 	case r.delays <- delay:

@@ -16,9 +16,10 @@ const Name = "tcp"
 
 // Config selects the addresses that a process listens on and advertises. The zero value is valid.
 type Config struct {
-	// Listen is the IP address to listen on, without a port. The default is loopback and the addresses
-	// on Network, or without a Network all local IPv4 and IPv6 addresses. A job that is confined to one host
-	// (transport.Identity.Loopback) listens only on loopback, unless Advertise is set.
+	// Listen is the IP address to listen on, without a port. If it is empty and Network is set, the process
+	// listens on loopback and on its addresses on that network. If both are empty, it listens on all local IPv4
+	// and IPv6 addresses. In a job that is confined to one host (transport.Identity.Loopback), an empty Listen
+	// means loopback only, unless Advertise is set.
 	Listen string
 	// Advertise is the "host" or "host:port" that other ranks dial, for use behind NAT or a
 	// Kubernetes service. Names are resolved by the dialer. It defaults to RINGO_ADVERTISE, then to
@@ -30,7 +31,7 @@ type Config struct {
 	// ("eth0"), a subnet ("10.99.0.0/24") or any address in that subnet. It defaults to RINGO_NETWORK
 	// unless Listen is set. If it is empty, all networks are advertised and the one used for rendezvous
 	// is preferred. With a comma-separated list, which must have the same order on all hosts, large
-	// messages use all of its networks. A list excludes Listen and Advertise.
+	// messages use all of its networks. A list cannot be combined with Listen or Advertise.
 	Network string
 }
 

@@ -14,8 +14,9 @@ import (
 
 // Rates in Gbit/s.
 const (
-	// coreRate is what one core sends and receives at once in an AllReduce with TLS; see docs/adr/tcp.md. Workers run
-	// only on demand, so their limit can allow for that case.
+	// coreRate is the rate at which one core can both send and receive in an AllReduce with TLS; see
+	// docs/adr/tcp.md. It also sets the limit on workers without TLS. A limit that is too high does no harm,
+	// because workers start only when there is work for them.
 	coreRate = 5.6
 	// assumedRate stands in for a link speed that the driver does not report, as in most virtual machines.
 	assumedRate = 25

@@ -25,7 +25,8 @@ func ackState(fd int) stream.AckState {
 	}
 
 	// A receiver whose buffer is full may drop data that it had room for earlier. It then answers each
-	// retransmission with a zero window. The Last fields are ages in milliseconds, so smaller is later.
+	// retransmission with a zero window. That peer is alive, so such data does not count as overdue. The Last
+	// fields are ages in milliseconds, so a smaller value is more recent.
 	answered := info.Last_ack_recv <= info.Last_data_sent
 	refused := info.Snd_wnd == 0 && answered
 	dataUnacked := info.Unacked > 0 && !refused
@@ -92,8 +93,9 @@ func setSendBuffer(fd, bytes int) {
 	}
 }
 
-// setUserTimeout makes the kernel end a connection after d without an acknowledgment or with a full window, instead
-// of after a number of retries or keepalive probes. 0 restores those.
+// setUserTimeout makes the kernel end a connection once data has been unacknowledged, or the peer's window has
+// been full, for d. That replaces the kernel's limits on the number of retransmissions and keepalive probes. A
+// d of 0 restores those limits.
 func setUserTimeout(fd int, d time.Duration) {
 	unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(min(d.Milliseconds(), math.MaxInt32)))
 }
@@ -107,11 +109,13 @@ func limitBackoff(fd int, d time.Duration) {
 	unix.SetsockoptInt(fd, unix.IPPROTO_TCP, tcpRTOMaxMS, int(limit.Milliseconds()))
 }
 
-// restartBBR resets the congestion control of a socket, if that is BBR. If a few small packets get through during a stall,
-// BBR takes their rate for that of a traffic policer, and then delays the next packets by minutes. It does not lower its
-// rate while it is starting.
+// restartBBR resets the congestion control of a socket, if that is BBR. If a few small packets get through
+// during a stall, BBR concludes that the network limits the connection to that rate, and then delays the next
+// packets by minutes. A restart clears that estimate, and BBR does not lower its rate while it is in its
+// startup phase.
 //
-// After an error, the socket uses Reno. That happens if only a route has selected BBR, and this user may not.
+// The restart switches to Reno and back. If switching back fails, the socket stays with Reno. That happens if a
+// route has selected BBR, but this user is not allowed to select it.
 func restartBBR(fd int) error {
 	name, _ := unix.GetsockoptString(fd, unix.IPPROTO_TCP, unix.TCP_CONGESTION) // "" on error
 	if name != "bbr" {

@@ -14,19 +14,21 @@ import (
 )
 
 const (
-	// handshakeSilence ends a handshake that can start over. A new connection notices the end of an outage sooner
-	// than the retransmissions of the old one.
+	// handshakeSilence is how long the peer's host may be silent during authentication before the dialer starts
+	// over. A new connection notices the end of an outage sooner than the old one would, whose retransmissions
+	// become ever rarer.
 	handshakeSilence = 3 * time.Second
 	// noKernelLimit is about the longest time that the kernel accepts.
 	noKernelLimit = 24 * 24 * time.Hour
 )
 
-// dialLimit returns how long a dial waits for a host. Like the stall check of package stream, it leaves a
-// failed host to the failure detector.
+// dialLimit returns how long a dial waits for a silent host. As in the stall check of package stream, that is
+// longer than the peer timeout, so that the failure detector reports a failed host first.
 func dialLimit(peerTimeout time.Duration) time.Duration { return peerTimeout + peerTimeout/8 }
 
-// kernelLimit returns the silence after which the kernel ends a connection that has no stall check. The pause
-// before a retransmission can be as long as the outage that has preceded it.
+// kernelLimit returns the silence after which the kernel ends a connection that has no stall check. It is twice
+// the peer timeout, because after an outage, the next retransmission can take as long again as the outage has
+// lasted.
 func kernelLimit(peerTimeout time.Duration) time.Duration { return 2 * peerTimeout }
 
 // limitSilence makes the kernel end nc, which is in its handshake, once the peer's host has been silent for d.
@@ -46,9 +48,10 @@ func limitSilence(nc net.Conn, d time.Duration) {
 // setDataTimeouts sets the kernel's timers for an established connection. fd and nc refer to the same socket.
 func setDataTimeouts(fd int, nc *net.TCPConn, peerTimeout time.Duration) {
 	probes := keepAlive(kernelLimit(peerTimeout))
-	userTimeout := time.Duration(0) // any other would also end a connection to a healthy peer that is not reading yet
+	userTimeout := time.Duration(0) // a real limit would also end a connection to a healthy peer that is not reading yet
 	if reportsAcks(fd) {
-		// The stall check decides, so the probes need not be spread out to last until the limit.
+		// The stall check ends the connection instead of the kernel. The number of keepalive probes is then
+		// unlimited, so they need not be spread out.
 		probes.Interval = probes.Idle
 		userTimeout = noKernelLimit
 	}
@@ -58,8 +61,9 @@ func setDataTimeouts(fd int, nc *net.TCPConn, peerTimeout time.Duration) {
 	limitBackoff(fd, peerTimeout) // see hurry
 }
 
-// hurry implements stream.Config.Hurry. The low cap must not be permanent, because it is a timeout itself: if the
-// peer's window is full, Linux ends the connection after a silence of twice the cap.
+// hurry implements stream.Config.Hurry. It caps the pauses between retransmissions at 1/8 of the peer timeout.
+// That low cap must not be permanent, because it also acts as a timeout: while the peer's window is full, Linux
+// ends the connection after a silence of twice the cap.
 func (t *tcpTransport) hurry(fd int, on bool) {
 	limit := t.Identity().PeerTimeout
 	if on {

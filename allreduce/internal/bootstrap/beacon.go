@@ -11,16 +11,18 @@ import (
 	"github.com/ringo-ccl/ringo/internal/net/extension"
 )
 
-// A beacon is a transport that only carries the control channel, and stays open across generations. It shares
-// its socket with the groups' transports of the same driver. It implements [membership.Beacon].
+// A beacon is a transport that carries only the control channel, through which processes ping each other and
+// relay failures without the store. Unlike a group's transports, it stays open across generations. It listens
+// on the same socket as the groups' transports of the same driver. It implements [membership.Beacon].
 type beacon struct {
 	openTransport
 	carrier extension.Caller
 	prefix  string // of the addresses of beacons with the same driver
 }
 
-// openBeacon returns nil if this rank has no use for a beacon, or cannot open one. The group's own transport
-// then has the same problem, and reports it.
+// openBeacon opens a beacon with the first of cfg.BeaconDrivers that supports one. It returns nil if there is
+// none, or if a driver fails to open. It does not return that error, because the group's own transport will run
+// into the same problem and report it.
 func openBeacon(ctx context.Context, cfg *Config, store *rdzv.Handle, rank int, handle membership.Handler) membership.Beacon {
 	job := fnv.New64a()
 	job.Write([]byte("beacon " + cfg.Name))

@@ -93,9 +93,9 @@ func (cs *Connections) fail(ctx context.Context, err error) error {
 	}
 	first := cs.Health.Fail(ctx, err)
 
-	// An error that has passed through the store keeps its text, but wraps only one sentinel error. Prefer
-	// err, with all its causes, if it says the same. All ranks find the same mismatch of settings,
-	// and the same unreachable ranks.
+	// first has passed through the store, so it has kept its text but wraps only one sentinel error. Return err
+	// instead, with all its causes, if it describes the same failure. That is so for a mismatch of settings and
+	// for unreachable ranks, which all ranks find alike, and if first is the copy of err.
 	if errors.Is(err, errs.ErrConfigMismatch) || errors.Is(err, membership.ErrUnreachable) || cs.isOwnEarlyFailure(first, err) {
 		return err
 	}
@@ -218,7 +218,8 @@ func (cs *Connections) settings() string {
 	return fmt.Sprintf("%s\nworld size=%d\nring order=%v", cs.cfg.terms(), size, cs.cfg.RingOrder)
 }
 
-// terms returns the settings that a rank can compare with those of a running group before it is admitted.
+// terms returns the settings that a late process compares with those of the running group before it is
+// admitted. Unlike settings, they do not depend on the group's membership.
 func (c *Config) terms() string {
 	return fmt.Sprintf("protocol version=%d\n%s\nminimum size=%d\nplaintext (RINGO_PLAINTEXT)=%v",
 		wire.Version, c.Settings, c.MinSize, c.Plaintext)
@@ -244,6 +245,7 @@ func (cs *Connections) pipelineConfig() pipeline.Config {
 	return c
 }
 
-// minStriped is the pipeline.Config.MinStriped for connections on different NICs. Less data makes
-// too few sub-chunks to pay for a fingerprint on each connection.
+// minStriped is the smallest amount of data in bytes that a call spreads over the connections to a peer, if
+// these are on different NICs; see pipeline.Config.MinStriped. Each connection that a call uses must carry a
+// fingerprint, and with less data there are too few sub-chunks to make up for that cost.
 const minStriped = 512 << 10

@@ -20,8 +20,8 @@ import (
 // MaxConns is the largest number of connections between two ranks.
 const MaxConns = wire.MaxSockets
 
-// A connector opens connections on demand, without the store. Of two ranks, the lower one dials. Each
-// pair has Connections.connsTo connections.
+// A connector opens the connections for collectives on demand, without the store. Of two ranks, the one with
+// the lower number dials, and the other accepts. Connections.connsTo gives the number of connections per pair.
 //
 // All peers dial the same listener, in no particular order. A rank that waits for one peer may therefore
 // accept another, and keeps that connection until it is needed.
@@ -60,8 +60,8 @@ func newConnector(cs *Connections) *connector {
 	}
 }
 
-// connect is the pipeline's connector for collectives. It verifies that messages arrive, unless that is
-// known.
+// connect returns the connections to peers, and opens those that are missing. The pipeline calls it when a
+// collective first needs a peer. It exchanges a test message on each connection that has not been tested yet.
 func (c *connector) connect(ctx context.Context, peers []int) (map[int][]transport.Conn, error) {
 	untested := slices.DeleteFunc(slices.Clone(peers), func(peer int) bool { return c.surveyed[peer] })
 	if len(untested) == 0 {
@@ -240,9 +240,12 @@ func (c *connector) disconnect() error {
 	return c.close()
 }
 
-// attributeTimeout returns err unless ctx's deadline has passed. It then blames ranks, after giving a rank
-// that was waiting directly for the straggler time to report it first. A collective has a better way to find the
-// straggler; see health.Monitor.Expire.
+// attributeTimeout turns err into an error that blames ranks, the peers that have not responded, if the
+// deadline of ctx has passed. Those peers may themselves be waiting for a third rank. It therefore first waits
+// for delay, so that a rank that was waiting directly for the straggler can publish its error first.
+//
+// It returns err unchanged if the deadline has not passed, or if a collective is running. A collective has a
+// better way to find the straggler; see health.Monitor.Expire.
 func attributeTimeout(ctx context.Context, h *health.Monitor, delay time.Duration, ranks []int, err error) error {
 	if !errors.Is(ctx.Err(), context.DeadlineExceeded) || h.Ops.Running() != 0 {
 		return err

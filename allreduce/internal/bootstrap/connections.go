@@ -1,7 +1,8 @@
 // Package bootstrap turns a store and a list of drivers into a connected group of ranks.
 //
-// For each generation that package membership forms, it exchanges addresses, selects the transports, maps
-// shared memory and opens connections.
+// A generation is one version of a group's membership: Join forms the first, and Shrink and Grow form the next.
+// All generations of a group are its lineage. For each generation that package membership forms, this package
+// exchanges addresses, selects the transports, maps shared memory and opens connections.
 //
 // Join, Connections.Change and Connections.Split obtain the generation (lineage.go). All its ranks then run these
 // steps in Connections.establish. They have no connections yet, so they exchange what they know by all-gathers
@@ -31,8 +32,9 @@
 //	  create the pipeline.Runner
 //	confirm (after Shrink or Grow)       <---->  nothing
 //
-// A subgroup skips the initial connections and their test. All other connections open when an operation
-// first needs them (connect.go, p2p.go).
+// CMA is cross-memory attach, with which a process reads the memory of another. The initial peers are the ranks
+// to which a rank connects during the bootstrap; see initialPeers. A subgroup skips these connections and their
+// test. All other connections open when an operation first needs them (connect.go, p2p.go).
 package bootstrap
 
 import (
@@ -125,7 +127,8 @@ type Connections struct {
 	knownTimeouts uint64                // the result of Health.Timeouts at that time
 	interrupted   sync.Once
 
-	// Peers read cmaProbe by its address, so it must not be on a stack, which can move.
+	// To test cross-memory attach, the local peers read cmaProbe by its address. It is a field so that it is not
+	// on a goroutine's stack, which can move.
 	cmaProbe pipeline.Probe
 
 	closing context.Context // canceled by Close
@@ -213,8 +216,9 @@ func (cs *Connections) Disconnect() {
 	}
 }
 
-// Leave delivers what this rank has sent and leaves the lineage; see [health.Monitor.Settle]. It does
-// nothing if cs has a successor. No collective may be running, and the caller must call Close next.
+// Leave delivers what this rank has sent, and then records in the store that the rank has left; see
+// [health.Monitor.Settle]. It does nothing if Shrink or Grow has replaced cs. No collective may be running, and
+// the caller must call Close next.
 func (cs *Connections) Leave(ctx context.Context, messages health.Messages) error {
 	cs.leaving.Store(&ctx)
 	node := cs.endCalls()
@@ -222,7 +226,7 @@ func (cs *Connections) Leave(ctx context.Context, messages health.Messages) erro
 		return nil
 	}
 
-	// The departure is stored even if ctx has ended, but not for much longer.
+	// Record the departure even if ctx has ended, but allow only a short extra time for that.
 	departing, cancel := health.WithGrace(ctx)
 	defer cancel()
 

@@ -26,8 +26,8 @@ func openDriver(ctx context.Context, d transport.Driver, id transport.Identity) 
 		return openTransport{}, err
 	}
 
-	// Package buffers uses == to tell whether this transport also carries the messages. That panics
-	// for a value that is not comparable.
+	// Package buffers compares the shared-memory transport with the message transport, to tell whether they are
+	// the same. The operator == panics if the type is not comparable, so reject such a type here.
 	if _, isShared := tr.(extension.SharedMemory); isShared && !reflect.ValueOf(tr).Comparable() {
 		tr.Close()
 		return openTransport{}, fmt.Errorf("type %T is not comparable; return a pointer from Open", tr)
@@ -81,8 +81,9 @@ func (c *Config) identity(store *rdzv.Handle, job uint64, rank, size int) transp
 	}
 }
 
-// Prepare implements [membership.DataPlane]. It opens and closes all drivers. It does so on another
-// goroutine, because a driver that hangs may ignore ctx.
+// Prepare implements [membership.DataPlane]. It opens and closes all drivers, to find out whether they work
+// before this process asks to join a running group. It does so on another goroutine, because a driver that
+// hangs may ignore ctx.
 func (b *builder) Prepare(ctx context.Context, store *rdzv.Handle) error {
 	id := b.cfg.identity(store, rand.Uint64(), b.launch.Rank, b.launch.WorldSize) // a job without other ranks
 	result := make(chan error, 1)
@@ -113,16 +114,18 @@ func (cs *Connections) openTransports(ctx context.Context, self *member) error {
 		return err
 	}
 
-	// A rank that has lost its only network transport, for example for lack of file descriptors, fails
-	// alone. After the exchange, all ranks would fail for lack of a common transport.
+	// This rank may be unable to open the network transport that the previous generation used, for example for
+	// lack of file descriptors. If it has no other, fail here, before the exchange of records, so that only this
+	// rank fails. After the exchange, all ranks would fail for lack of a common transport.
 	if f, lost := self.failure(cs.previousTransport); lost && !self.hasNetworkTransport() {
 		return fmt.Errorf("transport %s is no longer available on this host: %s", f.Transport, f.Cause)
 	}
 	return nil
 }
 
-// openInstance opens another instance of the named transport, with a job ID of its own. If that has a choice
-// of NICs, it uses the same one as cs.Transport.
+// openInstance opens another instance of the named transport, whose connections are kept apart from those of
+// the first by a different job ID. If the transport can choose among NICs, the new instance uses the same NIC
+// as cs.Transport.
 func (cs *Connections) openInstance(ctx context.Context, name string, job uint64) (openTransport, error) {
 	id := cs.identity
 	id.Job = job

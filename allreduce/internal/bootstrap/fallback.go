@@ -10,12 +10,13 @@ import (
 	"github.com/ringo-ccl/ringo/pipeline"
 )
 
-// connect selects the message transport and creates the Runner. Unless cs has a parent, it uses the first
-// transport that delivers messages on the initial connections. One can open and still deliver none, like
-// RoCE behind a switch that drops it.
+// connect selects the message transport and creates the Runner. It tests the transports in order of preference,
+// and uses the first that delivers messages on the initial connections. The test is needed because a transport
+// can open and still deliver nothing, as RoCE does behind a switch that drops its packets. A subgroup skips the
+// test.
 //
-// The selection must be final before the Runner exists, because a group can have only one. Discarding a
-// Runner revokes the shared memory of the local ranks.
+// The selection must be final before the Runner is created. The Runner cannot be replaced for another attempt,
+// because discarding it revokes the shared memory of the local ranks.
 func (cs *Connections) connect(ctx context.Context, parent *Connections) error {
 	verify := parent == nil // a subgroup relies on the test that its parent has passed
 	cs.Depth = cs.selectDepth()
@@ -42,8 +43,9 @@ func (cs *Connections) connect(ctx context.Context, parent *Connections) error {
 	return cs.Runner.Connect(ctx, peers)
 }
 
-// selectMessageTransport sets cs.Transport and cs.connector, and returns the initial peers. Their
-// connections are open if there was an alternative to decide on.
+// selectMessageTransport sets cs.Transport and cs.connector, and returns the initial peers. If there was
+// another transport or NIC to fall back to, it has opened and tested the connections to those peers. Otherwise
+// that is left to the caller.
 func (cs *Connections) selectMessageTransport(ctx context.Context, verify bool) (peers []int, err error) {
 	for {
 		if err := cs.prepareTransport(ctx); err != nil {
@@ -53,8 +55,9 @@ func (cs *Connections) selectMessageTransport(ctx context.Context, verify bool) 
 			return nil, nil
 		}
 
-		// Without an alternative, the ranks have nothing to agree on: a failure aborts the group. All
-		// ranks take the same branch, because peers is empty on all of them or on none.
+		// A trial lets the ranks agree to switch to another transport or NIC. Without such an alternative, there is
+		// nothing to agree on, and a failure simply aborts the group. All ranks take the same branch, because peers
+		// is empty on all of them or on none.
 		hasAlternative := cs.hasFallback() || cs.NICs != nil
 		peers := cs.initialPeers(hasAlternative)
 		if len(peers) == 0 || !hasAlternative {
@@ -116,9 +119,10 @@ func (cs *Connections) giveUp(failure *trialFailure) error {
 // initialPeers returns the ranks to connect to during bootstrap. Other connections are opened on
 // demand, and none are needed if all ranks share memory.
 //
-// The two neighbors are enough to detect that the network is down. Another transport or NIC can be
-// chosen only during bootstrap, so if there is one, the result includes all peers or, in large groups,
-// those at power-of-two distances. It also includes those that describePath needs.
+// Without an alternative transport or NIC, a rank connects to the ranks before and after it, which is enough to
+// detect that the network is down. With an alternative, the test must be more thorough, because the group can
+// switch only during bootstrap. The result then includes all peers or, in large groups, those at distances 1,
+// 2, 4 and so on. In both cases, it also includes the peers whose round trips describePath needs.
 func (cs *Connections) initialPeers(hasAlternative bool) []int {
 	size := cs.size()
 	self := cs.rank()
@@ -136,7 +140,8 @@ func (cs *Connections) initialPeers(hasAlternative bool) []int {
 
 	peers = append(peers, cs.timedPeers()...)
 
-	// Test the link that failed in the previous generation. locate may have tested another transport.
+	// Also test the link that failed in the previous generation. locate has tested it already, but possibly with
+	// another transport than this one.
 	if link := cs.Generation.SuspectLink; slices.Contains(link, self) {
 		peers = append(peers, link...)
 	}

@@ -11,10 +11,12 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// checkGPUDirect tests whether the NICs can access Config.Device, and records the faults of all ranks.
-// The transport would do so on first use anyway, but then every rank would warn.
+// checkGPUDirect tests whether the NICs can access Config.Device, and collects the results of all ranks. The
+// transport would run the same test on first use, but then each rank would log its own warning. With all
+// results at hand, the job logs only one for each cause.
 func (cs *Connections) checkGPUDirect(ctx context.Context) error {
-	// All ranks agree on this condition, unlike on those below.
+	// This condition is the same on all ranks, so either all or none skip the allGather. The conditions below
+	// differ between ranks, and must not return early.
 	hasGPU := slices.ContainsFunc(cs.members, func(r member) bool { return r.HasGPU })
 	if cs.NICs == nil || !hasGPU || cs.size() == 1 {
 		return nil
@@ -68,9 +70,10 @@ func (cs *Connections) warnOfGPUDirect() {
 	}
 }
 
-// logGPUDirectFault logs a fault of this rank, whose cause the given ranks share. One of them warns, and the
-// others log their details as information. A rank whose own NICs fail goes first, because the others may
-// blame their distance to the same NIC.
+// logGPUDirectFault logs a fault of this rank. ranks lists all ranks that have a fault with the same cause. One
+// of them logs a warning, and the others log at the level Info. The warning preferably comes from a rank on
+// which all NICs have failed. Another rank may have tested the same NIC from a distant GPU, and put the fault
+// down to that distance.
 func (cs *Connections) logGPUDirectFault(fault *transport.GPUDirectError, ranks []int) {
 	speaker := ranks[0]
 	hasNone := func(rank int) bool { return cs.gpuDirectReports[rank].AllNICs }

@@ -56,7 +56,8 @@ func (cs *Connections) describeHost(members []member) {
 		occupants = append(occupants, o)
 	}
 
-	// Launch ranks give the same order in all subgroups, which therefore agree on the home CPUs.
+	// Sort by launch rank, which gives the same order in every subgroup. All groups of a process then compute the
+	// same home CPU for it (see shareCPUs).
 	slices.SortFunc(occupants, func(a, b occupant) int { return cmp.Compare(a.launchRank, b.launchRank) })
 	cs.cfg.occupants = occupants
 
@@ -68,8 +69,9 @@ func (cs *Connections) describeHost(members []member) {
 	cs.Host = shareCPUs(allowances, slices.IndexFunc(occupants, isSelf))
 }
 
-// outsiders returns the inherited occupants that are not among members. They keep using their CPUs until
-// their processes exit, or until a member replaces them, on whichever machine.
+// outsiders returns the ranks of the job that run on this machine but are not in members, such as the other
+// local ranks when members is a subgroup. They still compete for the CPUs. A rank no longer counts once its
+// process has exited, or once a member on any machine has taken over its launch rank.
 func (c *Config) outsiders(members []member) []occupant {
 	if len(c.occupants) == 0 {
 		return nil
@@ -112,8 +114,8 @@ func (cs *Connections) onlineCPUs() []int {
 	return counts
 }
 
-// shareCPUs tries to give each rank of a machine a CPU of its own, and describes the outcome for
-// ranks[self].
+// shareCPUs tries to give each rank of a machine a CPU of its own, within the ranks' affinity masks and CPU
+// quotas. It describes the outcome for ranks[self]. It only computes the assignment, and binds nothing.
 //
 // Counting the CPUs in the union of the masks would not do: two ranks that are bound to one CPU compete
 // for it, however many CPUs a third may use.
@@ -144,15 +146,18 @@ func shareCPUs(ranks []hostinfo.Allowance, self int) transport.Host {
 		}
 	}
 
-	// With a spare CPU, the kernel's scheduler finds it. With too few, its balancing must not be undone.
+	// Give this rank a home CPU, which the other ranks leave to it, only if ranks and CPUs match exactly. If there
+	// are spare CPUs, the kernel's scheduler finds a free one by itself. If there are too few, the kernel has to
+	// move ranks to balance the load, and returning to a home CPU would undo that.
 	exactFit := !host.Oversubscribed() && !slices.Contains(matching.owners, noOwner)
 	if exactFit && len(matching.masks[self]) > 1 {
 		host.HomeCPU = slices.Index(matching.owners, self)
 		host.HasHomeCPU = true
 	}
 
-	// Assign the remaining CPUs, one per rank in each round. A rank that gets none will not get one later, so
-	// the loop ends once self has missed a round, that is, once SpareCPUs < round.
+	// Count the spare CPUs of self. Each round tries to give every rank one more CPU. A rank that gets none in one
+	// round cannot get one later, so the loop ends after the first round in which self gets none. SpareCPUs then
+	// lags behind round.
 	for round := 0; round == host.SpareCPUs && round < extension.MaxSpareCPUs && !host.Oversubscribed(); round++ {
 		for rank := range ranks {
 			if granted := grant(rank); granted && rank == self {

@@ -9,12 +9,16 @@ import (
 )
 
 const (
-	// assumedGbitPerS replaces an unknown link rate. Virtual NICs report none, and clouds limit a flow to about this.
+	// assumedGbitPerS is used if the link rate is unknown, as it is for virtual NICs. Cloud providers limit a
+	// single flow to about this rate.
 	assumedGbitPerS = 10
-	// slowGbitPerS replaces an unknown link rate for InTransitWithinSite. Too high a guess would enlarge the sub-chunks,
-	// which leaves the uplinks idle for longer at the start and the end of a call.
+	// slowGbitPerS is used instead for pipeline.Config.InTransitWithinSite, where a guess that is too high does
+	// harm. It would enlarge the sub-chunks, which leaves the links between sites idle for longer at the start and
+	// the end of a call.
 	slowGbitPerS = 1
-	// assumedRoundTrip is that between zones. Too large a credit limit costs much less than too small a one.
+	// assumedRoundTrip is used if the round-trip time is unknown. It is a typical value between zones, and thus on
+	// the high side. It determines how much a sender may send ahead of the receives, and too large a limit costs
+	// much less than too small a limit.
 	assumedRoundTrip = time.Millisecond
 )
 
@@ -37,7 +41,8 @@ func (cs *Connections) BandwidthDelay() int {
 	return cs.bytesIn(cmp.Or(cs.Path.RoundTrip, assumedRoundTrip))
 }
 
-// fitToPath lets the pipeline keep enough data in flight, except where the user has chosen a setting.
+// fitToPath tells the pipeline how much data must be in flight to keep the links busy, given their rate and
+// round-trip time. The pipeline may then raise the sub-chunk size and the depth, unless the user has set them.
 func (cs *Connections) fitToPath(c *pipeline.Config) {
 	if cs.Path.RoundTrip == 0 {
 		return
@@ -47,7 +52,8 @@ func (cs *Connections) fitToPath(c *pipeline.Config) {
 		c.InTransitWithinSite = bytesAt(cmp.Or(cs.Path.GbitPerS, slowGbitPerS), cmp.Or(cs.Path.WithinSite, cs.Path.RoundTrip)/2)
 	}
 
-	// A socket takes data without a posted receive, and completes a send before it has arrived.
+	// Sockets need no greater depth, because the kernel's buffers keep data in flight: a socket accepts data
+	// before a receive is posted, and completes a send before the data has arrived.
 	_, buffers := cs.Transport.(transport.Flusher)
 	if cs.cfg.Pipeline.Depth == 0 && !buffers {
 		c.Outstanding = cs.bytesIn(cs.Path.RoundTrip)

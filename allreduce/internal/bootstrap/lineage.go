@@ -57,9 +57,10 @@ func (b *builder) Connect(ctx context.Context, gen *membership.Generation) error
 		return err
 	}
 
-	// After the exchange of addresses, other ranks may have finished. A lost peer, or a mismatch in their
-	// first calls, then counts as a failure just after bootstrap: the first operation reports it, and all
-	// ranks can Shrink.
+	// This is the first generation. If the addresses have been exchanged, Join may already have succeeded on other
+	// ranks, and they may have begun their first calls. If the error is a lost peer, or a mismatch in those calls,
+	// let Join succeed here too, with an aborted group. The first operation then reports the error, and all ranks
+	// can call Shrink.
 	exchanged := cs.members != nil
 	peerLost := errors.Is(err, transport.ErrPeerLost)
 	if exchanged && (peerLost || errors.Is(err, errs.ErrMismatch)) {
@@ -68,7 +69,8 @@ func (b *builder) Connect(ctx context.Context, gen *membership.Generation) error
 		return nil
 	}
 
-	// The record may include the request of a process that had already crashed and will be restarted.
+	// If a peer disappeared before the exchange, Join has not returned on any rank yet. The peer may have crashed
+	// before the generation was formed. With an InterruptedError, Join waits for it to be restarted.
 	interrupted := !exchanged && (peerLost || errors.Is(err, errs.ErrPeerLeft))
 	err = errors.Join(err, cs.Close(ctx, nil))
 	if interrupted {
@@ -80,7 +82,7 @@ func (b *builder) Connect(ctx context.Context, gen *membership.Generation) error
 func (b *builder) newConnections(gen *membership.Generation) *Connections {
 	if b.base == nil {
 		cfg := b.cfg
-		if !gen.First { // the order refers to other ranks, and the members drop theirs too
+		if !gen.First { // a late process: its order is for other ranks, and the members drop theirs too (see inherit)
 			cfg.RingOrder = nil
 		}
 		return newConnections(gen, cfg)
@@ -89,7 +91,7 @@ func (b *builder) newConnections(gen *membership.Generation) *Connections {
 	cs := newConnections(gen, b.base.inherit(gen))
 	cs.previousTransport = b.base.links.messages
 	hasNewMembers := len(gen.Without(&b.base.Generation.Record)) > 0
-	if !hasNewMembers { // which would not know the exclusions
+	if !hasNewMembers { // new members would not know the excluded transports, and would select differently
 		cs.links.excluded = b.base.links.excluded
 	}
 	return cs
@@ -207,7 +209,9 @@ func (cs *Connections) Agree(ctx context.Context, flags uint64, limit membership
 	return flags, cs.nameMissing(err, "Agree", cs.Generation, start)
 }
 
-// awaitAgreement resumes the agreement each time that limit expires only because ranks of a healthy group are late.
+// awaitAgreement runs the agreement, with limit applied to each attempt. If an attempt times out only because
+// some ranks of a healthy group have not called Agree yet, it logs a warning and tries again, until ctx is done
+// or Config.OpTimeout has passed.
 func (cs *Connections) awaitAgreement(ctx context.Context, flags uint64, limit membership.Limit) (uint64, error) {
 	start := time.Now()
 	idle := record.IsIdle(ctx)
@@ -229,8 +233,9 @@ func (cs *Connections) awaitAgreement(ctx context.Context, flags uint64, limit m
 	}
 }
 
-// Change votes for a successor of cs and connects it. Unless the store is lost, an error aborts cs, and
-// Change may be called again.
+// Change implements Shrink and Grow. It submits this rank's vote for the next generation, and connects that
+// generation once it has formed. After an error, Change may be called again. An error also aborts cs, unless it
+// is membership.ErrStoreLost.
 func (cs *Connections) Change(ctx context.Context, vote membership.Vote) (*Connections, error) {
 	ctx, end, err := cs.begin(ctx)
 	if err != nil {
@@ -271,8 +276,9 @@ func (cs *Connections) Change(ctx context.Context, vote membership.Vote) (*Conne
 // voted by then, and the store is spared the announcement.
 const exclusionDelay = time.Second
 
-// announceExclusion ends the waits of other members for the excluded ranks, unless stop is called within exclusionDelay.
-// Those members could otherwise never vote; see membership.Generation.AnnounceExclusion.
+// announceExclusion tells the other members which ranks this one wants to exclude, unless stop is called within
+// exclusionDelay. A member may be blocked in a call that waits for an excluded rank, and could then never call
+// Shrink. The announcement makes that call fail; see membership.Generation.AnnounceExclusion.
 func (cs *Connections) announceExclusion(ctx context.Context, excluded []int) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var announcing sync.WaitGroup
@@ -300,8 +306,10 @@ func newCallStart(ctx context.Context) callStart {
 	return callStart{time: time.Now(), inTime: ctx.Err() == nil}
 }
 
-// nameMissing turns a timeout of a wait in gen into an error about a rank of cs. The error names the call,
-// because ranks that are in other calls may receive it too. No peer is to blame unless the call has begun in time.
+// nameMissing handles a timeout of Agree, Shrink or Grow, which was waiting for the ranks of gen. It returns an
+// error that lists the ranks of cs that have not made the call, and names the straggler. The text includes the
+// name of the call, because the error may also reach ranks that are in other calls. If the caller's context had
+// already ended when the call began, no peer is blamed. Other errors are returned unchanged.
 func (cs *Connections) nameMissing(err error, call string, gen *membership.Generation, start callStart) error {
 	missing, ok := errors.AsType[*rdzv.MissingError](err)
 	if !ok {

@@ -51,16 +51,16 @@ func (cs *Connections) noteSuspectLink() {
 
 	a := abort.Reporter
 	b := abort.Rank
-	if min(a, b) < 0 || max(a, b) >= cs.size() { // the abort comes from another process
+	if min(a, b) < 0 || max(a, b) >= cs.size() { // the ranks come from another process, so validate them
 		return
 	}
 	members := cs.Generation.Members
 	cs.cfg.history.suspect.Store(&suspectLink{members[a].ID, members[b].ID})
 }
 
-// hasUntestedTimeout reports whether a call in any related group has timed out on this rank since cs was formed, and a
-// link may be the cause. A limit that is shorter than the peer timeout expires before the transport can report a
-// stalled link.
+// hasUntestedTimeout reports whether the group uses a network, and a call in any related group has timed out on
+// this rank since cs was formed. Shrink then tests the links, because a broken link may be the cause: a
+// deadline that is shorter than the peer timeout expires before the transport can report a stalled link.
 func (cs *Connections) hasUntestedTimeout() bool {
 	return cs.Health.Timeouts() != cs.knownTimeouts && cs.usesNetwork()
 }

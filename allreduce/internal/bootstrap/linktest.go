@@ -18,12 +18,14 @@ import (
 // A linkTest finds out whether packets of full size pass between this rank and some peers, in both directions and
 // on each of their networks.
 //
-// The lower rank of a pair dials, as in a group, which matters to a firewall. It opens one connection per network
-// and sends a message, which the higher rank sends back. Only the lower rank thus learns the outcome. The higher
-// rank does not know how many connections to expect, and answers until the test is closed.
+// The lower rank of a pair dials, as it does for a group's connections, because a firewall may allow only one
+// direction. It opens one connection per network and sends a message, which the higher rank sends back. Only
+// the lower rank thus learns the outcome. The higher rank does not know how many connections to expect, and
+// answers until the test is closed.
 //
-// Unlike a probe, the test does not wait for one connection before it uses another, and it replaces a connection
-// that fails. Goroutines dial and accept, and pass the connections to the one in serve, which owns the transport.
+// Unlike a probe (see probe.go), the test uses each connection as soon as it is open, and replaces a connection
+// that fails. Separate goroutines dial and accept. They pass the connections to the goroutine that runs serve,
+// which alone sends, receives and polls.
 type linkTest struct {
 	openTransport
 	conns *Connections
@@ -182,8 +184,9 @@ func (t *linkTest) nextIndex(peer int) int {
 	return index
 }
 
-// accept admits connections until the test ends. An error, such as a lack of file descriptors, may pass. If it does
-// not, it explains why the links of this rank count as broken.
+// accept admits connections until the test ends. It retries after an error, because a problem such as a lack of
+// file descriptors may be temporary. It also records the error, to explain the result if this rank's links end
+// up counting as broken.
 func (t *linkTest) accept() {
 	for {
 		conn, err := t.listener.Accept(t.ctx)
@@ -333,8 +336,9 @@ func (t *linkTest) countRoundTrip(e *exchange) {
 	}
 }
 
-// fail replaces the connection of e, if this rank has dialed it. The other connections also end with an error when
-// their peers close the test, so those errors explain nothing.
+// fail handles an error on the connection of e. If this rank has dialed the connection, it records the error
+// and dials again. It ignores errors on accepted connections, because those also fail whenever the peer
+// finishes its test.
 func (t *linkTest) fail(e *exchange, err error) {
 	if e.path == nil {
 		return

@@ -19,9 +19,10 @@ const linkTestJob = 0x6c696e6b // "link"
 
 // locate tests the links of a generation that follows a link failure; see [membership.Generation.Locate].
 //
-// It tests the transport that the group would fall back to last, because a rank that works with that one
-// need not be evicted. It uses a second instance, so that the unfinished connections end with the test.
-// It also tests the networks that the job has been avoiding, which may have been repaired.
+// It tests the last transport in the order of fallbacks, typically TCP, because a rank that is reachable on
+// that transport need not be evicted. It opens a second instance of the transport, so that closing the instance
+// ends all unfinished test connections. It also tests the networks that the job has been avoiding, which may
+// have been repaired.
 func (cs *Connections) locate(ctx context.Context) error {
 	if err := cs.awaitDescriptor(ctx); err != nil {
 		return err
@@ -42,7 +43,7 @@ func (cs *Connections) locate(ctx context.Context) error {
 	}
 
 	cs.warnOfAvoidedNetworks(name, &diagnosis)
-	if cs.Generation.IsSubgroup() { // it may lack the link for which the other groups avoid a network
+	if cs.Generation.IsSubgroup() { // its test may not cover the broken link for which other groups avoid a network
 		diagnosis.Avoided |= cs.cfg.history.avoidedNetworks()
 	}
 	cs.avoidNetworks(diagnosis.Avoided)

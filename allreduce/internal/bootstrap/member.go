@@ -74,8 +74,9 @@ func (m *member) machine() string {
 	return m.Host
 }
 
-// inferMachines sets the Machine of each rank without a shared-memory transport to that of a rank with the
-// same host name and kernel. Otherwise both could be local rank 0, and select the same GPU.
+// inferMachines fills in Machine for the ranks that have no shared-memory transport, from which it normally
+// comes. Such a rank gets the Machine of a rank with the same host name and kernel. Otherwise the two would
+// count as separate hosts, both would be local rank 0, and both would select the same GPU.
 func inferMachines(members []member) {
 	type host struct{ name, kernel string }
 	machines := map[host]string{}
@@ -166,9 +167,10 @@ func compareSettings(reference, other *member) *difference {
 	return nil
 }
 
-// encode serializes m as varints and length-prefixed strings. Every rank receives the records of all ranks,
-// so their cost on a host is quadratic. A record therefore has two parts. The common one is usually the same
-// for all ranks of a host, and is then transferred and decoded only once. The other must be short.
+// encode serializes m as varints and length-prefixed strings. Every rank receives the records of all ranks, so
+// the total work grows with the square of the group's size. To reduce it, a record has two parts. The part
+// common is usually the same for all ranks of a host, and equal parts are transferred and decoded only once.
+// The part own differs for each rank, and must be short.
 func (m *member) encode() (common, own string) {
 	return string(m.encodeCommon()), string(m.encodeOwn())
 }

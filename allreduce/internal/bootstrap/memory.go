@@ -14,8 +14,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A rank's outcome of mapping shared memory is one of these values, or else the reason why it could not
-// map any. CMA is cross-memory attach, with which a process reads another's non-shared memory.
+// Each rank publishes the outcome of mapping shared memory as a string. After a success, that is one of these
+// values. Any other string is the reason why the mapping failed. CMA is cross-memory attach, with which a
+// process reads another's non-shared memory.
 const (
 	mappedWithCMA    = "+"
 	mappedWithoutCMA = "no CMA: " // followed by the cause
@@ -79,7 +80,8 @@ func (cs *Connections) mapLocal(ctx context.Context) (outcome string, err error)
 		Held:         cs.debuggerHolds,
 	}
 
-	// Only these ranks can delay the test, and the host may have many more.
+	// Pause the limit while a debugger holds one of the ranks that share this memory. Check only those, because no
+	// other rank can delay the test, and the host may have many more.
 	anyHeld := func() bool { return slices.ContainsFunc(ranks, cs.Generation.IsHeld) }
 	ctx, cancel := runclock.WithLimit(ctx, cs.cfg.PeerTimeout/2, context.DeadlineExceeded, anyHeld)
 	defer cancel()
@@ -89,8 +91,9 @@ func (cs *Connections) mapLocal(ctx context.Context) (outcome string, err error)
 	return mappedWithCMA, nil
 }
 
-// debuggerHolds implements LocalGroup.Held. A rank does not wait for a debugger after a failure, or beyond the
-// context of its Close.
+// debuggerHolds implements LocalGroup.Held: it reports whether this rank should keep waiting for rank because a
+// debugger has stopped it. It reports false once the group has failed, or the context of this rank's Close has
+// ended.
 func (cs *Connections) debuggerHolds(rank int) bool {
 	leaving := cs.leaving.Load()
 	outOfTime := leaving != nil && (*leaving).Err() != nil

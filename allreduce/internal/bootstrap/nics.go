@@ -13,8 +13,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
-// A hostLayout holds the arguments of AssignNIC. Subgroups and later generations inherit it, so that a
-// rank keeps its NIC. Otherwise all subgroups with one rank per host would share the first NIC.
+// A hostLayout describes the ranks of this host, from which AssignNIC selects a NIC for each. Subgroups and
+// later generations inherit the layout, so that a rank keeps its NIC. If a subgroup with one rank per host made
+// its own assignment, that rank would get the first NIC, and so would the ranks of all other such subgroups.
 type hostLayout struct {
 	ranks []extension.Affinity // of the ranks on this host
 	self  int                  // index in ranks
@@ -69,8 +70,9 @@ func (cs *Connections) assignNICs(ctx context.Context) error {
 // A nicChoice is what a rank publishes about its NIC.
 type nicChoice struct {
 	Actual transport.NIC
-	// Unbound is the NIC that the rank would have if no rank were bound to NUMA nodes. The tuner gets this
-	// one, because binding must not change the algorithm.
+	// Unbound is the NIC that the rank would have if no rank were bound to NUMA nodes. Algorithm selection uses
+	// this NIC instead of the actual one. The algorithm affects how sums are rounded, and results must not depend
+	// on CPU binding.
 	Unbound transport.NIC
 }
 
@@ -106,8 +108,8 @@ func (cs *Connections) decodeLayout() (*hostLayout, error) {
 	return layout, nil
 }
 
-// connsTo returns the number of transport.Conns between this rank and peer, which computes the same number.
-// By default, there are enough to use the ports of both evenly.
+// connsTo returns the number of transport.Conns between this rank and peer. The peer computes the same number.
+// By default, there are enough to use the NIC ports of both ranks; see connsBetween.
 func (cs *Connections) connsTo(peer int) int {
 	if cs.links.messages == tcp.Name && cs.NICs == nil { // it divides the traffic of one Conn by itself
 		return 1
@@ -121,8 +123,9 @@ func (cs *Connections) connsTo(peer int) int {
 	return connsBetween(1+len(cs.NICs[cs.rank()].Extra), 1+len(cs.NICs[peer].Extra))
 }
 
-// connsBetween returns the number of connections between two ranks that have a and b ports. The rank with
-// fewer ports limits the rate, so its ports must carry equal shares.
+// connsBetween returns the number of connections between two ranks that have a and b ports. The rank with fewer
+// ports limits the rate, so each of its ports must get the same number of connections. The result is therefore
+// the larger count, rounded down to a multiple of the smaller one. For 2 and 5 ports, it is 4.
 func connsBetween(a, b int) int {
 	fewer := min(a, b, MaxConns)
 	more := min(max(a, b), MaxConns)

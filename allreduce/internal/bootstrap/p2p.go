@@ -10,9 +10,10 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// p2pTransports holds second instances of the group's transports, for point-to-point operations. Each
-// has a job ID of its own and the address of the first (rule Groups of package transport), so a rank
-// opens it on first use without telling the others.
+// p2pTransports holds second instances of the group's transports, for point-to-point operations. A second
+// instance has its own job ID, but listens at the same address as the first (see the rule Groups in package
+// transport). The peers thus know its address already, and a rank can open it on first use without telling
+// them.
 type p2pTransports struct {
 	mu     sync.Mutex
 	open   []openTransport
@@ -55,14 +56,16 @@ func (cs *Connections) DialP2P(ctx context.Context, tr transport.Transport, peer
 	return conn, nil
 }
 
-// Signal has the engine of peer attend to this rank; see membership.Generation.Signal.
+// Signal asks peer, through the control channel, to let its point-to-point engine handle the connection with
+// this rank; see membership.Generation.Signal.
 func (cs *Connections) Signal(ctx context.Context, peer int, closing bool) error {
 	err := cs.Generation.Signal(ctx, peer, closing)
 	if !errors.Is(err, transport.ErrPeerClosed) {
 		return err
 	}
 
-	// Like a refused connection, this does not show whether the peer has closed in good order.
+	// The peer no longer accepts signals, which does not show whether it has closed the group or crashed. Report
+	// that in the same way as a refused connection.
 	refusal := fmt.Errorf("%w: it no longer accepts connections", transport.ErrPeerLost)
 	return connectError(cs.Health, peer, &transport.OpError{Transport: cs.P2PTransport(peer), Op: "dial", Peer: peer, Err: refusal})
 }

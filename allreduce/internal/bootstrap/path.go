@@ -21,7 +21,8 @@ type pathReport struct {
 	TimedHostsUS []int32 `json:"u,omitempty"`
 }
 
-// describePath sets cs.Path from the connections to peers. A subgroup has none, and relies on its parent.
+// describePath sets cs.Path, which describes the network between the hosts, from the timings of the connections
+// to peers. A subgroup has no connections yet, and takes the description from its parent.
 func (cs *Connections) describePath(ctx context.Context, parent *Connections, peers []int) error {
 	// All ranks take the same branches.
 	switch {
@@ -55,11 +56,14 @@ func (cs *Connections) ringOfHosts() [][]int {
 	return tuner.SortHosts(groupRanks(cs.members, (*member).machine), cs.RingOrder)
 }
 
-// timedHosts returns the hosts to which the given one times the round trip, as positions on the ring. Each is among
-// the timedHosts of the other.
+// timedHosts returns the hosts to which host measures the round-trip time. Hosts are numbered by their position
+// on the ring, and hosts is their number. The relation is symmetric: if A times B, then B times A.
 //
-// Neighbors alone would make alternating sites look like one with long round trips. The distances 1 to 4 cover all
-// pairs of 9 hosts, and 4 sites that take turns. Their doubles find sites that take turns in blocks.
+// The timings serve to find sites, which are sets of hosts that are close to each other, such as zones. Timing
+// only the ring neighbors would not do. If the hosts alternate between two sites (A B A B), all neighbors are
+// far apart, and the group looks like one site with long round trips. The distances 1 to 4 cover all pairs of
+// up to 9 hosts, and up to 4 sites that alternate. The distances 8, 16 and so on find sites that alternate in
+// blocks of several hosts.
 func timedHosts(host, hosts int) []int {
 	const allDistancesUpTo = 4
 
@@ -75,8 +79,9 @@ func timedHosts(host, hosts int) []int {
 	return slices.Compact(timed)
 }
 
-// timedPeers returns the first rank of each of the timedHosts, if this rank is the first of its host. The round trips
-// of RDMA are those of its control connections, and say nothing about the fabric.
+// timedPeers returns the ranks to which this rank measures the round-trip time in order to find sites. Only the
+// first rank of each host measures, and its peers are the first ranks of the timedHosts. With RDMA, the result
+// is empty, because only the control connections could be timed, and they say nothing about the fabric.
 func (cs *Connections) timedPeers() []int {
 	hosts := cs.ringOfHosts()
 	own := slices.IndexFunc(hosts, func(ranks []int) bool { return ranks[0] == cs.rank() })
@@ -91,7 +96,8 @@ func (cs *Connections) timedPeers() []int {
 	return peers
 }
 
-// reportPath sends nothing: the transport has timed the handshakes and the test messages.
+// reportPath returns this rank's measurements of the connections to peers. It sends nothing, because the
+// transport has already timed the handshakes and the test messages.
 func (cs *Connections) reportPath(peers []int) pathReport {
 	describer, ok := cs.Transport.(extension.PathDescriber)
 	if !ok {
@@ -185,8 +191,9 @@ func (cs *Connections) inheritSites(parent *Connections) tuner.Uplink {
 const howToLabelSites = "set RINGO_PLACE=zone=NAME on each host, under ssh or Slurm in a script that starts the program; " +
 	"on Kubernetes, set RINGO_NODE from spec.nodeName and let the pods read nodes; or run arbench tune and set RINGO_PROFILE"
 
-// warnOfSites warns if the round trips show sites that reductions do not follow. The group cannot repair that, because
-// the order of a reduction affects its result, and so must not follow from a timing.
+// warnOfSites warns if the round trips show that the hosts are in several sites, but the ring order or the
+// ranks' locations do not reflect that. The group does not adapt by itself. The order of a reduction affects
+// how its result is rounded, so it must not depend on timings, which vary from run to run.
 func (cs *Connections) warnOfSites() {
 	if cs.Path.Sites == nil {
 		return

@@ -75,9 +75,9 @@ func (p *probe) finished() bool {
 // passed reports whether conn has both sent and received its message.
 func (p *probe) passed(conn transport.Conn) bool { return p.succeeded[conn.Peer()] == 2 }
 
-// survey probes all connections to peers, which must be open, even if some fail. It returns the first
-// failure, and for each NIC that it has tried toward other hosts whether any of those connections work.
-// reached is nil if it could not post the messages.
+// survey probes all connections to peers, which must be open, and continues even if some fail. err is the first
+// failure. reached has an entry for each NIC that has connections to other hosts, which is true if at least one
+// of them works. reached is nil if the test messages could not be posted.
 func (c *connector) survey(ctx context.Context, peers []int) (reached map[string]bool, err error) {
 	p := newProbe(c.connsOf(peers))
 	p.exhaustive = true

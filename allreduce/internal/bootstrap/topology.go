@@ -29,8 +29,9 @@ type exclusion struct {
 	sharedMemory      bool // it failed to map memory, as opposed to delivering messages
 }
 
-// selectTransports selects the first transport that connects all ranks for messages, and the one
-// that divides the ranks into the fewest sets, if any, for shared memory.
+// selectTransports selects two transports. For messages, it takes the first that connects all ranks. For shared
+// memory, it takes the transport that divides the ranks into the fewest sets, where the ranks of a set can
+// share memory with each other. There may be no transport for shared memory.
 func selectTransports(members []member, excluded ...exclusion) (connectivity, error) {
 	l := connectivity{excluded: excluded, machines: groupRanks(members, (*member).machine)}
 	var rejections []string // why transports were not selected, for Info.Reason or the error
@@ -50,7 +51,8 @@ func selectTransports(members []member, excluded ...exclusion) (connectivity, er
 			continue
 		}
 
-		// A network transport has no sets. A shared-memory transport connects all ranks if it has one.
+		// A transport connects all ranks if it is a network transport, which has no sets, or if it puts all ranks in
+		// a single set.
 		sets := sharedMemorySets(members, name)
 		if len(sets) <= 1 && l.messages == "" {
 			l.messages = name
@@ -59,7 +61,8 @@ func selectTransports(members []member, excluded ...exclusion) (connectivity, er
 			continue
 		}
 
-		// A wrapper hides the shared memory of a transport. Its rank is then in none of the sets.
+		// If a rank has wrapped the transport in a type of its own, the wrapper hides the shared-memory interface.
+		// That rank is then in none of the sets, so the transport cannot be used for shared memory.
 		isWrapped := func(m member) bool { return m.endpoint(name).Locality == "" }
 		if rank := slices.IndexFunc(members, isWrapped); rank >= 0 {
 			reason := fmt.Sprintf("%s: no shared memory, because rank %d wraps the transport", name, members[rank].LaunchRank)
@@ -224,11 +227,14 @@ func groupRanks(members []member, key func(*member) string) [][]int {
 	return groups
 }
 
-// resolveLocations returns the location of each rank. It uses the most specific one reported by any
-// rank on the same node, or that in the profile's topology if it agrees and is more specific still.
+// resolveLocations returns the location of each rank. Ranks on the same node may know their location in
+// different detail, so all of them get the most specific one that any has reported. If the profile has a
+// measured topology, the node's location there is used instead, provided that it is more specific and does not
+// contradict the reported one.
 func (cs *Connections) resolveLocations() []string {
-	// A location ends with its node, as in "node=n3". That is the key of the best one so far. For ranks
-	// without a location, it is also stored under the machine.
+	// best holds the most specific location so far for each node. Its key is the last element of a location, such
+	// as "node=n3". Each location is also stored under the machine of its rank, where the ranks that have reported
+	// no location can find it.
 	best := map[string]string{}
 	offer := func(key, location string) {
 		if location == "" {
@@ -265,7 +271,8 @@ func (cs *Connections) resolveLocations() []string {
 	return locations
 }
 
-// agrees reports whether measured has all domains of a reported location. It may omit the coarse levels.
+// agrees reports whether the location measured contains every element of the location reported, such as
+// "rack=r7". The exception is that measured may lack the region and the zone.
 func agrees(measured, reported string) bool {
 	parts := strings.Split(measured, "/")
 	for part := range strings.SplitSeq(reported, "/") {

@@ -51,9 +51,12 @@ func firstFailure(reports []trialReport) string {
 // timeout, and the default join timeout must leave time for another transport.
 const maxRetrials = 3
 
-// tryAllNICs tests cs.Transport. If that fails and some NICs have reached no other host, it tests the
-// transport again without them, and without any substitutes that fail too. It returns the first failure of any
-// rank, or nil if all ranks are connected. An error means that the ranks could not agree on the outcome.
+// tryAllNICs runs a trial of cs.Transport, in which all ranks exchange test messages with their peers. If the
+// trial fails and some NICs have reached no other host, it assigns the NICs again without those and repeats the
+// trial, up to maxRetrials times.
+//
+// It returns nil if a trial succeeds on all ranks, and otherwise the failure of the first trial. An error means
+// that the ranks could not agree on the outcome.
 func (cs *Connections) tryAllNICs(ctx context.Context, peers []int) (*trialFailure, error) {
 	reports, err := cs.tryTransport(ctx, peers)
 	if err != nil {
@@ -97,7 +100,8 @@ func (cs *Connections) avoidUnreachableNICs(ctx context.Context, reports []trial
 		return false, nil
 	}
 
-	// No rank dials again before all have disconnected, because prepareTransport exchanges the NICs.
+	// prepareTransport below includes an exchange among all ranks. No rank can therefore dial again before all
+	// have disconnected.
 	if err := cs.connector.disconnect(); err != nil {
 		return false, err
 	}
@@ -149,9 +153,10 @@ func (cs *Connections) tryTransport(ctx context.Context, peers []int) ([]trialRe
 
 // runTrial does this rank's part of tryTransport.
 //
-// A rank that cannot send its test messages posts a notice in the store. That ends the trial on the ranks
-// that are still trying, which might otherwise wait for it until their time is up. A lost test message
-// does not end it, because the outcomes on the other connections show which NIC is at fault.
+// If a rank fails before it has sent its test messages, its peers would wait for them until their time is up.
+// The rank therefore posts a notice in the store, which ends the trial on all ranks. A rank whose messages were
+// sent but got lost posts no notice. The trial then runs to its end, because the outcomes on the other
+// connections show which NIC is at fault.
 func (cs *Connections) runTrial(ctx context.Context, peers []int) (trialReport, error) {
 	limit := cs.trialLimit(ctx)
 	trial, endTrial := cs.Generation.WithLimit(ctx, limit, fmt.Errorf("%w after %v", errs.ErrTimeout, limit))
@@ -203,8 +208,9 @@ func (cs *Connections) runTrial(ctx context.Context, peers []int) (trialReport, 
 	return report, nil
 }
 
-// trialLimit returns how long tryTransport may take to connect. That exceeds the peer timeout, so that
-// the transport can diagnose a silent peer by itself, but leaves time for the fallback.
+// trialLimit returns how long a trial may take: 1.5 times the peer timeout, but at most half of the time that
+// ctx has left. The first value lets the transport diagnose a silent peer by itself, and the limit of one half
+// leaves time to try the next transport.
 func (cs *Connections) trialLimit(ctx context.Context) time.Duration {
 	return runclock.Remaining(ctx, 3*cs.cfg.PeerTimeout) / 2
 }

@@ -69,8 +69,9 @@ func reportedByAny(members []member) []string {
 	return subjects
 }
 
-// warnOfFallbacks warns of each transport that has failed its test, and of each that is preferred to the
-// one in use, failed to open on some rank, and is not simply absent from all hosts.
+// warnOfFallbacks warns if the group does not use a preferred transport. It warns of each transport that opened
+// but failed its test. It also warns of each transport that comes before the selected one in the order of
+// preference and failed to open on some rank, unless no host has the hardware or the system support for it.
 func (cs *Connections) warnOfFallbacks() {
 	inUse := cs.links.messages
 	for _, e := range cs.links.excluded {

@@ -6,8 +6,9 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// A DeviceAllocation records which allocation a registered range of device memory belongs to. After the
-// range is freed, NICs and peers keep accessing the old pages, even if the address is allocated again.
+// A DeviceAllocation records which allocation a registered range of GPU memory belongs to, in order to detect
+// that the program has freed it. NICs and peers would keep accessing the old pages, even if a new allocation
+// has the same address.
 type DeviceAllocation struct {
 	device reduce.Device // nil for host memory
 	memory mem.Memory

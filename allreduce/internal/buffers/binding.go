@@ -16,8 +16,8 @@ var errRevoked = errors.New("buffer was remapped during the operation because a 
 
 // An operand is a buffer resolved to a memory region. It must not be copied while it is bound.
 //
-// It does not keep its view or Registration open, so that a cached Binding delays no deregistration.
-// Manager.Begin checks that they still are.
+// An operand does not keep its view or Registration open. Otherwise a Binding that is only cached for a later
+// call would delay their deregistration. Manager.Begin checks before each run that they are still open.
 type operand struct {
 	memory       mem.Memory
 	view         *view                  // nil unless the buffer is part of the heap
@@ -81,7 +81,7 @@ type Binding struct {
 	exposable bool
 	// begun is set from Manager.Begin to Manager.End, unless they have nothing to do.
 	begun bool
-	// place is its element of Manager.running, or nil.
+	// place is the element of Manager.running that holds this Binding, or nil.
 	place *atomic.Pointer[Binding]
 }
 
@@ -128,7 +128,8 @@ func (m *Manager) Bind(b *Binding, j *job.Job, dst, src mem.Memory) error {
 
 // isStaged reports whether the transport never accesses the host memory of b.
 func (m *Manager) isStaged(b *Binding) bool {
-	// Steps pass no buffer to the transport. Within one process, a registration still lets peers address it.
+	// The protocol job.Steps passes no buffer of the caller to the transport. The exception is ranks in one
+	// process, which can access each other's buffers directly if those are registered.
 	sharesRegistered := m.oneTransport && m.caps.InProcess && b.exposable
 	return b.job.OnDevice || (b.job.Method.Protocol == job.Steps && !sharesRegistered)
 }
@@ -238,10 +239,12 @@ func (m *Manager) current(b *Binding) bool {
 	return b.epoch == m.epoch.Load() && b.frees == m.cfg.Heap.frees.Load()
 }
 
-// Begin prepares b for one run: it keeps the registrations of b open, and exposes its heap buffers to
-// the local ranks. It fails only if another goroutine has freed or deregistered memory since Valid or
-// Bind, and b cannot be bound again. Either way, the caller calls End after the run and after any
-// cleanup that a failure requires. Up to job.MaxInFlight bindings may be running. For one of those, Begin does nothing.
+// Begin prepares b for one run: it keeps the registrations of b open, and exposes its heap buffers to the local
+// ranks. If another goroutine has freed or deregistered memory since Valid or Bind, Begin binds b again, and it
+// fails only if that fails.
+//
+// Even after an error, the caller must call End, once the run and any cleanup after a failure are over. Up to
+// job.MaxInFlight bindings may be running at a time. Begin does nothing if b is already running.
 func (m *Manager) Begin(b *Binding) error {
 	hasWork := b.hasEntry || b.exposable
 	if !hasWork || b.begun {
@@ -284,9 +287,9 @@ func (m *Manager) rebind(b *Binding) error {
 
 // exposeBuffers lets the local ranks access the buffers of b during one run.
 //
-// A slab is exposed to one group at a time, and other groups copy it like non-shared memory
-// meanwhile. This is necessary because a failed collective may revoke peer access to whole pages,
-// which would corrupt another group's collective on a neighboring buffer.
+// A slab is exposed to one group at a time. Meanwhile, other groups copy their buffers in that slab as they do
+// for non-shared memory. The reason is that a failed collective may revoke the peers' access to whole pages. If
+// another group were running a collective on a neighboring buffer in those pages, its data would be corrupted.
 func (m *Manager) exposeBuffers(b *Binding) {
 	j := b.job
 	m.expose(&b.src, &j.Source)
@@ -315,7 +318,8 @@ func (m *Manager) expose(o *operand, b *job.Buffer) {
 	o.exposed = true
 	v.slab.exposures++
 
-	// Check only now. Until m had the slab, a failure in another group could revoke it.
+	// Check for staleness only now that m has the slab. Until then, a failure in another group could have revoked
+	// it.
 	if !v.stale() {
 		b.Shared = v.shared
 	}

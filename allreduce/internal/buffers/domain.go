@@ -99,9 +99,9 @@ func (d *Domain) Bind(b *Message, buf mem.Memory) error {
 	return err
 }
 
-// BindRegistered returns the registered memory that contains the GPU buffer buf, and the offset of buf in
-// it, so that local ranks can map it. It stays registered until b is released. If there is none, the result
-// is empty and b stays unbound.
+// BindRegistered binds b to the Registration that contains the GPU buffer buf, so that local ranks can map it.
+// It returns the whole registered range and the offset of buf in it. The range stays registered until b is
+// released. If there is no usable Registration, the result is empty and b stays unbound.
 func (d *Domain) BindRegistered(b *Message, buf mem.Memory) (registered mem.Memory, off int, err error) {
 	m := d.m
 	m.mu.Lock()
@@ -115,7 +115,8 @@ func (d *Domain) BindRegistered(b *Message, buf mem.Memory) (registered mem.Memo
 		return mem.Memory{}, 0, err
 	}
 
-	// An earlier Registration of the same range would withdraw the export while the message uses it.
+	// An earlier Registration of the same range may still be closing. It would withdraw the local ranks' access to
+	// the range while this message is using it.
 	if slices.ContainsFunc(m.closing, func(old *Registration) bool { return sameRange(old.memory, r.memory) }) {
 		return mem.Memory{}, 0, nil
 	}

@@ -61,7 +61,8 @@ type slab struct {
 	retired atomic.Bool
 	// exposedBy is the Manager whose peers may currently access the slab; see Manager.Begin.
 	exposedBy atomic.Pointer[Manager]
-	// exposures counts the operands for which that Manager has the slab. No other accesses it.
+	// exposures counts the running operands for which the Manager in exposedBy has exposed the slab. Only that
+	// Manager accesses the field.
 	exposures int
 
 	// These fields are guarded by Heap.mu.
@@ -163,7 +164,7 @@ func (h *Heap) Free(m mem.Memory) error {
 	if err != nil {
 		return err
 	}
-	// Count the call last, so that a Manager that sees the new count also sees that s is retired.
+	// Increment frees last, so that a Manager that sees the new count also sees whether s is retired.
 	defer h.frees.Add(1)
 
 	s.release(off, m.Len())

@@ -6,10 +6,11 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// hugePageCandidates moves frequently used non-shared memory to huge pages. Cross-memory attach pins
-// page by page, so huge pages make it up to three times as fast. For each huge page's range of addresses,
-// the map counts the bytes that operations have used. Buffers of varying length and slices of one
-// array therefore count together.
+// hugePageCandidates moves frequently used non-shared memory to huge pages, which is called collapsing it.
+// Cross-memory attach, with which local ranks read such memory, pins it page by page, so huge pages make it up
+// to three times as fast. The map has an entry for each range of addresses that could be one huge page, and
+// counts the bytes of that range that operations have used. Buffers of varying length and slices of one array
+// therefore count together.
 type hugePageCandidates map[uintptr]pageState
 
 // A pageState describes one huge page's range of addresses.
@@ -28,13 +29,14 @@ func (p pageState) isDue() bool {
 }
 
 const (
-	// collapseAfter is the count at which a huge page would have saved about a millisecond, the least that
-	// creating it takes.
+	// collapseAfter is the number of used bytes after which a range is collapsed. By then, a huge page would have
+	// saved about a millisecond, which is the least that creating one takes.
 	collapseAfter = 8 * hostmem.HugePageSize
 	// retryAfter is the count at which a page is collapsed again, because the Go runtime may have released it and
 	// reused its addresses. If it is still huge, that takes only a system call.
 	retryAfter = 8 * collapseAfter
-	// bytesPerCollapse limits the delay: one use collapses one page, and another for each of these in its length.
+	// bytesPerCollapse limits how much collapsing delays one operation. An operation may collapse one page, plus
+	// one for every bytesPerCollapse bytes of its buffer.
 	bytesPerCollapse = 4 * hostmem.HugePageSize
 	// maxCandidates limits the number of tracked pages.
 	maxCandidates = 4096

@@ -27,12 +27,14 @@ type Config struct {
 	Logger   *slog.Logger
 }
 
-// A Manager owns the memory registrations of one group, with all its transports. It is safe for
-// concurrent use, but only one Binding may be between Begin and End at a time.
+// A Manager owns the memory registrations of one group, with all its transports. It is safe for concurrent use,
+// except that only one goroutine at a time may call Begin and End. Up to job.MaxInFlight bindings may be
+// between those two calls.
 //
-// No method waits for an operation. If one still uses memory that is to be deregistered, that operation
-// deregisters it when it ends. Messages announce their use with a count (entry.messages). A collective
-// cannot afford the lock for that, and follows this protocol instead:
+// No method waits for an operation. If a running operation still uses memory that is to be deregistered, the
+// operation deregisters it when it ends. The Manager must therefore know which memory is in use. A message says
+// so by incrementing entry.messages under mu. Taking mu would slow down a small collective too much, so
+// collectives follow this protocol instead:
 //
 //	collective                             other goroutine, holding mu
 //	Begin  store running                   increment epoch
@@ -42,7 +44,8 @@ type Config struct {
 //	       load epoch; if it has changed,
 //	       deregister what was left
 //
-// Each side stores before it loads, so at least one of them sees the other.
+// Each side stores before it loads, so at least one of them sees the other. Either the collective sees the new
+// epoch and binds again, or the other goroutine sees the collective and leaves the memory registered.
 type Manager struct {
 	cfg  Config
 	caps transport.Caps
@@ -71,7 +74,8 @@ type Manager struct {
 }
 
 // An entry is memory that stays registered between operations, either a view or a Registration. It is
-// registered with each transport only once that is needed, because a NIC pins it every time.
+// registered with a transport only when that transport first needs it, because each registration with a NIC
+// pins the memory again.
 type entry struct {
 	memory   mem.Memory
 	region   transport.MemoryRegion             // for the messages of collectives, or nil
@@ -107,8 +111,8 @@ func NewManager(cfg Config) *Manager {
 	return m
 }
 
-// invalidate makes all bindings invalid, and returns those that are running. They do not change, and no
-// other starts, until the caller releases m.mu.
+// invalidate makes all bindings invalid, and returns the set of those that are running. The caller holds m.mu.
+// Until it releases the lock, those bindings do not change, and no other binding starts to run.
 func (m *Manager) invalidate() *runningSet {
 	m.epoch.Add(1)
 	return &m.running

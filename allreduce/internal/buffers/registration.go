@@ -128,8 +128,9 @@ func (m *Manager) deregister(r *Registration) error {
 // collect closes r, which may be nil, if it is draining and no operation uses it. The caller holds
 // m.mu, which may be released meanwhile.
 //
-// Only those who stop using r call collect for it. The application may free GPU memory as soon as they
-// have all returned, so no other goroutine may still be unexporting it then.
+// collect must be called for r only by a goroutine that has just stopped using r, in Deregister or at the end
+// of an operation. The application may free GPU memory as soon as all those calls have returned, so no
+// unrelated goroutine may still be ending the peers' access to it at that time.
 func (m *Manager) collect(r *Registration) error {
 	if r == nil || r.refs > 0 {
 		return nil
@@ -143,7 +144,8 @@ func (m *Manager) collect(r *Registration) error {
 	}
 	m.registrations = slices.Delete(m.registrations, i, i+1)
 
-	// Unexport waits for a background goroutine of each local rank, whose process may be suspended.
+	// Release m.mu for the rest. Unexport waits for a background goroutine of each local rank, which can take long
+	// if that rank's process is suspended.
 	m.deregistering.Add(1)
 	defer m.deregistering.Done()
 	m.closing = append(m.closing, r)
@@ -173,8 +175,9 @@ type Pins struct {
 	registrations []*Registration // may contain nil
 }
 
-// PinCollective registers the buffers of a collective where possible; it works either way. The result
-// takes ownership of hold. The only error is that m is closed, and hold is then released.
+// PinCollective registers the buffers of a persistent collective where possible. A buffer that cannot be
+// registered is no error, because the collective can copy it instead. The result takes ownership of hold.
+// PinCollective fails only if m is closed, and then releases hold.
 func (m *Manager) PinCollective(hold *Hold, bufs ...mem.Memory) (*Pins, error) {
 	return m.pin(hold, bufs, m.retainForCollective)
 }

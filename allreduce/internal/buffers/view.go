@@ -16,9 +16,9 @@ import (
 
 // A view is a slab registered with this group's transports.
 //
-// A failed collective of any group may revoke the slab, which replaces its pages with private copies
-// at the same addresses. The NIC and the peers still refer to the old pages, so the view is then stale
-// and the slab needs a new one.
+// When a collective fails, in any group, it may revoke the slab so that peers can no longer access it. That
+// replaces the slab's pages with private copies at the same addresses. The registrations of a view still refer
+// to the old pages. The view is then stale, and the group creates a new one when it next uses the slab.
 type view struct {
 	entry
 	slab    *slab
@@ -64,8 +64,9 @@ func (m *Manager) Alloc(n int) (mem.Memory, error) {
 	return m.allocInNewSlab(n, preferred)
 }
 
-// ownSlabs returns the slabs to allocate from. Only those that m has created are sure to be the right
-// kind of memory for its group, and a revoked one can no longer be shared.
+// ownSlabs returns the slabs that Alloc may use. They must have been created by m, because another group's slab
+// may be the wrong kind of memory for this group. They must not be revoked, because a revoked slab can no
+// longer be shared.
 func (m *Manager) ownSlabs() ([]*slab, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -10,10 +10,12 @@ import (
 // AttachContext returns the error of a call that has failed with err. If ctx is done, the result also matches ctx.Err()
 // and context.Cause(ctx).
 //
-// That cause may be the error of another call, as it is with errgroup.WithContext. Suppose that one goroutine of rank 0
-// gets an ErrTimeout that names rank 2, and that this error cancels a barrier in a second goroutine. The error of the
-// barrier names rank 0, because rank 0 has canceled it. If it also matched ErrTimeout, the program would take rank 0 for
-// the straggler and exclude it. So the result matches such a cause as a whole, but not the errors that the cause wraps.
+// The cause of ctx may be the error of another call, as it is with errgroup.WithContext. Suppose that one
+// goroutine of rank 0 gets an ErrTimeout that names rank 2, and that this error cancels a barrier in a second
+// goroutine. The error of the barrier names rank 0, because rank 0 has canceled it. If that error also matched
+// ErrTimeout, the program would take rank 0 for the straggler and exclude it. For such a cause,
+// errors.Is(result, cause) is therefore true, but the result does not match the errors that the cause wraps,
+// such as ErrTimeout.
 func AttachContext(ctx context.Context, err error) error {
 	cause := context.Cause(ctx)
 	if _, isOfAnotherCall := errors.AsType[*RankError](cause); !isOfAnotherCall {

@@ -20,11 +20,11 @@ import (
 )
 
 const (
-	// pingTimeout is both how long a rank must have been blocked before it pings its peer, and how long
-	// the peer has to respond.
+	// pingTimeout applies when "ringo status" inspects a blocked rank. The rank pings the peer that it is waiting
+	// for if it has been blocked for longer than this, and gives the peer the same time to respond.
 	pingTimeout = 500 * time.Millisecond
-	// The replies to an inspection have about inspectionEntries operations in total, because the store
-	// holds them all, but at least minEntries each.
+	// The store holds the replies of all ranks to "ringo status", so their total size is limited. Each rank
+	// reports its share of inspectionEntries operations, but at least minEntries.
 	inspectionEntries = 8192
 	minEntries        = 16
 	// dumpTimeout limits how long a slow file system delays the abort. A dump that takes longer is lost if
@@ -70,8 +70,8 @@ func (r *Recorder) pingAwaited(ctx context.Context, w *observe.Wait) {
 	}
 }
 
-// aborted runs before the operations are interrupted, so that the dump shows what they were waiting
-// for, and so that it exists if the program exits on their error.
+// aborted saves the dump and the traces of an aborted group. It runs before the operations are interrupted. The
+// dump thus shows what they were waiting for, and is already on disk if the program exits on their error.
 func (r *Recorder) aborted(cause error) {
 	r.cfg.Log.Aborted(cause)
 	if r.cfg.DumpDir != "" {
@@ -103,8 +103,9 @@ type DumpNames struct {
 	subgroups atomic.Uint64
 }
 
-// next keeps the number of files bounded in a job that goes on forming groups: all generations of the root
-// group share one, and the subgroups rotate through maxSubgroupDumps.
+// next returns the file name for the dump of g. Names are reused, to bound the number of files in a job that
+// keeps forming groups. All generations of the root group have the same name, and subgroups rotate through
+// maxSubgroupDumps names.
 func (n *DumpNames) next(g *observe.Group) string {
 	if !g.Subgroup {
 		return fmt.Sprintf("%s%s-rank%d", n.Prefix, g.Name, g.LaunchRank)
@@ -162,7 +163,8 @@ func writeFile(dir, name string, record *observe.Record) error {
 	return os.Rename(f.Name(), filepath.Join(dir, fileName(name)+observe.Extension))
 }
 
-// fileName reduces the end of s to letters, digits and hyphens.
+// fileName turns s into a safe file name. It keeps the last 100 bytes, and replaces every character other than
+// a letter or a digit with a hyphen.
 func fileName(s string) string {
 	const maxLen = 100
 	if len(s) > maxLen {

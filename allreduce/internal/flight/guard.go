@@ -9,9 +9,9 @@ import (
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-// Guard returns an observer that recovers the panics of o and logs the first, or nil if o is nil. Events
-// also come from background goroutines, and while transports are accessing the caller's buffers, so the
-// program could not recover safely by itself.
+// Guard returns an observer that passes events to o, recovers from its panics, and logs the first panic. It
+// returns nil if o is nil. The program could not safely recover from such a panic itself: some events come from
+// background goroutines, and others arrive while a transport is still accessing the caller's buffers.
 func Guard(o observe.Observer, log *slog.Logger) observe.Observer {
 	if o == nil {
 		return nil

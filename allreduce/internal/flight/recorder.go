@@ -1,5 +1,7 @@
-// Package flight implements the flight recorder of a group. It adds the state of the process to the group's log, and
-// delivers the result to "ringo status" and to files.
+// Package flight implements the flight recorder of a group. A flight record combines the group's log of recent
+// operations with the current state of the process. The recorder sends it in reply to "ringo status", and
+// writes it to a file, called a dump, when the group is aborted. On request it also writes a trace, which is a
+// record with a much longer history.
 package flight
 
 import (
@@ -31,8 +33,9 @@ type Config struct {
 	Pending func() []observe.Operation
 	// Conns returns the value of observe.Record.Conns.
 	Conns func() int
-	// DumpDir receives the record when the group is aborted, and TraceDir a full trace when it is
-	// closed or it or a related group is aborted; see health.Related. Either may be empty.
+	// DumpDir is the directory for the record that is written when the group is aborted. TraceDir is the directory
+	// for a full trace, which is written when the group is closed, and when this or any related group is aborted;
+	// see health.Related. If a directory is "", those files are not written.
 	DumpDir, TraceDir string
 	Logger            *slog.Logger
 }

@@ -27,7 +27,9 @@ const (
 
 var processStart = time.Now()
 
-// encodeSample returns the detailed reply to "ringo status". Every client of the store can read it.
+// encodeSample returns the detailed reply to "ringo status", which includes the stacks of all goroutines. Every
+// client of the store can read the reply, so it holds only an explanation if the store does not authenticate
+// its clients.
 func (r *Recorder) encodeSample() []byte {
 	sample := &observe.Sample{Missing: "the store does not authenticate its clients; " +
 		"remove RINGO_INSECURE or, with etcd, log in as a user (see SECURITY.md)"}
@@ -76,8 +78,9 @@ func readGCStats() observe.GCStats {
 
 // readStacks returns the distinct stacks of all goroutines, the most common first.
 //
-// runtime.Stack would stop the world for the whole time, and print the arguments of functions.
-// runtime.GoroutineProfile keeps only 32 frames, which need not reach the program's own.
+// It parses the goroutine profile of package pprof, because the alternatives have drawbacks. runtime.Stack
+// would stop the world for the whole time, and reveal the arguments of functions. runtime.GoroutineProfile
+// keeps only the innermost 32 frames, which may not include any of the program's own code.
 func readStacks() (stacks []observe.Stack) {
 	var profile strings.Builder
 	_ = pprof.Lookup("goroutine").WriteTo(&profile, 1) // a Builder cannot fail

@@ -29,8 +29,8 @@ func (f *traceFile) Observe(ctx context.Context, e observe.Event) {
 	}
 }
 
-// saveAllTraces writes the traces of all open groups, because a program that exits on the error of one
-// closes none of them.
+// saveAllTraces writes the traces of all open groups. A trace is normally written by Close, but a program that
+// exits on the error of one group does not close the others.
 func (r *Recorder) saveAllTraces() {
 	r.saveTrace() // first, in case time runs out
 	r.cfg.Health.NotifyRelated()
@@ -43,9 +43,9 @@ func (r *Recorder) saveTrace() {
 	}
 }
 
-// writeTrace writes the group's trace to TraceDir, if that is set. It replaces an earlier trace of the
-// group, except one that shows what the operations were waiting for when the group was aborted, or one
-// since which the group has been idle.
+// writeTrace writes the group's trace to TraceDir, if that is set, and replaces an earlier trace of the group.
+// It keeps the earlier trace in two cases: if the group has been idle since then, or if that trace was taken at
+// the group's abort, and thus shows what the operations were waiting for.
 func (r *Recorder) writeTrace() error {
 	if r.cfg.TraceDir == "" {
 		return nil

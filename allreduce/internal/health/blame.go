@@ -22,12 +22,14 @@ var (
 	errLeft      = fmt.Errorf("%w: it closed the group, but this operation needs it", errs.ErrPeerLeft)
 	errShrinking = fmt.Errorf("%w: it called Shrink, so all ranks must do the same", errs.ErrAborted)
 	errExcluded  = fmt.Errorf("%w: another rank called Shrink to exclude it, so all ranks must call Shrink", errs.ErrAborted)
-	// errGone describes a rank whose departure cannot be told from its failure.
+	// errGone describes a rank that has disappeared while the store was unavailable. It may have closed the group
+	// or crashed, and only the store could tell which.
 	errGone = fmt.Errorf("%w or %w: it no longer accepts connections", errs.ErrPeerLeft, transport.ErrPeerLost)
 )
 
-// A blamer turns errors and states into errs.RankErrors, which name a rank and what this one was doing. It
-// aborts nothing, and is safe for concurrent use.
+// A blamer turns errors and membership states into errs.RankErrors. Each names the responsible rank, and says
+// what this rank was doing at the time. A blamer only builds errors, and never aborts the group. It is safe for
+// concurrent use.
 type blamer struct {
 	*roster
 	ops         *record.Log
@@ -72,8 +74,9 @@ func (b *blamer) Attribute(err error) *errs.RankError {
 	}
 }
 
-// isExhausted reports whether this process ran out of file descriptors, memory or ephemeral ports, which is never
-// a peer's fault. Package tcp does not pass on EADDRNOTAVAIL if its cause is a missing local address.
+// isExhausted reports whether this process ran out of file descriptors, memory or ephemeral ports, which is
+// never a peer's fault. EADDRNOTAVAIL can also mean that the host lacks a local address, but package tcp
+// returns another error in that case.
 func isExhausted(err error) bool {
 	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) ||
 		errors.Is(err, syscall.ENOMEM) || errors.Is(err, syscall.ENOBUFS) || errors.Is(err, syscall.EADDRNOTAVAIL)
@@ -92,8 +95,9 @@ func (b *blamer) rankError(rank int, stage string, err error) *errs.RankError {
 	return e
 }
 
-// processError is like Blame for a failure that the store has revealed. The running operation has no part in
-// that, and may complete before the monitor stops, so the error names none until then; see withOperation.
+// processError is like Blame for a failure that was learned from the store, and not from the running operation.
+// It leaves the operation out of the error, because that operation may still complete before the monitor stops.
+// When the monitor does stop, withOperation adds the operation that is running then.
 func (b *blamer) processError(rank int, err error) *errs.RankError {
 	e := &errs.RankError{Rank: rank, Err: b.withLaunchRanks(err)}
 	if !b.connected.Load() && rank != b.rank {
@@ -158,7 +162,8 @@ func (b *blamer) waitingStage(peer int) string {
 	return fmt.Sprintf("rank %d was waiting for rank %d", b.self(), b.LaunchRank(peer))
 }
 
-// blameStraggler returns an error that wraps cause, and names the process of late if there is one.
+// blameStraggler returns an error that wraps cause and adds late.reason to its text. If the search has found a
+// straggler, the error names that process, even if it is not a member of this group.
 func (b *blamer) blameStraggler(late straggler, stage string, cause error) *errs.RankError {
 	rank := -1
 	if late.member != nil {
@@ -200,8 +205,8 @@ func (b *blamer) departureError(d membership.Departure) *errs.RankError {
 	return b.Blame(d.Rank, errLeft)
 }
 
-// blameDeparted returns an error if a rank departed without entering the running collective, or nil. A
-// rank that departed after it has done its part is no obstacle.
+// blameDeparted returns an error if a rank has departed without entering the running collective, and otherwise
+// nil. A rank that departed after entering the collective has done its part, so the collective can complete.
 func (b *blamer) blameDeparted(state *membership.State) *errs.RankError {
 	for _, d := range state.Departures {
 		if d.Collectives < b.ops.Running() {
@@ -223,7 +228,8 @@ func (b *blamer) impliedError(state *membership.State) *errs.RankError {
 		return b.abortError(state.Abort)
 	}
 
-	// A group can work without the store, unless one of its ranks has failed with it.
+	// The loss of the store alone does not abort the group. If the store was embedded in a member that had not
+	// left, however, that member has crashed.
 	for _, f := range state.Findings {
 		if f.State == membership.Failed {
 			return b.processError(f.Rank, fmt.Errorf("%w: it runs the embedded store: %w", transport.ErrPeerLost, state.StoreErr))

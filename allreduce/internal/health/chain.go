@@ -11,8 +11,9 @@ import (
 	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 )
 
-// This file decides which process is to blame for a call that takes too long. The rank that the call needs may only be
-// waiting for another one, so the search follows the waits to their end. It works on the statuses alone, and does no I/O.
+// This file finds the straggler: the process that is to blame for a call that takes too long. The rank that the
+// call needs may itself be waiting for another rank, so the search follows the waits to their end. It works
+// only on the statuses that the ranks have reported (see status.go), and does no I/O.
 //
 // For example, ranks 0 and 1 are in a barrier, which ranks 2 and 3 have not entered. Rank 2 waits for a message from
 // rank 3 in a subgroup, and rank 3 is in an endless loop:
@@ -24,12 +25,16 @@ import (
 // straggler. If rank 3 were waiting for a message from rank 0 instead, the waits would form a cycle. No rank would then
 // be more at fault than the others, and the search would name none.
 //
-// A call does not always prove that its process is waiting. If rank 3 has a goroutine that listens for a request to stop,
-// it is in a receive although its main goroutine hangs. Such a call is doubtful. A process that has only doubtful calls
-// is named if it is the only one that can be the straggler. Otherwise the search names none, because a wrong name
-// costs the job a healthy rank.
+// Being in a call does not always prove that a process is waiting for another. Suppose that rank 3 has a
+// listener, which is a goroutine that waits for a rare message such as a request to stop. Rank 3 is then in a
+// receive although its main goroutine hangs. A call that may be of this kind is called doubtful (see
+// isDoubtful), and the other calls are certain.
+//
+// A process that has only doubtful calls is named as the straggler if no other process could be the straggler.
+// If there are several candidates, the search names none, because the program may exclude the named rank, and a
+// wrong name would cost the job a healthy rank.
 
-// A survey holds the answers that the members of some groups have given so far.
+// A survey holds the answers to a status query that have arrived so far, for each group that was asked.
 type survey map[membership.Address]*answers
 
 // answers holds the answers of one group. It has no members until the first of them has arrived.
@@ -40,7 +45,8 @@ type answers struct {
 
 	replaced bool // the group no longer exists
 
-	// overdue is set once the members have had enough time, so that a missing answer says something about its rank.
+	// overdue is set once the members have had enough time to answer. A member without a status then counts as
+	// unresponsive.
 	overdue bool
 }
 
@@ -50,7 +56,8 @@ type straggler struct {
 	reason string             // an explanation, even if member is nil; "" only if there has been no search
 }
 
-// A link is one step in a chain of waits: call, which belongs to the process of the previous link, needs member.
+// A link is one step in a chain of waits. It says that call cannot complete without the process member. call is
+// a call of the process at which the previous link ends.
 type link struct {
 	previous *link // nil if call is the one that takes too long
 	call     *call
@@ -100,8 +107,9 @@ type conclusion struct {
 func (s survey) conclude(c *call, waited time.Duration) conclusion {
 	certain := s.search(c, waited, false)
 	if len(certain.outside) > 0 {
-		// This holds even if other ranks have not answered, because those may only be slow. If several ranks are outside
-		// of any call, some may just be between two calls.
+		// A process that is needed and is in no call is the straggler, even if other ranks have not answered yet,
+		// because those may only be slow. If several processes are in no call, some may just be between two calls, so
+		// blame the one that has been quiet for the longest time.
 		quietest := slices.MaxFunc(certain.outside, func(a, b *link) int { return cmp.Compare(a.status.Quiet, b.status.Quiet) })
 		return conclusion{straggler: s.blame(quietest), final: !certain.pending, unasked: certain.unasked}
 	}
@@ -110,8 +118,9 @@ func (s survey) conclude(c *call, waited time.Duration) conclusion {
 	return conclusion{straggler: s.choose(c, certain, all), final: !all.pending, unasked: all.unasked}
 }
 
-// choose returns the straggler if no chain of certain waits leads to a process that is outside of any call. certain and
-// all are the searches from c without and with guesses.
+// choose returns the straggler for c in the hard case, in which the certain waits do not lead to a process that
+// is in no call. certain is the search from c that follows only certain waits, and all is the search that also
+// follows doubtful ones.
 func (s survey) choose(c *call, certain, all *search) straggler {
 	answered := slices.Concat(all.outside, all.doubtful)
 	suspects := slices.Concat(answered, all.silent)
@@ -123,7 +132,9 @@ func (s survey) choose(c *call, certain, all *search) straggler {
 		suspects = append(suspects, all.unproven...)
 	}
 
-	// Workers that wait for work are doubtful, but not if they are waiting for the one process that is in no call.
+	// A worker that waits for work has only a doubtful call, so it would normally be a suspect. Suppose, however,
+	// that all doubtful processes are such workers, and that exactly one process, such as their coordinator, is in
+	// no call. That process explains why the workers are idle, so they are not suspects.
 	mayHang := func(l *link) bool { return !l.awaitsWork() }
 	if len(all.outside) == 1 && !slices.ContainsFunc(all.doubtful, mayHang) {
 		suspects = slices.Concat(all.outside, all.silent)
@@ -215,8 +226,8 @@ func (c *call) candidates(size int) (ranks []int) {
 func (s *search) examine(l *link, group *answers, rank int) {
 	c := l.call
 	if collectives, hasLeft := group.left[rank]; hasLeft {
-		// The rank may be healthy, and have closed the group only to recover from the same delay. If c needs it, c is
-		// about to fail with ErrPeerLeft.
+		// Never blame a rank that has left. It may be healthy, and have closed the group only to recover from the
+		// same delay. If c needs the rank, c is about to fail with ErrPeerLeft anyway.
 		isNeeded := c.Kind == peerCall || (c.Kind == collectiveCall && collectives < c.Seq)
 		if isNeeded && l.previous == nil {
 			s.left = append(s.left, l)
@@ -256,12 +267,14 @@ func (s *search) examine(l *link, group *answers, rank int) {
 	}
 }
 
-// hasNotEntered reports whether the rank has not begun collective seq, and is not in an earlier one either. If it is in
-// an earlier one, any rank that it lacks there has not entered collective seq either, and is found directly.
+// hasNotEntered reports whether the rank has not begun collective seq, and is not in an earlier collective
+// either. The search need not follow a rank that is still in an earlier collective. If that rank is waiting for
+// rank X, then X has not entered collective seq either, and the search finds X directly.
 func (s *status) hasNotEntered(seq uint64) bool { return s.Running == 0 && s.Begun < seq }
 
-// isSlowWithin reports whether rank, whose status is s, holds up collective seq from within a collective. It then waits
-// for its own GPU, or is still computing in an earlier collective.
+// isSlowWithin reports whether rank, whose status is s, holds up collective seq although it is inside a
+// collective and needs no other rank. That is the case if it waits for its own GPU, or is still computing in an
+// earlier collective.
 func (s *status) isSlowWithin(seq uint64, rank int) bool {
 	if s.Running == 0 || s.Running > seq {
 		return false
@@ -269,14 +282,16 @@ func (s *status) isSlowWithin(seq uint64, rank int) bool {
 	return s.Waiting == rank || (s.Running < seq && s.Waiting < 0)
 }
 
-// onlyListens reports whether each call of the process of l is known to be a listener, or is a poll that it has given up.
+// onlyListens reports whether none of the calls of l.member can be a real wait. Each must be a known listener,
+// or a poll that the process gave up long ago.
 func (s *search) onlyListens(l *link) bool {
 	mayMatter := func(c call) bool { return c.Role != listens && (!c.Polls || !s.hasEndedLongAgo(&c)) }
 	return !slices.ContainsFunc(l.status.Calls, mayMatter)
 }
 
-// awaitsWork reports whether the latest call of the process of l, in the group in which it is needed, is a wait for work.
-// Its goroutine then has nothing to do until that work arrives.
+// awaitsWork reports whether l.member is an idle worker: its latest call is a receive with a context from Idle,
+// and that receive is in the same group as the call that needs l.member. The worker then has nothing to do
+// until its message arrives.
 func (l *link) awaitsWork() bool {
 	return slices.ContainsFunc(l.status.Calls, func(c call) bool { return c.AwaitsWork && c.Group == l.call.Group })
 }
@@ -308,8 +323,8 @@ func (s *search) visit(l *link) {
 		}
 	}
 
-	// The process is waiting for each of its blocking calls. Of several receives that may be listeners, only one need
-	// matter, and there is no telling which.
+	// Decide which calls are certain. All blocking calls are. If the process has only receives that may be
+	// listeners, one of them is probably a real wait, but mostTelling can say which only in simple cases.
 	certain := blocking
 	switch {
 	case len(calls) == 0 && s.mayBeFlowing(l):
@@ -333,16 +348,21 @@ func (s *search) visit(l *link) {
 	s.onPath[id] = false
 }
 
-// mayBeFlowing reports whether the wait of l, for a process that is in no call, may be just the pause between two
-// messages. For example, a process hangs while one of its goroutines receives a heartbeat every second. That receive has
-// begun only lately, and its sender has lately made a call. Either process may then be the straggler.
+// mayBeFlowing reports whether l.call, a wait for a process that is in no call, may be just the pause between
+// two messages of a steady stream.
+//
+// For example, rank 0 has waited for rank 1 for a minute. The main goroutine of rank 1 hangs, while another
+// receives a heartbeat from rank 2 every second. The chain then leads to rank 2, which is in no call but is
+// healthy. Two signs point to this case: the receive began recently, and its sender made a call recently, where
+// recently means in the second half of the delay. Ranks 1 and 2 then both count as suspects.
 func (s *search) mayBeFlowing(l *link) bool {
 	beganLately := l.previous != nil && l.call.receives() && l.call.Waited < s.waited/2
 	return beganLately && l.status.Quiet < s.waited/2
 }
 
-// mostTelling returns the one of receives for which their process is evidently waiting, or nil. A receive in which a
-// caller blocks takes precedence over polls, such as a quick check for a request to stop.
+// mostTelling returns the receive that its process is evidently waiting for, as a slice of one element. That is
+// the only receive or, of several, the only one that is not a poll, because a poll may be a quick check for a
+// request to stop. If there is no such receive, the result is empty.
 func mostTelling(receives []*call) []*call {
 	if len(receives) > 1 {
 		receives = slices.DeleteFunc(receives, func(c *call) bool { return c.Polls })
@@ -353,11 +373,12 @@ func mostTelling(receives []*call) []*call {
 	return receives
 }
 
-// isDoubtful reports whether the process of c may hang elsewhere in spite of c.
+// isDoubtful reports whether c fails to prove that its process is waiting. That is so if c is probably a
+// listener, or has ended long ago. The process may then hang somewhere else.
 func (s *search) isDoubtful(c *call) bool { return c.Role >= likelyListens || s.hasEndedLongAgo(c) }
 
-// hasEndedLongAgo reports whether c has ended in the first half of the delay. Its process has then been outside of c for
-// longer than within.
+// hasEndedLongAgo reports whether c ended in the first half of the delay that is being investigated. Its
+// process has then spent most of that delay outside of c.
 func (s *search) hasEndedLongAgo(c *call) bool { return c.Age > s.waited/2 }
 
 // blame returns the process at the end of a chain as the straggler.

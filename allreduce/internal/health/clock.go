@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// A clock measures for how long one operation has been waiting. It advances by polling, because arming a
-// timer would take as long as a small operation. A warning is due after WarnAfter, and again whenever the
-// time has doubled.
+// A clock measures for how long one operation has been waiting. The watchdog advances it at each poll.
+// Operations do not set timers themselves, because that would take as long as a small operation. A warning is
+// due after WarnAfter, and again whenever the waiting time has doubled.
 type clock struct {
 	waited time.Duration // not counting suspensions
 	warnAt time.Duration // positive if warnings are enabled
@@ -65,9 +65,10 @@ func (c *collectiveClock) poll(cfg *Config, seq uint64, elapsed time.Duration) v
 
 	v := c.clock.advance(elapsed, cfg.OpTimeout)
 
-	// Ranks with different arguments can run plans in which no fingerprint is ever sent, for example
-	// when each waits for the other as the root. The threshold doubles every time, so a job whose
-	// collectives are merely slow sends few queries.
+	// Mismatched calls are normally detected by the fingerprint that accompanies the data. But if two ranks each
+	// take the other for the root of a Broadcast, both wait and neither sends anything. A collective that waits
+	// for long therefore makes the ranks compare their calls through the store. The threshold doubles every time,
+	// so a job whose collectives are merely slow sends few queries.
 	if v.waited >= c.compareAfter {
 		v.compare = !c.queried
 		c.queried = false
@@ -76,7 +77,9 @@ func (c *collectiveClock) poll(cfg *Config, seq uint64, elapsed time.Duration) v
 	return v
 }
 
-// sawQuery avoids repeating a query or a warning that is already under way.
+// sawQuery notes a query that some rank has posted, so that this rank does not ask the same again. If the query
+// covers the running collective, this rank skips its next comparison. If the query looks for a straggler, this
+// rank postpones its own warning.
 func (c *collectiveClock) sawQuery(asked *query) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -89,15 +92,16 @@ func (c *collectiveClock) sawQuery(asked *query) {
 	}
 }
 
-// A messageClock starts again when a related group begins a collective or the peer is active. A receive
-// for a rare message, such as a request to stop, may wait for as long as a healthy job runs.
+// A messageClock is the clock of one send, receive or probe. It starts again from zero when this process begins
+// a collective in any related group, or when data moves to or from the peer. A receive for a rare message, such
+// as a request to stop, can thus wait without a timeout for as long as the job makes progress.
 type messageClock struct {
 	clock
 	collectives, activity uint64 // when it started
 }
 
-// A peerClock measures for how long the program has waited or polled for a peer in vain. It starts again only when
-// that peer is active.
+// A peerClock measures for how long the program has waited or polled for one peer without any data moving.
+// Unlike a messageClock, it does not start again when a collective begins.
 type peerClock struct {
 	activity  uint64 // when it started
 	quiet     time.Duration

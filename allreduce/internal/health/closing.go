@@ -33,7 +33,8 @@ type aborter interface {
 	Fail(ctx context.Context, err error) error
 }
 
-// A closer does what must precede the departure of a rank.
+// A closer runs the steps of Close that come before a rank leaves the group: it compares the rank's calls with
+// those of the other ranks, and delivers the data that the rank has sent.
 type closer struct {
 	*blamer
 	*latch
@@ -57,8 +58,11 @@ type closer struct {
 //	        +--------------+------------> aborted <------+
 //	   a mismatch, a lost peer, another rank's error, OpTimeout or the end of ctx
 //
-// The rank remains a member throughout, so failures are detected as usual. The announcement prevents a
-// deadlock with a peer that waits for this rank before it receives the data.
+// The rank remains a member throughout, so failures are detected as usual.
+//
+// The announcement prevents a deadlock. Suppose that rank 1 is closing and has undelivered data for rank 2, but
+// rank 2 first waits for something else from rank 1, which will never come. Each would wait for the other. The
+// announcement tells rank 2 that rank 1 makes no more calls, which ends the wait of rank 2.
 func (c *closer) settle(ctx context.Context, flush func(context.Context) error, messages Messages) error {
 	if c.stopped() {
 		return c.closeError()
@@ -78,8 +82,9 @@ func (c *closer) settle(ctx context.Context, flush func(context.Context) error, 
 	return c.deliveryResult(ctx, d)
 }
 
-// awaitDelivery returns nil when d is complete. Otherwise the monitor has stopped when it returns. The end
-// of ctx is a peer's fault only if Close has begun in time.
+// awaitDelivery waits for d, and returns nil if it completes. If it returns an error, the monitor has stopped.
+// beganInTime says whether ctx was still valid when Close was called. Only then does an expired deadline count
+// as a timeout that blames a peer.
 func (c *closer) awaitDelivery(ctx context.Context, d *delivery, beganInTime bool) error {
 	bound, cancel := c.Bind(ctx)
 	defer cancel()
@@ -127,7 +132,8 @@ func (c *closer) awaitDelivery(ctx context.Context, d *delivery, beganInTime boo
 
 // endDelivery ends d because the monitor has stopped. It returns nil if d completes all the same.
 func (c *closer) endDelivery(ctx context.Context, d *delivery) error {
-	// The peers can react to the announcement sooner than their hosts send a delayed acknowledgment.
+	// A peer may abort the group in response to this rank's announcement before its host has acknowledged the
+	// data, because TCP delays acknowledgments. The data has probably arrived, so wait a little longer.
 	if c.isOwnDeparture(c.Failure()) {
 		if complete, _ := d.advance(ctx, PublishTimeout); complete { // the group's error is more informative
 			return nil
@@ -140,8 +146,9 @@ func (c *closer) endDelivery(ctx context.Context, d *delivery) error {
 	return fmt.Errorf("close: %s: %w", c.undelivered(d), c.stopError())
 }
 
-// isOwnDeparture reports whether failure says that the peers have given up an operation, or gone on to the
-// next generation, because this rank is closing. That is no failure of Close.
+// isOwnDeparture reports whether failure is only the peers' reaction to this rank's Close: they have given up
+// an operation that needed this rank, or have formed the next generation without it. Close does not return such
+// a failure.
 func (c *closer) isOwnDeparture(failure error) bool {
 	e, ok := errors.AsType[*errs.RankError](failure)
 	if !ok || e.Rank != c.rank {
@@ -180,7 +187,8 @@ func (c *closer) abandon(d *delivery, late straggler, cause error) error {
 
 // deliveryResult returns the result of Settle for a complete delivery.
 func (c *closer) deliveryResult(ctx context.Context, d *delivery) error {
-	// Unreceived messages need no abort, which would also fail the receives that the peers have yet to make.
+	// Close reports messages that were never received, but does not abort the group for them. An abort would also
+	// fail the receives that the peers have yet to make.
 	unreceived := errors.Is(d.shutdownErr, errs.ErrMismatch)
 	if d.shutdownErr != nil && !unreceived {
 		return &abortedError{c.Fail(ctx, d.shutdownErr)}
@@ -219,8 +227,9 @@ func (c *closer) undelivered(d *delivery) string {
 	return text
 }
 
-// A delivery flushes the data of collectives while another goroutine shuts down the messages. Neither
-// may wait for the other, because a peer may receive them in either order.
+// A delivery gets a closing rank's remaining data to its peers. It flushes the data of collectives, while
+// another goroutine shuts down the point-to-point messages. The two must run concurrently, because a peer may
+// receive them in either order.
 type delivery struct {
 	flush   func(context.Context) error
 	flushed bool

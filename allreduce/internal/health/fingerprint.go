@@ -22,7 +22,8 @@ func (r *roster) DescribeCall(f wire.Fingerprint) string {
 	collective := schedule.Collective(f.Collective)
 	text := fmt.Sprintf("%s #%d", record.CallName(&f), f.Seq)
 
-	// The arguments of a step are not those of the program's call.
+	// If f.Caller is set, the collective is one step of a larger call such as Split. Its count and type are
+	// internal and would confuse the user, so show only what the program has passed.
 	if f.Caller == wire.BroadcastBytes {
 		return text + " with root " + r.describeRoot(int(f.Root))
 	}
@@ -52,7 +53,8 @@ func (r *roster) DescribeCall(f wire.Fingerprint) string {
 	return text
 }
 
-// describeRoot formats a root argument, which may come from a peer. The number suffices if it is the launch rank.
+// describeRoot formats a root argument, which may come from a peer and be out of range. It returns just the
+// number if that is also the root's launch rank, and otherwise a description with both ranks.
 func (r *roster) describeRoot(root int) string {
 	if !r.isMember(root) || r.Process(root).Group == "" {
 		return strconv.Itoa(root)

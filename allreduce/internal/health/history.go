@@ -15,15 +15,19 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// The messages of a collective do not reveal every mismatch. A rank that receives nothing cannot check its call,
-// and collectives that overlap pass a message that nobody receives. Ranks therefore also compare their histories:
-// one posts its own in the store, and every other rank compares with that. If any two ranks differ, at least one of
-// them differs from the posted history, and the cost is one message per rank.
+// Ranks check each other's calls by the fingerprints in a collective's messages, but that does not reveal every
+// mismatch. A rank that receives nothing, such as the root of a Broadcast, has nothing to check. And if
+// collectives overlap, a rank can go on past a message that nobody ever receives.
+//
+// Ranks therefore also compare their histories, which list their latest collectives. One rank posts its history
+// in the store, and every other rank compares its own with it. If any two ranks differ, at least one of them
+// differs from the posted history, so one message per rank suffices.
 //
 // A history is posted with each status query, and by the first rank that closes.
 
-// historyLength is the number of calls that a history describes. A mismatch that holds up a rank's oldest call
-// is in one that a peer has overlapped with it, so this covers the calls in flight on both ranks.
+// historyLength is the number of calls that a history describes. If a mismatch holds up a rank's oldest call,
+// the mismatched call is one that a peer has overlapped with that call. The history therefore has room for the
+// calls that two ranks can have in flight.
 const historyLength = 2 * job.MaxInFlight
 
 // A history describes the latest collectives of a rank.
@@ -84,8 +88,8 @@ func maySignalMismatch(err error) bool {
 	return errors.Is(err, transport.ErrTruncated) || errors.Is(err, transport.ErrProtocol)
 }
 
-// findMismatchWithClosed is findMismatch for the first rank that closed, if there is one. A rank that has left
-// answers no query, so this is the only way to compare with it.
+// findMismatchWithClosed is findMismatch for the history that the first rank to close has left in the store, if
+// there is one. A rank that has left answers no query, so this is the only way to compare with it.
 func (b *blamer) findMismatchWithClosed(state *membership.State) error {
 	var first history
 	_ = json.Unmarshal([]byte(state.Notices[membership.FirstToClose].Text), &first) // otherwise it has no calls
@@ -133,7 +137,8 @@ func (c *closer) awaitFirstHistory(ctx context.Context, own string) membership.N
 	ctx, cancel := c.Bind(ctx)
 	defer cancel()
 
-	// An embedded store delivers its last updates before it ends, so the notice outlives it.
+	// Post only if no rank has done so yet. The state has an earlier rank's notice even if that rank ran the
+	// embedded store and has exited, because a store delivers its last updates before it ends.
 	if state := c.gen.State(); !hasFirstHistory(&state) {
 		posting.Go(func() { // a slow store must not keep AwaitStore from giving it up
 			_ = c.gen.Post(ctx, membership.FirstToClose, membership.Notice{}, own) // the state shows the outcome

@@ -88,7 +88,8 @@ func (q *inquiry) overdue(ctx context.Context, wait Wait, cause error, patience 
 
 // warnStraggler makes all ranks log the rank that is delaying collective seq.
 func (q *inquiry) warnStraggler(seq uint64, waited time.Duration) {
-	// Read the notice before the query. If another rank posts a warning meanwhile, Post drops this one.
+	// Several ranks may be about to warn of the same delay. Read the current warning before the query: if another
+	// rank replaces it meanwhile, Post drops this rank's warning, and only one is logged.
 	previous := q.board.State().Notices[membership.Warning]
 	name, _ := q.ops.Operation()
 	late := q.findCollectiveStraggler(seq, statusTimeout)
@@ -119,8 +120,9 @@ func (q *inquiry) findCollectiveStraggler(seq uint64, patience time.Duration) st
 	return q.findStraggler(q.ctx, q.newCall(collectiveCall, name, seq), q.ops.SinceStart(), patience)
 }
 
-// findStraggler returns the process that is delaying c, which has been waiting for the given time. The ranks have the
-// time patience to respond, in all groups together.
+// findStraggler returns the process that is delaying c, which has been waiting for the time waited. It asks the
+// group of c, and then each further group to which the answers lead. patience limits the whole search, not each
+// query.
 func (q *inquiry) findStraggler(ctx context.Context, c call, waited, patience time.Duration) straggler {
 	if len(q.members) == 1 {
 		return straggler{reason: "the group has no other ranks"}
@@ -158,7 +160,8 @@ func (q *inquiry) findStraggler(ctx context.Context, c call, waited, patience ti
 		case update := <-updates:
 			update()
 		case <-ctx.Done():
-			// A rank that has not replied is suspect only if it had time, and if the store has worked for the others.
+			// A missing reply counts against a rank only if the rank had at least half of patience to answer, and if
+			// some rank of its group has answered, which shows that the store works.
 			hadTime := errors.Is(ctx.Err(), context.DeadlineExceeded)
 			for _, group := range askedEarly {
 				group.overdue = hadTime && len(group.statuses) > 0
@@ -168,8 +171,9 @@ func (q *inquiry) findStraggler(ctx context.Context, c call, waited, patience ti
 	}
 }
 
-// collect asks the group at address until ctx is done. Only the receiver of updates may access group, so collect sends
-// it a function that adds the answers. forCollective is the value of query.Straggler for the group of q.
+// collect queries the group at address until ctx is done, to fill group with the answers. Only the goroutine in
+// findStraggler may access group, so collect sends it a function on updates for each batch of answers.
+// forCollective says whether the delayed call is a collective; see query.Straggler.
 func (q *inquiry) collect(ctx context.Context, address membership.Address, forCollective bool, group *answers, updates chan<- func()) {
 	var asked query
 	if address == q.address {
@@ -207,8 +211,8 @@ func (a *answers) add(arrived membership.Answers) {
 // compareCalls makes the other ranks abort the group if their latest calls differ from this rank's. It returns when
 // all have replied, or statusTimeout has passed.
 //
-// If another rank asks at the same moment, only one of their histories is posted. A rank that stays stalled posts its own
-// later; see collectiveClock.sawQuery.
+// If two ranks ask at the same moment, only one of their histories is posted. If the other rank's collective
+// remains stalled, it posts its history at a later comparison; see collectiveClock.sawQuery.
 func (q *inquiry) compareCalls() {
 	ctx, cancel := context.WithTimeout(q.ctx, statusTimeout)
 	defer cancel()
@@ -227,7 +231,8 @@ func (q *inquiry) compareCalls() {
 const (
 	// statusTimeout is how long ranks have to respond to a status query.
 	statusTimeout = 2 * time.Second
-	// urgentStatusTimeout replaces it while the query holds up a call whose deadline has passed.
+	// urgentStatusTimeout is the shorter limit for a call whose deadline has already passed, and whose return the
+	// query delays.
 	urgentStatusTimeout = time.Second
 )
 
@@ -252,7 +257,8 @@ func (asked query) String() string {
 
 // reply answers the query of any rank, including this one, that the given notice holds.
 func (q *inquiry) reply(ctx context.Context, notice membership.Notice, asked *query) {
-	// This comes first, so that the rank that asks does not report a timeout instead.
+	// Compare the calls before replying. After a mismatch, the asking rank then gets ErrMismatch from the abort,
+	// and not a misleading timeout.
 	if isRunning := q.ctx.Err() == nil; isRunning {
 		state := q.board.State()
 		if err := cmp.Or(q.findMismatch(&asked.History), q.findMismatchWithClosed(&state)); err != nil {

@@ -13,7 +13,9 @@ import (
 
 var errReplaced = fmt.Errorf("%w: Shrink or Grow has replaced this group; use the group it returned", errs.ErrAborted)
 
-// A latch holds the first error of a group on this rank. It is safe for concurrent use.
+// A latch holds the first error of a group on this rank. The error is set in two steps. claim decides which
+// error is the first. release then lets the callback of OnAbort save the flight record, and only afterward
+// shows the error to the program, which may exit at once. A latch is safe for concurrent use.
 //
 //	healthy -- claim --> stopped -- release --> the program sees the error
 type latch struct {
@@ -51,8 +53,9 @@ func (l *latch) release(interrupt func(error)) {
 	l.cancel(*cause)
 }
 
-// Watch returns a context that is canceled with Err as its cause, or earlier if a peer disappears while the store is
-// unavailable. From the first call on, the monitor looks for such peers.
+// Watch returns the context behind Group.Done. It is canceled when Err becomes non-nil, with that error as its
+// cause. It is also canceled if a peer disappears while the store is unavailable, although that does not abort
+// the group. The monitor looks for such peers only once Watch has been called.
 func (l *latch) Watch() context.Context {
 	l.watched.Store(true)
 	if err := l.Err(); err != nil { // the caller may have seen it while release is still running
@@ -61,8 +64,9 @@ func (l *latch) Watch() context.Context {
 	return l.ended
 }
 
-// Err returns the error for new calls if the group is aborted or closed, and nil otherwise. The program
-// may exit on that error, so an abort shows only when the callback of OnAbort has saved the evidence.
+// Err returns the error for new calls if the group is aborted or closed, and nil otherwise. The program may
+// exit as soon as it sees that error. After an abort, Err therefore stays nil until the callback of OnAbort,
+// which saves the flight record, has returned.
 func (l *latch) Err() error { return newAbortedError(l.released.Load()) }
 
 // stopError is like Err, but is set as soon as the monitor has stopped.
@@ -76,8 +80,8 @@ func (l *latch) Failure() error {
 	if cause == nil {
 		return nil
 	}
-	// Close stores ErrClosed itself. An error that only wraps it is a failure: some rank closed the
-	// group during an operation.
+	// An orderly Close stores exactly ErrClosed, hence the comparison with ==. An error that wraps ErrClosed is a
+	// failure: some rank closed the group during an operation.
 	if *cause == errs.ErrClosed || errors.Is(*cause, errReplaced) {
 		return nil
 	}
@@ -109,7 +113,8 @@ func (l *latch) Bind(ctx context.Context) (context.Context, context.CancelFunc) 
 	}
 }
 
-// AwaitAbort gives better-informed ranks up to timeout to publish their error.
+// AwaitAbort waits until the group has stopped, but at most for timeout. A rank calls it before it publishes a
+// vague error, to give a rank that knows the real cause time to publish first.
 func (l *latch) AwaitAbort(timeout time.Duration) {
 	select {
 	case <-l.ctx.Done():

@@ -1,5 +1,9 @@
-// Package health settles on the error that all ranks of a group return. It does not detect the failures of
-// processes, but reads their states from package membership.
+// Package health decides which error the ranks of a group return after a failure, so that all return the same
+// one. It also applies timeouts to operations, and finds the straggler, which is the rank that the others are
+// waiting for. It does not detect failed processes itself, but reads their states from package membership.
+//
+// The store is the key-value service that the ranks share. Related groups are those that derive from one call
+// of Join, through Split, Sub, Shrink or Grow. docs/reference/glossary.md defines the other terms.
 //
 // A [Monitor] decides which error was first, and connects these components:
 //
@@ -76,11 +80,14 @@ type DataPlane interface {
 //	                     +---------+   replaced: the store has the next generation
 //	                                   closed:   this rank called Close
 //
-// The watchdog runs from Attach until the monitor stops. Stopping is final, and the first error stays the cause. The
-// goroutine follow runs from New until Close, because a rank that waits in Shrink may still have to ask the others.
+// The watchdog runs from Attach until the monitor stops. Stopping is final, and the first error stays the
+// cause. The goroutine follow runs longer, from New until Close or until the group is replaced. It answers
+// status queries, which a rank that waits in Shrink may post after the group has been aborted.
 //
-// All ranks should stop with the same error. A rank therefore does not use its own error at once, but
-// sends it through the store, where the first one wins:
+// All ranks should stop with the same error. Suppose that rank 2 crashes, and that ranks 1 and 3 both lose
+// their connections to it. Neither returns its own error at once. Each sends it to the store, which keeps only
+// the first, and every rank then stops with the error that it reads back. Before a rank stops, it also relays
+// the error directly to some peers, in case they cannot reach the store (see relay.go):
 //
 //	Fail --> Attribute, explain --> Publish --> store --> follow, on every rank --> relayAndStop
 //	                                   |                                             ^   ^   |
@@ -161,7 +168,8 @@ func (m *Monitor) WatchMessages(engine MessageEngine) {
 	m.passSignals(m.gen.State().Signals)
 }
 
-// passSignals hands signals to the engine, if there is one yet. Its lock must not hold up the caller.
+// passSignals hands signals to the engine, if there is one yet. It does so on new goroutines, because the
+// caller must not block on the engine's lock.
 func (m *Monitor) passSignals(signals []membership.Signal) {
 	if engine := m.watchdog.engine.Load(); engine != nil {
 		for _, s := range signals {
@@ -170,11 +178,14 @@ func (m *Monitor) passSignals(signals []membership.Signal) {
 	}
 }
 
-// Settle does what must precede this rank's departure, and returns the result of Group.Close. flush is
-// like transport.Flusher.Flush, for the collectives. No collective may be running or begin later.
+// Settle runs the steps of Close that come before this rank leaves the group: it compares the rank's calls with
+// those of the others, and waits until the rank's data has been delivered. It returns the result of
+// Group.Close. flush is like transport.Flusher.Flush, for the collectives. No collective may be running or
+// begin later.
 //
-// The group can no longer fail afterward, but nothing is interrupted until Close. The rank thus keeps its
-// connections while it stores its departure, on which membership.Generation.Resolve relies.
+// After Settle, the monitor ignores further failures, but it interrupts nothing until Close. The rank thus
+// keeps its connections open while it records its departure in the store. A peer that sees a connection end can
+// then rely on finding the departure there; see membership.Generation.Resolve.
 func (m *Monitor) Settle(ctx context.Context, flush func(context.Context) error, messages Messages) error {
 	defer m.claim(errs.ErrClosed)
 	m.Refresh()
@@ -241,8 +252,9 @@ func (m *Monitor) heedPeers(state *membership.State) {
 	}
 }
 
-// heedRelay begins to abort the group if a peer has relayed a failure. It does not block. A rank that is still
-// connecting goes by the store alone, so that the bootstrap has the same outcome on all ranks.
+// heedRelay begins to abort the group if a peer has relayed a failure to this rank. It does not block. A rank
+// that is still connecting ignores relayed failures and heeds only the store, so that the bootstrap has the
+// same outcome on all ranks.
 func (m *Monitor) heedRelay() {
 	n := m.gen.State().Relayed
 	if n == nil || !m.connected.Load() {
@@ -286,7 +298,8 @@ func (m *Monitor) adopt(state *membership.State) {
 func (m *Monitor) setError(err error) error {
 	first := m.claim(m.withOperation(err))
 
-	// At this point, the collective still shows what it was waiting for.
+	// Remember the running collective before release interrupts it, while the log still shows what it was waiting
+	// for.
 	m.stopping.Do(func() {
 		m.rememberFailed(m.collectiveCalls()...)
 		m.reportTimeout(first)
@@ -299,9 +312,12 @@ func (m *Monitor) setError(err error) error {
 	return first
 }
 
-// relayAndStop stops the monitor with the first failure that this rank has learned of, once that has been
-// passed on. If there is no earlier one, that is n, for which this rank's error is e. It returns the monitor's
-// error.
+// relayAndStop passes a failure on to some peers, waits briefly for their confirmation, and then stops the
+// monitor. n is the failure in the form that peers receive, and e is the same failure as this rank's error. If
+// this rank is already relaying an earlier failure, it does not relay n.
+//
+// The monitor stops with the failure that the store has recorded, if this rank knows it, and otherwise with the
+// first failure that this rank has learned of. relayAndStop returns the monitor's error.
 func (m *Monitor) relayAndStop(n membership.Relayed, e *errs.RankError) error {
 	first := e
 	if !m.stopped() && m.connected.Load() {
@@ -361,7 +377,9 @@ func (m *Monitor) publish(e *errs.RankError, kind membership.AbortKind, failedAt
 	return m.relayAndStop(membership.Relayed{Abort: m.newAbort(e, kind)}, e)
 }
 
-// mismatchBehind returns a mismatch with a rank that has closed, if that may have caused e, or else nil. It may
+// mismatchBehind checks whether e is only the symptom of mismatched calls. For example, a peer that called a
+// different collective may have completed it and closed the group, so that this rank sees ErrPeerLeft. It
+// compares this rank's calls with those of the first rank that closed, and returns the mismatch or nil. It may
 // update state.
 func (m *Monitor) mismatchBehind(e *errs.RankError, state *membership.State) error {
 	peerLeft := errors.Is(e, errs.ErrPeerLeft)
@@ -369,7 +387,8 @@ func (m *Monitor) mismatchBehind(e *errs.RankError, state *membership.State) err
 		return nil
 	}
 
-	// A history precedes every departure, but Resolve may have read the departure first.
+	// A closing rank stores its history before its departure. Resolve reads the departure directly, however, so
+	// state may not have the history yet. Wait for it.
 	if peerLeft && state.Peer(e.Rank) == membership.Left && m.connected.Load() {
 		ctx, cancel := context.WithTimeout(m.ctx, PublishTimeout)
 		defer cancel()
@@ -378,8 +397,9 @@ func (m *Monitor) mismatchBehind(e *errs.RankError, state *membership.State) err
 	return m.findMismatchWithClosed(state)
 }
 
-// mayHaveAborted reports whether e blames a peer for what a healthy rank also does after an abort: it closes
-// its connections, or exits.
+// mayHaveAborted reports whether the peer that e blames may be healthy, and have merely reacted to an earlier
+// abort. After an abort, a healthy rank closes its connections or exits, which looks like a lost or departed
+// peer.
 func (m *Monitor) mayHaveAborted(state *membership.State, e *errs.RankError) bool {
 	blamesPeer := e.Rank >= 0 && e.Rank != m.gen.Self
 	disappeared := errors.Is(e, transport.ErrPeerLost) || errors.Is(e, errs.ErrPeerLeft)
@@ -390,7 +410,8 @@ func (m *Monitor) mayHaveAborted(state *membership.State, e *errs.RankError) boo
 // the group's first error. The caller must close its connections only afterward.
 func (m *Monitor) Fail(ctx context.Context, err error) error {
 	if maySignalMismatch(err) && m.connected.Load() {
-		// The peer or a comparison can describe a mismatch precisely.
+		// A truncated or unexpected message suggests mismatched calls. Give the peer, or a comparison of the ranks'
+		// histories, time to publish an error that describes both calls.
 		var comparing sync.WaitGroup
 		defer comparing.Wait() // a rank that has left does not reply, but the abort below ends the query
 		comparing.Go(m.inquiry.compareCalls)
@@ -407,7 +428,8 @@ func (m *Monitor) Fail(ctx context.Context, err error) error {
 		return m.Publish(e)
 	}
 
-	// The peer may be a victim too. Look for the real cause before blaming it.
+	// The connection to the peer has failed, but the peer may only have reacted to another rank's departure or
+	// abort. Look for that cause before blaming the peer.
 	ctx, cancel := m.Bind(ctx)
 	defer cancel()
 	failedAt := time.Now()
@@ -456,9 +478,11 @@ func (m *Monitor) Missed(op string, ranks []int, waited time.Duration, cause err
 	return e
 }
 
-// UntilExclusion returns a context for a wait through the store that needs all ranks. In a subgroup, it is canceled with
-// an *errs.RankError if a parent group is excluding one of them. The watchdog does the same for the other waits, but
-// does not run in an aborted group. The caller must call stop.
+// UntilExclusion returns a context for a call such as Agree, which waits for all ranks through the store. If m
+// belongs to a subgroup, and Shrink on a parent group is excluding one of its ranks, the context is canceled
+// with an *errs.RankError. The call would otherwise keep waiting for the stuck rank. The watchdog ends the
+// waits of other calls in the same way, but it does not run in an aborted group, where Agree is still allowed.
+// The caller must call stop.
 func (m *Monitor) UntilExclusion(ctx context.Context) (_ context.Context, stop func()) {
 	if !m.subgroup { // the store does not wait for a rank that is being excluded from the group itself
 		return ctx, func() {}
@@ -488,7 +512,8 @@ func (m *Monitor) Collectives() uint64 { return m.cfg.Related.collectives() }
 // straggler, in all related groups.
 func (m *Monitor) Timeouts() uint64 { return m.cfg.Related.timeouts.Load() }
 
-// OnRelatedAbort sets the function that NotifyRelated of another group calls, until m is closed.
+// OnRelatedAbort arranges for f to be called whenever another related group calls NotifyRelated, until m is
+// closed.
 func (m *Monitor) OnRelatedAbort(f func()) { m.onRelated.Store(&f) }
 
 // NotifyRelated tells the other open groups of this process that the group of m has been aborted. It returns

@@ -35,8 +35,9 @@ type peers struct {
 	overdueAt map[int]time.Time                // by rank; when an operation had last needed it for about the peer timeout
 }
 
-// Await returns a context that is canceled with a *errs.RankError if rank leaves. It is for a caller without a
-// connection on which that would show. A rank that is only closing may still deliver messages.
+// Await returns a context that is canceled with a *errs.RankError if rank leaves the group. It is for a caller
+// that has no connection to rank yet, and thus would not notice the departure otherwise. The context is not
+// canceled while rank is merely closing, because it may still deliver messages.
 func (p *peers) Await(ctx context.Context, rank int) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	p.mu.Lock()
@@ -110,8 +111,9 @@ func (p *peers) Absence(ctx context.Context, rank int) error {
 	return nil
 }
 
-// check is called at intervals while operations have stalled, the oldest for the given time. They wait for ranks,
-// which may include membership.AnyRank.
+// check asks the detector to probe the ranks that stalled operations are waiting for, and those of the active
+// calls of Await. It is called at intervals. waited is how long the oldest operation has been stalled. ranks
+// may include membership.AnyRank, which stands for all ranks and is ignored for a short wait.
 func (p *peers) check(waited time.Duration, ranks ...int) {
 	if waited <= membership.CappedTimeout(p.blame.peerTimeout)/10 { // a short wait does not justify the load
 		ranks = slices.DeleteFunc(ranks, func(rank int) bool { return rank == membership.AnyRank })
@@ -123,8 +125,8 @@ func (p *peers) check(waited time.Duration, ranks ...int) {
 	p.detector.Check(ranks...)
 }
 
-// need records that an operation, which has waited for the given time, cannot complete without rank. That is
-// membership.AnyRank if it may need all.
+// need records that an operation cannot complete without rank, if the operation has been waiting for about the
+// peer timeout or longer; see silence. rank is membership.AnyRank if the operation may need all ranks.
 func (p *peers) need(rank int, waited time.Duration) {
 	if timeout := p.blame.peerTimeout; waited < timeout-timeout/pollsPerTimeout {
 		return
@@ -138,8 +140,9 @@ func (p *peers) need(rank int, waited time.Duration) {
 	p.overdueAt[rank] = time.Now()
 }
 
-// silence returns an error if a rank has been silent for as long as an operation has needed it. Silence alone
-// is no fault: without the store, a rank cannot announce that it leaves, and its host may disappear afterward.
+// silence returns an error if a rank has not answered pings for the peer timeout, and an operation has also
+// needed that rank for about as long. Silence alone is no fault. While the store is unavailable, a rank cannot
+// announce that it leaves, so a silent rank may have closed the group properly before its host was shut down.
 func (p *peers) silence(state *membership.State) *errs.RankError {
 	timeout := p.blame.peerTimeout
 	p.mu.Lock()
@@ -178,8 +181,9 @@ func (p *peers) disappearance(state *membership.State) *errs.RankError {
 
 // explain looks for a departure that has caused the failure of a connection to rank, and returns nil if it finds none.
 //
-// A peer that closed the connection without leaving has aborted the group. If peerClosed is set, explain
-// therefore keeps looking until the peer's reason arrives, which must cancel ctx.
+// peerClosed says that the peer has closed the connection deliberately. If it has not left the group, it must
+// have aborted the group, and its error is on the way. explain then keeps waiting until either a departure
+// shows or that error arrives. The caller must pass a ctx that the abort cancels.
 func (p *peers) explain(ctx context.Context, rank int, peerClosed bool) *errs.RankError {
 	timeout := PublishTimeout
 	if peerClosed {

@@ -9,8 +9,8 @@ import (
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-// Related holds the open monitors of a group, its subgroups and its successors on one rank. The zero value
-// is empty.
+// Related holds the monitors of all open groups that derive from one call of Join in this process: the original
+// group, its subgroups, and the results of Shrink and Grow. The zero value is empty.
 type Related struct {
 	timeouts   atomic.Uint64 // see Monitor.Timeouts
 	lastActive atomic.Int64  // an observe.Time; see noteActivity
@@ -51,11 +51,12 @@ func (r *Related) collectives() uint64 {
 	return n
 }
 
-// noteActivity records that the program has made a call after the given time. Calls that need not wait do not read
-// the clock, so the watchdogs look for them.
+// noteActivity records that the program has made a call after the given time. A send or receive that completes
+// without waiting does not read the clock, so the watchdog notices such calls at its next poll and reports them
+// here.
 func (r *Related) noteActivity(after observe.Time) { r.lastActive.Store(int64(after)) }
 
-// sinceActivity returns the time since that of the latest noteActivity.
+// sinceActivity returns how long ago the time is that was last passed to noteActivity.
 func (r *Related) sinceActivity() time.Duration {
 	return observe.Now().Sub(observe.Time(r.lastActive.Load()))
 }

@@ -10,10 +10,11 @@ import (
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 )
 
-// A rank that has failed closes its connections, and its process may exit. Its peers would blame it, unless
-// they know the cause by then. The store cannot guarantee that: it may be down, unreachable for one rank, or
-// embedded in a rank that exits. Each rank therefore relays the first failure that it learns of to a few
-// others, before its own operations return the error (docs/adr/membership.md).
+// Suppose that rank 5 crashes, and rank 1 notices. Rank 1 then closes its own connections, and its process may
+// exit. Unless the peers of rank 1 know the real cause by then, they would blame rank 1. The store cannot
+// guarantee that they do: it may be down, unreachable for one rank, or embedded in a rank that exits. Each rank
+// therefore relays the first failure that it learns of directly to a few others, before its own operations
+// return the error (docs/adr/membership.md).
 
 // maxRelayedText limits the text of a relayed error. Even if all of it has to be escaped, it then fits in a request
 // of the control channel.
@@ -34,7 +35,8 @@ func shortened(n membership.Relayed) membership.Relayed {
 // Dongarra, "Plan B: Interruption of Ongoing MPI Operations to Support Failure Recovery", EuroMPI 2015). A
 // notice reaches every rank within log2(size) hops, and on several paths.
 //
-// Every rank notices at once when the embedded store ends, so its host tells all of them itself.
+// If self runs the embedded store (hostsStore), the targets are all other ranks. When self exits, every rank
+// notices at once that the store has ended, and would blame self unless it already knew the cause.
 func relayTargets(self, size int, hostsStore bool) []int {
 	var neighbors, others []int
 	for offset := 1; offset < size; offset++ {
@@ -91,8 +93,9 @@ func (r *relay) close() {
 	r.tasks.Wait()
 }
 
-// start begins to pass n on, unless there is an earlier failure. e is this rank's error for n. It returns
-// the first failure. If that is n, it also runs then, which may be nil, in the background.
+// start begins to pass the failure n on to the relay targets, unless an earlier failure is being passed on. e
+// is this rank's error for n. start returns the first failure. If n is the first and the function then is not
+// nil, start also calls then on a new goroutine.
 func (r *relay) start(n membership.Relayed, e *errs.RankError, then func()) *relayed {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -108,7 +108,7 @@ func (r *roster) withLaunchRanks(err error) error {
 		text = strings.Replace(text, op.Error(), renumbered.Error(), 1)
 	}
 
-	// With another size, the missing ranks are not those of this group.
+	// If the size differs, the error comes from another group, and its rank numbers cannot be translated here.
 	if missing, ok := errors.AsType[*rdzv.MissingError](err); ok && missing.WorldSize == len(r.members) {
 		renumbered := *missing
 		renumbered.Missing = r.launchRanks(missing.Missing)
@@ -130,8 +130,8 @@ type translatedError struct {
 func (e *translatedError) Error() string { return e.text }
 func (e *translatedError) Unwrap() error { return e.err }
 
-// translate returns e with the rank that its process has in this group. e may come from another group, for example as
-// the cause of a canceled context, and the same number would then stand for another process here.
+// translate returns e with the rank that the named process has in this group. e may come from another group,
+// for example as the cause of a canceled context. Its Rank would then stand for a different process here.
 func (r *roster) translate(e *errs.RankError) *errs.RankError {
 	isNamed := func(m membership.Member) bool { return m.LaunchRank == e.LaunchRank && m.Label() == e.Host }
 	rank := slices.IndexFunc(r.members, isNamed)

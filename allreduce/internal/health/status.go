@@ -50,7 +50,8 @@ type call struct {
 	Role     role `json:",omitempty"`
 	// Polls is set for TryProbe, and for a receive that repeats one that has ended without a message.
 	Polls bool `json:",omitempty"`
-	// AwaitsWork is set for a receive with a context from Idle that no other call has followed.
+	// AwaitsWork is set for a receive with a context from Idle, if the program has made no other point-to-point
+	// call in the group since. That is how an idle worker waits for its next request.
 	AwaitsWork bool `json:",omitempty"`
 	// Waited is the time since a message began to wait, or since the first poll for it. It is 0 for other calls.
 	Waited time.Duration `json:",omitempty"`
@@ -72,11 +73,11 @@ func (c *call) String() string {
 
 // A role says whether a call explains why its process makes no progress.
 //
-// A receive need not explain that. It may belong to a listener: a goroutine that waits for a rare message, such as a
-// request to stop, while another goroutine does the work. If the working goroutine hangs, the process is the straggler
-// even though it is in a call. Go does not reveal which goroutine does the work, so the evidence is the number of
-// collectives that the process has begun while the receive was waiting. The more there were, the less the work can
-// have depended on the receive.
+// Most calls do, but a receive may belong to a listener: a goroutine that waits for a rare message, such as a
+// request to stop, while another goroutine does the work. If the working goroutine hangs, the process is the
+// straggler even though it is in a call. Go does not reveal which goroutine does the work. The evidence is
+// instead the number of collectives that the process has begun while the receive was waiting. If there were
+// many, the work evidently did not depend on the receive.
 //
 // The roles are ordered by how likely the call is to be a listener.
 type role int
@@ -95,8 +96,8 @@ const (
 )
 
 const (
-	// listenerCollectives exceeds the number of collectives by which one goroutine of a program commonly runs ahead
-	// of another.
+	// listenerCollectives is the number of collectives that prove a pending receive to be a listener. A few prove
+	// little, because one goroutine of a program commonly runs a few collectives ahead of another.
 	listenerCollectives = 8
 
 	// longestPollPause is how long a listener that polls is assumed to sleep between its calls, at most.
@@ -258,7 +259,8 @@ func (r *Related) calls() []call {
 	return calls[:min(len(calls), maxCalls)]
 }
 
-// appendDistinct appends c to calls, unless these are numerous or have one that says the same about its process.
+// appendDistinct appends c to calls, unless calls has maxCalls entries already, or has a call that is still
+// waiting for the same ranks in the same way. c would then add nothing to the search.
 func appendDistinct(calls []call, c call) []call {
 	isAlike := func(other call) bool {
 		sameRanks := other.Group == c.Group && other.Kind == c.Kind && slices.Equal(other.Peers, c.Peers)
@@ -270,7 +272,8 @@ func appendDistinct(calls []call, c call) []call {
 	return append(calls, c)
 }
 
-// rememberFailed records calls of the group that are ending without their data, so that they outlast the group.
+// rememberFailed records calls of the group that are ending without their data, so that this process keeps
+// reporting them in its status, even after the group is closed.
 //
 // Several ranks often time out at almost the same moment. If rank 1 has just given up on rank 2, it is in no call when
 // the query of rank 0 arrives. It must still say that it was waiting, or rank 0 would take it for the straggler.

@@ -130,14 +130,15 @@ func (w *watchdog) pollActivity(engine MessageEngine, elapsed time.Duration) {
 	}
 }
 
-// firstComparison returns the initial value of collectiveClock.compareAfter. It staggers the ranks, so that
-// one status query usually serves all of them.
+// firstComparison returns the initial value of collectiveClock.compareAfter. Higher ranks wait slightly longer.
+// They then usually see the query of a lower rank first, and need not post their own.
 func (w *watchdog) firstComparison() time.Duration {
 	const delayPerRank = 20 * time.Millisecond
 	return time.Second + time.Duration(len(w.members)+w.rank)*delayPerRank
 }
 
-// pollCollective looks for the reason why a collective is still running at a second or later poll.
+// pollCollective checks the running collective, if it was already running at the previous poll. It aborts the
+// group if a needed rank has departed or is being excluded, and applies the timeout and the warnings.
 func (w *watchdog) pollCollective(elapsed time.Duration) {
 	seq := w.ops.Running()
 	v := w.collective.poll(w.cfg, seq, elapsed)
@@ -173,8 +174,10 @@ func (w *watchdog) pollCollective(elapsed time.Duration) {
 // idleChecksPerTimeout is the number of times within the peer timeout that pollIdle has peers checked.
 const idleChecksPerTimeout = 10
 
-// pollIdle has the detector look after all ranks in turn while the program watches the group, or waits for work in a
-// collective. That can go on for hours, so it is slower than for other waits. It sends nothing while the store works.
+// pollIdle makes the detector probe all ranks in turn in two situations: the program has called Group.Done or
+// Group.Err, or it waits for work in a collective with a context from Idle. Both can last for hours, so the
+// probes are less frequent than for other waits. While the store works, the detector relies on the ranks'
+// leases and sends nothing.
 func (w *watchdog) pollIdle(elapsed time.Duration) {
 	watched := w.latch.watched.Load()
 	if !watched && !w.ops.Idles(w.ops.Running()) {
@@ -190,8 +193,9 @@ func (w *watchdog) pollIdle(elapsed time.Duration) {
 		return
 	}
 
-	// A rank that has disappeared may have closed the group, and the operations that it has completed must then still
-	// succeed. So only an operation that needs it aborts the group.
+	// Close the channel of Group.Done, but do not abort the group. A rank that has disappeared may have closed the
+	// group properly, and the operations that it completed before must still succeed here. Only an operation that
+	// needs the rank aborts the group.
 	state := w.peers.detector.State()
 	if e := w.peers.disappearance(&state); e != nil {
 		w.latch.end(e)
@@ -241,7 +245,8 @@ func (w *watchdog) pollMessages(engine MessageEngine, elapsed time.Duration) {
 			w.warnOfWait(&state, s.Wait, s.waited)
 		}
 
-		// Leave the timeout to a running collective that has one, whose error can name the straggler among all ranks.
+		// If a collective is running and is subject to the timeout too, let it time out instead of the message. Its
+		// error can name the straggler among all ranks.
 		if seq := w.ops.Running(); s.expired > 0 && (seq == 0 || w.ops.Idles(seq)) {
 			w.abortOnTimeout(engine, s)
 			return
@@ -260,8 +265,9 @@ func (w *watchdog) abortOnTimeout(engine MessageEngine, s stall) {
 	}
 }
 
-// pollPeers has the detector look after the quiet peers that engine wants, and gives up those that are in Shrink
-// or are being excluded by it.
+// pollPeers handles the peers that the program is waiting or polling for, and with which no data has moved
+// since the previous poll. It makes the detector probe them. If such a peer has called Shrink, or is being
+// excluded by Shrink, pollPeers fails the operations that wait for it.
 func (w *watchdog) pollPeers(engine MessageEngine, elapsed time.Duration) {
 	var awaited []int
 	for peer, activity := range engine.Wanted() {
@@ -296,8 +302,9 @@ func (w *watchdog) pollPeers(engine MessageEngine, elapsed time.Duration) {
 	w.peers.check(longest, awaited...)
 }
 
-// neededPeer returns the rank without which a wait for peer cannot complete. A receive from any source needs only
-// the last rank that may still send, or membership.AnyRank if there is none.
+// neededPeer returns the rank without which a wait for peer cannot complete. For a receive from any source (a
+// negative peer), that depends on how many other ranks may still send. With several, no single rank is needed,
+// and ok is false. With one, that rank is needed. With none, the result is membership.AnyRank.
 func (w *watchdog) neededPeer(state *membership.State, peer int) (needed int, ok bool) {
 	if peer >= 0 {
 		return peer, true
@@ -316,8 +323,10 @@ func (w *watchdog) neededPeer(state *membership.State, peer int) (needed int, ok
 	return needed, true
 }
 
-// unavailablePeer returns a rank and a cause if Shrink leaves a wait for peer without a partner, and otherwise a nil cause.
-// Other ranks may well have messages to exchange before they call Shrink too.
+// unavailablePeer returns a rank and a cause if a wait for peer can no longer complete, because peer has called
+// Shrink or is being excluded by it. Otherwise the cause is nil. A receive from any source is affected only if
+// that is true of every other rank that has not left, because the ranks that have not called Shrink yet may
+// still send.
 func (w *watchdog) unavailablePeer(state *membership.State, excluded []int, peer int) (unavailable int, cause error) {
 	causeFor := func(rank int) error {
 		switch {
@@ -354,7 +363,8 @@ func (w *watchdog) warnOfWait(state *membership.State, wait Wait, waited time.Du
 	}
 	text := fmt.Sprintf("%s has been waiting for %s for %v: %s", wait.Name, peer, roundWait(waited), stallReason)
 
-	// The workers of a pool leave one by one, so a departure may explain the wait but is no evidence of a fault.
+	// Mention the ranks that have closed the group, because that may explain the wait. It is not an error: the
+	// workers of a pool, for example, leave one by one.
 	var departed []int
 	for rank := range w.members {
 		if s := state.Peer(rank); s == membership.Closing || s == membership.Left {

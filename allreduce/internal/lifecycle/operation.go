@@ -2,9 +2,14 @@
 // their completion: the context, the buffers that must not be freed, the result, and the callers that
 // wait for it.
 //
-// Two schedulers run operations: the queue of collectives and the engine for messages. Each embeds a
-// [Tracker], whose mutex is also the scheduler's lock. The goroutine that advances a scheduler's operations is its
-// driver: a caller that waits, or else one in the background. [Progress] decides when the latter takes over.
+// A scheduler, in this package, is a component that holds running operations and advances them. (It is not a
+// cluster scheduler, nor Go's.) Each group has two: the queue of collectives, and the engine for messages in
+// package p2p. Each embeds a [Tracker], whose mutex is also the scheduler's lock.
+//
+// A scheduler has no permanent goroutine. Its operations advance only while some goroutine runs its code, and
+// that goroutine is called its driver. Usually the driver is a goroutine of the application that waits for one
+// of the operations. If the application has started an operation and does not wait for it, [Progress] starts a
+// driver in the background.
 package lifecycle
 
 import (
@@ -46,8 +51,9 @@ type Operation struct {
 
 // An Owner is the scheduler's part of an operation.
 type Owner interface {
-	// Expire reports that the context of the running operation has ended with err. The Owner ends the
-	// operation, unless that would lose a message. It is called with the lock held, and must not block.
+	// Expire reports that the context of the running operation has ended with err. The Owner ends the operation,
+	// unless that would lose a message: a receive that has already matched, for example, goes on. Expire is called
+	// with the lock held, and must not block.
 	Expire(err error)
 }
 
@@ -70,7 +76,8 @@ func (o *Operation) Finish(err error) {
 		o.resources.Runs.Add(-1)
 	}
 
-	// The error of an aborted group is shared by all ranks, and need not be this operation's own.
+	// After an abort, err is the group's error, which may come from another operation or rank. If this operation's
+	// own context has ended too, the caller should still be able to tell from the error.
 	o.err = nil
 	if err != nil {
 		o.err = errs.AttachContext(o.ctx, err)
@@ -86,8 +93,9 @@ func (o *Operation) Finish(err error) {
 	o.Wake()
 }
 
-// Expire passes the end of the context to the Owner, unless o has completed. It is for a blocking
-// call, which needs no [Tracker.WatchContext] because its caller waits with the same context.
+// Expire tells the Owner that the context of o has ended, unless o has completed. A blocking call uses it
+// instead of [Tracker.WatchContext]: its caller waits with the operation's own context, and therefore notices
+// the end itself.
 func (o *Operation) Expire() {
 	if !o.Complete() {
 		o.owner.Expire(o.ctx.Err())
@@ -119,12 +127,14 @@ func (o *Operation) Collect() error {
 	return err
 }
 
-// Reuse reports whether o, a run of a persistent request, has been collected. It does so only once, and the caller may
-// then begin o again. It needs no lock.
+// Reuse reports whether o, a run of a persistent request, has been collected, so that the caller may begin o
+// again. It returns true only once for each collected run. It needs no lock.
 func (o *Operation) Reuse() bool { return o.collected.Swap(false) }
 
-// Done returns a channel that is closed when o has finished. Nothing tells when a goroutine blocks on it, so one counts as
-// waiting from now until then.
+// Done returns a channel that is closed when o has finished.
+//
+// Ringo cannot see when a goroutine blocks on that channel. The first call of Done therefore counts as a wait
+// ([Progress.BeginWait]) that lasts until o finishes, even if nobody ever receives from the channel.
 func (o *Operation) Done() <-chan struct{} {
 	if o.done != nil {
 		return o.done
@@ -139,8 +149,8 @@ func (o *Operation) Done() <-chan struct{} {
 	return o.done
 }
 
-// Sleep waits until o has finished, Wake is called or stop is closed. It releases the lock meanwhile.
-// It may return early, because a token can be left from an earlier run.
+// Sleep waits until o has finished, Wake is called or stop is closed. It releases the lock meanwhile. It may
+// return early, because a Wake from an earlier run of o can still be pending, so call it in a loop.
 func (o *Operation) Sleep(stop <-chan struct{}) {
 	if o.Complete() {
 		return

@@ -10,40 +10,67 @@ import (
 	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
 )
 
-// HandoffDelay is how long started operations are left to their callers if no goroutine waits. Callers usually wait
-// sooner, and waking another goroutine takes longer than a small operation. An idle runtime rounds it up to 1 ms.
+// HandoffDelay is how long a started operation is left without a driver if no goroutine waits for anything. The
+// program usually calls Wait sooner and then runs the operation itself, which for a small operation is faster
+// than waking another goroutine. In an idle process, Go's runtime rounds the delay up to 1 ms.
 const HandoffDelay = 200 * time.Microsecond
 
-// Progress finds a driver for the started operations that nobody is waiting for. All groups that derive from one Join
-// share it. It is safe for concurrent use.
+// Progress makes sure that started operations advance even if no goroutine waits for them. All groups that
+// derive from one Join share one Progress. It is safe for concurrent use.
 //
-// A goroutine that waits drives only the scheduler of its own operation, but its peer may need an operation of any
-// other scheduler first. Progress therefore hands each unattended scheduler to a background goroutine:
+// Each group has two schedulers, which hold its running operations: one for collectives and one for messages. A
+// scheduler advances only while a goroutine, its driver, runs it. A goroutine that waits for an operation
+// drives the scheduler of that operation, and no other. A scheduler that has work but no driver is unattended,
+// and says so with [Tracker.NeedDriver].
 //
-//	                NeedDriver                    some goroutine is between BeginWait and EndWait,
-//	attended -------------------> unattended      or else HandoffDelay has passed
-//	    ^    <-------------------      |
-//	    |           HaveDriver         | handoff
-//	    +------------------------------+
+// In a handoff, Progress starts a goroutine that gets an unattended scheduler a driver. That goroutine normally
+// drives the scheduler itself, in the background. (The scheduler for messages instead wakes a caller that
+// sleeps in it, if there is one.) These events cause a handoff:
 //
-// A new wait hands off at once. Work that is left during an existing wait is handed off only when the calls on its
-// scheduler have stopped, which takes up to 200 µs to notice; see Tracker.standBy. The handoff after HandoffDelay
-// is also postponed while those calls continue.
+//  1. A goroutine begins to wait, in any of the groups ([Progress.BeginWait]). All unattended schedulers are
+//     handed off at once. A call of Work.Done counts as a wait until the work completes.
+//  2. TryProbe finds no message ([Progress.Poll]). All unattended schedulers are handed off at once, except
+//     the one that TryProbe has just polled.
+//  3. A scheduler becomes unattended while some goroutine is already waiting. A helper goroutine
+//     (Tracker.standBy) then looks at the scheduler at once, and every 100 µs from then on. It hands the
+//     scheduler off as soon as the application's calls have not advanced it since the previous look, or nobody
+//     waits any more.
+//  4. A scheduler becomes unattended while nobody waits. A timer hands it off within [HandoffDelay]. If the
+//     application's calls have advanced the scheduler since the previous look, the timer is set again instead.
+//  5. A scheduler asks for an immediate handoff ([Tracker.HandOff]). The one for messages does so when a
+//     connection opens or a peer signals, because no call of the application is about to follow.
 //
-// The two conditions of a handoff can arise in either order. NeedDriver and BeginWait each change their own counter
-// and then load the other, so at least one of them sees both.
+// A handoff does nothing if a caller has become the driver in the meantime. In events 3 and 4, calls postpone
+// the handoff of the scheduler for messages only while it merely waits for messages to arrive, and not while it
+// has data to move. The scheduler for collectives also starts its background driver without Progress in some
+// cases, such as for a very large collective.
+//
+// For example, goroutine A starts a small AllReduce. The scheduler for collectives is now unattended, and the
+// timer is set. What happens next depends on A:
+//
+//   - A calls Wait 10 µs later. It drives the AllReduce itself, and the timer finds nothing to do.
+//   - A computes for a second. The timer fires, and the AllReduce runs in the background (event 4).
+//   - A blocks in Recv, and so drives only the messages. The peer may not send until the AllReduce is complete,
+//     so A's wait hands off the AllReduce at once (event 1).
+//
+// Now suppose that goroutine S has been blocked in Recv all day, waiting for a stop message, when A starts the
+// AllReduce. S's wait is not new, so event 3 applies. If A calls Start and Wait in a tight loop, the helper
+// leaves the collectives to A for as long as one completes between any two looks. Once A starts a collective
+// and turns to other work, the helper hands it off within about 200 µs.
 //
 // Progress never touches a transport, and takes the lock of a Tracker only on a goroutine of its own.
 type Progress struct {
-	unattended atomic.Int32 // Trackers
-	waiters    atomic.Int32 // goroutines
-	background atomic.Int32 // goroutines that drive a scheduler
+	// A scheduler can become unattended just as a goroutine begins to wait. NeedDriver increments unattended and
+	// then loads waiters, and BeginWait does the opposite, so at least one of the two calls notices the other.
+	unattended atomic.Int32 // Trackers that have work and no driver
+	waiters    atomic.Int32 // calls of BeginWait that have not been ended
+	background atomic.Int32 // drivers between BeginBackground and EndBackground
 
 	delay    time.Duration
 	timerSet atomic.Bool
 	timer    *time.Timer
 
-	mu       sync.Mutex // is locked after that of a Tracker
+	mu       sync.Mutex // guards trackers; whoever also needs a Tracker's lock takes that one first
 	trackers []*Tracker
 }
 
@@ -55,10 +82,12 @@ func NewProgress(delay time.Duration) *Progress {
 	return p
 }
 
-// BeginWait records that a goroutine of the application waits until EndWait. A background driver must not call it.
+// BeginWait records that a goroutine of the application waits until EndWait, and hands off all unattended
+// schedulers. A background driver must not call it.
 //
-// It reports whether it has handed off any work. A caller that is about to spin should then call [runtime.Gosched] first.
-// That runs the new driver on its thread at once, whereas waking another thread takes 50 µs or more.
+// It reports whether there was a scheduler to hand off. If so, a caller that is about to spin should first call
+// [runtime.Gosched]. The new driver then runs at once on the caller's thread, whereas waking another thread for
+// it takes 50 µs or more.
 func (p *Progress) BeginWait() (handedOff bool) {
 	p.waiters.Add(1)
 	return p.handOff()
@@ -77,8 +106,9 @@ func (p *Progress) handOff() bool {
 	return true
 }
 
-// Poll hands off like BeginWait, for a call that may be repeated without ever blocking. It also yields, because such a
-// loop would keep the background drivers from running if the process has a single P. The caller must hold no lock.
+// Poll hands off all unattended schedulers like BeginWait, but does not begin a wait. It is for a call such as
+// TryProbe, which a program may repeat in a loop that never blocks. With GOMAXPROCS=1, such a loop would keep
+// the background drivers from running, so Poll also yields to them. The caller must hold no lock.
 func (p *Progress) Poll() {
 	switch {
 	case p.handOff():
@@ -102,7 +132,7 @@ func (p *Progress) setTimer() {
 }
 
 func (p *Progress) handOffAfterDelay() {
-	p.timerSet.Store(false) // first, because a Tracker that still sees it set relies on this call
+	p.timerSet.Store(false) // before the scan: a NeedDriver that still sees true counts on the scan to find its Tracker
 	p.forEachUnattended(func(t *Tracker) { go t.afterDelayFunc() })
 }
 
@@ -133,7 +163,9 @@ func (p *Progress) remove(t *Tracker) {
 	}
 }
 
-// A Wait is a call of BeginWait that is made only if its goroutine turns out to block. The zero value has not begun.
+// A Wait puts off BeginWait until a call turns out to block, which many calls never do. The call invokes Begin
+// each time that it is about to block, and End when it returns. Only the first Begin has an effect. The zero
+// value has not begun.
 type Wait struct{ progress *Progress }
 
 // Begin calls BeginWait of p and returns its result, unless w has begun already.

@@ -9,22 +9,27 @@ import (
 	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
 )
 
-// A Driver makes progress in the background for a scheduler. Its methods are called with the lock of the Tracker held.
+// A Driver is the interface through which [Progress] gets a scheduler driven in the background. Each scheduler
+// implements it. Its methods are called with the lock of the Tracker held.
 type Driver interface {
-	// DriveInBackground runs the scheduler until its work is done or a caller takes over, or starts a goroutine that
-	// does so. It is called on a goroutine of its own.
+	// DriveInBackground runs the scheduler until its work is done or a caller takes over, or starts or wakes a
+	// goroutine that does so. It is called on a goroutine of its own.
+	// TakeCallerProgress reports whether the application's own calls have advanced the scheduler since the
+	// previous TakeCallerProgress, and well enough that a background driver would only get in their way. Progress
+	// postpones the handoff while the result is true.
 	DriveInBackground()
 	// TakeCallerProgress reports whether callers have driven the scheduler since the previous call, and well enough that a
 	// background goroutine would only get in their way. Each call begins a new observation.
 	TakeCallerProgress() bool
 }
 
-// A Tracker holds the running operations of one scheduler. Its mutex guards them, and whatever else the
-// scheduler puts under it. Unless a method says otherwise, its caller holds that lock.
+// A Tracker holds the running operations of one scheduler, and tells [Progress] whether the scheduler needs a
+// driver. Its mutex guards the operations, and whatever else the scheduler puts under it. Unless a method says
+// otherwise, its caller holds that lock.
 type Tracker struct {
 	sync.Mutex
-	heap   *buffers.Heap // of the operations' holds
-	latest *watcher      // kept even without operations, because most of them share a context
+	heap   *buffers.Heap // takes back the Resources.Hold of each finished operation
+	latest *watcher      // of the latest context; kept without operations, because the next one probably uses it too
 
 	progress   *Progress
 	driver     Driver
@@ -62,7 +67,8 @@ func (t *Tracker) Begin(ctx context.Context, o *Operation, owner Owner, r Resour
 	}
 }
 
-// NeedDriver records that the scheduler has work, and that no goroutine is driving it; see [Progress].
+// NeedDriver records that the scheduler has work, and that no goroutine is driving it. It does not start a
+// driver itself. It sets the timer of [Progress] and, if some goroutine is waiting, starts standBy.
 func (t *Tracker) NeedDriver() {
 	if t.unattended.Load() || t.stopped {
 		return
@@ -75,7 +81,7 @@ func (t *Tracker) NeedDriver() {
 
 	if p.waiters.Load() > 0 && !t.standingBy {
 		t.standingBy = true
-		t.driver.TakeCallerProgress() // only what they do from now on counts
+		t.driver.TakeCallerProgress() // discards earlier progress, so that standBy sees only later calls
 		go t.standByFunc()
 	}
 }
@@ -118,7 +124,8 @@ func (t *Tracker) driveIfUnattended() {
 	}
 }
 
-// afterDelay is the timer's form of drive.
+// afterDelay is called when the timer has fired. It is like drive, but sets the timer again instead if the
+// application's calls are still advancing the scheduler.
 func (t *Tracker) afterDelay() {
 	t.Lock()
 	defer t.Unlock()
@@ -132,12 +139,16 @@ func (t *Tracker) afterDelay() {
 	}
 }
 
-// standBy takes over work that was left while another goroutine waits, but only once callers stop advancing it. That wait
-// may last throughout a job, as for a stop message. Taking the work away between any two calls would make each of them cost
-// a wakeup.
+// standBy runs on its own goroutine after the scheduler has become unattended while some goroutine was waiting.
+// It hands the scheduler off once the application's calls no longer advance it, or nobody waits any more.
+//
+// An immediate handoff would be simpler. But goroutine S may wait for a stop message throughout a job, while
+// goroutine A makes one short call after another. The scheduler is unattended between any two of A's calls, so
+// each of them would pay for waking a driver and for taking the scheduler back from it.
 func (t *Tracker) standBy() {
 	for {
-		// A caller that had to wait for the lock would pay for a wakeup too.
+		// Do not queue for the lock. A caller that holds it would then have to wake this goroutine when it unlocks,
+		// which is the cost that standBy is meant to avoid.
 		if t.TryLock() {
 			if !t.driver.TakeCallerProgress() || t.progress.waiters.Load() == 0 {
 				break

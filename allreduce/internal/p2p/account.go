@@ -11,12 +11,15 @@ import (
 
 // This file records in observe.Account how long callers wait, and for whom. A stall is a wait for a peer to act.
 //
-// A transfer with a caller stalls until its peers have made the matching calls. For a long message, that is when
-// the receive matches or the send is cleared, and the rest of the time is transferring. A short message
-// completes at that moment. Of several, only the last ends the stall, so that the time goes to the latest peer.
+// While a caller waits for a transfer, the time counts as a stall until the peers have made the matching calls.
+// For a long message, the stall ends when the receive matches or the send is cleared, and the remaining time
+// counts as moving data. A short message completes as soon as it matches, so its whole wait is a stall. If a
+// transfer has several short messages, the stall lasts until the last one completes, and is attributed to the
+// peer of that message.
 
-// isLong reports whether the data of o takes long after the match. A send that grown credit has made eager never
-// learns of the match, and counts as short.
+// isLong reports whether o exceeds the eager limit, so that moving its data takes noticeable time after the
+// match. If grown credit lets such a send be eager after all, the sender never learns of the match, and the
+// send is accounted like a short one.
 func (o *op) isLong() bool { return o.peer != nil && o.size > o.peer.eagerLimit && !o.isProbe() }
 
 // openAccount prepares the accounting of t, which is incomplete, unless it is already awaited.
@@ -43,7 +46,9 @@ func (t *Transfer) enterAccount() {
 	t.call.Enter(now)
 }
 
-// holdsUpProcess reports whether a caller waits for t, other than a goroutine that merely listens.
+// holdsUpProcess reports whether the process seems to be held up by t. That is so if a caller waits for t,
+// unless the log regards that caller as a goroutine that listens on the side, as for a stop message; see
+// [record.Wait.Overtaken].
 func (t *Transfer) holdsUpProcess() bool {
 	if t.callers > 0 {
 		return !t.call.Overtaken()
@@ -159,8 +164,9 @@ func (t *Transfer) count(o *op, now observe.Time) {
 	t.e.cfg.Log.CountMessage(o.Kind == Send, o.Peer, o.Data.Len(), mode, running)
 }
 
-// redirectStall names a peer for which t is still waiting now that o has ended. The account may be read during the
-// stall, and would otherwise charge it to a peer that has long answered.
+// redirectStall is called when o has ended and t has other ops left. It attributes the current stall to a peer
+// that t is still waiting for. Someone may read the account during the stall, and would otherwise see it
+// charged to o's peer, which has already answered.
 func (t *Transfer) redirectStall(o *op) {
 	if !t.call.Stalled() {
 		return

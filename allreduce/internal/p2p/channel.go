@@ -65,7 +65,8 @@ func (c *channel) nextPacketBuf(r *route) int {
 
 // hasPacketBuf reports whether another header may be posted on an outgoing channel.
 func (c *channel) hasPacketBuf(r *route) bool {
-	// The peer takes the next bundle only after these fragments, so more packets can join it meanwhile.
+	// The peer takes the next bundle only after the outstanding fragments. Hold that bundle back meanwhile, so
+	// that more packets can join it.
 	collecting := r.bundles && c.headers > 0 && c.bytes > 0
 	return c.headers < r.sendBufs && !collecting
 }
@@ -111,7 +112,8 @@ func (c *channel) pop() request {
 	return r
 }
 
-// skip accounts for a packet that has bypassed the queues of the connection.
+// skip counts a packet or fragment that was sent or received without a request, so that later requests get the
+// right Seq.
 func (c *channel) skip() {
 	c.posted++
 	c.completed++
@@ -173,7 +175,8 @@ func (p *peer) postBody(c *channel) error {
 			return err
 		}
 
-		// The last fragment inherits the hold of the body.
+		// Each outstanding fragment needs a hold on o; see op.holds. The last fragment takes over the hold that
+		// beginBody has added, and each earlier one adds its own.
 		c.body.off += r.n
 		if c.body.off == c.body.end {
 			c.nextBody()

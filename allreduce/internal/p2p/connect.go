@@ -14,9 +14,13 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Of two ranks, the lower one dials their connection. An Engine accepts in the background from its first
-// use on, but does not poll unless it has work. To get its attention, a peer sends a signal on the control channel:
-// a higher rank to have it dial, and a rank in Shutdown to have it read its last packets.
+// Of two ranks, the lower one dials their connection. An Engine accepts connections in the background from its
+// first use on, but does not poll unless it has work. A peer that needs an idle rank to act therefore sends it
+// a signal on the control channel, in two cases:
+//
+//   - Rank 5 wants to send to rank 2, which has not dialed. After signalDelay, rank 5 signals it to dial.
+//   - Rank 5 is in Shutdown, and rank 2 has not answered its last packet. After signalDelay, rank 5 signals it
+//     to read the connection.
 
 // A connector opens the transports and the connections. It waits for peers only in its tasks, which do not hold the
 // lock.
@@ -34,7 +38,8 @@ type connector struct {
 	acceptsAll bool // all routes are open, for receives from any source
 }
 
-// signalDelay is how long a peer has to act by itself, which saves a handshake.
+// signalDelay is how long a rank waits before it signals a peer. The peer often dials or answers by itself
+// within that time, which saves the handshake that a signal needs.
 const signalDelay = 5 * time.Millisecond
 
 // A route is a transport and the state that its peers share.
@@ -54,9 +59,10 @@ type route struct {
 	backlog       int  // the bytes of incomplete fragments above which no data packet is added
 }
 
-// useBundles adapts r to RDMA, where each header costs a round trip: the receiver needs it to post the receive, and
-// the data waits for that receive. Packets that are ready together therefore share a request, and their fragments
-// follow in order.
+// useBundles adapts r to RDMA. There, data can be sent only after the receiver has posted a receive for it, and
+// the receiver can post that receive only after it has read the header. Each header thus costs a round trip. To
+// pay it only once, packets that are ready together share one request, a bundle, and their fragments follow in
+// the same order.
 func (r *route) useBundles() {
 	r.bundles = true
 	r.sendBufs = 2
@@ -64,8 +70,9 @@ func (r *route) useBundles() {
 	r.backlog = 128 << 20 // 27 round trips of 100 µs at 400 Gbit/s
 }
 
-// fragmentSize returns the maximum length of a fragment in bytes. It cannot depend on the kind of
-// buffer, which the peer does not know, so it shrinks with the group to limit the bounce buffers.
+// fragmentSize returns the maximum length of a fragment in bytes. Both ends must use the same length, and
+// neither knows whether the other's buffer needs bounce buffers, each of which holds a fragment. The length
+// therefore always shrinks as the group grows, so that the bounce buffers for all peers fit a budget.
 func fragmentSize(caps transport.Caps, ranks int) int {
 	const budget = 32 << 20
 	least, most := 512<<10, maxBurst // shared memory copies fragments of this size only once
@@ -138,8 +145,10 @@ func (c *connector) listenToAll() {
 	}
 }
 
-// followDepartures connects to each rank that begins to close the group, which tells whether it has any
-// messages left. That matters only once all of them are closing, so one at a time suffices.
+// followDepartures lets a receive from any source fail once no rank can send any more. It connects to each rank
+// that begins to close the group, because the end of that connection shows whether the rank has any messages
+// left. The receive can fail only after all other ranks are closing, so it is enough to wait for them one at a
+// time.
 func (c *connector) followDepartures() {
 	for rank := range c.cfg.Size {
 		if rank == c.cfg.Rank {
@@ -305,8 +314,9 @@ func (c *connector) departureError(p *peer, err error) error {
 		return err
 	}
 
-	// A rank that leaves during a handshake can cause any error, so an announced departure explains
-	// all errors. An unannounced one is only inferred, and must not hide errors other than a disconnect.
+	// A rank that leaves during a handshake can cause any kind of error. So if p has announced its departure,
+	// report the departure whatever err is. If p has merely vanished, that is only an inference. It explains a
+	// disconnect, but must not hide any other error.
 	departure := c.cfg.Health.Absence(c.ctx, p.rank)
 	if unannounced := errors.Is(departure, transport.ErrPeerLost); unannounced && !isDisconnect(err) {
 		return nil
@@ -320,7 +330,7 @@ func (c *connector) signalAll() {
 		if p != nil && p.farewell != nil && p.end.peerStillReceives() {
 			c.tasks.Go(func() {
 				err := c.cfg.Network.Signal(c.ctx, p.rank, true)
-				if err != nil && !isDisconnect(err) { // which the connection reports
+				if err != nil && !isDisconnect(err) { // a disconnect also shows on the connection, and is handled there
 					c.update(func() { c.ops.setError(err) })
 				}
 			})

@@ -24,7 +24,8 @@ type limits struct {
 
 // newLimits returns the limits for a group whose network has the given bandwidth-delay product in bytes.
 func newLimits(ranks, bandwidthDelay int) limits {
-	// Half of the credit returns at a time, and a busy peer answers later than an idle network would let it.
+	// The limit has to be several bandwidth-delay products: the receiver returns credit only after half of it is
+	// used, and a busy receiver answers later than the network's round trip.
 	const productsPerLimit = 4
 	wanted := productsPerLimit * min(bandwidthDelay, maxExtra)
 
@@ -33,7 +34,9 @@ func newLimits(ranks, bandwidthDelay int) limits {
 		return l
 	}
 
-	// A rank receives at the rate of one link however many peers send, so few of them need much credit at once.
+	// The link is long, so credit must be able to grow. Halve the memory for the initial credit, and keep the rest
+	// as a pool for the busy senders. A small pool suffices: a rank receives at the rate of one link however many
+	// peers send, so few of them need much credit at once.
 	l.eager = eagerLimit(maxStored/2, ranks)
 	l.extra = min(wanted-l.baseCredit(), maxExtra)
 	l.spare = max(maxStored-ranks*l.baseCredit(), maxStored/4)
@@ -48,21 +51,28 @@ func eagerLimit(budget, ranks int) int {
 // sharePerRank divides budget by the number of ranks, rounded up to a power of two.
 func sharePerRank(budget, ranks int) int { return budget >> bits.Len(uint(ranks-1)) }
 
-// baseCredit returns the initial credit of a sender. The receiver reports matched messages unasked once they
-// exceed half of it, so an exchange of single messages needs no extra packets.
+// baseCredit returns the initial credit of a sender, which is enough for two eager messages of the maximum
+// length. The receiver sends a packet just to return credit only when more than half of it is due. If two ranks
+// exchange one message at a time, the credit therefore returns with the replies, and needs no extra packets.
 func (l *limits) baseCredit() int { return 2 * (l.eager + messageOverhead) }
 
-// credit is the flow control of the eager messages to and from one peer. Each message has a charge, which is its
-// length plus messageOverhead. A sender may have charges up to a limit outstanding. The receiver returns them with a report, in the
-// header of any packet, once receives have matched the messages.
+// credit is the flow control of the eager messages to and from one peer. Each message has a charge, which is
+// its length plus messageOverhead. The sender's outstanding charges must not exceed a limit. Once receives have
+// matched messages, the receiver returns their charges in a report, which is part of the header of every
+// packet.
 //
-// The counters are sums of charges, modulo 2³². In each direction, the sender keeps the outer two of these, at most its
-// limit apart, and the receiver the inner three:
+// The counters are running sums of charges, modulo 2³². For one direction they are ordered like this:
 //
 //	credited <= reported <= matched <= used <= charged
 //
-// The receiver sets the limit with each report. As in TCP, it lowers it only by keeping credit that it would have
-// returned, so data that is on its way always has room.
+// The sender keeps charged (sent) and credited (known to be returned), which are at most the limit apart. The
+// receiver keeps used (arrived), matched (taken by a receive) and reported (returned). For example, a message
+// of 1,000 bytes adds 1,256 to charged when it is sent. The same amount is then added to used, matched,
+// reported and finally credited, after which the sender can spend it again.
+//
+// Each report also sets the limit. As with a TCP window, the receiver never takes back credit that it has
+// granted. It lowers the limit by at most the amount that the same report returns, so data that is on its way
+// always has room.
 type credit struct {
 	base   int     // the least limit in bytes, for each direction
 	shared *limits // nil unless the limits may grow
@@ -82,7 +92,8 @@ type credit struct {
 // mayGrow reports whether the link is long enough for the limits to grow.
 func (c *credit) mayGrow() bool { return c.shared != nil }
 
-// lowMark returns the available credit below which a sender with the given limit may hold back a message.
+// lowMark returns a threshold for a sender with the given limit. If the sender has less credit available than
+// that, it may be holding back a message until credit returns.
 func (c *credit) lowMark(limit int) int {
 	if !c.mayGrow() {
 		return maxInlineCharge
@@ -109,7 +120,9 @@ func (c *credit) isUndersized() bool { return c.limitOut() < (c.base+c.shared.ex
 // allReturned reports whether the peer has returned the credit of all messages.
 func (c *credit) allReturned() bool { return c.charged == c.credited }
 
-// acceptsReport reports whether the peer can have matched the given sum of charges, and takes back no credit.
+// acceptsReport reports whether a report from the peer is valid. matched is its sum of matched charges, and
+// extra its addition to the base limit. The report must not return more than is outstanding, nor lower the
+// limit by more than it returns.
 func (c *credit) acceptsReport(matched uint32, extra int) bool {
 	returned := matched - c.credited
 	return returned <= c.charged-c.credited && c.extraOut-extra <= int(returned)
@@ -122,7 +135,8 @@ func (c *credit) limitIn() int { return c.base + c.extraIn }
 // availableToPeer returns the charge that the peer may still send.
 func (c *credit) availableToPeer() int { return c.limitIn() - int(c.used-c.reported) }
 
-// isExhausted reports whether the unmatched messages alone may make the peer hold back another.
+// isExhausted reports whether stored messages hold so much credit that the peer may have to hold back a
+// message, even after this rank has returned all that it can.
 func (c *credit) isExhausted() bool {
 	return c.limitIn()-int(c.used-c.matched) < c.lowMark(c.limitIn())
 }
@@ -137,8 +151,9 @@ func (c *credit) holdsUpSender() bool {
 
 // resize adapts the incoming limit for a report that is about to be sent.
 func (c *credit) resize() {
-	// A busy sender gets a report whenever it has used half its limit, so this factor quadruples the limit. Short requests
-	// and answers are reported so often that theirs does not grow.
+	// The new limit is growth times the credit that this report returns, if that is more than the old one. A busy
+	// sender gets a report whenever it has used half its limit, so each report quadruples its limit. With short
+	// requests and replies, each report returns so little that the limit does not grow.
 	const growth = 8
 	// A sender gets at most a quarter of the memory that the others leave, so n busy ones get 1/(n+3) each.
 	const shares = 4

@@ -9,16 +9,18 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 )
 
-// departures ends the ops that need a rank that has left the group. ending.go describes how a rank learns of that.
+// departures ends the ops that need a rank that has left the group. ending.go describes how a rank learns that
+// a peer has left. What happens to an op depends on its kind:
 //
-//	the peer           the ops that need it                   their error
-//	receives no more   a send whose caller still waits        aborts the group
-//	                   a buffered send, which has completed   is returned by Shutdown
-//	sends no more      a receive that has matched             aborts the group
-//	                   an unmatched receive or probe          is theirs alone
+//	the peer           the op                                 outcome
+//	receives no more   a send whose caller still waits        the group is aborted
+//	                   a buffered send, which has completed   Shutdown returns an error
+//	sends no more      a receive that has matched             the group is aborted
+//	                   an unmatched receive or probe          only that op fails
 //
-// The last kind is called an orphan. It is no fault: a receive for a stop message may outlive its source in a healthy job.
-// Orphans are failed one step later, so that the peer gets this rank's last packet before a caller can react.
+// The last kind is called an orphan. An orphan does not abort the group, because in a healthy job a receive for
+// a stop message may outlive its source. It fails one step after the peer's last packet has arrived. By then
+// this rank has posted its answer, so the peer gets that answer however the caller reacts to the error.
 type departures struct {
 	cfg     *Config
 	matcher *matcher
@@ -52,7 +54,8 @@ func (ds *departures) noteDisconnect(p *peer) {
 	ds.failPostedSends(p)
 }
 
-// actOnChange ends the ops that could complete while p.end had its earlier value, and no longer can.
+// actOnChange compares p.end with its earlier value, before. If p has just stopped receiving or sending, it
+// ends the ops that depended on that.
 func (ds *departures) actOnChange(p *peer, before ending) {
 	if before.peerStillReceives() && !p.end.peerStillReceives() {
 		ds.failUnpostedSends(p)
@@ -85,8 +88,9 @@ func (ds *departures) failUnpostedSends(p *peer) {
 	}
 }
 
-// failPostedSends aborts the group if a send to p, whose connection has failed, is incomplete. Such a send is in no list of
-// p, and waits for a completion that will be ignored.
+// failPostedSends aborts the group if a send to p, whose connection has failed, is incomplete.
+// failUnpostedSends does not find a send whose packets have all been posted, because it is in none of p's
+// queues. Such a send would wait forever, since completions on a failed connection are ignored.
 func (ds *departures) failPostedSends(p *peer) {
 	for o := range ds.ops.live.all() {
 		if o.peer == p && o.Kind == Send && o.transfer != nil {
@@ -126,7 +130,8 @@ func (ds *departures) sendsNoMore(source *peer) bool {
 	return allHaveLeft || ds.matcher.anySource.givenUp != nil
 }
 
-// scheduleOrphanCheck makes the next step call failOrphans if a receive from source would be one. nil stands for any source.
+// scheduleOrphanCheck makes the next step call failOrphans if source sends no more, so that a receive from it
+// is an orphan. A nil source stands for any source.
 func (ds *departures) scheduleOrphanCheck(source *peer) {
 	if ds.sendsNoMore(source) {
 		ds.checkOrphans = true
@@ -164,8 +169,9 @@ func (ds *departures) failOrphansOf(p *peer) {
 	}
 }
 
-// failOrphansOfAnySource ends the receives and probes from any source that a caller waits for. Until then, the program may
-// well go on to send the message to itself.
+// failOrphansOfAnySource ends the receives and probes from any source, after all other ranks have left. It ends
+// only the ones that a caller waits for. A receive that has merely been started stays pending, because the
+// program may still send the message to itself.
 func (ds *departures) failOrphansOfAnySource() {
 	inbox := &ds.matcher.anySource
 	waiting := slices.Collect(inbox.receives.all())

@@ -13,8 +13,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A ticket identifies a copy on a GPU. The zero ticket is done. A copier has one stream per GPU, so a
-// ticket also stands for the earlier copies.
+// A ticket identifies an asynchronous copy on a GPU. The zero ticket is done. A copier has one stream per GPU,
+// which runs copies in order, so a ticket that is done implies that all earlier copies on that GPU are done
+// too.
 type ticket struct {
 	queue *staging.Queue
 	seq   uint64
@@ -160,17 +161,17 @@ func (g *copier) stop() (err error) {
 	return errors.Join(err, g.relay.close())
 }
 
-// A relay is pinned memory through which stored messages reach a GPU, one at a time. They are in the Go heap,
-// because their destination was unknown when they arrived. The driver would make the same extra copy, but might
-// block all other work of the GPU meanwhile.
+// A relay is a pinned buffer through which stored messages are copied to a GPU, one at a time. A stored message
+// is in the Go heap, because its destination was unknown when it arrived. The CUDA driver would also copy such
+// unpinned memory through a pinned buffer, but might block all other work of the GPU meanwhile.
 type relay struct {
 	block  *mem.Block // nil until it is needed
 	unpin  func() error
 	copied ticket // the latest copy from block to a GPU
 }
 
-// needsRelay reports whether message m reaches receive r through the relay. A short copy is not worth waiting
-// for it.
+// needsRelay reports whether message m reaches receive r through the relay. A short message goes directly,
+// because waiting for the relay to become free is not worthwhile for it.
 func needsRelay(r, m *op) bool {
 	return m.Kind == stored && r.Data.Device() != nil && m.Data.Len() > MaxBuffered
 }

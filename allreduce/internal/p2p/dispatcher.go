@@ -59,7 +59,8 @@ func (d *dispatcher) addOp(t *Transfer, m *Message, now observe.Time) {
 	}
 }
 
-// A deferral is an op that waits for something other than the transport.
+// A deferral is an op that cannot continue yet, for example because a GPU has not finished, together with the
+// function that tries again.
 type deferral struct {
 	op     *op
 	resume func(*dispatcher, *op)
@@ -98,7 +99,8 @@ func (d *dispatcher) eventCompleted(o *op) bool {
 // awaitsDevice reports whether an op waits for a GPU, which cannot wake a sleeping poller.
 func (d *dispatcher) awaitsDevice() bool { return d.eventPending || d.ops.gpus.busy() }
 
-// needsPoller reports whether there is work that no call can finish by itself.
+// needsPoller reports whether there is anything to poll for: an incomplete transfer, a peer with work, or an
+// error with which the group has to be aborted.
 func (d *dispatcher) needsPoller() bool {
 	return !d.stopped && (d.ops.pending > 0 || len(d.peers.active) > 0 || d.ops.err != nil)
 }
@@ -116,8 +118,9 @@ func (d *dispatcher) step() (progressed bool) {
 	d.arriving = false
 	pending, activity := d.ops.pending, d.activity()
 
-	// The flag is taken first, so a peer whose last packet arrives in this step gets its answer in the next, before a caller
-	// can react to an orphan.
+	// Take the flag before polling. If a peer's last packet arrives in this step, the receives from that peer then
+	// fail only in the next step, which first posts this rank's answer. A caller that reacts to the failure,
+	// perhaps by exiting, thus cannot keep the peer from getting that answer.
 	checkOrphans := d.departures.takeOrphanCheck()
 
 	d.ops.pollCopies()
@@ -198,8 +201,8 @@ func (d *dispatcher) pollRoute(r *route) bool {
 	return n > 0
 }
 
-// pollFailed returns err, an error from Poll, if it must abort the group. The loss of a packet to a rank that has left
-// does not.
+// pollFailed returns err, an error from Poll, if it must abort the group, and otherwise nil. Losing a packet to
+// a rank that has already left the group is no reason to abort.
 func (d *dispatcher) pollFailed(err error) error {
 	lost, ok := errors.AsType[*transport.OpError](err)
 	if !ok || lost.Peer < 0 {
@@ -218,7 +221,7 @@ func (d *dispatcher) complete(c *transport.Completion) error {
 		return d.connector.connectionFailed(p, c.Err)
 	}
 
-	d.peers.activate(p) // a header can arrive for a receive that has been withdrawn
+	d.peers.activate(p) // p may be inactive, if the receive for which this header was awaited has been withdrawn
 	if c.ID == sendID {
 		d.completeSend(p)
 		return nil

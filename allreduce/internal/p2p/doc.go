@@ -5,9 +5,9 @@
 //
 // # Protocols
 //
-// A connection carries packets (packet.go). Receives may take messages out of order, by tag, so a
-// message that nobody wants yet must not block the connection. The receiver stores it instead, and the
-// sender limits how much data that can be:
+// A connection carries packets (packet.go). Receives may take messages out of order, by tag, so a message that
+// nobody wants yet must not block the connection. The receiver stores it instead. To limit how much data the
+// receiver has to store, the sender chooses between two protocols:
 //
 //	eager                               rendezvous
 //
@@ -17,35 +17,45 @@
 //	                                      |<---- clear ----|
 //	                                      |----- data ---->| deliver
 //
-// Each eager message uses up some of the sender's credit, which the receiver returns once a receive has
-// matched it. A message is eager if it is short enough and there is credit for it. Between hosts, an
-// announcement brings along as much data as an eager message could, which hides the round trip. On a
-// long link, the credit of a busy sender grows, and with it that length (credit.go).
+// Each sender has credit: a number of bytes that it may send ahead of the peer's receives. A message is eager
+// if it is short enough and there is credit for it. It uses up that credit, which the receiver returns once a
+// receive has matched the message. Any other message is announced, and its data follows when the receiver
+// clears it, that is, reports that a receive has matched.
 //
-// Messages of up to [MaxBuffered] bytes travel within their packet. One that cannot leave at once is
-// copied, so that its send completes all the same. If the credit is used up, they wait for more, since a
-// round trip for each would be slow. They are announced only if the receiver reports that it is starved:
-// messages that it does not want hold the credit, and the one that it wants may be behind them.
+// Between hosts, an announcement brings along as much data as an eager message could, so that the link is busy
+// while the sender waits to be cleared. On a long link, which is one with a large bandwidth-delay product, the
+// credit of a busy sender grows, and so does the length of its eager messages (credit.go).
+//
+// Messages of up to [MaxBuffered] bytes are inline: their data travels within their packet. If such a message
+// cannot leave at once, the Engine copies it, so that its send completes all the same. If the credit is used
+// up, inline messages wait for more instead of being announced, since a round trip for each would be slow. That
+// could deadlock: the receiver may want only a later message, while earlier ones that it has stored hold all
+// the credit. The receiver then reports that it is starved, and the sender announces its inline messages after
+// all.
 //
 // Between the GPUs of a host, the receiver copies the data from the sender's GPU (reference.go).
 //
 // # Progress
 //
-// One goroutine at a time, the poller, drives the transports on behalf of all transfers. It is a caller
-// that waits for its own transfer or, if there is none, a background goroutine (poller.go), which
-// [lifecycle.Progress] starts. It reads from a peer only while it expects something (incoming.go).
+// One goroutine at a time, the poller, drives the transports on behalf of all transfers. It is a caller that
+// waits for its own transfer or, if there is none, a background goroutine that [lifecycle.Progress] starts.
+// poller.go has the rules and an example. The poller reads from a peer only while it expects something from
+// that peer (incoming.go).
 //
 // # Terms
 //
 //	transfer  the sends, receives or probe of one call, which complete together
-//	op        one of those, or a stored message
-//	listener  an unmatched receive or probe
-//	stored    a message that has arrived before its receive
-//	buffered  a send that has completed with a copy of its data
+//	op        one send, receive or probe of a transfer, or a stored message
+//	listener  a receive or probe that has not matched a message yet
+//	withdraw  to end a listener without a message, which does not abort the group
+//	orphan    a listener whose source has left the group
+//	stored    said of a message that has arrived before its receive
+//	buffered  said of a send that has completed because the Engine has copied its data
 //	charge    what a message costs in credit
+//	request   a send or receive that is posted to a transport
 //	step      one round of posting requests and polling for completions
 //	packet    a header, and the inline data of a message of up to MaxBuffered bytes
-//	body      longer data, which follows its packet in transport requests that are called fragments
+//	body      longer data, which follows its packet in requests that are called fragments
 //	bundle    several packets in one request, as RDMA uses them
 //	route     a transport, and what the peers on it share
 //

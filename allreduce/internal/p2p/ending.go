@@ -8,9 +8,13 @@ package p2p
 //	  |-- flagEnd --------------------------------->|  its receives fail once those are taken
 //	  |<-------------------------------- flagEnd ---|
 //
-// The peer's flagEnd shows that it has all messages in its memory. It answers in the background, when it gets a signal
-// on the control channel. A peer that is in Shutdown too sends its flagEnd without waiting, since it will not receive the
-// messages anyway. Each rank then learns from the final credit whether all of its own were received.
+// Suppose that rank 0 is in Shutdown, and rank 1 stays in the group. Rank 1 answers rank 0's flagEnd with its
+// own, which tells rank 0 that all its messages are in rank 1's memory. Rank 1's program need not make any call
+// for that: rank 0 sends a signal on the control channel, and rank 1 answers in the background.
+//
+// If rank 1 is in Shutdown too, it sends its flagEnd without waiting for rank 0's messages, since it will not
+// receive them anyway. That flagEnd then confirms nothing. Instead, each rank checks whether the peer's final
+// credit has returned the charges of all its messages, which shows that they were received.
 
 // An ending records how far a connection has ended. It has a state for the packets of each side. The zero value is an
 // open connection. No state is ever entered twice, and an event that does not apply has no effect.

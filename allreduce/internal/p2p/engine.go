@@ -26,8 +26,9 @@ type Network interface {
 	OpenP2P(ctx context.Context, name string) (transport.Transport, transport.Listener, error)
 	// DialP2P connects to peer on tr, the result of OpenP2P for it. It is safe for concurrent use.
 	DialP2P(ctx context.Context, tr transport.Transport, peer transport.Peer) (transport.Conn, error)
-	// Signal calls HandleSignal of peer. closing says that this rank is in Shutdown; otherwise the peer should dial. It
-	// fails like DialP2P if the peer has disconnected, and is safe for concurrent use.
+	// Signal makes peer call its Engine's HandleSignal, through the control channel. If closing is true, it tells
+	// peer that this rank is in Shutdown. Otherwise it asks peer to dial this rank. It fails like DialP2P if the
+	// peer has disconnected, and is safe for concurrent use.
 	Signal(ctx context.Context, peer int, closing bool) error
 	// Disconnect closes all transports of the group.
 	Disconnect()
@@ -80,16 +81,18 @@ type Config struct {
 
 // An Engine runs transfers. It is safe for concurrent use.
 //
-// An unmatched receive can end without affecting anything else. Any other
-// error aborts the group and fails all transfers, whose buffers are no longer accessed afterward.
+// A receive that has not matched a message can be canceled, or end with its context, without affecting anything
+// else. Any other error aborts the group and fails all transfers, whose buffers are no longer accessed
+// afterward.
 type Engine struct {
 	cfg Config
 
-	// The Tracker's lock guards the fields below, and all transfers, ops and peers. Its holder owns the
-	// transports, unless the poller is blocked.
+	// The Tracker's lock guards the fields below, and all transfers, ops and peers. Whoever holds the lock may
+	// also use the transports, except while the poller is blocked in them; see poller.claim.
 	lifecycle.Tracker
 
-	// Each component calls only those above it, apart from the callbacks that New sets and the methods of Transfer.
+	// Each of these components calls only the ones that are listed before it. The exceptions are the callbacks
+	// that New sets, and the methods of Transfer.
 	matcher    matcher
 	ops        opTable
 	peers      peerTable
@@ -102,7 +105,7 @@ type Engine struct {
 
 	freeBlocking freeList[blockingTransfer]
 	abortedWaits []health.Wait // see noteAbort
-	lastInquiry  observe.Time  // on behalf of a receive; see expireReceives
+	lastInquiry  observe.Time  // when a receive's deadline last started a search for the straggler; see expireReceives
 }
 
 // New returns an Engine, which acquires no resources before its first transfer.
@@ -250,8 +253,9 @@ func (e *Engine) TryProbe(source, tag int) (status Status, found bool, err error
 	e.readAhead(t)
 
 	if e.ops.err == nil && t.withdraw(nil) {
-		// Hand off the other schedulers, as a wait would. HaveDriver excludes this one, which the caller drives by
-		// polling, and ensure undoes that.
+		// Nothing was found. A program may call TryProbe in a loop, so get the other schedulers driven, as a wait
+		// would. This Engine needs no background driver while the program polls it. HaveDriver therefore hides it
+		// from Poll, and ensure reports its true state again.
 		e.HaveDriver()
 		e.Unlock()
 		e.cfg.Progress.Poll()
@@ -264,8 +268,9 @@ func (e *Engine) TryProbe(source, tag int) (status Status, found bool, err error
 	return t.status, err == nil, err
 }
 
-// readAhead makes steps until t has completed or nothing more has arrived. Each reads at most one packet per peer, and
-// the message may be behind thousands of others. The limits keep other traffic from holding up the caller.
+// readAhead makes steps for TryProbe until t has completed or nothing more has arrived. One step is not enough:
+// it reads at most one packet per peer, and the wanted message may be behind thousands of others. The limits
+// make TryProbe return even if other messages keep arriving.
 func (e *Engine) readAhead(t *Transfer) {
 	const maxRounds, stepsPerRound = 1024, 64
 
@@ -277,7 +282,7 @@ func (e *Engine) readAhead(t *Transfer) {
 				return
 			}
 		}
-		if storedAny := e.ops.live.len > before; !storedAny { // only those can hide the wanted message
+		if storedAny := e.ops.live.len > before; !storedAny { // no unwanted messages were in the way, so more reading will not help
 			return
 		}
 		e.poller.admitOthers()
@@ -339,8 +344,8 @@ func (e *Engine) checkUsable() error {
 	return nil
 }
 
-// flushSends tries to transmit the sends of t, which has just been submitted, and buffers those that
-// must not wait for their peers.
+// flushSends tries to transmit the sends of t, which has just been submitted. It then copies the short ones that
+// could not leave, so that they complete without waiting for their peers.
 func (e *Engine) flushSends(t *Transfer) {
 	e.poller.claimUnlessFailed()
 	if e.poller.ownsTransports() {
@@ -357,8 +362,9 @@ func (e *Engine) flushSends(t *Transfer) {
 	}
 }
 
-// update calls change with the lock held, for a goroutine without a transfer. It does nothing once the group
-// is aborted or closed.
+// update calls change with the lock held, and makes sure that a poller sees the result. It is for the Engine's
+// own goroutines and callbacks, which have no transfer to wait for. It does nothing once the group is aborted
+// or closed.
 func (e *Engine) update(change func()) {
 	e.Lock()
 	defer e.Unlock()
@@ -381,8 +387,8 @@ func (e *Engine) HandleSignal(rank int, closing bool) {
 	})
 }
 
-// Pending returns one incomplete message of each peer and direction: the oldest that a caller is waiting
-// for, or else the oldest.
+// Pending returns at most one incomplete message for each peer and direction, for the flight recorder. It
+// chooses the oldest message that a caller is waiting for or, if there is none, the oldest of all.
 func (e *Engine) Pending() (operations []observe.Operation) {
 	e.Lock()
 	defer e.Unlock()
@@ -429,8 +435,8 @@ func (e *Engine) Balance() int64 {
 	return balance
 }
 
-// Waits implements [health.MessageEngine] with the oldest incomplete message of each transfer that a
-// caller waits for, unless it may wait without limit.
+// Waits implements [health.MessageEngine]. For each transfer that a caller waits for, it returns the oldest
+// incomplete message. It omits transfers whose context is marked as idle, because they may wait without limit.
 func (e *Engine) Waits() (waits []health.Wait) {
 	e.Lock()
 	defer e.Unlock()
@@ -446,8 +452,9 @@ func (e *Engine) Waits() (waits []health.Wait) {
 	return waits
 }
 
-// Wanted implements [health.MessageEngine]. It returns the activity of each peer for which a caller waits, or whose
-// receive has been withdrawn since the previous call. The key of any source is -1.
+// Wanted implements [health.MessageEngine]. It returns the peers from which the program wants something: a
+// caller waits for the peer, or a receive from it has been withdrawn since the previous call, as happens when a
+// program polls. Each value is the peer's activity counter. The key -1 stands for any source.
 func (e *Engine) Wanted() (wanted map[int]uint64) {
 	e.Lock()
 	defer e.Unlock()
@@ -485,7 +492,7 @@ func (e *Engine) Close() error {
 	defer e.Unlock()
 
 	e.Stop()
-	e.fast.recordReceive() // otherwise Pending could count it while the account, without this lock, is being closed
+	e.fast.recordReceive() // now, or Pending might record it later, while the log's account is being closed
 	if !e.isOpen() {
 		e.dispatcher.stop()
 		return nil

@@ -1,7 +1,8 @@
 package p2p
 
-// farewells lets Shutdown wait for the ends of the connections in the way that a caller waits for messages. It gives
-// Shutdown a transfer with one op for each connection, which completes when both sides have sent their last packet.
+// farewells lets Shutdown wait for the connections to end by the same means with which a caller waits for
+// messages. It gives Shutdown a transfer with one op, a farewell, for each connection. The op completes when
+// both sides have sent their last packet.
 type farewells struct {
 	cfg   *Config
 	ops   *opTable

@@ -9,25 +9,28 @@ import (
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-// A blocking eager message can skip the transfer, the lists and the poller, which together take longer than
-// copying 16 KiB. That requires that no goroutine is polling, and that the only pending ops are listeners.
-// Except for an inline send, it also requires an [extension.ImmediateConn].
-// The packets are the same on both paths. Like a small collective, such a message is recorded without times
-// unless there is an observer.
+// This file is the fast path. A blocking call with one eager message can skip the transfer, the queues and the
+// poller, which together take longer than copying 16 KiB. It may do so only if no goroutine is polling, and all
+// pending ops are listeners (unmatched receives or probes). Except for an inline send, the connection must also
+// be an [extension.ImmediateConn].
+//
+// Both paths send the same packets, so the peer need not take the same one. Like a small collective, a message
+// on the fast path is recorded without times unless there is an observer.
 //
 // The header goes first, with any inline data. If that fails, the message takes the ordinary path, which also
 // reports any error. The data of a longer message, its body, follows in the first way that succeeds:
 //
 //	tryShortBody  without a request, like the header
 //	tryBody       as a request, for which the caller polls briefly
-//	awaitBody     as a transfer that adopts that request
+//	awaitBody     as an ordinary transfer, which takes over the request of tryBody
 
 // bodyPolls is the number of polls for a body before its caller becomes the poller. They take a few
 // microseconds, during which the Engine stays locked.
 const bodyPolls = 256
 
-// maxSkipped is the number of consecutive messages that may skip the queues while receives are waiting. The next one
-// makes a step, in which those receives find their messages.
+// maxSkipped is the number of messages that may take the fast path while other receives are pending. The fast
+// path does not poll for those receives. The next message therefore takes the ordinary path, whose step lets
+// them find their messages.
 const maxSkipped = 64
 
 // immediatePeer returns the peer of m if m may skip the queues, and otherwise nil.
@@ -107,8 +110,9 @@ func (e *Engine) awaitBody(ctx context.Context, o *op) error {
 	return e.finishBlocking(ctx, t)
 }
 
-// settle follows a message to or from p, which is active. It completes the requests of p if it can, so that the next
-// message may skip the queues too.
+// settle is called after a message to or from p has taken the fast path, if p is in the list of active peers.
+// It completes the outstanding requests of p if it can, because they would keep the next message off the fast
+// path.
 func (e *Engine) settle(p *peer) {
 	switch {
 	case p.isTransferring():
@@ -137,7 +141,8 @@ type fastPath struct {
 	skipped      int          // messages that have passed waiting receives; see maxSkipped
 }
 
-// tryPassListeners reports whether a message may skip the queues although they are not empty, and counts it.
+// tryPassListeners reports whether a message may take the fast path although the Engine has pending work. It
+// may if that work is only waiting for messages, and maxSkipped has not been reached.
 func (f *fastPath) tryPassListeners() bool {
 	f.skipped++
 	if f.skipped > maxSkipped {
@@ -154,8 +159,8 @@ func (f *fastPath) trySend(p *peer, m *Message) bool {
 		return false
 	}
 
-	// A body has no transfer yet, so the end of the connection could not fail it. No receive for a packet from p may
-	// therefore be posted.
+	// A body on this path belongs to no transfer. If a posted receive delivered p's last packet while the body was
+	// being sent, nothing could fail the send. So take the ordinary path if such a receive is posted.
 	if hasBody := size > MaxBuffered; hasBody && p.in.outstanding() > 0 {
 		return false
 	}
@@ -193,8 +198,10 @@ func (f *fastPath) postInline(p *peer, h *header, inline []byte) bool {
 	return true
 }
 
-// A packetPlacer accepts status packets, and a message packet that matches its receive. It declines any packet
-// that is invalid or has flags. It is part of the fastPath, because passing a local one would allocate.
+// A packetPlacer inspects the header of an arriving packet, and tells the connection whether to deliver it and
+// where. It accepts status packets, and a message packet that matches its receive. It declines any other
+// packet, and any that is invalid or has flags, which leaves that packet for the ordinary path. It is a field
+// of fastPath, because passing a local variable to the connection would allocate.
 type packetPlacer struct {
 	peer      *peer
 	receive   Message // only Kind, Tag, Type and Data are set
@@ -222,7 +229,7 @@ func (pl *packetPlacer) Place(n int, seq uint32) (inline []byte, ok bool) {
 	if !m.accepts(h.tag) || !m.fits(Status{Type: h.datatype, Bytes: h.size}) {
 		return nil, false
 	}
-	if p.inbox.wantsMessage() && p.inbox.findReceive(h.tag) != nil { // that one is older
+	if p.inbox.wantsMessage() && p.inbox.findReceive(h.tag) != nil { // an earlier receive has the first claim to the message
 		return nil, false
 	}
 	return m.Data.Bytes()[:n], true
@@ -250,7 +257,8 @@ func (f *fastPath) readPackets(p *peer, wait bool) bool {
 // tryRecv receives the next header from p, and any inline data, if its message matches m. It reports
 // whether it did.
 func (f *fastPath) tryRecv(p *peer, m *Message) bool {
-	// For an announcement it is better to have submitted m by the time it arrives.
+	// A message that is too long to be eager will be announced. Its receive should already be in the queues when
+	// the announcement arrives, so do not spend time here.
 	maySucceed := (m.Kind == Recv && m.Data.Len() <= p.eagerLimit) || (m.Kind == RecvUpTo && m.Alloc == nil)
 	isStored := !p.inbox.messages.empty() && p.inbox.messages.find(m.Tag) != nil
 	if !maySucceed || isStored {
@@ -264,7 +272,9 @@ func (f *fastPath) tryRecv(p *peer, m *Message) bool {
 	pl.receive.Type = m.Type
 	pl.receive.Data = m.Data
 	pl.receiving = true
-	matched := f.readPackets(p, !f.tracker.OthersNeedDriver()) // the message may depend on their work
+	// Do not spin while another scheduler has no driver, because the peer may send only after that scheduler's
+	// work. The ordinary path hands that work off.
+	matched := f.readPackets(p, !f.tracker.OthersNeedDriver())
 	pl.receiving = false
 	pl.receive.Data = mem.Memory{} // so that the caller's memory can be collected
 	if !matched {
@@ -377,8 +387,9 @@ func (f *fastPath) endRecv(ctx context.Context, p *peer, m *Message, size int) {
 	}
 }
 
-// An unrecordedReceive has completed, but is not in the flight record yet. Its caller may be about to
-// answer, so recording it waits until the answer has left, or until anything else happens.
+// An unrecordedReceive has completed on the fast path, but is not in the flight record yet. Its caller may be
+// about to send a reply, which recording would delay. The receive is therefore recorded after the next send, or
+// before anything else uses the record.
 type unrecordedReceive struct {
 	number      uint64 // 0 if there is none
 	peer, bytes int
@@ -402,8 +413,9 @@ func (f *fastPath) endUntimed(kind Kind, number uint64, peer, bytes int) {
 	f.cfg.Log.AddUntimedMessage(name, number, peer, bytes)
 }
 
-// endObserved replaces endUntimed if there is an observer. That receives both events now, because an attempt to skip
-// the queues may fail.
+// endObserved replaces endUntimed if there is an observer. The observer gets both the begin and the end event
+// now. The begin event cannot be sent earlier, because the fast path may fail, and the ordinary path would then
+// send a second one.
 func (f *fastPath) endObserved(ctx context.Context, m *Message, number uint64, bytes int) {
 	o := observe.Operation{Name: m.Name(), ID: f.ops.nextID(), Seq: number, Peer: m.Peer, Bytes: bytes, Start: f.attemptStart}
 	f.cfg.Log.BeginMessage(ctx, o)

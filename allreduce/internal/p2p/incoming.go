@@ -2,8 +2,9 @@ package p2p
 
 // This file decides whether to read the next packet from a peer, and validates its header. receive.go acts on it.
 //
-// Every connection that is read slows down a poll, and every message that is read early has to be stored and copied
-// again. So a rank reads only while it has a reason to.
+// A rank reads from a peer only while it expects something, such as a message for a pending receive. Reading
+// all connections would slow down every poll, and a message that is read before its receive exists has to be
+// stored and copied a second time.
 
 // expectsPacket reports whether anything waits for a packet from p.
 func (p *peer) expectsPacket() bool {
@@ -24,12 +25,14 @@ func (p *peer) expectsReply() bool {
 
 // takesPacket reports whether the next packet from p can be read, and is of use.
 func (p *peer) takesPacket() bool {
-	// A header determines where the bytes behind it belong, so their receives must be posted before that of the next one.
+	// Requests complete in the order of their posting. The requests for the current packet's body must therefore
+	// be posted before the request for the next header, and only the current header tells whether there is a body.
 	if in := &p.in; in.body.op != nil || in.headers > 0 || !in.hasRoom(p.route) {
 		return false
 	}
 
-	// p returns credit unasked once half of it is used. Nothing waits for that yet, but later sends find it.
+	// p sends a packet to return credit once half of it is used. Read that packet even if no send is waiting for
+	// credit yet, so that later sends need not wait.
 	creditIsDue := p.end.peerStillSends() && p.credit.available() < p.credit.limitOut()/2
 	return creditIsDue || p.expectsPacket()
 }
@@ -65,8 +68,9 @@ func (p *peer) awaitsData(n int) bool {
 	return n <= o.size-o.offset
 }
 
-// inlineLength returns the number of bytes that are appended to h. The length of the whole message decides whether its
-// data is, and a data packet does not repeat that length.
+// inlineLength returns the number of bytes that follow h within its packet. Data is inline if the whole message
+// has at most MaxBuffered bytes. A data packet does not state the length of its message, so that length comes
+// from the receive that the packet is for.
 func (p *peer) inlineLength(h *header) int {
 	size := h.size
 	if h.kind == dataPacket {

@@ -75,9 +75,9 @@ func (f *opQueue) pop() *op {
 
 // A keyedQueue finds the oldest op with a given key in amortized constant time.
 //
-// Most searches end at the first op, and hashing would be a measurable part of a short message. So an op enters
-// the index only when a search passes over it. The indexed ops are thus older than all others, and none of them
-// has the key Any.
+// Most searches end at the first op, and a map lookup would be a measurable part of the cost of a short
+// message. An op therefore enters the index only when a search passes over it. As a result, the indexed ops are
+// older than all others. None of them has the key Any, because a search stops at such an op.
 type keyedQueue struct {
 	list
 	index     map[int]list

@@ -53,14 +53,17 @@ type Status struct {
 
 // An op is a Message in progress. Matching sets Peer, Tag and Data of a receive to those of the message.
 //
-// An op is attached while it belongs to a Transfer. A stored message never is, and a buffered send is
-// detached when its data has been copied. Each kind passes through these lists of its peer:
+// An op is attached while it belongs to a Transfer. A stored message never is attached, and a buffered send is
+// detached when its data has been copied. Each kind of op passes through these lists of its peer:
 //
 //	send      queued --> announced --> cleared
 //	receive   inbox --> toClear --> awaitingData
 //	stored    inbox
 //
-// An eager message ends after the first list. A send to this rank itself moves from queued to the inbox.
+// A send is queued until its first packet is posted, announced until the receiver clears it, and cleared until
+// its last data packet is posted. A receive is in the inbox until it matches, in toClear until the clear packet
+// is posted, and then awaits its data. The ops of an eager message pass only through the first list. A send to
+// this rank itself moves from queued to the inbox.
 type op struct {
 	Message
 	transfer *Transfer
@@ -74,11 +77,14 @@ type op struct {
 	size      int    // of the message in bytes
 	offset    int    // the bytes before it have been assigned to a packet
 	announced bool   // a stored message whose sender waits for a clear packet
-	charge    int    // counted against the credit if it is stored, or against peer.buffered if it is buffered
+	charge    int    // what a stored message takes of the credit, or a buffered send of peer.buffered
 
-	// holds counts the reasons why the op cannot end: one until its last packet has begun, or until a
-	// stored message has been delivered; one while it is the body of a channel; and one for each
-	// outstanding fragment.
+	// holds counts the reasons why the op cannot end yet. It ends when the count drops to 0. There is:
+	//
+	//   - one hold from its creation until its last packet has begun or, for a stored message, until it has been
+	//     delivered;
+	//   - one while a channel has fragments of it left to post;
+	//   - one for each outstanding fragment.
 	holds    int
 	ready    bool // a send whose data is final, and that no receive of this rank is reading
 	matched  bool // a receive that can no longer be withdrawn
@@ -145,8 +151,9 @@ func (o *op) describe() observe.Operation {
 	return operation
 }
 
-// nextNumber returns the number of a new send. For a receive it returns the number that its message will
-// have if messages match in order.
+// nextNumber returns the number of a new op's message among the messages in its direction, counting from 1. For
+// a send, that number is exact. For a receive, it is a guess that assumes that messages match in order, and for
+// a receive from any source it is 0.
 func (o *op) nextNumber() uint64 {
 	p := o.peer
 	switch {

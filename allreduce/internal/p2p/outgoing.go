@@ -25,8 +25,9 @@ func (p *peer) planMessage(o *op) (header, bool) {
 		h.length = o.size
 
 	case o.isInline():
-		// A round trip for each short message would be slow, so it waits for credit. But none will come if p has
-		// reported that it wants a later message first.
+		// A short message without credit waits for more, because announcing each would cost a round trip. But if p
+		// has reported that it is starved, it wants a later message before it takes the stored ones, so no credit
+		// will come. The message is then announced after all.
 		if !p.starved {
 			return header{}, false
 		}
@@ -38,15 +39,18 @@ func (p *peer) planMessage(o *op) (header, bool) {
 		return header{}, false
 
 	case !p.route.local:
-		// The first part of the data fills the link until p clears the rest, of which there must be some. Within a host,
-		// a round trip costs less than splitting the copy.
+		// Between hosts, send the first part of the data with the announcement, so that the link is busy until p
+		// clears the rest. At least one byte must be left for that rest. Within a host, a round trip costs less than
+		// splitting the copy.
 		h.length = min(p.credit.maxUnmatched(), available, o.size-1)
 	}
 	return h, true
 }
 
-// defersAnnouncement reports whether o, a long message, should be announced later. On a long link, an announcement
-// leaves the link idle for a round trip unless it brings along enough data, and follows the data of the earlier messages.
+// defersAnnouncement reports whether the announcement of o, a long message, should wait. On a long link, the
+// data that an announcement brings along has to keep the link busy for the round trip until the clear packet
+// arrives. So the announcement waits until there is credit for enough data, and until the data of earlier
+// messages has been posted.
 func (p *peer) defersAnnouncement(o *op) bool {
 	isLongLink := p.credit.mayGrow() && !p.route.bundles // with bundles, announcements share their round trip
 	if !isLongLink {
@@ -58,8 +62,9 @@ func (p *peer) defersAnnouncement(o *op) bool {
 		return false
 	}
 
-	// If both sides have started several messages, their announcements share one round trip. That is better than waiting
-	// for credit whose limit is too low to fill the link.
+	// If the sender has started several sends and p several receives, announcing them all at once costs only one
+	// round trip. While the credit limit is still too low to fill the link, that is faster than waiting for
+	// credit.
 	isAlone := o.transfer.blocking && o.transfer.total == 1 // o is too long to be buffered, so it has a transfer
 	if !isAlone && p.receivesAhead && p.credit.isUndersized() {
 		return false
@@ -95,7 +100,8 @@ func (p *peer) needsStatus() bool {
 
 // owesCredit reports whether credit has to be returned now, instead of with the next packet.
 func (p *peer) owesCredit() bool {
-	// A closing p cannot end the connection before its buffered messages have left.
+	// p may be holding back messages for lack of credit. That matters if a receive here wants a message. It also
+	// matters if p is closing, because p cannot end the connection before its buffered messages have left.
 	needsMessages := p.inbox.wantsMessage() || !p.end.peerStillReceives()
 	return p.credit.isReportDue() || (needsMessages && p.credit.holdsUpSender())
 }
@@ -109,7 +115,8 @@ func (p *peer) flags() packetFlags {
 		flags |= flagStarved
 	}
 
-	// The flag makes p fail the sends that it still has, so it must first learn which of them have been received.
+	// flagClosing makes p fail its incomplete sends. If this rank has received some of those messages and has yet
+	// to confirm them, the flag must wait for the confirmations.
 	if p.end.isClosing() && len(p.toConfirm) == 0 {
 		flags |= flagClosing
 	}
@@ -164,9 +171,10 @@ func (p *peer) addPacket(h *header, inline []byte) error {
 	return p.postPacketBuf()
 }
 
-// hasReceivesAhead reports whether the program starts receives from p in advance.
+// hasReceivesAhead reports whether the program seems to start receives from p in advance, because more of them
+// are pending than a program with only blocking calls would typically have.
 func (p *peer) hasReceivesAhead() bool {
-	const withoutStarting = 2 // one of a loop of blocking receives, and a listener
+	const withoutStarting = 2 // one blocking receive in a loop, and one that waits for a stop message
 	return p.inbox.waiting()+p.inbox.anySource.waiting() > withoutStarting
 }
 

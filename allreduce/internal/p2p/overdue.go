@@ -13,17 +13,19 @@ import (
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-// The error of a message that misses its deadline names the straggler. That need not be the peer, which may be waiting
-// for another rank, so it takes an inquiry through the store (health.Monitor.Overdue). This file starts the inquiries of
-// this rank, and provides what the inquiries of other ranks need to know about its messages.
+// When a message misses its deadline, the error names the straggler. That need not be the message's peer: rank
+// 0 may wait for rank 1, which is itself waiting for rank 2. Finding the straggler takes an inquiry, in which
+// all ranks report through the store what they are waiting for (health.Monitor.Overdue). This file starts the
+// inquiries of this rank, and describes this rank's messages for the inquiries of others.
 //
-// A deadline of a receive has two uses, and the Engine cannot tell which one a program has in mind:
+// Programs give a receive a deadline for two reasons, and the Engine cannot know which one applies. It goes by
+// how long the receive has waited; see expireReceives.
 //
-//   - As a limit. A stage of a pipeline waits for 4 s, and then excludes the straggler. Its receive stays posted during
-//     the inquiry, and returns a round trip to the store after the deadline.
-//   - To poll. A server waits for 1 ms, does other work, and tries again. An inquiry for each of its calls would take as
-//     long as the call, and would load the store. So an inquiry runs in the background about once per second, and the
-//     errors repeat its result. Until there is a result, they name no rank.
+//   - As a limit. A stage of a pipeline waits for 4 s, and then excludes the straggler. Its receive stays
+//     pending during the inquiry, so it returns one round trip to the store after the deadline.
+//   - To poll. A server waits for 1 ms, does other work, and tries again. An inquiry for each of its calls
+//     would take as long as the call, and would load the store. So an inquiry runs in the background about once
+//     per second, and the errors repeat its result. Until there is a result, they name no rank.
 
 const (
 	// minUnanswered is how long the receives from a source must have waited in vain before there is any inquiry.
@@ -68,7 +70,7 @@ func (m *miss) noteMatch(tag int) {
 func (e *Engine) noteMiss(o *op) *miss {
 	m := &e.matcher.inbox(o.Peer).missed
 	if m.exists() && m.tag == o.Tag {
-		m.wait.Polls = m.wait.Polls || m.wait.ID != o.id // a receive with a deadline is noted twice
+		m.wait.Polls = m.wait.Polls || m.wait.ID != o.id // the same op is no new attempt; expireReceives and withdrawOp both note it
 	} else {
 		m.wait = e.describeWait(o)
 		m.wait.Polls = o.Kind == poll
@@ -175,8 +177,9 @@ func (t *Transfer) oldestWait() *op {
 	return cmp.Or(o, t.ops.head())
 }
 
-// inquire looks for the straggler in the background, while t continues. It then passes an error that wraps cause to
-// conclude, unless t has completed or the group has been aborted meanwhile.
+// inquire looks for the straggler in the background, while t continues. It then calls conclude with the lock
+// held, and with an error that wraps cause and names the straggler. It does not call conclude if t has
+// completed or the group has been aborted meanwhile.
 func (t *Transfer) inquire(wait health.Wait, cause error, conclude func(*errs.RankError)) {
 	e := t.e
 	pending, stop := context.WithCancel(context.Background())
@@ -186,7 +189,7 @@ func (t *Transfer) inquire(wait health.Wait, cause error, conclude func(*errs.Ra
 		defer stop()
 		err := e.cfg.Health.Overdue(pending, wait, cause)
 		e.update(func() {
-			if finished := pending.Err() != nil; !finished { // t may now stand for another transfer
+			if finished := pending.Err() != nil; !finished { // a finished t may have been reused for another transfer
 				t.stopInquiry = nil
 				conclude(err)
 			}
@@ -206,7 +209,10 @@ func (t *Transfer) abortWithStraggler(cause error) {
 
 var errWithdrawnAtDeadline = fmt.Errorf("%w: %w", errs.ErrWithdrawn, health.ErrDeadline)
 
-// expireReceives withdraws t, which consists of unmatched receives and has reached its deadline.
+// expireReceives withdraws t, which consists of unmatched receives and has reached its deadline. If the
+// deadline looks like a limit, t first stays pending during an inquiry, so that its error names the straggler.
+// If the program seems to be polling, t ends at once with the result of a recent inquiry, if there is one, and
+// a new inquiry starts in the background when it is due.
 func (t *Transfer) expireReceives() {
 	e := t.e
 	o := t.ops.head()
@@ -264,7 +270,7 @@ func (m *miss) setResult(wait health.Wait, err *errs.RankError) {
 // unanswered is the time for which the program has already polled in vain. A receive that has by itself waited for
 // the interval always inquires.
 //
-// All ranks may be polling, and every rank replies to each inquiry. An interval that grows with the square of the size
+// All n ranks may be polling, and each of their inquiries gets n replies. An interval of at least n² ms
 // therefore keeps the load on the store below 1,000 replies per second.
 func inquiryInterval(size int, unanswered time.Duration) time.Duration {
 	const shortest = 100 * time.Millisecond

@@ -25,8 +25,9 @@ const (
 	messageOverhead = 256
 	// maxInlineCharge is the credit below which a sender may have to hold back an inline message.
 	maxInlineCharge = MaxBuffered + messageOverhead
-	// maxWithAnnouncement is the length of the longest message that travels whole with its announcement, free of charge.
-	// It takes no more memory than the announcement itself, and its receive then needs no round trip.
+	// maxWithAnnouncement is the length of the longest message whose announcement carries all of its data, without
+	// using credit. Storing that much data takes no more memory than storing the announcement itself, and saves
+	// the receive a round trip.
 	maxWithAnnouncement = messageOverhead
 	// maxBurst is the most data in one data packet. Other packets can pass between two of them.
 	maxBurst = 4 << 20
@@ -72,8 +73,9 @@ const (
 type packetFlags uint8
 
 const (
-	// flagStarved asks the peer to announce the messages for which it has no credit. It holds until the
-	// next packet.
+	// flagStarved says that a receive is waiting while stored messages hold nearly all the credit. It asks the
+	// peer to announce the messages for which it has no credit, instead of waiting for more. The request holds
+	// until the next packet.
 	flagStarved packetFlags = 1 << iota
 	// flagClosing means that the sender of the packet will receive no more messages.
 	flagClosing

@@ -12,20 +12,44 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A poller is the state of the goroutine that drives the transports.
+// A poller decides which goroutine polls the transports of an Engine, and holds the state of that goroutine.
+// "The poller" also means the goroutine itself. There is at most one at a time, and it advances all transfers,
+// not only its own. In the terms of package lifecycle, the Engine is a scheduler and the poller is its driver.
 //
-//	            a caller waits, or there is a handoff
-//	no poller ----------------------------------------> polling <-----> blocked
-//	          <----------------------------------------
-//	            its transfer is done; or, in the background,
-//	            nothing is left to do or a caller takes over
+// The role passes between goroutines by these rules:
 //
-// The poller holds the Engine's lock, except between steps and while it is blocked. Other callers sleep.
-// Whoever stops polling calls ensure.
+//  1. A caller that has to wait for its transfer becomes the poller if there is none. Otherwise it sleeps until
+//     its transfer completes or it is woken to poll. Start never makes its caller the poller.
+//  2. A caller stops polling when its transfer completes or its context is done. If work remains, it wakes the
+//     first sleeping caller that does not wait for a rare message (see rule 4).
+//  3. If there is no such caller, or if Start has added work while nobody polls, there is no poller until a
+//     caller waits or [lifecycle.Progress] hands the Engine off. Progress does so at once when a goroutine
+//     begins to wait for something else, such as a collective. Otherwise it does so after about 200 µs, but
+//     holds back while calls keep coming and no data has to be moved. The handoff wakes the first sleeping
+//     caller to poll. If none sleeps, a background goroutine polls until no work is left.
+//  4. A caller waits for a rare message if it has only unmatched receives or probes left, and four other calls
+//     of Do, Await or TryProbe have begun during its wait. Such a caller gives up polling as soon as a caller
+//     with an ordinary wait goes to sleep, and the latter caller takes over. It also gives up if a send or
+//     TryProbe needs the transports while the Engine has nothing to do but wait for messages. The background
+//     goroutine gives up in the same two cases.
 //
-// Taking the transports from a blocked poller costs as much as a hundred short messages. If only listeners are pending, a
-// background poller therefore quits when a caller claims the transports, and so does a caller that waits for a rare
-// message. [lifecycle.Progress] restarts it when the calls stop.
+// Rule 4 exists because taking the transports from a blocked poller costs as much as a hundred short messages.
+// Suppose that goroutine A waits all day for a stop message, while B sends requests and receives replies:
+//
+//   - A calls Recv first, becomes the poller, and blocks in the transport.
+//   - In B's first three calls, A stays the poller. Each Send has to wake A to borrow the transports, and each
+//     Recv sleeps until A has read the reply.
+//   - With B's fourth call, A's message counts as rare. A stops polling and sleeps.
+//   - B now polls for itself whenever it has to wait, and nobody polls between its calls. If the stop message
+//     arrives, one of B's next calls reads it and wakes A (see maxSkipped).
+//   - B stops calling. Progress notices within about 200 µs, and A becomes the poller again. If B resumes, A
+//     gives way at B's first call, because A's message still counts as rare.
+//
+// Goroutines of the Engine itself, such as one that has dialed a peer, never poll. They call notify, which
+// wakes the poller or, if there is work and no poller, finds one without delay.
+//
+// The poller holds the Engine's lock, except between steps and while it is blocked. Whoever stops polling must
+// call ensure, which applies rules 2 and 3.
 type poller struct {
 	cfg        *Config
 	tracker    *lifecycle.Tracker
@@ -43,19 +67,19 @@ type poller struct {
 	claims  int  // goroutines in requestTransports
 	callers int  // goroutines in await
 
-	calls uint64 // counts Do, TryProbe and Await
+	calls uint64 // counts the calls of Do, TryProbe and Await; see awaitsRareMessage
 
-	own      *Transfer     // for which the poller waits; nil in the background
+	own      *Transfer     // the transfer for which the poller waits; nil for the background goroutine
 	sleepers []*Transfer   // one element for each caller that sleeps
 	wakeup   chan struct{} // wakes a poller that has no transport to block in
 
 	spinner spinwait.Spinner
-	pacer   spinwait.Pacer // of the wait for a GPU since the latest progress
+	pacer   spinwait.Pacer // spaces the polls of a GPU; reset after any progress
 	dual    dualWait
 }
 
-// maxIdleYields is the value of the Spinner field for a wait on two transports. It is high because sleeping on both
-// takes a second goroutine.
+// maxIdleYields is the [spinwait.Spinner.MaxIdleYields] of a poller that waits for two transports. It is high,
+// so that the poller spins longer, because sleeping on two transports takes a second goroutine.
 const maxIdleYields = 8
 
 // await waits until t has completed or ctx is done, and reports whether t has completed.
@@ -85,15 +109,18 @@ func (p *poller) await(ctx context.Context, t *Transfer) bool {
 	return t.operation.Complete()
 }
 
-// awaitsRareMessage reports whether several other calls have come and gone while a caller waits for t. nil stands for the
-// background goroutine, for which the result is always true.
+// awaitsRareMessage reports whether the caller that waits for t should leave polling to others: t has only
+// unmatched receives or probes left, and several other calls have begun since the wait did. A nil t stands for
+// the background goroutine, for which the result is always true.
 func (p *poller) awaitsRareMessage(t *Transfer) bool {
-	// A goroutine that receives the answers to the sends of another sees fewer calls pass.
+	// If one goroutine sends requests and another receives the replies, fewer calls than this pass during each
+	// receive. Such replies must not count as rare.
 	const minPassingCalls = 4
 	return t == nil || (t.unmatched == t.remaining && p.calls-t.callsBefore >= minPassingCalls)
 }
 
-// shouldYield reports whether the poller, which waits for own, should leave the transports to another caller.
+// shouldYield reports whether the poller should leave the transports to another caller; see rule 4 of poller.
+// own is the transfer for which the poller waits, or nil for the background goroutine.
 func (p *poller) shouldYield(own *Transfer) bool {
 	if !p.awaitsRareMessage(own) {
 		return false
@@ -152,7 +179,9 @@ func (p *poller) sleep(ctx context.Context, t *Transfer, w *lifecycle.Wait) {
 	p.sleepers = slices.Delete(p.sleepers, i, i+1)
 }
 
-// ensure wakes a sleeping caller or asks for a handoff if there is work and no poller.
+// ensure arranges for a poller if there is work and nobody polls. It wakes the first sleeping caller that does
+// not wait for a rare message. If there is none, it reports the Engine as unattended, and [lifecycle.Progress]
+// decides when to call DriveInBackground.
 func (p *poller) ensure() {
 	if p.polling || !p.dispatcher.needsPoller() {
 		p.tracker.HaveDriver()
@@ -166,8 +195,9 @@ func (p *poller) ensure() {
 	}
 }
 
-// notify makes sure that a poller sees what a goroutine without a transfer has changed. No caller is about to wait
-// for that, so a handoff need not be delayed.
+// notify makes sure that a poller sees a change that one of the Engine's own goroutines has made, such as a new
+// connection. After a call of the application, the handoff is delayed because that caller will probably wait
+// soon, and poll. Here no such caller exists, so notify hands off at once.
 func (p *poller) notify() {
 	p.wake()
 	p.ensure()
@@ -190,13 +220,14 @@ func (p *poller) wake() {
 	}
 }
 
-// DriveInBackground implements [lifecycle.Driver].
+// DriveInBackground implements [lifecycle.Driver]. If a caller sleeps, even one that waits for a rare message,
+// it wakes that caller to poll. Otherwise the calling goroutine becomes the poller.
 func (p *poller) DriveInBackground() {
 	if p.polling {
 		return
 	}
 	if len(p.sleepers) > 0 {
-		p.sleepers[0].operation.Wake() // a caller that polls needs no wakeup when its message arrives
+		p.sleepers[0].operation.Wake() // if it polls itself, nobody has to wake it when its message arrives
 		return
 	}
 
@@ -207,8 +238,9 @@ func (p *poller) DriveInBackground() {
 	p.ensure()
 }
 
-// TakeCallerProgress implements [lifecycle.Driver]. The occasional steps of callers suffice to notice a message, but not
-// to move data.
+// TakeCallerProgress implements [lifecycle.Driver]. It reports true only if callers have made a step and the
+// Engine merely waits for messages to arrive. Their occasional steps suffice to notice a message. They do not
+// suffice to move the data of a long one, so a transfer in progress always gets a poller.
 func (p *poller) TakeCallerProgress() bool {
 	stepped := p.dispatcher.stepped
 	p.dispatcher.stepped = false
@@ -218,8 +250,9 @@ func (p *poller) TakeCallerProgress() bool {
 	return (stepped || p.claims > 0) && p.dispatcher.onlyListens()
 }
 
-// drive makes progress on all transfers while more returns true, which it must not once own is complete. own and w
-// are nil in the background.
+// drive makes the calling goroutine the poller, and advances all transfers for as long as more returns true.
+// own is the transfer for which the goroutine waits, and more must return false once it is complete. own and w
+// are nil for the background goroutine.
 func (p *poller) drive(ctx context.Context, own *Transfer, w *lifecycle.Wait, more func() bool) {
 	p.polling = true
 	p.own = own
@@ -245,7 +278,8 @@ func (p *poller) drive(ctx context.Context, own *Transfer, w *lifecycle.Wait, mo
 			p.pacer.Reset()
 			p.admitOthers()
 		case w != nil && w.Begin(p.cfg.Progress):
-			// The first wait has handed off other work. Let its driver run before blocking.
+			// This call is about to block for the first time, and Begin has started a driver for another scheduler. Let
+			// that driver run first; see [lifecycle.Progress.BeginWait].
 			p.tracker.Unlock()
 			runtime.Gosched()
 			p.tracker.Lock()
@@ -257,7 +291,8 @@ func (p *poller) drive(ctx context.Context, own *Transfer, w *lifecycle.Wait, mo
 	p.own = nil
 }
 
-// admitOthers releases the lock briefly, and yields if another goroutine depends on this one.
+// admitOthers releases the lock briefly, so that other goroutines can enter the Engine. It also yields if a
+// goroutine is asking for the transports or sleeps in await.
 func (p *poller) admitOthers() {
 	yield := p.claims+len(p.sleepers) > 0
 	p.tracker.Unlock()
@@ -267,17 +302,17 @@ func (p *poller) admitOthers() {
 	p.tracker.Lock()
 }
 
-// claim waits until no poller is blocked in a transport. The caller holds the lock, which is released
-// meanwhile.
+// claim waits until no poller is blocked in a transport, so that the caller may use the transports for as long
+// as it keeps the lock. The caller holds the lock, which is released meanwhile.
 func (p *poller) claim() {
 	for p.blocked {
 		p.requestTransports()
 	}
 }
 
-// claimUnlessFailed is like claim, but returns early after an error, so the caller must check
-// ownsTransports. An error makes the poller abort the group, which can take longer than the peer timeout,
-// and wake does not interrupt it.
+// claimUnlessFailed is like claim, but returns early if the Engine has an error, so the caller must check
+// ownsTransports afterward. After an error, the poller counts as blocked while it aborts the group. That can
+// take longer than the peer timeout, and wake does not interrupt it.
 func (p *poller) claimUnlessFailed() {
 	for p.blocked && p.ops.err == nil {
 		p.requestTransports()
@@ -382,8 +417,9 @@ func (p *poller) fail(ctx context.Context) {
 	p.blocked = false
 	p.onAbort()
 
-	// A closing rank may still be flushing its collectives, and must announce its departure before it
-	// disconnects. Leave that to it, unless a caller needs its buffers back.
+	// A closing rank may still be flushing its collectives, and must announce its departure before it disconnects.
+	// So leave the disconnecting to the goroutine that closes the group, unless an incomplete transfer needs its
+	// buffers back, which requires closing the transports.
 	if p.peers.closing && !p.ops.holdsUpPeer() {
 		p.dispatcher.stop()
 		p.farewells.abandon(err)
@@ -393,7 +429,7 @@ func (p *poller) fail(ctx context.Context) {
 	}
 
 	p.cfg.Network.Disconnect()
-	_ = p.dispatcher.drain(err) // a GPU that cannot be stopped has caused err, or is of less interest
+	_ = p.dispatcher.drain(err) // a failure to stop a GPU is either the cause of err, or matters less than err
 }
 
 // A dualWait waits for two transports at once, for the second on another goroutine.
@@ -425,7 +461,9 @@ func (w *dualWait) wait(ctx context.Context, first, second transport.Transport) 
 
 func (w *dualWait) waitOne(ctx context.Context, tr, other transport.Transport) error {
 	err := tr.Wait(ctx)
-	if alreadyEnded := w.ended.Swap(true); !alreadyEnded { // a second Wake would end the next wait, and so on forever
+	// Only the wait that ends first wakes the other. If the second did so too, its Wake would stay pending and end
+	// the next dualWait at once, which would leave another Wake pending, and so on.
+	if alreadyEnded := w.ended.Swap(true); !alreadyEnded {
 		other.Wake()
 	}
 	return err

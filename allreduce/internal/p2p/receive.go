@@ -100,7 +100,8 @@ func (d *dispatcher) handleMessage(p *peer, h *header, inline []byte) error {
 	p.arrived++
 	p.credit.used += uint32(h.charge())
 
-	// If the event of r is pending, the message is stored first, and then matches r.
+	// If the WaitEvent of r has not completed, its buffer must not be written yet. The message is then stored
+	// first, and store matches it with r.
 	r := p.inbox.findReceive(h.tag)
 	if r == nil || !d.eventCompleted(r) {
 		return d.store(p, h, inline)

@@ -17,12 +17,14 @@ import (
 //	  |------------ reference ----------->|  maps the memory and copies from it
 //	  |<------- copied or refused --------|
 //
-// A registered buffer takes one reference. Ringo does not know when other memory is freed, so it must
-// not stay mapped (docs/adr/gpus.md), and passes in parts through a staging area on the
-// sender's GPU.
+// If the send buffer is registered, the receiver maps it, and one reference covers the whole message. Any other
+// buffer must not be mapped: Ringo does not know when the program frees it, and the mapping would outlive it
+// (docs/adr/gpus.md). The sender instead copies such data, one part at a time, into a staging area on its own
+// GPU, and sends a reference for each part.
 //
-// Each direction has at most one unanswered reference. Its ops stay at the heads of peer.cleared and
-// peer.awaitingData meanwhile. After a refusal, the sender uses data packets for good.
+// Each direction has at most one unanswered reference. Until the answer, the send stays at the head of
+// peer.cleared, and the receive at the head of peer.awaitingData. Once a peer has refused a reference, the
+// sender uses data packets for this and all later messages to that peer.
 
 // maxStaged is the most data in a staging area.
 const maxStaged = maxBurst
@@ -35,9 +37,10 @@ type peerAccess struct {
 	eagerLimit int // in bytes
 }
 
-// suits reports whether o, a send or a matched receive, can use peer access if the buffer at the
-// other end is on a GPU too. A message that could be eager never does, so that its path does not depend on
-// the credit. The others are longer than ipc.ScratchSize.
+// suits reports whether o, a send or a matched receive, can use peer access if the buffer at the other end is
+// on a GPU too. A message within the eager limit never does, even if it is announced for lack of credit, so
+// that its path does not depend on the credit. All other messages are longer than ipc.ScratchSize, as
+// startPatternTest requires.
 func (pa *peerAccess) suits(o *op) bool {
 	return o.Data.Device() != nil && o.size > pa.eagerLimit && pa.table != nil && pa.localRank(o.Peer) >= 0
 }
@@ -177,9 +180,9 @@ func (pa *peerAccess) handleReference(p *peer, n int, encoded []byte) error {
 	return pa.gpus.copy(r, r.Data.Slice(r.offset, n), in.source)
 }
 
-// startPatternTest reads a known pattern from the newly mapped area of r's peer, which shows whether peer access works.
-// This is the first reference of r, because its others have
-// the same area, so the test can overwrite r's buffer.
+// startPatternTest reads a known pattern from the newly mapped staging area of r's peer, which shows whether
+// peer access works. The test uses the start of r's buffer as scratch memory. That is safe because the buffer
+// holds no data yet: all references of a message name the same area, so only the first can find it untested.
 func (pa *peerAccess) startPatternTest(r *op) error {
 	q, err := pa.gpus.queueOf(r.device)
 	if err != nil {
@@ -217,8 +220,9 @@ func (pa *peerAccess) postAnswer(p *peer) (posted bool, err error) {
 	case in.err != nil:
 		table.Warnings.CannotAccess(p.rank, in.err)
 	case !table.Valid(in.id):
-		// The sender has aborted. If this rank was suspended for long, the send has returned and the buffer
-		// may have changed during the copy. r fails with the connection.
+		// The sender has aborted the group and withdrawn the memory. If this rank was suspended for long, the send
+		// may have returned and its buffer may have changed during the copy, so the data cannot be trusted. r fails
+		// when the connection does.
 	default:
 		answer = copiedPacket
 		r.offset += in.length

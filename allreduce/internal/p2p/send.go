@@ -34,7 +34,8 @@ func (d *dispatcher) prepareSend(o *op) {
 
 	o.ready = true
 
-	// flushSends may have skipped o while it was not ready. Its caller's buffer is on a GPU, but Data no longer is.
+	// flushSends buffers only sends that are ready and in host memory, so it may have skipped o. Now that o.Data
+	// is a copy in host memory, or is empty, o can be buffered here.
 	stagedOrEmpty := o.device != nil && o.Data.Device() == nil
 	if stagedOrEmpty {
 		d.tryBuffer(o)
@@ -49,7 +50,9 @@ func (d *dispatcher) stage(o *op) {
 	d.ops.setError(d.ops.gpus.copy(o, o.Data, src))
 }
 
-// tryBuffer completes o, a ready send from host memory, with a copy of its data, if it is eligible.
+// tryBuffer completes o, a ready send from host memory, before it has left, by keeping a copy of its data. It
+// does so if o is inline and the copies for its peer stay within the initial credit, and always for a blocking
+// send to this rank.
 func (d *dispatcher) tryBuffer(o *op) {
 	p := o.peer
 	charge := o.size + messageOverhead
@@ -126,7 +129,8 @@ func (d *dispatcher) postPacket(p *peer) (posted bool, err error) {
 		return true, p.addPacket(&h, nil)
 	}
 	if p.imported.length > 0 {
-		// The answer goes first, because the caller of a complete receive may close the group.
+		// Post the answer before completing the receive. The caller may close the group as soon as its receive is
+		// complete, and the sender still needs the answer.
 		posted, err := d.access.postAnswer(p)
 		if err != nil {
 			return false, err
@@ -152,7 +156,8 @@ func (d *dispatcher) postPacket(p *peer) (posted bool, err error) {
 		return true, d.postData(p)
 	}
 
-	// In a bundle, the end of the connection would overtake the fragments of the packets before it.
+	// A status packet never joins a bundle. If it carried flagEnd, the peer would see the end of the connection
+	// before the fragments of the bundle's earlier packets.
 	if p.out.filled > 0 || !p.needsStatus() {
 		return false, nil
 	}

@@ -106,8 +106,9 @@ func (p *peer) mayLackMessages() bool {
 		return false
 	}
 
-	// Credit is a confirmation too. But it is returned when a header matches, so it says nothing about data that follows the
-	// header, unless p is closing and has therefore completed its receives.
+	// Returned credit also confirms messages. But p returns it as soon as a receive matches a header, so it proves
+	// nothing about data that was sent after the header. The exception is a closing p, which has completed all its
+	// receives.
 	coversData := !p.sentApart || !p.end.peerStillReceives()
 	return !p.credit.allReturned() || !coversData
 }
@@ -117,8 +118,9 @@ func (p *peer) mayLackMessages() bool {
 func (e *Engine) checkReceived() error {
 	self := e.cfg.Health.LaunchRank(e.cfg.Rank)
 	for _, p := range e.peers.byRank {
-		// A program may stop its listener with a message to itself. If the listener has already failed as an orphan, that
-		// message is no error.
+		// A program may end a goroutine that receives from any source by sending a message to its own rank. If all
+		// other ranks have left first, that receive has already failed as an orphan, and the message is never
+		// received. That is no error of the program.
 		if p == nil || (p.rank == e.cfg.Rank && e.departures.orphanedAnySource) {
 			continue
 		}
@@ -141,8 +143,9 @@ func (e *Engine) checkReceived() error {
 	return nil
 }
 
-// Flush follows a successful Shutdown. It waits until the peers' hosts have the last packets, for which a
-// peer that is closing too would otherwise wait in vain if this host disappeared. It stops the Engine.
+// Flush is called after a successful Shutdown, and stops the Engine. It waits until this rank's last packets
+// have reached the peers' hosts. If this host disappeared with those packets still in its buffers, a peer that
+// is closing too would wait for them in vain.
 func (e *Engine) Flush(ctx context.Context) {
 	e.Lock()
 	defer e.Unlock()
@@ -155,7 +158,8 @@ func (e *Engine) Flush(ctx context.Context) {
 	}
 }
 
-// GiveUp implements [health.MessageEngine]. As after a peer's Close, a receive fails alone and a send aborts the group.
+// GiveUp implements [health.MessageEngine]. The effect is that of the peer's Close: an unmatched receive from
+// the peer fails without affecting the group, and a send that a caller waits for aborts the group.
 func (e *Engine) GiveUp(peer int, cause *errs.RankError) {
 	if peer < 0 {
 		peer = Any

@@ -29,7 +29,7 @@ type Transfer struct {
 	blocking bool // the caller cannot go on to other operations
 	callers  int  // goroutines in await for t
 
-	callsBefore uint64 // poller.calls when the latest of them entered; see poller.awaitsRareMessage
+	callsBefore uint64 // poller.calls when the latest caller began to wait; see poller.awaitsRareMessage
 
 	call  record.Wait  // initialized while t is awaited
 	watch record.Watch // begun once Done has been called
@@ -38,7 +38,7 @@ type Transfer struct {
 	// These fields are for Engine.Awaited.
 	collectives uint64       // the result of Health.Collectives when t first became awaited
 	attempts    int          // the calls of Await that have returned before the completion
-	gaveUp      observe.Time // the end of the latest of them
+	gaveUp      observe.Time // when the latest such call returned
 
 	stopLimit   context.CancelFunc // see limitRest
 	stopInquiry context.CancelFunc // see inquire
@@ -86,8 +86,8 @@ func (t *Transfer) Cancel() bool {
 	return t.withdraw(errs.ErrWithdrawn)
 }
 
-// Expire implements [lifecycle.Owner]. Any deadline can coincide with the arrival of a message, so a receive that
-// has matched continues.
+// Expire implements [lifecycle.Owner]. A message can always arrive just as a deadline passes, and must not be
+// lost then. A receive that has matched therefore continues. The outcome depends on what t holds:
 //
 //	t consists of               outcome
 //	unmatched receives only     it is withdrawn
@@ -95,7 +95,8 @@ func (t *Transfer) Cancel() bool {
 //	matched receives only       it completes as usual
 //	receives of both kinds      the unmatched ones are withdrawn; after a deadline, see limitRest
 //
-// After a deadline, t may first go on for as long as it takes to find the straggler; see overdue.go.
+// If the context has ended by its deadline, the outcome may be delayed while Ringo finds the straggler to name
+// in the error; see overdue.go.
 func (t *Transfer) Expire(err error) {
 	timedOut := errors.Is(err, context.DeadlineExceeded)
 	switch {
@@ -123,8 +124,11 @@ func (t *Transfer) OutlastsContext() bool {
 	return !t.operation.Complete() && !t.sends && !t.canWithdraw()
 }
 
-// limitRest gives a partly matched batch the peer timeout to match the rest, and then aborts the group. Merely
-// failing it would let a polling loop repeat it, and overwrite the messages that it has received.
+// limitRest handles a batch of receives that has reached its deadline after only some of them have matched. The
+// others get the peer timeout to match too, and after that the group is aborted.
+//
+// The batch cannot simply fail with a timeout. A program that polls would repeat the whole batch, and overwrite
+// the messages that it has already received.
 func (t *Transfer) limitRest() {
 	e := t.e
 	pending, stop := context.WithCancel(context.Background())
@@ -148,8 +152,9 @@ func withdrawnBy(ctx context.Context) error {
 	return fmt.Errorf("%w: %w", errs.ErrWithdrawn, ctxerr.Of(ctx))
 }
 
-// canWithdraw reports whether all ops of t are unmatched receives. Otherwise the caller could not tell which
-// messages have been transferred.
+// canWithdraw reports whether t can end without any effect, which requires that all of its ops are unmatched
+// receives. If a partly completed batch were withdrawn, the caller could not tell which messages have been
+// transferred.
 func (t *Transfer) canWithdraw() bool {
 	return !t.operation.Complete() && t.unmatched == t.total && t.e.ops.err == nil
 }

@@ -24,8 +24,8 @@ type Call struct {
 	Root               int
 	DstLen, SrcLen     int   // bytes
 	Counts, RecvCounts []int // elements
-	// Caller is the API call that this collective is a step of, if any. It is part of the fingerprint, and
-	// exempts the collective from the configured algorithm.
+	// Caller is set if the collective is one step of a larger API call, such as Split. It is part of the
+	// fingerprint. Such a collective ignores the configured algorithm, and selects one automatically.
 	Caller wire.Caller
 }
 
@@ -74,8 +74,8 @@ func (c *Call) fingerprint(p *program.Program) wire.Fingerprint {
 	return f
 }
 
-// setLengths completes the fingerprint of c, whose layout is l. It omits the length of a buffer that only the root
-// has.
+// setLengths adds the lengths to f, the fingerprint of c, whose layout is l. It uses only lengths that all
+// ranks know, and not that of a buffer that only the root has.
 func (c *Call) setLengths(f *wire.Fingerprint, l *schedule.Layout) {
 	f.Bytes = uint64(l.Count * l.Elem)
 

@@ -28,9 +28,10 @@ type Config struct {
 	Query      tuner.Query
 	Profile    *tuner.Profile
 	Algorithms tuner.Selection
-	// OnUnusable, if not nil, lets a call that cannot use its entry of Algorithms select automatically. It
-	// receives the error that the call would have returned, unless the collective has no such algorithm.
-	// It must be nil on all ranks or on none.
+	// OnUnusable decides what happens if a call cannot use its entry of Algorithms. If OnUnusable is nil, the call
+	// fails. Otherwise the call selects an algorithm automatically, and OnUnusable receives the error that the
+	// call would have returned. It is not called if the algorithm does not exist for that kind of collective at
+	// all. It must be nil on all ranks or on none.
 	OnUnusable func(schedule.Collective, error)
 	// Hosts lists the ranks of each host. They share memory if Query.Shared is set.
 	Hosts [][]int
@@ -44,7 +45,8 @@ type Config struct {
 
 // A Planner compiles the calls of one rank. It is safe for concurrent use.
 //
-// It has two caches. The first is filled from the second, whose key has fewer of the arguments:
+// It has two caches. A template serves all calls that have the same arguments and a similar length, called a
+// size class. A program depends on fewer arguments, so many templates share one:
 //
 //	cache      holds                            depends on
 //	templates  the algorithm and the reducer    the size class instead of the lengths (templateKey)
@@ -143,8 +145,8 @@ func copyCounts(storage *[]int, counts []int) []int {
 	return *storage
 }
 
-// A template holds what the calls with one templateKey have in common. Selecting an algorithm takes several times
-// as long as a small collective.
+// A template holds what the calls with one templateKey have in common. Templates are cached because selecting
+// an algorithm takes several times as long as running a small collective.
 type template struct {
 	key     templateKey
 	choice  tuner.Choice
@@ -300,8 +302,9 @@ func (p *Planner) query(key *templateKey, op reduce.Op) tuner.Query {
 	return q
 }
 
-// isExact reports whether the order of the operands cannot affect the result. Even the minimum of floats
-// depends on it, for the payload of a NaN.
+// isExact reports whether the order of the operands cannot affect the result. That holds only for built-in
+// operators on integers and booleans. For floats, even the minimum depends on the order, which decides whose
+// payload a NaN result has.
 func isExact(op reduce.Op, typ reduce.Type) bool {
 	integers := []reduce.Type{
 		reduce.Bool, reduce.Int8, reduce.Int16, reduce.Int32, reduce.Int64, reduce.Uint8, reduce.Uint16, reduce.Uint32, reduce.Uint64,

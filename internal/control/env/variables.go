@@ -20,8 +20,10 @@ type Variable struct {
 	Description string // without a trailing period
 }
 
-// A Scope says what a variable describes, and so to which groups of a process it applies. A group that has
-// a scope also has the preceding ones; see launcher.Group.Scope.
+// A Scope says what a variable describes, and therefore to which groups of a process it applies. Each group
+// has a scope too, and uses the variables of that scope and of the preceding ones. For example, a group with
+// the scope Store uses RINGO_LOG (Process) and RINGO_STORE (Store), but not RINGO_RANK (Ranks). See
+// launcher.Group.Scope.
 type Scope int
 
 // The values of Scope.
@@ -127,7 +129,8 @@ func Unknown(variables []string) (warnings []string) {
 	for _, v := range variables {
 		name, _, _ := strings.Cut(v, "=")
 		if name == "RINGO_SERVICE_HOST" {
-			// Kubernetes injects this and other RINGO_* variables for a Service named ringo.
+			// Kubernetes injects this and other RINGO_* variables for a Service named ringo. They cannot be told from
+			// misspellings, so warn of none.
 			return nil
 		}
 		if isMisspelled(name) {

@@ -139,9 +139,10 @@ func (e environment) detect() (*detection, []detection, error) {
 		return e.detectLauncher(explicit)
 	}
 
-	// RINGO_RANK and RINGO_WORLD_SIZE together override all launchers, even invalid ones. Those that
-	// agree can still supply the job ID, the store address and the local rank, unless the variables of
-	// any launcher are invalid: detections then returns none.
+	// RINGO_RANK and RINGO_WORLD_SIZE together override all launchers, even one whose variables are invalid. A
+	// launcher that has the same rank and world size can still supply the job ID, the store address and the
+	// local rank. If the variables of any launcher are invalid, detections returns none, and no launcher
+	// supplies anything.
 	detections, _ := e.detections()
 	agreeing := slices.DeleteFunc(detections, func(d detection) bool { return !explicit.agrees(d) })
 	return &explicit, agreeing, explicit.check()

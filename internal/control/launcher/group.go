@@ -22,8 +22,8 @@ type Group struct {
 
 // Scope returns the widest scope of the variables that apply to g. It is env.Job for the launcher's group.
 //
-// The result depends neither on the rank nor on the other groups of the process. So all ranks get the same,
-// in whatever order they join their groups.
+// The result depends neither on the rank nor on the other groups of the process. All ranks therefore get the
+// same scope for a group, in whatever order they join their groups.
 func (g Group) Scope(getenv func(string) string) env.Scope {
 	e := environment{get: getenv}
 	d, _, err := e.detect() // Launch reports the error if g needs these variables
@@ -50,8 +50,9 @@ func (g Group) isPrivate() bool { return g.WorldSize == 1 && !g.HasStore }
 
 func (g Group) isNamed() bool { return g.Name != "" && g.Name != DefaultName }
 
-// Launch returns the settings with which this process opens the store of g, and its credentials. Unless
-// g.WorldSize is 0, their rank and world size may differ from those of g.
+// Launch returns the settings and credentials with which this process opens the store of g. The rank and
+// world size in the result describe the users of the store. Unless g.WorldSize is 0, they may differ from
+// those of g.
 func (g Group) Launch(getenv func(string) string) (Launch, error) {
 	switch {
 	case g.isPrivate():
@@ -64,8 +65,9 @@ func (g Group) Launch(getenv func(string) string) (Launch, error) {
 		return StoreFromEnv(getenv, g.Rank, g.WorldSize) // the program overrides the launcher's ranks
 	}
 
-	// The job may use the store at the same time. Whichever group opens it, the same process must serve it,
-	// with the same job ID and on the same addresses.
+	// A named group shares the store with the launcher's group, and either may open it first. Use the launcher's
+	// settings, so that the same process serves the store in both cases, with the same job ID and on the same
+	// addresses.
 	l, found, err := FromEnv(getenv)
 	if found || err != nil {
 		return l, err
@@ -89,8 +91,9 @@ func (g Group) detectLaunch(getenv func(string) string) (Launch, error) {
 	return Launch{WorldSize: 1}, nil
 }
 
-// independentLaunch is Launch for a group with its own store and ranks. If it has no credentials, it takes those
-// that the user has configured, because the user key would protect it less than the user has asked for.
+// independentLaunch is Launch for a group with its own store and ranks. If the program supplies no
+// credentials, the group uses the token or certificates that the user has set in the environment. Falling
+// back to the default user key would give it less protection than the user has asked for.
 func (g Group) independentLaunch(getenv func(string) string) (Launch, error) {
 	l := Launch{Rank: g.Rank, WorldSize: g.WorldSize}
 	if g.HasCredentials {
@@ -103,8 +106,9 @@ func (g Group) independentLaunch(getenv func(string) string) (Launch, error) {
 	return l, err
 }
 
-// generatedPrefix marks a token that processes outside one job cannot know. Unlike a variable of its own, the
-// mark stays right if a script replaces the token or passes it on.
+// generatedPrefix marks a token that a launcher has generated for one job. An independent group must not use
+// such a token, because its members outside the job cannot know it. The mark is part of the token, and not a
+// separate variable, so that it stays correct if a script replaces the token or passes it on.
 const generatedPrefix = "ringo-generated-"
 
 // GenerateToken returns a new token for a launcher to give to the ranks of one job.

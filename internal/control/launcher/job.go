@@ -47,9 +47,10 @@ func (e environment) joinVars(names ...string) string {
 	return id
 }
 
-// torchrunJob returns the run ID. TORCHELASTIC_RESTART_COUNT cannot be part of it, because each agent
-// counts only the failures of its own workers. Workers of an earlier attempt are fenced by the store's
-// incarnation and the membership record instead.
+// torchrunJob returns the run ID of torchrun. It does not add TORCHELASTIC_RESTART_COUNT, which can differ
+// between hosts because each agent counts only the failures of its own workers. All attempts therefore have
+// the same ID. Workers of an earlier attempt are kept out by other means: their clients never connect to a
+// new store, and the membership record does not list them.
 func torchrunJob(e environment, _ detection) string {
 	id := e.get("TORCHELASTIC_RUN_ID")
 	if id == "none" { // torchrun's default

@@ -12,9 +12,11 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// The control channel reaches a member without the help of its program, the connections of its groups or the
-// store. It carries one request and its response at a time: by a function call within a process, and otherwise
-// between the members' beacons. A request only changes the State of its receiver.
+// The control channel carries pings, signals and aborts from one member to another. It works without the
+// store, without the data connections, and whatever the receiving program is doing. Each call is one request
+// and its response. Within a process, that is a function call. Otherwise the request goes to the receiver's
+// beacon. Handling a request never blocks: it only changes the State of the receiver, whose own goroutines
+// then act on it.
 
 // A Beacon is the socket of the control channel. Its methods are safe for concurrent use.
 type Beacon interface {
@@ -22,8 +24,8 @@ type Beacon interface {
 	Addr() string
 	// Reaches reports whether Call can use the address of m, which is not empty.
 	Reaches(m *Member) bool
-	// Call returns the response of m's Handler. Its error wraps transport.ErrPeerClosed, but not
-	// extension.ErrUnreachable, if m's host says that it no longer listens.
+	// Call sends request to m, and returns the response of m's Handler. If m's host says that m no longer
+	// listens, the error wraps transport.ErrPeerClosed and does not wrap extension.ErrUnreachable.
 	Call(ctx context.Context, m *Member, request []byte) ([]byte, error)
 	Close() error
 }
@@ -31,16 +33,16 @@ type Beacon interface {
 // A Handler answers a request on the control channel. It does not block, and is safe for concurrent use.
 type Handler func(request []byte) (response []byte)
 
-// A Signal asks a member to attend to its messages with Rank.
+// A Signal tells a member that Rank is waiting for it to open or to close their connection for messages.
 type Signal struct {
 	Rank    int
-	Closing bool // Rank waits for the end of their connection, as opposed to its beginning
+	Closing bool // Rank waits for the connection to be closed; otherwise, for it to be opened
 }
 
 // A Relayed is a failure that a member has learned from another.
 type Relayed struct {
 	Abort
-	Recorded bool // the store has it
+	Recorded bool // the abort is also in the store
 }
 
 // The kinds of requests.
@@ -56,7 +58,7 @@ const maxPingedRecords = 4096
 type request struct {
 	kind    int
 	to      string   // a member ID
-	records []uint64 // the generations that it concerns; exactly one unless it is a ping
+	records []uint64 // the IDs of the generations that it concerns; exactly one unless it is a ping
 	signal  Signal
 	abort   Relayed
 }
@@ -79,7 +81,8 @@ func (r *response) code(c *codec) {
 	c.uints(&r.ended)
 }
 
-// handle is the Handler of f. It serves no other member, whose job may have other credentials.
+// handle is the Handler of f. It answers a request for any other member ID with "not present", even if that
+// member is in this process, because its job may have other credentials.
 func (f *family) handle(encoded []byte) []byte {
 	var r request
 	if err := decode(encoded, &r); err != nil {
@@ -134,7 +137,8 @@ func (n *Node) receiveStored(u rendezvous.Update) {
 	}
 }
 
-// Relay passes a failure to rank, and returns when that has it in State.Relayed.
+// Relay passes a failure to rank over the control channel. It returns nil once rank has received it; see
+// State.Relayed.
 func (g *Generation) Relay(ctx context.Context, rank int, failure Relayed) error {
 	_, err := g.node.family.call(ctx, &g.Members[rank], request{kind: abortRequest, records: []uint64{g.ID}, abort: failure})
 	return err
@@ -146,10 +150,12 @@ func (g *Generation) Ping(ctx context.Context, rank int) error {
 	return err
 }
 
-// Signal adds this member to State.Signals of rank. Its error wraps transport.ErrPeerClosed if rank has
-// disconnected from g. Otherwise it fails only if ctx is done, or there will never be a way to reach rank.
+// Signal adds a Signal from this member to State.Signals of rank. Its error wraps transport.ErrPeerClosed if
+// rank has disconnected from g. Otherwise it fails only if ctx is done, or there will never be a way to reach
+// rank.
 //
-// A correct program depends on signals, so one that the control channel cannot deliver goes through the store.
+// A lost signal would make a correct program hang. If the control channel cannot deliver a signal, Signal
+// therefore writes it to the store, where rank reads it.
 func (g *Generation) Signal(ctx context.Context, rank int, closing bool) error {
 	n := g.node
 	to := &g.Members[rank]
@@ -166,7 +172,9 @@ func (g *Generation) Signal(ctx context.Context, rank int, closing bool) error {
 		case err == nil:
 			return nil
 		case classifyPing(err) == refused && !closing && !n.m.self.canObserve(to):
-			// A new connection would fail too. One that exists may outlast a firewall, and local ones need no network.
+			// The remote host refuses the control channel, so it would refuse the requested data connection too. The
+			// other cases go on to the store: an existing connection may still work behind a new firewall rule, and a
+			// connection within this host needs no network.
 			return err
 		case errors.Is(err, errNoChannel) && g.State().Lost != nil:
 			return fmt.Errorf("signal rank %d: %w, and the store is gone; add TCP to Config.Drivers", to.LaunchRank, err)

@@ -13,8 +13,9 @@ import (
 // coordinate returns the coordinator's next transaction, or nil.
 func (m *machine) coordinate(timers timers) *txn {
 	if m.all.coordinator.value != m.self.ID {
-		// The views advance independently. This one does not show the claim yet, or already shows the
-		// loss of the role.
+		// The public view says that this participant is the coordinator, but m.all, which has its own watch, does
+		// not. m.all is either behind and lacks the claim, or ahead and shows that another participant has taken
+		// over.
 		return nil
 	}
 
@@ -29,7 +30,7 @@ func (m *machine) coordinate(timers timers) *txn {
 
 	timers.reviewer.replaceableAt = time.Time{}
 	if !t.hasMember(m.self.ID) {
-		// A member will take over; see shouldClaim.
+		// This coordinator is not a member of the running group. A member will take over; see shouldClaim.
 		return nil
 	}
 
@@ -119,10 +120,13 @@ func (t *tally) failed() []int {
 	return ranks
 }
 
-// cleanUp returns a transaction that ends an abandoned run, or nil. It deletes the lineage, unless a
-// spare or a replacement may need to learn that the run has finished.
+// cleanUp returns a transaction that ends an abandoned run, or nil. The transaction normally deletes the
+// record. If a spare or a replacement may still come and wait for the run, it marks the record as finished
+// instead.
 //
-// parent tells what is known beyond the leases: its members are alive, and those that it has evicted are not.
+// parent adds what the caller knows apart from the leases. A process in parent.Members counts as alive even
+// without a lease, so the run stays unless that process has left it. A process in parent.Evicted counts as
+// gone even if it still has a lease.
 func (v *view) cleanUp(parent *Record) *txn {
 	t := v.tally()
 	for rank, m := range v.record.value.Members {
@@ -146,8 +150,9 @@ func (v *view) cleanUp(parent *Record) *txn {
 	return t.whenUnchanged(tx)
 }
 
-// finish returns a transaction that marks an abandoned run as finished, or nil if it has failed or nobody
-// is going to ask.
+// finish returns a transaction that marks an abandoned run as finished, so that spares and replacements stop
+// waiting for it. It returns nil if the run has failed. It also returns nil if no process can be waiting,
+// because the job has no spares, no lost ranks and no candidates.
 func (t *tally) finish() *txn {
 	old := &t.record.value
 	last := Record{Fence: old.Fence, Lost: t.lostAfter(nil), Finished: true}
@@ -159,8 +164,9 @@ func (t *tally) finish() *txn {
 		last.Closed = append(last.Closed, m.LaunchRank)
 	}
 	if len(last.Closed) <= len(t.missing) {
-		// A rank may crash between its last collective and its Close. But if most have vanished, the job was
-		// killed after a few had left it.
+		// A few missing ranks are tolerated, because a rank may crash between its last collective and its Close.
+		// But if at least half have vanished, the job was killed after a few ranks had left it, and has not
+		// finished.
 		return nil
 	}
 
@@ -206,7 +212,8 @@ func (v *view) candidates() []*presence {
 		return cmp.Or(bySlot, byArrival)
 	})
 
-	// The join request of an admitted member remains until it has something else to request.
+	// An admitted member does not overwrite its join request until it has something else to request. Such a
+	// leftover request is not a candidate.
 	admitted := map[string]bool{}
 	for _, m := range v.record.value.Members {
 		admitted[m.ID] = true
@@ -220,7 +227,8 @@ func (v *view) candidates() []*presence {
 	return candidates
 }
 
-// founders returns the earliest candidate for each slot of a new run, in slot order, and the later ones.
+// founders returns the candidates that would form a new run: the earliest one for each slot, in slot order,
+// without spares. later holds the candidates that have asked for a slot that was already requested.
 func (v *view) founders() (first []Member, later duplicates) {
 	for _, p := range v.candidates() {
 		last := len(first) - 1
@@ -236,8 +244,8 @@ func (v *view) founders() (first []Member, later duplicates) {
 	return first, later
 }
 
-// admit returns members together with the candidates that are ready and find a free slot. Unless all is
-// set, it considers only those on standby. It does not modify members.
+// admit returns members together with the candidates that are ready and find a free slot. Unless all is set,
+// it considers only the candidates of a job with spares (Member.Standby). It does not modify members.
 func (v *view) admit(members []Member, all bool) []Member {
 	take := func(c Member, slot int) bool {
 		i, taken := findSlot(members, slot)
@@ -292,8 +300,8 @@ func (t *tally) anyPresent(f func(*presence) bool) bool {
 	return false
 }
 
-// guard makes tx fail if the coordinator has lost its lease or its role, or if a member that it has
-// given up is back. tx may be nil.
+// guard makes tx fail if the coordinator has lost its lease or its role, or if a member that it counts as
+// missing or failed has written its key again. tx may be nil.
 func (t *tally) guard(tx *txn) *txn {
 	if tx == nil {
 		return nil
@@ -302,8 +310,9 @@ func (t *tally) guard(tx *txn) *txn {
 	return t.whenUnchanged(tx)
 }
 
-// whenUnchanged makes tx fail if a member that is missing or has failed has written its key since. This
-// avoids needless evictions but is not required for safety, so the conditions that do not fit are omitted.
+// whenUnchanged makes tx fail if a member that is missing or has failed has written its key after t was
+// taken. That member has come back, and need not be evicted. The check is not required for safety, so
+// conditions beyond the store's limit per transaction are omitted.
 func (t *tally) whenUnchanged(tx *txn) *txn {
 	ranks := slices.Concat(t.missing, t.failed())
 	slices.Sort(ranks)
@@ -330,7 +339,10 @@ func (t *tally) serveCandidates(lease rendezvous.LeaseID, timers timers) *txn {
 		return tx
 	}
 
-	// Once spares have taken all slots, the restarted ranks that wait are a complete job too.
+	// A finished record is replaced only if at least one founder is fresh, that is, was not already waiting to
+	// be admitted to the previous run. Suppose that spares took over all slots of that run, and that the
+	// original ranks were restarted and have been waiting since. They fill every slot too, but must not run the
+	// finished job again.
 	founders, later := t.founders()
 	members, complete := firstGeneration(founders)
 	isFresh := func(m Member) bool { return !t.present[m.ID].value.ready }
@@ -360,13 +372,15 @@ func (t *tally) startRun(members []Member, now time.Time) *txn {
 		Members:    members,
 	})
 
-	// The record is absent before a run and may be absent after it. This keeps a delayed copy of the
-	// transaction from starting the same run again.
+	// The condition on the record is not enough, because the record is absent before a run and may be absent
+	// again after it. A delayed copy of this transaction could then start the same run a second time. The join
+	// request of rank 0 is gone by then, so this condition stops the copy.
 	return tx.when(presencePrefix+members[0].ID, request.revision)
 }
 
-// firstGenerationAfter returns the number with which a run starts after the abandoned one in t. If no member
-// has left that run, it may only be cut off from the store and still be working, so the numbers continue.
+// firstGenerationAfter returns the generation number with which a run starts after the abandoned run in t. If
+// a member has left the old run, the new one starts at 1. Otherwise the old run may only be cut off from the
+// store and still be working, so the new run continues its numbers.
 func (t *tally) firstGenerationAfter() int {
 	if len(t.departed) > 0 {
 		return 1
@@ -377,14 +391,15 @@ func (t *tally) firstGenerationAfter() int {
 // firstFenceAfter returns the fencing number with which a run starts at the given time, if r is the last
 // record that the store has. Later generations add 1 each.
 //
-// The store may know nothing of the previous run: an embedded one ends with it. The number therefore
-// starts from the time in microseconds, which no run can catch up with by changing its membership.
+// The store may know nothing of the previous run, because an embedded store ends with its run. The number
+// therefore starts from the time in microseconds. An earlier run started from an earlier time, and could
+// reach this number only by changing its membership more than once per microsecond.
 func (r *Record) firstFenceAfter(now time.Time) uint64 {
 	return max(r.Fence+1, uint64(max(0, now.UnixMicro())))
 }
 
-// firstGeneration returns the candidates within the world size that rank 0 has requested, and whether
-// to commit them.
+// firstGeneration returns the candidates whose slots are below the world size that rank 0 has requested, and
+// reports whether to commit them as a generation.
 func firstGeneration(candidates []Member) (members []Member, ready bool) {
 	if len(candidates) == 0 || candidates[0].Slot != 0 {
 		return nil, false
@@ -478,7 +493,8 @@ func (t *tally) detectFailure() *txn {
 // isGathering reports whether p contributes to an all-gather that has no result yet.
 func (t *tally) isGathering(p *presence) bool { return p.gatherRound > t.gathered.value.round }
 
-// needsAll reports whether the group has stopped or is waiting for something that takes every member's key.
+// needsAll reports whether the group cannot go on until every member writes to the store. That is the case if
+// it is aborted, or if a member is waiting in a vote, an all-gather or Agree.
 func (t *tally) needsAll() bool {
 	waiting := func(p *presence) bool { return p.voted || t.isGathering(p) || p.agreeRound > t.agreement.value.round }
 	return t.abort.exists() || t.anyPresent(waiting)
@@ -495,7 +511,8 @@ func (t *tally) completeAgree() *txn {
 		case p == nil || p.closing:
 			// It has failed, has left or is going to.
 		case slices.Contains(last.failed, rank):
-			// It has registered again, but has missed a round and cannot catch up.
+			// An earlier round has declared it failed. It has a lease again, but has missed that round and cannot
+			// catch up.
 		case p.agreeRound > last.round:
 			next.flags &= p.flags
 			contributed = true
@@ -537,12 +554,16 @@ func (t *tally) commit() *txn {
 	old := &t.record.value
 	members := t.replenish(survivors, allGrow)
 	if len(members) < old.MinSize && len(survivors) == len(old.Members) {
-		// Wait for replacements. Evictions do not wait, because they are what gets a rank restarted.
+		// The group is too small, and the next record would have the same members, so wait for replacements. A
+		// record that evicts a rank is committed even if it is too small, because the eviction is what gets that
+		// rank restarted.
 		return nil
 	}
 
-	// A spare may be behind the same broken links as the ranks that their test has just evicted. If the
-	// embedded store ends with those ranks, the group could not recover from that.
+	// Suppose that the test of the links has evicted the rank that serves the embedded store. The store then
+	// lasts only until the next generation has connected. A spare may be behind the same broken links, and the
+	// group would have no store to recover from that second failure. If the survivors are enough, they therefore
+	// go on without any spare.
 	host := old.StoreHost()
 	handsOver := slices.Contains(t.departed, host) || slices.Contains(t.closing, host)
 	losesStore := host >= 0 && !handsOver && !slices.ContainsFunc(survivors, func(m Member) bool { return m.HostsStore })
@@ -569,8 +590,8 @@ func (t *tally) commit() *txn {
 	tx := t.replaceRecord(next)
 	t.deleteJoinRequests(tx, old.Without(&next))
 
-	// A round of Agree that this view does not show may have declared more ranks failed. They are told
-	// that they are evicted, so the record must omit them.
+	// Another coordinator may have completed a round of Agree that this view does not show, and declared more
+	// ranks failed. Those ranks get ErrEvicted, so a record that still includes them must not be committed.
 	return tx.when(agreementKey, t.agreement.revision)
 }
 
@@ -607,7 +628,9 @@ func (t *tally) replenish(survivors []Member, grow bool) []Member {
 		return nil
 	}
 
-	// A member that called Shrink expects no new ranks, unless its job has spares or a minimum size.
+	// Grow admits all candidates. Shrink admits only those of a job with spares, because its caller otherwise
+	// expects no new ranks. If that leaves the group below its minimum size, Shrink admits all candidates too.
+	// If even those are too few, none is admitted yet.
 	minSize := t.record.value.MinSize
 	if members := t.admit(survivors, grow); len(members) >= minSize {
 		return members
@@ -618,8 +641,9 @@ func (t *tally) replenish(survivors []Member, grow bool) []Member {
 	return survivors
 }
 
-// deleteJoinRequests makes tx delete the keys of those of ranks that have written nothing since they
-// were admitted. A rank that has frozen meanwhile would otherwise be admitted again until its lease ends.
+// deleteJoinRequests makes tx delete the join requests that the given ranks have left in the store. A rank
+// that froze right after its admission has never overwritten its request. After its eviction it would look
+// like a candidate, and be admitted again and again until its lease ends.
 func (t *tally) deleteJoinRequests(tx *txn, ranks []int) {
 	for _, rank := range ranks {
 		id := t.record.value.Members[rank].ID
@@ -677,7 +701,8 @@ func (t *tally) suspectLink(next *Record) []int {
 		}
 	}
 
-	// The test covers all hosts, so any link will do to request it.
+	// A member wants a test, but there is no suspect link. The test covers all hosts, so naming any link is
+	// enough to request it.
 	wantsTest := func(p *presence) bool { return p.vote.TestLinks }
 	if t.anyPresent(wantsTest) && len(next.Members) >= 2 {
 		return []int{0, 1}
@@ -691,8 +716,8 @@ func (t *tally) summarize(deferDepartures bool) *txn {
 		return nil
 	}
 
-	// A rank without a lease cannot vote, so Grow would cost the group that rank. Without the store, it
-	// would cost the whole group.
+	// Do not invite the program to call Grow while that would do harm. A missing rank cannot vote, so Grow would
+	// evict it. If the embedded store is about to end, Grow would fail on all ranks.
 	members := t.record.value.Members
 	canGrow := len(t.missing) == 0 && !t.record.value.StoreEnding
 	next := summary{
@@ -710,8 +735,9 @@ func (t *tally) summarize(deferDepartures bool) *txn {
 	return t.publish(summaryKey, t.summary.revision, &next)
 }
 
-// departures returns the members that have left, are closing or are waiting in Shrink. No member may have
-// failed, which holds if the generation is not aborted and detectFailure has found nothing.
+// departures returns the members that have left, are closing or are waiting in Shrink. It requires that no
+// member has failed, because it takes a nil request for a departure. That holds if the generation is not
+// aborted and detectFailure has found nothing.
 func (t *tally) departures() []Departure {
 	var departures []Departure
 	for rank, p := range t.requests {

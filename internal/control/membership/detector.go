@@ -20,9 +20,9 @@ type pingResult int
 
 const (
 	notPinged pingResult = iota
-	answered             // or a debugger holds the process
-	refused
-	silent
+	answered             // the process has responded, or a debugger holds it
+	refused              // its host says that the process no longer listens
+	silent               // any other error, usually a timeout
 )
 
 func classifyPing(err error) pingResult {
@@ -36,18 +36,23 @@ func classifyPing(err error) pingResult {
 	}
 }
 
-// CappedTimeout returns the peer timeout, but at most its default. The pauses and intervals of recovery derive
-// from it, because a long timeout must delay only the verdict on a silent member.
+// CappedTimeout returns the peer timeout, but at most its default of 10 s. The pauses and polling intervals
+// of recovery are fractions of this value. A user who sets a long peer timeout wants silent members to be
+// tolerated for longer, and does not want every other step of a recovery to be slower too.
 func CappedTimeout(peerTimeout time.Duration) time.Duration {
 	return min(peerTimeout, transport.DefaultPeerTimeout)
 }
 
-// pingTimeout is how long a member has to answer if the caller can do without it.
+// pingTimeout is how long a member has to answer a request whose sender can try again or use the store
+// instead.
 func pingTimeout(peerTimeout time.Duration) time.Duration { return min(peerTimeout/4, time.Second) }
 
-// leaseGrace is how long a member has to answer after its lease has ended. The last renewal may have preceded
-// the silence by an interval, so only then has that certainly lasted for the peer timeout. It is no longer,
-// because it adds to the time in which a failed host is detected.
+// leaseGrace is how long a member has to answer a ping after its lease has ended.
+//
+// With a peer timeout of 10 s, a process renews its lease every 1.25 s. If it renews at 0 s and falls silent
+// at 1.2 s, the lease ends at 10 s, after only 8.8 s of silence. Waiting for one more renewal interval
+// ensures that the silence has lasted for the full peer timeout. A longer grace period would only delay the
+// detection of a failed host.
 func leaseGrace(peerTimeout time.Duration) time.Duration {
 	return max(rdzv.RenewalInterval(peerTimeout), pingTimeout(peerTimeout))
 }
@@ -55,22 +60,23 @@ func leaseGrace(peerTimeout time.Duration) time.Duration {
 // evidence is what a detector knows about another member.
 type evidence struct {
 	result     pingResult    // of the latest complete ping
-	resultAt   time.Time     // when that ended
+	resultAt   time.Time     // when that ping ended
 	answeredAt time.Time     // zero if it has never answered
-	silence    time.Duration // for which pings have gone unanswered while this process was running
-	ended      []uint64      // the generations in use here that it has disconnected from
+	silence    time.Duration // how long pings have gone unanswered while this process was running
+	ended      []uint64      // the IDs of the generations that this process uses and the member has disconnected from
 
 	pinging  bool
 	pingedAt time.Time // the start of the latest ping
 
-	held   bool      // by a debugger, at the latest look
-	heldAt time.Time // when that was last true
+	held   bool      // a debugger held the member at the latest check
+	heldAt time.Time // the last time that a debugger held it
 }
 
-// A detector finds out whether the processes of other members are running, once their leases no longer vouch for
-// them. It serves all generations and subgroups that derive from one Join, with at most one ping per member
-// under way. The coordinator (review.go) and the users of a generation (peers.go) only say which members
-// matter to them, and read the evidence.
+// A detector pings other members to find out whether their processes are running. It is needed only when a
+// lease does not answer that question, as when the lease has ended or the store is unavailable. It serves all
+// generations and subgroups that derive from one Join, with at most one ping per member under way. It decides
+// nothing itself: the coordinator (review.go) and the users of a generation (peers.go) say which members to
+// ping, and read the evidence.
 type detector struct {
 	sys     system
 	self    Member
@@ -81,16 +87,17 @@ type detector struct {
 	// changed is called with mu held when there is new evidence.
 	changed func()
 
-	ctx   context.Context // outlasts the store
+	ctx   context.Context // is not canceled when the store is lost
 	stop  context.CancelFunc
 	tasks taskGroup
 
-	mu     sync.Locker          // that of the session
+	mu     sync.Locker          // the session's lock
 	peers  map[string]*evidence // by member ID
-	heldAt time.Time            // the latest of any member
+	heldAt time.Time            // the last time that a debugger held any member
 }
 
-// start completes d, whose first group of fields and lock must be set. The caller must call close.
+// start initializes the rest of d. The fields from sys to changed, and mu, must already be set. The caller
+// must call close.
 func (d *detector) start() {
 	d.ctx, d.stop = context.WithCancel(context.Background())
 	d.tasks.sys = d.sys
@@ -115,7 +122,8 @@ func (d *detector) isRecent(e *evidence) bool {
 	return e.pinging || e.held || now.Sub(e.resultAt) <= d.timeout/2 || now.Sub(e.heldAt) <= d.timeout
 }
 
-// entry is like about, for changing the evidence.
+// entry returns the evidence about m for the caller to change. It replaces evidence that is not recent with
+// an empty entry. The caller holds d.mu.
 func (d *detector) entry(m *Member) *evidence {
 	e := d.peers[m.ID]
 	if e == nil || !d.isRecent(e) {
@@ -130,7 +138,9 @@ func (d *detector) prune() {
 	maps.DeleteFunc(d.peers, func(_ string, e *evidence) bool { return !d.isRecent(e) })
 }
 
-// check starts a ping that m has the given time to answer, unless one is under way. The caller holds d.mu.
+// check starts a ping of m, unless one is under way. patience is how long m has to answer. It is raised to at
+// least leaseGrace, and then cut to the rest of the peer timeout if m has already been silent. The caller
+// holds d.mu.
 func (d *detector) check(m *Member, patience time.Duration) {
 	e := d.entry(m)
 	if e.pinging || d.ctx.Err() != nil {
@@ -144,7 +154,9 @@ func (d *detector) check(m *Member, patience time.Duration) {
 	e.pinging = true
 	e.pingedAt = start
 	patience = max(patience, leaseGrace(d.timeout))
-	if e.silence < d.timeout { // readers must learn on time when it has lasted that long
+	if e.silence < d.timeout {
+		// End the ping when the silence reaches the peer timeout, because the evidence changes only when a ping
+		// ends.
 		patience = min(patience, d.timeout-e.silence)
 	}
 
@@ -159,7 +171,8 @@ func (d *detector) check(m *Member, patience time.Duration) {
 		case ctx.Err() != nil:
 			waited = patience
 		case err != nil && waited > patience+d.timeout:
-			// This process was suspended, and the peer may have hung up for that reason.
+			// The ping took far longer than its limit, so this process was suspended meanwhile. The peer may have hung
+			// up for that reason, and the error says nothing about it.
 			result = notPinged
 		}
 		d.record(e, result, waited, ended)
@@ -186,7 +199,7 @@ func (d *detector) record(e *evidence, result pingResult, waited time.Duration, 
 	d.changed()
 }
 
-// ping is like send, but a debugger answers for the process that it holds.
+// ping is like send, but counts a process that a debugger holds as having answered.
 func (d *detector) ping(ctx context.Context, m *Member) (ended []uint64, err error) {
 	if d.isHeld(m) {
 		return nil, nil

@@ -27,7 +27,8 @@ func (n *Node) diagnose(ctx context.Context, err error, arrived func(*presence) 
 	n.mu.Lock()
 	retryErr := n.retryErr
 	n.mu.Unlock()
-	if retryErr != nil { // the other ranks may be unable to write, so their keys prove nothing
+	if retryErr != nil {
+		// The other ranks may be unable to write too, so a missing key would not show that its rank is late.
 		return fmt.Errorf("%w: the rendezvous store rejects requests: %w", err, retryErr)
 	}
 
@@ -110,7 +111,8 @@ func (t *tally) awaited(worldSize int, arrived func(*presence) bool) (size int, 
 
 	excluded := t.excluded()
 	for rank, p := range t.requests {
-		// A missing rank will be evicted in any case, so it must not distract from one that is stuck.
+		// Omit the ranks without a lease. They will be evicted in any case, and the caller needs to learn which
+		// live rank is stuck.
 		if p != nil && !excluded[rank] && !arrived(p) && !slices.Contains(t.missing, rank) {
 			ranks = append(ranks, rank)
 		}
@@ -151,8 +153,9 @@ type progressReporter struct {
 	next  time.Duration // when to log again
 }
 
-// report logs at doubling intervals. It returns an error if another process has held this one's slot
-// for longer than the lease of a crashed process can last.
+// report logs at doubling intervals. It returns an error if another process has asked for the same slot
+// first, and still holds it after the TTL of a lease. Until then, the other process may be a crashed
+// predecessor of this one whose lease has yet to expire.
 func (r *progressReporter) report() error {
 	n := r.n
 	waited := n.sys.now().Sub(r.start)

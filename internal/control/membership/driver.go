@@ -7,14 +7,18 @@ import (
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
-// Unless they are staggered, the departures at the end of a job cause O(n²) messages.
+// At the end of a job, all n ranks leave at about the same time. If all remaining ranks claimed the
+// coordinator's role whenever its holder left, or if each departure were published to all of them separately,
+// that would take O(n²) messages. The claims are therefore staggered by rank, and departures are published in
+// batches.
 const (
 	claimDelayPerRank   = 5 * time.Millisecond
 	minSummaryDelay     = 10 * time.Millisecond
 	summaryDelayPerRank = time.Millisecond
 )
 
-// A driver is the state of a node's task, which executes the transactions of the machine.
+// A driver is the state of the goroutine that each node runs. It asks the machine for its next transaction,
+// sends that to the store, and sleeps until an input changes or a deadline passes.
 type driver struct {
 	*Node
 	reviewer  reviewer
@@ -28,7 +32,8 @@ func (n *Node) run() {
 	d := driver{Node: n, reviewer: reviewer{timeout: n.ttl, family: n.family}}
 	err := d.drive()
 
-	// The session reports the loss of the store, once it has delivered the final updates.
+	// If the store is lost or closed, do not fail the node here. The session reports that error itself, once it
+	// has delivered the store's final updates.
 	if n.ctx.Err() == nil && !errors.Is(err, rendezvous.ErrLost) && !errors.Is(err, rendezvous.ErrClosed) {
 		n.update(func() { n.setFailure(err) })
 		d.removeKeys()
@@ -94,8 +99,8 @@ func (d *driver) step(alarm *alarm) *txn {
 	})
 }
 
-// updateRole follows the whole lineage while this node is the coordinator, and schedules a claim while
-// nobody is. The caller holds d.mu.
+// updateRole starts to watch all keys of the lineage when this node becomes the coordinator, and stops when
+// it loses that role. While there is no coordinator, it schedules a claim. The caller holds d.mu.
 func (d *driver) updateRole(now time.Time) {
 	if coordinating := d.m.coordinating(); coordinating != d.followsAll {
 		d.followsAll = coordinating
@@ -125,7 +130,8 @@ func (d *driver) summaryDelay() time.Duration {
 
 // readPresence brings machine.stored up to date.
 func (d *driver) readPresence() error {
-	// The key may change during the call, which must then be repeated.
+	// Clear the flag before the read. If the key changes during the read, the flag is set again, and the read is
+	// repeated.
 	d.mu.Lock()
 	d.m.storedIsStale = false
 	d.mu.Unlock()
@@ -146,8 +152,8 @@ func (d *driver) readPresence() error {
 // submit executes a transaction of the machine. again reports that the machine may have another one even
 // if no input changes.
 func (d *driver) submit(tx *txn) (again bool, err error) {
-	// A verdict on other members may not hold after an error, which may have kept them from writing too. So
-	// each further attempt derives the transaction anew.
+	// Each further attempt derives the transaction anew. The first one may evict a member whose key is missing,
+	// but the same error of the store may have kept that member from writing its key.
 	attempts := 0
 	err = d.retry(d.ctx, func(func()) (err error) {
 		attempts++
@@ -170,7 +176,8 @@ func (d *driver) submit(tx *txn) (again bool, err error) {
 // attempt sends tx to the store once, and passes the answer to the machine.
 func (d *driver) attempt(tx *txn) (again bool, err error) {
 	if tx.key() == abortKey {
-		// A host that can send but not receive would accuse its healthy peers. A read stops it here.
+		// A host that can send but not receive sees all its peers fall silent, and would write an abort that
+		// accuses a healthy one. Reading first prevents that, because such a host never gets the answer.
 		kv, err := d.store.Get(d.ctx, d.lineage.key(abortKey))
 		if err != nil || kv.Revision != absent { // another abort was first
 			return false, err
@@ -183,7 +190,8 @@ func (d *driver) attempt(tx *txn) (again bool, err error) {
 		return false, err
 	}
 
-	// Waking the driver would make it repeat tx, because the views do not show its effect yet.
+	// Take the lock without update, which would wake the driver. The driver would then repeat tx, because the
+	// views do not show its effect yet.
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.accepted = true
@@ -194,8 +202,9 @@ func (d *driver) attempt(tx *txn) (again bool, err error) {
 	return d.m.storedIsStale || d.m.finished(), nil
 }
 
-// removeKeys deletes the keys that are bound to the lease, which other nodes may keep alive. After an
-// error, the store or the session is gone.
+// removeKeys deletes this node's presence and, if it is the coordinator, its claim. They would not expire by
+// themselves, because the other nodes of the process may keep the shared lease alive. It ignores errors,
+// which mean that the store or the session is gone.
 func (d *driver) removeKeys() {
 	d.mu.Lock()
 	departed := d.m.left // which has deleted the presence key
@@ -209,7 +218,8 @@ func (d *driver) removeKeys() {
 		return
 	}
 
-	// The view may not show a claim yet. Without the presence key, no further one can succeed.
+	// Read the key from the store, because the view may not show this node's claim yet. A claim that is still in
+	// transit cannot succeed later, because it is conditional on the presence key, which is now deleted.
 	kv, err := d.get(d.ctx, d.lineage, coordinatorKey)
 	if err == nil && string(kv.Value) == d.m.self.ID {
 		_, _ = d.execute(d.ctx, d.lineage, write(rendezvous.Delete(coordinatorKey)).when(coordinatorKey, kv.Revision))

@@ -10,8 +10,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A family is what a node that Open has returned shares with its descendants: the member ID, the lease, the
-// control channel and the failure detector.
+// A family holds what all groups that derive from one Join share in this process: the member ID, the lease,
+// the control channel and the failure detector. Its nodes are the one that Open has returned, and those of
+// all subgroups.
 type family struct {
 	session  *session
 	self     Member
@@ -23,7 +24,8 @@ type family struct {
 	open     atomic.Int32 // the number of nodes; the last one closes the family
 }
 
-// newFamily returns a family without nodes or a lease. Its self has the address of its beacon.
+// newFamily returns a family that has no nodes and no lease yet. It opens the beacon, and sets its address in
+// the family's copy of self.
 func newFamily(ctx context.Context, s *session, c *Config, self Member) *family {
 	f := &family{session: s, self: self, ttl: c.PeerTimeout, log: c.Log}
 	if c.OpenBeacon != nil {
@@ -74,7 +76,8 @@ func (f *family) connectedTo(record uint64) *Node {
 	return nil
 }
 
-// hasBeaconTo reports whether pings of m are independent of its lease. Within a process they are not.
+// hasBeaconTo reports whether m is in another process that this member can ping. Only such a ping is a second
+// sign beside the lease of m. A member in this process would answer by a function call.
 func (f *family) hasBeaconTo(m *Member) bool {
 	return f.beacon != nil && m.Beacon != "" && !f.self.sharesProcess(m) && f.beacon.Reaches(m)
 }
@@ -82,7 +85,8 @@ func (f *family) hasBeaconTo(m *Member) bool {
 // reaches reports whether the control channel leads to m.
 func (f *family) reaches(m *Member) bool { return f.self.sharesProcess(m) || f.hasBeaconTo(m) }
 
-// call sends r to m, and returns those of its records that m has disconnected from. See Beacon.Call for errors.
+// call sends r to m, and returns the IDs in r.records of the generations that m has disconnected from. See
+// Beacon.Call for errors.
 func (f *family) call(ctx context.Context, m *Member, r request) (ended []uint64, err error) {
 	r.to = m.ID
 	var encoded []byte
@@ -112,7 +116,8 @@ func (f *family) call(ctx context.Context, m *Member, r request) (ended []uint64
 	return result.ended, nil
 }
 
-// ping asks m about the generations that it is using together with this member.
+// ping pings m. It returns the IDs of the generations that this member is using together with m, and that m
+// has disconnected from.
 func (f *family) ping(ctx context.Context, m *Member) (ended []uint64, err error) {
 	r := request{kind: pingRequest}
 	f.session.mu.Lock()
@@ -125,7 +130,8 @@ func (f *family) ping(ctx context.Context, m *Member) (ended []uint64, err error
 	return f.call(ctx, m, r)
 }
 
-// localPeers returns the members of the family's groups whose processes this one can observe.
+// localPeers returns the members of the family's groups that run in other processes on this host, and whose
+// PIDs are valid in this process.
 func (f *family) localPeers() []*Member {
 	f.session.mu.Lock()
 	defer f.session.mu.Unlock()

@@ -21,8 +21,9 @@ type Generation struct {
 	unreachable []int // the ranks that Locate has decided to drop
 }
 
-// Next waits for the next generation that includes this member. vote refers to the previous result, and
-// is nil in the first call. If ctx is done first, Next withdraws the vote and names the missing ranks.
+// Next waits for the next generation that includes this member. vote is nil in the first call. In later
+// calls, its ranks refer to the generation that the previous call has returned. If ctx is done first, Next
+// withdraws the vote. After a deadline, its error names the ranks that it was waiting for.
 func (n *Node) Next(ctx context.Context, vote *Vote) (*Generation, error) {
 	if vote != nil {
 		n.update(func() { n.m.vote(vote) })
@@ -106,8 +107,9 @@ func (g *Generation) AllGather(ctx context.Context, own ...string) ([]string, er
 	return values, n.diagnose(ctx, err, arrived)
 }
 
-// Confirm returns nil on all members or on none. After Shrink or Grow, either all members must return a
-// generation or none, because those that fail go on to vote for another.
+// Confirm is the last step in connecting a generation, and returns nil on all members or on none. Without it,
+// Shrink could return the new group on rank 0 while connecting fails on rank 1. Rank 1 would then vote for
+// another generation, and wait for a vote that rank 0 has no reason to cast.
 func (g *Generation) Confirm(ctx context.Context) error {
 	_, err := g.AllGather(ctx, confirmation)
 	return err
@@ -188,7 +190,7 @@ type Notice struct {
 // State is what a member knows about its generation.
 type State struct {
 	Abort             *Abort
-	Replaced, Evicted bool  // the record has changed, and no longer includes this member
+	Replaced, Evicted bool  // Replaced: there is a newer record; Evicted: this member has been left out
 	Joining           bool  // a vote to grow would admit a rank
 	Suspects          []int // ranks that have no lease, but have not been found to have failed
 	Departures        []Departure
@@ -196,8 +198,8 @@ type State struct {
 	Signals           []Signal // in order of arrival
 	Relayed           *Relayed // the first to arrive, or nil
 	Notices           [numTopics]Notice
-	// StoreErr is set while the store cannot detect failures. Lost is also set if that rules out
-	// membership changes.
+	// StoreErr is set while the store is failing, so that leases say nothing about the peers. Lost is also set
+	// if the failure is final, and membership changes are no longer possible.
 	StoreErr, Lost error
 	// Changed is closed when this State may be out of date.
 	Changed <-chan struct{}
@@ -258,7 +260,8 @@ func (g *Generation) States(ctx context.Context) iter.Seq[State] {
 // Store returns the store that holds the record.
 func (g *Generation) Store() *rdzv.Handle { return g.node.store }
 
-// Post replaces the notice last, unless another member has already done so.
+// Post makes text the notice of topic, provided that last is still the current one. If another member has
+// replaced last first, Post does nothing and returns nil.
 func (g *Generation) Post(ctx context.Context, topic Topic, last Notice, text string) error {
 	key := topicKeys[topic]
 	put := rendezvous.Put(key, []byte(text), 0)

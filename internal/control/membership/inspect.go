@@ -12,11 +12,14 @@ import (
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
-// An outside process inspects a job by adding a request with the ID of its lease to each lineage, together
-// with a notice. Notices overwrite each other, so members answer all requests when they see one. They
-// attach their replies to the inspector's lease, so that they disappear with it.
+// An inspector is a process outside the job, such as "ringo status". It obtains a lease, and writes two keys
+// in each lineage: a request of its own, and the notice of the topic Inspection, which wakes the members. The
+// notices of two inspectors overwrite each other, so a member that sees a notice lists all requests and
+// answers the new ones. It attaches each reply to the lease of the inspector, so that the reply disappears
+// when the inspector is done.
 //
-// The value of a request is the ID of the lease. If ranks follow it, only those answer, and in detail.
+// The value of a request is the ID of the inspector's lease. If a list of ranks follows the ID, only those
+// ranks answer, and they answer in detail.
 
 // inspectorTTL bounds how long the keys of an inspector that has crashed remain.
 const inspectorTTL = 10 * time.Second
@@ -185,7 +188,8 @@ func awaitedReplies(lineages []*Lineage, lease rendezvous.LeaseID) map[string]*[
 	return awaited
 }
 
-// refresh accounts for the members that did not reply because they have left their generation.
+// refresh reads the lineages again, to explain the replies that are missing. It drops the lineages that have
+// ended, marks those that have a new generation, and updates which members have left or failed.
 func refresh(ctx context.Context, store rendezvous.Store, lineages []*Lineage) ([]*Lineage, error) {
 	latest, err := listLineages(ctx, store)
 	if err != nil {

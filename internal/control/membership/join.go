@@ -15,8 +15,9 @@ import (
 // ErrFinished indicates that a spare or a replacement is no longer needed.
 var ErrFinished = errors.New("the job has finished without this spare or replacement")
 
-// An InterruptedError is returned by DataPlane.Connect for a first generation that has lost a rank
-// before any could have returned it. The others then wait for that rank to be restarted.
+// An InterruptedError is returned by DataPlane.Connect if the first generation of a run loses a rank while it
+// connects, so early that Join cannot have returned on any rank. Join then starts over on the other ranks,
+// and waits for the lost rank to be restarted.
 type InterruptedError struct{ Cause error }
 
 func (e *InterruptedError) Error() string { return e.Cause.Error() }
@@ -25,14 +26,16 @@ func (e *InterruptedError) Unwrap() error { return e.Cause }
 // A Limit returns ctx with the join timeout.
 type Limit func(ctx context.Context) (context.Context, context.CancelFunc)
 
-// Join returns a node in a connected generation: the first of a run, which never has fewer ranks than
-// requested, or that of a running group which has admitted it. For a rank on standby, limit starts again
-// for as long as the group is running.
+// Join returns a node in a connected generation. That is either the first generation of a run, which never
+// has fewer ranks than requested, or a generation of a running group that has admitted this rank. limit
+// applies the join timeout. In a job with spares, the timeout starts again whenever it expires while a group
+// is running, so a spare can wait for as long as the job lasts.
 func Join(ctx context.Context, c Config, limit Limit, plane DataPlane) (*Node, error) {
 	return thisProcess.join(ctx, &c, limit, plane)
 }
 
-// maxEvictions limits how often a joining rank may hold up a running group in vain.
+// maxEvictions is the number of times that a running group may admit and then evict a joining rank before
+// Join gives up. Each such attempt interrupts the work of the group.
 const maxEvictions = 2
 
 // A joiner is the state of one call of Join.
@@ -69,7 +72,9 @@ func (p *process) join(ctx context.Context, c *Config, limit Limit, plane DataPl
 			return nil, err
 		}
 
-		if errors.Is(err, rendezvous.ErrLost) { // it belonged to an earlier group, or its rank is being restarted
+		if errors.Is(err, rendezvous.ErrLost) {
+			// The store may have belonged to an earlier group, or the rank that serves it is being restarted. A new
+			// store may then appear at the same address, unless the caller has supplied the store.
 			retry = c.Store == nil
 		}
 		if !retry || j.limited.Err() != nil {
@@ -113,7 +118,8 @@ func (j *joiner) enter(n *Node) (retry bool, err error) {
 		return false, err
 	}
 
-	// The eviction may be due to another rank that joined at the same time, unless a link is broken.
+	// This rank may have been evicted only because another rank joined at the same time and hung, so it tries
+	// again. That is pointless if the test of the links has found this rank to be unreachable.
 	j.evictions++
 	unreachable := slices.Contains(n.latest.unreachable, n.latest.Self)
 	return !unreachable && j.evictions < maxEvictions, err
@@ -138,7 +144,8 @@ func (j *joiner) awaitAdmission(n *Node) (*Generation, error) {
 		gen, err := n.Next(j.limited, nil)
 		standsBy := n.m.self.Standby && a.sawGroupSince(start)
 		if err == nil {
-			if standsBy { // connecting gets the full time, however much of it the wait has used
+			if standsBy {
+				// Connecting gets the full join timeout, however much of it the wait has used.
 				j.restartLimit()
 			}
 			return gen, nil
@@ -152,12 +159,13 @@ func (j *joiner) awaitAdmission(n *Node) (*Generation, error) {
 	}
 }
 
-// An applicant is a node that is waiting for its first generation. If a group is already running, it
-// prepares for it, and finds out when that group has finished.
+// An applicant is a node that is waiting for its first generation. If a group is already running, the
+// applicant checks that it could connect to the members, and then marks its join request as ready. It also
+// finds out if the group finishes without admitting it.
 type applicant struct {
 	*Node
 	plane     DataPlane
-	rejoining bool // this process has been a member with the same rank, so it is no replacement
+	rejoining bool // this process has had the same rank before, so it was not started as a replacement
 
 	// Only standBy uses these fields.
 	prepared      bool
@@ -170,8 +178,9 @@ type applicant struct {
 	probeErr   error     // why the applicant is not ready
 }
 
-// standBy runs until ctx is done or the applicant must give up. It looks at every new record, and again
-// at intervals.
+// standBy prepares the applicant for a running group, and watches for the end of that group. It checks each
+// new record, and checks again at intervals. It returns nil when ctx is done, and an error if the applicant
+// must give up.
 func (a *applicant) standBy(ctx context.Context) error {
 	var checked uint64 // the ID of the record for which the applicant is ready
 	var checkedAt time.Time
@@ -226,8 +235,9 @@ func (a *applicant) standBy(ctx context.Context) error {
 	return nil
 }
 
-// stranded reports whether the applicant waits for a new run in a store that has moved. That run forms in the
-// next store at the original address. The caller holds the node's lock.
+// stranded reports whether the applicant is waiting for a new run in an embedded store that has been handed
+// over to another rank. It would wait there in vain, because the ranks of the new run meet in a new store at
+// the original address. The caller holds the node's lock.
 func (a *applicant) stranded() bool {
 	v := &a.m.public
 	awaitsNewRun := a.rejoining || (v.loaded && !v.record.exists())
@@ -242,8 +252,9 @@ func (a *applicant) sawGroupSince(start time.Time) bool {
 	return isRunning || !a.sawGroupAt.Before(start)
 }
 
-// getReady does everything that could make the applicant hold up the members of r after they have admitted
-// it, and then tells them whether they may. An error means that it will never be ready.
+// getReady checks that the applicant could connect to the members of r, and publishes the result in its join
+// request. The members admit only an applicant that is ready, so a slow device or a broken network does not
+// hold up the running group. An error means that the applicant will never be ready.
 func (a *applicant) getReady(ctx context.Context, r *Record) (ready bool, err error) {
 	if !a.prepared {
 		if err := a.plane.Prepare(ctx, a.store); err != nil {
@@ -256,14 +267,17 @@ func (a *applicant) getReady(ctx context.Context, r *Record) (ready bool, err er
 	if ctx.Err() != nil {
 		return false, nil
 	}
-	if probeErr == nil && r.Settings != a.m.terms.Settings { // the members are alive, and not a crashed run
+	if probeErr == nil && r.Settings != a.m.terms.Settings {
+		// The members have answered. Had they not, r might be left over from a crashed run, whose settings do not
+		// matter.
 		return false, &RefusedError{Cause: settingsError(r.Settings, a.m.terms.Settings)}
 	}
 
 	a.mu.Lock()
 	defer a.mu.Unlock()
 
-	// When a spare is needed, some members may not answer. So once it is ready, most hosts are enough.
+	// To become ready, the applicant must reach all probed hosts. To stay ready, half of them are enough,
+	// because a spare is needed exactly when some members have stopped answering.
 	wasReady := a.m.request.ready
 	isReady := probeErr == nil || (wasReady && 2*reached >= probed)
 	a.m.setReady(isReady)
@@ -280,8 +294,9 @@ func (a *applicant) getReady(ctx context.Context, r *Record) (ready bool, err er
 	return false, a.noteUnreachable(r, probeErr)
 }
 
-// noteUnreachable handles the failure to reach a group that seems healthy. It waits for as long as the
-// members would need to detect a failure of their own. The caller holds the node's lock.
+// noteUnreachable handles the failure to reach a group that is not aborted. The fault may be that of a
+// member, so it returns nil until the group has had two peer timeouts to detect that itself. After that, it
+// returns an error, except for a spare. The caller holds the node's lock.
 func (a *applicant) noteUnreachable(r *Record, probeErr error) error {
 	now := a.sys.now()
 	switch {
@@ -295,7 +310,8 @@ func (a *applicant) noteUnreachable(r *Record, probeErr error) error {
 	}
 	a.failingRecord = r.ID
 
-	// A spare outlasts an outage, but not the wrong credentials.
+	// A spare keeps trying during an outage of any length. But every applicant gives up soon if its credentials
+	// are rejected.
 	failing := now.Sub(a.failingSince)
 	timedOut := !a.m.self.Standby && failing > 2*a.ttl
 	rejected := auth.IsRejection(probeErr) && failing > a.ttl/4
@@ -305,8 +321,9 @@ func (a *applicant) noteUnreachable(r *Record, probeErr error) error {
 	return nil
 }
 
-// probeHosts probes one member on each of some other hosts of r, in parallel. It returns how many of how
-// many hosts it has reached, and the first error.
+// probeHosts pings one member on each of up to maxFullMesh other hosts of r, in parallel. It returns the
+// number of hosts that it has reached, the number that it has tried, and the first error. If there is no
+// other host, it pings a local member, and both numbers are 0.
 func (a *applicant) probeHosts(ctx context.Context, r *Record) (reached, probed int, err error) {
 	var targets, local []*Member
 	for _, ranks := range r.ranksByHost() {
@@ -347,8 +364,9 @@ func (a *applicant) probeHosts(ctx context.Context, r *Record) (reached, probed 
 		return 0, 0, err
 	}
 
-	// A refusal shows that the member has exited and its host is reachable, unless this host's firewall
-	// refuses everything.
+	// A refusal normally shows that the member has exited but that its host is reachable. If several hosts were
+	// tried and none has answered, however, the refusals may all come from this host's firewall, and do not
+	// count.
 	if reached > 0 || len(targets) == 1 {
 		reached += refusals
 	}
@@ -363,11 +381,15 @@ func (a *applicant) probe(ctx context.Context, m *Member) error {
 	return err
 }
 
-// finishChecksPerTimeout sets how long a late arrival waits for the other ranks of a possible new run.
+// finishChecksPerTimeout divides the capped peer timeout. The result, 2 s by default, is the interval of the
+// checks in standBy. It is also how long a process that finds a finished run waits to see whether a new run
+// is starting.
 const finishChecksPerTimeout = 5
 
-// checkFinished returns ErrFinished if the applicant belongs to the finished run that r describes, and not
-// to a new run with the same job ID.
+// checkFinished returns ErrFinished if the applicant was started for the finished run that r describes. A
+// process with the launch rank of a lost member may be a late replacement, or the first process of a new run
+// with the same job ID. checkFinished therefore waits briefly, and returns nil if a candidate appears that
+// can only belong to a new run.
 func (a *applicant) checkFinished(ctx context.Context, r *Record) error {
 	a.mu.Lock()
 	sawGroup := !a.sawGroupAt.IsZero()
@@ -405,7 +427,8 @@ func (a *applicant) checkFinished(ctx context.Context, r *Record) error {
 func (a *applicant) isSurplus(r *Record, sawGroup bool) bool {
 	self := &a.m.self
 	switch {
-	case slices.Contains(r.Closed, self.LaunchRank): // its predecessor was there until the end
+	case slices.Contains(r.Closed, self.LaunchRank):
+		// The previous process with this launch rank finished the run, so nobody would have started a replacement.
 		return false
 	case self.isSpare() || slices.Contains(r.Lost, self.LaunchRank):
 		return true
@@ -419,7 +442,8 @@ func (a *applicant) explain(err error) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 
-	// An embedded store that is not handed over may end before the run is marked as finished.
+	// An embedded store may end before the run is marked as finished. If the rank that served it has left a
+	// working group, take that for the end of the run.
 	if errors.Is(err, rendezvous.ErrLost) {
 		v := &a.m.public
 		last := v.record.value

@@ -11,8 +11,9 @@ import (
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
-// The public keys of all lineages share one prefix in the store, and all their keys another. A process
-// therefore needs two watches, however many groups it is in.
+// In the store, the public keys of all lineages are under publicKeys, and the others under privateKeys.
+// allKeys covers both. A process therefore needs at most two watches, however many groups it is in: one of
+// publicKeys, and one of allKeys while it is a coordinator.
 const (
 	allKeys     = "group/"
 	publicKeys  = "group/public/"
@@ -97,8 +98,8 @@ func (l lineage) inStore(tx *txn) *txn {
 	return stored
 }
 
-// A mirror holds the result of a watch by lineage, so that a node can start following its lineage at any
-// time. It is nil until the first snapshot has arrived.
+// A mirror is a local copy of the watched keys, sorted by lineage. A node that starts later gets its first
+// snapshot from the mirror, without a watch of its own. A mirror is nil until the first snapshot has arrived.
 type mirror map[lineage]map[string]rendezvous.KeyValue
 
 // newMirror returns a mirror of keys that were read from the store.

@@ -16,7 +16,7 @@ type lease struct {
 	id           rendezvous.LeaseID // 0 while there is none
 	unreachable  error              // set while the store grants no lease
 	lastAlive    time.Time          // when this process was last seen running and connected
-	patientUntil time.Time          // the end of timers.patient
+	patientUntil time.Time          // until then, missing leases of peers prove nothing; see reviewer
 }
 
 // leaseFor returns the lease with the given TTL, which lasts as long as the session. The caller holds s.mu.
@@ -62,7 +62,8 @@ func (s *session) keepLease(l *lease) {
 	}
 }
 
-// grant obtains a lease. After an expiry, it marks the store unreachable if there is no response for the TTL.
+// grant obtains a lease, and keeps trying until the session stops. expired reports that the previous lease
+// has expired. In that case, grant sets l.unreachable if the store does not respond in time.
 func (s *session) grant(l *lease, expired bool) (granted rendezvous.Lease, err error) {
 	request := func(ctx context.Context) error {
 		return s.retry(ctx, func(func()) (err error) {
@@ -72,8 +73,10 @@ func (s *session) grant(l *lease, expired bool) (granted rendezvous.Lease, err e
 	}
 
 	if expired {
-		// The client has already waited for the TTL, unless it is still connected and the server has ended the lease.
-		// That matters for an embedded store, whose silence fails the rank that runs it.
+		// Normally the lease has expired because the store was silent for the TTL, so a short further wait is
+		// enough. But if the client is still connected, the server has ended the lease, and the store has not been
+		// silent yet. An embedded store then gets the full TTL, because declaring it unreachable also fails the
+		// rank that serves it.
 		patience := leaseGrace(l.ttl)
 		if s.store.Embedded && s.store.Connected() {
 			patience = l.ttl
@@ -88,7 +91,8 @@ func (s *session) grant(l *lease, expired bool) (granted rendezvous.Lease, err e
 		}
 
 		s.updateAll(func() { l.unreachable = fmt.Errorf("%w for %v", rendezvous.ErrUnreachable, l.ttl) })
-		if !s.store.Embedded { // whose end the affected calls report
+		if !s.store.Embedded {
+			// The end of an embedded store needs no warning, because the calls that it affects return an error.
 			s.log.Warn("this process has lost its lease in the rendezvous store; its groups continue, but cannot recover "+
 				"from a failure, and the job may be started again elsewhere", "unreachable for", l.ttl)
 		}
@@ -98,8 +102,8 @@ func (s *session) grant(l *lease, expired bool) (granted rendezvous.Lease, err e
 	return granted, err
 }
 
-// revoke ends a lease. During an outage it continues in the background, because the client would
-// otherwise renew the lease after reconnecting.
+// revoke ends a lease, and waits for at most diagnosisTimeout. If the store is unreachable, it keeps trying
+// in the background, because the client would otherwise renew the lease after reconnecting.
 func (s *session) revoke(id rendezvous.LeaseID, ttl time.Duration) {
 	ctx, cancel := s.sys.withTimeout(context.Background(), 2*ttl)
 	s.sys.start(func() {
@@ -109,8 +113,9 @@ func (s *session) revoke(id rendezvous.LeaseID, ttl time.Duration) {
 	sleep(ctx, s.sys, diagnosisTimeout) // or until Revoke has returned
 }
 
-// noteOutage gives the peers a full timeout to register again if this process was suspended or
-// disconnected for so long that their leases may have expired for the same reason.
+// noteOutage checks whether this process has been suspended or disconnected for more than half the TTL. The
+// leases of its peers may then have expired for the same reason, so it gives them one TTL from now to get new
+// ones; see "patient" in the comment on reviewer.
 func (l *lease) noteOutage(now time.Time) {
 	if now.Sub(l.lastAlive) > l.ttl/2 {
 		l.patientUntil = now.Add(l.ttl)
@@ -156,7 +161,8 @@ func (s *session) logConnection(connected bool) {
 	}
 }
 
-// livenessInterval grows with the number of processes that may share this host, to limit its wakeups.
+// livenessInterval returns the pause between two checks of checkLiveness. It grows with the number of
+// processes that may share this host, so that together they do not wake up too often.
 func (s *session) livenessInterval(l *lease) time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -175,7 +181,10 @@ func (s *session) livenessInterval(l *lease) time.Duration {
 	return max(interval, time.Millisecond)
 }
 
-// revokeExited has each node that uses l check its local successors up to the first live one.
+// revokeExited revokes the leases of the members on this host whose processes have exited, so that the group
+// need not wait for them to expire. Each process checks only the local members that follow it in rank order,
+// up to the first live one. If ranks 0 to 3 share a host and ranks 1 and 2 have exited, rank 0 revokes both
+// leases and stops at rank 3. Only the nodes that use l take part.
 func (s *session) revokeExited(l *lease) {
 	s.mu.Lock()
 	nodes := slices.Clone(s.nodes)
@@ -210,8 +219,8 @@ func (s *session) revokeLeaseOf(l lineage, m *Member, timeout time.Duration) err
 	return s.store.Revoke(ctx, kv.Lease)
 }
 
-// nextSuccessor returns the first local successor that is not known to have exited, or nil. exited may
-// be nil or an earlier result.
+// nextSuccessor returns the first member in localSuccessors that is not known to have exited, or nil. exited
+// is nil, or an earlier result whose process the caller has found to be gone.
 func (n *Node) nextSuccessor(exited *Member) *Member {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -233,7 +242,8 @@ func (n *Node) nextSuccessor(exited *Member) *Member {
 	return n.successors[0]
 }
 
-// localSuccessors returns the members after self, cyclically, whose processes self can observe.
+// localSuccessors returns the members of r that run in other processes on the host of self, and whose PIDs
+// are valid there. They are in rank order, starting after self and wrapping around.
 func localSuccessors(r *Record, self *Member) []*Member {
 	var local []*Member
 	first := r.Rank(self.ID) + 1 // 0 if self is not a member

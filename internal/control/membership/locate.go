@@ -70,10 +70,11 @@ func (r *Record) ranksByHost() [][]int {
 
 // linksToTest returns the links that Locate tests, in order.
 //
-// In a large group, each rank tests one rank on each of a logarithmic number of hosts, and the ranks on
-// its own. That is enough to tell the fault of a rank from that of its host. 128 hosts with 8 ranks each
-// test about 10,000 of their 523,776 links. The suspect link and its two hosts are always included, so
-// if a broken link is missed, its failure leads to a test that finds it.
+// Up to maxFullMesh ranks test all their links. In a larger group, each rank tests the other ranks on its own
+// host, and one rank on each of a logarithmic number of other hosts. That is enough to tell the fault of a
+// rank from that of its host. 128 hosts with 8 ranks each test about 10,000 of their 523,776 links. The test
+// can miss a broken link. That link then fails in use and becomes the suspect link of the next test, which
+// always covers the suspect link and its two hosts.
 func (r *Record) linksToTest() []link {
 	var links []link
 	add := func(a, b int) { links = append(links, linkOf(a, b)) }
@@ -99,7 +100,8 @@ func (r *Record) linksToTest() []link {
 		}
 		addHosts(hostOf(ends[0]), hostOf(ends[1]))
 
-		// These links tell which end is at fault if one of them cannot reach the other's host.
+		// Also test each end against all ranks on the other end's host. If one end can reach none of them, that end
+		// is at fault.
 		for i, end := range ends {
 			for _, neighbor := range hosts[hostOf(ends[1-i])] {
 				add(end, neighbor)
@@ -179,12 +181,15 @@ type Diagnosis struct {
 	Avoided NetworkSet
 }
 
-// Locate waits in short rounds, each of which ends with an all-gather. A rank that is suspended for a
-// while therefore delays the test instead of failing it, and a slow test goes on while it makes progress.
+// Locate runs the test in rounds of a tenth of the peer timeout, each of which ends with an all-gather of the
+// results so far. A rank that is suspended for a while therefore delays the round instead of failing the
+// test. A round is idle if it shows no progress on any link. After maxIdleRounds of those in a row, the links
+// that have not passed count as broken.
 const (
 	roundsPerTimeout = 10
 	// minRounds must pass before a rank is dropped, because a transport may spend half of the peer timeout on a
-	// peer's first address. To give up a network costs only bandwidth, so that can happen sooner.
+	// peer's first address before it tries the next. Giving up a network costs only bandwidth, so it does not
+	// have to wait for minRounds.
 	minRounds     = 6
 	maxIdleRounds = 3
 	maxRound      = 6 * time.Second // lets the test end well within the default join timeout
@@ -201,8 +206,9 @@ func (g *Generation) Locate(ctx context.Context, test LinkTest) (Diagnosis, erro
 	for round, idle := 1, 0; round <= minRounds || idle < maxIdleRounds; round++ {
 		report, err := g.testRound(ctx, test)
 
-		// The others do not wait for a rank that they drop. Their next record deletes the result of the last
-		// round, possibly before that rank has read it, and the previous round then tells it why it is evicted.
+		// The other ranks do not wait for a rank that they drop. They may commit the next record, which deletes the
+		// result of the last round, before that rank has read the result. The dropped rank then uses the previous
+		// round to explain why it is evicted.
 		mayBeLast := round >= minRounds && idle+1 >= maxIdleRounds
 		if err != nil && mayBeLast && g.State().Evicted {
 			break
@@ -313,12 +319,13 @@ func linksBrokenOn(network int, faults []LinkFault) []link {
 	return links
 }
 
-// ranksToDrop returns the ranks without which no broken link remains, in order. Both lists of links are
-// in order. The largest such set is a maximum clique, so this is a heuristic. It drops only ends of
-// broken links and ranks that are cut off from the majority, and never an old member for a new one.
+// ranksToDrop returns the ranks to drop, in order, so that no broken link remains between the others. Both
+// lists of links are in order. Keeping as many ranks as possible is the maximum clique problem, so this is a
+// heuristic: it repeatedly drops the rank with the most broken links. It drops only ends of broken links and
+// ranks that are cut off from the majority. It never drops an old member in order to keep a new one.
 func (r *Record) ranksToDrop(tested, broken []link) []int {
-	// Not all links have been tested, so ranks on both sides of a partition can remain without a link
-	// between them that is known to be broken. Choose the side first.
+	// A large group has not tested all links. After a partition, dropping only the ends of the links that are
+	// known to be broken could therefore leave ranks on both sides. Choose one side first.
 	eligible := r.largestComponent(tested, broken)
 
 	brokenPeers := make([][]int, len(r.Members))
@@ -338,7 +345,8 @@ func (r *Record) ranksToDrop(tested, broken []link) []int {
 		kept[worst] = false
 	}
 
-	// Add the old members whose broken links all lead to ranks that were dropped later, and then the new ones.
+	// A rank may have been dropped because of links to ranks that were themselves dropped later. Take back each
+	// rank that has no broken link to a kept rank: first the old members, and then the new ones.
 	for _, isNew := range []bool{false, true} {
 		for rank, m := range r.Members {
 			if eligible[rank] && m.New == isNew && countKept(brokenPeers[rank], kept) == 0 {
@@ -356,8 +364,9 @@ func (r *Record) ranksToDrop(tested, broken []link) []int {
 	return dropped
 }
 
-// inferBroken returns the broken links, and all links between two hosts if several were tested and none
-// works. Links of ranks that are not eligible say nothing about their hosts.
+// inferBroken returns the broken links, together with untested links that are probably broken too. If at
+// least two links between a pair of hosts were tested and all have failed, it adds all links between those
+// hosts. It ignores the tests of ranks that are not eligible, because those ranks are cut off in any case.
 func (r *Record) inferBroken(tested, broken []link, eligible []bool) []link {
 	hosts := r.ranksByHost()
 	hostOf := make([]int, len(r.Members))
@@ -407,8 +416,8 @@ func countKept(ranks []int, kept []bool) int {
 	return n
 }
 
-// largestComponent reports for each rank whether working links lead to it from the most old members. See
-// weight for ties; the last one goes to the lowest rank.
+// largestComponent divides the ranks into sets that working links connect, and reports for each rank whether
+// it is in the set with the greatest weight. If the weights are equal, the set with the lowest rank wins.
 func (r *Record) largestComponent(tested, broken []link) []bool {
 	peers := make([][]int, len(r.Members))
 	for _, l := range tested {
@@ -454,8 +463,9 @@ func reachableFrom(start int, peers [][]int, visited []bool) []int {
 	return ranks
 }
 
-// weight orders the sides of a partition. Hosts that reach each other are less likely to be at fault than
-// one that is alone.
+// weight returns the value of a set of ranks, to be compared element by element: the number of old members,
+// of hosts and of ranks, and whether the set has the embedded store. Hosts count because several hosts that
+// reach each other are less likely to be at fault than one that is alone.
 func (r *Record) weight(ranks []int) []int {
 	old := 0
 	hosts := map[string]bool{}
@@ -468,8 +478,9 @@ func (r *Record) weight(ranks []int) []int {
 
 // worstRank returns the kept rank with the most broken links to kept ranks, or -1 if there are none.
 //
-// If two hosts cannot reach each other, all their ranks are equally bad. The ties must then go against
-// the same host every time, or both would lose ranks.
+// If two hosts of the same size cannot reach each other, all their ranks have equally many broken links.
+// Successive calls must then pick ranks of the same host, or both hosts would lose ranks. Ties go against the
+// host with more broken links, then against a host without the store, and then against the later host.
 func (r *Record) worstRank(brokenPeers [][]int, kept []bool) int {
 	storeHost := r.StoreHost()
 	worst := -1

@@ -18,10 +18,11 @@ var (
 	ErrSkipped = errors.New("the other ranks completed Agree while this rank was in Shrink or Grow")
 )
 
-// A machine is one participant's side of the protocol. Its driver feeds it views, a lease and timer
-// states, and executes the transactions that step returns. Views may be arbitrarily stale, and
-// transactions may be lost, delayed or repeated. Every transaction therefore has conditions that reject
-// it once it would do harm, and step derives it again until its effect is known.
+// A machine is one participant's side of the protocol. It does no I/O. Its driver gives it views of the
+// store, a lease and the state of the timers, and executes the transactions that step returns. Views may be
+// arbitrarily stale, and transactions may be lost, delayed or repeated. Every transaction therefore has
+// conditions that make the store reject it if it arrives too late. step keeps returning a transaction until
+// the machine has seen its effect.
 //
 //	newMachine
 //	    |
@@ -62,10 +63,10 @@ type machine struct {
 	banned   []string   // the IDs of members that were evicted from a group that this one derives from
 	request  presence   // what this participant's key should hold
 	agreed   int        // completed rounds of Agree
-	failure  *Abort     // to publish for current
+	failure  *Abort     // the abort that this member wants to publish for current, or nil
 	tookOver bool       // has taken the coordinator's role from another since its last vote or generation
-	leaving  *Departure // to publish; its Rank is not set
-	left     bool       // there is no departure to publish anymore
+	leaving  *Departure // the departure to publish, or nil; its Rank is not set
+	left     bool       // the store has acknowledged the departure
 }
 
 // timers holds the time-dependent inputs of a step. They affect which members count as failed, but not
@@ -74,7 +75,7 @@ type timers struct {
 	now          time.Time
 	deferClaim   bool // give lower ranks the chance to become the coordinator
 	deferSummary bool // batch departures
-	patient      bool // a missing lease may be due to an outage that this participant shared
+	patient      bool // a missing lease may be due to an outage that this participant shared; see reviewer
 	reviewer     *reviewer
 }
 
@@ -115,16 +116,16 @@ func (m *machine) coordinating() bool { return m.public.coordinator.value == m.s
 // step returns the next transaction, or nil if there is none until an input changes.
 func (m *machine) step(t timers) *txn {
 	if !m.public.loaded || m.storedIsStale {
-		// An unknown key would look like an absent one.
+		// The keys have not been read yet, and the rules below would take them for absent.
 		return nil
 	}
 	if m.finished() {
 		return nil
 	}
 
-	// A failure precedes the departure, after which this member writes nothing. Its ranks refer to
-	// m.current, so it must not abort a newer generation. Only the first abort is stored, which gives
-	// all members the same cause.
+	// Publish a failure before the departure, because this member writes nothing after that. The ranks in the
+	// failure refer to m.current, so it must not abort a newer generation. Only the first abort is stored, which
+	// gives all members the same cause.
 	if m.failure != nil && m.upToDate() && !m.public.abort.exists() {
 		return m.public.publish(abortKey, absent, m.failure)
 	}
@@ -133,7 +134,7 @@ func (m *machine) step(t timers) *txn {
 	}
 
 	if m.lease == 0 {
-		// The presence and the coordinator's role must disappear if this process fails.
+		// Wait for a lease. The keys below must be bound to one, so that they disappear if this process fails.
 		return nil
 	}
 	m.acknowledgeAbort()
@@ -146,8 +147,9 @@ func (m *machine) step(t timers) *txn {
 		return m.coordinate(t)
 	}
 	if m.shouldClaim(t) {
-		// Of the participants that saw the same vacancy or holder, only one succeeds. The lease outlives
-		// the participant, so a delayed claim must not take effect once its presence is gone.
+		// The first condition lets only one of several competing claims succeed. The second rejects a delayed claim
+		// of a participant that has left meanwhile. Its lease may live on for the other groups of its process, so
+		// that claim would not expire.
 		claim := rendezvous.Put(coordinatorKey, []byte(m.self.ID), m.lease)
 		return write(claim).
 			when(coordinatorKey, m.public.coordinator.revision).
@@ -158,7 +160,8 @@ func (m *machine) step(t timers) *txn {
 
 func (m *machine) presenceKey() string { return presencePrefix + m.self.ID }
 
-// acknowledgeAbort shows the coordinator that this member is alive, which spares it a probe.
+// acknowledgeAbort notes in this member's request that it has seen the abort. That shows the coordinator that
+// the member is alive, so the coordinator need not ping it.
 func (m *machine) acknowledgeAbort() {
 	aborted := m.joined() && m.upToDate() && m.public.abort.exists()
 	if aborted && m.self.Beacon != "" && !m.request.sawAbort {
@@ -196,14 +199,15 @@ func (m *machine) storeRequest() *txn {
 	put := rendezvous.Put(m.presenceKey(), encode(&m.request), m.lease)
 	tx := write(put).when(m.presenceKey(), m.stored.revision)
 	if !m.stored.exists() && m.request.isJoinRequest() {
-		// The key is absent again once this participant has joined and left, and its lease may live on.
+		// The key is also absent after this participant has joined and left, and its lease may live on. The
+		// condition on the record keeps a delayed copy of the join request from being written then.
 		return tx.when(recordKey, m.public.record.revision)
 	}
 	return tx
 }
 
-// shouldClaim reports whether the coordinator's role is vacant, or held by a participant that the
-// members must not depend on.
+// shouldClaim reports whether this participant should try to become the coordinator. It should if the role is
+// vacant. A member also takes the role from a holder that is not a member, or that may have failed.
 func (m *machine) shouldClaim(t timers) bool {
 	if !m.public.coordinator.exists() {
 		return !t.deferClaim
@@ -220,14 +224,16 @@ func (m *machine) shouldClaim(t timers) bool {
 		return false
 	}
 
-	// The holder may be frozen or gone. Taking over avoids waiting for its lease to expire. Two ranks that
-	// exclude each other do so only once, or they would take the role back and forth forever.
+	// If this member wants the holder evicted, the holder may be frozen or gone. Taking over avoids waiting for
+	// its lease to expire. A member does so only once per vote, or two ranks that exclude each other would take
+	// the role back and forth forever.
 	excluded := slices.Contains(m.request.vote.Exclude, holder) || slices.Contains(m.request.banned, holder)
 	return (excluded && !m.tookOver) || m.hasReportedPeer()
 }
 
-// hasReportedPeer reports whether this member has aborted the generation because of another. The coordinator
-// may have failed together with that one, whereas this member is known to be alive.
+// hasReportedPeer reports whether this member has aborted the generation because another member has failed.
+// The coordinator may have failed at the same time, for example on the same host. The reporter is known to be
+// alive, so it takes over the role.
 func (m *machine) hasReportedPeer() bool {
 	abort := &m.public.abort.value
 	isOwnAbort := m.public.abort.exists() && abort.Reporter == m.rank()
@@ -262,7 +268,8 @@ func (m *machine) setReady(ready bool) {
 	}
 }
 
-// ban has the members with the given IDs evicted, if they are in the current or a later generation.
+// ban requests the eviction of the members with the given IDs, which a parent group has evicted. The request
+// applies to the current generation and to all later ones.
 func (m *machine) ban(ids []string) {
 	for _, id := range ids {
 		// A subgroup never grows, so other IDs do not matter once it has formed.
@@ -320,7 +327,8 @@ func (m *machine) advance() (bool, error) {
 	m.tookOver = false
 	m.agreed = 0
 	m.failure = nil
-	// The stored request refers to another generation and is void, so it need not be rewritten yet.
+	// The request in the store names the previous record, so the coordinator ignores it. Keeping the version
+	// saves a write until this member has something to request.
 	m.request = presence{version: m.request.version, record: m.current.ID}
 	m.requestBans()
 	return true, nil

@@ -46,8 +46,8 @@ type Config struct {
 // one call of Change, Next, AllGather or Agree may be in progress; all other methods are safe for
 // concurrent use.
 //
-// Its task, run, executes the machine's transactions. The session and the callers
-// change the machine under the session's lock, and then wake run and all calls of wait.
+// One goroutine per node, run, executes the machine's transactions. The session and the callers change the
+// machine under the session's lock, and then wake that goroutine and all calls of wait.
 type Node struct {
 	*session
 	family    *family
@@ -80,8 +80,8 @@ type Node struct {
 	successorsOf uint64        // the ID of their record
 }
 
-// Open starts a node that asks to join the lineage. Call [Node.Next] to wait for the first generation.
-// Entering a running group takes [Join].
+// Open starts a node that asks to join the lineage. Call [Node.Next] to wait for the first generation. Such a
+// node can only take part in starting a run. To enter a group that is already running, use [Join].
 func Open(ctx context.Context, c Config) (*Node, error) { return thisProcess.open(ctx, &c) }
 
 func (p *process) open(ctx context.Context, c *Config) (*Node, error) {
@@ -181,7 +181,8 @@ func (n *Node) applyPublic(u rendezvous.Update) {
 		n.tasks.start(func() { n.sweepChildren(n.ctx, &record) })
 	}
 	if !n.m.joined() {
-		// The node may have been admitted and evicted since; see deleteJoinRequests.
+		// The new record may have evicted this node right after its admission, and deleted its join request; see
+		// deleteJoinRequests. Read the key again, so that the request is restored in that case.
 		n.m.storedIsStale = n.m.storedIsStale || n.m.stored.exists()
 		return
 	}
@@ -193,7 +194,8 @@ func (n *Node) applyPublic(u rendezvous.Update) {
 func (n *Node) banEvicted() {
 	evicted := n.m.public.record.value.Evicted
 	leftByChoice := n.m.request.closing || n.m.leaving != nil
-	if n.m.evicted() && !leftByChoice { // its own eviction may be several records ago
+	if n.m.evicted() && !leftByChoice {
+		// Record.Evicted covers only the latest change, and this node may have been evicted by an earlier one.
 		evicted = append(slices.Clip(evicted), n.m.self.ID)
 	}
 	if len(evicted) == 0 {
@@ -216,7 +218,8 @@ func (n *Node) applyAll(u rendezvous.Update) {
 	}
 }
 
-// setFailure makes err, unless it is nil, the end of this node. The caller holds n.mu.
+// setFailure ends this node with err, unless err is nil or the node has already failed. The caller holds
+// n.mu.
 func (n *Node) setFailure(err error) {
 	if err != nil && n.failure == nil {
 		n.failure = err
@@ -264,7 +267,8 @@ func (n *Node) lost() error {
 	return nil
 }
 
-// A storeLostError matches ErrStoreLost, whose advice does not apply to a store that is already shared.
+// A storeLostError matches ErrStoreLost, but omits its text. That text advises a standalone store or etcd,
+// which this job already uses.
 type storeLostError struct{ cause error }
 
 func (e *storeLostError) Error() string   { return e.cause.Error() }
@@ -302,7 +306,9 @@ func (n *Node) depart(ctx context.Context, collectives uint64) {
 	n.update(func() {
 		orderly := n.m.isWorking() && !n.lineage.isChild()
 		n.m.leaving = &Departure{Collectives: collectives, Orderly: orderly}
-		if n.knowsOfAbort() || !n.m.inRecord() { // there are no operations left to protect
+		if n.knowsOfAbort() || !n.m.inRecord() {
+			// The departure normally keeps the peers from aborting operations that this member has completed. There
+			// are no such operations in this case, so it is not worth a long wait.
 			timeout = min(timeout, diagnosisTimeout)
 		}
 	})
@@ -323,7 +329,8 @@ func (n *Node) depart(ctx context.Context, collectives uint64) {
 		return
 	}
 
-	// The last member ends the run. Once the node is removed, its views are constant.
+	// The last member to leave cleans up the keys of the run. Once the node is removed, its views no longer
+	// change, and can be read without the lock.
 	n.remove(n)
 	if !n.m.joined() || !n.mayBeLast(ctx) {
 		return
@@ -379,13 +386,16 @@ func (n *Node) CloseContext(ctx context.Context) error {
 	n.mu.Lock()
 	failed := n.failed() || !n.m.joined()
 	n.mu.Unlock()
-	if failed { // do not wait for the lease of the rank that has caused it
+	if failed {
+		// The handover of an embedded store waits for all holders of leases. Do not let it wait until the lease of
+		// the failed rank has expired.
 		var cancel context.CancelFunc
 		ctx, cancel = n.sys.withTimeout(ctx, diagnosisTimeout)
 		defer cancel()
 	}
 
-	// The control channel outlasts an embedded store, whose orderly end could otherwise look like a crash.
+	// Release the store before the control channel. A peer that loses its connection to an embedded store pings
+	// this member, and would take a refusal for a crash.
 	err := n.process.release(ctx, n.session)
 	if last := n.family.open.Add(-1) == 0; last {
 		err = errors.Join(err, n.family.close())
@@ -393,8 +403,9 @@ func (n *Node) CloseContext(ctx context.Context) error {
 	return err
 }
 
-// mayBeLast samples the other members, so that few of them have to list all keys when they leave. The
-// node must have been removed.
+// mayBeLast reports whether this member may be the last one to leave. It checks the keys of a logarithmic
+// number of other members, and returns false if one of them is still present. That spares most members the
+// listing of all keys when they leave. The node must have been removed.
 func (n *Node) mayBeLast(ctx context.Context) bool {
 	members := n.m.public.record.value.Members
 	rank := n.m.rank()

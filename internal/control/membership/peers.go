@@ -14,13 +14,13 @@ import (
 // the evidence of the detector.
 type PeerState int
 
-// The states of a peer. Gone and Silent occur only while it or this member has no access to the store.
+// The states of a peer. Gone and Silent occur only while the peer or this member has no access to the store.
 const (
-	Alive     PeerState = iota // for all that is known, which includes a process that a debugger holds
+	Alive     PeerState = iota // nothing suggests otherwise; includes a process that a debugger holds
 	Suspect                    // it has no lease, and the coordinator has not given it up
 	Shrinking                  // it is waiting in Shrink
 	Closing                    // it is delivering what it has sent, and will then leave
-	Left                       // in good order
+	Left                       // it has announced its departure
 	Gone                       // it has left or failed, and there is no telling which
 	Silent                     // it has not answered pings for the peer timeout
 	Failed                     // the store that it ran has ended, and it has not left
@@ -68,12 +68,12 @@ type peerView struct {
 	storeHost *Member // nil unless another process of the generation has started the embedded store
 	signals   []Signal
 	relayed   *Relayed
-	left      []Departure // those that Resolve has read ahead of the coordinator's summary
+	left      []Departure // the departures that Resolve has read before the coordinator's summary listed them
 
 	disconnected bool // see Generation.Disconnect
 	interrupted  bool // the connection to the embedded store had broken at the latest check
 	storeless    bool // pings have taken the place of leases at some time
-	cursor       int  // the rank that Check has reached last in turn
+	cursor       int  // the last rank that Check has picked for AnyRank
 }
 
 func newPeerView(r *Record, self int) peerView {
@@ -106,13 +106,15 @@ func (n *Node) assess(s *State, rank int) PeerState {
 	storeEnded := errors.Is(s.StoreErr, rendezvous.ErrLost) || errors.Is(s.StoreErr, rendezvous.ErrUnreachable)
 
 	switch {
-	case s.StoreErr == nil && !slices.Contains(s.Suspects, rank): // its lease vouches for it
+	case s.StoreErr == nil && !slices.Contains(s.Suspects, rank): // it has a lease
 		return Alive
-	case storeEnded && n.runsStore(m): // unlike the others, it could have announced its departure
+	case storeEnded && n.runsStore(m):
+		// Other ranks cannot announce a departure once the store has ended. The rank that served the store could
+		// have announced its own before, and findings skips it if it has.
 		return Failed
 	case slices.Contains(e.ended, n.m.current.ID):
 		return Gone
-	case s.StoreErr == nil: // the coordinator decides for all
+	case s.StoreErr == nil: // the store works, so the coordinator decides whether it has failed
 		return Alive
 	case e.result == refused:
 		return Gone
@@ -141,14 +143,15 @@ func (n *Node) unreachable() error {
 	return n.lease.unreachable
 }
 
-// AnyRank stands for all ranks in Check, which then takes a few of them in turn.
+// AnyRank stands for all ranks in a call of Check. Each such call checks only the next few of them.
 const AnyRank = -1
 
 // ranksPerTurn limits the load of AnyRank in a large group.
 const ranksPerTurn = 4
 
-// Check has the detector look after the ranks that the caller is waiting for, unless their leases vouch for them.
-// It does not block, and the result shows in a later State. Call it at intervals while the wait lasts.
+// Check pings the ranks that the caller is waiting for, if their leases do not show that they are alive. That
+// is the case for a suspect, and for all ranks while the store is unavailable. Check does not block, and the
+// result shows in a later State. Call it at intervals while the wait lasts.
 func (g *Generation) Check(awaited ...int) {
 	n := g.node
 	n.checkStore()
@@ -166,7 +169,9 @@ func (g *Generation) Check(awaited ...int) {
 		case !g.has(rank) || rank == g.Self || state == Left:
 		case s.StoreErr != nil:
 			n.check(&g.Members[rank], minPingPause)
-		case state == Suspect: // the coordinator sees that it runs, but it cannot announce that it has closed the group
+		case state == Suspect:
+			// A suspect that closes the group cannot announce that in the store. Its process may go on answering the
+			// coordinator, so ask it directly whether it is still in this generation.
 			n.check(&g.Members[rank], CappedTimeout(n.ttl)/4)
 		}
 	}
@@ -174,7 +179,8 @@ func (g *Generation) Check(awaited ...int) {
 
 	if becameStoreless {
 		level := slog.LevelWarn
-		if n.store.Embedded { // its end is an error in the groups that contain its rank
+		if n.store.Embedded {
+			// The groups that contain the serving rank report the end of an embedded store as an error.
 			level = slog.LevelInfo
 		}
 		n.family.log.Log(context.Background(), level, "the store is unavailable; pinging peers to detect failures",
@@ -182,8 +188,8 @@ func (g *Generation) Check(awaited ...int) {
 	}
 }
 
-// withUnanswered returns awaited with the ranks that AnyRank stands for, and those that owe an answer. The caller
-// holds the node's lock.
+// withUnanswered returns awaited together with the next few ranks for AnyRank, and all ranks whose latest
+// ping has gone unanswered. The caller holds the node's lock.
 func (g *Generation) withUnanswered(awaited []int) []int {
 	n := g.node
 	ranks := slices.Clone(awaited)
@@ -206,8 +212,9 @@ const minPingPause = 10 * time.Millisecond
 
 // check pings m, unless the previous ping has ended less than pause ago. The caller holds n.mu.
 //
-// Pings must not cause the silence that they look for. Each costs both ends a handshake, so slow answers lengthen
-// the pause, and a slow ping is not abandoned for another.
+// Each ping costs both ends a handshake, so frequent pings could make an overloaded peer fall silent. If m
+// has been slow to answer, the pause therefore grows to 20 round trips, up to a quarter of the peer timeout.
+// For the same reason, a slow ping is not abandoned for another.
 func (n *Node) check(m *Member, pause time.Duration) {
 	d := &n.family.detector
 	e := d.about(m)
@@ -220,7 +227,9 @@ func (n *Node) check(m *Member, pause time.Duration) {
 	}
 
 	patience := n.ttl - e.silence
-	if e.result == notPinged { // the coordinator may be waiting for the result
+	if e.result == notPinged {
+		// Give the first ping the shortest limit. The coordinator in this process shares it, and may be waiting for
+		// its result.
 		patience = 0
 	}
 	d.check(m, patience)
@@ -242,8 +251,9 @@ func (n *Node) checkStore() {
 // storeCheckInterval is the interval at which a wait for the store calls checkStore.
 const storeCheckInterval = 10 * time.Millisecond
 
-// pollStore calls done whenever the state changes, until it returns true or ctx is done. It is for waits
-// for the store, which must not last for the peer timeout if that has ended with its rank.
+// pollStore calls done whenever the state changes, until it returns true or ctx is done. Meanwhile it keeps
+// checking whether the rank that serves an embedded store has exited. A wait for such a store then ends at
+// once, instead of after the peer timeout.
 func (n *Node) pollStore(ctx context.Context, done func() bool) {
 	for ctx.Err() == nil {
 		n.mu.Lock()
@@ -271,9 +281,10 @@ func (g *Generation) AwaitStore(ctx context.Context, done func(*State) bool) Sta
 	return g.State()
 }
 
-// Resolve is for a caller whose connection to rank has ended. It returns a state that shows whether rank has left,
-// unless the store is unavailable or ctx is done first. One question settles that, because a member stores its
-// departure before it closes any connection.
+// Resolve is for a caller whose connection to rank has ended, and who needs to know whether rank has left or
+// failed. It returns a state that shows whether rank has left, unless the store is unavailable or ctx is done
+// first. A single read of the store is enough, because a member writes its departure before it closes any
+// connection.
 func (g *Generation) Resolve(ctx context.Context, rank int) State {
 	n := g.node
 	asking := taskGroup{sys: n.sys}
@@ -305,7 +316,8 @@ func (g *Generation) Resolve(ctx context.Context, rank int) State {
 	return g.State()
 }
 
-// Disconnect records that this member has closed its connections, which it tells the members that ping it.
+// Disconnect records that this member has closed its connections in g. Its answers to pings then tell the
+// other members.
 func (g *Generation) Disconnect() {
 	n := g.node
 	n.mu.Lock()

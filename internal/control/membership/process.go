@@ -107,7 +107,8 @@ func (p *process) release(ctx context.Context, s *session) error {
 	return nil
 }
 
-// retire makes the next acquire open the store again.
+// retire makes the next call of acquire open a new session instead of sharing s. The current users of s keep
+// it.
 func (p *process) retire(s *session) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -31,7 +31,8 @@ func (m *Member) isSpare() bool { return m.Slot >= m.WorldSize }
 // sharesProcess reports whether m and other run in the same process.
 func (m *Member) sharesProcess(other *Member) bool { return m.Process == other.Process }
 
-// canObserve reports whether other runs in another process whose PID is valid in that of m.
+// canObserve reports whether other runs in another process on the same host and in the same PID namespace as
+// m, so that m can look that process up by its PID.
 func (m *Member) canObserve(other *Member) bool {
 	sameNamespace := m.PIDNamespace != "" && m.PIDNamespace == other.PIDNamespace && m.Host == other.Host
 	return sameNamespace && m.PID != other.PID
@@ -69,11 +70,12 @@ type Record struct {
 	Generation int    // from 1; see firstGenerationAfter
 	Fence      uint64 // exceeds that of all earlier generations; see firstFenceAfter
 	First      bool   // the first generation of its run
-	Size       int    // of that generation
+	Size       int    // the number of members in the first generation
 	Terms
 	Members []Member // by rank
 
-	// SuspectLink holds the two ranks whose connection has failed or may have, or is empty.
+	// SuspectLink holds the two ranks whose connection has failed or may have, or is empty. If it is set, the
+	// members test their links before they connect; see Generation.Locate.
 	SuspectLink []int
 	// Evicted holds the IDs of the members of the previous generation that were omitted without having left.
 	Evicted []string
@@ -180,10 +182,10 @@ type AbortKind int
 // The reasons for aborting a generation.
 const (
 	Reported    AbortKind = iota // Reporter encountered the error in Detail
-	LinkFailure                  // likewise, on its connection to Rank
+	LinkFailure                  // Reporter encountered the error in Detail on its connection to Rank
 	LeaseEnded                   // Rank has no lease and cannot be reached
 	LeftEarly                    // Rank left while the generation was connecting
-	Stalled                      // Rank is new, and kept the others from connecting; with a Reporter, that is a guess
+	Stalled                      // Rank is new, and kept the others from connecting; only a guess if Reporter is set
 	Unreachable                  // Locate found that Rank is not connected to the others
 	Banned                       // Rank was evicted from a group that this one derives from
 )
@@ -243,7 +245,7 @@ type presence struct {
 	// For a join request.
 	self  Member
 	terms Terms
-	ready bool // a running group may admit the participant; see joiner.standBy
+	ready bool // a running group may admit the participant; see applicant.getReady
 
 	// For the detection of failures.
 	sawAbort bool  // proves that the member was alive after the abort

@@ -24,7 +24,8 @@ type DataPlane interface {
 	// Connect connects gen, and keeps the result for the caller of Join or Change. If it fails, it has
 	// aborted gen and released everything.
 	//
-	// If gen has a SuspectLink, it must call gen.Locate. Unless gen is the First, its last step is gen.Confirm.
+	// If gen has a SuspectLink, Connect must call gen.Locate. Unless gen.First is set, its last step must be
+	// gen.Confirm.
 	Connect(ctx context.Context, gen *Generation) error
 }
 
@@ -41,8 +42,9 @@ func (n *Node) Use(gen *Generation) {
 	})
 }
 
-// Change votes for a successor of the generation in use, to which the ranks in vote refer, and follows the
-// lineage until one connects. After an error, it may be called again.
+// Change votes for a successor of the generation in use, and returns once a successor has connected. If a new
+// generation fails to connect because of another member, Change votes again. The ranks in vote refer to the
+// generation in use. After an error, Change may be called again.
 func (n *Node) Change(ctx context.Context, vote Vote, plane DataPlane) error {
 	vote.Exclude = n.inUse.Translate(vote.Exclude, &n.latest.Record)
 	vote.SuspectLink = n.inUse.Translate(vote.SuspectLink, &n.latest.Record)
@@ -67,7 +69,9 @@ func (n *Node) succeed(ctx context.Context, vote Vote) error {
 
 	tooFew := fmt.Errorf("%w: %d remain, but MinSize (RINGO_MIN_SIZE) is %d, and no replacement has arrived",
 		ErrTooFewRanks, len(gen.Members), gen.MinSize)
-	if ctx.Err() != nil { // matching a timeout would invite the caller to blame a rank and try again
+	if ctx.Err() != nil {
+		// Include only the text of the cause. If the error matched a timeout, the caller would look for a straggler
+		// to exclude and try again.
 		return fmt.Errorf("%w: %s", tooFew, context.Cause(ctx).Error())
 	}
 	return fmt.Errorf("%w: %w", tooFew, err)
@@ -117,8 +121,9 @@ func (n *Node) awaitReplacements(ctx context.Context) error {
 	return n.succeed(ctx, Vote{})
 }
 
-// awaitAbort returns the abort that has won, after this member has published one. It returns nil if g has been
-// replaced, or if the store does not answer before ctx is done.
+// awaitAbort waits until the store has an abort of g, and returns it. This member has already published one,
+// but that of another member may have been first. awaitAbort returns nil if g has been replaced, or if the
+// store does not answer before ctx is done.
 func (g *Generation) awaitAbort(ctx context.Context) *Abort {
 	n := g.node
 	_ = n.wait(ctx, func() (bool, error) { // the vote that follows reports an error again
@@ -127,8 +132,9 @@ func (g *Generation) awaitAbort(ctx context.Context) *Abort {
 	return g.State().Abort
 }
 
-// isOwnFault reports whether another attempt with this rank would fail in the same way. If the settings
-// differ, the new ranks yield.
+// isOwnFault reports whether another attempt with this rank would fail in the same way, so that this rank
+// should give up. If the settings of the ranks differ, the new members give up, and the old ones go on
+// without them. If there are no new members, all give up.
 func (g *Generation) isOwnFault(err error, a *Abort) bool {
 	if errors.Is(err, ErrConfigMismatch) {
 		return g.Members[g.Self].New || !g.hasNewMembers()
@@ -167,8 +173,9 @@ func (n *Node) serveSurvivors(ctx context.Context) {
 	}
 }
 
-// An AttemptError is the failure of a generation that the caller never sees. It matches the sentinel
-// errors of its cause but hides its other types, whose ranks the caller would misinterpret.
+// An AttemptError is the failure to connect a generation that is never returned to the caller. errors.Is
+// matches its cause, but errors.As does not. The cause may hold ranks of the failed generation, which the
+// caller would take for ranks of its own group.
 type AttemptError struct {
 	Group string
 	Cause error

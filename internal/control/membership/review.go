@@ -5,29 +5,55 @@ import (
 	"time"
 )
 
-// A reviewer is the part of the coordinator that decides which members have failed. It takes two
-// independent signs, because each of them alone has harmless causes:
+// A reviewer is the part of the coordinator that decides which members have failed. It requires two
+// independent signs, one from the store and one from a ping, because each of them alone has harmless causes.
+// A ping is refused if the member's host says that the process no longer listens, and silent if nothing comes
+// back.
 //
-//	the store says                     a ping        verdict
-//	no lease                           refused       failed
-//	no lease                           silent        failed, unless it has answered within the timeout
-//	no lease                           answered      suspect; failed after the timeout if all are needed
-//	no reaction to an abort or record  refused       failed at once, unless a firewall may be the cause
+//	the store shows                a ping is  verdict
+//	no lease                       refused    failed at once
+//	no lease                       silent     failed, unless it has answered a ping within the peer timeout
+//	no lease                       answered   suspect; failed after another peer timeout if the group needs it
+//	a lease, but no reaction to    refused    failed at once, unless a firewall may be the cause
+//	an abort or to its admission
 //
-// Without beacons, a missing lease is a failure. A member that a debugger holds never fails. The reviewer
-// also limits how long new members may keep the others from connecting.
+// For example, the peer timeout is 10 s, rank 0 is the coordinator, and rank 3 stops renewing its lease at
+// 0 s. The store ends the lease at 10 s. Rank 0 then pings rank 3, which has 1.25 s to answer (leaseGrace):
 //
-// Its state concerns one record, and a new coordinator starts afresh.
+//   - If the process of rank 3 has exited, its host refuses the ping. Rank 3 has failed at 10 s.
+//   - If its host is down, the ping is silent. Rank 3 has failed at 11.25 s.
+//   - If rank 3 has only lost its connection to the store, it answers. It stays in the group as a suspect,
+//     and rank 0 pings it every 2.5 s. If it answers for the last time at 15 s, it has failed at 25 s.
+//   - Even a suspect that keeps answering cannot vote, because votes go through the store. If another rank
+//     calls Shrink, Grow or Agree at 14 s, rank 3 therefore has failed at 20 s, unless it has a new lease by
+//     then. If the call comes at 60 s, rank 3 fails at once.
+//
+// The reviewer is "patient" for one peer timeout after its own process has had trouble with the store: it was
+// suspended or disconnected for more than half the peer timeout, its own lease expired, or the store rejected
+// a request. The other members may have lost their leases for the same reason, and need time to get new ones.
+// While the reviewer is patient, only a refused ping makes a member fail. Suppose that in the example the
+// whole network was down, and that rank 0 reaches the store again at 12 s. It is then patient until 22 s. If
+// rank 3 has a new lease by then, nothing happens. If rank 3 stays silent, it has failed at 22 s.
+//
+// A member that cannot be pinged, because it has no beacon, fails as soon as its lease is missing and the
+// reviewer is not patient. A member that a debugger holds never fails. The reviewer also limits how long new
+// members may keep the others from connecting; see reviewNewMembers.
+//
+// The reviewer has no timers. The driver calls review whenever the store or the detector has news. The
+// reviewer tests each deadline with alarm.passed, which also asks the driver for another review at that
+// deadline if it is still in the future.
+//
+// The reviewer's state concerns one record, and a new coordinator starts afresh.
 type reviewer struct {
 	timeout time.Duration // the peer timeout
-	alarm   *alarm        // has the time of the current review, and is set for the next
+	alarm   *alarm        // holds the time of the current review, and collects the time of the next
 	family  *family       // has the detector
 
 	record     uint64
 	since      time.Time          // when the record was first reviewed
-	abortedAt  time.Time          // likewise for its abort
+	abortedAt  time.Time          // when the abort of that generation was first seen; zero if there is none
 	suspicions map[int]*suspicion // by rank
-	lateSince  map[int]time.Time  // by rank, for the new members that all others are waiting for
+	lateSince  map[int]time.Time  // by rank: since when all old members have been waiting for this new one
 	stalled    []int              // the new members that have been given up
 
 	replaceableAt time.Time // the deadline of awaitsSpare, or zero
@@ -35,12 +61,13 @@ type reviewer struct {
 
 // A suspicion concerns a member that may have failed.
 type suspicion struct {
-	since        time.Time // earlier evidence does not count
-	missingSince time.Time // zero while the member has a lease
+	since        time.Time // when the suspicion began; pings that ended earlier do not count
+	missingSince time.Time // when its lease was first seen to be missing; zero while it has one
 	exited       bool      // it refuses pings, and not because of a firewall
 }
 
-// review marks the members in t that have failed. While patient, silence proves nothing.
+// review marks the members in t that have failed. self is the coordinator. If patient is set, a missing lease
+// and silent pings do not make a member fail, but a refused ping still does; see the type.
 func (r *reviewer) review(t *tally, self *Member, patient bool) {
 	now := r.alarm.now
 	if record := t.record.value.ID; record != r.record {
@@ -55,14 +82,17 @@ func (r *reviewer) review(t *tally, self *Member, patient bool) {
 		r.abortedAt = now
 	}
 
-	// A new member may be the one whose connections are refused, and must not cost the group an old one.
+	// After an abort, each live member acknowledges it in its key. A member that has not done so after
+	// reactionTime is pinged, which finds a crashed process long before its lease expires. A coordinator that is
+	// itself new skips this check. The refusals may be due to its own network, and a joining rank must not cost
+	// an old member its place.
 	selfIsNew := t.isNew(t.record.value.Rank(self.ID))
 	reactionsDue := t.abort.exists() && !selfIsNew && r.alarm.passed(r.abortedAt.Add(r.reactionTime()))
 	needed := t.needsAll()
 	for rank, p := range t.requests {
 		m := &t.record.value.Members[rank]
 		_, missing := slices.BinarySearch(t.missing, rank)
-		mayHaveExited := reactionsDue && p != nil && !p.sawAbort && !m.HostsStore // or the store would be gone
+		mayHaveExited := reactionsDue && p != nil && !p.sawAbort && !m.HostsStore // the store's host runs, or the store would be gone
 		doubtful := p != nil && m.ID != self.ID && (missing || mayHaveExited || r.isLate(rank, r.reactionTime()))
 
 		switch {
@@ -77,15 +107,19 @@ func (r *reviewer) review(t *tally, self *Member, patient bool) {
 		}
 	}
 
+	// A member that a debugger holds keeps all others from connecting, which is not the fault of the new
+	// members.
 	debugging := !r.alarm.passed(r.family.detector.heldAt.Add(r.timeout / 2))
 	r.reviewNewMembers(t, patient || debugging)
 }
 
-// awaitsSpare reports whether a new run must wait for a missing member of the abandoned run in t.
+// awaitsSpare reports whether a new run must wait for a missing member of the abandoned run in t. A member is
+// missing if it has lost its lease without having left.
 //
-// In a job with spares, the candidates can form a complete run although a member has not been restarted. That
-// member may be disconnected from the store and hold the last copy of the job's state, so it has one peer
-// timeout to return.
+// Suppose that a job has ranks 0 to 3, and that the spare with launch rank 4 has replaced rank 2. Now ranks
+// 0, 1 and 3 crash, and the launcher restarts all four. Their join requests fill every slot, so a new run
+// could start. But the spare has not been restarted. It may only be disconnected from the store, and hold the
+// last copy of the job's state. It therefore has one peer timeout to return.
 func (r *reviewer) awaitsSpare(t *tally) bool {
 	if len(t.missing) == 0 {
 		return false
@@ -118,7 +152,8 @@ func (r *reviewer) isLate(rank int, limit time.Duration) bool {
 	return waiting && r.alarm.passed(since.Add(limit))
 }
 
-// investigate updates and returns the suspicion about rank, and keeps the evidence for it up to date.
+// investigate updates and returns the suspicion about rank, and has the detector ping that member when a ping
+// is due. missing reports whether the member has no lease.
 func (r *reviewer) investigate(t *tally, rank int, self *Member, missing bool) *suspicion {
 	now := r.alarm.now
 	s := r.suspicions[rank]
@@ -131,15 +166,20 @@ func (r *reviewer) investigate(t *tally, rank int, self *Member, missing bool) *
 		s.missingSince = now
 	}
 
-	// A live member on another host must answer for a refusal to count. A firewall that rejects the connections
-	// of this host or process would otherwise make all members look as if they had exited.
+	// If the member still has its lease, a refused ping alone is weak evidence: a firewall that rejects the
+	// connections of this host or process would make all members look as if they had exited. The reviewer
+	// therefore also pings a control, which is a member on another host that is known to be alive. The refusal
+	// counts only if the control answers. No control is needed if the lease is missing too, or if the member is
+	// new and late.
 	m := &t.record.value.Members[rank]
 	var control *Member
 	refusalSuffices := missing || r.isLate(rank, 0)
 	if !refusalSuffices {
 		control = t.liveMemberOutside(self.Host)
 		if control == nil && m.Host != self.Host && !t.hasHalfOfMembers(self.Host) {
-			// If this host is the one that is cut off, it must not win. A reaction causes another review.
+			// There is no control yet, and this host has fewer than half of the members. It may be the one that is cut
+			// off, and must not evict the majority. As soon as a member on another host acknowledges the abort, there
+			// is another review, with that member as the control.
 			return s
 		}
 	}
@@ -148,7 +188,8 @@ func (r *reviewer) investigate(t *tally, rank int, self *Member, missing bool) *
 	switch {
 	case e.result != refused:
 		s.exited = false
-	case !refusalSuffices && self.canObserve(m) && !r.family.detector.sys.exited(m.PID): // a firewall has refused the ping
+	case !refusalSuffices && self.canObserve(m) && !r.family.detector.sys.exited(m.PID):
+		// The process runs on this host and has not exited, so a firewall has refused the ping.
 		s.exited = false
 	case control == nil:
 		s.exited = true
@@ -158,20 +199,22 @@ func (r *reviewer) investigate(t *tally, rank int, self *Member, missing bool) *
 	return s
 }
 
-// consult returns the evidence about m that counts for s, and asks the detector for more if that is due.
+// consult returns the evidence about m that counts for s. It starts another ping if the latest result is
+// older than the suspicion or the loss of the lease, and otherwise at regular intervals.
 func (r *reviewer) consult(m *Member, s *suspicion) evidence {
 	e := r.evidence(m, s)
 	outdated := e.resultAt.Before(s.since) || e.resultAt.Before(s.missingSince)
 	if outdated || r.alarm.passed(e.pingedAt.Add(CappedTimeout(r.timeout)/4)) {
-		// A member that has answered has until the peer timeout to do so again. A busy one needs that time
-		// for one handshake, and would never finish if each ping started another.
+		// The ping may last until one peer timeout after the member's latest answer. A busy process can need that
+		// long for one handshake, and would never complete any if each ping were soon abandoned for the next.
 		r.family.detector.check(m, e.answeredAt.Add(r.timeout).Sub(r.alarm.now))
 	}
 	return e
 }
 
-// evidence returns what the detector knows about m, without results from before s, and without answers from
-// before the end of its lease.
+// evidence returns what the detector knows about m, without the parts that are too old to count. It omits the
+// result of a ping that ended before the suspicion began. It also omits the time of the last answer, unless
+// that answer came after the member had lost its lease.
 func (r *reviewer) evidence(m *Member, s *suspicion) evidence {
 	e := r.family.detector.about(m)
 	if e.resultAt.Before(s.since) {
@@ -206,7 +249,8 @@ func (t *tally) liveMemberOutside(host string) *Member {
 	return nil
 }
 
-// hasFailed implements the table above the type.
+// hasFailed implements the table in the comment on reviewer. needed reports whether the group is aborted, or
+// is waiting for something that each member must write to the store.
 func (r *reviewer) hasFailed(m *Member, s *suspicion, needed, patient bool) bool {
 	e := r.evidence(m, s)
 	switch {
@@ -215,18 +259,30 @@ func (r *reviewer) hasFailed(m *Member, s *suspicion, needed, patient bool) bool
 	case s.missingSince.IsZero() || patient || !r.alarm.passed(e.heldAt.Add(r.timeout)):
 		return false
 	case needed && r.alarm.passed(s.missingSince.Add(r.timeout)):
-		// It runs, but cannot take part in a membership change without the store.
+		// The member may be running, but it cannot vote or contribute without the store, and the group is waiting.
 		return true
 	case e.result == silent:
-		// Once it has answered, the pings take the place of the lease.
+		// A member that has answered since it lost its lease gets a full peer timeout from that answer. For any
+		// other member, answeredAt is zero, and this one silent ping is enough.
 		return r.alarm.passed(e.answeredAt.Add(r.timeout))
 	default:
 		return false
 	}
 }
 
-// reviewNewMembers gives up on the new members that hold up a generation. They have prepared before
-// they were admitted, but may still hang in a driver.
+// reviewNewMembers gives up on the new members that keep a generation from connecting. A new member has
+// checked its devices before it was admitted, but may still hang in a driver. The other members are called
+// veterans here.
+//
+// For example, the peer timeout is 10 s, and Grow has added rank 4 to ranks 0 to 3:
+//
+//   - Ranks 0 to 3 have contributed to an all-gather, or have voted after an abort, and rank 4 has not. Rank
+//     4 is then "late". After 5 s, it is marked as failed.
+//   - Some of ranks 0 to 3 have not got that far either, so the store does not show who is at fault. After
+//     20 s, the generation is aborted with a suspect link, so that the next one tests its links. If the
+//     generation already has a suspect link, all its new members are marked as failed instead.
+//
+// If patient is set, both periods start again.
 func (r *reviewer) reviewNewMembers(t *tally, patient bool) {
 	var veterans []*presence
 	lastVeteran := -1
@@ -255,14 +311,15 @@ func (r *reviewer) reviewNewMembers(t *tally, patient bool) {
 	}
 	veteransWait := !slices.ContainsFunc(veterans, func(p *presence) bool { return !hasArrived(p) })
 
-	// The veterans may also be waiting for a connection, which does not show whose it is. Twice the
-	// timeout leaves time for the transports to fail or to fall back.
+	// A veteran that has not arrived may be waiting for a connection, and the store does not show to which rank.
+	// Twice the peer timeout leaves time for the transports to fail or to fall back by themselves.
 	if patient {
 		r.since = r.alarm.now
 	}
 	overdue := connects && !t.abort.exists() && !veteransWait && r.alarm.passed(r.since.Add(2*r.timeout))
 	if overdue && len(record.SuspectLink) == 0 {
-		// Starting over shows who hangs: that rank either does not vote, or fails the test of the links.
+		// Abort the generation without evicting anyone. That reveals the rank that hangs: it either does not vote
+		// for the next generation, or fails the test of the links in it.
 		t.restart = &Abort{Kind: Stalled, Rank: newRanks[0], Reporter: lastVeteran}
 		overdue = false
 	}
@@ -272,7 +329,9 @@ func (r *reviewer) reviewNewMembers(t *tally, patient bool) {
 			delete(r.lateSince, rank)
 		} else if r.lateSince[rank].IsZero() {
 			r.lateSince[rank] = r.alarm.now
-			r.alarm.passed(r.alarm.now.Add(r.reactionTime())) // a spare may have exited while it was waiting
+			// This call only sets the alarm. The review at that time pings the member if it is still late, because a
+			// spare may have exited while it was waiting to be admitted.
+			r.alarm.passed(r.alarm.now.Add(r.reactionTime()))
 		}
 
 		holdsUp := overdue || r.isLate(rank, r.timeout/2)
@@ -281,7 +340,8 @@ func (r *reviewer) reviewNewMembers(t *tally, patient bool) {
 		}
 	}
 
-	// The verdict must outlast the abort that it causes.
+	// Marking a rank as failed aborts the generation, after which the rank may no longer look late. r.stalled
+	// keeps it marked in every later review of this record, so that the next record omits it.
 	for _, rank := range r.stalled {
 		t.fail(rank, Stalled)
 	}

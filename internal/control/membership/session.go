@@ -14,8 +14,9 @@ import (
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
-// A session is the connection to one store that the nodes of a process share. Its load on the store
-// does not depend on their number, and an embedded store stays here until the last of them closes.
+// A session is the connection to one store, which all nodes of a process share. The number of its watches and
+// leases does not grow with the number of nodes. If this process serves an embedded store, it keeps doing so
+// until its last node closes.
 //
 // These tasks run until the session closes or loses the store:
 //
@@ -92,7 +93,8 @@ func (s *session) open(ctx context.Context, c *Config) error {
 		store.Volunteer(s.needsStore)
 	}
 
-	// Other tasks leave the loss of the store to this one, which first delivers the final updates.
+	// Only this task reports the loss of the store. Its watch first delivers the final updates, which may hold a
+	// departure or an abort.
 	s.tasks.start(func() {
 		err := s.follow(s.ctx, publicKeys, s.applyPublic)
 		s.fail(err)
@@ -118,7 +120,7 @@ func (s *session) lockOpening(ctx context.Context) error {
 
 // A movableStore is a client of a store that, if it is embedded, moves to another process when its own closes.
 type movableStore interface {
-	// Volunteer offers this process for that whenever willing returns true.
+	// Volunteer offers this process as the next server of the store, whenever willing returns true.
 	Volunteer(willing func() bool)
 	// Moved reports whether the store has left the address at which new clients look for it.
 	Moved() bool
@@ -126,8 +128,9 @@ type movableStore interface {
 	MovedTo(rank int) bool
 }
 
-// needsStore reports whether this process would take over an embedded store. One that only waits in Join does
-// not, so that the store ends with the last group.
+// needsStore reports whether this process is willing to take over an embedded store. It is if it is a member
+// of a group, or is cleaning up after its last one. A process that only waits in Join is not, so the store
+// ends with the last group.
 func (s *session) needsStore() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -159,7 +162,8 @@ func (s *session) fail(err error) {
 		return
 	}
 
-	// A store in this process ends when the program closes it, and an embedded one with its rank.
+	// Warn only for a standalone store or etcd. An in-process store ends when the program closes it, and an
+	// embedded store ends with its rank.
 	if errors.Is(err, rendezvous.ErrLost) && !s.store.Embedded && !s.store.InProcess() {
 		s.log.Warn("the rendezvous store is gone; the groups continue, but cannot recover from a failure", "cause", err)
 	}
@@ -189,10 +193,12 @@ const (
 	maxRetryDelay = 500 * time.Millisecond
 )
 
-// retry repeats call until it succeeds, ctx is done or the store is gone. Clients handle lost connections
-// by themselves. Other errors, such as an exhausted quota, last until an operator has acted.
+// retry repeats call until it succeeds, ctx is done or the error is permanent. The store's client handles
+// lost connections by itself, so the errors that are retried here are rejections, such as an exhausted quota.
+// Those may last until an operator has acted.
 //
-// A call that keeps running once it works, such as a watch, reports its success by calling recovered.
+// Some calls, such as a watch, do not return when they succeed. Such a call reports its success by calling
+// recovered.
 func (s *session) retry(ctx context.Context, call func(recovered func()) error) error {
 	failing := false
 	recovered := func() {
@@ -310,8 +316,9 @@ func (s *session) execute(ctx context.Context, l lineage, tx *txn) (ok bool, err
 	return ok, err
 }
 
-// list reads the lineages whose names start with prefix. It reads the records first, so a transaction that
-// is conditional on one was derived from keys of its generation.
+// list reads the lineages whose names start with prefix. It reads the public keys, which include the records,
+// before the private ones. The private keys are then at least as new as the record, so if a later transaction
+// finds the record unchanged, they belonged to its generation.
 func (s *session) list(ctx context.Context, prefix string) (mirror, error) {
 	public, _, err := s.store.List(ctx, publicKeys+prefix)
 	if err != nil {
@@ -402,8 +409,11 @@ func (s *session) remove(n *Node) {
 	s.updateFollowing()
 }
 
-// freeLineage returns the first lineage of the given name in which no healthy node of this process holds
-// slot. If a failed node holds it, freeLineage marks that node as displaced and returns it, and the caller
+// freeLineage returns the lineage for a new node that asks for slot in a group with the given name. A process
+// may join several groups with the same name, which get the indexes 0, 1 and so on. The result is the first
+// of these in which no healthy node of this process holds slot.
+//
+// If a failed node holds slot there, freeLineage marks that node as displaced and returns it, and the caller
 // must make it leave. The caller holds s.mu.
 func (s *session) freeLineage(name string, slot int) (l lineage, displaced *Node) {
 	for index := 0; ; index++ {
@@ -421,7 +431,8 @@ func (s *session) freeLineage(name string, slot int) (l lineage, displaced *Node
 	}
 }
 
-// A taskGroup is a sync.WaitGroup for a system.
+// A taskGroup is like a sync.WaitGroup, but starts and awaits its tasks through a system, so that the
+// simulation can schedule them.
 type taskGroup struct {
 	sys system
 

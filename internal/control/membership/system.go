@@ -23,7 +23,8 @@ type system interface {
 	// nil, and deadline zero.
 	wait(ctx context.Context, signal <-chan struct{}, deadline time.Time)
 	withTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc)
-	// withRunTimeout is for waits that end in blame. It does not count the time in which this process cannot run.
+	// withRunTimeout is like withTimeout, but does not count the time in which this process cannot run. Use it
+	// if a peer gets the blame when the time is up.
 	withRunTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc)
 	// withLimit is runclock.WithLimit.
 	withLimit(ctx context.Context, d time.Duration, cause error, paused func() bool) (context.Context, context.CancelFunc)
@@ -47,13 +48,15 @@ func notify(signal chan struct{}) {
 	}
 }
 
-// An alarm finds the earliest of the deadlines that have not passed yet.
+// An alarm tells the driver when to run the next step. Each step gets a new alarm, and tests all its
+// deadlines with passed. The driver then sleeps until next, unless an input changes first.
 type alarm struct {
 	now  time.Time
 	next time.Time // zero if there is none
 }
 
-// passed reports whether deadline has passed, and otherwise sets the alarm.
+// passed reports whether deadline has passed. If it has not, passed also sets the alarm, so that the driver
+// runs another step no later than at deadline. A caller that only wants that step can discard the result.
 func (a *alarm) passed(deadline time.Time) bool {
 	if !deadline.After(a.now) {
 		return true

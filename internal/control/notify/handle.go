@@ -31,8 +31,9 @@ func (h Handle) String() string {
 	return fmt.Sprintf(handleFormat, h.Path, h.Descriptor, h.ID.Device, h.ID.Inode, h.Rank)
 }
 
-// handleOf returns the Handle of the file at path. There is none under other launchers, including one that
-// runs as a rank of "ringo run" and gives its processes new files.
+// handleOf returns the Handle of the file at path, if "ringo run" has created that file. Another launcher may
+// itself run as a rank of "ringo run", and give its processes new files. Those processes inherit a Handle for
+// another path, which does not count.
 func handleOf(path string) (h Handle, found bool) {
 	_, err := fmt.Sscanf(os.Getenv(HandleVariable), handleFormat, &h.Path, &h.Descriptor, &h.ID.Device, &h.ID.Inode, &h.Rank)
 	return h, err == nil && h.Path == path

@@ -4,6 +4,10 @@
 // exits with 0 even if all members have failed, and a member that the others have replaced exits with
 // an error even if they finish. The job has succeeded if all members of one generation exit with 0.
 //
+// The group that "speaks for the job" is the one whose membership the file reports. That is the launcher's
+// group. Until the process has joined that group, its oldest open group with the launcher's ranks speaks
+// instead, and is called a stand-in.
+//
 // The process appends a line for each change, so the last line is its state:
 //
 //	group "NAME"                precedes the others, if they are about a group that stands in for the launcher's
@@ -36,14 +40,15 @@ type State struct {
 	Group    Group // the latest group of which it has been a member
 	Lost     []int // the launch ranks that had failed by then, and had not returned
 	Finished bool  // the job finished before the process could become a member
-	// Refused means that the process came to a running job and differs from it, or cannot take its state. So would
-	// its replacement, until the job starts again.
+	// Refused means that the process tried to join a running job, but differs from it or cannot take its state.
+	// A replacement would be refused too, so the launcher should not restart this process alone.
 	Refused bool
 	// Awaited is the launch rank of the straggler that a timeout has named in any group of the process.
 	// It is nil if no timeout has named one, or if the process has recovered from it.
 	Awaited *int
-	// StandIn is "" for the launcher's group. Otherwise it is the name of another group with the launcher's
-	// ranks, which speaks for the job until the launcher's group does, unless an earlier one is still open.
+	// StandIn is "" if the state is that of the launcher's group. Otherwise it is the name of another group with
+	// the launcher's ranks. Such a group speaks for the job only if the launcher's group has not reported yet,
+	// and no earlier stand-in is still open.
 	StandIn string
 	// Waits is a result of Parse. Append ignores it.
 	Waits Waits
@@ -72,8 +77,10 @@ const (
 // appendMu keeps other groups from writing between a read and the write that depends on it.
 var appendMu sync.Mutex
 
-// Append adds s to the file at path, which it creates if necessary. It omits the state of a stand-in if another
-// group speaks for the job. The file records which one does, because child processes inherit its name.
+// Append adds s to the file at path, which it creates if necessary. If s is the state of a stand-in and
+// another group speaks for the job, Append only records that the process has a further group, as Share does.
+// It reads from the file which group speaks for the job. A variable in memory would not do, because child
+// processes inherit the path and write to the same file.
 func Append(path string, s State) error {
 	appendMu.Lock()
 	defer appendMu.Unlock()
@@ -130,8 +137,9 @@ func Release(path, standIn string) error {
 	return appendLines(path, []byte(closedLine))
 }
 
-// Share records that the process has a group that does not speak for the job. A stand-in may then be a mere side
-// group, and must not cost the job a rank.
+// Share records that the process has a group that does not speak for the job. The stand-in may then be only a
+// side group, and a rank that it has lost may still be working in the other group. Parse therefore omits the
+// lost ranks of a stand-in from then on, so that the launcher does not stop them.
 func Share(path string) error {
 	appendMu.Lock()
 	defer appendMu.Unlock()

@@ -8,8 +8,8 @@ import (
 // Waits tells "ringo run" which other ranks a process depends on. An exit with status 0 is normally a success, and
 // only these reports show that it has come too early.
 //
-// They take the following lines. Other launchers do not get them, because a launch script takes the last line for
-// the state of the process.
+// The reports use the following lines. They are written only under "ringo run", because a launch script takes
+// the last line for the state of the process.
 //
 //	joining COUNT   Join has begun to wait for the launch ranks below COUNT
 //	changing SIZE   the process has begun to wait for a new group of at least SIZE members
@@ -30,8 +30,10 @@ const (
 	recoveredLine  = "recovered\n"
 )
 
-// AcceptsWaits reports whether the functions below may be called with path by a process that has the given launch
-// rank in its group. If a wrapper has renumbered the ranks, the launcher would blame the wrong process.
+// AcceptsWaits reports whether the functions below may be called with path. The file must be that of "ringo
+// run", and launchRank, the rank that the process has in its group, must be the one that "ringo run" has
+// assigned. If a wrapper has renumbered the ranks, the reports would make the launcher blame the wrong
+// process.
 func AcceptsWaits(path string, launchRank int) bool {
 	h, found := handleOf(path)
 	return found && h.Rank == launchRank

@@ -15,8 +15,9 @@ type Process struct {
 	Rank  int
 }
 
-// NewProcess identifies the process that has the given rank in the named group. It keeps these two only if
-// they add to the launch rank: in a subgroup, or if Shrink or Grow has renumbered the process.
+// NewProcess identifies the process that has the given rank in the named group. The result shows the group
+// and that rank only if the launch rank does not already tell them: in a subgroup, or if Shrink or Grow has
+// renumbered the process.
 func NewProcess(launchRank int, host, group string, rank int, subgroup bool) Process {
 	p := Process{LaunchRank: launchRank, Host: host, Rank: rank}
 	if subgroup || rank != launchRank {

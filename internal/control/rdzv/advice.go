@@ -1,8 +1,9 @@
 package rdzv
 
-// rankZeroAdvice says what to do if a rank 0 cannot serve the store, which often means that there is another rank 0.
-// Who can correct that depends on the launcher. Slurm and MPI never assign a rank twice, so the other one belongs
-// to another run, and setting RINGO_RANK would contradict them.
+// rankZeroAdvice holds the advice in the errors of a rank 0 that cannot serve the store. The usual cause is a
+// second process that also has rank 0, and the remedy depends on the launcher. Slurm and MPI never assign a
+// rank twice, so under them the other process belongs to another run, and advice to set RINGO_RANK would be
+// wrong.
 type rankZeroAdvice struct {
 	wrongHost string // the store's address belongs to another host
 	sameJob   string // a server with the same job ID holds the address

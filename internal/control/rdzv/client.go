@@ -38,19 +38,20 @@ import (
 type client struct {
 	addr      string // for error messages
 	localAddr net.Addr
-	server    hello           // the first
+	server    hello           // the server that the client first connected to
 	secured   bool            // see Authenticated
 	ctx       context.Context // its cause is ErrClosed or ErrLost
 	stop      context.CancelCauseFunc
 	wg        sync.WaitGroup
 
 	current   atomic.Pointer[hello] // the server that has the store now
-	homes     []endpoint            // its addresses, or the one that has worked; used only by run
+	homes     []endpoint            // where to dial that server: all its addresses, or the one that has worked; used only by run
 	embedding embedding
 
-	// signsOfLife counts answers to renewals, reads of long responses that delay them, and the pulses of
-	// a busy server. Other frames do not count, because a watch also delivers on a connection that can
-	// no longer send.
+	// signsOfLife counts the evidence that the server is still serving this client: answers to renewals, parts
+	// of a long response that such an answer may be queued behind, and the pulses of a busy server. Other frames
+	// do not count, because the updates of a watch keep arriving even if nothing that the client sends gets
+	// through.
 	signsOfLife atomic.Uint64
 
 	busy   *busyDetector
@@ -142,7 +143,8 @@ func (c *client) serve(cc *clientConn) {
 
 	err := c.readLoop(cc)
 
-	// Stop before detach wakes the callers.
+	// If the store is lost, stop the client before detach wakes the callers, so that they return ErrLost instead
+	// of retrying.
 	switch {
 	case errors.Is(err, errShutdown):
 		c.lose(err)
@@ -252,17 +254,19 @@ func redialTarget(ctx context.Context, dialer *storeDialer, home endpoint, tries
 	return target
 }
 
-// redialFailed records a failed attempt, and stops the client if it proves that the store is gone. At its
-// original address, only an answer that follows authentication does. Anyone can fail a handshake, such as
-// a proxy or a server that is briefly misconfigured, and an attempt can time out after the right server
-// has accepted it.
+// redialFailed records a failed attempt, and stops the client if the attempt proves that the store is gone.
+// At the store's original address, only an answer from an authenticated server is such proof. A refused
+// connection or a failed handshake may come from a proxy or from a server that is briefly misconfigured, and
+// an attempt can time out although the right server has accepted it.
 func (c *client) redialFailed(a attempt) {
 	_, refused := errors.AsType[*InUseError](a.err)
 	replaced := refused && a.server.Server != c.current.Load().Server
 
 	reason := a.err
 	switch {
-	case len(c.homes) > 1: // some of a successor's addresses, such as loopback, may lead to another host
+	case len(c.homes) > 1:
+		// The store has moved, and none of its new addresses has worked yet. Some of them, such as loopback, may
+		// lead to another host, so the error proves nothing.
 	case errors.Is(a.err, errShutdown):
 		c.lose(errShutdown)
 	case c.Moved() && errors.Is(a.err, connlimit.ErrRefused): // a successor has no proxy, and never restarts
@@ -346,7 +350,8 @@ func (c *client) call(ctx context.Context, action string, request ...frame) (res
 
 	var r response
 	err := c.retry(ctx, action, request[0].key, func(cc *clientConn) error {
-		// A client that can send but not receive must not report its healthy peers as failed.
+		// A client that can send but not receive sees all its peers fall silent, and must not report them as
+		// failed. Before it writes, it therefore checks with a ping that answers still arrive.
 		if writes && !cc.receivedRecently() {
 			if _, err := cc.roundTrip(ctx, frame{op: opPing}); err != nil {
 				return err

@@ -24,7 +24,7 @@ var errRetry = errors.New("request interrupted")
 // callers wait for done rather than ctx, and miss no response.
 type clientConn struct {
 	conn        net.Conn
-	server      hello           // a restarted server is another process
+	server      hello           // the server on this connection, which after a restart is not the one on the previous
 	ctx         context.Context // its cause is the first failure
 	cancel      context.CancelCauseFunc
 	done        chan struct{}
@@ -173,7 +173,8 @@ func (cc *clientConn) deliver(f frame) {
 		return // released
 	}
 	if tooFarBehind := len(s.queue) > 0 && s.size > maxHistory; tooFarBehind {
-		// The watcher drains its queue, gets errRetry, and resumes as it does after a reconnect.
+		// The caller of a watch is not keeping up, so end its stream. It still gets the queued responses, then
+		// errRetry, and resumes the watch as it does after a reconnect.
 		delete(cc.streams, s.id)
 		return
 	}

@@ -278,9 +278,9 @@ func (d *storeDialer) handshake(conn net.Conn, target endpoint) (hello, error) {
 	return server, fmt.Errorf("server rejected this client: %s", sanitize(string(answer.value)))
 }
 
-// dialRounds is the state of storeDialer.run. Each round starts an attempt for every endpoint that has
-// none, and then collects results for the backoff interval. An attempt may span several rounds. Its
-// goroutine uses only dialer and results, so no lock is needed.
+// dialRounds is the state of storeDialer.run. Each round starts an attempt for every endpoint that has none
+// in progress, and then collects results for the backoff interval. An attempt may span several rounds. The
+// goroutine of an attempt uses only the fields dialer and results, so no lock is needed.
 type dialRounds struct {
 	dialer  *storeDialer
 	backoff time.Duration
@@ -412,7 +412,9 @@ func (h *dialHistory) anyEndpointMayWork() bool {
 	return false
 }
 
-// kind returns the sentinel error for a dial whose context has ended, which may be sooner than a conflict would end it.
+// kind returns the sentinel error for a dial whose context has ended. If another job or service occupies all
+// endpoints, that is the error for the conflict, even if the conflict has not yet lasted long enough to end
+// the dial. Otherwise it is ErrUnreachable.
 func (h *dialHistory) kind() error {
 	if h.anyEndpointMayWork() {
 		return ErrUnreachable

@@ -25,8 +25,9 @@ import (
 //	  |<-- opAdopted, with the addresses ------- that one
 //	  |--- opMoved, with the addresses --------> all, which reconnect there
 //
-// Only opMoved gives the new server any clients, and the old one sends it for a single successor, after its
-// last write. So there is never a second store, whoever fails or closes meanwhile.
+// There are never two stores in use, whichever process fails or closes during a handover. Clients learn the
+// address of the new server only from opMoved. The old server sends opMoved only after it has stopped
+// accepting writes, and names the same successor to all clients.
 
 // departureGap is how long a closing server waits for the next client to leave. At the end of most jobs, all
 // ranks close together, and a handover would cost each a handshake for nothing.
@@ -34,15 +35,16 @@ const departureGap = 50 * time.Millisecond
 
 // A candidacy is a session's part in a handover.
 type candidacy struct {
-	askedAt atomic.Pointer[time.Time] // of the latest opVacancy
+	askedAt atomic.Pointer[time.Time] // when the latest opVacancy was sent
 	ttl     atomic.Int64              // of one of the client's leases
-	request atomic.Uint32             // the ID of opVolunteer, which the state answers
+	request atomic.Uint32             // the request ID of the client's opVolunteer; the table's state is sent as the response
 	adopted chan []byte               // receives the value of opAdopted
 	moved   []byte                    // the value of opMoved; set before the session shuts down
 }
 
 // handOver moves the store to another process if any needs it. The caller must then close s, which tells the
-// clients. waiting limits the wait for their answers, and ctx the transfer.
+// clients where the store has gone. The context waiting limits the wait for volunteers, and ctx limits the
+// transfer.
 func (s *Server) handOver(ctx, waiting context.Context) error {
 	volunteers := s.awaitVolunteers(waiting)
 	if len(volunteers) == 0 {
@@ -73,9 +75,10 @@ func (s *Server) handOver(ctx, waiting context.Context) error {
 	return failure
 }
 
-// awaitVolunteers returns the clients that would serve the store, once all are ready to follow it and no more
-// are leaving. A client that has failed delays that until its lease expires or ctx is done. Even then, the first
-// volunteer has probeTimeout to answer, counted from the question.
+// awaitVolunteers asks all holders of leases whether they would serve the store, and returns those that
+// would. It waits until all have answered, and until none has left for departureGap. A client that has failed
+// never answers, so the wait then lasts until its lease expires or ctx is done. If there is no volunteer yet,
+// it waits for at least probeTimeout in total, even if ctx is done.
 func (s *Server) awaitVolunteers(ctx context.Context) []*session {
 	warning := time.AfterFunc(idleTTL, func() {
 		s.config.Log.Warn("close is waiting to hand over the rendezvous store; a rank is very busy, stopped or held by a debugger")
@@ -103,7 +106,7 @@ func (s *Server) awaitVolunteers(ctx context.Context) []*session {
 
 // A census sorts the holders of leases, except those that have declined to serve the store.
 type census struct {
-	volunteers []*session // in random order, so that no order of closing moves the store many times
+	volunteers []*session // in random order, so that ranks that close in sequence rarely each get the store
 	silent     int        // have not answered, are reconnecting, or have yet to arrive from the previous server
 }
 
@@ -134,8 +137,9 @@ func (s *Server) survey() (c census) {
 	return c
 }
 
-// handleVolunteer records an answer to opVacancy. A slow client is asked again, because its lease would expire
-// during the handshake with the successor. A client in this process may be waiting for Close, however.
+// handleVolunteer records an answer to opVacancy. If the answer was slow, it asks the client again, which
+// delays the handover. Such a client is so busy that its lease would expire during its handshake with the new
+// server. A client in this process is not asked again, because it may itself be waiting for Close to return.
 func (s *session) handleVolunteer(f frame) error {
 	c := &s.candidacy
 	askedAt := c.askedAt.Swap(new(time.Now()))
@@ -162,8 +166,8 @@ func (s *session) handleAdopted(f frame) error {
 	}
 }
 
-// appoint sends state to a volunteer, and returns the encoded successor once its server is reachable. It
-// returns neither that nor an error if the volunteer is closing too.
+// appoint sends state to a volunteer, which starts a server. Once that server is reachable, appoint returns
+// its address as an encoded successor. It returns nil, nil if the volunteer is closing too.
 func (s *session) appoint(ctx context.Context, state response) ([]byte, error) {
 	ctx, cancel := runclock.WithLimit(ctx, time.Duration(s.candidacy.ttl.Load()), errSilent, s.client.held)
 	defer cancel()
@@ -189,7 +193,8 @@ func (s *session) appoint(ctx context.Context, state response) ([]byte, error) {
 		return nil, errors.New(sanitize(next.Error))
 	}
 
-	// Behind a firewall or NAT, it is better to end the store than to let all clients look for it.
+	// Check that the new server can be reached. If it is behind a firewall or NAT, it is better to end the store
+	// than to let all clients dial it in vain.
 	config := s.server.config
 	dialer := storeDialer{ClientConfig: ClientConfig{TLS: config.TLS, Job: config.Job, Name: config.Name}}
 	a := dialer.tryAll(ctx, next.endpoints(config.Token))

@@ -10,10 +10,12 @@ import (
 )
 
 const (
-	// ticksPerTTL is the minimum number of checks of a lease per TTL. Time is counted in ticks, so
-	// that a suspension of this process counts as a single one.
+	// ticksPerTTL is the minimum number of checks of a lease per TTL. The client measures silence by counting
+	// these ticks instead of reading the clock, so a suspension of this process counts as one tick, however long
+	// it lasts.
 	ticksPerTTL = 8
-	// maxTick keeps firewalls from forgetting a connection whose leases are long.
+	// maxTick is the longest interval between renewals. With a long TTL, a firewall might otherwise drop the
+	// connection as idle.
 	maxTick = 7500 * time.Millisecond
 	// ticksPerAnswer is the time that the server has to answer a renewal.
 	ticksPerAnswer = 2
@@ -40,9 +42,12 @@ func answerTimeout(ttl time.Duration) time.Duration { return ticksPerAnswer * Re
 //
 //	any --no sign of life for the TTL, on any connection--> the client gives up the lease
 //
-// A waiting client sends no further renewals, so one that can send but not receive loses its lease
-// on the server too. In a busy process, ticks stretch to the scheduler's pace (awaitReader), and
-// pulses stand in for the renewals.
+// With a TTL of 10 s, a tick is 1.25 s. The client reconnects if a renewal has no answer after 2.5 s, and
+// gives up the lease after 10 s without any sign of life.
+//
+// While it waits for an answer, the client sends no further renewals. A client that can send but not receive
+// therefore loses its lease on the server too. In a busy process, each tick also waits until the reader has
+// had its turn (awaitReader), and pulses keep the lease alive meanwhile (pulse.go).
 //
 // Each client also has a keepAlive for lease 0, which monitors the connection while there are no
 // leases and never gives up.
@@ -89,7 +94,8 @@ func (k *keepAlive) run(ctx context.Context) {
 		}
 
 		if k.lease != 0 && k.silent >= k.ttl {
-			// The server extends the lease of a starved client for as long as it is connected.
+			// Give up the lease, and close the connection too. The server does not expire the lease of a local client
+			// that is connected and waiting for a CPU, so the lease could otherwise live on there.
 			if cc != nil {
 				cc.fail(errSilent)
 			}
@@ -146,8 +152,9 @@ func (k *keepAlive) renewOrFail(cc *clientConn, late bool) {
 	}
 }
 
-// hasJustAnswered reports whether an answer has arrived on cc during this tick. A local server that was starved
-// until a moment ago looks idle once it has answered.
+// hasJustAnswered takes a last look for an answer from a server on this host. That server may have been
+// waiting for a CPU until a moment ago, and then have answered. It no longer looks starved, but this client
+// has not read the answer yet.
 func (k *keepAlive) hasJustAnswered(cc *clientConn) bool {
 	if !cc.server.local {
 		return false

@@ -46,8 +46,9 @@ type holder interface {
 //	any --> 0       a renewal (session.renew, MemoryClient.syncLease), or a debugger holds the client
 //	any --> ended   Revoke, the client's Close, the exit of its process, or table.close
 //
-// The TTL is divided into periods so that one that ends late can be left uncounted: this process was
-// suspended or starved, and may have unread renewals.
+// The TTL is divided into periods so that the server does not blame a client for its own delays. If the timer
+// of a period fires late, this process was suspended or waiting for a CPU, and renewals may be waiting
+// unread. That period is then not counted.
 type lease struct {
 	namespace string
 	ttl       time.Duration
@@ -151,7 +152,8 @@ func (t *table) endPeriod(id LeaseID, l *lease, fired time.Time) {
 		return
 	}
 
-	// Checking in every period leaves a client that resumes most of the TTL to renew.
+	// The lease of a client that a debugger holds starts again. Checking for that in every period, and not only
+	// in the last, leaves the client most of the TTL to renew after it resumes.
 	if sess, ok := l.holder.(*session); ok && sess.client.held() {
 		l.startPeriod(0)
 		return

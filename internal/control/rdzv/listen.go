@@ -29,14 +29,16 @@ func (o *opener) listenHosts(ctx context.Context, host string) ([]string, error)
 		return allInterfaces, nil // other ranks may reach this host by a different address
 	}
 
-	// The transports report a wrong network. With a store, they can do so on all ranks.
+	// If RINGO_NETWORK matches no interface, serve the store anyway. The transports report that mistake, and
+	// with a working store they can report it on all ranks.
 	hosts, err := netif.HostsOn(o.Network)
 	if _, wrongNetwork := errors.AsType[*netif.NoMatchError](err); err != nil && !wrongNetwork {
 		return nil, fmt.Errorf("rendezvous: %w", err)
 	}
 
-	// The store's address may be on another network than the data. A Kubernetes pod enters DNS only after
-	// it has started, but its own host name leads to the same address from the start.
+	// Also listen on the address that the ranks dial, which may be on another network than the data. If that
+	// name does not resolve yet, use this host's own name. A Kubernetes pod enters DNS only after it has
+	// started, but its host name leads to the same address from the start.
 	named, resolved := ownAddrsOf(ctx, host)
 	if !resolved {
 		named, _ = ownAddrsOf(ctx, hostname())

@@ -282,8 +282,9 @@ func (o *opener) portConflict(ctx context.Context, port string, listenErr error)
 	return fmt.Errorf("rendezvous: %w", o.inUseError(occupant, location))
 }
 
-// checkAddress verifies, as far as is possible locally, that host:port leads to server. It returns
-// the matching local address, if there is one other than loopback.
+// checkAddress verifies, as far as is possible from this host, that ranks that dial host:port will reach
+// server. It returns this host's address that host resolves to, or the zero Addr if there is none other than
+// loopback.
 func (o *opener) checkAddress(ctx context.Context, host, port string, server *Server) (netip.Addr, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()

@@ -14,9 +14,10 @@ import (
 // TTL. Only one that a timer starts runs at once. Such a process therefore sends pulses from timers,
 // which tell its peer that it is alive but behind (docs/adr/membership.md).
 //
-// A pulse must not need a lock, not even that of TLS, because its holder may have been preempted. It
-// is a single byte below TLS that may appear anywhere in the stream. The data is escaped as in PPP
-// (RFC 1662, section 4.2).
+// Sending a pulse must not take a lock, not even that of the TLS connection, because the goroutine that holds
+// the lock may be waiting for its turn too. A pulse is therefore a single byte that is written to the socket
+// underneath TLS, and may appear anywhere in the stream. If that byte occurs in the data, it is escaped as in
+// PPP (RFC 1662, section 4.2).
 const (
 	pulseByte  = 0xff
 	escapeByte = 0xfe
@@ -110,24 +111,27 @@ func (c *pulseConn) pulse(unlessWithin time.Duration) {
 }
 
 const (
-	// A client's pulses must begin within half the TTL, and a server's within the quarter of it for
-	// which a client waits for an answer. Either side has this many checks for that.
+	// checksPerDeadline is the number of checks within the time in which a busy process must begin to send
+	// pulses. For a client, that time is half the TTL. For a server, it is the quarter of the TTL for which a
+	// client waits for an answer.
 	checksPerDeadline = 16
 	// minCheckInterval is the scheduler's time slice.
 	minCheckInterval = 10 * time.Millisecond
 	// longestTurn is the time after which the scheduler has preempted any goroutine.
 	longestTurn = 2 * minCheckInterval
-	// calmChecks is the number of checks that a calm process skips. They last as long as a tick of
-	// keepAlive, which therefore keeps the timers of a calm client from firing at all.
+	// calmChecks is the number of checks that a calm process skips; see busyDetector. Together they last as long
+	// as one tick of keepAlive. Each tick postpones the checks again, so the timers of a calm client never fire.
 	calmChecks = 4
 )
 
-// busyDetector calls a function periodically while this process is busy, which means that a goroutine
-// at the back of the run queue does not run from one check to the next.
+// busyDetector calls a function periodically while this process is busy. To find out, one check yields, which
+// puts its goroutine at the back of the run queue. If that goroutine has not run again by the next check, the
+// process is busy.
 //
-// The goroutine of a check can itself be delayed, if another timer fires in the same time slice and
-// takes its place. Each check therefore schedules many successors, of which the first to run
-// reschedules the rest. For the same reason, there are no locks.
+// The goroutine of a check can itself end up in the run queue, if another timer fires in the same time slice
+// and takes its place. A single timer would then stop the checks for a whole round of the scheduler. Each
+// check therefore sets many timers, one interval apart, and the first of them that gets to run sets them all
+// again. There are no locks, because a delayed check could be holding one.
 //
 // A process is calm if it has too few goroutines to be busy for long. It then checks less often, because
 // the wakeups of many waiting ranks would slow down the others on their host.
@@ -182,7 +186,8 @@ func (d *busyDetector) schedule() {
 	}
 }
 
-// postpone saves a calm process the wakeup for its next check. It is for callers that are awake anyway.
+// postpone delays the next check if the process is calm. A goroutine that is awake anyway calls it to save
+// the process a separate wakeup.
 func (d *busyDetector) postpone() {
 	if !d.stopped.Load() && d.isCalm() {
 		d.schedule()

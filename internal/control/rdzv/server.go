@@ -145,8 +145,9 @@ func ServeListener(l net.Listener, config ServerConfig) *Server {
 	return s
 }
 
-// pulseClients tells all clients that the server is alive but busy. A call may be preempted partway, so
-// the next few skip the clients that it has reached.
+// pulseClients tells all clients that the server is alive but busy. The scheduler may preempt a call before
+// it has reached all clients. Each call therefore skips the clients that have had a pulse within the last few
+// intervals, so that the others get theirs.
 func (s *Server) pulseClients(interval time.Duration) {
 	const skippedCalls = 3
 	for socket := range s.sockets.Range {

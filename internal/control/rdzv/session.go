@@ -31,8 +31,9 @@ const (
 	namespaceSize = 16
 )
 
-// If a prefix has many watchers, the server pauses between two batches to each of them. This turns a
-// burst of P writes into a few messages per watcher instead of P.
+// If a prefix has many watchers, the server pauses after each batch that it sends to one of them, so that
+// changes accumulate. When n ranks each write a key at about the same time, each watcher then gets a few
+// messages instead of n.
 const (
 	maxUnpacedWatchers = 16
 	pausePerWatcher    = 100 * time.Microsecond
@@ -373,7 +374,8 @@ func (s *session) overdue(ttl time.Duration) bool {
 	return true
 }
 
-// leaseEnded implements holder. If the notice is dropped, the client's next renewal gets another.
+// leaseEnded implements holder, and tells the client that its lease has ended. If the queue is full, the
+// notice is dropped, and the client learns of the end from the answer to its next renewal.
 func (s *session) leaseEnded(id LeaseID) {
 	if !s.server.isClosing() {
 		s.trySend(frame{op: opExpired, lease: id})
@@ -404,8 +406,9 @@ func errorFrame(id uint32, op op, kind, err error) frame {
 	return frame{id: id, op: op, value: []byte(detail)}
 }
 
-// sendWhenSaved queues r once the state that it reflects would survive a crash, or an error if saving
-// fails. It does not wait for that, so that a slow disk does not delay renewals.
+// sendWhenSaved queues r once all changes so far are saved, so that a client never learns of a change that a
+// crash could undo. If saving fails, it queues an error instead. It waits in the background, so that a slow
+// disk does not delay the renewals that follow on this connection.
 func (s *session) sendWhenSaved(r response) {
 	pending := s.server.table.pendingSave()
 	if pending == nil {

@@ -32,7 +32,7 @@ type embedding struct {
 
 	mu      sync.Mutex
 	willing func() bool // see client.Volunteer
-	server  *Server     // may be nil, or one that the previous server has not announced
+	server  *Server     // may be nil; a server that was started for a handover may never get the clients
 	closing bool
 }
 
@@ -128,8 +128,9 @@ func (e *embedding) serve(ctx context.Context, r response, cc *clientConn) (addr
 	return addressFile{hello: s.hello, Addrs: withHostOf(addrs, cc.conn.LocalAddr().String())}, nil
 }
 
-// withHostOf extends the addresses of a successor by the host of an address that has worked. A successor may be
-// unable to list its own, as in a sandbox without netlink.
+// withHostOf returns the addresses of a successor, with one more: the host of known, an address that has
+// worked before, with the successor's port. A successor may be unable to list its own addresses, as in a
+// sandbox without netlink.
 func withHostOf(addrs []string, known string) []string {
 	host, _, _ := net.SplitHostPort(known)
 	_, port, _ := net.SplitHostPort(addrs[0]) // if it is malformed, so is the result, and dialing fails
@@ -183,7 +184,8 @@ func (c *client) closeWithServer(ctx context.Context) error {
 		return c.Close()
 	}
 
-	// A caller that has run out of time should not cost the others their store.
+	// Give the handover probeTimeout beyond the end of ctx. Otherwise a caller whose deadline has passed would
+	// end the store for all other ranks.
 	extended, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	stop := context.AfterFunc(ctx, func() { time.AfterFunc(probeTimeout, cancel) })
@@ -202,8 +204,9 @@ func (c *client) closeWithServer(ctx context.Context) error {
 	return server.Close()
 }
 
-// revokeLeases ends the client's leases. Unlike opClose, it follows a handover, whose successor would otherwise
-// wait for this client to arrive.
+// revokeLeases ends the client's leases with ordinary requests. opClose would end them too, but is not
+// repeated if the store moves at that moment. The new server would then inherit the leases, and wait for this
+// client to reconnect.
 func (c *client) revokeLeases() {
 	c.mu.Lock()
 	ids := slices.Collect(maps.Keys(c.leases))
@@ -216,7 +219,8 @@ func (c *client) revokeLeases() {
 	}
 }
 
-// awaitMove waits for the outcome of a handover that may be in progress, during which no server answers a ping.
+// awaitMove waits for the outcome of a handover that may be in progress. It sends a ping, which no server
+// answers until the handover is over.
 func (c *client) awaitMove(ctx context.Context) {
 	c.mu.Lock()
 	ttl := c.shortestTTL

@@ -6,8 +6,9 @@ import (
 	"strings"
 )
 
-// Bytes of changes retained for watchers that fall behind. A small job needs few, because its
-// snapshots are cheap. The number of leases stands for the size of the job.
+// These constants give the size in bytes of the history, the recent changes that a table keeps for watchers
+// that fall behind. A watcher that falls further behind gets a snapshot. Snapshots are cheap in a small job,
+// so the history grows with the number of leases, which indicates the size of the job.
 const (
 	minHistory      = 256 << 10
 	historyPerLease = 16 << 10
@@ -100,8 +101,9 @@ func (t *table) watch(ctx context.Context, prefix string, after int64, send func
 			return
 		}
 
-		// Nothing under prefix changed between b and the wakeup. Skipping those revisions keeps
-		// writes to other keys from pushing an idle watcher out of the history.
+		// Nothing under prefix changed between b and the wakeup, so the watcher can skip those revisions.
+		// Otherwise, many writes to other keys could drop its last revision from the history, and it would get a
+		// needless snapshot.
 		after = next.revision - 1
 	}
 }

@@ -41,8 +41,8 @@ type Mapping struct {
 // errWithdrawn indicates that a peer aborted the operation before its memory was mapped.
 var errWithdrawn = errors.New("the peer has withdrawn its GPU memory")
 
-// Import returns the mapping of e on d, creating it on first use. It stays open until it is released,
-// which is necessary even if it has an error.
+// Import returns the mapping of e on d, creating it on first use. The mapping stays open at least until Release
+// or ReleaseAll. The caller must call one of these even if the mapping has an error.
 func (t *Table) Import(d reduce.Device, e Export) *Mapping {
 	c := &t.imports
 	c.acquired = true

@@ -3,9 +3,11 @@
 // Mapping a peer's device memory takes far longer than most operations, so mappings are cached until the
 // owner withdraws the memory (see docs/adr/gpus.md).
 //
-// The owner numbers its exports. In shared memory, each rank has a bit for every export of every local
-// rank: the owner's bit means that the export is valid, and a peer's that the peer may have it mapped. A
-// peer sets its bit before it checks the owner's. The owner clears its bit and then waits for the peers'.
+// The owner numbers its exports. In shared memory, each rank has a bit for every export of every local rank.
+// The owner's bit means that the export is valid, and a peer's bit means that this peer may have it mapped. To
+// map an export, a peer sets its own bit and then checks the owner's. To withdraw it, the owner clears its own
+// bit and then waits until the peers have cleared theirs. So either the peer sees the withdrawal and maps
+// nothing, or the owner waits for that peer.
 package ipc
 
 import (
@@ -162,9 +164,11 @@ func (t *Table) Unexport(m mem.Memory) error {
 	return t.Withdraw(e.ID)
 }
 
-// Withdraw invalidates exports of this rank, and waits until its peers have unmapped them. It fails if a
-// peer does not respond within Timeout. It keeps their entries, so that Unexport waits too, and nothing
-// may be exported afterward.
+// Withdraw invalidates exports of this rank, and waits until its peers have unmapped them. It fails if a peer
+// does not respond within Timeout.
+//
+// The exports stay in the table, so that a later Unexport of the same memory also waits for the peers. A caller
+// other than Unexport must not export anything afterward.
 func (t *Table) Withdraw(ids ...ID) error {
 	for _, id := range ids {
 		t.bit(t.localRank, id).clear()
@@ -173,7 +177,8 @@ func (t *Table) Withdraw(ids ...ID) error {
 	var waited time.Duration
 	for _, id := range ids {
 		for {
-			// After Unexport, an operation may reuse the number, but only once all peers have unmapped it.
+			// If Unexport is the caller, another goroutine may meanwhile reuse the number for a new export. Export
+			// reuses a number only after all peers have unmapped it, so that also ends the wait.
 			user := t.userOf(id)
 			reused := user == t.localRank || t.Valid(id)
 			if user < 0 || reused {

@@ -37,8 +37,8 @@ func (c *Control) Err(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// BeforeWait precedes each wait of a run for a peer or a GPU, apart from a microsecond of polling. It returns
-// c.Err(ctx).
+// BeforeWait must be called each time before a run waits for a peer or a GPU, unless it only polls for about a
+// microsecond. It calls OnWait and returns c.Err(ctx).
 func (c *Control) BeforeWait(ctx context.Context) error {
 	if c.OnWait != nil {
 		c.OnWait()
@@ -54,7 +54,7 @@ func (c *Control) CauseOr(ctx context.Context, err error) error {
 	return err
 }
 
-// SetGone records that rank will do nothing more, and the error for a run that still needs it.
+// SetGone records that rank has exited or closed its group. A run that still needs that rank fails with err.
 func (c *Control) SetGone(rank int, err error) {
 	c.gone.Store(rank, err)
 	c.anyGone.Store(true)

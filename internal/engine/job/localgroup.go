@@ -25,8 +25,9 @@ type LocalGroup struct {
 	Held func(rank int) bool
 }
 
-// MayUseCMA reports whether peers may read the source of a collective with cross-memory attach. A reduction
-// would need a copy anyway, and staging makes that one on the sender's CPU.
+// MayUseCMA reports whether peers may read the source of a collective with cross-memory attach (CMA). They
+// never do in a reduction. CMA can only copy, so the receiver would have to copy the data before reducing it.
+// If the sender stages the data in shared memory instead, the sender's CPU makes that copy.
 func (g *LocalGroup) MayUseCMA(reduces bool) bool { return g.CMA && !reduces }
 
 // ErrEarlierMismatch indicates that local ranks made different calls too long ago to tell which.

@@ -34,13 +34,14 @@ func IndexOf(id uint64) uint8 { return uint8(id >> placeShift) }
 type Demand struct {
 	// Requests is the largest number of outstanding requests per connection and direction.
 	Requests int
-	// Staged is the number of bytes that pass through this rank's ring in shared memory.
+	// Staged is the number of bytes that pass through this rank's ring buffer in shared memory.
 	Staged int
 	// Traffic is the result of [Traffic.Busiest].
 	Traffic int
-	// Scratch is the number of bytes of scratch memory that the job needs if it starts ahead of its turn.
+	// Scratch is the number of bytes of scratch memory that the job needs if it starts while earlier jobs are in
+	// flight.
 	Scratch int
-	// Outbox is the number of bytes of scratch memory that it needs in any case.
+	// Outbox is the size in bytes of the job's outbox, which it needs even if it is the only job in flight.
 	Outbox int
 }
 
@@ -54,8 +55,9 @@ func (t *Traffic) Add(sent, received int) {
 	t.mostToOne = max(t.mostToOne, sent)
 }
 
-// Busiest estimates how much the busiest rank of the plan of p sends or receives. If many ranks send to one, it assumes that
-// each sends as much as this one.
+// Busiest estimates the number of bytes that the busiest rank of the plan of p sends or receives. This rank
+// knows only its own messages. If the plan has many ranks send to one, Busiest assumes that each of them sends
+// as much as this rank sends to any one peer.
 func (t *Traffic) Busiest(p *program.Program) int {
 	senders := 1
 	if isBruck := p.Flow == nil; !isBruck {

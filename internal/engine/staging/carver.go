@@ -17,7 +17,9 @@ func (s *Span) Cut(n int) Span {
 	return front
 }
 
-// A Carver hands out spans that are freed in the same order. A span does not wrap around:
+// A Carver is a circular allocator. It hands out spans, which must be freed in the order in which they were
+// taken. A span never wraps around. If it does not fit before the end of the memory, the remaining bytes are
+// skipped:
 //
 //	|  in use  |        free        |  in use  | skipped |
 //	           ^ head               ^ tail

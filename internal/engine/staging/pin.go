@@ -47,8 +47,9 @@ func (p *Pinner) Pin(d reduce.Device, m mem.Memory) (unpin func() error) {
 
 func notPinned() error { return nil }
 
-// mayFit reports whether it is worth asking for n bytes. One huge buffer must not keep small ones from being
-// pinned, but a failed attempt is slow too. Halving the size bounds their number.
+// mayFit reports whether it is worth asking the driver to pin n bytes. A failed attempt is slow, but the
+// refusal of one huge buffer must not keep small ones from being pinned. After a refusal, the Pinner therefore
+// asks only for at most half of the refused size, which bounds the number of failed attempts.
 func (p *Pinner) mayFit(n int) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -69,7 +70,8 @@ func (p *Pinner) noteRefusal(n int) (first bool) {
 	return first
 }
 
-// forgetRefusals follows the release of pinned memory, which may have been their cause.
+// forgetRefusals lets the Pinner try all sizes again. It is called after memory has been unpinned, which may
+// have made room.
 func (p *Pinner) forgetRefusals() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

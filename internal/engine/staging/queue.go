@@ -23,9 +23,10 @@ const NoID = ^uint64(0)
 //	1 ... done | done+1 ... marked | marked+1 ... posted
 //	 complete  | before a marker   | the open batch
 //
-// A marker costs a driver call on a GPU, so the items that are posted between two calls of Poll form a
-// batch, which has one marker and completes as a whole. Every item is passed to the stream at once.
-// Its span begins only when the earlier batches have completed, because it cannot run before.
+// A marker tells when the stream has reached a point, and costs a driver call on a GPU. The items that are
+// posted between two calls of Poll therefore form a batch, which has one marker and completes as a whole.
+// Batching does not delay the work: every item is passed to the stream at once. An item's span in the trace
+// begins only when the earlier batches have completed, because the item cannot run before then.
 type Queue struct {
 	reduce.Stream
 	// MaxBatch ends a batch early once it writes so many bytes, so that the caller can use its first

@@ -40,8 +40,8 @@ func IsUnregistered(region transport.MemoryRegion) bool {
 	return ok
 }
 
-// DeservesWarning reports whether err, the failure of a registration, is news to the user. It is not if
-// the group has been aborted, or if the test of GPUDirect RDMA has reported it; see
+// DeservesWarning reports whether err, the failure of a registration, should be logged. It should not if it is
+// nil, if the group has been aborted, or if the test of GPUDirect RDMA has already reported the problem; see
 // [extension.GPUDirectChecker].
 func DeservesWarning(err error) bool {
 	_, reported := errors.AsType[*transport.GPUDirectError](err)
@@ -56,8 +56,8 @@ const (
 	Direct Access = iota
 	// ThroughHost means that the region is on a GPU that the connection's NIC cannot access.
 	ThroughHost
-	// Undecided means that the connection has no NIC yet. The caller must have posted a request on it, and
-	// asks again when that has completed.
+	// Undecided means that the connection has not selected its NIC yet. It does so while it handles its first
+	// request. The caller must have posted a request, and asks again when that request has completed.
 	Undecided
 )
 

@@ -83,8 +83,9 @@ func (c *Config) tlsConfig() (*tls.Config, error) {
 		// requires a certificate from both sides, and proof that they have its key.
 		InsecureSkipVerify: true,
 		ClientAuth:         tls.RequireAnyClientCert,
-		// Unlike the default, X25519 keeps each flight within one packet. A path with a wrong MTU then
-		// fails on data, where the TCP transport can diagnose it.
+		// Go's default key exchange needs large handshake messages. With X25519, each side's messages fit in one
+		// packet. On a path with a wrong MTU, the handshake then succeeds and only the data gets stuck, which the
+		// TCP transport can diagnose.
 		CurvePreferences:            []tls.CurveID{tls.X25519, tls.CurveP256},
 		SessionTicketsDisabled:      true,
 		DynamicRecordSizingDisabled: true,
@@ -130,8 +131,9 @@ func (c *Config) useToken(config *tls.Config) error {
 	return nil
 }
 
-// A tokenIdentity is the key that is derived from a token. Its certificate only carries that key, so
-// clocks do not matter. It is immutable.
+// A tokenIdentity is the key that is derived from a token. Its certificate serves only to carry the key.
+// Nobody checks the certificate's validity period, so the clocks of the hosts do not matter. A tokenIdentity
+// is immutable.
 type tokenIdentity struct {
 	seed        []byte
 	public      ed25519.PublicKey

@@ -1,13 +1,17 @@
 // Package auth authenticates and encrypts connections with TLS 1.3 (RFC 8446).
 //
-// Both sides first send a fixed-size hello in the clear, which only serves to explain a mismatch of
-// versions or settings. Nothing is negotiated: a side with credentials always requires TLS and a
-// certificate from its peer.
+// Both sides first send a fixed-size hello without encryption. Its only purpose is a clear error message if
+// their versions or settings differ. Nothing is negotiated: a side with credentials always requires TLS and a
+// certificate from its peer, whatever the peer's hello says.
 //
-// With a job token, all processes derive the same Ed25519 key from it and accept only that key. With
-// [TLSFiles], they accept the certificates that the given authorities have issued. In both cases they
-// then exchange a confirmation, which binds the session to the token and lets them agree to continue
-// without encryption. docs/internals/wire.md specifies the messages. It calls this package's hello the preamble.
+// There are two kinds of credentials. With a job token, which is a secret that all processes of a job share,
+// each process derives the same Ed25519 key from the token and accepts only that key. With [TLSFiles], a
+// process accepts the certificates that the given authorities have issued.
 //
-// The token of a job without credentials of its own is the user key; see [User].
+// After the TLS handshake, both sides exchange a confirmation. It proves that they have the same token, and
+// lets them agree to continue without encryption; see Config.TrustedPath. docs/internals/wire.md specifies
+// the messages. That page calls this package's hello the preamble.
+//
+// A job that has neither a token nor certificates uses the user key as its token. That is a random secret in
+// a file, usually in the user's home directory; see [User].
 package auth

@@ -15,9 +15,10 @@ var (
 	ErrCertificate = errors.New("authentication failed: invalid certificate")
 	// ErrProtocol indicates that the peer is not Ringo, for example a port scanner.
 	ErrProtocol = errors.New("peer does not speak this protocol")
-	// ErrOtherService indicates that the peer is another part of Ringo, such as a store instead of a transport. It wraps
-	// ErrProtocol. A server need not report it: clients try all addresses of a server, and some of those, such as
-	// loopback, lead to another host, where the same port may be in use.
+	// ErrOtherService indicates that the peer is another part of Ringo, such as a store instead of a transport.
+	// It wraps ErrProtocol. A server need not log it, because it also occurs in correct setups. A client tries
+	// all addresses of its server, and an address such as 127.0.0.1 can lead to a different host, on which
+	// another service of Ringo happens to use the same port.
 	ErrOtherService = fmt.Errorf("%w: the port belongs to another service of Ringo", ErrProtocol)
 )
 

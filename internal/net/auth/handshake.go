@@ -18,8 +18,10 @@ type Config struct {
 	Protocol string
 	Token    []byte
 	TLS      TLSFiles
-	// TrustedPath ends the encryption after the handshake, if it is not empty and both sides have the same
-	// value. The server must then be the first to write, or TLS would read past its last message.
+	// TrustedPath lets a connection continue without encryption after both sides have been authenticated. That
+	// happens if both sides have the same value and it is not empty. The server must then be the first to send
+	// data. If the client sent first, the server's TLS layer could consume those bytes while it reads the
+	// client's last handshake message.
 	TrustedPath string
 }
 
@@ -151,9 +153,10 @@ func (c *Config) confirm(conn *Conn, r role) (samePath bool, err error) {
 	return bytes.Equal(got[bindingSize:], want[bindingSize:]), nil
 }
 
-// exchangeConfirmations sends own and returns the peer's confirmation. The server's goes first, from
-// which the client also learns that its certificate was accepted. The client answers even a wrong
-// one, so that the server too reports the different tokens.
+// exchangeConfirmations sends own and returns the peer's confirmation. The server sends first. Receiving its
+// confirmation also tells the client that the server has accepted the client's certificate. The client
+// replies even if the server's confirmation is wrong, so that the server can also report that the tokens
+// differ.
 func exchangeConfirmations(conn *Conn, r role, own []byte) ([]byte, error) {
 	if r == serverRole {
 		if _, err := conn.Write(own); err != nil {

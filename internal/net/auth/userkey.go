@@ -43,8 +43,8 @@ func (u User) Key() ([]byte, error) {
 			return key, err
 		}
 
-		// Read the file even after an error. Another process may have won, and NFS can report that a
-		// link has failed although it was made (see open(2) on O_EXCL).
+		// Read the file even if creating it has failed. Another process may have created it first. NFS can also
+		// report that a link has failed although it was made (see open(2) on O_EXCL).
 		createErr := u.createKey(path)
 		key, err = u.readKey(path)
 		inPlace := createErr == nil || errors.Is(createErr, fs.ErrExist)
@@ -78,7 +78,8 @@ func (u User) keyPaths() []string {
 			continue
 		}
 
-		// Several users may need a key in a directory such as /tmp, or in a home that sudo has passed on.
+		// In a directory that belongs to someone else, put the user ID into the name. Several users may keep keys
+		// there, as in /tmp, or in a home directory that sudo has left in $HOME.
 		name := ".ringo.key"
 		if !u.owns(info) {
 			name = fmt.Sprintf(".ringo-%d.key", u.ID)

@@ -53,7 +53,8 @@ func ListenAll(ctx context.Context, hosts []string, port int) (net.Listener, err
 
 // openSockets returns at least one socket, or an error.
 func openSockets(ctx context.Context, hosts []string, port int) ([]net.Listener, error) {
-	// By default, an outage of 150 s would end a connection that waits in its handshake. This is Linux's largest count.
+	// With the default number of keep-alive probes, a network outage of 150 s would close a connection that is
+	// still in its handshake. 127 is the largest number that Linux accepts.
 	lc := net.ListenConfig{KeepAliveConfig: net.KeepAliveConfig{Enable: true, Count: 127}}
 	var sockets []net.Listener
 	for i, host := range hosts {
@@ -86,8 +87,9 @@ func closeAll(sockets []net.Listener) error {
 	return errors.Join(errs...)
 }
 
-// A multiListener accepts the connections of several sockets. Each has a goroutine that waits until Accept
-// has taken its last result, so a caller that pauses after an error also slows down the retries.
+// A multiListener accepts the connections of several sockets. Each socket has a goroutine, which does not
+// accept again until Accept has taken its previous result. If the caller of Accept pauses after an error, the
+// goroutines therefore pause too, instead of retrying in a tight loop.
 type multiListener struct {
 	sockets   []net.Listener
 	results   chan acceptResult

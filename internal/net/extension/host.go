@@ -23,11 +23,11 @@ type HostSetter interface {
 
 // A Multisocket is a Transport that spreads the large messages of one Conn over several sockets by itself.
 type Multisocket interface {
-	// SetSockets fixes their number, from 1 to 16, instead of adapting it to the network. The peers must do the same.
-	// No request may have been posted.
+	// SetSockets fixes the number of sockets per Conn at n, from 1 to 16. Without it, the transport adapts the
+	// number to the network. All peers must make the same call, and must do so before they post any request.
 	SetSockets(n int)
-	// SocketsInUse returns the largest number on which this rank sends to a peer, at least 1. It is safe for
-	// concurrent use.
+	// SocketsInUse returns the largest number of sockets on which this rank sends to any one peer, which is at
+	// least 1. It is safe for concurrent use.
 	SocketsInUse() int
 }
 

@@ -29,8 +29,9 @@ type PathDescriber interface {
 	// RoundTrip returns the round-trip time to a rank that has been connected. It should exclude the time that
 	// messages wait in queues or for a CPU.
 	RoundTrip(rank int) time.Duration
-	// LinkRate returns the nominal rate of this rank's interface in Gbit/s. It can affect the order of a
-	// reduction, so it must not be measured.
+	// LinkRate returns the nominal rate of this rank's interface in Gbit/s. It must not be a measurement. The
+	// rate can affect the choice of the algorithm and thereby the rounding of a sum, which must be the same in
+	// every run.
 	LinkRate() float64
 }
 
@@ -47,7 +48,8 @@ type Multinetwork interface {
 	MTU() int
 }
 
-// A LossCounter is a Transport that notices lost packets, which may be due to incast.
+// A LossCounter is a Transport that notices lost packets. Losses may be due to incast, where many ranks send
+// to one at the same time and overflow a queue of the switch.
 type LossCounter interface {
 	// Retransmissions returns the number of packets that the open connections have had to send again, or 0 if it is
 	// unknown. It costs a system call per socket.
@@ -58,9 +60,10 @@ type LossCounter interface {
 type NICAssigner interface {
 	// Affinity returns the location of this rank within its host.
 	Affinity() Affinity
-	// AssignNIC selects and returns the NIC of rank local[self], where local describes all ranks of the
-	// host in an order that they agree on. No connection or region may be open. The last call
-	// counts. Without any, the transport assumes that the rank is alone on its host.
+	// AssignNIC selects and returns the NIC of this rank. local describes all ranks of the host, in the same
+	// order on each of them, and self is this rank's index in it. No connection or region may be open. If
+	// AssignNIC is called several times, the last call counts. If it is never called, the transport assumes that
+	// the rank is alone on its host.
 	AssignNIC(local []Affinity, self int) transport.NIC
 }
 
@@ -80,21 +83,24 @@ type NICConn interface {
 }
 
 // A GPUDirectChecker is a Transport that tests whether its NICs can access a GPU before it registers any
-// of its memory. If none of the rank's own NICs can, Register returns a [*transport.GPUDirectError]. The transport logs
-// one warning per cause, unless CheckGPUDirect has already returned it.
+// memory of that GPU. If none of the rank's own NICs can, Register returns a [*transport.GPUDirectError]. The
+// transport logs one warning for each cause of a failed test, except for the causes that CheckGPUDirect has
+// already returned to its caller.
 type GPUDirectChecker interface {
-	// CheckGPUDirect runs the tests for d whose outcome is not known yet, and returns one fault per cause.
-	// usable reports whether Register accepts the memory of d, so that the faults affect only some
-	// connections. An error means that there is no outcome yet, for example because d has no free memory.
-	// It is safe for concurrent use.
+	// CheckGPUDirect runs those tests for d that have no outcome yet, and returns one fault for each cause of a
+	// failure. usable reports whether Register accepts the memory of d. If it is true and there are faults, only
+	// the connections on some NICs cannot access d. An error means that the tests could not run yet, for example
+	// because d has no free memory. CheckGPUDirect is safe for concurrent use.
 	CheckGPUDirect(ctx context.Context, d mem.Device) (faults []*transport.GPUDirectError, usable bool, err error)
 }
 
-// A GPUDirectConn is a Conn whose NIC may be unable to access GPU memory that Register has accepted. A
-// request on such memory fails the connection, so a type that wraps a GPUDirectConn must forward its methods.
+// A GPUDirectConn is a Conn whose NIC may be unable to access GPU memory, even though Register has accepted
+// that memory for another NIC. A request on such memory fails the connection, so callers must ask CanAccess
+// first. A type that wraps a GPUDirectConn must therefore forward its methods.
 type GPUDirectConn interface {
 	NICConn
-	// CanAccess reports whether requests may use region, which is on a GPU. The answer is false until the
-	// connection has selected its NIC, which precedes its first completion, and does not change afterward.
+	// CanAccess reports whether requests may use region, which is on a GPU. It returns false until the
+	// connection has selected its NIC, which happens before the connection's first completion. From then on, the
+	// answer for a region does not change.
 	CanAccess(region transport.MemoryRegion) bool
 }

@@ -117,8 +117,9 @@ type SharedMemory interface {
 	Unmap() error
 }
 
-// A MappingWatcher is a [SharedMemory] whose views are mappings of their own, like that of package shm. Pinning
-// applies to addresses, so it does not help a reader that the owner has pinned the same pages.
+// A MappingWatcher is a [SharedMemory] that maps a peer's memory at new addresses of this process, like that
+// of package shm. Memory is pinned by address, so even if the owner has pinned the pages, a rank that needs
+// them pinned must also pin its own mapping. WatchMappings tells it when to do that.
 type MappingWatcher interface {
 	// WatchMappings sets the functions to call after a peer's memory is mapped, and before it is unmapped.
 	WatchMappings(added, removed func(mapping mem.Memory))

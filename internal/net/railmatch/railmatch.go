@@ -1,6 +1,10 @@
-// Package railmatch defines which RDMA ports of different hosts are on the same rail. The planner pairs
-// ranks by this definition, and the transport connects ports by it, so that a plan needs no detour through
-// a distant NIC. Device names have no part in it, because a pod gets arbitrary ones (docs/adr/rdma.md).
+// Package railmatch defines which RDMA ports of different hosts are on the same rail. A rail consists of the
+// corresponding NIC of each host, such as the one next to GPU 3, and of the network between those NICs.
+//
+// The planner uses this definition to decide which ranks exchange data, and the transport uses it to decide
+// which ports to connect. Because the two agree, a rank does not have to reach its planned peer through a
+// distant NIC of its host. The definition ignores device names, because those of a pod are arbitrary
+// (docs/adr/rdma.md).
 package railmatch
 
 import (
@@ -17,7 +21,8 @@ type Port struct {
 // A Grade is the evidence that two ports are on one rail. Higher is stronger.
 type Grade int
 
-// The network outweighs the position, because it shows where the cable leads.
+// A common network is stronger evidence than an equal position, because the network shows where the cable
+// leads.
 const (
 	Unrelated    Grade = iota
 	SamePosition       // as in a routed fabric, whose hosts have different subnets
@@ -42,10 +47,13 @@ func Match(a, b Port) Grade {
 	}
 }
 
-// Number returns the rail of each port of each host, counting from 0. A port joins the rail with the best
-// match among those on which its host has no other port. A host may list a port more than once.
+// Number returns the rail of each port of each host, counting from 0. It adds the hosts one by one. A port
+// joins the existing rail that it matches best, except that two ports of one host never share a rail. A port
+// that matches none starts a new rail. A host may list a port more than once.
 func Number(hosts [][]Port) []map[Port]int {
-	// The most complete hosts define the rails. Two partial ones might join ports that a third has both of.
+	// Add the hosts with the most ports first, so that they define the rails. If two hosts with one port each
+	// came first, their ports might be put on one rail, although a host with all its ports shows that these are
+	// two rails.
 	order := make([]int, len(hosts))
 	distinct := make([][]Port, len(hosts))
 	for host, ports := range hosts {

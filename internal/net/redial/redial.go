@@ -14,14 +14,16 @@ import (
 // Interval is the time between two connection requests to a host that does not answer.
 const Interval = 500 * time.Millisecond
 
-// Dial is like dialer.DialContext for TCP, but sends a connection request every Interval. The kernel
-// alone doubles its pauses (RFC 6298, section 5.5), and would sleep through the end of an outage.
+// Dial is like dialer.DialContext for TCP, but sends a connection request every Interval. The kernel alone
+// doubles the pause after each unanswered request (RFC 6298, section 5.5), so it could still be pausing long
+// after an outage has ended.
 //
-// The first attempt stays open, because a round trip may take longer than the interval. Beside it runs one
-// short attempt at a time.
+// The first attempt stays open throughout, because a round trip may take longer than Interval. In addition,
+// Dial makes a new attempt in every Interval, and abandons it when that Interval ends.
 //
 // If a router, a firewall or a route that discards packets rejects the request, the error satisfies
-// [IsUnreachable]. On Linux, syscall.ECONNREFUSED thus means a reset, as from a host where nothing listens.
+// [IsUnreachable]. On Linux, syscall.ECONNREFUSED therefore always means a TCP reset, as from a host on which
+// nothing listens at the port.
 func Dial(ctx context.Context, dialer net.Dialer, addr string) (net.Conn, error) {
 	return race(ctx, func(ctx context.Context) (net.Conn, error) { return dialOnce(ctx, dialer, addr) })
 }
@@ -44,7 +46,7 @@ func dialOnce(ctx context.Context, dialer net.Dialer, addr string) (net.Conn, er
 		return conn, err
 	}
 
-	// Linux reports the routes "blackhole" and "prohibit" like this.
+	// Linux returns EINVAL for a route of the type "blackhole", and EACCES for one of the type "prohibit".
 	discarded := errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.EACCES)
 	switch {
 	case discarded:
@@ -108,8 +110,8 @@ func retry(ctx context.Context, attempt func(context.Context) (net.Conn, error))
 // unreachable lists the errors of IsUnreachable.
 var unreachable = []error{syscall.ETIMEDOUT, syscall.EHOSTUNREACH, syscall.EHOSTDOWN, syscall.ENETUNREACH, syscall.ENETDOWN}
 
-// IsUnreachable reports whether err means that packets do not get through. That may pass, and says nothing
-// about the process at the other end.
+// IsUnreachable reports whether err means that packets do not get through. Such a condition may be temporary,
+// and does not tell whether the process at the other end is alive.
 func IsUnreachable(err error) bool {
 	return slices.ContainsFunc(unreachable, func(target error) bool { return errors.Is(err, target) })
 }

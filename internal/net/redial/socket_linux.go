@@ -54,8 +54,9 @@ func (s *socketCopies) close() {
 	s.closed = true
 }
 
-// receivedNothing reports whether the socket that dialed address is known to have sent a request and received no
-// TCP segment. Its refusal was then an ICMP message, which has the same error number as a reset.
+// receivedNothing reports whether the socket that dialed address is known to have sent a request and received
+// no TCP segment. The kernel returns ECONNREFUSED both for a TCP reset and for an ICMP rejection, such as a
+// firewall sends. If no segment has arrived, the refusal cannot have been a reset.
 func (s *socketCopies) receivedNothing(address string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

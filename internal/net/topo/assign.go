@@ -32,11 +32,14 @@ func (a Assignment) OwnRails() []int { return a.Order[:1+len(a.Extra)] }
 
 // Assign returns the ports of each rank of a host. Its error is that of [Topology.Rails].
 //
-// A rank gets the least used of its nearest ports: those below a PCI switch of its GPU, or else those
-// on its CPU socket, or else all. If ranks[i] names no GPU, it is assumed to use GPU i, unless there
-// are fewer ranks than GPUs and its CPUs are on another socket.
+// A rank gets the least used of its nearest ports. These are the ports below a PCI switch of its GPU. If
+// there are none, they are the ports on its CPU socket, and if there are none of those either, all ports.
 //
-// Each remaining port goes to the rank with the fewest ports among those to which it is one of the nearest.
+// If ranks[i] names no GPU, Assign assumes that it uses GPU i. The exception is a job with fewer ranks than
+// the host has GPUs: if the CPUs of ranks[i] are on another socket than GPU i, Assign assumes no GPU for it.
+//
+// Ports that are left over become extra ports. Each goes to one of the ranks that count it among their
+// nearest ports, namely to the rank that has the fewest ports so far.
 func (t *Topology) Assign(ranks []extension.Affinity) ([]Assignment, error) {
 	rails, err := t.ComputePorts()
 	if err != nil {
@@ -123,8 +126,9 @@ func (t *Topology) gpuCosts(rails []Port) [][]railCost {
 		costs[i] = t.costs(rails, gpu, []int{gpu.NUMA})
 	}
 
-	// Give every GPU a default rail, which wins all ties, whether or not this job uses the GPU. Jobs and
-	// containers that share a host then spread over the NICs without knowing of each other.
+	// Give each GPU of the host a default rail, whether or not this job uses the GPU, and let that rail win all
+	// ties. Two jobs or containers that use different GPUs of one host then tend to choose different NICs,
+	// without knowing of each other.
 	for i, defaultRail := range balance(costs) {
 		costs[i][defaultRail].detail = 0 // any other is positive, since it includes a NUMA distance
 	}
@@ -141,7 +145,8 @@ func (t *Topology) gpuOf(ranks []extension.Affinity, i int) int {
 		return -1
 	}
 
-	// A job with only part of the host may have any of its GPUs, but hardly one on another socket.
+	// If the job has fewer ranks than the host has GPUs, rank i need not use GPU i. It is unlikely to do so if
+	// that GPU is on another socket than the rank's CPUs.
 	partOfHost := len(ranks) < len(t.GPUs)
 	if partOfHost && t.numaDistance(rank.NUMA, t.GPUs[i].NUMA) >= remoteDistance {
 		return -1
@@ -151,7 +156,7 @@ func (t *Topology) gpuOf(ranks []extension.Affinity, i int) int {
 
 // A railCost rates a rail for one rank or GPU. Lower is better.
 type railCost struct {
-	tier   int // a lower tier is worth sharing a NIC for
+	tier   int // decides first: a shared NIC in a lower tier beats an unused one in a higher tier
 	detail int // only breaks ties between equally used NICs
 }
 
@@ -253,8 +258,9 @@ func balance(costs [][]railCost) []int {
 	return chosen
 }
 
-// PossibleRails returns the rails that SelectRail may choose if both ends have the given policy. The rank's
-// own come first.
+// PossibleRails returns the rails that SelectRail may choose for this rank's connections if both ends have
+// the given policy. If the rank may have to switch to a peer's rail, these are all usable rails. Otherwise
+// they are only the rank's own. The rank's own rails come first.
 func (a Assignment) PossibleRails(policy CrossNIC) []int {
 	usable := slices.DeleteFunc(slices.Clone(a.Order), func(rail int) bool { return !a.Rails[rail].Usable() })
 	severalNetworks := slices.ContainsFunc(usable, func(rail int) bool { return a.Rails[rail].Network != a.Port.Network })

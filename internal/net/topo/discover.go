@@ -56,8 +56,10 @@ func discover(root string, cfg Settings, probe func(*Port) error) (*Topology, er
 	return t, nil
 }
 
-// markForeignPorts makes a RoCE port without an address in this network namespace unusable, if an equally
-// good port has one. A container that was given no such interface can still use the addresses of its host.
+// markForeignPorts handles a container that sees RoCE ports whose addresses belong to another network
+// namespace. It marks such a port as unusable if there is a port with an address in this namespace that is at
+// least as fast and as close to a GPU. If there is none, the port stays usable, so that a container without
+// an RDMA interface of its own can use the addresses of its host.
 func (t *Topology) markForeignPorts(local localSubnets) {
 	isCandidate := func(p Port) bool { return p.Ethernet && p.Usable() && !p.Excluded && !p.Requested }
 	own := FilterPorts(t.Ports, func(p Port) bool { return isCandidate(p) && local.has(p.GID) })
@@ -222,8 +224,8 @@ func (p *Port) selectGID(dir string, index *int, local localSubnets) error {
 	return nil
 }
 
-// RefreshGID repeats selectGID if the selected entry has changed. That is rare, and listing the addresses
-// of a host for each connection would be slow.
+// RefreshGID selects the GID of p again if its entry in the GID table has changed. Otherwise it does nothing,
+// because it runs for each connection, and selecting a GID lists all addresses of the host, which is slow.
 func (p *Port) RefreshGID(index *int) error {
 	dir := p.dir(sysfsRoot)
 	mayBeRoCEv1 := p.Ethernet && index == nil && readAttr(dir, fmt.Sprint("gid_attrs/types/", p.GIDIndex)) != "RoCE v2"
@@ -292,8 +294,9 @@ const (
 	scoreIPv4
 )
 
-// localBonus ranks every address of this network namespace above all others. Upstream Linux also lists the
-// GIDs of the host and of other pods (Mellanox/k8s-rdma-shared-dev-plugin#164).
+// localBonus is added to the score of an address in this network namespace, and ranks it above all other
+// addresses. In a pod, upstream Linux also lists the GIDs of the host and of other pods
+// (Mellanox/k8s-rdma-shared-dev-plugin#164).
 const localBonus = scoreIPv4
 
 // scoreGID rates a GID of the given type.
@@ -359,8 +362,9 @@ func (l localSubnets) has(addr netip.Addr) bool {
 	return true
 }
 
-// networkOf returns the subnet of addr. If that is unknown, it returns one that holds only addr. Rails are
-// then matched by position, which works whether or not they are isolated.
+// networkOf returns the subnet of addr. If the subnet is unknown, it returns a prefix that holds only addr.
+// The port then shares its network with no other, so it is matched with the ports of other hosts by position.
+// That works whether or not the rails can reach each other.
 func (l localSubnets) networkOf(addr netip.Addr) string {
 	if subnet, known := l[addr]; known {
 		return subnet.String()

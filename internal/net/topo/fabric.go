@@ -64,7 +64,8 @@ func (t *Topology) ComputePorts() ([]Port, error) {
 	return ports, nil
 }
 
-// restoreNetworks sets the network of the ports that are down and have forgotten it, if the others have only one.
+// restoreNetworks fills in the network of ports that are down and no longer report one. It does so only if
+// all other ports are on a single network, which the failed ports are then assumed to share.
 func restoreNetworks(ports []Port) {
 	configured := FilterPorts(ports, Port.configured)
 	if len(portsByNetwork(configured)) == 1 {
@@ -74,8 +75,10 @@ func restoreNetworks(ports []Port) {
 	}
 }
 
-// setPositions sorts and numbers ports, and leaves room for those of GPUs that have none. A container sees
-// all GPUs in sysfs, so a port has the same position in a part of a host as in the whole.
+// setPositions sorts ports by their physical place and sets their Position. It skips the positions of GPUs
+// that have no port in the list. For example, with one port per GPU, the port next to GPU 5 gets position 5
+// even in a container that has only this port. That works because a container sees all GPUs of the host in
+// sysfs.
 func (t *Topology) setPositions(ports []Port) {
 	slices.SortStableFunc(ports, t.comparePlaces)
 
@@ -87,7 +90,8 @@ func (t *Topology) setPositions(ports []Port) {
 	}
 }
 
-// portsPerGPU returns the most ports that a GPU has to itself, but at least 1.
+// portsPerGPU returns the largest number of ports per GPU, but at least 1. GPUs that are equally close to
+// some ports divide those ports among them.
 func (t *Topology) portsPerGPU(ports []Port) int {
 	most := 1
 	for i := range t.GPUs {
@@ -135,7 +139,8 @@ func (t *Topology) nearestGPU(p Port) int {
 	return nearest
 }
 
-// physicalPorts keeps one of the PCI functions that share a link: the physical one, or else the first.
+// physicalPorts keeps only one port for each physical link. With SR-IOV, several PCI functions share a link.
+// It keeps the physical function if that is among ports, and otherwise the first usable virtual function.
 func physicalPorts(ports []Port) []Port {
 	type link struct {
 		address string
@@ -189,7 +194,7 @@ func (t *Topology) bestFabric(ports []Port) fabric {
 
 // fabricOf returns the fabric with the link layer and rate of p, with its members among ports.
 func (t *Topology) fabricOf(p Port, ports []Port) fabric {
-	// The rate of a port that is down means nothing on many NICs.
+	// Many NICs report a meaningless rate while they are down, so a port that is down matches any rate.
 	alike := FilterPorts(ports, func(q Port) bool { return q.Ethernet == p.Ethernet && (q.Rate == p.Rate || q.down()) })
 	members := FilterPorts(alike, Port.configured)
 
@@ -203,8 +208,8 @@ func (t *Topology) fabricOf(p Port, ports []Port) fabric {
 	}
 	members = mainNetworks(t.nearGPUs(members, nearest))
 
-	// Of the ports that are down and have no network, most were never cabled. Count one as failed only if
-	// a GPU appears to be missing it.
+	// A port that is down and has no known network was most likely never cabled. Count it as a failed member
+	// only if it is next to a GPU that has fewer ports than another GPU.
 	var failed []Port
 	for _, q := range alike {
 		if !q.configured() && t.fillsGap(q, members) {
@@ -276,9 +281,13 @@ func (t *Topology) nearGPUs(ports []Port, tier int) []Port {
 	})
 }
 
-// mainNetworks leaves out the networks that are unlike the others. The rails of a fabric are symmetric:
-// whether it has one subnet, two planes or a subnet per port, they have equally many ports. So this
-// keeps the size of network that accounts for the most ports, or all sizes that tie.
+// mainNetworks leaves out the ports of networks that do not seem to belong to the compute fabric. A compute
+// fabric is symmetric: whether it has one subnet, two, or one per port, each subnet has the same number of
+// the host's ports.
+//
+// mainNetworks therefore groups the networks by their number of ports, and keeps the group that has the most
+// ports in total, or all groups that tie. For example, it keeps eight subnets with one port each, and drops a
+// ninth subnet with two ports.
 func mainNetworks(ports []Port) []Port {
 	sizeOf := portsByNetwork(ports)
 	portsBySize := map[int]int{}
@@ -302,8 +311,9 @@ func portsByNetwork(ports []Port) map[string]int {
 	return counts
 }
 
-// fillsGap reports whether p is next to a GPU that has fewer of members there than another GPU. That means
-// below its PCI switch or, on Grace, on its CPU.
+// fillsGap reports whether p is next to a GPU that lacks a port, which means that fewer of members are next
+// to this GPU than next to some other GPU. A port is next to a GPU if it is below the GPU's PCI switch or, on
+// a Grace system, on the GPU's CPU.
 func (t *Topology) fillsGap(p Port, members []Port) bool {
 	tier := tierSwitch
 	if len(t.GPUs) > 0 && t.GPUs[0].OnGrace {

@@ -12,8 +12,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// An Offer is the first handshake message. From the two offers, the ends of a connection select ports
-// that can reach each other. See docs/internals/wire.md for the layout.
+// An Offer lists the rails of the sender's host, and says which of them the sender prefers. It is the first
+// message that each end sends when it sets up a connection. From the two offers, the ends select ports that
+// can reach each other. See docs/internals/wire.md for the layout.
 type Offer struct {
 	policy    CrossNIC
 	own       int      // index of the sender's preferred rail
@@ -138,8 +139,12 @@ func (o Offer) bestMatch(rail int, other Offer) railmatch.Grade {
 
 // SelectRail returns the local rail of a connection. order lists the local rails by preference.
 //
-// Both ends call it with the same two offers, so they agree without another message. Exactly one end
-// leads: its policy applies, and it keeps its own rail if possible.
+// Both ends call it with the same two offers, so they agree without another message. Exactly one end leads.
+// The leader's CrossNIC policy applies, and the leader keeps its own rail if possible.
+//
+// For example, let both hosts have rail 0 in one subnet and rail 1 in another. The leader's own rail is 0,
+// and the follower's is 1. With the default policy, the follower switches to rail 0 of its host. If all rails
+// were in one subnet, each end would keep its own.
 func SelectRail(local, remote Offer, leads bool, order []int) int {
 	leader, follower := local, remote
 	if !leads {
@@ -162,8 +167,10 @@ func SelectRail(local, remote Offer, leads bool, order []int) int {
 	return order[slices.IndexFunc(order, suits)]
 }
 
-// firstMatchable returns a rail of one end for which the other has a match of the required grade, which must
-// exist. It prefers the leader's own rail, and then the follower's.
+// firstMatchable selects the rail that one end uses, and that the other end must then match. It returns the
+// leader's own rail if the follower has a match of the required grade for it. Otherwise it tries the
+// follower's own rail, and then the leader's other rails. ofLeader reports whose rail it is. The offers must
+// have such a match.
 func firstMatchable(leader, follower Offer, required railmatch.Grade) (rail int, ofLeader bool) {
 	if leader.bestMatch(leader.own, follower) >= required {
 		return leader.own, true

@@ -25,8 +25,8 @@ type Settings struct {
 	TopologyFile   string
 }
 
-// CrossNIC specifies when two ranks on different rails connect through their own NICs. Otherwise one
-// of them uses its host's NIC on the other's rail.
+// CrossNIC specifies when two ranks whose NICs are on different rails may connect those NICs directly. If
+// they may not, one of the ranks uses another NIC of its host, namely the one on its peer's rail.
 type CrossNIC uint8
 
 // These equal the constants of package verbs. The comments give the values of RINGO_CROSS_NIC.
@@ -41,8 +41,8 @@ const (
 	maxGIDIndex     = 255
 )
 
-// Complete applies the environment and the defaults to s, and validates the result. It goes on after an
-// invalid variable, so that one error lists all that it has read.
+// Complete applies the environment and the defaults to s, and validates the result. It does not stop at an
+// invalid variable, so that its error lists all invalid variables at once.
 func (s Settings) Complete() (Settings, error) {
 	var env envReader
 	s.completePortSettings(&env)

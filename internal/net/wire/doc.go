@@ -1,7 +1,7 @@
 // Package wire encodes and decodes the messages that ranks exchange: the frame header of the stream
-// transports, the hello that opens a connection, and the fingerprint that starts a collective. All
-// have a fixed size, are little-endian and are validated when parsed. The package does no I/O. See
-// docs/internals/wire.md for the layouts.
+// transports, the hello that opens a connection, the fingerprint that starts a collective, and the notices of
+// the control channel. All but the notices have a fixed size. All are little-endian and are validated when
+// parsed. See docs/internals/wire.md for the layouts.
 package wire
 
 import "errors"

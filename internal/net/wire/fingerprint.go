@@ -20,7 +20,7 @@ const (
 // P2P is the value of Fingerprint.Collective for a message. The others are those of schedule.Collective.
 const P2P = 254
 
-// A Caller is the API call that a collective is a step of.
+// A Caller identifies an API call, such as Split, that uses a collective internally.
 type Caller uint8
 
 // The callers. NoCaller stands for a collective that the program has called itself.

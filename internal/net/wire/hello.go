@@ -25,8 +25,9 @@ type Hello struct {
 	// number Slot, which is below MaxSockets.
 	Slot uint8
 
-	// NeedsReceipt asks the listener to end its stream when the dialer's has ended, because the dialer's kernel
-	// does not report acknowledgments.
+	// NeedsReceipt is set if the dialer's kernel does not report which data the peer has acknowledged. It asks
+	// the listener to send a FIN as soon as it sees the dialer's FIN. That receipt tells the dialer that all its
+	// data has arrived.
 	NeedsReceipt bool
 }
 

@@ -15,7 +15,8 @@ const (
 	MaxSmall = 16 << 10
 	// MaxBruckBytes limits the total size of all inputs of a Bruck allgather.
 	MaxBruckBytes = 1<<20 - 128
-	// maxOptionalBruck limits the longest message, in bytes, where a full mesh would be possible too.
+	// maxOptionalBruck applies to groups that are small enough for a full mesh. They use a Bruck allgather only if
+	// its longest message has at most this many bytes.
 	maxOptionalBruck = 64<<10 - 64
 )
 

@@ -123,7 +123,8 @@ func (c *compiler) local(chunk int32) Location {
 	return c.value[chunk]
 }
 
-// addOperand appends to the chunk's accumulator, which is only a list of operands until it is stored.
+// addOperand adds an operand to the chunk's accumulator. The compiler emits no operation for it yet. It only
+// collects the operands, and store reduces all of them in one operation.
 func (c *compiler) addOperand(chunk int32, from Location) {
 	c.operands[chunk] = append(c.operands[chunk], from)
 }

@@ -328,9 +328,12 @@ func (f *Flow) MayBorrow(i int32) bool {
 	return !slices.ContainsFunc(reduction.Deps, func(dep int32) bool { return f.Ops[dep].Kind == Send })
 }
 
-// FinishOf returns the operation that only finishes the output of reduction i into the result, and false if
-// there is none. A Scan has one, because it sends the unfinished value first. The scratch buffer is not
-// modified, so that operation may run right after i, although it must not complete before those sends.
+// FinishOf returns the operation that does nothing but apply the operator's final step to the output of
+// reduction i, and write it to the result. ok is false if there is none. A Scan has such an operation, because
+// it must send the unfinished value to the next rank.
+//
+// That operation does not modify the scratch buffer that is being sent, so the engine may execute it right
+// after i. But it must not be marked as done before those sends are, because it may free the scratch buffer.
 func (f *Flow) FinishOf(i int32) (finish int32, ok bool) {
 	scratchBuf := f.Ops[i].To
 	if f.Ops[i].Kind != Reduce || scratchBuf.In != Scratch {

@@ -106,17 +106,19 @@ type Route struct {
 	Peer int
 	// Local is true if the messages travel through shared memory instead of a connection.
 	Local bool
-	// Inputs marks a local route for the sender's unmodified inputs to reductions. They are kept apart
-	// from results, so that they need not wait for those of an earlier window.
+	// Inputs marks a local route that carries the sender's unmodified inputs to reductions. Messages on a route
+	// stay in order, so inputs have their own route. Otherwise the inputs of one window would have to wait behind
+	// the results of the previous window.
 	Inputs bool
-	// Senders is the number of routes that converge on the receiver, or 0 if this is not one of them; see
-	// [schedule.Schedule.Senders].
+	// Senders is the number of ranks whose messages converge on the receiver of this route. It is 0 if this route
+	// does not count among them, for example because it is local; see [schedule.Schedule.Senders].
 	Senders int
 	Ops     []int32
 }
 
-// Mixed reports whether this rank's messages to the other ranks of its host, if any, take local routes.
-// Unlike [schedule.Shape.Mixed], it is false on a rank that has a host to itself.
+// Mixed reports whether this rank exchanges messages with other ranks of its host through shared memory,
+// instead of through the transport. Unlike [schedule.Shape.Mixed], it is false on a rank that has a host to
+// itself.
 func (p *Program) Mixed() bool { return p.mixed }
 
 // Compile returns the program for rank, using only that rank's steps. The plan of sched must pass

@@ -37,7 +37,7 @@ type Sequence struct {
 type Step struct {
 	Kind  Kind  // Send, Copy or Reduce; a receive is a Copy whose operand is a message
 	Chunk int32 // index in Program.Chunks
-	// Lag is the number of pieces by which the step follows the first ones.
+	// Lag is the number of pieces by which the step is behind. In pass i, the step works on piece i-Lag.
 	Lag int
 	// From lists the operands: one for Send and Copy, and one or more in reduction order for Reduce.
 	From []Operand
@@ -66,15 +66,17 @@ type Message struct {
 	Peer      int
 	PeerIndex int   // index of Peer in Sequence.Peers
 	Chunk     int32 // index in Program.Chunks
-	// Queue is 1 for the finished result of a reduction, and otherwise 0. Messages arrive in the order of their
-	// queue. The two kinds have different lags, so they could not share one.
+	// Queue is 1 for the finished result of a reduction, and otherwise 0. Messages arrive in order only within
+	// their queue. Results need a queue of their own, because their steps have another lag than those of inputs,
+	// so the sender and the receiver would interleave the two kinds differently.
 	Queue int
 	// First marks the first message of the sequence to or from Peer.
 	First bool
-	// Reply is set for an input that the peer answers with the finished chunk, of which this rank makes no
-	// further use. It is the message that brings that chunk.
+	// Reply is set if this message is an input that the peer reduces and sends back, and this rank does nothing
+	// with the finished chunk but store it in its result. It points to the message that brings the finished chunk.
 	Reply *Message
-	// Request is set for a finished chunk if its receiver has sent an input for it. It is that input.
+	// Request is the counterpart of Reply at the reducing rank. It is set if this message is a finished chunk
+	// whose receiver has sent an input for that chunk. It points to the message that brought the input.
 	Request *Message
 }
 
@@ -153,8 +155,9 @@ func (b *sequencer) location(loc Location) Location {
 	return Location{Scratch, n}
 }
 
-// addOps converts ops to steps. Sends of unmodified data move to the front, because they depend on nothing. That is
-// not done if other data for the same peer would then need a second message.
+// addOps converts ops to steps. A send from the source depends on nothing, so it moves to the front. It stays
+// in its place, however, if the same peer also gets computed data. Both can then leave in one message of the
+// transport instead of two.
 func (b *sequencer) addOps(ops []Op) {
 	b.scratchBufs = map[int32]int32{}
 	var leading, others []Step
@@ -196,7 +199,8 @@ func (b *sequencer) appendSend(steps []Step, o *Op) []Step {
 	m := b.newMessage(int(o.Peer), o.Final)
 	from := Operand{Location: b.location(o.From[0])}
 
-	// The sends of several chunks to one peer may lie in between. They must keep their order.
+	// Look for an earlier step that sends the same data, among the sends at the end of steps. Stop at a send to
+	// the same peer, because the messages to one peer must keep their order.
 	for i := len(steps) - 1; i >= 0 && steps[i].Kind == Send && !steps[i].sendsTo(m.Peer); i-- {
 		if s := &steps[i]; s.Chunk == o.Chunk && s.From[0] == from {
 			s.Messages = append(s.Messages, m)
@@ -230,8 +234,9 @@ func (b *sequencer) computeStep(o *Op, deferred map[int32]Operand) Step {
 	return s
 }
 
-// isReadOnArrival reports whether the receive ops[i] brings an operand that its reduction can read without a
-// copy. The next message of the same peer must not be needed before that.
+// isReadOnArrival reports whether the receive ops[i] brings an operand that its reduction can read where it has
+// arrived, without a copy. The message then blocks its queue until the reduction has run, so no other message
+// from the same peer may be received before that.
 func isReadOnArrival(ops []Op, i int) bool {
 	receive := &ops[i]
 	if receive.Final {
@@ -287,8 +292,9 @@ func (b *sequencer) pairReplies() {
 	}
 }
 
-// markOverwritten sets Step.Overwritten. A finished chunk that arrives from a peer is no danger, because it
-// cannot be computed before the input has been read.
+// markOverwritten sets Step.Overwritten for each send from the source whose chunk this rank later computes into
+// the result. A finished chunk that arrives from a peer does not count. It may overwrite the input too, but the
+// peer cannot have computed it before the input was read.
 func (b *sequencer) markOverwritten() {
 	computed := map[int32]bool{} // by chunk: the next step that writes it to the result is not a receive
 	for i := len(b.Steps) - 1; i >= 0; i-- {
@@ -301,9 +307,12 @@ func (b *sequencer) markOverwritten() {
 	}
 }
 
-// assignLags lets the leading sends run one piece ahead, and the trailing receives one piece behind if the
-// peers send them only after receiving themselves. All steps that use one queue in the same direction get the
-// same lag, or else the two ends would disagree about the order of its messages.
+// assignLags divides the steps into up to three parts, each of which lags one piece behind the previous one:
+// the leading sends from the source, the body, and the trailing receives of finished chunks. See [Sequence] for
+// an example.
+//
+// Two parts are merged if they use the same queue in the same direction. With different lags, the two ends of
+// that queue would disagree about the order of its messages.
 func (b *sequencer) assignLags() {
 	bodyStart := 0
 	for bodyStart < len(b.Steps) && b.Steps[bodyStart].sendsSource() {

@@ -59,15 +59,15 @@ type algorithm struct {
 	hostMesh bool
 	// successorOnly is true if each rank sends to a single peer.
 	successorOnly bool
-	// inOrder is true if the steps may run in order; see [Schedule.InOrder]. It is implied for the direct
-	// algorithms.
+	// inOrder is true if a rank may run its steps strictly one after another; see [Schedule.InOrder]. The direct
+	// algorithms may do so even if it is false.
 	inOrder bool
 	// scratch overrides the default of [Schedule.Scratch], for algorithms that need more.
 	scratch func(sch *Schedule) Scratch
 }
 
-// algorithms lists all algorithms by collective and name. Those for one host, whose names start with
-// "direct", need no connections. "direct" and "direct-flat" have the steps of other algorithms.
+// algorithms lists all algorithms by collective and name. The algorithms whose names start with "direct" are
+// for a single host, and need no connections. They reuse the steps of other algorithms.
 var algorithms = map[Collective]map[string]algorithm{
 	AllReduce: {
 		"ring":               {version: 1, steps: ringSteps, partial: true, successorOnly: true},

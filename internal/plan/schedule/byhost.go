@@ -1,8 +1,9 @@
 package schedule
 
-// byHostSteps is a ring of hosts like hierarchicalSteps, whose results have the same bits as those of
-// hostPairwiseSteps. For that, an owner reduces the inputs of its host before it adds the partial result of the
-// earlier hosts, which takes a second pass over the chunk.
+// byHostSteps implements AllReduce on a ring of hosts like hierarchicalSteps, but computes the same bits as
+// hostPairwiseSteps. Suppose that p is the partial result of the earlier hosts, and a and b are the inputs of
+// this host. hierarchicalSteps computes (p+a)+b. This algorithm computes p+(a+b), which takes a second pass
+// over the chunk.
 func byHostSteps(r int, s *Shape) []Step {
 	p := positionOf(r, s)
 	steps := p.appendReduceByHost(nil)
@@ -43,7 +44,8 @@ func (p *hostPosition) appendHopByHost(steps []Step, h hop, chunk ringChunk) []S
 	return p.appendHandOver(steps, h.owner, chunk.holder, c)
 }
 
-// ringByHost returns a reduction of this file. As in a mesh of hosts, the local reductions wait for no other host.
+// ringByHost returns the algorithm for one of the step functions in this file. A host can reduce its own inputs
+// for all chunks without waiting for another host, so it needs the same scratch space as a mesh of hosts.
 func ringByHost(version int, steps func(rank int, s *Shape) []Step, chunks func(s *Shape) int) algorithm {
 	return algorithm{version: version, steps: steps, chunks: chunks, prepare: checkHosts, partial: true, scratch: hostMeshScratch}
 }

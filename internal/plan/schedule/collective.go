@@ -41,7 +41,8 @@ type traits struct {
 	prefix         bool // rank r reduces only the inputs of ranks 0 to r
 }
 
-// collectives has an element for every value, so that a lookup needs no check. Those of invalid ones are zero.
+// collectives has an element for every possible value of a Collective, so that a lookup needs no bounds check.
+// The elements of invalid values are zero.
 var collectives = [math.MaxUint8 + 1]traits{
 	AllReduce:     {name: "allreduce", source: allChunks, result: allChunks, reduces: true},
 	ReduceScatter: {name: "reducescatter", source: allChunks, result: ownChunk, reduces: true},
@@ -54,7 +55,8 @@ var collectives = [math.MaxUint8 + 1]traits{
 	Scan:          {name: "scan", source: allChunks, result: allChunks, reduces: true, prefix: true},
 }
 
-// A chunkSet specifies which chunks a buffer holds. Each is a bit, so that one test covers both buffers.
+// A chunkSet specifies which chunks a buffer holds. Each value is a single bit, so that chunkSets can combine
+// those of the source and the result.
 type chunkSet uint8
 
 const (

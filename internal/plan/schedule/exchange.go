@@ -3,10 +3,10 @@ package schedule
 // An InputExchange gives every rank the whole inputs of all ranks. It lets small calls run the flat
 // algorithm with few messages.
 //
-// The ranks of a host read each other's inputs in shared memory. The hosts then run the "bruck" AllGather,
-// in which a block is the inputs of one host. Every rank receives all blocks itself, from the rank with
-// the same local index, so there is no second exchange within the host. Ranks that share no memory count
-// as hosts of their own.
+// The ranks of a host first read each other's inputs in shared memory. The hosts then run the "bruck"
+// AllGather, in which one block consists of all inputs of one host. In each round, every rank receives the
+// blocks itself, from the rank that has the same index on the sending host. No second exchange within the host
+// is therefore needed. If the ranks share no memory, each counts as a host of its own.
 type InputExchange struct {
 	// Hosts lists the ranks of each host. Inputs are numbered in this order.
 	Hosts  [][]int

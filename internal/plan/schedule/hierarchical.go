@@ -2,16 +2,17 @@ package schedule
 
 import "slices"
 
-// The hierarchical algorithms send the minimum number of bytes between hosts. They divide the data
-// into shards, each of which has one owner per host; see [Sharding]. Only its owners send a shard
-// between hosts, so it stays on one rail. Every step between hosts has its own messages within the
-// host, so the two kinds of traffic overlap.
+// The hierarchical algorithms send the minimum number of bytes between hosts. They divide the data into shards,
+// each of which has one owner per host; see [Sharding]. Only the owners of a shard send it between hosts, so it
+// stays on one rail. The ranks of a host exchange each chunk just when its owner needs it or has received it,
+// and not in a separate phase. The traffic within hosts therefore overlaps with that between hosts.
 
-// A hostRing passes chunks around the owners of a shard. Unless the reduction follows sites, it has one chunk for each
-// host, at the index of that host.
+// A hostRing lists chunks that travel around the owners of one shard. Unless the reduction follows sites,
+// element i is the chunk that host i finishes or provides.
 type hostRing []ringChunk
 
-// A ringChunk is a chunk together with the rank that needs its reduction or that provides it.
+// A ringChunk is a chunk of a hostRing. Its holder is the rank at which its reduction ends, or at which its
+// distribution starts.
 type ringChunk struct {
 	number int
 	shard  int
@@ -74,9 +75,11 @@ func shardRings(s *Shape) []hostRing {
 
 // blockRings returns the rings of a collective with blocks, and the division of the blocks into their chunks.
 //
-// Each shard has a ring for the blocks of its owners. The block of a spare rank is divided among all shards, because one
-// shard would otherwise have up to twice the bytes of the others. So each shard has another ring for its parts of the
-// blocks of each host's first spare rank, and so on. Unequal sites divide all of these further; see SiteTree.blockParts.
+// Each shard has one ring for the blocks of its owners. A spare rank owns no shard. If its block were added to
+// one shard, that shard would have up to twice the bytes of the others, so the block is divided among all
+// shards. Each shard therefore has a second ring for its parts of the blocks of every host's first spare rank,
+// a third ring for those of the second spare rank, and so on. If the sites differ in size, all blocks are
+// divided further; see SiteTree.blockParts.
 func blockRings(s *Shape) (rings []hostRing, division Division) {
 	sh := s.sharding
 	parts := s.distributionPaths.blockParts(sh.Shards())
@@ -178,7 +181,8 @@ func hierarchicalOrderedChunks(s *Shape) int {
 	return s.sharding.Shards() * links
 }
 
-// A hop is one host's part in the path of a chunk through all hosts, in terms of the owners of its shard.
+// A hop is one host's part in the path of a chunk through all hosts. All its ranks are owners of the chunk's
+// shard.
 type hop struct {
 	owner int   // on this host
 	from  []int // the previous ranks on the path; only a reduction can have several
@@ -209,22 +213,23 @@ func (p *hostPosition) ownersOn(shard int, hosts ...int) []int {
 	return owners
 }
 
-// A visit is the hop of a chunk of a ring.
+// A visit is a chunk of a hostRing, together with this host's hop for that chunk.
 type visit struct {
 	ringChunk
 	hop
 	visited []int // see passage
 }
 
-// visits returns this host's hops for the chunks of all rings. path is a method of paths.
+// visits returns this host's hops for the chunks of all rings. path is SiteTree.reduction or
+// SiteTree.distribution, and is called on paths.
 //
 // The hops are in the order in which their chunks can arrive: first those that start on this host, then those that
 // have passed one other host, and so on. All hosts sort by the same rule, and passage.visited grows along each path.
 // The two ends of a connection therefore agree on the order of its messages, and no hop waits for a later one.
 func (p *hostPosition) visits(paths *SiteTree, path func(*SiteTree, *passage, ringChunk, int)) []visit {
-	// A ring of hosts finishes before the next one starts, which bounds its scratch space. With sites, the uplink
-	// would then be idle at the start and end of every ring, while the chunks move within a site. A plan that follows
-	// sites therefore treats the chunks of all rings as those of a single ring.
+	// Without sites, each hostRing finishes before the next one starts, which bounds the scratch space. With
+	// sites, that would leave the uplink idle at the start and the end of every ring, while the chunks move within
+	// a site. A plan that follows sites therefore treats the chunks of all rings as one ring.
 	rings := p.rings
 	if !paths.Flat() {
 		rings = []hostRing{slices.Concat(rings...)}
@@ -351,9 +356,10 @@ func (p *hostPosition) appendForward(steps []Step, h hop, c int) []Step {
 
 // hierarchicalScratch returns the scratch space of a hierarchical reduction.
 //
-// If each rank owns at most one shard, all its rings have the same members and follow each other on
-// the same connections. Some rank can then always make progress with two chunks per ring. A rank that
-// owns several shards must be able to hold all their chunks, or one ring could starve another.
+// If each rank owns at most one shard, all rings of a rank have the same members, and their messages follow
+// each other on the same connections. Room for two chunks per ring then guarantees that some rank can make
+// progress. A rank that owns several shards is on rings with different members, which advance independently. It
+// must be able to hold all their chunks, or one ring could take all the scratch space and block another.
 func hierarchicalScratch(sch *Schedule) Scratch {
 	_, largest := sizeRange(sch.Hosts)
 	shardsPerRank := mostShardsPerRank(sch)

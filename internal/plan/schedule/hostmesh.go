@@ -4,9 +4,10 @@ package schedule
 // messages directly instead of passing them around a ring. That takes one or two latencies for any number
 // of hosts.
 //
-// All of them reduce the inputs of each host, and then those partial results. Most do that in the order of the hosts.
-// The pairwise AllReduce and ReduceScatter start after the host that finishes the chunk, as byHostSteps does. The
-// tuner relies on equal orders having the same results.
+// All of them first reduce the inputs within each host, and then the partial results of the hosts. Most add
+// these partial results starting with host 0. The pairwise AllReduce and ReduceScatter instead start with the
+// host after the one that finishes the chunk, as byHostSteps does. Do not change these orders: the tuner
+// switches between plans with the same order, and relies on them to compute the same bits.
 
 // hostPairwiseSteps implements AllReduce with the chunks and the bytes of hierarchicalSteps.
 func hostPairwiseSteps(r int, s *Shape) []Step {
@@ -25,8 +26,10 @@ func hostPairwiseAllGatherSteps(r int, s *Shape) []Step {
 	return p.appendMeshGather(nil)
 }
 
-// relayedChunks gives each shard one chunk per host other than the root's. That host relays the chunk between
-// the root's host and all others, so no host sends or receives more than one copy of the buffer.
+// relayedChunks returns the number of chunks in a pairwise Broadcast or Reduce. Each shard has one chunk for
+// every host except the root's, and that host is the chunk's relay. In a Broadcast, the root's host sends each
+// chunk only to its relay, which sends it to the remaining hosts. A Reduce does the reverse. No host thus sends
+// or receives more than one copy of the buffer.
 func relayedChunks(s *Shape) int { return s.sharding.Shards() * max(len(s.Hosts)-1, 1) }
 
 // relayOf returns the shard of one of the relayedChunks, and the host that relays it.
@@ -194,7 +197,7 @@ func (p *hostPosition) otherOwners(shard, skipped int) []int {
 	return owners
 }
 
-// hostMeshReduction returns a reduction of this file.
+// hostMeshReduction returns the algorithm for one of this file's step functions that reduce.
 func hostMeshReduction(version int, steps func(rank int, s *Shape) []Step, chunks func(s *Shape) int) algorithm {
 	return algorithm{
 		version:  version,
@@ -207,7 +210,9 @@ func hostMeshReduction(version int, steps func(rank int, s *Shape) []Step, chunk
 	}
 }
 
-// hostMeshScratch lets a rank hold all chunks of its shards, because none of them waits for another host.
+// hostMeshScratch returns enough scratch space for a rank to hold all chunks of its shards. The rank can reduce
+// the local inputs of every chunk without waiting for another host, so all those partial results may exist at
+// once.
 func hostMeshScratch(sch *Schedule) Scratch {
 	smallest, largest := sizeRange(sch.Hosts)
 	owners := len(sch.Hosts) * sch.Shards() / smallest

@@ -77,7 +77,8 @@ func (l *Layout) Result(rank, c int) (off int, ok bool) {
 	return l.at(l.Collective.traits().result, rank, c)
 }
 
-// Locate returns the size of chunk c, and its offsets in those of rank's buffers that contain it.
+// Locate returns the size of chunk c, and its offsets in rank's source and result. An offset is meaningful only
+// if that buffer contains the chunk.
 func (l *Layout) Locate(rank, c int) (size, source, result int) {
 	if !l.Collective.HasBlocks() { // all buffers are divided alike
 		first, count := share(l.Count, l.Chunks, c)

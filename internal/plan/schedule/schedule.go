@@ -65,8 +65,9 @@ func (sch *Schedule) Direct() bool { return sch.direct }
 
 func isDirect(name string) bool { return strings.HasPrefix(name, "direct") }
 
-// ChunksPerRound returns the number of chunks that every rank sends before it has to wait for a message. It returns 0
-// for the algorithms that are not rings or pairwise exchanges in several rounds.
+// ChunksPerRound returns the number of chunks that each rank can send before it has to wait for a message: 1 in
+// a ring, and one per peer in a pairwise AllReduce. It returns 0 for all other algorithms, and for collectives
+// with a root.
 func (sch *Schedule) ChunksPerRound() int {
 	switch {
 	case sch.Collective.Rooted():
@@ -85,8 +86,8 @@ func (sch *Schedule) FullyConnected() bool { return sch.Name == "flat" || sch.pa
 
 func (sch *Schedule) pairwise() bool { return strings.HasPrefix(sch.Name, "pairwise") }
 
-// FanIn estimates the number of ranks whose messages meet at one receiver. It is 1 for rings and chains, and for
-// the other algorithms in which no rank receives much more than its senders do.
+// FanIn estimates the number of ranks that send to one receiver at the same time. It is 1 for rings and chains,
+// and for the other algorithms in which a rank receives about as much as any one of its senders sends.
 func (sch *Schedule) FanIn() int {
 	collectsAtRoot := sch.Collective.Rooted() && !sch.Collective.Replicates()
 	switch {
@@ -103,9 +104,11 @@ func (sch *Schedule) FanIn() int {
 	}
 }
 
-// Senders returns the number of ranks whose messages converge on rank through the transport in a Gather, Reduce or
-// AllToAll, and 0 in the other collectives. upstream lists the ranks that precede it in a ring or chain. They do not
-// count, because they set the pace of the whole plan.
+// Senders returns the number of ranks whose messages converge on rank through the transport in a Gather, Reduce
+// or AllToAll. It returns 0 for the other collectives.
+//
+// upstream lists the predecessors of rank in a ring or chain. They are not counted, and the engine does not
+// pace their messages, because the whole plan advances only as fast as those messages do.
 func (sch *Schedule) Senders(rank int) (count int, upstream []int) {
 	local := sch.LocalRanks(rank)
 	if sch.Collective.HasPairBlocks() && sch.FullyConnected() { // listing the steps of every peer would take quadratic time
@@ -130,8 +133,9 @@ func (sch *Schedule) Senders(rank int) (count int, upstream []int) {
 	return len(senders), upstream
 }
 
-// InOrder reports whether each rank may run its steps strictly in order, although only a few of its messages
-// to a peer are buffered. That rules out algorithms in which ranks exchange many chunks at once.
+// InOrder reports whether each rank may run its steps strictly one after another without a deadlock, even if
+// only a few of its messages to each peer can be buffered. It is false for algorithms in which ranks send each
+// other many chunks before they receive any.
 func (sch *Schedule) InOrder() bool { return sch.inOrder || sch.Direct() }
 
 // Shards returns the number of shards of a hierarchical schedule.
@@ -146,14 +150,15 @@ func (sch *Schedule) LocalRanks(rank int) []int {
 	return positionOf(rank, &sch.Shape).local
 }
 
-// SendsInputsLocally reports whether the collective is a reduction in which all unfinished values that
-// the ranks of a host send each other are their unmodified inputs.
+// SendsInputsLocally reports whether the collective is a reduction in which the ranks of a host never send each
+// other partial results. Each local message is then either an unmodified input or a finished result.
 func (sch *Schedule) SendsInputsLocally() bool {
 	return sch.Collective.Reduces() && (sch.Hierarchical() || !sch.partial)
 }
 
-// LocalRoutes returns the most routes on which a rank sends to the others of a host with the given
-// number of ranks. Inputs have routes of their own if [Schedule.SendsInputsLocally].
+// LocalRoutes returns the largest number of routes on which one rank sends to the other ranks of a host with
+// localRanks ranks. There is normally one route per peer. If [Schedule.SendsInputsLocally] is true, there are
+// two: one for inputs and one for results.
 func (sch *Schedule) LocalRoutes(localRanks int) int {
 	peers := localRanks - 1
 	switch {

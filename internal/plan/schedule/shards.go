@@ -9,9 +9,10 @@ import (
 // A Sharding assigns the shards of a hierarchical plan to ranks. Each shard has one owner per host,
 // and only its owners send it between hosts.
 //
-// All data passes through the smallest host, so the number of shards is a multiple of that host's
-// size, and its ranks own equally many. A rank of a larger host may then own none. For two hosts with
-// four rails, one of which has lost the rank on rail 1, the owners are:
+// All data passes through every host, so the ranks of the smallest host have the most to do. The number of
+// shards is therefore a multiple of that host's size, and its ranks own equally many. A rank of a larger host
+// may then own no shard, and is called a spare rank. For two hosts with four rails, one of which has lost the
+// rank on rail 1, the owners are:
 //
 //	                        shard 0   shard 1   shard 2   spare
 //	rail                    0         2         3         1
@@ -29,8 +30,9 @@ func (sh *Sharding) Shards() int { return len(sh.Owners[0]) }
 // a spare rank, whose block is divided among all shards.
 func (sh *Sharding) HomeShard(host, rank int) int { return slices.Index(sh.Owners[host], rank) }
 
-// holder returns the rank of a host whose block travels on the nth ring of shard, or noRank. Ring 0 is for the owners,
-// and ring n > 0 for the nth spare rank of each host.
+// holder returns the rank of the given host whose block travels on the nth ring of shard, or noRank if there is
+// none. Ring 0 carries the blocks of the shard's owners. Ring n > 0 carries a part of the block of each host's
+// nth spare rank.
 func (sh *Sharding) holder(host, shard, n int) int {
 	owner := sh.Owners[host][shard]
 	switch {
@@ -63,8 +65,9 @@ func NewSharding(s *Shape) *Sharding {
 // maxScratchChunks limits the partial results that one rank of a hierarchical plan may have to hold.
 const maxScratchChunks = 256
 
-// shardCount returns the number of shards. More of them spread the work within the large hosts over
-// more ranks, but a rank that owns several needs scratch memory in proportion to the number of hosts.
+// shardCount returns the number of shards. More shards let more ranks of the large hosts share the work. But
+// each rank of the smallest host then owns several shards, and needs scratch memory for them in proportion to
+// the number of hosts. shardCount returns the most shards that stay within maxScratchChunks.
 func shardCount(hosts [][]int) int {
 	smallest, largest := sizeRange(hosts)
 	for perRank := largest / smallest; perRank > 1; perRank-- {
@@ -87,7 +90,8 @@ func sizeRange(hosts [][]int) (smallest, largest int) {
 	return smallest, largest
 }
 
-// A railRole identifies corresponding ranks of different hosts: the nth of those on one rail.
+// A railRole identifies corresponding ranks of different hosts. The rank with the role {rail, n} is the nth
+// rank of its host on that rail.
 type railRole struct{ rail, n int }
 
 // railRolesOf returns the roles of the ranks of one host. rails is Shape.Rails.
@@ -105,8 +109,8 @@ func railRolesOf(ranks, rails []int) []railRole {
 	return roles
 }
 
-// commonestRoles returns the distinct roles of all hosts, starting with those that most hosts have.
-// Among equals, every rail comes once before any comes twice.
+// commonestRoles returns the distinct roles of all hosts, starting with the roles that the most hosts have.
+// Among equally common roles, the first rank of every rail comes before the second rank of any rail.
 func commonestRoles(rolesByHost [][]railRole) []railRole {
 	hosts := map[railRole]int{}
 	for _, roles := range rolesByHost {

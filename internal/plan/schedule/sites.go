@@ -27,9 +27,10 @@ import (
 // Each chunk has a lane, which is a number that selects its gateways. The chunks of a plan have different lanes, so all
 // hosts take turns as gateways, and each sends about as many bytes as in a single ring.
 //
-// The distribution runs around the rings in the opposite direction, and enters a site at the host after the gateway.
-// Messages between two ranks are delivered in order. If both phases used the same pairs of ranks, the partial results of
-// the next sub-chunks would queue behind a result that has yet to come back from the other site.
+// Messages between two ranks are delivered in order. If both phases used the same pairs of ranks, the partial
+// results of the next sub-chunks would have to wait behind a result that has yet to come back from the other
+// site. The distribution therefore runs around the rings in the opposite direction, and enters a site at the
+// host after the gateway.
 type SiteTree struct {
 	root   *site
 	places []place // by host
@@ -94,7 +95,8 @@ func (t *SiteTree) locate(s *site, at place) {
 		return
 	}
 
-	// A lane has one digit for each level, with the outermost level as the least significant.
+	// A lane is a mixed-radix number with one digit for each level, which selects a member of the site at that
+	// level. The outermost level has the least significant digit.
 	for i, member := range s.members {
 		t.locate(member, place{
 			levels:    append(slices.Clip(at.levels), membership{site: s, index: i}),
@@ -104,12 +106,14 @@ func (t *SiteTree) locate(s *site, at place) {
 	}
 }
 
-// maxEvenLanes limits the lanes that are added only to load the hosts of each site evenly. More lanes make smaller chunks,
-// and in large sites one lane more or less matters little to a host.
+// maxEvenLanes is the number of lanes up to which Lanes adds more, only so that all hosts of a site are
+// gateways equally often. More lanes would make the chunks too small. And in large sites, one lane more or less
+// changes a host's load very little.
 const maxEvenLanes = 64
 
-// Lanes returns the number of lanes that make every host a gateway and give all of the outermost sites an equal share.
-// It is the number of hosts if all sites of a level are equally large, and otherwise greater.
+// Lanes returns the number of lanes of a plan. There are enough for every host to be a gateway, and for all
+// outermost sites to finish an equal share of the chunks. That is the number of hosts if all sites of a level
+// are equally large, and otherwise more.
 //
 // For example, sites of 3, 2 and 2 hosts need at least 9 lanes. But then one host of a small site would be the gateway of
 // twice as many chunks as the other. With 18 lanes, all hosts of a site have the same number.
@@ -143,8 +147,9 @@ func (at place) isOnSeveralRings() bool {
 	return rings > 1
 }
 
-// maxBlockParts limits the number of hosts times the parts of a block. With more than 32 hosts, blocks therefore stay whole.
-// A host then receives at most one block too many, which is 3% of its traffic.
+// maxBlockParts limits the product of the number of hosts and the number of parts per block. With more than 32
+// hosts, blocks therefore stay whole. A host may then receive one block more than in a ring, but that is at
+// most 3% of its traffic.
 const maxBlockParts = 64
 
 // blockParts returns the number of parts into which a plan with so many shards divides each block.
@@ -172,7 +177,8 @@ func (t *SiteTree) laneOf(c ringChunk) int {
 	return at.firstLane + c.turn*at.period
 }
 
-// gateway returns the host of s through which the chunks of a lane pass. lane lacks the digits of the outer levels.
+// gateway returns the host of s through which the chunks of a lane pass. The caller must have removed the
+// digits of the levels above s from lane; see SiteTree.locate.
 func (s *site) gateway(lane int) int {
 	for s.members != nil {
 		count := len(s.members)

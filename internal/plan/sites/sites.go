@@ -29,8 +29,9 @@ var gaps = []struct {
 // The links need not cover all pairs, but the result is nil unless they connect all hosts. Those without a
 // positive time are ignored.
 //
-// It joins the hosts along the shortest links first, until the next one is distinctly longer. Noise only adds
-// to a round trip, so it can divide a site only if it affects all links between the parts.
+// It starts with one site per host, and merges sites along the shortest links first. It stops at the first link
+// that is distinctly longer than the previous one; see gaps. Noise only ever lengthens a round trip, so it can
+// split a real site only if it affects every link between the two parts.
 func Find(hosts int, links []Link) []int {
 	tree := spanningTree(hosts, links)
 	if len(tree) != hosts-1 {
@@ -91,8 +92,9 @@ func Count(ring []int) int {
 // Interleaved reports whether a ring enters some site more than once. It considers the same sites as Count.
 func Interleaved(ring []int) bool { return Crossings(withoutSingleHosts(ring)) > Count(ring) }
 
-// Agree reports whether labeled groups the hosts as the sites in ring do. Both list a number for each host, in the same
-// order. It considers the same sites as Count.
+// Agree reports whether two divisions of the hosts are the same, apart from their numbering. ring holds the
+// measured site of each host, and labeled the site that its location names, in the same order. Like Count, it
+// ignores measured sites with a single host.
 func Agree(ring, labeled []int) bool {
 	sizes := sizesOf(ring)
 	labelOf := map[int]int{} // by site

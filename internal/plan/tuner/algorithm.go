@@ -203,7 +203,8 @@ func (a *algorithm) followsRing() bool {
 // isRing reports whether a is the ring of ranks or that of hosts.
 func (a *algorithm) isRing() bool { return a.name == Ring || a.name == Hierarchical }
 
-// exclusionReason returns why a cannot be used for q, as a phrase to follow its name, or "".
+// exclusionReason returns why a cannot be used for q, or "" if it can. The reason is a phrase that continues a
+// sentence after the algorithm's name, such as "requires more than one host".
 func (a *algorithm) exclusionReason(p *Profile, q *Query) string {
 	spansHosts := len(q.Hosts) > 1
 	needsEqualBlocks := a.logarithmic || (q.Collective.HasPairBlocks() && a.name != Pairwise && a.name != Direct)
@@ -249,9 +250,11 @@ func (a *algorithm) exceedsMeshLimit(q *Query) bool {
 
 // maxInterleavedRanks limits the logarithmic algorithms if ranks that share memory are not consecutive.
 //
-// In a round, each rank sends up to half of the blocks before it receives any, but shared memory buffers only
-// 64 messages per pair. The ranks of a round would deadlock if they formed a cycle of full buffers. Among
-// consecutive ranks, a cycle spans at least half of all ranks, so it stays within a host only if it has room.
+// In each round, a rank sends up to half of the blocks before it receives any, but shared memory buffers only
+// 64 messages per pair of ranks. If the senders of a round formed a cycle within one host, and all their
+// buffers were full, they would deadlock. That cannot happen if each host has consecutive ranks. A cycle then
+// spans at least half of all ranks, so it fits within one host only in a group that is too small to fill the
+// buffers.
 const maxInterleavedRanks = 64
 
 // logarithmicExclusion is the part of exclusionReason that concerns the logarithmic algorithms. They must run
@@ -291,7 +294,8 @@ func (a *algorithm) hierarchicalExclusion(q *Query) string {
 	case a.hostMesh && q.Bytes <= maxScalarsBytes && !requested: // its rivals run as steps, which take less CPU time
 		return fmt.Sprintf("has no advantage for up to %d bytes", maxScalarsBytes)
 	case oneRankPerHost && (!broadcasts || a.name == HierarchicalFlat) && !requested:
-		// It would be the same as an algorithm for ranks. Broadcast has no other chain or pairwise exchange.
+		// With one rank per host, the plan would be the same as that of ring, pairwise or flat. The exceptions are
+		// the chain and the pairwise exchange of a Broadcast, which exist only as hierarchical plans.
 		return "has no advantage with one rank per host"
 	}
 	return ""

@@ -75,8 +75,9 @@ type selection struct {
 	plan  string
 }
 
-// refine adapts the best algorithm on the assumed networks to the sites and the round trips. It also returns the link
-// for which it has selected.
+// refine adapts s, which is the best algorithm on the assumed networks, to the sites and to the measured round
+// trips. Known sites may change the order of a reduction, because they are the same in every run. Round trips
+// may not; see order.go. refine also returns the link between hosts that its choice assumes.
 func (p *Profile) refine(q *Query, s selection, candidates []Candidate) (selection, Link) {
 	network := q.Network
 	sites := indexOf(HierarchicalSites)
@@ -105,16 +106,19 @@ func (p *Profile) refine(q *Query, s selection, candidates []Candidate) (selecti
 	return s, network.links[0]
 }
 
-// Estimate returns the time in nanoseconds of an algorithm that [Profile.Choose] has selected for
-// the same group, possibly under another profile. q.Network must be set.
+// Estimate returns the estimated time in nanoseconds of the named algorithm for q. The algorithm must be one
+// that [Profile.Choose] has selected for the same group, possibly under another profile. q.Network must be set.
 func (p *Profile) Estimate(q *Query, name string) int64 {
 	e := newEstimate(p, q, q.Network.links[0])
 	return e.cost(&algorithms[indexOf(name)], e.networkTime(name))
 }
 
-// candidates returns the estimate or the reason for exclusion of each entry of algorithms, and the ranking of
-// the eligible ones. The ranking does not depend on a timing. Of the candidates, only that of HierarchicalSites does, which
-// enters the ranking only if a profile gives the sites.
+// candidates returns, for each entry of algorithms, its estimate or the reason why it is excluded. It also
+// returns the ranking of the eligible algorithms.
+//
+// The ranking determines the order of a reduction, so it must not depend on measured round trips. Only the
+// candidate for HierarchicalSites can depend on them, and that algorithm enters the ranking only if the sites
+// come from a profile.
 func (p *Profile) candidates(q *Query) ([]Candidate, *ranking) {
 	r := newRanking(p, q)
 	candidates := make([]Candidate, len(algorithms))
@@ -128,7 +132,8 @@ func (p *Profile) candidates(q *Query) ([]Candidate, *ranking) {
 	return candidates, r
 }
 
-// bestOn returns the index of the best algorithm for a cautious network, among those that have an entry in plans.
+// bestOn returns the index of the algorithm that is best on the network cautious; see Network.newCautious. It
+// considers only the algorithms whose entry in plans is not "".
 func (p *Profile) bestOn(cautious *Network, q Query, plans []string) int {
 	q.Network = cautious
 	r := newRanking(p, &q)

@@ -12,7 +12,7 @@ import "github.com/ringo-ccl/ringo/internal/plan/program"
 // and bytes of the main algorithms are listed in docs/internals/algorithms.md.
 
 const (
-	// forwardingCost is the relative cost per byte of data that intermediate ranks forward.
+	// forwardingCost is the factor by which a byte costs more if intermediate ranks forward it.
 	forwardingCost = 3
 	// pipelinedMessage is the approximate size in bytes of one message of a pipelined algorithm.
 	pipelinedMessage = 128 << 10
@@ -222,7 +222,8 @@ func (e *estimate) hierarchical() int64 {
 	return e.withLocalWork(e.localPhases()*perPhase, chunks, message)
 }
 
-// hierarchicalPairwise estimates one round of H-1 messages for a collective with blocks, and two for the others.
+// hierarchicalPairwise estimates one round of H-1 messages for a ReduceScatter or an AllGather, and two such
+// rounds for the other collectives.
 func (e *estimate) hierarchicalPairwise() int64 {
 	latency := e.roundLatency(e.hosts - 1)
 	if !e.q.Collective.HasBlocks() {
@@ -249,25 +250,29 @@ func (e *estimate) localPhases() int64 {
 	return 1
 }
 
-// withLocalWork completes the estimate of a hierarchical algorithm, given the latency between its hosts, the
-// chunks of a shard and the bytes of a message.
+// withLocalWork adds the transfers and the work within the hosts to the estimate of a hierarchical algorithm.
+// latency is the total latency of its rounds between hosts, chunks the number of chunks in a shard, and message
+// the size of one message in bytes.
 func (e *estimate) withLocalWork(latency, chunks, message int64) int64 {
 	phases := e.localPhases()
 	var perPhase int64
 
-	// The senders of a flat Reduce leave at once, while here they wait for their local peers. Without
-	// this round, a Reduce of 64 bytes on 2 × 2 ranks was measured to take six times as long.
+	// In a flat Reduce, the senders return as soon as they have sent. Here they first wait for their local peers,
+	// so charge one more round. Without that term, the tuner chose a plan for a Reduce of 64 bytes on 2 hosts with
+	// 2 ranks each that was measured to take six times as long.
 	if e.q.Collective.Rooted() && e.q.Collective.Reduces() {
 		perPhase += min(e.roundLatency(1), e.cpuTime(rackLatencyNS+2*e.link.MessageNS))
 	}
 
-	// The rivals of a small ReduceScatter send their fingerprints together with the data.
+	// This plan sends its fingerprints in separate messages. The other algorithms for a small ReduceScatter run as
+	// steps, which send them together with the data.
 	if e.q.Collective.ReducesBlocks() && e.n <= program.MaxSmall {
 		perPhase += e.fingerprintTime()
 	}
 
-	// The owner of a shard exchanges each chunk with each local peer. The fixed cost counts for all
-	// those messages, but the bytes count for only one per peer.
+	// The owner of a shard exchanges each chunk with each local peer. Every one of these messages costs its fixed
+	// time. Their bytes mostly move while the network is busy, so only one message per peer is charged for its
+	// bytes here.
 	localPeers := e.local - 1
 	localMessages := chunks * localPeers
 	localBytes := localPeers * message

@@ -5,9 +5,15 @@
 // selects the fastest, with two exceptions: ranks that all share memory use [Direct] or one of
 // its variants, and a ring wins a near tie.
 //
-// Without a measured profile, the network is uncertain. path.go lists the plausible ones, and ranking.go finds
-// the algorithm that loses least on them. Among the plans with its result (order.go), the tuner then selects for the
-// timed round trips and a suspected slow uplink.
+// On TCP without a measured profile, the tuner does not know the network, and selects in two stages:
+//
+//   - The first stage uses only facts that are the same in every run. path.go lists the plausible networks, and
+//     ranking.go finds the algorithm with the smallest sum of slowdowns on them. This fixes the order of the
+//     reduction.
+//   - The second stage uses the round trips that the group has measured, and assumes that there is a slow
+//     uplink. It chooses only among plans that compute the same bits as the first choice; see order.go.
+//
+// The section "Selection" of docs/internals/algorithms.md has an example.
 //
 // The estimates apply the Hockney model to the critical path, as in Thakur, Rabenseifner and Gropp,
 // "Optimization of Collective Communication Operations in MPICH" (2005). They also account for

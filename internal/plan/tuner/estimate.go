@@ -70,7 +70,9 @@ func (e *estimate) cost(a *algorithm, networkNS int64) int64 {
 	return ns
 }
 
-// betweenNeighbors returns a copy of e with the mean latency between neighbors on the ring.
+// betweenNeighbors returns a copy of e for an algorithm that sends only between neighbors on the ring of hosts.
+// Most such hops stay within a site, so the copy has the mean latency of these hops instead of that between the
+// farthest hosts.
 func (e *estimate) betweenNeighbors() *estimate {
 	n := e.q.Network
 	savedPerNearHop := max(e.link.LatencyNS-n.nearLatencyNS, 0)
@@ -80,8 +82,9 @@ func (e *estimate) betweenNeighbors() *estimate {
 	return &near
 }
 
-// ringIsBusy reports whether a host's share of the data takes longer to send than to arrive. The pipeline then
-// hides the latencies of a ring, although its estimate includes them.
+// ringIsBusy reports whether a ring keeps its links busy, which is the case if sending one host's share of the
+// data takes at least one latency. The pipeline then hides the ring's latencies, so the ring is faster than its
+// estimate, which includes them.
 func (e *estimate) ringIsBusy() bool {
 	return e.crossingTime(int64(e.q.Bytes)/e.hosts) >= e.betweenNeighbors().link.LatencyNS
 }
@@ -92,7 +95,8 @@ func (e *estimate) networkTime(algorithm string) int64 {
 	return ns
 }
 
-// networkTimes is like networkTime. Its first result omits the suspected links.
+// networkTimes is like networkTime, but returns two times. all considers every link. known omits the uplink
+// that Network.newCautious only suspects.
 func (e *estimate) networkTimes(algorithm string) (known, all int64) {
 	if !e.multiHost {
 		return 0, 0
@@ -148,8 +152,9 @@ func (e *estimate) hopLatency() int64 {
 	return e.latencyUnder(min(e.load, maxHopLoad), 1)
 }
 
-// latencyUnder returns the latency plus the time to send and receive the given number of messages. The load of
-// the CPUs does not affect the part of a long latency that is spent on the wire.
+// latencyUnder returns the latency of one round, plus the CPU time to send and receive the given number of
+// messages. load is as in estimate.load. It scales the CPU time and the part of the latency that arises in the
+// hosts, but not the time on the wire.
 func (e *estimate) latencyUnder(load, messages int64) int64 {
 	inHosts := min(e.link.LatencyNS, rackLatencyNS)
 	onWire := e.link.LatencyNS - inHosts
@@ -196,8 +201,8 @@ func (e *estimate) reduceTimeIfAny(bytes int64) int64 {
 // before the socket buffers exceed the CPU caches.
 const cacheLimit = 64 << 10
 
-// withCachePenalty returns the effective size of an exchange with all peers at once. Past the limit,
-// each peer after the first adds half.
+// withCachePenalty returns the number of bytes to charge for an exchange of the given size with all peers at
+// once. If the CPUs are oversubscribed and the size exceeds cacheLimit, each peer after the first adds 50%.
 func (e *estimate) withCachePenalty(bytes int64) int64 {
 	if e.oversubscribed() && bytes > cacheLimit {
 		return bytes + bytes*(e.ranks-2)/2

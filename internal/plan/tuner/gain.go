@@ -13,9 +13,10 @@ type Gain struct {
 	Factor     float64
 }
 
-// ProfileGain returns the call that would gain most if a group on TCP had a profile of its network instead of
-// the default one. It infers that network from q.Path.RoundTrip, and from the time that the large call q has
-// taken. The result is zero if the call was too short to reveal the rate.
+// ProfileGain estimates how much a group on TCP would gain from measuring a profile, and returns the collective
+// and size that would gain most. It infers the real network from q.Path.RoundTrip and from elapsed, which is
+// the time that the large call q has taken. The result is zero if that call was too short to reveal the rate of
+// the network.
 func ProfileGain(q Query, elapsed time.Duration) Gain {
 	defaults, measured := Default(), Default()
 	q.Network = defaults.NewNetwork(&q, nil, nil)
@@ -46,7 +47,8 @@ func ProfileGain(q Query, elapsed time.Duration) Gain {
 	return largest
 }
 
-// inferLink returns the link on which q takes the given time, unless latencies account for most of that.
+// inferLink returns the link on which q would take elapsedNS. ok is false if the transfer accounts for at most
+// a quarter of that time, which then says too little about the rate.
 func (p *Profile) inferLink(q *Query, elapsedNS int64) (link Link, ok bool) {
 	choice, err := p.Choose(*q)
 	if err != nil {

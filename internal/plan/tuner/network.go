@@ -23,20 +23,20 @@ type Network struct {
 
 	// links lists the links that may connect two hosts, the most typical first.
 	links []Link
-	// nearHops of the hops around the ring of hosts stay within a site, where the latency is at most nearLatencyNS.
+	// Of the hops around the ring of hosts, nearHops stay within a site. Their latency is at most nearLatencyNS.
 	nearHops, nearLatencyNS int64
 
-	// cautious is the result of newCautious, or nil. It depends on timings, and so do the sites if sites.timed is set.
-	// The rest is the same in every run.
+	// cautious is the result of newCautious, or nil. It depends on measured round trips, and so does the field
+	// sites if sites.timed is set. All other fields are the same in every run.
 	cautious *Network
 }
 
 // A level divides the ranks into domains, such as NICs or racks.
 type level struct {
 	domains   Uplink
-	psPerByte int64 // of one link, or 0 for that of the Link between hosts
+	psPerByte int64 // of one link; 0 means the rate of the Link between hosts
 	links     int64 // parallel links of each domain
-	suspected bool  // the links may not limit anything; see newCautious
+	suspected bool  // the tuner only guesses that these links exist; see newCautious
 }
 
 // NewNetwork returns the network of the group that q describes. hosts lists the ranks of each host,
@@ -81,13 +81,14 @@ func (p *Profile) NewNetwork(q *Query, hosts [][]int, order []int) *Network {
 		n.levels = append(n.levels, level{domains: nodes, links: 1})
 	}
 
-	// The default latency lies in the middle of those of RDMA fabrics, but at the low end of those of TCP.
+	// The default latency is typical of RDMA fabrics, so one link suffices to describe them. TCP networks range
+	// from that latency to far longer ones, so the tuner considers several links for TCP.
 	isMeasured := p.Network != Default().Network
 	crossesTCP := q.NICs == nil && q.Path.Distance != OneMachine
 	if crossesTCP && !isMeasured {
 		n.links = q.Path.assumedLinks(p.Network)
 		n.cautious = n.newCautious(q, p.Network)
-		if len(q.Uplinks) > 0 { // the hosts of one zone or rack are close, whatever lies between those
+		if len(q.Uplinks) > 0 { // hosts within one zone or rack are close, however far apart the zones are
 			n.setNearHops(q.Uplinks[0], cloudLink.LatencyNS)
 		}
 	}
@@ -101,7 +102,8 @@ func (n *Network) setNearHops(domains Uplink, latencyNS int64) {
 	n.nearLatencyNS = latencyNS
 }
 
-// setMeasuredLevels takes the levels and the latency from tiers. nics and rails come from nicLevel.
+// setMeasuredLevels sets the levels and the latency of n from the tiers of a profile. nics and rails are the
+// results of nicLevel.
 func (n *Network) setMeasuredLevels(tiers []Tier, nics level, rails int64) {
 	link := &n.links[0]
 	link.LatencyNS = 1
@@ -115,8 +117,8 @@ func (n *Network) setMeasuredLevels(tiers []Tier, nics level, rails int64) {
 		link.LatencyNS = max(link.LatencyNS, latencyNS)
 	}
 
-	// If hosts have several NICs, count the traffic of each. Unless their rate is known, they share
-	// that of the first tier.
+	// If hosts have several NICs, count the traffic of each NIC separately. If the rate of the NICs is unknown,
+	// divide the rate of the first tier among them.
 	if rails > 1 {
 		if nics.psPerByte == 0 {
 			nics.psPerByte = n.levels[0].psPerByte * rails
@@ -193,7 +195,8 @@ func (n *Network) load(q *Query, algorithm string, link Link) load {
 	if q.widens(algorithm) {
 		key.partialWidth = int64(q.PartialBytes / q.Bytes)
 
-		// A small call of these runs on a converted copy, so its results travel in the wider type too.
+		// A small call with one of these algorithms runs as steps on a converted copy of its buffers, so its results
+		// travel in the wider type too.
 		if (algorithm == RecursiveDoubling || algorithm == Pairwise) && q.PartialBytes <= program.MaxSmall {
 			key.finalWidth = key.partialWidth
 		}
@@ -233,7 +236,8 @@ type loadKey struct {
 	partialWidth, finalWidth int64
 }
 
-// A load is the traffic of the busiest link at each level, in units of 1/chunks of the data.
+// A load is the traffic of a plan. For each level, the busiest link carries the fraction busiest/chunks of the
+// call's size.
 type load struct {
 	busiest []int64
 	chunks  int64

@@ -2,21 +2,30 @@ package tuner
 
 import "github.com/ringo-ccl/ringo/internal/plan/program"
 
-// A timing must not make results differ between runs, so it selects only among plans that compute the same bits.
-// These variants let it choose between a ring and a pairwise exchange.
+// Measured round trips differ between runs, but results must not. The round trips may therefore select only
+// among plans that compute the same bits. Ring and Pairwise normally add in different orders, and so do
+// Hierarchical and HierarchicalPairwise. These variants add in the order of the other algorithm of their pair,
+// so that the round trips can choose between the two.
 const (
 	pairwiseRotated    = "pairwise-rotated"     // Pairwise with the bits of Ring
 	hierarchicalByHost = "hierarchical-by-host" // Hierarchical with the bits of HierarchicalPairwise
 )
 
-// plansWithResultOf returns, for each candidate, a plan or "". All of those plans compute the same bits. The set depends
-// on chosen, but on no timing. It lacks a chosen Flat that has blocks, which sends the same messages as Pairwise.
+// plansWithResultOf returns the plans among which the round trips may choose, given the index of the algorithm
+// that was chosen without them. The result has an element for each candidate: the plan with which it would run,
+// or "" if it must not be selected. All these plans compute the same bits, and the set does not depend on any
+// timing.
+//
+// The set need not contain the usual plan of the chosen algorithm. If Pairwise is chosen for a large AllReduce,
+// the set consists of Ring and pairwiseRotated. If Flat is chosen for a large ReduceScatter, the set is the
+// same, because Flat then sends the same messages as Pairwise.
 func (q *Query) plansWithResultOf(chosen int, candidates []Candidate) []string {
 	plans := make([]string, len(candidates))
 	isEligible := func(name string) bool { return candidates[indexOf(name)].Excluded == "" }
 	a := &algorithms[chosen]
 
-	// A small call gains more from the algorithms for rank order, which can run as steps.
+	// A small call keeps the usual plan of Pairwise, and with it rank order. It can then switch to Flat, and both
+	// can run as steps, which helps it more than the option of a ring.
 	hasRingOption := q.orderAffectsResult() && !q.Collective.Rooted() && q.Bytes > program.MaxSmall && len(q.Hosts) > 2
 	isRingOrExchange := a.name == Ring || a.name == Pairwise || (a.name == Flat && q.Collective.HasBlocks())
 	switch {

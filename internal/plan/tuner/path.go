@@ -22,8 +22,8 @@ type Path struct {
 	Sites Uplink
 }
 
-// roundTrips returns the round-trip times within a site and between the farthest hosts. Without sites, a time far
-// above the typical one is noise.
+// roundTrips returns the round-trip times within a site and between the farthest hosts. If no sites were found,
+// both are the typical time, because a single longer measurement is then only noise.
 func (p Path) roundTrips() (near, far time.Duration) {
 	near = cmp.Or(p.WithinSite, p.RoundTrip)
 	if p.Sites == nil {
@@ -32,7 +32,8 @@ func (p Path) roundTrips() (near, far time.Duration) {
 	return near, p.RoundTrip
 }
 
-// FarRoundTrip is like RoundTrip, but without noise.
+// FarRoundTrip returns the round-trip time between the farthest hosts. Unlike RoundTrip, it ignores long times
+// that did not reveal any sites, because those are noise.
 func (p Path) FarRoundTrip() time.Duration {
 	_, far := p.roundTrips()
 	return far
@@ -49,8 +50,9 @@ const (
 	SeveralZones
 )
 
-// DistanceOf returns the distance between several hosts. spans reports whether they are known to be in several
-// domains of the named level, and shares whether they are known to be in one.
+// DistanceOf returns the distance between several hosts. For a level of the network such as "zone", spans
+// reports whether the hosts are known to be in different zones, and shares whether they are all known to be in
+// the same one.
 func DistanceOf(spans, shares func(level string) bool) Distance {
 	switch {
 	case spans("region") || spans("zone"):
@@ -68,11 +70,12 @@ var (
 	zonesLink   = Link{LatencyNS: 500_000, PSPerByte: 850} // 10 Gbit/s
 )
 
-// assumedLinks returns the networks that the path may be on, judging by everything but its round trip. The
-// first is the most typical. rack is the link of the default profile.
+// assumedLinks returns the plausible links between the hosts, with the most typical first. It uses the distance
+// and the link rate, but not the round trips, so its result is the same in every run. rack is the link of the
+// default profile.
 func (p Path) assumedLinks(rack Link) []Link {
 	links := []Link{rack, cloudLink, gigabitLink}
-	if p.Distance == SeveralZones { // some are only buildings of one site
+	if p.Distance == SeveralZones { // zones may be neighboring buildings, so keep one link with a short latency
 		links = []Link{cloudLink}
 	}
 	if p.Distance != OneZone {
@@ -93,12 +96,14 @@ func (p Path) assumedLinks(rack Link) []Link {
 }
 
 const (
-	// minTimedRoundTrip is the round trip below which the value says more about the hosts than about the
-	// network. It then only shows that they are close.
+	// minTimedRoundTrip is the shortest round trip that the tuner takes as a latency of the network. A shorter one
+	// says more about the two hosts than about the network, and the tuner concludes from it only that the hosts
+	// are in one zone.
 	minTimedRoundTrip = 200 * time.Microsecond
 
-	// The bytes that a network may carry in one latency. The first is about that of gigabitLink. The second is
-	// half of Linux's largest default send buffer, which has to last for a round trip.
+	// timedLinks assumes that a network carries between minBytesInFlight and maxBytesInFlight bytes in one
+	// latency. The minimum is about what gigabitLink carries. The maximum is half of Linux's largest default send
+	// buffer, because that buffer must hold the data of a whole round trip.
 	minBytesInFlight = 8 << 10
 	maxBytesInFlight = 2 << 20
 
@@ -126,23 +131,28 @@ func (p Path) timedLinks(rack Link) []Link {
 		return []Link{at(ofNIC)}
 	}
 
-	// The extremes alone would tie a plan that doubles the bytes with one that doubles the rounds. The typical rate
-	// is a low one, because extra bytes also delay other traffic.
+	// The rate is unknown, so consider a slow, a fast and a typical one. With only the two extremes, a plan that
+	// sends twice the bytes would tie with a plan that takes twice the rounds. The typical rate is on the slow
+	// side, because extra bytes also delay other traffic.
 	slowest := carrying(minBytesInFlight)
 	typical := ceilDiv(slowest, 4)
 	if p.Sites != nil {
-		// This differs only if the latency is long. The typical rate then falls to slowestPSPerByte, and not just to four
-		// times that, as it may well do between distant sites.
+		// This changes the value only for long latencies, where slowest has reached its limit of 100 Mbit/s. The
+		// typical rate then keeps falling to that limit too, instead of stopping at 400 Mbit/s, because the link
+		// between distant sites may well be that slow.
 		typical = carrying(4 * minBytesInFlight)
 	}
 	return []Link{at(typical), at(slowest), at(cloudLink.PSPerByte)}
 }
 
-// newCautious returns the network on which a plan has to beat the ring, if n is a TCP network that nobody has measured.
+// newCautious returns a pessimistic copy of n, which must be a TCP network without a profile. The copy has the
+// measured round trips, and an uplink with the rate of one host's link. Profile.refine leaves the ring only for
+// a plan that is faster on this network.
 //
-// Round trips show neither a slow uplink nor where it is. So unless the sites or the locations say more, it is
-// assumed between the two halves of the ring, with the rate of one host. A ring crosses any such link once in each
-// direction, and a pairwise exchange once for each pair.
+// Round trips show neither whether there is a slow uplink nor where it is. The copy has it between the sites
+// that the round trips show. If there are none, and the locations name no uplinks either, it lies between the
+// two halves of the ring. Such a link favors the ring, which crosses it once in each direction, whereas a
+// pairwise exchange crosses it once for each pair of hosts on opposite sides.
 func (n *Network) newCautious(q *Query, rack Link) *Network {
 	path := q.Path
 	cautious := *n

@@ -42,9 +42,9 @@ type Profile struct {
 // rackLatencyNS is the latency within a rack, nearly all of which arises in the two hosts.
 const rackLatencyNS = 15_000
 
-// Default returns the profile of a typical server with a 10 Gbit/s network. The intra-host values
-// were measured on a two-core virtual machine. A profile with this Network counts as not having
-// measured it; see [Path].
+// Default returns the profile of a typical server with a 10 Gbit/s network. The intra-host values were measured
+// on a two-core virtual machine. If any profile has the same Network as this one, the tuner concludes that the
+// network has not been measured, and relies on [Path] instead.
 func Default() *Profile {
 	return &Profile{
 		Version:         ProfileVersion,

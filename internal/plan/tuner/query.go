@@ -25,8 +25,9 @@ type Query struct {
 	Ranks int
 	// Hosts holds the number of ranks on each host.
 	Hosts []int
-	// CPUs holds the number of CPUs of each host, whichever of them its ranks may use: the choice of an
-	// algorithm affects results, so it must not depend on binding. If it is nil, each rank has a CPU.
+	// CPUs holds the number of online CPUs of each host, including those that its ranks may not use. The choice of
+	// an algorithm affects results, so it must not depend on CPU binding. If CPUs is nil, each rank is assumed to
+	// have a CPU.
 	CPUs []int
 	// HostsConsecutive reports whether the ranks of every host are consecutive.
 	HostsConsecutive bool
@@ -61,7 +62,8 @@ type Query struct {
 // explicit reports whether q requires a specific algorithm.
 func (q *Query) explicit() bool { return q.Algorithm != "" && q.Algorithm != Auto }
 
-// meshOwners bounds the ranks that own a shard together with one rank, which may own several.
+// meshOwners returns an upper bound on the number of ranks with which one rank has a shard in common, including
+// itself. A rank of the smallest host may own several shards, each of which has an owner on every host.
 func (q *Query) meshOwners() int { return len(q.Hosts) * (slices.Max(q.Hosts) / slices.Min(q.Hosts)) }
 
 // converts reports whether partial results differ from the inputs in their scale or their type.
@@ -90,8 +92,9 @@ func (q *Query) wireBytes(algorithm string) int64 {
 	return int64(q.PartialBytes)
 }
 
-// maxOneHopBytes is the number of bytes of the peers' inputs up to which reading all of them is faster than a second
-// exchange within a host.
+// maxOneHopBytes decides how a reduction within a host runs. If the inputs of a rank's peers have at most this
+// many bytes in all, each rank reads and reduces all of them. That is faster than dividing the work, which
+// takes a second exchange for the results.
 const maxOneHopBytes = 48 << 10
 
 // plan returns the name of the plan with which the named algorithm runs q.
@@ -105,7 +108,8 @@ func (q *Query) plan(algorithm string) string {
 		return algorithm
 	}
 
-	// If only one of two ranks needs the other's input, it copies the least by reducing all of it.
+	// In a Reduce or Scan on two ranks, only one rank needs the other's input. The fewest bytes are copied if that
+	// rank reduces the whole buffer.
 	isOneWay := q.Ranks == 2 && !q.Collective.ReplicatesReduction()
 
 	// If the ranks take turns on the CPUs, a second exchange costs each of them a context switch.
@@ -121,8 +125,8 @@ func (q *Query) usesBruck(link Link) bool {
 	return q.allowsBruck() && !q.prefersMesh(link)
 }
 
-// prefersMesh reports whether a message to every peer is so much faster than the rounds of a Bruck allgather
-// that it is worth the connections.
+// prefersMesh reports whether sending a message to every peer is at least 1.5 times as fast as the rounds of a
+// Bruck allgather. A smaller gain would not justify a connection to every peer.
 func (q *Query) prefersMesh(link Link) bool {
 	if len(q.Hosts) <= 1 || q.Ranks > program.MaxMeshRanks {
 		return false

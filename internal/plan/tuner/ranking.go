@@ -6,9 +6,13 @@ import (
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 )
 
-// A ranking compares algorithms for one query in several scenarios: a blocking call on each network that the
-// group may be on and, for an AllReduce, many overlapping calls there. The best algorithm is the one that
-// loses least against the fastest of each scenario.
+// A ranking compares the algorithms for one query in several scenarios. There is one scenario for a blocking
+// call on each network that the group may be on. An AllReduce has a second scenario for each network, in which
+// many calls overlap.
+//
+// In each scenario, an algorithm's slowdown is its time divided by that of the fastest algorithm. The sum of
+// its slowdowns is its regret, and the smallest regret wins. For example, if A takes 1 ms and 30 ms in two
+// scenarios, and B takes 2 ms and 10 ms, their regrets are 1+3 and 2+1, so B wins.
 type ranking struct {
 	q         *Query
 	estimates []*estimate // by network, the most typical first
@@ -17,28 +21,33 @@ type ranking struct {
 }
 
 const (
-	// Training starts an AllReduce per gradient, and started calls take the plans of blocking ones. They share
-	// their latencies but not their bytes. Calls of up to maxScalarsBytes are taken to hold losses and counters,
-	// for which a program waits.
+	// Training starts one AllReduce per gradient, and a started call uses the same plan as a blocking one, so the
+	// plan should suit both. The ranking assumes that overlappingCalls calls are in flight. They wait for their
+	// latencies together, but each needs the link for its own bytes. Calls of up to maxScalarsBytes are assumed to
+	// hold losses or counters, for which a program waits, so they have no such scenario.
 	overlappingCalls = 1024
 	maxScalarsBytes  = 1 << 10
-	// maxOverlapSlowdown caps the weight of overlapping calls, so that they cost a blocking one at most this factor.
+	// maxOverlapSlowdown caps the slowdown that counts in a scenario with overlapping calls. These scenarios can
+	// therefore justify making a blocking call at most this many times slower.
 	maxOverlapSlowdown = 2
 
-	// maxExhaustiveRanks is the largest group in which the estimates of all candidates are complete. In
-	// larger ones, those of clear losers are lower bounds.
+	// maxExhaustiveRanks is the size of the largest group in which every candidate gets a complete estimate. In
+	// larger groups, an algorithm that clearly loses gets only a lower bound, which is faster to compute.
 	maxExhaustiveRanks = 64
 )
 
 func newRanking(p *Profile, q *Query) *ranking {
 	links := q.Network.links
 
-	// The estimates omit the cost of connecting all pairs of a large group, which a mere possibility does not justify.
+	// A large AllToAll is ranked only on the typical network. Another network might favor a plan that connects all
+	// pairs of ranks, but the estimates omit the cost of those connections. That cost is too high to pay for a
+	// network that is merely possible.
 	if q.Collective.HasPairBlocks() && q.Ranks > program.MaxMeshRanks {
 		links = links[:1]
 	}
 
-	// On each network, Flat is estimated in the form that Choose would select if it had timed that one.
+	// Flat may send directly to every peer or use a Bruck allgather. Each estimate assumes the form that suits its
+	// own link, which Choose would select if the round trips showed that link.
 	r := &ranking{q: q, times: make([][]int64, len(algorithms))}
 	for _, link := range links {
 		r.estimates = append(r.estimates, newEstimate(p, q, link))
@@ -85,7 +94,8 @@ func (r *ranking) timesOf(a *algorithm, networkTimes func(e *estimate, algorithm
 		blocking := e.cost(a, networkNS)
 		times[network] = blocking
 		if overlaps {
-			// Overlap and the suspected uplink are both guesses. Assuming both would put even the smallest calls on the ring.
+			// Overlapping calls take as long as their bytes need on the known links. The suspected uplink is left out,
+			// because overlap is a guess too, and both guesses together would put even the smallest calls on the ring.
 			times = append(times, max(knownNS, blocking/overlappingCalls))
 		}
 	}
@@ -97,16 +107,16 @@ func (r *ranking) isClearLoser(times []int64) bool {
 	return slices.EqualFunc(times, r.fastest, func(ns, fastest int64) bool { return ns-ns/10 > fastest })
 }
 
-// best returns the index of the best algorithm, or -1 if there is none. If an algorithm for the shared memory of
-// a single host competes, the estimates decide only among those.
+// best returns the index of the best algorithm, or -1 if there is none. If an algorithm for the shared memory
+// of a single host is eligible, it wins over all other algorithms, whatever their estimates.
 func (r *ranking) best() int {
 	if best := r.leastRegret((*algorithm).withinHost); best >= 0 {
 		return best
 	}
 	best := r.leastRegret(func(*algorithm) bool { return true })
 
-	// A ring can replace any winner but a ring or chain of hosts. With two ranks it has no advantage,
-	// because every algorithm then sends to a single neighbor.
+	// In a near tie, a ring replaces the winner, unless the winner is already a ring or chain of hosts. With two
+	// ranks, a ring has no advantage, because every algorithm then sends to a single neighbor.
 	if best >= 0 && r.q.Ranks > 2 && (!algorithms[best].multiHost || algorithms[best].hostMesh) {
 		return r.preferRing(best)
 	}
@@ -125,8 +135,9 @@ func (r *ranking) leastRegret(wanted func(*algorithm) bool) int {
 	return best
 }
 
-// regret returns the sum of the slowdowns of algorithms[i]. Without a multiplication that the compiler could
-// fuse, it is rounded alike on all architectures, so the ranks agree on it.
+// regret returns the sum of the slowdowns of algorithms[i]. All ranks must compute the same value, even on
+// different architectures. The sum must therefore contain no multiplication, which the compiler could fuse with
+// an addition on some of them.
 func (r *ranking) regret(i int) float64 {
 	var sum float64
 	for scenario, ns := range r.times[i] {
@@ -139,11 +150,14 @@ func (r *ranking) regret(i int) float64 {
 	return sum
 }
 
-// preferRing returns the index of the ring if its typical estimate is within 5% of that of best, and best
-// otherwise. The model is not more accurate than that, and it omits what favors the ring: each rank
-// sends to a single neighbor, so there is no incast and little contention in switches that the tuner
-// does not know about. If local ranks share memory, the ring of hosts comes first, because it keeps
-// their traffic off the transport.
+// preferRing returns the index of a ring if its estimate on the typical network is within 5% of that of best,
+// and best otherwise. The model is no more accurate than that, and it omits what favors a ring: each rank sends
+// to a single neighbor, so there is no incast, and little contention in switches that the tuner does not know
+// about.
+//
+// If there are several plausible networks, the ring must also keep its links busy on all of them. If local
+// ranks share memory, the ring of hosts is preferred to the ring of ranks, because it keeps their traffic off
+// the transport.
 func (r *ranking) preferRing(best int) int {
 	if uncertain := len(r.estimates) > 1; uncertain && !r.ringIsAlwaysBusy() {
 		return best
@@ -158,9 +172,10 @@ func (r *ranking) preferRing(best int) int {
 	return best
 }
 
-// preferBusyRing follows preferRing on a cautious network. It returns the index of a ring whose chunks hide its
-// latencies on the typical link, unless best puts fewer bytes on the slowest link. It returns best otherwise. Leaving
-// such a ring would gain little, and might lose much on a switch with small buffers.
+// preferBusyRing is applied after preferRing on a cautious network; see Network.newCautious. It returns the
+// index of a ring, whatever its estimate, if two conditions hold. The ring keeps the typical link busy, and it
+// needs the slowest link at most 5% longer than best does. Otherwise it returns best. Leaving such a ring would
+// gain little, and might lose much on a switch with small buffers.
 func (r *ranking) preferBusyRing(best int) int {
 	e := r.estimates[0]
 	if r.q.Collective.Rooted() || e.hosts <= 2 || !e.ringIsBusy() {
@@ -182,16 +197,19 @@ const modelErrorPercent = 5
 // tieLimit returns the longest time that the model cannot tell from ns.
 func tieLimit(ns int64) int64 { return ns + ns/(100/modelErrorPercent) }
 
-// competesAsRing reports whether algorithms[i] has been entered and is a ring. Hierarchical precedes Ring.
+// competesAsRing reports whether algorithms[i] has been added to the ranking and is a ring. Hierarchical counts
+// only if local ranks share memory. It precedes Ring in algorithms, so a search in order finds it first.
 func (r *ranking) competesAsRing(i int) bool {
 	name := algorithms[i].name
 	return r.times[i] != nil && (name == Ring || (name == Hierarchical && r.q.Shared))
 }
 
-// yieldsToRingOfHosts reports whether a connects all hosts although the data is large enough for Hierarchical,
-// which has been added before it. It would then save no time, and might cause incast.
+// yieldsToRingOfHosts reports whether a should be left out of the ranking in favor of Hierarchical, which must
+// have been added before a. That is the case if a connects all pairs of hosts, and the call is large enough to
+// keep a ring of hosts busy. a would then save no time, and might cause incast.
 func (r *ranking) yieldsToRingOfHosts(a *algorithm) bool {
-	// With a root, the hosts form a chain, which cannot hide its latencies. Relays avoid them with the same bytes.
+	// In a Broadcast or Reduce, Hierarchical is a chain of hosts, which cannot hide its latencies.
+	// HierarchicalPairwise avoids these latencies without sending more bytes, so it stays in the ranking.
 	replacesChain := a.name == HierarchicalPairwise && r.q.Collective.Rooted()
 	return a.hostMesh && !replacesChain && r.times[indexOf(Hierarchical)] != nil && r.ringIsAlwaysBusy()
 }

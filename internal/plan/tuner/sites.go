@@ -9,10 +9,10 @@ import (
 	"github.com/ringo-ccl/ringo/internal/plan/sites"
 )
 
-// HierarchicalSites is the ring of hosts with paths that enter each zone or rack only once; see [schedule.SiteTree].
-// Without a profile, the tuner does not know whether an uplink limits anything, so the estimates of the two are the
-// same. It therefore first selects an algorithm as if HierarchicalSites did not exist. Profile.refine then decides
-// whether to replace that algorithm, by the size of the call and by the traffic on the uplinks.
+// HierarchicalSites is like the ring of hosts, but each chunk enters each zone or rack only once; see
+// [schedule.SiteTree]. It is faster only if an uplink is the bottleneck, which the tuner cannot know without a
+// profile. The tuner therefore first selects an algorithm as if HierarchicalSites did not exist. Profile.refine
+// then decides whether to replace that algorithm, based on the size of the call and the traffic on the uplinks.
 
 // Variants of the AllReduce of HierarchicalSites, which follow the sites only to distribute the results.
 const (
@@ -23,12 +23,14 @@ const (
 // minSiteShare is the size of a call, in bytes per host, from which known sites determine the order of its reduction.
 //
 // For a small call, the round trips choose between a ring and a pairwise exchange, which give the same bits.
-// HierarchicalSites gives other bits, so selecting it rules out that choice. It is therefore selected only from a size that
-// a cloud network carries in about one latency.
+// HierarchicalSites gives other bits, so selecting it rules out the pairwise exchange even where the latency
+// turns out to be long. It is therefore selected only for calls that keep a ring busy on a typical cloud
+// network, which carries about minSiteShare bytes in one latency.
 const minSiteShare = 128 << 10
 
-// maxSiteChunks limits the chunks of the shards that one rank owns in an AllReduce with HierarchicalSites. The rank may have
-// to hold all of them in scratch memory, so more chunks make the sub-chunks smaller: 16 KiB at this limit.
+// maxSiteChunks limits the total number of chunks in the shards that one rank owns, in an AllReduce with
+// HierarchicalSites. The rank may have to hold a window of all these chunks in scratch memory. The more chunks
+// there are, the smaller the sub-chunks must be. At this limit, they have 16 KiB.
 const maxSiteChunks = 256
 
 // A siteMap holds the sites that HierarchicalSites follows.
@@ -52,7 +54,9 @@ func (q *Query) knownLevels() []Uplink {
 	return levels
 }
 
-// findSites returns the sites of the hosts. It uses the round trips only if no known level would change the paths.
+// findSites returns the sites that plans should follow. It prefers the sites that a profile or the locations
+// name. It uses the sites that the round trips show only if the named ones would leave the plain ring
+// unchanged.
 func findSites(q *Query, hosts [][]int) siteMap {
 	if known := newSiteMap(q.knownLevels(), hosts); known.paths != nil || q.Path.Sites == nil {
 		return known
@@ -94,8 +98,9 @@ func newSiteMap(levels []Uplink, hosts [][]int) siteMap {
 	return siteMap{paths: paths, lanes: tree.Lanes()}
 }
 
-// HasUnlabeledSites reports whether the round trips show sites that plans would follow if locations or a profile named
-// them. That includes zones whose hosts have only the names of their racks. hosts lists the ranks of each host.
+// HasUnlabeledSites reports whether the round trips show sites that no location or profile names, so that
+// naming them would improve the plans. That includes the case in which the locations name only racks, but the
+// round trips show zones of several racks. hosts lists the ranks of each host.
 func (q *Query) HasUnlabeledSites(hosts [][]int) bool {
 	// A user who has named the zones knows best, even if some of them are too close for the round trips to tell apart.
 	if q.Path.Sites == nil || q.Path.Distance == SeveralZones || q.NICs != nil {
@@ -139,8 +144,8 @@ func sitesExclusion(q *Query) string {
 	return ""
 }
 
-// sitesPlan returns the plan of HierarchicalSites that needs no more than what q knows about the sites. Sites that were
-// only timed must not affect the order of a reduction.
+// sitesPlan returns the name of the plan with which HierarchicalSites runs q. If the sites are known only from
+// round trips, they must not affect the order of a reduction, so the plan then reduces around the plain ring.
 func (q *Query) sitesPlan() string {
 	switch {
 	case !q.Network.sites.timed || !q.orderAffectsResult():
@@ -169,16 +174,19 @@ func (q *Query) sitesPlanLike(ring string) string {
 	return ""
 }
 
-// maxLossBetweenRacks limits the factor by which a plan that follows racks may raise the traffic of a host. A ring takes
-// no more from a rack's uplink than from one host's link, so that uplink rarely limits it. Between zones there is no such
-// limit, because clouds charge for each byte.
+// maxLossBetweenRacks limits the factor by which a plan that follows racks may raise the traffic of a host. A
+// ring sends no more through a rack's uplink than through one host's link, so that uplink is rarely its
+// bottleneck, and relieving it is worth little. Between zones there is no such limit, because clouds charge for
+// each byte that crosses zones.
 const maxLossBetweenRacks = 1.1
 
-// savesOnUplinks reports whether plan, which follows the sites, is a better bet on n than a single ring of hosts.
+// savesOnUplinks reports whether plan, which follows the sites, should be preferred on n to a single ring of
+// hosts.
 //
-// Each uplink may or may not be the bottleneck. If one is, the plan gains the factor by which it lowers the traffic on that
-// uplink. If none is, the plan may lose a little, because the hosts of a large site send more than those of a small one.
-// The gain must exceed both that loss and the error of the model.
+// The tuner does not know whether an uplink is the bottleneck. If one is, the plan gains the factor by which it
+// lowers the traffic on that uplink. If none is, the plan may lose a little, because the hosts of a large site
+// send more than in a ring. The plan is preferred if the gain exceeds both that loss and the error of the
+// model.
 func (n *Network) savesOnUplinks(q *Query, plan string) bool {
 	gain, loss := 1.0, 1.0
 	for level := range n.levels {

@@ -197,7 +197,8 @@ func (c *counter) sitePaths() (chunks int) {
 		return 1 // compiling the plan reports the error
 	}
 
-	// The plan's chunks are not those of hostRing, which withinHosts counts. Count in a unit that divides both.
+	// withinHosts counts in the chunks of hostRing, which differ from the chunks of this plan. Count in a smaller
+	// unit, of which both kinds of chunk are whole multiples.
 	sh := schedule.NewSharding(&c.shape)
 	perRingChunk := sched.Chunks
 	if sched.Division != nil {
@@ -325,7 +326,8 @@ func (c *counter) chunksIn(sh *schedule.Sharding, shard int) int {
 	}
 }
 
-// partsOf returns how much of a host's blocks is in shard, if a whole block has one part per shard.
+// partsOf returns how much of the given host's blocks travels in shard. The unit is 1/Shards of a block. The
+// block of an owner travels whole in its home shard, and the block of a spare rank has one unit in every shard.
 func partsOf(sh *schedule.Sharding, host, shard int) int {
 	parts := len(sh.Spares[host])
 	if owner := sh.Owners[host][shard]; sh.HomeShard(host, owner) == shard {

@@ -35,8 +35,9 @@ func Uplinks(locations []string) []Uplink {
 	return uplinks
 }
 
-// sharedNodes returns the node of each rank, or nil unless there are several nodes, and some have several of the hosts.
-// locations is as for Uplinks, or nil. A host whose location names no node is a node of its own.
+// sharedNodes returns the node of each rank, if several hosts run on one node, as the pods of a Kubernetes node
+// do. It returns nil if every host has a node to itself, or if all are on the same node. locations is as for
+// Uplinks, or nil. A host whose location names no node counts as a node of its own.
 func sharedNodes(locations []string, hosts [][]int) Uplink {
 	if locations == nil {
 		return nil
@@ -61,8 +62,9 @@ func sharedNodes(locations []string, hosts [][]int) Uplink {
 	return u
 }
 
-// splitNode splits a location into the levels above the node and the node's name, which may be "". The last level
-// is the node unless it has another name, as in "rack=r7".
+// splitNode splits a location into the levels above the node and the node's name. The last element of the path
+// is the node if it has the form "node=n3" or just "n3". If it names another level, as in "rack=r7", the node's
+// name is "".
 func splitNode(location string) (above []string, node string) {
 	path := strings.Split(location, "/")
 	last := len(path) - 1

@@ -22,7 +22,7 @@ func Of(ctx context.Context) error {
 	return &causeError{cause: cause, err: err}
 }
 
-// IsDeadline reports whether the deadline of ctx has expired, and err reports that.
+// IsDeadline reports whether the deadline of ctx has expired and err is the resulting error.
 func IsDeadline(ctx context.Context, err error) bool {
 	if !errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return false

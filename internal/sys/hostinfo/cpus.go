@@ -15,8 +15,8 @@ type Allowance struct {
 	Mask CPUSet
 	// Quotas holds the limits that it may share with other threads.
 	Quotas []Quota
-	// Group is equal for threads of one machine that are in the same group of the kernel's scheduler, and so can
-	// yield the CPU to each other. It is "" if unknown.
+	// Group identifies the thread's group in the kernel's scheduler, or is "" if that is unknown. Two threads of
+	// one machine can yield the CPU to each other only if their groups are equal.
 	Group string
 }
 

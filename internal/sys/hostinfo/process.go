@@ -123,7 +123,9 @@ func Debugger(pid int) (name string, held bool) {
 		return "", false
 	}
 
-	// A debugger may be stepping one thread, whereas strace stops only those that are making a system call.
+	// Require that at least half of the threads are stopped. Requiring all would miss a debugger that is
+	// stepping one thread. Requiring only one would also match strace, which stops just the threads that are
+	// making a system call.
 	threads, _ := os.ReadDir(fmt.Sprintf("/proc/%d/task", pid))
 	stopped := 0
 	for _, thread := range threads {
@@ -142,8 +144,9 @@ func Debugger(pid int) (name string, held bool) {
 	return fmt.Sprintf("%s (pid %s)", statusField(tracer, "Name"), tracer), true
 }
 
-// DebuggerInterval returns how often each of n processes may call [Debugger] for all of them. Together they
-// then make one call per millisecond.
+// DebuggerInterval returns the time between two checks if each of n processes calls [Debugger] for all n of
+// them. Such a round takes n² calls in total, so this interval limits them to one call per millisecond on
+// average.
 func DebuggerInterval(n int) time.Duration {
 	return time.Duration(n) * time.Duration(n) * time.Millisecond
 }

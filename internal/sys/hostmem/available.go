@@ -26,8 +26,9 @@ type availableCache struct {
 
 var lastAvailable availableCache
 
-// A cached value serves requests of up to this fraction of it, for this long. Other processes may have
-// taken memory meanwhile, but hardly nearly all of it.
+// The cached amount is used only for a request of at most 1/cacheFraction of it, and only for cacheLifetime.
+// Other processes may have taken memory in that time, but hardly so much that such a small request no longer
+// fits.
 const (
 	cacheFraction = 64
 	cacheLifetime = 100 * time.Millisecond

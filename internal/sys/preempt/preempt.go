@@ -1,10 +1,12 @@
 // Package preempt divides long operations on memory into pieces, between which the runtime can stop
 // the goroutine.
 //
-// The runtime cannot preempt the built-in copy and clear, assembly or a raw system call. A garbage
-// collection that begins during one stops all other goroutines until it returns. A loop over pieces
-// is not enough, because the preemption signal almost never arrives between two of them. The loop
-// must also pass a function's stack check, which sees a pending request.
+// The runtime cannot preempt the built-in copy and clear, assembly or a raw system call. If a garbage
+// collection begins during one of these, all other goroutines stay stopped until it returns.
+//
+// Dividing the work into pieces is not enough. The runtime preempts with a signal, which almost never arrives
+// in the short time between two pieces. A goroutine also notices a pending request in the stack check at the
+// start of a function, so the loop must call such a function between the pieces; see [Point].
 package preempt
 
 import (

@@ -11,9 +11,11 @@ import (
 
 // A limit is the result of WithLimit.
 type limit struct {
-	context.Context // has the cause
+	context.Context // is canceled with the cause when the limit expires
 
-	// With a channel of its own, derived contexts take their error from Err.
+	// done replaces the channel of the embedded context. If it did not, package context would attach derived
+	// contexts directly to the embedded one, and they would report Canceled instead of the DeadlineExceeded that
+	// Err returns.
 	done      chan struct{}
 	closeDone func() // may be called again
 	expired   atomic.Bool
@@ -22,8 +24,9 @@ type limit struct {
 
 type limitKey struct{}
 
-// WithLimit is like context.WithTimeoutCause, but counts neither suspensions of this process nor the time in
-// which paused reports true. It calls paused at intervals of d/8. The context has no deadline of its own.
+// WithLimit is like context.WithTimeoutCause, but two kinds of time do not count toward d: time in which this
+// process is suspended, and time in which paused reports true. It calls paused at intervals of d/8. The time
+// of expiry is thus not known in advance, so the context has no deadline of its own.
 //
 // Err reports a cancellation of parent at once. Done and derived contexts follow asynchronously.
 func WithLimit(parent context.Context, d time.Duration, cause error, paused func() bool) (context.Context, context.CancelFunc) {
@@ -56,7 +59,9 @@ func (l *limit) count(step time.Duration, paused func() bool) bool {
 			return false
 		}
 
-		// A process that is always late is busy rather than suspended, and its limit must still expire.
+		// A sleep that took much too long indicates a suspension, and does not count. But never excuse a step for
+		// that reason if the previous step did not count either. A process that is late every time is busy rather
+		// than suspended, and its limit must still expire.
 		suspended := time.Since(start) > step+schedulingDelay && !excused
 		excused = suspended || paused()
 		if !excused {

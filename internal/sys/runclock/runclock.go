@@ -10,13 +10,13 @@ import (
 	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 )
 
-// steps is the number of intervals into which a timeout is divided. A suspension of any length
-// consumes one of them.
+// steps is the number of sleeps into which a timeout is divided. However long the process is suspended, only
+// the current sleep ends, so a suspension uses up at most one eighth of the timeout.
 const steps = 8
 
-// Yield lets the goroutines run that are runnable now, and then those that they wake. Call it before
-// blaming a peer for silence: in a process with thousands of runnable goroutines, the peer's message
-// can wait for its reader for many seconds. In an idle process, Yield returns at once.
+// Yield lets all goroutines run that are runnable now, and then those that they wake. Call it before blaming
+// a peer for silence. In a process with thousands of runnable goroutines, the peer's message may have arrived
+// many seconds before the goroutine that reads it gets a turn. In an idle process, Yield returns at once.
 func Yield() {
 	runtime.Gosched()
 	runtime.Gosched()

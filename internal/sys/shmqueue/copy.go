@@ -5,15 +5,16 @@ import "github.com/ringo-ccl/ringo/internal/sys/preempt"
 const (
 	// minString is the size in bytes from which the string instruction makes up for its startup time.
 	minString = 2 << 10
-	// aliasPeriod is the distance in bytes at which CPUs take two addresses for the same at first.
+	// aliasPeriod is the period of address aliasing. A CPU first compares only the low 12 bits of two addresses,
+	// so a load can seem to depend on a store that is a multiple of aliasPeriod bytes away.
 	aliasPeriod = 4 << 10
 )
 
 // Copy is like [preempt.Copy], but faster if another CPU has used either buffer.
 //
-// It uses the string instruction REP MOVSB, which the runtime prefers only on Intel CPUs. That overwrites
-// whole cache lines without fetching them first. On AMD Zen 5 it fills a ring twice as fast as the runtime's
-// vector loop.
+// It uses the string instruction REP MOVSB, which overwrites whole cache lines without fetching them first. The
+// Go runtime prefers that instruction only on Intel CPUs. On AMD Zen 5, it fills a ring twice as fast as the
+// runtime's vector loop.
 func Copy(dst, src []byte) int {
 	n := min(len(dst), len(src))
 	if n < minString {

@@ -6,11 +6,14 @@ import (
 	"sync"
 )
 
-// A cached store must first take its line back from the reader. That is fast if the two CPUs share a cache
-// ("near"). Otherwise ("far") it takes about as long as an access to memory, and non-temporal stores, which
-// do not wait for the line, are faster. They in turn make the reader load from memory, which loses if it is
-// near. The topology in sysfs cannot decide this, because threads migrate and virtual CPUs move. So the
-// writer times a load of the reader's counter now and then, and compares that with the latency of memory.
+// Before a CPU can store to a cache line of the ring, it must take that line back from the reader's CPU. That
+// is fast if the two CPUs share a cache, in which case the reader is "near". For a "far" reader, it takes about
+// as long as an access to memory. Non-temporal stores, which bypass the cache and do not wait for the line, are
+// then faster. But they make the reader load the data from memory, which is a loss if the reader is near.
+//
+// The topology in sysfs cannot tell which case applies, because threads migrate and virtual CPUs move. The
+// writer therefore times a load of the reader's counter now and then, and compares that with the latency of
+// memory.
 //
 // That timing does not prove that the CPUs share no cache. On an Intel Xeon (Skylake), a load from another core of the
 // same mesh is nearly as slow as one from memory, and non-temporal stores made a large AllReduce a fifth slower. They
@@ -22,8 +25,8 @@ const (
 	sampleInterval = 128 << 10
 	// retryInterval replaces sampleInterval after an attempt that has found the counter unchanged.
 	retryInterval = 8 << 10
-	// maxVotes is the limit of distance.votes. Two samples in a row reverse a decision, but an interrupt
-	// during one does not.
+	// maxVotes is the limit of distance.votes. With 3, it takes two samples in a row to reverse a firm decision,
+	// so one sample that an interrupt has distorted does not.
 	maxVotes = 3
 )
 
@@ -51,7 +54,8 @@ func (d *distance) update(c *clock, w *Writer, n int) {
 		return
 	}
 
-	// Unless the reader has written the counter since this CPU read it, the load hits this CPU's own cache.
+	// The time means something only if the reader has written the counter since this CPU last read it. Otherwise
+	// the load hits this CPU's own cache.
 	consumed, ticks := c.load(w.consumed)
 	if consumed == w.acknowledged {
 		d.untilSample = retryInterval
@@ -76,9 +80,10 @@ func newClock(load func(*uint64) (uint64, int), evict func(*uint64)) *clock {
 	}
 }
 
-// calibrate returns the time from which a load counts as far: three quarters of the way from a cache hit to
-// a load from memory. On AMD Zen 5, a load from a near CPU takes a quarter of that way, and one from a far CPU
-// all of it. The threshold is closer to the latter because a shared cache is slower on CPUs with a large mesh.
+// calibrate returns the time from which a load counts as far. On a scale from a cache hit (0) to a load from
+// memory (1), that threshold is at 3/4. On AMD Zen 5, a load from a near CPU is at 1/4, and one from a far CPU
+// at 1. The threshold is closer to the far value, because a shared cache is slower on CPUs with many cores in
+// one mesh.
 func calibrate(load func(*uint64) (uint64, int), evict func(*uint64)) int {
 	const samples = 16
 	var hits, misses [samples]int

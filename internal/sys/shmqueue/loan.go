@@ -2,27 +2,31 @@ package shmqueue
 
 import "sync/atomic"
 
-// Instead of staging a long message, a writer may lend it: the reader copies from the writer's own buffer. That saves
-// a copy, but the writer must wait for the reader. These are the lengths in bytes from which it pays;
-// see docs/adr/shared-memory.md.
+// Instead of copying a long message into the ring, a writer may lend it: the reader copies it from the writer's
+// own buffer. That saves a copy, but the writer must wait for the reader. These constants are the lengths in
+// bytes from which lending pays; see docs/adr/shared-memory.md. Those named Chunk apply to collectives, and
+// those named Message to sends.
 const (
-	// MinMappedChunk and MinMappedMessage apply to memory that the reader can map, in a collective and in a send.
+	// MinMappedChunk and MinMappedMessage apply to memory that the reader can map.
 	MinMappedChunk   = 8<<10 + 1
 	MinMappedMessage = 32<<10 + 1
 
-	// MinCMA applies to other memory, which takes cross-memory attach. The kernel then pins the pages for every
-	// reader. Unless they are huge, that takes longer than a second copy.
+	// MinCMA applies to other memory, which the reader must read with cross-memory attach (CMA). The kernel then
+	// pins the pages for every reader. Unless they are huge pages, that takes longer than a second copy.
 	MinCMA = 128 << 10
-	// MinNearChunk and MinNearMessage replace it if the reader shares a cache with the writer, which makes the
-	// second copy cheap. Even then, the writer must have copying of its own to do.
+	// MinNearChunk and MinNearMessage replace MinCMA if the reader shares a cache with the writer, which makes the
+	// second copy cheap. Even from these lengths, lending pays only if the writer has copying of its own to do
+	// meanwhile.
 	MinNearChunk   = 256 << 10
 	MinNearMessage = 2 << 20
-	// MinReplicated replaces it if there are several readers, which can share one staged copy.
+	// MinReplicated replaces MinCMA if there are several readers, because they can all read the same copy in the
+	// ring.
 	MinReplicated = 1 << 20
 )
 
-// StillLent reports whether what the caller has read from a lent buffer is valid. The lender changes *epoch, which
-// was lentAt when it made the loan, before it takes the buffer back early.
+// StillLent reports whether the data that the caller has just read from a lent buffer is valid. lentAt is the
+// value that *epoch had when the loan was made. A lender that takes its buffer back early changes *epoch first,
+// so an unchanged value shows that the buffer was still lent during the whole read.
 func StillLent(epoch *uint64, lentAt uint64) bool {
 	finishLoads()
 	return atomic.LoadUint64(epoch) == lentAt

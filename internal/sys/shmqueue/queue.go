@@ -1,7 +1,8 @@
 // Package shmqueue passes messages through memory that two processes share, without locks or system calls.
 //
-// A queue has one [Writer] and one [Reader]. It consists of [EntryCount] entries in the writer's memory, which
-// are used cyclically, and of a counter in the reader's memory. Each of them has a single writer:
+// A queue has one [Writer] and one [Reader]. It consists of [EntryCount] entries, which are used cyclically,
+// and of a counter of the messages that have been consumed. Only the Writer stores the numbers of the entries,
+// and only the Reader stores the counter. An entry has two states:
 //
 //	            Writer.Publish stores the entry's number
 //	      ---------------------------------------------->
@@ -9,11 +10,13 @@
 //	      <----------------------------------------------
 //	            Reader.Consume stores the counter
 //
-// The reader polls the entry itself, so a message that fits in it takes one transfer between caches. A longer
-// one lies in the writer's [Ring], which several queues may share, and its entry says where.
+// The reader polls the next entry itself, not a separate index, so a message that fits in its entry takes only
+// one transfer between CPU caches. A longer message lies in the writer's [Ring], which several queues may
+// share, and its entry says where.
 //
-// Nothing in this package blocks. Publish and Consume order all earlier accesses before their store, but
-// not the store before later loads. Call [Fence] before checking whether the other end is asleep.
+// Nothing in this package blocks. When the other end sees the store of Publish or Consume, it also sees all
+// earlier accesses. A later load may overtake that store, however. A caller that next checks whether the other
+// end is asleep must therefore call [Fence] first, or it could miss a needed wakeup.
 package shmqueue
 
 import (
@@ -52,16 +55,18 @@ type Writer struct {
 	consumed  *uint64 // the reader's counter
 	published uint64
 
-	// acknowledged is the value that consumed had when it was last read. The reader keeps writing its
-	// counter, so reading it usually misses the cache. An old value is safe until the room runs out.
+	// acknowledged is the value that consumed had when it was last read. The reader keeps writing its counter, so
+	// reading it usually misses the cache. The writer therefore reads it again only when the old value leaves no
+	// room.
 	acknowledged uint64
 }
 
 // NewWriter returns the sending end of a queue. entries has Size bytes and is aligned to EntrySize, and consumed
 // is the reader's counter. Both must be zero when the first end starts to use them.
 //
-// [Ring.Fill] times loads of the counter. The writer should therefore not poll any other word in the same
-// EntrySize bytes, or a far reader would seem near.
+// [Ring.Fill] times loads of the counter to find out whether the reader shares a cache with the writer. The
+// writer should therefore not poll any other word in the same EntrySize bytes. That would bring the counter
+// into its own cache, so that every reader would seem to share one.
 func NewWriter(entries []byte, consumed *uint64) Writer {
 	return Writer{entries: entriesOf(entries), consumed: consumed}
 }
@@ -91,8 +96,9 @@ func (w *Writer) Publish() {
 	w.published++
 	StoreRelease(&s.number, w.published)
 
-	// Claim the cache lines of a later message. Skip the next entry, because the reader is about to poll it
-	// and would take them back.
+	// Prefetch the entry after the next one for writing, so that a later Publish need not wait for its cache
+	// lines. Prefetching the next entry would be useless, because the reader is about to poll it and would take
+	// the lines back.
 	prefetch.WritePair(&w.entries[(w.published+1)%EntryCount].number)
 }
 

@@ -5,18 +5,20 @@ import "github.com/ringo-ccl/ringo/internal/sys/prefetch"
 // sectors is the number of parts in which a Ring is reclaimed.
 const sectors = 16
 
-// A Ring holds the fragments that do not fit in an entry. It belongs to a writer, who may pass the same
-// fragment on several of its queues. It is not safe for concurrent use.
+// A Ring is a ring buffer for fragments, which are messages or parts of messages that do not fit in an entry.
+// It belongs to one writer, which may publish the same fragment on several of its queues. It is not safe for
+// concurrent use.
 //
-// Fragments take whole cache lines and do not wrap around. The ring does not track them one by one. It
-// records for each sector which message of each queue was the last to start there:
+// Fragments take whole cache lines and do not wrap around. The ring does not track them one by one. Instead, it
+// is divided into 16 sectors, and records for each sector and queue the last message whose fragment starts
+// there. The sector is free once the readers have consumed those messages:
 //
 //	|  in use   |  in use   |    free   |  in use, or not known to be free  |
 //	                      ^             ^
 //	                     head          free
 //
-// A fragment may take up to a quarter of the ring. Reserve succeeds if the new fragment and all others from
-// the oldest unconsumed one on take at most half of it.
+// A fragment may take up to a quarter of the ring. Reserve is guaranteed to succeed if the oldest unconsumed
+// fragment, all later ones and the new one together take at most half of the ring.
 type Ring struct {
 	bytes      []byte
 	queues     []*Writer
@@ -58,12 +60,15 @@ func (r *Ring) Size() int { return len(r.bytes) }
 // Fill then uses only cached stores, because a reader may run next on any CPU, including this one.
 func (r *Ring) SetOversubscribed(oversubscribed bool) { r.oversubscribed = oversubscribed }
 
-// SetCompact selects whether Reserve returns to the start of each half of the ring as soon as it can. The ring then
-// takes less room in the cache, but a burst of fragments may get little more than half of it. The default is false.
+// SetCompact selects whether the ring is compact. The default is false. In a compact ring, Reserve skips ahead
+// to the start of the other half whenever that half is free. If the readers keep up, only the beginning of each
+// half is then used, so the ring takes less room in the CPU cache. In exchange, a burst of fragments may find
+// little more than half of the ring available.
 func (r *Ring) SetCompact(compact bool) { r.compact = compact }
 
-// IsCompact returns the latest argument of SetCompact. A ring that is not compact uses its bytes strictly in turn. A fragment
-// then stays intact, consumed or not, for as long as it and all later ones take at most three quarters of the ring.
+// IsCompact returns the latest argument of SetCompact. A ring that is not compact uses its bytes strictly in
+// order. Even a consumed fragment is then not overwritten as long as it and all later fragments together take
+// at most three quarters of the ring.
 func (r *Ring) IsCompact() bool { return r.compact }
 
 // Reserve returns the offset of a new fragment of n bytes. If there is no room, it returns false; see Blocker.
@@ -118,8 +123,8 @@ func (r *Ring) reclaim(n int) bool {
 		r.free = 0
 	}
 
-	// Every pass reclaims the sectors in order. A fragment that spans several is therefore protected by the
-	// record of the first.
+	// Each pass through the ring reclaims the sectors in order, and stops at the first that is in use. A fragment
+	// that spans several sectors is recorded only in the first, but that protects the others too.
 	for r.head+n > r.free {
 		if !r.isFree(r.free / r.sectorSize) {
 			return false
@@ -141,8 +146,8 @@ func (r *Ring) isFree(sector int) bool {
 	return true
 }
 
-// Blocker explains the latest failure of Reserve: it needs the reader of the queue with the given index to
-// consume so many messages.
+// Blocker explains the latest failure of Reserve. Reserve can get further once the reader of the queue with the
+// returned index has consumed count messages in total.
 func (r *Ring) Blocker() (queue int, count uint64) {
 	return r.blocker % len(r.queues), r.latest[r.blocker]
 }
@@ -175,7 +180,8 @@ func (r *Ring) Fill(offset int, src []byte, queue int) {
 
 	Copy(dst, src)
 
-	// A store must first take its line back from the reader, which would delay the next short message.
+	// The reader's CPU still has the cache lines of the next fragment from the previous pass. Take them back now,
+	// so that the next short message need not wait for that.
 	if len(src) <= maxPrefetched {
 		prefetch.Write(r.bytes[r.head:min(r.head+len(src), r.free)])
 	}
@@ -185,7 +191,8 @@ func (r *Ring) Fill(offset int, src []byte, queue int) {
 func (r *Ring) BypassesCache(queue int) bool { return r.nonTemporal && r.IsFar(queue, 0) }
 
 // IsFar reports whether the reader of the queue with the given index shares no cache with this CPU. It returns
-// false if that is unknown. n is the number of bytes that the answer is for, which paces the measurements.
+// false if that is unknown. n is the number of bytes that the caller is about to send. IsFar adds them up, and
+// measures again after every sampleInterval bytes.
 func (r *Ring) IsFar(queue, n int) bool {
 	if r.clock == nil || r.oversubscribed {
 		return false

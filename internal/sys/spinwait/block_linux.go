@@ -13,14 +13,17 @@ import (
 // thread meanwhile.
 type blockingCall func(timeout time.Duration, handOff bool) (timedOut bool)
 
-// timerSlack is how much Linux extends a timeout by default. A shorter hold cannot be timed.
+// timerSlack is how much Linux extends a timeout by default. block skips a hold that is shorter, because the
+// kernel would not end it in time.
 const timerSlack = 50 * time.Microsecond
 
-// block has the effect of one call, but lets other goroutines run meanwhile. An ordinary system call
-// keeps its P until the runtime's monitor thread notices, which takes up to 20 ms.
+// block has the effect of call with the given timeout, but lets other goroutines run meanwhile. An ordinary
+// system call would keep its P until the runtime's monitor thread notices, which takes up to 20 ms. block goes
+// through up to three phases, and returns as soon as the awaited event occurs:
 //
-//	block and keep the P  --------->  yield and poll  ------------->  block and hand off the P
-//	(if yields are costly)  hold ends                  a yield is idle
+//  1. If recent yields to goroutines were slow, it blocks and keeps the P until the hold ends; see hold.
+//  2. While other goroutines are busy, it alternately yields to them and polls without blocking.
+//  3. Once a yield finds them idle, it blocks. If they may need the P, it hands the P to another thread.
 func (s *Spinner) block(timeout time.Duration, call blockingCall) {
 	start := now()
 	if hold := s.hold(); hold > timerSlack {
@@ -33,8 +36,8 @@ func (s *Spinner) block(timeout time.Duration, call blockingCall) {
 		}
 	}
 
-	// Busy goroutines stay on this thread. After a handoff they would continue on another one, which
-	// the kernel may queue behind a peer while this CPU goes idle.
+	// Yielding keeps busy goroutines on this thread. If the P were handed off, they would continue on another
+	// thread, which the kernel may queue behind a peer while this CPU goes idle.
 	for {
 		needP := s.yieldToGoroutines()
 		left := timeout
@@ -65,8 +68,8 @@ func (s *Spinner) FutexWait(w *uint32, expected uint32, timeout time.Duration) {
 	})
 }
 
-// BackgroundFutexWait is like [Spinner.FutexWait] without a timeout, for a goroutine that only
-// relays wakeups. It gives up the only P at once, because the rank itself needs it.
+// BackgroundFutexWait is like [Spinner.FutexWait] without a timeout, for a goroutine that only relays wakeups.
+// With GOMAXPROCS=1 it gives up the P at once, because the rank itself needs it.
 func BackgroundFutexWait(w *uint32, expected uint32) {
 	_ = futexWait(w, expected, nil, onlyP())
 }

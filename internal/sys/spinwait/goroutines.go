@@ -7,18 +7,22 @@ import (
 	"time"
 )
 
-// A goroutine that gets the P keeps it until it blocks or yields, or for a time slice of 10 to
-// 20 ms. A rank therefore keeps the P for the first part of each wait, in proportion to what its
-// last yield to goroutines has cost. See docs/adr/waiting.md.
+// If a waiting rank yields its P, the goroutine that gets it keeps it until that goroutine blocks or yields, or
+// for a time slice of 10 to 20 ms. A rank therefore keeps the P for the first part of each wait, which is
+// called the hold. The longer the rank's last yield to goroutines took, the longer the hold. See
+// docs/adr/waiting.md.
 const (
-	// minHold exceeds the wait in a small collective whose ranks arrive together.
+	// minHold is longer than the wait in a small collective whose ranks arrive together, so such a collective
+	// never yields the P.
 	minHold = 20 * time.Microsecond
-	// maxHold exceeds the gaps between the messages of a large collective, each of which would
-	// otherwise cost a time slice if some goroutine never yields.
+	// maxHold is longer than the gaps between the messages of a large collective. If the rank yielded in each gap,
+	// a goroutine that never blocks would make each message cost a time slice.
 	maxHold = 250 * time.Microsecond
-	// holdDivisor leaves the other goroutines 16/17 of the time in which a rank alternates with them.
+	// The hold is the duration of the last yield divided by holdDivisor. If a rank and other goroutines take
+	// turns, the goroutines thus get 16/17 of the time.
 	holdDivisor = 16
-	// minBusyYield is ten times the duration of a yield in which no goroutine runs.
+	// A yield that takes at least minBusyYield shows that other goroutines are busy. It is ten times the duration
+	// of a yield in which no goroutine runs.
 	minBusyYield = 40 * time.Microsecond
 )
 
@@ -36,7 +40,9 @@ func (s *Spinner) yieldToGoroutines() (yielded bool) {
 	start := now()
 	switch {
 	case onlyP():
-		// Gosched is much cheaper, and the scheduler does not poll the network while goroutines are busy.
+		// If goroutines were busy last time, try Gosched first. It is much cheaper than yieldAndPollNetwork, and Go's
+		// runtime would not poll the network while goroutines are runnable anyway. If Gosched returns quickly, they
+		// are no longer busy, so go on to poll the network.
 		if s.goroutinesBusy() {
 			runtime.Gosched()
 		}
@@ -60,8 +66,9 @@ func YieldIfOnlyP() {
 	}
 }
 
-// onlyP reports whether no other goroutine can run while the caller does. That says nothing about the
-// host, and the runtime or the application may change it at any time.
+// onlyP reports whether GOMAXPROCS is 1, so that no other goroutine can run while the caller does. That says
+// nothing about the host's CPUs. The result is not cached, because the runtime or the application may change
+// GOMAXPROCS at any time.
 func onlyP() bool { return runtime.GOMAXPROCS(0) == 1 }
 
 // runnable holds the argument of metrics.Read, which would otherwise be allocated for each call.

@@ -14,14 +14,15 @@ import (
 // for one poll takes a few microseconds from them.
 const maxPark = 100 * time.Microsecond
 
-// A parker is a yield that also reaches the goroutines that wait for a socket or a pipe.
+// A parker yields the P in a way that also lets goroutines run that are waiting for a socket or a pipe.
 //
-// The scheduler polls the network only if its run queues are empty, and runtime.Gosched puts the
-// caller into one. A parker instead waits for an eventfd that it has just signaled. The scheduler
-// runs what is runnable, polls the network and finds the caller ready, along with any others.
+// runtime.Gosched does not do that. Go's scheduler polls the network only if no goroutine is runnable, and the
+// caller of Gosched stays runnable. A parker instead signals an eventfd and then waits for it, which is called
+// parking. The scheduler runs what is runnable and then polls the network. There it finds the caller ready,
+// along with any other goroutines whose data has arrived.
 //
-// The eventfd is opened on demand and closed with any transport, so that it never outlives the one whose
-// wait has opened it; see Retain.
+// The eventfd is opened on demand. It is closed whenever any transport closes and calls the release function of
+// Retain, so it never outlives the transport whose wait has opened it. The next wait opens it again.
 type parker struct {
 	mu       sync.Mutex // guards all fields, and is held while parked
 	users    int
@@ -65,8 +66,9 @@ func yieldAndPollNetwork() {
 	}
 }
 
-// parkTogether is like yieldAndPollNetwork, but waits for a goroutine that is parked already. A caller that
-// stayed runnable would keep the scheduler from polling the network.
+// parkTogether is like yieldAndPollNetwork, except when another goroutine is already parked. It then blocks
+// until that goroutine resumes, instead of calling Gosched. A caller that stayed runnable would keep the
+// scheduler from polling the network.
 func parkTogether() {
 	p := &processParker
 	if parked := p.park(); parked {

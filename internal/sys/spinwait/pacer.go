@@ -14,8 +14,9 @@ import (
 //	up to maxFineWait  other goroutines run; if there are none, the thread sleeps for fineInterval
 //	longer             the goroutine sleeps for coarseInterval
 //
-// The scheduler runs timers only between goroutines, and polls the network only if none is runnable. Pacers
-// may occupy all Ps, so they all park whenever the clock reaches a multiple of parkInterval.
+// Go's scheduler runs timers only when it switches goroutines, and polls the network only if no goroutine is
+// runnable. If goroutines with Pacers occupy all Ps, neither would happen. So whenever the clock reaches a
+// multiple of parkInterval, all Pacers block briefly at the same time; see parkTogether.
 type Pacer struct {
 	// Readings of now.
 	start   time.Duration // of the first Pause, or 0 before it

@@ -1,5 +1,9 @@
-// Package spinwait implements the adaptive policy that decides whether a waiting rank polls, yields
-// the CPU or sleeps, and lets the other goroutines of its process run while it does.
+// Package spinwait implements the adaptive policy that decides whether a waiting rank polls, yields the CPU or
+// sleeps, and lets the other goroutines of its process run while it does.
+//
+// A waiting rank holds two things that others may need. Other processes need its CPU, which it gives up with
+// sched_yield(2) or by sleeping. Other goroutines need its P, one of the GOMAXPROCS processors of Go's runtime,
+// without which no goroutine runs. See docs/adr/waiting.md.
 package spinwait
 
 import (
@@ -9,41 +13,50 @@ import (
 	"time"
 )
 
-// Spinner holds one rank's spin-wait state. It is not safe for concurrent use.
+// Spinner holds one rank's spin-wait state. It is not safe for concurrent use. A wait calls Begin, then Yield
+// between its polls until Yield returns false, and then End. If it is still not done, it sleeps.
 //
-// sched_yield(2) yields only within the caller's scheduling group, which is its cgroup or, with
-// autogroup, its session. A spinning rank can therefore starve peers in other groups for a whole
-// time slice, and a single yield can lose a slice to an unrelated process in the same group. A
-// Spinner detects both cases by timing its yields. A yield is idle if no other process ran during
-// it, effective if one ran briefly, and lost if it took more than a time slice.
+// Yielding can go wrong in two ways. sched_yield(2) yields only within the caller's scheduling group, which is
+// its cgroup or, with autogroup, its session. A spinning rank can therefore starve peers in other groups for a
+// whole time slice. And a single yield can lose a whole slice to an unrelated process in the same group. A
+// Spinner detects both cases by timing its yields. A yield is:
 //
-// If the rank is oversubscribed and yielding may not suffice, MaxIdleYields idle yields make it sleep,
-// which lets any process run. Later waits then sleep after the first:
+//   - idle if no other process ran during it;
+//   - effective if another process ran briefly;
+//   - lost if it took more than timeSlice.
+//
+// Idle yields matter only if Oversubscribed is true and YieldSuffices is false, because a peer may then be
+// waiting for this CPU in another group. After MaxIdleYields idle yields in one wait, the rank sleeps, which
+// lets any process run. Later waits sleep after their first idle yield, until a yield is effective again:
 //
 //	                   MaxIdleYields idle yields in one wait
 //	yields are useful  ------------------------------------->  yieldsUseless
 //	                   <-------------------------------------
 //	                             an effective yield
 //
-// Independently of that, a lost yield ends the wait and starts a pause, in which waits do not spin at
-// all. The pause doubles as long as the losses follow each other closely. It is a time and not a number of
-// waits, because peers that compute or copy also take whole slices. It then outlasts such a phase by
-// no more than the length of the phase, however many small calls follow.
+// A lost yield, whatever those fields say, ends the spinning and starts a pause, during which waits sleep
+// without spinning. The first pause lasts 1 ms. If another yield is lost soon after a pause, the next pause is
+// twice as long, up to 128 ms.
 //
-// Yields are not classified while several goroutines of this process spin. Their duration then says
-// nothing about other processes, and counts only against MaxSpin.
+// The pause is a time and not a number of waits, because yields are also lost to peers that compute or copy for
+// a while. When such a phase is over, the current pause ends within about the length of the phase, however many
+// small calls follow.
 //
-// sched_yield(2) does not let other goroutines have the rank's P. Once a wait has lasted for the
-// time that hold returns, each yield therefore begins with a yield to goroutines. Their time also
-// counts only against MaxSpin.
+// If several goroutines of this process are spinning, the duration of a yield says nothing about other
+// processes. Such yields are not classified, and count only against MaxSpin.
+//
+// sched_yield(2) does not let other goroutines have the rank's P. Once a wait has lasted for 20 to 250 µs (see
+// hold), each Yield therefore first yields to goroutines. The time that they take also counts only against
+// MaxSpin.
 type Spinner struct {
 	// MaxSpin is the maximum time that one wait spins.
 	MaxSpin time.Duration
 	// Oversubscribed is true if there are more ranks than CPUs. If it is false, an idle yield means
 	// that the rank has a CPU to itself and may keep spinning.
 	Oversubscribed bool
-	// YieldSuffices is true if an idle yield proves that no peer needs this CPU. The rank then keeps spinning.
-	// Sleeping would halt the CPU, and a virtual one can take a millisecond to resume.
+	// YieldSuffices is true if sched_yield(2) reaches all ranks of the host, so that an idle yield proves that no
+	// peer needs this CPU. The rank then keeps spinning. Sleeping would halt the CPU, and a virtual CPU can take a
+	// millisecond to resume.
 	YieldSuffices bool
 	// MaxIdleYields is the number of idle yields after which an oversubscribed rank sleeps. Use a
 	// larger value if sleeping is expensive.
@@ -75,9 +88,11 @@ const (
 	// timeSlice exceeds the time that a rank needs for a small message, so a longer yield indicates
 	// that an unrelated process ran.
 	timeSlice = time.Millisecond
-	// minPause and maxPause bound Spinner.pause. A busy process takes about 3 ms after each pause.
+	// minPause and maxPause bound Spinner.pause. If an unrelated process stays busy, the first yield after each
+	// pause loses about 3 ms to it.
 	minPause, maxPause = time.Millisecond, 128 * time.Millisecond
-	// A loss is isolated if it is less than 1/isolatedLoss of the time since the latest pause.
+	// A lost yield is isolated if the time since the end of the latest pause exceeds isolatedLoss times the time
+	// that the yield has lost. The pause then starts again from minPause, instead of doubling.
 	isolatedLoss = 16
 	// timedAfterLoss is the number of waits after a loss that time all their yields.
 	timedAfterLoss = 256
@@ -129,7 +144,7 @@ func (s *Spinner) Yield() (again bool) {
 		yielded := s.yieldToGoroutines()
 		s.last = now() // their time must not look like another process running
 		if !yielded {
-			s.holdEnd = s.last + minHold // asking takes the scheduler's lock
+			s.holdEnd = s.last + minHold // anyRunnable takes a lock of Go's runtime, so do not call it for every yield
 		}
 		if s.goroutinesBusy() { // the process has a use for the CPU, so keep it
 			return s.last-s.start < s.MaxSpin

@@ -25,11 +25,12 @@ type calls struct {
 	check  func(peer int, want, got []byte) error // of the latest job
 }
 
-// digestFactor is odd, so that no earlier call drops out of the digest.
+// digestFactor must be odd. Repeated multiplication by an even factor would shift the hashes of old calls out
+// of the digest.
 const digestFactor = 0x9e3779b97f4a7c15
 
-// Enter begins an operation for j. All local ranks must enter the same ones, whether or not they have anything
-// to send or receive. An operation may begin before the earlier ones have ended.
+// Enter begins an operation for j. All local ranks must enter the same operations in the same order, even those
+// in which they have nothing to send or receive. An operation may begin before the earlier ones have ended.
 func (n *Node) Enter(j *job.Job) Call {
 	n.calls.check = j.Check
 	n.waiter.unannounced = true
@@ -53,7 +54,8 @@ func (m *member) entered() uint64 { return atomic.LoadUint64(m.segment.word(prog
 func (n *Node) differs(peer *member, operation uint64) bool {
 	theirs := atomic.LoadUint64(peer.segment.history().digest(operation))
 
-	// Check only after the load that the peer has not reused the entry. It does that before it counts the call.
+	// The peer may be so far ahead that it has reused the entry for a later operation, so check its progress after
+	// loading the digest. It overwrites an entry before it counts the new operation as entered, hence the +1.
 	newest := max(peer.entered()+1, n.calls.latest.number)
 	isInHistory := operation > 0 && newest < operation+historyLength
 	return isInHistory && theirs != atomic.LoadUint64(n.own.history().digest(operation))

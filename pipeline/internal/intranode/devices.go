@@ -105,7 +105,8 @@ func (d *decoder) descriptor(owner int) descriptor {
 	return desc
 }
 
-// A vote states what a rank has mapped. The lowest one decides.
+// A vote states which of its peers' memory a rank has managed to map. All ranks then use the lowest vote: they
+// read each other's buffers only if all have mapped the buffers, and otherwise the staging areas.
 type vote = byte
 
 const (
@@ -114,9 +115,9 @@ const (
 	mappedBuffers
 )
 
-// BeginOnDevices replaces Begin and Map for the memory of d, which must hold j's buffers and support its
-// operator. If it returns false and no error, it does so on all local ranks that call it, and they must
-// start j again in host memory.
+// BeginOnDevices replaces Begin and Map for a job whose local messages should stay in GPU memory. d must hold
+// j's buffers and support its operator. If BeginOnDevices returns false and no error, it returns the same on
+// all local ranks that call it, and they must start j again in host memory.
 func (f *Flow) BeginOnDevices(ctx context.Context, j *job.Job, d Device) (ok bool, err error) {
 	n := f.n
 	if n.DisablePeerAccess {
@@ -154,8 +155,9 @@ func AlwaysCopies(j *job.Job) bool { return j.MaxSourceLen <= program.MaxSmall }
 
 // announce reports whether all local ranks want to run the next operation on their devices.
 //
-// A rank with host buffers just enters that operation. To be able to wait for either event, an announcement
-// sets the rank's progress to one less than the value for entering.
+// A rank with host buffers announces nothing, and simply enters operation k, which sets its progress word to
+// 2k. An announcement sets the word to 2k-1. Waiting for 2k-1 therefore ends in both cases, and the word at
+// announcedOffset then tells which case it was.
 func (n *Node) announce(ctx context.Context) (all bool, err error) {
 	next := n.calls.latest.number + 1
 	atomic.StoreUint64(n.own.word(announcedOffset), next)

@@ -18,14 +18,15 @@ import (
 //	Map     reads the headers of all peers, maps their buffers, and releases the peers
 //	End     waits until all peers have released this rank
 //
-// Each flow in flight has its own record in the control segment, so flows do not wait for each other. A rank
-// reuses a record only after End, when no peer needs its header. A Flow can be reused then too.
+// Each flow in flight has its own record in the control segment, which holds its header and its counters, so
+// flows do not wait for each other. The record and the Flow itself can be reused after End, because no peer
+// needs the header any more.
 type Flow struct {
 	n       *Node
 	job     *job.Job
 	call    Call
 	record  int      // its offset, which is the same in all segments
-	headers []header // by local rank
+	headers []header // the headers of local ranks 0 to arrived-1 are known to be valid
 	arrived int      // number of local ranks, from the first on, whose headers are known to be valid
 
 	exposed   bool // peers may access this rank's host buffers
@@ -97,7 +98,7 @@ func (f *Flow) publish(offset int) {
 	f.n.Notify()
 }
 
-// published returns the condition that local rank i has called publish with offset.
+// published returns the condition that local rank i has called publish with offset for this operation.
 func (f *Flow) published(i, offset int) Condition {
 	return Condition{peer: &f.n.members[i], offset: f.record + offset, value: f.call.number}
 }
@@ -196,7 +197,8 @@ func (f *Flow) needsResult(rank int) bool {
 	return (reducesChunks && layout.HasResult(rank)) || layout.Collective.Replicates()
 }
 
-// Released reports whether all local ranks have released this one, so that End would not block.
+// Released reports whether all local ranks have finished reading this rank's header and mapping its buffers, so
+// that End would not block.
 func (f *Flow) Released() bool {
 	for i := range f.headers {
 		if !f.published(i, releasedOffset).holds() {

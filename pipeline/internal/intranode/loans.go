@@ -11,14 +11,16 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A rank lends a buffer by sending its address, and must leave it alone until the borrower has counted it as
-// returned. If the lender fails first, it must know whether the borrower is still there:
+// A rank lends a buffer by sending its address. It must not change the buffer until the borrower has counted
+// the loan as returned. If the lender's collective fails before that, the lender must find out whether a
+// borrower may still access the buffer. Each rank has two flags for this in its control segment:
 //
 //	borrower                          lender, in Node.Revoke
 //	store borrowing                   store revoked
 //	load revoked; if set, fail        load borrowing; if set, wait or detach the memory
 //
-// Each side stores before it loads, so at least one of them sees the other.
+// Each side stores its flag before it loads the other's. So either the borrower sees the revocation and does
+// not touch the buffer, or the lender sees the borrower.
 type loans struct {
 	debtors  []*member // that may not have returned this rank's loans
 	exposed  bool      // peers may access this rank's host buffers
@@ -114,7 +116,8 @@ func (q *Queue) borrow(r *reference, form form, length int, f *Fragment) (err er
 	return err
 }
 
-// beginBorrowing must precede the check that a lender has not revoked its memory.
+// beginBorrowing sets this rank's borrowing flag. It must be called before the check that the lender has not
+// revoked its memory; see loans.
 func (n *Node) beginBorrowing() {
 	n.loans.borrowed++
 	if n.loans.borrowed == 1 {
@@ -178,7 +181,8 @@ func (n *Node) mapMemory(rank int, address extension.Address, bytes int) (mem.Me
 	return m, nil
 }
 
-// forgetViews follows the last access to the peers' buffers. Within one process, a view keeps them reachable.
+// forgetViews drops the references to the peers' buffers, after the last access to them. If the peers are in
+// the same process, these references would keep the buffers from being collected.
 func (n *Node) forgetViews() {
 	clear(n.loans.views)
 	n.loans.views = n.loans.views[:0]

@@ -30,8 +30,9 @@ type Queue struct {
 	ringOffset     int
 }
 
-// Turns keeps the messages of overlapping operations in order, in one direction of a queue. The other end expects
-// those of an earlier operation first.
+// Turns keeps the messages of overlapping operations in order, in one direction of a queue, because the other
+// end expects those of an earlier operation first. An operation takes a turn for each of its messages when it
+// starts. It may handle a message only when that message's turn is next, and then ends the turn.
 type Turns struct{ taken, ended uint64 }
 
 // Take returns a turn after all earlier ones.
@@ -63,8 +64,8 @@ const (
 
 // A reference locates data that is not in its entry. It fits in the entry's first cache line.
 type reference struct {
-	// address has only an Offset, unless the form is lentMapped. That is the offset in the ring, or the virtual
-	// address.
+	// address locates the data. Only the form lentMapped uses its Segment. In the other forms, its Offset is an
+	// offset in a ring or, for lentPrivate, a virtual address of the sender.
 	address extension.Address
 	factor  float64           // by which the receiver multiplies the data
 	reply   extension.Address // see Loan
@@ -169,10 +170,13 @@ func (q *Queue) SendStaged(e Envelope, offset int, factor float64) {
 	q.sendReference(e, staged, offset, factor)
 }
 
-// SendQuestion is like SendStaged, but lets the receiver overwrite the fragment with its answer; see [Queue.Answer].
+// SendQuestion is like SendStaged for an input that the receiver will reduce and send back. Such a fragment is
+// called a question, and the receiver may overwrite it with the result, which is called the answer; see
+// [Queue.Answer].
 //
-// The ring does not protect the answer. The caller must receive it before the question and all later fragments exceed
-// three quarters of the ring, and must not pass the fragment on another queue.
+// The ring considers the fragment free once the receiver has consumed the question, so it does not protect the
+// answer. The caller must receive the answer before the question and all fragments staged after it exceed three
+// quarters of the ring. It must not send the same fragment on another queue.
 func (q *Queue) SendQuestion(e Envelope, offset int, factor float64) {
 	form := question
 	if q.n.ring.IsCompact() { // it may reuse the fragment at once
@@ -188,10 +192,12 @@ func (q *Queue) ShouldAnswer(f *Fragment) bool {
 	return f.isQuestion && !q.n.ring.BypassesCache(q.index)
 }
 
-// Answer sends data in place of the fragment f, which has the same length and has arrived from the same peer.
+// Answer sends data by overwriting the question f, which must have the same length and have arrived from the
+// same peer.
 //
-// This CPU has just read the cache lines of f, and can overwrite them without fetching them. Those of its own ring would
-// first have to be taken back from the peer.
+// This is faster than staging the data in this rank's own ring. This CPU has just read the cache lines of f, so
+// it can overwrite them without fetching them. The lines of its own ring would first have to be taken back from
+// the peer's cache.
 func (q *Queue) Answer(e Envelope, f *Fragment, data []byte) {
 	shmqueue.Copy(f.Data, data)
 	q.sendReference(e, answer, f.offset, 0)
@@ -255,8 +261,9 @@ func (q *Queue) awaitStage(ctx context.Context, data []byte) (offset int, err er
 	}
 }
 
-// Await waits for a message of the latest operation that has a single fragment of so many bytes and is not lent, and
-// returns its data. The caller must call Consume when it has read that.
+// Await waits for the next message of the latest operation and returns its data. The message must consist of a
+// single fragment of length bytes, and must not be lent. The caller must call Consume when it has read the
+// data.
 func (q *Queue) Await(ctx context.Context, length int) ([]byte, error) {
 	s := q.in.Poll(q.n.waiter.spins, isLong(length))
 	e := Envelope{Call: q.n.calls.latest, Length: length}

@@ -16,10 +16,13 @@ import (
 // peer that is running needs only microseconds.
 const releaseTimeout = 300 * time.Millisecond
 
-// Revoke ends the peers' access to this rank's buffers after a failure that they have been notified of, and
-// this rank's access to theirs. Running peers release the buffers promptly, but a stopped peer may resume at any
-// time. Revoke then detaches the memory, so that the peer's writes are invisible. Whatever a peer reads from now
-// on fails its check that the lender is still there.
+// Revoke ends the peers' access to this rank's buffers, and this rank's access to theirs. It is called after a
+// failure, of which the peers must have been notified.
+//
+// A running peer releases the buffers promptly. A peer that is stopped, for example by a debugger, does not,
+// and may resume at any time. If a peer has not released the buffers within releaseTimeout, Revoke therefore
+// replaces the pages that peers may write, so that this process no longer sees their writes. The peer may still
+// read, but its next CheckLender fails, so it does not use that data.
 func (n *Node) Revoke() {
 	atomic.StoreUint64(n.own.word(revokedOffset), 1)
 	n.devices.table.Abort()
@@ -75,8 +78,9 @@ func (n *Node) mayAccess(i int) bool {
 	return atomic.LoadUint64(n.members[i].segment.word(borrowingOffset)) != 0
 }
 
-// exited reports whether the process of local rank i is known to have exited. Connections are
-// closed by now, so it probes with CMA, which checks the process before the address.
+// exited reports whether the process of local rank i is known to have exited. The connections are closed by
+// now, so they cannot tell. Instead it tries to read address 0 with cross-memory attach. The read always fails,
+// but with a distinct error if the process no longer exists.
 func (n *Node) exited(i int) bool {
 	var b [1]byte
 	return errors.Is(n.SharedMemory.ReadCMA(b[:], n.Ranks[i], 0), transport.ErrPeerLost)

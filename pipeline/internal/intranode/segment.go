@@ -61,8 +61,9 @@ func countersSize(ranks int) int { return shmqueue.WholeLines(counterOffset(0, r
 
 func ringOffset(ranks int) int { return entriesOffset + program.Queues*ranks*shmqueue.Size }
 
-// ringSize returns the size of a ring in bytes. It grows with the fragments that a rank has in flight, but all rings
-// should fit in the last-level cache. With twice the size, a long AllReduce on 8 ranks took 1.6 times as long.
+// ringSize returns the size in bytes of each rank's ring. A rank with more peers has more fragments in flight,
+// and needs a larger ring. But the rings of all ranks should fit in the last-level cache together: with twice
+// this size, a long AllReduce on 8 ranks took 1.6 times as long.
 func ringSize(ranks int) int {
 	const (
 		perRank = 128 << 10

@@ -17,8 +17,8 @@ const (
 	spinsOversubscribed = 30
 )
 
-// compareInterval is the longest time for which a rank sleeps before it calls Node.compareCalls. Doing that in
-// every wait would cost a cache miss per local rank.
+// compareInterval is the longest time for which a rank sleeps before it calls Node.compareCalls to look for a
+// mismatch. Comparing in every wait would cost a cache miss per local rank.
 const compareInterval = 50 * time.Millisecond
 
 // A Condition holds once a word in the segment of a peer has reached a value.
@@ -59,10 +59,11 @@ func (w *waiter) stop() {
 	}
 }
 
-// Notify wakes the peers that sleep waiting for what this rank has sent, consumed or returned. The caller must
-// call it before it ends an operation or turns to other work. Wait calls it too.
+// Notify wakes the peers that are sleeping until this rank sends or consumes a message, or returns a loan. The
+// caller must call it before it ends an operation or turns to other work. Wait calls it too.
 //
-// Doing it after every store would stall the CPU until the store has reached the cache.
+// The methods that send, consume and return do not notify by themselves. Notify needs a memory fence, which
+// stalls the CPU until the earlier stores have reached the cache, so one call should cover many stores.
 func (n *Node) Notify() {
 	if n.waiter.unannounced {
 		n.waiter.unannounced = false
@@ -127,8 +128,9 @@ func (n *Node) sleep(ctx context.Context, c Condition) error {
 			return nil
 		}
 
-		// A mismatch also explains why a peer has left early. Each rank compares after it has entered, so the
-		// last one to arrive sees all calls.
+		// Look for a mismatch before returning err, because a mismatch also explains why a peer has left early. One
+		// comparison per operation suffices: each rank compares after it has entered the operation, so the last rank
+		// to enter sees the calls of all others.
 		w.compared = n.calls.latest.number
 		if mismatch := n.compareCalls(); mismatch != nil {
 			return mismatch

@@ -41,7 +41,8 @@ type Call struct {
 	network network
 }
 
-// A message is the state of a program.Message. Only a loan makes it differ from one piece to the next.
+// A message is the state of a program.Message during a call. Only a lent message keeps any state from one piece
+// to the next.
 type message struct {
 	intranode.Fragment // of an incoming message
 	// settled is set if no piece of the message needs any more work: it has been lent, copied at once, or will
@@ -102,12 +103,13 @@ func (c *Call) RemotePeer() int {
 // Complete handles the completion of a request of c.
 func (c *Call) Complete(done *transport.Completion) error { return c.network.complete(done) }
 
-// hasTurn reports whether the earlier calls have finished with the direction of a queue that m takes.
+// hasTurn reports whether m is next on its queue, in the direction that turns describes. It is not while an
+// earlier call still has messages to send or receive there.
 func (c *Call) hasTurn(turns *intranode.Turns, m *program.Message) bool {
 	return c.alone || turns.IsNext(c.messages[m.ID].turn)
 }
 
-// endTurn follows each local message of c.
+// endTurn lets the next message use the queue. It must be called after each local message of c.
 func (c *Call) endTurn(turns *intranode.Turns) {
 	if !c.alone {
 		turns.End()
@@ -120,8 +122,9 @@ type piece struct {
 	off, size int
 }
 
-// pieceOf returns the piece on which s works in the current pass, if there is one. An empty chunk has one
-// too, because its message shows the receiver that the calls match.
+// pieceOf returns the piece on which s works in the current pass. exists is false if s has nothing to do in
+// this pass. An empty chunk still has one piece, because its message lets the receiver check that the calls
+// match.
 func (c *Call) pieceOf(s *program.Step) (p piece, exists bool) {
 	chunk := &c.job.Chunks[s.Chunk]
 	if c.passes == 1 {
@@ -153,17 +156,20 @@ func (c *Call) envelope(p piece) intranode.Envelope {
 	return intranode.Envelope{Call: c.id, Length: p.chunk.Len}
 }
 
-// The receiver of a chunk reads one piece while the sender stages the next, so a chunk should have several. Each
-// costs a message, and a context switch if the ranks share a CPU. That is likely only for more than two.
+// A long chunk is divided into about piecesPerChunk pieces, so that the receiver can read one piece while the
+// sender stages the next. But each piece costs a message, and also a context switch if the ranks share a CPU.
+// Sharing is likely only with more than two ranks, so their pieces have at least minCrowdPiece bytes.
 const (
 	piecesPerChunk = 4
 	minPiece       = maxShort
 	minCrowdPiece  = 64 << 10
-	// passesPerRing is the number of passes whose fragments fit in a ring. A rank is at most two ahead of the
-	// slowest, and shmqueue.Ring.Reserve guarantees only half of its size.
+	// passesPerRing is the number of passes whose fragments must fit in a rank's ring buffer. A rank can be two
+	// passes ahead of the slowest one, and shmqueue.Ring.Reserve guarantees room for only half of the ring, which
+	// makes four.
 	//
-	// Answers rely on this number too. A rank reads the answer to a question at most two passes later, so the fragments of
-	// three passes must stay intact. The ring promises that for three quarters of its size; see Queue.SendQuestion.
+	// Answers rely on this number too; see intranode.Queue.SendQuestion. A rank reads the answer at most two
+	// passes after it has sent the question, so the fragments of three passes must stay intact. The ring promises
+	// that for three quarters of its size.
 	passesPerRing = 4
 	// These limits let a piece's operands and result stay in the L2 cache.
 	maxPairPiece = 32 << 10

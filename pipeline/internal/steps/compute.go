@@ -142,7 +142,8 @@ func (e *Engine) receive(c *Call, from *program.Message, p piece) (data []byte, 
 
 	m := &c.messages[from.ID]
 	if !m.Lent {
-		// Polling here saves the way back from Engine.idle, if that has nothing better to do.
+		// Let Receive spin for the message, which is faster than returning to Engine.idle and spinning there. But do
+		// not spin if idle could use the time for local copies.
 		spin := c.alone && c.job.Method.WithinHost && !c.hasLocalCopies()
 		arrived, err := q.Receive(c.envelope(p), p.size, spin, &m.Fragment)
 		if err != nil {
@@ -156,7 +157,7 @@ func (e *Engine) receive(c *Call, from *program.Message, p piece) (data []byte, 
 			return m.Data, true, nil
 		}
 
-		// The loan outlasts the message that announces it.
+		// Only the queue entry that announces the loan is consumed here. The loan itself lasts until returnLoans.
 		q.Consume()
 		c.hasBorrowed = true
 	}
@@ -196,8 +197,9 @@ func (e *Engine) returnLoans(c *Call) {
 
 func (c *Call) hasLocalCopies() bool { return len(c.copies) > 0 }
 
-// copyLocally copies up to limit more bytes of a chunk that goes from the source to the result. No peer depends on
-// that, so it fills the time in which the call would wait, or else comes last.
+// copyLocally copies up to limit more bytes of a chunk that goes unchanged from the source to the result. No
+// peer depends on this copy. The call therefore makes it while it would otherwise wait, and makes the rest at
+// its end.
 func (e *Engine) copyLocally(c *Call, limit int) {
 	chunk := &c.job.Chunks[c.copies[0]]
 	dst := c.result[chunk.Result:][c.copied:chunk.Len]

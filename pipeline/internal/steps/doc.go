@@ -5,10 +5,13 @@
 //	copy     a peer's message, or own memory, to own memory   compute.go
 //	reduce   messages and own memory into own memory          compute.go
 //
-// A message to a local peer travels on a queue in shared memory (package intranode), and any other in a buffer of
-// the transport (network.go). Either way a step reads it where it has arrived, and a send does not wait for its
-// receiver. Unlike the progress loop, a call therefore tracks no dependencies: its state is the next step and
-// the piece.
+// A message to a local peer travels on a queue in shared memory (package intranode), and a message to another
+// host in a buffer of the transport (network.go). In both cases, a step reads the message where it has arrived,
+// and a send does not wait for its receiver. Unlike the progress loop, a call therefore tracks no dependencies.
+// Its state is only the next step and the current piece.
+//
+// A piece is the same range of bytes of every chunk. A long call makes several passes over its steps, and moves
+// on by one piece in each pass.
 //
 // Steps never block, so the caller can advance several small calls at once; see [Engine.Start]. A short call that
 // runs by itself takes a simpler loop that does block (short.go).

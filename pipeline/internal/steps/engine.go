@@ -27,7 +27,7 @@ type Engine struct {
 	control *job.Control
 	tracer  *record.Tracer
 
-	// The memory of a call that brings none.
+	// A call uses this memory if Start is given no scratch memory.
 	pool        pool
 	scratchBufs []byte
 
@@ -56,7 +56,7 @@ func New(node *intranode.Node, tr transport.Transport, alloc staging.Allocator, 
 	}
 }
 
-// Reserve allocates buffers until there are so many. Later calls then need to register no memory.
+// Reserve allocates buffers until the pool has the given number. Later calls then need not register memory.
 func (e *Engine) Reserve(buffers int) error { return e.pool.reserve(buffers) }
 
 // Abandon drops the references to the caller's memory that a failed Run has left.
@@ -68,7 +68,8 @@ func (e *Engine) Abandon() {
 // Close releases the buffers. No request may be outstanding.
 func (e *Engine) Close() error { return staging.CloseAll(e.pool.blocks) }
 
-// AddPeer makes conn the connection to a rank that is not local. A call leaves no request behind on it.
+// AddPeer makes conn the connection to a rank that is not local. A call leaves no request outstanding on conn
+// when it ends, so the progress loop can use the same connection.
 func (e *Engine) AddPeer(rank int, conn transport.Conn) {
 	for len(e.conns) <= rank {
 		e.conns = append(e.conns, nil)
@@ -150,8 +151,8 @@ func (e *Engine) reset(c *Call, j *job.Job, place *job.Place, pieceSize int) {
 	c.network.reset(e, c)
 }
 
-// Start begins the prepared call c. scratch holds the memory that Prepare has asked for. For one call at a time it
-// may be nil, and that call uses the memory of the Engine.
+// Start begins the prepared call c. scratch holds the memory that Prepare has asked for. If scratch is nil, c
+// uses the Engine's own memory, which only one call may do at a time.
 func (e *Engine) Start(c *Call, scratch *staging.Span) error {
 	j := c.job
 	c.source = j.Source.Bytes(0, j.SourceLen)
@@ -260,8 +261,9 @@ func (e *Engine) idle(ctx context.Context, c *Call) error {
 		return nil
 	}
 
-	// The transport makes no progress during a wait for a local rank, and that rank may depend on this call's
-	// sends. They need nothing but their receivers' entry into the call.
+	// If the call has sends in flight, wait for the network first, even if the next step needs a local rank. The
+	// transport makes no progress during a wait in shared memory, and the local rank may depend on those sends.
+	// Waiting for them cannot deadlock, because they complete as soon as their receivers have entered the call.
 	if peer := c.RemotePeer(); peer >= 0 {
 		if err := e.waitForNetwork(ctx, peer); err != nil {
 			return err

@@ -12,9 +12,10 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A call's messages to a remote peer form a stream of records. A record is a chunk, preceded by the fingerprint if
-// it is the first. It has no length, because the receiver knows what to expect once the fingerprint has matched. A
-// buffer holds as many whole records as are ready and fit in BufferSize, and is one message of the transport:
+// A call's messages to a remote peer form a stream of records. A record is one chunk, and the first record also
+// begins with the fingerprint. Records have no length field, because the receiver knows their sizes once the
+// fingerprints have matched. Each message of the transport is a buffer with as many whole records as are ready
+// and fit in BufferSize. For example, these are two messages:
 //
 //	| fingerprint | chunk | chunk |    | chunk |
 
@@ -26,7 +27,7 @@ const (
 	RecordsTag = 2
 	// LossTag replaces FingerprintTag in a call that the sender paces because it has lost packets.
 	LossTag = 3
-	// PacedTag does so if a peer of the sender has lost them.
+	// PacedTag replaces FingerprintTag in a call that the sender paces because one of its peers has lost packets.
 	PacedTag = 4
 )
 
@@ -44,7 +45,7 @@ type network struct {
 	engine    *Engine
 	call      *Call
 	channels  []channel // by program.Message.PeerIndex; empty within a host
-	successor int       // the index at which this rank would be inserted in channels
+	successor int       // the index of the first channel to a higher rank; see flush
 	pooled    bool      // the buffers come from the pool, and not from the call's scratch memory
 
 	outstanding int // requests that have been posted and have not completed
@@ -284,8 +285,8 @@ func (n *network) receive(m *program.Message, size int) (data []byte, arrived bo
 	ch.timed = false
 	tracer.End(observe.Receiving, uint64(ch.rank))
 
-	// The fingerprint comes first, because it explains why anything else is wrong. That includes a peer that runs
-	// the progress loop.
+	// Check the fingerprint before the length and the tag. If the peer has made a different call, the fingerprint
+	// gives the best explanation, even if that peer runs its call in the progress loop.
 	j := n.call.job
 	if m.First && len(ch.unread) >= job.FingerprintSize {
 		if err := checkFingerprint(j, ch); err != nil {

@@ -8,8 +8,9 @@ import (
 // BufferSize is the size in bytes of the longest message of the transport.
 const BufferSize = 2 * program.MaxSmall
 
-// maxSending limits the pool's buffers for sends. Only a rank that serves a larger host in a Bruck allgather
-// reaches it, and the ranks of that host can receive meanwhile.
+// maxSending limits the number of pooled buffers that hold data to send. Only one case reaches the limit: a
+// rank of a small host that sends to many ranks of a larger host in a Bruck allgather. Waiting for a free
+// buffer cannot deadlock then, because those ranks can receive meanwhile.
 const maxSending = 96
 
 // MaxBuffers is the number of buffers that an Engine needs at most, if its calls have no more remote peers than a
@@ -23,7 +24,7 @@ type pool struct {
 	free   []staging.Span
 }
 
-// reserve allocates buffers until there are so many.
+// reserve allocates buffers until the pool has the given number.
 func (p *pool) reserve(buffers int) error {
 	for len(p.blocks) < buffers {
 		block, err := p.alloc(BufferSize)

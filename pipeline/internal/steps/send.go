@@ -8,7 +8,8 @@ import (
 	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 )
 
-// send sends p to all receivers of s or to none, and reports which.
+// send sends p either to all receivers of s or, if there is no room for one of them, to none. It reports
+// whether it has sent p.
 func (e *Engine) send(c *Call, s *program.Step, p piece) (done bool, err error) {
 	if c.messages[s.Messages[0].ID].settled {
 		return true, nil
@@ -45,7 +46,7 @@ func (e *Engine) send(c *Call, s *program.Step, p piece) (done bool, err error) 
 		return true, nil
 	}
 
-	// An inline fragment has no room for a factor.
+	// A prescaled input is never sent inline, because an inline fragment has no room for the factor.
 	offset := 0
 	isInline := len(data) <= shmqueue.MaxInline && c.job.Wire == nil
 	if reader != nil && !isInline {
@@ -79,15 +80,17 @@ func (e *Engine) send(c *Call, s *program.Step, p piece) (done bool, err error) 
 	return true, nil
 }
 
-// tryAnswer writes data, which is a finished piece, over the input that the only receiver of s has staged for that piece.
-// It reports whether that was possible. Several receivers are better served by one copy that all of them read.
+// tryAnswer tries to send data, which is a finished piece, by overwriting the input that the receiver has
+// staged for the same piece; see intranode.Queue.Answer. It reports whether it has done so. It does so only if
+// s has a single receiver. For several receivers, it is cheaper to stage one copy that all of them read.
 func (e *Engine) tryAnswer(c *Call, s *program.Step, p piece, data []byte) (answered bool) {
 	m := s.Messages[0]
 	if len(s.Messages) > 1 || m.Request == nil {
 		return false
 	}
 
-	// The step that has received the input has the same lag as s, so the fragment is still that of p.
+	// The step that received the input has the same lag as s, so the saved fragment belongs to the same piece as
+	// p.
 	input := &c.messages[m.Request.ID].Fragment
 	if !e.node.QueueOf(m.Request).ShouldAnswer(input) {
 		return false
@@ -139,7 +142,8 @@ func (e *Engine) tryLend(c *Call, s *program.Step, p piece) (lent bool) {
 		loan.Address.Offset = uint64(mem.Bytes(c.source).Address()) + uint64(p.chunk.Source)
 	}
 
-	// The peer can write the finished chunk while that is in its cache, and this rank need not wait for it.
+	// If the peer will send back the finished chunk, lend it the place in the result as well. The peer can then
+	// write the chunk there while it is still in its cache, and this rank need not receive and copy it.
 	if reply := s.Messages[0].Reply; reply != nil {
 		loan.Reply = e.node.Address(&j.Result, p.chunk.Result)
 		c.messages[reply.ID].settled = loan.Reply.Segment != 0
@@ -167,13 +171,15 @@ func (e *Engine) prefersCMA(c *Call, s *program.Step, length int) bool {
 		return true
 	}
 
-	// Two copies on two CPUs are faster than one in the kernel, unless the sender has copying of its own to do.
+	// Staging takes two copies, but the sender and the receiver make them in parallel. That is faster than one
+	// copy by the kernel, unless the sender also has data of its own to copy or receive.
 	senderIsBusy := j.Layout.Collective.HasBlocks() && j.ResultLen > 0
 	return senderIsBusy && length >= shmqueue.MinNearChunk
 }
 
-// mayLend reports whether the data of the send s stays as it is until its receivers have read it. Among other calls, a
-// loan would also make the earlier calls' completion depend on the peers' progress in this one.
+// mayLend reports whether the send s may lend its data instead of copying it. The data must be in the source,
+// and must not be overwritten before the receivers have read it. The call must also run alone. If it overlapped
+// with others, the earlier calls could not complete until the peers had made progress in this one.
 func (c *Call) mayLend(s *program.Step, p piece) bool {
 	if !c.alone || !c.job.Method.WithinHost || s.From[0].In != program.Source {
 		return false

@@ -25,8 +25,8 @@ func (e *Engine) Run(ctx context.Context, j *job.Job) error {
 		return e.runCall(ctx, j)
 	}
 
-	// A short job has the same messages as a call, but each step can simply wait for what it needs. Keeping a
-	// call's position would take a third of the time of the shortest ones.
+	// A short job sends the same messages as it would in runCall, but each step simply blocks until it can
+	// proceed. Tracking the position in a Call would take a third of the time of the shortest jobs.
 	e.node.Enter(j)
 	sequence := j.Program.Sequence
 	isInPlace := mem.Bytes(j.Source.Host).Address() == mem.Bytes(j.Result.Host).Address()

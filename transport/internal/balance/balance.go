@@ -1,16 +1,24 @@
 // Package balance decides how many sockets a connection uses for large messages, and which bytes go on which
 // (docs/adr/tcp.md). It performs no I/O and reads no clock.
 //
-// The sender of a direction decides alone. It reports the bytes that it queues on each socket, and samples how many
-// of them are still unacknowledged. That yields a rate for each socket (socketrate.go), by which a [Balancer] divides
-// messages, and one for the connection, by which it tries more sockets (search.go). After a packet has been
-// lost in a crowded switch, it also limits the send buffers (overflow.go).
+// The sender of each direction decides alone. It reports the bytes that it queues on each socket, and regularly
+// takes a sample of how many are still unacknowledged. Those bytes are the socket's backlog. The samples give a
+// rate for each socket (socketrate.go), by which a [Balancer] divides messages into pieces. They also give a
+// rate for the whole connection, by which the Balancer searches for the best number of sockets (search.go). If
+// a lost packet suggests that a switch has overflowed, the Balancer also limits the send buffers (overflow.go).
 //
 // # The search
 //
-// A single socket may be slow because the network limits each socket, or because the link is full. The two look alike
-// until the sender tries more sockets. It measures in epochs, each of which has at least 8 ms in which data was waiting
-// for the network. A trial uses more sockets for three epochs, and is compared with the two epochs before it.
+// A single socket may be slow because the network limits each socket, or because the link is full. The two look
+// alike until the sender tries more sockets. It measures the rate in epochs. An epoch lasts until data has been
+// waiting for the network for at least 8 ms, and longer on a slow or distant path. A trial uses more sockets
+// for three epochs, and is compared with the two epochs before it. The rules are:
+//
+//   - The first trial goes from 1 to 4 sockets. If the rate at least doubles, the search settles on 8 at once.
+//     If it rises by at least 25%, the search settles on 4.
+//   - Each further trial doubles the number, up to 16. The search keeps the new number if the rate rises by at
+//     least 10%.
+//   - After a failed trial, the search returns to the previous number, and repeats the trial after a pause.
 //
 // Suppose that a link has 500 Mbit/s, and that a cloud limits each socket to 100 Mbit/s:
 //
@@ -24,13 +32,19 @@
 //	16 s   1        100     The limit may have gone, so the search starts over. It finds 8 again, and keeps
 //	                        them for 64 s this time, and for 256 s from then on.
 //
-// The times of 16 s, 64 s and 256 s count only while the connection sends, as this one does all the time.
+// The times of 16 s, 64 s and 256 s count only while the connection sends, which it does all the time in this
+// example.
 //
-// Without a limit on each socket, the first trial would have failed too. The search would have stayed with one socket, and
-// repeated the trial with 4 at the same growing intervals. A packet that is lost on a long path counts as proof of a limit,
-// because it shrinks the congestion window of its socket for many round trips.
+// With a limit of 350 Mbit/s, the first trial would have gained 43%. The search would have settled on 4
+// sockets, and its trials with 8 would have failed. Without any limit, the first trial would have failed. The
+// search would have stayed with one socket, and repeated the trial with 4 at the same growing intervals.
 //
-// Instants are durations since any fixed one. Rates are in bytes per second.
+// If a packet is lost on a path with a round trip of at least 2 ms, the search goes from 1 to 8 sockets without
+// a trial. The loss acts like a limit, because it shrinks the congestion window of its socket for many round
+// trips.
+//
+// All points in time, such as the arguments named now, are durations since a start that the caller chooses.
+// Rates are in bytes per second.
 package balance
 
 import "time"
@@ -40,14 +54,17 @@ import "time"
 const MinPiece = 16 << 10
 
 const (
-	// minPieceTime makes the pieces of a fast socket large enough to pay for their system calls.
+	// minPieceTime is the least time that a socket should need to deliver a piece. On a fast socket, smaller
+	// pieces would not be worth their system calls.
 	minPieceTime = 100 * time.Microsecond
-	// detourTime is what a message must gain by leaving the first socket, which costs it a second frame.
+	// detourTime is how much sooner another socket must deliver a piece to be preferred to the first socket. A
+	// message that leaves the first socket needs a second frame, because its header stays there.
 	detourTime = 50 * time.Microsecond
-	// minHorizon is the backlog that keeps a socket busy while the Go scheduler delays its sender.
+	// minHorizon is the backlog, as the time to deliver it, that a socket may always have. It keeps the socket
+	// busy while the Go scheduler delays the sender.
 	minHorizon = 20 * time.Millisecond
 
-	// The limits of the interval between samples. The first bounds their cost.
+	// The limits of the interval between samples. minInterval bounds the CPU time that the samples take.
 	minInterval = 250 * time.Microsecond
 	maxInterval = 5 * time.Millisecond
 	// maxSilence is Linux's shortest retransmission timeout.
@@ -64,14 +81,15 @@ type Path struct {
 	Retransmissions int
 }
 
-// isShort reports whether a socket soon recovers from a lost packet. A loss on such a path suggests that a switch has
-// overflowed.
+// isShort reports whether the round trip is so short that a socket soon recovers from a lost packet. A loss on
+// such a path suggests that a switch has overflowed.
 func (p Path) isShort() bool { return p.RoundTrip < minLossyRoundTrip }
 
 // A Balancer holds what is known about one direction of a connection. It is not safe for concurrent use.
 //
-// Each socket has a slot, on which both ends agree, and an index, which is its position among the calls of AddSocket.
-// A Balancer that wants n sockets uses the slots below n, as far as they are filled.
+// A socket has two numbers. Its slot, from 0 to 15, is the same at both ends of the connection. Its index is
+// its position among the calls of AddSocket. They differ if the sockets finish opening out of order. A Balancer
+// that wants 4 sockets uses the sockets in slots 0 to 3, and does without any that are not open yet.
 type Balancer struct {
 	rank    *Rank
 	path    Path
@@ -79,22 +97,24 @@ type Balancer struct {
 	sockets []socketRate // by index
 	search  search
 
-	measuring    bool          // some socket has marks
-	draining     bool          // the latest sample has seen data from before restartEpoch
-	sampledAt    time.Duration // or when measuring began
-	progressedAt time.Duration // the latest sample that saw an acknowledgment
-	silence      silence       // since then
+	measuring    bool          // some socket has pieces that are not acknowledged yet
+	draining     bool          // data from before restartEpoch was still on its way at the latest sample
+	sampledAt    time.Duration // the time of the latest sample, or when measuring began
+	progressedAt time.Duration // the time of the latest sample that saw an acknowledgment
+	silence      silence       // since progressedAt
 }
 
-// A silence is busy time without an acknowledgment. It counts only once it has ended, and has thus turned out not to be
-// a stall.
+// A silence is a period in which data was waiting and nothing was acknowledged. It is added to the epoch only
+// when the next acknowledgment arrives. If it turns into a stall first (see Stalled), it is discarded, so that
+// a peer that is not reading does not make the network look slow.
 type silence struct {
 	busy   time.Duration
 	others float64 // the bytes that the rank's other connections have delivered meanwhile
 }
 
-// New returns a Balancer without sockets, which will want from least to most of them. It wants multiples of least
-// where possible, so that each of that many networks gets the same number.
+// New returns a Balancer that has no sockets yet, and will want between least and most of them. least is
+// normally the number of networks. The Balancer wants a multiple of least where possible, so that each network
+// gets the same number of sockets.
 func New(rank *Rank, least, most int) *Balancer {
 	return &Balancer{rank: rank, search: newSearch(least, most)}
 }
@@ -112,9 +132,10 @@ func (b *Balancer) SetPath(path Path, now time.Duration) {
 	}
 }
 
-// AddSocket fills a slot. The first call must fill slot 0.
+// AddSocket records that the socket in the given slot is open. The first call must be for slot 0.
 func (b *Balancer) AddSocket(slot int) {
-	// A cautious guess, because an underestimate is corrected sooner than a backlog on a slow socket is delivered.
+	// Guess half of the mean rate of the sockets in use. A guess that is too low is soon corrected. One that is
+	// too high puts a long backlog on a slow socket, which delays the message.
 	guess := unknownRate
 	if inUse := b.filled(b.search.settled); inUse > 0 && b.sockets[0].measured {
 		guess = b.rateOf(b.search.settled) / float64(inUse) / 2
@@ -169,14 +190,15 @@ func (b *Balancer) Next(size, remaining int, full uint32) (piece Piece, ok bool)
 		return Piece{Socket: 0, Bytes: remaining}, full&1 == 0
 	}
 
-	// If that socket is full, waiting for it is still faster than using another.
+	// If the fastest socket is full, waiting for it is still faster than using a slower one.
 	index := b.fastest()
 	if index < 0 || full&(1<<index) != 0 {
 		return Piece{}, false
 	}
 	s := &b.sockets[index]
 
-	// Data that a socket has taken cannot move to another. Keep the rest until the rates are better known.
+	// Data that a socket has taken cannot move to another. Once the socket has enough to stay busy, hold back the
+	// rest, so that it can be divided by later and better estimates of the rates.
 	horizon := b.horizon()
 	if b.path.RoundTrip > 0 && s.timeFor(s.backlog()) > horizon {
 		return Piece{}, false
@@ -214,11 +236,15 @@ func (b *Balancer) fastest() int {
 	return best
 }
 
-// horizon returns the longest backlog that a socket may have.
+// horizon returns the longest backlog that a socket may have, as the time that the socket needs to deliver it.
 //
-// A longer backlog would only wait in some queue, and the retransmission of a lost packet would wait behind it. But the
-// horizon exceeds any delay that all sockets have in common even when they have no backlog. Otherwise a queue that other
-// traffic has filled would shrink the backlogs, and with them the rates, to nothing.
+// The horizon is normally minHorizon plus two round trips. A longer backlog would only wait in some queue, and
+// the retransmission of a lost packet would wait behind it.
+//
+// Suppose, however, that other traffic has filled a queue in the network, so that even a lone piece takes 50 ms
+// on every socket. With a horizon of 20 ms, each socket would seem slow and get less data. It would then seem
+// slower still, until the rates reached zero. The horizon therefore grows to minHorizon plus the delay that all
+// busy sockets have in common, here 70 ms.
 func (b *Balancer) horizon() time.Duration {
 	var common time.Duration
 	for i := range b.sockets {
@@ -234,7 +260,7 @@ func (b *Balancer) horizon() time.Duration {
 func (b *Balancer) Sent(piece Piece, now time.Duration) {
 	b.rank.noteSend(b, piece.Bytes)
 	if !b.measuring {
-		if b.search.rests(now) && !b.overflows(now) { // the size of a small send buffer follows the rate
+		if b.search.rests(now) && !b.overflows(now) { // during an overflow, SendBuffer needs current rates
 			return
 		}
 		b.measuring = true
@@ -250,14 +276,15 @@ func (b *Balancer) Sent(piece Piece, now time.Duration) {
 	*s.marks.Push() = mark{at: now, end: s.queued, isAlone: isAlone}
 }
 
-// SentSmall records that other bytes have been queued on the first socket.
+// SentSmall records that a message too small to divide has been queued on the first socket. Its bytes are part
+// of that socket's backlog.
 func (b *Balancer) SentSmall(bytes int) {
 	if b.measuring {
 		b.sockets[0].queued += int64(bytes)
 	}
 }
 
-// Measuring reports whether pieces are on their way.
+// Measuring reports whether any piece that is being measured has yet to be acknowledged.
 func (b *Balancer) Measuring() bool { return b.measuring }
 
 // Stalled reports whether nothing has been acknowledged for longer than the rate explains. Either the peer is not
@@ -291,7 +318,8 @@ func (b *Balancer) Interval() time.Duration {
 type Reading struct {
 	// Bytes is the number of bytes that were acknowledged.
 	Bytes int64
-	// Busy is the time for which data was waiting, not counting its round trip.
+	// Busy is the time for which data was waiting for the network, that is, unacknowledged for more than a round
+	// trip.
 	Busy time.Duration
 
 	elapsed time.Duration
@@ -325,12 +353,12 @@ func (b *Balancer) Sample(now time.Duration, backlogs []int) Reading {
 	return reading
 }
 
-// Adapt lets the search for the best number of sockets take a step. own is the latest result of Sample. others holds
-// the bytes that the rank's other connections have delivered meanwhile, and busyConns counts the connections that
-// were busy.
+// Adapt passes a sample to the search, which may then change the result of Wanted. own is the latest result of
+// Sample. others is the number of bytes that the rank's other connections have delivered in the same interval.
+// busyConns is the number of the rank's connections that were busy in it, including this one.
 //
-// The search needs both, because more sockets that only take a larger share of the rank's link gain nothing; see
-// epoch.rate.
+// The search needs to know about the other connections, because added sockets gain nothing if they only take
+// bandwidth from them; see epoch.rate.
 func (b *Balancer) Adapt(own Reading, others int64, busyConns int) {
 	b.search.sendingTime += own.elapsed
 
@@ -371,7 +399,8 @@ func (b *Balancer) endEpoch() {
 	}
 }
 
-// restartEpoch follows a change of the sockets in use. The data that is on its way shows nothing about the new ones.
+// restartEpoch discards the current epoch after the set of sockets has changed. The next epoch begins only once
+// all data that is now queued has been delivered, because that data says nothing about the new set.
 func (b *Balancer) restartEpoch() {
 	b.search.epoch = epoch{}
 	for i := range b.sockets {

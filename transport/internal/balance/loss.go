@@ -4,11 +4,12 @@ import "time"
 
 // A lossDetector tells lost packets from needless retransmissions.
 //
-// If an acknowledgment is a little late, Linux sends the last packet again. Path.Retransmissions then rises, and falls again
-// a round trip later, when the peer has reported the duplicate. Only a rise that lasts is a loss.
+// If an acknowledgment is a little late, Linux sends the last packet again although nothing was lost.
+// Path.Retransmissions then rises by one, and falls back a round trip later, when the peer has reported the
+// duplicate. The detector therefore reports a loss only if the count stays up for more than two round trips.
 type lossDetector struct {
 	started bool
-	known   int // the retransmissions that are no news
+	known   int // the count of retransmissions that has already been accounted for
 
 	hasRisen bool
 	risenAt  time.Duration
@@ -17,7 +18,7 @@ type lossDetector struct {
 // update takes note of the latest Path, and reports whether that confirms a loss.
 func (d *lossDetector) update(path Path, now time.Duration) (hasLoss bool) {
 	switch {
-	case !d.started || path.Retransmissions <= d.known: // the first count may be from long ago
+	case !d.started || path.Retransmissions <= d.known: // the first count may include losses from long ago
 		d.restart(path)
 	case !d.hasRisen:
 		d.hasRisen = true

@@ -7,19 +7,21 @@ import "time"
 // loses its last ones waits 200 ms for a timeout. TCP does not prevent that, because it keeps raising its window until the
 // next loss.
 //
-// Suppose that a rank loses a packet on a short path while it is sending to several peers. For the next minute, it then
-// shrinks the send buffers of all its short paths whenever it sends to several peers. That bounds the bytes on their way.
-// The rest waits in the sender, where nothing is dropped. In a ring, a rank sends to one peer, and its buffers stay large.
+// A rank suspects such a switch when it loses a packet on a short path (see Path.isShort) while it is sending
+// to several peers. For the next minute, it shrinks the send buffers of all its short paths whenever it sends
+// to several peers. That limits the bytes in the network. The other data waits in the sender, where nothing is
+// dropped. In a ring, a rank sends to only one peer, so its buffers stay large.
 
 const (
-	// overflowMemory is how long a loss is remembered. Finding out that the buffers must remain small costs another loss.
+	// overflowMemory is how long the send buffers stay small after a loss. It is long because the rank can find
+	// out that they must remain small only by losing another packet.
 	overflowMemory = time.Minute
-	// soloBytes is the number of bytes that a rank must send to one peer in a row to count as sending only to that peer.
-	// It is the largest window of the pipeline.
+	// soloBytes is the number of bytes that a rank must send to one peer in a row to count as sending only to that
+	// peer. It is the size of the pipeline's largest window (see docs/reference/glossary.md).
 	soloBytes = 4 << 20
 
-	// A small buffer holds what its socket delivers in two round trips and refillTime, in which a busy process notices
-	// that there is room.
+	// refillTime is the time that a busy process needs to notice that a send buffer has room. A shrunk buffer
+	// holds what its socket delivers in two round trips plus refillTime.
 	refillTime = time.Millisecond
 	// minSendBuffer comes from one run per size on an emulated switch with 128 KiB per port, so it is only roughly right.
 	// With 32 KiB, a socket waited for a timeout. With 16 KiB, the links were idle for a tenth of the time.
@@ -29,7 +31,7 @@ const (
 // A Rank holds what the Balancers of one rank have in common. The zero value is ready to use.
 type Rank struct {
 	latestSender  *Balancer
-	untilSolo     int           // bytes that latestSender has yet to send; positive while the rank sends to several peers
+	untilSolo     int           // bytes that latestSender must still send to reach soloBytes in a row
 	overflowUntil time.Duration // overflowMemory after the latest loss that may have been an overflow
 }
 

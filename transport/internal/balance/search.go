@@ -11,8 +11,8 @@ type epoch struct {
 	bytes     int64   // of this connection
 	rankBytes float64 // of all connections of the rank, while this one was busy
 	busy      time.Duration
-	samples   int // in which bytes were delivered
-	busyConns int // the sum over those samples
+	samples   int // the number of samples in which bytes were delivered
+	busyConns int // the number of the rank's busy connections, summed over those samples
 	idle      int // samples in which the connection was not busy
 }
 
@@ -24,7 +24,8 @@ const (
 	minEpochSamples    = 8
 )
 
-// add counts a sample in which bytes were delivered, and the silence that it has ended.
+// add counts a sample in which bytes were delivered. before holds the busy time since the previous such sample,
+// and what the other connections have delivered in that time.
 func (e *epoch) add(bytes int64, before silence, busyConns int) {
 	e.bytes += bytes
 	e.rankBytes += float64(bytes) + before.others
@@ -42,8 +43,10 @@ func (e *epoch) isComplete(sockets int, roundTrip time.Duration) bool {
 // fanOut returns the mean number of busy connections.
 func (e *epoch) fanOut() float64 { return float64(e.busyConns) / float64(e.samples) }
 
-// resembles reports whether the rates of two epochs can be compared. If each socket is limited, that of the rank also
-// grows with the number of peers, as in an AllToAll between the calls of a ring.
+// resembles reports whether about the same number of connections were busy in both epochs, so that their rates
+// can be compared. Suppose that each socket is limited, and that a program makes an AllToAll between the calls
+// of a ring. The rank's rate then rises because it sends to more peers, which a trial must not take for its own
+// gain.
 func (e *epoch) resembles(other *epoch) bool {
 	a, b := e.fanOut(), other.fanOut()
 	return max(a, b) <= fanOutTolerance*min(a, b)
@@ -52,21 +55,24 @@ func (e *epoch) resembles(other *epoch) bool {
 // fanOutTolerance is the factor by which the numbers of busy connections may differ for the same traffic.
 const fanOutTolerance = 1.4
 
-// rate returns the rate of the whole rank, or what that would be if all its connections were as slow as this one.
+// rate returns the rate by which trials are judged. It is the smaller of two: the rate of the whole rank, and
+// the rate of this connection times the number of busy connections.
 //
-// A connection that only takes a larger share of the rank's link gains nothing. But a call lasts until its slowest
-// connection has finished, so one that falls behind the others loses, even if they fill the link meanwhile.
+// Suppose that two connections share a link of 100 Mbit/s. If added sockets change their shares from 50:50 to
+// 80:20, the result for the first connection stays at 100, because the rank has gained nothing. If the shares
+// change to 20:80, the result falls to 40. The link is still full, but a call lasts until its slowest
+// connection has finished.
 func (e *epoch) rate() float64 {
 	return min(e.rankBytes, float64(e.bytes)*e.fanOut()) / e.busy.Seconds()
 }
 
 // A gain is the ratio of the rate with more sockets to the rate with fewer.
 const (
-	// firstGain justifies more than the least number of sockets. It is well above the noise.
+	// firstGain is the gain that a trial needs while no sockets have been added. It is well above the noise.
 	firstGain = 1.25
-	// furtherGain justifies yet more, once the network has shown that it rewards them.
+	// furtherGain is the gain that later trials need. It is lower, because more sockets have already helped once.
 	furtherGain = 1.1
-	// certainGain is more than slow start or a late peer explains.
+	// certainGain is a gain so large that neither TCP's slow start nor a late peer can explain it.
 	certainGain = 2
 )
 
@@ -77,15 +83,17 @@ const (
 	// recentEpochs is the number of epochs before a trial with which it is compared. A single one may have seen only slow
 	// start, or a peer that was late.
 	recentEpochs = 2
-	// openingEpochs may pass while the sockets for a trial open. The trial then goes ahead with those that exist.
+	// openingEpochs is the number of epochs for which a trial waits if none of its new sockets is open yet. After
+	// that, it goes ahead with the sockets that exist.
 	openingEpochs = 8
 )
 
 var (
-	// pauses separates the trials that fail.
+	// pauses holds the times from a failed trial to the next one: 0.6 s, 1.2 s, 2.4 s and so on, up to 30 s.
 	pauses = backoff{first: 600 * time.Millisecond, factor: 2, longest: 30 * time.Second}
-	// lifetimes limits how long added sockets are used before the search starts over. That slows the job down for two
-	// epochs, so the lifetime grows for as long as each search adds sockets again.
+	// lifetimes holds the times for which added sockets are used before the search starts over with the least
+	// number: 16 s, 64 s and then 256 s. Starting over slows the job down for two epochs, so the time grows
+	// whenever the new search adds sockets again. It returns to 16 s once a first trial fails.
 	//
 	// Only the time in which the connection sends counts. Otherwise a job that makes one call per minute would spend most
 	// of its first calls on searches.
@@ -95,16 +103,19 @@ var (
 const (
 	// firstTrial is the least number of sockets in a trial for more. With two, chance would often hide the gain.
 	firstTrial = 4
-	// minLongMessage is the size in bytes from which a message is measured well.
+	// minLongMessage is the size in bytes from which the time of a message is a reliable measure of the rate; see
+	// search.short.
 	minLongMessage = 64 << 10
 	// minLossyRoundTrip is the round trip from which a socket takes long to recover from a lost packet. On a shorter path,
 	// a loss rather means that a switch has overflowed, which more sockets would make worse.
 	minLossyRoundTrip = 2 * time.Millisecond
-	// maxIdleSamples is the number of samples after which an incomplete epoch shows that the network is not the limit.
+	// maxIdleSamples is the number of samples without waiting data that an epoch may have. More show that the
+	// network is not what limits the connection; see addIdle.
 	maxIdleSamples = 256
 )
 
-// A backoff holds a time that is postponed by growing intervals.
+// A backoff holds a due time. Each call of postpone sets it further ahead than the previous call did: by first,
+// then by factor times as much, and so on up to longest.
 type backoff struct {
 	first, longest time.Duration
 	factor         time.Duration
@@ -128,20 +139,21 @@ type search struct {
 	sockets     int // the current number
 
 	epoch epoch
-	// short is set if the latest message had less than minLongMessage bytes. The time of such a message depends on when the
-	// peer reads and acknowledges it, in ways that favor more sockets. Only a certainGain counts then.
+	// short is set if the latest message had less than minLongMessage bytes. The time of such a message depends on
+	// when the peer reads and acknowledges it, which makes more sockets look better than they are. A trial then
+	// succeeds only with certainGain.
 	short bool
 
 	// lossy is set if a packet has been lost on a path of at least minLossyRoundTrip, since the latest epoch with the
 	// settled number of sockets.
 	lossy bool
 
-	recent []epoch // up to recentEpochs with the settled number, oldest first
-	trial  []epoch // those of the current trial
+	recent []epoch // the latest recentEpochs epochs with the settled number of sockets, oldest first
+	trial  []epoch // the epochs of the current trial
 	waited int     // epochs of the current trial in which sockets were missing
 
 	triedAt          time.Duration // when the latest trial began
-	leastTriedFanOut float64       // at the beginning of any trial since the number has settled
+	leastTriedFanOut float64       // the fewest busy connections with which a trial has begun since the latest settle
 
 	nextTrial backoff
 
@@ -155,14 +167,16 @@ func newSearch(least, most int) search {
 	return s
 }
 
-// rests reports whether a single socket need not be measured now. That saves the system calls of the samples during all
-// but the end of a long pause.
+// rests reports whether the sender may skip the samples, which saves their system calls. That is the case while
+// the connection uses one socket, has lost no packet, and has more than 0.6 s left until its next trial. The
+// samples resume in time to measure the rate that the trial must beat.
 func (s *search) rests(now time.Duration) bool {
 	return s.sockets == 1 && !s.lossy && now < s.nextTrial.due-pauses.first
 }
 
-// addIdle counts a sample in which the connection was not busy. A single socket that is hardly ever busy is enough, so
-// that counts like a rejected trial.
+// addIdle counts a sample in which no data was waiting for the network. If a connection with one socket has
+// more than maxIdleSamples of them in one epoch, that socket is evidently fast enough. The search then pauses
+// as it does after a failed trial.
 func (s *search) addIdle(now time.Duration) {
 	s.epoch.idle++
 	if s.epoch.idle > maxIdleSamples && s.sockets == 1 {
@@ -172,8 +186,8 @@ func (s *search) addIdle(now time.Duration) {
 	}
 }
 
-// endEpoch begins a new epoch, possibly with another number of sockets. open is the number of wanted sockets that exist, and
-// overflows reports whether their packets are likely to overflow a switch.
+// endEpoch evaluates the current epoch and begins a new one, possibly with another number of sockets. open is
+// the number of wanted sockets that are open. overflows is the result of Balancer.overflows.
 func (s *search) endEpoch(now time.Duration, open int, overflows bool) {
 	e := s.epoch
 	s.epoch = epoch{}
@@ -201,19 +215,23 @@ func (s *search) remember(e epoch) {
 	s.recent = append(s.recent, e)
 }
 
-// beginTrialIfDue follows an epoch with the settled number of sockets, in which fanOut connections of the rank were busy.
+// beginTrialIfDue decides what follows an epoch outside a trial: a trial, a start from the least number of
+// sockets, more sockets because of a loss, or no change. fanOut is the mean number of the rank's connections
+// that were busy in the epoch.
 func (s *search) beginTrialIfDue(now time.Duration, fanOut float64, overflows bool) {
-	// The sockets to all peers share the rank's link. A rank that already keeps s.most of them busy adds none, although one
-	// step may exceed that number.
+	// The sockets to all peers share the rank's link, so add none if the rank already keeps s.most busy. This
+	// assumes that the other busy connections have as many sockets as this one. It limits only the number before
+	// the step: with 3 peers and 4 sockets each, 12 are busy, so a trial with 8 each may still begin.
 	mayAdd := fanOut*float64(s.settled) < float64(s.most) && s.settled < s.most
 
-	// A loss says nothing about the network at a later time, so it counts now or never.
+	// Clear the loss even if no case below acts on it, because it says nothing about the network at a later time.
 	lossy := s.lossy
 	s.lossy = false
 
 	switch {
 	case s.settled > s.least && lossy:
-		// The reason for the sockets still holds. Starting over would slow the job down until the next loss.
+		// The path still loses packets, so keep the added sockets. Starting over would slow the job down until the
+		// next loss.
 		s.expiry.postpone(s.sendingTime)
 	case s.settled > s.least && s.sendingTime >= s.expiry.due:
 		s.settle(s.least)
@@ -235,13 +253,16 @@ func (s *search) isTrialDue(now time.Duration, fanOut float64, overflows bool) b
 		return now >= s.triedAt+pauses.longest
 	}
 
-	// A trial may have failed in an AllToAll, where three limited sockets to three peers fill the link. A ring has one peer
-	// and may still gain, so it does not wait for the pause. The search notices the change only if it is not resting.
+	// Suppose that each socket is limited to a third of the link. In an AllToAll with three peers, one socket per
+	// peer fills the link, so a trial fails. If the program then runs a ring, the rank has one peer and would gain
+	// from more sockets. A trial therefore need not wait for the pause if clearly fewer connections are busy than
+	// in the failed trials. While the search rests, it takes no samples and does not notice such a change.
 	hasFewerPeers := fanOut*fanOutTolerance < s.leastTriedFanOut
 	return hasFewerPeers || now >= s.nextTrial.due
 }
 
-// above returns the next larger number of sockets.
+// above returns the number of sockets for the trial that follows n: twice as many, but at least firstTrial and
+// at most s.most.
 func (s *search) above(n int) int {
 	next := 2 * n
 	for next < firstTrial {
@@ -250,9 +271,10 @@ func (s *search) above(n int) int {
 	return min(next, s.most)
 }
 
-// plenty returns twice the sockets of the first trial. Once the network has proved to limit each socket, spare sockets cost
-// little and missing ones cost much. Small messages could not show the gain of so many in a trial, but later and larger
-// ones need them.
+// plenty returns the number of sockets on which the search settles once the network has proved to limit each
+// socket. It is twice the number of the first trial, so 8 with one network. On such a network, spare sockets
+// cost little and missing ones cost much. A trial is no substitute: the current messages may be too small to
+// gain from 8 sockets, although later and larger ones would.
 func (s *search) plenty() int { return s.above(s.above(s.least)) }
 
 // endTrial settles on the better number of sockets.
@@ -276,7 +298,8 @@ func (s *search) endTrial(now time.Duration) {
 	}
 }
 
-// leastGain returns the least gain of an epoch of a trial over an earlier epoch that it resembles, or 0 if there is none.
+// leastGain compares each epoch of a trial with each earlier epoch that it resembles, and returns the smallest
+// ratio of their rates. It returns 0 if no two epochs resemble each other, so that the trial fails.
 //
 // Where the CPUs are the limit, rates vary by half from epoch to epoch, and more sockets only add work. Comparing the
 // means would often mistake that noise for a gain.

@@ -11,7 +11,7 @@ const (
 	unknownRate = 50e6 / 8
 	// minRate keeps times finite.
 	minRate = 1e3
-	// guessWeight is the busy time for which a guess counts.
+	// guessWeight is the weight of the initial guess, which counts like a measurement over this much busy time.
 	guessWeight = 2 * time.Millisecond
 	// minMemory is the busy time over which a rate is averaged, unless round trips are long.
 	minMemory = 50 * time.Millisecond
@@ -19,9 +19,11 @@ const (
 
 // A socketRate estimates the rate of one socket.
 //
-// The socket is busy while it has data that is overdue, that is, unacknowledged a round trip after it was queued.
-// Its rate is the bytes that it delivers per busy time. That does not depend on how much is queued, or in what
-// bursts, and it includes every cause of delay: a limit in the network, the congestion window, or a busy CPU.
+// The socket is busy while it has overdue data, which is data that is still unacknowledged a round trip after
+// it was queued. Its rate is the bytes that it has delivered, divided by the time for which it was busy. A
+// socket that delivers 1 MB in 10 ms and is then idle for 90 ms thus has a rate of 100 MB/s. This rate does not
+// depend on how much is queued, or in what bursts. It includes every cause of delay: a limit in the network,
+// the congestion window, or a busy CPU.
 type socketRate struct {
 	slot int
 
@@ -34,7 +36,7 @@ type socketRate struct {
 	delay   time.Duration    // from queuing to acknowledgment, of the latest piece that had the socket to itself
 	overdue bool             // at the latest sample
 
-	// The rate is the quotient of these sums, in which old samples fade.
+	// The rate is bytes divided by busy. record halves both from time to time, so that old samples count less.
 	bytes float64
 	busy  time.Duration
 
@@ -53,7 +55,7 @@ type mark struct {
 type interval struct {
 	Path
 	start, end time.Duration
-	late       bool // it is much longer than intended
+	late       bool // the sample at its end came much later than intended
 	stalled    bool // see Balancer.Stalled
 }
 
@@ -66,8 +68,9 @@ func (s *socketRate) rate() float64 { return max(s.bytes/s.busy.Seconds(), minRa
 // backlog returns the bytes that were unacknowledged at the latest sample, or have been queued since.
 func (s *socketRate) backlog() int64 { return s.queued - s.delivered }
 
-// room returns the bytes that may still be queued on the socket. As in TCP's slow start, the backlog of a new socket grows
-// with what it has delivered, because its rate may be far from the guess.
+// room returns the bytes that may still be queued on the socket. The rate of a new socket may be far below the
+// guess, so its backlog starts small, as in TCP's slow start: it may be 64 KiB plus twice what the socket has
+// delivered.
 func (s *socketRate) room() int {
 	const initialWindow = 4 * MinPiece
 	return int(min(initialWindow+2*s.delivered-s.backlog(), 1<<30))
@@ -96,9 +99,9 @@ func (s *socketRate) sample(i interval, backlog int) (bytes int64, busy time.Dur
 		return bytes, 0
 	case s.overdue:
 		busy = mayBeBusy
-	case wasOverdue && !i.late: // it has caught up at some time in between
+	case wasOverdue && !i.late: // the socket caught up at an unknown time in the interval, so assume the middle
 		busy = mayBeBusy / 2
-	default: // the samples have missed its busy time, so they only give a lower bound on the rate
+	default: // the busy time is unknown, so the sample gives only a lower bound on the rate
 		if longest := max(mayBeBusy, minPieceTime); s.timeFor(bytes) > longest {
 			s.record(bytes, longest, i.RoundTrip)
 		}
@@ -115,7 +118,8 @@ func (s *socketRate) acknowledge(i interval, backlog int) int64 {
 		backlog = 0
 	}
 
-	// This is negative if the backlog has older data that was not being measured, whose delivery will then count too.
+	// The difference is negative if the kernel's backlog includes data that was queued while the Balancer was not
+	// measuring. That lowers s.delivered, so later samples count the delivery of that data too.
 	bytes := s.backlog() - int64(backlog)
 	s.delivered += bytes
 	for s.marks.Len() > 0 && s.marks.At(0).end <= s.delivered {
@@ -147,8 +151,9 @@ func (s *socketRate) record(bytes int64, busy, roundTrip time.Duration) {
 	}
 }
 
-// age is called after each epoch. It doubles the rate of a socket that has long seemed too slow for any piece, which
-// would otherwise never be measured again.
+// age is called after each epoch. A socket that seems very slow gets no pieces, so it would never be measured
+// again, even after it has recovered. For every 16 epochs without a piece, age therefore doubles the estimated
+// rate, until the socket gets a piece again.
 func (s *socketRate) age() {
 	const patience = 16 // epochs
 

@@ -4,9 +4,10 @@ package stream
 
 // This file matches messages with receives, and puts their pieces together. dispatch.go describes the frames.
 //
-// The first socket begins the messages in order. Any number may then be arriving, and each socket reads its pieces
-// directly into their receives. A piece of a message that has not begun stays in the kernel, and so does all that
-// follows it on that socket. Reassembly therefore needs no memory.
+// A message begins when its Data or Divided frame is read from the first socket, and is arriving from then
+// until it is delivered. Several messages may be arriving at once, and each socket reads its pieces directly
+// into their receive buffers. If a piece overtakes the beginning of its message, its payload stays in the
+// kernel, along with everything behind it on that socket. Reassembly therefore needs no memory of its own.
 
 import (
 	"errors"
@@ -23,17 +24,18 @@ import (
 type arrival struct {
 	frame     wire.Frame // its Data or Divided frame
 	buf       []byte     // for the payload: a receive, or unexpectedQueue.arriving
-	unclaimed int        // bytes for which no frame has begun
-	missing   int        // bytes for which no frame has ended
+	unclaimed int        // bytes of the payload for which no frame header has been read yet
+	missing   int        // bytes of the payload whose frames have not been read completely
 }
 
-// arrivals holds the arriving messages of a connection, oldest first. They are numbered as in type dispatch. An
-// unexpected message is always the only one, so that no later message can take a receive that is posted for it.
+// arrivals holds the arriving messages of a connection, oldest first. They are numbered as in type dispatch.
+// While an unexpected message is arriving, no other message may be. Otherwise, if the owner posted the receive
+// for the unexpected message meanwhile, a later message could take that receive.
 type arrivals struct {
 	messages    fifo.Queue[arrival]
 	oldest      uint32 // the number of messages.At(0)
 	draining    bool   // the sockets are about to be closed; see readRemaining
-	quietChecks int    // since the latest input; see checkBrokenSocket
+	quietChecks int    // stall checks since the latest input; see checkBrokenSocket
 }
 
 // next returns the number of the next message to begin.
@@ -57,14 +59,16 @@ func (c *conn) findRecv(f *wire.Frame) int {
 	return -1
 }
 
-// mayBegin reports whether beginMessage, without justCompleted, would find a place for the message of f or fail the
-// connection. The owner sleeps by this answer, so the two must agree.
+// mayBegin reports whether beginMessage, with justCompleted false, would either find a place for the message of
+// f or fail the connection. The two must agree, because the owner uses mayBegin to decide whether it may sleep.
+// A wrong false would make it sleep although it could make progress, and a wrong true would make it spin.
 func (c *conn) mayBegin(f *wire.Frame) bool {
 	return c.unexpected.arriving == nil && (c.findRecv(f) >= 0 || c.mayBuffer(f))
 }
 
-// beginMessage selects the destination of the message of f, and reports whether there is one. justCompleted says
-// that the owner has yet to see a completed receive.
+// beginMessage selects the destination of the message of f, which is a matching receive or else a buffer for an
+// unexpected message. It reports whether it has found one. justCompleted is set if this poll has completed a
+// receive, so that the owner may be about to post the next one.
 func (c *conn) beginMessage(f *wire.Frame, justCompleted bool) bool {
 	if c.unexpected.arriving != nil {
 		return false
@@ -106,7 +110,8 @@ func (p *pending) match(message uint32, n int) []byte {
 func (c *conn) placePiece(f *wire.Frame) bool {
 	a := &c.arrivals
 
-	// With these limits, no socket is still reading into a message once its last byte has been counted.
+	// The pieces of a message may not add up to more than its length, even if a faulty peer sends overlapping
+	// ones. That ensures that no socket is still reading into the buffer when the message is delivered.
 	if isArriving := f.Message-a.oldest < uint32(a.messages.Len()); isArriving {
 		m := a.at(f.Message)
 		if f.Len <= m.unclaimed && f.Offset+f.Len <= len(m.buf) {
@@ -118,8 +123,10 @@ func (c *conn) placePiece(f *wire.Frame) bool {
 	return false
 }
 
-// matchUnexpected moves an arriving unexpected message to a receive that has been posted for it, if there are both.
-// Only its first n bytes have arrived, and no socket is reading others. It returns false if the connection fails.
+// matchUnexpected handles a receive that was posted while its message was already arriving as an unexpected
+// one. It copies the n bytes that have arrived to the receive, which then gets the rest directly. No socket may
+// be reading into the message meanwhile. It does nothing if there is no such message or receive, and returns
+// false only if the connection fails.
 func (c *conn) matchUnexpected(n int) bool {
 	held := c.unexpected.arriving
 	if held == nil {
@@ -183,7 +190,8 @@ func (c *conn) checkFits(f *wire.Frame, p *pending) bool {
 		return true
 	}
 
-	// The control frame cannot always be sent. The sockets stay open until Close, or the peer would report a loss first.
+	// Tell the peer if possible. That fails if the socket is full or in the middle of a frame, so also keep the
+	// sockets open until Close. Otherwise the peer would report a lost connection before it learns the real cause.
 	c.first.sendControlFrame(wire.Truncated)
 	c.failRequests("recv", fmt.Errorf("%w: got %d bytes (operation %d, tag %#x), receive buffer holds %d",
 		transport.ErrTruncated, f.Len, f.Seq, f.Tag, p.Len))
@@ -208,8 +216,8 @@ func (c *conn) checkEnd() {
 
 // inputHasEnded reports whether a receive waits for something that cannot arrive anymore.
 //
-// The end of one socket does not show that. A peer closes all of them at once, and the pieces of its last messages may
-// still be on their way on the others.
+// It is not enough that one socket has ended. A peer closes all its sockets at once, and the pieces of its last
+// messages may still be on their way on the other sockets.
 func (c *conn) inputHasEnded() bool {
 	switch {
 	case !c.first.wantsInput():
@@ -241,9 +249,10 @@ func (c *conn) endReason() error {
 	return fmt.Errorf("%w: message %d is incomplete, and all sockets have gone on to later ones", transport.ErrProtocol, c.arrivals.oldest)
 }
 
-// checkBrokenSocket is called with each stall check during which the owner waits for c. It fails the connection if a
-// socket has ended without a Bye, and the others do not complete the arriving messages. If only that socket is
-// broken, they never end.
+// checkBrokenSocket is called at each stall check during which the owner waits for c. Suppose that one socket
+// breaks while it carries a piece, and the others stay open. The message can never complete, but inputHasEnded
+// does not notice that, because the other sockets might still bring the piece. So if a socket has ended without
+// a Bye while a message is arriving, the third check without any input fails the connection.
 func (c *conn) checkBrokenSocket() {
 	const patience = 2 // checks without input
 

@@ -8,11 +8,11 @@ import (
 	"github.com/ringo-ccl/ringo/internal/net/extension"
 )
 
-// A spinBudget limits spinning on network links. Spinning saves the latency of a wakeup, which
-// matters for small messages and on fast links. In a bulk transfer on a slow link, the socket buffers
-// hide that latency, and spinning would occupy a CPU for nothing. A small message therefore restores
-// the full budget, while bulk data earns spin time in proportion to its size. The zero value is a
-// full budget.
+// A spinBudget limits how long Wait spins if the rank has a peer on another host. Spinning saves the latency of
+// a wakeup, which matters for small messages and on fast links. In a bulk transfer on a slow link, the socket
+// buffers hide that latency, and spinning would occupy a CPU for nothing. Each wait therefore spends the time
+// for which it spins. A completed small message restores the full budget, while a large one earns only 1 ns for
+// every 4 bytes. The zero value is a full budget.
 type spinBudget struct{ spent time.Duration }
 
 const (

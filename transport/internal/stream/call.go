@@ -2,8 +2,9 @@
 
 package stream
 
-// This file carries the control channel. Each call has a connection of its own, because a data connection may be
-// in the middle of a frame, be full, or have no reader:
+// This file carries the control channel, on which ranks exchange pings and reports of failures. A call is one
+// request and its response. Each call has a connection of its own, because a data connection may be in the
+// middle of a frame, be full, or have no reader:
 //
 //	dialer                                       other side
 //	CallOn        ---- hello, request -------->  mux.answerCall
@@ -26,8 +27,9 @@ const callIndex = FirstDivertedIndex - 1
 // OnCall sets the handler of the control channel's requests. It must not block, and may be called concurrently.
 func (t *Transport) OnCall(handle func(request []byte) (response []byte)) { t.onCall.Store(&handle) }
 
-// CallOn returns the response of the handler of rank, which must have listened. dial returns an authenticated
-// connection to it. The error wraps transport.ErrPeerClosed if it no longer listens.
+// CallOn sends request to rank, and returns the response of that rank's OnCall handler. The rank must already
+// have called Listen. dial must return an authenticated connection to the rank's process. The error wraps
+// transport.ErrPeerClosed if the rank no longer listens.
 func (t *Transport) CallOn(ctx context.Context, rank int, request []byte, dial func() (net.Conn, error)) ([]byte, error) {
 	response, err := t.call(ctx, transport.Peer{Rank: rank, Index: callIndex}, request, dial)
 	if err == nil {
@@ -60,7 +62,8 @@ func (t *Transport) call(ctx context.Context, peer transport.Peer, request []byt
 
 	var response []byte
 	err = withContext(ctx, nc, func() (err error) {
-		// One write saves a round trip, for which a busy process can take seconds.
+		// Send the request together with the hello. That saves a round trip, which can take seconds if the peer's
+		// process is busy.
 		if _, err := nc.Write(wire.AppendNotice(t.hello(nc, peer, 0), request)); err != nil {
 			return err
 		}

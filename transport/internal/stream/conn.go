@@ -26,8 +26,9 @@ import (
 //	faulted  first error  open     a local buffer is inaccessible, or TLS detects modified data
 //	closed   ErrClosed    closed   the user closes the connection or the transport
 //
-// Only an open connection has queued requests. A faulted one keeps its sockets so that the peer does
-// not report a lost connection before it learns the real cause. A closed one is no longer in t.conns.
+// Only an open connection has queued requests. A faulted connection keeps its sockets open, so that the peer
+// does not report a lost connection before it learns the real cause. A closed connection is no longer in
+// t.conns.
 type conn struct {
 	t            *Transport
 	peer         transport.Peer
@@ -109,7 +110,7 @@ func (c *conn) post(q *queue, op string, r transport.Request) error {
 	c.t.mu.Lock()
 	defer c.t.mu.Unlock()
 
-	// A graceful close does not take back the messages that preceded it.
+	// After a graceful close by the peer, a receive may still take a message that arrived before the close.
 	hasUnexpected := q == &c.recvs && c.unexpected.arrived.Len() > 0
 	mayDeliverAfterClose := hasUnexpected && errors.Is(c.err, transport.ErrPeerClosed)
 	if c.err != nil && !mayDeliverAfterClose {
@@ -167,8 +168,9 @@ func (c *conn) fail(op string, err error) {
 	c.release(err)
 }
 
-// explainEnd returns the error for a socket that has ended with cause. Once the peer has announced on any socket that
-// it closes, the way in which the others end says nothing: its kernel resets those that have unread data.
+// explainEnd returns the error for a socket that has ended with cause. If the peer has announced a graceful
+// close on any socket, that is ErrPeerClosed whatever the cause. The other sockets may well end with a reset
+// then, because the peer's kernel resets a socket that is closed with unread data.
 func (c *conn) explainEnd(cause error) error {
 	if c.peerClosed {
 		return transport.ErrPeerClosed
@@ -176,9 +178,9 @@ func (c *conn) explainEnd(cause error) error {
 	return fmt.Errorf("%w: %w", transport.ErrPeerLost, cause)
 }
 
-// withAddresses adds the addresses of c to err, which says that the peer has ended a socket, if c leads to another
-// host. A peer ends all its sockets when one of them stalls (see failPeer), and this side cannot tell which one
-// that was. The result therefore names every network in use.
+// withAddresses adds the IP addresses of all sockets of c to err, if c leads to another host. err says that the
+// peer has ended a socket. When one socket stalls, the peer ends them all (see failPeer), so this side cannot
+// tell which network has failed. The result therefore names every network in use.
 func (c *conn) withAddresses(err error) error {
 	if !c.remote {
 		return err
@@ -199,7 +201,8 @@ func (c *conn) failMemoryFault(op string) { c.failRequests(op, transport.ErrFaul
 
 // failRequests is like fail, but leaves the sockets and the pipe open.
 func (c *conn) failRequests(op string, err error) {
-	// The completions return the buffers to the user.
+	// A completion returns its buffer to the user, so first make sure that no worker or peer still uses the
+	// buffers.
 	c.awaitIO()
 	if c.pipe != nil {
 		c.pipe.CancelSend()
@@ -243,9 +246,9 @@ func (c *conn) Close() error {
 	return nil
 }
 
-// closeLocked closes the connection and removes it from the transport. It sends a Bye frame on each
-// socket that is at a frame boundary and has space; without any, the peer sees
-// ErrPeerLost. The caller must hold t.mu.
+// closeLocked closes the connection and removes it from the transport. It announces the close with a Bye frame
+// on each socket that has room and is not in the middle of a frame. If no socket can take a Bye, the peer sees
+// ErrPeerLost instead of ErrPeerClosed. The caller must hold t.mu.
 func (c *conn) closeLocked() {
 	open := !c.released() && c.err == nil
 	if open && c.pipe == nil { // a pipe tells the peer by itself, in release

@@ -4,16 +4,18 @@ package stream
 
 // This file turns the sends of a connection into the frames of its sockets (docs/adr/tcp.md).
 //
-// Every message starts with a frame on the first socket, which therefore defines their order. That is normally a Data
-// frame with the whole payload. A large message on several sockets has a Divided frame instead, and its payload follows
-// in pieces, as package balance directs:
+// Every message starts with a frame on the first socket, which therefore defines the order of the messages.
+// That frame is normally a Data frame with the whole payload. A large message that uses several sockets starts
+// with a Divided frame instead, which has no payload. The payload follows in Piece frames, on the sockets that
+// package balance selects. Here, messages 7 and 8 are divided:
 //
 //	first socket   | Data 6 | Divided 7 | Piece 7 | Divided 8 | Data 9 |
 //	second socket  | Piece 7 | Piece 8 | Piece 8 |
 //	third socket   | Piece 7 | Piece 8 |
 //
-// A message gets its frames only after all earlier ones have theirs. On each socket, nothing that the receiver needs
-// first is thus behind something that it cannot read yet.
+// A message gets its frames only after all earlier messages have all of theirs. On the second socket above, a
+// piece of message 7 can therefore never be stuck behind a piece of message 8, which the receiver may be unable
+// to read until it has finished message 7.
 
 import (
 	"time"
@@ -24,15 +26,15 @@ import (
 	"github.com/ringo-ccl/ringo/transport/internal/balance"
 )
 
-// dispatch records how far the sends of a connection have been queued on sockets. Messages are numbered in posting
-// order, modulo 2^32.
+// dispatch records how far the sends of a connection have been turned into frames and queued on sockets.
+// Messages are numbered in posting order, modulo 2^32.
 type dispatch struct {
 	oldest uint32 // the number of sends.At(0)
 	framed int    // the number of queued sends that have all their frames
 	offset int    // the bytes of the next send that have a frame
 	held   bool   // the balancer has refused the next piece
 
-	balancer *balance.Balancer // nil before the first large message, and if one socket is all there can be
+	balancer *balance.Balancer // nil before the first large message, or if the connection is limited to one socket
 	pathDue  time.Duration     // see updatePath
 }
 
@@ -62,11 +64,11 @@ func (c *conn) dispatchSends() (queued bool) {
 	return queued
 }
 
-// isFull reports whether the sender has enough frames for its next burst. Holding back the others leaves them
-// for sockets that are faster, or have yet to open.
+// isFull reports whether the socket has enough frames queued for its next burst of writes. Further data is held
+// back, so that it can still go to a socket that turns out to be faster, or that has yet to open.
 func (tx *sender) isFull() bool { return tx.bytes >= maxBurst }
 
-// balances reports whether c may use several sockets, and then ensures that it has a balancer.
+// balances reports whether c may use several sockets. If so, it creates the balancer unless c already has one.
 func (c *conn) balances() bool {
 	if c.dispatch.balancer != nil {
 		return true
@@ -127,10 +129,11 @@ func (c *conn) dispatchPiece(p *pending) bool {
 	return true
 }
 
-// updatePath tells the balancer about the path and applies its size of the send buffers, unless that has been done within
-// pathInterval.
+// updatePath tells the balancer the current round trip and retransmissions, and sets the send buffers to the
+// size that the balancer wants. It does nothing if it has done so within the last pathInterval.
 func (c *conn) updatePath(now time.Duration) {
-	// The round trip of the handshake may have included a queue, and packets may have been lost since.
+	// One reading is not enough: the round trip of the handshake may have included time in a queue, and the
+	// balancer must learn of new losses.
 	const pathInterval = 20 * time.Millisecond
 
 	d := &c.dispatch
@@ -174,7 +177,8 @@ func (c *conn) queueFrame(s *socket, p *pending, header wire.Frame, payload []by
 	p.frames++
 }
 
-// frameWritten records that the kernel has a frame of a message. It completes the sends that are finished, in order.
+// frameWritten records that the kernel has accepted a whole frame of the given message. It then completes, in
+// posting order, the sends whose frames have all been written.
 func (c *conn) frameWritten(message uint32) {
 	d := &c.dispatch
 	c.sends.At(int(message-d.oldest)).frames--

@@ -4,26 +4,33 @@
 //
 // # Connecting
 //
-// The handshake uses package net and blocks. The dialer's side is in dial.go. On the other side, a
-// listening socket that ranks share authenticates the connection (mux.go) and passes it to the
-// target rank (listener.go). Both sides then duplicate the descriptor and leave package net.
+// The handshake uses package net and blocks. The dialer's side is in dial.go. On the other side, all ranks of a
+// process share one listening socket, which authenticates the connection (mux.go) and passes it to the target
+// rank (listener.go). After the handshake, both sides duplicate the descriptor and use it with raw system calls
+// instead of package net.
 //
 // # Moving data
 //
-// A post only queues the request (conn.go). Poll turns the queued sends into frames (dispatch.go), and writes
-// those of a socket, each after a 32-byte header, with one system call (send.go). It reads each payload
-// (recv.go) directly into the buffer of the receive that it matches (arrival.go). Small messages are copied
-// through an internal buffer instead, which is cheaper. So are those that run ahead of their receives
-// (unexpected.go). Encrypted sockets add a layer below the frames (tls.go).
+// One goroutine at a time, the owner, posts requests and polls. A post only queues the request (conn.go). Poll
+// turns the queued sends into frames, each of which is a 32-byte header and a payload (dispatch.go). It writes
+// the frames of a socket with one system call (send.go).
 //
-// A connection adds sockets (growth.go) if samples (sample.go) show that large messages gain from them.
+// Poll reads each incoming payload (recv.go) directly into the buffer of the receive that it matches
+// (arrival.go). Two kinds of message are copied through an internal buffer instead: small ones, for which that
+// is cheaper, and unexpected ones, which must be read before their receive is posted (unexpected.go). Encrypted
+// sockets add a layer below the frames (tls.go).
 //
-// If the rank has spare CPUs, workers share the large transfers with the owner (workers.go).
+// A connection begins with one socket. It adds more (growth.go) if measurements of its rate (sample.go) show
+// that they make large messages faster. Each socket of a connection has a slot, a number from 0 to 15 that is
+// the same at both ends.
 //
-// All sockets are non-blocking: Wait spins for a bounded time and then blocks in poll(2) (wait.go).
-// A timer looks for peers that have stopped acknowledging data (stall.go).
-// Flush waits until they have acknowledged all of it (flush.go), also if the kernel does not count
-// unacknowledged bytes (farewell.go).
+// If the rank has spare CPUs, further goroutines, the workers, help the owner with large transfers
+// (workers.go).
+//
+// All sockets are non-blocking: Wait spins for a bounded time and then blocks in poll(2) (wait.go). A timer
+// looks for peers that have stopped acknowledging data (stall.go). Flush waits until the peers have
+// acknowledged all data (flush.go), and has a fallback for kernels that do not count unacknowledged bytes
+// (farewell.go).
 //
 // A [Pipe] replaces the frames with another data path, which for shm is shared memory (pipe.go).
 package stream

@@ -17,15 +17,15 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A farewell flushes a socket whose kernel does not count unacknowledged bytes (docs/adr/tcp.md).
-// It ends the stream with a Bye frame and a FIN. TCP delivers in order, so a host that has the FIN
-// has all the data.
+// A farewell is how Flush confirms delivery if the kernel does not count unacknowledged bytes
+// (docs/adr/tcp.md). The socket ends its stream with a Bye frame and a FIN, and waits for evidence that the FIN
+// has arrived. TCP delivers in order, so a host that has the FIN has all the data.
 //
 //	writing the Bye ---> ended -- the FIN is acknowledged, or the peer's stream ends --> confirmed
 //	       +---------------+----- the peer's Bye arrives: it receives nothing more ---------^
 //
-// If the kernel does not report the acknowledgment of a FIN either, the handshake asks the peer for a
-// receipt, which is the end of the peer's stream; see sendReceipt.
+// If the kernel does not report the acknowledgment of a FIN either, this side asks for a receipt in the
+// handshake. The peer then answers the FIN by ending its own stream; see sendReceipt.
 type farewell struct {
 	bye       [wire.FrameSize]byte // equal in both directions
 	written   int                  // bytes of bye
@@ -46,7 +46,8 @@ func (s *socket) advanceFarewell() (pending bool, discarded int, err error) {
 	f := &s.farewell
 	wire.Frame{Kind: wire.Bye, Job: s.t.id.Job}.Put(f.bye[:])
 
-	// Read before writing. If the peer's stream has already ended, that says nothing about the data.
+	// Read before writing the FIN. The end of the peer's stream counts as a receipt only if it comes after this
+	// side's FIN. An earlier end says nothing about the data.
 	discarded, err = s.readTail()
 	if f.sawBye() {
 		s.c.peerClosed = true
@@ -120,8 +121,10 @@ func (t *Transport) needsReceipt(nc net.Conn) bool {
 	return err != nil
 }
 
-// sendReceipt ends this side's stream once the peer's FIN has arrived. The unread data stays in the socket.
-// It runs on s.receiptTimer, because the owner may be waiting for what the peer does after its Flush.
+// sendReceipt ends this side's stream once the peer's FIN has arrived, which tells the peer that this host has
+// all its data. Unread data stays in the socket. sendReceipt runs on s.receiptTimer rather than in Poll,
+// because the owner may be blocked elsewhere, waiting for something that the peer does only after its Flush has
+// returned.
 func (s *socket) sendReceipt() {
 	s.t.mu.Lock()
 	defer s.t.mu.Unlock()

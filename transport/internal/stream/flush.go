@@ -64,8 +64,9 @@ func (t *Transport) Flush(ctx context.Context) error {
 	}
 }
 
-// beginFlush makes stalls the owner's concern. It also sends the acknowledgments that the
-// kernel is delaying, because the peers are likely to be in Flush too.
+// beginFlush makes the stall check treat every peer as awaited, so that a stall fails the Flush. It also sends
+// the acknowledgments that the kernel is delaying, because the peers are likely to be waiting for them in their
+// own Flush.
 func (t *Transport) beginFlush() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -80,8 +81,9 @@ func (t *Transport) beginFlush() {
 
 // flushOnce returns a rank whose acknowledgment is outstanding, or -1, and whether it discarded input.
 //
-// It reads all connections, including those with nothing to deliver. Otherwise ranks that have each
-// sent to the next one would wait in a cycle.
+// It reads and discards the input of all connections, including those on which this rank has nothing to
+// deliver. Suppose that each rank of a ring has sent more to the next rank than that rank's kernel can buffer.
+// If no rank read from the previous one, all would wait forever.
 func (t *Transport) flushOnce() (awaited int, discarded bool, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -128,8 +130,9 @@ func (s *socket) flushOnce() (pending bool, discarded int) {
 		err = s.c.explainEnd(err)
 	}
 
-	// A peer that closes resets the sockets that it has yet to attach. Only the first one tells that from a failure, and
-	// may do so later.
+	// A peer that closes gracefully resets any added socket that it has not attached yet. Such a reset looks like
+	// a failure. Only the first socket shows that the close was graceful, and it may show that a little later. So
+	// wait for 1/16 of the peer timeout before failing the connection.
 	isRecent := s.t.now()-s.flushErrAt < s.t.id.PeerTimeout/checksPerTimeout
 	if mayBeClosing := !s.isFirst() && errors.Is(err, transport.ErrPeerLost); mayBeClosing && isRecent {
 		return true, discarded
@@ -174,7 +177,7 @@ func (s *socket) mayBeUnacknowledged() bool {
 	if s.needsFarewell {
 		return s.hasSent && !s.farewell.confirmed
 	}
-	return pending && s.hasSent // otherwise it is the last byte of the handshake
+	return pending && s.hasSent // without a frame, the pending byte is the last one of the handshake
 }
 
 // readRaw is like readBytes, but does not decrypt.

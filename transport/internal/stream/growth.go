@@ -2,16 +2,18 @@
 
 package stream
 
-// This file adds sockets to a connection. The side that has dialed the connection also dials them, so they need no
-// other route or firewall rule. The other side asks for them in the header of its messages.
+// This file adds sockets to a connection. The side that has dialed the connection also dials the added sockets,
+// so they need no other route or firewall rule. If the other side wants more sockets, it asks for them in the
+// headers of its messages (wire.Frame.Sockets).
 //
 //	dialer                                     other side
 //	dialSocket  ---- hello with a slot ----->  acceptSocket
 //	            <--- hello status -----------
 //	attach      ---- confirmation ---------->  attach
 //
-// Either side may send on a socket once it has attached it. By then, the other has done all that can fail, short
-// of the network. A socket stays until the connection ends.
+// Either side may send on a socket as soon as it has attached it. By then, the other side has already taken
+// every step that could fail locally, such as getting a descriptor, so only the network can still lose the
+// data. A socket stays open until the connection ends.
 
 import (
 	"context"
@@ -37,8 +39,8 @@ const (
 	// maxAddedSockets limits the sockets that a Transport adds to its connections by itself. Each costs a descriptor
 	// and, with TLS, 200 KiB of buffers.
 	maxAddedSockets = 256
-	// A connection that has carried at least 1/heavyShare of a Transport's bytes, such as one of a ring, may use all
-	// of those sockets. The others may use half.
+	// Once a Transport has added half of maxAddedSockets, only heavy connections get more. A connection is heavy
+	// if it has carried at least 1/heavyShare of the Transport's bytes, as those of a ring do.
 	heavyShare = 8
 	// redialDelay is the pause after a socket could not be added.
 	redialDelay = 10 * time.Second
@@ -60,8 +62,10 @@ var (
 	warnedOfDescriptors atomic.Bool
 )
 
-// hasSpareDescriptors reports whether less than half of the descriptors are in use, and less than a quarter for added
-// sockets, including those that are about to open. The program and later groups need the rest. fd is any open one.
+// hasSpareDescriptors reports whether the process can afford another added socket. Less than half of its
+// descriptor limit must be in use, and added sockets, including those that are about to open, must take less
+// than a quarter. The program and later groups need the rest. fd is any open descriptor. Duplicating it yields
+// the lowest free number, which serves as an estimate of the descriptors in use.
 func hasSpareDescriptors(fd int) bool {
 	lowestFree, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
@@ -80,10 +84,11 @@ type growth struct {
 	redialAt time.Duration
 
 	reserved    uint32 // bit i is set if slot i, other than 0, has a socket or is about to get one
-	unconfirmed int    // accepted sockets that the dialer may already be using
+	unconfirmed int    // sockets that this side has accepted but not attached; the dialer may be using them
 	bytes       int64  // of all completed requests
 
-	// ctx ends the handshakes with the connection. It is nil before the first.
+	// ctx is canceled when the connection ends, which interrupts the handshakes. It is nil before the first
+	// handshake.
 	ctx    context.Context
 	cancel context.CancelFunc
 }
@@ -130,7 +135,8 @@ func (c *conn) socketRange() (least, most int) {
 // missing returns the bits of the slots below n that are not reserved.
 func (g *growth) missing(n int) uint32 { return (1<<n - 2) &^ g.reserved }
 
-// socketsToAskFor returns the value of wire.Frame.Sockets.
+// socketsToAskFor returns the value of wire.Frame.Sockets: the number of sockets that this side wants, if some
+// are missing and it cannot dial them itself, and otherwise 0.
 func (c *conn) socketsToAskFor() int {
 	b := c.dispatch.balancer
 	if b == nil || c.growth.dialer || c.growth.missing(b.Wanted()) == 0 {
@@ -188,7 +194,8 @@ func (c *conn) reserveSlot(slot int) error {
 	return nil
 }
 
-// errNoMoreSockets means that one of the ranks has used up its sockets, or has yet to notice that a handshake failed.
+// errNoMoreSockets means that one of the two ranks has reached its limit on added sockets, or that the
+// accepting rank still has the slot reserved for an earlier handshake that has failed.
 var errNoMoreSockets = errors.New("no further socket is available")
 
 // freeSlot undoes reserveSlot, unless that has happened.

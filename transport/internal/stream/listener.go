@@ -17,15 +17,16 @@ import (
 
 // listener queues the connections that a mux routes to one Transport until Accept takes them.
 //
-// It admits one connection from each rank and index. The mux's goroutines call admit, and the user
-// calls Accept:
+// It admits one connection for each pair of a dialing rank and an index. The mux's goroutines call admit, and
+// the user calls Accept. A pair has these states:
 //
 //	unclaimed -- admit --> claimed and in ready -- Accept --> claimed and established
 //	    ^                           |
 //	    +---- Accept fails ---------+
 //
-// A second connection replaces one that is still in ready, and is otherwise rejected as a duplicate.
-// Connections with diverted indexes skip ready.
+// If a second connection arrives for a pair whose first is still in ready, the dialer is retrying, so the
+// second replaces the first. After Accept has taken the first, a second is rejected as a duplicate. Connections
+// with indexes from FirstDivertedIndex up go to Config.Divert instead of ready.
 type listener struct {
 	t        *Transport
 	mux      *mux
@@ -124,7 +125,8 @@ func (l *listener) Accept(ctx context.Context) (transport.Conn, error) {
 
 // awaitIncoming dequeues the oldest connection, waiting for one if necessary.
 func (l *listener) awaitIncoming(ctx context.Context) (incomingConn, error) {
-	// A dialer waits for as long as this process is alive, so this side must give up if it cannot accept.
+	// If accept(2) keeps failing, for example for lack of descriptors, the dialer would wait for as long as this
+	// process is alive. This side therefore gives up once the failures have lasted for the peer timeout.
 	var firstFailure, lastFailure time.Time
 
 	for {

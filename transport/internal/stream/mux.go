@@ -55,9 +55,9 @@ type route struct {
 	rank int
 }
 
-// mux shares one listening socket among all Transports in the process that have the same
-// configuration and token. It routes each connection by the job and rank in its hello. Listeners
-// change the state of their routes:
+// mux shares one listening socket among all Transports in the process that have the same configuration and
+// token. It passes each connection to the listener for its route, which is the job and rank in its hello. A
+// route has these states:
 //
 //	unknown -- register --> listening -- unregister --> closed
 //	   ^                        ^------- register --------+

@@ -29,7 +29,8 @@ type Pipe interface {
 	WakeupRequested() bool
 	// ReadSocket consumes the socket's input, including wakeups. Recv may do the same.
 	ReadSocket()
-	// CancelSend ensures that the peer does not deliver later contents of the current send buffer.
+	// CancelSend abandons the current send. The user may then overwrite its buffer, and the peer will not deliver
+	// a message that contains the new bytes.
 	CancelSend()
 	// Close reports cause to the peer and releases the pipe. A nil cause simulates a crash.
 	Close(cause error)
@@ -173,9 +174,9 @@ func (t *Transport) requestWakeups() (idle bool) {
 		return false
 	}
 
-	// A peer answers a request once, possibly for an event that lets nothing advance, and the poll may
-	// have read that answer from the socket. No other would follow. If a request still stands after the
-	// last read, however, its answer will stay in the socket.
+	// A peer answers each request with only one wakeup byte, possibly for an event that lets nothing advance. The
+	// progress call above may have read that byte from the socket. No second byte would follow, so sleeping could
+	// last forever. Sleep only if every request still stands, because its byte is then still to come.
 	for _, c := range t.conns {
 		if c.pipe != nil && c.busy() && !c.pipe.WakeupRequested() {
 			return false

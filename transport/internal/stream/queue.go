@@ -15,7 +15,7 @@ type pending struct {
 	transport.Request
 	region *region // Request.Region without its wrapper; may be nil if Len is 0
 
-	frames int // of a send: those that sockets have been given and have yet to write
+	frames int // for a send, the number of its frames that are queued on sockets and not yet written
 
 	matched bool   // a message is arriving in this receive
 	message uint32 // the number of that message

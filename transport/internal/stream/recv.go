@@ -12,9 +12,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// maxSpeculativeRead is the largest receive for which header and payload are read in one system
-// call, assuming that the message fills the buffer. If it is shorter, the excess bytes are copied
-// to receiver.buffered.
+// maxSpeculativeRead is the largest receive for which header and payload are read in one system call. That read
+// guesses that the next message is for the oldest receive and fills its buffer. If the message is shorter, the
+// buffer also gets bytes of the following frames, which are then copied to receiver.buffered.
 const maxSpeculativeRead = 64 << 10
 
 // maxBufferedRecv is the largest receive that goes through the read-ahead buffer. Small messages
@@ -32,14 +32,14 @@ const readAheadSize = 32 << 10
 type readState uint8
 
 const (
-	inHeader  readState = iota // to receiver.header
-	unplaced                   // nowhere yet
-	inPayload                  // to the arrival that receiver.message names
-	ended                      // there are none
+	inHeader  readState = iota // the bytes go to receiver.header
+	unplaced                   // the header has been read, but the payload has no destination yet
+	inPayload                  // the bytes go to the arrival that receiver.message names
+	ended                      // no more bytes will come
 )
 
-// receiver is the read state of a socket. Nothing is read while no receive is posted, except by readRemaining, and
-// only the first socket is read unless a message is arriving.
+// receiver is the read state of a socket. While no receive is posted, nothing is read, except by readRemaining.
+// The added sockets are read only while a message is arriving, because they carry only pieces.
 //
 // Between messages, the size of the oldest receive selects how a new frame is read from the socket:
 //
@@ -47,9 +47,9 @@ const (
 //	up to maxSpeculativeRead  one read into header and the receive buffer together, unless encrypted
 //	larger                    one read into header, and then reads into the receive buffer
 //
-// After a message that was much shorter than its receive, the first way replaces the second, as it is cheaper for
-// another short one. The first two can read beyond the frame. Those bytes are kept in buffered, and precede the
-// socket's.
+// If the previous message was much shorter than its receive, the next one is probably short too, so the first
+// method replaces the second. The first two methods can read beyond the end of the frame. Those bytes are kept
+// in buffered, and are consumed before the socket is read again.
 type receiver struct {
 	state       readState
 	header      [wire.FrameSize]byte
@@ -88,7 +88,7 @@ func (s *socket) progressRecvs() (moved int) {
 func (s *socket) readFrames() (moved int) {
 	rx := &s.rx
 	more := true       // the socket may have input
-	completed := false // some receive
+	completed := false // this call has completed a receive
 
 	for s.wantsInput() && rx.state != ended {
 		if rx.state == unplaced && s.receiveAtOnce() {
@@ -103,7 +103,8 @@ func (s *socket) readFrames() (moved int) {
 			continue
 		}
 
-		// A receive that has been posted since the message began saves a copy of the rest.
+		// If this message began as an unexpected one, its receive may have been posted since. The rest of the payload
+		// can then go there directly, which saves a copy.
 		isWhole := rx.state == inPayload && rx.frame.Kind == wire.Data
 		if isWhole && !s.c.matchUnexpected(rx.payloadRead) {
 			break
@@ -125,8 +126,10 @@ func (s *socket) readFrames() (moved int) {
 	return moved
 }
 
-// readRemaining reads all that has arrived, and keeps the messages that have no receive as unexpected ones. A
-// collective may still post those receives, if only a later one has tried to write to a peer that has closed.
+// readRemaining reads everything that has arrived before the sockets are closed, and keeps the messages that
+// have no receive as unexpected messages. Suppose that the peer has sent its last data for collective 1 and
+// closed, and that a send of collective 2 then fails here. Collective 1 can still post its receives and
+// succeed.
 func (c *conn) readRemaining() {
 	c.arrivals.draining = true
 	for c.err == nil {
@@ -141,8 +144,8 @@ func (c *conn) readRemaining() {
 	}
 }
 
-// receiveAtOnce completes a receive with the current frame, and reports whether it has done so. That requires a message
-// that has been read in full and is the only one arriving. Its arrival then needs no tracking.
+// receiveAtOnce is a shortcut for a message that has already been read in full, while no other message is
+// arriving. It completes the matching receive without recording an arrival, and reports whether it has done so.
 func (s *socket) receiveAtOnce() bool {
 	c := s.c
 	rx := &s.rx
@@ -175,8 +178,8 @@ func (rx *receiver) expectHeader() {
 	rx.wasShort = false
 }
 
-// placeFrame selects the destination of the current payload, and reports whether reading may continue.
-// justCompleted says that the owner has yet to see a completed receive.
+// placeFrame selects the destination of the current payload, and reports whether reading may continue. See
+// beginMessage for justCompleted.
 func (s *socket) placeFrame(justCompleted bool) bool {
 	rx := &s.rx
 	var placed bool
@@ -194,8 +197,9 @@ func (s *socket) placeFrame(justCompleted bool) bool {
 	return placed
 }
 
-// pieceIsEarly reports whether the current frame, a piece, has overtaken the beginning of its message. On the first
-// socket, that is a violation of the protocol instead.
+// pieceIsEarly reports whether the current frame, a piece, has arrived before the Divided frame of its message
+// has been read. The piece must then wait. On the first socket, a piece cannot overtake its Divided frame, so
+// the result is false, and placePiece reports the protocol violation.
 func (s *socket) pieceIsEarly() bool {
 	return !s.isFirst() && s.c.arrivals.isFuture(s.rx.frame.Message)
 }
@@ -213,7 +217,8 @@ func (s *socket) isBlocked() bool {
 	}
 }
 
-// finishFrame follows the last byte of a frame. It reports whether that has completed a receive.
+// finishFrame is called after the last byte of a frame has been read. It reports whether a receive has
+// completed as a result.
 func (s *socket) finishFrame() (completed bool) {
 	rx := &s.rx
 	s.c.arrivals.at(rx.message).missing -= rx.payloadRead
@@ -320,8 +325,9 @@ func (s *socket) readSocket() (n int, more bool) {
 	}
 }
 
-// readAheadLimit returns the number of bytes to read ahead. If a large receive follows the small one, as data
-// follows a fingerprint, it stops where that payload should begin, which would otherwise be copied twice.
+// readAheadLimit returns the number of bytes to read ahead for the oldest receive, which is small. A large
+// receive often follows it, as the data of a collective follows its fingerprint. The read then stops after the
+// second header, so that the large payload can be read directly into its buffer instead of being copied.
 func (c *conn) readAheadLimit() int {
 	if c.recvs.Len() > 1 && c.recvs.At(1).Len > maxBufferedRecv {
 		return min(wire.FrameSize+c.recvs.At(0).Len+wire.FrameSize, readAheadSize)
@@ -372,8 +378,9 @@ func (s *socket) readDirectly(speculative []byte) (n int, more bool) {
 	return n, more
 }
 
-// keepSpeculated accounts for the bytes that a speculative read has stored in the oldest receive. It moves
-// those that belong elsewhere to rx.buffered, before a completion returns their memory to the user.
+// keepSpeculated accounts for b, the bytes that a speculative read has stored in the buffer of the oldest
+// receive. Some or all of them may belong to another message. It moves those to rx.buffered now, because the
+// receive may complete and return its buffer to the user before they are consumed.
 func (s *socket) keepSpeculated(b []byte) {
 	rx := &s.rx
 	if rx.frame.Kind == wire.Data && s.c.findRecv(&rx.frame) == 0 {

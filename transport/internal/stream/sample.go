@@ -11,15 +11,15 @@ import (
 const (
 	// intervalPerSocket limits the samples to a few percent of a CPU, however many sockets are busy.
 	intervalPerSocket = 50 * time.Microsecond
-	// Each run of the timer wakes a thread. It waits for at least minTimerDelay, and for standbyDelay while the owner
-	// polls often enough to take the samples itself.
+	// Each run of the timer wakes a thread, so the timer waits for at least minTimerDelay. While the owner polls
+	// often enough to take the samples itself, the timer is only a backup, and waits for at least standbyDelay.
 	minTimerDelay = time.Millisecond
 	standbyDelay  = 10 * time.Millisecond
 )
 
-// A sampler tells the balancers of a Transport what has been acknowledged. No event reports that, so it looks at
-// intervals while large messages are on their way. The owner takes the samples if it polls, and a timer otherwise.
-// It is guarded by Transport.mu.
+// A sampler tells the balancers of a Transport how many bytes have been acknowledged. The kernel has no event
+// for that, so the sampler asks it at intervals while large messages are on their way. The owner takes these
+// samples if it is polling, and a timer takes them otherwise. A sampler is guarded by Transport.mu.
 type sampler struct {
 	rank balance.Rank
 
@@ -71,8 +71,9 @@ func (t *Transport) armSampler(delay time.Duration) {
 	}
 }
 
-// needsSamples reports whether c has large messages on their way. A stall, which can last for as long as the peer
-// likes, is watched only if its end lets more be sent.
+// needsSamples reports whether c has large messages on their way that should be measured. If the peer stops
+// reading, the balancer is stalled, possibly for a long time. The samples then go on only if data is being held
+// back, because only a sample can release that data.
 func (c *conn) needsSamples() bool {
 	b := c.dispatch.balancer
 	return b != nil && c.err == nil && b.Measuring() && (c.dispatch.held || !b.Stalled())

@@ -20,7 +20,8 @@ const (
 	// maxCoalescedSend is the largest payload that is copied next to its header to avoid a vectored
 	// write.
 	maxCoalescedSend = 4 << 10
-	// maxCoalescedBytes ends the copying for one write, which is in vain if the socket is full.
+	// maxCoalescedBytes limits the bytes that are copied for one write, because the copy is wasted if the socket
+	// turns out to be full.
 	maxCoalescedBytes = 32 << 10
 )
 
@@ -182,7 +183,7 @@ func (s *socket) advanceSends() {
 // the peer's reason for closing.
 func (c *conn) sendFailed(err error) {
 	for _, s := range c.sockets {
-		if s.rx.claimed { // another goroutine is reading, and the next write fails again
+		if s.rx.claimed { // another goroutine is reading; the next write will fail again and return here
 			return
 		}
 	}
@@ -190,7 +191,7 @@ func (c *conn) sendFailed(err error) {
 	c.readRemaining()
 	switch {
 	case c.released(): // the receive path has found the reason
-	case c.peerClosed && c.growth.unconfirmed > 0: // its last pieces may be on that socket, and the next write fails again
+	case c.peerClosed && c.growth.unconfirmed > 0: // an unconfirmed socket may hold the peer's last pieces; the next write retries
 	default:
 		c.fail("send", c.explainEnd(err))
 	}

@@ -37,7 +37,7 @@ type socket struct {
 	hasSent       bool // a frame has been queued on it
 	needsFarewell bool // the kernel's count of unacknowledged bytes is unusable
 	farewell      farewell
-	owesReceipt   bool        // the peer has asked for one in the handshake
+	owesReceipt   bool        // the peer has asked for a receipt in the handshake; see farewell
 	receiptTimer  *time.Timer // nil unless owesReceipt
 
 	flushErr   error         // how the socket has ended during Flush, with data pending

@@ -21,11 +21,13 @@ type AckState struct {
 	Acked uint64
 	// Queued reports whether the kernel holds data, sent or not, that the peer has yet to acknowledge.
 	Queued bool
-	// Due reports whether data, or a probe of the window or of an idle connection, is unacknowledged.
+	// Due reports whether the kernel waits for the peer to acknowledge something: data, a zero-window probe or a
+	// keepalive probe.
 	Due bool
-	// Retransmitting reports whether that is data for which the peer has room.
+	// Retransmitting reports whether the kernel waits for the acknowledgment of data, and the peer's window is
+	// open.
 	Retransmitting bool
-	// Retries changes whenever the kernel sends that again.
+	// Retries changes whenever the kernel sends the unacknowledged data or probe again.
 	Retries int
 	// Reset reports whether the kernel has ended the connection.
 	Reset bool
@@ -41,16 +43,21 @@ const (
 	AnsweredAtOnce             // nothing was lost
 )
 
-// A stall is timed in checks. Unlike a clock, their count excludes the time in which this process was suspended.
+// A stall is timed by counting checks, which run every 1/16 of the peer timeout. A clock would also count the
+// time in which this process was suspended.
 const (
 	checksPerTimeout = 16
-	// silenceLimit is how long a host must be silent. It exceeds the peer timeout by the time that the failure
-	// detector needs for its ping, so that a failed host is left to the detector.
+	// silenceLimit is the number of checks for which a host must be silent before its connection fails. It exceeds
+	// the peer timeout by the time that the failure detector needs for its ping, so that the detector reports a
+	// failed host first.
 	silenceLimit = checksPerTimeout + 2
-	// cleanLimit is how many probes in a row show that a path loses nothing. It is about all within the timeout.
+	// cleanLimit is the number of probes in a row that must be answered at once to show that the path loses no
+	// packets. That is about all the probes that fit in the peer timeout.
 	cleanLimit = checksPerTimeout - 2
-	// A retry that is seen at outageLimit or later was sent after the longest outage that a job must survive, which
-	// is 4/5 of the peer timeout. One check is for rounding up, and one because the retry has preceded its check.
+	// A job must survive an outage of 4/5 of the peer timeout, so a retransmission that is lost within that time
+	// proves nothing. outageLimit is the first check at which a newly seen retransmission was certainly sent after
+	// that time. Of the 2 that it adds, one rounds up, and one allows for a retransmission that was sent just
+	// after the previous check.
 	outageLimit = checksPerTimeout*4/5 + 2
 )
 
@@ -62,16 +69,20 @@ const (
 
 // stallState tracks a connection on which an acknowledgment is overdue.
 //
-// A long stall alone proves nothing. Most kernels double the pause between retransmissions, so an outage of 7 s
-// stalls a connection for 13 s. A stalled connection therefore probes the peer's host with connection requests,
-// one at a time, and fails only after the peer timeout and on one of these findings:
+// A long stall alone does not prove that the connection is broken. Most kernels double the pause between
+// retransmissions, so an outage of 7 s stalls a connection for 13 s. A stalled connection therefore probes the
+// peer's host with connection requests, one at a time. It fails only once the stall has lasted for the peer
+// timeout, and only in these cases:
 //
-//	the host                          the kernel's retries                    finding
-//	has been silent for silenceLimit                                          it is unreachable
-//	has answered at once throughout   2 have failed, the last at outageLimit  the connection is dead
-//	has answered now and then         15 have failed, likewise                the connection is dead
+//   - No probe has been answered for silenceLimit checks. The host is unreachable.
+//   - The last cleanLimit probes were all answered at once, but 2 retransmissions in that time were not
+//     acknowledged. The host is reachable, but this connection is dead.
+//   - Probes are answered only now and then, and 15 retransmissions were not acknowledged. That is too many for
+//     random loss, so the connection is dead.
+//
+// In the last two cases, the latest retransmission must have been seen at check outageLimit or later.
 type stallState struct {
-	checks  int  // since the one that first saw the stall
+	checks  int  // checks since the one that first saw the stall
 	hurried bool // the latest argument of Config.Hurry
 
 	retries     int // the latest AckState.Retries
@@ -81,7 +92,7 @@ type stallState struct {
 	probe       *hostProbe // the latest; nil before the first
 	silentFor   int        // checks since a probe was last answered
 	cleanFor    int        // checks in a row whose probes were answered at once
-	failedClean int        // those of them that have seen a new retry
+	failedClean int        // checks among the cleanFor that have seen a new retry
 }
 
 // A hostProbe is a running or finished call of Config.Probe.
@@ -90,8 +101,9 @@ type hostProbe struct {
 	cancel context.CancelFunc
 }
 
-// stallTimer runs the checks on a goroutine of its own. The owner may have turned to another transport after a
-// send has completed, and the peer cannot know that the data is stuck. It is guarded by Transport.mu.
+// stallTimer runs the checks on a goroutine of its own, because the owner may not be polling. For example, its
+// last send may have completed, so that it now waits on another transport. If that data gets stuck, only this
+// side can notice, because the peer does not know that it was sent. A stallTimer is guarded by Transport.mu.
 type stallTimer struct {
 	timer  *time.Timer // nil before the first poll
 	armed  bool
@@ -159,14 +171,17 @@ func (t *Transport) VisitSockets(visit func(rank, fd int)) {
 	}
 }
 
-// failPeer fails all connections to the peer of stalled. The caller must hold t.mu.
+// failPeer fails all connections to the peer of the stalled socket. awaited reports whether a call of the owner
+// depends on that peer. The caller must hold t.mu.
 func (t *Transport) failPeer(stalled *socket, awaited bool, err error) {
 	rank := stalled.c.peer.Rank
 	if !awaited {
-		// No request returns the error, so Poll does: in a ring, the owner waits for a rank that depends on this data.
+		// There may be no request that could return the error, so Poll returns it. The owner must learn of it: in a
+		// ring, it now waits for another rank, which in turn depends on the lost data.
 		*t.lostSends.Push() = t.OpError("send", rank, err)
 
-		// The owner may not poll again, while the peer waits. A FIN would queue up behind the data.
+		// The peer must learn of it too, even if the owner never polls again. Make the close send a reset, because a
+		// FIN would wait behind the data that is stuck.
 		t.log.Warn(fmt.Sprintf("%s: resetting the connection to rank %d", t.cfg.Name, rank), "cause", err)
 		unix.SetsockoptLinger(stalled.fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1})
 	}
@@ -185,7 +200,8 @@ func (t *Transport) awaits(c *conn) bool {
 	return t.flushing || c.busy() || slices.ContainsFunc(t.conns, isBusyWithPeer)
 }
 
-// isWatched reports whether anything depends on the acknowledgments of s. An idle socket outlasts any outage.
+// isWatched reports whether the stall check applies to s. It does if s has unacknowledged data, or if the owner
+// waits for the peer and s may bring the data. Any other socket is idle, and survives an outage of any length.
 func (s *socket) isWatched(awaited bool) bool {
 	mayBringData := s.isFirst() || s.c.arrivals.messages.Len() > 0
 	return !s.c.released() && !s.farewell.confirmed && (awaited && mayBringData || s.inFlight)
@@ -213,14 +229,14 @@ func (s *socket) checkStall(awaited bool) error {
 		stall.probe = s.startProbe()
 	}
 
-	// A retry that this check is the first to see may still be on its way.
+	// Reach the verdict before counting a new retry, because its acknowledgment may still be on its way.
 	err := stall.verdict(s.t.id.PeerTimeout, s.ends)
 	stall.countRetry(acks.Retries)
 	return err
 }
 
-// checkReset fails the connection if an added socket has been reset with unacknowledged data. Unlike the first socket,
-// it may be unknown to the peer, which would then wait for that data forever.
+// checkReset fails the connection if an added socket has been reset while it had unacknowledged data. The peer
+// may never have attached that socket. It would then not notice the reset, and would wait for the data forever.
 func (s *socket) checkReset() {
 	s.endStall()
 	if lost := s.hasSent && s.t.cfg.Backlog(s.fd) > 0; !lost {
@@ -279,9 +295,10 @@ func (s *socket) startProbe() *hostProbe {
 	return p
 }
 
-// probeAddr returns an address at the peer's host of nc that a firewall admits. Only the port of the side that
-// listens is known to be in the range that is open on all hosts. It need not be in use on the other side, because
-// a refusal is an answer too.
+// probeAddr returns the address to probe on the peer's host of nc. It must have a port that firewalls admit.
+// The port of the listening side is in the range that is open on all hosts, whereas the dialer's ephemeral port
+// may not be, so both sides use the listening port. Nothing needs to listen on that port on the dialer's host,
+// because a refusal is an answer too.
 func probeAddr(nc net.Conn, dialer bool) string {
 	host, port, _ := net.SplitHostPort(nc.RemoteAddr().String())
 	if !dialer {
@@ -325,7 +342,7 @@ func (s *stallState) countRetry(retries int) {
 	}
 }
 
-// verdict implements the table above the type. ends names the addresses of the socket.
+// verdict returns an error in the cases that are listed at stallState. ends names the addresses of the socket.
 func (s *stallState) verdict(peerTimeout time.Duration, ends string) error {
 	if s.checks < checksPerTimeout {
 		return nil

@@ -20,8 +20,8 @@ import (
 const (
 	// recordSize is the largest payload of a TLS record.
 	recordSize = 16 << 10
-	// maxSealed is the number of bytes that are encrypted for one system call. It leaves room for a frame
-	// header next to a power of two.
+	// maxSealed is the most bytes that are encrypted for one system call. The extra 256 bytes let a payload of
+	// 128 KiB fit together with its frame header.
 	maxSealed = 128<<10 + 256
 	// ciphertextReadAhead is the number of bytes that one system call reads.
 	ciphertextReadAhead = 64 << 10
@@ -38,8 +38,8 @@ const (
 //
 //	idle (sealed == 0) -- seal --> sending (sealed > 0) -- out is empty --> idle
 //
-// Input can be left over in conn and in, where poll(2) does not see it. The owner may sleep only once
-// read has found that none is usable:
+// Input can be left over in the fields conn and in, where poll(2) does not see it. The owner may therefore
+// sleep only while the socket is starved, which means that read has used up all the input that it can decrypt:
 //
 //	may have input -- read meets EAGAIN --> starved -- read ends without EAGAIN --> may have input
 //
@@ -154,8 +154,8 @@ func explainTLSError(err error) error {
 	return err
 }
 
-// read is like read(2). It returns fewer bytes than b holds only if no more are available or the next
-// call fails.
+// read is like read(2). If it returns fewer bytes than b holds, then either no more are available, or an error
+// has occurred that the next call will return.
 func (s *tlsSocket) read(b []byte) (int, error) {
 	var n int
 	var err error

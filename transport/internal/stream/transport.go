@@ -33,24 +33,27 @@ type Config struct {
 	BeforeClose func(fd int)
 	// AckState returns the state of a socket. If it is nil, stall detection is disabled.
 	AckState func(fd int) AckState
-	// Hurry shortens the pauses between retransmissions, if the kernel allows that, or restores them. A check follows
-	// within 1/16 of the peer timeout. AckState.Retransmitting requires it.
+	// Hurry shortens the pauses between retransmissions if on is set and the kernel allows it, and otherwise
+	// restores them. While they are short, the stall check looks at the socket every 1/16 of the peer timeout.
+	// Hurry must be set if AckState can report Retransmitting.
 	Hurry func(fd int, on bool)
-	// Probe waits until the host of addr accepts or refuses a connection, or ctx is done. AckState requires it.
+	// Probe waits until the host of addr accepts or refuses a connection, or ctx is done. It must be set if
+	// AckState is.
 	Probe func(ctx context.Context, addr string) ProbeResult
 	// Acks tells Flush what has been delivered. If it is nil, Flush does nothing.
 	Acks Acks
 	// Backlog returns the bytes in a socket that the peer has yet to acknowledge, or 0 if the kernel does not tell. If
 	// it is nil, every connection has a single socket.
 	Backlog func(fd int) int
-	// Path describes the network behind a socket. Backlog requires it.
+	// Path describes the network behind a socket. It must be set if Backlog is.
 	Path func(fd int) balance.Path
-	// SetSendBuffer limits the bytes that a socket accepts before they are acknowledged, as far as the kernel allows. 0
-	// leaves that to the kernel again. Backlog requires it.
+	// SetSendBuffer limits the unacknowledged bytes that a socket accepts, as far as the kernel allows. With 0
+	// bytes, the kernel chooses the limit again. It must be set if Backlog is.
 	SetSendBuffer func(fd, bytes int)
-	// Networks is the number of networks that the slots of a connection to another host use in turn, or 0 for one.
+	// Networks is the number of networks over which a connection to another host spreads its sockets. 0 means 1.
 	Networks int
-	// CheckPeer can reject an authenticated connection that is incoming or carries a call.
+	// CheckPeer can reject a connection after authentication. It is called for every incoming connection, and for
+	// outgoing ones that carry a call of the control channel (see call.go).
 	CheckPeer func(nc net.Conn, peer transport.Peer) error
 	// Divert receives authenticated connections with indexes from FirstDivertedIndex up, which bypass
 	// Accept. It returns true to take ownership of nc and false to reject it.
@@ -63,9 +66,9 @@ type Config struct {
 // FirstDivertedIndex is the lowest index whose connections go to Config.Divert.
 const FirstDivertedIndex = 1 << 30
 
-// Transport holds the connections of one rank. It implements transport.Transport except for Listen
-// and Dial. One goroutine, the owner, drives it, with the help of workers; others may only connect, Close
-// and Wake.
+// Transport holds the connections of one rank. It implements transport.Transport except for Listen and Dial.
+// One goroutine, the owner, posts, polls and waits, with the help of the workers. Other goroutines may only
+// connect, and call Close and Wake.
 //
 // If both are needed, waiter.sleep is locked before mu.
 type Transport struct {
@@ -80,7 +83,7 @@ type Transport struct {
 	mu       sync.Mutex
 	conns    []*conn
 	sockets  []*socket // of conns
-	senders  []*conn   // those that may have sends for their sockets, by the time of the first; only the owner changes it
+	senders  []*conn   // connections that may have sends, in the order in which they got one; only the owner changes it
 	done     transport.CompletionQueue
 	closed   bool
 	killed   bool      // Kill has been called
@@ -89,14 +92,14 @@ type Transport struct {
 	workers  workers
 	sampler  sampler
 
-	lostSends fifo.Queue[error] // that Poll has yet to return; see failPeer
+	lostSends fifo.Queue[error] // errors of completed sends, which Poll has yet to return; see failPeer
 
 	fixedSockets    int   // see SetSockets; 0 if the connections decide
 	addedSockets    int   // the reserved slots of all connections
 	warnedOfSockets bool  // see noteSocketFailure
 	bytes           int64 // of all completed requests
 
-	batches         []*batch      // unused ones; each goroutine that writes needs its own
+	batches         []*batch      // a pool of unused batches; each goroutine that writes needs its own
 	unexpectedBytes int           // the sum over all connections
 	discardBuf      [4 << 10]byte // see discardInput
 
@@ -140,7 +143,8 @@ func (t *Transport) SetHost(h transport.Host) {
 	t.MoveToHomeCPU()
 }
 
-// Host returns the argument of SetHost. Unlike the Identity, it may still change while a pipe opens.
+// Host returns the argument of SetHost. SetHost may be called after a pipe has opened, so a pipe must not keep
+// the result from that time.
 func (t *Transport) Host() transport.Host { return t.host }
 
 // Caps returns the capabilities of the transport, which supports host memory only.
@@ -157,8 +161,9 @@ func (t *Transport) Caps() transport.Caps {
 // Poll stores completions in done and returns their number. If no completion is queued, or done is
 // empty, it first performs non-blocking I/O on all connections.
 //
-// If the data of a completed send cannot be delivered, and no request is left to report that, one
-// call returns a [transport.OpError] with that peer and [transport.ErrPeerLost].
+// A send completes when the kernel has its data, which may later turn out to be undeliverable. If no
+// outstanding request can report that, one call of Poll returns a [transport.OpError] with that peer and
+// [transport.ErrPeerLost].
 func (t *Transport) Poll(done []transport.Completion) (int, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -174,8 +179,9 @@ func (t *Transport) Poll(done []transport.Completion) (int, error) {
 	return t.done.Take(done), nil
 }
 
-// progress performs non-blocking I/O on all connections and reports whether a pipe or a shared queue
-// advanced. The caller must hold t.mu, which is released during turns on shared queues.
+// progress performs non-blocking I/O on all connections. It reports whether a pipe or a shared queue (see
+// workers.go) advanced. The caller must hold t.mu, which progress releases while it does I/O for a shared
+// queue.
 func (t *Transport) progress() (advanced bool) {
 	t.notePoll()
 	t.sampleIfDue()
@@ -206,8 +212,9 @@ func (t *Transport) progress() (advanced bool) {
 	return advanced
 }
 
-// progressSenders writes to the connections in the order in which their sends were posted, which the host's link then
-// keeps. A plan chooses that order so that ranks begin with different receivers.
+// progressSenders writes to the connections in the order in which their sends were posted, so the data also
+// leaves the host in that order. Plans rely on this: each rank begins with a different receiver, so that not
+// all send to the same host at once.
 func (t *Transport) progressSenders() {
 	remaining := t.senders[:0]
 	for _, c := range t.senders {

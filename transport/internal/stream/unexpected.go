@@ -12,8 +12,9 @@ import (
 )
 
 const (
-	// maxOptionalUnexpected limits the bytes of unexpected messages in a Transport, unless they are in the
-	// way of an earlier Seq. Only the sender can limit those.
+	// maxOptionalUnexpected limits the bytes of unexpected messages in a Transport. Beyond it, a message stays in
+	// the socket, unless a receive with an earlier Seq is waiting. The data for that receive may be behind the
+	// message, which must therefore be read in any case. Only the sender can limit such messages.
 	maxOptionalUnexpected = 16 << 20
 	// maxUnexpected limits the bytes per connection that a faulty peer can make this rank hold.
 	maxUnexpected = 256 << 20
@@ -21,8 +22,8 @@ const (
 	unexpectedOverhead = 128
 )
 
-// An unexpectedMessage is read before its receive is posted, because it was sent with Request.Ahead or the socket
-// is about to be closed.
+// An unexpectedMessage is a message that is read before its receive is posted. Either it was sent with
+// Request.Ahead, so that a message that is needed sooner may be behind it, or the socket is about to be closed.
 type unexpectedMessage struct {
 	frame wire.Frame
 	buf   []byte // starts with the payload
@@ -34,8 +35,8 @@ var unexpectedPools [32]sync.Pool
 // sizeClass returns the index in unexpectedPools for a payload of n bytes.
 func sizeClass(n int) int { return bits.Len(uint(max(n, 1) - 1)) }
 
-// unexpectedQueue holds the unexpected messages of a connection. None that has arrived matches a posted
-// receive.
+// unexpectedQueue holds the unexpected messages of a connection. No message in arrived matches a posted
+// receive, because post delivers such a message at once.
 type unexpectedQueue struct {
 	arrived  fifo.Queue[*unexpectedMessage]
 	arriving *unexpectedMessage // the arriving message, if it is unexpected
@@ -62,7 +63,7 @@ func (c *conn) mayBuffer(f *wire.Frame) bool {
 		return c.unexpected.bytes+f.Len <= maxUnexpected
 	}
 	if !f.Ahead {
-		return false // no earlier Seq follows it
+		return false // no message with an earlier Seq can be behind it, so it may wait in the socket
 	}
 	if c.t.unexpectedBytes+f.Len <= maxOptionalUnexpected {
 		return true

@@ -30,7 +30,8 @@ func (v *vector) add(b []byte) {
 		return
 	}
 
-	// The socket buffer does not bound a system call, because the peer may keep pace with it.
+	// Limit the duration of one system call. The size of the socket buffer does not limit it, because the peer may
+	// empty or fill that buffer while the call runs.
 	b = b[:min(len(b), maxBurst)]
 	iov := unix.Iovec{Base: &b[0]}
 	iov.SetLen(len(b))

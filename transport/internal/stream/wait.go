@@ -48,8 +48,8 @@ func (t *Transport) spin(ctx context.Context) (done bool, err error) {
 	worthSpinning := t.spinner.Begin()
 	defer t.spinner.End()
 
-	// again is whether another poll may follow the next one. Every decision to stop is thus followed
-	// by one last poll, as Spinner.Yield requires.
+	// again says whether another poll may follow the next one. When Spinner.Yield says to stop, the loop therefore
+	// still polls one last time, as Yield requires.
 	again := worthSpinning && t.spinner.MaxSpin > 0
 	if again && t.spinner.Oversubscribed { // the caller has just polled, so yield first
 		again = t.spinner.Yield()

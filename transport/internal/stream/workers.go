@@ -10,9 +10,11 @@ import (
 
 // This file lets several goroutines move the data of one Transport (docs/adr/tcp.md).
 //
-// Each direction of a connection is a queue. One that holds much data is shared: the owner and the
-// workers serve each of its sockets in turns, and whoever has the turn releases t.mu while it encrypts, decrypts or
-// makes a system call. All other state changes under t.mu, as it does without workers.
+// Each connection has a queue of sends and a queue of receives. Normally only the owner serves them, and it
+// holds t.mu throughout. A queue that holds at least minShared bytes becomes shared, which means that the
+// workers serve it too. A goroutine then claims one direction of one socket for a turn. During the turn, it
+// releases t.mu while it encrypts, decrypts or makes a system call, so that others can work on other sockets.
+// All other state changes under t.mu, as it does without workers.
 //
 //	             a post brings it to minShared         takeTurn
 //	owner's only ----------------------------> shared ---------> claimed
@@ -20,19 +22,20 @@ import (
 //	                  completions shrink it      the socket blocks, or
 //	                                             turnBytes have moved
 //
-// Only the owner sleeps in poll(2). A worker that finds nothing to do parks, and is recruited again by
-// a goroutine that has more work than it can do.
+// Suppose that the owner posts a send and a receive of 1 MiB each. It takes a turn at sending, sees that the
+// receive is waiting too, and wakes a worker, which takes turns at receiving. A worker that has found nothing
+// to do for workerSpin parks until a goroutine in a turn wakes it again. Only the owner sleeps in poll(2).
 
 const (
 	// minShared is the number of queued bytes from which a queue is shared.
 	minShared = 64 << 10
 	// minBacklog is the number of bytes in unclaimed shared queues that is worth waking a worker.
 	minBacklog = 256 << 10
-	// turnBytes ends a turn. The owner cannot post requests during its own, so a turn must be shorter
-	// than the queues of the workers.
+	// turnBytes is the number of bytes after which a turn ends. The owner cannot post requests during its own
+	// turn, so a longer turn would let the workers run out of data.
 	turnBytes = 256 << 10
-	// workerSpin is how long a worker looks for work before it parks. That covers the owner's turn, after
-	// which it posts more, and is about the latency of a wakeup.
+	// workerSpin is how long a worker looks for work before it parks. That is long enough for the owner to finish
+	// its turn and post more requests. It is also about the time that waking a parked worker takes.
 	workerSpin = 100 * time.Microsecond
 )
 
@@ -51,7 +54,7 @@ type workers struct {
 
 // A turn lets one goroutine at a time work on a direction of a socket without t.mu.
 type turn struct {
-	claimed bool       // others see it set only while that goroutine is between beginIO and endIO
+	claimed bool       // a goroutine has the turn; others can see that only between its beginIO and endIO
 	blocked bool       // the latest I/O of a turn left the socket full or empty
 	io      sync.Mutex // held from beginIO to endIO; locked after t.mu
 }
@@ -123,13 +126,14 @@ func (u *turn) take(progress func() int) (moved bool) {
 	return progress() > 0
 }
 
-// beginIO releases t.mu if the caller has claimed u, a turn of s. Until endIO, the caller may use only the descriptor,
-// its vector, the memory to transfer, and that direction of s.tls. The entries of all queues may move.
+// beginIO releases t.mu if the caller has claimed u, a turn of s, and otherwise does nothing. Until endIO, the
+// caller may use only the descriptor, its own vector, the memory to transfer, and its direction of s.tls. It
+// must not keep pointers to the entries of any queue, because other goroutines may move them meanwhile.
 func (s *socket) beginIO(u *turn) {
 	if !u.claimed {
 		return
 	}
-	if !u.blocked { // the CPU, and not the link, may be the limit
+	if !u.blocked { // the socket has kept up so far, so another CPU may help
 		s.t.recruit()
 	}
 	u.io.Lock()
@@ -149,9 +153,9 @@ func (s *socket) endIO(u *turn, blocked bool) (ok bool) {
 	return s.c.err == nil
 }
 
-// awaitIO returns when no goroutine uses a socket or a buffer of c, and completes the sends that
-// such a goroutine has written. It does not wait for the peer, because the sockets do not block. The
-// caller must hold t.mu, and must not release it before c has failed.
+// awaitIO waits until no goroutine is doing I/O on a socket or a buffer of c, and completes the sends that such
+// I/O has finished. The wait is short and does not depend on the peer, because the sockets do not block. The
+// caller must hold t.mu, and must fail c before it releases t.mu. Otherwise a worker could begin new I/O.
 func (c *conn) awaitIO() {
 	for _, s := range c.sockets {
 		s.awaitIO()
@@ -164,7 +168,8 @@ func (s *socket) awaitIO() {
 	s.tx.io.Lock()
 	defer s.tx.io.Unlock()
 
-	// The peer may have closed the connection because it has received these very bytes.
+	// Count a worker's last write before the connection fails. The peer may have closed precisely because it has
+	// received those bytes, and the send must then succeed.
 	s.advanceSends()
 }
 
@@ -211,7 +216,8 @@ func (t *Transport) work() {
 			return
 		}
 
-		// The owner's poll set lacks the queues that this worker had claimed.
+		// If the owner went to sleep while this worker had a turn, it is not watching that socket. Wake it, so that
+		// it builds a new poll set.
 		t.wakeOwner()
 		t.workers.parked++
 		t.workers.unpark.Wait()

@@ -13,9 +13,10 @@ import (
 // ErrAllGather means that the graph passed to [Average] has a mark named AllGather.
 var ErrAllGather = errors.New("the graph gathers a value")
 
-// Average returns a program that runs g, which was built for the rows of part alone, as it is. The
-// marks named Mean become means over the ranks, weighted by their rows, and so do the results that
-// would otherwise differ between the ranks. The other arguments are those of [Split].
+// Average returns the program for gomlx's KeepLocal. Unlike the graph of [Split], g was built for the rows of
+// part alone, and the program runs it unchanged except for averages. Each mark named Mean becomes a mean over
+// the ranks, weighted by their numbers of rows. So does each result that would otherwise differ between the
+// ranks. The other arguments are those of Split.
 func Average(g *record.Function, perRow []int, part Part, target *Target) (*Program, error) {
 	e := newEmitter(g, part, target)
 	copies := map[*record.Value]compute.Value{}
@@ -23,10 +24,13 @@ func Average(g *record.Function, perRow []int, part Part, target *Target) (*Prog
 	for i, v := range g.Parameters {
 		copies[v] = e.Check(e.F.Parameter(v.Name, v.Shape, nil))
 
-		// A metric adds up the number of rows, which is a constant of g.
+		// The variables of a metric count as different too. A metric adds up the number of rows, which is a constant
+		// in g but differs between the ranks.
 		differs[v] = at(perRow, i, 0) > 0 || v.IsMetric()
 
-		// The new state cannot be told from the random bits, so it becomes that of the first rank.
+		// Give each rank its own random numbers. In a decomposed generator, the operations that compute the next
+		// state cannot be told from those that compute the random bits. The next state therefore differs between the
+		// ranks too, and mean gives all ranks that of the first rank.
 		if isDecomposedGenerator(g, v) {
 			copies[v] = e.ownStream(copies[v], v)
 			differs[v] = true
@@ -95,8 +99,9 @@ func isDecomposedGenerator(g *record.Function, v *record.Value) bool {
 // ownStream returns a state of a random number generator that differs from those of the other ranks.
 // state has the shape of v.
 func (e *emitter) ownStream(state compute.Value, v *record.Value) compute.Value {
-	// The algorithm decides which words are the key, so all change. The offsets are random because regular
-	// ones could merely shift a stream, as multiples of the golden ratio do with SplitMix64.
+	// Add an offset to every word of the state, because it depends on the algorithm which words are the key. The
+	// offsets are pseudorandom, since regular ones could give the ranks shifted copies of one stream. With
+	// SplitMix64, for example, adding a multiple of the golden ratio only skips ahead.
 	words := make([]uint64, v.Shape.Size())
 	if e.part.Index > 0 {
 		source := rand.NewPCG(uint64(e.part.Index), 0)

@@ -11,8 +11,9 @@ import (
 	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/record"
 )
 
-// An indexing holds what Gather and Scatter have in common: windows of an operand, which start at the
-// indices, correspond to the windows in another value, Gather's output or Scatter's updates.
+// An indexing holds what Gather and Scatter have in common. Each index selects a window of the operand. Gather
+// copies these windows to its output, and Scatter combines them with its updates. The field windows is that
+// output or those updates.
 type indexing struct {
 	operand, indices, windows *record.Value
 
@@ -40,8 +41,9 @@ func (x indexing) eachIndexAxis(f func(indicesAxis, windowsAxis int)) {
 	}
 }
 
-// rowColumn returns the column in which the indices count from 0 along indicesAxis, so that each selects
-// its own row of the operand, or none. Each row number occurs repeats times in succession.
+// rowColumn looks for a column of the indices that counts 0, 1, 2, ... along indicesAxis, so that each row of
+// the indices selects the same row of the operand. It returns that column, or none. repeats is how often each
+// number occurs in succession, for example 2 for 0, 0, 1, 1, 2, 2.
 func (x indexing) rowColumn(indicesAxis int) (column, repeats int) {
 	keptAxes := otherAxes(x.operand, x.droppedAxes...)
 	for column, axis := range x.indexedAxes {
@@ -65,7 +67,8 @@ func (x indexing) rowColumn(indicesAxis int) (column, repeats int) {
 	return none, 0
 }
 
-// columnOf returns a value that contains the given column of indices and no other, or else indices.
+// columnOf returns the value from which the given column of indices comes, by looking back through the
+// operations that concatenate columns. If indices was not built in that way, it returns indices.
 func columnOf(indices *record.Value, vectorAxis, column int) *record.Value {
 	o := indices.Op
 	switch {
@@ -86,7 +89,8 @@ func columnOf(indices *record.Value, vectorAxis, column int) *record.Value {
 	return indices
 }
 
-// counts reports whether each element of v is known to be its own index along an axis, divided by repeats.
+// counts reports whether v is known to count along an axis: each element equals its own index along that axis,
+// divided by repeats. For repeats = 2, the elements are 0, 0, 1, 1 and so on.
 func counts(v *record.Value, axis, repeats int) bool {
 	o := v.Op
 	if o == nil || !isWideInteger(v) {

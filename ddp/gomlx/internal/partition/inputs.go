@@ -1,7 +1,12 @@
 package partition
 
-// Lengths cannot tell samples from a table: four class weights look like a batch of four. The operations
-// can, because they align the first axes of all inputs that hold samples, and no others.
+// This file decides which inputs of a graph hold samples, and which are tables that every rank needs in full.
+// The lengths do not show that: four class weights look like a batch of four samples. The operations do. A loss
+// pairs row i of the predictions with row i of the labels, so it aligns the first axes of the model's input and
+// of the labels. No operation aligns the class weights with that axis.
+//
+// FindBatch traces the first axis of each input through the graph, picks the trace that looks most like the
+// batch axis, and divides the inputs that are aligned with it.
 
 import (
 	"slices"
@@ -13,17 +18,19 @@ import (
 // A Batch says which inputs of a graph hold samples along their first axis.
 type Batch struct {
 	Rows   int
-	Input  int   // one whose length is Rows, or -1
+	Input  int   // the index of an input whose length is Rows, or -1
 	PerRow []int // by input; see [Split]
 
-	// Unproven lists the inputs for which PerRow is only a preference. [Split] is exact either way, but
-	// a graph that is built for another number of rows is not.
+	// Unproven lists the inputs for which the graph does not show whether they hold samples, so that PerRow is
+	// only a guess. A wrong guess does not change the results of [Split]. It does matter if the graph is built
+	// again for another number of rows, as for KeepLocal and Concat.
 	Unproven []int
 
 	indices map[int][]int // by input; see trace
 }
 
-// RowNumbers returns an input that holds positions along the first axis of one that perRow divides, or -1.
+// RowNumbers returns the index of an input whose elements are row numbers of another input that perRow divides,
+// or -1 if there is none.
 func (b *Batch) RowNumbers(perRow []int) int {
 	for i, n := range perRow {
 		if n > 0 && b.Rows > 1 && len(b.indices[i]) > 0 {
@@ -67,8 +74,8 @@ type trace struct {
 	layouts map[*record.Value][]layout
 
 	inInput, inLabel bool // a model input or a label has the axis
-	notLeading       bool // and in one of them it is not the first, like time
-	inVariable       bool // like features or classes
+	notLeading       bool // an input or label has the axis, but not as its first, like a time axis
+	inVariable       bool // a variable has the axis, like an axis of features or classes
 	inActivation     bool // a value that depends on inputs and on variables has it
 
 	unused   bool // the graph reads at most the shape of the input
@@ -77,11 +84,12 @@ type trace struct {
 
 	indices    []int           // the inputs that hold positions along the axis
 	dependents []*record.Value // the values with the axis that depend on inputs
-	encoded    []*record.Value // those to each of whose elements the same weights are applied
+	encoded    []*record.Value // the dependents that go through a layer whose weights lack the axis
 	identities []*record.Value // the identity matrices with the axis
 }
 
-// evidence lists the signs that t is the batch axis, strongest first.
+// evidence returns a 1 or 0 for each sign that t is the batch axis, the strongest sign first, so that traces
+// can be compared with slices.Compare.
 func (t *trace) evidence() []int {
 	return ones(t.inActivation, !t.inVariable, t.inInput && t.inLabel, !t.notLeading)
 }
@@ -101,8 +109,9 @@ func ones(conditions ...bool) []int {
 	return list
 }
 
-// holdsSamples reports whether to divide the input of t if rows is the batch axis, and whether the graph
-// leaves no other choice.
+// holdsSamples decides about the input of t, given that rows is the trace of the batch axis. divide reports
+// whether the input should be divided among the ranks. proven reports whether the graph shows that, and is
+// false for a guess.
 func (t *trace) holdsSamples(rows *trace) (divide, proven bool) {
 	sameLength := t.length == rows.length
 	if rows.length == 1 { // one rank gets everything
@@ -114,7 +123,8 @@ func (t *trace) holdsSamples(rows *trace) (divide, proven bool) {
 		return divide, divide && len(layouts) == 1
 	}
 
-	// The two sides of a contrastive loss are aligned only by the diagonal of their similarities.
+	// In a contrastive loss, the rows of two inputs, such as images and captions, are not aligned directly. They
+	// are paired only by an identity matrix that selects the diagonal of their similarities.
 	if sameLength && rows.reachesAny(t.identities) {
 		return true, true
 	}
@@ -133,8 +143,9 @@ func (t *trace) holdsSamples(rows *trace) (divide, proven bool) {
 		// The model may still read the length of a table. Unused labels are placeholders, as for an autoencoder.
 		return sameLength, !sameLength || t.inLabel
 	case labeledByPosition, secondEncoder, separateTerm:
-		// These may be further samples. If they pass through layers of their own, a MixError is better than
-		// having each rank compute all of them.
+		// The input may hold further samples. If it passes through layers of its own, divide it, even though Split
+		// may then return a MixError. That error is better than having every rank silently run those layers on all
+		// samples.
 		return hasEncoder, false
 	}
 	return false, !rival
@@ -151,7 +162,8 @@ type tracer struct {
 	sources        map[*record.Value]source
 }
 
-// A use is a position of an operation; see split.
+// A use is an occurrence of a value in an operation. position counts first the operation's inputs, and then its
+// outputs.
 type use struct {
 	op       *record.Op
 	position int
@@ -253,7 +265,7 @@ func (r *tracer) isWeight(v *record.Value) bool {
 	return r.sources[v] == fromVariables && v.Shape.Size() > 1
 }
 
-// note records what it says about the axis of t that v has it.
+// note records in t the evidence that follows from v having t's axis, in the layout l.
 func (r *tracer) note(t *trace, v *record.Value, l layout) {
 	if r.sources[v]&fromInputs != 0 {
 		t.dependents = append(t.dependents, v)
@@ -286,7 +298,8 @@ var keepsAxes = []string{AllGather, "CumMax", "CumSum", "Reverse", "Sort", "Redu
 func (r *tracer) align(u use, length int, l layout) []layout {
 	o := u.op
 
-	// Stored embeddings that are appended to those of the batch do not become samples.
+	// A program may append embeddings from an input, such as a memory bank, to those that it has computed for the
+	// batch. End the trace here, so that the stored embeddings are not taken for samples.
 	if o.Name == "Concatenate" && concatenateAxis.of(o) == l.axis {
 		has := func(s source) bool {
 			return slices.ContainsFunc(o.Inputs, func(v *record.Value) bool { return r.sources[v] == s })
@@ -313,8 +326,9 @@ func (r *tracer) align(u use, length int, l layout) []layout {
 	return layouts
 }
 
-// positionsIn returns the operand that an operation takes as positions along an axis of the value at u,
-// or nil. aligned says whether the axis continues through the operation.
+// positionsIn returns the operand whose elements the operation of u uses as indices into the given axis of the
+// value at u, such as the indices of a Gather. It returns nil if there is none. aligned says whether the axis
+// continues through the operation.
 func positionsIn(u use, axis int, aligned bool) *record.Value {
 	o := u.op
 	var indexed []int
@@ -339,7 +353,8 @@ func positionsIn(u use, axis int, aligned bool) *record.Value {
 	return columnOf(o.Inputs[1], vectorAxisOf(o), column)
 }
 
-// copiedParameter returns the parameter whose elements v consists of, or nil. v may be nil.
+// copiedParameter returns the parameter from which v is derived only by moving or converting elements, or nil
+// if there is none. v may be nil.
 func copiedParameter(v *record.Value) *record.Value {
 	for v != nil && v.Op != nil {
 		copies := slices.Contains(movesData, v.Op.Name) || v.Op.Name == "ConvertDType" || v.Op.Name == AllGather

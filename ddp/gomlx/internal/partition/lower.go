@@ -37,8 +37,9 @@ func Split(g *record.Function, perRow []int, part Part, target *Target) (*Progra
 		results = append(results, l.value(v, whole))
 	}
 
-	// The ranks may have added the operations to g in different orders. Depth puts the gradients in
-	// the order of the backward pass.
+	// All ranks must send their sums in the same order, but they may have added the operations to g in different
+	// orders. Depth and Hash do not depend on that. Sorting by Depth also puts the gradients in the order of the
+	// backward pass.
 	slices.SortStableFunc(l.program.Sums, func(x, y Term) int {
 		return cmp.Or(cmp.Compare(x.origin.Depth, y.origin.Depth), cmp.Compare(x.origin.Hash, y.origin.Hash))
 	})
@@ -54,7 +55,8 @@ type emitter struct {
 }
 
 func newEmitter(g *record.Function, part Part, target *Target) *emitter {
-	// A rank without rows needs only the structure of the program, which is the same for all parts.
+	// A rank without rows computes no terms and sends zeros. It needs only the structure of the program, which is
+	// the same for all parts, so build the program for the first row.
 	if part.First == part.End {
 		part = Part{Rows: part.Rows, First: 0, End: 1, Index: 0, Count: part.Count}
 	}
@@ -82,7 +84,8 @@ func (e *emitter) sum(x compute.Value, origin *record.Value, exact bool) compute
 	return e.Convert(total, dtype)
 }
 
-// summableType returns a type that holds all values of dtype. Few types make for few collectives.
+// summableType returns the type in which values of dtype are summed over the ranks. Each type needs its own
+// AllReduce, so most types are widened to float32 or int64.
 func summableType(dtype dtypes.DType) dtypes.DType {
 	switch {
 	case dtype == dtypes.Float64 || dtype.IsComplex():
@@ -93,8 +96,9 @@ func summableType(dtype dtypes.DType) dtypes.DType {
 	return dtypes.Int64
 }
 
-// once returns x on the first rank and zeros on the others, so that a sum counts it once. The result
-// depends on x on all ranks, which keeps the dependencies between sums the same.
+// once returns x on the first rank and zeros on the others, so that a sum over the ranks counts x once. It
+// selects with Where instead of returning plain zeros, so that the result depends on x in every rank's graph.
+// The dependencies between sums must be the same on all ranks.
 func (e *emitter) once(x compute.Value, shape shapes.Shape) compute.Value {
 	if e.Err != nil {
 		return nil
@@ -121,7 +125,8 @@ func (e *emitter) finish(results []compute.Value) (*Program, error) {
 	return e.program, nil
 }
 
-// A lowering builds each value in the forms that its users ask for, starting from the results.
+// A lowering builds a rank's Program from the analysis of a graph. It starts from the results, and builds each
+// value on demand, in the layout that its user needs: whole, or only this rank's rows.
 type lowering struct {
 	*emitter
 	*analysis
@@ -139,8 +144,8 @@ func (l *lowering) value(v *record.Value, want layout) compute.Value {
 		return l.zeros(l.localShape(v, want))
 	}
 
-	// A layout that no split of v's operation produces is cut from the whole value. The cases from the
-	// fourth on build that whole value.
+	// The first two cases compute the wanted layout directly. If that is not possible, the third cuts this rank's
+	// rows from the whole value. The remaining cases build the whole value.
 	own := l.layouts[v]
 	switch s := l.splitFor(v, want); {
 	case s != nil:
@@ -240,14 +245,15 @@ func (l *lowering) resize(o *record.Op, s *split) *record.Op {
 	return o
 }
 
-// resizeElement applies local to one element of an argument that has one per axis.
+// resizeElement returns a copy of o in which element axis of the list argument arg is converted by l.local.
 func (l *lowering) resizeElement(o *record.Op, arg argument[[]int], axis int) *record.Op {
 	list := slices.Clone(arg.of(o))
 	list[axis] = l.local(list[axis])
 	return arg.with(o, list)
 }
 
-// local converts a multiple of the batch's rows to the same multiple of this rank's.
+// local scales n, a multiple of the number of rows in the batch, to this rank's number of rows. If the rank has
+// 4 of 16 rows, local(32) is 8.
 func (l *lowering) local(n int) int { return n / l.rows * (l.part.End - l.part.First) }
 
 func (l *lowering) localShape(v *record.Value, in layout) shapes.Shape {
@@ -270,7 +276,8 @@ func (l *lowering) cut(x compute.Value, v *record.Value, to layout) compute.Valu
 	return l.Reshape(rows, l.localShape(v, to).Dimensions...)
 }
 
-// gather returns all of v from x, this rank's rows. Each rank fills the rows of the others with zeros.
+// gather returns all of v, given x, which holds this rank's rows. Each rank fills the rows of the others with
+// zeros, and a sum over the ranks assembles the value.
 func (l *lowering) gather(x compute.Value, v *record.Value, from layout) compute.Value {
 	rows := l.byRow(x, v, from, l.part.End-l.part.First)
 	padded := l.Pad(rows, 1, l.part.First, l.rows-l.part.End)
@@ -290,7 +297,7 @@ func (l *lowering) combine(v *record.Value) compute.Value {
 	return l.Reduce(reductions[reduction], l.sum(padded, v, exactSum), 0)
 }
 
-// term returns this rank's contribution to v, as if v were a sum over the ranks.
+// term returns this rank's term of the partial value v. Reducing the terms of all ranks gives v.
 func (l *lowering) term(v *record.Value) compute.Value {
 	if x, found := l.terms[v]; found {
 		return x

@@ -15,12 +15,13 @@ type form struct {
 // movesData holds the operations that do not round, so that all ways to compute them give the same bits.
 var movesData = []string{"Iota", "Identity", "BroadcastInDim", "Reshape", "Transpose", "Reverse", "Slice", "Pad", "Concatenate"}
 
-// narrow finds the whole values that a rank can compute for its own rows alone. The backward pass, for
-// example, starts with a constant that is broadcast to the whole batch.
+// narrow finds whole values of which a rank needs only its own rows, and can compute only those. For example,
+// the backward pass starts with a constant that is broadcast to the whole batch. It depends on no input, so it
+// is whole, but each rank needs to broadcast it only to its own rows.
 //
-// An operation that rounds must run only once, so it is narrowed only if all its users want the same
-// rows. Otherwise two copies of a value could differ in the last bit, and the gradient of a maximum,
-// which looks for the element that equals it, would find none.
+// An operation that rounds is narrowed only if all its users want the same layout, so that it runs only once.
+// Two copies in different layouts could differ in the last bit. The gradient of a maximum looks for the element
+// that equals the maximum, and might then find none.
 func (a *analysis) narrow(live []*record.Op, results []*record.Value) {
 	wanted := map[*record.Op][]form{} // by the users of each operation
 	want := func(v *record.Value, l layout) {

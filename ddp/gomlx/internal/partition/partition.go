@@ -1,4 +1,5 @@
-// Package partition turns the graph of one process into that of a rank which has some rows of the batch.
+// Package partition turns the graph of one process into the graph of a rank that has only some rows (samples)
+// of the batch.
 //
 // It follows the batch axis from the inputs through the graph, as GSPMD does (Xu et al., 2021,
 // arXiv:2105.04663). Each value is then one of three kinds:
@@ -7,9 +8,13 @@
 //	split     each rank has the elements for its rows, like an activation
 //	partial   each rank has one term, like a gradient before the AllReduce
 //
-// The only communication in the new graph is [Sum], which makes a partial value whole. Because the
-// constants remain those of the whole batch, such as the divisor of a mean, the results are those of the
-// original graph, up to the order of additions. Nothing here knows about losses, gradients or optimizers.
+// For example, take the loss mean(x·w) over 8 rows, on two ranks. The weight w is whole. The input x and the
+// product x·w are split, with 4 rows on each rank. The sum over the rows is partial. A [Sum] over the ranks
+// makes it whole, and each rank then divides it by 8.
+//
+// [Sum] is the only communication in the new graph. All constants, such as the divisor 8, remain those of the
+// whole batch, so the results are those of the original graph, up to the order of additions. Nothing here knows
+// about losses, gradients or optimizers.
 package partition
 
 import (
@@ -19,7 +24,8 @@ import (
 	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/record"
 )
 
-// The names of marks; see [record.Function.MarkNextIdentity].
+// The names of marks. A mark is an Identity operation that is recorded under a special name; see
+// [record.Function.MarkNextIdentity].
 const (
 	// AllGather makes a split value whole, in the graph passed to [Split].
 	AllGather = "AllGather"
@@ -48,7 +54,8 @@ type Program struct {
 // A Term describes one sum of a [Program].
 type Term struct {
 	Op *record.Op
-	// Exact means that the sum only assembles a value from parts, so it must not be rounded.
+	// Exact means that the sum only assembles a value from parts, because each element is zero on all ranks but
+	// one. Such a sum must not be compressed to bfloat16.
 	Exact bool
 
 	origin *record.Value // in the original graph
@@ -96,8 +103,8 @@ func analyze(g *record.Function, rows int, perRow []int) (*analysis, error) {
 		}
 	}
 
-	// A batch axis of length 1 cannot be told from the axes that GoMLX inserts and broadcasts. There is
-	// nothing to divide anyway, so all ranks get the inputs and compute everything.
+	// A batch axis of length 1 cannot be told from the axes that GoMLX inserts and broadcasts. A single row cannot
+	// be divided anyway, so its inputs are gathered, and all other values are whole.
 	if rows == 1 {
 		return a, nil
 	}
@@ -133,8 +140,9 @@ func (a *analysis) follow(o *record.Op) error {
 	// One split input determines the layouts of all other values.
 	s := splitOf(o, a.rows, firstSplit, a.layouts[o.Inputs[firstSplit]])
 	if s == nil || !a.fits(o, s) {
-		// The program cannot gather inside the backward pass. That mixes rows where the forward pass
-		// does, which the program has allowed, so the inputs are gathered without asking.
+		// The user cannot insert gomlx.Gather into the backward pass, which GoMLX generates. The backward pass mixes
+		// rows only where the forward pass does, and the user has allowed that with Gather. So leave the outputs
+		// whole, which makes the lowering gather the inputs.
 		if o.InGradient() {
 			return nil
 		}
@@ -190,8 +198,8 @@ func (a *analysis) postponeSums(live []*record.Op, results []*record.Value) {
 		}
 	}
 
-	// Find, for each operation, the inputs that could stay partial. A value with other uses must be
-	// summed in any case.
+	// Find, for each linear operation, the inputs whose sums could be postponed until after it. An input that has
+	// other uses does not qualify, because it must be summed for those in any case.
 	candidates := map[*record.Op][]*record.Value{}
 	for _, o := range live {
 		if a.splits[o] != nil || !isLinear(o) {
@@ -205,7 +213,8 @@ func (a *analysis) postponeSums(live []*record.Op, results []*record.Value) {
 		}
 	}
 
-	// Keep the operations that are cheaper before the sum, and those that lead to them.
+	// Postpone a sum past an operation only if that pays: the operation leaves less data to sum, is a Transpose,
+	// or feeds another operation past which the sum is postponed.
 	for _, o := range slices.Backward(live) {
 		inputs := candidates[o]
 		if inputs == nil {
@@ -236,7 +245,8 @@ func isLinear(o *record.Op) bool {
 		return false
 	}
 
-	// A conversion that rounds would do so for each term.
+	// A conversion that loses precision is not linear. Before the sum, it would round each rank's term instead of
+	// the total.
 	from, to := o.Inputs[0].Shape.DType, o.Outputs[0].Shape.DType
 	widens := from.IsFloat() && to.IsFloat() && to.Size() > from.Size()
 	return from == to || widens

@@ -1,7 +1,8 @@
 package partition
 
-// Random bits depend on no input, so they are whole. A counter-based generator (Salmon et al., 2011,
-// doi:10.1145/2063384.2063405) still lets a rank draw only those of its rows, because each block of its
+// Random bits, such as those of a dropout mask, depend on no input of the batch, so they are whole values, and
+// each rank would generate them for all rows. A counter-based generator (Salmon et al., 2011,
+// doi:10.1145/2063384.2063405) lets a rank generate only the bits for its own rows, because each block of its
 // stream is a function of the key and a counter:
 //
 //	counter    c       c+1     c+2     c+3     c+4     the next state has c+5
@@ -26,7 +27,7 @@ type stream struct {
 	algorithm compute.RNGAlgorithm
 	dtype     dtypes.DType
 	perBlock  int // elements
-	counter   int // its first word in the state; a word after it takes the carry
+	counter   int // the index of the counter's low word in the state; the next word, if any, takes the carry
 }
 
 // expectedStream returns the stream that GoMLX specifies for an RNGBitGenerator, if it has a counter.
@@ -108,8 +109,9 @@ func (t *Target) streamOf(o *record.Op) (s stream, canSkip bool) {
 // probe reports whether skip and draw reproduce an ordinary draw on the backend. Not all backends follow
 // the specification: XLA arranges the 32-bit words of ThreeFry according to the shape.
 func (t *Target) probe(s stream) bool {
-	// The draw has several axes and ends inside a block. The part starts inside another one, after the
-	// first word of the counter has wrapped around.
+	// These numbers cover the difficult cases. The whole draw has several axes, and ends in the middle of a block.
+	// The partial draw starts in the middle of another block, after the low word of the counter has wrapped
+	// around.
 	shape := shapes.Make(s.dtype, 3, 7, 5)
 	const first = 37
 	start := []uint64{0x0123456789abcdef, 2, 3, 4, 5}[:s.algorithm.StateShape().Size()]
@@ -157,8 +159,10 @@ func (t *Target) run(builder compute.Builder, vector []uint64) (results []any, e
 	return results, err
 }
 
-// maxRanges limits the separate ranges of a stream that a rank draws for one value. Each is an operation
-// that XLA is slow to compile. A few cover concatenated batches, but not a time axis before the rows.
+// maxRanges limits the number of separate ranges of a stream that a rank draws for one value, because each
+// range is an operation that XLA is slow to compile. With more ranges, the rank draws the whole value. A few
+// concatenated batches stay within the limit. A value with a time axis before the rows needs one range per time
+// step, and usually exceeds it.
 const maxRanges = 4
 
 // canSkipTo reports whether v is an output of a generator, and skipTo can build it in the given layout.

@@ -25,12 +25,18 @@ type split struct {
 	// reduction is the name of the operation that combines the results of the ranks, if the outputs no
 	// longer have the rows.
 	reduction string
-	// rowColumn is set for a Gather or Scatter in which each row addresses only itself; see factor.
+	// rowColumn is for a Gather or Scatter in which each row of the indices refers to the same row of the operand.
+	// It is the column of the indices that holds those row numbers. It is none for other operations.
 	rowColumn int
 }
 
-// A factor is an index along which the elements of an operation are independent, like a letter in an
-// Einsum formula. The term is from Shardy (https://openxla.org/shardy/propagation).
+// A factor is an index along which the elements of an operation are independent, like a letter in an Einsum
+// formula. The term is from Shardy (https://openxla.org/shardy/propagation).
+//
+// For example, the matrix product "ik,kj->ij" has three positions (its two inputs and its output) and three
+// factors. The factor i has the axes {0, none, 0}, so dividing the first input along axis 0 divides the output
+// along axis 0. The factor k has the axes {1, 0, none} and the reduction ReduceSum, so dividing along k gives
+// each rank a partial output.
 type factor struct {
 	axes      []int // by position, or none where the value does not have the index
 	repeats   []int // by position, the consecutive elements that share a value of the index; 1 if missing
@@ -71,7 +77,8 @@ func splitOf(o *record.Op, rows, position int, l layout) *split {
 
 	// Any other operation is split along the first factor that has the axis of the rows.
 	for _, f := range factorsOf(o) {
-		// An index maps to a rank's rows by a constant offset only if those are contiguous.
+		// renumberRows converts row numbers by subtracting a constant. That works only if the rank's rows are
+		// contiguous along the axis.
 		usable := f.rowColumn == none || l.outer == 1
 		repeats := at(f.repeats, position, 1)
 		if f.axes[position] != l.axis || !usable || l.inner%repeats != 0 {
@@ -204,8 +211,10 @@ func factorsOf(o *record.Op) []factor {
 	return nil
 }
 
-// aligned returns the factors of an operation in which each axis of the outputs, except the mixed ones,
-// is the same axis of the first n inputs. Inputs in which it is missing or shorter are broadcast.
+// aligned returns the factors of an operation that keeps its axes in place: each axis of the outputs
+// corresponds to the same axis of the first n inputs. The axes in mixed get no factor, because the operation
+// combines elements along them. An input that lacks an axis, or is shorter along it, is broadcast and is not
+// divided.
 func aligned(o *record.Op, n int, mixed []int) []factor { return alignedWith(o, span(0, n), mixed) }
 
 // alignedWith is aligned for the inputs at the given positions.
@@ -313,7 +322,8 @@ func dotFactors(o *record.Op) (factors []factor) {
 	return factors
 }
 
-// convolutionFactors describes a ConvGeneral. In the gradient of a kernel, the rows are the channels.
+// convolutionFactors describes a ConvGeneral. It has a factor for the input channels too, because the
+// convolution that computes a kernel's gradient has the rows of the batch on that axis.
 func convolutionFactors(o *record.Op) (factors []factor) {
 	axes := convAxes.of(o)
 	channelGroups, batchGroups := convChannelGroups.of(o), convBatchGroups.of(o)

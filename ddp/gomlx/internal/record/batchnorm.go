@@ -1,7 +1,8 @@
 package record
 
-// The training operations of batch normalization hide sums over the batch, so they are recorded as the
-// formulas of Ioffe and Szegedy, "Batch Normalization" (ICML 2015), section 3. XLA expands them too.
+// The training operations of batch normalization contain sums over the batch, which package partition must see
+// in order to add them up across the ranks. They are therefore recorded as the formulas of Ioffe and Szegedy,
+// "Batch Normalization" (ICML 2015), section 3. XLA expands these operations too.
 
 import (
 	"github.com/gomlx/compute"
@@ -62,7 +63,8 @@ func (f *Function) BatchNormForTraining(x, scale, offset compute.Value, epsilon 
 	featureAxis int) (normalized, mean, variance compute.Value, err error) {
 	n := f.newNormalization(x, featureAxis)
 
-	// With this form of the variance, which is also XLA's, both sums fit in one collective.
+	// Compute the variance as the mean of the squares minus the square of the mean, as XLA does. Neither sum then
+	// depends on the other, so both fit in one collective.
 	mean = n.average(n.sum(x))
 	meanOfSquares := n.average(n.sum(n.mul(x, x)))
 	variance = n.sub(meanOfSquares, n.mul(mean, mean))

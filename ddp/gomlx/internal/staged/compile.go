@@ -1,7 +1,8 @@
 // Package staged runs a rank's program on a backend that cannot communicate from inside a graph.
 //
-// It cuts the program at its sums into stages, each of which is one executable. A stage packs some terms
-// into a message, and the AllReduce of that message overlaps the following stages:
+// A program (see package partition) contains sums over the ranks, and this rank's contribution to a sum is
+// called a term. Compile cuts the program at its sums into stages, each of which is one executable. A stage
+// packs some terms into a message, and the AllReduce of that message overlaps the following stages:
 //
 //	stage 0    forward pass ──> batch statistics        (the next stage waits for this sum)
 //	stage 1    forward and backward pass ──> bucket 0
@@ -41,8 +42,8 @@ type Config struct {
 	Idle bool
 	// GPU holds the backend's buffers, if collectives may use them in place. See [Address].
 	GPU mem.Device
-	// SomeGPU means that GPU is set on some rank. A bucket is then one message for each element type, and
-	// is padded to minGPUMessage.
+	// SomeGPU means that GPU is set on at least one rank. All ranks then lay out their messages for GPUs: a bucket
+	// has one message for each element type, and messages with gradients are padded to minGPUMessage.
 	SomeGPU bool
 	// BucketBytes and BFloat16 are those of ddp.Config. They apply to the sums that only the final stage
 	// needs, which are mostly gradients. Unless SomeGPU is set, any term of BucketBytes or more also has a
@@ -51,8 +52,8 @@ type Config struct {
 	BFloat16    bool
 }
 
-// minGPUMessage is the size in bytes from which no AllReduce runs as steps, which work on a copy in
-// host memory; see docs/guides/cuda.md.
+// minGPUMessage is the size in bytes to which messages with gradients are padded on GPUs. A smaller AllReduce
+// may use the algorithms for short messages, which copy the data to host memory; see docs/guides/cuda.md.
 const minGPUMessage = 32 << 10
 
 // A Plan is a compiled program. Buffers pass between its stages in numbered registers, of which the first
@@ -148,7 +149,8 @@ func (p *planner) schedule(program *partition.Program) {
 	rounds := roundsOf(program)
 	awaited := awaitedSums(program)
 
-	// Within a round, start with the sums for which the computation has to wait.
+	// A sum's round is the length of the longest chain of sums that ends with it. Within a round, start with the
+	// awaited sums, which later stages need before they can run, such as batch statistics.
 	priority := func(t partition.Term) int {
 		if awaited[t.Op] {
 			return 0
@@ -204,7 +206,8 @@ func roundsOf(program *partition.Program) map[*record.Op]int {
 	return rounds
 }
 
-// awaitedSums returns a set that contains the sums on which other sums depend, and no other sums.
+// awaitedSums returns the operations on which some sum depends. A sum is in this set only if another sum needs
+// its result. The sums that are not in it are needed only by the final stage.
 func awaitedSums(program *partition.Program) map[*record.Op]bool {
 	feedsSum := map[*record.Op]bool{}
 	for _, o := range slices.Backward(program.Ops) {
@@ -224,7 +227,8 @@ func (p *planner) addBucket(terms []partition.Term) {
 		return
 	}
 
-	// Scalars by themselves, such as losses and counts, are faster as steps.
+	// Do not pad a message that holds only scalars, such as losses and counts. It is faster with the algorithms
+	// for short messages.
 	isArray := func(o *record.Op) bool { return !o.Outputs[0].Shape.IsScalar() }
 	for _, m := range st.sends {
 		if m.dtype.IsFloat() && slices.ContainsFunc(m.terms, isArray) {
@@ -397,9 +401,10 @@ func (b *stageBuilder) value(v *record.Value) compute.Value {
 
 // computes reports whether the stage runs o, rather than receiving its result.
 //
-// The final stage starts over from the variables and the sums. The earlier stages differ between ranks
-// with different numbers of rows, so a compiler may round even their whole values differently, and the
-// replicas would drift apart.
+// The final stage takes no results from earlier stages except the sums, and recomputes whatever else it needs
+// from the variables. The earlier stages differ between ranks that have different numbers of rows, so a
+// compiler may round even their whole values differently. If the update used those values, the ranks' weights
+// would drift apart.
 func (b *stageBuilder) computes(o *record.Op) bool {
 	return b.stage == b.final || b.owners[o] == b.stage || isFree(o)
 }
@@ -411,7 +416,8 @@ func (b *stageBuilder) input(register int, shape shapes.Shape) compute.Value {
 
 // pack returns the contents of m.
 func (b *stageBuilder) pack(m *message) compute.Value {
-	// The zeros must be the output of a stage too. Unlike Execute, an upload may return before it is complete.
+	// An idle rank with a GPU computes its zeros in a stage instead of uploading them. An upload may return before
+	// it is complete, so the AllReduce could read the buffer too early. Execute waits for the device.
 	if b.config.Idle {
 		return b.Broadcast(b.Scalar(m.dtype, 0), shapes.Make(m.dtype, m.size))
 	}
@@ -442,8 +448,9 @@ func (b *stageBuilder) unpack(sum *record.Op) compute.Value {
 	return b.Reshape(b.Convert(flat, shape.DType), shape.Dimensions...)
 }
 
-// makeDistinct replaces repeated outputs with copies. Backends merge equal operations, but require distinct
-// outputs. They may also merge a copy with an earlier one, which must then be copied again.
+// makeDistinct replaces each repeated output with an Identity of it. A backend may merge equal operations into
+// one value, and yet require all outputs to be distinct values. It may also merge the new Identity with an
+// earlier one, so makeDistinct repeats until the value is new.
 func (b *stageBuilder) makeDistinct(outputs []compute.Value) {
 	seen := map[compute.Value]bool{}
 	for i := 0; i < len(outputs) && b.Err == nil; i++ {

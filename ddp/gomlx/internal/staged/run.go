@@ -15,8 +15,8 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// A Run is one execution of a plan: Sum, then Finish if all ranks have succeeded, and in any case Close.
-// A plan has at most one run at a time.
+// A Run is one execution of a plan. Call Sum, then Finish if Sum has succeeded on all ranks, and in any case
+// Close. A plan can have only one run at a time.
 type Run struct {
 	plan      *Plan
 	device    compute.DeviceNum
@@ -80,12 +80,14 @@ func (r *Run) runStage(ctx context.Context, g *allreduce.Group, st *stage) error
 			return err
 		}
 	}
-	runtime.Gosched() // if all CPUs are busy, the transfers would not begin until a preemption
+	// Let the goroutines of the AllReduce start. If all CPUs are busy with the next stage, they would otherwise
+	// wait until the runtime preempts it.
+	runtime.Gosched()
 	return nil
 }
 
-// execute runs st. It donates the buffers that no later stage needs, but of the parameters only those
-// for which donate is true.
+// execute runs st. It donates each intermediate buffer that no later stage needs, which lets the backend reuse
+// its memory. It donates a parameter only if donate is true for that parameter.
 func (r *Run) execute(st *stage, donate []bool) ([]compute.Buffer, error) {
 	inputs := make([]compute.Buffer, len(st.inputs))
 	donated := make([]bool, len(st.inputs))
