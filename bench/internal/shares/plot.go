@@ -20,13 +20,22 @@ const (
 	legendWidth = 1.05
 )
 
+// legendOffset is the distance of the legend from the y axis.
+const legendOffset = 5.9 * vg.Inch
+
 // draw writes a group of bars for each network, in format "svg" or "png".
 func draw(w io.Writer, format string, networks []network) error {
 	p := plot.New()
-	p.Title.Text = "AllReduce on emulated networks: median and 95% confidence interval; higher is better"
-	p.Y.Label.Text = "share of the lower bound (%)"
+	p.Title.Text = "AllReduce on emulated networks (median and 95% interval; higher is better)"
+	p.Y.Label.Text = "% of the possible speed"
+
+	// A reader's font may be a sixth wider than the one that is laid out here. The text of the legend therefore follows its
+	// colors, and has room to its right.
 	p.Legend.Top = true
-	p.Legend.TextStyle.Font.Size = 11
+	p.Legend.Left = true
+	p.Legend.XOffs = legendOffset
+	p.Legend.ThumbnailWidth = vg.Points(10)
+	p.Legend.TextStyle.Font.Size = 10
 	p.Legend.Padding = vg.Points(4)
 
 	var names []string
@@ -99,6 +108,7 @@ func addBar(p *plot.Plot, x float64, s share, fill color.Color) (*plotter.Polygo
 	value.Offset.Y = vg.Points(3)
 	value.TextStyle[0].XAlign = text.XCenter
 	value.TextStyle[0].Font.Variant = "Sans"
+	value.TextStyle[0].Font.Size = 8.5 // two digits fit the width of a bar in any font
 
 	p.Add(bar, whisker, value)
 	return bar, nil
