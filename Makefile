@@ -43,7 +43,8 @@ run: ## benchmark AllReduce on NP=4 local ranks: the default, then the pipelined
 # each module.
 SHORT_TESTS := $(NO_ETCD) go test -short -vet=off -ldflags=-w -p $$((2 * $(CPUS)))
 
-# The packages that make test runs, in the root module and in the module cmd. The gate leaves out those that it runs in full.
+# The packages that make test runs, in the root module and in the module cmd. The gate overrides these lists, to omit
+# the packages that its step unit tests without -short.
 TEST_ROOT := ./...
 TEST_CMD  := ./cmd/...
 

@@ -14,14 +14,16 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
-  # Two machines divide the steps of the gate. The step compile only prepares others that run on the same machine.
+  # Two machines divide the steps of the gate. Neither runs the step compile, which only fills the build cache for later
+  # steps. Keep the order of .ci/run: some steps run in the background, and lint must not start before generated has
+  # rewritten its files.
   gate:
     strategy:
       fail-fast: false
       matrix:
         steps:
-          - short lint cross generated unit etcd cuda
-          - training combination cluster hosts race
+          - generated short lint cross unit etcd cuda
+          - combination cluster hosts training race
     uses: ./.github/workflows/debian.yml
     with:
       command: .ci/run ${{ matrix.steps }}

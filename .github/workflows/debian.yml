@@ -27,10 +27,9 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      # A saved cache cannot change, so each commit saves its own and starts from the latest one of the same command.
-      # Only the gate has caches, because those of the weekly areas would exceed the repository's quota.
-      - uses: actions/cache@v4
-        if: startsWith(inputs.command, '.ci/run')
+      # A saved cache cannot change, so each run starts from the latest cache of the same command, and saves a new one
+      # below. Only the gate on the branch main saves caches, because more would exceed the repository's quota.
+      - uses: actions/cache/restore@v4
         with:
           path: /cache
           key: go ${{ inputs.command }} at ${{ github.sha }}
@@ -47,6 +46,11 @@ jobs:
         env:
           XLA_PLUGIN: gomlx # see install_xla in .ci/setup
           GH_TOKEN: ${{ github.token }} # avoids the rate limit of anonymous downloads of that plug-in
+      - uses: actions/cache/save@v4
+        if: ${{ !cancelled() && github.ref == 'refs/heads/main' && startsWith(inputs.command, '.ci/run') }}
+        with:
+          path: /cache
+          key: go ${{ inputs.command }} at ${{ github.sha }}
       - uses: actions/upload-artifact@v4
         if: failure()
         with:

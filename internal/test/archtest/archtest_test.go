@@ -29,7 +29,7 @@ func TestRepository(t *testing.T) {
 	}
 }
 
-// TestGuideShowsLayers checks that the architecture guide lists the same layers, from the top down.
+// TestGuideShowsLayers checks that the architecture guide has the same names of layers, from the top down.
 func TestGuideShowsLayers(t *testing.T) {
 	guide, err := os.ReadFile(rootDir + "/docs/internals/architecture.md")
 	require.NoError(t, err)

@@ -36,6 +36,11 @@ func TestWorkflowRunsEveryStep(t *testing.T) {
 
 	steps := submatches(`^check_(\w+)\(\)`, readText(t, ".ci/run"))
 	assert.ElementsMatch(t, steps, append(inWorkflow, "compile"))
+
+	for _, list := range lists {
+		byPosition := func(a, b string) int { return slices.Index(steps, a) - slices.Index(steps, b) }
+		assert.True(t, slices.IsSortedFunc(strings.Fields(list), byPosition), "%q is not in the order of .ci/run", list)
+	}
 }
 
 func TestEveryAreaIsDocumented(t *testing.T) {

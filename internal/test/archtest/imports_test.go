@@ -13,8 +13,9 @@ const root = "github.com/ringo-ccl/ringo"
 // layers lists the packages from the bottom up. A package may import those of its own layer and of lower ones. Test files
 // may import any layer. docs/internals/architecture.md shows the same layers.
 //
-// As for the go command, "a/..." means the package a and all packages below it. If several patterns match a package, the
-// longest one decides. So "transport" is in the second layer, and "transport/tcp" in the fifth.
+// As for the go command, "a/..." means the package a and all packages below it. A pattern that names a package exactly
+// decides its layer, and otherwise the longest matching pattern does. For example, "transport" is in the second layer, and
+// "transport/tcp" in the fifth.
 var layers = []layer{
 	{"foundations", []string{
 		"mem", "internal/sys/...", "internal/report/...",
@@ -42,6 +43,8 @@ type layer struct {
 // may import them.
 var testSupport = []string{
 	"internal/test/...",
+	"allreduce/allreducetest",
+	"ddp/gomlx/internal/testenv",
 	"transport/transporttest",
 	"rendezvous/rendezvoustest",
 	"cmd/internal/cmdtest",
