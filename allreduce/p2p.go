@@ -240,10 +240,11 @@ func formatSelector(value int, wildcard string) string {
 //
 //   - If it contains a send, the group is aborted.
 //   - If it contains only receives, and none has matched a message, all are withdrawn as described for [Recv].
-//   - If some receives have matched and the context is canceled, the unmatched ones are given up. The error
-//     does not wrap [ErrWithdrawn], because the batch has consumed messages.
-//   - If some receives have matched and the deadline expires, the others get another Config.PeerTimeout to
-//     match. If they do not, the group is aborted with [ErrTimeout].
+//   - If it contains only receives, and all have matched, it completes as usual.
+//   - If only some receives have matched and the context is canceled, the unmatched ones are given up. The
+//     error does not wrap [ErrWithdrawn], because the batch has consumed messages.
+//   - If only some receives have matched and the deadline expires, the others get another Config.PeerTimeout
+//     to match. If they do not, the group is aborted with [ErrTimeout].
 //
 // To poll for messages that may arrive more than Config.PeerTimeout apart, start the batch without a deadline,
 // and pass the deadline to [Work.Wait].

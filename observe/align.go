@@ -273,8 +273,8 @@ func closestOffset(bounds []bound, target Time) Time {
 		return target
 	}
 
-	// Between two consecutive bounds, the number of satisfied ones is constant. It is counted relative to that
-	// below the first bound.
+	// All offsets between two consecutive bounds satisfy the same number of bounds. Only the differences between
+	// these numbers matter, so the count starts at 0 for the offsets below the first bound.
 	best := min(target, bounds[0].at)
 	satisfied, most := 0, 0
 	for i, b := range bounds {

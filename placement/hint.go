@@ -104,8 +104,8 @@ func Advise(t *Topology, free []int, j *Job) (*Hint, error) {
 	return h, nil
 }
 
-// placeNow sets h.Nodes and h.FitsIn from the best placement on the free slots. If j does not fit there,
-// it adds a reason instead.
+// placeNow sets h.Nodes to the best placement on the free slots, and sets h.FitsIn. If j does not fit there,
+// it adds an explanation to h.Reasons instead.
 func (h *Hint) placeNow(t *Topology, free []int, j *Job) error {
 	best, err := Best(t, free, j)
 	if full, ok := errors.AsType[*CapacityError](err); ok {

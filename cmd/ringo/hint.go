@@ -105,7 +105,7 @@ func (o *hintOptions) addFlags(f *cli.Flags, targets []string) {
 
 	// What to do with the hint.
 	f.Add("", "score", "LIST", "",
-		"predict the performance of this placement (nodes in rank order) instead of generating a hint",
+		"instead of a hint, predict the performance with the ranks on these nodes, in order, as in n5:4,n2:4",
 		cli.Into(&o.score, parseNodeSlots), cli.NoCompletion)
 	f.Add("", "verify", "", "", "check with a dry run that the cluster accepts the job (requires kubectl)",
 		cli.Into(&o.verify, strconv.ParseBool), cli.NoCompletion)

@@ -123,8 +123,12 @@ func (c *calls) endTrailingRuns() error {
 	return nil
 }
 
-// followsInnerRun reports whether the state is from the end of a run in the body of the loop. A program that resumes
-// does not call that run again. If its first run looks the same, it is the stage after the loop, and must not be skipped.
+// followsInnerRun reports whether the state was saved at the end of a trailing run in the body of the program's loop,
+// as in the left program at the top of this file.
+//
+// A program that resumes from this state does not get to that run again. If the loop is over, the program's first call
+// may be a RunSteps after the loop, with the same arguments. That call only looks like the finished run, so it must
+// not be skipped.
 func (c *calls) followsInnerRun() bool {
 	p := c.backend.state.position
 	return p.Call.Status == finished && p.Trailing.seemInner(c.backend.job.Step())

@@ -283,6 +283,7 @@ func describeType(t reflect.Type, enclosing map[reflect.Type]bool) (string, erro
 }
 
 // innerPointer returns the type of a non-nil pointer in v or its struct fields, or nil if there is none.
+// It does not look into structs that encode themselves, such as time.Time.
 //
 // Resume rejects such a pointer. Loading the state would replace it, and any copy that the program holds would
 // still point to the old data. Writing through the pointer instead would be wrong too, because the running job

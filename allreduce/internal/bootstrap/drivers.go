@@ -191,7 +191,7 @@ func (cs *Connections) closeUnusedTransports() {
 type openFailure struct {
 	Transport, Cause string
 	// Absent is set if the host lacks the hardware or the operating system support, so that a
-	// fallback is expected.
+	// fallback is expected. It is not set if the hardware is there, but something like its library is missing.
 	Absent bool
 }
 

@@ -71,9 +71,9 @@ func (cs *Connections) warnOfGPUDirect() {
 }
 
 // logGPUDirectFault logs a fault of this rank. ranks lists all ranks that have a fault with the same cause. One
-// of them logs a warning, and the others log at the level Info. The warning preferably comes from a rank on
-// which all NICs have failed. Another rank may have tested the same NIC from a distant GPU, and put the fault
-// down to that distance.
+// of them logs a warning, and the others log at the level Info. The warning preferably comes from a rank
+// whose own NICs have all failed. Another rank may have tested the same NIC from a distant GPU, and wrongly
+// suspect the path between the two.
 func (cs *Connections) logGPUDirectFault(fault *transport.GPUDirectError, ranks []int) {
 	speaker := ranks[0]
 	hasNone := func(rank int) bool { return cs.gpuDirectReports[rank].AllNICs }

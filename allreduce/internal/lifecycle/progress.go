@@ -32,9 +32,9 @@ const HandoffDelay = 200 * time.Microsecond
 //  2. TryProbe finds no message ([Progress.Poll]). All unattended schedulers are handed off at once, except
 //     the one that TryProbe has just polled.
 //  3. A scheduler becomes unattended while some goroutine is already waiting. A helper goroutine
-//     (Tracker.standBy) then looks at the scheduler at once, and every 100 µs from then on. It hands the
-//     scheduler off as soon as the application's calls have not advanced it since the previous look, or nobody
-//     waits any more.
+//     (Tracker.standBy) then looks at the scheduler at once, and every 100 µs from then on. If the
+//     application's calls have advanced the scheduler since the previous look, the helper leaves it to them.
+//     Otherwise it hands the scheduler off. It also does so once nobody waits any more.
 //  4. A scheduler becomes unattended while nobody waits. A timer hands it off within [HandoffDelay]. If the
 //     application's calls have advanced the scheduler since the previous look, the timer is set again instead.
 //  5. A scheduler asks for an immediate handoff ([Tracker.HandOff]). The one for messages does so when a

@@ -14,12 +14,10 @@ import (
 type Driver interface {
 	// DriveInBackground runs the scheduler until its work is done or a caller takes over, or starts or wakes a
 	// goroutine that does so. It is called on a goroutine of its own.
+	DriveInBackground()
 	// TakeCallerProgress reports whether the application's own calls have advanced the scheduler since the
 	// previous TakeCallerProgress, and well enough that a background driver would only get in their way. Progress
 	// postpones the handoff while the result is true.
-	DriveInBackground()
-	// TakeCallerProgress reports whether callers have driven the scheduler since the previous call, and well enough that a
-	// background goroutine would only get in their way. Each call begins a new observation.
 	TakeCallerProgress() bool
 }
 

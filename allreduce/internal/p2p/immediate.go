@@ -159,8 +159,10 @@ func (f *fastPath) trySend(p *peer, m *Message) bool {
 		return false
 	}
 
-	// A body on this path belongs to no transfer. If a posted receive delivered p's last packet while the body was
-	// being sent, nothing could fail the send. So take the ordinary path if such a receive is posted.
+	// A body on this path belongs to no transfer until awaitBody. Suppose that before then, a posted
+	// receive delivers p's last packet, and p disconnects. That is not an error by itself, and
+	// failPostedSends skips ops without a transfer, so the send would wait forever. Take the ordinary path if
+	// such a receive is posted.
 	if hasBody := size > MaxBuffered; hasBody && p.in.outstanding() > 0 {
 		return false
 	}

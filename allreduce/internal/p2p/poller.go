@@ -24,9 +24,10 @@ import (
 //     first sleeping caller that does not wait for a rare message (see rule 4).
 //  3. If there is no such caller, or if Start has added work while nobody polls, there is no poller until a
 //     caller waits or [lifecycle.Progress] hands the Engine off. Progress does so at once when a goroutine
-//     begins to wait for something else, such as a collective. Otherwise it does so after about 200 µs, but
-//     holds back while calls keep coming and no data has to be moved. The handoff wakes the first sleeping
-//     caller to poll. If none sleeps, a background goroutine polls until no work is left.
+//     begins to wait for something else, such as a collective. Otherwise it does so after about 200 µs. If
+//     the remaining work only waits for messages to arrive, Progress postpones the handoff for as long as the
+//     application's own calls keep polling the transports. The handoff wakes the first sleeping caller
+//     to poll. If none sleeps, a background goroutine polls until no work is left.
 //  4. A caller waits for a rare message if it has only unmatched receives or probes left, and four other calls
 //     of Do, Await or TryProbe have begun during its wait. Such a caller gives up polling as soon as a caller
 //     with an ordinary wait goes to sleep, and the latter caller takes over. It also gives up if a send or

@@ -20,7 +20,8 @@ const (
 	legendWidth = 1.05
 )
 
-// legendOffset is the distance of the legend from the y axis.
+// legendOffset is the distance of the legend from the y axis. It puts the legend just to the right of the bars of four
+// networks.
 const legendOffset = 5.9 * vg.Inch
 
 // draw writes a group of bars for each network, in format "svg" or "png".
@@ -29,8 +30,8 @@ func draw(w io.Writer, format string, networks []network) error {
 	p.Title.Text = "AllReduce on emulated networks (median and 95% interval; higher is better)"
 	p.Y.Label.Text = "% of the possible speed"
 
-	// A reader's font may be a sixth wider than the one that is laid out here. The text of the legend therefore follows its
-	// colors, and has room to its right.
+	// A viewer may substitute a font that is up to a sixth wider. Each label of the legend is therefore to the right of its
+	// color, where it can grow into the margin.
 	p.Legend.Top = true
 	p.Legend.Left = true
 	p.Legend.XOffs = legendOffset
@@ -108,7 +109,7 @@ func addBar(p *plot.Plot, x float64, s share, fill color.Color) (*plotter.Polygo
 	value.Offset.Y = vg.Points(3)
 	value.TextStyle[0].XAlign = text.XCenter
 	value.TextStyle[0].Font.Variant = "Sans"
-	value.TextStyle[0].Font.Size = 8.5 // two digits fit the width of a bar in any font
+	value.TextStyle[0].Font.Size = 8.5 // two digits fit the width of a bar even in a font that is a sixth wider
 
 	p.Add(bar, whisker, value)
 	return bar, nil

@@ -27,44 +27,65 @@ import (
 const runHelp = `Launch PROGRAM as -np ranks and supervise them.
 
 Each rank receives the variables that allreduce.Join reads, such as RINGO_RANK,
-and those of torchrun. ringo hosts the rendezvous store, so even rank 0 can be
-replaced. A ringo:// or etcd:// address in RINGO_STORE selects another store.
+and the variables that torchrun would set. Rank 0 inherits standard input,
+unless that is a terminal. ringo forwards signals to the ranks, and kills them
+after a second termination signal.
 
-The ranks run on this host, or fill the slots of --hosts or --hostfile in order.
--np then defaults to all slots that --spares leaves. Other hosts need only ssh
-access without a prompt, and this host's system and architecture. They get a
-copy of PROGRAM if it is a path or a Go program, and search their PATH for it
-otherwise. Remote ranks receive the RINGO_* variables and those of -x, and run
-in the same directory, or else in the home directory. They are killed when the
-connection ends or stalls for twice RINGO_PEER_TIMEOUT. A lost host is not used
-again, so the job survives it only with --spares or --keep-going. On a cluster,
-use Slurm or Kubernetes instead.
+The ranks find each other through a rendezvous store. ringo hosts this store, so
+even rank 0 can be replaced. To use another store, set RINGO_STORE to its
+ringo:// or etcd:// address.
 
-Signals are forwarded to the ranks; a second termination signal kills them. If a
-rank fails, the others have the --grace period to exit. With --restarts they
-keep running, and can admit its replacement with Group.Grow. With --max-np, each
-SIGTTIN adds a rank likewise. Each failed process costs one restart, including a
-replacement that loses all members while joining. One that differs from the job
-costs none, and returns only if all ranks start again.
+Other hosts: With --hosts or --hostfile, the ranks fill the slots of those hosts
+in order, and -np defaults to the number of slots minus --spares. Each host
+needs ssh access without a prompt, and the system and architecture of this host.
+If PROGRAM is a path or a Go program, ringo copies it there. Otherwise each host
+searches its PATH. Remote ranks receive the RINGO_* variables and the variables
+of -x. They run in the current directory, or in the home directory if their host
+lacks the current one.
 
-With --spares, more processes wait in Join, and Group.Shrink gives them the
-places of failed ranks. Without that flag, RINGO_SPARES=N makes spares of the
-last N of the -np processes, as it does under other launchers. Once no member
-is left, ringo stops the spares and replacements, and ignores their status.
+A host is lost when its ssh connection ends, or stalls for twice
+RINGO_PEER_TIMEOUT. Its ranks are then killed, and ringo does not use the host
+again. The job survives this only with --spares or --keep-going. On a cluster,
+use Slurm or Kubernetes instead of ssh.
 
-Rank 0 inherits standard input unless it is a terminal. The exit status is 0 if
-no failure has ended the job and all members of its last group exit with 0,
-or 75 if they have stopped on request (ddp.StatusStopped), which is no failure.
-Otherwise it is that of the root cause, 128+N if it was killed by signal N, or
-255 if its host was lost. The root cause is the first failure from which the job
-did not recover. If that rank exited by itself, a later SIGKILL from outside,
-such as an out-of-memory kill, or the loss of a host takes its place. If it had
-timed out, the summary names the rank that kept it waiting.
+Failures: By default, the first failure of a rank ends the job, and the other
+ranks have the --grace period to exit. With --restarts, the other ranks keep
+running and ringo starts a replacement, which they admit with Group.Grow. Every
+process that fails uses up one restart, even a replacement that fails only
+because all other ranks have died while it was joining.
 
-A rank that exits with 0 is not restarted. If another rank then fails because it
-still needed that rank, the summary names the rank that exited. If others wait
-for it in Join, or for a replacement that RINGO_MIN_SIZE requires, ringo stops
-them after the --grace period and exits with 1.`
+The job refuses a replacement that does not match it, for example because the
+program has changed. Another attempt would be refused too, so ringo does not
+restart the refused process, and its exit uses up no restart. ringo starts that
+rank again only if all other ranks fail too, and are replaced together.
+
+More processes: With --spares, additional processes wait in Join until
+Group.Shrink gives them the places of failed ranks. Without that flag,
+RINGO_SPARES=N makes spares of the last N of the -np processes, as it does under
+other launchers. With --max-np, each SIGTTIN that ringo receives starts one more
+rank, which the others admit with Group.Grow. When the last member of the job
+has exited, ringo stops the processes that still wait to join, and ignores their
+exit status.
+
+Exit status: ringo exits with 0 if no failure has ended the job, and all members
+of its last group have exited with 0. It exits with 75 (ddp.StatusStopped) if
+they have stopped on request, which is not a failure. Otherwise ringo prints the
+root cause, which is the first failure from which the job did not recover. It
+then exits with the status of that rank, with 128+N if signal N killed the rank,
+or with 255 if the rank's host was lost.
+
+The first failure that ringo sees is not always the cause. Suppose that the
+kernel kills rank 3 for lack of memory, and that ringo first sees rank 1 exit
+with an error about rank 3. A SIGKILL from outside or a lost host takes
+precedence over an ordinary exit, so ringo names rank 3 and exits with 137. If a
+rank exits after a timeout, the summary names the rank that kept it waiting, but
+the exit status is still that of the rank that timed out.
+
+A rank that exits with 0 is never restarted, even if it has exited too early. If
+another rank fails because it still needed that rank, the summary names the rank
+that exited. Other ranks may instead wait for it forever, in Join or because
+they are fewer than RINGO_MIN_SIZE. ringo stops them after the --grace period,
+and exits with 1.`
 
 const runExamples = `ringo run -np 4 ./train -lr 0.1
 ringo run -np 4 --spares 1 --restarts 3 -- ./train

@@ -14,8 +14,9 @@ import (
 //	no lease                       refused    failed at once
 //	no lease                       silent     failed, unless it has answered a ping within the peer timeout
 //	no lease                       answered   suspect; failed after another peer timeout if the group needs it
-//	a lease, but no reaction to    refused    failed at once, unless a firewall may be the cause
-//	an abort or to its admission
+//	a lease, but no reaction       refused    failed at once, unless a firewall may be the cause
+//
+// The last row is about a member that should have reacted to an abort, or to its own admission, and has not.
 //
 // For example, the peer timeout is 10 s, rank 0 is the coordinator, and rank 3 stops renewing its lease at
 // 0 s. The store ends the lease at 10 s. Rank 0 then pings rank 3, which has 1.25 s to answer (leaseGrace):

@@ -5,8 +5,8 @@
 // an error even if they finish. The job has succeeded if all members of one generation exit with 0.
 //
 // The group that "speaks for the job" is the one whose membership the file reports. That is the launcher's
-// group. Until the process has joined that group, its oldest open group with the launcher's ranks speaks
-// instead, and is called a stand-in.
+// group. Until the process has joined that group, the first group with the launcher's ranks that it joins
+// speaks instead, and is called a stand-in. Once the stand-in is closed, the next such group can take its place.
 //
 // The process appends a line for each change, so the last line is its state:
 //
