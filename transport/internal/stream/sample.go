@@ -43,10 +43,11 @@ type connReading struct {
 // now returns the time since t was opened.
 func (t *Transport) now() time.Duration { return time.Since(t.opened) }
 
-// startSampling ensures that samples follow if c needs them.
+// startSampling ensures that a sample follows, now that c has queued or held back a piece. It does so even if the
+// balancer is stalled, because only a sample can show that the stall is over.
 func (t *Transport) startSampling(c *conn) {
 	s := &t.sampler
-	if s.active || !c.needsSamples() {
+	if s.active || !c.dispatch.balancer.Measuring() {
 		return
 	}
 
@@ -71,12 +72,12 @@ func (t *Transport) armSampler(delay time.Duration) {
 	}
 }
 
-// needsSamples reports whether c has large messages on their way that should be measured. If the peer stops
-// reading, the balancer is stalled, possibly for a long time. The samples then go on only if data is being held
-// back, because only a sample can release that data.
+// needsSamples reports whether another sample of c should follow the one that has just been taken. If the peer stops
+// reading, the balancer is stalled, possibly for a long time. The samples then pause until c sends again. They go on
+// if data is being held back, because only a sample can release that data.
 func (c *conn) needsSamples() bool {
 	b := c.dispatch.balancer
-	return b != nil && c.err == nil && b.Measuring() && (c.dispatch.held || !b.Stalled())
+	return c.err == nil && b.Measuring() && (c.dispatch.held || !b.Stalled())
 }
 
 // sampleOnTimer takes a sample for an owner that sleeps, or does not poll this transport.
