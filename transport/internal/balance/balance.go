@@ -256,7 +256,7 @@ func (b *Balancer) horizon() time.Duration {
 }
 
 // Sent records that a piece of a large message has been queued on a socket. The caller must then call Sample for as
-// long as Measuring reports true.
+// long as Measuring reports true. It may pause while the Balancer is Stalled, until it queues the next piece.
 func (b *Balancer) Sent(piece Piece, now time.Duration) {
 	b.rank.noteSend(b, piece.Bytes)
 	if !b.measuring {
@@ -323,6 +323,7 @@ type Reading struct {
 	Busy time.Duration
 
 	elapsed time.Duration
+	stalled bool // the interval says nothing about the network; see Balancer.Stalled
 }
 
 // Sample updates the rates. backlogs holds, by index, the bytes that have been queued on each socket and that the peer has
@@ -348,7 +349,7 @@ func (b *Balancer) Sample(now time.Duration, backlogs []int) Reading {
 	}
 	if sampled.stalled {
 		b.silence = silence{}
-		return Reading{}
+		return Reading{stalled: true}
 	}
 	return reading
 }
@@ -364,6 +365,9 @@ func (b *Balancer) Adapt(own Reading, others int64, busyConns int) {
 
 	if b.draining {
 		b.draining = b.hasOldData()
+		return
+	}
+	if own.stalled { // the connection was not idle, so this is no sign that its sockets are fast enough
 		return
 	}
 	if own.Busy == 0 {

@@ -391,4 +391,5 @@ func TestStallIsNotMeasured(t *testing.T) {
 	sample(1<<20-20_000, 0)
 
 	assert.InEpsilon(t, 10_000/time.Millisecond.Seconds(), b.search.epoch.rate(), 0.01)
+	assert.Zero(t, b.search.nextTrial.due, "the stall has postponed the next trial")
 }

@@ -58,6 +58,9 @@ func (c *conn) dispatchSends() (queued bool) {
 			if d.balancer != nil {
 				d.balancer.SentSmall(wire.FrameSize + p.Len)
 			}
+			if c.first.sendBuffer != 0 { // a shrunk buffer must grow again even if no large message follows
+				c.updatePath(c.t.now())
+			}
 		}
 		queued = true
 	}

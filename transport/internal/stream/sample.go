@@ -77,7 +77,7 @@ func (t *Transport) armSampler(delay time.Duration) {
 // if data is being held back, because only a sample can release that data.
 func (c *conn) needsSamples() bool {
 	b := c.dispatch.balancer
-	return c.err == nil && b.Measuring() && (c.dispatch.held || !b.Stalled())
+	return b.Measuring() && (c.dispatch.held || !b.Stalled())
 }
 
 // sampleOnTimer takes a sample for an owner that sleeps, or does not poll this transport.
