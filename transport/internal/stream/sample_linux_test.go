@@ -53,7 +53,7 @@ func (c *sampledConn) sendAndWait(t *testing.T, size int) int {
 	require.NoError(t, err)
 	require.Equal(t, 1, completed, "the kernel has not taken the message")
 
-	time.Sleep(time.Second)
+	time.Sleep(time.Second) //nolint:forbidigo // the clock is virtual
 	return int(c.samples.Load())
 }
 
@@ -65,7 +65,7 @@ func TestSamplesResumeAfterStall(t *testing.T) {
 
 		c.backlog.Store(largeMessage)
 		samples := c.sendAndWait(t, largeMessage)
-		time.Sleep(time.Minute)
+		time.Sleep(time.Minute) //nolint:forbidigo // the clock is virtual
 		require.EqualValues(t, samples, c.samples.Load(), "the samples have not paused")
 
 		c.backlog.Store(2 * largeMessage)
