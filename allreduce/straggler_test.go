@@ -18,6 +18,8 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/rendezvous"
+	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
 // stallLimit is the deadline or the OpTimeout in these tests.
@@ -511,12 +513,21 @@ func TestTimeoutAsCauseOfCancellation(t *testing.T) {
 			_, err := g.Split(ctx, 0, 0)
 			return err
 		},
+		"close": func(ctx context.Context, g *allreduce.Group) error {
+			// Close has no time to wait for the peer to confirm this message.
+			<-ctx.Done()
+			if err := allreduce.Send(context.WithoutCancel(ctx), g, []byte{1}, 1); err != nil {
+				return err
+			}
+			return g.CloseContext(ctx)
+		},
 	}
 
 	for name, call := range sorted(calls) {
 		for _, ranks := range [][]int{{0, 1}, {2, 1, 0}} {
 			t.Run(fmt.Sprint(name, ranks), func(t *testing.T) {
 				inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+					cfg.Drivers = []transport.Driver{modeledNetwork(inproc.Config{Latency: time.Millisecond})}
 					c := newCluster(t, 3, cfg)
 					sub := c.subgroup("sub", ranks...)
 

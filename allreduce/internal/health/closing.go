@@ -110,7 +110,9 @@ func (c *closer) awaitDelivery(ctx context.Context, d *delivery, beganInTime boo
 		case beganInTime && errors.Is(ctx.Err(), context.DeadlineExceeded):
 			return c.timeOut(d, v.waited, ctxerr.Attach(ctx, ErrDeadline))
 		case ctx.Err() != nil:
-			return c.abandon(d, straggler{member: &c.members[c.rank]}, fmt.Errorf("%w by the caller's context: %w", errs.ErrAborted, ctxerr.Of(ctx)))
+			// This error names this rank, so it must not wrap the timeout of another call; see errs.AttachContext.
+			cause := fmt.Errorf("%w by the caller's context: %s", errs.ErrAborted, context.Cause(ctx).Error())
+			return c.abandon(d, straggler{member: &c.members[c.rank]}, errs.AttachContext(ctx, cause))
 		case v.expired > 0:
 			return c.timeOut(d, v.waited, timedOutAfter(v.expired))
 		}
