@@ -59,7 +59,7 @@ func maxHosts() int {
 // run runs a job, and returns the result of each rank of its group.
 func (bed *testbed) run(ctx context.Context, s *scenario, p plan) ([]result, error) {
 	bed.jobs++
-	j := &job{bed: bed}
+	j := &job{bed: bed, started: time.Now()}
 	ctx, cancel := context.WithTimeout(ctx, *hangLimit+timeoutsPerJob*p.Timeout)
 	defer cancel()
 
@@ -79,8 +79,9 @@ func (bed *testbed) run(ctx context.Context, s *scenario, p plan) ([]result, err
 
 // A job is the test's side of one run of a combination.
 type job struct {
-	bed   *testbed
-	ranks []*harness.Rank // the processes that were started, by their rank in the world
+	bed     *testbed
+	started time.Time
+	ranks   []*harness.Rank // the processes that were started, by their rank in the world
 
 	cluster *emulator.Cluster // nil unless the scenario has hardware
 	places  []emulator.Place  // in cluster, by rank in the world
@@ -351,15 +352,17 @@ func (j *job) checkWarnings(s *scenario) error {
 	return nil
 }
 
-// explain adds to err how far each process got, and its output other than events.
+// explain adds to err when each process got to each point, and its output other than events. The times tell a
+// job that is stuck from one that is slow.
 func (j *job) explain(err error) error {
 	var text strings.Builder
 	for _, r := range j.ranks {
-		var latest point
-		for _, m := range messages(r) {
-			latest = cmp.Or(m.Reached, m.Awaits, latest)
+		var points []string
+		for _, e := range r.Events(harness.Reported) {
+			m := decode(e)
+			points = append(points, fmt.Sprintf("%q at %.1f s", cmp.Or(m.Reached, m.Awaits), e.Time.Sub(j.started).Seconds()))
 		}
-		fmt.Fprintf(&text, "\nprocess %d on %s, after %q:", r.Number, r.Host.Name, latest)
+		fmt.Fprintf(&text, "\nprocess %d on %s: %s", r.Number, r.Host.Name, strings.Join(points, ", "))
 
 		lines, _ := r.Lines()
 		for _, line := range lines {
