@@ -383,12 +383,17 @@ func (n *Node) Close() error { return n.CloseContext(context.Background()) }
 func (n *Node) CloseContext(ctx context.Context) error {
 	n.Leave(0)
 
+	// The handover of an embedded store waits for all holders of leases. Do not let it wait until the lease of a
+	// failed rank has expired. A program may notice the failure in a subgroup and close the world last, so the
+	// family remembers the failure for as long as such a lease can last.
 	n.mu.Lock()
-	failed := n.failed() || !n.m.joined()
+	now := n.sys.now()
+	if n.failed() {
+		n.family.staleLeaseUntil = now.Add(n.ttl)
+	}
+	mayHaveStaleLease := now.Before(n.family.staleLeaseUntil) || !n.m.joined()
 	n.mu.Unlock()
-	if failed {
-		// The handover of an embedded store waits for all holders of leases. Do not let it wait until the lease of
-		// the failed rank has expired.
+	if mayHaveStaleLease {
 		var cancel context.CancelFunc
 		ctx, cancel = n.sys.withTimeout(ctx, diagnosisTimeout)
 		defer cancel()
