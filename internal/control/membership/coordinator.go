@@ -511,8 +511,8 @@ func (t *tally) completeAgree() *txn {
 		case p == nil || p.closing:
 			// It has failed, has left or is going to.
 		case slices.Contains(last.failed, rank):
-			// An earlier round has declared it failed. It has a lease again, but has missed that round and cannot
-			// catch up.
+			// An earlier round has counted this rank as failed. The rank has a lease again, but has missed that
+			// round and cannot catch up.
 		case p.agreeRound > last.round:
 			next.flags &= p.flags
 			contributed = true

@@ -14,9 +14,9 @@ type Gain struct {
 }
 
 // ProfileGain estimates how much a group on TCP would gain from measuring a profile, and returns the collective
-// and size that would gain most. It infers the real network from q.Path.RoundTrip and from elapsed, which is
-// the time that the large call q has taken. The result is zero if that call was too short to reveal the rate of
-// the network.
+// and size that would gain most. The query q describes a large call that has just run, and elapsed is its
+// duration. ProfileGain infers the real network from that duration and from q.Path.RoundTrip. The result is zero
+// if the call was too short to reveal the rate of the network.
 func ProfileGain(q Query, elapsed time.Duration) Gain {
 	defaults, measured := Default(), Default()
 	q.Network = defaults.NewNetwork(&q, nil, nil)
