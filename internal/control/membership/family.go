@@ -22,10 +22,6 @@ type family struct {
 	beacon   Beacon // may be nil
 	detector detector
 	open     atomic.Int32 // the number of nodes; the last one closes the family
-
-	// staleLeaseUntil is the time until which a rank that has failed in one of the closed groups may still
-	// have a lease. The session's lock guards it.
-	staleLeaseUntil time.Time
 }
 
 // newFamily returns a family that has no nodes and no lease yet. It opens the beacon, and sets its address in

@@ -383,17 +383,9 @@ func (n *Node) Close() error { return n.CloseContext(context.Background()) }
 func (n *Node) CloseContext(ctx context.Context) error {
 	n.Leave(0)
 
-	// The handover of an embedded store waits for all holders of leases. Do not let it wait until the lease of a
-	// failed rank has expired. A program may notice the failure in a subgroup and close the world last, so the
-	// family remembers the failure for as long as such a lease can last.
-	n.mu.Lock()
-	now := n.sys.now()
-	if n.failed() {
-		n.family.staleLeaseUntil = now.Add(n.ttl)
-	}
-	mayHaveStaleLease := now.Before(n.family.staleLeaseUntil) || !n.m.joined()
-	n.mu.Unlock()
-	if mayHaveStaleLease {
+	if n.expectsSilentMember() {
+		// The handover of an embedded store waits for all holders of leases. Do not let it wait until the lease of
+		// the failed rank has expired.
 		var cancel context.CancelFunc
 		ctx, cancel = n.sys.withTimeout(ctx, diagnosisTimeout)
 		defer cancel()
@@ -406,6 +398,23 @@ func (n *Node) CloseContext(ctx context.Context) error {
 		err = errors.Join(err, n.family.close())
 	}
 	return err
+}
+
+// expectsSilentMember reports, for a node that is closing, whether a member that holds a lease may never answer.
+//
+// That is so if the node's own group has failed or never formed. But suppose that a rank crashes, and the program
+// notices it in a subgroup, closes that, and then closes the world. The world has not failed yet, because the lease
+// of the crashed rank lasts for another peer timeout. The subgroup therefore leaves a note in the session. Other
+// aborts of a subgroup leave none, since they are no sign that a rank is gone.
+func (n *Node) expectsSilentMember() bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+
+	now := n.sys.now()
+	if abort := &n.m.public.abort; abort.exists() && abort.value.Kind == LinkFailure {
+		n.session.silenceExpectedUntil = now.Add(n.ttl)
+	}
+	return n.failed() || !n.m.joined() || now.Before(n.session.silenceExpectedUntil)
 }
 
 // mayBeLast reports whether this member may be the last one to leave. It checks the keys of a logarithmic

@@ -120,6 +120,39 @@ func TestSharedOutageBlamesNobody(t *testing.T) {
 	})
 }
 
+// A rank that closes the world last must not wait for the lease of a rank whose loss only a subgroup has noticed.
+// In all other cases, the handover of the store waits for the slow ranks too.
+func TestSubgroupTellsWorldOfSilentMember(t *testing.T) {
+	tests := []struct {
+		name  string
+		kind  AbortKind
+		delay time.Duration // between closing the subgroup and closing the world
+		want  bool
+	}{
+		{name: "lost peer", kind: LinkFailure, delay: ttl - time.Second, want: true},
+		{name: "lost peer whose lease has ended", kind: LinkFailure, delay: ttl + time.Second},
+		{name: "abort by the program", kind: Reported},
+	}
+	for _, tt := range tests {
+		t.Run(tt.name, func(t *testing.T) {
+			withJob(t, func(t *testing.T, j *job) {
+				var children []*Node
+				for rank, n := range j.nodes {
+					child := n.Child("subgroup", rank, len(j.nodes))
+					defer child.Close()
+					children = append(children, child)
+				}
+				next(t, nil, children...)[1].Abort(Abort{Kind: tt.kind, Rank: 2, Reporter: 1})
+				synctest.Wait()
+
+				require.NoError(t, children[0].Close())
+				<-time.After(tt.delay)
+				assert.Equal(t, tt.want, j.nodes[0].expectsSilentMember())
+			})
+		})
+	}
+}
+
 // A remoteStore is a Memory store that passes for one in another process.
 type remoteStore struct{ rendezvous.Store }
 

@@ -50,6 +50,8 @@ type session struct {
 	accepted      bool   // the store has executed a transaction
 	retrying      int    // the number of calls that have failed and are being repeated
 	retryErr      error  // the latest failure of those; nil if there are none
+
+	silenceExpectedUntil time.Time // see Node.expectsSilentMember
 }
 
 func newSession(p *process, key sessionKey, log *slog.Logger) *session {
