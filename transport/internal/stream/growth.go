@@ -291,7 +291,10 @@ func (c *conn) noteSocketFailure(err error) {
 	} else {
 		t.warnedOfSockets = true
 	}
-	message := fmt.Sprintf("%s: cannot open a further connection to rank %d, so large transfers may be slower", t.cfg.Name, c.peer.Rank)
+
+	// Other messages name ranks by their launch ranks, which a transport does not know.
+	message := fmt.Sprintf("%s: cannot open a further connection to rank %d of this group, so large transfers may be slower",
+		t.cfg.Name, c.peer.Rank)
 	t.log.Log(context.Background(), level, message, "cause", err)
 }
 

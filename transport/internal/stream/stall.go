@@ -182,7 +182,7 @@ func (t *Transport) failPeer(stalled *socket, awaited bool, err error) {
 
 		// The peer must learn of it too, even if the owner never polls again. Make the close send a reset, because a
 		// FIN would wait behind the data that is stuck.
-		t.log.Warn(fmt.Sprintf("%s: resetting the connection to rank %d", t.cfg.Name, rank), "cause", err)
+		t.log.Warn(fmt.Sprintf("%s: resetting the connection to rank %d of this group", t.cfg.Name, rank), "cause", err)
 		unix.SetsockoptLinger(stalled.fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1})
 	}
 
