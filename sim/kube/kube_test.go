@@ -213,8 +213,9 @@ func rackWait(t *testing.T, limit time.Duration) time.Duration {
 // TestHints schedules a job that needs all 8 GPUs of a rack. Two of the three racks have 3 failed
 // GPUs each. The third is fully available either from the start or after 100 s.
 func TestHints(t *testing.T) {
-	// Across two racks, the 100 MB cross the uplink once, which takes 200 ms. A step then takes 300 ms instead of 135,
-	// a waste of 1.22. By placement.Job.MaxWait, the job waits for 2 s × (1.22 - 0.05) / (1 - 0.8).
+	// Across two racks, the 100 MB cross the uplink once, which takes 200 ms. A step then takes 300 ms, or 2.22
+	// times the 135 ms in one rack. By the formula of placement.Job.MaxWait, the job waits for a rack for
+	// 2 s × (2.22 - 1 - 0.05) / (1 - 0.8).
 	shortWait := rackWait(t, 2*second) // the limit of a job with one second of work
 	require.InDelta(t, 11.7, shortWait.Seconds(), 0.1)
 

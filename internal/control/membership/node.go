@@ -402,10 +402,12 @@ func (n *Node) CloseContext(ctx context.Context) error {
 
 // expectsSilentMember reports, for a node that is closing, whether a member that holds a lease may never answer.
 //
-// That is so if the node's own group has failed or never formed. But suppose that a rank crashes, and the program
-// notices it in a subgroup, closes that, and then closes the world. The world has not failed yet, because the lease
-// of the crashed rank lasts for another peer timeout. The subgroup therefore leaves a note in the session. Other
-// aborts of a subgroup leave none, since they are no sign that a rank is gone.
+// It returns true if the node's own group has failed or never formed. If the group has lost a peer, it also sets
+// session.silenceExpectedUntil, so that it returns true for the groups that close within the next peer timeout.
+//
+// For example, rank 2 crashes, and rank 0 gets an error in a subgroup. Rank 0 closes the subgroup and then the
+// world. The world has not failed yet, because the lease of rank 2 has not expired, but rank 2 will never answer.
+// Other kinds of abort, such as a call of Abort, do not set the field, because all ranks may still be alive.
 func (n *Node) expectsSilentMember() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()

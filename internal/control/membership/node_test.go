@@ -121,7 +121,7 @@ func TestSharedOutageBlamesNobody(t *testing.T) {
 }
 
 // A rank that closes the world last must not wait for the lease of a rank whose loss only a subgroup has noticed.
-// In all other cases, the handover of the store waits for the slow ranks too.
+// If the subgroup has lost no peer, or that lease has ended, the handover of the store must wait for every rank.
 func TestSubgroupTellsWorldOfSilentMember(t *testing.T) {
 	tests := []struct {
 		name  string

@@ -352,8 +352,8 @@ func (j *job) checkWarnings(s *scenario) error {
 	return nil
 }
 
-// explain adds to err when each process got to each point, and its output other than events. The times tell a
-// job that is stuck from one that is slow.
+// explain returns err with a timeline of each process, and with the process's output other than events. The
+// timelines show whether the job was stuck or only slow.
 func (j *job) explain(err error) error {
 	var text strings.Builder
 	for _, r := range j.ranks {
