@@ -170,13 +170,23 @@ func (n *Node) wakeAll() {
 // applyPublic advances the public view. The caller holds n.mu.
 func (n *Node) applyPublic(u rendezvous.Update) {
 	previous := n.m.public.record.value.ID
+	hadLostPeer := n.m.public.hasLostPeer()
 	n.setFailure(n.m.public.apply(u))
 	n.receiveStored(u)
 	n.wakeAll()
+
+	if n.lineage.isChild() && !hadLostPeer && n.m.public.hasLostPeer() {
+		// If the peer has died, its lease will expire within the peer timeout.
+		n.session.silenceExpectedUntil = n.sys.now().Add(n.ttl)
+	}
 	if n.m.public.record.value.ID == previous {
 		return
 	}
 
+	if !n.lineage.isChild() {
+		// The world has a new generation, which consists of members that have just answered.
+		n.session.silenceExpectedUntil = time.Time{}
+	}
 	if record := n.m.public.record.value; n.followsAll && len(record.Members) > 0 {
 		n.tasks.start(func() { n.sweepChildren(n.ctx, &record) })
 	}
@@ -402,21 +412,16 @@ func (n *Node) CloseContext(ctx context.Context) error {
 
 // expectsSilentMember reports, for a node that is closing, whether a member that holds a lease may never answer.
 //
-// It returns true if the node's own group has failed or never formed. If the group has lost a peer, it also sets
-// session.silenceExpectedUntil, so that it returns true for the groups that close within the next peer timeout.
+// It returns true if the node's own group has failed or never formed. It also returns true for one peer timeout
+// after a subgroup has lost a peer, unless the world has formed a new generation since then.
 //
 // For example, rank 2 crashes, and rank 0 gets an error in a subgroup. Rank 0 closes the subgroup and then the
 // world. The world has not failed yet, because the lease of rank 2 has not expired, but rank 2 will never answer.
-// Other kinds of abort, such as a call of Abort, do not set the field, because all ranks may still be alive.
+// Other kinds of abort, such as a call of Abort, do not count, because they are no sign that a rank has died.
 func (n *Node) expectsSilentMember() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-
-	now := n.sys.now()
-	if abort := &n.m.public.abort; abort.exists() && abort.value.Kind == LinkFailure {
-		n.session.silenceExpectedUntil = now.Add(n.ttl)
-	}
-	return n.failed() || !n.m.joined() || now.Before(n.session.silenceExpectedUntil)
+	return n.failed() || !n.m.joined() || n.sys.now().Before(n.session.silenceExpectedUntil)
 }
 
 // mayBeLast reports whether this member may be the last one to leave. It checks the keys of a logarithmic

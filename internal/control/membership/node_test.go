@@ -121,16 +121,18 @@ func TestSharedOutageBlamesNobody(t *testing.T) {
 }
 
 // A rank that closes the world last must not wait for the lease of a rank whose loss only a subgroup has noticed.
-// If the subgroup has lost no peer, or that lease has ended, the handover of the store must wait for every rank.
+// In all other cases, the handover of the store must wait for every rank.
 func TestSubgroupTellsWorldOfSilentMember(t *testing.T) {
 	tests := []struct {
-		name  string
-		kind  AbortKind
-		delay time.Duration // between closing the subgroup and closing the world
-		want  bool
+		name      string
+		kind      AbortKind
+		delay     time.Duration // between the abort and closing the subgroup
+		recovered bool          // the world forms a new generation after the abort
+		want      bool
 	}{
 		{name: "lost peer", kind: LinkFailure, delay: ttl - time.Second, want: true},
 		{name: "lost peer whose lease has ended", kind: LinkFailure, delay: ttl + time.Second},
+		{name: "lost peer after the world has recovered", kind: LinkFailure, recovered: true},
 		{name: "abort by the program", kind: Reported},
 	}
 	for _, tt := range tests {
@@ -138,15 +140,19 @@ func TestSubgroupTellsWorldOfSilentMember(t *testing.T) {
 			withJob(t, func(t *testing.T, j *job) {
 				var children []*Node
 				for rank, n := range j.nodes {
-					child := n.Child("subgroup", rank, len(j.nodes))
-					defer child.Close()
-					children = append(children, child)
+					children = append(children, n.Child("subgroup", rank, len(j.nodes)))
 				}
 				next(t, nil, children...)[1].Abort(Abort{Kind: tt.kind, Rank: 2, Reporter: 1})
 				synctest.Wait()
 
-				require.NoError(t, children[0].Close())
+				if tt.recovered {
+					next(t, &Vote{}, j.nodes...)
+				}
 				<-time.After(tt.delay)
+				for _, child := range children {
+					require.NoError(t, child.Close())
+				}
+
 				assert.Equal(t, tt.want, j.nodes[0].expectsSilentMember())
 			})
 		})
