@@ -40,10 +40,10 @@ hint level, paired by seed, with its 95% confidence interval.
 
 If jobs communicate, policies that use best-fit placement get a stronger
 baseline, --placement consolidate-racks: a job starts only on the fewest
-possible nodes, within one rack if it can. Two more rows then put the hints in
-perspective. "best rule" is the best of the baseline and of the placements that
-wait for the fewest racks; none of them uses hints. "free network" is the policy
-with --cost none, which shows how much there is to gain.`
+possible nodes, within one rack if it can. If hints are compared too, two more
+rows put them in perspective. "best rule" is the best of the baseline and of the
+placements that wait for the fewest racks; none of them uses hints. "free
+network" is the policy with --cost none, which shows how much there is to gain.`
 
 func compareCommand() *cobra.Command {
 	o := &compareOptions{

@@ -39,9 +39,10 @@ Other hosts: With --hosts or --hostfile, the ranks fill the slots of those hosts
 in order, and -np defaults to the number of slots minus --spares. Each host
 needs ssh access without a prompt, and the system and architecture of this host.
 If PROGRAM is a path or a Go program, ringo copies it there. Otherwise each host
-searches its PATH. Remote ranks receive the RINGO_* variables and the variables
-of -x. They run in the current directory, or in the home directory if their host
-lacks the current one.
+searches its PATH. Remote ranks receive the variables of -x, and the RINGO_*
+variables except those that describe one host: RINGO_ADVERTISE, RINGO_NODE and
+RINGO_PLACE. They run in the current directory, or in the home directory if
+their host lacks the current one.
 
 A host is lost when its ssh connection ends, or stalls for twice
 RINGO_PEER_TIMEOUT. Its ranks are then killed, and ringo does not use the host
