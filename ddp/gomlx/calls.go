@@ -37,15 +37,17 @@ package gomlx
 //  2. The program enters its loop with Stage = 1, and calls halve for the second time in this stage. It is now
 //     catching up: Save and the hooks of OnRankZero would do nothing.
 //  3. The program calls RunSteps. calls.begin compares this call with the position: the method, the store, the
-//     dataset, the number of steps, the loop's step and the declared values. Any difference is an ErrMismatch.
+//     dataset, the number of steps, the loop's step and the declared values. A difference is an ErrMismatch,
+//     except for the few that call.difference and calls.valueDifference permit.
 //  4. This is the arrival. The loop moves to step 140, and calls.arrive restores the backup, which undoes the
 //     second halving. The run takes its remaining 60 steps.
 //
 // A kill at another time leaves another position in the latest checkpoint:
 //
 //   - After the second run, but before Save, the position is that run with the status finished, and Stage is
-//     still 1. The program arrives as above, but the run takes no step, and returns the results of its last
-//     step again.
+//     still 1. The program arrives at that run, which takes no step and returns the results of its last step
+//     again. Since no call was interrupted, the program does not count as catching up: Save and OnRankZero
+//     work on the way, and a call that differs from the position starts as a new call.
 //   - After Save, and until the checkpoint of step 220, Stage is 2. The counter shows that the program has
 //     moved past the second run, so the position names no call. There is no backup and no arrival. The halving
 //     takes effect, as it should, and the third run starts normally.

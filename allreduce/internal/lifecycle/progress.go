@@ -40,10 +40,13 @@ const HandoffDelay = 200 * time.Microsecond
 //  5. A scheduler asks for an immediate handoff ([Tracker.HandOff]). The one for messages does so when a
 //     connection opens or a peer signals, because no call of the application is about to follow.
 //
-// A handoff does nothing if a caller has become the driver in the meantime. In events 3 and 4, calls postpone
-// the handoff of the scheduler for messages only while it merely waits for messages to arrive, and not while it
-// has data to move. The scheduler for collectives also starts its background driver without Progress in some
-// cases, such as for a very large collective.
+// A handoff does nothing if a caller has become the driver in the meantime.
+//
+// In events 3 and 4, the application's calls can postpone a handoff. The scheduler for messages permits that while
+// it merely waits for messages to arrive. If it has data to move, its handoff is not postponed.
+//
+// The scheduler for collectives also starts its background driver without Progress in some cases, such as for a
+// very large collective.
 //
 // For example, goroutine A starts a small AllReduce. The scheduler for collectives is now unattended, and the
 // timer is set. What happens next depends on A:

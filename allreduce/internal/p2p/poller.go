@@ -23,14 +23,15 @@ import (
 //  2. A caller stops polling when its transfer completes or its context is done. If work remains, it wakes the
 //     first sleeping caller that does not wait for a rare message (see rule 4).
 //  3. If there is no such caller, or if Start has added work while nobody polls, there is no poller until a
-//     caller waits or [lifecycle.Progress] hands the Engine off. Progress does so at once when a goroutine
-//     begins to wait for something else, such as a collective. Otherwise it does so after about 200 µs. If
-//     the remaining work only waits for messages to arrive, Progress postpones the handoff for as long as the
-//     application's own calls keep polling the transports. The handoff wakes the first sleeping caller
-//     to poll. If none sleeps, a background goroutine polls until no work is left.
+//     caller waits or [lifecycle.Progress] hands the Engine off. The handoff wakes the first sleeping caller
+//     to poll. If none sleeps, a background goroutine polls until no work is left. Progress hands off at once
+//     if a goroutine is waiting for something else, such as a collective, or begins to. Otherwise it hands
+//     off after about 200 µs. Short calls, such as TryProbe, check the transports once without becoming the
+//     poller. While they keep coming, they postpone the handoff, provided that the remaining work only waits
+//     for messages to arrive.
 //  4. A caller waits for a rare message if it has only unmatched receives or probes left, and four other calls
-//     of Do, Await or TryProbe have begun during its wait. Such a caller gives up polling as soon as a caller
-//     with an ordinary wait goes to sleep, and the latter caller takes over. It also gives up if a send or
+//     of Do, Await or TryProbe have begun during its wait. Such a caller gives up polling in two cases. If
+//     another caller begins an ordinary wait, it passes the role to that caller. It also gives up if a send or
 //     TryProbe needs the transports while the Engine has nothing to do but wait for messages. The background
 //     goroutine gives up in the same two cases.
 //

@@ -12,7 +12,7 @@ import (
 //
 //	the store shows                a ping is  verdict
 //	no lease                       refused    failed at once
-//	no lease                       silent     failed, unless it has answered a ping within the peer timeout
+//	no lease                       silent     failed; if it was a suspect, one peer timeout after its last answer
 //	no lease                       answered   suspect; failed after another peer timeout if the group needs it
 //	a lease, but no reaction       refused    failed at once, unless a firewall may be the cause
 //
@@ -24,10 +24,12 @@ import (
 //   - If the process of rank 3 has exited, its host refuses the ping. Rank 3 has failed at 10 s.
 //   - If its host is down, the ping is silent. Rank 3 has failed at 11.25 s.
 //   - If rank 3 has only lost its connection to the store, it answers. It stays in the group as a suspect,
-//     and rank 0 pings it every 2.5 s. If it answers for the last time at 15 s, it has failed at 25 s.
-//   - Even a suspect that keeps answering cannot vote, because votes go through the store. If another rank
-//     calls Shrink, Grow or Agree at 14 s, rank 3 therefore has failed at 20 s, unless it has a new lease by
-//     then. If the call comes at 60 s, rank 3 fails at once.
+//     and rank 0 pings it every 2.5 s, which is a quarter of [CappedTimeout]. If it answers for the last time
+//     at 15 s, it has failed at 25 s.
+//   - Even a suspect that keeps answering cannot vote, because votes go through the store. If the group needs
+//     its vote, the suspect must have a new lease one peer timeout after the old one ended, which is at 20 s.
+//     So if another rank calls Shrink, Grow or Agree at 14 s, rank 3 has failed at 20 s. If the call comes at
+//     60 s, rank 3 fails at once.
 //
 // The reviewer is "patient" for one peer timeout after its own process has had trouble with the store: it was
 // suspended or disconnected for more than half the peer timeout, its own lease expired, or the store rejected
