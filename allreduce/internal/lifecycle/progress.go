@@ -42,8 +42,9 @@ const HandoffDelay = 200 * time.Microsecond
 //
 // A handoff does nothing if a caller has become the driver in the meantime.
 //
-// In events 3 and 4, the application's calls can postpone a handoff. The scheduler for messages permits that while
-// it merely waits for messages to arrive. If it has data to move, its handoff is not postponed.
+// In events 3 and 4, occasional calls of the application can take the place of a driver. Such calls are enough to
+// notice a message, but not to move the data of a long one. They therefore postpone the handoff of the scheduler
+// for messages only if all its pending operations are waiting for a message to arrive.
 //
 // The scheduler for collectives also starts its background driver without Progress in some cases, such as for a
 // very large collective.

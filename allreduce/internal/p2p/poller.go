@@ -30,10 +30,10 @@ import (
 //     poller. While they keep coming, they postpone the handoff, provided that the remaining work only waits
 //     for messages to arrive.
 //  4. A caller waits for a rare message if it has only unmatched receives or probes left, and four other calls
-//     of Do, Await or TryProbe have begun during its wait. Such a caller gives up polling in two cases. If
-//     another caller begins an ordinary wait, it passes the role to that caller. It also gives up if a send or
-//     TryProbe needs the transports while the Engine has nothing to do but wait for messages. The background
-//     goroutine gives up in the same two cases.
+//     of Do, Await or TryProbe have begun during its wait. Such a caller gives up polling in two cases. The
+//     first is that another caller begins an ordinary wait; that caller then becomes the poller. The second is
+//     that a send or TryProbe needs the transports while the Engine has nothing to do but wait for messages.
+//     The background goroutine gives up in the same two cases.
 //
 // Rule 4 exists because taking the transports from a blocked poller costs as much as a hundred short messages.
 // Suppose that goroutine A waits all day for a stop message, while B sends requests and receives replies:
