@@ -147,6 +147,24 @@ study_networks() {
   done
 }
 
+# compare_between_sites NAME SIZE OPTIONS measures Ringo with and without zone labels, next to a ring. The four
+# hosts are in two sites, and OPTIONS describes the uplink between those sites.
+compare_between_sites() {
+  compare_on_network "$1" "$2" openmpi --only ring+eager1m+huge --forced ring,labels \
+    --emulate "4,sites=0011,$3" --gbit 0.3 --latency 500us
+}
+
+# what the plans that follow sites gain on a slow uplink, and what they lose on a fast one (6 min)
+study_sites() {
+  compare_between_sites "slow uplink and 12 ms" 4M uplink=0.075,distance=12ms
+  compare_between_sites "fast uplink and 1 ms" 4M uplink=0.3,distance=1ms
+
+  local size
+  for size in 1M 4M 16M; do
+    compare_between_sites "fast uplink and 12 ms" $size uplink=0.3,distance=12ms
+  done
+}
+
 # the share of a 1 Gbit/s link that 8 MiB reach on five layouts, with and without TLS (root; 1 min)
 study_linerate() {
   make -s setup FOR=gate

@@ -84,6 +84,18 @@ var logFormats = map[string][]logFormat{
 			`^- rank 0:`,
 		},
 	}},
+	"sites": {{
+		columns:  "network | Ringo | Ringo with labels | forced ring | Open MPI",
+		row:      "$network | $ringo | $labels | $ring | $mpi",
+		headings: []string{`^== (?P<network>.*)`},
+		patterns: []string{
+			`^\| allreduce\S+ \| Ringo \| (?P<ringo>\S+ \S+)`,
+			`^\| allreduce\S+ \| forced labels \| (?P<labels>\S+ \S+)`,
+			`^\| allreduce\S+ \| forced ring \| (?P<ring>\S+ \S+)`,
+			`^\| allreduce\S+ \| openmpi \S+ \| (?P<mpi>\S+ \S+)`,
+			`^- rank 0:`,
+		},
+	}},
 	"tls": {{
 		columns:  "bytes | plaintext (µs) | TLS (µs) | change",
 		row:      "$bytes | $plaintext | $tls | $change",
