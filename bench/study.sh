@@ -154,7 +154,7 @@ compare_between_sites() {
     --emulate "4,sites=0011,$3" --gbit 0.3 --latency 500us
 }
 
-# what the plans that follow sites gain on a slow uplink, and what they lose on a fast one (6 min)
+# what the plans that follow sites gain on a slow uplink, and what they lose on a fast one (8 min)
 study_sites() {
   compare_between_sites "slow uplink and 12 ms" 4M uplink=0.075,distance=12ms
   compare_between_sites "fast uplink and 1 ms" 4M uplink=0.3,distance=1ms
