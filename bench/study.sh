@@ -150,11 +150,12 @@ study_networks() {
 # compare_between_sites NAME SIZE OPTIONS measures Ringo with and without zone labels, next to a ring. The four
 # hosts are in two sites, and OPTIONS describes the uplink between those sites.
 compare_between_sites() {
-  compare_on_network "$1" "$2" openmpi --only ring+eager1m+huge --forced ring,labels \
+  # The size is part of the reports' file names, because one network is measured with several sizes.
+  study=$study-$2 compare_on_network "$1" "$2" openmpi --only ring+eager1m+huge --forced ring,labels \
     --emulate "4,sites=0011,$3" --gbit 0.3 --latency 500us
 }
 
-# what the plans that follow sites gain on a slow uplink, and what they lose on a fast one (8 min)
+# two sites with a slow or a fast uplink, next to a forced ring and MPI (8 min)
 study_sites() {
   compare_between_sites "slow uplink and 12 ms" 4M uplink=0.075,distance=12ms
   compare_between_sites "fast uplink and 1 ms" 4M uplink=0.3,distance=1ms
