@@ -104,8 +104,8 @@ func (p *partition) subChunkLen(chunk, window, position int) int {
 }
 
 // MaxMessageSize returns the size of the largest message that sched sends for a buffer of the given
-// size, with element size elem and sub-chunk limit maxSub, in a group without GPUs. All sizes are in
-// bytes.
+// size, with element size elem and sub-chunk limit maxSub, in a group without GPUs. A message carries
+// at most one sub-chunk. All sizes are in bytes.
 func MaxMessageSize(sched *schedule.Schedule, bytes, elem, maxSub int) int {
 	count := bytes / elem
 	if sched.Collective.HasBlocks() {

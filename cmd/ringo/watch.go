@@ -21,8 +21,9 @@ const (
 	wrapOn      = "\x1b[?7h"
 )
 
-// printWatched replaces the previous report on a terminal, and follows it elsewhere. It does not use the
-// alternate screen, so that the last report remains visible when the job has ended.
+// printWatched prints a report. On a terminal, the report replaces the previous report. In a file or pipe, it is
+// appended. printWatched does not use the terminal's alternate screen, so that the last report remains visible
+// when the job has ended.
 func (o *statusOptions) printWatched(report string) error {
 	_, rows, err := term.GetSize(int(os.Stdout.Fd()))
 	if err != nil || rows == 0 || os.Getenv("TERM") == "dumb" {

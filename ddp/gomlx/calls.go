@@ -6,8 +6,8 @@ package gomlx
 // throughout the package:
 //
 //   - The declared values and stores are those that the program has passed to Resume. A counter is a declared
-//     integer, boolean or string. The state consists of the declared values, the declared stores and the
-//     position.
+//     integer, boolean or string, or a map of them. The state consists of the declared values, the declared
+//     stores and the position.
 //   - A run is one call of RunSteps, RunEpochs or RunToGlobalStep on a train.Loop. A call is a run or a
 //     Backend.Next.
 //   - The position records which call the program was in, and at which step.
@@ -98,7 +98,8 @@ func (p position) isExact() bool {
 	case aborted: // a hook's error ended the run, and a repeated run could not return that error
 		return false
 	// Suppose that the program has made runs A and B, with no change of a counter in between. A restart would call
-	// A again, and nothing would undo what the program does between A and B.
+	// A again, and nothing would undo what the program does between A and B. This case matters if A is a
+	// RunToGlobalStep that has reached its target. After a RunSteps, B has an obstacle, which takes precedence.
 	case finished:
 		return !p.Call.Follows
 	}

@@ -25,10 +25,9 @@ import (
 //  3. If there is no such caller, or if Start has added work while nobody polls, there is no poller until a
 //     caller waits or [lifecycle.Progress] hands the Engine off. The handoff wakes the first sleeping caller
 //     to poll. If none sleeps, a background goroutine polls until no work is left. Progress hands off at once
-//     if a goroutine is waiting for something else, such as a collective, or begins to. Otherwise it hands
-//     off after about 200 µs. Short calls, such as TryProbe, check the transports once without becoming the
-//     poller. While they keep coming, they postpone the handoff, provided that the remaining work only waits
-//     for messages to arrive.
+//     when a goroutine begins to wait, for example in a collective, and otherwise within about 200 µs. Short
+//     calls, such as TryProbe, check the transports once without becoming the poller. While they keep coming,
+//     they postpone the handoff, provided that the remaining work only waits for messages to arrive.
 //  4. A caller waits for a rare message if it has only unmatched receives or probes left, and four other calls
 //     of Do, Await or TryProbe have begun during its wait. Such a caller gives up polling in two cases. The
 //     first is that another caller begins an ordinary wait; that caller then becomes the poller. The second is

@@ -280,10 +280,11 @@ func (r *reviewer) hasFailed(m *Member, s *suspicion, needed, patient bool) bool
 // For example, the peer timeout is 10 s, and Grow has added rank 4 to ranks 0 to 3:
 //
 //   - Ranks 0 to 3 have contributed to an all-gather, or have voted after an abort, and rank 4 has not. Rank
-//     4 is then "late". After 5 s, it is marked as failed.
+//     4 is then "late". After half the peer timeout, 5 s, it is marked as failed.
 //   - Some of ranks 0 to 3 have not got that far either, so the store does not show who is at fault. After
-//     20 s, the generation is aborted with a suspect link, so that the next one tests its links. If the
-//     generation already has a suspect link, all its new members are marked as failed instead.
+//     twice the peer timeout, 20 s, the generation is aborted with a suspect link, so that the next generation
+//     tests its links. If the generation already has a suspect link, all its new members are marked as failed
+//     instead.
 //
 // If patient is set, both periods start again.
 func (r *reviewer) reviewNewMembers(t *tally, patient bool) {

@@ -326,9 +326,9 @@ func (r *tracer) align(u use, length int, l layout) []layout {
 	return layouts
 }
 
-// positionsIn returns the operand whose elements the operation of u uses as indices into the given axis of the
-// value at u, such as the indices of a Gather. It returns nil if there is none. aligned says whether the axis
-// continues through the operation.
+// positionsIn returns the operand that holds indices into one axis of the value that u refers to, or nil if the
+// operation has no such operand. For example, if u is the use of table in Gather(table, ids), it returns ids for
+// axis 0. aligned says whether the axis continues through the operation.
 func positionsIn(u use, axis int, aligned bool) *record.Value {
 	o := u.op
 	var indexed []int
