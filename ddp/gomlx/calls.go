@@ -97,9 +97,11 @@ func (p position) isExact() bool {
 	switch p.Call.Status {
 	case aborted: // a hook's error ended the run, and a repeated run could not return that error
 		return false
-	// Suppose that the program has made runs A and B, with no change of a counter in between. A restart would call
-	// A again, and nothing would undo what the program does between A and B. This case matters if A is a
-	// RunToGlobalStep that has reached its target. After a RunSteps, B has an obstacle, which takes precedence.
+	// Suppose that the program has made runs A and B, with no change of a counter in between, and that p is the end
+	// of B. A restart would call A again, and nothing would undo what the program does between A and B.
+	//
+	// If A is a RunSteps, B also has an obstacle, and its checkpoint is labeled unresumable instead of inexact. B has
+	// no such obstacle if A is a RunToGlobalStep that has reached its target.
 	case finished:
 		return !p.Call.Follows
 	}

@@ -20,7 +20,7 @@
 //
 // In this package, a run is one call of RunSteps, RunEpochs or RunToGlobalStep on a train.Loop, and a hook is a
 // callback of that loop. The declared values and stores are those that the program has passed to Resume. A
-// counter is a declared integer, boolean or string.
+// counter is a declared integer, boolean or string, or a map of them.
 //
 // See docs/guides/training.md for a guide.
 package gomlx

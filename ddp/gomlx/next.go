@@ -5,8 +5,8 @@ package gomlx
 // steps of an iteration. The job therefore stops and admits ranks only in Next, and calls.go follows only the calls of
 // Next, and not the steps between them.
 //
-// A counter is a declared integer, boolean or string. The program has counted an iteration once any counter differs
-// from its value at the iteration's Next.
+// A counter is a declared integer, boolean or string, or a map of them. The program has counted an iteration once any
+// counter differs from its value at the iteration's Next.
 
 import (
 	"errors"

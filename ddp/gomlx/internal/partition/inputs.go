@@ -326,9 +326,12 @@ func (r *tracer) align(u use, length int, l layout) []layout {
 	return layouts
 }
 
-// positionsIn returns the operand that holds indices into one axis of the value that u refers to, or nil if the
-// operation has no such operand. For example, if u is the use of table in Gather(table, ids), it returns ids for
-// axis 0. aligned says whether the axis continues through the operation.
+// positionsIn returns the operand that holds indices into the given axis of the value that u refers to, or nil if
+// the operation has no such operand. For example, if u is the use of table in Gather(table, ids), it returns ids
+// for axis 0.
+//
+// aligned is true if tracer.align has matched the axis with axes of the operation's other values. A Gather or
+// Scatter then does not index that axis, and the result is nil.
 func positionsIn(u use, axis int, aligned bool) *record.Value {
 	o := u.op
 	var indexed []int
