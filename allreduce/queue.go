@@ -183,7 +183,14 @@ func (g *Group) awaitCollective(ctx context.Context, w *Work) bool {
 	for !w.op.Complete() && ctx.Err() == nil {
 		w.op.Sleep(ctxDone)
 	}
-	return w.op.Complete()
+
+	// Record that the caller gives up before it leaves the wait. A status query between the two steps would otherwise
+	// find this process in no call, and would blame it for the delay.
+	completed := w.op.Complete()
+	if !completed {
+		g.log.AbandonCollective()
+	}
+	return completed
 }
 
 // drainQueue is the worker goroutine. It runs queued collectives until there are none.

@@ -213,6 +213,76 @@ func TestTimeoutSeesWaitThatHasJustEnded(t *testing.T) {
 	}
 }
 
+// A hookedContext calls hook at the start of Err and Deadline.
+type hookedContext struct {
+	context.Context
+	hook func()
+}
+
+func (c hookedContext) Err() error {
+	c.hook()
+	return c.Context.Err()
+}
+
+func (c hookedContext) Deadline() (time.Time, bool) {
+	c.hook()
+	return c.Context.Deadline()
+}
+
+// Rank 1 has started a barrier that rank 2 never enters, and waits behind it with a deadline. The query of rank 0
+// arrives while rank 1 is handling that deadline.
+//
+// To hold rank 1 there, the test pauses it in a call to one of its contexts, as if the operating system had
+// descheduled it. The first such call after the deadline comes just before rank 1 leaves the wait, and the second
+// comes just after.
+func TestTimeoutSeesWaitThatIsEnding(t *testing.T) {
+	const pause = time.Second
+	waits := map[string]func(context.Context, *allreduce.Group, *allreduce.Work) error{
+		"Wait": func(ctx context.Context, _ *allreduce.Group, started *allreduce.Work) error {
+			return started.Wait(ctx)
+		},
+		"queued call": func(ctx context.Context, g *allreduce.Group, _ *allreduce.Work) error {
+			return runBarrier(ctx, g)
+		},
+	}
+
+	for name, wait := range sorted(waits) {
+		for _, pausedCall := range []int32{1, 2} {
+			t.Run(fmt.Sprint(name, "/pausedCall=", pausedCall), func(t *testing.T) {
+				inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+					c := newCluster(t, 3, cfg)
+					front := c.subgroup("front", 0, 1)
+					back := c.subgroup("back", 2, 1)
+
+					deadline := time.Now().Add(stallLimit - pause/2)
+					var lateCalls atomic.Int32
+					hook := func() {
+						if !time.Now().Before(deadline) && lateCalls.Add(1) == pausedCall {
+							<-time.After(pause)
+						}
+					}
+
+					result := inBackground(t, back[1], func(ctx context.Context, g *allreduce.Group) error {
+						started, err := g.Start(hookedContext{ctx, hook}, allreduce.BarrierRequest())
+						if err != nil {
+							return err
+						}
+
+						limited, cancel := context.WithDeadline(ctx, deadline)
+						defer cancel()
+						return wait(hookedContext{limited, hook}, g, started)
+					})
+
+					var e *allreduce.RankError
+					require.ErrorAs(t, withinStallLimit(t, front[0], runBarrier), &e)
+					assert.Equal(t, 2, e.LaunchRank, e)
+					assert.ErrorIs(t, <-result, context.DeadlineExceeded)
+				})
+			})
+		}
+	}
+}
+
 // The chain leads through groups of which rank 0 is not a member, and the world is closed.
 func TestTimeoutNamesProcessOutsideOfGroup(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {

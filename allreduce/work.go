@@ -159,9 +159,6 @@ func (w *Work) Wait(ctx context.Context) error {
 	}
 
 	if !completed {
-		if w.transfer == nil {
-			w.g.log.AbandonCollective()
-		}
 		return context.Cause(ctx)
 	}
 	return w.g.noteResult(w.op.Collect())
