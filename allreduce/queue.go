@@ -156,7 +156,8 @@ func (g *Group) doQueued(ctx context.Context, r *Request) error {
 }
 
 // awaitCollective reports whether w completed before ctx was done. Where possible it runs the queue on
-// the calling goroutine, because waking another one takes longer than a small collective.
+// the calling goroutine, because waking another one takes longer than a small collective. If ctx is done
+// first, it records that the caller has abandoned the running collective.
 func (g *Group) awaitCollective(ctx context.Context, w *Work) bool {
 	ctxDone := ctx.Done()
 	for !w.op.Complete() && g.mu.TryLock() {
@@ -184,8 +185,8 @@ func (g *Group) awaitCollective(ctx context.Context, w *Work) bool {
 		w.op.Sleep(ctxDone)
 	}
 
-	// Record that the caller gives up before it leaves the wait. A status query between the two steps would otherwise
-	// find this process in no call, and would blame it for the delay.
+	// Record that the caller gives up before the deferred wait.Leave runs. Otherwise a status query could find the
+	// collective neither awaited nor abandoned, and would blame this process for the delay.
 	completed := w.op.Complete()
 	if !completed {
 		g.log.AbandonCollective()

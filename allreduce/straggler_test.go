@@ -73,6 +73,26 @@ func agreeOnNothing(ctx context.Context, g *allreduce.Group) error {
 	return err
 }
 
+func shrinkWithAll(ctx context.Context, g *allreduce.Group) error {
+	survivors, err := g.Shrink(ctx)
+	if err != nil {
+		return err
+	}
+	return survivors.Close()
+}
+
+// canceledAtDeadline calls f with a context that has no deadline, and cancels that context when ctx is done.
+func canceledAtDeadline(f rankFunc) rankFunc {
+	return func(ctx context.Context, g *allreduce.Group) error {
+		unlimited, cancel := context.WithCancel(context.WithoutCancel(ctx))
+		defer cancel()
+		stop := context.AfterFunc(ctx, cancel)
+		defer stop()
+
+		return f(unlimited, g)
+	}
+}
+
 func idly(f rankFunc) rankFunc {
 	return func(ctx context.Context, g *allreduce.Group) error { return f(allreduce.Idle(ctx), g) }
 }
@@ -186,7 +206,20 @@ func TestPipelineLosesOnlyStuckStage(t *testing.T) {
 
 // Rank 1 has given up on rank 2 a moment before rank 0 gives up on rank 1, and is in no call at that time.
 func TestTimeoutSeesWaitThatHasJustEnded(t *testing.T) {
-	waits := map[string]rankFunc{"barrier": runBarrier, "recv": receiveFrom(0), "send": sendLongTo(0), "agree": agreeOnNothing}
+	waits := map[string]rankFunc{
+		"barrier": runBarrier,
+		"recv":    receiveFrom(0),
+		"send":    sendLongTo(0),
+		"agree":   agreeOnNothing,
+		"shrink":  shrinkWithAll,
+
+		"canceled barrier": canceledAtDeadline(runBarrier),
+		"canceled recv":    canceledAtDeadline(receiveFrom(0)),
+		"canceled send":    canceledAtDeadline(sendLongTo(0)),
+		"canceled agree":   canceledAtDeadline(agreeOnNothing),
+		"canceled shrink":  canceledAtDeadline(shrinkWithAll),
+	}
+
 	for name, wait := range sorted(waits) {
 		for _, closes := range []bool{false, true} {
 			t.Run(fmt.Sprint(name, "/closes=", closes), func(t *testing.T) {
@@ -211,6 +244,63 @@ func TestTimeoutSeesWaitThatHasJustEnded(t *testing.T) {
 			})
 		}
 	}
+}
+
+// Rank 1 gives up a Split, because rank 2 hangs before it has connected. Rank 0 gives up on rank 1 a moment later.
+func TestTimeoutSeesSplitThatHasJustEnded(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		c := newCluster(t, 3, cfg)
+		front := c.subgroup("front", 0, 1)
+		back := c.subgroup("back", 2, 1)
+
+		split := func(ctx context.Context, g *allreduce.Group) error {
+			_, err := g.Split(ctx, 0, 0)
+			return err
+		}
+		inBackground(t, back[2], func(ctx context.Context, g *allreduce.Group) error {
+			return split(hangingContext{ctx}, g)
+		})
+		inBackground(t, back[1], func(_ context.Context, g *allreduce.Group) error {
+			return withinStallLimit(t, g, split)
+		})
+		<-time.After(time.Second)
+
+		var e *allreduce.RankError
+		require.ErrorAs(t, withinStallLimit(t, front[0], runBarrier), &e)
+		assert.NotEqual(t, 1, e.LaunchRank, e)
+	})
+}
+
+// A hangingContext blocks in Deadline until it is done. Split first calls Deadline when it begins to connect.
+type hangingContext struct{ context.Context }
+
+func (c hangingContext) Deadline() (time.Time, bool) {
+	<-c.Done()
+	return c.Context.Deadline()
+}
+
+// The Close of rank 1 gives up on rank 2, which does not take its data. Rank 0 gives up on rank 1 a moment later.
+func TestTimeoutSeesCloseThatHasJustEnded(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		delivered := make(chan struct{})
+		defer close(delivered) // lets the cleanup close the other groups
+		cfg.Drivers = []transport.Driver{unflushableDriver{Driver: cfg.Drivers[0], delivered: delivered}}
+
+		c := newCluster(t, 3, cfg)
+		front := c.subgroup("front", 0, 1)
+		back := c.subgroup("back", 1, 2) // unflushableDriver waits for the second rank of a group
+		c.requireOn(func(rank int) error { return runBarrier(t.Context(), back[rank]) }, 1, 2)
+
+		closeGroup := func(ctx context.Context, g *allreduce.Group) error { return g.CloseContext(ctx) }
+		inBackground(t, back[1], func(_ context.Context, g *allreduce.Group) error {
+			return withinStallLimit(t, g, closeGroup)
+		})
+		<-time.After(time.Second)
+
+		var e *allreduce.RankError
+		require.ErrorAs(t, withinStallLimit(t, front[0], runBarrier), &e)
+		assert.Equal(t, 2, e.LaunchRank, e)
+	})
 }
 
 // A hookedContext calls hook at the start of Err and Deadline.
@@ -277,6 +367,7 @@ func TestTimeoutSeesWaitThatIsEnding(t *testing.T) {
 					require.ErrorAs(t, withinStallLimit(t, front[0], runBarrier), &e)
 					assert.Equal(t, 2, e.LaunchRank, e)
 					assert.ErrorIs(t, <-result, context.DeadlineExceeded)
+					assert.GreaterOrEqual(t, lateCalls.Load(), pausedCall, "rank 1 has not paused")
 				})
 			})
 		}

@@ -2,6 +2,7 @@ package allreduce
 
 import (
 	"context"
+	"errors"
 	"runtime"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
@@ -61,5 +62,11 @@ func (g *Group) control(ctx context.Context, name string, f func() error) error 
 	g.progress.BeginWait()
 	defer g.progress.EndWait()
 
-	return g.log.Control(ctx, name, f)
+	return g.log.Control(ctx, name, func() error {
+		err := f()
+		if gaveUp := err != nil && (ctx.Err() != nil || errors.Is(err, ErrTimeout)); gaveUp {
+			g.health.AbandonControl(name)
+		}
+		return err
+	})
 }

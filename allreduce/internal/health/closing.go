@@ -27,10 +27,11 @@ type Messages interface {
 	AnswerPeers()
 }
 
-// An aborter ends a group on all ranks; see Monitor.
+// An aborter ends a group on all ranks, and records the wait that this rank gives up; see Monitor.
 type aborter interface {
 	Publish(e *errs.RankError) error
 	Fail(ctx context.Context, err error) error
+	AbandonControl(name string)
 }
 
 // A closer runs the steps of Close that come before a rank leaves the group: it compares the rank's calls with
@@ -76,9 +77,16 @@ func (c *closer) settle(ctx context.Context, flush func(context.Context) error, 
 	if err := c.compareWithFirstToClose(ctx); err != nil {
 		return c.Publish(c.Attribute(err))
 	}
-	if err := c.awaitDelivery(ctx, d, beganInTime); err != nil {
+
+	err := c.awaitDelivery(ctx, d, beganInTime)
+	if wasWaiting := c.receiver.Load() != 0; wasWaiting && err != nil {
+		c.AbandonControl(observe.Close)
+	}
+	c.receiver.Store(0)
+	if err != nil {
 		return err
 	}
+
 	return c.deliveryResult(ctx, d)
 }
 
@@ -88,8 +96,6 @@ func (c *closer) settle(ctx context.Context, flush func(context.Context) error, 
 func (c *closer) awaitDelivery(ctx context.Context, d *delivery, beganInTime bool) error {
 	bound, cancel := c.Bind(ctx)
 	defer cancel()
-
-	defer c.receiver.Store(0)
 
 	announce := true
 	interval := announceDelay

@@ -468,7 +468,6 @@ func (m *Monitor) Overdue(ctx context.Context, wait Wait, cause error) *errs.Ran
 func (m *Monitor) Missed(op string, ranks []int, waited time.Duration, cause error) *errs.RankError {
 	c := m.newCall(peerCall, op, 0, ranks...)
 	late := m.inquiry.findStraggler(m.lifetime, c, waited, urgentStatusTimeout)
-	m.rememberFailed(m.newOwnCall(controlCall, op, 0))
 
 	if late.member != nil {
 		late.reason += "; to continue without a stuck rank, pass it to Shrink"

@@ -207,19 +207,27 @@ func (m *Monitor) messageCalls() (calls []call) {
 // controlCalls returns the calls of the group that wait for other ranks through the store, and a running Close.
 func (m *Monitor) controlCalls() (calls []call) {
 	for _, name := range m.Ops.RunningControl() {
-		if name != observe.Close {
-			calls = append(calls, m.newCall(controlCall, name, 0))
-			continue
-		}
-
-		c := m.newCall(peerCall, name, 0)
-		if peer := m.ClosingFor(); peer >= 0 {
-			c.Peers = []int{peer}
-		}
-		calls = append(calls, c)
+		calls = append(calls, m.describeControl(name))
 	}
 	return calls
 }
+
+// describeControl returns the call that stands for the running control operation with the given name.
+func (m *Monitor) describeControl(name string) call {
+	if name != observe.Close {
+		return m.newOwnCall(controlCall, name, 0)
+	}
+
+	c := m.newOwnCall(peerCall, name, 0)
+	if peer := m.ClosingFor(); peer >= 0 {
+		c.Peers = []int{peer}
+	}
+	return c
+}
+
+// AbandonControl records that the control operation with the given name stops waiting for other ranks. Call it while
+// the operation is still running, so that the status of this process reports it without a gap; see rememberFailed.
+func (m *Monitor) AbandonControl(name string) { m.rememberFailed(m.describeControl(name)) }
 
 // calls returns the value of status.Calls.
 func (r *Related) calls() []call {
