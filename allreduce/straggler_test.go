@@ -267,8 +267,33 @@ func TestTimeoutSeesSplitThatHasJustEnded(t *testing.T) {
 
 		var e *allreduce.RankError
 		require.ErrorAs(t, withinStallLimit(t, front[0], runBarrier), &e)
-		assert.NotEqual(t, 1, e.LaunchRank, e)
+		assert.Equal(t, -1, e.LaunchRank, "rank 2 hangs inside of its Split, so no rank is named: %v", e)
 	})
+}
+
+// Rank 1 makes an Agree that fails, and then hangs. Rank 2 is healthy and is computing. The failed call must not
+// lead the timeout of rank 0 past rank 1.
+func TestFailedAgreeDoesNotExcuseStraggler(t *testing.T) {
+	preludes := map[string]func(*testing.T, *cluster){
+		"never waited": func(t *testing.T, c *cluster) {
+			require.ErrorIs(t, agreeOnNothing(alreadyCanceled(t.Context()), c.groups[1]), context.Canceled)
+		},
+		"succeeded later": func(t *testing.T, c *cluster) {
+			require.ErrorIs(t, withinStallLimit(t, c.groups[1], canceledAtDeadline(agreeOnNothing)), context.Canceled)
+			c.requireOn(func(rank int) error { return agreeOnNothing(t.Context(), c.groups[rank]) }, 0, 1, 2)
+		},
+	}
+
+	for name, prelude := range sorted(preludes) {
+		t.Run(name, func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+				c := newCluster(t, 3, cfg)
+				prelude(t, c)
+
+				requireBlame(t, 1, allreduce.ErrTimeout, withinStallLimit(t, c.groups[0], receiveFrom(1)))
+			})
+		})
+	}
 }
 
 // A hangingContext blocks in Deadline until it is done. Split first calls Deadline when it begins to connect.

@@ -58,13 +58,23 @@ func (w *collectiveWait) end() {
 }
 
 // control runs f, which waits for other ranks through the store, as the control operation with the given name.
+//
+// If f gives up its wait, because ctx has ended or a timeout has expired, control tells the health monitor. Another
+// rank that is timing out would otherwise find this process in no call, and would name it as the straggler. A call
+// whose ctx is done from the start has waited for nobody, so it does not excuse this process.
 func (g *Group) control(ctx context.Context, name string, f func() error) error {
 	g.progress.BeginWait()
 	defer g.progress.EndWait()
 
+	beganInTime := ctx.Err() == nil
 	return g.log.Control(ctx, name, func() error {
 		err := f()
-		if gaveUp := err != nil && (ctx.Err() != nil || errors.Is(err, ErrTimeout)); gaveUp {
+
+		outOfTime := ctx.Err() != nil || errors.Is(err, ErrTimeout)
+		switch {
+		case err == nil:
+			g.health.CompleteControl()
+		case beganInTime && outOfTime:
 			g.health.AbandonControl(name)
 		}
 		return err

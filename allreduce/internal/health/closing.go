@@ -78,6 +78,8 @@ func (c *closer) settle(ctx context.Context, flush func(context.Context) error, 
 		return c.Publish(c.Attribute(err))
 	}
 
+	// If the delivery fails for any reason, keep reporting the rank that it was waiting for. AbandonControl reads that
+	// rank from c.receiver, so it comes before the reset.
 	err := c.awaitDelivery(ctx, d, beganInTime)
 	if wasWaiting := c.receiver.Load() != 0; wasWaiting && err != nil {
 		c.AbandonControl(observe.Close)

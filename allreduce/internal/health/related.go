@@ -87,6 +87,15 @@ func (r *Related) addFailed(calls []call) {
 	r.failed = r.failed[:min(len(r.failed), maxCalls)]
 }
 
+// removeFailed removes from r.failed the calls for which matches is true.
+func (r *Related) removeFailed(matches func(call) bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	// Work on a copy, because a caller of failedCalls may still be reading the slice.
+	r.failed = slices.DeleteFunc(slices.Clone(r.failed), matches)
+}
+
 // failedCalls returns r.failed, the latest first. The caller must not modify the result.
 func (r *Related) failedCalls() []call {
 	r.mu.Lock()

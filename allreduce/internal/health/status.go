@@ -229,6 +229,12 @@ func (m *Monitor) describeControl(name string) call {
 // the operation is still running, so that the status of this process reports it without a gap; see rememberFailed.
 func (m *Monitor) AbandonControl(name string) { m.rememberFailed(m.describeControl(name)) }
 
+// CompleteControl records that a control operation of the group has succeeded. The operations that the group has
+// abandoned earlier then no longer explain a delay of this process.
+func (m *Monitor) CompleteControl() {
+	m.cfg.Related.removeFailed(func(c call) bool { return c.Kind == controlCall && c.Group == m.address })
+}
+
 // calls returns the value of status.Calls.
 func (r *Related) calls() []call {
 	var all []call
