@@ -193,8 +193,15 @@ func (il *Interleaver) correct(r, c int) bool {
 	return Finished(v, inputs) && !includesNextRank
 }
 
-// Letter returns the value that stands for the input of rank.
-func Letter(rank int) string { return string(rune('A' + rank)) }
+// Letter returns the value that stands for the input of rank. The letters ascend with the rank.
+func Letter(rank int) string {
+	// The characters that follow Z include the brackets that mark a finished value, so continue with lowercase letters.
+	const capitals = 26
+	if rank >= capitals {
+		return string(rune('a' + rank - capitals))
+	}
+	return string(rune('A' + rank))
+}
 
 // Complete reports whether v is unfinished and contains the inputs 0 to ranks-1 once each.
 func Complete(v string, ranks int) bool {
