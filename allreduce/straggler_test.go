@@ -246,7 +246,16 @@ func TestTimeoutSeesWaitThatHasJustEnded(t *testing.T) {
 	}
 }
 
-// Rank 1 gives up a Split, because rank 2 hangs before it has connected. Rank 0 gives up on rank 1 a moment later.
+// A hangingContext blocks in Deadline until it is done. Split first calls Deadline when it begins to connect.
+type hangingContext struct{ context.Context }
+
+func (c hangingContext) Deadline() (time.Time, bool) {
+	<-c.Done()
+	return c.Context.Deadline()
+}
+
+// The Split of rank 1 times out, because rank 2 hangs before it has connected. A second later, a barrier of rank 0
+// that needs rank 1 times out too. Its error must not name rank 1.
 func TestTimeoutSeesSplitThatHasJustEnded(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
 		c := newCluster(t, 3, cfg)
@@ -271,8 +280,8 @@ func TestTimeoutSeesSplitThatHasJustEnded(t *testing.T) {
 	})
 }
 
-// Rank 1 makes an Agree that fails, and then hangs. Rank 2 is healthy and is computing. The failed call must not
-// lead the timeout of rank 0 past rank 1.
+// Rank 1 calls Agree, which fails, and later hangs. Rank 2 is healthy and is computing. When a receive of rank 0 from
+// rank 1 times out, its error must name rank 1, because rank 1 is not waiting for rank 2.
 func TestFailedAgreeDoesNotExcuseStraggler(t *testing.T) {
 	preludes := map[string]func(*testing.T, *cluster){
 		"never waited": func(t *testing.T, c *cluster) {
@@ -296,15 +305,8 @@ func TestFailedAgreeDoesNotExcuseStraggler(t *testing.T) {
 	}
 }
 
-// A hangingContext blocks in Deadline until it is done. Split first calls Deadline when it begins to connect.
-type hangingContext struct{ context.Context }
-
-func (c hangingContext) Deadline() (time.Time, bool) {
-	<-c.Done()
-	return c.Context.Deadline()
-}
-
-// The Close of rank 1 gives up on rank 2, which does not take its data. Rank 0 gives up on rank 1 a moment later.
+// The Close of rank 1 times out, because rank 2 does not receive its data. A second later, a barrier of rank 0 that
+// needs rank 1 times out too. Its error must name rank 2.
 func TestTimeoutSeesCloseThatHasJustEnded(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
 		delivered := make(chan struct{})

@@ -59,9 +59,9 @@ func (w *collectiveWait) end() {
 
 // control runs f, which waits for other ranks through the store, as the control operation with the given name.
 //
-// If f gives up its wait, because ctx has ended or a timeout has expired, control tells the health monitor. Another
-// rank that is timing out would otherwise find this process in no call, and would name it as the straggler. A call
-// whose ctx is done from the start has waited for nobody, so it does not excuse this process.
+// If f stops waiting because ctx is done or a timeout has expired, control records that in the health monitor.
+// Otherwise, another rank whose call times out would find this process in no call, and would name it as the
+// straggler. If ctx is already done when control is called, f waits for no rank, and nothing is recorded.
 func (g *Group) control(ctx context.Context, name string, f func() error) error {
 	g.progress.BeginWait()
 	defer g.progress.EndWait()
