@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 
@@ -226,15 +227,31 @@ func TestCancelQueuedCall(t *testing.T) {
 	assert.ErrorContains(t, errs[0], "context canceled")
 }
 
-// hookContext calls onDone whenever its Done method is called.
+// A hookContext calls a hook at the start of Done, Err and Deadline. Any of the hooks may be nil.
 type hookContext struct {
 	context.Context
-	onDone func()
+	onDone, onErr, onDeadline func()
 }
 
 func (c hookContext) Done() <-chan struct{} {
-	c.onDone()
+	if c.onDone != nil {
+		c.onDone()
+	}
 	return c.Context.Done()
+}
+
+func (c hookContext) Err() error {
+	if c.onErr != nil {
+		c.onErr()
+	}
+	return c.Context.Err()
+}
+
+func (c hookContext) Deadline() (time.Time, bool) {
+	if c.onDeadline != nil {
+		c.onDeadline()
+	}
+	return c.Context.Deadline()
 }
 
 // TestCompletionWinsOverCancel checks that a queued call that has completed does not abort the
@@ -260,7 +277,7 @@ func TestCompletionWinsOverCancel(t *testing.T) {
 				}
 				cancel()
 			}
-			if err := g.Barrier(hookContext{callCtx, completeAndCancel}); err != nil {
+			if err := g.Barrier(hookContext{Context: callCtx, onDone: completeAndCancel}); err != nil {
 				return err
 			}
 		}

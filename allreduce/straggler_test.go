@@ -246,14 +246,6 @@ func TestTimeoutSeesWaitThatHasJustEnded(t *testing.T) {
 	}
 }
 
-// A hangingContext blocks in Deadline until it is done. Split first calls Deadline when it begins to connect.
-type hangingContext struct{ context.Context }
-
-func (c hangingContext) Deadline() (time.Time, bool) {
-	<-c.Done()
-	return c.Context.Deadline()
-}
-
 // The Split of rank 1 times out, because rank 2 hangs before it has connected. A second later, a barrier of rank 0
 // that needs rank 1 times out too. Its error must not name rank 1.
 func TestTimeoutSeesSplitThatHasJustEnded(t *testing.T) {
@@ -267,7 +259,9 @@ func TestTimeoutSeesSplitThatHasJustEnded(t *testing.T) {
 			return err
 		}
 		inBackground(t, back[2], func(ctx context.Context, g *allreduce.Group) error {
-			return split(hangingContext{ctx}, g)
+			// Split first calls Deadline when it begins to connect.
+			hang := func() { <-ctx.Done() }
+			return split(hookContext{Context: ctx, onDeadline: hang}, g)
 		})
 		inBackground(t, back[1], func(_ context.Context, g *allreduce.Group) error {
 			return withinStallLimit(t, g, split)
@@ -330,22 +324,6 @@ func TestTimeoutSeesCloseThatHasJustEnded(t *testing.T) {
 	})
 }
 
-// A hookedContext calls hook at the start of Err and Deadline.
-type hookedContext struct {
-	context.Context
-	hook func()
-}
-
-func (c hookedContext) Err() error {
-	c.hook()
-	return c.Context.Err()
-}
-
-func (c hookedContext) Deadline() (time.Time, bool) {
-	c.hook()
-	return c.Context.Deadline()
-}
-
 // Rank 1 has started a barrier that rank 2 never enters, and waits behind it with a deadline. The query of rank 0
 // arrives while rank 1 is handling that deadline.
 //
@@ -378,16 +356,19 @@ func TestTimeoutSeesWaitThatIsEnding(t *testing.T) {
 							<-time.After(pause)
 						}
 					}
+					hooked := func(ctx context.Context) context.Context {
+						return hookContext{Context: ctx, onErr: hook, onDeadline: hook}
+					}
 
 					result := inBackground(t, back[1], func(ctx context.Context, g *allreduce.Group) error {
-						started, err := g.Start(hookedContext{ctx, hook}, allreduce.BarrierRequest())
+						started, err := g.Start(hooked(ctx), allreduce.BarrierRequest())
 						if err != nil {
 							return err
 						}
 
 						limited, cancel := context.WithDeadline(ctx, deadline)
 						defer cancel()
-						return wait(hookedContext{limited, hook}, g, started)
+						return wait(hooked(limited), g, started)
 					})
 
 					var e *allreduce.RankError
