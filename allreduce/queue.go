@@ -156,8 +156,7 @@ func (g *Group) doQueued(ctx context.Context, r *Request) error {
 }
 
 // awaitCollective reports whether w completed before ctx was done. Where possible it runs the queue on
-// the calling goroutine, because waking another one takes longer than a small collective. If ctx is done
-// first, it records that the caller has abandoned the running collective.
+// the calling goroutine, because waking another one takes longer than a small collective.
 func (g *Group) awaitCollective(ctx context.Context, w *Work) bool {
 	ctxDone := ctx.Done()
 	for !w.op.Complete() && g.mu.TryLock() {
@@ -185,11 +184,10 @@ func (g *Group) awaitCollective(ctx context.Context, w *Work) bool {
 		w.op.Sleep(ctxDone)
 	}
 
-	// Record that the caller gives up before the deferred wait.Leave runs. Otherwise a status query could find the
-	// collective neither awaited nor abandoned, and would blame this process for the delay.
 	completed := w.op.Complete()
 	if !completed {
-		g.log.AbandonCollective()
+		w.op.GaveUp = observe.Now()
+		g.health.SetGaveUp(w.op.GaveUp)
 	}
 	return completed
 }
@@ -396,6 +394,9 @@ func (q *queue) remove(w *Work, err error) {
 	if q.head == nil {
 		q.busy.Store(false)
 	}
+	if w.op.GaveUp != 0 {
+		w.collective.g.health.SetGaveUp(q.latestGaveUp())
+	}
 
 	if request := w.collective.request; request.persistent == nil && len(q.spare) < maxSpareRequests {
 		*request = Request{}
@@ -406,6 +407,14 @@ func (q *queue) remove(w *Work, err error) {
 	}
 	w.collective = queuedCollective{}
 	w.op.Finish(err)
+}
+
+// latestGaveUp returns the latest Operation.GaveUp of the queued collectives, or 0. The caller holds the lock.
+func (q *queue) latestGaveUp() (latest observe.Time) {
+	for w := q.head; w != nil; w = w.collective.next {
+		latest = max(latest, w.op.GaveUp)
+	}
+	return latest
 }
 
 // failQueued completes the collectives that have not begun to run with err, the error of the aborted

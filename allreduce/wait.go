@@ -2,7 +2,6 @@ package allreduce
 
 import (
 	"context"
-	"errors"
 	"runtime"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
@@ -58,25 +57,8 @@ func (w *collectiveWait) end() {
 }
 
 // control runs f, which waits for other ranks through the store, as the control operation with the given name.
-//
-// If f stops waiting because ctx is done or a timeout has expired, control records that in the health monitor.
-// Otherwise, another rank whose call times out would find this process in no call, and would name it as the
-// straggler. If ctx is already done when control is called, f waits for no rank, and nothing is recorded.
 func (g *Group) control(ctx context.Context, name string, f func() error) error {
 	g.progress.BeginWait()
 	defer g.progress.EndWait()
-
-	beganInTime := ctx.Err() == nil
-	return g.log.Control(ctx, name, func() error {
-		err := f()
-
-		outOfTime := ctx.Err() != nil || errors.Is(err, ErrTimeout)
-		switch {
-		case err == nil:
-			g.health.CompleteControl()
-		case beganInTime && outOfTime:
-			g.health.AbandonControl(name)
-		}
-		return err
-	})
+	return g.log.Control(ctx, name, f)
 }

@@ -40,7 +40,6 @@ type Log struct {
 
 	collectives collectives
 	counters    counters
-	abandoned   atomic.Pointer[abandonment]
 	awaited     awaitedMessage
 	control     controlLog
 
@@ -127,26 +126,8 @@ func (l *Log) SinceStart() time.Duration {
 	return observe.Now().Sub(start)
 }
 
-// AbandonCollective records that a caller has stopped waiting for the running collective, which continues.
-func (l *Log) AbandonCollective() {
-	l.abandoned.Store(&abandonment{seq: l.Running(), at: observe.Now()})
-}
-
-// An abandonment is a call of AbandonCollective.
-type abandonment struct {
-	seq uint64
-	at  observe.Time
-}
-
-// AbandonedAt returns the time of the latest AbandonCollective for collective seq, or 0.
-func (l *Log) AbandonedAt(seq uint64) observe.Time {
-	if a := l.abandoned.Load(); a != nil && a.seq == seq {
-		return a.at
-	}
-	return 0
-}
-
-// SinceLastCall returns the time since the process last began or ended a call that had to wait, in any group.
+// SinceLastCall returns the time since the process last began or ended a call that had to wait, in any group. The
+// end of a [Watch] counts too, because the program may have been blocked on the channel until then.
 func (l *Log) SinceLastCall() time.Duration {
 	if !l.isOpen.Load() {
 		return 0
@@ -154,7 +135,7 @@ func (l *Log) SinceLastCall() time.Duration {
 
 	l.ledger.mu.Lock()
 	defer l.ledger.mu.Unlock()
-	return observe.Now().Sub(l.ledger.lastEvent)
+	return observe.Now().Sub(max(l.ledger.lastEvent, l.ledger.watchEnded))
 }
 
 // RunningControl returns the names of the running control operations.

@@ -148,6 +148,12 @@ func (w *Wait) EndStall(now observe.Time) observe.Stall {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
+	// The end of a stall counts as the return of a waiting caller. That caller may not wake before another rank asks
+	// for the status of this process, which would then seem to have been in no call since the wait began.
+	if w.callers > 0 {
+		l.addEvent(now)
+	}
+
 	l.accrue(now)
 	w.settle()
 	w.stallStart.Store(0)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/control/ranklist"
+	"github.com/ringo-ccl/ringo/observe"
 )
 
 // This file finds the straggler: the process that is to blame for a call that takes too long. The rank that the
@@ -25,12 +26,17 @@ import (
 // straggler. If rank 3 were waiting for a message from rank 0 instead, the waits would form a cycle. No rank would then
 // be more at fault than the others, and the search would name none.
 //
+// Being in no call does not prove that a process is stuck, because a healthy process is in no call between any two
+// calls. Suppose that rank 0 has waited 4 s for rank 1. Rank 1 has itself waited for rank 2 for 3.5 s of that time, has
+// got its data, and now computes as usual. A process that has made a call, or returned from one, in the second half of
+// the delay is therefore called active, and is not named (see isActive). The other processes are quiet.
+//
 // Being in a call does not always prove that a process is waiting for another. Suppose that rank 3 has a
 // listener, which is a goroutine that waits for a rare message such as a request to stop. Rank 3 is then in a
 // receive although its main goroutine hangs. A call that may be of this kind is called doubtful (see
 // isDoubtful), and the other calls are certain.
 //
-// A process that has only doubtful calls is named as the straggler if no other process could be the straggler.
+// A quiet process that has only doubtful calls is named as the straggler if no other process could be the straggler.
 // If there are several candidates, the search names none, because the program may exclude the named rank, and a
 // wrong name would cost the job a healthy rank.
 
@@ -68,7 +74,8 @@ type link struct {
 // A search follows the chains of waits that begin at one call.
 type search struct {
 	survey survey
-	waited time.Duration // how long that call has been waiting
+	origin *call         // that call
+	waited time.Duration // how long it has been waiting
 	// guesses makes the search also follow doubtful calls, and go from a receive from any source to all other ranks.
 	guesses bool
 
@@ -77,8 +84,9 @@ type search struct {
 	followed map[sharedCall]bool
 
 	// The processes at which a chain ends.
-	outside  []*link // are in no call
-	doubtful []*link // have only doubtful calls
+	outside  []*link // are quiet, and in no call
+	doubtful []*link // are quiet, and have only doubtful calls
+	active   []*link // would be in one of those two lists if they were quiet
 	unproven []*link // are only in receives without a deadline, which may be listeners that are too new to be recognized
 	silent   []*link // have not answered in time
 	slow     []*link // are within a collective, and need no other rank for it
@@ -107,8 +115,8 @@ type conclusion struct {
 func (s survey) conclude(c *call, waited time.Duration) conclusion {
 	certain := s.search(c, waited, false)
 	if len(certain.outside) > 0 {
-		// A process that is needed and is in no call is the straggler, even if other ranks have not answered yet,
-		// because those may only be slow. If several processes are in no call, some may just be between two calls, so
+		// A quiet process that is needed and is in no call is the straggler, even if other ranks have not answered yet,
+		// because those may only be slow. If there are several such processes, some may just have a long computation, so
 		// blame the one that has been quiet for the longest time.
 		quietest := slices.MaxFunc(certain.outside, func(a, b *link) int { return cmp.Compare(a.status.Quiet, b.status.Quiet) })
 		return conclusion{straggler: s.blame(quietest), final: !certain.pending, unasked: certain.unasked}
@@ -118,10 +126,16 @@ func (s survey) conclude(c *call, waited time.Duration) conclusion {
 	return conclusion{straggler: s.choose(c, certain, all), final: !all.pending, unasked: all.unasked}
 }
 
-// choose returns the straggler for c in the hard case, in which the certain waits do not lead to a process that
-// is in no call. certain is the search from c that follows only certain waits, and all is the search that also
+// choose returns the straggler for c in the hard case, in which the certain waits do not lead to a quiet process
+// that is in no call. certain is the search from c that follows only certain waits, and all is the search that also
 // follows doubtful ones.
 func (s survey) choose(c *call, certain, all *search) straggler {
+	// An active process may be healthy, but it may also hang while another of its goroutines makes calls. It cannot be
+	// named, and because it may be the straggler, no other suspect can be named either.
+	if len(all.active) > 0 {
+		return straggler{reason: s.describeActive(all.active[0])}
+	}
+
 	answered := slices.Concat(all.outside, all.doubtful)
 	suspects := slices.Concat(answered, all.silent)
 
@@ -171,6 +185,7 @@ func (s survey) choose(c *call, certain, all *search) straggler {
 func (s survey) search(c *call, waited time.Duration, guesses bool) *search {
 	result := &search{
 		survey:   s,
+		origin:   c,
 		waited:   waited,
 		guesses:  guesses,
 		links:    map[string]*link{},
@@ -327,16 +342,16 @@ func (s *search) visit(l *link) {
 	// listeners, one of them is probably a real wait, but mostTelling can say which only in simple cases.
 	certain := blocking
 	switch {
-	case len(calls) == 0 && s.mayBeFlowing(l):
-		s.doubtful = append(s.doubtful, l.previous, l)
-	case len(calls) == 0:
-		s.outside = append(s.outside, l)
 	case len(blocking) > 0:
-	case len(possible) == 0:
-		s.doubtful = append(s.doubtful, l)
-	default:
+	case len(possible) > 0:
 		s.unproven = append(s.unproven, l)
 		certain = mostTelling(possible)
+	case s.isActive(l):
+		s.active = append(s.active, l)
+	case len(calls) == 0:
+		s.outside = append(s.outside, l)
+	default:
+		s.doubtful = append(s.doubtful, l)
 	}
 
 	s.onPath[id] = true
@@ -348,16 +363,12 @@ func (s *search) visit(l *link) {
 	s.onPath[id] = false
 }
 
-// mayBeFlowing reports whether l.call, a wait for a process that is in no call, may be just the pause between
-// two messages of a steady stream.
+// isActive reports whether l.member has made a call, or returned from one, in the second half of the delay.
 //
-// For example, rank 0 has waited for rank 1 for a minute. The main goroutine of rank 1 hangs, while another
-// receives a heartbeat from rank 2 every second. The chain then leads to rank 2, which is in no call but is
-// healthy. Two signs point to this case: the receive began recently, and its sender made a call recently, where
-// recently means in the second half of the delay. Ranks 1 and 2 then both count as suspects.
-func (s *search) mayBeFlowing(l *link) bool {
-	beganLately := l.previous != nil && l.call.receives() && l.call.Waited < s.waited/2
-	return beganLately && l.status.Quiet < s.waited/2
+// No process counts as active in the search for Shrink. A program calls Shrink after an error that has named nobody,
+// and Shrink then waits for the join timeout. Its error must also name a stuck rank that still sends heartbeats.
+func (s *search) isActive(l *link) bool {
+	return s.origin.Op != observe.Shrink && l.status.Quiet < s.waited/2
 }
 
 // mostTelling returns the receive that its process is evidently waiting for, as a slice of one element. That is
@@ -414,6 +425,12 @@ func (s survey) describeEnd(end *link) string {
 		return omission
 	}
 	return s.describeChain(end) + "; " + omission
+}
+
+// describeActive is like describeEnd for an active process, and adds why that process is not named.
+func (s survey) describeActive(end *link) string {
+	return fmt.Sprintf("%s; rank %d was last in a call %v ago, so it may not be stuck",
+		s.describeEnd(end), end.member.LaunchRank, roundWait(end.status.Quiet))
 }
 
 // absentFrom returns the sorted launch ranks of the processes that are known not to have entered c, a collective.

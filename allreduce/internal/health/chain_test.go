@@ -31,11 +31,16 @@ func inBarrier() *status {
 }
 
 func receiving(from int, r role) *status {
-	return &status{Begun: 4, Calls: []call{{Kind: peerCall, Op: "recv", Peers: []int{from}, Role: r}}}
+	return &status{Begun: 4, Quiet: time.Minute, Calls: []call{{Kind: peerCall, Op: "recv", Peers: []int{from}, Role: r}}}
 }
 
+func quietFor(d time.Duration) *status { return &status{Begun: 4, Quiet: d} }
+
 func TestConclusion(t *testing.T) {
-	outside := &status{Begun: 4}
+	outside := quietFor(time.Minute)
+	active := quietFor(time.Second)
+	activeListener := receiving(0, listens)
+	activeListener.Quiet = time.Second
 	gaveUp := func(age time.Duration) *status {
 		s := receiving(0, blocks)
 		s.Calls[0].Age = age
@@ -64,6 +69,16 @@ func TestConclusion(t *testing.T) {
 		"slow message":       {[]*status{transferring, inBarrier()}, -1, "the network or a host is slow"},
 		"gave up lately":     {[]*status{gaveUp(5 * time.Second)}, -1, "the ranks are waiting for each other"},
 		"gave up long ago":   {[]*status{gaveUp(6 * time.Second)}, 1, "not entered by rank 1"},
+
+		"quiet for half of the delay": {[]*status{quietFor(5 * time.Second)}, 1, "not entered by rank 1"},
+		"quiet for slightly less":     {[]*status{quietFor(5*time.Second - 1)}, -1, "rank 1 was last in a call 5s ago"},
+		"active and quiet":            {[]*status{active, outside}, 2, "the last collective of rank 2 was #4"},
+		"active and silent":           {[]*status{nil, active}, -1, "rank 2 was last in a call 1s ago"},
+		"active and listener":         {[]*status{receiving(0, listens), active}, -1, "rank 2 was last in a call 1s ago"},
+		"active with a listener":      {[]*status{activeListener}, -1, "rank 1 was last in a call 1s ago"},
+		"waiting for active": {
+			[]*status{receiving(2, blocks), active}, -1, "rank 1 waits in recv for rank 2; rank 2 has not made the matching call",
+		},
 	}
 
 	for name, test := range tests {

@@ -27,11 +27,10 @@ type Messages interface {
 	AnswerPeers()
 }
 
-// An aborter ends a group on all ranks, and records the wait that this rank gives up; see Monitor.
+// An aborter ends a group on all ranks; see Monitor.
 type aborter interface {
 	Publish(e *errs.RankError) error
 	Fail(ctx context.Context, err error) error
-	AbandonControl(name string)
 }
 
 // A closer runs the steps of Close that come before a rank leaves the group: it compares the rank's calls with
@@ -78,12 +77,7 @@ func (c *closer) settle(ctx context.Context, flush func(context.Context) error, 
 		return c.Publish(c.Attribute(err))
 	}
 
-	// If the delivery fails for any reason, keep reporting the rank that it was waiting for. AbandonControl reads that
-	// rank from c.receiver, so it comes before the reset.
 	err := c.awaitDelivery(ctx, d, beganInTime)
-	if wasWaiting := c.receiver.Load() != 0; wasWaiting && err != nil {
-		c.AbandonControl(observe.Close)
-	}
 	c.receiver.Store(0)
 	if err != nil {
 		return err

@@ -13,6 +13,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/observe"
 )
 
 // A board is the part of the store through which ranks ask each other; see membership.Generation.
@@ -81,8 +82,7 @@ func (q *inquiry) timeoutError(seq uint64, cause error, patience time.Duration) 
 // given time to respond.
 func (q *inquiry) overdue(ctx context.Context, wait Wait, cause error, patience time.Duration) *errs.RankError {
 	q.related.timeouts.Add(1)
-	c := q.messageCall(wait)
-	late := q.findStraggler(ctx, c, c.Waited, patience)
+	late := q.findStraggler(ctx, q.messageCall(wait), observe.Now().Sub(wait.Began), patience)
 	return q.messageError(late, wait, cause)
 }
 

@@ -114,6 +114,7 @@ type Monitor struct {
 	tasks     sync.WaitGroup            // the goroutines that Close waits for
 	stopping  sync.Once                 // see setError
 	expiring  atomic.Bool               // Expire has been called
+	gaveUp    atomic.Int64              // an observe.Time; see SetGaveUp
 	onRelated atomic.Pointer[func()]    // see OnRelatedAbort
 
 	lifetime context.Context // canceled by Close
@@ -198,7 +199,6 @@ func (m *Monitor) ClosingFor() int { return int(m.closer.receiver.Load()) - 1 }
 // Close stops the monitor. Unless there was an earlier error, Err then reports errs.ErrClosed.
 func (m *Monitor) Close() {
 	m.setError(errs.ErrClosed)
-	m.rememberFailed(m.messageCalls()...)
 	m.cfg.Related.remove(m)
 	m.finish()
 	m.relay.close()
@@ -297,13 +297,7 @@ func (m *Monitor) adopt(state *membership.State) {
 // the first error.
 func (m *Monitor) setError(err error) error {
 	first := m.claim(m.withOperation(err))
-
-	// Remember the running collective before release interrupts it, while the log still shows what it was waiting
-	// for.
-	m.stopping.Do(func() {
-		m.rememberFailed(m.collectiveCalls()...)
-		m.reportTimeout(first)
-	})
+	m.stopping.Do(func() { m.reportTimeout(first) })
 	m.release(func(err error) {
 		if plane := m.plane.Load(); plane != nil {
 			(*plane).Interrupt(err)

@@ -18,14 +18,12 @@ type Related struct {
 	mu       sync.Mutex
 	monitors []*Monitor
 	closed   uint64 // the collectives of the monitors that have been removed
-	failed   []call // since the latest group has formed; see Monitor.rememberFailed
 }
 
 func (r *Related) add(m *Monitor) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.monitors = append(r.monitors, m)
-	r.failed = nil
 }
 
 // remove removes m, unless that has been done.
@@ -51,9 +49,9 @@ func (r *Related) collectives() uint64 {
 	return n
 }
 
-// noteActivity records that the program has made a call after the given time. A send or receive that completes
-// without waiting does not read the clock, so the watchdog notices such calls at its next poll and reports them
-// here.
+// noteActivity records that the program has made a call after the given time. A small collective, send or receive
+// that completes without waiting does not pass through the ledger, so the watchdog notices such calls at its next
+// poll and reports them here.
 func (r *Related) noteActivity(after observe.Time) { r.lastActive.Store(int64(after)) }
 
 // sinceActivity returns how long ago the time is that was last passed to noteActivity.
@@ -76,29 +74,4 @@ func (r *Related) open() []*Monitor {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return slices.Clone(r.monitors)
-}
-
-// addFailed adds calls to r.failed, and keeps only the latest maxCalls.
-func (r *Related) addFailed(calls []call) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-
-	r.failed = slices.Concat(calls, r.failed)
-	r.failed = r.failed[:min(len(r.failed), maxCalls)]
-}
-
-// removeFailed removes from r.failed the calls for which matches is true.
-func (r *Related) removeFailed(matches func(call) bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-
-	// Work on a copy, because a caller of failedCalls may still be reading the slice.
-	r.failed = slices.DeleteFunc(slices.Clone(r.failed), matches)
-}
-
-// failedCalls returns r.failed, the latest first. The caller must not modify the result.
-func (r *Related) failedCalls() []call {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.failed
 }

@@ -1,7 +1,6 @@
 package health
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -35,7 +34,8 @@ const (
 	controlCall                    // needs the ranks that are not in a controlCall too, as Agree and Shrink do
 )
 
-// A call is an operation in which a process waits for other ranks, or has recently done so in vain.
+// A call is an operation in which a process waits for other ranks. It may also be one for which the process polls: a
+// receive that has ended without a message, or a started operation whose Work.Wait has returned before the completion.
 type call struct {
 	Group   membership.Address
 	InGroup string `json:",omitempty"` // see roster.inGroup
@@ -53,12 +53,10 @@ type call struct {
 	// AwaitsWork is set for a receive with a context from Idle, if the program has made no other point-to-point
 	// call in the group since. That is how an idle worker waits for its next request.
 	AwaitsWork bool `json:",omitempty"`
-	// Waited is the time since a message began to wait, or since the first poll for it. It is 0 for other calls.
-	Waited time.Duration `json:",omitempty"`
-	// Age is the time since the call has ended without its data, or 0 while it is still waiting.
+	// Age is the time since the latest poll has ended, or 0 while a caller is waiting.
 	Age time.Duration `json:",omitempty"`
 
-	ended         observe.Time // 0 while it is still waiting
+	ended         observe.Time // of the latest poll; 0 while a caller is waiting
 	collectives   uint64       // the result of Related.collectives when it began
 	idle, limited bool         // as in Wait
 }
@@ -153,7 +151,6 @@ func (b *blamer) messageCall(wait Wait) call {
 	}
 
 	c.Underway = wait.Underway
-	c.Waited = observe.Now().Sub(wait.Began)
 	c.ended = wait.Ended
 	c.collectives = wait.Collectives
 	c.idle = wait.Idle
@@ -170,7 +167,15 @@ func (m *Monitor) newOwnCall(kind callKind, op string, seq uint64) call {
 	return c
 }
 
+// SetGaveUp records the latest time at which a caller has stopped waiting for a collective that is still incomplete.
+// The time is 0 if there is no such collective.
+//
+// The queue of collectives pushes this value, because a status must not take the queue's lock. Methods of the
+// caller's context run under that lock, and may block.
+func (m *Monitor) SetGaveUp(at observe.Time) { m.gaveUp.Store(int64(at)) }
+
 // collectiveCalls returns the running collective of the group, if the program waits for it or has waited in vain.
+// Collectives complete in order, so a wait for a later collective is also a wait for the running one.
 func (m *Monitor) collectiveCalls() []call {
 	seq := m.Ops.Running()
 	if seq == 0 {
@@ -181,7 +186,7 @@ func (m *Monitor) collectiveCalls() []call {
 	c := m.newOwnCall(collectiveCall, name, seq)
 	c.idle = m.Ops.Idles(seq)
 	if !m.Ops.CollectiveAwaited() {
-		c.ended = m.Ops.AbandonedAt(seq)
+		c.ended = observe.Time(m.gaveUp.Load())
 		if neverAwaited := c.ended == 0; neverAwaited {
 			return nil
 		}
@@ -207,32 +212,16 @@ func (m *Monitor) messageCalls() (calls []call) {
 // controlCalls returns the calls of the group that wait for other ranks through the store, and a running Close.
 func (m *Monitor) controlCalls() (calls []call) {
 	for _, name := range m.Ops.RunningControl() {
-		calls = append(calls, m.describeControl(name))
+		c := m.newOwnCall(controlCall, name, 0)
+		if name == observe.Close { // it needs only the rank that has not taken its data yet
+			c.Kind = peerCall
+			if peer := m.ClosingFor(); peer >= 0 {
+				c.Peers = []int{peer}
+			}
+		}
+		calls = append(calls, c)
 	}
 	return calls
-}
-
-// describeControl returns the call that stands for the running control operation with the given name.
-func (m *Monitor) describeControl(name string) call {
-	if name != observe.Close {
-		return m.newOwnCall(controlCall, name, 0)
-	}
-
-	c := m.newOwnCall(peerCall, name, 0)
-	if peer := m.ClosingFor(); peer >= 0 {
-		c.Peers = []int{peer}
-	}
-	return c
-}
-
-// AbandonControl records that the control operation with the given name stops waiting for other ranks. Call it while
-// the operation is still running, so that the status of this process reports it without a gap; see rememberFailed.
-func (m *Monitor) AbandonControl(name string) { m.rememberFailed(m.describeControl(name)) }
-
-// CompleteControl records that a control operation of the group has succeeded. The operations that the group has
-// abandoned earlier then no longer explain a delay of this process.
-func (m *Monitor) CompleteControl() {
-	m.cfg.Related.removeFailed(func(c call) bool { return c.Kind == controlCall && c.Group == m.address })
 }
 
 // calls returns the value of status.Calls.
@@ -245,7 +234,6 @@ func (r *Related) calls() []call {
 			all = append(all, m.messageCalls()...)
 		}
 	}
-	all = append(all, r.failedCalls()...)
 
 	collectives := r.collectives()
 	now := observe.Now()
@@ -284,23 +272,6 @@ func appendDistinct(calls []call, c call) []call {
 		return calls
 	}
 	return append(calls, c)
-}
-
-// rememberFailed records calls of the group that are ending without their data, so that this process keeps
-// reporting them in its status, even after the group is closed.
-//
-// Several ranks often time out at almost the same moment. If rank 1 has just given up on rank 2, it is in no call when
-// the query of rank 0 arrives. It must still say that it was waiting, or rank 0 would take it for the straggler.
-func (m *Monitor) rememberFailed(calls ...call) {
-	if m.isReplaced() { // the program has recovered
-		return
-	}
-
-	now := observe.Now()
-	for i := range calls {
-		calls[i].ended = cmp.Or(calls[i].ended, now)
-	}
-	m.cfg.Related.addFailed(calls)
 }
 
 func (m *Monitor) isReplaced() bool { return m.stopped() && m.gen.State().Replaced }

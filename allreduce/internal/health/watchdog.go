@@ -42,7 +42,7 @@ type Wait struct {
 type MessageEngine interface {
 	// Waits returns the current waits, except those with a context from record.WithIdle.
 	Waits() []Wait
-	// Awaited returns each message that a caller waits for, or did until the group was aborted. It also returns the
+	// Awaited returns each message that a caller waits for, or has waited for in vain. It also returns the
 	// latest receive from each source that has ended without a message, unless a message has arrived since.
 	Awaited() []Wait
 	// Calls returns a number that changes whenever the program sends, receives or probes.
@@ -72,7 +72,7 @@ type watchdog struct {
 	messages  map[uint64]*messageClock // by Wait.ID
 	wanted    map[int]*peerClock       // by Wait.Peer
 	unchecked time.Duration            // since pollIdle has last had peers checked
-	calls     uint64                   // the result of MessageEngine.Calls at the previous poll
+	calls     uint64                   // the count of pollActivity at the previous poll
 	reports   sync.WaitGroup
 }
 
@@ -114,17 +114,22 @@ func (w *watchdog) run(ctx context.Context, interval time.Duration) {
 		elapsed := min(time.Since(start), 2*interval)
 		w.pollCollective(elapsed)
 		w.pollIdle(elapsed)
+		w.pollActivity(elapsed)
 		if engine := w.engine.Load(); engine != nil {
-			w.pollActivity(*engine, elapsed)
 			w.pollMessages(*engine, elapsed)
 			w.pollPeers(*engine, elapsed)
 		}
 	}
 }
 
-// pollActivity records whether the program has used engine since the previous poll.
-func (w *watchdog) pollActivity(engine MessageEngine, elapsed time.Duration) {
-	if calls := engine.Calls(); calls != w.calls {
+// pollActivity records whether the program has begun a collective or used messages since the previous poll.
+func (w *watchdog) pollActivity(elapsed time.Duration) {
+	calls := w.ops.Begun()
+	if engine := w.engine.Load(); engine != nil {
+		calls += (*engine).Calls()
+	}
+
+	if calls != w.calls {
 		w.calls = calls
 		w.cfg.Related.noteActivity(observe.Now() - observe.Time(elapsed))
 	}

@@ -19,6 +19,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/observe"
 )
 
 // An Operation is the state of one run of a request. It must not be copied.
@@ -31,6 +32,10 @@ import (
 //
 // Unless a method says otherwise, its caller holds the lock of the Tracker.
 type Operation struct {
+	// GaveUp is when a caller last stopped waiting for this run before it had completed, or 0. The scheduler sets it.
+	// A program that polls with Work.Wait still counts as waiting between its calls.
+	GaveUp observe.Time
+
 	tracker   *Tracker
 	ctx       context.Context
 	owner     Owner

@@ -52,6 +52,7 @@ func (t *Tracker) Init(heap *buffers.Heap, progress *Progress, driver Driver) {
 
 // Begin starts a run of o, which is new or has been collected. o owns r from now on.
 func (t *Tracker) Begin(ctx context.Context, o *Operation, owner Owner, r Resources) {
+	o.GaveUp = 0
 	o.tracker = t
 	o.ctx = ctx
 	o.owner = owner

@@ -104,8 +104,8 @@ type Engine struct {
 	fast       fastPath
 
 	freeBlocking freeList[blockingTransfer]
-	abortedWaits []health.Wait // see noteAbort
-	lastInquiry  observe.Time  // when a receive's deadline last started a search for the straggler; see expireReceives
+	starts       uint64       // counts the calls of Start, which poller.calls omits
+	lastInquiry  observe.Time // when a receive's deadline last started a search for the straggler; see expireReceives
 }
 
 // New returns an Engine, which acquires no resources before its first transfer.
@@ -135,7 +135,6 @@ func New(cfg Config) *Engine {
 		farewells:  &e.farewells,
 		connector:  &e.connector,
 		dispatcher: &e.dispatcher,
-		onAbort:    e.noteAbort,
 	}
 	e.fast = fastPath{cfg: &e.cfg, tracker: &e.Tracker, ops: &e.ops, peers: &e.peers, connector: &e.connector, dispatcher: &e.dispatcher}
 
@@ -230,6 +229,7 @@ func (e *Engine) Start(ctx context.Context, t *Transfer, o *lifecycle.Operation,
 	e.Lock()
 	defer e.Unlock()
 
+	e.starts++
 	e.begin(ctx, t, o, r)
 	e.submit(t, messages)
 	if !o.Complete() && e.poller.ownsTransports() {

@@ -117,7 +117,7 @@ func (e *Engine) Awaited() []health.Wait {
 	defer e.Unlock()
 
 	current := e.currentWaits()
-	waits := slices.Concat(current, e.abortedWaits)
+	waits := slices.Clone(current)
 	for _, in := range append(slices.Clip(e.matcher.used), &e.matcher.anySource) {
 		if in.missed.exists() && !in.missed.isRepeatedBy(current) {
 			waits = append(waits, in.missed.wait)
@@ -130,7 +130,7 @@ func (e *Engine) Awaited() []health.Wait {
 func (e *Engine) Calls() uint64 {
 	e.Lock()
 	defer e.Unlock()
-	return e.poller.calls
+	return e.poller.calls + e.starts
 }
 
 // currentWaits describes the incomplete messages that callers are waiting for, or have waited for in vain.
@@ -145,7 +145,7 @@ func (e *Engine) currentWaits() (waits []health.Wait) {
 		wait.Latest = t.callsBefore == e.poller.calls
 		wait.Polls = t.attempts > 1
 		if !t.awaited() {
-			wait.Ended = t.gaveUp
+			wait.Ended = t.operation.GaveUp
 		}
 
 		m := &e.matcher.inbox(o.Peer).missed
@@ -157,15 +157,6 @@ func (e *Engine) currentWaits() (waits []health.Wait) {
 		waits = append(waits, wait)
 	}
 	return waits
-}
-
-// noteAbort records the current waits, which the abort of the group is about to end.
-func (e *Engine) noteAbort() {
-	now := observe.Now()
-	for _, wait := range e.currentWaits() {
-		wait.Ended = cmp.Or(wait.Ended, now)
-		e.abortedWaits = append(e.abortedWaits, wait)
-	}
 }
 
 // oldestWait returns the oldest op of t that is not yet underway, or else the oldest. t is incomplete.

@@ -60,7 +60,6 @@ type poller struct {
 	farewells  *farewells
 	connector  *connector
 	dispatcher *dispatcher
-	onAbort    func() // called before an abort ends the transfers
 
 	polling bool // there is a poller
 	blocked bool // the poller has released the lock but owns the transports
@@ -416,7 +415,6 @@ func (p *poller) fail(ctx context.Context) {
 	err = p.cfg.Health.Fail(ctx, err)
 	p.tracker.Lock()
 	p.blocked = false
-	p.onAbort()
 
 	// A closing rank may still be flushing its collectives, and must announce its departure before it disconnects.
 	// So leave the disconnecting to the goroutine that closes the group, unless an incomplete transfer needs its

@@ -36,9 +36,8 @@ type Transfer struct {
 	ended observe.Time // of the last op, or 0
 
 	// These fields are for Engine.Awaited.
-	collectives uint64       // the result of Health.Collectives when t first became awaited
-	attempts    int          // the calls of Await that have returned before the completion
-	gaveUp      observe.Time // when the latest such call returned
+	collectives uint64 // the result of Health.Collectives when t first became awaited
+	attempts    int    // the calls of Await that have returned before the completion
 
 	stopLimit   context.CancelFunc // see limitRest
 	stopInquiry context.CancelFunc // see inquire
@@ -54,7 +53,7 @@ func (t *Transfer) Await(ctx context.Context) bool {
 	t.e.poller.calls++
 	completed := t.e.poller.await(ctx, t)
 	if !completed {
-		t.gaveUp = observe.Now()
+		t.operation.GaveUp = observe.Now()
 		t.attempts++
 	}
 	return completed
