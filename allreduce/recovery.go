@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/bootstrap"
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
@@ -78,10 +79,127 @@ func (g *Group) member(rank int) Member {
 // ranks in the previous group. It is empty for a group returned by Join, Split or Sub.
 func (g *Group) Lost() []Member { return slices.Clone(g.lost) }
 
+// Recover returns the group with which the job continues after an operation has failed with cause. The new group
+// has the ranks of g in their previous order, except for those that have crashed, have left, cannot be reached or are
+// stuck. It replaces g, which the caller must still close:
+//
+//	for err := work(ctx, g); err != nil; err = work(ctx, g) {
+//		next, err := g.Recover(ctx, err)
+//		if err != nil {
+//			return err
+//		}
+//		g.Close()
+//		g = next
+//	}
+//
+// cause may come from g or from any other group that derives from the same [Join]. All ranks of g must call Recover,
+// each with its own error. To make sure that they get one, Recover aborts g. If some rank has not called it after
+// about a second, it also aborts the subgroups of g that are in use, so create the subgroups again from the result.
+//
+// Recover waits for every live rank, however long that takes, unless the program has set a limit. It has set one if
+// there is a Config.OpTimeout, or if cause is the timeout or the expired deadline of an operation. Recover then
+// excludes the rank that the timeout names, if any. When Config.JoinTimeout has passed, it also excludes all ranks
+// that still have not called it, and logs one warning that names them. A rank that hangs inside Recover, as in a
+// device driver, is excluded in the same way after a second JoinTimeout. It is enough that one rank has a limit.
+//
+// After a failure other than a timeout, the missing ranks may just be computing. Recover therefore excludes them only
+// once OpTimeout has passed too. It checks that whenever another JoinTimeout has passed.
+//
+// If a new group cannot cure cause, Recover returns cause unchanged and does not affect g. That applies to
+// [ErrMismatch], [ErrConfigMismatch], [ErrInvalid], [ErrNotSupported], [ErrTooFewRanks] and [ErrStoreLost], to
+// [ErrEvicted] from g, and to errors that do not come from Ringo. A nil cause is [ErrInvalid].
+//
+// In all other respects, Recover is like [Group.Shrink]: it tests the links, admits spares, waits for Config.MinSize
+// ranks, and appears as a Shrink in metrics and traces. It has the same errors, which also wrap cause. However, it
+// returns [ErrTimeout] only if the deadline of ctx expires, if the store does not respond, or if the ranks
+// repeatedly fail to connect within JoinTimeout. Do not pass the context of the call that has timed out, because that
+// context is done.
+func (g *Group) Recover(ctx context.Context, cause error) (*Group, error) {
+	if cause == nil {
+		return nil, errs.Invalidf("recover: cause is nil, want the error of an operation")
+	}
+	if !isCurable(cause) {
+		return nil, cause
+	}
+
+	joiners := membership.JoinersOf(ctx)
+	vote := membership.Vote{Exclude: slices.Concat(joiners.Overdue, g.abortFor(cause))}
+	patience := g.patienceAfter(cause, joiners.Ranks)
+	next, err := g.replace(ctx, observe.Shrink, func() (*bootstrap.Connections, error) {
+		return g.conns.Recover(ctx, vote, patience, g.cfg.JoinTimeout)
+	})
+
+	switch {
+	case err == nil:
+		return next, nil
+	case errors.Is(cause, ErrEvicted) && errors.Is(err, ErrEvicted):
+		// The attempt was still necessary. If this rank serves the store, it has kept the store running until the others
+		// have connected.
+		return nil, cause
+	default:
+		return nil, fmt.Errorf("%w; recover group of %d ranks: %w", cause, g.size, err)
+	}
+}
+
+// isCurable reports whether err is a failure of communication that a new group may avoid.
+func isCurable(err error) bool {
+	matches := func(target error) bool { return errors.Is(err, target) }
+	permanent := []error{ErrMismatch, ErrConfigMismatch, ErrInvalid, ErrNotSupported, ErrTooFewRanks, ErrStoreLost}
+	if slices.ContainsFunc(permanent, matches) {
+		return false
+	}
+
+	_, ofGroup := errors.AsType[*RankError](err)
+	return ofGroup || isTimeout(err) || slices.ContainsFunc([]error{ErrAborted, ErrPeerLost, ErrPeerLeft}, matches)
+}
+
+// isTimeout reports whether an operation has failed with err because a limit of the program has expired. If the
+// deadline had expired before the call, err does not match ErrTimeout.
+func isTimeout(err error) bool {
+	_, ofGroup := errors.AsType[*RankError](err)
+	ofOperation := ofGroup || errors.Is(err, ErrWithdrawn)
+	return errors.Is(err, ErrTimeout) || (ofOperation && errors.Is(err, context.DeadlineExceeded))
+}
+
+// abortFor aborts g with cause, if that describes the failure of a call in any related group. The other ranks then
+// learn the cause, and not only that this rank has stopped. It returns the rank that cause names as the straggler, if
+// that is another rank of g.
+func (g *Group) abortFor(cause error) (stragglers []int) {
+	failure, ok := errors.AsType[*RankError](cause)
+	if !ok {
+		return nil
+	}
+	failure = g.health.Attribute(failure) // translates the rank of another group
+	g.health.Publish(failure)
+
+	namesPeer := failure.Rank >= 0 && failure.Rank < g.size && failure.Rank != g.rank
+	if !namesPeer || !errors.Is(failure, ErrTimeout) {
+		return nil
+	}
+	return []int{failure.Rank}
+}
+
+// patienceAfter returns how long Recover waits for the live ranks after cause. joiners is membership.Joiners.Ranks.
+func (g *Group) patienceAfter(cause error, joiners []int) membership.Patience {
+	start := time.Now()
+	excludes := func(m *membership.Member) bool {
+		switch {
+		case slices.Contains(joiners, g.rank):
+			return false
+		case slices.Contains(joiners, g.conns.Generation.Rank(m.ID)), isTimeout(cause):
+			return true
+		default:
+			return g.cfg.OpTimeout > 0 && time.Since(start) >= g.cfg.OpTimeout
+		}
+	}
+	return membership.Patience{Limit: g.cfg.joinContext, Excludes: excludes}
+}
+
 // Shrink returns a group of the ranks that have neither failed nor left, in their previous order
 // (ncclCommShrink, MPIX_Comm_shrink). All of them must call it, typically after an operation has failed,
 // and all get the same group even if more ranks fail meanwhile. The new group replaces g, which the caller
-// must still close.
+// must still close. Shrink is for programs that decide themselves which live ranks to exclude. Other programs
+// should call [Group.Recover].
 //
 // Calling Shrink on a group that is not aborted does not stop all communication. Receives from the calling rank
 // fail, but the other ranks can still exchange messages with each other. Likewise, a receive that fails with
@@ -105,8 +223,8 @@ func (g *Group) Lost() []Member { return slices.Clone(g.lost) }
 // for spares or replacements until Config.JoinTimeout expires, and then returns [ErrTooFewRanks].
 //
 // Shrink returns [ErrEvicted] on a rank that is not in the new group, and [ErrStoreLost] if the store is gone.
-// If a live rank does not call Shrink within Config.JoinTimeout, the callers get an [ErrTimeout] that names the
-// straggler, and may call Shrink again. If ctx is done, the error wraps the error and the cause of ctx.
+// If a live rank does not call Shrink within Config.JoinTimeout, or hangs inside it, the callers get an [ErrTimeout]
+// that names the straggler, and may call Shrink again. If ctx is done, the error wraps the error and the cause of ctx.
 func (g *Group) Shrink(ctx context.Context, exclude ...int) (*Group, error) {
 	for _, rank := range exclude {
 		if rank < 0 || rank >= g.size {
@@ -218,21 +336,25 @@ func (g *Group) change(ctx context.Context, op string, vote membership.Vote) (*G
 	limited, cancel := g.cfg.joinContext(ctx)
 	defer cancel()
 
+	next, err := g.replace(ctx, op, func() (*bootstrap.Connections, error) { return g.conns.Change(limited, vote) })
+	if err != nil {
+		return nil, fmt.Errorf("%s group of %d ranks: %w", op, g.size, err)
+	}
+	return next, nil
+}
+
+// replace runs connect as the control operation op, and returns its result as the successor of g.
+func (g *Group) replace(ctx context.Context, op string, connect func() (*bootstrap.Connections, error)) (*Group, error) {
 	endWait := g.cfg.notifier.changing(g.cfg.MinSize)
 	defer endWait()
 
 	var conns *bootstrap.Connections
 	err := g.control(ctx, op, func() (err error) {
-		conns, err = g.conns.Change(limited, vote)
+		conns, err = connect()
 		return err
 	})
-	if _, wasConnecting := errors.AsType[*membership.AttemptError](err); wasConnecting {
-		// If the join timeout has expired, the failure of a connection need not say so. The caller must still
-		// recognize a timeout, after which it can call again.
-		err = ctxerr.Attach(limited, err)
-	}
 	if err != nil {
-		return nil, fmt.Errorf("%s group of %d ranks: %w", op, g.size, ctxerr.Wrap(ctx, err))
+		return nil, ctxerr.Wrap(ctx, err)
 	}
 
 	next := newGroup(g.cfg, conns)

@@ -237,6 +237,42 @@ func (cs *Connections) awaitAgreement(ctx context.Context, flags uint64, limit m
 // generation once it has formed. After an error, Change may be called again. An error also aborts cs, unless it
 // is membership.ErrStoreLost.
 func (cs *Connections) Change(ctx context.Context, vote membership.Vote) (*Connections, error) {
+	return cs.change(ctx, vote, func(ctx context.Context, vote membership.Vote, b *builder) error {
+		stop := announceAfter(ctx, announcementDelay, func(ctx context.Context) {
+			cs.Generation.AnnounceExclusion(ctx, vote.Exclude)
+		})
+		defer stop()
+
+		return cs.node.Change(ctx, vote, b)
+	})
+}
+
+// Recover implements allreduce.Group.Recover. It is like Change, but also excludes the ranks that patience selects.
+// joinTimeout is the limit that patience applies, or not positive if there is none.
+func (cs *Connections) Recover(ctx context.Context, vote membership.Vote, patience membership.Patience, joinTimeout time.Duration) (
+	*Connections, error,
+) {
+	// The ranks that the announcement interrupts must have time to vote before the join timeout.
+	delay := announcementDelay
+	if joinTimeout > 0 {
+		delay = min(delay, joinTimeout/4)
+	}
+
+	return cs.change(ctx, vote, func(ctx context.Context, vote membership.Vote, b *builder) error {
+		stop := announceAfter(ctx, delay, func(ctx context.Context) {
+			cs.Generation.AnnounceExclusion(ctx, vote.Exclude)
+			cs.Generation.AnnounceRecovery(ctx)
+		})
+		defer stop()
+
+		return cs.node.Recover(ctx, vote, b, patience)
+	})
+}
+
+// change completes vote with what this rank knows, and passes it to run, which must connect the next generation with b.
+func (cs *Connections) change(ctx context.Context, vote membership.Vote, run func(context.Context, membership.Vote, *builder) error) (
+	*Connections, error,
+) {
 	ctx, end, err := cs.begin(ctx)
 	if err != nil {
 		return nil, err
@@ -252,10 +288,7 @@ func (cs *Connections) Change(ctx context.Context, vote membership.Vote) (*Conne
 	start := newCallStart(ctx)
 	b := &builder{base: cs}
 
-	stopAnnouncing := cs.announceExclusion(ctx, vote.Exclude)
-	err = cs.node.Change(ctx, vote, b)
-	stopAnnouncing()
-	if err != nil {
+	if err := run(ctx, vote, b); err != nil {
 		call := "Shrink"
 		if vote.Grow {
 			call = "Grow"
@@ -272,23 +305,21 @@ func (cs *Connections) Change(ctx context.Context, vote membership.Vote) (*Conne
 	return b.conns, nil
 }
 
-// exclusionDelay is how long Change waits before it announces the ranks that it excludes. Usually all other ranks have
-// voted by then, and the store is spared the announcement.
-const exclusionDelay = time.Second
+// announcementDelay is how long a rank waits for the votes of the others before it interrupts their calls. Usually all
+// have voted by then, and the store is spared the announcement.
+const announcementDelay = time.Second
 
-// announceExclusion tells the other members which ranks this one wants to exclude, unless stop is called within
-// exclusionDelay. A member may be blocked in a call that waits for an excluded rank, and could then never call
-// Shrink. The announcement makes that call fail; see membership.Generation.AnnounceExclusion.
-func (cs *Connections) announceExclusion(ctx context.Context, excluded []int) (stop func()) {
+// announceAfter calls announce in the background, unless stop is called within delay. A member may be blocked in a call
+// that waits for a stuck rank, and could then never vote. The announcement makes that call fail; see
+// membership.Generation.AnnounceExclusion.
+func announceAfter(ctx context.Context, delay time.Duration, announce func(context.Context)) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var announcing sync.WaitGroup
-	if len(excluded) > 0 {
-		announcing.Go(func() {
-			if stillVoting := sleep.For(ctx, exclusionDelay); stillVoting {
-				cs.Generation.AnnounceExclusion(ctx, excluded)
-			}
-		})
-	}
+	announcing.Go(func() {
+		if stillVoting := sleep.For(ctx, delay); stillVoting {
+			announce(ctx)
+		}
+	})
 
 	return func() {
 		cancel()
@@ -309,14 +340,14 @@ func newCallStart(ctx context.Context) callStart {
 // nameMissing handles a timeout of Agree, Shrink or Grow, which was waiting for the ranks of gen. It returns an
 // error that lists the ranks of cs that have not made the call, and names the straggler. The text includes the
 // name of the call, because the error may also reach ranks that are in other calls. If the caller's context had
-// already ended when the call began, no peer is blamed. Other errors are returned unchanged.
+// already ended when the call began, it names this rank. Other errors are returned unchanged.
 func (cs *Connections) nameMissing(err error, call string, gen *membership.Generation, start callStart) error {
 	missing, ok := errors.AsType[*rdzv.MissingError](err)
 	if !ok {
 		return err
 	}
 	if !start.inTime {
-		return missing.Err
+		return cs.Health.Blame(cs.rank(), missing.Err)
 	}
 
 	cause := missing.Err
@@ -324,14 +355,18 @@ func (cs *Connections) nameMissing(err error, call string, gen *membership.Gener
 		cause = fmt.Errorf("%w: %w", errs.ErrTimeout, cause)
 	}
 
-	// The missing ranks were read after the wait had ended. Another rank may have excluded the straggler by then, or the
-	// list may belong to the next generation.
+	// The missing ranks were read after the wait had ended. Another rank may have excluded the straggler by then.
 	var ranks []int
 	if missing.WorldSize == len(gen.Members) {
 		ranks = gen.Translate(missing.Missing, &cs.Generation.Record)
 	}
 	if len(ranks) == 0 {
 		return cs.Health.Blame(-1, fmt.Errorf("%w: no member of the group is missing any longer; call %s again", cause, call))
+	}
+
+	if gen != cs.Generation {
+		cause = fmt.Errorf("%w: the new group was not connected by %s", cause, cs.Health.Phrase(ranks))
+		return cs.Health.Unconnected(ranks[0], cause)
 	}
 
 	cause = fmt.Errorf("%w: %s was not called by %s", cause, call, cs.Health.Phrase(ranks))

@@ -221,7 +221,8 @@ func (cs *Connections) postFallback(ctx context.Context, prefix, failure string)
 	if strings.HasPrefix(last.Text, prefix) {
 		return nil
 	}
-	return cs.Generation.Post(ctx, membership.Fallback, last, prefix+failure)
+	_, err := cs.Generation.Post(ctx, membership.Fallback, last, prefix+failure)
+	return err
 }
 
 // awaitFallback returns the rest of the first fallback notice with the given prefix, or "" if ctx is done

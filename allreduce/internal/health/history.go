@@ -141,7 +141,7 @@ func (c *closer) awaitFirstHistory(ctx context.Context, own string) membership.N
 	// embedded store and has exited, because a store delivers its last updates before it ends.
 	if state := c.gen.State(); !hasFirstHistory(&state) {
 		posting.Go(func() { // a slow store must not keep AwaitStore from giving it up
-			_ = c.gen.Post(ctx, membership.FirstToClose, membership.Notice{}, own) // the state shows the outcome
+			_, _ = c.gen.Post(ctx, membership.FirstToClose, membership.Notice{}, own) // the state shows the outcome
 		})
 	}
 	return c.gen.AwaitStore(ctx, hasFirstHistory).Notices[membership.FirstToClose]

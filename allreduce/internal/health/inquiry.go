@@ -19,7 +19,7 @@ import (
 // A board is the part of the store through which ranks ask each other; see membership.Generation.
 type board interface {
 	State() membership.State
-	Post(ctx context.Context, topic membership.Topic, last membership.Notice, text string) error
+	Post(ctx context.Context, topic membership.Topic, last membership.Notice, text string) (posted bool, err error)
 	Ask(ctx context.Context, to membership.Address, text string) iter.Seq[membership.Answers]
 	Reply(ctx context.Context, query membership.Notice, status string) error
 }
@@ -106,7 +106,7 @@ func (q *inquiry) warnStraggler(seq uint64, waited time.Duration) {
 	if len(q.members) > 1 {
 		ctx, cancel := context.WithTimeout(q.ctx, PublishTimeout)
 		defer cancel()
-		if err := q.board.Post(ctx, membership.Warning, previous, text); err == nil {
+		if _, err := q.board.Post(ctx, membership.Warning, previous, text); err == nil {
 			return // Monitor.follow logs it on every rank, including this one
 		}
 	}

@@ -462,9 +462,20 @@ func (m *Monitor) Overdue(ctx context.Context, wait Wait, cause error) *errs.Ran
 func (m *Monitor) Missed(op string, ranks []int, waited time.Duration, cause error) *errs.RankError {
 	c := m.newCall(peerCall, op, 0, ranks...)
 	late := m.inquiry.findStraggler(m.lifetime, c, waited, urgentStatusTimeout)
+	return m.blameStuck(late, cause)
+}
 
+// Unconnected is like Missed for a rank that has called Shrink or Grow, and that hangs while it connects the next
+// generation. That takes no search, because the rank is not waiting for any other.
+func (m *Monitor) Unconnected(rank int, cause error) *errs.RankError {
+	late := straggler{member: &m.members[rank], reason: "a driver or a device may be hanging"}
+	return m.blameStuck(late, cause)
+}
+
+// blameStuck returns the error of a control operation that late has delayed.
+func (m *Monitor) blameStuck(late straggler, cause error) *errs.RankError {
 	if late.member != nil {
-		late.reason += "; to continue without a stuck rank, pass it to Shrink"
+		late.reason += "; to continue without a stuck rank, call Recover or pass the rank to Shrink"
 	}
 	e := m.blameStraggler(late, "", cause)
 	m.reportTimeout(e)
@@ -472,10 +483,10 @@ func (m *Monitor) Missed(op string, ranks []int, waited time.Duration, cause err
 }
 
 // UntilExclusion returns a context for a call such as Agree, which waits for all ranks through the store. If m
-// belongs to a subgroup, and Shrink on a parent group is excluding one of its ranks, the context is canceled
-// with an *errs.RankError. The call would otherwise keep waiting for the stuck rank. The watchdog ends the
-// waits of other calls in the same way, but it does not run in an aborted group, where Agree is still allowed.
-// The caller must call stop.
+// belongs to a subgroup, and a parent group is excluding one of its ranks or is waiting in Recover, the context
+// is canceled with an *errs.RankError. The call would otherwise keep waiting for the stuck rank. The watchdog
+// ends the waits of other calls in the same way, but it does not run in an aborted group, where Agree is still
+// allowed. The caller must call stop.
 func (m *Monitor) UntilExclusion(ctx context.Context) (_ context.Context, stop func()) {
 	if !m.subgroup { // the store does not wait for a rank that is being excluded from the group itself
 		return ctx, func() {}
@@ -488,6 +499,9 @@ func (m *Monitor) UntilExclusion(ctx context.Context) (_ context.Context, stop f
 		for sleep.For(ctx, interval) {
 			if excluded := m.gen.Excluded(); len(excluded) > 0 {
 				cancel(m.Blame(excluded[0], errExcluded))
+			}
+			if m.gen.Recovering() {
+				cancel(m.Blame(-1, errRecovering))
 			}
 		}
 	})

@@ -20,6 +20,7 @@ type detector interface {
 	States(ctx context.Context) iter.Seq[membership.State]
 	Check(awaited ...int)
 	Excluded() []int
+	Recovering() bool
 	Resolve(ctx context.Context, rank int) membership.State
 	AwaitStore(ctx context.Context, done func(*membership.State) bool) membership.State
 }

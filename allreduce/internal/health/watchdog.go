@@ -114,7 +114,8 @@ func (w *watchdog) run(ctx context.Context, interval time.Duration) {
 		elapsed := min(time.Since(start), 2*interval)
 		w.pollCollective(elapsed)
 		w.pollIdle(elapsed)
-		w.pollActivity(elapsed)
+		madeCalls := w.pollActivity(elapsed)
+		w.pollRecovery(madeCalls)
 		if engine := w.engine.Load(); engine != nil {
 			w.pollMessages(*engine, elapsed)
 			w.pollPeers(*engine, elapsed)
@@ -122,17 +123,39 @@ func (w *watchdog) run(ctx context.Context, interval time.Duration) {
 	}
 }
 
-// pollActivity records whether the program has begun a collective or used messages since the previous poll.
-func (w *watchdog) pollActivity(elapsed time.Duration) {
+// pollActivity records and reports whether the program has begun a collective or used messages since the previous poll.
+func (w *watchdog) pollActivity(elapsed time.Duration) (madeCalls bool) {
 	calls := w.ops.Begun()
 	if engine := w.engine.Load(); engine != nil {
 		calls += (*engine).Calls()
 	}
 
-	if calls != w.calls {
-		w.calls = calls
-		w.cfg.Related.noteActivity(observe.Now() - observe.Time(elapsed))
+	if calls == w.calls {
+		return false
 	}
+	w.calls = calls
+	w.cfg.Related.noteActivity(observe.Now() - observe.Time(elapsed))
+	return true
+}
+
+// pollRecovery aborts the group if the program is using it while other ranks are waiting in Recover, on this group or
+// on one that it derives from. This rank would otherwise not call Recover, and the others would take it for stuck.
+// A subgroup that the program is not using keeps no rank from that call, so it remains usable.
+func (w *watchdog) pollRecovery(madeCalls bool) {
+	if w.peers.detector.Recovering() && (madeCalls || w.isWaiting()) {
+		w.abort(w.Blame(-1, errRecovering))
+	}
+}
+
+// isWaiting reports whether the program is in a call on the group.
+func (w *watchdog) isWaiting() bool {
+	if w.ops.Running() != 0 || len(w.ops.RunningControl()) > 0 {
+		return true
+	}
+
+	engine := w.engine.Load()
+	hasCaller := func(wait Wait) bool { return wait.Ended == 0 }
+	return engine != nil && slices.ContainsFunc((*engine).Awaited(), hasCaller)
 }
 
 // firstComparison returns the initial value of collectiveClock.compareAfter. Higher ranks wait slightly longer.

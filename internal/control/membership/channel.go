@@ -181,7 +181,7 @@ func (g *Generation) Signal(ctx context.Context, rank int, closing bool) error {
 		}
 
 		attempt, cancel = n.sys.withTimeout(ctx, patience)
-		err = g.execute(attempt, write(rendezvous.Put(key, encode(&r), 0)))
+		_, err = g.execute(attempt, write(rendezvous.Put(key, encode(&r), 0)))
 		cancel()
 		if err == nil && !slices.Contains(g.State().Suspects, rank) {
 			return nil

@@ -51,6 +51,11 @@ func (n *Node) diagnose(ctx context.Context, err error, arrived func(*presence) 
 	if dup := v.duplicateOf(self); dup != nil {
 		return fmt.Errorf("%w: %w", err, dup)
 	}
+	if gen := n.latest; gen != nil && (gen.ID != v.record.value.ID || t.abandoned()) {
+		// The next generation has formed just after the timeout, or all leases have expired. The keys then say nothing
+		// about the wait.
+		return &rdzv.MissingError{WorldSize: len(gen.Members), Err: err}
+	}
 	size, missing := t.awaited(self.WorldSize, arrived)
 	return &rdzv.MissingError{WorldSize: size, Missing: missing, Err: err}
 }
@@ -113,7 +118,12 @@ func (t *tally) awaited(worldSize int, arrived func(*presence) bool) (size int, 
 	for rank, p := range t.requests {
 		// Omit the ranks without a lease. They will be evicted in any case, and the caller needs to learn which
 		// live rank is stuck.
-		if p != nil && !excluded[rank] && !arrived(p) && !slices.Contains(t.missing, rank) {
+		if p == nil || p.closing || excluded[rank] || slices.Contains(t.missing, rank) {
+			continue
+		}
+
+		// A member that is in Agree is itself waiting, for one of the other ranks in the result.
+		if !arrived(p) && !t.isAgreeing(p) {
 			ranks = append(ranks, rank)
 		}
 	}
@@ -211,7 +221,7 @@ func (r *progressReporter) log(waited time.Duration) {
 	case t.abandoned():
 		log.Info("waiting for ranks: "+rdzv.FormatMissing(size, missing), "for", waited)
 	case m.joined():
-		log.Warn("waiting for ranks to call Shrink or Grow, or for their leases to expire",
+		log.Warn("waiting for ranks to call Recover, Shrink or Grow, or for their leases to expire",
 			"ranks", t.record.value.launchRanks(missing), "for", waited)
 	}
 }

@@ -34,6 +34,7 @@
 // The code has three layers:
 //
 //	policy     join.go, recovery.go   when to vote, to try again and to give up
+//	           stuck.go               when Recover excludes a live member
 //	           locate.go              which ranks to drop after a link failure
 //	           review.go              which members the coordinator gives up
 //	           peers.go               the state of each peer, as a generation's users see it

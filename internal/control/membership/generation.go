@@ -22,8 +22,8 @@ type Generation struct {
 }
 
 // Next waits for the next generation that includes this member. vote is nil in the first call. In later
-// calls, its ranks refer to the generation that the previous call has returned. If ctx is done first, Next
-// withdraws the vote. After a deadline, its error names the ranks that it was waiting for.
+// calls, its ranks refer to the generation that the previous call has returned. The vote remains in the store
+// after an error. After a deadline, the error names the ranks that Next was waiting for.
 func (n *Node) Next(ctx context.Context, vote *Vote) (*Generation, error) {
 	if vote != nil {
 		n.update(func() { n.m.vote(vote) })
@@ -31,14 +31,11 @@ func (n *Node) Next(ctx context.Context, vote *Vote) (*Generation, error) {
 
 	g, err := n.awaitGeneration(ctx)
 	if err != nil {
-		err = n.diagnose(ctx, err, hasVoted)
-		if vote != nil {
-			n.update(func() { n.m.vote(nil) })
-		}
-		return nil, err
+		return nil, n.diagnose(ctx, err, hasVoted)
 	}
 
 	n.latest = g
+	n.latestSince = n.sys.now()
 	return g, nil
 }
 
@@ -178,6 +175,7 @@ const (
 	Inspection                // see Inspect
 	FirstToClose              // describes the collectives of the first member that closed
 	Exclusion                 // see AnnounceExclusion
+	Recovery                  // see AnnounceRecovery
 	numTopics
 )
 
@@ -261,16 +259,15 @@ func (g *Generation) States(ctx context.Context) iter.Seq[State] {
 func (g *Generation) Store() *rdzv.Handle { return g.node.store }
 
 // Post makes text the notice of topic, provided that last is still the current one. If another member has
-// replaced last first, Post does nothing and returns nil.
-func (g *Generation) Post(ctx context.Context, topic Topic, last Notice, text string) error {
+// replaced last first, or g has been replaced, Post does nothing and reports false.
+func (g *Generation) Post(ctx context.Context, topic Topic, last Notice, text string) (posted bool, err error) {
 	key := topicKeys[topic]
 	put := rendezvous.Put(key, []byte(text), 0)
 	return g.execute(ctx, write(put).when(key, last.Revision))
 }
 
-// execute runs tx unless g has been replaced. A condition that does not hold is not an error.
-func (g *Generation) execute(ctx context.Context, tx *txn) error {
+// execute runs tx unless g has been replaced, and reports whether its conditions have held.
+func (g *Generation) execute(ctx context.Context, tx *txn) (ok bool, err error) {
 	tx.when(recordKey, g.revision)
-	_, err := g.node.execute(ctx, g.node.lineage, tx)
-	return err
+	return g.node.execute(ctx, g.node.lineage, tx)
 }

@@ -306,6 +306,12 @@ func (m *machine) vote(v *Vote) {
 	m.tookOver = false
 }
 
+// announceConnectFailure tells the others that this member has given up connecting the current generation.
+func (m *machine) announceConnectFailure() {
+	m.request.version++
+	m.request.connectFailed = true
+}
+
 // announceClosing tells the others not to wait for this member, which will request nothing more.
 func (m *machine) announceClosing(collectives uint64) {
 	m.vote(nil) // also increments the version

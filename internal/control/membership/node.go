@@ -43,8 +43,8 @@ type Config struct {
 }
 
 // A Node takes part in one lineage by connecting the state machine to a session and the clock. At most
-// one call of Change, Next, AllGather or Agree may be in progress; all other methods are safe for
-// concurrent use.
+// one call of Change, Recover, Next, AllGather or Agree may be in progress; all other methods are safe
+// for concurrent use.
 //
 // One goroutine per node, run, executes the machine's transactions. The session and the callers change the
 // machine under the session's lock, and then wake that goroutine and all calls of wait.
@@ -64,8 +64,9 @@ type Node struct {
 	departed  chan struct{} // closed when that call returns
 
 	// Only the calls that may not be concurrent use these fields.
-	latest *Generation // the result of the last Next
-	inUse  *Generation // the last one that has connected
+	latest      *Generation // the result of the last Next
+	latestSince time.Time   // when Next returned it
+	inUse       *Generation // the last one that has connected
 
 	// session.mu guards the fields below, except m.self, which is constant.
 	m            machine

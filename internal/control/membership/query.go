@@ -107,5 +107,6 @@ func decodeAnswers(record *Record, previous int64, kvs []rendezvous.KeyValue) An
 func (g *Generation) Reply(ctx context.Context, query Notice, status string) error {
 	key := replyPrefix + strconv.Itoa(g.Self)
 	value := encode(&reply{rank: g.Self, record: g.ID, query: uint64(query.Revision), status: status})
-	return g.execute(ctx, write(rendezvous.Put(key, value, 0)))
+	_, err := g.execute(ctx, write(rendezvous.Put(key, value, 0)))
+	return err
 }

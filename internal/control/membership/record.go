@@ -255,6 +255,9 @@ type presence struct {
 	voted bool
 	vote  Vote
 
+	// connectFailed shows that the member is no longer trying to connect this generation; see Node.findStuck.
+	connectFailed bool
+
 	// For the latest all-gather. Rounds count from 1 in each generation.
 	gatherRound int
 	values      []string
@@ -281,7 +284,7 @@ func (p *presence) code(c *codec) {
 		return
 	}
 
-	c.bool(&p.voted, &p.vote.Grow, &p.vote.TestLinks, &p.closing, &p.sawAbort)
+	c.bool(&p.voted, &p.vote.Grow, &p.vote.TestLinks, &p.closing, &p.sawAbort, &p.connectFailed)
 	c.ints(&p.banned)
 	c.ints(&p.vote.Exclude)
 	c.ints(&p.vote.SuspectLink)

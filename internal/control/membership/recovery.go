@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
+	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 )
 
 var (
@@ -45,18 +46,67 @@ func (n *Node) Use(gen *Generation) {
 // Change votes for a successor of the generation in use, and returns once a successor has connected. If a new
 // generation fails to connect because of another member, Change votes again. The ranks in vote refer to the
 // generation in use. After an error, Change may be called again.
+//
+// If Change times out while it waits for other members, the error is an *rdzv.MissingError. Its ranks refer to the
+// result of Latest.
 func (n *Node) Change(ctx context.Context, vote Vote, plane DataPlane) error {
-	vote.Exclude = n.inUse.Translate(vote.Exclude, &n.latest.Record)
-	vote.SuspectLink = n.inUse.Translate(vote.SuspectLink, &n.latest.Record)
-	err := n.succeed(ctx, vote)
+	start := n.sys.now()
+	err := n.succeed(ctx, n.forLatest(vote))
 	if err == nil {
 		err = n.connect(ctx, plane)
 	}
+	return n.endChange(ctx, err, start)
+}
 
+// forLatest converts the ranks in vote from the generation in use to the latest one.
+func (n *Node) forLatest(vote Vote) Vote {
+	vote.Exclude = n.inUse.Translate(vote.Exclude, &n.latest.Record)
+	vote.SuspectLink = n.inUse.Translate(vote.SuspectLink, &n.latest.Record)
+	return vote
+}
+
+// endChange returns the error of a call of Change or Recover that began at start and has ended with err.
+func (n *Node) endChange(ctx context.Context, err error, start time.Time) error {
+	if err == nil {
+		return nil
+	}
+
+	n.update(func() { n.m.vote(nil) })
 	if errors.Is(err, ErrEvicted) && n.store.Serves() {
 		n.serveSurvivors(ctx)
 	}
+	if n.latest != n.inUse && hasTimedOut(ctx, err) {
+		return n.findStuck(ctx, err, start)
+	}
 	return err
+}
+
+// hasTimedOut reports whether the deadline of ctx explains err, the failure to vote for a generation or to connect it.
+func hasTimedOut(ctx context.Context, err error) bool {
+	hasOtherCause := errors.Is(err, ErrEvicted) || errors.Is(err, ErrTooFewRanks) || errors.Is(err, ErrStoreLost)
+	return errors.Is(ctx.Err(), context.DeadlineExceeded) && !hasOtherCause
+}
+
+// findStuck returns the error of a Change that began at start, and that has timed out with err after the latest
+// generation had formed. The error lists the members that hang while they connect that generation.
+//
+// The keys at the moment of the timeout do not show who that is. Suppose that rank 3 hangs in its driver before it
+// accepts the connection of rank 2. Ranks 2 and 3 are then both missing from the next all-gather. But the timeout
+// aborts the generation, which ends the wait of rank 2. A moment later, only rank 3 is still connecting.
+func (n *Node) findStuck(ctx context.Context, err error, start time.Time) error {
+	if missing, ok := errors.AsType[*rdzv.MissingError](err); ok {
+		err = missing.Err // its list may include a member that has only just withdrawn its vote
+	}
+	err = ctxerr.Attach(ctx, err) // the failure of a connection need not say that time has run out
+
+	// If the vote has used up most of the time, a member that is still connecting may merely have a slow driver.
+	now := n.sys.now()
+	if now.Sub(n.latestSince) < now.Sub(start)/2 {
+		return &rdzv.MissingError{WorldSize: len(n.latest.Members), Err: err}
+	}
+
+	sleep(context.WithoutCancel(ctx), n.sys, diagnosisTimeout)
+	return n.diagnose(ctx, err, func(p *presence) bool { return p.connectFailed })
 }
 
 // succeed votes for the successor of the latest generation, and waits for it.
@@ -94,6 +144,8 @@ func (n *Node) connect(ctx context.Context, plane DataPlane) error {
 			n.Use(gen)
 			return nil
 		}
+		n.update(n.m.announceConnectFailure)
+
 		abort := gen.awaitAbort(ctx)
 		if ctx.Err() != nil || gen.isOwnFault(err, abort) {
 			return &AttemptError{Group: fmt.Sprint("generation ", gen.Generation), Cause: err}

@@ -38,6 +38,7 @@ var topicKeys = [numTopics]string{
 	Inspection:   "pub/gen/inspection",
 	FirstToClose: "pub/gen/first-to-close",
 	Exclusion:    "pub/gen/exclusion",
+	Recovery:     "pub/gen/recovery",
 }
 
 // absent is the revision of a key that does not exist.

@@ -1,0 +1,156 @@
+package membership
+
+// This file implements Recover, which is a Change that also gets rid of stuck members.
+//
+// For example, the join timeout is 2 minutes. Ranks 4 and 5 of six hang, and rank 3 is going to hang in its driver:
+//
+//	0:00  Ranks 0 to 3 vote.
+//	2:00  The join timeout expires. They add ranks 4 and 5 to their votes, and the coordinator commits generation 2.
+//	2:00  Ranks 0 to 2 begin to connect generation 2, and wait for rank 3.
+//	4:00  The join timeout expires again. They abort generation 2, and vote for its successor.
+//	6:00  Rank 3 has not voted, so they add it to their votes. Generation 3 forms and connects.
+//
+// Two rules keep a healthy member from being taken for a stuck one. A member never withdraws its vote while it is in
+// Recover. And each vote has a full join timeout of its own, so that a timeout cannot fall in the moment at which a
+// generation has just failed and the others have yet to vote again.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/ringo-ccl/ringo/internal/control/ranklist"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
+	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
+)
+
+// A Patience says how long Recover waits for a live member.
+type Patience struct {
+	// Limit applies the join timeout.
+	Limit Limit
+	// Excludes is called for each member that has not voted when the join timeout expires. It reports whether to exclude
+	// the member. Otherwise Recover waits for another join timeout, and then asks again.
+	Excludes func(*Member) bool
+}
+
+// Joiners identifies the members of a generation that lack the state of the application. They have nothing to lose,
+// so allreduce.Group.Recover excludes them more readily than other members. They also never exclude other members.
+type Joiners struct {
+	Ranks   []int // are excluded if they are missing at the join timeout, even if the program has set no limit
+	Overdue []int // are excluded at once
+}
+
+type joinersKey struct{}
+
+// WithJoiners returns a context that passes j to allreduce.Group.Recover.
+func WithJoiners(ctx context.Context, j Joiners) context.Context {
+	return context.WithValue(ctx, joinersKey{}, j)
+}
+
+// JoinersOf returns the argument of WithJoiners, or the zero value.
+func JoinersOf(ctx context.Context) Joiners {
+	j, _ := ctx.Value(joinersKey{}).(Joiners)
+	return j
+}
+
+// Recover is like Change, but does not return when the join timeout expires while it waits for a member. It applies
+// patience instead.
+func (n *Node) Recover(ctx context.Context, vote Vote, plane DataPlane, patience Patience) error {
+	start := n.sys.now()
+	err := n.connectWithoutStuck(ctx, vote, plane, patience)
+	return n.endChange(ctx, err, start)
+}
+
+// connectWithoutStuck votes and connects until a generation is in use.
+func (n *Node) connectWithoutStuck(ctx context.Context, vote Vote, plane DataPlane, patience Patience) error {
+	var timeout error // of the previous attempt to connect
+	retried := false
+	for {
+		previous := n.latest
+		if err := n.awaitVotes(ctx, n.forLatest(vote), patience); err != nil {
+			return err
+		}
+
+		// If connecting has timed out although no member has turned out to be stuck, a member may have been slow once.
+		// If that happens twice, the join timeout is too short for this group, and further attempts would fail too.
+		if keptAll := len(previous.Without(&n.latest.Record)) == 0; timeout != nil && keptAll {
+			if retried {
+				return timeout
+			}
+			retried = true
+		}
+
+		limited, cancel := patience.Limit(ctx)
+		err := n.connect(limited, plane)
+		if err == nil || ctx.Err() != nil || !hasTimedOut(limited, err) {
+			cancel()
+			return err
+		}
+		timeout = fmt.Errorf("%w: the new group has twice failed to connect in time: %s", ctxerr.Of(limited), err.Error())
+		cancel()
+	}
+}
+
+// awaitVotes votes for the successor of the latest generation, and waits for it. Whenever the join timeout expires,
+// it extends the vote by the members that patience excludes.
+func (n *Node) awaitVotes(ctx context.Context, vote Vote, patience Patience) error {
+	for {
+		limited, cancel := patience.Limit(ctx)
+		err := n.succeed(limited, vote)
+		cancel()
+
+		// The error is no MissingError if the store is failing, or if too few ranks remain.
+		late, isWaiting := errors.AsType[*rdzv.MissingError](err)
+		if !isWaiting || ctx.Err() != nil {
+			return err
+		}
+
+		stuck := n.selectStuck(late.Missing, patience)
+		if len(stuck) > 0 {
+			n.announceStuck(ctx, stuck)
+			vote.Exclude = slices.Concat(vote.Exclude, stuck)
+		}
+	}
+}
+
+// selectStuck returns those of the missing ranks that patience excludes, and logs a warning about the others.
+func (n *Node) selectStuck(missing []int, patience Patience) (stuck []int) {
+	n.mu.Lock()
+	hadOutage := n.sys.now().Before(n.lease.patientUntil)
+	n.mu.Unlock()
+	if hadOutage { // the missing members may have voted, and have yet to reach the store again
+		return nil
+	}
+
+	gen := n.latest
+	var busy []int
+	for _, rank := range missing {
+		if patience.Excludes(&gen.Members[rank]) {
+			stuck = append(stuck, rank)
+		} else {
+			busy = append(busy, rank)
+		}
+	}
+
+	if len(busy) > 0 {
+		n.family.log.Warn("Recover is still waiting for "+ranklist.Phrase(gen.launchRanks(busy))+
+			"; a live rank is excluded only after RINGO_OP_TIMEOUT", "rank", n.m.self.LaunchRank)
+	}
+	return stuck
+}
+
+// announceStuck logs the ranks that are about to be excluded. All members reach the join timeout at about the same
+// time, so only the one whose announcement is first does so.
+func (n *Node) announceStuck(ctx context.Context, stuck []int) {
+	ctx, cancel := n.sys.withTimeout(ctx, n.ttl) // if the store has just failed, the next vote reports that
+	defer cancel()
+
+	gen := n.latest
+	excluded := slices.Concat(gen.Excluded(), stuck) // with the rank that the timeout of an operation has named
+	if isFirst := gen.AnnounceExclusion(ctx, stuck); isFirst {
+		launchRanks := slices.Compact(gen.launchRanks(excluded))
+		n.family.log.Warn("Recover is excluding "+ranklist.Phrase(launchRanks)+
+			", for which it has waited until the join timeout (RINGO_JOIN_TIMEOUT)", "rank", n.m.self.LaunchRank)
+	}
+}
