@@ -1,7 +1,7 @@
 package ddp
 
 // A joining rank is a process that has entered a running job and does not have its state yet. It can enter the
-// group at two points: when the others call Grow in Next, or when they call Shrink after a failure, which can
+// group at two points: when the others call Grow in Next, or when they call Recover after a failure, which can
 // happen in the middle of any call. But it can receive the state only in Next, the one place where all programs
 // are known to be at the start of a step (docs/adr/training.md).
 //
@@ -15,7 +15,7 @@ package ddp
 //	Next         convene -------------- greetings ----------    | ErrFinished if they come from Close
 //	             replicate ------------ the state ---------> replicate
 //
-// For example, rank 2 of three fails during a reducer's step, and Shrink brings in a spare. All three convene,
+// For example, rank 2 of three fails during a reducer's step, and Recover brings in a spare. All three convene,
 // and ranks 0 and 1 repeat the step in their subgroup while the spare waits. In their next call of Next, all
 // convene again, and the spare receives the state.
 //
@@ -226,6 +226,11 @@ func (j *Job) convene(ctx context.Context, own stage) error {
 
 // greet exchanges greetings in the whole group, and also returns the ranks that have the state.
 func (j *Job) greet(ctx context.Context, own stage) (withState []int, all []greeting, err error) {
+	if j.Joining() {
+		// The others greet this rank only in their next call of Next, and may work for longer than OpTimeout until then.
+		ctx = allreduce.Idle(ctx)
+	}
+
 	all = make([]greeting, j.whole.Size())
 	sent := []greeting{{history: j.history, commits: j.commits, joinedAt: j.joinedAt, stage: own}}
 	if err := allreduce.AllGather(ctx, j.whole, all, sent); err != nil {
@@ -323,7 +328,7 @@ func (j *Job) admit(ctx context.Context) (changed bool, err error) {
 	return true, j.switchTo(ctx, g)
 }
 
-// mayRejoin reports whether this rank can join again, after Shrink has failed with err.
+// mayRejoin reports whether this rank can join again, after Recover has failed with err.
 func (j *Job) mayRejoin(err error) bool {
 	switch {
 	case !j.entering || j.joins == maxJoins:
@@ -335,8 +340,8 @@ func (j *Job) mayRejoin(err error) bool {
 	}
 }
 
-// rejoin returns the group with which a joining rank starts over.
-func (j *Job) rejoin(ctx context.Context) (*allreduce.Group, error) {
+// rejoin returns the group with which a joining rank starts over after the failure cause.
+func (j *Job) rejoin(ctx context.Context, cause error) (*allreduce.Group, error) {
 	j.closeGroups()
 
 	// Start over as a rank without the state. Even if this rank has received it, the others have evicted it before
@@ -345,5 +350,10 @@ func (j *Job) rejoin(ctx context.Context) (*allreduce.Group, error) {
 	j.joinedAt = 0
 	j.history = history{}
 	j.commits = 0
-	return j.joinGroup(ctx)
+
+	g, err := j.joinGroup(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("%w; cannot join again: %w", cause, err)
+	}
+	return g, nil
 }

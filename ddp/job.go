@@ -37,7 +37,8 @@ var (
 // BucketBytes, BFloat16 and CheckEvery.
 type Config struct {
 	// Group configures communication. With fewer ranks than its MinSize, the job starts no further step;
-	// see [Job.Next]. If it has an OpTimeout, a rank that keeps the others waiting for longer is evicted.
+	// see [Job.Next]. If it has an OpTimeout, the ranks that keep the others waiting for longer are evicted;
+	// see [allreduce.Group.Recover].
 	Group allreduce.Config
 	// BucketBytes is the size from which a [Reducer] closes a bucket of gradients. Smaller buckets
 	// start earlier, and larger ones need fewer messages. The default is 1 MiB.
@@ -86,7 +87,6 @@ type Job struct {
 	// These are from cfg.Group, or else from the environment.
 	minSize     int
 	joinTimeout time.Duration // not positive if there is no limit
-	evictsStuck bool          // there is an OpTimeout
 
 	whole    *allreduce.Group // all ranks, with or without the state (admission.go); nil on a spare until it joins
 	joiners  *joiners         // of whole
@@ -105,7 +105,7 @@ type Job struct {
 	statuses   []status              // by rank, from the latest exchange
 	exchange   *allreduce.Persistent // gathers own into statuses
 	commits    int64                 // number of completed transactions
-	unshrunk   *allreduce.Group      // the latest result of Shrink that has lost no rank
+	unshrunk   *allreduce.Group      // the latest result of Recover that has lost no rank
 	retries    int                   // of the current transaction; see maxRetries
 	attempting bool                  // a transaction is running, and may be calling the program
 	reducing   bool                  // between Reducer.Begin and Wait
@@ -161,7 +161,6 @@ func Join(ctx context.Context, c Config) (*Job, error) {
 		cfg:         c,
 		minSize:     resolved.MinSize,
 		joinTimeout: resolved.JoinTimeout,
-		evictsStuck: resolved.OpTimeout > 0,
 		barrier:     (*allreduce.Group).Barrier,
 		origin:      initial,
 	}
@@ -232,7 +231,7 @@ func (j *Job) join(ctx context.Context) error {
 
 // joinGroup calls allreduce.Join, and notes whether the job was already running.
 func (j *Job) joinGroup(ctx context.Context) (*allreduce.Group, error) {
-	// The job enforces MinSize itself. If Shrink did, the ranks could not agree to stop, nor save, while
+	// The job enforces MinSize itself. If Recover did, the ranks could not agree to stop, nor save, while
 	// they wait for replacements.
 	c := j.cfg.Group
 	c.MinSize = 1

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 )
 
@@ -23,7 +24,7 @@ func (j *Job) recover(ctx context.Context, cause error) error {
 
 		g, err := j.nextGroup(ctx, cause)
 		if err != nil {
-			return j.fail(fmt.Errorf("%w; cannot continue: %w", cause, err))
+			return j.fail(err)
 		}
 
 		j.adopt(g)
@@ -39,10 +40,14 @@ func (j *Job) recover(ctx context.Context, cause error) error {
 
 // nextGroup returns the group of the survivors. If this rank cannot be one of them, it tries to join again.
 func (j *Job) nextGroup(ctx context.Context, cause error) (*allreduce.Group, error) {
-	g, err := j.shrink(ctx, cause)
+	var g *allreduce.Group
+	err := j.dissolveSubgroup(ctx, cause)
+	if err == nil {
+		g, err = j.whole.Recover(membership.WithJoiners(ctx, j.describeJoiners()), j.causeForGroup(cause))
+	}
 	if err != nil {
 		if ctx.Err() == nil && j.mayRejoin(err) {
-			return j.rejoin(ctx)
+			return j.rejoin(ctx, cause)
 		}
 		return nil, err
 	}
@@ -61,31 +66,6 @@ func recoverable(err error) bool {
 	return transient && !errors.Is(err, allreduce.ErrMismatch)
 }
 
-// shrink returns the successor of the whole group.
-func (j *Job) shrink(ctx context.Context, cause error) (*allreduce.Group, error) {
-	stragglers := j.stragglers(cause)
-	if err := j.dissolveSubgroup(ctx, cause); err != nil {
-		return nil, err
-	}
-	g, err := j.whole.Shrink(ctx, stragglers...)
-	if !errors.Is(err, allreduce.ErrTimeout) {
-		return g, err
-	}
-
-	// Shrink has timed out because some rank has not called it, and cause did not name that rank. This happens if
-	// a joining rank was already stuck when another rank failed, or if the first timeout could not tell which of
-	// several ranks was the straggler. Try again without the joining ranks and, if there is an OpTimeout, without
-	// the rank that Shrink's own error names.
-	excluded := slices.Clone(j.joiners.ranks)
-	if rank := j.straggler(err); rank >= 0 && j.evictsStuck {
-		excluded = append(excluded, rank)
-	}
-	if len(excluded) == 0 {
-		return nil, err
-	}
-	return j.whole.Shrink(ctx, excluded...)
-}
-
 // dissolveSubgroup closes the subgroup, if there is one. It returns an error if this rank must leave the job.
 //
 // Shrink tests the connections between the ranks, and evicts one end of a broken link. But a link may fail in
@@ -99,14 +79,14 @@ func (j *Job) dissolveSubgroup(ctx context.Context, cause error) error {
 	defer j.closeSubgroup()
 
 	shrunkToNoEffect := j.whole == j.unshrunk
-	linkMayBeBroken := shrunkToNoEffect && !errors.Is(cause, allreduce.ErrTimeout) // for a timeout, see stragglers
+	linkMayBeBroken := shrunkToNoEffect && !errors.Is(cause, allreduce.ErrTimeout) // Shrink would wait for a stuck rank
 	if !j.inSubgroup() || !linkMayBeBroken {
 		return nil
 	}
 
 	connected, err := j.group.Shrink(ctx)
 	if errors.Is(err, allreduce.ErrEvicted) {
-		return err
+		return fmt.Errorf("%w; %w", cause, err)
 	}
 	if err == nil { // any other error will recur in the whole group
 		_ = connected.Close()
@@ -114,35 +94,38 @@ func (j *Job) dissolveSubgroup(ctx context.Context, cause error) error {
 	return nil
 }
 
-// stragglers returns the ranks of the whole group for which Shrink must not wait.
-func (j *Job) stragglers(cause error) []int {
-	// These are the joining ranks because of which watchJoiners may have aborted the group.
-	ranks := slices.Clone(j.joiners.unready)
+// describeJoiners returns the ranks of the whole group that Recover may exclude without any loss of state.
+func (j *Job) describeJoiners() membership.Joiners {
+	if j.Joining() {
+		return membership.Joiners{Ranks: []int{j.whole.Rank()}}
+	}
+
+	// The overdue ranks are those because of which watchJoiners may have aborted the group.
+	joiners := membership.Joiners{Ranks: j.joiners.ranks, Overdue: j.joiners.unready}
 	if j.joiners.overdue.Load() {
-		ranks = slices.Clone(j.joiners.ranks)
+		joiners.Overdue = j.joiners.ranks
 	}
-
-	straggler := j.straggler(cause)
-	if straggler < 0 {
-		return ranks
-	}
-
-	// A joining rank waits in convene while the others make any number of calls. That wait can exceed the
-	// operation timeout although no rank is stuck, and the error then names a rank with the state. Do not evict
-	// that rank. The ranks with the state recognize such a timeout by errAdmission.
-	blamesRankWithState := !slices.Contains(j.joiners.ranks, straggler)
-	if j.Joining() || (errors.Is(cause, errAdmission) && blamesRankWithState) {
-		return ranks
-	}
-	return append(ranks, straggler)
+	return joiners
 }
 
-// straggler returns the rank in the whole group of the process that err names, if err is a timeout, and otherwise -1.
-// err may come from a subgroup, in which the process has another rank or is no member at all.
-func (j *Job) straggler(err error) int {
-	e, ok := errors.AsType[*allreduce.RankError](err)
-	if !ok || !errors.Is(err, allreduce.ErrTimeout) {
-		return -1
+// causeForGroup returns cause in the form in which Recover must see it.
+//
+// Recover does not know the errors of this package, so they become plain aborts. So does a timeout during an admission,
+// unless it names a joining rank. The timeout may be the deadline of a joining rank, which has waited in convene while
+// the others were making any number of calls. Or it may name a rank that is only sending the state to a stuck joining
+// rank. In neither case may Recover take the named rank for stuck.
+func (j *Job) causeForGroup(cause error) error {
+	duringAdmission := j.Joining() || errors.Is(cause, errAdmission)
+	if errors.Is(cause, errDeparture) || (duringAdmission && !j.blamesJoiningRank(cause)) {
+		return fmt.Errorf("%w: %s", allreduce.ErrAborted, cause.Error())
 	}
-	return slices.IndexFunc(j.whole.Members(), func(m allreduce.Member) bool { return m.LaunchRank == e.LaunchRank })
+	return cause
+}
+
+// blamesJoiningRank reports whether err holds another rank responsible that is known to lack the state.
+func (j *Job) blamesJoiningRank(err error) bool {
+	e, ok := errors.AsType[*allreduce.RankError](err)
+	members := j.whole.Members()
+	isNamed := func(rank int) bool { return members[rank].LaunchRank == e.LaunchRank }
+	return ok && slices.ContainsFunc(j.joiners.ranks, isNamed)
 }

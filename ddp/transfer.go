@@ -86,7 +86,7 @@ func (j *Job) transfer(ctx context.Context, state State, wanted bool) (copied bo
 
 	// The ranks that receive nothing wait here for the chains. If this wait times out, the error may blame a rank
 	// that is merely sending to a stuck joining rank. Marking the error keeps that sender from being evicted; see
-	// Job.stragglers.
+	// Job.causeForGroup.
 	err = j.shareDifferences(ctx, difference)
 	if errors.Is(err, allreduce.ErrTimeout) {
 		err = j.markAdmission(err)

@@ -1,4 +1,4 @@
-// Command recovery shows Shrink and Grow, which package ddp automates. It fits a line by gradient
+// Command recovery shows Recover and Grow, which package ddp automates. It fits a line by gradient
 // descent and recovers when a rank fails. Run it and kill one of the ranks:
 //
 //	go build ./examples/recovery
@@ -57,7 +57,7 @@ func (m *model) train(ctx context.Context) error {
 		next, err := m.trainWithGroup(ctx, g)
 		if err != nil {
 			log.Printf("step %d: %v", m.step, err)
-			if next, err = shrink(ctx, g, err); err != nil {
+			if next, err = g.Recover(ctx, err); err != nil {
 				g.Close()
 				return err
 			}
@@ -73,31 +73,6 @@ func (m *model) train(ctx context.Context) error {
 		}
 		g = next
 	}
-}
-
-// shrink returns a group without the ranks that have failed or are stuck. cause is the error of an operation on g.
-func shrink(ctx context.Context, g *allreduce.Group, cause error) (*allreduce.Group, error) {
-	stuck := stragglers(cause)
-	if errors.Is(cause, allreduce.ErrTimeout) && stuck == nil {
-		g.Abort(cause) // end the waits of the other ranks, so that they call Shrink too
-	}
-
-	next, err := g.Shrink(ctx, stuck...)
-	if errors.Is(err, allreduce.ErrTimeout) {
-		// A rank is stuck, but cause did not say which. This error names the rank that has not called Shrink.
-		return g.Shrink(ctx, stragglers(err)...)
-	}
-	return next, err
-}
-
-// stragglers returns the rank that made an operation exceed RINGO_OP_TIMEOUT, if any. It is still alive,
-// so Shrink would otherwise wait for it.
-func stragglers(err error) []int {
-	var e *allreduce.RankError
-	if errors.Is(err, allreduce.ErrTimeout) && errors.As(err, &e) && e.Rank >= 0 {
-		return []int{e.Rank}
-	}
-	return nil
 }
 
 // trainWithGroup trains with the ranks of g. It returns nil when training is complete, a new group
