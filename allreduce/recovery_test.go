@@ -29,8 +29,8 @@ type cluster struct {
 	t       *testing.T
 	store   *rdzv.Memory
 	cfg     allreduce.Config // for the next join
-	clients [8]*rdzv.MemoryClient
-	groups  [8]*allreduce.Group // the current group of each rank, or nil
+	clients [9]*rdzv.MemoryClient
+	groups  [9]*allreduce.Group // the current group of each rank, or nil
 }
 
 // newCluster returns a cluster whose ranks 0 to size-1 have joined.
