@@ -27,7 +27,7 @@ type checkpoints struct {
 // may differ from that of the job that wrote the checkpoint. Each job needs a directory of its own.
 //
 // Afterward, all ranks have the state and the step of the rank that has loaded the highest step, so dir need
-// not be on a shared file system.
+// not be on a shared file system. That rank logs the path and the step of its checkpoint.
 //
 // A rank that is [Job.Joining] loads no checkpoint. Resume instead calls Next for it, which receives the state
 // and the step from the running job, and returns any error of Next except for [ErrStopped]. The other ranks
@@ -57,18 +57,27 @@ func (j *Job) Resume(ctx context.Context, dir string, state State) error {
 
 	// If a rank cannot load its checkpoint, all ranks first learn of that and commit, and only then leave. If that
 	// rank left at once, the others could take its departure for a crash, and train on from an older checkpoint.
-	failure := j.loadLatest(state)
+	path, failure := j.loadLatest(state)
+	isSource := false
 	err := j.do(ctx, status{call: callResume}, func(g *allreduce.Group) (err error) {
 		failure, err = shareFailure(ctx, g, failure)
 		if failure != nil || err != nil {
 			return err
 		}
+		isSource = j.senior() == j.rank
 		return j.adoptMostAdvanced(ctx, state)
 	})
-	if err == nil && failure != nil {
+	if err != nil {
+		return err
+	}
+	if failure != nil {
 		return j.fail(failure)
 	}
-	return err
+
+	if isSource && path != "" {
+		j.Logger().Info("resuming from a checkpoint", "checkpoint", path, "step", j.step)
+	}
+	return nil
 }
 
 // resumeRunning implements Resume on a joining rank. It calls Next to receive the state, and keeps the result,
@@ -86,21 +95,22 @@ func (j *Job) resumeRunning(ctx context.Context, state State) error {
 // An earlyNext is the result of a call of Next that Resume has made.
 type earlyNext struct{ err error }
 
-// loadLatest reads the state and the step from the latest checkpoint that this rank can see.
-func (j *Job) loadLatest(state State) error {
+// loadLatest reads the state and the step from the latest checkpoint that this rank can see. It returns the path of
+// that checkpoint, or "" if there is none.
+func (j *Job) loadLatest(state State) (path string, err error) {
 	dir := j.checkpoints.dir
 	id, found, err := dir.latest()
 	if err != nil {
-		return fmt.Errorf("rank %d cannot look for checkpoints: %w", j.launchRank, err)
+		return "", fmt.Errorf("rank %d cannot look for checkpoints: %w", j.launchRank, err)
 	}
 	if !found {
-		return j.Claim(string(dir), 0)
+		return "", j.Claim(string(dir), 0)
 	}
 
 	if err := j.load(id, state); err != nil {
-		return fmt.Errorf("rank %d cannot resume from %s: %w", j.launchRank, dir.path(id), err)
+		return "", fmt.Errorf("rank %d cannot resume from %s: %w", j.launchRank, dir.path(id), err)
 	}
-	return nil
+	return dir.path(id), nil
 }
 
 func (j *Job) load(id checkpointID, state State) error {

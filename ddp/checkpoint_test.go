@@ -47,6 +47,25 @@ func readDir(t *testing.T, dir string) map[string]string {
 
 func counter(value int64) Tensor { return NewTensor("counter", []int64{value}) }
 
+// The ranks have directories of their own, and only the checkpoint that the job uses appears in the log.
+func TestResumeLogsItsCheckpoint(t *testing.T) {
+	dirs := []string{testenv.TempDir(t), testenv.TempDir(t), testenv.TempDir(t)}
+	resume := func() string {
+		var log logBuffer
+		newCluster(t, Config{}, log.option()).run(len(dirs), func(ctx context.Context, j *Job) {
+			require.NoError(t, j.Resume(ctx, dirs[j.Rank()], Tensors{counter(0)}))
+		})
+		return log.String()
+	}
+	assert.NotContains(t, resume(), "checkpoint")
+
+	putCheckpoint(t, dirs[0], checkpointID{fence: 1, step: 3}, counter(3))
+	putCheckpoint(t, dirs[1], checkpointID{fence: 1, step: 7}, counter(7))
+	log := resume()
+	assert.Equal(t, 1, strings.Count(log, "resuming from a checkpoint"), log)
+	assert.Regexp(t, `checkpoint-1-7\.zip"? step=7`, log)
+}
+
 func TestResumeRestoresAllTensors(t *testing.T) {
 	dir := filepath.Join(testenv.TempDir(t), "new")
 	newCluster(t, Config{}).run(2, func(ctx context.Context, j *Job) {
