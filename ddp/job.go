@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/control/membership"
 )
 
 // Errors returned by this package wrap these values or those of package allreduce.
@@ -140,6 +141,9 @@ type Job struct {
 // second for this rank to call Next too. If this rank needs longer, for example to load data, they continue
 // without it, and its first Next joins the job again.
 //
+// Config.Group.JoinTimeout does not limit the wait for a running job, but ctx does. If all ranks of that job die, the
+// wait ends with [allreduce.ErrTimeout] within twice the JoinTimeout, unless they are restarted.
+//
 // On a spare (see Config.Group.Spares), Join returns at once, so that the program can prepare. The spare's
 // first Next waits until the job needs it. Until then, Rank and Size return the values that the launcher has
 // set.
@@ -236,8 +240,10 @@ func (j *Job) joinGroup(ctx context.Context) (*allreduce.Group, error) {
 	c := j.cfg.Group
 	c.MinSize = 1
 
+	// A running job admits this rank in its next call of Next, which may be a whole epoch away. Giving up earlier would
+	// only use up the launcher's restarts.
 	j.joins++
-	g, err := allreduce.Join(ctx, c)
+	g, err := allreduce.Join(membership.WaitWhileRunning(ctx), c)
 	if err != nil {
 		return nil, err
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/control/ranklist"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/net/auth"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
@@ -29,10 +30,19 @@ type Limit func(ctx context.Context) (context.Context, context.CancelFunc)
 // Join returns a node in a connected generation. That is either the first generation of a run, which never
 // has fewer ranks than requested, or a generation of a running group that has admitted this rank. limit
 // applies the join timeout. In a job with spares, the timeout starts again whenever it expires while a group
-// is running, so a spare can wait for as long as the job lasts.
+// is running, so a spare can wait for as long as the job lasts. [WaitWhileRunning] has the same effect.
 func Join(ctx context.Context, c Config, limit Limit, plane DataPlane) (*Node, error) {
 	return thisProcess.join(ctx, &c, limit, plane)
 }
+
+// WaitWhileRunning returns a context with which Join waits for a running group as long as a spare does. It is for
+// callers who know that the members of such a group will either admit this rank or finish. By default the join timeout
+// applies, because the members may never call Grow.
+func WaitWhileRunning(ctx context.Context) context.Context {
+	return context.WithValue(ctx, waitWhileRunningKey{}, true)
+}
+
+type waitWhileRunningKey struct{}
 
 // maxEvictions is the number of times that a running group may admit and then evict a joining rank before
 // Join gives up. Each such attempt interrupts the work of the group.
@@ -142,7 +152,7 @@ func (j *joiner) awaitAdmission(n *Node) (*Generation, error) {
 	for {
 		start := n.sys.now()
 		gen, err := n.Next(j.limited, nil)
-		standsBy := n.m.self.Standby && a.sawGroupSince(start)
+		standsBy := j.waitsForGroup(n, err) && a.sawGroupSince(start)
 		if err == nil {
 			if standsBy {
 				// Connecting gets the full join timeout, however much of it the wait has used.
@@ -157,6 +167,17 @@ func (j *joiner) awaitAdmission(n *Node) (*Generation, error) {
 		}
 		j.restartLimit()
 	}
+}
+
+// waitsForGroup reports whether n may exceed the join timeout while a group is running. err is the result of its Next.
+func (j *joiner) waitsForGroup(n *Node, err error) bool {
+	if n.m.self.Standby {
+		return true
+	}
+
+	// If a live member has this rank, the process has been started by mistake, and the group will not admit it.
+	_, isDuplicate := errors.AsType[*rdzv.DuplicateRankError](err)
+	return j.caller.Value(waitWhileRunningKey{}) != nil && !isDuplicate
 }
 
 // An applicant is a node that is waiting for its first generation. If a group is already running, the
