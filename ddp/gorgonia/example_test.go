@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 
 	gg "gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
@@ -30,16 +31,16 @@ func Example() {
 }
 
 func run(ctx context.Context, dir string) error {
-	m, err := newLine()
-	if err != nil {
-		return err
-	}
-	defer m.machine.Close()
-
 	job, err := ddp.Join(ctx, ddp.Config{})
 	if err != nil {
 		return err
 	}
+
+	m, err := newLine(job.Size())
+	if err != nil {
+		return errors.Join(err, job.Close())
+	}
+	defer m.machine.Close()
 
 	const epochs = 10
 	err = train(ctx, job, dir, m, epochs)
@@ -82,10 +83,7 @@ func train(ctx context.Context, job *ddp.Job, dir string, m *line, epochs int) e
 		}
 
 		shard := sampler.Shard(job)
-		if err := m.bind(shard); err != nil {
-			return err
-		}
-		if err := m.machine.RunAll(); err != nil {
+		if err := m.computeGradients(shard); err != nil {
 			return err
 		}
 
@@ -95,26 +93,29 @@ func train(ctx context.Context, job *ddp.Job, dir string, m *line, epochs int) e
 		} else if err != nil {
 			return err
 		}
-		m.machine.Reset()
 	}
 	return solver.Checkpoint()
 }
 
-// A line is a linear model. A graph has a fixed number of rows, so it has room for a whole batch, which
-// a single rank may have to compute.
+// A line is a linear model.
 type line struct {
+	rows       int // the number of samples in one run of the machine
 	x, y, mask *gg.Node
 	weights    gg.Nodes
 	machine    gg.VM
 }
 
-func newLine() (*line, error) {
+// newLine returns a model whose graph has room for the shard of one of the given number of ranks.
+func newLine(ranks int) (*line, error) {
+	rows := (exampleBatchSize + ranks - 1) / ranks // rounded up
+
 	g := gg.NewGraph()
 	w := gg.NewVector(g, gg.Float64, gg.WithName("w"), gg.WithShape(2), gg.WithInit(gg.Zeroes()))
 	m := &line{
-		x:       gg.NewMatrix(g, gg.Float64, gg.WithName("x"), gg.WithShape(exampleBatchSize, 2)),
-		y:       gg.NewVector(g, gg.Float64, gg.WithName("y"), gg.WithShape(exampleBatchSize)),
-		mask:    gg.NewVector(g, gg.Float64, gg.WithName("mask"), gg.WithShape(exampleBatchSize)),
+		rows:    rows,
+		x:       gg.NewMatrix(g, gg.Float64, gg.WithName("x"), gg.WithShape(rows, 2)),
+		y:       gg.NewVector(g, gg.Float64, gg.WithName("y"), gg.WithShape(rows)),
+		mask:    gg.NewVector(g, gg.Float64, gg.WithName("mask"), gg.WithShape(rows)),
 		weights: gg.Nodes{w},
 	}
 
@@ -129,15 +130,35 @@ func newLine() (*line, error) {
 	return m, nil
 }
 
-// bind pads the shard with zeros. The mask makes the cost the mean over the other rows.
-func (m *line) bind(shard []int) error {
-	x := make([]float64, 2*exampleBatchSize)
-	y := make([]float64, exampleBatchSize)
-	mask := make([]float64, exampleBatchSize)
-	for row, i := range shard {
+// computeGradients computes the gradients of the mean loss of shard. After the failure of another rank, the shard may
+// have more samples than the graph has rows. The machine then runs several times, and adds up the gradients.
+func (m *line) computeGradients(shard []int) error {
+	pieces := slices.Collect(slices.Chunk(shard, m.rows))
+	if len(pieces) == 0 {
+		pieces = [][]int{nil} // the gradients do not exist until the machine has run
+	}
+
+	for _, piece := range pieces {
+		m.machine.Reset()
+		if err := m.bind(piece, 1/float64(len(shard))); err != nil {
+			return err
+		}
+		if err := m.machine.RunAll(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// bind pads piece with zeros. It sets the mask to weight in the rows of the samples, and to 0 in the other rows.
+func (m *line) bind(piece []int, weight float64) error {
+	x := make([]float64, 2*m.rows)
+	y := make([]float64, m.rows)
+	mask := make([]float64, m.rows)
+	for row, i := range piece {
 		x[2*row], y[row] = sample(i)
 		x[2*row+1] = 1 // for the intercept
-		mask[row] = 1 / float64(len(shard))
+		mask[row] = weight
 	}
 
 	let := func(n *gg.Node, data []float64) error {

@@ -51,7 +51,7 @@ type exampleRank struct {
 
 func (r exampleRank) run(ctx context.Context, group allreduce.Config) (weights []float64, err error) {
 	machines.Lock()
-	m, err := newLine()
+	m, err := newLine(group.WorldSize)
 	machines.Unlock()
 	if err != nil {
 		return nil, err

@@ -6,7 +6,7 @@
 //	defer solver.Close()
 //	for job.Step() < steps {
 //		shard := sampler.Shard(job)
-//		// Bind the shard, padded to the graph's size and masked, and run the machine.
+//		// Run the machine on the shard, in pieces that are padded to the graph's size and masked.
 //		solver.Samples = len(shard)
 //		err = solver.Step(gg.NodesToValueGrads(weights))
 //	}
@@ -19,7 +19,9 @@
 // therefore be missing from that step, and rank 0 logs a warning with their number.
 //
 // Under a scheduler such as "ringsim deploy", the solver reports the step and the cost; see
-// [ddp.Job.ReportLoss]. See docs/guides/training-runtimes.md for a guide.
+// [ddp.Job.ReportLoss]. If a step runs the machine several times, that is the cost of the last run only.
+//
+// See docs/guides/training-runtimes.md for a guide.
 package gorgonia
 
 import (

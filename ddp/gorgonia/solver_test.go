@@ -227,7 +227,8 @@ func (m serialMachine) Reset() {
 }
 
 // The reference is gradient descent on whole batches, without Gorgonia. On 5 ranks, the last batch of an
-// epoch leaves one of them without samples.
+// epoch leaves one of them without samples, and on 9 ranks the first batch does too. A graph that was built for more
+// ranks than the job has takes each shard in several pieces.
 func TestExampleVisitsEverySampleOnce(t *testing.T) {
 	const epochs = 2
 	sampler, err := ddp.NewSampler(exampleSamples, exampleBatchSize, exampleSeed)
@@ -245,18 +246,18 @@ func TestExampleVisitsEverySampleOnce(t *testing.T) {
 		}
 	}
 
-	for _, ranks := range []int{1, 3, 5} {
+	for _, test := range []struct{ ranks, builtFor int }{{1, 1}, {3, 3}, {5, 5}, {9, 9}, {1, 3}, {3, 4}} {
 		dir := t.TempDir()
-		newCluster(t).Run(ranks, inJob(func(job *ddp.Job) {
+		newCluster(t).Run(test.ranks, inJob(func(job *ddp.Job) {
 			machines.Lock()
-			m, err := newLine()
+			m, err := newLine(test.builtFor)
 			machines.Unlock()
 			require.NoError(t, err)
 			defer m.machine.Close()
 
 			m.machine = serialMachine{m.machine}
 			require.NoError(t, train(t.Context(), job, dir, m, epochs))
-			assert.InDeltaSlice(t, want, m.weights[0].Value().Data(), 1e-12, "%d ranks", ranks)
+			assert.InDeltaSlice(t, want, m.weights[0].Value().Data(), 1e-12, "%+v", test)
 		}))
 	}
 }
