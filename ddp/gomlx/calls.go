@@ -73,7 +73,10 @@ import (
 type position struct {
 	Call       call // the latest call; zero if the program has moved past it
 	Undeclared bool // the program has trained a store that is not part of the state
-	Trailing   trailingRuns
+
+	// LoopEnded is set from the first run that follows a loop over TrainStep. The program may then no longer call
+	// Next; see calls.endLoop.
+	LoopEnded bool
 
 	// ByGlobalStep is set if no counter has changed between the latest two calls of Next. The adapter then assumes
 	// that the loop over TrainStep selects its iteration by the trainer's global step, even if the program has
@@ -213,10 +216,9 @@ type calls struct {
 	repeats bool
 
 	iteration     *iteration       // nil unless an iteration is in progress
-	runSite       site             // where the program started the latest run without a parent
 	accumulatedAt map[*replica]int // the job's step at the latest batch of each trainer that accumulates in iterations
 
-	resumableAt int // the job's step at the latest Job.Next without an obstacle; see also followRun
+	resumableAt int // the job's step at the latest Job.Next without an obstacle
 	warned      bool
 
 	backup        backup  // kept from Resume until the first call, if the loaded position names a call
@@ -301,8 +303,14 @@ func (c *calls) begin(r *replica, own call) (continues bool, err error) {
 		return false, b.leave(errNotResumed)
 	}
 
+	previous := c.iteration
+	if own.Kind != nextCall && previous != nil {
+		if err := c.endLoop(); err != nil {
+			return false, b.leave(err)
+		}
+	}
+
 	c.count++
-	previous, afterSave := c.iteration, b.saves.betweenCalls
 	c.iteration = nil
 	changed := c.rehash()
 	previousCounters := c.counters
@@ -315,14 +323,10 @@ func (c *calls) begin(r *replica, own call) (continues bool, err error) {
 		own.Store = slices.Index(s.stores, r.trainer.Store())
 		clear(c.accumulatedAt) // a rank that joins during the run starts with an empty map, and all ranks must agree
 	}
-	if own.Kind != nextCall {
-		c.runSite = currentSite()
-	}
 	if continues, err = c.tryToContinue(own, changed); err != nil {
 		return false, b.leave(err)
 	}
 	c.datasetFailed = false
-	s.position.Trailing.Closed = false // set if the state is from an earlier launch
 	if continues {
 		return true, nil
 	}
@@ -341,9 +345,6 @@ func (c *calls) begin(r *replica, own call) (continues bool, err error) {
 	}
 	if own.Kind != nextCall {
 		own.Fields = s.values.fields()
-		c.followRun(own, previous, afterSave)
-	} else if err := c.endTrailingRuns(); err != nil {
-		return false, err
 	}
 
 	if c.repeats {
@@ -382,12 +383,10 @@ func (c *calls) tryToContinue(own call, valuesChanged bool) (bool, error) {
 	}
 
 	switch {
-	case c.missesTrailingRun(own):
-		return false, c.setAsideTentative()
 	case difference != "" && c.isCatchingUp():
 		return false, mismatchf("cannot resume %v: %s; let the values that the program passes to Resume lead to the call "+
 			"that was interrupted, and update them after the work that they record", *last, difference)
-	case difference != "", c.followsInnerRun():
+	case difference != "":
 		return false, nil
 	case own.Start != last.Step && last.Status == running:
 		// It is too late to correct the step, because hooks such as those of EveryNSteps have already got it from
@@ -442,16 +441,12 @@ func (c *calls) arrive(r *replica) error {
 	return nil
 }
 
-// isDue reports whether the adapter should call Job.Next at the current position. It returns false for a
-// limited number of steps if a better position may follow soon: during a call with an obstacle (see
-// maxDeferral), and at the start of a trailing run (see trailing.go).
+// isDue reports whether the adapter should call Job.Next at the current position. During a call with an
+// obstacle, it returns false for a limited number of steps, since a better position may follow; see maxDeferral.
 func (c *calls) isDue() bool {
 	b, s := c.backend, &c.backend.state
 	if !s.declared || s.position.Undeclared || !b.job.Started() {
 		return true
-	}
-	if s.position.Trailing.waitsForNext(b.job.Step()) {
-		return false
 	}
 
 	waited := b.job.Step() - c.resumableAt

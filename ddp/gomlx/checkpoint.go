@@ -16,7 +16,7 @@ import (
 )
 
 // Save replaces h.Save. It writes a checkpoint in GoMLX's format to h's directory, which the ranks must
-// share. The checkpoint becomes visible only when it is complete. If h is nil, Save does nothing.
+// share. The checkpoint becomes visible only when it is complete. If h is nil, Save writes nothing.
 //
 // All ranks must call Save together: between runs, in a hook, or after [ddp.ErrStopped]. They first compare their
 // variables, and return [ddp.ErrDiverged] if those differ. The oldest rank writes, and another one if that one
@@ -34,11 +34,16 @@ import (
 //
 // In a loop over [Backend.TrainStep], call Save between iterations. If another TrainStep follows it without a
 // [Backend.Next], that step returns allreduce.ErrInvalid, since a restart would repeat a part of the iteration.
+// A program that runs a train.Loop after such a loop must call Save in between, with the handler that it has passed
+// to Resume, even if that is nil.
 //
 // The name of the checkpoint ends with [ddp.Job.Fence]. If the directory has one with a higher number, another job
 // has taken it over. Save then writes nothing, and all ranks leave the job with [ddp.ErrSuperseded].
 func (b *Backend) Save(h *checkpoint.Handler) error {
 	if h == nil {
+		if b.saves.state.Handler == nil {
+			b.calls.noteSave()
+		}
 		return nil
 	}
 	own, err := inspectForSaving(h)
@@ -53,6 +58,7 @@ func (b *Backend) Save(h *checkpoint.Handler) error {
 	if !s.holdsState(own) {
 		return s.save(own)
 	}
+	b.calls.noteSave()
 
 	switch inHook := len(loopMethods()) > 0; {
 	// The stop has already written the state. The program may since have counted the unfinished run, so a second
@@ -110,7 +116,7 @@ type saves struct {
 	requests []handler // the checkpoints that this rank has asked for, at most one per directory
 
 	// supersedes means that the state must be saved again before the next step. The latest checkpoint names a run
-	// that has ended, so a restart from it would repeat the code after that run. See also followRun.
+	// that has ended, so a restart from it would repeat the code after that run. See also calls.endLoop.
 	supersedes  bool
 	hasState    bool // Resume has found a checkpoint with the state
 	savedAtStop bool
@@ -193,8 +199,6 @@ func (s *saves) writeState(asOfEnd bool) error {
 		c.label = unresumableLabel
 	case !p.isExact():
 		c.label = inexactLabel
-	case p.isTentative():
-		c.label = tentativeLabel
 	}
 	return s.state.write(c, s.backend.job)
 }
@@ -326,13 +330,12 @@ func (s *saves) stop() (err error) {
 }
 
 // endRun writes the requested checkpoints at the end of a run. The checkpoint with the state is written only if a
-// program can resume from here, and otherwise waits for the next step. It always waits after a trailing run, because the
-// run may be in the middle of an iteration; see trailing.go.
+// program can resume from here, and otherwise waits for the next step.
 func (s *saves) endRun() error {
 	s.warnOfDirectSaves()
 
 	p := s.backend.state.position
-	canResume := p.isExact() && p.obstacle() == "" && !p.Trailing.Active
+	canResume := p.isExact() && p.obstacle() == ""
 	return s.serve(canResume && !s.isAccumulating(), true)
 }
 
@@ -347,14 +350,7 @@ func (s *saves) close() error {
 
 	defer func() { s.requests = nil }()
 	s.backend.calls.abandonIteration()
-
-	// A trailing run may have been in the body of a loop, and the program may have counted that iteration after the run.
-	// With the values from the end of the run, a restart would repeat the iteration, so Close writes the current ones.
-	// If the program has not counted it, the checkpoint is tentative.
-	trailing := &s.backend.state.position.Trailing
-	trailing.Closed = true
-	asOfEnd := !trailing.Active
-	return s.serve(true, asOfEnd)
+	return s.serve(true, true)
 }
 
 // checkCall checks, at the start of a call that trains r, for three misuses of checkpoints: a declared value

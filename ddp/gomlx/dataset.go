@@ -216,7 +216,7 @@ func (b *Backend) parentOfRun(depth int) parent {
 
 	b.innerRunNotice.Do(func() {
 		b.logOnLeader().Info("this run is part of the iteration that Next has started, so stops, joining ranks and the " +
-			"checkpoints of hooks wait for its end; if it starts a new stage, first count that in a declared integer")
+			"checkpoints of hooks wait for its end; if it starts a new stage, first count that in a declared integer and call Save")
 	})
 	return parentIteration
 }

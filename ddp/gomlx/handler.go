@@ -274,15 +274,13 @@ func isOwn(name string) bool { return checksumPattern.MatchString(name) }
 //
 //   - An unresumable checkpoint has an obstacle, and Resume fails if it would load one; see position.obstacle.
 //   - Resume skips an inexact checkpoint, and loads an earlier one; see position.isExact.
-//   - Resume loads a tentative checkpoint, but the program may not arrive at its call; see trailing.go.
 const (
 	unresumableLabel = "-unresumable"
 	inexactLabel     = "-inexact"
-	tentativeLabel   = "-tentative"
 )
 
 func labelOf(name string) string {
-	for _, label := range []string{unresumableLabel, inexactLabel, tentativeLabel} {
+	for _, label := range []string{unresumableLabel, inexactLabel} {
 		if strings.Contains(name, label) {
 			return label
 		}
@@ -479,35 +477,6 @@ func (h handler) remove(names []string) error {
 	for _, name := range names {
 		for _, suffix := range slices.Backward(suffixes) {
 			if err := os.RemoveAll(filepath.Join(h.Dir(), name+suffix)); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
-}
-
-// asideDir returns the directory for checkpoints that the program has been unable to use. GoMLX does not look there.
-func (h handler) asideDir() string { return filepath.Join(h.Dir(), "unreachable") }
-
-// setAsideTentative moves the tentative checkpoints to asideDir.
-func (h handler) setAsideTentative(job *ddp.Job) error {
-	names, err := h.ListCheckpoints()
-	if err != nil {
-		return err
-	}
-	if err := job.Claim(h.Dir(), highestFence(names)); err != nil {
-		return err
-	}
-
-	// The checkpoints are moved from the oldest to the latest. If this rank is killed meanwhile, the next launch still
-	// loads the latest tentative checkpoint, and moves the rest.
-	names = slices.DeleteFunc(names, func(name string) bool { return labelOf(name) != tentativeLabel })
-	if err := os.MkdirAll(h.asideDir(), 0o777); err != nil {
-		return err
-	}
-	for _, name := range names {
-		for _, suffix := range slices.Backward(suffixes) {
-			if err := os.Rename(filepath.Join(h.Dir(), name+suffix), filepath.Join(h.asideDir(), name+suffix)); err != nil {
 				return err
 			}
 		}

@@ -29,10 +29,11 @@ import (
 // While a trainer is accumulating gradients, stops and admissions wait for the Next that follows its update.
 //
 // Call [Backend.Save] at the end of an iteration, after updating the declared values. An iteration may also run
-// a train.Loop. If that run starts before any declared counter has changed, it is a part of the iteration, and
-// the job does not stop within it. If it starts after a counter has changed, it may be a new stage of training.
-// Unless the program has just called Save, the job then waits at least 16 steps for another Next. After that,
-// it can stop within the run.
+// a train.Loop, before it changes any declared counter. The job does not stop within such a run.
+//
+// To continue with a train.Loop after the last iteration, call Save first. The job can then stop within the runs that
+// follow, and the program may not call Next again. Without that Save, a run returns allreduce.ErrInvalid unless it
+// is a part of an iteration.
 //
 // Next returns the errors of [ddp.Job.Next], and [ddp.ErrStopped] only after it has written a checkpoint. It returns
 // allreduce.ErrMismatch if the job was interrupted in a run, or if the program has changed a declared value on its
@@ -46,6 +47,10 @@ func (b *Backend) Next() error {
 	}
 
 	c := &b.calls
+	if b.state.position.LoopEnded {
+		return c.rejectNext()
+	}
+
 	c.forgetIdleTrainers()
 	continues, err := c.begin(nil, call{Kind: nextCall})
 	if err == nil && continues {
@@ -76,21 +81,19 @@ type iteration struct {
 	checksum uint32
 	counters uint64
 
-	start       int  // the job's step at its Next
-	site        site // of its Next
-	isResumable bool // a program can resume at its Next; see call.Obstacle
-	hasTrained  bool
+	start      int // the job's step at its Next
+	hasTrained bool
+	isSaved    bool // the program has called Save for the state, and has not trained since
 }
 
 // startIteration records the iteration that a successful Next has started.
 func (c *calls) startIteration() {
-	c.iteration = &iteration{checksum: c.checksum, counters: c.counters, start: c.backend.job.Step(), site: currentSite()}
+	c.iteration = &iteration{checksum: c.checksum, counters: c.counters, start: c.backend.job.Step()}
 
 	// The program is about to leave this Next, so the position no longer names it. The exception is a Next at which no
 	// program can resume. A Save just after that Next writes the same state, so its checkpoint needs the same obstacle.
 	if p := &c.backend.state.position; p.Call.Obstacle == "" {
 		p.Call = call{}
-		c.iteration.isResumable = true
 	}
 }
 
@@ -105,11 +108,72 @@ func (c *calls) isInUncountedIteration() bool {
 // not to the run. The job must then not stop or admit ranks within the run.
 //
 // A loop that does not count its iterations finds its place by the trainer's global step. The iteration has already
-// advanced that step, so the run may be a new stage. See trailing.go for the runs that are not included.
+// advanced that step, so the run may be a new stage. See endLoop for the runs that are not included.
 func (c *calls) includesRun() bool {
 	s := &c.backend.state
 	countsIterations := s.values.counters() != 0 && !s.position.ByGlobalStep
 	return countsIterations && c.isInUncountedIteration()
+}
+
+// noteSave records that the program has called Save for the state. A Save in a hook does not count, because it comes
+// in the middle of a run.
+func (c *calls) noteSave() {
+	if c.iteration != nil && len(loopMethods()) == 0 {
+		c.iteration.isSaved = true
+	}
+}
+
+// runRemedies ends the errors about a run that is neither a part of an iteration nor after the last one.
+const runRemedies = "to make a run part of an iteration, call Next before it, count the iterations in a declared " +
+	"integer, and change counters only at the end of the loop's body; to start a run after the last iteration, " +
+	"call Backend.Save between the loop and the run"
+
+var errAmbiguousRun = invalidf("a run has started after Next, but no counter shows that it is part of that iteration, "+
+	"so a restart might skip it; %s", runRemedies)
+
+// endLoop precedes a run that starts during an iteration, but is not a part of it. When such a run starts, nothing
+// shows which of these two programs is running:
+//
+//	for progress.Iteration < n {        for progress.Iteration < n {
+//		backend.Next()                      backend.Next()
+//		progress.Iteration++                progress.Iteration++
+//		loop.RunSteps(data, 100)        }
+//	}                                   loop.RunSteps(data, 100)
+//
+// On the right, the run is a new stage. It may last for days, so the job must be able to stop within it. On the left,
+// a program that resumes enters the following iteration, and never reaches the interrupted run.
+//
+// The run is therefore an error, unless the program has just called Save. With Save, the program says that it can
+// resume from here, so the run must be a new stage. The program on the left could call Save too, but it then goes on
+// to another Next, which rejectNext turns into an error.
+func (c *calls) endLoop() error {
+	b := c.backend
+	if !c.iteration.isSaved {
+		return errAmbiguousRun
+	}
+	b.state.position.LoopEnded = true
+
+	// If the run is in the loop's body after all, a restart from the checkpoint of Save would skip it without an error.
+	// The job therefore writes another checkpoint, with LoopEnded, before the run's first step.
+	if b.saves.betweenCalls {
+		b.saves.supersedes = true
+	}
+	return nil
+}
+
+const nextAfterLoop = "the program has called Save, started a run, and then called Next again; " +
+	"if the run is in the body of the loop, a restart would skip it; " + runRemedies
+
+// rejectNext leaves the job, because the program has called Next after endLoop.
+func (c *calls) rejectNext() error {
+	b := c.backend
+
+	// If this is the process's first call, it has loaded LoopEnded, so the latest checkpoint is already safe. Otherwise
+	// an obstacle may have deferred the checkpoint that endLoop has asked for.
+	if c.count == 0 || b.saves.state.Handler == nil {
+		return b.leave(invalidf("%s", nextAfterLoop))
+	}
+	return c.retractCheckpoint(nextAfterLoop)
 }
 
 var errWithoutNext = invalidf("TrainStep: the program has called Resume, but has not started an iteration; " +
@@ -130,11 +194,12 @@ func (c *calls) continueIteration() error {
 	// is correct only if the iteration had neither trained nor changed a declared value before the Save.
 	isAsAtNext := !it.hasTrained && b.saves.checksum == it.checksum
 	if b.saves.betweenCalls && !isAsAtNext {
-		return c.retractCheckpoint()
+		return c.retractCheckpoint(savedWithinIteration)
 	}
 	b.saves.betweenCalls = false
 
 	it.hasTrained = true
+	it.isSaved = false
 	b.state.position.Call = call{}
 	c.rehash()
 	return nil
@@ -144,12 +209,12 @@ func (c *calls) continueIteration() error {
 //
 // The checkpoint of that Save is already in the directory. If a launcher restarted the ranks, they would resume from it,
 // and repeat or skip a part of the iteration without an error. retractCheckpoint therefore first writes a later
-// checkpoint with an obstacle. A restart loads the later checkpoint, and fails with the text of the obstacle.
-func (c *calls) retractCheckpoint() error {
+// checkpoint with an obstacle. A restart loads the later checkpoint, and fails with the same reason.
+func (c *calls) retractCheckpoint(reason string) error {
 	b := c.backend
-	b.state.position.Call = call{Kind: nextCall, Status: running, Obstacle: savedWithinIteration}
+	b.state.position.Call = call{Kind: nextCall, Status: running, Obstacle: reason}
 	saveErr := b.saves.saveState()
-	return b.leave(errors.Join(invalidf("%s", savedWithinIteration), saveErr))
+	return b.leave(errors.Join(invalidf("%s", reason), saveErr))
 }
 
 // abandonIteration precedes the checkpoint that Close writes. It marks the position as inexact in two cases, so that a

@@ -90,22 +90,6 @@ func TestRunWithinAnIteration(t *testing.T) {
 	assert.Equal(t, maxDeferral+2, stoppedAt)
 }
 
-// The run is a stage of its own, so the job stops within it once it has given up waiting for a Next.
-func TestRunAfterIterations(t *testing.T) {
-	skipOnXLA(t)
-	for _, declaresTally := range []bool{true, false} {
-		stoppedAt := stopAndResume(t, options{optimizer: momentum}, func(p *program, declared *tally) error {
-			if p.Trainer.GlobalStep() == 0 {
-				must(0, p.iterate(declared, 1, p.nextBatch))
-			}
-
-			p.LoopStep = int(p.Trainer.GlobalStep()) // as in a new loop
-			return p.runTo(maxDeferral + stepsInAll)
-		}, declaresTally)
-		assert.Equal(t, 1+maxDeferral, stoppedAt)
-	}
-}
-
 // The first trainer updates its weights after every third batch. The second one updates them after each batch.
 func TestNextWaitsForAllUpdates(t *testing.T) {
 	skipOnXLA(t)
@@ -158,7 +142,7 @@ func TestMisuseOfNext(t *testing.T) {
 	}{
 		"no Next": {"call Backend.Next", func(p *program, _ *tally) error { return p.nextBatch() }},
 		"no Next after a run": {"call Backend.Next", func(p *program, declared *tally) error {
-			must(0, errors.Join(p.iterate(declared, 1, p.nextBatch), p.runSteps(1)))
+			must(0, errors.Join(p.iterate(declared, 1, p.nextBatch), p.save(), p.runSteps(1)))
 			return p.nextBatch()
 		}},
 		"in a hook": {"a hook has called it", func(p *program, _ *tally) error {

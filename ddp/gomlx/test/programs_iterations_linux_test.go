@@ -91,37 +91,9 @@ func mixStepsAndRuns(backend *gomlx.Backend, dir string) (result, error) {
 		}
 	}
 
-	err := run(2 * stepsPerStage)
-	return variablesOf(store), err
-}
-
-// countBeforeRuns ends each iteration with a run, which it starts after it has counted the iteration.
-func countBeforeRuns(backend *gomlx.Backend, dir string) (result, error) {
-	const iterations, stepsPerRun = 12, 4
-	data := gomlx.Epochs(inMemory(backend, "training", 0, 35).Shuffle())
-
-	store := newStore()
-	trainer := newTrainer(backend, store)
-	saved := newHandler(store, dir, "latest")
-	iteration := 0
-	if err := backend.Resume(saved, &iteration); err != nil {
+	if err := backend.Save(saved); err != nil {
 		return nil, err
 	}
-
-	for iteration < iterations {
-		if err := backend.Next(); err != nil {
-			return nil, err
-		}
-		if _, err := backend.TrainStep(trainer, must(load(span(100+8*iteration, 8)))); err != nil {
-			return nil, err
-		}
-		iteration++
-
-		loop := train.NewLoop(trainer)
-		train.EveryNSteps(loop, 2, "checkpoint", 0, backend.SaveOnStepFn(saved))
-		if _, err := loop.RunSteps(backend.Shard(loop, data), stepsPerRun); err != nil {
-			return nil, err
-		}
-	}
-	return variablesOf(store), nil
+	err := run(2 * stepsPerStage)
+	return variablesOf(store), err
 }

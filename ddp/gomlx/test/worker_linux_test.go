@@ -41,7 +41,6 @@ var programs = map[string]program{
 	"guide/trainstep": trainWithoutLoop,
 	"generator":       drawBatches,
 	"mixed":           mixStepsAndRuns,
-	"trailing":        countBeforeRuns,
 	"hooks":           trainWithHooks,
 	"mining":          mineHardSamples,
 	"augmentation":    alternateDatasets,
