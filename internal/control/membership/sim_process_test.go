@@ -360,10 +360,7 @@ func (p *simProcess) change(ctx context.Context, n *Node, vote Vote) error {
 		if impatient {
 			timeout = p.upTo(simTimeout >> p.rand.IntN(8))
 		}
-		limited, cancel := p.withTimeout(ctx, timeout)
-		err := n.Change(limited, vote, p)
-		timedOut := limited.Err() != nil
-		cancel()
+		timedOut, err := p.changeOnce(ctx, n, vote, timeout)
 		if err == nil || ctx.Err() != nil || errors.Is(err, ErrEvicted) || s.store.lost {
 			return err
 		}
@@ -388,6 +385,26 @@ func (p *simProcess) change(ctx context.Context, n *Node, vote Vote) error {
 		impatient = false
 		vote.Grow = false
 	}
+}
+
+// changeOnce calls Change with the given timeout. In place of Shrink with the full join timeout, it may call Recover.
+func (p *simProcess) changeOnce(ctx context.Context, n *Node, vote Vote, timeout time.Duration) (timedOut bool, err error) {
+	if vote.Grow || timeout != simJoinTimeout || p.chance(2) {
+		limited, cancel := p.withTimeout(ctx, timeout)
+		defer cancel()
+		err = n.Change(limited, vote, p)
+		return limited.Err() != nil, err
+	}
+
+	limit := func(ctx context.Context) (context.Context, context.CancelFunc) {
+		limited, cancel := p.withTimeout(ctx, timeout)
+		return limited, func() {
+			timedOut = limited.Err() != nil // the latest limit decides
+			cancel()
+		}
+	}
+	err = n.Recover(ctx, vote, p, Patience{Limit: limit, Excludes: func(*Member) bool { return true }})
+	return timedOut || errors.Is(err, context.DeadlineExceeded), err
 }
 
 // Prepare implements DataPlane.

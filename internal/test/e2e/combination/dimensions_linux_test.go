@@ -110,10 +110,11 @@ var dimensions = table{
 		{name: "subgroup", set: func(s *scenario) { s.derive = (*rank).split }},
 		{name: "mesh", set: func(s *scenario) { s.derive = (*rank).mesh }},
 		{name: "shrunk", set: func(s *scenario) { s.derive = (*rank).shrink }},
+		{name: "recovered", set: func(s *scenario) { s.derive = (*rank).recover }},
 		// A query looks for the store at its original address.
 		{name: "store-moved", set: func(s *scenario) { s.derive = (*rank).outliveStoreHost }, excludes: "status=queried"},
 		{name: "refilled", set: func(s *scenario) {
-			s.derive = (*rank).shrink
+			s.derive = (*rank).recover
 			s.hasSpare = true
 		}},
 	}},

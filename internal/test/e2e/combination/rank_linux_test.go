@@ -195,7 +195,7 @@ func (r *rank) join(ctx context.Context) error {
 	r.gpu.configure(&config)
 	if r.hasSpare {
 		config.Spares = 1
-		config.MinSize = len(r.hosts) // Shrink waits for the spare if that is slow to start
+		config.MinSize = len(r.hosts) // Recover waits for the spare if that is slow to start
 		if os.Getenv("RINGO_RANK") == strconv.Itoa(len(r.hosts)) {
 			return r.joinAsSpare(ctx, config)
 		}
@@ -287,17 +287,29 @@ func (r *rank) outliveStoreHost(ctx context.Context) (*allreduce.Group, error) {
 	return g, err
 }
 
-// shrink kills the extra rank, and returns the group of the survivors and the spare, if there is one.
 func (r *rank) shrink(ctx context.Context) (*allreduce.Group, error) {
+	return r.outliveExtraRank(ctx, func(ctx context.Context, _ error) (*allreduce.Group, error) { return r.world.Shrink(ctx) })
+}
+
+func (r *rank) recover(ctx context.Context) (*allreduce.Group, error) {
+	return r.outliveExtraRank(ctx, r.world.Recover)
+}
+
+// outliveExtraRank kills the extra rank, and passes the resulting error to replace. That returns the group of the
+// survivors and the spare, if there is one.
+func (r *rank) outliveExtraRank(ctx context.Context, replace func(context.Context, error) (*allreduce.Group, error)) (
+	*allreduce.Group, error,
+) {
 	if r.world.Rank() == extraRank {
 		r.awaitOthers(joined, 0)
 		r.crash()
 	}
-	if err := r.world.Barrier(ctx); !errors.Is(err, allreduce.ErrPeerLost) {
-		return nil, fmt.Errorf("barrier with a killed rank: got %w, want ErrPeerLost", err)
+	cause := r.world.Barrier(ctx)
+	if !errors.Is(cause, allreduce.ErrPeerLost) {
+		return nil, fmt.Errorf("barrier with a killed rank: got %w, want ErrPeerLost", cause)
 	}
 
-	g, err := r.world.Shrink(ctx)
+	g, err := replace(ctx, cause)
 	if err != nil {
 		return nil, err
 	}

@@ -47,7 +47,7 @@ type Plan struct {
 	Watch time.Duration
 	// Rejoin makes the ranks join a new group without the failed rank after a step has failed.
 	Rejoin bool
-	// Shrink makes the ranks call Group.Shrink instead; Rejoin takes precedence. With Agree, they often
+	// Shrink makes the ranks call Group.Recover or Group.Shrink instead; Rejoin takes precedence. With Agree, they often
 	// call Group.Agree first.
 	Shrink, Agree bool
 	// Grow makes the ranks call Group.Grow after each step, to admit replacements.

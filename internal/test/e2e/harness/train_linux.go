@@ -295,8 +295,8 @@ func (t *trainer) recoverFrom(ctx context.Context, g *allreduce.Group, cause err
 	case !t.plan.Shrink:
 		return nil, cause
 	case stuck:
-		// The rank is alive, so Agree would wait for it, and so would Shrink unless it is excluded.
-		return t.shrink(ctx, g, blamed)
+		// The rank is alive, so Agree would wait for it.
+		return t.shrink(ctx, g, cause)
 	}
 
 	if t.shouldAgree(g) {
@@ -304,7 +304,7 @@ func (t *trainer) recoverFrom(ctx context.Context, g *allreduce.Group, cause err
 			return nil, err
 		}
 	}
-	return t.shrink(ctx, g)
+	return t.shrink(ctx, g, cause)
 }
 
 // rejoin joins a new group that has the ranks of g except failed.
@@ -349,10 +349,16 @@ func (t *trainer) agree(ctx context.Context, g *allreduce.Group) error {
 	return nil
 }
 
-func (t *trainer) shrink(ctx context.Context, g *allreduce.Group, exclude ...int) (*allreduce.Group, error) {
+// shrink calls Recover. So that both calls are tested, and also together, every third rank calls Shrink instead, unless
+// a rank is stuck.
+func (t *trainer) shrink(ctx context.Context, g *allreduce.Group, cause error) (next *allreduce.Group, err error) {
 	start := time.Now()
 	crash := t.armCrash(InShrink)
-	next, err := g.Shrink(ctx, exclude...)
+	if g.Rank()%3 == 2 && !errors.Is(cause, allreduce.ErrTimeout) {
+		next, err = g.Shrink(ctx)
+	} else {
+		next, err = g.Recover(ctx, cause)
+	}
 	crash.now()
 	if err != nil {
 		t.ReportFailure(err)
