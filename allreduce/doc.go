@@ -74,7 +74,7 @@
 //
 // Invalid arguments result in [ErrInvalid] and leave the group usable. Any failure during an
 // operation, including a canceled context, aborts the group, and all ranks return a [*RankError] with
-// the same cause. [Group.Shrink] and [Group.Grow] create a group to continue with, and
+// the same cause. [Group.Recover] creates a group to continue with, [Group.Grow] adds ranks to it, and
 // [Group.Agree] lets the survivors decide where to resume; see docs/guides/fault-tolerance.md.
 //
 // # Contexts

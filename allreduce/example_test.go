@@ -601,7 +601,7 @@ func ExampleGroup_Split() {
 }
 
 // Rank 1 aborts the group and exits. The other ranks continue in a smaller group.
-func ExampleGroup_Shrink() {
+func ExampleGroup_Recover() {
 	onRanks(3, func(ctx context.Context, g *allreduce.Group) (any, error) {
 		if g.Rank() == 1 {
 			g.Abort(errors.New("disk failure"))
@@ -615,7 +615,7 @@ func ExampleGroup_Shrink() {
 			return nil, err
 		}
 
-		survivors, err := g.Shrink(ctx)
+		survivors, err := g.Recover(ctx, err)
 		if err != nil {
 			return nil, err
 		}

@@ -49,8 +49,8 @@ import (
 //	                       +---------------+
 //
 // Only a usable group runs operations, and no group becomes usable again. An aborted one still
-// supports [Group.Agree], and [Group.Shrink] returns a new group to continue with. The replaced group
-// keeps its resources until it is closed.
+// supports [Group.Agree], and [Group.Shrink] returns a new group to continue with. So does [Group.Recover],
+// which is a Shrink that also excludes stuck ranks. The replaced group keeps its resources until it is closed.
 //
 // The first failed operation aborts the group on all ranks. Each rank returns a [*RankError] with the
 // same cause, and later calls return that error wrapped in [ErrAborted]. [Group.Done] and [Group.Err] report a

@@ -34,11 +34,12 @@ func TestRecovery(t *testing.T) {
 		}
 
 		// Rank 2 crashes here. What it returns is ignored.
-		if err := g.Barrier(ctx); !errors.Is(err, allreduce.ErrPeerLost) {
+		err := g.Barrier(ctx)
+		if !errors.Is(err, allreduce.ErrPeerLost) {
 			return fmt.Errorf("second barrier returned %v, want ErrPeerLost", err)
 		}
 
-		survivors, err := g.Shrink(ctx)
+		survivors, err := g.Recover(ctx, err)
 		if err != nil {
 			return err
 		}

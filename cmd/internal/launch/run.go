@@ -61,7 +61,7 @@ restart the refused process, and its exit uses up no restart. ringo starts that
 rank again only if all other ranks fail too, and are replaced together.
 
 More processes: With --spares, additional processes wait in Join until
-Group.Shrink gives them the places of failed ranks. Without that flag,
+Group.Recover gives them the places of failed ranks. Without that flag,
 RINGO_SPARES=N makes spares of the last N of the -np processes, as it does under
 other launchers. With --max-np, each SIGTTIN that ringo receives starts one more
 rank, which the others admit with Group.Grow. When the last member of the job
@@ -143,7 +143,7 @@ func Command(args []string) *cobra.Command {
 	f.Add("", "restarts", "N", "", "restart failed ranks, at most N times in total",
 		cli.Into(&o.restarts, cli.Int), cli.NoCompletion)
 	f.Add("", "keep-going", "", "",
-		"keep the other ranks running after a failure (see Group.Shrink)",
+		"keep the other ranks running after a failure (see Group.Recover)",
 		cli.Into(&o.keepGoing, strconv.ParseBool), cli.NoCompletion)
 	f.Add("", "grace", "TIME", "10s", "time allowed for ranks to exit after a failure or signal",
 		cli.Into(&o.grace, cli.Duration), cli.NoCompletion)
