@@ -38,6 +38,14 @@ func (c *cluster) recover(rank int, cause error) error {
 // recoverFromBarrier makes rank enter a barrier, and recover from its failure.
 func (c *cluster) recoverFromBarrier(rank int) error { return c.recover(rank, c.barrier(rank)) }
 
+// enterAsSpare waits until the Join of rank has returned on joined, and then checks the group like recover.
+func (c *cluster) enterAsSpare(rank int, joined <-chan error) error {
+	if err := <-joined; err != nil {
+		return err
+	}
+	return c.barrier(rank)
+}
+
 // launchRanks returns the sorted launch ranks of the members of g.
 func launchRanks(g *allreduce.Group) (ranks []int) {
 	for _, m := range g.Members() {
@@ -124,7 +132,7 @@ func testStuckHalf(t *testing.T, cfg allreduce.Config, order []int, limit, setup
 	start := time.Now()
 	c.requireOn(func(rank int) error {
 		if rank == 8 {
-			return errors.Join(<-pending[8], c.barrier(8))
+			return c.enterAsSpare(8, pending[8])
 		}
 		return c.recover(rank, barrier(failing[rank]))
 	}, want...)
@@ -556,7 +564,7 @@ func TestRecoverBelowMinSize(t *testing.T) {
 						return c.recoverFromBarrier(rank)
 					}
 					<-time.After(2*defaultJoinTimeout - time.Second)
-					return errors.Join(c.join(rank), c.barrier(rank))
+					return c.enterAsSpare(rank, c.joinInBackground(rank))
 				}, 0, 1, 5)
 				assert.Equal(t, []int{0, 1, 5}, launchRanks(c.groups[0]))
 			})
@@ -597,5 +605,29 @@ func TestRecoverOnEachTransport(t *testing.T) {
 		c.crash(1)
 		c.requireOn(c.recoverFromBarrier, 0, 2)
 		assert.Equal(t, []int{0, 2}, launchRanks(c.groups[0]))
+	})
+}
+
+// Rank 3 crashes, and a spare takes its place. Rank 0 then hangs while that group connects.
+func TestSpareOutlastsRankThatHangsInsideRecover(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, _ allreduce.Config) {
+		network := newStallingNetwork(t)
+		cfg := using(network)
+		cfg.OpTimeout = opTimeout
+		cfg.MinSize = 3
+		c, pending := newClusterWithSpares(t, 4, 1, cfg)
+		<-time.After(time.Second) // for the spare to get ready
+
+		network.hang("Open", 0, 4)
+		c.crash(3)
+		c.callAndHang(0, c.recoverFromBarrier)
+
+		c.requireOn(func(rank int) error {
+			if rank == 4 {
+				return c.enterAsSpare(4, pending[4])
+			}
+			return c.recoverFromBarrier(rank)
+		}, 1, 2, 4)
+		assert.Equal(t, []int{1, 2, 4}, launchRanks(c.groups[1]))
 	})
 }

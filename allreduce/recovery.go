@@ -181,18 +181,18 @@ func (g *Group) abortFor(cause error) (stragglers []int) {
 
 // patienceAfter returns how long Recover waits for the live ranks after cause. joiners is membership.Joiners.Ranks.
 func (g *Group) patienceAfter(cause error, joiners []int) membership.Patience {
-	start := time.Now()
-	excludes := func(m *membership.Member) bool {
-		switch {
-		case slices.Contains(joiners, g.rank):
-			return false
-		case slices.Contains(joiners, g.conns.Generation.Rank(m.ID)), isTimeout(cause):
-			return true
-		default:
-			return g.cfg.OpTimeout > 0 && time.Since(start) >= g.cfg.OpTimeout
-		}
+	patience := membership.Patience{Limit: g.cfg.joinContext}
+	if slices.Contains(joiners, g.rank) {
+		return patience
 	}
-	return membership.Patience{Limit: g.cfg.joinContext, Excludes: excludes}
+
+	start := time.Now()
+	patience.Excludes = func(m *membership.Member) bool {
+		isJoiner := slices.Contains(joiners, g.conns.Generation.Rank(m.ID))
+		exceededOpTimeout := g.cfg.OpTimeout > 0 && time.Since(start) >= g.cfg.OpTimeout
+		return isJoiner || isTimeout(cause) || exceededOpTimeout
+	}
+	return patience
 }
 
 // Shrink returns a group of the ranks that have neither failed nor left, in their previous order

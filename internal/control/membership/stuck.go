@@ -30,7 +30,8 @@ type Patience struct {
 	// Limit applies the join timeout.
 	Limit Limit
 	// Excludes is called for each member that has not voted when the join timeout expires. It reports whether to exclude
-	// the member. Otherwise Recover waits for another join timeout, and then asks again.
+	// the member. Otherwise Recover waits for another join timeout, and then asks again. Excludes is nil on a member that
+	// has just joined, and that leaves such decisions to the others.
 	Excludes func(*Member) bool
 }
 
@@ -58,37 +59,40 @@ func JoinersOf(ctx context.Context) Joiners {
 // patience instead.
 func (n *Node) Recover(ctx context.Context, vote Vote, plane DataPlane, patience Patience) error {
 	start := n.sys.now()
-	err := n.connectWithoutStuck(ctx, vote, plane, patience)
+	err := n.awaitVotes(ctx, n.forLatest(vote), patience)
+	if err == nil {
+		err = n.connectPatiently(ctx, plane, patience)
+	}
 	return n.endChange(ctx, err, start)
 }
 
-// connectWithoutStuck votes and connects until a generation is in use.
-func (n *Node) connectWithoutStuck(ctx context.Context, vote Vote, plane DataPlane, patience Patience) error {
-	var timeout error // of the previous attempt to connect
+// connectPatiently is like connect with the join timeout. If that expires, a member may be hanging in its driver, so
+// connectPatiently votes again, and connects the next generation.
+func (n *Node) connectPatiently(ctx context.Context, plane DataPlane, patience Patience) error {
 	retried := false
 	for {
-		previous := n.latest
-		if err := n.awaitVotes(ctx, n.forLatest(vote), patience); err != nil {
+		limited, cancel := patience.Limit(ctx)
+		err := n.connect(limited, plane)
+		timedOut := err != nil && ctx.Err() == nil && hasTimedOut(limited, err)
+		timeout := ctxerr.Of(limited)
+		cancel()
+		if !timedOut {
 			return err
 		}
 
-		// If connecting has timed out although no member has turned out to be stuck, a member may have been slow once.
-		// If that happens twice, the join timeout is too short for this group, and further attempts would fail too.
-		if keptAll := len(previous.Without(&n.latest.Record)) == 0; timeout != nil && keptAll {
+		failed := n.latest
+		if err := n.awaitVotes(ctx, Vote{}, patience); err != nil {
+			return err
+		}
+
+		// If all members have voted, none is stuck, and one may just have been slow. If that happens twice, the join
+		// timeout is too short for this group, and further attempts would fail too.
+		if keptAll := len(failed.Without(&n.latest.Record)) == 0; keptAll {
 			if retried {
-				return timeout
+				return fmt.Errorf("%w: the new group has twice failed to connect in time: %s", timeout, err.Error())
 			}
 			retried = true
 		}
-
-		limited, cancel := patience.Limit(ctx)
-		err := n.connect(limited, plane)
-		if err == nil || ctx.Err() != nil || !hasTimedOut(limited, err) {
-			cancel()
-			return err
-		}
-		timeout = fmt.Errorf("%w: the new group has twice failed to connect in time: %s", ctxerr.Of(limited), err.Error())
-		cancel()
 	}
 }
 
@@ -116,6 +120,10 @@ func (n *Node) awaitVotes(ctx context.Context, vote Vote, patience Patience) err
 
 // selectStuck returns those of the missing ranks that patience excludes, and logs a warning about the others.
 func (n *Node) selectStuck(missing []int, patience Patience) (stuck []int) {
+	if patience.Excludes == nil {
+		return nil
+	}
+
 	n.mu.Lock()
 	hadOutage := n.sys.now().Before(n.lease.patientUntil)
 	n.mu.Unlock()
