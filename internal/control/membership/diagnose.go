@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 	"time"
@@ -169,59 +170,70 @@ type progressReporter struct {
 func (r *progressReporter) report() error {
 	n := r.n
 	waited := n.sys.now().Sub(r.start)
+
 	n.mu.Lock()
-	defer n.mu.Unlock()
+	duplicate := n.m.public.duplicateOf(&n.m.self)
+	lines := r.describe(waited.Round(time.Second))
+	n.mu.Unlock()
 
 	longestLease := n.ttl + n.ttl/5 // the TTL with a margin
-	if waited > longestLease {
-		if err := n.m.public.duplicateOf(&n.m.self); err != nil {
-			return err
-		}
+	if waited > longestLease && duplicate != nil {
+		return duplicate
 	}
 
+	// The logger may block, for example on a hung disk. If it did so under the lock, this process would keep its lease
+	// and its role as the coordinator, but could not commit a record.
 	if waited >= r.next {
 		r.next = 2 * waited
-		r.log(waited.Round(time.Second))
+		for _, line := range lines {
+			n.family.log.Log(context.Background(), line.level, line.text, line.args...)
+		}
 	}
 	return nil
 }
 
-// log says what the node is waiting for, if it knows. The caller holds the node's lock.
-func (r *progressReporter) log(waited time.Duration) {
+// A logLine holds the arguments of slog.Logger.Log.
+type logLine struct {
+	level slog.Level
+	text  string
+	args  []any
+}
+
+// describe says what the node is waiting for, if it knows. The caller holds the node's lock.
+func (r *progressReporter) describe(waited time.Duration) (lines []logLine) {
 	m := &r.n.m
-	log := r.n.family.log
+	add := func(level slog.Level, text string, args ...any) { lines = append(lines, logLine{level, text, args}) }
 
 	if !m.joined() && m.public.running() {
-		if m.self.Standby {
-			return // waiting is its purpose
+		if !m.self.Standby { // waiting is the purpose of a spare
+			add(slog.LevelInfo, "the group is already running; waiting until its ranks call Grow or close it",
+				"rank", m.self.Slot, "for", waited)
 		}
-		log.Info("the group is already running; waiting until its ranks call Grow or close it", "rank", m.self.Slot, "for", waited)
-		return
+		return lines
 	}
 
 	// To avoid a warning from every rank, only the duplicate itself and the coordinator log it.
 	concerns := func(d duplicate) bool { return m.all.loaded || d.second.ID == m.self.ID }
 	if i := slices.IndexFunc(m.public.duplicates.value, concerns); i >= 0 {
-		log.Warn(m.public.duplicates.value[i].err().Error() + "; waiting in case the first has crashed")
+		add(slog.LevelWarn, m.public.duplicates.value[i].err().Error()+"; waiting in case the first has crashed")
 	}
 
 	if !m.all.loaded {
-		return // only the coordinator knows who is missing
+		return lines // only the coordinator knows who is missing
 	}
 	if unreadable := len(m.all.unreadable); unreadable > 0 {
-		log.Warn(describeUnreadable(unreadable))
-	}
-	t := m.all.tally()
-	size, missing := t.awaited(m.self.WorldSize, hasVoted)
-	if len(missing) == 0 {
-		return
+		add(slog.LevelWarn, describeUnreadable(unreadable))
 	}
 
+	t := m.all.tally()
+	size, missing := t.awaited(m.self.WorldSize, hasVoted)
 	switch {
+	case len(missing) == 0:
 	case t.abandoned():
-		log.Info("waiting for ranks: "+rdzv.FormatMissing(size, missing), "for", waited)
+		add(slog.LevelInfo, "waiting for ranks: "+rdzv.FormatMissing(size, missing), "for", waited)
 	case m.joined():
-		log.Warn("waiting for ranks to call Recover, Shrink or Grow, or for their leases to expire",
+		add(slog.LevelWarn, "waiting for ranks to call Recover, Shrink or Grow, or for their leases to expire",
 			"ranks", t.record.value.launchRanks(missing), "for", waited)
 	}
+	return lines
 }

@@ -26,7 +26,10 @@ type Generation struct {
 // after an error. After a deadline, the error names the ranks that Next was waiting for.
 func (n *Node) Next(ctx context.Context, vote *Vote) (*Generation, error) {
 	if vote != nil {
-		n.update(func() { n.m.vote(vote) })
+		n.update(func() {
+			n.m.vote(vote)
+			n.voteInRecoveringParents()
+		})
 	}
 
 	g, err := n.awaitGeneration(ctx)

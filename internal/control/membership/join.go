@@ -300,21 +300,21 @@ func (a *applicant) getReady(ctx context.Context, r *Record) (ready bool, err er
 		return false, &RefusedError{Cause: settingsError(r.Settings, a.m.terms.Settings)}
 	}
 
-	a.mu.Lock()
-	defer a.mu.Unlock()
-
 	// To become ready, the applicant must reach all probed hosts. To stay ready, half of them are enough,
 	// because a spare is needed exactly when some members have stopped answering.
+	a.mu.Lock()
 	wasReady := a.m.request.ready
 	isReady := probeErr == nil || (wasReady && 2*reached >= probed)
 	a.m.setReady(isReady)
 	a.probeErr = probeErr
+	isAborted := a.m.public.abort.exists()
 	a.wakeAll()
+	a.mu.Unlock()
 
 	if isReady && !wasReady && a.m.self.Standby {
 		a.family.log.Info("waiting as a spare", "rank", a.m.self.LaunchRank)
 	}
-	if isReady || a.m.public.abort.exists() { // the next record may omit the silent members
+	if isReady || isAborted { // the next record may omit the silent members
 		a.failingSince = time.Time{}
 		return probeErr == nil, nil
 	}
@@ -323,7 +323,7 @@ func (a *applicant) getReady(ctx context.Context, r *Record) (ready bool, err er
 
 // noteUnreachable handles the failure to reach a group that is not aborted. The fault may be that of a
 // member, so it returns nil until the group has had two peer timeouts to detect that itself. After that, it
-// returns an error, except for a spare. The caller holds the node's lock.
+// returns an error, except for a spare.
 func (a *applicant) noteUnreachable(r *Record, probeErr error) error {
 	now := a.sys.now()
 	switch {

@@ -176,6 +176,10 @@ func (n *Node) applyPublic(u rendezvous.Update) {
 	n.receiveStored(u)
 	n.wakeAll()
 
+	if n.m.public.notices[Recovery].Revision != absent {
+		n.voteInRecoveringParents()
+	}
+
 	if n.lineage.isChild() && !hadLostPeer && n.m.public.hasLostPeer() {
 		// If the peer has died, its lease will expire within the peer timeout.
 		n.session.silenceExpectedUntil = n.sys.now().Add(n.ttl)

@@ -162,3 +162,24 @@ func (n *Node) announceStuck(ctx context.Context, stuck []int) {
 			", for which it has waited until the join timeout (RINGO_JOIN_TIMEOUT)", "rank", n.m.self.LaunchRank)
 	}
 }
+
+// voteInRecoveringParents votes in each group of this process whose members are waiting in Recover, provided that the
+// process is itself voting in one of the subgroups. The caller holds n.mu.
+//
+// For example, ranks 2 and 3 hang. Rank 0 has got its error from the world, and recovers that. Rank 1 has got its error
+// from the subgroup of ranks 1 to 3, and recovers the subgroup first. That takes one join timeout, after which rank 0
+// would take rank 1 for stuck. With the vote, the next generation of the world includes rank 1 instead, and waits for it
+// to connect.
+func (n *Node) voteInRecoveringParents() {
+	for _, parent := range n.nodes {
+		m := &parent.m
+		needsVote := m.public.notices[Recovery].Revision != absent && m.upToDate() && !m.request.voted && !m.request.closing
+		isVotingChild := func(child *Node) bool {
+			return child.family == parent.family && slices.Contains(child.ancestors, parent.lineage) && child.m.request.voted
+		}
+		if needsVote && slices.ContainsFunc(n.nodes, isVotingChild) {
+			m.vote(&Vote{})
+			parent.wakeAll()
+		}
+	}
+}
