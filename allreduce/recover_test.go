@@ -13,6 +13,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -291,6 +292,105 @@ func TestRecoverKeepsRankThatIsInAgree(t *testing.T) {
 			return c.recover(rank, cause)
 		}, 0, 1)
 		assert.Equal(t, []int{0, 1}, launchRanks(c.groups[0]))
+	})
+}
+
+// Ranks 2 and 3 are stuck. Rank 0 recovers the world at once, while rank 1 first recovers its subgroup.
+func TestRecoverKeepsRankThatRecoversSubgroup(t *testing.T) {
+	for name, lag := range map[string]time.Duration{"before the announcement": 100 * time.Millisecond, "after it": time.Minute} {
+		t.Run(name, func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+				c := newCluster(t, 4, cfg)
+				trio := c.subgroup("trio", 1, 2, 3)
+
+				c.requireOn(func(rank int) error {
+					if rank == 0 {
+						return c.recover(0, allreduce.ErrTimeout)
+					}
+
+					<-time.After(lag)
+					alone, err := trio[1].Recover(t.Context(), allreduce.ErrTimeout)
+					if err != nil {
+						return err
+					}
+					return errors.Join(alone.Close(), c.recoverFromBarrier(1))
+				}, 0, 1)
+				assert.Equal(t, []int{0, 1}, launchRanks(c.groups[0]))
+			})
+		})
+	}
+}
+
+// Rank 2 crashes while rank 1 is in a long evaluation. The causes of rank 0 match a timeout or a deadline, but none is a
+// limit that the program has set for a call.
+func TestRecoverKeepsBusyRankAfterUnrelatedTimeout(t *testing.T) {
+	requestTimeout := fmt.Errorf("fetch a batch: %w", context.DeadlineExceeded)
+	causes := map[string]rankFunc{
+		"agree in an aborted group": agreeOnNothing,
+		"joined": func(ctx context.Context, g *allreduce.Group) error {
+			return errors.Join(requestTimeout, g.Barrier(ctx))
+		},
+		"canceled receive": func(ctx context.Context, g *allreduce.Group) error {
+			ctx, cancel := context.WithCancelCause(ctx)
+			cancel(requestTimeout)
+			return errors.Join(allreduce.ErrAborted, receiveFrom(1)(ctx, g))
+		},
+		"canceled barrier": func(ctx context.Context, g *allreduce.Group) error {
+			ctx, cancel := context.WithCancelCause(ctx)
+			cancel(requestTimeout)
+			return g.Barrier(ctx)
+		},
+	}
+
+	for name, fail := range sorted(causes) {
+		t.Run(name, func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+				c := newCluster(t, 3, cfg)
+				c.crash(2)
+
+				c.requireOn(func(rank int) error {
+					if rank == 0 {
+						return c.recover(0, fail(t.Context(), c.groups[0]))
+					}
+					<-time.After(5 * defaultJoinTimeout)
+					return c.recoverFromBarrier(1)
+				}, 0, 1)
+			})
+		})
+	}
+}
+
+// Ranks 3 and 4 are stuck. The first rank that logs a warning about them hangs in its logger.
+func TestRecoverExcludesRankThatHangsInItsLogger(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		var hasHung atomic.Bool
+		recovered := make(chan struct{})
+		hangOnce := writerFunc(func() {
+			if !hasHung.Swap(true) {
+				<-recovered
+			}
+		})
+		cfg.OpTimeout = stallLimit
+		c := newCluster(t, 0, cfg)
+		c.cfg.WorldSize = 5
+
+		// The ranks of one handler share its mutex, so each needs its own.
+		var joining sync.WaitGroup
+		for rank := range 5 {
+			c.cfg.Logger = slog.New(slog.NewTextHandler(hangOnce, &slog.HandlerOptions{Level: slog.LevelWarn}))
+			joining.Go(func() { assert.NoError(t, c.join(rank)) })
+			synctest.Wait()
+		}
+		joining.Wait()
+
+		var survivors atomic.Int32
+		c.on(func(rank int) error {
+			if err := c.recoverFromBarrier(rank); err == nil && survivors.Add(1) == 2 {
+				close(recovered)
+			}
+			return nil
+		}, 0, 1, 2)
+		assert.EqualValues(t, 2, survivors.Load())
 	})
 }
 
@@ -586,7 +686,7 @@ func TestRecoverHonorsItsContext(t *testing.T) {
 		_, err := c.groups[0].Recover(limited, cause)
 		assert.ErrorIs(t, err, context.DeadlineExceeded)
 		assert.ErrorIs(t, err, cause)
-		assert.ErrorContains(t, err, "was not called by rank 1")
+		assert.ErrorContains(t, err, "Recover was not called by rank 1")
 		assertTook(t, start, wait)
 
 		canceled, cancel := context.WithCancel(t.Context())

@@ -95,6 +95,7 @@ func (g *Group) Lost() []Member { return slices.Clone(g.lost) }
 // cause may come from g or from any other group that derives from the same [Join]. All ranks of g must call Recover,
 // each with its own error. To make sure that they get one, Recover aborts g. If some rank has not called it after
 // about a second, it also aborts the subgroups of g that are in use, so create the subgroups again from the result.
+// It does not interrupt a rank that waits in any other group, such as the parent of g.
 //
 // Recover waits for every live rank, however long that takes, unless the program has set a limit. It has set one if
 // there is a Config.OpTimeout, or if cause is the timeout or the expired deadline of an operation. Recover then
@@ -103,11 +104,13 @@ func (g *Group) Lost() []Member { return slices.Clone(g.lost) }
 // device driver, is excluded in the same way after a second JoinTimeout. It is enough that one rank has a limit.
 //
 // After a failure other than a timeout, the missing ranks may just be computing. Recover therefore excludes them only
-// once OpTimeout has passed too. It checks that whenever another JoinTimeout has passed.
+// once OpTimeout has passed too. It checks that whenever another JoinTimeout has passed. The same applies if [Group.Agree]
+// has reached JoinTimeout in an aborted group, because the program has not asked for that limit.
 //
 // If a new group cannot cure cause, Recover returns cause unchanged and does not affect g. That applies to
 // [ErrMismatch], [ErrConfigMismatch], [ErrInvalid], [ErrNotSupported], [ErrTooFewRanks] and [ErrStoreLost], to
-// [ErrEvicted] from g, and to errors that do not come from Ringo. A nil cause is [ErrInvalid].
+// [ErrEvicted] from g, and to errors that do not come from Ringo. It also applies to the error of a context that was
+// passed only to [Work.Wait], since that operation has not failed. A nil cause is [ErrInvalid].
 //
 // In all other respects, Recover is like [Group.Shrink]: it tests the links, admits spares, waits for Config.MinSize
 // ranks, and appears as a Shrink in metrics and traces. It has the same errors, which also wrap cause. However, it
@@ -118,7 +121,7 @@ func (g *Group) Recover(ctx context.Context, cause error) (*Group, error) {
 	if cause == nil {
 		return nil, errs.Invalidf("recover: cause is nil, want the error of an operation")
 	}
-	if !isCurable(cause) {
+	if !g.isCurable(cause) {
 		return nil, cause
 	}
 
@@ -142,7 +145,7 @@ func (g *Group) Recover(ctx context.Context, cause error) (*Group, error) {
 }
 
 // isCurable reports whether err is a failure of communication that a new group may avoid.
-func isCurable(err error) bool {
+func (g *Group) isCurable(err error) bool {
 	matches := func(target error) bool { return errors.Is(err, target) }
 	permanent := []error{ErrMismatch, ErrConfigMismatch, ErrInvalid, ErrNotSupported, ErrTooFewRanks, ErrStoreLost}
 	if slices.ContainsFunc(permanent, matches) {
@@ -150,23 +153,40 @@ func isCurable(err error) bool {
 	}
 
 	_, ofGroup := errors.AsType[*RankError](err)
-	return ofGroup || isTimeout(err) || slices.ContainsFunc([]error{ErrAborted, ErrPeerLost, ErrPeerLeft}, matches)
+	return ofGroup || g.isTimeout(err) || slices.ContainsFunc([]error{ErrAborted, ErrPeerLost, ErrPeerLeft, ErrTimeout}, matches)
 }
 
-// isTimeout reports whether an operation has failed with err because a limit of the program has expired. If the
-// deadline had expired before the call, err does not match ErrTimeout.
-func isTimeout(err error) bool {
-	_, ofGroup := errors.AsType[*RankError](err)
-	ofOperation := ofGroup || errors.Is(err, ErrWithdrawn)
-	return errors.Is(err, ErrTimeout) || (ofOperation && errors.Is(err, context.DeadlineExceeded))
+// isTimeout reports whether an operation has failed with err because a limit of the program has expired.
+func (g *Group) isTimeout(err error) bool {
+	if _, ok := errors.AsType[lateRankError](err); ok {
+		return false
+	}
+	if errors.Is(err, ErrTimeout) {
+		return true
+	}
+
+	// If the deadline had expired before the call, the call is withdrawn or names this rank, and err does not match
+	// ErrTimeout. But err may also wrap a deadline that has nothing to do with Ringo. The timeout of an HTTP request, for
+	// example, may have canceled the call, or have been joined with its error.
+	failure, ok := errors.AsType[*RankError](err)
+	namesThisRank := ok && failure.LaunchRank == g.member(g.rank).LaunchRank
+	endedByContext := namesThisRank || errors.Is(err, ErrWithdrawn)
+	return endedByContext && errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, context.Canceled)
 }
+
+// A lateRankError is the error of an Agree that has stopped waiting at the join timeout, because its group is aborted.
+// Although it matches ErrTimeout, the late rank has exceeded no limit of the program, and may just be computing.
+type lateRankError struct{ error }
+
+func (e lateRankError) Unwrap() error { return e.error }
 
 // abortFor aborts g with cause, if that describes the failure of a call in any related group. The other ranks then
 // learn the cause, and not only that this rank has stopped. It returns the rank that cause names as the straggler, if
 // that is another rank of g.
 func (g *Group) abortFor(cause error) (stragglers []int) {
 	failure, ok := errors.AsType[*RankError](cause)
-	if !ok {
+	_, blamesLateRank := errors.AsType[lateRankError](cause)
+	if !ok || blamesLateRank {
 		return nil
 	}
 	failure = g.health.Attribute(failure) // translates the rank of another group
@@ -190,7 +210,7 @@ func (g *Group) patienceAfter(cause error, joiners []int) membership.Patience {
 	patience.Excludes = func(m *membership.Member) bool {
 		isJoiner := slices.Contains(joiners, g.conns.Generation.Rank(m.ID))
 		exceededOpTimeout := g.cfg.OpTimeout > 0 && time.Since(start) >= g.cfg.OpTimeout
-		return isJoiner || isTimeout(cause) || exceededOpTimeout
+		return isJoiner || g.isTimeout(cause) || exceededOpTimeout
 	}
 	return patience
 }
@@ -383,6 +403,9 @@ func (g *Group) Agree(ctx context.Context, flags uint64) (uint64, error) {
 		agreed, err = g.conns.Agree(ctx, flags, g.cfg.joinContext)
 		return err
 	})
+	if errors.Is(err, ErrTimeout) && ctx.Err() == nil && g.health.Err() != nil {
+		err = lateRankError{err}
+	}
 	if err != nil {
 		return 0, fmt.Errorf("agree: %w", ctxerr.Wrap(ctx, err))
 	}

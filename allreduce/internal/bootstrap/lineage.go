@@ -237,7 +237,12 @@ func (cs *Connections) awaitAgreement(ctx context.Context, flags uint64, limit m
 // generation once it has formed. After an error, Change may be called again. An error also aborts cs, unless it
 // is membership.ErrStoreLost.
 func (cs *Connections) Change(ctx context.Context, vote membership.Vote) (*Connections, error) {
-	return cs.change(ctx, vote, func(ctx context.Context, vote membership.Vote, b *builder) error {
+	call := "Shrink"
+	if vote.Grow {
+		call = "Grow"
+	}
+
+	return cs.change(ctx, call, vote, func(ctx context.Context, vote membership.Vote, b *builder) error {
 		stop := announceAfter(ctx, announcementDelay, func(ctx context.Context) {
 			cs.Generation.AnnounceExclusion(ctx, vote.Exclude)
 		})
@@ -258,7 +263,7 @@ func (cs *Connections) Recover(ctx context.Context, vote membership.Vote, patien
 		delay = min(delay, joinTimeout/4)
 	}
 
-	return cs.change(ctx, vote, func(ctx context.Context, vote membership.Vote, b *builder) error {
+	return cs.change(ctx, "Recover", vote, func(ctx context.Context, vote membership.Vote, b *builder) error {
 		stop := announceAfter(ctx, delay, func(ctx context.Context) {
 			cs.Generation.AnnounceExclusion(ctx, vote.Exclude)
 			cs.Generation.AnnounceRecovery(ctx)
@@ -269,10 +274,11 @@ func (cs *Connections) Recover(ctx context.Context, vote membership.Vote, patien
 	})
 }
 
-// change completes vote with what this rank knows, and passes it to run, which must connect the next generation with b.
-func (cs *Connections) change(ctx context.Context, vote membership.Vote, run func(context.Context, membership.Vote, *builder) error) (
-	*Connections, error,
-) {
+// A changeFunc votes for the next generation, and connects it with b.
+type changeFunc func(ctx context.Context, vote membership.Vote, b *builder) error
+
+// change completes vote with what this rank knows, and passes it to run. call is the name of the method in errors.
+func (cs *Connections) change(ctx context.Context, call string, vote membership.Vote, run changeFunc) (*Connections, error) {
 	ctx, end, err := cs.begin(ctx)
 	if err != nil {
 		return nil, err
@@ -289,10 +295,6 @@ func (cs *Connections) change(ctx context.Context, vote membership.Vote, run fun
 	b := &builder{base: cs}
 
 	if err := run(ctx, vote, b); err != nil {
-		call := "Shrink"
-		if vote.Grow {
-			call = "Grow"
-		}
 		err = cs.nameMissing(err, call, cs.node.Latest(), start)
 		if !errors.Is(err, membership.ErrStoreLost) {
 			cs.Health.Publish(cs.Health.Attribute(err)) // the others must not wait for this rank in an operation

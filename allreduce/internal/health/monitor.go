@@ -475,7 +475,7 @@ func (m *Monitor) Unconnected(rank int, cause error) *errs.RankError {
 // blameStuck returns the error of a control operation that late has delayed.
 func (m *Monitor) blameStuck(late straggler, cause error) *errs.RankError {
 	if late.member != nil {
-		late.reason += "; to continue without a stuck rank, call Recover or pass the rank to Shrink"
+		late.reason += "; to continue without a stuck rank, pass this error to Recover or the rank to Shrink"
 	}
 	e := m.blameStraggler(late, "", cause)
 	m.reportTimeout(e)
