@@ -292,7 +292,7 @@ func (g *Group) fail(ctx context.Context, err error) error {
 	// Publish the cause before closing the connections, or the peers would blame the closed connection.
 	var first error
 	if hasBegun := g.log.Running() != 0; hasBegun && ctxerr.IsDeadline(ctx, err) {
-		first = g.health.Expire()
+		first = g.health.Expire(g.firstAwaited())
 	} else {
 		first = g.health.Fail(ctx, err)
 	}

@@ -51,6 +51,10 @@ type queuedCollective struct {
 	next    *Work
 	watch   record.Watch // of Work.Done
 
+	// firstAwaited is the sequence number of the earliest collective that was incomplete at the call. The start of that
+	// collective stands in for the time of the call, because reading the clock would slow down small collectives.
+	firstAwaited uint64
+
 	beganInTime bool // its context was not done at the call
 	origin      origin
 }
@@ -84,7 +88,13 @@ func (g *Group) enqueue(ctx context.Context, w *Work, r *Request, from origin) {
 	q.Lock()
 	defer q.Unlock()
 
-	w.collective = queuedCollective{g: g, request: q.retain(r), beganInTime: beganInTime, origin: from}
+	w.collective = queuedCollective{
+		g:            g,
+		request:      q.retain(r),
+		firstAwaited: g.log.Completed() + 1,
+		beganInTime:  beganInTime,
+		origin:       from,
+	}
 	q.Begin(ctx, &w.op, &w.collective, resources)
 	q.push(w)
 	switch {
@@ -132,10 +142,24 @@ func (c *queuedCollective) Expire(err error) {
 
 	// Publishing waits for the store, and must outlast the context that has just ended.
 	if c.beganInTime && errors.Is(err, context.DeadlineExceeded) {
-		q.tasks.Go(func() { q.failQueued(g.health.Expire()) })
+		first := c.firstAwaited // c is cleared when the collective completes
+		q.tasks.Go(func() { q.failQueued(g.health.Expire(first)) })
 	} else {
 		q.tasks.Go(func() { q.failQueued(g.health.Fail(context.Background(), err)) })
 	}
+}
+
+// firstAwaited returns queuedCollective.firstAwaited for the running collective, or its own sequence number if it was
+// never queued. The caller holds g.mu.
+func (g *Group) firstAwaited() uint64 {
+	q := &g.queue
+	q.Lock()
+	defer q.Unlock()
+
+	if q.running {
+		return q.head.collective.firstAwaited
+	}
+	return g.log.Running()
 }
 
 // doQueued runs r behind the collectives that are queued or running, and waits for it.

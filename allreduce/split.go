@@ -156,7 +156,7 @@ func (g *Group) split(ctx context.Context, caller wire.Caller, list []int, color
 		})
 	}
 	if ctxerr.IsDeadline(ctx, childErr) { // the barrier would blame this rank for its expired context
-		return nil, ctxerr.Attach(ctx, g.health.Expire())
+		return nil, ctxerr.Attach(ctx, g.health.Expire(g.log.Begun()))
 	}
 
 	// No rank may return before all subgroups have formed. The rank that runs the embedded store might otherwise

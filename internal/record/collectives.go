@@ -274,6 +274,9 @@ func (l *Log) endTimed(seq uint64, err error) time.Duration {
 // Begun returns the number of collectives started.
 func (l *Log) Begun() uint64 { return l.collectives.state().begun() }
 
+// Completed returns the number of collectives that have ended.
+func (l *Log) Completed() uint64 { return l.collectives.state().completed() }
+
 // Running returns the sequence number of the running collective, or 0.
 func (l *Log) Running() uint64 {
 	if s := l.collectives.state(); s.isRunning() {

@@ -115,15 +115,21 @@ func (l *Log) CollectiveAwaited() bool {
 	return l.isOpen.Load() && (!c.isOnWorker() || c.wait.awaitedSince() != 0)
 }
 
-// SinceStart returns the time since the latest collective began. For a small collective, which is timed only
-// once it has to wait, the time counts from its first wait. The result is 0 if the collective has not been
-// timed.
-func (l *Log) SinceStart() time.Duration {
-	start := observe.Time(atomic.LoadUint64(&l.collectives.entries[l.Begun()%entryCount].start))
-	if start == 0 {
-		return 0
+// SinceStart returns the time since the first timed collective began, of those from sequence number first to the
+// latest. For a small collective, which is timed only once it has to wait, the time counts from its first wait. The
+// result is 0 if none of them has been timed.
+func (l *Log) SinceStart(first uint64) time.Duration {
+	latest := l.Begun()
+	if latest > RingSize { // older entries may have been reused
+		first = max(first, latest-RingSize)
 	}
-	return observe.Now().Sub(start)
+
+	for seq := min(first, latest); seq <= latest; seq++ {
+		if start := atomic.LoadUint64(&l.collectives.entries[seq%entryCount].start); start != 0 {
+			return observe.Now().Sub(observe.Time(start))
+		}
+	}
+	return 0
 }
 
 // SinceLastCall returns the time since the process last began or ended a call that had to wait, in any group. The

@@ -58,17 +58,17 @@ func (q *inquiry) reportSlow(seq uint64, v verdict) {
 
 // abortOnTimeout aborts the group because collective seq has exceeded timeout.
 func (q *inquiry) abortOnTimeout(seq uint64, timeout time.Duration) {
-	e := q.timeoutError(seq, timedOutAfter(timeout), statusTimeout)
+	e := q.timeoutError(seq, q.ops.SinceStart(seq), timedOutAfter(timeout), statusTimeout)
 	if q.ops.Running() == seq { // or it has completed during the query
 		q.abort(e)
 	}
 }
 
-// timeoutError returns an error that wraps cause and names the rank that is delaying collective seq. The ranks have
-// the given time to respond.
-func (q *inquiry) timeoutError(seq uint64, cause error, patience time.Duration) *errs.RankError {
+// timeoutError returns an error that wraps cause and names the rank that is delaying collective seq. waited is the
+// length of the delay, and patience is how long the ranks have to respond.
+func (q *inquiry) timeoutError(seq uint64, waited time.Duration, cause error, patience time.Duration) *errs.RankError {
 	q.related.timeouts.Add(1)
-	late := q.findCollectiveStraggler(seq, patience)
+	late := q.findCollectiveStraggler(seq, waited, patience)
 
 	// Without a straggler, what this rank was waiting for is the best clue.
 	stage := ""
@@ -92,7 +92,7 @@ func (q *inquiry) warnStraggler(seq uint64, waited time.Duration) {
 	// rank replaces it meanwhile, Post drops this rank's warning, and only one is logged.
 	previous := q.board.State().Notices[membership.Warning]
 	name, _ := q.ops.Operation()
-	late := q.findCollectiveStraggler(seq, statusTimeout)
+	late := q.findCollectiveStraggler(seq, q.ops.SinceStart(seq), statusTimeout)
 	if q.ops.Running() != seq || q.ctx.Err() != nil {
 		return
 	}
@@ -115,9 +115,9 @@ func (q *inquiry) warnStraggler(seq uint64, waited time.Duration) {
 
 // findCollectiveStraggler is findStraggler for collective seq. The group is aborted instead if the ranks' collectives
 // do not match.
-func (q *inquiry) findCollectiveStraggler(seq uint64, patience time.Duration) straggler {
+func (q *inquiry) findCollectiveStraggler(seq uint64, waited, patience time.Duration) straggler {
 	name, _ := q.ops.Operation()
-	return q.findStraggler(q.ctx, q.newCall(collectiveCall, name, seq), q.ops.SinceStart(), patience)
+	return q.findStraggler(q.ctx, q.newCall(collectiveCall, name, seq), waited, patience)
 }
 
 // findStraggler returns the process that is delaying c, which has been waiting for the time waited. It asks the

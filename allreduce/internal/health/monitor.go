@@ -442,11 +442,17 @@ func (m *Monitor) Fail(ctx context.Context, err error) error {
 
 // Expire is like Fail for a deadline that has passed while its caller was waiting for the latest collective. It
 // names the straggler as Config.OpTimeout does.
-func (m *Monitor) Expire() error {
+//
+// The delay counts from the start of collective first, the earliest one that the caller has had to wait for. Suppose
+// that a barrier with a deadline of 4 s is queued for 3.9 s behind a collective for which rank 2 is late. Rank 1 then
+// computes as usual. Rank 1 would seem quiet if the delay were only the 0.1 s for which the barrier has run.
+func (m *Monitor) Expire(first uint64) error {
 	if m.expiring.Swap(true) { // one query serves all calls
 		m.AwaitAbort(ExpiryTimeout)
 	}
-	return m.Publish(m.inquiry.timeoutError(m.Ops.Begun(), ErrDeadline, urgentStatusTimeout))
+
+	waited := m.Ops.SinceStart(first)
+	return m.Publish(m.inquiry.timeoutError(m.Ops.Begun(), waited, ErrDeadline, urgentStatusTimeout))
 }
 
 // Overdue returns the error for a message whose deadline has passed. It wraps cause, and names the straggler as Expire

@@ -310,7 +310,7 @@ func TestDeadlineIsReportedToLauncher(t *testing.T) {
 		beginCollective(j.monitors[0], wire.Fingerprint{})
 		beginCollective(j.monitors[1], wire.Fingerprint{})
 
-		require.ErrorIs(t, j.monitors[0].Expire(), errs.ErrTimeout)
+		require.ErrorIs(t, j.monitors[0].Expire(1), errs.ErrTimeout)
 		synctest.Wait()
 		require.Len(t, reports, 2)
 		assert.Equal(t, []int{2, 2}, []int{<-reports, <-reports})
