@@ -3,6 +3,8 @@ package health
 import (
 	"sync"
 	"time"
+
+	"github.com/ringo-ccl/ringo/observe"
 )
 
 // A clock measures for how long one operation has been waiting. The watchdog advances it at each poll.
@@ -106,4 +108,27 @@ type peerClock struct {
 	activity  uint64 // when it started
 	quiet     time.Duration
 	shrinking time.Duration // the part of quiet in which the peer was known to be in Shrink, or excluded by it
+}
+
+// An activityClock measures the time since the program's latest call. A small call that completes without waiting does
+// not pass through the ledger, and leaves no trace but a counter. If that counter has grown between two polls, the call
+// counts as made at the earlier poll. It is safe for concurrent use.
+type activityClock struct {
+	mu       sync.Mutex
+	calls    uint64       // at the previous poll
+	polled   observe.Time // the time of the previous poll
+	lastCall observe.Time
+}
+
+// poll takes the current value of the counter, and returns the time since the latest call.
+func (c *activityClock) poll(calls uint64) time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	if calls > c.calls {
+		c.calls = calls
+		c.lastCall = c.polled
+	}
+	c.polled = observe.Now()
+	return c.polled.Sub(c.lastCall)
 }

@@ -4,16 +4,12 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
-
-	"github.com/ringo-ccl/ringo/observe"
 )
 
 // Related holds the monitors of all open groups that derive from one call of Join in this process: the original
 // group, its subgroups, and the results of Shrink and Grow. The zero value is empty.
 type Related struct {
-	timeouts   atomic.Uint64 // see Monitor.Timeouts
-	lastActive atomic.Int64  // an observe.Time; see noteActivity
+	timeouts atomic.Uint64 // see Monitor.Timeouts
 
 	mu       sync.Mutex
 	monitors []*Monitor
@@ -47,16 +43,6 @@ func (r *Related) collectives() uint64 {
 		n += m.Ops.Begun()
 	}
 	return n
-}
-
-// noteActivity records that the program has made a call after the given time. A small collective, send or receive
-// that completes without waiting does not pass through the ledger, so the watchdog notices such calls at its next
-// poll and reports them here.
-func (r *Related) noteActivity(after observe.Time) { r.lastActive.Store(int64(after)) }
-
-// sinceActivity returns how long ago the time is that was last passed to noteActivity.
-func (r *Related) sinceActivity() time.Duration {
-	return observe.Now().Sub(observe.Time(r.lastActive.Load()))
 }
 
 // Numbers returns the Config.Number of each open subgroup.

@@ -131,10 +131,20 @@ func (m *Monitor) status() status {
 		Begun:   m.Ops.Begun(),
 		Waiting: m.Ops.CollectivePeer(),
 		Calls:   m.cfg.Related.calls(),
-		Quiet:   min(m.Ops.SinceLastCall(), m.cfg.Related.sinceActivity()),
+		Quiet:   m.quiet(),
 	}
 	s.Op, _ = m.Ops.Operation()
 	return s
+}
+
+// quiet returns the value of status.Quiet. The ledger has the calls that had to wait, and the watchdogs have the others.
+// A group that is no longer open can be left out, because its Close has passed through the ledger.
+func (m *Monitor) quiet() time.Duration {
+	quiet := m.Ops.SinceLastCall()
+	for _, related := range m.cfg.Related.open() {
+		quiet = min(quiet, related.watchdog.sinceActivity())
+	}
+	return quiet
 }
 
 // newCall returns a call in the group of b.

@@ -45,7 +45,7 @@ type MessageEngine interface {
 	// Awaited returns each message that a caller waits for, or has waited for in vain. It also returns the
 	// latest receive from each source that has ended without a message, unless a message has arrived since.
 	Awaited() []Wait
-	// Calls returns a number that changes whenever the program sends, receives or probes.
+	// Calls returns a number that grows whenever the program sends, receives or probes.
 	Calls() uint64
 	// Wanted returns the Wait.Activity of each peer, or of -1 for any source, that a caller waits for or has polled
 	// since the previous call.
@@ -67,12 +67,13 @@ type watchdog struct {
 	inquiry    *inquiry
 	engine     atomic.Pointer[MessageEngine]
 	collective collectiveClock
+	activity   activityClock
 
 	// These fields belong to run.
 	messages  map[uint64]*messageClock // by Wait.ID
 	wanted    map[int]*peerClock       // by Wait.Peer
 	unchecked time.Duration            // since pollIdle has last had peers checked
-	calls     uint64                   // the count of pollActivity at the previous poll
+	calls     uint64                   // the result of countCalls at the previous poll
 	reports   sync.WaitGroup
 }
 
@@ -99,6 +100,7 @@ func (w *watchdog) run(ctx context.Context, interval time.Duration) {
 	defer w.reports.Wait()
 	w.collective.compareAfter = w.firstComparison() // needs no lock, because only this goroutine uses it
 	w.wanted = map[int]*peerClock{}
+	w.pollActivity() // so that the calls before the first tick get a time
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
 
@@ -114,7 +116,7 @@ func (w *watchdog) run(ctx context.Context, interval time.Duration) {
 		elapsed := min(time.Since(start), 2*interval)
 		w.pollCollective(elapsed)
 		w.pollIdle(elapsed)
-		madeCalls := w.pollActivity(elapsed)
+		madeCalls := w.pollActivity()
 		w.pollRecovery(madeCalls)
 		if engine := w.engine.Load(); engine != nil {
 			w.pollMessages(*engine, elapsed)
@@ -123,20 +125,28 @@ func (w *watchdog) run(ctx context.Context, interval time.Duration) {
 	}
 }
 
-// pollActivity records and reports whether the program has begun a collective or used messages since the previous poll.
-func (w *watchdog) pollActivity(elapsed time.Duration) (madeCalls bool) {
+// countCalls returns a number that grows whenever the program begins a collective or uses messages in the group.
+func (w *watchdog) countCalls() uint64 {
 	calls := w.ops.Begun()
 	if engine := w.engine.Load(); engine != nil {
 		calls += (*engine).Calls()
 	}
-
-	if calls == w.calls {
-		return false
-	}
-	w.calls = calls
-	w.cfg.Related.noteActivity(observe.Now() - observe.Time(elapsed))
-	return true
+	return calls
 }
+
+// pollActivity records and reports whether the program has begun a collective or used messages since the previous poll.
+func (w *watchdog) pollActivity() (madeCalls bool) {
+	calls := w.countCalls()
+	w.activity.poll(calls)
+
+	madeCalls = calls != w.calls
+	w.calls = calls
+	return madeCalls
+}
+
+// sinceActivity returns the time since the program last began a collective or used messages in the group. It also
+// sees the calls since the latest poll. Any goroutine may call it.
+func (w *watchdog) sinceActivity() time.Duration { return w.activity.poll(w.countCalls()) }
 
 // pollRecovery aborts the group if the program is using it while other ranks are waiting in Recover, on this group or
 // on one that it derives from. This rank would otherwise not call Recover, and the others would take it for stuck.
