@@ -1,11 +1,12 @@
 package allreduce_test
 
-// This file makes one rank of a generated program hang. No timeout may name another rank, and the recovery of the
-// fault tolerance guide must keep all the others.
+// This file makes some ranks of a generated program, its victims, hang or pause. No timeout may name another rank, and
+// the recovery must keep all the others.
 
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -22,10 +23,40 @@ import (
 )
 
 func TestProgramsWithHangingRank(t *testing.T) {
-	var timedOut, named int // programs
+	timedOut, named := runFaultyPrograms(t, func(t *testing.T, r *rand.Rand) *faultyProgram {
+		return newFaultyProgram(t, r, generateProgram(r, shortPauses), 1)
+	})
+	assertMostlyNamed(t, timedOut, named)
+}
+
+// A hung disk or GPU driver stops all ranks of a host at once.
+func TestProgramsWithSeveralHangingRanks(t *testing.T) {
+	timedOut, named := runFaultyPrograms(t, func(t *testing.T, r *rand.Rand) *faultyProgram {
+		size := 4 + r.IntN(5)
+		victims := 2 + r.IntN(size/2-1) // up to half of the ranks
+		return newFaultyProgram(t, r, generateProgramOfSize(r, size, shortPauses), victims)
+	})
+	assertMostlyNamed(t, timedOut, named)
+}
+
+// The victim continues just before the limit. The ranks that have waited for it then compute, so the limit of a rank
+// that waits for them in turn expires while they are in no call.
+func TestProgramsWithPausingRank(t *testing.T) {
+	runFaultyPrograms(t, func(t *testing.T, r *rand.Rand) *faultyProgram {
+		h := newFaultyProgram(t, r, generateProgram(r, shortPauses), 1)
+		h.pause = h.limit - time.Duration(1+r.IntN(500))*time.Millisecond
+		h.computation = time.Duration(r.IntN(2000)) * time.Millisecond
+		return h
+	})
+}
+
+var shortPauses = []time.Duration{time.Millisecond, 300 * time.Millisecond}
+
+// runFaultyPrograms returns in how many programs an operation has timed out, and in how many it has named a victim.
+func runFaultyPrograms(t *testing.T, generate func(*testing.T, *rand.Rand) *faultyProgram) (timedOut, named int) {
 	forEachProgram(t, 1, func(t *testing.T, r *rand.Rand) {
 		synctest.Test(t, func(t *testing.T) {
-			h := newHangingProgram(t, r)
+			h := generate(t, r)
 			h.run(modeledNetwork(oneOf(r, []inproc.Config{{}, {Latency: 5 * time.Millisecond}})))
 
 			if h.timedOut {
@@ -37,50 +68,69 @@ func TestProgramsWithHangingRank(t *testing.T) {
 		})
 	})
 
-	// An error may name nobody, for example if the hanging rank seems to wait for a message. Shrink then names that rank
-	// after the join timeout. That must remain the exception.
-	t.Logf("an operation has timed out in %d programs, and has named the hanging rank in %d", timedOut, named)
+	t.Logf("an operation has timed out in %d programs, and has named a victim in %d", timedOut, named)
+	return timedOut, named
+}
+
+// assertMostlyNamed checks that errors without a name remain the exception. An error may name nobody, for example if the
+// hanging rank seems to wait for a message, but the recovery then takes the join timeout.
+func assertMostlyNamed(t *testing.T, timedOut, named int) {
+	t.Helper()
 	if timedOut >= 50 {
 		assert.Greater(t, float64(named)/float64(timedOut), 0.6)
 	}
 }
 
-// A hangingProgram is a generated program in which one rank stops at some step.
-type hangingProgram struct {
+// A faultyProgram is a generated program in which some ranks stop at the same step.
+type faultyProgram struct {
 	*generatedProgram
 	t *testing.T
 
-	victim        int // the launch rank that hangs
-	hangsAt       int // the index of the first step that it does not begin
+	victims       []int // the launch ranks that stop
+	stopsAt       int   // the index of the first step that they do not begin
 	limit         time.Duration
 	usesDeadlines bool // instead of OpTimeout
 
-	othersDone chan struct{} // closed when the other ranks have finished or recovered
+	// These fields are 0 if the victims hang.
+	pause       time.Duration // from when the first goroutine of a victim stops until all continue
+	computation time.Duration // follows each step that the pause has delayed
+
+	beginPause sync.Once
+	resumed    chan struct{} // closed after the pause or, if the victims hang, when the other ranks are done
 
 	mu              sync.Mutex
-	timedOut, named bool  // in an operation of any rank, as opposed to Shrink
-	recovered       []int // the launch ranks that have called Shrink
+	timedOut, named bool  // in an operation of any rank, as opposed to the recovery
+	recovered       []int // the launch ranks that have got a new group
 	survivors       [][]int
 }
 
-func newHangingProgram(t *testing.T, r *rand.Rand) *hangingProgram {
-	p := generateProgram(r, []time.Duration{time.Millisecond, 300 * time.Millisecond})
-	p.recovers = true
-
-	victim := r.IntN(len(p.threads))
-	steps := slices.Concat(p.threads[victim][:]...)
-	return &hangingProgram{
+// newFaultyProgram makes the given number of ranks of p hang.
+func newFaultyProgram(t *testing.T, r *rand.Rand, p *generatedProgram, victims int) *faultyProgram {
+	h := &faultyProgram{
 		generatedProgram: p,
 		t:                t,
-		victim:           victim,
-		hangsAt:          oneOf(r, steps).index,
-		limit:            p.paused + 10*time.Second, // only the victim can make a rank wait that long
+		victims:          r.Perm(len(p.threads))[:victims],
+		stopsAt:          len(p.listing),
+		limit:            p.paused + 10*time.Second, // only a victim can make a rank wait that long
 		usesDeadlines:    r.IntN(2) == 0,
-		othersDone:       make(chan struct{}),
+		resumed:          make(chan struct{}),
 	}
+	p.recovers = true
+	p.withLimit = h.withDeadline
+
+	// Take the earliest of one step per victim, so that no victim has finished before.
+	for _, victim := range h.victims {
+		steps := slices.Concat(p.threads[victim][:]...)
+		h.stopsAt = min(h.stopsAt, oneOf(r, steps).index)
+	}
+	return h
 }
 
-func (h *hangingProgram) run(network transport.Driver) {
+func (h *faultyProgram) isVictim(launchRank int) bool { return slices.Contains(h.victims, launchRank) }
+
+func (h *faultyProgram) hangs(launchRank int) bool { return h.pause == 0 && h.isVictim(launchRank) }
+
+func (h *faultyProgram) run(network transport.Driver) {
 	t := h.t
 	cfg := using(network)
 	cfg.Logger = discard
@@ -94,30 +144,37 @@ func (h *hangingProgram) run(network transport.Driver) {
 		defer client.Close()
 	}
 
-	var others, victim sync.WaitGroup
+	var others, hanging sync.WaitGroup
 	for rank, c := range configs {
 		c.Rank = rank
-		if rank == h.victim {
-			victim.Go(func() { h.runRank(c) })
+		if h.hangs(rank) {
+			hanging.Go(func() { h.runRank(c) })
 		} else {
 			others.Go(func() { h.runRank(c) })
 		}
 	}
 	others.Wait()
-	close(h.othersDone)
-	victim.Wait()
+	if h.pause == 0 {
+		close(h.resumed)
+	}
+	hanging.Wait()
 
 	slices.Sort(h.recovered)
 	for _, survivors := range h.survivors {
-		assert.Equal(t, h.recovered, survivors, "the members after Shrink")
+		assert.Equal(t, h.recovered, survivors, "the members after the recovery")
 	}
 	if t.Failed() {
-		t.Logf("rank %d hangs at step %d (deadlines: %v):\n%s", h.victim, h.hangsAt, h.usesDeadlines, strings.Join(h.listing, "\n"))
+		fault := "hang"
+		if h.pause > 0 {
+			fault = fmt.Sprintf("pause for %v", h.pause)
+		}
+		t.Logf("ranks %v %s at step %d (limit: %v, deadlines: %v, computation: %v):\n%s",
+			h.victims, fault, h.stopsAt, h.limit, h.usesDeadlines, h.computation, strings.Join(h.listing, "\n"))
 	}
 }
 
 // runRank runs the goroutines of one rank. The first error cancels the others, and the rank then recovers.
-func (h *hangingProgram) runRank(c allreduce.Config) {
+func (h *faultyProgram) runRank(c allreduce.Config) {
 	g, err := allreduce.Join(h.t.Context(), c)
 	if !assert.NoError(h.t, err) {
 		return
@@ -134,11 +191,10 @@ func (h *hangingProgram) runRank(c allreduce.Config) {
 	for _, steps := range h.threads[c.Rank] {
 		threads.Go(func() {
 			for _, step := range steps {
-				if c.Rank == h.victim && step.index >= h.hangsAt {
-					<-h.othersDone
-					fail(errors.New("the test is over"))
+				if h.isVictim(c.Rank) && step.index >= h.stopsAt {
+					h.stop(fail)
 				}
-				if err := h.runStep(ctx, step); err != nil && c.Rank != h.victim {
+				if err := h.runStep(ctx, step); err != nil && !h.hangs(c.Rank) {
 					fail(err)
 				}
 			}
@@ -147,26 +203,46 @@ func (h *hangingProgram) runRank(c allreduce.Config) {
 	threads.Wait()
 
 	h.closeSubgroups(c.Rank)
-	if cause := context.Cause(ctx); cause != nil && !world.closed && c.Rank != h.victim {
+	if cause := context.Cause(ctx); cause != nil && !world.closed && !h.hangs(c.Rank) {
 		h.recover(g, cause)
 	}
 }
 
-// runStep runs step with its limit, and checks its error.
-func (h *hangingProgram) runStep(ctx context.Context, step programStep) error {
-	if !step.listens {
-		limit := h.limit
-		if !h.usesDeadlines {
-			limit *= 3 // OpTimeout does not end a loop that polls
-		}
-
-		// The context must stay active, because an operation that the step has started may still be running.
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, limit)
-		h.t.Cleanup(cancel)
+// stop blocks a goroutine of a victim. If the victim hangs, stop then calls fail to end the remaining steps.
+func (h *faultyProgram) stop(fail context.CancelCauseFunc) {
+	if h.pause == 0 {
+		<-h.resumed
+		fail(errors.New("the test is over"))
+		return
 	}
 
+	h.beginPause.Do(func() {
+		time.AfterFunc(h.pause, func() { close(h.resumed) })
+	})
+	<-h.resumed
+}
+
+// withDeadline is the program's withLimit.
+func (h *faultyProgram) withDeadline(ctx context.Context) context.Context {
+	limit := h.limit
+	if !h.usesDeadlines {
+		limit *= 3 // OpTimeout does not end a loop that polls
+	}
+
+	// The context must outlast its step, because an operation that the step has started may still be running.
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	h.t.Cleanup(cancel)
+	return ctx
+}
+
+// runStep runs step, and checks its error.
+func (h *faultyProgram) runStep(ctx context.Context, step programStep) error {
+	start := time.Now()
 	err := step.run(ctx)
+	if wasDelayed := time.Since(start) > h.limit/2; wasDelayed && err == nil {
+		<-time.After(h.computation)
+	}
+
 	if errors.Is(err, allreduce.ErrTimeout) {
 		named := h.checkTimeout(step.text, err)
 
@@ -178,13 +254,13 @@ func (h *hangingProgram) runStep(ctx context.Context, step programStep) error {
 	return err
 }
 
-// checkTimeout checks that no timeout within err names a healthy rank, and reports whether one names the victim.
-func (h *hangingProgram) checkTimeout(call string, err error) (named bool) {
+// checkTimeout checks that no timeout within err names a healthy rank, and reports whether one names a victim.
+func (h *faultyProgram) checkTimeout(call string, err error) (named bool) {
 	if e, ok := err.(*allreduce.RankError); ok { //nolint:errorlint // this function unwraps err itself
 		if !errors.Is(e, allreduce.ErrTimeout) || e.LaunchRank < 0 {
 			return false
 		}
-		return assert.Equal(h.t, h.victim, e.LaunchRank, "%s: %v", call, e)
+		return assert.Contains(h.t, h.victims, e.LaunchRank, "%s: %v", call, e)
 	}
 
 	switch wrapper := err.(type) { //nolint:errorlint // likewise
@@ -198,7 +274,7 @@ func (h *hangingProgram) checkTimeout(call string, err error) (named bool) {
 	return named
 }
 
-func (h *hangingProgram) closeSubgroups(launchRank int) {
+func (h *faultyProgram) closeSubgroups(launchRank int) {
 	for _, m := range slices.Concat(h.groups[1:]...) {
 		if m.launchRank == launchRank && m.g != nil && !m.closed {
 			m.g.Abort(errors.New("recovering"))
@@ -207,34 +283,49 @@ func (h *hangingProgram) closeSubgroups(launchRank int) {
 	}
 }
 
-// recover shrinks world as the guide says.
-func (h *hangingProgram) recover(world *allreduce.Group, cause error) {
+// recover replaces world, and records the members of the new group.
+func (h *faultyProgram) recover(world *allreduce.Group, cause error) {
 	ctx := h.t.Context()
-	stuck := stragglersIn(world, cause)
-	if errors.Is(cause, allreduce.ErrTimeout) && stuck == nil {
-		world.Abort(cause)
+	survivors, err := recoverGroup(ctx, world, cause)
+	if h.isVictim(world.Rank()) && errors.Is(err, allreduce.ErrEvicted) { // a timeout has named it during its pause
+		return
 	}
-
-	survivors, err := world.Shrink(ctx, stuck...)
-	if errors.Is(err, allreduce.ErrTimeout) {
-		h.checkTimeout("Shrink", err)
-		survivors, err = world.Shrink(ctx, stragglersIn(world, err)...)
-	}
-	if !assert.NoError(h.t, err, "Shrink on rank %d after: %v", world.Rank(), cause) {
+	if !assert.NoError(h.t, err, "recovery of rank %d after: %v", world.Rank(), cause) {
 		return
 	}
 
 	assert.NoError(h.t, survivors.Barrier(ctx))
-	var launchRanks []int
-	for _, m := range survivors.Members() {
-		launchRanks = append(launchRanks, m.LaunchRank)
-	}
+	launchRanks := launchRanksOf(survivors)
 	assert.NoError(h.t, survivors.Close())
 
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.recovered = append(h.recovered, world.Rank())
 	h.survivors = append(h.survivors, launchRanks)
+}
+
+func launchRanksOf(g *allreduce.Group) (launchRanks []int) {
+	for _, m := range g.Members() {
+		launchRanks = append(launchRanks, m.LaunchRank)
+	}
+	return launchRanks
+}
+
+// recoverGroup returns the group that follows g after an operation in any related group has failed with cause.
+func recoverGroup(ctx context.Context, g *allreduce.Group, cause error) (*allreduce.Group, error) {
+	stuck := stragglersIn(g, cause)
+	if stuck == nil {
+		g.Abort(cause) // ends the waits of the other ranks, so that they recover too
+	}
+
+	for range g.Size() {
+		next, err := g.Shrink(ctx, stuck...)
+		if !errors.Is(err, allreduce.ErrTimeout) {
+			return next, err
+		}
+		stuck = append(stuck, stragglersIn(g, err)...)
+	}
+	return g.Shrink(ctx, stuck...)
 }
 
 // stragglersIn returns the rank in g of the process that a timeout in any related group names, if there is one.

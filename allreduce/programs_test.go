@@ -95,13 +95,16 @@ type generatedProgram struct {
 
 	groups   [][]*participant
 	recovers bool // a rank does not close a group after an error, so that it can call Shrink
+
+	// withLimit returns the context for one call. It is applied just before the call, so that no time passes under
+	// a deadline while a step waits for another goroutine of its rank.
+	withLimit func(context.Context) context.Context
 }
 
 type programStep struct {
-	index   int // in the listing
-	text    string
-	run     func(context.Context) error
-	listens bool // it starts a listener, which outlasts it
+	index int // in the listing
+	text  string
+	run   func(context.Context) error
 }
 
 // A participant is one rank of one group.
@@ -151,10 +154,18 @@ func (m *participant) submit(ctx context.Context, r allreduce.Request, started b
 	return err
 }
 
-// generateProgram returns a program whose pauses have the given lengths.
+// generateProgram returns a program of 2 to 5 ranks whose pauses have the given lengths.
 func generateProgram(r *rand.Rand, pauses []time.Duration) *generatedProgram {
-	ranks := []int{0, 1, 2, 3, 4}[:2+r.IntN(4)]
+	return generateProgramOfSize(r, 2+r.IntN(4), pauses)
+}
+
+func generateProgramOfSize(r *rand.Rand, size int, pauses []time.Duration) *generatedProgram {
+	ranks := make([]int, size)
+	for rank := range ranks {
+		ranks[rank] = rank
+	}
 	p := &generatedProgram{rand: r, threads: make([][threadsPerRank][]programStep, len(ranks))}
+	p.withLimit = func(ctx context.Context) context.Context { return ctx }
 	p.world = p.addGroup("world", ranks)
 
 	const maxSteps = 60
@@ -243,7 +254,7 @@ func (p *generatedProgram) addClose(m *participant) {
 		}
 
 		m.closed = true
-		err = errors.Join(err, m.g.CloseContext(ctx))
+		err = errors.Join(err, m.g.CloseContext(p.withLimit(ctx)))
 		if m.afterClose != nil {
 			err = errors.Join(err, m.afterClose())
 		}
@@ -270,7 +281,7 @@ func (p *generatedProgram) addSplit(parent []*participant) {
 		child.parent = m
 		p.add(m, m.mainThread, "splits off "+child.name, func(ctx context.Context) (err error) {
 			defer close(child.joined)
-			child.g, err = m.g.Split(ctx, color, 0)
+			child.g, err = m.g.Split(p.withLimit(ctx), color, 0)
 			return err
 		})
 	}
@@ -309,7 +320,9 @@ func (p *generatedProgram) addCollective(group []*participant) {
 
 		started := p.rand.IntN(4) == 0
 		text := fmt.Sprintf("calls %s with %d bytes from %d (started: %v)", name, len(x), root, started)
-		p.add(m, m.mainThread, text, func(ctx context.Context) error { return m.submit(ctx, r, started, comparison(x, want)) })
+		p.add(m, m.mainThread, text, func(ctx context.Context) error {
+			return m.submit(p.withLimit(ctx), r, started, comparison(x, want))
+		})
 	}
 }
 
@@ -324,7 +337,7 @@ func (p *generatedProgram) addMessage(from, to *participant) {
 	started := p.rand.IntN(3) == 0
 	text := fmt.Sprintf("sends %d bytes to %d with tag %d (started: %v)", len(want), to.rank, tag, started)
 	p.add(from, sender, text, func(ctx context.Context) error {
-		return from.submit(ctx, send, started, func() error { return nil })
+		return from.submit(p.withLimit(ctx), send, started, func() error { return nil })
 	})
 
 	source := from.rank
@@ -338,13 +351,13 @@ func (p *generatedProgram) addMessage(from, to *participant) {
 		var err error
 		switch way {
 		case "deadline":
-			return errors.Join(pollWithDeadline(ctx, to.g, r), comparison(got, want)())
+			return errors.Join(pollWithDeadline(p.withLimit(ctx), to.g, r), comparison(got, want)())
 		case "Probe":
-			_, err = to.g.Probe(ctx, source, tag)
+			_, err = to.g.Probe(p.withLimit(ctx), source, tag)
 		case "TryProbe":
-			err = pollWithTryProbe(ctx, to.g, source, tag)
+			err = pollWithTryProbe(p.withLimit(ctx), to.g, source, tag)
 		}
-		return errors.Join(err, to.submit(ctx, r, way == "Start", comparison(got, want)))
+		return errors.Join(err, to.submit(p.withLimit(ctx), r, way == "Start", comparison(got, want)))
 	})
 }
 
@@ -380,8 +393,7 @@ func (p *generatedProgram) addListener(m *participant) {
 
 	idles := p.rand.IntN(2) == 0
 
-	thread := p.anyThread()
-	p.add(m, thread, fmt.Sprintf("listens to %d until its %s (idle: %v)", source, end, idles), func(ctx context.Context) error {
+	p.add(m, p.anyThread(), fmt.Sprintf("listens to %d until its %s (idle: %v)", source, end, idles), func(ctx context.Context) error {
 		listening, cancel := context.WithCancel(ctx)
 		if idles {
 			listening = allreduce.Idle(listening)
@@ -411,9 +423,6 @@ func (p *generatedProgram) addListener(m *participant) {
 		}
 		return nil
 	})
-
-	steps := p.threads[m.launchRank][thread]
-	steps[len(steps)-1].listens = true
 }
 
 // run runs p, and reports the first step that fails or hangs.
