@@ -140,6 +140,30 @@ func (c *cluster) subgroup(name string, ranks ...int) []*allreduce.Group {
 	return groups
 }
 
+// requireRecovery makes the given ranks recover from cause, and checks that the new group has no other members.
+func (c *cluster) requireRecovery(cause error, healthy ...int) {
+	c.t.Helper()
+	c.requireOn(func(rank int) error {
+		next, err := recoverGroup(c.t.Context(), c.groups[rank], cause)
+		if err != nil {
+			return err
+		}
+		return c.replace(rank, next)
+	}, healthy...)
+
+	assert.Equal(c.t, healthy, launchRanksOf(c.groups[healthy[0]]))
+}
+
+// namedBy returns the launch rank that err names, or -1. err must be a timeout.
+func namedBy(t *testing.T, err error) int {
+	t.Helper()
+	require.ErrorIs(t, err, allreduce.ErrTimeout)
+
+	var e *allreduce.RankError
+	require.ErrorAs(t, err, &e)
+	return e.LaunchRank
+}
+
 // Rank 0 needs rank 1, which is waiting for rank 2, which hangs.
 func TestTimeoutFollowsWaits(t *testing.T) {
 	limitedCalls := map[string]rankFunc{
@@ -204,7 +228,8 @@ func TestPipelineLosesOnlyStuckStage(t *testing.T) {
 	}
 }
 
-// Rank 1 has given up on rank 2 a moment before rank 0 gives up on rank 1, and is in no call at that time.
+// Rank 1 has given up on rank 2 a moment before rank 0 gives up on rank 1, and is in no call at that time. The
+// error can name rank 2 only if rank 1 seems to poll for a message. It must never name rank 1.
 func TestTimeoutSeesWaitThatHasJustEnded(t *testing.T) {
 	waits := map[string]rankFunc{
 		"barrier": runBarrier,
@@ -237,9 +262,9 @@ func TestTimeoutSeesWaitThatHasJustEnded(t *testing.T) {
 					})
 					<-time.After(time.Second)
 
-					var e *allreduce.RankError
-					require.ErrorAs(t, withinStallLimit(t, front[0], receiveFrom(1)), &e)
-					assert.Equal(t, 2, e.LaunchRank, e)
+					err := withinStallLimit(t, front[0], receiveFrom(1))
+					assert.Contains(t, []int{-1, 2}, namedBy(t, err), err)
+					c.requireRecovery(err, 0, 1)
 				})
 			})
 		}
@@ -300,7 +325,7 @@ func TestFailedAgreeDoesNotExcuseStraggler(t *testing.T) {
 }
 
 // The Close of rank 1 times out, because rank 2 does not receive its data. A second later, a barrier of rank 0 that
-// needs rank 1 times out too. Its error must name rank 2.
+// needs rank 1 times out too. Its error must not name rank 1.
 func TestTimeoutSeesCloseThatHasJustEnded(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
 		delivered := make(chan struct{})
@@ -318,9 +343,9 @@ func TestTimeoutSeesCloseThatHasJustEnded(t *testing.T) {
 		})
 		<-time.After(time.Second)
 
-		var e *allreduce.RankError
-		require.ErrorAs(t, withinStallLimit(t, front[0], runBarrier), &e)
-		assert.Equal(t, 2, e.LaunchRank, e)
+		err := withinStallLimit(t, front[0], runBarrier)
+		assert.Equal(t, -1, namedBy(t, err), err)
+		c.requireRecovery(err, 0, 1)
 	})
 }
 
@@ -432,13 +457,13 @@ func TestAbsentRankIsBetterSuspectThanSilentOne(t *testing.T) {
 	})
 }
 
-// Rank 1 is between two calls when rank 0 times out, whereas rank 2 has made none for a long time.
+// Ranks 1 and 2 are both in no call when rank 0 times out, but rank 2 has made none for a longer time.
 func TestTimeoutPrefersRankWithoutRecentCalls(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
 		c := newCluster(t, 3, cfg)
 		alone := c.subgroup("alone", 1)
 		inBackground(t, alone[1], func(ctx context.Context, g *allreduce.Group) error {
-			<-time.After(stallLimit - time.Second)
+			<-time.After(time.Second) // so that rank 1 is quiet too
 			return agreeOnNothing(ctx, g)
 		})
 
@@ -447,6 +472,7 @@ func TestTimeoutPrefersRankWithoutRecentCalls(t *testing.T) {
 }
 
 // Rank 1 hangs while one of its goroutines listens to rank 0 or 2. Rank 2 takes no part in the work, and is in no call.
+// A listener that polls keeps rank 1 active, so the error then names nobody.
 func TestListenerDoesNotExcuseStraggler(t *testing.T) {
 	tests := map[string]struct {
 		listen rankFunc
@@ -454,8 +480,8 @@ func TestListenerDoesNotExcuseStraggler(t *testing.T) {
 		want   int
 	}{
 		"established":             {listen: receiveFrom(0), steps: 1, want: 1},
-		"polling":                 {listen: pollFor(0, 7*time.Millisecond), steps: 1, want: 1},
-		"probing":                 {listen: probeFor(0), steps: 1, want: 1},
+		"polling":                 {listen: pollFor(0, 7*time.Millisecond), steps: 1, want: -1},
+		"probing":                 {listen: probeFor(0), steps: 1, want: -1},
 		"idle":                    {listen: idly(receiveFrom(0)), want: 1},
 		"idle, to a bystander":    {listen: idly(receiveFrom(2)), steps: 1, want: 1},
 		"may be waiting for work": {listen: idly(runBarrier), want: -1},
@@ -475,7 +501,9 @@ func TestListenerDoesNotExcuseStraggler(t *testing.T) {
 					c.requireOn(func(rank int) error { return workers[rank].Barrier(t.Context()) }, 0, 1)
 				}
 
-				requireBlame(t, test.want, allreduce.ErrTimeout, withinStallLimit(t, workers[0], runBarrier))
+				err := withinStallLimit(t, workers[0], runBarrier)
+				requireBlame(t, test.want, allreduce.ErrTimeout, err)
+				c.requireRecovery(err, 0, 2)
 			})
 		})
 	}

@@ -2,6 +2,7 @@ package record
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -46,6 +47,47 @@ func (f *fixture) totalsAt(d time.Duration) observe.Totals {
 // once returns a single stall of a collective.
 func once(launchRank int, d time.Duration) observe.Waits {
 	return observe.Waits{LaunchRank: launchRank, Time: d, Count: 1, Longest: d}
+}
+
+// A caller may wake long after its operation has completed. The process must not seem quiet meanwhile.
+func TestEndOfStallCountsAsReturn(t *testing.T) {
+	tests := map[string]struct {
+		run  func(w *Wait, stall func())
+		want time.Duration
+	}{
+		"nobody waits": {run: func(_ *Wait, stall func()) { stall() }, want: time.Minute + time.Second},
+		"a caller waits": {want: time.Second, run: func(w *Wait, stall func()) {
+			w.Enter(observe.Now())
+			stall()
+		}},
+		"the program may wait on a channel": {want: time.Second, run: func(w *Wait, stall func()) {
+			w.log.ledger.CollectWatched(observe.Now(), false) // so that the watch is no caller
+
+			var watch Watch
+			watch.Request(w, observe.Now())
+			stall()
+			watch.End(observe.Now())
+		}},
+	}
+
+	for name, test := range tests {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var log Log
+				log.Open(observe.Group{Size: 2, LaunchRanks: []int{0, 1}}, NewLedger(observe.Now()), nil)
+
+				w := log.CollectiveWait()
+				test.run(w, func() {
+					w.BeginStall(1, observe.Now())
+					<-time.After(time.Minute)
+					w.EndStall(observe.Now())
+				})
+
+				<-time.After(time.Second)
+				assert.Equal(t, test.want, log.SinceLastCall())
+			})
+		})
+	}
 }
 
 func TestBlockingCall(t *testing.T) {
