@@ -15,6 +15,9 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 )
 
+// boundaryMargin is how far before or after half of the delay these tests place an event.
+const boundaryMargin = 10 * time.Millisecond
+
 // after returns a function that calls f after the time d.
 func after(d time.Duration, f rankFunc) rankFunc {
 	return func(ctx context.Context, g *allreduce.Group) error {
@@ -63,8 +66,7 @@ func TestTimeoutSparesRankWhoseWaitHasSucceeded(t *testing.T) {
 	}
 	limitedCalls := map[string]rankFunc{"recv": receiveFrom(1), "barrier": runBarrier, "agree": agreeOnNothing}
 
-	const margin = 10 * time.Millisecond
-	namedByLateness := map[time.Duration]int{stallLimit/2 - margin: 1, stallLimit/2 + margin: -1}
+	namedByLateness := map[time.Duration]int{stallLimit/2 - boundaryMargin: 1, stallLimit/2 + boundaryMargin: -1}
 
 	for limitedName, limited := range sorted(limitedCalls) {
 		for name, call := range sorted(calls) {
@@ -228,5 +230,34 @@ func TestDelayIncludesTimeInQueue(t *testing.T) {
 				requireBlame(t, test.want, allreduce.ErrTimeout, withinStallLimit(t, c.groups[0], runBarrier))
 			})
 		})
+	}
+}
+
+// Rank 1 starts an operation that needs rank 2, waits for it once, and gives up. If that was long ago, rank 1 may have
+// moved on and be stuck itself, so the error of rank 0 cannot choose between ranks 1 and 2.
+func TestTimeoutFollowsOnlyRecentWaitForStartedWork(t *testing.T) {
+	requests := map[string]allreduce.Request{
+		"barrier": allreduce.BarrierRequest(),
+		"recv":    allreduce.RecvRequest(make([]int32, 1), 0),
+		"send":    allreduce.SendRequest(make([]byte, 8<<20), 0),
+	}
+
+	for name, request := range sorted(requests) {
+		for patience, want := range map[time.Duration]int{stallLimit/2 - boundaryMargin: -1, stallLimit/2 + boundaryMargin: 2} {
+			t.Run(fmt.Sprint(name, "/", patience), func(t *testing.T) {
+				inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+					c := newCluster(t, 3, cfg)
+					work, err := c.subgroup("back", 2, 1)[1].Start(t.Context(), request)
+					require.NoError(t, err)
+
+					inBackground(t, c.groups[1], func(ctx context.Context, _ *allreduce.Group) error {
+						brief, cancel := context.WithTimeout(ctx, patience)
+						defer cancel()
+						return work.Wait(brief)
+					})
+					requireBlame(t, want, allreduce.ErrTimeout, withinStallLimit(t, c.groups[0], receiveFrom(1)))
+				})
+			})
+		}
 	}
 }
