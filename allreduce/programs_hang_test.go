@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -97,6 +98,8 @@ type faultyProgram struct {
 
 	beginPause sync.Once
 	resumed    chan struct{} // closed after the pause or, if the victims hang, when the other ranks are done
+
+	recoveryHasLimit atomic.Bool // some rank has called Recover with an OpTimeout, or after a timeout
 
 	mu              sync.Mutex
 	timedOut, named bool  // in an operation of any rank, as opposed to the recovery
@@ -285,8 +288,7 @@ func (h *faultyProgram) closeSubgroups(launchRank int) {
 
 // recover replaces world, and records the members of the new group.
 func (h *faultyProgram) recover(world *allreduce.Group, cause error) {
-	ctx := h.t.Context()
-	survivors, err := recoverGroup(ctx, world, cause)
+	survivors, err := h.callRecover(world, cause)
 	if h.isVictim(world.Rank()) && errors.Is(err, allreduce.ErrEvicted) { // a timeout has named it during its pause
 		return
 	}
@@ -294,7 +296,7 @@ func (h *faultyProgram) recover(world *allreduce.Group, cause error) {
 		return
 	}
 
-	assert.NoError(h.t, survivors.Barrier(ctx))
+	assert.NoError(h.t, survivors.Barrier(h.t.Context()))
 	launchRanks := launchRanksOf(survivors)
 	assert.NoError(h.t, survivors.Close())
 
@@ -304,41 +306,35 @@ func (h *faultyProgram) recover(world *allreduce.Group, cause error) {
 	h.survivors = append(h.survivors, launchRanks)
 }
 
+// callRecover returns the group that follows world.
+func (h *faultyProgram) callRecover(world *allreduce.Group, cause error) (*allreduce.Group, error) {
+	// No call fails when a loop over TryProbe reaches its deadline, so the program has to say that this is a timeout.
+	if errors.Is(cause, errNoMessage) {
+		cause = fmt.Errorf("%w: %w", allreduce.ErrTimeout, cause)
+	}
+	if !h.usesDeadlines || errors.Is(cause, allreduce.ErrTimeout) {
+		h.recoveryHasLimit.Store(true)
+	}
+
+	// The tickers of a group keep synctest from detecting a recovery that never ends, so each call has a deadline.
+	recoverFrom := func(cause error) (*allreduce.Group, error) {
+		ctx, cancel := context.WithTimeout(h.t.Context(), 20*h.limit)
+		defer cancel()
+		return world.Recover(ctx, cause)
+	}
+	next, err := recoverFrom(cause)
+
+	// All ranks whose deadlines have expired may have closed the world already, and have timed out in a subgroup. The
+	// others then only see an abort. Recover rightly waits for the victims until its own deadline, which is a timeout.
+	if errors.Is(err, allreduce.ErrTimeout) && !h.recoveryHasLimit.Load() {
+		return recoverFrom(allreduce.ErrTimeout)
+	}
+	return next, err
+}
+
 func launchRanksOf(g *allreduce.Group) (launchRanks []int) {
 	for _, m := range g.Members() {
 		launchRanks = append(launchRanks, m.LaunchRank)
 	}
 	return launchRanks
-}
-
-// recoverGroup returns the group that follows g after an operation in any related group has failed with cause.
-func recoverGroup(ctx context.Context, g *allreduce.Group, cause error) (*allreduce.Group, error) {
-	stuck := stragglersIn(g, cause)
-	if stuck == nil {
-		g.Abort(cause) // ends the waits of the other ranks, so that they recover too
-	}
-
-	for range g.Size() {
-		next, err := g.Shrink(ctx, stuck...)
-		if !errors.Is(err, allreduce.ErrTimeout) {
-			return next, err
-		}
-		stuck = append(stuck, stragglersIn(g, err)...)
-	}
-	return g.Shrink(ctx, stuck...)
-}
-
-// stragglersIn returns the rank in g of the process that a timeout in any related group names, if there is one.
-func stragglersIn(g *allreduce.Group, err error) []int {
-	var e *allreduce.RankError
-	if !errors.Is(err, allreduce.ErrTimeout) || !errors.As(err, &e) {
-		return nil
-	}
-
-	for _, m := range g.Members() {
-		if m.LaunchRank == e.LaunchRank {
-			return []int{m.Rank}
-		}
-	}
-	return nil
 }

@@ -357,7 +357,10 @@ func (p *generatedProgram) addMessage(from, to *participant) {
 		case "TryProbe":
 			err = pollWithTryProbe(p.withLimit(ctx), to.g, source, tag)
 		}
-		return errors.Join(err, to.submit(p.withLimit(ctx), r, way == "Start", comparison(got, want)))
+		if err != nil {
+			return err
+		}
+		return to.submit(p.withLimit(ctx), r, way == "Start", comparison(got, want))
 	})
 }
 
@@ -372,6 +375,8 @@ func pollWithDeadline(ctx context.Context, g *allreduce.Group, r allreduce.Reque
 	}
 }
 
+var errNoMessage = errors.New("TryProbe has found no message")
+
 func pollWithTryProbe(ctx context.Context, g *allreduce.Group, source, tag int) error {
 	for d := time.Microsecond; ctx.Err() == nil; d = min(2*d, time.Second) {
 		if _, found, err := g.TryProbe(source, tag); found || err != nil {
@@ -379,7 +384,7 @@ func pollWithTryProbe(ctx context.Context, g *allreduce.Group, source, tag int) 
 		}
 		<-time.After(d)
 	}
-	return ctx.Err()
+	return fmt.Errorf("%w: %w", errNoMessage, ctx.Err())
 }
 
 // addListener adds a goroutine that waits for a message that no peer sends.

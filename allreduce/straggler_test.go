@@ -144,7 +144,7 @@ func (c *cluster) subgroup(name string, ranks ...int) []*allreduce.Group {
 func (c *cluster) requireRecovery(cause error, healthy ...int) {
 	c.t.Helper()
 	c.requireOn(func(rank int) error {
-		next, err := recoverGroup(c.t.Context(), c.groups[rank], cause)
+		next, err := c.groups[rank].Recover(c.t.Context(), cause)
 		if err != nil {
 			return err
 		}
@@ -157,10 +157,10 @@ func (c *cluster) requireRecovery(cause error, healthy ...int) {
 // namedBy returns the launch rank that err names, or -1. err must be a timeout.
 func namedBy(t *testing.T, err error) int {
 	t.Helper()
-	require.ErrorIs(t, err, allreduce.ErrTimeout)
+	assert.ErrorIs(t, err, allreduce.ErrTimeout)
 
-	var e *allreduce.RankError
-	require.ErrorAs(t, err, &e)
+	e := new(allreduce.RankError)
+	assert.ErrorAs(t, err, &e)
 	return e.LaunchRank
 }
 
@@ -220,7 +220,7 @@ func TestPipelineLosesOnlyStuckStage(t *testing.T) {
 				c.requireOn(func(rank int) error {
 					err := withinStallLimit(t, c.groups[rank], receiveFrom(rank+1))
 					assertBlames(t, err, stages-1)
-					return c.shrinkExcluding(rank, stragglersIn(c.groups[rank], err)...)
+					return c.shrinkExcluding(rank, namedBy(t, err))
 				}, 0, 1, 2, 3)
 				assert.Equal(t, stages-1, c.groups[0].Size())
 			})
