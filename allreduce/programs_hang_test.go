@@ -331,10 +331,3 @@ func (h *faultyProgram) callRecover(world *allreduce.Group, cause error) (*allre
 	}
 	return next, err
 }
-
-func launchRanksOf(g *allreduce.Group) (launchRanks []int) {
-	for _, m := range g.Members() {
-		launchRanks = append(launchRanks, m.LaunchRank)
-	}
-	return launchRanks
-}

@@ -47,8 +47,8 @@ func (c *cluster) enterAsSpare(rank int, joined <-chan error) error {
 	return c.barrier(rank)
 }
 
-// launchRanks returns the sorted launch ranks of the members of g.
-func launchRanks(g *allreduce.Group) (ranks []int) {
+// launchRanksOf returns the sorted launch ranks of the members of g.
+func launchRanksOf(g *allreduce.Group) (ranks []int) {
 	for _, m := range g.Members() {
 		ranks = append(ranks, m.LaunchRank)
 	}
@@ -139,7 +139,7 @@ func testStuckHalf(t *testing.T, cfg allreduce.Config, order []int, limit, setup
 	}, want...)
 
 	assertTook(t, start, stallLimit+defaultJoinTimeout)
-	assert.Equal(t, want, launchRanks(c.groups[healthy[0]]))
+	assert.Equal(t, want, launchRanksOf(c.groups[healthy[0]]))
 	if warnings := log.matching("excluding"); assert.Len(t, warnings, 1) {
 		assert.Contains(t, warnings[0], ranklist.Phrase(stuck))
 	}
@@ -163,7 +163,7 @@ func TestRecoverExcludesNamedRankAtOnce(t *testing.T) {
 		}, 0, 1, 2)
 
 		assertTook(t, start, stallLimit)
-		assert.Equal(t, []int{0, 1, 2}, launchRanks(c.groups[0]))
+		assert.Equal(t, []int{0, 1, 2}, launchRanksOf(c.groups[0]))
 	})
 }
 
@@ -183,7 +183,7 @@ func TestRecoverAfterExpiredDeadline(t *testing.T) {
 					}
 					return c.recover(1, receiveFrom(2)(t.Context(), c.groups[1]))
 				}, 0, 1)
-				assert.Equal(t, []int{0, 1}, launchRanks(c.groups[0]))
+				assert.Equal(t, []int{0, 1}, launchRanksOf(c.groups[0]))
 			})
 		})
 	}
@@ -219,7 +219,7 @@ func TestRecoverWaitsForBusyRanks(t *testing.T) {
 
 				require.NoError(t, errs[0])
 				if !test.stay {
-					assert.Equal(t, []int{0}, launchRanks(c.groups[0]))
+					assert.Equal(t, []int{0}, launchRanksOf(c.groups[0]))
 					return
 				}
 				requireNoErrors(t, errs)
@@ -269,7 +269,7 @@ func TestRecoverInterruptsHealthyRanks(t *testing.T) {
 						}
 						return c.recover(rank, wait(t.Context(), trio[rank]))
 					}, 0, 1, 2)
-					assert.Equal(t, []int{0, 1, 2}, launchRanks(c.groups[0]))
+					assert.Equal(t, []int{0, 1, 2}, launchRanksOf(c.groups[0]))
 				})
 			})
 		}
@@ -291,7 +291,7 @@ func TestRecoverKeepsRankThatIsInAgree(t *testing.T) {
 			}
 			return c.recover(rank, cause)
 		}, 0, 1)
-		assert.Equal(t, []int{0, 1}, launchRanks(c.groups[0]))
+		assert.Equal(t, []int{0, 1}, launchRanksOf(c.groups[0]))
 	})
 }
 
@@ -315,7 +315,7 @@ func TestRecoverKeepsRankThatRecoversSubgroup(t *testing.T) {
 					}
 					return errors.Join(alone.Close(), c.recoverFromBarrier(1))
 				}, 0, 1)
-				assert.Equal(t, []int{0, 1}, launchRanks(c.groups[0]))
+				assert.Equal(t, []int{0, 1}, launchRanksOf(c.groups[0]))
 			})
 		})
 	}
@@ -521,7 +521,7 @@ func TestRecoverExcludesRanksThatHangInsideIt(t *testing.T) {
 
 				start := time.Now()
 				c.requireOn(c.recoverFromBarrier, 2, 3, 4)
-				assert.Equal(t, []int{2, 3, 4}, launchRanks(c.groups[2]))
+				assert.Equal(t, []int{2, 3, 4}, launchRanksOf(c.groups[2]))
 				assertTook(t, start, 4*defaultJoinTimeout)
 			})
 		})
@@ -569,7 +569,7 @@ func TestShrinkNamesRankThatHangsInsideIt(t *testing.T) {
 					requireBlame(t, 0, allreduce.ErrTimeout, c.on(c.shrink, 1, 2, 3)...)
 				}
 				c.requireOn(func(rank int) error { return c.shrinkExcluding(rank, 0) }, 1, 2, 3)
-				assert.Equal(t, []int{1, 2, 3}, launchRanks(c.groups[1]))
+				assert.Equal(t, []int{1, 2, 3}, launchRanksOf(c.groups[1]))
 			})
 		})
 	}
@@ -666,7 +666,7 @@ func TestRecoverBelowMinSize(t *testing.T) {
 					<-time.After(2*defaultJoinTimeout - time.Second)
 					return c.enterAsSpare(rank, c.joinInBackground(rank))
 				}, 0, 1, 5)
-				assert.Equal(t, []int{0, 1, 5}, launchRanks(c.groups[0]))
+				assert.Equal(t, []int{0, 1, 5}, launchRanksOf(c.groups[0]))
 			})
 		})
 	}
@@ -704,7 +704,7 @@ func TestRecoverOnEachTransport(t *testing.T) {
 		c := newCluster(t, 3, cfg)
 		c.crash(1)
 		c.requireOn(c.recoverFromBarrier, 0, 2)
-		assert.Equal(t, []int{0, 2}, launchRanks(c.groups[0]))
+		assert.Equal(t, []int{0, 2}, launchRanksOf(c.groups[0]))
 	})
 }
 
@@ -728,6 +728,6 @@ func TestSpareOutlastsRankThatHangsInsideRecover(t *testing.T) {
 			}
 			return c.recoverFromBarrier(rank)
 		}, 1, 2, 4)
-		assert.Equal(t, []int{1, 2, 4}, launchRanks(c.groups[1]))
+		assert.Equal(t, []int{1, 2, 4}, launchRanksOf(c.groups[1]))
 	})
 }
