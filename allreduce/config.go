@@ -63,13 +63,13 @@ type Config struct {
 	// A WorldSize of 1 without a Store yields a group that contains only this process and contacts no other, even
 	// if the process has inherited the environment of a larger job.
 	Rank, WorldSize int
-	// MinSize is the smallest group that Shrink and Grow may return. If fewer ranks remain, these calls wait for
-	// replacements; see [ErrTooFewRanks]. It must be the same on all ranks and does not apply to subgroups. The
-	// default is RINGO_MIN_SIZE or 1.
+	// MinSize is the smallest group that Recover, Shrink and Grow may return. If fewer ranks remain, these calls
+	// wait for replacements; see [ErrTooFewRanks]. It must be the same on all ranks and does not apply to
+	// subgroups. The default is RINGO_MIN_SIZE or 1.
 	MinSize int
 	// Spares is the number of processes that wait to replace a failed rank instead of joining the group. They are
 	// the highest ranks: with a WorldSize of 10 and 2 spares, ranks 0 to 7 form the group, and ranks 8 and 9 are
-	// spares. A spare blocks in Join until [Group.Shrink] gives it the rank of a member that is gone. JoinTimeout
+	// spares. A spare blocks in Join until Recover or Shrink gives it the rank of a member that is gone. JoinTimeout
 	// does not limit that wait while the job runs. If a failed rank is restarted after a spare has taken its
 	// place, it becomes a spare itself.
 	//
@@ -138,8 +138,10 @@ type Config struct {
 	DumpDir string
 
 	// JoinTimeout limits Join and Shrink, and also Agree once the group has failed. For Split, Sub and Grow, it
-	// limits only the time after all ranks have made the call; until then, they wait like any collective. The
-	// default is RINGO_JOIN_TIMEOUT or 2 minutes. A negative value means no limit.
+	// limits only the time after all ranks have made the call; until then, they wait like any collective. It is
+	// also the time after which [Group.Recover] excludes the ranks that are stuck.
+	//
+	// The default is RINGO_JOIN_TIMEOUT or 2 minutes. A negative value means no limit.
 	JoinTimeout time.Duration
 	// OpTimeout limits each operation. When it expires, the group is aborted with an error that names the
 	// straggler, which is the rank that the others are waiting for. It is needed only for ranks that are alive but
@@ -150,6 +152,8 @@ type Config struct {
 	// in [Work.Wait], or after a call of [Work.Done]. Its time starts again from zero whenever this rank begins a
 	// collective, receives data from the peer, or sends the peer more than [MaxBufferedSend] bytes in one message.
 	// A receive for a rare message therefore does not time out while the rank keeps running collectives.
+	//
+	// Setting OpTimeout also allows [Group.Recover] to exclude live ranks that do not call it.
 	OpTimeout time.Duration
 	// PeerTimeout is how long a rank may be frozen or unreachable before it counts as failed. The default is
 	// RINGO_PEER_TIMEOUT or 10 seconds. With the default or a longer value, a group survives a network outage that

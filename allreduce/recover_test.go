@@ -313,7 +313,13 @@ func TestRecoverKeepsRankThatRecoversSubgroup(t *testing.T) {
 					if err != nil {
 						return err
 					}
-					return errors.Join(alone.Close(), c.recoverFromBarrier(1))
+					defer alone.Close()
+
+					// The rank keeps working in its subgroup, and learns of the other recovery only from that.
+					for ; err == nil; <-time.After(time.Second) {
+						err = alone.Barrier(t.Context())
+					}
+					return c.recover(1, err)
 				}, 0, 1)
 				assert.Equal(t, []int{0, 1}, launchRanksOf(c.groups[0]))
 			})
@@ -573,6 +579,26 @@ func TestShrinkNamesRankThatHangsInsideIt(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Rank 3 crashes, and rank 0 is so slow to connect that Shrink fails on all ranks. Rank 0 then hangs in the program.
+func TestShrinkNamesRankThatHangsBetweenTwoCalls(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, _ allreduce.Config) {
+		network := newStallingNetwork(t)
+		c := newCluster(t, 4, using(network))
+		network.stall.Store(new(func(method string, rank, _ int) time.Duration {
+			if method == "Open" && rank == 0 {
+				return defaultJoinTimeout
+			}
+			return 0
+		}))
+
+		c.crash(3)
+		for _, err := range c.on(c.shrink, 0, 1, 2) {
+			require.ErrorIs(t, err, allreduce.ErrTimeout)
+		}
+		requireBlame(t, 0, allreduce.ErrTimeout, c.on(c.shrink, 1, 2)...)
+	})
 }
 
 // Rank 1 calls Shrink so late that the join timeout of rank 0 expires while the driver of rank 1 is opening.

@@ -93,9 +93,9 @@ func (g *Group) Lost() []Member { return slices.Clone(g.lost) }
 //	}
 //
 // cause may come from g or from any other group that derives from the same [Join]. All ranks of g must call Recover,
-// each with its own error. To make sure that they get one, Recover aborts g. If some rank has not called it after
-// about a second, it also aborts the subgroups of g that are in use, so create the subgroups again from the result.
-// It does not interrupt a rank that waits in any other group, such as the parent of g.
+// each with its own error. To make sure that they get one, Recover aborts g with cause if that is a [*RankError]. If
+// some rank has not called Recover after about a second, all calls on g and on its subgroups fail too. Create the
+// subgroups again from the result. A rank that waits in any other group, such as the parent of g, is not interrupted.
 //
 // Recover waits for every live rank, however long that takes, unless the program has set a limit. It has set one if
 // there is a Config.OpTimeout, or if cause is the timeout or the expired deadline of an operation. Recover then
@@ -108,9 +108,10 @@ func (g *Group) Lost() []Member { return slices.Clone(g.lost) }
 // has reached JoinTimeout in an aborted group, because the program has not asked for that limit.
 //
 // If a new group cannot cure cause, Recover returns cause unchanged and does not affect g. That applies to
-// [ErrMismatch], [ErrConfigMismatch], [ErrInvalid], [ErrNotSupported], [ErrTooFewRanks] and [ErrStoreLost], to
-// [ErrEvicted] from g, and to errors that do not come from Ringo. It also applies to the error of a context that was
-// passed only to [Work.Wait], since that operation has not failed. A nil cause is [ErrInvalid].
+// [ErrMismatch], [ErrConfigMismatch], [ErrInvalid], [ErrNotSupported], [ErrTooFewRanks] and [ErrStoreLost], and to
+// errors that do not come from Ringo. It also applies to the error of a context that was passed only to [Work.Wait],
+// since that operation has not failed. A nil cause is [ErrInvalid]. On a rank that the others have excluded, Recover
+// returns [ErrEvicted].
 //
 // In all other respects, Recover is like [Group.Shrink]: it tests the links, admits spares, waits for Config.MinSize
 // ranks, and appears as a Shrink in metrics and traces. It has the same errors, which also wrap cause. However, it
@@ -127,10 +128,7 @@ func (g *Group) Recover(ctx context.Context, cause error) (*Group, error) {
 
 	joiners := membership.JoinersOf(ctx)
 	vote := membership.Vote{Exclude: slices.Concat(joiners.Overdue, g.abortFor(cause))}
-	patience := g.patienceAfter(cause, joiners.Ranks)
-	next, err := g.replace(ctx, observe.Shrink, func() (*bootstrap.Connections, error) {
-		return g.conns.Recover(ctx, vote, patience, g.cfg.JoinTimeout)
-	})
+	next, err := g.change(ctx, observe.Shrink, vote, g.patienceAfter(cause, joiners.Ranks))
 
 	switch {
 	case err == nil:
@@ -140,7 +138,7 @@ func (g *Group) Recover(ctx context.Context, cause error) (*Group, error) {
 		// have connected.
 		return nil, cause
 	default:
-		return nil, fmt.Errorf("%w; recover group of %d ranks: %w", cause, g.size, err)
+		return nil, fmt.Errorf("%w; cannot recover: %w", cause, err)
 	}
 }
 
@@ -165,9 +163,9 @@ func (g *Group) isTimeout(err error) bool {
 		return true
 	}
 
-	// If the deadline had expired before the call, the call is withdrawn or names this rank, and err does not match
-	// ErrTimeout. But err may also wrap a deadline that has nothing to do with Ringo. The timeout of an HTTP request, for
-	// example, may have canceled the call, or have been joined with its error.
+	// A call whose deadline had already expired does not return ErrTimeout. A receive is withdrawn in that case, and any
+	// other call names this rank. The deadline of something else, such as an HTTP request, must not count. That deadline
+	// appears in err if the program has canceled the call with it, or has joined it with the error of a crash.
 	failure, ok := errors.AsType[*RankError](err)
 	namesThisRank := ok && failure.LaunchRank == g.member(g.rank).LaunchRank
 	endedByContext := namesThisRank || errors.Is(err, ErrWithdrawn)
@@ -200,8 +198,8 @@ func (g *Group) abortFor(cause error) (stragglers []int) {
 }
 
 // patienceAfter returns how long Recover waits for the live ranks after cause. joiners is membership.Joiners.Ranks.
-func (g *Group) patienceAfter(cause error, joiners []int) membership.Patience {
-	patience := membership.Patience{Limit: g.cfg.joinContext}
+func (g *Group) patienceAfter(cause error, joiners []int) *membership.Patience {
+	patience := &membership.Patience{Limit: g.cfg.joinContext}
 	if slices.Contains(joiners, g.rank) {
 		return patience
 	}
@@ -244,14 +242,15 @@ func (g *Group) patienceAfter(cause error, joiners []int) membership.Patience {
 //
 // Shrink returns [ErrEvicted] on a rank that is not in the new group, and [ErrStoreLost] if the store is gone.
 // If a live rank does not call Shrink within Config.JoinTimeout, or hangs inside it, the callers get an [ErrTimeout]
-// that names the straggler, and may call Shrink again. If ctx is done, the error wraps the error and the cause of ctx.
+// that names the straggler, and may call Shrink again. If the new group has had less than half of that time to connect,
+// only the next call names a rank that hangs inside Shrink. If ctx is done, the error wraps the error and the cause of ctx.
 func (g *Group) Shrink(ctx context.Context, exclude ...int) (*Group, error) {
 	for _, rank := range exclude {
 		if rank < 0 || rank >= g.size {
 			return nil, errs.Invalidf("shrink: excluded rank is %d, want 0 to %d", rank, g.size-1)
 		}
 	}
-	return g.change(ctx, observe.Shrink, membership.Vote{Exclude: exclude})
+	return g.change(ctx, observe.Shrink, membership.Vote{Exclude: exclude}, nil)
 }
 
 // Grow adds to the group the processes that are waiting in [Join], provided that no member has the same launch
@@ -305,7 +304,7 @@ func (g *Group) admit(ctx context.Context) (*Group, error) {
 		return nil, err
 	}
 	if inTransit[0] == 0 {
-		return g.change(ctx, observe.Grow, membership.Vote{Grow: true})
+		return g.change(ctx, observe.Grow, membership.Vote{Grow: true}, nil)
 	}
 
 	if g.rank == 0 {
@@ -351,30 +350,26 @@ func (g *Group) takeGrowRequest() (*Request, error) {
 	return &p.state.Load().request, nil
 }
 
-// change votes for the next generation of g and returns it as a new group. op names the API call.
-func (g *Group) change(ctx context.Context, op string, vote membership.Vote) (*Group, error) {
-	limited, cancel := g.cfg.joinContext(ctx)
-	defer cancel()
-
-	next, err := g.replace(ctx, op, func() (*bootstrap.Connections, error) { return g.conns.Change(limited, vote) })
-	if err != nil {
-		return nil, fmt.Errorf("%s group of %d ranks: %w", op, g.size, err)
+// change votes for the next generation of g and returns it as a new group. op names the operation. patience is nil
+// except for Recover.
+func (g *Group) change(ctx context.Context, op string, vote membership.Vote, patience *membership.Patience) (*Group, error) {
+	limited := ctx
+	if patience == nil { // otherwise the join timeout applies to each step, and does not end the call
+		var cancel context.CancelFunc
+		limited, cancel = g.cfg.joinContext(ctx)
+		defer cancel()
 	}
-	return next, nil
-}
 
-// replace runs connect as the control operation op, and returns its result as the successor of g.
-func (g *Group) replace(ctx context.Context, op string, connect func() (*bootstrap.Connections, error)) (*Group, error) {
 	endWait := g.cfg.notifier.changing(g.cfg.MinSize)
 	defer endWait()
 
 	var conns *bootstrap.Connections
 	err := g.control(ctx, op, func() (err error) {
-		conns, err = connect()
+		conns, err = g.conns.Change(limited, vote, patience)
 		return err
 	})
 	if err != nil {
-		return nil, ctxerr.Wrap(ctx, err)
+		return nil, fmt.Errorf("%s group of %d ranks: %w", op, g.size, ctxerr.Wrap(ctx, err))
 	}
 
 	next := newGroup(g.cfg, conns)

@@ -70,7 +70,7 @@ func recoverable(err error) bool {
 //
 // Shrink tests the connections between the ranks, and evicts one end of a broken link. But a link may fail in
 // the subgroup and still pass the test of the whole group, so that recovery would repeat without effect. If the
-// previous Shrink of the whole group has removed no rank, the subgroup is therefore shrunk first, which decides
+// previous recovery of the whole group has removed no rank, the subgroup is therefore shrunk first, which decides
 // who must go.
 //
 // All ranks of the subgroup must agree on whether to do that, so the condition uses j.unshrunk. j.retries would
@@ -110,13 +110,14 @@ func (j *Job) describeJoiners() membership.Joiners {
 
 // causeForGroup returns cause in the form in which Recover must see it.
 //
-// Recover does not know the errors of this package, so they become plain aborts. So does a timeout during an admission,
-// unless it names a joining rank. The timeout may be the deadline of a joining rank, which has waited in convene while
-// the others were making any number of calls. Or it may name a rank that is only sending the state to a stuck joining
-// rank. In neither case may Recover take the named rank for stuck.
+// Recover does not know errDeparture, so that becomes a plain abort. So does a timeout during an admission, unless it
+// names a joining rank. The timeout may be the deadline of a joining rank, which has waited in convene while the others
+// were making any number of calls. Or it may name a rank that is only sending the state to a stuck joining rank. In
+// neither case may Recover take the named rank for stuck.
 func (j *Job) causeForGroup(cause error) error {
 	duringAdmission := j.Joining() || errors.Is(cause, errAdmission)
-	if errors.Is(cause, errDeparture) || (duringAdmission && !j.blamesJoiningRank(cause)) {
+	mayMislead := duringAdmission && errors.Is(cause, allreduce.ErrTimeout) && !j.blamesJoiningRank(cause)
+	if mayMislead || errors.Is(cause, errDeparture) {
 		return fmt.Errorf("%w: %s", allreduce.ErrAborted, cause.Error())
 	}
 	return cause

@@ -126,7 +126,7 @@ func (c *calls) noteSave() {
 // runRemedies ends the errors about a run that is neither a part of an iteration nor after the last one.
 const runRemedies = "to make a run part of an iteration, call Next before it, count the iterations in a declared " +
 	"integer, and change counters only at the end of the loop's body; to start a run after the last iteration, " +
-	"call Backend.Save between the loop and the run"
+	"call Backend.Save between the loop and the run, with the handler that was passed to Resume"
 
 var errAmbiguousRun = invalidf("a run has started after Next, but no counter shows that it is part of that iteration, "+
 	"so a restart might skip it; %s", runRemedies)

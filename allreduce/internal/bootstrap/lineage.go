@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
@@ -14,7 +13,6 @@ import (
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/record"
-	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -114,7 +112,7 @@ func (cs *Connections) begin(ctx context.Context) (_ context.Context, end func()
 		return nil, nil, errs.ErrClosed
 	}
 	if !cs.mu.TryLock() {
-		return nil, nil, errs.Invalidf("another call of Shrink, Grow, Agree, Split or Sub is in progress on this group")
+		return nil, nil, errs.Invalidf("another call of Recover, Shrink, Grow, Agree, Split or Sub is in progress on this group")
 	}
 	if cs.node == nil {
 		cs.mu.Unlock()
@@ -233,52 +231,10 @@ func (cs *Connections) awaitAgreement(ctx context.Context, flags uint64, limit m
 	}
 }
 
-// Change implements Shrink and Grow. It submits this rank's vote for the next generation, and connects that
-// generation once it has formed. After an error, Change may be called again. An error also aborts cs, unless it
-// is membership.ErrStoreLost.
-func (cs *Connections) Change(ctx context.Context, vote membership.Vote) (*Connections, error) {
-	call := "Shrink"
-	if vote.Grow {
-		call = "Grow"
-	}
-
-	return cs.change(ctx, call, vote, func(ctx context.Context, vote membership.Vote, b *builder) error {
-		stop := announceAfter(ctx, announcementDelay, func(ctx context.Context) {
-			cs.Generation.AnnounceExclusion(ctx, vote.Exclude)
-		})
-		defer stop()
-
-		return cs.node.Change(ctx, vote, b)
-	})
-}
-
-// Recover implements allreduce.Group.Recover. It is like Change, but also excludes the ranks that patience selects.
-// joinTimeout is the limit that patience applies, or not positive if there is none.
-func (cs *Connections) Recover(ctx context.Context, vote membership.Vote, patience membership.Patience, joinTimeout time.Duration) (
-	*Connections, error,
-) {
-	// The ranks that the announcement interrupts must have time to vote before the join timeout.
-	delay := announcementDelay
-	if joinTimeout > 0 {
-		delay = min(delay, joinTimeout/4)
-	}
-
-	return cs.change(ctx, "Recover", vote, func(ctx context.Context, vote membership.Vote, b *builder) error {
-		stop := announceAfter(ctx, delay, func(ctx context.Context) {
-			cs.Generation.AnnounceExclusion(ctx, vote.Exclude)
-			cs.Generation.AnnounceRecovery(ctx)
-		})
-		defer stop()
-
-		return cs.node.Recover(ctx, vote, b, patience)
-	})
-}
-
-// A changeFunc votes for the next generation, and connects it with b.
-type changeFunc func(ctx context.Context, vote membership.Vote, b *builder) error
-
-// change completes vote with what this rank knows, and passes it to run. call is the name of the method in errors.
-func (cs *Connections) change(ctx context.Context, call string, vote membership.Vote, run changeFunc) (*Connections, error) {
+// Change implements Shrink and Grow and, with patience, Recover. It submits this rank's vote for the next generation, and
+// connects that generation once it has formed. After an error, Change may be called again. An error also aborts cs,
+// unless it is membership.ErrStoreLost.
+func (cs *Connections) Change(ctx context.Context, vote membership.Vote, patience *membership.Patience) (*Connections, error) {
 	ctx, end, err := cs.begin(ctx)
 	if err != nil {
 		return nil, err
@@ -294,7 +250,14 @@ func (cs *Connections) change(ctx context.Context, call string, vote membership.
 	start := newCallStart(ctx)
 	b := &builder{base: cs}
 
-	if err := run(ctx, vote, b); err != nil {
+	if err := cs.node.Change(ctx, vote, b, patience); err != nil {
+		call := "Shrink"
+		switch {
+		case vote.Grow:
+			call = "Grow"
+		case patience != nil:
+			call = "Recover"
+		}
 		err = cs.nameMissing(err, call, cs.node.Latest(), start)
 		if !errors.Is(err, membership.ErrStoreLost) {
 			cs.Health.Publish(cs.Health.Attribute(err)) // the others must not wait for this rank in an operation
@@ -307,29 +270,7 @@ func (cs *Connections) change(ctx context.Context, call string, vote membership.
 	return b.conns, nil
 }
 
-// announcementDelay is how long a rank waits for the votes of the others before it interrupts their calls. Usually all
-// have voted by then, and the store is spared the announcement.
-const announcementDelay = time.Second
-
-// announceAfter calls announce in the background, unless stop is called within delay. A member may be blocked in a call
-// that waits for a stuck rank, and could then never vote. The announcement makes that call fail; see
-// membership.Generation.AnnounceExclusion.
-func announceAfter(ctx context.Context, delay time.Duration, announce func(context.Context)) (stop func()) {
-	ctx, cancel := context.WithCancel(ctx)
-	var announcing sync.WaitGroup
-	announcing.Go(func() {
-		if stillVoting := sleep.For(ctx, delay); stillVoting {
-			announce(ctx)
-		}
-	})
-
-	return func() {
-		cancel()
-		announcing.Wait()
-	}
-}
-
-// A callStart describes the beginning of Agree, Shrink or Grow.
+// A callStart describes the beginning of Agree or Change.
 type callStart struct {
 	time   time.Time
 	inTime bool // the caller's context was not done yet
@@ -339,7 +280,7 @@ func newCallStart(ctx context.Context) callStart {
 	return callStart{time: time.Now(), inTime: ctx.Err() == nil}
 }
 
-// nameMissing handles a timeout of Agree, Shrink or Grow, which was waiting for the ranks of gen. It returns an
+// nameMissing handles a timeout of Agree or Change, which was waiting for the ranks of gen. It returns an
 // error that lists the ranks of cs that have not made the call, and names the straggler. The text includes the
 // name of the call, because the error may also reach ranks that are in other calls. If the caller's context had
 // already ended when the call began, it names this rank. Other errors are returned unchanged.

@@ -21,7 +21,7 @@ import (
 var (
 	errLeft      = fmt.Errorf("%w: it closed the group, but this operation needs it", errs.ErrPeerLeft)
 	errShrinking = fmt.Errorf("%w: it called Shrink, so all ranks must do the same", errs.ErrAborted)
-	errExcluded  = fmt.Errorf("%w: another rank called Shrink to exclude it, so all ranks must call Shrink", errs.ErrAborted)
+	errExcluded  = fmt.Errorf("%w: another rank called Shrink to exclude it, so all ranks must call Shrink or Recover", errs.ErrAborted)
 	// errRecovering reaches the ranks of the group that is being recovered, and those of its subgroups.
 	errRecovering = fmt.Errorf("%w: another rank called Recover, so all ranks must do the same", errs.ErrAborted)
 	// errGone describes a rank that has disappeared while the store was unavailable. It may have closed the group

@@ -365,10 +365,11 @@ func (s *search) visit(l *link) {
 
 // isActive reports whether l.member has made a call, or returned from one, in the second half of the delay.
 //
-// No process counts as active in the search for Shrink. A program calls Shrink after an error that has named nobody,
-// and Shrink then waits for the join timeout. Its error must also name a stuck rank that still sends heartbeats.
+// No process counts as active in the search for Shrink or Recover. A program calls them after an error that may have
+// named nobody, and they then wait for a long time. Their error must also name a stuck rank that still sends heartbeats.
 func (s *search) isActive(l *link) bool {
-	return s.origin.Op != observe.Shrink && l.status.Quiet < s.waited/2
+	isLastResort := s.origin.Op == observe.Shrink || s.origin.Op == "recover"
+	return !isLastResort && l.status.Quiet < s.waited/2
 }
 
 // mostTelling returns the receive that its process is evidently waiting for, as a slice of one element. That is

@@ -73,7 +73,6 @@ type watchdog struct {
 	messages  map[uint64]*messageClock // by Wait.ID
 	wanted    map[int]*peerClock       // by Wait.Peer
 	unchecked time.Duration            // since pollIdle has last had peers checked
-	calls     uint64                   // the result of countCalls at the previous poll
 	reports   sync.WaitGroup
 }
 
@@ -100,7 +99,7 @@ func (w *watchdog) run(ctx context.Context, interval time.Duration) {
 	defer w.reports.Wait()
 	w.collective.compareAfter = w.firstComparison() // needs no lock, because only this goroutine uses it
 	w.wanted = map[int]*peerClock{}
-	w.pollActivity() // so that the calls before the first tick get a time
+	w.sinceActivity() // so that the calls before the first tick get a time
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
 
@@ -116,8 +115,7 @@ func (w *watchdog) run(ctx context.Context, interval time.Duration) {
 		elapsed := min(time.Since(start), 2*interval)
 		w.pollCollective(elapsed)
 		w.pollIdle(elapsed)
-		madeCalls := w.pollActivity()
-		w.pollRecovery(madeCalls)
+		w.pollRecovery(w.sinceActivity() <= 2*interval)
 		if engine := w.engine.Load(); engine != nil {
 			w.pollMessages(*engine, elapsed)
 			w.pollPeers(*engine, elapsed)
@@ -125,34 +123,21 @@ func (w *watchdog) run(ctx context.Context, interval time.Duration) {
 	}
 }
 
-// countCalls returns a number that grows whenever the program begins a collective or uses messages in the group.
-func (w *watchdog) countCalls() uint64 {
+// sinceActivity returns the time since the program last began a collective or used messages in the group. It must be
+// called at each poll, because that gives the calls their time; see activityClock. Any goroutine may call it.
+func (w *watchdog) sinceActivity() time.Duration {
 	calls := w.ops.Begun()
 	if engine := w.engine.Load(); engine != nil {
 		calls += (*engine).Calls()
 	}
-	return calls
+	return w.activity.poll(calls)
 }
-
-// pollActivity records and reports whether the program has begun a collective or used messages since the previous poll.
-func (w *watchdog) pollActivity() (madeCalls bool) {
-	calls := w.countCalls()
-	w.activity.poll(calls)
-
-	madeCalls = calls != w.calls
-	w.calls = calls
-	return madeCalls
-}
-
-// sinceActivity returns the time since the program last began a collective or used messages in the group. It also
-// sees the calls since the latest poll. Any goroutine may call it.
-func (w *watchdog) sinceActivity() time.Duration { return w.activity.poll(w.countCalls()) }
 
 // pollRecovery aborts the group if the program is using it while other ranks are waiting in Recover, on this group or
 // on one that it derives from. This rank would otherwise not call Recover, and the others would take it for stuck.
 // A subgroup that the program is not using keeps no rank from that call, so it remains usable.
-func (w *watchdog) pollRecovery(madeCalls bool) {
-	if w.peers.detector.Recovering() && (madeCalls || w.isWaiting()) {
+func (w *watchdog) pollRecovery(madeCallsLately bool) {
+	if w.peers.detector.Recovering() && (madeCallsLately || w.isWaiting()) {
 		w.abort(w.Blame(-1, errRecovering))
 	}
 }

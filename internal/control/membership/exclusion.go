@@ -4,6 +4,9 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"time"
+
+	"github.com/ringo-ccl/ringo/internal/sys/runclock"
 )
 
 // An exclusion takes effect only when all other members have voted. One of them may be unable to vote, because it is
@@ -13,13 +16,42 @@ import (
 //
 // Rank 0 therefore announces whom it excludes. Rank 1 reads that, stops waiting for rank 2, and can then vote.
 //
-// In Node.Recover, rank 0 may not know who is stuck. It announces the recovery itself, and the other members then
-// stop waiting for anyone.
+// In a Change with Patience, rank 0 may not know who is stuck. It also announces that it is recovering, and the other
+// members then stop waiting for anyone.
 
-// AnnounceExclusion makes the given ranks appear in Excluded on all members of g. It returns when the store has
+// announcementDelay is how long a member waits for the votes of the others before it makes its announcements. Usually
+// all have voted by then, and the store is spared the writes.
+const announcementDelay = time.Second
+
+// announceLater makes the announcements for vote in the background, unless stop is called within announcementDelay. If
+// ctx leaves little time, the delay is shorter, so that the members whose calls are interrupted can still vote.
+func (g *Generation) announceLater(ctx context.Context, vote *Vote) (stop func()) {
+	if len(vote.Exclude) == 0 && !vote.interrupts {
+		return func() {}
+	}
+
+	sys := g.node.sys
+	delay := runclock.Remaining(ctx, 4*announcementDelay) / 4
+	ctx, cancel := context.WithCancel(ctx)
+	announcing := taskGroup{sys: sys}
+	announcing.start(func() {
+		sleep(ctx, sys, delay)
+		g.announceExclusion(ctx, vote.Exclude)
+		if vote.interrupts && ctx.Err() == nil {
+			_, _ = g.Post(ctx, Recovery, Notice{}, "") // if the store has failed, the vote reports that
+		}
+	})
+
+	return func() {
+		cancel()
+		announcing.wait()
+	}
+}
+
+// announceExclusion makes the given ranks appear in Excluded on all members of g. It returns when the store has
 // them, or when g has been replaced, the store has failed or ctx is done. It reports whether this call has added
 // a rank. If several members announce the same ranks, the result is thus true for only one of them.
-func (g *Generation) AnnounceExclusion(ctx context.Context, ranks []int) (added bool) {
+func (g *Generation) announceExclusion(ctx context.Context, ranks []int) (added bool) {
 	for state := range g.States(ctx) {
 		notice := state.Notices[Exclusion]
 		announced := strings.Fields(notice.Text)
@@ -43,18 +75,13 @@ func (g *Generation) AnnounceExclusion(ctx context.Context, ranks []int) (added 
 	return false
 }
 
-// AnnounceRecovery makes Recovering true on all members of g, until g is replaced.
-func (g *Generation) AnnounceRecovery(ctx context.Context) {
-	_, _ = g.Post(ctx, Recovery, Notice{}, "") // if the store has failed, the vote reports that
-}
-
-// Recovering reports whether a member has called AnnounceRecovery on g, or on a group that g derives from.
+// Recovering reports whether a member has announced that it is recovering g, or a group that g derives from.
 func (g *Generation) Recovering() bool {
 	return len(g.inheritedNotices(Recovery)) > 0
 }
 
 // Excluded returns the other ranks of g that a member is going to evict from g, or from a group that g derives from.
-// It knows only of the exclusions that were passed to AnnounceExclusion.
+// It knows only of the exclusions that were passed to announceExclusion.
 func (g *Generation) Excluded() (ranks []int) {
 	for _, text := range g.inheritedNotices(Exclusion) {
 		for id := range strings.FieldsSeq(text) {

@@ -177,8 +177,8 @@ const (
 	Fallback                  // a transport does not connect all members
 	Inspection                // see Inspect
 	FirstToClose              // describes the collectives of the first member that closed
-	Exclusion                 // see AnnounceExclusion
-	Recovery                  // see AnnounceRecovery
+	Exclusion                 // see announceExclusion
+	Recovery                  // see announceLater
 	numTopics
 )
 

@@ -125,7 +125,7 @@ func (j *joiner) enter(n *Node) (retry bool, err error) {
 
 	if j.waitsForGroup(n, nil) {
 		// If a member hangs while the generation connects, the others need more than one join timeout to exclude it.
-		err = n.connectPatiently(j.caller, j.plane, Patience{Limit: j.limit})
+		err = n.connectPatiently(j.caller, j.plane, &Patience{Limit: j.limit})
 		j.restartLimit()
 	} else {
 		err = n.connect(j.limited, j.plane)

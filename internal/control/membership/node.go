@@ -43,8 +43,8 @@ type Config struct {
 }
 
 // A Node takes part in one lineage by connecting the state machine to a session and the clock. At most
-// one call of Change, Recover, Next, AllGather or Agree may be in progress; all other methods are safe
-// for concurrent use.
+// one call of Change, Next, AllGather or Agree may be in progress; all other methods are safe for
+// concurrent use.
 //
 // One goroutine per node, run, executes the machine's transactions. The session and the callers change the
 // machine under the session's lock, and then wake that goroutine and all calls of wait.

@@ -308,7 +308,7 @@ func TestExclusionsReferToGenerationInUse(t *testing.T) {
 			for _, rank := range test.survivors {
 				wg.Go(func() {
 					n := j.nodes[rank]
-					err := n.Change(ctx, Vote{Exclude: test.exclude}, healthyPlane{})
+					err := n.Change(ctx, Vote{Exclude: test.exclude}, healthyPlane{}, nil)
 					assert.NoError(t, err, "rank %d excludes %v", rank, test.exclude)
 					assert.Len(t, n.Latest().Members, len(test.survivors))
 				})

@@ -215,6 +215,9 @@ type Vote struct {
 	SuspectLink []int
 	// TestLinks asks for a test of the links although the voter suspects none in particular.
 	TestLinks bool
+
+	// interrupts makes the voter announce a recovery if it has to wait. It is not stored.
+	interrupts bool
 }
 
 // A Departure reports that a rank will start no more operations in this generation.

@@ -47,36 +47,34 @@ func (n *Node) Use(gen *Generation) {
 // generation fails to connect because of another member, Change votes again. The ranks in vote refer to the
 // generation in use. After an error, Change may be called again.
 //
-// If Change times out while it waits for other members, the error is an *rdzv.MissingError. Its ranks refer to the
-// result of Latest.
-func (n *Node) Change(ctx context.Context, vote Vote, plane DataPlane) error {
+// Without patience, only ctx limits the call. If its deadline expires while Change is waiting for other members, the
+// error is an *rdzv.MissingError, whose ranks refer to the result of Latest. With patience, Change also applies the
+// join timeout itself, and excludes stuck members; see stuck.go.
+func (n *Node) Change(ctx context.Context, vote Vote, plane DataPlane, patience *Patience) error {
 	start := n.sys.now()
-	err := n.succeed(ctx, n.forLatest(vote))
-	if err == nil {
-		err = n.connect(ctx, plane)
-	}
-	return n.endChange(ctx, err, start)
-}
-
-// forLatest converts the ranks in vote from the generation in use to the latest one.
-func (n *Node) forLatest(vote Vote) Vote {
 	vote.Exclude = n.inUse.Translate(vote.Exclude, &n.latest.Record)
 	vote.SuspectLink = n.inUse.Translate(vote.SuspectLink, &n.latest.Record)
-	return vote
-}
 
-// endChange returns the error of a call of Change or Recover that began at start and has ended with err.
-func (n *Node) endChange(ctx context.Context, err error, start time.Time) error {
+	var err error
+	if patience == nil {
+		if err = n.succeed(ctx, vote); err == nil {
+			err = n.connect(ctx, plane)
+		}
+	} else {
+		if err = n.succeedPatiently(ctx, vote, patience); err == nil {
+			err = n.connectPatiently(ctx, plane, patience)
+		}
+	}
 	if err == nil {
 		return nil
 	}
 
+	if n.latest != n.inUse && hasTimedOut(ctx, err) {
+		err = n.findStuck(ctx, err, start)
+	}
 	n.update(func() { n.m.vote(nil) })
 	if errors.Is(err, ErrEvicted) && n.store.Serves() {
 		n.serveSurvivors(ctx)
-	}
-	if n.latest != n.inUse && hasTimedOut(ctx, err) {
-		return n.findStuck(ctx, err, start)
 	}
 	return err
 }
@@ -94,25 +92,33 @@ func hasTimedOut(ctx context.Context, err error) bool {
 // accepts the connection of rank 2. Ranks 2 and 3 are then both missing from the next all-gather. But the timeout
 // aborts the generation, which ends the wait of rank 2. A moment later, only rank 3 is still connecting.
 func (n *Node) findStuck(ctx context.Context, err error, start time.Time) error {
+	timedOutAt := n.sys.now()
+
+	// The other members time out at about the same moment. This pause lets them stop connecting. It also keeps the vote
+	// of this member in the store until they have listed the missing ranks.
+	sleep(context.WithoutCancel(ctx), n.sys, diagnosisTimeout)
+	if failedInEarlierCall := n.latestSince.Before(start); failedInEarlierCall {
+		return err // all healthy members have had a whole timeout to vote
+	}
+
 	if missing, ok := errors.AsType[*rdzv.MissingError](err); ok {
-		err = missing.Err // its list may include a member that has only just withdrawn its vote
+		err = missing.Err // its list may include a member that was just about to vote
 	}
 	err = ctxerr.Attach(ctx, err) // the failure of a connection need not say that time has run out
 
 	// If the vote has used up most of the time, a member that is still connecting may merely have a slow driver.
-	now := n.sys.now()
-	if now.Sub(n.latestSince) < now.Sub(start)/2 {
+	if timedOutAt.Sub(n.latestSince) < timedOutAt.Sub(start)/2 {
 		return &rdzv.MissingError{WorldSize: len(n.latest.Members), Err: err}
 	}
-
-	sleep(context.WithoutCancel(ctx), n.sys, diagnosisTimeout)
 	return n.diagnose(ctx, err, func(p *presence) bool { return p.connectFailed })
 }
 
 // succeed votes for the successor of the latest generation, and waits for it.
 func (n *Node) succeed(ctx context.Context, vote Vote) error {
 	gen := n.latest
+	stopAnnouncing := gen.announceLater(ctx, &vote)
 	_, err := n.Next(ctx, &vote)
+	stopAnnouncing()
 	if err == nil || errors.Is(err, ErrEvicted) || len(gen.Members) >= gen.MinSize {
 		return err
 	}

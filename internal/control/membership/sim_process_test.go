@@ -387,12 +387,12 @@ func (p *simProcess) change(ctx context.Context, n *Node, vote Vote) error {
 	}
 }
 
-// changeOnce calls Change with the given timeout. In place of Shrink with the full join timeout, it may call Recover.
+// changeOnce calls Change with the given timeout. In place of Shrink with the full join timeout, it may act like Recover.
 func (p *simProcess) changeOnce(ctx context.Context, n *Node, vote Vote, timeout time.Duration) (timedOut bool, err error) {
 	if vote.Grow || timeout != simJoinTimeout || p.chance(2) {
 		limited, cancel := p.withTimeout(ctx, timeout)
 		defer cancel()
-		err = n.Change(limited, vote, p)
+		err = n.Change(limited, vote, p, nil)
 		return limited.Err() != nil, err
 	}
 
@@ -403,7 +403,7 @@ func (p *simProcess) changeOnce(ctx context.Context, n *Node, vote Vote, timeout
 			cancel()
 		}
 	}
-	err = n.Recover(ctx, vote, p, Patience{Limit: limit, Excludes: func(*Member) bool { return true }})
+	err = n.Change(ctx, vote, p, &Patience{Limit: limit, Excludes: func(*Member) bool { return true }})
 	return timedOut || errors.Is(err, context.DeadlineExceeded), err
 }
 

@@ -1,6 +1,6 @@
 package membership
 
-// This file implements Recover, which is a Change that also gets rid of stuck members.
+// This file has the parts of Change that allreduce.Group.Recover adds to Shrink, in order to exclude stuck members.
 //
 // For example, the join timeout is 2 minutes. Ranks 4 and 5 of six hang, and rank 3 is going to hang in its driver:
 //
@@ -31,7 +31,7 @@ type Patience struct {
 	Limit Limit
 	// Excludes is called for each member that has not voted when the join timeout expires. It reports whether to exclude
 	// the member. Otherwise Recover waits for another join timeout, and then asks again. Excludes is nil on a member that
-	// has just joined, and that leaves such decisions to the others.
+	// has just joined. Such a member neither excludes nor interrupts the others.
 	Excludes func(*Member) bool
 }
 
@@ -55,20 +55,9 @@ func JoinersOf(ctx context.Context) Joiners {
 	return j
 }
 
-// Recover is like Change, but does not return when the join timeout expires while it waits for a member. It applies
-// patience instead.
-func (n *Node) Recover(ctx context.Context, vote Vote, plane DataPlane, patience Patience) error {
-	start := n.sys.now()
-	err := n.awaitVotes(ctx, n.forLatest(vote), patience)
-	if err == nil {
-		err = n.connectPatiently(ctx, plane, patience)
-	}
-	return n.endChange(ctx, err, start)
-}
-
 // connectPatiently is like connect with the join timeout. If that expires, a member may be hanging in its driver, so
 // connectPatiently votes again, and connects the next generation.
-func (n *Node) connectPatiently(ctx context.Context, plane DataPlane, patience Patience) error {
+func (n *Node) connectPatiently(ctx context.Context, plane DataPlane, patience *Patience) error {
 	retried := false
 	for {
 		limited, cancel := patience.Limit(ctx)
@@ -81,7 +70,7 @@ func (n *Node) connectPatiently(ctx context.Context, plane DataPlane, patience P
 		}
 
 		failed := n.latest
-		if err := n.awaitVotes(ctx, Vote{}, patience); err != nil {
+		if err := n.succeedPatiently(ctx, Vote{Exclude: failed.unreachable}, patience); err != nil {
 			return err
 		}
 
@@ -96,9 +85,10 @@ func (n *Node) connectPatiently(ctx context.Context, plane DataPlane, patience P
 	}
 }
 
-// awaitVotes votes for the successor of the latest generation, and waits for it. Whenever the join timeout expires,
+// succeedPatiently votes for the successor of the latest generation, and waits for it. Whenever the join timeout expires,
 // it extends the vote by the members that patience excludes.
-func (n *Node) awaitVotes(ctx context.Context, vote Vote, patience Patience) error {
+func (n *Node) succeedPatiently(ctx context.Context, vote Vote, patience *Patience) error {
+	vote.interrupts = patience.Excludes != nil
 	for {
 		limited, cancel := patience.Limit(ctx)
 		err := n.succeed(limited, vote)
@@ -119,7 +109,7 @@ func (n *Node) awaitVotes(ctx context.Context, vote Vote, patience Patience) err
 }
 
 // selectStuck returns those of the missing ranks that patience excludes, and logs a warning about the others.
-func (n *Node) selectStuck(missing []int, patience Patience) (stuck []int) {
+func (n *Node) selectStuck(missing []int, patience *Patience) (stuck []int) {
 	if patience.Excludes == nil {
 		return nil
 	}
@@ -143,20 +133,20 @@ func (n *Node) selectStuck(missing []int, patience Patience) (stuck []int) {
 
 	if len(busy) > 0 {
 		n.family.log.Warn("Recover is still waiting for "+ranklist.Phrase(gen.launchRanks(busy))+
-			"; a live rank is excluded only after RINGO_OP_TIMEOUT", "rank", n.m.self.LaunchRank)
+			"; to exclude ranks that are stuck, set RINGO_OP_TIMEOUT or lower it", "rank", n.m.self.LaunchRank)
 	}
 	return stuck
 }
 
-// announceStuck logs the ranks that are about to be excluded. All members reach the join timeout at about the same
-// time, so only the one whose announcement is first does so.
+// announceStuck announces the exclusion of the given ranks, and logs a warning. All members reach the join timeout at
+// about the same time, so only the one whose announcement is first logs it.
 func (n *Node) announceStuck(ctx context.Context, stuck []int) {
 	ctx, cancel := n.sys.withTimeout(ctx, n.ttl) // if the store has just failed, the next vote reports that
 	defer cancel()
 
 	gen := n.latest
 	excluded := slices.Concat(gen.Excluded(), stuck) // with the rank that the timeout of an operation has named
-	if isFirst := gen.AnnounceExclusion(ctx, stuck); isFirst {
+	if isFirst := gen.announceExclusion(ctx, stuck); isFirst {
 		launchRanks := slices.Compact(gen.launchRanks(excluded))
 		n.family.log.Warn("Recover is excluding "+ranklist.Phrase(launchRanks)+
 			", for which it has waited until the join timeout (RINGO_JOIN_TIMEOUT)", "rank", n.m.self.LaunchRank)
