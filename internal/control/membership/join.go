@@ -304,16 +304,20 @@ func (a *applicant) getReady(ctx context.Context, r *Record) (ready bool, err er
 	// because a spare is needed exactly when some members have stopped answering.
 	a.mu.Lock()
 	wasReady := a.m.request.ready
-	isReady := probeErr == nil || (wasReady && 2*reached >= probed)
-	a.m.setReady(isReady)
-	a.probeErr = probeErr
-	isAborted := a.m.public.abort.exists()
-	a.wakeAll()
 	a.mu.Unlock()
+	isReady := probeErr == nil || (wasReady && 2*reached >= probed)
 
+	// The logger may block, so it must not run under the lock.
 	if isReady && !wasReady && a.m.self.Standby {
 		a.family.log.Info("waiting as a spare", "rank", a.m.self.LaunchRank)
 	}
+
+	var isAborted bool
+	a.update(func() {
+		a.m.setReady(isReady)
+		a.probeErr = probeErr
+		isAborted = a.m.public.abort.exists()
+	})
 	if isReady || isAborted { // the next record may omit the silent members
 		a.failingSince = time.Time{}
 		return probeErr == nil, nil
