@@ -25,7 +25,7 @@ import (
 
 func TestProgramsWithHangingRank(t *testing.T) {
 	timedOut, named := runFaultyPrograms(t, func(t *testing.T, r *rand.Rand) *faultyProgram {
-		return newFaultyProgram(t, r, generateProgram(r, shortPauses), 1)
+		return newFaultyProgram(t, r, 2+r.IntN(4), 1)
 	})
 	assertMostlyNamed(t, timedOut, named)
 }
@@ -35,7 +35,7 @@ func TestProgramsWithSeveralHangingRanks(t *testing.T) {
 	timedOut, named := runFaultyPrograms(t, func(t *testing.T, r *rand.Rand) *faultyProgram {
 		size := 4 + r.IntN(5)
 		victims := 2 + r.IntN(size/2-1) // up to half of the ranks
-		return newFaultyProgram(t, r, generateProgramOfSize(r, size, shortPauses), victims)
+		return newFaultyProgram(t, r, size, victims)
 	})
 	assertMostlyNamed(t, timedOut, named)
 }
@@ -44,14 +44,12 @@ func TestProgramsWithSeveralHangingRanks(t *testing.T) {
 // that waits for them in turn expires while they are in no call.
 func TestProgramsWithPausingRank(t *testing.T) {
 	runFaultyPrograms(t, func(t *testing.T, r *rand.Rand) *faultyProgram {
-		h := newFaultyProgram(t, r, generateProgram(r, shortPauses), 1)
+		h := newFaultyProgram(t, r, 2+r.IntN(4), 1)
 		h.pause = h.limit - time.Duration(1+r.IntN(500))*time.Millisecond
 		h.computation = time.Duration(r.IntN(2000)) * time.Millisecond
 		return h
 	})
 }
-
-var shortPauses = []time.Duration{time.Millisecond, 300 * time.Millisecond}
 
 // runFaultyPrograms returns in how many programs an operation has timed out, and in how many it has named a victim.
 func runFaultyPrograms(t *testing.T, generate func(*testing.T, *rand.Rand) *faultyProgram) (timedOut, named int) {
@@ -107,8 +105,11 @@ type faultyProgram struct {
 	survivors       [][]int
 }
 
-// newFaultyProgram makes the given number of ranks of p hang.
-func newFaultyProgram(t *testing.T, r *rand.Rand, p *generatedProgram, victims int) *faultyProgram {
+// newFaultyProgram returns a program of size ranks, of which the given number hang.
+func newFaultyProgram(t *testing.T, r *rand.Rand, size, victims int) *faultyProgram {
+	p := &generatedProgram{recovers: true}
+	p.generate(r, size, []time.Duration{time.Millisecond, 300 * time.Millisecond})
+
 	h := &faultyProgram{
 		generatedProgram: p,
 		t:                t,
@@ -118,7 +119,6 @@ func newFaultyProgram(t *testing.T, r *rand.Rand, p *generatedProgram, victims i
 		usesDeadlines:    r.IntN(2) == 0,
 		resumed:          make(chan struct{}),
 	}
-	p.recovers = true
 	p.withLimit = h.withDeadline
 
 	// Take the earliest of one step per victim, so that no victim has finished before.

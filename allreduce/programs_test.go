@@ -156,15 +156,19 @@ func (m *participant) submit(ctx context.Context, r allreduce.Request, started b
 
 // generateProgram returns a program of 2 to 5 ranks whose pauses have the given lengths.
 func generateProgram(r *rand.Rand, pauses []time.Duration) *generatedProgram {
-	return generateProgramOfSize(r, 2+r.IntN(4), pauses)
+	p := new(generatedProgram)
+	p.generate(r, 2+r.IntN(4), pauses)
+	return p
 }
 
-func generateProgramOfSize(r *rand.Rand, size int, pauses []time.Duration) *generatedProgram {
+// generate fills p, of which only the field recovers may be set, with a program of size ranks.
+func (p *generatedProgram) generate(r *rand.Rand, size int, pauses []time.Duration) {
 	ranks := make([]int, size)
 	for rank := range ranks {
 		ranks[rank] = rank
 	}
-	p := &generatedProgram{rand: r, threads: make([][threadsPerRank][]programStep, len(ranks))}
+	p.rand = r
+	p.threads = make([][threadsPerRank][]programStep, len(ranks))
 	p.withLimit = func(ctx context.Context) context.Context { return ctx }
 	p.world = p.addGroup("world", ranks)
 
@@ -190,7 +194,6 @@ func generateProgramOfSize(r *rand.Rand, size int, pauses []time.Duration) *gene
 			p.addPause(m, oneOf(r, pauses))
 		}
 	}
-	return p
 }
 
 func (p *generatedProgram) addGroup(name string, launchRanks []int) []*participant {
@@ -330,6 +333,10 @@ func (p *generatedProgram) addCollective(group []*participant) {
 func (p *generatedProgram) addMessage(from, to *participant) {
 	sender, receiver := p.anyThread(), p.anyThread()
 	tag := (from.rank*threadsPerRank+sender)*threadsPerRank + receiver
+	if p.recovers {
+		// A started receive may reach its deadline while its goroutine goes on. The next receive must not get its message.
+		tag = len(p.listing)
+	}
 	want := p.payload()
 
 	send := allreduce.SendRequest(want, to.rank)

@@ -87,6 +87,7 @@ type search struct {
 	outside  []*link // are quiet, and in no call
 	doubtful []*link // are quiet, and have only doubtful calls
 	active   []*link // would be in one of those two lists if they were quiet
+	working  []*link // are in a blocking call, but active, so another of their goroutines may be computing
 	unproven []*link // are only in receives without a deadline, which may be listeners that are too new to be recognized
 	silent   []*link // have not answered in time
 	slow     []*link // are within a collective, and need no other rank for it
@@ -141,9 +142,10 @@ func (s survey) choose(c *call, certain, all *search) straggler {
 
 	// Suppose that ranks 1 and 2 each wait for a message from the other. Only rank 1 has begun a collective since, so
 	// rank 1 seems to hang beside a listener. But the receive of rank 1 may be a real wait, and rank 2 may hang beside a
-	// listener that is too new to be recognized. Both ranks are therefore suspects.
+	// listener that is too new to be recognized. Both ranks are therefore suspects. The same holds if rank 2 is in a
+	// collective, but is active. Another of its goroutines may then be computing the message for rank 1.
 	if len(all.doubtful) == 1 && !all.onlyListens(all.doubtful[0]) {
-		suspects = append(suspects, all.unproven...)
+		suspects = slices.Concat(suspects, all.unproven, all.working)
 	}
 
 	// A worker that waits for work has only a doubtful call, so it would normally be a suspect. Suppose, however,
@@ -343,6 +345,9 @@ func (s *search) visit(l *link) {
 	certain := blocking
 	switch {
 	case len(blocking) > 0:
+		if s.isActive(l) {
+			s.working = append(s.working, l)
+		}
 	case len(possible) > 0:
 		s.unproven = append(s.unproven, l)
 		certain = mostTelling(possible)
