@@ -27,7 +27,7 @@ func surveyOf(statuses ...*status) survey {
 var barrier5 = call{Kind: collectiveCall, Op: "barrier", Seq: 5}
 
 func inBarrier() *status {
-	return &status{Running: 5, Begun: 5, Waiting: -1, Calls: []call{barrier5}}
+	return &status{Running: 5, Begun: 5, Waiting: -1, Quiet: 10 * time.Second, Calls: []call{barrier5}}
 }
 
 func receiving(from int, r role) *status {
