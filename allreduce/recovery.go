@@ -94,8 +94,9 @@ func (g *Group) Lost() []Member { return slices.Clone(g.lost) }
 //
 // cause may come from g or from any other group that derives from the same [Join]. All ranks of g must call Recover,
 // each with its own error. To make sure that they get one, Recover aborts g with cause if that is a [*RankError]. If
-// some rank has not called Recover after about a second, all calls on g and on its subgroups fail too. Create the
-// subgroups again from the result. A rank that waits in any other group, such as the parent of g, is not interrupted.
+// some rank has not called Recover after about a second, the collectives, sends and receives in which it waits fail too,
+// in g and in the subgroups of g. Create the subgroups again from the result. A rank that waits in any other group, such
+// as the parent of g, is not interrupted.
 //
 // Recover waits for every live rank, however long that takes, unless the program has set a limit. It has set one if
 // there is a Config.OpTimeout, or if cause is the timeout or the expired deadline of an operation. Recover then
@@ -114,10 +115,10 @@ func (g *Group) Lost() []Member { return slices.Clone(g.lost) }
 // returns [ErrEvicted].
 //
 // In all other respects, Recover is like [Group.Shrink]: it tests the links, admits spares, waits for Config.MinSize
-// ranks, and appears as a Shrink in metrics and traces. It has the same errors, which also wrap cause. However, it
-// returns [ErrTimeout] only if the deadline of ctx expires, if the store does not respond, or if the ranks
-// repeatedly fail to connect within JoinTimeout. Do not pass the context of the call that has timed out, because that
-// context is done.
+// ranks, and appears as a Shrink in metrics and traces. It has the same errors, and each of them also wraps cause.
+// However, a missing rank does not make Recover time out. It times out only if the deadline of ctx expires, if the store
+// does not respond, or if the ranks repeatedly fail to connect within JoinTimeout. Do not pass the context of the call
+// that has timed out, because that context is done.
 func (g *Group) Recover(ctx context.Context, cause error) (*Group, error) {
 	if cause == nil {
 		return nil, errs.Invalidf("recover: cause is nil, want the error of an operation")
