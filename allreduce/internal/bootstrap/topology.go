@@ -3,7 +3,6 @@ package bootstrap
 import (
 	"cmp"
 	"fmt"
-	"path"
 	"slices"
 	"strings"
 
@@ -227,85 +226,6 @@ func groupRanks(members []member, key func(*member) string) [][]int {
 	return groups
 }
 
-// resolveLocations returns the location of each rank. Ranks on the same node may know their location in
-// different detail, so all of them get the most specific one that any has reported. If the profile has a
-// measured topology, the node's location there is used instead, provided that it is more specific and does not
-// contradict the reported one.
-func (cs *Connections) resolveLocations() []string {
-	// best holds the most specific location so far for each node. Its key is the last element of a location, such
-	// as "node=n3". Each location is also stored under the machine of its rank, where the ranks that have reported
-	// no location can find it.
-	best := map[string]string{}
-	offer := func(key, location string) {
-		if location == "" {
-			return
-		}
-		if best[key] == "" || specificity(location) > specificity(best[key]) {
-			best[key] = location
-		}
-	}
-	for _, r := range cs.members {
-		offer(path.Base(r.Location), r.Location)
-		offer(r.machine(), r.Location)
-	}
-	if topology := cs.Profile.Topology; topology != nil {
-		for _, node := range topology.Nodes() {
-			key := "node=" + node.Name
-			if measured := topology.Location(node); agrees(measured, best[key]) {
-				offer(key, measured)
-			}
-		}
-	}
-
-	locations := make([]string, len(cs.members))
-	for rank, r := range cs.members {
-		switch {
-		case r.Location != "":
-			locations[rank] = best[path.Base(r.Location)]
-		case best[r.machine()] != "":
-			locations[rank] = best[r.machine()]
-		default:
-			locations[rank] = best["node="+r.Host]
-		}
-	}
-	return locations
-}
-
-// agrees reports whether the location measured contains every element of the location reported, such as
-// "rack=r7". The exception is that measured may lack the region and the zone.
-func agrees(measured, reported string) bool {
-	parts := strings.Split(measured, "/")
-	for part := range strings.SplitSeq(reported, "/") {
-		level, domain, _ := strings.Cut(part, "=")
-		omitted := isCoarse(level) && placement.Domain(measured, level) == ""
-		if domain != "" && !omitted && !slices.Contains(parts, part) {
-			return false
-		}
-	}
-	return true
-}
-
-func isCoarse(level string) bool { return level == "region" || level == "zone" }
-
-// specificity scores how much a location reveals about the network. Region and zone count little,
-// because Kubernetes pods know them even if they know nothing else.
-func specificity(location string) int {
-	const coarseLevel, fineLevel = 1, 10
-	score := 0
-	for part := range strings.SplitSeq(location, "/") {
-		level, domain, _ := strings.Cut(part, "=")
-		if domain == "" {
-			continue
-		}
-		if isCoarse(level) {
-			score += coarseLevel
-		} else {
-			score += fineLevel
-		}
-	}
-	return score
-}
-
 // orderRing sets cs.Locations and, unless the user has configured a ring order, derives one from
 // them. The result is the same on all ranks.
 func (cs *Connections) orderRing() {
@@ -346,7 +266,8 @@ func (cs *Connections) measuredTiers() []tuner.Tier {
 	return tiers
 }
 
-// measuredNodes returns the index of each rank's node in t, or nil if t lacks any of them.
+// measuredNodes returns the index of each rank's node in t, or nil if t lacks any of them. A topology lists each
+// name once, so it cannot describe two nodes that have the same name in different places.
 func measuredNodes(t *placement.Topology, members []member, locations []string) placement.Placement {
 	if t == nil {
 		return nil
@@ -356,24 +277,17 @@ func measuredNodes(t *placement.Topology, members []member, locations []string) 
 		index[node.Name] = i
 	}
 
+	repeated := repeatedNames(members, locations)
 	nodes := make(placement.Placement, len(members))
 	for rank := range members {
-		i, ok := index[nodeName(locations[rank], members[rank].Host)]
-		if !ok {
+		name := nodeName(locations[rank], members[rank].Host)
+		i, ok := index[name]
+		if !ok || repeated[name] {
 			return nil
 		}
 		nodes[rank] = i
 	}
 	return nodes
-}
-
-// nodeName returns the name of the node in location, or else host. The two differ in a Kubernetes pod.
-func nodeName(location, host string) string {
-	node := placement.Domain(location, "node") // ends in "node=NAME"
-	if node == "" {
-		return host
-	}
-	return node[strings.LastIndexByte(node, '=')+1:]
 }
 
 // maxSharedRanks limits the ranks that share memory with each other, because the cost grows quadratically.
