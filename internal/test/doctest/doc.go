@@ -1,8 +1,9 @@
 // Package doctest tests the documents. It checks the links of every Markdown file, the documents that
 // code and scripts mention, and the fenced blocks of README.md and each guide.
 //
-// The blocks of a page run in order in one shell. It starts in an empty Go module that can import Ringo
-// but downloads nothing, with ringo, arbench and ringsim on PATH. A block's language says what happens:
+// The blocks of a page run in order in one shell, with ringo, arbench and ringsim on PATH. The shell starts in
+// the empty Go module that the installation guide creates for a checkout, and the go command downloads nothing.
+// A block's language says what happens:
 //
 //	sh       The commands must succeed.
 //	console  The lines that start with "$ " must succeed. The lines below each one must appear in its

@@ -164,14 +164,15 @@ func runShell(t *testing.T, script, dir string) error {
 	for _, name := range []string{"home", "tmp", "myjob"} {
 		require.NoError(t, os.Mkdir(filepath.Join(dir, name), 0o700))
 	}
-	writeModule(t, dir+"/myjob")
+	env := environment(t, dir)
+	createModule(t, dir+"/myjob", env)
 	require.NoError(t, os.WriteFile(dir+"/script", []byte(script), 0o600))
 
 	ctx, cancel := context.WithTimeout(t.Context(), pageTimeout)
 	defer cancel()
 	shell := exec.CommandContext(ctx, "bash", dir+"/script")
 	shell.Dir = dir + "/myjob"
-	shell.Env = environment(t, dir)
+	shell.Env = env
 	shell.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	shell.WaitDelay = time.Second
 
@@ -186,19 +187,31 @@ func runShell(t *testing.T, script, dir string) error {
 	return nil
 }
 
-// writeModule makes dir a module that requires this checkout, and the same versions of its dependencies.
-func writeModule(t *testing.T, dir string) {
+// createModule sets up the module in dir with the go commands that the installation guide gives for a checkout. A page
+// thus fails if it needs a command that it does not show, such as "go mod tidy".
+func createModule(t *testing.T, dir string, env []string) {
+	const guide, checkout = "docs/guides/installation.md", "$HOME/ringo"
 	root, err := filepath.Abs(rootDir)
 	require.NoError(t, err)
-	original, err := os.ReadFile(root + "/go.mod")
-	require.NoError(t, err)
-	sums, err := os.ReadFile(root + "/go.sum")
+	text, err := os.ReadFile(filepath.Join(root, guide))
 	require.NoError(t, err)
 
-	mod := strings.Replace(string(original), "module "+modulePath, "module example.com/myjob", 1)
-	mod += fmt.Sprintf("require %[1]s v0.0.0\nreplace %[1]s => %q\n", modulePath, root)
-	require.NoError(t, os.WriteFile(dir+"/go.mod", []byte(mod), 0o600))
-	require.NoError(t, os.WriteFile(dir+"/go.sum", sums, 0o600))
+	blocks := parsePage(guide, string(text)).blocks
+	i := slices.IndexFunc(blocks, func(b block) bool { return strings.Contains(b.text, modulePath+"="+checkout) })
+	require.GreaterOrEqual(t, i, 0, "%s does not point a module at %s", guide, checkout)
+
+	script := prelude
+	for line := range strings.Lines(blocks[i].text) {
+		if strings.HasPrefix(line, "go ") {
+			script += strings.ReplaceAll(line, checkout, "'"+root+"'")
+		}
+	}
+
+	shell := exec.CommandContext(t.Context(), "bash", "-c", script)
+	shell.Dir = dir
+	shell.Env = env
+	output, err := shell.CombinedOutput()
+	require.NoError(t, err, "%s:%d: %s", guide, blocks[i].line, output)
 }
 
 // environment returns the variables of a page. It shares only the programs and the Go caches and settings
@@ -270,6 +283,7 @@ func TestRunningDetectsProblems(t *testing.T) {
 		{"```console\n$ seq 2\n2\n1\n```", `lacks "1"`},
 		{"```console\n$ echo 12\n1\n```", `lacks "1"`},
 		{"<!-- file: a.go -->\n```go\npackage a\nvar _ = b\n```", "undefined: b"},
+		{"<!-- file: a/a.go -->\n```go\npackage a\nimport _ \"" + modulePath + "/reduce\"\n```", "is replaced but not required"},
 		{"```sh\ntouch main.go\n```", "main.go is at the top"},
 	} {
 		assertProblem(t, c.want, runPage(t, parsePage("README.md", c.text), new(sharedModule)), c.text)
