@@ -2,6 +2,7 @@ package links
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -32,7 +33,11 @@ type Report struct {
 // slow links.
 func Survey(ctx context.Context, g *allreduce.Group) (*Report, error) {
 	info := g.Info()
-	return newProber(g, info.Hosts, info.Locations).survey(ctx)
+	p, err := newProber(g, info.Hosts, info.Locations)
+	if err != nil {
+		return nil, err
+	}
+	return p.survey(ctx)
 }
 
 // MeasureAllReduce sets r.Predictions and r.Overlap. g must have the ranks of the survey and automatic
@@ -65,14 +70,20 @@ type host struct {
 	ranks    []int  // in ascending order; the first measures the links to other hosts
 }
 
-// newProber returns a prober for g, given the host name and the location of each rank.
-func newProber(g *allreduce.Group, hostNames, locations []string) *prober {
+// newProber returns a prober for g, given the host name and the location of each rank. It returns an error if
+// a topology could not tell two of the hosts or domains apart.
+func newProber(g *allreduce.Group, hostNames, locations []string) (*prober, error) {
 	p := &prober{g: g}
 
 	// The levels are those of rank 0, unless any rank disagrees. Without levels, survey replaces the
 	// hosts' locations with inferred ones or clears them.
 	p.levelNames, _, _ = parseLocation(locations[0])
 	for rank, name := range hostNames {
+		if domain := domainWithoutLevel(locations[rank]); domain != "" {
+			return nil, fmt.Errorf("the location %q of rank %d does not say what %s is; "+
+				"name every level in RINGO_PLACE, as in zone=a/rack=r7", locations[rank], rank, domain)
+		}
+
 		levelNames, domains, node := parseLocation(locations[rank])
 		if !slices.Equal(levelNames, p.levelNames) {
 			p.levelNames = nil
@@ -86,10 +97,27 @@ func newProber(g *allreduce.Group, hostNames, locations []string) *prober {
 			i = len(p.hosts)
 			p.hosts = append(p.hosts, host{name: name, location: domains})
 		}
+		if h := p.hosts[i]; h.location != domains {
+			first := h.ranks[0]
+			return nil, fmt.Errorf("rank %d at %q and rank %d at %q are both on a node named %s, but a profile identifies nodes by name; "+
+				"end RINGO_PLACE with a different node=NAME on each host", first, locations[first], rank, locations[rank], name)
+		}
 		p.hosts[i].ranks = append(p.hosts[i].ranks, rank)
 		p.hostOf = append(p.hostOf, i)
 	}
-	return p
+	return p, nil
+}
+
+// domainWithoutLevel returns the first element of location that lacks the form LEVEL=NAME, or "". It ignores the last
+// element, because a bare name there is the node.
+func domainWithoutLevel(location string) string {
+	elements := strings.Split(location, "/")
+	for _, element := range elements[:len(elements)-1] {
+		if element != "" && !strings.Contains(element, "=") {
+			return element
+		}
+	}
+	return ""
 }
 
 // parseLocation splits a location such as "block=b1/rack=r7/node=n3" into its level names

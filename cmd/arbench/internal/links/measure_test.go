@@ -34,15 +34,39 @@ func TestNewProber(t *testing.T) {
 			wantLevels: []string{"rack", "block"},
 		},
 		{
+			name:       "racks with one name",
+			locations:  []string{"zone=x/rack=r1", "zone=y/rack=r1", "zone=x/rack=r1"},
+			wantHosts:  []host{{"a", "x/r1", []int{0, 2}}, {"b", "y/r1", []int{1}}},
+			wantLevels: []string{"rack", "zone"},
+		},
+		{
 			name:      "different levels",
 			locations: []string{"rack=r1", "block=b1", "rack=r1"},
 			wantHosts: []host{{"a", "r1", []int{0, 2}}, {"b", "b1", []int{1}}},
 		},
 	} {
-		p := newProber(nil, []string{"a", "b", "a"}, test.locations)
+		p, err := newProber(nil, []string{"a", "b", "a"}, test.locations)
+		require.NoError(t, err, test.name)
 		assert.Equal(t, test.wantHosts, p.hosts, test.name)
 		assert.Equal(t, test.wantLevels, p.levelNames, test.name)
 	}
+}
+
+func TestNodesWithOneName(t *testing.T) {
+	_, err := newProber(nil, []string{"a", "b"}, []string{"zone=x/node=n1", "zone=y/node=n1"})
+	assert.ErrorContains(t, err, `rank 0 at "zone=x/node=n1" and rank 1 at "zone=y/node=n1" are both on a node named n1`)
+
+	_, err = newProber(nil, []string{"localhost", "localhost"}, []string{"zone=x", "zone=y"})
+	assert.ErrorContains(t, err, "a different node=NAME on each host")
+}
+
+// If the first elements were ignored, the two racks would become one.
+func TestDomainWithoutLevel(t *testing.T) {
+	_, err := newProber(nil, []string{"a", "b"}, []string{"x/rack=r1", "y/rack=r1"})
+	assert.ErrorContains(t, err, `the location "x/rack=r1" of rank 0 does not say what x is`)
+
+	_, err = newProber(nil, []string{"a", "b"}, []string{"rack=r1/a", "rack=r1/b"})
+	assert.NoError(t, err)
 }
 
 // describe formats levels with two digits, which hides the small overhead of a measurement.

@@ -107,7 +107,11 @@ func (n *fakeNetwork) run(t *testing.T, f func(context.Context, *prober) error, 
 
 	synctest.Test(t, func(t *testing.T) {
 		allreducetest.Run(t, len(n.locations), func(ctx context.Context, g *allreduce.Group) error {
-			return f(ctx, newProber(g, hostNames, n.locations))
+			p, err := newProber(g, hostNames, n.locations)
+			if err != nil {
+				return err
+			}
+			return f(ctx, p)
 		}, allreducetest.InProcess(), configure)
 	})
 }
