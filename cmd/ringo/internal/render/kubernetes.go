@@ -154,6 +154,7 @@ func affinity(r *request) error {
 	}
 	r.unsupportedMinAndSegments()
 	r.unsupportedWait()
+	r.unsupportedRepeatedNames(last)
 
 	r.out.Level = last.Name
 	r.out.Labels = []string{best.Label, last.Label}
@@ -165,6 +166,37 @@ func affinity(r *request) error {
 			r.addPreferences(set, last)
 		}
 	})
+}
+
+// unsupportedRepeatedNames notes each level up to outer at which two domains have the same name, such as a rack r1 in
+// each of two zones. Ringo tells such racks apart by their zones. kube-scheduler compares only the values of one label,
+// so it takes them for a single rack.
+func (r *request) unsupportedRepeatedNames(outer placement.Preference) {
+	for _, pref := range r.Levels[nodeLevel+1 : r.levelIndex(outer.Name)+1] {
+		if first, second := r.domainsWithOneName(pref); first != "" {
+			r.unsupported("Telling %s from %s, because kube-scheduler compares only the label %s. Give each %s a value of its own.",
+				first, second, pref.Label, pref.Name)
+		}
+	}
+}
+
+// domainsWithOneName returns two domains that have the same value of the label of pref, or "" if there are none.
+func (r *request) domainsWithOneName(pref placement.Preference) (first, second string) {
+	domainOf := map[string]string{} // by the value of the label
+	for _, n := range r.Cluster.Nodes {
+		value := n.Labels[pref.Label]
+		if value == "" {
+			continue
+		}
+
+		location := placement.LocationFromLabels(n.Name, n.Labels, r.Hint)
+		domain := placement.Domain(location, pref.Name)
+		if earlier, seen := domainOf[value]; seen && earlier != domain {
+			return earlier, domain
+		}
+		domainOf[value] = domain
+	}
+	return "", ""
 }
 
 // The two lists of an affinity.
@@ -258,6 +290,7 @@ func podGroup(r *request) error {
 
 	r.unsupportedMinAndSegments()
 	r.unsupportedWait()
+	r.unsupportedRepeatedNames(within)
 	return r.patch(func(m *jobspec.Manifest) {
 		r.addPodGroup(m, within.Label)
 		for _, set := range m.Sets {

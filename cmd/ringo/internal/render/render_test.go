@@ -125,6 +125,28 @@ func TestConfinement(t *testing.T) {
 	}
 }
 
+// kube-scheduler cannot tell apart two racks whose label has the same value.
+func TestRacksWithOneName(t *testing.T) {
+	const note = "Telling block=b0/rack=r0 from block=b1/rack=r0, because kube-scheduler compares only the label example.com/rack."
+	node := func(name, block, rack string) *inventory.Node {
+		return &inventory.Node{Name: name, Labels: map[string]string{"example.com/block": block, "example.com/rack": rack}}
+	}
+	h := hint(t, cluster(t, true), func(j *placement.Job) { j.Require = "rack" })
+
+	for _, target := range []string{"kubernetes", "podgroup"} {
+		notes := func(nodes ...*inventory.Node) string {
+			in := input(t, h, "job.yaml")
+			in.Cluster = &inventory.Cluster{Nodes: nodes}
+			s, err := render.Lookup(target).Render(in)
+			require.NoError(t, err)
+			return strings.Join(s.Unsupported, "\n")
+		}
+
+		assert.Contains(t, notes(node("n0", "b0", "r0"), node("n1", "b1", "r0")), note)
+		assert.NotContains(t, notes(node("n0", "b0", "r0"), node("n1", "b0", "r0"), node("n2", "b1", "r1")), "Telling")
+	}
+}
+
 func TestJobLargerThanAnyDomain(t *testing.T) {
 	h := hint(t, cluster(t, true), func(j *placement.Job) { j.Ranks = 40 }) // a block holds 32
 	for target, want := range map[string]string{
