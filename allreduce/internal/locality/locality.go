@@ -25,8 +25,10 @@ import (
 // unknown. It uses the first available source:
 //
 //	RINGO_NODE            a Kubernetes node, whose labels are read from the API server
-//	RINGO_PLACE           the location itself; level names may be omitted, as in b1/r7/n3
+//	RINGO_PLACE           the location itself, such as zone=a/rack=r7
 //	SLURM_TOPOLOGY_ADDR   the switches above the node
+//
+// If RINGO_PLACE names no levels, it is read like Slurm's variable, so its last or only name is the node.
 //
 // If h is not nil, its levels select the node labels. If the labels cannot be read, Detect returns
 // that error together with the location from the remaining sources.

@@ -26,6 +26,7 @@ func TestDetect(t *testing.T) {
 		{"unset", "", nil},
 		{"variable before Slurm", "block=b1/rack=r7/node=n3", variables{"RINGO_PLACE": "block=b1/rack=r7/node=n3", "SLURM_TOPOLOGY_ADDR": "s.n"}},
 		{"without level names", "block=b1/rack=r7/node=n3", variables{"RINGO_PLACE": "b1/r7/n3"}},
+		{"a single name", "node=us-east-1a", variables{"RINGO_PLACE": "us-east-1a"}},
 		{"slurm", "block=spine/rack=leafA/node=n1",
 			variables{"SLURM_TOPOLOGY_ADDR": "spine.leafA.n1", "SLURM_TOPOLOGY_ADDR_PATTERN": "switch.switch.node"}},
 		{"slurm, names with dots", "rack=leaf/node=n1.example.com",
