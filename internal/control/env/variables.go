@@ -77,7 +77,7 @@ var Variables = []Variable{
 	{"RINGO_NET_GDR_LEVEL", Process, "SYS", "greatest PCI distance for GPUDirect RDMA: LOC (never), PIX, PXB (the default), PHB or SYS"},
 	{"RINGO_TOPO_FILE", Process, "topo.xml", "NCCL topology file of a virtual machine; by default `NCCL_TOPO_FILE`"},
 	{"RINGO_P2P_DISABLE", Process, "1", "1 makes the GPUs of a host exchange data through host memory, like `NCCL_P2P_DISABLE`"},
-	{"RINGO_PLACE", Process, "zone=a/rack=r7", "location of this process, outermost level first; a name without `LEVEL=` is a node, not a zone"},
+	{"RINGO_PLACE", Process, "zone=a/rack=r7", "location of this process, outermost level first; a bare name is a node, not a zone"},
 	{"RINGO_PROFILE", Process, "profile.json", "tuning profile written by `arbench tune`; all ranks use rank 0's"},
 	{"RINGO_NODE", Process, "node3", "Kubernetes node of this process; its labels take precedence over `RINGO_PLACE`"},
 	{"RINGO_HINT", Ranks, "{…}", "placement hint given to the scheduler; the ranks log whether it was satisfied"},
