@@ -235,7 +235,8 @@ type Tuning struct {
 	SubChunk int
 	// Depth is the number of sub-chunks (see SubChunk) in flight per connection. The default is 4. It is 2 if
 	// SubChunk is set to more than 256 KiB, or if a host has more ranks than online CPUs. With RDMA, the default
-	// is raised, to at most 32, until the data in flight keeps the link busy for a whole round trip.
+	// is raised, to at most 32, until the data in flight keeps the link busy for a whole round trip. The same
+	// applies on TCP to a large reduction that works within each zone or rack first.
 	Depth int
 	// Conns is the number of connections per peer, from 1 to 16. If it is 0, RINGO_CONNS applies. Without either,
 	// the number depends on the transport:

@@ -138,7 +138,7 @@ func TestDeviceRandomHierarchy(t *testing.T) {
 	t.Log(path, description)
 
 	collectives := generate(4, func() schedule.Collective { return pick(rnd, gpuCollectives...) })
-	compareOnHosts(t, rnd, configs, collectives)
+	compareOnHosts(t, rnd, nil, configs, collectives)
 }
 
 // TestDeviceLocalRoutes runs every collective on random hosts, with one of its algorithms.
@@ -151,7 +151,7 @@ func TestDeviceLocalRoutes(t *testing.T) {
 
 	collectives := schedule.Collectives()
 	shuffle(rnd, collectives)
-	compareOnHosts(t, rnd, configs, collectives)
+	compareOnHosts(t, rnd, nil, configs, collectives)
 }
 
 // TestDeviceSites runs the plans that follow sites on GPU buffers, whose results wait in scratch memory.
@@ -159,16 +159,16 @@ func TestDeviceSites(t *testing.T) {
 	testenv.Long(t)
 	rnd := testenv.Rand(t)
 	path := pick(rnd, "direct", "staged", "host-reduce")
-	configs, description := randomSites(rnd, gpuConfig(path))
+	places, configs, description := randomSites(rnd, gpuConfig(path))
 	t.Log(path, description)
 
 	collectives := []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.AllGather}
-	compareOnHosts(t, rnd, configs, slices.Repeat(collectives, 2))
+	compareOnHosts(t, rnd, places, configs, slices.Repeat(collectives, 2))
 }
 
 // compareOnHosts compares random cases of the collectives with their results in host memory. In the first
-// half, all buffers are on GPUs.
-func compareOnHosts(t *testing.T, rnd *rand.Rand, configs []allreduce.Config, collectives []schedule.Collective) {
+// half, all buffers are on GPUs. places is as for runRanksAt.
+func compareOnHosts(t *testing.T, rnd *rand.Rand, places []string, configs []allreduce.Config, collectives []schedule.Collective) {
 	seed := rnd.Uint64()
 	var cases []deviceCase
 	for _, collective := range collectives {
@@ -187,7 +187,7 @@ func compareOnHosts(t *testing.T, rnd *rand.Rand, configs []allreduce.Config, co
 	if oneIn(rnd, 2) { // one rank is enough to make the sub-chunks of all ranks coarse
 		configs[0].Device = devices[0]
 	}
-	requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runRanksAt(t, places, configs, func(ctx context.Context, g *allreduce.Group) error {
 		rnd := rankRand(seed, g.Rank())
 		for i, x := range cases {
 			x.inPlace = oneIn(rnd, 2)

@@ -23,6 +23,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
 	"github.com/ringo-ccl/ringo/transport/shm"
@@ -43,9 +44,16 @@ var discard = slog.New(slog.DiscardHandler)
 // It sets Rank and WorldSize. Store and Logger default to a store in memory and to discard.
 func runRanks(t testing.TB, configs []allreduce.Config, f rankFunc) []error {
 	t.Helper()
+	return runRanksAt(t, nil, configs, f)
+}
+
+// runRanksAt is like runRanks, but gives each rank its own value of RINGO_PLACE, unless places is nil.
+func runRanksAt(t testing.TB, places []string, configs []allreduce.Config, f rankFunc) []error {
+	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), testenv.HangTimeout)
 	defer cancel()
 
+	var environment sync.Mutex
 	store := rdzv.NewMemory()
 	return concurrently(len(configs), func(rank int) error {
 		c := configs[rank]
@@ -59,8 +67,28 @@ func runRanks(t testing.TB, configs []allreduce.Config, f rankFunc) []error {
 		}
 		defer c.Store.Close()
 
+		if places != nil {
+			// The ranks take turns with the variable. A rank has read it by the time that it asks for a lease.
+			environment.Lock()
+			endTurn := sync.OnceFunc(environment.Unlock)
+			defer endTurn()
+
+			t.Setenv("RINGO_PLACE", places[rank])
+			c.Store = notifyingStore{Store: c.Store, granting: endTurn}
+		}
 		return joinAndRun(ctx, c, f)
 	})
+}
+
+// A notifyingStore calls a function before it grants a lease.
+type notifyingStore struct {
+	rendezvous.Store
+	granting func()
+}
+
+func (s notifyingStore) Grant(ctx context.Context, ttl time.Duration) (rendezvous.Lease, error) {
+	s.granting()
+	return s.Store.Grant(ctx, ttl)
 }
 
 // joinAndRun joins a group, calls f and closes the group, unless f has done so. It returns the first

@@ -2,35 +2,13 @@ package allreduce_test
 
 import (
 	"context"
-	"sync"
 	"testing"
-	"testing/synctest"
 
 	"github.com/stretchr/testify/assert"
 
 	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/reduce"
 )
-
-// runRanksAt is like runRanks in virtual time, but gives each rank its own value of RINGO_PLACE.
-func runRanksAt(t *testing.T, places []string, configs []allreduce.Config, f rankFunc) {
-	store := rdzv.NewMemory()
-	var ranks sync.WaitGroup
-	for rank, c := range configs {
-		c.Rank = rank
-		c.WorldSize = len(configs)
-		c.Store = store.Client()
-
-		t.Setenv("RINGO_PLACE", places[rank])
-		ranks.Go(func() {
-			defer c.Store.Close()
-			assert.NoError(t, joinAndRun(t.Context(), c, f), "rank %d", rank)
-		})
-		synctest.Wait() // the rank has read the variable by the time that it waits for the others
-	}
-	ranks.Wait()
-}
 
 // TestLocationsWithRepeatedNames runs jobs whose hosts alternate between two zones, in which the same names occur.
 func TestLocationsWithRepeatedNames(t *testing.T) {
@@ -45,7 +23,7 @@ func TestLocationsWithRepeatedNames(t *testing.T) {
 			configs := sitedConfigs(sitedDriver{Driver: cfg.Drivers[0], sites: "0101"}, 1)
 			logged := logWarnings(configs)
 
-			runRanksAt(t, places, configs, func(ctx context.Context, g *allreduce.Group) error {
+			requireNoErrors(t, runRanksAt(t, places, configs, func(ctx context.Context, g *allreduce.Group) error {
 				assert.Equal(t, places, g.Info().Locations)
 				assert.Equal(t, []int{0, 2, 1, 3}, g.Info().RingOrder)
 
@@ -54,7 +32,7 @@ func TestLocationsWithRepeatedNames(t *testing.T) {
 				assert.NoError(t, err)
 				assert.Equal(t, "hierarchical-sites", choice.Algorithm, "%q", places)
 				return checkBasicCollectives(ctx, g)
-			})
+			}))
 			assert.Empty(t, logged.String(), "%q", places)
 		})
 	}
@@ -67,9 +45,9 @@ func TestContradictoryLocationsOnOneHost(t *testing.T) {
 		configs := hostConfigs(fillHosts([]int{2, 2, 2, 2}), withAlgorithm(cfg, "allreduce:hierarchical-sites"))
 		logWarnings(configs)
 
-		runRanksAt(t, places, configs, func(ctx context.Context, g *allreduce.Group) error {
+		requireNoErrors(t, runRanksAt(t, places, configs, func(ctx context.Context, g *allreduce.Group) error {
 			assert.Equal(t, places, g.Info().Locations)
 			return checkSmallAndLargeCollectives(ctx, g)
-		})
+		}))
 	})
 }

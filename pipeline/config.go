@@ -43,7 +43,8 @@ type Config struct {
 	// must be the same on all ranks.
 	InTransitWithinSite int
 	// Outstanding is the number of bytes that must be posted to keep a link busy. If Depth sub-chunks are less
-	// than that, a flow uses a greater depth, as far as the queues of the transport allow.
+	// than that, a flow uses a greater depth, as far as the queues of the transport allow. On a [transport.Flusher],
+	// whose buffers hold these bytes, only the reductions that follow sites do so.
 	Outstanding int
 	// Retransmissions returns the number of packets that this rank has had to send again. When the number grows,
 	// the rank starts to pace its sends to receivers that have several senders; see incast.go. If it is nil, the

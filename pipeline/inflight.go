@@ -1,6 +1,9 @@
 package pipeline
 
-import "github.com/ringo-ccl/ringo/internal/plan/schedule"
+import (
+	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+)
 
 // maxRingSubChunk is the largest size in bytes for which the pool holds the scratch buffers of a ring at
 // the depth that it needs.
@@ -13,7 +16,8 @@ const maxRingSubChunk = 1 << 20
 // they are too small to add up to InTransit, the size is doubled until they do, up to about maxRingSubChunk.
 // The same holds for a pairwise AllReduce, except that it has a window in flight for each peer.
 func (c *Config) subChunkFor(sched *schedule.Schedule) int {
-	wanted := min(c.InTransit/(subChunksPerWindow-1), maxRingSubChunk)
+	wanted := max(c.InTransit/(subChunksPerWindow-1), c.subChunkToHideStall(sched))
+	wanted = min(wanted, maxRingSubChunk)
 	chunks := sched.ChunksPerRound()
 
 	size := c.SubChunk
@@ -21,6 +25,18 @@ func (c *Config) subChunkFor(sched *schedule.Schedule) int {
 		size *= 2
 	}
 	return size
+}
+
+// subChunkToHideStall returns the sub-chunk size in bytes from which it matters little that each window of sched waits
+// for the latency between sites. It returns 0 if the windows do not wait; see [schedule.Schedule.StallsBetweenSites].
+//
+// For example, each of four hosts in two sites sends six chunks in an AllReduce, and so 24 sub-chunks in a window. If a
+// sub-chunk takes two latencies to send, a window takes 48. Waiting for one round trip then adds 4%.
+func (c *Config) subChunkToHideStall(sched *schedule.Schedule) int {
+	if !sched.StallsBetweenSites() {
+		return 0
+	}
+	return 2 * min(c.InTransit, maxRingSubChunk)
 }
 
 // In a plan that follows sites, the uplinks are idle while the first window is reduced within the sites, and
@@ -32,23 +48,35 @@ const (
 	minSiteSubChunk = 32 << 10
 )
 
-// siteSubChunk returns the largest sub-chunk size in bytes that suits a plan that follows sites.
-func (c *Config) siteSubChunk(layout *schedule.Layout) int {
-	chunkSize := layout.TotalLen() / layout.Chunks
-	toFillLink := c.InTransitWithinSite / (subChunksPerWindow - 1)
-
-	// On a long path, use fewer windows rather than a last one that is nearly empty. Its few sub-chunks would wait for the
-	// latency at every hop, with nothing else to send meanwhile.
-	windows := siteWindows
-	for windows > 1 && windows*subChunksPerWindow*toFillLink > chunkSize {
-		windows--
+// siteSubChunk returns the largest sub-chunk size in bytes that suits sched, which follows sites.
+func (c *Config) siteSubChunk(sched *schedule.Schedule, layout *schedule.Layout) int {
+	longestChunk := 0
+	for chunk := range layout.Chunks {
+		longestChunk = max(longestChunk, layout.Len(chunk))
 	}
 
-	return alignUp(max(ceilDiv(chunkSize, windows*subChunksPerWindow), minSiteSubChunk, toFillLink), pageSize)
+	// The sub-chunks must fill the links within a site, and hide any wait for the other sites. If that allows fewer windows,
+	// divide the chunks evenly among them. A last window that is nearly empty would wait as long as a full one.
+	least := max(c.InTransitWithinSite/(subChunksPerWindow-1), c.subChunkToHideStall(sched), 1)
+	windows := longestChunk / subChunksPerWindow / least
+	windows = min(max(windows, 1), siteWindows)
+
+	size := ceilDiv(longestChunk, windows*subChunksPerWindow)
+	return alignUp(max(size, minSiteSubChunk), pageSize)
 }
 
-// depthFor returns the depth of a flow with sub-chunks of size bytes and the given number of peers.
-func (c *Config) depthFor(size, peers int) int {
+// depthFor returns the depth of a flow that runs p with the given partition. buffers is set if the transport accepts data
+// before a receive is posted, and completes a send before the data has arrived, as a socket does.
+//
+// The buffers of such a transport keep its links busy at any depth, except in a reduction that follows sites. A gateway
+// there combines a sub-chunk from its own site with one from another site, which arrives one latency later. The first
+// sub-chunk counts toward the depth until then. At a small depth, the gateway could not receive the next window from its
+// own site meanwhile, so every window would wait for that latency.
+func (c *Config) depthFor(p *program.Program, part *partition, buffers bool) int {
+	awaitsOtherSites := p.Schedule.FollowsSites() && part.Collective.Reduces() && part.windows > 1
+	if buffers && !awaitsOtherSites {
+		return c.Depth
+	}
 	if c.Outstanding == 0 || c.Coarse { // coarse sub-chunks are large enough
 		return c.Depth
 	}
@@ -56,6 +84,6 @@ func (c *Config) depthFor(size, peers int) int {
 	// Divide the outstanding bytes among the peers that this rank sends to. These may be only half of its peers,
 	// as in a ring. Then add two sub-chunks to those in transit: one that is leaving, and one that is being
 	// reduced.
-	perPeer := c.Outstanding / (size * max(peers/2, 1))
+	perPeer := c.Outstanding / (part.subChunkSize * max(len(p.Peers)/2, 1))
 	return max(c.Depth, min(perPeer+2, maxDepth))
 }

@@ -16,7 +16,8 @@ import (
 // shared is what the jobs in flight have in common. It belongs to the Runner.
 type shared struct {
 	tr          transport.Transport
-	maxDepth    int // that the queues of tr allow
+	maxDepth    int  // that the queues of tr allow
+	buffers     bool // tr is a transport.Flusher; see Config.depthFor
 	control     *job.Control
 	connections *connections
 	node        *intranode.Node // nil without local peers
@@ -218,7 +219,7 @@ func (l *loop) prepare(j *job.Job, exec *executor, cfg *Config) error {
 		reserved:      l.reserved[:0],
 		registrations: registrations{budget: maxRegistered},
 	}
-	l.depth = min(cfg.depthFor(l.partition.subChunkSize, len(l.program.Peers)), l.maxDepth)
+	l.depth = min(cfg.depthFor(p, &l.partition, l.buffers), l.maxDepth)
 	l.maxWindows = min(windowsInFlight, max(1, l.partition.windows))
 	l.openChannels()
 	l.setUpPacing()

@@ -169,7 +169,7 @@ func (g *switchGroup) runRank(ctx context.Context, rank int, calls []switchCall)
 }
 
 func (g *switchGroup) newJob(rank int, c switchCall) (j *job.Job, dst []float32) {
-	sched, err := schedule.Lookup(c.collective, c.algorithm, schedule.Shape{Ranks: len(g.runners), Root: c.root})
+	sched, err := schedule.Lookup(c.collective, c.algorithm, g.shape(c.root))
 	assert.NoError(g.t, err)
 	p, err := program.Compile(sched, rank)
 	assert.NoError(g.t, err)

@@ -65,7 +65,7 @@ func partitionOf(j *job.Job, cfg *Config) partition {
 func (c *Config) fineSubChunkSize(sched *schedule.Schedule, layout *schedule.Layout, converts bool) int {
 	limit := min(c.subChunkFor(sched), subChunkLimit(sched, layout, converts))
 	if sched.FollowsSites() {
-		limit = min(limit, c.siteSubChunk(layout))
+		limit = min(limit, c.siteSubChunk(sched, layout))
 	}
 	return subChunkSize(layout, limit)
 }

@@ -51,13 +51,21 @@ func checkCovers(t *testing.T, p *partition, chunk, maxSize int) {
 
 // TestSubChunksOfSitePlans checks each bound on the sub-chunks of an AllReduce on two sites.
 func TestSubChunksOfSitePlans(t *testing.T) {
-	for name, test := range map[string]struct{ hosts, chunk, inTransit, want int }{
+	const far = 1 << 30
+	for name, test := range map[string]struct{ hosts, chunk, withinSite, inTransit, want int }{
 		"the minimum":        {hosts: 8, chunk: 256 << 10, want: 32 << 10},
 		"four windows":       {hosts: 8, chunk: 1 << 20, want: 64 << 10},
 		"the configured one": {hosts: 8, chunk: 64 << 20, want: DefaultSubChunk},
-		"two whole windows":  {hosts: 8, chunk: 1 << 20, inTransit: 3 * 96 << 10, want: 128 << 10},
-		"one window":         {hosts: 8, chunk: 512 << 10, inTransit: 3 * 96 << 10, want: 128 << 10},
+		"two whole windows":  {hosts: 8, chunk: 1 << 20, withinSite: 3 * 96 << 10, want: 128 << 10},
+		"one window":         {hosts: 8, chunk: 512 << 10, withinSite: 3 * 96 << 10, want: 128 << 10},
 		"scratch memory":     {hosts: 256, chunk: 64 << 20, want: 16 << 10},
+		"distant sites":      {hosts: 8, chunk: 1 << 20, inTransit: far, want: 64 << 10},
+
+		// Sites of two hosts stall.
+		"short stalls":          {hosts: 4, chunk: 1 << 20, inTransit: 32 << 10, want: 64 << 10},
+		"longer stalls":         {hosts: 4, chunk: 1 << 20, inTransit: 64 << 10, want: 128 << 10},
+		"long stalls":           {hosts: 4, chunk: 1 << 20, inTransit: far, want: 256 << 10},
+		"stalls in a long call": {hosts: 4, chunk: 64 << 20, inTransit: 256 << 10, want: 512 << 10},
 	} {
 		shape := schedule.Shape{Ranks: test.hosts}
 		for host := range test.hosts {
@@ -68,7 +76,7 @@ func TestSubChunksOfSitePlans(t *testing.T) {
 		require.NoError(t, err)
 
 		layout := sched.Layout(1, test.hosts*test.chunk)
-		cfg := Config{SubChunk: DefaultSubChunk, InTransitWithinSite: test.inTransit}
+		cfg := Config{SubChunk: DefaultSubChunk, InTransit: test.inTransit, InTransitWithinSite: test.withinSite}
 		assert.Equal(t, test.want, cfg.fineSubChunkSize(sched, &layout, false), name)
 	}
 }

@@ -94,8 +94,10 @@ func New(tr transport.Transport, connect connector, local *job.LocalGroup, pool 
 }
 
 func (r *Runner) initQueue(memory *staging.Buffer) {
+	_, buffers := r.tr.(transport.Flusher)
 	r.queue.shared = shared{
 		tr:          r.tr,
+		buffers:     buffers,
 		maxDepth:    r.caps.QueueDepth - 1, // the fingerprint needs a place in the queue too
 		control:     &r.control,
 		connections: &r.connections,

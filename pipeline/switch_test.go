@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -15,6 +16,11 @@ import (
 type virtualSwitch struct {
 	bytesPerS float64
 	delay     time.Duration // one way
+
+	// If sites is set, it holds the site of each rank, as in "0011". A message between two sites takes distance longer.
+	// The links between the sites are no bottleneck.
+	sites    string
+	distance time.Duration
 
 	mu    sync.Mutex
 	ports []*port // by rank
@@ -93,6 +99,9 @@ func (p *port) Wait(ctx context.Context) error {
 	return ctx.Err()
 }
 
+// Flush implements [transport.Flusher].
+func (p *port) Flush(context.Context) error { return nil }
+
 func (p *port) Wake() {
 	select {
 	case p.wake <- struct{}{}:
@@ -110,6 +119,23 @@ func (s *virtualSwitch) occupy(free *time.Time, bytes int) time.Duration {
 	wait := max(time.Until(*free), 0) + time.Duration(float64(bytes)/s.bytesPerS*float64(time.Second))
 	*free = time.Now().Add(wait)
 	return wait
+}
+
+func (s *virtualSwitch) delayBetween(from, to int) time.Duration {
+	if s.sites != "" && s.sites[from] != s.sites[to] {
+		return s.delay + s.distance
+	}
+	return s.delay
+}
+
+// shape returns the shape of a group that has one rank on each port.
+func (s *virtualSwitch) shape(root int) schedule.Shape {
+	shape := schedule.Shape{Ranks: len(s.ports), Root: root}
+	for rank, site := range s.sites {
+		shape.Hosts = append(shape.Hosts, []int{rank})
+		shape.Sites = append(shape.Sites, string(site))
+	}
+	return shape
 }
 
 // after calls f with the lock held.
@@ -140,7 +166,7 @@ func (c *switchConn) PostSend(r transport.Request) error {
 	end.messages = append(end.messages, m)
 
 	// The switch forwards a message from its first byte on.
-	untilFirstByte := max(time.Until(c.port.outFree), 0) + s.delay
+	untilFirstByte := max(time.Until(c.port.outFree), 0) + s.delayBetween(c.port.rank, c.peer)
 	s.occupy(&c.port.outFree, r.Len)
 	s.after(untilFirstByte, func() {
 		s.after(s.occupy(&to.inFree, r.Len), func() {

@@ -120,7 +120,7 @@ func estimatePlan(algorithm string, q tuner.Query, s shape, bytes float64, local
 	case algorithm == tuner.HalvingDoubling:
 		p.stall = uplinkStall(s, tiers, p.busy, 1)
 	case algorithm == tuner.HierarchicalSites:
-		p.stall = uplinkStall(s, tiers, p.busy, siteWindows(bytes/float64(q.Ranks)))
+		p.stall = uplinkStall(s, tiers, p.busy, siteWindows(&q, bytes/float64(q.Ranks), tiers))
 	}
 	p.seconds += p.stall
 	return p
@@ -128,9 +128,17 @@ func estimatePlan(algorithm string, q tuner.Query, s shape, bytes float64, local
 
 // siteWindows estimates into how many windows package pipeline divides the algorithm hierarchical-sites,
 // given the bytes of one chunk. A window is a part of every chunk, and runs as a small collective of its own.
-// The pipeline aims for four windows, but keeps a window's part of each chunk between 128 KiB and 1 MiB.
-func siteWindows(chunkBytes float64) float64 {
+//
+// The pipeline aims for four windows, but keeps a window's part of each chunk between 128 KiB and 1 MiB. If every
+// window waits for the latency between the sites, that part must also take eight latencies to send, or have 4 MiB.
+func siteWindows(q *tuner.Query, chunkBytes float64, tiers []Tier) float64 {
 	window := min(max(chunkBytes/4, 128<<10), 1<<20)
+
+	if q.Network.StallsBetweenSites(q) {
+		var unknownRate tuner.Path // as in Topology.path
+		inTransit := unknownRate.BytesIn(longestRoundTrip(tiers) / 2)
+		window = max(window, min(8*float64(inTransit), 4<<20))
+	}
 	return max(chunkBytes/window, 1)
 }
 
@@ -228,11 +236,16 @@ func (t *Topology) path(common int, tiers []Tier) tuner.Path {
 	shares := among(located[common:])
 	distance := tuner.DistanceOf(spans, shares)
 
+	return tuner.Path{Distance: distance, RoundTrip: longestRoundTrip(tiers)}
+}
+
+// longestRoundTrip returns the round-trip time of the tier with the longest latency.
+func longestRoundTrip(tiers []Tier) time.Duration {
 	roundTrip := time.Nanosecond // zero would mean unknown
 	for _, tier := range tiers {
 		roundTrip = max(roundTrip, time.Duration(2*tier.LatencyUS*float64(time.Microsecond)))
 	}
-	return tuner.Path{Distance: distance, RoundTrip: roundTrip}
+	return roundTrip
 }
 
 // localLink returns the costs of the transfers that do not cross a NIC.

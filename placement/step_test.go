@@ -62,6 +62,30 @@ func TestStallOfOneWindow(t *testing.T) {
 	}
 }
 
+// In racks of two nodes, every window waits for the other rack. With a long latency, the pipeline therefore uses fewer.
+func TestFewerWindowsBetweenDistantRacks(t *testing.T) {
+	const bytes = 4 << 20
+	seconds := func(latencyUS float64) float64 {
+		var nodes []placement.Node
+		for i := range 4 {
+			nodes = append(nodes, placement.Node{Name: string(rune('A' + i)), Location: fmt.Sprint(i / 2), Slots: 1})
+		}
+		topology, err := placement.NewTopology([]placement.Level{
+			{Name: "node", GBPerS: 1000}, {Name: "rack", GBPerS: 0.01}, {Name: "cluster", GBPerS: 0.005, LatencyUS: latencyUS},
+		}, nodes)
+		require.NoError(t, err)
+
+		cost := topology.AllReduce(parsePlacement("ABCD"), &placement.Job{Ranks: 4, Bytes: bytes})
+		assert.Equal(t, "hierarchical-sites", cost.Algorithm)
+		return cost.Seconds
+	}
+
+	// A chunk has 1 MiB. At the assumed rate, half of it takes eight latencies of 52 µs.
+	for latencyUS, windows := range map[float64]float64{1: 4, 52: 2, 200: 1} {
+		assert.InEpsilon(t, (2*bytes+bytes/2/windows)/1e7, seconds(latencyUS), 0.005, "latency of %v µs", latencyUS)
+	}
+}
+
 func TestGroups(t *testing.T) {
 	const allReduce = `"operations": [{"name": "allreduce", "bytes": 1e9}]`
 	collective := func(name string) string { return `{"operations": [{"name": "` + name + `", "bytes": 1e9}]}` }

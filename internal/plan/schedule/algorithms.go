@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 )
 
 // A Shape holds the parameters of an algorithm.
@@ -25,9 +26,9 @@ type Shape struct {
 	Order []int
 
 	// Lookup sets the remaining fields for hierarchical algorithms.
-	sharding                          *Sharding
-	rings                             []hostRing // nil in a rooted collective
-	reductionPaths, distributionPaths *SiteTree
+	sharding *Sharding
+	rings    []hostRing // nil in a rooted collective
+	paths    *SiteTree
 }
 
 // Mixed reports whether the messages between the ranks of a host bypass the transport and travel
@@ -50,9 +51,8 @@ type algorithm struct {
 	chunks func(s *Shape) int
 	// prepare validates and normalizes s.Hosts. It is nil unless the algorithm is hierarchical.
 	prepare func(s *Shape) error
-	// followsSites is true if the paths of a hierarchical algorithm depend on Shape.Sites. If reducesInRing is true as
-	// well, the reduction ignores the sites, and only the distribution follows them.
-	followsSites, reducesInRing bool
+	// followsSites is true if the paths of a hierarchical algorithm depend on Shape.Sites.
+	followsSites bool
 	// partial is true if ranks send partial results that other ranks reduce further.
 	partial bool
 	// hostMesh is true if a rank may reduce partial results from every other host.
@@ -115,8 +115,6 @@ var algorithms = map[Collective]map[string]algorithm{
 			partial:      true,
 			scratch:      siteScratch,
 		},
-		"hierarchical-sites-ring":    distributingBySite(hierarchicalSteps),
-		"hierarchical-sites-by-host": distributingBySite(byHostSteps),
 	},
 	ReduceScatter: {
 		"ring":     {version: 1, steps: ringReduceScatterSteps, partial: true, successorOnly: true},
@@ -219,21 +217,6 @@ var algorithms = map[Collective]map[string]algorithm{
 	},
 }
 
-// distributingBySite returns an AllReduce that reduces around a single ring of hosts with the given steps, and follows
-// the sites only to distribute the results. It computes the same bits for any sites, so they may come from a measurement.
-func distributingBySite(steps func(rank int, s *Shape) []Step) algorithm {
-	return algorithm{
-		version:       1,
-		steps:         steps,
-		chunks:        hierarchicalChunks,
-		prepare:       checkSites,
-		followsSites:  true,
-		reducesInRing: true,
-		partial:       true,
-		scratch:       siteScratch,
-	}
-}
-
 // SendsPartialResults is like [Schedule.SendsPartialResults] but does not need a Schedule.
 func SendsPartialResults(c Collective, name string, ranks int) bool {
 	// With two ranks, the first reduction of a chunk is also its last.
@@ -258,6 +241,9 @@ func Lookup(c Collective, name string, s Shape) (*Schedule, error) {
 	if a.prepare != nil {
 		sch.setUpHierarchy()
 	}
+	if a.followsSites {
+		sch.stalls = sync.OnceValue(sch.findStalls)
+	}
 
 	sch.Chunks = max(sch.Ranks, len(sch.Division))
 	if a.chunks != nil {
@@ -271,16 +257,9 @@ func (sch *Schedule) setUpHierarchy() {
 	s := &sch.Shape
 	s.sharding = NewSharding(s)
 
-	singleRing := newSiteTree(s.Hosts, nil)
-	s.reductionPaths = singleRing
-	s.distributionPaths = singleRing
-	if s.Sites != nil {
-		if sites := NewSiteTree(s); !sites.Flat() {
-			s.distributionPaths = sites
-		}
-	}
-	if !sch.reducesInRing {
-		s.reductionPaths = s.distributionPaths
+	s.paths = newSiteTree(s.Hosts, s.Sites)
+	if s.Sites != nil && s.paths.Flat() {
+		s.paths = newSiteTree(s.Hosts, nil) // a single ring
 	}
 
 	switch {

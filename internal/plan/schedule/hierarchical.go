@@ -48,13 +48,13 @@ func hierarchicalAllGatherSteps(r int, s *Shape) []Step {
 }
 
 // hierarchicalChunks gives each shard one chunk per lane. Without sites, that is one per host.
-func hierarchicalChunks(s *Shape) int { return s.sharding.Shards() * s.reductionPaths.Lanes() }
+func hierarchicalChunks(s *Shape) int { return s.sharding.Shards() * s.paths.Lanes() }
 
 func chunkPerShard(s *Shape) int { return s.sharding.Shards() }
 
 // shardRings returns the rings of an AllReduce.
 func shardRings(s *Shape) []hostRing {
-	paths := s.reductionPaths
+	paths := s.paths
 	lanes := paths.Lanes()
 
 	rings := make([]hostRing, s.sharding.Shards())
@@ -82,7 +82,7 @@ func shardRings(s *Shape) []hostRing {
 // divided further; see SiteTree.blockParts.
 func blockRings(s *Shape) (rings []hostRing, division Division) {
 	sh := s.sharding
-	parts := s.distributionPaths.blockParts(sh.Shards())
+	parts := s.paths.blockParts(sh.Shards())
 	ringsPerPart := 1 + s.LargestHost() - sh.Shards()
 
 	for shard := range sh.Shards() {
@@ -226,12 +226,12 @@ type visit struct {
 // The hops are in the order in which their chunks can arrive: first those that start on this host, then those that
 // have passed one other host, and so on. All hosts sort by the same rule, and passage.visited grows along each path.
 // The two ends of a connection therefore agree on the order of its messages, and no hop waits for a later one.
-func (p *hostPosition) visits(paths *SiteTree, path func(*SiteTree, *passage, ringChunk, int)) []visit {
+func (p *hostPosition) visits(path func(*SiteTree, *passage, ringChunk, int)) []visit {
 	// Without sites, each hostRing finishes before the next one starts, which bounds the scratch space. With
 	// sites, that would leave the uplink idle at the start and the end of every ring, while the chunks move within
 	// a site. A plan that follows sites therefore treats the chunks of all rings as one ring.
 	rings := p.rings
-	if !paths.Flat() {
+	if !p.paths.Flat() {
 		rings = []hostRing{slices.Concat(rings...)}
 	}
 
@@ -240,7 +240,7 @@ func (p *hostPosition) visits(paths *SiteTree, path func(*SiteTree, *passage, ri
 		start := len(all)
 		for _, c := range chunksOf([]hostRing{ring}) {
 			var at passage
-			path(paths, &at, c, p.host)
+			path(p.paths, &at, c, p.host)
 			h := hop{owner: p.Owners[p.host][c.shard], from: p.ownersOn(c.shard, at.from...), to: p.ownersOn(c.shard, at.to...)}
 			all = append(all, visit{ringChunk: c, hop: h, visited: at.visited})
 		}
@@ -251,7 +251,7 @@ func (p *hostPosition) visits(paths *SiteTree, path func(*SiteTree, *passage, ri
 
 // reductionVisits returns the visits of the reduction.
 func (p *hostPosition) reductionVisits() []visit {
-	return p.visits(p.reductionPaths, (*SiteTree).reduction)
+	return p.visits((*SiteTree).reduction)
 }
 
 // appendRingReduce appends the steps after which each chunk of the rings is finished at its holder.
@@ -265,7 +265,7 @@ func (p *hostPosition) appendRingReduce(steps []Step) []Step {
 // appendRingGather appends the steps that distribute each chunk of the rings from its holder to all
 // ranks.
 func (p *hostPosition) appendRingGather(steps []Step) []Step {
-	for _, v := range p.visits(p.distributionPaths, (*SiteTree).distribution) {
+	for _, v := range p.visits((*SiteTree).distribution) {
 		steps = p.appendSpread(steps, v.hop, v.number, v.holder)
 	}
 	return steps
@@ -390,7 +390,7 @@ func siteScratch(sch *Schedule) Scratch {
 
 	// At each level, a rank receives from one neighbor, which can be a different host for each chunk.
 	peers := 0
-	for _, at := range sch.reductionPaths.places {
+	for _, at := range sch.paths.places {
 		lanes := (chunksPerShard + at.period - 1) / at.period
 		peers = max(peers, len(at.levels)*lanes)
 	}

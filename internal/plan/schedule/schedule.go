@@ -20,6 +20,7 @@ type Schedule struct {
 	Division Division // nil unless some blocks consist of several chunks
 	algorithm
 	direct bool
+	stalls func() bool // caches findStalls; nil unless the algorithm follows sites
 }
 
 // Steps returns the steps of rank without generating those of other ranks.
@@ -95,7 +96,7 @@ func (sch *Schedule) FanIn() int {
 		return sch.Ranks - 1
 	case sch.hostMesh:
 		return len(sch.Hosts) - 1
-	case sch.followsSites && !sch.distributionPaths.Flat(): // a neighbor in the site, and a gateway of another site
+	case sch.followsSites && !sch.paths.Flat(): // a neighbor in the site, and a gateway of another site
 		return 2
 	case collectsAtRoot: // a tree
 		return bits.Len(uint(sch.Ranks - 1))

@@ -136,6 +136,15 @@ func (t *SiteTree) Lanes() int {
 // each is in a site of its own.
 func (t *SiteTree) Flat() bool { return t.flat }
 
+// outerSites returns the number of sites at the outermost level that has more than one.
+func (t *SiteTree) outerSites() int {
+	s := t.root
+	for len(s.members) == 1 {
+		s = s.members[0]
+	}
+	return len(s.members)
+}
+
 // isOnSeveralRings reports whether the host has neighbors at more than one level.
 func (at place) isOnSeveralRings() bool {
 	rings := 0
@@ -299,13 +308,13 @@ func (sch *Schedule) Transfers() iter.Seq[Transfer] {
 		for _, c := range chunksOf(sch.rings) {
 			for host := range sch.Hosts {
 				if sch.Collective.Reduces() {
-					sch.reductionPaths.reduction(&p, c, host)
+					sch.paths.reduction(&p, c, host)
 					if !sendAll(c, host, false) {
 						return
 					}
 				}
 				if sch.Collective.Replicates() {
-					sch.distributionPaths.distribution(&p, c, host)
+					sch.paths.distribution(&p, c, host)
 					if !sendAll(c, host, true) {
 						return
 					}
@@ -313,4 +322,41 @@ func (sch *Schedule) Transfers() iter.Seq[Transfer] {
 			}
 		}
 	}
+}
+
+// StallsBetweenSites reports whether the plan follows sites, and waits for the latency between them each time that it is
+// repeated for a further part of the data. The engine calls such a part a window.
+//
+// A connection delivers all messages of one window before any of the next. Suppose that a site has only hosts 0 and 1, so
+// that the connection from 0 to 1 serves both phases of an AllReduce. The partial sums of the second window then wait
+// behind the results of the first, which have yet to come back from the other site. The same happens on a ring of three
+// or more sites, where a chunk crosses between sites several times in one phase.
+//
+// In all other plans, the next window is under way while the previous one travels between the sites.
+func (sch *Schedule) StallsBetweenSites() bool { return sch.followsSites && sch.stalls() }
+
+// findStalls computes StallsBetweenSites, which can take milliseconds in a large group.
+func (sch *Schedule) findStalls() bool {
+	if sch.paths.outerSites() > 2 {
+		return true
+	}
+	if !sch.Collective.ReplicatesReduction() {
+		return false
+	}
+
+	// Shared memory has separate routes for inputs and results. Without it, two ranks of a host send each other both.
+	if len(sch.Hosts) < sch.Ranks && !sch.Shared {
+		return true
+	}
+
+	type connection struct{ from, to int }
+	carriesResults := map[connection]bool{}
+	for t := range sch.Transfers() {
+		c := connection{from: t.From, to: t.To}
+		if results, seen := carriesResults[c]; seen && results != t.Final {
+			return true
+		}
+		carriesResults[c] = t.Final
+	}
+	return false
 }

@@ -109,29 +109,27 @@ func busiestDomain(sch *schedule.Schedule, domainOf func(rank int) string) float
 
 // TestTrafficOfSitePlans checks the figures in docs/internals/algorithms.md.
 func TestTrafficOfSitePlans(t *testing.T) {
-	const full, ringOrder = "hierarchical-sites", "hierarchical-sites-ring"
 	for _, test := range []struct {
 		collective         schedule.Collective
-		name, sites        string
+		sites              string
 		outer, inner, host float64 // the traffic of the busiest uplink at two levels, and of the busiest host
 	}{
-		{schedule.AllReduce, full, "a a a a a a a a", 0, 0, 1.75},
-		{schedule.AllReduce, full, "a a a a b b b b", 1, 1, 1.75},
-		{schedule.AllReduce, full, "a b a b a b a b", 1, 1, 1.75},
-		{schedule.AllReduce, ringOrder, "a a a a b b b b", 1.375, 1.375, 1.75},
-		{schedule.AllReduce, full, "a a a b b", 1, 1, 5. / 3},
-		{schedule.AllReduce, full, "a a b", 1, 1, 1.5},
-		{schedule.AllReduce, full, "a a a b b c", 4. / 3, 4. / 3, 16. / 9},
-		{schedule.AllReduce, full, "a a a b b c c", 4. / 3, 4. / 3, 16. / 9},
-		{schedule.AllReduce, full, "a/1 a/1 a/2 a/2 b/1 b/1 b/2 b/2", 1, 1.5, 1.75},
+		{schedule.AllReduce, "a a a a a a a a", 0, 0, 1.75},
+		{schedule.AllReduce, "a a a a b b b b", 1, 1, 1.75},
+		{schedule.AllReduce, "a b a b a b a b", 1, 1, 1.75},
+		{schedule.AllReduce, "a a a b b", 1, 1, 5. / 3},
+		{schedule.AllReduce, "a a b", 1, 1, 1.5},
+		{schedule.AllReduce, "a a a b b c", 4. / 3, 4. / 3, 16. / 9},
+		{schedule.AllReduce, "a a a b b c c", 4. / 3, 4. / 3, 16. / 9},
+		{schedule.AllReduce, "a/1 a/1 a/2 a/2 b/1 b/1 b/2 b/2", 1, 1.5, 1.75},
 
-		{schedule.ReduceScatter, full, "a a a a b b b b", 0.5, 0.5, 0.875},
-		{schedule.AllGather, full, "a a a a b b b b", 0.5, 0.5, 0.875},
-		{schedule.ReduceScatter, full, "a a a b b", 0.6, 0.6, 13. / 15},
-		{schedule.AllGather, full, "a a a b b", 0.6, 0.6, 13. / 15},
+		{schedule.ReduceScatter, "a a a a b b b b", 0.5, 0.5, 0.875},
+		{schedule.AllGather, "a a a a b b b b", 0.5, 0.5, 0.875},
+		{schedule.ReduceScatter, "a a a b b", 0.6, 0.6, 13. / 15},
+		{schedule.AllGather, "a a a b b", 0.6, 0.6, 13. / 15},
 	} {
 		shape := inSites(test.sites)
-		sch := lookUp(t, test.collective, test.name, shape)
+		sch := lookUp(t, test.collective, "hierarchical-sites", shape)
 		outer := func(rank int) string { return shape.Sites[rank][:1] }
 		inner := func(rank int) string { return shape.Sites[rank] }
 		host := func(rank int) string { return fmt.Sprint(rank) }
@@ -142,42 +140,42 @@ func TestTrafficOfSitePlans(t *testing.T) {
 	}
 }
 
-// TestPhasesUseSeparateConnections checks that no result has to pass a partial result on its connection, or the reverse.
-func TestPhasesUseSeparateConnections(t *testing.T) {
-	for _, sites := range []string{"a a a b b b", "a a a a b b b b", "a a a b b b c c c"} {
-		carriesResults := map[[2]int]bool{}
-		for transfer := range lookUp(t, schedule.AllReduce, "hierarchical-sites", inSites(sites)).Transfers() {
-			pair := [2]int{transfer.From, transfer.To}
-			if results, seen := carriesResults[pair]; seen {
-				assert.Equal(t, results, transfer.Final, "ranks %v in the sites %s", pair, sites)
-			}
-			carriesResults[pair] = transfer.Final
+func TestStallsBetweenSites(t *testing.T) {
+	for _, test := range []struct {
+		sites                    string
+		allReduce, reduceScatter bool // an AllGather is like a ReduceScatter
+	}{
+		{sites: "a a a b b b"},
+		{sites: "a a a a b b b b"},
+		{sites: "z/a z/a z/a z/b z/b z/b"},
+		{sites: "a/1 a/1 a/1 a/2 a/2 a/2 b/1 b/1 b/1 b/2 b/2 b/2"},
+		{sites: "a a b b", allReduce: true},
+		{sites: "a a a b", allReduce: true},
+		{sites: "a a a b b b b", allReduce: true}, // all pairs of gateways occur in both phases
+		{sites: "a/1 a/1 a/2 a/2 b/1 b/1 b/2 b/2", allReduce: true},
+		{sites: "a a a b b b c c c", allReduce: true, reduceScatter: true},
+		{sites: "z/a z/a z/a z/b z/b z/b z/c z/c z/c", allReduce: true, reduceScatter: true},
+	} {
+		stalls := func(c schedule.Collective) bool {
+			return lookUp(t, c, "hierarchical-sites", inSites(test.sites)).StallsBetweenSites()
 		}
+		assert.Equal(t, test.allReduce, stalls(schedule.AllReduce), test.sites)
+		assert.Equal(t, test.reduceScatter, stalls(schedule.ReduceScatter), test.sites)
+		assert.Equal(t, test.reduceScatter, stalls(schedule.AllGather), test.sites)
 	}
+
+	assert.False(t, lookUp(t, schedule.AllReduce, "hierarchical", inSites("a a b b")).StallsBetweenSites())
 }
 
-// TestTimedSitesKeepTheOrder compares the operands and the parentheses of the plans among which a timing chooses.
-func TestTimedSitesKeepTheOrder(t *testing.T) {
-	rng := testenv.Rand(t)
-	resultOf := func(name string, shape schedule.Shape) string {
-		result, err := plantest.NewInterleaver(lookUp(t, schedule.AllReduce, name, shape).Plan()).Run(rng)
-		require.NoError(t, err)
-		return result
-	}
+// TestStallsWithinHosts has two sites of three hosts, whose two ranks send each other both inputs and results.
+func TestStallsWithinHosts(t *testing.T) {
+	shape := schedule.Shape{Sites: strings.Fields("a a a a a a b b b b b b")}
+	shape.Ranks = len(shape.Sites)
+	shape.Hosts = plantest.HostsOf(shape.Ranks, 2)
+	assert.True(t, lookUp(t, schedule.AllReduce, "hierarchical-sites", shape).StallsBetweenSites())
 
-	for range 20 {
-		shape := randomSites(rng)
-		assert.Equal(t, resultOf("hierarchical", shape), resultOf("hierarchical-sites-ring", shape), "%+v", shape)
-		assert.Equal(t, resultOf("hierarchical-by-host", shape), resultOf("hierarchical-sites-by-host", shape), "%+v", shape)
-	}
-
-	// With one rank per host, the ring of hosts is the ring of ranks.
-	order := rng.Perm(6)
-	hosts := inSites("a b a b b a")
-	for position, rank := range order {
-		hosts.Hosts[position] = []int{rank}
-	}
-	assert.Equal(t, resultOf("ring", schedule.Shape{Ranks: 6, Order: order}), resultOf("hierarchical-sites-ring", hosts))
+	shape.Shared = true
+	assert.False(t, lookUp(t, schedule.AllReduce, "hierarchical-sites", shape).StallsBetweenSites())
 }
 
 func TestSitesAffectTheHash(t *testing.T) {
@@ -196,7 +194,6 @@ func TestFanInOfSitePlans(t *testing.T) {
 	fanIn := func(name, sites string) int { return lookUp(t, schedule.AllReduce, name, inSites(sites)).FanIn() }
 
 	assert.Equal(t, 2, fanIn("hierarchical-sites", "a a a b b b"))
-	assert.Equal(t, 2, fanIn("hierarchical-sites-ring", "a a a b b b"))
 	assert.Equal(t, 1, fanIn("hierarchical-sites", "a a a a a a"), "a single site has a plain ring")
 	assert.Equal(t, 1, fanIn("hierarchical", "a a a b b b"))
 }

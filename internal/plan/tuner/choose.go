@@ -85,7 +85,7 @@ func (p *Profile) refine(q *Query, s selection, candidates []Candidate) (selecti
 
 	// Locations are the same in every run, so they may determine the order of a reduction.
 	isLarge := q.Bytes/max(len(q.Hosts), 1) >= minSiteShare
-	if mayFollowSites && !network.sites.timed && isLarge && network.savesOnUplinks(q, HierarchicalSites) {
+	if mayFollowSites && !network.sites.timed && isLarge && network.savesOnUplinks(q) {
 		return selection{index: sites, plan: HierarchicalSites}, network.links[0]
 	}
 	if network.cautious == nil {
@@ -98,10 +98,9 @@ func (p *Profile) refine(q *Query, s selection, candidates []Candidate) (selecti
 	s.index = p.bestOn(network, *q, plans)
 	s.plan = plans[s.index]
 
-	if mayFollowSites && algorithms[s.index].isRing() {
-		if plan := q.sitesPlanLike(s.plan); plan != "" && network.savesOnUplinks(q, plan) {
-			s = selection{index: sites, plan: plan}
-		}
+	mayReplaceRing := mayFollowSites && algorithms[s.index].isRing() && !q.orderAffectsResult()
+	if mayReplaceRing && network.savesOnUplinks(q) && (!network.sites.timed || network.isSafeGuess(q)) {
+		s = selection{index: sites, plan: HierarchicalSites}
 	}
 	return s, network.links[0]
 }

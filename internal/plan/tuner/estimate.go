@@ -102,7 +102,7 @@ func (e *estimate) networkTimes(algorithm string) (known, all int64) {
 		return 0, 0
 	}
 
-	if algorithm == HierarchicalSites { // its variants send different messages
+	if algorithm == HierarchicalSites { // it may run as a single ring
 		algorithm = e.q.sitesPlan()
 	}
 

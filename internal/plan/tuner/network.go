@@ -170,7 +170,7 @@ func (n *Network) Shape(algorithm string, root int) schedule.Shape {
 	if algorithm == Ring || algorithm == HalvingDoubling || algorithm == pairwiseRotated {
 		s.Order = n.order // these send their largest messages to neighbors, or reduce like the ring
 	}
-	if followsSites(algorithm) {
+	if algorithm == HierarchicalSites {
 		s.Sites = n.sites.paths
 	}
 	return s

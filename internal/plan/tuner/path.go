@@ -39,6 +39,16 @@ func (p Path) FarRoundTrip() time.Duration {
 	return far
 }
 
+// assumedGbitPerS is used if the link rate is unknown, as it is for virtual NICs. Cloud providers limit a single flow to
+// about this rate.
+const assumedGbitPerS = 10
+
+// BytesIn returns what a link between the hosts carries in d, up to a limit that no queue reaches.
+func (p Path) BytesIn(d time.Duration) int {
+	bits := float64(d.Nanoseconds()) * cmp.Or(p.GbitPerS, assumedGbitPerS)
+	return int(min(max(bits/8, 0), 1<<30))
+}
+
 // Distance says how far apart the hosts of a group are.
 type Distance int
 

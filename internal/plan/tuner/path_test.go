@@ -53,7 +53,7 @@ func twoSites(sites string, near, far time.Duration) tuner.Path {
 // orderOf returns the same name for all plans that reduce in the same order.
 func orderOf(t *testing.T, q tuner.Query, c schedule.Collective, bytes int) string {
 	plan := choiceFor(t, q, c, bytes).Plan
-	isRingOfHosts := plan == tuner.Hierarchical || plan == "hierarchical-sites-ring"
+	isRingOfHosts := plan == tuner.Hierarchical
 	switch {
 	case slices.Contains([]string{tuner.Flat, tuner.Pairwise, tuner.Chain, tuner.HierarchicalOrdered}, plan):
 		return "by rank"
@@ -105,11 +105,11 @@ func TestLargeCallsStayOnRing(t *testing.T) {
 		// A host's share takes one latency at 400 Mbit/s.
 		share := max(32<<10, int(path.RoundTrip.Seconds()/2*50e6)+1)
 		q := onPath(hosts, 1, path)
-		rings := []string{tuner.Ring}
-		if path.Sites != nil {
-			rings = append(rings, tuner.HierarchicalSites)
-		}
 		for _, c := range []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.AllGather} {
+			rings := []string{tuner.Ring}
+			if path.Sites != nil && c == schedule.AllGather {
+				rings = append(rings, tuner.HierarchicalSites)
+			}
 			assert.Contains(t, rings, choose(t, q, c, hosts*share), "%v on %d hosts, %+v", c, hosts, path)
 		}
 	}
@@ -151,7 +151,7 @@ func TestPathAffectsChoice(t *testing.T) {
 		{kib: 2048, path: tuner.Path{RoundTrip: far, WithinSite: near}, want: tuner.Ring},
 
 		{kib: 32, path: twoSites("00001111", near, far), want: tuner.Pairwise},
-		{kib: 2048, path: twoSites("00001111", near, far), want: tuner.HierarchicalSites},
+		{kib: 2048, path: twoSites("00001111", near, far), want: tuner.Ring},
 		{kib: 2048, path: twoSites("01010101", near, far), want: tuner.Pairwise},
 	} {
 		assert.Equal(t, tt.want, choose(t, onPath(8, 1, tt.path), schedule.AllReduce, tt.kib<<10), "%+v", tt)

@@ -14,12 +14,6 @@ import (
 // profile. The tuner therefore first selects an algorithm as if HierarchicalSites did not exist. Profile.refine
 // then decides whether to replace that algorithm, based on the size of the call and the traffic on the uplinks.
 
-// Variants of the AllReduce of HierarchicalSites, which follow the sites only to distribute the results.
-const (
-	sitesWithRingOrder   = "hierarchical-sites-ring"    // has the bits of Hierarchical
-	sitesWithByHostOrder = "hierarchical-sites-by-host" // has the bits of hierarchicalByHost
-)
-
 // minSiteShare is the size of a call, in bytes per host, from which known sites determine the order of its reduction.
 //
 // For a small call, the round trips choose between a ring and a pairwise exchange, which give the same bits.
@@ -120,8 +114,11 @@ func (n *Network) SiteOf(rank int) string {
 	return n.sites.paths[rank]
 }
 
-// followsSites reports whether the named plan is that of HierarchicalSites or one of its variants.
-func followsSites(plan string) bool { return strings.HasPrefix(plan, HierarchicalSites) }
+// StallsBetweenSites returns [schedule.Schedule.StallsBetweenSites] for the plan of HierarchicalSites.
+func (n *Network) StallsBetweenSites(q *Query) bool {
+	sched, err := schedule.Lookup(q.Collective, HierarchicalSites, n.Shape(HierarchicalSites, q.Root))
+	return err == nil && sched.StallsBetweenSites() // compiling the plan reports the error
+}
 
 // hasMeasuredSites reports whether a profile gives the sites and the rates of their uplinks. HierarchicalSites then
 // competes by its estimate.
@@ -144,34 +141,13 @@ func sitesExclusion(q *Query) string {
 	return ""
 }
 
-// sitesPlan returns the name of the plan with which HierarchicalSites runs q. If the sites are known only from
-// round trips, they must not affect the order of a reduction, so the plan then reduces around the plain ring.
+// sitesPlan returns the name of the plan with which HierarchicalSites runs q. Sites that are known only from round
+// trips must not affect the order of a reduction, so such a call runs on a single ring of hosts.
 func (q *Query) sitesPlan() string {
-	switch {
-	case !q.Network.sites.timed || !q.orderAffectsResult():
-		return HierarchicalSites
-	case q.Collective.Replicates():
-		return sitesWithRingOrder
-	default: // a ReduceScatter distributes nothing
+	if q.Network.sites.timed && q.orderAffectsResult() {
 		return Hierarchical
 	}
-}
-
-// sitesPlanLike returns the plan of HierarchicalSites that computes the same bits as the given plan of a ring, or "" if
-// there is none.
-func (q *Query) sitesPlanLike(ring string) string {
-	oneRankPerHost := len(q.Hosts) == q.Ranks
-	switch {
-	case !q.orderAffectsResult():
-		return HierarchicalSites
-	case !q.Collective.Replicates():
-		return ""
-	case ring == hierarchicalByHost:
-		return sitesWithByHostOrder
-	case ring == Hierarchical || oneRankPerHost:
-		return sitesWithRingOrder
-	}
-	return ""
+	return HierarchicalSites
 }
 
 // maxLossBetweenRacks limits the factor by which a plan that follows racks may raise the traffic of a host. A
@@ -180,17 +156,16 @@ func (q *Query) sitesPlanLike(ring string) string {
 // each byte that crosses zones.
 const maxLossBetweenRacks = 1.1
 
-// savesOnUplinks reports whether plan, which follows the sites, should be preferred on n to a single ring of
-// hosts.
+// savesOnUplinks reports whether HierarchicalSites should be preferred on n to a single ring of hosts.
 //
 // The tuner does not know whether an uplink is the bottleneck. If one is, the plan gains the factor by which it
 // lowers the traffic on that uplink. If none is, the plan may lose a little, because the hosts of a large site
 // send more than in a ring. The plan is preferred if the gain exceeds both that loss and the error of the
 // model.
-func (n *Network) savesOnUplinks(q *Query, plan string) bool {
+func (n *Network) savesOnUplinks(q *Query) bool {
 	gain, loss := 1.0, 1.0
 	for level := range n.levels {
-		withSites := float64(n.Traffic(q, plan, level))
+		withSites := float64(n.Traffic(q, HierarchicalSites, level))
 		withRing := float64(n.Traffic(q, Hierarchical, level))
 		if withSites > 0 && withRing > 0 {
 			gain = max(gain, withRing/withSites)
@@ -203,4 +178,38 @@ func (n *Network) savesOnUplinks(q *Query, plan string) bool {
 	}
 
 	return gain > max(loss, 1+modelErrorPercent/100.0)
+}
+
+// burstDivisor bounds the time that an AllGather with HierarchicalSites loses at its start, as 1/burstDivisor of the
+// time of its transfers. All hosts of a site begin by sending their own blocks to another site at once. While these
+// blocks queue at the uplink, the hosts receive less than their links could carry.
+const burstDivisor = 8
+
+// isSafeGuess reports whether HierarchicalSites is about as fast as a single ring of hosts even if the uplinks of n are
+// no bottleneck. That is required if only the round trips show the sites, because the user has then not asked for
+// less traffic between them.
+//
+// An AllGather that follows the sites crosses between them fewer times than a ring, which saves at least one latency.
+// The guess is safe if that saving outweighs the burst at the start and any additional bytes, at each rate that the
+// links may have. For example, eight hosts in two sites are 25 ms apart, and their links may be as slow as 100 Mbit/s.
+// A ring then sends 4 MiB in 294 ms. The burst may add 37 ms, and the latency saves 25 ms, so the call takes at most
+// 4% longer. A call of 16 MiB might take 10% longer, and stays on the ring.
+//
+// No guess is safe for a reduction, for blocks that differ in size, or for more than two sites. These can lose more; see
+// docs/adr/reproducibility.md.
+func (n *Network) isSafeGuess(q *Query) bool {
+	if q.Collective != schedule.AllGather || q.Uneven || n.StallsBetweenSites(q) {
+		return false
+	}
+
+	const ofHosts = 0 // the level
+	withSites := n.Traffic(q, HierarchicalSites, ofHosts)
+	withRing := n.Traffic(q, Hierarchical, ofHosts)
+
+	isSlowerOn := func(link Link) bool {
+		sitesNS := psToNS(withSites+withSites/burstDivisor, link.PSPerByte)
+		ringNS := psToNS(withRing, link.PSPerByte)
+		return sitesNS > tieLimit(ringNS)+link.LatencyNS
+	}
+	return !slices.ContainsFunc(n.links, isSlowerOn)
 }

@@ -62,7 +62,7 @@ func inSites(sites string, ranksPerHost int, sources ...siteSource) tuner.Query 
 }
 
 func TestLargeCallsFollowSites(t *testing.T) {
-	const full, ringOrder = tuner.HierarchicalSites, "hierarchical-sites-ring"
+	const full = tuner.HierarchicalSites
 	for name, test := range map[string]struct {
 		query                               tuner.Query
 		allReduce, reduceScatter, allGather string
@@ -71,10 +71,10 @@ func TestLargeCallsFollowSites(t *testing.T) {
 		"unequal sites":       {inSites("00011", 2, labeled), full, full, full},
 		"three sites":         {inSites("001122", 4, labeled), full, full, full},
 		"labels and timings":  {inSites("00001111", 1, labeled, timed), full, full, full},
-		"timings":             {inSites("00001111", 1, timed), ringOrder, tuner.Ring, full},
-		"timings of hosts":    {inSites("00001111", 2, timed), ringOrder, tuner.Hierarchical, full},
-		"timings, integers":   {inSites("00001111", 1, timed, withIntegers), full, full, full},
-		"timings, on request": {inSites("00001111", 1, timed, onRequest), ringOrder, tuner.Hierarchical, full},
+		"timings":             {inSites("00001111", 1, timed), tuner.Ring, tuner.Ring, tuner.Ring},
+		"timings of hosts":    {inSites("00001111", 2, timed), tuner.Hierarchical, tuner.Hierarchical, tuner.Hierarchical},
+		"timings, integers":   {inSites("00001111", 1, timed, withIntegers), tuner.Ring, tuner.Ring, tuner.Ring},
+		"timings, on request": {inSites("00001111", 1, timed, onRequest), tuner.Hierarchical, tuner.Hierarchical, full},
 		"slow uplink":         {inSites("00011", 1, profiled(0.3)), full, full, full},
 		"rank order":          {inSites("00001111", 1, labeled, inRankOrder), tuner.Chain, tuner.Chain, full},
 
@@ -97,9 +97,32 @@ func TestLargeCallsFollowSites(t *testing.T) {
 	}
 }
 
-// TestTimedSitesKeepTheOrderByHost has a size at which several ranks per host reduce in the order of a pairwise exchange.
-func TestTimedSitesKeepTheOrderByHost(t *testing.T) {
-	assert.Equal(t, "hierarchical-sites-by-host", choiceFor(t, inSites("000111", 2, timed), schedule.AllReduce, 512<<10).Plan)
+// TestGuessesOfSites checks which calls follow sites that only the round trips show. The sizes are those of the example in
+// docs/internals/algorithms.md.
+func TestGuessesOfSites(t *testing.T) {
+	distant := func(q *tuner.Query, sites tuner.Uplink) {
+		q.Path = tuner.Path{RoundTrip: 50 * time.Millisecond, WithinSite: time.Millisecond, Sites: sites}
+	}
+	at10Gbit := func(q *tuner.Query, _ tuner.Uplink) { q.Path.GbitPerS = 10 }
+	uneven := func(q *tuner.Query, _ tuner.Uplink) { q.Uneven = true }
+
+	for name, test := range map[string]struct {
+		query      tuner.Query
+		collective schedule.Collective
+		mib        int
+		want       string
+	}{
+		"the latency pays for the burst": {inSites("00001111", 1, distant), schedule.AllGather, 4, tuner.HierarchicalSites},
+		"a longer call":                  {inSites("00001111", 1, distant), schedule.AllGather, 5, tuner.Ring},
+		"a known rate":                   {inSites("00001111", 1, distant, at10Gbit), schedule.AllGather, 28, tuner.HierarchicalSites},
+		"a longer call at that rate":     {inSites("00001111", 1, distant, at10Gbit), schedule.AllGather, 32, tuner.Ring},
+		"hosts that send more":           {inSites("00011", 1, distant), schedule.AllGather, 4, tuner.Ring},
+		"three sites":                    {inSites("000111222", 1, distant), schedule.AllGather, 4, tuner.Ring},
+		"unequal blocks":                 {inSites("00001111", 1, distant, uneven), schedule.AllGather, 4, tuner.Ring},
+		"a sum of integers":              {inSites("00001111", 1, distant, withIntegers), schedule.AllReduce, 4, tuner.Ring},
+	} {
+		assert.Equal(t, test.want, choiceFor(t, test.query, test.collective, test.mib<<20).Plan, name)
+	}
 }
 
 // TestLimitsOfSitePlans checks the numbers in docs/internals/algorithms.md on both sides.
@@ -146,7 +169,7 @@ func TestUnlabeledSites(t *testing.T) {
 // ring's eight hops have the latency between zones, so the ring beats a pairwise exchange.
 func TestNeighborsInAZoneAreClose(t *testing.T) {
 	q := inSites("00001111", 4, labeled, inZones)
-	assert.Equal(t, "hierarchical-sites-ring", choiceFor(t, q, schedule.AllReduce, 256<<10).Plan)
+	assert.Equal(t, tuner.Hierarchical, choiceFor(t, q, schedule.AllReduce, 256<<10).Plan)
 }
 
 func TestReasonNamesTheSites(t *testing.T) {

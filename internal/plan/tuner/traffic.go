@@ -44,7 +44,7 @@ func (c *counter) count() (chunks int) {
 		return c.allToAll()
 	case c.algorithm == Ring:
 		return c.ring()
-	case followsSites(c.algorithm):
+	case c.algorithm == HierarchicalSites:
 		return c.sitePaths()
 	case c.algorithm == Hierarchical || c.algorithm == HierarchicalPairwise || c.algorithm == HierarchicalFlat:
 		sh := schedule.NewSharding(&c.shape)
