@@ -147,23 +147,28 @@ study_networks() {
   done
 }
 
-# compare_between_sites NAME SIZE OPTIONS measures Ringo with and without zone labels, next to a ring. The four
-# hosts are in two sites, and OPTIONS describes the uplink between those sites.
+# compare_between_sites NAME SIZE SITES OPTIONS measures Ringo with and without zone labels, next to a ring. SITES has
+# a digit for each host, and OPTIONS describes the uplinks between the sites.
 compare_between_sites() {
   # The size is part of the reports' file names, because one network is measured with several sizes.
   study=$study-$2 compare_on_network "$1" "$2" openmpi --only ring+eager1m+huge --forced ring,labels \
-    --emulate "4,sites=0011,$3" --gbit 0.3 --latency 500us
+    --emulate "${#3},sites=$3,$4" --gbit 0.3 --latency 500us
 }
 
-# two sites with a slow or a fast uplink, next to a forced ring and MPI (8 min)
+# two and three sites with a slow or a fast uplink, next to a forced ring and MPI (12 min)
 study_sites() {
-  compare_between_sites "slow uplink and 12 ms" 4M uplink=0.075,distance=12ms
-  compare_between_sites "fast uplink and 1 ms" 4M uplink=0.3,distance=1ms
+  local slow=uplink=0.075,distance=12ms fast=uplink=0.3,distance=12ms
+
+  compare_between_sites "2+2 hosts and slow uplink" 4M 0011 $slow
+  compare_between_sites "2+2+2 hosts and slow uplink" 4M 001122 $slow
 
   local size
   for size in 1M 4M 16M; do
-    compare_between_sites "fast uplink and 12 ms" $size uplink=0.3,distance=12ms
+    compare_between_sites "2+2 hosts and fast uplink" $size 0011 $fast
   done
+  compare_between_sites "3+2 hosts and fast uplink" 4M 00011 $fast
+  compare_between_sites "4+4 hosts and fast uplink" 4M 00001111 $fast
+  compare_between_sites "2+2+2 hosts and fast uplink" 4M 001122 $fast
 }
 
 # the share of a 1 Gbit/s link that 8 MiB reach on five layouts, with and without TLS (root; 1 min)
