@@ -133,10 +133,9 @@ func advertisedEndpoint(cfg Config, via netip.Addr, port int) (endpoint, error) 
 // advertisedAddrs returns the value of endpoint.networks that cfg selects.
 func advertisedAddrs(cfg Config, via netip.Addr, port string) ([][]string, error) {
 	if cfg.Advertise != "" {
-		return [][]string{{withDefaultPort(cfg.Advertise, port)}}, nil
+		return [][]string{withLoopback(cfg, port)}, nil
 	}
-	listensEverywhere := cfg.Listen == "" || net.ParseIP(cfg.Listen).IsUnspecified()
-	if !listensEverywhere {
+	if !cfg.listensEverywhere() {
 		return [][]string{{net.JoinHostPort(cfg.Listen, port)}}, nil
 	}
 	if cfg.Network == "" {
@@ -154,6 +153,29 @@ func advertisedAddrs(cfg Config, via netip.Addr, port string) ([][]string, error
 	}
 	return networks, nil
 }
+
+// withLoopback returns the addresses of a listener on port for which cfg.Advertise is set. The ranks of this host
+// get a loopback address, because the advertised address may belong to a router, and many routers do not forward
+// a connection back into the network that it has come from.
+func withLoopback(cfg Config, port string) []string {
+	advertised := withDefaultPort(cfg.Advertise, port)
+	if isLoopback(advertised) { // only the ranks of this host can be meant to dial it
+		return []string{advertised}
+	}
+
+	loopback := netif.Loopback
+	if cfg.listensOnLoopbackOnly() {
+		loopback = cfg.Listen
+	}
+	return []string{net.JoinHostPort(loopback, port), advertised}
+}
+
+// listensEverywhere reports whether c.Listen leaves the choice of addresses open.
+func (c Config) listensEverywhere() bool {
+	return c.Listen == "" || net.ParseIP(c.Listen).IsUnspecified()
+}
+
+func (c Config) listensOnLoopbackOnly() bool { return net.ParseIP(c.Listen).IsLoopback() }
 
 // withDefaultPort adds port to addr, which is "host" or "host:port", unless it has one.
 func withDefaultPort(addr, port string) string {

@@ -24,9 +24,11 @@ func TestAdvertised(t *testing.T) {
 	}{
 		{"listen address", Config{Listen: "10.1.2.3"}, "10.1.2.3:4711"},
 		{"IPv6", Config{Listen: "fd00::1"}, "[fd00::1]:4711"},
-		{"advertise a name", Config{Listen: "10.1.2.3", Advertise: "node-3.example"}, "node-3.example:4711"},
-		{"advertise with a port", Config{Advertise: "gate.example:9000"}, "gate.example:9000"},
-		{"advertise IPv6", Config{Advertise: "fd00::9"}, "[fd00::9]:4711"},
+		{"advertise a name", Config{Listen: "10.1.2.3", Advertise: "node-3.example"}, "127.0.0.1:4711,node-3.example:4711"},
+		{"advertise with a port", Config{Advertise: "gate.example:9000"}, "127.0.0.1:4711,gate.example:9000"},
+		{"advertise IPv6", Config{Advertise: "fd00::9"}, "127.0.0.1:4711,[fd00::9]:4711"},
+		{"advertise a tunnel to loopback", Config{Listen: "::1", Advertise: "gate.example"}, "[::1]:4711,gate.example:4711"},
+		{"advertise a local proxy", Config{Advertise: "127.0.0.1:9000"}, "127.0.0.1:9000"},
 	} {
 		e, err := advertisedEndpoint(c.cfg, netip.Addr{}, 4711)
 		got := strings.Join(e.addrs(), ",")

@@ -21,9 +21,10 @@ type Config struct {
 	// and IPv6 addresses. In a job that is confined to one host (transport.Identity.Loopback), an empty Listen
 	// means loopback only, unless Advertise is set.
 	Listen string
-	// Advertise is the "host" or "host:port" that other ranks dial, for use behind NAT or a
+	// Advertise is the "host" or "host:port" that ranks on other hosts dial, for use behind NAT or a
 	// Kubernetes service. Names are resolved by the dialer. It defaults to RINGO_ADVERTISE, then to
-	// Listen, then to the local addresses selected by Network.
+	// Listen, then to the local addresses selected by Network. If it is set, the process also listens on
+	// loopback, where the ranks of its own host dial it.
 	Advertise string
 	// Ports restricts the listening port. It defaults to RINGO_PORTS, then to an ephemeral port.
 	Ports PortRange

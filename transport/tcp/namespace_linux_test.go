@@ -259,3 +259,23 @@ func TestUnequalListsOfNetworks(t *testing.T) {
 	}
 	assert.Equal(t, 1, strings.Count(log.String(), "set the same RINGO_NETWORK"), log.String())
 }
+
+// TestNeighborIgnoresAdvertisedAddress dials a rank of the same host, which has no route to the advertised address.
+func TestNeighborIgnoresAdvertisedAddress(t *testing.T) {
+	if ranInPrivateNetwork(t) {
+		return
+	}
+	require.NoError(t, shell("ip address add 10.1.2.3/24 dev lo"))
+
+	for _, cfg := range []Config{{}, {Listen: "0.0.0.0"}, {Listen: "10.1.2.3"}, {Listen: "127.0.0.2"}, {Network: "10.1.2.0/24"}} {
+		cfg.Advertise = "203.0.113.7:9000"
+		tr := newTransport(cfg, transport.Identity{})
+		defer tr.Close()
+		l, err := tr.Listen(t.Context())
+		require.NoError(t, err)
+
+		nc, err := tr.dialAny(t.Context(), l.Addr())
+		require.NoError(t, err, "%+v", cfg)
+		nc.Close()
+	}
+}

@@ -93,6 +93,9 @@ func (t *tcpTransport) openSocket(ctx context.Context) (net.Listener, error) {
 		}
 		hosts = append(selected, netif.Loopback) // see orderAddrs
 	}
+	if t.cfg.Advertise != "" && !t.cfg.listensEverywhere() && !t.cfg.listensOnLoopbackOnly() {
+		hosts = append(hosts, netif.Loopback) // see withLoopback
+	}
 	return connlimit.Listen(ctx, hosts, t.cfg.Ports.Min, t.cfg.Ports.Max)
 }
 
