@@ -81,6 +81,16 @@ func Redact(address string) string {
 	return scheme + "://" + rest[at+1:]
 }
 
+// AdvertisedHost returns the host in RINGO_ADVERTISE, or "" if that is not set. It omits a port, which is that of a
+// rank and says nothing about the port of a store.
+func AdvertisedHost(getenv func(string) string) string {
+	addr := getenv("RINGO_ADVERTISE")
+	if host, _, err := net.SplitHostPort(addr); err == nil {
+		return host
+	}
+	return strings.Trim(addr, "[]")
+}
+
 // A store port that is derived from a job's ID lies between 28000 and 28999.
 const (
 	firstDerivedPort = 28000

@@ -48,6 +48,9 @@ type Launch struct {
 	// Network restricts the addresses on which this rank serves the store to those of an interface or a
 	// subnet, loopback, and the one that Store names. It has the syntax of RINGO_NETWORK; "" means all.
 	Network string
+	// Advertised is the name or IP address at which other hosts reach this one through NAT, or "". It is the
+	// result of [AdvertisedHost].
+	Advertised string
 }
 
 // HasCredentials reports whether l has a token or certificates.
@@ -133,6 +136,7 @@ func (l Launch) OwnsStore() bool {
 //   - RINGO_TLS_CERT, RINGO_TLS_KEY and RINGO_TLS_CA: the files of [transport.TLSFiles].
 //   - RINGO_INSECURE (true or false): see [Launch.Insecure].
 //   - RINGO_NETWORK: see [Launch.Network].
+//   - RINGO_ADVERTISE: see [Launch.Advertised].
 //
 // # Job ID
 //
@@ -204,7 +208,7 @@ func localPosition(d *detection, agreeing []detection) (rank, size int) {
 }
 
 // StoreFromEnv is like [FromEnv] for a program that determines its own rank and world size. It
-// reads only RINGO_JOB, RINGO_STORE, RINGO_SERVE, RINGO_NETWORK and the credentials. The result's
+// reads only RINGO_JOB, RINGO_STORE, RINGO_SERVE, RINGO_NETWORK, RINGO_ADVERTISE and the credentials. The result's
 // Store is "" if RINGO_STORE is not set.
 func StoreFromEnv(getenv func(string) string, rank, worldSize int) (Launch, error) {
 	if rank < 0 || rank >= worldSize {
@@ -224,7 +228,8 @@ func StoreFromEnv(getenv func(string) string, rank, worldSize int) (Launch, erro
 	return l, nil
 }
 
-// readStoreOptions sets l.Serve, l.Forwarded, l.Network and the credentials. l.Store must already be set.
+// readStoreOptions sets l.Serve, l.Forwarded, l.Network, l.Advertised and the credentials. l.Store must already
+// be set.
 func (e environment) readStoreOptions(l *Launch) error {
 	serve, err := e.serve(*l)
 	if err != nil {
@@ -245,6 +250,7 @@ func (e environment) readStoreOptions(l *Launch) error {
 	l.TLS = TLSFiles(e.get)
 	l.Insecure = insecure
 	l.Network = e.get("RINGO_NETWORK")
+	l.Advertised = AdvertisedHost(e.get)
 	return nil
 }
 

@@ -36,13 +36,14 @@ import (
 // (docs/adr/membership.md), so calls wait while the client reconnects and then repeat their requests
 // (retry).
 type client struct {
-	addr      string // for error messages
-	localAddr net.Addr
-	server    hello           // the server that the client first connected to
-	secured   bool            // see Authenticated
-	ctx       context.Context // its cause is ErrClosed or ErrLost
-	stop      context.CancelCauseFunc
-	wg        sync.WaitGroup
+	addr       string          // for error messages
+	localAddr  net.Addr        // of the first connection
+	remoteAddr net.Addr        // of the first connection
+	server     hello           // the server that the client first connected to
+	secured    bool            // see Authenticated
+	ctx        context.Context // its cause is ErrClosed or ErrLost
+	stop       context.CancelCauseFunc
+	wg         sync.WaitGroup
 
 	current   atomic.Pointer[hello] // the server that has the store now
 	homes     []endpoint            // where to dial that server: all its addresses, or the one that has worked; used only by run
@@ -70,6 +71,7 @@ func newClient(dialer storeDialer, a attempt) *client {
 	c := &client{
 		addr:        a.endpoint.addr,
 		localAddr:   a.conn.LocalAddr(),
+		remoteAddr:  a.conn.RemoteAddr(),
 		server:      a.server,
 		secured:     launcher.Launch{Token: a.endpoint.token, TLS: dialer.TLS}.HasCredentials(),
 		connected:   make(chan struct{}),

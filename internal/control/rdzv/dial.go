@@ -14,6 +14,8 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/net/auth"
 	"github.com/ringo-ccl/ringo/internal/net/connlimit"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
+	"github.com/ringo-ccl/ringo/internal/net/netif"
 	"github.com/ringo-ccl/ringo/internal/net/redial"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 	"github.com/ringo-ccl/ringo/transport"
@@ -39,6 +41,12 @@ func Dial(ctx context.Context, addr string, config ClientConfig) (Store, error) 
 	names := &resolver{host: host}
 	listEndpoints := func(ctx context.Context) ([]endpoint, error) {
 		ips, err := names.addresses(ctx)
+		if config.advertises(host) || slices.ContainsFunc(ips, config.advertises) {
+			// The store is behind the same router as this process, and the router may not forward connections
+			// from the inside. If the store is also on this host, loopback leads to it.
+			ips = slices.Concat(ips, []string{netif.Loopback})
+		}
+
 		endpoints := make([]endpoint, len(ips))
 		for i, ip := range ips {
 			endpoints[i] = endpoint{addr: net.JoinHostPort(ip, port), token: config.Token}
@@ -84,6 +92,23 @@ func LocalAddr(s Store) netip.Addr {
 	return netip.Addr{}
 }
 
+// View returns what this process has learned about NAT from its first connection to s.
+func View(s Store) extension.StoreView {
+	switch s := s.(type) {
+	case *Handle:
+		return View(s.Store)
+	case *client:
+		return extension.StoreView{Seen: ipOf(s.server.Seen), Dialed: ipOf(s.remoteAddr.String()), Reached: ipOf(s.server.Addr)}
+	}
+	return extension.StoreView{Unknown: true}
+}
+
+// ipOf returns the IP address in "ip:port", without a zone. It returns the zero Addr if hostPort has another form.
+func ipOf(hostPort string) netip.Addr {
+	parsed, _ := netip.ParseAddrPort(hostPort)
+	return parsed.Addr().Unmap().WithZone("")
+}
+
 // Retry intervals and timeouts for connecting to a store.
 const (
 	minBackoff       = 10 * time.Millisecond
@@ -112,9 +137,13 @@ type ClientConfig struct {
 	// Name identifies this process in errors and logs, for example "rank 3".
 	Name string
 
+	advertised      string                                  // see launcher.Launch.Advertised
 	conflictTimeout time.Duration                           // 0 means defaultConflictTimeout
 	dial            func(context.Context) (net.Conn, error) // replaces the network in tests
 }
+
+// advertises reports whether host is the address that this process advertises.
+func (c ClientConfig) advertises(host string) bool { return host != "" && host == c.advertised }
 
 // conflictWait returns how long to wait for an occupied address to become free.
 func (c ClientConfig) conflictWait() time.Duration {

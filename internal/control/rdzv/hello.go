@@ -24,6 +24,7 @@ type hello struct {
 	// PIDNamespace identifies the namespace of PID. It is empty if unknown.
 	PIDNamespace string `json:"pid_namespace,omitempty"`
 	Addr         string `json:"addr,omitempty"` // the sender's end of the connection
+	Seen         string `json:"seen,omitempty"` // the receiver's end, as the sender sees it
 
 	// Set by a client:
 	Client  string `json:"client,omitempty"`  // random client ID
@@ -76,6 +77,7 @@ func newHello(job, name string) hello {
 // encode returns the hello to send on conn.
 func (h hello) encode(conn net.Conn) []byte {
 	h.Addr = conn.LocalAddr().String()
+	h.Seen = conn.RemoteAddr().String()
 	b, _ := json.Marshal(h) // cannot fail: strings and numbers only
 	return b
 }

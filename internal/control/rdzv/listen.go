@@ -93,7 +93,10 @@ func listenOnFreePort(ctx context.Context, l launcher.Launch, loopback bool) (li
 		return nil, nil, err
 	}
 	_, port, _ := net.SplitHostPort(listener.Addr().String())
-	return listener, addrsIn(networks, port), nil
+	if l.Advertised != "" {
+		addrs = append(addrs, net.JoinHostPort(l.Advertised, port))
+	}
+	return listener, append(addrs, addrsIn(networks, port)...), nil
 }
 
 // storePorts returns the range in RINGO_PORTS, or 0 to 0, which selects any free port.

@@ -122,7 +122,14 @@ func newOpener(l launcher.Launch, log *slog.Logger) *opener {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
-	client := ClientConfig{Token: l.Token, TLS: l.TLS, Insecure: l.Insecure, Job: l.Job, Name: rankName(l.Rank)}
+	client := ClientConfig{
+		Token:      l.Token,
+		TLS:        l.TLS,
+		Insecure:   l.Insecure,
+		Job:        l.Job,
+		Name:       rankName(l.Rank),
+		advertised: l.Advertised,
+	}
 	return &opener{Launch: l, log: log, client: client}
 }
 
