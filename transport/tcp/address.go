@@ -15,14 +15,17 @@ import (
 )
 
 // An endpoint is the listening address that a rank publishes, in the form
-// "hostID|socketID|addr:port,addr:port;addr:port". Only ranks with the same host ID dial its loopback
-// addresses.
+// "hostID|socketID|addr:port,addr:port;addr:port", which may be followed by "|seen". Only ranks with the same
+// host ID dial its loopback addresses.
 type endpoint struct {
 	host     string // identity of the machine and network namespace
 	socketID uint64 // identifies the listening socket, since addresses are not unique
 	// networks has one element for each network in Config.Network, or a single element if none is configured. Each
 	// element lists alternative addresses of the form "ip:port" or "name:port", best first.
 	networks [][]string
+	// seen is the address at which the store sees the rank. It is set only if that address does not belong to
+	// the rank's host, or if the rank advertises another one. It appears in errors, and is never dialed.
+	seen netip.Addr
 }
 
 func (e endpoint) String() string {
@@ -30,11 +33,28 @@ func (e endpoint) String() string {
 	for _, addrs := range e.networks {
 		lists = append(lists, strings.Join(addrs, ","))
 	}
-	return fmt.Sprintf("%s|%x|%s", e.host, e.socketID, strings.Join(lists, ";"))
+
+	s := fmt.Sprintf("%s|%x|%s", e.host, e.socketID, strings.Join(lists, ";"))
+	if e.seen.IsValid() {
+		s += "|" + e.seen.String()
+	}
+	return s
 }
 
 // addrs returns the addresses on all networks, best first.
 func (e endpoint) addrs() []string { return slices.Concat(e.networks...) }
+
+// remoteIPs returns the IP addresses at which other hosts dial e. It omits names.
+func (e endpoint) remoteIPs() []netip.Addr {
+	var ips []netip.Addr
+	for _, addr := range e.addrs() {
+		parsed, err := netip.ParseAddrPort(addr)
+		if err == nil && !parsed.Addr().IsLoopback() {
+			ips = append(ips, parsed.Addr())
+		}
+	}
+	return ips
+}
 
 // on returns e with only the networks that have the given indexes.
 func (e endpoint) on(networks ...int) endpoint {
@@ -60,6 +80,14 @@ func parseEndpoint(s string) (endpoint, error) {
 	}
 
 	e := endpoint{host: host, socketID: socketID}
+	list, seen, hasSeen := strings.Cut(list, "|")
+	if hasSeen {
+		e.seen, _ = netip.ParseAddr(seen)
+		if !e.seen.IsValid() || e.seen.String() != seen {
+			return endpoint{}, fmt.Errorf("address %.64q ends with %.64q, want an IP address", s, seen)
+		}
+	}
+
 	for network := range strings.SplitSeq(list, ";") {
 		e.networks = append(e.networks, strings.Split(network, ","))
 	}

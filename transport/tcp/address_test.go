@@ -82,7 +82,9 @@ func TestParsePortRange(t *testing.T) {
 func FuzzParseEndpoint(f *testing.F) {
 	f.Add("host|1f|127.0.0.1:80,[::1]:80")
 	f.Add("host|1f|127.0.0.1:80,10.0.0.1:80;127.0.0.1:80,10.1.0.1:80")
-	f.Add("host|127.0.0.1:80,[::1]:80") // invalid: it has no socket ID
+	f.Add("host|1f|127.0.0.1:80,172.17.0.2:80|203.0.113.7")
+	f.Add("host|1f|10.0.0.1:80|FD00::1") // invalid: the last address is not canonical
+	f.Add("host|127.0.0.1:80,[::1]:80")  // invalid: it has no socket ID
 	f.Fuzz(func(t *testing.T, s string) {
 		e, err := parseEndpoint(s)
 		if err != nil {

@@ -50,6 +50,7 @@ func (t *tcpTransport) DialOn(ctx context.Context, addr string, peer transport.P
 				"set its Listen or Advertise address to one that this host can reach", transport.ErrPeerLost, addr))
 	}
 
+	to.peer = &e
 	first, err := t.dialPreferred(ctx, to)
 	if err != nil {
 		return nil, t.OpError("dial", peer.Rank, fmt.Errorf("%s: %w", addr, err))
@@ -151,7 +152,7 @@ func (t *tcpTransport) dialAny(ctx context.Context, addr string) (net.Conn, erro
 		return nil, fmt.Errorf("%w: this host cannot dial %s", transport.ErrNotSupported, addr)
 	}
 
-	winner, _, err := t.dialParallel(ctx, target{addrs: candidates, socketID: e.socketID}, fallbackDelay)
+	winner, _, err := t.dialParallel(ctx, target{addrs: candidates, socketID: e.socketID, peer: &e}, fallbackDelay)
 	if isHostUnreachable(err) {
 		err = fmt.Errorf("%w: %w", extension.ErrUnreachable, err)
 	}
@@ -200,6 +201,8 @@ type target struct {
 	addrs    []string // best first
 	socketID uint64
 	from     string // a local network whose address should be the source, or ""; see sourceFor
+
+	peer *endpoint // the source of addrs, for the advice about NAT; may be nil
 }
 
 // dialPreferred is like dialParallel, but uses a later address only if the first one fails or stays
@@ -222,7 +225,7 @@ func (t *tcpTransport) dialPreferred(ctx context.Context, to target) (dialResult
 	}
 
 	if winner.addr != to.addrs[0] {
-		t.logFallback(winner.addr, failed)
+		t.logFallback(winner.addr, failed.withFirewallAdvice())
 	}
 	recordDialOutcome(winner.addr, failed.unresponsive())
 	return winner, nil
@@ -248,13 +251,44 @@ func (t *tcpTransport) dialParallel(ctx context.Context, to target, headStart ti
 	cancel()
 	race.awaitLosers()
 	if !ok {
-		return dialResult{}, nil, race.failed.classify(ctx)
+		return dialResult{}, nil, classify(ctx, t.withAdvice(to, race.failed))
 	}
 	return winner, race.failed, nil
 }
 
+// withAdvice returns failed, the attempts to connect to a target, with the advice that fits them.
+func (t *tcpTransport) withAdvice(to target, failed dialErrors) error {
+	if to.peer != nil {
+		if advice := t.natAdvice(*to.peer, failed); advice != "" {
+			return fmt.Errorf("%w (%s)", failed, advice)
+		}
+	}
+	return failed.withFirewallAdvice()
+}
+
+// classify wraps failed, the error of a dial, together with the context's cause if ctx is done, or with
+// ErrPeerLost if the peer has exited or is unreachable.
+func classify(ctx context.Context, failed error) error {
+	deadline, hasDeadline := ctx.Deadline()
+	if hasDeadline && !time.Now().Before(deadline) {
+		<-ctx.Done() // the dialer's own timer can fire just before the context's
+	}
+
+	switch {
+	case ctx.Err() != nil:
+		return fmt.Errorf("%w: %w", context.Cause(ctx), failed)
+	case auth.IsRejection(failed): // then it is irrelevant that another address is unreachable
+		return failed
+	case errors.Is(failed, transport.ErrPeerLost): // from Authenticate; do not add it twice
+		return failed
+	case stream.IsPeerGone(failed) || errors.Is(failed, errNoResponse):
+		return fmt.Errorf("%w: %w", transport.ErrPeerLost, failed)
+	}
+	return failed
+}
+
 // logFallback logs the first time that this transport uses an address other than a peer's best.
-func (t *tcpTransport) logFallback(addr string, cause dialErrors) {
+func (t *tcpTransport) logFallback(addr string, cause error) {
 	if logged := t.loggedFallback.Swap(true); logged {
 		return
 	}
@@ -478,25 +512,20 @@ func (failed dialErrors) unresponsive() []string {
 	return addrs
 }
 
-// classify wraps failed together with the context's cause if ctx is done, or with ErrPeerLost if the
-// peer has exited or is unreachable.
-func (failed dialErrors) classify(ctx context.Context) error {
-	deadline, hasDeadline := ctx.Deadline()
-	if hasDeadline && !time.Now().Before(deadline) {
-		<-ctx.Done() // the dialer's own timer can fire just before the context's
-	}
-
-	switch {
-	case ctx.Err() != nil:
-		return fmt.Errorf("%w: %w", context.Cause(ctx), failed)
-	case auth.IsRejection(failed): // then it is irrelevant that another address is unreachable
-		return failed
-	case errors.Is(failed, transport.ErrPeerLost): // from Authenticate; do not add it twice
-		return failed
-	case stream.IsPeerGone(failed) || errors.Is(failed, errNoResponse):
-		return fmt.Errorf("%w: %w", transport.ErrPeerLost, failed)
+// withFirewallAdvice returns failed, with advice if a firewall may have caused it.
+func (failed dialErrors) withFirewallAdvice() error {
+	mayBeFirewall := errors.Is(failed, errNoResponse) || errors.Is(failed, syscall.EHOSTUNREACH)
+	if mayBeFirewall {
+		return fmt.Errorf("%w (if a firewall blocks this port, set RINGO_PORTS to an open range; "+
+			"if it limits the number of connections, set RINGO_CONNS=1; "+
+			"if this network does not connect the hosts, set RINGO_NETWORK)", failed)
 	}
 	return failed
+}
+
+// lackResources reports whether an attempt has failed because this host is out of descriptors or ports.
+func (failed dialErrors) lackResources() bool {
+	return errors.Is(failed, syscall.EMFILE) || errors.Is(failed, syscall.ENFILE) || errors.Is(failed, syscall.EADDRNOTAVAIL)
 }
 
 func (failed dialErrors) Error() string {
@@ -506,13 +535,6 @@ func (failed dialErrors) Error() string {
 			b.WriteString("; ")
 		}
 		fmt.Fprintf(&b, "%s: %v", attempt.addr, attempt.err)
-	}
-
-	mayBeFirewall := errors.Is(failed, errNoResponse) || errors.Is(failed, syscall.EHOSTUNREACH)
-	if mayBeFirewall {
-		b.WriteString(" (if a firewall blocks this port, set RINGO_PORTS to an open range; " +
-			"if it limits the number of connections, set RINGO_CONNS=1; " +
-			"if this network does not connect the hosts, set RINGO_NETWORK)")
 	}
 	return b.String()
 }

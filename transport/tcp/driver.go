@@ -125,5 +125,5 @@ func (d *Driver) Open(ctx context.Context, id transport.Identity) (transport.Tra
 	if id.Loopback && cfg.Listen == "" && cfg.Advertise == "" {
 		cfg.Listen = netif.Loopback
 	}
-	return open(cfg, id)
+	return open(ctx, cfg, id)
 }

@@ -3,13 +3,14 @@
 package tcp
 
 import (
+	"context"
 	"fmt"
 	"runtime"
 
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-func open(Config, transport.Identity) (transport.Transport, error) {
+func open(context.Context, Config, transport.Identity) (transport.Transport, error) {
 	err := fmt.Errorf("%w on %s: requires Linux or macOS; "+
 		"run the ranks as goroutines of one process with the inproc transport, or use Linux, for example in WSL 2",
 		transport.ErrNotSupported, runtime.GOOS)

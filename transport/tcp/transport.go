@@ -28,6 +28,7 @@ type tcpTransport struct {
 	cfg      Config
 	networks []string                   // the elements of cfg.Network
 	local    atomic.Pointer[netip.Addr] // local address reported by Network
+	store    extension.StoreView        // see nat.go
 
 	loggedFallback atomic.Bool // see logFallback
 	loggedNetworks atomic.Bool // see socketDialer
@@ -35,8 +36,10 @@ type tcpTransport struct {
 
 var _ extension.TCP = (*tcpTransport)(nil)
 
-func open(cfg Config, id transport.Identity) (transport.Transport, error) {
-	return newTransport(cfg, id), nil
+func open(ctx context.Context, cfg Config, id transport.Identity) (transport.Transport, error) {
+	t := newTransport(cfg, id)
+	t.store = extension.StoreViewOf(ctx)
+	return t, nil
 }
 
 func newTransport(cfg Config, id transport.Identity) *tcpTransport {
@@ -103,6 +106,7 @@ func (t *tcpTransport) openSocket(ctx context.Context) (net.Listener, error) {
 func (t *tcpTransport) publishedAddr(local net.Addr, socketID uint64) (string, error) {
 	e, err := advertisedEndpoint(t.cfg, t.Identity().RendezvousIP, local.(*net.TCPAddr).Port)
 	e.socketID = socketID
+	e.seen = t.seenToPublish(e)
 	return e.String(), err
 }
 

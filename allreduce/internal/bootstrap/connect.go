@@ -13,6 +13,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -85,9 +86,23 @@ func (c *connector) openPeers(ctx context.Context, peers []int) error {
 	err := c.openAll(ctx, peers)
 	if errors.Is(err, errNoDial) { // the peer may be waiting for a third rank to accept
 		unconnected := slices.DeleteFunc(slices.Clone(peers), c.connected)
-		return attributeTimeout(ctx, c.health, health.PublishTimeout/2, unconnected, err)
+		return attributeTimeout(ctx, c.health, health.PublishTimeout/2, unconnected, c.acceptAdvice(), err)
 	}
 	return err
+}
+
+// acceptAdvice returns a suffix for the error of a rank that no peer has dialed in time, or "". If this rank is
+// behind NAT, the peer may be dialing it in vain. The peer's error would say so, but this rank's deadline can pass first.
+func (c *connector) acceptAdvice() string {
+	adviser, ok := c.tr.(extension.NATAdviser)
+	if !ok {
+		return ""
+	}
+	advice := adviser.AcceptAdvice(c.listener.Addr())
+	if advice == "" {
+		return ""
+	}
+	return fmt.Sprintf(" (it may be unable to dial rank %d: %s)", c.health.LaunchRank(c.rank), advice)
 }
 
 // openAll dials the higher ranks among peers while it accepts the lower ones, so that a slow peer in one
@@ -242,14 +257,15 @@ func (c *connector) disconnect() error {
 
 // attributeTimeout turns err into an error that blames ranks, the peers that have not responded, if the
 // deadline of ctx has passed. Those peers may themselves be waiting for a third rank. It therefore first waits
-// for delay, so that a rank that was waiting directly for the straggler can publish its error first.
+// for delay, so that a rank that was waiting directly for the straggler can publish its error first. The
+// text of the error ends with suffix.
 //
 // It returns err unchanged if the deadline has not passed, or if a collective is running. A collective has a
 // better way to find the straggler; see health.Monitor.Expire.
-func attributeTimeout(ctx context.Context, h *health.Monitor, delay time.Duration, ranks []int, err error) error {
+func attributeTimeout(ctx context.Context, h *health.Monitor, delay time.Duration, ranks []int, suffix string, err error) error {
 	if !errors.Is(ctx.Err(), context.DeadlineExceeded) || h.Ops.Running() != 0 {
 		return err
 	}
 	h.AwaitAbort(delay)
-	return h.Blame(ranks[0], fmt.Errorf("%w: no response from %s", context.Cause(ctx), h.Phrase(ranks)))
+	return h.Blame(ranks[0], fmt.Errorf("%w: no response from %s%s", context.Cause(ctx), h.Phrase(ranks), suffix))
 }

@@ -116,7 +116,7 @@ type Connections struct {
 	open              map[string]openTransport // by name
 	unboundNICs       []transport.NIC          // by rank; see nicChoice
 	connector         *connector               // for Transport
-	identity          transport.Identity       // with which the transports were opened
+	identity          identity                 // with which the transports were opened
 	p2p               p2pTransports
 	pool              *mempool.Pool // scratch memory of Runner; nil while members is
 	coarse            bool          // some member has a GPU; see pipeline.Config.Coarse

@@ -20,8 +20,14 @@ type openTransport struct {
 	listener transport.Listener
 }
 
-func openDriver(ctx context.Context, d transport.Driver, id transport.Identity) (openTransport, error) {
-	tr, err := d.Open(ctx, id)
+// An identity holds what a driver is told about the rank that opens it.
+type identity struct {
+	transport.Identity
+	storeView extension.StoreView
+}
+
+func openDriver(ctx context.Context, d transport.Driver, id identity) (openTransport, error) {
+	tr, err := d.Open(extension.WithStoreView(ctx, id.storeView), id.Identity)
 	if err != nil {
 		return openTransport{}, err
 	}
@@ -65,8 +71,8 @@ func (c *Config) token(store *rdzv.Handle) []byte {
 }
 
 // identity returns the identity with which a rank that uses store opens a transport.
-func (c *Config) identity(store *rdzv.Handle, job uint64, rank, size int) transport.Identity {
-	return transport.Identity{
+func (c *Config) identity(store *rdzv.Handle, job uint64, rank, size int) identity {
+	id := transport.Identity{
 		Job:          job,
 		Token:        c.token(store),
 		TLS:          c.TLS,
@@ -79,6 +85,7 @@ func (c *Config) identity(store *rdzv.Handle, job uint64, rank, size int) transp
 		RendezvousIP: rdzv.LocalAddr(store),
 		Loopback:     store.Loopback,
 	}
+	return identity{Identity: id, storeView: rdzv.View(store)}
 }
 
 // Prepare implements [membership.DataPlane]. It opens and closes all drivers, to find out whether they work
@@ -142,7 +149,7 @@ func (cs *Connections) openInstance(ctx context.Context, name string, job uint64
 }
 
 // openDrivers adds the available transports to opened, even if it fails, and describes them in self.
-func (c *Config) openDrivers(ctx context.Context, id transport.Identity, opened map[string]openTransport, self *member) error {
+func (c *Config) openDrivers(ctx context.Context, id identity, opened map[string]openTransport, self *member) error {
 	var failures []error
 	for _, driver := range c.Drivers {
 		o, err := openDriver(ctx, driver, id)

@@ -105,7 +105,7 @@ func (cs *Connections) debuggerHolds(rank int) bool {
 func (cs *Connections) mapError(ctx context.Context, ranks []int, cause error) error {
 	err := fmt.Errorf("share memory with %s: %w", cs.Health.Phrase(ranks), cause)
 	if op, ok := errors.AsType[*transport.OpError](err); ok && op.Peer >= 0 {
-		return attributeTimeout(ctx, cs.Health, 0, []int{op.Peer}, err)
+		return attributeTimeout(ctx, cs.Health, 0, []int{op.Peer}, "", err)
 	}
 	return err
 }

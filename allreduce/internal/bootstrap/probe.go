@@ -140,7 +140,7 @@ func (c *connector) awaitProbe(ctx context.Context, p *probe) error {
 		if err := c.tr.Wait(ctx); err != nil {
 			// The silent peers may be blocked on a third rank.
 			silent := slices.Sorted(maps.Keys(p.outstanding))
-			return attributeTimeout(ctx, c.health, health.PublishTimeout, silent, err)
+			return attributeTimeout(ctx, c.health, health.PublishTimeout, silent, "", err)
 		}
 	}
 	return nil

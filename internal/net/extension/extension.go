@@ -24,6 +24,7 @@ type TCP interface {
 	HostSetter
 	Multinetwork
 	Multisocket
+	NATAdviser
 	NetworkDescriber
 	PathDescriber
 	Sleeper
