@@ -36,9 +36,9 @@ type Store struct {
 // Only this host can reach the new store.
 func Open(program string) (*Store, error) { return open(program, listenOnLoopback) }
 
-// OpenForHosts is like Open for a job with ranks on other hosts. The store follows RINGO_NETWORK and
-// RINGO_PORTS. The content of RINGO_TOKEN_FILE becomes one of the Variables, since only this host may
-// have the file.
+// OpenForHosts is like Open for a job with ranks on other hosts. The store follows RINGO_NETWORK,
+// RINGO_PORTS and RINGO_ADVERTISE. The content of RINGO_TOKEN_FILE becomes one of the Variables, since only
+// this host may have the file.
 func OpenForHosts(program string) (*Store, error) {
 	token, err := launcher.ConfiguredToken(os.Getenv)
 	if err != nil {
@@ -55,7 +55,7 @@ func OpenForHosts(program string) (*Store, error) {
 	return s, err
 }
 
-// A listenFunc opens the listener of a store, and returns the IP addresses at which to look for it.
+// A listenFunc opens the listener of a store, and returns the hosts at which to look for it.
 type listenFunc func() (listener net.Listener, hosts []string, err error)
 
 func listenOnLoopback() (net.Listener, []string, error) {
@@ -96,6 +96,9 @@ func listenOnNetwork() (net.Listener, []string, error) {
 
 	// Search the ports from the top, because the transports of local ranks search them from the bottom.
 	listener, err := connlimit.Listen(context.Background(), listenOn, last, first)
+	if advertised := launcher.AdvertisedHost(os.Getenv); advertised != "" {
+		hosts = slices.Insert(hosts, 0, advertised)
+	}
 	return listener, hosts, err
 }
 

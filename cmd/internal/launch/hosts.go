@@ -170,11 +170,12 @@ func (c *cluster) connect(program string) error {
 	}
 
 	c.hosts, err = remote.Connect(c.layout, c.processes(), remote.Config{
-		SSH:        c.ssh,
-		Program:    program,
-		Env:        slices.Concat(forwardedVariables(), c.exports, c.store.Variables()),
-		StoreAddrs: c.store.Addrs(),
-		Timeout:    timeout,
+		SSH:         c.ssh,
+		Program:     program,
+		Env:         slices.Concat(forwardedVariables(), c.exports, c.store.Variables()),
+		StoreAddrs:  c.store.Addrs(),
+		ServesStore: !c.store.IsExternal(),
+		Timeout:     timeout,
 	})
 	if err != nil {
 		return err

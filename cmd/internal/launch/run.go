@@ -42,7 +42,8 @@ If PROGRAM is a path or a Go program, ringo copies it there. Otherwise each host
 searches its PATH. Remote ranks receive the variables of -x, and the RINGO_*
 variables except those that describe one host: RINGO_ADVERTISE, RINGO_NODE and
 RINGO_PLACE. They run in the current directory, or in the home directory if
-their host lacks the current one.
+their host lacks the current one. Behind NAT, set RINGO_ADVERTISE to the public
+address in the login environment of each host, including this one.
 
 A host is lost when its ssh connection ends, or stalls for twice
 RINGO_PEER_TIMEOUT. Its ranks are then killed, and ringo does not use the host

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/gob"
 	"io"
+	"net/netip"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -61,6 +62,9 @@ type setup struct {
 	Env        []string // added to the environment of the login
 	StoreAddrs []string // see Config
 	Program    programInfo
+
+	// LauncherIPs are the addresses of the launcher's host, if the store runs there; see storeAdvice.
+	LauncherIPs []netip.Addr
 }
 
 // report is the agent's answer to a setup.

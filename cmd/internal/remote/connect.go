@@ -26,6 +26,8 @@ type Config struct {
 	// StoreAddrs are the addresses of one store, as "host:port". Each host finds one at which the store
 	// accepts the credentials in Env. If there are none, the hosts check nothing.
 	StoreAddrs []string
+	// ServesStore reports whether that store runs in this process.
+	ServesStore bool
 	// Timeout is how long an agent keeps its ranks running without hearing from the launcher.
 	Timeout time.Duration
 }
@@ -192,6 +194,11 @@ func (c *connector) connect(name string, initialRanks int, watchdog *ranks.Watch
 
 	h := newHost(name, session, interval)
 	s := &setup{Ranks: initialRanks, Dir: c.dir, Env: c.Env, StoreAddrs: c.StoreAddrs, Program: c.program.programInfo}
+	if c.ServesStore {
+		for _, network := range hostinfo.Networks() {
+			s.LauncherIPs = append(s.LauncherIPs, network.Addr())
+		}
+	}
 	if err := h.setUp(s, c.program); err != nil {
 		h.close()
 		return nil, err

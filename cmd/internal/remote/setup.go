@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"net"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -53,7 +54,7 @@ func (a *agent) prepare(s *setup, r *report) error {
 	}
 
 	if len(s.StoreAddrs) > 0 {
-		r.StoreAddr, r.Address, err = findStore(s.StoreAddrs, max(minConnectTimeout, a.timeout/4))
+		r.StoreAddr, r.Address, err = findStore(s, max(minConnectTimeout, a.timeout/4))
 	} else {
 		r.Address, err = os.Hostname()
 	}
@@ -119,9 +120,9 @@ func (a *agent) fetchProgram(path string) error {
 // exceeds the 5 s after which rendezvous.Dial reports wrong credentials.
 const minConnectTimeout = 5 * time.Second
 
-// findStore returns the first of addrs at which the store admits this host, and the IP address from which
-// the host has connected. It prefers the address from which the launcher has logged in.
-func findStore(addrs []string, connectTimeout time.Duration) (storeAddr, ownAddress string, err error) {
+// findStore returns the first of s.StoreAddrs at which the store admits this host, and the IP address from
+// which the host has connected. It prefers the address from which the launcher has logged in.
+func findStore(s *setup, connectTimeout time.Duration) (storeAddr, ownAddress string, err error) {
 	launch, err := launcher.StoreFromEnv(os.Getenv, 0, 1) // only for the credentials, so any rank will do
 	if err != nil {
 		return "", "", err
@@ -130,11 +131,12 @@ func findStore(addrs []string, connectTimeout time.Duration) (storeAddr, ownAddr
 
 	sshClient, _, _ := strings.Cut(os.Getenv("SSH_CONNECTION"), " ")
 	cost := func(addr string) int {
-		if host, _, _ := net.SplitHostPort(addr); host == sshClient {
+		if hostOf(addr) == sshClient {
 			return 0
 		}
 		return 1
 	}
+	addrs := s.StoreAddrs
 	slices.SortStableFunc(addrs, func(a, b string) int { return cmp.Compare(cost(a), cost(b)) })
 
 	// The addresses are tried together, so that the timeouts of blocked ones do not add up.
@@ -172,8 +174,34 @@ func findStore(addrs []string, connectTimeout time.Duration) (storeAddr, ownAddr
 	if loginErr != nil {
 		return "", "", loginErr
 	}
-	return "", "", fmt.Errorf("cannot reach the rendezvous store (%s); open its port, which RINGO_PORTS restricts, "+
-		"or launch from one of the hosts", strings.Join(failures, "; "))
+	return "", "", fmt.Errorf("cannot reach the rendezvous store (%s); %s", strings.Join(failures, "; "), storeAdvice(s, sshClient))
+}
+
+// storeAdvice returns the advice for a host that cannot connect to the store. sshClient is the address from which
+// the launcher has logged in.
+func storeAdvice(s *setup, sshClient string) string {
+	if len(s.LauncherIPs) == 0 {
+		return "check that the store is running and that its port is open"
+	}
+
+	const alternative = "or set RINGO_STORE to a standalone store (ringo store) that all hosts can reach"
+	seen, err := netip.ParseAddr(sshClient)
+	isOwn := slices.Contains(s.LauncherIPs, seen.WithZone(""))
+	isAdvertised := slices.ContainsFunc(s.StoreAddrs, func(addr string) bool { return hostOf(addr) == sshClient })
+	if err != nil || seen.IsLoopback() || isOwn || isAdvertised {
+		return "open its port on the launcher's host, which RINGO_PORTS restricts, " + alternative
+	}
+
+	// A jump host has the same effect as NAT.
+	return fmt.Sprintf("the launcher has logged in from %s, which is not one of its addresses; if it is behind NAT, "+
+		"set RINGO_ADVERTISE on each host, including the launcher's, to that host's public address, "+
+		"and open RINGO_PORTS at these addresses, %s", sshClient, alternative)
+}
+
+// hostOf returns the host in "host:port".
+func hostOf(addr string) string {
+	host, _, _ := net.SplitHostPort(addr)
+	return host
 }
 
 // tryStore logs in to the store at addr. It returns the IP address from which it has connected, even if

@@ -1,0 +1,24 @@
+package remote
+
+import (
+	"net/netip"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+)
+
+func TestStoreAdvice(t *testing.T) {
+	served := &setup{
+		StoreAddrs:  []string{"203.0.113.7:29000", "10.1.0.2:29000"},
+		LauncherIPs: []netip.Addr{netip.MustParseAddr("10.1.0.2"), netip.MustParseAddr("10.2.0.2")},
+	}
+	assert.Contains(t, storeAdvice(served, "198.51.100.1"), "RINGO_ADVERTISE")
+
+	// The launcher has logged in from the store's address, another network, the advertised address, a tunnel, or not with ssh.
+	for _, sshClient := range []string{"10.1.0.2", "10.2.0.2", "203.0.113.7", "127.0.0.1", ""} {
+		assert.NotContains(t, storeAdvice(served, sshClient), "RINGO_ADVERTISE", sshClient)
+	}
+
+	external := &setup{StoreAddrs: []string{"store:29000"}}
+	assert.NotContains(t, storeAdvice(external, "198.51.100.1"), "RINGO_ADVERTISE")
+}
