@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -60,6 +61,8 @@ type Network struct {
 	switchHost *Host    // test processes do not run on it
 	rules      []string // added by Drop, in nftables syntax
 	racks      int      // created by Racks
+	routers    []*Host  // the elements of Hosts that were passed to AddBehind
+	private    []*Host  // created by AddBehind
 }
 
 // New is like Open but closes the Network when t finishes. It skips t if CheckSupport fails.
@@ -203,7 +206,7 @@ func (n *Network) configureHosts(lans []LAN) error {
 
 // Close destroys the hosts and kills their processes.
 func (n *Network) Close() {
-	for _, h := range n.Hosts {
+	for _, h := range slices.Concat(n.private, n.Hosts) {
 		h.Halt()
 	}
 	if n.switchHost != nil { // nil if Open failed early

@@ -63,7 +63,7 @@ const (
 
 // setUpHost is a script that gives a host its own users, home directory and sshd configuration. Its arguments
 // are sharedDir and the user's login shell. sshd admits one command per connection, and listens on a port
-// that only ~/.ssh/config knows.
+// that only ~/.ssh/config knows. LOGIN_ENV may hold a further variable for the environment of a login.
 const setUpHost = `
 mount -t tmpfs -o mode=755 tmpfs /run
 mkdir -p /run/sshd /run/home/.ssh
@@ -87,7 +87,7 @@ HostKey /run/host_key
 PidFile none
 UsePAM no
 MaxSessions 1
-SetEnv TMPDIR=/mnt
+SetEnv TMPDIR=/mnt $LOGIN_ENV
 END
 
 if [ "$(hostname)" = host4 ]; then
@@ -111,24 +111,34 @@ type site struct {
 }
 
 func newSite(t *testing.T) *site {
+	network := newNetwork(t)
+	return newSiteOn(t, network, network.Hosts)
+}
+
+// newNetwork marks t as slow and parallel, and creates four hosts for it.
+func newNetwork(t *testing.T) *testhosts.Network {
 	testenv.Long(t)
 	testenv.Need(t, "sshd", findTools)
 	t.Parallel()
-	network := testhosts.New(t, 4)
+	return testhosts.New(t, 4)
+}
+
+// newSiteOn returns a site on hosts, which are those of network or are behind them.
+func newSiteOn(t *testing.T, network *testhosts.Network, hosts []*testhosts.Host) *site {
 	require.NoError(t, fillSharedDir())
 
 	ctx, cancel := context.WithTimeout(t.Context(), 2*testenv.TimeLimit(time.Minute))
 	t.Cleanup(cancel)
-	s := &site{Network: network, t: t, ctx: ctx, launcher: network.Hosts[3]}
+	s := &site{Network: network, t: t, ctx: ctx, launcher: hosts[3]}
 
 	for i, shell := range []string{"bash", "sh", "tcsh", "sh"} {
-		require.NoError(t, s.Hosts[i].Run("", "sh", "-ec", setUpHost, sharedDir, shell))
+		require.NoError(t, hosts[i].Run("", "sh", "-ec", setUpHost, sharedDir, shell))
 	}
-	require.NoError(t, s.Hosts[1].Run("", "mount", "-o", "remount,bind,noexec", "/mnt"))
+	require.NoError(t, hosts[1].Run("", "mount", "-o", "remount,bind,noexec", "/mnt"))
 
 	sshd, err := exec.LookPath("sshd") // it must be started by its absolute path
 	require.NoError(t, err)
-	for _, h := range s.Hosts {
+	for _, h := range hosts {
 		p, err := h.Launch("sshd", exec.Command(sshd, "-D", "-e", "-f", "/run/sshd_config"))
 		require.NoError(t, err)
 		s.awaitLines(p, "Server listening", 1)
