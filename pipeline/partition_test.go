@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 )
 
@@ -67,16 +68,49 @@ func TestSubChunksOfSitePlans(t *testing.T) {
 		"long stalls":           {hosts: 4, chunk: 1 << 20, inTransit: far, want: 256 << 10},
 		"stalls in a long call": {hosts: 4, chunk: 64 << 20, inTransit: 256 << 10, want: 512 << 10},
 	} {
-		shape := schedule.Shape{Ranks: test.hosts}
-		for host := range test.hosts {
-			shape.Hosts = append(shape.Hosts, []int{host})
-			shape.Sites = append(shape.Sites, fmt.Sprint(host%2))
-		}
-		sched, err := schedule.Lookup(schedule.AllReduce, "hierarchical-sites", shape)
-		require.NoError(t, err)
-
+		sched := twoSites(t, schedule.AllReduce, "hierarchical-sites", test.hosts)
 		layout := sched.Layout(1, test.hosts*test.chunk)
 		cfg := Config{SubChunk: DefaultSubChunk, InTransit: test.inTransit, InTransitWithinSite: test.withinSite}
 		assert.Equal(t, test.want, cfg.fineSubChunkSize(sched, &layout, false), name)
 	}
+}
+
+// twoSites returns the schedule of an algorithm for hosts that alternate between two sites.
+func twoSites(t *testing.T, c schedule.Collective, algorithm string, hosts int) *schedule.Schedule {
+	shape := schedule.Shape{Ranks: hosts}
+	for host := range hosts {
+		shape.Hosts = append(shape.Hosts, []int{host})
+		shape.Sites = append(shape.Sites, fmt.Sprint(host%2))
+	}
+
+	sched, err := schedule.Lookup(c, algorithm, shape)
+	require.NoError(t, err)
+	return sched
+}
+
+// TestNoWindowForOneElement has a first chunk that is one element longer than the others.
+func TestNoWindowForOneElement(t *testing.T) {
+	sched := twoSites(t, schedule.AllReduce, "hierarchical-sites", 4)
+	layout := sched.Layout(1, 1<<20+1)
+	cfg := Config{SubChunk: DefaultSubChunk, InTransit: 1 << 30}
+
+	part := newPartition(&layout, cfg.fineSubChunkSize(sched, &layout, false))
+	assert.Equal(t, 1, part.windows)
+}
+
+// TestDepthOnSockets checks that only a flow whose gateways hold several windows takes more scratch memory for its depth.
+func TestDepthOnSockets(t *testing.T) {
+	cfg := Config{Depth: DefaultDepth, Outstanding: 1 << 30}
+	depthOf := func(c schedule.Collective, algorithm string, windows int) int {
+		p, err := program.Compile(twoSites(t, c, algorithm, 6), 0)
+		require.NoError(t, err)
+
+		layout := p.Schedule.Layout(1, 1<<20)
+		return cfg.depthFor(p, &partition{Layout: &layout, subChunkSize: DefaultSubChunk, windows: windows}, true)
+	}
+
+	assert.Equal(t, maxDepth, depthOf(schedule.AllReduce, "hierarchical-sites", 2))
+	assert.Equal(t, DefaultDepth, depthOf(schedule.AllReduce, "hierarchical-sites", 1))
+	assert.Equal(t, DefaultDepth, depthOf(schedule.AllGather, "hierarchical-sites", 2))
+	assert.Equal(t, DefaultDepth, depthOf(schedule.AllReduce, "hierarchical", 2))
 }

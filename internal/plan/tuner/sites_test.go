@@ -119,7 +119,7 @@ func TestGuessesOfSites(t *testing.T) {
 		"hosts that send more":           {inSites("00011", 1, distant), schedule.AllGather, 4, tuner.Ring},
 		"three sites":                    {inSites("000111222", 1, distant), schedule.AllGather, 4, tuner.Ring},
 		"unequal blocks":                 {inSites("00001111", 1, distant, uneven), schedule.AllGather, 4, tuner.Ring},
-		"a sum of integers":              {inSites("00001111", 1, distant, withIntegers), schedule.AllReduce, 4, tuner.Ring},
+		"a sum of integers":              {inSites("00001111", 1, distant, withIntegers), schedule.ReduceScatter, 4, tuner.Ring},
 	} {
 		assert.Equal(t, test.want, choiceFor(t, test.query, test.collective, test.mib<<20).Plan, name)
 	}
