@@ -23,8 +23,8 @@ type endpoint struct {
 	// networks has one element for each network in Config.Network, or a single element if none is configured. Each
 	// element lists alternative addresses of the form "ip:port" or "name:port", best first.
 	networks [][]string
-	// seen is the address at which the store sees the rank. It is set only if that address does not belong to
-	// the rank's host, or if the rank advertises another one. It appears in errors, and is never dialed.
+	// seen is the address at which the store sees the rank. It is set only if that address or an advertised
+	// one does not belong to the rank's host. It appears in errors, and is never dialed.
 	seen netip.Addr
 }
 

@@ -20,8 +20,11 @@ import (
 // seenToPublish returns the value of endpoint.seen for this rank, whose endpoint is e.
 func (t *tcpTransport) seenToPublish(e endpoint) netip.Addr {
 	seen := t.store.Seen
-	advertisesOther := t.cfg.Advertise != "" && !slices.Contains(e.remoteIPs(), seen)
-	if t.isBehindNAT() || (advertisesOther && !seen.IsLoopback()) {
+	own, _ := allLocalAddrs(t.Identity().RendezvousIP) // an error is like having none
+	isForeign := func(ip netip.Addr) bool { return !slices.Contains(own, ip) }
+	advertisesForeign := t.cfg.Advertise != "" && slices.ContainsFunc(e.remoteIPs(), isForeign)
+
+	if t.isBehindNAT() || (advertisesForeign && !seen.IsLoopback()) {
 		return seen
 	}
 	return netip.Addr{}
@@ -52,6 +55,9 @@ func (e endpoint) seenAdvice() string {
 	case slices.Contains(e.remoteIPs(), e.seen):
 		return "the dialed rank is behind NAT; if it is still running, check that its port is open and forwarded to it; " +
 			"RINGO_PORTS selects the port"
+	case len(e.remoteIPs()) == 0: // it has advertised a name
+		return fmt.Sprintf("the dialed rank is behind NAT, and the store sees it at %v; if it is still running, "+
+			"check that the name in its RINGO_ADVERTISE is right, and that its RINGO_PORTS are open and forwarded to it", e.seen)
 	}
 	return fmt.Sprintf("the store sees the dialed rank at %v, but that rank has published another address, "+
 		"as happens behind NAT; %s", e.seen, setAdvertise)
@@ -89,7 +95,9 @@ func (t *tcpTransport) natAdvice(peer endpoint, failed dialErrors) string {
 // of. The store then sees the peer at one of its published addresses, although this host cannot reach them.
 func (t *tcpTransport) mayShareNATWithStore(published []netip.Addr) bool {
 	if t.store.Dialed != t.store.Reached { // the store is in a container or a cloud, and the peer may be next to it
-		return sharesNetwork(published, t.store.Reached)
+		// This host may be next to it too, like a pod that reaches the store through a Kubernetes service.
+		isOutside := !sharesNetwork([]netip.Addr{t.store.Seen}, t.store.Reached)
+		return isOutside && sharesNetwork(published, t.store.Reached)
 	}
 
 	// The store may run on the router itself, as it does on a Docker host whose containers run ranks.

@@ -29,6 +29,8 @@ func TestPublishedSeenAddress(t *testing.T) {
 		"no NAT":                   {seen: "10.1.0.2"},
 		"store on another network": {cfg: Config{Network: "10.2.0.0/24"}, seen: "10.1.0.2"},
 		"advertises its own":       {cfg: Config{Advertise: "10.1.0.2"}, seen: "10.1.0.2"},
+		"advertises its other":     {cfg: Config{Advertise: "10.2.0.2"}, seen: "10.1.0.2"},
+		"advertises a name":        {cfg: Config{Advertise: "host.example"}, seen: "10.1.0.2"},
 		"store on this host":       {cfg: Config{Advertise: "203.0.113.7"}, seen: "127.0.0.1"},
 		"store behind a tunnel":    {seen: "127.0.0.9"},
 		"NAT":                      {seen: "203.0.113.7", published: true},
@@ -59,6 +61,7 @@ func TestNATAdvice(t *testing.T) {
 	direct := extension.StoreView{Seen: ip("172.17.0.2"), Dialed: ip("10.0.0.1"), Reached: ip("10.0.0.1")}
 	masqueraded := extension.StoreView{Seen: ip("10.0.0.9"), Dialed: ip("10.0.0.1"), Reached: ip("10.0.0.1")}
 	forwarded := extension.StoreView{Seen: ip("172.17.0.2"), Dialed: ip("203.0.113.1"), Reached: ip("10.5.0.2")}
+	service := extension.StoreView{Seen: ip("172.17.0.2"), Dialed: ip("10.96.0.5"), Reached: ip("172.17.0.9")}
 	etcd := extension.StoreView{Unknown: true}
 
 	const sees, sameSide, cannotTell = "the store sees the dialed rank at 203.0.113.7", "on the store's side", "cannot tell"
@@ -75,10 +78,12 @@ func TestNATAdvice(t *testing.T) {
 		"no route":           {store: direct, peer: "10.5.0.2:1|203.0.113.7", err: syscall.ENETUNREACH, want: sees},
 		"another process":    {store: direct, peer: "172.17.0.2:1|203.0.113.7", err: transport.ErrPeerLost, want: sees},
 		"port not forwarded": {store: direct, peer: "203.0.113.7:1|203.0.113.7", want: "forwarded to it"},
+		"name behind NAT":    {store: direct, peer: "host.example:1|203.0.113.7", want: "check that the name"},
 		"same host":          {store: masqueraded, host: stream.HostID(), peer: "172.17.0.2:1|10.0.0.9"},
 		"out of descriptors": {store: direct, peer: "10.5.0.2:1|203.0.113.7", err: syscall.EMFILE},
 
 		"peer next to a store behind NAT": {store: forwarded, peer: "10.5.0.3:1", want: sameSide},
+		"all next to a store behind NAT":  {store: service, peer: "172.17.0.3:1"},
 		"only the store behind NAT":       {store: forwarded, peer: "10.0.0.2:1"},
 		"store on the peer's router":      {store: masqueraded, peer: "172.17.0.3:1", want: sameSide},
 		"only this host behind NAT":       {store: masqueraded, peer: "10.0.0.2:1"},
