@@ -87,12 +87,15 @@ type search struct {
 	outside  []*link // are quiet, and in no call
 	doubtful []*link // are quiet, and have only doubtful calls
 	active   []*link // would be in one of those two lists if they were quiet
-	working  []*link // are in a blocking call, but active, so another of their goroutines may be computing
 	unproven []*link // are only in receives without a deadline, which may be listeners that are too new to be recognized
 	silent   []*link // have not answered in time
 	slow     []*link // are within a collective, and need no other rank for it
-	left     []*link // have closed the group, and are never named
-	cycle    *link   // leads to a process that is already in its chain
+
+	// The processes through which a chain continues because they are in a blocking call, but which are active. Another of
+	// their goroutines may be computing.
+	working []*link
+	left    []*link // have closed the group, and are never named
+	cycle   *link   // leads to a process that is already in its chain
 
 	unasked []membership.Address // the groups that the survey lacks
 	pending bool                 // an answer that could change the result is missing

@@ -307,7 +307,8 @@ func (a *applicant) getReady(ctx context.Context, r *Record) (ready bool, err er
 	a.mu.Unlock()
 	isReady := probeErr == nil || (wasReady && 2*reached >= probed)
 
-	// The logger may block, so it must not run under the lock.
+	// Log before publishing the readiness. Otherwise the members could admit the spare before it has logged that it is
+	// waiting. The logger may block, so it must not run under the lock.
 	if isReady && !wasReady && a.m.self.Standby {
 		a.family.log.Info("waiting as a spare", "rank", a.m.self.LaunchRank)
 	}
