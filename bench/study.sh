@@ -168,7 +168,9 @@ study_sites() {
   done
   compare_between_sites "3+2 hosts and fast uplink" 4M 00011 $fast
   compare_between_sites "4+4 hosts and fast uplink" 4M 00001111 $fast
-  compare_between_sites "2+2+2 hosts and fast uplink" 4M 001122 $fast
+  for size in 4M 16M; do
+    compare_between_sites "2+2+2 hosts and fast uplink" $size 001122 $fast
+  done
 }
 
 # the share of a 1 Gbit/s link that 8 MiB reach on five layouts, with and without TLS (root; 1 min)

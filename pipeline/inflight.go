@@ -36,7 +36,7 @@ func (c *Config) subChunkToHideStall(sched *schedule.Schedule) int {
 	if !sched.StallsBetweenSites() {
 		return 0
 	}
-	return 2 * min(c.InTransit, maxRingSubChunk)
+	return 2 * min(c.InTransit, maxRingSubChunk) // no sub-chunk is larger, and the product cannot overflow
 }
 
 // In a plan that follows sites, the uplinks are idle while the first window is reduced within the sites, and
@@ -48,21 +48,21 @@ const (
 	minSiteSubChunk = 32 << 10
 )
 
-// siteSubChunk returns the largest sub-chunk size in bytes that suits sched, which follows sites.
-func (c *Config) siteSubChunk(sched *schedule.Schedule, layout *schedule.Layout) int {
-	longestChunk := 0
+// siteSubChunk returns the sub-chunk size in bytes that suits sched, which follows sites. It is at most limit.
+func (c *Config) siteSubChunk(sched *schedule.Schedule, layout *schedule.Layout, limit int) int {
+	longestChunk := 0 // MaxChunkLen would give the length of a whole block where blocks are divided
 	for chunk := range layout.Chunks {
 		longestChunk = max(longestChunk, layout.Len(chunk))
 	}
 
-	// The sub-chunks must fill the links within a site, and hide any wait for the other sites. If that allows fewer windows,
-	// divide the chunks evenly among them. A last window that is nearly empty would wait as long as a full one.
+	// The sub-chunks must fill the links within a site, and hide any wait for the other sites.
 	least := max(c.InTransitWithinSite/(subChunksPerWindow-1), c.subChunkToHideStall(sched), 1)
-	windows := longestChunk / subChunksPerWindow / least
-	windows = min(max(windows, 1), siteWindows)
+	windows := min(longestChunk/subChunksPerWindow/least, siteWindows)
+	windows = max(windows, ceilDiv(longestChunk, subChunksPerWindow*limit), 1)
 
+	// Divide the chunks evenly among the windows. A last window that is nearly empty would wait as long as a full one.
 	size := ceilDiv(longestChunk, windows*subChunksPerWindow)
-	return alignUp(max(size, minSiteSubChunk), pageSize)
+	return min(alignUp(max(size, minSiteSubChunk), pageSize), limit)
 }
 
 // depthFor returns the depth of a flow that runs p with the given partition. buffers is set if the transport accepts data

@@ -65,7 +65,7 @@ func partitionOf(j *job.Job, cfg *Config) partition {
 func (c *Config) fineSubChunkSize(sched *schedule.Schedule, layout *schedule.Layout, converts bool) int {
 	limit := min(c.subChunkFor(sched), subChunkLimit(sched, layout, converts))
 	if sched.FollowsSites() {
-		limit = min(limit, c.siteSubChunk(sched, layout))
+		limit = c.siteSubChunk(sched, layout, limit)
 	}
 	return subChunkSize(layout, limit)
 }
@@ -125,7 +125,7 @@ func subChunkLimit(sched *schedule.Schedule, layout *schedule.Layout, converts b
 	if sched.Mixed() {
 		limit = min(limit, maxOutboxCell(sched, maxOutbox))
 	}
-	if sched.Mixed() && sched.Hierarchical() {
+	if sched.Mixed() && sched.Hierarchical() && !sched.FollowsSites() { // see siteSubChunk
 		shardSize := layout.TotalLen() / sched.Shards()
 		limit = min(limit, max(shardSize/hierarchicalSubChunks, minHierarchicalSubChunk))
 	}

@@ -2,6 +2,7 @@ package pipeline
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/internal/test/plantest"
 )
 
 // TestPartitionCoversChunks checks that sub-chunks cover each chunk exactly, in whole elements.
@@ -66,6 +68,8 @@ func TestSubChunksOfSitePlans(t *testing.T) {
 		"short stalls":          {hosts: 4, chunk: 1 << 20, inTransit: 32 << 10, want: 64 << 10},
 		"longer stalls":         {hosts: 4, chunk: 1 << 20, inTransit: 64 << 10, want: 128 << 10},
 		"long stalls":           {hosts: 4, chunk: 1 << 20, inTransit: far, want: 256 << 10},
+		"the longest window":    {hosts: 4, chunk: 4 << 20, inTransit: far, want: 1 << 20},
+		"two equal windows":     {hosts: 4, chunk: 4<<20 + 32<<10, inTransit: far, want: 516 << 10},
 		"stalls in a long call": {hosts: 4, chunk: 64 << 20, inTransit: 256 << 10, want: 512 << 10},
 	} {
 		sched := twoSites(t, schedule.AllReduce, "hierarchical-sites", test.hosts)
@@ -92,6 +96,18 @@ func twoSites(t *testing.T, c schedule.Collective, algorithm string, hosts int) 
 func TestNoWindowForOneElement(t *testing.T) {
 	sched := twoSites(t, schedule.AllReduce, "hierarchical-sites", 4)
 	layout := sched.Layout(1, 1<<20+1)
+	cfg := Config{SubChunk: DefaultSubChunk, InTransit: 1 << 30}
+
+	part := newPartition(&layout, cfg.fineSubChunkSize(sched, &layout, false))
+	assert.Equal(t, 1, part.windows)
+}
+
+// TestOneWindowWithLocalRanks has hosts with two ranks, whose sub-chunks would be smaller on a single ring of hosts.
+func TestOneWindowWithLocalRanks(t *testing.T) {
+	shape := schedule.Shape{Ranks: 8, Hosts: plantest.HostsOf(8, 2), Sites: strings.Fields("a a a a b b b b"), Shared: true}
+	sched, err := schedule.Lookup(schedule.AllReduce, "hierarchical-sites", shape)
+	require.NoError(t, err)
+	layout := sched.Layout(1, 4<<20)
 	cfg := Config{SubChunk: DefaultSubChunk, InTransit: 1 << 30}
 
 	part := newPartition(&layout, cfg.fineSubChunkSize(sched, &layout, false))

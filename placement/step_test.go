@@ -64,8 +64,7 @@ func TestStallOfOneWindow(t *testing.T) {
 
 // In racks of two nodes, every window waits for the other rack. With a long latency, the pipeline therefore uses fewer.
 func TestFewerWindowsBetweenDistantRacks(t *testing.T) {
-	const bytes = 4 << 20
-	seconds := func(latencyUS float64) float64 {
+	seconds := func(bytes, latencyUS float64) float64 {
 		var nodes []placement.Node
 		for i := range 4 {
 			nodes = append(nodes, placement.Node{Name: string(rune('A' + i)), Location: fmt.Sprint(i / 2), Slots: 1})
@@ -80,9 +79,14 @@ func TestFewerWindowsBetweenDistantRacks(t *testing.T) {
 		return cost.Seconds
 	}
 
-	// A chunk has 1 MiB. At the assumed rate, half of it takes eight latencies of 52 µs.
-	for latencyUS, windows := range map[float64]float64{1: 4, 52: 2, 200: 1} {
-		assert.InEpsilon(t, (2*bytes+bytes/2/windows)/1e7, seconds(latencyUS), 0.005, "latency of %v µs", latencyUS)
+	// A chunk has a quarter of the bytes. At the assumed rate, 512 KiB take eight latencies of 52 µs.
+	for _, c := range []struct{ bytes, latencyUS, windows float64 }{
+		{bytes: 4 << 20, latencyUS: 1, windows: 4},
+		{bytes: 4 << 20, latencyUS: 52, windows: 2},
+		{bytes: 4 << 20, latencyUS: 200, windows: 1},
+		{bytes: 32 << 20, latencyUS: 1000, windows: 2},
+	} {
+		assert.InEpsilon(t, (2*c.bytes+c.bytes/2/c.windows)/1e7, seconds(c.bytes, c.latencyUS), 0.005, "%+v", c)
 	}
 }
 

@@ -11,7 +11,8 @@ import (
 const (
 	// slowGbitPerS stands in for an unknown link rate in pipeline.Config.InTransitWithinSite. The usual guess of
 	// tuner.Path.BytesIn is higher, which does harm there. It would enlarge the sub-chunks, which leaves the links
-	// between sites idle for longer at the start and the end of a call.
+	// between sites idle for longer at the start and the end of a call. For the latency between the sites, a guess
+	// that is too low does more harm, so the usual guess applies there.
 	slowGbitPerS = 1
 	// assumedRoundTrip is used if the round-trip time is unknown. It is a typical value between zones, and thus on
 	// the high side. It determines how much a sender may send ahead of the receives, and too large a limit costs

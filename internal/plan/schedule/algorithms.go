@@ -16,7 +16,7 @@ type Shape struct {
 	// it is nil, all ranks are on one rail. It is used only by hierarchical algorithms.
 	Rails []int
 	// Sites holds the sites of each rank as a path from the outermost to the innermost, such as "zone1/rack3". If it is
-	// nil, all ranks are in one site. It is used only by the algorithms that follow sites; see [SiteTree].
+	// nil, all ranks are in one site. It is used only by hierarchical-sites; see [SiteTree].
 	Sites []string
 	// Shared reports whether the ranks of each host share memory. It determines the routes of their
 	// messages (see [Shape.Mixed]).

@@ -57,7 +57,7 @@ func (sch *Schedule) Plan() Plan {
 // Hierarchical reports whether the algorithm divides the data into shards; see [Sharding].
 func (sch *Schedule) Hierarchical() bool { return sch.sharding != nil }
 
-// FollowsSites reports whether the algorithm is one of those whose paths depend on [Shape.Sites].
+// FollowsSites reports whether the algorithm has paths that depend on [Shape.Sites].
 func (sch *Schedule) FollowsSites() bool { return sch.followsSites }
 
 // Direct reports whether the algorithm is meant for the ranks of one host, and requires that all of them

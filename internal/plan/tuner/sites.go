@@ -198,7 +198,7 @@ const burstDivisor = 8
 // No guess is safe for a reduction, for blocks that differ in size, or for more than two sites. These can lose more; see
 // docs/adr/reproducibility.md.
 func (n *Network) isSafeGuess(q *Query) bool {
-	if q.Collective.Reduces() || q.Uneven || n.StallsBetweenSites(q) {
+	if q.Collective.Reduces() || q.Uneven || n.StallsBetweenSites(q) { // an AllGather stalls with more than two sites
 		return false
 	}
 
