@@ -205,6 +205,11 @@ func (c Config) listensEverywhere() bool {
 
 func (c Config) listensOnLoopbackOnly() bool { return net.ParseIP(c.Listen).IsLoopback() }
 
+// isHostWithOptionalPort reports whether addr has the form "host" or "host:port".
+func isHostWithOptionalPort(addr string) bool {
+	return !strings.ContainsAny(addr, "/,;| ") && checkHostPort(withDefaultPort(addr, "1")) == nil
+}
+
 // withDefaultPort adds port to addr, which is "host" or "host:port", unless it has one.
 func withDefaultPort(addr, port string) string {
 	if _, _, err := net.SplitHostPort(addr); err == nil {

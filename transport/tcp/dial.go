@@ -47,7 +47,7 @@ func (t *tcpTransport) DialOn(ctx context.Context, addr string, peer transport.P
 	if len(to.addrs) == 0 {
 		return nil, t.OpError("dial", peer.Rank, fmt.Errorf(
 			"%w: peer is on another host but listens on loopback only (%s); "+
-				"set its Listen or Advertise address to one that this host can reach", transport.ErrPeerLost, addr))
+				"set its RINGO_ADVERTISE or Listen address to one that this host can reach", transport.ErrPeerLost, addr))
 	}
 
 	to.peer = &e
@@ -259,7 +259,12 @@ func (t *tcpTransport) dialParallel(ctx context.Context, to target, headStart ti
 // withAdvice returns failed, the attempts to connect to a target, with the advice that fits them.
 func (t *tcpTransport) withAdvice(to target, failed dialErrors) error {
 	if to.peer != nil {
-		if advice := t.natAdvice(*to.peer, failed); advice != "" {
+		advice := t.natAdvice(*to.peer, failed)
+		sharesRouter := to.peer.seen.IsValid() && to.peer.seen == t.store.Seen
+		switch {
+		case advice != "" && sharesRouter: // the two hosts may well be on one network, with no NAT between them
+			return fmt.Errorf("%w (%s)", failed.withFirewallAdvice(), advice)
+		case advice != "":
 			return fmt.Errorf("%w (%s)", failed, advice)
 		}
 	}

@@ -64,6 +64,10 @@ func (c Config) validate() error {
 			return fmt.Errorf("%w: Listen is %q, want a local IP address without a port", transport.ErrInvalid, c.Listen)
 		}
 	}
+	if c.Advertise != "" && !isHostWithOptionalPort(c.Advertise) {
+		return fmt.Errorf("%w: Advertise or RINGO_ADVERTISE is %q, want one name or IP address, with or without a port, "+
+			"as in 203.0.113.2 or 203.0.113.2:31000", transport.ErrInvalid, c.Advertise)
+	}
 	if len(netif.Split(c.Network)) > 1 && (c.Listen != "" || c.Advertise != "") {
 		return fmt.Errorf("%w: peers would not learn of the networks %q, because Listen or RINGO_ADVERTISE names a single address; "+
 			"unset that, or select one network", transport.ErrInvalid, c.Network)

@@ -3,6 +3,7 @@ package tcp
 import (
 	"cmp"
 	"net/netip"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -106,5 +107,32 @@ func TestNATAdvice(t *testing.T) {
 			assert.Empty(t, advice, name)
 		}
 		assert.Contains(t, advice, c.want, name)
+	}
+}
+
+// TestAdviceBehindOneRouter has a peer that the store sees at the same address as this rank, or at another one.
+func TestAdviceBehindOneRouter(t *testing.T) {
+	tr := newTransport(Config{}, transport.Identity{})
+	defer tr.Close()
+	tr.store.Seen = netip.MustParseAddr("203.0.113.7")
+
+	for seen, mayBeFirewall := range map[string]bool{"203.0.113.7": true, "203.0.113.8": false} {
+		peer, err := parseEndpoint("other|1|192.168.1.3:1|" + seen)
+		require.NoError(t, err)
+
+		text := tr.withAdvice(target{peer: &peer}, dialErrors{{err: errNoResponse}}).Error()
+		assert.Contains(t, text, "RINGO_ADVERTISE")
+		assert.Equal(t, mayBeFirewall, strings.Contains(text, "firewall"), text)
+	}
+}
+
+func TestMalformedAdvertise(t *testing.T) {
+	for _, value := range []string{"tcp://10.0.0.2", "10.0.0.2:", "10.0.0.2:0", ":29000", "a,b", "a b"} {
+		_, err := New(Config{Advertise: value}).Open(t.Context(), transport.Identity{})
+		assert.ErrorIs(t, err, transport.ErrInvalid, value)
+		assert.ErrorContains(t, err, "RINGO_ADVERTISE", value)
+	}
+	for _, value := range []string{"10.0.0.2", "10.0.0.2:1", "host.example", "fd00::1", "[fd00::1]", "[fd00::1]:1"} {
+		assert.NoError(t, Config{Advertise: value}.validate(), value)
 	}
 }

@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/control/launcher"
+	"github.com/ringo-ccl/ringo/internal/control/rdzv"
+	"github.com/ringo-ccl/ringo/internal/net/netif"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
@@ -123,7 +125,7 @@ const minConnectTimeout = 5 * time.Second
 // findStore returns the first of s.StoreAddrs at which the store admits this host, and the IP address from
 // which the host has connected. It prefers the address from which the launcher has logged in.
 func findStore(s *setup, connectTimeout time.Duration) (storeAddr, ownAddress string, err error) {
-	launch, err := launcher.StoreFromEnv(os.Getenv, 0, 1) // only for the credentials, so any rank will do
+	launch, err := launcher.StoreFromEnv(os.Getenv, 0, 1) // any rank has the same credentials and advertised address
 	if err != nil {
 		return "", "", err
 	}
@@ -150,7 +152,7 @@ func findStore(s *setup, connectTimeout time.Duration) (storeAddr, ownAddress st
 	for i, addr := range addrs {
 		results[i] = make(chan result, 1)
 		go func() {
-			ownAddress, err := tryStore(ctx, addr, config, connectTimeout)
+			ownAddress, err := tryStoreBehindNAT(ctx, addr, launch.Advertised, config, connectTimeout)
 			results[i] <- result{ownAddress, err}
 		}()
 	}
@@ -202,6 +204,20 @@ func storeAdvice(s *setup, sshClient string) string {
 func hostOf(addr string) string {
 	host, _, _ := net.SplitHostPort(addr)
 	return host
+}
+
+// tryStoreBehindNAT is like tryStore. If this host advertises the store's address, it first looks for the store on loopback,
+// as its ranks will, because the router may not forward connections from the inside.
+func tryStoreBehindNAT(
+	ctx context.Context, addr, advertised string, config rendezvous.ClientConfig, connectTimeout time.Duration,
+) (ownAddress string, err error) {
+	host, port, _ := net.SplitHostPort(addr) // tryStore reports the error
+	if rdzv.Advertises(ctx, advertised, host) {
+		if _, err := tryStore(ctx, net.JoinHostPort(netif.Loopback, port), config, connectTimeout); err == nil {
+			return advertised, nil
+		}
+	}
+	return tryStore(ctx, addr, config, connectTimeout)
 }
 
 // tryStore logs in to the store at addr. It returns the IP address from which it has connected, even if

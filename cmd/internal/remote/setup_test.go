@@ -1,10 +1,14 @@
 package remote
 
 import (
+	"net"
 	"net/netip"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
 func TestStoreAdvice(t *testing.T) {
@@ -21,4 +25,21 @@ func TestStoreAdvice(t *testing.T) {
 
 	external := &setup{StoreAddrs: []string{"store:29000"}}
 	assert.NotContains(t, storeAdvice(external, "198.51.100.1"), "RINGO_ADVERTISE")
+}
+
+// TestStoreBehindOwnRouter has a store on this host, whose public address does not lead to it from the inside.
+func TestStoreBehindOwnRouter(t *testing.T) {
+	const public = "192.0.2.1"
+	token := []byte("a token that is long enough for the store")
+	server, err := rendezvous.Serve(t.Context(), "127.0.0.1:0", rendezvous.ServerConfig{Token: token})
+	require.NoError(t, err)
+	defer server.Close()
+
+	_, port, err := net.SplitHostPort(server.Addr())
+	require.NoError(t, err)
+	addr := net.JoinHostPort(public, port)
+
+	own, err := tryStoreBehindNAT(t.Context(), addr, public, rendezvous.ClientConfig{Token: token}, minConnectTimeout)
+	require.NoError(t, err)
+	assert.Equal(t, public, own)
 }

@@ -39,9 +39,10 @@ func Dial(ctx context.Context, addr string, config ClientConfig) (Store, error) 
 	}
 
 	names := &resolver{host: host}
+	own := &resolver{host: config.advertised}
 	listEndpoints := func(ctx context.Context) ([]endpoint, error) {
 		ips, err := names.addresses(ctx)
-		if config.advertises(host) || slices.ContainsFunc(ips, config.advertises) {
+		if own.isOneOf(ctx, host, ips) {
 			// The store is behind the same router as this process, and the router may not forward connections
 			// from the inside. If the store is also on this host, loopback leads to it.
 			ips = slices.Concat(ips, []string{netif.Loopback})
@@ -56,10 +57,37 @@ func Dial(ctx context.Context, addr string, config ClientConfig) (Store, error) 
 
 	dialer := storeDialer{ClientConfig: config, name: addr, endpoints: listEndpoints, resolves: true}
 	c, err := dialer.run(ctx)
+	if errors.Is(err, ErrUnreachable) && config.advertised == "" && mayBeBehindRouter(host, port) {
+		return nil, fmt.Errorf("%w; something on this host listens on port %s, so if this host is %s behind NAT, "+
+			"set RINGO_ADVERTISE=%[3]s", err, port, host)
+	}
 	if err != nil {
 		return nil, err // not c, which would be a non-nil Store
 	}
 	return c, nil
+}
+
+// Advertises reports whether advertised, which is as in launcher.Launch, leads to the same address as host.
+func Advertises(ctx context.Context, advertised, host string) bool {
+	ips, _ := (&resolver{host: host}).addresses(ctx) // an error is like having none
+	return (&resolver{host: advertised}).isOneOf(ctx, host, ips)
+}
+
+// mayBeBehindRouter reports whether a store that could not be reached at host and port may be running on this host,
+// behind a router whose address is host.
+func mayBeBehindRouter(host, port string) bool {
+	own, _ := netif.All() // an error is like having none
+	isHost := func(a netif.Addr) bool { return a.Addr().String() == host }
+	if host == "" || host == "localhost" || slices.ContainsFunc(own, isHost) {
+		return false
+	}
+
+	conn, err := net.DialTimeout("tcp", net.JoinHostPort(netif.Loopback, port), 100*time.Millisecond)
+	if err != nil {
+		return false
+	}
+	conn.Close()
+	return true
 }
 
 // splitAddress is like net.SplitHostPort, but converts a service name to its port number.
@@ -141,9 +169,6 @@ type ClientConfig struct {
 	conflictTimeout time.Duration                           // 0 means defaultConflictTimeout
 	dial            func(context.Context) (net.Conn, error) // replaces the network in tests
 }
-
-// advertises reports whether host is the address that this process advertises.
-func (c ClientConfig) advertises(host string) bool { return host != "" && host == c.advertised }
 
 // conflictWait returns how long to wait for an occupied address to become free.
 func (c ClientConfig) conflictWait() time.Duration {

@@ -216,3 +216,11 @@ func TestDialCanceledDuringHandshake(t *testing.T) {
 	_, err := Dial(ctx, l.Addr().String(), failFast)
 	assert.ErrorIs(t, err, context.Canceled)
 }
+
+func TestAdvertises(t *testing.T) {
+	assert.True(t, Advertises(t.Context(), "192.0.2.1", "192.0.2.1"))
+	assert.True(t, Advertises(t.Context(), "localhost", "127.0.0.1"))
+	assert.True(t, Advertises(t.Context(), "127.0.0.1", "localhost"))
+	assert.False(t, Advertises(t.Context(), "192.0.2.1", "192.0.2.2"))
+	assert.False(t, Advertises(t.Context(), "", ""))
+}

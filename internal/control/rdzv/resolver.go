@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 	"net/netip"
+	"slices"
 	"sync"
 	"time"
 )
@@ -55,6 +56,19 @@ func (r *resolver) addresses(ctx context.Context) ([]string, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.found, r.err
+}
+
+// isOneOf reports whether r.host is name, or has one of the addresses in ips. An empty r.host is none.
+func (r *resolver) isOneOf(ctx context.Context, name string, ips []string) bool {
+	if r.host == "" {
+		return false
+	}
+	if r.host == name {
+		return true
+	}
+
+	own, _ := r.addresses(ctx) // an error is like having none
+	return slices.ContainsFunc(own, func(ip string) bool { return slices.Contains(ips, ip) })
 }
 
 // lookup resolves the name once, stores the result and closes done.

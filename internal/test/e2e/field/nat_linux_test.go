@@ -166,3 +166,20 @@ func TestStoreMovesBehindNAT(t *testing.T) {
 	j.Stop()
 	expect(t, 30*time.Second, harness.Done, j.Except(0)...)
 }
+
+// TestStoreBehindOwnRouter has a rank that dials the store on its own host at the router's address, without advertising it.
+func TestStoreBehindOwnRouter(t *testing.T) {
+	n := newNetwork(t, 1)
+	h := behind(t, n, n.Hosts[0], "172.17.0.2", testhosts.AllPorts)
+	j := harness.NewTestJob(t, "job", harness.Plan{JoinTimeout: time.Hour}, h, h)
+	j.Variables = harness.RingoVariables
+	j.Master = n.Hosts[0].Addresses[0]
+	require.NoError(t, j.StartWith(0, harness.Override{Env: []string{"RINGO_SERVE=true"}}))
+	expect(t, 30*time.Second, harness.Joining, j.Ranks[0])
+
+	impatient := harness.Plan{JoinTimeout: idleOrBusy(2*time.Second, 15*time.Second)}
+	require.NoError(t, j.StartWith(1, harness.Override{Plan: impatient}))
+	for _, e := range expect(t, 30*time.Second, harness.Failed, j.Ranks[1]) {
+		assert.Contains(t, e.Text, "set RINGO_ADVERTISE=10.99.0.1")
+	}
+}
