@@ -155,7 +155,7 @@ compare_between_sites() {
     --emulate "${#3},sites=$3,$4" --gbit 0.3 --latency 500us
 }
 
-# two and three sites with a slow or a fast uplink, next to a forced ring and MPI (12 min)
+# two and three sites with a slow or a fast uplink, next to a forced ring and MPI (16 min)
 study_sites() {
   local slow=uplink=0.075,distance=12ms fast=uplink=0.3,distance=12ms
 
