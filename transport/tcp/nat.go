@@ -20,11 +20,16 @@ import (
 // seenToPublish returns the value of endpoint.seen for this rank, whose endpoint is e.
 func (t *tcpTransport) seenToPublish(e endpoint) netip.Addr {
 	seen := t.store.Seen
+	if t.isBehindNAT() {
+		return seen
+	}
+	if t.cfg.Advertise == "" || seen.IsLoopback() {
+		return netip.Addr{}
+	}
+
 	own, _ := allLocalAddrs(t.Identity().RendezvousIP) // an error is like having none
 	isForeign := func(ip netip.Addr) bool { return !slices.Contains(own, ip) }
-	advertisesForeign := t.cfg.Advertise != "" && slices.ContainsFunc(e.remoteIPs(), isForeign)
-
-	if t.isBehindNAT() || (advertisesForeign && !seen.IsLoopback()) {
+	if slices.ContainsFunc(e.remoteIPs(), isForeign) {
 		return seen
 	}
 	return netip.Addr{}
