@@ -36,7 +36,7 @@ func (c *Config) subChunkToHideStall(sched *schedule.Schedule) int {
 	if !sched.StallsBetweenSites() {
 		return 0
 	}
-	return 2 * min(c.InTransit, maxRingSubChunk) // no sub-chunk is larger, and the product cannot overflow
+	return 2 * min(c.InTransit, maxRingSubChunk) // the callers choose no larger size, and the product cannot overflow
 }
 
 // In a plan that follows sites, the uplinks are idle while the first window is reduced within the sites, and

@@ -26,7 +26,7 @@ const (
 // In a hierarchical flow, the network is idle while the first sub-chunks are collected within the hosts, and
 // while the last ones are distributed there. Smaller sub-chunks shorten these periods, so the flow aims for
 // hierarchicalSubChunks sub-chunks per shard. But sub-chunks of less than minHierarchicalSubChunk bytes lose
-// more to wakeups than they gain.
+// more to wakeups than they gain. A plan that follows sites is exempt, because siteSubChunk chooses its size.
 const (
 	hierarchicalSubChunks   = 32
 	minHierarchicalSubChunk = 32 << 10

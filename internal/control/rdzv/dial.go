@@ -38,11 +38,12 @@ func Dial(ctx context.Context, addr string, config ClientConfig) (Store, error) 
 		return nil, fmt.Errorf("rendezvous: dial the store at %q: %w", addr, err)
 	}
 
+	// Only other hosts have to resolve the advertised name, so no attempt waits for its lookup.
 	names := &resolver{host: host}
 	own := &resolver{host: config.advertised}
 	listEndpoints := func(ctx context.Context) ([]endpoint, error) {
 		ips, err := names.addresses(ctx)
-		if own.isOneOf(ctx, host, ips) {
+		if own.isOneOf(ctx, host, ips) && !slices.ContainsFunc(ips, isOwnAddress) {
 			// The store is behind the same router as this process, and the router may not forward connections
 			// from the inside. If the store is also on this host, loopback leads to it.
 			ips = slices.Concat(ips, []string{netif.Loopback})
@@ -57,10 +58,6 @@ func Dial(ctx context.Context, addr string, config ClientConfig) (Store, error) 
 
 	dialer := storeDialer{ClientConfig: config, name: addr, endpoints: listEndpoints, resolves: true}
 	c, err := dialer.run(ctx)
-	if errors.Is(err, ErrUnreachable) && config.advertised == "" && mayBeBehindRouter(host, port) {
-		return nil, fmt.Errorf("%w; something on this host listens on port %s, so if this host is %s behind NAT, "+
-			"set RINGO_ADVERTISE=%[3]s", err, port, host)
-	}
 	if err != nil {
 		return nil, err // not c, which would be a non-nil Store
 	}
@@ -69,25 +66,58 @@ func Dial(ctx context.Context, addr string, config ClientConfig) (Store, error) 
 
 // Advertises reports whether advertised, which is as in launcher.Launch, leads to the same address as host.
 func Advertises(ctx context.Context, advertised, host string) bool {
-	ips, _ := (&resolver{host: host}).addresses(ctx) // an error is like having none
-	return (&resolver{host: advertised}).isOneOf(ctx, host, ips)
+	own := &resolver{host: advertised}
+
+	// An error is like having no address.
+	ips, _ := (&resolver{host: host}).addresses(ctx)
+	_, _ = own.addresses(ctx) // fills the cache
+
+	return own.isOneOf(ctx, host, ips)
 }
 
-// mayBeBehindRouter reports whether a store that could not be reached at host and port may be running on this host,
-// behind a router whose address is host.
-func mayBeBehindRouter(host, port string) bool {
-	own, _ := netif.All() // an error is like having none
-	isHost := func(a netif.Addr) bool { return a.Addr().String() == host }
-	if host == "" || host == "localhost" || slices.ContainsFunc(own, isHost) {
+// adviceTimeout limits each of the two steps of suggestAdvertising, which runs when the time for dialing is already over.
+const adviceTimeout = 100 * time.Millisecond
+
+// suggestAdvertising adds advice to err, with which dialing the store at addr has failed, if RINGO_ADVERTISE may help.
+func suggestAdvertising(ctx context.Context, err error, addr string) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), adviceTimeout)
+	defer cancel()
+
+	host, port, _ := splitAddress(addr)              // Dial has accepted it
+	ips, _ := (&resolver{host: host}).addresses(ctx) // an error is like having none
+	if !mayBeBehindRouter(ips, port) {
+		return err
+	}
+	return fmt.Errorf("%w; something on this host listens on port %s, so if this host is %s behind NAT, "+
+		"set RINGO_ADVERTISE=%[3]s", err, port, host)
+}
+
+// mayBeBehindRouter reports whether a store that could not be reached at ips and port may be running on this host,
+// behind a router that has those addresses.
+func mayBeBehindRouter(ips []string, port string) bool {
+	if len(ips) == 0 || slices.ContainsFunc(ips, isOwnAddress) {
 		return false
 	}
 
-	conn, err := net.DialTimeout("tcp", net.JoinHostPort(netif.Loopback, port), 100*time.Millisecond)
+	conn, err := net.DialTimeout("tcp", net.JoinHostPort(netif.Loopback, port), adviceTimeout)
 	if err != nil {
 		return false
 	}
 	conn.Close()
 	return true
+}
+
+// isOwnAddress reports whether a connection to ip stays on this host. An empty ip stands for this host.
+func isOwnAddress(ip string) bool {
+	addr, err := netip.ParseAddr(cmp.Or(ip, netif.Loopback))
+	if err != nil {
+		return false
+	}
+	addr = addr.Unmap().WithZone("")
+
+	own, _ := netif.All() // an error is like having none
+	hasAddr := func(a netif.Addr) bool { return a.Addr() == addr }
+	return addr.IsLoopback() || addr.IsUnspecified() || slices.ContainsFunc(own, hasAddr)
 }
 
 // splitAddress is like net.SplitHostPort, but converts a service name to its port number.

@@ -15,6 +15,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/net/auth"
 	"github.com/ringo-ccl/ringo/internal/net/connlimit"
+	"github.com/ringo-ccl/ringo/internal/net/netif"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
@@ -223,4 +224,36 @@ func TestAdvertises(t *testing.T) {
 	assert.True(t, Advertises(t.Context(), "127.0.0.1", "localhost"))
 	assert.False(t, Advertises(t.Context(), "192.0.2.1", "192.0.2.2"))
 	assert.False(t, Advertises(t.Context(), "", ""))
+}
+
+// TestMayBeBehindRouter checks for which addresses of a store an error suggests RINGO_ADVERTISE, while something listens on the
+// store's port on this host.
+func TestMayBeBehindRouter(t *testing.T) {
+	_, port, err := net.SplitHostPort(listenTest(t).Addr().String())
+	require.NoError(t, err)
+	mayBeBehind := func(ips ...string) bool { return mayBeBehindRouter(ips, port) }
+
+	assert.True(t, mayBeBehind("203.0.113.7"))
+	assert.False(t, mayBeBehind(), "the name has no address")
+	assert.False(t, mayBeBehind("127.0.1.1"), "Debian gives this address to the host's own name")
+
+	own, err := netif.All()
+	require.NoError(t, err)
+	for _, a := range own {
+		assert.False(t, mayBeBehind("203.0.113.7", a.Host()), "the name leads to %v", a)
+	}
+}
+
+// TestAdvertisedNameDelaysNoAttempt checks the question that Dial asks before each round of attempts, while the lookup of
+// the advertised name gets no answer.
+func TestAdvertisedNameDelaysNoAttempt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		unanswered := make(chan struct{})
+		own := &resolver{host: "node.example", done: unanswered, nextLookup: time.Now().Add(time.Hour)}
+		ips := []string{"203.0.113.7"}
+		assert.False(t, own.isOneOf(t.Context(), "store.example", ips)) // synctest would report a wait as a deadlock
+
+		own.found = ips
+		assert.True(t, own.isOneOf(t.Context(), "store.example", ips))
+	})
 }

@@ -202,6 +202,9 @@ func (o *opener) serverConfig(token []byte) ServerConfig {
 // dialAt connects to the embedded or standalone store at hostPort.
 func (o *opener) dialAt(ctx context.Context, hostPort string) (*Handle, error) {
 	store, err := Dial(ctx, hostPort, o.client)
+	if errors.Is(err, ErrUnreachable) && o.client.advertised == "" {
+		return nil, suggestAdvertising(ctx, err, hostPort)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -27,23 +27,7 @@ type resolver struct {
 // lookup has succeeded yet. If ctx is done first, it returns the error of the previous lookup, which
 // may be nil.
 func (r *resolver) addresses(ctx context.Context) ([]string, error) {
-	_, parseErr := netip.ParseAddr(r.host)
-	numeric := parseErr == nil
-	if numeric || r.host == "" { // an empty host dials this one
-		return []string{r.host}, nil
-	}
-
-	r.mu.Lock()
-	if time.Now().After(r.nextLookup) {
-		r.nextLookup = time.Now().Add(lookupInterval)
-		r.done = make(chan struct{})
-		go r.lookup(ctx, r.done)
-	}
-	cached := r.found
-	previousErr := r.err
-	done := r.done
-	r.mu.Unlock()
-
+	cached, done, previousErr := r.refresh(ctx)
 	if cached != nil {
 		return cached, nil
 	}
@@ -58,7 +42,27 @@ func (r *resolver) addresses(ctx context.Context) ([]string, error) {
 	return r.found, r.err
 }
 
-// isOneOf reports whether r.host is name, or has one of the addresses in ips. An empty r.host is none.
+// refresh starts a lookup if one is due, and does not wait for it. It returns the cached addresses, a channel that is
+// closed when the latest lookup completes, and the error of the previous lookup.
+func (r *resolver) refresh(ctx context.Context) (cached []string, done <-chan struct{}, previousErr error) {
+	_, parseErr := netip.ParseAddr(r.host)
+	numeric := parseErr == nil
+	if numeric || r.host == "" { // an empty host dials this one
+		return []string{r.host}, nil, nil
+	}
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if time.Now().After(r.nextLookup) {
+		r.nextLookup = time.Now().Add(lookupInterval)
+		r.done = make(chan struct{})
+		go r.lookup(ctx, r.done)
+	}
+	return r.found, r.done, r.err
+}
+
+// isOneOf reports whether r.host is name, or is known to have one of the addresses in ips. An empty r.host is none. It
+// does not wait for a lookup, so a later call may know more.
 func (r *resolver) isOneOf(ctx context.Context, name string, ips []string) bool {
 	if r.host == "" {
 		return false
@@ -67,7 +71,7 @@ func (r *resolver) isOneOf(ctx context.Context, name string, ips []string) bool 
 		return true
 	}
 
-	own, _ := r.addresses(ctx) // an error is like having none
+	own, _, _ := r.refresh(ctx)
 	return slices.ContainsFunc(own, func(ip string) bool { return slices.Contains(ips, ip) })
 }
 
