@@ -65,7 +65,7 @@ func ExampleScore() {
 	}
 	fmt.Printf("%s in the order %v: %.2f s\n", s.Algorithm, s.Order, s.AllReduceS)
 	// Output:
-	// hierarchical-sites in the order [0 2 1 3]: 0.20 s
+	// hierarchical-sites in the order [0 2 1 3]: 0.23 s
 }
 
 func ExampleOrderLocations() {

@@ -120,26 +120,30 @@ func estimatePlan(algorithm string, q tuner.Query, s shape, bytes float64, local
 	case algorithm == tuner.HalvingDoubling:
 		p.stall = uplinkStall(s, tiers, p.busy, 1)
 	case algorithm == tuner.HierarchicalSites:
-		p.stall = uplinkStall(s, tiers, p.busy, siteWindows(&q, bytes/float64(q.Ranks), tiers))
+		p.stall = uplinkStall(s, tiers, p.busy, overlappingWindows(&q, bytes/float64(q.Ranks), tiers))
 	}
 	p.seconds += p.stall
 	return p
 }
 
-// siteWindows estimates into how many windows package pipeline divides the algorithm hierarchical-sites,
-// given the bytes of one chunk. A window is a part of every chunk, and runs as a small collective of its own.
+// overlappingWindows estimates how many windows of the algorithm hierarchical-sites overlap, given the bytes of one chunk.
+// A window is a part of every chunk, and runs as a small collective of its own.
 //
-// The pipeline aims for four windows, but keeps a window's part of each chunk between 128 KiB and 1 MiB. If every
-// window waits for the latency between the sites, that part must also take eight latencies to send, or have 4 MiB.
-func siteWindows(q *tuner.Query, chunkBytes float64, tiers []Tier) float64 {
+// Package pipeline aims for four windows, but keeps a window's part of each chunk between 128 KiB and 1 MiB.
+//
+// In some plans, each window waits for data that the previous one has sent to another site; see
+// [schedule.Schedule.StallsBetweenSites]. The pipeline then makes a window's part so large that it takes eight latencies
+// to send, or has 4 MiB. However many such windows there are, each overlaps only with its neighbor.
+func overlappingWindows(q *tuner.Query, chunkBytes float64, tiers []Tier) float64 {
 	window := min(max(chunkBytes/4, 128<<10), 1<<20)
-
-	if q.Network.StallsBetweenSites(q) {
-		var unknownRate tuner.Path // as in Topology.path
-		inTransit := unknownRate.BytesIn(longestRoundTrip(tiers) / 2)
-		window = max(window, min(8*float64(inTransit), 4<<20))
+	if !q.Network.StallsBetweenSites(q) {
+		return max(chunkBytes/window, 1)
 	}
-	return max(chunkBytes/window, 1)
+
+	var unknownRate tuner.Path // as in Topology.path
+	inTransit := unknownRate.BytesIn(longestRoundTrip(tiers) / 2)
+	window = max(window, min(8*float64(inTransit), 4<<20))
+	return min(max(chunkBytes/window, 1), 2)
 }
 
 // uplinkStall returns the seconds by which a plan takes longer than its busiest link transmits, because its
@@ -151,20 +155,35 @@ func siteWindows(q *tuner.Query, chunkBytes float64, tiers []Tier) float64 {
 // only half of the data that the previous one delivered. This approximation was chosen to match measurements
 // on racks of two and four hosts.
 //
+// One half of that wait is at the start, until the sending domain has reduced. The other half is at the end, until the
+// receiving domain has distributed the results. The longest wait is thus between the two largest domains. A domain
+// with a single NIC adds nothing to it.
+//
 // If the plan runs as several overlapping windows, the uplink waits only at the start of the first window and
 // at the end of the last, so the wait is divided by the number of windows.
 func uplinkStall(s shape, tiers []Tier, busy []float64, windows float64) float64 {
 	busiest := slices.Max(busy)
 	longest := busiest
 	for i := 1; i < len(tiers); i++ {
-		// Find the time that a NIC spends on traffic within its domain. That is its total time, minus its share of
-		// the bytes that leave the domain through the uplink.
-		domainGBPerS := float64(s.mostNICs(tiers[i].Domains)) * tiers[0].GBPerS
+		most, second := s.mostNICs(tiers[i].Domains)
+
+		// Find the time that a NIC of the largest domain spends on traffic within that domain. That is its total time,
+		// minus its share of the bytes that leave the domain through the uplink.
+		domainGBPerS := float64(most) * tiers[0].GBPerS
 		within := busy[0] - busy[i]*tiers[i].GBPerS/domainGBPerS
-		longest = max(longest, busy[i]+within/2/windows)
+
+		withinSecond := within
+		if second < most {
+			withinSecond *= ringShare(second) / ringShare(most)
+		}
+		meanWithin := (within + withinSecond) / 2
+		longest = max(longest, busy[i]+meanWithin/2/windows)
 	}
 	return longest - busiest
 }
+
+// ringShare returns the share of the data that each of n members of a ring sends in one phase.
+func ringShare(n int) float64 { return float64(n-1) / float64(n) }
 
 // hosts returns the sizes of the sets of ranks that can access each other's memory.
 func (t *Topology) hosts(s shape, what query) (hosts []int) {

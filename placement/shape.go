@@ -1,6 +1,7 @@
 package placement
 
 import (
+	"cmp"
 	"encoding/binary"
 	"slices"
 	"strconv"
@@ -129,15 +130,21 @@ func (s shape) domains(level int) (domains []int) {
 	return domains
 }
 
-// mostNICs returns the largest number of NICs in use in one domain, given the domain of each rank.
-func (s shape) mostNICs(domains []int) int {
+// mostNICs returns the numbers of NICs in use in the two domains that have the most, given the domain of each rank. If
+// there is only one domain, it returns that domain's number twice.
+func (s shape) mostNICs(domains []int) (most, second int) {
 	nics := make([]int, len(s))
 	rank := 0
 	for _, n := range s {
 		nics[domains[rank]] += n.nics
 		rank += n.ranks
 	}
-	return slices.Max(nics)
+
+	for _, n := range nics {
+		second = max(second, min(most, n))
+		most = max(most, n)
+	}
+	return most, cmp.Or(second, most)
 }
 
 // key encodes s for use as a map key.

@@ -62,7 +62,21 @@ func TestStallOfOneWindow(t *testing.T) {
 	}
 }
 
-// In racks of two nodes, every window waits for the other rack. With a long latency, the pipeline therefore uses fewer.
+// A rack with a single node has nothing to reduce or to distribute, so the uplink stalls at only one end of the call.
+func TestStallWithUnequalRacks(t *testing.T) {
+	const (
+		bytes   = 20 << 20
+		windows = 2           // that overlap, because the connections of the single node carry both partial sums and results
+		within  = 1.5 * bytes // what each NIC of the large rack sends within that rack
+	)
+
+	cost := slowUplinks(t).AllReduce(parsePlacement("ABCDE"), &placement.Job{Ranks: 5, Bytes: bytes})
+	assert.Equal(t, "hierarchical-sites", cost.Algorithm)
+	assert.InEpsilon(t, (2*bytes+within/4/windows)/1e9, cost.Seconds, 0.001)
+}
+
+// In racks of two nodes, every window waits for the other rack, so at most two overlap. With a long latency, the pipeline
+// uses fewer windows.
 func TestFewerWindowsBetweenDistantRacks(t *testing.T) {
 	seconds := func(bytes, latencyUS float64) float64 {
 		var nodes []placement.Node
@@ -81,8 +95,9 @@ func TestFewerWindowsBetweenDistantRacks(t *testing.T) {
 
 	// A chunk has a quarter of the bytes. At the assumed rate, 512 KiB take eight latencies of 52 µs.
 	for _, c := range []struct{ bytes, latencyUS, windows float64 }{
-		{bytes: 4 << 20, latencyUS: 1, windows: 4},
+		{bytes: 64 << 20, latencyUS: 1, windows: 2},
 		{bytes: 4 << 20, latencyUS: 52, windows: 2},
+		{bytes: 3 << 20, latencyUS: 52, windows: 1.5},
 		{bytes: 4 << 20, latencyUS: 200, windows: 1},
 		{bytes: 32 << 20, latencyUS: 1000, windows: 2},
 	} {
@@ -126,7 +141,7 @@ func TestGroups(t *testing.T) {
 		"pipelines share an uplink": {`{"ranks": [0, 1], ` + bothWays + `}, {"ranks": [2, 3], ` + bothWays + `}`, "AEBF", 32 - 7},
 		"opposite pipelines":        {`{"ranks": [0, 1], ` + bothWays + `}, {"ranks": [2, 3], ` + bothWays + `}`, "AEFB", 16},
 		"the last bucket remains":   {`{"overlap": 0.75, "window_s": 6, ` + buckets + `}`, "ABCD", 1.5},
-		"the window is full":        {`{"overlap": 0.75, "window_s": 6, ` + buckets + `}`, "ABEF", 8 - 6},
+		"the window is full":        {`{"overlap": 0.75, "window_s": 6, ` + buckets + `}`, "ABEF", 8 + 0.25 - 6}, // with one stall
 		"hidden groups fill a link": {
 			`{"name": "a", "overlap": 1, ` + buckets + `}, {"name": "b", "overlap": 1, ` + buckets + `}`, "ABCD", 12 - 10},
 	} {
