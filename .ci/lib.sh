@@ -132,7 +132,13 @@ run_check() {
     result=FAIL
     cat "$log"
   fi
-  printf '%-4s  %-13s %5d s\n' $result "$1" $((SECONDS - start)) | tee "$record.result"
+
+  # A test of real time is skipped if the machine was too busy to judge it. That must not look like a full pass.
+  local remark=
+  if grep -q '_test\.go:[0-9]*: no verdict: ' "$log"; then
+    remark=", but some tests have no verdict; see ${log#"$root"/}"
+  fi
+  printf '%-4s  %-13s %5d s%s\n' $result "$1" $((SECONDS - start)) "$remark" | tee "$record.result"
 }
 
 # report lists the result of every selected check, and exits with status 1 unless all have passed.

@@ -20,14 +20,6 @@ import (
 	"github.com/ringo-ccl/ringo/placement"
 )
 
-var (
-	largest = flag.String("largest", "4M", "largest AllReduce size")
-	healthy = flag.Int("healthy", 1, "number of runs that check healthy links for false positives")
-	slowed  = flag.Int("slowed", 1, "number of hosts to throttle, one at a time")
-
-	maxAttempts = flag.Int("attempts", 5, "number of times that a measurement may be made before its test fails")
-)
-
 // arbench and ringo are the paths of the binaries built by TestMain.
 var arbench, ringo string
 
@@ -79,7 +71,10 @@ func run(t *testing.T, n *testhosts.Network, on []int, env func(host int) []stri
 func newJob(t *testing.T, n *testhosts.Network, on []int, p plan) *harness.Job {
 	j := harness.NewTestJob(t, "racks", p, harness.HostsByIndex(n, on)...)
 	j.Variables = harness.RingoVariables
-	j.Env = []string{"RINGO_LOG=error"}
+
+	// The tests check a model of the network. If the ranks encrypted the traffic of all links on this machine's few
+	// CPUs, those CPUs would be the bottleneck.
+	j.Env = []string{"RINGO_LOG=error", "RINGO_PLAINTEXT=true"}
 	return j
 }
 
@@ -122,6 +117,16 @@ func locationEnv(host int) []string {
 	return []string{fmt.Sprintf("RINGO_PLACE=rack=%s/node=host%d", rackOf(host), host+1)}
 }
 
+// oneConnection is the setting with which a test compares times with the cost model, which describes one connection
+// between two ranks. By default, Ringo tries more connections from time to time. They gain nothing on these links, but
+// they change how the flows share an uplink, and so make the times depend on when the trials happen.
+const oneConnection = "RINGO_CONNS=1"
+
+// modeledEnv returns the variables of a host in a job whose time the cost model predicts.
+func modeledEnv(host int) []string {
+	return append(locationEnv(host), oneConnection)
+}
+
 // TestCalibration checks the racks that arbench tune infers and the predictions from its profile.
 func TestCalibration(t *testing.T) {
 	n := hosts(t, 2)
@@ -142,7 +147,7 @@ func TestCalibration(t *testing.T) {
 
 		// The measured profile must predict the times, and must not make the library choose worse.
 		plain := checkPredictions(t, c, n, profile.Topology, alternating)
-		tuned := parseResults(t, run(t, n, alternating, locationEnv, append(sweep(), "--profile", file)...))
+		tuned := parseResults(t, run(t, n, alternating, modeledEnv, append(sweep(), "--profile", file)...))
 		for i, m := range tuned {
 			t.Logf("with the profile, %.0f bytes: measured %.4f s", m.bytes, m.seconds)
 			assert.Less(c, m.seconds, 1.1*plain[i].seconds)
@@ -150,13 +155,19 @@ func TestCalibration(t *testing.T) {
 	})
 }
 
+// The largest errors of the cost model, relative to the measured time. They are the promises in the section "Accuracy" of
+// docs/reference/placement.md.
+const (
+	maxErrorAlone  = 0.15
+	maxErrorShared = 0.3 // if another job uses the same uplink
+)
+
 // alternating puts consecutive ranks in different racks.
 var alternating = []int{0, 4, 1, 5, 2, 6, 3, 7}
 
-// sweep returns the arguments that measure AllReduce with the library's default settings. The sizes go
-// from 1 MiB to -largest in factors of 4, and the results are printed as JSON.
+// sweep returns the arguments that measure an AllReduce of 1 MiB and of 4 MiB, and print the results as JSON.
 func sweep() []string {
-	return []string{"-b", "1M", "-e", *largest, "-f", "4", "-n", "5", "-w", "1", "-c", "0", "--repeats", "0", "-J", "-"}
+	return []string{"-b", "1M", "-e", "4M", "-f", "4", "-n", "5", "-w", "1", "-c", "0", "--repeats", "0", "-J", "-"}
 }
 
 // nominal returns the topology of two racks with the configured link rates.
@@ -200,7 +211,8 @@ func TestLocationBenefit(t *testing.T) {
 	checkTiming(t, func(c assert.TestingT) {
 		located := parseResults(t, run(t, n, alternating, locationEnv, args...))
 
-		// Without locations, the ring is in rank order and uses each uplink four times instead of once.
+		// Without locations, the ring is in rank order and uses each uplink four times instead of once. The factor of 2.5
+		// fails whenever the ring crosses between the racks more often than it must.
 		unlocated := parseResults(t, run(t, n, alternating, nil, args...))
 		for i, m := range unlocated {
 			t.Logf("%.0f bytes: %.4f s with locations, %.4f s without", m.bytes, located[i].seconds, m.seconds)
@@ -226,13 +238,13 @@ func TestUplinkContention(t *testing.T) {
 		traffic.Add(cost, 1)
 		traffic.Add(topology.AllReduce(other, job), 1)
 
-		busy := launch(t, arbenchJob(t, n, other, append(args, "-n", "100000")...), other, nil)
+		busy := launch(t, arbenchJob(t, n, other, append(args, "-n", "100000")...), other, modeledEnv)
 		checkTiming(t, func(c assert.TestingT) {
-			for _, a := range parseResults(t, run(t, n, on, nil, append(args, "-n", "7")...)) {
+			for _, a := range parseResults(t, run(t, n, on, modeledEnv, append(args, "-n", "7")...)) {
 				predicted := traffic.AllReduce(cost, 1)
 				t.Logf("ring on hosts %v, competing ring on %v, %.0f bytes: predicted %.4f s, measured %.4f s",
 					on, other, a.bytes, predicted, a.seconds)
-				assert.InEpsilon(c, a.seconds, predicted, 0.3, "the jobs should share bandwidth about equally")
+				assert.InEpsilon(c, a.seconds, predicted, maxErrorShared, "the jobs should share bandwidth about equally")
 			}
 		})
 
@@ -246,13 +258,13 @@ func TestUplinkContention(t *testing.T) {
 	}
 }
 
-// checkPredictions times AllReduce on the given hosts, and reports to c unless the cost model is within 15%.
+// checkPredictions times AllReduce on the given hosts, and reports to c unless the cost model is accurate enough.
 func checkPredictions(t *testing.T, c assert.TestingT, n *testhosts.Network, topology *placement.Topology, on []int) []measurement {
-	all := parseResults(t, run(t, n, on, locationEnv, sweep()...))
+	all := parseResults(t, run(t, n, on, modeledEnv, sweep()...))
 	for _, a := range all {
 		cost := topology.AllReduce(on, &placement.Job{Bytes: a.bytes})
 		t.Logf("%s on hosts %v, %.0f bytes: predicted %.4f s, measured %.4f s", cost.Algorithm, on, a.bytes, cost.Seconds, a.seconds)
-		assert.InEpsilon(c, a.seconds, cost.Seconds, 0.15, "the job ran %s, and the model assumes %s", a.algorithm, cost.Algorithm)
+		assert.InEpsilon(c, a.seconds, cost.Seconds, maxErrorAlone, "the job ran %s, and the model assumes %s", a.algorithm, cost.Algorithm)
 	}
 	return all
 }
@@ -298,18 +310,14 @@ func TestSlowLinkIsReported(t *testing.T) {
 		return slow
 	}
 
-	for range *healthy {
-		checkTiming(t, func(c assert.TestingT) { assert.Empty(c, tune()) })
-	}
+	checkTiming(t, func(c assert.TestingT) { assert.Empty(c, tune()) })
 
-	for _, host := range testenv.Rand(t).Perm(8)[:*slowed] {
-		require.NoError(t, n.Limit(n.Hosts[host], "133mbit"))
-		checkTiming(t, func(c assert.TestingT) {
-			slow := tune()
-			if assert.Len(c, slow, 1, "%s is slow", n.Hosts[host].Name) {
-				assert.Contains(c, slow[0], "SLOW: host "+n.Hosts[host].Name+": ")
-			}
-		})
-		require.NoError(t, n.Limit(n.Hosts[host], "400mbit"))
-	}
+	throttled := n.Hosts[testenv.Rand(t).IntN(len(n.Hosts))]
+	require.NoError(t, n.Limit(throttled, "133mbit"))
+	checkTiming(t, func(c assert.TestingT) {
+		slow := tune()
+		if assert.Len(c, slow, 1, "%s is slow", throttled.Name) {
+			assert.Contains(c, slow[0], "SLOW: host "+throttled.Name+": ")
+		}
+	})
 }

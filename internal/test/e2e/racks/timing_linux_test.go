@@ -6,46 +6,33 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
-// The links are token buckets that hold about a millisecond of traffic. Whenever a hypervisor suspends a
-// CPU for longer, they fall below their nominal rate, and every time in these tests grows.
+// maxBusyShare is the largest share of the CPU time that may be in use during a measurement. The cost model assumes
+// that the CPUs keep up with the network. On busier CPUs, the ranks wait for their turn and the emulated links fall
+// below their nominal rate, so a time says nothing about the model.
+const maxBusyShare = 0.75
 
-// firstPause doubles with every attempt, so that the attempts outlast a busy period of the hypervisor.
-const firstPause = 5 * time.Second
-
-// repeatBudget is the time that remains for the pauses and repeated measurements of all tests.
-var repeatBudget = 6 * time.Minute
-
-// checkTiming runs check, which measures times and makes assertions about them. It repeats a check that
-// fails. If all attempts fail, so does the test.
+// checkTiming calls check once, which measures times and makes assertions about them. If an assertion fails, so does
+// the test, unless the CPUs were too busy. The test is then skipped, because it has no verdict.
 func checkTiming(t *testing.T, check func(assert.TestingT)) {
 	t.Helper()
-	pause := time.Duration(0)
 
-	for attempts := 1; ; attempts++ {
-		start := time.Now()
-		time.Sleep(pause) //nolint:forbidigo // no event announces that the hypervisor is idle again
-
-		var failures failureList
-		stolen := stolenDuring(t, func() { check(&failures) })
-		if attempts > 1 {
-			repeatBudget -= time.Since(start)
-		}
-		if len(failures) == 0 {
-			return
-		}
-
-		t.Logf("attempt %d failed; the hypervisor took %.1f%% of the CPU time", attempts, 100*stolen)
-		if attempts >= *maxAttempts || repeatBudget <= 0 {
-			t.Fatal(strings.Join(failures, "\n"))
-		}
-		pause = max(2*pause, firstPause)
+	var failures failureList
+	busyShare := busyShareDuring(t, func() { check(&failures) })
+	t.Logf("the CPUs were %.0f%% busy", 100*busyShare)
+	if len(failures) == 0 {
+		return
 	}
+
+	if busyShare > maxBusyShare {
+		t.Skipf("no verdict: the CPUs were more than %.0f%% busy; repeat the test on an idle machine, or on one with more CPUs\n%s",
+			100*maxBusyShare, failures)
+	}
+	t.Fatal(failures)
 }
 
 // A failureList collects failed assertions.
@@ -55,30 +42,37 @@ func (l *failureList) Errorf(format string, args ...any) {
 	*l = append(*l, fmt.Sprintf(format, args...))
 }
 
-// stolenDuring calls f, and returns the share of all CPU time that the hypervisor took meanwhile.
-func stolenDuring(t *testing.T, f func()) float64 {
-	stolenBefore, totalBefore := cpuTicks(t)
+func (l failureList) String() string { return strings.Join(l, "\n") }
+
+// busyShareDuring calls f, and returns the share of all CPU time that was in use meanwhile. That includes the time
+// that a hypervisor took.
+func busyShareDuring(t *testing.T, f func()) float64 {
+	idleBefore, totalBefore := cpuTicks(t)
 	f()
-	stolen, total := cpuTicks(t)
-	return (stolen - stolenBefore) / max(total-totalBefore, 1)
+	idle, total := cpuTicks(t)
+	return 1 - (idle-idleBefore)/max(total-totalBefore, 1)
 }
 
-// cpuTicks reads the first line of /proc/stat. Steal time is its eighth number, and the numbers after it
-// are already included in those before; see proc_stat(5).
-func cpuTicks(t *testing.T) (stolen, total float64) {
+// cpuTicks reads the first line of /proc/stat; see proc_stat(5).
+func cpuTicks(t *testing.T) (idle, total float64) {
 	text, err := os.ReadFile("/proc/stat")
 	require.NoError(t, err)
 
-	const stealField = 8 // field 0 is the label "cpu"
+	// Field 0 is the label "cpu". The fields after the steal time are already included in those before it.
+	const (
+		idleField   = 4
+		ioWaitField = 5
+		stealField  = 8
+	)
 	fields := strings.Fields(string(text))
 	for i := 1; i <= stealField; i++ {
 		ticks, err := strconv.ParseFloat(fields[i], 64)
 		require.NoError(t, err)
 
 		total += ticks
-		if i == stealField {
-			stolen = ticks
+		if i == idleField || i == ioWaitField {
+			idle += ticks
 		}
 	}
-	return stolen, total
+	return idle, total
 }
