@@ -8,16 +8,24 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/test/e2e/harness"
 	"github.com/ringo-ccl/ringo/internal/test/testhosts"
+	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Time limits from the start of a fault until every healthy rank has returned an error.
+// Time limits from the start of a fault until every healthy rank has returned an error. They are the promises in the
+// section "Detection" of docs/reference/failures.md.
 const (
-	harmless       = 0                      // no rank may return an error
-	crashBound     = 500 * time.Millisecond // the kernel closes a dead process's connections
-	freezeBound    = 15 * time.Second       // a stopped process is detected only by a timeout
-	partitionBound = 13 * time.Second       // the default peer timeout, plus 3 s to give up on the store
-	joinBound      = 10 * time.Second       // Join fails after shortJoinTimeout
+	harmless     = 0                                // no rank may return an error
+	crashBound   = 2 * time.Second                  // far below the peer timeout, for which no crash may wait
+	silenceBound = defaultPeerTimeout * 13 / 10     // a process that has frozen, or a host that is unreachable
+	joinBound    = shortJoinTimeout + 2*time.Second // Join asks the store for the cause before it returns
+
+	// typicalCrashBound limits the median over all crashes of a campaign. A single trial may take longer, because the
+	// jobs of several trials compete for the CPUs.
+	typicalCrashBound = 500 * time.Millisecond
 )
+
+// defaultPeerTimeout is that of a job that sets none.
+const defaultPeerTimeout = transport.DefaultPeerTimeout
 
 // shortJoinTimeout is the JoinTimeout of jobs whose Join is expected to fail.
 const shortJoinTimeout = 8 * time.Second
@@ -51,17 +59,17 @@ var detectionFaults = []detectionFault{
 	{name: "store rank killed", minHosts: 2, bound: crashBound, inject: killRanks(storeRank)},
 	{name: "out of memory", minHosts: 2, bound: crashBound, inject: (*trial).exhaustMemory},
 
-	{name: "frozen", minHosts: 2, bound: freezeBound, inject: freezeRanks(oneRank)},
-	{name: "two frozen", minHosts: 3, bound: freezeBound, inject: freezeRanks(twoRanks)},
-	{name: "store rank frozen", minHosts: 2, bound: freezeBound, inject: freezeRanks(storeRank)},
+	{name: "frozen", minHosts: 2, bound: silenceBound, inject: freezeRanks(oneRank)},
+	{name: "two frozen", minHosts: 3, bound: silenceBound, inject: freezeRanks(twoRanks)},
+	{name: "store rank frozen", minHosts: 2, bound: silenceBound, inject: freezeRanks(storeRank)},
 	{name: "frozen briefly", minHosts: 2, bound: harmless, inject: (*trial).freezeBriefly},
 
-	{name: "host isolated", minHosts: 2, bound: partitionBound, inject: isolateRanks(ranksOfOneHost)},
-	{name: "store host isolated", minHosts: 2, bound: partitionBound, inject: isolateRanks(ranksOfStoreHost)},
-	{name: "partition into halves", minHosts: 4, bound: partitionBound, inject: isolateRanks(ranksOfTwoHosts)},
-	{name: "host cannot receive", minHosts: 2, bound: partitionBound, inject: (*trial).blockInbound},
-	{name: "host cannot send", minHosts: 2, bound: partitionBound, inject: (*trial).blockOutbound},
-	{name: "one-way partition", minHosts: 3, bound: partitionBound, maySurvive: true, inject: (*trial).blockOnePath},
+	{name: "host isolated", minHosts: 2, bound: silenceBound, inject: isolateRanks(ranksOfOneHost)},
+	{name: "store host isolated", minHosts: 2, bound: silenceBound, inject: isolateRanks(ranksOfStoreHost)},
+	{name: "partition into halves", minHosts: 4, bound: silenceBound, inject: isolateRanks(ranksOfTwoHosts)},
+	{name: "host cannot receive", minHosts: 2, bound: silenceBound, inject: (*trial).blockInbound},
+	{name: "host cannot send", minHosts: 2, bound: silenceBound, inject: (*trial).blockOutbound},
+	{name: "one-way partition", minHosts: 3, bound: silenceBound, maySurvive: true, inject: (*trial).blockOnePath},
 
 	{name: "transient packet loss", minHosts: 2, bound: harmless, inject: (*trial).losePackets},
 	{name: "flapping link", minHosts: 2, bound: harmless, inject: (*trial).flapLink},

@@ -16,21 +16,41 @@ import (
 	"github.com/ringo-ccl/ringo/internal/report/quantile"
 )
 
-// runDetection runs one trial per fault.
+// runDetection runs one trial per fault, and then checks how long a typical crash has gone unnoticed.
 func runDetection(ctx context.Context, c *campaign) error {
 	var names []string
 	for _, f := range detectionFaults {
 		names = append(names, f.name)
 	}
-	return c.runTrials(ctx, names, func(seed uint64) *trialResult { return runTrial(ctx, c, seed) })
+
+	results, err := c.runTrials(ctx, names, func(seed uint64) *trialResult { return runTrial(ctx, c, seed) })
+	return errors.Join(err, checkTypicalCrash(results))
+}
+
+// checkTypicalCrash returns an error unless the median time to detect a crash is below typicalCrashBound.
+func checkTypicalCrash(results []*trialResult) error {
+	var seconds []float64
+	for _, r := range results {
+		if r.isCrash {
+			seconds = append(seconds, r.Detected...)
+		}
+	}
+	if len(seconds) == 0 {
+		return nil
+	}
+
+	if median := quantile.Of(seconds, 0.5); median >= typicalCrashBound.Seconds() {
+		return fmt.Errorf("the median time to detect a crash is %.2f s, want less than %v", median, typicalCrashBound)
+	}
+	return nil
 }
 
 // runTrials calls run for each seed. It writes the results to faults.jsonl as they arrive, and then prints a
-// summary for the faults with the given names.
-func (c *campaign) runTrials(ctx context.Context, names []string, run func(seed uint64) *trialResult) error {
+// summary for the faults with the given names. If a trial has failed, it returns an error with the results.
+func (c *campaign) runTrials(ctx context.Context, names []string, run func(seed uint64) *trialResult) ([]*trialResult, error) {
 	file, err := os.Create(filepath.Join(c.outDir, "faults.jsonl"))
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer file.Close()
 
@@ -55,14 +75,14 @@ func (c *campaign) runTrials(ctx context.Context, names []string, run func(seed 
 		}
 	})
 	if err := errors.Join(context.Cause(ctx), writeErr); err != nil {
-		return err
+		return nil, err
 	}
 
 	printDetectionSummary(names, results)
 	if failures > 0 {
-		return fmt.Errorf("%d of %d trials failed", failures, len(results))
+		return results, fmt.Errorf("%d of %d trials failed", failures, len(results))
 	}
-	return nil
+	return results, nil
 }
 
 // trialResult is the outcome of a trial.
@@ -86,6 +106,8 @@ type trialResult struct {
 	OtherError    string   `json:"other_error,omitempty"`
 
 	Logs string `json:"logs,omitempty"` // the log file of a failed trial
+
+	isCrash bool // the fault ends a process
 }
 
 // judge runs the trial that fills in r, and keeps its log only if it fails.

@@ -54,7 +54,7 @@ func runTrial(ctx context.Context, c *campaign, seed uint64) *trialResult {
 	fault := detectionFaults[seed%faultCount]
 	mode := detectionModes[seed/faultCount%uint64(len(detectionModes))]
 
-	result := &trialResult{Seed: seed, Fault: fault.name, Mode: mode.name}
+	result := &trialResult{Seed: seed, Fault: fault.name, Mode: mode.name, isCrash: fault.bound == crashBound}
 	t := &trial{testbed: newTestbed(ctx, seed, mode), fault: fault, result: result}
 	result.judge(c.logPath(seed), t.run)
 	return result

@@ -39,8 +39,8 @@ var (
 var outageKinds = []outageKind{
 	{name: "1 to 7 s", trials: 50, shortest: time.Second, longest: 7 * time.Second, blockages: briefBlockages, states: allStates},
 	{name: "8 s", trials: 50, shortest: 8 * time.Second, longest: 8 * time.Second, blockages: briefBlockages, states: allStates},
-	{name: "permanent", trials: 20, bound: partitionBound, blockages: hostBlockages, states: runningStates},
-	{name: "permanent between two hosts", trials: 5, bound: partitionBound, blockages: pathBlockages, states: []jobState{busy}},
+	{name: "permanent", trials: 20, bound: silenceBound, blockages: hostBlockages, states: runningStates},
+	{name: "permanent between two hosts", trials: 5, bound: silenceBound, blockages: pathBlockages, states: []jobState{busy}},
 	{
 		name:      "dead connections",
 		trials:    2,
@@ -151,13 +151,14 @@ func runOutages(ctx context.Context, c *campaign) error {
 		names = append(names, kind.name)
 	}
 
-	return c.runTrials(ctx, names, func(seed uint64) *trialResult {
+	_, err := c.runTrials(ctx, names, func(seed uint64) *trialResult {
 		t := &trial{testbed: newTestbed(ctx, seed, outageModes[seed%uint64(len(outageModes))])}
 		o := t.drawOutage(outageCycle[seed%uint64(len(outageCycle))])
 		t.result = &trialResult{Seed: seed, Fault: o.name, Mode: t.mode.name}
 		t.result.judge(c.logPath(seed), func(logPath string) error { return t.runOutage(o, logPath) })
 		return t.result
 	})
+	return err
 }
 
 func (t *trial) drawOutage(kind *outageKind) *outage {

@@ -22,7 +22,7 @@ func TestOutages(t *testing.T) {
 	testenv.Need(t, "netns", testhosts.CheckSupport)
 
 	brief := &outageKind{longest: 7 * time.Second}
-	permanent := &outageKind{bound: testenv.TimeLimit(partitionBound)}
+	permanent := &outageKind{bound: testenv.TimeLimit(silenceBound)}
 	for name, o := range map[string]outage{
 		"idle":          {outageKind: brief, blockage: everything, plan: servicePlan{State: idle}},
 		"busy":          {outageKind: brief, blockage: isolated, plan: servicePlan{State: busy}},

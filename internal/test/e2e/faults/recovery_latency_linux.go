@@ -1,38 +1,48 @@
 package faults
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/report/quantile"
 	"github.com/ringo-ccl/ringo/internal/test/e2e/harness"
 	"github.com/ringo-ccl/ringo/internal/test/testhosts"
-	"github.com/ringo-ccl/ringo/transport"
 )
 
 const (
 	latencyRanks = 8
-	// defaultPeerTimeout is that of a job that sets none.
-	defaultPeerTimeout = transport.DefaultPeerTimeout
 	// spareWarmUp is the time that a new spare gets to prepare. No event reports that it has.
 	spareWarmUp = time.Second
 )
 
-// A latencySetup is a deployment whose recovery time is measured.
+// Time limits from a fault until the next group has completed a collective. They are the promises in the section
+// "Recovery time" of docs/reference/failures.md.
+const (
+	// crashRecoveryBound applies to latencyRanks ranks. It is far below the peer timeout, for which no crash may wait.
+	crashRecoveryBound = crashBound + time.Second
+
+	// quickRecoveryBound applies instead if the launcher reports the crash, or if a spare is waiting.
+	quickRecoveryBound = time.Second
+
+	// After a fault of the network, the ranks notice a dead connection, test their links, and connect the new group.
+	deadConnectionBound  = defaultPeerTimeout * 14 / 10
+	linkTestBound        = defaultPeerTimeout * 6 / 10
+	connectBound         = 5 * time.Second // for the ranks of denseShape
+	networkRecoveryBound = deadConnectionBound + linkTestBound + connectBound
+)
+
+// A latencySetup is a deployment whose recovery time is measured. It has the default timeouts.
 type latencySetup struct {
-	name            string
-	mode            mode
-	shape           shape
-	defaultTimeouts bool
-	limit           time.Duration
-	measure         func(*recoveryJob) []time.Duration
+	name    string
+	mode    mode // none for "ringo run", which serves the store itself
+	shape   shape
+	limit   time.Duration
+	measure func(*recoveryJob) []time.Duration
 }
 
 // latencyShape returns a shape with latencyRanks ranks.
@@ -40,47 +50,33 @@ func latencyShape(hosts, spares int) shape {
 	return shape{hosts: hosts, minRanks: latencyRanks, maxRanks: latencyRanks, spares: spares, pause: stepPause}
 }
 
-// latencySetups holds batches of setups that run at the same time. "ringo run" serves the store itself, so
-// its setups have no mode.
-var latencySetups = [][]latencySetup{
-	{
-		{name: "kill, ringo run", shape: latencyShape(1, 0), limit: time.Second, measure: killUnderLauncher},
-		{name: "kill, standalone", mode: standaloneMode, shape: latencyShape(latencyRanks, 0),
-			limit: peerTimeout + 2*time.Second, measure: killEachRank},
-		{name: "kill, etcd", mode: etcdMode, shape: latencyShape(latencyRanks, 0),
-			limit: peerTimeout + 2*time.Second, measure: killEachRank},
-	},
-	{
-		{name: "kill with a spare, ringo run", shape: latencyShape(1, 1), defaultTimeouts: true,
-			limit: time.Second, measure: killUnderLauncher},
-	},
-	{
-		{name: "kill with a spare, standalone", mode: standaloneMode, shape: latencyShape(latencyRanks+1, 1), defaultTimeouts: true,
-			limit: time.Second, measure: killEachRank},
-	},
-	{
-		{name: "host loses its data network", mode: standaloneMode, shape: denseShape, defaultTimeouts: true,
-			limit: defaultPeerTimeout + 10*time.Second, measure: cutOffEachHost(false)},
-		{name: "host loses all networks", mode: standaloneMode, shape: denseShape, defaultTimeouts: true,
-			limit: defaultPeerTimeout + 10*time.Second, measure: cutOffEachHost(true)},
-	},
+var latencySetups = []latencySetup{
+	{name: "kill, ringo run", shape: latencyShape(1, 0), limit: quickRecoveryBound, measure: killUnderLauncher},
+	{name: "kill, standalone", mode: standaloneMode, shape: latencyShape(latencyRanks, 0),
+		limit: crashRecoveryBound, measure: killEachRank},
+	{name: "kill, etcd", mode: etcdMode, shape: latencyShape(latencyRanks, 0),
+		limit: crashRecoveryBound, measure: killEachRank},
+
+	{name: "kill with a spare, ringo run", shape: latencyShape(1, 1), limit: quickRecoveryBound, measure: killUnderLauncher},
+	{name: "kill with a spare, standalone", mode: standaloneMode, shape: latencyShape(latencyRanks+1, 1),
+		limit: quickRecoveryBound, measure: killEachRank},
+
+	{name: "host loses its data network", mode: standaloneMode, shape: denseShape,
+		limit: networkRecoveryBound, measure: cutOffEachHost(false)},
+	{name: "host loses all networks", mode: standaloneMode, shape: denseShape,
+		limit: networkRecoveryBound, measure: cutOffEachHost(true)},
 }
 
 // measureLatency prints the time from a fault until all ranks of the next group have completed a collective.
 // It returns an error if that exceeds the limit.
 func measureLatency(ctx context.Context, c *campaign) error {
-	fmt.Println("\n| Recovery | Ranks | Hosts | Peer timeout (s) | Faults | Median (s) | Maximum (s) | Limit (s) |")
-	fmt.Println("| --- | ---: | ---: | ---: | ---: | ---: | ---: | ---: |")
+	fmt.Println("\n| Recovery | Ranks | Hosts | Faults | Median (s) | Maximum (s) | Limit (s) |")
+	fmt.Println("| --- | ---: | ---: | ---: | ---: | ---: | ---: |")
 
+	// Run one setup at a time, so that none waits for CPUs that another one is using.
 	var errs []error
-	for _, batch := range latencySetups {
-		results := make([]error, len(batch))
-		var jobs sync.WaitGroup
-		for i, setup := range batch {
-			jobs.Go(func() { results[i] = setup.run(ctx, c) })
-		}
-		jobs.Wait()
-		errs = append(errs, results...)
+	for _, setup := range latencySetups {
+		errs = append(errs, setup.run(ctx, c))
 	}
 	return errors.Join(errs...)
 }
@@ -88,10 +84,8 @@ func measureLatency(ctx context.Context, c *campaign) error {
 // run measures the setup and prints its row of the table.
 func (s latencySetup) run(ctx context.Context, c *campaign) error {
 	j := newRecoveryJob(ctx, c.seed, s.mode, s.shape)
-	if s.defaultTimeouts {
-		j.plan.PeerTimeout = 0
-		j.plan.OpTimeout = 0
-	}
+	j.plan.PeerTimeout = 0
+	j.plan.OpTimeout = 0
 
 	logName := strings.NewReplacer(", ", "-", " ", "-").Replace("latency " + s.name)
 	return j.run(c.logPath(logName), func() {
@@ -100,11 +94,10 @@ func (s latencySetup) run(ctx context.Context, c *campaign) error {
 			return
 		}
 
-		timeout := cmp.Or(j.plan.PeerTimeout, defaultPeerTimeout)
 		median := quantile.Of(times, 0.5)
 		worst := slices.Max(times)
-		fmt.Printf("| %s | %d | %d | %.0f | %d | %.2f | %.2f | %.0f |\n",
-			s.name, j.size, s.shape.hosts, timeout.Seconds(), len(times), median.Seconds(), worst.Seconds(), s.limit.Seconds())
+		fmt.Printf("| %s | %d | %d | %d | %.2f | %.2f | %.0f |\n",
+			s.name, j.size, s.shape.hosts, len(times), median.Seconds(), worst.Seconds(), s.limit.Seconds())
 		if worst >= s.limit {
 			j.fail(fmt.Errorf("recovery took %v, want less than %v", worst, s.limit))
 		}
