@@ -29,7 +29,9 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - run: make setup FOR=release
+      - run: make setup FOR="release govulncheck"
+      - name: Check the commands, the library and this version of Go for known vulnerabilities
+        run: .ci/env govulncheck ./... ./cmd/... ./rendezvous/etcd/...
       - run: .ci/env goreleaser release --parallelism 1
         env:
           GITHUB_TOKEN: ${{ github.token }}
