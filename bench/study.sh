@@ -95,12 +95,6 @@ study_small() {
     -n 10 -w 2 --budget 400ms --only default,linear
 }
 
-# The networks of the studies overview and networks, each with the size of its AllReduce.
-rack=(8M --emulate "4" --gbit 0.5 --latency 250us)
-limited_connections=(8M --emulate "4,flow=0.1" --gbit 0.5 --latency 2.5ms)
-two_sites=(4M --emulate "8,sites=00001111,uplink=0.06,distance=25ms" --gbit 0.12 --latency 625us)
-lossy_long_link=(8M --emulate "4,loss=0.002" --gbit 0.2 --latency 10ms)
-
 # compare_on_network NAME SIZE FLAG... measures one AllReduce on an emulated network.
 compare_on_network() {
   echo "== $1, $2iB"
@@ -120,31 +114,16 @@ study_overview() {
   local rings=ring+eager1m+huge,ring+ucx128k+huge
   local connections=ring+links16,ring+links16+buckets4,ring+vcis8+buckets16
 
-  compare_all_libraries "rack" $rings,rabenseifner+buckets32,ring+vcis8+buckets16 "${rack[@]}"
-  compare_all_libraries "limited connections" $connections,devices8+buckets8 "${limited_connections[@]}"
-  compare_all_libraries "two sites" rabenseifner+buckets32,ring+eager1m+huge,chain,devices8+buckets8 "${two_sites[@]}" \
-    --forced labels
-  compare_all_libraries "lossy long link" $connections,devices8+buckets16 "${lossy_long_link[@]}"
+  compare_all_libraries "rack" $rings,rabenseifner+buckets32,ring+vcis8+buckets16 \
+    8M --emulate 4 --gbit 0.5 --latency 250us
+  compare_all_libraries "limited connections" $connections,devices8+buckets8 \
+    8M --emulate 4,flow=0.1 --gbit 0.5 --latency 2.5ms
+  compare_all_libraries "two sites" rabenseifner+buckets32,ring+eager1m+huge,chain,devices8+buckets8 \
+    4M --emulate 8,sites=00001111,uplink=0.06,distance=25ms --gbit 0.12 --latency 625us --forced labels
+  compare_all_libraries "lossy long link" $connections,devices8+buckets16 \
+    8M --emulate 4,loss=0.002 --gbit 0.2 --latency 10ms
+
   go run ./bench/internal/shares out/results/overview.svg "${reports[@]}"
-}
-
-# compare_forced NAME SIZE FLAG... measures Ringo's defaults next to two forced settings and Open MPI's ring.
-compare_forced() {
-  compare_on_network "$1" "$2" openmpi --only ring+eager1m+huge --forced ring,one-conn "${@:3}"
-}
-
-# seven networks that are not ideal, next to forced settings and MPI; SEEDS="1 2" draws the last two (22 min)
-study_networks() {
-  compare_forced "limited connections" "${limited_connections[@]}"
-  compare_forced "unequal connections" 4M --emulate 4,flow=0.1,slow=0.25 --gbit 0.5 --latency 2.5ms
-  compare_forced "two sites" "${two_sites[@]}"
-  compare_forced "small buffers" 2M --emulate 8,buffer=128K --gbit 0.1 --latency 200us
-  compare_forced "lossy long link" "${lossy_long_link[@]}"
-
-  local seed
-  for seed in ${SEEDS:-1 2}; do
-    compare_forced "seed $seed" 2M --emulate random --seed "$seed"
-  done
 }
 
 # compare_between_sites NAME SIZE SITES OPTIONS measures Ringo with and without zone labels, next to a ring. SITES has
@@ -274,22 +253,15 @@ study_gpu() {
 # predicted and measured times on rate-limited links, and process meshes (root; 8 min)
 study_placement() {
   make -s setup FOR=gate
-  local racks=("$e2e/racks" -attempts 1)
-  measure "${racks[@]}" -run 'Predictions|LocationBenefit|UplinkContention' -largest 4M
-  measure "${racks[@]}" -run MeshUplinkBytes -mesh-times
+  measure $e2e/racks -run 'Predictions|LocationBenefit|UplinkContention'
+  measure $e2e/racks -run MeshUplinkBytes -mesh-times
 
-  local hints=("${racks[@]}" -run MeasuredHints -layouts 4)
+  local hints=("$e2e/racks" -run MeasuredHints -layouts 4)
   echo "== queues of 1 s"
   measure "${hints[@]}" -jobs ddp,mesh,alltoall # fails if a prediction is off by 10%
   measure "${hints[@]}" -jobs light-mesh,deep-mesh,alltoallv -tolerance 100
   echo "== queues of 100 ms"
   measure "${hints[@]}" -jobs alltoall -queue 100ms -tolerance 100
-}
-
-# how reliably arbench tune finds racks and slow links (root; 10 min)
-study_tune() {
-  make -s setup FOR=gate
-  measure $e2e/racks -run 'Calibration|SlowLink' -largest 16M -healthy 20 -slowed 8 -attempts 1
 }
 
 # compare_hints CLUSTER MIX LOAD JOBS POLICIES simulates 20 traces.

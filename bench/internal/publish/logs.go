@@ -71,19 +71,6 @@ var logFormats = map[string][]logFormat{
 			`^(?P<layout>\S+) +(?P<algorithm>\S+) .* (?P<share>\S+) of line rate`,
 		},
 	}},
-	"networks": {{
-		columns:  "network | lower bound | Ringo | forced ring | one connection | Open MPI",
-		row:      "$network | $bound | $ringo | $ring | $one | $mpi",
-		headings: []string{`^== (?P<network>.*)`},
-		patterns: []string{
-			`^\| allreduce\S+ \| \*lower bound\* \| (?P<bound>\S+ \S+)`,
-			`^\| allreduce\S+ \| Ringo \| (?P<ringo>\S+ \S+)`,
-			`^\| allreduce\S+ \| forced ring \| (?P<ring>\S+ \S+)`,
-			`^\| allreduce\S+ \| forced one-conn \| (?P<one>\S+ \S+)`,
-			`^\| allreduce\S+ \| openmpi \S+ \| (?P<mpi>\S+ \S+)`,
-			`^- rank 0:`,
-		},
-	}},
 	"sites": {{
 		columns:  "network | Ringo | Ringo with labels | forced ring | Open MPI",
 		row:      "$network | $ringo | $labels | $ring | $mpi",
