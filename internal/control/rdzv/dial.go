@@ -43,7 +43,7 @@ func Dial(ctx context.Context, addr string, config ClientConfig) (Store, error) 
 	own := &resolver{host: config.advertised}
 	listEndpoints := func(ctx context.Context) ([]endpoint, error) {
 		ips, err := names.addresses(ctx)
-		if own.isOneOf(ctx, host, ips) && !slices.ContainsFunc(ips, isOwnAddress) {
+		if own.isOneOf(ctx, host, ips) {
 			// The store is behind the same router as this process, and the router may not forward connections
 			// from the inside. If the store is also on this host, loopback leads to it.
 			ips = slices.Concat(ips, []string{netif.Loopback})
@@ -66,13 +66,17 @@ func Dial(ctx context.Context, addr string, config ClientConfig) (Store, error) 
 
 // Advertises reports whether advertised, which is as in launcher.Launch, leads to the same address as host.
 func Advertises(ctx context.Context, advertised, host string) bool {
-	own := &resolver{host: advertised}
+	if advertised == "" {
+		return false
+	}
+	if advertised == host {
+		return true
+	}
 
 	// An error is like having no address.
 	ips, _ := (&resolver{host: host}).addresses(ctx)
-	_, _ = own.addresses(ctx) // fills the cache
-
-	return own.isOneOf(ctx, host, ips)
+	own, _ := (&resolver{host: advertised}).addresses(ctx)
+	return slices.ContainsFunc(own, func(ip string) bool { return slices.Contains(ips, ip) })
 }
 
 // adviceTimeout limits each of the two steps of suggestAdvertising, which runs when the time for dialing is already over.
