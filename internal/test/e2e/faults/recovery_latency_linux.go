@@ -26,7 +26,7 @@ const (
 	// crashRecoveryBound applies to latencyRanks ranks. It is far below the peer timeout, for which no crash may wait.
 	crashRecoveryBound = crashBound + time.Second
 
-	// quickRecoveryBound applies instead if the launcher reports the crash, or if a spare is waiting.
+	// quickRecoveryBound applies instead if the launcher reports the crash, or if a spare is waiting at a standalone store.
 	quickRecoveryBound = time.Second
 
 	// After a fault of the network, the ranks notice a dead connection, test their links, and connect the new group.

@@ -107,7 +107,7 @@ func checkMeasuredHints(t *testing.T, c assert.TestingT, n *testhosts.Network, t
 func runSteps(t *testing.T, n *testhosts.Network, p plan, on []int, traceDir string) float64 {
 	j := newJob(t, n, on, p)
 	j.Env = append(j.Env, "RINGO_TRACE_DIR="+traceDir)
-	output := wait(t, launch(t, j, on, locationEnv))
+	output := wait(t, launch(t, j, on, modeledEnv))
 
 	seconds := harness.Reports[float64](t, output)
 	require.Len(t, seconds, 1, output)

@@ -150,16 +150,20 @@ func TestCalibration(t *testing.T) {
 		tuned := parseResults(t, run(t, n, alternating, modeledEnv, append(sweep(), "--profile", file)...))
 		for i, m := range tuned {
 			t.Logf("with the profile, %.0f bytes: measured %.4f s", m.bytes, m.seconds)
-			assert.Less(c, m.seconds, 1.1*plain[i].seconds)
+			assert.Less(c, m.seconds, maxProfileLoss*plain[i].seconds)
 		}
 	})
 }
 
-// The largest errors of the cost model, relative to the measured time. They are the promises in the section "Accuracy" of
-// docs/reference/placement.md.
+// These limits are the promises in the section "Accuracy" of docs/reference/placement.md.
 const (
+	// The largest errors of the cost model, relative to the measured time.
 	maxErrorAlone  = 0.15
 	maxErrorShared = 0.3 // if another job uses the same uplink
+
+	// The factors by which a profile may raise the time of an AllReduce, and by which locations must lower it.
+	maxProfileLoss  = 1.1
+	minLocationGain = 2.5
 )
 
 // alternating puts consecutive ranks in different racks.
@@ -211,12 +215,11 @@ func TestLocationBenefit(t *testing.T) {
 	checkTiming(t, func(c assert.TestingT) {
 		located := parseResults(t, run(t, n, alternating, locationEnv, args...))
 
-		// Without locations, the ring is in rank order and uses each uplink four times instead of once. The factor of 2.5
-		// fails whenever the ring crosses between the racks more often than it must.
+		// Without locations, the ring is in rank order and uses each uplink four times instead of once.
 		unlocated := parseResults(t, run(t, n, alternating, nil, args...))
 		for i, m := range unlocated {
 			t.Logf("%.0f bytes: %.4f s with locations, %.4f s without", m.bytes, located[i].seconds, m.seconds)
-			assert.Greater(c, m.seconds, 2.5*located[i].seconds)
+			assert.Greater(c, m.seconds, minLocationGain*located[i].seconds)
 		}
 	})
 }
