@@ -1,4 +1,4 @@
-// Command publish fills the tables of README.md and docs/results from the saved output of the studies.
+// Command publish fills the tables of docs/results from the saved output of the studies.
 //
 //	go run ./bench/internal/publish [STUDY...]
 //
@@ -92,7 +92,7 @@ func generate(root fs.FS) (map[string]string, error) {
 	}
 
 	pages := map[string]string{}
-	for _, name := range append(names, "README.md") {
+	for _, name := range names {
 		text, err := fs.ReadFile(root, name)
 		if err != nil {
 			return nil, err

@@ -1,8 +1,10 @@
 package main
 
 import (
+	"fmt"
 	"io/fs"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"testing/fstest"
@@ -20,6 +22,39 @@ func TestPagesAreCurrent(t *testing.T) {
 		got, err := fs.ReadFile(root, name)
 		require.NoError(t, err)
 		assert.Equal(t, want, string(got), "%s differs from the saved data; run go run ./bench/internal/publish", name)
+	}
+}
+
+// TestRangesInReadme checks the README's table for one host, which summarizes the runs of the study pair.
+func TestRangesInReadme(t *testing.T) {
+	root := os.DirFS("../../..")
+	readme, err := fs.ReadFile(root, "README.md")
+	require.NoError(t, err)
+
+	summary := table{columns: []string{"rewritten data", "speed relative to the best peer"}}
+	for _, name := range []string{"pair", "pair_intel"} {
+		s, err := readStudy(root, dataDir, name)
+		require.NoError(t, err)
+		for _, other := range s.tables {
+			summary.appendRowsOf(other)
+		}
+	}
+
+	speeds := map[string][]string{} // all have the form 0.00, so they sort like numbers
+	for _, row := range summary.rows {
+		job, speed := row[0], strings.Trim(row[1], "*")
+		speeds[job] = append(speeds[job], speed)
+	}
+
+	endOfLabel := map[string]string{
+		"shm, 2 ranks, slices":          "through shared memory",
+		"shm, 2 ranks, `Alloc` buffers": "without a copy",
+		"tcp, 2 ranks, slices":          "over TCP",
+	}
+	for job, label := range endOfLabel {
+		require.NotEmpty(t, speeds[job], job)
+		want := fmt.Sprintf("%s | %s to %s |", label, slices.Min(speeds[job]), slices.Max(speeds[job]))
+		assert.True(t, strings.Contains(string(readme), want), "README.md lacks a row that ends with %q", want)
 	}
 }
 
