@@ -120,24 +120,30 @@ func estimatePlan(algorithm string, q tuner.Query, s shape, bytes float64, local
 	case algorithm == tuner.HalvingDoubling:
 		p.stall = uplinkStall(s, tiers, p.busy, 1)
 	case algorithm == tuner.HierarchicalSites:
-		p.stall = uplinkStall(s, tiers, p.busy, overlappingWindows(&q, bytes/float64(q.Ranks), tiers))
+		p.stall = uplinkStall(s, tiers, p.busy, windowGain(&q, bytes/float64(q.Ranks), tiers))
 	}
 	p.seconds += p.stall
 	return p
 }
 
-// overlappingWindows estimates how many windows of the algorithm hierarchical-sites overlap, given the bytes of one chunk.
-// A window is a part of every chunk, and runs as a small collective of its own.
+// exposedShare is the share of a window's time within a rack for which the uplink waits, if the window itself waits for no
+// other site. A window's part of a chunk consists of four sub-chunks. The first of them can cross the uplink while the
+// others are still being reduced. The value matches measurements on racks of three and four hosts.
+const exposedShare = 0.75
+
+// windowGain estimates the factor by which the windows of the algorithm hierarchical-sites shorten the wait of an
+// uplink, given the bytes of one chunk.
 //
-// Package pipeline aims for four windows, but keeps a window's part of each chunk between 128 KiB and 1 MiB.
+// A window is a part of every chunk, and runs as a small collective of its own. Package pipeline aims for four windows, but
+// keeps a window's part of each chunk between 128 KiB and 1 MiB.
 //
 // In some plans, each window waits for data that the previous one has sent to another site; see
 // [schedule.Schedule.StallsBetweenSites]. The pipeline then makes a window's part so large that it takes eight latencies
 // to send, or has 4 MiB. However many such windows there are, each overlaps only with its neighbor.
-func overlappingWindows(q *tuner.Query, chunkBytes float64, tiers []Tier) float64 {
+func windowGain(q *tuner.Query, chunkBytes float64, tiers []Tier) float64 {
 	window := min(max(chunkBytes/4, 128<<10), 1<<20)
 	if !q.Network.StallsBetweenSites(q) {
-		return max(chunkBytes/window, 1)
+		return max(chunkBytes/window, 1) / exposedShare
 	}
 
 	var unknownRate tuner.Path // as in Topology.path

@@ -53,12 +53,12 @@ func TestUplinkStall(t *testing.T) {
 	}
 }
 
-// The plan that follows racks sends the same bytes as halving-doubling, but stalls for only one of its windows.
+// The plan that follows racks sends the same bytes as halving-doubling, but stalls for only 3/4 of one window.
 func TestStallOfOneWindow(t *testing.T) {
 	for bytes, windows := range map[float64]float64{1 << 20: 1, 2 << 20: 2, 16 << 20: 4, 64 << 20: 8} {
 		cost := slowUplinks(t).AllReduce(parsePlacement("AEBFCGDH"), &placement.Job{Ranks: 8, Bytes: bytes})
 		assert.Equal(t, "hierarchical-sites", cost.Algorithm)
-		assert.InEpsilon(t, (2*bytes+1.5*bytes/2/windows)/1e9, cost.Seconds, 0.001, "%v bytes", bytes)
+		assert.InEpsilon(t, (2*bytes+0.75*1.5*bytes/2/windows)/1e9, cost.Seconds, 0.001, "%v bytes", bytes)
 	}
 }
 
