@@ -8,7 +8,6 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/test/e2e/harness"
 	"github.com/ringo-ccl/ringo/internal/test/testhosts"
-	"github.com/ringo-ccl/ringo/transport"
 )
 
 // Time limits from the start of a fault until every healthy rank has returned an error. They are the promises in the
@@ -24,8 +23,8 @@ const (
 	typicalCrashBound = 500 * time.Millisecond
 )
 
-// defaultPeerTimeout is that of a job that sets none.
-const defaultPeerTimeout = transport.DefaultPeerTimeout
+// defaultPeerTimeout is the documented default. It is not taken from the library, so that a change there fails the checks.
+const defaultPeerTimeout = 10 * time.Second
 
 // shortJoinTimeout is the JoinTimeout of jobs whose Join is expected to fail.
 const shortJoinTimeout = 8 * time.Second

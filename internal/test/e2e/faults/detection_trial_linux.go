@@ -31,6 +31,8 @@ type trial struct {
 	// began is the time from which the bound counts, or after which a job that must survive has to
 	// complete a step. A fault that takes a while moves it to its end.
 	began time.Time
+	// notBefore is the earliest time at which a rank may be given up for its silence.
+	notBefore time.Time
 
 	// The fault's inject function sets these, which say what to expect.
 
@@ -75,6 +77,7 @@ func (t *trial) run(logPath string) error {
 	}
 	t.log.Print("FAULT: ", t.fault.name)
 	t.began = time.Now()
+	t.notBefore = t.began.Add(defaultPeerTimeout)
 	if err := t.fault.inject(t); err != nil {
 		return err
 	}
@@ -212,6 +215,9 @@ func (t *trial) checkHealthyRanksFail() {
 func (t *trial) checkFailure(r *harness.Rank, failure harness.Event) {
 	// The error can precede t.began, which some faults set only after they have taken effect.
 	t.result.recordDetection(max(0, failure.Time.Sub(t.began)), t.fault.bound)
+	if isSilence := t.fault.bound >= silenceBound; isSilence && failure.Time.Before(t.notBefore) {
+		t.result.OtherError = "a rank was given up before the peer timeout"
+	}
 
 	message := fmt.Sprintf("%s: %s", r.Name, failure.Text)
 	if suspects := t.suspects(r); !slices.Contains(suspects, failure.FailedRank) {

@@ -9,7 +9,6 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/test/e2e/harness"
 	"github.com/ringo-ccl/ringo/internal/test/testhosts"
-	"github.com/ringo-ccl/ringo/transport"
 )
 
 // defaultJoinTimeout is that of allreduce.Config.
@@ -44,7 +43,7 @@ var outageKinds = []outageKind{
 	{
 		name:      "dead connections",
 		trials:    2,
-		bound:     2 * transport.DefaultPeerTimeout,
+		bound:     2 * defaultPeerTimeout,
 		blockages: []blockage{largePackets},
 		states:    []jobState{busy},
 	},
@@ -225,6 +224,7 @@ func (t *trial) beginOutage(o *outage) error {
 	}
 
 	t.began = time.Now().Add(2 * time.Second).Truncate(time.Second) // leaves time to add the rules
+	t.notBefore = t.began.Add(defaultPeerTimeout)
 	match := testhosts.PacketsBetween(t.began, t.began.Add(cmp.Or(o.length, time.Hour))) + o.blockage.match
 	for _, p := range o.blockage.paths {
 		if err := t.net.Drop(t.hostsAt(o, p.from), t.hostsAt(o, p.to), match); err != nil {
@@ -297,10 +297,6 @@ func (t *trial) checkOutageIsNamed(o *outage) {
 		t.faultyWait = defaultJoinTimeout
 	}
 	t.checkAborts()
-
-	if detected := t.result.Detected; len(detected) > 0 && slices.Min(detected) < transport.DefaultPeerTimeout.Seconds() {
-		t.result.OtherError = "a rank was given up before the peer timeout"
-	}
 }
 
 // checkOutageIsSurvived ends the job's state on time. Every rank must then complete the job.
