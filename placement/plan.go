@@ -126,9 +126,10 @@ func estimatePlan(algorithm string, q tuner.Query, s shape, bytes float64, local
 	return p
 }
 
-// exposedShare is the share of a window's time within a rack for which the uplink waits, if the window itself waits for no
-// other site. A window's part of a chunk consists of four sub-chunks. The first of them can cross the uplink while the
-// others are still being reduced. The value matches measurements on racks of three and four hosts.
+// A window's part of a chunk has up to four sub-chunks, and the first can cross the uplink while the others are still
+// being reduced. The uplink therefore waits less than uplinkStall would otherwise estimate. exposedShare is the share of
+// that wait that remains. It was fitted to measurements on racks of three and four hosts, and applies only to plans whose
+// windows do not wait for another site.
 const exposedShare = 0.75
 
 // windowGain estimates the factor by which the windows of the algorithm hierarchical-sites shorten the wait of an
@@ -166,8 +167,9 @@ func windowGain(q *tuner.Query, chunkBytes float64, tiers []Tier) float64 {
 // with a single NIC adds nothing to it.
 //
 // If the plan runs as several overlapping windows, the uplink waits only at the start of the first window and
-// at the end of the last, so the wait is divided by the number of windows.
-func uplinkStall(s shape, tiers []Tier, busy []float64, windows float64) float64 {
+// at the end of the last. gain is the factor by which that shortens the wait; see windowGain. It is 1 for a plan
+// without windows.
+func uplinkStall(s shape, tiers []Tier, busy []float64, gain float64) float64 {
 	busiest := slices.Max(busy)
 	longest := busiest
 	for i := 1; i < len(tiers); i++ {
@@ -183,7 +185,7 @@ func uplinkStall(s shape, tiers []Tier, busy []float64, windows float64) float64
 			withinSecond *= ringShare(second) / ringShare(most)
 		}
 		meanWithin := (within + withinSecond) / 2
-		longest = max(longest, busy[i]+meanWithin/2/windows)
+		longest = max(longest, busy[i]+meanWithin/2/gain)
 	}
 	return longest - busiest
 }
