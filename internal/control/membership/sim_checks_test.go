@@ -295,18 +295,26 @@ func (s *simulation) checkRecovery(name string, want *expectation, before *simGr
 	isExpected := func() bool {
 		return slices.ContainsFunc(want.costs, func(cost []*simProcess) bool { return slices.Equal(lost(), lostIf(cost)) })
 	}
-	recovered := func() bool {
-		return s.latest() != before && len(s.latest().members) <= s.size && (s.isWorking() || isWaiting()) && isExpected()
-	}
-
 	// A spare that has the fault too can be admitted before that shows, and takes a second recovery.
 	limit := want.within
+	var faultySpares []*simProcess
 	for _, spare := range spares {
 		if spare.dead {
 			limit += withinLease
 		} else if spare.suspect || slices.ContainsFunc(before.members, func(p *simProcess) bool { return s.isBroken(spare, p) }) {
 			limit += withinLinks
+			faultySpares = append(faultySpares, spare)
 		}
+	}
+
+	// That second recovery is impossible if the first one has rightly evicted the rank that served the store.
+	cannotRecoverAgain := func() bool {
+		isMember := func(p *simProcess) bool { return slices.Contains(s.latest().members, p) }
+		return s.store.lost && slices.ContainsFunc(faultySpares, isMember)
+	}
+	recovered := func() bool {
+		isSettled := s.isWorking() || isWaiting() || cannotRecoverAgain()
+		return s.latest() != before && len(s.latest().members) <= s.size && isSettled && isExpected()
 	}
 
 	received := len(s.working)
