@@ -66,7 +66,7 @@ func TestStallOfOneWindow(t *testing.T) {
 func TestStallWithUnequalRacks(t *testing.T) {
 	const (
 		bytes   = 20 << 20
-		windows = 2           // that overlap, because the connections of the single node carry both partial sums and results
+		windows = 2           // only two overlap, because the single node sends both partial sums and results
 		within  = 1.5 * bytes // what each NIC of the large rack sends within that rack
 	)
 

@@ -295,6 +295,7 @@ func (s *simulation) checkRecovery(name string, want *expectation, before *simGr
 	isExpected := func() bool {
 		return slices.ContainsFunc(want.costs, func(cost []*simProcess) bool { return slices.Equal(lost(), lostIf(cost)) })
 	}
+
 	// A spare that has the fault too can be admitted before that shows, and takes a second recovery.
 	limit := want.within
 	var faultySpares []*simProcess

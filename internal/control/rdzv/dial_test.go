@@ -226,8 +226,8 @@ func TestAdvertises(t *testing.T) {
 	assert.False(t, Advertises(t.Context(), "", ""))
 }
 
-// TestMayBeBehindRouter checks for which addresses of a store an error suggests RINGO_ADVERTISE, while something listens on the
-// store's port on this host.
+// TestMayBeBehindRouter listens on the store's port on this host. The store may then be behind a router only if none of
+// its addresses belongs to this host.
 func TestMayBeBehindRouter(t *testing.T) {
 	_, port, err := net.SplitHostPort(listenTest(t).Addr().String())
 	require.NoError(t, err)
@@ -244,8 +244,8 @@ func TestMayBeBehindRouter(t *testing.T) {
 	}
 }
 
-// TestAdvertisedNameDelaysNoAttempt checks the question that Dial asks before each round of attempts, while the lookup of
-// the advertised name gets no answer.
+// TestAdvertisedNameDelaysNoAttempt checks that isOneOf, which Dial calls before each round of attempts, does not wait for
+// a lookup of the advertised name.
 func TestAdvertisedNameDelaysNoAttempt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		unanswered := make(chan struct{})

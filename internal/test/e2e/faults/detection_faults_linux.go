@@ -14,7 +14,7 @@ import (
 // section "Detection" of docs/reference/failures.md.
 const (
 	harmless     = 0                                // no rank may return an error
-	crashBound   = 2 * time.Second                  // far below the peer timeout, for which no crash may wait
+	crashBound   = 2 * time.Second                  // a crash must be detected long before the peer timeout
 	silenceBound = defaultPeerTimeout * 13 / 10     // a process that has frozen, or a host that is unreachable
 	joinBound    = shortJoinTimeout + 2*time.Second // Join asks the store for the cause before it returns
 

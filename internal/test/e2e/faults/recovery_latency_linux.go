@@ -23,7 +23,7 @@ const (
 // Time limits from a fault until the next group has completed a collective. They are the promises in the section
 // "Recovery time" of docs/reference/failures.md.
 const (
-	// crashRecoveryBound applies to latencyRanks ranks. It is far below the peer timeout, for which no crash may wait.
+	// crashRecoveryBound applies to latencyRanks ranks. They must recover long before the peer timeout.
 	crashRecoveryBound = crashBound + time.Second
 
 	// quickRecoveryBound applies instead if the launcher reports the crash, or if a spare is waiting at a standalone store.

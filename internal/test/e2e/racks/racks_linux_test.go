@@ -261,7 +261,8 @@ func TestUplinkContention(t *testing.T) {
 	}
 }
 
-// checkPredictions times AllReduce on the given hosts, and reports to c unless the cost model is accurate enough.
+// checkPredictions times AllReduce on the given hosts, and reports to c if a prediction is off by more than
+// maxErrorAlone.
 func checkPredictions(t *testing.T, c assert.TestingT, n *testhosts.Network, topology *placement.Topology, on []int) []measurement {
 	all := parseResults(t, run(t, n, on, modeledEnv, sweep()...))
 	for _, a := range all {
