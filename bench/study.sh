@@ -152,13 +152,31 @@ study_sites() {
   done
 }
 
-# the share of a 1 Gbit/s link that 8 MiB reach on five layouts, with and without TLS (root; 1 min)
+# time_two_racks CALLS [VARIABLE=VALUE] prints the median time of CALLS AllReduces in two labeled racks.
+time_two_racks() {
+  env RINGO_PLAINTEXT=true "${@:2}" go test -count 1 -v $e2e/linerate -run TestLineRate/8x1-two-racks -calls "$1" |
+    awk '/of line rate/ { print $3, $4 }'
+}
+
+# the share of a 1 Gbit/s link that 8 MiB reach on five layouts, with and without TLS (root; 5 min)
 study_linerate() {
   make -s setup FOR=gate
   local plaintext
   for plaintext in true false; do
     echo "== RINGO_PLAINTEXT=$plaintext"
     RINGO_PLAINTEXT=$plaintext measure $e2e/linerate -run TestLineRate -calls 15
+  done
+
+  # Ringo tries more connections most often at the start of a job, so compare short jobs with longer ones.
+  echo
+  echo "| calls | Ringo with labels | with one connection | forced ring |"
+  echo "|---|---|---|---|"
+  local calls labels one_connection ring
+  for calls in 15 15 15 100 100 100; do
+    labels=$(time_two_racks $calls)
+    one_connection=$(time_two_racks $calls RINGO_CONNS=1)
+    ring=$(time_two_racks $calls RINGO_ALGORITHM=allreduce:ring)
+    echo "| $calls | $labels | $one_connection | $ring |"
   done
 }
 

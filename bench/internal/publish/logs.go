@@ -84,9 +84,11 @@ var logFormats = map[string][]logFormat{
 		},
 	}},
 	"tls": {{
-		columns:  "bytes | plaintext (µs) | TLS (µs) | change",
-		row:      "$bytes | $plaintext | $tls | $change",
-		patterns: []string{`(?P<bytes>\S+) +out-of-place +(?P<plaintext>\S+ ± +\d+ %) +(?P<tls>\S+ ± +\d+ %) +(?P<change>\S+ %)`},
+		columns: "bytes | plaintext (µs) | TLS (µs) | change",
+		row:     "$bytes | $plaintext | $tls | $change",
+		patterns: []string{
+			`(?P<bytes>\S+) +out-of-place +(?P<plaintext>\S+ ± +\d+ %) +(?P<tls>\S+ ± +\d+ %) +(?P<change>\S+ %|not significant)`,
+		},
 	}},
 	"scale": {{
 		columns: "ranks | start-up (s) | CPU time (s) | memory (MiB) | file descriptors",
