@@ -83,9 +83,9 @@ type Config struct {
 	// The default comes from RINGO_TOKEN or RINGO_TOKEN_FILE. A group with its own Store and WorldSize does
 	// not use a token that the launcher has generated.
 	//
-	// Without a token or certificates, ranks authenticate with the user key, which Join creates in
-	// ~/.ringo.key on first use, and payloads are not encrypted. Ranks that meet through a
-	// store from [rendezvous.NewMemory] need no file. See SECURITY.md.
+	// Without a token or certificates, the user key takes the place of the token. Join creates it in
+	// ~/.ringo.key on first use. Ranks that meet through a store from [rendezvous.NewMemory] need no
+	// file. See SECURITY.md.
 	Token []byte
 	// TLS names PEM files to use instead of the derived key: Cert and Key for this process, valid for
 	// clients and servers, and the CA that must have issued the peers' certificates. Host names are not
@@ -94,11 +94,11 @@ type Config struct {
 	TLS transport.TLSFiles
 	// Plaintext turns off the encryption and the integrity protection of TCP payloads, for trusted networks. Ranks
 	// still authenticate each other when they connect. It must be the same on all ranks. RINGO_PLAINTEXT=true also
-	// sets it. A job that authenticates with the user key (see Token) uses plaintext by default; set
-	// RINGO_PLAINTEXT=false to encrypt its payloads.
+	// sets it, except in a group with its own Store and WorldSize.
 	Plaintext bool
 	// Insecure turns off authentication for a job that has neither a token nor certificates, and would otherwise
-	// use the user key (see Token). Any process that can reach the job's ports can then join it.
+	// use the user key (see Token). Any process that can reach the job's ports can then join it, and nothing is
+	// encrypted.
 	// RINGO_INSECURE=true also sets it.
 	Insecure bool
 	// Drivers lists the allowed transports in order of preference. Messages use the first one that

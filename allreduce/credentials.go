@@ -2,7 +2,6 @@ package allreduce
 
 import (
 	"cmp"
-	"strconv"
 	"sync"
 
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
@@ -28,8 +27,6 @@ func (c *Config) readCredentials() error {
 }
 
 // setDefaultToken gives a token to a job that has no credentials and has not chosen to run without.
-// By default, a job token from a rendezvous directory encrypts payloads, but the user key and the process
-// token only authenticate.
 func (c *Config) setDefaultToken() error {
 	if c.launch.HasCredentials() {
 		return nil
@@ -40,9 +37,6 @@ func (c *Config) setDefaultToken() error {
 	switch {
 	case handle != nil && len(handle.Token) > 0:
 		c.Token = handle.Token
-		if !handle.UserKey {
-			return nil // a job token, which encrypts
-		}
 	case c.launch.Insecure:
 		return nil
 	case c.isInProcess():
@@ -53,15 +47,7 @@ func (c *Config) setDefaultToken() error {
 		return nil // the rendezvous directory supplies a job token
 	}
 
-	// Only the user key and the process token get here. The store connection must use the same.
-	c.launch.Token = c.Token
-
-	// The user has not asked for this token, so do not slow the job down by encrypting payloads. The exception is
-	// RINGO_PLAINTEXT=false, which asks for encryption in all groups of the process.
-	plaintext, parseErr := strconv.ParseBool(c.getenvUnscoped("RINGO_PLAINTEXT"))
-	if wantsEncryption := parseErr == nil && !plaintext; !wantsEncryption {
-		c.Plaintext = true
-	}
+	c.launch.Token = c.Token // for the connection to the store
 	return err
 }
 

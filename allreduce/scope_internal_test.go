@@ -96,15 +96,15 @@ func describeSettings(c Config) string {
 	return fmt.Sprintf("%+v %s %s", c, notifyFile, log.String())
 }
 
-func TestRequestForEncryptionHoldsForAllGroups(t *testing.T) {
+func TestIndependentGroupEncrypts(t *testing.T) {
 	setJob(t)
 	store := rendezvous.NewMemory()
 	defer store.Close()
 
-	for _, plaintext := range []bool{false, true} {
-		t.Setenv("RINGO_PLAINTEXT", fmt.Sprint(plaintext))
+	for _, value := range []string{"", "true"} { // which concerns the network of the launcher's job
+		t.Setenv("RINGO_PLAINTEXT", value)
 		c, err := Config{WorldSize: 2, Store: store}.Resolve()
 		require.NoError(t, err)
-		assert.Equal(t, plaintext, c.Plaintext)
+		assert.False(t, c.Plaintext, "RINGO_PLAINTEXT=%s", value)
 	}
 }

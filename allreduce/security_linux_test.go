@@ -83,6 +83,7 @@ func proxyOneConnection(t *testing.T, proxy net.Listener, target *net.TCPAddr) {
 func TestModifiedPayload(t *testing.T) {
 	issueCertificate := testenv.NewAuthority(t)
 	cases := map[string]allreduce.Config{
+		"default":      {},
 		"token":        {Token: testToken},
 		"certificates": {TLS: issueCertificate(time.Hour)},
 		"plaintext":    {Token: testToken, Plaintext: true},
@@ -162,19 +163,14 @@ func openStores(t *testing.T) []allreduce.Config {
 	return configs
 }
 
-// TestUserKey checks that the transports use the user key with a store of the caller's, and that they
-// encrypt only on request.
+// TestUserKey checks that the transports use the user key with a store of the caller's, and that it
+// protects the payloads.
 func TestUserKey(t *testing.T) {
 	home := testenv.SetHome(t)
 	corrupt, errs := sumThroughProxy(t, openStores(t))
-	requireNoErrors(t, errs)
-	assert.True(t, corrupt, "payloads are not encrypted")
-	assert.FileExists(t, filepath.Join(home, ".ringo.key"))
-
-	t.Setenv("RINGO_PLAINTEXT", "false")
-	corrupt, errs = sumThroughProxy(t, openStores(t))
 	assert.False(t, corrupt)
 	assert.ErrorContains(t, errs[1], "data was modified in transit")
+	assert.FileExists(t, filepath.Join(home, ".ringo.key"))
 }
 
 // TestRankWithoutCredentials checks that every transport refuses such a rank even if the store admits it,
@@ -191,7 +187,6 @@ func TestRankWithoutCredentials(t *testing.T) {
 			configs[0].Drivers = []transport.Driver{driver}
 			configs[1].Drivers = []transport.Driver{driver}
 			configs[1].Insecure = true
-			configs[1].Plaintext = true // so that the settings agree
 
 			for rank, err := range joinAll(t, configs...) {
 				assert.ErrorContains(t, err, "set RINGO_TOKEN", "%s, %s, rank %d", name, driver.Name(), rank)

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/ringo-ccl/ringo/internal/net/extension"
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
@@ -82,7 +83,7 @@ type listenerKey struct {
 
 // Listen accepts connections on the process's shared socket.
 func (t *shmTransport) Listen(ctx context.Context) (transport.Listener, error) {
-	host := stream.HostID()
+	host := hostinfo.HostID()
 	formatAddr := func(socket net.Addr, _ uint64) (string, error) {
 		return host + "|" + socket.String(), nil
 	}
@@ -128,7 +129,7 @@ func (t *shmTransport) dial(ctx context.Context, addr string) (*net.UnixConn, er
 	if !ok || !strings.HasPrefix(socket, "@") || len(socket) > maxSocketName {
 		return nil, fmt.Errorf("%w: address %.64q is not of the form host|@socket", transport.ErrInvalid, addr)
 	}
-	if localHost := stream.HostID(); host != localHost {
+	if localHost := hostinfo.HostID(); host != localHost {
 		return nil, fmt.Errorf("%w: the peer is on host %s, this rank on %s; "+
 			"shared memory requires the same host and network namespace", transport.ErrNotSupported, host, localHost)
 	}

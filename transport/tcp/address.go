@@ -11,7 +11,7 @@ import (
 	"strings"
 
 	"github.com/ringo-ccl/ringo/internal/net/netif"
-	"github.com/ringo-ccl/ringo/transport/internal/stream"
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 )
 
 // An endpoint is the listening address that a rank publishes, in the form
@@ -133,7 +133,7 @@ func isLoopback(hostport string) bool {
 // advertisedEndpoint returns the endpoint to publish for a listener on port. via is the local
 // address used for rendezvous, or the zero Addr.
 func advertisedEndpoint(cfg Config, via netip.Addr, port int) (endpoint, error) {
-	e := endpoint{host: stream.HostID()}
+	e := endpoint{host: hostinfo.HostID()}
 	networks, err := advertisedAddrs(cfg, via, strconv.Itoa(port))
 	if err != nil {
 		return e, err

@@ -17,6 +17,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/net/auth"
 	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/net/redial"
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/internal/sys/runclock"
 	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/transport"
@@ -161,7 +162,7 @@ func (t *tcpTransport) dialAny(ctx context.Context, addr string) (net.Conn, erro
 
 // candidates returns the addresses of e that this host should dial, best first.
 func (t *tcpTransport) candidates(e endpoint) []string {
-	addrs := e.dialable(stream.HostID())
+	addrs := e.dialable(hostinfo.HostID())
 	if len(addrs) == 0 && t.Identity().Loopback { // the IDs of one host differ if only some ranks can read /proc
 		addrs = e.addrs()
 	}

@@ -17,9 +17,9 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/net/auth"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
 // logBuffer collects log lines and lets a test wait for one.
@@ -242,7 +242,7 @@ func TestPeerDiesDuringHandshake(t *testing.T) {
 
 			tr := newTransport(Config{}, transport.Identity{WorldSize: 2})
 			defer tr.Close()
-			peer := endpoint{host: stream.HostID(), networks: [][]string{{l.Addr().String()}}}
+			peer := endpoint{host: hostinfo.HostID(), networks: [][]string{{l.Addr().String()}}}
 			_, err = tr.Dial(t.Context(), peer.String(), transport.Peer{Rank: 1})
 			require.ErrorIs(t, err, transport.ErrPeerLost)
 		})

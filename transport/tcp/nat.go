@@ -13,8 +13,8 @@ import (
 	"syscall"
 
 	"github.com/ringo-ccl/ringo/internal/net/netif"
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
 // seenToPublish returns the value of endpoint.seen for this rank, whose endpoint is e.
@@ -79,7 +79,7 @@ func (t *tcpTransport) AcceptAdvice(addr string) string {
 func (t *tcpTransport) natAdvice(peer endpoint, failed dialErrors) string {
 	published := peer.remoteIPs()
 	switch {
-	case peer.host == stream.HostID() || failed.lackResources():
+	case peer.host == hostinfo.HostID() || failed.lackResources():
 		return ""
 
 	case peer.seen.IsValid():

@@ -11,8 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/net/extension"
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
 // TestPublishedSeenAddress checks when a rank tells its peers where the store sees it.
@@ -80,7 +80,7 @@ func TestNATAdvice(t *testing.T) {
 		"another process":    {store: direct, peer: "172.17.0.2:1|203.0.113.7", err: transport.ErrPeerLost, want: sees},
 		"port not forwarded": {store: direct, peer: "203.0.113.7:1|203.0.113.7", want: "forwarded to it"},
 		"name behind NAT":    {store: direct, peer: "host.example:1|203.0.113.7", want: "check that the name"},
-		"same host":          {store: masqueraded, host: stream.HostID(), peer: "172.17.0.2:1|10.0.0.9"},
+		"same host":          {store: masqueraded, host: hostinfo.HostID(), peer: "172.17.0.2:1|10.0.0.9"},
 		"out of descriptors": {store: direct, peer: "10.5.0.2:1|203.0.113.7", err: syscall.EMFILE},
 
 		"peer next to a store behind NAT": {store: forwarded, peer: "10.5.0.3:1", want: sameSide},

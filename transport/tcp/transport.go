@@ -15,6 +15,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/net/connlimit"
 	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/net/netif"
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
@@ -82,7 +83,7 @@ type socketKey struct {
 // Listen starts accepting connections. Transports in one process that have the same Config and job
 // token share a port.
 func (t *tcpTransport) Listen(ctx context.Context) (transport.Listener, error) {
-	key := socketKey{cfg: t.cfg, host: stream.HostID()}
+	key := socketKey{cfg: t.cfg, host: hostinfo.HostID()}
 	return t.Serve(ctx, key, t.openSocket, t.publishedAddr)
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/pipeline"
 )
 
@@ -135,6 +136,7 @@ func allGather[T any](ctx context.Context, cs *Connections, what string, own T) 
 // exchangeMembers exchanges addresses and selects the transports. The result is the same on all ranks.
 func (cs *Connections) exchangeMembers(ctx context.Context, parent *Connections) error {
 	self := member{WireVersion: wire.Version, Settings: cs.settings(), Location: cs.cfg.Location, CPUs: readCPUReport(cs.cfg.OnlineCPUs)}
+	self.Machine = hostinfo.HostID()
 	self.Reported = strings.Join(cs.cfg.reported, "\n")
 	self.HasGPU = cs.cfg.Device != nil
 	self.Avoided = cs.cfg.history.avoidedNetworks()
@@ -162,7 +164,6 @@ func (cs *Connections) exchangeMembers(ctx context.Context, parent *Connections)
 	for rank := range members {
 		members[rank].Member = &cs.Generation.Members[rank]
 	}
-	inferMachines(members)
 	return cs.adoptMembers(members)
 }
 

@@ -177,7 +177,9 @@ func (m *member) addTransport(name string, o openTransport) {
 	e := endpoint{Name: name, Addr: o.listener.Addr(), Affinity: encodeAffinity(o.tr)}
 	if shared, ok := o.tr.(extension.SharedMemory); ok {
 		e.Locality = shared.Locality(e.Addr)
-		if m.Machine == "" && !o.tr.Caps().InProcess { // an in-process locality identifies only the process
+
+		// Between processes, the locality is the host ID again, unless a test simulates several hosts.
+		if !o.tr.Caps().InProcess {
 			m.Machine = e.Locality
 		}
 	}

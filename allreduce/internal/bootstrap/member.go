@@ -22,7 +22,7 @@ type member struct {
 
 	WireVersion int                  // protocol version
 	Settings    string               // see Connections.settings
-	Machine     string               // equal for ranks that can share memory; "" if unknown, but see inferMachines
+	Machine     string               // see hostinfo.HostID
 	Location    string               // such as "block=b1/rack=r7/node=n3"; "" if unknown
 	CPUs        cpuReport            // see host.go
 	HasGPU      bool                 // Config.Device is set
@@ -67,31 +67,7 @@ func (m *member) hasNetworkTransport() bool {
 }
 
 // machine returns a key that is equal for ranks on the same host.
-func (m *member) machine() string {
-	if m.Machine != "" {
-		return m.Machine
-	}
-	return m.Host
-}
-
-// inferMachines fills in Machine for the ranks that have no shared-memory transport, from which it normally
-// comes. Such a rank gets the Machine of a rank with the same host name and kernel. Otherwise the two would
-// count as separate hosts, both would be local rank 0, and both would select the same GPU.
-func inferMachines(members []member) {
-	type host struct{ name, kernel string }
-	machines := map[host]string{}
-	for _, m := range members {
-		if m.Machine != "" {
-			machines[host{m.Host, m.CPUs.Kernel}] = m.Machine
-		}
-	}
-
-	for rank, m := range members {
-		if m.Machine == "" {
-			members[rank].Machine = machines[host{m.Host, m.CPUs.Kernel}]
-		}
-	}
-}
+func (m *member) machine() string { return m.Machine }
 
 // decodeMembers decodes the records of all ranks, which have two parts each; see member.encode. If profile
 // is not nil, it is used as rank 0's.

@@ -299,16 +299,6 @@ func TestConnsBetween(t *testing.T) {
 	}
 }
 
-func TestInferMachinesWithEqualHostNames(t *testing.T) {
-	on := func(kernel, machine string) member {
-		return member{Member: &membership.Member{Host: "localhost"}, CPUs: cpuReport{Kernel: kernel}, Machine: machine}
-	}
-	members := []member{on("1", "a"), on("1", ""), on("2", "b"), on("3", "")}
-
-	inferMachines(members)
-	assert.Equal(t, [][]int{{0, 1}, {2}, {3}}, groupRanks(members, (*member).machine))
-}
-
 func TestLargeHostIsDivided(t *testing.T) {
 	for ranks, want := range map[int][]int{64: {64}, 65: {32, 33}, 128: {64, 64}, 130: {43, 43, 44}} {
 		members := make([]member, ranks)

@@ -53,7 +53,7 @@ var Variables = []Variable{
 	{"RINGO_STORE", Store, "tcp://node1:29000", "rendezvous address: tcp:// on rank 0's host, file:///DIR, ringo:// or etcd://"},
 	{"RINGO_SERVE", Store, "true", "whether this process serves the store (default: true on rank 0)"},
 	{"RINGO_SERVICE", Store, "train:29000", "headless service of a Kubernetes Job, with an optional port"},
-	{"RINGO_TOKEN", Store, "SECRET", "random secret of at least 16 bytes that replaces the user key and encrypts TCP payloads"},
+	{"RINGO_TOKEN", Store, "SECRET", "random secret of at least 16 bytes that replaces the user key"},
 	{"RINGO_TOKEN_FILE", Store, "/run/secrets/ringo", "file that contains the token"},
 	{"RINGO_TLS_CERT", Store, "/etc/ringo/tls.crt", "PEM certificate of this process, used instead of the key derived from the token"},
 	{"RINGO_TLS_KEY", Store, "/etc/ringo/tls.key", "PEM private key of that certificate"},

@@ -28,8 +28,6 @@ type Handle struct {
 	// Token is the job's shared secret: launcher.Launch.Token, or else the user key or the token that directory
 	// rendezvous generates. It is nil if the job needs none.
 	Token []byte
-	// UserKey reports whether Token is the user key; see [launcher.Launch.NeedsUserKey].
-	UserKey bool
 	// IsServer reports whether Open has started the store in this process; see also [Handle.Serves].
 	IsServer bool
 	// Embedded reports whether the store runs inside a rank and therefore fails with it.
@@ -135,8 +133,7 @@ func newOpener(l launcher.Launch, log *slog.Logger) *opener {
 
 // open settles the token and connects.
 func (o *opener) open(ctx context.Context) (*Handle, error) {
-	userKey := o.NeedsUserKey()
-	token, err := auth.TokenOrUserKey(o.Token, o.TLS, !userKey)
+	token, err := auth.TokenOrUserKey(o.Token, o.TLS, !o.NeedsUserKey())
 	if err != nil {
 		return nil, fmt.Errorf("rendezvous: %w", err)
 	}
@@ -147,7 +144,6 @@ func (o *opener) open(ctx context.Context) (*Handle, error) {
 	if err != nil {
 		return nil, err
 	}
-	h.UserKey = userKey
 	c, isTCP := h.Store.(*client)
 	h.Loopback = o.Store == "" || (isTCP && c.server.Loopback && o.SingleHost())
 	if isTCP && h.Embedded {

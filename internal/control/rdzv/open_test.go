@@ -1,6 +1,7 @@
 package rdzv
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"net"
@@ -74,7 +75,9 @@ func runRank(t *testing.T, l launcher.Launch, wantUserKey bool) {
 	}
 	assert.Equal(t, l.Rank == 0, h.IsServer, "rank %d", l.Rank)
 	assert.NotEmpty(t, h.Token)
-	assert.Equal(t, wantUserKey, h.UserKey, "the user key")
+	userKey, err := auth.CurrentUser().Key()
+	assert.NoError(t, err)
+	assert.Equal(t, wantUserKey, bytes.Equal(h.Token, userKey), "the user key")
 	assert.True(t, h.Embedded)
 	assert.True(t, h.Connected())
 

@@ -6,6 +6,7 @@ import (
 	"net"
 
 	"github.com/ringo-ccl/ringo/internal/net/auth"
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -50,5 +51,5 @@ func (s security) trustedPath(nc net.Conn) string {
 
 	// Sort the addresses, because they are swapped at the other end.
 	local, remote := nc.LocalAddr().String(), nc.RemoteAddr().String()
-	return HostID() + " " + min(local, remote) + " " + max(local, remote)
+	return hostinfo.HostID() + " " + min(local, remote) + " " + max(local, remote)
 }
