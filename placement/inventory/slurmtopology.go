@@ -7,11 +7,11 @@ import (
 	"errors"
 	"fmt"
 	"math/bits"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/ringo-ccl/ringo/internal/control/hostlist"
 	"github.com/ringo-ccl/ringo/placement"
 )
 
@@ -39,13 +39,8 @@ type group struct {
 	attached bool    // the switch has its place in the forest
 }
 
-var specialCharacter = regexp.MustCompile(`[^\w.-]`)
-
 // domain returns g's name, which is arbitrary in Slurm, in a form that is valid in a location.
-func (g *group) domain() string {
-	toHex := func(c string) string { return fmt.Sprintf("_%x", c) }
-	return specialCharacter.ReplaceAllStringFunc(g.name, toHex)
-}
+func (g *group) domain() string { return hostlist.Escape(g.name) }
 
 // addGroup appends a switch or block to *to, given the host lists of its nodes and child switches.
 func (s *slurmConfig) addGroup(to *[]*group, name, nodeList, childList string) error {

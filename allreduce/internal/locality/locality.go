@@ -18,6 +18,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/control/hostlist"
 	"github.com/ringo-ccl/ringo/placement"
 )
 
@@ -56,11 +57,29 @@ func fromVariables(getenv func(string) string) string {
 	}
 
 	if address := getenv("SLURM_TOPOLOGY_ADDR"); address != "" {
-		// Host names may contain dots, so take the number of components from the pattern.
-		levels := strings.Count(getenv("SLURM_TOPOLOGY_ADDR_PATTERN"), ".") + 1
-		return placement.LocationFromSwitches(strings.SplitN(address, ".", levels)...)
+		return fromSlurm(address, getenv("SLURM_TOPOLOGY_ADDR_PATTERN"))
 	}
 	return ""
+}
+
+// fromSlurm returns the location of a node with the given topology address. The pattern says what each
+// component of the address is:
+//
+//	s[4-7].s0.n1   switch.switch.node   a leaf switch with four parents
+//	r8:2.n1        ring:position.node   position 2 of the ring r8
+func fromSlurm(address, pattern string) string {
+	kinds := strings.Split(pattern, ".")
+	names := strings.SplitN(address, ".", len(kinds)) // the node's name may contain dots
+
+	for i, name := range names {
+		// Coordinates differ for each node, so they are no part of the name of its ring or torus.
+		hasCoordinates := kinds[i] != "switch" && kinds[i] != "block" && i < len(names)-1
+		if hasCoordinates {
+			name, _, _ = strings.Cut(name, ":")
+		}
+		names[i] = hostlist.Escape(name)
+	}
+	return placement.LocationFromSwitches(names...)
 }
 
 // labelCache caches the labels of the local node. Failures are not cached.

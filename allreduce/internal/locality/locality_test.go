@@ -7,16 +7,43 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/placement"
 )
 
 // variables is a fake environment.
 type variables map[string]string
 
 func (v variables) get(name string) string { return v[name] }
+
+func slurm(address, pattern string) variables {
+	return variables{"SLURM_TOPOLOGY_ADDR": address, "SLURM_TOPOLOGY_ADDR_PATTERN": pattern}
+}
+
+// Whatever Slurm calls a switch, a topology must accept the name.
+func FuzzSlurmAddress(f *testing.F) {
+	for _, name := range []string{"s[4-7]", "a/b=c", "ü", strings.Repeat("spine,", 100)} {
+		f.Add(name)
+	}
+
+	f.Fuzz(func(t *testing.T, name string) {
+		if name == "" || strings.Contains(name, ".") {
+			t.Skip("not one component")
+		}
+		location := fromSlurm(name+".n1", "switch.node")
+		rack := strings.TrimPrefix(placement.Domain(location, "rack"), "rack=")
+
+		levels := []placement.Level{{Name: "node", GBPerS: 1}, {Name: "rack", GBPerS: 1}, {Name: "cluster", GBPerS: 1}}
+		_, err := placement.NewTopology(levels, []placement.Node{{Name: "n1", Location: rack, Slots: 1}})
+		assert.NoError(t, err)
+		assert.NotEqual(t, location, fromSlurm(name+"2.n1", "switch.node"), "another switch")
+	})
+}
 
 func TestDetect(t *testing.T) {
 	for _, c := range []struct {
@@ -31,6 +58,10 @@ func TestDetect(t *testing.T) {
 			variables{"SLURM_TOPOLOGY_ADDR": "spine.leafA.n1", "SLURM_TOPOLOGY_ADDR_PATTERN": "switch.switch.node"}},
 		{"slurm, names with dots", "rack=leaf/node=n1.example.com",
 			variables{"SLURM_TOPOLOGY_ADDR": "leaf.n1.example.com", "SLURM_TOPOLOGY_ADDR_PATTERN": "switch.node"}},
+		{"slurm, fat tree", "block=s_5b4-7_5d/rack=s0/node=n1", slurm("s[4-7].s0.n1", "switch.switch.node")},
+		{"slurm, ring", "rack=r8/node=n1", slurm("r8:2.n1", "ring:position.node")},
+		{"slurm, torus", "rack=t1/node=n1", slurm("t1:0:1:2.n1", "torus:x:y:z.node")},
+		{"slurm, colon in a switch", "rack=ib_3a1/node=n1", slurm("ib:1.n1", "switch.node")},
 	} {
 		got, err := Detect(t.Context(), c.env.get, nil)
 		assert.NoError(t, err)
