@@ -25,7 +25,8 @@ type Config struct {
 	TrafficClass uint8
 	// ServiceLevel (RINGO_IB_SL) is the InfiniBand service level, from 0 (the default) to 15.
 	ServiceLevel uint8
-	// PKeyIndex (RINGO_IB_PKEY) is the index of the partition key in the port's table. The default is 0.
+	// PKeyIndex (RINGO_IB_PKEY) is the index of the partition key in the port's table. If it is 0 and the
+	// variable is not set, each port uses the first partition of which it is a full member, or else index 0.
 	PKeyIndex uint16
 	// StrictOrdering (RINGO_IB_PCI_RELAXED_ORDERING=0) disables PCIe relaxed ordering, which is
 	// otherwise requested for payload memory.
@@ -40,8 +41,9 @@ type Config struct {
 	// to the rank. A NIC that the rank uses only to reach a peer on another rail may then be at any distance. A
 	// level that you set applies to all NICs.
 	GPUDirectLevel string
-	// TopologyFile (RINGO_TOPO_FILE, or else NCCL_TOPO_FILE) is an NCCL topology file that overrides the
-	// PCI locations in sysfs. The default is /var/run/nvidia-topologyd/virtualTopology.xml, if it exists.
+	// TopologyFile (RINGO_TOPO_FILE) is an NCCL topology file that overrides the PCI locations in sysfs. Open
+	// fails if it cannot be read. The default is NCCL_TOPO_FILE, or else
+	// /var/run/nvidia-topologyd/virtualTopology.xml if it exists. A problem with those causes only a warning.
 	TopologyFile string
 }
 
@@ -64,10 +66,12 @@ func (c Config) settings() (topo.Settings, error) {
 		GIDIndex:       c.GIDIndex,
 		TrafficClass:   c.TrafficClass,
 		ServiceLevel:   c.ServiceLevel,
-		PKeyIndex:      c.PKeyIndex,
 		StrictOrdering: c.StrictOrdering,
 		CrossNIC:       topo.CrossNIC(c.CrossNIC),
 		TopologyFile:   c.TopologyFile,
+	}
+	if c.PKeyIndex != 0 {
+		s.PKeyIndex = &c.PKeyIndex
 	}
 	if c.GPUDirectLevel != "" {
 		if err := s.GPUDirectLevel.UnmarshalText([]byte(c.GPUDirectLevel)); err != nil {

@@ -22,7 +22,7 @@ func TestSettings(t *testing.T) {
 			StrictOrdering: true, CrossNIC: policy, GPUDirectLevel: "PHB", TopologyFile: "host.xml",
 		}
 		want := topo.Settings{
-			Devices: []string{"mlx5_0"}, GIDIndex: new(1), TrafficClass: 2, ServiceLevel: 3, PKeyIndex: 4,
+			Devices: []string{"mlx5_0"}, GIDIndex: new(1), TrafficClass: 2, ServiceLevel: 3, PKeyIndex: new(uint16(4)),
 			StrictOrdering: true, CrossNIC: wantPolicy, GPUDirectLevel: topo.DistancePHB, TopologyFile: "host.xml",
 		}
 

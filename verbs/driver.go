@@ -99,10 +99,15 @@ func (d *Driver) Open(ctx context.Context, id transport.Identity) (transport.Tra
 	rails, err := topology.ComputePorts()
 	usable := topo.FilterPorts(rails, topo.Port.Usable)
 	previous := d.ports.Swap(&usable) // even if there are none, so that the next Open does not wait again
+	isFirstOpen := previous == nil
+	if isFirstOpen && topology.FileWarning != nil {
+		id.Logger.Warn("verbs: ignoring NCCL's topology file; check NCCL_TOPO_FILE, or set RINGO_TOPO_FILE",
+			"cause", topology.FileWarning)
+	}
 	if err != nil {
 		return nil, openError(err)
 	}
-	if previous == nil { // the first Open
+	if isFirstOpen {
 		warnOfUnusablePorts(id, topology.Ports)
 	}
 	return d.open(ctx, cfg, id, topology, rails)

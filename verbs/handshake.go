@@ -216,7 +216,7 @@ func (c *conn) createQP(railIndex int) error {
 		return fmt.Errorf("%w: device %v supports %d bytes of inline data, need %d",
 			transport.ErrNotSupported, r.port, c.qp.MaxInline, messageSize)
 	}
-	if err := c.qp.Init(r.port.Number, c.t.cfg.PKeyIndex); err != nil {
+	if err := c.qp.Init(r.port.Number, r.port.PKeyIndex); err != nil {
 		return err
 	}
 

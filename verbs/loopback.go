@@ -313,7 +313,7 @@ func (l *loopback) connect() error {
 			return err
 		}
 		l.releaseLater(qps[i].Close)
-		if err := qps[i].Init(l.rail.port.Number, l.cfg.PKeyIndex); err != nil {
+		if err := qps[i].Init(l.rail.port.Number, l.rail.port.PKeyIndex); err != nil {
 			return err
 		}
 	}

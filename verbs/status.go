@@ -3,6 +3,7 @@
 package verbs
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 
@@ -27,7 +28,7 @@ const (
 // acsHint completes the hints for the errors that a NIC reports if its DMA to a GPU is blocked.
 const acsHint = "; for GPU memory, check PCIe ACS and the IOMMU with ringo doctor, or set RINGO_NET_GDR_LEVEL=LOC"
 
-// statusHints holds the likely cause of each error status.
+// statusHints holds the likely cause of each error status, other than statusRetryExceeded.
 var statusHints = map[uint32]string{
 	statusLocalLength:          "message exceeds the receive buffer; the ranks may run different versions",
 	statusLocalProtection:      "the NIC was denied access to a local buffer" + acsHint,
@@ -36,9 +37,17 @@ var statusHints = map[uint32]string{
 	statusRemoteAccess:         "the peer's NIC was denied access to the advertised buffer" + acsHint,
 	statusRemoteOperation:      "the peer's NIC failed" + acsHint,
 	statusRNRRetryExceeded:     "the peer did not post a receive buffer in time",
+}
 
-	statusRetryExceeded: "the peer did not respond: its process or host is down, RoCE is blocked between the two addresses, " +
-		"or the network drops packets (check flow control on the switches)",
+// explainSilence returns the likely causes if a peer does not respond on the port p.
+func explainSilence(p topo.Port) string {
+	const peerIsDown = "the peer did not respond: its process or host is down, "
+	if p.Ethernet {
+		return peerIsDown + "RoCE is blocked between the two addresses, " +
+			"or the network drops packets (check flow control on the switches)"
+	}
+	return peerIsDown + fmt.Sprintf("or the two ports cannot talk in the InfiniBand partition at index %d "+
+		"(set RINGO_IB_PKEY to the index of a partition of which both are full members)", p.PKeyIndex)
 }
 
 // handleErrorWC fails the connection after a work completion with an error status.
@@ -73,9 +82,9 @@ func statusError(wc *ibv.WC) error {
 
 // explain returns the likely cause of an error status and its fix.
 func (c *conn) explain(status uint32) string {
-	hint, ok := statusHints[status]
-	if !ok {
-		hint = "check the kernel log"
+	hint := cmp.Or(statusHints[status], "check the kernel log")
+	if status == statusRetryExceeded {
+		hint = explainSilence(c.rail.port)
 	}
 
 	attr, err := c.rail.device.QueryPort(c.rail.port.Number)

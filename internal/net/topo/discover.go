@@ -47,7 +47,7 @@ func discover(root string, cfg Settings, probe func(*Port) error) (*Topology, er
 	if err := t.restrict(cfg.Devices); err != nil {
 		return nil, err
 	}
-	if err := t.applyFile(cfg.TopologyFile); err != nil {
+	if err := t.applyConfiguredFile(cfg.TopologyFile); err != nil {
 		return nil, err
 	}
 	if cfg.GIDIndex == nil {
@@ -166,8 +166,8 @@ func (p *Port) read(root string, cfg Settings, local localSubnets) error {
 	if !p.Ethernet && linkLayer != "InfiniBand" {
 		return fmt.Errorf("unsupported link layer %s; want InfiniBand or Ethernet (Amazon EFA is not supported)", linkLayer)
 	}
-	if !hasPartitionKey(dir, cfg.PKeyIndex) {
-		return fmt.Errorf("no partition key at index %d; set RINGO_IB_PKEY to an index in %s/pkeys", cfg.PKeyIndex, dir)
+	if err := p.selectPartition(dir, cfg.PKeyIndex); err != nil {
+		return err
 	}
 	if err := p.selectGID(dir, cfg.GIDIndex, local); err != nil {
 		return err
@@ -244,19 +244,6 @@ func readRate(dir string) float64 {
 	}
 	rate, _ := strconv.ParseFloat(number, 64)
 	return rate
-}
-
-// hasPartitionKey reports whether the port in dir has a partition key at index.
-func hasPartitionKey(dir string, index uint16) bool {
-	text := readAttr(dir, fmt.Sprint("pkeys/", index))
-	key, err := strconv.ParseUint(text, 0, 16)
-	if err != nil && index == 0 {
-		return true // the default also works for a port without a table
-	}
-
-	// An empty entry is partition 0. So is a missing one, for which ParseUint has returned 0.
-	const fullMember = 0x8000 // a flag; the other bits identify the partition
-	return key&^fullMember != 0
 }
 
 // bestGIDIndex returns the first of the entries with the highest score in the GID table of the port in

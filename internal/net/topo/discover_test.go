@@ -168,7 +168,7 @@ func TestVariablesSelectRails(t *testing.T) {
 		{variable: "RINGO_IB_PKEY", value: "2", wantErr: "no partition key at index 2"},
 
 		{variable: "RINGO_TOPO_FILE", value: "missing.xml", wantErr: "topology file missing.xml"},
-		{variable: "NCCL_TOPO_FILE", value: os.DevNull, wantErr: "EOF"},
+		{variable: "RINGO_TOPO_FILE", value: os.DevNull, wantErr: "EOF"},
 	}
 	for _, test := range tests {
 		t.Run(test.variable+"="+test.value, func(t *testing.T) {
@@ -182,6 +182,56 @@ func TestVariablesSelectRails(t *testing.T) {
 				assert.ErrorContains(t, err, test.wantErr)
 			}
 		})
+	}
+}
+
+func TestTopologyFileOfNCCL(t *testing.T) {
+	root, probe := mixedHost(t)
+	discoverWith := func(file string) *Topology {
+		t.Setenv("NCCL_TOPO_FILE", file)
+		cfg, err := Settings{}.Complete()
+		require.NoError(t, err)
+
+		topology, err := discover(root, cfg, probe)
+		require.NoError(t, err, file)
+		return topology
+	}
+
+	for _, unusable := range []string{"missing.xml", os.DevNull, t.TempDir()} {
+		assert.ErrorContains(t, discoverWith(unusable).FileWarning, unusable)
+	}
+
+	topology := discoverWith("testdata/flat-vm.xml")
+	assert.NoError(t, topology.FileWarning)
+	assert.Equal(t, "testdata/flat-vm.xml", topology.File)
+}
+
+func TestPartition(t *testing.T) {
+	for _, test := range []struct {
+		keys, variable string
+		want           uint16
+	}{
+		{keys: "0xffff 0x8012 0x0000", want: 0},
+		{keys: "0x7fff 0x8012 0x8013", want: 1},
+		{keys: "0x7fff 0x0012 0x8000 0x0000 0x8013", want: 4},
+		{keys: "0x0000 0x8012 0x0000", want: 1},
+		{keys: "0x7fff 0x0012 0x0000", want: 0}, // the peers may be full members
+		{keys: "0x7fff 0x8012 0x0000", variable: "0", want: 0},
+		{keys: "0x7fff 0x8012 0x8013", variable: "2", want: 2},
+	} {
+		s := newFakeSysfs()
+		s.addInfiniBand("mlx5_0", "400")
+		for i, key := range strings.Fields(test.keys) {
+			s.addPort("mlx5_0", map[string]string{fmt.Sprint("pkeys/", i): key})
+		}
+		t.Setenv("RINGO_IB_PKEY", test.variable)
+		cfg, err := Settings{}.Complete()
+		require.NoError(t, err)
+
+		topology, err := discover(s.create(t), cfg, probeSucceeds)
+		require.NoError(t, err)
+		assert.Empty(t, topology.Ports[0].Unusable, "%+v", test)
+		assert.Equal(t, test.want, topology.Ports[0].PKeyIndex, "%+v", test)
 	}
 }
 

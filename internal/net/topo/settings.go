@@ -18,7 +18,7 @@ type Settings struct {
 	GIDIndex       *int
 	TrafficClass   uint8
 	ServiceLevel   uint8
-	PKeyIndex      uint16
+	PKeyIndex      *uint16
 	StrictOrdering bool
 	CrossNIC       CrossNIC
 	GPUDirectLevel Distance
@@ -70,10 +70,13 @@ func (s *Settings) completePortSettings(env *envReader) {
 
 	trafficClass := env.integer(intVariable{name: "RINGO_IB_TC", max: math.MaxUint8})
 	serviceLevel := env.integer(intVariable{name: "RINGO_IB_SL", max: maxServiceLevel})
-	pkeyIndex := env.integer(intVariable{name: "RINGO_IB_PKEY", max: math.MaxUint16})
 	s.TrafficClass = cmp.Or(s.TrafficClass, uint8(trafficClass))
 	s.ServiceLevel = cmp.Or(s.ServiceLevel, uint8(serviceLevel))
-	s.PKeyIndex = cmp.Or(s.PKeyIndex, uint16(pkeyIndex))
+
+	pkeyIndex := env.integer(intVariable{name: "RINGO_IB_PKEY", max: math.MaxUint16, fallback: automatic})
+	if s.PKeyIndex == nil && pkeyIndex != automatic {
+		s.PKeyIndex = new(uint16(pkeyIndex))
+	}
 
 	if !s.StrictOrdering {
 		// Both 1 and 2 turn it on if it is supported, so that values for NCCL work.
@@ -92,7 +95,7 @@ func (s *Settings) completeTopologySettings(env *envReader) {
 		s.GPUDirectLevel = env.distance("RINGO_NET_GDR_LEVEL")
 	}
 
-	s.TopologyFile = cmp.Or(s.TopologyFile, os.Getenv("RINGO_TOPO_FILE"), os.Getenv("NCCL_TOPO_FILE"))
+	s.TopologyFile = cmp.Or(s.TopologyFile, os.Getenv("RINGO_TOPO_FILE"))
 }
 
 func (s Settings) validate() error {

@@ -16,17 +16,31 @@ import (
 // defaultTopologyFile is where NCCL looks for the topology of a virtual machine.
 const defaultTopologyFile = "/var/run/nvidia-topologyd/virtualTopology.xml"
 
-// applyFile replaces the location of each device that an NCCL topology file lists. An empty name
-// stands for the default file, which need not exist.
-func (t *Topology) applyFile(name string) error {
-	file := cmp.Or(name, defaultTopologyFile)
-	listed, err := readTopologyFile(file)
-	unavailable := errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission)
-	if name == "" && unavailable {
+// applyConfiguredFile applies the topology file that the user has named for Ringo. If name is empty, it
+// applies the file that NCCL would read. That one is not Ringo's setting, and a container often inherits the
+// variable without the file, so a problem with it only sets t.FileWarning.
+func (t *Topology) applyConfiguredFile(name string) error {
+	if name != "" {
+		if err := t.applyFile(name); err != nil {
+			return fmt.Errorf("%w: %w; check RINGO_TOPO_FILE and Config.TopologyFile", transport.ErrInvalid, err)
+		}
 		return nil
 	}
+
+	ofNCCL := os.Getenv("NCCL_TOPO_FILE")
+	err := t.applyFile(cmp.Or(ofNCCL, defaultTopologyFile))
+	unavailable := errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission)
+	if ofNCCL != "" || !unavailable { // most hosts lack the default file
+		t.FileWarning = err
+	}
+	return nil
+}
+
+// applyFile replaces the location of each device that an NCCL topology file lists.
+func (t *Topology) applyFile(file string) error {
+	listed, err := readTopologyFile(file)
 	if err != nil {
-		return fmt.Errorf("%w: topology file %s: %w; check RINGO_TOPO_FILE and NCCL_TOPO_FILE", transport.ErrInvalid, file, err)
+		return fmt.Errorf("topology file %s: %w", file, err)
 	}
 
 	for i := range t.Ports {

@@ -19,6 +19,8 @@ type Topology struct {
 	NUMADistances [][]int `json:"numa_distances,omitempty"`
 	// File is the NCCL topology file that was applied, if any.
 	File string `json:"file,omitempty"`
+	// FileWarning is the reason why the topology file of NCCL was ignored, or nil.
+	FileWarning error `json:"-"`
 }
 
 // PCIDevice is the location of a GPU or NIC.
@@ -58,6 +60,8 @@ type Port struct {
 	// Ethernet is a routable RoCE v2 entry, preferably of this network namespace, and then IPv4.
 	GIDIndex int        `json:"gid_index,omitempty"`
 	GID      netip.Addr `json:"gid,omitzero"`
+	// PKeyIndex is the entry of the partition key table that connections use.
+	PKeyIndex uint16 `json:"pkey_index,omitempty"`
 	// Unusable is the reason why the port cannot be used, or empty if it can.
 	Unusable string `json:"unusable,omitempty"`
 	// Requested and Excluded report whether Config.Devices names the port for use or rules it out.
