@@ -86,13 +86,16 @@ func (l launcher) read(e environment) (*detection, error) {
 	if l.absent != nil && l.absent(e) {
 		return nil, nil
 	}
-	d, err := l.readVars(e)
-	if err != nil {
+
+	// Without a rank, the other variables may belong to another program, which can give them any value.
+	rank, err := e.lookupInt(l.rank...)
+	if err != nil || !rank.isSet() {
 		return nil, err
 	}
 
-	if !d.rank.isSet() {
-		return nil, nil
+	d, err := l.readVars(e)
+	if err != nil {
+		return nil, err
 	}
 	if !d.worldSize.isSet() {
 		return nil, fmt.Errorf("%v is set but %s is not; set both or neither", d.rank, l.worldSize[0])
@@ -141,11 +144,16 @@ func (e environment) detect() (*detection, []detection, error) {
 
 	// RINGO_RANK and RINGO_WORLD_SIZE together override all launchers, even one whose variables are invalid. A
 	// launcher that has the same rank and world size can still supply the job ID, the store address and the
-	// local rank. If the variables of any launcher are invalid, detections returns none, and no launcher
-	// supplies anything.
+	// local rank.
+	return &explicit, e.agreeingWith(explicit.rank.value, explicit.worldSize.value), explicit.check()
+}
+
+// agreeingWith returns the launchers that give this process the same rank and world size, innermost first. It
+// returns none if the variables of any launcher are invalid.
+func (e environment) agreeingWith(rank, worldSize int) []detection {
 	detections, _ := e.detections()
-	agreeing := slices.DeleteFunc(detections, func(d detection) bool { return !explicit.agrees(d) })
-	return &explicit, agreeing, explicit.check()
+	differs := func(d detection) bool { return d.rank.value != rank || d.worldSize.value != worldSize }
+	return slices.DeleteFunc(detections, differs)
 }
 
 // detectLauncher is detect for an explicit assignment that lacks the rank or the world size.
@@ -158,13 +166,13 @@ func (e environment) detectLauncher(explicit detection) (*detection, []detection
 		return nil, nil, checkIncomplete(explicit)
 	}
 
-	innermost := &detections[0]
+	innermost := detections[0]
 	for _, outer := range detections[1:] {
 		if !innermost.agrees(outer) {
-			return nil, nil, conflictError(*innermost, outer)
+			return nil, nil, conflictError(innermost, outer)
 		}
 	}
-	if err := checkConflict(explicit, *innermost); err != nil {
+	if err := checkConflict(explicit, innermost); err != nil {
 		return nil, nil, err
 	}
 
@@ -172,7 +180,7 @@ func (e environment) detectLauncher(explicit detection) (*detection, []detection
 		innermost.localRank = explicit.localRank
 		innermost.localSize = explicit.localSize
 	}
-	return innermost, detections, innermost.check()
+	return &innermost, detections, innermost.check()
 }
 
 // explicitVars lists the variables with which a user assigns the ranks.

@@ -83,12 +83,15 @@ func (g Group) detectLaunch(getenv func(string) string) (Launch, error) {
 		return l, err
 	}
 
-	// A store means that the user expects other ranks, so running alone would hide a mistake.
-	if g.HasStore || getenv("RINGO_STORE") != "" {
-		return l, errors.New("a store is configured but no launcher was detected; " +
-			"set Config.Rank and Config.WorldSize, or RINGO_RANK and RINGO_WORLD_SIZE")
+	// Running alone would hide a mistake if the user expects other ranks.
+	if g.HasStore {
+		return l, errors.New("a store is configured but no launcher was detected; " + assignRanks)
 	}
-	return Launch{WorldSize: 1}, nil
+	e := environment{get: getenv}
+	if err := e.checkAlone(); err != nil {
+		return l, err
+	}
+	return Launch{WorldSize: 1, Warning: e.aloneWarning()}, nil
 }
 
 // independentLaunch is Launch for a group with its own store and ranks. If the program supplies no

@@ -32,8 +32,8 @@ type Launch struct {
 	// Store is the address of the store in the syntax of RINGO_STORE, such as "tcp://node1:29000". A
 	// single rank needs none.
 	Store string
-	// Serve reports whether this rank runs the server for a tcp:// address. [FromEnv] sets it on rank 0
-	// unless RINGO_SERVE says otherwise.
+	// Serve reports whether this rank runs the server for a tcp:// address. [FromEnv] describes which
+	// rank does.
 	Serve bool
 	// Forwarded disables the check that Store refers to this host, for use with port forwarding.
 	// RINGO_SERVE=true sets it.
@@ -51,6 +51,9 @@ type Launch struct {
 	// Advertised is the name or IP address at which other hosts reach this one through NAT, or "". It is the
 	// result of [AdvertisedHost].
 	Advertised string
+	// Warning is a message for the user if the process runs alone although it may be meant to have peers,
+	// or "". Only [Group.Launch] sets it.
+	Warning string
 }
 
 // HasCredentials reports whether l has a token or certificates.
@@ -102,13 +105,12 @@ func (l Launch) OwnsStore() bool {
 // (TORCHELASTIC_USE_AGENT_STORE=True).
 //
 // With Open MPI and MPICH, a single-host job uses a directory in os.TempDir named after the user
-// and the job ID. A multi-host job uses a port from 28000 to 28999, and rank 0 must run on mpirun's
-// host or, within a Slurm allocation, on the first host.
+// and the job ID. A multi-host job uses a port from 28000 to 28999 on mpirun's host, where rank 0
+// must run, or within a Slurm allocation on the first host.
 //
 // Slurm is detected only in job steps with more than one task, not in batch scripts or interactive
 // shells. The port is 28000 + (SLURM_JOB_ID*31 + SLURM_STEP_ID) mod 1000. SLURM_NTASKS is the
-// fallback for SLURM_STEP_NUM_TASKS. Rank 0 must run on the step's first host, which is the
-// default.
+// fallback for SLURM_STEP_NUM_TASKS.
 //
 // On Kubernetes, each pod of an indexed Job is one rank. RINGO_SERVICE is the headless service, as
 // "name" or "name:port" (default port 29000). The Job's name is JOB_NAME or else the pod's host
@@ -117,9 +119,13 @@ func (l Launch) OwnsStore() bool {
 // If all ranks run on one host, 127.0.0.1 replaces the host in the launcher's address, and the job listens
 // only on loopback. Set RINGO_STORE if ranks on other hosts may join it later.
 //
-// Launchers can be nested. If the outer one starts only the agents of the inner one, as when a pod
-// or a Slurm step with one task per node runs torchrun or mpirun, the inner one is used. Otherwise
-// they must agree on the rank and the world size.
+// Rank 0 serves a tcp:// store, unless the address names a node of the Slurm job. The first rank on that
+// node then does.
+//
+// Launchers can be nested. torchrun and the MPI launchers set variables that show that they have started
+// the process, and the outer launchers are then ignored. So is a pod, or a Slurm step with one task per
+// node, in which a script starts several ranks. Otherwise the launchers must agree on the rank and the
+// world size. The PMI variables of srun --mpi=pmi2 count as Slurm's.
 //
 // # Overrides
 //
@@ -130,7 +136,7 @@ func (l Launch) OwnsStore() bool {
 //   - RINGO_STORE: tcp://HOST:PORT on rank 0's host, or file:///DIR for a directory that is shared
 //     by all hosts and unique to the run. ringo://HOST:PORT selects a standalone store, and other
 //     schemes a store added with rendezvous.RegisterScheme.
-//   - RINGO_SERVE (true or false): whether this process serves a TCP store. By default rank 0 does.
+//   - RINGO_SERVE (true or false): whether this process serves a TCP store.
 //   - RINGO_TOKEN or RINGO_TOKEN_FILE: the shared secret, or a file that contains it. White space
 //     around it is ignored.
 //   - RINGO_TLS_CERT, RINGO_TLS_KEY and RINGO_TLS_CA: the files of [transport.TLSFiles].
@@ -172,7 +178,7 @@ func fromEnv(e environment) (Launch, bool, error) {
 	if err != nil {
 		return Launch{}, false, err
 	}
-	if err := e.readStoreOptions(&l); err != nil {
+	if err := e.readStoreOptions(&l, agreeing); err != nil {
 		return Launch{}, false, err
 	}
 	return l, true, nil
@@ -208,30 +214,30 @@ func localPosition(d *detection, agreeing []detection) (rank, size int) {
 }
 
 // StoreFromEnv is like [FromEnv] for a program that determines its own rank and world size. It
-// reads only RINGO_JOB, RINGO_STORE, RINGO_SERVE, RINGO_NETWORK, RINGO_ADVERTISE and the credentials. The result's
-// Store is "" if RINGO_STORE is not set.
+// reads RINGO_JOB, RINGO_STORE, RINGO_SERVE, RINGO_NETWORK, RINGO_ADVERTISE and the credentials. A launcher
+// with the same numbers only helps to choose the rank that serves. The result's Store is "" if RINGO_STORE is not set.
 func StoreFromEnv(getenv func(string) string, rank, worldSize int) (Launch, error) {
 	if rank < 0 || rank >= worldSize {
 		return Launch{}, fmt.Errorf("launcher: rank %d is out of range for world size %d", rank, worldSize)
 	}
 
-	e := environment{get: getenv}
+	e := environment{get: getenv, machine: localMachine(os.Getppid())}
 	store, err := e.explicitStore()
 	if err != nil {
 		return Launch{}, err
 	}
 
 	l := Launch{Rank: rank, WorldSize: worldSize, Job: e.get("RINGO_JOB"), Store: store}
-	if err := e.readStoreOptions(&l); err != nil {
+	if err := e.readStoreOptions(&l, e.agreeingWith(rank, worldSize)); err != nil {
 		return Launch{}, err
 	}
 	return l, nil
 }
 
 // readStoreOptions sets l.Serve, l.Forwarded, l.Network, l.Advertised and the credentials. l.Store must already
-// be set.
-func (e environment) readStoreOptions(l *Launch) error {
-	serve, err := e.serve(*l)
+// be set. agreeing holds the launchers that agree with l.
+func (e environment) readStoreOptions(l *Launch, agreeing []detection) error {
+	serve, err := e.serve(*l, agreeing)
 	if err != nil {
 		return err
 	}
@@ -245,7 +251,7 @@ func (e environment) readStoreOptions(l *Launch) error {
 	}
 
 	l.Serve = serve
-	l.Forwarded = serve && e.get("RINGO_SERVE") != "" // as opposed to serving by default, as rank 0
+	l.Forwarded = serve && e.get("RINGO_SERVE") != "" // as opposed to serving by default
 	l.Token = token
 	l.TLS = TLSFiles(e.get)
 	l.Insecure = insecure
@@ -340,15 +346,6 @@ func (e environment) explicitStore() (string, error) {
 		return "", fmt.Errorf("RINGO_STORE=%s: %w", Redact(address), err)
 	}
 	return address, nil
-}
-
-// serve reports whether this rank serves a TCP store.
-func (e environment) serve(l Launch) (bool, error) {
-	a, err := ParseAddress(l.Store)
-	if err != nil || a.HostPort == "" || a.Standalone {
-		return false, nil // no address, or not a tcp:// one
-	}
-	return e.boolean("RINGO_SERVE", l.Rank == 0)
 }
 
 // boolean parses the named variable, or returns fallback if it is not set.

@@ -1,6 +1,7 @@
 package launcher
 
 import (
+	"cmp"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -13,8 +14,8 @@ import (
 )
 
 // environ returns a fake environment with variables given as "A=1 B=2". The last value of a variable
-// wins, so tests can append to the constants below. Two made-up variables describe the launcher daemon:
-// IN_A_CONTAINER hides it, and CONTROL_PORT is mpiexec's address on its command line.
+// wins, so tests can append to the constants below. Three made-up variables describe the machine: ON_HOST is
+// its name, IN_A_CONTAINER hides the launcher daemon, and CONTROL_PORT is mpiexec's address on its command line.
 func environ(text string) environment {
 	vars := map[string]string{}
 	for _, field := range strings.Fields(text) {
@@ -32,7 +33,7 @@ func environ(text string) environment {
 		get: func(name string) string { return vars[name] },
 		machine: machine{
 			tempDir:  "/tmp",
-			hostname: "train-2",
+			hostname: cmp.Or(vars["ON_HOST"], "train-2"),
 			uid:      1000,
 			networks: fakeNetworks,
 			daemon:   findDaemon,
@@ -102,12 +103,12 @@ func TestFromEnv(t *testing.T) {
 		{"openmpi daemons in a Slurm step", openmpi + agents,
 			Launch{Launcher: "openmpi", Rank: 2, WorldSize: 4, LocalRank: 2, LocalSize: 4, Store: openmpiDir}},
 		{"mpich", mpich, Launch{Launcher: "mpich", Rank: 1, WorldSize: 2, LocalRank: 1, LocalSize: 2, Store: mpichDir}},
-		{"mpich under srun", step + "PMI_RANK=5 PMI_SIZE=8",
-			Launch{Launcher: "mpich", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://n09:28043"}},
+		{"srun with PMI", step + "PMI_RANK=5 PMI_SIZE=8",
+			Launch{Launcher: "slurm", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://n09:28043"}},
 		{"slurm", step,
 			Launch{Launcher: "slurm", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://n09:28043"}},
-		{"slurm rank 0", step + "SLURM_PROCID=0 SLURM_NODEID=0",
-			Launch{Launcher: "slurm", WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://n09:28043", Serve: true}},
+		{"slurm rank 0", step + "SLURM_PROCID=0 SLURM_NODEID=0 SLURM_LOCALID=0",
+			Launch{Launcher: "slurm", WorldSize: 8, LocalSize: 4, Store: "tcp://n09:28043", Serve: true}},
 		{"slurm without step size", step + "SLURM_STEP_NUM_TASKS= SLURM_NODEID=",
 			Launch{Launcher: "slurm", Rank: 5, WorldSize: 8, Store: "tcp://n09:28043"}},
 		{"kubernetes", pod, Launch{Launcher: "kubernetes", Rank: 2, WorldSize: 3, Store: "tcp://train-0.ring.jobs.svc:29000"}},
@@ -176,8 +177,8 @@ func TestFromEnvErrors(t *testing.T) {
 			[]string{"OMPI_COMM_WORLD_SIZE=8", "OMPI_COMM_WORLD_LOCAL_SIZE=4", "RINGO_STORE"}},
 		{"mpich on several hosts", "PMI_RANK=0 PMI_SIZE=2",
 			[]string{"mpich", "MPI_LOCALNRANKS must both be set", "RINGO_STORE"}},
-		{"two launchers", openmpi + step,
-			[]string{"OMPI_COMM_WORLD_RANK=2", "SLURM_PROCID=5", "openmpi", "slurm", "RINGO_RANK", "unset"}},
+		{"two launchers", torchrun + "RANK=2 " + step,
+			[]string{"RANK=2", "SLURM_PROCID=5", "torchrun", "slurm", "RINGO_RANK", "unset"}},
 		{"explicit rank alone disagrees", torchrun + "RINGO_RANK=1", []string{"RINGO_RANK=1", "RANK=5", "torchrun"}},
 		{"explicit size alone disagrees", torchrun + "RINGO_WORLD_SIZE=4",
 			[]string{"RINGO_WORLD_SIZE=4", "WORLD_SIZE=8", "torchrun"}},

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -13,6 +14,10 @@ import (
 type launcher struct {
 	name                                  string
 	rank, worldSize, localRank, localSize []string
+
+	// signature lists variables that only the launcher itself sets. A script that copies another
+	// launcher's numbers, as in RANK=$SLURM_PROCID, does not set them.
+	signature []string
 
 	countLocal func(environment) intVar // optional fallback for localSize
 	absent     func(environment) bool   // optional; true ignores this launcher
@@ -34,6 +39,7 @@ var launchers = []launcher{
 		worldSize: []string{"WORLD_SIZE"},
 		localRank: []string{"LOCAL_RANK"},
 		localSize: []string{"LOCAL_WORLD_SIZE"},
+		signature: []string{"TORCHELASTIC_RUN_ID"},
 		job:       torchrunJob,
 		store:     torchrunStore,
 	},
@@ -43,6 +49,7 @@ var launchers = []launcher{
 		worldSize: []string{"OMPI_COMM_WORLD_SIZE"},
 		localRank: []string{"OMPI_COMM_WORLD_LOCAL_RANK"},
 		localSize: []string{"OMPI_COMM_WORLD_LOCAL_SIZE"},
+		signature: []string{"OMPI_COMM_WORLD_LOCAL_SIZE", "PMIX_NAMESPACE"},
 		job:       pmixJob,
 		store:     ompiStore,
 	},
@@ -52,6 +59,8 @@ var launchers = []launcher{
 		worldSize: []string{"PMI_SIZE"},
 		localRank: []string{"MPI_LOCALRANKID"},
 		localSize: []string{"MPI_LOCALNRANKS"},
+		signature: []string{"MPI_LOCALNRANKS"},
+		absent:    pmiIsFromSlurm,
 		job:       hydraJob,
 		store:     hydraStore,
 	},
@@ -91,9 +100,19 @@ func (e environment) detections() ([]detection, error) {
 		if d.launcher == "slurm" && e.startedAgents(*d, detections) {
 			continue
 		}
+
 		detections = append(detections, *d)
+		if l.hasSignature(e) {
+			break // the variables of the outer launchers describe this one's agent, daemon or shell
+		}
 	}
 	return detections, nil
+}
+
+// hasSignature reports whether l has a signature, and all of its variables are set.
+func (l launcher) hasSignature(e environment) bool {
+	isUnset := func(name string) bool { return e.get(name) == "" }
+	return len(l.signature) > 0 && !slices.ContainsFunc(l.signature, isUnset)
 }
 
 // torchrunStore derives the store address from MASTER_ADDR and MASTER_PORT.

@@ -1,6 +1,7 @@
 package launcher
 
 import (
+	"cmp"
 	"fmt"
 	"strconv"
 	"strings"
@@ -16,9 +17,24 @@ func noSlurmStep(e environment) bool {
 	return err != nil || step >= firstReservedStep
 }
 
-// startedAgents reports whether the Slurm step's tasks are torchrun agents or MPI daemons rather
-// than ranks. The ranks then merely inherit the step's variables. inner holds the launchers that were
-// detected inside the step.
+// pmiIsFromSlurm reports whether PMI_RANK and PMI_SIZE come from an MPI plug-in of Slurm, such as pmi2 or
+// cray_shasta, and not from MPICH's mpiexec.
+func pmiIsFromSlurm(e environment) bool {
+	if e.get("MPI_LOCALNRANKS") != "" || e.get("SLURM_JOB_ID") == "" {
+		return false
+	}
+
+	size := e.get("PMI_SIZE")
+	if size == "1" {
+		return true // of an interactive shell, from which later steps inherit them
+	}
+	tasks := cmp.Or(e.get("SLURM_STEP_NUM_TASKS"), e.get("SLURM_NTASKS"))
+	return !noSlurmStep(e) && size == tasks && e.get("PMI_RANK") == e.get("SLURM_PROCID")
+}
+
+// startedAgents reports whether the Slurm step's tasks only start the ranks, which then merely inherit the
+// step's variables. inner holds the launchers that were detected inside the step. None of them has a
+// signature, so only the sizes can tell a script that starts several ranks from one that copies Slurm's numbers.
 func (e environment) startedAgents(step detection, inner []detection) bool {
 	if step.worldSize.value == 1 {
 		return true // a single agent or a shell
@@ -26,13 +42,7 @@ func (e environment) startedAgents(step detection, inner []detection) bool {
 
 	tasks := e.get("SLURM_STEP_TASKS_PER_NODE") // "1(x4)" is one task on each of four nodes
 	onePerNode := tasks == "1" || (strings.HasPrefix(tasks, "1(x") && strings.HasSuffix(tasks, ")"))
-	if !onePerNode || len(inner) == 0 {
-		return false
-	}
-
-	torchrunAgent := inner[0].launcher == "torchrun" && e.get("TORCHELASTIC_RUN_ID") != ""
-	moreRanksThanTasks := inner[0].worldSize.value > step.worldSize.value
-	return torchrunAgent || moreRanksThanTasks
+	return onePerNode && len(inner) > 0 && inner[0].worldSize.value > step.worldSize.value
 }
 
 // slurmLocalSize returns the number of tasks on node SLURM_NODEID, or the zero intVar if unknown.
