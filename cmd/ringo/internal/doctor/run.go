@@ -53,7 +53,7 @@ type Config struct {
 //  1. Every rank publishes its observations when it connects, when it has inspected its devices, and when it
 //     is done with the tests.
 //  2. Rank 0 waits until every connected rank is done, writes the report and publishes the verdict.
-//  3. The other ranks leave when they see the verdict, and rank 0 leaves last.
+//  3. The other ranks leave when they see the verdict. The rank that serves the store leaves last.
 const (
 	rankPrefix = "doctor/rank/" // followed by the rank; holds a Rank
 	verdictKey = "doctor/verdict"
@@ -236,7 +236,10 @@ func (x *exchange) follow(ctx context.Context, p *probe, r *Report) error {
 	case err != nil:
 		p.record(stepReport, err)
 		return p.reportAlone(r)
-	case verdict != healthy:
+	}
+
+	x.awaitDepartures(ctx)
+	if verdict != healthy {
 		return ErrProblems
 	}
 	return nil
@@ -289,6 +292,7 @@ func (x *exchange) lead(ctx context.Context, p *probe, r *Report) error {
 		verdict = result.Error()
 	}
 	x.announce(ctx, verdict)
+	x.awaitDepartures(ctx)
 	return result
 }
 
@@ -299,14 +303,20 @@ func (x *exchange) awaitArrivals(ctx context.Context, worldSize int, timeout tim
 	_ = x.watch(ctx, rankPrefix, func(keys map[string]rendezvous.KeyValue) bool { return len(keys) >= worldSize })
 }
 
-// announce publishes the verdict. The store may end with this process, so it then waits for the other
-// ranks to leave. It ignores errors, because ranks that miss the verdict report that themselves.
+// announce publishes the verdict. It ignores errors, because ranks that miss the verdict report that themselves.
 func (x *exchange) announce(ctx context.Context, verdict string) {
 	ctx, cancel := context.WithTimeout(ctx, grace)
 	defer cancel()
-	if err := x.put(ctx, verdictKey, []byte(verdict)); err != nil {
+	_ = x.put(ctx, verdictKey, []byte(verdict))
+}
+
+// awaitDepartures waits for the other ranks to read the verdict and leave, if the store ends with this process.
+func (x *exchange) awaitDepartures(ctx context.Context) {
+	if !x.store.Serves() {
 		return
 	}
+	ctx, cancel := context.WithTimeout(ctx, grace)
+	defer cancel()
 
 	onlyOwnKeyRemains := func(keys map[string]rendezvous.KeyValue) bool { return len(keys) <= 1 }
 	_ = x.watch(ctx, rankPrefix, onlyOwnKeyRemains)
