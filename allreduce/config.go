@@ -396,6 +396,9 @@ func (c *Config) readVariables() error {
 	}
 	c.readAlgorithm()
 	c.readHint()
+	if c.launch.Warning != "" {
+		c.Logger.Warn(c.launch.Warning)
+	}
 
 	// Rank 0 warns on behalf of the job.
 	if c.Rank != 0 {
