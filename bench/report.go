@@ -4,11 +4,13 @@ import (
 	"math"
 	"os"
 	"time"
+
+	"github.com/ringo-ccl/ringo/internal/report/fileversion"
 )
 
 // SchemaVersion is the version of the JSON report. It increases when a key is removed or changes
 // meaning, but not when one is added.
-const SchemaVersion = 2
+const SchemaVersion = fileversion.Result
 
 // Report holds the configuration and results of a run. Its JSON keys follow nccl-tests.
 type Report struct {

@@ -14,6 +14,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/ringo-ccl/ringo/internal/report/fileversion"
 )
 
 // A Record is the recent history of one rank's group, from a [Trace] or the flight recorder.
@@ -250,10 +252,21 @@ func (r *Record) validate() error {
 	return nil
 }
 
-// Write writes records as JSON, one per line. The output of several calls can be concatenated.
+// recordVersion is the version of a record in a dump or trace.
+const recordVersion = 1
+
+// storedRecord is one line of a dump or trace. Each line has a version, since files can be concatenated. The
+// version comes first, so that a reader has it even if it cannot decode the rest.
+type storedRecord struct {
+	Version int `json:"version"`
+	*Record
+}
+
+// Write writes records as JSON, one per line, each with the version of the format. The output of several calls
+// can be concatenated.
 func Write(w io.Writer, records ...*Record) error {
 	for _, r := range records {
-		if err := json.NewEncoder(w).Encode(r); err != nil {
+		if err := json.NewEncoder(w).Encode(storedRecord{recordVersion, r}); err != nil {
 			return err
 		}
 	}
@@ -272,13 +285,14 @@ func (p *present) UnmarshalJSON([]byte) error {
 	return nil
 }
 
-// Read reads and validates the output of [Write].
+// Read reads and validates the output of [Write] of this or an earlier release. A record in a newer format is an
+// error.
 func Read(r io.Reader) ([]*Record, error) {
 	var records []*Record
 	decoder := json.NewDecoder(r)
 	for {
 		var line struct {
-			*Record
+			storedRecord
 			TraceEvents present `json:"traceEvents"`
 		}
 		record := new(Record)
@@ -291,6 +305,7 @@ func Read(r io.Reader) ([]*Record, error) {
 		if line.TraceEvents {
 			return nil, ErrPerfetto
 		}
+		err = cmp.Or(fileversion.Check("the file", line.Version, recordVersion), err)
 		if err == nil {
 			err = record.validate()
 		}

@@ -23,6 +23,7 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/selflaunch"
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
+	"github.com/ringo-ccl/ringo/internal/report/fileversion"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -151,8 +152,12 @@ func readNetworkReport(path string) (*bench.Report, error) {
 	}
 
 	var report bench.Report
-	if err := json.Unmarshal(text, &report); err != nil {
-		return nil, fmt.Errorf("parse report %s: %w", path, err)
+	decodeErr := json.Unmarshal(text, &report)
+	if err := fileversion.Check("report "+path, report.SchemaVersion, bench.SchemaVersion); err != nil {
+		return nil, err
+	}
+	if decodeErr != nil {
+		return nil, fmt.Errorf("parse report %s: %w", path, decodeErr)
 	}
 	if n := len(report.Results); n < 2 {
 		return nil, fmt.Errorf("report %s has %d sizes, want at least 2", path, n)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/report/busbw"
+	"github.com/ringo-ccl/ringo/internal/report/fileversion"
 )
 
 // A series is one line of a chart.
@@ -44,6 +45,9 @@ func busFactorOf(operation string, ranks int) float64 {
 
 // resultFile has the fields that the viewer needs from arbench (Results) and "arbench vs" (Tables).
 type resultFile struct {
+	SchemaVersion int `json:"schema_version"` // of Results
+	Version       int // of Tables
+
 	Config  struct{ Algorithm string }
 	Results []struct {
 		Collective, Transport, Type, Redop string
@@ -67,10 +71,18 @@ type resultFile struct {
 	}
 }
 
+func (f *resultFile) checkVersion() error {
+	if f.SchemaVersion != 0 {
+		return fileversion.Check("the file", f.SchemaVersion, fileversion.Result)
+	}
+	return fileversion.Check("the file", f.Version, fileversion.Versus)
+}
+
 // parseResults returns the series of a result file. There is at least one.
 func parseResults(data []byte) (all []series, err error) {
 	var file resultFile
-	if err := json.Unmarshal(data, &file); err != nil {
+	decodeErr := json.Unmarshal(data, &file)
+	if err := cmp.Or(file.checkVersion(), decodeErr); err != nil {
 		return nil, err
 	}
 

@@ -14,6 +14,7 @@ import (
 	"sync"
 
 	"github.com/ringo-ccl/ringo/internal/diagnose"
+	"github.com/ringo-ccl/ringo/internal/report/fileversion"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -99,7 +100,12 @@ func (v *Viewer) addFile(name string, data []byte) error {
 	}
 
 	all, err := parseResults(data)
-	if err != nil {
+	switch {
+	case errors.Is(err, fileversion.ErrNewer):
+		return fmt.Errorf("%s: %w", name, err)
+	case err != nil && errors.Is(traceErr, fileversion.ErrNewer):
+		return fmt.Errorf("%s: %w", name, traceErr)
+	case err != nil:
 		return fmt.Errorf("%s is neither a trace (%w) nor benchmark results (%w)", name, traceErr, err)
 	}
 	v.add(&source{Name: name, Series: all})

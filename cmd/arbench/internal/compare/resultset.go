@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 
 	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/internal/report/fileversion"
 )
 
 // ResultSet holds the reports of one or more runs of the same benchmark.
@@ -64,6 +65,9 @@ func (s *ResultSet) read(file string) error {
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
+		if err := fileversion.Check("the report", r.SchemaVersion, bench.SchemaVersion); err != nil {
+			return err
+		}
 		if err != nil {
 			return fmt.Errorf("not a report from arbench -J: %w", err)
 		}
@@ -80,7 +84,7 @@ func validate(r *bench.Report) error {
 	switch {
 	case r.SchemaVersion == 0: // valid JSON from another program
 		return errors.New("not a report from arbench -J")
-	case r.SchemaVersion != bench.SchemaVersion:
+	case r.SchemaVersion < bench.SchemaVersion:
 		return fmt.Errorf("schema_version is %d, want %d; rerun the benchmark with this version of arbench",
 			r.SchemaVersion, bench.SchemaVersion)
 	case len(r.Errors) > 0:

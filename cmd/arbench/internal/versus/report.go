@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
+	"github.com/ringo-ccl/ringo/internal/report/fileversion"
 )
 
 func (r *Results) description() string {
@@ -131,6 +132,7 @@ func (r *Results) WriteCSV(out io.Writer) error {
 func (r *Results) WriteJSON(w io.Writer) error {
 	tables := r.tables()
 	report := struct {
+		Version  int               `json:"version"`
 		Measured string            `json:"measured"`
 		Machine  string            `json:"machine"`
 		Network  string            `json:"network,omitempty"`
@@ -143,6 +145,7 @@ func (r *Results) WriteJSON(w io.Writer) error {
 		Failed   []string          `json:"failed,omitempty"`
 		Tables   []table           `json:"tables"`
 	}{
+		Version:  fileversion.Versus,
 		Measured: r.description(),
 		Machine:  describeMachine(),
 		Network:  r.config.Network.details(),
