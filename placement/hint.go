@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strconv"
 	"time"
+
+	"github.com/ringo-ccl/ringo/internal/report/fileversion"
 )
 
 // Hint tells a scheduler how many ranks of a job must start together, and how close together they should be.
@@ -282,19 +284,26 @@ func (h *Hint) describeCommunication(j *Job, seconds float64) string {
 	return fmt.Sprintf("an AllReduce of %s among %d ranks takes %s", formatBytes(h.Bytes), h.Ranks, formatSeconds(seconds))
 }
 
-// ParseHint decodes and validates a JSON-encoded Hint.
+// ParseHint decodes and validates a JSON-encoded Hint. It rejects a version above [Version].
 func ParseHint(b []byte) (*Hint, error) {
-	h := &Hint{}
-	if err := json.Unmarshal(b, h); err != nil {
+	if err := fileversion.CheckJSON("placement: hint", b, Version); err != nil {
+		return nil, err
+	}
+
+	var stored struct {
+		Hint
+		Levels []storedPreference `json:"levels"`
+	}
+	if err := json.Unmarshal(b, &stored); err != nil {
 		return nil, fmt.Errorf("placement: parse hint: %w", err)
 	}
+	h := &stored.Hint
+	h.Version = Version
+	h.Levels = currentPreferences(stored.Levels)
 
 	validRanks := h.Ranks >= 1 && h.Min >= 0 && h.Min <= h.Ranks
 	validLevels := len(h.Levels) >= 2 && len(h.Levels) <= maxHintLevels
-	switch {
-	case h.Version != Version:
-		return nil, fmt.Errorf("placement: hint has version %d, want %d", h.Version, Version)
-	case !validRanks || !validLevels:
+	if !validRanks || !validLevels {
 		return nil, fmt.Errorf("placement: hint has ranks %d, min %d and %d levels; "+
 			"want ranks >= 1, 0 <= min <= ranks and 2 to %d levels", h.Ranks, h.Min, len(h.Levels), maxHintLevels)
 	}

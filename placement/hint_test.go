@@ -100,7 +100,7 @@ func TestExplain(t *testing.T) {
 func TestInvalidJobs(t *testing.T) {
 	for text, want := range map[string]string{
 		`{"version":1,"ranks":0}`:                                 "has 0 ranks",
-		`{"ranks":4}`:                                             `set "version": 1`,
+		`{"version":2,"ranks":4,"shape":"torus"}`:                 "has version 2, but",
 		`{"version":1,"ranks":4,"requires":"rack"}`:               `unknown field "requires"`,
 		`{"version":1,"ranks":4,"min":5}`:                         "has min 5, want 0 to 4",
 		`{"version":1,"ranks":4,"overlap":2}`:                     "want 0 to 1",
@@ -127,7 +127,7 @@ func TestInvalidTopologies(t *testing.T) {
 	require.NoError(t, err)
 
 	for _, c := range []struct{ old, new, want string }{
-		{`"version":1`, `"version":7`, "has version 7, want 1"},
+		{`"version":1`, `"version":7`, "has version 7, but"},
 		{`"name":"block"`, `"name":"rack"`, "invalid or duplicate name"},
 		{`"gb_per_s":40`, `"gb_per_s":0`, "gb_per_s > 0"},
 		{`"gb_per_s":300`, `"gb_per_s":200`, "level rack is faster than level node"},

@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"math"
+
+	"github.com/ringo-ccl/ringo/internal/report/fileversion"
 )
 
 // Job describes a job's size, communication and topology constraints. The communication is either one
@@ -52,8 +54,13 @@ type Job struct {
 	SegmentIn string `json:"segment_in,omitempty"`
 }
 
-// ParseJob decodes and validates a JSON-encoded Job. It rejects unknown fields.
+// ParseJob decodes and validates a JSON-encoded Job. It rejects unknown fields and a version above
+// [Version].
 func ParseJob(b []byte) (*Job, error) {
+	if err := fileversion.CheckJSON("placement: job", b, Version); err != nil {
+		return nil, err
+	}
+
 	j := &Job{}
 	d := json.NewDecoder(bytes.NewReader(b))
 	d.DisallowUnknownFields() // do not silently ignore a misspelled constraint
@@ -61,9 +68,7 @@ func ParseJob(b []byte) (*Job, error) {
 		return nil, fmt.Errorf("placement: parse job: %w", err)
 	}
 
-	if j.Version != Version {
-		return nil, fmt.Errorf(`placement: job has version %d, want %d; set "version": %[2]d`, j.Version, Version)
-	}
+	j.Version = Version
 	return j, j.Validate()
 }
 

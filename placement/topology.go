@@ -8,9 +8,12 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/ringo-ccl/ringo/internal/report/fileversion"
 )
 
-// Version is the version of the JSON encodings of Topology, Job and Hint.
+// Version is the version of the JSON encodings of Topology, Job and Hint. An encoding without a
+// version has version 1.
 const Version = 1
 
 // Level is one tier of a topology, such as the rack. Its costs describe the links between the next
@@ -280,28 +283,29 @@ func (t *Topology) Level(name string) (int, error) {
 	return index, nil
 }
 
-type topologyJSON struct {
+type topologyJSON[N Node | storedNode] struct {
 	Version int     `json:"version"`
 	Levels  []Level `json:"levels"`
-	Nodes   []Node  `json:"nodes"`
+	Nodes   []N     `json:"nodes"`
 }
 
 // MarshalJSON implements json.Marshaler.
 func (t *Topology) MarshalJSON() ([]byte, error) {
-	return json.Marshal(topologyJSON{Version, t.levels, t.nodes})
+	return json.Marshal(topologyJSON[Node]{Version, t.levels, t.nodes})
 }
 
 // UnmarshalJSON implements json.Unmarshaler. It validates the topology like [NewTopology].
 func (t *Topology) UnmarshalJSON(b []byte) error {
-	var d topologyJSON
-	if err := json.Unmarshal(b, &d); err != nil {
+	if err := fileversion.CheckJSON("placement: topology", b, Version); err != nil {
 		return err
 	}
-	if d.Version != Version {
-		return fmt.Errorf("placement: topology has version %d, want %d", d.Version, Version)
+
+	var stored topologyJSON[storedNode]
+	if err := json.Unmarshal(b, &stored); err != nil {
+		return err
 	}
 
-	parsed, err := NewTopology(d.Levels, d.Nodes)
+	parsed, err := NewTopology(stored.Levels, currentNodes(stored.Nodes))
 	if err != nil {
 		return err
 	}

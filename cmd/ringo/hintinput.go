@@ -13,6 +13,7 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/jobspec"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/kubectl"
+	"github.com/ringo-ccl/ringo/internal/report/fileversion"
 	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/placement/inventory"
 )
@@ -101,7 +102,7 @@ func (j *hintJob) parseDescription(text []byte) error {
 	if err := json.Unmarshal(text, &j.given); err != nil {
 		return fmt.Errorf("parse job: %w", err)
 	}
-	return nil
+	return fileversion.CheckJSON("job", text, placement.Version)
 }
 
 // invalidInJobName matches the characters that are replaced in the name of a Slurm job.

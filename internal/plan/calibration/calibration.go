@@ -4,9 +4,11 @@ package calibration
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
+	"github.com/ringo-ccl/ringo/internal/report/fileversion"
 	"github.com/ringo-ccl/ringo/placement"
 )
 
@@ -38,9 +40,20 @@ func (p *Profile) Validate() error {
 
 // Parse decodes and validates the JSON form of a Profile.
 func Parse(b []byte) (*Profile, error) {
+	if err := fileversion.CheckJSON("profile", b, tuner.ProfileVersion); err != nil {
+		return nil, err
+	}
+
 	var p Profile
 	if err := json.Unmarshal(b, &p); err != nil {
 		return nil, fmt.Errorf("parse profile: %w", err)
+	}
+	p.Version = tuner.ProfileVersion
+
+	// Other files, such as dumps and hints, have a version and a name too.
+	empty := Profile{Costs: Costs{Version: p.Version, Name: p.Name}}
+	if p == empty {
+		return nil, errors.New("parse profile: the file has no costs; create a profile with arbench tune")
 	}
 	return &p, p.Validate()
 }

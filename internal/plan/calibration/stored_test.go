@@ -1,0 +1,32 @@
+package calibration_test
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/plan/calibration"
+	"github.com/ringo-ccl/ringo/internal/test/storedtest"
+)
+
+// Commit 0bc4397a wrote the file.
+func TestStoredProfile(t *testing.T) {
+	stored := storedtest.Read(t, "profile-1.json")
+	unversioned := storedtest.Edit(t, stored, `"version": 1,`, "")
+	for _, text := range [][]byte{stored, unversioned} {
+		profile, err := calibration.Parse(text)
+		require.NoError(t, err)
+		storedtest.AssertWhole(t, stored, profile)
+	}
+
+	_, err := calibration.Parse([]byte(`{"network": [], "version": 2}`))
+	assert.ErrorContains(t, err, storedtest.Newer(2))
+}
+
+func TestOtherFileIsNoProfile(t *testing.T) {
+	for _, text := range []string{`{}`, `{"schema_version": 2}`, `{"version": 1, "name": "train", "ranks": 8}`} {
+		_, err := calibration.Parse([]byte(text))
+		assert.ErrorContains(t, err, "has no costs", text)
+	}
+}
