@@ -20,10 +20,16 @@ import (
 	"github.com/ringo-ccl/ringo/cuda"
 	"github.com/ringo-ccl/ringo/internal/net/topo"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
+	"github.com/ringo-ccl/ringo/internal/report/fileversion"
+)
+
+const (
+	formatPattern = "ringo-doctor/%d"
+	formatVersion = 2
 )
 
 // format identifies the layout of a Report.
-const format = "ringo-doctor/2"
+var format = fmt.Sprintf(formatPattern, formatVersion)
 
 // Report is the result of a run.
 type Report struct {
@@ -131,12 +137,19 @@ type Failure struct {
 func Load(in io.Reader) (*Report, error) {
 	const maxWorldSize = 1 << 20
 	var r Report
-	if err := json.NewDecoder(in).Decode(&r); err != nil {
-		return nil, fmt.Errorf("not a report of ringo doctor: %w", err)
+	decodeErr := json.NewDecoder(in).Decode(&r)
+
+	var version int
+	_, _ = fmt.Sscanf(r.Format, formatPattern, &version) // any other format is reported below
+	if err := fileversion.Check("report", version, formatVersion); err != nil {
+		return nil, err
+	}
+	if decodeErr != nil {
+		return nil, fmt.Errorf("not a report of ringo doctor: %w", decodeErr)
 	}
 
 	if r.Format != format {
-		return nil, fmt.Errorf("report has format %q, want %q", r.Format, format)
+		return nil, fmt.Errorf("report has format %q, want %q; create one with ringo doctor", r.Format, format)
 	}
 	if r.WorldSize < 1 || r.WorldSize > maxWorldSize {
 		return nil, fmt.Errorf("report has world size %d, want 1 to %d", r.WorldSize, maxWorldSize)
@@ -149,8 +162,22 @@ func Load(in io.Reader) (*Report, error) {
 		previous = k.Rank
 	}
 
+	r.restoreInspected()
 	r.diagnose()
 	return &r, nil
+}
+
+// restoreInspected sets Rank.Inspected in a report that was written without that key. The ranks of such a
+// report inspected their devices before they reported anything. Without the key, the findings would ignore
+// the settings of a rank that has crashed, although they may explain the crash.
+func (r *Report) restoreInspected() {
+	lacksKey := func(k Rank) bool { return k.Done && !k.Inspected }
+	if r.Local || !slices.ContainsFunc(r.Ranks, lacksKey) {
+		return
+	}
+	for i := range r.Ranks {
+		r.Ranks[i].Inspected = true
+	}
 }
 
 // WriteJSON writes the whole report.
