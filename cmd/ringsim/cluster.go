@@ -9,6 +9,8 @@ import (
 	"strings"
 	"sync"
 
+	"go.yaml.in/yaml/v3"
+
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/netflag"
 	"github.com/ringo-ccl/ringo/placement"
@@ -87,8 +89,7 @@ func (cf *clusterFiles) parse(spec string) error {
 	}
 	cf.options.Network = cf.network.Network
 	imported, err := inventory.Parse(cf.options, files...)
-	if errors.Is(err, inventory.ErrUnknownFormat) && len(files) == 1 {
-		// What remains is the simulator's own YAML description.
+	if len(files) == 1 && isDescription(files[0].Text, imported, err) {
 		d, err := describe.Decode(files[0].Text)
 		if err != nil {
 			return err
@@ -99,6 +100,24 @@ func (cf *clusterFiles) parse(spec string) error {
 		return err
 	}
 	return cf.convert(imported)
+}
+
+// isDescription reports whether text is the simulator's own YAML description, given the results of
+// inventory.Parse for it.
+func isDescription(text []byte, imported *inventory.Cluster, err error) bool {
+	if errors.Is(err, inventory.ErrUnknownFormat) {
+		return true
+	}
+	if err == nil && imported.Format != inventory.Native {
+		return false
+	}
+
+	// Parse takes any file with a version for a topology. But the nodes of a topology have slots, and those of a
+	// description have GPUs.
+	type node struct{ Slots, GPUs any }
+	var file struct{ Nodes []node }
+	_ = yaml.Unmarshal(text, &file) // other formats have no such nodes
+	return slices.ContainsFunc(file.Nodes, func(n node) bool { return n.GPUs != nil && n.Slots == nil })
 }
 
 // build creates the cluster from a size or from the simulator's own description.

@@ -125,7 +125,7 @@ func TestJobs(t *testing.T) {
 	table := got.readFile(t, "out.csv")
 	rows, err := csv.NewReader(strings.NewReader(table)).ReadAll()
 	require.NoError(t, err)
-	require.Equal(t, "job,user,gpus,submit_s,start_s,end_s,jct_s,gpu_s,preemptions,nodes,slowdown", strings.Join(rows[0], ","))
+	require.Equal(t, "job,user,gpus,submit_s,start_s,end_s,jct_s,gpu_s,preemptions,nodes,slowdown,version", strings.Join(rows[0], ","))
 	assert.Equal(t, []string{"7", "", "4", "0", "0", "100", "100", "400", "0", "2"}, rows[1][:10])
 	assert.Equal(t, []string{"9", "", "1", "20", "100", "101.5", "81.5", "1.5", "0", "1"}, rows[3][:10])
 

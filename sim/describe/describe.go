@@ -14,12 +14,17 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/ringo-ccl/ringo/internal/report/fileversion"
 	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/sim"
 )
 
+// version is the version of the YAML description.
+const version = 1
+
 // file is the schema of a YAML description.
 type file struct {
+	Version int `yaml:"version"`
 	// Levels lists the topology levels, innermost first. If it is omitted, all nodes are attached
 	// to one switch at Gbits Gbit/s.
 	Levels []level     `yaml:"levels"`
@@ -31,7 +36,7 @@ type file struct {
 
 // errorRewriter replaces Go type names in YAML errors with the terms of the file format.
 var errorRewriter = strings.NewReplacer(
-	" not found in type describe.file", " is unknown; valid fields: levels, gbit_per_s, nodes, changes",
+	" not found in type describe.file", " is unknown; valid fields: version, levels, gbit_per_s, nodes, changes",
 	" not found in type describe.nodeGroup",
 	" is unknown; valid fields: name, count, location, gpus, type, speed, cpus, memory_gb, nics, links",
 	" not found in type describe.", " is unknown in a ",
@@ -98,8 +103,12 @@ func Decode(text []byte) (*Description, error) {
 	decoder := yaml.NewDecoder(bytes.NewReader(text))
 	decoder.KnownFields(true)
 	var f file
+	err := decoder.Decode(&f) // continues after unknown fields and wrong types
+	if err := fileversion.Check("describe: cluster", f.Version, version); err != nil {
+		return nil, err
+	}
 	// An empty description gives io.EOF. It is rejected later for having no nodes.
-	if err := decoder.Decode(&f); err != nil && !errors.Is(err, io.EOF) {
+	if err != nil && !errors.Is(err, io.EOF) {
 		return nil, fmt.Errorf("describe: %s", errorRewriter.Replace(err.Error()))
 	}
 

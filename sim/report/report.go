@@ -15,19 +15,25 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
+// version is the version of the CSV file of jobs, the summary and the event log. Every row, object and line
+// has it, so that the files stay plain tables for other programs.
+const version = 1
+
 // seconds formats t in seconds without trailing zeros.
 func seconds(t time.Duration) string {
 	return strconv.FormatFloat(t.Seconds(), 'f', -1, 64)
 }
 
 // WriteJobs writes a CSV header and one row per completed job. If recorded, which holds queueing
-// delays by job ID, is not empty, it adds the column recorded_wait_s.
+// delays by job ID, is not empty, it adds the column recorded_wait_s. The last column is the version
+// of the format.
 func WriteJobs(w io.Writer, r *sim.Result, recorded map[int]sim.Time) error {
 	hasWaits := len(recorded) > 0
 	header := []string{"job", "user", "gpus", "submit_s", "start_s", "end_s", "jct_s", "gpu_s", "preemptions", "nodes", "slowdown"}
 	if hasWaits {
 		header = append(header, "recorded_wait_s")
 	}
+	header = append(header, "version")
 
 	rows := [][]string{header}
 	for i := range r.Jobs {
@@ -52,6 +58,7 @@ func WriteJobs(w io.Writer, r *sim.Result, recorded map[int]sim.Time) error {
 			}
 			row = append(row, text)
 		}
+		row = append(row, strconv.Itoa(version))
 		rows = append(rows, row)
 	}
 	return csv.NewWriter(w).WriteAll(rows)
@@ -74,24 +81,35 @@ type Run struct {
 	Waits []WaitGroup `json:"waits,omitempty"`
 }
 
-// WriteSummary writes runs as a JSON array, or as an object if there is exactly one.
+// WriteSummary writes runs as a JSON array, or as an object if there is exactly one. Each object also has
+// the version of the format.
 func WriteSummary(w io.Writer, runs ...Run) error {
+	type storedRun struct {
+		Version int `json:"version"`
+		Run
+	}
+	var stored []storedRun
+	for _, run := range runs {
+		stored = append(stored, storedRun{version, run})
+	}
+
 	e := json.NewEncoder(w)
 	e.SetIndent("", "  ")
-	if len(runs) == 1 {
-		return e.Encode(runs[0])
+	if len(stored) == 1 {
+		return e.Encode(stored[0])
 	}
-	return e.Encode(runs)
+	return e.Encode(stored)
 }
 
 // event is one record of the event log.
 type event struct {
-	At   float64   `json:"t"` // seconds
-	Type string    `json:"event"`
-	Job  *int      `json:"job,omitempty"`
-	Name string    `json:"name,omitempty"`
-	GPUs []sim.GPU `json:"gpus,omitempty"`
-	Node string    `json:"node,omitempty"`
+	At      float64   `json:"t"` // seconds
+	Type    string    `json:"event"`
+	Job     *int      `json:"job,omitempty"`
+	Name    string    `json:"name,omitempty"`
+	GPUs    []sim.GPU `json:"gpus,omitempty"`
+	Node    string    `json:"node,omitempty"`
+	Version int       `json:"version"`
 }
 
 // EventWriter returns an observer that writes events to w as JSON Lines and stops at the first
@@ -105,7 +123,7 @@ func EventWriter(w io.Writer) (observe func(sim.Event), finish func() error) {
 		if firstErr != nil {
 			return
 		}
-		line := event{At: e.At.Seconds(), Type: e.Type, GPUs: e.GPUs, Node: e.Node}
+		line := event{At: e.At.Seconds(), Type: e.Type, GPUs: e.GPUs, Node: e.Node, Version: version}
 		if e.Job != nil {
 			line.Job = &e.Job.ID
 			line.Name = e.Job.Name

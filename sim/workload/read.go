@@ -129,6 +129,11 @@ func parse(in io.Reader, name string) (*Trace, error) {
 	if err != nil {
 		return nil, err
 	}
+	if f == &ringo {
+		if err := checkFirstRingoVersion(string(head)); err != nil {
+			return nil, err
+		}
+	}
 
 	t := &Trace{Format: f.name}
 	if f.read != nil {

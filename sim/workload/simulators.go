@@ -1,10 +1,12 @@
 package workload
 
 import (
+	"errors"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/report/fileversion"
 	"github.com/ringo-ccl/ringo/sim"
 )
 
@@ -17,7 +19,7 @@ var ringo = format{
 	optional: []string{
 		"job_id", "user", "model", "priority", "min_gpus", "max_gpus", "nodes", "bytes", "step_s", "overlap",
 		"cpus", "cpu_usage", "memory_gb", "limit_s", "cancel_s", "checkpoint_s", "loss_decay", "wait_s",
-		"visible_round_s", "converges_at_40pct", "command", "traffic", "switches", "switch_wait_s",
+		"visible_round_s", "converges_at_40pct", "command", "traffic", "switches", "switch_wait_s", "version",
 	},
 	// One of these columns suffices, so that the error for a faulty header names the column at fault.
 	detect: func(line string) bool {
@@ -27,7 +29,30 @@ var ringo = format{
 	job: ringoJob,
 }
 
+// ringoVersion is the version of the format ringo.
+const ringoVersion = 1
+
+// checkRingoVersion records an error if the row is in a newer version of the format ringo.
+func checkRingoVersion(r *record) {
+	version := r.integer("version")
+	if r.err == nil {
+		r.err = fileversion.Check("the trace", version, ringoVersion)
+	}
+}
+
+// checkFirstRingoVersion checks the first row of a file that starts with head. A newer format may have columns
+// that are unknown, so this has to precede the check of the header. It leaves all other faults to that check.
+func checkFirstRingoVersion(head string) error {
+	header, rows, _ := strings.Cut(strings.TrimLeft(head, "\r\n"), "\n")
+	err := newLayout(splitCSV(header), splitCSV).visitRow(firstLine(rows), 0, checkRingoVersion)
+	if errors.Is(err, fileversion.ErrNewer) {
+		return err
+	}
+	return nil
+}
+
 func ringoJob(r *record) sim.Job {
+	checkRingoVersion(r)
 	r.require("submit_s", "duration_s", "gpus")
 	j := sim.Job{
 		Name:       r.name("job_id"),
