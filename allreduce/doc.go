@@ -8,8 +8,8 @@
 //	if err != nil {
 //		return err
 //	}
-//	defer g.Close()
-//	return allreduce.AllReduce(ctx, g, gradients, reduce.Avg)
+//	err = allreduce.AllReduce(ctx, g, gradients, reduce.Avg)
+//	return errors.Join(err, g.Close())
 //
 // Ranks on the same host communicate through shared memory. Between hosts, they use RDMA if it is available and
 // TCP otherwise. The ranks find each other through the rendezvous store, a key-value service that by default
@@ -109,7 +109,8 @@
 // each other's data, and return [ErrMismatch] if these differ. A rank that receives nothing from the
 // peer that disagrees, such as the root of a Broadcast, may get the error from a later call instead.
 // [Group.Close] compares the number of collectives and a digest of all of them, so a mismatch in the last
-// calls is reported on at least one rank. Check its error.
+// calls is reported on at least one rank. Check its error. If no earlier call has returned the mismatch, Close
+// also logs it as a warning.
 //
 // A message of the wrong type or length fails its receive. One that is never received makes the Close of
 // the sender or the receiver return [ErrMismatch], and a receive from a rank that has closed returns

@@ -1,6 +1,7 @@
 package allreduce_test
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log"
@@ -26,14 +27,13 @@ func onRanks(n int, f func(ctx context.Context, g *allreduce.Group) (any, error)
 			if err != nil {
 				log.Fatal(err)
 			}
-			defer g.Close()
 
 			// An example that aborts the group must not fail another rank's Join.
 			joined.Done()
 			joined.Wait()
 
 			result, err := f(ctx, g)
-			if err != nil {
+			if err := cmp.Or(err, g.Close()); err != nil {
 				result = err
 			}
 			results[rank] = result

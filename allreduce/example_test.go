@@ -15,20 +15,23 @@ import (
 // the group has a single rank.
 //
 // The other examples use a test helper instead: onRanks(n, f) joins n ranks in one process, calls f
-// on each and prints the results.
+// on each, closes the group, and prints each rank's result or first error.
 func Example() {
 	ctx := context.Background()
 	g, err := allreduce.Join(ctx, allreduce.Config{})
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer g.Close()
 
 	gradient := []float32{1, 2, 3}
 	if err := allreduce.AllReduce(ctx, g, gradient, reduce.Avg); err != nil {
 		log.Fatal(err)
 	}
 	fmt.Println(g.Size(), gradient)
+
+	if err := g.Close(); err != nil {
+		log.Fatal(err)
+	}
 	// Output: 1 [1 2 3]
 }
 
@@ -587,11 +590,10 @@ func ExampleGroup_Split() {
 		if err != nil {
 			return nil, err
 		}
-		defer half.Close()
 
 		members := make([]int, half.Size())
 		err = allreduce.AllGather(ctx, half, members, []int{g.Rank()})
-		return fmt.Sprintf("rank %d in %v", half.Rank(), members), err
+		return fmt.Sprintf("rank %d in %v", half.Rank(), members), errors.Join(err, half.Close())
 	})
 	// Output:
 	// rank 0: rank 0 in [0 2]
@@ -604,8 +606,9 @@ func ExampleGroup_Split() {
 func ExampleGroup_Recover() {
 	onRanks(3, func(ctx context.Context, g *allreduce.Group) (any, error) {
 		if g.Rank() == 1 {
-			g.Abort(errors.New("disk failure"))
-			return "exited", nil
+			err := errors.New("disk failure")
+			g.Abort(err)
+			return nil, err
 		}
 
 		// The failure reaches the other ranks as the error of their next operation.
@@ -619,14 +622,13 @@ func ExampleGroup_Recover() {
 		if err != nil {
 			return nil, err
 		}
-		defer survivors.Close()
 
 		members := make([]int, survivors.Size())
 		err = allreduce.AllGather(ctx, survivors, members, []int{g.Rank()})
-		return fmt.Sprintf("rank %d failed, continuing with %v", failure.Rank, members), err
+		return fmt.Sprintf("rank %d failed, continuing with %v", failure.Rank, members), errors.Join(err, survivors.Close())
 	})
 	// Output:
 	// rank 0: rank 1 failed, continuing with [0 2]
-	// rank 1: exited
+	// rank 1: disk failure
 	// rank 2: rank 1 failed, continuing with [0 2]
 }

@@ -2,6 +2,7 @@ package bench_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -52,9 +53,8 @@ func Example() {
 		if err != nil {
 			return err
 		}
-		defer g.Close()
 		_, err = bench.Run(ctx, bench.FromGroup(g), config, reporter, slog.Default())
-		return err
+		return errors.Join(err, g.Close())
 	}
 
 	var ranks sync.WaitGroup

@@ -42,7 +42,6 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer g.Close()
 
 	err = g.Do(ctx, allreduce.Request{
 		Collective: allreduce.CollectiveAllReduce,
@@ -52,6 +51,10 @@ func Example() {
 		Dst:        gradient,
 	})
 	if err != nil {
+		log.Fatal(err)
+	}
+
+	if err := g.Close(); err != nil {
 		log.Fatal(err)
 	}
 }

@@ -18,7 +18,6 @@ func ExampleTrace() {
 	if err != nil {
 		panic(err)
 	}
-	defer g.Close()
 
 	if err := allreduce.AllReduce(ctx, g, make([]float32, 256), reduce.Sum); err != nil {
 		panic(err)
@@ -28,6 +27,10 @@ func ExampleTrace() {
 		for _, operation := range record.Operations {
 			fmt.Printf("rank %d: %s of %d bytes\n", record.Group.Rank, operation.Name, operation.Bytes)
 		}
+	}
+
+	if err := g.Close(); err != nil {
+		panic(err)
 	}
 	// Output: rank 0: allreduce of 1024 bytes
 }

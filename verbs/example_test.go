@@ -25,7 +25,10 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer g.Close()
 
 	fmt.Println(g.Info().Transport)
+
+	if err := g.Close(); err != nil {
+		log.Fatal(err)
+	}
 }

@@ -52,14 +52,14 @@ func TestTutorialCollectives(t *testing.T) {
 }
 
 func TestTutorialPairs(t *testing.T) {
-	allreducetest.Run(t, 3, func(ctx context.Context, g *allreduce.Group) error {
+	allreducetest.Run(t, 3, func(ctx context.Context, g *allreduce.Group) (err error) {
 		weights := make([]float64, 1<<17) // too large for a buffered send
 
 		pair, err := g.Split(ctx, g.Rank()/2, g.Rank())
 		if err != nil {
 			return err
 		}
-		defer pair.Close()
+		defer func() { err = errors.Join(err, pair.Close()) }()
 
 		if pair.Size() == 2 {
 			peer := 1 - pair.Rank()
@@ -69,7 +69,7 @@ func TestTutorialPairs(t *testing.T) {
 				return err
 			}
 		}
-		return pair.Close()
+		return nil
 	})
 }
 

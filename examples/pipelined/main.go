@@ -10,6 +10,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log"
 	"math"
@@ -42,7 +43,6 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer g.Close()
 
 	stage, weight, err := train(ctx, g)
 	if err != nil {
@@ -50,6 +50,10 @@ func main() {
 	}
 	names := []string{"a", "b"}
 	fmt.Printf("%s = %.3f\n", names[stage], weight)
+
+	if err := g.Close(); err != nil {
+		log.Fatal(err)
+	}
 }
 
 // train returns this rank's stage and its trained weight. g must have an even number of ranks.
@@ -60,7 +64,7 @@ func train(ctx context.Context, g *allreduce.Group) (stage int, weight float64, 
 	if err != nil {
 		return 0, 0, err
 	}
-	defer mesh.Close()
+	defer func() { err = errors.Join(err, mesh.Close()) }()
 
 	pipeline, err := mesh.Group("pipeline")
 	if err != nil {

@@ -21,11 +21,15 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer g.Close()
 
 	x := []float32{1, float32(g.Rank())}
 	if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
 		log.Fatal(err)
 	}
 	fmt.Printf("rank %d of %d: sum = %v\n", g.Rank(), g.Size(), x)
+
+	// Close reports an error if the ranks have made different calls.
+	if err := g.Close(); err != nil {
+		log.Fatal(err)
+	}
 }

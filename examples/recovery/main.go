@@ -58,21 +58,34 @@ func (m *model) train(ctx context.Context) error {
 		if err != nil {
 			log.Printf("step %d: %v", m.step, err)
 			if next, err = g.Recover(ctx, err); err != nil {
-				g.Close()
+				g.Close() // err is more informative
 				return err
 			}
 		}
 
-		g.Close()
 		if next == nil {
-			return nil // training is complete
+			return finish(g)
 		}
+		g.Close() // next has replaced it
 
 		for _, lost := range next.Lost() {
 			log.Printf("step %d: continuing without launch rank %d on %s", m.step, lost.LaunchRank, lost.Host)
 		}
 		g = next
 	}
+}
+
+// finish closes g after the last step. A mismatch of the ranks' calls means that the model may be wrong. Any
+// other failure, such as a rank that is killed now, comes too late to affect the model.
+func finish(g *allreduce.Group) error {
+	err := g.Close()
+	if errors.Is(err, allreduce.ErrMismatch) {
+		return err
+	}
+	if err != nil {
+		log.Printf("after the last step: %v", err)
+	}
+	return nil
 }
 
 // trainWithGroup trains with the ranks of g. It returns nil when training is complete, a new group

@@ -33,9 +33,9 @@ func run(ctx context.Context, dir string, steps int, stepTime time.Duration) err
 	if err != nil {
 		return err
 	}
-	defer job.Close()
 
-	return resumeAndTrain(ctx, job, dir, []float64{0}, steps, stepTime)
+	err = resumeAndTrain(ctx, job, dir, []float64{0}, steps, stepTime)
+	return errors.Join(err, job.Close())
 }
 
 func resumeAndTrain(ctx context.Context, job *ddp.Job, dir string, weights []float64, steps int, stepTime time.Duration) error {

@@ -30,13 +30,16 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer g.Close()
 
 	weights, err := train(ctx, g)
 	if err != nil {
 		log.Fatal(err)
 	}
 	fmt.Printf("weights: %.3f\n", weights)
+
+	if err := g.Close(); err != nil {
+		log.Fatal(err)
+	}
 }
 
 // train returns the fitted weights, which are the same on all ranks.

@@ -22,7 +22,6 @@ func ExampleNew() {
 	if err != nil {
 		panic(err)
 	}
-	defer g.Close()
 
 	if err := allreduce.AllReduce(ctx, g, make([]float32, 256), reduce.Sum); err != nil {
 		panic(err)
@@ -30,6 +29,10 @@ func ExampleNew() {
 
 	for _, span := range recorder.Ended() {
 		fmt.Println(span.Name())
+	}
+
+	if err := g.Close(); err != nil {
+		panic(err)
 	}
 	// Output: ringo.allreduce
 }

@@ -23,7 +23,6 @@ func ExampleNew() {
 	if err != nil {
 		panic(err)
 	}
-	defer g.Close()
 
 	if err := allreduce.AllReduce(ctx, g, make([]float32, 256), reduce.Sum); err != nil {
 		panic(err)
@@ -37,6 +36,10 @@ func ExampleNew() {
 		if family.GetName() == "ringo_operation_bytes_total" {
 			fmt.Println(family.GetMetric()[0].GetCounter().GetValue(), "bytes")
 		}
+	}
+
+	if err := g.Close(); err != nil {
+		panic(err)
 	}
 	// Output: 1024 bytes
 }

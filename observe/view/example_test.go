@@ -20,9 +20,11 @@ func ExampleViewer() {
 	if err != nil {
 		panic(err)
 	}
-	defer g.Close()
 
 	if err := allreduce.AllReduce(ctx, g, make([]float32, 256), reduce.Sum); err != nil {
+		panic(err)
+	}
+	if err := g.Close(); err != nil {
 		panic(err)
 	}
 

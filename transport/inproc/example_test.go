@@ -33,7 +33,6 @@ func Example() {
 			if err != nil {
 				log.Fatal(err)
 			}
-			defer g.Close()
 
 			x := []int{1, 2}
 			if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
@@ -41,6 +40,10 @@ func Example() {
 			}
 			if rank == 0 {
 				fmt.Println(x, "over", g.Info().Transport)
+			}
+
+			if err := g.Close(); err != nil {
+				log.Fatal(err)
 			}
 		})
 	}

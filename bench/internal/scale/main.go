@@ -13,6 +13,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"os"
@@ -45,12 +46,12 @@ func main() {
 }
 
 // measure runs one rank.
-func measure(ctx context.Context) error {
+func measure(ctx context.Context) (err error) {
 	g, err := allreduce.Join(ctx, allreduce.Config{})
 	if err != nil {
 		return err
 	}
-	defer g.Close()
+	defer func() { err = errors.Join(err, g.Close()) }()
 
 	one := []float32{1}
 	if err := allreduce.AllReduce(ctx, g, one, reduce.Sum); err != nil {
