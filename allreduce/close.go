@@ -47,6 +47,9 @@ func (g *Group) Close() error { return g.CloseContext(context.Background()) }
 //   - nil if g is nil, as it is on a rank that [Group.Split] or [Group.Sub] has left out.
 //   - [ErrClosed] for a second call, which waits for the first call to return. If the second call's ctx is done
 //     earlier, its error also matches ctx.Err(), and the first call continues.
+//
+// Always check the result, because a mismatch means that earlier calls may have produced wrong data. If no
+// call on g has returned the mismatch yet, CloseContext also logs it as a warning.
 func (g *Group) CloseContext(ctx context.Context) error {
 	if g == nil {
 		return nil
@@ -93,6 +96,11 @@ func (g *Group) close(ctx context.Context) error {
 		return err
 	})
 
+	// The program may discard the result of Close, and would then end without any sign of its wrong data.
+	if errors.Is(leaveErr, ErrMismatch) && !g.mismatchReturned.Load() {
+		g.health.Logger().Warn("close has found a mismatch, so the results of earlier calls may be wrong", "cause", leaveErr)
+	}
+
 	if g.cfg.OpTimeout > 0 { // limits the wait for the ranks that have to follow an embedded store
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, g.cfg.OpTimeout)
@@ -107,6 +115,15 @@ func (g *Group) close(ctx context.Context) error {
 	g.cfg.notifier.closed()
 	recorderErr := g.recorder.Close()
 	return errors.Join(leaveErr, connsErr, recorderErr)
+}
+
+// noteMismatch records whether err, the result of a call on g, tells the program of a mismatch that has aborted g.
+// Close then does not log that mismatch. noteMismatch returns err.
+func (g *Group) noteMismatch(err error) error {
+	if errors.Is(err, ErrMismatch) && errors.Is(g.health.Failure(), ErrMismatch) {
+		g.mismatchReturned.Store(true)
+	}
+	return err
 }
 
 // interruptForClose makes this rank's operations fail with ErrClosed. It aborts the group on the other

@@ -78,6 +78,8 @@ type Group struct {
 	closing     atomic.Bool   // set by the first call of Close
 	closed      chan struct{} // closed when that call returns
 
+	mismatchReturned atomic.Bool // see noteMismatch
+
 	// mu is held while a collective runs. It guards the transports and the fields below.
 	mu       lifecycle.Mutex
 	last     boundCall // of the latest non-persistent collective

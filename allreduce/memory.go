@@ -71,7 +71,7 @@ func (g *Group) Alloc(n int) (*Buffer, error) {
 		return nil, errs.Invalidf("alloc: size is %d bytes, want 0 to %d", n, maxAlloc)
 	}
 	if err := g.health.Err(); err != nil {
-		return nil, err
+		return nil, g.noteMismatch(err)
 	}
 	if n == 0 {
 		return &Buffer{g: g}, nil
@@ -124,7 +124,7 @@ type Registration struct {
 // while registered, operations on its addresses return [ErrInvalid] until the Registration is closed.
 func (g *Group) Register(m mem.Memory) (*Registration, error) {
 	if err := g.health.Err(); err != nil {
-		return nil, err
+		return nil, g.noteMismatch(err)
 	}
 	entry, err := g.buffers.Register(m)
 	if err != nil {

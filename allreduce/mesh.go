@@ -52,7 +52,7 @@ func NewMesh(ctx context.Context, g *Group, dimensions ...Dimension) (*Mesh, err
 		// A subgroup can fail on its own, while the other ranks of g wait for its members in the next split.
 		g.health.Publish(g.health.Attribute(err))
 		_ = m.CloseContext(ctx) // err is more informative
-		return nil, fmt.Errorf("mesh %v of %q on rank %d: %w", resolved, g.Name(), g.health.LaunchRank(g.rank), err)
+		return nil, fmt.Errorf("mesh %v of %q on rank %d: %w", resolved, g.Name(), g.health.LaunchRank(g.rank), g.noteMismatch(err))
 	}
 	return m, nil
 }

@@ -97,6 +97,8 @@ func (g *Group) noteResult(err error) error {
 
 // reportResult is the slow path of noteResult.
 func (g *Group) reportResult(err error) {
+	err = g.noteMismatch(err)
+
 	n := g.cfg.notifier
 	switch {
 	case !n.reportsWaits:

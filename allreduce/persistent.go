@@ -44,7 +44,7 @@ func newPrepared(r Request) *prepared {
 // runs.
 func (g *Group) Prepare(r Request) (*Persistent, error) {
 	if err := g.validateRequest(&r); err != nil {
-		return nil, err
+		return nil, g.noteMismatch(err)
 	}
 	state := newPrepared(r)
 

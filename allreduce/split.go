@@ -180,7 +180,7 @@ func (g *Group) checkLists(all []splitArguments, list []int) error {
 
 	err := fmt.Errorf("%w: rank %d called sub with the list %v, and rank %d with another; pass the same list on all ranks",
 		ErrMismatch, g.health.LaunchRank(g.rank), list, g.health.LaunchRank(other))
-	return g.health.Publish(g.health.Attribute(err))
+	return g.noteMismatch(g.health.Publish(g.health.Attribute(err)))
 }
 
 // ranksWithColor returns the members of a subgroup, ordered by key and then by rank.

@@ -60,5 +60,5 @@ func (w *collectiveWait) end() {
 func (g *Group) control(ctx context.Context, name string, f func() error) error {
 	g.progress.BeginWait()
 	defer g.progress.EndWait()
-	return g.log.Control(ctx, name, f)
+	return g.noteMismatch(g.log.Control(ctx, name, f))
 }
