@@ -176,6 +176,7 @@ func (c *cluster) connect(program string) error {
 		StoreAddrs:  c.store.Addrs(),
 		ServesStore: !c.store.IsExternal(),
 		Timeout:     timeout,
+		Grace:       c.grace,
 	})
 	if err != nil {
 		return err

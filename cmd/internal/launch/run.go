@@ -35,6 +35,11 @@ The ranks find each other through a rendezvous store. ringo hosts this store, so
 even rank 0 can be replaced. To use another store, set RINGO_STORE to its
 ringo:// or etcd:// address.
 
+Output: ringo prints the output of the ranks line by line. A file or a pipe gets
+each line of up to 16 MiB whole, including its carriage returns. When a rank has
+exited, its children, such as tee, have the --grace period to close its output,
+or at most 2s if the rank has failed. ringo then kills its process group.
+
 Other hosts: With --hosts or --hostfile, the ranks fill the slots of those hosts
 in order, and -np defaults to the number of slots minus --spares. Each host
 needs ssh access without a prompt, and the system and architecture of this host.
@@ -146,7 +151,7 @@ func Command(args []string) *cobra.Command {
 	f.Add("", "keep-going", "", "",
 		"keep the other ranks running after a failure (see Group.Recover)",
 		cli.Into(&o.keepGoing, strconv.ParseBool), cli.NoCompletion)
-	f.Add("", "grace", "TIME", "10s", "time allowed for ranks to exit after a failure or signal",
+	f.Add("", "grace", "TIME", "10s", "time allowed for ranks to exit after a failure or signal, and for their children to finish writing",
 		cli.Into(&o.grace, cli.Duration), cli.NoCompletion)
 	f.Add("", "label", "", "true", "prefix output lines with the rank; disable with --label=false",
 		cli.Into(&o.label, strconv.ParseBool), cli.NoCompletion)
@@ -316,6 +321,7 @@ func (o *runOptions) run(program []string) (status int, interrupted bool) {
 		OnExit:       reporter.onExit,
 		OnReturn:     reporter.onReturn,
 		OnEarlyExit:  reporter.onEarlyExit,
+		OnCutOff:     reporter.onCutOff,
 		OnStop:       func(message string) { reporter.logf("%s", message) },
 	})
 	return status, status == exitInterrupted && reporter.rootCause == nil
@@ -387,27 +393,31 @@ func (r *runReporter) singleRank() bool { return r.highestRank() == 0 }
 
 // output returns the writers for a new process of rank.
 func (r *runReporter) output(rank int) (stdout, stderr io.Writer) {
-	return r.printer.Rank(
-		ranks.Destination{To: os.Stdout, Label: r.labelFor(rank, os.Stdout)},
-		ranks.Destination{To: os.Stderr, Label: r.labelFor(rank, os.Stderr)},
-	)
+	return r.printer.Rank(r.destination(rank, os.Stdout), r.destination(rank, os.Stderr))
 }
 
-// labelFor returns the line prefix for rank, colored if to is a terminal.
-func (r *runReporter) labelFor(rank int, to *os.File) string {
+// destination returns to with the line prefix for rank, which is colored on a terminal.
+func (r *runReporter) destination(rank int, to *os.File) ranks.Destination {
+	d := ranks.Destination{To: to, IsTerminal: term.IsTerminal(int(to.Fd()))}
 	if !r.label {
-		return ""
+		return d
 	}
 
 	width := len(strconv.Itoa(r.highestRank()))
 	label := fmt.Sprintf("[rank %*d]", width, rank)
 
-	useColor := term.IsTerminal(int(to.Fd())) && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb"
+	useColor := d.IsTerminal && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb"
 	if useColor {
 		colors := []int{36, 33, 32, 35, 34, 96, 93, 92, 95, 94} // ANSI colors except red
 		label = fmt.Sprintf("\x1b[%dm%s\x1b[0m", colors[rank%len(colors)], label)
 	}
-	return label + " "
+	d.Label = label + " "
+	return d
+}
+
+func (r *runReporter) onCutOff(o ranks.Outcome) {
+	r.logf("%s has exited, but its children have not closed its output within the grace period; "+
+		"anything that they have yet to write is lost", describeProcess(o))
 }
 
 func (r *runReporter) onAdd(rank int, err error) {
@@ -581,19 +591,19 @@ func (r *runReporter) reportRootCause(outcomes []ranks.Outcome) {
 		r.reportFailures(outcomes, culprit.Rank)
 	}
 
-	r.logRootCause(text, culprit)
+	r.logRootCause(text, outcomes[culprit.Rank].LastOutput)
 }
 
 // reportEarlyExit prints the summary of a job that has failed because of e.
 func (r *runReporter) reportEarlyExit(e *ranks.EarlyExit, outcomes []ranks.Outcome) {
 	r.reportFailures(outcomes, -1)
-	r.logRootCause(fmt.Sprintf("%s while rank %d still needed it", describeExit(e.Outcome), e.NeededBy), &e.Outcome)
+	r.logRootCause(fmt.Sprintf("%s while rank %d still needed it", describeExit(e.Outcome), e.NeededBy), outcomes[e.Rank].LastOutput)
 }
 
-// logRootCause prints the last line of a summary, followed by the last output of culprit.
-func (r *runReporter) logRootCause(text string, culprit *ranks.Outcome) {
-	if len(culprit.LastOutput) > 0 {
-		text += "; last output:\n  " + strings.Join(culprit.LastOutput, "\n  ")
+// logRootCause prints the last line of a summary, followed by the last output of the process that it names.
+func (r *runReporter) logRootCause(text string, lastOutput []string) {
+	if len(lastOutput) > 0 {
+		text += "; last output:\n  " + strings.Join(lastOutput, "\n  ")
 	}
 	r.logf("root cause: %s", text)
 }

@@ -5,13 +5,15 @@ import (
 	"os/exec"
 	"runtime"
 	"syscall"
+	"time"
 
 	"github.com/ringo-ccl/ringo/internal/control/notify"
 )
 
 // A Host starts the processes of ranks on one machine.
 type Host interface {
-	// Start starts cmd as rank.
+	// Start starts cmd as rank. If rank has had a process before, that must have failed and its Wait must have
+	// returned. The new process starts once the children of the old one are gone.
 	Start(rank int, cmd *exec.Cmd, reporting Reporting) (Process, error)
 }
 
@@ -45,22 +47,25 @@ func (noRemote) Abandon()          {}
 
 // A Process is a running rank. Signals also reach its children. It is safe for concurrent use.
 type Process interface {
-	// Forward sends s, unless the process has exited.
+	// Forward sends s, unless Drain has returned.
 	Forward(s syscall.Signal)
 	// Stop is like Forward, but also sets Outcome.Stopped.
 	Stop(s syscall.Signal)
 	// Part returns the last state that the process has reported.
 	Part() notify.State
-	// Wait passes on the output of the process, and returns when both the process and its output have ended.
-	// It must be called once, soon after Start.
+	// Wait passes on the output of the process, and returns when the process has exited and its own output is
+	// passed on. It must be called once, soon after Start.
 	Wait() Outcome
+	// Drain returns when the children of the process have closed its output too, or their grace period has ended;
+	// see Local.Grace. The rest of the process group has then been killed. Drain must be called after Wait.
+	Drain() Ending
 }
 
 // An Output receives one output stream of a rank. Its Write method must neither block nor fail.
 type Output interface {
 	io.Writer
-	// Ready returns a channel from which to receive before each Write while the rank is running. That
-	// makes the rank wait for a slow reader.
+	// Ready returns a channel from which to receive before a Write, in order to make the rank
+	// wait for a slow reader.
 	Ready() <-chan struct{}
 	// Flush is called at the end of the stream.
 	Flush()
@@ -71,6 +76,9 @@ type Output interface {
 type Local struct {
 	// Ranks is the initial number of ranks on this host.
 	Ranks int
+	// Grace is the time in which the children of an exited process may close its output. If the process has
+	// failed, they get at most killGrace.
+	Grace time.Duration
 	// OnReaped, if non-nil, is called from another goroutine as soon as a process has exited.
 	OnReaped func(pid int)
 	// Watchdog, if non-nil, kills the ranks if this process is killed.
@@ -90,6 +98,13 @@ func (l *Local) Start(rank int, cmd *exec.Cmd, reporting Reporting) (Process, er
 		l.relaxTimers()
 	}
 	l.limitThreads(cmd)
+
+	// A child of an earlier process may hold a port or a GPU that the new one needs.
+	for _, earlier := range l.started {
+		if earlier.rank == rank {
+			earlier.Drain()
+		}
+	}
 
 	// Even without a file, the process must not inherit that of a job in which this launcher is a rank.
 	cmd.Env = append(cmd.Environ(), notify.Variable+"=", notify.HandleVariable+"=")

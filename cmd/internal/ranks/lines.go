@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	maxLineLen     = 64 << 10    // longer lines are split
+	maxLineLen     = 16 << 20    // longer lines are split, to bound the memory
 	redrawInterval = time.Second // minimum time between updates of a progress bar
 )
 
@@ -27,6 +27,8 @@ type LineWriter struct {
 type Destination struct {
 	To    io.Writer
 	Label string
+	// IsTerminal is set if a carriage return makes To overwrite the line. Anywhere else, it is part of the line.
+	IsTerminal bool
 }
 
 // Rank returns the writers for a rank's standard output and standard error.
@@ -41,28 +43,31 @@ func (p *Printer) Rank(out, err Destination) (stdout, stderr *LineWriter) {
 func (l *LineWriter) Write(b []byte) (int, error) {
 	l.partial = append(l.partial, b...)
 
-	end := l.printableLen()
+	end := l.printableLen(b)
 	if end > 0 {
 		l.print(l.partial[:end])
-		l.partial = append(l.partial[:0], l.partial[end:]...)
-	} else if l.to.Label != "" {
+		l.partial = bytes.Clone(l.partial[end:]) // frees the memory of a long line
+	} else if l.to.IsTerminal {
 		l.redraw()
 	}
 	return len(b), nil
 }
 
-// printableLen returns the number of bytes at the start of l.partial that need not wait for more.
-func (l *LineWriter) printableLen() int {
+// printableLen returns the number of bytes at the start of l.partial that need not wait for more. l.partial ends
+// with added, and has no end of a line before that.
+func (l *LineWriter) printableLen(added []byte) int {
 	lineEnds := "\n"
-	if l.to.Label == "" {
+	if l.to.IsTerminal && l.to.Label == "" {
 		lineEnds = "\r\n" // let the terminal handle carriage returns
 	}
 
-	end := bytes.LastIndexAny(l.partial, lineEnds) + 1
-	if end == 0 && len(l.partial) >= maxLineLen {
+	if last := bytes.LastIndexAny(added, lineEnds); last >= 0 {
+		return len(l.partial) - len(added) + last + 1
+	}
+	if len(l.partial) >= maxLineLen {
 		return len(l.partial)
 	}
-	return end
+	return 0
 }
 
 // redraw prints the latest state of a line that is overwritten with carriage returns, at most once
@@ -102,12 +107,20 @@ func (l *LineWriter) print(text []byte) {
 		var labeled []byte
 		for line := range bytes.Lines(text) {
 			labeled = append(labeled, l.to.Label...)
-			labeled = append(labeled, visible(line)...)
+			labeled = append(labeled, l.content(line)...)
 			labeled = append(labeled, '\n')
 		}
 		text = labeled
 	}
 	l.printer.Print(l.to.To, text)
+}
+
+// content returns what follows the label of line, without the newline.
+func (l *LineWriter) content(line []byte) []byte {
+	if l.to.IsTerminal { // a carriage return would overwrite the label
+		return visible(line)
+	}
+	return bytes.TrimSuffix(line, []byte("\n"))
 }
 
 // Last returns up to ten of the rank's most recent non-empty lines from both streams.

@@ -2,17 +2,21 @@ package ranks
 
 import (
 	"bytes"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // printed writes pieces to a LineWriter and returns its output and last lines.
-func printed(label string, pieces ...string) (string, []string) {
+func printed(to Destination, pieces ...string) (string, []string) {
 	var p Printer
 	var out bytes.Buffer
-	l, _ := p.Rank(Destination{&out, label}, Destination{})
+	to.To = &out
+	l, _ := p.Rank(to, Destination{})
 	for _, piece := range pieces {
 		_, _ = l.Write([]byte(piece))
 	}
@@ -28,36 +32,68 @@ func TestLines(t *testing.T) {
 		{"[1] ", "[1] one\n[1] two\n[1] \n[1] three\n"},
 		{"", "one\ntwo\n\nthree"},
 	} {
-		got, last := printed(c.label, "one\ntw", "o", "\n\nthr", "ee")
+		got, last := printed(Destination{Label: c.label}, "one\ntw", "o", "\n\nthr", "ee")
 		assert.Equal(t, c.want, got)
 		assert.Equal(t, []string{"one", "two", "three"}, last)
 	}
 }
 
-// TestProgressBar checks that a quickly redrawn line is printed only in its first and final state.
+// TestProgressBar checks that a terminal gets a quickly redrawn line only in its first and final state.
 func TestProgressBar(t *testing.T) {
-	got, _ := printed("> ", "\r10%", "\r20%", "\r30%", "\r100%\r\n", "done\r", "\n")
+	got, _ := printed(Destination{Label: "> ", IsTerminal: true}, "\r10%", "\r20%", "\r30%", "\r100%\r\n", "done\r", "\n")
 	assert.Equal(t, "> 10%\n> 100%\n> done\n", got)
 
-	got, _ = printed("", "\r10%", "\r20%\n")
+	got, _ = printed(Destination{IsTerminal: true}, "\r10%", "\r20%\n")
 	assert.Equal(t, "\r10%\r20%\n", got)
+}
+
+// TestWholeLines checks that a file gets the lines of two ranks intact, however their writes are split and mixed.
+func TestWholeLines(t *testing.T) {
+	rnd := testenv.Rand(t)
+	lines := []string{"label \"yes\r\", unknown\n", "\r10%\r20%\r\n", "\r\n", strings.Repeat("long\r", 100_000) + "\n"}
+
+	for _, label := range []string{"", "> "} {
+		var p Printer
+		var out bytes.Buffer
+		var writers [2]*LineWriter
+		var pending [2]string
+		var want []string
+		for rank := range writers {
+			writers[rank], _ = p.Rank(Destination{To: &out, Label: label}, Destination{})
+			for _, line := range lines {
+				pending[rank] += line
+				want = append(want, label+line)
+			}
+		}
+
+		for pending != [2]string{} {
+			rank := rnd.IntN(2)
+			n := min(1+rnd.IntN(20), len(pending[rank]))
+			_, _ = writers[rank].Write([]byte(pending[rank][:n]))
+			pending[rank] = pending[rank][n:]
+		}
+
+		assert.NoError(t, p.Flush())
+		slices.Sort(want)
+		assert.True(t, slices.Equal(want, slices.Sorted(strings.Lines(out.String()))), "label %q", label)
+	}
 }
 
 // TestLongLine checks that an unterminated line uses bounded memory.
 func TestLongLine(t *testing.T) {
 	var p Printer
 	var out bytes.Buffer
-	l, _ := p.Rank(Destination{&out, "> "}, Destination{})
+	l, _ := p.Rank(Destination{To: &out, Label: "> "}, Destination{})
 
-	piece := bytes.Repeat([]byte{0xff}, 30<<10) // every third piece exceeds maxLineLen
-	for range 100 {
+	piece := bytes.Repeat([]byte{0xff}, maxLineLen*2/5) // every third piece exceeds maxLineLen
+	for range 4 {
 		_, _ = l.Write(piece)
 		assert.Less(t, len(l.partial), maxLineLen)
 	}
 
 	l.Flush()
 	assert.NoError(t, p.Flush())
-	assert.Equal(t, 100*len(piece), strings.Count(out.String(), "\xff"))
+	assert.Equal(t, 4*len(piece), strings.Count(out.String(), "\xff"))
 	assert.LessOrEqual(t, len(l.tail.text), tailBytes)
 
 	for line := range strings.Lines(out.String()) {

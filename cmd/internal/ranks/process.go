@@ -28,7 +28,7 @@ type Outcome struct {
 	// Lost is set if the connection to Host has ended before the process. Its Status is then StatusLost.
 	Lost error
 
-	// LastOutput holds the last lines that the process wrote to a LineWriter.
+	// LastOutput is that of the process's Ending. It is set only in the result of Supervisor.Run.
 	LastOutput []string
 
 	// Part is the last state that the process reported. It is zero with NoReporting.
@@ -39,6 +39,12 @@ type Outcome struct {
 
 	// RestartErr is set if the rank was due for a restart, but its new process could not be started.
 	RestartErr error
+}
+
+// An Ending describes the end of the output of a process and its children.
+type Ending struct {
+	LastOutput []string // the last lines that were written to a LineWriter
+	CutOff     bool     // children still had the output open at the end of their grace period
 }
 
 // StatusLost is the Status of a process whose host was lost. ssh exits with the same if its connection fails.
@@ -72,28 +78,24 @@ func (o *Outcome) ExitCode() int {
 
 // process is a Process on this host. It leads a process group that includes its children.
 type process struct {
-	host    *Local
-	rank    int
-	cmd     *exec.Cmd
-	began   time.Time
-	output  []outputPipe
-	lines   *LineWriter    // one of the writers of output, or nil
-	copying sync.WaitGroup // the goroutines that read output
+	host   *Local
+	rank   int
+	cmd    *exec.Cmd
+	began  time.Time
+	output []*outputPipe
+	lines  *LineWriter // one of the writers of output, or nil
 
 	notifyFile *notifyFile // nil if there is none
 
-	exited     context.Context // canceled once the process has been reaped
-	markExited context.CancelFunc
+	killed     context.Context // canceled once the process group has been sent SIGKILL
+	markKilled context.CancelFunc
 
-	mu      sync.Mutex
-	reaped  bool // the PID may have been reused
-	stopped bool // see Outcome.Stopped
-}
+	drained chan struct{} // closed once the children are killed and ending is set
+	ending  Ending
 
-// An outputPipe carries one output stream of a process.
-type outputPipe struct {
-	from *os.File // the read end
-	to   Output
+	mu        sync.Mutex
+	groupGone bool // the ID of the process group may have been reused
+	stopped   bool // see Outcome.Stopped
 }
 
 // start starts p.cmd and closes the parent's copies of its ExtraFiles. The calling thread must
@@ -101,7 +103,8 @@ type outputPipe struct {
 func (p *process) start() error {
 	cmd := p.cmd
 	p.began = time.Now()
-	p.exited, p.markExited = context.WithCancel(context.Background())
+	p.killed, p.markKilled = context.WithCancel(context.Background())
+	p.drained = make(chan struct{})
 
 	// A pipe reports its end only after this process has closed its copy of the child's end.
 	childFiles := cmd.ExtraFiles
@@ -126,7 +129,7 @@ func (p *process) start() error {
 		*stream = childEnd
 		p.lines, _ = output.(*LineWriter)
 		childFiles = append(childFiles, childEnd)
-		p.output = append(p.output, outputPipe{from: parentEnd, to: output})
+		p.output = append(p.output, newOutputPipe(parentEnd, output))
 	}
 
 	cmd.SysProcAttr = SysProcAttr()
@@ -143,80 +146,103 @@ func (p *process) closeOutput() {
 	}
 }
 
-// After a process exits, its pipes are read for outputGrace or up to maxOutputAfterExit bytes, which
-// exceeds their capacity. A child that left the process group can hold them open and keep writing.
-const (
-	outputGrace        = 250 * time.Millisecond
-	maxOutputAfterExit = 4 << 20
-)
-
-// copyOutput copies from a pipe. It waits for a slow reader only while the process is running.
-func (p *process) copyOutput(to Output, from *os.File) {
-	defer to.Flush()
-
-	buf := make([]byte, 32<<10)
-	readAfterExit := 0
-	for readAfterExit < maxOutputAfterExit {
-		select {
-		case <-to.Ready():
-		case <-p.exited.Done():
-		}
-
-		n, err := from.Read(buf)
-		if errors.Is(err, os.ErrDeadlineExceeded) {
-			n, err = readBuffered(from, buf)
-		}
-		if n <= 0 || err != nil {
-			return
-		}
-
-		_, _ = to.Write(buf[:n])
-		if p.exited.Err() != nil {
-			readAfterExit += n
-		}
-	}
-}
-
-// readBuffered reads what a non-blocking pipe holds, even if its deadline has passed.
-func readBuffered(pipe *os.File, buf []byte) (int, error) {
-	raw, err := pipe.SyscallConn()
-	if err != nil {
-		return 0, err
-	}
-
-	var n int // negative if the pipe is empty
-	err = raw.Control(func(fd uintptr) { n, _ = syscall.Read(int(fd), buf) })
-	return n, err
-}
-
 // Part implements Process.
 func (p *process) Part() notify.State { return p.notifyFile.state() }
 
-// Wait implements Process. It also kills the rest of the process group.
+// Wait implements Process.
 func (p *process) Wait() Outcome {
 	// Copying begins only here, after the watchdog and the launcher have been told the PID. Both can then
 	// act on the rank if someone kills this process in response to the rank's output.
 	for _, pipe := range p.output {
-		p.copying.Go(func() { p.copyOutput(pipe.to, pipe.from) })
+		go pipe.copy()
 	}
 
 	o := p.reap()
 	if p.host.OnReaped != nil {
 		p.host.OnReaped(o.PID)
 	}
-	p.host.Watchdog.Remove(o.PID)
-
 	o.Part = p.Part()
 	p.notifyFile.close()
 
-	p.drainOutput()
-	if p.lines != nil {
-		o.LastOutput = p.lines.Last()
+	// What the process has written itself must precede the report of its exit.
+	for _, pipe := range p.output {
+		pipe.catchUp()
 	}
+
+	grace := p.host.Grace
+	if o.Failed() {
+		grace = min(grace, killGrace) // its children may hold resources that a replacement needs
+	}
+	go p.linger(grace)
 	return o
 }
 
-// reap waits for the process to exit and kills the rest of its group.
+// Drain implements Process.
+func (p *process) Drain() Ending {
+	<-p.drained
+	return p.ending
+}
+
+// linger gives the children of the exited process up to grace to close its output, and then kills the process
+// group. In a script that begins with "exec > >(tee log)", for example, tee is still writing when the shell exits.
+func (p *process) linger(grace time.Duration) {
+	defer close(p.drained)
+
+	expired := time.NewTimer(grace)
+	defer expired.Stop()
+	p.ending.CutOff = !p.awaitOutput(expired.C)
+
+	p.Forward(syscall.SIGKILL)
+	p.forgetGroup()
+
+	for _, pipe := range p.output {
+		pipe.finish()
+	}
+	if p.lines != nil {
+		p.ending.LastOutput = p.lines.Last()
+	}
+}
+
+// groupCheckInterval is how often linger checks whether the process group still exists.
+const groupCheckInterval = 100 * time.Millisecond
+
+// awaitOutput waits until the output has ended or the process group has been killed. It reports false if expired
+// comes first.
+func (p *process) awaitOutput(expired <-chan time.Time) bool {
+	check := time.NewTicker(groupCheckInterval)
+	defer check.Stop()
+
+	for _, pipe := range p.output {
+		for !pipe.hasEnded() {
+			select {
+			case <-pipe.ended:
+			case <-p.killed.Done():
+				return true
+			case <-expired:
+				return false
+			case <-check.C:
+				// A child that has left the group may hold the pipe. The ID of an empty group can be reused.
+				if errors.Is(syscall.Kill(-p.cmd.Process.Pid, 0), syscall.ESRCH) {
+					p.forgetGroup()
+				}
+			}
+		}
+	}
+	return true
+}
+
+// forgetGroup ends all signals to the process group, including that of the watchdog.
+func (p *process) forgetGroup() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	if !p.groupGone {
+		p.groupGone = true
+		p.host.Watchdog.Remove(p.cmd.Process.Pid)
+	}
+}
+
+// reap waits for the process to exit.
 func (p *process) reap() Outcome {
 	awaitExit(p.cmd.Process.Pid)
 	_ = p.cmd.Wait() // the status is read from ProcessState
@@ -224,8 +250,6 @@ func (p *process) reap() Outcome {
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.signal(syscall.SIGKILL) // before reaped is set, which suppresses signals
-	p.reaped = true
 
 	o := Outcome{
 		Rank:    p.rank,
@@ -238,16 +262,6 @@ func (p *process) reap() Outcome {
 		o.Signal = status.Signal()
 	}
 	return o
-}
-
-// drainOutput lets copyOutput read what the exited process has left in its pipes, and closes them.
-func (p *process) drainOutput() {
-	p.markExited()
-	for _, pipe := range p.output {
-		_ = pipe.from.SetReadDeadline(time.Now().Add(outputGrace)) // pipes support deadlines
-	}
-	p.copying.Wait()
-	p.closeOutput()
 }
 
 // Forward implements Process.
@@ -267,7 +281,10 @@ func (p *process) Stop(s syscall.Signal) {
 
 // signal sends s to the process group, which may already be gone. p.mu must be held.
 func (p *process) signal(s syscall.Signal) {
-	if !p.reaped {
+	if !p.groupGone {
 		_ = syscall.Kill(-p.cmd.Process.Pid, s)
+	}
+	if s == syscall.SIGKILL {
+		p.markKilled()
 	}
 }

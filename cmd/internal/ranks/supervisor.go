@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"os/signal"
@@ -18,7 +19,8 @@ import (
 // Supervisor starts, restarts and terminates the processes of a job.
 //
 // The job as a whole is in one of five states. The goroutine that calls Run and Flush makes all
-// transitions, so there is no lock. Run returns, in any state, when the last process has exited.
+// transitions, so there is no lock. Run returns, in any state, when the last process has exited and
+// its output has ended.
 //
 //	  running ----------------------------------+
 //	     |  a rank fails and is not restarted   |
@@ -63,7 +65,7 @@ type Supervisor struct {
 	// Reporting applies to all processes. Run sets it to RequiredReporting if the job can lose or gain ranks.
 	Reporting Reporting
 	// FailureGrace and SignalGrace are the times allowed for ranks to exit after a failure and
-	// after a signal, respectively.
+	// after a signal, respectively. FailureGrace is also the Local.Grace of this host.
 	FailureGrace, SignalGrace time.Duration
 	// OnReaped, if non-nil, is called from another goroutine as soon as a local process has exited.
 	OnReaped func(pid int)
@@ -73,6 +75,8 @@ type Supervisor struct {
 	OnReturn func(rank int, err error)
 	// OnEarlyExit, if non-nil, is called when a process begins to wait for a rank that has exited too early.
 	OnEarlyExit func(e EarlyExit)
+	// OnCutOff, if non-nil, is called for each process whose Ending has CutOff set.
+	OnCutOff func(o Outcome)
 	// OnStop, if non-nil, is called with a sentence that gives the reason whenever ranks are told to exit.
 	OnStop func(message string)
 	// Watchdog, if non-nil, kills the local ranks if this process is killed.
@@ -93,6 +97,9 @@ type Supervisor struct {
 	failed    bool // the job has entered the state failing, or earlyExit has ended it
 	finished  bool // the job has entered the state finishing, and has not resumed
 
+	undrained map[Process]bool // the processes, running or not, whose output has not ended
+	drains    chan drain       // receives each of them after its outcome has been sent to exits
+
 	earlyExit *EarlyExit // that has ended the job, or nil
 	waitEnds  time.Time  // when an early exit will end the job; zero unless a process is waiting because of one
 
@@ -105,6 +112,13 @@ type Supervisor struct {
 type supervised struct {
 	Process
 	extra bool // a spare, a replacement or an added rank
+}
+
+// A drain is the end of the output of a process.
+type drain struct {
+	process Process
+	outcome Outcome
+	Ending
 }
 
 // jobState is a state in the diagram of [Supervisor].
@@ -156,7 +170,7 @@ func (c *Supervisor) Run(ctx context.Context, signals <-chan os.Signal) ([]Outco
 	if c.Remote == nil {
 		c.Remote = noRemote{}
 	}
-	c.local = Local{OnReaped: c.OnReaped, Watchdog: c.Watchdog}
+	c.local = Local{Grace: c.FailureGrace, OnReaped: c.OnReaped, Watchdog: c.Watchdog}
 	for rank := range c.Ranks {
 		if c.isLocal(rank) {
 			c.local.Ranks++
@@ -164,7 +178,9 @@ func (c *Supervisor) Run(ctx context.Context, signals <-chan os.Signal) ([]Outco
 	}
 
 	c.processes = make([]*supervised, c.Ranks)
-	c.exits = make(chan Outcome, c.Ranks)
+	c.exits = make(chan Outcome) // unbuffered, so that the drain of a process cannot overtake its exit
+	c.undrained = map[Process]bool{}
+	c.drains = make(chan drain)
 	c.outcomes = make([]Outcome, c.Ranks)
 	c.canceled = ctx.Done()
 
@@ -223,13 +239,13 @@ func (c *Supervisor) pollSignals(signals <-chan os.Signal) {
 	}
 }
 
-// supervise handles exits, signals and the ends of grace periods until no process is left.
+// supervise handles exits, signals and the ends of grace periods until no process and no output is left.
 func (c *Supervisor) supervise(signals <-chan os.Signal) {
 	graceTimer := time.NewTimer(0)
 	recheck := time.NewTicker(recheckInterval)
 	defer recheck.Stop()
 
-	for c.alive > 0 {
+	for len(c.undrained) > 0 {
 		// The previous event may have set, moved or cleared the deadline.
 		graceTimer.Stop()
 		if !c.deadline.IsZero() {
@@ -239,6 +255,8 @@ func (c *Supervisor) supervise(signals <-chan os.Signal) {
 		select {
 		case o := <-c.exits:
 			c.handleExit(o)
+		case d := <-c.drains:
+			c.handleDrain(d)
 		case s := <-signals:
 			c.handleSignal(s.(syscall.Signal))
 		case <-c.canceled:
@@ -259,8 +277,8 @@ func (c *Supervisor) isSpare(rank int) bool { return rank >= c.Ranks-c.Spares &&
 
 func (c *Supervisor) isLocal(rank int) bool { return c.Remote.Host(rank) == nil }
 
-// start starts a process for rank, and a goroutine that sends its outcome to c.exits. extra is false for
-// the processes that form the first group.
+// start starts a process for rank, and a goroutine that reports to c.exits and c.drains. extra is false
+// for the processes that form the first group.
 func (c *Supervisor) start(rank int, extra bool) error {
 	cmd, err := c.Command(rank)
 	if err != nil {
@@ -277,7 +295,12 @@ func (c *Supervisor) start(rank int, extra bool) error {
 
 	c.processes[rank] = &supervised{Process: p, extra: extra}
 	c.alive++
-	go func() { c.exits <- p.Wait() }()
+	c.undrained[p] = true
+	go func() {
+		o := p.Wait()
+		c.exits <- o
+		c.drains <- drain{process: p, outcome: o, Ending: p.Drain()}
+	}()
 	return nil
 }
 
@@ -384,6 +407,18 @@ func (c *Supervisor) handleExit(o Outcome) {
 	c.finishIfOver()
 }
 
+// handleDrain completes the outcome of a process whose output has ended.
+func (c *Supervisor) handleDrain(d drain) {
+	delete(c.undrained, d.process)
+
+	if recorded := &c.outcomes[d.outcome.Rank]; recorded.PID == d.outcome.PID {
+		recorded.LastOutput = d.LastOutput
+	}
+	if d.CutOff && c.OnCutOff != nil {
+		c.OnCutOff(d.outcome)
+	}
+}
+
 // startsAgain reports whether the job has lost all members, and their replacements can form a new first group
 // once the refused ranks return. The ranks in lost are no members, whatever they have last reported.
 func (c *Supervisor) startsAgain(lost []int) bool {
@@ -480,6 +515,7 @@ func (c *Supervisor) handleTerminationSignal(s syscall.Signal) {
 	if c.firstSignal == 0 {
 		c.firstSignal = s
 		c.firstSignalAt = time.Now()
+		c.signalLeftovers(s)
 		c.terminate(s, c.SignalGrace, "the launcher has received that signal")
 		return
 	}
@@ -542,7 +578,17 @@ func (c *Supervisor) terminate(s syscall.Signal, grace time.Duration, reason str
 func (c *Supervisor) kill(reason string) {
 	c.state = killed
 	c.deadline = time.Time{}
+	c.signalLeftovers(syscall.SIGKILL)
 	c.stop(syscall.SIGKILL, reason)
+}
+
+// signalLeftovers sends s to the children of the processes that have exited.
+func (c *Supervisor) signalLeftovers(s syscall.Signal) {
+	leftovers := maps.Clone(c.undrained)
+	c.eachProcess(func(p Process) { delete(leftovers, p) })
+	for p := range leftovers {
+		p.Forward(s)
+	}
 }
 
 // stop sends s to the running processes, and reports why.
@@ -563,16 +609,20 @@ func (c *Supervisor) stop(s syscall.Signal, reason string) {
 // killAndWait kills the ranks and discards their outcomes.
 func (c *Supervisor) killAndWait() {
 	c.kill("another rank cannot be started")
-	for c.alive > 0 {
-		<-c.exits
-		c.alive--
+	for len(c.undrained) > 0 {
+		select {
+		case <-c.exits:
+			c.alive--
+		case d := <-c.drains:
+			delete(c.undrained, d.process)
+		}
 	}
 }
 
 func (c *Supervisor) eachProcess(do func(Process)) {
 	for _, p := range c.processes {
 		if p != nil {
-			do(p)
+			do(p.Process)
 		}
 	}
 }

@@ -100,7 +100,7 @@ func (w *Watchdog) announce(cmd *exec.Cmd) (mark string) {
 	return mark
 }
 
-// Remove undoes Start, once the leader of the group has exited.
+// Remove undoes Start, once the group has been killed or is empty.
 func (w *Watchdog) Remove(group int) { w.send("-" + strconv.Itoa(group)) }
 
 // send writes a line for readTargets. Write errors mean that the watchdog is gone and are ignored.

@@ -41,8 +41,8 @@ type agent struct {
 	copy    *programCopy // nil if the host has the program itself
 	local   ranks.Local
 
-	children  map[int]*child // those that are running, by their number in messages
-	exits     chan message
+	children  map[int]*child // those whose output has not ended, by their number in messages
+	drains    chan message
 	suspended atomic.Bool // the launcher is, by Ctrl-Z
 }
 
@@ -82,7 +82,7 @@ func RunAgent() error {
 		dir:      dir,
 		local:    ranks.Local{Watchdog: watchdog, TempDir: dir},
 		children: map[int]*child{},
-		exits:    make(chan message),
+		drains:   make(chan message),
 	}
 	go a.receive()
 	go a.conn.keepAlive(interval, agentPatience, nil, a.onSilence)
@@ -146,9 +146,9 @@ func (a *agent) serve() error {
 				return nil
 			}
 			a.handle(m)
-		case exit := <-a.exits:
-			a.forget(exit.Process)
-			a.conn.send(exit)
+		case drained := <-a.drains:
+			a.forget(drained.Process)
+			a.conn.send(drained)
 		case <-ticker.C:
 			a.sendParts()
 		case <-a.silence:
@@ -162,7 +162,7 @@ func (a *agent) killAll() {
 		c.Stop(syscall.SIGKILL)
 	}
 	for range len(a.children) {
-		<-a.exits
+		<-a.drains
 	}
 }
 
@@ -176,6 +176,7 @@ func (a *agent) handle(m message) {
 			outcome := &ranks.Outcome{Rank: m.Start.Rank, Status: statusCannotStart}
 			a.conn.send(message{Kind: kindData, Process: m.Process, Stream: syscall.Stderr, Data: text})
 			a.conn.send(message{Kind: kindExit, Process: m.Process, Outcome: outcome})
+			a.conn.send(message{Kind: kindDrained, Process: m.Process})
 		}
 	default:
 		if c := a.children[m.Process]; c != nil { // otherwise it has exited
@@ -197,7 +198,7 @@ func (c *child) handle(m message) {
 	}
 }
 
-// start starts a process, and a goroutine that sends its exit to a.exits.
+// start starts a process, and a goroutine that reports its exit, and sends the end of its output to a.drains.
 func (a *agent) start(number int, s *start) error {
 	c := &child{outputs: map[int]*output{
 		syscall.Stdout: newOutput(a.conn, number, syscall.Stdout),
@@ -247,12 +248,13 @@ func (a *agent) start(number int, s *start) error {
 	}
 	go func() {
 		outcome := p.Wait()
-		a.exits <- message{Kind: kindExit, Process: number, Outcome: &outcome}
+		a.conn.send(message{Kind: kindExit, Process: number, Outcome: &outcome})
+		a.drains <- message{Kind: kindDrained, Process: number, Ending: p.Drain()}
 	}()
 	return nil
 }
 
-// forget removes a child that has exited.
+// forget removes a child whose output has ended.
 func (a *agent) forget(number int) {
 	c := a.children[number]
 	delete(a.children, number)

@@ -29,6 +29,7 @@ type message struct {
 	PID     int
 	Part    notify.State
 	Outcome *ranks.Outcome
+	Ending  ranks.Ending
 }
 
 type kind int
@@ -52,7 +53,8 @@ const (
 	kindForward // to the agent: Signal
 	kindStop    // to the agent: Signal
 	kindPart    // to the launcher: Part
-	kindExit    // to the launcher: Outcome. It follows all output of the process.
+	kindExit    // to the launcher: Outcome. It follows the output of the process itself.
+	kindDrained // to the launcher: Ending. It follows the output of the children too.
 )
 
 // setup is what the processes of a host have in common.
@@ -62,6 +64,7 @@ type setup struct {
 	Env        []string // added to the environment of the login
 	StoreAddrs []string // see Config
 	Program    programInfo
+	Grace      time.Duration // see Config
 
 	// LauncherIPs are the addresses of the launcher's host, if the store runs there; see storeAdvice.
 	LauncherIPs []netip.Addr

@@ -30,6 +30,8 @@ type Config struct {
 	ServesStore bool
 	// Timeout is how long an agent keeps its ranks running without hearing from the launcher.
 	Timeout time.Duration
+	// Grace is the ranks.Local.Grace of each host.
+	Grace time.Duration
 }
 
 // maxLogins is the number of hosts that are set up at a time. If they share a jump host, its sshd starts
@@ -193,7 +195,7 @@ func (c *connector) connect(name string, initialRanks int, watchdog *ranks.Watch
 	}
 
 	h := newHost(name, session, interval)
-	s := &setup{Ranks: initialRanks, Dir: c.dir, Env: c.Env, StoreAddrs: c.StoreAddrs, Program: c.program.programInfo}
+	s := &setup{Ranks: initialRanks, Dir: c.dir, Env: c.Env, StoreAddrs: c.StoreAddrs, Program: c.program.programInfo, Grace: c.Grace}
 	if c.ServesStore {
 		for _, network := range hostinfo.Networks() {
 			s.LauncherIPs = append(s.LauncherIPs, network.Addr())

@@ -31,7 +31,7 @@ type Host struct {
 	input     chan []byte // the launcher's standard input, which outlasts the restarts of its rank
 
 	mu        sync.Mutex
-	processes map[int]*process // those that are running, by their number in messages
+	processes map[int]*process // those whose output has not ended, by their number in messages
 	started   int              // number of processes so far
 	lost      error            // why the connection has ended, or is being ended
 }
@@ -155,6 +155,7 @@ func (h *Host) Start(rank int, cmd *exec.Cmd, reporting ranks.Reporting) (ranks.
 		stderr:   cmd.Stderr.(*ranks.LineWriter),
 		inputAck: make(chan struct{}, 1),
 		exited:   make(chan struct{}),
+		drained:  make(chan struct{}),
 	}
 	h.processes[p.number] = p
 
@@ -204,7 +205,11 @@ func (h *Host) receive() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, p := range h.processes {
-		p.finish(ranks.Outcome{
+		p.finish(ranks.Ending{CutOff: p.hasExited})
+		if p.hasExited {
+			continue
+		}
+		p.exit(ranks.Outcome{
 			Rank:    p.rank,
 			PID:     p.pid,
 			Status:  ranks.StatusLost,
@@ -239,7 +244,9 @@ func (h *Host) handle(m message) {
 	case kindPart:
 		p.part = m.Part
 	case kindExit:
-		p.finish(*m.Outcome)
+		p.exit(*m.Outcome)
+	case kindDrained:
+		p.finish(m.Ending)
 	}
 }
 
@@ -252,11 +259,14 @@ type process struct {
 	inputAck       chan struct{} // has room for the acknowledgment of the one message in flight
 
 	// host.mu protects these.
-	pid  int
-	part notify.State
+	pid       int
+	part      notify.State
+	hasExited bool
 
 	exited  chan struct{} // closed once outcome is set
 	outcome ranks.Outcome
+	drained chan struct{} // closed once ending is set
+	ending  ranks.Ending
 }
 
 func (p *process) send(m message) {
@@ -283,6 +293,12 @@ func (p *process) Wait() ranks.Outcome {
 	return p.outcome
 }
 
+// Drain implements ranks.Process.
+func (p *process) Drain() ranks.Ending {
+	<-p.drained
+	return p.ending
+}
+
 // print writes output of the process, and acknowledges it once the reader has caught up.
 func (p *process) print(stream int, data []byte) {
 	to := p.stdout
@@ -295,7 +311,7 @@ func (p *process) print(stream int, data []byte) {
 		select {
 		case <-to.Ready():
 			p.send(message{Kind: kindAck, Stream: stream})
-		case <-p.exited:
+		case <-p.drained:
 		}
 	}()
 }
@@ -321,15 +337,22 @@ func (p *process) sendInput(input <-chan []byte) {
 	}
 }
 
-// finish records the outcome. host.mu must be held.
-func (p *process) finish(o ranks.Outcome) {
-	p.stdout.Flush()
-	p.stderr.Flush()
+// exit records the outcome. host.mu must be held.
+func (p *process) exit(o ranks.Outcome) {
 	o.Host = p.host.Name
-	o.LastOutput = p.stdout.Last()
-
 	p.part = o.Part
 	p.outcome = o
-	delete(p.host.processes, p.number)
+	p.hasExited = true
 	close(p.exited)
+}
+
+// finish records the end of the output. host.mu must be held.
+func (p *process) finish(e ranks.Ending) {
+	p.stdout.Flush()
+	p.stderr.Flush()
+	e.LastOutput = p.stdout.Last()
+
+	p.ending = e
+	delete(p.host.processes, p.number)
+	close(p.drained)
 }

@@ -32,6 +32,7 @@ func (a *agent) setUp(s *setup) *report {
 
 func (a *agent) prepare(s *setup, r *report) error {
 	a.local.Ranks = s.Ranks
+	a.local.Grace = s.Grace
 
 	// The agent adopts the environment and the directory of the ranks, so that the checks see what they will.
 	for _, variable := range s.Env {
