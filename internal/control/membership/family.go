@@ -19,7 +19,8 @@ type family struct {
 	ttl      time.Duration
 	lease    *lease
 	log      *slog.Logger
-	beacon   Beacon // may be nil
+	beacon   Beacon   // may be nil
+	observer Observer // may be nil
 	detector detector
 	open     atomic.Int32 // the number of nodes; the last one closes the family
 }
@@ -27,7 +28,7 @@ type family struct {
 // newFamily returns a family that has no nodes and no lease yet. It opens the beacon, and sets its address in
 // the family's copy of self.
 func newFamily(ctx context.Context, s *session, c *Config, self Member) *family {
-	f := &family{session: s, self: self, ttl: c.PeerTimeout, log: c.Log}
+	f := &family{session: s, self: self, ttl: c.PeerTimeout, log: c.Log, observer: c.Observer}
 	if c.OpenBeacon != nil {
 		f.beacon = c.OpenBeacon(ctx, s.store, f.handle)
 	}

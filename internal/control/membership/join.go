@@ -36,8 +36,8 @@ func Join(ctx context.Context, c Config, limit Limit, plane DataPlane) (*Node, e
 }
 
 // WaitWhileRunning returns a context with which Join waits for a running group as long as a spare does. It is for
-// callers who know that the members of such a group will either admit this rank or finish. By default the join timeout
-// applies, because the members may never call Grow.
+// callers who know that this process belongs to the job, whose members will then either admit it or finish. By default
+// the join timeout applies, because the process may have been started by mistake.
 func WaitWhileRunning(ctx context.Context) context.Context {
 	return context.WithValue(ctx, waitWhileRunningKey{}, true)
 }
@@ -71,6 +71,7 @@ func (p *process) join(ctx context.Context, c *Config, limit Limit, plane DataPl
 		retry := false
 		n, err := p.open(j.limited, c)
 		if err == nil {
+			n.reportApplication()
 			retry, err = j.enter(n)
 			if err == nil {
 				p.markJoined(j.seat(n))

@@ -40,6 +40,8 @@ type Config struct {
 	// OpenBeacon, if not nil, opens the beacon of the node and its children. It may return nil.
 	OpenBeacon func(ctx context.Context, store *rdzv.Handle, handle Handler) Beacon
 	Log        *slog.Logger
+	// Observer may be nil.
+	Observer Observer
 }
 
 // A Node takes part in one lineage by connecting the state machine to a session and the clock. At most
