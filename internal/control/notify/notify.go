@@ -20,7 +20,7 @@
 //	refused                     the running job cannot use the process, for a reason that a restart would not remove
 //
 // docs/reference/launchers.md documents the format for launch scripts, and deploy/slurm/train.sh depends on it.
-// The file of "ringo run" has further lines, which [Waits] describes.
+// The file of "ringo run" has further lines, which [Waits] and [Evictions] describe.
 package notify
 
 import (
@@ -50,8 +50,9 @@ type State struct {
 	// the launcher's ranks. Such a group speaks for the job only if the launcher's group has not reported yet,
 	// and no earlier stand-in is still open.
 	StandIn string
-	// Waits is a result of Parse. Append ignores it.
-	Waits Waits
+	// Waits and Evictions are results of Parse. Append ignores them.
+	Waits     Waits
+	Evictions Evictions
 }
 
 // IsMember reports whether the process is or was a member of a group.
@@ -139,7 +140,7 @@ func Release(path, standIn string) error {
 
 // Share records that the process has a group that does not speak for the job. The stand-in may then be only a
 // side group, and a rank that it has lost may still be working in the other group. Parse therefore omits the
-// lost ranks of a stand-in from then on, so that the launcher does not stop them.
+// lost and evicted ranks of a stand-in from then on, so that the launcher does not stop them.
 func Share(path string) error {
 	appendMu.Lock()
 	defer appendMu.Unlock()
@@ -165,6 +166,7 @@ func Parse(text []byte) State {
 	f := parse(text)
 	if f.shared && f.last.StandIn != "" {
 		f.last.Lost = nil
+		f.last.Evictions.Evicted = nil
 	}
 	return f.last
 }
@@ -211,12 +213,14 @@ func parse(text []byte) file {
 	var f file
 	var next State // from the lines that precede a member line
 	var waits Waits
+	evictions := newEvictionLog()
 	for line := range strings.Lines(string(text)) {
 		var rank int
 		var g Group
 		switch {
 		case !strings.HasSuffix(line, "\n"): // the process is still writing the line
 		case waits.apply(line):
+		case evictions.apply(line):
 		case line == finishedLine:
 			f.last = State{Finished: true, StandIn: next.StandIn}
 			next = State{}
@@ -242,6 +246,7 @@ func parse(text []byte) file {
 	}
 
 	f.last.Waits = waits
+	f.last.Evictions = evictions.of(f.last.StandIn)
 	return f
 }
 

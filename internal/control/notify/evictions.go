@@ -1,0 +1,74 @@
+package notify
+
+import "fmt"
+
+// Evictions tells "ringo run" which processes the job has excluded. A frozen or stuck process never exits, so the
+// launcher must kill it before it can replace it. The reports use member IDs, because a launch rank does not tell
+// an evicted process from its replacement, or from itself once it has called Join again.
+//
+// Like those of [Waits], these lines are written only if AcceptsWaits. NAME is the State.StandIn of the group:
+//
+//	applied "NAME" "ID"   Join asks for admission with this member ID
+//	evicted "NAME" "ID"   a new generation has evicted that member, whether or not it can connect
+//	rejoins BOOL          whether the process would answer its eviction with another Join, however much later
+//
+// The fields describe the group that speaks for the job.
+type Evictions struct {
+	Self    string   // the latest member ID of this process, or ""
+	Evicted []string // the member IDs of other processes
+	Rejoins bool     // so the launcher must not kill this process
+}
+
+const (
+	appliedFormat = "applied %q %q\n"
+	evictedFormat = "evicted %q %q\n"
+	rejoinsFormat = "rejoins %t\n"
+)
+
+// Apply sets Evictions.Self of the group with the given State.StandIn.
+func Apply(path, standIn, id string) error {
+	return appendLines(path, fmt.Appendf(nil, appliedFormat, standIn, id))
+}
+
+// Evict adds to Evictions.Evicted of the group with the given State.StandIn.
+func Evict(path, standIn string, ids []string) error {
+	var lines []byte
+	for _, id := range ids {
+		lines = fmt.Appendf(lines, evictedFormat, standIn, id)
+	}
+	return appendLines(path, lines)
+}
+
+// SetRejoins sets Evictions.Rejoins.
+func SetRejoins(path string, rejoins bool) error {
+	return appendLines(path, fmt.Appendf(nil, rejoinsFormat, rejoins))
+}
+
+// An evictionLog collects the lines that Evictions describes.
+type evictionLog struct {
+	self    map[string]string   // by State.StandIn
+	evicted map[string][]string // likewise
+	rejoins bool
+}
+
+func newEvictionLog() *evictionLog {
+	return &evictionLog{self: map[string]string{}, evicted: map[string][]string{}}
+}
+
+// apply updates l and reports true if line is one of its kind.
+func (l *evictionLog) apply(line string) bool {
+	var standIn, id string
+	switch {
+	case scan(line, appliedFormat, &standIn, &id):
+		l.self[standIn] = id
+	case scan(line, evictedFormat, &standIn, &id):
+		l.evicted[standIn] = append(l.evicted[standIn], id)
+	default:
+		return scan(line, rejoinsFormat, &l.rejoins)
+	}
+	return true
+}
+
+func (l *evictionLog) of(standIn string) Evictions {
+	return Evictions{Self: l.self[standIn], Evicted: l.evicted[standIn], Rejoins: l.rejoins}
+}
