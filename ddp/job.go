@@ -250,7 +250,7 @@ func (j *Job) joinGroup(ctx context.Context) (*allreduce.Group, error) {
 
 	if g.Members()[g.Rank()].Late {
 		j.origin = late
-		j.entering = true
+		j.setEntering(g, true)
 	} else if j.Joining() {
 		_ = g.Close() // the error below is more informative
 		return nil, errors.New("the job has restarted while this rank was joining it; restart this rank too")

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 
+	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/control/notify"
 )
@@ -12,11 +13,9 @@ import (
 // launcher does not replace a rank that has exited with status 0. With this report, it can tell that the job is
 // waiting in vain, and end the wait early. The caller must call end when the wait is over.
 func (j *Job) reportShortage() (end func()) {
-	path := os.Getenv(notify.Variable)
-	hasJobRanks := launcherGroupOf(&j.cfg.Group).Scope(os.Getenv) >= env.Ranks
-	self := j.whole.Members()[j.whole.Rank()]
+	path, accepted := j.waitsFile(j.whole)
 	leftOnRequest := j.history.leaveSeenIn > j.commits // then the wait ends in a stop and not a failure; see giveUpWaiting
-	if !hasJobRanks || leftOnRequest || !notify.AcceptsWaits(path, self.LaunchRank) {
+	if !accepted || leftOnRequest {
 		return func() {}
 	}
 
@@ -32,4 +31,26 @@ func (j *Job) reportShortage() (end func()) {
 	}
 	warn(errors.Join(notify.Need(path, lost...), notify.BeginChange(path, j.minSize)))
 	return func() { warn(notify.EndWait(path)) }
+}
+
+// setEntering sets j.entering on a member of g, and tells the launcher. A joining rank that is still loading its data
+// is evicted, and joins again when it is ready. The launcher must not take it for stuck meanwhile.
+func (j *Job) setEntering(g *allreduce.Group, entering bool) {
+	j.entering = entering
+
+	path, accepted := j.waitsFile(g)
+	if !accepted {
+		return
+	}
+	if err := notify.SetRejoins(path, entering); err != nil {
+		j.Logger().Warn("cannot write RINGO_NOTIFY_FILE, so the launcher may misjudge an eviction of this rank", "cause", err)
+	}
+}
+
+// waitsFile returns the launcher's file, and whether it accepts the waits of this member of g.
+func (j *Job) waitsFile(g *allreduce.Group) (path string, accepted bool) {
+	path = os.Getenv(notify.Variable)
+	hasJobRanks := launcherGroupOf(&j.cfg.Group).Scope(os.Getenv) >= env.Ranks
+	self := g.Members()[g.Rank()]
+	return path, hasJobRanks && notify.AcceptsWaits(path, self.LaunchRank)
 }

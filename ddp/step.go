@@ -118,7 +118,7 @@ func (j *Job) agreeOnStep(ctx context.Context) (stop, err error) {
 
 // completeEntry does what a joining rank has put off until it has the state.
 func (j *Job) completeEntry(ctx context.Context) error {
-	j.entering = false
+	j.setEntering(j.whole, false)
 	j.leaveOnSIGTERM()
 
 	for _, r := range j.unallocated {
