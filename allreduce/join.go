@@ -50,7 +50,8 @@ import (
 // the group has formed, its Join blocks until the surviving ranks admit it with [Group.Grow]. A process that is
 // added to a running job is admitted in the same way. Its WorldSize need not match the job's, and only has to
 // exceed its own Rank. Before a late process asks for admission, it opens its drivers and checks its settings
-// and its connections, so that a misconfigured process cannot stall the members.
+// and its connections, so that a misconfigured process cannot stall the members. If a launcher has started the
+// process, it waits for as long as the group is running, and Config.JoinTimeout applies only while there is none.
 //
 // On a spare (see Config.Spares), Join blocks until a member fails and the spare takes its place. A spare
 // or a replacement that is no longer needed gets [ErrFinished].
@@ -71,7 +72,13 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 
 	c.notifier = c.newNotifier()
 	c.notifier.joining(c.WorldSize - c.Spares)
-	conns, err := bootstrap.Join(ctx, c.membership(), c.rendezvousContext, c.bootstrap())
+	if c.hasLauncher() {
+		// The members may be busy for hours. Giving up would only use up the launcher's restarts, and end the job.
+		ctx = membership.WaitWhileRunning(ctx)
+	}
+	store := c.membership()
+	store.Observer = c.notifier
+	conns, err := bootstrap.Join(ctx, store, c.rendezvousContext, c.bootstrap())
 	c.notifier.joinReturned(err)
 	if errors.Is(err, ErrFinished) {
 		c.notifier.finished()
@@ -89,6 +96,13 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	g := newGroup(&c, conns)
 	g.logJoin()
 	return g, nil
+}
+
+// hasLauncher reports whether a launcher has started this process as a rank of the group. A process that was started
+// by hand has the launcher "ringo" too, but "ringo run" and launch scripts also give it a file for its reports.
+func (c *Config) hasLauncher() bool {
+	isDetected := c.launch.Launcher != "" && c.launch.Launcher != "ringo"
+	return c.notifier.hasJobRanks && (isDetected || c.notifier.path != "")
 }
 
 // dumpPrefix returns the prefix for the names of this group's flight record files. A group without a Name that

@@ -70,6 +70,16 @@ func (n *notifier) joinReturned(err error) {
 	n.reportWait(notify.EndWait)
 }
 
+// Applied implements membership.Observer.
+func (n *notifier) Applied(id string) {
+	n.reportWait(func(path string) error { return notify.Apply(path, n.standIn, id) })
+}
+
+// Evicted implements membership.Observer.
+func (n *notifier) Evicted(ids []string) {
+	n.reportWait(func(path string) error { return notify.Evict(path, n.standIn, ids) })
+}
+
 // changing reports that Shrink or Grow begins to wait for a group of at least minSize members. The caller must
 // call end afterward.
 func (n *notifier) changing(minSize int) (end func()) {

@@ -58,6 +58,10 @@ func runScenario(scenario string) int {
 		return exitCode(evictFromSecondGroup())
 	case "stuck":
 		return exitCode(excludeStuckRank())
+	case "replace-stuck", "replace-frozen":
+		return exitCode(replaceExcluded(scenario == "replace-frozen"))
+	case "busy-grow", "busy-finish":
+		return exitCode(outlastJoinTimeout(scenario == "busy-grow"))
 	case "grid-hang":
 		return exitCode(hangInGrid())
 	case "grid-hang-unreported": // as if rank 2 were killed before it could report its wait

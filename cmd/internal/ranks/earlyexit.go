@@ -92,19 +92,14 @@ func (c *Supervisor) findAwaitedExit() *EarlyExit {
 		return nil
 	}
 
-	parts := make([]notify.State, len(c.processes)) // zero for a rank that is not running
-	for rank, p := range c.processes {
-		if p != nil {
-			parts[rank] = p.Part()
-		}
-	}
+	parts := c.parts()
 
 	// Join needs all ranks only for a new group. While members are at work, it may be waiting for them to admit
 	// the process instead.
 	isAtWork := func(part notify.State) bool { return part.IsMember() && part.Waits.Joining == 0 }
 	formsNewGroup := !slices.ContainsFunc(parts, isAtWork)
 
-	mostProcesses := c.alive + max(c.MaxRanks-len(c.processes), 0)
+	mostProcesses := c.mostProcesses()
 	for rank, exited := range c.outcomes {
 		if c.processes[rank] != nil {
 			continue

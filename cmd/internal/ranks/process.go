@@ -21,6 +21,7 @@ type Outcome struct {
 	Status    int            // exit status, or -1 if killed by a signal
 	Signal    syscall.Signal // the fatal signal, or 0
 	Stopped   bool           // the Supervisor sent a termination signal
+	Excluded  bool           // the Supervisor killed the process because the job had excluded it
 	Elapsed   time.Duration  // run time
 
 	// Host names the host of a remote process, and is "" for a local one.
@@ -61,6 +62,9 @@ func (o *Outcome) Suspended() bool { return o.Status == progress.StatusStopped &
 func (o *Outcome) Describe() string {
 	if o.Lost != nil {
 		return fmt.Sprintf("was lost with the host (%v)", o.Lost)
+	}
+	if o.Excluded {
+		return "was excluded from the job and killed"
 	}
 	if o.Signal != 0 {
 		return fmt.Sprintf("was killed by signal %d (%v)", int(o.Signal), o.Signal)

@@ -18,6 +18,8 @@ type roster struct {
 	failed       []int                // the rank of each process that has failed
 	anySucceeded bool                 // some process has exited with 0, whether or not it was a member
 
+	evicted map[string]bool // by member ID
+
 	// incomplete is set once a process that has called Join has exited without a replacement. The first
 	// Join waits for all ranks, so the processes that remain cannot start the job again.
 	incomplete bool
@@ -66,8 +68,25 @@ func (r *roster) hasSucceeded() bool {
 	return !slices.ContainsFunc(r.failed, mayBeFailedMember)
 }
 
+// recordEvictions records the members that a process with the given part has seen evicted.
+func (r *roster) recordEvictions(part notify.State) {
+	if r.evicted == nil {
+		r.evicted = map[string]bool{}
+	}
+	for _, id := range part.Evictions.Evicted {
+		r.evicted[id] = true
+	}
+}
+
+// isExcluded reports whether the job has evicted a process with the given part, which is not about to return.
+func (r *roster) isExcluded(part notify.State) bool {
+	return r.evicted[part.Evictions.Self] && !part.Evictions.Rejoins
+}
+
 // recordExit records the outcome of any process.
 func (r *roster) recordExit(o Outcome) {
+	r.recordEvictions(o.Part)
+
 	switch {
 	case o.Unused:
 	case o.Failed():

@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/control/notify"
 	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 )
 
@@ -40,6 +41,8 @@ import (
 // A process that the running job has refused neither fails the job nor is restarted, since its replacement
 // would be refused too. Its rank stays vacant until all members have failed. It then starts again without
 // using up a restart, because the first Join of the next run waits for all ranks.
+//
+// A process that the running job has excluded is killed, and fails like any other; see killExcluded.
 //
 // A running job also goes to terminating if a process has waited for FailureGrace for a rank that has exited
 // with status 0, and that nothing will replace; see EarlyExit.
@@ -112,6 +115,9 @@ type Supervisor struct {
 type supervised struct {
 	Process
 	extra bool // a spare, a replacement or an added rank
+
+	excludedSince    time.Time // when the Supervisor first saw that the job has excluded it, or zero
+	killedAsExcluded bool
 }
 
 // A drain is the end of the output of a process.
@@ -158,8 +164,9 @@ const killGrace = 2 * time.Second
 // it may still have work to do, and gets FailureGrace if that is longer.
 const finishGrace = time.Second
 
-// recheckInterval is how often the Supervisor looks for early exits, and checks whether the job is over besides
-// after each exit. The part of a remote process may arrive after the exits of those that have finished without it.
+// recheckInterval is how often the Supervisor looks for early exits and excluded processes, and checks whether the
+// job is over besides after each exit. The part of a remote process may arrive after the exits of those that have
+// finished without it.
 const recheckInterval = time.Second
 
 // Run starts the ranks and waits for them. For each rank, it returns the outcome of the last process that
@@ -267,10 +274,25 @@ func (c *Supervisor) supervise(signals <-chan os.Signal) {
 			if c.roster.incomplete {
 				c.finishIfOver()
 			}
+			c.killExcluded()
 			c.checkEarlyExits()
 		}
 	}
 }
+
+// parts returns the part of each rank, which is zero unless the rank is running.
+func (c *Supervisor) parts() []notify.State {
+	parts := make([]notify.State, len(c.processes))
+	for rank, p := range c.processes {
+		if p != nil {
+			parts[rank] = p.Part()
+		}
+	}
+	return parts
+}
+
+// mostProcesses returns the number of processes that are running or can still be added.
+func (c *Supervisor) mostProcesses() int { return c.alive + max(c.MaxRanks-len(c.processes), 0) }
 
 // isSpare reports whether rank was launched as a spare.
 func (c *Supervisor) isSpare(rank int) bool { return rank >= c.Ranks-c.Spares && rank < c.Ranks }
@@ -365,6 +387,7 @@ func (c *Supervisor) Flush(p *Printer, signals <-chan os.Signal) error {
 
 // handleExit records o. It restarts the rank or starts a grace period, as o and the settings require.
 func (c *Supervisor) handleExit(o Outcome) {
+	o.Excluded = c.processes[o.Rank].killedAsExcluded && o.Signal == syscall.SIGKILL
 	c.processes[o.Rank] = nil
 	c.alive--
 

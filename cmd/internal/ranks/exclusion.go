@@ -1,0 +1,64 @@
+package ranks
+
+import (
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/ringo-ccl/ringo/internal/control/notify"
+)
+
+// exclusionGrace is the time in which a process that the job has excluded may exit with its own error, or call Join
+// again. It is not FailureGrace, which may be longer than the others are willing to wait for a replacement.
+const exclusionGrace = 2 * time.Second
+
+// killExcluded kills the processes that the running job has excluded, and that have not reacted for exclusionGrace.
+// Their exits are then failures like any other.
+//
+// A failure that is neither restarted nor tolerated ends the job. If the members can finish without the process, it
+// is then left alone until they have.
+func (c *Supervisor) killExcluded() {
+	if c.state != running {
+		return
+	}
+	parts := c.parts()
+	overdue := c.findOverdue(parts)
+
+	mostProcesses := c.mostProcesses() - len(overdue)
+	waitsInVain := func(part notify.State) bool { return part.Waits.MinSize > mostProcesses }
+	mustKill := c.KeepGoing || slices.ContainsFunc(parts, waitsInVain)
+
+	restarts := c.Restarts
+	for _, p := range overdue {
+		if p.killedAsExcluded {
+			restarts-- // its exit is on its way
+		}
+	}
+	for _, p := range overdue {
+		if !p.killedAsExcluded && (restarts > 0 || mustKill) {
+			restarts--
+			p.killedAsExcluded = true
+			p.Forward(syscall.SIGKILL) // a frozen process handles no other signal
+		}
+	}
+}
+
+// findOverdue returns the processes that have been excluded for exclusionGrace. parts is the result of c.parts.
+func (c *Supervisor) findOverdue(parts []notify.State) (overdue []*supervised) {
+	for _, part := range parts {
+		c.roster.recordEvictions(part)
+	}
+
+	for rank, p := range c.processes {
+		switch {
+		case p == nil:
+		case !c.roster.isExcluded(parts[rank]):
+			p.excludedSince = time.Time{}
+		case p.excludedSince.IsZero():
+			p.excludedSince = time.Now()
+		case time.Since(p.excludedSince) >= exclusionGrace:
+			overdue = append(overdue, p)
+		}
+	}
+	return overdue
+}
