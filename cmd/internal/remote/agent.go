@@ -42,8 +42,8 @@ type agent struct {
 	local   ranks.Local
 
 	children  map[int]*child // those whose output has not ended, by their number in messages
-	drains    chan message
-	suspended atomic.Bool // the launcher is, by Ctrl-Z
+	ends      chan message   // kindExit and then kindDrained of each child
+	suspended atomic.Bool    // the launcher is, by Ctrl-Z
 }
 
 // A child is a process of an agent.
@@ -82,7 +82,7 @@ func RunAgent() error {
 		dir:      dir,
 		local:    ranks.Local{Watchdog: watchdog, TempDir: dir},
 		children: map[int]*child{},
-		drains:   make(chan message),
+		ends:     make(chan message),
 	}
 	go a.receive()
 	go a.conn.keepAlive(interval, agentPatience, nil, a.onSilence)
@@ -146,9 +146,9 @@ func (a *agent) serve() error {
 				return nil
 			}
 			a.handle(m)
-		case drained := <-a.drains:
-			a.forget(drained.Process)
-			a.conn.send(drained)
+		case end := <-a.ends:
+			a.recordEnd(end)
+			a.conn.send(end)
 		case <-ticker.C:
 			a.sendParts()
 		case <-a.silence:
@@ -157,12 +157,13 @@ func (a *agent) serve() error {
 	}
 }
 
+// killAll does not report the exits, so that the launcher takes the processes for lost with their host.
 func (a *agent) killAll() {
 	for _, c := range a.children {
 		c.Stop(syscall.SIGKILL)
 	}
-	for range len(a.children) {
-		<-a.drains
+	for len(a.children) > 0 {
+		a.recordEnd(<-a.ends)
 	}
 }
 
@@ -198,7 +199,7 @@ func (c *child) handle(m message) {
 	}
 }
 
-// start starts a process, and a goroutine that reports its exit, and sends the end of its output to a.drains.
+// start starts a process, and a goroutine that sends its exit and the end of its output to a.ends.
 func (a *agent) start(number int, s *start) error {
 	c := &child{outputs: map[int]*output{
 		syscall.Stdout: newOutput(a.conn, number, syscall.Stdout),
@@ -248,16 +249,20 @@ func (a *agent) start(number int, s *start) error {
 	}
 	go func() {
 		outcome := p.Wait()
-		a.conn.send(message{Kind: kindExit, Process: number, Outcome: &outcome})
-		a.drains <- message{Kind: kindDrained, Process: number, Ending: p.Drain()}
+		a.ends <- message{Kind: kindExit, Process: number, Outcome: &outcome}
+		a.ends <- message{Kind: kindDrained, Process: number, Ending: p.Drain()}
 	}()
 	return nil
 }
 
-// forget removes a child whose output has ended.
-func (a *agent) forget(number int) {
-	c := a.children[number]
-	delete(a.children, number)
+// recordEnd handles a message of a.ends. It removes the child once its output has ended.
+func (a *agent) recordEnd(m message) {
+	if m.Kind != kindDrained {
+		return
+	}
+
+	c := a.children[m.Process]
+	delete(a.children, m.Process)
 	if c.input != nil {
 		close(c.input)
 	}
