@@ -87,3 +87,14 @@ work() { sleep 6; }
 		assert.Equal(t, test.kills, strings.Count(jobs[i].Stderr.String(), "was excluded"), "%s: %s", test.name, jobs[i].Stderr)
 	}
 }
+
+// TestSlowJoinerIsNotKilled has a replacement that the job evicts because it is still loading its data.
+func TestSlowJoinerIsNotKilled(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	j := startTraining(t, "1.1=die 1.2=load", "-np", "2", "--restarts", "3")
+	j.await("admitted joining ranks", 2)
+	j.create("proceed")
+	j.finish(0, map[string]int{"restarting": 1, "finished with 2 ranks": 2})
+	assert.Contains(t, j.output, "a joining rank is not ready")
+}

@@ -22,6 +22,7 @@ import (
 //	quit       exits with status 0 after the first step
 //	doomed     is killed once the file "proceed" exists
 //	late       waits for the file "resume" before it joins
+//	load       takes longer between Join and Next than the launcher leaves to an excluded rank
 //	pause      waits for the file "resume" after the first step
 //	shape      has another model
 //	setting    has another setting of the group
@@ -83,6 +84,10 @@ func trainAs(action string) error {
 		log.Fatal(errOtherProgram)
 	}
 	defer job.Close()
+
+	if action == "load" {
+		<-time.After(7 * time.Second)
+	}
 
 	count := []int64{0}
 	tensors := ddp.Tensors{ddp.NewTensor("count", count)}
