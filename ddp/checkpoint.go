@@ -181,8 +181,8 @@ func (j *Job) adoptMostAdvanced(ctx context.Context, state State) error {
 //
 // A nil error means that the checkpoint is on stable storage. It appears atomically, with the name
 // checkpoint-FENCE-STEP.zip. The latest checkpoint is the one with the highest [Job.Fence], and then the
-// highest step. Checkpoint keeps the new checkpoint and the one before it. It deletes older ones, and partial
-// files that killed writers have left behind.
+// highest step. Checkpoint keeps the new checkpoint and the one before it. It deletes older ones, so the
+// directory needs room for three. Before it writes, it deletes what killed writers have left behind.
 //
 // If a job that started later has written to the directory, its checkpoints have a higher fencing number, so
 // Resume would never choose a checkpoint of this job. Checkpoint then writes nothing, and all ranks leave the
@@ -208,6 +208,13 @@ func (j *Job) Checkpoint(ctx context.Context, state State) error {
 
 func (j *Job) writeCheckpoint(state State) error {
 	c := &j.checkpoints
+	id := checkpointID{fence: j.Fence(), step: j.step}
+
+	// This comes first, because even Claim needs room.
+	if err := c.dir.deleteLeftovers(id); err != nil {
+		j.Logger().Warn("cannot delete the files of killed writers", "cause", err)
+	}
+
 	latest, _, err := c.dir.latest() // its fencing number is 0 if there is none
 	if err != nil {
 		return err
@@ -221,7 +228,6 @@ func (j *Job) writeCheckpoint(state State) error {
 		return err
 	}
 
-	id := checkpointID{fence: j.Fence(), step: j.step}
 	var written []tensorInfo
 	err = c.dir.create(id, func(f *os.File) (err error) {
 		written, err = writeArchive(f, j.step, tensors)

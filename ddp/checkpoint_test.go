@@ -7,10 +7,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"math"
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 
@@ -212,6 +214,25 @@ func TestCheckpointPrunes(t *testing.T) {
 		for _, name := range kept {
 			assert.Contains(t, files, name)
 		}
+	})
+}
+
+// The state is read after the room has been made, and before anything is written.
+func TestLeftoversAreDeletedBeforeWrite(t *testing.T) {
+	dir := checkpointDir(testenv.TempDir(t))
+	newCluster(t, Config{}).run(1, func(ctx context.Context, j *Job) {
+		require.NoError(t, j.Resume(ctx, string(dir), Tensors{}))
+		for step := range 3 {
+			putCheckpoint(t, string(dir), checkpointID{1, step})
+		}
+		require.NoError(t, os.WriteFile(dir.pathAs(partialName, checkpointID{2, 3}), nil, 0o600))
+
+		var found []string
+		require.NoError(t, j.Checkpoint(ctx, stateFunc(func() []Tensor {
+			found = slices.Collect(maps.Keys(readDir(t, string(dir))))
+			return nil
+		})))
+		assert.ElementsMatch(t, []string{"checkpoint-1-1.zip", "checkpoint-1-2.zip"}, found)
 	})
 }
 

@@ -87,7 +87,7 @@ func (d checkpointDir) create(id checkpointID, write func(*os.File) error) error
 		err = os.Rename(f.Name(), d.path(id))
 	}
 	if err != nil {
-		_ = os.Remove(f.Name()) // otherwise the next prune does
+		_ = os.Remove(f.Name()) // otherwise the next writer does
 		return err
 	}
 	return syncDir(string(d))
@@ -112,13 +112,22 @@ func syncDir(path string) error {
 	return err
 }
 
-// prune deletes the files that precede the checkpoint own, except for the latest complete one. It never
-// touches a later file, because the caller may have been superseded.
-func (d checkpointDir) prune(own checkpointID) error {
-	return errors.Join(d.removeBefore(own, completeName, 1), d.removeBefore(own, partialName, 0))
+// keptCheckpoints is the number of checkpoints that a directory has between writes.
+const keptCheckpoints = 2
+
+// deleteLeftovers frees the room that the coming checkpoint own needs. A killed writer leaves a partial file or, if
+// it has not got to prune, one checkpoint too many.
+func (d checkpointDir) deleteLeftovers(own checkpointID) error {
+	return errors.Join(d.removeBefore(own, partialName, 0), d.removeBefore(own, completeName, keptCheckpoints))
 }
 
-// removeBefore deletes the files with the given format that precede own, except for the latest keep.
+// prune deletes the checkpoints that the new checkpoint own has displaced.
+func (d checkpointDir) prune(own checkpointID) error {
+	return d.removeBefore(own, completeName, keptCheckpoints-1)
+}
+
+// removeBefore deletes the files with the given format that precede own, except for the latest keep. It never
+// touches a later file, because the caller may have been superseded.
 func (d checkpointDir) removeBefore(own checkpointID, format string, keep int) error {
 	ids, err := d.list(format)
 	if err != nil {

@@ -48,9 +48,10 @@ package gomlx
 //     still 1. The program arrives at that run, which takes no step and returns the results of its last step
 //     again. Since no call was interrupted, the program does not count as catching up: Save and OnRankZero
 //     work on the way, and a call that differs from the position starts as a new call.
-//   - After Save, and until the checkpoint of step 220, Stage is 2. The counter shows that the program has
-//     moved past the second run, so the position names no call. There is no backup and no arrival. The halving
-//     takes effect, as it should, and the third run starts normally.
+//   - After Save, but before the third run, Stage is 2. The counter shows that the program has moved past the
+//     second run, so the position names no call. There is no backup and no arrival. The halving takes effect, as
+//     it should, and the third run starts normally. Since the halving has changed the store after Save, that run
+//     begins with a checkpoint of its own; see saves.amend.
 //
 // If only one rank is killed, its replacement does the same four things. It gets the state from a
 // survivor, as of the survivors' next step, instead of from a checkpoint.

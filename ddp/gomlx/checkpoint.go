@@ -32,6 +32,9 @@ import (
 // an error, count that run in a declared integer before Save. Otherwise a restart ignores this checkpoint, and
 // uses the one before.
 //
+// If a variable or a hyperparameter of a declared store changes between Save and the next run or [Backend.Next], the
+// job writes the checkpoint again before its next step.
+//
 // In a loop over [Backend.TrainStep], call Save between iterations. If another TrainStep follows it without a
 // [Backend.Next], that step returns allreduce.ErrInvalid, since a restart would repeat a part of the iteration.
 // A program that runs a train.Loop after such a loop must call Save in between, with the handler that it has passed
@@ -72,7 +75,13 @@ func (b *Backend) Save(h *checkpoint.Handler) error {
 
 	s.betweenCalls = true
 	s.checksum = b.state.values.checksum()
-	return s.saveState()
+	if err := s.saveState(); err != nil {
+		return err
+	}
+
+	s.stores, err = b.state.checksumStores()
+	s.comparesStores = err == nil
+	return err
 }
 
 // SaveOnStepFn replaces h.SaveOnStepFn. It returns a hook for train.EveryNSteps, train.PeriodicCallback and
@@ -116,7 +125,7 @@ type saves struct {
 	requests []handler // the checkpoints that this rank has asked for, at most one per directory
 
 	// supersedes means that the state must be saved again before the next step. The latest checkpoint names a run
-	// that has ended, so a restart from it would repeat the code after that run. See also calls.endLoop.
+	// that has ended, so a restart from it would repeat the code after that run. See also calls.endLoop and amend.
 	supersedes  bool
 	hasState    bool // Resume has found a checkpoint with the state
 	savedAtStop bool
@@ -126,6 +135,12 @@ type saves struct {
 	// values at the next call.
 	betweenCalls bool
 	checksum     uint32
+
+	// comparesStores means that Save has written the state since the latest call or step. stores identifies the
+	// declared stores in that checkpoint; see amend.
+	comparesStores bool
+	stores         uint64
+	warnedOfChange bool
 
 	// counts holds handler.count for each handler of the state's stores, as of the latest call of noteHandlers. A
 	// count changes only if the program calls Handler.Save directly.
@@ -167,6 +182,14 @@ func (s *saves) save(h handler) error {
 // write saves a checkpoint from this rank. See calls.snapshot for asOfEnd.
 func (s *saves) write(h handler, asOfEnd bool) (err error) {
 	b := s.backend
+
+	// The job's other directories may be on the same disk, and their next checkpoint may never come.
+	for _, other := range s.handlers() {
+		if !other.loadsOnly && other.Dir() != "" && other.Dir() != h.Dir() {
+			other.deleteLeftovers(b.job.Fence())
+		}
+	}
+
 	switch {
 	case h.store.Loader() == nil: // Finalize detaches all handlers
 		err = invalidf("the store has been finalized; call Backend.Save and Close before that")
@@ -363,6 +386,9 @@ func (s *saves) checkCall(r *replica, isFirst bool) error {
 			"repeats what the value records; count each run in a declared integer, and call Save after updating all values")
 	}
 	s.betweenCalls = false
+	if err := s.amend(r == nil); err != nil {
+		return err
+	}
 
 	switch {
 	case !isFirst || b.calls.isCatchingUp(): // calls.arrive undoes whatever a handler has loaded
@@ -375,6 +401,34 @@ func (s *saves) checkCall(r *replica, isFirst bool) error {
 		if _, known := s.counts[weak.Make(h.Handler)]; !known && !h.loadsOnly {
 			return invalidf("%s would replace the resumed variables with those of its own checkpoint; build it before Resume", h)
 		}
+	}
+	return nil
+}
+
+// amend requests another checkpoint if the declared stores have changed since Save. It reads the variables only in
+// the first call after a Save, so other steps cost nothing.
+//
+// The change may be at the end of the program's loop, which a restart skips, or at its top, which a restart runs
+// again. The new checkpoint is right in both cases: it contains the change, and its position names the call that is
+// starting, so the arrival undoes a repetition.
+func (s *saves) amend(inNext bool) error {
+	if !s.comparesStores {
+		return nil
+	}
+	s.comparesStores = false
+
+	b := s.backend
+	current, err := b.state.checksumStores()
+	if err != nil || current == s.stores {
+		return err
+	}
+	s.supersedes = true
+
+	// Before a run, such a change is the usual way to set up a stage.
+	if inNext && !s.warnedOfChange {
+		s.warnedOfChange = true
+		b.logOnLeader().Warn("a store has changed between Save and Next, so the checkpoint is written again; "+
+			"make the change before Save or after Next", "step", b.job.Step())
 	}
 	return nil
 }

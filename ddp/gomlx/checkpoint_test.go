@@ -375,6 +375,40 @@ func TestTwoHandlersAfterRestart(t *testing.T) {
 	}
 }
 
+// The write fails, as it would on a full disk, so whatever is gone afterward was deleted before it.
+func TestRoomIsMadeBeforeWrite(t *testing.T) {
+	skipOnXLA(t)
+	dir, bestDir := t.TempDir(), t.TempDir()
+	onRanks(t, 1, func(b *gomlx.Backend) {
+		store := newStore(b)
+		saved := must(checkpoint.Build(store).Dir(dir).Keep(3).Done())
+		require.NoError(t, b.Resume(saved))
+		for range 3 {
+			require.NoError(t, b.Save(saved))
+		}
+	})
+
+	leftovers := []string{filepath.Join(dir, "incomplete-1-fence-1"), filepath.Join(bestDir, "incomplete-1-fence-1")}
+	for _, path := range leftovers {
+		require.NoError(t, os.Mkdir(path, 0o700))
+	}
+
+	onRanks(t, 1, func(b *gomlx.Backend) {
+		store := newStore(b)
+		saved := handlerIn(dir, store) // it keeps two, so there is one too many
+		handlerIn(bestDir, store)
+		require.NoError(t, b.Resume(saved))
+		before := must(saved.ListCheckpoints())
+
+		store.SetParam("not JSON", func() {})
+		require.ErrorContains(t, b.Save(saved), "unsupported type")
+		assert.Equal(t, before[1:], must(saved.ListCheckpoints()))
+	})
+	for _, path := range leftovers {
+		assert.NoDirExists(t, path)
+	}
+}
+
 func TestLeftoversOfKilledWritersAreRemoved(t *testing.T) {
 	skipOnXLA(t)
 	dir := t.TempDir()

@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"github.com/gomlx/gomlx/core/tensors"
-	"github.com/gomlx/gomlx/ml/model"
 	"github.com/gomlx/gomlx/ml/train"
 )
 
@@ -487,6 +486,6 @@ func (d *shardedDataset) correctEndStep() error {
 // setEndStep sets the loop's field, and the variable through which graphs read it.
 func (d *shardedDataset) setEndStep(end int) error {
 	d.loop.EndStep = end
-	v := d.loop.Trainer.Store().GetVariable(model.JoinPath(train.TrainerAbsoluteScope, train.TrainLastStepVarName))
+	v := d.loop.Trainer.Store().GetVariable(lastStepPath)
 	return v.SetValue(tensors.FromScalar(int64(end)))
 }

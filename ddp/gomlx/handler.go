@@ -343,6 +343,10 @@ func checksumFiles(path string) (string, error) {
 func (h handler) write(c contents, job *ddp.Job) error {
 	dir := h.Dir()
 	fence := job.Fence()
+	if err := h.makeRoom(job); err != nil {
+		return err
+	}
+
 	staging, err := os.MkdirTemp(dir, fmt.Sprint(stagingPrefix, "*", fenceLabel, fence))
 	if err != nil {
 		return err
@@ -361,11 +365,8 @@ func (h handler) write(c contents, job *ddp.Job) error {
 	// This rank may have been evicted without knowing it, and the remaining ranks may save after this check. That
 	// does no harm. The name that is chosen below sorts before the name of their checkpoint, and this rank deletes
 	// only checkpoints that are in this list.
-	existing, err := h.ListCheckpoints()
+	existing, err := h.claim(job)
 	if err != nil {
-		return err
-	}
-	if err := job.Claim(dir, highestFence(existing)); err != nil {
 		return err
 	}
 
@@ -374,19 +375,51 @@ func (h handler) write(c contents, job *ddp.Job) error {
 		return err
 	}
 
-	// Keep applies to each label separately, so that a checkpoint with a label never deletes one from which the program
-	// can certainly resume. A new checkpoint without a label also deletes all checkpoints that have one.
-	displaced := slices.DeleteFunc(slices.Clone(existing), func(name string) bool { return labelOf(name) != c.label })
-	displaced = displaced[:h.excess(len(displaced))]
-	if c.label == "" && h.keep > 0 {
-		displaced = append(displaced, slices.DeleteFunc(existing, func(name string) bool { return labelOf(name) == "" })...)
-	}
-
 	name := fmt.Sprint(renumbered, c.label, checksumLabel, checksum, fenceLabel, fence)
 	if err := publish(filepath.Join(staging, staged), filepath.Join(dir, name)); err != nil {
 		return err
 	}
-	return errors.Join(h.remove(displaced), h.deleteLeftovers(fence))
+	return h.remove(h.displaced(existing, c.label))
+}
+
+// claim returns the names of the directory's checkpoints, unless another job has taken it over.
+func (h handler) claim(job *ddp.Job) ([]string, error) {
+	existing, err := h.ListCheckpoints()
+	if err != nil {
+		return nil, err
+	}
+	return existing, job.Claim(h.Dir(), highestFence(existing))
+}
+
+// makeRoom deletes all that a killed writer would have deleted, since the coming checkpoint may need its room.
+func (h handler) makeRoom(job *ddp.Job) error {
+	h.deleteLeftovers(job.Fence()) // first, because even claim needs room
+
+	existing, err := h.claim(job)
+	if err != nil || len(existing) == 0 {
+		return err
+	}
+
+	earlier, latest := existing[:len(existing)-1], existing[len(existing)-1]
+	if !isOwn(latest) {
+		return nil
+	}
+	return h.remove(h.displaced(earlier, labelOf(latest)))
+}
+
+// displaced returns those of the earlier checkpoints that a new one with the given label replaces.
+//
+// Keep applies to each label separately, so that a checkpoint with a label never deletes one from which the program
+// can certainly resume. A new checkpoint without a label also deletes all checkpoints that have one.
+func (h handler) displaced(earlier []string, label string) []string {
+	alike := slices.DeleteFunc(slices.Clone(earlier), func(name string) bool { return labelOf(name) != label })
+	oldest := alike[:h.excess(len(alike))]
+	if label != "" || h.keep < 0 {
+		return oldest
+	}
+
+	labeled := slices.DeleteFunc(slices.Clone(earlier), func(name string) bool { return labelOf(name) == "" })
+	return append(oldest, labeled...)
 }
 
 // saveIn writes a checkpoint to an empty directory and returns its name.
@@ -486,18 +519,33 @@ func (h handler) remove(names []string) error {
 
 // deleteLeftovers deletes what killed writers have left behind: temporary directories, and data files without a
 // JSON file. It deletes only those with a lower fencing number than fence.
-func (h handler) deleteLeftovers(fence uint64) error {
-	entries, err := os.ReadDir(h.Dir())
+//
+// The writer may instead be an evicted rank that is just publishing its checkpoint. Its directory therefore goes
+// first, so that it cannot add a JSON file after its data file has been deleted.
+func (h handler) deleteLeftovers(fence uint64) {
+	h.deleteEarlier(fence, func(name string) bool { return strings.HasPrefix(name, stagingPrefix) })
+	h.deleteEarlier(fence, h.isOrphan)
+}
+
+// deleteEarlier deletes the selected entries of the directory whose fencing number is lower than fence. It ignores
+// errors: an entry that remains matters only if a write lacks room, and that write reports it.
+func (h handler) deleteEarlier(fence uint64, selected func(name string) bool) {
+	entries, _ := os.ReadDir(h.Dir())
 	for _, entry := range entries {
 		name := entry.Name()
-		base, isData := strings.CutSuffix(name, checkpoint.BinDataSuffix)
-		isIndex := func(other os.DirEntry) bool { return other.Name() == base+checkpoint.JsonNameSuffix }
-
-		isEarlier := fenceOf(name) > 0 && fenceOf(name) < fence
-		isOrphan := isData && isEarlier && !slices.ContainsFunc(entries, isIndex)
-		if isOrphan || (isEarlier && strings.HasPrefix(name, stagingPrefix)) {
-			_ = os.RemoveAll(filepath.Join(h.Dir(), name)) // its writer may still be adding to it
+		if own := fenceOf(name); own > 0 && own < fence && selected(name) {
+			_ = os.RemoveAll(filepath.Join(h.Dir(), name))
 		}
 	}
-	return err
+}
+
+// isOrphan reports whether name is a data file without a JSON file.
+func (h handler) isOrphan(name string) bool {
+	base, isData := strings.CutSuffix(name, checkpoint.BinDataSuffix)
+	if !isData {
+		return false
+	}
+
+	_, err := os.Stat(filepath.Join(h.Dir(), base+checkpoint.JsonNameSuffix))
+	return errors.Is(err, os.ErrNotExist)
 }

@@ -197,6 +197,7 @@ func (c *calls) continueIteration() error {
 		return c.retractCheckpoint(savedWithinIteration)
 	}
 	b.saves.betweenCalls = false
+	b.saves.comparesStores = false // a restart would repeat any change since Save, as a part of this iteration
 
 	it.hasTrained = true
 	it.isSaved = false

@@ -178,6 +178,88 @@ func TestSaveWithinAnIteration(t *testing.T) {
 	assert.ErrorContains(t, refusal(t, dir, runningAllSteps(options{})), message)
 }
 
+// The program changes its store between Save and the following call, and gives up in the third of four iterations.
+func TestChangeAfterSave(t *testing.T) {
+	skipOnXLA(t)
+	halve := func(p *program) {
+		if v := p.Trainer.Store().GetVariable(biasesPath); v != nil {
+			must(0, tensors.MutableFlatData(v.MustValue(), func(flat []float64) { flat[0] /= 2 }))
+		}
+	}
+	count := func(p *program) {
+		store := p.Trainer.Store()
+		changes, _ := store.GetParam("/changes")
+		text, _ := changes.(string)
+		store.SetParam("/changes", text+"x")
+	}
+	nothing := func(*program) {}
+	step := func(p *program) error { return p.iteration(span(0, 4)) }
+	run := func(p *program) error { return p.runSteps(2) }
+
+	for name, test := range map[string]struct {
+		top    func(*program)
+		train  func(*program) error
+		bottom func(*program)
+	}{
+		"after Save, with Next": {nothing, step, halve},
+		"before Next":           {halve, step, nothing},
+		"after Save, with runs": {nothing, run, halve},
+		"before a run":          {halve, run, nothing},
+		"hyperparameter":        {nothing, step, count},
+	} {
+		// finish returns the variables and the hyperparameter after launches that end in the given iterations.
+		finish := func(ends ...int) (variables map[string][]float64, changes any) {
+			dir := t.TempDir()
+			for _, end := range ends {
+				onRanks(t, 2, func(b *gomlx.Backend) {
+					var declared tally
+					p := must(resumeProgram(b, options{checkpoint: dir, optimizer: sgd}, &declared))
+					for declared.Runs < 4 {
+						test.top(p)
+						must(0, test.train(p))
+						if declared.Runs == end {
+							return
+						}
+						declared.Runs++
+						must(0, p.save())
+						test.bottom(p)
+					}
+
+					if b.Job().IsLeader() {
+						variables = p.variables()
+						changes, _ = p.Trainer.Store().GetParam("/changes")
+					}
+				})
+			}
+			return variables, changes
+		}
+
+		t.Run(name, func(t *testing.T) {
+			want, wantChanges := finish(forever)
+			got, gotChanges := finish(2, forever)
+			assertVariables(t, want, got, recoveryTolerance)
+			assert.Equal(t, wantChanges, gotChanges)
+		})
+	}
+}
+
+func TestUnchangedStoreIsSavedOnce(t *testing.T) {
+	skipOnXLA(t)
+	mustLaunch(t, func(b *gomlx.Backend) error {
+		var declared tally
+		p := must(resumeProgram(b, options{checkpoint: t.TempDir()}, &declared))
+		for declared.Runs < 2 {
+			must(0, p.runSteps(1+declared.Runs))
+			assert.Len(t, must(p.checkpoint.ListCheckpoints()), declared.Runs)
+
+			declared.Runs++
+			must(0, p.save())
+			must(p.Trainer.Eval(b.ShardEval(p.Trainer, samples{batch: 4, end: 4})))
+		}
+		return nil
+	})
+}
+
 func TestSaveJustAfterNext(t *testing.T) {
 	skipOnXLA(t)
 	dir := t.TempDir()

@@ -4,11 +4,13 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 	"weak"
 
 	"github.com/gomlx/gomlx/ml/model"
+	"github.com/gomlx/gomlx/ml/train"
 
 	"github.com/ringo-ccl/ringo/ddp"
 )
@@ -140,6 +142,30 @@ func (s *state) header(asOfEnd bool) (stateHeader, error) {
 		})
 	}
 	return h, nil
+}
+
+// lastStepPath is the variable through which graphs read the end of the current run. Each run sets it.
+var lastStepPath = model.JoinPath(train.TrainerAbsoluteScope, train.TrainLastStepVarName)
+
+// checksumStores identifies the variables and hyperparameters of the declared stores, except for the variables that
+// GoMLX sets anew in each run or evaluation.
+func (s *state) checksumStores() (sum uint64, err error) {
+	for i, store := range s.stores {
+		sum += combine(uint64(i), hash(reflect.ValueOf(hyperparametersOf(store))))
+
+		for v := range store.IterVariables() {
+			if !v.HasValue() || isAuxiliary(v.Path()) || v.Path() == lastStepPath {
+				continue
+			}
+
+			t, err := variable{Variable: v, name: storePrefix(i) + v.Path()}.tensor()
+			if err != nil {
+				return 0, err
+			}
+			sum += combine(hashBytes([]byte(t.String())), hashBytes(t.Data))
+		}
+	}
+	return sum, nil
 }
 
 // hyperparametersOf returns the hyperparameters of store that are part of the state. They are limited to the
