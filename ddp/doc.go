@@ -5,12 +5,12 @@
 // Without error handling, a training loop is:
 //
 //	job, err := ddp.Join(ctx, ddp.Config{})
-//	defer job.Close()
+//	defer func() { err = errors.Join(err, job.Close()) }()
 //	sampler, err := ddp.NewSampler(len(data), batchSize, seed)
 //	state := ddp.Tensors{ddp.NewTensor("weights", weights), sampler.Tensor()}
 //	err = job.Resume(ctx, "checkpoints", state)
 //	reducer, err := ddp.NewReducer[float32](ctx, job, []int{len(weights)})
-//	defer reducer.Close()
+//	defer func() { err = errors.Join(err, reducer.Close()) }()
 //	for job.Step() < steps {
 //		err = job.Next(ctx, state)
 //		_, err = reducer.Run(ctx, func() error {

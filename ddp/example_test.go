@@ -53,7 +53,7 @@ const (
 )
 
 // train runs one rank.
-func train(ctx context.Context, job *ddp.Job, dir string, weights []float64, epochs int) error {
+func train(ctx context.Context, job *ddp.Job, dir string, weights []float64, epochs int) (err error) {
 	sampler, err := ddp.NewSampler(samples, batchSize, seed)
 	if err != nil {
 		return err
@@ -62,7 +62,7 @@ func train(ctx context.Context, job *ddp.Job, dir string, weights []float64, epo
 	if err != nil {
 		return err
 	}
-	defer reducer.Close()
+	defer func() { err = errors.Join(err, reducer.Close()) }()
 
 	// If a rank fails, the others run this again with larger shards.
 	compute := func() error {

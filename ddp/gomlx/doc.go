@@ -1,7 +1,7 @@
 // Package gomlx makes a GoMLX program data-parallel. Apart from the import, three lines change:
 //
 //	backend, err := gomlx.Wrap(compute.New())
-//	defer backend.Close()
+//	defer func() { err = cmp.Or(err, backend.Close()) }()
 //	_, err = loop.RunSteps(backend.Shard(loop, gomlx.Epochs(dataset)), steps)
 //
 // The program then gives the result of one process on the whole batch, up to the order of

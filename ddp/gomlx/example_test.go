@@ -3,6 +3,7 @@ package gomlx_test
 // docs/guides/training.md quotes trainModel and TestGuideGather.
 
 import (
+	"cmp"
 	"fmt"
 	"log"
 	"testing"
@@ -33,12 +34,12 @@ func Example_exitStatus() {
 	ddp.Exit(err)
 }
 
-func trainModel(modelFn train.ModelFn, lossFn train.LossFn, dataset train.Dataset, steps int) error {
+func trainModel(modelFn train.ModelFn, lossFn train.LossFn, dataset train.Dataset, steps int) (err error) {
 	backend, err := gomlx.Wrap(compute.New()) // instead of compute.New() or compute.MustNew()
 	if err != nil {
 		return err
 	}
-	defer backend.Close() // added
+	defer func() { err = cmp.Or(err, backend.Close()) }() // added
 
 	trainer := train.NewTrainer(backend, model.NewStore(), modelFn, lossFn, adam(), nil, nil)
 	loop := train.NewLoop(trainer)

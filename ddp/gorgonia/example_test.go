@@ -30,7 +30,7 @@ func Example() {
 	// Output: y = 3.00x + 1.00
 }
 
-func run(ctx context.Context, dir string) error {
+func run(ctx context.Context, dir string) (err error) {
 	job, err := ddp.Join(ctx, ddp.Config{})
 	if err != nil {
 		return err
@@ -40,7 +40,7 @@ func run(ctx context.Context, dir string) error {
 	if err != nil {
 		return errors.Join(err, job.Close())
 	}
-	defer m.machine.Close()
+	defer func() { err = errors.Join(err, m.machine.Close()) }()
 
 	const epochs = 10
 	err = train(ctx, job, dir, m, epochs)
@@ -63,7 +63,7 @@ const (
 )
 
 // train runs one rank.
-func train(ctx context.Context, job *ddp.Job, dir string, m *line, epochs int) error {
+func train(ctx context.Context, job *ddp.Job, dir string, m *line, epochs int) (err error) {
 	sampler, err := ddp.NewSampler(exampleSamples, exampleBatchSize, exampleSeed)
 	if err != nil {
 		return err
@@ -73,7 +73,7 @@ func train(ctx context.Context, job *ddp.Job, dir string, m *line, epochs int) e
 	if err != nil {
 		return err
 	}
-	defer solver.Close()
+	defer func() { err = errors.Join(err, solver.Close()) }()
 
 	for job.Step() < epochs*sampler.StepsPerEpoch() {
 		if job.Step()%sampler.StepsPerEpoch() == 0 {

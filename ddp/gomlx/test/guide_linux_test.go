@@ -3,6 +3,7 @@ package test
 // docs/guides/training.md quotes these programs.
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -103,7 +104,7 @@ func trainEpochs(backend *gomlx.Backend, dir string) (result, error) {
 	return r, nil
 }
 
-func trainSamples(backend *gomlx.Backend, dir string) (result, error) {
+func trainSamples(backend *gomlx.Backend, dir string) (_ result, err error) {
 	const examples, batchSize, seed, epochs, period = 50, 8, 1, 4, 3
 	path := filepath.Join(dir, "loss.txt")
 
@@ -119,7 +120,7 @@ func trainSamples(backend *gomlx.Backend, dir string) (result, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer log.Close()
+	defer func() { err = cmp.Or(err, log.Close()) }()
 
 	writeLoss := func(loop *train.Loop, metrics []*tensors.Tensor) error {
 		_, err := fmt.Fprintf(log, "%d %.4f\n", loop.LoopStep, metrics[1].Value())

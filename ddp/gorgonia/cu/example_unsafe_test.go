@@ -25,7 +25,7 @@ func Example_training() {
 	// Output: 4.50 <nil>
 }
 
-func train(ctx context.Context, device cu.Device, config ddp.Config) (float32, error) {
+func train(ctx context.Context, device cu.Device, config ddp.Config) (weight float32, err error) {
 	const steps, batchSize = 20, 10
 
 	m, err := newModel(device)
@@ -37,21 +37,21 @@ func train(ctx context.Context, device cu.Device, config ddp.Config) (float32, e
 	if err != nil {
 		return 0, err
 	}
-	defer gpu.Close()
+	defer func() { err = errors.Join(err, gpu.Close()) }()
 
 	config.Group.Device = gpu // selects the nearest NIC
 	job, err := ddp.Join(ctx, config)
 	if err != nil {
 		return 0, err
 	}
-	defer job.Close()
+	defer func() { err = errors.Join(err, job.Close()) }()
 
 	state := ddp.Tensors{ddp.NewDeviceTensor[float32]("weight", gpu.Memory(m.weight, 4))}
 	reducer, err := ddp.NewDeviceReducer[float32](ctx, job, gpu, []int{1})
 	if err != nil {
 		return 0, err
 	}
-	defer reducer.Close()
+	defer func() { err = errors.Join(err, reducer.Close()) }()
 
 	compute := func() error {
 		first, end := job.Shard(batchSize)

@@ -8,6 +8,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"flag"
 	"fmt"
@@ -47,7 +48,7 @@ func main() {
 	ddp.Exit(run())
 }
 
-func run() error {
+func run() (err error) {
 	const seed, checkpointSteps = 1, 100
 
 	training, heldOut, err := readText(*textFile)
@@ -65,7 +66,7 @@ func run() error {
 	if err != nil {
 		return err
 	}
-	defer backend.Close()
+	defer func() { err = cmp.Or(err, backend.Close()) }()
 
 	var saved *checkpoint.Handler
 	if *checkpointDir != "" {

@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -21,12 +22,12 @@ import (
 
 func main() { ddp.Exit(run()) }
 
-func run() error {
+func run() (err error) {
 	backend, err := gomlx.Wrap(compute.New()) // instead of compute.New()
 	if err != nil {
 		return err
 	}
-	defer backend.Close() // added
+	defer func() { err = cmp.Or(err, backend.Close()) }() // added
 
 	inputs := []float32{-4, -3, -2, -1, 1, 2, 3, 4}
 	labels := []float32{-11, -8, -5, -2, 4, 7, 10, 13}
@@ -52,12 +53,8 @@ func run() error {
 	}
 
 	// All ranks call Save, and one of them runs the function.
-	err = backend.Job().Save(context.Background(), ddp.Tensors{}, func() error {
+	return backend.Job().Save(context.Background(), ddp.Tensors{}, func() error {
 		_, err := fmt.Printf("y = %.1fx + %.1f\n", slope.MustValue().Value(), bias.MustValue().Value())
 		return err
 	})
-	if err != nil {
-		return err
-	}
-	return backend.Close()
 }

@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 
 	"github.com/gomlx/compute"
@@ -26,13 +27,10 @@ func run() error {
 	if err != nil {
 		return err
 	}
-	defer backend.Close()
 
 	store := model.NewStore()
-	if err := fitLine(backend, store, "checkpoints"); err != nil {
-		return err
-	}
-	if err := backend.Close(); err != nil {
+	err = fitLine(backend, store, "checkpoints")
+	if err := cmp.Or(err, backend.Close()); err != nil {
 		return err
 	}
 
