@@ -178,12 +178,10 @@ func (m *model) step(ctx context.Context, value float32) error {
 		return err
 	}
 
-	first, end := m.job.Shard(batchSize)
-	m.reducer.Begin(ctx, end-first)
-	m.gradient[0] = value
-	m.reducer.Ready(0, m.gradient)
-	m.reducer.Ready(1, m.gradient)
-	samples, err := m.reducer.Wait()
+	samples, err := m.reduce(ctx, value)
+	for errors.Is(err, ErrRepeat) {
+		samples, err = m.reduce(ctx, value)
+	}
 	if err != nil {
 		return err
 	}
@@ -191,6 +189,15 @@ func (m *model) step(ctx context.Context, value float32) error {
 	m.samples += samples
 	m.update()
 	return nil
+}
+
+func (m *model) reduce(ctx context.Context, value float32) (samples int, err error) {
+	first, end := m.job.Shard(batchSize)
+	m.reducer.Begin(ctx, end-first)
+	m.gradient[0] = value
+	m.reducer.Ready(0, m.gradient)
+	m.reducer.Ready(1, m.gradient)
+	return m.reducer.Wait()
 }
 
 func (m *model) update() {

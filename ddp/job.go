@@ -24,6 +24,9 @@ var (
 	ErrStopped = errors.New("job stopped on request")
 	// ErrLeft means that this rank has left the job to the others. See [Job.Leave].
 	ErrLeft = errors.New("rank left the job on request")
+	// ErrRepeat means that a step has not taken effect, because it lacks the samples of a rank that has failed.
+	// All ranks get it, and should compute the step again. See [Reducer.Wait].
+	ErrRepeat = errors.New("the step must be repeated, because it lacks the samples of a failed rank")
 	// ErrDiverged means that a tensor of the [State] is no longer the same on all ranks.
 	ErrDiverged = errors.New("replicas diverged")
 	// ErrSuperseded means that another job has written to the directory of this job's checkpoints. All ranks have
@@ -117,7 +120,9 @@ type Job struct {
 	step          int
 	startedAt     int          // step at the latest Next
 	shard, shards int          // rank and size when the step's samples were divided
-	batchSize     int          // of all ranks in this step, or 0 if the program has not asked for a shard
+	stepRead      atomic.Bool  // the program has called Step since then
+	sampled       bool         // it has called Sampler.Shard since then
+	usedShards    int          // shards at the latest call of Shard in this step, or 0
 	samplers      []samplerKey // used since the latest call began
 	origin        origin
 	joinedAt      int64
@@ -283,10 +288,21 @@ func (j *Job) Fence() uint64 {
 }
 
 // Step returns the number of completed steps. Each successful step of a [Reducer] adds one.
-func (j *Job) Step() int { return j.step }
+func (j *Job) Step() int {
+	j.stepRead.Store(true)
+	return j.step
+}
+
+// FollowsStep reports whether the program has called both [Job.Step] and [Sampler.Shard] since the result of
+// [Job.Shard] could last change. A loop that does so in each iteration takes its place from the job, so it computes
+// a batch again if the step does not advance. FollowsStep is for adapters that handle [ErrRepeat] for the program.
+func (j *Job) FollowsStep() bool { return j.stepRead.Load() && j.sampled }
 
 // EndStep adds one to [Job.Step], for adapters that run their steps with [Job.Exchange].
-func (j *Job) EndStep() { j.step++ }
+func (j *Job) EndStep() {
+	j.step++
+	j.usedShards = 0
+}
 
 // SetStep sets the number of completed steps, for adapters that load their runtime's checkpoints instead of
 // calling [Job.Resume]. Call it before the first [Job.Next], which copies the step and the state of the most
@@ -322,17 +338,18 @@ func (j *Job) JoinedAt() int { return int(j.joinedAt) }
 func (j *Job) FailAfterClose(cause error) { j.afterClose = cause }
 
 // Shard returns this rank's part [first, end) of a batch of n samples in the current step. The sizes
-// of the parts differ by at most one, and may be zero. The result changes only in [Job.Next], and
-// before the callback of [Reducer.Run].
+// of the parts differ by at most one, and may be zero. The result changes only in [Job.Next], before the
+// callback of [Reducer.Run], and when [Reducer.Wait] returns [ErrRepeat].
 func (j *Job) Shard(n int) (first, end int) {
-	j.batchSize = n
+	j.usedShards = j.shards
 	return partition(n, j.shard, j.shards)
 }
 
 // divideSamples makes Shard divide batches among the current ranks.
 func (j *Job) divideSamples() {
 	j.shard, j.shards = j.rank, j.size
-	j.batchSize = 0
+	j.stepRead.Store(false)
+	j.sampled = false
 }
 
 // partition divides n items into nearly equal parts and returns the bounds of one.

@@ -102,8 +102,7 @@ func TestSurvivorsOneStepApart(t *testing.T) {
 }
 
 func TestFailuresBeforeCommit(t *testing.T) {
-	var log logBuffer
-	newCluster(t, Config{BucketBytes: 1}, log.option()).run(4, func(ctx context.Context, j *Job) {
+	newCluster(t, Config{BucketBytes: 1}).run(4, func(ctx context.Context, j *Job) {
 		m := newModel(t, j)
 		rank := j.Rank()
 		j.barrier = func(g *allreduce.Group, ctx context.Context) error {
@@ -118,12 +117,12 @@ func TestFailuresBeforeCommit(t *testing.T) {
 			return
 		}
 
-		// The step covers only the samples of ranks 2 and 3.
+		// Ranks 2 and 3 have repeated the step with the whole batch.
 		require.NoError(t, err)
 		assert.InDeltaSlice(t, []float32{2.5, 2.5}, m.weights, 1e-6)
-		assert.Equal(t, batchSize/2, m.samples)
+		assert.Equal(t, batchSize, m.samples)
+		assert.Equal(t, 1, j.Step())
 	})
-	assert.Contains(t, log.String(), "step=0 missing_ranks=2 missing_samples=6")
 }
 
 // Two random ranks of four are canceled at random times. The other two must end with equal weights.
@@ -423,6 +422,7 @@ func TestDivergenceBetweenCallsOfNext(t *testing.T) {
 			err = m.step(ctx, 1)
 			if err == nil {
 				second.Begin(ctx, 1)
+				second.Ready(0, nil)
 				_, err = second.Wait()
 			}
 			m.weights[0] = float32(j.Rank())

@@ -23,13 +23,13 @@ type Float interface{ float32 | float64 }
 //
 // A step consists of any number of calls of Accumulate, then one of Begin, and then one of Ready for each
 // gradient. Make these calls in the callback of [Reducer.Run], which repeats them after a failure so that no
-// samples are lost. If they cannot be repeated, make them directly and then call [Reducer.Wait]. Accumulate,
-// Begin and Ready return no errors; Run or Wait reports them.
+// samples are lost. If they cannot be in a callback, make them directly, call [Reducer.Wait], and repeat them if
+// it returns [ErrRepeat]. Accumulate, Begin and Ready return no errors; Run or Wait reports them.
 //
 // With Run, a Reducer holds one copy of the gradients, and sums it in place. Wait cannot recompute the
-// gradients after a failure, so it must keep them intact to send them again. On several ranks, the first step
-// that uses Wait therefore allocates a second copy for the result. With Config.BFloat16, both Run and Wait use
-// a second copy, in bfloat16. Later steps do not allocate.
+// gradients after a failure that all ranks survive, so it must keep them intact to send them again. On several
+// ranks, the first step that uses Wait therefore allocates a second copy for the result. With Config.BFloat16,
+// both Run and Wait use a second copy, in bfloat16. Later steps do not allocate.
 //
 // A Reducer is not safe for concurrent use. For gradients on a GPU, use a [DeviceReducer].
 //
@@ -64,8 +64,9 @@ func (r *Reducer[T]) Accumulate(samples int, gradients [][]T) {
 // Ready copies gradient i, the mean over the samples passed to Begin. The calls may come in any order.
 // The first one waits until all ranks have called Begin.
 //
-// The gradient of a parameter that this rank did not use counts as zero. Pass nil for it, or omit the
-// call, which delays its bucket and the later ones until Wait.
+// Pass nil for a parameter that this rank did not use, whose gradient counts as zero. If the call for any
+// gradient is missing, Run or Wait returns [allreduce.ErrInvalid], and this rank leaves the job. Only a rank
+// that has passed 0 samples to Begin may omit calls.
 func (r *Reducer[T]) Ready(i int, g []T) {
 	r.ready(i, gradient{Memory: mem.Of(g), unused: g == nil})
 }
@@ -94,17 +95,17 @@ type reducer struct {
 
 	steps int // completed
 
-	ctx            context.Context // not nil between Begin and Wait
-	running        bool            // in Run
-	samplers       samplerSummary  // used before Begin
-	missingSamples int             // of the ranks that have failed since the batch was divided
-	accumulated    int             // samples passed to Accumulate
-	samples        int             // samples passed to Begin
-	total          int             // samples of all ranks
-	divisor        float64         // ready parts of input hold the sum over this rank's samples divided by it
-	counting       *allreduce.Work // the exchange that determines total
-	started        int             // number of buckets
-	err            error           // of the current attempt
+	ctx         context.Context // not nil between Begin and Wait
+	running     bool            // in Run
+	samplers    samplerSummary  // used before Begin
+	partial     bool            // the ranks of this attempt have not computed all shards of the batch
+	accumulated int             // samples passed to Accumulate
+	samples     int             // samples passed to Begin
+	total       int             // samples of all ranks
+	divisor     float64         // ready parts of input hold the sum over this rank's samples divided by it
+	counting    *allreduce.Work // the exchange that determines total
+	started     int             // number of buckets
+	err         error           // of the current attempt
 }
 
 // A gradient is an argument of Accumulate or Ready.
@@ -294,7 +295,8 @@ func (r *reducer) ready(i int, g gradient) {
 // to Accumulate, Begin and Ready. If it does not call Begin, the last micro-batch is empty. If a rank
 // fails, Run may call compute again with the larger shards of the survivors, so that the step covers the
 // whole batch. compute must therefore leave the state as it is. It must not call Wait or the job's
-// collective methods. An error of compute makes this rank leave the job.
+// collective methods. An error of compute makes this rank leave the job. So does a shard that the program has
+// selected before Run and that a failure has made too small, for which Run returns [allreduce.ErrInvalid].
 func (r *reducer) Run(ctx context.Context, compute func() error) (samples int, err error) {
 	j := r.job
 	if r.running || r.accumulated > 0 {
@@ -315,7 +317,7 @@ func (r *reducer) Run(ctx context.Context, compute func() error) (samples int, e
 		if r.ctx == nil {
 			r.Begin(ctx, 0)
 		}
-		r.omitRemaining()
+		r.completeGradients("Run")
 		if j.err != nil {
 			return j.err
 		}
@@ -325,10 +327,11 @@ func (r *reducer) Run(ctx context.Context, compute func() error) (samples int, e
 	return r.endStep(err)
 }
 
-// Wait completes a step whose calls were made outside [Reducer.Run], and has the same results as Run. Unlike
-// Run, it cannot recompute the samples of a rank that fails during the step, so the means may lack them. Rank 0
-// then logs a warning, which includes the number of missing samples if the program has used [Sampler.Shard] or
-// [Job.Shard].
+// Wait completes a step whose calls were made outside [Reducer.Run], and has the same results as Run.
+//
+// Unlike Run, it cannot recompute the samples of a rank that has failed since the batch was divided. It then
+// discards the gradients and returns [ErrRepeat] on all ranks. The job remains usable and stays at the same
+// [Job.Step]. Skip the update, select this rank's samples again, and repeat the step's calls.
 func (r *reducer) Wait() (samples int, err error) {
 	j := r.job
 	switch {
@@ -337,41 +340,34 @@ func (r *reducer) Wait() (samples int, err error) {
 	case r.ctx == nil:
 		r.misuse("Wait: call Begin first")
 	}
-	r.omitRemaining()
+	r.completeGradients("Wait")
 
 	err = j.err
 	if err == nil {
 		err = j.transact(r.ctx, r.finishAttempt)
 	}
-	if err == nil {
-		r.warnOfMissingSamples()
-	}
 	return r.endStep(err)
 }
 
-// omitRemaining counts the gradients that are not ready as zero.
-func (r *reducer) omitRemaining() {
+// completeGradients checks that the program has passed all gradients to Ready, and has computed them for its current
+// shard. An empty micro-batch has no gradients that could be forgotten, so completeGradients makes its calls itself.
+func (r *reducer) completeGradients(method string) {
+	if j := r.job; j.usedShards > 0 && j.usedShards != j.shards {
+		r.misuse("%s: the samples were selected for %d ranks, but %d remain; call Shard in the callback of Run, "+
+			"or again after ErrRepeat", method, j.usedShards, j.shards)
+	}
+
 	for i := range r.entries {
-		if !r.entries[i].ready {
+		switch {
+		case r.entries[i].ready:
+		case r.samples == 0:
 			r.ready(i, gradient{unused: true})
+		default:
+			r.misuse("%s: Ready was not called for gradient %d of %d; call it for every gradient, with nil "+
+				"for an unused parameter", method, i, len(r.entries))
+			return
 		}
 	}
-}
-
-// warnOfMissingSamples logs a warning if the step has committed with fewer ranks than its batch was divided
-// among.
-func (r *reducer) warnOfMissingSamples() {
-	j := r.job
-	missingRanks := j.shards - r.group.Size()
-	if missingRanks == 0 || j.rank != 0 {
-		return
-	}
-
-	logger := j.Logger().With("step", j.step, "missing_ranks", missingRanks)
-	if j.batchSize > 0 {
-		logger = logger.With("missing_samples", r.missingSamples)
-	}
-	logger.Warn("the step lacks the samples of ranks that failed or left")
 }
 
 // endStep completes a step and returns its number of samples. err is the result of its transaction.
@@ -379,6 +375,12 @@ func (r *reducer) endStep(err error) (int, error) {
 	r.resetStep()
 	if err != nil {
 		return 0, err
+	}
+
+	if r.partial {
+		r.job.divideSamples()
+		return 0, fmt.Errorf("ddp: step %d: %w; compute its gradients again with the new shards, or use Reducer.Run, "+
+			"which does that itself", r.job.step, ErrRepeat)
 	}
 
 	// The means belong in input. They can be put there only now, because until the commit a repeated attempt could
@@ -457,7 +459,7 @@ func (r *reducer) startAttempt() {
 	r.job.setStatus(status{
 		call:     callReduce,
 		samples:  int64(r.accumulated + r.samples),
-		shard:    int64(r.job.shard),
+		shards:   int64(r.job.shards),
 		samplers: r.samplers,
 		layout:   r.layout,
 	})
@@ -558,16 +560,15 @@ func (r *reducer) awaitTotal() {
 		return
 	}
 
-	j := r.job
+	// A rank that has recovered in an earlier call may have divided the batch among fewer ranks than the others
+	// have. Deciding by the statuses gives all ranks the same answer.
+	statuses := r.job.statuses
 	r.total = 0
-	covered := 0 // the samples of the batch in the shards of the ranks that remain
-	for i := range j.statuses {
-		s := &j.statuses[i]
-		r.total += int(s.samples)
-		first, end := partition(j.batchSize, int(s.shard), j.shards)
-		covered += end - first
+	r.partial = false
+	for i := range statuses {
+		r.total += int(statuses[i].samples)
+		r.partial = r.partial || int(statuses[i].shards) != len(statuses)
 	}
-	r.missingSamples = j.batchSize - covered
 	r.divisor = float64(max(r.total, 1))
 }
 
@@ -597,8 +598,8 @@ func (r *reducer) startBuckets() {
 // finishAttempt waits for the buckets and commits. In a new group, it first starts them again.
 func (r *reducer) finishAttempt() error {
 	if r.group != r.job.group {
-		// input is still divided by the old group's total, so rescale it. If the exchange fails, the
-		// divisor stays, no bucket starts, and r.err is returned below.
+		// input is not yet divided by the total if the previous exchange has failed, so rescale it. If this one
+		// fails too, the divisor stays, no bucket starts, and r.err is returned below.
 		previous := r.divisor
 		r.startAttempt()
 		r.awaitTotal()

@@ -100,6 +100,8 @@ func testWeightedMean[T Float](t *testing.T) {
 					r.Accumulate(2, [][]T{{4}, nil, nil})
 					r.Begin(ctx, 3)
 					r.Ready(0, []T{8})
+					r.Ready(1, nil)
+					r.Ready(2, nil)
 				case 2:
 					r.Begin(ctx, 2)
 					r.Ready(2, []T{4.0 / 3})
@@ -139,6 +141,7 @@ func TestBucketCompletesBeforeWait(t *testing.T) {
 		<-r.buckets[0].work.Done()
 
 		assert.Equal(t, []float32{0.5}, r.Mean(1))
+		r.Ready(2, nil)
 		_, err := r.Wait()
 		assert.NoError(t, err)
 	})
@@ -149,6 +152,8 @@ func TestMismatchedReducers(t *testing.T) {
 		r := newReducer[float32](t, j, 1+j.Rank(), 2-j.Rank())
 		require.NoError(t, j.Next(ctx, Tensors{}))
 		r.Begin(ctx, 1)
+		r.Ready(0, nil)
+		r.Ready(1, nil)
 		_, err := r.Wait()
 		assert.ErrorContains(t, err, "gradients of different sizes")
 	})
@@ -185,6 +190,83 @@ func TestRunRecomputesAfterError(t *testing.T) {
 	})
 }
 
+// A rank that forgets a gradient fails. If any rank remains, it computes the whole batch.
+func TestForgottenReady(t *testing.T) {
+	for forgetful := 1; forgetful <= 3; forgetful++ {
+		newCluster(t, Config{BucketBytes: 1}).run(3, func(ctx context.Context, j *Job) {
+			r := newReducer[float64](t, j, 1, 1)
+			require.NoError(t, j.Next(ctx, Tensors{}))
+			forgets := j.Rank() < forgetful
+
+			samples, err := r.Run(ctx, func() error {
+				first, end := j.Shard(batchSize)
+				r.Begin(ctx, end-first)
+				r.Ready(0, []float64{1})
+				if !forgets {
+					r.Ready(1, []float64{2})
+				}
+				return nil
+			})
+			if forgets {
+				assert.ErrorIs(t, err, allreduce.ErrInvalid)
+				assert.ErrorContains(t, err, "Run: Ready was not called for gradient 1")
+				return
+			}
+
+			require.NoError(t, err)
+			assert.Equal(t, batchSize, samples)
+			assert.Equal(t, []float64{2}, r.Mean(1))
+		})
+	}
+}
+
+// The failure is over before the step begins, but the batch is still divided among three ranks.
+func TestWaitAfterEarlierFailure(t *testing.T) {
+	committed := make(chan struct{})
+	newCluster(t, Config{}).run(3, func(ctx context.Context, j *Job) {
+		m := newModel(t, j)
+		rank := j.Rank()
+		require.NoError(t, j.Next(ctx, m.state))
+
+		splitCommit(j, committed)
+		_, err := j.Mean(ctx, 1, 1)
+		if rank == 2 {
+			return
+		}
+		require.NoError(t, err)
+
+		_, err = m.reduce(ctx, 1)
+		require.ErrorIs(t, err, ErrRepeat)
+		assert.Zero(t, j.Step())
+
+		samples, err := m.reduce(ctx, 1)
+		require.NoError(t, err)
+		assert.Equal(t, batchSize, samples)
+	})
+}
+
+func TestShardOutsideRun(t *testing.T) {
+	newCluster(t, Config{}).run(3, func(ctx context.Context, j *Job) {
+		r := newReducer[float32](t, j, 1)
+		require.NoError(t, j.Next(ctx, Tensors{}))
+		rank := j.Rank()
+		first, end := j.Shard(batchSize)
+
+		_, err := r.Run(ctx, func() error {
+			if rank == 2 {
+				return errCrashed
+			}
+			r.Begin(ctx, end-first)
+			r.Ready(0, []float32{1})
+			return nil
+		})
+		if rank < 2 {
+			assert.ErrorIs(t, err, allreduce.ErrInvalid)
+			assert.ErrorContains(t, err, "call Shard in the callback of Run")
+		}
+	})
+}
+
 func TestReducerMisuse(t *testing.T) {
 	ctx := t.Context()
 	type reducer = *Reducer[float32]
@@ -212,6 +294,7 @@ func TestReducerMisuse(t *testing.T) {
 			_, _ = r.Run(ctx, nil)
 		}},
 		{"call Wait first", true, func(r reducer) { r.Begin(ctx, 1) }},
+		{"Wait: Ready was not called for gradient 0", true, func(reducer) {}},
 		{"index is 1", true, func(r reducer) { r.Ready(1, nil) }},
 		{"has 1 elements, want 2", true, func(r reducer) { r.Ready(0, []float32{1}) }},
 		{"abandoned", true, func(r reducer) { r.Close() }},

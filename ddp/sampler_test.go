@@ -60,6 +60,7 @@ func TestMismatchedSamplers(t *testing.T) {
 			}
 
 			r.Begin(ctx, 1)
+			r.Ready(0, nil)
 			_, err := r.Wait()
 			assert.ErrorIs(t, err, allreduce.ErrMismatch)
 			assert.ErrorContains(t, err, "rank 1 has a sampler of "+want)

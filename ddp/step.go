@@ -53,6 +53,7 @@ func (j *Job) Next(ctx context.Context, state State) error {
 	stop, err := j.agreeOnStep(ctx)
 	j.inNext = false
 	j.startedAt = j.step
+	j.usedShards = 0
 
 	if err == nil && j.entering {
 		err = j.completeEntry(ctx)

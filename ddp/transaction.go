@@ -24,7 +24,7 @@ type status struct {
 	history
 	commits, step, joinedAt int64
 	samples                 int64
-	shard                   int64   // the part of the batch that this rank has computed
+	shards                  int64   // the number of ranks among which this rank has divided the batch
 	sum                     float64 // of Mean
 	note                    Note    // of Exchange
 	samplers                samplerSummary

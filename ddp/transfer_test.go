@@ -153,6 +153,9 @@ func TestWeightsThatMove(t *testing.T) {
 					reducer.Ready(0, []float32{1})
 					reducer.Ready(1, []float32{1, 1})
 					_, err := reducer.Wait()
+					if errors.Is(err, ErrRepeat) { // the joining rank has left
+						continue
+					}
 					require.NoError(t, err)
 
 					for _, i := range test.moving {

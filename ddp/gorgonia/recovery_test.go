@@ -3,6 +3,7 @@ package gorgonia_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math"
 	"sync"
 	"sync/atomic"
@@ -91,7 +92,6 @@ func TestExampleRecovers(t *testing.T) {
 	}
 
 	t.Run("replaced rank", func(t *testing.T) {
-		// A failure at any other point than in Next would cost the step some samples.
 		cluster := allreducetest.NewCluster(t, allreducetest.InProcess(), allreducetest.Timeout(time.Minute),
 			allreducetest.FailRank(0, lastOperationOfNext(t)), allreducetest.Configure(func(c *allreduce.Config) { c.MinSize = 3 }))
 		dir := t.TempDir()
@@ -106,6 +106,16 @@ func TestExampleRecovers(t *testing.T) {
 			return completing(t, exampleRank{dir: dir})(ctx, group)
 		})
 	})
+
+	// The operations are those of the end of one Next, a whole step, and the start of the following one.
+	last := lastOperationOfNext(t)
+	for operation := last; operation <= last+6; operation++ {
+		t.Run(fmt.Sprint("crash in operation ", operation), func(t *testing.T) {
+			cluster := allreducetest.NewCluster(t, allreducetest.InProcess(), allreducetest.Timeout(time.Minute),
+				allreducetest.FailRank(0, operation))
+			cluster.Run(3, completing(t, exampleRank{dir: t.TempDir()}))
+		})
+	}
 
 	t.Run("all ranks killed", func(t *testing.T) {
 		dir := t.TempDir()
@@ -154,6 +164,59 @@ func lastOperationOfNext(t *testing.T) (last int) {
 		return err
 	})
 	return last
+}
+
+// Rank 2 fails instead of taking its first step. The others run loops that do not follow the job's step.
+func TestLoopThatCannotRepeat(t *testing.T) {
+	type stepFunc = func() error
+	for name, test := range map[string]struct {
+		loop func(*ddp.Job, stepFunc) error
+		want error
+	}{
+		"own counter": {want: ddp.ErrRepeat, loop: func(_ *ddp.Job, step stepFunc) error { return step() }},
+		"leader prints the step": {want: ddp.ErrRepeat, loop: func(job *ddp.Job, step stepFunc) error {
+			if job.IsLeader() {
+				t.Log(job.Step())
+			}
+			return step()
+		}},
+		"counter starts at the step": {want: allreduce.ErrInvalid, loop: func(job *ddp.Job, step stepFunc) (err error) {
+			for i := job.Step(); i < 2 && err == nil; i++ {
+				err = step()
+			}
+			return err
+		}},
+		"loop ends": {want: allreduce.ErrInvalid, loop: func(job *ddp.Job, step stepFunc) error {
+			t.Log(job.Step())
+			return step()
+		}},
+	} {
+		newCluster(t).Run(3, inJob(func(job *ddp.Job) {
+			sampler, err := ddp.NewSampler(100, 6, 1)
+			require.NoError(t, err)
+			n := newNetwork(t, 0, 2, 0)
+			before := n.values()
+			solver, err := gorgonia.NewSolver[float64](t.Context(), job, gg.NewVanillaSolver(), n.weights)
+			require.NoError(t, err)
+
+			fails := job.Rank() == 2
+			require.NoError(t, job.Do(t.Context(), func(*allreduce.Group) error { return nil }))
+			if fails {
+				job.Abort(errors.New("injected failure"))
+				assert.NoError(t, solver.Close())
+				return
+			}
+
+			err = test.loop(job, func() error {
+				solver.Samples = len(sampler.Shard(job))
+				return n.train(solver, 1)
+			})
+			err = errors.Join(err, solver.Close())
+			assert.ErrorIs(t, err, test.want, name)
+			assert.ErrorContains(t, err, "end the loop by Job.Step", name)
+			assert.Equal(t, before, n.values(), name)
+		}))
+	}
 }
 
 func TestAdamResumes(t *testing.T) {

@@ -1,9 +1,9 @@
 // Package gorgonia makes a Gorgonia program data-parallel by wrapping its solver:
 //
 //	job, err := ddp.Join(ctx, ddp.Config{})
-//	defer job.Close()
+//	defer func() { err = errors.Join(err, job.Close()) }()
 //	solver, err := gorgonia.ResumeSolver[float32](ctx, job, "checkpoints", sampler, gg.NewVanillaSolver(), weights)
-//	defer solver.Close()
+//	defer func() { err = errors.Join(err, solver.Close()) }()
 //	for job.Step() < steps {
 //		shard := sampler.Shard(job)
 //		// Run the machine on the shard, in pieces that are padded to the graph's size and masked.
@@ -15,8 +15,8 @@
 // Here gg is gorgonia.org/gorgonia. The example is the complete program. Gorgonia has no hook in the
 // backward pass, so communication starts after it. Only values in host memory are supported.
 //
-// The solver cannot repeat the program's computation. If a rank fails during a step, its samples may
-// therefore be missing from that step, and rank 0 logs a warning with their number.
+// If a rank fails during a step, the job stays at that step, so the loop computes the same batch again on the
+// remaining ranks. See [Solver.Step].
 //
 // Under a scheduler such as "ringsim deploy", the solver reports the step and the cost; see
 // [ddp.Job.ReportLoss]. If a step runs the machine several times, that is the cost of the last run only.
@@ -26,6 +26,7 @@ package gorgonia
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -51,6 +52,8 @@ type Solver[T ddp.Float] struct {
 	state   state[T]
 	reducer *ddp.Reducer[T]
 	cost    func() *gg.Node // calls findCost once; the graph may be incomplete until the first Step
+
+	repeating bool // the latest Step has returned nil without an update, and relies on the loop to repeat it
 }
 
 // NewSolver synchronizes the weights, whose values must have the element type T, and starts the first
@@ -166,17 +169,35 @@ func hasPrivateState(solver gg.Solver) bool {
 // Step averages the gradients, updates the weights and starts the next step. model must hold the
 // weights passed to NewSolver, in the same order. If the error is [ddp.ErrStopped] or [ddp.ErrLeft], the
 // update has taken effect. If no rank has samples, the gradients are zero.
+//
+// If a rank has failed and its samples are missing, Step only clears the gradients. The weights and [ddp.Job.Step]
+// stay as they are, and the program must compute the same batch again, with its new shard:
+//
+//   - A loop that calls both Job.Step and [ddp.Sampler.Shard] in each iteration does so by itself, and Step returns
+//     nil. Such a loop must end by Job.Step and derive its schedules from it, and not from a count of its iterations.
+//   - For any other loop, Step returns [ddp.ErrRepeat] on all ranks. The solver remains usable.
 func (s *Solver[T]) Step(model []gg.ValueGrad) error {
 	gradients, err := gradientsOf[T](s.state.weights, model)
 	if err != nil {
 		return err
 	}
 
+	followsStep := s.job.FollowsStep()
+	if s.repeating && !followsStep {
+		s.job.Abort(errNotRepeated)
+		return errNotRepeated
+	}
+	s.repeating = false
+
 	s.reducer.Begin(s.ctx, s.Samples)
 	for i, gradient := range gradients {
 		s.reducer.Ready(i, gradient)
 	}
-	if _, err := s.reducer.Wait(); err != nil {
+	_, err = s.reducer.Wait()
+	if errors.Is(err, ddp.ErrRepeat) {
+		return s.prepareRepetition(gradients, followsStep)
+	}
+	if err != nil {
 		return err
 	}
 
@@ -189,6 +210,43 @@ func (s *Solver[T]) Step(model []gg.ValueGrad) error {
 
 	s.reportCost()
 	return s.job.Next(s.ctx, &s.state)
+}
+
+const loopAdvice = "end the loop by Job.Step, and select the samples with Sampler.Shard"
+
+var errNotRepeated = fmt.Errorf("ddp/gorgonia: %w: the program has not repeated the step during which a rank failed; %s",
+	allreduce.ErrInvalid, loopAdvice)
+
+// prepareRepetition ends a Step that lacks samples. followsStep is the result of [ddp.Job.FollowsStep] for that step.
+func (s *Solver[T]) prepareRepetition(gradients [][]T, followsStep bool) error {
+	// The machine adds to the gradients, and it is the inner solver that normally clears them.
+	for _, gradient := range gradients {
+		mem.Clear(gradient)
+	}
+
+	// The ranks must decide alike, although one of them may have called Job.Step only to print it.
+	var own ddp.Note
+	if followsStep {
+		own[0] = 1
+	}
+	allFollow := false
+	err := s.job.Exchange(s.ctx, own, func(r ddp.Round) error {
+		allFollow = true
+		for rank := range r.Group().Size() {
+			allFollow = allFollow && r.Note(rank)[0] == 1
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+
+	if !allFollow {
+		return fmt.Errorf("ddp/gorgonia: %w; compute the same batch again with the new shards or, to repeat it without "+
+			"this error, %s", ddp.ErrRepeat, loopAdvice)
+	}
+	s.repeating = true
+	return nil
 }
 
 // Checkpoint writes the weights, the inner solver's state and the job's step to the directory of
@@ -219,8 +277,15 @@ func (s *Solver[T]) findCost() *gg.Node {
 	return costs[0]
 }
 
-// Close frees the solver's buffers.
-func (s *Solver[T]) Close() error { return s.reducer.Close() }
+// Close frees the solver's buffers. It returns [allreduce.ErrInvalid] if the loop has ended instead of repeating a
+// step; see [Solver.Step].
+func (s *Solver[T]) Close() error {
+	err := s.reducer.Close()
+	if s.repeating && s.job.Err() == nil {
+		return errors.Join(errNotRepeated, err)
+	}
+	return err
+}
 
 // state is the [ddp.State] of a Solver.
 type state[T ddp.Float] struct {
