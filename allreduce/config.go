@@ -158,7 +158,8 @@ type Config struct {
 	// PeerTimeout is how long a rank may be frozen or unreachable before it counts as failed. The default is
 	// RINGO_PEER_TIMEOUT or 10 seconds. With the default or a longer value, a group survives a network outage that
 	// lasts 4/5 of PeerTimeout; see docs/reference/failures.md. While a debugger has stopped a rank on the same
-	// Linux host, neither PeerTimeout nor JoinTimeout advances.
+	// Linux host, neither PeerTimeout nor JoinTimeout advances. On Linux, a rank whose garbage collector is held up
+	// counts as busy, and not as frozen.
 	PeerTimeout time.Duration
 	// WarnAfter is how long an operation may wait before the ranks log a warning that names the straggler. The
 	// default is 30 seconds. The warning is repeated whenever the wait has doubled, so by default after 60

@@ -13,7 +13,7 @@
 //
 // Ranks on the same host communicate through shared memory. Between hosts, they use RDMA if it is available and
 // TCP otherwise. The ranks find each other through the rendezvous store, a key-value service that by default
-// runs inside rank 0 and is then called the embedded store.
+// runs inside one of the ranks, usually rank 0, and is then called the embedded store.
 //
 // [Group.Split] and [Group.Sub] create subgroups. [NewMesh] arranges the ranks in a grid with subgroups along
 // each axis, and puts ranks that are close to each other in the same subgroup.

@@ -3,12 +3,15 @@ package allreduce_test
 // This file tests Recover. A rank that the test does not direct is alive but makes no call, so it counts as stuck.
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -20,7 +23,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
@@ -85,6 +87,29 @@ func (l *warningLog) matching(text string) []string {
 	return slices.DeleteFunc(slices.Clone(l.lines), func(line string) bool { return !strings.Contains(line, text) })
 }
 
+// evicted returns the sorted ranks whose eviction has been logged with a reason that contains text. A rank that has been
+// logged twice occurs twice.
+func (l *warningLog) evicted(text string) (ranks []int) {
+	eviction := regexp.MustCompile(`evicted ranks? ([^:]+): .*` + regexp.QuoteMeta(text))
+	span := regexp.MustCompile(`(\d+)(?:-(\d+))?`)
+
+	for _, line := range l.matching(text) {
+		match := eviction.FindStringSubmatch(line)
+		if match == nil {
+			continue
+		}
+		for _, bounds := range span.FindAllStringSubmatch(match[1], -1) {
+			first, _ := strconv.Atoi(bounds[1])
+			last, _ := strconv.Atoi(cmp.Or(bounds[2], bounds[1]))
+			for rank := first; rank <= last; rank++ {
+				ranks = append(ranks, rank)
+			}
+		}
+	}
+	slices.Sort(ranks)
+	return ranks
+}
+
 // Four of eight ranks are stuck.
 func TestRecoverExcludesAllStuckRanksTogether(t *testing.T) {
 	for _, limit := range []string{"deadline", "OpTimeout"} {
@@ -140,13 +165,11 @@ func testStuckHalf(t *testing.T, cfg allreduce.Config, order []int, limit, setup
 
 	assertTook(t, start, stallLimit+defaultJoinTimeout)
 	assert.Equal(t, want, launchRanksOf(c.groups[healthy[0]]))
-	if warnings := log.matching("excluding"); assert.Len(t, warnings, 1) {
-		assert.Contains(t, warnings[0], ranklist.Phrase(stuck))
-	}
+	assert.Equal(t, stuck, log.evicted("did not call Recover"))
 }
 
 // Only rank 0 has a limit, on a receive in a subgroup that numbers the ranks in reverse.
-func TestRecoverExcludesNamedRankAtOnce(t *testing.T) {
+func TestRecoverExcludesNamedRankEarly(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
 		c := newCluster(t, 4, cfg)
 		reversed := c.subgroup("reversed", 3, 2, 1, 0)

@@ -100,8 +100,8 @@ func (g *Group) Lost() []Member { return slices.Clone(g.lost) }
 //
 // Recover waits for every live rank, however long that takes, unless the program has set a limit. It has set one if
 // there is a Config.OpTimeout, or if cause is the timeout or the expired deadline of an operation. Recover then
-// excludes the rank that the timeout names, if any. When Config.JoinTimeout has passed, it also excludes all ranks
-// that still have not called it, and logs one warning that names them. A rank that hangs inside Recover, as in a
+// excludes the rank that the timeout names, unless that rank calls Recover too within 2 s. When Config.JoinTimeout has
+// passed, it also excludes all ranks that still have not called it. A rank that hangs inside Recover, as in a
 // device driver, is excluded in the same way after a second JoinTimeout. It is enough that one rank has a limit.
 //
 // After a failure other than a timeout, the missing ranks may just be computing. Recover therefore excludes them only
@@ -128,8 +128,10 @@ func (g *Group) Recover(ctx context.Context, cause error) (*Group, error) {
 	}
 
 	joiners := membership.JoinersOf(ctx)
-	vote := membership.Vote{Exclude: slices.Concat(joiners.Overdue, g.abortFor(cause))}
-	next, err := g.change(ctx, observe.Shrink, vote, g.patienceAfter(cause, joiners.Ranks))
+	vote := membership.Vote{}.Excluding(&g.conns.Generation.Record, joiners.Overdue, "just joined, and was not ready in time")
+	patience := g.patienceAfter(cause, joiners.Ranks)
+	patience.Stragglers = g.abortFor(cause)
+	next, err := g.change(ctx, observe.Shrink, vote, patience)
 
 	switch {
 	case err == nil:
@@ -243,6 +245,8 @@ func (g *Group) patienceAfter(cause error, joiners []int) *membership.Patience {
 // The new group can have new members, which lack the application's state; see [Member.Late]. Spares take
 // the ranks of the members that are gone. If fewer than Config.MinSize ranks would remain, Shrink waits
 // for spares or replacements until Config.JoinTimeout expires, and then returns [ErrTooFewRanks].
+//
+// The first remaining rank logs a warning with the reason for which each rank is left out, unless it has closed the group.
 //
 // Shrink returns [ErrEvicted] on a rank that is not in the new group, and [ErrStoreLost] if the store is gone.
 // If a live rank does not call Shrink within Config.JoinTimeout, or hangs inside it, the callers get an [ErrTimeout]

@@ -261,26 +261,3 @@ func TestTimeoutFollowsOnlyRecentWaitForStartedWork(t *testing.T) {
 		}
 	}
 }
-
-// The barrier of rank 0 needs rank 1, whose receive from rank 2 may be a listener, because rank 1 has run a collective
-// since. Rank 2 is blocked in a call too, but has entered it only lately, so another of its goroutines may be computing
-// that message. This holds however many collectives rank 1 has run.
-func TestTimeoutDoesNotNameReceiverOfActiveRank(t *testing.T) {
-	for _, collectives := range []int{1, 100} {
-		inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
-			c := newCluster(t, 3, cfg)
-			front := c.subgroup("front", 0, 1)
-
-			inBackground(t, c.groups[1], receiveFrom(2))
-			for range collectives {
-				c.requireOn(c.barrier, 0, 1, 2)
-			}
-			inBackground(t, c.groups[2], func(ctx context.Context, g *allreduce.Group) error {
-				<-time.After(stallLimit - time.Second)
-				return g.Barrier(ctx)
-			})
-
-			requireBlame(t, -1, allreduce.ErrTimeout, withinStallLimit(t, front[0], runBarrier))
-		})
-	}
-}

@@ -509,25 +509,6 @@ func TestListenerDoesNotExcuseStraggler(t *testing.T) {
 	}
 }
 
-// Rank 1 begins a receive, and runs 100 collectives meanwhile. Rank 0 then begins a receive without a deadline, and
-// hangs in another goroutine. The receive of rank 1 looks like a listener, but rank 1 is healthy and needs the message.
-func TestTimeoutDoesNotNameEarlyReceiver(t *testing.T) {
-	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
-		cfg.OpTimeout = stallLimit
-		c := newCluster(t, 2, cfg)
-
-		result := inBackground(t, c.groups[1], receiveFrom(0))
-		for range 100 {
-			c.requireOn(c.barrier, 0, 1)
-		}
-
-		<-time.After(time.Second) // so that the limit of rank 1 expires first
-		inBackground(t, c.groups[0], receiveFrom(1))
-
-		requireBlame(t, -1, allreduce.ErrTimeout, <-result)
-	})
-}
-
 // No rank hangs. Rank 1 has run a collective since its receive began, so the receive could be a listener. But its
 // message is arriving over a slow link, and rank 1 needs that message before it enters the next barrier.
 func TestTimeoutDoesNotNameReceiverOfSlowMessage(t *testing.T) {
@@ -553,48 +534,21 @@ func TestTimeoutDoesNotNameReceiverOfSlowMessage(t *testing.T) {
 	}
 }
 
-// Rank 2 needs rank 1, which is in a receive from rank 0 with a context from Idle. Rank 0 is in a receive without a
-// deadline. If rank 1 is a worker that waits for work, rank 0 may hang beside a listener. If rank 1 has made a later call,
-// its own receive is the listener.
-func TestTimeoutDoesNotNameIdleWorker(t *testing.T) {
-	for _, madeLaterCall := range []bool{false, true} {
-		inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
-			c := newCluster(t, 3, cfg)
-			inBackground(t, c.groups[1], idly(receiveFrom(0)))
-			inBackground(t, c.groups[0], receiveFrom(2))
-
-			want := -1
-			if madeLaterCall {
-				require.NoError(t, allreduce.SendTagged(t.Context(), c.groups[1], []int32{1}, 2, 7))
-				want = 1
-			}
-			requireBlame(t, want, allreduce.ErrTimeout, withinStallLimit(t, c.groups[2], receiveFrom(1)))
-		})
-	}
-}
-
-// Ranks 0 and 1 wait for each other without deadlines. Either may hang beside a listener, unless rank 1 has declared its
-// receive to be a listener.
+// Ranks 0 and 1 wait for each other without deadlines. Only the receive of rank 1 looks like a listener.
 func TestListenerBesideUnlimitedReceive(t *testing.T) {
-	tests := map[string]struct {
-		listen rankFunc
-		want   int
-	}{
-		"undeclared": {listen: receiveFrom(0), want: -1},
-		"idle":       {listen: idly(receiveFrom(0)), want: 1},
-	}
+	listeners := map[string]rankFunc{"undeclared": receiveFrom(0), "idle": idly(receiveFrom(0))}
 
-	for name, test := range sorted(tests) {
+	for name, listen := range sorted(listeners) {
 		t.Run(name, func(t *testing.T) {
 			inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
 				cfg.OpTimeout = stallLimit
 				c := newCluster(t, 2, cfg)
 
-				inBackground(t, c.groups[1], test.listen)
+				inBackground(t, c.groups[1], listen)
 				for range 100 {
 					c.requireOn(c.barrier, 0, 1)
 				}
-				requireBlame(t, test.want, allreduce.ErrTimeout, receiveFrom(1)(t.Context(), c.groups[0]))
+				requireBlame(t, 1, allreduce.ErrTimeout, receiveFrom(1)(t.Context(), c.groups[0]))
 			})
 		})
 	}

@@ -132,7 +132,7 @@ func (t *tcpTransport) socketDialer(e endpoint, first dialResult, networks []int
 }
 
 // Call sends a request of the control channel to the rank that listens at addr, and returns its response.
-// After an outage, the request may arrive twice.
+// After an outage, the request may arrive twice. See also extension.ErrUnreachable and extension.ErrBusy.
 func (t *tcpTransport) Call(ctx context.Context, addr string, rank int, request []byte) ([]byte, error) {
 	dial := func() (net.Conn, error) { return t.dialAny(ctx, addr) }
 	for {
@@ -153,8 +153,12 @@ func (t *tcpTransport) dialAny(ctx context.Context, addr string) (net.Conn, erro
 		return nil, fmt.Errorf("%w: this host cannot dial %s", transport.ErrNotSupported, addr)
 	}
 
-	winner, _, err := t.dialParallel(ctx, target{addrs: candidates, socketID: e.socketID, peer: &e}, fallbackDelay)
-	if isHostUnreachable(err) {
+	to := target{addrs: candidates, socketID: e.socketID, peer: &e, reportsBusy: true}
+	winner, _, err := t.dialParallel(ctx, to, fallbackDelay)
+	switch {
+	case errors.Is(err, extension.ErrBusy): // whatever has happened at the other addresses
+		err = extension.ErrBusy
+	case isHostUnreachable(err):
 		err = fmt.Errorf("%w: %w", extension.ErrUnreachable, err)
 	}
 	return winner.nc, err
@@ -189,6 +193,9 @@ const (
 	// authFallbackDelay replaces fallbackDelay once an address has connected. It is long because
 	// the peer needs CPU time to authenticate.
 	authFallbackDelay = 3 * time.Second
+	// busyDelay is the pause before dialing a busy process again. It is short, because a connection must be waiting at
+	// the moment at which that process gets to accept one.
+	busyDelay = 10 * time.Millisecond
 )
 
 var (
@@ -204,6 +211,9 @@ type target struct {
 	from     string // a local network whose address should be the source, or ""; see sourceFor
 
 	peer *endpoint // the source of addrs, for the advice about NAT; may be nil
+
+	// reportsBusy makes the dial fail with extension.ErrBusy instead of waiting for a process that cannot run goroutines.
+	reportsBusy bool
 }
 
 // dialPreferred is like dialParallel, but uses a later address only if the first one fails or stays
@@ -427,6 +437,9 @@ func (r *dialRace) run(ctx context.Context) (winner dialResult, ok bool) {
 				return result, true
 			}
 			r.failed = append(r.failed, result)
+			if errors.Is(result.err, extension.ErrBusy) { // the other addresses lead to the same process
+				return dialResult{}, false
+			}
 			if result.addr == r.addrs[0] {
 				r.preferredFailed.Store(true)
 			}
@@ -451,7 +464,7 @@ func (r *dialRace) attempt(ctx context.Context, addr string) dialResult {
 	limit := dialLimit(r.t.Identity().PeerTimeout)
 	restarts := limit / handshakeSilence // together, they last for the limit
 	start := time.Now()
-	for ; ; restarts-- {
+	for {
 		connecting, cancel := runclock.WithTimeout(ctx, limit, errNoResponse)
 		nc, err := connectSocket(connecting, sourceFor(addr, r.from), addr, r.handleUnreachable)
 		cancel()
@@ -468,7 +481,14 @@ func (r *dialRace) attempt(ctx context.Context, addr string) dialResult {
 			return dialResult{addr: addr, nc: secured, retried: retried}
 		case ctx.Err() != nil:
 			return dialResult{addr: addr, err: errAuthIncomplete}
-		case !redial.IsUnreachable(err) || restarts == 0:
+		case errors.Is(err, extension.ErrBusy) && !r.reportsBusy:
+			if !sleep.For(ctx, busyDelay) {
+				return dialResult{addr: addr, err: errAuthIncomplete}
+			}
+			start = time.Now()
+		case redial.IsUnreachable(err) && restarts > 0:
+			restarts--
+		default:
 			return dialResult{addr: addr, err: err}
 		}
 	}

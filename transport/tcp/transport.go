@@ -100,7 +100,12 @@ func (t *tcpTransport) openSocket(ctx context.Context) (net.Listener, error) {
 	if t.cfg.Advertise != "" && !t.cfg.listensEverywhere() && !t.cfg.listensOnLoopbackOnly() {
 		hosts = append(hosts, netif.Loopback) // see withLoopback
 	}
-	return connlimit.Listen(ctx, hosts, t.cfg.Ports.Min, t.cfg.Ports.Max)
+
+	l, err := connlimit.Listen(ctx, hosts, t.cfg.Ports.Min, t.cfg.Ports.Max)
+	if err != nil {
+		return nil, err
+	}
+	return newCoveredListener(l, t.Identity().PeerTimeout), nil
 }
 
 // publishedAddr returns the address at which other ranks dial the socket that is bound to local.

@@ -232,6 +232,11 @@ func (cs *Connections) Leave(ctx context.Context, messages health.Messages) erro
 
 	flush := func(ctx context.Context) error { return transport.Flush(ctx, cs.Transport) }
 	err := cs.Health.Settle(ctx, flush, messages)
+
+	if cs.cfg.OpTimeout > 0 { // otherwise the departure waits for as long as the rank that serves the store is busy
+		departing, cancel = cs.Generation.WithLimit(departing, max(cs.cfg.OpTimeout, cs.cfg.PeerTimeout), nil)
+		defer cancel()
+	}
 	node.LeaveContext(departing, cs.Health.Ops.Begun())
 	cs.Health.Close()
 	return err

@@ -45,7 +45,7 @@ func avoidedByAny(members []member) membership.NetworkSet {
 // noteSuspectLink makes the next Shrink of any related group test the links, if a broken link has aborted cs.
 func (cs *Connections) noteSuspectLink() {
 	abort := cs.Generation.State().Abort
-	if abort == nil || abort.Kind != membership.LinkFailure {
+	if abort == nil || !abort.Kind.IsOfLink() {
 		return
 	}
 

@@ -38,7 +38,7 @@ func membersWith(transports []string, ranks ...localities) []member {
 }
 
 // TestSelectTransports checks which transport provides shared memory and how ranks are grouped into
-// hosts: by shared memory, then by machine, then by host name.
+// hosts: by shared memory, or else by machine.
 func TestSelectTransports(t *testing.T) {
 	// Transport "one" separates x from y, and "two" joins them.
 	x := localities{"one": "x", "two": "z"}
@@ -52,7 +52,7 @@ func TestSelectTransports(t *testing.T) {
 		"second connects more": {membersWith([]string{"one", "two", "net"}, x, x, y, y), "two", []int{4}},
 		"both connect all":     {membersWith([]string{"one", "two", "net"}, x, x), "one", []int{2}},
 		"first connects more":  {membersWith([]string{"two", "one", "net"}, x, x, y, y), "two", []int{4}},
-		"no shared memory":     {membersWith([]string{"net"}, nil, nil, nil), "", []int{2, 1}},
+		"no shared memory":     {membersWith([]string{"net"}, x, y, x), "", []int{2, 1}},
 		"one rank per host":    {membersWith([]string{"one", "net"}, x, y), "", []int{1, 1}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -72,7 +72,7 @@ func connectionsAt(hosts, locations []string, profile *calibration.Profile) *Con
 	}
 	cs := &Connections{Profile: profile}
 	for rank, host := range hosts {
-		cs.members = append(cs.members, member{Member: &membership.Member{Host: host}, Location: locations[rank]})
+		cs.members = append(cs.members, member{Member: &membership.Member{Host: host}, Machine: host, Location: locations[rank]})
 	}
 	cs.orderRing()
 	return cs

@@ -37,8 +37,9 @@ import (
 // isDoubtful), and the other calls are certain.
 //
 // A quiet process that has only doubtful calls is named as the straggler if no other process could be the straggler.
-// If there are several candidates, the search names none, because the program may exclude the named rank, and a
-// wrong name would cost the job a healthy rank.
+// That name is wrong if one of the calls is a real wait after all. Recover keeps such a process, because the abort ends
+// its call, and it then calls Recover too. Nothing wakes a process that is computing, however, which is why an active
+// one must not be named.
 
 // A survey holds the answers to a status query that have arrived so far, for each group that was asked.
 type survey map[membership.Address]*answers
@@ -87,15 +88,10 @@ type search struct {
 	outside  []*link // are quiet, and in no call
 	doubtful []*link // are quiet, and have only doubtful calls
 	active   []*link // would be in one of those two lists if they were quiet
-	unproven []*link // are only in receives without a deadline, which may be listeners that began after the last collective
 	silent   []*link // have not answered in time
 	slow     []*link // are within a collective, and need no other rank for it
-
-	// The processes through which a chain continues because they are in a blocking call, but which are active. Another of
-	// their goroutines may be computing.
-	working []*link
-	left    []*link // have closed the group, and are never named
-	cycle   *link   // leads to a process that is already in its chain
+	left     []*link // have closed the group, and are never named
+	cycle    *link   // leads to a process that is already in its chain
 
 	unasked []membership.Address // the groups that the survey lacks
 	pending bool                 // an answer that could change the result is missing
@@ -142,14 +138,6 @@ func (s survey) choose(c *call, certain, all *search) straggler {
 
 	answered := slices.Concat(all.outside, all.doubtful)
 	suspects := slices.Concat(answered, all.silent)
-
-	// Suppose that ranks 1 and 2 each wait for a message from the other. Only rank 1 has begun a collective since, so
-	// rank 1 seems to hang beside a listener. But the receive of rank 1 may be a real wait, and rank 2 may hang beside a
-	// listener that began after its last collective. Both ranks are therefore suspects. The same holds if rank 2 is in a
-	// collective, but is active. Another of its goroutines may then be computing the message for rank 1.
-	if len(all.doubtful) == 1 && !all.onlyListens(all.doubtful[0]) {
-		suspects = slices.Concat(suspects, all.unproven, all.working)
-	}
 
 	// A worker that waits for work has only a doubtful call, so it would normally be a suspect. Suppose, however,
 	// that all doubtful processes are such workers, and that exactly one process, such as their coordinator, is in
@@ -302,18 +290,6 @@ func (s *status) isSlowWithin(seq uint64, rank int) bool {
 	return s.Waiting == rank || (s.Running < seq && s.Waiting < 0)
 }
 
-// onlyListens reports whether none of the calls of l.member can be a real wait. Each must have a context from
-// Idle, or be a poll that the process gave up long ago. The receive of an idle worker is a real wait, although its
-// context is from Idle too.
-func (s *search) onlyListens(l *link) bool {
-	if l.awaitsWork() {
-		return false
-	}
-
-	mayMatter := func(c call) bool { return c.Role != listens && (!c.Polls || !s.hasEndedLongAgo(&c)) }
-	return !slices.ContainsFunc(l.status.Calls, mayMatter)
-}
-
 // awaitsWork reports whether l.member is an idle worker: its latest call is a receive with a context from Idle,
 // and that receive is in the same group as the call that needs l.member. The worker then has nothing to do
 // until its message arrives.
@@ -353,11 +329,7 @@ func (s *search) visit(l *link) {
 	certain := blocking
 	switch {
 	case len(blocking) > 0:
-		if s.isActive(l) {
-			s.working = append(s.working, l)
-		}
 	case len(possible) > 0:
-		s.unproven = append(s.unproven, l)
 		certain = mostTelling(possible)
 	case s.isActive(l):
 		s.active = append(s.active, l)

@@ -24,11 +24,13 @@ import (
 	"log/slog"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/transport"
@@ -365,7 +367,7 @@ func (m *Monitor) publish(e *errs.RankError, kind membership.AbortKind, failedAt
 	m.AwaitAbort(wait)
 
 	// If the store or a peer has answered, e is ignored.
-	if kind == membership.LinkFailure {
+	if kind.IsOfLink() {
 		e = m.rankError(e.Rank, e.Stage, fmt.Errorf("%w; the store is also unreachable, so this host's network may be down", e.Err))
 	}
 	return m.relayAndStop(membership.Relayed{Abort: m.newAbort(e, kind)}, e)
@@ -435,9 +437,18 @@ func (m *Monitor) Fail(ctx context.Context, err error) error {
 	// Both ranks may be alive, with a broken link between them. The next Shrink then tests that link.
 	_, fromTransport := errors.AsType[*transport.OpError](err)
 	if fromTransport && !peerClosed {
-		return m.publish(e, membership.LinkFailure, failedAt)
+		return m.publish(e, linkFailureKind(err), failedAt)
 	}
 	return m.publish(e, membership.Reported, failedAt)
+}
+
+// linkFailureKind returns the kind of abort for a connection that has failed with err. A kernel resets the connection
+// of an exiting process if that has unread data.
+func linkFailureKind(err error) membership.AbortKind {
+	if errors.Is(err, extension.ErrHungUp) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) {
+		return membership.HungUp
+	}
+	return membership.LinkFailure
 }
 
 // Expire is like Fail for a deadline that has passed while its caller was waiting for the latest collective. It

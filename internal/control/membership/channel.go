@@ -25,7 +25,8 @@ type Beacon interface {
 	// Reaches reports whether Call can use the address of m, which is not empty.
 	Reaches(m *Member) bool
 	// Call sends request to m, and returns the response of m's Handler. If m's host says that m no longer
-	// listens, the error wraps transport.ErrPeerClosed and does not wrap extension.ErrUnreachable.
+	// listens, the error wraps transport.ErrPeerClosed and does not wrap extension.ErrUnreachable. If the
+	// stand-in of m answers, the error wraps extension.ErrBusy.
 	Call(ctx context.Context, m *Member, request []byte) ([]byte, error)
 	Close() error
 }

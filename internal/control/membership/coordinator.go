@@ -98,16 +98,16 @@ func (v *view) tally() tally {
 		}
 	}
 	for _, rank := range banned {
-		t.fail(rank, Banned)
+		t.fail(rank, Banned, "evicted from a group that this one derives from")
 	}
 	return t
 }
 
-// fail stops waiting for rank, unless it has already left or failed.
-func (t *tally) fail(rank int, reason AbortKind) {
+// fail stops waiting for rank, unless it has already left or failed. why is the text of its Reason.
+func (t *tally) fail(rank int, kind AbortKind, why string) {
 	if t.record.value.has(rank) && t.requests[rank] != nil {
 		t.requests[rank] = nil
-		t.failures = append(t.failures, Abort{Kind: reason, Rank: rank, Reporter: noReporter})
+		t.failures = append(t.failures, Abort{Kind: kind, Rank: rank, Reporter: noReporter, Detail: why})
 	}
 }
 
@@ -587,6 +587,7 @@ func (t *tally) commit() *txn {
 	for _, rank := range old.Without(&next) {
 		if !slices.Contains(t.departed, rank) && !slices.Contains(t.closing, rank) {
 			next.Evicted = append(next.Evicted, old.Members[rank].ID)
+			next.Reasons = append(next.Reasons, Reason{LaunchRank: old.Members[rank].LaunchRank, Text: t.whyEvicted(rank)})
 		}
 	}
 
@@ -685,7 +686,7 @@ func (t *tally) excluded() []bool {
 // matters if one of its ends is not in next. A member may also ask for a test without suspecting a particular link.
 func (t *tally) suspectLink(next *Record) []int {
 	var suspects [][]int
-	if abort := &t.abort.value; abort.Kind == LinkFailure || abort.Kind == Stalled {
+	if abort := &t.abort.value; abort.Kind.IsOfLink() || abort.Kind == Stalled {
 		suspects = append(suspects, []int{abort.Reporter, abort.Rank})
 	}
 	for _, p := range t.requests {

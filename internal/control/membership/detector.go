@@ -20,7 +20,7 @@ type pingResult int
 
 const (
 	notPinged pingResult = iota
-	answered             // the process has responded, or a debugger holds it
+	answered             // the process or its stand-in has responded, or a debugger holds it
 	refused              // its host says that the process no longer listens
 	silent               // any other error, usually a timeout
 )
@@ -69,7 +69,7 @@ type evidence struct {
 	pingedAt time.Time // the start of the latest ping
 
 	held   bool      // a debugger held the member at the latest check
-	heldAt time.Time // the last time that a debugger held it
+	heldAt time.Time // the last time that a debugger held it, or that its stand-in answered for it
 }
 
 // A detector pings other members to find out whether their processes are running. It is needed only when a
@@ -199,12 +199,19 @@ func (d *detector) record(e *evidence, result pingResult, waited time.Duration, 
 	d.changed()
 }
 
-// ping is like send, but counts a process that a debugger holds as having answered.
+// ping is like send, but counts a process as having answered if it is alive and cannot run goroutines. That is so if a
+// debugger holds it, or if its stand-in has answered; see package standin.
 func (d *detector) ping(ctx context.Context, m *Member) (ended []uint64, err error) {
 	if d.isHeld(m) {
 		return nil, nil
 	}
 	ended, err = d.send(ctx, m)
+	if errors.Is(err, extension.ErrBusy) {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		d.entry(m).heldAt = d.sys.now()
+		return nil, nil
+	}
 	if err != nil && d.isHeld(m) {
 		return nil, nil
 	}

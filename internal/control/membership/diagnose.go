@@ -115,18 +115,22 @@ func (t *tally) awaited(worldSize int, arrived func(*presence) bool) (size int, 
 		return worldSize, t.emptySlots(worldSize)
 	}
 
+	var leaseless []int
 	excluded := t.excluded()
 	for rank, p := range t.requests {
-		// Omit the ranks without a lease. They will be evicted in any case, and the caller needs to learn which
-		// live rank is stuck.
-		if p == nil || p.closing || excluded[rank] || slices.Contains(t.missing, rank) {
-			continue
-		}
-
-		// A member that is in Agree is itself waiting, for one of the other ranks in the result.
-		if !arrived(p) && !t.isAgreeing(p) {
+		switch {
+		case p == nil || p.closing || excluded[rank]:
+		case slices.Contains(t.missing, rank):
+			leaseless = append(leaseless, rank)
+		case !arrived(p) && !t.isAgreeing(p): // a member that is in Agree is itself waiting, for one of the others
 			ranks = append(ranks, rank)
 		}
+	}
+
+	// A rank without a lease is usually about to be evicted, and the caller needs to learn which live rank is stuck. If
+	// there is none, the group is waiting for the ranks without a lease, whose stand-ins may still answer pings.
+	if len(ranks) == 0 {
+		ranks = leaseless
 	}
 	return len(t.requests), ranks
 }

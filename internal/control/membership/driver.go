@@ -30,7 +30,7 @@ type driver struct {
 
 // run drives the machine until the node has left or was evicted, and then removes its keys.
 func (n *Node) run() {
-	d := driver{Node: n, reviewer: reviewer{timeout: n.ttl, family: n.family}}
+	d := driver{Node: n, reviewer: n.newReviewer()}
 	err := d.drive()
 
 	// If the store is lost or closed, do not fail the node here. The session reports that error itself, once it
@@ -119,7 +119,7 @@ func (d *driver) updateRole(now time.Time) {
 	if coordinating := d.m.coordinating(); coordinating != d.followsAll {
 		d.followsAll = coordinating
 		d.m.all = view{}
-		d.reviewer = reviewer{timeout: d.ttl, family: d.family}
+		d.reviewer = d.newReviewer()
 		d.summaryAt = now.Add(d.summaryDelay())
 		d.updateFollowing()
 		if d.session.all != nil {

@@ -49,9 +49,8 @@ func (g *Generation) announceLater(ctx context.Context, vote *Vote) (stop func()
 }
 
 // announceExclusion makes the given ranks appear in Excluded on all members of g. It returns when the store has
-// them, or when g has been replaced, the store has failed or ctx is done. It reports whether this call has added
-// a rank. If several members announce the same ranks, the result is thus true for only one of them.
-func (g *Generation) announceExclusion(ctx context.Context, ranks []int) (added bool) {
+// them, or when g has been replaced, the store has failed or ctx is done.
+func (g *Generation) announceExclusion(ctx context.Context, ranks []int) {
 	for state := range g.States(ctx) {
 		notice := state.Notices[Exclusion]
 		announced := strings.Fields(notice.Text)
@@ -63,16 +62,15 @@ func (g *Generation) announceExclusion(ctx context.Context, ranks []int) (added 
 			}
 		}
 		if state.Replaced || len(ids) == len(announced) {
-			return false
+			return
 		}
 
 		// If another member posts first, the next state has its list, and this member adds its own ranks to that.
 		posted, err := g.Post(ctx, Exclusion, notice, strings.Join(ids, " "))
 		if posted || err != nil {
-			return posted
+			return
 		}
 	}
-	return false
 }
 
 // Recovering reports whether a member has announced that it is recovering g, or a group that g derives from.

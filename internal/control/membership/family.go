@@ -2,10 +2,12 @@ package membership
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"sync/atomic"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -23,6 +25,7 @@ type family struct {
 	observer Observer // may be nil
 	detector detector
 	open     atomic.Int32 // the number of nodes; the last one closes the family
+	hungUp   string       // a member ID or ""; see noteHangUp. The session's lock guards it.
 }
 
 // newFamily returns a family that has no nodes and no lease yet. It opens the beacon, and sets its address in
@@ -102,6 +105,9 @@ func (f *family) call(ctx context.Context, m *Member, r request) (ended []uint64
 		encoded = other.handle(encode(&r))
 	default:
 		encoded, err = f.beacon.Call(ctx, m, encode(&r))
+		for errors.Is(err, extension.ErrBusy) && r.kind != pingRequest { // only a ping is answered by that
+			encoded, err = f.beacon.Call(ctx, m, encode(&r))
+		}
 	}
 	if err != nil {
 		return nil, err

@@ -39,6 +39,7 @@ func (n *Node) Next(ctx context.Context, vote *Vote) (*Generation, error) {
 
 	n.latest = g
 	n.latestSince = n.sys.now()
+	g.logEvictions()
 	n.reportEvictions(g)
 	return g, nil
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -176,6 +177,7 @@ func (n *Node) applyPublic(u rendezvous.Update) {
 	hadLostPeer := n.m.public.hasLostPeer()
 	n.setFailure(n.m.public.apply(u))
 	n.receiveStored(u)
+	n.noteHangUp()
 	n.wakeAll()
 
 	if n.m.public.notices[Recovery].Revision != absent {
@@ -193,6 +195,7 @@ func (n *Node) applyPublic(u rendezvous.Update) {
 	if !n.lineage.isChild() {
 		// The world has a new generation, which consists of members that have just answered.
 		n.session.silenceExpectedUntil = time.Time{}
+		n.family.hungUp = ""
 	}
 	if record := n.m.public.record.value; n.followsAll && len(record.Members) > 0 {
 		n.tasks.start(func() { n.sweepChildren(n.ctx, &record) })
@@ -302,7 +305,7 @@ func (n *Node) failed() bool { return n.m.evicted() || (n.m.joined() && n.knowsO
 func (n *Node) knowsOfAbort() bool { return n.m.aborted() || n.peers.relayed != nil }
 
 // Leave announces that this member departs after the given number of collectives. If the store does not
-// respond within the peer timeout, the announcement continues in the background for as long as the process
+// respond within the peer timeout and is not busy, the announcement continues in the background for as long as the process
 // has other nodes, and the others may see a failure instead. Only the first call has an effect, and the later
 // ones wait for it.
 func (n *Node) Leave(collectives uint64) { n.LeaveContext(context.Background(), collectives) }
@@ -320,6 +323,7 @@ func (n *Node) LeaveContext(ctx context.Context, collectives uint64) {
 
 func (n *Node) depart(ctx context.Context, collectives uint64) {
 	timeout := n.ttl
+	paused := n.waitsForLiveProcess()
 	n.update(func() {
 		orderly := n.m.isWorking() && !n.lineage.isChild()
 		n.m.leaving = &Departure{Collectives: collectives, Orderly: orderly}
@@ -327,9 +331,10 @@ func (n *Node) depart(ctx context.Context, collectives uint64) {
 			// The departure normally keeps the peers from aborting operations that this member has completed. There
 			// are no such operations in this case, so it is not worth a long wait.
 			timeout = min(timeout, diagnosisTimeout)
+			paused = n.family.anyHeld
 		}
 	})
-	ctx, cancel := n.sys.withLimit(ctx, timeout, context.DeadlineExceeded, n.family.anyHeld)
+	ctx, cancel := n.sys.withLimit(ctx, timeout, context.DeadlineExceeded, paused)
 	defer cancel()
 
 	// A store that is known to be unreachable ends the wait at once.
@@ -359,6 +364,21 @@ func (n *Node) depart(ctx context.Context, collectives uint64) {
 	}
 	n.sweep(ctx, string(n.lineage)+"/", &Record{Members: alive, Evicted: n.m.banned})
 	n.sweepChildren(ctx, &Record{Members: alive, Evicted: record.Evicted})
+}
+
+// waitsForLiveProcess returns the function that pauses the time limit of a departure. If the rank that serves the store
+// is busy, leaving without the announcement would make it take this member for crashed when it continues.
+func (n *Node) waitsForLiveProcess() func() bool {
+	warn := sync.OnceFunc(func() {
+		n.family.log.Warn("Close is waiting for the process that serves the store, which is alive but busy", "rank", n.m.self.LaunchRank)
+	})
+	return func() bool {
+		if n.store.Busy() {
+			warn()
+			return true
+		}
+		return n.family.anyHeld()
+	}
 }
 
 // doubtsMissing reports whether members without a lease may only be cut off from the store.

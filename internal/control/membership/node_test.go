@@ -374,7 +374,8 @@ func TestExitedProcessIsEvictedEarly(t *testing.T) {
 
 		g := next(t, nil, n)[0]
 		<-time.After(time.Second)
-		assert.Equal(t, &Abort{Kind: LeaseEnded, Rank: 1, Reporter: -1}, g.State().Abort)
+		const reason = "exited, or did not reach the store for 1m0s (RINGO_PEER_TIMEOUT)"
+		assert.Equal(t, &Abort{Kind: LeaseEnded, Rank: 1, Reporter: -1, Detail: reason}, g.State().Abort)
 	})
 }
 

@@ -79,6 +79,8 @@ type Record struct {
 	SuspectLink []int
 	// Evicted holds the IDs of the members of the previous generation that were omitted without having left.
 	Evicted []string
+	// Reasons says why each of those members was omitted.
+	Reasons []Reason
 	// Lost holds the launch ranks of this run that have failed and have not returned.
 	Lost []int
 	// StoreEnding reports that the member that started the embedded store has been evicted. It stays set after
@@ -160,6 +162,7 @@ func (r *Record) code(c *codec) {
 	c.strings(&r.Evicted)
 	c.ints(&r.Lost)
 	c.ints(&r.Closed)
+	c.reasons(&r.Reasons)
 }
 
 // findSlot returns the index of slot in members, which are ordered by slot, or the index at which it
@@ -189,7 +192,11 @@ const (
 	Stalled                      // Rank is new, and kept the others from connecting; only a guess if Reporter is set
 	Unreachable                  // Locate found that Rank is not connected to the others
 	Banned                       // Rank was evicted from a group that this one derives from
+	HungUp                       // like LinkFailure, but Rank has ended the connection as an exiting process does
 )
+
+// IsOfLink reports whether the connection between Reporter and Rank has failed.
+func (k AbortKind) IsOfLink() bool { return k == LinkFailure || k == HungUp }
 
 // noReporter is the Reporter of an abort that the coordinator derived from the members' keys.
 const noReporter = -1
@@ -198,7 +205,7 @@ const noReporter = -1
 type Abort struct {
 	Kind           AbortKind
 	Rank, Reporter int
-	Detail         string // opaque
+	Detail         string // opaque; without a Reporter, the text of the Reason
 }
 
 func (a *Abort) code(c *codec) {
@@ -217,6 +224,8 @@ type Vote struct {
 	// TestLinks asks for a test of the links although the voter suspects none in particular.
 	TestLinks bool
 
+	// reasons explains the exclusions that the program has not asked for; see Excluding.
+	reasons []Reason
 	// interrupts makes the voter announce a recovery if it has to wait. It is not stored.
 	interrupts bool
 }
@@ -295,6 +304,7 @@ func (p *presence) code(c *codec) {
 	c.uint(&p.vote.Collectives, &p.flags, &p.collectives)
 	c.int(&p.gatherRound, &p.agreeRound)
 	c.strings(&p.values)
+	c.reasons(&p.vote.reasons)
 }
 
 // summary is what the members need to know about each other's keys.

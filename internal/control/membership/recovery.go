@@ -61,7 +61,8 @@ func (n *Node) Change(ctx context.Context, vote Vote, plane DataPlane, patience 
 			err = n.connect(ctx, plane)
 		}
 	} else {
-		if err = n.succeedPatiently(ctx, vote, patience); err == nil {
+		stragglers := n.inUse.Translate(patience.Stragglers, &n.latest.Record)
+		if err = n.succeedWithout(ctx, stragglers, vote, patience); err == nil {
 			err = n.connectPatiently(ctx, plane, patience)
 		}
 	}
@@ -165,10 +166,15 @@ func (n *Node) connect(ctx context.Context, plane DataPlane) error {
 			sleep(ctx, n.sys, min(time.Duration(failures)*n.ttl/50, time.Second))
 			failures++
 		}
-		if voteErr := n.succeed(ctx, Vote{Exclude: gen.unreachable}); voteErr != nil {
+		if voteErr := n.succeed(ctx, gen.voteWithoutUnreachable()); voteErr != nil {
 			return fmt.Errorf("%w (after: %s)", voteErr, err.Error())
 		}
 	}
+}
+
+// voteWithoutUnreachable returns the vote for the successor of g, which has failed to connect.
+func (g *Generation) voteWithoutUnreachable() Vote {
+	return Vote{}.Excluding(&g.Record, g.unreachable, "failed the test of the links to the other ranks")
 }
 
 // awaitReplacements waits for the successor of a generation that is too small to connect.

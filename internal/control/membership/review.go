@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"fmt"
 	"slices"
 	"time"
 )
@@ -15,8 +16,9 @@ import (
 //	no lease                       silent     failed; if it was a suspect, one peer timeout after its last answer
 //	no lease                       answered   suspect; failed after another peer timeout if the group needs it
 //	a lease, but no reaction       refused    failed at once, unless a firewall may be the cause
+//	a lease, but no reaction       silent     failed within seconds if it has also hung up; see vanish.go
 //
-// The last row is about a member that should have reacted to an abort, or to its own admission, and has not.
+// The last two rows are about a member that should have reacted to an abort, or to its own admission, and has not.
 //
 // For example, the peer timeout is 10 s, rank 0 is the coordinator, and rank 3 stops renewing its lease at
 // 0 s. The store ends the lease at 10 s. Rank 0 then pings rank 3, which has 1.25 s to answer (leaseGrace):
@@ -39,8 +41,9 @@ import (
 // rank 3 has a new lease by then, nothing happens. If rank 3 stays silent, it has failed at 22 s.
 //
 // A member that cannot be pinged, because it has no beacon, fails as soon as its lease is missing and the
-// reviewer is not patient. A member that a debugger holds never fails. The reviewer also limits how long new
-// members may keep the others from connecting; see reviewNewMembers.
+// reviewer is not patient. A member never fails while a debugger holds it, or while its stand-in answers for it (see
+// package standin). The reviewer also limits how long new members may keep the others from connecting; see
+// reviewNewMembers.
 //
 // The reviewer has no timers. The driver calls review whenever the store or the detector has news. The
 // reviewer tests each deadline with alarm.passed, which also asks the driver for another review at that
@@ -51,6 +54,7 @@ type reviewer struct {
 	timeout time.Duration // the peer timeout
 	alarm   *alarm        // holds the time of the current review, and collects the time of the next
 	family  *family       // has the detector
+	lineage lineage
 
 	record     uint64
 	since      time.Time          // when the record was first reviewed
@@ -62,11 +66,20 @@ type reviewer struct {
 	replaceableAt time.Time // the deadline of awaitsSpare, or zero
 }
 
+func (n *Node) newReviewer() reviewer {
+	return reviewer{timeout: n.ttl, family: n.family, lineage: n.lineage}
+}
+
 // A suspicion concerns a member that may have failed.
 type suspicion struct {
 	since        time.Time // when the suspicion began; pings that ended earlier do not count
 	missingSince time.Time // when its lease was first seen to be missing; zero while it has one
 	exited       bool      // it refuses pings, and not because of a firewall
+
+	// See checkVanished.
+	vanished  bool
+	checking  bool
+	checkedAt time.Time
 }
 
 // review marks the members in t that have failed. self is the coordinator. If patient is set, a missing lease
@@ -103,10 +116,16 @@ func (r *reviewer) review(t *tally, self *Member, patient bool) {
 			delete(r.suspicions, rank)
 		case !r.family.hasBeaconTo(m):
 			if missing && !patient && r.alarm.passed(r.family.detector.about(m).heldAt.Add(r.timeout)) {
-				t.fail(rank, LeaseEnded)
+				t.fail(rank, LeaseEnded, r.describeSilence("exited, or did not reach the store"))
 			}
-		case r.hasFailed(m, r.investigate(t, rank, self, missing), needed, patient):
-			t.fail(rank, LeaseEnded)
+		default:
+			s := r.investigate(t, rank, self, missing)
+			if mayHaveExited && !missing {
+				r.checkVanished(m, s)
+			}
+			if why := r.verdict(m, s, needed, patient); why != "" {
+				t.fail(rank, LeaseEnded, why)
+			}
 		}
 	}
 
@@ -252,25 +271,32 @@ func (t *tally) liveMemberOutside(host string) *Member {
 	return nil
 }
 
-// hasFailed implements the table in the comment on reviewer. needed reports whether the group is aborted, or
-// is waiting for something that each member must write to the store.
-func (r *reviewer) hasFailed(m *Member, s *suspicion, needed, patient bool) bool {
+// verdict implements the table in the comment on reviewer. It returns the reason for which m has failed, or "". needed
+// reports whether the group is aborted, or is waiting for something that each member must write to the store.
+func (r *reviewer) verdict(m *Member, s *suspicion, needed, patient bool) string {
 	e := r.evidence(m, s)
 	switch {
 	case s.exited:
-		return true
+		return "exited"
+	case s.vanished && !patient:
+		return "exited, and the address no longer answers"
 	case s.missingSince.IsZero() || patient || !r.alarm.passed(e.heldAt.Add(r.timeout)):
-		return false
+		return ""
 	case needed && r.alarm.passed(s.missingSince.Add(r.timeout)):
 		// The member may be running, but it cannot vote or contribute without the store, and the group is waiting.
-		return true
-	case e.result == silent:
+		return r.describeSilence("did not reach the store")
+	case e.result == silent && r.alarm.passed(e.answeredAt.Add(r.timeout)):
 		// A member that has answered since it lost its lease gets a full peer timeout from that answer. For any
 		// other member, answeredAt is zero, and this one silent ping is enough.
-		return r.alarm.passed(e.answeredAt.Add(r.timeout))
+		return r.describeSilence("frozen or unreachable")
 	default:
-		return false
+		return ""
 	}
+}
+
+// describeSilence adds the peer timeout to the reason for a failure.
+func (r *reviewer) describeSilence(what string) string {
+	return fmt.Sprintf("%s for %v (RINGO_PEER_TIMEOUT)", what, r.timeout)
 }
 
 // reviewNewMembers gives up on the new members that keep a generation from connecting. A new member has
@@ -347,6 +373,6 @@ func (r *reviewer) reviewNewMembers(t *tally, patient bool) {
 	// Marking a rank as failed aborts the generation, after which the rank may no longer look late. r.stalled
 	// keeps it marked in every later review of this record, so that the next record omits it.
 	for _, rank := range r.stalled {
-		t.fail(rank, Stalled)
+		t.fail(rank, Stalled, "just joined, and kept the others from connecting")
 	}
 }

@@ -19,10 +19,12 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
+	"github.com/ringo-ccl/ringo/internal/sys/runclock"
 )
 
 // A Patience says how long Recover waits for a live member.
@@ -33,7 +35,14 @@ type Patience struct {
 	// the member. Otherwise Recover waits for another join timeout, and then asks again. Excludes is nil on a member that
 	// has just joined. Such a member neither excludes nor interrupts the others.
 	Excludes func(*Member) bool
+	// Stragglers holds the ranks that a timeout has named. They are excluded unless they vote within stragglerGrace.
+	Stragglers []int
 }
+
+// stragglerGrace is how long Recover waits for a member that a timeout has named. The name may be wrong, and the member
+// may itself be waiting in a call. The abort then ends that call at once. If the call is in a subgroup, it ends a
+// moment after the announcement of the recovery, which comes after a quarter of this time; see announceLater.
+const stragglerGrace = 2 * time.Second
 
 // Joiners identifies the members of a generation that lack the state of the application. They have nothing to lose,
 // so allreduce.Group.Recover excludes them more readily than other members. They also never exclude other members.
@@ -70,7 +79,7 @@ func (n *Node) connectPatiently(ctx context.Context, plane DataPlane, patience *
 		}
 
 		failed := n.latest
-		if err := n.succeedPatiently(ctx, Vote{Exclude: failed.unreachable}, patience); err != nil {
+		if err := n.succeedPatiently(ctx, failed.voteWithoutUnreachable(), patience); err != nil {
 			return err
 		}
 
@@ -83,6 +92,33 @@ func (n *Node) connectPatiently(ctx context.Context, plane DataPlane, patience *
 			retried = true
 		}
 	}
+}
+
+// succeedWithout is like succeedPatiently, but first excludes those of stragglers that do not vote within
+// stragglerGrace.
+func (n *Node) succeedWithout(ctx context.Context, stragglers []int, vote Vote, patience *Patience) error {
+	if len(stragglers) == 0 {
+		return n.succeedPatiently(ctx, vote, patience)
+	}
+
+	// Leave half of the caller's time for the rest of the recovery.
+	grace := runclock.Remaining(ctx, 2*stragglerGrace) / 2
+	limited, cancel := n.sys.withLimit(ctx, grace, context.DeadlineExceeded, n.family.anyHeld)
+	vote.interrupts = patience.Excludes != nil
+	err := n.succeed(limited, vote)
+	expired := err != nil && ctx.Err() == nil && limited.Err() != nil
+	cancel()
+	if !expired {
+		return err
+	}
+
+	// If the store has not said who is missing, the stragglers stay until the join timeout.
+	if late, ok := errors.AsType[*rdzv.MissingError](err); ok {
+		hasVoted := func(rank int) bool { return !slices.Contains(late.Missing, rank) }
+		stuck := slices.DeleteFunc(stragglers, hasVoted)
+		vote = vote.Excluding(&n.latest.Record, stuck, "named by a timeout, and did not call Recover in time")
+	}
+	return n.succeedPatiently(ctx, vote, patience)
 }
 
 // succeedPatiently votes for the successor of the latest generation, and waits for it. Whenever the join timeout expires,
@@ -101,10 +137,7 @@ func (n *Node) succeedPatiently(ctx context.Context, vote Vote, patience *Patien
 		}
 
 		stuck := n.selectStuck(late.Missing, patience)
-		if len(stuck) > 0 {
-			n.announceStuck(ctx, stuck)
-			vote.Exclude = slices.Concat(vote.Exclude, stuck)
-		}
+		vote = vote.Excluding(&n.latest.Record, stuck, "did not call Recover within the join timeout (RINGO_JOIN_TIMEOUT)")
 	}
 }
 
@@ -136,21 +169,6 @@ func (n *Node) selectStuck(missing []int, patience *Patience) (stuck []int) {
 			"; to exclude ranks that are stuck, set RINGO_OP_TIMEOUT or lower it", "rank", n.m.self.LaunchRank)
 	}
 	return stuck
-}
-
-// announceStuck announces the exclusion of the given ranks, and logs a warning. All members reach the join timeout at
-// about the same time, so only the one whose announcement is first logs it.
-func (n *Node) announceStuck(ctx context.Context, stuck []int) {
-	ctx, cancel := n.sys.withTimeout(ctx, n.ttl) // if the store has just failed, the next vote reports that
-	defer cancel()
-
-	gen := n.latest
-	excluded := slices.Concat(gen.Excluded(), stuck) // with the rank that the timeout of an operation has named
-	if isFirst := gen.announceExclusion(ctx, stuck); isFirst {
-		launchRanks := slices.Compact(gen.launchRanks(excluded))
-		n.family.log.Warn("Recover is excluding "+ranklist.Phrase(launchRanks)+
-			", for which it has waited until the join timeout (RINGO_JOIN_TIMEOUT)", "rank", n.m.self.LaunchRank)
-	}
 }
 
 // voteInRecoveringParents votes in each group of this process whose members are waiting in Recover, provided that the

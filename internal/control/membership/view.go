@@ -192,7 +192,7 @@ func (v *view) running() bool { return v.hasMember(v.coordinator.value) }
 func (v *view) hasMember(id string) bool { return v.record.value.Rank(id) >= 0 }
 
 // hasLostPeer reports whether a member has aborted the generation because its connection to a peer has failed.
-func (v *view) hasLostPeer() bool { return v.abort.exists() && v.abort.value.Kind == LinkFailure }
+func (v *view) hasLostPeer() bool { return v.abort.exists() && v.abort.value.Kind.IsOfLink() }
 
 // publish returns a compare-and-swap on a key of the generation in v. The condition on the record keeps
 // a delayed transaction out of a later generation, in which the key is absent again.

@@ -11,7 +11,7 @@ import (
 func TestAdviceFitsLauncher(t *testing.T) {
 	wants := map[string]struct{ sameHost, otherHost string }{
 		"ringo":      {"its own RINGO_RANK", "its own RINGO_RANK"},
-		"slurm":      {"srun", "task 0 on the first node"},
+		"slurm":      {"srun", "a node of the step"},
 		"openmpi":    {"mpirun", "mpirun's host"},
 		"mpich":      {"mpirun", "mpirun's host"},
 		"torchrun":   {"--master-port", "--node-rank"},

@@ -54,6 +54,7 @@ type client struct {
 	// do not count, because the updates of a watch keep arriving even if nothing that the client sends gets
 	// through.
 	signsOfLife atomic.Uint64
+	pulsedAt    atomic.Pointer[time.Time] // when the latest pulse of the server has arrived; nil if none has
 
 	busy   *busyDetector
 	socket atomic.Pointer[pulseConn] // of the latest connection
@@ -110,9 +111,13 @@ func (c *client) attach(a attempt) *clientConn {
 	c.homes = []endpoint{home}
 	c.current.Store(&a.server) // a restarted server is another process
 
-	a.socket.onPulse = func() { c.signsOfLife.Add(1) }
+	a.socket.onPulse = func() {
+		c.signsOfLife.Add(1)
+		c.pulsedAt.Store(new(time.Now()))
+	}
+	a.socket.coverFor(c.shortestTTL / 2)
 	c.socket.Store(a.socket)
-	c.conn = newClientConn(a.conn, a.server, &c.signsOfLife)
+	c.conn = newClientConn(a, &c.signsOfLife)
 	for id := range c.leases {
 		c.conn.send(frame{op: opRenew, lease: id})
 	}
@@ -300,6 +305,15 @@ func (c *client) Connected() bool {
 	return (c.conn != nil || errors.Is(c.lastErr, errMoving)) && c.ctx.Err() == nil
 }
 
+// Busy implements [Handle.Busy].
+func (c *client) Busy() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	pulsedAt := c.pulsedAt.Load()
+	return pulsedAt != nil && time.Since(*pulsedAt) < answerTimeout(c.shortestTTL)
+}
+
 // retry calls do with the current connection until it returns something other than errRetry. action
 // and key describe the call in errors.
 func (c *client) retry(ctx context.Context, action, key string, do func(*clientConn) error) error {
@@ -482,6 +496,7 @@ func (c *client) startLease(id LeaseID, ttl time.Duration) Lease {
 	c.leases[id] = end
 	c.shortestTTL = min(c.shortestTTL, ttl)
 	c.busy.shortenDeadline(ttl / 2) // the last renewal may precede the load by an eighth of the TTL
+	c.socket.Load().coverFor(ttl / 2)
 	if c.conn != nil {
 		c.conn.send(frame{op: opRenew, lease: id}) // the connection may have changed since the grant
 	}
@@ -510,6 +525,13 @@ func (c *client) Revoke(ctx context.Context, id LeaseID) error {
 	}
 	c.endLease(id)
 	return nil
+}
+
+// HasHungUp reports whether the holder of a lease has ended its connection as an exiting process does, and has not
+// connected again. A proxy that restarts has the same effect, so this alone is no proof of an exit.
+func (c *client) HasHungUp(ctx context.Context, id LeaseID) (bool, error) {
+	r, err := c.call(ctx, "look up a lease", frame{op: opPing, lease: id})
+	return r.number == holderHungUp, err
 }
 
 // Close implements [Store]. It blocks for at most closeTimeout.

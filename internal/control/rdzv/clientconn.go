@@ -24,6 +24,7 @@ var errRetry = errors.New("request interrupted")
 // callers wait for done rather than ctx, and miss no response.
 type clientConn struct {
 	conn        net.Conn
+	socket      *pulseConn      // underneath conn
 	server      hello           // the server on this connection, which after a restart is not the one on the previous
 	ctx         context.Context // its cause is the first failure
 	cancel      context.CancelCauseFunc
@@ -50,11 +51,12 @@ type stream struct {
 	size    int // bytes received since the queue was last empty
 }
 
-func newClientConn(conn net.Conn, server hello, signsOfLife *atomic.Uint64) *clientConn {
+func newClientConn(a attempt, signsOfLife *atomic.Uint64) *clientConn {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	return &clientConn{
-		conn:        conn,
-		server:      server,
+		conn:        a.conn,
+		socket:      a.socket,
+		server:      a.server,
 		ctx:         ctx,
 		cancel:      cancel,
 		done:        make(chan struct{}),
@@ -67,7 +69,7 @@ func newClientConn(conn net.Conn, server hello, signsOfLife *atomic.Uint64) *cli
 // fail stops the reader and the writer.
 func (cc *clientConn) fail(err error) {
 	cc.cancel(err) // first, so that the cause is not the reader's error from the closed connection
-	cc.conn.Close()
+	cc.socket.abandon()
 }
 
 // Read reads from the connection and records that the server is responsive.

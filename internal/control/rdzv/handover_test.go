@@ -140,8 +140,8 @@ func TestSuccessorStopsListening(t *testing.T) {
 	require.True(t, c.Serves())
 	server := c.embedding.server
 	server.mu.Lock()
-	for conn := range server.sessions { // without a last frame
-		conn.Close()
+	for _, sess := range server.sessions { // without a last frame
+		sess.socket.Close()
 	}
 	server.table.close()
 	server.mu.Unlock()

@@ -91,6 +91,13 @@ func (h *Handle) Connected() bool {
 	return true
 }
 
+// Busy reports whether the server has just signaled that it is alive, but cannot answer in time. It returns false for
+// a store other than the built-in one.
+func (h *Handle) Busy() bool {
+	c, isTCP := h.Store.(*client)
+	return isTCP && c.Busy()
+}
+
 // Authenticated reports whether only clients with credentials, or in this process, can read the store.
 // That is assumed of another kind of store only if it has an Authenticated method that returns true.
 func (h *Handle) Authenticated() bool {

@@ -4,8 +4,8 @@ package rdzv
 
 import "net"
 
-// writePulse has to take the lock of conn.Write here, so a preempted writer delays it. The reader
+// writeDirectly has to take the lock of conn.Write here, so a preempted writer delays it. The reader
 // reports a broken connection.
-func writePulse(conn net.Conn) {
-	conn.Write([]byte{pulseByte})
+func writeDirectly(conn net.Conn, b byte) {
+	conn.Write([]byte{b})
 }

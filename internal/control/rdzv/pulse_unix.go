@@ -7,9 +7,9 @@ import (
 	"syscall"
 )
 
-// writePulse writes to the socket directly, which bypasses the lock of conn.Write and never blocks. It
+// writeDirectly writes b to the socket directly, which bypasses the lock of conn.Write and never blocks. It
 // ignores errors: a full socket already has data for the peer, and the reader reports a broken one.
-func writePulse(conn net.Conn) {
+func writeDirectly(conn net.Conn, b byte) {
 	socket, ok := conn.(syscall.Conn)
 	if !ok {
 		return
@@ -19,6 +19,6 @@ func writePulse(conn net.Conn) {
 		return
 	}
 	_ = raw.Control(func(fd uintptr) {
-		_, _ = syscall.Write(int(fd), []byte{pulseByte})
+		_, _ = syscall.Write(int(fd), []byte{b})
 	})
 }

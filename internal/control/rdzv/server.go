@@ -219,9 +219,12 @@ func (s *Server) shutdown() error {
 	s.busy.stop()
 	s.table.close()
 	for conn, sess := range s.sessions {
-		if inHandshake := sess == nil; inHandshake || s.hello.Durable {
+		switch {
+		case sess == nil: // in its handshake
 			conn.Close()
-		} else {
+		case s.hello.Durable:
+			sess.conn.Close()
+		default:
 			s.wg.Go(sess.shutdown)
 		}
 	}
@@ -292,10 +295,10 @@ func (s *Server) forget(conn net.Conn) {
 // serve runs the handshake and then the session of one connection.
 func (s *Server) serve(pc *connlimit.PendingConn) {
 	conn := pc.Conn
-	defer conn.Close()
+	socket := newPulseConn(conn)
+	defer socket.Close()
 
 	conn.SetDeadline(time.Now().Add(s.config.handshakeTimeout))
-	socket := newPulseConn(conn)
 	secured, client, err := s.handshake(socket, pc)
 	stillPending := s.limiter.Done(pc, err == nil)
 	if err != nil {
@@ -307,9 +310,12 @@ func (s *Server) serve(pc *connlimit.PendingConn) {
 		}
 		return
 	}
+	if !stillPending { // startConn is closing it
+		return
+	}
 	conn.SetDeadline(time.Time{})
 
-	sess := newSession(s, secured, client)
+	sess := newSession(s, secured, socket, client)
 	if r := s.admit(conn, sess); r != nil {
 		conn.SetDeadline(time.Now().Add(closeTimeout))
 		secured.Write(r.answer.bytes())
@@ -320,6 +326,7 @@ func (s *Server) serve(pc *connlimit.PendingConn) {
 	}
 
 	socket.onPulse = sess.handlePulse
+	socket.coverFor(answerTimeout(idleTTL))
 	s.sockets.Store(socket, nil)
 	defer s.sockets.Delete(socket)
 	sess.run()

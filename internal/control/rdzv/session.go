@@ -59,6 +59,7 @@ type session struct {
 	server    *Server
 	client    hello
 	conn      net.Conn
+	socket    *pulseConn      // underneath conn
 	namespace string          // prepended to all keys
 	replaces  []chan struct{} // done channels of the client's earlier sessions
 	out       chan response   // to writeLoop
@@ -77,11 +78,12 @@ type session struct {
 	watchers sync.WaitGroup
 }
 
-func newSession(server *Server, conn net.Conn, client hello) *session {
+func newSession(server *Server, conn net.Conn, socket *pulseConn, client hello) *session {
 	s := &session{
 		server:  server,
 		client:  client,
 		conn:    conn,
+		socket:  socket,
 		out:     make(chan response, maxUnsent),
 		unsaved: make(chan struct{}, maxUnsaved),
 		done:    make(chan struct{}),
@@ -182,7 +184,7 @@ func (s *session) handle(ctx context.Context, f frame) error {
 	table := s.server.table
 	switch f.op {
 	case opPing:
-		s.send(frame{id: f.id, op: opOK})
+		s.handlePing(f)
 	case opGet, opList:
 		snapshot := table.read(s.namespace+f.key, f.op == opList)
 		s.sendWhenSaved(snapshot.response(f.id))
@@ -211,6 +213,19 @@ func (s *session) handle(ctx context.Context, f frame) error {
 		return fmt.Errorf("%w: op %d from a client", errFrame, f.op)
 	}
 	return nil
+}
+
+// holderHungUp is the number in the answer to a ping that names a lease whose holder has hung up.
+const holderHungUp = 1
+
+func (s *session) handlePing(f frame) {
+	answer := frame{id: f.id, op: opOK}
+	s.server.table.withLease(s.namespace, f.lease, func(_ LeaseID, l *lease) {
+		if holder, ok := l.holder.(*session); ok && holder.socket.hungUp.Load() {
+			answer.number = holderHungUp
+		}
+	})
+	s.send(answer)
 }
 
 func (s *session) handleCommit(f frame) error {
@@ -315,6 +330,7 @@ func (s *session) renew(_ LeaseID, l *lease) {
 	l.holder = s
 	l.startPeriod(0)
 	s.server.busy.shortenDeadline(answerTimeout(l.ttl))
+	s.socket.coverFor(answerTimeout(l.ttl))
 }
 
 // handlePulse is called by the reader for a client that is too busy to send renewals.

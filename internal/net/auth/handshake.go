@@ -51,12 +51,13 @@ func (c *Conn) NetConn() net.Conn { return c.carrier.Conn }
 func (c *Conn) Redirect(rw io.ReadWriter) { c.carrier.rw = rw }
 
 // Client runs the client side of the handshake on an unused connection, and returns either nc or a
-// [*Conn]. The caller sets a deadline, and closes nc after an error; see [IsRejection].
+// [*Conn]. The caller sets a deadline, and closes nc after an error; see [IsRejection]. The error is
+// extension.ErrBusy if the stand-in of the server's process has answered; see package standin.
 func Client(nc net.Conn, c Config) (net.Conn, error) {
 	if err := c.hello().write(nc); err != nil {
 		return nil, err
 	}
-	remote, err := readHello(nc)
+	remote, err := readServerHello(nc)
 	if err != nil {
 		return nil, err
 	}

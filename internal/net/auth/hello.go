@@ -5,6 +5,9 @@ import (
 	"fmt"
 	"io"
 	"strings"
+
+	"github.com/ringo-ccl/ringo/internal/net/extension"
+	"github.com/ringo-ccl/ringo/internal/sys/standin"
 )
 
 // A hello consists of the magic, the version, the protocol's name padded with zeros, the mode, and
@@ -95,6 +98,23 @@ func readHello(r io.Reader) (hello, error) {
 	}
 	protocol := bytes.TrimRight(b[prefixSize:modeOffset], "\x00")
 	return hello{protocol: string(protocol), mode: mode(b[modeOffset])}, nil
+}
+
+// readServerHello is like readHello, but also recognizes the answer of a stand-in.
+func readServerHello(r io.Reader) (hello, error) {
+	var first [1]byte
+	if _, err := io.ReadFull(r, first[:]); err != nil {
+		return hello{}, shortHelloError(nil, err)
+	}
+
+	// A foreign service may begin with the same byte, but sends more than that.
+	if first[0] == standin.Sign {
+		if _, err := io.ReadFull(r, make([]byte, 1)); err != nil {
+			return hello{}, extension.ErrBusy
+		}
+		return hello{}, fmt.Errorf("%w: received %q", ErrProtocol, first)
+	}
+	return readHello(io.MultiReader(bytes.NewReader(first[:]), r))
 }
 
 // shortHelloError returns the error for a hello that ends before its version: ErrProtocol if the

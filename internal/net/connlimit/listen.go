@@ -51,6 +51,14 @@ func ListenAll(ctx context.Context, hosts []string, port int) (net.Listener, err
 	return newMultiListener(sockets), nil
 }
 
+// Sockets returns the sockets of a result of [Listen] or [ListenAll].
+func Sockets(l net.Listener) []net.Listener {
+	if multi, ok := l.(*multiListener); ok {
+		return multi.sockets
+	}
+	return []net.Listener{l}
+}
+
 // openSockets returns at least one socket, or an error.
 func openSockets(ctx context.Context, hosts []string, port int) ([]net.Listener, error) {
 	// With the default number of keep-alive probes, a network outage of 150 s would close a connection that is

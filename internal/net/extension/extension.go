@@ -42,6 +42,13 @@ type Caller interface {
 // ErrUnreachable means that a Call did not even reach the host of the peer.
 var ErrUnreachable = errors.New("host unreachable")
 
+// ErrBusy means that the process of the peer is alive, but cannot answer a Call because its Go runtime runs no
+// goroutines at the moment. The request has not arrived.
+var ErrBusy = errors.New("the process is alive, but its goroutines cannot run")
+
+// ErrHungUp means that the peer has ended a connection without announcing that, as it does when its process exits.
+var ErrHungUp = errors.New("connection closed unexpectedly")
+
 // ErrCannotAccept indicates that accept(2) has failed continuously for the peer timeout, usually because the
 // process is out of file descriptors. It can occur even if no peer has dialed. Pending connections remain
 // queued, and the caller may retry Accept.

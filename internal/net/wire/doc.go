@@ -8,8 +8,8 @@ import "errors"
 
 // Version is the protocol version. It is not negotiated: peers with another version are rejected.
 // Increment it whenever the format or the meaning of anything that ranks exchange changes, also in other
-// packages. TestWireVersion in internal/test/archtest is the reminder.
-const Version = 17
+// packages.
+const Version = 18
 
 // ErrMalformed is wrapped by all parse errors.
 var ErrMalformed = errors.New("malformed message")

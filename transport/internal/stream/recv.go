@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -404,7 +405,7 @@ func (s *socket) checkRead(n int, err error, want int) bool {
 	case err == nil && (n > 0 || want == 0):
 		return true
 	case err == nil: // EOF without a Bye frame
-		s.endInput(s.c.withAddresses(fmt.Errorf("%w: connection closed unexpectedly", transport.ErrPeerLost)))
+		s.endInput(s.c.withAddresses(fmt.Errorf("%w: %w", transport.ErrPeerLost, extension.ErrHungUp)))
 	case err == unix.EAGAIN: // nothing has arrived
 	case err == unix.EFAULT:
 		s.c.failMemoryFault("recv")
