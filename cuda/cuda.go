@@ -1,8 +1,9 @@
 // Package cuda lets collectives operate on NVIDIA GPU memory. Use the memory from a [Device] as the
 // source or destination of an allreduce.Request. See docs/guides/cuda.md for setup and data paths.
 //
-// The package loads the NVIDIA driver when it is first used. It needs Linux and cgo, but no CUDA
-// toolkit, and a program that imports it also runs on hosts without a GPU.
+// The package loads the NVIDIA driver when it is first used. It needs Linux and cgo, but no CUDA toolkit, and
+// a program that imports it also runs on hosts without a GPU. That is why it does not build on
+// gorgonia.org/cu, which needs the CUDA headers and ends a process that has no GPU.
 //
 // # Reading the code
 //
@@ -45,9 +46,9 @@ type Event uintptr
 // same Device. Each Open needs a matching Close.
 func Open(ordinal int) (Device, error) { return open(ordinal) }
 
-// LocalRank returns the index by which this rank selects its GPU: the local rank that the launcher
-// provides, or else the rank, or without a launcher 0. It returns an error if the launcher's variables
-// are invalid; see docs/reference/launchers.md.
+// LocalRank returns the index by which this rank selects its GPU: the local rank that the launcher provides,
+// or else the rank, or without a launcher 0. It returns an error if the launcher's variables are invalid; see
+// docs/guides/launching.md.
 func LocalRank() (int, error) { return launcher.LocalRank(os.Getenv) }
 
 // OpenLocal opens the GPU of this rank. It calls [OpenForRank] with the result of [LocalRank].

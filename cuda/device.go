@@ -14,7 +14,7 @@ import (
 )
 
 // device implements Device. It has no thread of its own: each goroutine makes its driver calls itself,
-// through do. See docs/adr/waiting.md.
+// through do. See docs/internals/design.md.
 type device struct {
 	key deviceKey
 

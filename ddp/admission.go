@@ -1,9 +1,9 @@
 package ddp
 
-// A joining rank is a process that has entered a running job and does not have its state yet. It can enter the
-// group at two points: when the others call Grow in Next, or when they call Recover after a failure, which can
-// happen in the middle of any call. But it can receive the state only in Next, the one place where all programs
-// are known to be at the start of a step (docs/adr/training.md).
+// A joining rank is a process that has entered a running job and does not have its state yet. It can enter
+// the group at two points: when the others call Grow in Next, or when they call Recover after a failure,
+// which can happen in the middle of any call. But it can receive the state only in Next, the one place where
+// all programs are known to be at the start of a step.
 //
 // A Job therefore has two groups. The whole group includes the joining ranks. Until the next call of Next, the
 // ranks that have the state work in a subgroup without them. Whenever the whole group changes, its ranks

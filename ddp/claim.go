@@ -3,14 +3,21 @@ package ddp
 // Two jobs may be given the same checkpoint directory by mistake. Fencing numbers decide between them while both
 // run: the job that started later goes on, and the other one fails when it next wants to write.
 //
-// That does not suffice if a launcher restarts ranks. Suppose that job A has the fencing number 100, and that job B
-// starts later with 200. All ranks of A are killed, and their replacements form a group with the number 300. B's
-// checkpoints now look like those of an earlier launch, so A would resume from them and deliver B's model.
+// The later job wins because a requeued job must be able to take over from an old copy of itself that is
+// still running. A lock on the directory would let a frozen copy block its successor.
+//
+// Fencing numbers do not suffice if a launcher restarts ranks. Suppose that job A has the fencing number 100,
+// and that job B starts later with 200. All ranks of A are killed, and their replacements form a group with
+// the number 300. B's checkpoints now look like those of an earlier launch, so A would resume from them and
+// deliver B's model.
 //
 // The launcher's job ID stays the same over restarts. Each job therefore keeps a list of fencing numbers in the
 // directory, under that ID. The list holds the number of the checkpoint that the job found at its first start,
 // and the numbers of its own groups. A's list lacks 200, so its replacements know that B has written in the
 // meantime.
+//
+// Telling the launcher not to restart a superseded job cannot replace the list. It misses a job that is
+// killed before it notices the other job, and it works only with Ringo's launchers.
 
 import (
 	"crypto/sha256"

@@ -349,8 +349,10 @@ func (r *reducer) Wait() (samples int, err error) {
 	return r.endStep(err)
 }
 
-// completeGradients checks that the program has passed all gradients to Ready, and has computed them for its current
-// shard. An empty micro-batch has no gradients that could be forgotten, so completeGradients makes its calls itself.
+// completeGradients checks that the program has passed all gradients to Ready, and has computed them for its
+// current shard. A missing gradient does not count as zero, because a forgotten call would then silently
+// freeze a parameter. An empty micro-batch has no gradients that could be forgotten, so completeGradients
+// makes its calls itself.
 func (r *reducer) completeGradients(method string) {
 	if j := r.job; j.usedShards > 0 && j.usedShards != j.shards {
 		r.misuse("%s: the samples were selected for %d ranks, but %d remain; call Shard in the callback of Run, "+

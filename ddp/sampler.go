@@ -36,6 +36,9 @@ func (s *Sampler) String() string { return s.key().String() }
 //
 // Resume does not compare the tensors of a [Restorer] with those of the checkpoint, so a Restorer must check
 // this tensor's name itself, in Restore.
+//
+// [Sampler.Shard] could not make this check in place of Resume. With a larger batch, an epoch has fewer
+// steps, so the program may consider its training complete and never call Shard.
 func (s *Sampler) Tensor() Tensor { return NewTensor("sampler of "+s.String(), []uint8{}) }
 
 func (s *Sampler) key() samplerKey {

@@ -1,14 +1,20 @@
 package ddp
 
-// Every collective call of a Job is a transaction (docs/adr/training.md). The ranks exchange a status, compute
-// a result without overwriting their inputs, and then pass a barrier. A rank that passes the barrier commits:
-// it counts the transaction as complete. By then all ranks hold the result, because all have entered the
+// When a rank fails, a collective can succeed on some survivors and fail on others. If the successful ranks
+// updated their weights, the replicas would differ, and training runtimes cannot undo an update.
+//
+// Every collective call of a Job is therefore a transaction. The ranks exchange a status, compute a result
+// without overwriting their inputs, and then pass a barrier. A rank that passes the barrier commits: it
+// counts the transaction as complete. By then all ranks hold the result, because all have entered the
 // barrier.
 //
 // After a failure, the survivors therefore only have to compare their numbers of commits. Suppose that rank 2
 // dies during the barrier of transaction 8, which succeeds on rank 0 and fails on rank 1. In the recovery, rank
 // 1 sees that rank 0 has 8 commits, and commits the result that it already holds. If neither had committed,
 // both would repeat the transaction.
+//
+// Without the barrier, the survivors would have to send the latest result to the ranks that have missed it.
+// That needs another copy of the gradients, and a transfer that can itself fail.
 
 import (
 	"context"

@@ -9,7 +9,8 @@ package ddp
 //
 // If the source fails, the ranks start over with another source. A rank that could become that source must
 // never hold a mixture of two states, so it receives into separate memory, and overwrites its state only in
-// phase 4. A joining rank never becomes the source, and receives directly into its tensors.
+// phase 4. A joining rank never becomes the source, and receives directly into its tensors. The tensors
+// travel in pieces, so that the transfer does not raise the job's peak memory.
 
 import (
 	"context"

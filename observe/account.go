@@ -9,6 +9,9 @@ import (
 // An Account says how a process has spent its time. It covers the group that the process has joined and all
 // groups derived from that group. Its totals are durations on the process's own clock, so accounts from
 // different hosts can be compared without synchronized clocks.
+//
+// The calls themselves keep these totals. A goroutine that took samples would wake up idle processes. With
+// GOMAXPROCS=1, it would also run only when the rank yields the CPU, so its samples would be biased.
 type Account struct {
 	// Start is the time at which Join returned. It distinguishes the accounts of a process that has called
 	// Join more than once.

@@ -4,6 +4,10 @@
 // keeps them in memory as [Record] values. The flight recorder, a short history that every group keeps even
 // without an observer, produces the same type. [WritePerfetto] draws the records of all ranks on one clock.
 //
+// The flight recorder is always on, so that a job can be diagnosed without restarting it with other settings.
+// An observer never changes how data is moved, so a trace shows the same algorithms and data paths that an
+// untraced job runs.
+//
 // An [Operation] is one call, such as an AllReduce. A collective moves its data in small parts, called
 // sub-chunks, and a [Span] is the time that one of them spends in one [Stage], such as being sent or reduced.
 package observe

@@ -2,6 +2,9 @@
 // writes each payload directly into the receive buffer, bypassing both kernels. The transport
 // requires Linux and cgo, and loads libibverbs at run time. See docs/guides/rdma.md for setup.
 //
+// Package allreduce includes this transport and tries it by default. A build tag or a blank import would be
+// easy to forget, and the only symptom would be a slow job.
+//
 // # Data transfer
 //
 // Each connection is a reliable connected (RC) queue pair, or QP. A message takes three steps:
@@ -33,6 +36,13 @@
 // Ports in different subnets are assumed not to reach each other. If the own rails of two ranks are in
 // different subnets, one rank therefore connects through another port of its host, which is on the peer's
 // rail. If a rank has several own rails, further connections to the same peer take them in turn.
+//
+// Any two ranks can thus connect, and a plan need not know which ports reach each other. Forwarding through
+// the local rank that owns the peer's rail, like NCCL's PXN, would work only while that rank is in a call.
+// Send and Recv involve only two ranks, so they cannot rely on a third.
+//
+// A connection never moves to another port, which would need a protocol for repeating the lost messages. If a
+// port fails, the collective fails, and Shrink divides the remaining ports among the ranks.
 //
 // # Reading the code
 //

@@ -26,8 +26,7 @@ import (
 // on another rail adds an MR when it first transfers the region.
 //
 // Close destroys all MRs instead of caching them for a later Register. If the application unmapped the memory
-// and mapped new pages at the same address, a cached MR would still refer to the old pages
-// (docs/adr/memory.md).
+// and mapped new pages at the same address, a cached MR would still refer to the old pages.
 type region struct {
 	t       *verbsTransport
 	m       mem.Memory

@@ -31,6 +31,9 @@ import (
 // If the payload is longer than the buffer in the credit, the sender skips the write and sends msgTruncated
 // instead of msgPayload. The connection then fails with transport.ErrTruncated: at the receiver when
 // msgTruncated arrives, and at the sender when the NIC acknowledges it.
+//
+// An RDMA write with immediate data cannot replace the notification. The immediate data has only 32 bits, and
+// a message needs both a Seq and a Tag.
 
 const (
 	// maxBatch is the maximum number of work requests (WRs) posted in one call.

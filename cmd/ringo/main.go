@@ -5,7 +5,8 @@
 //	ringo status --watch
 //	srun -N 4 --ntasks-per-node 8 ringo doctor
 //
-// Run ringo -h for details. The benchmark is a separate command, arbench.
+// Run ringo -h for details. The benchmark is a separate command, arbench, so that a production job does not
+// need it.
 package main
 
 import (

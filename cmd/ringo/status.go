@@ -166,6 +166,10 @@ func (o *statusOptions) query(ctx context.Context, store rendezvous.Store) error
 }
 
 // queryStore returns the report of the job that uses store. timeout is the time for its ranks to respond.
+//
+// The query goes through the store because every rank can already reach it, and it already authenticates its
+// clients. With a status port on each rank, as in NCCL's RAS, users would need a way to find these ports, and
+// firewall rules for them.
 func queryStore(ctx context.Context, store rendezvous.Store, timeout time.Duration) (*diagnose.Report, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout+storeTimeout)
 	defer cancel()

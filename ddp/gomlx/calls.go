@@ -63,7 +63,17 @@ package gomlx
 // as unresumable. Training goes on, but Resume returns ErrMismatch in any process that loads such a state. A
 // kill during the first run does no harm, because that run has no obstacle.
 //
-// See also next.go for loops over TrainStep, and docs/adr/training.md for the reasons.
+// The arrival undoes changes to stores, because the setup of a stage, like halve, is rarely safe to repeat. A
+// changed declared value is an error instead, because the program may already have used the wrong value, for
+// example to choose a trial.
+//
+// A process that resumes could do without counters if it replayed the program with steps that do nothing. But
+// the evaluations on its way would see the wrong weights, and the program may act on their results.
+// Restarting all ranks after each failure would also be simpler, but would silently reset any value that the
+// program has forgotten to declare. Survivors still have that value, so they detect a replacement that
+// behaves differently.
+//
+// See also next.go for loops over TrainStep.
 
 import (
 	"fmt"
@@ -96,7 +106,8 @@ func (p position) obstacle() string {
 
 // isExact reports whether a program that resumed at p would get the same result as a program that was never
 // interrupted. Resume skips a checkpoint whose position is not exact, and repeats the steps since an earlier
-// checkpoint.
+// checkpoint. For example, a restart could not make a run return the error with which a hook has ended it, so
+// the program might take another path.
 func (p position) isExact() bool {
 	switch p.Call.Status {
 	case aborted: // a hook's error ended the run, and a repeated run could not return that error

@@ -379,6 +379,10 @@ func (s *saves) close() error {
 // checkCall checks, at the start of a call that trains r, for three misuses of checkpoints: a declared value
 // has changed since Save, a handler was built after Resume, or a program without Resume is continuing the
 // checkpoints of an earlier job. isFirst says whether this is the process's first call. r is nil for Next.
+//
+// A declared value that has changed since Save is an error, because a restart from that checkpoint would
+// repeat the work that the value records. A corrected checkpoint would not help, since a kill could come
+// first. The error shows the mistake in any test that gets to a second call, even without a kill.
 func (s *saves) checkCall(r *replica, isFirst bool) error {
 	b := s.backend
 	if s.betweenCalls && s.checksum != b.calls.checksum {
@@ -408,8 +412,9 @@ func (s *saves) checkCall(r *replica, isFirst bool) error {
 // amend requests another checkpoint if the declared stores have changed since Save. It reads the variables only in
 // the first call after a Save, so other steps cost nothing.
 //
-// The change may be at the end of the program's loop, which a restart skips, or at its top, which a restart runs
-// again. The new checkpoint is right in both cases: it contains the change, and its position names the call that is
+// The change may be at the end of the program's loop, which a restart skips, or at its top, which a restart
+// runs again. The adapter sees the same calls in both cases, so the change cannot be an error. The new
+// checkpoint is right in both cases: it contains the change, and its position names the call that is
 // starting, so the arrival undoes a repetition.
 func (s *saves) amend(inNext bool) error {
 	if !s.comparesStores {

@@ -1,12 +1,13 @@
-// Package gomlx makes a GoMLX program data-parallel. Apart from the import, three lines change:
+// Package gomlx makes a GoMLX program data-parallel. These three lines distribute the training:
 //
 //	backend, err := gomlx.Wrap(compute.New())
 //	defer func() { err = cmp.Or(err, backend.Close()) }()
 //	_, err = loop.RunSteps(backend.Shard(loop, gomlx.Epochs(dataset)), steps)
 //
-// The program then gives the result of one process on the whole batch, up to the order of
-// floating-point additions, on any number of ranks. After failures, it gives the result of one process that was
-// stopped and resumed. That takes three rules:
+// The program also passes its error to [ddp.Exit], and lets one rank write its results. It then gives the
+// result of one process on the whole batch, up to the order of floating-point additions, on any number of
+// ranks. After failures, it gives the result of one process that was stopped and resumed. That takes three
+// rules:
 //
 //   - Declare what the program remembers, with [Backend.Resume].
 //   - Make the data depend only on the epoch or, with [Backend.Sample], on the index and the step.

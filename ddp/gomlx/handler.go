@@ -30,7 +30,8 @@ import (
 type handler struct {
 	*checkpoint.Handler
 
-	// GoMLX exports none of these; see docs/adr/training.md.
+	// GoMLX exports none of these, so readHandler reads them by reflection. A checkpoint type of the
+	// adapter's own would avoid that, but every program would have to change more lines.
 	store    *model.Store
 	previous model.Loader // the store's loader before this handler was attached
 	count    int          // 0 if the directory was empty; increases with each call of Handler.Save
@@ -115,9 +116,9 @@ func pathOfKey(key string) string {
 	return model.RootScopePath + relative
 }
 
-// In a checkpoint with the state, the variables of the first store have their usual paths, so that plain GoMLX
-// can load them. The rest of the state is in variables below ownPath, which plain GoMLX loads only if a program
-// asks for them.
+// In a checkpoint with the state, the variables of the first store have their usual paths, so that plain
+// GoMLX can load them. The rest of the state is in variables below ownPath, which plain GoMLX loads only if a
+// program asks for them. Hyperparameters would not do, because a handler can be configured to omit them.
 const manifestPath = ownPath + "state"
 
 // A manifest is the variable at manifestPath. It is encoded with encoding/gob.

@@ -5,6 +5,14 @@ package gomlx
 // steps of an iteration. The job therefore stops and admits ranks only in Next, and calls.go follows only the calls of
 // Next, and not the steps between them.
 //
+// The adapter cannot infer the start of an iteration from the counters and the order of the trainers. Such a
+// guess is wrong for nested loops, and could replace the only checkpoint with one that no launch can use.
+//
+// Next does not require that a declared value has changed since the previous Next. That would catch a program
+// that has forgotten to declare the index of its batch, but a correct program that selects its batches by the
+// global step makes the same calls. Comparing the batches after a restart would reject programs with random
+// augmentation, or with data that repeats.
+//
 // A counter is a declared integer, boolean or string, or a map of them. The program has counted an iteration once any
 // counter differs from its value at the iteration's Next.
 
@@ -146,6 +154,14 @@ var errAmbiguousRun = invalidf("a run has started after Next, but no counter sho
 // The run is therefore an error, unless the program has just called Save. With Save, the program says that it can
 // resume from here, so the run must be a new stage. The program on the left could call Save too, but it then goes on
 // to another Next, which rejectNext turns into an error.
+//
+// Most programs save at the end of their loop anyway, whereas a method for ending the loop would add a call
+// to all of them. The price is that a run between two loops must be an iteration of its own. Allowing another
+// Next once a counter has changed would accept such a run. But it would also accept a body that counts its
+// batches, saves, starts a run and then counts the iteration, and a restart would repeat a part of that body.
+//
+// If the run is in the body of the last iteration only, no Next follows it. That mistake shows only when a
+// restart does not arrive at the run.
 func (c *calls) endLoop() error {
 	b := c.backend
 	if !c.iteration.isSaved {

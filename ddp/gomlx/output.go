@@ -56,6 +56,8 @@ func (e supersededError) Unwrap() error { return ddp.ErrSuperseded }
 // onOneRank calls f on the most senior of the ranks that pass true for eligible. If that rank dies, the next
 // most senior one calls f. All ranks call onOneRank, and all get the results of f. f must return a subject that
 // is not empty. The subject of the result is empty if no rank is eligible, or if this rank has left the job.
+//
+// It does not use Job.Save, which would tell a scheduler that a checkpoint has been written.
 func (b *Backend) onOneRank(p purpose, eligible bool, f func() (subject string, err error)) (subject string, err error) {
 	// The transaction is repeated if any rank fails. The chosen rank is then chosen again if it has survived, and
 	// sends the outcome that it has kept in own instead of calling f a second time.

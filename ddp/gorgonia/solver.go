@@ -218,6 +218,13 @@ var errNotRepeated = fmt.Errorf("ddp/gorgonia: %w: the program has not repeated 
 	allreduce.ErrInvalid, loopAdvice)
 
 // prepareRepetition ends a Step that lacks samples. followsStep is the result of [ddp.Job.FollowsStep] for that step.
+//
+// Gorgonia calls a solver only after the backward pass, so the adapter cannot use Reducer.Run. It does not
+// complete the step without the missing samples either, because the model would then depend on when ranks
+// fail.
+//
+// followsStep is also true for a loop that counts its own iterations, if every rank reads Job.Step in each of
+// them. Such a loop skips no batch, but ends one step early.
 func (s *Solver[T]) prepareRepetition(gradients [][]T, followsStep bool) error {
 	// The machine adds to the gradients, and it is the inner solver that normally clears them.
 	for _, gradient := range gradients {

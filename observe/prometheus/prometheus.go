@@ -2,8 +2,8 @@
 //
 //	g, err := allreduce.Join(ctx, allreduce.Config{Observer: ringoprom.Default()})
 //
-// The program serves them like its other metrics, with promhttp.Handler. All metrics have the labels
-// group, rank and host, where rank is the launch rank; docs/reference/metrics.md lists them. alerts.yml in this
+// The program serves them like its other metrics, with promhttp.Handler. All metrics have the labels group,
+// rank and host, where rank is the launch rank; docs/guides/observability.md lists them. alerts.yml in this
 // directory has alerting rules.
 package ringoprom
 

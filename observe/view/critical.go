@@ -21,7 +21,27 @@ type resource struct {
 	To   int32 `json:"to"`
 }
 
-// An analysis explains the duration of one collective. docs/adr/observability.md describes the model.
+// An analysis explains the duration of one collective.
+//
+// A trace does not record which span had to wait for which, because every protocol would have to carry that
+// information. The analysis infers it. It treats each start and each end of a span as an event that could not
+// happen before its causes, and charges the time since the latest cause to one link or rank:
+//
+//   - The end of a receive is caused by its start, the start of the matching send, and the end of the
+//     previous receive on that link. The time is charged to the link.
+//   - The end of a send is caused by its start, the end of the previous send on that link, and the latest
+//     start or end of a receive on that link. The time is charged to the link.
+//   - The end of a wait for a peer is caused by its start and by the peer's latest event. The time is charged
+//     to the peer.
+//   - Any other event is caused by the previous event of its rank. The time is charged to that rank.
+//
+// For example, rank 1 starts a receive at 10 µs, rank 0 starts the matching send at 50 µs, and the receive
+// ends at 80 µs. The latest cause is the start of the send, so 30 µs are charged to the link. If rank 1 was
+// computing during a part of that time, the part is charged to rank 1 instead.
+//
+// To estimate the gain from a faster link or rank, the analysis shortens the times that are charged to it,
+// and recomputes the times of all events. The estimate ignores that links may compete for a NIC, or ranks for
+// a CPU.
 type analysis struct {
 	Path  [][2]int64 `json:"path"`  // time and rank of the events on the critical path
 	Gains []gain     `json:"gains"` // largest first

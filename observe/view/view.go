@@ -1,6 +1,6 @@
 // Package view serves a web page that shows the timeline of a job, steps through collective algorithms, and
-// shows benchmark results and simulated clusters. It implements the view subcommands. A program
-// shows its own job by calling [Attach]. See docs/guides/viewer.md.
+// shows benchmark results and simulated clusters. It implements the view subcommands. A program shows its own
+// job by calling [Attach]. See docs/guides/observability.md.
 package view
 
 import (

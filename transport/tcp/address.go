@@ -172,6 +172,9 @@ func advertisedAddrs(cfg Config, via netip.Addr, port string) ([][]string, error
 // withLoopback returns the addresses of a listener on port for which cfg.Advertise is set. The ranks of this host
 // get a loopback address, because the advertised address may belong to a router, and many routers do not forward
 // a connection back into the network that it has come from.
+//
+// The private addresses are left out, although they would let hosts behind one router connect directly. All
+// other hosts would dial them too, and wait for them or reach unrelated processes.
 func withLoopback(cfg Config, port string) []string {
 	advertised := withDefaultPort(cfg.Advertise, port)
 	if isLoopback(advertised) { // only the ranks of this host can be meant to dial it

@@ -6,7 +6,6 @@
 //
 // A connection begins with one socket. It adds more, up to 16, if that makes large messages faster, as it does
 // on networks that limit the rate of each TCP connection. Faster sockets get a larger share of each message.
-// See docs/adr/tcp.md.
 //
 // With a job token or certificates, both ends of a connection authenticate with TLS 1.3, and traffic between
 // hosts is encrypted unless transport.Identity.Plaintext is set. Connections that fail to authenticate are

@@ -2,8 +2,20 @@
 
 package tcp
 
-// This file explains a failed dial that may be due to NAT. It never affects which address is dialed; see
-// docs/adr/tcp.md.
+// This file explains a failed dial that may be due to NAT. It never affects which address is dialed.
+//
+// The evidence comes from the store, whose hello tells each client the address at which the store sees it.
+// Suppose that rank 1 runs in a container at 172.17.0.2, and that the store sees it at 203.0.113.2. Rank 1
+// finds that this is none of its own addresses, and appends it to the address that it publishes. When rank 0
+// fails to dial 172.17.0.2, it reports both addresses. The kind of failure does not matter: a private address
+// may be silent, have no route, or lead to another process or to rank 0 itself. Rank 0 aborts the group with
+// that error, so rank 1 prints it too. If the deadline of rank 1 passes first, rank 1 adds the same advice to
+// its own error.
+//
+// Dialing 203.0.113.2 would often work without a setting. But that address can belong to a proxy, or to a
+// gateway that forwards no ports. A job would then connect to hosts that the user has never named, and every
+// failure would take longer. Letting rank 1 dial instead would help only if one rank of each pair accepts
+// connections. A tunnel such as WireGuard covers that case and all others.
 
 import (
 	"errors"

@@ -14,9 +14,9 @@ import (
 
 // Rates in Gbit/s.
 const (
-	// coreRate is the rate at which one core can both send and receive in an AllReduce with TLS; see
-	// docs/adr/tcp.md. It also sets the limit on workers without TLS. A limit that is too high does no harm,
-	// because workers start only when there is work for them.
+	// coreRate is the rate at which one core can both send and receive in an AllReduce with TLS. A link of 25
+	// Gbit/s thus needs the owner and four workers. It also sets the limit on workers without TLS. A limit
+	// that is too high does no harm, because workers start only when there is work for them.
 	coreRate = 5.6
 	// assumedRate stands in for a link speed that the driver does not report, as in most virtual machines.
 	assumedRate = 25

@@ -126,7 +126,7 @@ func restartBBR(fd int) error {
 	return unix.SetsockoptString(fd, unix.IPPROTO_TCP, unix.TCP_CONGESTION, name)
 }
 
-// useReno selects Reno congestion control, which every kernel has, for a same-host connection.
-// Pacing algorithms such as BBR mistake scheduling delays for a slow link and take long to recover
-// (see docs/adr/tcp.md). On error, the system default stays in effect.
+// useReno selects Reno congestion control, which every kernel has, for a same-host connection. Pacing
+// algorithms such as BBR mistake scheduling delays for a slow link and take long to recover. On error, the
+// system default stays in effect.
 func useReno(fd int) { unix.SetsockoptString(fd, unix.IPPROTO_TCP, unix.TCP_CONGESTION, "reno") }

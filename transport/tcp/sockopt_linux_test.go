@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestSetSendBuffer checks the limit in docs/adr/tcp.md on both sides, and the return to autotuning.
+// TestSetSendBuffer checks the limit of 208 KiB on both sides, and the return to autotuning.
 func TestSetSendBuffer(t *testing.T) {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM, 0)
 	require.NoError(t, err)

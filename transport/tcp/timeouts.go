@@ -3,7 +3,30 @@
 package tcp
 
 // The kernel has timers of its own that end a connection. This file keeps them from expiring before the peer
-// timeout; docs/adr/tcp.md lists them all.
+// timeout.
+//
+// Let T be the peer timeout. The failure detector decides when a silent peer has failed: no sooner than T,
+// and normally by 9/8 T. No other timer may end a job before T. If the peer's whole host is silent, none may
+// end it before 9/8 T, which leaves the verdict to the detector. docs/reference/failures.md lists the
+// exceptions. The timers are:
+//
+//   - A rank's lease in the store lasts T, and is renewed every T/8, or every 7.5 s if that is shorter. When
+//     it expires, the detector pings the rank. It waits for one renewal interval, or for min(T/4, 1 s) if
+//     that is longer.
+//   - A client of the store waits for an answer for two renewal intervals, and the server waits for 5
+//     minutes. Connecting may take 5 s, and the handshake 15 s. A client of etcd allows 3 s without an
+//     acknowledgment or an answer to a ping. At these limits, the client reconnects and keeps its leases.
+//   - A dial fails after 9/8 T. A new connection request goes out every 0.5 s, also after an ICMP error.
+//   - Authentication and pings start over on a new connection after 3 s of silence, for up to 9/8 T in total.
+//   - In the rest of the handshake, the dialer allows 2 T of silence. The accepting side has the system's
+//     limit of 15 minutes or more.
+//   - The kernel's limits on keepalive probes and retransmissions are lifted with TCP_USER_TIMEOUT, except
+//     while the peer's receive window is full. On a system without TCP_INFO, keepalive allows 2 T, and
+//     retransmissions have the system's limit.
+//   - The stall check of package stream fails a connection after 9/8 T if the peer's host is silent. If the
+//     host answers, it waits for at least T, and retransmissions must have been lost.
+//   - An RDMA connection fails when the NIC has used up its retries, or after 9/8 T; see package verbs.
+//   - "ringo run" counts a host as lost after its ssh connection has been silent for 2 T.
 
 import (
 	"cmp"

@@ -102,6 +102,11 @@ func (o *hostOptions) usesSSH() bool {
 }
 
 // notForwarded lists the RINGO_* variables whose values are right only for one host or process.
+//
+// Each host takes RINGO_ADVERTISE from its own login environment. The launcher cannot derive it from the name
+// in --hosts, which may be an alias of ~/.ssh/config. Nor can it use the address at which the store sees the
+// host. That may belong to a gateway that all hosts share, although they reach each other at their private
+// addresses.
 var notForwarded = []string{"RINGO_ADVERTISE", "RINGO_NODE", "RINGO_PLACE", notify.Variable}
 
 // forwardedVariables returns the part of this process's environment that remote ranks receive without -x.

@@ -12,8 +12,10 @@ import (
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 )
 
-// This file keeps a job with far more ranks than CPUs from starving itself (docs/adr/commands.md). It
-// has no effect on a job with at most crowdedRanksPerCPU ranks per CPU.
+// This file keeps a job with far more ranks than CPUs from starving itself. In such a job, every process
+// waits a long time for a CPU, including the launcher that serves the store. The ranks then suspect that the
+// store has failed, and their checks on it use up the remaining CPU time. The file has no effect on a job
+// with at most crowdedRanksPerCPU ranks per CPU.
 const (
 	crowdedRanksPerCPU = 16
 	// maxStartupTime is how long a rank can delay the start of another. A rank that is busy for longer

@@ -12,8 +12,9 @@ import (
 // again. It is not FailureGrace, which may be longer than the others are willing to wait for a replacement.
 const exclusionGrace = 2 * time.Second
 
-// killExcluded kills the processes that the running job has excluded, and that have not reacted for exclusionGrace.
-// Their exits are then failures like any other.
+// killExcluded kills the processes that the running job has excluded, and that have not reacted for
+// exclusionGrace. Their exits are then failures like any other. The survivors report an eviction before they
+// have a new group, because that group may need the replacement.
 //
 // A failure that is neither restarted nor tolerated ends the job. If the members can finish without the process, it
 // is then left alone until they have.

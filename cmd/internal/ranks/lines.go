@@ -72,6 +72,9 @@ func (l *LineWriter) printableLen(added []byte) int {
 
 // redraw prints the latest state of a line that is overwritten with carriage returns, at most once
 // per redrawInterval. In "10%\r20%\r30", that is "20%", since "30" may be incomplete.
+//
+// It is only for terminals. In a file, a carriage return may be a part of the data, so the text before it
+// must not be dropped.
 func (l *LineWriter) redraw() {
 	withoutLastByte := l.partial[:max(0, len(l.partial)-1)] // a final CR may start a CRLF
 	stateEnd := bytes.LastIndexByte(withoutLastByte, '\r')

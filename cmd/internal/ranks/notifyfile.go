@@ -18,6 +18,10 @@ import (
 // A job may run for weeks, during which the temporary directory can be cleaned or fill up. The file therefore
 // exists only in memory, and its path leads through this process's descriptor in /proc. A host without these
 // features gets a temporary file instead. That is read and written through descriptors too, so it may be deleted.
+//
+// Locking a temporary file would stop systemd-tmpfiles from deleting it, but would help against neither rm
+// nor a full disk. A socket could not replace the file, because launch scripts need one. Nor could the
+// membership record in the store, which does not show a rank that fails after it has called Close.
 type notifyFile struct {
 	path        string // at which other processes can open the file
 	isTemporary bool   // path must be removed

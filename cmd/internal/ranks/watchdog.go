@@ -23,6 +23,9 @@ import (
 //
 // A rank may have children before its parent knows its PID. The parent therefore first announces a mark, which
 // the rank and its children inherit in their environment, and then replaces it with the process group.
+//
+// Creating the process group in advance would make the mark unnecessary. But a wrapper such as timeout(1)
+// could then leave that group, and escape the watchdog.
 type Watchdog struct {
 	cmd *exec.Cmd
 	to  *os.File // write end of the watchdog's standard input, which also ends if this process dies

@@ -3,8 +3,8 @@
 //
 // The planner uses this definition to decide which ranks exchange data, and the transport uses it to decide
 // which ports to connect. Because the two agree, a rank does not have to reach its planned peer through a
-// distant NIC of its host. The definition ignores device names, because those of a pod are arbitrary
-// (docs/adr/rdma.md).
+// distant NIC of its host. The definition ignores device names, because those of a pod are arbitrary. It also
+// ignores PCI addresses, which differ between server models.
 package railmatch
 
 import (

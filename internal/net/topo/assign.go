@@ -30,7 +30,8 @@ func (a Assignment) OwnRail() int { return a.Order[0] }
 // OwnRails returns the indices of a.Port and a.Extra. The connections to a peer use them round-robin.
 func (a Assignment) OwnRails() []int { return a.Order[:1+len(a.Extra)] }
 
-// Assign returns the ports of each rank of a host. Its error is that of [Topology.Rails].
+// Assign returns the ports of each rank of a host. Its error is that of [Topology.Rails]. Each rank computes
+// the whole result from the same inputs, so the ranks agree without negotiating.
 //
 // A rank gets the least used of its nearest ports. These are the ports below a PCI switch of its GPU. If
 // there are none, they are the ports on its CPU socket, and if there are none of those either, all ports.

@@ -8,9 +8,12 @@ import (
 	"slices"
 )
 
-// This file tells the compute fabric of a host from its storage and management networks. A port that is
-// down still counts as part of its fabric, so that a failure does not change the answer
-// (docs/adr/rdma.md).
+// This file tells the compute fabric of a host from its storage and management networks. A port that is down
+// still counts as part of its fabric, so that a failure does not change the answer. Otherwise one failed port
+// could make the storage network look like the better fabric, and move a rank there.
+//
+// Sending a probe through every port would not find the fabric, because a storage network passes that test
+// too. It would also make every Join wait for a retransmission timeout on the ports that reach nothing.
 
 // ErrNoDevice means that the host has no RDMA port.
 var ErrNoDevice = errors.New("no RDMA device found")

@@ -33,6 +33,9 @@ func (p *Port) selectPartition(dir string, index *uint16) error {
 
 // firstFullMembership returns the index of the first partition of which the port in dir is a full member. If
 // there is none, it returns 0, because the peers may still be full members of that partition.
+//
+// UCX makes the same choice. A shared fabric may make every host a limited member of the default partition,
+// in which no two hosts can then talk.
 func firstFullMembership(dir string) uint16 {
 	for index := range uint16(math.MaxUint16) {
 		key, exists := readPartitionKey(dir, index)

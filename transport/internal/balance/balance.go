@@ -1,5 +1,5 @@
-// Package balance decides how many sockets a connection uses for large messages, and which bytes go on which
-// (docs/adr/tcp.md). It performs no I/O and reads no clock.
+// Package balance decides how many sockets a connection uses for large messages, and which bytes go on which.
+// It performs no I/O and reads no clock.
 //
 // The sender of each direction decides alone. It reports the bytes that it queues on each socket, and regularly
 // takes a sample of how many are still unacknowledged. Those bytes are the socket's backlog. The samples give a
@@ -7,12 +7,16 @@
 // rate for the whole connection, by which the Balancer searches for the best number of sockets (search.go). If
 // a lost packet suggests that a switch has overflowed, the Balancer also limits the send buffers (overflow.go).
 //
+// A fixed number of sockets with equal shares would run at the pace of the slowest socket, and would overflow
+// small switch buffers. Multipath TCP opens several paths only if an administrator has configured them.
+//
 // # The search
 //
-// A single socket may be slow because the network limits each socket, or because the link is full. The two look
-// alike until the sender tries more sockets. It measures the rate in epochs. An epoch lasts until data has been
-// waiting for the network for at least 8 ms, and longer on a slow or distant path. A trial uses more sockets
-// for three epochs, and is compared with the two epochs before it. The rules are:
+// A single socket may be slow because each socket is limited, or because the link is full. Clouds limit the
+// rate of each TCP connection, and only one core can encrypt its data. The two cases look alike until the
+// sender tries more sockets. It measures the rate in epochs. An epoch lasts until data has been waiting for
+// the network for at least 8 ms, and longer on a slow or distant path. A trial uses more sockets for three
+// epochs, and is compared with the two epochs before it. The rules are:
 //
 //   - The first trial goes from 1 to 4 sockets. If the rate at least doubles, the search settles on 8 at once.
 //     If it rises by at least 25%, the search settles on 4.

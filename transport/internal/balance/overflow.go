@@ -11,20 +11,26 @@ import "time"
 // to several peers. For the next minute, it shrinks the send buffers of all its short paths whenever it sends
 // to several peers. That limits the bytes in the network. The other data waits in the sender, where nothing is
 // dropped. In a ring, a rank sends to only one peer, so its buffers stay large.
+//
+// Holding the data back in the Balancer would react too slowly, because it sees acknowledgments only in its
+// samples. A low limit would leave the link idle between two samples, and a high one would let the switch
+// overflow. Credit from the receiver, as in a Gather, would make these plans slower than a ring. Their
+// receivers also send, so the credit would wait behind their own data.
 
 const (
 	// overflowMemory is how long the send buffers stay small after a loss. It is long because the rank can find
 	// out that they must remain small only by losing another packet.
 	overflowMemory = time.Minute
-	// soloBytes is the number of bytes that a rank must send to one peer in a row to count as sending only to that
-	// peer. It is the size of the pipeline's largest window (see docs/reference/glossary.md).
+	// soloBytes is the number of bytes that a rank must send to one peer in a row to count as sending only to
+	// that peer. It is the size of the pipeline's largest window.
 	soloBytes = 4 << 20
 
 	// refillTime is the time that a busy process needs to notice that a send buffer has room. A shrunk buffer
 	// holds what its socket delivers in two round trips plus refillTime.
 	refillTime = time.Millisecond
-	// minSendBuffer comes from one run per size on an emulated switch with 128 KiB per port, so it is only roughly right.
-	// With 32 KiB, a socket waited for a timeout. With 16 KiB, the links were idle for a tenth of the time.
+	// minSendBuffer suits an emulated switch with 128 KiB per port, and is only roughly right. On that
+	// switch, 32 KiB lets sockets run into timeouts, and 16 KiB leaves the links idle for a tenth of the
+	// time.
 	minSendBuffer = 24 << 10
 )
 

@@ -20,7 +20,7 @@ func slowLink(roundTrip time.Duration) *simulation {
 	return newSimulation(network{links: []float64{100 * mbit}, roundTrip: roundTrip}, 1)
 }
 
-// TestWhenSendBuffersShrink checks the limits in docs/adr/tcp.md on both sides.
+// TestWhenSendBuffersShrink checks the limits in overflow.go on both sides.
 func TestWhenSendBuffersShrink(t *testing.T) {
 	afterLoss := func(s *simulation) *simulation {
 		s.call(1, 1<<20)

@@ -97,6 +97,9 @@ var (
 	//
 	// Only the time in which the connection sends counts. Otherwise a job that makes one call per minute would spend most
 	// of its first calls on searches.
+	//
+	// The search starts over instead of trying fewer sockets. On a network that needs many sockets, such
+	// trials would slow calls down every few seconds. On a lossy link, they would often win by chance.
 	lifetimes = backoff{first: 16 * time.Second, factor: 4, longest: 256 * time.Second}
 )
 

@@ -332,7 +332,7 @@ func TestRarelyBusySocketsExpire(t *testing.T) {
 	assert.Equal(t, 1, s.InUse())
 }
 
-// TestGainThatKeepsSockets checks the limits in docs/adr/tcp.md on both sides.
+// TestGainThatKeepsSockets checks the limits in the package comment on both sides.
 func TestGainThatKeepsSockets(t *testing.T) {
 	for _, test := range []struct {
 		sockets     int // before the trial

@@ -2,7 +2,7 @@
 
 package stream
 
-// This file turns the sends of a connection into the frames of its sockets (docs/adr/tcp.md).
+// This file turns the sends of a connection into the frames of its sockets.
 //
 // Every message starts with a frame on the first socket, which therefore defines the order of the messages.
 // That frame is normally a Data frame with the whole payload. A large message that uses several sockets starts
@@ -16,6 +16,9 @@ package stream
 // A message gets its frames only after all earlier messages have all of theirs. On the second socket above, a
 // piece of message 7 can therefore never be stuck behind a piece of message 8, which the receiver may be unable
 // to read until it has finished message 7.
+//
+// If one socket breaks, the whole connection fails, because no copy of the sent data is kept that could go
+// out again on another socket.
 
 import (
 	"time"

@@ -17,9 +17,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A farewell is how Flush confirms delivery if the kernel does not count unacknowledged bytes
-// (docs/adr/tcp.md). The socket ends its stream with a Bye frame and a FIN, and waits for evidence that the FIN
-// has arrived. TCP delivers in order, so a host that has the FIN has all the data.
+// A farewell is how Flush confirms delivery if the kernel does not count unacknowledged bytes, as in some
+// sandboxes. The socket ends its stream with a Bye frame and a FIN, and waits for evidence that the FIN has
+// arrived. TCP delivers in order, so a host that has the FIN has all the data.
 //
 //	writing the Bye ---> ended -- the FIN is acknowledged, or the peer's stream ends --> confirmed
 //	       +---------------+----- the peer's Bye arrives: it receives nothing more ---------^

@@ -41,6 +41,9 @@ var _ transport.Flusher = (*Transport)(nil)
 
 // Flush implements [transport.Flusher]. Only sockets that carry messages can make it wait: a completed
 // send on a pipe is in memory that the peer has mapped.
+//
+// SO_LINGER would make the kernel wait for the acknowledgments instead. But that wait cannot be interrupted,
+// and it deadlocks two ranks that have unread data for each other.
 func (t *Transport) Flush(ctx context.Context) error {
 	if t.cfg.Acks == nil {
 		return nil

@@ -74,6 +74,9 @@ func (t *Transport) returnBatch(b *batch) {
 // the number of bytes written.
 //
 // A send completes when the kernel has its last byte, which does not mean that the peer has it.
+//
+// Zero-copy sends would complete later, and delay the steps that reuse the buffer. The copy that they save is
+// cheap, because the data is still in the cache. Real NICs may change this balance.
 func (s *socket) progressSends() (moved int) {
 	for s.tx.frames.Len() > 0 && moved < s.tx.burst() {
 		more, err := s.write()

@@ -81,6 +81,9 @@ const (
 //     random loss, so the connection is dead.
 //
 // In the last two cases, the latest retransmission must have been seen at check outageLimit or later.
+//
+// TCP_USER_TIMEOUT cannot replace this check. It can expire between two retransmissions, when the outage is
+// already over, and it drops a healthy peer that is only late to read.
 type stallState struct {
 	checks  int  // checks since the one that first saw the stall
 	hurried bool // the latest argument of Config.Hurry

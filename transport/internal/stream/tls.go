@@ -43,7 +43,8 @@ const (
 //
 //	may have input -- read meets EAGAIN --> starved -- read ends without EAGAIN --> may have input
 //
-// One read and one write may run concurrently.
+// One read and one write may run concurrently. Kernel TLS is not used, because it needs traffic keys that
+// crypto/tls does not export.
 type tlsSocket struct {
 	fd   int
 	conn *auth.Conn

@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// This file lets several goroutines move the data of one Transport (docs/adr/tcp.md).
+// This file lets several goroutines move the data of one Transport, because one core cannot fill a fast link.
+// Goroutines for each connection would add a wakeup to every message, and take the CPUs of other ranks.
 //
 // Each connection has a queue of sends and a queue of receives. Normally only the owner serves them, and it
 // holds t.mu throughout. A queue that holds at least minShared bytes becomes shared, which means that the

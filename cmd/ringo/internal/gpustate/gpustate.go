@@ -1,7 +1,8 @@
 // Package gpustate reads the NVLink and ECC state of GPUs through NVML, the library behind nvidia-smi.
 //
-// It is the only package that links go-nvml, whose undefined symbols would keep a program from starting
-// under immediate binding. forward.c defines them.
+// It is the only package that links go-nvml, whose undefined symbols would keep a program from starting under
+// immediate binding. forward.c defines them. The library must not import this package, because users may link
+// their programs with -z now.
 package gpustate
 
 import "github.com/ringo-ccl/ringo/cuda"

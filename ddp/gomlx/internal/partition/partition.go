@@ -15,6 +15,13 @@
 // [Sum] is the only communication in the new graph. All constants, such as the divisor 8, remain those of the
 // whole batch, so the results are those of the original graph, up to the order of additions. Nothing here knows
 // about losses, gradients or optimizers.
+//
+// Running a separate graph on each rank and averaging the gradients, as PyTorch's DistributedDataParallel
+// does, gives those results only if the loss is a plain mean. Masks and batch normalization would silently
+// change them.
+//
+// It is an error if the batch axis reaches an operation that has no rule. Gathering the inputs of that
+// operation automatically might make every rank compute the whole model without the user noticing.
 package partition
 
 import (

@@ -18,7 +18,8 @@
 //   - An output shares its memory with no other buffer, and only the Run refers to it. PJRT moves or frees
 //     memory only if a buffer is donated or destroyed, and a Run does neither before Wait has returned,
 //     even after a failure. It therefore needs no external reference, which go-xla does not offer.
-//   - The buffers are never registered, so no peer or NIC has a mapping that could outlive one.
+//   - The buffers are never registered, so no peer or NIC has a mapping that could outlive one. XLA
+//     reuses their memory without telling the driver.
 //   - A repeated step computes new buffers, so it does not matter what a failed AllReduce has left in them.
 package staged
 
