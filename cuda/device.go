@@ -14,7 +14,8 @@ import (
 )
 
 // device implements Device. It has no thread of its own: each goroutine makes its driver calls itself,
-// through do. See docs/internals/design.md.
+// through do. With a thread for each GPU, every query would be a round trip to that thread, which would also
+// compete with the rank for a P.
 type device struct {
 	key deviceKey
 
