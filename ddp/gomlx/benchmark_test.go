@@ -1,6 +1,6 @@
 package gomlx_test
 
-// These benchmarks produce the figures in docs/performance.md. Run them with "make study NAME=xla".
+// These benchmarks produce the figures in docs/results/training.md. Run them with "make study NAME=xla".
 
 import (
 	"context"
