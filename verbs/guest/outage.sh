@@ -1,6 +1,6 @@
 #!/bin/sh
 # Checks that a transfer survives a link that drops all packets for 8 s. It once stalled for an unknown
-# reason (see docs/status.md), so it is not a regular test. To run it, add "two_guests outage.sh" to test.sh.
+# reason (see docs/limits.md), so it is not a regular test. To run it, add "two_guests outage.sh" to test.sh.
 set -e
 export RINGO_TRANSPORT=shm,verbs
 
