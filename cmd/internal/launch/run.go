@@ -40,6 +40,10 @@ each line of up to 16 MiB whole, including its carriage returns. When a rank has
 exited, its children, such as tee, have the --grace period to close its output,
 or at most 2s if the rank has failed. ringo then kills its process group.
 
+Crowded hosts: With more than 16 ranks per CPU on a host, ringo starts the ranks
+gradually and lowers their priority, so that the store keeps responding. It also
+sets GOMAXPROCS=1 for them, unless you have set that variable.
+
 Other hosts: With --hosts or --hostfile, the ranks fill the slots of those hosts
 in order, and -np defaults to the number of slots minus --spares. Each host
 needs ssh access without a prompt, and the system and architecture of this host.
