@@ -52,13 +52,13 @@ const poolLimit = 48 << 20
 // Config describes the launcher's group if it has no Name, no Store, and a WorldSize that is 0 or the same as
 // the launcher's. As a rule, only that group decides whether the launcher reports the job as successful, and
 // only that group reads the variables that describe the job. Any other group still uses the launcher's store if
-// Store is nil, and the launcher's ranks if WorldSize is 0. See "Other groups" in docs/reference/launchers.md.
+// Store is nil, and the launcher's ranks if WorldSize is 0. See docs/guides/launching.md#independent-groups.
 type Config struct {
 	// Name distinguishes groups that are joined concurrently through one store, and identifies the
 	// group in errors, logs, metrics and traces. The default is "world".
 	Name string
 	// Rank is the index of this process, from 0 to WorldSize-1. If both are 0, they come from the
-	// environment; see docs/reference/launchers.md.
+	// environment; see docs/guides/launching.md.
 	//
 	// A WorldSize of 1 without a Store yields a group that contains only this process and contacts no other, even
 	// if the process has inherited the environment of a larger job.

@@ -1,4 +1,4 @@
-# Four ranks without GPUs or recovery. docs/guides/kubernetes.md explains it.
+# Four ranks without GPUs or recovery. docs/guides/launching.md#kubernetes explains it.
 apiVersion: v1
 kind: Service
 metadata: {name: myjob}

@@ -8,18 +8,28 @@
 // group. Until the process has joined that group, the first group with the launcher's ranks that it joins
 // speaks instead, and is called a stand-in. Once the stand-in is closed, the next such group can take its place.
 //
-// The process appends a line for each change, so the last line is its state:
+// # Format
 //
-//	group "NAME"                precedes the others, if they are about a group that stands in for the launcher's
-//	closed                      that group is closed, so another may stand in
-//	shared                      the process has a further group, so the ranks that a stand-in has lost may be healthy
-//	lost RANK                   precedes member, for each launch rank that has failed and not returned
-//	awaited RANK                precedes member, if a timeout has named that launch rank as the straggler
-//	member ID GENERATION SIZE   Join, Shrink or Grow has returned this group
-//	finished                    Join has returned ErrFinished
-//	refused                     the running job cannot use the process, for a reason that a restart would not remove
+// A launcher sets RINGO_NOTIFY_FILE to a new file for each process. The process appends these lines to it.
+// Launch scripts such as deploy/slurm/train.sh depend on the format.
 //
-// docs/reference/launchers.md documents the format for launch scripts, and deploy/slurm/train.sh depends on it.
+//   - member ID GENERATION SIZE: Join, Shrink or Grow has returned this group. The job has succeeded once SIZE
+//     processes have exited with 0 and have this same line as their last member line.
+//   - group "NAME": the next lines are about a stand-in with this name.
+//   - closed: the process has closed the stand-in, so another group may take its place.
+//   - shared: the process has another group besides the stand-in. Ignore the stand-in's lost lines, because
+//     those ranks may still be working in the other group.
+//   - lost RANK: the process with that launch rank has failed and not returned, so do not wait for it to exit.
+//     These lines precede a member line.
+//   - awaited RANK: a timeout has aborted a group of the process, and named that launch rank as the straggler.
+//     This line precedes a member line. A receive that is withdrawn at its deadline aborts nothing, and is not
+//     reported.
+//   - finished: Join has returned ErrFinished, because the job has ended without needing this process. Ignore its
+//     exit status, and do not restart it.
+//   - refused: the process differs from the running job, as in its settings, or another job has taken over its
+//     checkpoints. Restarting this process alone would fail in the same way, so restart it only together with
+//     all ranks.
+//
 // The file of "ringo run" has further lines, which [Waits] and [Evictions] describe.
 package notify
 

@@ -11,7 +11,7 @@ import (
 	"log/slog"
 )
 
-// A Code identifies a condition. The values appear in logs and reports, and in docs/reference/findings.md.
+// A Code identifies a condition. The values appear in logs and reports, and in docs/guides/doctor.md#findings.
 type Code string
 
 // The conditions that the library detects.

@@ -27,7 +27,7 @@ func TestEveryCauseIsDocumented(t *testing.T) {
 		require.NoError(t, err)
 		return string(text)
 	}
-	reference := read("docs/reference/findings.md")
+	reference := read("docs/guides/doctor.md")
 	sources := read("internal/report/cause/cause.go") + read("cmd/ringo/internal/doctor/causes.go")
 
 	declarations := regexp.MustCompile(`Code += "(.*?)"`).FindAllStringSubmatch(sources, -1)
@@ -41,7 +41,7 @@ func TestEveryCauseIsDocumented(t *testing.T) {
 			severity = "problem"
 		}
 		row := regexp.MustCompile("(?m)^[|][^|]*`" + code + "`[^|]*[|] " + severity + " [|]")
-		assert.True(t, row.MatchString(reference), "docs/reference/findings.md does not list %s as a %s", code, severity)
+		assert.True(t, row.MatchString(reference), "docs/guides/doctor.md does not list %s as a %s", code, severity)
 	}
 }
 

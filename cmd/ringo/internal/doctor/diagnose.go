@@ -150,7 +150,7 @@ const (
 
 // stepFixes holds general advice. The library's errors usually include a more specific fix.
 var stepFixes = map[string]string{
-	stepLauncher: "correct the variables that the error names; see docs/reference/launchers.md in Ringo's archive or source",
+	stepLauncher: "correct the variables that the error names; see docs/guides/launching.md in Ringo's archive or source",
 	stepRDMA:     "correct or unset the variable that the error names; ringo devices lists the ports",
 	stepDriver:   checkDriver,
 	stepGPU:      checkDriver,

@@ -49,7 +49,7 @@ type Report struct {
 
 // A Finding is a problem that an operator can repair, or a note about something that may be intended.
 type Finding struct {
-	Cause   cause.Code `json:"cause"` // see docs/reference/findings.md
+	Cause   cause.Code `json:"cause"` // see docs/guides/doctor.md#findings
 	Problem bool       `json:"problem"`
 	Text    string     `json:"text"`
 	Fix     string     `json:"fix"`

@@ -1,6 +1,6 @@
 package field
 
-// These tests run the recipes of docs/guides/containers.md. They take all commands and settings from that page.
+// These tests run the recipes of docs/guides/networks.md. They take all of Ringo's commands and settings from that page.
 
 import (
 	"errors"
@@ -26,9 +26,9 @@ var fencedBlock = regexp.MustCompile("(?s)```\\w+\n(.*?)```")
 // blocksOf returns the n fenced blocks between the given heading of the guide and the next one.
 func blocksOf(t *testing.T, heading string, n int) []string {
 	t.Helper()
-	guide, err := os.ReadFile("../../../../docs/guides/containers.md")
+	guide, err := os.ReadFile("../../../../docs/guides/networks.md")
 	require.NoError(t, err)
-	_, section, _ := strings.Cut(string(guide), "\n## "+heading+"\n")
+	_, section, _ := strings.Cut(string(guide), "\n### "+heading+"\n")
 	section, _, _ = strings.Cut(section, "\n##")
 
 	var blocks []string
@@ -193,7 +193,7 @@ func (r *recipe) inCloud(i int) (h *testhosts.Host, public string) {
 
 func TestGuideClouds(t *testing.T) {
 	r := newRecipe(t, 3)
-	blocks := blocksOf(t, "Machines in several clouds", 2)
+	blocks := blocksOf(t, "Hosts in several clouds", 2)
 	store, rank := blocks[0], blocks[1]
 
 	for i := range r.Hosts {
@@ -208,9 +208,9 @@ func TestGuideClouds(t *testing.T) {
 
 func TestGuideOneUndialable(t *testing.T) {
 	r := newRecipe(t, 3)
-	blocks := blocksOf(t, "One machine that cannot be dialed", 2)
+	blocks := blocksOf(t, "One host that cannot be dialed", 2)
 	store, undialable := blocks[0], blocks[1]
-	other := blocksOf(t, "Machines in several clouds", 2)[1]
+	other := blocksOf(t, "Hosts in several clouds", 2)[1]
 
 	r.startRank(behind(t, r.Network, r.Hosts[2], "192.168.2.2", ""), undialable, "")
 	for i := range 2 {
@@ -233,12 +233,42 @@ func findWireGuard() error {
 	return err
 }
 
+// These constants set up the tunnel that the guide describes. The hub is 10.8.0.1, and the spokes are behind NAT.
+const (
+	createKeys = "umask 077; wg genkey >private.key; wg pubkey <private.key >public.key; "
+
+	hubConfig = `[Interface]
+Address = 10.8.0.1/24
+ListenPort = 51820
+PostUp = wg set %i private-key private.key
+PostUp = echo 1 >/proc/sys/net/ipv4/ip_forward
+
+[Peer]
+PublicKey = KEY_OF_MACHINE_2
+AllowedIPs = 10.8.0.2/32
+
+[Peer]
+PublicKey = KEY_OF_MACHINE_3
+AllowedIPs = 10.8.0.3/32
+`
+
+	spokeConfig = `[Interface]
+Address = 10.8.0.2/24
+PostUp = wg set %i private-key private.key
+
+[Peer]
+PublicKey = KEY_OF_HUB
+Endpoint = 203.0.113.1:51820
+AllowedIPs = 10.8.0.0/24
+PersistentKeepalive = 25
+`
+)
+
 func TestGuideWireGuard(t *testing.T) {
 	testenv.Long(t)
 	testenv.Need(t, "wireguard", findWireGuard)
 	r := newRecipe(t, 3)
-	blocks := blocksOf(t, "Several machines that cannot be dialed", 5)
-	createKeys, hubConfig, config, up, rank := blocks[0], blocks[1], blocks[2], blocks[3], blocks[4]
+	rank := blocksOf(t, "Several hosts that cannot be dialed", 1)[0]
 
 	machines := []*testhosts.Host{
 		r.Hosts[0],
@@ -253,9 +283,9 @@ func TestGuideWireGuard(t *testing.T) {
 	}
 
 	fillIn := strings.NewReplacer("KEY_OF_HUB", keys[0], "KEY_OF_MACHINE_2", keys[1], "KEY_OF_MACHINE_3", keys[2])
-	configs := []string{hubConfig, config, strings.ReplaceAll(config, "10.8.0.2", "10.8.0.3")}
+	configs := []string{hubConfig, spokeConfig, strings.ReplaceAll(spokeConfig, "10.8.0.2", "10.8.0.3")}
 	for i, h := range machines {
-		r.run(h, inOwnDirectory+`echo "$CONFIG" >wg0.conf; `+up, "CONFIG="+fillIn.Replace(configs[i]))
+		r.run(h, inOwnDirectory+`echo "$CONFIG" >wg0.conf; wg-quick up ./wg0.conf`, "CONFIG="+fillIn.Replace(configs[i]))
 		r.startRank(h, rank, "")
 	}
 	r.expectSum(3)

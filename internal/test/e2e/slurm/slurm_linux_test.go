@@ -221,7 +221,7 @@ func TestHostsForOpenMPI(t *testing.T) {
 	assert.ElementsMatch(t, []string{"rank 0 of 3", "rank 1 of 3", "rank 2 of 3"}, lines)
 }
 
-// TestGuideScript submits the script that docs/guides/slurm.md shows.
+// TestGuideScript submits the script that docs/guides/launching.md#slurm shows.
 func TestGuideScript(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)

@@ -24,7 +24,7 @@ func stepPause(timed string) string {
 	return "20ms"
 }
 
-// TestGuide runs the commands of docs/guides/ssh.md.
+// TestGuide runs the commands of docs/guides/launching.md#ssh.
 func TestGuide(t *testing.T) {
 	s := newSite(t)
 	script, err := os.ReadFile("testdata/guide.sh")

@@ -1,5 +1,5 @@
 #!/bin/sh
-# The commands that docs/guides/ssh.md quotes.
+# The commands that docs/guides/launching.md#ssh quotes.
 set -e
 cp recovery train
 

@@ -1,5 +1,5 @@
 #!/bin/sh
-# The commands that docs/guides/containers.md quotes.
+# The commands that docs/guides/networks.md quotes.
 set -e
 cp recovery train
 
