@@ -88,9 +88,9 @@
 // get an [ErrTimeout] whose [*RankError] names the straggler, the rank that is holding up the call. Suppose
 // that rank 0 waits in a Barrier for rank 1, which waits in a Recv for rank 2, which is in an endless loop. The
 // straggler is then rank 2, at the end of the chain of waits. Ringo follows such chains through all groups that
-// derive from the same [Join]. A rank that has made a call, or returned from one, in the second half of the delay
-// may just be between two calls, and is not named. The error then names rank -1. It also does so if the waits form
-// a cycle, or if Ringo cannot tell which rank is late; docs/reference/failures.md has the rules.
+// derive from the same [Join]. A rank that has made a call, or returned from one, in the second half of the
+// delay may just be between two calls, and is not named. The error then names rank -1. It also does so if the
+// waits form a cycle, or if Ringo cannot tell which rank is late; see docs/reference/failures.md.
 //
 // To find the straggler, a rank asks the others through the store. The call therefore returns one round trip
 // after its deadline, or up to 2 seconds after it if a rank or the store does not respond. Split, Sub and Close

@@ -60,7 +60,7 @@ func TestConnectFallback(t *testing.T) {
 		return nil
 	}}
 
-	// Join gives up on lost messages after 1.5 peer timeouts (docs/adr/rdma.md).
+	// Join gives up on lost messages after 1.5 peer timeouts.
 	cases := map[string]struct {
 		faults        []faultyDriver
 		wantTransport string

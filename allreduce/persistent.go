@@ -38,10 +38,12 @@ func newPrepared(r Request) *prepared {
 	return p
 }
 
-// Prepare validates and plans r and registers its buffers, so that running it does none of that.
-// Prepare is local: the other ranks may run the same operation without preparing it. The buffers
-// must stay valid until the Persistent or the group is closed; their contents may change between
-// runs.
+// Prepare validates and plans r and registers its buffers, so that running it does none of that. Prepare is
+// local: the other ranks may run the same operation without preparing it. The buffers must stay valid until the
+// Persistent or the group is closed; their contents may change between runs.
+//
+// Prepare copies r.Counts and r.RecvCounts, so changing those slices later has no effect on the Persistent. To
+// run with other counts, prepare another request.
 func (g *Group) Prepare(r Request) (*Persistent, error) {
 	if err := g.validateRequest(&r); err != nil {
 		return nil, g.noteMismatch(err)

@@ -5,13 +5,12 @@ import (
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 )
 
-// A group with GPUs uses coarse sub-chunks, which are much larger than usual (see docs/adr/gpus.md). Other
-// groups use sub-chunks that fit in a CPU cache, but a GPU processes so little data in less time than the
-// driver needs to launch the work.
+// A group with GPUs uses coarse sub-chunks, which are much larger than usual. Other groups use sub-chunks that
+// fit in a CPU cache, but a GPU processes so little data in less time than the driver needs to launch the work.
 //
 // Both ends of a message must agree on its size, and a rank does not know what kind of memory its peers pass to
 // a call. Config.Coarse therefore applies to all ranks and all calls of the group, even to calls on host
-// memory.
+// memory. Agreeing on the size in each call would cost a round of messages before the first byte of data.
 
 const (
 	// defaultCoarseSubChunk is the default maximum sub-chunk size in bytes with [Config.Coarse].

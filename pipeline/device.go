@@ -324,10 +324,9 @@ func (d *devices) deviceExecutor(dev reduce.Device, mixed bool) *executor {
 			}
 		}
 
-		// The transport cannot access the GPU. If the plan has local routes, still reduce on the GPU, because the
-		// partial sums of the local ranks are on the GPUs already (see docs/adr/gpus.md). A rank that has a host to
-		// itself does the same, because a window of such a plan may be too large for the pinned memory of
-		// HostReduction.
+		// The transport cannot access the GPU. If the plan has local routes, still reduce on the GPU, because
+		// the partial sums of the local ranks are on the GPUs already. A rank that has a host to itself does
+		// the same, because a window of such a plan may be too large for the pinned memory of HostReduction.
 		if mixed {
 			return d.executorFor(executorKey{dev, job.HostStaging})
 		}

@@ -45,7 +45,7 @@
 //
 // # Terms
 //
-// docs/reference/glossary.md defines the general terms. The comments in this package also use these:
+// docs/internals/architecture.md defines the general terms. The comments in this package also use these:
 //
 //   - A job is one rank's part in one collective call: a compiled program, with buffers and an operator.
 //   - A flow is a program as a graph of sends, receives, reductions and copies, which the progress loop runs.

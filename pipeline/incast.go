@@ -10,11 +10,19 @@ import "time"
 // of the budget is its credit. For example, if four ranks send equal blocks to a root with a budget of 64 KiB,
 // each of them sends 16 KiB and then waits for an acknowledgment.
 //
+// Pacing begins only after a loss, because it costs CPU time. The first loss can therefore still cost a
+// timeout. The senders share the budget, because giving each of them all of it causes more timeouts than not
+// pacing at all. They do not take turns either, because a single sender cannot fill a link that limits the rate
+// of each connection.
+//
+// Rings and chains are not paced, since each rank has only one sender. The plans that follow sites are not
+// paced either. For those, the TCP transport shrinks its send buffers; see package transport/internal/balance.
+//
 // This file decides when to pace and how large the credit is. pacing.go moves the data.
 
 const (
-	// minBudget is the budget in bytes on a slow link with a short round trip. It is half of the smallest switch
-	// buffer that we have tested.
+	// minBudget is the budget in bytes on a slow link with a short round trip. It is half of a small switch
+	// buffer.
 	minBudget = 64 << 10
 	// maxBudget is the largest budget in bytes. It limits what a receiver that enters a call late has to buffer
 	// for one sender.

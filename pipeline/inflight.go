@@ -42,7 +42,7 @@ func (c *Config) subChunkToHideStall(sched *schedule.Schedule) int {
 // In a plan that follows sites, the uplinks are idle while the first window is reduced within the sites, and
 // while the last window is distributed there. Smaller windows shorten these periods, so the plan aims for
 // siteWindows windows. But sub-chunks of less than minSiteSubChunk bytes would lose more to the fixed cost of
-// each message than they gain.
+// each message than they gain. The number of windows never affects the result.
 const (
 	siteWindows     = 4
 	minSiteSubChunk = 32 << 10

@@ -11,10 +11,10 @@ import (
 
 // A localChannel is the part of a channel that replaces its connections on a local route.
 //
-// In a group of several hosts, and among the GPUs of a single one, the messages between ranks that share
-// memory bypass the transport (see docs/adr/pipeline.md). The receiver reads a message from the
-// sender's buffer if that is mapped. Otherwise the sender first copies or converts it into its
-// outbox. Messages are numbered, and each end of the route has a counter that the other one polls:
+// In a group of several hosts, and among the GPUs of a single one, the messages between ranks that share memory
+// bypass the transport, so that they do not load the NICs. The receiver reads a message from the sender's
+// buffer if that is mapped. Otherwise the sender first copies or converts it into its outbox. Messages are
+// numbered, and each end of the route has a counter that the other one polls:
 //
 //	sender                                             receiver
 //

@@ -6,13 +6,18 @@ import (
 )
 
 // Jobs overlap when a job starts ahead of its turn, that is, while earlier jobs are still in flight. It sends
-// the same messages as if it ran alone, so the ranks need not agree on which jobs overlap (see
-// docs/adr/pipeline.md). The oldest job can always finish, because it never needs anything that a later job
-// holds:
+// the same messages as if it ran alone, so the ranks need not agree on which jobs overlap. The oldest job can
+// always finish, because it never needs anything that a later job holds:
 //
 //   - The transport matches messages by the sequence number of their job; see transport.Matches.
 //   - Each flow has its own routes to the local ranks, and steps take turns on the queues.
 //   - A job starts only if all of its job.Demand is available, and keeps that until it completes.
+//
+// Overlapping jobs share their connections, because a connection for each job would multiply sockets and
+// handshakes. They are not fused into one job, as in Horovod, because the ranks would need a round trip to agree
+// on the jobs to fuse, and blocking calls would pay for it too. And the transport matches the messages, because
+// the engine could post a receive only after the message's header has arrived. On RDMA, that would turn one
+// latency into three.
 
 // maxTrafficAhead limits the total job.Demand.Traffic, in bytes, of all jobs in flight except the oldest. A
 // receiver that has not started those jobs yet may have to buffer their messages. The limit covers three round

@@ -135,9 +135,9 @@ func (l *loop) completeReceive(s subChunk, done *transport.Completion) error {
 // noteReceives tells the queues if any of the completions is that of a receive into device memory.
 //
 // A receive can complete before the GPU sees the data that the NIC has written. Whoever reads the data first
-// must therefore flush it (see docs/adr/gpus.md). That reader is a reduction, a copy, a peer (see needsFlush)
-// or, after the run, the caller. The loop notes all completions of a poll before it handles any of them, so
-// that one flush covers them all.
+// must therefore flush it. That reader is a reduction, a copy, a peer (see needsFlush) or, after the run, the
+// caller. The loop notes all completions of a poll before it handles any of them, so that one flush covers them
+// all.
 func (l *loop) noteReceives(completions []transport.Completion) {
 	for i := range completions {
 		if completions[i].Err != nil { // the run ends

@@ -20,7 +20,7 @@ import (
 //     registered between calls.
 //   - Otherwise it registers the part of the chunk that lies in s's window, while other windows are in
 //     flight. The registration ends when the window retires. It is never cached, because the
-//     application may unmap the memory after the call (see docs/adr/memory.md).
+//     application may unmap the memory after the call (see docs/internals/design.md).
 //   - If that part is too small to be worth registering, cannot be pinned or is on a GPU, s passes
 //     through a bounce buffer instead. That is the next stage, copySubChunk.
 //   - So does registered GPU memory that the NIC of this connection cannot access.

@@ -12,8 +12,10 @@ import (
 // windowsInFlight is the maximum number of concurrent windows.
 const windowsInFlight = 4
 
-// A window is a small collective of its own. Window k runs every operation of the flow on sub-chunks
-// 4k to 4k+3 of its chunk (see docs/adr/pipeline.md), and holds the state of all of them.
+// A window is a small collective of its own. Window k runs every operation of the flow on sub-chunks 4k to 4k+3
+// of its chunk, and holds the state of all of them. Windows do not affect the order of reductions. That order
+// depends on the chunk that an element is in, and the buffer is divided into chunks before it is divided into
+// windows.
 //
 //	          startWindow                   the last markDone
 //	unused ----------------> running -----------------------------> complete

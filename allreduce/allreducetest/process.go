@@ -15,7 +15,8 @@ import (
 )
 
 // A process is one call of [Cluster.Start]: a goroutine that stands for an operating system process. It
-// observes its own groups to detect progress, and hooks their calls to inject faults.
+// observes its own groups to detect progress, and hooks their calls to inject faults. With real child
+// processes, a test could not use closures, and neither coverage nor the debugger would reach the ranks.
 //
 //	          DelayRank
 //	running <-----------> delayed

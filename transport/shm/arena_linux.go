@@ -24,9 +24,12 @@ const (
 	labelSize = 16
 )
 
-// arena is the file that holds all shared allocations of one process, either this one or a peer.
-// Only the process that created it allocates from it. Offsets are never reused, so a late write to
-// a freed segment cannot corrupt another one. An arena is safe for concurrent use.
+// arena is the file that holds all shared allocations of one process, either this one or a peer. Only the
+// process that created it allocates from it. Offsets are never reused, so a late write to a freed segment
+// cannot corrupt another one. An arena is safe for concurrent use.
+//
+// Each process has an arena of its own. One file for the whole group would keep a dead rank's memory in use for
+// as long as any rank still has a buffer in that file.
 //
 //	| label | segment | hole (freed) | label | segment | gap | label | huge segment | unused ...
 //	 1 page ^                                                        ^              ^

@@ -22,9 +22,12 @@ const eagerReserve = 64 << 10
 //	| header 0 | header 1 | ... | padding | control segment 0 | control segment 1 | ... |
 //	 headerSize                                controlSize
 //
-// Each rank reopens the file and holds an open file description lock, its liveness lock, on the byte
-// at its local index. The kernel releases the lock when the process exits, which lets peers detect
-// its death. The lock is advisory and has nothing to do with the contents of that byte.
+// Each rank reopens the file and holds an open file description lock, its liveness lock, on the byte at its
+// local index. The kernel releases the lock when the process exits, which lets peers detect its death. The lock
+// is advisory and has nothing to do with the contents of that byte.
+//
+// Pidfds could also reveal a death, but do not work across containers. Robust futexes need a per-thread list
+// that libc owns.
 type controlFile struct {
 	file
 	me          int    // this rank's local index

@@ -16,7 +16,8 @@ import (
 )
 
 // A rank that has one connection to every other rank divides ringBudget bytes among its outgoing rings. Each
-// ring has at least minRing and at most maxRing bytes, so a very large group exceeds the budget.
+// ring has at least minRing and at most maxRing bytes, so a very large group exceeds the budget. With up to 64
+// ranks, these connections take at most 2 MiB per rank.
 const (
 	ringBudget = 1 << 20
 	minRing    = 16 << 10

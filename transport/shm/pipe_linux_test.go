@@ -226,8 +226,7 @@ func TestPipeWritesSocketOnlyToWake(t *testing.T) {
 	assert.False(t, to.WakeupRequested())
 }
 
-// TestPipeMemoryBound checks the padding of an endpoint and the bound that docs/adr/shared-memory.md
-// promises.
+// TestPipeMemoryBound checks the padding of an endpoint and the bound in the comment of ringBudget.
 func TestPipeMemoryBound(t *testing.T) {
 	assert.Zero(t, endpointSize%shmqueue.EntrySize)
 	for ranks := 2; ranks <= 64; ranks++ {

@@ -9,8 +9,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// This file is the only place that decides how ranks share CPUs (docs/adr/waiting.md). It has two
-// results:
+// This file is the only place that decides how ranks share CPUs (docs/internals/design.md). It has two results:
 //
 //   - Connections.Host depends on binding and quotas, and tells the transports and engines how to wait.
 //   - onlineCPUs depends on the machine alone, and goes to the tuner, whose choices affect results.

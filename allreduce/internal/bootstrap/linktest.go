@@ -73,13 +73,15 @@ type exchange struct {
 const (
 	// maxPacket is the size of the largest IP packet, whatever the MTU.
 	maxPacket = 64 << 10
-	// packetsPerMessage ensures that a message fills a packet, even if TLS or the kernel sends its start separately.
+	// packetsPerMessage ensures that a message fills a packet, even if TLS or the kernel sends its start
+	// separately. The length follows the MTU, because a large message of fixed size would make a slow link fail
+	// the test.
 	packetsPerMessage = 2
 
-	// TCP fills at most half of the peer's receive window with one packet, and that window starts at about 64 KiB.
-	// Packets above maxInitialPacket may therefore need a larger window, which Linux opens only if much data arrives
-	// at once. In measurements with the largest MTU, one message of 8 packets was always enough, while a dozen
-	// messages of 2 packets often were not. The further round trips then have packets of full size.
+	// TCP fills at most half of the peer's receive window with one packet, and that window starts at about 64
+	// KiB. Packets above maxInitialPacket may therefore need a larger window, which Linux opens only if much
+	// data arrives at once. With the largest MTU, one message of 8 packets is enough for that, whereas a dozen
+	// messages of 2 packets often are not. The further round trips then have packets of full size.
 	maxInitialPacket    = 16 << 10
 	packetsToGrowWindow = 8
 	windowRoundTrips    = 3

@@ -26,20 +26,55 @@ import (
 // straggler. If rank 3 were waiting for a message from rank 0 instead, the waits would form a cycle. No rank would then
 // be more at fault than the others, and the search would name none.
 //
-// Being in no call does not prove that a process is stuck, because a healthy process is in no call between any two
-// calls. Suppose that rank 0 has waited 4 s for rank 1. Rank 1 has itself waited for rank 2 for 3.5 s of that time, has
-// got its data, and now computes as usual. A process that has made a call, or returned from one, in the second half of
-// the delay is therefore called active, and is not named (see isActive). The other processes are quiet.
+// Being in no call does not prove that a process is stuck, because a healthy process is in no call between any
+// two calls. Suppose that rank 0 has waited 4 s for rank 1. Rank 1 has itself waited for rank 2 for 3.5 s of
+// that time, has got its data, and now computes as usual. A process that has made a call, or returned from one,
+// in the second half of the delay is therefore called active, and is not named (see isActive). The other
+// processes are quiet.
+//
+// Calls in all related groups count, so a stuck process stays active while another of its goroutines sends
+// heartbeats or polls for a message. A short delay has the opposite weakness, and can make a healthy process
+// seem quiet. That happens if an earlier call has used up most of a shared deadline, or if the deadline is
+// below a second, because a small call can seem up to 250 ms older than it is (see activityClock).
 //
 // Being in a call does not always prove that a process is waiting for another. Suppose that rank 3 has a
 // listener, which is a goroutine that waits for a rare message such as a request to stop. Rank 3 is then in a
 // receive although its main goroutine hangs. A call that may be of this kind is called doubtful (see
 // isDoubtful), and the other calls are certain.
 //
-// A quiet process that has only doubtful calls is named as the straggler if no other process could be the straggler.
-// That name is wrong if one of the calls is a real wait after all. Recover keeps such a process, because the abort ends
-// its call, and it then calls Recover too. Nothing wakes a process that is computing, however, which is why an active
-// one must not be named.
+// A quiet process that has only doubtful calls is named as the straggler if no other process could be the
+// straggler. That name is wrong if one of the calls is a real wait after all. Recover keeps such a process,
+// because the abort ends its call, and it then calls Recover too. Nothing wakes a process that is computing,
+// however, which is why an active one must not be named.
+//
+// A worker that waits for work in a receive with a context from Idle looks just like a stuck process with a
+// listener. The search takes such a receive for a real wait only if it is the worker's latest call, and is in
+// the group in which another rank waits for the worker (see awaitsWork). A receive whose message has begun to
+// arrive is never doubtful, because it waits for the network and not for a rare event. The type role has the
+// other rules.
+//
+// A process that polls is still waiting between its attempts. The search therefore also follows a receive or
+// probe that has ended without a message, and a started operation for which Work.Wait has returned early.
+// Suppose that rank 0 has waited 30 s for rank 1, whose latest receive from rank 2 has reached its deadline. If
+// that receive ended within the last 15 s, the search follows it to rank 2. Otherwise it is doubtful, because
+// rank 1 has had time to move on, and may be stuck itself (see hasEndedLongAgo).
+//
+// Other calls that have failed are not followed, and their process merely counts as active. A note of each such
+// call would name the straggler slightly more often. But every way of giving up would need a note of its own,
+// and a note that is missing or late would cost the job a healthy rank.
+//
+// A collective may wait for several ranks, so the waits can have several ends. The first of these cases that
+// applies decides (see conclude and choose):
+//
+//  1. Certain waits lead to quiet processes that are in no call. The one that has been quiet for longest is
+//     named.
+//  2. The waits lead to an active process that has no certain call. Nobody is named.
+//  3. The only processes that could be stuck have not answered. The first of them is named.
+//  4. Several processes could be stuck. Nobody is named, and the error lists them.
+//  5. One process could be stuck, such as a quiet one with only doubtful calls. It is named.
+//  6. A rank is still computing in an earlier collective, or waits for Request.WaitEvent. It is named.
+//  7. A needed rank has closed the group, the store does not respond, the waits form a cycle, or all ranks are
+//     inside the matching calls. Nobody is named, and the error says which of these is the case.
 
 // A survey holds the answers to a status query that have arrived so far, for each group that was asked.
 type survey map[membership.Address]*answers

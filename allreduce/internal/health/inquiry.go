@@ -24,10 +24,19 @@ type board interface {
 	Reply(ctx context.Context, query membership.Notice, status string) error
 }
 
-// An inquiry diagnoses a call that takes too long: a waiting rank posts a query, and every rank of the group replies with
-// its status, even if its program is busy elsewhere. If the replies show that a late rank is waiting in another group,
-// the inquiry asks that group too. chain.go then finds the straggler. A rank whose collectives differ from those in
-// the query aborts the group before it replies. An inquiry is safe for concurrent use.
+// An inquiry diagnoses a call that takes too long: a waiting rank posts a query, and every rank of the group
+// replies with its status, even if its program is busy elsewhere. If the replies show that a late rank is
+// waiting in another group, the inquiry asks that group too. chain.go then finds the straggler. A rank whose
+// collectives differ from those in the query aborts the group before it replies. An inquiry is safe for
+// concurrent use.
+//
+// The query goes through the store, and to all ranks at once. Asking each rank on the control channel would
+// take a quadratic number of connections when all ranks of a collective time out together. Asking only the peer
+// whose data is needed next, and then that peer's peer, would walk around the whole ring, one query at a time.
+//
+// The inquiry runs before the failed call returns. If it ran only when the program inspects the error, polling
+// with a short deadline would cost nothing. But errors.As would then block on the network, and would see the
+// job at a later time than the timeout did.
 type inquiry struct {
 	*blamer
 	ctx     context.Context // done when the group has stopped

@@ -3,7 +3,7 @@
 // waiting for. It does not detect failed processes itself, but reads their states from package membership.
 //
 // The store is the key-value service that the ranks share. Related groups are those that derive from one call
-// of Join, through Split, Sub, Shrink or Grow. docs/reference/glossary.md defines the other terms.
+// of Join, through Split, Sub, Shrink or Grow. docs/internals/architecture.md defines the other terms.
 //
 // A [Monitor] decides which error was first, and connects these components:
 //

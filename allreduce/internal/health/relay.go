@@ -14,7 +14,8 @@ import (
 // exit. Unless the peers of rank 1 know the real cause by then, they would blame rank 1. The store cannot
 // guarantee that they do: it may be down, unreachable for one rank, or embedded in a rank that exits. Each rank
 // therefore relays the first failure that it learns of directly to a few others, before its own operations
-// return the error (docs/adr/membership.md).
+// return the error. Passing the failure along the ring of a collective would not do, because it would stop at
+// the first rank that is outside a collective.
 
 // maxRelayedText limits the text of a relayed error. Even if all of it has to be escaped, it then fits in a request
 // of the control channel.

@@ -23,6 +23,9 @@ const HandoffDelay = 200 * time.Microsecond
 // drives the scheduler of that operation, and no other. A scheduler that has work but no driver is unattended,
 // and says so with [Tracker.NeedDriver].
 //
+// A waiting goroutine cannot drive the other schedulers too. It would run operations that have other contexts,
+// and might be unable to return when its own context ends. It also cannot sleep on several transports at once.
+//
 // In a handoff, Progress starts a goroutine that gets an unattended scheduler a driver. That goroutine normally
 // drives the scheduler itself, in the background. (The scheduler for messages instead wakes a caller that
 // sleeps in it, if there is one.) These events cause a handoff:

@@ -22,9 +22,15 @@
 // receive has matched the message. Any other message is announced, and its data follows when the receiver
 // clears it, that is, reports that a receive has matched.
 //
+// The number of announcements is not limited. Unwanted messages could use up such a limit, and a later message
+// would then hang although its receive is waiting.
+//
 // Between hosts, an announcement brings along as much data as an eager message could, so that the link is busy
 // while the sender waits to be cleared. On a long link, which is one with a large bandwidth-delay product, the
-// credit of a busy sender grows, and so does the length of its eager messages (credit.go).
+// credit of a busy sender grows, and so does the length of its eager messages (credit.go). A fixed credit would
+// not do, because in a large group each sender's share of the memory is too small to keep such a link busy. A
+// send of 1 MiB may thus wait for its receive early in a job, but not later on. Ringo promises buffering only
+// for short messages, because it would have to keep a copy of each message that must not wait.
 //
 // Messages of up to [MaxBuffered] bytes are inline: their data travels within their packet. If such a message
 // cannot leave at once, the Engine copies it, so that its send completes all the same. If the credit is used
@@ -38,9 +44,10 @@
 // # Progress
 //
 // One goroutine at a time, the poller, drives the transports on behalf of all transfers. It is a caller that
-// waits for its own transfer or, if there is none, a background goroutine that [lifecycle.Progress] starts.
-// poller.go has the rules and an example. The poller reads from a peer only while it expects something from
-// that peer (incoming.go).
+// waits for its own transfer or, if there is none, a background goroutine that [lifecycle.Progress] starts. No
+// goroutine polls all the time, because it would use CPU time even while the rank has nothing to do. poller.go
+// has the rules and an example. The poller reads from a peer only while it expects something from that peer
+// (incoming.go).
 //
 // # Terms
 //

@@ -18,9 +18,9 @@ import (
 //	  |<------- copied or refused --------|
 //
 // If the send buffer is registered, the receiver maps it, and one reference covers the whole message. Any other
-// buffer must not be mapped: Ringo does not know when the program frees it, and the mapping would outlive it
-// (docs/adr/gpus.md). The sender instead copies such data, one part at a time, into a staging area on its own
-// GPU, and sends a reference for each part.
+// buffer must not be mapped: Ringo does not know when the program frees it, and the mapping would outlive it.
+// The sender instead copies such data, one part at a time, into a staging area on its own GPU, and sends a
+// reference for each part.
 //
 // Each direction has at most one unanswered reference. Until the answer, the send stays at the head of
 // peer.cleared, and the receive at the head of peer.awaitingData. Once a peer has refused a reference, the

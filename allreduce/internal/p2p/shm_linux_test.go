@@ -384,7 +384,7 @@ func TestBypassDoesNotOvertakeOlderReceive(t *testing.T) {
 	assertSame(t, second, newer)
 }
 
-// TestBypassLetsListenerMatch only sends, and checks the limit in docs/adr/messages.md on both sides.
+// TestBypassLetsListenerMatch only sends, and checks the limit of maxSkipped on both sides.
 func TestBypassLetsListenerMatch(t *testing.T) {
 	for sends, matches := range map[int]bool{64: false, 65: true} {
 		a, b := joinWithoutTimer(t)

@@ -76,7 +76,8 @@ type evidence struct {
 // lease does not answer that question, as when the lease has ended or the store is unavailable. It serves all
 // generations and subgroups that derive from one Join, with at most one ping per member under way. It decides
 // nothing itself: the coordinator (review.go) and the users of a generation (peers.go) say which members to
-// ping, and read the evidence.
+// ping, and read the evidence. If every member pinged every other all the time, the number of messages would be
+// quadratic.
 type detector struct {
 	sys     system
 	self    Member

@@ -281,6 +281,11 @@ func (g *Generation) testRound(ctx context.Context, test LinkTest) (LinkReport, 
 //
 // For example, three ranks have the networks 0 and 1. If only network 1 of rank 2 is broken, all ranks stay and
 // avoid network 1. If both networks of rank 2 are broken, the other two ranks go on and use both networks.
+//
+// The whole group avoids a network that has failed between any two of the remaining ranks. Avoiding it only
+// between those two would not be enough, because a large group tests only some of its pairs, and each broken
+// pair that was not tested would cost another failure. Dropping a host that has one bad network would go wrong
+// if the fault is in the switch. The network is then bad on all hosts, and only one host would remain.
 func (r *Record) diagnoseLinks(faults []LinkFault) Diagnosis {
 	tested := r.linksToTest()
 	brokenOnFirst := linksBrokenOn(0, faults)

@@ -31,10 +31,9 @@ import (
 //
 //	connected or reconnecting --Close--> closed
 //
-// The goroutine in run makes all transitions except the last. Lost and closed are final, and end all
-// leases of the client. A failed connection alone proves nothing about the store
-// (docs/adr/membership.md), so calls wait while the client reconnects and then repeat their requests
-// (retry).
+// The goroutine in run makes all transitions except the last. Lost and closed are final, and end all leases of
+// the client. A failed connection alone proves nothing about the store, because a proxy may have reset it.
+// Calls therefore wait while the client reconnects and then repeat their requests (retry).
 type client struct {
 	addr       string          // for error messages
 	localAddr  net.Addr        // of the first connection

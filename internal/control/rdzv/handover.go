@@ -14,8 +14,8 @@ import (
 	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 )
 
-// An embedded server that closes hands the store over to a client that still needs it
-// (docs/adr/membership.md). This file is the server's side, and successor.go the client's.
+// An embedded server that closes hands the store over to a client that still needs it. This file is the
+// server's side, and successor.go the client's.
 //
 //	server                                   clients with a lease
 //	  |--- opVacancy --------------------------> all
@@ -26,8 +26,20 @@ import (
 //	  |--- opMoved, with the addresses --------> all, which reconnect there
 //
 // There are never two stores in use, whichever process fails or closes during a handover. Clients learn the
-// address of the new server only from opMoved. The old server sends opMoved only after it has stopped
-// accepting writes, and names the same successor to all clients.
+// address of the new server only from opMoved. The old server sends opMoved only after it has stopped accepting
+// writes, and names the same successor to all clients. The handover needs no consensus, because there is only
+// one server, and that server picks its successor.
+//
+// A rank hands the store over when it closes its last group, even if it has been evicted. It normally waits
+// until each client has answered or has lost its lease. After a failure it waits at most 2 s, because a dead
+// rank would never answer; see expectsSilentMember in package membership. The store is lost if nobody
+// volunteers in that time, or if the rank crashes or exits without closing. The other ranks thus cannot count
+// on a handover, so after they have evicted the rank that started the store, they avoid changes that might need
+// the store again. Grow then admits nobody until a member has taken the store over. If the test of the links
+// has caused the eviction, a spare is admitted only to reach the minimum size. See coordinator.go in package
+// membership.
+//
+// A process that starts after a handover cannot find the store, because it knows only the original address.
 
 // departureGap is how long a closing server waits for the next client to leave. At the end of most jobs, all
 // ranks close together, and a handover would cost each a handshake for nothing.

@@ -1,7 +1,7 @@
 // Package ipc maps device memory among the ranks of a host, for collectives and for messages.
 //
-// Mapping a peer's device memory takes far longer than most operations, so mappings are cached until the
-// owner withdraws the memory (see docs/adr/gpus.md).
+// Mapping a peer's device memory takes far longer than most operations, so mappings are cached until the owner
+// withdraws the memory.
 //
 // The owner numbers its exports. In shared memory, each rank has a bit for every export of every local rank.
 // The owner's bit means that the export is valid, and a peer's bit means that this peer may have it mapped. To

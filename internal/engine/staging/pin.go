@@ -12,7 +12,7 @@ import (
 
 // A Pinner pins host memory for the copies of devices, as far as the driver allows. A copy of pageable memory
 // is correct, but slower, and may block the device's other work. A refusal is therefore a warning, which is
-// logged once (see docs/adr/memory.md).
+// logged once.
 //
 // The zero value is ready for use. A Pinner is safe for concurrent use.
 type Pinner struct {

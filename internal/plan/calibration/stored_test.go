@@ -10,7 +10,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/storedtest"
 )
 
-// Commit 0bc4397a wrote the file.
+// The file is a profile of version 1. Never write it again: add a file for each new version.
 func TestStoredProfile(t *testing.T) {
 	stored := storedtest.Read(t, "profile-1.json")
 	unversioned := storedtest.Edit(t, stored, `"version": 1,`, "")

@@ -19,7 +19,8 @@ package schedule
 //
 // This file moves no data. It only lists the steps of rank r, each of which is an operation on the
 // chunks [Lo, Hi). Package pipeline executes them: it divides each chunk into sub-chunks and passes
-// those through its five stages. See pipeline/doc.go, and then loop.progress in pipeline/loop.go.
+// those through its five stages. See pipeline/doc.go, and then progressQueue.progress in
+// pipeline/progress.go.
 func ringSteps(r int, s *Shape) []Step {
 	steps := appendRingReduce(make([]Step, 0, 4*s.Ranks-3), r, s.Ranks)
 	return appendRingGather(steps, r, s.Ranks)

@@ -13,8 +13,9 @@ type Link struct {
 	RoundTrip time.Duration
 }
 
-// gaps lists the thresholds that separate sites. A round trip meets one if it is at least factor times as long as a
-// round trip within a site, and longer by at least excess.
+// gaps lists the thresholds that separate sites. A round trip meets one if it is at least factor times as long
+// as a round trip within a site, and longer by at least excess. For example, 0.1 ms and 0.5 ms show two sites,
+// but 0.1 ms and 0.3 ms do not.
 var gaps = []struct {
 	factor float64
 	excess time.Duration

@@ -257,9 +257,9 @@ func (e *estimate) withLocalWork(latency, chunks, message int64) int64 {
 	phases := e.localPhases()
 	var perPhase int64
 
-	// In a flat Reduce, the senders return as soon as they have sent. Here they first wait for their local peers,
-	// so charge one more round. Without that term, the tuner chose a plan for a Reduce of 64 bytes on 2 hosts with
-	// 2 ranks each that was measured to take six times as long.
+	// In a flat Reduce, the senders return as soon as they have sent. Here they first wait for their local
+	// peers, so charge one more round. Without that term, a Reduce of a few bytes would get a hierarchical plan
+	// that takes several times as long.
 	if e.q.Collective.Rooted() && e.q.Collective.Reduces() {
 		perPhase += min(e.roundLatency(1), e.cpuTime(rackLatencyNS+2*e.link.MessageNS))
 	}

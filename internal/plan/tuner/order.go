@@ -14,7 +14,14 @@ const (
 // plansWithResultOf returns the plans among which the round trips may choose, given the index of the algorithm
 // that was chosen without them. The result has an element for each candidate: the plan with which it would run,
 // or "" if it must not be selected. All these plans compute the same bits, and the set does not depend on any
-// timing.
+// timing. The first of these cases that applies gives the set:
+//
+//   - A call that reduces nothing, or whose result is the same in any order, may use any eligible algorithm.
+//   - An AllReduce or ReduceScatter of more than program.MaxSmall bytes on three or more hosts may switch
+//     between Ring and pairwiseRotated, or between HierarchicalPairwise and hierarchicalByHost.
+//   - A Reduce may switch between HierarchicalPairwise and HierarchicalFlat.
+//   - An algorithm that reduces in rank order may be replaced by any other that does.
+//   - Any other reduction keeps its algorithm.
 //
 // The set need not contain the usual plan of the chosen algorithm. If Pairwise is chosen for a large AllReduce,
 // the set consists of Ring and pairwiseRotated. If Flat is chosen for a large ReduceScatter, the set is the

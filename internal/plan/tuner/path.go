@@ -141,9 +141,10 @@ func (p Path) timedLinks(rack Link) []Link {
 		return []Link{at(ofNIC)}
 	}
 
-	// The rate is unknown, so consider a slow, a fast and a typical one. With only the two extremes, a plan that
-	// sends twice the bytes would tie with a plan that takes twice the rounds. The typical rate is on the slow
-	// side, because extra bytes also delay other traffic.
+	// The rate is unknown. Join cannot measure it, because a short transfer measures only TCP's slow start, and
+	// a long one would delay the job. So consider a slow, a fast and a typical rate. With only the two
+	// extremes, a plan that sends twice the bytes would tie with a plan that takes twice the rounds. The
+	// typical rate is on the slow side, because extra bytes also delay other traffic.
 	slowest := carrying(minBytesInFlight)
 	typical := ceilDiv(slowest, 4)
 	if p.Sites != nil {
@@ -163,6 +164,10 @@ func (p Path) timedLinks(rack Link) []Link {
 // that the round trips show. If there are none, and the locations name no uplinks either, it lies between the
 // two halves of the ring. Such a link favors the ring, which crosses it once in each direction, whereas a
 // pairwise exchange crosses it once for each pair of hosts on opposite sides.
+//
+// Without the uplink, the tuner would leave the ring between two sites for a plan that is much slower there.
+// The price of the caution is that on a network without such a bottleneck, calls of medium size stay on the
+// ring, and pay more latency than necessary. A profile avoids that.
 func (n *Network) newCautious(q *Query, rack Link) *Network {
 	path := q.Path
 	cautious := *n

@@ -20,6 +20,9 @@ import (
 // HierarchicalSites gives other bits, so selecting it rules out the pairwise exchange even where the latency
 // turns out to be long. It is therefore selected only for calls that keep a ring busy on a typical cloud
 // network, which carries about minSiteShare bytes in one latency.
+//
+// The threshold is a constant. If it depended on the measured round trip, a call near the threshold would sum
+// in one order in one run, and in another order in the next.
 const minSiteShare = 128 << 10
 
 // maxSiteChunks limits the total number of chunks in the shards that one rank owns, in an AllReduce with
@@ -135,7 +138,7 @@ func sitesExclusion(q *Query) string {
 		return ""
 	case found.paths == nil:
 		return "has no advantage unless the hosts are in several zones or racks"
-	case q.NICs != nil:
+	case q.NICs != nil: // there are no measurements of the plan with RDMA
 		return "is not selected automatically with RDMA"
 	}
 	return ""
@@ -161,7 +164,8 @@ const maxLossBetweenRacks = 1.1
 // The tuner does not know whether an uplink is the bottleneck. If one is, the plan gains the factor by which it
 // lowers the traffic on that uplink. If none is, the plan may lose a little, because the hosts of a large site
 // send more than in a ring. The plan is preferred if the gain exceeds both that loss and the error of the
-// model.
+// model. For example, in an AllReduce between sites of 3 and 2 hosts, the uplink carries 1.6 times less and the
+// busiest host 1.04 times more, so the plan is preferred.
 func (n *Network) savesOnUplinks(q *Query) bool {
 	gain, loss := 1.0, 1.0
 	for level := range n.levels {
@@ -185,18 +189,32 @@ func (n *Network) savesOnUplinks(q *Query) bool {
 // blocks queue at the uplink, the hosts receive less than their links could carry.
 const burstDivisor = 8
 
-// isSafeGuess reports whether HierarchicalSites is about as fast as a single ring of hosts even if the uplinks of n are
-// no bottleneck. That is required if only the round trips show the sites, because the user has then not asked for
-// less traffic between them.
+// isSafeGuess reports whether HierarchicalSites is about as fast as a single ring of hosts even if the uplinks
+// of n are no bottleneck. That is required if only the round trips show the sites, because the user has then
+// not asked for less traffic between them. Between the regions of a cloud, the uplink is often faster than a
+// host's link, and a user who has set nothing should not pay for the guess.
 //
-// An AllGather that follows the sites crosses between them fewer times than a ring, which saves at least one latency.
-// The guess is safe if that saving outweighs the burst at the start and any additional bytes, at each rate that the
-// links may have. For example, eight hosts in two sites are 25 ms apart, and their links may be as slow as 100 Mbit/s.
-// A ring then sends 4 MiB in 294 ms. The burst may add 37 ms, and the latency saves 25 ms, so the call takes at most
-// 4% longer. A call of 16 MiB might take 10% longer, and stays on the ring.
+// An AllGather that follows the sites crosses between them fewer times than a ring, which saves at least one
+// latency. The guess is safe if that saving outweighs the burst at the start and any additional bytes, at each
+// rate that the links may have. For example, eight hosts in two sites are 25 ms apart, and their links may be
+// as slow as 100 Mbit/s. A ring then sends 4 MiB in 294 ms. The burst may add 37 ms, and the latency saves 25
+// ms, so the call takes at most 4% longer. A call of 16 MiB might take 10% longer, and stays on the ring. So
+// does a call of 5 MiB. If the links are known to have 10 Gbit/s, the limit lies between 28 and 32 MiB. The
+// estimate ignores limits on single connections and small switch buffers, with which the call can be slower
+// than a ring.
 //
-// No guess is safe for a reduction, for blocks that differ in size, or for more than two sites. These can lose more; see
-// docs/adr/reproducibility.md.
+// No guess is safe for a reduction, for blocks that differ in size, or for more than two sites. These can lose
+// more, because a plan that follows sites has costs that a ring lacks:
+//
+//   - A host sends to several peers, and the transport must find the best number of sockets for each of them.
+//   - Several hosts send to one host at once, which overflows a switch with small buffers.
+//   - If the sites differ in size, some hosts send more than in a ring.
+//   - All hosts of a site send to the uplink at once. While their data waits in its queue, the links of the
+//     receivers are partly idle.
+//
+// A reduction could keep the bits of the ring by reducing around the plain ring, and following the sites only
+// to distribute the results. That would send up to a quarter less through the uplinks. But it has all the costs
+// above, and loses to the ring if each connection is limited or the switch has small buffers.
 func (n *Network) isSafeGuess(q *Query) bool {
 	if q.Collective.Reduces() || q.Uneven || n.StallsBetweenSites(q) { // an AllGather stalls with more than two sites
 		return false

@@ -97,8 +97,8 @@ func TestLargeCallsFollowSites(t *testing.T) {
 	}
 }
 
-// TestGuessesOfSites checks which calls follow sites that only the round trips show. The sizes are those of the example in
-// docs/internals/algorithms.md.
+// TestGuessesOfSites checks which calls follow sites that only the round trips show. The sizes are those of the
+// example in the comment of Network.isSafeGuess.
 func TestGuessesOfSites(t *testing.T) {
 	distant := func(q *tuner.Query, sites tuner.Uplink) {
 		q.Path = tuner.Path{RoundTrip: 50 * time.Millisecond, WithinSite: time.Millisecond, Sites: sites}

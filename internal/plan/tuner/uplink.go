@@ -38,6 +38,9 @@ func Uplinks(locations []string) []Uplink {
 // sharedNodes returns the node of each rank, if several hosts run on one node, as the pods of a Kubernetes node
 // do. It returns nil if every host has a node to itself, or if all are on the same node. locations is as for
 // Uplinks, or nil. A host whose location names no node counts as a node of its own.
+//
+// Such hosts share the node's NIC. The kernel's boot ID would not reveal that, because containers that have
+// NICs of their own also share a boot ID.
 func sharedNodes(locations []string, hosts [][]int) Uplink {
 	if locations == nil {
 		return nil

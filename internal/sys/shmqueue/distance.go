@@ -15,9 +15,9 @@ import (
 // writer therefore times a load of the reader's counter now and then, and compares that with the latency of
 // memory.
 //
-// That timing does not prove that the CPUs share no cache. On an Intel Xeon (Skylake), a load from another core of the
-// same mesh is nearly as slow as one from memory, and non-temporal stores made a large AllReduce a fifth slower. They
-// are therefore used only on AMD CPUs, where they tripled the rate between two chiplets.
+// That timing does not prove that the CPUs share no cache. On an Intel Xeon (Skylake), a load from another core
+// of the same mesh is nearly as slow as one from memory, and non-temporal stores make a large AllReduce a fifth
+// slower. They are therefore used only on AMD CPUs, where they triple the rate between two chiplets.
 
 const (
 	// sampleInterval is the number of bytes that a queue carries between two samples. A sample takes as long

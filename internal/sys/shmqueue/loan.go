@@ -4,8 +4,7 @@ import "sync/atomic"
 
 // Instead of copying a long message into the ring, a writer may lend it: the reader copies it from the writer's
 // own buffer. That saves a copy, but the writer must wait for the reader. These constants are the lengths in
-// bytes from which lending pays; see docs/adr/shared-memory.md. Those named Chunk apply to collectives, and
-// those named Message to sends.
+// bytes from which lending pays. Those named Chunk apply to collectives, and those named Message to sends.
 const (
 	// MinMappedChunk and MinMappedMessage apply to memory that the reader can map.
 	MinMappedChunk   = 8<<10 + 1

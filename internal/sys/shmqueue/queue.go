@@ -1,8 +1,11 @@
 // Package shmqueue passes messages through memory that two processes share, without locks or system calls.
 //
-// A queue has one [Writer] and one [Reader]. It consists of [EntryCount] entries, which are used cyclically,
-// and of a counter of the messages that have been consumed. Only the Writer stores the numbers of the entries,
-// and only the Reader stores the counter. An entry has two states:
+// A queue has one [Writer] and one [Reader]. If several senders shared a queue, one that died while writing
+// would block the others.
+//
+// A queue consists of [EntryCount] entries, which are used cyclically, and of a counter of the messages that
+// have been consumed. Only the Writer stores the numbers of the entries, and only the Reader stores the
+// counter. An entry has two states:
 //
 //	            Writer.Publish stores the entry's number
 //	      ---------------------------------------------->

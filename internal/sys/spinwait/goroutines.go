@@ -9,8 +9,9 @@ import (
 
 // If a waiting rank yields its P, the goroutine that gets it keeps it until that goroutine blocks or yields, or
 // for a time slice of 10 to 20 ms. A rank therefore keeps the P for the first part of each wait, which is
-// called the hold. The longer the rank's last yield to goroutines took, the longer the hold. See
-// docs/adr/waiting.md.
+// called the hold. The longer the rank's last yield to goroutines took, the longer the hold. For example, if a
+// data loader last kept the P for 1.6 ms, the next wait keeps it for 100 µs. Without the hold, a busy goroutine
+// could make every small call cost a time slice.
 const (
 	// minHold is longer than the wait in a small collective whose ranks arrive together, so such a collective
 	// never yields the P.

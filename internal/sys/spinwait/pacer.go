@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// A Pacer spaces the polls of something that cannot wake the caller, such as a GPU. The zero value is ready
-// for a wait. It is not safe for concurrent use. See docs/adr/waiting.md.
+// A Pacer spaces the polls of something that cannot wake the caller, such as a GPU. The zero value is ready for
+// a wait. It is not safe for concurrent use.
 //
 //	time waited        between two polls
 //	up to minHold      nothing

@@ -3,7 +3,11 @@
 //
 // A waiting rank holds two things that others may need. Other processes need its CPU, which it gives up with
 // sched_yield(2) or by sleeping. Other goroutines need its P, one of the GOMAXPROCS processors of Go's runtime,
-// without which no goroutine runs. See docs/adr/waiting.md.
+// without which no goroutine runs.
+//
+// Each simpler policy fails somewhere. Sleeping at once makes every small call pay for a wakeup on an idle
+// machine. Spinning for a fixed time keeps the peers from running on a loaded one. Waiting in Go's network
+// poller wakes a rank late if other goroutines are busy, and cannot wait for a futex.
 package spinwait
 
 import (

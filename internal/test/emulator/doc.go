@@ -16,9 +16,13 @@
 //   - A libibverbs.so.1 that moves data between processes (libibverbs/fabric.h).
 //   - The fake CUDA driver (cuda/fakedriver/driver.cpp).
 //
-// The fakes are strict where hardware is allowed to be. GPU work does not start before something waits
-// for it. A NIC's writes to GPU memory stay invisible until a flush, as far as [Host.Ordering] requires
-// one. A request fails unless its keys, bounds and addresses are right; libibverbs/fabric.h lists the rules.
+// No part of Ringo itself is replaced. With a fake RDMA transport, the tests would skip the discovery of
+// devices, the assignment of ports and the transport's own protocol. A fake provider for the real libibverbs
+// would depend on that library's private ABI.
+//
+// The fakes are strict where hardware is allowed to be. GPU work does not start before something waits for it.
+// A NIC's writes to GPU memory stay invisible until a flush, as far as [Host.Ordering] requires one. A request
+// fails unless its keys, bounds and addresses are right; libibverbs/fabric.h lists the rules.
 //
 // They do not model time, packet loss, the pinning of pages by a NIC, or faults that begin during a transfer. The
 // tests on Soft-RoCE (verbs/guest) cover those, and check the transport against the real libibverbs.

@@ -63,7 +63,7 @@ func ringOffset(ranks int) int { return entriesOffset + program.Queues*ranks*shm
 
 // ringSize returns the size in bytes of each rank's ring. A rank with more peers has more fragments in flight,
 // and needs a larger ring. But the rings of all ranks should fit in the last-level cache together: with twice
-// this size, a long AllReduce on 8 ranks took 1.6 times as long.
+// this size, a long AllReduce on 8 ranks takes about 1.6 times as long.
 func ringSize(ranks int) int {
 	const (
 		perRank = 128 << 10

@@ -13,6 +13,10 @@
 // A piece is the same range of bytes of every chunk. A long call makes several passes over its steps, and moves
 // on by one piece in each pass.
 //
-// Steps never block, so the caller can advance several small calls at once; see [Engine.Start]. A short call that
-// runs by itself takes a simpler loop that does block (short.go).
+// Steps never block, so the caller can advance several small calls at once; see [Engine.Start]. A short call
+// that runs by itself takes a simpler loop that does block (short.go).
+//
+// The progress loop could run all these calls, which would save this package. But small calls within a host
+// would be much slower, and large ones somewhat slower. Running blocking calls like started ones would save
+// only short.go, and would also slow down small calls.
 package steps

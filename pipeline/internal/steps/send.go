@@ -83,6 +83,10 @@ func (e *Engine) send(c *Call, s *program.Step, p piece) (done bool, err error) 
 // tryAnswer tries to send data, which is a finished piece, by overwriting the input that the receiver has
 // staged for the same piece; see intranode.Queue.Answer. It reports whether it has done so. It does so only if
 // s has a single receiver. For several receivers, it is cheaper to stage one copy that all of them read.
+//
+// The receiver could instead read the piece from this rank's result with cross-memory attach, which would save
+// a copy. But the kernel must pin the small pages of an ordinary slice for that, so it gains little, and
+// nothing for large arrays.
 func (e *Engine) tryAnswer(c *Call, s *program.Step, p piece, data []byte) (answered bool) {
 	m := s.Messages[0]
 	if len(s.Messages) > 1 || m.Request == nil {
@@ -143,7 +147,9 @@ func (e *Engine) tryLend(c *Call, s *program.Step, p piece) (lent bool) {
 	}
 
 	// If the peer will send back the finished chunk, lend it the place in the result as well. The peer can then
-	// write the chunk there while it is still in its cache, and this rank need not receive and copy it.
+	// write the chunk there while it is still in its cache, and this rank need not receive and copy it. This is
+	// the only case in which a rank writes to a peer's buffer, and thus the reason why a failed call must
+	// revoke that access. It is worth that, because it speeds up an AllReduce on buffers from Alloc.
 	if reply := s.Messages[0].Reply; reply != nil {
 		loan.Reply = e.node.Address(&j.Result, p.chunk.Result)
 		c.messages[reply.ID].settled = loan.Reply.Segment != 0

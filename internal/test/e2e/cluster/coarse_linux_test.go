@@ -11,8 +11,7 @@ import (
 )
 
 // TestDriverCalls checks the budget of driver calls for a gradient bucket on two whole machines. How many
-// operations share a call depends on timing, but the budget holds even if none do; see
-// docs/adr/gpus.md.
+// operations share a call depends on timing, but the budget holds even if none do.
 func TestDriverCalls(t *testing.T) {
 	const size, budget = 25 << 20, 100
 
