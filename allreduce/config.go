@@ -38,9 +38,9 @@ import (
 // Version is the library version. All ranks of a job must use the same version.
 const Version = "0.1.0"
 
-// poolLimit is the size limit in bytes of a group's pool of pinned staging memory. Together with the
-// buffers in shared memory, a rank uses at most 64 MiB of scratch memory per group for collectives on
-// host buffers, regardless of the message size and the world size. docs/internals/architecture.md lists the
+// poolLimit is the size limit in bytes of a group's pool of pinned staging memory. Together with the buffers in
+// shared memory, a rank uses at most 64 MiB of scratch memory per group for collectives on host buffers,
+// regardless of the message size and the world size. docs/reference/collectives.md lists the parts and the
 // exceptions. If any rank sets [Config.Device], the pool may grow to four times this size.
 const poolLimit = 48 << 20
 
