@@ -113,11 +113,11 @@ func isDescription(text []byte, imported *inventory.Cluster, err error) bool {
 	}
 
 	// Parse takes any file with a version for a topology. But the nodes of a topology have slots, and those of a
-	// description have GPUs.
-	type node struct{ Slots, GPUs any }
+	// description have GPUs or CPUs.
+	type node struct{ Slots, GPUs, CPUs any }
 	var file struct{ Nodes []node }
 	_ = yaml.Unmarshal(text, &file) // other formats have no such nodes
-	return slices.ContainsFunc(file.Nodes, func(n node) bool { return n.GPUs != nil && n.Slots == nil })
+	return slices.ContainsFunc(file.Nodes, func(n node) bool { return n.Slots == nil && (n.GPUs != nil || n.CPUs != nil) })
 }
 
 // build creates the cluster from a size or from the simulator's own description.

@@ -40,6 +40,24 @@ SwitchName=other Nodes=isolated`
 	}
 }
 
+// TestVersionIsOptional checks that a topology is told from a description, with and without a version.
+func TestVersionIsOptional(t *testing.T) {
+	const levels = "levels: [{name: node, gb_per_s: 1}, {name: cluster, gb_per_s: 1}]\n"
+
+	for _, version := range []string{"", "version: 1\n"} {
+		for _, key := range []string{"slots", "gpus", "cpus"} {
+			text := version + levels + "nodes: [{name: a, " + key + ": 4}]"
+			file := filepath.Join(t.TempDir(), "cluster")
+			require.NoError(t, os.WriteFile(file, []byte(text), 0o600))
+
+			var files clusterFiles
+			c, _, err := files.load(file, key == "cpus")
+			require.NoError(t, err, text)
+			assert.Equal(t, 4, c.Nodes[0].GPUs, text)
+		}
+	}
+}
+
 func TestChangesNameExistingJobs(t *testing.T) {
 	changes := []sim.Change{{Node: "n"}, {Job: "7_1"}, {Job: "0"}}
 	trace := workload.FromJobs(&sim.Job{Name: "7_1"})

@@ -248,7 +248,7 @@ func (in *input) addDocument(doc []byte) error {
 		return in.addArray(doc)
 	}
 
-	var keys struct{ Version, Items, Cluster, Metadata json.RawMessage }
+	var keys struct{ Version, Items, Cluster, Metadata, Nodes json.RawMessage }
 	if err := json.Unmarshal(doc, &keys); err != nil {
 		return ErrUnknownFormat
 	}
@@ -259,10 +259,19 @@ func (in *input) addDocument(doc []byte) error {
 		return in.addKubernetes(keys.Cluster)
 	case keys.Metadata != nil: // a single Kubernetes object
 		return in.addKubernetes(slices.Concat([]byte("["), doc, []byte("]")))
-	case keys.Version != nil:
+	case keys.Version != nil || hasSlots(keys.Nodes): // the version is optional
 		return json.Unmarshal(doc, &in.native)
 	}
 	return ErrUnknownFormat
+}
+
+// hasSlots reports whether nodes is a JSON array in which some node states its slots. The keys "levels" and
+// "nodes" alone do not identify a topology, because the simulator's cluster descriptions have them too.
+func hasSlots(nodes json.RawMessage) bool {
+	type node struct{ Slots json.RawMessage }
+	var list []node
+	_ = json.Unmarshal(nodes, &list) // anything but an array leaves the list empty
+	return slices.ContainsFunc(list, func(n node) bool { return n.Slots != nil })
 }
 
 // addArray adds a JSON array of Kubernetes objects, which have metadata, or of Slurm topologies.

@@ -153,6 +153,25 @@ func TestInvalidInput(t *testing.T) {
 	}
 }
 
+func TestNativeVersionIsOptional(t *testing.T) {
+	const (
+		levels = `"levels": [{"name": "node", "gb_per_s": 1}, {"name": "cluster", "gb_per_s": 1}]`
+		nodes  = `"nodes": [{"name": "a", "slots": 2}, {"name": "b", "slots": 4}]`
+	)
+	parse := func(keys ...string) string {
+		return summary(Options{}, Demand{}, "{"+strings.Join(keys, ", ")+"}")
+	}
+
+	assert.Equal(t, "a:2 b:4", parse(levels, nodes))
+	assert.Equal(t, "a:2 b:4", parse(`"version": 1`, levels, nodes))
+	assert.Contains(t, parse(`"version": 2`, levels, nodes), "upgrade Ringo")
+	assert.Contains(t, parse(nodes), "topology has 0 levels")
+
+	// The first is a cluster description of the simulator.
+	assert.Contains(t, parse(levels, `"nodes": [{"name": "a", "gpus": 2}]`), "unknown format")
+	assert.Contains(t, parse(levels, `"nodes": 2`), "unknown format")
+}
+
 func TestSlurmNodes(t *testing.T) {
 	cpu := Demand{Resources: Resources{CPU: 1}}
 	gpu := Demand{Resources: Resources{"nvidia.com/gpu": 1}}
