@@ -8,6 +8,9 @@ import (
 
 // Order returns the ranks in an optimal ring order, which enters and leaves each domain once. It
 // returns rank order if that already has this property.
+//
+// The ranks keep their numbers, because programs tie their data and checkpoints to them. The order determines
+// how floating-point sums are rounded, so it depends only on the locations, and never on a measured time.
 func Order(t *Topology, p Placement) []int {
 	return depthFirst(len(p), len(t.levels), func(depth, rank int) int {
 		return int(t.domains[len(t.levels)-1-depth][p[rank]])

@@ -11,7 +11,7 @@ import (
 	"github.com/ringo-ccl/ringo/placement"
 )
 
-// Commit ac442a5c wrote the files, except that a4e6b191 wrote measured-job-1.json.
+// The files in testdata/stored are Ringo's own output in version 1 of each format. They must stay readable.
 
 func parseTopology(text []byte) (*placement.Topology, error) {
 	topology := new(placement.Topology)

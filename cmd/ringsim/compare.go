@@ -189,6 +189,9 @@ func (o *compareOptions) variants(spec string) ([]variant, error) {
 }
 
 // rules returns the names of the placements without hints that compete with that of baseline.
+//
+// Any scheduler that knows the racks avoids the worst placements, without knowing a job's traffic. Hints should
+// get no credit for that, so they are compared with the best of these rules.
 func (o *compareOptions) rules(baseline *simulation) []string {
 	if baseline.program != "" {
 		return nil // another program places the jobs

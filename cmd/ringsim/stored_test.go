@@ -20,8 +20,8 @@ import (
 	"github.com/ringo-ccl/ringo/sim/workload"
 )
 
-// At commit a4e6b191, ringsim read cluster-1.yaml, trace-1.csv and measured-job-1.json, and wrote the other
-// files from them. Only the job states a version.
+// In testdata/stored, cluster-1.yaml, trace-1.csv and measured-job-1.json are the inputs of one run of ringsim,
+// and the other files are its outputs. Only the job states a version.
 
 func TestStoredCluster(t *testing.T) {
 	d, err := describe.Decode(storedtest.Read(t, "cluster-1.yaml"))

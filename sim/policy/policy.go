@@ -1,4 +1,5 @@
-// Package policy implements published GPU cluster schedulers.
+// Package policy implements published GPU cluster schedulers. Each follows its published description, even
+// where a variant would do better.
 //
 // A [Policy] has seven interchangeable components. [Definitions] lists the built-in policies, [New]
 // builds one by name, and [Setup.Customize] replaces individual components.

@@ -1,5 +1,5 @@
 // Package remote runs a simulation in a subprocess. It lets ringsim use kube-scheduler without
-// linking Kubernetes.
+// linking Kubernetes, which is a large dependency and whose feature gates are global to a process.
 //
 // The subprocess reads one JSON [Request] from standard input. It writes one JSON [Message] per
 // event to standard output, followed by a message with the result. Keys are Go field names and

@@ -1,5 +1,8 @@
 // Package jobspec reads and edits the files with which users submit jobs: Kubernetes manifests and
 // Slurm batch scripts. An edit preserves all other fields and comments.
+//
+// Manifests are not decoded into the Go types of Kubernetes. That would drop the user's comments and any
+// fields that those types lack, and would add many dependencies.
 package jobspec
 
 import (
