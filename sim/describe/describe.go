@@ -1,4 +1,4 @@
-// Package describe parses cluster descriptions. The format is documented in docs/reference/simulator.md.
+// Package describe parses cluster descriptions. The format is documented in docs/guides/simulator.md.
 package describe
 
 import (

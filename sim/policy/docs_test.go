@@ -11,7 +11,7 @@ import (
 	"github.com/ringo-ccl/ringo/sim/policy"
 )
 
-// TestPoliciesDocumented checks the policy table in docs/reference/simulator.md against the code.
+// TestPoliciesDocumented checks the policy table in docs/guides/simulator.md against the code.
 func TestPoliciesDocumented(t *testing.T) {
 	var want strings.Builder
 	want.WriteString("<!-- policies -->\n| `--policy` | Description |\n| --- | --- |\n")
@@ -24,9 +24,9 @@ func TestPoliciesDocumented(t *testing.T) {
 	}
 	want.WriteString("<!-- end -->")
 
-	text, err := os.ReadFile("../../docs/reference/simulator.md")
+	text, err := os.ReadFile("../../docs/guides/simulator.md")
 	require.NoError(t, err)
 	if !strings.Contains(string(text), want.String()) {
-		t.Errorf("the policy table in docs/reference/simulator.md is out of date; replace it with:\n%s", &want)
+		t.Errorf("the policy table in docs/guides/simulator.md is out of date; replace it with:\n%s", &want)
 	}
 }

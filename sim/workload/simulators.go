@@ -12,7 +12,7 @@ import (
 
 // Input formats of this and other simulators.
 
-// ringo is this simulator's own format; docs/reference/simulator.md describes its columns.
+// ringo is this simulator's own format; docs/guides/simulator.md describes its columns.
 var ringo = format{
 	name:     "ringo",
 	required: []string{"submit_s", "duration_s", "gpus"},

@@ -25,7 +25,7 @@ func TestMetricsDocumented(t *testing.T) {
 		exported = append(exported, name.FindString(description.String()))
 	}
 
-	page, err := os.ReadFile("../../../docs/reference/metrics.md")
+	page, err := os.ReadFile("../../../docs/guides/observability.md")
 	require.NoError(t, err)
 	assert.ElementsMatch(t, exported, name.FindAllString(string(page), -1))
 }
