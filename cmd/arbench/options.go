@@ -179,7 +179,9 @@ func (o *options) declareCommunication(f *cli.Flags) {
 		cli.Into(&o.gpu, gpuflag.Parse), gpuflag.Kinds.Complete)
 	f.Add("", "gpu-path", "NAME", "",
 		"data path for GPU buffers: direct (GPUDirect RDMA), staged (copy through the host, reduce on the GPU) "+
-			"or hosted (reduce on the host) (default direct if available, otherwise hosted)",
+			"or hosted (reduce on the host) "+
+			"(default direct if available; otherwise staged if the job combines shared memory with the network; "+
+			"otherwise hosted)",
 		cli.Into(&o.gpuPath, parseGPUPath), gpuPaths.Complete)
 
 	f.Add("", "rdma", "LIST", "",

@@ -30,7 +30,7 @@ import (
 const tuneHelp = `Measure latency, bandwidth and reduction speed on this host and write a tuning
 profile for use with --profile or allreduce.Config. This takes a few seconds.
 
-Under a launcher, also measure the links between hosts, find sites and racks,
+Under a launcher, also measure the links between hosts, find zones and racks,
 and report slow hosts and links. The result orders rings and serves ringo hint.`
 
 // tuneOptions holds the flags of "arbench tune".

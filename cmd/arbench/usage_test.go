@@ -212,7 +212,7 @@ func TestHelp(t *testing.T) {
 		"plan --explain -h":    "--hosts N,N,...",
 		"help tune":            "--network FILE",
 		"help compare":         "--threshold PERCENT",
-		"help vs":              "PEERS",
+		"help vs":              "LIBRARIES",
 		"help man":             "arbench man DIR",
 		"help nccl-tests":      "-g, --ngpus N",
 		"help completion bash": "source <(arbench completion bash)",

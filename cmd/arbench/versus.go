@@ -57,7 +57,7 @@ type versusOptions struct {
 
 // Values of the enumerated arguments of "arbench vs".
 var (
-	versusPeers      = cli.Choice{Noun: "peer", Available: versus.Peers()}
+	versusPeers      = cli.Choice{Noun: "library", Available: versus.Peers()}
 	versusOperations = cli.Choice{Noun: "operation", Available: workload.Operations(), Aliases: collectiveAliases}
 	versusData       = cli.Choice{Noun: "kind of data", Available: []string{string(workload.Rewritten), string(workload.Unchanged)}}
 )
@@ -93,20 +93,20 @@ func versusHelp() string {
 	return `Benchmark Ringo and other libraries in interleaved rounds, and report times in
 microseconds and ratios with confidence intervals.
 
-PEERS is a comma-separated list of:
+LIBRARIES is a comma-separated list of:
   ` + versusPeers.Help() + `
 
 The default is all that are installed. "make peers" builds their benchmarks, and
 "make peers MPI=PREFIX" adds any MPI installation. The operations and the
-method are in docs/internals/benchmarks.md, in Ringo's archive or source.
+method are in docs/guides/benchmarking.md, in Ringo's archive or source.
 
 Sizes are drawn from a seed unless you list them. The ranks of all libraries are
 bound to the same cores: the first ones that this command may use, so taskset
 selects others. With 2 ranks, results are reported by the measured distance
 between the caches of those cores.
 
-Every rank reports its host and GPU. A peer is compared only if it used the same
-ones as Ringo. Naming nccl or cuda-openmpi implies --device cuda.
+Every rank reports its host and GPU. A library is compared only if it used the
+same ones as Ringo. Naming nccl or cuda-openmpi implies --device cuda.
 
 "--hosts" runs the ranks on real hosts. "--emulate 8 --gbit 0.2 --latency 1ms"
 runs them in 8 network namespaces of this Linux machine, on links with that rate
@@ -119,9 +119,9 @@ Conditions may follow the hosts, as in "--emulate 4,flow=0.1,slow=0.25":
   slow=SHARE     give this share of the connections a quarter of that limit
   loss=P         lose a packet of 9,000 bytes with this probability
   buffer=SIZE    drop what exceeds this queue at the switch's port to a host
-  sites=0011     put each host at the site with its digit
-  uplink=GBIT    limit the traffic out of each site, and into it
-  distance=TIME  add this one-way delay between sites
+  sites=0011     put each host in the zone with its digit
+  uplink=GBIT    limit the traffic out of each zone, and into it
+  distance=TIME  add this one-way delay between zones
   tcp=NAME       cubic (the default with drops), bbr or reno, with slow start
 
 "--emulate random" draws a network from --seed, and prints its flags.
@@ -135,7 +135,7 @@ CUDA-aware Open MPI and Baidu's ring. Other flags override the preset.`
 func versusCommand() *cobra.Command {
 	o := newVersusOptions()
 	c, f := cli.Subcommand("vs", "compare Ringo with other libraries", versusHelp(), o.run)
-	c.Use = "vs [PEERS] [flags]"
+	c.Use = "vs [LIBRARIES] [flags]"
 	c.ValidArgsFunction = versusPeers.CompleteList
 	c.Args = o.selectPeers
 	o.declare(f)
@@ -193,11 +193,11 @@ func (o *versusOptions) declare(f *cli.Flags) {
 	f.Add("", "restart", "N", "1", "start new processes every N rounds", cli.Into(&o.restart, cli.Int), cli.NoCompletion)
 	f.Add("", "duration", "TIME", "", "run fewer rounds if needed to finish in about TIME",
 		cli.Into(&o.duration, cli.Duration), cli.NoCompletion)
-	f.Add("", "quick", "", "", "skip the peer configurations that rarely win",
+	f.Add("", "quick", "", "", "skip the other libraries' configurations that rarely win",
 		cli.Into(&o.suite.Quick, strconv.ParseBool), cli.NoCompletion)
-	f.Add("", "only", "LIST", "", "run only these configurations of the peers, named as in the report; overrides --quick",
+	f.Add("", "only", "LIST", "", "run only these configurations of the other libraries, named as in the report; overrides --quick",
 		cli.Into(&o.suite.Only, configurations.List), configurations.CompleteList)
-	f.Add("", "forced", "LIST", "", "also run Ringo as a peer, with each of these settings: "+forced.Help(),
+	f.Add("", "forced", "LIST", "", "also compare with Ringo under each of these settings: "+forced.Help(),
 		cli.Into(&o.suite.Forced, forced.List), forced.CompleteList)
 
 	f.Add("", "mode", "MODE", "latency", "latency (barrier before each iteration) or throughput (no barrier)",
@@ -338,7 +338,7 @@ func (o *versusOptions) checkPeers() error {
 	for _, peer := range o.suite.Peers {
 		if o.runsNoJob(peer) {
 			return cli.Usagef("%s has no benchmark for -t %s -d %s with this device, these operations and sizes; "+
-				"change the options or omit this peer", peer, strings.Join(o.transports, ","), o.suite.Options.Type)
+				"change the options or omit this library", peer, strings.Join(o.transports, ","), o.suite.Options.Type)
 		}
 	}
 	return nil

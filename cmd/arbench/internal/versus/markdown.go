@@ -12,10 +12,10 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 )
 
-const legend = `A cell's ratio is the median over rounds of a peer's time divided by Ringo's, for the peer
+const legend = `A cell's ratio is the median over rounds of another library's time divided by Ringo's, for the
 configuration with the lowest ratio. Below 1, Ringo is slower. Noise is the typical deviation of one
 round from that median. Ringo is ahead (▲) if the 95% confidence interval lies above 1 for every
-peer, and behind (▼) if it lies below 1 for any. Intervals need at least 6 rounds.`
+configuration, and behind (▼) if it lies below 1 for any. Intervals need at least 6 rounds.`
 
 // WriteMarkdown writes the summaries, the conditions, a matrix of ratios and the details of every cell.
 func (r *Results) WriteMarkdown(out io.Writer) error {
@@ -67,7 +67,7 @@ func (r *Results) writeSettings(w io.Writer) {
 		}
 	}
 
-	writeHeader(w, "transport", "peer", "settings")
+	writeHeader(w, "transport", "library", "settings")
 	fmt.Fprint(w, strings.Join(rows, ""))
 }
 
@@ -97,7 +97,7 @@ func writeOverview(w io.Writer, tables []table) {
 		return
 	}
 
-	writeHeader(w, "rewritten data", "cache distance", "speed relative to the best peer", "95% interval",
+	writeHeader(w, "rewritten data", "cache distance", "speed relative to the best other library", "95% interval",
 		fmt.Sprint("cells below ", lossRatio))
 	for _, t := range tables {
 		s := t.Summary
@@ -289,7 +289,7 @@ func (t table) writeLibraries(w io.Writer) {
 }
 
 // ratioColumns names the entries that [ratio.columns] returns.
-var ratioColumns = []string{"peer µs", "peer", "ratio", "interval"}
+var ratioColumns = []string{"other µs", "other library", "ratio", "interval"}
 
 func (q ratio) columns() []string {
 	return []string{formatTime(q.Time), q.Peer, formatFactor(q.Median), q.interval()}
