@@ -12,7 +12,7 @@ import (
 )
 
 // Operation is the name of something that can be measured, such as "allgatherv" or "pingpong".
-// [Operations] lists the valid names, and docs/internals/benchmarks.md describes them.
+// [Operations] lists the valid names, and docs/guides/benchmarking.md describes them.
 type Operation string
 
 const (

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Measures the figures in docs/results. Run it on an idle machine, as make study NAME="STUDY...".
+# Measures the figures in docs/performance.md. Run it on an idle machine, as make study NAME="STUDY...".
 #
-# Each study saves its output in out/results/STUDY.txt, from which bench/internal/publish fills the pages.
+# Each study saves its output in out/results/STUDY.txt, from which "go run ./bench/internal/publish STUDY"
+# fills the tables of that page.
 set -euo pipefail
 source "$(dirname "$0")/../.ci/env"
 cd "$root"
@@ -62,22 +63,10 @@ study_crowded() {
     --data rewritten --memory unregistered --budget 4ms --rounds 6
 }
 
-# 256 MiB on eight local ranks, next to MPI (3 min, 8 GiB)
-study_large() {
-  # The other configurations took over twice as long on two cores.
-  compare_with_peers -np 8 -C allreduce:256M --data rewritten --memory unregistered --rounds 6 \
-    --only segmented256k+huge,segmented64k+huge
-}
-
-# a chart of AllReduce on two local ranks, next to MPI (1 min)
-study_chart() {
-  compare_with_peers -b 64 -e 16M -f 8 --data rewritten --budget 4ms --rounds 9 --plot out/results/chart.svg
-}
-
 # 256 MiB on eight emulated hosts, next to MPI and Gloo (25 min, 17 GiB)
 study_ring() {
   # 56 Gbit/s and 2 µs, slowed down until two cores can carry all eight links.
-  compare_on_hosts openmpi,mpich,gloo,baidu --gbit 0.3 --latency 375us --sizes 256M --plot out/results/ring.svg \
+  compare_on_hosts openmpi,mpich,gloo,baidu --gbit 0.3 --latency 375us --sizes 256M \
     --only default,default+huge,ring+eager1m+huge,ring+ucx128k+huge,in-place
 }
 
@@ -118,7 +107,7 @@ study_overview() {
     8M --emulate 4 --gbit 0.5 --latency 250us
   compare_all_libraries "limited connections" $connections,devices8+buckets8 \
     8M --emulate 4,flow=0.1 --gbit 0.5 --latency 2.5ms
-  compare_all_libraries "two sites" rabenseifner+buckets32,ring+eager1m+huge,chain,devices8+buckets8 \
+  compare_all_libraries "two zones" rabenseifner+buckets32,ring+eager1m+huge,chain,devices8+buckets8 \
     4M --emulate 8,sites=00001111,uplink=0.06,distance=25ms --gbit 0.12 --latency 625us --forced labels
   compare_all_libraries "lossy long link" $connections,devices8+buckets16 \
     8M --emulate 4,loss=0.002 --gbit 0.2 --latency 10ms
@@ -134,7 +123,7 @@ compare_between_sites() {
     --emulate "${#3},sites=$3,$4" --gbit 0.3 --latency 500us
 }
 
-# two and three sites with a slow or a fast uplink, next to a forced ring and MPI (16 min)
+# two and three zones with a slow or a fast uplink, next to a forced ring and MPI (16 min)
 study_sites() {
   local slow=uplink=0.075,distance=12ms fast=uplink=0.3,distance=12ms
 
@@ -158,17 +147,11 @@ time_two_racks() {
     awk '/of line rate/ { print $3, $4 }'
 }
 
-# the share of a 1 Gbit/s link that 8 MiB reach on five layouts, with and without TLS (root; 5 min)
+# two labeled racks whose CPUs cannot fill the links, next to a forced ring (root; under 5 min)
 study_linerate() {
   make -s setup FOR=gate
-  local plaintext
-  for plaintext in true false; do
-    echo "== RINGO_PLAINTEXT=$plaintext"
-    RINGO_PLAINTEXT=$plaintext measure $e2e/linerate -run TestLineRate -calls 15
-  done
 
   # Ringo tries more connections most often at the start of a job, so compare short jobs with longer ones.
-  echo
   echo "| calls | Ringo with labels | with one connection | forced ring |"
   echo "|---|---|---|---|"
   local calls labels one_connection ring
@@ -198,44 +181,11 @@ study_tls() {
   out/arbench compare --alpha 0.05 out/tls/{true,false} || [ $? = 1 ]
 }
 
-# the start-up of RANKS="16 64 256 1024" local ranks, and the cost model on up to 16,384 (11 min)
-study_scale() {
-  go build -o out/ ./cmd/ringo ./bench/internal/scale
-  local ranks
-  for ranks in ${RANKS:-16 64 256 1024}; do
-    out/ringo run -np "$ranks" --label=false -- out/scale
-  done | tee out/ranks.csv
-  out/scale -plot out/ranks.svg <out/ranks.csv
-
-  go test -count 1 ./bench/internal/scale -args -ranks 16384 -csv "$root/out/cost-model.csv"
-  out/scale -plot out/cost-model.svg -y seconds <out/cost-model.csv
-}
-
-# the time to detect FAULTS=50 faults, and to recover (root; 5 min)
+# the time from a fault until the job has recovered (root; under 5 min)
 study_failures() {
   make -s setup FOR=gate
   go build -tags= -o out/faults/bin/ ./cmd/ringo ./cmd/internal/faults
-  out/faults/bin/faults -oracle detection -n "${FAULTS:-50}" -seed "$RINGO_TEST_SEED" || failed=1
   out/faults/bin/faults -oracle latency -seed "$RINGO_TEST_SEED" || failed=1
-}
-
-# OUTAGES=262 brief and permanent outages of the network (root; 10 min)
-study_outages() {
-  make -s setup FOR=gate
-  go build -tags= -o out/faults/bin/ ./cmd/ringo ./cmd/internal/faults
-  nice -n -10 out/faults/bin/faults -oracle outage -n "${OUTAGES:-262}" -seed "$RINGO_TEST_SEED" || failed=1
-}
-
-# the diagnosis of JOBS=100 generated jobs (root; 2 min)
-study_status() {
-  make -s setup FOR=gate
-  measure $e2e/status -run TestGeneratedJobs -parallel 6 -jobs "${JOBS:-100}"
-}
-
-# bucketing, overlap and a large model (root; 7 GiB)
-study_ddp() {
-  make -s setup FOR=gate
-  measure $e2e/training -run '^$' -bench . -skip CharLM -benchtime 1x
 }
 
 # the language model on 1, 2 and 4 emulated hosts in ROUNDS=6, and its loss through failures (root; 6 min)
@@ -248,38 +198,6 @@ study_charlm() {
   local charlm=("$e2e/training" -run '^$' -programs "$root/out/charlm" -plot "$root/out/results/charlm.svg")
   measure "${charlm[@]}" -bench CharLMSteps -benchtime "${ROUNDS:-6}x"
   measure "${charlm[@]}" -bench CharLMFailures -benchtime 1x
-}
-
-# the GoMLX adapter's overhead, and its scaling next to PyTorch DDP (25 min)
-study_xla() {
-  make -s setup FOR="xla pytorch"
-  use_xla cpu
-  cd ddp/gomlx
-  echo "== backend XLA"
-  with_newest_go measure . -run '^$' -bench Overhead -benchtime 21x
-  with_newest_go measure . -run '^$' -bench Scaling -benchtime 7x
-  echo "== backend Go"
-  GOMLX_BACKEND=go with_newest_go measure . -run '^$' -bench Overhead/transformer -benchtime 21x
-}
-
-# Ringo's own latency on a fake GPU (1 min)
-study_gpu() {
-  make -s setup FOR=gate
-  RINGO_TEST_TIMED=0 cuda/test.sh latency
-}
-
-# predicted and measured times on rate-limited links, and process meshes (root; 8 min)
-study_placement() {
-  make -s setup FOR=gate
-  measure $e2e/racks -run 'Predictions|LocationBenefit|UplinkContention'
-  measure $e2e/racks -run MeshUplinkBytes -mesh-times
-
-  local hints=("$e2e/racks" -run MeasuredHints -layouts 4)
-  echo "== queues of 1 s"
-  measure "${hints[@]}" -jobs ddp,mesh,alltoall # fails if a prediction is off by 10%
-  measure "${hints[@]}" -jobs light-mesh,deep-mesh,alltoallv -tolerance 100
-  echo "== queues of 100 ms"
-  measure "${hints[@]}" -jobs alltoall -queue 100ms -tolerance 100
 }
 
 # compare_hints CLUSTER MIX LOAD JOBS POLICIES simulates 20 traces.
@@ -305,22 +223,6 @@ study_hints() {
   compare_hints ethernet modern 0.7 4000 fifo-backfill
 }
 
-# the experiments of the scheduling papers, on generated workloads (2 min)
-study_papers() {
-  go run ./cmd/ringsim reproduce all
-}
-
-# the simulator next to the papers' artifacts in DATA=DIR; see sim/internal/validate (5 min)
-study_artifacts() {
-  go run ./sim/internal/validate "${DATA:?set it to the directory with traces/ and reference/}"
-}
-
-# ringsim compared with 24 real jobs on Slurm, with SEED=1 (root; 5 min)
-study_fidelity() {
-  make -s setup FOR="gate slurmdbd"
-  measure $e2e/slurm -run TestFidelity -parallel 4 -fidelity "${SEED:-1}"
-}
-
 # the web viewer's speed with 64 ranks and with a million spans; for development, and not published
 study_viewer() {
   make -s setup FOR="npm browser"
@@ -340,7 +242,6 @@ describe_machine() {
 
 # run_study prints the conditions of $study, its output and, unless it was cut short, its outcome.
 run_study() {
-  echo "commit: $(git describe --always --dirty --abbrev=8 --exclude '*')"
   echo "machine: $(describe_machine)"
   echo "seed: $RINGO_TEST_SEED"
   echo

@@ -3,7 +3,6 @@
 package cuda
 
 import (
-	"fmt"
 	"math/rand/v2"
 	"slices"
 	"syscall"
@@ -48,7 +47,7 @@ type loneRank struct {
 	random *rand.Rand
 
 	// AllReduce of 1 KiB, out of place. Each adds a feature to the previous one.
-	onHost, onGPU, registered, withEvents allreduce.Request
+	onGPU, registered, withEvents allreduce.Request
 	// A message to this rank, with a WaitEvent on one side.
 	send, recv allreduce.Request
 }
@@ -81,7 +80,6 @@ func newLoneRank(t testing.TB) *loneRank {
 			Src:        m.Slice(size, size),
 		}
 	}
-	r.onHost = sumIn(mem.Bytes(make([]byte, 2*size)))
 	r.onGPU = sumIn(plain)
 	r.registered = sumIn(registered)
 	r.withEvents = r.registered
@@ -114,23 +112,21 @@ func (r *loneRank) latency(request allreduce.Request) time.Duration {
 	return median(samples)
 }
 
-// delay returns the median times from the completion of a request's WaitEvent until the rank notices it, and until
-// the call returns. The event takes between wait and twice that.
-func (r *loneRank) delay(request allreduce.Request, wait time.Duration, calls int) (noticed, returned time.Duration) {
+// delay returns the median time from the completion of a request's WaitEvent until the rank notices it. The event
+// takes between wait and twice that.
+func (r *loneRank) delay(request allreduce.Request, wait time.Duration, calls int) time.Duration {
 	var completion time.Time
 	r.device.isOpen = func() bool { return time.Since(completion) >= 0 }
 	defer func() { r.device.isOpen = nil }()
 
 	untilNotice := make([]time.Duration, calls)
-	untilReturn := make([]time.Duration, calls)
 	for i := range calls {
 		completion = time.Now().Add(wait + time.Duration(r.random.Int64N(int64(wait))))
 		err := r.group.Do(r.t.Context(), request)
-		untilReturn[i] = time.Since(completion)
 		untilNotice[i] = r.device.noticed.Sub(completion)
 		require.NoError(r.t, err)
 	}
-	return median(untilNotice), median(untilReturn)
+	return median(untilNotice)
 }
 
 func median(samples []time.Duration) time.Duration {
@@ -156,71 +152,3 @@ const (
 	shortWait = 3 * time.Millisecond
 	longWait  = 100 * time.Millisecond
 )
-
-// A latencyRow is a case of BenchmarkLatency.
-type latencyRow struct {
-	name    string
-	request allreduce.Request
-	wait    time.Duration // for a late WaitEvent, or 0
-
-	noticed, returned []time.Duration // the medians of each round
-	cpus              float64         // the sum over the rounds
-}
-
-// measure adds a round.
-func (row *latencyRow) measure(r *loneRank) {
-	if row.wait == 0 {
-		row.returned = append(row.returned, r.latency(row.request))
-		return
-	}
-
-	calls := max(3, int(longWait/row.wait))
-	row.cpus += cpusUsed(r.t, func() {
-		noticed, returned := r.delay(row.request, row.wait, calls)
-		row.noticed = append(row.noticed, noticed)
-		row.returned = append(row.returned, returned)
-	})
-}
-
-func (row *latencyRow) String() string {
-	if row.wait == 0 {
-		return fmt.Sprintf("%-28s %s", row.name, summarize(row.returned))
-	}
-
-	name := fmt.Sprintf("%s after %v-%v", row.name, row.wait, 2*row.wait)
-	cpus := row.cpus / float64(len(row.returned))
-	return fmt.Sprintf("%-28s %s, noticed in %s, %.2f CPUs", name, summarize(row.returned), summarize(row.noticed), cpus)
-}
-
-// summarize formats the median and the range of samples.
-func summarize(samples []time.Duration) string {
-	micros := func(d time.Duration) float64 { return float64(d) / float64(time.Microsecond) }
-	return fmt.Sprintf("%.1f µs (%.1f-%.1f)", micros(median(samples)), micros(slices.Min(samples)), micros(slices.Max(samples)))
-}
-
-// BenchmarkLatency prints the latency of small calls, and their delay after a late WaitEvent. Each iteration
-// measures all rows in turn, so that a change of load affects them alike. With the fake driver, set
-// RINGO_TEST_CUDA_DELAYS=0; all of the time is then Ringo's own.
-func BenchmarkLatency(b *testing.B) {
-	r := newLoneRank(b)
-	rows := []*latencyRow{
-		{name: "host memory", request: r.onHost},
-		{name: "GPU memory", request: r.onGPU},
-		{name: "registered", request: r.registered},
-		{name: "registered, both events", request: r.withEvents},
-		{name: "AllReduce", request: r.withEvents, wait: shortWait},
-		{name: "Send", request: r.send, wait: shortWait},
-		{name: "Recv", request: r.recv, wait: shortWait},
-		{name: "AllReduce", request: r.withEvents, wait: longWait},
-		{name: "Send", request: r.send, wait: longWait},
-	}
-
-	for b.Loop() {
-		for _, row := range rows {
-			row.measure(r)
-		}
-	}
-	for _, row := range rows {
-		b.Log(row)
-	}
-}

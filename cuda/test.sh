@@ -60,7 +60,6 @@ unit() {
 latency() {
   echo "== latency with a driver whose calls return at once; the limits need RINGO_TEST_TIMED=1"
   RINGO_TEST_CUDA_DELAYS=0 go test -count 1 -v -cpu 1,2 -run LatencyBudget ./cuda
-  RINGO_TEST_CUDA_DELAYS=0 go test -v -run '^$' -bench Latency -benchtime 9x ./cuda
   check_leaks
 }
 

@@ -83,7 +83,7 @@ func TestWaitEventUsesNoTimer(t *testing.T) {
 	})
 }
 
-// TestLatencyBudget limits the results of BenchmarkLatency.
+// TestLatencyBudget limits the time that Ringo adds to a call on GPU buffers, and the CPU time of a long wait.
 func TestLatencyBudget(t *testing.T) {
 	testenv.NeedTimed(t)
 	if os.Getenv("RINGO_TEST_CUDA_DELAYS") != "0" {
@@ -103,10 +103,10 @@ func TestLatencyBudget(t *testing.T) {
 	assert.Less(t, median(costs), maxRegistrationCost, "cost of registration")
 
 	for name, request := range r.waitingRequests() {
-		noticed, _ := r.delay(request, shortWait, 101)
+		noticed := r.delay(request, shortWait, 101)
 		assert.Less(t, noticed, maxDelay, "%s after a short wait", name)
 
-		cpus := cpusUsed(t, func() { noticed, _ = r.delay(request, longWait, 9) })
+		cpus := cpusUsed(t, func() { noticed = r.delay(request, longWait, 9) })
 		assert.Less(t, noticed, maxDelay, "%s after a long wait", name)
 		assert.Less(t, cpus, maxCPUs, "%s during a long wait", name)
 	}

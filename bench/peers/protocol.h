@@ -1,6 +1,6 @@
 /*
  * The benchmark harness shared by all programs in this directory, so that they differ only in the
- * call being measured. docs/internals/benchmarks.md specifies the operations and the method, and
+ * call being measured. docs/guides/benchmarking.md specifies the operations and the method, and
  * package workload the control protocol.
  * Ringo's side, which is package bench (operation.go, loop.go, meter.go) and
  * cmd/arbench/internal/workload, must be kept equivalent to this file.

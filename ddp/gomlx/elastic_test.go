@@ -42,14 +42,11 @@ func TestMain(m *testing.M) {
 	// The example and the workers, like other programs, take their backend from the environment.
 	must(0, os.Setenv(compute.ConfigEnvVar, backendConfig))
 
-	switch os.Getenv("RINGO_JOB") {
-	case workerJob:
+	if os.Getenv("RINGO_JOB") == workerJob {
 		runWorker()
-	case scalingJob:
-		runScalingWorker(os.Args[1])
-	default:
-		m.Run()
+		return
 	}
+	m.Run()
 }
 
 // A report is what a worker prints after each step.

@@ -170,7 +170,7 @@ func TestSlurmStartsJobsAtWholeSeconds(t *testing.T) {
 	assert.Equal(t, 3*time.Second, ends[1])
 }
 
-// TestSlurmHistory replays two schedules of Slurm 22.05 from "make study NAME=fidelity", and checks
+// TestSlurmHistory replays two schedules of Slurm 22.05 from TestFidelity in e2e/slurm, and checks
 // the mean relative error of the jobs' completion times.
 func TestSlurmHistory(t *testing.T) {
 	nodes := []sim.Node{{Name: "a", GPUs: 2}, {Name: "b", GPUs: 2}, {Name: "c", GPUs: 2}, {Name: "d", GPUs: 2}}

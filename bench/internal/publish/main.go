@@ -1,17 +1,18 @@
-// Command publish fills the tables of docs/results from the saved output of the studies.
+// Command publish fills the tables of docs/performance.md from the saved output of the studies.
 //
 //	go run ./bench/internal/publish [STUDY...]
 //
-// It first saves the named studies, by copying them from out/results to docs/results/data. Run it in the root
+// It first saves the named studies, by copying them from out/results to docs/data. Run it in the root
 // of the repository.
 //
-// A page marks the place of a table with the study and the columns that it wants:
+// The page marks the place of a table with the study and the columns that it wants:
 //
 //	<!-- begin ring: library | median -->
 //	<!-- end -->
 //
-// It gets the rows of all tables of that study that have these columns, and the commit and the machine. A
-// column of the form NAME=VALUE is not shown, but selects the rows with that value.
+// It gets the rows of all tables of that study that have these columns, and a caption with the command and
+// the machine. A column of the form NAME=VALUE is not shown, but selects the rows with that value. Markers use the
+// labels of the study's output, which the table replaces with the words in labels.go.
 package main
 
 import (
@@ -26,7 +27,8 @@ import (
 
 const (
 	outputDir = "out/results"
-	dataDir   = "docs/results/data"
+	dataDir   = "docs/data"
+	pageFile  = "docs/performance.md"
 )
 
 var marker = regexp.MustCompile(`(?s)(<!-- begin (\w+): ([^\n]+) -->\n).*?<!-- end -->`)
@@ -46,16 +48,11 @@ func publish(studies []string) error {
 		}
 	}
 
-	pages, err := generate(root)
+	page, err := generate(root)
 	if err != nil {
 		return err
 	}
-	for name, text := range pages {
-		if err := os.WriteFile(name, []byte(text), 0o644); err != nil {
-			return err
-		}
-	}
-	return nil
+	return os.WriteFile(pageFile, []byte(page), 0o644)
 }
 
 // save copies the output and the chart of a study to dataDir, if they can be published.
@@ -84,25 +81,13 @@ func save(root fs.FS, name string) error {
 	return nil
 }
 
-// generate returns the text that each page should have, by file name.
-func generate(root fs.FS) (map[string]string, error) {
-	names, err := fs.Glob(root, "docs/results/*.md")
+// generate returns the text that the page should have.
+func generate(root fs.FS) (string, error) {
+	page, err := fs.ReadFile(root, pageFile)
 	if err != nil {
-		return nil, err
+		return "", err
 	}
-
-	pages := map[string]string{}
-	for _, name := range names {
-		text, err := fs.ReadFile(root, name)
-		if err != nil {
-			return nil, err
-		}
-		pages[name], err = fill(root, string(text))
-		if err != nil {
-			return nil, fmt.Errorf("%s: %w", name, err)
-		}
-	}
-	return pages, nil
+	return fill(root, string(page))
 }
 
 // fill replaces the text between the markers of a page.

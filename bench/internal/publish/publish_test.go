@@ -1,10 +1,8 @@
 package main
 
 import (
-	"fmt"
 	"io/fs"
 	"os"
-	"slices"
 	"strings"
 	"testing"
 	"testing/fstest"
@@ -13,54 +11,18 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestPagesAreCurrent(t *testing.T) {
+func TestPageIsCurrent(t *testing.T) {
 	root := os.DirFS("../../..")
-	pages, err := generate(root)
+	want, err := generate(root)
 	require.NoError(t, err)
 
-	for name, want := range pages {
-		got, err := fs.ReadFile(root, name)
-		require.NoError(t, err)
-		assert.Equal(t, want, string(got), "%s differs from the saved data; run go run ./bench/internal/publish", name)
-	}
-}
-
-// TestRangesInReadme checks the README's table for one host, which summarizes the runs of the study pair.
-func TestRangesInReadme(t *testing.T) {
-	root := os.DirFS("../../..")
-	readme, err := fs.ReadFile(root, "README.md")
+	got, err := fs.ReadFile(root, pageFile)
 	require.NoError(t, err)
-
-	summary := table{columns: []string{"rewritten data", "speed relative to the best peer"}}
-	for _, name := range []string{"pair", "pair_intel"} {
-		s, err := readStudy(root, dataDir, name)
-		require.NoError(t, err)
-		for _, other := range s.tables {
-			summary.appendRowsOf(other)
-		}
-	}
-
-	speeds := map[string][]string{} // all have the form 0.00, so they sort like numbers
-	for _, row := range summary.rows {
-		job, speed := row[0], strings.Trim(row[1], "*")
-		speeds[job] = append(speeds[job], speed)
-	}
-
-	endOfLabel := map[string]string{
-		"shm, 2 ranks, slices":          "through shared memory",
-		"shm, 2 ranks, `Alloc` buffers": "without a copy",
-		"tcp, 2 ranks, slices":          "over TCP",
-	}
-	for job, label := range endOfLabel {
-		require.NotEmpty(t, speeds[job], job)
-		want := fmt.Sprintf("%s | %s to %s |", label, slices.Min(speeds[job]), slices.Max(speeds[job]))
-		assert.True(t, strings.Contains(string(readme), want), "README.md lacks a row that ends with %q", want)
-	}
+	assert.Equal(t, want, string(got), "%s differs from the saved data; run go run ./bench/internal/publish", pageFile)
 }
 
 const (
-	sampleOutput = `commit: 0123abcd
-machine: 2 CPUs
+	sampleOutput = `machine: 2 CPUs
 
 | a | b | c |
 |---|--:|---|
@@ -85,17 +47,21 @@ func TestFill(t *testing.T) {
 	require.NoError(t, err)
 
 	want := "\n| c | a |\n|---|---|\n| 3 | 1 |\n\n" +
-		"<sub>Study `sample` at commit 0123abcd, on 2 CPUs. Some of its checks failed.</sub>\n"
+		"<sub>Measured with `make study NAME=sample` on 2 CPUs. Some of its checks failed.</sub>\n"
 	assert.Equal(t, strings.Replace(samplePage, "stale", want, 1), got)
+}
+
+func TestLabelsBecomePlainWords(t *testing.T) {
+	labeled := table{columns: []string{"job"}, rows: [][]string{{"shm, 2 ranks"}, {"unknown"}}}
+	assert.Equal(t, "| job |\n|---|\n| shared memory, 2 ranks |\n| unknown |\n", labeled.markdown())
 }
 
 func TestFillErrors(t *testing.T) {
 	for want, damage := range map[string]*strings.Replacer{
-		"is incomplete":       strings.NewReplacer("outcome: failed\n", ""),
-		"uncommitted changes": strings.NewReplacer("abcd", "abcd-dirty"),
-		"no rows":             strings.NewReplacer("c | a", "d"),
-		"lacks its":           strings.NewReplacer("<!-- end -->", ""),
-		"other.txt":           strings.NewReplacer("begin sample", "begin other"),
+		"is incomplete": strings.NewReplacer("outcome: failed\n", ""),
+		"no rows":       strings.NewReplacer("c | a", "d"),
+		"lacks its":     strings.NewReplacer("<!-- end -->", ""),
+		"other.txt":     strings.NewReplacer("begin sample", "begin other"),
 	} {
 		_, err := fill(saved(damage.Replace(sampleOutput)), damage.Replace(samplePage))
 		assert.ErrorContains(t, err, want)

@@ -13,7 +13,6 @@ import (
 // A study is the output of one run of bench/study.sh.
 type study struct {
 	name    string
-	commit  string
 	machine string
 	failed  bool
 	tables  []table
@@ -22,7 +21,7 @@ type study struct {
 }
 
 var (
-	completeOutput = regexp.MustCompile(`(?s)^commit: (\S+)\nmachine: ([^\n]+)\n.*\noutcome: (ok|failed)\n$`)
+	completeOutput = regexp.MustCompile(`(?s)^machine: ([^\n]+)\n.*\noutcome: (ok|failed)\n$`)
 	markdownTable  = regexp.MustCompile(`(?m)^(\|.*)\n\|[-:| ]+\n((?:\|.*\n)+)`)
 
 	// These match the conditions in the reports of arbench vs. A confidence interval takes six rounds.
@@ -42,10 +41,7 @@ func readStudy(root fs.FS, dir, name string) (*study, error) {
 	if match == nil {
 		return nil, fmt.Errorf("%s is incomplete; run make study NAME=%s", file, name)
 	}
-	s := &study{name: name, commit: match[1], machine: match[2], failed: match[3] == "failed"}
-	if strings.HasSuffix(s.commit, "-dirty") {
-		return nil, fmt.Errorf("%s measured uncommitted changes; commit them and run make study NAME=%s", file, name)
-	}
+	s := &study{name: name, machine: match[1], failed: match[2] == "failed"}
 
 	s.weakness = checkComparisons(output)
 	s.tables = parseTables(output)
@@ -75,7 +71,7 @@ func (s *study) keepRows(column, value string) {
 }
 
 func (s *study) caption() string {
-	text := fmt.Sprintf("Study `%s` at commit %s, on %s.", s.name, s.commit, s.machine)
+	text := fmt.Sprintf("Measured with `make study NAME=%s` on %s.", s.name, s.machine)
 	if s.failed {
 		text += " Some of its checks failed."
 	}
@@ -140,10 +136,10 @@ func (t *table) appendRowsOf(source table) {
 
 func (t *table) markdown() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "| %s |\n", strings.Join(t.columns, " | "))
+	fmt.Fprintf(&b, "| %s |\n", strings.Join(inPlainWords(t.columns), " | "))
 	fmt.Fprintf(&b, "|%s\n", strings.Repeat("---|", len(t.columns)))
 	for _, row := range t.rows {
-		fmt.Fprintf(&b, "| %s |\n", strings.Join(row, " | "))
+		fmt.Fprintf(&b, "| %s |\n", strings.Join(inPlainWords(row), " | "))
 	}
 	return b.String()
 }

@@ -40,7 +40,7 @@ type series struct {
 
 var allSeries = []series{
 	{label: "Ringo, default", prefix: "ringo", color: 0},
-	{label: "Ringo, sites labeled", prefix: "forced labels", color: 4, optional: true},
+	{label: "Ringo, zones labeled", prefix: "forced labels", color: 4, optional: true},
 	{label: "Open MPI, default", prefix: "openmpi default", color: 1, pale: true},
 	{label: "Open MPI, tuned", prefix: "openmpi", color: 1},
 	{label: "MPICH, default", prefix: "mpich default+huge", color: 2, pale: true},

@@ -46,7 +46,7 @@ func TestTunedIsTheBestConfiguration(t *testing.T) {
 | share of the lower bound | a rack |
 |---|---|
 | Ringo, default | 90% (89.0–91.0) |
-| Ringo, sites labeled | - |
+| Ringo, zones labeled | - |
 | Open MPI, default | 50% (40.0–60.0) |
 | Open MPI, tuned | 80% (70.0–85.0) |
 | MPICH, default | 40% (30.0–50.0) |
@@ -63,8 +63,8 @@ func TestLabeledSitesHaveTheirOwnBar(t *testing.T) {
 	output, image, err := summarize(t, strings.Replace(sampleReport, "forced ring", "forced labels", 1))
 	require.NoError(t, err)
 
-	assert.Contains(t, output, "| Ringo, default | 90% (89.0–91.0) |\n| Ringo, sites labeled | 95% (90.0–96.0) |")
-	assert.Contains(t, image, "Ringo, sites labeled")
+	assert.Contains(t, output, "| Ringo, default | 90% (89.0–91.0) |\n| Ringo, zones labeled | 95% (90.0–96.0) |")
+	assert.Contains(t, image, "Ringo, zones labeled")
 }
 
 func TestRefusesIncompleteReports(t *testing.T) {

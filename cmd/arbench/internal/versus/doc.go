@@ -2,6 +2,6 @@
 //
 // A comparison starts every library and keeps its ranks blocked on a control socket. In each round,
 // the libraries take turns at each case, so that the two times in a ratio are measured moments apart
-// even if the machine's performance drifts. docs/internals/benchmarks.md describes the method, and
+// even if the machine's performance drifts. docs/guides/benchmarking.md describes the method, and
 // setting.go lists the peer configurations.
 package versus

@@ -238,7 +238,7 @@ func (s *Suite) environment(peer string, j Job) []string {
 		env = append(env, intelMPIEnvironment(j)...)
 	}
 
-	// docs/internals/benchmarks.md describes the two shims.
+	// docs/guides/benchmarking.md describes the two shims.
 	var preload []string
 	if j.Transport == "tcp" {
 		preload = append(preload, filepath.Join(s.Bin, "reno.so"))

@@ -2,7 +2,6 @@ package racks
 
 import (
 	"flag"
-	"fmt"
 	"math"
 	"testing"
 
@@ -13,7 +12,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/testhosts"
 )
 
-var meshTimes = flag.Bool("mesh-times", false, "run meshes on more layouts, and on slow links to measure their step times")
+var allMeshes = flag.Bool("all-meshes", false, "run meshes on more layouts")
 
 // TestMeshUplinkBytes shuffles 8 ranks across racks, and counts the bytes on the uplinks. A job on NewMesh may send 1.1
 // times as many as the same job with the best of all assignments.
@@ -29,7 +28,7 @@ func TestMeshUplinkBytes(t *testing.T) {
 		{"light-mesh", []int{4, 4}},
 		{"light-mesh", []int{3, 3, 2}},
 	}
-	if !*meshTimes {
+	if !*allMeshes {
 		tests = tests[:2]
 	}
 
@@ -46,52 +45,31 @@ func TestMeshUplinkBytes(t *testing.T) {
 		best := measureMesh(t, n, test.program, on, bestPositions(meshJobs[test.program], on))
 		mesh := measureMesh(t, n, test.program, on, "")
 
-		t.Logf("| %s | %v | %v | %v | %v | %.3f |", test.program, test.racks, inRankOrder, mesh, best, mesh.bytes/best.bytes)
-		assert.InEpsilon(t, best.bytes, mesh.bytes, 0.1, "%s on hosts %v", test.program, on)
-
-		if *meshTimes && meshJobs[test.program].statesBytes {
-			t.Logf("the same without Dimension.Bytes: %v", measureMesh(t, n, "mesh", on, ""))
-		}
+		t.Logf("%s on %v: %.1f MB in rank order, %.1f MB with NewMesh, %.1f MB at best",
+			test.program, test.racks, inRankOrder/1e6, mesh/1e6, best/1e6)
+		assert.InEpsilon(t, best, mesh, 0.1, "%s on hosts %v", test.program, on)
 	}
 }
 
-// meshRacks returns the cluster of TestMeasuredHints, with fast links unless times are measured.
+// meshRacks returns the cluster of TestMeasuredHints, but with fast links.
 func meshRacks(t *testing.T) *testhosts.Network {
-	if *meshTimes {
-		return slowRacks(t)
-	}
-
 	testenv.Long(t)
 	n := testhosts.New(t, measuredRacks*hostsPerRack)
 	require.NoError(t, n.Racks(measuredRacks, "10gbit", "10gbit"))
 	return n
 }
 
-// A meshStep holds the uplink bytes and the duration of one step.
-type meshStep struct{ bytes, seconds float64 }
-
-func (s meshStep) String() string {
-	text := fmt.Sprintf("%.1f MB", s.bytes/1e6)
-	if *meshTimes {
-		text += fmt.Sprintf(", %.2f s", s.seconds)
-	}
-	return text
-}
-
-// measureMesh runs a program with the given value of plan.Positions.
-func measureMesh(t *testing.T, n *testhosts.Network, program string, on []int, positions string) meshStep {
-	steps := 3
-	if *meshTimes {
-		steps = 4
-	}
+// measureMesh runs a program with the given value of plan.Positions, and returns the uplink bytes of one step.
+func measureMesh(t *testing.T, n *testhosts.Network, program string, on []int, positions string) float64 {
+	const steps = 3
 
 	before, err := n.UplinkBytes()
 	require.NoError(t, err)
-	seconds := runSteps(t, n, plan{Program: program, Steps: steps, Untimed: !*meshTimes, Positions: positions}, on, "")
+	runSteps(t, n, plan{Program: program, Steps: steps, Untimed: true, Positions: positions}, on, "")
 	after, err := n.UplinkBytes()
 	require.NoError(t, err)
 
-	return meshStep{bytes: float64(after-before) / float64(steps), seconds: seconds}
+	return float64(after-before) / steps
 }
 
 // bestPositions tries all assignments of the ranks on the given hosts, and returns one with the fewest uplink bytes.

@@ -62,7 +62,7 @@ type trial struct {
 // TestFidelity compares simulated and real completion times.
 func TestFidelity(t *testing.T) {
 	if *fidelitySeed == 0 {
-		t.Skip("takes five minutes; run make study NAME=fidelity")
+		t.Skip("takes five minutes; run it with -fidelity SEED")
 	}
 	t.Log("seed", *fidelitySeed)
 
