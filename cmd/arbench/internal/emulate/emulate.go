@@ -1,5 +1,5 @@
 // Package emulate runs a command on several hosts that are namespaces of one Linux machine, and connects
-// them by the network that a [Spec] describes (docs/adr/testing.md).
+// them by the network that a [Spec] describes. docs/internals/design.md gives the reasons.
 //
 // [Isolate] restarts the command as the first process of a PID namespace. That copy calls [Start], which
 // makes it the first host and creates the others. However it ends, the kernel then kills every process on

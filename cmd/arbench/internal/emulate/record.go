@@ -7,7 +7,12 @@ import (
 	"time"
 )
 
-// The limits within which the machine counts as carrying a network; see docs/adr/testing.md.
+// The limits within which the machine counts as carrying a network.
+//
+// If the machine is too slow for the emulated network, the CPU limits all libraries and makes them look alike.
+// Punctual packets alone prove nothing, because ranks that lack CPU time send more slowly, and the switch then keeps
+// up easily. The limit on CPU time is the load at which a ring AllReduce on two cores begins to fall behind the time
+// that the emulated links alone would need.
 const (
 	// maxLateness limits the lateness of the packets, as a share of their delay and transmission. They may
 	// lose as much again before the switch reads them, which it cannot measure.
