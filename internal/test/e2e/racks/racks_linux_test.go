@@ -155,7 +155,7 @@ func TestCalibration(t *testing.T) {
 	})
 }
 
-// These limits are the promises in the section "Accuracy" of docs/reference/placement.md.
+// These limits are the promises in the section "Accuracy" of docs/guides/placement.md.
 const (
 	// The largest errors of the cost model, relative to the measured time.
 	maxErrorAlone  = 0.15
