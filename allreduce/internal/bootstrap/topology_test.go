@@ -38,7 +38,7 @@ func membersWith(transports []string, ranks ...localities) []member {
 }
 
 // TestSelectTransports checks which transport provides shared memory and how ranks are grouped into
-// hosts: by shared memory, or else by machine.
+// hosts: by shared memory, or else by machine, but never by host name.
 func TestSelectTransports(t *testing.T) {
 	// Transport "one" separates x from y, and "two" joins them.
 	x := localities{"one": "x", "two": "z"}
@@ -52,7 +52,7 @@ func TestSelectTransports(t *testing.T) {
 		"second connects more": {membersWith([]string{"one", "two", "net"}, x, x, y, y), "two", []int{4}},
 		"both connect all":     {membersWith([]string{"one", "two", "net"}, x, x), "one", []int{2}},
 		"first connects more":  {membersWith([]string{"two", "one", "net"}, x, x, y, y), "two", []int{4}},
-		"no shared memory":     {membersWith([]string{"net"}, x, y, x), "", []int{2, 1}},
+		"no shared memory":     {membersWith([]string{"net"}, x, y, y), "", []int{1, 2}},
 		"one rank per host":    {membersWith([]string{"one", "net"}, x, y), "", []int{1, 1}},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -85,3 +85,14 @@ func FuzzDecode(f *testing.F) {
 		}
 	})
 }
+
+// The saved state of a store can hold records that end before the field Reasons.
+func TestRecordWithoutReasons(t *testing.T) {
+	want := Record{ID: 1, Generation: 2, Members: []Member{{ID: "a"}}, Evicted: []string{"b"}}
+	encoded := encode(&want)
+	require.Zero(t, encoded[len(encoded)-1], "the number of reasons")
+
+	var got Record
+	require.NoError(t, decode(encoded[:len(encoded)-1], &got))
+	require.Equal(t, want, got)
+}

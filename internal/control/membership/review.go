@@ -72,6 +72,7 @@ func (n *Node) newReviewer() reviewer {
 
 // A suspicion concerns a member that may have failed.
 type suspicion struct {
+	member       *Member
 	since        time.Time // when the suspicion began; pings that ended earlier do not count
 	missingSince time.Time // when its lease was first seen to be missing; zero while it has one
 	exited       bool      // it refuses pings, and not because of a firewall
@@ -87,6 +88,7 @@ type suspicion struct {
 func (r *reviewer) review(t *tally, self *Member, patient bool) {
 	now := r.alarm.now
 	if record := t.record.value.ID; record != r.record {
+		r.revokeEvicted(&t.record.value)
 		r.record = record
 		r.since = now
 		r.abortedAt = time.Time{}
@@ -135,6 +137,20 @@ func (r *reviewer) review(t *tally, self *Member, patient bool) {
 	r.reviewNewMembers(t, patient || debugging)
 }
 
+// revokeEvicted ends the leases of the members that have exited and that next, the new record, omits. Until they expire,
+// they would delay a new run of the job, and the Close of the rank that serves the store.
+func (r *reviewer) revokeEvicted(next *Record) {
+	f := r.family
+	l := r.lineage
+	for _, s := range r.suspicions {
+		if (s.exited || s.vanished) && next.Rank(s.member.ID) < 0 {
+			f.detector.tasks.start(func() {
+				_ = f.session.revokeLeaseOf(l, s.member, CappedTimeout(f.ttl)/4) // on failure, the lease expires
+			})
+		}
+	}
+}
+
 // awaitsSpare reports whether a new run must wait for a missing member of the abandoned run in t. A member is
 // missing if it has lost its lease without having left.
 //
@@ -181,7 +197,7 @@ func (r *reviewer) investigate(t *tally, rank int, self *Member, missing bool) *
 	s := r.suspicions[rank]
 	regainedLease := s != nil && !missing && !s.missingSince.IsZero()
 	if s == nil || regainedLease { // a new lease voids the earlier pings
-		s = &suspicion{since: now}
+		s = &suspicion{member: &t.record.value.Members[rank], since: now}
 		r.suspicions[rank] = s
 	}
 	if missing && s.missingSince.IsZero() {

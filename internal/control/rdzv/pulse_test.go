@@ -37,3 +37,33 @@ func TestPulsesLeaveDataIntact(t *testing.T) {
 		}
 	}
 }
+
+// A process that exits just closes its connection, whereas a live one abandons it.
+func TestOnlyClosingIsHangingUp(t *testing.T) {
+	for _, abandons := range []bool{false, true} {
+		listener, err := net.Listen("tcp", "127.0.0.1:0")
+		require.NoError(t, err)
+		dialed, err := net.Dial("tcp", listener.Addr().String())
+		require.NoError(t, err)
+		accepted, err := listener.Accept()
+		require.NoError(t, err)
+		require.NoError(t, listener.Close())
+
+		client := newPulseConn(dialed)
+		data := []byte{1, escapeByte}
+		_, err = client.Write(data)
+		require.NoError(t, err)
+		if abandons {
+			client.abandon()
+		} else {
+			require.NoError(t, client.Close())
+		}
+
+		server := newPulseConn(accepted)
+		got, err := io.ReadAll(server)
+		require.NoError(t, err)
+		require.Equal(t, data, got)
+		require.Equal(t, !abandons, server.hungUp.Load())
+		require.NoError(t, server.Close())
+	}
+}

@@ -61,10 +61,14 @@ func startThread() (*thread, error) {
 	}
 
 	t := &thread{timer: timer, epoll: epoll, done: make(chan struct{}), sign: Sign}
+	started := make(chan struct{})
 	go func() {
 		defer close(t.done)
+		close(started)
 		t.run()
 	}()
+
+	<-started // the goroutine might not get a turn later
 	return t, nil
 }
 

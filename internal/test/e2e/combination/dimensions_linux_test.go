@@ -184,6 +184,10 @@ var dimensions = table{
 			s.late = first // which usually has the store
 			s.lateIsHeld = true
 		}},
+		{name: "collecting", set: func(s *scenario) {
+			s.late = first
+			s.lateHoldsCollector = true
+		}, excludes: "pending=past-timeout"},
 		{name: "unreachable", set: func(s *scenario) {
 			s.late = second // in most layouts, it shares its host with neither the store nor the last rank
 			s.lateIsUnreachable = true
@@ -293,6 +297,7 @@ type scenario struct {
 	root, late, victim position
 	lateIsUnreachable  bool // in the last round, the late rank's host receives nothing until that rank starts
 	lateIsHeld         bool // by a debugger
+	lateHoldsCollector bool // in the last round, before it starts
 	queriesStatus      bool // in the first round, the late rank inspects the job before it starts
 
 	observer observe.Observer // may be nil

@@ -336,7 +336,7 @@ func (j *job) checkWarnings(s *scenario) error {
 	crashed := slices.ContainsFunc(j.ranks, func(r *harness.Rank) bool { return hasReached(r, crashing) })
 	for _, r := range j.ranks {
 		for line := range strings.Lines(r.Output()) {
-			expected := crashed && strings.Contains(line, "lease expired")
+			expected := crashed && (strings.Contains(line, "lease expired") || strings.Contains(line, "evicted rank"))
 			if s.hasSpare && strings.Contains(line, "waiting for replacements") { // the spare was still starting
 				expected = true
 			}

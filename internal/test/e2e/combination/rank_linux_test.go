@@ -21,6 +21,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/emulator"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/internal/test/seccomp"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -421,6 +422,9 @@ func (r *rank) runRound(ctx context.Context) error {
 		}
 		r.tell(message{Awaits: waiting, Delay: delay, Hold: r.lateIsHeld})
 		r.worker.Pause()
+		if r.lateHoldsCollector && lastRound {
+			testenv.HoldCollector(2*time.Second, -1) // long enough for the first signs of the stand-in
+		}
 	}
 
 	// The late rank starts only after r.meanwhile has returned, so that hangs if it needs a peer.

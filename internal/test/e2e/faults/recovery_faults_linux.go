@@ -35,6 +35,7 @@ var recoveryFaults = []recoveryFault{
 	{"frozen", onVictim((*round).freeze)},
 	{"frozen for about the peer timeout", onVictim((*round).freezeNearTimeout)},
 	{"frozen briefly", disturbance((*round).freezeBriefly)},
+	{"collector held up", disturbance((*round).holdCollector)},
 	{"job suspended", disturbance((*round).suspendJob)},
 	{"job and store suspended", disturbance((*round).suspendJobAndStore)},
 
@@ -209,6 +210,13 @@ func (r *round) freezeBriefly() {
 	duration := r.upTo(peerTimeout / 2)
 	p := pick(r.random, r.ranks)
 	harness.Suspend(r.ctx, duration, p.Rank)
+}
+
+// holdCollector keeps the goroutines of a member from running. It must not be evicted for that.
+func (r *round) holdCollector() {
+	duration := r.longerThanLease()
+	pick(r.random, r.members).HoldCollector(duration)
+	r.sleep(duration)
 }
 
 // stall makes a rank stop calling collectives. No other fault may abort the group, because Shrink

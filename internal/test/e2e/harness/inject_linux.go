@@ -47,6 +47,11 @@ func Suspend(ctx context.Context, d time.Duration, ranks ...*Rank) {
 	}
 }
 
+// HoldCollector keeps the rank's goroutines from running for d; see testenv.HoldCollector. It returns at once.
+func (r *Rank) HoldCollector(d time.Duration) {
+	r.send(command{HoldCollector: d})
+}
+
 // Leave makes the rank close its group before its next step and exit, without telling its peers first.
 func (r *Rank) Leave() {
 	r.send(command{Leave: true})

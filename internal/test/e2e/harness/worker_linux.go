@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // planVariable holds the JSON-encoded plan of a worker. It is not set in other processes.
@@ -68,10 +69,11 @@ type Worker struct {
 	resumed chan struct{}           // receives a value for each Rank.Resume
 }
 
-// A command tells a worker to stop or misbehave. It replaces the previous command. The methods of Rank
-// that send commands describe them.
+// A command tells a worker to stop or misbehave. Except for HoldCollector, it replaces the previous
+// command. The methods of Rank that send commands describe them.
 type command struct {
 	ExhaustMemory bool
+	HoldCollector time.Duration
 	Resume        bool
 
 	// Only Train obeys these.
@@ -91,6 +93,10 @@ func (w *Worker) readCommands() {
 		}
 		if c.ExhaustMemory {
 			allocateForever()
+		}
+		if c.HoldCollector > 0 {
+			testenv.HoldCollector(c.HoldCollector, -1)
+			continue
 		}
 		if c.Resume {
 			w.resumed <- struct{}{}
