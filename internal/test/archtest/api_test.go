@@ -1,6 +1,7 @@
 package archtest
 
 import (
+	"flag"
 	"fmt"
 	"go/ast"
 	"go/token"
@@ -16,6 +17,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
+
+var update = flag.Bool("update", false, "rewrite the lists in the directory api")
 
 // TestAPI compares the exported names of every importable package with its list in the directory api, so
 // that each change to them shows in a review.
@@ -301,4 +304,20 @@ func typeParameters(fields *ast.FieldList) string {
 		}
 	}
 	return "[" + strings.Join(parameters, ", ") + "]"
+}
+
+// importedDir returns the directory of the package of this repository that file imports under the given
+// name, or "".
+func importedDir(file *ast.File, name string) string {
+	for _, spec := range file.Imports {
+		dir, local := strings.CutPrefix(stringValue(spec.Path), root+"/")
+		importedAs := path.Base(dir)
+		if spec.Name != nil {
+			importedAs = spec.Name.Name
+		}
+		if local && importedAs == name {
+			return dir
+		}
+	}
+	return ""
 }

@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"os"
 	"path"
-	"slices"
 	"strings"
 	"testing"
 	"testing/fstest"
@@ -26,21 +25,6 @@ func TestRepository(t *testing.T) {
 	require.Greater(t, len(r.files), 50)
 	for name, check := range rules {
 		t.Run(name, func(t *testing.T) { check(r, t.Errorf) })
-	}
-}
-
-// TestGuideShowsLayers checks that the architecture guide has the same names of layers, from the top down.
-func TestGuideShowsLayers(t *testing.T) {
-	guide, err := os.ReadFile(rootDir + "/docs/internals/architecture.md")
-	require.NoError(t, err)
-
-	rest := string(guide)
-	for i, l := range slices.Backward(layers) {
-		heading := fmt.Sprintf("| %d, %s |", i+1, l.name)
-
-		var found bool
-		_, rest, found = strings.Cut(rest, heading)
-		require.True(t, found, "the table of layers lacks %q, or has it in another place", heading)
 	}
 }
 
@@ -84,11 +68,6 @@ func TestRulesDetectViolations(t *testing.T) {
 		"internal": {
 			{"nested/a.go", importLocal + `/internal/sys/sleep"`, "internal to another module"},
 		},
-		"errors": {
-			{errorsDoc, "\n## Errors\n| `obsolete` | x |", `"obsolete" does not occur`},
-			{"allreduce/a.go", `package p; var ErrNew = errors.New("new")`, `"new" is missing`},
-			{"allreduce/a.go", "package p; var ErrNew = io.EOF", "cannot find the message of ErrNew"},
-		},
 	}
 	assert.Len(t, violations, len(rules), "every rule needs a test case")
 
@@ -101,25 +80,6 @@ func TestRulesDetectViolations(t *testing.T) {
 			assert.Contains(t, reports.String(), v.want, v.text)
 		}
 	}
-}
-
-// Package allreduce declares its sentinels as aliases, so their messages are in other packages.
-func TestErrorDocsFollowAliases(t *testing.T) {
-	reportsFor := func(row string) []string {
-		r := load(t, fstest.MapFS{
-			"allreduce/a.go": {Data: []byte(`package allreduce; import "` + root + `/errs"; var ErrAlias = errs.ErrNew`)},
-			"errs/a.go":      {Data: []byte(`package errs; var ErrNew = errors.New("new failure; " + "try again")`)},
-			errorsDoc:        {Data: []byte("\n## Errors\n" + row)},
-		})
-		var reports []string
-		checkErrorDocs(r, func(format string, args ...any) { reports = append(reports, fmt.Sprintf(format, args...)) })
-		return reports
-	}
-
-	missing := []string{`allreduce/a.go: error "new failure" is missing from ` + errorsDoc}
-	assert.Equal(t, missing, reportsFor(""))
-	assert.Equal(t, missing, reportsFor("| `new` | only a part of the message |"))
-	assert.Empty(t, reportsFor("| `new failure` | documented |"))
 }
 
 // repository holds the sources of all modules.

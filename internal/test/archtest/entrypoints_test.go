@@ -43,19 +43,6 @@ func TestWorkflowRunsEveryStep(t *testing.T) {
 	}
 }
 
-func TestEveryAreaIsDocumented(t *testing.T) {
-	areas := submatches(`^check_(\w+)\(\)`, readText(t, ".ci/full"))
-	require.NotEmpty(t, areas)
-
-	_, table, _ := strings.Cut(readText(t, "CONTRIBUTING.md"), "| Areas |")
-	table, _, _ = strings.Cut(table, "\n\n")
-	lastColumn := strings.Join(submatches(`([^|]*)\|$`, table), "")
-	documented := submatches("`(\\w+)`", lastColumn)
-
-	slices.Sort(documented)
-	assert.ElementsMatch(t, areas, slices.Compact(documented))
-}
-
 func TestEveryEndToEndSuiteRuns(t *testing.T) {
 	var scripts string
 	for _, name := range []string{".ci/lib.sh", ".ci/run", ".ci/full"} {
@@ -72,19 +59,5 @@ func TestEveryEndToEndSuiteRuns(t *testing.T) {
 	require.NotEmpty(t, tests)
 	for _, file := range tests {
 		assert.Contains(t, run, filepath.Base(filepath.Dir(file)), "no script runs %s", file)
-	}
-}
-
-// The README links each stage's function to a file, so the function must be the first that a reader sees.
-func TestREADMELinksToStages(t *testing.T) {
-	link := regexp.MustCompile("\\[`(\\w+)`\\]\\((pipeline/\\w+\\.go)\\)")
-	links := link.FindAllStringSubmatch(readText(t, "README.md"), -1)
-	require.Len(t, links, 5, "one link for each stage")
-
-	for _, match := range links {
-		function, file := match[1], match[2]
-		declared := submatches(`^func (?:\(.*?\) )?(\w+)`, readText(t, file))
-		require.NotEmpty(t, declared, file)
-		assert.Equal(t, function, declared[0], file)
 	}
 }

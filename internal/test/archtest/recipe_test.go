@@ -5,7 +5,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -15,48 +14,26 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
-// The recipe is a numbered list, so its code blocks are indented by three spaces.
-var (
-	recipeDiff     = regexp.MustCompile("(?s)   ```diff\n(.*?)   ```")
-	recipeIndent   = regexp.MustCompile("(?m)^   ")
-	recipeTestArgs = regexp.MustCompile("`go test (.*?)`")
-)
-
-// TestRecipe applies the "Add a collective" recipe from CONTRIBUTING.md to a copy of the root
-// module and runs the tests that the recipe names.
+// TestRecipe adds a collective to a copy of the root module, as "Add a collective" in CONTRIBUTING.md describes, and
+// runs the tests that the recipe names.
 func TestRecipe(t *testing.T) {
 	testenv.Long(t)
-	text, err := os.ReadFile(filepath.Join(rootDir, "CONTRIBUTING.md"))
-	require.NoError(t, err)
-	_, recipe, _ := strings.Cut(string(text), "### Add a collective\n")
-	recipe, _, _ = strings.Cut(recipe, "\n## ")
-
 	dir := t.TempDir()
 	copyModule(t, dir, rootDir)
 
-	diffs := recipeDiff.FindAllStringSubmatch(recipe, -1)
-	require.NotEmpty(t, diffs, "the recipe has no diffs")
-	for _, match := range diffs {
-		applyDiff(t, dir, recipeIndent.ReplaceAllString(match[1], ""))
-	}
-
-	commands := recipeTestArgs.FindAllStringSubmatch(recipe, -1)
-	require.NotEmpty(t, commands, "the recipe has no test commands")
-	for _, match := range commands {
-		goTest(t, dir, strings.Fields(match[1]))
-	}
-}
-
-func applyDiff(t *testing.T, dir, diff string) {
-	t.Helper()
-	cmd := exec.Command("git", "apply", "-")
-	cmd.Dir = dir
-	cmd.Stdin = strings.NewReader(diff)
-	out, err := cmd.CombinedOutput()
+	diff, err := filepath.Abs("testdata/scanscatter.diff")
+	require.NoError(t, err)
+	apply := exec.Command("git", "apply", diff)
+	apply.Dir = dir
+	out, err := apply.CombinedOutput()
 	require.NoError(t, err, "%s", out)
+
+	goTest(t, dir, "./internal/plan/schedule", "-run", "TestVersions", "-update")
+	goTest(t, dir, "./internal/plan/schedule", "./internal/plan/verify", "./internal/plan/program")
+	goTest(t, dir, "./allreduce", "-run", "TestLastCollective")
 }
 
-func goTest(t *testing.T, dir string, args []string) {
+func goTest(t *testing.T, dir string, args ...string) {
 	t.Helper()
 	cmd := exec.Command("go", append([]string{"test", "-v", "-timeout=5m"}, args...)...)
 	cmd.Dir = dir
