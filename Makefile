@@ -25,14 +25,18 @@ help: ## list the targets
 	  /^[a-z0-9-]+:.*## / { printf "  %-15s %s\n", $$1, $$2 }' Makefile
 
 .PHONY: run
-run: ## benchmark AllReduce on NP=4 local ranks: the default, then the pipelined ring
+run: ## sum a vector on NP=4 local ranks, then benchmark AllReduce: the default and the pipelined ring
+	$(NO_ETCD) go build -buildvcs=$(VCS) -o out/ ./cmd/ringo ./examples/quickstart
+	@printf '\n== 1. The program of the README, examples/quickstart\n\n'
+	out/ringo run -np $(NP) out/quickstart
+	@echo
 	$(NO_ETCD) go build -buildvcs=$(VCS) -o out/ ./cmd/arbench
-	@printf '\n== 1. The default on this host: shared memory on Linux\n\n'
+	@printf '\n== 2. AllReduce with the defaults on this host: shared memory on Linux\n\n'
 	out/arbench -np $(NP) --plot out/busbw.png
-	@printf '\n== 2. The pipelined ring, as between hosts, but over loopback TCP\n\n'
+	@printf '\n== 3. The pipelined ring, as between hosts, but over loopback TCP\n\n'
 	out/arbench -np $(NP) -t tcp -a ring -b 1M -n 5 -w 2 --stages
 	@printf '\nTCP reads and writes host buffers in place, so only RDMA and GPUs need register and copy.\n'
-	@printf '\n== 3. A timeline of one call, in which each of 2 ranks sends 16 sub-chunks, 2 at a time\n\n'
+	@printf '\n== 4. A timeline of one call, in which each of 2 ranks sends 16 sub-chunks, 2 at a time\n\n'
 	out/arbench -np 2 -t tcp -a ring -b 16M -e 16M --subchunk 1M --depth 2 --timeline out/pipeline.png >/dev/null
 	@printf '\nWrote out/busbw.png (bandwidth) and out/pipeline.png (the stages of each sub-chunk).\n'
 	@test $(NP) -le $(CPUS) || \
@@ -100,11 +104,11 @@ peers: ## install Open MPI, MPICH and PyTorch; MPI="PREFIX ..." uses other insta
 	$(MAKE) -C bench/peers
 
 .PHONY: bench-vs
-bench-vs: ## compare with the peers (7 min, 8 GiB; BASELINE=REVISION, VSFLAGS=); writes out/vs-*.md
+bench-vs: ## compare with MPI (7 min, 8 GiB; BASELINE=REVISION, VSFLAGS=); writes out/vs-*.md
 	bench/study.sh pair crowded large chart
 
 .PHONY: bench-ring
-bench-ring: ## sum 256 MiB on 8 emulated hosts with Ringo and the peers (25 min, 17 GiB); writes out/vs-ring.*
+bench-ring: ## sum 256 MiB on 8 emulated hosts with Ringo, MPI and Gloo (25 min, 17 GiB); writes out/vs-ring.*
 	bench/study.sh ring
 
 .PHONY: study
