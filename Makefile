@@ -104,8 +104,8 @@ peers: ## install Open MPI, MPICH and PyTorch; MPI="PREFIX ..." uses other insta
 	$(MAKE) -C bench/peers
 
 .PHONY: bench-vs
-bench-vs: ## compare with MPI (7 min, 8 GiB; BASELINE=REVISION, VSFLAGS=); writes out/vs-*.md
-	bench/study.sh pair crowded large chart
+bench-vs: ## compare with MPI within this host (8 min; BASELINE=REVISION, VSFLAGS=); writes out/vs-*.md
+	bench/study.sh pair progress crowded
 
 .PHONY: bench-ring
 bench-ring: ## sum 256 MiB on 8 emulated hosts with Ringo, MPI and Gloo (25 min, 17 GiB); writes out/vs-ring.*

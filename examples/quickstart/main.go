@@ -1,4 +1,5 @@
-// Command quickstart sums a vector across all ranks. It is the program in the README.
+// Command quickstart sums a vector across all ranks. It is the program in the README, which "make run" starts. To start
+// it yourself:
 //
 //	make build && go build -o bin ./examples/quickstart
 //	bin/ringo run -np 4 bin/quickstart
