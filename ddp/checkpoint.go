@@ -246,6 +246,8 @@ func (j *Job) writeCheckpoint(state State) error {
 
 // amendCheckpoint is called at the start of Next. If the program has called Checkpoint at this step and has
 // changed the state since, it writes the checkpoint again.
+// Such a change causes only a warning, whereas the GoMLX adapter rejects a changed counter. A Job counts the
+// steps itself, so its place in the training does not depend on any value of the program.
 //
 // It runs a transaction, so all ranks must agree on whether a checkpoint was taken. They do: joining ranks are
 // admitted only later in Next, so all ranks that take part here have made the same calls of Checkpoint.

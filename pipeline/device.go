@@ -312,6 +312,10 @@ func (d *devices) queuesOf(dev reduce.Device) (*deviceQueues, error) {
 
 // deviceExecutor returns the executor that reduces on dev, or nil if the host must reduce. mixed is set
 // if any host of the plan has local routes.
+//
+// By default, data is reduced in the memory to which the transport delivers it. Without GPUDirect RDMA, that is
+// host memory. Reducing on the GPU would then copy every message between the host and the GPU, which moves up
+// to twice as many bytes over PCIe as copying the input and the result once.
 func (d *devices) deviceExecutor(dev reduce.Device, mixed bool) *executor {
 	switch d.r.cfg.GPUPath {
 	case job.HostStaging:

@@ -52,6 +52,9 @@ type Store interface {
 // The built-in stores are in package rdzv, which cannot import this package because this package imports it.
 // The following types are therefore aliases of unnamed types. Package rdzv declares the same aliases, so the
 // types are identical in both packages.
+//
+// With named types, the stores would need their own copies, and every call would have to convert between the
+// two. With aliases of types in rdzv, the documentation of this package would not show the fields.
 
 // KeyValue is the state of a key.
 type KeyValue = struct {

@@ -73,6 +73,10 @@ package gomlx
 // program has forgotten to declare. Survivors still have that value, so they detect a replacement that
 // behaves differently.
 //
+// The adapter does not ask the program to mark the start and the end of each run. That would add a rule to
+// every program, and would remove little code: a run can last for days, so the job would still have to resume
+// within it.
+//
 // See also next.go for loops over TrainStep.
 
 import (

@@ -31,6 +31,9 @@ const (
 // Each process has an arena of its own. One file for the whole group would keep a dead rank's memory in use for
 // as long as any rank still has a buffer in that file.
 //
+// A process gives the whole file to its local peers, and ranks name a buffer by its offset in the file. A peer
+// can therefore map a buffer without asking the owner.
+//
 //	| label | segment | hole (freed) | label | segment | gap | label | huge segment | unused ...
 //	 1 page ^                                                        ^              ^
 //	        segment.off                            aligned to hugePage           next

@@ -16,6 +16,7 @@ const (
 	pollsPerYield = 16
 	// A sleeping rank checks for dead peers after minSleep. The interval then grows by sleepBackoff
 	// until it is maxSleepFactor times the first: 2, 8, 32 and 128 ms. Host.Crowding stretches them.
+	// The sleep needs this timeout because nothing wakes a futex when the peer dies.
 	minSleep       = 2 * time.Millisecond
 	sleepBackoff   = 4
 	maxSleepFactor = 64

@@ -13,6 +13,7 @@ import (
 // A rank keeps the location that it has reported, unless another rank of its node or the profile knows more. For
 // example, a rank that reports "zone=a" gets "zone=a/rack=r1" from a rank on the same machine. It would not get
 // "zone=b/rack=r1" or "rack=r1", because it never loses an element that it has reported.
+// Giving all ranks of a node the location with the most levels would silently override what the user has set.
 //
 // A name is unique only within the enclosing domain. The locations "zone=a/rack=r1" and "zone=b/rack=r1" are two
 // racks, and "zone=a/node=n1" and "zone=b/node=n1" are two nodes.

@@ -18,6 +18,7 @@ const (
 )
 
 // errPattern indicates that peer access returns wrong data although the driver reports no error.
+// That happens on some machines; see https://github.com/pytorch/pytorch/issues/84803.
 var errPattern = errors.New("pattern test failed")
 
 // pattern returns the test pattern of local rank i.

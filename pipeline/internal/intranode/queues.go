@@ -197,7 +197,7 @@ func (q *Queue) ShouldAnswer(f *Fragment) bool {
 //
 // This is faster than staging the data in this rank's own ring. This CPU has just read the cache lines of f, so
 // it can overwrite them without fetching them. The lines of its own ring would first have to be taken back from
-// the peer's cache.
+// the peer's cache. The gain is known only from an Intel Xeon.
 func (q *Queue) Answer(e Envelope, f *Fragment, data []byte) {
 	shmqueue.Copy(f.Data, data)
 	q.sendReference(e, answer, f.offset, 0)

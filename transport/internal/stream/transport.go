@@ -80,6 +80,7 @@ type Transport struct {
 	handshakes sync.WaitGroup // the goroutines that add sockets
 
 	// mu guards this group of fields and all connections. It is never held during a sleep.
+	// The owner holds it while it polls, because an abort may close the transport from any goroutine.
 	mu       sync.Mutex
 	conns    []*conn
 	sockets  []*socket // of conns
