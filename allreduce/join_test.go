@@ -257,7 +257,7 @@ func TestJoinFailures(t *testing.T) {
 		drivers func(*joinVictim) []transport.Driver
 		want    string
 	}{
-		"crash":         {(*joinVictim).crashInDial, "its process exited"},
+		"crash":         {(*joinVictim).crashInDial, "peer lost: exited"},
 		"canceled":      {(*joinVictim).cancelInSend, "context canceled"},
 		"out of memory": {(*joinVictim).failInRegister, "out of lockable memory"},
 	}

@@ -35,7 +35,8 @@ func TestHalfOfRanksAreStuck(t *testing.T) {
 			}
 
 			defer finished.Done()
-			due := time.Now().Add(limits.OpTimeout + limits.JoinTimeout)
+			const grace = 2 * time.Second // for the rank that the timeout names
+			due := time.Now().Add(limits.OpTimeout + grace + limits.JoinTimeout)
 			assert.NoError(t, m.train(ctx, 4))
 			assert.WithinRange(t, time.Now(), due, due.Add(2*time.Second))
 			assert.Equal(t, 4, j.Size())

@@ -574,9 +574,10 @@ func (r *reducer) awaitTotal() {
 	r.divisor = float64(max(r.total, 1))
 }
 
-// startBuckets starts the complete buckets, in the same order on all ranks.
+// startBuckets starts the complete buckets, in the same order on all ranks. It starts none for a partial batch, whose
+// result would be discarded.
 func (r *reducer) startBuckets() {
-	for r.err == nil && r.started < len(r.buckets) {
+	for r.err == nil && !r.partial && r.started < len(r.buckets) {
 		b := &r.buckets[r.started]
 		if b.missing > 0 {
 			return

@@ -61,7 +61,7 @@ func (e *explainOptions) declare(f *cli.Flags) {
 		cli.Into(&e.nicRate, cli.Int), cli.NoCompletion)
 
 	transports := cli.Choice{Noun: "transport", Available: []string{"auto", "shm", "tcp"}}
-	f.Add("t", "transport", "NAME", "auto", "intra-node transport: auto or shm for shared memory, or tcp",
+	f.Add("t", "transport", "NAME", "auto", "transport within a host: auto or shm for shared memory, or tcp",
 		cli.Into(&e.transport, transports.Find), transports.Complete)
 	f.Add("", "reduction-order", "ORDER", "algorithm", "algorithm, or rank to match a serial loop",
 		cli.Into(&e.reductionOrder, parseReductionOrder), orders.Complete)

@@ -55,7 +55,7 @@ func deployCommand() *cobra.Command {
 
 	f.Add("", "command", "TEXT", "", "shell command of the jobs that have none in the trace's command column",
 		cli.Into(&o.command, cli.String), cli.NoCompletion)
-	f.Add("", "launcher", "NAME", o.launcher, "local (processes on this machine) or slurm (steps of the current allocation)",
+	f.Add("", "launcher", "NAME", o.launcher, "local (processes on this host) or slurm (steps of the current allocation)",
 		cli.Into(&o.launcher, launchers.Find), launchers.Complete)
 	f.Add("", "dir", "DIR", "", "shared directory for checkpoints and output; by default a new one in the working directory",
 		cli.Into(&o.config.Dir, cli.String), cli.Dirs)

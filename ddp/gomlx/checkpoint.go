@@ -415,7 +415,8 @@ func (s *saves) checkCall(r *replica, isFirst bool) error {
 // The change may be at the end of the program's loop, which a restart skips, or at its top, which a restart
 // runs again. The adapter sees the same calls in both cases, so the change cannot be an error. The new
 // checkpoint is right in both cases: it contains the change, and its position names the call that is
-// starting, so the arrival undoes a repetition.
+// starting, so the arrival undoes a repetition. Until it is written, however, the latest checkpoint lacks a change
+// from the end of the loop, which is the reason for the warning.
 func (s *saves) amend(inNext bool) error {
 	if !s.comparesStores {
 		return nil

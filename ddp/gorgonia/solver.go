@@ -252,6 +252,11 @@ func (s *Solver[T]) prepareRepetition(gradients [][]T, followsStep bool) error {
 		return fmt.Errorf("ddp/gorgonia: %w; compute the same batch again with the new shards or, to repeat it without "+
 			"this error, %s", ddp.ErrRepeat, loopAdvice)
 	}
+
+	if s.job.Rank() == 0 {
+		s.job.Logger().Warn("a rank has failed, so the loop computes this step again; a loop that counts its own iterations "+
+			"instead of ending by Job.Step ends one step early")
+	}
 	s.repeating = true
 	return nil
 }

@@ -29,7 +29,7 @@ func main() {
 	}
 	fmt.Printf("rank %d of %d: sum = %v\n", g.Rank(), g.Size(), x)
 
-	// Close reports an error if the ranks have made different calls.
+	// Close delivers this rank's last data, and reports calls that did not match.
 	if err := g.Close(); err != nil {
 		log.Fatal(err)
 	}

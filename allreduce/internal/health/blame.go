@@ -243,17 +243,14 @@ func (b *blamer) impliedError(state *membership.State) *errs.RankError {
 // abortError converts the abort in the store to this rank's error.
 func (b *blamer) abortError(abort *membership.Abort) *errs.RankError {
 	switch abort.Kind {
-	case membership.LeaseEnded:
-		return b.processError(abort.Rank, fmt.Errorf("%w: its process exited, or did not reach the store for %v (RINGO_PEER_TIMEOUT)",
-			transport.ErrPeerLost, b.peerTimeout))
+	case membership.LeaseEnded, membership.Banned:
+		return b.processError(abort.Rank, fmt.Errorf("%w: %s", transport.ErrPeerLost, abort.Detail))
 	case membership.LeftEarly:
 		return b.processError(abort.Rank, errLeft)
 	case membership.Stalled:
-		return b.processError(abort.Rank, fmt.Errorf("%w: it has just joined, and keeps the others from connecting", errs.ErrAborted))
+		return b.processError(abort.Rank, fmt.Errorf("%w: %s", errs.ErrAborted, abort.Detail))
 	case membership.Unreachable:
 		return b.processError(abort.Rank, fmt.Errorf("%w: %w", transport.ErrPeerLost, membership.ErrUnreachable))
-	case membership.Banned:
-		return b.processError(abort.Rank, fmt.Errorf("%w: it was evicted from a group that this one was split from", transport.ErrPeerLost))
 	}
 	return b.Identify(decodeCause([]byte(abort.Detail))) // a rank has published its error
 }

@@ -68,7 +68,8 @@ func (e environment) peerVariable() string {
 	return ""
 }
 
-// isSeveral reports whether the named count may be greater than one. That includes a range such as "1:4".
+// isSeveral reports whether the named count may be greater than one. That includes a range such as "1:4", and
+// a variable that a manifest has failed to expand, such as "${N}".
 func (e environment) isSeveral(name string) bool {
 	text := e.get(name)
 	count, err := strconv.Atoi(text)

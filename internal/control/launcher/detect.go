@@ -87,7 +87,7 @@ func (l launcher) read(e environment) (*detection, error) {
 		return nil, nil
 	}
 
-	// Without a rank, the other variables may belong to another program, which can give them any value.
+	// Without a rank, the other variables are not parsed here. alone.go decides whether they describe a job.
 	rank, err := e.lookupInt(l.rank...)
 	if err != nil || !rank.isSet() {
 		return nil, err

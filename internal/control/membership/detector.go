@@ -68,8 +68,8 @@ type evidence struct {
 	pinging  bool
 	pingedAt time.Time // the start of the latest ping
 
-	held   bool      // a debugger held the member at the latest check
-	heldAt time.Time // the last time that a debugger held it, or that its stand-in answered for it
+	held      bool      // a debugger held the member at the latest check
+	excusedAt time.Time // the last time that a debugger held it, or that its stand-in answered for it
 }
 
 // A detector pings other members to find out whether their processes are running. It is needed only when a
@@ -120,7 +120,7 @@ func (d *detector) about(m *Member) evidence {
 
 func (d *detector) isRecent(e *evidence) bool {
 	now := d.sys.now()
-	return e.pinging || e.held || now.Sub(e.resultAt) <= d.timeout/2 || now.Sub(e.heldAt) <= d.timeout
+	return e.pinging || e.held || now.Sub(e.resultAt) <= d.timeout/2 || now.Sub(e.excusedAt) <= d.timeout
 }
 
 // entry returns the evidence about m for the caller to change. It replaces evidence that is not recent with
@@ -210,7 +210,7 @@ func (d *detector) ping(ctx context.Context, m *Member) (ended []uint64, err err
 	if errors.Is(err, extension.ErrBusy) {
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		d.entry(m).heldAt = d.sys.now()
+		d.entry(m).excusedAt = d.sys.now()
 		return nil, nil
 	}
 	if err != nil && d.isHeld(m) {
@@ -232,7 +232,7 @@ func (d *detector) isHeld(m *Member) bool {
 		d.heldAt = d.sys.now()
 		e := d.entry(m)
 		e.held = held
-		e.heldAt = d.heldAt
+		e.excusedAt = d.heldAt
 	}
 	d.mu.Unlock()
 

@@ -105,7 +105,10 @@ func (f *family) call(ctx context.Context, m *Member, r request) (ended []uint64
 		encoded = other.handle(encode(&r))
 	default:
 		encoded, err = f.beacon.Call(ctx, m, encode(&r))
-		for errors.Is(err, extension.ErrBusy) && r.kind != pingRequest { // only a ping is answered by that
+
+		// ErrBusy is answer enough for a ping. Any other request must wait until the process can read it. The stand-in
+		// answers only at intervals, so this loop needs no pause.
+		for errors.Is(err, extension.ErrBusy) && r.kind != pingRequest {
 			encoded, err = f.beacon.Call(ctx, m, encode(&r))
 		}
 	}

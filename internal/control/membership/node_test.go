@@ -374,8 +374,7 @@ func TestExitedProcessIsEvictedEarly(t *testing.T) {
 
 		g := next(t, nil, n)[0]
 		<-time.After(time.Second)
-		const reason = "exited, or did not reach the store for 1m0s (RINGO_PEER_TIMEOUT)"
-		assert.Equal(t, &Abort{Kind: LeaseEnded, Rank: 1, Reporter: -1, Detail: reason}, g.State().Abort)
+		assert.Equal(t, &Abort{Kind: LeaseEnded, Rank: 1, Reporter: -1, Detail: "exited"}, g.State().Abort)
 	})
 }
 

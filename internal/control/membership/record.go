@@ -205,7 +205,7 @@ const noReporter = -1
 type Abort struct {
 	Kind           AbortKind
 	Rank, Reporter int
-	Detail         string // opaque; without a Reporter, the text of the Reason
+	Detail         string // the text of a Reason if this package has found the fault, and otherwise opaque
 }
 
 func (a *Abort) code(c *codec) {

@@ -18,6 +18,9 @@ import (
 //	a lease, but no reaction       refused    failed at once, unless a firewall may be the cause
 //	a lease, but no reaction       silent     failed within seconds if it has also hung up; see vanish.go
 //
+// A member whose process the coordinator can look up on its own host needs no ping, and fails as soon as it is
+// doubtful and has exited.
+//
 // The last two rows are about a member that should have reacted to an abort, or to its own admission, and has not.
 //
 // For example, the peer timeout is 10 s, rank 0 is the coordinator, and rank 3 stops renewing its lease at
@@ -116,8 +119,10 @@ func (r *reviewer) review(t *tally, self *Member, patient bool) {
 		switch {
 		case !doubtful:
 			delete(r.suspicions, rank)
+		case self.canObserve(m) && r.family.detector.sys.exited(m.PID):
+			t.fail(rank, LeaseEnded, "exited")
 		case !r.family.hasBeaconTo(m):
-			if missing && !patient && r.alarm.passed(r.family.detector.about(m).heldAt.Add(r.timeout)) {
+			if missing && !patient && r.alarm.passed(r.family.detector.about(m).excusedAt.Add(r.timeout)) {
 				t.fail(rank, LeaseEnded, r.describeSilence("exited, or did not reach the store"))
 			}
 		default:
@@ -140,6 +145,10 @@ func (r *reviewer) review(t *tally, self *Member, patient bool) {
 // revokeEvicted ends the leases of the members that have exited and that next, the new record, omits. Until they expire,
 // they would delay a new run of the job, and the Close of the rank that serves the store.
 func (r *reviewer) revokeEvicted(next *Record) {
+	if r.lineage.isChild() { // the parent still needs the lease, to ask whether its holder has hung up
+		return
+	}
+
 	f := r.family
 	l := r.lineage
 	for _, s := range r.suspicions {
@@ -226,7 +235,7 @@ func (r *reviewer) investigate(t *tally, rank int, self *Member, missing bool) *
 	switch {
 	case e.result != refused:
 		s.exited = false
-	case !refusalSuffices && self.canObserve(m) && !r.family.detector.sys.exited(m.PID):
+	case !refusalSuffices && self.canObserve(m):
 		// The process runs on this host and has not exited, so a firewall has refused the ping.
 		s.exited = false
 	case control == nil:
@@ -296,15 +305,16 @@ func (r *reviewer) verdict(m *Member, s *suspicion, needed, patient bool) string
 		return "exited"
 	case s.vanished && !patient:
 		return "exited, and the address no longer answers"
-	case s.missingSince.IsZero() || patient || !r.alarm.passed(e.heldAt.Add(r.timeout)):
+	case s.missingSince.IsZero() || patient || !r.alarm.passed(e.excusedAt.Add(r.timeout)):
 		return ""
 	case needed && r.alarm.passed(s.missingSince.Add(r.timeout)):
 		// The member may be running, but it cannot vote or contribute without the store, and the group is waiting.
 		return r.describeSilence("did not reach the store")
 	case e.result == silent && r.alarm.passed(e.answeredAt.Add(r.timeout)):
 		// A member that has answered since it lost its lease gets a full peer timeout from that answer. For any
-		// other member, answeredAt is zero, and this one silent ping is enough.
-		return r.describeSilence("frozen or unreachable")
+		// other member, answeredAt is zero, and this one silent ping is enough. The silence may have been shorter than
+		// the peer timeout, if a neighbor has seen the process exit and has revoked its lease.
+		return fmt.Sprintf("exited, frozen or unreachable (RINGO_PEER_TIMEOUT is %v)", r.timeout)
 	default:
 		return ""
 	}
@@ -314,6 +324,8 @@ func (r *reviewer) verdict(m *Member, s *suspicion, needed, patient bool) string
 func (r *reviewer) describeSilence(what string) string {
 	return fmt.Sprintf("%s for %v (RINGO_PEER_TIMEOUT)", what, r.timeout)
 }
+
+const stalledReason = "just joined, and kept the others from connecting"
 
 // reviewNewMembers gives up on the new members that keep a generation from connecting. A new member has
 // checked its devices before it was admitted, but may still hang in a driver. The other members are called
@@ -366,7 +378,7 @@ func (r *reviewer) reviewNewMembers(t *tally, patient bool) {
 	if overdue && len(record.SuspectLink) == 0 {
 		// Abort the generation without evicting anyone. That reveals the rank that hangs: it either does not vote
 		// for the next generation, or fails the test of the links in it.
-		t.restart = &Abort{Kind: Stalled, Rank: newRanks[0], Reporter: lastVeteran}
+		t.restart = &Abort{Kind: Stalled, Rank: newRanks[0], Reporter: lastVeteran, Detail: stalledReason}
 		overdue = false
 	}
 
@@ -389,6 +401,6 @@ func (r *reviewer) reviewNewMembers(t *tally, patient bool) {
 	// Marking a rank as failed aborts the generation, after which the rank may no longer look late. r.stalled
 	// keeps it marked in every later review of this record, so that the next record omits it.
 	for _, rank := range r.stalled {
-		t.fail(rank, Stalled, "just joined, and kept the others from connecting")
+		t.fail(rank, Stalled, stalledReason)
 	}
 }
