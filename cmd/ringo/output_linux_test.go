@@ -113,3 +113,34 @@ func TestRestartFollowsChildren(t *testing.T) {
 		assert.ErrorIs(t, err, os.ErrNotExist)
 	})
 }
+
+// TestChildOutlastsEndOfJob has a member whose child writes only after the launcher has dismissed and killed a spare.
+func TestChildOutlastsEndOfJob(t *testing.T) {
+	testenv.Long(t)
+	hereAndOverSSH(t, func(t *testing.T, where []string) {
+		const script = scriptedRank + `case $process in
+			0) await ready; member 1 1; (await_exit 1; echo last line) & ;;
+			1) trap '' TERM; : >ready; exec sleep 600;;
+		esac`
+		r := cmdtest.Run(t, runScript(t, where, "--spares 1 --grace 1h", script))
+		assert.Zero(t, r.Status, r.Stderr)
+		assert.Contains(t, r.Stderr, "sent signal 9 (killed) to rank 1")
+		assert.Equal(t, "[rank 0] last line\n", r.Stdout)
+	})
+}
+
+func TestSecondSignalCutsOffChildren(t *testing.T) {
+	hereAndOverSSH(t, func(t *testing.T, where []string) {
+		// The launcher reports the failure of rank 1 after the exit of rank 0.
+		const script = scriptedRank + `case $process in
+			0) trap '' TERM HUP; sleep 600 & ;;
+			1) await_exit 0; exit 3;;
+		esac`
+		cmd := runScript(t, where, "-np 2 --grace 1h", script)
+		j := startJob(t, cmd)
+		j.await("exited with status 3", 1)
+		require.NoError(t, cmd.Process.Signal(syscall.SIGTERM))
+		require.NoError(t, cmd.Process.Signal(syscall.SIGHUP))
+		j.finish(3, map[string]int{"its children have not closed its output": 1})
+	})
+}

@@ -33,7 +33,11 @@ func startTraining(t *testing.T, script string, flags ...string) *trainingJob {
 func startTrainingWith(t *testing.T, dir, script string, flags ...string) *trainingJob {
 	cmd := execute(t, "ddp", append(flags, "-x", scriptVariable+"="+script)...)
 	require.NoError(t, os.Symlink(dir, filepath.Join(cmd.Dir, "checkpoints")))
+	return startJob(t, cmd)
+}
 
+// startJob starts cmd, which may run any program.
+func startJob(t *testing.T, cmd *exec.Cmd) *trainingJob {
 	output, err := cmd.StdoutPipe()
 	require.NoError(t, err)
 	cmd.Stderr = cmd.Stdout

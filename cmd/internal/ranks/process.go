@@ -45,7 +45,7 @@ type Outcome struct {
 // An Ending describes the end of the output of a process and its children.
 type Ending struct {
 	LastOutput []string // the last lines that were written to a LineWriter
-	CutOff     bool     // children still had the output open at the end of their grace period
+	CutOff     bool     // children still had the output open when their grace period ended, or SIGKILL cut it short
 }
 
 // StatusLost is the Status of a process whose host was lost. ssh exits with the same if its connection fails.
@@ -162,6 +162,7 @@ func (p *process) Wait() Outcome {
 	}
 
 	o := p.reap()
+	diedWithChildren := p.killed.Err() != nil
 	if p.host.OnReaped != nil {
 		p.host.OnReaped(o.PID)
 	}
@@ -177,7 +178,7 @@ func (p *process) Wait() Outcome {
 	if o.Failed() {
 		grace = min(grace, killGrace) // its children may hold resources that a replacement needs
 	}
-	go p.linger(grace)
+	go p.linger(grace, diedWithChildren)
 	return o
 }
 
@@ -189,12 +190,14 @@ func (p *process) Drain() Ending {
 
 // linger gives the children of the exited process up to grace to close its output, and then kills the process
 // group. In a script that begins with "exec > >(tee log)", for example, tee is still writing when the shell exits.
-func (p *process) linger(grace time.Duration) {
+//
+// diedWithChildren means that one SIGKILL has ended the whole group. The Outcome reports that, so it is no CutOff.
+func (p *process) linger(grace time.Duration, diedWithChildren bool) {
 	defer close(p.drained)
 
 	expired := time.NewTimer(grace)
 	defer expired.Stop()
-	p.ending.CutOff = !p.awaitOutput(expired.C)
+	p.ending.CutOff = !diedWithChildren && !p.awaitOutput(expired.C)
 
 	p.Forward(syscall.SIGKILL)
 	p.forgetGroup()
@@ -210,7 +213,7 @@ func (p *process) linger(grace time.Duration) {
 // groupCheckInterval is how often linger checks whether the process group still exists.
 const groupCheckInterval = 100 * time.Millisecond
 
-// awaitOutput waits until the output has ended or the process group has been killed. It reports false if expired
+// awaitOutput waits until the output has ended. It reports false if the process group is killed first, or expired
 // comes first.
 func (p *process) awaitOutput(expired <-chan time.Time) bool {
 	check := time.NewTicker(groupCheckInterval)
@@ -221,7 +224,7 @@ func (p *process) awaitOutput(expired <-chan time.Time) bool {
 			select {
 			case <-pipe.ended:
 			case <-p.killed.Done():
-				return true
+				return false
 			case <-expired:
 				return false
 			case <-check.C:

@@ -598,10 +598,14 @@ func (c *Supervisor) terminate(s syscall.Signal, grace time.Duration, reason str
 	c.stop(s, reason)
 }
 
+// kill sends SIGKILL to the ranks. The children of a process that has already exited have a grace period of their
+// own in which to finish its output, and only a signal to the launcher can shorten it; see Local.Grace.
 func (c *Supervisor) kill(reason string) {
 	c.state = killed
 	c.deadline = time.Time{}
-	c.signalLeftovers(syscall.SIGKILL)
+	if c.firstSignal != 0 {
+		c.signalLeftovers(syscall.SIGKILL)
+	}
 	c.stop(syscall.SIGKILL, reason)
 }
 
