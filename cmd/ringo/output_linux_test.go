@@ -144,3 +144,20 @@ func TestSecondSignalCutsOffChildren(t *testing.T) {
 		j.finish(3, map[string]int{"its children have not closed its output": 1})
 	})
 }
+
+// TestRestartDoesNotHoldUpLauncher has a failed rank whose child writes only after the launcher has forwarded a signal.
+func TestRestartDoesNotHoldUpLauncher(t *testing.T) {
+	testenv.NeedTimed(t) // the child has two seconds
+	hereAndOverSSH(t, func(t *testing.T, where []string) {
+		const script = scriptedRank + `case $process in
+			0) await ready; (await signaled; echo last line) & exit 3;;
+			0+) echo replaced;;
+			1) trap ': >signaled' USR1; : >ready; await signaled 2>/dev/null; exit 0;;
+		esac`
+		cmd := runScript(t, where, "-np 2 --restarts 1", script)
+		j := startJob(t, cmd)
+		j.await("restarting", 1)
+		require.NoError(t, cmd.Process.Signal(syscall.SIGUSR1))
+		j.finish(0, map[string]int{"[rank 0] last line\n[rank 0] replaced\n": 1})
+	})
+}

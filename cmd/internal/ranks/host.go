@@ -13,7 +13,7 @@ import (
 // A Host starts the processes of ranks on one machine.
 type Host interface {
 	// Start starts cmd as rank. If rank has had a process before, that must have failed and its Wait must have
-	// returned. The new process starts once the children of the old one are gone.
+	// returned. The new process starts once the children of the old one are gone, but Start does not wait for that.
 	Start(rank int, cmd *exec.Cmd, reporting Reporting) (Process, error)
 }
 
@@ -46,6 +46,9 @@ func (noRemote) SetSuspended(bool) {}
 func (noRemote) Abandon()          {}
 
 // A Process is a running rank. Signals also reach its children. It is safe for concurrent use.
+//
+// The output of a process can outlast it, for example if it passes through tee. Wait and Drain are separate so that
+// the Supervisor can act on the exit at once, which keeps failures in their order.
 type Process interface {
 	// Forward sends s, unless Drain has returned.
 	Forward(s syscall.Signal)
@@ -87,29 +90,28 @@ type Local struct {
 	// is os.TempDir.
 	TempDir string
 
-	started []*process // in the order of their starts
+	started []*process       // in the order of their starts, except for those that were queued
+	latest  map[int]*process // by rank
 }
 
 // Start implements Host. cmd.Stdout and cmd.Stderr may be Outputs. Start closes cmd.ExtraFiles.
 func (l *Local) Start(rank int, cmd *exec.Cmd, reporting Reporting) (Process, error) {
-	if len(l.started) == 0 {
-		// Pdeathsig fires when the thread that started a rank exits, so this one stays locked for good.
-		runtime.LockOSThread()
-		l.relaxTimers()
+	return l.StartAndReport(rank, cmd, reporting, func(int) {})
+}
+
+// StartAndReport is like Start, and calls onStart once the process exists. If the process has to wait for the
+// children of its predecessor, that call comes later, from Wait.
+func (l *Local) StartAndReport(rank int, cmd *exec.Cmd, reporting Reporting, onStart func(pid int)) (Process, error) {
+	if l.latest == nil {
+		l.latest = map[int]*process{}
+		l.prepareThread()
 	}
 	l.limitThreads(cmd)
-
-	// A child of an earlier process may hold a port or a GPU that the new one needs.
-	for _, earlier := range l.started {
-		if earlier.rank == rank {
-			earlier.Drain()
-		}
-	}
 
 	// Even without a file, the process must not inherit that of a job in which this launcher is a rank.
 	cmd.Env = append(cmd.Environ(), notify.Variable+"=", notify.HandleVariable+"=")
 
-	p := &process{host: l, rank: rank, cmd: cmd}
+	p := &process{host: l, rank: rank, cmd: cmd, onStart: onStart, drained: make(chan struct{})}
 	if reporting != NoReporting {
 		var err error
 		p.notifyFile, err = newNotifyFile(l.TempDir, rank, cmd)
@@ -118,12 +120,27 @@ func (l *Local) Start(rank int, cmd *exec.Cmd, reporting Reporting) (Process, er
 		}
 	}
 
+	// A child of the previous process may hold a port or a GPU that the new one needs.
+	if previous := l.latest[rank]; previous != nil {
+		if previous.hasOpenOutput() {
+			l.latest[rank] = p
+			return &queuedProcess{process: p, previous: previous}, nil
+		}
+		previous.Drain() // which only has to kill the children
+	}
+
 	if err := p.start(); err != nil {
 		p.notifyFile.close()
 		return nil, err
 	}
-
+	l.latest[rank] = p
 	l.started = append(l.started, p)
-	l.lowerPriority(cmd.Process.Pid)
 	return p, nil
+}
+
+// prepareThread makes the calling goroutine fit to start processes.
+func (l *Local) prepareThread() {
+	// Pdeathsig fires when the thread that started a rank exits, so this one stays locked for good.
+	runtime.LockOSThread()
+	l.relaxTimers()
 }

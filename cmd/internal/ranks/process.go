@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -51,6 +52,10 @@ type Ending struct {
 // StatusLost is the Status of a process whose host was lost. ssh exits with the same if its connection fails.
 const StatusLost = 255
 
+// StatusCannotStart is the Status of a process that could not be started after Host.Start had returned. A shell
+// reports the same for a program that it cannot execute.
+const StatusCannotStart = 126
+
 // Failed reports whether the process was killed, exited with a nonzero status other than for a suspension, or was
 // refused by the running job.
 func (o *Outcome) Failed() bool { return (o.Status != 0 && !o.Suspended()) || o.Part.Refused }
@@ -90,6 +95,7 @@ type process struct {
 	lines  *LineWriter // one of the writers of output, or nil
 
 	notifyFile *notifyFile // nil if there is none
+	onStart    func(pid int)
 
 	killed     context.Context // canceled once the process group has been sent SIGKILL
 	markKilled context.CancelFunc
@@ -108,7 +114,6 @@ func (p *process) start() error {
 	cmd := p.cmd
 	p.began = time.Now()
 	p.killed, p.markKilled = context.WithCancel(context.Background())
-	p.drained = make(chan struct{})
 
 	// A pipe reports its end only after this process has closed its copy of the child's end.
 	childFiles := cmd.ExtraFiles
@@ -141,6 +146,9 @@ func (p *process) start() error {
 		p.closeOutput()
 		return err
 	}
+
+	p.host.lowerPriority(cmd.Process.Pid)
+	p.onStart(cmd.Process.Pid)
 	return nil
 }
 
@@ -148,6 +156,12 @@ func (p *process) closeOutput() {
 	for _, pipe := range p.output {
 		pipe.from.Close()
 	}
+	p.output = nil
+}
+
+// hasOpenOutput reports, after Wait, whether Drain may have to wait for children.
+func (p *process) hasOpenOutput() bool {
+	return slices.ContainsFunc(p.output, func(pipe *outputPipe) bool { return !pipe.hasEnded() })
 }
 
 // Part implements Process.

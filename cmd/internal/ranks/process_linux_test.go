@@ -6,7 +6,9 @@ import (
 	"os"
 	"os/exec"
 	"sync/atomic"
+	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -47,4 +49,39 @@ func TestOutputBeginsWithWait(t *testing.T) {
 
 	assert.Zero(t, p.Wait().Status)
 	assert.Equal(t, "ready\n", output.String())
+}
+
+// TestQueuedProcess checks what becomes of a replacement whose predecessor has left a child with the output open.
+func TestQueuedProcess(t *testing.T) {
+	for name, test := range map[string]struct {
+		program string
+		stop    bool
+		want    int
+	}{
+		"starts":       {program: "true"},
+		"cannot start": {program: "/no/such/program", want: StatusCannotStart},
+		"stopped":      {program: "true", stop: true, want: 128 + int(syscall.SIGTERM)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			host := Local{Ranks: 1, Grace: time.Hour}
+			cmd := exec.Command("sh", "-c", "sleep 600 &")
+			cmd.Stdout = &recordingOutput{}
+			previous, err := host.Start(0, cmd, NoReporting)
+			require.NoError(t, err)
+			previous.Wait()
+
+			p, err := host.Start(0, exec.Command(test.program), RequiredReporting)
+			require.NoError(t, err)
+			p.Forward(syscall.SIGUSR1)
+			if test.stop {
+				p.Stop(syscall.SIGTERM)
+			}
+
+			previous.Forward(syscall.SIGKILL)
+			o := p.Wait()
+			assert.Equal(t, test.want, o.ExitCode())
+			assert.Equal(t, test.stop, o.Stopped)
+			assert.False(t, p.Drain().CutOff)
+		})
+	}
 }

@@ -22,9 +22,6 @@ const agentVariable = "_RINGO_AGENT"
 // below the second for which a ranks.Supervisor waits for a process that may have just become a member.
 const partInterval = 200 * time.Millisecond
 
-// statusCannotStart is the status with which a shell reports a program that it cannot execute.
-const statusCannotStart = 126
-
 // IsAgent reports whether Connect has started this process, whose main function must then call RunAgent.
 // It must also call ranks.RunWatchdog.
 func IsAgent() bool { return os.Getenv(agentVariable) != "" }
@@ -174,7 +171,7 @@ func (a *agent) handle(m message) {
 	case kindStart:
 		if err := a.start(m.Process, m.Start); err != nil {
 			text := fmt.Appendf(nil, "ringo: %v\n", err)
-			outcome := &ranks.Outcome{Rank: m.Start.Rank, Status: statusCannotStart}
+			outcome := &ranks.Outcome{Rank: m.Start.Rank, Status: ranks.StatusCannotStart}
 			a.conn.send(message{Kind: kindData, Process: m.Process, Stream: syscall.Stderr, Data: text})
 			a.conn.send(message{Kind: kindExit, Process: m.Process, Outcome: outcome})
 			a.conn.send(message{Kind: kindDrained, Process: m.Process})
@@ -220,28 +217,29 @@ func (a *agent) start(number int, s *start) error {
 		Stderr: c.outputs[syscall.Stderr],
 	}
 
-	var toChild *os.File
+	var childEnd, toChild *os.File // nil without input, which is harmless for Close
 	if s.HasInput {
-		childEnd, parentEnd, err := os.Pipe()
-		if err != nil {
+		var err error
+		if childEnd, toChild, err = os.Pipe(); err != nil {
 			return err
 		}
-		defer childEnd.Close()
 		cmd.Stdin = childEnd
-		toChild = parentEnd
 	}
 
 	for !a.local.MayStart() {
 		time.Sleep(ranks.ThrottleInterval)
 	}
-	p, err := a.local.Start(s.Rank, cmd, s.Reporting)
+	p, err := a.local.StartAndReport(s.Rank, cmd, s.Reporting, func(pid int) {
+		childEnd.Close()
+		a.conn.send(message{Kind: kindStarted, Process: number, PID: pid})
+	})
 	if err != nil {
-		toChild.Close() // harmless if nil
+		childEnd.Close()
+		toChild.Close()
 		return err
 	}
 	c.Process = p
 	a.children[number] = c
-	a.conn.send(message{Kind: kindStarted, Process: number, PID: cmd.Process.Pid})
 
 	if s.HasInput {
 		c.input = make(chan []byte, 1)
@@ -249,6 +247,7 @@ func (a *agent) start(number int, s *start) error {
 	}
 	go func() {
 		outcome := p.Wait()
+		childEnd.Close() // in case the process has never started
 		a.ends <- message{Kind: kindExit, Process: number, Outcome: &outcome}
 		a.ends <- message{Kind: kindDrained, Process: number, Ending: p.Drain()}
 	}()
