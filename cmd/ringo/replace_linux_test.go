@@ -65,14 +65,16 @@ work() { sleep 6; }
 `
 	tests := []struct {
 		name, flags, cases string
-		kills              int
+		kills, status      int
 	}{
-		{"keep going", "--keep-going", `0) evict; await_exit 1;; 1) applied x; member 1 2; sleep 600;;`, 1},
-		{"spare", "--spares 1", `0) evict; await_exit 1;; 1) applied x; member 1 2; sleep 600;; 2) sleep 600;;`, 1},
-		{"not the replacement", "--restarts 2", `0) evict; await_exit 1+;; 1) applied x; member 1 2; sleep 600;; 1+) applied y; work;;`, 1},
-		{"job can finish", "", `0) evict; work;; 1) applied x; member 1 2; sleep 600;;`, 0},
-		{"has joined again", "--keep-going", `0) evict; work;; 1) applied x; applied y; member 1 2; sleep 600;;`, 0},
-		{"will join again", "--keep-going", `0) evict; work;; 1) applied x; report rejoins true; member 1 2; sleep 600;;`, 0},
+		{"not the replacement", "--restarts 2", `0) evict; await_exit 1+;; 1) applied x; member 1 2; sleep 600;; 1+) applied y; work;;`, 1, 0},
+		{"job can finish", "", `0) evict; work;; 1) applied x; member 1 2; sleep 600;;`, 0, 0},
+		{"keep going", "--keep-going", `0) evict; work;; 1) applied x; member 1 2; sleep 600;;`, 0, 0},
+		{"spare", "--spares 1", `0) evict; work;; 1) applied x; member 1 2; sleep 600;; 2) sleep 600;;`, 0, 0},
+		{"may return to MinSize", "--keep-going", `0) evict; report changing 2; work;; 1) applied x; member 1 2; sleep 600;;`, 0, 0},
+		{"members have failed", "--spares 1", `0) evict; exit 3;; 1) applied x; member 1 2; sleep 600;; 2) sleep 600;;`, 1, 3},
+		{"has joined again", "--restarts 1", `0) evict; work;; 1) applied x; applied y; member 1 2; sleep 600;;`, 0, 0},
+		{"will join again", "--restarts 1", `0) evict; work;; 1) applied x; report rejoins true; member 1 2; sleep 600;;`, 0, 0},
 	}
 
 	// The jobs run at the same time, since they do nothing but wait.
@@ -83,8 +85,8 @@ work() { sleep 6; }
 		jobs = append(jobs, cmdtest.Start(t, binary.Command(t, args...)))
 	}
 	for i, test := range tests {
-		assert.Zero(t, jobs[i].Wait(t, time.Minute), "%s: %s", test.name, jobs[i].Stderr)
-		assert.Equal(t, test.kills, strings.Count(jobs[i].Stderr.String(), "was excluded"), "%s: %s", test.name, jobs[i].Stderr)
+		assert.Equal(t, test.status, jobs[i].Wait(t, time.Minute), "%s: %s", test.name, jobs[i].Stderr)
+		assert.Equal(t, test.kills, strings.Count(jobs[i].Stderr.String(), "and killed after"), "%s: %s", test.name, jobs[i].Stderr)
 	}
 }
 

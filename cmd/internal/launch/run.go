@@ -66,9 +66,9 @@ process that fails uses up one restart, even a replacement that fails only
 because all other ranks have died while it was joining.
 
 A replacement waits in Join for as long as the job is running. A rank that is
-frozen or stuck never exits, so ringo kills it a few seconds after the others
-have excluded it, and treats that like any other failure. If that failure would
-end a job that can finish without the rank, ringo leaves the rank until then.
+frozen or stuck never exits. If a restart is left, ringo therefore kills a rank
+a few seconds after the others have excluded it, and replaces it. Otherwise the
+rank may keep running, and may call Join again, until the job ends.
 
 The job refuses a replacement that does not match it, for example because the
 program has changed. Another attempt would be refused too, so ringo does not

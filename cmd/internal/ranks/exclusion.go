@@ -16,18 +16,15 @@ const exclusionGrace = 2 * time.Second
 // exclusionGrace. Their exits are then failures like any other. The survivors report an eviction before they
 // have a new group, because that group may need the replacement.
 //
-// A failure that is neither restarted nor tolerated ends the job. If the members can finish without the process, it
-// is then left alone until they have.
+// An excluded process may be healthy, and may call Join again later or do other work. It is therefore killed only if
+// a restart is left for it, or if the job needs its exit. If the members finish without it, dismiss stops it.
 func (c *Supervisor) killExcluded() {
 	if c.state != running {
 		return
 	}
 	parts := c.parts()
 	overdue := c.findOverdue(parts)
-
-	mostProcesses := c.mostProcesses() - len(overdue)
-	waitsInVain := func(part notify.State) bool { return part.Waits.MinSize > mostProcesses }
-	mustKill := c.KeepGoing || slices.ContainsFunc(parts, waitsInVain)
+	mustKill := c.needsExitOf(overdue, parts)
 
 	restarts := c.Restarts
 	for _, p := range overdue {
@@ -42,6 +39,23 @@ func (c *Supervisor) killExcluded() {
 			p.Forward(syscall.SIGKILL) // a frozen process handles no other signal
 		}
 	}
+}
+
+// needsExitOf reports whether only the exits of the overdue processes can end a job that has no way to succeed.
+func (c *Supervisor) needsExitOf(overdue []*supervised, parts []notify.State) bool {
+	// The members are too few to continue. With KeepGoing, another failure would not end their wait.
+	mostProcesses := c.mostProcesses() - len(overdue)
+	waitsInVain := func(part notify.State) bool { return part.Waits.MinSize > mostProcesses }
+	if !c.KeepGoing && slices.ContainsFunc(parts, waitsInVain) {
+		return true
+	}
+
+	for rank, p := range c.processes {
+		if p != nil && !slices.Contains(overdue, p) && c.mayHaveWork(rank) {
+			return false
+		}
+	}
+	return true // all members have exited without finishing the job
 }
 
 // findOverdue returns the processes that have been excluded for exclusionGrace. parts is the result of c.parts.

@@ -42,7 +42,7 @@ import (
 // would be refused too. Its rank stays vacant until all members have failed. It then starts again without
 // using up a restart, because the first Join of the next run waits for all ranks.
 //
-// A process that the running job has excluded is killed, and fails like any other; see killExcluded.
+// A process that the running job has excluded may be killed, and then fails like any other; see killExcluded.
 //
 // A running job also goes to terminating if a process has waited for FailureGrace for a rank that has exited
 // with status 0, and that nothing will replace; see EarlyExit.
@@ -352,9 +352,7 @@ func (c *Supervisor) isOver() bool {
 		if p == nil {
 			continue
 		}
-		part := p.Part()
-		isExpected := !p.extra && !part.IsMember()
-		if isExpected || c.roster.needs(rank, part) || c.roster.mayBeMember(part) {
+		if c.mayHaveWork(rank) {
 			return false
 		}
 		if !c.isSpare(rank) {
@@ -362,6 +360,14 @@ func (c *Supervisor) isOver() bool {
 		}
 	}
 	return c.roster.incomplete || onlySpares
+}
+
+// mayHaveWork reports whether the running process of rank may be a member, or is expected in the first group.
+func (c *Supervisor) mayHaveWork(rank int) bool {
+	p := c.processes[rank]
+	part := p.Part()
+	isExpected := !p.extra && !part.IsMember()
+	return isExpected || c.roster.needs(rank, part) || c.roster.mayBeMember(part)
 }
 
 // Flush waits after Run until p has written all output, and returns the first write error. It gives up
