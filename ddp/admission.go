@@ -32,6 +32,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/control/notify"
 )
 
 const (
@@ -326,6 +327,49 @@ func (j *Job) admit(ctx context.Context) (changed bool, err error) {
 		j.Logger().Info("admitted joining ranks", "step", j.step, "ranks", g.Size())
 	}
 	return true, j.switchTo(ctx, g)
+}
+
+// setEntering sets j.entering on a member of g, and tells the launcher.
+//
+// A joining rank that is still loading its data is evicted, and joins again when it is ready. The launcher must not
+// kill it meanwhile, but must replace it if it is frozen, so the rank sends heartbeats until its program calls Next.
+// From then on it reacts to an eviction at once, unless it is stuck.
+func (j *Job) setEntering(g *allreduce.Group, entering bool) {
+	j.entering = entering
+
+	path, accepted := j.waitsFile(g)
+	if !accepted {
+		return
+	}
+	if err := notify.SetRejoins(path, entering); err != nil {
+		j.Logger().Warn("cannot write RINGO_NOTIFY_FILE, so the launcher may misjudge an eviction of this rank", "cause", err)
+	}
+	if entering && !j.inNext && j.heartbeatsEnd == nil {
+		j.heartbeatsEnd = make(chan struct{})
+		go sendHeartbeats(path, j.heartbeatsEnd)
+	}
+}
+
+// sendHeartbeats tells the launcher that this process is alive, until end is closed.
+func sendHeartbeats(path string, end <-chan struct{}) {
+	ticker := time.NewTicker(notify.AliveInterval)
+	defer ticker.Stop()
+
+	for {
+		select {
+		case <-ticker.C:
+			_ = notify.ReportAlive(path) // setEntering warns about a file that cannot be written
+		case <-end:
+			return
+		}
+	}
+}
+
+func (j *Job) stopHeartbeats() {
+	if j.heartbeatsEnd != nil {
+		close(j.heartbeatsEnd)
+		j.heartbeatsEnd = nil
+	}
 }
 
 // mayRejoin reports whether this rank can join again, after Recover has failed with err.

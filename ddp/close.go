@@ -25,6 +25,7 @@ const closeTimeout = 25 * time.Second
 func (j *Job) Close() error {
 	defer signal.Stop(j.stop.signals)
 	defer signal.Stop(j.leave.signals)
+	defer j.stopHeartbeats()
 	j.scheduler.close()
 
 	var sums stateChecksum

@@ -98,6 +98,8 @@ type Job struct {
 	entering bool             // this rank has joined a running job, and its first Next has not returned
 	inNext   bool
 
+	heartbeatsEnd chan struct{} // nil unless this rank is sending heartbeats; see setEntering
+
 	// unallocated holds the reducers that wait for the first Next to allocate their memory.
 	unallocated []*reducer
 
@@ -412,6 +414,7 @@ func (j *Job) fail(cause error) error {
 		}
 		j.leader = false
 		j.scheduler.close()
+		j.stopHeartbeats()
 		j.closeGroups()
 	}
 	return j.err

@@ -33,20 +33,6 @@ func (j *Job) reportShortage() (end func()) {
 	return func() { warn(notify.EndWait(path)) }
 }
 
-// setEntering sets j.entering on a member of g, and tells the launcher. A joining rank that is still loading its data
-// is evicted, and joins again when it is ready. The launcher must not take it for stuck meanwhile.
-func (j *Job) setEntering(g *allreduce.Group, entering bool) {
-	j.entering = entering
-
-	path, accepted := j.waitsFile(g)
-	if !accepted {
-		return
-	}
-	if err := notify.SetRejoins(path, entering); err != nil {
-		j.Logger().Warn("cannot write RINGO_NOTIFY_FILE, so the launcher may misjudge an eviction of this rank", "cause", err)
-	}
-}
-
 // waitsFile returns the launcher's file, and whether it accepts the waits of this member of g.
 func (j *Job) waitsFile(g *allreduce.Group) (path string, accepted bool) {
 	path = os.Getenv(notify.Variable)

@@ -50,6 +50,7 @@ func (j *Job) Next(ctx context.Context, state State) error {
 
 	j.state = state
 	j.inNext = true
+	j.stopHeartbeats()
 	stop, err := j.agreeOnStep(ctx)
 	j.inNext = false
 	j.startedAt = j.step

@@ -100,3 +100,22 @@ func TestSlowJoinerIsNotKilled(t *testing.T) {
 	j.finish(0, map[string]int{"restarting": 1, "finished with 2 ranks": 2})
 	assert.Contains(t, j.output, "a joining rank is not ready")
 }
+
+func TestFrozenJoinerIsReplaced(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	checkJoinerIsReplaced(t, "freeze")
+}
+
+func TestStuckJoinerIsReplaced(t *testing.T) {
+	testenv.NeedTimed(t) // the ranks must also start within the timeout
+	checkJoinerIsReplaced(t, "stall", "-x", "RINGO_JOIN_TIMEOUT=2s")
+}
+
+// checkJoinerIsReplaced runs a job whose first replacement takes the given action, and never receives the state.
+func checkJoinerIsReplaced(t *testing.T, action string, flags ...string) {
+	j := startTraining(t, "1.1=die 1.2="+action, append(flags, "-np", "2", "--restarts", "2")...)
+	j.await("admitted joining ranks", 2)
+	j.create("proceed")
+	j.finish(0, map[string]int{"was excluded from the job and killed": 1, "finished with 2 ranks": 2})
+}

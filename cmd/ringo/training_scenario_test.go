@@ -23,6 +23,7 @@ import (
 //	doomed     is killed once the file "proceed" exists
 //	late       waits for the file "resume" before it joins
 //	load       takes longer between Join and Next than the launcher leaves to an excluded rank
+//	freeze     stops itself with SIGSTOP between Join and Next
 //	pause      waits for the file "resume" after the first step
 //	shape      has another model
 //	setting    has another setting of the group
@@ -86,7 +87,10 @@ func trainAs(action string) error {
 	defer job.Close()
 
 	if action == "load" {
-		<-time.After(7 * time.Second)
+		<-time.After(15 * time.Second)
+	}
+	if action == "freeze" {
+		_ = syscall.Kill(os.Getpid(), syscall.SIGSTOP)
 	}
 
 	count := []int64{0}

@@ -12,8 +12,13 @@ import (
 // again. It is not FailureGrace, which may be longer than the others are willing to wait for a replacement.
 const exclusionGrace = 2 * time.Second
 
-// killExcluded kills the processes that the running job has excluded, and that have not reacted for
-// exclusionGrace. Their exits are then failures like any other. The survivors report an eviction before they
+// rejoinGrace replaces exclusionGrace for a process that intends to call Join again, and starts anew with each of its
+// signs of life. The reason of the eviction cannot tell whether such a process is healthy: one that is frozen is
+// evicted for being late, just like one that is loading its data.
+const rejoinGrace = 5 * notify.AliveInterval
+
+// killExcluded kills the processes that the running job has excluded, and that have not reacted in
+// time. Their exits are then failures like any other. The survivors report an eviction before they
 // have a new group, because that group may need the replacement.
 //
 // An excluded process may be healthy, and may call Join again later or do other work. It is therefore killed only if
@@ -58,20 +63,33 @@ func (c *Supervisor) needsExitOf(overdue []*supervised, parts []notify.State) bo
 	return true // all members have exited without finishing the job
 }
 
-// findOverdue returns the processes that have been excluded for exclusionGrace. parts is the result of c.parts.
+// findOverdue returns the excluded processes whose grace period is over. parts is the result of c.parts.
+//
+// It must be called every recheckInterval. It counts these calls instead of reading the clock, so that the time
+// during which Ctrl-Z has suspended the job does not count.
 func (c *Supervisor) findOverdue(parts []notify.State) (overdue []*supervised) {
 	for _, part := range parts {
 		c.roster.recordEvictions(part)
 	}
 
 	for rank, p := range c.processes {
-		switch {
-		case p == nil:
-		case !c.roster.isExcluded(parts[rank]):
-			p.excludedSince = time.Time{}
-		case p.excludedSince.IsZero():
-			p.excludedSince = time.Now()
-		case time.Since(p.excludedSince) >= exclusionGrace:
+		if p == nil {
+			continue
+		}
+
+		reported := parts[rank].Evictions
+		if c.roster.isExcluded(parts[rank]) && reported.Alive == p.lastAlive {
+			p.excludedFor += recheckInterval
+		} else {
+			p.excludedFor = 0
+		}
+		p.lastAlive = reported.Alive
+
+		grace := exclusionGrace
+		if reported.Rejoins {
+			grace = rejoinGrace
+		}
+		if p.excludedFor > grace {
 			overdue = append(overdue, p)
 		}
 	}

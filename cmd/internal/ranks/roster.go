@@ -78,10 +78,8 @@ func (r *roster) recordEvictions(part notify.State) {
 	}
 }
 
-// isExcluded reports whether the job has evicted a process with the given part, which is not about to return.
-func (r *roster) isExcluded(part notify.State) bool {
-	return r.evicted[part.Evictions.Self] && !part.Evictions.Rejoins
-}
+// isExcluded reports whether the job has evicted a process with the given part.
+func (r *roster) isExcluded(part notify.State) bool { return r.evicted[part.Evictions.Self] }
 
 // recordExit records the outcome of any process.
 func (r *roster) recordExit(o Outcome) {

@@ -116,7 +116,8 @@ type supervised struct {
 	Process
 	extra bool // a spare, a replacement or an added rank
 
-	excludedSince    time.Time // when the Supervisor first saw that the job has excluded it, or zero
+	excludedFor      time.Duration // without a sign of life; see findOverdue
+	lastAlive        int           // notify.Evictions.Alive at the previous check
 	killedAsExcluded bool
 }
 

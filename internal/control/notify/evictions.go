@@ -1,6 +1,9 @@
 package notify
 
-import "fmt"
+import (
+	"fmt"
+	"time"
+)
 
 // Evictions tells "ringo run" which processes the job has excluded. A frozen or stuck process never exits, so the
 // launcher must kill it before it can replace it. The reports use member IDs, because a launch rank does not tell
@@ -11,18 +14,24 @@ import "fmt"
 //	applied "NAME" "ID"   Join asks for admission with this member ID
 //	evicted "NAME" "ID"   a new generation has evicted that member, whether or not it can connect
 //	rejoins BOOL          whether the process would answer its eviction with another Join, however much later
+//	alive                 such a process is still preparing to do so; repeated every AliveInterval
 //
 // The fields describe the group that speaks for the job.
 type Evictions struct {
 	Self    string   // the latest member ID of this process, or ""
 	Evicted []string // the member IDs of other processes
-	Rejoins bool     // so the launcher must not kill this process
+	Rejoins bool     // so the launcher must not kill this process, as long as Alive keeps growing
+	Alive   int      // the number of alive lines
 }
+
+// AliveInterval is how often a process calls ReportAlive.
+const AliveInterval = 2 * time.Second
 
 const (
 	appliedFormat = "applied %q %q\n"
 	evictedFormat = "evicted %q %q\n"
 	rejoinsFormat = "rejoins %t\n"
+	aliveLine     = "alive\n"
 )
 
 // Apply sets Evictions.Self of the group with the given State.StandIn.
@@ -44,11 +53,15 @@ func SetRejoins(path string, rejoins bool) error {
 	return appendLines(path, fmt.Appendf(nil, rejoinsFormat, rejoins))
 }
 
+// ReportAlive increments Evictions.Alive.
+func ReportAlive(path string) error { return appendLines(path, []byte(aliveLine)) }
+
 // An evictionLog collects the lines that Evictions describes.
 type evictionLog struct {
 	self    map[string]string   // by State.StandIn
 	evicted map[string][]string // likewise
 	rejoins bool
+	alive   int
 }
 
 func newEvictionLog() *evictionLog {
@@ -59,6 +72,8 @@ func newEvictionLog() *evictionLog {
 func (l *evictionLog) apply(line string) bool {
 	var standIn, id string
 	switch {
+	case line == aliveLine:
+		l.alive++
 	case scan(line, appliedFormat, &standIn, &id):
 		l.self[standIn] = id
 	case scan(line, evictedFormat, &standIn, &id):
@@ -70,5 +85,5 @@ func (l *evictionLog) apply(line string) bool {
 }
 
 func (l *evictionLog) of(standIn string) Evictions {
-	return Evictions{Self: l.self[standIn], Evicted: l.evicted[standIn], Rejoins: l.rejoins}
+	return Evictions{Self: l.self[standIn], Evicted: l.evicted[standIn], Rejoins: l.rejoins, Alive: l.alive}
 }

@@ -27,6 +27,6 @@ func TestEvictions(t *testing.T) {
 		Apply(path, "side", "a"), Append(path, State{Group: group, StandIn: "side"}), Evict(path, "side", []string{"b"}))
 	check(Evictions{Self: "a"}, Share(path))
 	check(Evictions{Self: "c"}, Apply(path, "", "c"), Append(path, State{Group: group}), Evict(path, "side", []string{"d"}))
-	check(Evictions{Self: "e", Evicted: []string{"f", "g"}, Rejoins: true},
-		Apply(path, "", "e"), Evict(path, "", []string{"f", "g"}), SetRejoins(path, true))
+	check(Evictions{Self: "e", Evicted: []string{"f", "g"}, Rejoins: true, Alive: 2},
+		Apply(path, "", "e"), Evict(path, "", []string{"f", "g"}), SetRejoins(path, true), ReportAlive(path), ReportAlive(path))
 }

@@ -229,8 +229,8 @@ func parse(text []byte) file {
 		var g Group
 		switch {
 		case !strings.HasSuffix(line, "\n"): // the process is still writing the line
-		case waits.apply(line):
 		case evictions.apply(line):
+		case waits.apply(line):
 		case line == finishedLine:
 			f.last = State{Finished: true, StandIn: next.StandIn}
 			next = State{}
