@@ -76,9 +76,9 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 		// The members may be busy for hours. Giving up would only use up the launcher's restarts, and end the job.
 		ctx = membership.WaitWhileRunning(ctx)
 	}
-	store := c.membership()
-	store.Observer = c.notifier
-	conns, err := bootstrap.Join(ctx, store, c.rendezvousContext, c.bootstrap())
+	nodeConfig := c.membership()
+	nodeConfig.Observer = c.notifier
+	conns, err := bootstrap.Join(ctx, nodeConfig, c.rendezvousContext, c.bootstrap())
 	c.notifier.joinReturned(err)
 	if errors.Is(err, ErrFinished) {
 		c.notifier.finished()

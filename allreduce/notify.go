@@ -24,7 +24,7 @@ type notifier struct {
 	logger      *slog.Logger
 
 	launchRank   int
-	reportsWaits bool        // see notify.Waits
+	reportsWaits bool        // see notify.AcceptsWaits
 	hasNeeds     atomic.Bool // notify.Waits.Needed may not be empty; set under mu
 
 	mu    sync.Mutex
@@ -224,7 +224,7 @@ func (n *notifier) write(s notify.State) {
 	n.report(func(path string) error { return notify.Append(path, s) })
 }
 
-// reportWait is like report for a line of notify.Waits.
+// reportWait is like report for a line that only "ringo run" accepts: one of notify.Waits or notify.Evictions.
 func (n *notifier) reportWait(update func(path string) error) {
 	if n.reportsWaits {
 		n.report(update)

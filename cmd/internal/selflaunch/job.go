@@ -8,6 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/term"
+
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/jobstore"
 	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
@@ -98,7 +100,11 @@ func (j Job) command(rank int, store *jobstore.Store, printer *ranks.Printer) (*
 		cmd.Stdout = os.Stdout
 		cmd.Stderr = os.Stderr
 	} else {
-		labeled := ranks.Destination{To: os.Stderr, Label: fmt.Sprintf("[rank %d] ", rank)}
+		labeled := ranks.Destination{
+			To:         os.Stderr,
+			Label:      fmt.Sprintf("[rank %d] ", rank),
+			IsTerminal: term.IsTerminal(int(os.Stderr.Fd())),
+		}
 		_, cmd.Stderr = printer.Rank(ranks.Destination{}, labeled)
 	}
 	return cmd, parentEnd, nil
