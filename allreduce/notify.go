@@ -19,8 +19,8 @@ import (
 // notify. The groups that derive from one call of Join share one notifier. It is safe for concurrent use.
 type notifier struct {
 	path        string // "" if no launcher listens
-	hasJobRanks bool   // the groups are the launcher's, or may stand in for it
-	standIn     string // see notify.State.StandIn
+	hasJobRanks bool   // the groups are the launcher's, or may speak for the job in its place
+	groupName   string // see notify.State.GroupName
 	logger      *slog.Logger
 
 	launchRank   int
@@ -48,7 +48,7 @@ func (c *Config) newNotifier() *notifier {
 	n := &notifier{logger: c.Logger.With("rank", c.Rank), launchRank: c.Rank}
 	n.hasJobRanks = c.scope >= env.Ranks
 	if c.scope == env.Ranks { // the program may have no other group
-		n.standIn = c.Name
+		n.groupName = c.Name
 	}
 	if isPrivate := c.WorldSize == 1 && !n.hasJobRanks; !isPrivate {
 		n.path = c.getenvUnscoped(notify.Variable)
@@ -72,12 +72,12 @@ func (n *notifier) joinReturned(err error) {
 
 // Applied implements membership.Observer.
 func (n *notifier) Applied(id string) {
-	n.reportWait(func(path string) error { return notify.Apply(path, n.standIn, id) })
+	n.reportWait(func(path string) error { return notify.Apply(path, n.groupName, id) })
 }
 
 // Evicted implements membership.Observer.
 func (n *notifier) Evicted(ids []string) {
-	n.reportWait(func(path string) error { return notify.Evict(path, n.standIn, ids) })
+	n.reportWait(func(path string) error { return notify.Evict(path, n.groupName, ids) })
 }
 
 // changing reports that Shrink or Grow begins to wait for a group of at least minSize members. The caller must
@@ -162,7 +162,7 @@ func (n *notifier) finished() {
 // refused reports that the running job has other settings than this process.
 func (n *notifier) refused() {
 	if n.hasJobRanks {
-		n.report(func(path string) error { return notify.Refuse(path, n.standIn) })
+		n.report(func(path string) error { return notify.Refuse(path, n.groupName) })
 	}
 }
 
@@ -193,8 +193,8 @@ func (n *notifier) closed() {
 	defer n.mu.Unlock()
 
 	n.open--
-	if n.open == 0 && n.standIn != "" && n.state.IsMember() {
-		n.report(func(path string) error { return notify.Release(path, n.standIn) })
+	if n.open == 0 && n.groupName != "" && n.state.IsMember() {
+		n.report(func(path string) error { return notify.Release(path, n.groupName) })
 	}
 }
 
@@ -220,7 +220,7 @@ func (n *notifier) write(s notify.State) {
 	n.hasNeeds.Store(false)
 
 	n.state = s
-	s.StandIn = n.standIn
+	s.GroupName = n.groupName
 	n.report(func(path string) error { return notify.Append(path, s) })
 }
 

@@ -33,11 +33,11 @@ func (j *Job) reportRefusal() {
 		return
 	}
 
-	standIn := ""
+	groupName := ""
 	if scope == env.Ranks {
-		standIn = cmp.Or(group.Name, launcher.DefaultName)
+		groupName = cmp.Or(group.Name, launcher.DefaultName)
 	}
-	if err := notify.Refuse(path, standIn); err != nil {
+	if err := notify.Refuse(path, groupName); err != nil {
 		j.Logger().Warn("cannot write RINGO_NOTIFY_FILE, so the launcher may restart this rank in vain", "cause", err)
 	}
 }

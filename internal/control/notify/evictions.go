@@ -9,7 +9,7 @@ import (
 // launcher must kill it before it can replace it. The reports use member IDs, because a launch rank does not tell
 // an evicted process from its replacement, or from itself once it has called Join again.
 //
-// Like those of [Waits], these lines are written only if AcceptsWaits. NAME is the State.StandIn of the group:
+// Like those of [Waits], these lines are written only if AcceptsWaits. NAME is the State.GroupName of the group:
 //
 //	applied "NAME" "ID"   Join asks for admission with this member ID
 //	evicted "NAME" "ID"   a new generation has evicted that member, whether or not it can connect
@@ -34,16 +34,16 @@ const (
 	aliveLine     = "alive\n"
 )
 
-// Apply sets Evictions.Self of the group with the given State.StandIn.
-func Apply(path, standIn, id string) error {
-	return appendLines(path, fmt.Appendf(nil, appliedFormat, standIn, id))
+// Apply sets Evictions.Self of the group with the given State.GroupName.
+func Apply(path, groupName, id string) error {
+	return appendLines(path, fmt.Appendf(nil, appliedFormat, groupName, id))
 }
 
-// Evict adds to Evictions.Evicted of the group with the given State.StandIn.
-func Evict(path, standIn string, ids []string) error {
+// Evict adds to Evictions.Evicted of the group with the given State.GroupName.
+func Evict(path, groupName string, ids []string) error {
 	var lines []byte
 	for _, id := range ids {
-		lines = fmt.Appendf(lines, evictedFormat, standIn, id)
+		lines = fmt.Appendf(lines, evictedFormat, groupName, id)
 	}
 	return appendLines(path, lines)
 }
@@ -58,7 +58,7 @@ func ReportAlive(path string) error { return appendLines(path, []byte(aliveLine)
 
 // An evictionLog collects the lines that Evictions describes.
 type evictionLog struct {
-	self    map[string]string   // by State.StandIn
+	self    map[string]string   // by State.GroupName
 	evicted map[string][]string // likewise
 	rejoins bool
 	alive   int
@@ -70,20 +70,20 @@ func newEvictionLog() *evictionLog {
 
 // apply updates l and reports true if line is one of its kind.
 func (l *evictionLog) apply(line string) bool {
-	var standIn, id string
+	var groupName, id string
 	switch {
 	case line == aliveLine:
 		l.alive++
-	case scan(line, appliedFormat, &standIn, &id):
-		l.self[standIn] = id
-	case scan(line, evictedFormat, &standIn, &id):
-		l.evicted[standIn] = append(l.evicted[standIn], id)
+	case scan(line, appliedFormat, &groupName, &id):
+		l.self[groupName] = id
+	case scan(line, evictedFormat, &groupName, &id):
+		l.evicted[groupName] = append(l.evicted[groupName], id)
 	default:
 		return scan(line, rejoinsFormat, &l.rejoins)
 	}
 	return true
 }
 
-func (l *evictionLog) of(standIn string) Evictions {
-	return Evictions{Self: l.self[standIn], Evicted: l.evicted[standIn], Rejoins: l.rejoins, Alive: l.alive}
+func (l *evictionLog) of(groupName string) Evictions {
+	return Evictions{Self: l.self[groupName], Evicted: l.evicted[groupName], Rejoins: l.rejoins, Alive: l.alive}
 }

@@ -24,7 +24,7 @@ func TestEvictions(t *testing.T) {
 	group := Group{ID: 1, Generation: 1, Size: 2}
 
 	check(Evictions{Self: "a", Evicted: []string{"b"}},
-		Apply(path, "side", "a"), Append(path, State{Group: group, StandIn: "side"}), Evict(path, "side", []string{"b"}))
+		Apply(path, "side", "a"), Append(path, State{Group: group, GroupName: "side"}), Evict(path, "side", []string{"b"}))
 	check(Evictions{Self: "a"}, Share(path))
 	check(Evictions{Self: "c"}, Apply(path, "", "c"), Append(path, State{Group: group}), Evict(path, "side", []string{"d"}))
 	check(Evictions{Self: "e", Evicted: []string{"f", "g"}, Rejoins: true, Alive: 2},

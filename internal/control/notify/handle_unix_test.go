@@ -28,11 +28,11 @@ func TestHandleReachesOnlyTheLaunchersFile(t *testing.T) {
 		return Append(byPath.Name(), s)
 	}
 
-	first := State{StandIn: "a", Group: Group{1, 1, 2}}
+	first := State{GroupName: "a", Group: Group{1, 1, 2}}
 	require.NoError(t, report(unrelated, launchers, first))
 	assert.Equal(t, first, stateIn(t, launchers.Name()))
 
-	second := State{StandIn: "a", Group: Group{2, 2, 1}}
+	second := State{GroupName: "a", Group: Group{2, 2, 1}}
 	require.NoError(t, report(launchers, unrelated, second))
 	assert.Equal(t, second, stateIn(t, launchers.Name()))
 

@@ -4,9 +4,15 @@
 // exits with 0 even if all members have failed, and a member that the others have replaced exits with
 // an error even if they finish. The job has succeeded if all members of one generation exit with 0.
 //
-// The group that "speaks for the job" is the one whose membership the file reports. That is the launcher's
-// group. Until the process has joined that group, the first group with the launcher's ranks that it joins
-// speaks instead, and is called a stand-in. Once the stand-in is closed, the next such group can take its place.
+// A process may have several groups, but its file reports the membership of only one. That group "speaks for the
+// job". It is normally the launcher's group. Some programs join the launcher's group late or never, and use a
+// "named group": another group with the launcher's ranks, such as one with a Config.Name. Until the process has
+// joined the launcher's group, its first named group speaks for the job. Once that group is closed, the next named
+// group that the process joins takes its place.
+//
+// When the members of the last group have finished, the launcher stops the processes that the group has lost. A
+// named group may be only a side group, however. If the process has further groups, a rank that the named group
+// has lost may still be doing useful work in them, so the launcher must leave that rank alone.
 //
 // # Format
 //
@@ -15,9 +21,9 @@
 //
 //   - member ID GENERATION SIZE: Join, Shrink or Grow has returned this group. The job has succeeded once SIZE
 //     processes have exited with 0 and have this same line as their last member line.
-//   - group "NAME": the next lines are about a stand-in with this name.
-//   - closed: the process has closed the stand-in, so another group may take its place.
-//   - shared: the process has another group besides the stand-in. Ignore the stand-in's lost lines, because
+//   - group "NAME": the next lines are about the named group NAME.
+//   - closed: the process has closed the named group, so another group may take its place.
+//   - shared: the named group is not the only group of the process. Ignore its lost lines, because
 //     those ranks may still be working in the other group.
 //   - lost RANK: the process with that launch rank has failed and not returned, so do not wait for it to exit.
 //     These lines precede a member line.
@@ -56,10 +62,9 @@ type State struct {
 	// Awaited is the launch rank of the straggler that a timeout has named in any group of the process.
 	// It is nil if no timeout has named one, or if the process has recovered from it.
 	Awaited *int
-	// StandIn is "" if the state is that of the launcher's group. Otherwise it is the name of another group with
-	// the launcher's ranks. Such a group speaks for the job only if the launcher's group has not reported yet,
-	// and no earlier stand-in is still open.
-	StandIn string
+	// GroupName is "" if the state is that of the launcher's group. Otherwise it identifies the named
+	// group that speaks for the job.
+	GroupName string
 	// Waits and Evictions are results of Parse. Append ignores them.
 	Waits     Waits
 	Evictions Evictions
@@ -75,7 +80,7 @@ type Group struct {
 }
 
 const (
-	standInFormat = "group %q\n"
+	groupFormat   = "group %q\n"
 	memberFormat  = "member %x %d %d\n"
 	lostFormat    = "lost %d\n"
 	awaitedFormat = "awaited %d\n"
@@ -88,7 +93,7 @@ const (
 // appendMu keeps other groups from writing between a read and the write that depends on it.
 var appendMu sync.Mutex
 
-// Append adds s to the file at path, which it creates if necessary. If s is the state of a stand-in and
+// Append adds s to the file at path, which it creates if necessary. If s is the state of a named group and
 // another group speaks for the job, Append only records that the process has a further group, as Share does.
 // It reads from the file which group speaks for the job. A variable in memory would not do, because child
 // processes inherit the path and write to the same file.
@@ -97,15 +102,15 @@ func Append(path string, s State) error {
 	defer appendMu.Unlock()
 
 	var lines []byte
-	if s.StandIn != "" {
+	if s.GroupName != "" {
 		f, err := read(path)
 		if err != nil {
 			return err
 		}
-		if !f.admits(s.StandIn) {
+		if !f.admits(s.GroupName) {
 			return f.share(path)
 		}
-		lines = fmt.Appendf(lines, standInFormat, s.StandIn)
+		lines = fmt.Appendf(lines, groupFormat, s.GroupName)
 	}
 	for _, rank := range s.Lost {
 		lines = fmt.Appendf(lines, lostFormat, rank)
@@ -122,35 +127,35 @@ func Append(path string, s State) error {
 	return appendLines(path, lines)
 }
 
-// Refuse sets Refused in the state of the file at path, unless another group than standIn speaks for the job.
-func Refuse(path, standIn string) error {
+// Refuse sets Refused in the state of the file at path, unless a group with another name speaks for the job.
+func Refuse(path, groupName string) error {
 	appendMu.Lock()
 	defer appendMu.Unlock()
 
-	if standIn != "" {
+	if groupName != "" {
 		f, err := read(path)
-		if err != nil || !f.admits(standIn) {
+		if err != nil || !f.admits(groupName) {
 			return err
 		}
 	}
 	return appendLines(path, []byte(refusedLine))
 }
 
-// Release records that the named stand-in is closed, if it speaks for the job.
-func Release(path, standIn string) error {
+// Release records that the named group is closed, if it speaks for the job.
+func Release(path, groupName string) error {
 	appendMu.Lock()
 	defer appendMu.Unlock()
 
 	f, err := read(path)
-	if err != nil || f.last.StandIn != standIn {
+	if err != nil || f.last.GroupName != groupName {
 		return err
 	}
 	return appendLines(path, []byte(closedLine))
 }
 
-// Share records that the process has a group that does not speak for the job. The stand-in may then be only a
+// Share records that the process has a group that does not speak for the job. The named group may then be only a
 // side group, and a rank that it has lost may still be working in the other group. Parse therefore omits the
-// lost and evicted ranks of a stand-in from then on, so that the launcher does not stop them.
+// lost and evicted ranks of a named group from then on, so that the launcher does not stop them.
 func Share(path string) error {
 	appendMu.Lock()
 	defer appendMu.Unlock()
@@ -174,7 +179,7 @@ func appendLines(path string, lines []byte) error {
 // Parse returns the last state in the text of a file, or the zero State if there is none.
 func Parse(text []byte) State {
 	f := parse(text)
-	if f.shared && f.last.StandIn != "" {
+	if f.shared && f.last.GroupName != "" {
 		f.last.Lost = nil
 		f.last.Evictions.Evicted = nil
 	}
@@ -190,12 +195,12 @@ type file struct {
 
 // hasJobsGroup reports whether the launcher's own group has reported.
 func (f file) hasJobsGroup() bool {
-	return f.last.StandIn == "" && (f.last.IsMember() || f.last.Finished)
+	return f.last.GroupName == "" && (f.last.IsMember() || f.last.Finished)
 }
 
-// admits reports whether the named stand-in may speak for the job.
-func (f file) admits(standIn string) bool {
-	anotherIsOpen := f.last.IsMember() && !f.closed && f.last.StandIn != standIn
+// admits reports whether the named group may speak for the job.
+func (f file) admits(groupName string) bool {
+	anotherIsOpen := f.last.IsMember() && !f.closed && f.last.GroupName != groupName
 	return !f.hasJobsGroup() && !anotherIsOpen
 }
 
@@ -232,7 +237,7 @@ func parse(text []byte) file {
 		case evictions.apply(line):
 		case waits.apply(line):
 		case line == finishedLine:
-			f.last = State{Finished: true, StandIn: next.StandIn}
+			f.last = State{Finished: true, GroupName: next.GroupName}
 			next = State{}
 		case line == refusedLine:
 			f.last.Refused = true
@@ -241,7 +246,7 @@ func parse(text []byte) file {
 		case line == sharedLine:
 			f.shared = true
 			waits.Needed = nil // the program has gone on with another group
-		case scan(line, standInFormat, &next.StandIn):
+		case scan(line, groupFormat, &next.GroupName):
 		case scan(line, lostFormat, &rank):
 			next.Lost = append(next.Lost, rank)
 		case scan(line, awaitedFormat, &rank):
@@ -256,7 +261,7 @@ func parse(text []byte) file {
 	}
 
 	f.last.Waits = waits
-	f.last.Evictions = evictions.of(f.last.StandIn)
+	f.last.Evictions = evictions.of(f.last.GroupName)
 	return f
 }
 

@@ -18,19 +18,19 @@ func stateIn(t *testing.T, path string) State {
 	return Parse(text)
 }
 
-func TestStandIn(t *testing.T) {
+func TestNamedGroup(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "rank")
 	for _, step := range []struct {
 		state  State
 		counts bool
 	}{
-		{State{StandIn: "a b\n", Group: Group{1, 1, 2}}, true},
-		{State{StandIn: "a b\n", Group: Group{3, 2, 1}, Lost: []int{1}}, true},
-		{State{StandIn: "a b\n", Finished: true}, true},
-		{State{StandIn: "c", Group: Group{4, 2, 1}}, true},
-		{State{StandIn: "a b\n", Group: Group{2, 1, 2}}, false},
+		{State{GroupName: "a b\n", Group: Group{1, 1, 2}}, true},
+		{State{GroupName: "a b\n", Group: Group{3, 2, 1}, Lost: []int{1}}, true},
+		{State{GroupName: "a b\n", Finished: true}, true},
+		{State{GroupName: "c", Group: Group{4, 2, 1}}, true},
+		{State{GroupName: "a b\n", Group: Group{2, 1, 2}}, false},
 		{State{Group: Group{5, 1, 2}, Lost: []int{1}}, true},
-		{State{StandIn: "a b\n", Finished: true}, false},
+		{State{GroupName: "a b\n", Finished: true}, false},
 	} {
 		want := stateIn(t, path)
 		if step.counts {
@@ -56,27 +56,27 @@ func TestRefuse(t *testing.T) {
 	assert.Equal(t, member, stateIn(t, path), "the process has joined after all")
 }
 
-func TestClosedStandInIsReplaced(t *testing.T) {
+func TestClosedGroupNameIsReplaced(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "rank")
-	warmUp := State{StandIn: "warm-up", Group: Group{1, 2, 1}, Lost: []int{1}}
-	training := State{StandIn: "training", Group: Group{2, 2, 1}, Lost: []int{0}}
+	warmUp := State{GroupName: "warm-up", Group: Group{1, 2, 1}, Lost: []int{1}}
+	training := State{GroupName: "training", Group: Group{2, 2, 1}, Lost: []int{0}}
 
 	require.NoError(t, Append(path, warmUp))
-	require.NoError(t, Release(path, warmUp.StandIn))
+	require.NoError(t, Release(path, warmUp.GroupName))
 	assert.Equal(t, warmUp, stateIn(t, path))
 
 	require.NoError(t, Append(path, training))
 	assert.Equal(t, training, stateIn(t, path))
 }
 
-func TestStandInBesideAnotherGroupLosesNoRank(t *testing.T) {
+func TestNamedGroupBesideAnotherGroupLosesNoRank(t *testing.T) {
 	for name, join := range map[string]func(path string) error{
-		"independent":      Share,
-		"another stand-in": func(path string) error { return Append(path, State{StandIn: "b", Group: Group{2, 1, 2}}) },
+		"independent":         Share,
+		"another named group": func(path string) error { return Append(path, State{GroupName: "b", Group: Group{2, 1, 2}}) },
 	} {
 		path := filepath.Join(t.TempDir(), "rank")
-		require.NoError(t, Append(path, State{StandIn: "a", Group: Group{1, 2, 1}, Lost: []int{1}}))
+		require.NoError(t, Append(path, State{GroupName: "a", Group: Group{1, 2, 1}, Lost: []int{1}}))
 		require.NoError(t, join(path))
-		assert.Equal(t, State{StandIn: "a", Group: Group{1, 2, 1}}, stateIn(t, path), name)
+		assert.Equal(t, State{GroupName: "a", Group: Group{1, 2, 1}}, stateIn(t, path), name)
 	}
 }
