@@ -68,10 +68,10 @@ func TestOutputOfChildren(t *testing.T) {
 }
 
 func TestOutputOfFailedRanksChild(t *testing.T) {
-	testenv.NeedTimed(t) // the child has two seconds
+	testenv.Long(t)
 	hereAndOverSSH(t, func(t *testing.T, where []string) {
-		const script = `[ $RINGO_RANK = 0 ] || exit 0; (after_exit; sleep 0.3; echo out of memory >&2) & exit 3`
-		r := cmdtest.Run(t, runScript(t, where, "-np 2", script))
+		const script = `[ $RINGO_RANK = 0 ] || exit 0; (after_exit; sleep 3; echo out of memory >&2) & exit 3`
+		r := cmdtest.Run(t, runScript(t, where, "-np 2 --grace 1h", script))
 		assert.Equal(t, 3, r.Status)
 		assert.Contains(t, r.Stderr, "[rank 0] out of memory\n")
 		assert.Contains(t, r.Stderr, "; last output:\n  out of memory\n")
@@ -82,7 +82,7 @@ func TestChildKeepsOutputOpen(t *testing.T) {
 	hereAndOverSSH(t, func(t *testing.T, where []string) {
 		r := cmdtest.Run(t, runScript(t, where, "--grace 200ms --label=false", `sleep 600 & printf $!`))
 		assert.Zero(t, r.Status)
-		assert.Contains(t, r.Stderr, "its children have not closed its output within the grace period")
+		assert.Contains(t, r.Stderr, "its children have not closed its output in time")
 
 		child, err := strconv.Atoi(r.Stdout)
 		require.NoError(t, err)

@@ -254,7 +254,7 @@ func (s *Solver[T]) prepareRepetition(gradients [][]T, followsStep bool) error {
 	}
 
 	if s.job.Rank() == 0 {
-		s.job.Logger().Warn("a rank has failed, so the loop computes this step again; a loop that counts its own iterations "+
+		s.job.Logger().Warn("a rank has failed, so the loop computes this step again; a loop that counts its own iterations " +
 			"instead of ending by Job.Step ends one step early")
 	}
 	s.repeating = true

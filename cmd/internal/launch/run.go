@@ -38,7 +38,7 @@ ringo:// or etcd:// address.
 Output: ringo prints the output of the ranks line by line. A file or a pipe gets
 each line of up to 16 MiB whole, including its carriage returns. When a rank has
 exited, its children, such as tee, have the --grace period to close its output,
-or at most 2s if the rank has failed. ringo then kills its process group.
+or 2s if a replacement is waiting. ringo then kills its process group.
 
 Crowded hosts: With more than 16 ranks per CPU on a host, ringo starts the ranks
 gradually and lowers their priority, so that the store keeps responding. It also
@@ -425,7 +425,7 @@ func (r *runReporter) destination(rank int, to *os.File) ranks.Destination {
 }
 
 func (r *runReporter) onCutOff(o ranks.Outcome) {
-	r.logf("%s has exited, but its children have not closed its output within the grace period; "+
+	r.logf("%s has exited, but its children have not closed its output in time (--grace, or 2s before a restart); "+
 		"anything that they have yet to write is lost", describeProcess(o))
 }
 

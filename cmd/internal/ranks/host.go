@@ -79,8 +79,8 @@ type Output interface {
 type Local struct {
 	// Ranks is the initial number of ranks on this host.
 	Ranks int
-	// Grace is the time in which the children of an exited process may close its output. If the process has
-	// failed, they get at most killGrace.
+	// Grace is the time in which the children of an exited process may close its output. A replacement waits
+	// for them for at most killGrace.
 	Grace time.Duration
 	// OnReaped, if non-nil, is called from another goroutine as soon as a process has exited.
 	OnReaped func(pid int)

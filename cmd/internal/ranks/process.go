@@ -188,11 +188,7 @@ func (p *process) Wait() Outcome {
 		pipe.catchUp()
 	}
 
-	grace := p.host.Grace
-	if o.Failed() {
-		grace = min(grace, killGrace) // its children may hold resources that a replacement needs
-	}
-	go p.linger(grace, diedWithChildren)
+	go p.linger(p.host.Grace, diedWithChildren)
 	return o
 }
 

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"sync"
 	"syscall"
+	"time"
 )
 
 // A queuedProcess is a replacement that cannot start yet, because the children of the previous process of its rank
@@ -41,7 +42,10 @@ func (q *queuedProcess) Stop(s syscall.Signal) {
 
 // Wait implements Process.
 func (q *queuedProcess) Wait() Outcome {
+	// The job may be waiting for this process, so the children do not get their whole grace period.
+	impatience := time.AfterFunc(killGrace, func() { q.previous.Forward(syscall.SIGKILL) })
 	q.previous.Drain()
+	impatience.Stop()
 
 	if o, started := q.tryStart(); !started {
 		q.notifyFile.close()
