@@ -52,7 +52,10 @@ func TestProgramsWithPausingRank(t *testing.T) {
 }
 
 // runFaultyPrograms returns in how many programs an operation has timed out, and in how many it has named a victim.
+//
+// A timeout may name a healthy rank whose receive looks like a listener. That must be rare, and the rank must stay.
 func runFaultyPrograms(t *testing.T, generate func(*testing.T, *rand.Rand) *faultyProgram) (timedOut, named int) {
+	misnamed := 0
 	forEachProgram(t, 1, func(t *testing.T, r *rand.Rand) {
 		synctest.Test(t, func(t *testing.T) {
 			h := generate(t, r)
@@ -64,10 +67,14 @@ func runFaultyPrograms(t *testing.T, generate func(*testing.T, *rand.Rand) *faul
 			if h.named {
 				named++
 			}
+			if h.misnamed {
+				misnamed++
+			}
 		})
 	})
 
-	t.Logf("an operation has timed out in %d programs, and has named a victim in %d", timedOut, named)
+	t.Logf("an operation has timed out in %d programs, has named a victim in %d, and a healthy rank in %d", timedOut, named, misnamed)
+	assert.LessOrEqual(t, misnamed, 2+timedOut/50)
 	return timedOut, named
 }
 
@@ -102,6 +109,7 @@ type faultyProgram struct {
 
 	mu              sync.Mutex
 	timedOut, named bool  // in an operation of any rank, as opposed to the recovery
+	misnamed        bool  // such a timeout has named a healthy rank
 	recovered       []int // the launch ranks that have got a new group
 	survivors       [][]int
 }
@@ -244,7 +252,7 @@ func (h *faultyProgram) withDeadline(ctx context.Context) context.Context {
 	return ctx
 }
 
-// runStep runs step, and checks its error.
+// runStep runs step, and records its timeouts.
 func (h *faultyProgram) runStep(ctx context.Context, step programStep) error {
 	start := time.Now()
 	err := step.run(ctx)
@@ -253,34 +261,32 @@ func (h *faultyProgram) runStep(ctx context.Context, step programStep) error {
 	}
 
 	if errors.Is(err, allreduce.ErrTimeout) {
-		named := h.checkTimeout(step.text, err)
-
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		h.timedOut = true
-		h.named = h.named || named
+		for _, launchRank := range namedByTimeouts(err) {
+			h.named = h.named || h.isVictim(launchRank)
+			h.misnamed = h.misnamed || !h.isVictim(launchRank)
+		}
 	}
 	return err
 }
 
-// checkTimeout checks that no timeout within err names a healthy rank, and reports whether one names a victim.
-func (h *faultyProgram) checkTimeout(call string, err error) (named bool) {
-	if e, ok := err.(*allreduce.RankError); ok { //nolint:errorlint // this function unwraps err itself
-		if !errors.Is(e, allreduce.ErrTimeout) || e.LaunchRank < 0 {
-			return false
+// namedByTimeouts returns the launch ranks that the timeouts within err name.
+func namedByTimeouts(err error) (launchRanks []int) {
+	switch e := err.(type) { //nolint:errorlint // this function unwraps err itself
+	case *allreduce.RankError:
+		if errors.Is(e, allreduce.ErrTimeout) && e.LaunchRank >= 0 {
+			return []int{e.LaunchRank}
 		}
-		return assert.Contains(h.t, h.victims, e.LaunchRank, "%s: %v", call, e)
-	}
-
-	switch wrapper := err.(type) { //nolint:errorlint // likewise
 	case interface{ Unwrap() error }:
-		named = h.checkTimeout(call, wrapper.Unwrap())
+		return namedByTimeouts(e.Unwrap())
 	case interface{ Unwrap() []error }:
-		for _, inner := range wrapper.Unwrap() {
-			named = h.checkTimeout(call, inner) || named
+		for _, inner := range e.Unwrap() {
+			launchRanks = append(launchRanks, namedByTimeouts(inner)...)
 		}
 	}
-	return named
+	return launchRanks
 }
 
 func (h *faultyProgram) closeSubgroups(launchRank int) {

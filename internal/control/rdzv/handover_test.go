@@ -140,8 +140,11 @@ func TestSuccessorStopsListening(t *testing.T) {
 	require.True(t, c.Serves())
 	server := c.embedding.server
 	server.mu.Lock()
-	for _, sess := range server.sessions { // without a last frame
-		sess.socket.Close()
+	for conn, sess := range server.sessions { // without a last frame
+		if sess != nil {
+			conn = sess.socket
+		}
+		conn.Close()
 	}
 	server.table.close()
 	server.mu.Unlock()
