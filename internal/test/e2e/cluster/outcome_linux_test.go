@@ -80,12 +80,13 @@ func requireReleased(t *testing.T, c *emulator.Cluster) {
 	}
 }
 
-// warnings returns the lines that any process has logged at that level.
+// warnings returns the lines that any process has logged at that level, except for the evictions that the test
+// has asked for.
 func (r result) warnings() []string {
 	var lines []string
 	for _, output := range r.outputs {
 		for line := range strings.Lines(output) {
-			if strings.Contains(line, " WARN ") {
+			if strings.Contains(line, " WARN ") && !strings.Contains(line, ": excluded by rank ") {
 				lines = append(lines, strings.TrimSpace(line))
 			}
 		}

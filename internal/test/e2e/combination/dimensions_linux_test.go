@@ -229,7 +229,10 @@ var dimensions = table{
 		{name: "kill", set: ending((*rank).kill)},
 		{name: "mismatch", set: ending((*rank).mismatch)},
 		// A receive from any source rightly keeps waiting while some ranks remain.
-		{name: "early-close", set: ending((*rank).closeEarly),
+		{name: "early-close", set: func(s *scenario) {
+			s.ending = (*rank).closeEarly
+			s.closesEarly = true
+		},
 			excludes: "operation=any-source,operation=probe,operation=tryprobe,operation=recvnew"},
 	}},
 	{name: "victim", values: []value{
@@ -297,6 +300,7 @@ type scenario struct {
 	root, late, victim position
 	lateIsUnreachable  bool // in the last round, the late rank's host receives nothing until that rank starts
 	lateIsHeld         bool // by a debugger
+	closesEarly        bool // the victim may then be the first to find a mismatch
 	lateHoldsCollector bool // in the last round, before it starts
 	queriesStatus      bool // in the first round, the late rank inspects the job before it starts
 

@@ -341,6 +341,7 @@ func (j *job) checkWarnings(s *scenario) error {
 				expected = true
 			}
 			expected = expected || (s.lateIsHeld && strings.Contains(line, "a debugger holds"))
+			expected = expected || (s.closesEarly && strings.Contains(line, "close has found a mismatch"))
 			for _, code := range s.warnings {
 				expected = expected || slices.Contains(strings.Fields(line), code.Attr().String())
 			}
