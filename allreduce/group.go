@@ -70,15 +70,14 @@ type Group struct {
 	hooks      testhook.Group      // nil except under package allreducetest
 
 	// These fields are safe for concurrent use.
-	splits      atomic.Uint64           // number of calls of Split and Sub
-	growRequest atomic.Pointer[Request] // see takeGrowRequest
-	queue       queue                   // the collectives that have to wait for their turn
-	planner     *planner.Planner
-	buffers     *buffers.Manager
-	closing     atomic.Bool   // set by the first call of Close
-	closed      chan struct{} // closed when that call returns
-
-	mismatchReturned atomic.Bool // see noteMismatch
+	splits           atomic.Uint64           // number of calls of Split and Sub
+	growRequest      atomic.Pointer[Request] // see takeGrowRequest
+	queue            queue                   // the collectives that have to wait for their turn
+	planner          *planner.Planner
+	buffers          *buffers.Manager
+	mismatchReturned atomic.Bool   // see noteMismatch
+	closing          atomic.Bool   // set by the first call of Close
+	closed           chan struct{} // closed when that call returns
 
 	// mu is held while a collective runs. It guards the transports and the fields below.
 	mu       lifecycle.Mutex
