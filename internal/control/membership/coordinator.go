@@ -491,16 +491,17 @@ func (t *tally) detectFailure() *txn {
 }
 
 // isGathering reports whether p contributes to an all-gather that has no result yet.
-func (t *tally) isGathering(p *presence) bool { return p.gatherRound > t.gathered.value.round }
+func (v *view) isGathering(p *presence) bool { return p.gatherRound > v.gathered.value.round }
 
 // isAgreeing reports whether p contributes to a round of Agree that has no result yet.
-func (t *tally) isAgreeing(p *presence) bool { return p.agreeRound > t.agreement.value.round }
+func (v *view) isAgreeing(p *presence) bool { return p.agreeRound > v.agreement.value.round }
 
-// needsAll reports whether the group cannot go on until every member writes to the store. That is the case if
-// it is aborted, or if a member is waiting in a vote, an all-gather or Agree.
+// isWaiting reports whether p waits for the other members in a vote, an all-gather or Agree.
+func (v *view) isWaiting(p *presence) bool { return p.voted || v.isGathering(p) || v.isAgreeing(p) }
+
+// needsAll reports whether the group cannot go on until every member writes to the store.
 func (t *tally) needsAll() bool {
-	waiting := func(p *presence) bool { return p.voted || t.isGathering(p) || t.isAgreeing(p) }
-	return t.abort.exists() || t.anyPresent(waiting)
+	return t.abort.exists() || t.anyPresent(t.isWaiting)
 }
 
 // completeAgree publishes the result of Agree once every present member has contributed or voted.

@@ -36,7 +36,8 @@
 //	policy     join.go, recovery.go   when to vote, to try again and to give up
 //	           stuck.go               when Recover excludes a live member
 //	           locate.go              which ranks to drop after a link failure
-//	           review.go, vanish.go   which members the coordinator gives up
+//	           review.go              which members the coordinator gives up
+//	           hangup.go, vanish.go   signs that a member with a lease has exited
 //	           eviction.go            why a member is evicted, for the log
 //	           peers.go               the state of each peer, as a generation's users see it
 //	protocol   machine.go             one participant, as a state machine without I/O

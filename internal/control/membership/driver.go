@@ -26,6 +26,9 @@ type driver struct {
 	claimAt   time.Time // when to claim the coordinator's role; zero unless it is vacant
 	summaryAt time.Time // the earliest time to publish further departures
 	claimed   bool      // has tried to claim the role at some time
+
+	poll        *hangUpPoll // of the coordinator, or nil; see pollCoordinator
+	polledClaim int64       // the revision of the coordinator's key that poll refers to
 }
 
 // run drives the machine until the node has left or was evicted, and then removes its keys.
@@ -97,6 +100,7 @@ func (d *driver) step(alarm *alarm) *txn {
 		deferSummary: !alarm.passed(d.summaryAt),
 		patient:      !alarm.passed(d.lease.patientUntil),
 		storeMayEnd:  storeMayEnd(d.store.Store, &d.m.all.record.value),
+		holderHungUp: d.pollCoordinator(alarm),
 		reviewer:     &d.reviewer,
 	})
 }

@@ -77,6 +77,7 @@ type timers struct {
 	deferSummary bool // batch departures
 	patient      bool // a missing lease may be due to an outage that this participant shared; see reviewer
 	storeMayEnd  bool // the embedded store runs in an evicted process, which may exit at any moment
+	holderHungUp bool // the coordinator may have exited while this member is waiting; see hangUpPoll
 	reviewer     *reviewer
 }
 
@@ -223,6 +224,10 @@ func (m *machine) shouldClaim(t timers) bool {
 	if !m.upToDate() {
 		// The ranks in the vote refer to m.current, and holder to a newer record.
 		return false
+	}
+
+	if t.holderHungUp && !m.public.isNew(m.rank()) { // a new member would not evict the holder; see reviewer.review
+		return true
 	}
 
 	// If this member wants the holder evicted, the holder may be frozen or gone. Taking over avoids waiting for

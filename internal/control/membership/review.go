@@ -16,12 +16,13 @@ import (
 //	no lease                       silent     failed; if it was a suspect, one peer timeout after its last answer
 //	no lease                       answered   suspect; failed after another peer timeout if the group needs it
 //	a lease, but no reaction       refused    failed at once, unless a firewall may be the cause
-//	a lease, but no reaction       silent     failed within seconds if it has also hung up; see vanish.go
+//	a lease, but no reaction       silent     failed within seconds during a recovery, if it has hung up; see vanish.go
 //
 // A member whose process the coordinator can look up on its own host needs no ping, and fails as soon as it is
 // doubtful and has exited.
 //
 // The last two rows are about a member that should have reacted to an abort, or to its own admission, and has not.
+// They also apply to a member that hangs up while another one is waiting; see hangUpPoll.
 //
 // For example, the peer timeout is 10 s, rank 0 is the coordinator, and rank 3 stops renewing its lease at
 // 0 s. The store ends the lease at 10 s. Rank 0 then pings rank 3, which has 1.25 s to answer (leaseGrace):
@@ -65,6 +66,7 @@ type reviewer struct {
 	suspicions map[int]*suspicion // by rank
 	lateSince  map[int]time.Time  // by rank: since when all old members have been waiting for this new one
 	stalled    []int              // the new members that have been given up
+	poll       *hangUpPoll        // nil while no member is waiting
 
 	replaceableAt time.Time // the deadline of awaitsSpare, or zero
 }
@@ -98,6 +100,7 @@ func (r *reviewer) review(t *tally, self *Member, patient bool) {
 		r.suspicions = map[int]*suspicion{}
 		r.lateSince = map[int]time.Time{}
 		r.stalled = nil
+		r.poll = nil
 	}
 	if t.abort.exists() && r.abortedAt.IsZero() {
 		r.abortedAt = now
@@ -110,10 +113,12 @@ func (r *reviewer) review(t *tally, self *Member, patient bool) {
 	selfIsNew := t.isNew(t.record.value.Rank(self.ID))
 	reactionsDue := t.abort.exists() && !selfIsNew && r.alarm.passed(r.abortedAt.Add(r.reactionTime()))
 	needed := t.needsAll()
+	hungUp := r.pollMembers(t)
 	for rank, p := range t.requests {
 		m := &t.record.value.Members[rank]
 		_, missing := slices.BinarySearch(t.missing, rank)
-		mayHaveExited := reactionsDue && p != nil && !p.sawAbort && !m.HostsStore // the store's host runs, or the store would be gone
+		unresponsive := reactionsDue && p != nil && !p.sawAbort
+		mayHaveExited := (unresponsive || hungUp[m.ID] && !selfIsNew) && !m.HostsStore // the store's host runs, or the store would be gone
 		doubtful := p != nil && m.ID != self.ID && (missing || mayHaveExited || r.isLate(rank, r.reactionTime()))
 
 		switch {
@@ -126,8 +131,8 @@ func (r *reviewer) review(t *tally, self *Member, patient bool) {
 				t.fail(rank, LeaseEnded, r.describeSilence("exited, or did not reach the store"))
 			}
 		default:
-			s := r.investigate(t, rank, self, missing)
-			if mayHaveExited && !missing {
+			s := r.investigate(t, rank, self, missing, hungUp)
+			if mayHaveExited && !missing && t.isRecovering() {
 				r.checkVanished(m, s)
 			}
 			if why := r.verdict(m, s, needed, patient); why != "" {
@@ -200,8 +205,8 @@ func (r *reviewer) isLate(rank int, limit time.Duration) bool {
 }
 
 // investigate updates and returns the suspicion about rank, and has the detector ping that member when a ping
-// is due. missing reports whether the member has no lease.
-func (r *reviewer) investigate(t *tally, rank int, self *Member, missing bool) *suspicion {
+// is due. missing reports whether the member has no lease, and hungUp is the result of pollMembers.
+func (r *reviewer) investigate(t *tally, rank int, self *Member, missing bool, hungUp map[string]bool) *suspicion {
 	now := r.alarm.now
 	s := r.suspicions[rank]
 	regainedLease := s != nil && !missing && !s.missingSince.IsZero()
@@ -222,7 +227,7 @@ func (r *reviewer) investigate(t *tally, rank int, self *Member, missing bool) *
 	var control *Member
 	refusalSuffices := missing || r.isLate(rank, 0)
 	if !refusalSuffices {
-		control = t.liveMemberOutside(self.Host)
+		control = t.liveMemberOutside(self.Host, hungUp)
 		if control == nil && m.Host != self.Host && !t.hasHalfOfMembers(self.Host) {
 			// There is no control yet, and this host has fewer than half of the members. It may be the one that is cut
 			// off, and must not evict the majority. As soon as a member on another host acknowledges the abort, there
@@ -285,11 +290,15 @@ func (t *tally) hasHalfOfMembers(host string) bool {
 	return 2*local >= total
 }
 
-// liveMemberOutside returns a member on another host that has reacted to the abort, or nil.
-func (t *tally) liveMemberOutside(host string) *Member {
+// liveMemberOutside returns a member on another host that has reacted to the abort, or that waits for the others if there
+// is no abort. It skips the members in hungUp, and returns nil if no member is left.
+func (t *tally) liveMemberOutside(host string, hungUp map[string]bool) *Member {
 	for rank, p := range t.requests {
 		m := t.record.value.Members[rank]
-		if p != nil && p.sawAbort && m.Host != host {
+		if p == nil || hungUp[m.ID] || m.Host == host {
+			continue
+		}
+		if p.sawAbort || !t.abort.exists() && t.isWaiting(p) {
 			return &m
 		}
 	}

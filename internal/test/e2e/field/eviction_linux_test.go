@@ -87,6 +87,66 @@ func TestContainerExit(t *testing.T) {
 	}
 }
 
+// TestExitDuringRecovery lets rank 1 exit after it has reacted to the crash of rank 3. No call uses its connections
+// anymore, and no lease can expire during the test. Rank 1 is often the coordinator by then, because it has reported
+// the crash.
+func TestExitDuringRecovery(t *testing.T) {
+	tests := []struct {
+		name      string
+		voted     bool // rank 1 exits inside Shrink, and not before it
+		container bool // its address disappears too
+	}{
+		{name: "before its vote"},
+		{name: "before its vote, in a container", container: true},
+		{name: "after its vote", voted: true},
+		{name: "after its vote, in a container", voted: true, container: true},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			n := newNetwork(t, 4)
+			plan := endless
+			plan.Shrink = true
+			plan.PeerTimeout = time.Hour
+
+			j := harness.NewTestJob(t, "job", plan, n.Hosts...)
+			require.NoError(t, j.Start(1, 2, 3))
+			victim := j.Ranks[1]
+			crasher := j.Ranks[3]
+
+			// The slow rank does not call Shrink yet, so the recovery is still under way at the exit. The crasher stalls
+			// after the same step, so that some rank is waiting for it.
+			slow := victim
+			if test.voted {
+				slow = j.Ranks[2]
+			}
+			slow.Stall()
+			crasher.Stall()
+			require.NoError(t, j.Start(0))
+			expect(t, 30*time.Second, harness.Stalled, slow, crasher)
+
+			crasher.Kill()
+			expect(t, 30*time.Second, harness.Failed, j.Ranks[0])
+			sleep.For(t.Context(), time.Second) // no event shows that the victim has written to the store
+
+			victim.Kill()
+			expectExit(t, victim)
+			if test.container {
+				require.NoError(t, n.Unplug(n.Hosts[1]))
+			}
+			if test.voted {
+				slow.Unstall()
+			}
+
+			survivors := j.Except(1, 3)
+			for _, shrunk := range expect(t, 10*time.Second, harness.Shrunk, survivors...) {
+				assert.Len(t, shrunk.Members, len(survivors))
+			}
+			j.Stop()
+			expect(t, 30*time.Second, harness.Done, survivors...)
+		})
+	}
+}
+
 // TestResetConnectionsCostNoRank ends the connections of rank 2 just before a recovery, as a proxy does when it restarts.
 // That rank seems to have hung up and shows no reaction, but its host still answers.
 func TestResetConnectionsCostNoRank(t *testing.T) {

@@ -29,6 +29,7 @@ const (
 	Failed      Kind = "failed"      // a call returned an error
 	WrongResult Kind = "wrong"       // a call succeeded, but its result failed verification
 	Hanging     Kind = "hanging"     // Plan.HangInOpen has taken effect
+	Stalled     Kind = "stalled"     // Rank.Stall has taken effect
 	Watching    Kind = "watching"    // Plan.Watch has started
 	Overwritten Kind = "overwritten" // another rank wrote to the watched buffer
 	Reported    Kind = "reported"    // the workload called Worker.Report

@@ -221,11 +221,21 @@ func (t *trainer) runSteps(ctx context.Context, g *allreduce.Group, buffer *buff
 		}
 
 		time.Sleep(t.plan.Pause)
-		for t.command.Load().Stall {
-			time.Sleep(pollInterval)
-		}
+		t.stallIfTold()
 	}
 	return nil, nil
+}
+
+// stallIfTold implements Rank.Stall.
+func (t *trainer) stallIfTold() {
+	if !t.command.Load().Stall {
+		return
+	}
+
+	t.emit(Event{Kind: Stalled})
+	for t.command.Load().Stall {
+		time.Sleep(pollInterval)
+	}
 }
 
 func (t *trainer) injectPlannedFault() {
