@@ -46,13 +46,13 @@ func (n *Node) noteHangUp() {
 	}
 }
 
-// A hangUpPoll asks the built-in store at intervals which of some members have hung up. It exists only while a member is
-// waiting for the others. The session's lock guards it.
+// A hangUpPoll asks the built-in store at intervals which of some members have hung up. It exists only during a
+// recovery. At other times, a short disruption by a firewall must not cost a member its place. The session's lock guards it.
 //
 // Suppose that rank 2 crashes, and that rank 3 acknowledges the abort and then exits with log.Fatal. The others wait in
 // Shrink for its vote. No call uses its data connections anymore, so without a poll, only the end of its lease would
 // reveal the exit. The same holds for a member that exits while the next generation is connecting. The coordinator
-// therefore polls all members, and each waiting member polls the coordinator.
+// therefore polls all members, and each waiting member polls the coordinator in order to take over its role.
 type hangUpPoll struct {
 	family  *family
 	lineage lineage
@@ -93,9 +93,18 @@ func (p *hangUpPoll) result(alarm *alarm) map[string]bool {
 	return p.hungUp
 }
 
-// pollMembers returns the IDs of the members that have hung up while another one is waiting.
+// awaitsRecovery reports whether the member with the request p is waiting for the others in an aborted generation, or
+// whether Shrink or Grow is still connecting the generation.
+func (v *view) awaitsRecovery(p *presence) bool {
+	if v.abort.exists() {
+		return v.isWaiting(p)
+	}
+	return !v.record.value.First && !v.gathered.value.confirmed()
+}
+
+// pollMembers returns the IDs of the members that have hung up during a recovery.
 func (r *reviewer) pollMembers(t *tally) map[string]bool {
-	if !t.anyPresent(t.isWaiting) {
+	if !t.anyPresent(t.awaitsRecovery) {
 		r.poll = nil
 		return nil
 	}
@@ -106,19 +115,19 @@ func (r *reviewer) pollMembers(t *tally) map[string]bool {
 	return r.poll.result(r.alarm)
 }
 
-// pollCoordinator reports whether the coordinator has hung up while this member is waiting. The caller holds d.mu.
+// pollCoordinator reports whether the coordinator has hung up during a recovery. The caller holds d.mu.
 func (d *driver) pollCoordinator(alarm *alarm) bool {
 	m := &d.m
 	claim := &m.public.coordinator
 	record := &m.public.record.value
 	holder := record.Rank(claim.value)
-	waiting := m.joined() && m.upToDate() && m.public.isWaiting(&m.request)
+	waiting := m.joined() && m.upToDate() && m.public.awaitsRecovery(&m.request)
 	if !waiting || holder < 0 || m.coordinating() {
 		d.poll = nil
 		return false
 	}
 
-	// A member that has claimed the role again has reconnected, so an older result does not count.
+	// An older result does not count after a new claim. That claim is of another member, or of one that has reconnected.
 	if d.poll == nil || d.polledClaim != claim.revision {
 		d.poll = &hangUpPoll{family: d.family, lineage: d.lineage, members: record.Members[holder : holder+1], endedAt: alarm.now}
 		d.polledClaim = claim.revision

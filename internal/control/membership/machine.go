@@ -77,7 +77,7 @@ type timers struct {
 	deferSummary bool // batch departures
 	patient      bool // a missing lease may be due to an outage that this participant shared; see reviewer
 	storeMayEnd  bool // the embedded store runs in an evicted process, which may exit at any moment
-	holderHungUp bool // the coordinator may have exited while this member is waiting; see hangUpPoll
+	holderHungUp bool // the coordinator may have exited during a recovery; see hangUpPoll
 	reviewer     *reviewer
 }
 

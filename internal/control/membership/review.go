@@ -16,13 +16,13 @@ import (
 //	no lease                       silent     failed; if it was a suspect, one peer timeout after its last answer
 //	no lease                       answered   suspect; failed after another peer timeout if the group needs it
 //	a lease, but no reaction       refused    failed at once, unless a firewall may be the cause
-//	a lease, but no reaction       silent     failed within seconds during a recovery, if it has hung up; see vanish.go
+//	a lease, but no reaction       silent     failed within seconds if it has also hung up; see vanish.go
 //
 // A member whose process the coordinator can look up on its own host needs no ping, and fails as soon as it is
 // doubtful and has exited.
 //
 // The last two rows are about a member that should have reacted to an abort, or to its own admission, and has not.
-// They also apply to a member that hangs up while another one is waiting; see hangUpPoll.
+// They also apply to a member that hangs up later in a recovery; see hangUpPoll.
 //
 // For example, the peer timeout is 10 s, rank 0 is the coordinator, and rank 3 stops renewing its lease at
 // 0 s. The store ends the lease at 10 s. Rank 0 then pings rank 3, which has 1.25 s to answer (leaseGrace):
@@ -66,7 +66,7 @@ type reviewer struct {
 	suspicions map[int]*suspicion // by rank
 	lateSince  map[int]time.Time  // by rank: since when all old members have been waiting for this new one
 	stalled    []int              // the new members that have been given up
-	poll       *hangUpPoll        // nil while no member is waiting
+	poll       *hangUpPoll        // nil unless a member is waiting for a recovery
 
 	replaceableAt time.Time // the deadline of awaitsSpare, or zero
 }
@@ -107,9 +107,9 @@ func (r *reviewer) review(t *tally, self *Member, patient bool) {
 	}
 
 	// After an abort, each live member acknowledges it in its key. A member that has not done so after
-	// reactionTime is pinged, which finds a crashed process long before its lease expires. A coordinator that is
-	// itself new skips this check. The refusals may be due to its own network, and a joining rank must not cost
-	// an old member its place.
+	// reactionTime is pinged, which finds a crashed process long before its lease expires. So is a member that
+	// hangs up later. A coordinator that is itself new skips these checks. The refusals may be due to its own network,
+	// and a joining rank must not cost an old member its place.
 	selfIsNew := t.isNew(t.record.value.Rank(self.ID))
 	reactionsDue := t.abort.exists() && !selfIsNew && r.alarm.passed(r.abortedAt.Add(r.reactionTime()))
 	needed := t.needsAll()
@@ -132,7 +132,7 @@ func (r *reviewer) review(t *tally, self *Member, patient bool) {
 			}
 		default:
 			s := r.investigate(t, rank, self, missing, hungUp)
-			if mayHaveExited && !missing && t.isRecovering() {
+			if mayHaveExited && !missing {
 				r.checkVanished(m, s)
 			}
 			if why := r.verdict(m, s, needed, patient); why != "" {
@@ -290,15 +290,14 @@ func (t *tally) hasHalfOfMembers(host string) bool {
 	return 2*local >= total
 }
 
-// liveMemberOutside returns a member on another host that has reacted to the abort, or that waits for the others if there
-// is no abort. It skips the members in hungUp, and returns nil if no member is left.
+// liveMemberOutside returns a member on another host that is not in hungUp and has reacted to any abort, or nil.
 func (t *tally) liveMemberOutside(host string, hungUp map[string]bool) *Member {
 	for rank, p := range t.requests {
 		m := t.record.value.Members[rank]
 		if p == nil || hungUp[m.ID] || m.Host == host {
 			continue
 		}
-		if p.sawAbort || !t.abort.exists() && t.isWaiting(p) {
+		if p.sawAbort || !t.abort.exists() {
 			return &m
 		}
 	}

@@ -12,7 +12,7 @@ import (
 // disappears together with its process, so the ping is as silent as during an outage. The difference is that the kernel
 // has closed the connections of the process first. A member has therefore vanished if all of these hold:
 //
-//   - The group is recovering from a failure. Only then does the reviewer call checkVanished.
+//   - The group is aborted, or its next generation is connecting. Only then does the reviewer call checkVanished.
 //   - It has hung up; see hangup.go.
 //   - Its address does not even answer a connection request. If a proxy or a firewall has ended the connection instead,
 //     the kernel of the member still answers, however busy the process is.
@@ -20,12 +20,6 @@ import (
 // vanishTime returns how long the address of a member that has hung up must be silent. By default, that is the time for
 // four connection requests.
 func vanishTime(peerTimeout time.Duration) time.Duration { return CappedTimeout(peerTimeout) / 5 }
-
-// isRecovering reports whether the generation is aborted, or follows an eviction and is connecting itself or a subgroup.
-func (t *tally) isRecovering() bool {
-	followsEviction := len(t.record.value.Evicted) > 0
-	return t.abort.exists() || followsEviction && t.anyPresent(t.isGathering)
-}
 
 // checkVanished sets s.vanished in the background if m has vanished. It repeats the check at intervals. The caller holds
 // the session's lock.

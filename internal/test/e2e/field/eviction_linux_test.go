@@ -93,13 +93,13 @@ func TestContainerExit(t *testing.T) {
 func TestExitDuringRecovery(t *testing.T) {
 	tests := []struct {
 		name      string
-		voted     bool // rank 1 exits inside Shrink, and not before it
-		container bool // its address disappears too
+		slow      int  // the rank that has not called Shrink at the exit
+		container bool // the address of rank 1 disappears too
 	}{
-		{name: "before its vote"},
-		{name: "before its vote, in a container", container: true},
-		{name: "after its vote", voted: true},
-		{name: "after its vote, in a container", voted: true, container: true},
+		{name: "before its vote", slow: 1},
+		{name: "before its vote, in a container", slow: 1, container: true},
+		{name: "after its vote", slow: 2},
+		{name: "after its vote, in a container", slow: 2, container: true},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -109,33 +109,15 @@ func TestExitDuringRecovery(t *testing.T) {
 			plan.PeerTimeout = time.Hour
 
 			j := harness.NewTestJob(t, "job", plan, n.Hosts...)
-			require.NoError(t, j.Start(1, 2, 3))
+			crashBesideSlowRank(t, j, test.slow)
+
 			victim := j.Ranks[1]
-			crasher := j.Ranks[3]
-
-			// The slow rank does not call Shrink yet, so the recovery is still under way at the exit. The crasher stalls
-			// after the same step, so that some rank is waiting for it.
-			slow := victim
-			if test.voted {
-				slow = j.Ranks[2]
-			}
-			slow.Stall()
-			crasher.Stall()
-			require.NoError(t, j.Start(0))
-			expect(t, 30*time.Second, harness.Stalled, slow, crasher)
-
-			crasher.Kill()
-			expect(t, 30*time.Second, harness.Failed, j.Ranks[0])
-			sleep.For(t.Context(), time.Second) // no event shows that the victim has written to the store
-
 			victim.Kill()
 			expectExit(t, victim)
 			if test.container {
 				require.NoError(t, n.Unplug(n.Hosts[1]))
 			}
-			if test.voted {
-				slow.Unstall()
-			}
+			j.Ranks[2].Unstall()
 
 			survivors := j.Except(1, 3)
 			for _, shrunk := range expect(t, 10*time.Second, harness.Shrunk, survivors...) {
@@ -170,4 +152,43 @@ func TestResetConnectionsCostNoRank(t *testing.T) {
 		assert.Len(t, shrunk.Members, len(survivors))
 	}
 	assert.Equal(t, 1, strings.Count(j.Ranks[0].Output(), "evicted rank"))
+}
+
+// TestResetConnectionsCostNoVoter ends the connections of rank 2 while it is waiting in Shrink for rank 1.
+func TestResetConnectionsCostNoVoter(t *testing.T) {
+	h := newHosts(t, 4)
+	plan := endless
+	plan.Shrink = true
+	plan.PeerTimeout = time.Hour
+
+	j := harness.NewTestJob(t, "job", plan, h...)
+	crashBesideSlowRank(t, j, 1)
+
+	j.Ranks[2].Freeze() // so that it cannot reconnect
+	require.NoError(t, harness.ResetConnections(h[2]))
+	sleep.For(t.Context(), 6*time.Second) // twice as long as it takes to notice a vanished address
+	j.Ranks[2].Thaw()
+	j.Ranks[1].Unstall()
+
+	survivors := j.Except(3)
+	for _, shrunk := range expect(t, 30*time.Second, harness.Shrunk, survivors...) {
+		assert.Len(t, shrunk.Members, len(survivors))
+	}
+}
+
+// crashBesideSlowRank starts a job of four ranks, kills rank 3, and returns when the others have reacted. The slow rank,
+// which must not be rank 0, calls Shrink only after Unstall.
+func crashBesideSlowRank(t *testing.T, j *harness.Job, slow int) {
+	t.Helper()
+
+	// Both ranks stall after the first step, so some other rank is waiting for rank 3 when it crashes.
+	require.NoError(t, j.Start(1, 2, 3))
+	j.Ranks[slow].Stall()
+	j.Ranks[3].Stall()
+	require.NoError(t, j.Start(0))
+	expect(t, 30*time.Second, harness.Stalled, j.Ranks[slow], j.Ranks[3])
+
+	j.Ranks[3].Kill()
+	expect(t, 30*time.Second, harness.Failed, j.Except(slow, 3)...)
+	sleep.For(t.Context(), time.Second) // no event shows that a rank has written to the store
 }
