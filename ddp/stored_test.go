@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/ddp"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // storedTensors returns the state in testdata/checkpoint-v1.zip.
@@ -40,7 +41,7 @@ func (r *receiver) Restore(tensors []ddp.Tensor) error {
 func TestStoredCheckpointVersion1(t *testing.T) {
 	data, err := os.ReadFile("testdata/checkpoint-v1.zip")
 	require.NoError(t, err)
-	dir := t.TempDir()
+	dir := testenv.TempDir(t)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "checkpoint-1-42.zip"), data, 0o600))
 
 	cleared := storedTensors()
