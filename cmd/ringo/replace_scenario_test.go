@@ -21,6 +21,9 @@ func replaceExcluded(freeze bool) error {
 
 	if g.Generation() == 1 {
 		if g.Rank() == 1 {
+			if err := os.WriteFile("joined", nil, 0o644); err != nil {
+				return err
+			}
 			if freeze {
 				_ = syscall.Kill(os.Getpid(), syscall.SIGSTOP)
 			}
@@ -28,6 +31,7 @@ func replaceExcluded(freeze bool) error {
 		}
 
 		defer g.Close()
+		awaitFiles("joined", 1) // a rank that is evicted within Join would start over
 		if freeze {
 			g, err = g.Recover(ctx, g.Barrier(ctx))
 		} else {
