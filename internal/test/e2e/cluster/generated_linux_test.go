@@ -15,6 +15,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/emulator"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/transport"
 )
 
 var numClusters = flag.Int("clusters", 3, "number of generated clusters")
@@ -188,6 +189,20 @@ func (o *oracle) isDecidable(host int, p emulator.Port) bool {
 	return !suspect || (witnessed && p.NUMA < h.NumRanks())
 }
 
+// keptPorts returns the ports next to the rank's GPU, except one that it has ceded to a GPU without a port. The rank
+// does not need GPUDirect on that port, so a fault there causes no fallback.
+func (o *oracle) keptPorts(rank int, nics []transport.NIC) []int {
+	k := o.ranks[rank]
+	kept := slices.Clone(k.near)
+	for other, neighbor := range o.ranks {
+		borrows := neighbor.Host == k.Host && len(neighbor.near) == 0
+		if borrows && nics[other].Name != nics[rank].Name {
+			kept = slices.DeleteFunc(kept, func(port int) bool { return k.host.PortName(port) == nics[other].Name })
+		}
+	}
+	return kept
+}
+
 // checkWarnings checks that every warning has a reason. A fault of the network is named once by the job, and
 // one within a host once by each process that it affects.
 func (o *oracle) checkWarnings(t *testing.T, r result) {
@@ -195,8 +210,9 @@ func (o *oracle) checkWarnings(t *testing.T, r result) {
 		assert.LessOrEqual(t, len(warningsOf(r, code)), 1, "warnings of %s", code)
 	}
 
+	nics := r.steps[0][0].Info.NICs
 	for rank, k := range o.ranks {
-		for _, code := range k.gpuDirectCauses(k.near) {
+		for _, code := range k.gpuDirectCauses(o.keptPorts(rank, nics)) {
 			assert.NotEmpty(t, warningsOf(r, code), "warnings of %s for rank %d", code, rank)
 		}
 
