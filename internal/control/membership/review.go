@@ -2,6 +2,7 @@ package membership
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 )
@@ -156,7 +157,8 @@ func (r *reviewer) revokeEvicted(next *Record) {
 
 	f := r.family
 	l := r.lineage
-	for _, s := range r.suspicions {
+	for _, rank := range slices.Sorted(maps.Keys(r.suspicions)) { // a fixed order keeps simulations repeatable
+		s := r.suspicions[rank]
 		if (s.exited || s.vanished) && next.Rank(s.member.ID) < 0 {
 			f.detector.tasks.start(func() {
 				_ = f.session.revokeLeaseOf(l, s.member, CappedTimeout(f.ttl)/4) // on failure, the lease expires
