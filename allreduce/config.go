@@ -16,7 +16,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/flight"
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
-	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
+	"github.com/ringo-ccl/ringo/allreduce/internal/progress"
 	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
 	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/control/launcher"
@@ -169,7 +169,7 @@ type Config struct {
 
 	// Join derives these fields.
 	ledger        *record.Ledger       // shared by all groups that derive from one Join
-	progress      *lifecycle.Progress  // likewise
+	progress      *progress.Set        // likewise
 	launch        launcher.Launch      // how to open the store; its rank may be the launcher's, and not Rank
 	location      string               // of this process in the cluster, or ""
 	dumpNames     *flight.DumpNames    // set by Join

@@ -12,9 +12,9 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/allreduce/internal/flight"
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
-	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
+	"github.com/ringo-ccl/ringo/allreduce/internal/progress"
 	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/net/extension"
@@ -65,9 +65,9 @@ type Group struct {
 	p2p        *p2p.Engine            // runs sends and receives, without mu
 	recorder   *flight.Recorder
 	log        *record.Log
-	ledger     *record.Ledger      // cfg.ledger, which every call reads
-	progress   *lifecycle.Progress // cfg.progress
-	hooks      testhook.Group      // nil except under package allreducetest
+	ledger     *record.Ledger // cfg.ledger, which every call reads
+	progress   *progress.Set  // cfg.progress
+	hooks      testhook.Group // nil except under package allreducetest
 
 	// These fields are safe for concurrent use.
 	splits           atomic.Uint64           // number of calls of Split and Sub
@@ -80,7 +80,7 @@ type Group struct {
 	closed           chan struct{} // closed when that call returns
 
 	// mu is held while a collective runs. It guards the transports and the fields below.
-	mu       lifecycle.Mutex
+	mu       progress.Mutex
 	last     boundCall // of the latest non-persistent collective
 	barrier  *prepared // created on first use
 	inFlight inFlight
@@ -91,7 +91,7 @@ type Group struct {
 // aborted and may lack a runner. The group then serves only to report that error and to Shrink.
 func newGroup(cfg *Config, conns *bootstrap.Connections) *Group {
 	g := &Group{
-		mu:       lifecycle.NewMutex(),
+		mu:       progress.NewMutex(),
 		cfg:      cfg,
 		ledger:   cfg.ledger,
 		progress: cfg.progress,

@@ -10,8 +10,8 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/bootstrap"
 	"github.com/ringo-ccl/ringo/allreduce/internal/flight"
-	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 	"github.com/ringo-ccl/ringo/allreduce/internal/locality"
+	"github.com/ringo-ccl/ringo/allreduce/internal/progress"
 	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
 	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/control/launcher"
@@ -92,7 +92,7 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 
 	c.dumpNames = &flight.DumpNames{Root: c.Name, Prefix: c.dumpPrefix()}
 	c.ledger = record.NewLedger(observe.Now())
-	c.progress = lifecycle.NewProgress(cmp.Or(testhook.HandoffDelay(c.hookHolder), lifecycle.HandoffDelay))
+	c.progress = progress.NewSet(cmp.Or(testhook.HandoffDelay(c.hookHolder), progress.HandoffDelay))
 	g := newGroup(&c, conns)
 	g.logJoin()
 	return g, nil

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
+	"github.com/ringo-ccl/ringo/allreduce/internal/progress"
 	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/observe"
 )
@@ -33,7 +33,7 @@ type queue struct {
 	hasRemoteRanks bool // constant; see pipeline.Runner.HasRemoteRanks
 
 	// The Tracker's lock guards the following fields.
-	lifecycle.Tracker
+	progress.Tracker
 	head, tail      *Work
 	spare           []*Request // for the copies of queued requests, so that a Work does not have to hold one
 	running         bool       // head is running
@@ -68,7 +68,7 @@ const (
 )
 
 // largeRequest is the buffer size in bytes from which enqueue starts the worker at once. A smaller collective
-// is first left for the caller to run in Wait, and goes to the worker only when lifecycle.Progress hands it
+// is first left for the caller to run in Wait, and goes to the worker only when progress.Set hands it
 // off. For a large collective, waking the worker is a negligible cost, even if Wait follows at once.
 const largeRequest = 16 << 20
 
@@ -130,7 +130,7 @@ func (q *queue) retain(r *Request) *Request {
 	return request
 }
 
-// Expire implements [lifecycle.Owner]. It is called when the context of a queued collective has ended with err.
+// Expire implements [progress.Owner]. It is called when the context of a queued collective has ended with err.
 // It aborts the group instead of dropping the collective, because the other ranks would wait for it forever.
 func (c *queuedCollective) Expire(err error) {
 	g := c.g
@@ -373,7 +373,7 @@ func (q *queue) startWorker() {
 	}
 }
 
-// ensureDriver tells lifecycle.Progress if collectives are queued and no goroutine is running them, so that
+// ensureDriver tells progress.Set if collectives are queued and no goroutine is running them, so that
 // Progress eventually starts the worker. While a collective is running, it does nothing, because runNext calls
 // ensureDriver again afterward. The caller holds the lock.
 func (q *queue) ensureDriver() {
@@ -382,10 +382,10 @@ func (q *queue) ensureDriver() {
 	}
 }
 
-// DriveInBackground implements [lifecycle.Driver].
+// DriveInBackground implements [progress.Scheduler].
 func (q *queue) DriveInBackground() { q.startWorker() }
 
-// TakeCallerProgress implements [lifecycle.Driver].
+// TakeCallerProgress implements [progress.Scheduler].
 func (q *queue) TakeCallerProgress() bool {
 	advanced := q.advanced
 	q.advanced = false

@@ -7,9 +7,9 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
-	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
+	"github.com/ringo-ccl/ringo/allreduce/internal/progress"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/mem"
@@ -159,11 +159,11 @@ func (r *Request) usesDevice() bool {
 
 // resources returns what a started run of r must keep in use until it completes. Normally that is a hold on the
 // buffers, which makes Free fail. A persistent request already holds its buffers, so its run is only counted.
-func (r *Request) resources() lifecycle.Resources {
+func (r *Request) resources() progress.Resources {
 	if p := r.persistent; p != nil {
-		return lifecycle.Resources{Runs: &p.runs}
+		return progress.Resources{Runs: &p.runs}
 	}
-	return lifecycle.Resources{Hold: r.hold(nil)}
+	return progress.Resources{Hold: r.hold(nil)}
 }
 
 // hold prevents the buffers of r from being freed, and returns list extended by them.

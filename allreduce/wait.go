@@ -4,23 +4,23 @@ import (
 	"context"
 	"runtime"
 
-	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
+	"github.com/ringo-ccl/ringo/allreduce/internal/progress"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-// A collectiveWait tells lifecycle.Progress when a caller is blocked in a collective, so that Progress can run
+// A collectiveWait tells progress.Set when a caller is blocked in a collective, so that Progress can run
 // other started work in the background meanwhile. The wait lasts from the first time that the runner has to
 // wait until the collective ends. Most small collectives never have to wait. A collectiveWait is guarded by
 // Group.mu.
 type collectiveWait struct {
-	progress *lifecycle.Progress
-	wait     lifecycle.Wait
+	progress *progress.Set
+	wait     progress.Wait
 
 	// These are set only while the queue runs a collective.
 	onWorker bool         // the worker runs it, so no caller waits here
 	timed    bool         // others are queued behind it, so runNext needs long
 	since    observe.Time // when the wait began, if it is timed
-	long     bool         // a timed wait has lasted for lifecycle.HandoffDelay
+	long     bool         // a timed wait has lasted for progress.HandoffDelay
 }
 
 // reset prepares w for the next collectives.
@@ -40,7 +40,7 @@ func (w *collectiveWait) begin() {
 		w.since = observe.Now()
 	}
 	if handedOff := w.wait.Begin(w.progress); handedOff {
-		runtime.Gosched() // see lifecycle.Progress.BeginWait
+		runtime.Gosched() // see progress.Set.BeginWait
 	}
 }
 
@@ -50,7 +50,7 @@ func (w *collectiveWait) end() {
 		return
 	}
 
-	if w.timed && observe.Now().Sub(w.since) >= lifecycle.HandoffDelay {
+	if w.timed && observe.Now().Sub(w.since) >= progress.HandoffDelay {
 		w.long = true
 	}
 	w.wait.End()

@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
-	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
 	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
+	"github.com/ringo-ccl/ringo/allreduce/internal/progress"
 	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/observe"
 )
@@ -14,7 +14,7 @@ import (
 // Work is the handle of a started request. It is safe for concurrent use.
 type Work struct {
 	g  *Group
-	op lifecycle.Operation
+	op progress.Operation
 	// watched is set from a call of Done before the completion until the next call of Wait.
 	watched atomic.Bool
 	// measuresOverlap is set from the start of a large request until the first call of Wait, which takes started.

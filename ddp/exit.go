@@ -5,13 +5,13 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/ringo-ccl/ringo/internal/control/progress"
+	"github.com/ringo-ccl/ringo/internal/control/leasedir"
 )
 
 // StatusStopped is the exit status of a rank whose job has stopped on request and has work left. It keeps
 // a script such as "train && publish" from continuing, but Ringo's launchers do not take it for a failure.
 // Its value, 75, is EX_TEMPFAIL of sysexits.h.
-const StatusStopped = progress.StatusStopped
+const StatusStopped = leasedir.StatusStopped
 
 // Exit ends the process with the status for err, the result of training:
 //

@@ -10,7 +10,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/control/env"
-	"github.com/ringo-ccl/ringo/internal/control/progress"
+	"github.com/ringo-ccl/ringo/internal/control/leasedir"
 )
 
 // ReportLoss gives the training loss of the latest step to the job's scheduler, such as "ringsim deploy".
@@ -33,12 +33,12 @@ const (
 	reportInterval = time.Second
 )
 
-// A schedulerClient connects a job to its scheduler; see package progress. To spare a shared file system, only
+// A schedulerClient connects a job to its scheduler; see package leasedir. To spare a shared file system, only
 // the current rank 0 uses the directory, and steps never wait for it.
 //
 // The methods do nothing on a nil client, which a job without a scheduler has. They are for the job's goroutine.
 type schedulerClient struct {
-	dir    progress.Dir
+	dir    leasedir.Dir
 	logger *slog.Logger
 	warned sync.Once
 
@@ -49,7 +49,7 @@ type schedulerClient struct {
 	leading   bool // this is rank 0
 	step      int
 	steps     int
-	firstLoss *progress.Report // until it is sent; schedulers relate the other losses to it
+	firstLoss *leasedir.Report // until it is sent; schedulers relate the other losses to it
 	hasLoss   bool             // there has been a first loss
 	lossSum   float64          // since the latest report
 	losses    int              // in lossSum
@@ -64,7 +64,7 @@ var firstGroups sync.Map
 // process can have several Jobs, but the scheduler knows only one. A Job that uses the launcher's own group may
 // report. A Job whose group has the launcher's ranks under another name may report only if it is the first in
 // this process to ask, because the program may have no Job with the launcher's group.
-func speaksForJob(c *allreduce.Config, dir progress.Dir) bool {
+func speaksForJob(c *allreduce.Config, dir leasedir.Dir) bool {
 	group := launcherGroupOf(c)
 	scope := group.Scope(os.Getenv)
 	if scope < env.Ranks {
@@ -77,12 +77,12 @@ func speaksForJob(c *allreduce.Config, dir progress.Dir) bool {
 
 // newSchedulerClient returns the client that the environment describes for a job with the group c, or nil.
 func newSchedulerClient(c *allreduce.Config, logger *slog.Logger) (*schedulerClient, error) {
-	dir := progress.Dir(os.Getenv(progress.Variable))
+	dir := leasedir.Dir(os.Getenv(leasedir.Variable))
 	if dir == "" || !speaksForJob(c, dir) {
 		return nil, nil
 	}
 	if err := dir.Append(); err != nil { // without reports, this only checks access
-		return nil, fmt.Errorf("ddp: %s: %w; give all ranks access to the scheduler's directory", progress.Variable, err)
+		return nil, fmt.Errorf("ddp: %s: %w; give all ranks access to the scheduler's directory", leasedir.Variable, err)
 	}
 	return &schedulerClient{dir: dir, logger: logger}, nil
 }
@@ -112,7 +112,7 @@ func (s *schedulerClient) poll(stop func(), closing <-chan struct{}) {
 			}
 
 			if time.Since(reportedAt) >= reportInterval {
-				s.send(progress.Running)
+				s.send(leasedir.Running)
 				reportedAt = time.Now()
 			}
 		}
@@ -162,7 +162,7 @@ func (s *schedulerClient) addLoss(loss float64, steps int) {
 	switch {
 	case !s.leading: // only set hasLoss, so that a later rank 0 does not report a second first loss
 	case !s.hasLoss:
-		s.firstLoss = &progress.Report{Kind: progress.Running, Step: s.step, Steps: steps, Loss: loss}
+		s.firstLoss = &leasedir.Report{Kind: leasedir.Running, Step: s.step, Steps: steps, Loss: loss}
 	default:
 		s.lossSum += loss
 		s.losses++
@@ -178,13 +178,13 @@ func (s *schedulerClient) reportStop() {
 	}
 	s.close()
 	s.stopped = true
-	s.send(progress.Stopped)
+	s.send(leasedir.Stopped)
 }
 
 // reportSave tells the scheduler that a stopped job has a checkpoint, whatever becomes of its exit status.
 func (s *schedulerClient) reportSave() {
 	if s != nil && s.stopped {
-		s.send(progress.Saved)
+		s.send(leasedir.Saved)
 	}
 }
 
@@ -196,7 +196,7 @@ func (s *schedulerClient) send(kind string) {
 }
 
 // takeReports returns a report of the given kind, after that of the first loss if it is still unsent.
-func (s *schedulerClient) takeReports(kind string) (reports []progress.Report) {
+func (s *schedulerClient) takeReports(kind string) (reports []leasedir.Report) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -211,12 +211,12 @@ func (s *schedulerClient) takeReports(kind string) (reports []progress.Report) {
 	}
 	s.lossSum = 0
 	s.losses = 0
-	return append(reports, progress.Report{Kind: kind, Step: s.step, Steps: s.steps, Loss: loss})
+	return append(reports, leasedir.Report{Kind: kind, Step: s.step, Steps: s.steps, Loss: loss})
 }
 
 // warnOf logs the first error. Training goes on, and the scheduler terminates a job that fails to stop.
 func (s *schedulerClient) warnOf(err error) {
 	if err != nil {
-		s.warned.Do(func() { s.logger.Warn("cannot reach the scheduler through "+progress.Variable, "cause", err) })
+		s.warned.Do(func() { s.logger.Warn("cannot reach the scheduler through "+leasedir.Variable, "cause", err) })
 	}
 }

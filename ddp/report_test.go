@@ -12,15 +12,15 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/internal/control/progress"
+	"github.com/ringo-ccl/ringo/internal/control/leasedir"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // TestSchedulerStopsJob revokes the lease after the first rank 0 has left, so its successor must notice.
 func TestSchedulerStopsJob(t *testing.T) {
-	dir := progress.Dir(testenv.TempDir(t))
+	dir := leasedir.Dir(testenv.TempDir(t))
 	require.NoError(t, dir.Create())
-	t.Setenv(progress.Variable, string(dir))
+	t.Setenv(leasedir.Variable, string(dir))
 
 	var stoppedAt [2]int
 	newCluster(t, Config{}).run(3, func(ctx context.Context, j *Job) {
@@ -46,7 +46,7 @@ func TestSchedulerStopsJob(t *testing.T) {
 	reports, _, err := dir.Read(0)
 	require.NoError(t, err)
 	require.GreaterOrEqual(t, len(reports), 2)
-	for i, kind := range []string{progress.Stopped, progress.Saved} {
+	for i, kind := range []string{leasedir.Stopped, leasedir.Saved} {
 		r := reports[len(reports)-2+i]
 		assert.Equal(t, kind, r.Kind)
 		assert.Equal(t, [2]int{r.Step, r.Step}, stoppedAt)
@@ -60,15 +60,15 @@ func TestReportsHoldTheFirstLossAndThenMeans(t *testing.T) {
 		j.ReportLoss(loss, 10)
 	}
 
-	assert.Equal(t, []progress.Report{
-		{Kind: progress.Running, Step: 1, Steps: 10, Loss: 8},
-		{Kind: progress.Running, Step: 3, Steps: 10, Loss: 3},
-	}, j.scheduler.takeReports(progress.Running))
-	assert.True(t, math.IsNaN(j.scheduler.takeReports(progress.Running)[0].Loss))
+	assert.Equal(t, []leasedir.Report{
+		{Kind: leasedir.Running, Step: 1, Steps: 10, Loss: 8},
+		{Kind: leasedir.Running, Step: 3, Steps: 10, Loss: 3},
+	}, j.scheduler.takeReports(leasedir.Running))
+	assert.True(t, math.IsNaN(j.scheduler.takeReports(leasedir.Running)[0].Loss))
 }
 
 func TestJoinNeedsTheSchedulersDirectory(t *testing.T) {
-	t.Setenv(progress.Variable, testenv.TempDir(t))
+	t.Setenv(leasedir.Variable, testenv.TempDir(t))
 	_, err := Join(t.Context(), Config{})
 	assert.ErrorContains(t, err, "give all ranks access to the scheduler's directory")
 }
@@ -76,9 +76,9 @@ func TestJoinNeedsTheSchedulersDirectory(t *testing.T) {
 func TestOnlyOneGroupSpeaksToTheScheduler(t *testing.T) {
 	t.Setenv("RINGO_RANK", "0")
 	t.Setenv("RINGO_WORLD_SIZE", "2")
-	dir := progress.Dir(testenv.TempDir(t))
+	dir := leasedir.Dir(testenv.TempDir(t))
 	require.NoError(t, dir.Create())
-	t.Setenv(progress.Variable, string(dir))
+	t.Setenv(leasedir.Variable, string(dir))
 
 	for _, step := range []struct {
 		group allreduce.Config

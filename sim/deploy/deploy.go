@@ -20,7 +20,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/ringo-ccl/ringo/internal/control/progress"
+	"github.com/ringo-ccl/ringo/internal/control/leasedir"
 	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/sim"
 )
@@ -92,7 +92,7 @@ type executor struct {
 // An update is a job's report, a measurement of its traffic or, without either, the end of its lease.
 type update struct {
 	lease   *lease
-	report  *progress.Report
+	report  *leasedir.Report
 	traffic *placement.Job
 	err     error // why the command failed
 }
@@ -178,8 +178,8 @@ func (e *executor) handle(u update) *sim.Report {
 
 	l := u.lease
 	l.step = max(l.step, u.report.Step)
-	l.saved = l.saved || u.report.Kind == progress.Saved
-	l.stopped = l.stopped || u.report.Kind != progress.Running
+	l.saved = l.saved || u.report.Kind == leasedir.Saved
+	l.stopped = l.stopped || u.report.Kind != leasedir.Running
 
 	report := &sim.Report{Kind: sim.Progressed, Loss: u.report.Loss}
 	if u.report.Steps != 0 {

@@ -17,7 +17,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/ringo-ccl/ringo/internal/control/progress"
+	"github.com/ringo-ccl/ringo/internal/control/leasedir"
 	"github.com/ringo-ccl/ringo/sim"
 )
 
@@ -37,7 +37,7 @@ type lease struct {
 	job     *sim.Job
 	gpus    []sim.GPU
 	dir     string          // of the job
-	channel progress.Dir    // of this lease, within dir
+	channel leasedir.Dir    // of this lease, within dir
 	valid   context.Context // done once the lease is revoked
 	revoke  context.CancelFunc
 
@@ -59,7 +59,7 @@ func newLease(job *sim.Job, gpus []sim.GPU, root string) *lease {
 	}
 
 	l := &lease{job: job, gpus: slices.Clone(gpus), dir: filepath.Join(root, name)}
-	l.channel = progress.Dir(filepath.Join(l.dir, ".lease-"+rand.Text()))
+	l.channel = leasedir.Dir(filepath.Join(l.dir, ".lease-"+rand.Text()))
 	l.valid, l.revoke = context.WithCancel(context.Background())
 	return l
 }
@@ -77,11 +77,11 @@ func (l *lease) conflicts(other *lease) bool {
 }
 
 // variable returns the entry of the environment that names the channel. It also identifies the lease's processes.
-func (l *lease) variable() string { return progress.Variable + "=" + string(l.channel) }
+func (l *lease) variable() string { return leasedir.Variable + "=" + string(l.channel) }
 
 // rankScript returns the shell script of each rank. It wraps the job's command for two reasons:
 //
-//   - A rank that stops on request exits with [progress.StatusStopped]. A launcher would take that for
+//   - A rank that stops on request exits with [leasedir.StatusStopped]. A launcher would take that for
 //     a failure, and kill the ranks that are still busy. The script appends a report and succeeds instead.
 //   - The script, not the command, leads the rank's process group. If the command were the leader and
 //     called setsid(1), that would fork and return at once.
@@ -94,8 +94,8 @@ status=$?
 [ $status = %d ] || exit $status
 echo %s >>%s`
 
-	stop := progress.Report{Kind: progress.Stopped, Loss: math.NaN()}
-	return fmt.Sprintf(script, quote(l.job.Command), progress.StatusStopped, stop, quote(l.channel.ReportFile()))
+	stop := leasedir.Report{Kind: leasedir.Stopped, Loss: math.NaN()}
+	return fmt.Sprintf(script, quote(l.job.Command), leasedir.StatusStopped, stop, quote(l.channel.ReportFile()))
 }
 
 // quote returns s as one word of the shell.
@@ -214,7 +214,7 @@ func (l *lease) supervise(cmd *exec.Cmd, c *Config, updates chan<- update) error
 			l.terminate(cmd, exited)
 			l.killRemaining(c.Logger)
 			return fmt.Errorf("still running %v after its lease was revoked (exit on ddp.ErrStopped, let wrappers pass on %s, "+
-				"or allow more time)", c.Grace, progress.Variable)
+				"or allow more time)", c.Grace, leasedir.Variable)
 		case err := <-exited:
 			l.killRemaining(c.Logger)
 			return errors.Join(err, forwardReports())

@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/ringo-ccl/ringo/internal/control/progress"
+	"github.com/ringo-ccl/ringo/internal/control/leasedir"
 )
 
 // A grant is a job's permission to run. A helper process withdraws it when its standard input ends. That
@@ -23,7 +23,7 @@ type grant struct {
 	withdraw func() error
 }
 
-func holdGrant(channel progress.Dir) (*grant, error) {
+func holdGrant(channel leasedir.Dir) (*grant, error) {
 	helper := exec.Command("/bin/sh", "-c", `trap '' INT TERM HUP; read -r _; command -p rm -f "$0"`, channel.GrantFile())
 	helper.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // survives a signal to this process's group
 	input, err := helper.StdinPipe()

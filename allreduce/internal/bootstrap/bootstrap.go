@@ -10,7 +10,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
-	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
+	"github.com/ringo-ccl/ringo/allreduce/internal/progress"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/engine/ipc"
@@ -29,7 +29,7 @@ func newConnections(gen *membership.Generation, cfg Config) *Connections {
 		Health:     health.New(gen, cfg.Config),
 		cfg:        cfg,
 		open:       map[string]openTransport{},
-		mu:         lifecycle.NewMutex(),
+		mu:         progress.NewMutex(),
 	}
 	cs.knownSuspect = cfg.history.suspect.Load()
 	cs.knownTimeouts = cs.Health.Timeouts()

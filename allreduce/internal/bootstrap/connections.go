@@ -44,7 +44,7 @@ import (
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
-	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
+	"github.com/ringo-ccl/ringo/allreduce/internal/progress"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/mempool"
@@ -133,7 +133,7 @@ type Connections struct {
 
 	closing context.Context // canceled by Close
 	cancel  context.CancelFunc
-	mu      lifecycle.Mutex  // held during Change, Agree and Split; guards node
+	mu      progress.Mutex   // held during Change, Agree and Split; guards node
 	node    *membership.Node // nil once it has passed to a successor
 
 	leaving atomic.Pointer[context.Context] // the argument of Leave; see debuggerHolds

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
-	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
+	"github.com/ringo-ccl/ringo/allreduce/internal/progress"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/observe"
 )
@@ -45,7 +45,7 @@ type inquiry struct {
 	status  func() status
 	abort   func(*errs.RankError) error
 
-	reporting lifecycle.Mutex // serializes the queries for warnings and comparisons
+	reporting progress.Mutex // serializes the queries for warnings and comparisons
 }
 
 // reportSlow acts on the watchdog's verdict about collective seq.

@@ -28,7 +28,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
-	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
+	"github.com/ringo-ccl/ringo/allreduce/internal/progress"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/record"
@@ -144,7 +144,7 @@ func New(gen *membership.Generation, cfg Config) *Monitor {
 		related:   cfg.Related,
 		status:    m.status,
 		abort:     m.Publish,
-		reporting: lifecycle.NewMutex(),
+		reporting: progress.NewMutex(),
 	}
 	m.watchdog = watchdog{blamer: m.blamer, cfg: &m.cfg, latch: &m.latch, peers: &m.peers, abort: m.Publish, inquiry: &m.inquiry}
 	m.closer = closer{blamer: m.blamer, latch: &m.latch, aborter: m, cfg: &m.cfg, gen: gen, peers: &m.peers, inquiry: &m.inquiry}

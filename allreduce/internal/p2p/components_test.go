@@ -15,7 +15,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
-	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
+	"github.com/ringo-ccl/ringo/allreduce/internal/progress"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -213,14 +213,14 @@ func TestLimitOfBatchWaitsForDebugger(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		resumes := time.Now().Add(time.Hour)
 		held := func() bool { return time.Now().Before(resumes) }
-		e := New(Config{Size: 2, PeerTimeout: time.Second, Held: held, Health: fakeHealth{}, Progress: lifecycle.NewProgress(time.Hour)})
+		e := New(Config{Size: 2, PeerTimeout: time.Second, Held: held, Health: fakeHealth{}, Progress: progress.NewSet(time.Hour)})
 		e.poller.polling = true // so that nothing acts on the error
 
 		failed := make(chan time.Time, 1)
 		e.ops.wake = func() { failed <- time.Now() }
 
-		batch := &Transfer{e: e, total: 2, operation: new(lifecycle.Operation)}
-		e.Begin(t.Context(), batch.operation, batch, lifecycle.Resources{})
+		batch := &Transfer{e: e, total: 2, operation: new(progress.Operation)}
+		e.Begin(t.Context(), batch.operation, batch, progress.Resources{})
 		batch.attach(&op{Message: Message{Kind: Recv}})
 		batch.limitRest()
 		defer batch.stopLimit()

@@ -44,7 +44,7 @@
 // # Progress
 //
 // One goroutine at a time, the poller, drives the transports on behalf of all transfers. It is a caller that
-// waits for its own transfer or, if there is none, a background goroutine that [lifecycle.Progress] starts. No
+// waits for its own transfer or, if there is none, a background goroutine that [progress.Set] starts. No
 // goroutine polls all the time, because it would use CPU time even while the rank has nothing to do. poller.go
 // has the rules and an example. The poller reads from a peer only while it expects something from that peer
 // (incoming.go).

@@ -8,7 +8,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
-	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
+	"github.com/ringo-ccl/ringo/allreduce/internal/progress"
 	"github.com/ringo-ccl/ringo/internal/engine/ipc"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/net/extension"
@@ -73,7 +73,7 @@ type Config struct {
 	Log      *record.Log
 	Buffers  *buffers.Manager
 	Heap     *buffers.Heap
-	Progress *lifecycle.Progress
+	Progress *progress.Set
 	Pinner   *staging.Pinner
 	// Mappings gives access to the GPUs of the local ranks, or is nil. The Engine closes it.
 	Mappings *ipc.Table
@@ -89,7 +89,7 @@ type Engine struct {
 
 	// The Tracker's lock guards the fields below, and all transfers, ops and peers. Whoever holds the lock may
 	// also use the transports, except while the poller is blocked in them; see poller.claim.
-	lifecycle.Tracker
+	progress.Tracker
 
 	// Each of these components calls only the ones that are listed before it. The exceptions are the callbacks
 	// that New sets, and the methods of Transfer.
@@ -166,7 +166,7 @@ func (e *Engine) open() {
 // A blockingTransfer is a transfer that no caller refers to after the call, so that it can be recycled.
 type blockingTransfer struct {
 	Transfer
-	op lifecycle.Operation
+	op progress.Operation
 }
 
 // Do transfers messages and waits for them. The status is that of the last receive or probe to match.
@@ -208,7 +208,7 @@ func (e *Engine) doQueued(ctx context.Context, messages []Message) (Status, erro
 // beginBlocking returns an empty transfer, which the caller must put back on e.freeBlocking.
 func (e *Engine) beginBlocking(ctx context.Context) *blockingTransfer {
 	b := e.freeBlocking.get()
-	e.begin(ctx, &b.Transfer, &b.op, lifecycle.Resources{})
+	e.begin(ctx, &b.Transfer, &b.op, progress.Resources{})
 	b.blocking = true
 	return b
 }
@@ -225,7 +225,7 @@ func (e *Engine) finishBlocking(ctx context.Context, t *Transfer) error {
 
 // Start begins to transfer messages as t, and completes o when they are done. t and o must be new, or
 // have been collected.
-func (e *Engine) Start(ctx context.Context, t *Transfer, o *lifecycle.Operation, messages []Message, r lifecycle.Resources) {
+func (e *Engine) Start(ctx context.Context, t *Transfer, o *progress.Operation, messages []Message, r progress.Resources) {
 	e.Lock()
 	defer e.Unlock()
 
@@ -248,7 +248,7 @@ func (e *Engine) TryProbe(source, tag int) (status Status, found bool, err error
 	defer e.freeBlocking.put(b)
 
 	t := &b.Transfer
-	e.begin(context.Background(), t, &b.op, lifecycle.Resources{})
+	e.begin(context.Background(), t, &b.op, progress.Resources{})
 	e.submit(t, []Message{{Kind: poll, Peer: source, Tag: tag}})
 	e.readAhead(t)
 
@@ -290,7 +290,7 @@ func (e *Engine) readAhead(t *Transfer) {
 }
 
 // begin makes t an empty transfer that completes o.
-func (e *Engine) begin(ctx context.Context, t *Transfer, o *lifecycle.Operation, r lifecycle.Resources) {
+func (e *Engine) begin(ctx context.Context, t *Transfer, o *progress.Operation, r progress.Resources) {
 	e.fast.recordReceive()
 
 	*t = Transfer{e: e, operation: o}

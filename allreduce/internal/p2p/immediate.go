@@ -3,7 +3,7 @@ package p2p
 import (
 	"context"
 
-	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
+	"github.com/ringo-ccl/ringo/allreduce/internal/progress"
 	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/observe"
@@ -128,7 +128,7 @@ func (e *Engine) settle(p *peer) {
 // A fastPath transfers and records the messages that skip the queues.
 type fastPath struct {
 	cfg        *Config
-	tracker    *lifecycle.Tracker
+	tracker    *progress.Tracker
 	ops        *opTable
 	peers      *peerTable
 	connector  *connector

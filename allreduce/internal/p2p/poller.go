@@ -7,14 +7,14 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
+	"github.com/ringo-ccl/ringo/allreduce/internal/progress"
 	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
 // A poller decides which goroutine polls the transports of an Engine, and holds the state of that goroutine.
 // "The poller" also means the goroutine itself. There is at most one at a time, and it advances all transfers,
-// not only its own. In the terms of package lifecycle, the Engine is a scheduler and the poller is its driver.
+// not only its own. In the terms of package progress, the Engine is a scheduler and the poller is its driver.
 //
 // The role passes between goroutines by these rules:
 //
@@ -23,7 +23,7 @@ import (
 //  2. A caller stops polling when its transfer completes or its context is done. If work remains, it wakes the
 //     first sleeping caller that does not wait for a rare message (see rule 4).
 //  3. If there is no such caller, or if Start has added work while nobody polls, there is no poller until a
-//     caller waits or [lifecycle.Progress] hands the Engine off. The handoff wakes the first sleeping caller
+//     caller waits or [progress.Set] hands the Engine off. The handoff wakes the first sleeping caller
 //     to poll. If none sleeps, a background goroutine polls until no work is left. Progress hands off at once
 //     when a goroutine begins to wait, for example in a collective, and otherwise within about 200 µs. Short
 //     calls, such as TryProbe, check the transports once without becoming the poller. While they keep coming,
@@ -53,7 +53,7 @@ import (
 // call ensure, which applies rules 2 and 3.
 type poller struct {
 	cfg        *Config
-	tracker    *lifecycle.Tracker
+	tracker    *progress.Tracker
 	ops        *opTable
 	peers      *peerTable
 	departures *departures
@@ -92,7 +92,7 @@ func (p *poller) await(ctx context.Context, t *Transfer) bool {
 	p.enterWait(t)
 	defer p.leaveWait(t)
 
-	var w lifecycle.Wait
+	var w progress.Wait
 	defer w.End()
 
 	waiting := func() bool { return !t.operation.Complete() && ctx.Err() == nil }
@@ -166,7 +166,7 @@ func (p *poller) reportPeer(t *Transfer) {
 }
 
 // sleep waits until t has completed, the poller has quit or ctx is done. It may return early.
-func (p *poller) sleep(ctx context.Context, t *Transfer, w *lifecycle.Wait) {
+func (p *poller) sleep(ctx context.Context, t *Transfer, w *progress.Wait) {
 	p.sleepers = append(p.sleepers, t)
 	if p.polling && p.shouldYield(p.own) {
 		p.wake()
@@ -180,7 +180,7 @@ func (p *poller) sleep(ctx context.Context, t *Transfer, w *lifecycle.Wait) {
 }
 
 // ensure arranges for a poller if there is work and nobody polls. It wakes the first sleeping caller that does
-// not wait for a rare message. If there is none, it reports the Engine as unattended, and [lifecycle.Progress]
+// not wait for a rare message. If there is none, it reports the Engine as unattended, and [progress.Set]
 // decides when to call DriveInBackground.
 func (p *poller) ensure() {
 	if p.polling || !p.dispatcher.needsPoller() {
@@ -220,7 +220,7 @@ func (p *poller) wake() {
 	}
 }
 
-// DriveInBackground implements [lifecycle.Driver]. If a caller sleeps, even one that waits for a rare message,
+// DriveInBackground implements [progress.Scheduler]. If a caller sleeps, even one that waits for a rare message,
 // it wakes that caller to poll. Otherwise the calling goroutine becomes the poller.
 func (p *poller) DriveInBackground() {
 	if p.polling {
@@ -238,7 +238,7 @@ func (p *poller) DriveInBackground() {
 	p.ensure()
 }
 
-// TakeCallerProgress implements [lifecycle.Driver]. It reports true only if callers have made a step and the
+// TakeCallerProgress implements [progress.Scheduler]. It reports true only if callers have made a step and the
 // Engine merely waits for messages to arrive. Their occasional steps suffice to notice a message. They do not
 // suffice to move the data of a long one, so a transfer in progress always gets a poller.
 func (p *poller) TakeCallerProgress() bool {
@@ -253,7 +253,7 @@ func (p *poller) TakeCallerProgress() bool {
 // drive makes the calling goroutine the poller, and advances all transfers for as long as more returns true.
 // own is the transfer for which the goroutine waits, and more must return false once it is complete. own and w
 // are nil for the background goroutine.
-func (p *poller) drive(ctx context.Context, own *Transfer, w *lifecycle.Wait, more func() bool) {
+func (p *poller) drive(ctx context.Context, own *Transfer, w *progress.Wait, more func() bool) {
 	p.polling = true
 	p.own = own
 	p.tracker.HaveDriver()
@@ -279,7 +279,7 @@ func (p *poller) drive(ctx context.Context, own *Transfer, w *lifecycle.Wait, mo
 			p.admitOthers()
 		case w != nil && w.Begin(p.cfg.Progress):
 			// This call is about to block for the first time, and Begin has started a driver for another scheduler. Let
-			// that driver run first; see [lifecycle.Progress.BeginWait].
+			// that driver run first; see [progress.Set.BeginWait].
 			p.tracker.Unlock()
 			runtime.Gosched()
 			p.tracker.Lock()

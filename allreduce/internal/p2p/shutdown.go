@@ -8,7 +8,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
-	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
+	"github.com/ringo-ccl/ringo/allreduce/internal/progress"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -90,7 +90,7 @@ func (e *Engine) awaitFarewells(ctx context.Context) error {
 
 	b := new(blockingTransfer)
 	t := &b.Transfer
-	e.begin(ctx, t, &b.op, lifecycle.Resources{})
+	e.begin(ctx, t, &b.op, progress.Resources{})
 	e.farewells.begin(t)
 	e.poller.wake()
 

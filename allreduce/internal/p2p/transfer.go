@@ -7,7 +7,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
-	"github.com/ringo-ccl/ringo/allreduce/internal/lifecycle"
+	"github.com/ringo-ccl/ringo/allreduce/internal/progress"
 	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 	"github.com/ringo-ccl/ringo/internal/sys/runclock"
@@ -18,7 +18,7 @@ import (
 // except for Expire, are safe for concurrent use.
 type Transfer struct {
 	e         *Engine
-	operation *lifecycle.Operation
+	operation *progress.Operation
 
 	ops       list // those that are still attached
 	total     int  // number of ops
@@ -85,7 +85,7 @@ func (t *Transfer) Cancel() bool {
 	return t.withdraw(errs.ErrWithdrawn)
 }
 
-// Expire implements [lifecycle.Owner]. A message can always arrive just as a deadline passes, and must not be
+// Expire implements [progress.Owner]. A message can always arrive just as a deadline passes, and must not be
 // lost then. A receive that has matched therefore continues. The outcome depends on what t holds:
 //
 //	t consists of               outcome

@@ -60,7 +60,7 @@ func ReportLoss(config interface{ holder() *Holder }) { config.holder().lossy = 
 // ReportsLoss reports whether ReportLoss has been called for h.
 func ReportsLoss(h Holder) bool { return h.lossy }
 
-// SetHandoffDelay replaces lifecycle.HandoffDelay for the rank that joins with config, an *allreduce.Config.
+// SetHandoffDelay replaces progress.HandoffDelay for the rank that joins with config, an *allreduce.Config.
 func SetHandoffDelay(config interface{ holder() *Holder }, d time.Duration) {
 	config.holder().handoffDelay = d
 }

@@ -12,8 +12,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/control/leasedir"
 	"github.com/ringo-ccl/ringo/internal/control/notify"
-	"github.com/ringo-ccl/ringo/internal/control/progress"
 )
 
 // Outcome describes how a rank's process exited.
@@ -61,7 +61,7 @@ const StatusCannotStart = 126
 func (o *Outcome) Failed() bool { return (o.Status != 0 && !o.Suspended()) || o.Part.Refused }
 
 // Suspended reports whether the process was a member of a job that has stopped on request, with work left.
-func (o *Outcome) Suspended() bool { return o.Status == progress.StatusStopped && o.Part.IsMember() }
+func (o *Outcome) Suspended() bool { return o.Status == leasedir.StatusStopped && o.Part.IsMember() }
 
 // Describe returns a phrase such as "exited with status 1".
 func (o *Outcome) Describe() string {

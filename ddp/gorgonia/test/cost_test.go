@@ -18,17 +18,17 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/ddp"
 	"github.com/ringo-ccl/ringo/ddp/gorgonia"
-	"github.com/ringo-ccl/ringo/internal/control/progress"
+	"github.com/ringo-ccl/ringo/internal/control/leasedir"
 )
 
 const scheduledSteps = 1 << 30
 
 // trainUntilPreempted plays the scheduler of a program that has no code for one. run computes the gradients.
 // It returns the program's reports and its log.
-func trainUntilPreempted(t *testing.T, run func() error, weights gg.Nodes) ([]progress.Report, string) {
-	lease := progress.Dir(t.TempDir())
+func trainUntilPreempted(t *testing.T, run func() error, weights gg.Nodes) ([]leasedir.Report, string) {
+	lease := leasedir.Dir(t.TempDir())
 	require.NoError(t, lease.Create())
-	t.Setenv(progress.Variable, string(lease))
+	t.Setenv(leasedir.Variable, string(lease))
 
 	var log bytes.Buffer
 	job, err := ddp.Join(t.Context(), ddp.Config{Group: allreduce.Config{Logger: slog.New(slog.NewTextHandler(&log, nil))}})
@@ -49,7 +49,7 @@ func trainUntilPreempted(t *testing.T, run func() error, weights gg.Nodes) ([]pr
 	reports, _, err := lease.Read(0)
 	require.NoError(t, err)
 	require.NotEmpty(t, reports)
-	assert.Equal(t, progress.Stopped, reports[len(reports)-1].Kind)
+	assert.Equal(t, leasedir.Stopped, reports[len(reports)-1].Kind)
 	assert.Equal(t, job.Step(), reports[len(reports)-1].Step)
 	return reports, log.String()
 }
@@ -65,7 +65,7 @@ func onTape(t *testing.T, weights ...*gg.Node) func() error {
 }
 
 // firstLoss returns the first loss in reports, or NaN.
-func firstLoss(reports []progress.Report) float64 {
+func firstLoss(reports []leasedir.Report) float64 {
 	for _, r := range reports {
 		if !math.IsNaN(r.Loss) {
 			return r.Loss

@@ -19,7 +19,7 @@ const root = "github.com/ringo-ccl/ringo"
 var layers = []layer{
 	{"foundations", []string{
 		"mem", "internal/sys/...", "internal/report/...",
-		"internal/control/env", "internal/control/hostlist", "internal/control/notify", "internal/control/progress",
+		"internal/control/env", "internal/control/hostlist", "internal/control/notify", "internal/control/leasedir",
 		"internal/control/ranklist",
 	}},
 	{"interfaces and plans", []string{

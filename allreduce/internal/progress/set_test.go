@@ -1,4 +1,4 @@
-package lifecycle
+package progress
 
 import (
 	"sync"
@@ -16,7 +16,7 @@ type scheduler struct {
 	keepUp   int // the number of further calls of TakeCallerProgress that return true
 }
 
-func newScheduler(p *Progress) *scheduler {
+func newScheduler(p *Set) *scheduler {
 	s := new(scheduler)
 	s.Init(nil, p, s)
 	return s
@@ -44,15 +44,15 @@ func (s *scheduler) handoffsAfter(d time.Duration) (n int) {
 }
 
 // withScheduler runs test in virtual time.
-func withScheduler(t *testing.T, test func(t *testing.T, p *Progress, s *scheduler)) {
+func withScheduler(t *testing.T, test func(t *testing.T, p *Set, s *scheduler)) {
 	synctest.Test(t, func(t *testing.T) {
-		p := NewProgress(HandoffDelay)
+		p := NewSet(HandoffDelay)
 		test(t, p, newScheduler(p))
 	})
 }
 
 func TestTimerHandsOffWithoutWaiter(t *testing.T) {
-	withScheduler(t, func(t *testing.T, _ *Progress, s *scheduler) {
+	withScheduler(t, func(t *testing.T, _ *Set, s *scheduler) {
 		s.locked(s.NeedDriver)
 		assert.Equal(t, 0, s.handoffsAfter(HandoffDelay-1))
 		assert.Equal(t, 1, s.handoffsAfter(1))
@@ -61,7 +61,7 @@ func TestTimerHandsOffWithoutWaiter(t *testing.T) {
 }
 
 func TestWaiterHandsOffInEitherOrder(t *testing.T) {
-	withScheduler(t, func(t *testing.T, p *Progress, s *scheduler) {
+	withScheduler(t, func(t *testing.T, p *Set, s *scheduler) {
 		s.keepUp = 5
 		s.locked(s.NeedDriver)
 		p.BeginWait()
@@ -80,7 +80,7 @@ func TestWaiterHandsOffInEitherOrder(t *testing.T) {
 }
 
 func TestCallerPreventsHandoff(t *testing.T) {
-	withScheduler(t, func(t *testing.T, p *Progress, s *scheduler) {
+	withScheduler(t, func(t *testing.T, p *Set, s *scheduler) {
 		s.locked(s.NeedDriver)
 		s.locked(s.HaveDriver)
 		p.BeginWait()
@@ -90,7 +90,7 @@ func TestCallerPreventsHandoff(t *testing.T) {
 }
 
 func TestCallersPostponeTimer(t *testing.T) {
-	withScheduler(t, func(t *testing.T, _ *Progress, s *scheduler) {
+	withScheduler(t, func(t *testing.T, _ *Set, s *scheduler) {
 		s.keepUp = 3
 		s.locked(s.NeedDriver)
 		assert.Equal(t, 0, s.handoffsAfter(4*HandoffDelay-1))
@@ -99,7 +99,7 @@ func TestCallersPostponeTimer(t *testing.T) {
 }
 
 func TestStopAffectsOnlyItsTracker(t *testing.T) {
-	withScheduler(t, func(t *testing.T, p *Progress, s *scheduler) {
+	withScheduler(t, func(t *testing.T, p *Set, s *scheduler) {
 		other := newScheduler(p)
 		other.locked(other.NeedDriver)
 		s.locked(s.NeedDriver)
@@ -115,7 +115,7 @@ func TestStopAffectsOnlyItsTracker(t *testing.T) {
 
 // TestNoHandoffIsLost lets work and a waiter appear at the same time.
 func TestNoHandoffIsLost(t *testing.T) {
-	withScheduler(t, func(t *testing.T, p *Progress, s *scheduler) {
+	withScheduler(t, func(t *testing.T, p *Set, s *scheduler) {
 		for round := 1; round <= 2000 && !t.Failed(); round++ {
 			var both sync.WaitGroup
 			both.Go(func() { p.BeginWait() })

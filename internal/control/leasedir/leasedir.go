@@ -1,4 +1,4 @@
-// Package progress defines the directory through which a scheduler and a training job communicate. Signals
+// Package leasedir defines the directory through which a scheduler and a training job communicate. Signals
 // and standard output would not do, because the wrappers around a program intercept them. A job that can
 // write its checkpoints can also reach this directory.
 //
@@ -8,7 +8,7 @@
 //	reports   receives a line for each Report of the job
 //
 // Both sides open the files for each access, which makes NFS revalidate its caches.
-package progress
+package leasedir
 
 import (
 	"bytes"

@@ -1,4 +1,4 @@
-// Package lifecycle holds what collectives, sends and receives have in common between their start and
+// Package progress holds what collectives, sends and receives have in common between their start and
 // their completion: the context, the buffers that must not be freed, the result, and the callers that
 // wait for it.
 //
@@ -8,9 +8,9 @@
 //
 // A scheduler has no permanent goroutine. Its operations advance only while some goroutine runs its code, and
 // that goroutine is called its driver. Usually the driver is a goroutine of the application that waits for one
-// of the operations. If the application has started an operation and does not wait for it, [Progress] starts a
+// of the operations. If the application has started an operation and does not wait for it, [Set] starts a
 // driver in the background.
-package lifecycle
+package progress
 
 import (
 	"context"
@@ -139,7 +139,7 @@ func (o *Operation) Reuse() bool { return o.collected.Swap(false) }
 // Done returns a channel that is closed when o has finished.
 //
 // Ringo cannot see when a goroutine blocks on that channel. The first call of Done therefore counts as a wait
-// ([Progress.BeginWait]) that lasts until o finishes, even if nobody ever receives from the channel.
+// ([Set.BeginWait]) that lasts until o finishes, even if nobody ever receives from the channel.
 func (o *Operation) Done() <-chan struct{} {
 	if o.done != nil {
 		return o.done

@@ -1,4 +1,4 @@
-package lifecycle
+package progress
 
 import (
 	"context"
@@ -9,19 +9,19 @@ import (
 	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
 )
 
-// A Driver is the interface through which [Progress] gets a scheduler driven in the background. Each scheduler
+// A Scheduler is the interface through which [Set] gets a scheduler driven in the background. Each scheduler
 // implements it. Its methods are called with the lock of the Tracker held.
-type Driver interface {
+type Scheduler interface {
 	// DriveInBackground runs the scheduler until its work is done or a caller takes over, or starts or wakes a
 	// goroutine that does so. It is called on a goroutine of its own.
 	DriveInBackground()
 	// TakeCallerProgress reports whether the application's own calls have advanced the scheduler since the
-	// previous TakeCallerProgress, and well enough that a background driver would only get in their way. Progress
+	// previous TakeCallerProgress, and well enough that a background driver would only get in their way. Set
 	// postpones the handoff while the result is true.
 	TakeCallerProgress() bool
 }
 
-// A Tracker holds the running operations of one scheduler, and tells [Progress] whether the scheduler needs a
+// A Tracker holds the running operations of one scheduler, and tells [Set] whether the scheduler needs a
 // driver. Its mutex guards the operations, and whatever else the scheduler puts under it. Unless a method says
 // otherwise, its caller holds that lock.
 type Tracker struct {
@@ -29,8 +29,8 @@ type Tracker struct {
 	heap   *buffers.Heap // takes back the Resources.Hold of each finished operation
 	latest *watcher      // of the latest context; kept without operations, because the next one probably uses it too
 
-	progress   *Progress
-	driver     Driver
+	progress   *Set
+	driver     Scheduler
 	unattended atomic.Bool // the scheduler has work and no driver
 	standingBy bool        // a goroutine is in standBy
 	stopped    bool
@@ -40,7 +40,7 @@ type Tracker struct {
 }
 
 // Init prepares t, and adds it to progress until Stop. The caller need not hold the lock.
-func (t *Tracker) Init(heap *buffers.Heap, progress *Progress, driver Driver) {
+func (t *Tracker) Init(heap *buffers.Heap, progress *Set, driver Scheduler) {
 	t.heap = heap
 	t.progress = progress
 	t.driver = driver
@@ -67,7 +67,7 @@ func (t *Tracker) Begin(ctx context.Context, o *Operation, owner Owner, r Resour
 }
 
 // NeedDriver records that the scheduler has work, and that no goroutine is driving it. It does not start a
-// driver itself. It sets the timer of [Progress] and, if some goroutine is waiting, starts standBy.
+// driver itself. It sets the timer of [Set] and, if some goroutine is waiting, starts standBy.
 func (t *Tracker) NeedDriver() {
 	if t.unattended.Load() || t.stopped {
 		return
@@ -85,7 +85,7 @@ func (t *Tracker) NeedDriver() {
 	}
 }
 
-// OthersNeedDriver reports whether another scheduler of the Progress is unattended.
+// OthersNeedDriver reports whether another scheduler of the Set is unattended.
 func (t *Tracker) OthersNeedDriver() bool {
 	others := t.progress.unattended.Load()
 	if t.unattended.Load() {

@@ -1,4 +1,4 @@
-package lifecycle
+package progress
 
 import (
 	"runtime"
@@ -15,8 +15,8 @@ import (
 // than waking another goroutine. In an idle process, Go's runtime rounds the delay up to 1 ms.
 const HandoffDelay = 200 * time.Microsecond
 
-// Progress makes sure that started operations advance even if no goroutine waits for them. All groups that
-// derive from one Join share one Progress. It is safe for concurrent use.
+// Set makes sure that started operations advance even if no goroutine waits for them. All groups that
+// derive from one Join share one Set. It is safe for concurrent use.
 //
 // Each group has two schedulers, which hold its running operations: one for collectives and one for messages. A
 // scheduler advances only while a goroutine, its driver, runs it. A goroutine that waits for an operation
@@ -26,13 +26,13 @@ const HandoffDelay = 200 * time.Microsecond
 // A waiting goroutine cannot drive the other schedulers too. It would run operations that have other contexts,
 // and might be unable to return when its own context ends. It also cannot sleep on several transports at once.
 //
-// In a handoff, Progress starts a goroutine that gets an unattended scheduler a driver. That goroutine normally
+// In a handoff, Set starts a goroutine that gets an unattended scheduler a driver. That goroutine normally
 // drives the scheduler itself, in the background. (The scheduler for messages instead wakes a caller that
 // sleeps in it, if there is one.) These events cause a handoff:
 //
-//  1. A goroutine begins to wait, in any of the groups ([Progress.BeginWait]). All unattended schedulers are
+//  1. A goroutine begins to wait, in any of the groups ([Set.BeginWait]). All unattended schedulers are
 //     handed off at once. A call of Work.Done counts as a wait until the work completes.
-//  2. TryProbe finds no message ([Progress.Poll]). All unattended schedulers are handed off at once, except
+//  2. TryProbe finds no message ([Set.Poll]). All unattended schedulers are handed off at once, except
 //     the one that TryProbe has just polled.
 //  3. A scheduler becomes unattended while some goroutine is already waiting. A helper goroutine
 //     (Tracker.standBy) then looks at the scheduler at once, and every 100 µs from then on. If the
@@ -49,7 +49,7 @@ const HandoffDelay = 200 * time.Microsecond
 // notice a message, but not to move the data of a long one. They therefore postpone the handoff of the scheduler
 // for messages only if all its pending operations are waiting for a message to arrive.
 //
-// The scheduler for collectives also starts its background driver without Progress in some cases, such as for a
+// The scheduler for collectives also starts its background driver without Set in some cases, such as for a
 // very large collective.
 //
 // For example, goroutine A starts a small AllReduce. The scheduler for collectives is now unattended, and the
@@ -65,8 +65,8 @@ const HandoffDelay = 200 * time.Microsecond
 // leaves the collectives to A for as long as one completes between any two looks. Once A starts a collective
 // and turns to other work, the helper hands it off within about 200 µs.
 //
-// Progress never touches a transport, and takes the lock of a Tracker only on a goroutine of its own.
-type Progress struct {
+// Set never touches a transport, and takes the lock of a Tracker only on a goroutine of its own.
+type Set struct {
 	// A scheduler can become unattended just as a goroutine begins to wait. NeedDriver increments unattended and
 	// then loads waiters, and BeginWait does the opposite, so at least one of the two calls notices the other.
 	unattended atomic.Int32 // Trackers that have work and no driver
@@ -81,9 +81,9 @@ type Progress struct {
 	trackers []*Tracker
 }
 
-// NewProgress returns a Progress without Trackers, whose timer has the given delay. That is HandoffDelay except in tests.
-func NewProgress(delay time.Duration) *Progress {
-	p := &Progress{delay: delay}
+// NewSet returns a Set without Trackers, whose timer has the given delay. That is HandoffDelay except in tests.
+func NewSet(delay time.Duration) *Set {
+	p := &Set{delay: delay}
 	p.timer = time.AfterFunc(time.Hour, p.handOffAfterDelay)
 	p.timer.Stop()
 	return p
@@ -95,16 +95,16 @@ func NewProgress(delay time.Duration) *Progress {
 // It reports whether there was a scheduler to hand off. If so, a caller that is about to spin should first call
 // [runtime.Gosched]. The new driver then runs at once on the caller's thread, whereas waking another thread for
 // it takes 50 µs or more.
-func (p *Progress) BeginWait() (handedOff bool) {
+func (p *Set) BeginWait() (handedOff bool) {
 	p.waiters.Add(1)
 	return p.handOff()
 }
 
 // EndWait undoes BeginWait.
-func (p *Progress) EndWait() { p.waiters.Add(-1) }
+func (p *Set) EndWait() { p.waiters.Add(-1) }
 
 // handOff starts a driver for each unattended Tracker, and reports whether there was one.
-func (p *Progress) handOff() bool {
+func (p *Set) handOff() bool {
 	if p.unattended.Load() == 0 {
 		return false
 	}
@@ -116,7 +116,7 @@ func (p *Progress) handOff() bool {
 // Poll hands off all unattended schedulers like BeginWait, but does not begin a wait. It is for a call such as
 // TryProbe, which a program may repeat in a loop that never blocks. With GOMAXPROCS=1, such a loop would keep
 // the background drivers from running, so Poll also yields to them. The caller must hold no lock.
-func (p *Progress) Poll() {
+func (p *Set) Poll() {
 	switch {
 	case p.handOff():
 		runtime.Gosched()
@@ -126,24 +126,24 @@ func (p *Progress) Poll() {
 }
 
 // BeginBackground records that a goroutine drives a scheduler in the background until EndBackground.
-func (p *Progress) BeginBackground() { p.background.Add(1) }
+func (p *Set) BeginBackground() { p.background.Add(1) }
 
 // EndBackground undoes BeginBackground.
-func (p *Progress) EndBackground() { p.background.Add(-1) }
+func (p *Set) EndBackground() { p.background.Add(-1) }
 
 // setTimer ensures that handOffAfterDelay follows within p.delay.
-func (p *Progress) setTimer() {
+func (p *Set) setTimer() {
 	if !p.timerSet.Load() && p.timerSet.CompareAndSwap(false, true) {
 		p.timer.Reset(p.delay)
 	}
 }
 
-func (p *Progress) handOffAfterDelay() {
+func (p *Set) handOffAfterDelay() {
 	p.timerSet.Store(false) // before the scan: a NeedDriver that still sees true counts on the scan to find its Tracker
 	p.forEachUnattended(func(t *Tracker) { go t.afterDelayFunc() })
 }
 
-func (p *Progress) forEachUnattended(f func(*Tracker)) {
+func (p *Set) forEachUnattended(f func(*Tracker)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
@@ -154,13 +154,13 @@ func (p *Progress) forEachUnattended(f func(*Tracker)) {
 	}
 }
 
-func (p *Progress) add(t *Tracker) {
+func (p *Set) add(t *Tracker) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.trackers = append(p.trackers, t)
 }
 
-func (p *Progress) remove(t *Tracker) {
+func (p *Set) remove(t *Tracker) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
@@ -173,10 +173,10 @@ func (p *Progress) remove(t *Tracker) {
 // A Wait puts off BeginWait until a call turns out to block, which many calls never do. The call invokes Begin
 // each time that it is about to block, and End when it returns. Only the first Begin has an effect. The zero
 // value has not begun.
-type Wait struct{ progress *Progress }
+type Wait struct{ progress *Set }
 
 // Begin calls BeginWait of p and returns its result, unless w has begun already.
-func (w *Wait) Begin(p *Progress) (handedOff bool) {
+func (w *Wait) Begin(p *Set) (handedOff bool) {
 	if w.Begun() {
 		return false
 	}
