@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/net/wire"
-	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -84,7 +84,7 @@ func (c *collectives) isOnWorker() bool { return atomic.LoadUint64(&c.onWorker) 
 // of a small call.
 func store(word *uint64, value uint64) {
 	if atomic.LoadUint64(word) != value {
-		shmqueue.StoreRelease(word, value)
+		lane.StoreRelease(word, value)
 	}
 }
 
@@ -110,7 +110,7 @@ func (l *Log) Begin(ctx context.Context, call *Collective, onDevice bool) (seq u
 	if IsIdle(ctx) {
 		store(&c.idle, seq)
 	}
-	shmqueue.StoreRelease(&c.edges, 2*seq-1)
+	lane.StoreRelease(&c.edges, 2*seq-1)
 
 	isLarge := call.Size >= minTimedWithinHost || (call.Size >= MinTimed && !call.WithinHost)
 	switch {
@@ -230,7 +230,7 @@ func (l *Log) End(call *Collective, err error) {
 			l.publish(sums, call.tallyKey())
 		}
 	}
-	shmqueue.StoreRelease(&c.edges, uint64(c.state().next()))
+	lane.StoreRelease(&c.edges, uint64(c.state().next()))
 }
 
 // endTimed is the slow path of End. It returns the time for which the collective has been timed.

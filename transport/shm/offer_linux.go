@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/ringo-ccl/ringo/internal/net/extension"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/internal/sys/safecopy"
-	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
@@ -49,7 +49,7 @@ const (
 )
 
 // putOffer stores o in s as an open offer, and returns its state.
-func putOffer(s *shmqueue.Entry, o offer) *uint32 {
+func putOffer(s *lane.Entry, o offer) *uint32 {
 	stored, state := offerOf(s)
 	*stored = o
 	*state = offerOpen
@@ -57,7 +57,7 @@ func putOffer(s *shmqueue.Entry, o offer) *uint32 {
 }
 
 // isOpen reports whether the offer in s is open.
-func isOpen(s *shmqueue.Entry) bool {
+func isOpen(s *lane.Entry) bool {
 	_, state := offerOf(s)
 	return atomic.LoadUint32(state) == offerOpen
 }
@@ -71,12 +71,12 @@ func (p *pipe) prefersCMA(n int) bool {
 	if p.t.Host().Oversubscribed() || ring.Size() < minPipelinedRing {
 		return n > ring.Size()
 	}
-	if n >= shmqueue.MinCMA && ring.IsFar(0, n) {
+	if n >= lane.MinCMA && ring.IsFar(0, n) {
 		return true
 	}
 
 	// The two copies cannot overlap while this rank also receives a long message from the peer.
-	return n >= shmqueue.MinNearMessage && p.rx.posted >= shmqueue.MinNearMessage
+	return n >= lane.MinNearMessage && p.rx.posted >= lane.MinNearMessage
 }
 
 // makeOffer returns an offer for b, or false if b should be sent in fragments.
@@ -128,7 +128,7 @@ func (p *pipe) CancelSend() {
 // takeOffer copies the next part of the message offered in s to b, and answers the offer after the
 // last part. If a copy fails, it declines the offer. The sender then starts over with fragments, and
 // an invalid buffer faults again on the rank that owns it.
-func (p *pipe) takeOffer(s *shmqueue.Entry, b []byte) stream.Progress {
+func (p *pipe) takeOffer(s *lane.Entry, b []byte) stream.Progress {
 	rx := &p.rx
 	end := min(rx.copied+offerStep, len(b))
 	part := b[rx.copied:end]
@@ -160,7 +160,7 @@ func (p *pipe) takeOffer(s *shmqueue.Entry, b []byte) stream.Progress {
 
 // answerOffer ends the offer in s with offerTaken or offerDeclined. It returns false, and leaves the
 // entry in the queue, if the sender has withdrawn the offer.
-func (p *pipe) answerOffer(s *shmqueue.Entry, answer uint32) bool {
+func (p *pipe) answerOffer(s *lane.Entry, answer uint32) bool {
 	p.rx.copied = 0
 	_, state := offerOf(s)
 	answered := atomic.CompareAndSwapUint32(state, offerOpen, answer)
@@ -192,12 +192,12 @@ func (p *pipe) readArena(dst []byte, o offer) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", transport.ErrNotSupported, err)
 	}
-	if err := safecopy.Do(func() { shmqueue.Copy(dst, src) }); err != nil {
+	if err := safecopy.Do(func() { lane.Copy(dst, src) }); err != nil {
 		return err
 	}
 
 	// The sender's process may have revoked the segment meanwhile, after which the mapping reads zeros.
-	if !shmqueue.StillLent(&p.peer.arenaEpoch, o.arenaEpoch) {
+	if !lane.StillLent(&p.peer.arenaEpoch, o.arenaEpoch) {
 		return errArenaChanged
 	}
 	return nil

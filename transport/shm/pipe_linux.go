@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
@@ -72,7 +72,7 @@ type endpoint struct {
 	arenaEpoch uint64 // incremented when this end's process frees or revokes a segment
 	_          [31]uint64
 
-	entries [shmqueue.Size]byte // of the outgoing queue
+	entries [lane.Size]byte // of the outgoing queue
 }
 
 // Bits of endpoint.wakeup. They say what a sleeping end is waiting for.
@@ -148,9 +148,9 @@ func (t *shmTransport) openPipe(nc net.Conn, fd int, dialer bool) (stream.Pipe, 
 	var outgoing []byte
 	outgoing, p.self = sideOf(mapping, ringSize(ranks), side)
 	p.rx.ring, p.peer = sideOf(mapping, ringSize(ranks), 1-side)
-	p.rx.Reader = shmqueue.NewReader(p.peer.entries[:], &p.self.consumed)
-	p.tx.Writer = shmqueue.NewWriter(p.self.entries[:], &p.peer.consumed)
-	p.tx.ring = shmqueue.NewRing(outgoing, []*shmqueue.Writer{&p.tx.Writer})
+	p.rx.Reader = lane.NewReader(p.peer.entries[:], &p.self.consumed)
+	p.tx.Writer = lane.NewWriter(p.self.entries[:], &p.peer.consumed)
+	p.tx.ring = lane.NewRing(outgoing, []*lane.Writer{&p.tx.Writer})
 
 	// Plain stores suffice: the peer reads these only after it has seen an offer from this end.
 	p.self.pid = uint64(os.Getpid())
@@ -224,7 +224,7 @@ func (p *pipe) RequestWakeup(send, recv bool) {
 	}
 
 	atomic.StoreUint32(&p.self.wakeup, events)
-	shmqueue.Fence() // before the caller polls the queues again
+	lane.Fence() // before the caller polls the queues again
 }
 
 // WakeupRequested implements [stream.Pipe]. It is the sleeper's step 3.
@@ -236,7 +236,7 @@ var wakeupByte = []byte{0}
 // wakePeer wakes the peer if it sleeps waiting for event. Call it after the store that makes the
 // event visible.
 func (p *pipe) wakePeer(event uint32) {
-	shmqueue.Fence()
+	lane.Fence()
 	if atomic.LoadUint32(&p.peer.wakeup)&event == 0 {
 		return // the usual case, which leaves the peer's cache line unmodified
 	}

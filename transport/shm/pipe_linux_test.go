@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
-	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/transport"
@@ -121,7 +121,7 @@ func testPipeDataPath(t *testing.T, path string) {
 		from.self.pidNS++ // rules out CMA, because the sender seems to be in another PID namespace
 	}
 	transfer(t, from, to, dst, src)
-	staged := bytes.Contains(to.rx.ring, src[size-shmqueue.CacheLine:])
+	staged := bytes.Contains(to.rx.ring, src[size-lane.CacheLine:])
 	assert.Equal(t, path == "fragments", staged, "whether the message went through the ring")
 
 	rnd := testenv.Rand(t)
@@ -228,7 +228,7 @@ func TestPipeWritesSocketOnlyToWake(t *testing.T) {
 
 // TestPipeMemoryBound checks the padding of an endpoint and the bound in the comment of ringBudget.
 func TestPipeMemoryBound(t *testing.T) {
-	assert.Zero(t, endpointSize%shmqueue.EntrySize)
+	assert.Zero(t, endpointSize%lane.EntrySize)
 	for ranks := 2; ranks <= 64; ranks++ {
 		perRank := (ranks - 1) * pipeFileSize(ranks) / 2 // two ranks share each file
 		assert.LessOrEqual(t, perRank, 2<<20, "bytes per rank in a full mesh of %d", ranks)
@@ -243,11 +243,11 @@ func (b placeIn) Place(n int, _ uint32) ([]byte, bool) { return b[:n], true }
 // An entry that a faulty peer has written gives an error, not a panic or an access outside the ring.
 func TestPipeRejectsInvalidEntries(t *testing.T) {
 	const size = 1000
-	for name, corrupt := range map[string]func(s *shmqueue.Entry){
-		"unknown kind":            func(s *shmqueue.Entry) { s.Header[1] |= 0x80 << 32 },
-		"too many inline bytes":   func(s *shmqueue.Entry) { s.Header[1] |= 0xff << 40 },
-		"longer than its message": func(s *shmqueue.Entry) { s.Header[1]-- },
-		"beyond the ring":         func(s *shmqueue.Entry) { binary.NativeEndian.PutUint32(s.Data[maxPrefix:], maxRing-size+1) },
+	for name, corrupt := range map[string]func(s *lane.Entry){
+		"unknown kind":            func(s *lane.Entry) { s.Header[1] |= 0x80 << 32 },
+		"too many inline bytes":   func(s *lane.Entry) { s.Header[1] |= 0xff << 40 },
+		"longer than its message": func(s *lane.Entry) { s.Header[1]-- },
+		"beyond the ring":         func(s *lane.Entry) { binary.NativeEndian.PutUint32(s.Data[maxPrefix:], maxRing-size+1) },
 	} {
 		from, to := pipePair(t)
 		buf := make([]byte, size)
@@ -267,18 +267,18 @@ func TestPipeChoosesCMA(t *testing.T) {
 	assert.True(t, from.prefersCMA(maxRing+1), "oversubscribed")
 
 	from.t.SetHost(transport.Host{Ranks: 2, CPUs: 2})
-	assert.False(t, from.prefersCMA(shmqueue.MinNearMessage), "before the distance is known")
+	assert.False(t, from.prefersCMA(lane.MinNearMessage), "before the distance is known")
 
 	receive := func() stream.Progress {
-		_, progress, err := from.Recv(make([]byte, shmqueue.MinNearMessage))
+		_, progress, err := from.Recv(make([]byte, lane.MinNearMessage))
 		require.NoError(t, err)
 		return progress
 	}
 	require.Equal(t, stream.Blocked, receive())
-	assert.False(t, from.prefersCMA(shmqueue.MinNearMessage-1), "a shorter message during a long receive")
-	assert.True(t, from.prefersCMA(shmqueue.MinNearMessage), "during a long receive")
+	assert.False(t, from.prefersCMA(lane.MinNearMessage-1), "a shorter message during a long receive")
+	assert.True(t, from.prefersCMA(lane.MinNearMessage), "during a long receive")
 
 	require.True(t, to.TrySend(nil, []byte{1}, 0))
 	require.Equal(t, stream.Done, receive())
-	assert.False(t, from.prefersCMA(shmqueue.MinNearMessage), "after the receive")
+	assert.False(t, from.prefersCMA(lane.MinNearMessage), "after the receive")
 }

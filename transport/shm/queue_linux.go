@@ -6,14 +6,14 @@ import (
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/internal/net/extension"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/internal/sys/safecopy"
-	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
 // Each direction of a pipe is a queue of small entries, with a ring buffer for longer data; see package
-// shmqueue. A message is copied in one or more fragments, each of which takes an entry. A fragment is inline if
+// lane. A message is copied in one or more fragments, each of which takes an entry. A fragment is inline if
 // it fits in its entry, and staged if it lies in the ring. Alternatively, one entry holds an offer, which tells
 // the receiver where to read the send buffer; see offer_linux.go. The two header words of an entry describe the
 // message, and the entry's kind determines the rest:
@@ -36,7 +36,7 @@ const (
 const (
 	// maxPrefix is the most bytes that a staged fragment can have inline, in addition to its bytes in the ring.
 	// With that limit, its entry still fits in one cache line.
-	maxPrefix = shmqueue.ShortInline - 8
+	maxPrefix = lane.ShortInline - 8
 
 	// A message is split into about fragmentsPerMessage fragments of at least minFragment bytes, so
 	// that the receiver copies one while the sender copies the next. For the same reason, no fragment
@@ -60,8 +60,8 @@ const (
 //	  |      otherwise               v        the last is published    |
 //	  +------------------------>  fragments  --------------------------+
 type sender struct {
-	shmqueue.Writer
-	ring     *shmqueue.Ring
+	lane.Writer
+	ring     *lane.Ring
 	copied   int     // bytes of the current message
 	offer    *uint32 // the state of the current message's offer, until it is answered
 	declined bool    // the receiver has declined the current message's offer
@@ -72,7 +72,7 @@ func (tx *sender) maxFragment() int { return tx.ring.Size() / minFragmentsPerRin
 
 // publish passes s, the result of Next, to the receiver. The caller has written its data, and must call
 // wakePeer before it returns.
-func (tx *sender) publish(s *shmqueue.Entry, e stream.Envelope, kind entryKind, inline int) {
+func (tx *sender) publish(s *lane.Entry, e stream.Envelope, kind entryKind, inline int) {
 	s.Header[0] = uint64(e.Seq) | uint64(e.Tag)<<32
 	s.Header[1] = uint64(e.Len) | uint64(kind)<<32 | uint64(inline)<<40
 	tx.Publish()
@@ -87,7 +87,7 @@ func (p *pipe) putFragment(e stream.Envelope, prefix, b []byte) bool {
 		return false
 	}
 
-	if size := len(prefix) + len(b); size <= shmqueue.MaxInline {
+	if size := len(prefix) + len(b); size <= lane.MaxInline {
 		copy(s.Data[len(prefix):], b) // before the prefix, which lies in the cache line that the receiver polls
 		copy(s.Data[:], prefix)
 		tx.publish(s, e, inlineEntry, size)
@@ -134,7 +134,7 @@ func (p *pipe) Send(b []byte, seq, tag uint32) (stream.Progress, error) {
 		return stream.Blocked, peerErr
 	}
 
-	mayOffer := len(b) >= shmqueue.MinMappedMessage && tx.copied == 0 && !tx.declined
+	mayOffer := len(b) >= lane.MinMappedMessage && tx.copied == 0 && !tx.declined
 	if mayOffer {
 		if o, ok := p.makeOffer(b); ok {
 			tx.offer = putOffer(s, o)
@@ -155,7 +155,7 @@ func (p *pipe) Send(b []byte, seq, tag uint32) (stream.Progress, error) {
 // sendFragments copies the next fragments of b into the queue.
 func (p *pipe) sendFragments(b []byte, e stream.Envelope) stream.Progress {
 	tx := &p.tx
-	evenShare := (len(b)/fragmentsPerMessage + shmqueue.CacheLine - 1) &^ (shmqueue.CacheLine - 1)
+	evenShare := (len(b)/fragmentsPerMessage + lane.CacheLine - 1) &^ (lane.CacheLine - 1)
 	limit := min(max(evenShare, minFragment), tx.maxFragment())
 
 	progress := stream.Blocked
@@ -178,7 +178,7 @@ func (p *pipe) sendFragments(b []byte, e stream.Envelope) stream.Progress {
 
 // TrySend implements [stream.Pipe]. It sends a single fragment or nothing.
 func (p *pipe) TrySend(header, payload []byte, seq uint32) (sent bool) {
-	suitsOneFragment := len(header) <= maxPrefix && len(payload) <= p.tx.maxFragment() && len(payload) < shmqueue.MinMappedMessage
+	suitsOneFragment := len(header) <= maxPrefix && len(payload) <= p.tx.maxFragment() && len(payload) < lane.MinMappedMessage
 	if !suitsOneFragment || p.peerErr() != nil {
 		return false
 	}
@@ -193,7 +193,7 @@ func (p *pipe) TrySend(header, payload []byte, seq uint32) (sent bool) {
 
 // receiver is the private state of a queue's receiving end.
 type receiver struct {
-	shmqueue.Reader
+	lane.Reader
 	ring   []byte
 	copied int // bytes of the current message
 	posted int // the size in bytes of the buffer that waits for that message, or 0
@@ -215,13 +215,13 @@ func (f *fragment) copyTo(b []byte, skip int) {
 		skip = len(f.inline)
 	}
 	if len(f.staged) > 0 {
-		shmqueue.Copy(b, f.staged[skip-len(f.inline):])
+		lane.Copy(b, f.staged[skip-len(f.inline):])
 	}
 }
 
 // decode stores the contents of s in a zero f, and reports whether they can continue the current message.
 // A faulty peer can change the entry at any time, so decode reads each field once and checks the copy.
-func (rx *receiver) decode(f *fragment, s *shmqueue.Entry) bool {
+func (rx *receiver) decode(f *fragment, s *lane.Entry) bool {
 	first, second := s.Header[0], s.Header[1]
 	f.Seq = uint32(first)
 	f.Tag = uint32(first >> 32)
@@ -229,7 +229,7 @@ func (rx *receiver) decode(f *fragment, s *shmqueue.Entry) bool {
 	f.kind = entryKind(second >> 32)
 
 	inline := int(uint8(second >> 40))
-	if inline > shmqueue.MaxInline || f.kind > offerEntry {
+	if inline > lane.MaxInline || f.kind > offerEntry {
 		return false
 	}
 	f.inline = s.Data[:inline]

@@ -12,8 +12,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/internal/sys/preempt"
-	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -36,7 +36,7 @@ func endpointOf(b []byte) *endpoint {
 }
 
 // offerOf returns the offer stored in s, and its state.
-func offerOf(s *shmqueue.Entry) (o *offer, state *uint32) {
+func offerOf(s *lane.Entry) (o *offer, state *uint32) {
 	data := (*struct {
 		offer offer
 		state uint32

@@ -6,7 +6,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
-	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -104,7 +104,7 @@ func (b *Binding) Release() {
 func (m *Manager) Bind(b *Binding, j *job.Job, dst, src mem.Memory) error {
 	b.Release()
 	b.job = j
-	b.exposable = m.cfg.Local != nil && j.Size() >= shmqueue.MinMappedChunk
+	b.exposable = m.cfg.Local != nil && j.Size() >= lane.MinMappedChunk
 	j.OnDevice = onDevice(dst) || onDevice(src)
 
 	// Small calls on slices are the most sensitive to the cost of binding, and need no lookup under the lock.

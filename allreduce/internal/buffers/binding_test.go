@@ -14,7 +14,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
-	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/mem"
 )
 
@@ -52,19 +52,19 @@ func TestSlabIsExposedToOneManager(t *testing.T) {
 	second := newFixture(t, h, shmTCP)
 
 	// Both buffers are in the same slab, but they are bound in different groups.
-	a := first.bind(first.alloc(shmqueue.MinMappedChunk))
-	neighbor := second.bind(first.alloc(shmqueue.MinMappedChunk))
+	a := first.bind(first.alloc(lane.MinMappedChunk))
+	neighbor := second.bind(first.alloc(lane.MinMappedChunk))
 	assert.True(t, second.exposes(neighbor))
 
 	require.NoError(t, first.Begin(a))
 	assert.NotNil(t, a.job.Result.Shared)
 	assert.False(t, second.exposes(neighbor))
 	assert.False(t, second.exposes(neighbor), "End must not release another Manager's exposure")
-	assert.True(t, second.exposes(second.bind(second.alloc(shmqueue.MinMappedChunk))), "other slabs are unaffected")
+	assert.True(t, second.exposes(second.bind(second.alloc(lane.MinMappedChunk))), "other slabs are unaffected")
 	first.End(a)
 
 	assert.True(t, second.exposes(neighbor))
-	assert.False(t, first.exposes(first.bind(first.alloc(shmqueue.MinMappedChunk-1))), "small messages are copied")
+	assert.False(t, first.exposes(first.bind(first.alloc(lane.MinMappedChunk-1))), "small messages are copied")
 }
 
 // Four Managers run concurrently on sources in one slab, while they allocate and free their results. At
@@ -77,7 +77,7 @@ func TestConcurrentManagers(t *testing.T) {
 	run := func(f *fixture, j *job.Job, src mem.Memory) {
 		var b Binding
 		for range 50 {
-			dst, err := f.Alloc(shmqueue.MinMappedChunk)
+			dst, err := f.Alloc(lane.MinMappedChunk)
 			if !assert.NoError(t, err) {
 				return
 			}
@@ -102,8 +102,8 @@ func TestConcurrentManagers(t *testing.T) {
 	var wg sync.WaitGroup
 	for range 4 {
 		f := newFixture(t, h, shmRDMA)
-		src := owner.alloc(shmqueue.MinMappedChunk)
-		j := newJob(t, shmqueue.MinMappedChunk)
+		src := owner.alloc(lane.MinMappedChunk)
+		j := newJob(t, lane.MinMappedChunk)
 		wg.Go(func() { run(f, j, src) })
 	}
 	wg.Wait()
@@ -114,7 +114,7 @@ func TestRevocation(t *testing.T) {
 	for _, m := range []mode{shmOnly, shmTCP, shmRDMA} {
 		t.Run(string(m), func(t *testing.T) {
 			f := newFixture(t, new(Heap), m)
-			buf := f.alloc(shmqueue.MinMappedChunk)
+			buf := f.alloc(lane.MinMappedChunk)
 			large := f.bind(buf)
 			small := f.bind(buf.Slice(0, 4)) // never exposed, so only a NIC could be affected
 			require.NoError(t, f.CheckBinding(large))

@@ -8,7 +8,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
-	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -92,7 +92,7 @@ func TestFreeDuringCollective(t *testing.T) {
 	h := new(Heap)
 	f := newFixture(t, h, shmRDMA)
 	other := newFixture(t, h, shmRDMA)
-	buf := f.alloc(shmqueue.MinMappedChunk)
+	buf := f.alloc(lane.MinMappedChunk)
 	slab := f.shm.allocations[0]
 	b := f.bind(buf)
 	require.NoError(t, f.Begin(b))
@@ -167,7 +167,7 @@ func TestPins(t *testing.T) {
 func TestOperationsDoNotAllocate(t *testing.T) {
 	f := newFixture(t, new(Heap), shmRDMA)
 	d, _ := f.attach(true)
-	buf := f.alloc(shmqueue.MinMappedChunk)
+	buf := f.alloc(lane.MinMappedChunk)
 	b := f.bind(buf)
 	message := new(Message)
 

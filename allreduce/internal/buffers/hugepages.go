@@ -2,7 +2,7 @@ package buffers
 
 import (
 	"github.com/ringo-ccl/ringo/internal/sys/hostmem"
-	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/mem"
 )
 
@@ -45,7 +45,7 @@ const (
 // record counts a use of m, and collapses some of the pages that are due. It reports whether most of m is known to
 // be in huge pages.
 func (c hugePageCandidates) record(m mem.Memory) (isHuge bool) {
-	if m.Len() < shmqueue.MinCMA || m.Kind() != mem.Host {
+	if m.Len() < lane.MinCMA || m.Kind() != mem.Host {
 		return false
 	}
 	if len(c) >= maxCandidates {

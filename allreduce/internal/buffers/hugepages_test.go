@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/ringo-ccl/ringo/internal/sys/hostmem"
-	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/mem"
 )
 
@@ -27,7 +27,7 @@ func TestHugePageCandidates(t *testing.T) {
 	for range uses {
 		candidates.record(m.Slice(0, page/2))
 		candidates.record(m.Slice(page/2, 2*page))
-		candidates.record(m.Slice(0, shmqueue.MinCMA-1))
+		candidates.record(m.Slice(0, lane.MinCMA-1))
 	}
 	isDue := pageState{used: collapseAfter}
 	assert.Equal(t, hugePageCandidates{first: isDue, first + 1: isDue, first + 2: {used: collapseAfter / 2}}, candidates)

@@ -8,7 +8,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
-	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/mem"
 )
 
@@ -40,7 +40,7 @@ func TestAllocFailure(t *testing.T) {
 func TestAllocFallsBackIfPinningFails(t *testing.T) {
 	f := newFixture(t, new(Heap), shmRDMA)
 	f.net.registerErr = errInjected
-	b := f.bind(f.alloc(shmqueue.MinMappedChunk))
+	b := f.bind(f.alloc(lane.MinMappedChunk))
 
 	assert.True(t, staging.IsUnregistered(b.job.Source.Region))
 	assert.True(t, f.exposes(b))
@@ -52,7 +52,7 @@ func TestBufferOutlivesManager(t *testing.T) {
 		h := new(Heap)
 		first := newFixture(t, h, m)
 		second := newFixture(t, h, shmOnly)
-		buf := first.alloc(shmqueue.MinMappedChunk)
+		buf := first.alloc(lane.MinMappedChunk)
 		buf.Bytes()[0] = 7
 
 		require.NoError(t, first.Close())
@@ -92,10 +92,10 @@ func TestSlabIsUnmappedAfterLastSweep(t *testing.T) {
 
 func TestAllocSkipsRevokedSlab(t *testing.T) {
 	f := newFixture(t, new(Heap), shmOnly)
-	f.alloc(shmqueue.MinMappedChunk)
+	f.alloc(lane.MinMappedChunk)
 	f.shm.allocations[0].revoked.Store(true)
 
-	buf := f.alloc(shmqueue.MinMappedChunk)
+	buf := f.alloc(lane.MinMappedChunk)
 	assert.True(t, f.exposes(f.bind(buf)), "the buffer must come from a new slab, which can be shared")
 }
 

@@ -3,6 +3,7 @@ package extension
 import (
 	"context"
 
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -143,7 +144,4 @@ type Allocation interface {
 }
 
 // Address identifies a location in a rank's shared memory. The zero Address is invalid.
-type Address struct {
-	Segment uint64 // nonzero; unique within the owning rank
-	Offset  uint64 // in bytes from the start of the segment
-}
+type Address = lane.Address

@@ -6,7 +6,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
-	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 )
 
 // historyLength is the number of latest operations whose digests and fingerprints a rank publishes. Peers read
@@ -41,8 +41,8 @@ func (n *Node) Enter(j *job.Job) Call {
 
 	h := n.own.history()
 	*h.fingerprint(c.number) = j.Fingerprint
-	shmqueue.StoreRelease(h.digest(c.number), c.digest)
-	shmqueue.StoreRelease(n.own.word(progressOffset), 2*c.number)
+	lane.StoreRelease(h.digest(c.number), c.digest)
+	lane.StoreRelease(n.own.word(progressOffset), 2*c.number)
 	return n.calls.latest
 }
 

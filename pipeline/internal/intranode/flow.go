@@ -8,7 +8,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/net/extension"
-	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/mem"
 )
 
@@ -93,7 +93,7 @@ func (f *Flow) publishHeader(encoded []byte) {
 
 // publish stores the number of the operation in a word of the record.
 func (f *Flow) publish(offset int) {
-	shmqueue.StoreRelease(f.n.own.word(f.record+offset), f.call.number)
+	lane.StoreRelease(f.n.own.word(f.record+offset), f.call.number)
 	f.n.waiter.unannounced = true
 	f.n.Notify()
 }

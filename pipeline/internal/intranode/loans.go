@@ -6,7 +6,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/net/extension"
-	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -121,15 +121,15 @@ func (q *Queue) borrow(r *reference, form form, length int, f *Fragment) (err er
 func (n *Node) beginBorrowing() {
 	n.loans.borrowed++
 	if n.loans.borrowed == 1 {
-		shmqueue.StoreRelease(n.own.word(borrowingOffset), 1)
-		shmqueue.Fence()
+		lane.StoreRelease(n.own.word(borrowingOffset), 1)
+		lane.Fence()
 	}
 }
 
 func (n *Node) endBorrowing() {
 	n.loans.borrowed--
 	if n.loans.borrowed == 0 {
-		shmqueue.StoreRelease(n.own.word(borrowingOffset), 0)
+		lane.StoreRelease(n.own.word(borrowingOffset), 0)
 		n.forgetViews()
 	}
 }
@@ -144,7 +144,7 @@ func (q *Queue) ReadLent(dst []byte, f *Fragment, off int) error {
 func (q *Queue) CheckLender() error { return q.peer.checkNotRevoked() }
 
 func (m *member) checkNotRevoked() error {
-	if shmqueue.StillLent(m.segment.word(revokedOffset), 0) {
+	if lane.StillLent(m.segment.word(revokedOffset), 0) {
 		return nil
 	}
 	return m.opError(fmt.Errorf("%w: it has aborted the collective", transport.ErrPeerClosed))
@@ -156,7 +156,7 @@ func (q *Queue) ReturnLoan(f *Fragment) {
 
 	n := q.n
 	q.peer.returned++
-	shmqueue.StoreRelease(n.own.word(returnedOffset+wordSize*q.peer.localRank), q.peer.returned)
+	lane.StoreRelease(n.own.word(returnedOffset+wordSize*q.peer.localRank), q.peer.returned)
 	n.waiter.unannounced = true
 	n.endBorrowing()
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/ipc"
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
-	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -40,7 +40,7 @@ type Node struct {
 	queues    []*Queue           // likewise, by rank and queue
 	toPeers   []*program.Message // one for each
 	own       segment
-	ring      *shmqueue.Ring
+	ring      *lane.Ring
 
 	calls   calls
 	waiter  waiter

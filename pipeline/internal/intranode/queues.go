@@ -6,7 +6,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
-	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -21,8 +21,8 @@ type Queue struct {
 	n     *Node
 	peer  *member
 	index int // among the queues of the ring
-	out   shmqueue.Writer
-	in    shmqueue.Reader
+	out   lane.Writer
+	in    lane.Reader
 
 	// These are offsets in the peer's segment.
 	entriesOffset  int
@@ -85,10 +85,10 @@ func (e Envelope) header(f form) [2]uint64 {
 // initQueues connects this rank to each of its peers.
 func (n *Node) initQueues() {
 	ranks := len(n.members)
-	entriesFor := func(i, k int) int { return entriesOffset + (k*ranks+i)*shmqueue.Size }
+	entriesFor := func(i, k int) int { return entriesOffset + (k*ranks+i)*lane.Size }
 
 	n.queues = make([]*Queue, len(n.byRank)*program.Queues)
-	var writers []*shmqueue.Writer
+	var writers []*lane.Writer
 	for i := range n.members {
 		peer := &n.members[i]
 		for k := range program.Queues {
@@ -102,12 +102,12 @@ func (n *Node) initQueues() {
 				consumedOffset: counterOffset(consumedOffset, n.localRank, k),
 				ringOffset:     ringOffset(ranks),
 			}
-			q.out = shmqueue.NewWriter(n.own[entriesFor(i, k):], peer.segment.word(q.consumedOffset))
-			q.in = shmqueue.NewReader(peer.segment[q.entriesOffset:], n.own.word(counterOffset(consumedOffset, i, k)))
+			q.out = lane.NewWriter(n.own[entriesFor(i, k):], peer.segment.word(q.consumedOffset))
+			q.in = lane.NewReader(peer.segment[q.entriesOffset:], n.own.word(counterOffset(consumedOffset, i, k)))
 			writers = append(writers, &q.out)
 		}
 	}
-	n.ring = shmqueue.NewRing(n.own[ringOffset(ranks):][:ringSize(ranks)], writers)
+	n.ring = lane.NewRing(n.own[ringOffset(ranks):][:ringSize(ranks)], writers)
 	n.ring.SetOversubscribed(n.Host.Oversubscribed())
 	n.ring.SetCompact(n.Host.Oversubscribed()) // ranks that share a CPU also share its cache
 }
@@ -123,7 +123,7 @@ func (n *Node) Queue(rank, k int) *Queue {
 // QueueOf returns the queue of a message to or from a local rank.
 func (n *Node) QueueOf(m *program.Message) *Queue { return n.queues[m.Peer*program.Queues+m.Queue] }
 
-// RingSize returns the size of each local rank's ring in bytes. See [shmqueue.Ring] for how much of it a rank may
+// RingSize returns the size of each local rank's ring in bytes. See [lane.Ring] for how much of it a rank may
 // fill without waiting for its peers.
 func (n *Node) RingSize() int { return n.ring.Size() }
 
@@ -141,7 +141,7 @@ func (q *Queue) consumedCondition(count uint64) Condition {
 	return Condition{peer: q.peer, offset: q.consumedOffset, value: count}
 }
 
-// SendInline sends a fragment of at most shmqueue.MaxInline bytes.
+// SendInline sends a fragment of at most lane.MaxInline bytes.
 func (q *Queue) SendInline(e Envelope, data []byte) {
 	copy(q.nextEntry(e, inline).Data[:], data)
 	q.out.Publish()
@@ -199,7 +199,7 @@ func (q *Queue) ShouldAnswer(f *Fragment) bool {
 // it can overwrite them without fetching them. The lines of its own ring would first have to be taken back from
 // the peer's cache. The gain is known only from an Intel Xeon.
 func (q *Queue) Answer(e Envelope, f *Fragment, data []byte) {
-	shmqueue.Copy(f.Data, data)
+	lane.Copy(f.Data, data)
 	q.sendReference(e, answer, f.offset, 0)
 }
 
@@ -212,7 +212,7 @@ func (q *Queue) sendReference(e Envelope, f form, offset int, factor float64) {
 }
 
 // nextEntry returns the entry for the next fragment, with its header. The caller fills and publishes it.
-func (q *Queue) nextEntry(e Envelope, f form) *shmqueue.Entry {
+func (q *Queue) nextEntry(e Envelope, f form) *lane.Entry {
 	q.n.waiter.unannounced = true
 	s := q.out.Entry()
 	s.Header = e.header(f)
@@ -223,7 +223,7 @@ func (q *Queue) nextEntry(e Envelope, f form) *shmqueue.Entry {
 // necessary.
 func (n *Node) Send(ctx context.Context, messages []*program.Message, data []byte) error {
 	offset := 0
-	if len(data) > shmqueue.MaxInline {
+	if len(data) > lane.MaxInline {
 		var err error
 		if offset, err = n.QueueOf(messages[0]).awaitStage(ctx, data); err != nil {
 			return err
@@ -239,7 +239,7 @@ func (n *Node) Send(ctx context.Context, messages []*program.Message, data []byt
 		}
 
 		e := Envelope{Call: n.calls.latest, Length: len(data)}
-		if len(data) > shmqueue.MaxInline {
+		if len(data) > lane.MaxInline {
 			q.SendStaged(e, offset, 0)
 			continue
 		}
@@ -267,7 +267,7 @@ func (q *Queue) awaitStage(ctx context.Context, data []byte) (offset int, err er
 func (q *Queue) Await(ctx context.Context, length int) ([]byte, error) {
 	s := q.in.Poll(q.n.waiter.spins, isLong(length))
 	e := Envelope{Call: q.n.calls.latest, Length: length}
-	if s != nil && s.Header == e.header(inline) && e.Length <= shmqueue.MaxInline {
+	if s != nil && s.Header == e.header(inline) && e.Length <= lane.MaxInline {
 		return s.Data[:e.Length], nil
 	}
 
@@ -285,7 +285,7 @@ func (q *Queue) Await(ctx context.Context, length int) ([]byte, error) {
 }
 
 // isLong reports whether a fragment of the given size needs both cache lines of its entry.
-func isLong(size int) bool { return size > shmqueue.ShortInline && size <= shmqueue.MaxInline }
+func isLong(size int) bool { return size > lane.ShortInline && size <= lane.MaxInline }
 
 // A Fragment is a part of a message that has arrived, or the whole message if it is lent.
 type Fragment struct {
@@ -330,7 +330,7 @@ func (q *Queue) Receive(e Envelope, size int, spin bool, f *Fragment) (ok bool, 
 	fitsInRing := r.address.Offset <= uint64(q.n.ring.Size()-size)
 	f.isQuestion = form == question
 	switch {
-	case form == inline && size <= shmqueue.MaxInline:
+	case form == inline && size <= lane.MaxInline:
 		f.Data = s.Data[:size]
 	case (form == staged || form == question) && fitsInRing:
 		f.offset = int(r.address.Offset)

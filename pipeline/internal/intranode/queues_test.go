@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/plan/program"
-	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -18,7 +18,7 @@ func TestMessageSizes(t *testing.T) {
 		nodes := newHost(t, 0, 1, 2)
 		c := enterAll(nodes...)
 
-		sizes := []int{0, 1, shmqueue.ShortInline, shmqueue.ShortInline + 1, shmqueue.MaxInline, shmqueue.MaxInline + 1, nodes[0].RingSize() / 4}
+		sizes := []int{0, 1, lane.ShortInline, lane.ShortInline + 1, lane.MaxInline, lane.MaxInline + 1, nodes[0].RingSize() / 4}
 		for _, size := range sizes {
 			data := pattern(size, size)
 			require.NoError(t, nodes[0].send(c, 0, data, 1, 2))
@@ -41,7 +41,7 @@ func TestQueuesAreIndependent(t *testing.T) {
 		eachEntry := func(f func(from, to *testNode, k int, data []byte)) {
 			for _, from := range nodes {
 				for _, to := range nodes {
-					for i := range program.Queues * shmqueue.EntryCount {
+					for i := range program.Queues * lane.EntryCount {
 						f(from, to, i%program.Queues, []byte{byte(from.Rank), byte(to.Rank), byte(i)})
 					}
 				}
@@ -94,17 +94,17 @@ func TestSendWaitsForEntry(t *testing.T) {
 		a, b := newPair(t)
 		c := enterAll(a, b)
 		b.Notify()
-		for i := range shmqueue.EntryCount {
+		for i := range lane.EntryCount {
 			require.NoError(t, a.send(c, 0, pattern(i, 8), 1))
 		}
 
-		sending := start(func() error { return a.send(c, 0, pattern(shmqueue.EntryCount, 8), 1) })
+		sending := start(func() error { return a.send(c, 0, pattern(lane.EntryCount, 8), 1) })
 		require.True(t, sending.isBlocked())
 
 		b.expect(c, 0, pattern(0, 8), 0)
 		b.Notify()
 		require.NoError(t, sending.result(t))
-		for i := 1; i <= shmqueue.EntryCount; i++ {
+		for i := 1; i <= lane.EntryCount; i++ {
 			b.expect(c, 0, pattern(i, 8), 0)
 		}
 	})
@@ -168,7 +168,7 @@ func TestAnswerReplacesQuestion(t *testing.T) {
 }
 
 func TestReceiveRejectsMalformedEntry(t *testing.T) {
-	const size = shmqueue.MaxInline + 1
+	const size = lane.MaxInline + 1
 	senders := map[string]func(*Queue, Envelope){
 		"too long for the entry": func(q *Queue, e Envelope) { q.SendInline(e, nil) },
 		"beyond the ring":        func(q *Queue, e Envelope) { q.SendStaged(e, q.n.RingSize()-size+1, 0) },

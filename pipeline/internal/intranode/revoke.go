@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/net/extension"
-	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -27,7 +27,7 @@ func (n *Node) Revoke() {
 	atomic.StoreUint64(n.own.word(revokedOffset), 1)
 	n.devices.table.Abort()
 	atomic.StoreUint64(n.own.word(borrowingOffset), 0)
-	shmqueue.Fence()
+	lane.Fence()
 
 	if n.loans.exposed || slices.ContainsFunc(n.flows, func(f *Flow) bool { return f.exposed }) {
 		if straggler := n.waitRelease(releaseTimeout); straggler >= 0 {

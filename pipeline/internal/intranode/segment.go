@@ -4,7 +4,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/ipc"
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
-	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 )
 
 // The layout of a control segment, by byte offset. Words that change at different rates lie in different pairs
@@ -55,11 +55,11 @@ func recordOffset(ranks, i int) int {
 	return ringOffset(ranks) + ringSize(ranks) + i*size
 }
 
-func sentOffset(ranks int) int   { return shmqueue.WholeLines(headerOffset + maxHeaderSize(ranks)) }
+func sentOffset(ranks int) int   { return lane.WholeLines(headerOffset + maxHeaderSize(ranks)) }
 func readOffset(ranks int) int   { return sentOffset(ranks) + countersSize(ranks) }
-func countersSize(ranks int) int { return shmqueue.WholeLines(counterOffset(0, ranks, 0)) }
+func countersSize(ranks int) int { return lane.WholeLines(counterOffset(0, ranks, 0)) }
 
-func ringOffset(ranks int) int { return entriesOffset + program.Queues*ranks*shmqueue.Size }
+func ringOffset(ranks int) int { return entriesOffset + program.Queues*ranks*lane.Size }
 
 // ringSize returns the size in bytes of each rank's ring. A rank with more peers has more fragments in flight,
 // and needs a larger ring. But the rings of all ranks should fit in the last-level cache together: with twice

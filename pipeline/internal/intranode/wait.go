@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -67,7 +67,7 @@ func (w *waiter) stop() {
 func (n *Node) Notify() {
 	if n.waiter.unannounced {
 		n.waiter.unannounced = false
-		shmqueue.Fence()
+		lane.Fence()
 		n.SharedMemory.Notify()
 		if n.HasRemoteRanks {
 			n.wakeTransports()

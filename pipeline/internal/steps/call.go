@@ -5,7 +5,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
-	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -137,7 +137,7 @@ func (c *Call) pieceOf(s *program.Step) (p piece, exists bool) {
 }
 
 // scratchBufSize returns the size in bytes of a scratch buffer, which holds one piece.
-func (c *Call) scratchBufSize() int { return shmqueue.WholeLines(min(c.pieceSize, c.job.MaxChunkLen)) }
+func (c *Call) scratchBufSize() int { return lane.WholeLines(min(c.pieceSize, c.job.MaxChunkLen)) }
 
 // memory returns the bytes of p at loc, which is not Incoming.
 func (c *Call) memory(loc program.Location, p piece) []byte {
@@ -164,7 +164,7 @@ const (
 	minPiece       = maxShort
 	minCrowdPiece  = 64 << 10
 	// passesPerRing is the number of passes whose fragments must fit in a rank's ring buffer. A rank can be two
-	// passes ahead of the slowest one, and shmqueue.Ring.Reserve guarantees room for only half of the ring, which
+	// passes ahead of the slowest one, and lane.Ring.Reserve guarantees room for only half of the ring, which
 	// makes four.
 	//
 	// Answers rely on this number too; see intranode.Queue.SendQuestion. A rank reads the answer at most two
@@ -192,7 +192,7 @@ func (e *Engine) pieceSize(j *job.Job) (int, error) {
 	}
 
 	capacity := e.node.RingSize() / passesPerRing / max(j.Program.Sequence.Fanout, 1)
-	size = min(size, capacity) &^ (shmqueue.CacheLine - 1)
+	size = min(size, capacity) &^ (lane.CacheLine - 1)
 	if j.Reducer == nil {
 		return size, nil
 	}

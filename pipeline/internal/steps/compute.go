@@ -3,8 +3,8 @@ package steps
 import (
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/sys/hostmem"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/internal/sys/preempt"
-	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -21,7 +21,7 @@ const (
 func (e *Engine) copy(c *Call, s *program.Step, p piece) (done bool, err error) {
 	from := &s.From[0]
 	if from.Message == nil {
-		shmqueue.Copy(c.memory(s.To, p), c.memory(from.Location, p))
+		lane.Copy(c.memory(s.To, p), c.memory(from.Location, p))
 		return true, nil
 	}
 
@@ -38,7 +38,7 @@ func (e *Engine) copy(c *Call, s *program.Step, p piece) (done bool, err error) 
 	}
 
 	c.place.Tracer.Begin(observe.Fetching, 0, p.size)
-	shmqueue.Copy(c.memory(s.To, p), data)
+	lane.Copy(c.memory(s.To, p), data)
 	c.place.Tracer.End(observe.Fetching, 0)
 	return true, e.consume(c, from.Message, p)
 }
@@ -234,6 +234,6 @@ func (c *Call) copyLarge(dst, src []byte) {
 	}
 
 	for off := 0; off < len(src); off += cachedCopyPiece {
-		shmqueue.Copy(dst[off:], src[off:min(off+cachedCopyPiece, len(src))])
+		lane.Copy(dst[off:], src[off:min(off+cachedCopyPiece, len(src))])
 	}
 }

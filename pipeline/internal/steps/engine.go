@@ -9,7 +9,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/record"
-	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
@@ -139,7 +139,7 @@ func (e *Engine) Prepare(c *Call, j *job.Job, place *job.Place) job.Demand {
 	isLocal := func(m *program.Message) bool { return e.isLocal(m.Peer) }
 	for i := range c.sequence.Steps {
 		if slices.ContainsFunc(c.sequence.Steps[i].Messages, isLocal) {
-			demand.Staged += shmqueue.WholeLines(max(j.MaxChunkLen, 1))
+			demand.Staged += lane.WholeLines(max(j.MaxChunkLen, 1))
 		}
 	}
 	return demand

@@ -13,7 +13,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
-	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -38,7 +38,7 @@ var directRequests = []request{
 // TestChunkSizesWithinHost uses the sizes at which a chunk leaves its queue entry, leaves the short
 // loop, and gets another piece.
 func TestChunkSizesWithinHost(t *testing.T) {
-	sizes := []int{0, shmqueue.MaxInline, shmqueue.MaxInline + 1, maxShort, maxShort + 1, 2 * minPiece}
+	sizes := []int{0, lane.MaxInline, lane.MaxInline + 1, maxShort, maxShort + 1, 2 * minPiece}
 	inGroup(t, "2 ranks", localPair, func(_ *testing.T, g *group) { g.runSizes(sizes...) })
 	inGroup(t, "3 ranks", layout{0, 0, 0}, func(_ *testing.T, g *group) { g.runSizes(0, maxShort, minCrowdPiece+1) })
 }
@@ -133,7 +133,7 @@ func TestMixedCollectives(t *testing.T) {
 			}
 
 			var collectives []*collective
-			for _, count := range []int{0, 1, shmqueue.MaxInline + 1, program.MaxSmall / 4} {
+			for _, count := range []int{0, 1, lane.MaxInline + 1, program.MaxSmall / 4} {
 				for _, q := range requests {
 					q.count = count
 					collectives = append(collectives, g.prepare(q))
@@ -173,7 +173,7 @@ func TestMismatch(t *testing.T) {
 
 // TestBlockedCall checks each place at which a call can wait for a peer that never arrives.
 func TestBlockedCall(t *testing.T) {
-	lent := broadcastOf(shmqueue.MinMappedChunk)
+	lent := broadcastOf(lane.MinMappedChunk)
 	lent.shared = true
 	tests := []struct {
 		name    string

@@ -7,7 +7,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
-	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -108,7 +108,7 @@ func (n *network) reset(e *Engine, c *Call) {
 
 // scratchSizes returns the number of bytes that ch needs in each direction, unless the buffers are pooled.
 func (ch *channel) scratchSizes() (out, in int) {
-	return shmqueue.WholeLines(ch.toSend), shmqueue.WholeLines(min(ch.expected, BufferSize))
+	return lane.WholeLines(ch.toSend), lane.WholeLines(min(ch.expected, BufferSize))
 }
 
 // demand returns what the channels need if the buffers are not pooled. It is called once, before start.

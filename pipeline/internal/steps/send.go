@@ -2,7 +2,7 @@ package steps
 
 import (
 	"github.com/ringo-ccl/ringo/internal/plan/program"
-	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
@@ -38,7 +38,7 @@ func (e *Engine) send(c *Call, s *program.Step, p piece) (done bool, err error) 
 		}
 	}
 
-	if p.off == 0 && p.chunk.Len >= shmqueue.MinMappedChunk && e.tryLend(c, s, p) {
+	if p.off == 0 && p.chunk.Len >= lane.MinMappedChunk && e.tryLend(c, s, p) {
 		return true, nil
 	}
 
@@ -48,7 +48,7 @@ func (e *Engine) send(c *Call, s *program.Step, p piece) (done bool, err error) 
 
 	// A prescaled input is never sent inline, because an inline fragment has no room for the factor.
 	offset := 0
-	isInline := len(data) <= shmqueue.MaxInline && c.job.Wire == nil
+	isInline := len(data) <= lane.MaxInline && c.job.Wire == nil
 	if reader != nil && !isInline {
 		var ok bool
 		c.place.Tracer.Begin(observe.Copying, 0, len(data))
@@ -67,7 +67,7 @@ func (e *Engine) send(c *Call, s *program.Step, p piece) (done bool, err error) 
 			c.network.send(m, data)
 			continue
 		case reply != nil:
-			shmqueue.Copy(reply[p.off:], data)
+			lane.Copy(reply[p.off:], data)
 		case isInline:
 			q.SendInline(c.envelope(p), data)
 		case c.alone && m.Reply != nil: // no other call stages anything before the answer is read; see passesPerRing
@@ -167,11 +167,11 @@ func (e *Engine) tryLend(c *Call, s *program.Step, p piece) (lent bool) {
 // memory, with cross-memory attach.
 func (e *Engine) prefersCMA(c *Call, s *program.Step, length int) bool {
 	j := c.job
-	if length < shmqueue.MinCMA || !j.Source.InHugePages || !e.node.MayUseCMA(j.Reducer != nil) {
+	if length < lane.MinCMA || !j.Source.InHugePages || !e.node.MayUseCMA(j.Reducer != nil) {
 		return false
 	}
 	if len(s.Messages) > 1 {
-		return length >= shmqueue.MinReplicated
+		return length >= lane.MinReplicated
 	}
 	if e.node.Host.Oversubscribed() || e.node.QueueOf(s.Messages[0]).IsFar(length) {
 		return true
@@ -180,7 +180,7 @@ func (e *Engine) prefersCMA(c *Call, s *program.Step, length int) bool {
 	// Staging takes two copies, but the sender and the receiver make them in parallel. That is faster than one
 	// copy by the kernel, unless the sender also has data of its own to copy or receive.
 	senderIsBusy := j.Layout.Collective.HasBlocks() && j.ResultLen > 0
-	return senderIsBusy && length >= shmqueue.MinNearChunk
+	return senderIsBusy && length >= lane.MinNearChunk
 }
 
 // mayLend reports whether the send s may lend its data instead of copying it. The data must be in the source,

@@ -14,7 +14,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
-	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
@@ -27,9 +27,9 @@ func TestOnlyLoanDelaysSender(t *testing.T) {
 		count        int
 		shared, lent bool
 	}{
-		{name: "short", count: shmqueue.MinMappedChunk - 1, shared: true},
-		{name: "private", count: shmqueue.MinMappedChunk},
-		{name: "lent", count: shmqueue.MinMappedChunk, shared: true, lent: true},
+		{name: "short", count: lane.MinMappedChunk - 1, shared: true},
+		{name: "private", count: lane.MinMappedChunk},
+		{name: "lent", count: lane.MinMappedChunk, shared: true, lent: true},
 	}
 	for _, test := range tests {
 		inGroup(t, test.name, localPair, func(t *testing.T, g *group) {
@@ -47,7 +47,7 @@ func TestOnlyLoanDelaysSender(t *testing.T) {
 
 func TestOverlappingCallDoesNotLend(t *testing.T) {
 	inGroup(t, "broadcast", layout{0, 0, 0}, func(t *testing.T, g *group) {
-		q := broadcastOf(shmqueue.MinMappedChunk)
+		q := broadcastOf(lane.MinMappedChunk)
 		q.shared = true
 		c := g.prepare(q)
 
@@ -93,7 +93,7 @@ func (m cmaMemory) ReadCMA(dst []byte, _ int, from uintptr) error {
 
 // prepareCMA returns a broadcast in which rank 1 reads the root's private memory, and then calls afterRead.
 func (g *group) prepareCMA(afterRead func()) *collective {
-	c := g.prepare(broadcastOf(shmqueue.MinCMA))
+	c := g.prepare(broadcastOf(lane.MinCMA))
 	source := &c.jobs[0].Source
 	source.InHugePages = true
 
@@ -121,7 +121,7 @@ func TestLenderFailsDuringRead(t *testing.T) {
 	}{
 		{"copy", 0, 1, (*group).prepareCMA},
 		{"reduce", 1, 0, func(g *group, duringRead func()) *collective {
-			q := request{collective: schedule.Reduce, algorithm: "direct-flat", count: shmqueue.MinMappedChunk, shared: true, elem: reduce.Uint8}
+			q := request{collective: schedule.Reduce, algorithm: "direct-flat", count: lane.MinMappedChunk, shared: true, elem: reduce.Uint8}
 			q.op = reduce.Func("compose", false, func(in, inout []byte) {
 				duringRead()
 				composeAll(in, inout)

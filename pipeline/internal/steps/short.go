@@ -5,13 +5,13 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
-	"github.com/ringo-ccl/ringo/internal/sys/shmqueue"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
 // maxShort is the length in bytes up to which a chunk within a host has one piece and is never lent.
-const maxShort = shmqueue.MinMappedChunk - 1
+const maxShort = lane.MinMappedChunk - 1
 
 // isShort reports whether j needs no pieces, loans or scratch buffers.
 func (e *Engine) isShort(j *job.Job) bool {
@@ -85,7 +85,7 @@ func (e *Engine) computeShort(ctx context.Context, j *job.Job, s *program.Step, 
 	e.tracer.Begin(stage, 0, chunk.Len)
 	switch {
 	case s.Kind == program.Copy:
-		shmqueue.Copy(dst, operands[0])
+		lane.Copy(dst, operands[0])
 	case s.Finish:
 		j.Reducer.Reduce(dst, j.NumInputs(), operands...)
 	default:

@@ -1,8 +1,7 @@
-package shmqueue
+package lane
 
 import (
 	"bytes"
-	"math"
 	"runtime"
 	"sync"
 	"testing"
@@ -45,15 +44,6 @@ func (f *fixture) publish(queue, offset, n int) {
 
 // fragment returns the memory that s describes.
 func (f *fixture) fragment(s *Entry) []byte { return f.ring.bytes[s.Header[0]:][:s.Header[1]] }
-
-// pattern returns the contents of the message with the given number.
-func pattern(number, n int) []byte {
-	b := make([]byte, n)
-	for i := range b {
-		b[i] = byte(number + i + i>>8)
-	}
-	return b
-}
 
 func TestEntries(t *testing.T) {
 	f := newFixture(1)
@@ -225,81 +215,6 @@ func TestFragmentOutlivesConsumption(t *testing.T) {
 		}
 		recent = append(recent, fragment{offset: offset, size: size})
 	}
-}
-
-// Fill writes exactly the bytes of its source, whatever their length and alignment.
-func TestFillNonTemporal(t *testing.T) {
-	f := newFixture(1)
-	f.ring.clock = newFakeMachine(farTicks).clock()
-	f.ring.distances[0].votes = maxVotes
-	f.ring.nonTemporal = true
-
-	for extra := range 2 * CacheLine {
-		src := pattern(extra, minNonTemporal+extra+extra%16)[extra%16:]
-		clear(f.ring.bytes)
-		f.ring.Fill(CacheLine, src, 0)
-
-		want := make([]byte, ringSize)
-		copy(want[CacheLine:], src)
-		require.True(t, bytes.Equal(want, f.ring.bytes), "%d bytes", len(src))
-	}
-}
-
-func TestCalibrate(t *testing.T) {
-	m := newFakeMachine(0)
-	assert.Equal(t, 350, calibrate(m.load, m.evict))
-
-	m.interrupts = 4
-	assert.Equal(t, 350, calibrate(m.load, m.evict), "with interrupts")
-
-	m.overhead = 5000
-	assert.Equal(t, math.MaxInt, calibrate(m.load, m.evict), "with an emulated clock")
-}
-
-func TestKindOfStore(t *testing.T) {
-	f := newFixture(2)
-	m := newFakeMachine(farTicks)
-	f.ring.clock = m.clock()
-	// sample passes a message, and returns the decision for the bytes that make the next sample due.
-	sample := func(queue int) bool {
-		f.writers[queue].Publish()
-		f.readers[queue].Consume()
-		return f.ring.IsFar(queue, sampleInterval)
-	}
-
-	assert.False(t, f.ring.IsFar(0, sampleInterval), "before the reader has written its counter")
-	assert.Zero(t, m.evictions, "calibration before the first sample")
-
-	assert.False(t, sample(0), "after one far sample")
-	assert.True(t, sample(0), "after two")
-	assert.True(t, sample(0))
-	assert.False(t, f.ring.IsFar(1, sampleInterval), "another queue")
-
-	m.loads = 0
-	assert.True(t, f.ring.IsFar(0, sampleInterval-1))
-	f.ring.SetOversubscribed(true)
-	assert.False(t, sample(0), "oversubscribed")
-	assert.Zero(t, m.loads, "timed loads")
-	f.ring.SetOversubscribed(false)
-	assert.True(t, sample(0))
-
-	m.ticks = nearTicks
-	for range maxVotes {
-		assert.True(t, f.ring.IsFar(0, sampleInterval), "while the counter is unchanged")
-	}
-	assert.True(t, sample(0), "after one near sample")
-	assert.False(t, sample(0), "after two")
-}
-
-func TestCPUClock(t *testing.T) {
-	if cpuClock == nil {
-		t.Skip("this build uses only cached stores")
-	}
-
-	word := uint64(math.MaxUint64 - 1)
-	value, _ := cpuClock.load(&word)
-	assert.Equal(t, word, value)
-	t.Log("threshold in ticks:", cpuClock.threshold())
 }
 
 // A compact ring whose reader keeps up touches little of its memory.

@@ -1,4 +1,4 @@
-package shmqueue
+package lane
 
 import "github.com/ringo-ccl/ringo/internal/sys/prefetch"
 
@@ -113,9 +113,6 @@ func (r *Ring) skipToOtherHalf() {
 	r.free = start + half
 }
 
-// WholeLines rounds n up to a multiple of CacheLine.
-func WholeLines(n int) int { return (n + CacheLine - 1) &^ (CacheLine - 1) }
-
 // reclaim tries to free n bytes at the head.
 func (r *Ring) reclaim(n int) bool {
 	if r.head+n > len(r.bytes) {
@@ -158,13 +155,6 @@ func (r *Ring) Hold(offset, queue int) {
 	r.latest[offset/r.sectorSize*len(r.queues)+queue] = r.queues[queue].published + 1
 }
 
-const (
-	// maxPrefetched is the size in bytes up to which Fill claims the cache lines for the next fragment.
-	maxPrefetched = 2 << 10
-	// minNonTemporal is the size in bytes from which non-temporal stores make up for the fence after them.
-	minNonTemporal = maxPrefetched + 1
-)
-
 // Fill copies src to the fragment at offset, which the latest Reserve has returned. queue is the index of a
 // queue on which it will be published. On some CPUs, the distance of that queue's reader decides between
 // cached and non-temporal stores; see distance.go.
@@ -199,6 +189,7 @@ func (r *Ring) IsFar(queue, n int) bool {
 	}
 
 	d := &r.distances[queue]
-	d.update(r.clock, r.queues[queue], n)
+	w := r.queues[queue]
+	d.update(r.clock, w.consumed, &w.acknowledged, n)
 	return d.isFar()
 }

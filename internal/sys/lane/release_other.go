@@ -1,6 +1,6 @@
 //go:build !amd64 || purego || race
 
-package shmqueue
+package lane
 
 import "sync/atomic"
 

@@ -1,4 +1,4 @@
-package shmqueue
+package lane
 
 import (
 	"math"
@@ -6,7 +6,7 @@ import (
 	"sync"
 )
 
-// Before a CPU can store to a cache line of the ring, it must take that line back from the reader's CPU. That
+// Before a CPU can store to a cache line of a block, it must take that line back from the reader's CPU. That
 // is fast if the two CPUs share a cache, in which case the reader is "near". For a "far" reader, it takes about
 // as long as an access to memory. Non-temporal stores, which bypass the cache and do not wait for the line, are
 // then faster. But they make the reader load the data from memory, which is a loss if the reader is near.
@@ -20,7 +20,7 @@ import (
 // slower. They are therefore used only on AMD CPUs, where they triple the rate between two chiplets.
 
 const (
-	// sampleInterval is the number of bytes that a queue carries between two samples. A sample takes as long
+	// sampleInterval is the number of bytes that a lane carries between two samples. A sample takes as long
 	// as copying a few KiB.
 	sampleInterval = 128 << 10
 	// retryInterval replaces sampleInterval after an attempt that has found the counter unchanged.
@@ -38,7 +38,7 @@ type clock struct {
 	threshold func() int
 }
 
-// A distance estimates whether the reader of a queue is far. The zero value assumes that it is near.
+// A distance estimates whether the reader of a lane is far. The zero value assumes that it is near.
 type distance struct {
 	votes       int // from 0 to maxVotes; a far sample adds one, and a near one takes one away
 	untilSample int // bytes
@@ -47,8 +47,9 @@ type distance struct {
 // isFar returns the current estimate.
 func (d *distance) isFar() bool { return d.votes > maxVotes/2 }
 
-// update accounts for n bytes on w, and takes a sample if one is due.
-func (d *distance) update(c *clock, w *Writer, n int) {
+// update accounts for n bytes, and takes a sample if one is due. counter is the reader's, and *latest is the value
+// that this CPU last read from it.
+func (d *distance) update(c *clock, counter, latest *uint64, n int) {
 	d.untilSample -= n
 	if d.untilSample > 0 {
 		return
@@ -56,12 +57,12 @@ func (d *distance) update(c *clock, w *Writer, n int) {
 
 	// The time means something only if the reader has written the counter since this CPU last read it. Otherwise
 	// the load hits this CPU's own cache.
-	consumed, ticks := c.load(w.consumed)
-	if consumed == w.acknowledged {
+	consumed, ticks := c.load(counter)
+	if consumed == *latest {
 		d.untilSample = retryInterval
 		return
 	}
-	w.acknowledged = consumed
+	*latest = consumed
 	d.untilSample = sampleInterval
 
 	if ticks >= c.threshold() {

@@ -1,6 +1,6 @@
 //go:build !purego && !race
 
-package shmqueue
+package lane
 
 // cpuClock is the time stamp counter.
 var cpuClock = newClock(timedLoad, evict)

@@ -1,26 +1,4 @@
-// Package shmqueue passes messages through memory that two processes share, without locks or system calls.
-//
-// A queue has one [Writer] and one [Reader]. If several senders shared a queue, one that died while writing
-// would block the others.
-//
-// A queue consists of [EntryCount] entries, which are used cyclically, and of a counter of the messages that
-// have been consumed. Only the Writer stores the numbers of the entries, and only the Reader stores the
-// counter. An entry has two states:
-//
-//	            Writer.Publish stores the entry's number
-//	      ---------------------------------------------->
-//	free                                                  published
-//	      <----------------------------------------------
-//	            Reader.Consume stores the counter
-//
-// The reader polls the next entry itself, not a separate index, so a message that fits in its entry takes only
-// one transfer between CPU caches. A longer message lies in the writer's [Ring], which several queues may
-// share, and its entry says where.
-//
-// Nothing in this package blocks. When the other end sees the store of Publish or Consume, it also sees all
-// earlier accesses. A later load may overtake that store, however. A caller that next checks whether the other
-// end is asleep must therefore call [Fence] first, or it could miss a needed wakeup.
-package shmqueue
+package lane
 
 import (
 	"sync/atomic"
@@ -29,8 +7,6 @@ import (
 )
 
 const (
-	// CacheLine is the size of a cache line in bytes.
-	CacheLine = 64
 	// EntrySize is the size of an entry in bytes. CPUs tend to fetch cache lines in aligned pairs.
 	EntrySize = 2 * CacheLine
 	// MaxInline is the size of Entry.Data in bytes.

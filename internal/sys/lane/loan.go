@@ -1,4 +1,4 @@
-package shmqueue
+package lane
 
 import "sync/atomic"
 
@@ -29,4 +29,21 @@ const (
 func StillLent(epoch *uint64, lentAt uint64) bool {
 	finishLoads()
 	return atomic.LoadUint64(epoch) == lentAt
+}
+
+// An Address locates memory of a rank. If Segment is 0, Offset is a virtual address for cross-memory attach.
+type Address struct {
+	Segment uint64 // names a shared allocation of the rank
+	Offset  uint64 // in bytes from the start of the segment
+}
+
+// A Loan describes a whole message in the sender's buffer. It lies in a slot, so it must fit in the smallest one.
+type Loan struct {
+	// Address locates the message.
+	Address Address
+	// Factor is the number by which the borrower multiplies the data.
+	Factor float64
+	// Reply, if not zero, locates memory of the same length in the lender's result. The borrower then writes its
+	// answer there instead of sending it.
+	Reply Address
 }

@@ -1,4 +1,4 @@
-package shmqueue
+package lane
 
 import "sync/atomic"
 

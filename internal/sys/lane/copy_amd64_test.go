@@ -1,6 +1,6 @@
 //go:build !purego && !race
 
-package shmqueue
+package lane
 
 import (
 	"testing"

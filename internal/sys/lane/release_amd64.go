@@ -1,6 +1,6 @@
 //go:build !purego && !race
 
-package shmqueue
+package lane
 
 // StoreRelease stores v in *p after all earlier loads and stores. Unlike atomic.StoreUint64, it does not wait
 // until the CPU owns the cache lines of those stores.

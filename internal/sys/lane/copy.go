@@ -1,4 +1,4 @@
-package shmqueue
+package lane
 
 import "github.com/ringo-ccl/ringo/internal/sys/preempt"
 
