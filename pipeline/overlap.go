@@ -116,18 +116,17 @@ func (r *Runner) prepareCall(j *job.Job) (*call, error) {
 	return c, nil
 }
 
-// hasRoom reports whether c fits beside the calls in flight: in the transport's queues, in this rank's ring
-// buffer in shared memory, and within maxTrafficAhead.
+// hasRoom reports whether c fits beside the calls in flight: in the transport's queues, in this rank's
+// blocks in shared memory, and within maxTrafficAhead.
 func (r *Runner) hasRoom(c *call) bool {
 	q := &r.queue
 	if q.demand.Requests+c.demand.Requests > r.caps.QueueDepth {
 		return false
 	}
 
-	// The ring buffer guarantees room for only half of its size, counted from the oldest fragment that a peer has
-	// not read. That fragment may belong to the newest call in flight. The calls up to that one and the calls that
-	// follow it must fit in that half together, so the calls in flight may stage only a quarter.
-	if r.node != nil && q.demand.Staged+c.demand.Staged > r.node.RingSize()/4 {
+	// The oldest piece that a peer has not read may belong to the newest call in flight. The blocks must suffice for the
+	// calls up to that one and for the calls that follow it, so the calls in flight may take only half of them.
+	if q.demand.Staged+c.demand.Staged > job.WholePool/2 {
 		return false
 	}
 

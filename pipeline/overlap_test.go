@@ -91,14 +91,14 @@ func localBroadcasts(t *testing.T) (*pipeline.Runner, func(bytes int) *job.Job) 
 	}
 }
 
-// TestStartLimitsWithinHost checks that started jobs have one window, and stage at most a quarter of the ring.
+// TestStartLimitsWithinHost checks that started jobs have one window, and take at most half of the blocks.
 func TestStartLimitsWithinHost(t *testing.T) {
-	const window, ringSize = 8 << 10, 256 << 10
+	const window, blocks = 16 << 10, 16
 	r, broadcast := localBroadcasts(t)
 	assert.True(t, r.CanOverlap(broadcast(window)))
 	assert.False(t, r.CanOverlap(broadcast(window+reduce.Float32.Size())))
 
-	const limit = ringSize / 4 / window
+	const limit = blocks / 2
 	for i := range limit + 1 {
 		started, err := r.Start(broadcast(window))
 		require.NoError(t, err)

@@ -34,7 +34,7 @@ func IndexOf(id uint64) uint8 { return uint8(id >> placeShift) }
 type Demand struct {
 	// Requests is the largest number of outstanding requests per connection and direction.
 	Requests int
-	// Staged is the number of bytes that pass through this rank's ring buffer in shared memory.
+	// Staged is the share of this rank's blocks in shared memory that the job uses, out of WholePool.
 	Staged int
 	// Traffic is the result of [Traffic.Busiest].
 	Traffic int
@@ -44,6 +44,9 @@ type Demand struct {
 	// Outbox is the size in bytes of the job's outbox, which it needs even if it is the only job in flight.
 	Outbox int
 }
+
+// WholePool is the value of Demand.Staged that stands for all blocks.
+const WholePool = 1 << 20
 
 // Traffic adds up a job's messages between hosts. All sizes are in bytes.
 type Traffic struct{ sent, received, mostToOne int }

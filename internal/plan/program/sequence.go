@@ -29,8 +29,6 @@ type Sequence struct {
 	ScratchBufs int
 	// MaxLag is the largest Lag of any step.
 	MaxLag int
-	// Fanout is the largest number of send steps of any rank. It is set only if all ranks may be on one host.
-	Fanout int
 }
 
 // A Step sends, copies or reduces one piece of one chunk.
@@ -66,10 +64,10 @@ type Message struct {
 	Peer      int
 	PeerIndex int   // index of Peer in Sequence.Peers
 	Chunk     int32 // index in Program.Chunks
-	// Queue is 1 for the finished result of a reduction, and otherwise 0. Messages arrive in order only within
-	// their queue. Results need a queue of their own, because their steps have another lag than those of inputs,
+	// Lane is 1 for the finished result of a reduction, and otherwise 0. Messages arrive in order only within
+	// their lane. Results need a lane of their own, because their steps have another lag than those of inputs,
 	// so the sender and the receiver would interleave the two kinds differently.
-	Queue int
+	Lane int
 	// First marks the first message of the sequence to or from Peer.
 	First bool
 	// Reply is set if this message is an input that the peer reduces and sends back, and this rank does nothing
@@ -80,8 +78,8 @@ type Message struct {
 	Request *Message
 }
 
-// Queues is the number of values of Message.Queue.
-const Queues = 2
+// Lanes is the number of values of Message.Lane.
+const Lanes = 2
 
 // MaxLocalRanks is the largest number of ranks that share memory with each other.
 const MaxLocalRanks = 64
@@ -93,27 +91,7 @@ func newSequence(ops []Op, sched *schedule.Schedule) *Sequence {
 	b.pairReplies()
 	b.markOverwritten()
 	b.assignLags()
-
-	if sched.Ranks <= MaxLocalRanks {
-		for rank := range sched.Ranks {
-			b.Fanout = max(b.Fanout, countSends(sched.Steps(rank)))
-		}
-	}
 	return b.finish()
-}
-
-// countSends returns an upper bound on the send steps for the given steps of a plan. Consecutive sends of the
-// same chunks share theirs.
-func countSends(steps []schedule.Step) (sends int) {
-	var previous schedule.Step
-	for _, s := range steps {
-		repeats := previous.Op == schedule.Send && previous.Lo == s.Lo && previous.Hi == s.Hi
-		if s.Op == schedule.Send && !repeats {
-			sends += s.Hi - s.Lo
-		}
-		previous = s
-	}
-	return sends
 }
 
 // A sequencer builds a Sequence.
@@ -128,7 +106,7 @@ func (b *sequencer) newMessage(peer int, final bool) *Message {
 	m := &Message{ID: b.NumMessages, Peer: peer}
 	b.NumMessages++
 	if b.reduces && final {
-		m.Queue = 1
+		m.Lane = 1
 	}
 	return m
 }
@@ -235,7 +213,7 @@ func (b *sequencer) computeStep(o *Op, deferred map[int32]Operand) Step {
 }
 
 // isReadOnArrival reports whether the receive ops[i] brings an operand that its reduction can read where it has
-// arrived, without a copy. The message then blocks its queue until the reduction has run, so no other message
+// arrived, without a copy. The message then blocks its lane until the reduction has run, so no other message
 // from the same peer may be received before that.
 func isReadOnArrival(ops []Op, i int) bool {
 	receive := &ops[i]
@@ -269,7 +247,7 @@ func (b *sequencer) pairReplies() {
 
 	for i, s := range b.Steps {
 		for _, m := range s.Messages {
-			if m.Queue == 1 {
+			if m.Lane == 1 {
 				m.Request = received[transfer{m.Peer, s.Chunk}]
 			} else if s.From[0].In == Source && len(s.Messages) == 1 {
 				sent[transfer{m.Peer, s.Chunk}] = m
@@ -283,7 +261,7 @@ func (b *sequencer) pairReplies() {
 			}
 
 			key := transfer{m.Peer, s.Chunk}
-			if m.Queue == 0 {
+			if m.Lane == 0 {
 				received[key] = m
 			} else if input := sent[key]; input != nil && s.To.In == Result && lastStep[s.Chunk] == i {
 				input.Reply = m
@@ -311,8 +289,8 @@ func (b *sequencer) markOverwritten() {
 // the leading sends from the source, the body, and the trailing receives of finished chunks. See [Sequence] for
 // an example.
 //
-// Two parts are merged if they use the same queue in the same direction. With different lags, the two ends of
-// that queue would disagree about the order of its messages.
+// Two parts are merged if they use the same lane in the same direction. With different lags, the two ends of
+// that lane would disagree about the order of its messages.
 func (b *sequencer) assignLags() {
 	bodyStart := 0
 	for bodyStart < len(b.Steps) && b.Steps[bodyStart].sendsSource() {
@@ -343,12 +321,12 @@ func (s *Step) sendsSource() bool { return s.Kind == Send && s.From[0].In == Sou
 
 func (s *Step) receivesFinished() bool {
 	m := s.From[0].Message
-	return s.Kind == Copy && s.To.In == Result && m != nil && m.Queue == 1
+	return s.Kind == Copy && s.To.In == Result && m != nil && m.Lane == 1
 }
 
-// A queueEnd identifies one queue in one direction.
+// A queueEnd identifies one lane in one direction.
 type queueEnd struct {
-	peer, queue int
+	peer, lane int
 	sends       bool
 }
 
@@ -357,18 +335,18 @@ func queueEnds(steps []Step) map[queueEnd]bool {
 	ends := map[queueEnd]bool{}
 	for _, s := range steps {
 		for _, m := range s.Messages {
-			ends[queueEnd{m.Peer, m.Queue, true}] = true
+			ends[queueEnd{m.Peer, m.Lane, true}] = true
 		}
 		for _, from := range s.From {
 			if m := from.Message; m != nil {
-				ends[queueEnd{m.Peer, m.Queue, false}] = true
+				ends[queueEnd{m.Peer, m.Lane, false}] = true
 			}
 		}
 	}
 	return ends
 }
 
-// shareQueue reports whether steps of both lists use a queue in the same direction.
+// shareQueue reports whether steps of both lists use a lane in the same direction.
 func shareQueue(a, b []Step) bool {
 	inA := queueEnds(a)
 	for end := range queueEnds(b) {

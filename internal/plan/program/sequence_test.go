@@ -75,7 +75,7 @@ type sequenceMachine struct {
 
 type position struct{ pass, step int }
 
-type queueID struct{ from, to, queue int }
+type queueID struct{ from, to, lane int }
 
 // A sentFragment is one window of a message.
 type sentFragment struct {
@@ -135,7 +135,7 @@ func (m *sequenceMachine) nextStep(rank int) (s *Step, window int, ok bool) {
 
 func (m *sequenceMachine) hasOperands(rank int, s *Step) bool {
 	return !slices.ContainsFunc(s.From, func(from Operand) bool {
-		return from.Message != nil && len(m.queues[queueID{from.Message.Peer, rank, from.Message.Queue}]) == 0
+		return from.Message != nil && len(m.queues[queueID{from.Message.Peer, rank, from.Message.Lane}]) == 0
 	})
 }
 
@@ -150,7 +150,7 @@ func (m *sequenceMachine) runStep(rank int) error {
 	for _, from := range s.From {
 		v := it.read(state, chunk, from.Location)
 		if from.Message != nil {
-			id := queueID{from.Message.Peer, rank, from.Message.Queue}
+			id := queueID{from.Message.Peer, rank, from.Message.Lane}
 			f := m.queues[id][0]
 			m.queues[id] = m.queues[id][1:]
 			if f.window != window || f.chunk != chunk {
@@ -175,7 +175,7 @@ func (m *sequenceMachine) runStep(rank int) error {
 		read = func() string { return state.source[chunk] }
 	}
 	for _, message := range s.Messages {
-		id := queueID{rank, message.Peer, message.Queue}
+		id := queueID{rank, message.Peer, message.Lane}
 		m.queues[id] = append(m.queues[id], sentFragment{window, chunk, read})
 	}
 	return nil
@@ -184,7 +184,7 @@ func (m *sequenceMachine) runStep(rank int) error {
 func (m *sequenceMachine) checkResults() error {
 	for id, unread := range m.queues {
 		if len(unread) > 0 {
-			return fmt.Errorf("queue %+v has %d unread fragments", id, len(unread))
+			return fmt.Errorf("lane %+v has %d unread fragments", id, len(unread))
 		}
 	}
 

@@ -7,7 +7,7 @@ import "sync/atomic"
 // bytes from which lending pays. Those named Chunk apply to collectives, and those named Message to sends.
 const (
 	// MinMappedChunk and MinMappedMessage apply to memory that the reader can map.
-	MinMappedChunk   = 8<<10 + 1
+	MinMappedChunk   = 16<<10 + 1
 	MinMappedMessage = 32<<10 + 1
 
 	// MinCMA applies to other memory, which the reader must read with cross-memory attach (CMA). The kernel then

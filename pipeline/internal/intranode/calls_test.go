@@ -87,7 +87,7 @@ func TestWaitRevealsMismatch(t *testing.T) {
 		require.NoError(t, a.send(c, 0, nil, 1))
 		a.Notify()
 		require.NoError(t, waiting.result(t))
-		b.Queue(0, 0).Consume()
+		b.Lane(0, 0).Consume()
 
 		start(func() error { return a.await(a.enter('x'), 1) })
 		advanceClock(2 * compareInterval)
@@ -119,7 +119,7 @@ func TestWaitEnds(t *testing.T) {
 				ctx, cancel := context.WithCancel(t.Context())
 				defer cancel()
 
-				waiting := start(func() error { return a.Wait(ctx, a.Queue(1, 0).MessageCondition(false)) })
+				waiting := start(func() error { return a.Wait(ctx, a.Lane(1, 0).MessageCondition(false)) })
 				require.True(t, waiting.isBlocked())
 				test.event(a, b, cancel)
 				assert.ErrorIs(t, waiting.result(t), test.want)

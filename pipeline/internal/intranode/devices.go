@@ -277,12 +277,12 @@ func (f *Flow) lowestVote(ctx context.Context, own vote) (vote, error) {
 
 	lowest := own
 	for _, m := range n.toPeers {
-		theirs, err := n.QueueOf(m).Await(ctx, 1)
+		theirs, err := n.LaneOf(m).Await(ctx, 1)
 		if err != nil {
 			return 0, err
 		}
 		lowest = min(lowest, theirs[0])
-		n.QueueOf(m).Consume()
+		n.LaneOf(m).Consume()
 	}
 	return lowest, nil
 }

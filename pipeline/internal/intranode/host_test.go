@@ -95,7 +95,7 @@ func enterAll(nodes ...*testNode) (c Call) {
 func (n *testNode) send(c Call, k int, data []byte, ranks ...int) error {
 	var messages []*program.Message
 	for _, rank := range ranks {
-		messages = append(messages, &program.Message{Peer: rank, Queue: k})
+		messages = append(messages, &program.Message{Peer: rank, Lane: k})
 	}
 	assert.Equal(n.t, n.calls.latest, c)
 	return n.Send(n.t.Context(), messages, data)
@@ -104,7 +104,7 @@ func (n *testNode) send(c Call, k int, data []byte, ranks ...int) error {
 // expect consumes the next message from rank on queue k, which must have arrived and be equal to want.
 func (n *testNode) expect(c Call, k int, want []byte, rank int) {
 	n.t.Helper()
-	q := n.Queue(rank, k)
+	q := n.Lane(rank, k)
 
 	var f Fragment
 	arrived, err := q.Receive(Envelope{Call: c, Length: len(want)}, len(want), false, &f)

@@ -41,17 +41,6 @@ type view struct {
 	memory mem.Memory
 }
 
-// A Loan describes a whole message in the sender's buffer.
-type Loan struct {
-	// Address locates the message. If its Segment is 0, Offset is a virtual address for cross-memory attach.
-	Address extension.Address
-	// Factor is the number by which the borrower multiplies the data.
-	Factor float64
-	// Reply, if not zero, locates memory of the same length in the result. The borrower then writes its answer
-	// there instead of sending it.
-	Reply extension.Address
-}
-
 // Address returns the address at which the peers can map b from byte off on, or zero if they cannot.
 func (n *Node) Address(b *job.Buffer, off int) extension.Address {
 	if b.Shared == nil {
@@ -62,21 +51,17 @@ func (n *Node) Address(b *job.Buffer, off int) extension.Address {
 }
 
 // Lend sends a loan of the buffers of j. The operation must not end before [Node.AwaitLoans].
-func (q *Queue) Lend(e Envelope, j *job.Job, loan Loan) {
-	loans := &q.n.loans
+func (l *Lane) Lend(e Envelope, j *job.Job, loan *lane.Loan) {
+	loans := &l.n.loans
 	loans.exposed = true
-	loans.debtors = append(loans.debtors, q.peer)
+	loans.debtors = append(loans.debtors, l.peer)
 	if loan.Reply.Segment != 0 {
 		loans.writable = extent{j.Result.Shared, j.Result.Off, j.ResultLen}
 	}
-	q.peer.lent++
+	l.peer.lent++
 
-	form := lentMapped
-	if loan.Address.Segment == 0 {
-		form = lentPrivate
-	}
-	*referenceIn(q.nextEntry(e, form)) = reference{address: loan.Address, factor: loan.Factor, reply: loan.Reply}
-	q.out.Publish()
+	l.n.waiter.unannounced = true
+	l.end.SendLoan(e.label(), loan)
 }
 
 // AwaitLoans blocks until the peers have returned all that this rank has lent.
@@ -95,22 +80,23 @@ func (n *Node) AwaitLoans(ctx context.Context) error {
 	return nil
 }
 
-// borrow sets f to the message of length bytes that r describes.
-func (q *Queue) borrow(r *reference, form form, length int, f *Fragment) (err error) {
-	q.n.beginBorrowing()
-	*f = Fragment{Lent: true, Factor: r.factor}
-	if err := q.CheckLender(); err != nil {
+// borrow sets f to the message of length bytes that loan describes.
+func (l *Lane) borrow(loan *lane.Loan, length int, f *Fragment) (err error) {
+	r := *loan // a faulty peer can change the slot at any time
+	l.n.beginBorrowing()
+	*f = Fragment{Lent: true, Factor: r.Factor}
+	if err := l.CheckLender(); err != nil {
 		return err
 	}
 
-	if form == lentPrivate {
-		f.address = uintptr(r.address.Offset)
+	if r.Address.Segment == 0 {
+		f.address = uintptr(r.Address.Offset)
 		return nil
 	}
-	data, err := q.n.view(q.peer.rank, r.address, length)
+	data, err := l.n.view(l.peer.rank, r.Address, length)
 	f.Data = data.Bytes()
-	if err == nil && r.reply.Segment != 0 {
-		data, err = q.n.view(q.peer.rank, r.reply, length)
+	if err == nil && r.Reply.Segment != 0 {
+		data, err = l.n.view(l.peer.rank, r.Reply, length)
 		f.Reply = data.Bytes()
 	}
 	return err
@@ -135,13 +121,13 @@ func (n *Node) endBorrowing() {
 }
 
 // ReadLent fills dst from byte off of the loan f, which has no Data.
-func (q *Queue) ReadLent(dst []byte, f *Fragment, off int) error {
-	return q.n.SharedMemory.ReadCMA(dst, q.peer.rank, f.address+uintptr(off))
+func (l *Lane) ReadLent(dst []byte, f *Fragment, off int) error {
+	return l.n.SharedMemory.ReadCMA(dst, l.peer.rank, f.address+uintptr(off))
 }
 
 // CheckLender returns an error if the peer has abandoned the operation. Its application may then have reused
 // the buffers, so the data that this rank has just read from them is not valid.
-func (q *Queue) CheckLender() error { return q.peer.checkNotRevoked() }
+func (l *Lane) CheckLender() error { return l.peer.checkNotRevoked() }
 
 func (m *member) checkNotRevoked() error {
 	if lane.StillLent(m.segment.word(revokedOffset), 0) {
@@ -151,12 +137,12 @@ func (m *member) checkNotRevoked() error {
 }
 
 // ReturnLoan tells the peer that this rank has finished reading f and writing the reply, and clears f.
-func (q *Queue) ReturnLoan(f *Fragment) {
+func (l *Lane) ReturnLoan(f *Fragment) {
 	*f = Fragment{}
 
-	n := q.n
-	q.peer.returned++
-	lane.StoreRelease(n.own.word(returnedOffset+wordSize*q.peer.localRank), q.peer.returned)
+	n := l.n
+	l.peer.returned++
+	lane.StoreRelease(n.own.word(returnedOffset+wordSize*l.peer.localRank), l.peer.returned)
 	n.waiter.unannounced = true
 	n.endBorrowing()
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/net/extension"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -23,9 +24,9 @@ func (n *testNode) lend(c Call, ranks ...int) *job.Job {
 	j := &job.Job{Source: n.share(pattern(0, loanSize)), Result: n.share(make([]byte, loanSize))}
 	j.ResultLen = loanSize
 
-	loan := Loan{Address: n.Address(&j.Source, 0), Factor: loanFactor, Reply: n.Address(&j.Result, 0)}
+	loan := &lane.Loan{Address: n.Address(&j.Source, 0), Factor: loanFactor, Reply: n.Address(&j.Result, 0)}
 	for _, rank := range ranks {
-		n.Queue(rank, 0).Lend(Envelope{Call: c, Length: loanSize}, j, loan)
+		n.Lane(rank, 0).Lend(Envelope{Call: c, Length: loanSize}, j, loan)
 	}
 	return j
 }
@@ -33,9 +34,9 @@ func (n *testNode) lend(c Call, ranks ...int) *job.Job {
 // borrowFrom receives the loan that rank has made.
 func (n *testNode) borrowFrom(c Call, rank int) (*Fragment, error) {
 	f := new(Fragment)
-	arrived, err := n.Queue(rank, 0).Receive(Envelope{Call: c, Length: loanSize}, loanSize, false, f)
+	arrived, err := n.Lane(rank, 0).Receive(Envelope{Call: c, Length: loanSize}, loanSize, false, f)
 	require.True(n.t, arrived)
-	n.Queue(rank, 0).Consume()
+	n.Lane(rank, 0).Consume()
 	n.Notify()
 	return f, err
 }
@@ -70,7 +71,7 @@ func TestLoanIsLendersMemory(t *testing.T) {
 		address := mem.Bytes(f.Data).Address()
 		assert.Equal(t, 0, borrower.OwnerOf(address+loanSize-1))
 		assert.Equal(t, -1, borrower.OwnerOf(address-1))
-		borrower.Queue(0, 0).ReturnLoan(f)
+		borrower.Lane(0, 0).ReturnLoan(f)
 		assert.Equal(t, -1, borrower.OwnerOf(address))
 	})
 }
@@ -87,7 +88,7 @@ func TestAwaitLoansNeedsAllBorrowers(t *testing.T) {
 			for _, borrower := range nodes[:2] {
 				f := borrower.mustBorrowFrom(c, lender.Rank)
 				require.True(t, awaiting.isBlocked())
-				borrower.Queue(lender.Rank, 0).ReturnLoan(f)
+				borrower.Lane(lender.Rank, 0).ReturnLoan(f)
 				borrower.Notify()
 			}
 			require.NoError(t, awaiting.result(t))
@@ -110,7 +111,7 @@ func TestRevokedLoanCannotBeBorrowed(t *testing.T) {
 
 func TestRevokeWaitsForBorrower(t *testing.T) {
 	releases := map[string]func(*testNode, *Fragment){
-		"returns the loan": func(n *testNode, f *Fragment) { n.Queue(0, 0).ReturnLoan(f) },
+		"returns the loan": func(n *testNode, f *Fragment) { n.Lane(0, 0).ReturnLoan(f) },
 		"fails too":        func(n *testNode, _ *Fragment) { n.Revoke() },
 	}
 	for name, release := range releases {
@@ -121,13 +122,13 @@ func TestRevokeWaitsForBorrower(t *testing.T) {
 				lender.lend(c, 1, 1)
 				first := borrower.mustBorrowFrom(c, 0)
 				second := borrower.mustBorrowFrom(c, 0)
-				borrower.Queue(0, 0).ReturnLoan(first)
-				require.NoError(t, borrower.Queue(0, 0).CheckLender())
+				borrower.Lane(0, 0).ReturnLoan(first)
+				require.NoError(t, borrower.Lane(0, 0).CheckLender())
 
 				revoking := lender.startRevoke()
 				advanceClock(extension.SpinDuration)
 				assert.True(t, revoking.isBlocked())
-				assert.ErrorIs(t, borrower.Queue(0, 0).CheckLender(), transport.ErrPeerClosed)
+				assert.ErrorIs(t, borrower.Lane(0, 0).CheckLender(), transport.ErrPeerClosed)
 
 				release(borrower, second)
 				advanceClock(extension.SpinDuration)

@@ -37,10 +37,11 @@ type Node struct {
 	members   []member           // by local rank
 	localRank int                // index of this rank in Ranks
 	byRank    []*member          // nil for a rank that is not local
-	queues    []*Queue           // likewise, by rank and queue
+	lanes     []*Lane            // likewise, by rank and lane
 	toPeers   []*program.Message // one for each
 	own       segment
-	ring      *lane.Ring
+	pool      *lane.Pool
+	maxPiece  int
 
 	calls   calls
 	waiter  waiter
@@ -54,7 +55,7 @@ type member struct {
 	rank      int
 	localRank int
 	segment   segment
-	queues    [program.Queues]Queue
+	lanes     [program.Lanes]Lane
 
 	lent     uint64 // loans that this rank has made to the member
 	returned uint64 // loans of the member that this rank has returned
@@ -88,7 +89,7 @@ func New(g job.LocalGroup, c Config, control *job.Control) (*Node, error) {
 	}
 	n.own = n.members[n.localRank].segment
 
-	n.initQueues()
+	n.initLanes()
 	n.initWaiter()
 	n.initDevices()
 	return n, nil

@@ -17,7 +17,6 @@ const (
 	probedOffset    = 392 // 1 once that address is valid
 	borrowingOffset = 512 // 1 while the rank may access the buffers of a peer
 
-	consumedOffset = 1024 // messages consumed, by local rank and queue
 	returnedOffset = 2048 // loans returned, by local rank
 
 	historyOffset = 3072
@@ -26,9 +25,8 @@ const (
 	// The bits of two ipc.Tables, for collectives and for messages.
 	exportsOffset = historyOffset + historySize
 
-	// The entries of the outgoing queues, by queue and local rank, are followed by the ring and the records
-	// of flows.
-	entriesOffset = (exportsOffset + 2*ipc.BitsSize + pageSize - 1) &^ (pageSize - 1)
+	// The ends of the lanes, by lane and local rank, are followed by the blocks of the pool and the records of flows.
+	endsOffset = (exportsOffset + 2*ipc.BitsSize + pageSize - 1) &^ (pageSize - 1)
 )
 
 const (
@@ -52,31 +50,51 @@ const (
 // recordOffset returns the offset of the record for the operations whose number modulo job.MaxInFlight is i.
 func recordOffset(ranks, i int) int {
 	size := readOffset(ranks) + countersSize(ranks)
-	return ringOffset(ranks) + ringSize(ranks) + i*size
+	return poolOffset(ranks) + geometry(ranks).PoolSize() + i*size
 }
 
 func sentOffset(ranks int) int   { return lane.WholeLines(headerOffset + maxHeaderSize(ranks)) }
 func readOffset(ranks int) int   { return sentOffset(ranks) + countersSize(ranks) }
 func countersSize(ranks int) int { return lane.WholeLines(counterOffset(0, ranks, 0)) }
 
-func ringOffset(ranks int) int { return entriesOffset + program.Queues*ranks*lane.Size }
+// endOffset returns the offset of the end of lane k to local rank i.
+func endOffset(ranks, i, k int) int { return endsOffset + (k*ranks+i)*geometry(ranks).EndSize() }
 
-// ringSize returns the size in bytes of each rank's ring. A rank with more peers has more fragments in flight,
-// and needs a larger ring. But the rings of all ranks should fit in the last-level cache together: with twice
-// this size, a long AllReduce on 8 ranks takes about 1.6 times as long.
-func ringSize(ranks int) int {
+func poolOffset(ranks int) int {
+	return (endOffset(ranks, 0, program.Lanes) + pageSize - 1) &^ (pageSize - 1)
+}
+
+// blocksPerRank is the least number of blocks of each size that a pool has for each local rank. In each pass of a long
+// call, a rank stages at most one piece for each rank. It can be two passes ahead of the slowest rank, and reads a piece
+// up to one pass after that has been staged, so the blocks must hold four passes.
+const blocksPerRank = 4
+
+// geometry returns the sizes of the lanes and pools of so many local ranks.
+func geometry(ranks int) lane.Geometry {
 	const (
-		perRank = 128 << 10
-		limit   = 4 << 20
+		// A large block and the other operands of its reduction fit in the L2 cache.
+		largeBlock = 32 << 10
+		// maxLarge limits the bytes in the large blocks of a pool.
+		maxLarge = 4 << 20
 	)
-	return min(max(ranks, 2)*perRank, limit)
+
+	g := lane.Geometry{
+		SlotSize:    lane.SlotSizeFor(ranks),
+		SmallBlocks: max(blocksPerRank*ranks, 2*job.MaxInFlight),
+		LargeBlocks: max(blocksPerRank*ranks, 16),
+		LargeBlock:  largeBlock,
+	}
+	if g.LargeBlocks*g.LargeBlock > maxLarge {
+		g.LargeBlock /= 2
+	}
+	return g
 }
 
 // A segment is a rank's control segment. It is page-aligned.
 type segment []byte
 
-// counterOffset returns the offset of the word for queue k of local rank i, in an array that starts at base.
-func counterOffset(base, i, k int) int { return base + wordSize*(program.Queues*i+k) }
+// counterOffset returns the offset of the word for lane k of local rank i, in an array that starts at base.
+func counterOffset(base, i, k int) int { return base + wordSize*(program.Lanes*i+k) }
 
 // A history holds a rank's latest operations, by number modulo historyLength.
 type history struct {

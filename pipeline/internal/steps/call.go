@@ -48,7 +48,7 @@ type message struct {
 	// settled is set if no piece of the message needs any more work: it has been lent, copied at once, or will
 	// be written by the peer.
 	settled bool
-	turn    uint64 // on a queue, unless the call is alone; see intranode.Turns
+	turn    uint64 // on a lane, unless the call is alone; see intranode.Turns
 }
 
 // reset prepares c, which is new or has been released, for j.
@@ -103,13 +103,13 @@ func (c *Call) RemotePeer() int {
 // Complete handles the completion of a request of c.
 func (c *Call) Complete(done *transport.Completion) error { return c.network.complete(done) }
 
-// hasTurn reports whether m is next on its queue, in the direction that turns describes. It is not while an
+// hasTurn reports whether m is next on its lane, in the direction that turns describes. It is not while an
 // earlier call still has messages to send or receive there.
 func (c *Call) hasTurn(turns *intranode.Turns, m *program.Message) bool {
 	return c.alone || turns.IsNext(c.messages[m.ID].turn)
 }
 
-// endTurn lets the next message use the queue. It must be called after each local message of c.
+// endTurn lets the next message use the lane. It must be called after each local message of c.
 func (c *Call) endTurn(turns *intranode.Turns) {
 	if !c.alone {
 		turns.End()
@@ -156,24 +156,12 @@ func (c *Call) envelope(p piece) intranode.Envelope {
 	return intranode.Envelope{Call: c.id, Length: p.chunk.Len}
 }
 
-// A long chunk is divided into about piecesPerChunk pieces, so that the receiver can read one piece while the
-// sender stages the next. But each piece costs a message, and also a context switch if the ranks share a CPU.
-// Sharing is likely only with more than two ranks, so their pieces have at least minCrowdPiece bytes.
+// A long chunk is divided into pieces, so that the receiver can read one piece while the sender stages the next. Each
+// piece costs a message, however, and also a context switch if the ranks share a CPU. Sharing is likely only with more
+// than two ranks. Only two ranks therefore use pieces of minPiece bytes, and only for chunks of up to maxFinelyDivided.
 const (
-	piecesPerChunk = 4
-	minPiece       = maxShort
-	minCrowdPiece  = 64 << 10
-	// passesPerRing is the number of passes whose fragments must fit in a rank's ring buffer. A rank can be two
-	// passes ahead of the slowest one, and lane.Ring.Reserve guarantees room for only half of the ring, which
-	// makes four.
-	//
-	// Answers rely on this number too; see intranode.Queue.SendQuestion. A rank reads the answer at most two
-	// passes after it has sent the question, so the fragments of three passes must stay intact. The ring promises
-	// that for three quarters of its size.
-	passesPerRing = 4
-	// These limits let a piece's operands and result stay in the L2 cache.
-	maxPairPiece = 32 << 10
-	maxPiece     = 128 << 10
+	minPiece         = maxShort
+	maxFinelyDivided = 64 << 10
 )
 
 // pieceSize returns the size in bytes of the pieces of j. It is the same on all ranks.
@@ -182,24 +170,18 @@ func (e *Engine) pieceSize(j *job.Job) (int, error) {
 		return j.MaxChunkLen, nil
 	}
 
-	share := (j.MaxChunkLen / piecesPerChunk) &^ (minPiece - 1)
-	if j.Layout.IsAllToAllV() {
-		share = maxPairPiece // a rank does not know the longest chunk
+	size := e.node.MaxPiece()
+	isLengthAgreed := !j.Layout.IsAllToAllV() // a rank does not know the longest chunk
+	if j.Layout.Ranks == 2 && j.MaxChunkLen <= maxFinelyDivided && isLengthAgreed {
+		size = minPiece
 	}
-	size := min(max(share, minPiece), maxPairPiece)
-	if j.Layout.Ranks > 2 {
-		size = min(max(share, minCrowdPiece), maxPiece)
-	}
-
-	capacity := e.node.RingSize() / passesPerRing / max(j.Program.Sequence.Fanout, 1)
-	size = min(size, capacity) &^ (lane.CacheLine - 1)
 	if j.Reducer == nil {
 		return size, nil
 	}
 
-	if j.Layout.Elem > capacity {
+	if j.Layout.Elem > size {
 		return 0, fmt.Errorf("pipeline: elements have %d bytes, but %s on %d ranks can stage only %d; select another algorithm",
-			j.Layout.Elem, j.Program.Schedule.Name, j.Layout.Ranks, capacity)
+			j.Layout.Elem, j.Program.Schedule.Name, j.Layout.Ranks, size)
 	}
 	return j.Layout.WholeElements(size), nil
 }

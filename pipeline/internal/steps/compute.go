@@ -52,7 +52,7 @@ func (e *Engine) copyLent(c *Call, s *program.Step, p piece) (err error) {
 		m.settled = true
 	}
 
-	q := e.node.Queue(from.Peer, from.Queue)
+	q := e.node.Lane(from.Peer, from.Lane)
 	c.place.Tracer.Begin(observe.Fetching, 0, p.size)
 	if m.Data == nil {
 		err = q.ReadLent(c.memory(s.To, p), &m.Fragment, p.off)
@@ -130,7 +130,7 @@ func (e *Engine) reduceScaled(c *Call, s *program.Step, dst []byte, ranks int) e
 // receive returns piece p of the message from, if it has arrived. data is nil for a loan that needs
 // cross-memory attach. The caller must call consume when it has read the data.
 func (e *Engine) receive(c *Call, from *program.Message, p piece) (data []byte, arrived bool, err error) {
-	q := e.node.Queue(from.Peer, from.Queue)
+	q := e.node.Lane(from.Peer, from.Lane)
 	if q == nil {
 		c.blockedOn = from.Peer
 		return c.network.receive(from, p.size)
@@ -157,7 +157,7 @@ func (e *Engine) receive(c *Call, from *program.Message, p piece) (data []byte, 
 			return m.Data, true, nil
 		}
 
-		// Only the queue entry that announces the loan is consumed here. The loan itself lasts until returnLoans.
+		// Only the lane entry that announces the loan is consumed here. The loan itself lasts until returnLoans.
 		q.Consume()
 		c.hasBorrowed = true
 	}
@@ -170,7 +170,7 @@ func (e *Engine) receive(c *Call, from *program.Message, p piece) (data []byte, 
 
 // consume releases piece p of the message from. It fails if what has been read is not valid.
 func (e *Engine) consume(c *Call, from *program.Message, p piece) error {
-	q := e.node.Queue(from.Peer, from.Queue)
+	q := e.node.Lane(from.Peer, from.Lane)
 	if q == nil {
 		return c.network.consume(from, p.size)
 	}
@@ -190,7 +190,7 @@ func (e *Engine) returnLoans(c *Call) {
 	}
 	for _, from := range c.sequence.Receives {
 		if m := &c.messages[from.ID]; m.Lent {
-			e.node.Queue(from.Peer, from.Queue).ReturnLoan(&m.Fragment)
+			e.node.Lane(from.Peer, from.Lane).ReturnLoan(&m.Fragment)
 		}
 	}
 }

@@ -5,7 +5,7 @@
 //	copy     a peer's message, or own memory, to own memory   compute.go
 //	reduce   messages and own memory into own memory          compute.go
 //
-// A message to a local peer travels on a queue in shared memory (package intranode), and a message to another
+// A message to a local peer travels on a lane in shared memory (package intranode), and a message to another
 // host in a buffer of the transport (network.go). In both cases, a step reads the message where it has arrived,
 // and a send does not wait for its receiver. Unlike the progress loop, a call therefore tracks no dependencies.
 // Its state is only the next step and the current piece.

@@ -9,7 +9,6 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/record"
-	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
@@ -97,7 +96,7 @@ func (e *Engine) RemotePeers(j *job.Job) []int {
 	return slices.DeleteFunc(slices.Clone(j.Program.Sequence.Peers), e.isLocal)
 }
 
-func (e *Engine) isLocal(rank int) bool { return e.node.Queue(rank, 0) != nil }
+func (e *Engine) isLocal(rank int) bool { return e.node.Lane(rank, 0) != nil }
 
 // runCall implements Run for a job that is not short.
 func (e *Engine) runCall(ctx context.Context, j *job.Job) error {
@@ -139,7 +138,7 @@ func (e *Engine) Prepare(c *Call, j *job.Job, place *job.Place) job.Demand {
 	isLocal := func(m *program.Message) bool { return e.isLocal(m.Peer) }
 	for i := range c.sequence.Steps {
 		if slices.ContainsFunc(c.sequence.Steps[i].Messages, isLocal) {
-			demand.Staged += lane.WholeLines(max(j.MaxChunkLen, 1))
+			demand.Staged += job.WholePool / e.node.Capacity(j.MaxChunkLen)
 		}
 	}
 	return demand
@@ -181,12 +180,12 @@ func (e *Engine) Start(c *Call, scratch *staging.Span) error {
 // takeTurns puts the local messages of c behind those of the earlier calls.
 func (e *Engine) takeTurns(c *Call) {
 	for _, m := range c.sequence.Sends {
-		if q := e.node.Queue(m.Peer, m.Queue); q != nil {
+		if q := e.node.Lane(m.Peer, m.Lane); q != nil {
 			c.messages[m.ID].turn = q.Sends.Take()
 		}
 	}
 	for _, m := range c.sequence.Receives {
-		if q := e.node.Queue(m.Peer, m.Queue); q != nil {
+		if q := e.node.Lane(m.Peer, m.Lane); q != nil {
 			c.messages[m.ID].turn = q.Receives.Take()
 		}
 	}

@@ -35,12 +35,15 @@ var directRequests = []request{
 	{collective: schedule.Broadcast, algorithm: "direct", inPlace: true},
 }
 
-// TestChunkSizesWithinHost uses the sizes at which a chunk leaves its queue entry, leaves the short
+// TestChunkSizesWithinHost uses the sizes at which a chunk leaves its slot, leaves the short
 // loop, and gets another piece.
+// maxInline is the length of the longest piece that fits in the slots of a small group.
+const maxInline = 496
+
 func TestChunkSizesWithinHost(t *testing.T) {
-	sizes := []int{0, lane.MaxInline, lane.MaxInline + 1, maxShort, maxShort + 1, 2 * minPiece}
+	sizes := []int{0, maxInline, maxInline + 1, maxShort, maxShort + 1, 2 * minPiece, maxFinelyDivided + 1}
 	inGroup(t, "2 ranks", localPair, func(_ *testing.T, g *group) { g.runSizes(sizes...) })
-	inGroup(t, "3 ranks", layout{0, 0, 0}, func(_ *testing.T, g *group) { g.runSizes(0, maxShort, minCrowdPiece+1) })
+	inGroup(t, "3 ranks", layout{0, 0, 0}, func(_ *testing.T, g *group) { g.runSizes(0, maxShort, maxFinelyDivided+1) })
 }
 
 // runSizes runs directRequests with chunks of the given sizes. If the collective divides its buffer, the last chunk
@@ -61,19 +64,48 @@ func (g *group) runSizes(sizes ...int) {
 	}
 }
 
-func TestCallLongerThanRing(t *testing.T) {
+// poolSize returns the number of bytes that a rank can stage without waiting.
+func (g *group) poolSize() int {
+	n := g.ranks[0].node
+	return n.MaxPiece() * n.Capacity(n.MaxPiece())
+}
+
+func TestCallLongerThanPool(t *testing.T) {
 	inGroup(t, "allreduce", localPair, func(_ *testing.T, g *group) {
-		q := request{collective: schedule.AllReduce, algorithm: "direct", count: 3 * g.ranks[0].node.RingSize()}
+		q := request{collective: schedule.AllReduce, algorithm: "direct", count: 3 * g.poolSize()}
 		g.run([]*collective{g.prepare(q)})
 	})
 
 	inGroup(t, "late receiver", localPair, func(t *testing.T, g *group) {
-		c := g.prepare(request{collective: schedule.Broadcast, algorithm: "direct", count: 2 * g.ranks[0].node.RingSize(), inPlace: true})
+		c := g.prepare(request{collective: schedule.Broadcast, algorithm: "direct", count: 2 * g.poolSize(), inPlace: true})
 		root := g.startRank(c, 0)
 		require.True(t, root.isBlocked())
 		assert.NoError(t, g.startRank(c, 1).result(t))
 		assert.NoError(t, root.result(t))
 	})
+}
+
+// A pass of a direct algorithm stages at most one piece for each rank, which is what the size of a pool assumes.
+func TestSendsPerPass(t *testing.T) {
+	others := []request{
+		{collective: schedule.ReduceScatter, algorithm: "direct"},
+		{collective: schedule.Gather, algorithm: "direct"},
+		{collective: schedule.Scatter, algorithm: "direct"},
+	}
+	for _, ranks := range []int{2, 3, 8, 33, program.MaxLocalRanks} {
+		g := &group{t: t, ranks: make([]*rank, ranks)}
+		for _, q := range slices.Concat(directRequests, others) {
+			for _, self := range []int{0, 1, ranks - 1} {
+				sends := 0
+				for _, s := range g.compile(q, self).Sequence.Steps {
+					if s.Kind == program.Send {
+						sends++
+					}
+				}
+				assert.LessOrEqual(t, sends, ranks, "%v on rank %d of %d", q.collective, self, ranks)
+			}
+		}
+	}
 }
 
 func TestPiecesHoldWholeElements(t *testing.T) {
@@ -85,7 +117,7 @@ func TestPiecesHoldWholeElements(t *testing.T) {
 
 	inGroup(t, "too large", localPair, func(t *testing.T, g *group) {
 		j := g.newJob(request{collective: schedule.AllReduce, algorithm: "direct"}, 0)
-		j.Layout = j.Program.Schedule.Layout(g.ranks[0].node.RingSize()/2, 2)
+		j.Layout = j.Program.Schedule.Layout(2*g.ranks[0].node.MaxPiece(), 2)
 		j.Prepare()
 		assert.ErrorContains(t, g.ranks[0].Run(t.Context(), j), "select another algorithm")
 	})
@@ -133,7 +165,7 @@ func TestMixedCollectives(t *testing.T) {
 			}
 
 			var collectives []*collective
-			for _, count := range []int{0, 1, lane.MaxInline + 1, program.MaxSmall / 4} {
+			for _, count := range []int{0, 1, maxInline + 1, program.MaxSmall / 4} {
 				for _, q := range requests {
 					q.count = count
 					collectives = append(collectives, g.prepare(q))
@@ -183,7 +215,7 @@ func TestBlockedCall(t *testing.T) {
 	}{
 		{"short message", localPair, broadcastOf(1), 1},
 		{"long message", localPair, broadcastOf(maxShort + 1), 1},
-		{"room in the ring", localPair, broadcastOf(300 << 10), 0},
+		{"a free block", localPair, broadcastOf(600 << 10), 0},
 		{"return of a loan", localPair, lent, 0},
 		{"remote message", remotePair, broadcastOf(1), 1},
 		{"completion of a send", remotePair, broadcastOf(1), 0},
@@ -217,7 +249,7 @@ func TestBlockedCall(t *testing.T) {
 // TestCancelBusyCall cancels a call that never waits, because its peer has lent it the whole input.
 func TestCancelBusyCall(t *testing.T) {
 	inGroup(t, "reduce", localPair, func(t *testing.T, g *group) {
-		c := g.prepare(request{collective: schedule.Reduce, algorithm: "direct-flat", count: (passesPerCheck + 1) * maxPairPiece, shared: true})
+		c := g.prepare(request{collective: schedule.Reduce, algorithm: "direct-flat", count: (passesPerCheck + 1) * g.ranks[0].node.MaxPiece(), shared: true})
 		g.startRank(c, 1)
 
 		ctx, cancel := context.WithCancel(t.Context())

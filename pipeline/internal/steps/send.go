@@ -17,9 +17,10 @@ func (e *Engine) send(c *Call, s *program.Step, p piece) (done bool, err error) 
 	data := c.memory(s.From[0].Location, p)
 
 	// Make sure of the room first.
-	var reader *intranode.Queue // any of the queues that carry the data
+	var reader *intranode.Lane // any of the lanes that carry the data
+	readers := 0
 	for _, m := range s.Messages {
-		q := e.node.Queue(m.Peer, m.Queue)
+		q := e.node.Lane(m.Peer, m.Lane)
 		switch {
 		case q == nil:
 			if ok, err := c.network.makeRoom(m, len(data)); !ok {
@@ -29,9 +30,10 @@ func (e *Engine) send(c *Call, s *program.Step, p piece) (done bool, err error) 
 		case !c.hasTurn(&q.Sends, m): // c is not the oldest call, so nobody waits for its condition
 			c.blockOn(q.RoomCondition())
 			return false, nil
-		case c.replyMemory(m) != nil: // the data goes there, and needs no room in the queue
+		case c.replyMemory(m) != nil: // the data goes there, and needs no room in the lane
 		case q.HasRoom():
 			reader = q
+			readers++
 		default:
 			c.blockOn(q.RoomCondition())
 			return false, nil
@@ -42,26 +44,25 @@ func (e *Engine) send(c *Call, s *program.Step, p piece) (done bool, err error) 
 		return true, nil
 	}
 
-	if reader != nil && e.tryAnswer(c, s, p, data) {
-		return true, nil
+	var factor intranode.Factor
+	var note []byte
+	if c.job.Wire != nil {
+		note = factor.Set(c.factor())
 	}
 
-	// A prescaled input is never sent inline, because an inline fragment has no room for the factor.
-	offset := 0
-	isInline := len(data) <= lane.MaxInline && c.job.Wire == nil
+	isInline := reader != nil && reader.Fits(len(note)+len(data))
 	if reader != nil && !isInline {
-		var ok bool
 		c.place.Tracer.Begin(observe.Copying, 0, len(data))
-		offset, ok = reader.Stage(data)
+		ok := reader.Stage(data, readers)
 		c.place.Tracer.End(observe.Copying, 0)
 		if !ok {
-			c.blockOn(e.node.RingCondition())
+			c.blockOn(e.node.BlockCondition(len(data)))
 			return false, nil
 		}
 	}
 
 	for _, m := range s.Messages {
-		q := e.node.Queue(m.Peer, m.Queue)
+		q := e.node.Lane(m.Peer, m.Lane)
 		switch reply := c.replyMemory(m); {
 		case q == nil:
 			c.network.send(m, data)
@@ -69,43 +70,13 @@ func (e *Engine) send(c *Call, s *program.Step, p piece) (done bool, err error) 
 		case reply != nil:
 			lane.Copy(reply[p.off:], data)
 		case isInline:
-			q.SendInline(c.envelope(p), data)
-		case c.alone && m.Reply != nil: // no other call stages anything before the answer is read; see passesPerRing
-			q.SendQuestion(c.envelope(p), offset, c.factor())
+			q.SendInline(c.envelope(p), note, data)
 		default:
-			q.SendStaged(c.envelope(p), offset, c.factor())
+			q.SendStaged(c.envelope(p), note)
 		}
 		c.endTurn(&q.Sends)
 	}
 	return true, nil
-}
-
-// tryAnswer tries to send data, which is a finished piece, by overwriting the input that the receiver has
-// staged for the same piece; see intranode.Queue.Answer. It reports whether it has done so. It does so only if
-// s has a single receiver. For several receivers, it is cheaper to stage one copy that all of them read.
-//
-// The receiver could instead read the piece from this rank's result with cross-memory attach, which would save
-// a copy. But the kernel must pin the small pages of an ordinary slice for that, so it gains little, and
-// nothing for large arrays.
-func (e *Engine) tryAnswer(c *Call, s *program.Step, p piece, data []byte) (answered bool) {
-	m := s.Messages[0]
-	if len(s.Messages) > 1 || m.Request == nil {
-		return false
-	}
-
-	// The step that received the input has the same lag as s, so the saved fragment belongs to the same piece as
-	// p.
-	input := &c.messages[m.Request.ID].Fragment
-	if !e.node.QueueOf(m.Request).ShouldAnswer(input) {
-		return false
-	}
-
-	q := e.node.QueueOf(m)
-	c.place.Tracer.Begin(observe.Copying, 0, len(data))
-	q.Answer(c.envelope(p), input, data)
-	c.place.Tracer.End(observe.Copying, 0)
-	c.endTurn(&q.Sends)
-	return true
 }
 
 // blockOn records that the next step of c cannot proceed until condition holds.
@@ -138,7 +109,7 @@ func (e *Engine) tryLend(c *Call, s *program.Step, p piece) (lent bool) {
 	}
 
 	j := c.job
-	loan := intranode.Loan{Address: e.node.Address(&j.Source, p.chunk.Source), Factor: c.factor()}
+	loan := lane.Loan{Address: e.node.Address(&j.Source, p.chunk.Source), Factor: c.factor()}
 	if isMapped := loan.Address.Segment != 0; !isMapped {
 		if !e.prefersCMA(c, s, p.chunk.Len) {
 			return false
@@ -156,7 +127,7 @@ func (e *Engine) tryLend(c *Call, s *program.Step, p piece) (lent bool) {
 	}
 
 	for _, m := range s.Messages {
-		e.node.Queue(m.Peer, m.Queue).Lend(c.envelope(p), j, loan)
+		e.node.Lane(m.Peer, m.Lane).Lend(c.envelope(p), j, &loan)
 		c.messages[m.ID].settled = true
 	}
 	c.hasLent = true
@@ -173,7 +144,7 @@ func (e *Engine) prefersCMA(c *Call, s *program.Step, length int) bool {
 	if len(s.Messages) > 1 {
 		return length >= lane.MinReplicated
 	}
-	if e.node.Host.Oversubscribed() || e.node.QueueOf(s.Messages[0]).IsFar(length) {
+	if e.node.Host.Oversubscribed() || e.node.LaneOf(s.Messages[0]).IsFar(length) {
 		return true
 	}
 

@@ -72,7 +72,7 @@ func (e *Engine) computeShort(ctx context.Context, j *job.Job, s *program.Step, 
 		}
 
 		var err error
-		if operands[i], err = e.node.QueueOf(from.Message).Await(ctx, chunk.Len); err != nil {
+		if operands[i], err = e.node.LaneOf(from.Message).Await(ctx, chunk.Len); err != nil {
 			return err
 		}
 	}
@@ -95,7 +95,7 @@ func (e *Engine) computeShort(ctx context.Context, j *job.Job, s *program.Step, 
 
 	for i, from := range s.From {
 		if m := from.Message; m != nil {
-			e.node.QueueOf(m).Consume()
+			e.node.LaneOf(m).Consume()
 		} else {
 			operands[i] = nil // do not retain the caller's buffers
 		}
