@@ -4,7 +4,7 @@
 #   baseline.sh REVISION PROGRAM
 #
 # The benchmark code is that of the working tree, so both versions are measured in the same way. The
-# revision must have the packages that this code imports; for an older one, run its own copy of this script.
+# revision must have the packages that this code imports, except for those that are copied below.
 set -euo pipefail
 [ $# = 2 ] || { echo "usage: $0 REVISION PROGRAM" >&2; exit 2; }
 mkdir -p "$(dirname "$2")"
@@ -18,7 +18,7 @@ git archive "$1" | tar -x -C "$work"
 workload=cmd/arbench/internal/workload
 rm -rf "$work"/bench/*.go "${work:?}/$workload"
 cp bench/*.go "$work/bench"
-cp -R internal/report/busbw internal/report/wrap "$work/internal/report"
+cp -R internal/report/{busbw,fileversion,wrap} "$work/internal/report"
 cp -R $workload "$work/$workload"
 
 cd "$work"
