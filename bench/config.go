@@ -24,8 +24,8 @@ type Config struct {
 	Iterations, WarmUp int
 	Exact              bool
 	// Budget, if nonzero, is the approximate time limit for the timed iterations of one measurement.
-	// It never reduces their number below 3. Warm-up gets an additional third of it, or up to twice
-	// the budget for its first 15 iterations.
+	// It never reduces their number below 3. The warm-up takes an additional third of the budget.
+	// If the times are not stable by then, it continues, but starts no batch after 8 times the budget.
 	Budget time.Duration
 	// Check validates every element of one extra call after each timed loop, except for a barrier, a
 	// [Measurement] that is Separate, and the repeat passes.

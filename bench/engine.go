@@ -97,11 +97,11 @@ func (e *engine) fillInput(c *call) error {
 	return c.input.upload()
 }
 
-// check runs c once on fresh input and validates the result. For an out-of-place call it also
-// verifies that the input is unchanged. The returned counts are summed over all ranks.
-func (e *engine) check(ctx context.Context, c *call) (checkResult, error) {
+// check gives c fresh input, calls run to upload it and perform c once, and validates the result. For an
+// out-of-place call it also verifies that the input is unchanged. The returned counts are summed over all ranks.
+func (e *engine) check(ctx context.Context, c *call, run step) (checkResult, error) {
 	e.checks++
-	res, err := e.checker(c).validate(ctx, c, c.uploadAndRun)
+	res, err := e.checker(c).validate(ctx, c, run)
 	if err != nil {
 		return checkResult{}, err
 	}

@@ -142,7 +142,7 @@ func wrongAfter(t *testing.T, operations []Operation, faulty func(ctx context.Co
 			do := c.do
 			c.do = func(ctx context.Context) error { return faulty(ctx, c, do) }
 
-			res, err := m.engine.check(t.Context(), c)
+			res, err := m.engine.check(t.Context(), c, c.uploadAndRun)
 			if err := errors.Join(err, c.close()); err != nil {
 				return err
 			}
@@ -236,6 +236,32 @@ func TestMeter(t *testing.T) {
 			assert.Equal(t, 5, s.Iterations)
 			assert.Zero(t, s.Wrong)
 			assert.True(t, 0 < s.Min && s.Min <= s.Mean && s.Mean <= s.Max, "%+v", s)
+			assert.Positive(t, s.First)
+			assert.Positive(t, s.SlowestWarmUp)
+		}
+		return m.Close()
+	})
+}
+
+// TestMeterBarrier checks that MeterConfig.Barrier precedes the first call, the loop and each iteration.
+func TestMeterBarrier(t *testing.T) {
+	runRealGroup(t, 2, func(g Group) error {
+		barriers := 0
+		config := MeterConfig{Type: reduce.Float32, Iterations: 5, Mode: Latency, Memory: Unregistered}
+		config.Barrier = func(ctx context.Context) error {
+			barriers++
+			return g.Barrier(ctx)
+		}
+		m, err := NewMeter(g, config, slog.Default())
+		if err != nil {
+			return err
+		}
+
+		for _, o := range []Operation{"scan", Barrier} {
+			barriers = 0
+			_, err := m.Measure(t.Context(), o, 4, false)
+			assert.NoError(t, err)
+			assert.Equal(t, 2+config.Iterations, barriers, o)
 		}
 		return m.Close()
 	})

@@ -3,6 +3,7 @@ package bench
 import (
 	"context"
 	"math"
+	"slices"
 	"syscall"
 	"time"
 
@@ -11,12 +12,14 @@ import (
 )
 
 // A loop times the iterations of one call. To keep comparisons fair, it must stay equivalent to the
-// functions iterate, warm_up and fit of peers/protocol.h.
+// functions iterate, is_warm, warm_up and fit of peers/protocol.h.
 type loop struct {
 	group  Group
 	mode   Mode
 	budget time.Duration           // see Config.Budget
 	stages *observe.StatsCollector // see Config.Stages
+
+	barrier step // if not nil, replaces the barrier of group
 
 	before func() error // if not nil, runs before each iteration and is not timed
 	do     step         // timed
@@ -34,6 +37,8 @@ type timing struct {
 	elapsed float64   // per iteration on the slowest rank, including the parts that are not timed
 	cpu     float64   // CPU time per iteration, summed over ranks, including spin-waiting
 	stages  *Pipeline // means per iteration and rank; nil if not requested
+
+	slowestWarmUp float64 // the longest iteration of the warm-up; 0 without a budget
 }
 
 // run performs warmUp untimed and n timed iterations, or fewer if the budget requires it.
@@ -61,52 +66,82 @@ func (l *loop) reportProgress() {
 // runWithBudget implements run under a time budget. All ranks see the same timings, so they choose
 // the same iteration counts.
 func (l *loop) runWithBudget(ctx context.Context, warmUp, n int) (timing, error) {
-	perIteration, warmedUp, err := l.warmUp(ctx, warmUp)
+	w, err := l.warmUp(ctx, warmUp)
 	if err != nil {
 		return timing{}, err
 	}
 
-	timed := iterationsWithin(l.budget, perIteration, n)
+	timed := iterationsWithin(l.budget, w.perIteration, n)
 	t, err := l.measure(ctx, timed)
 	if err != nil {
 		return timing{}, err
 	}
 
-	skipped := warmUp + n - warmedUp - timed // can be -1, because the first batch runs even if warmUp is 0
+	t.slowestWarmUp = w.slowest
+
+	skipped := warmUp + n - w.iterations - timed // can be -1, because the first batch runs even if warmUp is 0
 	for range skipped {
 		l.reportProgress()
 	}
 	return t, nil
 }
 
-// coldBatch is the length of the last warm-up batch that may exceed the usual share of the budget.
-// Caches take several passes over a large array to settle.
-const coldBatch = 8
+// The limits of a warm-up.
+const (
+	// minWarmUp is the number of iterations before which equal times are not trusted. Caches take several
+	// passes over a large array to settle.
+	minWarmUp = 15
+	// stableFactor is the largest ratio between the mean times of two batches that count as equal.
+	stableFactor = 1.1
+	// maxWarmUpBudgets is the number of budgets after which a warm-up ends even if the times still change.
+	maxWarmUpBudgets = 8
+)
 
-// warmUp runs batches of 1, 2, 4, ... iterations, without exceeding limit after the first batch. It
-// returns the lowest elapsed time per iteration of any batch, in microseconds, because the first
-// iterations can be much slower than later ones. It also returns the number of iterations.
-func (l *loop) warmUp(ctx context.Context, limit int) (perIteration float64, done int, err error) {
-	budget := microseconds(l.budget)
-	perIteration = math.Inf(1)
-	spent := 0.0
+// A warmUpState summarizes the batches of a warm-up so far. Times are in microseconds.
+type warmUpState struct {
+	iterations int
+	spent      float64
+	slowest    float64 // iteration
+	mean       float64 // of the last batch
+	stable     bool    // the last two batches have about the same mean
 
+	// perIteration is the lowest elapsed time per iteration of any batch, because the first iterations
+	// can be much slower than later ones.
+	perIteration float64
+}
+
+// add records a batch. It compares means instead of medians, so that a single stall extends the warm-up.
+func (w *warmUpState) add(batch timing) {
+	n := len(batch.times)
+	w.iterations += n
+	w.spent += batch.elapsed * float64(n)
+	w.slowest = max(w.slowest, slices.Max(batch.times))
+	w.stable = max(w.mean, batch.mean) <= stableFactor*min(w.mean, batch.mean)
+	w.mean = batch.mean
+	w.perIteration = min(w.perIteration, batch.elapsed)
+}
+
+// isWarm reports whether the warm-up of a measurement with the given budget can end.
+func (w *warmUpState) isWarm(budget float64) bool {
+	if w.spent >= maxWarmUpBudgets*budget {
+		return true
+	}
+	return w.stable && w.iterations >= minWarmUp && w.spent >= budget/3
+}
+
+// warmUp runs batches of 1, 2, 4, ... iterations until their times are stable, without exceeding limit
+// after the first batch.
+func (l *loop) warmUp(ctx context.Context, limit int) (warmUpState, error) {
+	w := warmUpState{perIteration: math.Inf(1)}
 	for batch := 1; ; batch *= 2 {
 		t, err := l.measure(ctx, batch)
 		if err != nil {
-			return 0, 0, err
+			return warmUpState{}, err
 		}
-		perIteration = min(perIteration, t.elapsed)
-		spent += t.elapsed * float64(batch)
-		done += batch
 
-		next := 2 * batch
-		allowed := budget / 3
-		if next <= coldBatch {
-			allowed = 2 * budget
-		}
-		if spent >= allowed || done+next > limit {
-			return perIteration, done, nil
+		w.add(t)
+		if w.isWarm(microseconds(l.budget)) || w.iterations+2*batch > limit {
+			return w, nil
 		}
 	}
 }
@@ -124,10 +159,28 @@ func iterationsWithin(d time.Duration, micros float64, limit int) int {
 	return int(min(fitting, float64(limit)))
 }
 
+// synchronize returns when all ranks have called it.
+func (l *loop) synchronize(ctx context.Context) error {
+	if l.barrier != nil {
+		return l.barrier(ctx)
+	}
+	return l.group.Barrier(ctx)
+}
+
+// timeOnce runs one iteration on the input as it is, and returns its microseconds on this rank.
+func (l *loop) timeOnce(ctx context.Context) (float64, error) {
+	if err := l.synchronize(ctx); err != nil {
+		return 0, err
+	}
+	start := time.Now()
+	err := l.do(ctx)
+	return microseconds(time.Since(start)), err
+}
+
 // measure runs n timed iterations and combines the timings of all ranks.
 func (l *loop) measure(ctx context.Context, n int) (timing, error) {
 	times := make([]float64, n)
-	if err := l.group.Barrier(ctx); err != nil {
+	if err := l.synchronize(ctx); err != nil {
 		return timing{}, err
 	}
 
@@ -169,7 +222,7 @@ func (l *loop) timeIterations(ctx context.Context, times []float64) (time.Durati
 			}
 		}
 		if synchronize {
-			if err := l.group.Barrier(ctx); err != nil {
+			if err := l.synchronize(ctx); err != nil {
 				return 0, err
 			}
 			begin = time.Since(start)

@@ -2,6 +2,7 @@ package bench
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -108,8 +109,29 @@ func TestFewIterationsNeedNoEstimate(t *testing.T) {
 func TestWarmUpBatches(t *testing.T) {
 	for limit, want := range map[int]int{0: 1, 2: 1, 3: 3, 14: 7, 15: 15, 100: 63} {
 		l := &loop{group: &recordingGroup{}, budget: time.Hour, do: func(context.Context) error { return nil }}
-		_, done, err := l.warmUp(t.Context(), limit)
+		w, err := l.warmUp(t.Context(), limit)
 		require.NoError(t, err)
-		assert.Equal(t, want, done, "limit %d", limit)
+		assert.Equal(t, want, w.iterations, "limit %d", limit)
+	}
+}
+
+// TestWarmUpEnds feeds a warm-up batches of 1, 2, 4, ... iterations. It must end with the last of them.
+func TestWarmUpEnds(t *testing.T) {
+	const budget = 300
+	cases := map[string][]float64{ // microseconds per iteration of each batch
+		"stable from the start":      {10, 10, 10, 10},
+		"a third of the budget":      {1, 1, 1, 1, 1, 1, 1},
+		"getting faster":             {80, 40, 20, 10, 5, 5.2},
+		"a stall":                    {10, 10, 10, 50, 10, 10},
+		"never stable":               {10, 20, 10, 20, 10, 20, 10, 20},
+		"one call exceeds the limit": {maxWarmUpBudgets * budget},
+	}
+	for name, means := range cases {
+		var w warmUpState
+		for i, mean := range means {
+			w.add(timing{mean: mean, elapsed: mean, times: slices.Repeat([]float64{mean}, 1<<i)})
+			assert.Equal(t, i == len(means)-1, w.isWarm(budget), "%s, batch %d", name, i)
+		}
+		assert.Equal(t, slices.Max(means), w.slowest, name)
 	}
 }

@@ -19,8 +19,9 @@ import (
 //   - The first call is validated instead of the last one.
 //   - Unregistered buffers are ordinary Go slices.
 type Meter struct {
-	engine *engine
-	typ    reduce.Type
+	engine  *engine
+	typ     reduce.Type
+	barrier step
 }
 
 // MeterConfig configures a [Meter]. The fields have the same meanings as in [Config], except that the
@@ -32,6 +33,10 @@ type MeterConfig struct {
 	Mode               Mode
 	Memory             MemoryKind
 	Device             reduce.Device
+
+	// Barrier, if not nil, replaces the group's barrier before the timed calls. A library's own barrier
+	// decides which rank starts first, so a comparison needs the same one for all libraries.
+	Barrier func(context.Context) error
 }
 
 // Sample is a measurement of a [Meter]. It is identical on all ranks. Times are in microseconds.
@@ -41,6 +46,10 @@ type Sample struct {
 	Mean  float64 // the time that a [Measurement] would report
 	CPU   float64 // CPU time per iteration, summed over all ranks
 	Wrong int64   // incorrect elements on all ranks
+
+	// The calls before the timed iterations, which pay for whatever the library sets up on demand.
+	First         float64 // the first call, on the slowest rank
+	SlowestWarmUp float64 // the longest iteration of the warm-up; 0 without a budget
 }
 
 // NewMeter returns a Meter for one rank of g, which logs mismatches to log. The caller must close it.
@@ -58,7 +67,7 @@ func NewMeter(g Group, c MeterConfig, log *slog.Logger) (*Meter, error) {
 		return nil, err
 	}
 	e.arena.useGoHeap = true
-	return &Meter{engine: e, typ: c.Type}, nil
+	return &Meter{engine: e, typ: c.Type, barrier: c.Barrier}, nil
 }
 
 // Measure validates and times o at a size in bytes. rewrite has the meaning of [Config.Rewrite]. All
@@ -75,14 +84,13 @@ func (m *Meter) Measure(ctx context.Context, o Operation, size int, rewrite bool
 	}
 	defer func() { err = errors.Join(err, c.close()) }()
 
-	var checked checkResult
-	if o != Barrier {
-		if checked, err = e.check(ctx, c); err != nil {
-			return Sample{}, err
-		}
+	l := e.newLoop(c)
+	l.barrier = m.barrier
+	first, wrong, err := m.firstCall(ctx, l, c)
+	if err != nil {
+		return Sample{}, err
 	}
 
-	l := e.newLoop(c)
 	// In place, each result is the next input unless l.before rewrites it. Zeros keep the sums finite.
 	if runsInPlace(o) && l.before == nil {
 		clear(c.buffer.Bytes())
@@ -96,12 +104,40 @@ func (m *Meter) Measure(ctx context.Context, o Operation, size int, rewrite bool
 	}
 
 	return Sample{
-		Iterations: len(t.times),
-		Quantiles:  quantilesOf(t.times),
-		Mean:       t.mean,
-		CPU:        t.cpu,
-		Wrong:      checked.wrong,
+		Iterations:    len(t.times),
+		Quantiles:     quantilesOf(t.times),
+		Mean:          t.mean,
+		CPU:           t.cpu,
+		Wrong:         wrong,
+		First:         first,
+		SlowestWarmUp: t.slowestWarmUp,
 	}, nil
+}
+
+// firstCall runs c once. It returns the microseconds on the slowest rank, and the number of incorrect
+// elements on all ranks.
+func (m *Meter) firstCall(ctx context.Context, l *loop, c *call) (micros float64, wrong int64, err error) {
+	elapsed := make([]float64, 1)
+	run := func(ctx context.Context) (err error) {
+		if err := c.input.upload(); err != nil {
+			return err
+		}
+		elapsed[0], err = l.timeOnce(ctx)
+		return err
+	}
+
+	var checked checkResult
+	if c.name == Barrier { // has no result
+		err = run(ctx)
+	} else {
+		checked, err = m.engine.check(ctx, c, run)
+	}
+	if err != nil {
+		return 0, 0, err
+	}
+
+	err = reduceOverRanks(ctx, m.engine.group, reduce.Max, elapsed)
+	return elapsed[0], checked.wrong, err
 }
 
 // newCall returns a call that is ready to run, and must be closed.

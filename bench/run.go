@@ -168,7 +168,7 @@ func (r *run) measureHalf(ctx context.Context, p *point, inPlace bool) (_ half, 
 	if !validates {
 		return h, nil
 	}
-	res, err := r.check(ctx, c)
+	res, err := r.check(ctx, c, c.uploadAndRun)
 	if err != nil {
 		return half{}, err
 	}

@@ -20,6 +20,14 @@ static void mpi_barrier(struct peer *p) {
   MPI_Barrier(MPI_COMM_WORLD);
 }
 
+/* A send may return while MPI still holds its data. A probe that finds nothing runs the progress engine,
+   and no message has this tag. */
+static void mpi_progress(struct peer *p) {
+  (void)p;
+  int found;
+  MPI_Iprobe(MPI_ANY_SOURCE, LISTENER_TAG, MPI_COMM_WORLD, &found, MPI_STATUS_IGNORE);
+}
+
 static void mpi_combine(struct peer *p, double *v, int n, enum combine how) {
   (void)p;
   MPI_Allreduce(MPI_IN_PLACE, v, n, MPI_DOUBLE, how == COMBINE_MAX ? MPI_MAX : MPI_SUM, MPI_COMM_WORLD);
@@ -70,6 +78,7 @@ static void mpi_start(struct peer *p, int *argc, char ***argv) {
   MPI_Comm_size(MPI_COMM_WORLD, &p->size);
   p->version = mpi_version();
   p->barrier = mpi_barrier;
+  p->progress = mpi_progress;
   p->combine = mpi_combine;
 }
 

@@ -1,6 +1,6 @@
 /*
  * Benchmarks NCCL's AllReduce with one process per GPU; see protocol.h. MPI distributes the
- * communicator's ID and provides the untimed barriers. A timed call ends when the stream is idle.
+ * communicator's ID and combines the timings. A timed call ends when the stream is idle.
  * libnccl.so.2 (2.19 or later) is loaded at run time.
  *
  * Additional option:

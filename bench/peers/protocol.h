@@ -15,7 +15,7 @@
  *   --warmup N, --iters N, --budget SECONDS
  *
  * If ARBENCH_CONTROL is set, requests come from the socket that it names. For each SIZE, rank 0 prints:
- *   library,config,ranks,bytes,iters,min_us,median_us,p99_us,wrong,mean_us,cpu_us,before_ns,after_ns
+ *   library,config,ranks,bytes,iters,min_us,median_us,p99_us,wrong,mean_us,cpu_us,before_ns,after_ns,first_us,slowest_warmup_us
  */
 #ifndef PEERS_PROTOCOL_H
 #define PEERS_PROTOCOL_H
@@ -23,6 +23,7 @@
 #ifndef _GNU_SOURCE
 #define _GNU_SOURCE
 #endif
+#include <errno.h>
 #include <fcntl.h>
 #include <math.h>
 #include <netdb.h>
@@ -102,7 +103,10 @@ struct peer {
   /* untimed, after every run; may be NULL */
   void (*after_run)(struct peer *);
   void (*end)(struct peer *);
+  /* used only if there is no common barrier */
   void (*barrier)(struct peer *);
+  /* advances pending transfers during a long wait in the common barrier; NULL if the library has threads for that */
+  void (*progress)(struct peer *);
   /* in-place allreduce of timings and counts */
   void (*combine)(struct peer *, double *v, int n, enum combine how);
 };
@@ -392,6 +396,73 @@ static inline struct job layout(const struct peer *p, const struct options *o, e
   return j;
 }
 
+/* ---- the common barrier ---- */
+
+/* Maps the file that an environment variable names, or returns NULL if the variable is not set. */
+static inline uint64_t *map_shared(const char *variable, size_t words) {
+  const char *path = getenv(variable);
+  if (!path || !*path) return NULL;
+
+  size_t bytes = words * sizeof(uint64_t);
+  int fd = open(path, O_RDWR);
+  if (fd < 0) fail("cannot open", path);
+  if (lseek(fd, 0, SEEK_END) != (off_t)bytes) fail("file has the wrong size for this job", path);
+  void *mapping = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+  if (mapping == MAP_FAILED) fail("cannot map", path);
+  close(fd);
+  return (uint64_t *)mapping;
+}
+
+/* workload.Barrier explains the file and the algorithm. */
+enum { SLOT_WORDS = 32, ARRIVALS_WORD = 0, PID_WORD = 1, SPINS_WORD = 2, YIELDS_PER_CHECK = 64 };
+
+static struct {
+  uint64_t *words; /* NULL if there is no common barrier */
+  uint64_t spins, arrivals;
+} common_barrier;
+
+static inline uint64_t *barrier_word(int rank, int index) { return &common_barrier.words[rank * SLOT_WORDS + index]; }
+
+static inline void open_barrier(const struct peer *p) {
+  common_barrier.words = map_shared("ARBENCH_BARRIER", (size_t)p->size * SLOT_WORDS);
+  if (!common_barrier.words) return;
+  common_barrier.spins = *barrier_word(p->rank, SPINS_WORD);
+  __atomic_store_n(barrier_word(p->rank, PID_WORD), (uint64_t)getpid(), __ATOMIC_SEQ_CST);
+}
+
+static inline int has_arrived(int rank) {
+  return __atomic_load_n(barrier_word(rank, ARRIVALS_WORD), __ATOMIC_SEQ_CST) >= common_barrier.arrivals;
+}
+
+static inline int has_exited(int rank) {
+  pid_t pid = (pid_t)__atomic_load_n(barrier_word(rank, PID_WORD), __ATOMIC_SEQ_CST);
+  return pid && kill(pid, 0) && errno == ESRCH;
+}
+
+static inline void await_rank(struct peer *p, int rank) {
+  for (uint64_t polls = 1; !has_arrived(rank); polls++) {
+    if (polls <= common_barrier.spins) continue;
+    sched_yield();
+    if (polls % YIELDS_PER_CHECK) continue;
+
+    /* The rank may have arrived and exited since the last poll. */
+    if (has_exited(rank) && !has_arrived(rank)) fail("barrier", "another rank has exited");
+    if (p->progress) p->progress(p); /* the rank may be waiting for data that the library still has to send */
+  }
+}
+
+/* Returns when all ranks have called it. */
+static inline void synchronize(struct peer *p) {
+  if (!common_barrier.words) {
+    p->barrier(p);
+    return;
+  }
+  for (int meeting = 0; meeting < 2; meeting++) {
+    __atomic_store_n(barrier_word(p->rank, ARRIVALS_WORD), ++common_barrier.arrivals, __ATOMIC_SEQ_CST);
+    for (int rank = 0; rank < p->size; rank++) await_rank(p, rank);
+  }
+}
+
 /* ---- timing ---- */
 
 static volatile uint64_t sink; /* prevents the reads from being optimized away */
@@ -413,12 +484,12 @@ static inline int rewrites(const struct options *o, const struct job *j) { retur
 static inline struct timing iterate(struct peer *p, const struct options *o, struct job *j, int n, double *us) {
   double total = 0;
   int rewrite = rewrites(o, j);
-  p->barrier(p);
+  synchronize(p);
   double used = cpu_us(), start = now_us(), begin = start;
   for (int i = 0; i < n; i++) {
     if (rewrite) rewrite_input(j);
     if (rewrite || !o->throughput) {
-      p->barrier(p);
+      synchronize(p);
       begin = now_us();
     }
     void *result = p->run(p, j);
@@ -465,34 +536,53 @@ static inline int fit(double seconds, double us, int limit) {
   return n > limit ? limit : (int)n;
 }
 
-/* Runs once and returns the number of wrong elements on all ranks. */
-static inline double verify(struct peer *p, struct job *j) {
+/* Runs once and returns the number of wrong elements on all ranks. It stores the time of the slowest rank in us. */
+static inline double verify(struct peer *p, struct job *j, double *us) {
   fill(p, j);
   if (p->gpu) p->upload(j);
-  p->barrier(p);
+  synchronize(p);
+  double start = now_us();
   void *result = p->run(p, j);
+  *us = now_us() - start;
   double wrong = (double)count_wrong(p, j, p->gpu ? p->download(j, result) : result);
   j->calls++;
   if (p->after_run) p->after_run(p);
   p->combine(p, &wrong, 1, COMBINE_SUM);
+  p->combine(p, us, 1, COMBINE_MAX);
   return wrong;
 }
 
-/* Warms up in batches of doubling length and returns the lowest elapsed time per iteration. */
-static inline double warm_up(struct peer *p, const struct options *o, struct job *j, double *us) {
-  enum { COLD_BATCH = 8 }; /* caches take several passes over a large array to settle */
-  double budget = o->budget * 1e6, spent = 0, each = INFINITY;
-  for (int n = 1; n == 1 || (spent < (n <= COLD_BATCH ? 2 * budget : budget / 3) && 2 * n - 1 <= o->warmup); n *= 2) {
-    double elapsed = iterate(p, o, j, n, us).elapsed;
-    each = fmin(each, elapsed);
-    spent += elapsed * n;
+/* The batches of a warm-up so far. warmUpState in bench/loop.go explains the fields and the limits. */
+struct warm_up_state {
+  int iterations, stable;
+  double spent, slowest, mean, per_iteration;
+};
+static const int min_warm_up = 15;
+static const double stable_factor = 1.1, max_warm_up_budgets = 8;
+
+static inline int is_warm(const struct warm_up_state *w, double budget_us) {
+  if (w->spent >= max_warm_up_budgets * budget_us) return 1;
+  return w->stable && w->iterations >= min_warm_up && w->spent >= budget_us / 3;
+}
+
+/* Runs batches of 1, 2, 4, ... iterations until their times are stable. */
+static inline struct warm_up_state warm_up(struct peer *p, const struct options *o, struct job *j, double *us) {
+  struct warm_up_state w = {0, 0, 0, 0, 0, INFINITY};
+  for (int n = 1;; n *= 2) {
+    struct timing t = iterate(p, o, j, n, us);
+    w.iterations += n;
+    w.spent += t.elapsed * n;
+    for (int i = 0; i < n; i++) w.slowest = fmax(w.slowest, us[i]);
+    w.stable = fmax(w.mean, t.mean) <= stable_factor * fmin(w.mean, t.mean);
+    w.mean = t.mean;
+    w.per_iteration = fmin(w.per_iteration, t.elapsed);
+    if (is_warm(&w, o->budget * 1e6) || w.iterations + 2 * n > o->warmup) return w;
   }
-  return each;
 }
 
 struct result {
   int iters;
-  double min, median, p99, wrong, mean, cpu;
+  double min, median, p99, wrong, mean, cpu, first, slowest_warm_up;
 };
 
 static inline struct result measure(struct peer *p, const struct options *o, enum operation op, size_t bytes) {
@@ -500,16 +590,21 @@ static inline struct result measure(struct peer *p, const struct options *o, enu
     fail("GPU buffers support only allreduce in latency mode, without --rewrite", NULL);
   struct job j = layout(p, o, op, bytes);
   p->begin(p, &j);
-  double wrong = verify(p, &j);
+  double first, wrong = verify(p, &j, &first);
   if (j.in == j.out && !rewrites(o, &j)) memset(j.in, 0, j.count * j.width); /* keeps repeated sums finite */
   if (p->gpu) p->upload(&j);
   double *us = (double *)malloc(sizeof *us * (size_t)(o->iters > o->warmup ? o->iters : o->warmup));
   if (!us) fail("out of memory", NULL);
-  int reducible = o->warmup > 0 || o->iters > MIN_ITERS;
-  int n = reducible ? fit(o->budget, warm_up(p, o, &j, us), o->iters) : o->iters;
+  int n = o->iters;
+  double slowest_warm_up = 0;
+  if (o->warmup > 0 || n > MIN_ITERS) {
+    struct warm_up_state w = warm_up(p, o, &j, us);
+    n = fit(o->budget, w.per_iteration, n);
+    slowest_warm_up = w.slowest;
+  }
   struct timing t = iterate(p, o, &j, n, us);
   double middle = median(us, n); /* sorts */
-  struct result r = {n, us[0], middle, us[(99 * n + 99) / 100 - 1], wrong, t.mean, t.cpu};
+  struct result r = {n, us[0], middle, us[(99 * n + 99) / 100 - 1], wrong, t.mean, t.cpu, first, slowest_warm_up};
   free(us);
   p->end(p);
   free(j.counts);
@@ -517,18 +612,6 @@ static inline struct result measure(struct peer *p, const struct options *o, enu
 }
 
 /* ---- cache distance ---- */
-
-/* Maps the counter in the file ARBENCH_LINE, or returns NULL if that is not set. */
-static inline uint64_t *open_line(void) {
-  const char *path = getenv("ARBENCH_LINE");
-  if (!path || !*path) return NULL;
-
-  int fd = open(path, O_RDWR);
-  void *line = mmap(NULL, sizeof(uint64_t), PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
-  if (line == MAP_FAILED) fail("cannot map", path);
-  close(fd);
-  return (uint64_t *)line;
-}
 
 /* Returns the nanoseconds that a cache line takes from one of two ranks to the other and back, or 0 if
    line is NULL. The ranks increment the counter in turn. The median over batches ignores an interrupt
@@ -554,7 +637,8 @@ static inline double round_trip(const struct peer *p, uint64_t *line) {
 
 /* before and after are results of round_trip. */
 static inline void reply(int fd, struct result r, double before, double after) {
-  dprintf(fd, "%d,%.3f,%.3f,%.3f,%.0f,%.3f,%.3f,%.0f,%.0f\n", r.iters, r.min, r.median, r.p99, r.wrong, r.mean, r.cpu, before, after);
+  dprintf(fd, "%d,%.3f,%.3f,%.3f,%.0f,%.3f,%.3f,%.0f,%.0f,%.3f,%.3f\n",
+          r.iters, r.min, r.median, r.p99, r.wrong, r.mean, r.cpu, before, after, r.first, r.slowest_warm_up);
 }
 
 /* Connects to control, which is "HOST PORT TOKEN", and identifies this rank. */
@@ -589,7 +673,9 @@ static inline void serve(struct peer *p, const struct options *o) {
   }
   if (!o->control) return;
 
-  uint64_t *line = open_line(); /* the file is removed once all ranks have connected */
+  /* The files are removed once all ranks have connected. */
+  open_barrier(p);
+  uint64_t *line = map_shared("ARBENCH_LINE", 1);
   int fd = connect_control(p, o->control);
   FILE *requests = fdopen(fd, "r");
   char name[32], data[32];

@@ -17,7 +17,14 @@ configuration with the lowest ratio. Below 1, Ringo is slower. Noise is the typi
 round from that median. Ringo is ahead (▲) if the 95% confidence interval lies above 1 for every
 configuration, and behind (▼) if it lies below 1 for any. Intervals need at least 6 rounds.`
 
-// WriteMarkdown writes the summaries, the conditions, a matrix of ratios and the details of every cell.
+// awakeNote accompanies the figures if [workload.KeepsAwake] is true.
+const awakeNote = "The benchmark keeps Go's runtime awake between measurements, as a program that computes between its calls does."
+
+const firstCallsLegend = `The other figures omit the first call of a case and the warm-up. This table shows the median time of
+the first call, and the most by which any of the omitted calls exceeded the later ones.`
+
+// WriteMarkdown writes the summaries, the conditions, the cost of the first calls, a matrix of ratios and
+// the details of every cell.
 func (r *Results) WriteMarkdown(out io.Writer) error {
 	w := bufio.NewWriter(out)
 	tables := r.tables()
@@ -33,11 +40,17 @@ func (r *Results) WriteMarkdown(out io.Writer) error {
 		writeSpeedups(w, summarized)
 	}
 	r.writeSelected(w, tables)
+	if workload.KeepsAwake {
+		fmt.Fprintf(w, "\n%s\n", awakeNote)
+	}
 	fmt.Fprintf(w, "\n%s\n", legend)
 
 	fmt.Fprint(w, "\n## Conditions\n\n")
 	r.writeNotes(w, "- ", tables)
 	r.writeSettings(w)
+
+	fmt.Fprintf(w, "\n## First calls\n\n%s\n", firstCallsLegend)
+	writeFirstCalls(w, r.firstCalls())
 
 	fmt.Fprint(w, "\n## Operations\n")
 	for _, data := range r.config.kindsOfData() {
@@ -69,6 +82,15 @@ func (r *Results) writeSettings(w io.Writer) {
 
 	writeHeader(w, "transport", "library", "settings")
 	fmt.Fprint(w, strings.Join(rows, ""))
+}
+
+// writeFirstCalls writes one row per job and configuration.
+func writeFirstCalls(w io.Writer, list []firstCalls) {
+	writeHeader(w, "job", "library", "first call µs", "first call relative to later ones", "longest delay µs", "in case")
+	for _, f := range list {
+		writeRow(w, f.Job.String(), f.Library, formatTime(f.Time), formatFactor(f.Factor),
+			formatTime(f.LongestDelay.Value), f.LongestDelay.String())
+	}
 }
 
 // conditionColumns names the entries that [table.conditions] returns.

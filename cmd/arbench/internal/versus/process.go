@@ -63,6 +63,15 @@ func launch(ctx context.Context, c Command) (*process, error) {
 	port := listener.Addr().(*net.TCPAddr).Port
 	env := []string{fmt.Sprintf("%s=%s %d %s", workload.ControlVariable, host, port, token)}
 
+	if c.sharesBarrier() {
+		barrier, err := workload.CreateBarrier(c.connections, len(c.binding) > 0)
+		if err != nil {
+			return nil, err
+		}
+		defer os.Remove(barrier) // the ranks map it before they connect
+		env = append(env, workload.BarrierVariable+"="+barrier)
+	}
+
 	if c.measuresDistance {
 		line, err := workload.CreateLine()
 		if err != nil {

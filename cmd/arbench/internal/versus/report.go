@@ -22,6 +22,14 @@ func (r *Results) description() string {
 	return fmt.Sprintf("%s in %s memory, %s mode, up to %d iterations or %v per case", o.Type, memory, o.Mode, o.Iterations, o.Budget)
 }
 
+// describeBarrier says which barrier precedes the timed calls.
+func (r *Results) describeBarrier() string {
+	if slices.ContainsFunc(r.contenders(), (*contender).sharesBarrier) {
+		return "the benchmark's own, the same for all libraries"
+	}
+	return "each library's own, because the ranks are on several hosts"
+}
+
 // describeBindings returns the CPUs of the ranks in each job.
 func (r *Results) describeBindings() string {
 	var list []string
@@ -97,6 +105,10 @@ func (r *Results) writeNotes(w io.Writer, prefix string, tables []table) {
 	fmt.Fprintf(w, "%smeasured: %s\n", prefix, r.description())
 	fmt.Fprintf(w, "%sseed: %d; rounds: %d; duration: %.0f s\n", prefix, r.config.Seed, r.round, r.elapsed.Seconds())
 	fmt.Fprintf(w, "%sbinding: %s\n", prefix, r.describeBindings())
+	fmt.Fprintf(w, "%sbarrier: %s\n", prefix, r.describeBarrier())
+	if workload.KeepsAwake {
+		fmt.Fprintf(w, "%sGo's runtime: kept awake\n", prefix)
+	}
 	fmt.Fprintf(w, "%scache distance: %s\n", prefix, r.describeDistances())
 
 	versions := r.versions()
@@ -132,31 +144,37 @@ func (r *Results) WriteCSV(out io.Writer) error {
 func (r *Results) WriteJSON(w io.Writer) error {
 	tables := r.tables()
 	report := struct {
-		Version  int               `json:"version"`
-		Measured string            `json:"measured"`
-		Machine  string            `json:"machine"`
-		Network  string            `json:"network,omitempty"`
-		Emulated string            `json:"emulated_with,omitempty"`
-		Overload string            `json:"no_verdict,omitempty"`
-		Seed     uint64            `json:"seed"`
-		Rounds   int               `json:"rounds"`
-		Versions map[string]string `json:"versions"`
-		Missing  []string          `json:"missing,omitempty"`
-		Failed   []string          `json:"failed,omitempty"`
-		Tables   []table           `json:"tables"`
+		Version    int               `json:"version"`
+		Measured   string            `json:"measured"`
+		Machine    string            `json:"machine"`
+		Barrier    string            `json:"barrier"`
+		Awake      bool              `json:"go_runtime_kept_awake"`
+		Network    string            `json:"network,omitempty"`
+		Emulated   string            `json:"emulated_with,omitempty"`
+		Overload   string            `json:"no_verdict,omitempty"`
+		Seed       uint64            `json:"seed"`
+		Rounds     int               `json:"rounds"`
+		Versions   map[string]string `json:"versions"`
+		Missing    []string          `json:"missing,omitempty"`
+		Failed     []string          `json:"failed,omitempty"`
+		Tables     []table           `json:"tables"`
+		FirstCalls []firstCalls      `json:"first_calls,omitempty"`
 	}{
-		Version:  fileversion.Versus,
-		Measured: r.description(),
-		Machine:  describeMachine(),
-		Network:  r.config.Network.details(),
-		Emulated: r.config.Network.emulationFlags(),
-		Overload: r.config.Network.describeOverloads(tables),
-		Seed:     r.config.Seed,
-		Rounds:   r.round,
-		Versions: r.versions(),
-		Missing:  r.config.Missing,
-		Failed:   r.failures(),
-		Tables:   tables,
+		Version:    fileversion.Versus,
+		Measured:   r.description(),
+		Machine:    describeMachine(),
+		Barrier:    r.describeBarrier(),
+		Awake:      workload.KeepsAwake,
+		Network:    r.config.Network.details(),
+		Emulated:   r.config.Network.emulationFlags(),
+		Overload:   r.config.Network.describeOverloads(tables),
+		Seed:       r.config.Seed,
+		Rounds:     r.round,
+		Versions:   r.versions(),
+		Missing:    r.config.Missing,
+		Failed:     r.failures(),
+		Tables:     tables,
+		FirstCalls: r.firstCalls(),
 	}
 
 	e := json.NewEncoder(w)

@@ -64,6 +64,9 @@ func (c Command) String() string { return c.library + " " + c.config }
 // isRingo reports whether c runs any version of Ringo, with any settings.
 func (c Command) isRingo() bool { return !c.isPeer() || c.library == forced }
 
+// sharesBarrier reports whether the ranks use a [workload.Barrier] instead of their library's barrier.
+func (c Command) sharesBarrier() bool { return len(c.hosts) == 0 }
+
 func (c Command) isPeer() bool { return c.library != ringo && !c.baseline }
 
 // Config configures [Run].

@@ -30,9 +30,9 @@ const memoryVariable = "VERSUS_TEST_MEMORY"
 
 // Replies of the control protocol; see workload.ResultColumns.
 const (
-	goodReply  = "9,1,2,3,0,2,4,0,0" // a median of 2 µs
-	slowReply  = "9,5,6,7,0,6,6,0,0" // a median of 6 µs
-	wrongReply = "9,1,1,1,5,1,1,0,0" // 5 wrong elements
+	goodReply  = "9,1,2,3,0,2,4,0,0,5,4" // a median of 2 µs
+	slowReply  = "9,5,6,7,0,6,6,0,0,9,8" // a median of 6 µs
+	wrongReply = "9,1,1,1,5,1,1,0,0,1,1" // 5 wrong elements
 )
 
 func TestMain(m *testing.M) {

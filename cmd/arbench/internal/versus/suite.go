@@ -224,7 +224,6 @@ func (s *Suite) ringoCommand(program, memory, forcedSetting string, j Job) Comma
 			rank.Sites += strings.Repeat(string(site), j.Ranks/len(s.Sites))
 		}
 	}
-	rank.Bound = len(j.binding()) > 0
 	if len(s.Hosts) == 0 {
 		rank.LocalRanks = j.Ranks
 	}

@@ -50,7 +50,7 @@ type summary struct {
 	WorstSpeedup []extreme `json:"worst_speedups,omitempty"`
 }
 
-// An extreme is the ratio or the speedup of one case.
+// An extreme is the ratio, the speedup or the delay of one case.
 type extreme struct {
 	workload.Case
 	Value float64 `json:"value"`

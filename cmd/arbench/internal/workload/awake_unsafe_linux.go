@@ -10,11 +10,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// KeepsAwake reports whether Ringo's ranks keep the Go runtime from going idle between requests.
+const KeepsAwake = true
+
 // keepAwake returns a view of conn whose Read sleeps without letting the Go runtime go idle, so that the
 // rank resembles a program that computes between its calls.
 //
-// When a process wakes from idleness, the runtime's monitor thread runs about every 70 µs for 4 ms. On a
-// rank that is bound to one CPU, that can double the time of a call, and it lasts longer than a sample.
+// When a process wakes from idleness, the runtime's monitor thread runs about every 70 µs for 4 ms. If it
+// has to take a rank's CPU, that can double the time of a call, and it lasts longer than a sample.
 func keepAwake(conn net.Conn) (io.ReadWriter, error) {
 	raw, err := conn.(syscall.Conn).SyscallConn()
 	if err != nil {

@@ -2,9 +2,6 @@ package workload
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"os"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -32,16 +29,7 @@ type Line struct {
 }
 
 // CreateLine creates the file of a Line and returns its path. The caller removes it.
-func CreateLine() (string, error) {
-	f, err := os.CreateTemp("", "arbench-line")
-	if err != nil {
-		return "", err
-	}
-	if err := errors.Join(f.Truncate(lineSize), f.Close()); err != nil {
-		return "", errors.Join(err, os.Remove(f.Name()))
-	}
-	return f.Name(), nil
-}
+func CreateLine() (string, error) { return createShared("arbench-line", make([]byte, lineSize)) }
 
 // OpenLine maps the Line at path for rank. It returns nil if path is empty.
 func OpenLine(path string, rank int) (*Line, error) {
@@ -49,15 +37,9 @@ func OpenLine(path string, rank int) (*Line, error) {
 		return nil, nil
 	}
 
-	f, err := os.OpenFile(path, os.O_RDWR, 0)
+	mapping, err := mapShared(path, lineSize)
 	if err != nil {
 		return nil, err
-	}
-	defer f.Close()
-
-	mapping, err := syscall.Mmap(int(f.Fd()), 0, lineSize, syscall.PROT_READ|syscall.PROT_WRITE, syscall.MAP_SHARED)
-	if err != nil {
-		return nil, fmt.Errorf("map %s: %w", path, err)
 	}
 	return &Line{mapping: mapping, rank: uint64(rank)}, nil
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"io"
 	"os"
 
 	"github.com/ringo-ccl/ringo/allreduce"
@@ -33,7 +32,6 @@ type RankConfig struct {
 	GPU       bool
 	Tuning    allreduce.Tuning `json:",omitzero"`
 	Sites     string           `json:",omitempty"` // if not empty, the zone of each rank as a digit, which it passes to Join
-	Bound     bool             // each rank has its own CPUs; see [BindingVariable]
 
 	// LocalRanks is the number of ranks that "arbench vs" launches on this host, or 0 if another
 	// launcher starts them.
@@ -130,7 +128,12 @@ func runRank(ctx context.Context, c RankConfig) (err error) {
 		return fmt.Errorf("transport is %s, want %s: %s", info.Transport, c.Transport, info.Reason)
 	}
 
-	// The line's file is removed once all ranks have connected.
+	// The files of the barrier and the line are removed once all ranks have connected.
+	barrier, err := OpenBarrier(os.Getenv(BarrierVariable), g.Rank(), g.Size())
+	if err != nil {
+		return err
+	}
+	defer barrier.Close()
 	line, err := OpenLine(os.Getenv(LineVariable), g.Rank())
 	if err != nil {
 		return err
@@ -143,11 +146,9 @@ func runRank(ctx context.Context, c RankConfig) (err error) {
 	}
 	defer control.Close()
 
-	var requests io.ReadWriter = control
-	if c.Bound {
-		if requests, err = keepAwake(control); err != nil {
-			return err
-		}
+	requests, err := keepAwake(control)
+	if err != nil {
+		return err
 	}
-	return Serve(ctx, g, c.Options, c.Memory, device, line, requests)
+	return Serve(ctx, g, c.Options, c.Memory, device, barrier, line, requests)
 }

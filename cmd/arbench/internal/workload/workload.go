@@ -8,10 +8,11 @@
 //
 // where MEMORY is "host" or the PCI address of its GPU. It then answers each line OPERATION BYTES DATA with
 //
-//	iters,min_us,median_us,p99_us,wrong,mean_us,cpu_us,before_ns,after_ns
+//	iters,min_us,median_us,p99_us,wrong,mean_us,cpu_us,before_ns,after_ns,first_us,slowest_warmup_us
 //
-// The last two are the round trips of the cache line in the file ARBENCH_LINE, or 0. ARBENCH_CPUS lists the
-// CPUs of each rank.
+// before_ns and after_ns are the round trips of the cache line in the file ARBENCH_LINE, or 0. If
+// ARBENCH_BARRIER is set, the ranks use the [Barrier] in that file instead of their library's. ARBENCH_CPUS
+// lists the CPUs of each rank.
 package workload
 
 import (
@@ -93,22 +94,24 @@ type Result struct {
 	Wrong            int // incorrect elements on all ranks
 	Mean, CPU        float64
 	Before, After    float64 // round trips of the job's [Line] in nanoseconds, or 0 if it has none
+
+	First, SlowestWarmUp float64 // see [bench.Sample]
 }
 
 // ResultColumns names the fields of [Result.String].
-const ResultColumns = "iters,min_us,median_us,p99_us,wrong,mean_us,cpu_us,before_ns,after_ns"
+const ResultColumns = "iters,min_us,median_us,p99_us,wrong,mean_us,cpu_us,before_ns,after_ns,first_us,slowest_warmup_us"
 
 // String formats r as a reply of the control protocol.
 func (r Result) String() string {
-	return fmt.Sprintf("%d,%.3f,%.3f,%.3f,%d,%.3f,%.3f,%.0f,%.0f",
-		r.Iterations, r.Min, r.Median, r.P99, r.Wrong, r.Mean, r.CPU, r.Before, r.After)
+	return fmt.Sprintf("%d,%.3f,%.3f,%.3f,%d,%.3f,%.3f,%.0f,%.0f,%.3f,%.3f",
+		r.Iterations, r.Min, r.Median, r.P99, r.Wrong, r.Mean, r.CPU, r.Before, r.After, r.First, r.SlowestWarmUp)
 }
 
 // ParseResult parses a reply of the control protocol.
 func ParseResult(line string) (Result, error) {
 	var r Result
-	_, err := fmt.Sscanf(line, "%d,%f,%f,%f,%d,%f,%f,%f,%f\n",
-		&r.Iterations, &r.Min, &r.Median, &r.P99, &r.Wrong, &r.Mean, &r.CPU, &r.Before, &r.After)
+	_, err := fmt.Sscanf(line, "%d,%f,%f,%f,%d,%f,%f,%f,%f,%f,%f\n",
+		&r.Iterations, &r.Min, &r.Median, &r.P99, &r.Wrong, &r.Mean, &r.CPU, &r.Before, &r.After, &r.First, &r.SlowestWarmUp)
 	positive := r.Median > 0 && r.Mean > 0 // false for NaN
 	if err != nil || !positive {
 		return Result{}, fmt.Errorf("invalid reply %.60q: want %s with positive times; run make peers again", line, ResultColumns)
@@ -117,10 +120,10 @@ func ParseResult(line string) (Result, error) {
 }
 
 // Serve answers the requests on control as one rank of g, until control reaches EOF. The buffers
-// are on device unless it is nil. line may be nil.
+// are on device unless it is nil. barrier and line may be nil.
 func Serve(
 	ctx context.Context, g *allreduce.Group, o Options, memory bench.MemoryKind, device reduce.Device,
-	line *Line, control io.ReadWriter,
+	barrier *Barrier, line *Line, control io.ReadWriter,
 ) error {
 	typ, err := cli.ElementType(o.Type)
 	if err != nil {
@@ -134,6 +137,9 @@ func Serve(
 		Mode:       o.Mode,
 		Memory:     memory,
 		Device:     device,
+	}
+	if barrier != nil {
+		config.Barrier = barrier.Wait
 	}
 	meter, err := bench.NewMeter(bench.FromGroup(g), config, slog.Default())
 	if err != nil {
@@ -179,14 +185,16 @@ func measure(ctx context.Context, meter *bench.Meter, line *Line, c Case) (Resul
 	}
 
 	return Result{
-		Iterations: sample.Iterations,
-		Min:        sample.Min,
-		Median:     sample.P50,
-		P99:        sample.P99,
-		Wrong:      int(sample.Wrong),
-		Mean:       sample.Mean,
-		CPU:        sample.CPU,
-		Before:     before,
-		After:      after,
+		Iterations:    sample.Iterations,
+		Min:           sample.Min,
+		Median:        sample.P50,
+		P99:           sample.P99,
+		Wrong:         int(sample.Wrong),
+		Mean:          sample.Mean,
+		CPU:           sample.CPU,
+		Before:        before,
+		After:         after,
+		First:         sample.First,
+		SlowestWarmUp: sample.SlowestWarmUp,
 	}, nil
 }

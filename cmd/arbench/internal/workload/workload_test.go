@@ -27,7 +27,7 @@ func serve(ctx context.Context, g *allreduce.Group, o Options, memory bench.Memo
 		io.Writer
 	}{strings.NewReader(strings.Join(requests, "\n")), &replies}
 
-	err := Serve(ctx, g, o, memory, nil, nil, control)
+	err := Serve(ctx, g, o, memory, nil, nil, nil, control)
 	return slices.Collect(strings.Lines(replies.String())), err
 }
 
@@ -76,7 +76,7 @@ func TestOperationsMatchPeers(t *testing.T) {
 }
 
 func TestResultSurvivesFormatting(t *testing.T) {
-	want := Result{Iterations: 1, Min: 2, Median: 3, P99: 4, Wrong: 5, Mean: 6, CPU: 7, Before: 8, After: 9}
+	want := Result{Iterations: 1, Min: 2, Median: 3, P99: 4, Wrong: 5, Mean: 6, CPU: 7, Before: 8, After: 9, First: 10, SlowestWarmUp: 11}
 	got, err := ParseResult(want.String())
 	require.NoError(t, err)
 	assert.Equal(t, want, got)
@@ -85,11 +85,11 @@ func TestResultSurvivesFormatting(t *testing.T) {
 func TestParseResultErrors(t *testing.T) {
 	invalid := map[string]string{
 		"empty":           "",
-		"too few fields":  "9,1,2,3,0,2,4",
-		"too many fields": "9,1,2,3,0,2,4,90,90,5",
-		"not a number":    "9,1,x,3,0,2,4,0,0",
-		"zero median":     "9,1,0,3,0,2,4,0,0",
-		"NaN median":      "9,1,NaN,3,0,2,4,0,0",
+		"too few fields":  "9,1,2,3,0,2,4,90,90",
+		"too many fields": "9,1,2,3,0,2,4,90,90,5,5,5",
+		"not a number":    "9,1,x,3,0,2,4,0,0,5,5",
+		"zero median":     "9,1,0,3,0,2,4,0,0,5,5",
+		"NaN median":      "9,1,NaN,3,0,2,4,0,0,5,5",
 	}
 	for name, line := range invalid {
 		_, err := ParseResult(line)
