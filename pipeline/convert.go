@@ -159,7 +159,7 @@ func (l *loop) reduceFused(s subChunk, dst mem.Memory, ranks, length int) error 
 		return err
 	}
 	finish := l.subChunkAt(s.window, finishIndex, s.position)
-	return l.enqueueFused(id, finish, l.elementsAt(finish, finish.op.To, length), l.job.NumInputs(), length)
+	return l.enqueueFused(id, finish, l.elementsAt(finish, finish.op.To, length), l.job.NumInputs, length)
 }
 
 // enqueueFused enqueues the reduction s into dst, under the given ID.

@@ -5,6 +5,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -30,6 +31,7 @@ func (s Selector) Select(j *job.Job) job.Method {
 	switch {
 	case m.WithinHost:
 		m.Protocol = job.Steps
+		m.Short = intranode.IsShort(j)
 		m.TriesPeerAccess = s.peerAccess && hasDeviceKernels(j)
 	case p.Schedule.Direct() || (p.Mixed() && s.localSize == 0): // the plan needs shared memory, but cannot use it
 		m.Protocol = job.NoProtocol

@@ -32,7 +32,7 @@ func (l *loop) reduceSubChunk(s subChunk) error {
 	// operator's final step, such as the division of an average.
 	ranks := 0
 	if s.op.Finish {
-		ranks = l.job.NumInputs()
+		ranks = l.job.NumInputs
 	}
 
 	if l.fused {

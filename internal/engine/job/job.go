@@ -46,12 +46,28 @@ type Job struct {
 	// Check, if non-nil, compares the fingerprint received from peer with the expected one.
 	Check func(peer int, want, got []byte) error
 
+	// Script is for the engine, and nil until it has run j as a short job.
+	Script Script
+
 	spareWire *Wire // see SetWire
+}
+
+// A Script is what the engine has derived from a job's program, lengths and buffers.
+type Script interface {
+	// Release makes the script invalid, and drops its references to the buffers.
+	Release()
+}
+
+func (j *Job) releaseScript() {
+	if j.Script != nil {
+		j.Script.Release()
+	}
 }
 
 // Prepare computes j.Prepared from the program and Layout. It reuses the memory from an earlier call, so that a
 // new length allocates nothing.
 func (j *Job) Prepare() {
+	j.releaseScript()
 	if j.Wire != nil {
 		onWire := j.Wire.Job
 		onWire.Layout = j.Layout.WithElem(j.Wire.To.Size())
@@ -64,6 +80,7 @@ func (j *Job) Prepare() {
 	j.SourceLen = layout.SourceLen(rank)
 	j.ResultLen = layout.ResultLen(rank)
 	j.MaxChunkLen = layout.MaxChunkLen()
+	j.NumInputs = layout.Collective.NumInputs(rank, layout.Ranks)
 	j.segments = segments{}
 
 	j.Chunks = j.Chunks[:0]
@@ -106,6 +123,7 @@ func (j *Job) SetWire(w *Wire) {
 
 // ClearBuffers drops all references to the caller's memory and events.
 func (j *Job) ClearBuffers() {
+	j.releaseScript()
 	j.Source = Buffer{}
 	j.Result = Buffer{}
 	j.WaitEvent = nil
@@ -121,9 +139,13 @@ func (j *Job) SetSeq(seq uint64) {
 // Rank returns the rank that runs the job.
 func (j *Job) Rank() int { return j.Program.Rank }
 
-// NumInputs returns the number of ranks whose inputs are reduced into this rank's result.
-func (j *Job) NumInputs() int {
-	return j.Layout.Collective.NumInputs(j.Program.Rank, j.Layout.Ranks)
+// ChunkIn returns the chunk with the given index in j.Chunks, in the source or the result, which must be on the host.
+func (j *Job) ChunkIn(in program.Storage, index int32) []byte {
+	chunk := &j.Chunks[index]
+	if in == program.Source {
+		return j.Source.Host[chunk.Source:][:chunk.Len]
+	}
+	return j.Result.Host[chunk.Result:][:chunk.Len]
 }
 
 // Size returns the size in bytes of the largest source, or of this rank's larger buffer if it cannot know that.
@@ -176,6 +198,8 @@ type Prepared struct {
 	MaxSourceLen, SourceLen, ResultLen int
 	// MaxChunkLen caches the Layout method of the same name.
 	MaxChunkLen int
+	// NumInputs is the number of ranks whose inputs are reduced into this rank's result.
+	NumInputs int
 	// Chunks describes the chunks of the program, if it has a sequence.
 	Chunks []Chunk
 

@@ -33,6 +33,8 @@ type Method struct {
 	Protocol Protocol
 	// WithinHost is set if the protocol is Steps at every size, because all ranks share memory.
 	WithinHost bool
+	// Short is set if the job is WithinHost, and needs no pieces, loans or scratch buffers.
+	Short bool
 	// TriesPeerAccess is set if PeerAccess takes precedence for device buffers; see ProtocolFor.
 	TriesPeerAccess bool
 	// OnCopy is set if Protocol runs on a copy of the input in the wire datatype.

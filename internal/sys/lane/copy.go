@@ -16,10 +16,14 @@ const (
 // Go runtime prefers that instruction only on Intel CPUs. On AMD Zen 5, it fills a ring twice as fast as the
 // runtime's vector loop.
 func Copy(dst, src []byte) int {
-	n := min(len(dst), len(src))
-	if n < minString {
+	if len(src) < minString {
 		return copy(dst, src)
 	}
+	return copyLong(dst, src)
+}
+
+func copyLong(dst, src []byte) int {
+	n := min(len(dst), len(src))
 	if !hasFastStrings || !suitsString(addressOf(dst), addressOf(src), uintptr(n)) {
 		return preempt.Copy(dst, src)
 	}

@@ -1,9 +1,9 @@
 package lane
 
 import (
+	"sync"
 	"sync/atomic"
-
-	"github.com/ringo-ccl/ringo/internal/sys/prefetch"
+	"time"
 )
 
 // counters is what one end tells the other about the slots that it has read.
@@ -40,6 +40,9 @@ type Lane struct {
 // HasRoom reports whether l has a free slot, which each of the methods that send requires.
 func (l *Lane) HasRoom() bool { return l.sent-l.reclaimed < SlotCount || l.makeRoom() }
 
+// makeRoom is kept out of line, so that HasRoom can be inlined.
+//
+//go:noinline
 func (l *Lane) makeRoom() bool {
 	l.reclaim()
 	return l.sent-l.reclaimed < SlotCount
@@ -62,7 +65,7 @@ func (l *Lane) reclaim() {
 }
 
 // RoomAt returns the value of the peer's counter at which a full lane has room again.
-func (l *Lane) RoomAt() uint64 { return l.sent - SlotCount + 1 }
+func (l *Lane) RoomAt() uint64 { return max(l.sent+1, SlotCount) - SlotCount }
 
 // Sent returns the number of slots that this end has published. The peer has read them all once its counter has
 // reached that value.
@@ -75,20 +78,16 @@ func (l *Lane) MaxInline() int { return l.maxInline }
 // most MaxNote. It has no effect if reading data faults.
 func (l *Lane) SendInline(label uint64, note, data []byte) {
 	s := l.out.at(l.sent)
-	length := len(note) + len(data)
-
-	// The reader is polling the first cache line. Write that line last and all at once, or the reader would take it
-	// away between the stores.
-	if length > firstLineData {
-		split := firstLineData - len(note)
-		copy(s.data[firstLineData:l.maxInline], data[split:])
-		data = data[:split]
-	}
-	copy(s.data[len(note):], data)
 	if len(note) > 0 {
-		copy(s.data[:], note)
+		copy(s.data[:MaxNote], note)
 	}
-	l.publish(s, label, uint64(Inline)<<formShift|uint64(length))
+
+	length := len(note) + len(data)
+	if length > l.maxInline {
+		panic("lane: inline piece does not fit in its slot")
+	}
+	fill(s, len(note), data, label, minState(l.sent)|uint64(length), l.later())
+	l.sent++
 }
 
 // SendStaged sends note, which has at most MaxNote bytes, and the piece that was staged last in the pool of l.
@@ -117,14 +116,13 @@ func (l *Lane) SendLoan(label uint64, loan *Loan) *Loan {
 
 // publish passes s, the next slot, to the reader. state lacks only the pass.
 func (l *Lane) publish(s *Slot, label, state uint64) {
-	s.Label = label
-	StoreRelease(&s.state, minState(l.sent)|state)
+	fill(s, 0, nil, label, minState(l.sent)|state, l.later())
 	l.sent++
-
-	// Prefetch the slot after the next one for writing, so that a later send need not wait for its cache lines.
-	// Prefetching the next slot would be useless, because the reader is about to poll it and would take the lines back.
-	prefetch.WritePair(&l.out.at(l.sent + 1).state)
 }
+
+// later returns the slot that a send prefetches for writing, so that a later send need not wait for its cache lines.
+// Prefetching the very next slot would be useless, because the reader is about to poll it and would take the lines back.
+func (l *Lane) later() *Slot { return l.out.at(l.sent + 2) }
 
 // Peek returns the next slot, or nil if the peer has not published it.
 func (l *Lane) Peek() *Slot {
@@ -135,7 +133,7 @@ func (l *Lane) Peek() *Slot {
 	return s
 }
 
-// Poll is like Peek, but tries up to the given number of times, about 20 ns apart. expected is the length in bytes of
+// Poll is like Peek, but tries up to the given number of times; see [PollsPerMicrosecond]. expected is the length in bytes of
 // the piece that the caller expects. If that is inline, Poll keeps prefetching its cache lines, so that they are
 // transferred in parallel with the first.
 func (l *Lane) Poll(polls, expected int) *Slot {
@@ -150,6 +148,41 @@ func (l *Lane) Poll(polls, expected int) *Slot {
 	}
 	return s
 }
+
+// PollData is like Poll for a piece without a note, whose label and length the caller knows. It returns the data of that
+// piece, or nil if the next slot is not published or holds anything else.
+func (l *Lane) PollData(polls int, label uint64, length int) []byte {
+	s := l.in.at(l.received)
+	if length > l.maxInline {
+		if poll(&s.state, minState(l.received), nil, polls) && s.Label == label && s.Form() == Staged {
+			if data := l.Piece(s); len(data) == length {
+				return data
+			}
+		}
+		return nil
+	}
+
+	data := s.data[:length]
+	want := minState(l.received) | uint64(length)
+	if poll(&s.state, minState(l.received), s.data[firstLineData:max(length, firstLineData)], polls) && s.state == want && s.Label == label {
+		return data
+	}
+	return nil
+}
+
+// PollsPerMicrosecond returns the number of attempts of [Lane.Poll] that take about a microsecond. The pause between
+// them differs fortyfold between CPUs.
+var PollsPerMicrosecond = sync.OnceValue(func() int {
+	const polls = 128
+	var word uint64
+	least := time.Hour
+	for range 3 {
+		start := time.Now()
+		poll(&word, 1, nil, polls)
+		least = min(least, time.Since(start))
+	}
+	return max(int(polls*time.Microsecond/max(least, polls*time.Nanosecond)), 8)
+})
 
 // Awaited describes the word that announces the next slot: its byte offset in the memory of the peer's end, and the
 // value that it will reach or exceed.
@@ -166,13 +199,18 @@ func (l *Lane) Piece(s *Slot) []byte { return l.pool.bytes(s.blockRef()) }
 // Consume returns the next slot, which must be published, to the sender. The sender may at once overwrite the slot and
 // its piece.
 func (l *Lane) Consume() {
-	if s := l.in.at(l.received); s.state&exchangeable != 0 {
-		id, _ := s.blockRef()
-		l.own.given[l.received%SlotCount] = l.pool.exchange(id)
+	if l.in.at(l.received).state&exchangeable != 0 {
+		l.exchange()
 	}
 
 	l.received++
 	StoreRelease(&l.own.consumed, l.received)
+}
+
+// exchange tells the sender which block it gets back for the piece in the next slot.
+func (l *Lane) exchange() {
+	id, _ := l.in.at(l.received).blockRef()
+	l.own.given[l.received%SlotCount] = l.pool.exchange(id)
 }
 
 // IsFar reports whether the peer shares no cache with this CPU. It returns false if that is unknown. n is the

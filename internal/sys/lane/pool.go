@@ -182,10 +182,14 @@ func (p *Pool) reclaim() {
 	}
 }
 
-// Blocker explains why Stage has just failed for a piece of n bytes. The oldest piece of that class is unconsumed until the
-// peer's counter on the lane with the returned index has reached count. The lanes are numbered from 0, in the order of Connect.
+// Blocker says what Stage needs for a piece of n bytes: the peer's counter on the lane with the returned index must reach count.
+// The lanes are numbered from 0, in the order of Connect. count is 0 if a block is free.
 func (p *Pool) Blocker(n int) (index int, count uint64) {
 	c := p.classFor(n)
+	if c.len > 0 {
+		return 0, 0
+	}
+
 	oldest := p.pieces + 1
 	for i, l := range p.lanes {
 		for number := l.reclaimed; number < l.sent && l.holding > 0; number++ {

@@ -21,8 +21,10 @@ type Call struct {
 
 // calls holds the state of this rank's operations.
 type calls struct {
-	latest Call
-	check  func(peer int, want, got []byte) error // of the latest job
+	latest   Call
+	history  *history                               // of this rank, in its segment
+	progress *uint64                                // likewise; see progressOffset
+	check    func(peer int, want, got []byte) error // of the latest job
 }
 
 // digestFactor must be odd. Repeated multiplication by an even factor would shift the hashes of old calls out
@@ -39,11 +41,11 @@ func (n *Node) Enter(j *job.Job) Call {
 	c := Call{number: previous.number + 1, digest: previous.digest*digestFactor + j.Hash}
 	n.calls.latest = c
 
-	h := n.own.history()
+	h := n.calls.history
 	*h.fingerprint(c.number) = j.Fingerprint
 	lane.StoreRelease(h.digest(c.number), c.digest)
-	lane.StoreRelease(n.own.word(progressOffset), 2*c.number)
-	return n.calls.latest
+	lane.StoreRelease(n.calls.progress, 2*c.number)
+	return c
 }
 
 // entered returns the number of operations that m has entered.
@@ -58,7 +60,7 @@ func (n *Node) differs(peer *member, operation uint64) bool {
 	// loading the digest. It overwrites an entry before it counts the new operation as entered, hence the +1.
 	newest := max(peer.entered()+1, n.calls.latest.number)
 	isInHistory := operation > 0 && newest < operation+historyLength
-	return isInHistory && theirs != atomic.LoadUint64(n.own.history().digest(operation))
+	return isInHistory && theirs != atomic.LoadUint64(n.calls.history.digest(operation))
 }
 
 // latestInCommon returns the latest operation that both this rank and peer have entered.
@@ -82,7 +84,7 @@ func (n *Node) explainMismatch(peer *member) error {
 		for n.differs(peer, first-1) {
 			first--
 		}
-		want := n.own.history().fingerprint(first)
+		want := n.calls.history.fingerprint(first)
 		got := peer.segment.history().fingerprint(first)
 		if err := n.calls.check(peer.rank, want[:], got[:]); err != nil {
 			return err
@@ -95,7 +97,7 @@ func (n *Node) explainMismatch(peer *member) error {
 // The fingerprints cannot show that.
 func (n *Node) lengthMismatch(c Call, rank, sent, expected int) error {
 	if n.calls.check != nil {
-		want := *n.own.history().fingerprint(c.number)
+		want := *n.calls.history.fingerprint(c.number)
 		got := want
 		wire.SetBlock(want[:], rank, expected)
 		wire.SetBlock(got[:], rank, sent)

@@ -132,7 +132,10 @@ func (l *Lane) SendInline(e Envelope, note, data []byte) {
 // there are readers, before it stages the next piece.
 func (l *Lane) Stage(data []byte, readers int) bool { return l.end.Stage(data, readers) }
 
-// BlockCondition returns what to wait for after [Lane.Stage] has just failed for a piece of the given size.
+// metCondition returns a condition that holds.
+func (n *Node) metCondition() Condition { return n.members[n.localRank].lanes[0].consumedCondition(0) }
+
+// BlockCondition returns what [Lane.Stage] needs for a piece of the given size.
 func (n *Node) BlockCondition(size int) Condition {
 	index, count := n.pool.Blocker(size)
 	return n.members[index/program.Lanes].lanes[index%program.Lanes].consumedCondition(count)
@@ -147,19 +150,16 @@ func (l *Lane) SendStaged(e Envelope, note []byte) {
 // Send sends data as the single piece of the given messages of the latest operation, and waits for room if
 // necessary.
 func (n *Node) Send(ctx context.Context, messages []*program.Message, data []byte) error {
-	label := Envelope{Call: n.calls.latest, Length: len(data)}.label()
+	e := Envelope{Call: n.calls.latest, Length: len(data)}
 	for i, m := range messages {
 		l := n.LaneOf(m)
-		if !l.HasRoom() {
+		for !l.HasRoom() {
 			if err := n.Wait(ctx, l.RoomCondition()); err != nil {
 				return err
 			}
-			l.HasRoom() // reclaims the slot
 		}
-
 		if l.Fits(len(data)) {
-			n.waiter.unannounced = true
-			l.end.SendInline(label, nil, data)
+			l.SendInline(e, nil, data)
 			continue
 		}
 
@@ -168,8 +168,7 @@ func (n *Node) Send(ctx context.Context, messages []*program.Message, data []byt
 				return err
 			}
 		}
-		n.waiter.unannounced = true
-		l.end.SendStaged(label, nil)
+		l.SendStaged(e, nil)
 	}
 	return nil
 }
@@ -177,16 +176,9 @@ func (n *Node) Send(ctx context.Context, messages []*program.Message, data []byt
 // Await waits for the next message of the latest operation and returns its data. The message must consist of a
 // single piece of length bytes, and must not be lent. The caller must call Consume when it has read the data.
 func (l *Lane) Await(ctx context.Context, length int) ([]byte, error) {
-	e := Envelope{Call: l.n.calls.latest, Length: length}
-	if s := l.end.Poll(l.n.waiter.spins/loadsPerPoll+1, length); s != nil && s.Label == e.label() {
-		if data := s.Inline(); s.Form() == lane.Inline && len(data) == length {
-			return data, nil
-		}
-	}
-
 	for {
 		var f Fragment
-		arrived, err := l.Receive(e, length, false, &f)
+		arrived, err := l.Receive(Envelope{Call: l.n.calls.latest, Length: length}, length, true, &f)
 		if arrived || err != nil {
 			return f.Data, err
 		}
@@ -196,9 +188,6 @@ func (l *Lane) Await(ctx context.Context, length int) ([]byte, error) {
 		}
 	}
 }
-
-// loadsPerPoll is the number of plain loads that take as long as one attempt of lane.Lane.Poll.
-const loadsPerPoll = 32
 
 // A Fragment is a piece of a message that has arrived, or the whole message if it is lent.
 type Fragment struct {
@@ -221,7 +210,7 @@ type Fragment struct {
 func (l *Lane) Receive(e Envelope, size int, spin bool, f *Fragment) (ok bool, err error) {
 	polls := 1
 	if spin {
-		polls += l.n.waiter.spins / loadsPerPoll
+		polls = l.n.waiter.polls
 	}
 	s := l.end.Poll(polls, size)
 	if s == nil {

@@ -88,6 +88,8 @@ func New(g job.LocalGroup, c Config, control *job.Control) (*Node, error) {
 		}
 	}
 	n.own = n.members[n.localRank].segment
+	n.calls.history = n.own.history()
+	n.calls.progress = n.own.word(progressOffset)
 
 	n.initLanes()
 	n.initWaiter()

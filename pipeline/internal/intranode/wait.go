@@ -37,6 +37,7 @@ func (c Condition) holds() bool { return atomic.LoadUint64(c.peer.segment.word(c
 // waiter holds the state of a Node's waits.
 type waiter struct {
 	spins int
+	polls int // of a lane, in the same time
 	// unannounced is set if this rank has stored something that a sleeping peer may be waiting for.
 	unannounced bool
 
@@ -48,7 +49,9 @@ type waiter struct {
 func (n *Node) initWaiter() {
 	w := &n.waiter
 	w.spins = spins
+	w.polls = lane.PollsPerMicrosecond()
 	if n.Host.Oversubscribed() {
+		w.polls = 1
 		w.spins = spinsOversubscribed
 	}
 }

@@ -12,6 +12,8 @@ import (
 
 // A Call is a job in flight. It can be reused after [Engine.Finish].
 type Call struct {
+	script *intranode.Script // if it is not nil, the other fields are unused
+
 	job      *job.Job
 	sequence *program.Sequence
 	place    *job.Place
@@ -85,15 +87,30 @@ func (c *Call) release() {
 }
 
 // Done reports whether [Engine.Finish] may be called.
-func (c *Call) Done() bool { return c.stepsDone && c.network.filled == 0 }
+func (c *Call) Done() bool {
+	if c.script != nil {
+		return c.script.Done()
+	}
+	return c.stepsDone && c.network.filled == 0
+}
 
 // Condition returns what the next step of c needs from a local rank, if that is why it cannot proceed.
 func (c *Call) Condition() (condition intranode.Condition, ok bool) {
+	switch {
+	case c.script == nil:
+	case c.script.Done():
+		return condition, false
+	default:
+		return c.script.Condition(), true
+	}
 	return c.condition, !c.stepsDone && c.blockedOn < 0
 }
 
 // RemotePeer returns the remote rank that c is waiting for, or -1.
 func (c *Call) RemotePeer() int {
+	if c.script != nil {
+		return -1
+	}
 	if !c.stepsDone && c.blockedOn >= 0 {
 		return c.blockedOn
 	}
@@ -160,13 +177,13 @@ func (c *Call) envelope(p piece) intranode.Envelope {
 // piece costs a message, however, and also a context switch if the ranks share a CPU. Sharing is likely only with more
 // than two ranks. Only two ranks therefore use pieces of minPiece bytes, and only for chunks of up to maxFinelyDivided.
 const (
-	minPiece         = maxShort
+	minPiece         = intranode.MaxShort
 	maxFinelyDivided = 64 << 10
 )
 
 // pieceSize returns the size in bytes of the pieces of j. It is the same on all ranks.
 func (e *Engine) pieceSize(j *job.Job) (int, error) {
-	if !j.Method.WithinHost || j.MaxChunkLen <= maxShort {
+	if !j.Method.WithinHost || j.MaxChunkLen <= intranode.MaxShort {
 		return j.MaxChunkLen, nil
 	}
 

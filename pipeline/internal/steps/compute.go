@@ -85,7 +85,7 @@ func (e *Engine) reduce(c *Call, s *program.Step, p piece) (done bool, err error
 
 	ranks := 0
 	if s.Finish {
-		ranks = c.job.NumInputs()
+		ranks = c.job.NumInputs
 	}
 	c.place.Tracer.Begin(observe.Reducing, 0, p.size)
 	if c.job.Wire == nil {

@@ -14,9 +14,8 @@
 // on by one piece in each pass.
 //
 // Steps never block, so the caller can advance several small calls at once; see [Engine.Start]. A short call
-// that runs by itself takes a simpler loop that does block (short.go).
+// within a host skips the steps, and runs as an [intranode.Script].
 //
-// The progress loop could run all these calls, which would save this package. But small calls within a host
-// would be much slower, and large ones somewhat slower. Running blocking calls like started ones would save
-// only short.go, and would also slow down small calls.
+// The progress loop could run all these calls, which would save this package. But small calls would be much slower,
+// and large ones within a host somewhat slower.
 package steps

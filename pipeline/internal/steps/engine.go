@@ -35,9 +35,8 @@ type Engine struct {
 	place       job.Place
 	completions [16]transport.Completion
 
-	operands [program.MaxLocalRanks][]byte // see computeShort
-	stream   hoststream.Stream             // for prescaled reductions
-	scaled   []reduce.Operand
+	stream hoststream.Stream // for prescaled reductions
+	scaled []reduce.Operand
 }
 
 // New returns an Engine that reaches the local ranks through node, which may be nil, and others through tr.
@@ -61,7 +60,6 @@ func (e *Engine) Reserve(buffers int) error { return e.pool.reserve(buffers) }
 // Abandon drops the references to the caller's memory that a failed Run has left.
 func (e *Engine) Abandon() {
 	e.call = Call{alone: true}
-	clear(e.operands[:])
 }
 
 // Close releases the buffers. No request may be outstanding.
@@ -98,7 +96,20 @@ func (e *Engine) RemotePeers(j *job.Job) []int {
 
 func (e *Engine) isLocal(rank int) bool { return e.node.Lane(rank, 0) != nil }
 
-// runCall implements Run for a job that is not short.
+// Run completes j, whose peers must be connected. No other job may be in flight. After an error, the Engine can
+// only be closed.
+func (e *Engine) Run(ctx context.Context, j *job.Job) error {
+	if runsAsScript(j, e.tracer) {
+		return e.node.ScriptFor(j).Run(ctx)
+	}
+	return e.runCall(ctx, j)
+}
+
+// runsAsScript reports whether j runs as an [intranode.Script]. A script sends the same messages as the steps would, but
+// records no spans.
+func runsAsScript(j *job.Job, t *record.Tracer) bool { return j.Method.Short && t.Subscriber == nil }
+
+// runCall implements Run with steps.
 func (e *Engine) runCall(ctx context.Context, j *job.Job) error {
 	piece, err := e.pieceSize(j)
 	if err != nil {
@@ -125,12 +136,20 @@ func (e *Engine) runCall(ctx context.Context, j *job.Job) error {
 
 // CanOverlap reports whether j may be passed to Prepare. It must have one piece and connected peers.
 func (e *Engine) CanOverlap(j *job.Job) bool {
+	if j.Method.Short {
+		return true
+	}
 	piece, err := e.pieceSize(j)
 	return err == nil && j.MaxChunkLen <= min(piece, program.MaxSmall) && e.IsConnected(j)
 }
 
-// Prepare makes c a call for j at the given place, and returns what it needs. It affects nothing but c.
+// Prepare makes c a call for j at the given place, and returns what it needs. It sends nothing.
 func (e *Engine) Prepare(c *Call, j *job.Job, place *job.Place) job.Demand {
+	if runsAsScript(j, place.Tracer) {
+		c.script = e.node.ScriptFor(j)
+		return job.Demand{Staged: c.script.Blocks() * e.share(j)}
+	}
+
 	e.reset(c, j, place, j.MaxChunkLen)
 	demand := c.network.demand()
 	demand.Scratch += c.sequence.ScratchBufs * c.scratchBufSize()
@@ -138,13 +157,17 @@ func (e *Engine) Prepare(c *Call, j *job.Job, place *job.Place) job.Demand {
 	isLocal := func(m *program.Message) bool { return e.isLocal(m.Peer) }
 	for i := range c.sequence.Steps {
 		if slices.ContainsFunc(c.sequence.Steps[i].Messages, isLocal) {
-			demand.Staged += job.WholePool / e.node.Capacity(j.MaxChunkLen)
+			demand.Staged += e.share(j)
 		}
 	}
 	return demand
 }
 
+// share returns the job.Demand.Staged of one piece of j.
+func (e *Engine) share(j *job.Job) int { return job.WholePool / e.node.Capacity(j.MaxChunkLen) }
+
 func (e *Engine) reset(c *Call, j *job.Job, place *job.Place, pieceSize int) {
+	c.script = nil
 	c.reset(j, pieceSize)
 	c.place = place
 	c.network.reset(e, c)
@@ -153,6 +176,11 @@ func (e *Engine) reset(c *Call, j *job.Job, place *job.Place, pieceSize int) {
 // Start begins the prepared call c. scratch holds the memory that Prepare has asked for. If scratch is nil, c
 // uses the Engine's own memory, which only one call may do at a time.
 func (e *Engine) Start(c *Call, scratch *staging.Span) error {
+	if c.script != nil {
+		c.script.Start()
+		return nil
+	}
+
 	j := c.job
 	c.source = j.Source.Bytes(0, j.SourceLen)
 	c.result = j.Result.Bytes(0, j.ResultLen)
@@ -196,6 +224,10 @@ const passesPerCheck = 16
 
 // Advance runs the steps of c until one cannot proceed, and posts their messages. It returns the number of steps.
 func (e *Engine) Advance(ctx context.Context, c *Call) (ran int, err error) {
+	if c.script != nil {
+		return c.script.Advance()
+	}
+
 	steps := c.sequence.Steps
 	for !c.stepsDone {
 		for ; c.next < len(steps); c.next++ {
@@ -307,6 +339,11 @@ func (e *Engine) waitForNetwork(ctx context.Context, peer int) error {
 
 // Finish completes c, which is done. It blocks only if c is alone.
 func (e *Engine) Finish(ctx context.Context, c *Call) error {
+	if c.script != nil {
+		e.node.Notify()
+		return nil
+	}
+
 	for c.hasLocalCopies() {
 		e.copyLocally(c, c.job.MaxChunkLen)
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -39,6 +40,8 @@ var directRequests = []request{
 // loop, and gets another piece.
 // maxInline is the length of the longest piece that fits in the slots of a small group.
 const maxInline = 496
+
+const maxShort = intranode.MaxShort
 
 func TestChunkSizesWithinHost(t *testing.T) {
 	sizes := []int{0, maxInline, maxInline + 1, maxShort, maxShort + 1, 2 * minPiece, maxFinelyDivided + 1}
@@ -119,6 +122,7 @@ func TestPiecesHoldWholeElements(t *testing.T) {
 		j := g.newJob(request{collective: schedule.AllReduce, algorithm: "direct"}, 0)
 		j.Layout = j.Program.Schedule.Layout(2*g.ranks[0].node.MaxPiece(), 2)
 		j.Prepare()
+		j.Method.Short = false
 		assert.ErrorContains(t, g.ranks[0].Run(t.Context(), j), "select another algorithm")
 	})
 }
@@ -136,6 +140,7 @@ func TestPrescaledAverage(t *testing.T) {
 				for self, j := range c.jobs {
 					j.SetWire(&job.Wire{From: q.elem, To: q.elem, Prescale: float64(2 + self), Job: &job.Job{Reducer: j.Reducer}})
 					j.Prepare()
+					j.Method.Short = false
 					copy(j.Source.Host, repeat(float32(10+90*self), count))
 					c.want[self] = repeat((2*10+3*100)/2, count)
 				}

@@ -215,6 +215,7 @@ func (g *group) newJob(q request, self int) *job.Job {
 		require.NoError(g.t, err)
 	}
 	j.Prepare()
+	j.Method.Short = g.withinHost && intranode.IsShort(j)
 
 	copy(j.Fingerprint[:], fmt.Sprint(q.collective, " of ", q.count))
 	j.Hash = uint64(q.count)<<8 | uint64(q.collective)
@@ -269,7 +270,7 @@ func (c *collective) reference(self int) []byte {
 			continue
 		}
 
-		last := j.NumInputs() - 1
+		last := j.NumInputs - 1
 		n := copy(result[off:], input(last, chunk))
 		for from := last - 1; from >= 0; from-- {
 			composeAll(input(from, chunk), result[off:][:n])

@@ -16,3 +16,10 @@ func poll(word *uint64, least uint64, _ []byte, attempts int) bool {
 	}
 	return false
 }
+
+// fill copies data to s.data[offset:], and then stores label and state.
+func fill(s *Slot, offset int, data []byte, label, state uint64, _ *Slot) {
+	copy(s.data[offset:], data)
+	s.Label = label
+	StoreRelease(&s.state, state)
+}
