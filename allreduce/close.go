@@ -141,7 +141,7 @@ func (g *Group) interruptForClose() {
 // and has closed the connections.
 func (g *Group) releaseBuffers() error {
 	err := g.p2p.Close()
-	g.last.binding.Release()
+	g.recent.release()
 	g.abandonInFlight()
 	return errors.Join(err, g.buffers.Close())
 }

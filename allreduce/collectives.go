@@ -354,12 +354,19 @@ func BarrierRequest() Request { return Request{kind: barrierRequest} }
 // setBuffers sets the buffers and the element type of r. The constructors return no error, so an
 // invalid type is stored in r.err and reported when r is used.
 func setBuffers[T any](r *Request, dst, src []T) {
-	r.Dst, r.Src = mem.Of(dst), mem.Of(src)
+	r.Dst = mem.Of(dst)
+	r.Src = mem.Of(src)
 	r.Type = reduce.TypeOf[T]()
 	if r.Type == 0 {
-		r.Dst, r.Src = mem.Memory{}, mem.Memory{} // they may contain pointers
-		r.err = errs.Invalidf("%s: %w", r.name(), reduce.CheckType[T]())
+		rejectType[T](r)
 	}
+}
+
+// rejectType makes r fail, because T cannot be an element type.
+func rejectType[T any](r *Request) {
+	r.Dst = mem.Memory{} // the buffers may contain pointers
+	r.Src = mem.Memory{}
+	r.err = errs.Invalidf("%s: %w", r.name(), reduce.CheckType[T]())
 }
 
 // requireCounts replaces nil counts with an empty slice, which fails validation. In a Request, nil counts mean

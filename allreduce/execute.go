@@ -123,7 +123,11 @@ func (g *Group) dispatch(ctx context.Context, r *Request) error {
 		if g.inFlight.hasBindings {
 			g.inFlight.forget()
 		}
-		bound = &g.last
+		if bound = g.recent.latest; bound != nil && bound.usesBuffersOf(r) && bound.isCompiledFor(r) {
+			bound.repeats = true
+			break
+		}
+		bound = g.recent.callFor(r)
 		if err := g.selectCall(bound, r); err != nil {
 			return err
 		}
@@ -166,7 +170,7 @@ func (g *Group) bind(b *boundCall, r *Request) error {
 }
 
 // prepareBarrier sets g.barrier on first use. The barrier is a persistent request with its own compiled call. A
-// loop that alternates a collective with Barrier thus still finds its collective in g.last.
+// loop that alternates a collective with Barrier thus still repeats the latest call in g.recent.
 func (g *Group) prepareBarrier() error {
 	if g.barrier != nil {
 		return nil
@@ -180,21 +184,28 @@ func (g *Group) prepareBarrier() error {
 	return nil
 }
 
+// isCompiledFor reports whether b is compiled for the arguments of r; see Request.call.
+func (b *boundCall) isCompiledFor(r *Request) bool {
+	c := &b.compiled.Call
+	if c.DstLen != r.Dst.Len() || c.SrcLen != r.Src.Len() || Collective(c.Collective) != r.Collective {
+		return false
+	}
+	if c.Type != r.Type || c.Op != r.Op || c.Root != r.Root || c.Caller != r.caller || b.compiled.Choice == nil {
+		return false
+	}
+	return planner.SameCounts(c.Counts, r.Counts) && planner.SameCounts(c.RecvCounts, r.RecvCounts)
+}
+
+// usesBuffersOf reports whether r has the host buffers of the previous run of b, and no GPU events.
+func (b *boundCall) usesBuffersOf(r *Request) bool {
+	return r.Dst.Address() == b.dst && r.Src.Address() == b.src && !r.usesDevice()
+}
+
 // selectCall compiles r into b. It keeps the binding only if r repeats the last call on the same
 // host buffers.
 func (g *Group) selectCall(b *boundCall, r *Request) error {
-	c := &b.compiled.Call // see Request.call
-	sameCall := b.compiled.Choice != nil &&
-		c.DstLen == r.Dst.Len() &&
-		c.SrcLen == r.Src.Len() &&
-		Collective(c.Collective) == r.Collective &&
-		c.Type == r.Type &&
-		c.Op == r.Op &&
-		c.Root == r.Root &&
-		c.Caller == r.caller &&
-		planner.SameCounts(c.Counts, r.Counts) &&
-		planner.SameCounts(c.RecvCounts, r.RecvCounts)
-	b.repeats = sameCall && r.Dst.Address() == b.dst && r.Src.Address() == b.src && !r.usesDevice()
+	sameCall := b.isCompiledFor(r)
+	b.repeats = sameCall && b.usesBuffersOf(r)
 	if b.repeats {
 		return nil
 	}

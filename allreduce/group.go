@@ -81,7 +81,7 @@ type Group struct {
 
 	// mu is held while a collective runs. It guards the transports and the fields below.
 	mu       progress.Mutex
-	last     boundCall // of the latest non-persistent collective
+	recent   recentCalls
 	barrier  *prepared // created on first use
 	inFlight inFlight
 	wait     collectiveWait

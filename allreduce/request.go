@@ -108,7 +108,7 @@ func (r *Request) name() string {
 	}
 }
 
-// call returns the arguments of a collective. Group.selectCall must compare the same fields.
+// call returns the arguments of a collective. boundCall.isCompiledFor must compare the same fields.
 func (r *Request) call() planner.Call {
 	return planner.Call{
 		Collective: schedule.Collective(r.Collective),

@@ -136,16 +136,30 @@ func (r *Runner) Selector() Selector {
 // After an error, the caller must close the transport and call [Runner.Drain] before reusing the
 // buffers. A panic in a user-defined operator or from a memory fault is returned as an error.
 func (r *Runner) Run(ctx context.Context, j *job.Job) (err error) {
+	returned := false // saves a short job the call of recover
 	defer func() {
+		if returned {
+			return
+		}
 		if v := recover(); v != nil {
 			err = recoveredError(v)
 		}
 	}()
 
-	if err := r.control.Aborted(); err != nil {
-		return err
+	needsOnlyLanes := j.Method.Short && !j.OnDevice && r.queue.len == 0 && r.devices.pending == nil
+	switch err = r.control.Aborted(); {
+	case err != nil:
+	case needsOnlyLanes:
+		err = r.steps.Run(ctx, j)
+	default:
+		err = r.run(ctx, j)
 	}
+	returned = true
+	return err
+}
 
+// run implements Run for any job.
+func (r *Runner) run(ctx context.Context, j *job.Job) error {
 	if r.queue.len > 0 {
 		return r.runStarted(ctx, j)
 	}

@@ -106,7 +106,9 @@ func (l *Log) Begin(ctx context.Context, call *Collective, onDevice bool) (seq u
 	seq = l.Begun() + 1
 	c.digest = c.digest*digestFactor + call.Hash
 	l.Tracer.seq = seq
-	c.entries[seq%entryCount].setCall(call)
+	if e := &c.entries[seq%entryCount]; !e.holds(call) {
+		e.setCall(call)
+	}
 	if IsIdle(ctx) {
 		store(&c.idle, seq)
 	}

@@ -246,8 +246,14 @@ func (m *Manager) current(b *Binding) bool {
 // Even after an error, the caller must call End, once the run and any cleanup after a failure are over. Up to
 // job.MaxInFlight bindings may be running at a time. Begin does nothing if b is already running.
 func (m *Manager) Begin(b *Binding) error {
-	hasWork := b.hasEntry || b.exposable
-	if !hasWork || b.begun {
+	if b.hasEntry || b.exposable { // the check is inlined, which matters to a small call
+		return m.begin(b)
+	}
+	return nil
+}
+
+func (m *Manager) begin(b *Binding) error {
+	if b.begun {
 		return nil
 	}
 	b.begun = true
@@ -327,10 +333,12 @@ func (m *Manager) expose(o *operand, b *job.Buffer) {
 
 // End undoes Begin. It does nothing if b is not running.
 func (m *Manager) End(b *Binding) {
-	if !b.begun {
-		return
+	if b.begun {
+		m.end(b)
 	}
+}
 
+func (m *Manager) end(b *Binding) {
 	b.begun = false
 	if b.place == nil { // it has no view to expose either
 		return
