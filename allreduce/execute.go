@@ -9,6 +9,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
+	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
@@ -69,6 +70,9 @@ func (g *Group) do(ctx context.Context, r *Request) error {
 	if g.mu.TryLock() {
 		if !g.queue.busy.Load() {
 			defer g.mu.Unlock()
+			if b := g.recent.latest; b != nil && g.isRepetition(b, r) {
+				return g.noteResult(g.runCollective(ctx, r, b))
+			}
 			return g.noteResult(g.dispatch(ctx, r))
 		}
 		g.mu.Unlock()
@@ -93,6 +97,17 @@ func (b *boundCall) mustRelease() bool { return !b.keepsBinding || b.binding.Tem
 // buffers, binding again is not a measurable part of the call. The package documentation promises that the
 // group keeps no larger buffer reachable.
 const maxKeptBinding = 256 << 10
+
+// isRepetition reports whether dispatch would do nothing for r but run b, the latest call. The caller holds g.mu.
+func (g *Group) isRepetition(b *boundCall, r *Request) bool {
+	if r.kind != collectiveRequest || r.err != nil || r.Tag != 0 || r.persistent != nil || g.inFlight.hasBindings {
+		return false
+	}
+	if g.health.Err() != nil || !b.usesBuffersOf(r) || !g.buffers.Valid(&b.binding) { // dispatch has left it bound
+		return false
+	}
+	return b.isCompiledFor(r)
+}
 
 // dispatch plans r, binds its buffers and runs it. The caller holds g.mu.
 func (g *Group) dispatch(ctx context.Context, r *Request) error {
@@ -123,10 +138,6 @@ func (g *Group) dispatch(ctx context.Context, r *Request) error {
 		if g.inFlight.hasBindings {
 			g.inFlight.forget()
 		}
-		if bound = g.recent.latest; bound != nil && bound.usesBuffersOf(r) && bound.isCompiledFor(r) {
-			bound.repeats = true
-			break
-		}
 		bound = g.recent.callFor(r)
 		if err := g.selectCall(bound, r); err != nil {
 			return err
@@ -151,21 +162,21 @@ func (g *Group) dispatch(ctx context.Context, r *Request) error {
 // Callers skip bind, and thus these checks, as long as the binding of b is valid. A request with GPU events
 // never keeps its binding, so its events are checked and set for every run (see also selectCall).
 func (g *Group) bind(b *boundCall, r *Request) error {
-	job := &b.compiled.Job
-	dst, src, err := r.checkBuffers(&job.Layout)
+	j := &b.compiled.Job
+	dst, src, err := r.checkBuffers(&j.Layout)
 	if err != nil {
 		return err
 	}
-	if err := g.buffers.Bind(&b.binding, job, dst, src); err != nil {
+	if err := g.buffers.Bind(&b.binding, j, dst, src); err != nil {
 		return err
 	}
 
-	job.WaitEvent = r.WaitEvent
-	job.DoneEvent = r.DoneEvent
+	j.WaitEvent = r.WaitEvent
+	j.DoneEvent = r.DoneEvent
 
 	// A binding keeps the caller's memory reachable, so keep it only where that pays off.
-	isSmall := max(job.SourceLen, job.ResultLen) <= maxKeptBinding
-	b.keepsBinding = b.repeats && isSmall && !job.OnDevice && r.WaitEvent == nil && r.DoneEvent == nil
+	isSmall := max(j.SourceLen, j.ResultLen) <= maxKeptBinding
+	b.keepsBinding = b.repeats && isSmall && !j.OnDevice && r.WaitEvent == nil && r.DoneEvent == nil
 	return nil
 }
 
@@ -240,63 +251,57 @@ func barrierAllReduce() Request {
 
 // runCollective assigns the next sequence number to a bound call and runs it. Any error aborts the
 // group. The caller holds g.mu.
-func (g *Group) runCollective(ctx context.Context, r *Request, b *boundCall) error {
+func (g *Group) runCollective(ctx context.Context, r *Request, b *boundCall) (err error) {
 	if err := ctx.Err(); err != nil {
 		return g.fail(ctx, err)
 	}
 
 	// The fingerprint that the peers receive includes the sequence number, so they also notice a rank
 	// that has skipped a call.
-	compiled := &b.compiled
-	job := &compiled.Job
-	seq := g.log.Begin(ctx, &compiled.Entry, job.OnDevice)
-	job.SetSeq(seq)
+	j := &b.compiled.Job
+	j.SetSeq(g.log.Begin(ctx, &b.compiled.Entry, j.OnDevice))
 
-	err := g.buffers.Begin(&b.binding)
-	if err == nil {
-		// An access to unmapped memory would crash the process. As a panic, Run returns it as an error.
-		previous := debug.SetPanicOnFault(true)
-		if compiled.UserOp {
-			err = g.runUserOp(ctx, b)
-		} else {
-			err = g.conns.Runner.Run(ctx, job)
-		}
-		debug.SetPanicOnFault(previous)
-		g.wait.end()
-	}
-
-	// Call fail before the two End calls below. The error takes its operation name from the log, and the peers
-	// must lose access to the buffers before another group may expose the same buffers.
-	if err == nil {
-		err = g.buffers.CheckBinding(&b.binding)
-	}
-	if err != nil {
-		err = g.fail(ctx, g.attributeFault(r, err))
-	}
-
-	g.buffers.End(&b.binding)
-	g.log.End(&compiled.Entry, err)
-	return err
-}
-
-var errOperatorExited = fmt.Errorf("%w: a user-defined operator called runtime.Goexit, as t.Fatal does", ErrAborted)
-
-// runUserOp runs the job of b, which has a user-defined operator. The operator may end the goroutine with
-// runtime.Goexit, as t.Fatal does. runUserOp then aborts the group, because the peers would otherwise wait
-// forever.
-func (g *Group) runUserOp(ctx context.Context, b *boundCall) error {
-	returned := false
+	// An access to unmapped memory would crash the process. As a panic, it becomes an error.
+	previous := debug.SetPanicOnFault(true)
+	err = errOperatorExited // unless the run returns or panics
 	defer func() {
-		if !returned {
-			g.wait.end()
-			err := g.fail(ctx, errOperatorExited)
-			g.buffers.End(&b.binding)
-			g.log.End(&b.compiled.Entry, err)
+		debug.SetPanicOnFault(previous)
+		if err != nil || b.binding.Begun() {
+			err = g.settle(ctx, r, b, err, recover())
 		}
+		g.wait.end()
+		g.log.End(&b.compiled.Entry, err)
 	}()
 
-	err := g.conns.Runner.Run(ctx, &b.compiled.Job)
-	returned = true
+	if err := g.buffers.Begin(&b.binding); err != nil {
+		return err
+	}
+	if script := g.conns.Runner.ScriptFor(j); script != nil {
+		return script.Run(ctx)
+	}
+	return g.conns.Runner.Run(ctx, j)
+}
+
+// errOperatorExited aborts the group if a user-defined operator ends its goroutine. The peers would otherwise wait forever.
+var errOperatorExited = fmt.Errorf("%w: a user-defined operator called runtime.Goexit, as t.Fatal does", ErrAborted)
+
+// settle releases the buffers of a run that has ended with err, or has panicked with the value recovered if that is not
+// nil. It returns the error for the caller.
+func (g *Group) settle(ctx context.Context, r *Request, b *boundCall, err error, recovered any) error {
+	switch {
+	case recovered != nil:
+		err = job.RecoveredError(recovered)
+	case err == nil:
+		err = g.buffers.CheckBinding(&b.binding)
+	}
+
+	// Call fail before the buffers and the log end the run. The error takes its operation name from the log, and the
+	// peers must lose access to the buffers before another group may expose the same buffers.
+	if err != nil {
+		g.wait.end()
+		err = g.fail(ctx, g.attributeFault(r, err))
+	}
+	g.buffers.End(&b.binding)
 	return err
 }
 

@@ -64,7 +64,7 @@ func (f *inFlight) claim(q *queue) {
 
 // mayOverlap reports whether r may run together with other collectives. That requires a valid collective on
 // host memory, other than a barrier. A collective with a user-defined operator runs alone, so that the operator
-// is only ever called within runUserOp.
+// is only ever called within runCollective.
 func (r *Request) mayOverlap() bool {
 	isOpen := r.persistent == nil || !r.persistent.closed.Load()
 	isPlain := r.kind == collectiveRequest && r.err == nil && r.Tag == 0

@@ -1,7 +1,6 @@
 package pipeline
 
 import (
-	"fmt"
 
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -65,16 +64,4 @@ func (l *loop) takeBorrowed(s subChunk, loc program.Location) (message reduce.Op
 	message = l.borrowed[scratchBuf]
 	l.borrowed[scratchBuf] = reduce.Operand{} // the next reader of the scratch buffer must see its real contents
 	return message, message.Memory.Len() > 0
-}
-
-// recoveredError converts a value recovered from a kernel's panic to an error. The error is a
-// [*reduce.PanicError] if a user-defined operator panicked.
-func recoveredError(v any) error {
-	switch v := v.(type) {
-	case *reduce.PanicError:
-		return v
-	case error:
-		return fmt.Errorf("reduce: kernel panicked: %w", v)
-	}
-	return fmt.Errorf("reduce: kernel panicked: %v", v)
 }

@@ -136,30 +136,16 @@ func (r *Runner) Selector() Selector {
 // After an error, the caller must close the transport and call [Runner.Drain] before reusing the
 // buffers. A panic in a user-defined operator or from a memory fault is returned as an error.
 func (r *Runner) Run(ctx context.Context, j *job.Job) (err error) {
-	returned := false // saves a short job the call of recover
 	defer func() {
-		if returned {
-			return
-		}
 		if v := recover(); v != nil {
-			err = recoveredError(v)
+			err = job.RecoveredError(v)
 		}
 	}()
 
-	needsOnlyLanes := j.Method.Short && !j.OnDevice && r.queue.len == 0 && r.devices.pending == nil
-	switch err = r.control.Aborted(); {
-	case err != nil:
-	case needsOnlyLanes:
-		err = r.steps.Run(ctx, j)
-	default:
-		err = r.run(ctx, j)
+	if err := r.control.Aborted(); err != nil {
+		return err
 	}
-	returned = true
-	return err
-}
 
-// run implements Run for any job.
-func (r *Runner) run(ctx context.Context, j *job.Job) error {
 	if r.queue.len > 0 {
 		return r.runStarted(ctx, j)
 	}
@@ -182,6 +168,16 @@ func (r *Runner) run(ctx context.Context, j *job.Job) error {
 	default:
 		return r.runProtocol(ctx, j, j.Method.Protocol)
 	}
+}
+
+// ScriptFor returns a script whose Run method does the same as r.Run for j, or nil if j needs more than the lanes to the
+// local ranks. That method is faster, because it leaves panics to the caller; see [job.RecoveredError].
+func (r *Runner) ScriptFor(j *job.Job) *intranode.Script {
+	isIdle := r.queue.len == 0 && r.devices.pending == nil && r.control.Aborted() == nil
+	if !isIdle || j.OnDevice || !steps.RunsAsScript(j, r.tracer) {
+		return nil
+	}
+	return r.node.ScriptFor(j)
 }
 
 var errNoProtocol = errors.New("pipeline: the job has no protocol: its Method is not set, " +

@@ -106,9 +106,21 @@ func (l *Log) Begin(ctx context.Context, call *Collective, onDevice bool) (seq u
 	seq = l.Begun() + 1
 	c.digest = c.digest*digestFactor + call.Hash
 	l.Tracer.seq = seq
-	if e := &c.entries[seq%entryCount]; !e.holds(call) {
-		e.setCall(call)
+
+	// A small call in a loop usually finds its entry as it needs it. This function calls nothing else for such a call.
+	isPlain := call.Size < MinTimed && !onDevice && !l.Observed() && !trace.IsEnabled() && !anyIdle.Load()
+	if isPlain && seq%sampleInterval != 0 && c.entries[seq%entryCount].holds(call) {
+		lane.StoreRelease(&c.edges, 2*seq-1)
+	} else {
+		l.begin(ctx, call, onDevice, seq)
 	}
+	return c.state().begun()
+}
+
+// begin implements Begin for any call.
+func (l *Log) begin(ctx context.Context, call *Collective, onDevice bool, seq uint64) {
+	c := &l.collectives
+	c.entries[seq%entryCount].setCall(call)
 	if IsIdle(ctx) {
 		store(&c.idle, seq)
 	}
@@ -122,10 +134,9 @@ func (l *Log) Begin(ctx context.Context, call *Collective, onDevice bool) (seq u
 		c.isSample = true
 		c.beginTiming(observe.Now())
 	}
-	return seq
 }
 
-// beginTimed is the slow path of Begin.
+// beginTimed begins a call that is timed from its start.
 func (l *Log) beginTimed(ctx context.Context, call *Collective, seq uint64) {
 	c := &l.collectives
 	c.ctx = ctx

@@ -88,6 +88,9 @@ type Binding struct {
 // Temporary reports whether b holds registrations that must be released after one run.
 func (b *Binding) Temporary() bool { return b.src.temporary != nil || b.dst.temporary != nil }
 
+// Begun reports whether [Manager.End] and [Manager.CheckBinding] have anything to do for b.
+func (b *Binding) Begun() bool { return b.begun }
+
 func (b *Binding) stale() bool { return b.src.view.stale() || b.dst.view.stale() }
 
 // Release unbinds b and drops the references to the caller's memory.

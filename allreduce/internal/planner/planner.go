@@ -73,8 +73,6 @@ type CompiledCall struct {
 	Job job.Job
 	// Entry describes the call to the log.
 	Entry record.Collective
-	// UserOp reports whether the job calls a user-defined operator.
-	UserOp bool
 
 	counts, recvCounts []int // the memory for those of Call
 	blockEnds          blockEnds
@@ -110,7 +108,6 @@ func (p *Planner) Compile(compiled *CompiledCall) error {
 		c.RecvCounts = copyCounts(&compiled.recvCounts, c.RecvCounts)
 	}
 
-	compiled.UserOp = t.userOp
 	j.Program = t.program
 	j.Reducer = t.reducer
 	j.Check = p.cfg.Check
@@ -153,7 +150,6 @@ type template struct {
 	program *program.Program
 	reducer *reduce.Reducer
 	wire    *job.Wire // without a factor
-	userOp  bool
 
 	record.Template
 	encoded [wire.FingerprintSize]byte // its fingerprint
@@ -244,7 +240,6 @@ func (p *Planner) newTemplate(c *Call, key *templateKey) (*template, error) {
 	}
 
 	if c.Collective.Reduces() {
-		t.userOp = IsUserOp(c.Op)
 		if err := t.setReducer(c.Op, c.Type); err != nil {
 			return nil, c.invalidf("%w", err)
 		}

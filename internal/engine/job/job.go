@@ -52,22 +52,15 @@ type Job struct {
 	spareWire *Wire // see SetWire
 }
 
-// A Script is what the engine has derived from a job's program, lengths and buffers.
+// A Script is what the engine has derived from a job's program.
 type Script interface {
-	// Release makes the script invalid, and drops its references to the buffers.
+	// Release drops the references to the buffers that a failed run has left.
 	Release()
-}
-
-func (j *Job) releaseScript() {
-	if j.Script != nil {
-		j.Script.Release()
-	}
 }
 
 // Prepare computes j.Prepared from the program and Layout. It reuses the memory from an earlier call, so that a
 // new length allocates nothing.
 func (j *Job) Prepare() {
-	j.releaseScript()
 	if j.Wire != nil {
 		onWire := j.Wire.Job
 		onWire.Layout = j.Layout.WithElem(j.Wire.To.Size())
@@ -123,7 +116,9 @@ func (j *Job) SetWire(w *Wire) {
 
 // ClearBuffers drops all references to the caller's memory and events.
 func (j *Job) ClearBuffers() {
-	j.releaseScript()
+	if j.Script != nil {
+		j.Script.Release()
+	}
 	j.Source = Buffer{}
 	j.Result = Buffer{}
 	j.WaitEvent = nil
@@ -139,13 +134,16 @@ func (j *Job) SetSeq(seq uint64) {
 // Rank returns the rank that runs the job.
 func (j *Job) Rank() int { return j.Program.Rank }
 
-// ChunkIn returns the chunk with the given index in j.Chunks, in the source or the result, which must be on the host.
-func (j *Job) ChunkIn(in program.Storage, index int32) []byte {
+// SourceChunk returns the chunk with the given index in j.Chunks, in the source, which must be on the host.
+func (j *Job) SourceChunk(index int32) []byte {
 	chunk := &j.Chunks[index]
-	if in == program.Source {
-		return j.Source.Host[chunk.Source:][:chunk.Len]
-	}
-	return j.Result.Host[chunk.Result:][:chunk.Len]
+	return j.Source.Host[chunk.Source : chunk.Source+chunk.Len]
+}
+
+// ResultChunk is like SourceChunk for the result.
+func (j *Job) ResultChunk(index int32) []byte {
+	chunk := &j.Chunks[index]
+	return j.Result.Host[chunk.Result : chunk.Result+chunk.Len]
 }
 
 // Size returns the size in bytes of the largest source, or of this rank's larger buffer if it cannot know that.

@@ -33,7 +33,7 @@ type Method struct {
 	Protocol Protocol
 	// WithinHost is set if the protocol is Steps at every size, because all ranks share memory.
 	WithinHost bool
-	// Short is set if the job is WithinHost, and needs no pieces, loans or scratch buffers.
+	// Short is set if the job is WithinHost, takes one hop, and needs no pieces or loans.
 	Short bool
 	// TriesPeerAccess is set if PeerAccess takes precedence for device buffers; see ProtocolFor.
 	TriesPeerAccess bool

@@ -29,6 +29,9 @@ type Sequence struct {
 	ScratchBufs int
 	// MaxLag is the largest Lag of any step.
 	MaxLag int
+	// OneHop is set if the steps are sends from the source, followed by either receives into the result or a single
+	// reduction of messages and the source into the result.
+	OneHop bool
 }
 
 // A Step sends, copies or reduces one piece of one chunk.
@@ -91,7 +94,28 @@ func newSequence(ops []Op, sched *schedule.Schedule) *Sequence {
 	b.pairReplies()
 	b.markOverwritten()
 	b.assignLags()
+	b.OneHop = isOneHop(b.Steps)
 	return b.finish()
+}
+
+// isOneHop returns the value of Sequence.OneHop.
+func isOneHop(steps []Step) bool {
+	for len(steps) > 0 && steps[0].Kind == Send && steps[0].From[0].In == Source {
+		steps = steps[1:]
+	}
+
+	for _, s := range steps {
+		isOnlyReduction := s.Kind == Reduce && len(steps) == 1
+		if s.To.In != Result || (s.Kind != Copy && !isOnlyReduction) {
+			return false
+		}
+		for _, from := range s.From {
+			if from.In != Incoming && (from.In != Source || !isOnlyReduction) {
+				return false
+			}
+		}
+	}
+	return true
 }
 
 // A sequencer builds a Sequence.

@@ -233,13 +233,28 @@ func (l *Lane) Receive(e Envelope, size int, spin bool, f *Fragment) (ok bool, e
 		f.Data = nil
 	}
 	if f.Data == nil || len(f.Data) != size {
-		return false, l.opError(fmt.Errorf("%w: piece of %d bytes lies outside its slot or block", transport.ErrProtocol, size))
+		return false, l.malformed(size)
 	}
 
 	if len(note) == len(Factor{}) {
 		f.Factor = math.Float64frombits(binary.LittleEndian.Uint64(note))
 	}
 	return true, nil
+}
+
+// checkWhole returns an error unless the next slot, which is published, holds the whole message e and nothing else.
+func (l *Lane) checkWhole(e Envelope) error {
+	if label := l.end.Peek().Label; label != e.label() {
+		return l.explainLabel(e, label)
+	}
+	if l.end.PollData(1, e.label(), e.Length) == nil {
+		return l.malformed(e.Length)
+	}
+	return nil
+}
+
+func (l *Lane) malformed(size int) error {
+	return l.opError(fmt.Errorf("%w: piece of %d bytes lies outside its slot or block", transport.ErrProtocol, size))
 }
 
 // explainLabel returns the error for a slot whose label is not that of e.

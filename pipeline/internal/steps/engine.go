@@ -99,15 +99,15 @@ func (e *Engine) isLocal(rank int) bool { return e.node.Lane(rank, 0) != nil }
 // Run completes j, whose peers must be connected. No other job may be in flight. After an error, the Engine can
 // only be closed.
 func (e *Engine) Run(ctx context.Context, j *job.Job) error {
-	if runsAsScript(j, e.tracer) {
+	if RunsAsScript(j, e.tracer) {
 		return e.node.ScriptFor(j).Run(ctx)
 	}
 	return e.runCall(ctx, j)
 }
 
-// runsAsScript reports whether j runs as an [intranode.Script]. A script sends the same messages as the steps would, but
+// RunsAsScript reports whether j runs as an [intranode.Script]. A script sends the same messages as the steps would, but
 // records no spans.
-func runsAsScript(j *job.Job, t *record.Tracer) bool { return j.Method.Short && t.Subscriber == nil }
+func RunsAsScript(j *job.Job, t *record.Tracer) bool { return j.Method.Short && t.Subscriber == nil }
 
 // runCall implements Run with steps.
 func (e *Engine) runCall(ctx context.Context, j *job.Job) error {
@@ -145,7 +145,7 @@ func (e *Engine) CanOverlap(j *job.Job) bool {
 
 // Prepare makes c a call for j at the given place, and returns what it needs. It sends nothing.
 func (e *Engine) Prepare(c *Call, j *job.Job, place *job.Place) job.Demand {
-	if runsAsScript(j, place.Tracer) {
+	if RunsAsScript(j, place.Tracer) {
 		c.script = e.node.ScriptFor(j)
 		return job.Demand{Staged: c.script.Blocks() * e.share(j)}
 	}
