@@ -1,7 +1,6 @@
 package pipeline
 
 import (
-
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/reduce"
 )

@@ -134,6 +134,11 @@ func (j *Job) SetSeq(seq uint64) {
 // Rank returns the rank that runs the job.
 func (j *Job) Rank() int { return j.Program.Rank }
 
+// InPlace reports whether the source and the result are the same host memory.
+func (j *Job) InPlace() bool {
+	return j.SourceLen == j.ResultLen && mem.Bytes(j.Source.Host).Address() == mem.Bytes(j.Result.Host).Address()
+}
+
 // SourceChunk returns the chunk with the given index in j.Chunks, in the source, which must be on the host.
 func (j *Job) SourceChunk(index int32) []byte {
 	chunk := &j.Chunks[index]

@@ -104,6 +104,11 @@ func (l *Lane) SendStaged(label uint64, note []byte) {
 	copy(s.data[:MaxNote], note)
 	s.setBlockRef(b.id, b.length)
 	l.publish(s, label, state)
+
+	l.pool.unsent--
+	if l.pool.unsent == 0 {
+		l.pool.finishSend()
+	}
 }
 
 // SendLoan sends loan, and returns its copy in the slot. The copy is valid until SlotCount further slots have been sent.

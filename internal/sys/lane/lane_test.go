@@ -191,7 +191,7 @@ func TestCrowdedPoolReusesBlocks(t *testing.T) {
 		used[m.pools[0].staged.id] = true
 		m.lanes[1][0].Consume()
 	}
-	assert.Len(t, used, 1)
+	assert.Len(t, used, 2, "the block that is being read, and the next")
 }
 
 // Ranks send pieces of random lengths to random peers. Each piece arrives intact, and no block is lost or duplicated.

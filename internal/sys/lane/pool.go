@@ -21,11 +21,13 @@ type Pool struct {
 	classes  [2]class // small and large
 	lanes    []*Lane
 	staged   *block // by the latest call of Stage
+	unsent   int    // readers to which that piece has yet to be sent
 	pieces   uint64 // staged so far
 
 	clock       *clock // nil if distances are unknown
 	nonTemporal bool   // use non-temporal stores for a far reader
 	crowded     bool
+	cycle       int // see defaultCycle
 }
 
 // A blockID names a block by its class, the rank in whose memory it lies, and its index there.
@@ -49,6 +51,7 @@ type block struct {
 
 	// These describe the piece in the block.
 	exchangeable bool
+	bypassed     bool   // it was written with non-temporal stores
 	readers      int    // that are not known to have consumed it
 	length       int    // in bytes
 	number       uint64 // the value of Pool.pieces
@@ -65,6 +68,8 @@ type class struct {
 	// wanted is the number of pieces that this rank has staged, less the blocks that it has kept, up to count. A rank
 	// that only receives keeps no blocks, because that would double the memory that the sender passes through.
 	wanted int
+	// fresh is the number of blocks that have been sent since the pool last reclaimed any, not counting those from exchanges.
+	fresh int
 }
 
 func (c *class) last() **block { return &c.free[(c.first+c.len-1)%MaxBlocks] }
@@ -84,7 +89,7 @@ func (c *class) popFirst() *block {
 // NewPool returns the pool of rank self. memory has an element for each rank with which it will have a lane, and for
 // self, in the same order on all ranks. Each element has g.PoolSize() bytes and is aligned to a page.
 func NewPool(g Geometry, memory [][]byte, self int) *Pool {
-	p := &Pool{geometry: g, memory: memory, clock: cpuClock, nonTemporal: gainsFromNonTemporal}
+	p := &Pool{geometry: g, memory: memory, cycle: defaultCycle, clock: cpuClock, nonTemporal: gainsFromNonTemporal}
 	p.classes[0] = class{size: SmallBlock, offset: g.LargeBlocks * g.LargeBlock, stride: smallStride, count: g.SmallBlocks}
 	p.classes[1] = class{size: g.LargeBlock, stride: g.LargeBlock, count: g.LargeBlocks}
 
@@ -111,7 +116,18 @@ func (p *Pool) Connect(l *Lane, own, peer []byte) {
 
 // SetCrowded tells p whether the host has more busy processes than CPUs. The default is false. On a crowded host, a
 // reader may run next on any CPU, including this one. The pool then uses only cached stores, and as few blocks as it can.
-func (p *Pool) SetCrowded(crowded bool) { p.crowded = crowded }
+func (p *Pool) SetCrowded(crowded bool) {
+	p.crowded = crowded
+	p.cycle = defaultCycle
+	if crowded {
+		p.cycle = 1
+	}
+}
+
+// defaultCycle is the number of blocks that a pool uses before it takes back the consumed ones. Using all blocks in turn
+// would take more room in the cache, and each block costs page faults when it is first used. But taking blocks back costs
+// a cache miss.
+const defaultCycle = 8
 
 // classFor returns the class for a piece of n bytes.
 func (p *Pool) classFor(n int) *class {
@@ -125,10 +141,10 @@ func (p *Pool) classFor(n int) *class {
 func (p *Pool) Capacity(n int) int { return p.classFor(n).count }
 
 const (
-	// maxPrefetched is the size in bytes up to which Stage claims the cache lines for the next piece.
-	maxPrefetched = 2 << 10
+	// maxPrefetched is the size in bytes up to which a send claims the cache lines for the next piece.
+	maxPrefetched = 16 << 10
 	// minNonTemporal is the size in bytes from which non-temporal stores make up for the fence after them.
-	minNonTemporal = maxPrefetched + 1
+	minNonTemporal = 2<<10 + 1
 )
 
 // Stage copies data, which has at most Geometry.LargeBlock bytes, to a block, and reports whether there was a free one.
@@ -137,7 +153,7 @@ const (
 func (l *Lane) Stage(data []byte, readers int) bool {
 	p := l.pool
 	c := p.classFor(len(data))
-	if c.len == 0 || (p.crowded && c.size > SmallBlock && !(*c.last()).inCache) {
+	if c.len == 0 {
 		p.reclaim()
 		if c.len == 0 {
 			return false
@@ -147,7 +163,8 @@ func (l *Lane) Stage(data []byte, readers int) bool {
 	b := *c.last()
 	dst := p.bytes(b.id, len(data))
 	isFar := len(data) >= minNonTemporal && l.IsFar(len(data)) // also keeps the estimate current for other callers
-	if isFar && p.nonTemporal && !b.inCache {
+	b.bypassed = isFar && p.nonTemporal && !b.inCache
+	if b.bypassed {
 		whole := len(data) &^ (CacheLine - 1)
 		copy(dst[whole:], data[whole:])
 		copyLines(dst, data[:whole])
@@ -164,13 +181,30 @@ func (l *Lane) Stage(data []byte, readers int) bool {
 	b.length = len(data)
 	b.number = p.pieces
 
-	// A reader's CPU still has the cache lines of the next block. Take them back now, so that the next short piece need
-	// not wait for that. If this block came from an exchange, the next piece will probably get such a block too.
-	if !b.inCache && len(data) <= maxPrefetched && c.len > 0 {
-		prefetch.Write(p.bytes((*c.last()).id, len(data)))
-	}
-	b.inCache = false
+	p.unsent = readers
 	return true
+}
+
+// finishSend follows the last send of the staged piece.
+func (p *Pool) finishSend() {
+	b := p.staged
+	if b.inCache { // the next piece will probably get a block from an exchange too
+		b.inCache = false
+		return
+	}
+
+	// The readers are busy with this piece, so this is the best time to prepare the block for the next one.
+	c := &p.classes[b.id.class()]
+	c.fresh++
+	if c.fresh >= p.cycle {
+		c.fresh = 0
+		p.reclaim()
+	}
+
+	// A reader's CPU still has the cache lines of that block. Take them back, so that the next piece need not wait for them.
+	if b.length <= maxPrefetched && !b.bypassed && c.len > 0 && !(*c.last()).inCache {
+		prefetch.Write(p.bytes((*c.last()).id, b.length))
+	}
 }
 
 // reclaim takes back all blocks whose pieces have been consumed.

@@ -185,7 +185,7 @@ func (s *Script) send() bool {
 	for ; s.sent < len(s.sends); s.sent++ {
 		m := &s.sends[s.sent]
 		l := m.lane
-		if !s.canSend(m) {
+		if !s.isTurnOf(m) || !l.end.HasRoom() {
 			return false
 		}
 
@@ -207,25 +207,23 @@ func (s *Script) send() bool {
 	}
 
 	// The local copies fill the time until the first message arrives.
-	if len(s.sequence.Copies) > 0 {
+	if len(s.sequence.Copies) > 0 && !s.job.InPlace() {
 		s.copyChunks()
 	}
 	s.copied = true
 	return true
 }
 
-// canSend reports whether the lane of m can take it.
-func (s *Script) canSend(m *message) bool {
-	return (!s.overlaps || m.lane.Sends.IsNext(m.turn)) && m.lane.HasRoom()
-}
+// isTurnOf reports whether the send m is next on its lane.
+func (s *Script) isTurnOf(m *message) bool { return !s.overlaps || m.lane.Sends.IsNext(m.turn) }
 
 // blockedSend returns a send of the next chunk that cannot proceed, or nil. A staged chunk must leave on all its lanes at
 // once, because another call may stage a piece as soon as this one stops.
 func (s *Script) blockedSend() *message {
 	sends := s.sends[s.sent:]
 	for i := range max(sends[0].readers, 1) {
-		if !s.canSend(&sends[i]) {
-			return &sends[i]
+		if m := &sends[i]; !s.isTurnOf(m) || !m.lane.HasRoom() {
+			return m
 		}
 	}
 	return nil
