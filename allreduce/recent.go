@@ -3,31 +3,43 @@ package allreduce
 // recentCalls holds the compiled calls of the latest collectives that ran alone and were not persistent. A loop usually
 // makes the same few calls again and again, and compiling one takes as long as running a small one.
 //
-// Only the latest call may keep its binding, because a binding keeps the caller's memory reachable.
+// A call gets a place of its own only when it recurs, so a program whose lengths keep changing allocates nothing. Only the
+// latest call may keep its binding, because a binding keeps the caller's memory reachable.
 type recentCalls struct {
-	calls  [1 << recentBits]*boundCall // by a hash of the arguments; nil until first used
-	latest *boundCall
+	latest    *boundCall // first, or the call of a place
+	latestKey uint64
+
+	first  boundCall // for a call that has not been seen lately
+	places [1 << recentBits]struct {
+		key  uint64     // of the latest call that belonged here
+		call *boundCall // nil until a call recurs
+	}
 }
 
 const recentBits = 4
 
-// callFor makes the call in which r belongs the latest, and returns it. It may still be compiled for other arguments.
+// callFor returns the boundCall for r, which becomes the latest. It may still be compiled for other arguments.
 func (c *recentCalls) callFor(r *Request) *boundCall {
-	const golden = 0x9e3779b97f4a7c15 // 2⁶⁴/φ; the high bits of the product depend on all bits of the sum
-	sum := uint64(r.Dst.Len()) + uint64(r.Src.Len())<<20 + uint64(r.Collective)<<40
-	b := &c.calls[sum*golden>>(64-recentBits)]
-	if *b != c.latest || *b == nil {
-		c.replaceLatest(b)
+	key := uint64(r.Dst.Len()) + uint64(r.Src.Len())<<24 + uint64(r.Collective)<<56
+	if c.latest != nil && key == c.latestKey {
+		return c.latest
 	}
-	return *b
-}
-
-func (c *recentCalls) replaceLatest(b **boundCall) {
 	c.release()
-	if *b == nil {
-		*b = new(boundCall)
+
+	const golden = 0x9e3779b97f4a7c15 // 2⁶⁴/φ; the high bits of the product depend on all bits of the key
+	place := &c.places[key*golden>>(64-recentBits)]
+	switch {
+	case place.key != key:
+		place.key = key
+		c.latest = &c.first
+	case place.call == nil:
+		place.call = new(boundCall)
+		fallthrough
+	default:
+		c.latest = place.call
 	}
-	c.latest = *b
+	c.latestKey = key
+	return c.latest
 }
 
 // release drops the references to the caller's memory.

@@ -50,6 +50,10 @@ func TestSelect(t *testing.T) {
 	onCopy := job.Method{Protocol: job.Steps, OnCopy: true}
 	withinHost := job.Method{Protocol: job.Steps, WithinHost: true}
 	afterPeerAccess := job.Method{Protocol: job.Steps, WithinHost: true, TriesPeerAccess: true}
+	short := func(m job.Method) job.Method {
+		m.Short = true
+		return m
+	}
 	pipelined := job.Method{Protocol: job.Pipelined}
 	inSegments := func(m job.Method) job.Method {
 		m.SegmentSize = 64 * MiB
@@ -75,13 +79,13 @@ func TestSelect(t *testing.T) {
 
 			{"no local group", network(2), "direct", 4, plain, job.Method{}},
 			{"direct on two hosts", twoHosts, "direct", 4, plain, job.Method{}},
-			{"small direct", host(2), "direct-flat", 4, plain, withinHost},
+			{"small direct", host(2), "direct-flat", 4, plain, short(withinHost)},
 			{"large direct", host(2), "direct", 64 * MiB, plain, withinHost},
 			{"huge direct", host(2), "direct", 65 * MiB, plain, inSegments(withinHost)},
 			{"prescaled direct", host(2), "direct", 4, prescaled, withinHost},
 			{"widened direct", host(3), "direct", MiB, widened, withinHost},
 
-			{"small on GPUs", gpus, "direct-flat", 4, plain, afterPeerAccess},
+			{"small on GPUs", gpus, "direct-flat", 4, plain, short(afterPeerAccess)},
 			{"large on GPUs", gpus, "direct", MiB, widened, afterPeerAccess},
 			{"no kernel for the operator", gpus, "direct", MiB, userOperator, withinHost},
 			{"no kernel for the datatype", gpus, "direct", MiB, widenedTo128, withinHost},
@@ -103,7 +107,7 @@ func TestSelect(t *testing.T) {
 			{"chain of one rank", host(1), "chain", 4, plain, pipelined},
 		},
 		schedule.AllToAll: {
-			{"counts", gpus, "direct", 4, withCounts, afterPeerAccess},
+			{"counts", gpus, "direct", 4, withCounts, short(afterPeerAccess)},
 			{"counts on two hosts", twoHosts, "pairwise", 4, withCounts, pipelined},
 			{"equal blocks", twoHosts, "pairwise", 4 * KiB, plain, steps},
 			{"large equal blocks", gpus, "pairwise", MiB, plain, pipelined},

@@ -174,7 +174,7 @@ func (r *Runner) Run(ctx context.Context, j *job.Job) (err error) {
 // local ranks. That method is faster, because it leaves panics to the caller; see [job.RecoveredError].
 func (r *Runner) ScriptFor(j *job.Job) *intranode.Script {
 	isIdle := r.queue.len == 0 && r.devices.pending == nil && r.control.Aborted() == nil
-	if !isIdle || j.OnDevice || !steps.RunsAsScript(j, r.tracer) {
+	if !isIdle || j.OnDevice || !j.Method.Short {
 		return nil
 	}
 	return r.node.ScriptFor(j)

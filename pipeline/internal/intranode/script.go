@@ -5,7 +5,9 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
+	"github.com/ringo-ccl/ringo/observe"
 )
 
 // MaxShort is the length in bytes up to which a chunk has one piece and is never lent.
@@ -37,6 +39,7 @@ type Script struct {
 
 	// The state of a run.
 	call           Call
+	tracer         *record.Tracer
 	sent, received int  // numbers of messages
 	copied, done   bool // the first phase and the last have ended
 	overlaps       bool // other calls may be in flight, so the messages take turns
@@ -95,7 +98,7 @@ func (n *Node) writeScript(j *job.Job) *Script {
 
 // Run runs s as the only operation in flight.
 func (s *Script) Run(ctx context.Context) error {
-	s.begin(false)
+	s.begin(&s.n.control.Log.Tracer, false)
 	for !s.send() {
 		if err := s.n.Wait(ctx, s.Condition()); err != nil {
 			return err
@@ -124,8 +127,8 @@ func (s *Script) await(ctx context.Context) error {
 }
 
 // Start begins a run of s behind the operations in flight. The caller must call Advance until the run is Done.
-func (s *Script) Start() {
-	s.begin(true)
+func (s *Script) Start(tracer *record.Tracer) {
+	s.begin(tracer, true)
 	for i := range s.sends {
 		m := &s.sends[i]
 		m.turn = m.lane.Sends.Take()
@@ -136,7 +139,8 @@ func (s *Script) Start() {
 	}
 }
 
-func (s *Script) begin(overlaps bool) {
+func (s *Script) begin(tracer *record.Tracer, overlaps bool) {
+	s.tracer = tracer
 	s.sent = 0
 	s.received = 0
 	s.copied = false
@@ -191,12 +195,23 @@ func (s *Script) send() bool {
 
 		data := s.job.SourceChunk(m.chunk)
 		label := Envelope{Call: s.call, Length: len(data)}.label()
+		isFirst := m.readers > 0
+		if isFirst {
+			s.tracer.Begin(observe.Copying, 0, len(data))
+		}
+		sent := true
 		switch {
 		case l.Fits(len(data)):
 			l.end.SendInline(label, nil, data)
-		case m.readers == 0 || (s.blockedSend() == nil && l.Stage(data, m.readers)):
+		case !isFirst || (s.blockedSend() == nil && l.Stage(data, m.readers)):
 			l.end.SendStaged(label, nil)
 		default:
+			sent = false
+		}
+		if isFirst {
+			s.tracer.End(observe.Copying, 0)
+		}
+		if !sent {
 			return false
 		}
 
@@ -256,7 +271,9 @@ func (s *Script) receive(polls int) bool {
 		case s.reduction != nil:
 			s.operands[m.operand] = data
 		default:
+			s.tracer.Begin(observe.Fetching, 0, length)
 			lane.Copy(s.job.ResultChunk(m.chunk), data)
+			s.tracer.End(observe.Fetching, 0)
 			s.consume(m.lane)
 		}
 	}
@@ -283,7 +300,10 @@ func (s *Script) reduce() {
 	if s.own >= 0 {
 		s.operands[s.own] = j.SourceChunk(s.reduction.Chunk)
 	}
-	j.Reducer.Reduce(j.ResultChunk(s.reduction.Chunk), inputs, s.operands...)
+	dst := j.ResultChunk(s.reduction.Chunk)
+	s.tracer.Begin(observe.Reducing, 0, len(dst))
+	j.Reducer.Reduce(dst, inputs, s.operands...)
+	s.tracer.End(observe.Reducing, 0)
 	s.Release()
 
 	for i := range s.receives {

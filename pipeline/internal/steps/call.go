@@ -12,7 +12,7 @@ import (
 
 // A Call is a job in flight. It can be reused after [Engine.Finish].
 type Call struct {
-	script *intranode.Script // if it is not nil, the other fields are unused
+	script *intranode.Script // if it is not nil, no other field but place is used
 
 	job      *job.Job
 	sequence *program.Sequence

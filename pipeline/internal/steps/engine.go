@@ -99,15 +99,11 @@ func (e *Engine) isLocal(rank int) bool { return e.node.Lane(rank, 0) != nil }
 // Run completes j, whose peers must be connected. No other job may be in flight. After an error, the Engine can
 // only be closed.
 func (e *Engine) Run(ctx context.Context, j *job.Job) error {
-	if RunsAsScript(j, e.tracer) {
+	if j.Method.Short {
 		return e.node.ScriptFor(j).Run(ctx)
 	}
 	return e.runCall(ctx, j)
 }
-
-// RunsAsScript reports whether j runs as an [intranode.Script]. A script sends the same messages as the steps would, but
-// records no spans.
-func RunsAsScript(j *job.Job, t *record.Tracer) bool { return j.Method.Short && t.Subscriber == nil }
 
 // runCall implements Run with steps.
 func (e *Engine) runCall(ctx context.Context, j *job.Job) error {
@@ -145,8 +141,9 @@ func (e *Engine) CanOverlap(j *job.Job) bool {
 
 // Prepare makes c a call for j at the given place, and returns what it needs. It sends nothing.
 func (e *Engine) Prepare(c *Call, j *job.Job, place *job.Place) job.Demand {
-	if RunsAsScript(j, place.Tracer) {
+	if j.Method.Short {
 		c.script = e.node.ScriptFor(j)
+		c.place = place
 		return job.Demand{Staged: c.script.Blocks() * e.share(j)}
 	}
 
@@ -177,7 +174,7 @@ func (e *Engine) reset(c *Call, j *job.Job, place *job.Place, pieceSize int) {
 // uses the Engine's own memory, which only one call may do at a time.
 func (e *Engine) Start(c *Call, scratch *staging.Span) error {
 	if c.script != nil {
-		c.script.Start()
+		c.script.Start(c.place.Tracer)
 		return nil
 	}
 
