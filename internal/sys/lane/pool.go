@@ -202,7 +202,7 @@ func (p *Pool) finishSend() {
 	}
 
 	// A reader's CPU still has the cache lines of that block. Take them back, so that the next piece need not wait for them.
-	if b.length <= maxPrefetched && !b.bypassed && c.len > 0 && !(*c.last()).inCache {
+	if !p.crowded && b.length <= maxPrefetched && !b.bypassed && c.len > 0 && !(*c.last()).inCache {
 		prefetch.Write(p.bytes((*c.last()).id, b.length))
 	}
 }

@@ -72,8 +72,10 @@ const blocksPerRank = 4
 // geometry returns the sizes of the lanes and pools of so many local ranks.
 func geometry(ranks int) lane.Geometry {
 	const (
-		// A large block and the other operands of its reduction fit in the L2 cache.
-		largeBlock = 32 << 10
+		// A large block and the other operands of its reduction fit in the L2 cache. More than two ranks may have to
+		// share CPUs, and then switch less often with larger blocks.
+		pairBlock  = 32 << 10
+		largeBlock = 64 << 10
 		// maxLarge limits the bytes in the large blocks of a pool.
 		maxLarge = 4 << 20
 	)
@@ -84,7 +86,10 @@ func geometry(ranks int) lane.Geometry {
 		LargeBlocks: max(blocksPerRank*ranks, 16),
 		LargeBlock:  largeBlock,
 	}
-	if g.LargeBlocks*g.LargeBlock > maxLarge {
+	if ranks <= 2 {
+		g.LargeBlock = pairBlock
+	}
+	for g.LargeBlocks*g.LargeBlock > maxLarge {
 		g.LargeBlock /= 2
 	}
 	return g
