@@ -95,7 +95,6 @@ func newGroup(cfg *Config, conns *bootstrap.Connections) *Group {
 		cfg:      cfg,
 		ledger:   cfg.ledger,
 		progress: cfg.progress,
-		wait:     collectiveWait{progress: cfg.progress},
 		rank:     conns.Generation.Self,
 		size:     len(conns.Generation.Members),
 		conns:    conns,
@@ -104,11 +103,13 @@ func newGroup(cfg *Config, conns *bootstrap.Connections) *Group {
 		recorder: new(flight.Recorder),
 		closed:   make(chan struct{}),
 	}
+	g.wait.init(g.progress, conns.Host)
+	g.queue.g = g
 	g.queue.drain = g.drainQueue
 	g.queue.Init(&heap, g.progress, &g.queue)
 	if conns.Runner != nil {
 		conns.Runner.OnQueued(g.offerQueued)
-		conns.Runner.OnWait(g.wait.begin)
+		conns.Runner.SetWaiter(&g.wait)
 		g.queue.hasRemoteRanks = conns.Runner.HasRemoteRanks()
 	}
 

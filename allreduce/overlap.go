@@ -23,6 +23,7 @@ type inFlight struct {
 	first         int                            // index in calls
 	accepted, len int
 	span          addressRange // contains the buffers of the accepted calls
+	polled        bool         // a caller that waits for something else is completing calls; see Group.pollStarted
 	hasBindings   bool         // some call may still hold a binding; see forget
 }
 
@@ -147,7 +148,9 @@ func (a *addressRange) add(m mem.Memory) {
 func (g *Group) runInFlight() (ran int, err error) {
 	f := &g.inFlight
 	first := f.at(0)
-	if g.health.Err() == nil {
+	polled := f.polled
+	f.polled = false
+	if g.health.Err() == nil && !polled && f.accepted < f.len {
 		if err := g.offerClaimed(g.log.Begun() + 1); err != nil {
 			_ = g.fail(first.ctx, err) // the calls then fail in their turn
 		}
@@ -162,7 +165,7 @@ func (g *Group) runInFlight() (ran int, err error) {
 	// and inFlight begin with different calls, so offerQueued must not run. It cannot: only the runner's progress
 	// loop calls offerQueued, and a call for which NextIsReady is true skips that loop.
 	for {
-		err = g.runAccepted(f.at(0))
+		err = g.runAccepted(f.at(0), polled)
 		f.pop()
 		ran++
 		if err != nil || !g.conns.Runner.NextIsReady() {
@@ -177,8 +180,9 @@ func (c *inFlightCall) releaseUnlessKept() {
 	}
 }
 
-// runAccepted completes c, which is the first call in flight.
-func (g *Group) runAccepted(c *inFlightCall) error {
+// runAccepted completes c, which is the first call in flight. If polled is set, c is done and succeeds even if its
+// context has ended, because aborting the group would hold up a caller that is waiting for something else.
+func (g *Group) runAccepted(c *inFlightCall, polled bool) error {
 	defer c.releaseUnlessKept()
 	defer g.buffers.End(&c.bound.binding) // in case the call never runs
 
@@ -186,7 +190,11 @@ func (g *Group) runAccepted(c *inFlightCall) error {
 		_ = g.fail(c.ctx, err) // the transport and the local peers may still be using the buffers
 		return err
 	}
-	return g.runCollective(c.ctx, c.request, c.bound)
+	ctx := c.ctx
+	if polled && ctx.Err() != nil {
+		ctx = context.WithoutCancel(ctx)
+	}
+	return g.runCollective(ctx, c.request, c.bound)
 }
 
 // offerQueued offers the collectives that have been queued since the running one began. The runner calls it.

@@ -26,6 +26,7 @@ import (
 // A goroutine that needs both locks takes Group.mu first, and then the queue's own lock, which is in the
 // Tracker.
 type queue struct {
+	g     *Group
 	drain func()         // Group.drainQueue, stored so that starting it does not allocate
 	busy  atomic.Bool    // head is not nil
 	tasks sync.WaitGroup // the worker, and the goroutines that abort the group for an expired context
@@ -83,6 +84,10 @@ func (g *Group) enqueue(ctx context.Context, w *Work, r *Request, from origin) {
 
 	resources := r.resources()
 	beganInTime := ctx.Err() == nil
+	var ctxDone <-chan struct{} // a blocking call watches its context itself
+	if from == fromStart {
+		ctxDone = ctx.Done()
+	}
 
 	q := &g.queue
 	q.Lock()
@@ -102,9 +107,13 @@ func (g *Group) enqueue(ctx context.Context, w *Work, r *Request, from origin) {
 		q.remove(w, g.health.Err())
 	case max(r.Dst.Len(), r.Src.Len()) >= largeRequest:
 		q.startWorker()
+	case from == fromStart && !q.running && !q.workerActive:
+		g.sendStarted()
+		q.ensureDriver()
 	default:
 		q.ensureDriver()
 	}
+	q.WatchContext(&w.op, ctxDone)
 
 	// Make the running collective pick this one up; see offerQueued.
 	if q.hasRoomInFlight && q.hasRemoteRanks {
@@ -195,6 +204,10 @@ func (g *Group) awaitCollective(ctx context.Context, w *Work) bool {
 	wait := g.log.CollectiveWait()
 	wait.Enter(observe.Now())
 	defer func() { wait.Leave(observe.Now()) }()
+
+	if g.pollUntilComplete(w) {
+		return true
+	}
 
 	q := &g.queue
 	q.Lock()
@@ -381,6 +394,9 @@ func (q *queue) ensureDriver() {
 		q.NeedDriver()
 	}
 }
+
+// Poll implements [progress.Scheduler].
+func (q *queue) Poll(bool) (needsDriver bool) { return q.head != nil && !q.g.pollStarted() }
 
 // DriveInBackground implements [progress.Scheduler].
 func (q *queue) DriveInBackground() { q.startWorker() }

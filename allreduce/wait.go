@@ -2,25 +2,31 @@ package allreduce
 
 import (
 	"context"
-	"runtime"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/progress"
+	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
 	"github.com/ringo-ccl/ringo/observe"
+	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A collectiveWait tells progress.Set when a caller is blocked in a collective, so that Progress can run
-// other started work in the background meanwhile. The wait lasts from the first time that the runner has to
-// wait until the collective ends. Most small collectives never have to wait. A collectiveWait is guarded by
-// Group.mu.
+// A collectiveWait lets a caller that waits in a collective advance the other started work, by the rules of
+// package progress. It is the job.Waiter of the group's runner. Most small collectives never have to wait. A
+// collectiveWait is guarded by Group.mu.
 type collectiveWait struct {
-	progress *progress.Set
-	wait     progress.Wait
+	wait    progress.Wait
+	spinner spinwait.Spinner
+	waited  bool // the running collective has used wait
 
 	// These are set only while the queue runs a collective.
 	onWorker bool         // the worker runs it, so no caller waits here
 	timed    bool         // others are queued behind it, so runNext needs long
 	since    observe.Time // when the wait began, if it is timed
 	long     bool         // a timed wait has lasted for progress.HandoffDelay
+}
+
+func (w *collectiveWait) init(set *progress.Set, host transport.Host) {
+	w.spinner = progress.NewSpinner(host)
+	w.wait = set.NewWait(&w.spinner)
 }
 
 // reset prepares w for the next collectives.
@@ -30,29 +36,53 @@ func (w *collectiveWait) reset(onWorker, timed bool) {
 	w.long = false
 }
 
-// begin is called by the runner whenever it has to wait.
-func (w *collectiveWait) begin() {
-	if w.wait.Begun() || w.onWorker {
+// HasOtherWork implements job.Waiter.
+func (w *collectiveWait) HasOtherWork() bool { return !w.onWorker && w.wait.ShouldSpin() }
+
+// Spin implements job.Waiter.
+func (w *collectiveWait) Spin(restart bool) (again bool) {
+	if w.onWorker {
+		return false
+	}
+
+	w.noteWait()
+	if restart {
+		w.wait.Restart()
+	}
+	return w.wait.Spin()
+}
+
+// Block implements job.Waiter.
+func (w *collectiveWait) Block() {
+	if w.onWorker {
 		return
 	}
 
-	if w.timed {
+	w.noteWait()
+	if handedOff := w.wait.Begin(); handedOff {
+		spinwait.Gosched() // see progress.Set.BeginWait
+	}
+}
+
+func (w *collectiveWait) noteWait() {
+	if !w.waited && w.timed {
 		w.since = observe.Now()
 	}
-	if handedOff := w.wait.Begin(w.progress); handedOff {
-		runtime.Gosched() // see progress.Set.BeginWait
-	}
+	w.waited = true
 }
 
 // end follows each collective.
 func (w *collectiveWait) end() {
-	if !w.wait.Begun() {
-		return
+	if w.waited {
+		w.endWait()
 	}
+}
 
+func (w *collectiveWait) endWait() {
 	if w.timed && observe.Now().Sub(w.since) >= progress.HandoffDelay {
 		w.long = true
 	}
+	w.waited = false
 	w.wait.End()
 }
 

@@ -41,15 +41,14 @@ type messageWork struct {
 // collective that this rank starts may be a blocking call on other ranks. A barrier, and a collective with GPU
 // buffers or a user-defined operator, never overlaps with another collective.
 //
-// Started work makes progress without a call of Wait, but does not always begin at once. Callers often wait
-// right after Start, and running small work in Wait is faster than waking another goroutine. The rules cover
-// all groups that derive from the same [Join]:
+// Start sends what it can send without waiting. The rest makes progress without a call of Wait, but not always at once,
+// because running small work in Wait is faster than waking another goroutine. The rules cover all groups that derive from
+// the same [Join]:
 //
-//   - When any goroutine begins to wait in a call on one of these groups, all their started work makes
-//     progress.
-//   - If goroutine A is already waiting when goroutine B starts work, that work is left for B to run as long as
+//   - Any goroutine that waits in a call on one of these groups advances all their started work.
+//   - If goroutine A is already asleep in a call when goroutine B starts work, that work is left for B to run as long as
 //     B keeps making calls. It moves to the background up to 200 µs after B's last call.
-//   - If no goroutine waits, work of less than 16 MiB may begin a millisecond or two after Start.
+//   - If no goroutine waits, work of less than 16 MiB may continue a millisecond or two after Start.
 //
 // ctx applies to the operation itself, as in [Group.Do], from now until it completes.
 //
@@ -82,10 +81,8 @@ func (g *Group) start(ctx context.Context, r *Request) (*Work, error) {
 	w.beginOverlap(r, messages)
 	if r.isP2P() {
 		g.p2p.Start(ctx, w.transfer, &w.op, messages, r.resources())
-		g.p2p.WatchContext(ctx, &w.op)
 	} else {
 		g.enqueue(ctx, w, r, fromStart)
-		g.queue.WatchContext(ctx, &w.op)
 	}
 
 	if p := r.persistent; p != nil {

@@ -1,6 +1,9 @@
 package pipeline
 
 import (
+	"context"
+	"runtime/debug"
+
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 )
@@ -55,6 +58,57 @@ func (r *Runner) Start(j *job.Job) (started bool, err error) {
 	return true, c.deferError(r.beginCall(c, memory))
 }
 
+// Send sends what the job that was started last can send at once. Between hosts, it does so only for a small job that is
+// alone. The messages of a series of jobs leave together at the next poll, which takes far fewer system calls.
+//
+// Send reports whether it has succeeded. Otherwise the next Run returns the error.
+func (r *Runner) Send(ctx context.Context) (ok bool) {
+	defer r.abortOnPanic(debug.SetPanicOnFault(true), &ok)
+
+	q := &r.queue
+	switch c := q.at(q.len - 1); {
+	case c.job.Method.Short:
+		c.steps.SendScript()
+		r.node.Notify()
+	case !c.isFlow && q.len == 1:
+		return r.advance(ctx)
+	}
+	return true
+}
+
+// Poll advances the started jobs without blocking. It reports false if only Run can complete the first of them, because
+// there is none, it runs in the progress loop, or it has failed.
+func (r *Runner) Poll(ctx context.Context) (ok bool) {
+	q := &r.queue
+	if q.len == 0 || q.at(0).isFlow || q.at(0).err != nil || r.control.Aborted() != nil {
+		return false
+	}
+
+	defer r.abortOnPanic(debug.SetPanicOnFault(true), &ok)
+	return r.advance(ctx)
+}
+
+// advance makes one pass over the started jobs, outside of Run.
+func (r *Runner) advance(ctx context.Context) (ok bool) {
+	r.queue.queued.Store(false) // the caller has just offered all jobs
+	_, err := r.queue.progress(ctx)
+	if err != nil {
+		r.Abort(r.queue.rootCause(err))
+	}
+	return err == nil
+}
+
+// abortOnPanic must be deferred. It restores the handling of faults, and leaves a panic for the next Run to return.
+func (r *Runner) abortOnPanic(panicOnFault bool, ok *bool) {
+	debug.SetPanicOnFault(panicOnFault)
+	if *ok {
+		return
+	}
+	if v := recover(); v != nil {
+		r.Abort(job.RecoveredError(v))
+	}
+}
+
 // NextIsReady reports whether there is a started job, and Run would complete the first one without waiting.
 func (r *Runner) NextIsReady() bool { return r.queue.len > 0 && r.queue.at(0).ready() }
 
@@ -63,8 +117,8 @@ func (r *Runner) NextIsReady() bool { return r.queue.len > 0 && r.queue.at(0).re
 // returns an error, Run returns that error.
 func (r *Runner) OnQueued(startMore func() error) { r.queue.startMore = startMore }
 
-// OnWait sets the function that Run calls whenever it has to wait for a peer or a GPU.
-func (r *Runner) OnWait(f func()) { r.control.OnWait = f }
+// SetWaiter sets the Waiter that Run calls whenever it has to wait for a peer or a GPU.
+func (r *Runner) SetWaiter(w job.Waiter) { r.control.Waiter = w }
 
 // Queued tells a run that there is another job to start. It may be called from any goroutine.
 func (r *Runner) Queued() {
@@ -91,7 +145,7 @@ func (r *Runner) CanOverlap(j *job.Job) bool {
 		return false
 	case j.Method.Protocol == job.Steps:
 		return r.steps.CanOverlap(j)
-	default: // within a host, a large job has no latency to hide
+	default:
 		return j.Method.Protocol == job.Pipelined && r.HasRemoteRanks() && r.connections.includes(j.Program.Peers)
 	}
 }
@@ -99,6 +153,11 @@ func (r *Runner) CanOverlap(j *job.Job) bool {
 // prepareCall returns the next call of the queue, with its demand.
 func (r *Runner) prepareCall(j *job.Job) (*call, error) {
 	c := r.queue.next(j, j.Method.Protocol == job.Pipelined)
+
+	// The call may advance before the log has begun it, so its spans need their own sequence number.
+	c.place.Tracer = &c.tracer
+	r.control.Log.TraceAhead(&c.tracer, j.Seq)
+
 	if !c.isFlow {
 		c.demand = r.steps.Prepare(&c.steps, c.onWire.stage(j), &c.place)
 		c.demand.Scratch += c.onWire.size()
@@ -124,9 +183,7 @@ func (r *Runner) hasRoom(c *call) bool {
 		return false
 	}
 
-	// The oldest piece that a peer has not read may belong to the newest call in flight. The blocks must suffice for the
-	// calls up to that one and for the calls that follow it, so the calls in flight may take only half of them.
-	if q.demand.Staged+c.demand.Staged > job.WholePool/2 {
+	if q.demand.Staged+c.demand.Staged > job.MaxStaged {
 		return false
 	}
 

@@ -91,18 +91,31 @@ func localBroadcasts(t *testing.T) (*pipeline.Runner, func(bytes int) *job.Job) 
 	}
 }
 
-// TestStartLimitsWithinHost checks that started jobs have one window, and take at most half of the blocks.
+// TestStartLimitsWithinHost checks that started jobs take at most half of the blocks.
 func TestStartLimitsWithinHost(t *testing.T) {
 	const window, blocks = 16 << 10, 16
 	r, broadcast := localBroadcasts(t)
 	assert.True(t, r.CanOverlap(broadcast(window)))
-	assert.False(t, r.CanOverlap(broadcast(window+reduce.Float32.Size())))
+	assert.False(t, r.CanOverlap(broadcast(4<<20+reduce.Float32.Size())))
 
 	const limit = blocks / 2
 	for i := range limit + 1 {
 		started, err := r.Start(broadcast(window))
 		require.NoError(t, err)
 		assert.Equal(t, i < limit, started, "job %d", i)
+	}
+}
+
+// TestLongJobStartsAlone tries both orders of a job with several pieces and one with an inline message.
+func TestLongJobStartsAlone(t *testing.T) {
+	const short, long = 4, 1 << 20
+	for _, sizes := range [][2]int{{short, long}, {long, short}, {long, long}} {
+		r, broadcast := localBroadcasts(t)
+		for i, size := range sizes {
+			started, err := r.Start(broadcast(size))
+			require.NoError(t, err)
+			assert.Equal(t, i == 0, started, "job %d of %v", i, sizes)
+		}
 	}
 }
 

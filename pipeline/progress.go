@@ -52,10 +52,6 @@ func (q *progressQueue) next(j *job.Job, isFlow bool) *call {
 
 	c.place.Ahead = q.len > 0
 	c.place.Tracer = &q.control.Log.Tracer
-	if c.place.Ahead {
-		c.place.Tracer = &c.tracer
-		q.control.Log.TraceAhead(&c.tracer, j.Seq)
-	}
 	return c
 }
 

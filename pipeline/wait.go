@@ -53,22 +53,32 @@ func newMixedWaiter(tr transport.Transport, host transport.Host) mixedWaiter {
 
 // wait blocks until a call may be able to progress. It follows a call of progress that found nothing to do.
 func (q *progressQueue) wait(ctx context.Context) error {
+	c := q.at(0)
+	awaitsDevice := c.isFlow && c.loop.executor.busy()
+	condition, needsLocalRank := c.condition()
+	awaitsHeaderAlone := c.isFlow && q.len == 1 // it has posted nothing yet
+	awaitsOnlyHost := q.node != nil && needsLocalRank && (awaitsHeaderAlone || !q.node.HasRemoteRanks)
+	if awaitsOnlyHost && !awaitsDevice {
+		if err := q.control.Err(ctx); err != nil {
+			return err
+		}
+		return q.node.Wait(ctx, condition)
+	}
+
+	if !awaitsDevice && q.control.Spin(c.blockedOn(), false) {
+		return nil
+	}
 	if err := q.control.BeforeWait(ctx); err != nil {
 		return err
 	}
 
-	c := q.at(0)
-	condition, needsLocalRank := c.condition()
-	awaitsHeaderAlone := c.isFlow && q.len == 1 // it has posted nothing yet
 	switch {
-	case c.isFlow && c.loop.executor.busy():
+	case awaitsDevice:
 		// Work that completes on a device does not wake the transport, so keep polling.
 		q.pacer.Pause()
 		return nil
 	case q.node == nil:
 		return q.block(ctx, q.tr.Wait)
-	case needsLocalRank && (awaitsHeaderAlone || !q.node.HasRemoteRanks):
-		return q.node.Wait(ctx, condition)
 	default:
 		return q.waitMixed(ctx)
 	}

@@ -3,12 +3,12 @@ package inproc
 import (
 	"context"
 	"fmt"
-	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/internal/net/extension"
+	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -209,7 +209,7 @@ func (t *inprocTransport) Await(ctx context.Context, rank, off int, value uint64
 		if atomic.LoadUint64(flag) >= value {
 			return true, nil
 		}
-		runtime.Gosched()
+		spinwait.Gosched()
 	}
 
 	// A peer stores its flag and then loads asleep in Notify; this rank stores asleep and then loads

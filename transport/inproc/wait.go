@@ -2,9 +2,9 @@ package inproc
 
 import (
 	"context"
-	"runtime"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -47,7 +47,7 @@ func (t *inprocTransport) Wait(ctx context.Context) error {
 
 		if spinsLeft > 0 {
 			spinsLeft--
-			runtime.Gosched()
+			spinwait.Gosched()
 		} else {
 			t.sleep(ctx)
 		}

@@ -11,9 +11,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/progress"
 	"github.com/ringo-ccl/ringo/internal/engine/ipc"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
-	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/record"
-	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -155,12 +153,7 @@ func (e *Engine) open() {
 	e.connector.ctx, e.connector.cancel = e.cfg.Health.Bind(context.Background())
 	e.dispatcher.completions = make([]transport.Completion, pollBatch)
 	e.poller.wakeup = make(chan struct{}, 1)
-	e.poller.spinner = spinwait.Spinner{
-		MaxSpin:        extension.SpinDuration / 4,
-		Oversubscribed: e.cfg.Host.Oversubscribed(),
-		YieldSuffices:  e.cfg.Host.YieldSuffices,
-		MaxIdleYields:  maxIdleYields,
-	}
+	e.poller.spinner = progress.NewSpinner(e.cfg.Host)
 }
 
 // A blockingTransfer is a transfer that no caller refers to after the call, so that it can be recycled.
@@ -230,11 +223,13 @@ func (e *Engine) Start(ctx context.Context, t *Transfer, o *progress.Operation, 
 	defer e.Unlock()
 
 	e.starts++
+	e.poller.callsAtStart = e.poller.calls
 	e.begin(ctx, t, o, r)
 	e.submit(t, messages)
 	if !o.Complete() && e.poller.ownsTransports() {
 		e.ops.setError(e.dispatcher.post()) // so that a peer's NIC can deliver while the caller computes
 	}
+	e.WatchContext(o, ctx.Done())
 	e.poller.ensure()
 }
 
@@ -253,9 +248,9 @@ func (e *Engine) TryProbe(source, tag int) (status Status, found bool, err error
 	e.readAhead(t)
 
 	if e.ops.err == nil && t.withdraw(nil) {
-		// Nothing was found. A program may call TryProbe in a loop, so get the other schedulers driven, as a wait
-		// would. This Engine needs no background driver while the program polls it. HaveDriver therefore hides it
-		// from Poll, and ensure reports its true state again.
+		// Nothing was found. A program may call TryProbe in a loop, so advance the other schedulers, as a wait
+		// would. This Engine has just been polled. HaveDriver therefore hides it from Poll, and
+		// ensure reports its true state again.
 		e.HaveDriver()
 		e.Unlock()
 		e.cfg.Progress.Poll()

@@ -3,7 +3,6 @@ package p2p
 import (
 	"context"
 	"errors"
-	"runtime"
 	"slices"
 	"sync/atomic"
 
@@ -22,12 +21,10 @@ import (
 //     its transfer completes or it is woken to poll. Start never makes its caller the poller.
 //  2. A caller stops polling when its transfer completes or its context is done. If work remains, it wakes the
 //     first sleeping caller that does not wait for a rare message (see rule 4).
-//  3. If there is no such caller, or if Start has added work while nobody polls, there is no poller until a
-//     caller waits or [progress.Set] hands the Engine off. The handoff wakes the first sleeping caller
-//     to poll. If none sleeps, a background goroutine polls until no work is left. Progress hands off at once
-//     when a goroutine begins to wait, for example in a collective, and otherwise within about 200 µs. Short
-//     calls, such as TryProbe, check the transports once without becoming the poller. While they keep coming,
-//     they postpone the handoff, provided that the remaining work only waits for messages to arrive.
+//  3. If there is no such caller, or if Start has added work while nobody polls, the Engine is unattended, and
+//     package progress decides when to hand it off. The handoff wakes the first sleeping caller to poll. If
+//     none sleeps, a background goroutine polls until no work is left. Until then, short calls such as
+//     TryProbe, and callers that wait in other schedulers, make single steps without becoming the poller.
 //  4. A caller waits for a rare message if it has only unmatched receives or probes left, and four other calls
 //     of Do, Await or TryProbe have begun during its wait. Such a caller gives up polling in two cases. The
 //     first is that another caller begins an ordinary wait; that caller then becomes the poller. The second is
@@ -43,7 +40,7 @@ import (
 //   - With B's fourth call, A's message counts as rare. A stops polling and sleeps.
 //   - B now polls for itself whenever it has to wait, and nobody polls between its calls. If the stop message
 //     arrives, one of B's next calls reads it and wakes A (see maxSkipped).
-//   - B stops calling. Progress notices within about 200 µs, and A becomes the poller again. If B resumes, A
+//   - B stops calling. Package progress notices within about 200 µs, and A becomes the poller again. If B resumes, A
 //     gives way at B's first call, because A's message still counts as rare.
 //
 // Goroutines of the Engine itself, such as one that has dialed a peer, never poll. They call notify, which
@@ -67,7 +64,8 @@ type poller struct {
 	claims  int  // goroutines in requestTransports
 	callers int  // goroutines in await
 
-	calls uint64 // counts the calls of Do, TryProbe and Await; see awaitsRareMessage
+	calls        uint64 // counts the calls of Do, TryProbe and Await; see awaitsRareMessage
+	callsAtStart uint64 // their number at the latest call of Start
 
 	own      *Transfer     // the transfer for which the poller waits; nil for the background goroutine
 	sleepers []*Transfer   // one element for each caller that sleeps
@@ -78,9 +76,13 @@ type poller struct {
 	dual    dualWait
 }
 
-// maxIdleYields is the [spinwait.Spinner.MaxIdleYields] of a poller that waits for two transports. It is high,
-// so that the poller spins longer, because sleeping on two transports takes a second goroutine.
-const maxIdleYields = 8
+// maxPolledBytes is the most data in transit to and from one peer that Poll moves. More would delay the caller's
+// own operation for longer than a handoff takes.
+const maxPolledBytes = 256 << 10
+
+// minPassingCalls is the number of calls that must have passed a receive before its message counts as rare. If one
+// goroutine sends requests and another receives the replies, fewer calls than this pass during each receive.
+const minPassingCalls = 4
 
 // await waits until t has completed or ctx is done, and reports whether t has completed.
 func (p *poller) await(ctx context.Context, t *Transfer) bool {
@@ -92,7 +94,7 @@ func (p *poller) await(ctx context.Context, t *Transfer) bool {
 	p.enterWait(t)
 	defer p.leaveWait(t)
 
-	var w progress.Wait
+	w := p.cfg.Progress.NewWait(&p.spinner)
 	defer w.End()
 
 	waiting := func() bool { return !t.operation.Complete() && ctx.Err() == nil }
@@ -113,9 +115,6 @@ func (p *poller) await(ctx context.Context, t *Transfer) bool {
 // unmatched receives or probes left, and several other calls have begun since the wait did. A nil t stands for
 // the background goroutine, for which the result is always true.
 func (p *poller) awaitsRareMessage(t *Transfer) bool {
-	// If one goroutine sends requests and another receives the replies, fewer calls than this pass during each
-	// receive. Such replies must not count as rare.
-	const minPassingCalls = 4
 	return t == nil || (t.unmatched == t.remaining && p.calls-t.callsBefore >= minPassingCalls)
 }
 
@@ -172,7 +171,7 @@ func (p *poller) sleep(ctx context.Context, t *Transfer, w *progress.Wait) {
 		p.wake()
 	}
 
-	w.Begin(p.cfg.Progress)
+	w.Begin()
 	t.operation.Sleep(ctx.Done())
 
 	i := slices.Index(p.sleepers, t)
@@ -219,6 +218,22 @@ func (p *poller) wake() {
 	default:
 	}
 }
+
+// Poll implements [progress.Scheduler]. A failure needs a driver, because aborting the group waits for the store.
+func (p *poller) Poll(includeRare bool) (needsDriver bool) {
+	if !p.ownsTransports() || p.cfg.Health.Err() != nil || slices.ContainsFunc(p.peers.active, movesLongMessage) {
+		return true
+	}
+	if isRare := p.calls-p.callsAtStart >= minPassingCalls && p.dispatcher.onlyListens(); isRare && !includeRare {
+		return false
+	}
+
+	p.dispatcher.step()
+	p.ensure()
+	return p.ops.err != nil
+}
+
+func movesLongMessage(p *peer) bool { return p.in.bytes+p.out.bytes > maxPolledBytes }
 
 // DriveInBackground implements [progress.Scheduler]. If a caller sleeps, even one that waits for a rare message,
 // it wakes that caller to poll. Otherwise the calling goroutine becomes the poller.
@@ -277,11 +292,16 @@ func (p *poller) drive(ctx context.Context, own *Transfer, w *progress.Wait, mor
 		case progressed || p.claims > 0:
 			p.pacer.Reset()
 			p.admitOthers()
-		case w != nil && w.Begin(p.cfg.Progress):
+		case w != nil && w.ShouldSpin():
+			p.reportPeer(own) // a batch may have moved on to another peer
+			p.tracker.Unlock()
+			w.Spin()
+			p.tracker.Lock()
+		case w != nil && w.Begin():
 			// This call is about to block for the first time, and Begin has started a driver for another scheduler. Let
 			// that driver run first; see [progress.Set.BeginWait].
 			p.tracker.Unlock()
-			runtime.Gosched()
+			spinwait.Gosched()
 			p.tracker.Lock()
 		default:
 			p.block(ctx)
@@ -297,7 +317,7 @@ func (p *poller) admitOthers() {
 	yield := p.claims+len(p.sleepers) > 0
 	p.tracker.Unlock()
 	if yield {
-		runtime.Gosched()
+		spinwait.Gosched()
 	}
 	p.tracker.Lock()
 }

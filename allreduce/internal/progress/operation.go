@@ -1,15 +1,3 @@
-// Package progress holds what collectives, sends and receives have in common between their start and
-// their completion: the context, the buffers that must not be freed, the result, and the callers that
-// wait for it.
-//
-// A scheduler, in this package, is a component that holds running operations and advances them. (It is not a
-// cluster scheduler, nor Go's.) Each group has two: the queue of collectives, and the engine for messages in
-// package p2p. Each embeds a [Tracker], whose mutex is also the scheduler's lock.
-//
-// A scheduler has no permanent goroutine. Its operations advance only while some goroutine runs its code, and
-// that goroutine is called its driver. Usually the driver is a goroutine of the application that waits for one
-// of the operations. If the application has started an operation and does not wait for it, [Set] starts a
-// driver in the background.
 package progress
 
 import (
@@ -93,7 +81,7 @@ func (o *Operation) Finish(err error) {
 	o.complete.Store(true)
 	if o.done != nil {
 		close(o.done)
-		o.tracker.progress.EndWait() // see Done
+		o.tracker.set.EndWait() // see Done
 	}
 	o.Wake()
 }
@@ -149,7 +137,7 @@ func (o *Operation) Done() <-chan struct{} {
 	if o.Complete() {
 		close(o.done)
 	} else {
-		o.tracker.progress.BeginWait()
+		o.tracker.set.BeginWait()
 	}
 	return o.done
 }

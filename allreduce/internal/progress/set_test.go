@@ -7,13 +7,17 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+
+	"github.com/ringo-ccl/ringo/transport"
 )
 
 // A scheduler counts its handoffs.
 type scheduler struct {
 	Tracker
-	handoffs int
-	keepUp   int // the number of further calls of TakeCallerProgress that return true
+	handoffs    int
+	polls       int
+	needsDriver bool // the result of Poll
+	keepUp      int  // the number of further calls of TakeCallerProgress that return true
 }
 
 func newScheduler(p *Set) *scheduler {
@@ -23,6 +27,11 @@ func newScheduler(p *Set) *scheduler {
 }
 
 func (s *scheduler) DriveInBackground() { s.handoffs++ }
+
+func (s *scheduler) Poll(bool) bool {
+	s.polls++
+	return s.needsDriver
+}
 
 func (s *scheduler) TakeCallerProgress() bool {
 	s.keepUp--
@@ -75,7 +84,33 @@ func TestWaiterHandsOffInEitherOrder(t *testing.T) {
 		s.locked(s.NeedDriver)
 		assert.Equal(t, 2, s.handoffsAfter(0))
 		p.Poll()
+		assert.Equal(t, 2, s.handoffsAfter(0))
+		assert.Equal(t, 1, s.polls)
+
+		s.needsDriver = true
+		p.Poll()
 		assert.Equal(t, 3, s.handoffsAfter(0))
+	})
+}
+
+// A waiting caller polls an unattended scheduler for a limited time, and hands it off only before it blocks.
+func TestWaitPollsBeforeHandoff(t *testing.T) {
+	withScheduler(t, func(t *testing.T, p *Set, s *scheduler) {
+		spinner := NewSpinner(transport.Host{})
+		w := p.NewWait(&spinner)
+		defer w.End()
+		assert.False(t, w.Spin(), "without other work")
+
+		s.locked(s.NeedDriver)
+		s.locked(func() { assert.True(t, w.Spin()) })
+		assert.Zero(t, s.polls, "while its lock is taken")
+
+		for w.Spin() {
+			assert.Equal(t, 0, s.handoffsAfter(0))
+		}
+		assert.Positive(t, s.polls)
+		assert.True(t, w.Begin())
+		assert.Equal(t, 1, s.handoffsAfter(0))
 	})
 }
 
@@ -109,7 +144,7 @@ func TestStopAffectsOnlyItsTracker(t *testing.T) {
 		assert.Equal(t, 0, s.handoffsAfter(time.Hour))
 		assert.Equal(t, 1, other.handoffsAfter(0))
 		assert.Zero(t, p.unattended.Load())
-		assert.Len(t, p.trackers, 1)
+		assert.Len(t, *p.trackers.Load(), 1)
 	})
 }
 

@@ -9,14 +9,18 @@ import (
 	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
 )
 
-// A Scheduler is the interface through which [Set] gets a scheduler driven in the background. Each scheduler
-// implements it. Its methods are called with the lock of the Tracker held.
+// A Scheduler is what a [Set] needs to advance the operations of a [Tracker]. Its methods are called with the lock
+// of the Tracker held.
 type Scheduler interface {
+	// Poll advances the unattended scheduler without blocking, and may release the lock meanwhile. It reports
+	// whether there is work that only a driver can do. Unless includeRare is set, it does nothing if the scheduler
+	// only waits for rare messages.
+	Poll(includeRare bool) (needsDriver bool)
 	// DriveInBackground runs the scheduler until its work is done or a caller takes over, or starts or wakes a
 	// goroutine that does so. It is called on a goroutine of its own.
 	DriveInBackground()
 	// TakeCallerProgress reports whether the application's own calls have advanced the scheduler since the
-	// previous TakeCallerProgress, and well enough that a background driver would only get in their way. Set
+	// previous TakeCallerProgress, and well enough that a background driver would only get in their way. The Set
 	// postpones the handoff while the result is true.
 	TakeCallerProgress() bool
 }
@@ -29,8 +33,8 @@ type Tracker struct {
 	heap   *buffers.Heap // takes back the Resources.Hold of each finished operation
 	latest *watcher      // of the latest context; kept without operations, because the next one probably uses it too
 
-	progress   *Set
-	driver     Scheduler
+	set        *Set
+	scheduler  Scheduler
 	unattended atomic.Bool // the scheduler has work and no driver
 	standingBy bool        // a goroutine is in standBy
 	stopped    bool
@@ -39,15 +43,15 @@ type Tracker struct {
 	driveFunc, afterDelayFunc, standByFunc func()
 }
 
-// Init prepares t, and adds it to progress until Stop. The caller need not hold the lock.
-func (t *Tracker) Init(heap *buffers.Heap, progress *Set, driver Scheduler) {
+// Init prepares t, and adds it to set until Stop. The caller need not hold the lock.
+func (t *Tracker) Init(heap *buffers.Heap, set *Set, scheduler Scheduler) {
 	t.heap = heap
-	t.progress = progress
-	t.driver = driver
+	t.set = set
+	t.scheduler = scheduler
 	t.driveFunc = t.drive
 	t.afterDelayFunc = t.afterDelay
 	t.standByFunc = t.standBy
-	progress.add(t)
+	set.add(t)
 }
 
 // Begin starts a run of o, which is new or has been collected. o owns r from now on.
@@ -73,21 +77,20 @@ func (t *Tracker) NeedDriver() {
 		return
 	}
 
-	p := t.progress
 	t.unattended.Store(true)
-	p.unattended.Add(1)
-	p.setTimer()
+	t.set.unattended.Add(1)
+	t.set.setTimer()
 
-	if p.waiters.Load() > 0 && !t.standingBy {
+	if t.set.waiters.Load() > 0 && !t.standingBy {
 		t.standingBy = true
-		t.driver.TakeCallerProgress() // discards earlier progress, so that standBy sees only later calls
+		t.scheduler.TakeCallerProgress() // discards earlier progress, so that standBy sees only later calls
 		go t.standByFunc()
 	}
 }
 
-// OthersNeedDriver reports whether another scheduler of the Set is unattended.
+// OthersNeedDriver reports whether another scheduler of the Set may be unattended.
 func (t *Tracker) OthersNeedDriver() bool {
-	others := t.progress.unattended.Load()
+	others := t.set.unattended.Load()
 	if t.unattended.Load() {
 		others--
 	}
@@ -98,7 +101,7 @@ func (t *Tracker) OthersNeedDriver() bool {
 func (t *Tracker) HaveDriver() {
 	if t.unattended.Load() {
 		t.unattended.Store(false)
-		t.progress.unattended.Add(-1)
+		t.set.unattended.Add(-1)
 	}
 }
 
@@ -107,6 +110,15 @@ func (t *Tracker) HandOff() {
 	if t.unattended.Load() {
 		go t.driveFunc()
 	}
+}
+
+// poll calls [Scheduler.Poll] unless the lock is taken. The caller does not hold the lock.
+func (t *Tracker) poll(includeRare bool) (needsDriver bool) {
+	if !t.TryLock() {
+		return false
+	}
+	defer t.Unlock()
+	return t.unattended.Load() && t.scheduler.Poll(includeRare)
 }
 
 // drive makes this goroutine the background driver, unless a caller has come first. The caller does not hold the lock.
@@ -119,7 +131,7 @@ func (t *Tracker) drive() {
 func (t *Tracker) driveIfUnattended() {
 	if t.unattended.Load() {
 		t.HaveDriver()
-		t.driver.DriveInBackground()
+		t.scheduler.DriveInBackground()
 	}
 }
 
@@ -131,8 +143,8 @@ func (t *Tracker) afterDelay() {
 
 	switch {
 	case t.standingBy: // standBy decides
-	case t.unattended.Load() && t.driver.TakeCallerProgress():
-		t.progress.setTimer()
+	case t.unattended.Load() && t.scheduler.TakeCallerProgress():
+		t.set.setTimer()
 	default:
 		t.driveIfUnattended()
 	}
@@ -149,7 +161,7 @@ func (t *Tracker) standBy() {
 		// Do not queue for the lock. A caller that holds it would then have to wake this goroutine when it unlocks,
 		// which is the cost that standBy is meant to avoid.
 		if t.TryLock() {
-			if !t.driver.TakeCallerProgress() || t.progress.waiters.Load() == 0 {
+			if !t.scheduler.TakeCallerProgress() || t.set.waiters.Load() == 0 {
 				break
 			}
 			t.Unlock()
@@ -166,7 +178,7 @@ func (t *Tracker) standBy() {
 func (t *Tracker) Stop() {
 	t.stopped = true
 	t.HaveDriver()
-	t.progress.remove(t)
+	t.set.remove(t)
 
 	latest := t.latest
 	t.latest = nil
@@ -181,21 +193,14 @@ type watcher struct {
 	first *Operation // the others follow through Operation.next
 }
 
-// WatchContext arranges for Owner.Expire to be called if ctx, with which o began, ends before o does. The
-// caller must not hold the lock.
-func (t *Tracker) WatchContext(ctx context.Context, o *Operation) {
-	done := ctx.Done()
+// WatchContext arranges for Owner.Expire to be called if the context with which o began ends before o does. done
+// is the Done channel of that context.
+func (t *Tracker) WatchContext(o *Operation, done <-chan struct{}) {
 	if done == nil || o.Complete() {
 		return
 	}
 
-	t.Lock()
-	defer t.Unlock()
-	if o.Complete() {
-		return
-	}
-
-	w := t.watcherFor(ctx, done)
+	w := t.watcherFor(o.ctx, done)
 	o.watcher = w
 	o.next = w.first
 	if o.next != nil {

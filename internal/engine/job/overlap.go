@@ -34,7 +34,8 @@ func IndexOf(id uint64) uint8 { return uint8(id >> placeShift) }
 type Demand struct {
 	// Requests is the largest number of outstanding requests per connection and direction.
 	Requests int
-	// Staged is the share of this rank's blocks in shared memory that the job uses, out of WholePool.
+	// Staged is the share of this rank's blocks in shared memory that the job uses, out of WholePool. Steps
+	// take at least 1.
 	Staged int
 	// Traffic is the result of [Traffic.Busiest].
 	Traffic int
@@ -47,6 +48,11 @@ type Demand struct {
 
 // WholePool is the value of Demand.Staged that stands for all blocks.
 const WholePool = 1 << 20
+
+// MaxStaged limits the sum of Demand.Staged over the jobs in flight. The oldest piece that a peer has not read may belong
+// to the newest job. The blocks must suffice for the jobs up to that one and for those that follow it, so the jobs in flight
+// may take only half of them.
+const MaxStaged = WholePool / 2
 
 // Traffic adds up a job's messages between hosts. All sizes are in bytes.
 type Traffic struct{ sent, received, mostToOne int }

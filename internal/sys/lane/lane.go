@@ -175,6 +175,9 @@ func (l *Lane) PollData(polls int, label uint64, length int) []byte {
 	return nil
 }
 
+// PollWord reports whether *word reaches least within so many attempts, which are like those of [Lane.Poll].
+func PollWord(word *uint64, least uint64, polls int) bool { return poll(word, least, nil, polls) }
+
 // PollsPerMicrosecond returns the number of attempts of [Lane.Poll] that take about a microsecond. The pause between
 // them differs fortyfold between CPUs.
 var PollsPerMicrosecond = sync.OnceValue(func() int {

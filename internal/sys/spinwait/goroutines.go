@@ -45,13 +45,13 @@ func (s *Spinner) yieldToGoroutines() (yielded bool) {
 		// runtime would not poll the network while goroutines are runnable anyway. If Gosched returns quickly, they
 		// are no longer busy, so go on to poll the network.
 		if s.goroutinesBusy() {
-			runtime.Gosched()
+			Gosched()
 		}
 		if now()-start < minBusyYield {
 			yieldAndPollNetwork()
 		}
 	case anyRunnable():
-		runtime.Gosched()
+		Gosched()
 	default: // Gosched would wake an idle P's thread, which might take a peer's CPU
 		s.goroutineYield = 0
 		return false
@@ -63,7 +63,7 @@ func (s *Spinner) yieldToGoroutines() (yielded bool) {
 // YieldIfOnlyP lets the other goroutines run if they cannot do so beside the caller.
 func YieldIfOnlyP() {
 	if onlyP() {
-		runtime.Gosched()
+		Gosched()
 	}
 }
 

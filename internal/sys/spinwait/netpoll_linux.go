@@ -4,6 +4,7 @@ import (
 	"os"
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -24,7 +25,11 @@ const maxPark = 100 * time.Microsecond
 // The eventfd is opened on demand. It is closed whenever any transport closes and calls the release function of
 // Retain, so it never outlives the transport whose wait has opened it. The next wait opens it again.
 type parker struct {
-	mu       sync.Mutex // guards all fields, and is held while parked
+	parked atomic.Bool
+
+	// mu guards the following fields, and is held while parked. Its readers only wait for the end of a park. They all
+	// get through before the next park begins, which the waiters of a sync.Mutex would not.
+	mu       sync.RWMutex
 	users    int
 	file     *os.File // nil while closed
 	conn     syscall.RawConn
@@ -58,28 +63,24 @@ func (p *parker) release() {
 	}
 }
 
-// yieldAndPollNetwork is like runtime.Gosched, but also runs the goroutines that the network has made
-// ready.
-func yieldAndPollNetwork() {
-	if parked := processParker.park(); !parked {
-		runtime.Gosched()
-	}
-}
-
-// parkTogether is like yieldAndPollNetwork, except when another goroutine is already parked. It then blocks
-// until that goroutine resumes, instead of calling Gosched. A caller that stayed runnable would keep the
-// scheduler from polling the network.
-func parkTogether() {
+// Gosched is like [runtime.Gosched], except while a goroutine is parked: it then blocks until that goroutine has
+// resumed. A loop that waits for another goroutine must use it. If the loop stayed runnable, the scheduler would
+// not poll the network, and a parked goroutine that the loop waits for would resume only after maxPark.
+func Gosched() {
 	p := &processParker
-	if parked := p.park(); parked {
+	if !p.parked.Load() {
+		runtime.Gosched()
 		return
 	}
 
-	p.mu.Lock()
-	canPark := p.file != nil
-	p.mu.Unlock()
-	if !canPark {
-		runtime.Gosched()
+	p.mu.RLock()
+	defer p.mu.RUnlock()
+}
+
+// yieldAndPollNetwork is like Gosched, but also runs the goroutines that the network has made ready.
+func yieldAndPollNetwork() {
+	if parked := processParker.park(); !parked {
+		Gosched()
 	}
 }
 
@@ -93,6 +94,9 @@ func (p *parker) park() (parked bool) {
 	if !p.open() {
 		return false
 	}
+
+	p.parked.Store(true)
+	defer p.parked.Store(false)
 
 	// The deadline is a timer, which the scheduler checks even if it never polls the network. It is
 	// also the only possible error.

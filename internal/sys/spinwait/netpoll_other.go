@@ -10,5 +10,5 @@ func Retain() (release func()) { return func() {} }
 // yieldAndPollNetwork only yields on this system.
 func yieldAndPollNetwork() { runtime.Gosched() }
 
-// parkTogether only yields on this system.
-func parkTogether() { runtime.Gosched() }
+// Gosched is [runtime.Gosched] on systems where no goroutine parks.
+func Gosched() { runtime.Gosched() }

@@ -1,9 +1,6 @@
 package spinwait
 
-import (
-	"runtime"
-	"time"
-)
+import "time"
 
 // A Pacer spaces the polls of something that cannot wake the caller, such as a GPU. The zero value is ready for
 // a wait. It is not safe for concurrent use.
@@ -16,7 +13,7 @@ import (
 //
 // Go's scheduler runs timers only when it switches goroutines, and polls the network only if no goroutine is
 // runnable. If goroutines with Pacers occupy all Ps, neither would happen. So whenever the clock reaches a
-// multiple of parkInterval, all Pacers block briefly at the same time; see parkTogether.
+// multiple of parkInterval, all Pacers block briefly at the same time; see yieldAndPollNetwork.
 type Pacer struct {
 	// Readings of now.
 	start   time.Duration // of the first Pause, or 0 before it
@@ -55,10 +52,10 @@ func (p *Pacer) Pause() {
 	case waited > maxFineWait:
 		time.Sleep(coarseInterval)
 	case t >= p.parkAt:
-		parkTogether()
+		yieldAndPollNetwork()
 		p.parkAt = nextPark(now())
 	case anyRunnable():
-		runtime.Gosched()
+		Gosched()
 	default:
 		if onlyP() { // nothing else runs the timers or polls the network
 			yieldAndPollNetwork()

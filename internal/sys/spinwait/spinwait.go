@@ -11,7 +11,6 @@
 package spinwait
 
 import (
-	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -143,7 +142,7 @@ func (s *Spinner) Yield() (again bool) {
 	inProcess := spinning.Load() > 1 // other ranks are goroutines of this process
 	switch {
 	case inProcess:
-		runtime.Gosched()
+		Gosched()
 	case !s.untimed && s.last >= s.holdEnd:
 		yielded := s.yieldToGoroutines()
 		s.last = now() // their time must not look like another process running
@@ -200,6 +199,14 @@ func (s *Spinner) startPause(lost time.Duration) {
 	s.paused = true
 	s.resume = s.last + s.pause
 	s.timedLeft = timedAfterLoss
+}
+
+// Elapsed returns how long the current wait has been yielding, without reading the clock.
+func (s *Spinner) Elapsed() time.Duration {
+	if s.start == 0 {
+		return 0
+	}
+	return s.last - s.start
 }
 
 // ExcludeWork excludes the time since the last yield from the measured duration of the next one.

@@ -132,8 +132,8 @@ func (l *Lane) SendInline(e Envelope, note, data []byte) {
 // there are readers, before it stages the next piece.
 func (l *Lane) Stage(data []byte, readers int) bool { return l.end.Stage(data, readers) }
 
-// metCondition returns a condition that holds.
-func (n *Node) metCondition() Condition { return n.members[n.localRank].lanes[0].consumedCondition(0) }
+// MetCondition returns a condition that holds.
+func (n *Node) MetCondition() Condition { return n.members[n.localRank].lanes[0].consumedCondition(0) }
 
 // BlockCondition returns what [Lane.Stage] needs for a piece of the given size.
 func (n *Node) BlockCondition(size int) Condition {

@@ -64,12 +64,22 @@ func (l *Lane) Lend(e Envelope, j *job.Job, loan *lane.Loan) {
 	l.end.SendLoan(e.label(), loan)
 }
 
+// LoanCondition returns what to wait for, if a peer has not returned all that this rank has lent.
+func (n *Node) LoanCondition() (c Condition, outstanding bool) {
+	for _, debtor := range n.loans.debtors {
+		c = Condition{peer: debtor, offset: returnedOffset + wordSize*n.localRank, value: debtor.lent}
+		if !c.holds() {
+			return c, true
+		}
+	}
+	return Condition{}, false
+}
+
 // AwaitLoans blocks until the peers have returned all that this rank has lent.
 func (n *Node) AwaitLoans(ctx context.Context) error {
 	loans := &n.loans
-	offset := returnedOffset + wordSize*n.localRank
-	for _, debtor := range loans.debtors {
-		if err := n.Wait(ctx, Condition{peer: debtor, offset: offset, value: debtor.lent}); err != nil {
+	for c, outstanding := n.LoanCondition(); outstanding; c, outstanding = n.LoanCondition() {
+		if err := n.Wait(ctx, c); err != nil {
 			return err
 		}
 	}

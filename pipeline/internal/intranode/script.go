@@ -99,7 +99,7 @@ func (n *Node) writeScript(j *job.Job) *Script {
 // Run runs s as the only operation in flight.
 func (s *Script) Run(ctx context.Context) error {
 	s.begin(&s.n.control.Log.Tracer, false)
-	for !s.send() {
+	for !s.Send() {
 		if err := s.n.Wait(ctx, s.Condition()); err != nil {
 			return err
 		}
@@ -157,7 +157,7 @@ func (s *Script) Advance() (events int, err error) {
 	}
 
 	before := s.sent + s.received
-	if !s.copied && !s.send() {
+	if !s.copied && !s.Send() {
 		return s.sent - before, nil
 	}
 	if !s.receive(1) {
@@ -184,8 +184,8 @@ func (s *Script) Blocks() (blocks int) {
 	return blocks
 }
 
-// send advances the first phase, and reports whether it has ended.
-func (s *Script) send() bool {
+// Send advances the first phase, and reports whether it has ended.
+func (s *Script) Send() bool {
 	for ; s.sent < len(s.sends); s.sent++ {
 		m := &s.sends[s.sent]
 		l := m.lane
@@ -339,5 +339,5 @@ func (s *Script) Condition() Condition {
 	case s.received < len(s.receives):
 		return s.receives[s.received].lane.MessageCondition(false)
 	}
-	return s.n.metCondition()
+	return s.n.MetCondition()
 }

@@ -9,13 +9,10 @@ import (
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-// The number of polls before a wait is handed to the transport. With one CPU per rank, spinning
-// lasts about a microsecond, which covers most back-to-back operations. When oversubscribed, it
-// covers only the latency of a store from another CPU.
-const (
-	spins               = 2000
-	spinsOversubscribed = 30
-)
+// holdMicroseconds is how long a rank that has its own CPU polls before it records a wait and hands it to the transport,
+// which yields the CPU. That covers the time in which a peer handles a piece. Recording and yielding would delay each such
+// piece by about a microsecond.
+const holdMicroseconds = 10
 
 // compareInterval is the longest time for which a rank sleeps before it calls Node.compareCalls to look for a
 // mismatch. Comparing in every wait would cost a cache miss per local rank.
@@ -36,8 +33,7 @@ func (c Condition) holds() bool { return atomic.LoadUint64(c.peer.segment.word(c
 
 // waiter holds the state of a Node's waits.
 type waiter struct {
-	spins int
-	polls int // of a lane, in the same time
+	polls int // that take a microsecond, or 1 if the host is oversubscribed
 	// unannounced is set if this rank has stored something that a sleeping peer may be waiting for.
 	unannounced bool
 
@@ -48,11 +44,9 @@ type waiter struct {
 
 func (n *Node) initWaiter() {
 	w := &n.waiter
-	w.spins = spins
-	w.polls = lane.PollsPerMicrosecond()
-	if n.Host.Oversubscribed() {
-		w.polls = 1
-		w.spins = spinsOversubscribed
+	w.polls = 1
+	if !n.Host.Oversubscribed() {
+		w.polls = lane.PollsPerMicrosecond()
 	}
 }
 
@@ -101,13 +95,16 @@ func (n *Node) Check(c Condition) error {
 // Wait blocks until c holds.
 func (n *Node) Wait(ctx context.Context, c Condition) error {
 	word := c.peer.segment.word(c.offset)
-	for i := 0; i < n.waiter.spins && !c.polled; i++ {
-		if atomic.LoadUint64(word) >= c.value {
-			return nil
-		}
+	if !c.polled && lane.PollWord(word, c.value, n.waiter.polls) {
+		return nil
 	}
 
 	n.Notify()
+	for i := 0; i < holdMicroseconds && !n.control.HasOtherWork(); i++ {
+		if lane.PollWord(word, c.value, n.waiter.polls) {
+			return nil
+		}
+	}
 	return n.sleep(ctx, c)
 }
 
@@ -115,6 +112,13 @@ func (n *Node) sleep(ctx context.Context, c Condition) error {
 	n.control.Log.SetWaitingFor(c.peer.rank)
 	n.control.Log.Tracer.BeginPeer(observe.Waiting, 0, c.peer.rank, 0)
 	defer n.control.Log.Tracer.End(observe.Waiting, 0)
+
+	for first := true; n.control.Spin(c.peer.rank, first); first = false {
+		if c.holds() {
+			n.control.Log.SetWaitingFor(-1)
+			return nil
+		}
+	}
 
 	w := &n.waiter
 	for {

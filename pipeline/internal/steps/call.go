@@ -91,19 +91,34 @@ func (c *Call) Done() bool {
 	if c.script != nil {
 		return c.script.Done()
 	}
-	return c.stepsDone && c.network.filled == 0
+
+	_, isLending := c.loanCondition()
+	return c.hasRunSteps() && !isLending
 }
+
+func (c *Call) hasRunSteps() bool { return c.stepsDone && c.network.filled == 0 }
+
+// loanCondition returns what to wait for, if c has lent a buffer that is not yet returned.
+func (c *Call) loanCondition() (condition intranode.Condition, outstanding bool) {
+	if !c.hasLent {
+		return condition, false
+	}
+	return c.network.engine.node.LoanCondition()
+}
+
+// SendScript sends what c, which is short and has just started, can send at once.
+func (c *Call) SendScript() { c.script.Send() }
 
 // Condition returns what the next step of c needs from a local rank, if that is why it cannot proceed.
 func (c *Call) Condition() (condition intranode.Condition, ok bool) {
 	switch {
-	case c.script == nil:
-	case c.script.Done():
-		return condition, false
+	case c.script != nil:
+		return c.script.Condition(), !c.script.Done()
+	case c.stepsDone:
+		return c.loanCondition()
 	default:
-		return c.script.Condition(), true
+		return c.condition, c.blockedOn < 0
 	}
-	return c.condition, !c.stepsDone && c.blockedOn < 0
 }
 
 // RemotePeer returns the remote rank that c is waiting for, or -1.

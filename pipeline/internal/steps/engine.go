@@ -121,7 +121,7 @@ func (e *Engine) runCall(ctx context.Context, j *job.Job) error {
 		if _, err := e.Advance(ctx, c); err != nil {
 			return err
 		}
-		if c.Done() {
+		if c.hasRunSteps() {
 			return e.Finish(ctx, c)
 		}
 		if err := e.idle(ctx, c); err != nil {
@@ -130,13 +130,21 @@ func (e *Engine) runCall(ctx context.Context, j *job.Job) error {
 	}
 }
 
-// CanOverlap reports whether j may be passed to Prepare. It must have one piece and connected peers.
+// maxStarted is the length in bytes of the longest chunk within a host that Prepare accepts. A loan is copied at once, and
+// copying a longer one would hold up a caller that is waiting for something else.
+const maxStarted = 4 << 20
+
+// CanOverlap reports whether j may be passed to Prepare. Between hosts, it must have one piece and connected peers.
 func (e *Engine) CanOverlap(j *job.Job) bool {
 	if j.Method.Short {
 		return true
 	}
-	piece, err := e.pieceSize(j)
-	return err == nil && j.MaxChunkLen <= min(piece, program.MaxSmall) && e.IsConnected(j)
+
+	_, err := e.pieceSize(j)
+	if j.Method.WithinHost {
+		return err == nil && j.MaxChunkLen <= maxStarted
+	}
+	return j.MaxChunkLen <= program.MaxSmall && e.IsConnected(j)
 }
 
 // Prepare makes c a call for j at the given place, and returns what it needs. It sends nothing.
@@ -144,12 +152,21 @@ func (e *Engine) Prepare(c *Call, j *job.Job, place *job.Place) job.Demand {
 	if j.Method.Short {
 		c.script = e.node.ScriptFor(j)
 		c.place = place
-		return job.Demand{Staged: c.script.Blocks() * e.share(j)}
+		return job.Demand{Staged: max(c.script.Blocks()*e.share(j), 1)}
 	}
 
-	e.reset(c, j, place, j.MaxChunkLen)
+	piece, _ := e.pieceSize(j) // CanOverlap has checked the error
+	e.reset(c, j, place, piece)
 	demand := c.network.demand()
 	demand.Scratch += c.sequence.ScratchBufs * c.scratchBufSize()
+
+	// A long call needs the lanes and all blocks, so no other call may be in flight with it.
+	c.alone = j.Method.WithinHost && j.MaxChunkLen > intranode.MaxShort
+	if c.alone {
+		demand.Staged = job.MaxStaged
+		return demand
+	}
+	demand.Staged = 1
 
 	isLocal := func(m *program.Message) bool { return e.isLocal(m.Peer) }
 	for i := range c.sequence.Steps {
@@ -216,10 +233,10 @@ func (e *Engine) takeTurns(c *Call) {
 	}
 }
 
-// passesPerCheck is the number of passes between two checks for cancellation.
-const passesPerCheck = 16
+// passesPerAdvance is the most passes that one call of Advance makes. It then checks for cancellation.
+const passesPerAdvance = 16
 
-// Advance runs the steps of c until one cannot proceed, and posts their messages. It returns the number of steps.
+// Advance runs the steps of c for a limited time or until one cannot proceed, and posts their messages. It returns the number of steps.
 func (e *Engine) Advance(ctx context.Context, c *Call) (ran int, err error) {
 	if c.script != nil {
 		return c.script.Advance()
@@ -238,28 +255,25 @@ func (e *Engine) Advance(ctx context.Context, c *Call) (ran int, err error) {
 			ran++
 		}
 
-		if err := e.endPass(ctx, c); err != nil {
-			return ran, err
+		e.endPass(c)
+		if c.pass%passesPerAdvance == 0 { // only within a host
+			c.blockOn(e.node.MetCondition())
+			return ran, e.control.Err(ctx)
 		}
 	}
 	return ran, c.network.flush()
 }
 
 // endPass follows the last step of each pass.
-func (e *Engine) endPass(ctx context.Context, c *Call) error {
+func (e *Engine) endPass(c *Call) {
 	c.next = 0
 	c.pass++
 	if c.pass == c.passes {
 		c.stepsDone = true
 		e.returnLoans(c)
-		return nil
+		return
 	}
-
 	e.node.Notify() // a call with several pieces is within a host
-	if c.pass%passesPerCheck == 0 {
-		return e.control.Err(ctx)
-	}
-	return nil
 }
 
 // runStep runs s on its piece of the current pass, and reports whether it has done so.
@@ -323,6 +337,9 @@ func (e *Engine) waitForNetwork(ctx context.Context, peer int) error {
 	if e.node != nil {
 		e.node.Notify()
 	}
+	if e.control.Spin(peer, false) {
+		return nil
+	}
 	if err := e.control.BeforeWait(ctx); err != nil {
 		return err
 	}
@@ -334,7 +351,7 @@ func (e *Engine) waitForNetwork(ctx context.Context, peer int) error {
 	return nil
 }
 
-// Finish completes c, which is done. It blocks only if c is alone.
+// Finish completes c, whose steps have run. It does not block after Call.Done has returned true.
 func (e *Engine) Finish(ctx context.Context, c *Call) error {
 	if c.script != nil {
 		e.node.Notify()

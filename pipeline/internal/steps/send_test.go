@@ -45,8 +45,9 @@ func TestOnlyLoanDelaysSender(t *testing.T) {
 	}
 }
 
-func TestOverlappingCallDoesNotLend(t *testing.T) {
-	inGroup(t, "broadcast", layout{0, 0, 0}, func(t *testing.T, g *group) {
+// A started call that has lent its buffer is done only once the loan is returned, so that Finish does not block.
+func TestStartedCallAwaitsLoan(t *testing.T) {
+	inGroup(t, "broadcast", localPair, func(t *testing.T, g *group) {
 		q := broadcastOf(lane.MinMappedChunk)
 		q.shared = true
 		c := g.prepare(q)
@@ -58,8 +59,13 @@ func TestOverlappingCallDoesNotLend(t *testing.T) {
 		_, err := root.Advance(t.Context(), &call)
 		require.NoError(t, err)
 
-		assert.NoError(t, start(func() error { return root.Finish(t.Context(), &call) }).result(t))
+		require.False(t, call.Done())
+		condition, _ := call.Condition()
+		assert.Equal(t, 1, condition.Rank())
+
 		assert.NoError(t, g.startRank(c, 1).result(t))
+		require.True(t, call.Done())
+		assert.NoError(t, start(func() error { return root.Finish(t.Context(), &call) }).result(t))
 	})
 }
 

@@ -3,9 +3,10 @@
 package stream
 
 import (
-	"runtime"
 	"sync"
 	"time"
+
+	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
 )
 
 // This file lets several goroutines move the data of one Transport, because one core cannot fill a fast link.
@@ -247,7 +248,7 @@ func (t *Transport) workUntilIdle() {
 
 		w.searching++
 		t.mu.Unlock()
-		runtime.Gosched()
+		spinwait.Gosched()
 		t.mu.Lock()
 		w.searching--
 	}
