@@ -19,26 +19,26 @@ package shm
 //
 //	            Messages                          SharedMemory
 //	setup       pipe_linux.go                     setup_linux.go, setupleader_linux.go
-//	layout      pipe_linux.go, queue_linux.go     control_linux.go, header_linux.go
-//	data        queue_linux.go, offer_linux.go    alloc_linux.go, arena_linux.go
+//	layout      pipe_linux.go, lane_linux.go      control_linux.go, header_linux.go
+//	data        pieces_linux.go, offer_linux.go   alloc_linux.go, arena_linux.go
 //	sleeping    pipe_linux.go                     await_linux.go, peerwake_linux.go
 //
 // Package transport/internal/stream provides the handshake, the request queues and Wait.
 //
 // # Messages
 //
-// Each connection has an unnamed file with one queue per direction, and works without a call of Map. A Unix
+// Each connection has an unnamed file with a lane (package lane), and works without a call of Map. A Unix
 // socket wakes a sleeping peer and signals its death. A message travels in one of three ways:
 //
-//   - It is copied into the queue and out again, without system calls. This is the default. A large message is
-//     split into fragments, so that the two copies overlap.
+//   - It is copied into the lane and out again, without system calls. This is the default. A large message is
+//     split into pieces, so that the two copies overlap.
 //   - If it has more than 32 KiB and lies in a shared allocation of the sending process, the receiver maps that
 //     allocation and copies the message straight from the send buffer.
 //   - The receiver reads it from the send buffer with cross-memory attach (CMA), that is, process_vm_readv(2).
 //     CMA is used from 128 KiB if the two CPUs share no cache. If they share one, it is used from 2 MiB, and
 //     only while the sender also waits for a message of at least that size from the same peer. A large or
 //     oversubscribed group instead uses CMA for every message of more than 32 KiB that does not fit in the
-//     queue.
+//     lane.
 //
 // # Memory
 //

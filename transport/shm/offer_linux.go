@@ -23,7 +23,7 @@ const offerStep = 1 << 20
 // is stopped, and resumes after the send has failed, therefore cannot corrupt a buffer that the application has
 // reused.
 //
-// The state of an offer is in its entry:
+// The state of an offer is in its slot:
 //
 //	             the receiver has copied the whole message
 //	           +------------------------------------------->  offerTaken
@@ -35,43 +35,28 @@ const offerStep = 1 << 20
 // Each transition is a compare-and-swap, so exactly one end decides. The receiver sets offerTaken only after it
 // has copied the message. The sender sets offerWithdrawn before it returns the buffer to the application. If
 // the receiver's swap succeeds, the application therefore cannot have changed the buffer during the copy.
-type offer struct {
-	extension.Address        // in the sender's arena; if Segment is 0, Offset is a virtual address
-	arenaEpoch        uint64 // the sender's, from before it checked that the segment is shared
-}
+//
+// An offer is a lane.Loan. Its Epoch is the sender's arenaEpoch, from before it checked that the segment is shared.
 
 // The states of an offer.
 const (
 	offerOpen      = iota // the receiver may read the send buffer
 	offerTaken            // the receiver has copied the message
-	offerDeclined         // the sender must send the message in fragments
+	offerDeclined         // the sender must send the message in pieces
 	offerWithdrawn        // the send has failed, and anything read from its buffer is invalid
 )
 
-// putOffer stores o in s as an open offer, and returns its state.
-func putOffer(s *lane.Entry, o offer) *uint32 {
-	stored, state := offerOf(s)
-	*stored = o
-	*state = offerOpen
-	return state
-}
-
-// isOpen reports whether the offer in s is open.
-func isOpen(s *lane.Entry) bool {
-	_, state := offerOf(s)
-	return atomic.LoadUint32(state) == offerOpen
-}
+func isOpen(offer *lane.Loan) bool { return atomic.LoadUint32(&offer.State) == offerOpen }
 
 // prefersCMA reports whether the peer should read n bytes of non-shared memory with cross-memory attach (CMA).
 // The system call and pinning the pages make that single copy slower than two that overlap in a shared cache.
 func (p *pipe) prefersCMA(n int) bool {
-	// The two copies overlap only if each rank has a CPU and the ring is long enough. Otherwise copying through
-	// the ring pays only if the whole message fits, so that the sender need not wait for the receiver.
-	ring := p.tx.ring
-	if p.t.Host().Oversubscribed() || ring.Size() < minPipelinedRing {
-		return n > ring.Size()
+	// The two copies overlap only if each rank has a CPU and there are enough blocks. Otherwise copying through
+	// the lane pays only if the whole message fits, so that the sender need not wait for the receiver.
+	if p.t.Host().Oversubscribed() || p.capacity < minPipelined {
+		return n > p.capacity
 	}
-	if n >= lane.MinCMA && ring.IsFar(0, n) {
+	if n >= lane.MinCMA && p.lane.IsFar(n) {
 		return true
 	}
 
@@ -79,9 +64,9 @@ func (p *pipe) prefersCMA(n int) bool {
 	return n >= lane.MinNearMessage && p.rx.posted >= lane.MinNearMessage
 }
 
-// makeOffer returns an offer for b, or false if b should be sent in fragments.
-func (p *pipe) makeOffer(b []byte) (offer, bool) {
-	var o offer
+// makeOffer returns an offer for b, or false if b should be sent in pieces.
+func (p *pipe) makeOffer(b []byte) (lane.Loan, bool) {
+	o := lane.Loan{Length: uint32(len(b)), State: offerOpen}
 	m := mem.Bytes(b)
 
 	// The receiver can map a buffer that lies in the arena.
@@ -91,7 +76,7 @@ func (p *pipe) makeOffer(b []byte) (offer, bool) {
 			// Another goroutine may be in Revoke, which sets revoked and then increments the epoch. Load the two in the
 			// opposite order. Then either this code sees revoked, or the offer carries the old epoch, and the receiver's
 			// check in readArena fails.
-			o.arenaEpoch = atomic.LoadUint64(&p.self.arenaEpoch)
+			o.Epoch = atomic.LoadUint64(&p.self.arenaEpoch)
 			if !a.revoked.Load() {
 				o.Address = extension.Address{Segment: uint64(a.segment.off), Offset: uint64(off)}
 				return o, true
@@ -118,33 +103,32 @@ func (p *pipe) sendArenaOnce(a *arena) {
 }
 
 // CancelSend implements [stream.Pipe]. If the swap fails, the receiver has already answered and no
-// longer reads the buffer. Fragments need no canceling, because they are copies.
+// longer reads the buffer. Pieces need no canceling, because they are copies.
 func (p *pipe) CancelSend() {
-	if state := p.tx.offer; state != nil {
-		atomic.CompareAndSwapUint32(state, offerOpen, offerWithdrawn)
+	if offer := p.tx.offer; offer != nil {
+		atomic.CompareAndSwapUint32(&offer.State, offerOpen, offerWithdrawn)
 	}
 }
 
-// takeOffer copies the next part of the message offered in s to b, and answers the offer after the
-// last part. If a copy fails, it declines the offer. The sender then starts over with fragments, and
+// takeOffer copies the next part of the message in offer to b, and answers the offer after the
+// last part. If a copy fails, it declines the offer. The sender then starts over with pieces, and
 // an invalid buffer faults again on the rank that owns it.
-func (p *pipe) takeOffer(s *lane.Entry, b []byte) stream.Progress {
+func (p *pipe) takeOffer(offer *lane.Loan, b []byte) stream.Progress {
 	rx := &p.rx
 	end := min(rx.copied+offerStep, len(b))
 	part := b[rx.copied:end]
-	stored, _ := offerOf(s)
-	o := *stored
-	o.Offset += uint64(rx.copied)
+	o := lane.Loan{Address: offer.Address, Epoch: offer.Epoch}
+	o.Address.Offset += uint64(rx.copied)
 
 	var err error
-	if o.Segment != 0 {
-		err = p.readArena(part, o)
+	if o.Address.Segment != 0 {
+		err = p.readArena(part, &o)
 	} else {
-		err = p.readProcess(part, uintptr(o.Offset))
+		err = p.readProcess(part, uintptr(o.Address.Offset))
 	}
 	if err != nil {
 		p.t.logTwoCopies(err)
-		p.answerOffer(s, offerDeclined)
+		p.answerOffer(offer, offerDeclined)
 		return stream.Advanced
 	}
 
@@ -152,20 +136,19 @@ func (p *pipe) takeOffer(s *lane.Entry, b []byte) stream.Progress {
 	if rx.copied < len(b) {
 		return stream.Advanced
 	}
-	if answered := p.answerOffer(s, offerTaken); !answered {
+	if answered := p.answerOffer(offer, offerTaken); !answered {
 		return stream.Advanced // the sender may have reused its buffer, so b is not delivered
 	}
 	return stream.Done
 }
 
-// answerOffer ends the offer in s with offerTaken or offerDeclined. It returns false, and leaves the
-// entry in the queue, if the sender has withdrawn the offer.
-func (p *pipe) answerOffer(s *lane.Entry, answer uint32) bool {
+// answerOffer ends offer with offerTaken or offerDeclined. It returns false, and leaves the
+// slot in the lane, if the sender has withdrawn the offer.
+func (p *pipe) answerOffer(offer *lane.Loan, answer uint32) bool {
 	p.rx.copied = 0
-	_, state := offerOf(s)
-	answered := atomic.CompareAndSwapUint32(state, offerOpen, answer)
+	answered := atomic.CompareAndSwapUint32(&offer.State, offerOpen, answer)
 	if answered {
-		p.consume() // wakes the sender, so it must follow the store of the answer
+		p.Take() // wakes the sender, so it must follow the store of the answer
 	}
 	return answered
 }
@@ -187,7 +170,7 @@ func (p *pipe) readProcess(dst []byte, from uintptr) error {
 var errArenaChanged = errors.New("the segment may have been revoked")
 
 // readArena fills dst from the peer's arena.
-func (p *pipe) readArena(dst []byte, o offer) error {
+func (p *pipe) readArena(dst []byte, o *lane.Loan) error {
 	src, err := p.view(o, len(dst))
 	if err != nil {
 		return fmt.Errorf("%w: %w", transport.ErrNotSupported, err)
@@ -197,19 +180,19 @@ func (p *pipe) readArena(dst []byte, o offer) error {
 	}
 
 	// The sender's process may have revoked the segment meanwhile, after which the mapping reads zeros.
-	if !lane.StillLent(&p.peer.arenaEpoch, o.arenaEpoch) {
+	if !lane.StillLent(&p.peer.arenaEpoch, o.Epoch) {
 		return errArenaChanged
 	}
 	return nil
 }
 
 // view returns the first n bytes of o.
-func (p *pipe) view(o offer, n int) ([]byte, error) {
+func (p *pipe) view(o *lane.Loan, n int) ([]byte, error) {
 	if p.peerMemory.arena == nil {
 		p.ReadSocket() // the peer sent its arena before it published the offer
 		if p.peerMemory.arena == nil {
 			return nil, errors.New("cannot receive the peer's shared-memory file descriptor; raise ulimit -n")
 		}
 	}
-	return p.peerMemory.view(o.Address, n, o.arenaEpoch)
+	return p.peerMemory.view(o.Address, n, o.Epoch)
 }

@@ -6,6 +6,7 @@ import (
 	"math/bits"
 	"net"
 	"os"
+	"sync"
 	"sync/atomic"
 
 	"golang.org/x/sys/unix"
@@ -15,39 +16,52 @@ import (
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
-// A rank that has one connection to every other rank divides ringBudget bytes among its outgoing rings. Each
-// ring has at least minRing and at most maxRing bytes, so a very large group exceeds the budget. With up to 64
+// A rank that has one connection to every other rank divides blockBudget bytes among the blocks of those connections.
+// Each has at least minBlocks and at most maxBlocks bytes, so a very large group exceeds the budget. With up to 64
 // ranks, these connections take at most 2 MiB per rank.
 const (
-	ringBudget = 1 << 20
-	minRing    = 16 << 10
-	maxRing    = 256 << 10
+	blockBudget = 1 << 20
+	minBlocks   = 16 << 10
+	maxBlocks   = 256 << 10
+	// minPipelined is the least number of bytes in blocks that keeps both ends busy.
+	minPipelined = 4 * finePiece
 )
 
-// ringSize returns the size in bytes of a ring, which is a power of two.
-func ringSize(ranks int) int {
-	peers := max(1, ranks-1)
-	share := min(max(ringBudget/peers, minRing), maxRing)
-	return 1 << (bits.Len(uint(share)) - 1) // round down
+// geometry returns the sizes of a connection's lane, and the most bytes of a long message that fit in its blocks.
+func geometry(ranks int) (g lane.Geometry, capacity int) {
+	share := min(max(blockBudget/max(1, ranks-1), minBlocks), maxBlocks)
+	capacity = 1 << (bits.Len(uint(share)) - 1) // round down
+
+	g.SlotSize = lane.SlotSizeFor(ranks)
+	if capacity < minPipelined {
+		g.SmallBlocks = capacity / (4 << 10)
+		return g, capacity
+	}
+	g.SmallBlocks = min(capacity/(8<<10), 16)
+	g.LargeBlock = min(capacity/4, 2*finePiece)
+	g.LargeBlocks = capacity / g.LargeBlock
+	return g, capacity
 }
 
-// The two sides of a connection. Each has its outgoing ring and its endpoint in the connection's file:
+// The two sides of a connection. Each has its blocks, its end of the lane and its endpoint in the connection's file:
 //
-//	| acceptor's ring | dialer's ring | acceptor's endpoint | dialer's endpoint |
-//	     ringSize         ringSize         endpointSize         endpointSize
+//	| acceptor's blocks | dialer's blocks | acceptor's end | dialer's end | acceptor's endpoint | dialer's endpoint |
 const (
 	acceptorSide = 0
 	dialerSide   = 1
 )
 
 // pipeFileSize returns the size of a connection's file.
-func pipeFileSize(ranks int) int { return roundToPages(2 * (ringSize(ranks) + endpointSize)) }
+func pipeFileSize(ranks int) int {
+	g, _ := geometry(ranks)
+	return roundToPages(2 * (g.PoolSize() + g.EndSize() + endpointSize))
+}
 
-// sideOf returns the outgoing ring and the endpoint of one side, given the mapping of the file.
-func sideOf(mapping []byte, ringBytes, side int) ([]byte, *endpoint) {
-	ring := mapping[side*ringBytes:][:ringBytes:ringBytes]
-	endpoints := mapping[2*ringBytes:]
-	return ring, endpointOf(endpoints[side*endpointSize:])
+// sideOf returns the memory of one side, given the mapping of the file.
+func sideOf(mapping []byte, g lane.Geometry, side int) (blocks, end []byte, e *endpoint) {
+	ends := mapping[2*g.PoolSize():]
+	endpoints := ends[2*g.EndSize():]
+	return mapping[side*g.PoolSize():][:g.PoolSize()], ends[side*g.EndSize():], endpointOf(endpoints[side*endpointSize:])
 }
 
 // endpoint is the shared state of one end of a connection. Fields that change at different rates lie
@@ -55,9 +69,7 @@ func sideOf(mapping []byte, ringBytes, side int) ([]byte, *endpoint) {
 //
 //	offset  fields                              changes
 //	0       wakeup, closed, noCMA, pid, pidNS   around a sleep, or once
-//	128     consumed                            with every entry received
-//	256     arenaEpoch                          when memory is freed or revoked
-//	512     entries                             with every entry sent
+//	128     arenaEpoch                          when memory is freed or revoked
 type endpoint struct {
 	wakeup     uint32 // wakeForSend and wakeForRecv bits; the waking peer clears them
 	closed     uint32 // 0, closedGracefully or closedTruncated
@@ -66,19 +78,14 @@ type endpoint struct {
 	pid, pidNS uint64 // of this end's process; see visiblePID
 	_          [12]uint64
 
-	consumed uint64 // this end's counter on the peer's queue
-	_        [15]uint64
-
 	arenaEpoch uint64 // incremented when this end's process frees or revokes a segment
-	_          [31]uint64
-
-	entries [lane.Size]byte // of the outgoing queue
+	_          [15]uint64
 }
 
 // Bits of endpoint.wakeup. They say what a sleeping end is waiting for.
 const (
-	wakeForSend = 1 << iota // room in its outgoing queue, or the answer to its offer
-	wakeForRecv             // an entry in its incoming queue
+	wakeForSend = 1 << iota // room in its outgoing direction, or the answer to its offer
+	wakeForRecv             // a slot in its incoming direction
 )
 
 // Values of endpoint.closed. It stays 0 after any other failure, which the peer sees as a crash.
@@ -87,7 +94,7 @@ const (
 	closedTruncated  // a message was longer than its receive buffer
 )
 
-// pipe implements [stream.Pipe] with one queue per direction; see queue_linux.go. Package stream
+// pipe implements [stream.Pipe] with a lane; see lane_linux.go. Package stream
 // serializes the calls, so the only concurrent actor is the peer.
 //
 // The socket carries no messages. It passes descriptors, reports the peer's exit, and wakes an end
@@ -96,14 +103,14 @@ const (
 //	                        RequestWakeup
 //	awake         ------------------------------->  may be asleep
 //	(wakeup = 0)  <-------------------------------  (wakeup != 0)
-//	                the peer's wakePeer, or
+//	                the peer's notify, or
 //	                RequestWakeup(false, false)
 //
 // No wakeup is lost, because each end stores before it loads:
 //
 //	sleeper                        peer
-//	1. store wakeup                1. publish or consume an entry
-//	2. poll the queues again       2. load wakeup
+//	1. store wakeup                1. publish or consume a slot
+//	2. poll the lane again         2. load wakeup
 //	3. if wakeup is still set,     3. if it is set, clear it and
 //	   sleep on the socket            write to the socket
 //
@@ -116,16 +123,24 @@ type pipe struct {
 	mapping    []byte // the connection's file
 	self, peer *endpoint
 	hungUp     bool // the peer's socket is closed
+	lane       lane.Lane
+	maxPiece   int // in bytes
+	pool       *lane.Pool
+	capacity   int          // see geometry
+	users      atomic.Int32 // of mapping: the pipe until Close, and each caller of Lane until its Release
 	tx         sender
 	rx         receiver
+
+	wakeMu   sync.Mutex // guards isClosed, and is held while the socket is written
+	isClosed bool
 
 	arena      *arena // of this process; nil until it has been sent to the peer
 	peerMemory viewCache
 	input      socketInput
 }
 
-// openPipe sets up the queues of a new connection. The acceptor creates their file and does not
-// wait for the dialer: a file of zeros is a pair of empty queues, so it can start sending at once.
+// openPipe sets up the lane of a new connection. The acceptor creates its file and does not
+// wait for the dialer: a file of zeros is an empty lane, so it can start sending at once.
 func (t *shmTransport) openPipe(nc net.Conn, fd int, dialer bool) (stream.Pipe, error) {
 	ranks := t.Identity().WorldSize
 	side := acceptorSide
@@ -145,17 +160,27 @@ func (t *shmTransport) openPipe(nc net.Conn, fd int, dialer bool) (stream.Pipe, 
 		fd:      fd,
 		mapping: mapping,
 	}
-	var outgoing []byte
-	outgoing, p.self = sideOf(mapping, ringSize(ranks), side)
-	p.rx.ring, p.peer = sideOf(mapping, ringSize(ranks), 1-side)
-	p.rx.Reader = lane.NewReader(p.peer.entries[:], &p.self.consumed)
-	p.tx.Writer = lane.NewWriter(p.self.entries[:], &p.peer.consumed)
-	p.tx.ring = lane.NewRing(outgoing, []*lane.Writer{&p.tx.Writer})
+	p.users.Store(1)
+	p.connectLane(ranks, side)
 
 	// Plain stores suffice: the peer reads these only after it has seen an offer from this end.
 	p.self.pid = uint64(os.Getpid())
 	p.self.pidNS = pidNamespace()
 	return p, nil
+}
+
+// connectLane sets up the given side of the lane in p.mapping.
+func (p *pipe) connectLane(ranks, side int) {
+	var g lane.Geometry
+	g, p.capacity = geometry(ranks)
+
+	var blocks, ends [2][]byte
+	blocks[side], ends[side], p.self = sideOf(p.mapping, g, side)
+	blocks[1-side], ends[1-side], p.peer = sideOf(p.mapping, g, 1-side)
+
+	p.maxPiece = max(g.LargeBlock, lane.SmallBlock)
+	p.pool = lane.NewPool(g, blocks[:], side)
+	p.pool.Connect(&p.lane, ends[side], ends[1-side])
 }
 
 // sendPipeFile creates and maps a connection's file, and sends it or the error to the dialer.
@@ -224,7 +249,7 @@ func (p *pipe) RequestWakeup(send, recv bool) {
 	}
 
 	atomic.StoreUint32(&p.self.wakeup, events)
-	lane.Fence() // before the caller polls the queues again
+	lane.Fence() // before the caller polls the lane again
 }
 
 // WakeupRequested implements [stream.Pipe]. It is the sleeper's step 3.
@@ -233,18 +258,15 @@ func (p *pipe) WakeupRequested() bool { return atomic.LoadUint32(&p.self.wakeup)
 // wakeupByte is the content of every write to the socket.
 var wakeupByte = []byte{0}
 
-// wakePeer wakes the peer if it sleeps waiting for event. Call it after the store that makes the
-// event visible.
-func (p *pipe) wakePeer(event uint32) {
-	lane.Fence()
-	if atomic.LoadUint32(&p.peer.wakeup)&event == 0 {
-		return // the usual case, which leaves the peer's cache line unmodified
-	}
+// wakePeer wakes the peer, which has asked for that.
+func (p *pipe) wakePeer() {
+	p.wakeMu.Lock()
+	defer p.wakeMu.Unlock()
 
-	// Clear the request, so that one sleep costs one system call however many entries follow. The
-	// peer may have woken for another reason and canceled it since the load.
+	// Clear the request, so that one sleep costs one system call however many slots follow. The
+	// peer may have woken for another reason and canceled it meanwhile.
 	requested := atomic.SwapUint32(&p.peer.wakeup, 0)
-	if requested != 0 {
+	if requested != 0 && !p.isClosed {
 		_ = unix.Send(p.fd, wakeupByte, unix.MSG_NOSIGNAL) // a full socket is already readable
 	}
 }
@@ -287,7 +309,7 @@ func (p *pipe) peerErr() error {
 }
 
 // Close implements [stream.Pipe]. It need not wake the peer, because package stream closes the socket
-// next. The peer's mapping keeps the file alive, so it can still receive the published fragments.
+// next. The peer's mapping keeps the file alive, so it can still receive the published pieces.
 func (p *pipe) Close(cause error) {
 	p.CancelSend()
 	switch {
@@ -304,5 +326,10 @@ func (p *pipe) Close(cause error) {
 		p.arena.unsubscribe(&p.self.arenaEpoch)
 		p.arena.release()
 	}
-	_ = unix.Munmap(p.mapping)
+
+	// A caller of Lane may be about to wake the peer, and package stream is about to close the socket.
+	p.wakeMu.Lock()
+	p.isClosed = true
+	p.wakeMu.Unlock()
+	p.Release()
 }

@@ -2,7 +2,6 @@ package shm
 
 import (
 	"bytes"
-	"encoding/binary"
 	"net"
 	"os"
 	"testing"
@@ -121,8 +120,8 @@ func testPipeDataPath(t *testing.T, path string) {
 		from.self.pidNS++ // rules out CMA, because the sender seems to be in another PID namespace
 	}
 	transfer(t, from, to, dst, src)
-	staged := bytes.Contains(to.rx.ring, src[size-lane.CacheLine:])
-	assert.Equal(t, path == "fragments", staged, "whether the message went through the ring")
+	staged := bytes.Contains(to.mapping, src[size-lane.CacheLine:])
+	assert.Equal(t, path == "fragments", staged, "whether the message went through the blocks")
 
 	rnd := testenv.Rand(t)
 	for range 500 {
@@ -145,7 +144,7 @@ func TestPipeCanceledSendIsNotDelivered(t *testing.T) {
 	from.CancelSend()
 
 	// A receiver that had already seen the open offer finishes its copy, but loses the swap.
-	progress := to.takeOffer(to.rx.Peek(), dst)
+	progress := to.takeOffer(to.lane.Peek().Loan(), dst)
 	assert.NotEqual(t, stream.Done, progress, "a receiver that had seen the open offer")
 
 	// The receive then stays blocked until the connection ends.
@@ -175,15 +174,15 @@ func TestPipeRevokeDuringTransfer(t *testing.T) {
 func TestPipeUnmapsFreedSegments(t *testing.T) {
 	from, to := pipePair(t)
 	for range 3 {
-		alloc := randomAllocation(t, maxRing)
-		transfer(t, from, to, make([]byte, maxRing), alloc.memory.Bytes())
+		alloc := randomAllocation(t, maxBlocks)
+		transfer(t, from, to, make([]byte, maxBlocks), alloc.memory.Bytes())
 		assert.Len(t, to.peerMemory.views, 1)
 		require.NoError(t, alloc.Close())
 	}
 }
 
 // TestPipeFaultsAreReportedByTheOwner checks that an inaccessible buffer fails only the end that
-// passed it, whether the message goes through an entry, the ring or an offer.
+// passed it, whether the message goes through a slot, a block or an offer.
 func TestPipeFaultsAreReportedByTheOwner(t *testing.T) {
 	const size = 2 * offerStep
 	inaccessible, err := unix.Mmap(-1, 0, size, unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANON)
@@ -226,45 +225,52 @@ func TestPipeWritesSocketOnlyToWake(t *testing.T) {
 	assert.False(t, to.WakeupRequested())
 }
 
-// TestPipeMemoryBound checks the padding of an endpoint and the bound in the comment of ringBudget.
+// TestPipeMemoryBound checks the padding of an endpoint and the bound in the comment of blockBudget.
 func TestPipeMemoryBound(t *testing.T) {
-	assert.Zero(t, endpointSize%lane.EntrySize)
+	assert.Zero(t, endpointSize%(2*lane.CacheLine))
 	for ranks := 2; ranks <= 64; ranks++ {
 		perRank := (ranks - 1) * pipeFileSize(ranks) / 2 // two ranks share each file
 		assert.LessOrEqual(t, perRank, 2<<20, "bytes per rank in a full mesh of %d", ranks)
 	}
 }
 
-// placeIn is a [extension.Placer] that accepts every message.
-type placeIn []byte
-
-func (b placeIn) Place(n int, _ uint32) ([]byte, bool) { return b[:n], true }
-
-// An entry that a faulty peer has written gives an error, not a panic or an access outside the ring.
-func TestPipeRejectsInvalidEntries(t *testing.T) {
+// A slot that a faulty peer has written gives an error, not a panic. Package lane tests the names of blocks.
+func TestPipeRejectsInvalidSlots(t *testing.T) {
 	const size = 1000
-	for name, corrupt := range map[string]func(s *lane.Entry){
-		"unknown kind":            func(s *lane.Entry) { s.Header[1] |= 0x80 << 32 },
-		"too many inline bytes":   func(s *lane.Entry) { s.Header[1] |= 0xff << 40 },
-		"longer than its message": func(s *lane.Entry) { s.Header[1]-- },
-		"beyond the ring":         func(s *lane.Entry) { binary.NativeEndian.PutUint32(s.Data[maxPrefix:], maxRing-size+1) },
+	for name, note := range map[string][]byte{
+		"without a length":        nil,
+		"longer than its message": {(size - 1) % 256, (size - 1) / 256, 0, 0},
 	} {
 		from, to := pipePair(t)
 		buf := make([]byte, size)
-		require.True(t, from.TrySend(nil, buf, 0))
-		corrupt(to.rx.Peek())
+		require.True(t, from.lane.Stage(buf, 1))
+		from.lane.SendStaged(0, note)
 
-		assert.False(t, to.TryRecv(nil, placeIn(buf), 1), name)
+		assert.Nil(t, to.Next(1, size, 0), name)
 		_, _, err := to.Recv(buf)
 		assert.ErrorIs(t, err, transport.ErrProtocol, name)
 	}
 }
 
+// The user of a lane may be sending just as another goroutine closes the connection.
+func TestLaneOutlivesPipe(t *testing.T) {
+	from, to := pipePair(t)
+	from.users.Add(1) // for the Close at the end of the test
+	l := from.Lane()
+	defer l.Release()
+
+	to.RequestWakeup(false, true)
+	from.Close(transport.ErrClosed)
+	assert.True(t, l.TrySend(nil, []byte{1}, 0))
+	n, _, _ := to.input.read(to.fd)
+	assert.LessOrEqual(t, n, 0, "bytes written to a socket that may be closed")
+}
+
 // If each rank has a CPU and they share a cache, only long messages in both directions use CMA.
 func TestPipeChoosesCMA(t *testing.T) {
 	from, to := pipePair(t)
-	assert.False(t, from.prefersCMA(maxRing), "oversubscribed, and the message fits in the ring")
-	assert.True(t, from.prefersCMA(maxRing+1), "oversubscribed")
+	assert.False(t, from.prefersCMA(maxBlocks), "oversubscribed, and the message fits in the blocks")
+	assert.True(t, from.prefersCMA(maxBlocks+1), "oversubscribed")
 
 	from.t.SetHost(transport.Host{Ranks: 2, CPUs: 2})
 	assert.False(t, from.prefersCMA(lane.MinNearMessage), "before the distance is known")

@@ -12,7 +12,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -33,15 +32,6 @@ const endpointSize = int(unsafe.Sizeof(endpoint{}))
 func endpointOf(b []byte) *endpoint {
 	b = b[:endpointSize] // bounds check
 	return (*endpoint)(unsafe.Pointer(&b[0]))
-}
-
-// offerOf returns the offer stored in s, and its state.
-func offerOf(s *lane.Entry) (o *offer, state *uint32) {
-	data := (*struct {
-		offer offer
-		state uint32
-	})(unsafe.Pointer(&s.Data))
-	return &data.offer, &data.state
 }
 
 // socketInput holds the buffers for reading a pipe's socket without allocating.

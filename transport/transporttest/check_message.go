@@ -297,28 +297,32 @@ func checkDuplex(f *fixture) {
 	dst.wantBytes("a message that waited for its receive", 0, src.data)
 }
 
-// A placerFunc is a function that implements [extension.Placer].
-type placerFunc func(n int, seq uint32) ([]byte, bool)
+// laneOf returns the lane of conn, or nil.
+func laneOf(conn transport.Conn) extension.MessageLane {
+	if c, ok := conn.(extension.LaneConn); ok {
+		return c.Lane()
+	}
+	return nil
+}
 
-func (f placerFunc) Place(n int, seq uint32) ([]byte, bool) { return f(n, seq) }
-
-// checkImmediate tests rule 32 (Immediate): the optional extension.ImmediateConn methods keep the
+// checkImmediate tests rule 32 (Immediate): the optional extension.MessageLane keeps the
 // order of messages when they are mixed with requests, and a failed attempt has no effect.
 func checkImmediate(f *fixture) {
 	a, b := f.pair()
-	sender, ok := a.conn.(extension.ImmediateConn)
-	if !ok {
+	sender := laneOf(a.conn)
+	if sender == nil {
 		return
 	}
-	receiver, _ := b.conn.(extension.ImmediateConn)
+	defer sender.Release()
+	receiver := laneOf(b.conn)
+	defer receiver.Release()
 
 	const (
-		messages = 500 // enough to wrap around a ring
+		messages = 500 // enough to wrap around the slots
 		size     = 4000
 	)
 	src := a.filled(size, 1)
 	dst := b.region(size)
-	buf := make([]byte, size)
 
 	for seq := range uint32(messages) {
 		// Every message starts at another offset, has an irregular length and fits into src.
@@ -336,27 +340,16 @@ func checkImmediate(f *fixture) {
 			f.await(a.sendTagged(src, off, length, seq, 0))
 		}
 
-		// The receiver divides the message at another place than the sender.
-		skip := min(off%50, length-1)
-		tryRecv := func(end int, accept bool) bool {
-			return receiver.TryRecv(buf[:skip], placerFunc(func(n int, gotSeq uint32) ([]byte, bool) {
-				equal(f, "length of the payload", n, length-skip)
-				equal(f, "Seq", gotSeq, seq)
-				return buf[skip:end], accept
-			}), seq%2 == 0)
-		}
-		equal(f, "result of TryRecv with a short buffer", tryRecv(length-1, true), false)
-		equal(f, "result of TryRecv with a long buffer", tryRecv(length+1, true), false)
-		equal(f, "result of TryRecv that is declined", tryRecv(length, false), false)
+		equal(f, "length of the message with another Seq", len(receiver.Next(1, length, seq+1)), 0)
+		equal(f, "message from Next", string(receiver.Next(1, length, seq)), string(message))
 
-		// Every fifth message goes to a posted receive, as does any that TryRecv declines.
-		if seq%5 != 0 && tryRecv(length, true) {
-			equal(f, "message from TryRecv", string(buf[:length]), string(message))
+		// Every fifth message goes to a posted receive.
+		if seq%5 != 0 {
+			receiver.Take()
 			continue
 		}
 
 		recv := b.recv(dst, 0, size)
-		equal(f, "result of TryRecv behind a posted receive", tryRecv(length, true), false)
 		f.await(recv)
 		equal(f, "Seq", recv.got.Seq, seq)
 		dst.wantBytes("message contents", 0, message)

@@ -22,6 +22,7 @@ type dispatcher struct {
 
 	stopped      bool       // after a failure or Close; nothing is posted or polled any more
 	stepped      bool       // set by each step; see poller.TakeCallerProgress
+	sleepy       bool       // the poller is about to block; see readLane
 	arriving     bool       // the latest step has matched a started receive or one of a batch, so more may follow
 	deferred     []deferral // see retry
 	retrying     []deferral // scratch space of retryDeferred
@@ -140,6 +141,18 @@ func (d *dispatcher) step() (progressed bool) {
 	}
 	d.dropIdlePeers()
 	return progressed || d.activity() != activity || d.ops.pending < pending || d.departures.checkOrphans
+}
+
+// prepareSleep posts the requests that let the transports wake a blocked poller, and reports whether it may block.
+func (d *dispatcher) prepareSleep() bool {
+	if !slices.ContainsFunc(d.peers.active, (*peer).awaitsLane) {
+		return true
+	}
+
+	d.sleepy = true
+	progressed := d.step()
+	d.sleepy = false
+	return !progressed && d.ops.err == nil
 }
 
 // activity increases whenever a peer or a GPU makes progress.

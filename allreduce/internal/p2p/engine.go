@@ -12,6 +12,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/ipc"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/record"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -152,6 +153,9 @@ func (e *Engine) open() {
 	e.peers.byRank = make([]*peer, e.cfg.Size)
 	e.connector.ctx, e.connector.cancel = e.cfg.Health.Bind(context.Background())
 	e.dispatcher.completions = make([]transport.Completion, pollBatch)
+	if !e.cfg.Host.Oversubscribed() { // otherwise the sender may be waiting for this CPU
+		e.fast.polls = lane.PollsPerMicrosecond()
+	}
 	e.poller.wakeup = make(chan struct{}, 1)
 	e.poller.spinner = progress.NewSpinner(e.cfg.Host)
 }

@@ -5,14 +5,15 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/progress"
 	"github.com/ringo-ccl/ringo/internal/record"
-	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
+	"github.com/ringo-ccl/ringo/internal/sys/safecopy"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
 // This file is the fast path. A blocking call with one eager message can skip the transfer, the queues and the
 // poller, which together take longer than copying 16 KiB. It may do so only if no goroutine is polling, and all
 // pending ops are listeners (unmatched receives or probes). Except for an inline send, the connection must also
-// be an [extension.ImmediateConn].
+// have an [extension.MessageLane].
 //
 // Both paths send the same packets, so the peer need not take the same one. Like a small collective, a message
 // on the fast path is recorded without times unless there is an observer.
@@ -70,7 +71,7 @@ func (e *Engine) finishSend(ctx context.Context, p *peer, m *Message) error {
 
 // finishRecv completes m after tryRecv has succeeded.
 func (e *Engine) finishRecv(ctx context.Context, p *peer, m *Message) (Status, error) {
-	h := &e.fast.packetPlacer.header
+	h := &e.fast.header
 	tag, datatype, size := h.tag, h.datatype, h.size // another goroutine may overwrite h during awaitBody
 
 	if size > MaxBuffered && !e.fast.tryShortBody(p, m, size) {
@@ -134,8 +135,8 @@ type fastPath struct {
 	connector  *connector
 	dispatcher *dispatcher
 
-	packetPlacer packetPlacer
-	bodyPlacer   bodyPlacer
+	header       header // of the latest packet that readPackets has seen
+	polls        int    // of a lane, in a microsecond; 0 if the host is oversubscribed
 	unrecorded   unrecordedReceive
 	attemptStart observe.Time // of the latest message, if there is an observer
 	skipped      int          // messages that have passed waiting receives; see maxSkipped
@@ -167,7 +168,7 @@ func (f *fastPath) trySend(p *peer, m *Message) bool {
 		return false
 	}
 	if size+messageOverhead > p.credit.available() {
-		f.readPackets(p, false)
+		f.readPackets(p, nil, 1)
 		if size+messageOverhead > p.credit.available() {
 			return false
 		}
@@ -200,60 +201,58 @@ func (f *fastPath) postInline(p *peer, h *header, inline []byte) bool {
 	return true
 }
 
-// A packetPlacer inspects the header of an arriving packet, and tells the connection whether to deliver it and
-// where. It accepts status packets, and a message packet that matches its receive. It declines any other
-// packet, and any that is invalid or has flags, which leaves that packet for the ordinary path. It is a field
-// of fastPath, because passing a local variable to the connection would allocate.
-type packetPlacer struct {
-	peer      *peer
-	receive   Message // only Kind, Tag, Type and Data are set
-	receiving bool    // otherwise it accepts no message
-	header    header  // of the latest packet
-}
-
-// Place implements [extension.Placer].
-func (pl *packetPlacer) Place(n int, seq uint32) (inline []byte, ok bool) {
-	p := pl.peer
-	if seq != p.in.completed || n > MaxBuffered {
-		return nil, false
-	}
-
-	h := &pl.header
-	*h = header{}
-	if _, err := p.readHeader(h, p.packetBufs[:headerSize+n]); err != nil || h.flags != 0 {
-		return nil, false
-	}
-	if h.kind != messagePacket || !pl.receiving {
-		return nil, h.kind == statusPacket
-	}
-
-	m := &pl.receive
-	if !m.accepts(h.tag) || !m.fits(Status{Type: h.datatype, Bytes: h.size}) {
-		return nil, false
-	}
-	if p.inbox.wantsMessage() && p.inbox.findReceive(h.tag) != nil { // an earlier receive has the first claim to the message
-		return nil, false
-	}
-	return m.Data.Bytes()[:n], true
-}
-
-// readPackets receives packets from p while f.packetPlacer accepts them. It stops after a message packet, and
-// reports whether there was one. wait lets it spin briefly for each.
-func (f *fastPath) readPackets(p *peer, wait bool) bool {
-	if p.immediate == nil || p.in.outstanding() > 0 {
+// readPackets takes status packets from the lane of p, and then a message packet if that matches the receive m, which may be
+// nil. It reports whether there was such a packet, whose header is then f.header. It leaves any other packet, and any that is
+// invalid or has flags, for the ordinary path. It looks for each packet up to polls times.
+func (f *fastPath) readPackets(p *peer, m *Message, polls int) (matched bool) {
+	if p.lane == nil || p.in.outstanding() > 0 {
 		return false
 	}
 
-	pl := &f.packetPlacer
-	pl.peer = p
-	for p.immediate.TryRecv(p.packetBufs[:headerSize], pl, wait) {
-		p.in.skip()
-		f.dispatcher.noteReceived(p, &pl.header)
-		if pl.header.kind == messagePacket {
-			return true
-		}
+	expected := headerSize
+	if m != nil {
+		expected += m.Data.Len()
 	}
-	return false
+	for h := &f.header; !matched; {
+		packet := p.lane.Next(polls, expected, p.in.completed)
+		if packet == nil {
+			return false
+		}
+
+		*h = header{}
+		if _, err := p.readHeader(h, packet); err != nil || h.flags != 0 {
+			return false
+		}
+		matched = h.kind == messagePacket && m != nil && p.mayTake(m, h)
+		if matched && safecopy.Copy(m.Data.Bytes(), packet[headerSize:]) != nil { // the ordinary path reports the fault
+			return false
+		}
+		if !matched && h.kind != statusPacket {
+			return false
+		}
+
+		p.lane.Take()
+		p.in.skip()
+		f.dispatcher.noteReceived(p, h)
+	}
+	return true
+}
+
+// mayTake reports whether the receive m gets the message with header h from p.
+func (p *peer) mayTake(m *Message, h *header) bool {
+	if !m.accepts(h.tag) || !m.fits(Status{Type: h.datatype, Bytes: h.size}) {
+		return false
+	}
+	return !p.inbox.wantsMessage() || p.inbox.findReceive(h.tag) == nil // an earlier receive has the first claim to the message
+}
+
+// patience returns the number of times that a receive polls the lane before it takes the ordinary path. That path takes about
+// a microsecond, but lets other goroutines use the Engine, and advances the other schedulers, on which the peer may depend.
+func (f *fastPath) patience() int {
+	if f.tracker.OthersNeedDriver() {
+		return 1 + 2*f.polls
+	}
+	return 1 + 8*f.polls
 }
 
 // tryRecv receives the next header from p, and any inline data, if its message matches m. It reports
@@ -268,37 +267,17 @@ func (f *fastPath) tryRecv(p *peer, m *Message) bool {
 	}
 
 	f.recordReceive()
-	pl := &f.packetPlacer
-	pl.receive.Kind = m.Kind
-	pl.receive.Tag = m.Tag
-	pl.receive.Type = m.Type
-	pl.receive.Data = m.Data
-	pl.receiving = true
-	// Do not spin while another scheduler has no driver, because the peer may send only after that scheduler's
-	// work. The ordinary path hands that work off.
-	matched := f.readPackets(p, !f.tracker.OthersNeedDriver())
-	pl.receiving = false
-	pl.receive.Data = mem.Memory{} // so that the caller's memory can be collected
-	if !matched {
+	if !f.readPackets(p, m, f.patience()) {
 		return false
 	}
 
-	h := &pl.header
+	h := &f.header
 	p.inbox.noteMatch(h.tag)
 	p.arrived++
 	p.credit.used += uint32(h.charge())
 	p.credit.matched += uint32(h.charge())
 	return true
 }
-
-// A bodyPlacer accepts the fragment with the given Seq.
-type bodyPlacer struct {
-	data []byte
-	seq  uint32
-}
-
-// Place implements [extension.Placer].
-func (pl *bodyPlacer) Place(_ int, seq uint32) ([]byte, bool) { return pl.data, seq == pl.seq }
 
 // tryShortBody sends or receives the size bytes that follow the header of m, if the connection can do that
 // without a request. It reports whether it did.
@@ -309,17 +288,16 @@ func (f *fastPath) tryShortBody(p *peer, m *Message, size int) bool {
 
 	data := m.Data.Bytes()[:size]
 	if m.Kind == Send {
-		if !p.immediate.TrySend(nil, data, p.out.posted) {
+		if p.out.outstanding() > 0 || !p.lane.TrySend(nil, data, p.out.posted) {
 			return false
 		}
 		p.out.skip()
 	} else {
-		f.bodyPlacer = bodyPlacer{data: data, seq: p.in.completed}
-		received := p.immediate.TryRecv(nil, &f.bodyPlacer, true)
-		f.bodyPlacer.data = nil
-		if !received {
+		body := p.lane.Next(f.patience(), size, p.in.completed)
+		if len(body) != size || safecopy.Do(func() { lane.Copy(data, body) }) != nil {
 			return false
 		}
+		p.lane.Take()
 		p.in.skip()
 	}
 

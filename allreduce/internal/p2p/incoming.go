@@ -37,6 +37,11 @@ func (p *peer) takesPacket() bool {
 	return creditIsDue || p.expectsPacket()
 }
 
+// awaitsLane reports whether a packet from p is wanted, and no request would notice its arrival.
+func (p *peer) awaitsLane() bool {
+	return p.lane != nil && p.canPost() && p.in.outstanding() == 0 && p.takesPacket()
+}
+
 // readHeader decodes and validates the header of the first of some packets from p, and returns the length of that
 // packet. It has no effect on p.
 func (p *peer) readHeader(h *header, packets []byte) (int, error) {

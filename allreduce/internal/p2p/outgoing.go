@@ -188,13 +188,13 @@ func (p *peer) postPacketBuf() error {
 // inject is like addPacket, but sends the packet at once and without a request. It reports whether the connection
 // could do that. If not, nothing has changed.
 func (p *peer) inject(h *header, inline []byte) bool {
-	if p.immediate == nil {
+	if p.lane == nil || p.out.outstanding() > 0 {
 		return false
 	}
 
-	encoded := p.packetBufs[p.out.nextPacketBuf(p.route):][:headerSize]
+	encoded := p.injected[:]
 	p.putHeader(h, encoded)
-	if sent := p.immediate.TrySend(encoded, inline, p.out.posted); !sent {
+	if sent := p.lane.TrySend(encoded, inline, p.out.posted); !sent {
 		return false
 	}
 

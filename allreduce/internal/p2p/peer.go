@@ -24,10 +24,12 @@ type peer struct {
 	// The connection; see connect.go.
 	established  chan struct{} // nil until the connection is needed, and closed once it exists
 	conn         transport.Conn
-	immediate    extension.ImmediateConn // conn, if it supports that
-	packetBufs   []byte                  // for packets: an incoming packet buffer, and then the outgoing ones
-	unread       []byte                  // the packets in the incoming packet buffer that have not been handled
-	packetRegion transport.MemoryRegion  // nil until the first request
+	lane         extension.MessageLane  // of conn, or nil
+	idlePolls    uint                   // of lane; see dispatcher.readLane
+	packetBufs   []byte                 // for packets: an incoming packet buffer, and then the outgoing ones
+	unread       []byte                 // the packets in the incoming packet buffer that have not been handled
+	packetRegion transport.MemoryRegion // nil until the first request
+	injected     [headerSize]byte       // the header that inject has encoded last
 	out, in      channel
 
 	// Messages to the peer; see op for the lists.
@@ -91,6 +93,11 @@ func protocolError(p *peer, format string, args ...any) error {
 
 // close frees the memory of p. No request may be outstanding.
 func (p *peer) close() error {
+	if p.lane != nil {
+		p.lane.Release()
+		p.lane = nil
+	}
+
 	var err error
 	if p.packetRegion != nil {
 		err = p.packetRegion.Close()

@@ -71,8 +71,8 @@ func (pt *peerTable) countActivity(p *peer) {
 // adopt makes conn the connection to p.
 func (pt *peerTable) adopt(p *peer, conn transport.Conn) {
 	p.conn = conn
-	if !p.route.bundles {
-		p.immediate, _ = conn.(extension.ImmediateConn)
+	if c, ok := conn.(extension.LaneConn); ok && !p.route.bundles {
+		p.lane = c.Lane()
 	}
 	if !p.route.local && pt.limits.extra > 0 {
 		p.credit.shared = &pt.limits

@@ -303,7 +303,7 @@ func (p *poller) drive(ctx context.Context, own *Transfer, w *progress.Wait, mor
 			p.tracker.Unlock()
 			spinwait.Gosched()
 			p.tracker.Lock()
-		default:
+		case p.dispatcher.prepareSleep():
 			p.block(ctx)
 		}
 	}

@@ -13,6 +13,11 @@ func (d *dispatcher) postReceives(p *peer) error {
 		if err := p.postBody(&p.in); err != nil || !p.takesPacket() {
 			return err
 		}
+		if p.lane != nil {
+			if done, err := d.readLane(p); done {
+				return err
+			}
+		}
 		if len(p.unread) == 0 {
 			return p.in.post(p.conn, transport.Request{Region: p.packetRegion, Len: p.route.packetBufSize}, request{})
 		}
@@ -21,6 +26,37 @@ func (d *dispatcher) postReceives(p *peer) error {
 		}
 	}
 	return nil
+}
+
+// readLane handles the next packet from p where it lies in the lane, if it has arrived. done is false if the caller must post
+// a request for that packet instead.
+//
+// A posted request would keep later receives off the fast path. It is needed only for sleeping in the transport, and for
+// learning that the connection has failed. A caller that never sleeps therefore posts one after many idle polls.
+func (d *dispatcher) readLane(p *peer) (done bool, err error) {
+	const maxIdlePolls = 1 << 12
+	if p.in.outstanding() > 0 { // the packet is behind these fragments
+		return true, nil
+	}
+
+	packet := p.lane.Next(1, 0, p.in.completed)
+	if packet == nil || len(packet) > maxPacketSize {
+		p.idlePolls++
+		return !d.sleepy && p.idlePolls%maxIdlePolls != 0, nil
+	}
+
+	// A message is copied at once, but the bytes of a reference are needed later.
+	if len(packet) > 0 && packetKind(packet[0]) != messagePacket {
+		packet = p.packetBufs[:copy(p.packetBufs, packet)]
+	}
+	p.in.skip()
+	err = d.handlePacket(p, packet)
+	p.unread = nil
+	p.lane.Take()
+	if err != nil {
+		return true, err
+	}
+	return true, p.postBody(&p.in)
 }
 
 // completeReceive handles c, the completion of the oldest request from p.

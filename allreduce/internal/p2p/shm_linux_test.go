@@ -24,7 +24,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport/shm"
 )
 
-// In shared memory, a blocking eager message may bypass the queues; see extension.ImmediateConn.
+// In shared memory, a blocking eager message may bypass the queues; see extension.MessageLane.
 // These tests check that it then behaves like any other. They run in real time.
 
 // joinOverSharedMemory returns two ranks that are connected. A small send between them completes

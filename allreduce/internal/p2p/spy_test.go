@@ -28,7 +28,7 @@ const (
 	poll        method = "Poll"
 	wait        method = "Wait"
 	trySend     method = "TrySend" // recorded if it succeeds
-	tryRecv     method = "TryRecv" // likewise
+	tryRecv     method = "Take"
 )
 
 // errInjected is the error of the calls that a test makes fail.
@@ -179,8 +179,8 @@ func (t *spyTransport) wrapConn(conn transport.Conn, err error) (transport.Conn,
 		return nil, err
 	}
 
-	if immediate, ok := conn.(extension.ImmediateConn); ok {
-		return spyImmediateConn{spyConn{conn, t}, immediate}, nil
+	if c, ok := conn.(extension.LaneConn); ok {
+		return spyLaneConn{spyConn{conn, t}, c}, nil
 	}
 	return spyConn{conn, t}, nil
 }
@@ -266,27 +266,42 @@ func (c spyConn) post(m method, post func(transport.Request) error, r transport.
 	return nil
 }
 
-type spyImmediateConn struct {
+type spyLaneConn struct {
 	spyConn
-	immediate extension.ImmediateConn
+	inner extension.LaneConn
 }
 
-func (c spyImmediateConn) TrySend(header, payload []byte, seq uint32) bool {
-	defer c.tr.acquire(trySend)()
-	ok := c.immediate.TrySend(header, payload, seq)
+func (c spyLaneConn) Lane() extension.MessageLane {
+	l := c.inner.Lane()
+	if l == nil {
+		return nil
+	}
+	return spyLane{l, c.tr}
+}
+
+type spyLane struct {
+	extension.MessageLane
+	tr *spyTransport
+}
+
+func (l spyLane) TrySend(header, payload []byte, seq uint32) bool {
+	defer l.tr.acquire(trySend)()
+	ok := l.MessageLane.TrySend(header, payload, seq)
 	if ok {
-		_ = c.tr.spy.call(trySend, mem.Bytes(payload)) // too late to fail
+		_ = l.tr.spy.call(trySend, mem.Bytes(payload)) // too late to fail
 	}
 	return ok
 }
 
-func (c spyImmediateConn) TryRecv(header []byte, p extension.Placer, wait bool) bool {
-	defer c.tr.acquire(tryRecv)()
-	ok := c.immediate.TryRecv(header, p, wait)
-	if ok {
-		_ = c.tr.spy.call(tryRecv, mem.Bytes(header)) // too late to fail
-	}
-	return ok
+func (l spyLane) Next(polls, expected int, seq uint32) []byte {
+	defer l.tr.acquire(tryRecv)()
+	return l.MessageLane.Next(polls, expected, seq)
+}
+
+func (l spyLane) Take() {
+	defer l.tr.acquire(tryRecv)()
+	l.MessageLane.Take()
+	_ = l.tr.spy.call(tryRecv, mem.Memory{}) // too late to fail
 }
 
 type spyRegion struct {

@@ -14,5 +14,5 @@ func TestOnlyAMDUsesNonTemporalStores(t *testing.T) {
 	text := string([]byte{byte(vendor), byte(vendor >> 8), byte(vendor >> 16), byte(vendor >> 24)})
 	assert.Equal(t, cpuid.CPU.VendorString[:4], text)
 
-	assert.Equal(t, cpuid.CPU.VendorID == cpuid.AMD, newFixture(1).ring.nonTemporal, cpuid.CPU.VendorString)
+	assert.Equal(t, cpuid.CPU.VendorID == cpuid.AMD, newMesh(testGeometry, 1).pools[0].nonTemporal, cpuid.CPU.VendorString)
 }

@@ -3,11 +3,11 @@ package lane
 import "math/bits"
 
 const (
-	// SmallBlock is the size of a small block in bytes.
-	SmallBlock = 4 << 10
+	// SmallBlock is the size of a small block in bytes. It holds a page of data behind a short header.
+	SmallBlock = pageSize + CacheLine
 	// smallStride is the distance between small blocks. With a stride of one page, the beginnings of all blocks,
 	// which short pieces use, would compete for the same few sets of the cache.
-	smallStride = SmallBlock + 4*CacheLine
+	smallStride = pageSize + 4*CacheLine
 
 	// MaxOwners is the largest number of ranks whose pools exchange blocks.
 	MaxOwners = 1 << ownerBits
@@ -22,9 +22,9 @@ const (
 type Geometry struct {
 	// SlotSize is a result of [SlotSizeFor].
 	SlotSize int
-	// SmallBlocks and LargeBlocks are the numbers of blocks that each pool owns. LargeBlocks is positive.
+	// SmallBlocks and LargeBlocks are the numbers of blocks that each pool owns. One of them may be 0.
 	SmallBlocks, LargeBlocks int
-	// LargeBlock is the size of a large block in bytes. It is a multiple of SmallBlock.
+	// LargeBlock is the size of a large block in bytes. It is a multiple of 4096.
 	LargeBlock int
 }
 

@@ -16,7 +16,7 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-var testGeometry = Geometry{SlotSize: minSlotSize, SmallBlocks: 6, LargeBlocks: 4, LargeBlock: 2 * SmallBlock}
+var testGeometry = Geometry{SlotSize: minSlotSize, SmallBlocks: 6, LargeBlocks: 4, LargeBlock: 2 * pageSize}
 
 // pattern returns the contents of the message with the given number.
 func pattern(number, n int) []byte {

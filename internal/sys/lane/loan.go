@@ -46,4 +46,10 @@ type Loan struct {
 	// Reply, if not zero, locates memory of the same length in the lender's result. The borrower then writes its
 	// answer there instead of sending it.
 	Reply Address
+
+	// The remaining fields are for a loan that is answered in its slot.
+	Length uint32 // of the message, in bytes
+	State  uint32 // accessed atomically; the users of the lane define its values
+	// Epoch is the argument for [StillLent].
+	Epoch uint64
 }

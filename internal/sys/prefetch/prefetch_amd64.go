@@ -7,13 +7,3 @@ package prefetch
 //
 //go:noescape
 func Write(b []byte)
-
-// WritePair is Write for the two cache lines from p on.
-//
-//go:noescape
-func WritePair(p *uint64)
-
-// Read starts loading the cache line of *p. Unlike a load, it cannot race with a write.
-//
-//go:noescape
-func Read(p *uint64)

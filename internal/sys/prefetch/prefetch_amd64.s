@@ -18,16 +18,3 @@ next:
 
 done:
 	RET
-
-// func WritePair(p *uint64)
-TEXT ·WritePair(SB), NOSPLIT, $0-8
-	MOVQ p+0(FP), AX
-	BYTE $0x0F; BYTE $0x0D; BYTE $0x08             // PREFETCHW (AX)
-	BYTE $0x0F; BYTE $0x0D; BYTE $0x48; BYTE $0x40 // PREFETCHW 64(AX)
-	RET
-
-// func Read(p *uint64)
-TEXT ·Read(SB), NOSPLIT, $0-8
-	MOVQ       p+0(FP), AX
-	PREFETCHT0 (AX)
-	RET

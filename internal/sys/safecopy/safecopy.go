@@ -30,6 +30,15 @@ func Do(f func()) (err error) {
 	return nil
 }
 
+// Restore must be deferred, with the result of debug.SetPanicOnFault(true). It resets the handling of faults, and recovers
+// from a panic unless *ok is set. It is for a function whose result is false if it has had no effect.
+func Restore(old bool, ok *bool) {
+	debug.SetPanicOnFault(old)
+	if !*ok {
+		_ = recover()
+	}
+}
+
 // restore resets the handling of faults to old, and recovers from a panic if *err is set. It must be
 // deferred.
 func restore(old bool, err *error) {

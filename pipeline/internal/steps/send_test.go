@@ -1,9 +1,7 @@
 package steps
 
 import (
-	"bytes"
 	"context"
-	"fmt"
 	"sync"
 	"testing"
 	"time"
@@ -67,21 +65,6 @@ func TestStartedCallAwaitsLoan(t *testing.T) {
 		require.True(t, call.Done())
 		assert.NoError(t, start(func() error { return root.Finish(t.Context(), &call) }).result(t))
 	})
-}
-
-// TestOnlyPairAnswersInPlace looks for a result of rank 0 in the shared memory of rank 1.
-func TestOnlyPairAnswersInPlace(t *testing.T) {
-	for _, hosts := range []layout{localPair, {0, 0, 0}} {
-		inGroup(t, fmt.Sprint(len(hosts), " ranks"), hosts, func(t *testing.T, g *group) {
-			const chunk = 2 * minPiece
-			c := g.prepare(request{collective: schedule.AllReduce, algorithm: "direct", count: len(hosts) * chunk})
-			g.run([]*collective{c})
-
-			finishedByRank0 := c.want[0][:minPiece]
-			isInRingOfRank1 := bytes.Contains(g.ranks[1].tr.ControlSegment(1), finishedByRank0)
-			assert.Equal(t, len(hosts) == 2, isInRingOfRank1)
-		})
-	}
 }
 
 // cmaMemory emulates cross-memory attach to one buffer.

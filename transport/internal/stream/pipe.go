@@ -17,10 +17,8 @@ type Pipe interface {
 	// Recv advances the transfer of the next message into b. It is called with the same buffer
 	// until it returns Done.
 	Recv(b []byte) (Envelope, Progress, error)
-	// TrySend and TryRecv implement [extension.ImmediateConn]. They are called only between the
-	// messages of their direction. TryRecv checks for a message up to polls times.
-	TrySend(header, payload []byte, seq uint32) bool
-	TryRecv(header []byte, p extension.Placer, polls int) bool
+	// Lane implements [extension.LaneConn].
+	Lane() extension.MessageLane
 	// RequestWakeup asks the peer to make the socket readable when Send or Recv, respectively, can
 	// advance. It replaces the previous request.
 	RequestWakeup(send, recv bool)
@@ -123,38 +121,17 @@ func (c *conn) recvOnPipe() (advanced bool, err error) {
 	return advanced, nil
 }
 
-// immediatePolls is the number of times that TryRecv checks for a message. That takes a few
-// microseconds, which covers a round trip between two CPUs.
-const immediatePolls = 4000
+var _ extension.LaneConn = (*conn)(nil)
 
-// canBypass reports whether a message may go directly to or from the pipe, without overtaking a
-// request in q.
-func (c *conn) canBypass(q *queue) bool {
-	return c.pipe != nil && c.err == nil && q.Len() == 0
-}
-
-var _ extension.ImmediateConn = (*conn)(nil)
-
-// TrySend implements [extension.ImmediateConn]. It succeeds only on a pipe.
-func (c *conn) TrySend(header, payload []byte, seq uint32) bool {
-	c.t.mu.Lock()
-	defer c.t.mu.Unlock()
-	return c.canBypass(&c.sends) && c.pipe.TrySend(header, payload, seq)
-}
-
-// TryRecv implements [extension.ImmediateConn]. It succeeds only on a pipe.
-func (c *conn) TryRecv(header []byte, placer extension.Placer, wait bool) bool {
+// Lane implements [extension.LaneConn]. Only a pipe has a lane.
+func (c *conn) Lane() extension.MessageLane {
 	c.t.mu.Lock()
 	defer c.t.mu.Unlock()
 
-	if !c.canBypass(&c.recvs) {
-		return false
+	if c.pipe == nil || c.err != nil {
+		return nil
 	}
-	polls := immediatePolls
-	if !wait || c.t.spinner.Oversubscribed { // the sender may be waiting for this CPU
-		polls = 1
-	}
-	return c.pipe.TryRecv(header, placer, polls)
+	return c.pipe.Lane()
 }
 
 // requestWakeups prepares the pipes for a sleep and reports whether they are still idle. It polls

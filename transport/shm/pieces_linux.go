@@ -1,0 +1,177 @@
+package shm
+
+import (
+	"fmt"
+	"sync/atomic"
+
+	"github.com/ringo-ccl/ringo/internal/sys/lane"
+	"github.com/ringo-ccl/ringo/internal/sys/safecopy"
+	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/transport/internal/stream"
+)
+
+// This file moves the messages of posted requests over the lane of a pipe. A message is
+// copied in one or more pieces. Alternatively, one slot holds an offer, which tells the receiver where to read the send
+// buffer; see offer_linux.go.
+
+const (
+	// A message of up to maxFinelyDivided bytes has pieces of finePiece bytes, so that the receiver copies one while
+	// the sender copies the next.
+	maxFinelyDivided = 64 << 10
+	finePiece        = 16 << 10
+	// piecesPerCall is the most pieces that one call of Send or Recv copies, so that a long message
+	// does not starve the other requests.
+	piecesPerCall = 8
+)
+
+// sender is the private state of a pipe's sending direction. A message takes one of these paths:
+//
+//	         makeOffer succeeds              the receiver takes it
+//	start  -------------------->  offered  ------------------------>  done
+//	  |                              |                                 ^
+//	  |                              | the receiver declines it        |
+//	  |      otherwise               v        the last is published    |
+//	  +------------------------->  pieces  ----------------------------+
+type sender struct {
+	copied   int        // bytes of the current message
+	offer    *lane.Loan // of the current message, until it is answered
+	declined bool       // the receiver has declined the current message's offer
+}
+
+// Send implements [stream.Pipe]. Each call moves the message along the paths drawn at [sender].
+func (p *pipe) Send(b []byte, seq, tag uint32) (stream.Progress, error) {
+	tx := &p.tx
+	label := uint64(seq) | uint64(tag)<<32
+
+	// Check the peer before the offer. In the other order, the peer could take the offer and close
+	// between the two loads, and a send that was delivered would fail.
+	peerErr := p.peerErr()
+	if tx.offer != nil {
+		switch atomic.LoadUint32(&tx.offer.State) {
+		case offerTaken:
+			tx.offer = nil
+			return stream.Done, nil
+		case offerDeclined:
+			tx.offer = nil
+			tx.declined = true
+		default: // no answer yet
+			return stream.Blocked, peerErr
+		}
+	}
+	if !p.lane.HasRoom() || peerErr != nil {
+		return stream.Blocked, peerErr
+	}
+
+	mayOffer := len(b) >= lane.MinMappedMessage && tx.copied == 0 && !tx.declined
+	if mayOffer {
+		if offer, ok := p.makeOffer(b); ok {
+			tx.offer = p.lane.SendLoan(label, &offer)
+			p.notify(wakeForRecv)
+			return stream.Advanced, nil
+		}
+	}
+
+	progress := stream.Blocked
+	err := safecopy.Do(func() { progress = p.sendPieces(b, label) })
+	if progress != stream.Blocked {
+		p.notify(wakeForRecv)
+	}
+	return progress, err
+}
+
+// sendPieces copies the next pieces of b into the lane.
+func (p *pipe) sendPieces(b []byte, label uint64) stream.Progress {
+	p.pool.SetCrowded(p.t.Host().Oversubscribed()) // here, because the Host may be unknown when the pipe opens
+
+	tx := &p.tx
+	limit := p.maxPiece
+	if len(b) <= maxFinelyDivided {
+		limit = min(limit, finePiece)
+	}
+
+	progress := stream.Blocked
+	for range piecesPerCall {
+		size := min(len(b)-tx.copied, limit)
+		if !p.sendPiece(label, len(b), nil, b[tx.copied:][:size]) {
+			break
+		}
+
+		tx.copied += size
+		if tx.copied == len(b) {
+			tx.copied = 0
+			tx.declined = false
+			return stream.Done
+		}
+		progress = stream.Advanced
+	}
+	return progress
+}
+
+// receiver is the private state of a pipe's receiving direction.
+type receiver struct {
+	copied int // bytes of the current message
+	posted int // the size in bytes of the buffer that waits for that message, or 0
+}
+
+// Recv implements [stream.Pipe].
+func (p *pipe) Recv(b []byte) (stream.Envelope, stream.Progress, error) {
+	e, progress, err := p.receivePieces(b)
+
+	p.rx.posted = len(b)
+	if progress == stream.Done {
+		p.rx.posted = 0
+	}
+	return e, progress, err
+}
+
+// receivePieces copies the next pieces of the current message to b.
+func (p *pipe) receivePieces(b []byte) (e stream.Envelope, progress stream.Progress, err error) {
+	rx := &p.rx
+
+	// Check the peer before the lane. In the other order, the peer could send and close between
+	// the two loads, and its last message would be lost.
+	peerErr := p.peerErr()
+	for range piecesPerCall {
+		s := p.lane.Peek()
+		if s == nil {
+			return e, progress, peerErr
+		}
+
+		// A faulty peer can change the slot at any time, so read each field once and check the copy.
+		label := s.Label
+		isOffer := s.Form() == lane.Lent
+		data, total := p.decode(s)
+		if isOffer {
+			total = int(s.Loan().Length)
+		}
+		e = stream.Envelope{Seq: uint32(label), Tag: uint32(label >> 32), Len: total}
+
+		switch {
+		case e.Len > len(b):
+			return e, progress, fmt.Errorf("%w: got %d bytes (operation %d, tag %#x), receive buffer holds %d",
+				transport.ErrTruncated, e.Len, e.Seq, e.Tag, len(b))
+		case (data == nil && !isOffer) || len(data) > e.Len-rx.copied:
+			return e, progress, fmt.Errorf("%w: invalid piece at offset %d of a message of %d bytes",
+				transport.ErrProtocol, rx.copied, e.Len)
+		case isOffer && isOpen(s.Loan()) && peerErr == nil:
+			return e, p.takeOffer(s.Loan(), b[:e.Len]), nil
+		case isOffer:
+			// The offer is withdrawn or its sender is gone. The slot is never consumed, and the
+			// receive fails as soon as peerErr has the reason.
+			return e, progress, peerErr
+		}
+
+		if err := safecopy.Do(func() { lane.Copy(b[rx.copied:], data) }); err != nil {
+			return e, progress, err
+		}
+		p.Take()
+
+		rx.copied += len(data)
+		if rx.copied == e.Len {
+			rx.copied = 0
+			return e, stream.Done, nil
+		}
+		progress = stream.Advanced
+	}
+	return e, progress, nil
+}
