@@ -50,8 +50,7 @@ func newStatus(s p2p.Status) Status {
 // Sends and receives progress independently of each other and of collectives, including those started
 // earlier.
 func Send[T any](ctx context.Context, g *Group, src []T, peer int) error {
-	_, err := transferSlice(ctx, g, p2p.Send, src, peer, 0)
-	return err
+	return SendTagged(ctx, g, src, peer, 0)
 }
 
 // SendTagged is like [Send] with a tag from 0 to [MaxTag], by which receives select their messages.
@@ -61,6 +60,11 @@ func Send[T any](ctx context.Context, g *Group, src []T, peer int) error {
 // that was issued first. A receive can skip any number of earlier messages with other tags, in amortized
 // constant time for each, and those remain available to later receives.
 func SendTagged[T any](ctx context.Context, g *Group, src []T, peer, tag int) error {
+	datatype, data := reduce.TypeOf[T](), mem.Of(src)
+	if g.isShort(ctx, peer, tag, datatype, data) && g.p2p.SendShort(peer, tag, datatype, data.Bytes()) {
+		return g.noteResult(nil)
+	}
+
 	_, err := transferSlice(ctx, g, p2p.Send, src, peer, tag)
 	return err
 }
@@ -89,12 +93,16 @@ func SendRequest[T any](src []T, peer int) Request {
 // Recv fails with [ErrPeerLeft] if peer has closed the group and left no matching message. With AnySource, it
 // fails once that is true of all other ranks. In both cases, the group remains usable.
 func Recv[T any](ctx context.Context, g *Group, dst []T, peer int) error {
-	_, err := transferSlice(ctx, g, p2p.Recv, dst, peer, 0)
-	return err
+	return RecvTagged(ctx, g, dst, peer, 0)
 }
 
 // RecvTagged is like [Recv] for a message with the given tag, which may be [AnyTag].
 func RecvTagged[T any](ctx context.Context, g *Group, dst []T, peer, tag int) error {
+	datatype, data := reduce.TypeOf[T](), mem.Of(dst)
+	if g.isShort(ctx, peer, tag, datatype, data) && g.p2p.RecvShort(peer, tag, datatype, data.Bytes()) {
+		return g.noteResult(nil)
+	}
+
 	_, err := transferSlice(ctx, g, p2p.Recv, dst, peer, tag)
 	return err
 }
@@ -165,6 +173,18 @@ func (g *Group) TryProbe(source, tag int) (status Status, found bool, err error)
 	}
 	s, found, err := g.p2p.TryProbe(source, tag)
 	return newStatus(s), found, g.noteResult(err)
+}
+
+// isShort reports whether a send or receive may try p2p.Engine.SendShort or RecvShort. It must be short and valid, and need
+// nothing else that admitMessage does.
+func (g *Group) isShort(ctx context.Context, peer, tag int, datatype reduce.Type, data mem.Memory) bool {
+	if g.conns.Local == nil || data.Len() > MaxBufferedSend || peer < 0 || uint(tag) > MaxTag || datatype == 0 {
+		return false
+	}
+	if g.hooks != nil || g.ledger.CountsCalls() || g.health.Err() != nil {
+		return false
+	}
+	return heap.CheckLive(data) == nil && ctx.Err() == nil
 }
 
 // transferSlice runs a send or a receive of x. It repeats the body of transfer instead of calling it, because

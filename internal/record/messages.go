@@ -10,8 +10,29 @@ import (
 
 // A message is a completed send, receive or probe.
 type message struct {
-	observe.Operation
 	follows uint64 // the number of collectives that had completed
+	untimed untimedMessage
+	timed   observe.Operation // valid if untimed.seq is 0
+}
+
+// An untimedMessage is a send or receive in fewer words than an observe.Operation, which takes long to write.
+type untimedMessage struct {
+	seq         uint64
+	peer, bytes int
+	isSend      bool
+}
+
+func (m *message) operation() observe.Operation {
+	u := &m.untimed
+	if u.seq == 0 {
+		return m.timed
+	}
+
+	o := observe.Operation{Name: observe.Recv, Seq: u.seq, Peer: u.peer, Bytes: u.bytes}
+	if u.isSend {
+		o.Name = observe.Send
+	}
+	return o
 }
 
 // GuardMessages sets the lock that guards the log of messages. The engine for messages passes its own lock,
@@ -32,23 +53,27 @@ func (l *Log) BeginMessage(ctx context.Context, o observe.Operation) {
 // EndMessage records that o, whose End is set, has ended with err. The caller holds the lock of GuardMessages.
 func (l *Log) EndMessage(ctx context.Context, o observe.Operation, err error) {
 	o.Failed = err != nil
-	*l.nextMessage() = o
+	m := l.nextMessage()
+	m.untimed.seq = 0
+	m.timed = o
 
 	if l.Observed() {
 		l.emit(ctx, observe.Event{Kind: observe.OperationEnded, Operation: o, Err: err})
 	}
 }
 
-// AddUntimedMessage is like EndMessage for a message that has succeeded too quickly to be timed. It has no events.
-func (l *Log) AddUntimedMessage(name string, seq uint64, peer, bytes int) {
-	*l.nextMessage() = observe.Operation{Name: name, Seq: seq, Peer: peer, Bytes: bytes}
+// AddUntimedMessage is like CountMessage and EndMessage for an eager message of a blocking call that has succeeded too
+// quickly to be timed. It has no events. seq counts from 1.
+func (l *Log) AddUntimedMessage(isSend bool, seq uint64, peer, bytes int) {
+	l.nextMessage().untimed = untimedMessage{seq: seq, peer: peer, bytes: bytes, isSend: isSend}
+	l.CountMessage(isSend, peer, bytes, Mode{Eager: true}, 0)
 }
 
 // nextMessage returns the place for the next message, whose contents are stale.
-func (l *Log) nextMessage() *observe.Operation {
+func (l *Log) nextMessage() *message {
 	m := l.messages.next()
 	m.follows = l.collectives.state().completed()
-	return &m.Operation
+	return m
 }
 
 // withMessages returns collectives and the latest messages in the order of their completion.
@@ -62,7 +87,7 @@ func (l *Log) withMessages(collectives []observe.Operation) (all []observe.Opera
 			all = append(all, collectives[0])
 			collectives = collectives[1:]
 		}
-		all = append(all, m.Operation)
+		all = append(all, m.operation())
 	}
 	return append(all, collectives...)
 }

@@ -23,6 +23,7 @@ type dispatcher struct {
 	stopped      bool       // after a failure or Close; nothing is posted or polled any more
 	stepped      bool       // set by each step; see poller.TakeCallerProgress
 	sleepy       bool       // the poller is about to block; see readLane
+	skipped      int        // messages that have passed waiting receives since the latest step; see maxSkipped
 	arriving     bool       // the latest step has matched a started receive or one of a batch, so more may follow
 	deferred     []deferral // see retry
 	retrying     []deferral // scratch space of retryDeferred
@@ -116,6 +117,7 @@ func (d *dispatcher) onlyListens() bool {
 // transfer completed, or the next step has something to do.
 func (d *dispatcher) step() (progressed bool) {
 	d.stepped = true
+	d.skipped = 0
 	d.arriving = false
 	pending, activity := d.ops.pending, d.activity()
 

@@ -70,7 +70,8 @@
 //
 // op.go and packet.go define what the other files work on, and list.go and channel.go the queues that hold it.
 // engine.go, transfer.go and shutdown.go have the entry points, account.go records their waits, and overdue.go
-// handles their deadlines. They use these components, from the top down:
+// handles their deadlines. short.go has the way of a short message in shared memory.
+// They use these components, from the top down:
 //
 //	fastPath    transfers an eager message without the queues and the poller (immediate.go)
 //	poller      decides which goroutine makes progress, and how it waits

@@ -153,3 +153,6 @@ func (e *ending) hasEnded() bool { return e.own >= ownEnded }
 
 // isComplete reports whether neither side sends another packet.
 func (e *ending) isComplete() bool { return e.hasEnded() && !e.peerStillSends() }
+
+// isOpen reports whether neither side has begun to end the connection.
+func (e *ending) isOpen() bool { return e.own == ownOpen && e.peer == peerOpen }

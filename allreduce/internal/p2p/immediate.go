@@ -85,13 +85,21 @@ func (e *Engine) finishRecv(ctx context.Context, p *peer, m *Message) (Status, e
 
 	e.fast.endRecv(ctx, p, m, size)
 
-	if p.credit.isReportDue() && !p.inject(&header{kind: statusPacket}, nil) {
-		e.peers.activate(p)
+	if p.credit.isReportDue() {
+		e.reportCredit(p)
 	}
 	if p.active {
 		e.settle(p)
 	}
 	return Status{Source: p.rank, Tag: tag, Type: datatype, Bytes: size}, nil
+}
+
+// reportCredit returns the credit of the messages that have been received from p.
+func (e *Engine) reportCredit(p *peer) {
+	if !p.inject(&header{kind: statusPacket}, nil) {
+		e.peers.activate(p)
+		e.settle(p)
+	}
 }
 
 // awaitBody makes o, for which tryBody has failed, a blocking transfer and waits for it.
@@ -139,18 +147,14 @@ type fastPath struct {
 	polls        int    // of a lane, in a microsecond; 0 if the host is oversubscribed
 	unrecorded   unrecordedReceive
 	attemptStart observe.Time // of the latest message, if there is an observer
-	skipped      int          // messages that have passed waiting receives; see maxSkipped
+	hasPolled    bool         // RecvShort has just polled in vain
 }
 
 // tryPassListeners reports whether a message may take the fast path although the Engine has pending work. It
 // may if that work is only waiting for messages, and maxSkipped has not been reached.
 func (f *fastPath) tryPassListeners() bool {
-	f.skipped++
-	if f.skipped > maxSkipped {
-		f.skipped = 0
-		return false
-	}
-	return f.dispatcher.onlyListens()
+	f.dispatcher.skipped++
+	return f.dispatcher.skipped <= maxSkipped && f.dispatcher.onlyListens()
 }
 
 // trySend sends the header of m to p, with the data if that is inline, and reports whether it did.
@@ -267,7 +271,12 @@ func (f *fastPath) tryRecv(p *peer, m *Message) bool {
 	}
 
 	f.recordReceive()
-	if !f.readPackets(p, m, f.patience()) {
+	polls := f.patience()
+	if f.hasPolled {
+		f.hasPolled = false
+		polls = 1
+	}
+	if !f.readPackets(p, m, polls) {
 		return false
 	}
 
@@ -354,7 +363,7 @@ func (f *fastPath) endSend(ctx context.Context, p *peer, m *Message) {
 	if f.cfg.Log.Observed() {
 		f.endObserved(ctx, m, p.sent, m.Data.Len())
 	} else {
-		f.endUntimed(Send, p.sent, p.rank, m.Data.Len())
+		f.cfg.Log.AddUntimedMessage(true, p.sent, p.rank, m.Data.Len())
 	}
 }
 
@@ -377,23 +386,18 @@ type unrecordedReceive struct {
 
 // recordReceive records f.unrecorded.
 func (f *fastPath) recordReceive() {
-	if r := &f.unrecorded; r.number != 0 {
-		f.endUntimed(Recv, r.number, r.peer, r.bytes)
-		r.number = 0
+	if f.unrecorded.number != 0 {
+		f.recordUnrecorded()
 	}
 }
 
-// endUntimed records a blocking send or receive that has succeeded without a transfer.
-func (f *fastPath) endUntimed(kind Kind, number uint64, peer, bytes int) {
-	name := observe.Recv
-	if kind == Send {
-		name = observe.Send
-	}
-	f.cfg.Log.CountMessage(kind == Send, peer, bytes, record.Mode{Eager: true}, 0)
-	f.cfg.Log.AddUntimedMessage(name, number, peer, bytes)
+func (f *fastPath) recordUnrecorded() {
+	r := &f.unrecorded
+	f.cfg.Log.AddUntimedMessage(false, r.number, r.peer, r.bytes)
+	r.number = 0
 }
 
-// endObserved replaces endUntimed if there is an observer. The observer gets both the begin and the end event
+// endObserved records a message if there is an observer. The observer gets both the begin and the end event
 // now. The begin event cannot be sent earlier, because the fast path may fail, and the ordinary path would then
 // send a second one.
 func (f *fastPath) endObserved(ctx context.Context, m *Message, number uint64, bytes int) {

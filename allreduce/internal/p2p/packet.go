@@ -136,6 +136,26 @@ func (h *header) put(b []byte) {
 	le.PutUint64(b[24:], sizeOrNumber)
 }
 
+// putShortHeader is like put for a message packet of size bytes, without flags or extra credit.
+func putShortHeader(b *[headerSize]byte, matched uint32, tag int, datatype reduce.Type, size int) {
+	le := binary.LittleEndian
+	le.PutUint64(b[0:], uint64(messagePacket)|uint64(matched)<<32)
+	le.PutUint64(b[8:], uint64(size)|uint64(tag)<<32)
+	le.PutUint64(b[16:], uint64(datatype))
+	le.PutUint64(b[24:], uint64(size))
+}
+
+// matchShortHeader reports whether b is a result of putShortHeader for the given arguments, and returns the remaining one.
+func matchShortHeader(b *[headerSize]byte, tag int, datatype reduce.Type, size int) (matched uint32, ok bool) {
+	le := binary.LittleEndian
+	first := le.Uint64(b[0:])
+	difference := uint64(uint32(first)) ^ uint64(messagePacket)
+	difference |= le.Uint64(b[8:]) ^ (uint64(size) | uint64(tag)<<32)
+	difference |= le.Uint64(b[16:]) ^ uint64(datatype)
+	difference |= le.Uint64(b[24:]) ^ uint64(size)
+	return uint32(first >> 32), difference == 0
+}
+
 // parse decodes the header at the start of b into a zero h, and checks everything that does not depend on
 // earlier packets.
 func (h *header) parse(b []byte) error {
