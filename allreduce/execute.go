@@ -55,11 +55,10 @@ func (g *Group) doAs(ctx context.Context, caller wire.Caller, r Request) error {
 // do implements all blocking calls that have a Request. It runs a collective on the calling goroutine if
 // the group is idle, and through the queue otherwise.
 func (g *Group) do(ctx context.Context, r *Request) error {
-	if g.ledger.CountsCalls() {
-		g.countCall(r)
-	}
-	if err := g.announce(r.isP2P()); err != nil {
-		return err
+	if g.hooks != nil || g.ledger.CountsCalls() {
+		if err := g.noteCall(r); err != nil {
+			return err
+		}
 	}
 	if r.isP2P() {
 		return g.noteResult(g.doMessages(ctx, r))
@@ -70,7 +69,7 @@ func (g *Group) do(ctx context.Context, r *Request) error {
 	if g.mu.TryLock() {
 		if !g.queue.busy.Load() {
 			defer g.mu.Unlock()
-			if b := g.recent.latest; b != nil && g.isRepetition(b, r) {
+			if b := g.repeated(r); b != nil {
 				return g.noteResult(g.runCollective(ctx, r, b))
 			}
 			return g.noteResult(g.dispatch(ctx, r))
@@ -78,6 +77,14 @@ func (g *Group) do(ctx context.Context, r *Request) error {
 		g.mu.Unlock()
 	}
 	return g.noteResult(g.doQueued(ctx, r))
+}
+
+// noteCall counts the call r, and tells the test hooks about it. An error ends the call.
+func (g *Group) noteCall(r *Request) error {
+	if g.ledger.CountsCalls() {
+		g.countCall(r)
+	}
+	return g.announce(r.isP2P())
 }
 
 // A boundCall is a compiled call together with its binding, which attaches the caller's buffers to the call's
@@ -98,15 +105,24 @@ func (b *boundCall) mustRelease() bool { return !b.keepsBinding || b.binding.Tem
 // group keeps no larger buffer reachable.
 const maxKeptBinding = 256 << 10
 
-// isRepetition reports whether dispatch would do nothing for r but run b, the latest call. The caller holds g.mu.
-func (g *Group) isRepetition(b *boundCall, r *Request) bool {
-	if r.kind != collectiveRequest || r.err != nil || r.Tag != 0 || r.persistent != nil || g.inFlight.hasBindings {
-		return false
+// repeated returns the bound call that r repeats, if dispatch would do nothing for r but run it. That is the latest call or
+// the barrier, with the binding that dispatch has left in place. The caller holds g.mu.
+func (g *Group) repeated(r *Request) *boundCall {
+	if r.err != nil || r.Tag != 0 || r.persistent != nil || g.health.Err() != nil {
+		return nil
 	}
-	if g.health.Err() != nil || !b.usesBuffersOf(r) || !g.buffers.Valid(&b.binding) { // dispatch has left it bound
-		return false
+
+	b := g.recent.latest
+	if r.kind == barrierRequest && g.barrier != nil {
+		b = g.barrier.bound
+	} else if r.kind != collectiveRequest || b == nil || g.inFlight.hasBindings || !b.usesBuffersOf(r) || !b.isCompiledFor(r) {
+		return nil
 	}
-	return b.isCompiledFor(r)
+
+	if !g.buffers.Valid(&b.binding) {
+		return nil
+	}
+	return b
 }
 
 // dispatch plans r, binds its buffers and runs it. The caller holds g.mu.
@@ -259,7 +275,10 @@ func (g *Group) runCollective(ctx context.Context, r *Request, b *boundCall) (er
 	// The fingerprint that the peers receive includes the sequence number, so they also notice a rank
 	// that has skipped a call.
 	j := &b.compiled.Job
-	j.SetSeq(g.log.Begin(ctx, &b.compiled.Entry, j.OnDevice))
+	if j.OnDevice || !g.log.BeginPlain(&b.compiled.Entry) {
+		g.log.Begin(ctx, &b.compiled.Entry, j.OnDevice)
+	}
+	j.SetSeq(g.log.Begun())
 
 	// An access to unmapped memory would crash the process. As a panic, it becomes an error.
 	previous := debug.SetPanicOnFault(true)

@@ -59,10 +59,7 @@ func (g *Group) Start(ctx context.Context, r Request) (*Work, error) {
 
 // start implements Group.Start and Persistent.Start.
 func (g *Group) start(ctx context.Context, r *Request) (*Work, error) {
-	if g.ledger.CountsCalls() {
-		g.countCall(r)
-	}
-	if err := g.announce(r.isP2P()); err != nil {
+	if err := g.noteCall(r); err != nil {
 		return nil, err
 	}
 

@@ -100,26 +100,30 @@ const (
 	sampleInterval = 251
 )
 
+// BeginPlain does what Begin would do for a call on the host, and reports true, if the call is not timed and its entry is
+// already as it needs it. That is usual for a small call in a loop. Otherwise it does nothing.
+func (l *Log) BeginPlain(call *Collective) bool {
+	c := &l.collectives
+	seq := c.edges/2 + 1 // only this goroutine writes edges, and no collective is running
+	if call.Size >= MinTimed && (!call.WithinHost || call.Size >= minTimedWithinHost) {
+		return false
+	}
+	if l.Observed() || trace.IsEnabled() || anyIdle.Load() || seq%sampleInterval == 0 || !c.entries[seq%entryCount].holds(call) {
+		return false
+	}
+
+	c.digest = c.digest*digestFactor + call.Hash
+	l.Tracer.seq = seq
+	lane.StoreRelease(&c.edges, 2*seq-1)
+	return true
+}
+
 // Begin marks call as running and returns its sequence number, starting at 1.
 func (l *Log) Begin(ctx context.Context, call *Collective, onDevice bool) (seq uint64) {
 	c := &l.collectives
 	seq = l.Begun() + 1
 	c.digest = c.digest*digestFactor + call.Hash
 	l.Tracer.seq = seq
-
-	// A small call in a loop usually finds its entry as it needs it. This function calls nothing else for such a call.
-	isPlain := call.Size < MinTimed && !onDevice && !l.Observed() && !trace.IsEnabled() && !anyIdle.Load()
-	if isPlain && seq%sampleInterval != 0 && c.entries[seq%entryCount].holds(call) {
-		lane.StoreRelease(&c.edges, 2*seq-1)
-	} else {
-		l.begin(ctx, call, onDevice, seq)
-	}
-	return c.state().begun()
-}
-
-// begin implements Begin for any call.
-func (l *Log) begin(ctx context.Context, call *Collective, onDevice bool, seq uint64) {
-	c := &l.collectives
 	c.entries[seq%entryCount].setCall(call)
 	if IsIdle(ctx) {
 		store(&c.idle, seq)
@@ -134,6 +138,7 @@ func (l *Log) begin(ctx context.Context, call *Collective, onDevice bool, seq ui
 		c.isSample = true
 		c.beginTiming(observe.Now())
 	}
+	return seq
 }
 
 // beginTimed begins a call that is timed from its start.

@@ -351,7 +351,7 @@ func (s *Step) receivesFinished() bool {
 // A queueEnd identifies one lane in one direction.
 type queueEnd struct {
 	peer, lane int
-	sends       bool
+	sends      bool
 }
 
 // queueEnds returns the queues that steps use.

@@ -74,6 +74,19 @@ func (l *Lane) Sent() uint64 { return l.sent }
 // MaxInline returns the most bytes that a slot of l can hold.
 func (l *Lane) MaxInline() int { return l.maxInline }
 
+// Send is SendInline without a note.
+func (l *Lane) Send(label uint64, data []byte) {
+	if len(data) > l.maxInline {
+		panic(errTooLong)
+	}
+
+	number := l.sent
+	fill(l.out.at(number), 0, data, label, minState(number)|uint64(len(data)), l.later())
+	l.sent = number + 1
+}
+
+const errTooLong = "lane: inline piece does not fit in its slot"
+
 // SendInline sends note followed by data in one slot. Together they have at most MaxInline bytes, and note has at
 // most MaxNote. It has no effect if reading data faults.
 func (l *Lane) SendInline(label uint64, note, data []byte) {
@@ -84,7 +97,7 @@ func (l *Lane) SendInline(label uint64, note, data []byte) {
 
 	length := len(note) + len(data)
 	if length > l.maxInline {
-		panic("lane: inline piece does not fit in its slot")
+		panic(errTooLong)
 	}
 	fill(s, len(note), data, label, minState(l.sent)|uint64(length), l.later())
 	l.sent++

@@ -99,6 +99,7 @@ func (n *Node) writeScript(j *job.Job) *Script {
 // Run runs s as the only operation in flight.
 func (s *Script) Run(ctx context.Context) error {
 	s.begin(&s.n.control.Log.Tracer, false)
+	s.call = s.n.Enter(s.job)
 	for !s.Send() {
 		if err := s.n.Wait(ctx, s.Condition()); err != nil {
 			return err
@@ -129,6 +130,7 @@ func (s *Script) await(ctx context.Context) error {
 // Start begins a run of s behind the operations in flight. The caller must call Advance until the run is Done.
 func (s *Script) Start(tracer *record.Tracer) {
 	s.begin(tracer, true)
+	s.call = s.n.Enter(s.job)
 	for i := range s.sends {
 		m := &s.sends[i]
 		m.turn = m.lane.Sends.Take()
@@ -146,7 +148,6 @@ func (s *Script) begin(tracer *record.Tracer, overlaps bool) {
 	s.copied = false
 	s.done = false
 	s.overlaps = overlaps
-	s.call = s.n.Enter(s.job)
 }
 
 // Advance does what it can without waiting, and returns the number of messages and reductions that it has handled. The caller
@@ -194,24 +195,9 @@ func (s *Script) Send() bool {
 		}
 
 		data := s.job.SourceChunk(m.chunk)
-		label := Envelope{Call: s.call, Length: len(data)}.label()
-		isFirst := m.readers > 0
-		if isFirst {
-			s.tracer.Begin(observe.Copying, 0, len(data))
-		}
-		sent := true
-		switch {
-		case l.Fits(len(data)):
-			l.end.SendInline(label, nil, data)
-		case !isFirst || (s.blockedSend() == nil && l.Stage(data, m.readers)):
-			l.end.SendStaged(label, nil)
-		default:
-			sent = false
-		}
-		if isFirst {
-			s.tracer.End(observe.Copying, 0)
-		}
-		if !sent {
+		if l.Fits(len(data)) && s.tracer.Subscriber == nil {
+			l.end.Send(s.label(len(data)), data)
+		} else if !s.sendCopy(m, data) {
 			return false
 		}
 
@@ -228,6 +214,34 @@ func (s *Script) Send() bool {
 	s.copied = true
 	return true
 }
+
+// sendCopy sends data, the chunk of the next send m, in the form that suits its length, and records the copy. The lane of m
+// has room. sendCopy reports whether there was a block.
+func (s *Script) sendCopy(m *message, data []byte) (sent bool) {
+	l := m.lane
+	isFirst := m.readers > 0
+	if isFirst {
+		s.tracer.Begin(observe.Copying, 0, len(data))
+	}
+
+	sent = true
+	switch {
+	case l.Fits(len(data)):
+		l.end.Send(s.label(len(data)), data)
+	case !isFirst || ((m.readers == 1 || s.blockedSend() == nil) && l.Stage(data, m.readers)):
+		l.end.SendStaged(s.label(len(data)), nil)
+	default:
+		sent = false
+	}
+
+	if isFirst {
+		s.tracer.End(observe.Copying, 0)
+	}
+	return sent
+}
+
+// label returns the label of a message of the current run.
+func (s *Script) label(length int) uint64 { return Envelope{Call: s.call, Length: length}.label() }
 
 // isTurnOf reports whether the send m is next on its lane.
 func (s *Script) isTurnOf(m *message) bool { return !s.overlaps || m.lane.Sends.IsNext(m.turn) }
@@ -264,7 +278,7 @@ func (s *Script) receive(polls int) bool {
 		}
 
 		length := s.job.Chunks[m.chunk].Len
-		data := m.lane.end.PollData(polls, Envelope{Call: s.call, Length: length}.label(), length)
+		data := m.lane.end.PollData(polls, s.label(length), length)
 		switch {
 		case data == nil:
 			return false
