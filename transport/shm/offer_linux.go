@@ -19,9 +19,9 @@ import (
 const offerStep = 1 << 20
 
 // An offer tells the receiver where to read a message in the sender's memory, so that the message is copied
-// only once. A collective may let a peer write to its buffer, but an offer allows only reading. A receiver that
-// is stopped, and resumes after the send has failed, therefore cannot corrupt a buffer that the application has
-// reused.
+// only once. An offer allows only reading. A receiver that is stopped, and resumes after the send has failed,
+// therefore cannot corrupt a buffer that the application has reused. An idle sender may copy a part of the message
+// itself, with a permission that the receiver can revoke; see lane.Share.
 //
 // The state of an offer is in its slot:
 //
@@ -56,7 +56,7 @@ func (p *pipe) prefersCMA(n int) bool {
 	if p.t.Host().Oversubscribed() || p.capacity < minPipelined {
 		return n > p.capacity
 	}
-	if n >= lane.MinCMA && p.lane.IsFar(n) {
+	if (n >= lane.MinIdle && p.mayShare(n)) || (n >= lane.MinCMA && p.lane.IsFar(n)) {
 		return true
 	}
 
@@ -64,9 +64,31 @@ func (p *pipe) prefersCMA(n int) bool {
 	return n >= lane.MinNearMessage && p.rx.posted >= lane.MinNearMessage
 }
 
+// mayShare reports whether this end should offer to copy a part of a message of n bytes. It must have a CPU of its own, and no
+// long message to receive.
+func (p *pipe) mayShare(n int) bool {
+	isIdle := !p.t.Host().Oversubscribed() && p.rx.posted < lane.MinShared
+	return isIdle && n >= lane.MinShared && n <= lane.MaxShared && p.peerPID() != 0 && atomic.LoadUint32(&p.peer.noCMA) == 0
+}
+
+// peerPID returns the peer's process, or 0 if it is not visible from this one or has not opened its end.
+func (p *pipe) peerPID() int {
+	return visiblePID(atomic.LoadUint64(&p.peer.pid), atomic.LoadUint64(&p.peer.pidNS), p.self.pidNS)
+}
+
+// help copies a part of b, whose offer is open, and reports whether there was one to copy.
+func (p *pipe) help(b []byte) bool {
+	if !p.tx.offer.Share.Help(b, p.peerPID()) {
+		return false
+	}
+	p.notify(wakeForRecv)
+	return true
+}
+
 // makeOffer returns an offer for b, or false if b should be sent in pieces.
 func (p *pipe) makeOffer(b []byte) (lane.Loan, bool) {
 	o := lane.Loan{Length: uint32(len(b)), State: offerOpen}
+	o.Share.Offered = p.mayShare(len(b))
 	m := mem.Bytes(b)
 
 	// The receiver can map a buffer that lies in the arena.
@@ -102,11 +124,20 @@ func (p *pipe) sendArenaOnce(a *arena) {
 	a.subscribe(&p.self.arenaEpoch)
 }
 
-// CancelSend implements [stream.Pipe]. If the swap fails, the receiver has already answered and no
+// Cancel implements [stream.Pipe]. If the swap fails, the receiver has already answered and no
 // longer reads the buffer. Pieces need no canceling, because they are copies.
-func (p *pipe) CancelSend() {
+func (p *pipe) Cancel() {
 	if offer := p.tx.offer; offer != nil {
 		atomic.CompareAndSwapUint32(&offer.State, offerOpen, offerWithdrawn)
+	}
+	p.revokeShare()
+}
+
+// revokeShare ends the sender's access to the buffer of the current receive.
+func (p *pipe) revokeShare() {
+	if !p.rx.shared.Revoke(transport.DefaultPeerTimeout) {
+		p.t.Identity().Logger.Warn("a peer has not finished writing to a receive buffer; do not use or free it until its process exits",
+			"peer_pid", p.peerPID())
 	}
 }
 
@@ -115,31 +146,50 @@ func (p *pipe) CancelSend() {
 // an invalid buffer faults again on the rank that owns it.
 func (p *pipe) takeOffer(offer *lane.Loan, b []byte) stream.Progress {
 	rx := &p.rx
-	end := min(rx.copied+offerStep, len(b))
-	part := b[rx.copied:end]
-	o := lane.Loan{Address: offer.Address, Epoch: offer.Epoch}
-	o.Address.Offset += uint64(rx.copied)
-
-	var err error
-	if o.Address.Segment != 0 {
-		err = p.readArena(part, &o)
-	} else {
-		err = p.readProcess(part, uintptr(o.Address.Offset))
-	}
-	if err != nil {
-		p.t.logTwoCopies(err)
-		p.answerOffer(offer, offerDeclined)
-		return stream.Advanced
+	if rx.copied == 0 && !rx.shared.IsOpen() && offer.Share.Offered && len(b) <= lane.MaxShared && p.peerPID() != 0 {
+		rx.shared.Open(&offer.Share, b, p.peerPID())
+		p.notify(wakeForSend)
 	}
 
-	rx.copied = end
-	if rx.copied < len(b) {
-		return stream.Advanced
+	start, end, hasPart := rx.copied, min(rx.copied+offerStep, len(b)), true
+	if rx.shared.IsOpen() {
+		start, end, hasPart = rx.shared.Claim()
 	}
+	if hasPart {
+		if err := p.readOffer(b[start:end], offer, start); err != nil {
+			p.t.logTwoCopies(err)
+			p.revokeShare()
+			p.answerOffer(offer, offerDeclined)
+			return stream.Advanced
+		}
+		rx.copied = end
+	}
+
+	isDone := rx.copied == len(b)
+	if rx.shared.IsOpen() {
+		isDone = rx.shared.Done()
+	}
+	switch {
+	case !isDone && hasPart:
+		return stream.Advanced
+	case !isDone: // the sender is writing its last part
+		return stream.Blocked
+	}
+
 	if answered := p.answerOffer(offer, offerTaken); !answered {
 		return stream.Advanced // the sender may have reused its buffer, so b is not delivered
 	}
 	return stream.Done
+}
+
+// readOffer fills dst from byte off of the message in offer.
+func (p *pipe) readOffer(dst []byte, offer *lane.Loan, off int) error {
+	o := lane.Loan{Address: offer.Address, Epoch: offer.Epoch} // a faulty peer can change the slot at any time
+	o.Address.Offset += uint64(off)
+	if o.Address.Segment != 0 {
+		return p.readArena(dst, &o)
+	}
+	return p.readProcess(dst, uintptr(o.Address.Offset))
 }
 
 // answerOffer ends offer with offerTaken or offerDeclined. It returns false, and leaves the
@@ -155,8 +205,7 @@ func (p *pipe) answerOffer(offer *lane.Loan, answer uint32) bool {
 
 // readProcess fills dst from the peer's virtual address from.
 func (p *pipe) readProcess(dst []byte, from uintptr) error {
-	pid := visiblePID(p.peer.pid, p.peer.pidNS, p.self.pidNS)
-	if err := readCMA(dst, pid, from); err != nil {
+	if err := readCMA(dst, p.peerPID(), from); err != nil {
 		atomic.StoreUint32(&p.self.noCMA, 1) // the peer makes no more such offers
 		return err
 	}

@@ -55,6 +55,9 @@ func (p *pipe) Send(b []byte, seq, tag uint32) (stream.Progress, error) {
 			tx.offer = nil
 			tx.declined = true
 		default: // no answer yet
+			if peerErr == nil && p.help(b) {
+				return stream.Advanced, nil
+			}
 			return stream.Blocked, peerErr
 		}
 	}
@@ -109,8 +112,9 @@ func (p *pipe) sendPieces(b []byte, label uint64) stream.Progress {
 
 // receiver is the private state of a pipe's receiving direction.
 type receiver struct {
-	copied int // bytes of the current message
-	posted int // the size in bytes of the buffer that waits for that message, or 0
+	copied int           // bytes of the current message
+	shared lane.Borrower // open while the sender may write to the buffer of that message
+	posted int           // the size in bytes of the buffer that waits for that message, or 0
 }
 
 // Recv implements [stream.Pipe].

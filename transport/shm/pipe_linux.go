@@ -163,9 +163,9 @@ func (t *shmTransport) openPipe(nc net.Conn, fd int, dialer bool) (stream.Pipe, 
 	p.users.Store(1)
 	p.connectLane(ranks, side)
 
-	// Plain stores suffice: the peer reads these only after it has seen an offer from this end.
-	p.self.pid = uint64(os.Getpid())
-	p.self.pidNS = pidNamespace()
+	// The namespace goes first, because a PID of 0 means that neither is known.
+	atomic.StoreUint64(&p.self.pidNS, pidNamespace())
+	atomic.StoreUint64(&p.self.pid, uint64(os.Getpid()))
 	return p, nil
 }
 
@@ -311,7 +311,7 @@ func (p *pipe) peerErr() error {
 // Close implements [stream.Pipe]. It need not wake the peer, because package stream closes the socket
 // next. The peer's mapping keeps the file alive, so it can still receive the published pieces.
 func (p *pipe) Close(cause error) {
-	p.CancelSend()
+	p.Cancel()
 	switch {
 	case errors.Is(cause, transport.ErrClosed):
 		atomic.StoreUint32(&p.self.closed, closedGracefully)

@@ -141,7 +141,7 @@ func TestPipeCanceledSendIsNotDelivered(t *testing.T) {
 	from, to := pipePair(t)
 	src := randomAllocation(t, 2*offerStep).memory.Bytes()
 	dst := startTransfer(t, from, to, src)
-	from.CancelSend()
+	from.Cancel()
 
 	// A receiver that had already seen the open offer finishes its copy, but loses the swap.
 	progress := to.takeOffer(to.lane.Peek().Loan(), dst)
@@ -266,14 +266,16 @@ func TestLaneOutlivesPipe(t *testing.T) {
 	assert.LessOrEqual(t, n, 0, "bytes written to a socket that may be closed")
 }
 
-// If each rank has a CPU and they share a cache, only long messages in both directions use CMA.
+// If each rank has a CPU and they share a cache, only long messages use CMA: those that the sender helps to copy, and
+// very long ones in both directions.
 func TestPipeChoosesCMA(t *testing.T) {
 	from, to := pipePair(t)
 	assert.False(t, from.prefersCMA(maxBlocks), "oversubscribed, and the message fits in the blocks")
 	assert.True(t, from.prefersCMA(maxBlocks+1), "oversubscribed")
 
 	from.t.SetHost(transport.Host{Ranks: 2, CPUs: 2})
-	assert.False(t, from.prefersCMA(lane.MinNearMessage), "before the distance is known")
+	assert.False(t, from.prefersCMA(lane.MinIdle-1), "before the distance is known")
+	assert.True(t, from.prefersCMA(lane.MinIdle), "while idle")
 
 	receive := func() stream.Progress {
 		_, progress, err := from.Recv(make([]byte, lane.MinNearMessage))
@@ -286,5 +288,6 @@ func TestPipeChoosesCMA(t *testing.T) {
 
 	require.True(t, to.TrySend(nil, []byte{1}, 0))
 	require.Equal(t, stream.Done, receive())
+	to.self.noCMA = 1 // which rules out helping
 	assert.False(t, from.prefersCMA(lane.MinNearMessage), "after the receive")
 }

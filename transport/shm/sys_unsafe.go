@@ -116,6 +116,14 @@ func (t *shmTransport) ReadCMA(dst []byte, peer int, from uintptr) error {
 	return nil
 }
 
+// PID implements [extension.ProcessNamer].
+func (t *shmTransport) PID(peer int) int {
+	if p := t.local.peer(peer); p != nil {
+		return p.pid
+	}
+	return 0
+}
+
 // readCMA fills dst from the virtual address from in process pid, which is 0 if it is not visible.
 func readCMA(dst []byte, pid int, from uintptr) error {
 	if pid <= 0 {

@@ -45,11 +45,10 @@ func (m *Manager) Attach(tr transport.Transport) *Domain {
 	caps := tr.Caps()
 	_, local := tr.(extension.SharedMemory)
 	d := &Domain{
-		m:         m,
-		tr:        tr,
-		caps:      caps,
-		usesCMA:   local && !caps.InProcess,
-		hugePages: hugePageCandidates{},
+		m:       m,
+		tr:      tr,
+		caps:    caps,
+		usesCMA: local && !caps.InProcess,
 	}
 
 	m.mu.Lock()
@@ -59,6 +58,7 @@ func (m *Manager) Attach(tr transport.Transport) *Domain {
 }
 
 func (d *Domain) close() error {
+	d.hugePages.close()
 	var err error
 	for _, region := range d.spare {
 		err = errors.Join(err, region.Close())

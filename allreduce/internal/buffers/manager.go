@@ -102,7 +102,6 @@ func NewManager(cfg Config) *Manager {
 	m := &Manager{
 		cfg:          cfg,
 		oneTransport: cfg.Local != nil && any(cfg.Local.SharedMemory) == any(cfg.Transport),
-		hugePages:    hugePageCandidates{},
 		pins:         map[*Pins]struct{}{},
 	}
 	if cfg.Transport != nil {
@@ -121,6 +120,7 @@ func (m *Manager) invalidate() *runningSet {
 // Close closes all registrations and pins. Allocated buffers stay valid. No operation may be running.
 // The Manager does not use its transports after Close has returned.
 func (m *Manager) Close() error {
+	defer m.hugePages.close()
 	defer m.deregistering.Wait() // last, because collect needs m.mu to return
 	m.allocMu.Lock()
 	defer m.allocMu.Unlock()

@@ -143,5 +143,11 @@ type Allocation interface {
 	Close() error
 }
 
+// A ProcessNamer is a SharedMemory whose ranks are separate processes, or may be.
+type ProcessNamer interface {
+	// PID returns the process of a local peer for cross-memory attach, or 0 if it is not visible from this one.
+	PID(peer int) int
+}
+
 // Address identifies a location in a rank's shared memory. The zero Address is invalid.
 type Address = lane.Address

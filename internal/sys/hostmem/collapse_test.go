@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/ringo-ccl/ringo/internal/sys/hostmem"
+	"github.com/ringo-ccl/ringo/mem"
 )
 
 // TestCollapse checks that Collapse preserves the contents, also outside the range.
@@ -18,16 +19,11 @@ func TestCollapse(t *testing.T) {
 	// Whether the kernel agrees depends on the host. The view is deliberately unaligned.
 	view := b[1 : len(b)-1]
 	for off := 0; off < len(view); off += huge / 2 {
-		t.Logf("Collapse(%d) = %v", off, hostmem.Collapse(view, off))
+		t.Logf("Collapse(%d) = %v", off, hostmem.Collapse(mem.Bytes(view).Address()+uintptr(off)))
 	}
 
-	for _, i := range []int{-1, len(view), 1 << 30} {
-		if hostmem.Collapse(view, i) {
-			t.Errorf("Collapse(%d) = true, want false", i)
-		}
-	}
-	if hostmem.Collapse(nil, 0) {
-		t.Error("collapsed empty memory")
+	if hostmem.Collapse(0) {
+		t.Error("collapsed memory that is not mapped")
 	}
 
 	for i := range b {

@@ -18,6 +18,8 @@ const (
 	// meanwhile.
 	MinNearChunk   = 256 << 10
 	MinNearMessage = 2 << 20
+	// MinIdle replaces these lengths if the writer has nothing else to do, and so shares the copying; see Share.
+	MinIdle = 256 << 10
 	// MinReplicated replaces MinCMA if there are several readers, because they can all read the same copy in the
 	// ring.
 	MinReplicated = 1 << 20
@@ -52,4 +54,6 @@ type Loan struct {
 	State  uint32 // accessed atomically; the users of the lane define its values
 	// Epoch is the argument for [StillLent].
 	Epoch uint64
+
+	Share Share
 }

@@ -22,3 +22,9 @@ func (s *slots) at(number uint64) *Slot {
 
 // Loan returns the loan in s, whose form is [Lent].
 func (s *Slot) Loan() *Loan { return (*Loan)(unsafe.Pointer(&s.data)) }
+
+// FinishedOffset returns the byte offset of Share.Finished of the loan in the next slot, in the memory of the peer's end.
+func (l *Lane) FinishedOffset() int {
+	slot, _ := l.Awaited()
+	return slot + slotHeaderSize + int(unsafe.Offsetof(Loan{}.Share)+unsafe.Offsetof(Share{}.Finished))
+}

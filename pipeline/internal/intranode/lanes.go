@@ -202,6 +202,10 @@ type Fragment struct {
 	// Reply, if not nil, is the lender's memory for the answer; see lane.Loan.
 	Reply   []byte
 	address uintptr // for cross-memory attach
+
+	// These are set if the lender offers to share the copying.
+	share          *lane.Share
+	finishedOffset int // of Share.Finished, in the lender's segment
 }
 
 // Receive sets f, which must not hold a loan, to the next fragment, and reports whether it has arrived. size is

@@ -26,6 +26,10 @@ type loans struct {
 	exposed  bool      // peers may access this rank's host buffers
 	writable extent    // the part of them that peers may write
 
+	helps    []help        // the loans whose copying this rank has offered to share
+	shared   lane.Borrower // open while a lender may write to this rank's result
+	sharedBy *Lane
+
 	borrowed int    // loans that this rank has not returned
 	views    []view // the peers' memory that this rank has borrowed
 }
@@ -50,8 +54,8 @@ func (n *Node) Address(b *job.Buffer, off int) extension.Address {
 	return address
 }
 
-// Lend sends a loan of the buffers of j. The operation must not end before [Node.AwaitLoans].
-func (l *Lane) Lend(e Envelope, j *job.Job, loan *lane.Loan) {
+// Lend sends a loan of data, which is in the buffers of j. The operation must not end before [Node.AwaitLoans].
+func (l *Lane) Lend(e Envelope, j *job.Job, loan *lane.Loan, data []byte) {
 	loans := &l.n.loans
 	loans.exposed = true
 	loans.debtors = append(loans.debtors, l.peer)
@@ -61,7 +65,10 @@ func (l *Lane) Lend(e Envelope, j *job.Job, loan *lane.Loan) {
 	l.peer.lent++
 
 	l.n.waiter.unannounced = true
-	l.end.SendLoan(e.label(), loan)
+	sent := l.end.SendLoan(e.label(), loan)
+	if loan.Share.Offered {
+		loans.helps = append(loans.helps, help{lane: l, share: &sent.Share, data: data, slots: l.end.Sent()})
+	}
 }
 
 // LoanCondition returns what to wait for, if a peer has not returned all that this rank has lent.
@@ -77,6 +84,10 @@ func (n *Node) LoanCondition() (c Condition, outstanding bool) {
 
 // AwaitLoans blocks until the peers have returned all that this rank has lent.
 func (n *Node) AwaitLoans(ctx context.Context) error {
+	if err := n.help(ctx); err != nil {
+		return err
+	}
+
 	loans := &n.loans
 	for c, outstanding := n.LoanCondition(); outstanding; c, outstanding = n.LoanCondition() {
 		if err := n.Wait(ctx, c); err != nil {
@@ -92,9 +103,13 @@ func (n *Node) AwaitLoans(ctx context.Context) error {
 
 // borrow sets f to the message of length bytes that loan describes.
 func (l *Lane) borrow(loan *lane.Loan, length int, f *Fragment) (err error) {
-	r := *loan // a faulty peer can change the slot at any time
+	r := lane.Loan{Address: loan.Address, Factor: loan.Factor, Reply: loan.Reply} // a faulty peer can change the slot
 	l.n.beginBorrowing()
 	*f = Fragment{Lent: true, Factor: r.Factor}
+	if loan.Share.Offered && l.peer.pid != 0 && length <= lane.MaxShared {
+		f.share = &loan.Share
+		f.finishedOffset = l.peerOffset + l.end.FinishedOffset()
+	}
 	if err := l.CheckLender(); err != nil {
 		return err
 	}

@@ -26,7 +26,7 @@ func (n *testNode) lend(c Call, ranks ...int) *job.Job {
 
 	loan := &lane.Loan{Address: n.Address(&j.Source, 0), Factor: loanFactor, Reply: n.Address(&j.Result, 0)}
 	for _, rank := range ranks {
-		n.Lane(rank, 0).Lend(Envelope{Call: c, Length: loanSize}, j, loan)
+		n.Lane(rank, 0).Lend(Envelope{Call: c, Length: loanSize}, j, loan, nil)
 	}
 	return j
 }

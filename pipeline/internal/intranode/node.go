@@ -7,6 +7,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/ipc"
 	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/net/extension"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/transport"
@@ -57,6 +58,8 @@ type member struct {
 	segment   segment
 	lanes     [program.Lanes]Lane
 
+	pid int // for lane.Share, or 0 if the two ranks cannot share the copying of a loan
+
 	lent     uint64 // loans that this rank has made to the member
 	returned uint64 // loans of the member that this rank has returned
 }
@@ -84,6 +87,7 @@ func New(g job.LocalGroup, c Config, control *job.Control) (*Node, error) {
 		n.byRank[rank] = &n.members[i]
 		n.members[i] = member{rank: rank, localRank: i, segment: s[:size]}
 		if rank != g.Rank {
+			n.members[i].pid = n.pidOf(rank)
 			n.toPeers = append(n.toPeers, &program.Message{Peer: rank})
 		}
 	}
@@ -95,6 +99,14 @@ func New(g job.LocalGroup, c Config, control *job.Control) (*Node, error) {
 	n.initWaiter()
 	n.initDevices()
 	return n, nil
+}
+
+// pidOf returns the value of member.pid for a local peer.
+func (n *Node) pidOf(rank int) int {
+	if namer, ok := n.SharedMemory.(extension.ProcessNamer); ok && n.CMA && !n.Host.Oversubscribed() {
+		return namer.PID(rank)
+	}
+	return 0
 }
 
 // memberOf returns the member for a local rank.

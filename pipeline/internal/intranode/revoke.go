@@ -28,6 +28,7 @@ func (n *Node) Revoke() {
 	n.devices.table.Abort()
 	atomic.StoreUint64(n.own.word(borrowingOffset), 0)
 	lane.Fence()
+	n.revokeShare()
 
 	if n.loans.exposed || slices.ContainsFunc(n.flows, func(f *Flow) bool { return f.exposed }) {
 		if straggler := n.waitRelease(releaseTimeout); straggler >= 0 {

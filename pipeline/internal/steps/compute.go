@@ -7,6 +7,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/sys/preempt"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/observe"
+	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -33,6 +34,9 @@ func (e *Engine) copy(c *Call, s *program.Step, p piece) (done bool, err error) 
 	if !arrived || err != nil {
 		return false, err
 	}
+	if m.IsShared() && s.To.In == program.Result {
+		return e.copyShared(c, s, p)
+	}
 	if m.Lent {
 		return true, e.copyLent(c, s, p)
 	}
@@ -44,7 +48,7 @@ func (e *Engine) copy(c *Call, s *program.Step, p piece) (done bool, err error) 
 }
 
 // copyLent is the end of copy for a message that is lent.
-func (e *Engine) copyLent(c *Call, s *program.Step, p piece) (err error) {
+func (e *Engine) copyLent(c *Call, s *program.Step, p piece) error {
 	from := s.From[0].Message
 	m := &c.messages[from.ID]
 	if s.To.In == program.Result { // unlike a scratch buffer, it can take all pieces at once
@@ -53,18 +57,48 @@ func (e *Engine) copyLent(c *Call, s *program.Step, p piece) (err error) {
 	}
 
 	q := e.node.Lane(from.Peer, from.Lane)
-	c.place.Tracer.Begin(observe.Fetching, 0, p.size)
-	if m.Data == nil {
-		err = q.ReadLent(c.memory(s.To, p), &m.Fragment, p.off)
-	} else {
-		c.copyLarge(c.memory(s.To, p), m.Data[p.off:][:p.size])
-	}
-	c.place.Tracer.End(observe.Fetching, 0)
-
-	if err != nil {
+	if err := c.fetch(q, &m.Fragment, c.memory(s.To, p), p.off); err != nil {
 		return err
 	}
 	return e.consume(c, from, p)
+}
+
+// copyShared is the end of copy for a loan whose lender copies a part of it.
+func (e *Engine) copyShared(c *Call, s *program.Step, p piece) (done bool, err error) {
+	from := s.From[0].Message
+	m := &c.messages[from.ID]
+	q := e.node.LaneOf(from)
+	dst := c.result[p.chunk.Result:][:p.chunk.Len]
+
+	// A rank with a chunk of its own to copy does that first, and leaves more of the loan to the lender.
+	start, end, claimed := q.Claim(&m.Fragment, dst)
+	for c.hasLocalCopies() {
+		e.copyLocally(c, c.job.MaxChunkLen)
+	}
+	for ; claimed; start, end, claimed = q.Claim(&m.Fragment, dst) {
+		if err := c.fetch(q, &m.Fragment, dst[start:end], start); err != nil {
+			return false, err
+		}
+	}
+
+	if condition, done := q.FinishShare(&m.Fragment); !done {
+		c.blockOn(condition)
+		return false, nil
+	}
+	m.settled = true
+	return true, e.consume(c, from, p)
+}
+
+// fetch fills dst from byte off of the loan f, which has arrived on q.
+func (c *Call) fetch(q *intranode.Lane, f *intranode.Fragment, dst []byte, off int) (err error) {
+	c.place.Tracer.Begin(observe.Fetching, 0, len(dst))
+	if f.Data == nil {
+		err = q.ReadLent(dst, f, off)
+	} else {
+		c.copyLarge(dst, f.Data[off:][:len(dst)])
+	}
+	c.place.Tracer.End(observe.Fetching, 0)
+	return err
 }
 
 // reduce runs the Reduce s on p, and reports whether it has done so.

@@ -205,7 +205,7 @@ func (c *conn) failRequests(op string, err error) {
 	// buffers.
 	c.awaitIO()
 	if c.pipe != nil {
-		c.pipe.CancelSend()
+		c.pipe.Cancel()
 	}
 	if c.err == nil {
 		c.err = c.t.OpError(op, c.peer.Rank, err)

@@ -27,9 +27,9 @@ type Pipe interface {
 	WakeupRequested() bool
 	// ReadSocket consumes the socket's input, including wakeups. Recv may do the same.
 	ReadSocket()
-	// CancelSend abandons the current send. The user may then overwrite its buffer, and the peer will not deliver
-	// a message that contains the new bytes.
-	CancelSend()
+	// Cancel abandons the current send and receive. The user may then overwrite their buffers. The peer will not
+	// deliver a message that contains the new bytes, nor write to the receive buffer.
+	Cancel()
 	// Close reports cause to the peer and releases the pipe. A nil cause simulates a crash.
 	Close(cause error)
 }

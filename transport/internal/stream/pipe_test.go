@@ -81,7 +81,7 @@ func (p *scriptedPipe) ReadSocket() {
 	unix.Read(p.fd, make([]byte, 16))
 }
 
-func (p *scriptedPipe) CancelSend() {}
+func (p *scriptedPipe) Cancel()     {}
 func (p *scriptedPipe) Close(error) {}
 
 // TestNoWakeupIsLost tries every interleaving of a peer's wakeup with the preparations for a sleep, and

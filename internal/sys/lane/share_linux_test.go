@@ -1,0 +1,84 @@
+package lane
+
+import (
+	"bytes"
+	"math/rand/v2"
+	"os"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
+)
+
+// openShare returns a Share for a message of n bytes, within this process.
+func openShare(t *testing.T, n int) (s *Share, b *Borrower, dst, src []byte) {
+	probe := make([]byte, 1)
+	s = &Share{target: iovec{base: uint64(addressOf(probe)), len: 1}}
+	if !s.write([]byte{1}, os.Getpid()) {
+		testenv.Missing(t, "cma", os.ErrPermission)
+	}
+	require.Equal(t, []byte{1}, probe)
+
+	s, b = new(Share), new(Borrower)
+	dst, src = make([]byte, n), pattern(n, n)
+	require.False(t, s.Help(src, os.Getpid()), "before the Share is open")
+	b.Open(s, dst, os.Getpid())
+	return s, b, dst, src
+}
+
+// borrow copies parts until b is done, and returns their number of bytes.
+func borrow(b *Borrower, dst, src []byte) (copied int) {
+	for !b.Done() {
+		if start, end, ok := b.Claim(); ok {
+			copied += copy(dst[start:end], src[start:end])
+		}
+	}
+	return copied
+}
+
+func TestShareMeetsInTheMiddle(t *testing.T) {
+	rng := rand.New(rand.NewPCG(testenv.Seed(t), 0))
+	for range 20 {
+		s, b, dst, src := openShare(t, MinShared+rng.IntN(4<<20))
+		require.True(t, s.Help(src, os.Getpid()))
+
+		var lender sync.WaitGroup
+		lender.Go(func() {
+			for s.Help(src, os.Getpid()) {
+				continue
+			}
+		})
+		copied := borrow(b, dst, src)
+		assert.True(t, bytes.Equal(src, dst))
+		assert.Less(t, copied, len(src))
+		lender.Wait()
+	}
+}
+
+func TestLenderGivesBackWhatItCannotWrite(t *testing.T) {
+	const noProcess = 1 << 30
+	s, b, dst, src := openShare(t, MinShared)
+	assert.True(t, s.Help(src, noProcess))
+	assert.False(t, s.Help(src, os.Getpid()), "after a failure")
+
+	assert.Equal(t, len(src), borrow(b, dst, src))
+	assert.True(t, bytes.Equal(src, dst))
+}
+
+// The lender does not look at the guard, so this is what happens to one that was stopped just before its system call.
+func TestRevokedShareIsNotWritten(t *testing.T) {
+	s, b, dst, src := openShare(t, MinShared)
+	require.True(t, b.Revoke(time.Hour))
+	assert.True(t, s.Help(src, os.Getpid()))
+	assert.True(t, bytes.Equal(make([]byte, len(dst)), dst))
+}
+
+func TestRevokeDoesNotWaitForThreadThatHasExited(t *testing.T) {
+	s, b, _, _ := openShare(t, MinShared)
+	s.thread = 1 << 30
+	assert.True(t, b.Revoke(time.Hour))
+}
