@@ -88,7 +88,6 @@ func (p *pipe) help(b []byte) bool {
 // makeOffer returns an offer for b, or false if b should be sent in pieces.
 func (p *pipe) makeOffer(b []byte) (lane.Loan, bool) {
 	o := lane.Loan{Length: uint32(len(b)), State: offerOpen}
-	o.Share.Offered = p.mayShare(len(b))
 	m := mem.Bytes(b)
 
 	// The receiver can map a buffer that lies in the arena.
@@ -106,7 +105,9 @@ func (p *pipe) makeOffer(b []byte) (lane.Loan, bool) {
 		}
 	}
 
-	// Any other buffer needs CMA.
+	// Any other buffer needs CMA. Only then does this end offer to copy a part, because its system call takes longer than
+	// the receiver needs to copy the same part from a mapping.
+	o.Share.Offered = p.mayShare(len(b))
 	o.Address = extension.Address{Offset: uint64(m.Address())}
 	return o, atomic.LoadUint32(&p.peer.noCMA) == 0 && p.prefersCMA(len(b))
 }

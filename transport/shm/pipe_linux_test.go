@@ -171,6 +171,16 @@ func TestPipeRevokeDuringTransfer(t *testing.T) {
 	transfer(t, from, to, dst, src[1:]) // a new one, whose contents differ from what is in dst
 }
 
+func TestPipeSharesOnlyUnmappedMessages(t *testing.T) {
+	from, _ := pipePair(t)
+	from.t.SetHost(transport.Host{Ranks: 2, CPUs: 2})
+
+	offer, _ := from.makeOffer(make([]byte, offerStep))
+	assert.True(t, offer.Share.Offered, "a slice")
+	offer, _ = from.makeOffer(randomAllocation(t, offerStep).memory.Bytes())
+	assert.False(t, offer.Share.Offered, "a buffer in the arena")
+}
+
 func TestPipeUnmapsFreedSegments(t *testing.T) {
 	from, to := pipePair(t)
 	for range 3 {
