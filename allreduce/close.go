@@ -130,7 +130,7 @@ func (g *Group) noteMismatch(err error) error {
 // ranks only if they may be waiting for one of these operations.
 func (g *Group) interruptForClose() {
 	cause := g.health.Blame(g.rank, ErrClosed)
-	if g.log.Running() != 0 || g.queue.busy.Load() || g.p2p.Busy() {
+	if g.log.Running() != 0 || g.queue.isBusy() || g.p2p.Busy() {
 		g.health.Publish(cause)
 	} else {
 		g.conns.Interrupt(cause) // in case an operation is about to start

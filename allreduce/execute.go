@@ -67,7 +67,7 @@ func (g *Group) do(ctx context.Context, r *Request) error {
 	// A free lock does not prove that the group is idle: started collectives may be queued without
 	// anyone running them yet, and they must go first.
 	if g.mu.TryLock() {
-		if !g.queue.busy.Load() {
+		if g.inFlight.len == 0 && g.queue.unclaimed.Load() == 0 {
 			defer g.mu.Unlock()
 			if b := g.repeated(r); b != nil {
 				return g.noteResult(g.runCollective(ctx, r, b))

@@ -23,7 +23,6 @@ type inFlight struct {
 	first         int                            // index in calls
 	accepted, len int
 	span          addressRange // contains the buffers of the accepted calls
-	polled        bool         // a caller that waits for something else is completing calls; see Group.pollStarted
 	hasBindings   bool         // some call may still hold a binding; see forget
 }
 
@@ -31,36 +30,50 @@ type inFlight struct {
 type inFlightCall struct {
 	work    *Work // guarded by the queue's lock
 	ctx     context.Context
-	request *Request
-	bound   *boundCall // own, or that of a persistent request
-	own     boundCall
+	request *Request // nil if the call was accepted in Start
+
+	// These fields are set when the call is offered.
+	dst, src mem.Memory
+	bound    *boundCall // own, or that of a persistent request
+	own      boundCall
 }
 
 // at returns the call that follows the first one by i.
 func (f *inFlight) at(i int) *inFlightCall { return f.calls[uint(f.first+i)%job.MaxInFlight] }
 
-// claim extends f over the collectives of q that may overlap. The caller holds the lock of q.
-func (f *inFlight) claim(q *queue) {
-	next := q.head
-	if f.len > 0 {
-		next = f.at(f.len - 1).work.collective.next
+// nextSlot returns the place for another call. f must not be full.
+func (f *inFlight) nextSlot() *inFlightCall {
+	slot := &f.calls[uint(f.first+f.len)%job.MaxInFlight]
+	if *slot == nil {
+		*slot = new(inFlightCall)
 	}
+	return *slot
+}
 
+// lastWork returns the work of the last call, or nil. The caller holds the queue's lock.
+func (f *inFlight) lastWork() *Work {
+	if f.len == 0 {
+		return nil
+	}
+	return f.at(f.len - 1).work
+}
+
+// claim extends f over the collectives of q that may overlap, and reports whether it could take another one if that
+// were queued. The caller holds the lock of q.
+func (f *inFlight) claim(q *queue) (hasRoom bool) {
+	next := *q.linkAfter(f.lastWork())
 	for next != nil && f.len < len(f.calls) && next.collective.request.mayOverlap() {
-		if f.at(f.len) == nil {
-			f.calls[(f.first+f.len)%len(f.calls)] = new(inFlightCall)
-		}
-		c := f.at(f.len)
+		c := f.nextSlot()
 		c.work = next
 		c.ctx = next.op.Context()
 		c.request = next.collective.request
 
 		f.len++
+		q.claimed++
+		q.unclaimed.Add(-1)
 		next = next.collective.next
 	}
-
-	q.claimed = f.len
-	q.hasRoomInFlight = next == nil && f.len < len(f.calls)
+	return next == nil && f.len < len(f.calls)
 }
 
 // mayOverlap reports whether r may run together with other collectives. That requires a valid collective on
@@ -72,14 +85,19 @@ func (r *Request) mayOverlap() bool {
 	return isPlain && isOpen && !r.usesDevice() && !planner.IsUserOp(r.Op)
 }
 
-// pop removes the first call.
-func (f *inFlight) pop() {
-	c := f.at(0)
+// clear drops the references of c to its run.
+func (c *inFlightCall) clear() {
 	c.work = nil
 	c.ctx = nil
 	c.request = nil
+	c.dst = mem.Memory{}
+	c.src = mem.Memory{}
 	c.bound = nil
+}
 
+// pop removes the first call.
+func (f *inFlight) pop() {
+	f.at(0).clear()
 	f.accepted = max(f.accepted-1, 0)
 	f.len--
 	f.first = (f.first + 1) % len(f.calls)
@@ -104,7 +122,7 @@ func (f *inFlight) forget() {
 // contains reports whether address is in a buffer of an accepted call.
 func (f *inFlight) contains(address uintptr) bool {
 	for i := range f.accepted {
-		if f.at(i).request.contains(address) {
+		if c := f.at(i); containsAddress(c.dst, address) || containsAddress(c.src, address) {
 			return true
 		}
 	}
@@ -119,9 +137,10 @@ func (f *inFlight) conflicts(r *Request) bool {
 	}
 
 	for i := range f.accepted {
-		earlier := f.at(i).request
-		sharesMemory := mem.Overlap(r.Dst, earlier.Dst) || mem.Overlap(r.Dst, earlier.Src) || mem.Overlap(r.Src, earlier.Dst)
-		if sharesMemory || r == earlier { // the runs of a persistent request share their job
+		earlier := f.at(i)
+		sharesMemory := mem.Overlap(r.Dst, earlier.dst) || mem.Overlap(r.Dst, earlier.src) || mem.Overlap(r.Src, earlier.dst)
+		sharesJob := r.persistent != nil && r.persistent.bound == earlier.bound
+		if sharesMemory || sharesJob {
 			return true
 		}
 	}
@@ -143,35 +162,51 @@ func (a *addressRange) add(m mem.Memory) {
 	}
 }
 
-// runInFlight runs the first call in flight, and the following ones as long as they need not wait. It returns how
-// many it has run. All but the last have succeeded.
+// runInFlight runs the first call in flight, and completes the following ones that are done. It returns their total
+// number. If it returns an error, that number is 1.
 func (g *Group) runInFlight() (ran int, err error) {
 	f := &g.inFlight
 	first := f.at(0)
-	polled := f.polled
-	f.polled = false
-	if g.health.Err() == nil && !polled && f.accepted < f.len {
-		if err := g.offerClaimed(g.log.Begun() + 1); err != nil {
+	if f.accepted < f.len && g.health.Err() == nil {
+		if err := g.offerClaimed(); err != nil {
 			_ = g.fail(first.ctx, err) // the calls then fail in their turn
 		}
 	}
 
-	if f.accepted == 0 {
-		defer f.pop()
-		return 1, g.dispatch(first.ctx, first.request)
+	if f.accepted > 0 {
+		err = g.runAccepted(first)
+	} else if err = g.health.Err(); err == nil { // in a failed group, first may lack a request; see abandonInFlight
+		err = g.dispatch(first.ctx, first.request)
 	}
+	f.pop()
+	if err != nil {
+		return 1, err
+	}
+	return 1 + g.finishDone(), nil
+}
 
-	// The calls that this loop completes are removed from the queue only after it returns. Meanwhile, the queue
-	// and inFlight begin with different calls, so offerQueued must not run. It cannot: only the runner's progress
-	// loop calls offerQueued, and a call for which NextIsReady is true skips that loop.
-	for {
-		err = g.runAccepted(f.at(0), polled)
-		f.pop()
-		ran++
-		if err != nil || !g.conns.Runner.NextIsReady() {
-			return ran, err
+// finishDone completes the leading calls in flight that are done, and returns their number. It never blocks, and
+// leaves any failure to runInFlight. The caller holds g.mu, and must remove the calls from the queue before anything
+// claims further ones.
+func (g *Group) finishDone() (finished int) {
+	f := &g.inFlight
+	for ; f.accepted > 0; finished++ {
+		c := f.at(0)
+		if c.ctx.Err() != nil || g.health.Err() != nil || !g.conns.Runner.TryFinish(c.ctx) {
+			break
 		}
+
+		entry := &c.bound.compiled.Entry
+		if !g.log.BeginPlain(entry) {
+			g.log.Begin(c.ctx, entry, false)
+		}
+		g.buffers.End(&c.bound.binding)
+		g.log.End(entry, nil)
+
+		c.releaseUnlessKept()
+		f.pop()
 	}
+	return finished
 }
 
 func (c *inFlightCall) releaseUnlessKept() {
@@ -180,9 +215,8 @@ func (c *inFlightCall) releaseUnlessKept() {
 	}
 }
 
-// runAccepted completes c, which is the first call in flight. If polled is set, c is done and succeeds even if its
-// context has ended, because aborting the group would hold up a caller that is waiting for something else.
-func (g *Group) runAccepted(c *inFlightCall, polled bool) error {
+// runAccepted completes c, which is the first call in flight.
+func (g *Group) runAccepted(c *inFlightCall) error {
 	defer c.releaseUnlessKept()
 	defer g.buffers.End(&c.bound.binding) // in case the call never runs
 
@@ -190,11 +224,7 @@ func (g *Group) runAccepted(c *inFlightCall, polled bool) error {
 		_ = g.fail(c.ctx, err) // the transport and the local peers may still be using the buffers
 		return err
 	}
-	ctx := c.ctx
-	if polled && ctx.Err() != nil {
-		ctx = context.WithoutCancel(ctx)
-	}
-	return g.runCollective(ctx, c.request, c.bound)
+	return g.runCollective(c.ctx, &Request{Dst: c.dst, Src: c.src}, c.bound)
 }
 
 // offerQueued offers the collectives that have been queued since the running one began. The runner calls it.
@@ -204,72 +234,81 @@ func (g *Group) offerQueued() error {
 	}
 
 	g.queue.Lock()
-	g.inFlight.claim(&g.queue)
+	g.queue.hasRoomInFlight = g.inFlight.claim(&g.queue)
 	g.queue.Unlock()
-	return g.offerClaimed(g.log.Begun())
+	return g.offerClaimed()
 }
 
-// offerClaimed offers the claimed calls to the runner in order, as far as possible. firstSeq is the sequence
-// number of the first call in flight. An error must abort the group.
-func (g *Group) offerClaimed(firstSeq uint64) error {
-	f := &g.inFlight
-	if f.accepted == 0 {
-		f.span = addressRange{start: ^uintptr(0)}
-	}
-
-	for f.accepted < f.len {
+// offerClaimed offers the claimed calls to the runner in order, as far as possible. An error must abort the group.
+func (g *Group) offerClaimed() error {
+	for f := &g.inFlight; f.accepted < f.len; {
 		c := f.at(f.accepted)
-		if c.ctx.Err() != nil || f.conflicts(c.request) {
-			return nil
-		}
-
-		accepted, err := g.offer(c, firstSeq+uint64(f.accepted))
-		if accepted {
-			f.accepted++
-			f.span.add(c.request.Dst)
-			f.span.add(c.request.Src)
-		}
-		if !accepted || err != nil {
+		if accepted, err := g.offer(c, c.request); !accepted || err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// offer passes c to the runner as collective seq, and reports whether the runner accepted it. An invalid request is
-// not accepted; dispatch reports its error later.
-func (g *Group) offer(c *inFlightCall, seq uint64) (accepted bool, err error) {
-	c.bound = &c.own
-	if p := c.request.persistent; p != nil {
-		c.bound = p.bound
-	} else if g.selectCall(c.bound, c.request) != nil {
+// offer passes r to the runner as c, the call after the accepted ones, and reports whether the runner accepted it. An
+// invalid request is not accepted, and the caller reports its error later.
+func (g *Group) offer(c *inFlightCall, r *Request) (accepted bool, err error) {
+	f := &g.inFlight
+	if f.accepted == 0 {
+		f.span = addressRange{start: ^uintptr(0)}
+	} else if f.conflicts(r) {
+		return false, nil
+	}
+	if c.ctx.Err() != nil || !g.bindInFlight(c, r) {
 		return false, nil
 	}
 
 	j := &c.bound.compiled.Job
-	binding := &c.bound.binding
-	if !g.conns.Runner.CanOverlap(j) {
-		return false, nil
-	}
-	if !g.buffers.Valid(binding) && g.bind(c.bound, c.request) != nil {
-		return false, nil
-	}
-	g.inFlight.hasBindings = true
-
+	seq := g.log.Completed() + 1 + uint64(f.accepted)
 	j.SetSeq(seq)
-	if g.buffers.Begin(binding) == nil {
+	if g.buffers.Begin(&c.bound.binding) == nil {
 		accepted, err = g.conns.Runner.Start(j)
 	}
 	if !accepted {
-		g.buffers.End(binding)
+		g.buffers.End(&c.bound.binding)
 		c.releaseUnlessKept()
 		return false, err
 	}
+
+	// The job, unlike a request that has not been validated, lacks a buffer that this rank ignores.
+	if j.ResultLen > 0 {
+		c.dst = r.Dst
+		f.span.add(c.dst)
+	}
+	if j.SourceLen > 0 {
+		c.src = r.Src
+		f.span.add(c.src)
+	}
+	f.accepted++
 
 	if g.queue.hasRemoteRanks || g.log.Observed() { // within a host, announcing would be a measurable part of the call
 		g.log.Announce(seq, &c.bound.compiled.Entry)
 	}
 	return true, err
+}
+
+// bindInFlight sets c.bound for r, and reports whether r is valid and can overlap with other calls.
+func (g *Group) bindInFlight(c *inFlightCall, r *Request) bool {
+	c.bound = &c.own
+	if p := r.persistent; p != nil {
+		c.bound = p.bound
+	} else if g.selectCall(c.bound, r) != nil {
+		return false
+	}
+
+	if !g.conns.Runner.CanOverlap(&c.bound.compiled.Job) {
+		return false
+	}
+	if !g.buffers.Valid(&c.bound.binding) && g.bind(c.bound, r) != nil {
+		return false
+	}
+	g.inFlight.hasBindings = true
+	return true
 }
 
 // abandonInFlight releases the buffers of the calls in flight, after the runner has been closed. The calls then fail

@@ -4,66 +4,172 @@ import (
 	"context"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/progress"
+	"github.com/ringo-ccl/ringo/internal/engine/job"
 )
 
 // The functions in this file advance started collectives on a goroutine that must not block in them: one that is in
-// Start, or is waiting for something else. Package progress has the rules.
+// Start, or is waiting for something else. Package progress has the rules. A small collective usually needs nothing else:
+//
+//	Start  launch         offers it to the runner, sends its messages, and only then creates its Work
+//	Wait   tryComplete    polls for the peers' messages, records the call and completes the Work
+//
+// They hold g.mu while they use the runner, and take the queue's lock only to add or complete a Work.
 
-// sendStarted offers the collective that has just been queued to the runner, and sends what it can. The caller holds the
-// queue's lock, and no collective is running.
-func (g *Group) sendStarted() {
-	// A long collective is left for Wait, where it runs faster than among the calls in flight.
-	q := &g.queue
-	if r := q.tail.collective.request; max(r.Dst.Len(), r.Src.Len()) > maxSentAtStart || g.conns.Runner == nil || !g.mu.TryLock() {
-		return
+// maxSentAtStart is the size in bytes of the largest buffer of a collective that begins in Start. A longer one is left
+// for Wait, where it runs faster than among the calls in flight.
+const maxSentAtStart = 32 << 10
+
+// launch begins the collective r and sends what it can. It returns nil, and has no effect on the peers, if r has to wait
+// for its turn or is invalid.
+func (g *Group) launch(ctx context.Context, r *Request) *Work {
+	if max(r.Dst.Len(), r.Src.Len()) > maxSentAtStart || !r.mayOverlap() || !g.mu.TryLock() {
+		return nil
 	}
 	defer g.mu.Unlock()
 
-	before := g.inFlight.accepted
-	if g.offerStarted() && g.inFlight.accepted > before && !g.conns.Runner.Send(context.Background()) {
-		q.startWorker() // which reports the error
+	f := &g.inFlight
+	isNext := f.accepted == f.len && g.queue.unclaimed.Load() == 0
+	if !isNext || f.len == job.MaxInFlight || g.health.Err() != nil {
+		return nil
 	}
+
+	c := f.nextSlot()
+	c.ctx = ctx
+	accepted, err := g.offer(c, r)
+	if !accepted { // if err is not nil, the next offer gets it again
+		c.clear()
+		return nil
+	}
+
+	runner := g.conns.Runner
+	if err != nil {
+		runner.Abort(err)
+	}
+	if g.log.Observed() {
+		g.log.MarkAhead(g.log.Completed() + uint64(f.accepted))
+	}
+	ok := err == nil && runner.Send(ctx)
+
+	// The peers' messages are on their way meanwhile.
+	w := g.newWork(r)
+	g.addLaunched(w, c, r.persistent, ok)
+	return w
 }
 
-// maxSentAtStart is the size in bytes of the largest buffer of a collective that begins in Start.
-const maxSentAtStart = 32 << 10
+// addLaunched begins w as the run of c, which the runner has just accepted. p is the persistent request of c, or nil.
+// If ok is false, the runner has an error to report. The caller holds g.mu.
+func (g *Group) addLaunched(w *Work, c *inFlightCall, p *prepared, ok bool) {
+	var resources progress.Resources
+	if p != nil {
+		resources.Runs = &p.runs
+	} else if c.bound.binding.HasEntry() {
+		used := Request{Collective: Collective(c.bound.compiled.Call.Collective), Dst: c.dst, Src: c.src}
+		resources = used.resources()
+	}
+	ctxDone := c.ctx.Done()
 
-// offerStarted offers the queued collectives to the runner, and reports whether the group is healthy. The caller holds g.mu
-// and the queue's lock.
-func (g *Group) offerStarted() bool {
-	if g.health.Err() != nil {
-		return false
+	w.collective.g = g
+	w.collective.firstAwaited = g.log.Completed() + 1
+	w.collective.beganInTime = true
+
+	q := &g.queue
+	q.Lock()
+	defer q.Unlock()
+
+	// Another goroutine may have queued a collective since launch looked. That one has to follow w.
+	f := &g.inFlight
+	q.Begin(c.ctx, &w.op, &w.collective, resources)
+	q.insertAfter(f.lastWork(), w)
+	c.work = w
+	f.len++
+	q.claimed++
+
+	q.WatchContext(&w.op, ctxDone)
+	if !ok {
+		q.startWorker()
+	}
+	q.ensureDriver()
+}
+
+// eagerPolls is the number of times that tryComplete polls. They take a few times as long as a message in shared memory.
+const eagerPolls = 16
+
+// tryComplete completes w, a collective within a host, if its messages arrive very soon. That takes fewer steps than
+// running the queue.
+func (g *Group) tryComplete(w *Work) {
+	q := &g.queue
+	if q.hasRemoteRanks || !g.mu.TryLock() {
+		return
 	}
 
-	g.inFlight.claim(&g.queue)
-	g.queue.hasRoomInFlight = false // nothing is running that enqueue could interrupt
-	err := g.offerClaimed(g.log.Begun() + 1)
-	if err != nil {
+	polls := eagerPolls
+	if g.conns.Host.Oversubscribed() { // the peer may be waiting for this CPU
+		polls = 1
+	}
+	finished := 0
+	for ; polls > 0 && finished == 0 && g.pollShort(w); polls-- {
+		finished = g.finishDone()
+	}
+	if finished == 0 {
+		g.mu.Unlock()
+		return
+	}
+
+	q.Lock()
+	q.removeFinished(finished)
+	g.mu.Unlock() // first, so that a caller that sees the completion finds the group idle
+	q.Unlock()
+}
+
+// pollShort polls the calls in flight if w is incomplete and the first of them is short. It reports whether it has done
+// so without an error. A longer call is left to runNext, which records its time. The caller holds g.mu.
+func (g *Group) pollShort(w *Work) bool {
+	f := &g.inFlight
+	if f.accepted == 0 || w.op.Complete() || !f.at(0).bound.compiled.Job.Method.Short {
+		return false
+	}
+	return g.conns.Runner.Poll(f.at(0).ctx)
+}
+
+// Poll implements [progress.Scheduler].
+func (q *queue) Poll(bool) (needsDriver bool) {
+	g := q.g
+	switch {
+	case q.head == nil:
+		q.HaveDriver()
+		return false
+	case q.head.collective.origin != fromStart || g.health.Err() != nil:
+		return true
+	case !g.mu.TryLock(): // its holder releases it soon, or hands the queue off before it blocks
+		return false
+	}
+	defer g.mu.Unlock()
+
+	g.inFlight.claim(q)
+	finished, ok := g.pollInFlight()
+	if finished > 0 {
+		q.removeFinished(finished)
+	}
+	return !ok
+}
+
+// pollInFlight advances the calls in flight for a caller that waits for something else, and returns the number of those
+// that have completed. ok is false if the first one needs a goroutine that may block. The caller holds g.mu, and the
+// queue's lock, which is released meanwhile.
+func (g *Group) pollInFlight() (finished int, ok bool) {
+	g.queue.Unlock()
+	defer g.queue.Lock()
+
+	if err := g.offerClaimed(); err != nil {
 		g.conns.Runner.Abort(err)
 	}
-	return err == nil
-}
-
-// pollStarted advances the queued collectives, and completes those that are done. It reports false if the first one needs a
-// goroutine that may block. The caller holds the queue's lock, which may be released meanwhile.
-func (g *Group) pollStarted() bool {
-	q := &g.queue
-	if q.head.collective.origin != fromStart || g.conns.Runner == nil || !g.mu.TryLock() {
-		return false
+	if !g.conns.Runner.Poll(context.Background()) {
+		return 0, false
 	}
 
-	ok := g.offerStarted() && g.conns.Runner.Poll(context.Background())
-	if !ok || !g.conns.Runner.NextIsReady() {
-		g.mu.Unlock()
-		return ok
-	}
-
-	g.inFlight.polled = true
-	head := q.head
-	q.Unlock()
-	defer q.Lock()
-	g.runNext(head, nil) // releases g.mu
-	return true
+	g.log.SetOnWorker(true) // the calls have not held up the program
+	defer g.log.SetOnWorker(false)
+	return g.finishDone(), true
 }
 
 // pollUntilComplete advances all started work for a limited time, and reports whether w has completed. It is for a caller

@@ -61,6 +61,67 @@ func TestProgramsNeedNoHandoffTimer(t *testing.T) {
 	}
 }
 
+// TestStartSends lets rank 1 complete an AllReduce while rank 0 makes no call, and has no timer to hand off its work.
+func TestStartSends(t *testing.T) {
+	for name, driver := range sorted(drivers()) {
+		t.Run(name, func(t *testing.T) {
+			c := using(driver())
+			testhook.SetHandoffDelay(&c, time.Hour)
+			completed := make(chan struct{})
+
+			requireNoErrors(t, runGroup(t, 2, c, func(ctx context.Context, g *allreduce.Group) error {
+				x := []byte{1}
+				sum := allreduce.AllReduceRequest(x, x, reduce.Sum)
+				if err := g.Do(ctx, sum); err != nil { // opens the connection
+					return err
+				}
+				if g.Rank() == 1 {
+					defer close(completed)
+					return errors.Join(g.Do(ctx, sum), comparison(x, []byte{4})())
+				}
+
+				w, err := g.Start(ctx, sum)
+				if err != nil {
+					return err
+				}
+				<-completed
+				return errors.Join(w.Wait(ctx), comparison(x, []byte{4})())
+			}))
+		})
+	}
+}
+
+// TestPollCompletesStartedWork lets rank 0 complete an AllReduce in TryProbe, after its peer's data has arrived. A
+// background goroutine could not have completed it by the time that TryProbe returns, unless by chance.
+func TestPollCompletesStartedWork(t *testing.T) {
+	c := using(inproc.NewNetwork(inproc.Config{}))
+	testhook.SetHandoffDelay(&c, time.Hour)
+	completed := make(chan struct{})
+	checked := make(chan struct{})
+
+	requireNoErrors(t, runGroup(t, 2, c, func(ctx context.Context, g *allreduce.Group) error {
+		x := []byte{1}
+		sum := allreduce.AllReduceRequest(x, x, reduce.Sum)
+		if g.Rank() == 1 {
+			err := g.Do(ctx, sum)
+			close(completed)
+			<-checked
+			return err
+		}
+		defer close(checked)
+
+		w, err := g.Start(ctx, sum)
+		if err != nil {
+			return err
+		}
+		<-completed
+		if _, _, err := g.TryProbe(0, 0); err != nil {
+			return err
+		}
+		return errors.Join(comparison(x, []byte{2})(), w.Wait(ctx))
+	}))
+}
+
 // The groups of an interleaving are copies of the world. The last one only has the barriers around the program.
 const (
 	interleavedGroups = 3

@@ -21,15 +21,16 @@ import (
 //	           |                                    ^
 //	           +------------- failQueued -----------+
 //
-// The collectives that follow the first one may make progress with it; see inFlight.
+// The collectives that follow the first one may make progress with it; see inFlight. A small collective usually
+// begins and completes without runNext; see poll.go.
 //
 // A goroutine that needs both locks takes Group.mu first, and then the queue's own lock, which is in the
 // Tracker.
 type queue struct {
-	g     *Group
-	drain func()         // Group.drainQueue, stored so that starting it does not allocate
-	busy  atomic.Bool    // head is not nil
-	tasks sync.WaitGroup // the worker, and the goroutines that abort the group for an expired context
+	g         *Group
+	drain     func()         // Group.drainQueue, stored so that starting it does not allocate
+	unclaimed atomic.Int32   // number of collectives that are not in Group.inFlight; changed under the lock
+	tasks     sync.WaitGroup // the worker, and the goroutines that abort the group for an expired context
 
 	hasRemoteRanks bool // constant; see pipeline.Runner.HasRemoteRanks
 
@@ -48,7 +49,7 @@ type queue struct {
 // A queuedCollective is the queue's part of a Work.
 type queuedCollective struct {
 	g       *Group
-	request *Request // until completion
+	request *Request // until completion; nil after Group.launch
 	next    *Work
 	watch   record.Watch // of Work.Done
 
@@ -101,15 +102,13 @@ func (g *Group) enqueue(ctx context.Context, w *Work, r *Request, from origin) {
 		origin:       from,
 	}
 	q.Begin(ctx, &w.op, &w.collective, resources)
-	q.push(w)
+	q.insertAfter(q.tail, w)
+	q.unclaimed.Add(1)
 	switch {
 	case q.closed:
 		q.remove(w, g.health.Err())
 	case max(r.Dst.Len(), r.Src.Len()) >= largeRequest:
 		q.startWorker()
-	case from == fromStart && !q.running && !q.workerActive:
-		g.sendStarted()
-		q.ensureDriver()
 	default:
 		q.ensureDriver()
 	}
@@ -191,6 +190,13 @@ func (g *Group) doQueued(ctx context.Context, r *Request) error {
 // awaitCollective reports whether w completed before ctx was done. Where possible it runs the queue on
 // the calling goroutine, because waking another one takes longer than a small collective.
 func (g *Group) awaitCollective(ctx context.Context, w *Work) bool {
+	if !w.op.Complete() {
+		g.tryComplete(w)
+	}
+	if w.op.Complete() {
+		return true
+	}
+
 	ctxDone := ctx.Done()
 	for !w.op.Complete() && g.mu.TryLock() {
 		if ran := g.runNext(w, ctxDone); !ran { // releases g.mu
@@ -315,7 +321,7 @@ func (g *Group) dispatchHead() (completed int, err error) {
 	// would in an idle group, or timing would decide which buffers stay bound.
 	expectsMore := q.hasRemoteRanks && q.head.collective.origin == fromStart
 	if expectsMore || q.head != q.tail {
-		g.inFlight.claim(q)
+		q.hasRoomInFlight = g.inFlight.claim(q)
 	}
 
 	q.running = true
@@ -324,7 +330,6 @@ func (g *Group) dispatchHead() (completed int, err error) {
 		q.Lock()
 		q.running = false
 		q.hasRoomInFlight = false
-		q.claimed = g.inFlight.len
 	}()
 
 	if g.inFlight.len > 0 {
@@ -395,9 +400,6 @@ func (q *queue) ensureDriver() {
 	}
 }
 
-// Poll implements [progress.Scheduler].
-func (q *queue) Poll(bool) (needsDriver bool) { return q.head != nil && !q.g.pollStarted() }
-
 // DriveInBackground implements [progress.Scheduler].
 func (q *queue) DriveInBackground() { q.startWorker() }
 
@@ -408,15 +410,40 @@ func (q *queue) TakeCallerProgress() bool {
 	return advanced
 }
 
-// push appends w. The caller holds the lock.
-func (q *queue) push(w *Work) {
-	if q.head == nil {
-		q.head = w
-		q.busy.Store(true)
-	} else {
-		q.tail.collective.next = w
+// linkAfter returns the pointer to the collective that follows w, or to the first one if w is nil. The caller holds the lock.
+func (q *queue) linkAfter(w *Work) **Work {
+	if w == nil {
+		return &q.head
 	}
-	q.tail = w
+	return &w.collective.next
+}
+
+// insertAfter links w behind previous, or in the first place if that is nil. The caller holds the lock.
+func (q *queue) insertAfter(previous, w *Work) {
+	link := q.linkAfter(previous)
+	w.collective.next = *link
+	*link = w
+	if q.tail == previous {
+		q.tail = w
+	}
+}
+
+// removeFinished completes the first n collectives, which have succeeded without a driver. The caller holds the lock.
+func (q *queue) removeFinished(n int) {
+	q.advanced = true
+	for range n {
+		q.remove(q.head, nil)
+	}
+	if q.head == nil {
+		q.HaveDriver()
+	}
+}
+
+// isBusy reports whether any collective is queued or running.
+func (q *queue) isBusy() bool {
+	q.Lock()
+	defer q.Unlock()
+	return q.head != nil
 }
 
 // remove unlinks w and completes it with err. The caller holds the lock.
@@ -431,14 +458,16 @@ func (q *queue) remove(w *Work, err error) {
 	if q.tail == w {
 		q.tail = previous
 	}
-	if q.head == nil {
-		q.busy.Store(false)
+	if previous == nil && q.claimed > 0 { // the claimed ones come first, and complete in order
+		q.claimed--
+	} else {
+		q.unclaimed.Add(-1)
 	}
 	if w.op.GaveUp != 0 {
 		w.collective.g.health.SetGaveUp(q.latestGaveUp())
 	}
 
-	if request := w.collective.request; request.persistent == nil && len(q.spare) < maxSpareRequests {
+	if request := w.collective.request; request != nil && request.persistent == nil && len(q.spare) < maxSpareRequests {
 		*request = Request{}
 		q.spare = append(q.spare, request)
 	}

@@ -63,6 +63,24 @@ func (g *Group) start(ctx context.Context, r *Request) (*Work, error) {
 		return nil, err
 	}
 
+	w := g.launch(ctx, r)
+	if w == nil {
+		var err error
+		if w, err = g.submit(ctx, r); err != nil {
+			return nil, g.noteResult(err)
+		}
+	} else if g.hooks != nil {
+		g.hooks.Queued()
+	}
+
+	if p := r.persistent; p != nil {
+		p.spare.Store(w)
+	}
+	return w, nil
+}
+
+// submit validates r and hands it to its scheduler.
+func (g *Group) submit(ctx context.Context, r *Request) (*Work, error) {
 	var messages []p2p.Message
 	var err error
 	if r.isP2P() {
@@ -71,7 +89,7 @@ func (g *Group) start(ctx context.Context, r *Request) (*Work, error) {
 		err = g.validateRequest(r)
 	}
 	if err != nil {
-		return nil, g.noteResult(err)
+		return nil, err
 	}
 
 	w := g.newWork(r)
@@ -80,10 +98,6 @@ func (g *Group) start(ctx context.Context, r *Request) (*Work, error) {
 		g.p2p.Start(ctx, w.transfer, &w.op, messages, r.resources())
 	} else {
 		g.enqueue(ctx, w, r, fromStart)
-	}
-
-	if p := r.persistent; p != nil {
-		p.spare.Store(w)
 	}
 	return w, nil
 }

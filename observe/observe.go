@@ -161,8 +161,8 @@ type Operation struct {
 	Call  string `json:"call,omitempty"`
 	Start Time   `json:"start,omitempty"`
 	End   Time   `json:"end,omitempty"` // 0 while the operation runs
-	// A started collective can move data while earlier ones are still running, but its Start is only when its
-	// own turn comes. Ahead is the time for which it was already in flight before Start. Within a host, Ahead is
+	// A started collective can move data in Start, or while earlier ones are still running, but its Start is only
+	// when its own turn comes. Ahead is the time for which it was already in flight before Start. Within a host, Ahead is
 	// recorded only if the group has an Observer.
 	Ahead time.Duration `json:"ahead,omitempty"`
 	// Withdrawn is set if a receive or probe has ended with allreduce.ErrWithdrawn. It has then neither

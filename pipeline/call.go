@@ -111,12 +111,6 @@ func (c *call) done() bool {
 	return c.steps.Done()
 }
 
-// ready reports whether c is done, and finish would not block.
-func (c *call) ready() bool {
-	awaitsRelease := c.isFlow && c.loop.hasLocalFlow() && !c.loop.local.Released()
-	return c.err == nil && c.done() && !awaitsRelease
-}
-
 // finish completes the result of c.
 func (c *call) finish(ctx context.Context) error {
 	if c.isFlow {

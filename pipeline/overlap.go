@@ -31,7 +31,7 @@ const maxTrafficAhead = 16 << 20
 // the jobs in flight leave too little memory or queue space for j. j must have host buffers and satisfy
 // [Runner.CanOverlap]. Start never blocks, and does not access the buffers.
 //
-// The caller must pass all started jobs to Run, in the order in which it started them, before it runs any other
+// The caller must pass all started jobs to Run or TryFinish, in the order in which it started them, before it runs any other
 // job. No started job may write memory that another one uses. After an error, the caller must clean up as after
 // an error of Run.
 func (r *Runner) Start(j *job.Job) (started bool, err error) {
@@ -42,6 +42,11 @@ func (r *Runner) Start(j *job.Job) (started bool, err error) {
 	c, err := r.prepareCall(j)
 	if err != nil || !r.hasRoom(c) {
 		return false, err
+	}
+
+	if j.Method.Short { // it needs no scratch memory
+		q.push(c)
+		return true, r.steps.Start(&c.steps, nil)
 	}
 
 	// The oldest job takes only its outbox from q.scratch. Its other scratch memory is that of a blocking job.
@@ -85,13 +90,37 @@ func (r *Runner) Poll(ctx context.Context) (ok bool) {
 	}
 
 	defer r.abortOnPanic(debug.SetPanicOnFault(true), &ok)
+	if q.at(0).job.Method.Short {
+		return r.advanceScripts(ctx)
+	}
 	return r.advance(ctx)
+}
+
+// advanceScripts advances the leading short jobs, up to the first that has to wait. The later ones take their turns on the
+// lanes after that one, and have sent what they can.
+func (r *Runner) advanceScripts(ctx context.Context) (ok bool) {
+	q := &r.queue
+	for i := range q.len {
+		c := q.at(i)
+		if !c.job.Method.Short {
+			break
+		}
+		if _, err := r.steps.Advance(ctx, &c.steps); err != nil {
+			r.Abort(err)
+			return false
+		}
+		if !c.steps.Done() {
+			break
+		}
+	}
+
+	r.node.Notify()
+	return true
 }
 
 // advance makes one pass over the started jobs, outside of Run.
 func (r *Runner) advance(ctx context.Context) (ok bool) {
-	r.queue.queued.Store(false) // the caller has just offered all jobs
-	_, err := r.queue.progress(ctx)
+	_, err := r.queue.advance(ctx)
 	if err != nil {
 		r.Abort(r.queue.rootCause(err))
 	}
@@ -109,8 +138,35 @@ func (r *Runner) abortOnPanic(panicOnFault bool, ok *bool) {
 	}
 }
 
-// NextIsReady reports whether there is a started job, and Run would complete the first one without waiting.
-func (r *Runner) NextIsReady() bool { return r.queue.len > 0 && r.queue.at(0).ready() }
+// TryFinish completes the first started job in place of Run, provided that it is done, and reports whether it has
+// completed it. It never blocks. It leaves a job that runs in the progress loop, and any error, to Run.
+func (r *Runner) TryFinish(ctx context.Context) bool {
+	q := &r.queue
+	if q.len == 0 {
+		return false
+	}
+	c := q.at(0)
+	if c.isFlow || c.err != nil || !c.steps.Done() || r.control.Aborted() != nil {
+		return false
+	}
+
+	if !c.job.Method.Short && !r.finish(ctx, c) { // a script that is done has nothing left to do
+		return false
+	}
+	q.pop()
+	return true
+}
+
+// finish completes the result of c, which is done, outside of Run.
+func (r *Runner) finish(ctx context.Context, c *call) (ok bool) {
+	defer r.abortOnPanic(debug.SetPanicOnFault(true), &ok)
+
+	err := c.finish(ctx)
+	if err != nil {
+		r.Abort(err)
+	}
+	return err == nil
+}
 
 // OnQueued sets the function that a running job calls after another goroutine has called [Runner.Queued]. If
 // the running job was itself passed to Start, the function may call Start for further jobs. If the function

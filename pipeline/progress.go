@@ -167,7 +167,11 @@ func (q *progressQueue) progress(ctx context.Context) (events int, err error) {
 			return 0, err
 		}
 	}
+	return q.advance(ctx)
+}
 
+// advance is like progress, but starts no further calls.
+func (q *progressQueue) advance(ctx context.Context) (events int, err error) {
 	// Post what is ready, oldest first. The transport writes nothing before it is polled, so the messages
 	// for one peer leave together.
 	for i := range q.len {

@@ -99,10 +99,16 @@ func (l *Log) Announce(seq uint64, call *Collective) {
 	e := &c.entries[seq%entryCount]
 	e.setCall(call)
 	if isAhead := seq > c.state().completed()+1; isAhead {
-		store(&e.aheadSince, uint64(observe.Now()))
-		store(&e.aheadSeq, seq)
+		l.MarkAhead(seq)
 	}
 	store(&c.announced, seq)
+}
+
+// MarkAhead records that collective seq is in flight from now on, although Begin will be called for it only later.
+func (l *Log) MarkAhead(seq uint64) {
+	e := &l.collectives.entries[seq%entryCount]
+	store(&e.aheadSince, uint64(observe.Now()))
+	store(&e.aheadSeq, seq)
 }
 
 // latest returns the number of the latest collective that has been announced or begun.

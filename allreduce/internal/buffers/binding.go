@@ -85,6 +85,9 @@ type Binding struct {
 	place *atomic.Pointer[Binding]
 }
 
+// HasEntry reports whether a buffer of b, which is bound, is part of the heap or of a Registration.
+func (b *Binding) HasEntry() bool { return b.hasEntry }
+
 // Temporary reports whether b holds registrations that must be released after one run.
 func (b *Binding) Temporary() bool { return b.src.temporary != nil || b.dst.temporary != nil }
 

@@ -197,17 +197,6 @@ func (f *Flow) needsResult(rank int) bool {
 	return (reducesChunks && layout.HasResult(rank)) || layout.Collective.Replicates()
 }
 
-// Released reports whether all local ranks have finished reading this rank's header and mapping its buffers, so
-// that End would not block.
-func (f *Flow) Released() bool {
-	for i := range f.headers {
-		if !f.published(i, releasedOffset).holds() {
-			return false
-		}
-	}
-	return true
-}
-
 // End completes f. On devices, it returns only when all local ranks have finished their flows.
 func (f *Flow) End(ctx context.Context) error {
 	if f.onDevices { // a peer that withdraws a buffer must not have to wait for this flow
