@@ -14,9 +14,9 @@ type Host struct {
 	// SpareCPUs is the number of further CPUs that this rank can have to itself, up to 15. The CPUs that remain
 	// when each rank has one are divided evenly, so 4 ranks on 16 CPUs have 3 spare CPUs each.
 	SpareCPUs int
-	// HomeCPU is the CPU that the other ranks leave to this rank, and to which it returns after a sleep. It is
-	// valid only if HasHomeCPU is set. A rank has a home CPU only if the ranks need all the CPUs that they may
-	// use, and it is not already bound to a single CPU.
+	// HomeCPU is the CPU to which this rank returns when it waits, so that each CPU has the same number of ranks. It
+	// is valid only if HasHomeCPU is set. A rank has a home CPU only if the ranks need all the CPUs that they may
+	// use, can be divided evenly among them, and it is not already bound to a single CPU.
 	HomeCPU    int
 	HasHomeCPU bool
 	// YieldSuffices is set if a waiting rank need not sleep to let another rank run, because yielding its CPU is

@@ -89,6 +89,8 @@ func (g *localGroup) spin(c *condition) bool {
 				return true
 			}
 		}
+	} else {
+		g.spreadOut()
 	}
 
 	defer g.spinner.End()
@@ -103,6 +105,17 @@ func (g *localGroup) spin(c *condition) bool {
 		keepSpinning = g.spinner.Yield()
 	}
 	return false
+}
+
+// spreadOut is called in each wait on an oversubscribed host, and sometimes moves the rank to its home CPU. The kernel
+// is slow to separate ranks that keep yielding, so one CPU would often have most of them.
+func (g *localGroup) spreadOut() {
+	const interval = 4 // finding the current CPU takes a system call
+
+	g.crowdedWaits++
+	if g.crowdedWaits%interval == 0 {
+		g.t.MoveToHomeCPU()
+	}
 }
 
 // sleep blocks until c is satisfied, ctx is done, Wake or Close is called, or a peer fails.

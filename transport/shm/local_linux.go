@@ -29,16 +29,17 @@ import (
 // unmaps nothing: the owner may still be reading a control segment. A Map that fails skips attach,
 // and leaves nothing to unmap.
 type localGroup struct {
-	t          *shmTransport
-	rank       int
-	peers      []*localPeer // sorted by rank
-	neighbor   int          // index in peers of the rank whose liveness this rank always checks
-	controls   [][]byte     // control segments by rank; nil before Map
-	flags      []uint64     // the control segment of this rank
-	sleepers   *uint64      // see header
-	spinner    spinwait.Spinner
-	firstSleep time.Duration // initial futex timeout
-	waker      peerWaker
+	t            *shmTransport
+	rank         int
+	peers        []*localPeer // sorted by rank
+	neighbor     int          // index in peers of the rank whose liveness this rank always checks
+	controls     [][]byte     // control segments by rank; nil before Map
+	flags        []uint64     // the control segment of this rank
+	sleepers     *uint64      // see header
+	spinner      spinwait.Spinner
+	firstSleep   time.Duration // initial futex timeout
+	crowdedWaits uint          // see spreadOut
+	waker        peerWaker
 
 	arena      *arena                // of this process; nil before Map and after Unmap
 	ctxWatcher stream.ContextWatcher // interrupts Await when its context is done

@@ -145,12 +145,17 @@ func shareCPUs(ranks []hostinfo.Allowance, self int) transport.Host {
 		}
 	}
 
-	// Give this rank a home CPU, which the other ranks leave to it, only if ranks and CPUs match exactly. If there
-	// are spare CPUs, the kernel's scheduler finds a free one by itself. If there are too few, the kernel has to
-	// move ranks to balance the load, and returning to a home CPU would undo that.
-	exactFit := !host.Oversubscribed() && !slices.Contains(matching.owners, noOwner)
-	if exactFit && len(matching.masks[self]) > 1 {
+	// Give this rank a home CPU only if that loads all CPUs equally. If there are spare CPUs, the kernel's scheduler
+	// finds a free one by itself. If some CPUs have more ranks than others, the kernel has to move ranks to balance the
+	// load, and returning to a home CPU would undo that.
+	mask := matching.masks[self]
+	switch {
+	case len(mask) <= 1 || slices.Contains(matching.owners, noOwner):
+	case !host.Oversubscribed():
 		host.HomeCPU = slices.Index(matching.owners, self)
+		host.HasHomeCPU = true
+	case host.Ranks%len(mask) == 0 && matching.allMasksEqual():
+		host.HomeCPU = mask[self%len(mask)]
 		host.HasHomeCPU = true
 	}
 
@@ -173,6 +178,10 @@ type cpuMatching struct {
 	masks   [][]int // the allowed CPUs, by rank
 	owners  []int   // by CPU: a rank, noOwner or notAllowed
 	visited []bool  // by CPU: a search has tried to move its owner since the matching last changed
+}
+
+func (c *cpuMatching) allMasksEqual() bool {
+	return !slices.ContainsFunc(c.masks, func(mask []int) bool { return !slices.Equal(mask, c.masks[0]) })
 }
 
 // Values of cpuMatching.owners.
