@@ -56,7 +56,7 @@ func (p *pipe) prefersCMA(n int) bool {
 	if p.t.Host().Oversubscribed() || p.capacity < minPipelined {
 		return n > p.capacity
 	}
-	if (n >= lane.MinIdle && p.mayShare(n)) || (n >= lane.MinCMA && p.lane.IsFar(n)) {
+	if p.mayShare(n) || (n >= lane.MinCMA && p.lane.IsFar(n)) {
 		return true
 	}
 
@@ -78,7 +78,7 @@ func (p *pipe) peerPID() int {
 
 // help copies a part of b, whose offer is open, and reports whether there was one to copy.
 func (p *pipe) help(b []byte) bool {
-	if !p.tx.offer.Share.Help(b, p.peerPID()) {
+	if !p.tx.offer.Share.Help(b, nil, p.peerPID()) {
 		return false
 	}
 	p.notify(wakeForRecv)
@@ -100,6 +100,7 @@ func (p *pipe) makeOffer(b []byte) (lane.Loan, bool) {
 			o.Epoch = atomic.LoadUint64(&p.self.arenaEpoch)
 			if !a.revoked.Load() {
 				o.Address = extension.Address{Segment: uint64(a.segment.off), Offset: uint64(off)}
+				o.Share.Offered = o.Share.Offered && len(b) >= lane.MinSharedMixed
 				return o, true
 			}
 		}

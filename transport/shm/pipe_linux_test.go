@@ -284,8 +284,8 @@ func TestPipeChoosesCMA(t *testing.T) {
 	assert.True(t, from.prefersCMA(maxBlocks+1), "oversubscribed")
 
 	from.t.SetHost(transport.Host{Ranks: 2, CPUs: 2})
-	assert.False(t, from.prefersCMA(lane.MinIdle-1), "before the distance is known")
-	assert.True(t, from.prefersCMA(lane.MinIdle), "while idle")
+	assert.False(t, from.prefersCMA(lane.MinShared-1), "before the distance is known")
+	assert.True(t, from.prefersCMA(lane.MinShared), "while idle")
 
 	receive := func() stream.Progress {
 		_, progress, err := from.Recv(make([]byte, lane.MinNearMessage))

@@ -18,8 +18,6 @@ const (
 	// meanwhile.
 	MinNearChunk   = 256 << 10
 	MinNearMessage = 2 << 20
-	// MinIdle replaces these lengths if the writer has nothing else to do, and so shares the copying; see Share.
-	MinIdle = 256 << 10
 	// MinReplicated replaces MinCMA if there are several readers, because they can all read the same copy in the
 	// ring.
 	MinReplicated = 1 << 20
@@ -46,7 +44,8 @@ type Loan struct {
 	// Factor is the number by which the borrower multiplies the data.
 	Factor float64
 	// Reply, if not zero, locates memory of the same length in the lender's result. The borrower then writes its
-	// answer there instead of sending it.
+	// answer there instead of sending it. In a loan whose copying is shared, the borrower sets Reply to its own buffer
+	// if the lender can map that.
 	Reply Address
 
 	// The remaining fields are for a loan that is answered in its slot.

@@ -6,7 +6,7 @@ import (
 )
 
 // A Share lets a lender that has nothing else to do copy some of its loan, so that two CPUs copy at once. The lender writes
-// to the borrower's buffer with cross-memory attach. The message is divided into parts, which the borrower claims from
+// to the borrower's buffer with cross-memory attach, or through a mapping if the borrower provides one. The message is divided into parts, which the borrower claims from
 // the front and the lender from the back, until they meet:
 //
 //	| copied by the borrower | unclaimed | copied by the lender |
@@ -46,9 +46,13 @@ func (c claims) back() int    { return int(uint16(c / oneBack)) }
 func (c claims) lent() uint64 { return uint64(uint16(c / oneLent)) }
 
 const (
-	// MinShared is the length in bytes from which sharing the copying of a loan pays. MaxShared is the limit, at which the
-	// number of parts still fits in claims.
-	MinShared = 4 * minPart
+	// MinShared is the length in bytes from which sharing the copying pays if both ranks use cross-memory attach.
+	MinShared = 256 << 10
+	// MinSharedMapped applies if both ranks map each other's buffer, and MinSharedMixed if only the borrower does. The
+	// borrower then copies much faster than the lender.
+	MinSharedMapped = 2 * minPart
+	MinSharedMixed  = 2 << 20
+	// MaxShared is the limit at which the number of parts still fits in claims.
 	MaxShared = 1 << 30
 
 	// A message has about partsPerLoan parts, within these limits in bytes. Each part costs the lender a system call, and the
@@ -70,12 +74,13 @@ func part(i, length int) (start, end int) {
 	return start, min(start+size, length)
 }
 
-// AwaitOpen polls up to so many times for the borrower to open s; see [PollsPerMicrosecond].
-func (s *Share) AwaitOpen(polls int) { poll(&s.claims, uint64(opened), nil, polls) }
+// AwaitOpen polls up to so many times for the borrower to open s, and reports whether it has; see [PollsPerMicrosecond].
+func (s *Share) AwaitOpen(polls int) bool { return poll(&s.claims, uint64(opened), nil, polls) }
 
-// Help copies one part of data, the lent message, to the borrower, which is process pid. It reports whether it has made
+// Help copies one part of data, the lent message, to the borrower. It writes to mapped if that is the borrower's buffer, and
+// to process pid if it is nil. It reports whether it has made
 // a claim. If so, the caller must wake a borrower that waits for s.Finished.
-func (s *Share) Help(data []byte, pid int) (claimed bool) {
+func (s *Share) Help(data, mapped []byte, pid int) (claimed bool) {
 	var c claims
 	for !claimed {
 		c = claims(atomic.LoadUint64(&s.claims))
@@ -87,7 +92,9 @@ func (s *Share) Help(data []byte, pid int) (claimed bool) {
 
 	start, end := part(c.back()-1, len(data))
 	s.target = iovec{base: s.guard.base + uint64(start), len: uint64(end - start)}
-	if !s.write(data[start:end], pid) {
+	if mapped != nil {
+		Copy(mapped[start:end], data[start:end])
+	} else if !s.write(data[start:end], pid) {
 		atomic.AddUint64(&s.claims, uint64(oneBack+hasFailed)) // the borrower copies the part, and reports any fault
 	}
 	atomic.AddUint64(&s.Finished, 1)

@@ -25,7 +25,7 @@ func openShare(t *testing.T, n int) (s *Share, b *Borrower, dst, src []byte) {
 
 	s, b = new(Share), new(Borrower)
 	dst, src = make([]byte, n), pattern(n, n)
-	require.False(t, s.Help(src, os.Getpid()), "before the Share is open")
+	require.False(t, s.Help(src, nil, os.Getpid()), "before the Share is open")
 	b.Open(s, dst, os.Getpid())
 	return s, b, dst, src
 }
@@ -44,11 +44,11 @@ func TestShareMeetsInTheMiddle(t *testing.T) {
 	rng := rand.New(rand.NewPCG(testenv.Seed(t), 0))
 	for range 20 {
 		s, b, dst, src := openShare(t, MinShared+rng.IntN(4<<20))
-		require.True(t, s.Help(src, os.Getpid()))
+		require.True(t, s.Help(src, nil, os.Getpid()))
 
 		var lender sync.WaitGroup
 		lender.Go(func() {
-			for s.Help(src, os.Getpid()) {
+			for s.Help(src, nil, os.Getpid()) {
 				continue
 			}
 		})
@@ -62,8 +62,8 @@ func TestShareMeetsInTheMiddle(t *testing.T) {
 func TestLenderGivesBackWhatItCannotWrite(t *testing.T) {
 	const noProcess = 1 << 30
 	s, b, dst, src := openShare(t, MinShared)
-	assert.True(t, s.Help(src, noProcess))
-	assert.False(t, s.Help(src, os.Getpid()), "after a failure")
+	assert.True(t, s.Help(src, nil, noProcess))
+	assert.False(t, s.Help(src, nil, os.Getpid()), "after a failure")
 
 	assert.Equal(t, len(src), borrow(b, dst, src))
 	assert.True(t, bytes.Equal(src, dst))
@@ -73,7 +73,7 @@ func TestLenderGivesBackWhatItCannotWrite(t *testing.T) {
 func TestRevokedShareIsNotWritten(t *testing.T) {
 	s, b, dst, src := openShare(t, MinShared)
 	require.True(t, b.Revoke(time.Hour))
-	assert.True(t, s.Help(src, os.Getpid()))
+	assert.True(t, s.Help(src, nil, os.Getpid()))
 	assert.True(t, bytes.Equal(make([]byte, len(dst)), dst))
 }
 

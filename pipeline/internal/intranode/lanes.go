@@ -204,7 +204,7 @@ type Fragment struct {
 	address uintptr // for cross-memory attach
 
 	// These are set if the lender offers to share the copying.
-	share          *lane.Share
+	share          *lane.Loan
 	finishedOffset int // of Share.Finished, in the lender's segment
 }
 

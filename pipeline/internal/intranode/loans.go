@@ -67,7 +67,7 @@ func (l *Lane) Lend(e Envelope, j *job.Job, loan *lane.Loan, data []byte) {
 	l.n.waiter.unannounced = true
 	sent := l.end.SendLoan(e.label(), loan)
 	if loan.Share.Offered {
-		loans.helps = append(loans.helps, help{lane: l, share: &sent.Share, data: data, slots: l.end.Sent()})
+		loans.helps = append(loans.helps, help{lane: l, loan: sent, data: data, slots: l.end.Sent()})
 	}
 }
 
@@ -107,7 +107,7 @@ func (l *Lane) borrow(loan *lane.Loan, length int, f *Fragment) (err error) {
 	l.n.beginBorrowing()
 	*f = Fragment{Lent: true, Factor: r.Factor}
 	if loan.Share.Offered && l.peer.pid != 0 && length <= lane.MaxShared {
-		f.share = &loan.Share
+		f.share = loan
 		f.finishedOffset = l.peerOffset + l.end.FinishedOffset()
 	}
 	if err := l.CheckLender(); err != nil {

@@ -3,6 +3,7 @@ package intranode
 import (
 	"context"
 
+	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
 )
 
@@ -13,14 +14,18 @@ import (
 // A help is a loan whose copying this rank has offered to share.
 type help struct {
 	lane  *Lane
-	share *lane.Share
+	loan  *lane.Loan
 	data  []byte
 	slots uint64 // that the borrower has consumed once it has seen the loan
 }
 
-// CanShare reports whether the ends of l can share the copying of a loan of n bytes.
-func (l *Lane) CanShare(n int) bool {
-	return l.peer.pid != 0 && n >= lane.MinShared && n <= lane.MaxShared
+// CanShare reports whether the ends of l should try to share the copying of a loan of n bytes.
+func (l *Lane) CanShare(n int, isMapped bool) bool {
+	least := lane.MinShared
+	if isMapped {
+		least = lane.MinSharedMapped
+	}
+	return l.peer.pid != 0 && n >= least && n <= lane.MaxShared
 }
 
 // help copies parts of this rank's loans until none is unclaimed.
@@ -31,11 +36,38 @@ func (n *Node) help(ctx context.Context) error {
 			return err
 		}
 
-		h.share.AwaitOpen(n.waiter.polls)
-		for h.share.Help(h.data, h.lane.peer.pid) {
-			n.waiter.unannounced = true
-			n.Notify()
+		if !h.loan.Share.AwaitOpen(n.waiter.polls) {
+			continue
 		}
+		if err := n.copyParts(&h); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// copyParts implements help for a loan whose Share is open.
+func (n *Node) copyParts(h *help) error {
+	peer := h.lane.peer
+	var mapped []byte
+	if reply := h.loan.Reply; reply.Segment != 0 {
+		n.beginBorrowing()
+		if err := peer.checkNotRevoked(); err != nil {
+			return err
+		}
+		view, err := n.view(peer.rank, reply, len(h.data))
+		if err != nil {
+			return err
+		}
+		mapped = view.Bytes()
+	}
+
+	for h.loan.Share.Help(h.data, mapped, peer.pid) {
+		n.waiter.unannounced = true
+		n.Notify()
+	}
+	if mapped != nil {
+		n.endBorrowing()
 	}
 	return nil
 }
@@ -45,26 +77,49 @@ func (n *Node) forgetHelps() {
 	n.loans.helps = n.loans.helps[:0]
 }
 
-// IsShared reports whether the lender of f offers to copy a part of it.
-func (f *Fragment) IsShared() bool { return f.share != nil }
-
-// Claim returns the next byte range of the shared loan f that this rank has to copy to dst, the buffer for the whole message.
-// If there is none, the caller must call FinishShare. Only one loan can be in this state at a time.
-func (l *Lane) Claim(f *Fragment, dst []byte) (start, end int, ok bool) {
+// Share lets the lender of f copy a part of it to the given chunk of j's result, and reports whether the lender has offered
+// that and it pays. The caller must then use Claim and FinishShare. Only one loan can be in this state at a time, and Share
+// does nothing more for that loan.
+func (l *Lane) Share(f *Fragment, j *job.Job, chunk *job.Chunk) bool {
 	loans := &l.n.loans
-	if !loans.shared.IsOpen() {
-		loans.shared.Open(f.share, dst, l.peer.pid)
-		loans.sharedBy = l
-		l.n.Notify()
+	if f.share == nil || loans.shared.IsOpen() {
+		return f.share != nil
 	}
-	return loans.shared.Claim()
+
+	reply := l.n.Address(&j.Result, chunk.Result)
+	switch {
+	case reply.Segment != 0:
+		f.share.Reply = reply
+		loans.exposed = true
+		loans.writable = extent{j.Result.Shared, j.Result.Off, j.ResultLen}
+	case f.Data != nil && chunk.Len < lane.MinSharedMixed:
+		return false
+	}
+
+	loans.shared.Open(&f.share.Share, j.Result.Bytes(chunk.Result, chunk.Len), l.peer.pid)
+	loans.sharedBy = l
+	l.n.Notify()
+	return true
 }
+
+// Claim returns the next byte range of the shared loan that this rank has to copy. If there is none, the caller must call
+// FinishShare.
+func (l *Lane) Claim() (start, end int, ok bool) { return l.n.loans.shared.Claim() }
 
 // FinishShare reports whether all of f has been copied. If not, the caller must wait for c, and call Claim again.
 func (l *Lane) FinishShare(f *Fragment) (c Condition, done bool) {
 	shared := &l.n.loans.shared
 	c = Condition{peer: l.peer, offset: f.finishedOffset, value: shared.Awaited()}
-	return c, shared.Done()
+	if !shared.Done() {
+		return c, false
+	}
+
+	// A rank that has lent nothing does not call AwaitLoans.
+	if loans := &l.n.loans; len(loans.debtors) == 0 {
+		loans.exposed = false
+		loans.writable = extent{}
+	}
+	return c, true
 }
 
 // revokeShare ends a lender's access to this rank's result.

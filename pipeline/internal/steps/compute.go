@@ -34,7 +34,7 @@ func (e *Engine) copy(c *Call, s *program.Step, p piece) (done bool, err error) 
 	if !arrived || err != nil {
 		return false, err
 	}
-	if m.IsShared() && s.To.In == program.Result {
+	if s.To.In == program.Result && m.Lent && e.node.LaneOf(from.Message).Share(&m.Fragment, c.job, p.chunk) {
 		return e.copyShared(c, s, p)
 	}
 	if m.Lent {
@@ -71,11 +71,10 @@ func (e *Engine) copyShared(c *Call, s *program.Step, p piece) (done bool, err e
 	dst := c.result[p.chunk.Result:][:p.chunk.Len]
 
 	// A rank with a chunk of its own to copy does that first, and leaves more of the loan to the lender.
-	start, end, claimed := q.Claim(&m.Fragment, dst)
 	for c.hasLocalCopies() {
 		e.copyLocally(c, c.job.MaxChunkLen)
 	}
-	for ; claimed; start, end, claimed = q.Claim(&m.Fragment, dst) {
+	for start, end, claimed := q.Claim(); claimed; start, end, claimed = q.Claim() {
 		if err := c.fetch(q, &m.Fragment, dst[start:end], start); err != nil {
 			return false, err
 		}

@@ -111,9 +111,10 @@ func (e *Engine) tryLend(c *Call, s *program.Step, p piece) (lent bool) {
 	j := c.job
 	loan := lane.Loan{Address: e.node.Address(&j.Source, p.chunk.Source), Factor: c.factor()}
 	data := c.source[p.chunk.Source:][:p.chunk.Len]
-	loan.Share.Offered = e.mayShare(c, s, len(data))
-	if isMapped := loan.Address.Segment != 0; !isMapped {
-		if isIdle := loan.Share.Offered && len(data) >= lane.MinIdle; !isIdle && !e.prefersCMA(c, s, len(data)) {
+	isMapped := loan.Address.Segment != 0
+	loan.Share.Offered = e.isIdle(c) && e.node.LaneOf(s.Messages[0]).CanShare(len(data), isMapped)
+	if !isMapped {
+		if !loan.Share.Offered && !e.prefersCMA(c, s, len(data)) {
 			return false
 		}
 		loan.Address.Offset = uint64(mem.Bytes(c.source).Address()) + uint64(p.chunk.Source)
@@ -136,11 +137,10 @@ func (e *Engine) tryLend(c *Call, s *program.Step, p piece) (lent bool) {
 	return true
 }
 
-// mayShare reports whether the send s should offer to copy a part of its loan of length bytes. The call must be blocking, and
-// have only one receiver and nothing to receive. A reduction has nothing to copy.
-func (e *Engine) mayShare(c *Call, s *program.Step, length int) bool {
-	isIdle := c == &e.call && len(c.sequence.Sends) == 1 && len(c.sequence.Receives) == 0
-	return isIdle && c.job.Reducer == nil && e.node.LaneOf(s.Messages[0]).CanShare(length)
+// isIdle reports whether c has nothing to do after its send but wait, so that it can copy a part of a loan. It must be
+// blocking, and have only one receiver and nothing to receive. A reduction has nothing to copy.
+func (e *Engine) isIdle(c *Call) bool {
+	return c == &e.call && len(c.sequence.Sends) == 1 && len(c.sequence.Receives) == 0 && c.job.Reducer == nil
 }
 
 // prefersCMA reports whether the receivers of s should read its chunk, which has length bytes and is not in shared
