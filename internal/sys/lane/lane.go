@@ -25,6 +25,9 @@ type Lane struct {
 	received  uint64 // slots consumed so far; a private copy of own.consumed
 	own, peer *counters
 	maxInline int
+	// peerConsumed is &peer.consumed. Evaluating that expression would touch the counter, to check peer for nil, and a
+	// timed load of the counter would then always hit the cache.
+	peerConsumed *uint64
 
 	// acknowledged is the value that peer.consumed had when it was last read. The peer keeps writing its counter, so
 	// reading it usually misses the cache. This end therefore reads it again only when it needs slots or blocks.
@@ -50,7 +53,7 @@ func (l *Lane) makeRoom() bool {
 
 // reclaim takes back the slots and blocks that the peer has consumed.
 func (l *Lane) reclaim() {
-	l.acknowledged = atomic.LoadUint64(&l.peer.consumed)
+	l.acknowledged = atomic.LoadUint64(l.peerConsumed)
 	consumed := min(l.acknowledged, l.sent) // in case the peer is faulty
 
 	for number := l.reclaimed; number < consumed && l.holding > 0; number++ {
@@ -243,6 +246,6 @@ func (l *Lane) IsFar(n int) bool {
 		return false
 	}
 
-	l.distance.update(p.clock, &l.peer.consumed, &l.acknowledged, n)
+	l.distance.update(p.clock, l.peerConsumed, &l.acknowledged, n)
 	return l.distance.isFar()
 }

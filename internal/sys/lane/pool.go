@@ -111,6 +111,7 @@ func (p *Pool) Connect(l *Lane, own, peer []byte) {
 	*l = Lane{pool: p, maxInline: slotSize - slotHeaderSize}
 	l.out, l.own = endOf(own, slotSize)
 	l.in, l.peer = endOf(peer, slotSize)
+	l.peerConsumed = &l.peer.consumed
 	p.lanes = append(p.lanes, l)
 }
 
