@@ -100,7 +100,6 @@ func (p *pipe) makeOffer(b []byte) (lane.Loan, bool) {
 			o.Epoch = atomic.LoadUint64(&p.self.arenaEpoch)
 			if !a.revoked.Load() {
 				o.Address = extension.Address{Segment: uint64(a.segment.off), Offset: uint64(off)}
-				o.Share.Offered = o.Share.Offered && len(b) >= lane.MinSharedMixed
 				return o, true
 			}
 		}
