@@ -114,10 +114,14 @@ func (c *Call) Condition() (condition intranode.Condition, ok bool) {
 	switch {
 	case c.script != nil:
 		return c.script.Condition(), !c.script.Done()
-	case c.stepsDone:
-		return c.loanCondition()
+	case c.hasLent && c.stepsDone:
+		// The borrowers may have returned the loan since Done has looked. The caller must not sleep on the transport then.
+		if condition, outstanding := c.loanCondition(); outstanding {
+			return condition, true
+		}
+		return c.network.engine.node.MetCondition(), true
 	default:
-		return c.condition, c.blockedOn < 0
+		return c.condition, !c.stepsDone && c.blockedOn < 0
 	}
 }
 

@@ -63,6 +63,11 @@ func TestStartedCallAwaitsLoan(t *testing.T) {
 
 		assert.NoError(t, g.startRank(c, 1).result(t))
 		require.True(t, call.Done())
+
+		// A caller that has found the call incomplete just before the return must not wait for anything else.
+		condition, isLocal := call.Condition()
+		require.True(t, isLocal)
+		assert.NoError(t, start(func() error { return root.node.Wait(t.Context(), condition) }).result(t))
 		assert.NoError(t, start(func() error { return root.Finish(t.Context(), &call) }).result(t))
 	})
 }
