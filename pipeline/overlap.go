@@ -13,7 +13,7 @@ import (
 // always finish, because it never needs anything that a later job holds:
 //
 //   - The transport matches messages by the sequence number of their job; see transport.Matches.
-//   - Each flow has its own routes to the local ranks, and steps take turns on the queues.
+//   - Each flow has its own routes to the local ranks, and steps take turns on the lanes.
 //   - A job starts only if all of its job.Demand is available, and keeps that until it completes.
 //
 // Overlapping jobs share their connections, because a connection for each job would multiply sockets and

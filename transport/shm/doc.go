@@ -8,7 +8,8 @@
 //
 // Both ends of a connection authenticate with the job's token or certificates. Without either, they
 // must run as the same user. A local peer can access all allocations of the process that have the same
-// Config.Dir, including those used with other jobs.
+// Config.Dir, including those used with other jobs. Where the kernel permits cross-memory attach, ranks also
+// read each other's send buffers and write each other's receive buffers with it.
 package shm
 
 // # Reading order
@@ -35,10 +36,9 @@ package shm
 //   - If it has more than 32 KiB and lies in a shared allocation of the sending process, the receiver maps that
 //     allocation and copies the message straight from the send buffer.
 //   - The receiver reads it from the send buffer with cross-memory attach (CMA), that is, process_vm_readv(2).
-//     CMA is used from 128 KiB if the two CPUs share no cache. If they share one, it is used from 2 MiB, and
-//     only while the sender also waits for a message of at least that size from the same peer. A large or
-//     oversubscribed group instead uses CMA for every message of more than 32 KiB that does not fit in the
-//     lane.
+//     From 256 KiB, an idle sender meanwhile writes a part of the message to the receive buffer with
+//     process_vm_writev(2). Otherwise CMA pays only if the two CPUs share no cache, if the message has several
+//     MiB, or if it does not fit in the lane of a large or oversubscribed group; see pipe.prefersCMA.
 //
 // # Memory
 //

@@ -4,6 +4,9 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
+	"github.com/ringo-ccl/ringo/reduce"
 )
 
 func FuzzHeader(f *testing.F) {
@@ -38,4 +41,30 @@ func FuzzHeader(f *testing.F) {
 		require.NoError(t, again.parse(encoded))
 		require.Equal(t, h, again)
 	})
+}
+
+// The sender and the receiver of a message choose independently whether to take the way for short messages.
+func TestShortHeaderEqualsGeneralOne(t *testing.T) {
+	random := testenv.Rand(t)
+	for range 100 {
+		size := random.IntN(MaxBuffered + 1)
+		h := header{kind: messagePacket, matched: random.Uint32(), tag: random.IntN(MaxTag), datatype: reduce.Float32, length: size, size: size}
+
+		var general, short [headerSize]byte
+		h.put(general[:])
+		putShortHeader(&short, h.matched, h.tag, h.datatype, size)
+		require.Equal(t, general, short)
+
+		matched, ok := matchShortHeader(&general, h.tag, h.datatype, size)
+		require.True(t, ok)
+		require.Equal(t, h.matched, matched)
+
+		// Any other bit than those of matched makes it another message.
+		for bit := range 8 * headerSize {
+			other := general
+			other[bit/8] ^= 1 << (bit % 8)
+			_, ok := matchShortHeader(&other, h.tag, h.datatype, size)
+			require.Equal(t, bit >= 32 && bit < 64, ok, "bit %d", bit)
+		}
+	}
 }

@@ -80,7 +80,7 @@ func (l *Lane) MaxInline() int { return l.maxInline }
 // Send is SendInline without a note.
 func (l *Lane) Send(label uint64, data []byte) {
 	if len(data) > l.maxInline {
-		panic(errTooLong)
+		panic(errTooLong) //nolint:forbidigo // a programmer error, which would corrupt the next slot
 	}
 
 	number := l.sent
@@ -100,7 +100,7 @@ func (l *Lane) SendInline(label uint64, note, data []byte) {
 
 	length := len(note) + len(data)
 	if length > l.maxInline {
-		panic(errTooLong)
+		panic(errTooLong) //nolint:forbidigo // a programmer error, which would corrupt the next slot
 	}
 	fill(s, len(note), data, label, minState(l.sent)|uint64(length), l.later())
 	l.sent++

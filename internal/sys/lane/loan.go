@@ -2,7 +2,7 @@ package lane
 
 import "sync/atomic"
 
-// Instead of copying a long message into the ring, a writer may lend it: the reader copies it from the writer's
+// Instead of copying a long message into blocks, a writer may lend it: the reader copies it from the writer's
 // own buffer. That saves a copy, but the writer must wait for the reader. These constants are the lengths in
 // bytes from which lending pays. Those named Chunk apply to collectives, and those named Message to sends.
 const (
@@ -18,8 +18,8 @@ const (
 	// meanwhile.
 	MinNearChunk   = 256 << 10
 	MinNearMessage = 2 << 20
-	// MinReplicated replaces MinCMA if there are several readers, because they can all read the same copy in the
-	// ring.
+	// MinReplicated replaces MinCMA if there are several readers, because they can all read the same staged
+	// copy.
 	MinReplicated = 1 << 20
 )
 

@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// A Share lets a lender that has nothing else to do copy some of its loan, so that two CPUs copy at once. The lender writes
-// to the borrower's buffer with cross-memory attach, or through a mapping if the borrower provides one. The message is divided into parts, which the borrower claims from
-// the front and the lender from the back, until they meet:
+// A Share lets a lender that has nothing else to do copy some of its loan, so that two CPUs copy at once. The lender
+// writes to the borrower's buffer with cross-memory attach, or through a mapping if the borrower provides one. The
+// message is divided into parts, which the borrower claims from the front and the lender from the back, until they meet:
 //
 //	| copied by the borrower | unclaimed | copied by the lender |
 //	                       front        back
@@ -48,10 +48,10 @@ func (c claims) lent() uint64 { return uint64(uint16(c / oneLent)) }
 const (
 	// MinShared is the length in bytes from which sharing the copying pays if both ranks use cross-memory attach.
 	MinShared = 256 << 10
-	// MinSharedMapped applies if both ranks map each other's buffer, and MinSharedMixed if only the borrower does. The
-	// borrower then copies much faster than the lender.
+	// MinSharedMapped applies if the ranks map each other's buffers.
 	MinSharedMapped = 2 * minPart
-	MinSharedMixed  = 2 << 20
+	// MinSharedMixed applies if only the borrower maps the other's buffer. It then copies much faster than the lender.
+	MinSharedMixed = 2 << 20
 	// MaxShared is the limit at which the number of parts still fits in claims.
 	MaxShared = 1 << 30
 
@@ -77,9 +77,9 @@ func part(i, length int) (start, end int) {
 // AwaitOpen polls up to so many times for the borrower to open s, and reports whether it has; see [PollsPerMicrosecond].
 func (s *Share) AwaitOpen(polls int) bool { return poll(&s.claims, uint64(opened), nil, polls) }
 
-// Help copies one part of data, the lent message, to the borrower. It writes to mapped if that is the borrower's buffer, and
-// to process pid if it is nil. It reports whether it has made
-// a claim. If so, the caller must wake a borrower that waits for s.Finished.
+// Help copies one part of data, the lent message, to the borrower. mapped is the borrower's buffer, or nil if Help has
+// to write to process pid with cross-memory attach. Help reports whether it has made a claim. If so, the caller must
+// wake a borrower that waits for s.Finished.
 func (s *Share) Help(data, mapped []byte, pid int) (claimed bool) {
 	var c claims
 	for !claimed {
@@ -154,6 +154,8 @@ func (b *Borrower) Done() bool {
 
 // Revoke ends the lender's access to the buffer, and closes b. It reports false if the lender may still be writing after
 // the timeout, which happens only if the kernel holds it up in the middle of a part.
+//
+// Revoke does not stop writes through a mapping. A borrower that has provided one must also withdraw that memory.
 //
 // A lender can be stopped at any instruction, and resume much later, so it cannot check a flag itself. But the kernel reads
 // the guard when the system call begins, and a signal does not stop a thread within that call. Revoke therefore makes the

@@ -11,8 +11,9 @@
 // operations that its sender has entered so far. A receiver with another digest knows that the ranks have made
 // different calls (calls.go).
 //
-// A short collective runs on the lanes as a [Script], and package steps runs the longer ones. The progress loop instead locates the ranks' buffers with a
-// [Flow], and passes its messages over a [RouteEnd], because they may be in GPU memory.
+// A short collective runs on the lanes as a [Script], and package steps runs the longer ones. The progress loop
+// instead locates the ranks' buffers with a [Flow], and passes its messages over a [RouteEnd], because they may be in
+// GPU memory.
 //
 // After a failure, [Node.Revoke] ends the peers' access to the caller's buffers.
 package intranode

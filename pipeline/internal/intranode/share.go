@@ -36,28 +36,26 @@ func (n *Node) help(ctx context.Context) error {
 			return err
 		}
 
-		if !h.loan.Share.AwaitOpen(n.waiter.polls) {
-			continue
-		}
-		if err := n.copyParts(&h); err != nil {
-			return err
+		if h.loan.Share.AwaitOpen(n.waiter.polls) {
+			n.copyParts(&h)
 		}
 	}
 	return nil
 }
 
 // copyParts implements help for a loan whose Share is open.
-func (n *Node) copyParts(h *help) error {
+func (n *Node) copyParts(h *help) {
 	peer := h.lane.peer
 	var mapped []byte
 	if reply := h.loan.Reply; reply.Segment != 0 {
 		n.beginBorrowing()
-		if err := peer.checkNotRevoked(); err != nil {
-			return err
-		}
+
+		// A failure here is no error. The borrower may have copied everything already, and then freed its buffer or
+		// closed its group. Otherwise it copies the rest, or AwaitLoans reports why it does not.
 		view, err := n.view(peer.rank, reply, len(h.data))
-		if err != nil {
-			return err
+		if err != nil || peer.checkNotRevoked() != nil {
+			n.endBorrowing()
+			return
 		}
 		mapped = view.Bytes()
 	}
@@ -67,9 +65,8 @@ func (n *Node) copyParts(h *help) error {
 		n.Notify()
 	}
 	if mapped != nil {
-		n.endBorrowing()
+		n.endBorrowing() // not after a fault, for which OwnerOf needs the view
 	}
-	return nil
 }
 
 func (n *Node) forgetHelps() {

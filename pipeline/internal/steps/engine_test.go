@@ -254,7 +254,8 @@ func TestBlockedCall(t *testing.T) {
 // TestCancelBusyCall cancels a call that never waits, because its peer has lent it the whole input.
 func TestCancelBusyCall(t *testing.T) {
 	inGroup(t, "reduce", localPair, func(t *testing.T, g *group) {
-		c := g.prepare(request{collective: schedule.Reduce, algorithm: "direct-flat", count: (passesPerAdvance + 1) * g.ranks[0].node.MaxPiece(), shared: true})
+		count := (passesPerAdvance + 1) * g.ranks[0].node.MaxPiece()
+		c := g.prepare(request{collective: schedule.Reduce, algorithm: "direct-flat", count: count, shared: true})
 		g.startRank(c, 1)
 
 		ctx, cancel := context.WithCancel(t.Context())

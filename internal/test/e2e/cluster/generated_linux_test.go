@@ -189,8 +189,8 @@ func (o *oracle) isDecidable(host int, p emulator.Port) bool {
 	return !suspect || (witnessed && p.NUMA < h.NumRanks())
 }
 
-// keptPorts returns the ports next to the rank's GPU, except one that it has ceded to a GPU without a port. The rank
-// does not need GPUDirect on that port, so a fault there causes no fallback.
+// keptPorts returns the ports next to the GPU of rank, without those that a neighbor uses in its place because no port is
+// next to the neighbor's GPU. rank does not need GPUDirect on those ports, so a fault there causes no fallback.
 func (o *oracle) keptPorts(rank int, nics []transport.NIC) []int {
 	k := o.ranks[rank]
 	kept := slices.Clone(k.near)
