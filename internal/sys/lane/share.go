@@ -19,12 +19,16 @@ type Share struct {
 	claims uint64 // holds a value of type claims; 0 until the borrower has opened the Share
 	// Finished counts the lender's claims that it has written or given back. The borrower may wait for this word.
 	Finished uint64
-	// guard and target form an array of two struct iovec in the borrower's address space. guard is empty until
-	// Borrower.Revoke, and its base is the borrower's buffer. target is the part that the lender is writing.
+	// guard and target form an array of two struct iovec in the borrower's address space. target is the part that the
+	// lender has claimed last, or lies behind the last part. The kernel writes it only if it can first write guard.
+	//
+	// guard is the borrower's address of probe, until Borrower.Revoke makes it invalid. That address is random. If the
+	// borrower dies while the lender is stopped, and its PID is reused, the write therefore fails in the new process.
 	guard, target iovec
 	thread        uint32 // the lender's thread while it may be writing, and otherwise 0
 	// Offered is set by a lender that will call Help.
 	Offered bool
+	probe   [1]byte
 }
 
 type iovec struct{ base, len uint64 }
@@ -91,7 +95,8 @@ func (s *Share) Help(data, mapped []byte, pid int) (claimed bool) {
 	}
 
 	start, end := part(c.back()-1, len(data))
-	s.target = iovec{base: s.guard.base + uint64(start), len: uint64(end - start)}
+	s.target.base -= uint64(partSize(len(data)))
+	s.target.len = uint64(end - start)
 	if mapped != nil {
 		Copy(mapped[start:end], data[start:end])
 	} else if !s.write(data[start:end], pid) {
@@ -112,9 +117,11 @@ type Borrower struct {
 // Done has returned true or Revoke has returned.
 func (b *Borrower) Open(s *Share, dst []byte, pid int) {
 	*b = Borrower{share: s, length: len(dst), pid: pid}
-	s.guard.base = uint64(addressOf(dst))
 
-	parts := (len(dst) + partSize(len(dst)) - 1) / partSize(len(dst))
+	size := partSize(len(dst))
+	parts := (len(dst) + size - 1) / size
+	s.guard = iovec{base: uint64(addressOf(s.probe[:])), len: uint64(len(s.probe))}
+	s.target.base = uint64(addressOf(dst)) + uint64(parts*size)
 	atomic.StoreUint64(&s.claims, uint64(opened+claims(parts)*oneBack))
 }
 

@@ -18,6 +18,7 @@ import (
 func openShare(t *testing.T, n int) (s *Share, b *Borrower, dst, src []byte) {
 	probe := make([]byte, 1)
 	s = &Share{target: iovec{base: uint64(addressOf(probe)), len: 1}}
+	s.guard = s.target
 	if !s.write([]byte{1}, os.Getpid()) {
 		testenv.Missing(t, "cma", os.ErrPermission)
 	}
@@ -73,6 +74,14 @@ func TestLenderGivesBackWhatItCannotWrite(t *testing.T) {
 func TestRevokedShareIsNotWritten(t *testing.T) {
 	s, b, dst, src := openShare(t, MinShared)
 	require.True(t, b.Revoke(time.Hour))
+	assert.True(t, s.Help(src, nil, os.Getpid()))
+	assert.True(t, bytes.Equal(make([]byte, len(dst)), dst))
+}
+
+// A process that has inherited the borrower's PID may have memory at the address of the buffer, but not at that of the Share.
+func TestShareIsNotWrittenToAnotherProcess(t *testing.T) {
+	s, _, dst, src := openShare(t, MinShared)
+	s.guard.base = 1
 	assert.True(t, s.Help(src, nil, os.Getpid()))
 	assert.True(t, bytes.Equal(make([]byte, len(dst)), dst))
 }

@@ -25,11 +25,11 @@ func (s *Share) write(data []byte, pid int) bool {
 	Fence() // before the kernel loads the guard; see Borrower.Revoke
 
 	// The kernel must read the remote vector from shared memory itself, so a wrapper that copies it would not do.
-	local := unix.Iovec{Base: &data[0]}
-	local.SetLen(len(data))
+	local := [2]unix.Iovec{{Base: &data[0], Len: 1}, {Base: &data[0]}} // any byte will do for the probe
+	local[1].SetLen(len(data))
 	n, _, errno := unix.Syscall6(unix.SYS_PROCESS_VM_WRITEV,
-		uintptr(pid), uintptr(unsafe.Pointer(&local)), 1, uintptr(unsafe.Pointer(&s.guard)), 2, 0)
-	return errno == 0 && int(n) == len(data)
+		uintptr(pid), uintptr(unsafe.Pointer(&local)), 2, uintptr(unsafe.Pointer(&s.guard)), 2, 0)
+	return errno == 0 && int(n) == len(s.probe)+len(data)
 }
 
 // mayBeCopying reports whether a thread of process pid may be running, or waiting for a page. It errs on that side.
