@@ -92,6 +92,11 @@ func geometry(ranks int) lane.Geometry {
 	for g.LargeBlocks*g.LargeBlock > maxLarge {
 		g.LargeBlock /= 2
 	}
+
+	// A large group has enough large blocks for its short pieces too. Small ones would exceed the bound on memory.
+	if g.LargeBlocks > 2*job.MaxInFlight {
+		g.SmallBlocks = 0
+	}
 	return g
 }
 
