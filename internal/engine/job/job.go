@@ -96,6 +96,13 @@ func (j *Job) Derive(parent *Job, p *program.Program, layout schedule.Layout) {
 	j.Prepare()
 }
 
+// CopyFrom makes j a shallow copy of other. j keeps its own Script, because a script refers to the buffers of its job.
+func (j *Job) CopyFrom(other *Job) {
+	script := j.Script
+	*j = *other
+	j.Script = script
+}
+
 // SetWire sets j.Wire to a copy of w, which may be nil, for j's program. Prepare modifies that copy.
 func (j *Job) SetWire(w *Wire) {
 	if w == nil {
