@@ -98,10 +98,12 @@
 //
 // If the context is canceled, or its deadline had already expired when the call was made, no other rank is at
 // fault. The error then names the calling rank and does not match ErrTimeout. Whichever way the context ends,
-// the error on the calling rank also wraps the context's error.
+// the error on the calling rank also wraps the context's error. If a peer is frozen, a canceled call can take
+// about half a second to return, because it first ends that peer's access to its buffers.
 //
-// A receive or probe that has not matched a message does not abort the group, but returns [ErrWithdrawn]; see
-// [Recv]. To wait for work without warnings or a timeout, use [Idle].
+// A receive or probe that has not matched a message does not abort the group, but returns [ErrWithdrawn]. A
+// receive that has matched ignores its context; see [Recv]. To wait for work without warnings or a timeout,
+// use [Idle].
 //
 // # Mismatched calls
 //

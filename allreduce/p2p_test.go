@@ -126,7 +126,7 @@ func TestSendAndRecv(t *testing.T) {
 		return allreduce.Recv(ctx, g, make([]float32, 8), 0)
 	})
 	for _, err := range errs {
-		assert.ErrorContains(t, err, "send/recv #1 of 7 float32 from rank 0")
+		assert.ErrorContains(t, err, "rank 1 expected send/recv #1 of 8 float32 from rank 0, but got send/recv #1 of 7 float32 from rank 0")
 		assert.ErrorContains(t, err, "they differ in the count")
 	}
 }

@@ -13,8 +13,13 @@ import (
 
 // mismatchError returns an errs.ErrMismatch that describes the calls of two launch ranks.
 func (r *roster) mismatchError(rank int, own wire.Fingerprint, peer int, theirs wire.Fingerprint) error {
+	difference := firstDifference(own, theirs)
+	if own.Collective == wire.P2P && theirs.Collective == wire.P2P { // the receiver is the one that compares them
+		return fmt.Errorf("%w: rank %d expected %s, but got %s; they differ in %s",
+			errs.ErrMismatch, rank, r.DescribeCall(own), r.DescribeCall(theirs), difference)
+	}
 	return fmt.Errorf("%w: rank %d called %s, rank %d called %s; they differ in %s",
-		errs.ErrMismatch, rank, r.DescribeCall(own), peer, r.DescribeCall(theirs), firstDifference(own, theirs))
+		errs.ErrMismatch, rank, r.DescribeCall(own), peer, r.DescribeCall(theirs), difference)
 }
 
 // DescribeCall formats f as in "allreduce #7 of 10 float32 with sum". All ranks describe it alike.
