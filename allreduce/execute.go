@@ -25,7 +25,8 @@ import (
 //	runCollective  gives it a sequence number and runs it (package pipeline)
 //
 // A small collective takes well under a microsecond, so a call that repeats the previous one
-// skips most of dispatch, and allocates nothing.
+// skips dispatch (see Group.repeated), and allocates nothing. Within a host, runCollective then
+// runs it as an intranode.Script, which writes and reads the lanes directly.
 
 // Do runs r and waits for it. A collective runs after those started earlier.
 //

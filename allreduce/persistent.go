@@ -107,7 +107,7 @@ func (p *Persistent) Run(ctx context.Context) error {
 	return p.g.do(ctx, &p.state.Load().request)
 }
 
-// Start queues the request and returns immediately, like [Group.Start]. To avoid allocating, Start may return
+// Start begins the request and returns immediately, like [Group.Start]. To avoid allocating, Start may return
 // the same Work as for the previous run, once Wait has returned that run's result. Do not use the Work of a
 // finished run after running p again.
 func (p *Persistent) Start(ctx context.Context) (*Work, error) {

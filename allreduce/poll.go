@@ -8,12 +8,15 @@ import (
 )
 
 // The functions in this file advance started collectives on a goroutine that must not block in them: one that is in
-// Start, or is waiting for something else. Package progress has the rules. A small collective usually needs nothing else:
+// Start, or is waiting for something else. Package progress has the rules. The table shows where a goroutine is, which
+// function it runs there, and what that does for a started collective. A small one usually needs only the first two:
 //
-//	Start  launch         offers it to the runner, sends its messages, and only then creates its Work
-//	Wait   tryComplete    polls for the peers' messages, records the call and completes the Work
+//	Start                   launch        offers it to the runner, sends its messages, and only then creates its Work
+//	its Wait                tryComplete   polls briefly for the peers' messages, and completes the Work
+//	any other call's wait   queue.Poll    does the same once, between the polls for that other call
+//	its Wait, or a worker   runNext       blocks until it is complete; see queue.go
 //
-// They hold g.mu while they use the runner, and take the queue's lock only to add or complete a Work.
+// The first three hold g.mu while they use the runner, and take the queue's lock only to add or complete a Work.
 
 // maxSentAtStart is the size in bytes of the largest buffer of a collective that begins in Start. A longer one is left
 // for Wait, where it runs faster than among the calls in flight.
@@ -102,23 +105,25 @@ func (g *Group) tryComplete(w *Work) {
 		return
 	}
 
+	finished := 0
+	defer func() {
+		g.mu.Unlock() // first, so that a caller that sees the completion finds the group idle
+		if finished > 0 {
+			q.Unlock()
+		}
+	}()
+
 	polls := eagerPolls
 	if g.conns.Host.Oversubscribed() { // the peer may be waiting for this CPU
 		polls = 1
 	}
-	finished := 0
 	for ; polls > 0 && finished == 0 && g.pollShort(w); polls-- {
 		finished = g.finishDone()
 	}
-	if finished == 0 {
-		g.mu.Unlock()
-		return
+	if finished > 0 {
+		q.Lock()
+		q.removeFinished(finished)
 	}
-
-	q.Lock()
-	q.removeFinished(finished)
-	g.mu.Unlock() // first, so that a caller that sees the completion finds the group idle
-	q.Unlock()
 }
 
 // pollShort polls the calls in flight if w is incomplete and the first of them is short. It reports whether it has done

@@ -392,7 +392,7 @@ func (q *queue) startWorker() {
 }
 
 // ensureDriver tells progress.Set if collectives are queued and no goroutine is running them, so that
-// Progress eventually starts the worker. While a collective is running, it does nothing, because runNext calls
+// the Set eventually starts the worker. While a collective is running, it does nothing, because runNext calls
 // ensureDriver again afterward. The caller holds the lock.
 func (q *queue) ensureDriver() {
 	if q.head != nil && !q.running && !q.workerActive {

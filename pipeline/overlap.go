@@ -97,7 +97,7 @@ func (r *Runner) Poll(ctx context.Context) (ok bool) {
 }
 
 // advanceScripts advances the leading short jobs, up to the first that has to wait. The later ones take their turns on the
-// lanes after that one, and have sent what they can.
+// lanes after that one.
 func (r *Runner) advanceScripts(ctx context.Context) (ok bool) {
 	q := &r.queue
 	for i := range q.len {

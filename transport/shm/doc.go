@@ -62,8 +62,7 @@ package shm
 //
 // A control segment is the memory in which a rank publishes its state to its local peers, as 64-bit flags. Each
 // flag has a single writer and only increases. The writer writes the data and then stores the flag; a reader
-// loads the flag and then reads the data. Go's atomic operations are sequentially consistent, so no further
-// barriers are needed.
+// loads the flag and then reads the data. Package lane describes the order of these accesses.
 //
 // A rank that has spun for long enough sleeps on a futex in its header. It publishes what it waits
 // for and then checks the flag once more. A writer stores its flag and then checks the headers for

@@ -19,7 +19,7 @@ import (
 const offerStep = 1 << 20
 
 // An offer tells the receiver where to read a message in the sender's memory, so that the message is copied
-// only once. An offer allows only reading. A receiver that is stopped, and resumes after the send has failed,
+// only once. The receiver only reads the send buffer. If it is stopped, and resumes after the send has failed, it
 // therefore cannot corrupt a buffer that the application has reused. An idle sender may copy a part of the message
 // itself, with a permission that the receiver can revoke; see lane.Share.
 //
@@ -136,7 +136,7 @@ func (p *pipe) Cancel() {
 
 // revokeShare ends the sender's access to the buffer of the current receive.
 func (p *pipe) revokeShare() {
-	if !p.rx.shared.Revoke(transport.DefaultPeerTimeout) {
+	if !p.rx.shared.Revoke(p.t.Identity().PeerTimeout) {
 		p.t.Identity().Logger.Warn("a peer has not finished writing to a receive buffer; do not use or free it until its process exits",
 			"peer_pid", p.peerPID())
 	}

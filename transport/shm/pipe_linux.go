@@ -220,7 +220,7 @@ func (t *shmTransport) receivePipeFile(nc *net.UnixConn, size int) ([]byte, erro
 	case err != nil:
 		return nil, err
 	case msg.kind == msgUnsupported:
-		return nil, fmt.Errorf("%w: the peer cannot create message queues: %s", transport.ErrNotSupported, msg.text)
+		return nil, fmt.Errorf("%w: the peer cannot create shared memory for messages: %s", transport.ErrNotSupported, msg.text)
 	case msg.kind != msgFile || len(fds) != 1:
 		return nil, fmt.Errorf("%w: setup message has kind %d and %d descriptors, want kind %d and 1",
 			transport.ErrProtocol, msg.kind, len(fds), msgFile)
@@ -233,7 +233,7 @@ func (t *shmTransport) receivePipeFile(nc *net.UnixConn, size int) ([]byte, erro
 		return nil, err
 	}
 	if st.Size != int64(size) {
-		return nil, fmt.Errorf("%w: queue file has %d bytes, want %d", transport.ErrProtocol, st.Size, size)
+		return nil, fmt.Errorf("%w: shared-memory file has %d bytes, want %d", transport.ErrProtocol, st.Size, size)
 	}
 	return f.mmap(0, size)
 }

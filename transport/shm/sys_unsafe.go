@@ -25,7 +25,7 @@ func headerOf(b []byte) *header {
 	return (*header)(unsafe.Pointer(&b[0]))
 }
 
-// endpointSize is the size of an endpoint in bytes, including its entries.
+// endpointSize is the size of an endpoint in bytes.
 const endpointSize = int(unsafe.Sizeof(endpoint{}))
 
 // endpointOf returns the endpoint at the start of b.

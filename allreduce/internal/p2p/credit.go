@@ -167,3 +167,12 @@ func (c *credit) resize() {
 	c.extraIn += change
 	c.shared.spare -= change
 }
+
+// spend accounts for a message to the peer with the given charge.
+func (c *credit) spend(charge int) { c.charged += uint32(charge) }
+
+// useAndMatch accounts for a message from the peer that a receive has matched on arrival.
+func (c *credit) useAndMatch(charge int) {
+	c.used += uint32(charge)
+	c.matched += uint32(charge)
+}

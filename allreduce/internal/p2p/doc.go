@@ -41,6 +41,16 @@
 //
 // Between the GPUs of a host, the receiver copies the data from the sender's GPU (reference.go).
 //
+// # Paths
+//
+// A call takes the first of three paths that suits it. All three send the same packets.
+//
+//   - The short path (short.go) is for a blocking Send or Recv of an inline message, with one given peer and tag,
+//     in shared memory. It writes or reads the lane directly.
+//   - The fast path (immediate.go) is for any other blocking call with one eager message in host memory, while no
+//     goroutine is polling. It skips the queues and the poller.
+//   - All other calls become transfers, which the poller advances.
+//
 // # Progress
 //
 // One goroutine at a time, the poller, drives the transports on behalf of all transfers. It is a caller that
@@ -70,8 +80,7 @@
 //
 // op.go and packet.go define what the other files work on, and list.go and channel.go the queues that hold it.
 // engine.go, transfer.go and shutdown.go have the entry points, account.go records their waits, and overdue.go
-// handles their deadlines. short.go has the way of a short message in shared memory.
-// They use these components, from the top down:
+// handles their deadlines. They use these components, from the top down:
 //
 //	fastPath    transfers an eager message without the queues and the poller (immediate.go)
 //	poller      decides which goroutine makes progress, and how it waits

@@ -186,6 +186,8 @@ func (e *Engine) Do(ctx context.Context, messages []Message) (Status, error) {
 			}
 		}
 	}
+
+	e.fast.hasPolled = false
 	return e.doQueued(ctx, messages)
 }
 

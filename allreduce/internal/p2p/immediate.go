@@ -189,7 +189,7 @@ func (f *fastPath) trySend(p *peer, m *Message) bool {
 	}
 
 	p.sent++
-	p.credit.charged += uint32(h.charge())
+	p.credit.spend(h.charge())
 	return true
 }
 
@@ -283,8 +283,7 @@ func (f *fastPath) tryRecv(p *peer, m *Message) bool {
 	h := &f.header
 	p.inbox.noteMatch(h.tag)
 	p.arrived++
-	p.credit.used += uint32(h.charge())
-	p.credit.matched += uint32(h.charge())
+	p.credit.useAndMatch(h.charge())
 	return true
 }
 

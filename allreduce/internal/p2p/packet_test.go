@@ -43,7 +43,7 @@ func FuzzHeader(f *testing.F) {
 	})
 }
 
-// The sender and the receiver of a message choose independently whether to take the way for short messages.
+// The sender and the receiver of a message choose independently whether to take the short path.
 func TestShortHeaderEqualsGeneralOne(t *testing.T) {
 	random := testenv.Rand(t)
 	for range 100 {

@@ -29,7 +29,7 @@ type peer struct {
 	packetBufs   []byte                 // for packets: an incoming packet buffer, and then the outgoing ones
 	unread       []byte                 // the packets in the incoming packet buffer that have not been handled
 	packetRegion transport.MemoryRegion // nil until the first request
-	injected     [headerSize]byte       // the header that inject has encoded last
+	injected     [headerSize]byte       // the header that inject or SendShort has encoded last
 	out, in      channel
 
 	// Messages to the peer; see op for the lists.

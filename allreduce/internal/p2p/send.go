@@ -176,7 +176,7 @@ func (d *dispatcher) postMessage(p *peer, h *header) error {
 	}
 
 	p.queued.pop()
-	p.credit.charged += uint32(h.charge())
+	p.credit.spend(h.charge())
 	p.sentApart = p.sentApart || h.kind == announcePacket || !o.isInline()
 	if h.kind == announcePacket {
 		p.announced.push(o, int(o.number))

@@ -5,10 +5,10 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// This file is the way of a short blocking message in shared memory. SendShort writes a message packet to the next slot of
+// This file is the path of a short blocking message in shared memory. SendShort writes a message packet to the next slot of
 // the peer's lane, and RecvShort copies it from there. Both handle only the usual case, in which the packet has no flags and
 // nothing else is going on with that peer. Otherwise they have no effect, and the caller uses [Engine.Do], which also
-// reports any error. The packets are the same, so the peer need not take the same way.
+// reports any error. The packets are the same, so the peer need not take the same path.
 
 // SendShort sends data, which has at most MaxBuffered bytes, to the given rank, and reports whether it has done so.
 func (e *Engine) SendShort(rank, tag int, datatype reduce.Type, data []byte) (sent bool) {
@@ -19,7 +19,7 @@ func (e *Engine) SendShort(rank, tag int, datatype reduce.Type, data []byte) (se
 		if sent {
 			p.out.skip()
 			p.sent++
-			p.credit.charged += uint32(len(data) + messageOverhead)
+			p.credit.spend(len(data) + messageOverhead)
 			p.credit.reported = p.credit.matched
 
 			e.fast.recordReceive()
@@ -75,8 +75,7 @@ func (p *peer) acceptShort(packet []byte, tag int, datatype reduce.Type, dst []b
 	}
 
 	c.credited = matched
-	c.used += uint32(charge)
-	c.matched += uint32(charge)
+	c.useAndMatch(charge)
 	return true
 }
 
@@ -95,7 +94,7 @@ func (e *Engine) finishShort(p *peer, tag, size int) {
 	}
 }
 
-// shortPeer returns the peer of a short message to or from rank, or nil if the message has to take another way. A message that
+// shortPeer returns the peer of a short message to or from rank, or nil if the message has to take another path. A message that
 // an observer sees needs times and events.
 func (e *Engine) shortPeer(rank int) *peer {
 	if rank >= len(e.peers.byRank) || e.poller.polling || e.peers.closing || e.dispatcher.stopped || e.cfg.Log.Observed() {

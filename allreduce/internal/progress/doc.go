@@ -16,8 +16,9 @@
 //  2. A caller that has to wait drives its own scheduler, unless that has a driver. Between its own polls, it
 //     polls all unattended schedulers ([Wait.Spin]). It holds no scheduler's lock meanwhile, and takes each only
 //     with TryLock. A TryProbe that finds nothing polls them once ([Set.Poll]).
-//  3. A poll never blocks, and never does anything slow. If a scheduler has other work, such as a large
-//     collective, a user-defined operator or a failure to publish, the polling caller hands it off at once.
+//  3. A poll never blocks, and copies or reduces at most a few MiB for each peer. If a scheduler has other work,
+//     such as a larger collective, a user-defined operator or a failure to publish, the polling caller hands it
+//     off at once.
 //  4. Before a caller blocks, it hands off all unattended schedulers ([Wait.Begin]), because it cannot sleep on
 //     several transports. It blocks after it has polled for 250 µs, or as soon as no scheduler is unattended. A
 //     store operation blocks at once, and a call of Work.Done counts as blocked until the work completes.

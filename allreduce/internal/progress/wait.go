@@ -103,9 +103,6 @@ func (w *Wait) Begin() (handedOff bool) {
 	return w.set.BeginWait()
 }
 
-// Begun reports whether w is between Begin and End.
-func (w *Wait) Begun() bool { return w.isBlocked }
-
 // End is called when the call returns.
 func (w *Wait) End() {
 	w.Restart()

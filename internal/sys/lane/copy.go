@@ -13,7 +13,7 @@ const (
 // Copy is like [preempt.Copy], but faster if another CPU has used either buffer.
 //
 // It uses the string instruction REP MOVSB, which overwrites whole cache lines without fetching them first. The
-// Go runtime prefers that instruction only on Intel CPUs. On AMD Zen 5, it fills a ring twice as fast as the
+// Go runtime prefers that instruction only on Intel CPUs. On AMD Zen 5, it fills a block twice as fast as the
 // runtime's vector loop.
 func Copy(dst, src []byte) int {
 	if len(src) < minString {

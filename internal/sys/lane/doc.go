@@ -1,7 +1,7 @@
 // Package lane passes messages through memory that two processes share, without locks or system calls.
 //
 // A [Lane] connects two ranks. Each direction has [SlotCount] slots, which are used cyclically, and a counter of the
-// slots that the reader has consumed. Each word has a single writer, so a rank that dies blocks only its own lanes.
+// slots that the reader has consumed. Neither end ever holds a lock, so a rank that dies leaves its lanes intact.
 //
 //	           the sender stores the slot's state
 //	      ---------------------------------------------->

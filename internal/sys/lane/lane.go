@@ -77,7 +77,7 @@ func (l *Lane) Sent() uint64 { return l.sent }
 // MaxInline returns the most bytes that a slot of l can hold.
 func (l *Lane) MaxInline() int { return l.maxInline }
 
-// Send is SendInline without a note.
+// Send is SendInline without a note. Handling the note would be a measurable part of a short collective.
 func (l *Lane) Send(label uint64, data []byte) {
 	if len(data) > l.maxInline {
 		panic(errTooLong) //nolint:forbidigo // a programmer error, which would corrupt the next slot

@@ -40,9 +40,11 @@ const (
 	oneFront claims = 1 << (16 * iota)
 	oneBack
 	oneLent
-	// opened marks a Share with a buffer, and hasFailed one whose lender has given a part back.
+	// opened marks a Share with a buffer. The lender makes no more claims once it has given a part back, which sets
+	// hasFailed, or once the borrower has set revoked.
 	opened
 	hasFailed = 2 * opened
+	revoked   = 4 * opened
 )
 
 func (c claims) front() int   { return int(uint16(c)) }
@@ -88,14 +90,14 @@ func (s *Share) Help(data, mapped []byte, pid int) (claimed bool) {
 	var c claims
 	for !claimed {
 		c = claims(atomic.LoadUint64(&s.claims))
-		if c&opened == 0 || c&hasFailed != 0 || c.front() >= c.back() {
+		if c&opened == 0 || c&(hasFailed|revoked) != 0 || c.front() >= c.back() {
 			return false
 		}
 		claimed = atomic.CompareAndSwapUint64(&s.claims, uint64(c), uint64(c-oneBack+oneLent))
 	}
 
 	start, end := part(c.back()-1, len(data))
-	s.target.base -= uint64(partSize(len(data)))
+	s.target.base -= uint64(partSize(len(data))) // each claim is for the part before the previous one
 	s.target.len = uint64(end - start)
 	if mapped != nil {
 		Copy(mapped[start:end], data[start:end])
@@ -162,7 +164,7 @@ func (b *Borrower) Done() bool {
 // Revoke ends the lender's access to the buffer, and closes b. It reports false if the lender may still be writing after
 // the timeout, which happens only if the kernel holds it up in the middle of a part.
 //
-// Revoke does not stop writes through a mapping. A borrower that has provided one must also withdraw that memory.
+// A lender with a mapping may still write the part that it has claimed, so the borrower must also withdraw that memory.
 //
 // A lender can be stopped at any instruction, and resume much later, so it cannot check a flag itself. But the kernel reads
 // the guard when the system call begins, and a signal does not stop a thread within that call. Revoke therefore makes the
@@ -174,6 +176,7 @@ func (b *Borrower) Revoke(timeout time.Duration) (ok bool) {
 	}
 	*b = Borrower{}
 
+	atomic.OrUint64(&s.claims, uint64(revoked))
 	atomic.StoreUint64(&s.guard.len, ^uint64(0))
 	Fence()
 	for end := time.Now().Add(timeout); time.Now().Before(end); time.Sleep(100 * time.Microsecond) {

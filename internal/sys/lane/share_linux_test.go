@@ -70,10 +70,13 @@ func TestLenderGivesBackWhatItCannotWrite(t *testing.T) {
 	assert.True(t, bytes.Equal(src, dst))
 }
 
-// The lender does not look at the guard, so this is what happens to one that was stopped just before its system call.
 func TestRevokedShareIsNotWritten(t *testing.T) {
 	s, b, dst, src := openShare(t, MinShared)
 	require.True(t, b.Revoke(time.Hour))
+	assert.False(t, s.Help(src, dst, os.Getpid()))
+
+	// This is what happens to a lender that was stopped between its claim and its system call.
+	s.claims &^= uint64(revoked)
 	assert.True(t, s.Help(src, nil, os.Getpid()))
 	assert.True(t, bytes.Equal(make([]byte, len(dst)), dst))
 }

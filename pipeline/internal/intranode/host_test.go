@@ -91,14 +91,33 @@ func enterAll(nodes ...*testNode) (c Call) {
 	return c
 }
 
-// send sends data to the given ranks on queue k.
+// send sends data to the given ranks on lane k.
 func (n *testNode) send(c Call, k int, data []byte, ranks ...int) error {
 	var messages []*program.Message
 	for _, rank := range ranks {
 		messages = append(messages, &program.Message{Peer: rank, Lane: k})
 	}
 	assert.Equal(n.t, n.calls.latest, c)
-	return n.Send(n.t.Context(), messages, data)
+	first := n.LaneOf(messages[0])
+	if first.Fits(len(data)) {
+		return n.Send(n.t.Context(), messages, data)
+	}
+
+	for !first.Stage(data, len(messages)) {
+		if err := n.Wait(n.t.Context(), n.BlockCondition(len(data))); err != nil {
+			return err
+		}
+	}
+	for _, m := range messages {
+		l := n.LaneOf(m)
+		for !l.HasRoom() {
+			if err := n.Wait(n.t.Context(), l.RoomCondition()); err != nil {
+				return err
+			}
+		}
+		l.SendStaged(Envelope{Call: c, Length: len(data)}, nil)
+	}
+	return nil
 }
 
 // expect consumes the next message from rank on queue k, which must have arrived and be equal to want.

@@ -147,28 +147,18 @@ func (l *Lane) SendStaged(e Envelope, note []byte) {
 	l.end.SendStaged(e.label(), note)
 }
 
-// Send sends data as the single piece of the given messages of the latest operation, and waits for room if
-// necessary.
+// Send sends data, which fits in a slot, as the single piece of the given messages of the latest operation. It waits
+// for room if necessary.
 func (n *Node) Send(ctx context.Context, messages []*program.Message, data []byte) error {
 	e := Envelope{Call: n.calls.latest, Length: len(data)}
-	for i, m := range messages {
+	for _, m := range messages {
 		l := n.LaneOf(m)
 		for !l.HasRoom() {
 			if err := n.Wait(ctx, l.RoomCondition()); err != nil {
 				return err
 			}
 		}
-		if l.Fits(len(data)) {
-			l.SendInline(e, nil, data)
-			continue
-		}
-
-		for i == 0 && !l.Stage(data, len(messages)) {
-			if err := n.Wait(ctx, n.BlockCondition(len(data))); err != nil {
-				return err
-			}
-		}
-		l.SendStaged(e, nil)
+		l.SendInline(e, nil, data)
 	}
 	return nil
 }

@@ -195,7 +195,7 @@ func (s *Script) Send() bool {
 		}
 
 		data := s.job.SourceChunk(m.chunk)
-		if l.Fits(len(data)) && s.tracer.Subscriber == nil {
+		if l.Fits(len(data)) && s.tracer.Subscriber == nil { // the usual case of sendCopy, without the cost of its call
 			l.end.Send(s.label(len(data)), data)
 		} else if !s.sendCopy(m, data) {
 			return false

@@ -9,7 +9,7 @@ import (
 
 // This file lets a lender that has nothing else to do copy a part of its loan; see [lane.Share]. The borrower consumes the
 // slot of the loan as soon as it has seen it, and then opens the Share in that slot. The slot stays intact, because the lender
-// does not send 64 further messages before the loan is returned.
+// does not send lane.SlotCount further messages before the loan is returned.
 
 // A help is a loan whose copying this rank has offered to share.
 type help struct {
@@ -75,8 +75,8 @@ func (n *Node) forgetHelps() {
 }
 
 // Share lets the lender of f copy a part of it to the given chunk of j's result, and reports whether the lender has offered
-// that and it pays. The caller must then use Claim and FinishShare. Only one loan can be in this state at a time, and Share
-// does nothing more for that loan.
+// that and it pays. The caller must then use Claim and FinishShare. A step that has been blocked calls Share
+// again for the same f. It cannot be another loan, because no other step runs meanwhile.
 func (l *Lane) Share(f *Fragment, j *job.Job, chunk *job.Chunk) bool {
 	loans := &l.n.loans
 	if f.share == nil || loans.shared.IsOpen() {

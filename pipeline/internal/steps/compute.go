@@ -56,8 +56,8 @@ func (e *Engine) copyLent(c *Call, s *program.Step, p piece) error {
 		m.settled = true
 	}
 
-	q := e.node.Lane(from.Peer, from.Lane)
-	if err := c.fetch(q, &m.Fragment, c.memory(s.To, p), p.off); err != nil {
+	l := e.node.Lane(from.Peer, from.Lane)
+	if err := c.fetch(l, &m.Fragment, c.memory(s.To, p), p.off); err != nil {
 		return err
 	}
 	return e.consume(c, from, p)
@@ -67,20 +67,20 @@ func (e *Engine) copyLent(c *Call, s *program.Step, p piece) error {
 func (e *Engine) copyShared(c *Call, s *program.Step, p piece) (done bool, err error) {
 	from := s.From[0].Message
 	m := &c.messages[from.ID]
-	q := e.node.LaneOf(from)
+	l := e.node.LaneOf(from)
 	dst := c.result[p.chunk.Result:][:p.chunk.Len]
 
 	// A rank with a chunk of its own to copy does that first, and leaves more of the loan to the lender.
 	for c.hasLocalCopies() {
 		e.copyLocally(c, c.job.MaxChunkLen)
 	}
-	for start, end, claimed := q.Claim(); claimed; start, end, claimed = q.Claim() {
-		if err := c.fetch(q, &m.Fragment, dst[start:end], start); err != nil {
+	for start, end, claimed := l.Claim(); claimed; start, end, claimed = l.Claim() {
+		if err := c.fetch(l, &m.Fragment, dst[start:end], start); err != nil {
 			return false, err
 		}
 	}
 
-	if condition, done := q.FinishShare(&m.Fragment); !done {
+	if condition, done := l.FinishShare(&m.Fragment); !done {
 		c.blockOn(condition)
 		return false, nil
 	}
@@ -88,11 +88,11 @@ func (e *Engine) copyShared(c *Call, s *program.Step, p piece) (done bool, err e
 	return true, e.consume(c, from, p)
 }
 
-// fetch fills dst from byte off of the loan f, which has arrived on q.
-func (c *Call) fetch(q *intranode.Lane, f *intranode.Fragment, dst []byte, off int) (err error) {
+// fetch fills dst from byte off of the loan f, which has arrived on l.
+func (c *Call) fetch(l *intranode.Lane, f *intranode.Fragment, dst []byte, off int) (err error) {
 	c.place.Tracer.Begin(observe.Fetching, 0, len(dst))
 	if f.Data == nil {
-		err = q.ReadLent(dst, f, off)
+		err = l.ReadLent(dst, f, off)
 	} else {
 		c.copyLarge(dst, f.Data[off:][:len(dst)])
 	}
@@ -163,13 +163,13 @@ func (e *Engine) reduceScaled(c *Call, s *program.Step, dst []byte, ranks int) e
 // receive returns piece p of the message from, if it has arrived. data is nil for a loan that needs
 // cross-memory attach. The caller must call consume when it has read the data.
 func (e *Engine) receive(c *Call, from *program.Message, p piece) (data []byte, arrived bool, err error) {
-	q := e.node.Lane(from.Peer, from.Lane)
-	if q == nil {
+	l := e.node.Lane(from.Peer, from.Lane)
+	if l == nil {
 		c.blockedOn = from.Peer
 		return c.network.receive(from, p.size)
 	}
-	if !c.hasTurn(&q.Receives, from) {
-		c.blockOn(q.MessageCondition(false))
+	if !c.hasTurn(&l.Receives, from) {
+		c.blockOn(l.MessageCondition(false))
 		return nil, false, nil
 	}
 
@@ -178,20 +178,20 @@ func (e *Engine) receive(c *Call, from *program.Message, p piece) (data []byte, 
 		// Let Receive spin for the message, which is faster than returning to Engine.idle and spinning there. But do
 		// not spin if idle could use the time for local copies.
 		spin := c.alone && c.job.Method.WithinHost && !c.hasLocalCopies()
-		arrived, err := q.Receive(c.envelope(p), p.size, spin, &m.Fragment)
+		arrived, err := l.Receive(c.envelope(p), p.size, spin, &m.Fragment)
 		if err != nil {
 			return nil, false, err
 		}
 		if !arrived {
-			c.blockOn(q.MessageCondition(spin))
+			c.blockOn(l.MessageCondition(spin))
 			return nil, false, nil
 		}
 		if !m.Lent {
 			return m.Data, true, nil
 		}
 
-		// Only the lane entry that announces the loan is consumed here. The loan itself lasts until returnLoans.
-		q.Consume()
+		// Only the slot that announces the loan is consumed here. The loan itself lasts until returnLoans.
+		l.Consume()
 		c.hasBorrowed = true
 	}
 
@@ -203,16 +203,16 @@ func (e *Engine) receive(c *Call, from *program.Message, p piece) (data []byte, 
 
 // consume releases piece p of the message from. It fails if what has been read is not valid.
 func (e *Engine) consume(c *Call, from *program.Message, p piece) error {
-	q := e.node.Lane(from.Peer, from.Lane)
-	if q == nil {
+	l := e.node.Lane(from.Peer, from.Lane)
+	if l == nil {
 		return c.network.consume(from, p.size)
 	}
 
-	c.endTurn(&q.Receives)
+	c.endTurn(&l.Receives)
 	if c.messages[from.ID].Lent {
-		return q.CheckLender()
+		return l.CheckLender()
 	}
-	q.Consume()
+	l.Consume()
 	return nil
 }
 

@@ -152,7 +152,7 @@ func (e *Engine) Prepare(c *Call, j *job.Job, place *job.Place) job.Demand {
 	if j.Method.Short {
 		c.script = e.node.ScriptFor(j)
 		c.place = place
-		return job.Demand{Staged: max(c.script.Blocks()*e.share(j), 1)}
+		return job.Demand{Staged: max(c.script.Blocks()*e.stagedDemand(j), 1)}
 	}
 
 	piece, _ := e.pieceSize(j) // CanOverlap has checked the error
@@ -171,14 +171,14 @@ func (e *Engine) Prepare(c *Call, j *job.Job, place *job.Place) job.Demand {
 	isLocal := func(m *program.Message) bool { return e.isLocal(m.Peer) }
 	for i := range c.sequence.Steps {
 		if slices.ContainsFunc(c.sequence.Steps[i].Messages, isLocal) {
-			demand.Staged += e.share(j)
+			demand.Staged += e.stagedDemand(j)
 		}
 	}
 	return demand
 }
 
-// share returns the job.Demand.Staged of one piece of j.
-func (e *Engine) share(j *job.Job) int { return job.WholePool / e.node.Capacity(j.MaxChunkLen) }
+// stagedDemand returns the job.Demand.Staged of one piece of j.
+func (e *Engine) stagedDemand(j *job.Job) int { return job.WholePool / e.node.Capacity(j.MaxChunkLen) }
 
 func (e *Engine) reset(c *Call, j *job.Job, place *job.Place, pieceSize int) {
 	c.script = nil
@@ -222,13 +222,13 @@ func (e *Engine) Start(c *Call, scratch *staging.Span) error {
 // takeTurns puts the local messages of c behind those of the earlier calls.
 func (e *Engine) takeTurns(c *Call) {
 	for _, m := range c.sequence.Sends {
-		if q := e.node.Lane(m.Peer, m.Lane); q != nil {
-			c.messages[m.ID].turn = q.Sends.Take()
+		if l := e.node.Lane(m.Peer, m.Lane); l != nil {
+			c.messages[m.ID].turn = l.Sends.Take()
 		}
 	}
 	for _, m := range c.sequence.Receives {
-		if q := e.node.Lane(m.Peer, m.Lane); q != nil {
-			c.messages[m.ID].turn = q.Receives.Take()
+		if l := e.node.Lane(m.Peer, m.Lane); l != nil {
+			c.messages[m.ID].turn = l.Receives.Take()
 		}
 	}
 }

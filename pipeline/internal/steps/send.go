@@ -20,22 +20,22 @@ func (e *Engine) send(c *Call, s *program.Step, p piece) (done bool, err error) 
 	var reader *intranode.Lane // any of the lanes that carry the data
 	readers := 0
 	for _, m := range s.Messages {
-		q := e.node.Lane(m.Peer, m.Lane)
+		l := e.node.Lane(m.Peer, m.Lane)
 		switch {
-		case q == nil:
+		case l == nil:
 			if ok, err := c.network.makeRoom(m, len(data)); !ok {
 				c.blockedOn = m.Peer
 				return false, err
 			}
-		case !c.hasTurn(&q.Sends, m): // c is not the oldest call, so nobody waits for its condition
-			c.blockOn(q.RoomCondition())
+		case !c.hasTurn(&l.Sends, m): // c is not the oldest call, so nobody waits for its condition
+			c.blockOn(l.RoomCondition())
 			return false, nil
 		case c.replyMemory(m) != nil: // the data goes there, and needs no room in the lane
-		case q.HasRoom():
-			reader = q
+		case l.HasRoom():
+			reader = l
 			readers++
 		default:
-			c.blockOn(q.RoomCondition())
+			c.blockOn(l.RoomCondition())
 			return false, nil
 		}
 	}
@@ -62,19 +62,19 @@ func (e *Engine) send(c *Call, s *program.Step, p piece) (done bool, err error) 
 	}
 
 	for _, m := range s.Messages {
-		q := e.node.Lane(m.Peer, m.Lane)
+		l := e.node.Lane(m.Peer, m.Lane)
 		switch reply := c.replyMemory(m); {
-		case q == nil:
+		case l == nil:
 			c.network.send(m, data)
 			continue
 		case reply != nil:
 			lane.Copy(reply[p.off:], data)
 		case isInline:
-			q.SendInline(c.envelope(p), note, data)
+			l.SendInline(c.envelope(p), note, data)
 		default:
-			q.SendStaged(c.envelope(p), note)
+			l.SendStaged(c.envelope(p), note)
 		}
-		c.endTurn(&q.Sends)
+		c.endTurn(&l.Sends)
 	}
 	return true, nil
 }
@@ -121,9 +121,8 @@ func (e *Engine) tryLend(c *Call, s *program.Step, p piece) (lent bool) {
 	}
 
 	// If the peer will send back the finished chunk, lend it the place in the result as well. The peer can then
-	// write the chunk there while it is still in its cache, and this rank need not receive and copy it. This is
-	// the only case in which a rank writes to a peer's buffer, and thus the reason why a failed call must
-	// revoke that access. It is worth that, because it speeds up an AllReduce on buffers from Alloc.
+	// write the chunk there while it is still in its cache, and this rank need not receive and copy it. A failed
+	// call must revoke that access. It is worth that, because it speeds up an AllReduce on buffers from Alloc.
 	if reply := s.Messages[0].Reply; reply != nil {
 		loan.Reply = e.node.Address(&j.Result, p.chunk.Result)
 		c.messages[reply.ID].settled = loan.Reply.Segment != 0
