@@ -137,9 +137,10 @@ func (e *Engine) tryLend(c *Call, s *program.Step, p piece) (lent bool) {
 }
 
 // isIdle reports whether c has nothing to do after its send but wait, so that it can copy a part of a loan. It must be
-// blocking, and have only one receiver and nothing to receive. A reduction has nothing to copy.
+// blocking, and have only one receiver, nothing to receive and no chunk of its own to copy. A reduction has nothing to share.
 func (e *Engine) isIdle(c *Call) bool {
-	return c == &e.call && len(c.sequence.Sends) == 1 && len(c.sequence.Receives) == 0 && c.job.Reducer == nil
+	onlySends := len(c.sequence.Sends) == 1 && len(c.sequence.Receives) == 0
+	return c == &e.call && onlySends && c.job.Reducer == nil && (!c.hasLocalCopies() || c.job.InPlace())
 }
 
 // prefersCMA reports whether the receivers of s should read its chunk, which has length bytes and is not in shared
