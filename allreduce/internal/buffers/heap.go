@@ -57,6 +57,8 @@ type slab struct {
 	memory mem.Memory
 	// refs counts the views of the slab, plus one until it is retired.
 	refs atomic.Int32
+	// hasFreed is set when the first buffer is freed.
+	hasFreed atomic.Bool
 	// retired is set when the last buffer is freed.
 	retired atomic.Bool
 	// exposedBy is the Manager whose peers may currently access the slab; see Manager.Begin.
@@ -167,6 +169,7 @@ func (h *Heap) Free(m mem.Memory) error {
 	// Increment frees last, so that a Manager that sees the new count also sees whether s is retired.
 	defer h.frees.Add(1)
 
+	s.hasFreed.Store(true)
 	s.release(off, m.Len())
 	if len(s.buffers) > 0 {
 		return nil
@@ -180,7 +183,7 @@ func (h *Heap) Free(m mem.Memory) error {
 
 // CheckLive returns an error if m is a part of the heap that has been freed.
 func (h *Heap) CheckLive(m mem.Memory) error {
-	if s, off := h.find(m); s != nil && m.Len() > 0 {
+	if s, off := h.find(m); s != nil && m.Len() > 0 && s.hasFreed.Load() { // a short message cannot afford the lock
 		return h.checkAllocated(s, off, m.Len(), false)
 	}
 	return nil
