@@ -9,15 +9,18 @@ import (
 
 // A runningSet holds the bindings that are between Begin and End and use an entry. Only the goroutine that runs
 // the collectives changes it; see Manager for when others may read it.
-type runningSet [job.MaxInFlight]atomic.Pointer[Binding]
+type runningSet struct {
+	places [job.MaxInFlight]atomic.Pointer[Binding]
+	latest uint // index of the place that add has used last
+}
 
 // add inserts b, which is not in s.
 func (s *runningSet) add(b *Binding) {
-	i := 0
-	for s[i].Load() != nil {
-		i++
+	// Calls end in the order in which they began, so the latest place or the one after it is almost always free.
+	for s.places[s.latest].Load() != nil {
+		s.latest = (s.latest + 1) % job.MaxInFlight
 	}
-	b.place = &s[i]
+	b.place = &s.places[s.latest]
 	b.place.Store(b)
 }
 
@@ -40,8 +43,8 @@ func (s *runningSet) overlapping(buf mem.Memory) *Binding {
 }
 
 func (s *runningSet) find(matches func(*Binding) bool) *Binding {
-	for i := range s {
-		if b := s[i].Load(); b != nil && matches(b) {
+	for i := range s.places {
+		if b := s.places[i].Load(); b != nil && matches(b) {
 			return b
 		}
 	}
