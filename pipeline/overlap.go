@@ -16,6 +16,8 @@ import (
 //   - Each flow has its own routes to the local ranks, and steps take turns on the lanes.
 //   - A job starts only if all of its job.Demand is available, and keeps that until it completes.
 //
+// Short jobs within a host overlap only with each other, in an intranode.ScriptQueue, which needs none of this bookkeeping.
+//
 // Overlapping jobs share their connections, because a connection for each job would multiply sockets and
 // handshakes. They are not fused into one job, as in Horovod, because the ranks would need a round trip to agree
 // on the jobs to fuse, and blocking calls would pay for it too. And the transport matches the messages, because
@@ -28,25 +30,28 @@ import (
 const maxTrafficAhead = 16 << 20
 
 // Start adds j to the jobs that make progress together, and reports whether it has done so. It returns false if
-// the jobs in flight leave too little memory or queue space for j. j must have host buffers and satisfy
-// [Runner.CanOverlap]. Start never blocks, and does not access the buffers.
+// the jobs in flight leave too little memory or queue space for j, or if only one of them and j is short. j must have
+// host buffers and satisfy [Runner.CanOverlap]. Start never blocks, and does not access the buffers.
 //
 // The caller must pass all started jobs to Run or TryFinish, in the order in which it started them, before it runs any other
 // job. No started job may write memory that another one uses. After an error, the caller must clean up as after
 // an error of Run.
 func (r *Runner) Start(j *job.Job) (started bool, err error) {
 	q := &r.queue
-	if q.len == job.MaxInFlight {
+	if j.Method.Short {
+		if q.len > 0 || r.scripts.Len() == job.MaxInFlight {
+			return false, nil
+		}
+		r.scripts.Push(r.node.ScriptFor(j))
+		return true, nil
+	}
+
+	if r.scripts.Len() > 0 || q.len == job.MaxInFlight {
 		return false, nil
 	}
 	c, err := r.prepareCall(j)
 	if err != nil || !r.hasRoom(c) {
 		return false, err
-	}
-
-	if j.Method.Short { // it needs no scratch memory
-		q.push(c)
-		return true, r.steps.Start(&c.steps, nil)
 	}
 
 	// The oldest job takes only its outbox from q.scratch. Its other scratch memory is that of a blocking job.
@@ -70,12 +75,11 @@ func (r *Runner) Start(j *job.Job) (started bool, err error) {
 func (r *Runner) Send(ctx context.Context) (ok bool) {
 	defer r.abortOnPanic(debug.SetPanicOnFault(true), &ok)
 
-	q := &r.queue
-	switch c := q.at(q.len - 1); {
-	case c.job.Method.Short:
-		c.steps.SendScript()
+	switch q := &r.queue; {
+	case r.scripts.Len() > 0:
+		r.scripts.Send()
 		r.node.Notify()
-	case !c.isFlow && q.len == 1:
+	case q.len == 1 && !q.at(0).isFlow:
 		return r.advance(ctx)
 	}
 	return true
@@ -84,38 +88,22 @@ func (r *Runner) Send(ctx context.Context) (ok bool) {
 // Poll advances the started jobs without blocking. It reports false if only Run can complete the first of them, because
 // there is none, it runs in the progress loop, or it has failed.
 func (r *Runner) Poll(ctx context.Context) (ok bool) {
-	q := &r.queue
-	if q.len == 0 || q.at(0).isFlow || q.at(0).err != nil || r.control.Aborted() != nil {
+	if r.control.Aborted() != nil {
 		return false
 	}
-
 	defer r.abortOnPanic(debug.SetPanicOnFault(true), &ok)
-	if q.at(0).job.Method.Short {
-		return r.advanceScripts(ctx)
-	}
-	return r.advance(ctx)
-}
 
-// advanceScripts advances the leading short jobs, up to the first that has to wait. The later ones take their turns on the
-// lanes after that one.
-func (r *Runner) advanceScripts(ctx context.Context) (ok bool) {
-	q := &r.queue
-	for i := range q.len {
-		c := q.at(i)
-		if !c.job.Method.Short {
-			break
-		}
-		if _, err := r.steps.Advance(ctx, &c.steps); err != nil {
+	if r.scripts.Len() > 0 {
+		err := r.scripts.Poll()
+		r.node.Notify()
+		if err != nil {
 			r.Abort(err)
-			return false
 		}
-		if !c.steps.Done() {
-			break
-		}
+		return err == nil
 	}
 
-	r.node.Notify()
-	return true
+	q := &r.queue
+	return q.len > 0 && !q.at(0).isFlow && q.at(0).err == nil && r.advance(ctx)
 }
 
 // advance makes one pass over the started jobs, outside of Run.
@@ -142,15 +130,15 @@ func (r *Runner) abortOnPanic(panicOnFault bool, ok *bool) {
 // completed it. It never blocks. It leaves a job that runs in the progress loop, and any error, to Run.
 func (r *Runner) TryFinish(ctx context.Context) bool {
 	q := &r.queue
-	if q.len == 0 {
+	if r.control.Aborted() != nil {
 		return false
 	}
-	c := q.at(0)
-	if c.isFlow || c.err != nil || !c.steps.Done() || r.control.Aborted() != nil {
-		return false
+	if q.len == 0 {
+		return r.scripts.TryPop()
 	}
 
-	if !c.job.Method.Short && !r.finish(ctx, c) { // a script that is done has nothing left to do
+	c := q.at(0)
+	if c.isFlow || c.err != nil || !c.steps.Done() || !r.finish(ctx, c) {
 		return false
 	}
 	q.pop()
@@ -197,6 +185,8 @@ func (r *Runner) CanOverlap(j *job.Job) bool {
 	switch {
 	case j.Method.SegmentSize > 0 || r.devices.pending != nil:
 		return false
+	case j.Method.Short:
+		return true
 	case r.HasRemoteRanks() && !r.caps.Overlaps:
 		return false
 	case j.Method.Protocol == job.Steps:

@@ -74,35 +74,50 @@ func TestStartLimits(t *testing.T) {
 	}
 }
 
-// localBroadcasts returns the Runner of the first of two local ranks, and a function that returns a new job in which
-// it broadcasts so many bytes.
-func localBroadcasts(t *testing.T) (*pipeline.Runner, func(bytes int) *job.Job) {
+// localJobs returns the Runner of the first of two local ranks, and a function that returns a new job of so many bytes
+// for it.
+func localJobs(t *testing.T, collective schedule.Collective) (*pipeline.Runner, func(bytes int) *job.Job) {
 	r := newLocalGroup(t, 2, hideAll, false, pipeline.Config{}).runners[0]
-	sched, err := schedule.Lookup(schedule.Broadcast, "direct", schedule.Shape{Ranks: 2})
+	sched, err := schedule.Lookup(collective, "direct", schedule.Shape{Ranks: 2})
 	require.NoError(t, err)
 	p, err := program.Compile(sched, 0)
 	require.NoError(t, err)
 
+	var reducer *reduce.Reducer
+	if collective.Reduces() {
+		reducer, err = reduce.Sum.Reducer(reduce.Float32)
+		require.NoError(t, err)
+	}
 	return r, func(bytes int) *job.Job {
 		buffer := &staging.Unregistered{M: mem.Bytes(make([]byte, bytes))}
-		j := newJob(p, nil, bytes/reduce.Float32.Size(), buffer, buffer)
+		j := newJob(p, reducer, bytes/reduce.Float32.Size(), buffer, buffer)
 		j.Method = r.Selector().Select(j)
 		return j
 	}
 }
 
-// TestStartLimitsWithinHost checks that started jobs take at most half of the blocks.
 func TestStartLimitsWithinHost(t *testing.T) {
-	const window, blocks = 16 << 10, 16
-	r, broadcast := localBroadcasts(t)
-	assert.True(t, r.CanOverlap(broadcast(window)))
-	assert.False(t, r.CanOverlap(broadcast(4<<20+reduce.Float32.Size())))
+	const piece, blocks = 16 << 10, 16
+	tests := []struct {
+		name         string
+		collective   schedule.Collective
+		chunks, want int
+	}{
+		{"steps of two pieces take at most half of the blocks", schedule.AllReduce, 2, (blocks/2 - 1) / 2},
+		{"scripts wait for their blocks in order", schedule.Broadcast, 1, job.MaxInFlight},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			r, newJob := localJobs(t, test.collective)
+			assert.True(t, r.CanOverlap(newJob(test.chunks*piece)))
+			assert.False(t, r.CanOverlap(newJob(test.chunks*(4<<20)+reduce.Float32.Size())))
 
-	const limit = blocks / 2
-	for i := range limit + 1 {
-		started, err := r.Start(broadcast(window))
-		require.NoError(t, err)
-		assert.Equal(t, i < limit, started, "job %d", i)
+			for i := range test.want + 1 {
+				started, err := r.Start(newJob(test.chunks * piece))
+				require.NoError(t, err)
+				assert.Equal(t, i < test.want, started, "job %d", i)
+			}
+		})
 	}
 }
 
@@ -110,7 +125,7 @@ func TestStartLimitsWithinHost(t *testing.T) {
 func TestLongJobStartsAlone(t *testing.T) {
 	const short, long = 4, 1 << 20
 	for _, sizes := range [][2]int{{short, long}, {long, short}, {long, long}} {
-		r, broadcast := localBroadcasts(t)
+		r, broadcast := localJobs(t, schedule.Broadcast)
 		for i, size := range sizes {
 			started, err := r.Start(broadcast(size))
 			require.NoError(t, err)
@@ -120,7 +135,7 @@ func TestLongJobStartsAlone(t *testing.T) {
 }
 
 func TestRunRejectsWrongOrder(t *testing.T) {
-	r, broadcast := localBroadcasts(t)
+	r, broadcast := localJobs(t, schedule.Broadcast)
 	jobs := []*job.Job{broadcast(4), broadcast(8)}
 	for _, j := range jobs {
 		started, err := r.Start(j)

@@ -17,7 +17,7 @@ const FingerprintSize = 64
 
 // A Job describes one rank's part in one collective call. The caller sets the fields up to Wire,
 // calls Prepare and sets Method. It can then run the job any number of times, with new values in the
-// later fields.
+// later fields. It calls ClearBuffers before it sets other buffers.
 type Job struct {
 	Program *program.Program
 	Layout  schedule.Layout
@@ -52,15 +52,16 @@ type Job struct {
 	spareWire *Wire // see SetWire
 }
 
-// A Script is what the engine has derived from a job's program.
+// A Script is what the engine has derived from a job's program, lengths and buffers.
 type Script interface {
-	// Release drops the references to the buffers that a failed run has left.
+	// Release drops what depends on the lengths and the buffers.
 	Release()
 }
 
 // Prepare computes j.Prepared from the program and Layout. It reuses the memory from an earlier call, so that a
 // new length allocates nothing.
 func (j *Job) Prepare() {
+	j.releaseScript()
 	if j.Wire != nil {
 		onWire := j.Wire.Job
 		onWire.Layout = j.Layout.WithElem(j.Wire.To.Size())
@@ -98,6 +99,7 @@ func (j *Job) Derive(parent *Job, p *program.Program, layout schedule.Layout) {
 
 // CopyFrom makes j a shallow copy of other. j keeps its own Script, because a script refers to the buffers of its job.
 func (j *Job) CopyFrom(other *Job) {
+	j.releaseScript()
 	script := j.Script
 	*j = *other
 	j.Script = script
@@ -123,13 +125,17 @@ func (j *Job) SetWire(w *Wire) {
 
 // ClearBuffers drops all references to the caller's memory and events.
 func (j *Job) ClearBuffers() {
-	if j.Script != nil {
-		j.Script.Release()
-	}
+	j.releaseScript()
 	j.Source = Buffer{}
 	j.Result = Buffer{}
 	j.WaitEvent = nil
 	j.DoneEvent = nil
+}
+
+func (j *Job) releaseScript() {
+	if j.Script != nil {
+		j.Script.Release()
+	}
 }
 
 // SetSeq sets the sequence number of the call, in Seq and in the fingerprint.

@@ -43,6 +43,7 @@ type Node struct {
 	own       segment
 	pool      *lane.Pool
 	maxPiece  int
+	scaled    []byte // see Script.scale; nil until first used
 
 	calls   calls
 	waiter  waiter

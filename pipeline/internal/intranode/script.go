@@ -8,6 +8,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
 	"github.com/ringo-ccl/ringo/observe"
+	"github.com/ringo-ccl/ringo/reduce"
 )
 
 // MaxShort is the length in bytes up to which a chunk has one piece and is never lent.
@@ -15,7 +16,7 @@ const MaxShort = lane.MinMappedChunk - 1
 
 // IsShort reports whether j, whose ranks all share memory, can run as a Script.
 func IsShort(j *job.Job) bool {
-	return j.MaxChunkLen <= MaxShort && j.Wire == nil && j.Program.Sequence.OneHop
+	return j.MaxChunkLen <= MaxShort && !j.Widens() && j.Program.Sequence.OneHop
 }
 
 // A Script runs a short job, whose messages all have one piece and go straight to the ranks that need them. Every
@@ -25,89 +26,169 @@ func IsShort(j *job.Job) bool {
 //  2. Receive chunks. Copy each to the result, or leave it in its lane as an operand.
 //  3. Reduce the operands into the result, if there are any.
 //
-// A Script has the lanes of the job's program filled in, and does not depend on lengths or buffers. No phase blocks, so it
-// serves blocking and started calls.
+// A Script has the lanes and the bytes of all messages filled in, so a repeated call computes neither. No phase blocks.
+// A blocking call uses [Script.Run], and started calls use a [ScriptQueue].
 type Script struct {
-	n        *Node
-	job      *job.Job
-	sequence *program.Sequence // from which the following fields derive
+	n   *Node
+	job *job.Job
 
+	// These fields depend only on the job's program.
+	sequence        *program.Sequence
 	sends, receives []message
 	reduction       *program.Step // or nil
-	operands        [][]byte      // of the reduction
 	own             int           // index of this rank's input in operands, or -1
+
+	// These fields, and the data of the messages, are valid from bind until Release.
+	isBound  bool
+	copies   []localCopy
+	operands [][]byte // of the reduction
+	result   []byte   // of the reduction
+	inputs   int      // the argument for reduce.Reducer.Reduce
 
 	// The state of a run.
 	call           Call
-	tracer         *record.Tracer
-	sent, received int  // numbers of messages
-	copied, done   bool // the first phase and the last have ended
-	overlaps       bool // other calls may be in flight, so the messages take turns
+	tracer         *record.Tracer // nil if nobody subscribes to spans
+	sent, received int            // numbers of messages
 }
 
 // A message is a send or a receive of a Script.
 type message struct {
 	lane  *Lane
-	chunk int32  // index in job.Job.Chunks
-	turn  uint64 // on the lane, if the run overlaps with others
+	chunk int32 // index in job.Job.Chunks
+	// data is the chunk in the source for a send, and in the result for a receive.
+	data []byte
 
 	// readers is the number of consecutive sends of the chunk that begin with this one. It is 0 for the later ones.
 	readers int
-	operand int // index in Script.operands, for a receive
+	isPlain bool // a send whose data goes to its slot as it is
+	operand int  // index in Script.operands, for a receive
 }
 
-// ScriptFor returns the script of j, which must be short and have host buffers.
+// A localCopy moves a chunk from the source to the result.
+type localCopy struct{ dst, src []byte }
+
+// ScriptFor returns the script of j, which must be short and have host buffers. The script refers to those buffers
+// until [job.Job.ClearBuffers] or [job.Job.Prepare].
 func (n *Node) ScriptFor(j *job.Job) *Script {
-	if s, ok := j.Script.(*Script); ok && s.sequence == j.Program.Sequence {
+	if s, ok := j.Script.(*Script); ok && s.isBound {
 		return s
 	}
-	return n.writeScript(j)
+	return n.prepareScript(j)
 }
 
-// writeScript gives j a new script, in the memory of its previous one.
-func (n *Node) writeScript(j *job.Job) *Script {
+// prepareScript implements ScriptFor. It reuses as much as it can of the previous script of j.
+func (n *Node) prepareScript(j *job.Job) *Script {
 	s, ok := j.Script.(*Script)
 	if !ok {
-		s = new(Script)
+		s = &Script{n: n, job: j}
 		j.Script = s
 	}
-	*s = Script{n: n, job: j, sequence: j.Program.Sequence, sends: s.sends[:0], receives: s.receives[:0], operands: s.operands[:0], own: -1}
 
-	for i := range s.sequence.Steps {
-		step := &s.sequence.Steps[i]
+	if s.sequence != j.Program.Sequence {
+		s.write(j.Program.Sequence)
+	}
+	s.bind()
+	return s
+}
+
+// write sets the fields that depend on the program.
+func (s *Script) write(sequence *program.Sequence) {
+	s.sequence = sequence
+	s.sends = s.sends[:0]
+	s.receives = s.receives[:0]
+	s.reduction = nil
+	s.own = -1
+
+	for i := range sequence.Steps {
+		step := &sequence.Steps[i]
 		readers := len(step.Messages)
 		for _, m := range step.Messages {
-			s.sends = append(s.sends, message{lane: n.LaneOf(m), chunk: step.Chunk, readers: readers})
+			s.sends = append(s.sends, message{lane: s.n.LaneOf(m), chunk: step.Chunk, readers: readers})
 			readers = 0
 		}
 
 		for k, from := range step.From {
 			if from.Message != nil {
-				s.receives = append(s.receives, message{lane: n.LaneOf(from.Message), chunk: step.Chunk, operand: k})
+				s.receives = append(s.receives, message{lane: s.n.LaneOf(from.Message), chunk: step.Chunk, operand: k})
 			} else if step.Kind == program.Reduce {
 				s.own = k
 			}
 		}
 		if step.Kind == program.Reduce {
 			s.reduction = step
-			s.operands = append(s.operands, make([][]byte, len(step.From))...)
+			s.operands = append(s.operands[:0], make([][]byte, len(step.From))...)
 		}
 	}
-	return s
+}
+
+// bind sets the fields that depend on the job's buffers and lengths.
+func (s *Script) bind() {
+	j := s.job
+	s.isBound = true
+	for i := range s.sends {
+		m := &s.sends[i]
+		m.data = j.SourceChunk(m.chunk)
+		m.isPlain = m.lane.Fits(len(m.data)) && j.Wire == nil
+	}
+	for i := range s.receives {
+		m := &s.receives[i]
+		m.data = j.ResultChunk(m.chunk)
+	}
+
+	for _, chunk := range s.sequence.Copies {
+		c := localCopy{dst: j.ResultChunk(chunk), src: j.SourceChunk(chunk)}
+		if isInPlace := len(c.src) == 0 || &c.dst[0] == &c.src[0]; !isInPlace {
+			s.copies = append(s.copies, c)
+		}
+	}
+
+	if s.reduction == nil {
+		return
+	}
+	s.result = j.ResultChunk(s.reduction.Chunk)
+	if s.own >= 0 {
+		s.operands[s.own] = j.SourceChunk(s.reduction.Chunk)
+	}
+	s.inputs = 0
+	if s.reduction.Finish {
+		s.inputs = j.NumInputs
+	}
+}
+
+// Release implements [job.Script].
+func (s *Script) Release() {
+	if !s.isBound {
+		return
+	}
+	s.isBound = false
+
+	for i := range s.sends {
+		s.sends[i].data = nil
+	}
+	for i := range s.receives {
+		s.receives[i].data = nil
+	}
+	for i := range s.copies {
+		s.copies[i] = localCopy{}
+	}
+	s.copies = s.copies[:0]
+
+	s.result = nil
+	if s.own >= 0 {
+		s.operands[s.own] = nil
+	}
 }
 
 // Run runs s as the only operation in flight.
 func (s *Script) Run(ctx context.Context) error {
-	s.begin(&s.n.control.Log.Tracer, false)
-	s.call = s.n.Enter(s.job)
-	for !s.Send() {
-		if err := s.n.Wait(ctx, s.Condition()); err != nil {
+	s.begin(&s.n.control.Log.Tracer)
+	if !s.send() {
+		if err := s.finishSending(ctx); err != nil {
 			return err
 		}
 	}
-
-	for len(s.receives) > 0 && !s.receive(s.n.waiter.polls) {
-		if err := s.await(ctx); err != nil {
+	if len(s.receives) > 0 && !s.receive(s.n.waiter.polls) {
+		if err := s.finishReceiving(ctx); err != nil {
 			return err
 		}
 	}
@@ -119,117 +200,60 @@ func (s *Script) Run(ctx context.Context) error {
 	return nil
 }
 
-// await waits for the next message, for which Run has already polled.
-func (s *Script) await(ctx context.Context) error {
-	if err := s.checkNext(); err != nil {
-		return err
+// begin begins a run, whose spans go to tracer.
+func (s *Script) begin(tracer *record.Tracer) {
+	if tracer.Subscriber != nil {
+		s.tracer = tracer
+	} else if s.tracer != nil {
+		s.tracer = nil
 	}
-	return s.n.Wait(ctx, s.receives[s.received].lane.MessageCondition(true))
-}
-
-// Start begins a run of s behind the operations in flight. The caller must call Advance until the run is Done.
-func (s *Script) Start(tracer *record.Tracer) {
-	s.begin(tracer, true)
-	s.call = s.n.Enter(s.job)
-	for i := range s.sends {
-		m := &s.sends[i]
-		m.turn = m.lane.Sends.Take()
-	}
-	for i := range s.receives {
-		m := &s.receives[i]
-		m.turn = m.lane.Receives.Take()
-	}
-}
-
-func (s *Script) begin(tracer *record.Tracer, overlaps bool) {
-	s.tracer = tracer
 	s.sent = 0
 	s.received = 0
-	s.copied = false
-	s.done = false
-	s.overlaps = overlaps
+	s.call = s.n.Enter(s.job)
 }
 
-// Advance does what it can without waiting, and returns the number of messages and reductions that it has handled. The caller
-// must call [Node.Notify] afterward.
-func (s *Script) Advance() (events int, err error) {
-	if s.done {
-		return 0, nil
-	}
+// envelope returns the envelope of m in the current run.
+func (s *Script) envelope(m *message) Envelope { return Envelope{Call: s.call, Length: len(m.data)} }
 
-	before := s.sent + s.received
-	if !s.copied && !s.Send() {
-		return s.sent - before, nil
-	}
-	if !s.receive(1) {
-		return s.sent + s.received - before, s.checkNext()
-	}
-	if s.reduction != nil {
-		s.reduce()
-	}
-
-	s.done = true
-	return s.sent + s.received - before + 1, nil
-}
-
-// Done reports whether a run that Start has begun is complete.
-func (s *Script) Done() bool { return s.done }
-
-// Blocks returns the number of pieces that s stages.
-func (s *Script) Blocks() (blocks int) {
-	for i := range s.sends {
-		if m := &s.sends[i]; m.readers > 0 && !m.lane.Fits(s.job.Chunks[m.chunk].Len) {
-			blocks++
-		}
-	}
-	return blocks
-}
-
-// Send advances the first phase, and reports whether it has ended.
-func (s *Script) Send() bool {
+// send advances the first phase, and reports whether it has ended. It must not be called after that.
+func (s *Script) send() bool {
 	for ; s.sent < len(s.sends); s.sent++ {
 		m := &s.sends[s.sent]
-		l := m.lane
-		if !s.isTurnOf(m) || !l.end.HasRoom() {
+		end := &m.lane.end
+		if !end.HasRoom() {
 			return false
 		}
 
-		data := s.job.SourceChunk(m.chunk)
-		if l.Fits(len(data)) && s.tracer.Subscriber == nil { // the usual case of sendCopy, without the cost of its call
-			l.end.Send(s.label(len(data)), data)
-		} else if !s.sendCopy(m, data) {
+		if m.isPlain && s.tracer == nil { // the usual case of sendCopy, without the cost of its call
+			end.Send(s.envelope(m).label(), m.data)
+		} else if !s.sendCopy(m) {
 			return false
-		}
-
-		if s.overlaps {
-			l.Sends.End()
 		}
 		s.n.waiter.unannounced = true
 	}
 
 	// The local copies fill the time until the first message arrives.
-	if len(s.sequence.Copies) > 0 && !s.job.InPlace() {
-		s.copyChunks()
+	for i := range s.copies {
+		copy(s.copies[i].dst, s.copies[i].src)
 	}
-	s.copied = true
 	return true
 }
 
-// sendCopy sends data, the chunk of the next send m, in the form that suits its length, and records the copy. The lane of m
-// has room. sendCopy reports whether there was a block.
-func (s *Script) sendCopy(m *message, data []byte) (sent bool) {
+// sendCopy makes the next send m in the form that suits its length, and records the copy. The lane of m has room.
+// sendCopy reports whether there was a block.
+func (s *Script) sendCopy(m *message) (sent bool) {
 	l := m.lane
 	isFirst := m.readers > 0
 	if isFirst {
-		s.tracer.Begin(observe.Copying, 0, len(data))
+		s.tracer.Begin(observe.Copying, 0, len(m.data))
 	}
 
 	sent = true
 	switch {
-	case l.Fits(len(data)):
-		l.end.Send(s.label(len(data)), data)
-	case !isFirst || ((m.readers == 1 || s.blockedSend() == nil) && l.Stage(data, m.readers)):
-		l.end.SendStaged(s.label(len(data)), nil)
+	case l.Fits(len(m.data)):
+		l.end.Send(s.envelope(m).label(), s.scale(m.data))
+	case !isFirst || ((m.readers == 1 || s.blockedSend() == nil) && l.Stage(s.scale(m.data), m.readers)):
+		l.end.SendStaged(s.envelope(m).label(), nil)
 	default:
 		sent = false
 	}
@@ -240,32 +264,57 @@ func (s *Script) sendCopy(m *message, data []byte) (sent bool) {
 	return sent
 }
 
-// label returns the label of a message of the current run.
-func (s *Script) label(length int) uint64 { return Envelope{Call: s.call, Length: length}.label() }
+// scale returns input multiplied by the job's prescale factor, if it has one. The result is valid until the next call.
+func (s *Script) scale(input []byte) []byte {
+	if w := s.job.Wire; w != nil {
+		return s.n.scale(input, w)
+	}
+	return input
+}
 
-// isTurnOf reports whether the send m is next on its lane.
-func (s *Script) isTurnOf(m *message) bool { return !s.overlaps || m.lane.Sends.IsNext(m.turn) }
+func (n *Node) scale(input []byte, w *job.Wire) []byte {
+	if n.scaled == nil {
+		n.scaled = make([]byte, MaxShort)
+	}
 
-// blockedSend returns a send of the next chunk that cannot proceed, or nil. A staged chunk must leave on all its lanes at
-// once, because another call may stage a piece as soon as this one stops.
+	scaled := n.scaled[:len(input)]
+	reduce.Convert(scaled, w.To, input, w.From, w.Prescale)
+	return scaled
+}
+
+// blockedSend returns a send of the next chunk whose lane has no room, or nil. A staged chunk must leave on all its lanes
+// at once, because the pool stages only one piece at a time.
 func (s *Script) blockedSend() *message {
 	sends := s.sends[s.sent:]
 	for i := range max(sends[0].readers, 1) {
-		if m := &sends[i]; !s.isTurnOf(m) || !m.lane.HasRoom() {
+		if m := &sends[i]; !m.lane.HasRoom() {
 			return m
 		}
 	}
 	return nil
 }
 
-func (s *Script) copyChunks() {
-	for _, chunk := range s.sequence.Copies {
-		dst := s.job.ResultChunk(chunk)
-		src := s.job.SourceChunk(chunk)
-		if isInPlace := len(src) == 0 || &dst[0] == &src[0]; !isInPlace {
-			copy(dst, src)
+// finishSending blocks until the first phase has ended. It follows a call of send that has returned false.
+func (s *Script) finishSending(ctx context.Context) error {
+	for {
+		if err := s.n.Wait(ctx, s.sendCondition()); err != nil {
+			return err
+		}
+		if s.send() {
+			return nil
 		}
 	}
+}
+
+// sendCondition returns what the next send is waiting for.
+func (s *Script) sendCondition() Condition {
+	if m := s.blockedSend(); m != nil {
+		return m.lane.RoomCondition()
+	}
+	if m := &s.sends[s.sent]; !m.lane.Fits(len(m.data)) {
+		return s.n.BlockCondition(len(m.data))
+	}
+	return s.n.MetCondition()
 }
 
 // receive advances the second phase, and reports whether it has ended. It looks for each message up to polls times.
@@ -273,22 +322,17 @@ func (s *Script) copyChunks() {
 func (s *Script) receive(polls int) bool {
 	for ; s.received < len(s.receives); s.received++ {
 		m := &s.receives[s.received]
-		if s.overlaps && !m.lane.Receives.IsNext(m.turn) {
-			return false
-		}
-
-		length := s.job.Chunks[m.chunk].Len
-		data := m.lane.end.PollData(polls, s.label(length), length)
+		data := m.lane.end.PollData(polls, s.envelope(m).label(), len(m.data))
 		switch {
 		case data == nil:
 			return false
 		case s.reduction != nil:
 			s.operands[m.operand] = data
 		default:
-			s.tracer.Begin(observe.Fetching, 0, length)
-			lane.Copy(s.job.ResultChunk(m.chunk), data)
+			s.tracer.Begin(observe.Fetching, 0, len(data))
+			lane.Copy(m.data, data)
 			s.tracer.End(observe.Fetching, 0)
-			s.consume(m.lane)
+			m.lane.Consume()
 		}
 	}
 	return true
@@ -297,61 +341,38 @@ func (s *Script) receive(polls int) bool {
 // checkNext returns an error if something other than the next message of s has arrived in its place.
 func (s *Script) checkNext() error {
 	m := &s.receives[s.received]
-	if (s.overlaps && !m.lane.Receives.IsNext(m.turn)) || m.lane.end.Peek() == nil {
+	if m.lane.end.Peek() == nil {
 		return nil
 	}
-	return m.lane.checkWhole(Envelope{Call: s.call, Length: s.job.Chunks[m.chunk].Len})
+	return m.lane.checkWhole(s.envelope(m))
+}
+
+// finishReceiving blocks until the second phase has ended. It follows a call of receive that has returned false.
+func (s *Script) finishReceiving(ctx context.Context) error {
+	for {
+		if err := s.checkNext(); err != nil {
+			return err
+		}
+		if err := s.n.Wait(ctx, s.receives[s.received].lane.MessageCondition(true)); err != nil {
+			return err
+		}
+		if s.receive(s.n.waiter.polls) {
+			return nil
+		}
+	}
 }
 
 // reduce is the third phase.
 func (s *Script) reduce() {
 	j := s.job
-	inputs := 0
-	if s.reduction.Finish {
-		inputs = j.NumInputs
+	s.tracer.Begin(observe.Reducing, 0, len(s.result))
+	if j.Wire != nil && s.own >= 0 {
+		s.operands[s.own] = s.scale(j.SourceChunk(s.reduction.Chunk))
 	}
-
-	if s.own >= 0 {
-		s.operands[s.own] = j.SourceChunk(s.reduction.Chunk)
-	}
-	dst := j.ResultChunk(s.reduction.Chunk)
-	s.tracer.Begin(observe.Reducing, 0, len(dst))
-	j.Reducer.Reduce(dst, inputs, s.operands...)
+	j.Reducer.Reduce(s.result, s.inputs, s.operands...)
 	s.tracer.End(observe.Reducing, 0)
-	s.Release()
 
 	for i := range s.receives {
-		s.consume(s.receives[i].lane)
+		s.receives[i].lane.Consume()
 	}
-}
-
-// Release implements [job.Script].
-func (s *Script) Release() {
-	if s.own >= 0 {
-		s.operands[s.own] = nil
-	}
-}
-
-// consume returns the latest message on l to its sender.
-func (s *Script) consume(l *Lane) {
-	if s.overlaps {
-		l.Receives.End()
-	}
-	l.Consume()
-}
-
-// Condition returns what s is waiting for. It is meaningful only if no earlier operation is in flight.
-func (s *Script) Condition() Condition {
-	switch {
-	case s.sent < len(s.sends):
-		if m := s.blockedSend(); m != nil {
-			return m.lane.RoomCondition()
-		}
-		if m := &s.sends[s.sent]; !m.lane.Fits(s.job.Chunks[m.chunk].Len) {
-			return s.n.BlockCondition(s.job.Chunks[m.chunk].Len)
-		}
-	case s.received < len(s.receives):
-		return s.receives[s.received].lane.MessageCondition(false)
-	}
-	return s.n.MetCondition()
 }

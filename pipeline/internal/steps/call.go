@@ -12,8 +12,6 @@ import (
 
 // A Call is a job in flight. It can be reused after [Engine.Finish].
 type Call struct {
-	script *intranode.Script // if it is not nil, no other field but place is used
-
 	job      *job.Job
 	sequence *program.Sequence
 	place    *job.Place
@@ -88,10 +86,6 @@ func (c *Call) release() {
 
 // Done reports whether [Engine.Finish] may be called.
 func (c *Call) Done() bool {
-	if c.script != nil {
-		return c.script.Done()
-	}
-
 	_, isLending := c.loanCondition()
 	return c.hasRunSteps() && !isLending
 }
@@ -106,14 +100,9 @@ func (c *Call) loanCondition() (condition intranode.Condition, outstanding bool)
 	return c.network.engine.node.LoanCondition()
 }
 
-// SendScript sends what c, which is short and has just started, can send at once.
-func (c *Call) SendScript() { c.script.Send() }
-
 // Condition returns what the next step of c needs from a local rank, if that is why it cannot proceed.
 func (c *Call) Condition() (condition intranode.Condition, ok bool) {
 	switch {
-	case c.script != nil:
-		return c.script.Condition(), !c.script.Done()
 	case c.hasLent && c.stepsDone:
 		// The borrowers may have returned the loan since Done has looked. The caller must not sleep on the transport then.
 		if condition, outstanding := c.loanCondition(); outstanding {
@@ -127,9 +116,6 @@ func (c *Call) Condition() (condition intranode.Condition, ok bool) {
 
 // RemotePeer returns the remote rank that c is waiting for, or -1.
 func (c *Call) RemotePeer() int {
-	if c.script != nil {
-		return -1
-	}
 	if !c.stepsDone && c.blockedOn >= 0 {
 		return c.blockedOn
 	}

@@ -100,7 +100,9 @@ func (e *Engine) isLocal(rank int) bool { return e.node.Lane(rank, 0) != nil }
 // only be closed.
 func (e *Engine) Run(ctx context.Context, j *job.Job) error {
 	if j.Method.Short {
-		return e.node.ScriptFor(j).Run(ctx)
+		script := e.node.ScriptFor(j)
+		defer script.Release() // j may be the engine's own, whose buffers change from run to run
+		return script.Run(ctx)
 	}
 	return e.runCall(ctx, j)
 }
@@ -134,12 +136,8 @@ func (e *Engine) runCall(ctx context.Context, j *job.Job) error {
 // copying a longer one would hold up a caller that is waiting for something else.
 const maxStarted = 4 << 20
 
-// CanOverlap reports whether j may be passed to Prepare. Between hosts, it must have one piece and connected peers.
+// CanOverlap reports whether j, which is not short, may be passed to Prepare. Between hosts, it must have one piece and connected peers.
 func (e *Engine) CanOverlap(j *job.Job) bool {
-	if j.Method.Short {
-		return true
-	}
-
 	_, err := e.pieceSize(j)
 	if j.Method.WithinHost {
 		return err == nil && j.MaxChunkLen <= maxStarted
@@ -149,12 +147,6 @@ func (e *Engine) CanOverlap(j *job.Job) bool {
 
 // Prepare makes c a call for j at the given place, and returns what it needs. It sends nothing.
 func (e *Engine) Prepare(c *Call, j *job.Job, place *job.Place) job.Demand {
-	if j.Method.Short {
-		c.script = e.node.ScriptFor(j)
-		c.place = place
-		return job.Demand{Staged: max(c.script.Blocks()*e.stagedDemand(j), 1)}
-	}
-
 	piece, _ := e.pieceSize(j) // CanOverlap has checked the error
 	e.reset(c, j, place, piece)
 	demand := c.network.demand()
@@ -181,7 +173,6 @@ func (e *Engine) Prepare(c *Call, j *job.Job, place *job.Place) job.Demand {
 func (e *Engine) stagedDemand(j *job.Job) int { return job.WholePool / e.node.Capacity(j.MaxChunkLen) }
 
 func (e *Engine) reset(c *Call, j *job.Job, place *job.Place, pieceSize int) {
-	c.script = nil
 	c.reset(j, pieceSize)
 	c.place = place
 	c.network.reset(e, c)
@@ -190,11 +181,6 @@ func (e *Engine) reset(c *Call, j *job.Job, place *job.Place, pieceSize int) {
 // Start begins the prepared call c. scratch holds the memory that Prepare has asked for. If scratch is nil, c
 // uses the Engine's own memory, which only one call may do at a time.
 func (e *Engine) Start(c *Call, scratch *staging.Span) error {
-	if c.script != nil {
-		c.script.Start(c.place.Tracer)
-		return nil
-	}
-
 	j := c.job
 	c.source = j.Source.Bytes(0, j.SourceLen)
 	c.result = j.Result.Bytes(0, j.ResultLen)
@@ -238,10 +224,6 @@ const passesPerAdvance = 16
 
 // Advance runs the steps of c for a limited time or until one cannot proceed, and posts their messages. It returns the number of steps.
 func (e *Engine) Advance(ctx context.Context, c *Call) (ran int, err error) {
-	if c.script != nil {
-		return c.script.Advance()
-	}
-
 	steps := c.sequence.Steps
 	for !c.stepsDone {
 		for ; c.next < len(steps); c.next++ {
@@ -353,11 +335,6 @@ func (e *Engine) waitForNetwork(ctx context.Context, peer int) error {
 
 // Finish completes c, whose steps have run. It does not block after Call.Done has returned true.
 func (e *Engine) Finish(ctx context.Context, c *Call) error {
-	if c.script != nil {
-		e.node.Notify()
-		return nil
-	}
-
 	for c.hasLocalCopies() {
 		e.copyLocally(c, c.job.MaxChunkLen)
 	}

@@ -131,8 +131,9 @@ func TestPiecesHoldWholeElements(t *testing.T) {
 func TestPrescaledAverage(t *testing.T) {
 	inGroup(t, "2 ranks", localPair, func(t *testing.T, g *group) {
 		for _, count := range []int{2, 1000, maxShort} {
-			for _, shared := range []bool{false, true} {
-				q := request{collective: schedule.AllReduce, algorithm: "direct", count: count, shared: shared}
+			for _, q := range []request{{algorithm: "direct"}, {algorithm: "direct", shared: true}, {algorithm: "direct-flat"}} {
+				q.collective = schedule.AllReduce
+				q.count = count
 				q.op = reduce.Avg
 				q.elem = reduce.Float32
 				c := g.prepare(q)
@@ -140,7 +141,7 @@ func TestPrescaledAverage(t *testing.T) {
 				for self, j := range c.jobs {
 					j.SetWire(&job.Wire{From: q.elem, To: q.elem, Prescale: float64(2 + self), Job: &job.Job{Reducer: j.Reducer}})
 					j.Prepare()
-					j.Method.Short = false
+					j.Method.Short = intranode.IsShort(j)
 					copy(j.Source.Host, repeat(float32(10+90*self), count))
 					c.want[self] = repeat((2*10+3*100)/2, count)
 				}
