@@ -62,12 +62,9 @@ func (g *Group) launch(ctx context.Context, r *Request) *Work {
 // addLaunched begins w as the run of c, which the runner has just accepted. p is the persistent request of c, or nil.
 // If ok is false, the runner has an error to report. The caller holds g.mu.
 func (g *Group) addLaunched(w *Work, c *inFlightCall, p *prepared, ok bool) {
-	var resources progress.Resources
+	var resources progress.Resources // without a Hold, because the binding of c is running
 	if p != nil {
 		resources.Runs = &p.runs
-	} else if c.bound.binding.HasEntry() {
-		used := Request{Collective: Collective(c.bound.compiled.Call.Collective), Dst: c.dst, Src: c.src}
-		resources = used.resources()
 	}
 	ctxDone := c.ctx.Done()
 

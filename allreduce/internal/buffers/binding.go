@@ -85,14 +85,8 @@ type Binding struct {
 	place *atomic.Pointer[Binding]
 }
 
-// HasEntry reports whether a buffer of b, which is bound, is part of the heap or of a Registration.
-func (b *Binding) HasEntry() bool { return b.hasEntry }
-
 // Temporary reports whether b holds registrations that must be released after one run.
 func (b *Binding) Temporary() bool { return b.src.temporary != nil || b.dst.temporary != nil }
-
-// Begun reports whether [Manager.End] and [Manager.CheckBinding] have anything to do for b.
-func (b *Binding) Begun() bool { return b.begun }
 
 func (b *Binding) stale() bool { return b.src.view.stale() || b.dst.view.stale() }
 
@@ -350,18 +344,23 @@ func (m *Manager) end(b *Binding) {
 		return
 	}
 
-	b.src.unexpose()
-	b.dst.unexpose()
+	if b.exposable {
+		b.src.unexpose()
+		b.dst.unexpose()
+	}
 	m.leave(b)
 }
 
 // leave removes b from m.running, and deregisters what was kept only for b.
 func (m *Manager) leave(b *Binding) {
 	m.running.remove(b)
-	if b.epoch == m.epoch.Load() {
-		return
+	if b.epoch != m.epoch.Load() {
+		m.collectAfter(b)
 	}
+}
 
+// collectAfter is the slow path of leave.
+func (m *Manager) collectAfter(b *Binding) {
 	// Taking the lock also waits for a goroutine that has seen b running and is still reading it.
 	m.mu.Lock()
 	defer m.mu.Unlock()

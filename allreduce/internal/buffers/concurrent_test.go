@@ -87,7 +87,7 @@ func TestChangeBetweenValidAndBegin(t *testing.T) {
 	assert.False(t, f.Valid(b))
 }
 
-// Another group cannot detect that a collective uses the buffer, but must not unmap it either.
+// A collective can begin just after another group has asked whether the buffer is in use. The slab must then stay mapped.
 func TestFreeDuringCollective(t *testing.T) {
 	h := new(Heap)
 	f := newFixture(t, h, shmRDMA)
@@ -98,7 +98,8 @@ func TestFreeDuringCollective(t *testing.T) {
 	require.NoError(t, f.Begin(b))
 
 	assert.ErrorIs(t, f.Free(buf), errs.ErrInvalid)
-	require.NoError(t, other.Free(buf))
+	assert.ErrorIs(t, other.Free(buf), errs.ErrInvalid)
+	require.NoError(t, h.Free(buf))
 	require.NoError(t, f.sweep())
 	assert.False(t, slab.closed.Load())
 

@@ -72,6 +72,7 @@ type slab struct {
 	clean   int         // bytes from this offset on have never been used, and are zero
 	buffers map[int]int // length by offset
 	holds   []*Hold     // in no particular order
+	viewers []*Manager  // one element for each view
 }
 
 // extent is a range of bytes in a slab.
@@ -184,24 +185,47 @@ func (h *Heap) Free(m mem.Memory) error {
 // CheckLive returns an error if m is a part of the heap that has been freed.
 func (h *Heap) CheckLive(m mem.Memory) error {
 	if s, off := h.find(m); s != nil && m.Len() > 0 && s.hasFreed.Load() { // a short message cannot afford the lock
-		return h.checkAllocated(s, off, m.Len(), false)
+		return h.checkAllocated(s, off, m.Len(), nil)
 	}
 	return nil
 }
 
-// checkAllocated returns an error unless n bytes at off in s are allocated. If addRef is set, it also
-// adds a reference to s, under the same lock so that s cannot be retired in between.
-func (h *Heap) checkAllocated(s *slab, off, n int, addRef bool) error {
+// checkAllocated returns an error unless n bytes at off in s are allocated. If viewer is not nil, it also
+// adds a view of that Manager to s, under the same lock so that s cannot be retired in between.
+func (h *Heap) checkAllocated(s *slab, off, n int, viewer *Manager) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
 	if err := s.checkAllocated(off, n); err != nil {
 		return err
 	}
-	if addRef {
+	if viewer != nil {
 		s.refs.Add(1)
+		s.viewers = append(s.viewers, viewer)
 	}
 	return nil
+}
+
+// removeView removes a view that checkAllocated has added, and unmaps s if nothing else refers to it.
+func (h *Heap) removeView(s *slab, viewer *Manager) error {
+	h.mu.Lock()
+	i := slices.Index(s.viewers, viewer)
+	s.viewers = slices.Delete(s.viewers, i, i+1)
+	h.mu.Unlock()
+
+	return s.unref()
+}
+
+// viewersOf returns the Managers that have a view of the slab that contains m.
+func (h *Heap) viewersOf(m mem.Memory) []*Manager {
+	s, _ := h.find(m)
+	if s == nil {
+		return nil
+	}
+
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.Clone(s.viewers)
 }
 
 // A Hold prevents buffers from being freed. It is a linked list with one element per buffer, so that a

@@ -138,7 +138,7 @@ func (m *Manager) Close() error {
 		err = errors.Join(err, r.closeRegions())
 	}
 	for _, v := range m.views {
-		err = errors.Join(err, v.close())
+		err = errors.Join(err, m.closeView(v))
 	}
 	for _, d := range m.domains {
 		err = errors.Join(err, d.close())

@@ -33,13 +33,13 @@ func (v *view) stale() bool { return v != nil && v.revoked != v.slab.alloc.Revok
 // obsolete reports whether no later operation can use v.
 func (v *view) obsolete() bool { return v.slab.retired.Load() || v.stale() }
 
-// close deregisters the slab and drops the reference to it.
-func (v *view) close() error {
+// closeView deregisters the slab of v and drops the reference to it.
+func (m *Manager) closeView(v *view) error {
 	err := v.closeRegions()
 	if v.shared != nil && v.shared != v.region {
 		err = errors.Join(err, v.shared.Close())
 	}
-	return errors.Join(err, v.slab.unref())
+	return errors.Join(err, m.cfg.Heap.removeView(v.slab, m))
 }
 
 // Alloc returns n > 0 zero bytes, aligned to a cache line. The memory is shared with the local ranks,
@@ -132,19 +132,40 @@ type privateAllocation struct{ *mem.Block }
 
 func (privateAllocation) Revoked() bool { return false }
 
-// Free is Heap.Free, but also fails if the running collective uses buf. It deregisters a slab that has
-// become empty. It may be called after Close.
+// Free is Heap.Free, but also fails if a running collective of any group uses buf. Such a collective therefore needs no
+// Hold. Free deregisters a slab that has become empty. It may be called after Close.
 func (m *Manager) Free(buf mem.Memory) error {
+	// Ask the other groups first, because no goroutine may hold the locks of two Managers.
+	for _, viewer := range m.cfg.Heap.viewersOf(buf) {
+		if viewer == m {
+			continue
+		}
+
+		viewer.mu.Lock()
+		err := viewer.checkUnused(buf)
+		viewer.mu.Unlock()
+		if err != nil {
+			return err
+		}
+	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
-
-	if running := m.invalidate().overlapping(buf); running != nil {
-		return errInUse(running.job.Layout.Collective.String())
+	if err := m.checkUnused(buf); err != nil {
+		return err
 	}
 	if err := m.cfg.Heap.Free(buf); err != nil {
 		return err
 	}
 	return m.sweepIfFreed()
+}
+
+// checkUnused returns an error if a running collective uses buf. The caller holds m.mu.
+func (m *Manager) checkUnused(buf mem.Memory) error {
+	if running := m.invalidate().overlapping(buf); running != nil {
+		return errInUse(running.job.Layout.Collective.String())
+	}
+	return nil
 }
 
 // viewOf returns the view of the slab that contains buf and the offset of buf in it, creating the view
@@ -156,11 +177,14 @@ func (m *Manager) viewOf(buf mem.Memory) (v *view, off int, err error) {
 	}
 
 	i := slices.IndexFunc(m.views, func(v *view) bool { return v.slab == s && !v.stale() })
-	needsView := i < 0 // which will own a reference to s
-	if err := m.cfg.Heap.checkAllocated(s, off, buf.Len(), needsView); err != nil {
+	var newViewer *Manager
+	if i < 0 {
+		newViewer = m
+	}
+	if err := m.cfg.Heap.checkAllocated(s, off, buf.Len(), newViewer); err != nil {
 		return nil, 0, err
 	}
-	if !needsView {
+	if i >= 0 {
 		return m.views[i], off, nil
 	}
 
@@ -231,7 +255,7 @@ func (m *Manager) sweep() error {
 	for _, v := range m.views {
 		inUse := v.messages > 0 || running.uses(&v.entry)
 		if v.obsolete() && !inUse {
-			err = errors.Join(err, v.close())
+			err = errors.Join(err, m.closeView(v))
 		} else {
 			kept = append(kept, v)
 		}
