@@ -1,6 +1,7 @@
 package buffers
 
 import (
+	"cmp"
 	"errors"
 	"sync/atomic"
 
@@ -75,6 +76,8 @@ type Binding struct {
 	dst, src operand
 	epoch    uint64 // Manager.epoch when it was bound
 	frees    uint64 // Heap.frees when it was bound
+	// latestView is a view that an earlier Bind has found, or nil. It is open as long as epoch and frees are current.
+	latestView *view
 	// hasEntry is set if an operand refers to an entry, which must stay open during a run.
 	hasEntry bool
 	// exposable is set if local ranks may access the buffers directly; see Manager.Begin.
@@ -107,14 +110,13 @@ func (m *Manager) Bind(b *Binding, j *job.Job, dst, src mem.Memory) error {
 	b.exposable = m.cfg.Local != nil && j.Size() >= lane.MinMappedChunk
 	j.OnDevice = onDevice(dst) || onDevice(src)
 
-	// Small calls on slices are the most sensitive to the cost of binding, and need no lookup under the lock.
-	stagedOnHost := m.isStaged(b) && !j.OnDevice
-	needsNoLookup := stagedOnHost && m.current(b) && !m.cfg.Heap.contains(src) && !m.cfg.Heap.contains(dst)
-	if needsNoLookup {
-		b.src.bindUnregistered(&j.Source, src)
-		b.dst.bindUnregistered(&j.Result, dst)
-		b.hasEntry = false
-		return nil
+	// Small calls are the most sensitive to the cost of binding, and usually need no lookup under the lock.
+	if m.isStaged(b) && !j.OnDevice && m.current(b) {
+		if m.tryBind(b, &b.src, &j.Source, src) && m.tryBind(b, &b.dst, &j.Result, dst) {
+			b.hasEntry = b.src.view != nil || b.dst.view != nil
+			return nil
+		}
+		b.src.release()
 	}
 
 	m.mu.Lock()
@@ -134,16 +136,28 @@ func (m *Manager) isStaged(b *Binding) bool {
 	return b.job.OnDevice || (b.job.Method.Protocol == job.Steps && !sharesRegistered)
 }
 
-// bindUnregistered sets o, which is unbound, and b, which is zero, to the host memory buf.
-func (o *operand) bindUnregistered(b *job.Buffer, buf mem.Memory) {
+// tryBind sets o, an unbound operand of b, and buffer, which is zero, to the host memory buf. That memory must be outside
+// the heap, or in the slab of b.latestView. Otherwise tryBind has no effect, and returns false. b must be current and staged.
+func (m *Manager) tryBind(b *Binding, o *operand, buffer *job.Buffer, buf mem.Memory) (ok bool) {
 	if buf.Len() == 0 {
-		return
+		return true
+	}
+
+	switch s, off := m.cfg.Heap.find(buf); {
+	case s == nil:
+		o.unregistered.M = buf
+		buffer.Region = &o.unregistered
+	case b.latestView.coversLive(s):
+		o.view = b.latestView
+		buffer.Region = o.view.region
+		buffer.Off = off
+	default:
+		return false
 	}
 
 	o.memory = buf
-	o.unregistered.M = buf
-	b.Region = &o.unregistered
-	b.Host = buf.Bytes()
+	buffer.Host = buf.Bytes()
+	return true
 }
 
 // resolve sets the operands of b, which are unbound, and the buffers of its job. The caller holds m.mu.
@@ -153,6 +167,7 @@ func (m *Manager) resolve(b *Binding, dst, src mem.Memory) error {
 	}
 	b.epoch = m.epoch.Load()
 	b.frees = m.frees
+	b.latestView = nil
 
 	j := b.job
 	staged := m.isStaged(b)
@@ -170,6 +185,7 @@ func (m *Manager) resolve(b *Binding, dst, src mem.Memory) error {
 		j.Result, err = m.bindOperand(&b.dst, dst, staged)
 	}
 	b.hasEntry = b.src.entry() != nil || b.dst.entry() != nil
+	b.latestView = cmp.Or(b.src.view, b.dst.view)
 	return err
 }
 

@@ -117,12 +117,6 @@ func (h *Heap) find(m mem.Memory) (*slab, int) {
 	return nil, 0
 }
 
-// contains reports whether m is part of a slab. It needs no lock.
-func (h *Heap) contains(m mem.Memory) bool {
-	s, _ := h.find(m)
-	return s != nil
-}
-
 // carve returns a buffer of n zero bytes from s, if s has enough space.
 func (h *Heap) carve(s *slab, n int) (mem.Memory, bool) {
 	h.mu.Lock()

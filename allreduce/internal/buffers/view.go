@@ -30,6 +30,11 @@ type view struct {
 // stale reports whether the slab's pages were replaced after v registered them. v may be nil.
 func (v *view) stale() bool { return v != nil && v.revoked != v.slab.alloc.Revoked() }
 
+// coversLive reports whether v, which may be nil, is a usable view of s, and no buffer of s has been freed.
+func (v *view) coversLive(s *slab) bool {
+	return v != nil && v.slab == s && !s.hasFreed.Load() && !v.stale()
+}
+
 // obsolete reports whether no later operation can use v.
 func (v *view) obsolete() bool { return v.slab.retired.Load() || v.stale() }
 
