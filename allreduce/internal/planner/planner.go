@@ -287,6 +287,7 @@ func (p *Planner) query(key *templateKey, op reduce.Op) tuner.Query {
 	}
 
 	q.Commutative = op.Commutative()
+	q.UserDefined = !hasBuiltInName(op)
 	q.Exact = isExact(op, key.typ)
 	q.Prescaled = key.prescaled
 	elemSize := key.typ.Size()
@@ -368,3 +369,9 @@ var builtInOps = reduce.Ops()
 
 // IsUserOp reports whether op calls a function of the user.
 func IsUserOp(op reduce.Op) bool { return op.Valid() && !slices.Contains(builtInOps, op.Base()) }
+
+// hasBuiltInName reports whether op is built in, or matches a built-in operator on another rank; see reduce.Func.
+func hasBuiltInName(op reduce.Op) bool {
+	name := op.Base().String()
+	return slices.ContainsFunc(builtInOps, func(builtIn reduce.Op) bool { return builtIn.String() == name })
+}

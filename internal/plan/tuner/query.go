@@ -51,6 +51,8 @@ type Query struct {
 	Uneven bool
 	// Commutative is false for an operator whose operands must stay in rank order.
 	Commutative bool
+	// UserDefined reports whether the operator is a function of the user, and so probably has no vector instructions.
+	UserDefined bool
 	// Exact reports whether the reduction has the same result in any order, as for integers.
 	Exact bool
 	// RankOrder requires the reduction to run from left to right in rank order.
@@ -95,7 +97,11 @@ func (q *Query) wireBytes(algorithm string) int64 {
 // maxOneHopBytes decides how a reduction within a host runs. If the inputs of a rank's peers have at most this
 // many bytes in all, each rank reads and reduces all of them. That is faster than dividing the work, which
 // takes a second exchange for the results.
-const maxOneHopBytes = 48 << 10
+// A user-defined operator takes several times as long, so dividing its work pays sooner.
+const (
+	maxOneHopBytes       = 48 << 10
+	maxUserDefinedOneHop = 4 << 10
+)
 
 // plan returns the name of the plan with which the named algorithm runs q.
 func (q *Query) plan(algorithm string) string {
@@ -114,7 +120,12 @@ func (q *Query) plan(algorithm string) string {
 
 	// If the ranks take turns on the CPUs, a second exchange costs each of them a context switch.
 	savesSwitch := q.CPUs != nil && q.Ranks > q.CPUs[0] && q.Bytes <= program.MaxSmall
-	if q.Bytes*(q.Ranks-1) <= maxOneHopBytes || isOneWay || savesSwitch {
+
+	limit := maxOneHopBytes
+	if q.UserDefined {
+		limit = maxUserDefinedOneHop
+	}
+	if q.Bytes*(q.Ranks-1) <= limit || isOneWay || savesSwitch {
 		return "direct-flat"
 	}
 	return algorithm
