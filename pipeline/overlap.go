@@ -71,6 +71,9 @@ func (r *Runner) Start(j *job.Job) (started bool, err error) {
 // Send sends what the job that was started last can send at once. Between hosts, it does so only for a small job that is
 // alone. The messages of a series of jobs leave together at the next poll, which takes far fewer system calls.
 //
+// On a host with more ranks than CPUs, a job behind others sends at once, but only the next poll wakes its receivers. They
+// would otherwise take the CPU from this rank after every message of a series.
+//
 // Send reports whether it has succeeded. Otherwise the next Run returns the error.
 func (r *Runner) Send(ctx context.Context) (ok bool) {
 	defer r.abortOnPanic(debug.SetPanicOnFault(true), &ok)
@@ -78,7 +81,9 @@ func (r *Runner) Send(ctx context.Context) (ok bool) {
 	switch q := &r.queue; {
 	case r.scripts.Len() > 0:
 		r.scripts.Send()
-		r.node.Notify()
+		if r.scripts.Len() == 1 || !r.cfg.Host.Oversubscribed() {
+			r.node.Notify()
+		}
 	case q.len == 1 && !q.at(0).isFlow:
 		return r.advance(ctx)
 	}
