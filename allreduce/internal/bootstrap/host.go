@@ -147,7 +147,8 @@ func shareCPUs(ranks []hostinfo.Allowance, self int) transport.Host {
 
 	// Give this rank a home CPU only if that loads all CPUs equally. If there are spare CPUs, the kernel's scheduler
 	// finds a free one by itself. If some CPUs have more ranks than others, the kernel has to move ranks to balance the
-	// load, and returning to a home CPU would undo that.
+	// load, and returning to a home CPU would undo that. Consecutive ranks share a CPU, because they are the most
+	// likely to exchange messages, which then stay in its cache.
 	mask := matching.masks[self]
 	switch {
 	case len(mask) <= 1 || slices.Contains(matching.owners, noOwner):
@@ -155,7 +156,7 @@ func shareCPUs(ranks []hostinfo.Allowance, self int) transport.Host {
 		host.HomeCPU = slices.Index(matching.owners, self)
 		host.HasHomeCPU = true
 	case host.Ranks%len(mask) == 0 && matching.allMasksEqual():
-		host.HomeCPU = mask[self%len(mask)]
+		host.HomeCPU = mask[self*len(mask)/host.Ranks]
 		host.HasHomeCPU = true
 	}
 

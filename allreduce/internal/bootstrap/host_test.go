@@ -41,7 +41,7 @@ func TestShareCPUs(t *testing.T) {
 		{name: "spare CPUs", ranks: ranks{on(0, 63), on(0, 63)}, cpus: 2},
 		{name: "exact fit", ranks: ranks{on(4, 5), on(4, 5)}, cpus: 2, homes: []int{4, 5}},
 		{name: "too many ranks", ranks: slices.Repeat(ranks{on(0, 255)}, 1023), cpus: 256},
-		{name: "two ranks for each CPU", ranks: slices.Repeat(ranks{on(4, 5)}, 4), cpus: 2, homes: []int{4, 5, 4, 5}},
+		{name: "two ranks for each CPU", ranks: slices.Repeat(ranks{on(4, 5)}, 4), cpus: 2, homes: []int{4, 4, 5, 5}},
 		{name: "too many ranks with different masks", ranks: ranks{on(0, 1), on(0, 1), on(0, 1), on(0, 0)}, cpus: 2},
 		{name: "each bound to its own CPU", ranks: ranks{on(0, 0), on(1, 1)}, cpus: 2},
 		{name: "two bound to one CPU", ranks: ranks{on(7, 7), on(7, 7), on(0, 63)}, cpus: 2},

@@ -162,7 +162,10 @@ func (t *Transport) Sleep(ctx context.Context) error {
 		return t.OpError("wait", -1, err)
 	}
 
-	t.MoveToHomeCPU()
+	// On a crowded host, the home CPU pays only in a collective in shared memory, for which all local ranks are busy.
+	if !t.host.Oversubscribed() {
+		t.MoveToHomeCPU()
+	}
 	if woken := w.fds[0].Revents != 0; woken { // fds[0] is the wakeup descriptor
 		w.drainWakeups()
 		t.woken.Store(false)
