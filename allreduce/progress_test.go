@@ -91,6 +91,59 @@ func TestStartSends(t *testing.T) {
 	}
 }
 
+// TestSeriesExceedsLanes lets rank 0 start more data than its lanes hold before the other ranks have begun. It then makes
+// no call until they have completed the whole series with blocking calls.
+func TestSeriesExceedsLanes(t *testing.T) {
+	const ranks, calls = 3, 150
+	for name, driver := range sorted(drivers()) {
+		for _, block := range []int{8, 4 << 10, 16 << 10} {
+			t.Run(fmt.Sprint(name, "/", block), func(t *testing.T) {
+				started := make(chan struct{})
+				var others sync.WaitGroup
+				others.Add(ranks - 1)
+
+				requireNoErrors(t, runGroup(t, ranks, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
+					requests, check := allGatherSeries(g, calls, block)
+					if g.Rank() > 0 {
+						defer others.Done()
+						<-started
+						for _, r := range requests {
+							assert.NoError(t, g.Do(ctx, r))
+						}
+						return check()
+					}
+
+					works := make([]*allreduce.Work, calls)
+					for i, r := range requests {
+						var err error
+						works[i], err = g.Start(ctx, r)
+						assert.NoError(t, err)
+					}
+					close(started)
+					others.Wait()
+					return errors.Join(works[calls-1].Wait(ctx), check())
+				}))
+			})
+		}
+	}
+}
+
+// allGatherSeries returns independent AllGathers with blocks of so many bytes, and a function that checks their results.
+func allGatherSeries(g *allreduce.Group, calls, block int) (requests []allreduce.Request, check func() error) {
+	blockOf := func(call, rank int) []byte { return slices.Repeat([]byte{byte(call + 50*rank)}, block) }
+	length := g.Size() * block
+	got := make([]byte, calls*length)
+
+	var want []byte
+	for call := range calls {
+		requests = append(requests, allreduce.AllGatherRequest(got[call*length:][:length], blockOf(call, g.Rank())))
+		for rank := range g.Size() {
+			want = append(want, blockOf(call, rank)...)
+		}
+	}
+	return requests, comparison(got, want)
+}
+
 // TestPollCompletesStartedWork lets rank 0 complete an AllReduce in TryProbe, after its peer's data has arrived. A
 // background goroutine could not have completed it by the time that TryProbe returns, unless by chance.
 func TestPollCompletesStartedWork(t *testing.T) {

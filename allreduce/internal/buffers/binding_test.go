@@ -15,6 +15,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/sys/lane"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 )
 
@@ -108,6 +109,52 @@ func TestConcurrentManagers(t *testing.T) {
 	}
 	wg.Wait()
 	assert.Empty(t, h.list())
+}
+
+// TestBindAgain moves one Binding of a small call between buffers. Most of these moves take no lock.
+func TestBindAgain(t *testing.T) {
+	const n = 64
+	f := newFixture(t, new(Heap), shmOnly)
+	first, second := f.alloc(n), f.alloc(n)
+	inOtherSlab := f.alloc(minSlab).Slice(0, n)
+	ordinary := mem.Bytes(make([]byte, n))
+
+	j := newJob(t, n)
+	j.Method.Protocol = job.Steps
+	var b Binding
+	defer b.Release()
+
+	buffers := []mem.Memory{first, second, ordinary, inOtherSlab}
+	rng := testenv.Rand(t)
+	for range 100 {
+		dst, src := buffers[rng.IntN(len(buffers))], buffers[rng.IntN(len(buffers))]
+		require.NoError(t, f.Bind(&b, j, dst, src))
+		assert.True(t, sameRange(dst, j.Result.Memory(0, n)) && sameRange(dst, mem.Bytes(j.Result.Host)))
+		assert.True(t, sameRange(src, j.Source.Memory(0, n)) && sameRange(src, mem.Bytes(j.Source.Host)))
+
+		require.NoError(t, f.Begin(&b))
+		for _, used := range []mem.Memory{dst, src} {
+			assert.Equal(t, !sameRange(used, ordinary), f.running.uses(f.entryOf(used)))
+		}
+		f.End(&b)
+	}
+
+	// The second attempt follows a successful Bind in the same slab.
+	require.NoError(t, f.Free(second))
+	for range 2 {
+		assert.ErrorContains(t, f.Bind(&b, j, first, second), "buffer has been freed")
+		require.NoError(t, f.Bind(&b, j, first, first))
+	}
+}
+
+// entryOf returns the entry of the view that contains buf, or else one that no binding uses.
+func (f *fixture) entryOf(buf mem.Memory) *entry {
+	for _, v := range f.views {
+		if _, ok := mem.Contains(v.memory, buf); ok {
+			return &v.entry
+		}
+	}
+	return new(entry)
 }
 
 func TestRevocation(t *testing.T) {

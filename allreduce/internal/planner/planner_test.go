@@ -207,6 +207,21 @@ func TestRequiredAlgorithm(t *testing.T) {
 	mustCompile(t, p, c)
 }
 
+// A user-defined operator divides its work sooner, unless another rank may use the built-in operator of the same name.
+func TestUserDefinedOperatorWithinHost(t *testing.T) {
+	p := New(cluster(1, 2))
+	planOf := func(op reduce.Op) string {
+		call := newCall(schedule.AllReduce, f32, 2, 4<<10)
+		call.Op = op
+		return mustCompile(t, p, call).Choice.Plan
+	}
+	keep := func(_, _ []float32) {}
+
+	assert.Equal(t, "direct-flat", planOf(reduce.Sum))
+	assert.Equal(t, "direct-flat", planOf(reduce.Func("sum", true, keep)))
+	assert.Equal(t, "direct", planOf(reduce.Func("keep", true, keep)))
+}
+
 func TestSortHosts(t *testing.T) {
 	hosts := [][]int{{0, 1}, {2}, {3, 4}}
 	assert.Equal(t, hosts, tuner.SortHosts(hosts, nil))
