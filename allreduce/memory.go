@@ -45,8 +45,8 @@ const maxAlloc = math.MaxInt / 2
 // Free frees x, which must be a whole slice returned by [Alloc] and must not be used afterward.
 //
 // Complete all operations on x first. Free returns [ErrInvalid] if x is in use by a collective, or by a started
-// or persistent request, of any group. It may fail to notice a blocking Send or Recv, so the caller must make sure
-// that those have returned.
+// or persistent request, of any group. It may fail to notice a blocking Send or Recv, or a call that begins during
+// Free, so the caller must rule those out.
 //
 // g may be any group, open or closed. Pass the group that used x last, because Free deregisters the memory only
 // from g. If other open groups have used x, its pages stay in memory until each of those groups runs its next

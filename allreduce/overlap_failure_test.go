@@ -4,11 +4,14 @@ import (
 	"context"
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
 	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
 // TestMismatchBehindOtherCalls checks that the error describes both calls, even if the only message between them
@@ -33,4 +36,33 @@ func TestMismatchBehindOtherCalls(t *testing.T) {
 			return nil
 		})
 	}
+}
+
+// TestMismatchSparesEarlierCallWithinHost lets the messages of a matching call and of a later, mismatched one arrive before
+// rank 0 waits for either.
+func TestMismatchSparesEarlierCallWithinHost(t *testing.T) {
+	c := using(inproc.NewNetwork(inproc.Config{}))
+	testhook.SetHandoffDelay(&c, time.Hour)
+	sent := make(chan struct{})
+
+	runGroup(t, 2, c, func(ctx context.Context, g *allreduce.Group) error {
+		x, y := make([]byte, 1), make([]byte, 1+g.Rank())
+		if g.Rank() == 1 {
+			assert.NoError(t, allreduce.Broadcast(ctx, g, x, 1))
+			assert.NoError(t, allreduce.Broadcast(ctx, g, y, 1))
+			close(sent)
+			<-g.Done()
+			return nil
+		}
+
+		<-sent
+		matching, err := g.Start(ctx, allreduce.BroadcastRequest(x, x, 1))
+		assert.NoError(t, err)
+		mismatched, err := g.Start(ctx, allreduce.BroadcastRequest(y, y, 1))
+		assert.NoError(t, err)
+
+		assert.NoError(t, matching.Wait(ctx))
+		assert.ErrorIs(t, mismatched.Wait(ctx), allreduce.ErrMismatch)
+		return nil
+	})
 }

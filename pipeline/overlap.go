@@ -30,8 +30,8 @@ import (
 const maxTrafficAhead = 16 << 20
 
 // Start adds j to the jobs that make progress together, and reports whether it has done so. It returns false if
-// the jobs in flight leave too little memory or queue space for j, or if only one of them and j is short. j must have
-// host buffers and satisfy [Runner.CanOverlap]. Start never blocks, and does not access the buffers.
+// the jobs in flight leave too little memory or queue space for j, or if j is short and they are not, or the reverse. j
+// must have host buffers and satisfy [Runner.CanOverlap]. Start never blocks, and does not access the buffers.
 //
 // The caller must pass all started jobs to Run or TryFinish, in the order in which it started them, before it runs any other
 // job. No started job may write memory that another one uses. After an error, the caller must clean up as after

@@ -32,7 +32,7 @@ type Runner struct {
 
 	// The engines that implement the protocols.
 	queue   progressQueue
-	scripts intranode.ScriptQueue // the started short jobs; empty unless queue is
+	scripts intranode.ScriptQueue // the started short jobs; either this or queue is empty
 	steps   *steps.Engine
 	node    *intranode.Node // connects them to the local peers; nil if there are none
 

@@ -137,7 +137,8 @@ func (m *Manager) isStaged(b *Binding) bool {
 }
 
 // tryBind sets o, an unbound operand of b, and buffer, which is zero, to the host memory buf. That memory must be outside
-// the heap, or in the slab of b.latestView. Otherwise tryBind has no effect, and returns false. b must be current and staged.
+// the heap, or in the slab of b.latestView. That slab must never have had a buffer freed, because only Heap.mu
+// guards the list of freed bytes. Otherwise tryBind has no effect, and returns false. b must be current and staged.
 func (m *Manager) tryBind(b *Binding, o *operand, buffer *job.Buffer, buf mem.Memory) (ok bool) {
 	if buf.Len() == 0 {
 		return true
@@ -288,7 +289,8 @@ func (m *Manager) begin(b *Binding) error {
 	return nil
 }
 
-// rebind resolves the buffers of b again, because its entries may be closed. On success, b is running.
+// rebind resolves the buffers of b again, because its entries may be closed. On success, b is running. The
+// addresses do not change, so the job's script stays valid.
 func (m *Manager) rebind(b *Binding) error {
 	m.leave(b)
 	dst, src := b.dst.memory, b.src.memory

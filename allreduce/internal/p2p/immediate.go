@@ -13,7 +13,7 @@ import (
 // This file is the fast path. A blocking call with one eager message can skip the transfer, the queues and the
 // poller, which together take longer than copying 16 KiB. It may do so only if no goroutine is polling, and all
 // pending ops are listeners (unmatched receives or probes). Except for an inline send, the connection must also
-// have an [extension.MessageLane].
+// have an [extension.MessageLane]. The usual short message in shared memory skips even this path; see short.go.
 //
 // Both paths send the same packets, so the peer need not take the same one. Like a small collective, a message
 // on the fast path is recorded without times unless there is an observer.

@@ -52,7 +52,8 @@ type Job struct {
 	spareWire *Wire // see SetWire
 }
 
-// A Script is what the engine has derived from a job's program, lengths and buffers.
+// A Script is what the engine has derived from a job's program, lengths and buffers. Prepare, CopyFrom and
+// ClearBuffers release it.
 type Script interface {
 	// Release drops what depends on the lengths and the buffers.
 	Release()

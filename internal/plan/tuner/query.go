@@ -51,7 +51,8 @@ type Query struct {
 	Uneven bool
 	// Commutative is false for an operator whose operands must stay in rank order.
 	Commutative bool
-	// UserDefined reports whether the operator is a function of the user, and so probably has no vector instructions.
+	// UserDefined reports whether the operator lacks the name of a built-in one, and so probably has no vector
+	// instructions. The name decides, because that is all that the ranks agree on.
 	UserDefined bool
 	// Exact reports whether the reduction has the same result in any order, as for integers.
 	Exact bool

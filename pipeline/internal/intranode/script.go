@@ -15,6 +15,9 @@ import (
 const MaxShort = lane.MinMappedChunk - 1
 
 // IsShort reports whether j, whose ranks all share memory, can run as a Script.
+//
+// A script and steps can exchange most messages, but not those of a prescaled reduction: a script scales its input before
+// it sends it, and steps leave that to the receiver. For a reduction, IsShort therefore has the same result on all ranks.
 func IsShort(j *job.Job) bool {
 	return j.MaxChunkLen <= MaxShort && !j.Widens() && j.Program.Sequence.OneHop
 }
@@ -25,6 +28,8 @@ func IsShort(j *job.Job) bool {
 //  1. Send chunks of the source, and copy the rank's own chunk to the result.
 //  2. Receive chunks. Copy each to the result, or leave it in its lane as an operand.
 //  3. Reduce the operands into the result, if there are any.
+//
+// In a prescaled reduction, each rank multiplies the chunks of its source by its factor as it uses them.
 //
 // A Script has the lanes and the bytes of all messages filled in, so a repeated call computes neither. No phase blocks.
 // A blocking call uses [Script.Run], and started calls use a [ScriptQueue].
@@ -68,7 +73,7 @@ type message struct {
 type localCopy struct{ dst, src []byte }
 
 // ScriptFor returns the script of j, which must be short and have host buffers. The script refers to those buffers
-// until [job.Job.ClearBuffers] or [job.Job.Prepare].
+// until the job releases it; see [job.Script].
 func (n *Node) ScriptFor(j *job.Job) *Script {
 	if s, ok := j.Script.(*Script); ok && s.isBound {
 		return s
@@ -202,11 +207,10 @@ func (s *Script) Run(ctx context.Context) error {
 
 // begin begins a run, whose spans go to tracer.
 func (s *Script) begin(tracer *record.Tracer) {
-	if tracer.Subscriber != nil {
-		s.tracer = tracer
-	} else if s.tracer != nil {
-		s.tracer = nil
+	if tracer.Subscriber == nil {
+		tracer = nil
 	}
+	s.tracer = tracer
 	s.sent = 0
 	s.received = 0
 	s.call = s.n.Enter(s.job)
@@ -266,18 +270,15 @@ func (s *Script) sendCopy(m *message) (sent bool) {
 
 // scale returns input multiplied by the job's prescale factor, if it has one. The result is valid until the next call.
 func (s *Script) scale(input []byte) []byte {
-	if w := s.job.Wire; w != nil {
-		return s.n.scale(input, w)
+	w := s.job.Wire
+	if w == nil {
+		return input
 	}
-	return input
-}
-
-func (n *Node) scale(input []byte, w *job.Wire) []byte {
-	if n.scaled == nil {
-		n.scaled = make([]byte, MaxShort)
+	if s.n.scaled == nil {
+		s.n.scaled = make([]byte, MaxShort)
 	}
 
-	scaled := n.scaled[:len(input)]
+	scaled := s.n.scaled[:len(input)]
 	reduce.Convert(scaled, w.To, input, w.From, w.Prescale)
 	return scaled
 }

@@ -57,18 +57,22 @@ func (q *ScriptQueue) Send() {
 	}
 }
 
-// Poll does all that it can without waiting. It returns an error if the calls of the ranks differ. The caller must call
-// [Node.Notify] afterward.
+// Poll does all that it can without waiting. It returns an error if the oldest script differs from the call of a peer.
+// A later script reports that only once it is the oldest. The caller must call [Node.Notify] afterward.
 func (q *ScriptQueue) Poll() error {
 	q.Send()
 	for ; q.done < q.sent; q.done++ {
 		s := q.scripts[q.index(q.done)]
 		if !s.receive(1) {
-			return s.checkNext()
+			break
 		}
 		if s.reduction != nil {
 			s.reduce()
 		}
+	}
+
+	if oldestIsReceiving := q.done == 0 && q.sent > 0; oldestIsReceiving {
+		return q.scripts[q.first].checkNext()
 	}
 	return nil
 }
@@ -91,14 +95,12 @@ func (q *ScriptQueue) TryPop() bool {
 func (q *ScriptQueue) RunOldest(ctx context.Context) error {
 	s := q.scripts[q.first]
 	for {
-		// If the error concerns a later script, it recurs once that script is the oldest.
-		err := q.Poll()
+		if err := q.Poll(); err != nil {
+			return err
+		}
 		if q.TryPop() {
 			s.n.Notify()
 			return nil
-		}
-		if err != nil {
-			return err
 		}
 
 		if err := s.n.Wait(ctx, q.condition()); err != nil {

@@ -163,14 +163,11 @@ func (e *Engine) Prepare(c *Call, j *job.Job, place *job.Place) job.Demand {
 	isLocal := func(m *program.Message) bool { return e.isLocal(m.Peer) }
 	for i := range c.sequence.Steps {
 		if slices.ContainsFunc(c.sequence.Steps[i].Messages, isLocal) {
-			demand.Staged += e.stagedDemand(j)
+			demand.Staged += job.WholePool / e.node.Capacity(j.MaxChunkLen)
 		}
 	}
 	return demand
 }
-
-// stagedDemand returns the job.Demand.Staged of one piece of j.
-func (e *Engine) stagedDemand(j *job.Job) int { return job.WholePool / e.node.Capacity(j.MaxChunkLen) }
 
 func (e *Engine) reset(c *Call, j *job.Job, place *job.Place, pieceSize int) {
 	c.reset(j, pieceSize)

@@ -111,6 +111,26 @@ func TestSendsPerPass(t *testing.T) {
 	}
 }
 
+// The ranks of a prescaled reduction must all use scripts or all use steps, and a script does not scale a local copy.
+func TestRanksAgreeOnScripts(t *testing.T) {
+	reductions := []request{{collective: schedule.ReduceScatter, algorithm: "direct"}}
+	for _, c := range []schedule.Collective{schedule.AllReduce, schedule.Reduce, schedule.Scan} {
+		reductions = append(reductions, request{collective: c, algorithm: "direct"}, request{collective: c, algorithm: "direct-flat"})
+	}
+
+	for _, ranks := range []int{2, 3, 8, program.MaxLocalRanks} {
+		g := &group{t: t, ranks: make([]*rank, ranks)}
+		for _, q := range reductions {
+			oneHop := g.compile(q, 0).Sequence.OneHop
+			for self := range ranks {
+				sequence := g.compile(q, self).Sequence
+				assert.Equal(t, oneHop, sequence.OneHop, "%v %s on rank %d of %d", q.collective, q.algorithm, self, ranks)
+				assert.Empty(t, sequence.Copies, "%v %s on rank %d of %d", q.collective, q.algorithm, self, ranks)
+			}
+		}
+	}
+}
+
 func TestPiecesHoldWholeElements(t *testing.T) {
 	inGroup(t, "odd size", localPair, func(_ *testing.T, g *group) {
 		op := reduce.Func("compose", false, func(in, inout [][7]byte) { composeAll(mem.Of(in).Bytes(), mem.Of(inout).Bytes()) })
