@@ -211,7 +211,9 @@ func TestCloseWithQueuedRequest(t *testing.T) {
 				assert.NoError(t, g.Barrier(ctx))
 				ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 				defer cancel()
-				assert.ErrorIs(t, sub.Barrier(ctx), allreduce.ErrClosed)
+				err = sub.Barrier(ctx)
+				assert.ErrorIs(t, err, allreduce.ErrClosed)
+				assert.ErrorContains(t, err, "while operations were pending")
 				assert.ErrorIs(t, sub.Close(), allreduce.ErrAborted)
 				return nil
 			}))

@@ -61,6 +61,10 @@ var (
 //	Stage      string // what the reporting rank was doing
 //	Err        error  // the underlying error
 //
+// Op and Seq describe the call that was running on the reporting rank. That call need not be the cause, and may
+// have succeeded on other ranks. For example, a rank that waits for its started call #2 can find that a peer's call #11
+// differs from its own. Seq is then 2, and Err describes both calls #11.
+//
 // A launch rank is the rank with which a process called Join. It identifies the process in all groups, whereas
 // its Rank differs in subgroups and after Shrink. Pass Rank to the methods of the group, such as Shrink. The
 // text of the error shows launch ranks: `rank 3 (node1, pid 12, rank 1 of "tensor")` is the process with launch

@@ -22,7 +22,8 @@ var heap buffers.Heap
 // even after g is closed; the garbage collector does not free it. g determines the kind of memory:
 // it is shareable only if g has other ranks on this host.
 //
-// Alloc does not communicate. It returns [ErrInvalid] if T contains pointers.
+// Alloc does not communicate. It returns [ErrInvalid] if T contains pointers, and the error of g if g is no longer
+// usable; see [Group.Err].
 func Alloc[T any](g *Group, n int) ([]T, error) {
 	size := reduce.TypeOf[T]().Size()
 	if size == 0 {
