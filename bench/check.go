@@ -20,12 +20,17 @@ type checker struct {
 type checkResult struct {
 	checked, wrong int64
 	first          string // describes the first wrong element
+
+	// These are sums over the correct elements of a quantized reduction.
+	squaredErrors, squares float64
 }
 
 // add merges other into res, prepending prefix to the description of other's first mismatch.
 func (res *checkResult) add(other checkResult, prefix string) {
 	res.checked += other.checked
 	res.wrong += other.wrong
+	res.squaredErrors += other.squaredErrors
+	res.squares += other.squares
 	if res.first == "" && other.first != "" {
 		res.first = prefix + other.first
 	}
@@ -50,6 +55,9 @@ const referenceBlock = 4 << 10
 func (c *checker) checkReduced(got []byte, first, n int) checkResult {
 	if err := c.computeReduction(n); err != nil {
 		return checkResult{wrong: int64(len(got)), first: err.Error()}
+	}
+	if c.isApproximate() {
+		return c.diffWithinBound(got, first, n)
 	}
 	return c.diff(got, first)
 }

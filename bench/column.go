@@ -20,7 +20,7 @@ const (
 	inPlaceGroup    = "in-place"
 )
 
-// columnsFor returns the nccl-tests columns followed by the percentiles that s requests.
+// columnsFor returns the nccl-tests columns followed by the error and the percentiles that s requests.
 func columnsFor(s Setup) []column {
 	list := []column{
 		{name: "size", unit: "(B)", width: 13, cell: func(r *Result) string { return strconv.Itoa(r.Size) }},
@@ -32,6 +32,10 @@ func columnsFor(s Setup) []column {
 	list = append(list, measurementColumns(outOfPlaceGroup, func(r *Result) Measurement { return r.OutOfPlace })...)
 	list = append(list, measurementColumns(inPlaceGroup, func(r *Result) Measurement { return r.InPlace })...)
 
+	if s.Quantized && s.Check {
+		formatError := func(r *Result) string { return strconv.FormatFloat(100*r.InPlace.Error, 'f', 2, 64) }
+		list = append(list, column{name: "error", unit: "(%)", group: inPlaceGroup, width: 7, cell: formatError})
+	}
 	for _, p := range s.Percentiles {
 		list = append(list, column{
 			name:  string(p),

@@ -112,9 +112,9 @@ func (e *engine) check(ctx context.Context, c *call, run step) (checkResult, err
 			"size", c.size(), "in_place", c.aliased, "wrong", res.wrong, "first", res.first)
 	}
 
-	sums := []int64{res.checked, res.wrong}
+	sums := []float64{float64(res.checked), float64(res.wrong), res.squaredErrors, res.squares}
 	if err := reduceOverRanks(ctx, e.group, reduce.Sum, sums); err != nil {
 		return res, fmt.Errorf("bench: sum validation counts across ranks: %w", err)
 	}
-	return checkResult{checked: sums[0], wrong: sums[1]}, nil
+	return checkResult{checked: int64(sums[0]), wrong: int64(sums[1]), squaredErrors: sums[2], squares: sums[3]}, nil
 }

@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -21,6 +22,7 @@ import (
 type Meter struct {
 	engine  *engine
 	typ     reduce.Type
+	sum     reduce.Op
 	barrier step
 }
 
@@ -33,6 +35,9 @@ type MeterConfig struct {
 	Mode               Mode
 	Memory             MemoryKind
 	Device             reduce.Device
+
+	// Sum is the operator of the reductions, such as reduce.Sum.Narrow(). The default is reduce.Sum.
+	Sum reduce.Op
 
 	// Barrier, if not nil, replaces the group's barrier before the timed calls. A library's own barrier
 	// decides which rank starts first, so a comparison needs the same one for all libraries.
@@ -67,7 +72,7 @@ func NewMeter(g Group, c MeterConfig, log *slog.Logger) (*Meter, error) {
 		return nil, err
 	}
 	e.arena.useGoHeap = true
-	return &Meter{engine: e, typ: c.Type, barrier: c.Barrier}, nil
+	return &Meter{engine: e, typ: c.Type, sum: cmp.Or(c.Sum, reduce.Sum), barrier: c.Barrier}, nil
 }
 
 // Measure validates and times o at a size in bytes. rewrite has the meaning of [Config.Rewrite]. All
@@ -144,7 +149,7 @@ func (m *Meter) firstCall(ctx context.Context, l *loop, c *call) (micros float64
 func (m *Meter) newCall(ctx context.Context, o Operation, size int) (*call, error) {
 	var op reduce.Op
 	if o.definition().collective.Reduces() {
-		op = reduce.Sum
+		op = m.sum
 	}
 
 	e := m.engine

@@ -20,7 +20,7 @@ const period = 262139
 //
 // Floating-point values are chosen so that partial results are exact in any order and in every
 // type: for sums of up to 256 ranks, and for products of any number. Integers use their full range
-// and wrap around.
+// and wrap around. Quantized sums are the exception; see quantized.go.
 type pattern struct {
 	typ   reduce.Type
 	op    reduce.Op // zero for collectives that do not reduce
@@ -154,6 +154,8 @@ func fillFloats[T any](p pattern, dst []T, rank, first int, convert func(float64
 	value := p.integer
 	if p.isProduct() {
 		value = p.power
+	} else if p.isApproximate() {
+		value = p.normal
 	}
 	for i := range dst {
 		dst[i] = convert(value(rank, first+i))

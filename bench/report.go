@@ -57,6 +57,7 @@ type Setup struct {
 	WarmUp      int          `json:"warmup_iters"`
 	Exact       bool         `json:"exact_iters"` // see Config.Exact
 	Check       bool         `json:"validation"`
+	Quantized   bool         `json:"quantized,omitempty"` // the table shows Measurement.Error
 	Seed        uint64       `json:"seed"`
 	Percentiles []Percentile `json:"percentiles,omitempty"`
 	Units       Units        `json:"units"`   // set by NewReport
@@ -112,6 +113,9 @@ type Measurement struct {
 	AlgBW  Bandwidth `json:"alg_bw"`
 	BusBW  Bandwidth `json:"bus_bw"`
 	NWrong *int64    `json:"nwrong"` // nil if not validated
+	// Error is the root mean square of the errors of a quantized sum, relative to that of the exact results. The
+	// inputs are normally distributed.
+	Error float64 `json:"relative_error,omitempty"`
 	// Separate marks the in-place measurement of a collective that has no in-place variant, such as
 	// AllToAll. It uses separate buffers and is not validated.
 	Separate bool `json:"separate_buffers,omitempty"`

@@ -174,6 +174,7 @@ func (r *run) measureHalf(ctx context.Context, p *point, inPlace bool) (_ half, 
 	}
 	h.checked = res.checked
 	h.NWrong = &res.wrong
+	h.Error = res.relativeError()
 	return h, nil
 }
 

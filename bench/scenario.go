@@ -258,8 +258,11 @@ func prescaledByTwo(t reduce.Type, op reduce.Op) (reduce.Op, error) {
 
 // userDefinedSum returns the operator of "userop".
 func userDefinedSum(t reduce.Type, op reduce.Op) (reduce.Op, error) {
-	if op != reduce.Sum {
+	if op.Base() != reduce.Sum {
 		return reduce.Op{}, errors.New("the user-defined operator is a sum")
+	}
+	if op != reduce.Sum {
+		return reduce.Op{}, errors.New("the user-defined operator can be neither narrow nor quantized")
 	}
 	userSum, ok := userDefinedSums[t]
 	if !ok {

@@ -38,7 +38,7 @@ var (
 )
 
 // Config configures [Join]. The zero value is suitable for most programs. All ranks must use the same
-// BucketBytes, BFloat16 and CheckEvery.
+// BucketBytes, BFloat16, Quantized and CheckEvery.
 type Config struct {
 	// Group configures communication. With fewer ranks than its MinSize, the job starts no further step;
 	// see [Job.Next]. If it has an OpTimeout, the ranks that keep the others waiting for longer are evicted;
@@ -49,6 +49,10 @@ type Config struct {
 	BucketBytes int
 	// BFloat16 sends and sums gradients as bfloat16, which has 8 bits of precision.
 	BFloat16 bool
+	// Quantized sends gradients between hosts as one byte per element, which is nearly four times as fast as
+	// float32 if the network is the bottleneck. It adds noise of a few percent to the means; see
+	// [reduce.Op.Quantized]. No two gradients share a scale. Gradients of type float64 are first rounded to float32.
+	Quantized bool
 	// CheckEvery is the number of steps between comparisons of the ranks' [State]. The default is 100.
 	// A negative value disables them, and the one in [Job.Close].
 	CheckEvery int

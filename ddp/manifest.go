@@ -49,6 +49,7 @@ func (j *Job) newManifest(tensors []Tensor) manifest {
 	m := manifest{Settings: []string{
 		fmt.Sprint("BucketBytes ", j.cfg.BucketBytes),
 		fmt.Sprint("BFloat16 ", j.cfg.BFloat16),
+		fmt.Sprint("Quantized ", j.cfg.Quantized),
 		fmt.Sprint("CheckEvery ", j.cfg.CheckEvery),
 		fmt.Sprint("MinSize ", j.minSize),
 	}}

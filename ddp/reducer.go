@@ -29,7 +29,8 @@ type Float interface{ float32 | float64 }
 // With Run, a Reducer holds one copy of the gradients, and sums it in place. Wait cannot recompute the
 // gradients after a failure that all ranks survive, so it must keep them intact to send them again. On several
 // ranks, the first step that uses Wait therefore allocates a second copy for the result. With Config.BFloat16,
-// both Run and Wait use a second copy, in bfloat16. Later steps do not allocate.
+// both Run and Wait use a second copy, in bfloat16. So they do with Config.Quantized and float64, in float32.
+// Later steps do not allocate.
 //
 // A Reducer is not safe for concurrent use. For gradients on a GPU, use a [DeviceReducer].
 //
@@ -90,7 +91,7 @@ type reducer struct {
 	// Each array holds all gradients back to back.
 	input         array                     // this rank's share of the means; without output, later the means
 	output        array                     // the means; empty until a step must leave input intact
-	wire          array                     // in bfloat16; empty without Config.BFloat16
+	wire          array                     // in wireType; empty unless that differs from element
 	registrations []*allreduce.Registration // of the arrays that the collectives use, with group
 
 	steps int // completed
@@ -125,7 +126,8 @@ type entry struct {
 // A bucket is a run of consecutive gradients that one AllReduce sums.
 type bucket struct {
 	span
-	missing int // gradients that are not ready
+	padding []span // between its gradients; see assignBuckets
+	missing int    // gradients that are not ready
 	request *allreduce.Persistent
 	work    *allreduce.Work
 }
@@ -157,25 +159,45 @@ func (r *reducer) init(ctx context.Context, caller string, sizes []int) error {
 func (r *reducer) allocateArrays(ctx context.Context) error {
 	elements := r.entries[len(r.entries)-1].end
 	err := r.allocate(ctx, r.element, elements, &r.input)
-	if err == nil && r.job.cfg.BFloat16 {
-		err = r.allocate(ctx, reduce.TypeOf[reduce.BFloat16](), elements, &r.wire)
+	if err == nil && r.converts() {
+		err = r.allocate(ctx, r.wireType(), elements, &r.wire)
 	}
 	return err
 }
 
+// wireType returns the type in which the gradients are passed to AllReduce.
+func (r *reducer) wireType() reduce.Type {
+	switch {
+	case r.job.cfg.BFloat16:
+		return reduce.BF16
+	case r.job.cfg.Quantized:
+		return reduce.Float32
+	}
+	return r.element
+}
+
+// converts reports whether the gradients are summed in r.wire.
+func (r *reducer) converts() bool { return r.wireType() != r.element }
+
 // assignBuckets lays out gradients of the given sizes.
+//
+// With Config.Quantized, each gradient begins a new block. A bias with small gradients could otherwise share its scale
+// with the large gradients of another tensor, and be rounded to zero in every step.
 func (r *reducer) assignBuckets(sizes []int) {
-	elementSize := r.element.Size()
-
-	first, end := 0, 0 // of the open bucket
+	var open bucket
 	for i, size := range sizes {
-		r.entries = append(r.entries, entry{span: span{first: end, end: end + size}, bucket: len(r.buckets)})
-		end += size
+		first := open.end
+		if inBlock := (open.end - open.first) % reduce.BlockElements; r.job.cfg.Quantized && inBlock > 0 {
+			first += reduce.BlockElements - inBlock
+			open.padding = append(open.padding, span{first: open.end, end: first})
+		}
+		open.end = first + size
+		r.entries = append(r.entries, entry{span: span{first: first, end: open.end}, bucket: len(r.buckets)})
 
-		full := (end-first)*elementSize >= r.job.cfg.BucketBytes
+		full := (open.end-open.first)*r.element.Size() >= r.job.cfg.BucketBytes
 		if full || i == len(sizes)-1 {
-			r.buckets = append(r.buckets, bucket{span: span{first: first, end: end}})
-			first = end
+			r.buckets = append(r.buckets, open)
+			open = bucket{span: span{first: open.end, end: open.end}}
 		}
 	}
 }
@@ -387,7 +409,7 @@ func (r *reducer) endStep(err error) (int, error) {
 
 	// The means belong in input. They can be put there only now, because until the commit a repeated attempt could
 	// need this rank's gradients.
-	if r.job.cfg.BFloat16 {
+	if r.converts() {
 		if err := r.space.convert(r.input, r.wire, 1); err != nil {
 			return 0, r.job.fail(err)
 		}
@@ -471,7 +493,7 @@ func (r *reducer) startAttempt() {
 // prepare creates the buckets' requests, unless those of the previous attempt will do.
 func (r *reducer) prepare() (err error) {
 	// After a failure, Run computes the gradients again, but Wait has only input.
-	mustKeepInput := !r.running && r.job.size > 1 && !r.job.cfg.BFloat16
+	mustKeepInput := !r.running && r.job.size > 1 && !r.converts()
 	addsOutput := mustKeepInput && r.output.Len() < r.input.Len()
 	if r.group == r.job.group && !addsOutput {
 		return nil
@@ -491,8 +513,11 @@ func (r *reducer) prepare() (err error) {
 	}
 
 	dst, src, op := r.means(), r.input, reduce.Sum
-	if r.job.cfg.BFloat16 {
+	if r.converts() {
 		dst, src, op = r.wire, r.wire, reduce.Sum.Narrow()
+	}
+	if r.job.cfg.Quantized {
+		op = op.Quantized()
 	}
 
 	// Register each array on a GPU as a whole. Prepare would otherwise register each bucket separately, and peer
@@ -583,7 +608,10 @@ func (r *reducer) startBuckets() {
 			return
 		}
 
-		if r.job.cfg.BFloat16 {
+		for _, padding := range b.padding { // an earlier step may have left NaNs there
+			r.check(r.space.clear(r.input.part(padding)))
+		}
+		if r.converts() {
 			r.check(r.space.convert(r.wire.part(b.span), r.input.part(b.span), 1))
 		}
 		if r.err == nil {

@@ -8,11 +8,13 @@ import (
 	"slices"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
@@ -387,4 +389,40 @@ func TestSecondCopyOnlyForWait(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestQuantized(t *testing.T) {
+	t.Run("float32", func(t *testing.T) { testQuantized[float32](t, Config{Quantized: true}) })
+	t.Run("float64", func(t *testing.T) { testQuantized[float64](t, Config{Quantized: true}) })
+	t.Run("bfloat16", func(t *testing.T) { testQuantized[float32](t, Config{Quantized: true, BFloat16: true}) })
+}
+
+// testQuantized puts a short gradient with tiny values between two with large ones.
+func testQuantized[T Float](t *testing.T, cfg Config) {
+	// Unlike newCluster, this one uses TCP. Ranks that share memory do not quantize.
+	c := &cluster{allreducetest.NewCluster(t, allreducetest.Timeout(testenv.TimeLimit(time.Minute))), t, cfg}
+	c.run(3, func(ctx context.Context, j *Job) {
+		r := newReducer[T](t, j, 1000, 3, 1000)
+		large := slices.Repeat([]T{100}, 1000)
+		large[0] = 0.01
+
+		step := func(tiny T) {
+			require.NoError(t, j.Next(ctx, Tensors{}))
+			r.Begin(ctx, 1)
+			r.Ready(0, large)
+			r.Ready(1, []T{tiny, -tiny, 0})
+			r.Ready(2, large)
+			_, err := r.Wait()
+			require.NoError(t, err)
+		}
+
+		step(T(math.Inf(1)))
+		assert.True(t, math.IsNaN(float64(r.Mean(1)[0])))
+		assert.InDelta(t, 100, r.Mean(0)[999], 1, "the neighbor of an infinite gradient")
+
+		step(1e-6)
+		assert.InDeltaSlice(t, []T{1e-6, -1e-6, 0}, r.Mean(1), 1e-8)
+		assert.InDeltaSlice(t, large, r.Mean(2), 1)
+		assert.Zero(t, r.Mean(2)[0], "a small element of a large gradient")
+	})
 }

@@ -88,7 +88,7 @@ func (l *loop) markDone(s subChunk) {
 	}
 }
 
-// startIfReady starts s, which is a reduction or a copy, if its dependencies are complete. It is called
+// startIfReady starts s, which is neither a send nor a receive, if its dependencies are complete. It is called
 // as each dependency completes, so only the last call starts the work.
 func (l *loop) startIfReady(s subChunk) {
 	// An empty sub-chunk is done from the start of its window.
@@ -106,9 +106,12 @@ func (l *loop) startIfReady(s subChunk) {
 		s.setScratchBuf(scratchBuf)
 	}
 
-	if s.op.Kind == program.Reduce {
+	switch s.op.Kind {
+	case program.Reduce:
 		l.setError(l.reduceSubChunk(s))
-	} else {
+	case program.Decode:
+		l.setError(l.decodeSubChunk(s))
+	default:
 		l.setError(l.startCopy(s))
 	}
 }

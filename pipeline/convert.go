@@ -14,7 +14,8 @@ import (
 // the input just before it is sent or reduced, and converts it back in the reduction that finishes it.
 // Conversions have their own scratch buffers, so receives cannot starve them.
 //
-// On a device, a reduction of floating-point numbers does its conversions in the same kernel.
+// On a device, a reduction of floating-point numbers does its conversions in the same kernel. A quantized job
+// converts back later; see quantized.go.
 
 // Indexes into flowState.reserved. The scratch buffers after these indexes form a stack, from which
 // convertForSend takes its buffers. It never takes so many that it reaches the buffers at these indexes.
@@ -25,13 +26,17 @@ const (
 
 // conversionBufs returns the number of scratch buffers that the flow reserves for conversions: one for all
 // reductions, which run in order, and one for each send of an input that can be in flight. A flow
-// with local routes has another one for all conversions on their way to the outbox.
+// with local routes has another one for all conversions on their way to the outbox, and a quantized flow
+// has one for loop.spill.
 func (l *loop) conversionBufs() int {
 	if l.job.Wire == nil {
 		return 0
 	}
 	n := 1 + l.depth*l.flow.InputRoutes
 	if l.program.Mixed() {
+		n++
+	}
+	if l.job.Quantizes() {
 		n++
 	}
 	return n
@@ -43,21 +48,43 @@ func (l *loop) reserveConversionBufs() {
 		scratchBuf, _ := l.executor.scratchBufs.Take() // allocScratchBufs has provided for them
 		l.reserved = append(l.reserved, scratchBuf)
 	}
+	if l.job.Quantizes() {
+		l.spill = l.popReserved()
+	}
 }
 
-// bufferBytes converts a size in the wire datatype to a size in the job's buffers.
+// popReserved removes a scratch buffer from the top of l.reserved.
+func (l *loop) popReserved() int16 {
+	top := len(l.reserved) - 1
+	scratchBuf := l.reserved[top]
+	l.reserved = l.reserved[:top]
+	return scratchBuf
+}
+
+// bufferBytes converts an offset in the wire datatype to an offset in the job's buffers. For a size, the result is an
+// upper bound; see bufferLen.
 func (l *loop) bufferBytes(wireBytes int) int {
 	if l.job.Wire == nil {
 		return wireBytes
 	}
-	return wireBytes / l.partition.Elem * l.job.Layout.Elem
+	layout := &l.job.Layout
+	return wireBytes / l.partition.Elem * max(layout.Grain, 1) * layout.Elem
+}
+
+// bufferLen returns the size in the job's buffers of s, which has the given length in the wire datatype.
+func (l *loop) bufferLen(s subChunk, length int) int {
+	size := l.bufferBytes(length)
+	if l.job.Quantizes() { // the last block may be partly empty
+		size = min(size, l.job.Layout.Len(l.chunkOf(s.op))-l.offsetOf(s))
+	}
+	return size
 }
 
 // messageBytes returns the size of op's message for a sub-chunk with the given length in the wire
-// datatype. Final values have been converted back, so they travel in the datatype of the buffers, like
-// raw inputs.
+// datatype. Unless they are quantized, final values have been converted back, so they travel in the datatype of
+// the buffers, like raw inputs.
 func (l *loop) messageBytes(op *program.Op, length int) int {
-	if op.Final || l.isRawInput(op) {
+	if (op.Final && !l.job.Quantizes()) || l.isRawInput(op) {
 		return l.bufferBytes(length)
 	}
 	return length
@@ -71,11 +98,9 @@ func (l *loop) convertForSend(c *channel, s subChunk, req *transport.Request) (o
 		if c.inFlight >= l.depth {
 			return false
 		}
-		top := len(l.reserved) - 1
-		s.setScratchBuf(l.reserved[top])
-		l.reserved = l.reserved[:top]
+		s.setScratchBuf(l.popReserved())
 
-		input := req.Region.Memory().Slice(req.Off, l.bufferBytes(req.Len))
+		input := req.Region.Memory().Slice(req.Off, l.bufferLen(s, req.Len))
 		converted := l.executor.scratchBufs.Memory(s.scratchBuf(), req.Len)
 		l.setError(l.convertInput(l.executor.out, converted, input))
 	}
@@ -102,7 +127,7 @@ func (l *loop) reduceConverted(s subChunk, dst mem.Memory, ranks, length int) er
 		l.operands[i] = scratch
 	}
 
-	convertsBack := s.op.Finish && l.job.Widens()
+	convertsBack := s.op.Finish && l.job.ChangesType() && !l.job.Quantizes()
 	if !convertsBack {
 		return q.Reduce(s.id(subChunkDone), wire.Job.Reducer, dst, ranks, l.operands...)
 	}

@@ -345,6 +345,10 @@ func (l *loop) messageInPlace(sender int, s subChunk, size int) mem.Memory {
 		}
 	}
 
+	if l.spills(s) { // into a scratch buffer of the sender
+		return mem.Memory{}
+	}
+
 	// A chunk is sent from the source, unless the sender has received it or finished reducing it.
 	buffer := source
 	chunkOff, inBuffer := l.local.SourceOffset(sender, chunk)

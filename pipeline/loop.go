@@ -77,6 +77,7 @@ type flowState struct {
 	heldChunks    int         // chunks that a window may keep in scratch buffers
 	starved       []requestID // reductions and copies that wait for a free scratch buffer, oldest first
 	reserved      []int16     // scratch buffers for conversions; see conversionBufs
+	spill         int16       // see spills; valid only if the job quantizes
 	registrations registrations
 
 	pacing
@@ -173,13 +174,15 @@ type variantKey struct {
 
 // programFor returns the form of j's program that exec can run. The plain form keeps partial results in the
 // result buffer. That does not work if exec reduces on the CPU and the buffer is on a GPU, or if the partial
-// results are wider than the buffer's elements.
+// results have another type than the buffer's elements.
 func (l *loop) programFor(j *job.Job, exec *executor) (*program.Program, error) {
 	key := variantKey{program: j.Program}
 	switch {
 	case exec.hostReduction:
 		key.mode = program.Staged
-	case j.Widens():
+	case j.Quantizes():
+		key.mode = program.Encoded
+	case j.ChangesType():
 		key.mode = program.Widened
 	default:
 		return j.Program, nil

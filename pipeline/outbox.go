@@ -124,7 +124,7 @@ func (l *loop) copyToOutbox(c *localChannel, s subChunk, size int) error {
 		return q.Copy(staging.NoID, cell, l.bytesAt(s, s.op.From[0], size))
 	}
 
-	input := l.bytesAt(s, s.op.From[0], l.bufferBytes(size))
+	input := l.bytesAt(s, s.op.From[0], l.bufferLen(s, size))
 	if l.executor.canAccess(cell) {
 		return l.convertInput(q, cell, input)
 	}

@@ -71,12 +71,11 @@ type registrations struct {
 // windowPart returns the part of s's chunk that lies in s's window, and the offset of s in that part.
 // s is at offset off of buffer.
 func (l *loop) windowPart(s subChunk, buffer mem.Memory, off int) (part mem.Memory, offInPart int) {
-	p := &l.partition
-	windowSize := subChunksPerWindow * p.subChunkSize
-	restOfChunk := p.Len(l.chunkOf(s.op)) - s.window.number*windowSize
-	partSize := l.bufferBytes(min(windowSize, restOfChunk))
+	windowSize := l.bufferBytes(subChunksPerWindow * l.partition.subChunkSize)
+	restOfChunk := l.job.Layout.Len(l.chunkOf(s.op)) - s.window.number*windowSize
+	partSize := min(windowSize, restOfChunk)
 
-	offInPart = l.bufferBytes(s.position * p.subChunkSize)
+	offInPart = l.bufferBytes(s.position * l.partition.subChunkSize)
 	return buffer.Slice(off-offInPart, partSize), offInPart
 }
 

@@ -11,7 +11,7 @@ import (
 // pass through several operations, for example a receive, a reduction and a send, and are a different
 // subChunk in each. Its life depends on the kind of operation:
 //
-//	  Send                     Receive                    Reduce or Copy
+//	  Send                     Receive                    Reduce, Copy or Decode
 //
 //	 waiting                   waiting                       waiting
 //	    | sendSubChunk            | receiveSubChunk             | startIfReady
@@ -173,10 +173,18 @@ func (l *loop) locate(s subChunk, loc program.Location) (transport.MemoryRegion,
 	case program.Source:
 		chunkOff, _ := j.Layout.Source(l.program.Rank, l.chunkOf(s.op))
 		return j.Source.Region, j.Source.Off + chunkOff + l.offsetOf(s)
-	default:
-		chunkOff, _ := j.Layout.Result(l.program.Rank, l.chunkOf(s.op))
-		return j.Result.Region, j.Result.Off + chunkOff + l.offsetOf(s)
 	}
+
+	if l.spills(s) {
+		return l.executor.scratchBufs.At(l.spill)
+	}
+	return j.Result.Region, l.resultOffset(s)
+}
+
+// resultOffset returns the offset in bytes of s in the region of the result.
+func (l *loop) resultOffset(s subChunk) int {
+	chunkOff, _ := l.job.Layout.Result(l.program.Rank, l.chunkOf(s.op))
+	return l.job.Result.Off + chunkOff + l.offsetOf(s)
 }
 
 // bytesAt returns the first size bytes of s in loc.
@@ -186,11 +194,11 @@ func (l *loop) bytesAt(s subChunk, loc program.Location, size int) mem.Memory {
 }
 
 // elementsAt returns all elements of s in loc. length is l.lengthOf(s), which is the size in a scratch buffer.
-// In the source and the result, the size may be smaller, because they hold the job's own datatype and not the
-// wire datatype.
+// In the source and the result, the size may differ, because they hold the job's own datatype and not the
+// wire datatype. But the result of a quantized job holds the wire datatype until it is decoded.
 func (l *loop) elementsAt(s subChunk, loc program.Location, length int) mem.Memory {
-	if loc.In != program.Scratch {
-		length = l.bufferBytes(length)
+	if loc.In == program.Source || (loc.In == program.Result && !l.job.Quantizes()) {
+		length = l.bufferLen(s, length)
 	}
 	region, off := l.locate(s, loc)
 	return region.Memory().Slice(off, length)

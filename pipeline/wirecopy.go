@@ -55,9 +55,26 @@ func (w *wireCopy) alloc(scratch *staging.Span) {
 
 // load converts the input, unless it has done so.
 func (w *wireCopy) load() {
-	if j := w.original; j != nil && !w.loaded {
-		w.loaded = true
-		reduce.Convert(w.job.Source.Host, j.Wire.To, j.Source.Bytes(0, j.SourceLen), j.Wire.From, j.Wire.Prescale)
+	j := w.original
+	if j == nil || w.loaded {
+		return
+	}
+	w.loaded = true
+
+	source := j.Source.Bytes(0, j.SourceLen)
+	if !j.Quantizes() || !j.Layout.Collective.HasBlocks() {
+		reduce.Convert(w.job.Source.Host, j.Wire.To, source, j.Wire.From, j.Wire.Prescale)
+		return
+	}
+
+	// The values for each rank begin a new reduce.Int8Block.
+	converted := w.job.Source.Host
+	for rank := range j.Layout.Ranks {
+		size := j.Layout.ResultLen(rank)
+		convertedSize := w.job.Layout.ResultLen(rank)
+		reduce.Convert(converted[:convertedSize], j.Wire.To, source[:size], j.Wire.From, j.Wire.Prescale)
+		source = source[size:]
+		converted = converted[convertedSize:]
 	}
 }
 

@@ -9,15 +9,15 @@ import (
 )
 
 // Convert sets dst[i] = factor·src[i]. The types must be equal, or one must be an accumulator type
-// of the other (see [Op.Accumulator]).
+// or a wire type of the other (see [Op.Accumulator] and [Op.WireType]).
 //
 // The product is computed in the wider type, at least float32, and rounded to nearest even. For
-// types other than floating-point and complex numbers, factor must be 1. Narrowing an integer keeps
+// a src of other than floating-point or complex numbers, factor must be 1. Narrowing an integer keeps
 // its low bits.
 //
-// dst and src must hold the same number of elements, at any alignment. They must not overlap,
-// except that they may be identical if the types are equal. Convert panics if the types or lengths
-// do not match.
+// dst and src must hold the same number of elements, at any alignment. An [Int8Block] counts as
+// [BlockElements] elements, or fewer if it is the last one. dst and src must not overlap, except that they
+// may be identical if the types are equal. Convert panics if the types or lengths do not match.
 func Convert(dst []byte, to Type, src []byte, from Type, factor float64) {
 	unscaled := factor == 1 || !to.Component().isFloat()
 	if to == from && unscaled {
@@ -27,11 +27,24 @@ func Convert(dst []byte, to Type, src []byte, from Type, factor float64) {
 	}
 
 	convert := converterFor(to, from)
-	if convert == nil || len(dst)/to.Size() != len(src)/from.Size() {
+	if convert == nil || !lengthsMatch(len(dst), to, len(src), from) {
 		//nolint:forbidigo // mismatched operands are a programmer error
 		panic(fmt.Sprintf("reduce: cannot convert %d bytes of %v to %d bytes of %v", len(src), from, len(dst), to))
 	}
 	convert(dst, src, factor)
+}
+
+// lengthsMatch reports whether so many bytes of two types hold the same number of values.
+func lengthsMatch(dstLen int, to Type, srcLen int, from Type) bool {
+	dst := dstLen / to.Size()
+	src := srcLen / from.Size()
+	switch Int8Block {
+	case to:
+		return dst == (src+BlockElements-1)/BlockElements
+	case from:
+		return src == (dst+BlockElements-1)/BlockElements
+	}
+	return dst == src
 }
 
 // converterFor returns the fastest converter between two types, or nil if there is none. Complex
@@ -72,12 +85,12 @@ func conversions(to, from Type) []converter {
 
 // genericConversions holds the portable converters, indexed by source and destination type.
 var genericConversions = [numTypes][numTypes]converter{
-	Int8:   {Int64: convertInt[int64, int8]},
-	Uint8:  {Int64: convertInt[int64, uint8]},
-	Int16:  {Int64: convertInt[int64, int16]},
-	Uint16: {Int64: convertInt[int64, uint16]},
-	Int32:  {Int64: convertInt[int64, int32]},
-	Uint32: {Int64: convertInt[int64, uint32]},
+	Int8:   {Int16: convertInt[int16, int8], Int32: convertInt[int32, int8], Int64: convertInt[int64, int8]},
+	Uint8:  {Uint16: convertInt[uint16, uint8], Uint32: convertInt[uint32, uint8], Int64: convertInt[int64, uint8]},
+	Int16:  {Int8: convertInt[int8, int16], Int32: convertInt[int32, int16], Int64: convertInt[int64, int16]},
+	Uint16: {Uint8: convertInt[uint8, uint16], Uint32: convertInt[uint32, uint16], Int64: convertInt[int64, uint16]},
+	Int32:  {Int8: convertInt[int8, int32], Int16: convertInt[int16, int32], Int64: convertInt[int64, int32]},
+	Uint32: {Uint8: convertInt[uint8, uint32], Uint16: convertInt[uint16, uint32], Int64: convertInt[int64, uint32]},
 	Uint64: {Int128: toInt128[uint64]},
 	Int64: {
 		Int8:   convertInt[int8, int64],
@@ -93,17 +106,23 @@ var genericConversions = [numTypes][numTypes]converter{
 		F16:     elementwise(func(x Float16, factor float64) Float16 { return NewFloat16(x.Float32() * float32(factor)) }),
 		Float32: elementwise(func(x Float16, factor float64) float32 { return x.Float32() * float32(factor) }),
 		Float64: elementwise(func(x Float16, factor float64) float64 { return float64(x.Float32()) * factor }),
+
+		Int8Block: quantizer(Float16.Float32),
 	},
 	BF16: {
 		BF16:    elementwise(func(x BFloat16, factor float64) BFloat16 { return NewBFloat16(x.Float32() * float32(factor)) }),
 		Float32: elementwise(func(x BFloat16, factor float64) float32 { return x.Float32() * float32(factor) }),
 		Float64: elementwise(func(x BFloat16, factor float64) float64 { return float64(x.Float32()) * factor }),
+
+		Int8Block: quantizer(BFloat16.Float32),
 	},
 	Float32: {
 		F16:     elementwise(func(x float32, factor float64) Float16 { return NewFloat16(x * float32(factor)) }),
 		BF16:    elementwise(func(x float32, factor float64) BFloat16 { return NewBFloat16(x * float32(factor)) }),
 		Float32: convertFloat[float32, float32, float32],
 		Float64: convertFloat[float64, float32, float64],
+
+		Int8Block: quantizer(unchanged),
 	},
 	Float64: {
 		F16:     elementwise(func(x, factor float64) Float16 { return NewFloat16(roundToOdd(x * factor)) }),
@@ -111,6 +130,7 @@ var genericConversions = [numTypes][numTypes]converter{
 		Float32: convertFloat[float32, float64, float64],
 		Float64: convertFloat[float64, float64, float64],
 	},
+	Int8Block: {F16: dequantizer(NewFloat16), BF16: dequantizer(NewBFloat16), Float32: dequantizer(unchanged)},
 }
 
 // elementwise returns a converter that applies f to each element.

@@ -23,24 +23,35 @@ type instructionSet struct {
 	sums map[[2]Type]sumFunc
 	// Keyed by source type and destination type. n counts elements and is a multiple of stride.
 	converts map[[2]Type]func(dst, src *byte, n int, factor float32)
+
+	blocks *blockKernels // nil if there are none
 }
 
 // vectorKernels returns the assembly variants of o for t that this CPU supports.
 func vectorKernels(o opcode, t Type) []variant {
 	var found []variant
 	for _, set := range instructionSets {
-		asm := set.kernels[o][t]
-		if o.isBitwise() {
-			asm = set.bitwise[o]
+		if k := set.kernel(o, t); k != nil && set.supported {
+			found = append(found, variant{Name: set.name, Kernel: k})
 		}
-		if asm == nil || !set.supported {
-			continue
-		}
-
-		kernel := asm.withTail(genericKernel(o, t))
-		found = append(found, variant{Name: set.name, Kernel: kernel})
 	}
 	return found
+}
+
+// kernel returns the kernel of o for t, or nil if set has none. o must be defined for t.
+func (set *instructionSet) kernel(o opcode, t Type) kernel {
+	if t == Int8Block && set.blocks != nil {
+		return set.blocks.sumKernel()
+	}
+
+	asm := set.kernels[o][t]
+	if o.isBitwise() {
+		asm = set.bitwise[o]
+	}
+	if asm == nil {
+		return nil
+	}
+	return asm.withTail(genericKernel(o, t))
 }
 
 // withTail returns a kernel that runs k on whole blocks and tail on the remainder.
@@ -112,20 +123,30 @@ const convertPiece = preempt.MaxBytes / 4
 func vectorConversions(to, from Type, tail converter) []converter {
 	var found []converter
 	for _, set := range instructionSets {
-		asm := set.converts[[2]Type{from, to}]
-		if asm == nil || !set.supported {
-			continue
+		if c := set.converter(to, from, tail); c != nil && set.supported {
+			found = append(found, c)
 		}
-
-		found = append(found, func(dst, src []byte, factor float64) {
-			elements := len(dst) / to.Size()
-			n := elements &^ (stride - 1) // in whole strides
-			for i := 0; i < n; i += convertPiece {
-				asm(&dst[i*to.Size()], &src[i*from.Size()], min(convertPiece, n-i), float32(factor))
-				preempt.Point()
-			}
-			tail(dst[n*to.Size():], src[n*from.Size():], factor)
-		})
 	}
 	return found
+}
+
+// converter is like vectorConversions for one instruction set. It returns nil if set has no such conversion.
+func (set *instructionSet) converter(to, from Type, tail converter) converter {
+	if (to == Int8Block || from == Int8Block) && set.blocks != nil {
+		return set.blocks.converter(to, from, tail)
+	}
+
+	asm := set.converts[[2]Type{from, to}]
+	if asm == nil {
+		return nil
+	}
+	return func(dst, src []byte, factor float64) {
+		elements := len(dst) / to.Size()
+		n := elements &^ (stride - 1) // in whole strides
+		for i := 0; i < n; i += convertPiece {
+			asm(&dst[i*to.Size()], &src[i*from.Size()], min(convertPiece, n-i), float32(factor))
+			preempt.Point()
+		}
+		tail(dst[n*to.Size():], src[n*from.Size():], factor)
+	}
 }

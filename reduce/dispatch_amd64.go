@@ -59,6 +59,15 @@ var instructionSets = []*instructionSet{
 			{Float32, BF16}:    convertFloat32ToBF16AVX2,
 			{Float32, Float32}: convertFloat32ToFloat32AVX2,
 		},
+		blocks: &blockKernels{
+			sum: sumInt8BlockAVX2,
+			quantize: [numTypes]func(*byte, *byte, int){
+				F16: quantizeF16AVX2, BF16: quantizeBF16AVX2, Float32: quantizeFloat32AVX2,
+			},
+			dequantize: [numTypes]func(*byte, *byte, int){
+				F16: dequantizeF16AVX2, BF16: dequantizeBF16AVX2, Float32: dequantizeFloat32AVX2,
+			},
+		},
 	},
 	{
 		name:      "avx512",

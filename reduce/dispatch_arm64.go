@@ -26,4 +26,13 @@ var instructionSets = []*instructionSet{{
 		{Float32, BF16}:    convertFloat32ToBF16NEON,
 		{Float32, Float32}: convertFloat32ToFloat32NEON,
 	},
+	blocks: &blockKernels{
+		sum: sumInt8BlockNEON,
+		quantize: [numTypes]func(*byte, *byte, int){
+			F16: quantizeF16NEON, BF16: quantizeBF16NEON, Float32: quantizeFloat32NEON,
+		},
+		dequantize: [numTypes]func(*byte, *byte, int){
+			F16: dequantizeF16NEON, BF16: dequantizeBF16NEON, Float32: dequantizeFloat32NEON,
+		},
+	},
 }}

@@ -17,7 +17,7 @@
 //
 // Sums, products and averages are computed in an accumulator and rounded to the element type once,
 // at the end. [Op.Accumulator] returns the accumulator type. [Op.Wide] widens it, and [Op.Narrow]
-// makes it the element type.
+// makes it the element type. [Op.Quantized] gives up more accuracy, to send a byte per element.
 //
 //	element type                  accumulator    with Wide
 //	float16, bfloat16             float32        float64

@@ -48,6 +48,8 @@ func genericKernel(o opcode, t Type) kernel {
 		return typedKernel(multiplyComplex[float32])
 	case Complex128:
 		return typedKernel(multiplyComplex[float64])
+	case Int8Block:
+		return sumBlocks
 	}
 	return sum128
 }

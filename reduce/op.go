@@ -84,7 +84,7 @@ func (o opcode) definedFor(t Type) bool {
 	switch {
 	case t == Bool:
 		return !o.isArithmetic()
-	case t == Int128:
+	case t == Int128 || t == Int8Block:
 		return o == opSum
 	case t.isComplex():
 		return o.isArithmetic()
@@ -124,7 +124,7 @@ func builtinAverage() Op {
 	return op
 }
 
-// Ops returns the built-in operators, without their Narrow, Wide and Prescale forms.
+// Ops returns the built-in operators, without their Narrow, Wide, Quantized and Prescale forms.
 func Ops() []Op { return []Op{Sum, Prod, Min, Max, Avg, And, Or, Xor} }
 
 // Valid reports whether op is a built-in operator or was created by [Func].
@@ -143,7 +143,7 @@ func (op Op) String() string {
 	return name
 }
 
-// Base returns op without the effects of Narrow, Wide and Prescale.
+// Base returns op without the effects of Narrow, Wide, Quantized and Prescale.
 func (op Op) Base() Op { return Op{definition: op.definition} }
 
 // Commutative reports whether a ∘ b = b ∘ a, in which case inputs need not be reduced in rank
@@ -214,83 +214,6 @@ func (op Op) unsupportedError(t Type) error {
 
 // userDefined reports whether op, which must be valid, was created by Func.
 func (op Op) userDefined() bool { return op.code == opNone }
-
-// precision selects the accumulator type relative to the element type.
-type precision int8
-
-const (
-	narrow precision = iota - 1
-	defaultPrecision
-	wide
-)
-
-// String returns the suffix of the operator's name.
-func (p precision) String() string {
-	switch p {
-	case narrow:
-		return "-narrow"
-	case wide:
-		return "-wide"
-	}
-	return ""
-}
-
-// Narrow returns an operator that accumulates in the element type, rounding after every step. It is
-// less accurate, but algorithms that forward partial results send fewer bytes. The sum in an
-// integer average wraps on overflow. Narrow affects only Sum, Prod and Avg.
-func (op Op) Narrow() Op { return op.withPrecision(narrow) }
-
-// Wide returns an operator that accumulates float16, bfloat16 and float32 in float64, and complex64
-// in complex128. It affects only Sum, Prod and Avg, and no other element types.
-func (op Op) Wide() Op { return op.withPrecision(wide) }
-
-func (op Op) withPrecision(p precision) Op {
-	if op.accumulates() {
-		op.precision = p
-	}
-	return op
-}
-
-// accumulates reports whether a result of op can need more range or precision than its operands.
-func (op Op) accumulates() bool { return op.Valid() && op.code.isArithmetic() }
-
-// Accumulator returns the type in which op reduces elements of type t before rounding the result to
-// t. It returns t if op does not widen t or does not support it.
-//
-// Partial results also travel between ranks in the accumulator type. A collective uses [Convert] to convert
-// the inputs to that type, reduces them with op.Narrow(), and converts the final result back to t.
-func (op Op) Accumulator(t Type) Type {
-	if !op.Supports(t) || !op.accumulates() || op.precision == narrow {
-		return t
-	}
-
-	average := op.finish[t] != nil
-
-	switch t {
-	case F16, BF16:
-		if op.precision == wide {
-			return Float64
-		}
-		return Float32
-	case Float32:
-		if op.precision == wide {
-			return Float64
-		}
-	case Complex64:
-		if op.precision == wide {
-			return Complex128
-		}
-	case Int8, Uint8, Int16, Uint16, Int32, Uint32:
-		if average {
-			return Int64
-		}
-	case Int64, Uint64:
-		if average {
-			return Int128
-		}
-	}
-	return t
-}
 
 // Prescale returns an operator that multiplies this rank's input by factor, in the accumulator
 // type, before reducing it, like NCCL's PreMulSum. Ranks may use different factors. Repeated calls

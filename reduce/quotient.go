@@ -39,6 +39,8 @@ func genericQuotient(t Type) finisher {
 		return floatQuotient[float32]
 	case Float64:
 		return floatQuotient[float64]
+	case Int8Block:
+		return blockQuotient
 	}
 	return quotient128
 }

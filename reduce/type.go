@@ -41,6 +41,11 @@ const (
 	Complex64
 	Complex128
 
+	// Int8Block is the type in which the values of a quantized sum travel; see [Op.Quantized]. One element
+	// holds BlockElements values as signed bytes, followed by a float32 scale. A byte of 127 stands for the scale
+	// itself. It has no corresponding Go type, and Types does not list it.
+	Int8Block
+
 	numTypes = iota + 1
 )
 
@@ -64,6 +69,7 @@ var types = [numTypes]struct {
 	Int128:     {"int128", 16},
 	Complex64:  {"complex64", 8},
 	Complex128: {"complex128", 16},
+	Int8Block:  {"int8block", int8BlockSize},
 }
 
 // Types returns the built-in element types.

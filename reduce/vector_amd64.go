@@ -548,3 +548,38 @@ func convertFloat32ToBF16AVX512(dst *byte, src *byte, n int, factor float32)
 //
 //go:noescape
 func convertFloat32ToFloat32AVX512(dst *byte, src *byte, n int, factor float32)
+
+// quantizeFloat32AVX2 converts values to whole blocks.
+//
+//go:noescape
+func quantizeFloat32AVX2(dst *byte, src *byte, blocks int)
+
+// dequantizeFloat32AVX2 converts whole blocks to values.
+//
+//go:noescape
+func dequantizeFloat32AVX2(dst *byte, src *byte, blocks int)
+
+// quantizeF16AVX2 converts values to whole blocks.
+//
+//go:noescape
+func quantizeF16AVX2(dst *byte, src *byte, blocks int)
+
+// dequantizeF16AVX2 converts whole blocks to values.
+//
+//go:noescape
+func dequantizeF16AVX2(dst *byte, src *byte, blocks int)
+
+// quantizeBF16AVX2 converts values to whole blocks.
+//
+//go:noescape
+func quantizeBF16AVX2(dst *byte, src *byte, blocks int)
+
+// dequantizeBF16AVX2 converts whole blocks to values.
+//
+//go:noescape
+func dequantizeBF16AVX2(dst *byte, src *byte, blocks int)
+
+// sumInt8BlockAVX2 adds blocks.
+//
+//go:noescape
+func sumInt8BlockAVX2(dst *byte, a *byte, b *byte, blocks int)

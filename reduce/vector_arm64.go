@@ -72,3 +72,24 @@ func convertFloat32ToBF16NEON(dst, src *byte, n int, factor float32)
 
 //go:noescape
 func convertFloat32ToFloat32NEON(dst, src *byte, n int, factor float32)
+
+//go:noescape
+func sumInt8BlockNEON(dst, a, b *byte, blocks int)
+
+//go:noescape
+func quantizeFloat32NEON(dst, src *byte, blocks int)
+
+//go:noescape
+func quantizeF16NEON(dst, src *byte, blocks int)
+
+//go:noescape
+func quantizeBF16NEON(dst, src *byte, blocks int)
+
+//go:noescape
+func dequantizeFloat32NEON(dst, src *byte, blocks int)
+
+//go:noescape
+func dequantizeF16NEON(dst, src *byte, blocks int)
+
+//go:noescape
+func dequantizeBF16NEON(dst, src *byte, blocks int)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/gpuflag"
 	"github.com/ringo-ccl/ringo/observe"
@@ -23,6 +24,8 @@ type options struct {
 	bench       bench.Config
 	listedSizes []int // value of --sizes
 	cycles      int   // number of benchmark cycles; 0 runs until interrupted
+
+	precision workload.Precision // complete applies it to bench.Ops
 
 	// Communication options.
 	algorithm         string
@@ -142,6 +145,7 @@ func (o *options) declareMeasurement(f *cli.Flags) {
 		cli.Into(&b.Types, cli.ListOf(types, cli.ElementType)), types.CompleteList)
 	f.Add("o", "op", "LIST", "sum", "reduction operators: "+operators.Help()+"; all selects every operator",
 		cli.Into(&b.Ops, cli.ListOf(operators, cli.Operator)), operators.CompleteList)
+	declarePrecision(f, &o.precision)
 
 	f.Add("n", "iters", "N", "20", "number of timed iterations; scaled down above 64M unless -n or -w is given",
 		cli.Into(&b.Iterations, cli.Int), cli.NoCompletion)
@@ -230,6 +234,12 @@ func (o *options) complete(isSet func(name string) bool) error {
 	}
 	if o.json != "" && !isSet("repeats") {
 		o.bench.Repeats = defaultRepeats
+	}
+
+	var err error
+	o.bench.Ops, err = withPrecision(o.precision, o.bench.Ops, o.bench.Types)
+	if err != nil {
+		return cli.Usagef("%w", err)
 	}
 	if err := o.validate(); err != nil {
 		return cli.Usagef("%w", err)

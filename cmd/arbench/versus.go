@@ -174,6 +174,7 @@ func (o *versusOptions) declare(f *cli.Flags) {
 		"operations, as NAME, or as NAME:SIZE for a case that is reported on its own: all (except the last three), "+versusOperations.Help(),
 		cli.Into(&o.operations, parseCases), versusOperations.CompleteList)
 	f.Add("d", "datatype", "TYPE", "float32", "float32 or bfloat16", cli.Into(&shared.Type, elements.Find), elements.Complete)
+	declarePrecision(f, &shared.Precision)
 	f.Add("", "sizes", "LIST", "", "comma-separated sizes (default four random ones per operation, from 32 to 8M)",
 		cli.Into(&o.sizes, parseSizes), cli.NoCompletion)
 	f.Add("", "seed", "N", "", "seed of the sizes, the order of the cases and the emulated network (default random)",
@@ -255,6 +256,14 @@ func (o *versusOptions) validate() error {
 			shared.Iterations, shared.WarmUp, shared.Budget)
 	case o.limit <= 0:
 		return cli.Usagef("--limit %v: want a positive duration", o.limit)
+	}
+
+	if _, err := withPrecision(shared.Precision, nil, nil); err != nil { // both types can be quantized
+		return cli.Usagef("%w", err)
+	}
+	isUserOp := func(c workload.Case) bool { return c.Operation == "userop" }
+	if shared.Precision != (workload.Precision{}) && slices.ContainsFunc(o.operations, isUserOp) {
+		return cli.Usagef("--narrow and --quantized do not apply to userop; list the other operations with -C")
 	}
 
 	if o.plot != "" {

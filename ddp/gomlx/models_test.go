@@ -3,10 +3,12 @@ package gomlx_test
 import (
 	"context"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/gomlx/compute"
 	"github.com/gomlx/compute/dtypes"
@@ -28,6 +30,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
 	"github.com/ringo-ccl/ringo/ddp"
 	"github.com/ringo-ccl/ringo/ddp/gomlx"
 	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/testenv"
@@ -496,4 +499,31 @@ func TestBFloat16(t *testing.T) {
 		assert.NotEqual(t, want.weights(), got.weights())
 		assert.InDelta(t, want.metrics[0][0], got.metrics[0][0], 1e-6, "the loss is not rounded")
 	}))
+}
+
+func TestQuantized(t *testing.T) {
+	// A message of the usual network is too short to be quantized.
+	wide := network(func(scope *model.Scope, x *Node) *Node { return Tanh(dense(scope, "wide", x, 300)) })
+
+	for name, o := range map[string]options{
+		"float32": {model: inFloat32(wide), optimizer: sgd},
+		"float64": {model: wide, optimizer: sgd},
+	} {
+		want := reference(o, 7, 5)
+
+		// Unlike newCluster, this one uses TCP. Ranks that share memory do not quantize.
+		cluster := allreducetest.NewCluster(t, allreducetest.Timeout(5*time.Minute))
+		cluster.Run(3, onBackend(ddp.Config{Quantized: true, CheckEvery: 1}, func(b *gomlx.Backend) {
+			got := must(runSteps(b, o, 7, 5))
+			assert.InDelta(t, want.metrics[0][0], got.metrics[0][0], 1e-5, "%s: the loss is not rounded", name)
+
+			weights := got.weights()
+			largest := 0.0
+			for i, exact := range want.weights() {
+				largest = max(largest, math.Abs(weights[i]-exact))
+			}
+			assert.Greater(t, largest, 1e-5, name)
+			assert.Less(t, largest, 1e-2, name)
+		}))
+	}
 }

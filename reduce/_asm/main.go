@@ -18,6 +18,7 @@ func main() {
 	build.ConstraintExpr("amd64,!purego")
 	avx2.emitAll()
 	avx512.emitAll()
+	emitBlockKernels()
 	build.Generate()
 }
 

@@ -229,7 +229,8 @@ func (p *Planner) newTemplate(c *Call, key *templateKey) (*template, error) {
 		return nil, err
 	}
 
-	choice, err := p.choose(p.query(key, c.Op))
+	wireType := p.wireType(key)
+	choice, err := p.choose(p.query(key, wireType))
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", transport.ErrNotSupported, err)
 	}
@@ -240,7 +241,7 @@ func (p *Planner) newTemplate(c *Call, key *templateKey) (*template, error) {
 	}
 
 	if c.Collective.Reduces() {
-		if err := t.setReducer(c.Op, c.Type); err != nil {
+		if err := t.setReducer(c.Op, wireType); err != nil {
 			return nil, c.invalidf("%w", err)
 		}
 	}
@@ -270,7 +271,7 @@ func (p *Planner) choose(q tuner.Query) (tuner.Choice, error) {
 }
 
 // query returns the tuner query for key. It must not depend on anything that differs between ranks.
-func (p *Planner) query(key *templateKey, op reduce.Op) tuner.Query {
+func (p *Planner) query(key *templateKey, wireType reduce.Type) tuner.Query {
 	q := p.cfg.Query
 	q.Collective = key.collective
 	q.Root = key.root
@@ -286,51 +287,17 @@ func (p *Planner) query(key *templateKey, op reduce.Op) tuner.Query {
 		return q
 	}
 
-	q.Commutative = op.Commutative()
-	q.UserDefined = !hasBuiltInName(op)
-	q.Exact = isExact(op, key.typ)
+	q.Commutative = key.op.Commutative()
+	q.UserDefined = !hasBuiltInName(key.op)
+	q.Exact = isExact(key.op, key.typ)
 	q.Prescaled = key.prescaled
-	elemSize := key.typ.Size()
-	accumulatorSize := op.Accumulator(key.typ).Size()
-	if accumulatorSize != elemSize { // as for the half types; see setReducer
-		q.PartialBytes = q.Bytes / elemSize * accumulatorSize
+	switch {
+	case wireType == reduce.Int8Block: // all messages have that type
+		q.Bytes = quantizedBytes(key, q.Ranks)
+	case wireType.Size() != key.typ.Size(): // as for the half types; see setReducer
+		q.PartialBytes = q.Bytes / key.typ.Size() * wireType.Size()
 	}
 	return q
-}
-
-// isExact reports whether the order of the operands cannot affect the result. That holds only for built-in
-// operators on integers and booleans. For floats, even the minimum depends on the order, which decides whose
-// payload a NaN result has.
-func isExact(op reduce.Op, typ reduce.Type) bool {
-	integers := []reduce.Type{
-		reduce.Bool, reduce.Int8, reduce.Int16, reduce.Int32, reduce.Int64, reduce.Uint8, reduce.Uint16, reduce.Uint32, reduce.Uint64,
-	}
-	return !IsUserOp(op) && slices.Contains(integers, op.Accumulator(typ))
-}
-
-// setReducer sets the reducer and the wire datatype of t for elements of type typ. Partial results and prescaled
-// inputs are sent in the accumulator type, so that the result is rounded only once.
-func (t *template) setReducer(op reduce.Op, typ reduce.Type) error {
-	var err error
-	t.reducer, err = op.Reducer(typ)
-	if err != nil {
-		return err
-	}
-
-	accumulator := op.Accumulator(typ)
-	_, prescaled := op.Factor()
-	needsWire := prescaled || (accumulator != typ && t.program.Schedule.SendsPartialResults())
-	if !needsWire {
-		return nil
-	}
-
-	// The inputs are scaled when they are converted, so the job on the wire only has to combine them.
-	wideReducer, err := op.Unscaled().Narrow().Reducer(accumulator)
-	if err != nil {
-		return err
-	}
-	t.wire = &job.Wire{From: typ, To: accumulator, Job: &job.Job{Reducer: wideReducer}}
-	return nil
 }
 
 // programKey identifies a compiled program. Programs do not depend on the message size.
@@ -363,15 +330,4 @@ func (p *Planner) program(key programKey) (*program.Program, error) {
 
 	p.programs[key] = compiled
 	return compiled, nil
-}
-
-var builtInOps = reduce.Ops()
-
-// IsUserOp reports whether op calls a function of the user.
-func IsUserOp(op reduce.Op) bool { return op.Valid() && !slices.Contains(builtInOps, op.Base()) }
-
-// hasBuiltInName reports whether op is built in, or matches a built-in operator on another rank; see reduce.Func.
-func hasBuiltInName(op reduce.Op) bool {
-	name := op.Base().String()
-	return slices.ContainsFunc(builtInOps, func(builtIn reduce.Op) bool { return builtIn.String() == name })
 }

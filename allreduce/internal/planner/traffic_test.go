@@ -251,7 +251,8 @@ func TestBusiestNICAfterLoss(t *testing.T) {
 		busiest := func(p *Planner, c schedule.Collective, typ reduce.Type) (int64, *CompiledCall) {
 			call := callOfSize(c, typ, p.cfg.Query.Ranks, 256<<20)
 			compiled := mustCompile(t, p, call)
-			q := p.query(&templateKey{typ: typ, collective: c, bytes: 256 << 20}, call.Op)
+			key := &templateKey{typ: typ, collective: c, bytes: 256 << 20, op: call.Op}
+			q := p.query(key, p.wireType(key))
 			return q.Network.Traffic(&q, compiled.Choice.Algorithm, 0), compiled // see TestTunerCountsMatchPlans
 		}
 
@@ -365,5 +366,6 @@ func exactQuery(p *Planner, call *Call, compiled *CompiledCall) tuner.Query {
 		bytes:      layout.TotalLen(),
 	}
 	_, key.prescaled = call.Op.Factor()
-	return p.query(&key, call.Op)
+	key.op = call.Op.Unscaled()
+	return p.query(&key, p.wireType(&key))
 }

@@ -11,7 +11,7 @@ const (
 	// HostReduction if:
 	//
 	//   - streams or scratch memory cannot be allocated;
-	//   - the operator is user-defined, or partial sums are sent as reduce.Int128;
+	//   - the operator is user-defined, or partial sums are sent as reduce.Int128 or reduce.Int8Block;
 	//   - only one of the source and the result is on the GPU;
 	//   - the input is small enough to run as steps; or
 	//   - the ranks of a single host cannot use peer access.

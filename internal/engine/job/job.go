@@ -64,6 +64,9 @@ type Script interface {
 func (j *Job) Prepare() {
 	j.releaseScript()
 	if j.Wire != nil {
+		if j.Quantizes() {
+			j.Layout.Grain = reduce.BlockElements
+		}
 		onWire := j.Wire.Job
 		onWire.Layout = j.Layout.WithElem(j.Wire.To.Size())
 		onWire.Prepare()
@@ -181,8 +184,11 @@ func (j *Job) OnWire() *Job {
 	return j
 }
 
-// Widens reports whether the wire datatype is wider than that of the buffers.
-func (j *Job) Widens() bool { return j.Wire != nil && j.Wire.From != j.Wire.To }
+// ChangesType reports whether the wire datatype differs from that of the buffers.
+func (j *Job) ChangesType() bool { return j.Wire != nil && j.Wire.From != j.Wire.To }
+
+// Quantizes reports whether the wire datatype is [reduce.Int8Block]. Finished values then travel in that type too.
+func (j *Job) Quantizes() bool { return j.Wire != nil && j.Wire.To == reduce.Int8Block }
 
 // AllOnDevice reports whether j has a buffer in device memory and none in host memory.
 func (j *Job) AllOnDevice() bool {

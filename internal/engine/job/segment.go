@@ -27,7 +27,8 @@ func (j *Job) Split(size int) []Segment {
 	total := j.Layout.Count
 	limit := max(size/j.Layout.Elem, 1)
 	even := ceilDiv(total, ceilDiv(total, limit))
-	step := min(ceilDiv(even, segmentAlignment)*segmentAlignment, limit)
+	alignment := max(segmentAlignment, j.Layout.Grain)
+	step := min(ceilDiv(even, alignment)*alignment, limit)
 
 	list := make([]Segment, 0, ceilDiv(total, step))
 	var latest *Job

@@ -138,7 +138,7 @@ func (c *compiler) store(chunk int32) {
 // reduce appends a reduction of the given operands and makes its output the chunk's value.
 func (c *compiler) reduce(chunk int32, from []Location) {
 	to := c.target(chunk)
-	if c.mode == Widened { // a partial result does not fit in the result buffer; see finish
+	if c.convertsPartials() { // a partial result does not fit in the result buffer; see finish
 		to = c.nextScratchBuf()
 	}
 	if to.In == Scratch {
@@ -150,6 +150,9 @@ func (c *compiler) reduce(chunk int32, from []Location) {
 	c.value[chunk] = to
 	c.push(Op{Kind: Reduce, Chunk: chunk, From: from, To: to})
 }
+
+// convertsPartials reports whether partial results have another type than the buffers.
+func (c *compiler) convertsPartials() bool { return c.mode == Widened || c.mode == Encoded }
 
 // finish applies the operator's final step to a chunk. It is fused into the preceding reduction
 // unless another operation reads the unfinished value.
@@ -164,8 +167,8 @@ func (c *compiler) finish(chunk int32) {
 	producer.Finish = true
 	c.final[chunk] = true
 
-	// A finished value has the width of the result's elements again.
-	if c.mode == Widened && c.inResult(c.p.Chunks[chunk]) {
+	// A finished value fits in the result again.
+	if c.convertsPartials() && c.inResult(c.p.Chunks[chunk]) {
 		producer.To = Location{In: Result}
 		c.value[chunk] = producer.To
 	}

@@ -24,6 +24,9 @@ func (c *compiler) compile() error {
 		}
 	}
 	c.copyToResult()
+	if c.mode == Encoded {
+		c.decodeResult()
+	}
 	return nil
 }
 
@@ -91,6 +94,16 @@ func (c *compiler) copyToResult() {
 	}
 }
 
+// decodeResult adds a Decode for each chunk of the result.
+func (c *compiler) decodeResult() {
+	result := Location{In: Result}
+	for i, chunk := range c.p.Chunks {
+		if c.inResult(chunk) {
+			c.push(Op{Kind: Decode, Chunk: int32(i), From: []Location{result}, To: result})
+		}
+	}
+}
+
 // addDeps derives the dependencies of o, which becomes operation i, and records its access to the
 // chunk. A write depends on all earlier accesses to the chunk, a read on the last write, and a scratch buffer
 // operand on the operation that fills the scratch buffer. A Copy counts as a read because it does not change
@@ -115,7 +128,7 @@ func (c *compiler) addDeps(o *Op, i int32) {
 	if u.writer != noOp {
 		o.Deps = append(o.Deps, u.writer)
 	}
-	if o.Kind == Receive || o.Kind == Reduce {
+	if o.Kind == Receive || o.Kind == Reduce || o.Kind == Decode {
 		o.Deps = append(o.Deps, u.readers...)
 		c.recordWrite(o.Chunk, i)
 	} else {

@@ -47,7 +47,7 @@ type Op struct {
 
 	// The remaining fields hold indexes into Flow.Ops.
 	Deps     []int32 // operations on the same chunk that must complete first
-	Next     []int32 // reductions and copies that depend on this operation
+	Next     []int32 // dependents other than sends and receives
 	Frees    []int32 // operations whose scratch buffers are freed when this one completes
 	Consumes []int32 // receives whose data this operation is the first to reduce
 }
@@ -63,6 +63,7 @@ const (
 	Receive             // receive from Peer into To
 	Reduce              // To = From[0] ∘ From[1] ∘ …
 	Copy                // To = From[0]
+	Decode              // convert the finished value in the result, in place; see [Encoded]
 )
 
 // A Location identifies the memory that holds a value of an operation's chunk.
@@ -139,6 +140,10 @@ const (
 	// Widened is for partial results that are wider than the buffers' elements. They stay in scratch buffers,
 	// and only finished values are written to the result.
 	Widened
+	// Encoded is like Widened, but finished values keep the encoding of partial results, which is shorter than the
+	// buffers' elements. They are written to the result and forwarded from there, so they take no scratch buffers.
+	// A Decode follows all other operations on each chunk of the result.
+	Encoded
 )
 
 // CompileFor is like Compile for the given mode.

@@ -26,7 +26,7 @@ func TestLocalRoutes(t *testing.T) {
 			sched, err := schedule.Lookup(c, name, shape)
 			require.NoError(t, err)
 
-			for _, mode := range []Mode{Plain, Widened} {
+			for _, mode := range []Mode{Plain, Widened, Encoded} {
 				if mode == Plain || c.Reduces() {
 					checkLocalRoutes(t, sched, mode)
 				}

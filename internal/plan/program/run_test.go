@@ -62,7 +62,11 @@ func runInAllModes(t *testing.T, sched *schedule.Schedule, rng *rand.Rand) {
 		return
 	}
 
-	for _, mode := range []Mode{Plain, Staged, Widened} {
+	modes := []Mode{Plain, Staged, Widened}
+	if sched.Collective.Reduces() {
+		modes = append(modes, Encoded)
+	}
+	for _, mode := range modes {
 		for _, inPlace := range []bool{false, true} {
 			if inPlace && sched.Collective.HasPairBlocks() {
 				continue
@@ -96,6 +100,7 @@ type rankState struct {
 	*Program
 	source, result map[int]string // by chunk of the plan
 	scratchBufs    map[int32]string
+	decoded        map[int]bool
 	done           []bool // by operation of the flow
 }
 
@@ -121,6 +126,7 @@ func newInterpreter(t *testing.T, sched *schedule.Schedule, inPlace bool, mode M
 // newRankState returns the memory of p's rank before the collective.
 func newRankState(p *Program, inPlace bool) *rankState {
 	s := &rankState{Program: p, source: map[int]string{}, result: map[int]string{}, scratchBufs: map[int32]string{}}
+	s.decoded = map[int]bool{}
 	if inPlace {
 		s.result = s.source
 	}
@@ -195,6 +201,11 @@ func (it *interpreter) execute(s *rankState, o *Op) error {
 		}
 		operands = append(operands, v)
 	}
+
+	if s.decoded[chunk] {
+		return errors.New("uses a chunk that has been decoded")
+	}
+	s.decoded[chunk] = o.Kind == Decode
 
 	v := it.apply(s, o, operands)
 	if o.isMessage() && it.sched.Collective.Reduces() && o.Final != isFinished(v) {

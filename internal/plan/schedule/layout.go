@@ -20,6 +20,9 @@ type Layout struct {
 	Rank                     int
 	// Division is non-nil if some blocks consist of several chunks.
 	Division Division
+	// Grain, unless it is 0, is a number of elements that chunks do not divide. Grains are counted from the start
+	// of the buffer or of each block, so the last one may be short.
+	Grain int
 }
 
 // Layout returns the layout for count elements of elem bytes each.
@@ -39,21 +42,43 @@ func (sch *Schedule) Layout(elem, count int) Layout {
 // sizes.
 func (l *Layout) IsAllToAllV() bool { return l.RecvBlockEnds != nil }
 
-// WithElem returns a copy of l with the element size changed to elem bytes.
+// WithElem returns a copy of l with the element size changed to elem bytes. If l has a Grain, each grain becomes
+// one element.
 func (l Layout) WithElem(elem int) Layout {
-	l.BlockEnds = rescaled(l.BlockEnds, l.Elem, elem)
-	l.RecvBlockEnds = rescaled(l.RecvBlockEnds, l.Elem, elem)
+	l.BlockEnds = l.rescaled(l.BlockEnds, elem)
+	l.RecvBlockEnds = l.rescaled(l.RecvBlockEnds, elem)
+	l.Count = l.grains(l.Count)
 	l.Elem = elem
+	l.Grain = 0
 	return l
 }
 
-// rescaled returns a copy of ends for another element size, or nil if ends is nil.
-func rescaled(ends []int, oldElem, newElem int) []int {
-	ends = slices.Clone(ends)
+// rescaled returns a copy of ends for [Layout.WithElem], or nil if ends is nil.
+func (l *Layout) rescaled(ends []int, elem int) []int {
+	scaled := slices.Clone(ends)
+	end := 0
 	for i := range ends {
-		ends[i] = ends[i] / oldElem * newElem
+		end += l.grains(blockLen(ends, i)/l.Elem) * elem
+		scaled[i] = end
 	}
-	return ends
+	return scaled
+}
+
+// grains returns the number of grains in count elements. Without a Grain, each element is one.
+func (l *Layout) grains(count int) int {
+	grain := max(l.Grain, 1)
+	return (count + grain - 1) / grain
+}
+
+// share is like the function share, but keeps the grains whole.
+func (l *Layout) share(count, n, i int) (off, length int) {
+	if l.Grain == 0 {
+		return share(count, n, i)
+	}
+
+	first, grains := share(l.grains(count), n, i)
+	off = min(first*l.Grain, count)
+	return off, min(grains*l.Grain, count-off)
 }
 
 // BlockEnds converts per-block element counts to the form used by [Layout.BlockEnds].
@@ -81,7 +106,7 @@ func (l *Layout) Result(rank, c int) (off int, ok bool) {
 // if that buffer contains the chunk.
 func (l *Layout) Locate(rank, c int) (size, source, result int) {
 	if !l.Collective.HasBlocks() { // all buffers are divided alike
-		first, count := share(l.Count, l.Chunks, c)
+		first, count := l.share(l.Count, l.Chunks, c)
 		return count * l.Elem, first * l.Elem, first * l.Elem
 	}
 
@@ -114,7 +139,7 @@ func (l *Layout) at(s chunkSet, rank, c int) (off int, ok bool) {
 // partOfBlock returns the offset of chunk c within its block, and its size. l must have a Division.
 func (l *Layout) partOfBlock(c int) (off, size int) {
 	part := l.Division[c]
-	first, count := share(l.wholeLen(part.Block)/l.Elem, part.Count, part.Index)
+	first, count := l.share(l.wholeLen(part.Block)/l.Elem, part.Count, part.Index)
 	return first * l.Elem, count * l.Elem
 }
 
@@ -128,7 +153,7 @@ func (l *Layout) offset(ends []int, c int) int {
 	case c == 0:
 		return 0
 	case !l.Collective.HasBlocks():
-		first, _ := share(l.Count, l.Chunks, c)
+		first, _ := l.share(l.Count, l.Chunks, c)
 		return first * l.Elem
 	case ends == nil:
 		return c * l.Count * l.Elem
@@ -137,7 +162,7 @@ func (l *Layout) offset(ends []int, c int) int {
 }
 
 // Len returns the size of chunk c. If the elements do not divide evenly, the first chunks have one
-// more.
+// more element or grain.
 func (l *Layout) Len(c int) int {
 	if l.Division != nil {
 		_, size := l.partOfBlock(c)
@@ -150,7 +175,7 @@ func (l *Layout) Len(c int) int {
 func (l *Layout) wholeLen(c int) int {
 	switch {
 	case !l.Collective.HasBlocks():
-		_, count := share(l.Count, l.Chunks, c)
+		_, count := l.share(l.Count, l.Chunks, c)
 		return count * l.Elem
 	case l.BlockEnds == nil:
 		return l.Count * l.Elem

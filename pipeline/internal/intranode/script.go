@@ -19,7 +19,7 @@ const MaxShort = lane.MinMappedChunk - 1
 // A script and steps can exchange most messages, but not those of a prescaled reduction: a script scales its input before
 // it sends it, and steps leave that to the receiver. For a reduction, IsShort therefore has the same result on all ranks.
 func IsShort(j *job.Job) bool {
-	return j.MaxChunkLen <= MaxShort && !j.Widens() && j.Program.Sequence.OneHop
+	return j.MaxChunkLen <= MaxShort && !j.ChangesType() && j.Program.Sequence.OneHop
 }
 
 // A Script runs a short job, whose messages all have one piece and go straight to the ranks that need them. Every

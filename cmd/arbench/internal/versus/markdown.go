@@ -20,6 +20,10 @@ configuration, and behind (▼) if it lies below 1 for any. Intervals need at le
 // awakeNote accompanies the figures if [workload.KeepsAwake] is true.
 const awakeNote = "The benchmark keeps Go's runtime awake between measurements, as a program that computes between its calls does."
 
+// quantizedNote precedes the figures of a comparison with --quantized.
+const quantizedNote = `**Not like for like:** between hosts, Ringo's sums are quantized and approximate, whereas those of the other
+libraries are not. "arbench --quantized" measures the error. The network's lower bound is that for the unquantized type.`
+
 const firstCallsLegend = `The other figures omit the first call of a case and the warm-up. This table shows the median time of
 the first call, and the most by which any of the omitted calls exceeded the later ones.`
 
@@ -30,6 +34,9 @@ func (r *Results) WriteMarkdown(out io.Writer) error {
 	tables := r.tables()
 
 	fmt.Fprint(w, "## Summary\n")
+	if r.config.Options.Quantized {
+		fmt.Fprintf(w, "\n%s\n", quantizedNote)
+	}
 	if reason := r.config.Network.describeOverloads(tables); reason != "" {
 		fmt.Fprintf(w, "\n**No verdict:** %s\n", reason)
 	}

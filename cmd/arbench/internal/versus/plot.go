@@ -163,7 +163,7 @@ func (r *Results) plotBars(w io.Writer, format string, t table, network string) 
 
 	unit, length := timeUnit(c.Time)
 	p := plot.New()
-	p.Title.Text = fmt.Sprintf("%v, %s, %d ranks\n%v", c.Case, r.config.Options.Type, t.Ranks, network)
+	p.Title.Text = fmt.Sprintf("%v, %s, %d ranks\n%v", c.Case, describeType(r.config.Options), t.Ranks, network)
 	p.X.Label.Text = fmt.Sprintf("time (%s): median, with the fastest and the slowest call; lower is better", unit)
 
 	names := make([]string, len(entries))

@@ -19,7 +19,18 @@ func (r *Results) description() string {
 	if r.config.GPU {
 		memory = "GPU"
 	}
-	return fmt.Sprintf("%s in %s memory, %s mode, up to %d iterations or %v per case", o.Type, memory, o.Mode, o.Iterations, o.Budget)
+	return fmt.Sprintf("%s in %s memory, %s mode, up to %d iterations or %v per case", describeType(o), memory, o.Mode, o.Iterations, o.Budget)
+}
+
+// describeType returns the element type, and the form in which Ringo sums it unless that is the default.
+func describeType(o workload.Options) string {
+	switch {
+	case o.Narrow:
+		return o.Type + " (Narrow in Ringo)"
+	case o.Quantized:
+		return o.Type + " (quantized only in Ringo)"
+	}
+	return o.Type
 }
 
 // describeBarrier says which barrier precedes the timed calls.

@@ -85,6 +85,7 @@ type Options struct {
 	Iterations, WarmUp int           // upper limits per case
 	Budget             time.Duration // for the timed iterations of a case
 	Mode               bench.Mode
+	Precision          // only for Ringo
 }
 
 // Result is the measurement of a case. Times are microseconds per iteration.
@@ -129,8 +130,14 @@ func Serve(
 	if err != nil {
 		return err
 	}
+	sum, err := o.Apply(reduce.Sum)
+	if err != nil {
+		return err
+	}
+
 	config := bench.MeterConfig{
 		Type:       typ,
+		Sum:        sum,
 		Iterations: o.Iterations,
 		WarmUp:     o.WarmUp,
 		Budget:     o.Budget,

@@ -38,6 +38,8 @@ var (
 	textFile      = flag.String("text", "", "ASCII text `file` to train on (default: Opticks, from GOROOT)")
 	plotFile      = flag.String("plot", "loss.svg", "SVG `file` for the loss plot")
 	checkpointDir = flag.String("checkpoint", "", "`directory` to resume from, and to save to")
+	quantized     = flag.Bool("quantized", false, "send gradients between hosts as one byte per element")
+	seed          = flag.Uint64("seed", 1, "seed of the initial weights and of the order of the samples")
 	kill          = flag.Bool("kill", false, "kill the last rank a third of the way through, for the launcher to replace")
 )
 
@@ -49,20 +51,24 @@ func main() {
 }
 
 func run() (err error) {
-	const seed, checkpointSteps = 1, 100
+	const checkpointSteps = 100
 
 	training, heldOut, err := readText(*textFile)
 	if err != nil {
 		return err
 	}
-	sampler, err := ddp.NewSampler(training.samples(), *batchSize, seed)
+	sampler, err := ddp.NewSampler(training.samples(), *batchSize, *seed)
 	if err != nil {
 		return err
 	}
 	store := model.NewStore()
-	store.SetParam(model.ParamInitialSeed, int64(seed))
+	store.SetParam(model.ParamInitialSeed, int64(*seed))
 
-	backend, err := gomlx.Wrap(compute.New())
+	local, err := compute.New()
+	if err != nil {
+		return err
+	}
+	backend, err := gomlx.Join(context.Background(), local, ddp.Config{Quantized: *quantized})
 	if err != nil {
 		return err
 	}

@@ -62,7 +62,7 @@ type Program struct {
 type Term struct {
 	Op *record.Op
 	// Exact means that the sum only assembles a value from parts, because each element is zero on all ranks but
-	// one. Such a sum must not be compressed to bfloat16.
+	// one. Such a sum must be neither rounded to bfloat16 nor quantized.
 	Exact bool
 
 	origin *record.Value // in the original graph

@@ -35,6 +35,7 @@ import (
 	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/partition"
 	"github.com/ringo-ccl/ringo/ddp/gomlx/internal/record"
 	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/reduce"
 )
 
 // Config configures [Compile]. Except for Idle and GPU, it must be the same on all ranks.
@@ -46,11 +47,12 @@ type Config struct {
 	// SomeGPU means that GPU is set on at least one rank. All ranks then lay out their messages for GPUs: a bucket
 	// has one message for each element type, and messages with gradients are padded to minGPUMessage.
 	SomeGPU bool
-	// BucketBytes and BFloat16 are those of ddp.Config. They apply to the sums that only the final stage
+	// BucketBytes, BFloat16 and Quantized are those of ddp.Config. They apply to the sums that only the final stage
 	// needs, which are mostly gradients. Unless SomeGPU is set, any term of BucketBytes or more also has a
 	// message of its own.
 	BucketBytes int
 	BFloat16    bool
+	Quantized   bool
 }
 
 // minGPUMessage is the size in bytes to which messages with gradients are padded on GPUs. A smaller AllReduce
@@ -84,12 +86,18 @@ type export struct {
 
 // A message is the buffer of one AllReduce.
 type message struct {
-	terms    []*record.Op // back to back
+	encoding
+	terms    []*record.Op // back to back, or each at the start of a block if they are quantized
 	shared   bool         // there may be several terms
-	dtype    dtypes.DType
-	size     int // elements, including any padding after the terms
+	size     int          // elements, including any padding after the terms
 	register int
 	host     any // a slice for the data, if the backend's buffer cannot be used in place
+}
+
+// An encoding says how the terms of a message travel.
+type encoding struct {
+	dtype     dtypes.DType
+	quantized bool
 }
 
 // Compile compiles a program.
@@ -223,7 +231,7 @@ func awaitedSums(program *partition.Program) map[*record.Op]bool {
 
 // addBucket adds a stage for sums that only the final stage needs.
 func (p *planner) addBucket(terms []partition.Term) {
-	st := p.addStage(terms, p.config.BFloat16)
+	st := p.addStage(terms, true)
 	if !p.config.SomeGPU {
 		return
 	}
@@ -238,20 +246,24 @@ func (p *planner) addBucket(terms []partition.Term) {
 	}
 }
 
-// addStage adds a stage that sends the terms.
+// addStage adds a stage that sends the terms. compress allows the encodings that lose precision.
 func (p *planner) addStage(terms []partition.Term, compress bool) *stage {
 	st := &stage{}
 	p.stages = append(p.stages, st)
 
 	for _, t := range terms {
 		shape := t.Op.Outputs[0].Shape
-		dtype := shape.DType
-		if compress && dtype.IsFloat() && !t.Exact && !shape.IsScalar() { // a loss keeps its precision
-			dtype = dtypes.BFloat16
+		e := encoding{dtype: shape.DType}
+		if compress && e.dtype.IsFloat() && !t.Exact && !shape.IsScalar() { // a loss keeps its precision
+			e = p.config.compressed(e.dtype)
 		}
 
 		isLarge := int(shape.ByteSize()) >= p.config.BucketBytes
-		m := p.messageFor(st, dtype, isLarge && !p.config.SomeGPU)
+		m := p.messageFor(st, e, isLarge && !p.config.SomeGPU)
+		if e.quantized { // a term with small values must not share a scale with one that has large values
+			blocks := (m.size + reduce.BlockElements - 1) / reduce.BlockElements
+			m.size = blocks * reduce.BlockElements
+		}
 		p.locations[t.Op] = location{message: m, offset: m.size}
 		m.terms = append(m.terms, t.Op)
 		m.size += shape.Size()
@@ -260,17 +272,28 @@ func (p *planner) addStage(terms []partition.Term, compress bool) *stage {
 	return st
 }
 
-// messageFor returns the message of st that takes a term. Small terms share one for each element type.
+// compressed returns the encoding of gradients of a floating-point type.
+func (c *Config) compressed(dtype dtypes.DType) encoding {
+	switch {
+	case c.BFloat16:
+		dtype = dtypes.BFloat16
+	case c.Quantized:
+		dtype = dtypes.Float32
+	}
+	return encoding{dtype: dtype, quantized: c.Quantized}
+}
+
+// messageFor returns the message of st that takes a term. Small terms share one for each encoding.
 // A large term gets its own, because packing it would copy it, which on a CPU costs more than another
 // collective.
-func (p *planner) messageFor(st *stage, dtype dtypes.DType, isLarge bool) *message {
+func (p *planner) messageFor(st *stage, e encoding, isLarge bool) *message {
 	for _, m := range st.sends {
-		if m.shared && m.dtype == dtype && !isLarge {
+		if m.shared && m.encoding == e && !isLarge {
 			return m
 		}
 	}
 
-	m := &message{shared: !isLarge, dtype: dtype, register: p.newRegister()}
+	m := &message{encoding: e, shared: !isLarge, register: p.newRegister()}
 	st.sends = append(st.sends, m)
 	return m
 }
@@ -424,15 +447,20 @@ func (b *stageBuilder) pack(m *message) compute.Value {
 	}
 
 	var parts []compute.Value
-	padding := m.size
+	end := 0 // of the parts, in elements
+	padTo := func(offset int) {
+		if offset > end {
+			parts = append(parts, b.Broadcast(b.Scalar(m.dtype, 0), shapes.Make(m.dtype, offset-end)))
+		}
+	}
 	for _, o := range m.terms {
 		term := o.Inputs[0]
+		offset := b.locations[o].offset
+		padTo(offset)
 		parts = append(parts, b.Convert(b.Reshape(b.value(term), term.Shape.Size()), m.dtype))
-		padding -= term.Shape.Size()
+		end = offset + term.Shape.Size()
 	}
-	if padding > 0 {
-		parts = append(parts, b.Broadcast(b.Scalar(m.dtype, 0), shapes.Make(m.dtype, padding)))
-	}
+	padTo(m.size)
 	return b.Concatenate(parts)
 }
 

@@ -127,6 +127,9 @@ func (r *Run) send(ctx context.Context, g *allreduce.Group, m *message) error {
 	if m.dtype == dtypes.BFloat16 {
 		request.Op = reduce.Sum.Narrow()
 	}
+	if m.quantized {
+		request.Op = reduce.Sum.Quantized()
+	}
 
 	work, err := g.Start(ctx, request)
 	if err != nil {

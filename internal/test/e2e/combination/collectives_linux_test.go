@@ -17,6 +17,7 @@ const (
 	sameOnAllRanks                    // all ranks get the same bits
 	synchronizes                      // no rank completes it before all have called it
 	uneven                            // its blocks differ in length
+	quantizes                         // its sums travel as bytes
 )
 
 func (t traits) has(other traits) bool { return t&other != 0 }
@@ -45,6 +46,14 @@ func total(counts []int) int {
 		sum += n
 	}
 	return sum
+}
+
+// sum returns the operator of a reduction.
+func (r *rank) sum() reduce.Op {
+	if r.traits.has(quantizes) {
+		return reduce.Sum.Quantized()
+	}
+	return reduce.Sum
 }
 
 // sumOfAll returns the sum of a range over all ranks.
@@ -76,26 +85,26 @@ func (r *rank) collective(dst, src *buffer, request allreduce.Request, function 
 func allReduce(r *rank) {
 	src := r.input(0, r.elements)
 	dst := r.output(r.sumOfAll(0, r.elements))
-	r.collective(dst, src, allreduce.AllReduceRequest(dst.values, src.values, reduce.Sum),
+	r.collective(dst, src, allreduce.AllReduceRequest(dst.values, src.values, r.sum()),
 		func(ctx context.Context) error {
-			return allreduce.AllReduceTo(ctx, r.g, dst.values, src.values, reduce.Sum)
+			return allreduce.AllReduceTo(ctx, r.g, dst.values, src.values, r.sum())
 		})
 }
 
 func allReduceInPlace(r *rank) {
 	x := r.input(0, r.elements)
 	r.expect(x, r.sumOfAll(0, r.elements))
-	r.collective(x, x, allreduce.AllReduceRequest(x.values, x.values, reduce.Sum),
-		func(ctx context.Context) error { return allreduce.AllReduce(ctx, r.g, x.values, reduce.Sum) })
+	r.collective(x, x, allreduce.AllReduceRequest(x.values, x.values, r.sum()),
+		func(ctx context.Context) error { return allreduce.AllReduce(ctx, r.g, x.values, r.sum()) })
 }
 
 func reduceToRoot(r *rank) {
 	root := r.root.in(r.g)
 	src := r.input(0, r.elements)
 	dst := r.output(r.sumOfAll(0, onRoot(r, r.elements)))
-	r.collective(dst, src, allreduce.ReduceRequest(dst.values, src.values, reduce.Sum, root),
+	r.collective(dst, src, allreduce.ReduceRequest(dst.values, src.values, r.sum(), root),
 		func(ctx context.Context) error {
-			return allreduce.Reduce(ctx, r.g, dst.values, src.values, reduce.Sum, root)
+			return allreduce.Reduce(ctx, r.g, dst.values, src.values, r.sum(), root)
 		})
 }
 
@@ -106,15 +115,15 @@ func reduceScatter(r *rank) {
 	dst := r.output(r.sumOfAll(total(counts[:self]), counts[self]))
 
 	if r.traits.has(uneven) {
-		r.collective(dst, src, allreduce.ReduceScatterVRequest(dst.values, src.values, counts, reduce.Sum),
+		r.collective(dst, src, allreduce.ReduceScatterVRequest(dst.values, src.values, counts, r.sum()),
 			func(ctx context.Context) error {
-				return allreduce.ReduceScatterV(ctx, r.g, dst.values, src.values, counts, reduce.Sum)
+				return allreduce.ReduceScatterV(ctx, r.g, dst.values, src.values, counts, r.sum())
 			})
 		return
 	}
-	r.collective(dst, src, allreduce.ReduceScatterRequest(dst.values, src.values, reduce.Sum),
+	r.collective(dst, src, allreduce.ReduceScatterRequest(dst.values, src.values, r.sum()),
 		func(ctx context.Context) error {
-			return allreduce.ReduceScatter(ctx, r.g, dst.values, src.values, reduce.Sum)
+			return allreduce.ReduceScatter(ctx, r.g, dst.values, src.values, r.sum())
 		})
 }
 

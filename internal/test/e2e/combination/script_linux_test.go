@@ -97,7 +97,7 @@ func (r *rank) runScript(ctx context.Context, beforeWaiting func()) error {
 		return err
 	}
 	for i, b := range outputs {
-		if err := verify(b.values, b.want, r.round); err != nil {
+		if err := r.verify(b.values, b.want); err != nil {
 			return fmt.Errorf("output %d: %w", i, err)
 		}
 	}
@@ -105,7 +105,7 @@ func (r *rank) runScript(ctx context.Context, beforeWaiting func()) error {
 		if b.want != nil { // also an output
 			continue
 		}
-		if err := verify(b.values, []part{b.source}, r.round); err != nil {
+		if err := r.verify(b.values, []part{b.source}); err != nil {
 			return fmt.Errorf("input %d was modified: %w", i, err)
 		}
 		b.poison() // a peer gets a wrong result if the library still reads it
@@ -326,7 +326,7 @@ func copyOf(rank, offset, length int) part { return part{rank, rank, offset, len
 
 // verify is the serial reference. It compares got with the concatenation of parts, after which got must
 // be poisoned.
-func verify(got []float32, parts []part, round int) error {
+func (r *rank) verify(got []float32, parts []part) error {
 	index := 0
 	for _, p := range parts {
 		if index+p.length > len(got) {
@@ -335,10 +335,14 @@ func verify(got []float32, parts []part, round int) error {
 
 		// Each addition rounds by at most half a unit in the last place. A copy must be exact.
 		tolerance := float64(p.through-p.from) / (1 << 23)
+		if r.traits.has(quantizes) && p.through > p.from {
+			// This is the bound of reduce.Op.Quantized. No element is less than half of the largest.
+			tolerance = 2 * (math.Pow(1+1.0/253, float64(p.through-p.from+1)) - 1)
+		}
 		for i := range p.length {
 			want := 0.0
 			for rank := p.from; rank <= p.through; rank++ {
-				want += float64(element(rank, round, p.offset+i))
+				want += float64(element(rank, r.round, p.offset+i))
 			}
 			if near := math.Abs(float64(got[index])-want) <= tolerance*want; !near { // also if it is NaN
 				return fmt.Errorf("element %d of %d is %v, want %v", index, len(got), got[index], float32(want))
