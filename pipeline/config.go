@@ -42,6 +42,9 @@ type Config struct {
 	// follow sites prefer small sub-chunks, but choose them large enough to keep this many bytes in flight. It
 	// must be the same on all ranks.
 	InTransitWithinSite int
+	// MessageCost is the number of bytes that a link carries in the CPU time of one message. It determines the size of
+	// the sub-chunks on a chain of hosts, which 0 leaves at the usual size. It must be the same on all ranks.
+	MessageCost int
 	// Outstanding is the number of bytes that must be posted to keep a link busy. If Depth sub-chunks are less
 	// than that, a flow uses a greater depth, as far as the queues of the transport allow. On a [transport.Flusher],
 	// whose buffers hold these bytes, only the reductions that follow sites do so.

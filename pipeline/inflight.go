@@ -27,6 +27,16 @@ func (c *Config) subChunkFor(sched *schedule.Schedule) int {
 	return size
 }
 
+// chainSubChunk returns the largest sub-chunk size in bytes with which sched soon fills all links, if its data flows
+// one way along a chain.
+func (c *Config) chainSubChunk(sched *schedule.Schedule, layout *schedule.Layout) int {
+	bytes := layout.TotalLen()
+	if sched.Hierarchical() { // each shard has a chain of its own
+		bytes /= sched.Shards()
+	}
+	return program.ChainMessage(bytes, sched.OneWayHops(), c.MessageCost) &^ (pageSize - 1)
+}
+
 // subChunkToHideStall returns the sub-chunk size in bytes from which it matters little that each window of sched waits
 // for the latency between sites. It returns 0 if the windows do not wait; see [schedule.Schedule.StallsBetweenSites].
 //

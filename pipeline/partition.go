@@ -63,7 +63,7 @@ func partitionOf(j *job.Job, cfg *Config) partition {
 
 // fineSubChunkSize returns the sub-chunk size in bytes without Coarse. converts is set if the job has a wire datatype.
 func (c *Config) fineSubChunkSize(sched *schedule.Schedule, layout *schedule.Layout, converts bool) int {
-	limit := min(c.subChunkFor(sched), subChunkLimit(sched, layout, converts))
+	limit := min(c.subChunkFor(sched), subChunkLimit(sched, layout, converts), c.chainSubChunk(sched, layout))
 	if sched.FollowsSites() {
 		limit = c.siteSubChunk(sched, layout, limit)
 	}

@@ -520,7 +520,7 @@ func TestQuantized(t *testing.T) {
 			weights := got.weights()
 			largest := 0.0
 			for i, exact := range want.weights() {
-				largest = max(largest, math.Abs(weights[i]-exact))
+				largest = max(largest, math.Abs(float64(weights[i]-exact)))
 			}
 			assert.Greater(t, largest, 1e-5, name)
 			assert.Less(t, largest, 1e-2, name)

@@ -31,6 +31,9 @@ func (cs *Connections) BandwidthDelay() int {
 // fitToPath tells the pipeline how much data must be in flight to keep the links busy, given their rate and
 // round-trip time. The pipeline may then raise the sub-chunk size and the depth, unless the user has set them.
 func (cs *Connections) fitToPath(c *pipeline.Config) {
+	if cs.cfg.Pipeline.SubChunk == 0 {
+		c.MessageCost = cs.Path.MessageCost()
+	}
 	if cs.Path.RoundTrip == 0 {
 		return
 	}

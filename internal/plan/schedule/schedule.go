@@ -82,6 +82,19 @@ func (sch *Schedule) ChunksPerRound() int {
 	}
 }
 
+// OneWayHops returns the number of hops between hosts if the data flows once along a chain, as it may in a
+// Broadcast, a Reduce or a Scan. It returns 0 for all other plans. Ranks that share no memory count as hosts.
+func (sch *Schedule) OneWayHops() int {
+	isChain := sch.Name == "chain" || sch.Name == "hierarchical"
+	if isOneWay := sch.Collective.Rooted() || sch.Collective.Prefix(); !isChain || !isOneWay {
+		return 0
+	}
+	if sch.Hosts == nil {
+		return sch.Ranks - 1
+	}
+	return len(sch.Hosts) - 1
+}
+
 // FullyConnected reports whether a rank may exchange messages with every other rank.
 func (sch *Schedule) FullyConnected() bool { return sch.Name == "flat" || sch.pairwise() }
 

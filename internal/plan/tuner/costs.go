@@ -186,7 +186,7 @@ func (e *estimate) chain() int64 {
 	}
 	if c.Rooted() || (c.Prefix() && e.ranks > 1) { // one pass
 		// Each host between the ends receives the first message in full before it sends anything.
-		fill := max(e.hosts-2, 0) * e.hopTime(min(e.n/4, pipelinedMessage))
+		fill := max(e.hosts-2, 0) * e.hopTime(min(e.n/4, pipelinedMessage, e.chainMessage(e.n)))
 		return e.ranks*e.hopLatency() + fill + e.transferTime(e.n) + reduction
 	}
 
@@ -206,6 +206,11 @@ func (e *estimate) chain() int64 {
 	return latency + e.transferTime(moved) + reduction
 }
 
+// chainMessage returns the largest message in which so many bytes pass along a chain of all hosts.
+func (e *estimate) chainMessage(bytes int64) int64 {
+	return int64(program.ChainMessage(int(bytes), int(e.hosts-1), e.q.Path.MessageCost()))
+}
+
 // hierarchical estimates the rings or chains of hosts, which take H-1 rounds per phase. The work
 // within hosts overlaps with them, except for the first or last message of each phase.
 func (e *estimate) hierarchical() int64 {
@@ -216,7 +221,7 @@ func (e *estimate) hierarchical() int64 {
 	if e.q.Collective.Rooted() {
 		// In a Broadcast or a Reduce, a shard is one chunk, whose first message passes through all hosts.
 		chunks = 1
-		message = min(e.n/e.local, 2*pipelinedMessage)
+		message = min(e.n/e.local, 2*pipelinedMessage, e.chainMessage(e.n/e.local))
 		perPhase += (e.hosts - 2) * e.hopTime(message)
 	}
 	return e.withLocalWork(e.localPhases()*perPhase, chunks, message)

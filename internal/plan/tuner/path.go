@@ -49,6 +49,18 @@ func (p Path) BytesIn(d time.Duration) int {
 	return int(min(max(bits/8, 0), 1<<30))
 }
 
+// messageTime is the CPU time of a message over TCP, at both ends together.
+const messageTime = 5 * time.Microsecond
+
+// MessageCost returns the argument of program.ChainMessage, or 0 within one machine. There the CPUs move the
+// bytes too, so idle links cost nothing.
+func (p Path) MessageCost() int {
+	if p.Distance == OneMachine {
+		return 0
+	}
+	return p.BytesIn(messageTime)
+}
+
 // Distance says how far apart the hosts of a group are.
 type Distance int
 
