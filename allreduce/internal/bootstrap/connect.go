@@ -105,40 +105,53 @@ func (c *connector) acceptAdvice() string {
 	return fmt.Sprintf(" (it may be unable to dial rank %d: %s)", c.health.LaunchRank(c.rank), advice)
 }
 
-// openAll dials the higher ranks among peers while it accepts the lower ones, so that a slow peer in one
-// direction does not hold up the ranks in the other. The first failure ends both.
+// maxDials limits the handshakes that a rank runs at once. Each takes several round trips but little CPU time.
+const maxDials = 16
+
+// openAll dials the higher ranks among peers while it accepts the lower ones, so that a slow peer
+// does not hold up the others. The first failure ends all.
 func (c *connector) openAll(ctx context.Context, peers []int) error {
 	opening, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 
-	openDirection := func(dial bool) error {
-		for _, peer := range peers {
-			if c.dials(peer) != dial {
-				continue
-			}
-			if err := c.open(opening, peer); err != nil {
-				cancel(err)
-				return err
-			}
-			c.updateWaitingFor(peers)
+	open := func(peer int) error {
+		if err := c.open(opening, peer); err != nil {
+			cancel(err)
+			return err
 		}
+		c.updateWaitingFor(peers)
 		return nil
 	}
-	accepted := make(chan error, 1)
-	go func() { accepted <- openDirection(false) }()
-	dialErr := openDirection(true)
-	acceptErr := <-accepted
 
-	switch {
-	case dialErr == nil && acceptErr == nil:
-		return nil
-	case ctx.Err() == nil: // one of the errors may only be the result of the other
-		return context.Cause(opening)
-	case dialErr != nil: // ctx has ended; unlike its cause, these errors name the peer
-		return dialErr
-	default:
-		return acceptErr
+	var tasks sync.WaitGroup
+	var acceptErr error
+	tasks.Go(func() {
+		for _, peer := range peers {
+			if !c.dials(peer) && acceptErr == nil {
+				acceptErr = open(peer)
+			}
+		}
+	})
+
+	dialErrs := make([]error, len(peers))
+	running := make(chan struct{}, maxDials)
+	for i, peer := range peers {
+		if !c.dials(peer) {
+			continue
+		}
+		running <- struct{}{}
+		tasks.Go(func() {
+			defer func() { <-running }()
+			dialErrs[i] = open(peer)
+		})
 	}
+	tasks.Wait()
+
+	err := cmp.Or(append(dialErrs, acceptErr)...)
+	if err != nil && ctx.Err() == nil { // err may only be the result of another failure
+		return context.Cause(opening)
+	}
+	return err // if ctx has ended, this error names the peer, unlike the cause of ctx
 }
 
 // dials reports whether this rank dials peer, as opposed to accepting it.
@@ -147,7 +160,7 @@ func (c *connector) dials(peer int) bool { return peer > c.rank }
 // updateWaitingFor reports the first of peers that is not connected yet, if any, as the rank that the
 // collective is waiting for.
 func (c *connector) updateWaitingFor(peers []int) {
-	c.reporting.Lock() // or the dialing and the accepting goroutine could leave the older answer
+	c.reporting.Lock() // or two goroutines of openAll could leave the older answer
 	defer c.reporting.Unlock()
 
 	for _, peer := range peers {

@@ -117,11 +117,11 @@ func storeMayEnd(store rendezvous.Store, r *Record) bool {
 	return !slices.ContainsFunc(r.Members, hasTakenOver)
 }
 
-// updateRole starts to watch all keys of the lineage when this node becomes the coordinator, and stops when
-// it loses that role. While there is no coordinator, it schedules a claim. The caller holds d.mu.
+// updateRole starts to watch all keys of the lineage when this node becomes the coordinator or expects to,
+// and stops when it loses that role. While there is no coordinator, it schedules a claim. The caller holds d.mu.
 func (d *driver) updateRole(now time.Time) {
-	if coordinating := d.m.coordinating(); coordinating != d.followsAll {
-		d.followsAll = coordinating
+	if follows := d.m.coordinating() || d.m.founding(); follows != d.followsAll {
+		d.followsAll = follows
 		d.m.all = view{}
 		d.reviewer = d.newReviewer()
 		d.summaryAt = now.Add(d.summaryDelay())
@@ -202,7 +202,7 @@ func (d *driver) attempt(tx *txn) (again bool, err error) {
 		}
 	}
 
-	d.claimed = d.claimed || tx.key() == coordinatorKey
+	d.claimed = d.claimed || tx.key() == coordinatorKey || d.m.founder // whose claim is part of its join request
 	ok, err := d.send(d.ctx, d.lineage, tx)
 	if err != nil {
 		return false, err

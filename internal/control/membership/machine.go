@@ -48,6 +48,9 @@ var (
 type machine struct {
 	self  Member
 	terms Terms
+	// founder is set for the first rank of a subgroup. No other member has a better claim to coordinate its
+	// forming, so this one prepares for that role at once. That saves three round trips to the store.
+	founder bool
 
 	public view // of publicPrefix
 	all    view // of the whole lineage; maintained only while coordinating
@@ -113,6 +116,11 @@ func (m *machine) finished() bool {
 	return m.left || m.evicted() || withdrawn
 }
 
+// founding reports whether this member expects to form the first generation; see m.founder.
+func (m *machine) founding() bool {
+	return m.founder && !m.public.record.exists() && !m.joined() && !m.public.coordinator.exists()
+}
+
 func (m *machine) coordinating() bool { return m.public.coordinator.value == m.self.ID }
 
 // step returns the next transaction, or nil if there is none until an input changes.
@@ -152,12 +160,15 @@ func (m *machine) step(t timers) *txn {
 		// The first condition lets only one of several competing claims succeed. The second rejects a delayed claim
 		// of a participant that has left meanwhile. Its lease may live on for the other groups of its process, so
 		// that claim would not expire.
-		claim := rendezvous.Put(coordinatorKey, []byte(m.self.ID), m.lease)
-		return write(claim).
-			when(coordinatorKey, m.public.coordinator.revision).
-			when(m.presenceKey(), m.stored.revision)
+		return m.withClaim(write()).when(m.presenceKey(), m.stored.revision)
 	}
 	return nil
+}
+
+// withClaim makes tx claim the coordinator's role, provided that its key is unchanged.
+func (m *machine) withClaim(tx *txn) *txn {
+	tx.ops = append(tx.ops, rendezvous.Put(coordinatorKey, []byte(m.self.ID), m.lease))
+	return tx.when(coordinatorKey, m.public.coordinator.revision)
 }
 
 func (m *machine) presenceKey() string { return presencePrefix + m.self.ID }
@@ -203,7 +214,10 @@ func (m *machine) storeRequest() *txn {
 	if !m.stored.exists() && m.request.isJoinRequest() {
 		// The key is also absent after this participant has joined and left, and its lease may live on. The
 		// condition on the record keeps a delayed copy of the join request from being written then.
-		return tx.when(recordKey, m.public.record.revision)
+		tx.when(recordKey, m.public.record.revision)
+		if m.founding() {
+			return m.withClaim(tx)
+		}
 	}
 	return tx
 }

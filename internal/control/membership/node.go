@@ -71,7 +71,7 @@ type Node struct {
 	latestSince time.Time   // when Next returned it
 	inUse       *Generation // the last one that has connected
 
-	// session.mu guards the fields below, except m.self, which is constant.
+	// session.mu guards the fields below, except m.self and m.founder, which are constant.
 	m            machine
 	peers        peerView      // of m.current
 	changed      chan struct{} // closed and replaced whenever the result of a wait may have changed
@@ -127,6 +127,7 @@ func (n *Node) Child(name string, rank, size int) *Node {
 	n.mu.Lock()
 	child := n.addNode(n.family, n.lineage.child(name), newMachine(self, Terms{}))
 	child.ancestors = append(slices.Clip(n.ancestors), n.lineage)
+	child.m.founder = rank == 0
 	child.m.ban(n.m.banned)
 	n.mu.Unlock()
 
@@ -203,7 +204,7 @@ func (n *Node) applyPublic(u rendezvous.Update) {
 	if !n.m.joined() {
 		// The new record may have evicted this node right after its admission, and deleted its join request; see
 		// deleteJoinRequests. Read the key again, so that the request is restored in that case.
-		n.m.storedIsStale = n.m.storedIsStale || n.m.stored.exists()
+		n.m.storedIsStale = n.m.storedIsStale || (n.m.stored.exists() && !n.m.inRecord())
 		return
 	}
 	n.banEvicted()
@@ -324,7 +325,9 @@ func (n *Node) LeaveContext(ctx context.Context, collectives uint64) {
 func (n *Node) depart(ctx context.Context, collectives uint64) {
 	timeout := n.ttl
 	paused := n.waitsForLiveProcess()
+	var cleansUpLater bool
 	n.update(func() {
+		cleansUpLater = n.hasOpenRoot()
 		orderly := n.m.isWorking() && !n.lineage.isChild()
 		n.m.leaving = &Departure{Collectives: collectives, Orderly: orderly}
 		if n.knowsOfAbort() || !n.m.inRecord() {
@@ -338,22 +341,39 @@ func (n *Node) depart(ctx context.Context, collectives uint64) {
 	defer cancel()
 
 	// A store that is known to be unreachable ends the wait at once.
-	err := n.awaitStop(ctx)
+	err := n.awaitStop(ctx, cleansUpLater)
 	n.update(func() {
 		n.gone = true // ends all waits, even if the announcement failed
 		n.displaced = true
 	})
-	if err != nil {
-		n.tasks.start(func() {
-			n.sys.wait(n.ctx, n.stopped, time.Time{})
-			n.remove(n)
-		})
+	if err == nil && !cleansUpLater {
+		n.remove(n)
+		n.cleanUp(ctx)
 		return
 	}
 
-	// The last member to leave cleans up the keys of the run. Once the node is removed, its views no longer
-	// change, and can be read without the lock.
-	n.remove(n)
+	n.tasks.start(func() {
+		n.sys.wait(n.ctx, n.stopped, time.Time{})
+		n.remove(n)
+		if err == nil {
+			n.cleanUp(n.ctx)
+		}
+	})
+}
+
+// hasOpenRoot reports whether n is a subgroup whose world this process has not begun to leave. Such a node cleans up in the
+// background, which saves Close several round trips to the store. If the process ends first, the last member to
+// leave the world removes the keys. The caller holds n.mu.
+func (n *Node) hasOpenRoot() bool {
+	isOpenRoot := func(other *Node) bool {
+		return other.family == n.family && !other.lineage.isChild() && other.m.leaving == nil && !other.m.finished()
+	}
+	return n.lineage.isChild() && slices.ContainsFunc(n.nodes, isOpenRoot)
+}
+
+// cleanUp deletes the keys of the run if this member is the last to leave. The node must have been removed. Its views
+// then no longer change, and can be read without the lock.
+func (n *Node) cleanUp(ctx context.Context) {
 	if !n.m.joined() || !n.mayBeLast(ctx) {
 		return
 	}
@@ -389,8 +409,8 @@ func (n *Node) doubtsMissing() bool {
 	return !n.m.aborted() && (hasSuspects || n.sys.now().Before(n.lease.patientUntil))
 }
 
-// awaitStop waits until run has removed the node's keys.
-func (n *Node) awaitStop(ctx context.Context) error {
+// awaitStop waits until run has removed the node's keys or, if departureSuffices, has announced its departure.
+func (n *Node) awaitStop(ctx context.Context, departureSuffices bool) error {
 	var stopped bool
 	var err error
 	n.pollStore(ctx, func() bool {
@@ -401,7 +421,10 @@ func (n *Node) awaitStop(ctx context.Context) error {
 			stopped = true
 			err = n.err
 		default:
-			err = cmp.Or(n.unreachable(), n.lost())
+			stopped = departureSuffices && n.m.left
+			if !stopped {
+				err = cmp.Or(n.unreachable(), n.lost())
+			}
 		}
 		return stopped || err != nil
 	})

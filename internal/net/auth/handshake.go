@@ -144,7 +144,12 @@ func (c *Config) confirm(conn *Conn, r role) (samePath bool, err error) {
 		own, want = fromClient, fromServer
 	}
 
-	got, err := exchangeConfirmations(conn, r, own)
+	// A client saves a round trip by not waiting for the server's confirmation. It must wait in two cases. If the
+	// connection continues without encryption, its TLS layer could otherwise consume the server's first unencrypted
+	// bytes. And a server that rejects its certificate would close with unread data, which can discard the reason.
+	// With a token, the client has already seen that the server has the same key.
+	sendsFirst := r == serverRole || (c.TrustedPath == "" && c.mode() == tokenMode)
+	got, err := exchangeConfirmations(conn, own, sendsFirst)
 	if err != nil {
 		return false, err
 	}
@@ -154,12 +159,11 @@ func (c *Config) confirm(conn *Conn, r role) (samePath bool, err error) {
 	return bytes.Equal(got[bindingSize:], want[bindingSize:]), nil
 }
 
-// exchangeConfirmations sends own and returns the peer's confirmation. The server sends first. Receiving its
+// exchangeConfirmations sends own and returns the peer's confirmation. Receiving the server's
 // confirmation also tells the client that the server has accepted the client's certificate. The client
-// replies even if the server's confirmation is wrong, so that the server can also report that the tokens
-// differ.
-func exchangeConfirmations(conn *Conn, r role, own []byte) ([]byte, error) {
-	if r == serverRole {
+// sends its own even if the server's is wrong, so that the server can also report that the tokens differ.
+func exchangeConfirmations(conn *Conn, own []byte, sendsFirst bool) ([]byte, error) {
+	if sendsFirst {
 		if _, err := conn.Write(own); err != nil {
 			return nil, err
 		}
@@ -168,7 +172,7 @@ func exchangeConfirmations(conn *Conn, r role, own []byte) ([]byte, error) {
 	if _, err := io.ReadFull(conn, theirs); err != nil {
 		return nil, err
 	}
-	if r == clientRole {
+	if !sendsFirst {
 		if _, err := conn.Write(own); err != nil {
 			return nil, err
 		}

@@ -18,7 +18,15 @@ import (
 // test decides what each one receives.
 func encryptedPair(t *testing.T) (a, b *conn) {
 	config := auth.Config{Protocol: "test", Token: []byte("a-token-for-these-tests")}
-	clientSide, serverSide := net.Pipe()
+	listener, err := net.Listen("tcp", "127.0.0.1:0") // net.Pipe would block if both sides write at once
+	require.NoError(t, err)
+	defer listener.Close()
+	clientSide, err := net.Dial("tcp", listener.Addr().String())
+	require.NoError(t, err)
+	defer clientSide.Close()
+	serverSide, err := listener.Accept()
+	require.NoError(t, err)
+	defer serverSide.Close()
 
 	var server net.Conn
 	var serverErr error
