@@ -37,7 +37,7 @@ type SocketDialer func(ctx context.Context, slot int) (net.Conn, error)
 
 const (
 	// maxAddedSockets limits the sockets that a Transport adds to its connections by itself. Each costs a descriptor
-	// and, with TLS, 200 KiB of buffers.
+	// and, with TLS, about 200 KiB of buffers.
 	maxAddedSockets = 256
 	// Once a Transport has added half of maxAddedSockets, only heavy connections get more. A connection is heavy
 	// if it has carried at least 1/heavyShare of the Transport's bytes, as those of a ring do.

@@ -23,15 +23,19 @@ const (
 	// maxSealed is the most bytes that are encrypted for one system call. The extra 256 bytes let a payload of
 	// 128 KiB fit together with its frame header.
 	maxSealed = 128<<10 + 256
-	// ciphertextReadAhead is the number of bytes that one system call reads.
-	ciphertextReadAhead = 64 << 10
+	// ciphertextReadAhead is the size of tlsSocket.readBuf, which holds two records. crypto/tls gets the
+	// later records of a burst straight from the socket.
+	ciphertextReadAhead = 33 << 10
 )
 
-// A tlsSocket makes a TLS connection behave like a non-blocking socket. crypto/tls never touches the
-// socket itself, only the buffers out and in:
+// A tlsSocket makes a TLS connection behave like a non-blocking socket. crypto/tls never blocks on the
+// socket, because it works on the buffers out and in:
 //
 //	write:  vector -> plaintext -> conn -> out -> socket
 //	read:   buffer <-------------- conn <- in  <- socket
+//
+// Long payloads bypass plaintext, and most of a long input bypasses in. Three copies remain. crypto/tls
+// encrypts and decrypts only in its own buffers, and without out, each record would take a system call.
 //
 // crypto/tls resumes a read after a temporary error such as EAGAIN, but not a write. write therefore
 // encrypts a batch into out, which never blocks, and then sends it in as many calls as it takes:
@@ -49,7 +53,7 @@ type tlsSocket struct {
 	fd   int
 	conn *auth.Conn
 
-	plaintext *bufio.Writer // joins headers and payloads into records
+	plaintext *bufio.Writer // joins headers and short payloads into records
 	out       recordBuffer
 	sealed    int // bytes of plaintext in the batch that out belongs to
 
@@ -137,9 +141,15 @@ func (s *tlsSocket) write(v *vector) (int, error) {
 func (s *tlsSocket) seal(v *vector) error {
 	for i := range v.iov {
 		b := v.at(i)
-		fits := min(len(b), maxSealed-s.sealed)
-		n, _ := s.plaintext.Write(b[:fits]) // Flush returns the error
-		s.sealed += n
+		b = b[:min(len(b), maxSealed-s.sealed)]
+		s.sealed += len(b)
+
+		// A bufio.Writer copies a long slice only to complete a record that it has begun.
+		// It keeps any error for the last Flush.
+		if len(b) > recordSize {
+			_ = s.plaintext.Flush()
+		}
+		_, _ = s.plaintext.Write(b)
 	}
 	return s.plaintext.Flush()
 }
@@ -162,7 +172,7 @@ func (s *tlsSocket) read(b []byte) (int, error) {
 	var err error
 	s.drained = false
 	if s.starved { // spares an idle poll the cost of crypto/tls
-		err = s.fill()
+		err = s.readAhead()
 	}
 	if err == nil {
 		// Decryption writes the user's memory. Report a fault as a system call would.
@@ -199,8 +209,12 @@ func (s *tlsSocket) decrypt(b []byte) (int, error) {
 
 // readCiphertext is the source from which s.conn reads.
 func (s *tlsSocket) readCiphertext(b []byte) (int, error) {
+	if len(s.in) == 0 && len(b) >= recordSize {
+		return s.readSocket(b)
+	}
+
 	if len(s.in) == 0 {
-		if err := s.fill(); err != nil {
+		if err := s.readAhead(); err != nil {
 			return 0, err
 		}
 	}
@@ -209,20 +223,26 @@ func (s *tlsSocket) readCiphertext(b []byte) (int, error) {
 	return n, nil
 }
 
-// fill reads from the socket into the empty s.in.
-func (s *tlsSocket) fill() error {
+// readAhead reads from the socket into the empty s.in.
+func (s *tlsSocket) readAhead() error {
+	n, err := s.readSocket(s.readBuf)
+	s.in = s.readBuf[:n]
+	return err
+}
+
+// readSocket reads at least one byte of ciphertext, or returns 0 and an error.
+func (s *tlsSocket) readSocket(b []byte) (int, error) {
 	if s.drained { // another system call would almost certainly say the same
-		return unix.EAGAIN
+		return 0, unix.EAGAIN
 	}
 
-	n, err := readPlain(s.fd, s.readBuf)
+	n, err := readPlain(s.fd, b)
 	if err != nil {
-		return err
+		return 0, err
 	}
-	s.in = s.readBuf[:n]
-	s.drained = n < len(s.readBuf)
+	s.drained = n < len(b)
 	if n == 0 {
-		return io.EOF
+		return 0, io.EOF
 	}
-	return nil
+	return n, nil
 }
