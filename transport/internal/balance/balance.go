@@ -4,7 +4,7 @@
 // The sender of each direction decides alone. It reports the bytes that it queues on each socket, and regularly
 // takes a sample of how many are still unacknowledged. Those bytes are the socket's backlog. The samples give a
 // rate for each socket (socketrate.go), by which a [Balancer] divides messages into pieces. They also give a
-// rate for the whole connection, by which the Balancer searches for the best number of sockets (search.go). If
+// rate for the whole [Rank], by which it searches for the best number of sockets per peer (search.go). If
 // a lost packet suggests that a switch has overflowed, the Balancer also limits the send buffers (overflow.go).
 //
 // A fixed number of sockets with equal shares would run at the pace of the slowest socket, and would overflow
@@ -24,6 +24,13 @@
 //     least 10%.
 //   - After a failed trial, the search returns to the previous number, and repeats the trial after a pause.
 //
+// A rank has one search for all its peers, because they share its link and its CPUs. A connection that searched
+// alone would mistake the bandwidth that it takes from the others for a gain. And the rank would pay for the trials
+// of each peer in turn.
+//
+// The times of whole calls would be a worse measure than the rank's rate. In a ring, a call gets faster only if all
+// ranks add sockets at once, and the first large call could not gain from a search at all.
+//
 // Suppose that a link has 500 Mbit/s, and that a cloud limits each socket to 100 Mbit/s:
 //
 //	time   sockets  Mbit/s
@@ -32,11 +39,12 @@
 //	                        each socket, so the search doubles the number once more without a trial.
 //	0.2 s  8        500
 //	0.3 s  16       500     Further trials need a gain of 10%. This one fails, and the search returns to 8.
-//	0.9 s  16       500     It repeats the trial after 0.6 s, then after 1.2 s, 2.4 s and so on, up to 30 s.
+//	2 s    16       500     It repeats the trial after pauses that double from 0.6 s up to 30 s. A pause also
+//	                        lasts until the rank has sent 16 times the bytes of the trial, here for 1.7 s.
 //	16 s   1        100     The limit may have gone, so the search starts over. It finds 8 again, and keeps
 //	                        them for 64 s this time, and for 256 s from then on.
 //
-// The times of 16 s, 64 s and 256 s count only while the connection sends, which it does all the time in this
+// The times of 16 s, 64 s and 256 s count only while the rank sends, which it does all the time in this
 // example.
 //
 // With a limit of 350 Mbit/s, the first trial would have gained 43%. The search would have settled on 4
@@ -99,28 +107,18 @@ type Balancer struct {
 	path    Path
 	losses  lossDetector
 	sockets []socketRate // by index
-	search  search
+	search  *search      // shared with the rank's other connections
 
 	measuring    bool          // some socket has pieces that are not acknowledged yet
-	draining     bool          // data from before restartEpoch was still on its way at the latest sample
 	sampledAt    time.Duration // the time of the latest sample, or when measuring began
 	progressedAt time.Duration // the time of the latest sample that saw an acknowledgment
-	silence      silence       // since progressedAt
-}
-
-// A silence is a period in which data was waiting and nothing was acknowledged. It is added to the epoch only
-// when the next acknowledgment arrives. If it turns into a stall first (see Stalled), it is discarded, so that
-// a peer that is not reading does not make the network look slow.
-type silence struct {
-	busy   time.Duration
-	others float64 // the bytes that the rank's other connections have delivered meanwhile
 }
 
 // New returns a Balancer that has no sockets yet, and will want between least and most of them. least is
 // normally the number of networks. The Balancer wants a multiple of least where possible, so that each network
 // gets the same number of sockets.
 func New(rank *Rank, least, most int) *Balancer {
-	return &Balancer{rank: rank, search: newSearch(least, most)}
+	return &Balancer{rank: rank, search: rank.searchFor(least, most)}
 }
 
 // SetPath updates what is known about the path. The caller should do so regularly while it sends large messages.
@@ -146,7 +144,8 @@ func (b *Balancer) AddSocket(slot int) {
 	}
 
 	b.sockets = append(b.sockets, newSocketRate(slot, guess))
-	b.restartEpoch()
+	b.search.discardEpoch()
+	b.markOld()
 }
 
 // Wanted returns the number of slots that should be filled.
@@ -263,6 +262,7 @@ func (b *Balancer) horizon() time.Duration {
 // long as Measuring reports true. It may pause while the Balancer is Stalled, until it queues the next piece.
 func (b *Balancer) Sent(piece Piece, now time.Duration) {
 	b.rank.noteSend(b, piece.Bytes)
+	b.search.sent += int64(piece.Bytes)
 	if !b.measuring {
 		if b.search.rests(now) && !b.overflows(now) { // during an overflow, SendBuffer needs current rates
 			return
@@ -270,7 +270,6 @@ func (b *Balancer) Sent(piece Piece, now time.Duration) {
 		b.measuring = true
 		b.sampledAt = now
 		b.progressedAt = now
-		b.silence = silence{}
 	}
 
 	s := &b.sockets[piece.Socket]
@@ -320,20 +319,19 @@ func (b *Balancer) Interval() time.Duration {
 
 // A Reading is what a connection has achieved between two samples.
 type Reading struct {
-	// Bytes is the number of bytes that were acknowledged.
-	Bytes int64
-	// Busy is the time for which data was waiting for the network, that is, unacknowledged for more than a round
+	from  *Balancer
+	bytes int64 // that were acknowledged
+	// busy is the time for which data was waiting for the network, that is, unacknowledged for more than a round
 	// trip.
-	Busy time.Duration
-
+	busy    time.Duration
 	elapsed time.Duration
 	stalled bool // the interval says nothing about the network; see Balancer.Stalled
 }
 
 // Sample updates the rates. backlogs holds, by index, the bytes that have been queued on each socket and that the peer has
-// not acknowledged. The caller must pass the result to Adapt.
+// not acknowledged. The caller must pass the result to [Rank.Adapt].
 func (b *Balancer) Sample(now time.Duration, backlogs []int) Reading {
-	reading := Reading{elapsed: now - b.sampledAt}
+	reading := Reading{from: b, elapsed: now - b.sampledAt}
 	sampled := interval{Path: b.path, start: b.sampledAt, end: now}
 	sampled.late = reading.elapsed > 4*max(b.Interval(), time.Millisecond) // timers are no finer than that
 	b.sampledAt = now
@@ -343,82 +341,38 @@ func (b *Balancer) Sample(now time.Duration, backlogs []int) Reading {
 	for i := range b.sockets {
 		s := &b.sockets[i]
 		bytes, busy := s.sample(sampled, backlogs[i])
-		reading.Bytes += bytes
-		reading.Busy = max(reading.Busy, busy)
+		reading.bytes += bytes
+		reading.busy = max(reading.busy, busy)
 		b.measuring = b.measuring || s.marks.Len() > 0
 	}
 
-	if reading.Bytes > 0 {
+	if reading.bytes > 0 {
 		b.progressedAt = now
 	}
 	if sampled.stalled {
-		b.silence = silence{}
-		return Reading{stalled: true}
+		return Reading{from: b, stalled: true}
 	}
 	return reading
 }
 
-// Adapt passes a sample to the search, which may then change the result of Wanted. own is the latest result of
-// Sample. others is the number of bytes that the rank's other connections have delivered in the same interval.
-// busyConns is the number of the rank's connections that were busy in it, including this one.
-//
-// The search needs to know about the other connections, because added sockets gain nothing if they only take
-// bandwidth from them; see epoch.rate.
-func (b *Balancer) Adapt(own Reading, others int64, busyConns int) {
-	b.search.sendingTime += own.elapsed
-
-	if b.draining {
-		b.draining = b.hasOldData()
-		return
-	}
-	if own.stalled { // the connection was not idle, so this is no sign that its sockets are fast enough
-		return
-	}
-	if own.Busy == 0 {
-		b.search.addIdle(b.sampledAt)
-		return
-	}
-
-	b.silence.busy += own.Busy
-	b.silence.others += float64(others) * own.Busy.Seconds() / own.elapsed.Seconds()
-	if own.Bytes == 0 {
-		return
-	}
-	b.search.epoch.add(own.Bytes, b.silence, busyConns)
-	b.silence = silence{}
-
-	if b.search.epoch.isComplete(b.Wanted(), b.path.RoundTrip) {
-		b.endEpoch()
-	}
-}
-
-// endEpoch passes a complete epoch to the search.
-func (b *Balancer) endEpoch() {
+// age is called after each epoch; see socketRate.age.
+func (b *Balancer) age() {
 	for i := range b.sockets {
 		if s := &b.sockets[i]; s.slot < b.Wanted() {
 			s.age()
 		}
 	}
-
-	before := b.Wanted()
-	b.search.endEpoch(b.sampledAt, b.filled(before), b.overflows(b.sampledAt))
-	if b.Wanted() != before {
-		b.restartEpoch()
-	}
 }
 
-// restartEpoch discards the current epoch after the set of sockets has changed. The next epoch begins only once
-// all data that is now queued has been delivered, because that data says nothing about the new set.
-func (b *Balancer) restartEpoch() {
-	b.search.epoch = epoch{}
+// markOld is called when the set of sockets has changed. The next epoch begins only once all data that is now
+// queued has been delivered, because that data says nothing about the new set.
+func (b *Balancer) markOld() {
 	for i := range b.sockets {
 		b.sockets[i].old = b.sockets[i].queued
 	}
-	b.draining = b.hasOldData()
-	b.silence = silence{}
 }
 
-// hasOldData reports whether data from before restartEpoch is still on its way.
+// hasOldData reports whether data from before markOld is still on its way.
 func (b *Balancer) hasOldData() bool {
 	for i := range b.sockets {
 		if s := &b.sockets[i]; s.delivered < s.old {

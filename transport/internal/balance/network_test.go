@@ -272,11 +272,11 @@ func (s *simulation) sample() {
 		}
 	}
 	own := s.Sample(s.now, backlogs)
-	others := int64(s.otherPeers) * own.Bytes
+	other := own
 	if s.othersFillLink {
-		others = int64(s.links[0]*own.elapsed.Seconds()) - own.Bytes
+		other.bytes = (int64(s.links[0]*own.busy.Seconds()) - own.bytes) / int64(s.otherPeers)
 	}
-	s.Adapt(own, others, 1+s.otherPeers)
+	s.rank.Adapt(s.now, append(slices.Repeat([]Reading{other}, s.otherPeers), own))
 	s.sampleAt = s.now + max(s.Interval(), time.Duration(s.random.ExpFloat64()*float64(s.jitter)))
 }
 

@@ -34,13 +34,6 @@ const (
 	minSendBuffer = 24 << 10
 )
 
-// A Rank holds what the Balancers of one rank have in common. The zero value is ready to use.
-type Rank struct {
-	latestSender  *Balancer
-	untilSolo     int           // bytes that latestSender must still send to reach soloBytes in a row
-	overflowUntil time.Duration // overflowMemory after the latest loss that may have been an overflow
-}
-
 // noteSend records that b has sent a piece of so many bytes.
 func (r *Rank) noteSend(b *Balancer, bytes int) {
 	if r.latestSender != nil && r.latestSender != b {

@@ -6,38 +6,48 @@ import (
 	"time"
 )
 
-// An epoch is one measurement of the rate, with one set of sockets.
+// An epoch is one measurement of the rank's rate, with one set of sockets.
 type epoch struct {
-	bytes     int64   // of this connection
-	rankBytes float64 // of all connections of the rank, while this one was busy
-	busy      time.Duration
-	samples   int // the number of samples in which bytes were delivered
-	busyConns int // the number of the rank's busy connections, summed over those samples
-	idle      int // samples in which the connection was not busy
+	bytes     int64
+	busy      time.Duration // in which any connection was busy
+	roundTrip time.Duration // the longest
+	samples   int           // the number of samples in which bytes were delivered
+	busyConns int           // the number of busy connections, summed over those samples
+	idle      int           // samples in which no connection was busy
+
+	// silence is the busy time since the latest acknowledgment. It is added to busy only when the next one
+	// arrives. If it turns into a stall first (see Balancer.Stalled), it is discarded, so that a peer that is not
+	// reading does not make the network look slow.
+	silence time.Duration
 }
 
 // The least that an epoch must contain to even out the bursts of TCP and the resolution of the samples.
 const (
-	minEpochBytes      = 128 << 10 // and as much again for each socket
+	minEpochBytes      = 128 << 10 // for each busy connection, and as much again for each of its sockets
 	minEpochTime       = 8 * time.Millisecond
 	minEpochRoundTrips = 4
 	minEpochSamples    = 8
 )
 
-// add counts a sample in which bytes were delivered. before holds the busy time since the previous such sample,
-// and what the other connections have delivered in that time.
-func (e *epoch) add(bytes int64, before silence, busyConns int) {
-	e.bytes += bytes
-	e.rankBytes += float64(bytes) + before.others
-	e.busy += before.busy
+// add counts a sample in which some connection was busy.
+func (e *epoch) add(t total) {
+	e.silence += t.busy
+	if t.bytes == 0 {
+		return
+	}
+
+	e.bytes += t.bytes
+	e.busy += e.silence
+	e.silence = 0
+	e.roundTrip = max(e.roundTrip, t.roundTrip)
 	e.samples++
-	e.busyConns += busyConns
+	e.busyConns += t.conns
 }
 
-// isComplete reports whether e is long enough for a connection with so many sockets.
-func (e *epoch) isComplete(sockets int, roundTrip time.Duration) bool {
-	longEnough := e.busy >= max(minEpochTime, minEpochRoundTrips*roundTrip)
-	return longEnough && e.bytes >= int64(1+sockets)*minEpochBytes && e.samples >= minEpochSamples
+// isComplete reports whether e is long enough for connections with so many sockets.
+func (e *epoch) isComplete(sockets int) bool {
+	longEnough := e.samples >= minEpochSamples && e.busy >= max(minEpochTime, minEpochRoundTrips*e.roundTrip)
+	return longEnough && float64(e.bytes) >= e.fanOut()*float64(1+sockets)*minEpochBytes
 }
 
 // fanOut returns the mean number of busy connections.
@@ -55,16 +65,8 @@ func (e *epoch) resembles(other *epoch) bool {
 // fanOutTolerance is the factor by which the numbers of busy connections may differ for the same traffic.
 const fanOutTolerance = 1.4
 
-// rate returns the rate by which trials are judged. It is the smaller of two: the rate of the whole rank, and
-// the rate of this connection times the number of busy connections.
-//
-// Suppose that two connections share a link of 100 Mbit/s. If added sockets change their shares from 50:50 to
-// 80:20, the result for the first connection stays at 100, because the rank has gained nothing. If the shares
-// change to 20:80, the result falls to 40. The link is still full, but a call lasts until its slowest
-// connection has finished.
-func (e *epoch) rate() float64 {
-	return min(e.rankBytes, float64(e.bytes)*e.fanOut()) / e.busy.Seconds()
-}
+// rate returns the rate by which trials are judged.
+func (e *epoch) rate() float64 { return float64(e.bytes) / e.busy.Seconds() }
 
 // A gain is the ratio of the rate with more sockets to the rate with fewer.
 const (
@@ -95,7 +97,7 @@ var (
 	// number: 16 s, 64 s and then 256 s. Starting over slows the job down for two epochs, so the time grows
 	// whenever the new search adds sockets again. It returns to 16 s once a first trial fails.
 	//
-	// Only the time in which the connection sends counts. Otherwise a job that makes one call per minute would spend most
+	// Only the time in which the rank sends counts. Otherwise a job that makes one call per minute would spend most
 	// of its first calls on searches.
 	//
 	// The search starts over instead of trying fewer sockets. On a network that needs many sockets, such
@@ -106,6 +108,10 @@ var (
 const (
 	// firstTrial is the least number of sockets in a trial for more. With two, chance would often hide the gain.
 	firstTrial = 4
+	// bytesPerTrialByte prolongs a pause until the rank has sent so many times the bytes of the failed trial, though not
+	// beyond the longest pause. A trial slows its calls down, and on a distant path it lasts longer than the first
+	// pauses. A job that computes between its calls could otherwise have a trial in nearly each of its first calls.
+	bytesPerTrialByte = 16
 	// minLongMessage is the size in bytes from which the time of a message is a reliable measure of the rate; see
 	// search.short.
 	minLongMessage = 64 << 10
@@ -141,7 +147,8 @@ type search struct {
 	settled     int // the number of sockets outside of trials
 	sockets     int // the current number
 
-	epoch epoch
+	epoch    epoch
+	draining bool // see total.draining; at the latest sample
 	// short is set if the latest message had less than minLongMessage bytes. The time of such a message depends on
 	// when the peer reads and acknowledges it, which makes more sockets look better than they are. A trial then
 	// succeeds only with certainGain.
@@ -159,41 +166,46 @@ type search struct {
 	leastTriedFanOut float64       // the fewest busy connections with which a trial has begun since the latest settle
 
 	nextTrial backoff
+	sent      int64 // the bytes of all large messages
+	sentDue   int64 // the value of sent that the next trial waits for; see bytesPerTrialByte
 
 	sendingTime time.Duration // the total time for which large messages have been measured on their way
 	expiry      backoff       // the sendingTime at which the added sockets are given up
 }
 
-func newSearch(least, most int) search {
-	s := search{least: least, most: most, expiry: lifetimes}
+func newSearch(least, most int) *search {
+	s := &search{least: least, most: most, expiry: lifetimes}
 	s.settle(least)
 	return s
 }
 
+// discardEpoch begins the current epoch again.
+func (s *search) discardEpoch() { s.epoch = epoch{} }
+
 // rests reports whether the sender may skip the samples, which saves their system calls. That is the case while
-// the connection uses one socket, has lost no packet, and has more than 0.6 s left until its next trial. The
+// the rank uses one socket per peer, has lost no packet, and has more than 0.6 s left until its next trial. The
 // samples resume in time to measure the rate that the trial must beat.
 func (s *search) rests(now time.Duration) bool {
 	return s.sockets == 1 && !s.lossy && now < s.nextTrial.due-pauses.first
 }
 
-// addIdle counts a sample in which no data was waiting for the network. If a connection with one socket has
+// addIdle counts a sample in which no data was waiting for the network. If a rank with one socket per peer has
 // more than maxIdleSamples of them in one epoch, that socket is evidently fast enough. The search then pauses
 // as it does after a failed trial.
 func (s *search) addIdle(now time.Duration) {
 	s.epoch.idle++
 	if s.epoch.idle > maxIdleSamples && s.sockets == 1 {
-		s.epoch = epoch{}
+		s.discardEpoch()
 		s.lossy = false
 		s.nextTrial.postpone(now)
 	}
 }
 
 // endEpoch evaluates the current epoch and begins a new one, possibly with another number of sockets. open is
-// the number of wanted sockets that are open. overflows is the result of Balancer.overflows.
+// the least number of wanted sockets that a connection has open. overflows is set if Balancer.overflows holds for any.
 func (s *search) endEpoch(now time.Duration, open int, overflows bool) {
 	e := s.epoch
-	s.epoch = epoch{}
+	s.discardEpoch()
 
 	switch {
 	case s.sockets == s.settled:
@@ -223,8 +235,8 @@ func (s *search) remember(e epoch) {
 // that were busy in the epoch.
 func (s *search) beginTrialIfDue(now time.Duration, fanOut float64, overflows bool) {
 	// The sockets to all peers share the rank's link, so add none if the rank already keeps s.most busy. This
-	// assumes that the other busy connections have as many sockets as this one. It limits only the number before
-	// the step: with 3 peers and 4 sockets each, 12 are busy, so a trial with 8 each may still begin.
+	// limits only the number before the step: with 3 peers and 4 sockets each, 12 are busy, so a trial with
+	// 8 each may still begin.
 	mayAdd := fanOut*float64(s.settled) < float64(s.most) && s.settled < s.most
 
 	// Clear the loss even if no case below acts on it, because it says nothing about the network at a later time.
@@ -261,7 +273,8 @@ func (s *search) isTrialDue(now time.Duration, fanOut float64, overflows bool) b
 	// from more sockets. A trial therefore need not wait for the pause if clearly fewer connections are busy than
 	// in the failed trials. While the search rests, it takes no samples and does not notice such a change.
 	hasFewerPeers := fanOut*fanOutTolerance < s.leastTriedFanOut
-	return hasFewerPeers || now >= s.nextTrial.due
+	hasSentEnough := s.sent >= s.sentDue || now >= s.triedAt+pauses.longest
+	return hasFewerPeers || (now >= s.nextTrial.due && hasSentEnough)
 }
 
 // above returns the number of sockets for the trial that follows n: twice as many, but at least firstTrial and
@@ -283,6 +296,10 @@ func (s *search) plenty() int { return s.above(s.above(s.least)) }
 // endTrial settles on the better number of sockets.
 func (s *search) endTrial(now time.Duration) {
 	gain := leastGain(s.recent, s.trial[1:])
+	var trialBytes int64
+	for _, e := range s.trial {
+		trialBytes += e.bytes
+	}
 	s.trial = s.trial[:0]
 	s.waited = 0
 
@@ -295,6 +312,7 @@ func (s *search) endTrial(now time.Duration) {
 	default:
 		s.sockets = s.settled
 		s.nextTrial.postpone(now)
+		s.sentDue = s.sent + bytesPerTrialByte*trialBytes
 		if isFirstStep {
 			s.expiry = lifetimes
 		}
@@ -344,5 +362,6 @@ func (s *search) settle(sockets int) {
 	s.sockets = sockets
 	s.recent = s.recent[:0]
 	s.nextTrial = pauses
+	s.sentDue = 0
 	s.leastTriedFanOut = math.Inf(1)
 }

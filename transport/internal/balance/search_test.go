@@ -35,7 +35,7 @@ func TestSearchOfThePackageComment(t *testing.T) {
 	s := newSimulation(network{links: []float64{500 * mbit}, limit: 100 * mbit, roundTrip: time.Millisecond}, 1)
 	assert.Equal(t, []int{1, 4, 8, 16, 8}, s.numbersUntil(600*time.Millisecond))
 
-	// Four more trials with 16 follow, after pauses of 0.6, 1.2, 2.4 and 4.8 seconds.
+	// Four more trials with 16 follow, after pauses of 1.7, 1.7, 2.4 and 4.8 seconds.
 	assert.Equal(t, []int{8, 16, 8, 16, 8, 16, 8, 16, 8}, s.numbersUntil(15*time.Second))
 	assert.Equal(t, []int{8, 1, 4, 8, 16, 8}, s.numbersUntil(16900*time.Millisecond))
 	assert.NotContains(t, s.numbersUntil(80*time.Second), 1)
@@ -200,16 +200,38 @@ func TestFurtherLossKeepsSockets(t *testing.T) {
 	assert.Equal(t, 1, s.InUse())
 }
 
-// TestPeersFillTheLink has four other peers, whose connections take whatever this one leaves of the link. A fair share
-// is 80 Mbit/s, and more than that gains nothing.
+// TestPeersFillTheLink has four other peers, whose connections take whatever this one leaves of the link. More sockets
+// would make this connection faster, but not the rank.
 func TestPeersFillTheLink(t *testing.T) {
-	for limit, wantsMore := range map[float64]bool{40: true, 100: false} {
-		s := limited(limit)
-		s.otherPeers = 4
-		s.othersFillLink = true
-		s.callUntil(time.Second, 1<<20)
-		assert.Equal(t, wantsMore, s.InUse() > 1, "%v Mbit/s per socket", limit)
+	s := limited(100)
+	s.otherPeers = 4
+	s.othersFillLink = true
+	s.callUntil(time.Second, 1<<20)
+	assert.Equal(t, 1, s.InUse())
+}
+
+func TestPeersShareTheSearch(t *testing.T) {
+	s := limited(80)
+	remote := New(s.rank, 1, 16)
+	local := New(s.rank, 1, 2)
+	s.callUntil(time.Second, 2<<20)
+
+	assert.Equal(t, s.Wanted(), remote.Wanted())
+	assert.GreaterOrEqual(t, remote.Wanted(), 8)
+	assert.Equal(t, 1, local.Wanted())
+}
+
+// TestTrialsSpareShortJobs has a distant peer, and a job that computes for half a second between its calls.
+func TestTrialsSpareShortJobs(t *testing.T) {
+	s := newSimulation(network{links: []float64{300 * mbit}, roundTrip: 25 * time.Millisecond}, 1)
+	callsWithTrial := 0
+	for range 20 {
+		s.now += 500 * time.Millisecond
+		if numbers := s.numbersUntil(s.now + time.Millisecond); slices.Max(numbers) > 1 {
+			callsWithTrial++
+		}
 	}
+	assert.Contains(t, []int{1, 2, 3, 4}, callsWithTrial)
 }
 
 // TestRingAfterExchange checks that a rate that was measured with several peers does not hide the gain of a trial.
@@ -353,12 +375,12 @@ func TestGainThatKeepsSockets(t *testing.T) {
 		b.AddSocket(0)
 		b.Next(test.messageSize, test.messageSize, 0)
 
-		s := &b.search
+		s := b.search
 		s.settled = test.sockets
 		s.sockets = test.sockets
 		s.expiry.due = time.Hour
 		measure := func(rate float64) {
-			s.epoch.add(int64(rate), silence{busy: time.Second}, 1)
+			s.epoch.add(total{conns: 1, bytes: int64(rate), busy: time.Second})
 			s.endEpoch(0, s.sockets, false)
 		}
 
@@ -373,22 +395,22 @@ func TestGainThatKeepsSockets(t *testing.T) {
 	}
 }
 
-// TestStallIsNotMeasured checks that neither the time of a stall nor what other connections deliver in it is counted.
+// TestStallIsNotMeasured checks that the time of a stall is not counted.
 func TestStallIsNotMeasured(t *testing.T) {
 	b := New(new(Rank), 1, 16)
 	b.AddSocket(0)
 	b.Sent(Piece{Bytes: 1 << 20}, 0)
 
 	var now time.Duration
-	sample := func(backlog int, others int64) {
+	sample := func(backlog int) {
 		now += time.Millisecond
-		b.Adapt(b.Sample(now, []int{backlog}), others, 2)
+		b.rank.Adapt(now, []Reading{b.Sample(now, []int{backlog})})
 	}
 	for now < time.Second {
-		sample(1<<20, 1<<20)
+		sample(1 << 20)
 	}
-	sample(1<<20-10_000, 0) // ends the stall
-	sample(1<<20-20_000, 0)
+	sample(1<<20 - 10_000) // ends the stall
+	sample(1<<20 - 20_000)
 
 	assert.InEpsilon(t, 10_000/time.Millisecond.Seconds(), b.search.epoch.rate(), 0.01)
 	assert.Zero(t, b.search.nextTrial.due, "the stall has postponed the next trial")

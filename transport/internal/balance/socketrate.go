@@ -30,7 +30,7 @@ type socketRate struct {
 	// These count bytes since the socket was added.
 	queued    int64
 	delivered int64
-	old       int64 // the value of queued at Balancer.restartEpoch
+	old       int64 // the value of queued at Balancer.markOld
 
 	marks   fifo.Queue[mark] // the pieces that are on their way
 	delay   time.Duration    // from queuing to acknowledgment, of the latest piece that had the socket to itself

@@ -32,12 +32,8 @@ type sampler struct {
 
 	// Scratch space for one sample.
 	backlogs []int
-	readings []connReading
-}
-
-type connReading struct {
-	c *conn
-	balance.Reading
+	sampled  []*conn
+	readings []balance.Reading
 }
 
 // now returns the time since t was opened.
@@ -99,7 +95,7 @@ func (t *Transport) sampleOnTimer() {
 	}
 }
 
-// sampleIfDue samples all connections at once, so that each can be judged by the rate of the whole rank.
+// sampleIfDue samples all connections at once, which gives the rate of the whole rank.
 func (t *Transport) sampleIfDue() {
 	s := &t.sampler
 	if !s.active {
@@ -111,44 +107,39 @@ func (t *Transport) sampleIfDue() {
 	}
 
 	s.taken++
-	var total int64
-	busyConns := 0
+	s.sampled = s.sampled[:0]
 	s.readings = s.readings[:0]
 	for _, c := range t.conns {
-		if b := c.dispatch.balancer; b == nil || c.err != nil || !b.Measuring() {
-			continue
-		}
-		reading := c.sample(now)
-		s.readings = append(s.readings, connReading{c: c, Reading: reading})
-		total += reading.Bytes
-		if reading.Busy > 0 {
-			busyConns++
+		if b := c.dispatch.balancer; b != nil && c.err == nil && b.Measuring() {
+			s.sampled = append(s.sampled, c)
+			s.readings = append(s.readings, c.sample(now))
 		}
 	}
 
-	for _, r := range s.readings {
-		r.c.dispatch.balancer.Adapt(r.Reading, total-r.Bytes, busyConns)
-		r.c.openSockets(r.c.dispatch.balancer.Wanted())
-		if r.c.dispatch.held && r.c.dispatchSends() {
+	s.rank.Adapt(now, s.readings)
+	for _, c := range s.sampled {
+		c.openSockets(c.dispatch.balancer.Wanted())
+		if c.dispatch.held && c.dispatchSends() {
 			t.wakeOwner()
 		}
 	}
 	s.schedule(now)
+	clear(s.sampled)
 	clear(s.readings)
 }
 
-// schedule decides when the connections in s.readings are sampled next, if at all.
+// schedule decides when the connections in s.sampled are sampled next, if at all.
 func (s *sampler) schedule(now time.Duration) {
 	var interval time.Duration
 	sockets := 0
-	for _, r := range s.readings {
-		if !r.c.needsSamples() {
+	for _, c := range s.sampled {
+		if !c.needsSamples() {
 			continue
 		}
-		if own := r.c.dispatch.balancer.Interval(); sockets == 0 || own < interval {
+		if own := c.dispatch.balancer.Interval(); sockets == 0 || own < interval {
 			interval = own
 		}
-		sockets += len(r.c.sockets)
+		sockets += len(c.sockets)
 	}
 
 	s.active = sockets > 0
