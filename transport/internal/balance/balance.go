@@ -15,7 +15,7 @@
 // A single socket may be slow because each socket is limited, or because the link is full. Clouds limit the
 // rate of each TCP connection, and only one core can encrypt its data. The two cases look alike until the
 // sender tries more sockets. It measures the rate in epochs. An epoch lasts until data has been waiting for
-// the network for at least 8 ms, and longer on a slow or distant path. A trial uses more sockets for three
+// the network for at least 8 ms, and longer on a slow or distant path. A trial uses more sockets for up to three
 // epochs, and is compared with the two epochs before it. The rules are:
 //
 //   - The first trial goes from 1 to 4 sockets. If the rate at least doubles, the search settles on 8 at once.
@@ -23,6 +23,7 @@
 //   - Each further trial doubles the number, up to 16. The search keeps the new number if the rate rises by at
 //     least 10%.
 //   - After a failed trial, the search returns to the previous number, and repeats the trial after a pause.
+//   - If the CPUs are overloaded, the first trial must double the rate, and otherwise the longest pause follows.
 //
 // A rank has one search for all its peers, because they share its link and its CPUs. A connection that searched
 // alone would mistake the bandwidth that it takes from the others for a gain. And the rank would pay for the trials
@@ -325,6 +326,7 @@ type Reading struct {
 	// trip.
 	busy    time.Duration
 	elapsed time.Duration
+	late    bool // see interval.late
 	stalled bool // the interval says nothing about the network; see Balancer.Stalled
 }
 
@@ -334,6 +336,7 @@ func (b *Balancer) Sample(now time.Duration, backlogs []int) Reading {
 	reading := Reading{from: b, elapsed: now - b.sampledAt}
 	sampled := interval{Path: b.path, start: b.sampledAt, end: now}
 	sampled.late = reading.elapsed > 4*max(b.Interval(), time.Millisecond) // timers are no finer than that
+	reading.late = sampled.late
 	b.sampledAt = now
 	sampled.stalled = b.Stalled()
 

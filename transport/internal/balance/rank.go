@@ -37,6 +37,7 @@ func (r *Rank) Adapt(now time.Duration, readings []Reading) {
 // A total sums up the readings of one sample.
 type total struct {
 	elapsed  time.Duration
+	late     bool // see interval.late
 	measured bool // some connection was not stalled
 	draining bool // some connection had data from before the latest change of sockets
 
@@ -55,6 +56,7 @@ func (s *search) totalOf(readings []Reading) total {
 			continue
 		}
 		t.measured = true
+		t.late = t.late || r.late
 		t.elapsed = max(t.elapsed, r.elapsed)
 		t.draining = t.draining || r.from.hasOldData()
 

@@ -10,6 +10,7 @@ import (
 type epoch struct {
 	bytes     int64
 	busy      time.Duration // in which any connection was busy
+	late      time.Duration // the part of busy that ended with a late sample
 	roundTrip time.Duration // the longest
 	samples   int           // the number of samples in which bytes were delivered
 	busyConns int           // the number of busy connections, summed over those samples
@@ -32,6 +33,9 @@ const (
 // add counts a sample in which some connection was busy.
 func (e *epoch) add(t total) {
 	e.silence += t.busy
+	if t.late {
+		e.late += t.busy
+	}
 	if t.bytes == 0 {
 		return
 	}
@@ -118,6 +122,8 @@ const (
 	// minLossyRoundTrip is the round trip from which a socket takes long to recover from a lost packet. On a shorter path,
 	// a loss rather means that a switch has overflowed, which more sockets would make worse.
 	minLossyRoundTrip = 2 * time.Millisecond
+	// A rank seems overloaded if more than 1/maxLateShare of its busy time ends with a late sample.
+	maxLateShare = 4
 	// maxIdleSamples is the number of samples without waiting data that an epoch may have. More show that the
 	// network is not what limits the connection; see addIdle.
 	maxIdleSamples = 256
@@ -163,7 +169,7 @@ type search struct {
 	waited int     // epochs of the current trial in which sockets were missing
 
 	triedAt          time.Duration // when the latest trial began
-	leastTriedFanOut float64       // the fewest busy connections with which a trial has begun since the latest settle
+	leastTriedFanOut float64       // the fewest busy connections in an epoch before a trial since the latest settle
 
 	nextTrial backoff
 	sent      int64 // the bytes of all large messages
@@ -216,7 +222,7 @@ func (s *search) endEpoch(now time.Duration, open int, overflows bool) {
 		s.waited++
 	default:
 		s.trial = append(s.trial, e)
-		if len(s.trial) == trialEpochs {
+		if len(s.trial) == trialEpochs || s.trialHasFailed() {
 			s.endTrial(now)
 		}
 	}
@@ -253,15 +259,17 @@ func (s *search) beginTrialIfDue(now time.Duration, fanOut float64, overflows bo
 	case mayAdd && lossy:
 		// A trial would tell little, because losses make the rate of one socket swing by a factor of two.
 		s.add(s.plenty())
-	case mayAdd && s.isTrialDue(now, fanOut, overflows) && len(s.recent) == recentEpochs:
+	case mayAdd && len(s.recent) == recentEpochs && s.isTrialDue(now, overflows):
 		s.sockets = s.above(s.settled)
 		s.triedAt = now
-		s.leastTriedFanOut = min(s.leastTriedFanOut, fanOut)
+		for _, e := range s.recent {
+			s.leastTriedFanOut = min(s.leastTriedFanOut, e.fanOut())
+		}
 	}
 }
 
-// isTrialDue reports whether the next trial may begin, given that fanOut connections of the rank are busy.
-func (s *search) isTrialDue(now time.Duration, fanOut float64, overflows bool) bool {
+// isTrialDue reports whether the next trial may begin.
+func (s *search) isTrialDue(now time.Duration, overflows bool) bool {
 	// More sockets make an overflow worse. But the packets may also have been dropped by a limit on each socket, so the
 	// trials do not stop altogether.
 	if overflows {
@@ -271,8 +279,10 @@ func (s *search) isTrialDue(now time.Duration, fanOut float64, overflows bool) b
 	// Suppose that each socket is limited to a third of the link. In an AllToAll with three peers, one socket per
 	// peer fills the link, so a trial fails. If the program then runs a ring, the rank has one peer and would gain
 	// from more sockets. A trial therefore need not wait for the pause if clearly fewer connections are busy than
-	// in the failed trials. While the search rests, it takes no samples and does not notice such a change.
-	hasFewerPeers := fanOut*fanOutTolerance < s.leastTriedFanOut
+	// in the failed trials. That must hold for all recent epochs, because their number also varies within a call. While
+	// the search rests, it takes no samples and does not notice such a change.
+	hasAsManyPeers := func(e epoch) bool { return e.fanOut()*fanOutTolerance >= s.leastTriedFanOut }
+	hasFewerPeers := !slices.ContainsFunc(s.recent, hasAsManyPeers)
 	hasSentEnough := s.sent >= s.sentDue || now >= s.triedAt+pauses.longest
 	return hasFewerPeers || (now >= s.nextTrial.due && hasSentEnough)
 }
@@ -293,16 +303,15 @@ func (s *search) above(n int) int {
 // gain from 8 sockets, although later and larger ones would.
 func (s *search) plenty() int { return s.above(s.above(s.least)) }
 
+// trialHasFailed reports whether the remaining epochs of a trial cannot save it, because its worst epoch decides.
+func (s *search) trialHasFailed() bool {
+	gain := leastGain(s.recent, s.trial[1:])
+	return gain > 0 && gain < s.requiredGain()
+}
+
 // endTrial settles on the better number of sockets.
 func (s *search) endTrial(now time.Duration) {
 	gain := leastGain(s.recent, s.trial[1:])
-	var trialBytes int64
-	for _, e := range s.trial {
-		trialBytes += e.bytes
-	}
-	s.trial = s.trial[:0]
-	s.waited = 0
-
 	isFirstStep := s.settled == s.least
 	switch {
 	case isFirstStep && gain >= certainGain:
@@ -310,13 +319,42 @@ func (s *search) endTrial(now time.Duration) {
 	case gain >= s.requiredGain():
 		s.add(s.sockets)
 	default:
-		s.sockets = s.settled
-		s.nextTrial.postpone(now)
-		s.sentDue = s.sent + bytesPerTrialByte*trialBytes
-		if isFirstStep {
-			s.expiry = lifetimes
-		}
+		s.abandonTrial(now)
 	}
+
+	s.trial = s.trial[:0]
+	s.waited = 0
+}
+
+// abandonTrial returns to the settled number of sockets, and schedules the next trial.
+func (s *search) abandonTrial(now time.Duration) {
+	s.sockets = s.settled
+	if s.settled == s.least {
+		s.expiry = lifetimes
+	}
+
+	s.sentDue = s.sent
+	for _, e := range s.trial {
+		s.sentDue += bytesPerTrialByte * e.bytes
+	}
+
+	if s.seemsOverloaded() { // trials take the CPU time that the job lacks
+		s.nextTrial.interval = pauses.longest
+		s.leastTriedFanOut = 0
+	}
+	s.nextTrial.postpone(now)
+}
+
+// seemsOverloaded reports whether the CPUs rather than the network seem to limit a rank that has not added sockets. Its
+// samples are then often late, because it is not running. Its rate varies several-fold within a call, and more
+// sockets only add work.
+func (s *search) seemsOverloaded() bool {
+	var late, busy time.Duration
+	for _, e := range slices.Concat(s.recent, s.trial) {
+		late += e.late
+		busy += e.busy
+	}
+	return s.settled == s.least && late > busy/maxLateShare
 }
 
 // leastGain compares each epoch of a trial with each earlier epoch that it resembles, and returns the smallest
@@ -339,7 +377,7 @@ func leastGain(before, trial []epoch) float64 {
 // requiredGain returns the gain that justifies the sockets of the current trial.
 func (s *search) requiredGain() float64 {
 	switch {
-	case s.short:
+	case s.short || s.seemsOverloaded():
 		return certainGain
 	case s.settled == s.least:
 		return firstGain

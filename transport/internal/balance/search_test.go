@@ -150,6 +150,29 @@ func TestBusyCPU(t *testing.T) {
 	assert.LessOrEqual(t, mistakes, 8)
 }
 
+// TestOverloadedCPUs has late samples, and a rate that varies by 80% whatever the number of sockets.
+func TestOverloadedCPUs(t *testing.T) {
+	for seed := range uint64(10) {
+		s := fastLink(0)
+		s.jitter = 5 * time.Millisecond
+		random := rand.New(rand.NewPCG(seed, 2))
+		var changeAt time.Duration
+		s.onStep = func() {
+			if s.now >= changeAt {
+				s.links[0] = []float64{550 * mbit, 1000 * mbit}[random.IntN(2)]
+				changeAt = s.now + 50*time.Millisecond
+			}
+		}
+
+		assert.Equal(t, []int{1, 4, 1}, s.numbersUntil(10*time.Second), "seed %d", seed)
+	}
+
+	s := fastLink(100)
+	s.jitter = 5 * time.Millisecond
+	s.callUntil(2*time.Second, 1<<20)
+	assert.GreaterOrEqual(t, s.InUse(), 8, "with a limit on each socket")
+}
+
 // TestLostPacket checks the round trip of 2 ms on both sides, on a link that one socket fills until it loses a packet.
 func TestLostPacket(t *testing.T) {
 	for roundTrip, want := range map[time.Duration]int{2 * time.Millisecond: 8, 1999 * time.Microsecond: 1} {
