@@ -1,12 +1,14 @@
 package bench
 
 import (
+	"math"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
+	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -47,6 +49,25 @@ func TestCheckerAtAnOffset(t *testing.T) {
 
 	assert.Equal(t, checkResult{checked: count}, c.checkReduced(block, first, ranks), "correct block")
 	assert.GreaterOrEqual(t, c.checkReduced(block, first+1, ranks).wrong, int64(count*9/10), "off by one")
+}
+
+func TestCheckerOfQuantizedSums(t *testing.T) {
+	const total, ranks = 10_000, 8
+	c := newChecker(pattern{typ: reduce.Float32, op: reduce.Avg.Quantized(), ranks: ranks, seed: 1}, total)
+	got := reduction(t, c, total)
+	values := mem.SliceOf[float32](got)
+
+	for i := range values {
+		values[i] *= 1.01
+	}
+	res := c.checkReduced(got, 0, ranks)
+	assert.Zero(t, res.wrong)
+	assert.InDelta(t, 0.01, res.relativeError(), 1e-6)
+
+	values[5] = float32(math.NaN())
+	values[total-1] += 0.2
+	assert.EqualValues(t, 2, c.checkReduced(got, 0, ranks).wrong)
+	assert.Greater(t, c.checkReduced(got, 1, ranks).wrong, int64(total/2), "off by one")
 }
 
 func TestCheckerCopied(t *testing.T) {

@@ -26,13 +26,13 @@ func columnsFor(s Setup) []column {
 		{name: "size", unit: "(B)", width: 13, cell: func(r *Result) string { return strconv.Itoa(r.Size) }},
 		{name: "count", unit: "(elements)", width: 14, cell: func(r *Result) string { return strconv.Itoa(r.Count) }},
 		{name: "type", width: 10, cell: func(r *Result) string { return r.Type }},
-		{name: "redop", width: 8, cell: func(r *Result) string { return r.Op }},
+		{name: "redop", width: 8 + len(s.Precision), cell: func(r *Result) string { return r.Op }},
 		{name: "root", width: 8, cell: func(r *Result) string { return strconv.Itoa(r.Root) }},
 	}
 	list = append(list, measurementColumns(outOfPlaceGroup, func(r *Result) Measurement { return r.OutOfPlace })...)
 	list = append(list, measurementColumns(inPlaceGroup, func(r *Result) Measurement { return r.InPlace })...)
 
-	if s.Quantized && s.Check {
+	if s.Precision == "quantized" && s.Check {
 		formatError := func(r *Result) string { return strconv.FormatFloat(100*r.InPlace.Error, 'f', 2, 64) }
 		list = append(list, column{name: "error", unit: "(%)", group: inPlaceGroup, width: 7, cell: formatError})
 	}

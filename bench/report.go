@@ -57,7 +57,7 @@ type Setup struct {
 	WarmUp      int          `json:"warmup_iters"`
 	Exact       bool         `json:"exact_iters"` // see Config.Exact
 	Check       bool         `json:"validation"`
-	Quantized   bool         `json:"quantized,omitempty"` // the table shows Measurement.Error
+	Precision   string       `json:"precision,omitempty"` // "narrow" or "quantized", if the operators are
 	Seed        uint64       `json:"seed"`
 	Percentiles []Percentile `json:"percentiles,omitempty"`
 	Units       Units        `json:"units"`   // set by NewReport

@@ -143,7 +143,7 @@ study_sites() {
 
 # time_two_racks CALLS [VARIABLE=VALUE] prints the median time of CALLS AllReduces in two labeled racks.
 time_two_racks() {
-  env RINGO_PLAINTEXT=true "${@:2}" go test -count 1 -v $e2e/linerate -run TestLineRate/8x1-two-racks -calls "$1" |
+  env "${@:2}" go test -count 1 -v $e2e/linerate -run TestLineRate/8x1-two-racks -calls "$1" |
     awk '/of line rate/ { print $3, $4 }'
 }
 
@@ -151,16 +151,33 @@ time_two_racks() {
 study_linerate() {
   make -s setup FOR=gate
 
-  # Ringo tries more connections most often at the start of a job, so compare short jobs with longer ones.
-  echo "| calls | Ringo with labels | with one connection | forced ring |"
-  echo "|---|---|---|---|"
-  local calls labels one_connection ring
+  # Ringo tries more connections at the start of a job, so compare short jobs with longer ones.
+  echo "| calls | Ringo with labels | forced ring |"
+  echo "|---|---|---|"
+  local calls labels ring
   for calls in 15 15 15 100 100 100; do
     labels=$(time_two_racks $calls)
-    one_connection=$(time_two_racks $calls RINGO_CONNS=1)
     ring=$(time_two_racks $calls RINGO_ALGORITHM=allreduce:ring)
-    echo "| $calls | $labels | $one_connection | $ring |"
+    echo "| $calls | $labels | $ring |"
   done
+}
+
+# compare_precision NAME SIZE TYPE [FLAG] measures an AllReduce next to Gloo's, and the error of a quantized one.
+compare_precision() {
+  compare_on_network "$1" "$2" gloo --only default --emulate 8 --gbit 0.2 --latency 750us -d "${@:3}"
+  if [ "${4-}" = --quantized ]; then
+    bin/arbench -np 8 -t tcp -a ring --sizes "$2" -n 1 -w 0 -d "${@:3}" | awk '$1 ~ /^[0-9]/ { print "error:", $NF "%" }'
+  fi
+  echo "measured"
+}
+
+# two million elements in each type and precision on eight emulated hosts, next to Gloo (5 min)
+study_bytes() {
+  compare_precision "float32" 8M float32
+  compare_precision "float32 quantized" 8M float32 --quantized
+  compare_precision "bfloat16" 4M bfloat16
+  compare_precision "bfloat16 narrow" 4M bfloat16 --narrow
+  compare_precision "bfloat16 quantized" 4M bfloat16 --quantized
 }
 
 # the time that TLS adds on loopback (1 min)

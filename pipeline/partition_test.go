@@ -130,3 +130,28 @@ func TestDepthOnSockets(t *testing.T) {
 	assert.Equal(t, DefaultDepth, depthOf(schedule.AllGather, "hierarchical-sites", 2))
 	assert.Equal(t, DefaultDepth, depthOf(schedule.AllReduce, "hierarchical", 2))
 }
+
+func TestSubChunksOfChains(t *testing.T) {
+	const tenGigabits = 6250 // bytes in 5 µs
+	tests := []struct {
+		collective                      schedule.Collective
+		ranks, bytes, messageCost, want int
+	}{
+		{schedule.Scan, 8, 3 << 20, tenGigabits, 52 << 10},
+		{schedule.Reduce, 8, 3 << 20, tenGigabits, 52 << 10},
+		{schedule.Scan, 8, 3 << 20, 4 * tenGigabits, 108 << 10},
+		{schedule.Scan, 64, 3 << 20, tenGigabits, 32 << 10},
+		{schedule.Scan, 8, 1 << 30, tenGigabits, DefaultSubChunk},
+		{schedule.Scan, 2, 3 << 20, tenGigabits, DefaultSubChunk},
+		{schedule.Scan, 8, 4 << 20, 0, DefaultSubChunk},
+		{schedule.AllReduce, 8, 4 << 20, tenGigabits, DefaultSubChunk},
+	}
+	for _, test := range tests {
+		sched, err := schedule.Lookup(test.collective, "chain", schedule.Shape{Ranks: test.ranks})
+		require.NoError(t, err)
+		layout := sched.Layout(4, test.bytes/4)
+
+		cfg := Config{SubChunk: DefaultSubChunk, MessageCost: test.messageCost}
+		assert.Equal(t, test.want, cfg.fineSubChunkSize(sched, &layout, false), "%+v", test)
+	}
+}

@@ -81,6 +81,28 @@ func TestListedSizes(t *testing.T) {
 	assert.Equal(t, 3, results[2].Iterations, "the budget should reduce -n to its minimum")
 }
 
+func TestPrecision(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	for _, precision := range []string{"narrow", "quantized"} {
+		path := filepath.Join(t.TempDir(), "r.json")
+		r := arbench(t, "-np", "4", "-t", "tcp", "-C", "allreduce,reducescatter,prescaled", "-d", "float32,bfloat16", "-o", "sum,avg",
+			"--sizes", "200K", "-n", "1", "-w", "0", "--repeats", "0", "--"+precision, "-J", path)
+		require.Zero(t, r.Status, r.Stderr)
+
+		results := readJSON(t, path).Results
+		require.Len(t, results, 12)
+		for _, row := range results {
+			assert.Contains(t, row.Op, precision)
+			if precision == "quantized" {
+				assert.InDelta(t, 0.012, row.InPlace.Error, 0.002, "%+v", row)
+			} else {
+				assert.Zero(t, row.InPlace.Error)
+			}
+		}
+	}
+}
+
 // TestAllCollectives checks each type and operator of each collective.
 func TestAllCollectives(t *testing.T) {
 	testenv.Long(t)

@@ -37,6 +37,13 @@ func TestUsageErrors(t *testing.T) {
 		"help plna":      "did you mean plan?",
 		"frob -np 2":     `unknown command "frob"; commands: `,
 
+		// Precision.
+		"--narrow --quantized":     "mutually exclusive",
+		"--quantized -d float64":   "does not apply to -o sum -d float64",
+		"--quantized -o max":       "does not apply to -o max -d float32",
+		"vs --narrow --quantized":  "mutually exclusive",
+		"vs --quantized -C userop": "do not apply to userop",
+
 		// The flags of other tools.
 		"--hosts a,b":           "as in: ringo run --hosts a,b arbench",
 		"tune --hostfile hosts": "as in: ringo run --hosts a,b arbench tune",

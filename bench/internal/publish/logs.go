@@ -72,6 +72,17 @@ var logFormats = map[string][]logFormat{
 			`^- rank 0:`,
 		},
 	}},
+	"bytes": {{
+		columns:  "sum | Ringo | Gloo | error of quantization",
+		row:      "$sum | $ringo | $gloo | $error",
+		headings: []string{`^== (?P<sum>.*)`},
+		patterns: []string{
+			`^\| allreduce\S+ \| Ringo \| (?P<ringo>\S+ \S+)`,
+			`^\| allreduce\S+ \| gloo \S+ \| (?P<gloo>\S+ \S+)`,
+			`^error: (?P<error>\S+)`,
+			`^measured$`,
+		},
+	}},
 	"tls": {{
 		columns: "bytes | plaintext (µs) | TLS (µs) | change",
 		row:     "$bytes | $plaintext | $tls | $change",

@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"os"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
@@ -24,13 +26,18 @@ func (r *Results) description() string {
 
 // describeType returns the element type, and the form in which Ringo sums it unless that is the default.
 func describeType(o workload.Options) string {
-	switch {
-	case o.Narrow:
-		return o.Type + " (Narrow in Ringo)"
-	case o.Quantized:
-		return o.Type + " (quantized only in Ringo)"
+	if precision := o.Precision.Name(); precision != "" {
+		return fmt.Sprintf("%s (%s in Ringo)", o.Type, precision)
 	}
 	return o.Type
+}
+
+// describeEncryption says which libraries encrypt their traffic between hosts.
+func describeEncryption() string {
+	if plaintext, _ := strconv.ParseBool(os.Getenv(plaintextVariable)); plaintext {
+		return "none"
+	}
+	return "only Ringo encrypts TCP between hosts; " + plaintextVariable + "=true measures without that"
 }
 
 // describeBarrier says which barrier precedes the timed calls.
@@ -106,6 +113,7 @@ func (r *Results) writeNotes(w io.Writer, prefix string, tables []table) {
 	fmt.Fprintf(w, "%smachine: %s\n", prefix, describeMachine())
 	if r.config.Network.Hosts > 0 {
 		fmt.Fprintf(w, "%snetwork: %s\n", prefix, r.config.Network.details())
+		fmt.Fprintf(w, "%sencryption: %s\n", prefix, describeEncryption())
 	}
 	if flags := r.config.Network.emulationFlags(); flags != "" {
 		fmt.Fprintf(w, "%semulated with: %s\n", prefix, flags)

@@ -215,6 +215,9 @@ func (s *Suite) memoryKinds(j Job) []string {
 	return []string{string(bench.Unregistered), string(bench.Registered)}
 }
 
+// plaintextVariable turns Ringo's encryption off. A comparison passes the user's value on.
+const plaintextVariable = "RINGO_PLAINTEXT"
+
 // ringoCommand returns the command for a build of Ringo. forcedSetting is empty or one of ForcedSettings().
 func (s *Suite) ringoCommand(program, memory, forcedSetting string, j Job) Command {
 	rank := workload.RankConfig{Options: s.Options, Transport: j.Transport, Memory: bench.MemoryKind(memory), GPU: s.GPU}
@@ -244,10 +247,9 @@ func (s *Suite) ringoCommand(program, memory, forcedSetting string, j Job) Comma
 
 	if len(s.Hosts) > 0 {
 		// place forwards only the variables that it sees, so name those of the store here; launch sets
-		// their values later. The other empty ones override the user's credentials. The peers do not
-		// encrypt their payloads either.
+		// their values later. The other empty ones override the user's credentials.
 		c.env = append(c.env, "RINGO_STORE=", "RINGO_JOB=", "RINGO_TOKEN=", "RINGO_TOKEN_FILE=",
-			"RINGO_TLS_CERT=", "RINGO_TLS_KEY=", "RINGO_TLS_CA=", "RINGO_PLAINTEXT=true")
+			"RINGO_TLS_CERT=", "RINGO_TLS_KEY=", "RINGO_TLS_CA=", plaintextVariable+"="+os.Getenv(plaintextVariable))
 		s.place(&c, s.installed["openmpi"][0].launcher, program, "vs")
 	}
 	return c

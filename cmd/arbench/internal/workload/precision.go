@@ -12,6 +12,17 @@ type Precision struct {
 	Quantized bool `json:",omitempty"`
 }
 
+// Name returns "narrow", "quantized", or "" for the default.
+func (p Precision) Name() string {
+	switch {
+	case p.Narrow:
+		return "narrow"
+	case p.Quantized:
+		return "quantized"
+	}
+	return ""
+}
+
 // Apply returns op in that form.
 func (p Precision) Apply(op reduce.Op) (reduce.Op, error) {
 	if p.Narrow {
