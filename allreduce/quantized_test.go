@@ -265,21 +265,26 @@ func TestBytesOnTheWire(t *testing.T) {
 }
 
 func TestQuantizedIsExactWhereItCannotHelp(t *testing.T) {
+	const ranks = 17 // so that the total of the small blocks is not a size class
 	tests := map[string]struct {
 		driver     transport.Driver
 		collective allreduce.Collective
 		count      int
 	}{
-		"shared memory": {inprocDriver(), allreduce.CollectiveAllReduce, 100_000},
+		"shared memory": {inprocDriver(), allreduce.CollectiveAllReduce, 10_000},
 		"small":         {defaultNetwork(), allreduce.CollectiveAllReduce, 256},
-		"scan":          {defaultNetwork(), allreduce.CollectiveScan, 100_000},
+		"small blocks":  {defaultNetwork(), allreduce.CollectiveReduceScatter, ranks * 256},
+		"scan":          {defaultNetwork(), allreduce.CollectiveScan, 10_000},
 	}
 	for name, test := range tests {
-		requireNoErrors(t, runGroup(t, 3, using(test.driver), func(ctx context.Context, g *allreduce.Group) error {
+		requireNoErrors(t, runGroup(t, ranks, using(test.driver), func(ctx context.Context, g *allreduce.Group) error {
 			src := generate(test.count, rankRand(1, g.Rank()).Float32)
 			var results [2][]float32
 			for i, op := range []reduce.Op{reduce.Avg, reduce.Avg.Quantized()} {
 				results[i] = make([]float32, len(src))
+				if test.collective == allreduce.CollectiveReduceScatter {
+					results[i] = results[i][:len(src)/ranks]
+				}
 				r := allreduce.AllReduceRequest(results[i], src, op)
 				r.Collective = test.collective
 				if err := g.Do(ctx, r); err != nil {

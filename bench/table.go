@@ -64,6 +64,10 @@ func (t *Table) Header(s Setup) {
 		t.printComment("encryption: TLS between hosts; RINGO_PLAINTEXT=true measures without it")
 	}
 
+	if s.Precision == "quantized" {
+		t.printComment("quantized: not among ranks that all share memory; on one host, use -t tcp")
+	}
+
 	t.printComment("algorithm: %s, sub-chunk %s, depth %d", s.Algorithm, FormatSize(s.SubChunk), s.Depth)
 	t.printComment("mode: %s (%s)", s.Mode, s.Mode.describe())
 	t.printComment("iters: %d%s, warmup iters: %d, validation: %s, seed: %d",

@@ -229,7 +229,9 @@ func TestConvert(t *testing.T) {
 	scratch := allocate(t, d, 2*maxSize)
 
 	for _, typ := range reduce.Types() {
-		for _, op := range []reduce.Op{reduce.Avg, reduce.Avg.Wide(), reduce.Avg.Narrow()} {
+		op := reduce.Avg
+		wireTypes := []reduce.Type{typ, op.Wide().Accumulator(typ), op.Accumulator(typ), op.WireType(typ, 300), op.WireType(typ, 2)}
+		for _, acc := range slices.Compact(wireTypes) {
 			// Any bits make a valid integer. The other types can be scaled, and must not be NaNs.
 			bits := mem.Of(reducetest.Noise(1, maxSize/reduce.Float32.Size())).Bytes()
 			input := bits[:elements*typ.Size()]
@@ -239,7 +241,6 @@ func TestConvert(t *testing.T) {
 				fillWithNoise(input, typ, 1)
 			}
 
-			acc := op.Accumulator(typ)
 			values := scratch.Slice(0, len(input))
 			accumulators := scratch.Slice(maxSize, elements*acc.Size())
 			require.NoError(t, s.Copy(values, mem.Bytes(input)))

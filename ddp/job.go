@@ -51,7 +51,8 @@ type Config struct {
 	BFloat16 bool
 	// Quantized sends gradients between hosts as one byte per element, which is nearly four times as fast as
 	// float32 if the network is the bottleneck. It adds noise of a few percent to the means; see
-	// [reduce.Op.Quantized]. No two gradients share a scale. Gradients of type float64 are first rounded to float32.
+	// [reduce.Op.Quantized]. No two gradients share a scale. Gradients of type float64 are first rounded to float32, or
+	// to bfloat16 if that is set too.
 	Quantized bool
 	// CheckEvery is the number of steps between comparisons of the ranks' [State]. The default is 100.
 	// A negative value disables them, and the one in [Job.Close].

@@ -88,7 +88,7 @@ type reducer struct {
 	layout  uint32           // checksum of the sizes
 	group   *allreduce.Group // for which the buckets are prepared
 
-	// Each array holds all gradients back to back.
+	// Each array holds all gradients, in the layout of assignBuckets.
 	input         array                     // this rank's share of the means; without output, later the means
 	output        array                     // the means; empty until a step must leave input intact
 	wire          array                     // in wireType; empty unless that differs from element

@@ -116,7 +116,7 @@ func (l *loop) reduceConverted(s subChunk, dst mem.Memory, ranks, length int) er
 	q := l.executor.work
 	scratch := l.executor.scratchBufs.Memory(l.reserved[reservedForReductions], length)
 
-	// Operands in scratch buffers have the wire datatype already.
+	// Only the inputs lack the wire datatype.
 	for i, from := range s.op.From {
 		if from.In != program.Source {
 			continue

@@ -267,5 +267,5 @@ func TestMoveHugeElement(t *testing.T) {
 
 	const subChunk = 4096
 	sched := planOf(schedule.Broadcast, "flat", 2).Schedule()
-	assert.Equal(t, subChunk, pipeline.MaxMessageSize(sched, size, size, subChunk))
+	assert.Equal(t, subChunk, pipeline.MaxMessageSize(sched, size, size, subChunk, 0))
 }

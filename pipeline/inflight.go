@@ -27,8 +27,7 @@ func (c *Config) subChunkFor(sched *schedule.Schedule) int {
 	return size
 }
 
-// chainSubChunk returns the largest sub-chunk size in bytes with which sched soon fills all links, if its data flows
-// one way along a chain.
+// chainSubChunk returns the limit in bytes on the sub-chunks of a one-way chain; see program.ChainMessage.
 func (c *Config) chainSubChunk(sched *schedule.Schedule, layout *schedule.Layout) int {
 	bytes := layout.TotalLen()
 	if sched.Hierarchical() { // each shard has a chain of its own

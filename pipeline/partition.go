@@ -105,15 +105,15 @@ func (p *partition) subChunkLen(chunk, window, position int) int {
 
 // MaxMessageSize returns the size of the largest message that sched sends for a buffer of the given
 // size, with element size elem and sub-chunk limit maxSub, in a group without GPUs. A message carries
-// at most one sub-chunk. All sizes are in bytes.
-func MaxMessageSize(sched *schedule.Schedule, bytes, elem, maxSub int) int {
+// at most one sub-chunk. messageCost is as in [Config]. All sizes are in bytes.
+func MaxMessageSize(sched *schedule.Schedule, bytes, elem, maxSub, messageCost int) int {
 	count := bytes / elem
 	if sched.Collective.HasBlocks() {
 		count /= sched.Ranks
 	}
 	layout := sched.Layout(elem, count)
 
-	cfg := Config{SubChunk: maxSub}
+	cfg := Config{SubChunk: maxSub, MessageCost: messageCost}
 	return min(layout.MaxChunkLen(), cfg.fineSubChunkSize(sched, &layout, false))
 }
 

@@ -29,6 +29,8 @@
 //	integers up to 32 bits: avg   int64          int64
 //	int64, uint64: avg            Int128         Int128
 //
+// Between ranks, the sum in an integer average may travel in a narrower type; see [Op.WireType].
+//
 // The operators are defined as follows. Other combinations are errors.
 //
 //	type, operator          result

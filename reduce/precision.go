@@ -35,7 +35,7 @@ func (op Op) Wide() Op { return op.withPrecision(wide) }
 // Quantized returns an operator with which AllReduce, ReduceScatter and Reduce send one byte for each element,
 // and one scale for each block of [BlockElements] elements, counted from the start of the result. That is 3.9 times
 // less than for float32, and 1.9 times less than for a half type with Narrow. It affects only Sum and Avg of float32,
-// float16 and bfloat16, and replaces Narrow or Wide.
+// float16 and bfloat16. Of Quantized, Narrow and Wide, the last one that is called applies.
 //
 // The result is approximate, but all ranks get the same bits, and so does a repeated run. Every input and every
 // partial sum is rounded to a multiple of 1/127 of the largest magnitude in its block. An element of less than
@@ -46,10 +46,12 @@ func (op Op) Wide() Op { return op.withPrecision(wide) }
 // element type. Among subnormal numbers, each rank can add twice the smallest float32 to the error. The typical
 // error is far less: for normally distributed values, it is 1.5% of the result on 8 ranks, and 3.7% on 64.
 //
-// A NaN or an infinity in an input makes its whole block of the result NaN. So does a sum that overflows float32.
+// A NaN or an infinity in an input makes its whole block of the result NaN. So does a sum that overflows float32. A
+// result of float16 may become infinite if it is within the error of the largest finite value.
 //
-// A call computes the same result as without Quantized where fewer bytes would save no time: if all ranks share
-// memory, or if a rank's result has at most 1 KiB. A Scan does so too. GPU buffers pass through host memory.
+// A call is not quantized where fewer bytes would save no time: if all ranks share memory, or if no rank's result has
+// more than 1 KiB. A Scan is never quantized. Unlike those of other operators, the results therefore depend on the
+// transports and the length even if they are reduced in rank order. GPU buffers pass through host memory.
 func (op Op) Quantized() Op {
 	if !op.Valid() || op.code != opSum {
 		return op

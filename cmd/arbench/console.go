@@ -60,7 +60,7 @@ func setupOf(o *options, g *allreduce.Group) bench.Setup {
 		Iterations:  b.Iterations,
 		WarmUp:      b.WarmUp,
 		Exact:       b.Exact,
-		Precision:   o.precision.Name(),
+		Precision:   string(o.precision),
 		Check:       b.Check,
 		Seed:        b.Seed,
 		Percentiles: b.Percentiles,

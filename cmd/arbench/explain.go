@@ -223,5 +223,9 @@ func (e *explainOptions) subChunk(algorithm string, size int) string {
 	}
 
 	const elementSize = 4 // float32
-	return bench.FormatSize(pipeline.MaxMessageSize(sched, size, elementSize, pipeline.DefaultSubChunk))
+	messageCost := 0
+	if len(q.Hosts) > 1 {
+		messageCost = q.Path.MessageCost()
+	}
+	return bench.FormatSize(pipeline.MaxMessageSize(sched, size, elementSize, pipeline.DefaultSubChunk, messageCost))
 }

@@ -31,7 +31,7 @@ func TestUsageErrors(t *testing.T) {
 		"--tranport tcp": "did you mean --transport?",
 		"-plott a.svg":   "did you mean --plot?",
 		"-nq 4":          "unknown flag -nq (did you mean -np?)",
-		"-y":             "unknown flag -y;",
+		"-k":             "unknown flag -k;",
 		"-np 2 stray":    "flags begin with a dash",
 		"plna":           "did you mean plan?",
 		"help plna":      "did you mean plan?",

@@ -258,11 +258,8 @@ func (o *versusOptions) validate() error {
 		return cli.Usagef("--limit %v: want a positive duration", o.limit)
 	}
 
-	if _, err := withPrecision(shared.Precision, nil, nil); err != nil { // both types can be quantized
-		return cli.Usagef("%w", err)
-	}
 	isUserOp := func(c workload.Case) bool { return c.Operation == "userop" }
-	if shared.Precision != (workload.Precision{}) && slices.ContainsFunc(o.operations, isUserOp) {
+	if shared.Precision != "" && slices.ContainsFunc(o.operations, isUserOp) {
 		return cli.Usagef("--narrow and --quantized do not apply to userop; list the other operations with -C")
 	}
 

@@ -140,6 +140,9 @@ func (c *connector) openAll(ctx context.Context, peers []int) error {
 			continue
 		}
 		running <- struct{}{}
+		if opening.Err() != nil && ctx.Err() == nil { // another connection has failed
+			break
+		}
 		tasks.Go(func() {
 			defer func() { <-running }()
 			dialErrs[i] = open(peer)

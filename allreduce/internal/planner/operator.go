@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -32,6 +33,10 @@ func isExact(op reduce.Op, typ reduce.Type) bool {
 // either way, and is probably a loss or another statistic. reduce.Op.Quantized documents it.
 const maxUnquantized = 1 << 10
 
+// hasShortResults reports whether no result of a reduction has more than maxUnquantized bytes. l has a single chunk, or
+// one per block.
+func hasShortResults(l *schedule.Layout) bool { return l.MaxChunkLen() <= maxUnquantized }
+
 // wireType returns the type in which the calls with the given key send partial results.
 func (p *Planner) wireType(key *templateKey) reduce.Type {
 	q := &p.cfg.Query
@@ -40,12 +45,8 @@ func (p *Planner) wireType(key *templateKey) reduce.Type {
 		return wireType
 	}
 
-	resultBytes := key.bytes
-	if key.collective.HasBlocks() {
-		resultBytes /= q.Ranks
-	}
 	usesTransport := q.Ranks > 1 && (len(q.Hosts) > 1 || !q.Shared)
-	if usesTransport && resultBytes > maxUnquantized && !key.collective.Prefix() {
+	if usesTransport && !key.short && !key.collective.Prefix() {
 		return wireType
 	}
 	return key.op.Accumulator(key.typ)

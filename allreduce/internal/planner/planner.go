@@ -164,6 +164,7 @@ type templateKey struct {
 	collective schedule.Collective
 	prescaled  bool
 	uneven     bool      // the call has counts
+	short      bool      // see hasShortResults
 	op         reduce.Op // unscaled
 	caller     wire.Caller
 }
@@ -185,6 +186,7 @@ func (p *Planner) template(c *Call, l *schedule.Layout) (*template, error) {
 		root:       l.Root,
 		collective: c.Collective,
 		uneven:     c.Counts != nil,
+		short:      c.Collective.Reduces() && hasShortResults(l),
 		op:         c.Op.Unscaled(),
 		caller:     c.Caller,
 	}

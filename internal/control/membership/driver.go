@@ -202,7 +202,8 @@ func (d *driver) attempt(tx *txn) (again bool, err error) {
 		}
 	}
 
-	d.claimed = d.claimed || tx.key() == coordinatorKey || d.m.founder // whose claim is part of its join request
+	// A founder's claim is part of its join request.
+	d.claimed = d.claimed || tx.key() == coordinatorKey || d.m.founder
 	ok, err := d.send(d.ctx, d.lineage, tx)
 	if err != nil {
 		return false, err
@@ -237,7 +238,8 @@ func (d *driver) removeKeys() {
 	}
 
 	// Read the key from the store, because the view may not show this node's claim yet. A claim that is still in
-	// transit cannot succeed later, because it is conditional on the presence key, which is now deleted.
+	// transit cannot succeed later, because it is conditional on the presence key, which is now deleted. A
+	// founder's claim is the exception. But it can succeed only in a subgroup that will never form, since it lacks this member.
 	kv, err := d.get(d.ctx, d.lineage, coordinatorKey)
 	if err == nil && string(kv.Value) == d.m.self.ID {
 		_, _ = d.execute(d.ctx, d.lineage, write(rendezvous.Delete(coordinatorKey)).when(coordinatorKey, kv.Revision))

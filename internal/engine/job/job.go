@@ -210,7 +210,7 @@ func (j *Job) PutFingerprint(b []byte, from, to int) {
 type Wire struct {
 	From, To reduce.Type // buffer datatype and wire datatype
 	Prescale float64     // multiplies this rank's input
-	Job      *Job        // the same collective on elements of type To, without buffers
+	Job      *Job        // the same collective on elements of type To, which may be blocks; it has no buffers
 }
 
 // Prepared holds the values that Job.Prepare derives from the program and layout. They do not

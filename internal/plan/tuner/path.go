@@ -52,8 +52,8 @@ func (p Path) BytesIn(d time.Duration) int {
 // messageTime is the CPU time of a message over TCP, at both ends together.
 const messageTime = 5 * time.Microsecond
 
-// MessageCost returns the argument of program.ChainMessage, or 0 within one machine. There the CPUs move the
-// bytes too, so idle links cost nothing.
+// MessageCost returns the bytes that a link carries in the CPU time of one message; see program.ChainMessage. It
+// returns 0 within one machine. There the CPUs move the bytes too, so idle links cost nothing.
 func (p Path) MessageCost() int {
 	if p.Distance == OneMachine {
 		return 0

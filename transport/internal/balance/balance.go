@@ -23,14 +23,12 @@
 //   - Each further trial doubles the number, up to 16. The search keeps the new number if the rate rises by at
 //     least 10%.
 //   - After a failed trial, the search returns to the previous number, and repeats the trial after a pause.
-//   - If the CPUs are overloaded, the first trial must double the rate, and otherwise the longest pause follows.
+//   - If the CPUs seem overloaded, the first trial succeeds only if it doubles the rate. If it fails, the next one
+//     waits for 30 s.
 //
 // A rank has one search for all its peers, because they share its link and its CPUs. A connection that searched
 // alone would mistake the bandwidth that it takes from the others for a gain. And the rank would pay for the trials
 // of each peer in turn.
-//
-// The times of whole calls would be a worse measure than the rank's rate. In a ring, a call gets faster only if all
-// ranks add sockets at once, and the first large call could not gain from a search at all.
 //
 // Suppose that a link has 500 Mbit/s, and that a cloud limits each socket to 100 Mbit/s:
 //
@@ -145,8 +143,10 @@ func (b *Balancer) AddSocket(slot int) {
 	}
 
 	b.sockets = append(b.sockets, newSocketRate(slot, guess))
-	b.search.discardEpoch()
-	b.markOld()
+	if slot > 0 && slot < b.Wanted() { // otherwise the peer is new, or has opened the socket for its own trial
+		b.search.discardEpoch()
+		b.markOld()
+	}
 }
 
 // Wanted returns the number of slots that should be filled.

@@ -44,7 +44,8 @@ type simulation struct {
 	onStep     func() // if not nil, may change the network whenever time has passed
 	// othersFillLink gives those peers the rest of the link instead.
 	othersFillLink bool
-	samples        int // taken so far
+	samples        int       // taken so far
+	idlePeer       *Balancer // if not nil, is part of every sample
 
 	messageSize int
 	missing     []int // by message of the current call: the bytes that have not arrived
@@ -276,7 +277,11 @@ func (s *simulation) sample() {
 	if s.othersFillLink {
 		other.bytes = (int64(s.links[0]*own.busy.Seconds()) - own.bytes) / int64(s.otherPeers)
 	}
-	s.rank.Adapt(s.now, append(slices.Repeat([]Reading{other}, s.otherPeers), own))
+	readings := append(slices.Repeat([]Reading{other}, s.otherPeers), own)
+	if s.idlePeer != nil {
+		readings = append(readings, Reading{from: s.idlePeer})
+	}
+	s.rank.Adapt(s.now, readings)
 	s.sampleAt = s.now + max(s.Interval(), time.Duration(s.random.ExpFloat64()*float64(s.jitter)))
 }
 

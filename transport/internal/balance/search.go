@@ -6,72 +6,6 @@ import (
 	"time"
 )
 
-// An epoch is one measurement of the rank's rate, with one set of sockets.
-type epoch struct {
-	bytes     int64
-	busy      time.Duration // in which any connection was busy
-	late      time.Duration // the part of busy that ended with a late sample
-	roundTrip time.Duration // the longest
-	samples   int           // the number of samples in which bytes were delivered
-	busyConns int           // the number of busy connections, summed over those samples
-	idle      int           // samples in which no connection was busy
-
-	// silence is the busy time since the latest acknowledgment. It is added to busy only when the next one
-	// arrives. If it turns into a stall first (see Balancer.Stalled), it is discarded, so that a peer that is not
-	// reading does not make the network look slow.
-	silence time.Duration
-}
-
-// The least that an epoch must contain to even out the bursts of TCP and the resolution of the samples.
-const (
-	minEpochBytes      = 128 << 10 // for each busy connection, and as much again for each of its sockets
-	minEpochTime       = 8 * time.Millisecond
-	minEpochRoundTrips = 4
-	minEpochSamples    = 8
-)
-
-// add counts a sample in which some connection was busy.
-func (e *epoch) add(t total) {
-	e.silence += t.busy
-	if t.late {
-		e.late += t.busy
-	}
-	if t.bytes == 0 {
-		return
-	}
-
-	e.bytes += t.bytes
-	e.busy += e.silence
-	e.silence = 0
-	e.roundTrip = max(e.roundTrip, t.roundTrip)
-	e.samples++
-	e.busyConns += t.conns
-}
-
-// isComplete reports whether e is long enough for connections with so many sockets.
-func (e *epoch) isComplete(sockets int) bool {
-	longEnough := e.samples >= minEpochSamples && e.busy >= max(minEpochTime, minEpochRoundTrips*e.roundTrip)
-	return longEnough && float64(e.bytes) >= e.fanOut()*float64(1+sockets)*minEpochBytes
-}
-
-// fanOut returns the mean number of busy connections.
-func (e *epoch) fanOut() float64 { return float64(e.busyConns) / float64(e.samples) }
-
-// resembles reports whether about the same number of connections were busy in both epochs, so that their rates
-// can be compared. Suppose that each socket is limited, and that a program makes an AllToAll between the calls
-// of a ring. The rank's rate then rises because it sends to more peers, which a trial must not take for its own
-// gain.
-func (e *epoch) resembles(other *epoch) bool {
-	a, b := e.fanOut(), other.fanOut()
-	return max(a, b) <= fanOutTolerance*min(a, b)
-}
-
-// fanOutTolerance is the factor by which the numbers of busy connections may differ for the same traffic.
-const fanOutTolerance = 1.4
-
-// rate returns the rate by which trials are judged.
-func (e *epoch) rate() float64 { return float64(e.bytes) / e.busy.Seconds() }
-
 // A gain is the ratio of the rate with more sockets to the rate with fewer.
 const (
 	// firstGain is the gain that a trial needs while no sockets have been added. It is well above the noise.
@@ -161,7 +95,7 @@ type search struct {
 	short bool
 
 	// lossy is set if a packet has been lost on a path of at least minLossyRoundTrip, since the latest epoch with the
-	// settled number of sockets.
+	// settled number of sockets. The nearby peers then get more sockets too, but prefer their first; see detourTime.
 	lossy bool
 
 	recent []epoch // the latest recentEpochs epochs with the settled number of sockets, oldest first
@@ -183,6 +117,73 @@ func newSearch(least, most int) *search {
 	s := &search{least: least, most: most, expiry: lifetimes}
 	s.settle(least)
 	return s
+}
+
+// totalOf sums up the readings of the connections that belong to s.
+func (s *search) totalOf(readings []Reading) total {
+	var t total
+	for _, r := range readings {
+		if r.from.search != s || r.stalled {
+			continue
+		}
+		t.measured = true
+		t.late = t.late || r.late
+		t.elapsed = max(t.elapsed, r.elapsed)
+		t.draining = t.draining || r.from.hasOldData()
+
+		if r.busy > 0 {
+			t.conns++
+			t.bytes += r.bytes
+			t.busy = max(t.busy, r.busy)
+			t.roundTrip = max(t.roundTrip, r.from.path.RoundTrip)
+		}
+	}
+	return t
+}
+
+// adapt adds a sample to the current epoch, and evaluates that epoch once it is complete.
+func (s *search) adapt(now time.Duration, readings []Reading) {
+	t := s.totalOf(readings)
+	s.sendingTime += t.elapsed
+
+	wasDraining := s.draining
+	s.draining = t.draining
+	switch {
+	case !t.measured: // the rank was not idle, so this is no sign that its sockets are fast enough
+		s.epoch.silence = silence{}
+	case wasDraining || t.draining:
+	case t.conns == 0:
+		s.addIdle(now)
+	default:
+		s.epoch.add(t)
+		if s.epoch.isComplete(s.sockets) {
+			s.completeEpoch(now, readings)
+		}
+	}
+}
+
+// completeEpoch evaluates the epoch that the readings have completed, and prepares their connections for the next.
+func (s *search) completeEpoch(now time.Duration, readings []Reading) {
+	before := s.sockets
+	open := 0
+	overflows := false
+	for _, r := range readings {
+		if b := r.from; b.search == s {
+			b.age()
+			open = max(open, b.filled(before))
+			overflows = overflows || b.overflows(now)
+		}
+	}
+
+	s.evaluateEpoch(now, open, overflows)
+	if s.sockets == before {
+		return
+	}
+	for _, r := range readings {
+		if r.from.search == s {
+			r.from.markOld()
+		}
+	}
 }
 
 // discardEpoch begins the current epoch again.
@@ -207,9 +208,9 @@ func (s *search) addIdle(now time.Duration) {
 	}
 }
 
-// endEpoch evaluates the current epoch and begins a new one, possibly with another number of sockets. open is
-// the least number of wanted sockets that a connection has open. overflows is set if Balancer.overflows holds for any.
-func (s *search) endEpoch(now time.Duration, open int, overflows bool) {
+// evaluateEpoch judges the current epoch and begins a new one, possibly with another number of sockets. open is
+// the most wanted sockets that any connection has open. overflows is set if Balancer.overflows holds for any.
+func (s *search) evaluateEpoch(now time.Duration, open int, overflows bool) {
 	e := s.epoch
 	s.discardEpoch()
 

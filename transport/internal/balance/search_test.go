@@ -244,6 +244,15 @@ func TestPeersShareTheSearch(t *testing.T) {
 	assert.Equal(t, 1, local.Wanted())
 }
 
+// TestOnePeerCannotAddSockets has a second peer that is always measured, but has only its first socket.
+func TestOnePeerCannotAddSockets(t *testing.T) {
+	s := limited(80)
+	s.idlePeer = New(s.rank, 1, 16)
+	s.idlePeer.AddSocket(0)
+	s.callUntil(time.Second, 2<<20)
+	assert.Equal(t, 8, s.InUse())
+}
+
 // TestTrialsSpareShortJobs has a distant peer, and a job that computes for half a second between its calls.
 func TestTrialsSpareShortJobs(t *testing.T) {
 	s := newSimulation(network{links: []float64{300 * mbit}, roundTrip: 25 * time.Millisecond}, 1)
@@ -404,7 +413,7 @@ func TestGainThatKeepsSockets(t *testing.T) {
 		s.expiry.due = time.Hour
 		measure := func(rate float64) {
 			s.epoch.add(total{conns: 1, bytes: int64(rate), busy: time.Second})
-			s.endEpoch(0, s.sockets, false)
+			s.evaluateEpoch(0, s.sockets, false)
 		}
 
 		for range recentEpochs {

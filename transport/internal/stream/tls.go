@@ -34,8 +34,9 @@ const (
 //	write:  vector -> plaintext -> conn -> out -> socket
 //	read:   buffer <-------------- conn <- in  <- socket
 //
-// Long payloads bypass plaintext, and most of a long input bypasses in. Three copies remain. crypto/tls
-// encrypts and decrypts only in its own buffers, and without out, each record would take a system call.
+// A payload that is longer than a record skips s.plaintext. Once s.in is empty, crypto/tls reads straight from the
+// socket. Three copies remain: crypto/tls copies into its own buffer to encrypt, and out of it after decrypting. The
+// third, into s.out, saves a system call for each record.
 //
 // crypto/tls resumes a read after a temporary error such as EAGAIN, but not a write. write therefore
 // encrypts a batch into out, which never blocks, and then sends it in as many calls as it takes:

@@ -34,7 +34,7 @@ func (r *Results) WriteMarkdown(out io.Writer) error {
 	tables := r.tables()
 
 	fmt.Fprint(w, "## Summary\n")
-	if r.config.Options.Quantized {
+	if r.config.Options.Precision == workload.Quantized {
 		fmt.Fprintf(w, "\n%s\n", quantizedNote)
 	}
 	if reason := r.config.Network.describeOverloads(tables); reason != "" {

@@ -26,8 +26,8 @@ func (r *Results) description() string {
 
 // describeType returns the element type, and the form in which Ringo sums it unless that is the default.
 func describeType(o workload.Options) string {
-	if precision := o.Precision.Name(); precision != "" {
-		return fmt.Sprintf("%s (%s in Ringo)", o.Type, precision)
+	if o.Precision != "" {
+		return fmt.Sprintf("%s (%s in Ringo)", o.Type, o.Precision)
 	}
 	return o.Type
 }

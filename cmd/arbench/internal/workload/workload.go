@@ -85,7 +85,7 @@ type Options struct {
 	Iterations, WarmUp int           // upper limits per case
 	Budget             time.Duration // for the timed iterations of a case
 	Mode               bench.Mode
-	Precision          // only for Ringo
+	Precision          Precision `json:",omitempty"` // only for Ringo
 }
 
 // Result is the measurement of a case. Times are microseconds per iteration.
@@ -130,7 +130,7 @@ func Serve(
 	if err != nil {
 		return err
 	}
-	sum, err := o.Apply(reduce.Sum)
+	sum, err := o.Precision.Apply(reduce.Sum)
 	if err != nil {
 		return err
 	}
