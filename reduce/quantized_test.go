@@ -93,7 +93,9 @@ func TestQuantizedConversions(t *testing.T) {
 }
 
 // requireSameConversions converts src to size bytes with every implementation, and returns the result.
-func requireSameConversions(t *testing.T, random *rand.Rand, to reduce.Type, size int, from reduce.Type, src []byte, factor float64) []byte {
+func requireSameConversions(
+	t *testing.T, random *rand.Rand, to reduce.Type, size int, from reduce.Type, src []byte, factor float64,
+) []byte {
 	var want []byte
 	for i, convert := range reduce.Conversions(to, from) {
 		got := runGuarded(t, random, size, func(dst []byte) { convert(dst, src, factor) })

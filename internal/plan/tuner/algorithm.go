@@ -280,7 +280,6 @@ func (a *algorithm) hierarchicalExclusion(q *Query) string {
 	oneRankPerHost := len(q.Hosts) == q.Ranks
 	requested := q.Algorithm == a.name
 	broadcasts := q.Collective.Rooted() && q.Collective.Replicates()
-	hasOwnPlan := (a.name == Hierarchical && q.Collective.Rooted()) || (a.name == HierarchicalPairwise && broadcasts)
 	switch {
 	case a.name == HierarchicalOrdered && !q.HostsConsecutive:
 		return "requires consecutive ranks on each host"
@@ -294,9 +293,9 @@ func (a *algorithm) hierarchicalExclusion(q *Query) string {
 		return "has no advantage within one machine"
 	case a.hostMesh && q.Bytes <= maxScalarsBytes && !requested: // its rivals run as steps, which take less CPU time
 		return fmt.Sprintf("has no advantage for up to %d bytes", maxScalarsBytes)
-	case oneRankPerHost && !hasOwnPlan && !requested:
+	case oneRankPerHost && (!broadcasts || a.name == HierarchicalFlat) && !requested:
 		// With one rank per host, the plan would be the same as that of ring, pairwise or flat. The exceptions are
-		// the chain that starts or ends at the root, and the pairwise exchange of a Broadcast.
+		// the chain and the pairwise exchange of a Broadcast, which exist only as hierarchical plans.
 		return "has no advantage with one rank per host"
 	}
 	return ""

@@ -221,7 +221,12 @@ func (e *estimate) hierarchical() int64 {
 	if e.q.Collective.Rooted() {
 		// In a Broadcast or a Reduce, a shard is one chunk, whose first message passes through all hosts.
 		chunks = 1
-		message = min(e.n/e.local, 2*pipelinedMessage, e.chainMessage(e.n/e.local))
+		message = min(e.n/e.local, 2*pipelinedMessage)
+		if !e.q.orderAffectsResult() {
+			// The estimate of a Reduce that rounds stays pessimistic. No plan with few rounds computes the same
+			// bits as this chain, so the round trips could not correct the choice on a slow network.
+			message = min(message, e.chainMessage(e.n/e.local))
+		}
 		perPhase += (e.hosts - 2) * e.hopTime(message)
 	}
 	return e.withLocalWork(e.localPhases()*perPhase, chunks, message)
