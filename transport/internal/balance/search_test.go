@@ -24,9 +24,16 @@ func fastLink(limit float64) *simulation {
 // numbersUntil returns the successive numbers of sockets that s wants, in trials or not, until the time is reached.
 func (s *simulation) numbersUntil(end time.Duration) []int {
 	numbers := []int{s.Wanted()}
-	s.onStep = func() { numbers = slices.Compact(append(numbers, s.Wanted())) }
+	changeNetwork := s.onStep
+	s.onStep = func() {
+		if changeNetwork != nil {
+			changeNetwork()
+		}
+		numbers = slices.Compact(append(numbers, s.Wanted()))
+	}
+
 	s.callUntil(end, 2<<20)
-	s.onStep = nil
+	s.onStep = changeNetwork
 	return numbers
 }
 
