@@ -3,7 +3,6 @@ package gomlx_test
 import (
 	"context"
 	"fmt"
-	"math"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -517,11 +516,7 @@ func TestQuantized(t *testing.T) {
 			got := must(runSteps(b, o, 7, 5))
 			assert.InDelta(t, want.metrics[0][0], got.metrics[0][0], 1e-5, "%s: the loss is not rounded", name)
 
-			weights := got.weights()
-			largest := 0.0
-			for i, exact := range want.weights() {
-				largest = max(largest, math.Abs(float64(weights[i]-exact)))
-			}
+			largest := distance(want.variables(), got.variables())
 			assert.Greater(t, largest, 1e-5, name)
 			assert.Less(t, largest, 1e-2, name)
 		}))
