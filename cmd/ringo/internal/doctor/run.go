@@ -53,7 +53,8 @@ type Config struct {
 //  1. Every rank publishes its observations when it connects, when it has inspected its devices, and when it
 //     is done with the tests.
 //  2. Rank 0 waits until every connected rank is done, writes the report and publishes the verdict.
-//  3. The other ranks leave when they see the verdict. The rank that serves the store leaves last.
+//  3. The other ranks leave when they see the verdict. Rank 0 waits for that, because the verdict disappears
+//     with it. The rank that serves the store leaves last.
 const (
 	rankPrefix = "doctor/rank/" // followed by the rank; holds a Rank
 	verdictKey = "doctor/verdict"
@@ -238,7 +239,11 @@ func (x *exchange) follow(ctx context.Context, p *probe, r *Report) error {
 		return p.reportAlone(r)
 	}
 
-	x.awaitDepartures(ctx)
+	if x.store.Serves() {
+		// Rank 0 waits for this rank's key to disappear.
+		x.commitBriefly(ctx, rendezvous.Delete(rankKey(p.launch.Rank)))
+		x.awaitDepartures(ctx, p.launch.Rank)
+	}
 	if verdict != healthy {
 		return ErrProblems
 	}
@@ -292,7 +297,6 @@ func (x *exchange) lead(ctx context.Context, p *probe, r *Report) error {
 		verdict = result.Error()
 	}
 	x.announce(ctx, verdict)
-	x.awaitDepartures(ctx)
 	return result
 }
 
@@ -303,23 +307,29 @@ func (x *exchange) awaitArrivals(ctx context.Context, worldSize int, timeout tim
 	_ = x.watch(ctx, rankPrefix, func(keys map[string]rendezvous.KeyValue) bool { return len(keys) >= worldSize })
 }
 
-// announce publishes the verdict. It ignores errors, because ranks that miss the verdict report that themselves.
+// announce publishes the verdict, and waits until the other ranks have read it.
 func (x *exchange) announce(ctx context.Context, verdict string) {
-	ctx, cancel := context.WithTimeout(ctx, grace)
-	defer cancel()
-	_ = x.put(ctx, verdictKey, []byte(verdict))
+	x.commitBriefly(ctx, rendezvous.Put(verdictKey, []byte(verdict), x.lease.ID))
+	x.awaitDepartures(ctx, 0)
 }
 
-// awaitDepartures waits for the other ranks to read the verdict and leave, if the store ends with this process.
-func (x *exchange) awaitDepartures(ctx context.Context) {
-	if !x.store.Serves() {
-		return
-	}
+// commitBriefly applies op within the grace period. It ignores errors, because every wait for op has a limit, and
+// ranks that miss the verdict report that themselves.
+func (x *exchange) commitBriefly(ctx context.Context, op rendezvous.Op) {
+	ctx, cancel := context.WithTimeout(ctx, grace)
+	defer cancel()
+	_, _ = x.store.Txn(ctx, nil, op)
+}
+
+// awaitDepartures waits until the keys of all ranks other than self have disappeared, or for the grace period.
+func (x *exchange) awaitDepartures(ctx context.Context, self int) {
 	ctx, cancel := context.WithTimeout(ctx, grace)
 	defer cancel()
 
-	onlyOwnKeyRemains := func(keys map[string]rendezvous.KeyValue) bool { return len(keys) <= 1 }
-	_ = x.watch(ctx, rankPrefix, onlyOwnKeyRemains)
+	_ = x.watch(ctx, rankPrefix, func(keys map[string]rendezvous.KeyValue) bool {
+		delete(keys, rankKey(self))
+		return len(keys) == 0
+	})
 }
 
 // collect returns the last observations of the ranks other than 0, once every rank that is connected
