@@ -32,7 +32,7 @@ func TestDelayedRankSeesVerdict(t *testing.T) {
 			x.commitBriefly(ctx, rendezvous.Delete(verdictKey)) // as the end of its lease does
 		})
 
-		time.Sleep(grace / 2)
+		synctest.Wait() // until rank 0 has done all that it can do alone
 		verdict, err := x.submit(ctx, done)
 		require.NoError(t, err)
 		require.Equal(t, healthy, verdict)
