@@ -71,7 +71,8 @@ func (l *loop) bufferBytes(wireBytes int) int {
 	return wireBytes / l.partition.Elem * max(layout.Grain, 1) * layout.Elem
 }
 
-// bufferLen returns the size in the job's buffers of s, which has the given length in the wire datatype.
+// bufferLen returns the number of bytes that s occupies in the job's buffers. length is its size in bytes in the wire
+// datatype.
 func (l *loop) bufferLen(s subChunk, length int) int {
 	size := l.bufferBytes(length)
 	if l.job.Quantizes() { // the last block may be partly empty

@@ -114,7 +114,7 @@ func emitBlockSum() {
 	})
 }
 
-// A valueSource emits code that puts the ith eight values of a block in a new register.
+// A valueSource emits code that loads values 8i to 8i+7 of a block into a new register.
 type valueSource func(i int) reg.VecVirtual
 
 // decoder emits code that loads the scale of a block, and returns the source of its values.

@@ -358,7 +358,7 @@ func (b *Balancer) Sample(now time.Duration, backlogs []int) Reading {
 	return reading
 }
 
-// age is called after each epoch; see socketRate.age.
+// age applies socketRate.age to the wanted sockets. The search calls it after each epoch.
 func (b *Balancer) age() {
 	for i := range b.sockets {
 		if s := &b.sockets[i]; s.slot < b.Wanted() {
@@ -367,8 +367,8 @@ func (b *Balancer) age() {
 	}
 }
 
-// markOld is called when the set of sockets has changed. The next epoch begins only once all data that is now
-// queued has been delivered, because that data says nothing about the new set.
+// markOld marks all queued data as old, after the set of sockets has changed. The next epoch begins only once that
+// data has been delivered, because it says nothing about the new set.
 func (b *Balancer) markOld() {
 	for i := range b.sockets {
 		b.sockets[i].old = b.sockets[i].queued
