@@ -107,6 +107,7 @@ func (j *Job) adopt(g *allreduce.Group) {
 	var joining []int
 	if j.whole != nil && !j.Joining() {
 		joining = j.joiningRanksOf(g)
+		j.noteLosses(g)
 	}
 	j.joiners = &joiners{ranks: joining}
 

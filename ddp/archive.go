@@ -2,7 +2,7 @@ package ddp
 
 // A checkpoint is a ZIP archive without compression, so that other programs can read it:
 //
-//	tensors/0, tensors/1, ...   the memory of each tensor
+//	tensors/0, tensors/1, ...   the memory of each tensor; for a sharded one, that of all its parts in order
 //	index.json                  the step, and the description and CRC-32 of each tensor
 //
 // ZIP itself stores a CRC-32 of the index, so every byte that a job uses is covered by a checksum. The index
@@ -18,7 +18,6 @@ import (
 	"strconv"
 
 	"github.com/ringo-ccl/ringo/internal/sys/preempt"
-	"github.com/ringo-ccl/ringo/mem"
 )
 
 const (
@@ -35,8 +34,9 @@ type archiveIndex struct {
 
 func entryName(i int) string { return "tensors/" + strconv.Itoa(i) }
 
-// writeArchive writes a checkpoint, and returns what describeContents would for its tensors.
-func writeArchive(w io.Writer, step int, tensors []Tensor) ([]tensorInfo, error) {
+// writeArchive writes a checkpoint, and returns the descriptions of its tensors with their checksums. parts supplies
+// the sharded tensors, and may be nil if there are none.
+func writeArchive(w io.Writer, step int, tensors []Tensor, parts *courier) ([]tensorInfo, error) {
 	var copier copier
 	defer copier.close()
 	archive := zip.NewWriter(w)
@@ -47,10 +47,25 @@ func writeArchive(w io.Writer, step int, tensors []Tensor) ([]tensorInfo, error)
 		if err != nil {
 			return nil, err
 		}
-		infos[i] = infoOf(t)
-		if infos[i].Checksum, err = writeTensor(entry, t, &copier); err != nil {
+
+		var sum uint32
+		write := func(piece []byte) error {
+			sum = preempt.UpdateCRC32(sum, piece)
+			_, err := entry.Write(piece)
+			return err
+		}
+
+		if t.isPart() {
+			infos[i] = tensorInfo{Name: t.Name, Type: t.Type, Shape: []int{t.Total}, Bytes: parts.sizes[i]}
+			err = parts.gather(i, write)
+		} else {
+			infos[i] = infoOf(t)
+			err = copier.export(t, write)
+		}
+		if err != nil {
 			return nil, err
 		}
+		infos[i].Checksum = sum
 	}
 
 	index := archiveIndex{Version: archiveVersion, Step: step, Tensors: slices.Clone(infos)}
@@ -68,36 +83,8 @@ func writeArchive(w io.Writer, step int, tensors []Tensor) ([]tensorInfo, error)
 	return infos, archive.Close()
 }
 
-// writeTensor writes the contents of t, and returns their checksum.
-func writeTensor(w io.Writer, t Tensor, c *copier) (sum uint32, err error) {
-	m := t.memory()
-	for off := 0; off < m.Len(); off += pieceBytes {
-		piece := hostPiece(m, off, c)
-		if m.Kind() == mem.OnDevice {
-			if err := c.read(piece, t, off); err != nil {
-				return 0, err
-			}
-		}
-
-		sum = preempt.UpdateCRC32(sum, piece)
-		if _, err := w.Write(piece); err != nil {
-			return 0, err
-		}
-	}
-	return sum, nil
-}
-
-// hostPiece returns the piece of m that starts at off or, if m is on a device, scratch memory of that size.
-func hostPiece(m mem.Memory, off int, c *copier) []byte {
-	n := min(m.Len()-off, pieceBytes)
-	if m.Kind() == mem.OnDevice {
-		return c.scratch(n)
-	}
-	return m.Slice(off, n).Bytes()
-}
-
 // readArchive loads a checkpoint of the given size into state, and returns its step. It reads directly into
-// the tensors, so they may hold anything after an error.
+// the tensors, so they may hold anything after an error. It leaves the parts of sharded tensors to readParts.
 func readArchive(r io.ReaderAt, size int64, state State) (step int, err error) {
 	index, entries, err := openArchive(r, size)
 	if err != nil {
@@ -118,7 +105,12 @@ func readArchive(r io.ReaderAt, size int64, state State) (step int, err error) {
 	var copier copier
 	defer copier.close()
 	for i, t := range tensors {
-		if err := readTensor(entries[i], t, index.Tensors[i].Checksum, &copier); err != nil {
+		if t.isPart() {
+			continue
+		}
+
+		load := func(read func([]byte) error) error { return copier.fillAll(t, read) }
+		if err := readEntry(entries[i], index.Tensors[i], load); err != nil {
 			return 0, err
 		}
 	}
@@ -129,6 +121,30 @@ func readArchive(r io.ReaderAt, size int64, state State) (step int, err error) {
 		}
 	}
 	return index.Step, nil
+}
+
+// readParts sends the sharded tensors of a checkpoint to their ranks. readArchive must have accepted the checkpoint for
+// the tensors of the courier.
+func readParts(r io.ReaderAt, size int64, parts *courier) error {
+	index, entries, err := openArchive(r, size)
+	if err != nil {
+		return err
+	}
+
+	for i, info := range index.Tensors {
+		if !parts.tensors[i].isPart() {
+			continue
+		}
+		if info.Bytes != parts.sizes[i] {
+			return incompatible(fmt.Errorf("it has tensor %v, but the parts have %d bytes", info, parts.sizes[i]))
+		}
+
+		load := func(read func([]byte) error) error { return parts.scatter(i, read) }
+		if err := readEntry(entries[i], info, load); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // openArchive returns the index of a checkpoint, and an entry of the right size for each of its tensors.
@@ -233,10 +249,16 @@ func matchingTensors(state State, infos []tensorInfo) ([]Tensor, error) {
 		return nil, err
 	}
 
-	saved := manifest{Tensors: infos}
+	saved := manifest{Tensors: slices.Clone(infos)}
 	var own manifest
-	for _, t := range tensors {
+	for i, t := range tensors {
 		own.Tensors = append(own.Tensors, infoOf(t))
+
+		// Parts can come from a tensor of any shape, so a program can shard a tensor that it used to replicate.
+		if t.isPart() && i < len(infos) {
+			saved.Tensors[i].IsPart = true
+			saved.Tensors[i].Total = countElements(infos[i].Shape)
+		}
 	}
 	if got, want, differ := firstDifference(saved, own); differ {
 		return nil, incompatible(fmt.Errorf("it has %s, but the state has %s", got, want))
@@ -244,31 +266,28 @@ func matchingTensors(state State, infos []tensorInfo) ([]Tensor, error) {
 	return tensors, nil
 }
 
-// readTensor fills t from entry, whose contents must have the checksum want.
-func readTensor(entry *zip.File, t Tensor, want uint32, c *copier) error {
+// readEntry verifies the tensor that info describes while load reads all of it. Each call of read fills its argument
+// with the next bytes.
+func readEntry(entry *zip.File, info tensorInfo, load func(read func([]byte) error) error) error {
 	r, err := entry.OpenRaw()
 	if err != nil {
 		return damaged(err)
 	}
 
 	var sum uint32
-	m := t.memory()
-	for off := 0; off < m.Len(); off += pieceBytes {
-		piece := hostPiece(m, off, c)
+	err = load(func(piece []byte) error {
 		if _, err := io.ReadFull(r, piece); err != nil {
-			return damaged(fmt.Errorf("tensor %q: %w", t.Name, err))
+			return damaged(fmt.Errorf("tensor %q: %w", info.Name, err))
 		}
 		sum = preempt.UpdateCRC32(sum, piece)
-
-		if m.Kind() == mem.OnDevice {
-			if err := c.write(t, off, piece); err != nil {
-				return err
-			}
-		}
+		return nil
+	})
+	if err != nil {
+		return err
 	}
 
-	if sum != want {
-		return damaged(fmt.Errorf("tensor %q has the checksum %08x, want %08x", t.Name, sum, want))
+	if sum != info.Checksum {
+		return damaged(fmt.Errorf("tensor %q has the checksum %08x, want %08x", info.Name, sum, info.Checksum))
 	}
 	return nil
 }

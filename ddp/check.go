@@ -11,7 +11,8 @@ import (
 )
 
 // divergenceAdvice ends the errors that wrap ErrDiverged.
-const divergenceAdvice = "look for an update that depends on local data, random numbers or the CPU model"
+const divergenceAdvice = "look for an update that depends on local data, random numbers or the CPU model; " +
+	"if each rank holds its own part of a larger tensor, declare that with Tensor.Part"
 
 // Check compares checksums of state now, whatever Config.CheckEvery is, and returns [ErrDiverged] with
 // the rank and the tensor if they differ. All ranks must call it.
@@ -56,7 +57,7 @@ func (j *Job) checksum(state State) (stateChecksum, error) {
 		return stateChecksum{}, nil
 	}
 
-	tensors, err := state.Tensors()
+	tensors, err := j.tensorsOf(state)
 	if err != nil {
 		return stateChecksum{}, err
 	}
@@ -66,7 +67,7 @@ func (j *Job) checksum(state State) (stateChecksum, error) {
 
 	j.checksums = j.checksums[:0]
 	for _, t := range tensors {
-		if t.Local {
+		if !t.isReplicated() {
 			continue
 		}
 		sum, err := copier.checksum(t)
@@ -109,7 +110,7 @@ func (j *Job) describeDivergence(ctx context.Context, tensors []Tensor) error {
 	}
 	sharing := votes[j.statuses[reference].checksum]
 
-	compared := slices.DeleteFunc(slices.Clone(tensors), func(t Tensor) bool { return t.Local })
+	compared := slices.DeleteFunc(slices.Clone(tensors), func(t Tensor) bool { return !t.isReplicated() })
 	own := j.newManifest(compared)
 	for i, sum := range j.checksums {
 		own.Tensors[i].Checksum = sum

@@ -17,17 +17,20 @@ type checkpoints struct {
 	// These describe the latest call of Checkpoint, until the following Next.
 	taken   bool
 	step    int
-	written []tensorInfo // with checksums; nil unless this rank was the writer
+	written []tensorInfo // with checksums; those of this rank's tensors that were written, or nil
 
 	warned bool // of a state that has changed after Checkpoint
 }
 
 // Resume loads state and [Job.Step] from the latest checkpoint in dir, if there is one, and makes dir the
-// directory of [Job.Checkpoint]. All ranks must call it once, before the first [Job.Next]. The number of ranks
-// may differ from that of the job that wrote the checkpoint. Each job needs a directory of its own.
+// directory of [Job.Checkpoint]. All ranks must call it once, before the first [Job.Next], and again after
+// [ErrRanksChanged]. The number of ranks may differ from that of the job that wrote the checkpoint. Each job needs a
+// directory of its own.
 //
 // Afterward, all ranks have the state and the step of the rank that has loaded the highest step, so dir need
-// not be on a shared file system. That rank logs the path and the step of its checkpoint.
+// not be on a shared file system. That rank logs the path and the step of its checkpoint. It also sends each rank its
+// parts of sharded tensors; see [Tensor.Part]. If the job has lost such parts after its first Next, and there is no
+// checkpoint, all ranks leave the job with an error.
 //
 // A rank that is [Job.Joining] loads no checkpoint. Resume instead calls Next for it, which receives the state
 // and the step from the running job, and returns any error of Next except for [ErrStopped]. The other ranks
@@ -51,20 +54,40 @@ func (j *Job) Resume(ctx context.Context, dir string, state State) error {
 	}
 
 	j.checkpoints.dir = checkpointDir(dir)
+	j.mustResume = false
 	if j.Joining() {
 		return j.resumeRunning(ctx, state)
 	}
 
+	j.declareParts(state)
+	if j.regrouping() {
+		return j.regroup(ctx)
+	}
+	return j.resumeFromFile(ctx, state)
+}
+
+// resumeFromFile implements Resume on a rank that is not joining.
+func (j *Job) resumeFromFile(ctx context.Context, state State) error {
 	// If a rank cannot load its checkpoint, all ranks first learn of that and commit, and only then leave. If that
 	// rank left at once, the others could take its departure for a crash, and train on from an older checkpoint.
-	path, failure := j.loadLatest(state)
+	loaded, own := j.loadLatest(state)
+	if loaded != nil {
+		defer loaded.Close()
+	}
+
+	var failure error
 	isSource := false
 	err := j.do(ctx, status{call: callResume}, func(g *allreduce.Group) (err error) {
-		failure, err = shareFailure(ctx, g, failure)
+		isSource = j.senior() == j.rank
+		if j.history.sharded {
+			failure, err = j.loadParts(ctx, state, loaded, own)
+			return err
+		}
+
+		failure, err = shareFailure(ctx, g, own)
 		if failure != nil || err != nil {
 			return err
 		}
-		isSource = j.senior() == j.rank
 		return j.adoptMostAdvanced(ctx, state)
 	})
 	if err != nil {
@@ -74,8 +97,17 @@ func (j *Job) Resume(ctx context.Context, dir string, state State) error {
 		return j.fail(failure)
 	}
 
-	if isSource && path != "" {
-		j.Logger().Info("resuming from a checkpoint", "checkpoint", path, "step", j.step)
+	// This needs a transaction of its own, because it changes the steps. If the attempt with loadParts were repeated
+	// afterward, it could choose a rank that has an older file.
+	if j.history.sharded {
+		err := j.do(ctx, status{call: callResume}, func(*allreduce.Group) error { return j.adoptMostAdvanced(ctx, state) })
+		if err != nil {
+			return err
+		}
+	}
+
+	if isSource && loaded != nil {
+		j.Logger().Info("resuming from a checkpoint", "checkpoint", loaded.Name(), "step", j.step)
 	}
 	return nil
 }
@@ -95,34 +127,38 @@ func (j *Job) resumeRunning(ctx context.Context, state State) error {
 // An earlyNext is the result of a call of Next that Resume has made.
 type earlyNext struct{ err error }
 
-// loadLatest reads the state and the step from the latest checkpoint that this rank can see. It returns the path of
-// that checkpoint, or "" if there is none.
-func (j *Job) loadLatest(state State) (path string, err error) {
+// A checkpointFile is an open checkpoint.
+type checkpointFile struct {
+	*os.File
+	size int64
+}
+
+// loadLatest reads the state, except for its parts, and the step from the latest checkpoint that this rank can see.
+// It returns that checkpoint, which the caller must close, or nil if there is none.
+func (j *Job) loadLatest(state State) (*checkpointFile, error) {
 	dir := j.checkpoints.dir
 	id, found, err := dir.latest()
 	if err != nil {
-		return "", fmt.Errorf("rank %d cannot look for checkpoints: %w", j.launchRank, err)
+		return nil, fmt.Errorf("rank %d cannot look for checkpoints: %w", j.launchRank, err)
 	}
 	if !found {
-		return "", j.Claim(string(dir), 0)
+		return nil, j.Claim(string(dir), 0)
 	}
 
-	if err := j.load(id, state); err != nil {
-		return "", fmt.Errorf("rank %d cannot resume from %s: %w", j.launchRank, dir.path(id), err)
+	f, err := os.Open(dir.path(id))
+	if err != nil {
+		return nil, j.describeLoad(dir.path(id), err)
 	}
-	return dir.path(id), nil
+	file := &checkpointFile{File: f}
+	return file, j.describeLoad(f.Name(), j.load(file, id, state))
 }
 
-func (j *Job) load(id checkpointID, state State) error {
-	f, err := os.Open(j.checkpoints.dir.path(id))
+func (j *Job) load(file *checkpointFile, id checkpointID, state State) error {
+	info, err := file.Stat()
 	if err != nil {
 		return err
 	}
-	defer f.Close()
-	info, err := f.Stat()
-	if err != nil {
-		return err
-	}
+	file.size = info.Size()
 
 	// Claim before reading. The checkpoint of another job may not fit the state, and the error should then name
 	// the other job as the cause.
@@ -130,12 +166,20 @@ func (j *Job) load(id checkpointID, state State) error {
 		return err
 	}
 
-	step, err := readArchive(f, info.Size(), state)
+	step, err := readArchive(file, file.size, state)
 	if err != nil {
 		return err
 	}
 	j.step = step
 	return nil
+}
+
+// describeLoad adds the rank and the path of a checkpoint to err, unless that is nil.
+func (j *Job) describeLoad(path string, err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("rank %d cannot resume from %s: %w", j.launchRank, path, err)
 }
 
 // shareFailure tells all ranks of g whether any has failed. failure is own if that is not nil, and otherwise
@@ -169,7 +213,8 @@ func (j *Job) adoptMostAdvanced(ctx context.Context, state State) error {
 
 // Checkpoint writes state and [Job.Step] to the directory of [Job.Resume]. It is a call of [Job.Save], so all
 // ranks must make it, one of them writes, and an error of the write leaves the job usable. All ranks that
-// resume get the writer's Local tensors.
+// resume get the writer's Local tensors. The parts of sharded tensors travel to the writer in small pieces, so the
+// checkpoint is one file in any case.
 //
 // A program that resumes from the checkpoint continues with [Job.Next], as a joining rank does. So call
 // Checkpoint when the state is ready for the next step: after the step's update and after advancing any
@@ -189,25 +234,38 @@ func (j *Job) adoptMostAdvanced(ctx context.Context, state State) error {
 // job with [ErrSuperseded].
 func (j *Job) Checkpoint(ctx context.Context, state State) error {
 	c := &j.checkpoints
-	if c.dir == "" {
+	switch {
+	case c.dir == "":
 		return invalidf("Checkpoint: the job has no directory; call Resume first")
-	}
-
-	if j.early != nil {
+	case state == nil:
+		return invalidf("Checkpoint: state is nil")
+	case j.early != nil:
 		return nil
 	}
 
+	var err error
 	c.written = nil
-	if err := j.Save(ctx, state, func() error { return j.writeCheckpoint(state) }); err != nil {
+	switch {
+	case !j.history.sharded:
+		err = j.Save(ctx, state, func() error { return j.writeCheckpoint(state, nil) })
+	case !j.isolated: // a sharded job has saved what it could before it became isolated; see letLeave
+		err = j.saveWith(ctx, state, j.writeSharded)
+	}
+	if err != nil {
 		return err
 	}
+
 	c.taken = true
 	c.step = j.step
 	return nil
 }
 
-func (j *Job) writeCheckpoint(state State) error {
+// writeCheckpoint runs on the writer. parts is nil unless the job has sharded tensors.
+func (j *Job) writeCheckpoint(state State, parts *courier) error {
 	c := &j.checkpoints
+	if c.dir == "" {
+		return errors.New("the job has no directory; call Resume before the first Next")
+	}
 	id := checkpointID{fence: j.Fence(), step: j.step}
 
 	// This comes first, because even Claim needs room.
@@ -223,14 +281,14 @@ func (j *Job) writeCheckpoint(state State) error {
 		return err
 	}
 
-	tensors, err := state.Tensors()
+	tensors, err := j.tensorsOf(state)
 	if err != nil {
 		return err
 	}
 
 	var written []tensorInfo
 	err = c.dir.create(id, func(f *os.File) (err error) {
-		written, err = writeArchive(f, j.step, tensors)
+		written, err = writeArchive(f, j.step, tensors, parts)
 		return err
 	})
 	if err != nil {
@@ -259,7 +317,12 @@ func (j *Job) amendCheckpoint(ctx context.Context, state State) error {
 		return nil
 	}
 
-	writeErr, err := j.writeOnSenior(ctx, state, func() error { return j.rewriteIfChanged(state) })
+	attempt := j.onSenior(func() error { return j.rewriteIfChanged(state) })
+	if j.history.sharded {
+		attempt = j.rewriteShardedIfChanged
+	}
+
+	writeErr, err := j.transactWrite(ctx, state, attempt)
 	if writeErr != nil {
 		return j.fail(writeErr)
 	}
@@ -269,7 +332,7 @@ func (j *Job) amendCheckpoint(ctx context.Context, state State) error {
 func (j *Job) rewriteIfChanged(state State) error {
 	c := &j.checkpoints
 	if c.written == nil { // the rank that wrote the checkpoint is gone, and only it had the checksums
-		return j.writeCheckpoint(state)
+		return j.writeCheckpoint(state, nil)
 	}
 
 	tensors, err := state.Tensors()
@@ -284,12 +347,17 @@ func (j *Job) rewriteIfChanged(state State) error {
 		return nil
 	}
 
-	if !c.warned {
-		c.warned = true
+	j.warnOfLateChange()
+	return j.writeCheckpoint(state, nil)
+}
+
+// warnOfLateChange logs, once, that the program has changed the state after Checkpoint.
+func (j *Job) warnOfLateChange() {
+	if !j.checkpoints.warned {
+		j.checkpoints.warned = true
 		j.Logger().Warn("the state has changed between Checkpoint and Next, so the checkpoint is written again; "+
 			"call Checkpoint after the step's last change", "step", j.step)
 	}
-	return j.writeCheckpoint(state)
 }
 
 // describeContents returns the descriptions of the tensors with their checksums. The result is not nil.

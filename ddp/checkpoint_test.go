@@ -27,7 +27,7 @@ import (
 // putCheckpoint writes a checkpoint as another job would have, and returns its path.
 func putCheckpoint(t *testing.T, dir string, id checkpointID, tensors ...Tensor) string {
 	require.NoError(t, checkpointDir(dir).create(id, func(f *os.File) error {
-		_, err := writeArchive(f, id.step, tensors)
+		_, err := writeArchive(f, id.step, tensors, nil)
 		return err
 	}))
 	return checkpointDir(dir).path(id)
@@ -408,7 +408,7 @@ func TestArchiveAllocatesNoCopy(t *testing.T) {
 
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
-	_, err = writeArchive(f, 1, state)
+	_, err = writeArchive(f, 1, state, nil)
 	require.NoError(t, err)
 	size, err := f.Seek(0, io.SeekCurrent)
 	require.NoError(t, err)
@@ -421,7 +421,7 @@ func TestArchiveAllocatesNoCopy(t *testing.T) {
 
 func archiveOf(t testing.TB, step int, tensors []Tensor) []byte {
 	var b bytes.Buffer
-	_, err := writeArchive(&b, step, tensors)
+	_, err := writeArchive(&b, step, tensors, nil)
 	require.NoError(t, err)
 	return b.Bytes()
 }

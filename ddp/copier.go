@@ -28,19 +28,11 @@ func (c *copier) scratch(n int) []byte {
 
 // checksum returns the CRC-32 of the contents of t.
 func (c *copier) checksum(t Tensor) (sum uint32, err error) {
-	m := t.memory()
-	if m.Kind() != mem.OnDevice {
-		return preempt.UpdateCRC32(0, m.Bytes()), nil
-	}
-
-	for off := 0; off < m.Len(); off += pieceBytes {
-		part := c.scratch(min(m.Len()-off, pieceBytes))
-		if err := c.read(part, t, off); err != nil {
-			return 0, err
-		}
-		sum = preempt.UpdateCRC32(sum, part)
-	}
-	return sum, nil
+	err = c.export(t, func(piece []byte) error {
+		sum = preempt.UpdateCRC32(sum, piece)
+		return nil
+	})
+	return sum, err
 }
 
 // checksums returns the checksum of each tensor.
@@ -54,11 +46,56 @@ func (c *copier) checksums(tensors []Tensor) (sums []uint32, err error) {
 	return sums, nil
 }
 
-// read fills dst with the bytes of t that start at off.
-func (c *copier) read(dst []byte, t Tensor, off int) error {
-	src := t.memory().Slice(off, len(dst))
-	if err := c.copy(mem.Bytes(dst), src, src); err != nil {
-		return fmt.Errorf("read tensor %v: %w", t, err)
+// export passes the contents of t to consume, one piece at a time.
+func (c *copier) export(t Tensor, consume func([]byte) error) error {
+	size := t.memory().Len()
+	for off := 0; off < size; off += pieceBytes {
+		piece, err := c.view(t, off, min(size-off, pieceBytes))
+		if err != nil {
+			return err
+		}
+		if err := consume(piece); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// view returns n bytes of t, from off on, in host memory. They are valid until the next call.
+func (c *copier) view(t Tensor, off, n int) ([]byte, error) {
+	src := t.memory().Slice(off, n)
+	if src.Kind() != mem.OnDevice {
+		return src.Bytes(), nil
+	}
+
+	piece := c.scratch(n)
+	if err := c.copy(mem.Bytes(piece), src, src); err != nil {
+		return nil, fmt.Errorf("read tensor %v: %w", t, err)
+	}
+	return piece, nil
+}
+
+// fill overwrites n bytes of t, from off on, with those that produce puts into its argument. It returns the new bytes
+// as view does.
+func (c *copier) fill(t Tensor, off, n int, produce func([]byte) error) ([]byte, error) {
+	if dst := t.memory().Slice(off, n); dst.Kind() != mem.OnDevice {
+		return dst.Bytes(), produce(dst.Bytes())
+	}
+
+	piece := c.scratch(n)
+	if err := produce(piece); err != nil {
+		return nil, err
+	}
+	return piece, c.write(t, off, piece)
+}
+
+// fillAll is fill for all of t, one piece at a time.
+func (c *copier) fillAll(t Tensor, produce func([]byte) error) error {
+	size := t.memory().Len()
+	for off := 0; off < size; off += pieceBytes {
+		if _, err := c.fill(t, off, min(size-off, pieceBytes), produce); err != nil {
+			return err
+		}
 	}
 	return nil
 }

@@ -321,3 +321,28 @@ func TestCheckpointOfDeviceTensor(t *testing.T) {
 		})
 	}
 }
+
+// Every other rank keeps its part on a device.
+func TestPartsOnDevices(t *testing.T) {
+	whole := ramp[float32](pieceBytes, 1)
+	dir := testenv.TempDir(t)
+	putCheckpoint(t, dir, checkpointID{fence: 1}, NewTensor("m", whole))
+
+	for launch, ranks := range []int{2, 3, 1} {
+		newCluster(t, Config{}).run(ranks, func(ctx context.Context, j *Job) {
+			first, end := j.Shard(len(whole))
+			own := make([]float32, end-first)
+			tensor := NewTensor("m", own)
+			if (j.Rank()+launch)%2 == 0 {
+				g := newGPU[float32](t, j)
+				tensor = NewDeviceTensor[float32]("m", g.upload(own))
+				own = g.view(tensor.DeviceData)
+			}
+
+			state := Tensors{tensor.Part(first, len(whole))}
+			require.NoError(t, j.Resume(ctx, dir, state))
+			assert.True(t, slices.Equal(whole[first:end], own))
+			require.NoError(t, j.Checkpoint(ctx, state))
+		})
+	}
+}

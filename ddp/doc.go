@@ -33,6 +33,8 @@
 //   - SIGTERM makes the rank that gets it leave at the next step. SIGUSR1, sent to any rank, stops all ranks at
 //     the same step.
 //
+// If each rank holds only a part of a tensor, as with a sharded optimizer, declare that with [Tensor.Part].
+//
 // On a GPU, use [NewDeviceTensor] and [NewDeviceReducer] instead.
 //
 // Bucketing follows Li et al., "PyTorch Distributed" (VLDB 2020). See docs/guides/training-runtimes.md for a guide.

@@ -27,8 +27,17 @@ var (
 	// ErrRepeat means that a step has not taken effect, because it lacks the samples of a rank that has failed.
 	// All ranks get it, and should compute the step again. See [Reducer.Wait].
 	ErrRepeat = errors.New("the step must be repeated, because it lacks the samples of a failed rank")
-	// ErrDiverged means that a tensor of the [State] is no longer the same on all ranks.
+	// ErrDiverged means that a tensor of the [State] is no longer the same on all ranks. If each rank holds
+	// another part of a larger tensor on purpose, declare that with [Tensor.Part].
 	ErrDiverged = errors.New("replicas diverged")
+	// ErrRanksChanged means that a rank has failed, left or joined in a job with sharded tensors; see [Tensor.Part].
+	// All ranks get it, from any call that takes a context and from [Reducer.Wait]. They first wait for replacements
+	// as in [Job.Next], if there are fewer than MinSize.
+	//
+	// The state is void, but the job remains usable, as it was after [Join]. To continue, divide the tensors by the new
+	// [Job.Rank] and [Job.Size], and call [Job.Resume] again. That returns to the latest checkpoint. Before a rank joins
+	// or leaves on request, Next writes a checkpoint, so only a failure makes the job repeat steps.
+	ErrRanksChanged = errors.New("the ranks of a job with sharded state have changed")
 	// ErrSuperseded means that another job has written to the directory of this job's checkpoints. All ranks have
 	// left the job, and "ringo run" does not restart them. It wraps [allreduce.ErrEvicted].
 	ErrSuperseded = fmt.Errorf("%w: another job uses the checkpoint directory", allreduce.ErrEvicted)
@@ -67,7 +76,8 @@ type Config struct {
 //
 // All ranks must make the calls that take a context, and the steps of their reducers, in the same order. These
 // calls recover from the failure of other ranks. If a call cannot recover, or its context is done, this rank
-// leaves the job, and later calls return the same error.
+// leaves the job, and later calls return the same error. A job with sharded tensors recovers with the help of the
+// program; see [ErrRanksChanged].
 //
 // The ranks may turn out to differ: they make different calls, or have different reducers, samplers or models.
 // Seniority then decides who fails. The most senior rank is the one that has had the job's state the longest:
@@ -135,10 +145,14 @@ type Job struct {
 	joinedAt      int64
 	history       history
 	state         State    // of the latest Next
-	checksums     []uint32 // by tensor that is not Local
+	checksums     []uint32 // by replicated tensor
 	views         viewWatch
 	checkpoints   checkpoints
 	early         *earlyNext // the result of a Next that Resume has made, until the program calls Next
+
+	// These are for a job with sharded tensors; see regroup.go.
+	departed   []int // the launch ranks whose parts the job has lost since it last regrouped
+	mustResume bool  // the program has got ErrRanksChanged, and has not called Resume since
 
 	stop, leave, save request
 	preempted         atomic.Bool      // by the scheduler
@@ -305,7 +319,8 @@ func (j *Job) Step() int {
 // a batch again if the step does not advance. FollowsStep is for adapters that handle [ErrRepeat] for the program.
 func (j *Job) FollowsStep() bool { return j.stepRead.Load() && j.sampled }
 
-// EndStep adds one to [Job.Step], for adapters that run their steps with [Job.Exchange].
+// EndStep adds one to [Job.Step], for programs and adapters that run their steps with [Job.Do] or [Job.Exchange]
+// instead of a [Reducer].
 func (j *Job) EndStep() {
 	j.step++
 	j.usedShards = 0

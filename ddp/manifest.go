@@ -26,13 +26,30 @@ type tensorInfo struct {
 	Bytes      int
 	Local      bool
 	Checksum   uint32 // only if the contents are being compared
+
+	// These describe a part. A checkpoint has only whole tensors.
+	IsPart bool `json:"-"`
+	Total  int  `json:"-"`
 }
 
 func infoOf(t Tensor) tensorInfo {
-	return tensorInfo{Name: t.Name, Type: t.Type, Shape: t.Shape, Bytes: t.memory().Len(), Local: t.Local}
+	return tensorInfo{
+		Name:   t.Name,
+		Type:   t.Type,
+		Shape:  t.Shape,
+		Bytes:  t.memory().Len(),
+		Local:  t.Local,
+		IsPart: t.isPart(),
+		Total:  t.Total,
+	}
 }
 
+// String describes what must be the same on all ranks, which excludes the size of a part.
 func (t tensorInfo) String() string {
+	if t.IsPart {
+		return fmt.Sprintf("%q %s (sharded, %d elements in total)", t.Name, t.Type, t.Total)
+	}
+
 	local := ""
 	if t.Local {
 		local = ", local"

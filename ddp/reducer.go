@@ -150,7 +150,11 @@ func (r *reducer) init(ctx context.Context, caller string, sizes []int) error {
 		r.job.unallocated = append(r.job.unallocated, r)
 		return nil
 	}
-	if err := r.allocateArrays(ctx); err != nil {
+	err := r.allocateArrays(ctx)
+	if err == nil && r.job.regrouping() {
+		err = r.job.regroup(ctx)
+	}
+	if err != nil {
 		return errors.Join(err, r.Close())
 	}
 	return nil

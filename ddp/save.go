@@ -29,13 +29,28 @@ import (
 // [Job.Joining] gets [allreduce.ErrInvalid], and stays in the job. A spare first waits as it would in Next, and
 // may get [ErrFinished] instead.
 func (j *Job) Save(ctx context.Context, state State, write func() error) error {
-	switch {
-	case state == nil || write == nil:
+	if state == nil || write == nil {
 		return invalidf("Save: state or write is nil")
+	}
+	if j.isolated {
+		return j.saveAlone(write)
+	}
+	return j.saveWith(ctx, state, j.onSenior(write))
+}
+
+// A writeAttempt is the part of a transaction in which the ranks write something. Unless the attempt fails with err,
+// writeErr is the result of the write, which all ranks share.
+type writeAttempt func(context.Context, State) (writeErr, err error)
+
+// saveWith implements Save and Checkpoint for a job that can communicate.
+func (j *Job) saveWith(ctx context.Context, state State, attempt writeAttempt) error {
+	if err := j.requireResume("Save"); err != nil {
+		return err
+	}
+
+	switch {
 	case j.early != nil && j.err == nil: // Resume has made this rank's Next, and the other ranks are already past their Save
 		return nil
-	case j.isolated:
-		return j.saveAlone(write)
 	case j.err == nil && j.Joining(): // a rank that has left gets j.err from doChecked
 		if err := j.standBy(ctx); err != nil {
 			return err
@@ -43,7 +58,7 @@ func (j *Job) Save(ctx context.Context, state State, write func() error) error {
 		return invalidf("Save: this rank has joined a running job and has no state yet; call Next first")
 	}
 
-	writeErr, err := j.writeOnSenior(ctx, state, write)
+	writeErr, err := j.transactWrite(ctx, state, attempt)
 	if err != nil {
 		return err
 	}
@@ -64,36 +79,43 @@ func (j *Job) Save(ctx context.Context, state State, write func() error) error {
 	return writeErr
 }
 
-// writeOnSenior runs the transaction of Save. Unless that fails with err, writeErr is the result of write.
-func (j *Job) writeOnSenior(ctx context.Context, state State, write func() error) (writeErr, err error) {
+// transactWrite runs the transaction of Save. Its results are those of the attempt that commits.
+func (j *Job) transactWrite(ctx context.Context, state State, attempt writeAttempt) (writeErr, err error) {
+	compared := state
 	if !j.Started() {
-		state = nil // the ranks' states may still differ
+		compared = nil // the ranks' states may still differ
 	}
 
-	// The callback runs again after a rank has failed. The writer stays the most senior rank for as long as
-	// it survives, so it writes only once, and then only repeats its result.
-	wrote := false
-	err = j.doChecked(ctx, callSave, state, func(g *allreduce.Group) error {
-		writer := j.senior()
-		if j.rank == writer && !wrote {
-			writeErr = j.write(write)
-			wrote = true
-		}
-
-		var encoded []byte
-		if wrote {
-			encoded = encodeError(writeErr)
-		}
-		encoded, err := allreduce.BroadcastBytes(ctx, g, encoded, writer)
-		if !wrote {
-			writeErr = decodeError(encoded)
-		}
+	err = j.doChecked(ctx, callSave, compared, func(*allreduce.Group) (err error) {
+		writeErr, err = attempt(ctx, state)
 		return err
 	})
 	if err != nil {
 		return nil, err
 	}
 	return writeErr, nil
+}
+
+// onSenior returns a writeAttempt that calls write on the most senior rank.
+func (j *Job) onSenior(write func() error) writeAttempt {
+	// The attempt is repeated after a rank has failed. The writer stays the most senior rank for as long as
+	// it survives, so it writes only once, and then only repeats its result.
+	var wrote bool
+	var result error
+
+	return func(ctx context.Context, _ State) (writeErr, err error) {
+		writer := j.senior()
+		if j.rank == writer && !wrote {
+			result = j.write(write)
+			wrote = true
+		}
+
+		encoded, err := allreduce.BroadcastBytes(ctx, j.group, encodeError(result), writer)
+		if wrote {
+			return result, err
+		}
+		return decodeError(encoded), err
+	}
 }
 
 // saveAlone implements Save for a job that can no longer communicate.

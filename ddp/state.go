@@ -18,8 +18,11 @@ type Tensor struct {
 	// DeviceData replaces Data for an array on a GPU; see [NewDeviceTensor].
 	DeviceData mem.Memory
 	// Local exempts the tensor from the divergence check. It is still copied at the start, to joining
-	// ranks and into checkpoints. All ranks must mark the same tensors.
+	// ranks and into checkpoints, so a rank may get the values of another. If each rank must keep its own
+	// values, use [Tensor.Part] instead. All ranks must mark the same tensors.
 	Local bool
+	// Offset and Total are set by [Tensor.Part], and count elements. Both are 0 for a whole tensor.
+	Offset, Total int
 }
 
 // NewTensor returns a view of data. The default shape is [len(data)].
@@ -99,7 +102,8 @@ type Tensors []Tensor
 func (t Tensors) Tensors() ([]Tensor, error) { return t, nil }
 
 // Sync copies state from the most senior rank to all others, as the first [Job.Next] does. Use it for
-// variables or models that appear later. It does not change the step. All ranks must call it.
+// variables or models that appear later. It changes neither the step nor the parts of sharded tensors. All
+// ranks must call it.
 func (j *Job) Sync(ctx context.Context, state State) error {
 	if state == nil {
 		return invalidf("Sync: state is nil")

@@ -20,7 +20,7 @@ import (
 //
 // A joining rank receives the state directly into its tensors. Any other rank receives only the tensors in
 // which it differs. It needs extra memory for them, because it overwrites its own only after all have arrived,
-// in case the source fails.
+// in case the source fails. Parts of sharded tensors are never copied; see [ErrRanksChanged].
 //
 // The others wait up to Config.Group.JoinTimeout for a joining rank to receive the state, and then continue
 // without it.
@@ -39,6 +39,9 @@ func (j *Job) Next(ctx context.Context, state State) error {
 	if state == nil {
 		return invalidf("Next: state is nil")
 	}
+	if err := j.requireResume("Next"); err != nil {
+		return err
+	}
 	if early := j.early; early != nil {
 		j.early = nil
 		j.state = state
@@ -49,14 +52,18 @@ func (j *Job) Next(ctx context.Context, state State) error {
 	}
 
 	j.state = state
-	j.inNext = true
-	j.stopHeartbeats()
+	j.declareParts(state)
+
+	before := j.commits
 	stop, err := j.agreeOnStep(ctx)
-	j.inNext = false
+	if err == nil && j.history.sharded && j.history.changedIn > before {
+		return j.regroup(ctx)
+	}
 	j.startedAt = j.step
 	j.usedShards = 0
 
-	if err == nil && j.entering {
+	if err == nil {
+		j.history.begun = true
 		err = j.completeEntry(ctx)
 	}
 	if err == nil {
@@ -90,6 +97,10 @@ type stepStart struct {
 
 // agreeOnStep runs the transaction of Next. stop wraps ErrStopped if the job stops instead of taking a step.
 func (j *Job) agreeOnStep(ctx context.Context) (stop, err error) {
+	j.inNext = true
+	defer func() { j.inNext = false }()
+	j.stopHeartbeats()
+
 	if err := j.standBy(ctx); err != nil {
 		return nil, err
 	}
@@ -118,8 +129,12 @@ func (j *Job) agreeOnStep(ctx context.Context) (stop, err error) {
 	return stop, err
 }
 
-// completeEntry does what a joining rank has put off until it has the state.
+// completeEntry does what a joining rank has put off until it has the state. It does nothing on other ranks.
 func (j *Job) completeEntry(ctx context.Context) error {
+	if !j.entering {
+		return nil
+	}
+
 	j.setEntering(j.whole, false)
 	j.leaveOnSIGTERM()
 
@@ -143,6 +158,7 @@ func (j *Job) startStep(ctx context.Context, start *stepStart) (stop, err error)
 		}
 
 		someLackState := j.anyRank(func(s status) bool { return s.origin != replicated })
+		someJoin := j.anyRank(func(s status) bool { return s.origin == late })
 		someStop := j.anyRank(func(s status) bool { return s.stop })
 		someLeave := j.anyRank(func(s status) bool { return s.leave })
 		someStay := j.anyRank(func(s status) bool { return !s.leave })
@@ -155,16 +171,18 @@ func (j *Job) startStep(ctx context.Context, start *stepStart) (stop, err error)
 
 		// All ranks see the same statuses, so they take matching branches.
 		switch {
+		case someLackState && j.history.sharded && (someJoin || j.regrouping()):
+			err = j.enlist(ctx)
 		case someLackState:
 			err = j.replicate(ctx)
 		case someStop || !someStay || (someLeave && tooFew):
 			return ErrStopped, nil
 		case j.afterClose != nil && j.history.closeSeenIn > 0:
 			return nil, j.afterClose
-		case j.own[0].leave:
-			return nil, ErrLeft
 		case someLeave:
-			err = j.continueAfterLeave(ctx)
+			if stop, err = j.letLeave(ctx); stop != nil {
+				return stop, nil
+			}
 		case tooFew && someWaitedOut:
 			return j.giveUpWaiting()
 		case tooFew:
@@ -263,6 +281,12 @@ func (j *Job) replicate(ctx context.Context) error {
 
 	// This rank now has the source's state, so take its step too, even if the transfer has returned an error.
 	// After the recovery, this rank may be the source for others.
+	j.enter(source)
+	return err
+}
+
+// enter makes this rank one of those that have the job's state, at the step of source.
+func (j *Job) enter(source status) {
 	if j.Joining() {
 		j.history.admissions++ // the others learn it in the next exchange
 		j.joinedAt = j.history.admissions
@@ -270,7 +294,6 @@ func (j *Job) replicate(ctx context.Context) error {
 	j.step = int(source.step)
 	j.startedAt = j.step
 	j.origin = replicated
-	return err
 }
 
 // checkIsDue reports whether this Next has to compare the ranks' states. It does if the step is a multiple of
@@ -278,10 +301,29 @@ func (j *Job) replicate(ctx context.Context) error {
 // more than one between two calls of Next.
 func (j *Job) checkIsDue() bool {
 	n := j.cfg.CheckEvery
-	if j.origin != replicated || n <= 0 {
+	if j.origin != replicated || n <= 0 || j.regrouping() { // the ranks regroup from the middle of a step
 		return false
 	}
 	return j.step%n == 0 || j.step/n > j.startedAt/n
+}
+
+// letLeave returns ErrLeft on the ranks that want to leave, and continues without them on the others. If the job
+// cannot save their parts of sharded tensors, it stops instead, while the program can still save them.
+func (j *Job) letLeave(ctx context.Context) (stop, err error) {
+	if j.history.sharded {
+		writeErr, err := j.saveBeforeChange(ctx)
+		if err != nil {
+			return nil, err
+		}
+		if writeErr != nil {
+			return fmt.Errorf("%w, because a rank is leaving and its parts cannot be saved: %s", ErrStopped, writeErr.Error()), nil
+		}
+	}
+
+	if j.own[0].leave {
+		return nil, ErrLeft
+	}
+	return nil, j.continueAfterLeave(ctx)
 }
 
 // continueAfterLeave forms a group of the ranks that stay. That is impossible if the store is gone, as when it

@@ -1,6 +1,7 @@
 package ddp_test
 
 import (
+	"context"
 	"os"
 	"path/filepath"
 	"slices"
@@ -9,6 +10,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
 	"github.com/ringo-ccl/ringo/ddp"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
@@ -66,4 +69,24 @@ func TestStoredCheckpointVersion1(t *testing.T) {
 			assert.True(t, slices.Equal(want[i].Data, got[i].Data), want[i].Name)
 		}
 	}
+}
+
+// A program can shard a tensor that it has replicated until now.
+func TestStoredCheckpointOpensAsParts(t *testing.T) {
+	data, err := os.ReadFile("testdata/checkpoint-v1.zip")
+	require.NoError(t, err)
+	dir := testenv.TempDir(t)
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "checkpoint-1-42.zip"), data, 0o600))
+
+	allreducetest.NewCluster(t).Run(2, func(ctx context.Context, group allreduce.Config) error {
+		job, err := ddp.Join(ctx, ddp.Config{Group: group, NoSignals: true})
+		require.NoError(t, err)
+
+		row := make([]float32, 3)
+		state := storedTensors()
+		state[0] = ddp.NewTensor("weights", row).Part(3*job.Rank(), 6)
+		require.NoError(t, job.Resume(ctx, dir, state))
+		assert.Equal(t, [][]float32{{1, -2, 0.5}, {4, 5, 6e-7}}[job.Rank()], row)
+		return job.Close()
+	})
 }

@@ -49,18 +49,24 @@ type status struct {
 // 0 means never.
 type history struct {
 	admissions      int64
+	changedIn       int64 // the latest transaction in which the job lost a rank with the state, or had to regroup
 	closeSeenIn     int64 // the latest transaction in which a rank was seen to close; see Job.FailAfterClose
 	leaveSeenIn     int64 // the latest Next in which a rank left
 	saveRequestedIn int64 // the latest Next that saw a request to save
 	savedIn         int64 // the latest Save
+	sharded         bool  // the state has parts; see Tensor.Part
+	begun           bool  // a call of Next has started a step
 }
 
 func (h *history) merge(other history) {
 	h.admissions = max(h.admissions, other.admissions)
+	h.changedIn = max(h.changedIn, other.changedIn)
 	h.closeSeenIn = max(h.closeSeenIn, other.closeSeenIn)
 	h.leaveSeenIn = max(h.leaveSeenIn, other.leaveSeenIn)
 	h.saveRequestedIn = max(h.saveRequestedIn, other.saveRequestedIn)
 	h.savedIn = max(h.savedIn, other.savedIn)
+	h.sharded = h.sharded || other.sharded
+	h.begun = h.begun || other.begun
 }
 
 // A call identifies the method that a rank is in, so that ranks that are out of step get a clear error.
@@ -128,6 +134,9 @@ func (j *Job) transact(ctx context.Context, attempt func() error) error {
 		}
 		if err := j.recover(ctx, err); err != nil {
 			return err
+		}
+		if j.regrouping() && !j.inNext { // in Next, this very transaction regroups
+			return j.regroup(ctx)
 		}
 		if j.Joining() { // the commits of the others are not those of this call
 			before = j.commits

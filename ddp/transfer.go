@@ -54,7 +54,7 @@ func (j *Job) transfer(ctx context.Context, state State, wanted bool) (copied bo
 	receives := wanted && !isSource
 	startsEmpty := t.restorer != nil && j.Joining()
 	if isSource || (receives && !startsEmpty) {
-		if t.own, err = state.Tensors(); err != nil {
+		if t.own, err = j.tensorsOf(state); err != nil {
 			return false, err
 		}
 	}
@@ -140,7 +140,8 @@ func (t *transfer) prepare(own, source manifest) error {
 	}
 
 	for i, info := range source.Tensors {
-		t.needed[i] = j.Joining() || info.Checksum != own.Tensors[i].Checksum
+		differs := j.Joining() || info.Checksum != own.Tensors[i].Checksum
+		t.needed[i] = differs && !t.own[i].isPart()
 	}
 	if j.Joining() {
 		return nil
@@ -267,22 +268,10 @@ func (t *transfer) relay(ctx context.Context, tensor Tensor, from, to int) error
 
 // obtain returns n bytes of a tensor in host memory. Except on the source, it first receives them.
 func (t *transfer) obtain(ctx context.Context, tensor Tensor, off, n, from int) ([]byte, error) {
-	if m := tensor.memory(); m.Kind() != mem.OnDevice {
-		piece := m.Slice(off, n).Bytes()
-		if from == noRank {
-			return piece, nil
-		}
-		return piece, allreduce.Recv(ctx, t.job.group, piece, from)
-	}
-
-	piece := t.copier.scratch(n)
 	if from == noRank {
-		return piece, t.copier.read(piece, tensor, off)
+		return t.copier.view(tensor, off, n)
 	}
-	if err := allreduce.Recv(ctx, t.job.group, piece, from); err != nil {
-		return nil, err
-	}
-	return piece, t.copier.write(tensor, off, piece)
+	return t.copier.fill(tensor, off, n, func(piece []byte) error { return allreduce.Recv(ctx, t.job.group, piece, from) })
 }
 
 // adopt makes the received tensors the state. If that fails midway, this rank has a partial state, which it

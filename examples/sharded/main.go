@@ -1,90 +1,140 @@
-// Command sharded fits a linear model with a sharded optimizer, as in stage 1 of ZeRO (Rajbhandari et
-// al., 2020). Each rank keeps the momentum of only its block of the weights: ReduceScatter gives it the
-// gradient of that block, and AllGather distributes the updated blocks.
+// Command sharded fits a linear model with a sharded Adam optimizer, as in stage 1 of ZeRO (Rajbhandari et al.,
+// 2020). Each rank keeps the moments of only its part of the weights. ReduceScatterV gives it the gradient of that
+// part, and AllGatherV distributes the updated parts.
 //
-//	go build ./examples/sharded && ringo run -np 4 ./sharded
+// With -kill, the last rank kills itself in the given step. The others return to the latest checkpoint, and divide
+// the moments among themselves. They divide them once more if the launcher's replacement arrives in time.
+//
+//	go build ./examples/sharded && ringo run -np 4 --restarts 1 ./sharded -kill 130
 package main
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"flag"
 	"fmt"
-	"log"
-	"math"
+	"os"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/ddp"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-const (
-	features = 6
-	samples  = 60
-	steps    = 200
+// checkpointPeriod is the number of steps between checkpoints.
+const checkpointPeriod = 50
 
-	learningRate  = 0.1
-	momentumDecay = 0.8
-)
+// options holds the settings of a run.
+type options struct {
+	dir      string
+	steps    int
+	killStep int
+}
 
 func main() {
-	ctx := context.Background()
-	g, err := allreduce.Join(ctx, allreduce.Config{})
+	var o options
+	flag.StringVar(&o.dir, "dir", "checkpoints", "the `directory` for checkpoints")
+	flag.IntVar(&o.steps, "steps", 300, "the `number` of steps")
+	flag.IntVar(&o.killStep, "kill", -1, "the `step` in which the last rank kills itself")
+	flag.Parse()
+
+	ddp.Exit(run(context.Background(), o))
+}
+
+func run(ctx context.Context, o options) (err error) {
+	job, err := ddp.Join(ctx, ddp.Config{})
 	if err != nil {
-		log.Fatal(err)
+		return err
+	}
+	defer func() { err = cmp.Or(err, job.Close()) }()
+
+	if job.Joining() || job.Rank() != job.Size()-1 {
+		o.killStep = -1
+	}
+	weights, err := fit(ctx, job, o)
+	if err != nil {
+		return err
 	}
 
-	weights, err := train(ctx, g)
-	if err != nil {
-		log.Fatal(err)
+	if job.IsLeader() {
+		fmt.Printf("weights: %.3f\n", weights)
 	}
-	fmt.Printf("weights: %.3f\n", weights)
+	return nil
+}
 
-	if err := g.Close(); err != nil {
-		log.Fatal(err)
+// fit returns the fitted weights, which are the same on all ranks.
+func fit(ctx context.Context, job *ddp.Job, o options) ([]float64, error) {
+	for {
+		weights, err := train(ctx, job, o)
+		if !errors.Is(err, ddp.ErrRanksChanged) {
+			return weights, err
+		}
 	}
 }
 
-// train returns the fitted weights, which are the same on all ranks.
-func train(ctx context.Context, g *allreduce.Group) ([]float64, error) {
-	// The collectives need equal blocks, so the arrays are padded.
-	blockLen := (features + g.Size() - 1) / g.Size()
-	weights := make([]float64, blockLen*g.Size())
-	gradient := make([]float64, blockLen*g.Size())
+// train divides the optimizer among the current ranks, and trains from the latest checkpoint until they change.
+func train(ctx context.Context, job *ddp.Job, o options) ([]float64, error) {
+	m := newModel(job.Rank(), job.Size())
+	state := &ddp.Tensors{
+		ddp.NewTensor("weights", m.weights),
+		ddp.NewTensor("mean", m.adam.mean).Part(m.offset, len(m.weights)),
+		ddp.NewTensor("variance", m.adam.variance).Part(m.offset, len(m.weights)),
+	}
+	if err := job.Resume(ctx, o.dir, state); err != nil {
+		return nil, err
+	}
 
-	// This rank's part of the optimizer. block is a view of weights, so AllGather runs in place.
-	block := weights[blockLen*g.Rank():][:blockLen]
-	blockGradient := make([]float64, blockLen)
-	momentum := make([]float64, blockLen)
-
-	for range steps {
-		clear(gradient)
-		for sample := g.Rank(); sample < samples; sample += g.Size() {
-			addGradient(gradient, weights, sample)
+	for job.Step() < o.steps {
+		if job.Step()%checkpointPeriod == 0 {
+			if err := job.Checkpoint(ctx, state); err != nil {
+				return nil, err
+			}
 		}
-
-		if err := allreduce.ReduceScatter(ctx, g, blockGradient, gradient, reduce.Sum); err != nil {
+		if err := job.Next(ctx, state); errors.Is(err, ddp.ErrStopped) {
+			return nil, cmp.Or(job.Checkpoint(ctx, state), err)
+		} else if err != nil {
 			return nil, err
 		}
-		for i := range block {
-			momentum[i] = momentumDecay*momentum[i] + blockGradient[i]/samples
-			block[i] -= learningRate * momentum[i]
-		}
 
-		if err := allreduce.AllGather(ctx, g, weights, block); err != nil {
+		if job.Step() == o.killStep {
+			return nil, killSelf()
+		}
+		if err := step(ctx, job, m); err != nil {
 			return nil, err
 		}
 	}
-	return weights[:features], nil
+	return m.weights, job.Checkpoint(ctx, state)
 }
 
-// addGradient adds the gradient of one sample's squared error. The true weights are 1, 2, 3 and so on.
-func addGradient(gradient, weights []float64, sample int) {
-	var x [features]float64
-	residual := 0.0
-	for i := range x {
-		x[i] = math.Cos(float64(sample * i))
-		residual += (weights[i] - float64(i+1)) * x[i]
+// step updates the model with the gradient of all samples.
+func step(ctx context.Context, job *ddp.Job, m *model) error {
+	m.computeGradient(job.Shard(samples))
+
+	// Do may repeat a callback, so the update stays outside.
+	err := job.Do(ctx, func(g *allreduce.Group) error {
+		return allreduce.ReduceScatterV(ctx, g, m.ownGradient, m.gradient, m.counts, reduce.Sum)
+	})
+	if err != nil {
+		return err
 	}
 
-	for i := range x {
-		gradient[i] += 2 * residual * x[i]
+	m.adam.update(m.ownWeights, m.ownGradient, job.Step())
+	err = job.Do(ctx, func(g *allreduce.Group) error {
+		return allreduce.AllGatherV(ctx, g, m.weights, m.ownWeights, m.counts)
+	})
+	if err != nil {
+		return err
 	}
+
+	job.EndStep()
+	return nil
+}
+
+// killSelf ends the process without any cleanup.
+func killSelf() error {
+	self, err := os.FindProcess(os.Getpid())
+	if err != nil {
+		return err
+	}
+	return self.Kill()
 }

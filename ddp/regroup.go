@@ -1,0 +1,150 @@
+package ddp
+
+// A job with sharded tensors cannot simply go on with other ranks: a lost rank takes its parts with it, and a new
+// rank has none. The job regroups instead. Its ranks abandon their calls, settle who takes part from now on, and
+// return ErrRanksChanged. Each of them is then as it was after Join, and its program calls Resume again.
+//
+// To settle the ranks, they run the transaction of Next, which admits joining ranks and waits until there are
+// MinSize ranks. The program therefore does not have to divide its tensors among fewer ranks than they fit on.
+//
+// For example, rank 2 of three dies in transaction 8, a call of Do. Ranks 0 and 1 recover, and set
+// history.changedIn to 8. Instead of repeating the call, they make transaction 8 one of Next. A replacement that
+// arrives during that transaction takes part in it from its Resume, and all three return ErrRanksChanged.
+//
+// If a rank joins or leaves on request, all parts still exist. The job then first writes a checkpoint, so that it
+// repeats no step.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/control/ranklist"
+)
+
+// markChange records that the ranks with the state have changed during the current transaction.
+func (j *Job) markChange() { j.history.changedIn = max(j.history.changedIn, j.commits+1) }
+
+// regrouping reports whether the parts are void, and the ranks have yet to settle who gets the new ones.
+func (j *Job) regrouping() bool { return j.history.sharded && j.history.changedIn > j.commits }
+
+// noteLosses records the ranks with the state that g, the successor of the whole group, lacks.
+//
+// It runs before the ranks convene, so that their greetings carry the change. A rank that has committed one more
+// transaction than the others thus makes them all regroup in the transaction after that one.
+func (j *Job) noteLosses(g *allreduce.Group) {
+	remains := map[string]bool{}
+	for _, m := range g.Members() {
+		remains[m.ID] = true
+	}
+
+	for _, m := range j.whole.Members() {
+		if !remains[m.ID] && !slices.Contains(j.joiners.ranks, m.Rank) {
+			j.markChange()
+			j.departed = append(j.departed, m.LaunchRank)
+		}
+	}
+}
+
+// regroup settles the ranks, unless the latest transaction has done so, and prepares the job for another Resume. It
+// returns ErrRanksChanged if that succeeds.
+func (j *Job) regroup(ctx context.Context) error {
+	event := "a rank has joined"
+	if j.entering {
+		event = "this rank has joined"
+	}
+
+	if err := j.settleRanks(ctx); err != nil {
+		return err
+	}
+	if len(j.departed) > 0 {
+		slices.Sort(j.departed)
+		event = "the job has lost the parts of " + ranklist.Phrase(slices.Compact(j.departed))
+	}
+	changed := fmt.Errorf("ddp: step %d: %w: %s; divide the tensors among the current ranks, and call Resume to return to "+
+		"the latest checkpoint", j.step, ErrRanksChanged, event)
+
+	j.startOver()
+	return changed
+}
+
+// settleRanks runs the transaction of Next until one has ended without a later change of the ranks.
+func (j *Job) settleRanks(ctx context.Context) error {
+	j.takeSamplers() // the ranks come from different places in the program
+
+	for {
+		if err := j.completeEntry(ctx); err != nil || !j.regrouping() {
+			return err
+		}
+
+		// A request to stop ends the wait for replacements. It remains pending for the Next that follows Resume, since
+		// the program has no state to save until then.
+		if _, err := j.agreeOnStep(ctx); err != nil {
+			return err
+		}
+	}
+}
+
+// startOver forgets the state and the step. The ranks keep their seniority.
+func (j *Job) startOver() {
+	j.origin = initial
+	j.mustResume = true
+	j.departed = nil
+	j.state = nil
+	j.views = viewWatch{}
+	j.checkpoints = checkpoints{}
+
+	j.step = 0
+	j.startedAt = 0
+	j.usedShards = 0
+	j.divideSamples()
+}
+
+// requireResume returns an error if the program has ignored ErrRanksChanged, and is about to use its void state.
+func (j *Job) requireResume(method string) error {
+	if j.mustResume {
+		return invalidf("%s: the ranks have changed, so the sharded state is void; call Resume after ErrRanksChanged", method)
+	}
+	return nil
+}
+
+// saveBeforeChange writes a checkpoint in Next, before a rank joins or leaves, unless the parts are already void.
+// Its results are those of a writeAttempt.
+func (j *Job) saveBeforeChange(ctx context.Context) (writeErr, err error) {
+	if j.regrouping() {
+		return nil, nil
+	}
+
+	writeErr, err = j.writeSharded(ctx, j.state)
+	if err != nil {
+		return nil, j.markAdmission(err)
+	}
+	if errors.Is(writeErr, ErrSuperseded) {
+		return nil, writeErr
+	}
+	return writeErr, nil
+}
+
+// enlist takes the place of replicate in a job that regroups or is about to. It copies nothing, because all ranks
+// will call Resume. If the job cannot write the checkpoint that this requires, only the joining ranks fail.
+func (j *Job) enlist(ctx context.Context) error {
+	writeErr, err := j.saveBeforeChange(ctx)
+	if err != nil {
+		return err
+	}
+
+	if writeErr != nil {
+		var refusal error
+		if j.Joining() {
+			refusal = fmt.Errorf("%w: rank %d cannot join, because a job with sharded state must first write a checkpoint: %s",
+				allreduce.ErrMismatch, j.launchRank, writeErr.Error())
+		}
+		return j.shareDifferences(ctx, refusal)
+	}
+
+	j.markChange()
+	j.enter(j.statuses[j.senior()])
+	return nil
+}
