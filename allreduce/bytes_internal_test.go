@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
+	"slices"
 	"sync"
 	"testing"
 
@@ -35,6 +36,31 @@ func TestImpossibleLengths(t *testing.T) {
 			_, err := BroadcastBytes(t.Context(), g, nil, 1)
 			return err
 		})
+	})
+}
+
+// TestOversizedValues has rank 1 announce a value that a correct rank would refuse to send.
+func TestOversizedValues(t *testing.T) {
+	own := []announcement{{Type: valueTypeOf[byte]().id, Length: MaxValueSize + 1}}
+	all := make([]announcement, 2)
+
+	checkAnnouncement(t, wire.AllGatherValue, AllGatherRequest(all, own), func(g *Group) error {
+		_, err := AllGatherValue[byte](t.Context(), g, 1)
+		return err
+	})
+	checkAnnouncement(t, wire.GatherValue, AllGatherRequest(all, own), func(g *Group) error {
+		_, err := GatherValue[byte](t.Context(), g, 1, 0)
+		return err
+	})
+	checkAnnouncement(t, wire.Exchange, AllToAllRequest(all, slices.Repeat(own, 2)), func(g *Group) error {
+		_, err := Exchange(t.Context(), g, make([][]byte, 2))
+		return err
+	})
+
+	own[0].Root = 1
+	checkAnnouncement(t, wire.BroadcastValue, AllGatherRequest(all, own), func(g *Group) error {
+		_, err := BroadcastValue[byte](t.Context(), g, 1, 1)
+		return err
 	})
 }
 

@@ -287,7 +287,7 @@ func AllToAllRequest[T any](dst, src []T) (r Request) {
 // AllToAllV is [AllToAll] with blocks of different lengths (MPI_Alltoallv). This rank sends
 // sendCounts[r] elements to rank r and receives recvCounts[r] elements from it; blocks are
 // contiguous. If a sender and a receiver disagree, the receiver returns [ErrMismatch]. To obtain
-// recvCounts, call AllToAll on sendCounts.
+// recvCounts, call AllToAll on sendCounts. [Exchange] does both, and allocates the result.
 //
 // If ctx ends during the call, the group is aborted on all ranks. Do not pass the context of a client's
 // request; see [AllReduce].

@@ -19,6 +19,7 @@ import (
 	"math/rand/v2"
 	"reflect"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -73,7 +74,8 @@ var (
 
 // program returns a rank body that runs every operation, in random order and on random types.
 func (gen *generator) program() rankFunc {
-	steps := []step{gen.broadcastBytes(), gen.allGatherBytes()}
+	steps := []step{gen.broadcastBytes(), gen.allGatherBytes(), gen.goValues()}
+	steps = append(steps, exchangeStep(gen, gen.Uint32), exchangeStep(gen, gen.randomWord))
 
 	types := gen.reducibleTypes()
 	for _, name := range slices.Repeat(reductions, 2) {
@@ -144,6 +146,51 @@ func (gen *generator) allGatherBytes() step {
 		return nil
 	}
 }
+
+// goValues returns a step that runs each call for Go values.
+func (gen *generator) goValues() step {
+	root := gen.IntN(gen.ranks)
+	values := generate(gen.ranks, func() string { return strings.Repeat(gen.randomWord(), pick(gen.Rand, 0, 1, 100, 20_000)) })
+
+	return func(ctx context.Context, g *allreduce.Group, _ *rand.Rand) error {
+		own := values[g.Rank()]
+		broadcast, broadcastErr := allreduce.BroadcastValue(ctx, g, own, root)
+		all, allErr := allreduce.AllGatherValue(ctx, g, own)
+		gathered, gatherErr := allreduce.GatherValue(ctx, g, own, root)
+		if err := errors.Join(broadcastErr, allErr, gatherErr); err != nil {
+			return err
+		}
+
+		var wantGathered []string
+		if g.Rank() == root {
+			wantGathered = values
+		}
+		if broadcast != values[root] || !slices.Equal(all, values) || !slices.Equal(gathered, wantGathered) {
+			return fmt.Errorf("collectives on values with root %d: wrong result", root)
+		}
+
+		if g.Rank() != root {
+			return allreduce.SendValue(ctx, g, own, root, allreduce.MaxTag)
+		}
+		return checkSentValues(ctx, g, values)
+	}
+}
+
+// checkSentValues receives a value from each other rank, and compares it with want, which is indexed by rank.
+func checkSentValues(ctx context.Context, g *allreduce.Group, want []string) error {
+	for range g.Size() - 1 {
+		got, status, err := allreduce.RecvValue[string](ctx, g, allreduce.AnySource, allreduce.MaxTag)
+		if err != nil {
+			return err
+		}
+		if got != want[status.Source] {
+			return fmt.Errorf("RecvValue from rank %d: wrong result", status.Source)
+		}
+	}
+	return nil
+}
+
+func (gen *generator) randomWord() string { return strconv.Itoa(gen.IntN(100_000)) }
 
 func (gen *generator) randomByte() byte { return byte(gen.Uint32()) }
 

@@ -47,6 +47,14 @@
 // and so do operators created with [reduce.Func], for elements of up to 16 KiB. Other types result in
 // [ErrInvalid]. All hosts must have the same byte order.
 //
+// # Go values and unknown lengths
+//
+// [BroadcastValue], [GatherValue], [AllGatherValue], [SendValue] and [RecvValue] copy any value that
+// [encoding/gob] can encode, such as a struct with strings, slices and maps. [Exchange] sends each rank a slice
+// whose length only the sender knows, and needs gob only if the elements contain pointers. These calls allocate
+// their results, and have no constructor for a [Request]. If one rank cannot encode its value, the ranks that wait
+// for it get the error too, and the group remains usable.
+//
 // # Buffers
 //
 // Any slice works as a buffer; memory from [Alloc] is faster. The caller must not modify src or access

@@ -279,6 +279,15 @@ func retentionCalls() map[string]retentionCall {
 			}
 			return err
 		},
+		"exchange": func(ctx context.Context, b *borrower) error {
+			parts := make([][]byte, b.g.Size())
+			parts[0] = b.buffer(1)
+			results, err := allreduce.Exchange(ctx, b.g, parts)
+			if err == nil && b.g.Rank() == 0 {
+				b.track(results[0])
+			}
+			return err
+		},
 		"allgatherbytes": func(ctx context.Context, b *borrower) error {
 			values, err := allreduce.AllGatherBytes(ctx, b.g, b.buffer(1))
 			if err == nil {

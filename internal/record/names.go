@@ -14,6 +14,10 @@ var callerNames = [...]string{
 	wire.Grow:           observe.Grow,
 	wire.NewMesh:        observe.NewMesh,
 	wire.AllGatherBytes: observe.AllGatherBytes,
+	wire.BroadcastValue: "broadcastvalue",
+	wire.GatherValue:    "gathervalue",
+	wire.AllGatherValue: "allgathervalue",
+	wire.Exchange:       "exchange",
 }
 
 // CallerName returns the name of an API call, such as Split, that is implemented with collectives.

@@ -33,6 +33,10 @@ const (
 	Grow
 	NewMesh
 	AllGatherBytes
+	BroadcastValue
+	GatherValue
+	AllGatherValue
+	Exchange
 )
 
 // Fingerprint describes the arguments of a collective call. It is the first message of every
