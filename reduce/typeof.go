@@ -145,6 +145,10 @@ func inspect(t reflect.Type) *typeInfo {
 	return info.(*typeInfo)
 }
 
+// pointerAdvice ends the error for a type with pointers.
+const pointerAdvice = "use only numbers, bools, arrays and structs, or copy such values with allreduce.BroadcastValue, " +
+	"GatherValue, AllGatherValue, SendValue and RecvValue, or Exchange"
+
 // opaqueType validates t and encodes its size and layout.
 func opaqueType(t reflect.Type) (Type, error) {
 	if t.Size() == 0 || t.Size() > maxOpaqueSize {
@@ -153,7 +157,7 @@ func opaqueType(t reflect.Type) (Type, error) {
 
 	hash := fnv.New32a()
 	if err := writeLayout(hash, t, ""); err != nil {
-		return 0, fmt.Errorf("reduce: invalid element type %v: %w; use only numbers, bools, arrays and structs", t, err)
+		return 0, fmt.Errorf("reduce: invalid element type %v: %w; %s", t, err, pointerAdvice)
 	}
 	return Type(t.Size())<<opaqueSizeShift | Type(hash.Sum32()), nil
 }

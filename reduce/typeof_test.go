@@ -96,6 +96,7 @@ func TestCheckType(t *testing.T) {
 	checkInvalid[*int](t, "*int contains pointers")
 	checkInvalid[[2]string](t, ": string contains pointers")
 	checkInvalid[any](t, "contains pointers")
+	checkInvalid[[]int](t, "allreduce.BroadcastValue, GatherValue, AllGatherValue, SendValue and RecvValue, or Exchange")
 	checkInvalid[map[int]int](t, "contains pointers")
 	checkInvalid[chan int](t, "contains pointers")
 	checkInvalid[func()](t, "contains pointers")
