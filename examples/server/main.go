@@ -1,14 +1,17 @@
-// Server is a tensor-parallel HTTP server: rank 0 takes the requests, and all ranks compute each
-// answer together. docs/guides/serving.md explains it.
+// Server is a tensor-parallel HTTP server that loses no request when a worker fails. Rank 0 takes the
+// requests, and all ranks advance them together, as one batch. If a step fails, the surviving ranks call
+// Recover and repeat it. docs/guides/serving.md explains the design.
 //
 //	go build ./examples/server
 //	ringo run -np 3 --restarts 10 ./server
 //	curl 'localhost:8080/generate?seed=7&steps=5'
 //
-// This file forms the groups, http.go has the handlers, and model.go the computation.
+// This file keeps the group alive, batch.go tracks the requests, http.go has the handlers, and model.go
+// the computation.
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -24,11 +27,6 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 )
 
-// numLanes is the number of requests that are served at the same time.
-const numLanes = 4
-
-var errStuck = errors.New("this rank is stuck in a request, and must be restarted")
-
 func main() {
 	address := flag.String("listen", "localhost:8080", "the `address` on which rank 0 serves HTTP")
 	timeout := flag.Duration("timeout", 10*time.Second, "the longest `time` for one step, and for finishing the requests after SIGTERM")
@@ -38,17 +36,10 @@ func main() {
 		timeout: *timeout,
 		listen:  func() (net.Listener, error) { return net.Listen("tcp", *address) },
 	}
-
 	ctx, _ := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 
-	// A replacement may need a long time to load its part of the model, so Join has no time limit.
-	// It still logs which ranks are missing.
-	if err := s.run(ctx, allreduce.Config{JoinTimeout: -1}); err != nil {
-		log.Fatal(err)
-	}
-
-	// A rank that is told to stop must not exit with 0, or the launcher would not replace it.
-	log.Fatal(context.Cause(ctx))
+	// Even a rank that is told to stop must not exit with 0, or the launcher would not replace it.
+	log.Fatalf("stopped serving: %v", s.run(ctx, allreduce.Config{}))
 }
 
 // A server is one rank. It outlives its groups.
@@ -56,97 +47,100 @@ type server struct {
 	timeout time.Duration
 	listen  func() (net.Listener, error)
 
-	web     *http.Server            // nil except on rank 0
-	current atomic.Pointer[session] // nil until the ranks have joined
+	group atomic.Pointer[allreduce.Group] // the handlers read it, but call no collectives
+	web   *http.Server                    // nil on a worker
+	batch batch                           // empty on a worker
 }
 
-// A session holds the groups of one Join. A lane is a subgroup of all ranks that serves one request
-// at a time.
-type session struct {
-	groups []*allreduce.Group    // the result of Join, and the lanes
-	free   chan *allreduce.Group // the lanes that are not in use
-
-	ctx context.Context // canceled with the first failure of any group
-	end context.CancelCauseFunc
-}
-
-// run serves until ctx is done, and joins again after each failure.
+// run joins the group and serves. It returns the reason for stopping, which is the cause of ctx unless
+// this rank cannot continue.
 func (s *server) run(ctx context.Context, cfg allreduce.Config) error {
-	for ctx.Err() == nil {
-		world, err := allreduce.Join(ctx, cfg)
-		if err == nil {
-			err = s.serve(ctx, world)
-		}
-		if err != nil && ctx.Err() == nil {
-			return err
-		}
+	cfg.OpTimeout = s.timeout // lets Recover exclude a rank that is stuck
+	g, err := allreduce.Join(ctx, cfg)
+	if err != nil {
+		return err
 	}
+	s.use(g)
+	defer s.leave()
 
-	if s.web != nil {
-		return s.web.Close()
-	}
-	return nil
-}
-
-// serve serves requests until a group fails, or until ctx is done and the running requests have finished.
-// It then closes world, and returns an error if this process cannot continue.
-func (s *server) serve(ctx context.Context, world *allreduce.Group) error {
-	if world.Rank() == 0 && s.web == nil {
+	if g.Rank() == 0 && hasFrontend(g) {
 		if err := s.startHTTP(); err != nil {
-			_ = world.Close() // err is more informative
 			return err
 		}
+		defer s.web.Close()
 	}
 
-	session := &session{free: make(chan *allreduce.Group, numLanes)}
-	session.ctx, session.end = context.WithCancelCause(context.WithoutCancel(ctx))
-	session.add(world)
-	for range numLanes {
-		lane, err := world.Split(ctx, 0, world.Rank())
+	// The ranks go on after ctx has ended, until the running requests have finished.
+	serving, stop := context.WithCancelCause(context.WithoutCancel(ctx))
+	defer stop(nil)
+	context.AfterFunc(ctx, func() {
+		s.drain(serving)
+		stop(context.Cause(ctx))
+	})
+
+	// A worker that is told to stop leaves as soon as rank 0 has left.
+	for serving.Err() == nil && (ctx.Err() == nil || hasFrontend(g)) {
+		next, err := s.step(serving, g)
+		if err != nil && serving.Err() == nil {
+			log.Printf("recovering from: %v", err)
+			next, err = g.Recover(serving, err)
+		}
 		if err != nil {
-			session.end(err)
-			break
+			return cmp.Or(context.Cause(serving), err)
 		}
-		session.add(lane)
 
-		if world.Rank() == 0 {
-			session.free <- lane
-			continue
+		if next != g {
+			s.use(next)
+			_ = g.Close() // next has replaced it
+			g = next
 		}
-		go func() {
-			session.end(s.work(context.WithoutCancel(ctx), lane))
-			session.free <- lane
-		}()
 	}
-
-	s.current.Store(session)
-	if session.ctx.Err() == nil {
-		log.Printf("process %d is ready", os.Getpid())
-	}
-
-	select {
-	case <-session.ctx.Done():
-	case <-ctx.Done():
-		s.drain(session)
-		session.end(context.Cause(ctx))
-	}
-	log.Printf("stopped serving: %v", context.Cause(session.ctx))
-	return session.close(s.timeout)
+	return context.Cause(ctx)
 }
 
-// drain lets the running requests finish, for at most s.timeout. The launcher signals all ranks at once, and
-// only rank 0 tracks the requests, so a worker continues until that rank ends the session.
-func (s *server) drain(session *session) {
-	log.Print("finishing the running requests")
-	ctx, cancel := context.WithTimeout(session.ctx, s.timeout)
-	defer cancel()
-
-	if s.web != nil {
-		_ = s.web.Shutdown(ctx) // it fails only if ctx is done
-		return
+// step advances each request of the batch by one token, and returns the group for the next step.
+func (s *server) step(ctx context.Context, g *allreduce.Group) (*allreduce.Group, error) {
+	var states []vector
+	if g.Rank() == 0 {
+		states = s.batch.next()
 	}
-	<-ctx.Done()
+	states, err := allreduce.BroadcastValue(ctx, g, states, 0)
+	if err != nil {
+		return nil, err
+	}
+
+	// The requests change only after a success, so the next step repeats one that has failed.
+	states, err = forward(ctx, g, states)
+	if err != nil {
+		return nil, err
+	}
+	s.batch.advance(states)
+
+	// Without the store no replacement can join, but the group still works.
+	next, err := g.Grow(ctx)
+	if errors.Is(err, allreduce.ErrStoreLost) {
+		return g, nil
+	}
+	return next, err
 }
+
+// use makes g the current group.
+func (s *server) use(g *allreduce.Group) {
+	s.group.Store(g)
+	log.Printf("process %d is rank %d of %d", os.Getpid(), g.Rank(), g.Size())
+}
+
+// leave closes the current group. It aborts the group first, because a replacement would be told that the
+// job has finished if all ranks left in good order.
+func (s *server) leave() {
+	g := s.group.Load()
+	g.Abort(errors.New("this rank stops serving"))
+	_ = g.Close() // it only repeats the abort
+}
+
+// hasFrontend reports whether g includes the process that holds the port. That process has launch rank 0,
+// which makes it rank 0 of every group that includes it.
+func hasFrontend(g *allreduce.Group) bool { return g.Members()[0].LaunchRank == 0 }
 
 // startHTTP serves HTTP in the background.
 func (s *server) startHTTP() error {
@@ -160,6 +154,8 @@ func (s *server) startHTTP() error {
 	mux.HandleFunc("GET /generate", s.handleGenerate)
 	mux.HandleFunc("GET /healthz", s.handleHealth)
 	s.web = &http.Server{Handler: mux, ReadHeaderTimeout: 10 * time.Second}
+	s.batch.arrivals = make(chan *request, maxBatch)
+
 	go func() {
 		if err := s.web.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
 			log.Fatal(err)
@@ -168,45 +164,16 @@ func (s *server) startHTTP() error {
 	return nil
 }
 
-// work is the loop of a worker in one lane. It returns when the lane fails.
-func (s *server) work(ctx context.Context, lane *allreduce.Group) error {
-	for {
-		var next [1]request
-		if err := allreduce.Broadcast(allreduce.Idle(ctx), lane, next[:], 0); err != nil {
-			return err
-		}
-		if _, err := s.generate(ctx, lane, next[0]); err != nil {
-			return err
-		}
-	}
-}
+// drain lets the running requests finish, for at most s.timeout. The launcher signals all ranks at once, and
+// only rank 0 tracks the requests, so a worker continues until that rank has left.
+func (s *server) drain(ctx context.Context) {
+	log.Print("finishing the running requests")
+	ctx, cancel := context.WithTimeout(ctx, s.timeout)
+	defer cancel()
 
-// add makes a failure of g end the session, even if no request is running.
-func (s *session) add(g *allreduce.Group) {
-	s.groups = append(s.groups, g)
-	go func() {
-		<-g.Done()
-		s.end(g.Err())
-	}()
-}
-
-// close closes the groups of a session that has ended. It returns errStuck if a lane is still in use
-// after timeout.
-func (s *session) close(timeout time.Duration) error {
-	// If all ranks left in good order, a restarted one would be told that the job has finished.
-	s.groups[0].Abort(context.Cause(s.ctx))
-	for _, g := range s.groups {
-		_ = g.Close() // it only repeats the failure
+	if s.web != nil {
+		_ = s.web.Shutdown(ctx) // it fails only if ctx is done
+		return
 	}
-
-	// Close has interrupted all collectives, so only a computation can still hold a lane.
-	expired := time.After(timeout)
-	for range s.groups[1:] {
-		select {
-		case <-s.free:
-		case <-expired:
-			return errStuck
-		}
-	}
-	return nil
+	<-ctx.Done()
 }

@@ -24,8 +24,17 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
+// numClients is the number of requests that the tests send at the same time.
+const numClients = 8
+
+// A query holds the parameters of a request.
+type query struct {
+	Seed  int64
+	Steps int
+}
+
 // wantTokens computes an answer on one rank.
-func wantTokens(req request) (tokens []int64) {
+func wantTokens(req query) (tokens []int64) {
 	state := initialState(req.Seed)
 	for range req.Steps {
 		next := make([]int64, dimension)
@@ -47,7 +56,7 @@ type client struct {
 
 func newClient(t *testing.T, address string) *client {
 	c := &client{address: address}
-	c.Transport = &http.Transport{MaxIdleConnsPerHost: 2 * numLanes}
+	c.Transport = &http.Transport{MaxIdleConnsPerHost: numClients}
 	t.Cleanup(c.CloseIdleConnections)
 	return c
 }
@@ -72,7 +81,7 @@ func (c *client) get(ctx context.Context, path string) ([]byte, error) {
 }
 
 // check sends req, and returns an error unless the answer is correct.
-func (c *client) check(ctx context.Context, req request) error {
+func (c *client) check(ctx context.Context, req query) error {
 	body, err := c.get(ctx, fmt.Sprintf("/generate?seed=%d&steps=%d", req.Seed, req.Steps))
 	if err != nil {
 		return err
@@ -96,12 +105,51 @@ func await(t *testing.T, what string, done func() bool) {
 	}
 }
 
-func (c *client) awaitHealthy(t *testing.T) {
+// awaitRanks waits until the server is healthy and has n ranks.
+func (c *client) awaitRanks(t *testing.T, n int) {
 	t.Helper()
-	await(t, "a healthy server", func() bool {
-		_, err := c.get(t.Context(), "/healthz")
-		return err == nil
+	want := fmt.Sprintf("serving with %d ranks\n", n)
+	await(t, want, func() bool {
+		body, _ := c.get(t.Context(), "/healthz")
+		return string(body) == want
 	})
+}
+
+// startInProcess starts a server whose ranks are goroutines, and returns a client and rank 0.
+func startInProcess(t *testing.T) (*client, *server) {
+	const ranks = 3
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	t.Cleanup(func() { listener.Close() })
+	client := newClient(t, listener.Addr().String())
+
+	cluster := allreducetest.NewCluster(t, allreducetest.Timeout(testenv.HangTimeout))
+	t.Cleanup(cluster.Wait) // the end of t.Context stops the ranks
+	var servers [ranks]server
+	for rank := range servers {
+		s := &servers[rank]
+		s.timeout = testenv.HangTimeout
+		s.listen = func() (net.Listener, error) { return listener, nil }
+		cluster.Start(rank, ranks, func(_ context.Context, cfg allreduce.Config) error {
+			assert.ErrorIs(t, s.run(t.Context(), cfg), context.Canceled)
+			return nil
+		})
+	}
+
+	client.awaitRanks(t, ranks)
+	return client, &servers[0]
+}
+
+// TestFullBatch sends more requests at once than the batch and its queue can hold.
+func TestFullBatch(t *testing.T) {
+	client, _ := startInProcess(t)
+
+	var senders sync.WaitGroup
+	for i := range int64(3 * maxBatch) {
+		senders.Go(func() { assert.NoError(t, client.check(t.Context(), query{Seed: i, Steps: 20})) })
+	}
+	senders.Wait()
+	client.CloseIdleConnections()
 }
 
 // usage describes the resources of this process.
@@ -130,7 +178,7 @@ func (c *canceler) install(t *testing.T) {
 	t.Cleanup(func() { multiply = original })
 
 	marker := initialState(canceledSeed)
-	multiply = func(product, state []int64, rank, ranks int) {
+	multiply = func(product, state vector, rank, ranks int) {
 		if rank == 1 {
 			c.steps.Add(1)
 		}
@@ -148,20 +196,20 @@ func (c *canceler) send(t *testing.T, client *client) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	c.started.Store(&cancel)
-	assert.ErrorIs(t, client.check(ctx, request{Seed: canceledSeed, Steps: maxSteps}), context.Canceled)
+	assert.ErrorIs(t, client.check(ctx, query{Seed: canceledSeed, Steps: maxSteps}), context.Canceled)
 }
 
-// sendRequests sends n requests, more at a time than there are lanes, and cancels every tenth.
+// sendRequests sends n requests, several at a time, and cancels every tenth.
 func sendRequests(t *testing.T, client *client, canceler *canceler, n int64) {
 	var sent atomic.Int64
 	var senders sync.WaitGroup
-	for range 2 * numLanes {
+	for range numClients {
 		senders.Go(func() {
 			for i := sent.Add(1); i <= n && !t.Failed(); i = sent.Add(1) {
 				if i%10 == 0 {
 					canceler.send(t, client)
 				} else {
-					assert.NoError(t, client.check(t.Context(), request{Seed: i % canceledSeed, Steps: 1 + int(i%3)}))
+					assert.NoError(t, client.check(t.Context(), query{Seed: i % canceledSeed, Steps: 1 + int(i%3)}))
 				}
 			}
 		})
@@ -171,7 +219,7 @@ func sendRequests(t *testing.T, client *client, canceler *canceler, n int64) {
 }
 
 func TestManyRequests(t *testing.T) {
-	const ranks, warmUp = 3, 500
+	const warmUp = 500
 	requests := int64(10_000)
 	if testing.Short() {
 		requests = 200
@@ -180,30 +228,13 @@ func TestManyRequests(t *testing.T) {
 	canceler := new(canceler)
 	canceler.install(t)
 
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	defer listener.Close()
-	client := newClient(t, listener.Addr().String())
-
-	cluster := allreducetest.NewCluster(t, allreducetest.Timeout(testenv.HangTimeout))
-	serving, stop := context.WithCancel(t.Context())
-	defer cluster.Wait()
-	defer stop()
-	var servers [ranks]server
-	for rank := range servers {
-		s := &servers[rank]
-		s.timeout = testenv.HangTimeout
-		s.listen = func() (net.Listener, error) { return listener, nil }
-		cluster.Start(rank, ranks, func(_ context.Context, cfg allreduce.Config) error { return s.run(serving, cfg) })
-	}
-
-	client.awaitHealthy(t)
-	session := servers[0].current.Load()
+	client, frontend := startInProcess(t)
+	group := frontend.group.Load()
 	sendRequests(t, client, canceler, min(warmUp, requests))
 	before := measure()
 	sendRequests(t, client, canceler, requests)
 
-	require.NoError(t, context.Cause(session.ctx), "a canceled request must not abort a group")
+	require.NoError(t, group.Err(), "a canceled request must not abort the group")
 	assert.Less(t, canceler.steps.Load(), requests/10*maxSteps/2, "canceled requests must stop early")
 
 	// The server closes the connections of its clients in the background. The slack is for short-lived tasks.

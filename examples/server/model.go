@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"slices"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -14,62 +15,39 @@ const (
 	vocabulary = 251
 )
 
-// A request has a fixed size and no pointers, so Broadcast can send it.
-type request struct {
-	Seed  int64
-	Steps int
-}
+// A vector has dimension elements.
+type vector []int64
 
-// generate runs req on one rank of lane, and returns the tokens. If ctx is done on any rank, all ranks
-// stop after the same step, and the lane remains usable.
-func (s *server) generate(ctx context.Context, lane *allreduce.Group, req request) ([]int64, error) {
-	state := initialState(req.Seed)
-	sums := make([]int64, dimension+1)
-	product, stop := sums[:dimension], &sums[dimension]
-
-	var tokens []int64
-	for range req.Steps {
-		multiply(product, state, lane.Rank(), lane.Size())
-		if ctx.Err() != nil {
-			*stop = 1
-		}
-
-		callCtx, cancel := s.callContext(ctx)
-		err := allreduce.AllReduce(callCtx, lane, sums, reduce.Sum)
-		cancel()
-		if err != nil {
-			return nil, err
-		}
-		if *stop > 0 {
-			break
-		}
-
-		for i := range state {
-			state[i] = product[i] % vocabulary
-		}
-		tokens = append(tokens, state[0])
+// forward returns the states that follow the given ones. It divides the matrix among the current ranks of g,
+// so it works with any number of them.
+func forward(ctx context.Context, g *allreduce.Group, states []vector) ([]vector, error) {
+	sums := make(vector, len(states)*dimension)
+	next := slices.Collect(slices.Chunk(sums, dimension))
+	for i, state := range states {
+		multiply(next[i], state, g.Rank(), g.Size())
 	}
-	return tokens, nil
+
+	if err := allreduce.AllReduce(ctx, g, sums, reduce.Sum); err != nil {
+		return nil, err
+	}
+
+	for i := range sums {
+		sums[i] %= vocabulary
+	}
+	return next, nil
 }
 
-// callContext returns the context for one collective. It ignores the cancellation of ctx, which would
-// abort the lane on all ranks.
-func (s *server) callContext(ctx context.Context) (context.Context, context.CancelFunc) {
-	return context.WithTimeout(context.WithoutCancel(ctx), s.timeout)
-}
-
-func initialState(seed int64) []int64 {
-	state := make([]int64, dimension)
+func initialState(seed int64) vector {
+	state := make(vector, dimension)
 	for i := range state {
 		state[i] = (seed + int64(i)) % vocabulary
 	}
 	return state
 }
 
-// multiply stores in product the part of matrix × state that comes from the columns of one rank. It is
+// multiply adds to product the part of matrix × state that comes from the columns of one rank. It is
 // a variable so that a test can make it hang.
-var multiply = func(product, state []int64, rank, ranks int) {
-	clear(product)
+var multiply = func(product, state vector, rank, ranks int) {
 	for column := rank; column < dimension; column += ranks {
 		for row := range product {
 			product[row] += weight(row, column) * state[column]

@@ -2,12 +2,14 @@ package main
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"os/exec"
 	"os/signal"
 	"path/filepath"
 	"regexp"
 	"strconv"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -47,7 +49,7 @@ func hangAfterSignal() {
 	}()
 
 	original := multiply
-	multiply = func(product, state []int64, rank, ranks int) {
+	multiply = func(product, state vector, rank, ranks int) {
 		if stuck.Load() {
 			fmt.Println("hangs")
 			<-released
@@ -60,6 +62,7 @@ func hangAfterSignal() {
 type job struct {
 	t        *testing.T
 	launcher *os.Process
+	client   *client
 	log      string // the path of its output
 }
 
@@ -74,7 +77,7 @@ func startJob(t *testing.T, timeout time.Duration) *job {
 	require.NoError(t, err)
 	defer output.Close()
 
-	cmd := exec.Command(ringo, "run", "-np", "3", "--restarts", "10", "--grace", timeout.String(),
+	cmd := exec.Command(ringo, "run", "-np", "3", "--restarts", "100", "--grace", timeout.String(),
 		self, "-listen", "127.0.0.1:0", "-timeout", timeout.String())
 	cmd.Env = append(os.Environ(), rankVariable+"=1", "HOME="+dir)
 	cmd.Stdout = output
@@ -87,6 +90,8 @@ func startJob(t *testing.T, timeout time.Duration) *job {
 		_ = cmd.Wait() // its status reports the signal
 		t.Logf("output:\n%s", j.output())
 	})
+
+	j.connect(1)
 	return j
 }
 
@@ -104,58 +109,144 @@ func (j *job) find(pattern string, n int) string {
 	return matches()[n-1][1]
 }
 
-// pid waits until rank has joined for the nth time, and returns its process ID.
-func (j *job) pid(rank, n int) int {
+// connect waits until the nth process with launch rank 0 serves with all ranks.
+func (j *job) connect(n int) {
 	j.t.Helper()
-	pid, err := strconv.Atoi(j.find(fmt.Sprintf(`\[rank %d\].* process (\d+) is ready`, rank), n))
+	j.client = newClient(j.t, j.find(`listening on (\S+)\n`, n))
+	j.client.awaitRanks(j.t, 3)
+}
+
+// pid returns the ID of the latest process with a launch rank that has joined, and waits if there is none.
+func (j *job) pid(rank int) int {
+	j.t.Helper()
+	pattern := fmt.Sprintf(`\[rank %d\].* process (\d+) is rank`, rank)
+	j.find(pattern, 1)
+
+	matches := regexp.MustCompile(pattern).FindAllStringSubmatch(j.output(), -1)
+	pid, err := strconv.Atoi(matches[len(matches)-1][1])
 	require.NoError(j.t, err)
 	return pid
 }
 
-func TestRestarts(t *testing.T) {
+// kill sends a signal to the process of a launch rank, and returns its ID.
+func (j *job) kill(rank int, sig syscall.Signal) int {
+	j.t.Helper()
+	pid := j.pid(rank)
+	require.NoError(j.t, syscall.Kill(pid, sig))
+	return pid
+}
+
+// awaitReplacement waits until a process other than old has joined with a launch rank.
+func (j *job) awaitReplacement(rank, old int) {
+	j.t.Helper()
+	await(j.t, fmt.Sprint("a replacement for rank ", rank), func() bool { return j.pid(rank) != old })
+}
+
+// TestKilledWorkers kills workers after random numbers of answers, while other requests are in flight. It sometimes
+// kills both, so that the second may die during the recovery from the first.
+func TestKilledWorkers(t *testing.T) {
+	testenv.Long(t)
+	rnd := testenv.Rand(t)
+	j := startJob(t, testenv.HangTimeout)
+	frontend := j.pid(0)
+
+	var answers atomic.Int64
+	var isOver atomic.Bool
+	var senders sync.WaitGroup
+	defer senders.Wait()
+	defer isOver.Store(true)
+	for range numClients {
+		own := rand.New(rand.NewPCG(rnd.Uint64(), 0))
+		senders.Go(func() {
+			for !isOver.Load() {
+				assert.NoError(t, j.client.check(t.Context(), query{Seed: own.Int64N(1000), Steps: 1 + own.IntN(100)}))
+				answers.Add(1)
+			}
+		})
+	}
+	awaitAnswers := func(n int64) {
+		target := answers.Load() + n
+		await(t, "answers", func() bool { return answers.Load() >= target })
+	}
+
+	kills := 0
+	for range 10 {
+		awaitAnswers(rnd.Int64N(50))
+		victims := map[int]int{} // process IDs by launch rank
+		for _, i := range rnd.Perm(2)[:1+rnd.IntN(2)] {
+			victims[1+i] = j.kill(1+i, syscall.SIGKILL)
+			kills++
+			awaitAnswers(rnd.Int64N(3))
+		}
+
+		for rank, old := range victims {
+			j.awaitReplacement(rank, old)
+		}
+	}
+
+	j.client.awaitRanks(t, 3)
+	awaitAnswers(numClients)
+	assert.Equal(t, frontend, j.pid(0))
+	t.Logf("%d answers and %d kills", answers.Load(), kills)
+}
+
+func TestReplacementsWhileIdle(t *testing.T) {
+	testenv.Long(t)
+	j := startJob(t, testenv.HangTimeout)
+
+	old := j.kill(1, syscall.SIGKILL)
+	j.awaitReplacement(1, old)
+	j.client.awaitRanks(t, 3)
+	require.NoError(t, j.client.check(t.Context(), query{Seed: 7, Steps: 5}))
+
+	// The workers outlive the rank that holds the port, and admit its replacement.
+	worker := j.pid(2)
+	j.kill(0, syscall.SIGKILL)
+	j.connect(2)
+	require.NoError(t, j.client.check(t.Context(), query{Seed: 7, Steps: 5}))
+	assert.Equal(t, worker, j.pid(2))
+}
+
+func TestStuckWorker(t *testing.T) {
 	testenv.Long(t)
 	j := startJob(t, 4*time.Second)
-	client := newClient(t, j.find(`listening on (\S+)\n`, 1))
-	req := request{Seed: 7, Steps: 5}
-	client.awaitHealthy(t)
-	require.NoError(t, client.check(t.Context(), req))
+	healthy := j.pid(1)
 
-	// A worker is killed while the server is idle.
-	require.NoError(t, syscall.Kill(j.pid(1, 1), syscall.SIGKILL))
-	assert.NotEqual(t, j.pid(1, 1), j.pid(1, 2))
-	assert.Equal(t, j.pid(0, 1), j.pid(0, 2))
-	require.NoError(t, client.check(t.Context(), req))
-
-	// Another one hangs in a request, and exits by itself.
-	require.NoError(t, syscall.Kill(j.pid(2, 2), syscall.SIGUSR1))
+	stuck := j.kill(2, syscall.SIGUSR1)
 	j.find(`(will hang)`, 1)
-	err := client.check(t.Context(), req)
-	require.ErrorContains(t, err, "503 Service Unavailable: rank 2 (")
-	require.ErrorContains(t, err, "timed out")
-	assert.NotEqual(t, j.pid(2, 2), j.pid(2, 3))
-	assert.Equal(t, j.pid(1, 2), j.pid(1, 3))
-	assert.Equal(t, j.pid(0, 1), j.pid(0, 3))
-	client.awaitHealthy(t)
-	require.NoError(t, client.check(t.Context(), req))
+	require.NoError(t, j.client.check(t.Context(), query{Seed: 7, Steps: 5}))
+	j.find(`(recovering from: rank 2 .*timed out)`, 1)
+
+	j.awaitReplacement(2, stuck)
+	j.client.awaitRanks(t, 3)
+	require.NoError(t, j.client.check(t.Context(), query{Seed: 7, Steps: 5}))
+	assert.Equal(t, healthy, j.pid(1))
+}
+
+// A worker that alone is told to stop leaves after the timeout, and is replaced.
+func TestSignalToOneWorker(t *testing.T) {
+	testenv.Long(t)
+	j := startJob(t, 4*time.Second)
+
+	old := j.kill(1, syscall.SIGTERM)
+	j.awaitReplacement(1, old)
+	require.NoError(t, j.client.check(t.Context(), query{Seed: 7, Steps: 5}))
 }
 
 func TestSignalLetsRequestsFinish(t *testing.T) {
 	testenv.Long(t)
 	j := startJob(t, testenv.HangTimeout)
-	client := newClient(t, j.find(`listening on (\S+)\n`, 1))
-	client.awaitHealthy(t)
 
 	// Hold a request on a worker until all ranks have the signal.
-	worker := j.pid(2, 1)
-	require.NoError(t, syscall.Kill(worker, syscall.SIGUSR1))
+	j.kill(2, syscall.SIGUSR1)
 	j.find(`(will hang)`, 1)
 	result := make(chan error, 1)
-	go func() { result <- client.check(t.Context(), request{Seed: 7, Steps: 5}) }()
+	go func() { result <- j.client.check(t.Context(), query{Seed: 7, Steps: 5}) }()
 	j.find(`(hangs)`, 1)
 
 	require.NoError(t, j.launcher.Signal(syscall.SIGTERM))
 	j.find(`(finishing the running requests)`, 3)
-	require.NoError(t, syscall.Kill(worker, syscall.SIGUSR2))
+	j.kill(2, syscall.SIGUSR2)
 
 	assert.NoError(t, <-result)
 	j.find(`(stopped serving)`, 3)
