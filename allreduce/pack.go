@@ -8,6 +8,10 @@ import (
 
 // AllToAllV needs the parts of an Exchange in one slice. The functions in this file provide it. counts[i] is either
 // len(parts[i]), or 0 to leave that part out.
+//
+// Separate parts could also be sent from where they lie, but not safely as messages, because a receive of the program
+// with AnyTag could take them. One collective for each peer would avoid that, but costs a round trip for each, and every
+// rank would wait for the longest part of each round.
 
 // joinParts returns the concatenation of the parts without copying them. It reports false unless each part continues
 // the previous one, within the capacity of the first. Beyond that capacity, adjacent memory may belong to another

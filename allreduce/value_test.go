@@ -8,6 +8,7 @@ import (
 	"math/big"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -57,7 +58,8 @@ func (v *fragileValue) GobDecode(data []byte) error {
 	return nil
 }
 
-func init() {
+// registerTypes registers the types that the tests put in interfaces.
+func registerTypes() {
 	gob.Register(map[string]any{})
 	gob.Register([]any{})
 	gob.Register(&document{})
@@ -108,6 +110,7 @@ func checkCopy[T any](ctx context.Context, t *testing.T, g *allreduce.Group, val
 }
 
 func TestValuesOfManyTypes(t *testing.T) {
+	registerTypes()
 	shared := &document{Title: "shared"}
 	tree := document{Words: map[string]int{"a": 0}, Children: []*document{shared, shared}, Extra: []any{1, "b"}, Count: new(1)}
 	date := time.Date(2020, 1, 2, 3, 4, 5, 6, time.UTC)
@@ -195,6 +198,7 @@ func checkBadMessage[T any](ctx context.Context, t *testing.T, g *allreduce.Grou
 
 func TestBadValueOnOneRank(t *testing.T) {
 	type unregistered struct{ X int }
+	registerTypes()
 
 	ring := &document{}
 	ring.Children = []*document{{Children: []*document{ring}}}
@@ -221,6 +225,35 @@ func TestBadValueOnOneRank(t *testing.T) {
 		"panic in decode": func(t *testing.T) { checkBadValue[fragileValue](t, "good", "panic in decode", "cannot decode") },
 	} {
 		t.Run(name, test)
+	}
+}
+
+// An unluckyValue fails to decode while unluckyDecodings is positive, which each attempt decrements.
+type unluckyValue struct{ fragileValue }
+
+var unluckyDecodings atomic.Int32
+
+func (v *unluckyValue) GobDecode([]byte) error {
+	if unluckyDecodings.Add(-1) >= 0 {
+		return errFragile
+	}
+	return nil
+}
+
+func TestOnlyOneRankCannotDecode(t *testing.T) {
+	for name, call := range sorted(valueCalls[*unluckyValue](0)) {
+		unluckyDecodings.Store(1)
+		errs := runGroup(t, 3, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+			err := call(ctx, g, &unluckyValue{"good"})
+			assert.NoError(t, call(ctx, g, &unluckyValue{"good"}))
+			return err
+		})
+
+		for _, err := range errs {
+			require.ErrorIs(t, err, allreduce.ErrInvalid, name)
+			assert.ErrorContains(t, err, "cannot decode")
+			assert.EqualError(t, err, errs[0].Error())
+		}
 	}
 }
 
