@@ -36,7 +36,7 @@ func entryName(i int) string { return "tensors/" + strconv.Itoa(i) }
 
 // writeArchive writes a checkpoint, and returns the descriptions of its tensors with their checksums. parts supplies
 // the sharded tensors, and may be nil if there are none.
-func writeArchive(w io.Writer, step int, tensors []Tensor, parts *courier) ([]tensorInfo, error) {
+func writeArchive(w io.Writer, step int, tensors []Tensor, parts *partStream) ([]tensorInfo, error) {
 	var copier copier
 	defer copier.close()
 	archive := zip.NewWriter(w)
@@ -124,8 +124,8 @@ func readArchive(r io.ReaderAt, size int64, state State) (step int, err error) {
 }
 
 // readParts sends the sharded tensors of a checkpoint to their ranks. readArchive must have accepted the checkpoint for
-// the tensors of the courier.
-func readParts(r io.ReaderAt, size int64, parts *courier) error {
+// the tensors of the partStream.
+func readParts(r io.ReaderAt, size int64, parts *partStream) error {
 	index, entries, err := openArchive(r, size)
 	if err != nil {
 		return err

@@ -29,8 +29,11 @@ type checkpoints struct {
 //
 // Afterward, all ranks have the state and the step of the rank that has loaded the highest step, so dir need
 // not be on a shared file system. That rank logs the path and the step of its checkpoint. It also sends each rank its
-// parts of sharded tensors; see [Tensor.Part]. If the job has lost such parts after its first Next, and there is no
-// checkpoint, all ranks leave the job with an error.
+// parts of sharded tensors; see [Tensor.Part].
+//
+// After ErrRanksChanged, only the most senior ranks look for a checkpoint, so they must share dir for the job to
+// survive the failure of the writer. If they find none, and the job has already taken or loaded a step, all ranks
+// leave the job with an error.
 //
 // A rank that is [Job.Joining] loads no checkpoint. Resume instead calls Next for it, which receives the state
 // and the step from the running job, and returns any error of Next except for [ErrStopped]. The other ranks
@@ -60,34 +63,26 @@ func (j *Job) Resume(ctx context.Context, dir string, state State) error {
 	}
 
 	j.declareParts(state)
-	if j.regrouping() {
-		return j.regroup(ctx)
+	if j.history.sharded {
+		return j.resumeSharded(ctx, state)
 	}
-	return j.resumeFromFile(ctx, state)
+	return j.resumeReplicated(ctx, state)
 }
 
-// resumeFromFile implements Resume on a rank that is not joining.
-func (j *Job) resumeFromFile(ctx context.Context, state State) error {
+// resumeReplicated implements Resume for a state without parts, on a rank that is not joining.
+func (j *Job) resumeReplicated(ctx context.Context, state State) error {
 	// If a rank cannot load its checkpoint, all ranks first learn of that and commit, and only then leave. If that
 	// rank left at once, the others could take its departure for a crash, and train on from an older checkpoint.
-	loaded, own := j.loadLatest(state)
-	if loaded != nil {
-		defer loaded.Close()
-	}
+	file, failure := j.loadLatest(state)
+	defer file.close()
 
-	var failure error
 	isSource := false
 	err := j.do(ctx, status{call: callResume}, func(g *allreduce.Group) (err error) {
-		isSource = j.senior() == j.rank
-		if j.history.sharded {
-			failure, err = j.loadParts(ctx, state, loaded, own)
-			return err
-		}
-
-		failure, err = shareFailure(ctx, g, own)
+		failure, err = shareFailure(ctx, g, failure)
 		if failure != nil || err != nil {
 			return err
 		}
+		isSource = j.senior() == j.rank
 		return j.adoptMostAdvanced(ctx, state)
 	})
 	if err != nil {
@@ -97,19 +92,16 @@ func (j *Job) resumeFromFile(ctx context.Context, state State) error {
 		return j.fail(failure)
 	}
 
-	// This needs a transaction of its own, because it changes the steps. If the attempt with loadParts were repeated
-	// afterward, it could choose a rank that has an older file.
-	if j.history.sharded {
-		err := j.do(ctx, status{call: callResume}, func(*allreduce.Group) error { return j.adoptMostAdvanced(ctx, state) })
-		if err != nil {
-			return err
-		}
-	}
-
-	if isSource && loaded != nil {
-		j.Logger().Info("resuming from a checkpoint", "checkpoint", loaded.Name(), "step", j.step)
+	if isSource {
+		j.logResumption(file)
 	}
 	return nil
+}
+
+func (j *Job) logResumption(file *checkpointFile) {
+	if file != nil {
+		j.Logger().Info("resuming from a checkpoint", "checkpoint", file.Name(), "step", j.step)
+	}
 }
 
 // resumeRunning implements Resume on a joining rank. It calls Next to receive the state, and keeps the result,
@@ -131,6 +123,13 @@ type earlyNext struct{ err error }
 type checkpointFile struct {
 	*os.File
 	size int64
+}
+
+// close does nothing if f is nil.
+func (f *checkpointFile) close() {
+	if f != nil {
+		_ = f.Close() // it was only read
+	}
 }
 
 // loadLatest reads the state, except for its parts, and the step from the latest checkpoint that this rank can see.
@@ -241,15 +240,16 @@ func (j *Job) Checkpoint(ctx context.Context, state State) error {
 		return invalidf("Checkpoint: state is nil")
 	case j.early != nil:
 		return nil
+	case j.partsSaved && errors.Is(j.err, ErrStopped): // Next has written this checkpoint before a rank left
+		return nil
 	}
 
 	var err error
 	c.written = nil
-	switch {
-	case !j.history.sharded:
-		err = j.Save(ctx, state, func() error { return j.writeCheckpoint(state, nil) })
-	case !j.isolated: // a sharded job has saved what it could before it became isolated; see letLeave
+	if j.history.sharded {
 		err = j.saveWith(ctx, state, j.writeSharded)
+	} else {
+		err = j.Save(ctx, state, func() error { return j.writeCheckpoint(state, nil) })
 	}
 	if err != nil {
 		return err
@@ -261,7 +261,7 @@ func (j *Job) Checkpoint(ctx context.Context, state State) error {
 }
 
 // writeCheckpoint runs on the writer. parts is nil unless the job has sharded tensors.
-func (j *Job) writeCheckpoint(state State, parts *courier) error {
+func (j *Job) writeCheckpoint(state State, parts *partStream) error {
 	c := &j.checkpoints
 	if c.dir == "" {
 		return errors.New("the job has no directory; call Resume before the first Next")

@@ -34,9 +34,9 @@ var (
 	// All ranks get it, from any call that takes a context and from [Reducer.Wait]. They first wait for replacements
 	// as in [Job.Next], if there are fewer than MinSize.
 	//
-	// The state is void, but the job remains usable, as it was after [Join]. To continue, divide the tensors by the new
-	// [Job.Rank] and [Job.Size], and call [Job.Resume] again. That returns to the latest checkpoint. Before a rank joins
-	// or leaves on request, Next writes a checkpoint, so only a failure makes the job repeat steps.
+	// The state is invalid, but the job remains usable, as it was after [Join]. To continue, divide the tensors by the
+	// new [Job.Rank] and [Job.Size], and call [Job.Resume] again. That returns to the latest checkpoint. Before a rank
+	// joins, or leaves with [ErrLeft], Next writes a checkpoint, so the job then repeats no step.
 	ErrRanksChanged = errors.New("the ranks of a job with sharded state have changed")
 	// ErrSuperseded means that another job has written to the directory of this job's checkpoints. All ranks have
 	// left the job, and "ringo run" does not restart them. It wraps [allreduce.ErrEvicted].
@@ -151,7 +151,8 @@ type Job struct {
 	early         *earlyNext // the result of a Next that Resume has made, until the program calls Next
 
 	// These are for a job with sharded tensors; see regroup.go.
-	departed   []int // the launch ranks whose parts the job has lost since it last regrouped
+	departed   []int // the launch ranks that have gone since the job last regrouped
+	partsSaved bool  // Next has written a checkpoint for the change of ranks that is under way
 	mustResume bool  // the program has got ErrRanksChanged, and has not called Resume since
 
 	stop, leave, save request
@@ -286,14 +287,24 @@ func (j *Job) joinGroup(ctx context.Context) (*allreduce.Group, error) {
 
 // Rank returns the index of this rank, from 0 to Size()-1. It changes when ranks fail, leave or join.
 // A replacement can become rank 0, so use [Job.IsLeader] to select the rank that reports results.
-func (j *Job) Rank() int { return j.rank }
+func (j *Job) Rank() int {
+	if j.regrouping() { // the program's parts belong to the old ranks until it gets ErrRanksChanged
+		return j.shard
+	}
+	return j.rank
+}
 
 // IsLeader reports whether this is the most senior rank (see [Job]), whose program has seen the most steps of
 // the job. The leader is rank 0 at first, and changes only when it fails or leaves.
 func (j *Job) IsLeader() bool { return j.leader }
 
 // Size returns the current number of ranks.
-func (j *Job) Size() int { return j.size }
+func (j *Job) Size() int {
+	if j.regrouping() { // as in Rank
+		return j.shards
+	}
+	return j.size
+}
 
 // Fence returns the fencing number of the current group, which grows whenever the job's ranks change or the job
 // is launched again; see [allreduce.Group.Fence]. It is 0 on a spare that has yet to join.

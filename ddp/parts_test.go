@@ -118,9 +118,9 @@ func TestInvalidParts(t *testing.T) {
 		{[2]Tensor{part(3, 0, 6), part(3, 3, 6, 2)}, "rank 1 has 12 bytes, but a Shape with 2 elements"},
 		{[2]Tensor{part(3, 0, 6, 0), part(3, 3, 6)}, "rank 0 has 12 bytes, but a Shape with 0 elements"},
 		{[2]Tensor{part(3, 0, -6), part(3, 3, -6)}, "Total is not positive"},
-		{[2]Tensor{part(3, 0, 0), part(3, 3, 0)}, "0 elements in total"},
+		{[2]Tensor{part(3, 0, 0), part(3, 3, 0)}, "rank 1 is resuming a state with parts"},
 		{[2]Tensor{part(3, 0, 6), part(3, 3, 7)}, "7 elements in total"},
-		{[2]Tensor{part(3, 0, 6), NewTensor("m", make([]int32, 6))}, `"m" int32[6]`},
+		{[2]Tensor{part(3, 0, 6), NewTensor("m", make([]int32, 6))}, "rank 0 is resuming a state with parts"},
 	}
 	for _, test := range tests {
 		dir := testenv.TempDir(t)

@@ -150,11 +150,7 @@ func (r *reducer) init(ctx context.Context, caller string, sizes []int) error {
 		r.job.unallocated = append(r.job.unallocated, r)
 		return nil
 	}
-	err := r.allocateArrays(ctx)
-	if err == nil && r.job.regrouping() {
-		err = r.job.regroup(ctx)
-	}
-	if err != nil {
+	if err := r.allocateArrays(ctx); err != nil {
 		return errors.Join(err, r.Close())
 	}
 	return nil
@@ -479,6 +475,11 @@ func (r *reducer) Close() error {
 // startAttempt starts the exchange of sample counts in the job's current group.
 func (r *reducer) startAttempt() {
 	r.started = 0
+	if r.job.regrouping() { // the other ranks have abandoned this step, and Wait will too
+		r.err = ErrRanksChanged
+		return
+	}
+
 	r.err = r.prepare()
 	if r.err != nil {
 		return

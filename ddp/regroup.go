@@ -11,6 +11,9 @@ package ddp
 // history.changedIn to 8. Instead of repeating the call, they make transaction 8 one of Next. A replacement that
 // arrives during that transaction takes part in it from its Resume, and all three return ErrRanksChanged.
 //
+// If rank 0 had committed transaction 8, rank 1 would also return nil from that call, which may be the last one of the
+// program. Both would regroup in transaction 9.
+//
 // If a rank joins or leaves on request, all parts still exist. The job then first writes a checkpoint, so that it
 // repeats no step.
 
@@ -27,7 +30,7 @@ import (
 // markChange records that the ranks with the state have changed during the current transaction.
 func (j *Job) markChange() { j.history.changedIn = max(j.history.changedIn, j.commits+1) }
 
-// regrouping reports whether the parts are void, and the ranks have yet to settle who gets the new ones.
+// regrouping reports whether the parts are invalid, and the ranks have yet to settle who gets the new ones.
 func (j *Job) regrouping() bool { return j.history.sharded && j.history.changedIn > j.commits }
 
 // noteLosses records the ranks with the state that g, the successor of the whole group, lacks.
@@ -51,23 +54,32 @@ func (j *Job) noteLosses(g *allreduce.Group) {
 // regroup settles the ranks, unless the latest transaction has done so, and prepares the job for another Resume. It
 // returns ErrRanksChanged if that succeeds.
 func (j *Job) regroup(ctx context.Context) error {
-	event := "a rank has joined"
-	if j.entering {
-		event = "this rank has joined"
-	}
-
 	if err := j.settleRanks(ctx); err != nil {
 		return err
 	}
-	if len(j.departed) > 0 {
-		slices.Sort(j.departed)
-		event = "the job has lost the parts of " + ranklist.Phrase(slices.Compact(j.departed))
-	}
-	changed := fmt.Errorf("ddp: step %d: %w: %s; divide the tensors among the current ranks, and call Resume to return to "+
-		"the latest checkpoint", j.step, ErrRanksChanged, event)
 
+	// Only a request to stop or to leave ends the transaction with too few ranks.
+	if j.size < j.minSize {
+		return j.fail(fmt.Errorf("%w: %w: %d remain, but MinSize (RINGO_MIN_SIZE) is %d; %s",
+			ErrStopped, allreduce.ErrTooFewRanks, j.size, j.minSize, j.describeChange()))
+	}
+
+	changed := fmt.Errorf("ddp: step %d: %w: %s; divide the tensors among the current ranks, and call Resume",
+		j.step, ErrRanksChanged, j.describeChange())
 	j.startOver()
 	return changed
+}
+
+// describeChange says why the job regroups, and what that means for its state.
+func (j *Job) describeChange() string {
+	departed := ranklist.Phrase(slices.Compact(slices.Sorted(slices.Values(j.departed))))
+	switch {
+	case j.partsSaved:
+		return "a rank has joined or left, and the latest checkpoint is from this step"
+	case len(j.departed) > 0:
+		return "the job has lost the parts of " + departed + ", so it must return to its latest checkpoint"
+	}
+	return "the job must return to its latest checkpoint" // this rank has joined after the loss
 }
 
 // settleRanks runs the transaction of Next until one has ended without a later change of the ranks.
@@ -79,8 +91,7 @@ func (j *Job) settleRanks(ctx context.Context) error {
 			return err
 		}
 
-		// A request to stop ends the wait for replacements. It remains pending for the Next that follows Resume, since
-		// the program has no state to save until then.
+		// A request to stop remains pending for the Next that follows Resume. The program has no state to save until then.
 		if _, err := j.agreeOnStep(ctx); err != nil {
 			return err
 		}
@@ -92,6 +103,7 @@ func (j *Job) startOver() {
 	j.origin = initial
 	j.mustResume = true
 	j.departed = nil
+	j.partsSaved = false
 	j.state = nil
 	j.views = viewWatch{}
 	j.checkpoints = checkpoints{}
@@ -102,34 +114,42 @@ func (j *Job) startOver() {
 	j.divideSamples()
 }
 
-// requireResume returns an error if the program has ignored ErrRanksChanged, and is about to use its void state.
+// requireResume returns an error if the program has ignored ErrRanksChanged, and is about to use its invalid state.
 func (j *Job) requireResume(method string) error {
 	if j.mustResume {
-		return invalidf("%s: the ranks have changed, so the sharded state is void; call Resume after ErrRanksChanged", method)
+		return invalidf("%s: the ranks have changed, so the sharded state is invalid; call Resume after ErrRanksChanged", method)
 	}
 	return nil
 }
 
-// saveBeforeChange writes a checkpoint in Next, before a rank joins or leaves, unless the parts are already void.
+// saveBeforeChange writes a checkpoint in Next, before a rank joins or leaves, unless the parts are already invalid.
 // Its results are those of a writeAttempt.
 func (j *Job) saveBeforeChange(ctx context.Context) (writeErr, err error) {
 	if j.regrouping() {
 		return nil, nil
 	}
 
-	writeErr, err = j.writeSharded(ctx, j.state)
+	// The ranks may have directories of their own, so the file must not leave with its writer.
+	writer := j.seniorAmong(func(rank int) bool { return !j.statuses[rank].leave && j.statuses[rank].origin != late })
+	if writer < 0 {
+		writer = j.senior()
+	}
+
+	writeErr, err = j.writeParts(ctx, j.state, writer)
 	if err != nil {
 		return nil, j.markAdmission(err)
 	}
 	if errors.Is(writeErr, ErrSuperseded) {
 		return nil, writeErr
 	}
+
+	j.partsSaved = writeErr == nil
 	return writeErr, nil
 }
 
-// enlist takes the place of replicate in a job that regroups or is about to. It copies nothing, because all ranks
+// admitToRegroup takes the place of replicate in a job that regroups or is about to. It copies nothing, because all ranks
 // will call Resume. If the job cannot write the checkpoint that this requires, only the joining ranks fail.
-func (j *Job) enlist(ctx context.Context) error {
+func (j *Job) admitToRegroup(ctx context.Context) error {
 	writeErr, err := j.saveBeforeChange(ctx)
 	if err != nil {
 		return err

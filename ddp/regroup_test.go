@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -488,4 +489,207 @@ func TestShardedWithSpare(t *testing.T) {
 		}
 	})
 	assert.EqualValues(t, 3, completed.Load())
+}
+
+// Rank 1 leaves as soon as it has shared its failure, so that rank 0 has to repeat the transaction without it.
+func TestResumeRemembersFailureOfDepartedRank(t *testing.T) {
+	for _, stateOf := range []func(*Job) Tensors{ownElement, func(*Job) Tensors { return Tensors{counter(0)} }} {
+		dirs := []string{testenv.TempDir(t), testenv.TempDir(t)}
+		require.NoError(t, os.WriteFile(filepath.Join(dirs[1], "checkpoint-1-500.zip"), []byte("junk"), 0o600))
+
+		left := make(chan struct{})
+		newCluster(t, Config{}).run(2, func(ctx context.Context, j *Job) {
+			if j.Rank() == 1 {
+				defer close(left)
+			} else {
+				j.barrier = func(g *allreduce.Group, ctx context.Context) error {
+					j.barrier = (*allreduce.Group).Barrier
+					_ = g.Barrier(ctx)
+					<-left
+					return &allreduce.RankError{Rank: 1, Err: allreduce.ErrPeerLost}
+				}
+			}
+			assert.ErrorContains(t, j.Resume(ctx, dirs[j.Rank()], stateOf(j)), "damaged")
+		})
+	}
+}
+
+func TestShardedLeaderLeavesWithoutSharedDirectory(t *testing.T) {
+	newCluster(t, Config{}).run(3, func(ctx context.Context, j *Job) {
+		p := shardedProgram{dir: testenv.TempDir(t), steps: 8, period: 2}
+		p.onStep = func(j *Job) {
+			if j.Size() == 3 && j.IsLeader() && j.Step() == 4 {
+				j.Leave()
+			}
+		}
+		p.complete(t)(ctx, j)
+	})
+}
+
+func TestShardedIgnoresDirectoryOfJoiningRank(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := shardedProgram{dir: testenv.TempDir(t), steps: 30, period: 10}
+		joiner := p
+		joiner.dir = testenv.TempDir(t)
+		require.NoError(t, os.WriteFile(filepath.Join(joiner.dir, "checkpoint-1-5.zip"), []byte("junk"), 0o600))
+
+		c := newVirtualCluster(t, Config{})
+		p.onStep = func(j *Job) {
+			if j.IsLeader() && j.Step() == 3 {
+				c.start(2, 3, joiner.complete(t))
+			}
+			compute()
+		}
+		c.run(2, func(ctx context.Context, j *Job) {
+			p.complete(t)(ctx, j)
+			assert.Equal(t, 3, j.Size())
+		})
+	})
+}
+
+func TestShardedEvictsStuckJoiningRank(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := testenv.TempDir(t)
+		c := newVirtualCluster(t, Config{Group: allreduce.Config{JoinTimeout: 2 * time.Second}})
+		finished := make(chan struct{})
+		stuck := stateFunc(func() []Tensor {
+			<-finished
+			return nil
+		})
+
+		c.run(2, func(ctx context.Context, j *Job) {
+			state := ownElement(j)
+			require.NoError(t, j.Resume(ctx, dir, state))
+			require.NoError(t, j.Next(ctx, state))
+			if j.Rank() == 0 {
+				defer close(finished)
+				c.start(2, 3, func(ctx context.Context, j *Job) { assert.Error(t, j.Next(ctx, stuck)) })
+			}
+
+			for range 100 {
+				compute()
+				require.NoError(t, j.Next(ctx, state))
+			}
+		})
+	})
+}
+
+// A rank fails in the barrier of the job's last call, which one survivor has committed.
+func TestShardedFinishesAfterSplitCommit(t *testing.T) {
+	dir := testenv.TempDir(t)
+	committed := make(chan struct{})
+	newCluster(t, Config{Group: allreduce.Config{MinSize: 2}}).run(3, func(ctx context.Context, j *Job) {
+		state := ownElement(j)
+		require.NoError(t, j.Resume(ctx, dir, state))
+
+		splitCommit(j, committed)
+		if err := j.Checkpoint(ctx, state); !errors.Is(err, errCrashed) {
+			assert.NoError(t, err)
+			assert.Equal(t, 3, j.Size())
+		}
+	})
+}
+
+// The checkpoint that the job has loaded is gone with rank 0, and the program keeps the loaded weights.
+func TestShardedDoesNotStartAgainAfterLoading(t *testing.T) {
+	dirs := []string{testenv.TempDir(t), testenv.TempDir(t), testenv.TempDir(t)}
+	putCheckpoint(t, dirs[0], checkpointID{fence: 1, step: 6}, NewTensor("own", []int64{1, 2, 3}))
+
+	var resumed sync.WaitGroup
+	resumed.Add(3)
+	newCluster(t, Config{}).run(3, func(ctx context.Context, j *Job) {
+		dir := dirs[j.Rank()]
+		require.NoError(t, j.Resume(ctx, dir, ownElement(j)))
+		resumed.Done()
+		resumed.Wait()
+		if j.Rank() == 0 {
+			_ = crash(j)
+			return
+		}
+
+		require.ErrorIs(t, j.Next(ctx, ownElement(j)), ErrRanksChanged)
+		assert.ErrorContains(t, j.Resume(ctx, dir, ownElement(j)), "no checkpoint to return to")
+	})
+}
+
+// The program is not asked to divide its tensors among too few ranks. Checkpoint succeeds only if no step is lost.
+func TestShardedStopsBelowMinSize(t *testing.T) {
+	for _, crashes := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			dir := testenv.TempDir(t)
+			c := newVirtualCluster(t, Config{Group: allreduce.Config{MinSize: 2, JoinTimeout: 2 * time.Second}})
+			c.run(2, func(ctx context.Context, j *Job) {
+				state := ownElement(j)
+				require.NoError(t, j.Resume(ctx, dir, state))
+				require.NoError(t, j.Next(ctx, state))
+				j.EndStep()
+				compute()
+
+				switch {
+				case j.Rank() == 1 && crashes:
+					_ = crash(j)
+					return
+				case j.Rank() == 1:
+					j.Leave()
+					assert.ErrorIs(t, j.Next(ctx, state), ErrLeft)
+					return
+				case crashes:
+					j.Stop()
+				}
+
+				require.ErrorIs(t, j.Next(ctx, state), ErrStopped)
+				if err := j.Checkpoint(ctx, state); crashes {
+					assert.ErrorContains(t, err, "lost the parts of rank 1")
+				} else {
+					assert.NoError(t, err)
+					assert.Regexp(t, `-1\.zip$`, latestCheckpoint(t, dir))
+				}
+			})
+		})
+	}
+}
+
+// Rank 2 has failed when rank 0 leaves with the store, so rank 1 can neither continue nor save.
+func TestShardedIsolatedAfterLoss(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := testenv.TempDir(t)
+		newVirtualCluster(t, Config{}).Run(3, func(ctx context.Context, group allreduce.Config) error {
+			var j *Job
+			onOperation(&group, func() {
+				if group.Rank == 1 && j != nil && j.regrouping() && len(j.statuses) == 2 {
+					_ = group.Store.Close()
+				}
+			})
+			j, err := Join(ctx, Config{Group: group, NoSignals: true})
+			require.NoError(t, err)
+			defer j.Close()
+
+			state := ownElement(j)
+			require.NoError(t, j.Resume(ctx, dir, state))
+			require.NoError(t, j.Next(ctx, state))
+			compute()
+
+			switch group.Rank {
+			case 0:
+				j.Leave()
+				assert.ErrorIs(t, j.Next(ctx, state), ErrLeft)
+			case 1:
+				assert.ErrorContains(t, j.Next(ctx, state), "lost the parts of rank 2")
+				assert.Error(t, j.Checkpoint(ctx, state))
+				assert.Error(t, j.Save(ctx, state, func() error { return nil }))
+			case 2:
+				_ = crash(j)
+			}
+			return nil
+		})
+	})
+}
+
+func TestShardedRejectsRestorer(t *testing.T) {
+	dir := testenv.TempDir(t)
+	newCluster(t, Config{}).run(1, func(ctx context.Context, j *Job) {
+		require.NoError(t, j.Resume(ctx, dir, ownElement(j)))
+		assert.ErrorContains(t, j.Checkpoint(ctx, &lazyState{}), "must not implement Restorer")
+	})
+	assert.Empty(t, readDir(t, dir))
 }

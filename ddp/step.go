@@ -56,14 +56,16 @@ func (j *Job) Next(ctx context.Context, state State) error {
 
 	before := j.commits
 	stop, err := j.agreeOnStep(ctx)
-	if err == nil && j.history.sharded && j.history.changedIn > before {
+	hasRegrouped := j.history.sharded && j.history.changedIn > before // the transaction has then started no step
+	if err == nil && hasRegrouped {
 		return j.regroup(ctx)
 	}
 	j.startedAt = j.step
 	j.usedShards = 0
 
 	if err == nil {
-		j.history.begun = true
+		j.history.advanced = true
+		j.partsSaved = false
 		err = j.completeEntry(ctx)
 	}
 	if err == nil {
@@ -172,7 +174,7 @@ func (j *Job) startStep(ctx context.Context, start *stepStart) (stop, err error)
 		// All ranks see the same statuses, so they take matching branches.
 		switch {
 		case someLackState && j.history.sharded && (someJoin || j.regrouping()):
-			err = j.enlist(ctx)
+			err = j.admitToRegroup(ctx)
 		case someLackState:
 			err = j.replicate(ctx)
 		case someStop || !someStay || (someLeave && tooFew):
@@ -301,14 +303,19 @@ func (j *Job) enter(source status) {
 // more than one between two calls of Next.
 func (j *Job) checkIsDue() bool {
 	n := j.cfg.CheckEvery
-	if j.origin != replicated || n <= 0 || j.regrouping() { // the ranks regroup from the middle of a step
+	if j.origin != replicated || n <= 0 {
+		return false
+	}
+	if j.regrouping() { // the ranks may have abandoned a step at different points, so their states can differ
 		return false
 	}
 	return j.step%n == 0 || j.step/n > j.startedAt/n
 }
 
-// letLeave returns ErrLeft on the ranks that want to leave, and continues without them on the others. If the job
-// cannot save their parts of sharded tensors, it stops instead, while the program can still save them.
+// letLeave returns ErrLeft on the ranks that want to leave, and continues without them on the others.
+//
+// A sharded job first writes a checkpoint. If that fails, all ranks stop, and none leaves. The program then still has
+// all parts, and can try to save them in another way.
 func (j *Job) letLeave(ctx context.Context) (stop, err error) {
 	if j.history.sharded {
 		writeErr, err := j.saveBeforeChange(ctx)
@@ -347,7 +354,12 @@ func (j *Job) continueAfterLeave(ctx context.Context) error {
 
 	// If recover fails, it also stores its error in j.err. Otherwise j.err stays nil.
 	err := j.recover(ctx, errDeparture)
-	if errors.Is(err, allreduce.ErrStoreLost) {
+	stateIsValid := !j.history.sharded || j.partsSaved
+	switch {
+	case !errors.Is(err, allreduce.ErrStoreLost):
+	case !stateIsValid:
+		j.err = fmt.Errorf("%w; %s", err, j.describeChange())
+	default:
 		j.err = fmt.Errorf("%w: %w", ErrStopped, err)
 		j.isolated = true
 		j.leader = leads

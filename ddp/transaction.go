@@ -55,7 +55,7 @@ type history struct {
 	saveRequestedIn int64 // the latest Next that saw a request to save
 	savedIn         int64 // the latest Save
 	sharded         bool  // the state has parts; see Tensor.Part
-	begun           bool  // a call of Next has started a step
+	advanced        bool  // the state is no longer the initial one
 }
 
 func (h *history) merge(other history) {
@@ -66,7 +66,7 @@ func (h *history) merge(other history) {
 	h.saveRequestedIn = max(h.saveRequestedIn, other.saveRequestedIn)
 	h.savedIn = max(h.savedIn, other.savedIn)
 	h.sharded = h.sharded || other.sharded
-	h.begun = h.begun || other.begun
+	h.advanced = h.advanced || other.advanced
 }
 
 // A call identifies the method that a rank is in, so that ranks that are out of step get a clear error.
@@ -83,20 +83,22 @@ const (
 	callSave
 	callClose
 	callResume
+	callResumeParts
 )
 
 func (c call) String() string {
 	return [...]string{
-		callNext:     "starting a step",
-		callReduce:   "reducing gradients",
-		callExchange: "training or evaluating through an adapter",
-		callMean:     "computing a mean",
-		callDo:       "evaluating or in Job.Do",
-		callSync:     "copying new state",
-		callCheck:    "comparing the state",
-		callSave:     "saving",
-		callClose:    "closing",
-		callResume:   "resuming",
+		callNext:        "starting a step",
+		callReduce:      "reducing gradients",
+		callExchange:    "training or evaluating through an adapter",
+		callMean:        "computing a mean",
+		callDo:          "evaluating or in Job.Do",
+		callSync:        "copying new state",
+		callCheck:       "comparing the state",
+		callSave:        "saving",
+		callClose:       "closing",
+		callResume:      "resuming",
+		callResumeParts: "resuming a state with parts",
 	}[c]
 }
 
@@ -120,6 +122,10 @@ func (j *Job) transact(ctx context.Context, attempt func() error) error {
 	// recover also advances j.commits, if another survivor has committed this transaction.
 	before := j.commits
 	for j.commits == before {
+		if j.regrouping() && !j.inNext { // in Next, this very transaction regroups
+			return j.regroup(ctx)
+		}
+
 		j.attempting = true
 		err := attempt()
 		j.attempting = false // not deferred: after a panic, Close must not start a collective
@@ -134,9 +140,6 @@ func (j *Job) transact(ctx context.Context, attempt func() error) error {
 		}
 		if err := j.recover(ctx, err); err != nil {
 			return err
-		}
-		if j.regrouping() && !j.inNext { // in Next, this very transaction regroups
-			return j.regroup(ctx)
 		}
 		if j.Joining() { // the commits of the others are not those of this call
 			before = j.commits
