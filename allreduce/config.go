@@ -44,6 +44,19 @@ const Version = "0.1.0"
 // exceptions. If any rank sets [Config.Device], the pool may grow to four times this size.
 const poolLimit = 48 << 20
 
+// AutoRank is the Config.Rank of a worker that gets its rank in [Join], like one with RINGO_RANK=auto. The workers
+// need a store that none of them serves: a standalone store, etcd or Config.Store.
+//
+// The job starts when Config.WorldSize workers have arrived, not counting Config.Spares. If Config.MinSize is set, it
+// also starts 5 seconds after that many have arrived, or after half of Config.JoinTimeout if that is shorter. The
+// workers of each host get consecutive ranks. A worker that arrives later waits, for as long as the job runs, until
+// [Group.Grow] gives it the lowest launch rank below its WorldSize that no member has. Each call of Join assigns the
+// ranks anew. See docs/guides/launching.md#workers-without-ranks.
+//
+// If Config.WorldSize is set too, each call of Join is a worker of its own, so one process can run several. Close a
+// group before joining it again in that case. Otherwise the size is RINGO_WORLD_SIZE, and the process is one worker.
+const AutoRank = launcher.AutoRank
+
 // Config configures [Join]. The zero value takes the rank, the world size and the store from the
 // launcher's environment; without a launcher, the group has a single rank. A field that is set takes
 // precedence over its environment variable. Groups created from a group inherit its configuration.
@@ -58,20 +71,21 @@ type Config struct {
 	// group in errors, logs, metrics and traces. The default is "world".
 	Name string
 	// Rank is the index of this process, from 0 to WorldSize-1. If both are 0, they come from the
-	// environment; see docs/guides/launching.md.
+	// environment; see docs/guides/launching.md. With [AutoRank], Join assigns the rank.
 	//
 	// A WorldSize of 1 without a Store yields a group that contains only this process and contacts no other, even
 	// if the process has inherited the environment of a larger job.
 	Rank, WorldSize int
 	// MinSize is the smallest group that Recover, Shrink and Grow may return. If fewer ranks remain, these calls
 	// wait for replacements; see [ErrTooFewRanks]. It must be the same on all ranks and does not apply to
-	// subgroups. The default is RINGO_MIN_SIZE or 1.
+	// subgroups. The default is RINGO_MIN_SIZE or 1. With [AutoRank], a MinSize that is set also lets the job start
+	// with that many ranks.
 	MinSize int
 	// Spares is the number of processes that wait to replace a failed rank instead of joining the group. They are
 	// the highest ranks: with a WorldSize of 10 and 2 spares, ranks 0 to 7 form the group, and ranks 8 and 9 are
 	// spares. A spare blocks in Join until Recover or Shrink gives it the rank of a member that is gone. JoinTimeout
 	// does not limit that wait while the job runs. If a failed rank is restarted after a spare has taken its
-	// place, it becomes a spare itself.
+	// place, it becomes a spare itself. With [AutoRank], the spares are the workers that arrive last.
 	//
 	// Spares must be the same on all ranks. The default is RINGO_SPARES or 0.
 	Spares int
@@ -168,17 +182,18 @@ type Config struct {
 	WarnAfter time.Duration
 
 	// Join derives these fields.
-	ledger        *record.Ledger       // shared by all groups that derive from one Join
-	progress      *progress.Set        // likewise
-	launch        launcher.Launch      // how to open the store; its rank may be the launcher's, and not Rank
-	location      string               // of this process in the cluster, or ""
-	dumpNames     *flight.DumpNames    // set by Join
-	notifier      *notifier            // set by Join
-	algorithms    tuner.Selection      // parsed Tuning.Algorithm
-	preference    *preference          // nil unless Tuning.Algorithm is from RINGO_ALGORITHM
-	profile       *calibration.Profile // the contents of Tuning.Profile
-	scope         env.Scope            // of the variables that apply to the group
-	beaconDrivers []transport.Driver   // see selectBeaconDrivers
+	ledger        *record.Ledger        // shared by all groups that derive from one Join
+	progress      *progress.Set         // likewise
+	launch        launcher.Launch       // how to open the store; its rank may be the launcher's, and not Rank
+	auto          membership.AutoConfig // applies if Rank is AutoRank
+	location      string                // of this process in the cluster, or ""
+	dumpNames     *flight.DumpNames     // set by Join
+	notifier      *notifier             // set by Join
+	algorithms    tuner.Selection       // parsed Tuning.Algorithm
+	preference    *preference           // nil unless Tuning.Algorithm is from RINGO_ALGORITHM
+	profile       *calibration.Profile  // the contents of Tuning.Profile
+	scope         env.Scope             // of the variables that apply to the group
+	beaconDrivers []transport.Driver    // see selectBeaconDrivers
 
 	hookHolder // filled by package allreducetest
 }
@@ -281,6 +296,7 @@ func (p GPUPath) String() string { return job.GPUPath(p).String() }
 
 const (
 	defaultJoinTimeout = 2 * time.Minute
+	maxStartDelay      = 5 * time.Second // see AutoRank
 	defaultWarnAfter   = 30 * time.Second
 	maxConns           = bootstrap.MaxConns
 )
@@ -333,6 +349,9 @@ func (c *Config) readLauncher() error {
 	switch {
 	case c.WorldSize < 0:
 		return fmt.Errorf("Config.WorldSize is %d, want at least 1", c.WorldSize)
+	case c.Rank == AutoRank && c.WorldSize == 0 && c.getenvUnscoped("RINGO_WORLD_SIZE") == "":
+		return errors.New("Config.Rank is AutoRank but the number of workers is not set; set Config.WorldSize or RINGO_WORLD_SIZE")
+	case c.Rank == AutoRank: // suits any world size
 	case c.WorldSize == 0 && c.Rank != 0:
 		return fmt.Errorf("Config.Rank is %d but Config.WorldSize is not set; "+
 			"set both, or neither to use the launcher's values", c.Rank)
@@ -347,19 +366,32 @@ func (c *Config) readLauncher() error {
 		HasStore:       c.Store != nil,
 		HasCredentials: len(c.Token) > 0 || c.TLS != transport.TLSFiles{},
 	}
-	c.scope = group.Scope(c.getenvUnscoped)
+	getenv := c.getenvUnscoped
+	if c.Rank == AutoRank && c.WorldSize == 0 {
+		getenv = launcher.WithAutoRank(getenv)
+	}
+	c.scope = group.Scope(getenv)
 
 	var err error
-	c.launch, err = group.Launch(c.getenvUnscoped)
+	c.launch, err = group.Launch(getenv)
 	if err != nil {
 		return err
 	}
 	if c.WorldSize == 0 {
 		c.Rank = c.launch.Rank
 		c.WorldSize = c.launch.WorldSize
+		c.auto.PerProcess = true
+	}
+	if c.WorldSize == 1 && !c.hasStore() { // even with AutoRank, because there is nobody to meet
+		c.Rank = 0
 	}
 	return c.readCredentials()
 }
+
+func (c *Config) hasStore() bool { return c.Store != nil || c.launch.Store != "" }
+
+// mayBeFirst reports whether this process is rank 0, or may become it.
+func (c *Config) mayBeFirst() bool { return c.Rank == 0 || c.Rank == AutoRank }
 
 // warnUnknownOnce limits the warnings about misspelled variables to once per process.
 var warnUnknownOnce sync.Once
@@ -402,7 +434,7 @@ func (c *Config) readVariables() error {
 	}
 
 	// Rank 0 warns on behalf of the job.
-	if c.Rank != 0 {
+	if !c.mayBeFirst() {
 		return nil
 	}
 	warnUnknownOnce.Do(func() {
@@ -427,7 +459,7 @@ func (c *Config) readSizes() error {
 	// RINGO_MIN_SIZE applies only to the launcher's group. This group has the launcher's ranks, but also a Name or
 	// a Store. It may be the program's only group, so tell the user that the variable has no effect on it.
 	missesMinSize := c.scope == env.Ranks && c.MinSize == 0 && c.getenvUnscoped("RINGO_MIN_SIZE") != ""
-	if missesMinSize && c.Rank == 0 {
+	if missesMinSize && c.mayBeFirst() {
 		c.Logger.Info("RINGO_MIN_SIZE does not apply to a group with a Name or a Store; set Config.MinSize", "group", c.Name)
 	}
 
@@ -482,15 +514,16 @@ func (c *Config) readHint() {
 	}
 	var err error
 	c.Hint, err = placement.ParseHint([]byte(text))
-	if err != nil && c.Rank == 0 {
+	if err != nil && c.mayBeFirst() {
 		c.Logger.Warn("ignoring malformed RINGO_HINT", "cause", err, cause.InvalidSetting.Attr())
 	}
 }
 
-// readProfile sets c.profile. Only rank 0 reads RINGO_PROFILE, so that other hosts do not need the file.
+// readProfile sets c.profile. Only rank 0 reads RINGO_PROFILE, so that other hosts do not need the file. With
+// AutoRank, all workers read it.
 func (c *Config) readProfile() error {
 	setting := "Tuning.Profile"
-	if c.Tuning.Profile == "" && c.Rank == 0 {
+	if c.Tuning.Profile == "" && c.mayBeFirst() {
 		setting = "RINGO_PROFILE"
 		c.Tuning.Profile = c.getenv("RINGO_PROFILE")
 	}
@@ -552,10 +585,16 @@ func (c *Config) readBool(name string, field *bool) error {
 // of the ranks, so package bootstrap derives them.
 func (c *Config) setDefaults() {
 	c.Name = cmp.Or(c.Name, launcher.DefaultName)
+	c.auto.StartSize = c.MinSize // before its default, which must not let a job start with one worker
 	c.MinSize = cmp.Or(c.MinSize, 1)
 	c.JoinTimeout = cmp.Or(c.JoinTimeout, defaultJoinTimeout)
 	c.WarnAfter = cmp.Or(c.WarnAfter, defaultWarnAfter)
 	c.PeerTimeout = cmp.Or(c.PeerTimeout, transport.DefaultPeerTimeout)
+
+	c.auto.StartDelay = maxStartDelay
+	if c.JoinTimeout > 0 {
+		c.auto.StartDelay = min(maxStartDelay, c.JoinTimeout/2)
+	}
 
 	t := &c.Tuning
 	t.Algorithm = cmp.Or(t.Algorithm, tuner.Auto)
@@ -566,7 +605,10 @@ func (c *Config) validate() error {
 	size := c.WorldSize - c.Spares
 	reorderingAlgorithm := c.algorithms.Reordering()
 	needsRankOrder := c.ReductionOrder == RankOrder && size > 2 // two inputs can be grouped in only one way
-	hasStore := c.Store != nil || c.launch.Store != ""
+
+	if err := c.validateAutoRank(); err != nil {
+		return err
+	}
 
 	switch {
 	case c.Tuning.Conns < 0 || c.Tuning.Conns > maxConns:
@@ -578,7 +620,7 @@ func (c *Config) validate() error {
 			"unset the variable, or choose one such as pairwise", c.Tuning.Algorithm, reorderingAlgorithm)
 	case needsRankOrder && reorderingAlgorithm != "":
 		return fmt.Errorf("algorithm %q cannot reduce in rank order; set ReductionOrder to AlgorithmOrder", reorderingAlgorithm)
-	case c.WorldSize > 1 && !hasStore:
+	case c.WorldSize > 1 && !c.hasStore():
 		return fmt.Errorf("world size is %d but no rendezvous store is configured; set Config.Store or RINGO_STORE", c.WorldSize)
 	case c.Spares < 0 || size < 1:
 		return fmt.Errorf("the number of spares (RINGO_SPARES) is %d, want 0 to %d; the world size of %d includes them",
@@ -600,11 +642,26 @@ func (c *Config) validate() error {
 	return err
 }
 
+// validateAutoRank rejects the settings that need the ranks to be known before Join.
+func (c *Config) validateAutoRank() error {
+	switch {
+	case c.Rank != AutoRank:
+		return nil
+	case c.Tuning.RingOrder != nil:
+		return errors.New("Tuning.RingOrder lists ranks, but with RINGO_RANK=auto (AutoRank) any worker may get any rank; " +
+			"leave it nil, and set RINGO_PLACE to order the ring by location")
+	case c.Store == nil:
+		return c.launch.CheckSharedStore()
+	}
+	return nil
+}
+
 // membership returns the part of c that is needed to find the other ranks.
 func (c *Config) membership() membership.Config {
 	return membership.Config{
 		Store:       c.Store,
 		Launch:      launcher.Launch{Rank: c.Rank, WorldSize: c.WorldSize, Job: c.launch.Job},
+		Auto:        c.auto,
 		StoreLaunch: c.launch,
 		Name:        c.Name,
 		Spares:      c.Spares,

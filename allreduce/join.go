@@ -55,10 +55,16 @@ import (
 //
 // On a spare (see Config.Spares), Join blocks until a member fails and the spare takes its place. A spare
 // or a replacement that is no longer needed gets [ErrFinished].
+//
+// Identical processes need no ranks of their own; see [AutoRank].
 func Join(ctx context.Context, c Config) (*Group, error) {
 	c, err := c.complete()
 	if err != nil {
 		return nil, err
+	}
+
+	if membership.IsMinSizeOnlyAtStart(ctx) {
+		c.MinSize = 1
 	}
 
 	// The location only improves the ring order and the choice of algorithms, so Join continues without it.
@@ -66,7 +72,7 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	c.location, err = locality.Detect(limited, c.getenv, c.Hint)
 	cancel()
 	if err != nil {
-		c.Logger.Warn("cannot fully determine this rank's location in the cluster", "rank", c.Rank, "cause", err,
+		c.Logger.Warn("cannot fully determine this rank's location in the cluster", launcher.RankAttr(c.Rank), "cause", err,
 			cause.UnknownLocation.Attr())
 	}
 
@@ -87,15 +93,23 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 		c.notifier.refused()
 	}
 	if err != nil {
-		return nil, fmt.Errorf("join as rank %d of %d: %w", c.Rank, c.WorldSize, ctxerr.Wrap(ctx, err))
+		return nil, fmt.Errorf("join as %s: %w", c.describeRank(), ctxerr.Wrap(ctx, err))
 	}
 
+	c.Rank = conns.Generation.Members[conns.Generation.Self].LaunchRank // differs only for AutoRank
 	c.dumpNames = &flight.DumpNames{Root: c.Name, Prefix: c.dumpPrefix()}
 	c.ledger = record.NewLedger(observe.Now())
 	c.progress = progress.NewSet(cmp.Or(testhook.HandoffDelay(c.hookHolder), progress.HandoffDelay))
 	g := newGroup(&c, conns)
 	g.logJoin()
 	return g, nil
+}
+
+func (c *Config) describeRank() string {
+	if c.Rank == AutoRank {
+		return fmt.Sprintf("one of %d workers", c.WorldSize)
+	}
+	return fmt.Sprintf("rank %d of %d", c.Rank, c.WorldSize)
 }
 
 // hasLauncher reports whether a launcher has started this process as a rank of the group. A process that was started
@@ -130,7 +144,7 @@ func (c *Config) rendezvousContext(ctx context.Context) (context.Context, contex
 		if held && !warned[pid] {
 			warned[pid] = true
 			c.Logger.Warn("a debugger holds a process that may be a missing rank; waiting for it to continue",
-				"pid", pid, "debugger", debugger, "rank", c.Rank)
+				"pid", pid, "debugger", debugger, launcher.RankAttr(c.Rank))
 		}
 		return held
 	}

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/internal/control/env"
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/control/notify"
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
@@ -45,7 +46,7 @@ type need struct {
 }
 
 func (c *Config) newNotifier() *notifier {
-	n := &notifier{logger: c.Logger.With("rank", c.Rank), launchRank: c.Rank}
+	n := &notifier{logger: c.Logger.With(launcher.RankAttr(c.Rank)), launchRank: c.Rank}
 	n.hasJobRanks = c.scope >= env.Ranks
 	if c.scope == env.Ranks { // the program may have no other group
 		n.groupName = c.Name

@@ -22,7 +22,8 @@ type Member struct {
 	// ID identifies the member in all groups that derive from its call of Join. A restarted process
 	// has a new ID.
 	ID string
-	// Rank is the member's rank in the group, and LaunchRank the rank with which it called Join.
+	// Rank is the member's rank in the group, and LaunchRank the rank with which it called Join or, with
+	// [AutoRank], the one that Join has assigned.
 	Rank, LaunchRank int
 	// Host is the host name.
 	Host string
@@ -262,7 +263,8 @@ func (g *Group) Shrink(ctx context.Context, exclude ...int) (*Group, error) {
 }
 
 // Grow adds to the group the processes that are waiting in [Join], provided that no member has the same launch
-// rank. The group may grow beyond its initial size. All ranks must call Grow, typically between training steps.
+// rank. The group may grow beyond its initial size. A worker with [AutoRank] is added only if a launch rank below
+// its WorldSize is free. All ranks must call Grow, typically between training steps.
 //
 // If no process is waiting, Grow returns g itself, at the cost of a small Broadcast. It also returns g, and
 // logs a warning, if any message has been sent on g but not yet received, because a new group would lose that

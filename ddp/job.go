@@ -173,7 +173,7 @@ type Job struct {
 //
 // On a spare (see Config.Group.Spares), Join returns at once, so that the program can prepare. The spare's
 // first Next waits until the job needs it. Until then, Rank and Size return the values that the launcher has
-// set.
+// set. With RINGO_RANK=auto, a worker does not know that it is a spare, so it waits in Join.
 //
 // Join or the first Next returns [ErrFinished] if the job ends without this rank.
 func Join(ctx context.Context, c Config) (*Job, error) {
@@ -264,13 +264,12 @@ func (j *Job) join(ctx context.Context) error {
 func (j *Job) joinGroup(ctx context.Context) (*allreduce.Group, error) {
 	// The job enforces MinSize itself. If Recover did, the ranks could not agree to stop, nor save, while
 	// they wait for replacements.
-	c := j.cfg.Group
-	c.MinSize = 1
+	ctx = membership.WithMinSizeOnlyAtStart(ctx)
 
 	// A running job admits this rank in its next call of Next, which may be a whole epoch away. Giving up earlier would
 	// only use up the launcher's restarts.
 	j.joins++
-	g, err := allreduce.Join(membership.WaitWhileRunning(ctx), c)
+	g, err := allreduce.Join(membership.WaitWhileRunning(ctx), j.cfg.Group)
 	if err != nil {
 		return nil, err
 	}

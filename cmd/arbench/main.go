@@ -30,6 +30,9 @@ func runBenchmark(o *options, args []string) int {
 	if err := o.validateEnvironment(l); err != nil {
 		return cli.Finish("arbench", err)
 	}
+	if err := l.AwaitRank(context.Background(), o.joinTimeout); err != nil {
+		return cli.Finish("arbench", err)
+	}
 	o.printNotes(l)
 	if l.Found && o.ranksSet {
 		l.WarnIgnoredRanks("arbench", o.ranks)

@@ -60,6 +60,9 @@ func (o *tuneOptions) run(c *cobra.Command) error {
 	if err != nil {
 		return err
 	}
+	if err := launcher.AwaitRank(c.Context(), 0); err != nil {
+		return err
+	}
 	runtime.LockOSThread() // child processes are killed when this thread exits (Pdeathsig)
 
 	if o.output == "" {

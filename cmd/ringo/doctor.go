@@ -164,6 +164,9 @@ func (d *doctorOptions) run(c *cobra.Command, args []string) error {
 	if err == nil && !launcher.Found {
 		return d.launch(ctx, config)
 	}
+	if err := launcher.AwaitRank(ctx, config.Timeout); err != nil {
+		return err
+	}
 
 	if c.Flags().Changed("np") {
 		launcher.WarnIgnoredRanks("ringo", d.ranks)

@@ -92,7 +92,8 @@ func (c *Config) identity(store *rdzv.Handle, job uint64, rank, size int) identi
 // before this process asks to join a running group. It does so on another goroutine, because a driver that
 // hangs may ignore ctx.
 func (b *builder) Prepare(ctx context.Context, store *rdzv.Handle) error {
-	id := b.cfg.identity(store, rand.Uint64(), b.launch.Rank, b.launch.WorldSize) // a job without other ranks
+	rank := max(b.launch.Rank, 0)                                        // in place of launcher.AutoRank
+	id := b.cfg.identity(store, rand.Uint64(), rank, b.launch.WorldSize) // a job without other ranks
 	result := make(chan error, 1)
 	go func() {
 		opened := map[string]openTransport{}

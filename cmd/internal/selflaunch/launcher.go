@@ -14,7 +14,7 @@ import (
 type Launcher struct {
 	Found bool // this process is one rank of a job
 	Self  bool // the launcher is Job.Run in the parent process
-	Rank  int
+	Rank  int  // with RINGO_RANK=auto, it is negative until AwaitRank has returned
 	Ranks int
 }
 

@@ -45,7 +45,7 @@ func (s Scope) Includes(name string) bool {
 
 // Variables lists all supported variables. "go test -update" copies it to docs/reference/variables.md.
 var Variables = []Variable{
-	{"RINGO_RANK", Ranks, "0", "rank of this process; overrides the launcher if `RINGO_WORLD_SIZE` is also set"},
+	{"RINGO_RANK", Ranks, "0", "rank of this process, or `auto` to get one in Join; overrides the launcher if `RINGO_WORLD_SIZE` is also set"},
 	{"RINGO_WORLD_SIZE", Ranks, "4", "number of ranks"},
 	{"RINGO_LOCAL_RANK", Ranks, "0", "rank of this process within its host"},
 	{"RINGO_LOCAL_WORLD_SIZE", Ranks, "4", "number of ranks on this host"},
@@ -84,7 +84,7 @@ var Variables = []Variable{
 	{"RINGO_JOIN_TIMEOUT", Process, "2m", "time limit for all ranks to join (default: 2m); `none` disables it"},
 	{"RINGO_OP_TIMEOUT", Process, "5m", "time limit for one collective or wait for a message (default: `none`)"},
 	{"RINGO_PEER_TIMEOUT", Process, "10s", "time after which a frozen or unreachable rank is considered failed (default: 10s)"},
-	{"RINGO_MIN_SIZE", Job, "1", "smallest group that Recover, Shrink and Grow may return; below it, they wait for replacements"},
+	{"RINGO_MIN_SIZE", Job, "1", "smallest group that Recover, Shrink and Grow may return, and with which `RINGO_RANK=auto` starts"},
 	{"RINGO_SPARES", Ranks, "1", "number of ranks, counted from the last, that wait to take the place of a failed one"},
 	{"RINGO_DUMP_DIR", Process, "/scratch/dumps", "directory for flight-recorder dumps after a failure; `none` disables them"},
 	{"RINGO_TRACE_DIR", Process, "/scratch/trace", "directory to which each rank writes a detailed trace when a group closes or fails"},

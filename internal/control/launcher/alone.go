@@ -7,7 +7,8 @@ import (
 )
 
 // assignRanks is the fix for a process that should have a rank.
-const assignRanks = "set Config.Rank and Config.WorldSize, or RINGO_RANK and RINGO_WORLD_SIZE"
+const assignRanks = "set Config.Rank and Config.WorldSize, or RINGO_RANK and RINGO_WORLD_SIZE " +
+	"(with RINGO_RANK=auto, a process gets its rank when it joins)"
 
 // The variables that can show that a process has peers. Those that give it a rank are missing here, because
 // detect handles them.

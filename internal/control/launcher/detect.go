@@ -25,7 +25,10 @@ type intVar struct {
 
 func (v intVar) isSet() bool { return v.name != "" }
 
-func (v intVar) String() string { return v.name + "=" + strconv.Itoa(v.value) }
+func (v intVar) String() string { return v.name + "=" + RankAttr(v.value).Value.String() }
+
+// rankVariable is the only variable that may be AutoRank.
+const rankVariable = "RINGO_RANK"
 
 // lookupInt parses the first of the named variables that is set.
 func (e environment) lookupInt(names ...string) (intVar, error) {
@@ -34,13 +37,22 @@ func (e environment) lookupInt(names ...string) (intVar, error) {
 		if text == "" {
 			continue
 		}
-		value, err := strconv.Atoi(text)
-		if err != nil || value < 0 || value > maxRanks {
-			return intVar{}, fmt.Errorf("%s=%s: want a number from 0 to %d", name, text, maxRanks)
-		}
-		return intVar{name: name, value: value}, nil
+		return parseIntVar(name, text)
 	}
 	return intVar{}, nil
+}
+
+func parseIntVar(name, text string) (intVar, error) {
+	value, err := strconv.Atoi(text)
+	switch {
+	case err == nil && value >= 0 && value <= maxRanks:
+		return intVar{name: name, value: value}, nil
+	case name != rankVariable:
+		return intVar{}, fmt.Errorf("%s=%s: want a number from 0 to %d", name, text, maxRanks)
+	case text != auto:
+		return intVar{}, fmt.Errorf("%s=%s: want a number from 0 to %d, or auto", name, text, maxRanks)
+	}
+	return intVar{name: name, value: AutoRank}, nil
 }
 
 // detection is the rank assignment read from one launcher's variables.
@@ -116,6 +128,9 @@ func (d *detection) check() error {
 	if d.rank.value >= d.worldSize.value {
 		return fmt.Errorf("%v with %v: the rank must be less than the world size", d.rank, d.worldSize)
 	}
+	if d.worldSize.value == 0 { // only AutoRank is less than that
+		return fmt.Errorf("%v with %v: want a world size of at least 1", d.rank, d.worldSize)
+	}
 	localInRange := d.localRank.value < d.localSize.value && d.localSize.value <= d.worldSize.value
 	if d.localSize.isSet() && !localInRange {
 		return fmt.Errorf("%v with %v and %v: want local rank < local size <= world size", d.localRank, d.localSize, d.worldSize)
@@ -186,7 +201,7 @@ func (e environment) detectLauncher(explicit detection) (*detection, []detection
 // explicitVars lists the variables with which a user assigns the ranks.
 var explicitVars = launcher{
 	name:      "ringo",
-	rank:      []string{"RINGO_RANK"},
+	rank:      []string{rankVariable},
 	worldSize: []string{"RINGO_WORLD_SIZE"},
 	localRank: []string{"RINGO_LOCAL_RANK"},
 	localSize: []string{"RINGO_LOCAL_WORLD_SIZE"},
@@ -210,7 +225,8 @@ func checkIncomplete(explicit detection) error {
 	case explicit.rank.isSet():
 		return fmt.Errorf("%v is set but RINGO_WORLD_SIZE is not; set both or neither", explicit.rank)
 	case explicit.worldSize.isSet():
-		return fmt.Errorf("%v is set but no launcher provides a rank; set RINGO_RANK", explicit.worldSize)
+		return fmt.Errorf("%v is set but no launcher provides a rank; set RINGO_RANK to this process's rank, "+
+			"or set RINGO_RANK=auto to get one when it joins", explicit.worldSize)
 	}
 	return nil
 }

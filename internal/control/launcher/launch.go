@@ -22,7 +22,7 @@ type Launch struct {
 	// Launcher is "torchrun", "openmpi", "mpich", "slurm" or "kubernetes". It is "ringo" if both
 	// RINGO_RANK and RINGO_WORLD_SIZE are set.
 	Launcher string
-	// Rank is this process's index in [0, WorldSize).
+	// Rank is this process's index in [0, WorldSize), or AutoRank.
 	Rank, WorldSize int
 	// LocalRank is this process's index among the LocalSize ranks on its host. Both are 0 if the
 	// launcher does not provide them.
@@ -132,6 +132,7 @@ func (l Launch) OwnsStore() bool {
 // These variables take precedence over the launcher:
 //
 //   - RINGO_RANK and RINGO_WORLD_SIZE. If only one is set, it must agree with the launcher.
+//     RINGO_RANK=auto stands for [AutoRank], and agrees with no launcher.
 //   - RINGO_LOCAL_RANK and RINGO_LOCAL_WORLD_SIZE, which must be set together.
 //   - RINGO_STORE: tcp://HOST:PORT on rank 0's host, or file:///DIR for a directory that is shared
 //     by all hosts and unique to the run. ringo://HOST:PORT selects a standalone store, and other
@@ -185,7 +186,8 @@ func fromEnv(e environment) (Launch, bool, error) {
 }
 
 // LocalRank returns the index of this process among the ranks of its host. If the launcher does not
-// provide one, it returns the rank, and without a launcher 0. Unlike [FromEnv], it needs no store.
+// provide one, it returns the rank, and without a launcher 0. Unlike [FromEnv], it needs no store. With
+// RINGO_RANK=auto and no RINGO_LOCAL_RANK, it returns an error unless the environment shows the process one GPU.
 func LocalRank(getenv func(string) string) (int, error) {
 	e := environment{get: getenv, machine: localMachine(os.Getppid())}
 	d, agreeing, err := e.detect()
@@ -195,6 +197,9 @@ func LocalRank(getenv func(string) string) (int, error) {
 
 	if rank, size := localPosition(d, agreeing); size > 0 {
 		return rank, nil
+	}
+	if d.rank.value == AutoRank {
+		return e.autoLocalRank()
 	}
 	return d.rank.value, nil
 }
@@ -217,7 +222,7 @@ func localPosition(d *detection, agreeing []detection) (rank, size int) {
 // reads RINGO_JOB, RINGO_STORE, RINGO_SERVE, RINGO_NETWORK, RINGO_ADVERTISE and the credentials. A launcher
 // with the same numbers only helps to choose the rank that serves. The result's Store is "" if RINGO_STORE is not set.
 func StoreFromEnv(getenv func(string) string, rank, worldSize int) (Launch, error) {
-	if rank < 0 || rank >= worldSize {
+	if rank != AutoRank && (rank < 0 || rank >= worldSize) {
 		return Launch{}, fmt.Errorf("launcher: rank %d is out of range for world size %d", rank, worldSize)
 	}
 
@@ -261,7 +266,7 @@ func (e environment) readStoreOptions(l *Launch, agreeing []detection) error {
 }
 
 // store returns RINGO_STORE or else the first valid address provided by a launcher that agrees with d.
-// A single rank without RINGO_STORE gets "".
+// Without RINGO_STORE, a single rank and AutoRank get "".
 func (e environment) store(d *detection, agreeing []detection) (string, error) {
 	explicit, err := e.explicitStore()
 	if err != nil {
@@ -272,6 +277,9 @@ func (e environment) store(d *detection, agreeing []detection) (string, error) {
 	}
 	if d.worldSize.value == 1 {
 		return "", nil // there is nobody to meet
+	}
+	if d.rank.value == AutoRank {
+		return "", nil // the program may supply the store; see Launch.CheckSharedStore
 	}
 
 	if len(agreeing) == 0 {

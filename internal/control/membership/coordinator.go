@@ -29,6 +29,7 @@ func (m *machine) coordinate(timers timers) *txn {
 	}
 
 	timers.reviewer.replaceableAt = time.Time{}
+	timers.reviewer.startAt = time.Time{}
 	if !t.hasMember(m.self.ID) {
 		// This coordinator is not a member of the running group. A member will take over; see shouldClaim.
 		return nil
@@ -228,12 +229,12 @@ func (v *view) candidates() []*presence {
 }
 
 // founders returns the candidates that would form a new run: the earliest one for each slot, in slot order,
-// without spares. later holds the candidates that have asked for a slot that was already requested.
+// without spares and workers. later holds the candidates that have asked for a slot that was already requested.
 func (v *view) founders() (first []Member, later duplicates) {
 	for _, p := range v.candidates() {
 		last := len(first) - 1
 		switch {
-		case p.self.isSpare():
+		case p.self.isSpare() || p.self.isWorker():
 			continue
 		case last >= 0 && first[last].Slot == p.self.Slot:
 			later = append(later, duplicate{first: first[last], second: p.self})
@@ -260,11 +261,15 @@ func (v *view) admit(members []Member, all bool) []Member {
 	}
 
 	// A restarted process gets its own slot before a spare does.
-	var spares []Member
+	var spares, workers []Member
 	for _, p := range v.candidates() {
 		c := p.self
 		eligible := p.ready && (all || c.Standby)
 		if !eligible {
+			continue
+		}
+		if c.isWorker() {
+			workers = append(workers, c)
 			continue
 		}
 		if !c.isSpare() {
@@ -280,6 +285,16 @@ func (v *view) admit(members []Member, all bool) []Member {
 	for _, c := range spares {
 		for slot := range v.record.value.Size {
 			if take(c, slot) {
+				break
+			}
+		}
+	}
+
+	// Like any other rank, that of a worker is less than the world size that it has requested.
+	sortByHost(workers)
+	for _, c := range workers {
+		for slot := range c.WorldSize {
+			if take(c.withRank(slot), slot) {
 				break
 			}
 		}
@@ -351,6 +366,9 @@ func (t *tally) serveCandidates(lease rendezvous.LeaseID, timers timers) *txn {
 			return nil
 		}
 		return t.startRun(members, timers.now)
+	}
+	if workers := timers.reviewer.numberWorkers(t); workers != nil {
+		return t.startRun(workers, timers.now)
 	}
 
 	if slices.Equal(later, t.duplicates.value) {

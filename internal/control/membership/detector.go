@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/net/extension"
@@ -80,7 +81,7 @@ type evidence struct {
 // quadratic.
 type detector struct {
 	sys     system
-	self    Member
+	self    Member        // mu guards its LaunchRank; see adoptRank
 	timeout time.Duration // the peer timeout
 	log     *slog.Logger
 	// send pings m, and returns the value for evidence.ended.
@@ -227,6 +228,7 @@ func (d *detector) isHeld(m *Member) bool {
 	debugger, held := d.sys.debugger(m.PID)
 
 	d.mu.Lock()
+	ownRank := d.self.LaunchRank
 	wasHeld := d.about(m).held
 	if held || wasHeld { // it may have been held until just now
 		d.heldAt = d.sys.now()
@@ -238,7 +240,7 @@ func (d *detector) isHeld(m *Member) bool {
 
 	if held && !wasHeld {
 		who := ranklist.Process{LaunchRank: m.LaunchRank, Host: m.Label()}
-		d.log.Warn(fmt.Sprintf("a debugger holds %v; waiting for it to continue", who), "debugger", debugger, "rank", d.self.LaunchRank)
+		d.log.Warn(fmt.Sprintf("a debugger holds %v; waiting for it to continue", who), "debugger", debugger, launcher.RankAttr(ownRank))
 	}
 	return held
 }

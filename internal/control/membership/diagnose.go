@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 )
 
@@ -51,6 +52,9 @@ func (n *Node) diagnose(ctx context.Context, err error, arrived func(*presence) 
 	}
 	if dup := v.duplicateOf(self); dup != nil {
 		return fmt.Errorf("%w: %w", err, dup)
+	}
+	if self.isWorker() && n.latest == nil && t.abandoned() {
+		return fmt.Errorf("%s: %w", v.describeArrivals(self, n.family.auto.StartSize), err)
 	}
 	if gen := n.latest; gen != nil && (gen.ID != v.record.value.ID || t.abandoned()) {
 		// The next generation has formed just after the timeout, or all leases have expired. The keys then say nothing
@@ -209,9 +213,14 @@ func (r *progressReporter) describe(waited time.Duration) (lines []logLine) {
 	add := func(level slog.Level, text string, args ...any) { lines = append(lines, logLine{level, text, args}) }
 
 	if !m.joined() && m.public.running() {
-		if !m.self.Standby { // waiting is the purpose of a spare
+		switch members := len(m.public.record.value.Members); {
+		case m.self.Standby: // waiting is the purpose of a spare
+		case m.self.isWorker() && members >= m.self.WorldSize:
+			add(slog.LevelInfo, "the group is already running with RINGO_WORLD_SIZE ranks; waiting until one of them is gone",
+				"ranks", members, "for", waited)
+		default:
 			add(slog.LevelInfo, "the group is already running; waiting until its ranks call Grow or close it",
-				"rank", m.self.Slot, "for", waited)
+				launcher.RankAttr(m.self.Slot), "for", waited)
 		}
 		return lines
 	}
@@ -232,6 +241,8 @@ func (r *progressReporter) describe(waited time.Duration) (lines []logLine) {
 	t := m.all.tally()
 	size, missing := t.awaited(m.self.WorldSize, hasVoted)
 	switch {
+	case t.abandoned() && m.self.isWorker():
+		add(slog.LevelInfo, "waiting for workers: "+t.describeArrivals(&m.self, r.n.family.auto.StartSize), "for", waited)
 	case len(missing) == 0:
 	case t.abandoned():
 		add(slog.LevelInfo, "waiting for ranks: "+rdzv.FormatMissing(size, missing), "for", waited)

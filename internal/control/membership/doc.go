@@ -24,6 +24,7 @@
 //     holds a lease.
 //   - A slot is a place in the group. It is the rank that a process asks for, and does not change when Shrink
 //     renumbers the ranks.
+//   - A worker is a participant that asks for no slot. The coordinator gives it one, and a launch rank.
 //   - A candidate is a participant that has asked to join, and is not a member yet.
 //   - A member is new from its admission to a running group until a generation that includes it has
 //     connected.
@@ -42,6 +43,7 @@
 //	           peers.go               the state of each peer, as a generation's users see it
 //	protocol   machine.go             one participant, as a state machine without I/O
 //	           coordinator.go         the rules by which the record changes
+//	           auto.go                the rules for workers
 //	runtime    node.go, driver.go     one machine, connected to the store and the clock
 //	           session.go, lease.go   what the nodes of a process share
 //	           family.go, channel.go  the control channel

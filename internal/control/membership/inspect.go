@@ -282,5 +282,6 @@ func newLineage(name lineage, v *view) *Lineage {
 			l.Joining = append(l.Joining, p.value.self)
 		}
 	}
+	l.numberProvisionally()
 	return l
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/net/auth"
@@ -27,10 +28,10 @@ func (e *InterruptedError) Unwrap() error { return e.Cause }
 // A Limit returns ctx with the join timeout.
 type Limit func(ctx context.Context) (context.Context, context.CancelFunc)
 
-// Join returns a node in a connected generation. That is either the first generation of a run, which never
-// has fewer ranks than requested, or a generation of a running group that has admitted this rank. limit
-// applies the join timeout. In a job with spares, the timeout starts again whenever it expires while a group
-// is running, so a spare can wait for as long as the job lasts. [WaitWhileRunning] has the same effect.
+// Join returns a node in a connected generation. That is either the first generation of a run, which has all
+// requested ranks unless c.Auto allows fewer, or a generation of a running group that has admitted this rank. limit
+// applies the join timeout. For a worker and in a job with spares, the timeout starts again whenever it expires while a
+// group is running, so a spare can wait for as long as the job lasts. [WaitWhileRunning] has the same effect.
 func Join(ctx context.Context, c Config, limit Limit, plane DataPlane) (*Node, error) {
 	return thisProcess.join(ctx, &c, limit, plane)
 }
@@ -92,7 +93,7 @@ func (p *process) join(ctx context.Context, c *Config, limit Limit, plane DataPl
 			return nil, errors.Join(err, earlier)
 		}
 		if earlier == nil {
-			c.Log.Info("rendezvous was interrupted; starting over", "rank", c.Launch.Rank, "cause", err)
+			c.Log.Info("rendezvous was interrupted; starting over", launcher.RankAttr(c.Launch.Rank), "cause", err)
 		}
 		earlier = err
 		sleep(j.limited, p.sys, 10*time.Millisecond)
@@ -114,6 +115,7 @@ func (j *joiner) enter(n *Node) (retry bool, err error) {
 	if err != nil {
 		return false, err
 	}
+	n.adoptRank(gen)
 
 	if gen.First {
 		if err := j.plane.Connect(j.limited, gen); err != nil {
@@ -178,7 +180,7 @@ func (j *joiner) awaitAdmission(n *Node) (*Generation, error) {
 
 // waitsForGroup reports whether n may exceed the join timeout while a group is running. err is the result of its Next.
 func (j *joiner) waitsForGroup(n *Node, err error) bool {
-	if n.m.self.Standby {
+	if n.m.self.Standby || n.m.self.isWorker() {
 		return true
 	}
 
@@ -236,7 +238,7 @@ func (a *applicant) standBy(ctx context.Context) error {
 		switch {
 		case record.Finished:
 			err = a.checkFinished(ctx, &record)
-		case running && record.ID != checked && !hasLaunchRank(record.Members, a.m.self.LaunchRank):
+		case running && record.ID != checked && !a.hasPredecessor(&record):
 			var ready bool
 			ready, err = a.getReady(ctx, &record)
 			if ready {
@@ -311,7 +313,7 @@ func (a *applicant) getReady(ctx context.Context, r *Record) (ready bool, err er
 	// Log before publishing the readiness. Otherwise the members could admit the spare before it has logged that it is
 	// waiting. The logger may block, so it must not run under the lock.
 	if isReady && !wasReady && a.m.self.Standby {
-		a.family.log.Info("waiting as a spare", "rank", a.m.self.LaunchRank)
+		a.family.log.Info("waiting as a spare", launcher.RankAttr(a.m.self.LaunchRank))
 	}
 
 	var isAborted bool
@@ -335,7 +337,7 @@ func (a *applicant) noteUnreachable(r *Record, probeErr error) error {
 	switch {
 	case a.failingSince.IsZero():
 		a.failingSince = now
-		a.family.log.Warn("cannot reach the running group; retrying", "rank", a.m.self.LaunchRank, "cause", probeErr)
+		a.family.log.Warn("cannot reach the running group; retrying", launcher.RankAttr(a.m.self.LaunchRank), "cause", probeErr)
 	case a.failingRecord != r.ID && !auth.IsRejection(probeErr):
 		// After overlapping faults, the members may need several records to exclude all silent hosts. Each
 		// new record therefore restarts the timeout, unless authentication has failed.
@@ -452,6 +454,9 @@ func (a *applicant) checkFinished(ctx context.Context, r *Record) error {
 	}
 	if slices.ContainsFunc(v.candidates(), startsNewRun) {
 		return nil
+	}
+	if a.m.self.isWorker() { // once restarted, it can take part in a new run
+		return ErrFinished
 	}
 	return fmt.Errorf("%w; a new run needs a new job ID (RINGO_JOB)", ErrFinished)
 }

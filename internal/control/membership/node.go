@@ -31,6 +31,8 @@ type Config struct {
 	StoreLaunch launcher.Launch
 	// Launch supplies the job ID, the rank and the world size, which includes the spares.
 	Launch launcher.Launch
+	// Auto applies if Launch.Rank is launcher.AutoRank.
+	Auto AutoConfig
 	// Name identifies the lineage within the job.
 	Name string
 	// Spares is the number of launch ranks, counted from the last, that have no slot of their own.
@@ -71,7 +73,8 @@ type Node struct {
 	latestSince time.Time   // when Next returned it
 	inUse       *Generation // the last one that has connected
 
-	// session.mu guards the fields below, except m.self and m.founder, which are constant.
+	// session.mu guards the fields below, except m.self and m.founder. They are constant, apart from the one change
+	// that adoptRank makes while no other goroutine reads the launch rank.
 	m            machine
 	peers        peerView      // of m.current
 	changed      chan struct{} // closed and replaced whenever the result of a wait may have changed
@@ -94,6 +97,11 @@ func (p *process) open(ctx context.Context, c *Config) (*Node, error) {
 		return nil, err
 	}
 
+	if c.Launch.Rank == launcher.AutoRank && s.store.Embedded {
+		_ = p.release(ctx, s) // the error below is more informative
+		return nil, fmt.Errorf("a rank serves the store, but %w", launcher.ErrNeedsSharedStore)
+	}
+
 	self := p.sys.newMember()
 	self.Slot = c.Launch.Rank
 	self.LaunchRank = c.Launch.Rank
@@ -105,7 +113,11 @@ func (p *process) open(ctx context.Context, c *Config) (*Node, error) {
 
 	s.mu.Lock()
 	f.lease = s.leaseFor(c.PeerTimeout)
-	l, displaced := s.freeLineage(c.Name, self.Slot)
+	l := rootLineage(c.Name, 0)
+	var displaced *Node
+	if !self.isWorker() || c.Auto.PerProcess {
+		l, displaced = s.freeLineage(c.Name, self.Slot)
+	}
 	n := s.addNode(f, l, newMachine(f.self, c.Terms))
 	s.mu.Unlock()
 

@@ -10,7 +10,8 @@ import (
 type Member struct {
 	ID string // random, and constant across generations
 	// Slot is the rank that the member requested or, for a spare, that of the member it has replaced. It
-	// is unique in a record and orders its members.
+	// is unique in a record and orders its members. In the join request of a worker, Slot and LaunchRank are
+	// launcher.AutoRank.
 	Slot         int
 	WorldSize    int // the size that the member requested, without spares
 	LaunchRank   int // the rank that it requested in the root lineage

@@ -166,7 +166,7 @@ func (v *view) setPresence(id string, kv rendezvous.KeyValue) {
 // isValidRequest reports whether the participant with the given ID could have asked to join as m.
 func isValidRequest(id string, m *Member) bool {
 	hasSlot := m.Slot >= 0 && (m.Standby || !m.isSpare())
-	return m.ID == id && m.WorldSize > 0 && hasSlot
+	return m.ID == id && m.WorldSize > 0 && (hasSlot || m.isWorker())
 }
 
 func (v *view) setDeparture(id string, kv rendezvous.KeyValue) error {

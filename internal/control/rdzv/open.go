@@ -525,4 +525,9 @@ func isLoopbackOrUnspecified(text string) bool {
 }
 
 // rankName returns the name of a rank's client and server.
-func rankName(rank int) string { return fmt.Sprint("rank ", rank) }
+func rankName(rank int) string {
+	if rank == launcher.AutoRank {
+		return "a worker"
+	}
+	return fmt.Sprint("rank ", rank)
+}

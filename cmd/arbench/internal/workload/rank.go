@@ -57,6 +57,9 @@ func RunRanks(encoded string) error {
 	if err != nil {
 		return err
 	}
+	if err := launcher.AwaitRank(ctx, 0); err != nil {
+		return err
+	}
 	status := launcher.RunRank("arbench", func() error {
 		if err := bindRank(launcher.Rank); err != nil {
 			return err

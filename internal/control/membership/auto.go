@@ -1,0 +1,204 @@
+package membership
+
+// This file has the rules for workers, which are the participants that ask to join without a rank.
+//
+// The coordinator numbers a worker in the transaction that commits the worker's first record. There is no separate
+// assignment that could be lost, outlive its worker or disagree with the record. For example, the world size is 3,
+// and the workers A and C run on one host and B on another:
+//
+//  1. A, B and C write join requests without a slot. A becomes the coordinator.
+//  2. A commits a record in which A has slot 0, C slot 1 and B slot 2. The slots are also their launch ranks.
+//  3. D arrives. All slots below its world size are taken, so it waits.
+//  4. C crashes, and the others shrink the group. Their next Grow gives slot 1 to D.
+//
+// If C has crashed before step 2 and its lease has yet to end, the record includes it. That generation cannot connect,
+// so Join starts over on A and B; see InterruptedError. The next record numbers all its workers anew.
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
+)
+
+// AutoConfig configures a node whose rank is launcher.AutoRank.
+type AutoConfig struct {
+	// StartSize is the number of workers with which a run may start before all have arrived, or 0 if it needs all.
+	StartSize int
+	// StartDelay is how long a run that could start waits for further workers.
+	StartDelay time.Duration
+	// PerProcess makes all nodes of this process stand for the same worker, as nodes with the same rank do; see
+	// freeLineage. Otherwise each node is a worker of its own.
+	PerProcess bool
+}
+
+type minSizeKey struct{}
+
+// WithMinSizeOnlyAtStart returns a context with which allreduce.Join applies Config.MinSize only to the start of a
+// job whose workers have no ranks. It is for callers that enforce the minimum themselves afterward.
+func WithMinSizeOnlyAtStart(ctx context.Context) context.Context {
+	return context.WithValue(ctx, minSizeKey{}, true)
+}
+
+// IsMinSizeOnlyAtStart reports whether ctx derives from WithMinSizeOnlyAtStart.
+func IsMinSizeOnlyAtStart(ctx context.Context) bool { return ctx.Value(minSizeKey{}) != nil }
+
+// isWorker reports whether m asks to join without a rank. That is never so for a member of a record.
+func (m *Member) isWorker() bool { return m.Slot == launcher.AutoRank }
+
+// withRank returns the worker m with the given slot and launch rank.
+func (m *Member) withRank(rank int) Member {
+	numbered := *m
+	numbered.Slot = rank
+	numbered.LaunchRank = rank
+	return numbered
+}
+
+// sortByHost puts the workers of each host next to each other. The order does not depend on their arrival, so the
+// same processes get the same ranks in each group that they join.
+func sortByHost(workers []Member) {
+	slices.SortFunc(workers, func(a, b Member) int {
+		return cmp.Or(
+			cmp.Compare(a.Host, b.Host),
+			cmp.Compare(a.PIDNamespace, b.PIDNamespace), // tells apart machines that have the same name
+			cmp.Compare(a.PID, b.PID),
+			cmp.Compare(a.ID, b.ID),
+		)
+	})
+}
+
+// workers returns the candidates without a rank, in order of arrival. waiting holds those that were ready to be
+// admitted to the previous run, and fresh the others.
+func (v *view) workers() (fresh, waiting []Member) {
+	for _, p := range v.candidates() {
+		switch {
+		case !p.self.isWorker():
+		case p.ready:
+			waiting = append(waiting, p.self)
+		default:
+			fresh = append(fresh, p.self)
+		}
+	}
+	return fresh, waiting
+}
+
+// numberWorkers returns the first generation of a run of workers, or nil if that run cannot start yet. t must be
+// abandoned.
+func (r *reviewer) numberWorkers(t *tally) []Member {
+	fresh, waiting := t.workers()
+	workers := slices.Concat(fresh, waiting)
+
+	// As in serveCandidates, the workers that a finished run did not need must not run the job again.
+	if len(workers) == 0 || (t.record.value.Finished && len(fresh) == 0) {
+		r.startAt = time.Time{}
+		return nil
+	}
+
+	size := workers[0].WorldSize
+	workers = workers[:min(len(workers), size)]
+
+	// As in firstGeneration, workers that disagree on the size form a group in order to report that.
+	mismatch := slices.ContainsFunc(workers, func(m Member) bool { return m.WorldSize != size })
+	complete := len(workers) == size && len(fresh) >= min(t.expectedBack(), size)
+	enough := len(workers) == size || (r.family.auto.StartSize > 0 && len(workers) >= r.family.auto.StartSize)
+	if !mismatch && !complete && !r.hasWaitedForMore(enough) {
+		return nil
+	}
+
+	sortByHost(workers)
+	for rank := range workers {
+		workers[rank] = workers[rank].withRank(rank)
+	}
+	return workers
+}
+
+// expectedBack returns how many members of the abandoned run in t may be about to return. Until as many fresh
+// workers have arrived, the waiting ones take their places only after the start delay.
+//
+// Suppose that the four members of a run close their group and call Join again, while a fifth worker is waiting.
+// When the last member has left, the other three and the fifth worker would be enough. But the last member has
+// the program's state, and asks to join a moment later. If no member has left, all may only have been cut off from
+// the store.
+func (t *tally) expectedBack() int {
+	return cmp.Or(len(t.departed), len(t.record.value.Closed), len(t.missing))
+}
+
+// hasWaitedForMore reports whether there have been enough workers for the whole start delay. enough says whether
+// there are now. Further arrivals do not extend the delay, or a trickle of them could outlast the join timeout.
+func (r *reviewer) hasWaitedForMore(enough bool) bool {
+	if !enough {
+		r.startAt = time.Time{}
+		return false
+	}
+
+	if r.startAt.IsZero() {
+		r.startAt = r.alarm.now.Add(r.family.auto.StartDelay)
+	}
+	return r.alarm.passed(r.startAt)
+}
+
+// adoptRank gives a worker the launch rank that it has in gen, its first generation. Its slot stays
+// launcher.AutoRank, just as a spare keeps the slot that it has requested.
+func (n *Node) adoptRank(gen *Generation) {
+	if !n.m.self.isWorker() {
+		return
+	}
+
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.m.self.LaunchRank = gen.Members[gen.Self].LaunchRank
+	n.family.detector.self.LaunchRank = n.m.self.LaunchRank
+}
+
+// hasPredecessor reports whether r has a member that must be gone before the group can admit the applicant. That is
+// the member with its launch rank or, for a worker, one that its own process has closed. Such a worker has called
+// Join again, and stays fresh in case the other members do the same; see expectedBack.
+func (a *applicant) hasPredecessor(r *Record) bool {
+	self := &a.m.self
+	if !self.isWorker() {
+		return hasLaunchRank(r.Members, self.LaunchRank)
+	}
+
+	isClosed := func(m Member) bool { return self.sharesProcess(&m) && a.process.family(m.ID) == nil }
+	return slices.ContainsFunc(r.Members, isClosed)
+}
+
+// describeArrivals says how far a run of workers is from starting. self is one of them.
+func (v *view) describeArrivals(self *Member, startSize int) string {
+	fresh, waiting := v.workers()
+	arrived := len(fresh) + len(waiting)
+
+	text := fmt.Sprintf("%d of %d workers have arrived", arrived, self.WorldSize)
+	if startSize > 0 {
+		text += fmt.Sprintf(", and MinSize (RINGO_MIN_SIZE) is %d", startSize)
+	}
+	if numbered := len(v.candidates()) - arrived; numbered > 0 {
+		text += fmt.Sprintf(" (not counting %d with a rank; set RINGO_RANK=auto on all workers or on none)", numbered)
+	}
+	return text
+}
+
+// numberProvisionally gives each worker in l.Joining a launch rank that nobody else in l has, so that a report can
+// list it like other processes. The worker may get another rank when it is admitted.
+func (l *Lineage) numberProvisionally() {
+	taken := map[int]bool{}
+	for _, m := range slices.Concat(l.Members, l.Joining) {
+		taken[m.LaunchRank] = true
+	}
+
+	sortByHost(l.Joining)
+	rank := 0
+	for i, m := range l.Joining {
+		if !m.isWorker() {
+			continue
+		}
+		for taken[rank] {
+			rank++
+		}
+		l.Joining[i] = m.withRank(rank)
+		taken[rank] = true
+	}
+}
