@@ -97,7 +97,9 @@ func exportRank(gen *membership.Generation) error {
 		localSize++
 	}
 
-	setDefault := func(name string, value int) error { return os.Setenv(name, cmp.Or(os.Getenv(name), strconv.Itoa(value))) }
+	setDefault := func(name string, value int) error {
+		return os.Setenv(name, cmp.Or(os.Getenv(name), strconv.Itoa(value)))
+	}
 	return errors.Join(
 		os.Setenv("RINGO_RANK", strconv.Itoa(gen.Self)),
 		setDefault("RINGO_LOCAL_RANK", localRank),

@@ -90,9 +90,7 @@ func (v *view) workers() (fresh, waiting []Member) {
 func (r *reviewer) numberWorkers(t *tally) []Member {
 	fresh, waiting := t.workers()
 	workers := slices.Concat(fresh, waiting)
-
-	// As in serveCandidates, the workers that a finished run did not need must not run the job again.
-	if len(workers) == 0 || (t.record.value.Finished && len(fresh) == 0) {
+	if len(workers) == 0 || t.areTooLate(r.family.spares) {
 		r.startAt = time.Time{}
 		return nil
 	}
@@ -113,6 +111,18 @@ func (r *reviewer) numberWorkers(t *tally) []Member {
 		workers[rank] = workers[rank].withRank(rank)
 	}
 	return workers
+}
+
+// areTooLate reports whether the run in v has finished, and all workers may have been started for that run. They
+// must not run the job again, even if they are enough.
+//
+// That is certain of the waiting workers. A fresh one may replace a lost member or one of the given number of spares,
+// or be the first of a new run. Only their number tells: a new run has more workers than the old one lacked, or as
+// many as have finished it.
+func (v *view) areTooLate(spares int) bool {
+	last := &v.record.value
+	fresh, _ := v.workers()
+	return last.Finished && len(fresh) <= len(last.Lost)+spares && len(fresh) < len(last.Closed)
 }
 
 // expectedBack returns how many members of the abandoned run in t may be about to return. Until as many fresh
@@ -164,6 +174,15 @@ func (a *applicant) hasPredecessor(r *Record) bool {
 
 	isClosed := func(m Member) bool { return self.sharesProcess(&m) && a.process.family(m.ID) == nil }
 	return slices.ContainsFunc(r.Members, isClosed)
+}
+
+// diagnoseStart returns the error of a worker whose wait for a new run has timed out with err. v has all keys.
+func (n *Node) diagnoseStart(v *view, err error) error {
+	arrivals := v.describeArrivals(&n.m.self, n.family.auto.StartSize)
+	if v.areTooLate(n.family.spares) {
+		return fmt.Errorf("%w: %s; a new run needs more of them, or a new job ID (RINGO_JOB)", ErrFinished, arrivals)
+	}
+	return fmt.Errorf("%s: %w", arrivals, err)
 }
 
 // describeArrivals says how far a run of workers is from starting. self is one of them.

@@ -144,11 +144,13 @@ func (v *view) cleanUp(parent *Record) *txn {
 		return nil
 	}
 
-	tx := t.finish()
-	if tx == nil {
-		tx = v.endGeneration(rendezvous.Delete(recordKey))
+	if tx := t.finish(); tx != nil {
+		return t.whenUnchanged(tx)
 	}
-	return t.whenUnchanged(tx)
+	if _, waiting := v.workers(); len(waiting) > 0 { // the next run needs the record; see expectedBack
+		return nil
+	}
+	return t.whenUnchanged(v.endGeneration(rendezvous.Delete(recordKey)))
 }
 
 // finish returns a transaction that marks an abandoned run as finished, so that spares and replacements stop

@@ -54,7 +54,7 @@ func (n *Node) diagnose(ctx context.Context, err error, arrived func(*presence) 
 		return fmt.Errorf("%w: %w", err, dup)
 	}
 	if self.isWorker() && n.latest == nil && t.abandoned() {
-		return fmt.Errorf("%s: %w", v.describeArrivals(self, n.family.auto.StartSize), err)
+		return n.diagnoseStart(v, err)
 	}
 	if gen := n.latest; gen != nil && (gen.ID != v.record.value.ID || t.abandoned()) {
 		// The next generation has formed just after the timeout, or all leases have expired. The keys then say nothing

@@ -19,6 +19,7 @@ type family struct {
 	session  *session
 	self     Member
 	auto     AutoConfig
+	spares   int
 	ttl      time.Duration
 	lease    *lease
 	log      *slog.Logger
@@ -32,7 +33,7 @@ type family struct {
 // newFamily returns a family that has no nodes and no lease yet. It opens the beacon, and sets its address in
 // the family's copy of self.
 func newFamily(ctx context.Context, s *session, c *Config, self Member) *family {
-	f := &family{session: s, self: self, auto: c.Auto, ttl: c.PeerTimeout, log: c.Log, observer: c.Observer}
+	f := &family{session: s, self: self, auto: c.Auto, spares: c.Spares, ttl: c.PeerTimeout, log: c.Log, observer: c.Observer}
 	if c.OpenBeacon != nil {
 		f.beacon = c.OpenBeacon(ctx, s.store, f.handle)
 	}
