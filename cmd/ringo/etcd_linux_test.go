@@ -26,3 +26,14 @@ func TestEtcd(t *testing.T) {
 	c.Kill(leader)
 	replaceRank0(t, "RINGO_STORE="+c.URL())
 }
+
+func TestAutoRankOnEtcd(t *testing.T) {
+	testenv.Need(t, "etcd", etcdtest.Available)
+	ctx, cancel := context.WithTimeout(t.Context(), testenv.HangTimeout)
+	defer cancel()
+	c, err := etcdtest.Start(ctx, etcdtest.Config{})
+	require.NoError(t, err)
+	t.Cleanup(func() { c.Close() })
+
+	testStarts(t, c.URL())
+}

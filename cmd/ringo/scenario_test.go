@@ -30,6 +30,8 @@ func runScenario(scenario string) int {
 	switch scenario {
 	case "sum":
 		return exitCode(sum())
+	case "worker":
+		return exitCode(printWorkers())
 	case "join-allocation":
 		return exitCode(printJoinAllocation())
 	case "fail", "die":
@@ -454,6 +456,21 @@ func sum() error {
 
 	fmt.Println("torchrun's:", os.Getenv("RANK"), os.Getenv("WORLD_SIZE"), os.Getenv("LOCAL_RANK"), os.Getenv("MASTER_ADDR"))
 	return nil
+}
+
+// printWorkers prints this process's rank, and the PIDs of all ranks in order.
+func printWorkers() error {
+	ctx := context.Background()
+	g, err := allreduce.Join(ctx, allreduce.Config{DumpDir: "none"})
+	if err != nil {
+		return err
+	}
+
+	pids := make([]int, g.Size())
+	pids[g.Rank()] = os.Getpid()
+	err = allreduce.AllReduce(ctx, g, pids, reduce.Sum)
+	fmt.Println("rank", g.Rank(), "of", pids)
+	return errors.Join(err, g.Close())
 }
 
 // train runs AllReduce in a loop, shrinking and growing the group as needed. The victim kills

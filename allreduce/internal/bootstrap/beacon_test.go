@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
@@ -55,9 +56,38 @@ func TestBeacon(t *testing.T) {
 			_, err = stranger.Call(t.Context(), to, nil)
 			assert.Error(t, err)
 
+			// Two workers reach each other, whichever launch ranks they get after they have opened their beacons.
+			worker, other := open(launcher.AutoRank, "the token of the job"), open(launcher.AutoRank, "the token of the job")
+			defer other.Close()
+			toWorker := &membership.Member{LaunchRank: 7, Beacon: worker.Addr()}
+			for _, from := range []membership.Beacon{caller, other} {
+				assert.True(t, from.Reaches(toWorker))
+				_, err = from.Call(t.Context(), toWorker, nil)
+				assert.NoError(t, err)
+			}
+			require.NoError(t, worker.Close())
+			_, err = other.Call(t.Context(), toWorker, nil)
+			assert.ErrorContains(t, err, "call rank 7:")
+
 			require.NoError(t, callee.Close())
 			_, err = caller.Call(t.Context(), to, nil)
 			assert.ErrorIs(t, err, transport.ErrPeerClosed)
 		})
 	}
+}
+
+func FuzzBeaconOf(f *testing.F) {
+	for _, addr := range []string{"", "tcp:127.0.0.1:1", "536870912#shm:host|@socket", "-1#tcp:", "shm:a#b|@socket"} {
+		f.Add(addr)
+	}
+
+	f.Fuzz(func(t *testing.T, published string) {
+		rank, addr := beaconOf(&membership.Member{LaunchRank: 3, Beacon: published})
+		if addr == published {
+			require.Equal(t, 3, rank)
+			return
+		}
+		require.GreaterOrEqual(t, rank, firstAlias)
+		require.True(t, strings.HasSuffix(published, aliasSeparator+addr))
+	})
 }

@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -177,7 +178,8 @@ func (s *simulation) checkSuccession(old, next *simGroup) {
 	s.check(s.groups[next.ID] == nil && inSequence, "generation %d has a second successor", next.Generation-1)
 	if next.lineage == simRoot {
 		s.check(next.Fence > s.fence, "the fencing number has gone from %d to %d", s.fence, next.Fence)
-		s.check(!next.First || len(next.Members) == s.size, "a run starts with %d of %d ranks", len(next.Members), s.size)
+		size := len(next.Members)
+		s.check(!next.First || (size <= s.size && size >= cmp.Or(s.startSize, s.size)), "a run starts with %d of %d ranks", size, s.size)
 		s.fence = next.Fence
 	}
 }
@@ -189,6 +191,9 @@ func (s *simulation) checkMembers(old, next *simGroup) {
 		s.check(rank == 0 || next.Members[rank-1].Slot < m.Slot, "slots are not unique and ordered")
 		s.check(!hasLaunchRank(next.Members[:rank], m.LaunchRank), "launch rank %d is a member twice", m.LaunchRank)
 		s.check(p.unwanted || m.Slot < s.size, "%v has slot %d", p, m.Slot)
+		if s.isWorker(p) && next.lineage == simRoot {
+			s.checkWorker(next, rank)
+		}
 
 		switch before := old.Rank(m.ID); {
 		case before >= 0:
@@ -208,6 +213,20 @@ func (s *simulation) checkMembers(old, next *simGroup) {
 
 	hasState := func(m Member) bool { return !m.New }
 	s.check(len(next.Members) == 0 || slices.ContainsFunc(next.Members, hasState), "new ranks continue a group alone")
+}
+
+// checkWorker checks the numbers that a worker has in a generation of the root lineage.
+func (s *simulation) checkWorker(g *simGroup, rank int) {
+	m := g.Members[rank]
+	s.check(m.LaunchRank == m.Slot && m.Slot >= 0 && m.Slot < s.size, "a worker has slot %d and launch rank %d", m.Slot, m.LaunchRank)
+	if !g.First {
+		return
+	}
+
+	isLocal := func(other Member) bool { return other.Host == m.Host }
+	followsLocal := rank > 0 && isLocal(g.Members[rank-1])
+	s.check(m.Slot == rank, "a run of workers starts without slot %d", rank)
+	s.check(followsLocal || !slices.ContainsFunc(g.Members[:rank], isLocal), "the ranks of %s are not consecutive", m.Host)
 }
 
 // mayLose reports whether the rule permits the eviction of p from g: a fault costs only the ranks that have it.

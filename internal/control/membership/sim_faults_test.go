@@ -591,6 +591,10 @@ func (s *simulation) injectDuplicate(victim *simProcess) *expectation {
 		return nil
 	}
 	p := s.start(victim.rank, s.strangers)
+	if s.auto { // one worker too many
+		p.host = victim.host
+		p.identity.Host = victim.host.name
+	}
 	p.unwanted = true
 	s.onHeal(func() { s.kill(p) })
 	return &expectation{lasts: 2 * simTimeout}

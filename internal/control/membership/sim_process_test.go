@@ -17,6 +17,7 @@ import (
 const (
 	simTimeout     = time.Second // the peer timeout
 	simJoinTimeout = 12 * simTimeout
+	simStartDelay  = simTimeout / 2
 	simStep        = simTimeout / 4 // the interval between the application's collectives
 )
 
@@ -45,7 +46,7 @@ type simProcess struct {
 	sim    *simulation
 	client *simClient
 	host   *simHost
-	rank   int // at launch
+	rank   int // at launch; only the launcher knows that of a worker
 
 	// Faults.
 	settings string
@@ -81,6 +82,10 @@ func (p *simProcess) run() {
 		Terms:       Terms{Settings: p.settings, MinSize: s.minSize},
 		PeerTimeout: simTimeout,
 		Log:         slog.New(warningCounter{slog.DiscardHandler, &p.warnings}),
+	}
+	if s.isWorker(p) {
+		cfg.Launch.Rank = launcher.AutoRank
+		cfg.Auto = AutoConfig{StartSize: s.startSize, StartDelay: simStartDelay, PerProcess: true}
 	}
 	if s.beacons {
 		p.beacons = map[string]Handler{}

@@ -248,6 +248,8 @@ type simulation struct {
 	size, spares, minSize int
 	embedded              bool // the store ends with launch rank 0
 	closesIfEvicted       bool // an evicted rank calls Close before it exits, which hands an embedded store over
+	auto                  bool // the processes are workers, except for strangers
+	startSize             int  // see AutoConfig
 	beacons               bool
 	subgroups, nested     bool
 	clock                 time.Time // of new processes, at the start of the simulation
@@ -293,6 +295,12 @@ func simulate(seed int, b bug) *simulation {
 	s := newSimulation(seed)
 	s.bug = b
 	defer s.terminateAll()
+
+	if !s.embedded && s.chance(4) {
+		s.auto = true
+		s.startSize = s.minSize
+		s.logf("the processes have no ranks")
+	}
 
 	s.startJob()
 	for range 1 + s.rand.IntN(2) {
@@ -410,6 +418,8 @@ func (s *simulation) start(rank int, host *simHost) *simProcess {
 	s.logf("start %v", p)
 	return p
 }
+
+func (s *simulation) isWorker(p *simProcess) bool { return s.auto && p.host != s.strangers }
 
 // exit ends a process whose main function has returned.
 func (s *simulation) exit(p *simProcess) {
@@ -624,7 +634,7 @@ func (s *simulation) isBusy(p *simProcess) bool {
 
 // startJob forms the first generation, during which a process may crash.
 func (s *simulation) startJob() {
-	if s.chance(20) {
+	if s.chance(20) && !s.auto {
 		s.startWithDuplicate()
 	}
 
@@ -633,7 +643,8 @@ func (s *simulation) startJob() {
 	if s.chance(4) {
 		s.overlapping = true
 		s.injected++
-		victim := s.processes[1+s.rand.IntN(s.size-1)]
+		first := oneIf(s.embedded) // the store would end with rank 0
+		victim := s.processes[first+s.rand.IntN(s.size-first)]
 		s.triggers = []trigger{{remaining: 1 + s.rand.IntN(3*s.size), run: func() { s.kill(victim) }}}
 		s.runFor(simTimeout)
 	}
@@ -846,9 +857,14 @@ func (s *simulation) finishJob() {
 	waiting := s.waitingSpares()
 	s.finishing = true
 	s.check(s.runUntil(simStep+slack+simTimeout/2, func() bool { return len(s.live()) == 0 }), "processes remain after the end: %v", s.live())
-	if losesRank && !s.embedded {
+	mayStartNewRun := s.auto && s.size == 2 // as many workers would arrive as have finished; see areTooLate
+	if losesRank && !s.embedded && !mayStartNewRun {
 		waiting = append(waiting, s.start(victim.rank, victim.host))
-		s.runUntil(simTimeout, func() bool { return len(s.live()) == 0 })
+		limit := simTimeout
+		if s.auto { // the worker may be the first of a new run
+			limit += simJoinTimeout
+		}
+		s.runUntil(limit, func() bool { return len(s.live()) == 0 })
 	}
 	for _, p := range waiting {
 		s.check(errors.Is(p.result, ErrFinished), "%v got %v after the end", p, p.result)
