@@ -229,7 +229,8 @@ type Tuning struct {
 	// Algorithm overrides the automatic selection ("auto", the default). A name such as "ring"
 	// applies to every collective, and a list such as "allreduce:ring,broadcast:binomial" only to
 	// those listed. A call that cannot use its algorithm returns [ErrNotSupported] with the reason.
-	// Barrier, BroadcastBytes, AllGatherBytes and the calls that create groups always select automatically.
+	// Barrier, BroadcastBytes, AllGatherBytes, Exchange, the collectives for Go values and the calls that create groups
+	// always select automatically.
 	// docs/internals/algorithms.md lists the algorithms.
 	//
 	// If the field is empty, RINGO_ALGORITHM applies, with one difference: a call that cannot use the variable's

@@ -56,7 +56,8 @@ func Configure(f func(*allreduce.Config)) Option {
 //
 //   - Split and Sub count as two operations.
 //   - NewMesh counts as one, plus two per dimension.
-//   - Grow, BroadcastBytes and AllGatherBytes count as the number of collectives that they run.
+//   - Grow, BroadcastBytes, AllGatherBytes, Exchange and the calls for Go values count as the number of operations
+//     that they run.
 //   - Shrink and Agree do not count.
 //
 // So that a test fails at the same point in every run, the crash waits until the other ranks have completed all
