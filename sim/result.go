@@ -10,6 +10,7 @@ import (
 type JobResult struct {
 	*Job
 	Start, End  Time // first start and completion
+	TotalWait   Time // time without GPUs, before the first start and after preemptions
 	GPUTime     Time // attained service
 	Preemptions int
 	Nodes       int // number of nodes in the final allocation
@@ -21,6 +22,9 @@ type JobResult struct {
 
 // JCT returns the job completion time: the time from submission to completion.
 func (jr *JobResult) JCT() Time { return jr.End - jr.Submit }
+
+// Wait returns the queueing delay: the time from submission to the first start.
+func (jr *JobResult) Wait() Time { return jr.Start - jr.Submit }
 
 // Result is the output of a simulation.
 type Result struct {
@@ -48,6 +52,7 @@ func (r *Result) add(s *simulation, j *JobState, end Time, timedOut bool) {
 		Job:         j.Job,
 		Start:       j.Started,
 		End:         end,
+		TotalWait:   j.WaitTime(),
 		GPUTime:     j.GPUTime(),
 		Preemptions: j.Preemptions,
 		Nodes:       len(s.config.Cluster.CountByNode(j.Alloc)),
@@ -76,6 +81,7 @@ type Summary struct {
 	P95JCT        float64 `json:"p95_jct_s"`
 	P99JCT        float64 `json:"p99_jct_s"`
 	AvgWait       float64 `json:"avg_wait_s"`
+	AvgTotalWait  float64 `json:"avg_total_wait_s"`
 	AvgIdeal      float64 `json:"avg_ideal_s"` // mean of Job.Duration
 	Makespan      float64 `json:"makespan_s"`
 	Preemptions   int     `json:"preemptions"`
@@ -117,7 +123,8 @@ func (r *Result) Summary() Summary {
 		}
 		jcts[i] = jr.JCT().Seconds()
 		s.AvgIdeal += jr.Duration.Seconds() / float64(len(r.Jobs))
-		s.AvgWait += (jr.Start - jr.Submit).Seconds() / float64(len(r.Jobs))
+		s.AvgWait += jr.Wait().Seconds() / float64(len(r.Jobs))
+		s.AvgTotalWait += jr.TotalWait.Seconds() / float64(len(r.Jobs))
 	}
 	s.AvgJCT = stat.Mean(jcts, nil)
 
