@@ -1,12 +1,13 @@
 package bench
 
 import (
-	"encoding/csv"
 	"encoding/json"
 	"io"
 	"math"
 	"slices"
 	"strconv"
+
+	"github.com/ringo-ccl/ringo/internal/report/csvtext"
 )
 
 // WriteJSON writes r as one indented JSON document.
@@ -38,21 +39,15 @@ func WriteCSV(w io.Writer, r *Report) error {
 		}
 	}
 
-	c := csv.NewWriter(w)
-	if err := c.Write(header); err != nil {
-		return err
-	}
+	rows := [][]string{header}
 	for _, row := range r.Results {
 		cells := csvRow(row)
 		for _, p := range extra {
 			cells = append(cells, csvNumber(row.Percentiles[p]))
 		}
-		if err := c.Write(cells); err != nil {
-			return err
-		}
+		rows = append(rows, cells)
 	}
-	c.Flush()
-	return c.Error()
+	return csvtext.Write(w, rows...)
 }
 
 // csvRow returns the cells of r under csvHeader.

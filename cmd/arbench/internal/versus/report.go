@@ -1,7 +1,6 @@
 package versus
 
 import (
-	"bufio"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -12,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
+	"github.com/ringo-ccl/ringo/internal/report/csvtext"
 	"github.com/ringo-ccl/ringo/internal/report/fileversion"
 )
 
@@ -143,20 +143,31 @@ func (r *Results) writeNotes(w io.Writer, prefix string, tables []table) {
 }
 
 // WriteCSV writes the raw samples, with the conditions and failures as comment lines.
-func (r *Results) WriteCSV(out io.Writer) error {
-	w := bufio.NewWriter(out)
-	fmt.Fprintln(w, "round,transport,ranks,library,config,operation,bytes,data,"+workload.ResultColumns)
-	r.writeNotes(w, "# ", r.tables())
+func (r *Results) WriteCSV(w io.Writer) error {
+	header := strings.Split("round,transport,ranks,library,config,operation,bytes,data,"+workload.ResultColumns, ",")
+	if err := csvtext.Write(w, header); err != nil {
+		return err
+	}
 
+	var notes strings.Builder
+	r.writeNotes(&notes, "", r.tables())
+	if err := csvtext.WriteComment(w, notes.String()); err != nil {
+		return err
+	}
+
+	var rows [][]string
 	for _, c := range r.contenders() {
 		for _, k := range c.cases {
 			for _, round := range slices.Sorted(maps.Keys(c.samples[k])) {
-				fmt.Fprintf(w, "%d,%s,%d,%s,%s,%s,%d,%s,%v\n",
-					round, c.job.Transport, c.job.Ranks, c.library, c.config, k.Operation, k.Bytes, k.Data, c.samples[k][round])
+				key := []string{
+					strconv.Itoa(round), c.job.Transport, strconv.Itoa(c.job.Ranks), c.library, c.config,
+					k.Operation, strconv.Itoa(k.Bytes), string(k.Data),
+				}
+				rows = append(rows, slices.Concat(key, strings.Split(c.samples[k][round].String(), ",")))
 			}
 		}
 	}
-	return w.Flush()
+	return csvtext.Write(w, rows...)
 }
 
 // WriteJSON writes the comparison with every peer configuration.
