@@ -28,6 +28,11 @@ type Report struct {
 	Network []NetworkCounter `json:"network_counters"`
 	EndTime time.Time        `json:"end_time"`
 
+	// Cycles is the number of times that the benchmark has run to its end, if the caller counts them. Results
+	// then holds the last of them, and EarlierCycles the rows of the latest ones before it, oldest first.
+	Cycles        int        `json:"cycles,omitempty"`
+	EarlierCycles [][]Result `json:"earlier_cycles,omitempty"`
+
 	// Totals over all rows passed to Add, including rows since removed from Results.
 	busBW      Bandwidth // the sum of the defined bus bandwidths
 	busBWCount int       // their number

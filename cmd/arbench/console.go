@@ -85,10 +85,22 @@ func (c *console) Row(r bench.Result) {
 	c.progress.Suspend(func() { c.table.Row(r) })
 }
 
-// endCycle drops the previous cycle's rows, so output files hold the last completed cycle.
+// maxEarlierCycles keeps the report of an endless run from growing without a limit.
+const maxEarlierCycles = 31
+
+// endCycle moves the previous cycle's rows aside, so that the results are those of the last completed cycle.
 func (c *console) endCycle() {
-	c.report.Results = c.report.Results[c.completedRows:]
-	c.completedRows = len(c.report.Results)
+	r := c.report
+	if r.Cycles > 0 {
+		r.EarlierCycles = append(r.EarlierCycles, r.Results[:c.completedRows])
+	}
+	if len(r.EarlierCycles) > maxEarlierCycles {
+		r.EarlierCycles = r.EarlierCycles[1:]
+	}
+
+	r.Cycles++
+	r.Results = r.Results[c.completedRows:]
+	c.completedRows = len(r.Results)
 }
 
 // end finalizes the report and, if err is nil, prints the summary.
