@@ -96,7 +96,12 @@ func TestStoredOutputs(t *testing.T) {
 		outputs := strings.Fields("--cost none --jobs jobs --summary summary --events events")
 		got := mustRun(t, slices.Concat([]string{"run"}, inputs, outputs)...)
 
-		assert.Equal(t, addVersionColumn(storedtest.Read(t, "jobs-1.csv"), "1"), got.readFile(t, "jobs"))
+		storedRows := strings.Fields(addVersionColumn(storedtest.Read(t, "jobs-1.csv"), "1"))
+		rows := strings.Fields(got.readFile(t, "jobs"))
+		require.Len(t, rows, len(storedRows))
+		for i, row := range rows {
+			assert.True(t, strings.HasPrefix(row, storedRows[i]+","), "the row is %s, want it to begin with %s", row, storedRows[i])
+		}
 
 		var summary map[string]any
 		got.readJSON(t, "summary", &summary)

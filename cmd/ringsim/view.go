@@ -105,6 +105,7 @@ func recordSchedule(ctx context.Context, s *simulation) (view.Schedule, error) {
 	}
 
 	byID := map[int]*view.Job{}
+	unfinished := map[int]*sim.JobState{}
 	s.observe(func(e sim.Event) {
 		if e.Job == nil {
 			return
@@ -113,9 +114,13 @@ func recordSchedule(ctx context.Context, s *simulation) (view.Schedule, error) {
 		if job == nil {
 			job = newViewJob(e.Job)
 			byID[e.Job.ID] = job
+			unfinished[e.Job.ID] = e.Job
 			schedule.Jobs = append(schedule.Jobs, job)
 		}
 		recordEvent(job, e)
+		if job.End != ongoing {
+			delete(unfinished, e.Job.ID)
+		}
 	})
 	result, err := s.run(ctx)
 	if err != nil {
@@ -123,10 +128,8 @@ func recordSchedule(ctx context.Context, s *simulation) (view.Schedule, error) {
 	}
 
 	// Jobs that --until cut off end with the simulation.
-	for _, j := range schedule.Jobs {
-		if j.End == ongoing {
-			recordEvent(j, sim.Event{At: result.End, Type: "end"})
-		}
+	for id, state := range unfinished {
+		recordEvent(byID[id], sim.Event{At: result.End, Type: "end", Job: state})
 	}
 	for _, j := range result.Jobs {
 		byID[j.ID].Slowdown = j.Slowdown
@@ -136,6 +139,8 @@ func recordSchedule(ctx context.Context, s *simulation) (view.Schedule, error) {
 	noteCaveats(s.series())
 	schedule.End = result.End.Seconds()
 	schedule.MeanJCT = s.report.AvgJCT
+	schedule.MeanWait = s.report.AvgWait
+	schedule.MeanTotalWait = s.report.AvgTotalWait
 	schedule.Utilization = s.report.Utilization
 	return schedule, err
 }
@@ -173,5 +178,10 @@ func recordEvent(j *view.Job, e sim.Event) {
 		j.Allocations = append(j.Allocations, a)
 	case "end", "cancel":
 		j.End = now
+		j.TotalWait = e.Job.WaitTime().Seconds()
+		j.Wait = j.TotalWait
+		if started := e.Job.Started >= 0; started {
+			j.Wait = (e.Job.Started - e.Job.Submit).Seconds()
+		}
 	}
 }

@@ -20,11 +20,13 @@ type Node struct {
 
 // A Schedule is the outcome of one policy.
 type Schedule struct {
-	Policy      string  `json:"policy"`
-	End         float64 `json:"end"`
-	MeanJCT     float64 `json:"meanJCT"`     // mean job completion time
-	Utilization float64 `json:"utilization"` // from 0 to 1
-	Jobs        []*Job  `json:"jobs"`
+	Policy        string  `json:"policy"`
+	End           float64 `json:"end"`
+	MeanJCT       float64 `json:"meanJCT"` // mean job completion time
+	MeanWait      float64 `json:"meanWait"`
+	MeanTotalWait float64 `json:"meanTotalWait"`
+	Utilization   float64 `json:"utilization"` // from 0 to 1
+	Jobs          []*Job  `json:"jobs"`
 }
 
 // A Job is the history of one job. From Submit to End, it is queued whenever it has no allocation.
@@ -36,6 +38,9 @@ type Job struct {
 	Submit      float64      `json:"submit"`
 	End         float64      `json:"end"`
 	Allocations []Allocation `json:"allocations,omitempty"`
+	// Wait is the time before the first start. TotalWait also includes the time after preemptions.
+	Wait      float64 `json:"wait"`
+	TotalWait float64 `json:"totalWait"`
 	// Slowdown is the GPU time used, relative to the ideal placement. It is 0 for an unfinished job.
 	Slowdown float64 `json:"slowdown"`
 }

@@ -35,7 +35,7 @@ func ExampleWriteJobs() {
 		panic(err)
 	}
 	// Output:
-	// job,user,gpus,submit_s,start_s,end_s,jct_s,gpu_s,preemptions,nodes,slowdown,version
-	// 1,,8,0,0,3600,3600,28800,0,2,1.0000,1
-	// 2,,4,600,3600,7200,6600,14400,0,1,1.0000,1
+	// job,user,gpus,submit_s,start_s,end_s,jct_s,gpu_s,preemptions,nodes,slowdown,version,wait_s,total_wait_s
+	// 1,,8,0,0,3600,3600,28800,0,2,1.0000,1,0,0
+	// 2,,4,600,3600,7200,6600,14400,0,1,1.0000,1,3000,3000
 }

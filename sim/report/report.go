@@ -6,12 +6,12 @@ package report
 
 import (
 	"bufio"
-	"encoding/csv"
 	"encoding/json"
 	"io"
 	"strconv"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/report/csvtext"
 	"github.com/ringo-ccl/ringo/sim"
 )
 
@@ -25,15 +25,15 @@ func seconds(t time.Duration) string {
 }
 
 // WriteJobs writes a CSV header and one row per completed job. If recorded, which holds queueing
-// delays by job ID, is not empty, it adds the column recorded_wait_s. The last column is the version
-// of the format.
+// delays by job ID, is not empty, it adds the column recorded_wait_s. New columns go last, so that the
+// others keep their positions.
 func WriteJobs(w io.Writer, r *sim.Result, recorded map[int]sim.Time) error {
 	hasWaits := len(recorded) > 0
 	header := []string{"job", "user", "gpus", "submit_s", "start_s", "end_s", "jct_s", "gpu_s", "preemptions", "nodes", "slowdown"}
 	if hasWaits {
 		header = append(header, "recorded_wait_s")
 	}
-	header = append(header, "version")
+	header = append(header, "version", "wait_s", "total_wait_s")
 
 	rows := [][]string{header}
 	for i := range r.Jobs {
@@ -58,10 +58,10 @@ func WriteJobs(w io.Writer, r *sim.Result, recorded map[int]sim.Time) error {
 			}
 			row = append(row, text)
 		}
-		row = append(row, strconv.Itoa(version))
+		row = append(row, strconv.Itoa(version), seconds(jr.Wait()), seconds(jr.TotalWait))
 		rows = append(rows, row)
 	}
-	return csv.NewWriter(w).WriteAll(rows)
+	return csvtext.Write(w, rows...)
 }
 
 // Run holds the parameters and summary metrics of one simulation.

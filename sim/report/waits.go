@@ -72,7 +72,7 @@ func groupWaits(jobs []sim.JobResult, recorded map[int]sim.Time, by string, name
 			names = append(names, name)
 		}
 		recordedWaits[name] = append(recordedWaits[name], recorded[jr.ID].Seconds())
-		simulatedWaits[name] = append(simulatedWaits[name], (jr.Start - jr.Submit).Seconds())
+		simulatedWaits[name] = append(simulatedWaits[name], jr.Wait().Seconds())
 	}
 
 	var groups []WaitGroup
