@@ -30,6 +30,7 @@ func compareCommand() *cobra.Command {
 	c, f := cli.Subcommand("compare", "compare two sets of results and detect regressions", compareHelp, nil)
 	c.Use = "compare OLD NEW [flags]"
 	c.Example = "arbench compare accepted.json today.json"
+	c.Annotations = map[string]string{cli.InputSuffix: ".json"}
 	c.ValidArgsFunction = cli.Files
 	c.Args = func(_ *cobra.Command, args []string) error {
 		if len(args) != 2 {
@@ -45,8 +46,8 @@ func compareCommand() *cobra.Command {
 		cli.Into(&o.Threshold, parsePercent), cli.NoCompletion)
 	f.Add("", "alpha", "P", "0.001", "significance level for the comparison as a whole",
 		cli.Into(&o.Alpha, parseProbability), cli.NoCompletion)
-	f.Add("J", "output-file", "FILE", "", "write JSON to FILE; - writes it to stdout and the table to stderr",
-		cli.Into(&jsonPath, cli.String), cli.Files)
+	f.AddOutput("J", "output-file", "write JSON to FILE; - writes it to stdout and the table to stderr",
+		&jsonPath, cli.Files)
 	return c
 }
 

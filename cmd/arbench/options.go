@@ -102,8 +102,8 @@ func (o *options) declare(f *cli.Flags) {
 
 func (o *options) declareOutput(f *cli.Flags) {
 	f.Group = outputGroup
-	f.Add("J", "output-file", "FILE", "", "write JSON to FILE; - writes it to stdout and the table to stderr",
-		cli.Into(&o.json, cli.String), cli.Files)
+	f.AddOutput("J", "output-file", "write JSON to FILE; - writes it to stdout and the table to stderr",
+		&o.json, cli.Files)
 	f.Add("", "repeats", "N", "",
 		"number of extra short passes that collect samples for arbench compare (default 9 with -J, otherwise 0)",
 		cli.Into(&o.bench.Repeats, cli.Int), cli.NoCompletion)
@@ -111,12 +111,12 @@ func (o *options) declareOutput(f *cli.Flags) {
 		"print percentiles of the in-place time, as in p50,p99.9,max; all selects p50,p95,p99,max",
 		cli.Into(&o.bench.Percentiles, bench.ParsePercentiles), percentiles.CompleteList)
 
-	f.Add("", "csv", "FILE", "", "write CSV to FILE; - writes it to stdout and the table to stderr",
-		cli.Into(&o.csv, cli.String), cli.Files)
-	f.Add("", "plot", "FILE", "", "plot bus bandwidth against size (.svg or .png)", cli.Into(&o.plot, cli.String), cli.Images)
-	f.Add("", "timeline", "FILE", "",
+	f.AddOutput("", "csv", "write CSV to FILE; - writes it to stdout and the table to stderr",
+		&o.csv, cli.Files)
+	f.AddOutput("", "plot", "plot bus bandwidth against size (.svg or .png)", &o.plot, cli.Images)
+	f.AddOutput("", "timeline",
 		"write the sub-chunk timeline of one operation as an image (.svg, .png) or a trace for arbench view (.json)",
-		cli.Into(&o.timeline, cli.String), cli.Images)
+		&o.timeline, cli.Images)
 	f.Add("", "min-busbw", "X", "", "exit with status 1 if bus bandwidth at the largest size is below X GB/s",
 		cli.Into(&o.minBusBW, cli.Float), cli.NoCompletion)
 }

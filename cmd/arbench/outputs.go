@@ -48,7 +48,7 @@ func openOutputs(o *options) (*outputs, error) {
 		if f.path == "" {
 			continue
 		}
-		// The JSON report also records errors. Its path identifies it, because validate rejects duplicates.
+		// The JSON report also records errors. Its path identifies it, because two outputs cannot share a file.
 		needsRows := f.path != o.json
 		if err := out.add(f.path, f.write, needsRows); err != nil {
 			out.close()
@@ -70,8 +70,8 @@ func (o *options) writeTimeline(w io.Writer, r *bench.Report) error {
 
 // checkOutputs verifies that the output files are writable. It does not open devices or pipes.
 func (o *options) checkOutputs() error {
-	for _, f := range o.resultFiles() {
-		if err := cli.CheckWritable(f.path); err != nil {
+	for _, path := range []string{o.json, o.csv, o.plot, o.timeline} {
+		if err := cli.CheckWritable(path); err != nil {
 			return err
 		}
 	}

@@ -43,14 +43,30 @@ type tuneOptions struct {
 func tuneCommand() *cobra.Command {
 	o := &tuneOptions{}
 	c, f := cli.Subcommand("tune", "measure link costs and write a tuning profile", tuneHelp, o.run)
+	c.PersistentPreRunE = o.chooseOutput
 	cli.RunsAsRank(c, "arbench tune")
-	f.Add("o", "output", "FILE", "",
+	f.AddOutput("o", "output",
 		"output file, or - for stdout (default ringo/profile.json in the user configuration directory)",
-		cli.Into(&o.output, cli.String), cli.Files)
+		&o.output, cli.Files)
 	f.Add("", "network", "FILE", "",
 		"read network costs from the report of a two-host run of arbench -np 2 -a flat -b 4 -e 4M -f 1024 -J FILE",
 		cli.Into(&o.network, cli.String), cli.Files)
 	return c
+}
+
+// chooseOutput applies the default of -o, and checks the result. It replaces [cli.CheckCommandLine], because
+// tune does not read the profile in RINGO_PROFILE, and is the way to renew it.
+func (o *tuneOptions) chooseOutput(c *cobra.Command, _ []string) error {
+	if o.output == "" {
+		dir, err := os.UserConfigDir()
+		if err != nil {
+			return cli.Usagef("%w; specify a file with -o", err)
+		}
+		if err := c.Flags().Set("output", filepath.Join(dir, "ringo", "profile.json")); err != nil {
+			return err
+		}
+	}
+	return cli.CheckOutputs(c, os.Getenv("RINGO_TOKEN_FILE"))
 }
 
 // run measures the costs and saves the profile. Under a launcher, all ranks measure the links between
@@ -64,14 +80,6 @@ func (o *tuneOptions) run(c *cobra.Command) error {
 		return err
 	}
 	runtime.LockOSThread() // child processes are killed when this thread exits (Pdeathsig)
-
-	if o.output == "" {
-		dir, err := os.UserConfigDir()
-		if err != nil {
-			return cli.Usagef("%w; specify a file with -o", err)
-		}
-		o.output = filepath.Join(dir, "ringo", "profile.json")
-	}
 
 	// Without a launcher, Rank is 0. On the other ranks, profile stays nil.
 	var profile *calibration.Profile

@@ -1,10 +1,10 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"net"
-	"path/filepath"
 	"slices"
 
 	"github.com/ringo-ccl/ringo/allreduce"
@@ -82,26 +82,11 @@ func (o *options) validateValues() error {
 	return nil
 }
 
-// resultFile is an output path and the flag that set it.
-type resultFile struct{ flag, path string }
-
-// resultFiles returns the requested output files.
-func (o *options) resultFiles() []resultFile {
-	all := []resultFile{{"-J", o.json}, {"--csv", o.csv}, {"--plot", o.plot}, {"--timeline", o.timeline}}
-	return slices.DeleteFunc(all, func(f resultFile) bool { return f.path == "" })
-}
-
-// validateOutputs checks the output paths for duplicates and unsupported extensions.
+// validateOutputs rejects two outputs on standard output, and unsupported extensions.
 func (o *options) validateOutputs() error {
-	flagOf := map[string]string{} // by path
-	for _, out := range o.resultFiles() {
-		path := filepath.Clean(out.path)
-		if other, used := flagOf[path]; used {
-			return fmt.Errorf("%s and %s both write to %q; use different files", other, out.flag, out.path)
-		}
-		flagOf[path] = out.flag
+	if o.json == "-" && o.csv == "-" {
+		return errors.New("-J and --csv both write to standard output; use different files")
 	}
-
 	if o.plot != "" {
 		if _, err := chart.PlotFormat(o.plot); err != nil {
 			return fmt.Errorf("--plot: %w", err)

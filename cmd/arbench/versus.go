@@ -216,10 +216,10 @@ func (o *versusOptions) declare(f *cli.Flags) {
 	f.Add("", "baseline", "PROGRAM", "", "also compare with another version of Ringo, built by bench/peers/baseline.sh",
 		cli.Into(&o.suite.Baseline, cli.String), cli.Files)
 
-	f.Add("J", "output-file", "FILE", "", "write JSON to FILE", cli.Into(&o.json, cli.String), cli.Files)
-	f.Add("", "csv", "FILE", "", "write the raw samples to FILE as CSV", cli.Into(&o.csv, cli.String), cli.Files)
-	f.Add("", "plot", "FILE", "", "plot time against size, or bars for a single result (.svg or .png)",
-		cli.Into(&o.plot, cli.String), cli.Images)
+	f.AddOutput("J", "output-file", "write JSON to FILE", &o.json, cli.Files)
+	f.AddOutput("", "csv", "write the raw samples to FILE as CSV", &o.csv, cli.Files)
+	f.AddOutput("", "plot", "plot time against size, or bars for a single result (.svg or .png)",
+		&o.plot, cli.Images)
 }
 
 func (o *versusOptions) run(c *cobra.Command) error {

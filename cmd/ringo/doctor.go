@@ -65,6 +65,12 @@ file has no host names, user names, addresses or UUIDs, so you can share it.
 Start it like your job, with the same launcher and environment. Without a
 launcher it checks this host. The exit status is 1 if there is a problem.`,
 		func(c *cobra.Command) error { return d.run(c, args) })
+	c.PersistentPreRunE = func(c *cobra.Command, paths []string) error {
+		if d.from != "" { // writes nothing, and usually reads the default of -J
+			return nil
+		}
+		return cli.CheckCommandLine(c, paths)
+	}
 	cli.RunsAsRank(c, "ringo doctor")
 
 	f.Add("", "np", "N", "", "number of ranks without a launcher (default one per GPU, and at least 2)",
@@ -74,8 +80,8 @@ launcher it checks this host. The exit status is 1 if there is a problem.`,
 	f.Add("e", "maxbytes", "SIZE", "", "size of the largest collectives (default 4M, or 256M with --full)",
 		cli.Into(&d.bytes, bench.ParseSize), cli.NoCompletion)
 	f.Add("T", "timeout", "TIME", "1m", "timeout for each step, such as joining", cli.Into(&d.timeout, cli.Duration), cli.NoCompletion)
-	f.Add("J", "output-file", "FILE", d.json, "write JSON to FILE; - writes it to stdout and the text to stderr",
-		cli.Into(&d.json, cli.String), cli.Files)
+	f.AddOutput("J", "output-file", "write JSON to FILE; - writes it to stdout and the text to stderr",
+		&d.json, cli.Files)
 	f.Add("", "from", "FILE", "", "diagnose a saved JSON file instead of running the checks", cli.Into(&d.from, cli.String), cli.Files)
 
 	f.Group = fullFlags
@@ -85,7 +91,7 @@ launcher it checks this host. The exit status is 1 if there is a problem.`,
 		cli.Into(&d.calls, cli.Int), cli.NoCompletion)
 	f.Add("", "nccl-tests", "FILE", "", "compare with a program such as all_reduce_perf, or with its saved output",
 		cli.Into(&d.ncclTests, cli.String), cli.Files)
-	f.Add("", "plot", "FILE", d.plot, "draw that comparison in FILE, as SVG", cli.Into(&d.plot, cli.String), cli.Files)
+	f.AddOutput("", "plot", "draw that comparison in FILE, as SVG", &d.plot, cli.Files)
 	return c
 }
 
@@ -109,8 +115,6 @@ func (d *doctorOptions) checkFlags(c *cobra.Command) error {
 		return cli.Usagef("--iters %d: want at least 1", d.calls)
 	case c.Flags().Changed("plot") && d.ncclTests == "":
 		return cli.Usagef("--plot requires --nccl-tests")
-	case d.ncclTests != "" && filepath.Clean(d.plot) == filepath.Clean(d.json):
-		return cli.Usagef("--plot and --output-file both name %s; want different files", d.plot)
 	case !strings.EqualFold(filepath.Ext(d.plot), ".svg"):
 		return cli.Usagef("--plot %s: want a name that ends in .svg", d.plot)
 	}

@@ -60,11 +60,12 @@ type statusOptions struct {
 func statusCommand() *cobra.Command {
 	o := statusOptions{timeout: defaultQueryTimeout}
 	c := &cobra.Command{
-		Use:     "status [PATH] [flags]",
-		Short:   "diagnose a running or failed job",
-		Long:    statusHelp,
-		Example: "ringo status --watch\nringo status ~/.cache/ringo/dumps/run-17 --perfetto trace.json",
-		RunE:    func(_ *cobra.Command, paths []string) error { return o.run(paths) },
+		Use:         "status [PATH] [flags]",
+		Short:       "diagnose a running or failed job",
+		Long:        statusHelp,
+		Example:     "ringo status --watch\nringo status ~/.cache/ringo/dumps/run-17 --perfetto trace.json",
+		Annotations: map[string]string{cli.InputSuffix: observe.Extension},
+		RunE:        func(_ *cobra.Command, paths []string) error { return o.run(paths) },
 	}
 
 	f := &cli.Flags{Command: c, Group: "Flags"}
@@ -72,8 +73,8 @@ func statusCommand() *cobra.Command {
 	f.Add("", "timeout", "TIME", o.timeout.String(), "time for the ranks to respond", cli.Into(&o.timeout, cli.Duration), cli.NoCompletion)
 	f.Add("", "watch", "", "", "refresh every 2 s until the job ends", cli.Into(&o.watch, strconv.ParseBool), cli.NoCompletion)
 	f.Add("", "json", "", "", "print each report as one line of JSON", cli.Into(&o.json, strconv.ParseBool), cli.NoCompletion)
-	f.Add("", "dump", "FILE", "", "save the flight records of all ranks", cli.Into(&o.dump, cli.String), cli.Files)
-	f.Add("", "perfetto", "FILE", "", "export the trace of all ranks for ui.perfetto.dev", cli.Into(&o.perfetto, cli.String), cli.Files)
+	f.AddOutput("", "dump", "save the flight records of all ranks", &o.dump, cli.Files)
+	f.AddOutput("", "perfetto", "export the trace of all ranks for ui.perfetto.dev", &o.perfetto, cli.Files)
 	return c
 }
 

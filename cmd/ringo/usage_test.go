@@ -26,7 +26,7 @@ func TestUsageErrors(t *testing.T) {
 		"doctor --hosts a,b":        "as in: ringo run --hosts a,b ringo doctor",
 		"doctor --nccl-tests x":     "requires --full",
 		"doctor --full -n 0":        "want at least 1",
-		"doctor --full --nccl-tests x -J x.svg --plot x.svg": "want different files",
+		"doctor --full --nccl-tests x -J x.svg --plot x.svg": "use different files",
 		"doctor --full --plot x.svg":                         "requires --nccl-tests",
 		"doctor -np 0":                                       "want 1 to 1024",
 		"doctor --device cuda:-1":                            "cuda:N",

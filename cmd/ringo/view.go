@@ -7,6 +7,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/viewer"
+	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/observe/view"
 )
 
@@ -20,10 +21,11 @@ writes traces if RINGO_TRACE_DIR names a directory.`
 func viewCommand() *cobra.Command {
 	var o viewer.Options
 	c := &cobra.Command{
-		Use:     "view PATH... [flags]",
-		Short:   "inspect a job's traces in a web browser",
-		Long:    viewHelp,
-		Example: "ringo view /scratch/trace\nringo view /scratch/trace --export job.html",
+		Use:         "view PATH... [flags]",
+		Short:       "inspect a job's traces in a web browser",
+		Long:        viewHelp,
+		Example:     "ringo view /scratch/trace\nringo view /scratch/trace --export job.html",
+		Annotations: map[string]string{cli.InputSuffix: observe.Extension},
 	}
 	c.RunE = func(c *cobra.Command, paths []string) error {
 		if len(paths) == 0 {

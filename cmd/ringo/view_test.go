@@ -15,3 +15,13 @@ func TestViewExportsDump(t *testing.T) {
 	assert.Contains(t, r.Stdout, "<html")
 	assert.Contains(t, r.Stdout, `"job/1"`, "the resource with the timeline of the job")
 }
+
+func TestOutputsKeepInputs(t *testing.T) {
+	binary.CheckKeepsInput(t, writeDump(t),
+		"view IN --export OUT",
+		"view DIR --export IN",
+		"status DIR --dump OUT",
+		"status IN --perfetto OUT",
+		"doctor --full --nccl-tests IN -J OUT",
+		"doctor --full --nccl-tests IN --plot OUT")
+}

@@ -60,8 +60,8 @@ func compareCommand() *cobra.Command {
 		"comma-separated placement hint levels: "+hintLevels.Help(), cli.Into(&o.hints, hintLevels.List), hintLevels.CompleteList)
 	f.Add("", "seeds", "N", "5", "number of seeds per combination (1 with --trace)",
 		cli.Into(&o.seeds, cli.Int), cli.NoCompletion)
-	f.Add("", "summary", "FILE", "", "write the summary of every run as JSON", cli.Into(&o.summary, cli.String), cli.Files)
-	f.Add("", "plot", "FILE", "", "write a chart of mean JCT (.svg or .png)", cli.Into(&o.plot, cli.String), cli.Images)
+	f.AddOutput("", "summary", "write the summary of every run as JSON", &o.summary, cli.Files)
+	f.AddOutput("", "plot", "write a chart of mean JCT (.svg or .png)", &o.plot, cli.Images)
 	o.addFlags(f)
 	o.addSimulationFlags(f)
 	return c

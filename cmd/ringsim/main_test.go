@@ -125,7 +125,8 @@ func TestJobs(t *testing.T) {
 	table := got.readFile(t, "out.csv")
 	rows, err := csv.NewReader(strings.NewReader(table)).ReadAll()
 	require.NoError(t, err)
-	require.Equal(t, "job,user,gpus,submit_s,start_s,end_s,jct_s,gpu_s,preemptions,nodes,slowdown,version", strings.Join(rows[0], ","))
+	const header = "job,user,gpus,submit_s,start_s,end_s,jct_s,gpu_s,preemptions,nodes,slowdown,version,wait_s,total_wait_s"
+	require.Equal(t, header, strings.Join(rows[0], ","))
 	assert.Equal(t, []string{"7", "", "4", "0", "0", "100", "100", "400", "0", "2"}, rows[1][:10])
 	assert.Equal(t, []string{"9", "", "1", "20", "100", "101.5", "81.5", "1.5", "0", "1"}, rows[3][:10])
 
@@ -269,7 +270,7 @@ func TestUsageErrors(t *testing.T) {
 		"run --cluster 99999999x4":                        "want 1 to 100000 nodes",
 		"run --until -5s":                                 "must not be negative",
 		"run --until 99999999999999":                      "want a duration",
-		"run --jobs out --summary out":                    "is used for two outputs",
+		"run --jobs out --summary out":                    "--jobs and --summary both write to out",
 		"run --policy auto,candidates=fifo/fifi":          `unknown policy "fifi"`,
 		"run --policy auto,candidates=auto":               "policy auto cannot be a candidate",
 		"run --cost none=3":                               `unknown cost model "none=3"`,

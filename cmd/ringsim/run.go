@@ -58,11 +58,11 @@ func (o *runOptions) addRunFlags(f *cli.Flags) {
 	f.Add("", "why", "JOB", "", "print this job's events and the reasons it is queued",
 		cli.Into(&o.why, cli.String), cli.NoCompletion)
 
-	f.Add("", "jobs", "FILE", "", "write per-job results as CSV", cli.Into(&o.jobs, cli.String), cli.Files)
-	f.Add("", "summary", "FILE", "", "write the summary as JSON", cli.Into(&o.summary, cli.String), cli.Files)
-	f.Add("", "plot", "FILE", "", "write a chart of allocated and requested GPUs (.svg or .png)",
-		cli.Into(&o.plot, cli.String), cli.Images)
-	f.Add("", "events", "FILE", "", "write the event log as JSON Lines", cli.Into(&o.events, cli.String), cli.Files)
+	f.AddOutput("", "jobs", "write per-job results as CSV", &o.jobs, cli.Files)
+	f.AddOutput("", "summary", "write the summary as JSON", &o.summary, cli.Files)
+	f.AddOutput("", "plot", "write a chart of allocated and requested GPUs (.svg or .png)",
+		&o.plot, cli.Images)
+	f.AddOutput("", "events", "write the event log as JSON Lines", &o.events, cli.Files)
 
 	o.addFlags(f)
 }
@@ -215,13 +215,15 @@ func summarize(w io.Writer, r *report.Run, jobs int) error {
 
 	_, err := fmt.Fprintf(w, `%s jobs completed in %v, policy %s, placement %s
 job completion time  mean %v, median %v, p95 %v
-queueing delay       mean %v
+wait                 mean %v (the queueing delay before the first start)
+total wait           mean %v (also after preemptions)
 GPU utilization      %.0f %% (network overhead: %.1f %% of allocated GPU time)
 preemptions          %d
 `,
 		ended, wholeSeconds(r.Makespan), r.Policy, r.Placement,
 		wholeSeconds(r.AvgJCT), wholeSeconds(r.MedianJCT), wholeSeconds(r.P95JCT),
 		wholeSeconds(r.AvgWait),
+		wholeSeconds(r.AvgTotalWait),
 		100*r.Utilization, 100*r.LostToNetwork,
 		r.Preemptions)
 	return err

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
@@ -51,6 +52,8 @@ type scenario struct {
 	window sim.Window             // zero means the default of the command
 	real   bool                   // the jobs are run, not simulated
 	given  func(flag string) bool // reports whether a flag is on the command line
+	// protect returns an error if an output would overwrite one of the given files, which no flag names.
+	protect func(inputs ...string) error
 }
 
 // emulatedRound is the length of a round in the simulators of Blox and Synergy.
@@ -79,6 +82,7 @@ func (sc *scenario) addFlags(f *cli.Flags) {
 	sc.cost = "ring"
 	sc.seed = 1
 	sc.given = f.Command.Flags().Changed
+	sc.protect = func(inputs ...string) error { return cli.CheckOutputs(f.Command, inputs...) }
 	sc.clusterFiles = &clusterFiles{}
 
 	sc.addClusterAndWorkloadFlags(f)
@@ -182,10 +186,29 @@ func (sc *scenario) prepare(spec string) (*simulation, error) {
 	return s, err
 }
 
+// tableFiles returns the files of --cost table=DIR, which has a directory for each model.
+func (sc *scenario) tableFiles() []string {
+	dir, isTable := strings.CutPrefix(sc.cost, "table=")
+	if !isTable {
+		return nil
+	}
+
+	var files []string
+	for _, model := range cli.FilesIn(dir, "") {
+		if info, err := os.Stat(model); err == nil && info.IsDir() {
+			files = append(files, cli.FilesIn(model, ".csv")...)
+		}
+	}
+	return files
+}
+
 // newSimulation loads the cluster and the workload. The simulation has no scheduler yet.
 func (sc *scenario) newSimulation(spec string) (*simulation, *workload.Trace, error) {
 	cluster, changes, trace, err := sc.loadInputs()
 	if err != nil {
+		return nil, nil, err
+	}
+	if err := sc.protect(sc.tableFiles()...); err != nil {
 		return nil, nil, err
 	}
 	costs, err := remote.ParseCostModel(sc.cost, cluster)

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/internal/diagnose"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/placement"
@@ -44,6 +45,10 @@ func (sc *scenario) loadTraffic(trace *workload.Trace) error {
 
 // readTraffic reads a job description, or derives one from a file or directory of records.
 func (sc *scenario) readTraffic(path string) (*placement.Job, error) {
+	if err := sc.protect(cli.FilesIn(path, observe.Extension)...); err != nil {
+		return nil, err
+	}
+
 	isDescription := filepath.Ext(path) == ".json" && !strings.HasSuffix(path, observe.Extension)
 	if isDescription {
 		text, err := os.ReadFile(path)

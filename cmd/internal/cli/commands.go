@@ -154,9 +154,10 @@ func similarFlags(c *cobra.Command, word string) []string {
 	return flags
 }
 
-// Configure installs the shared help, completion and error handling on root. args is the command
-// line. Call it after setting root.Args and adding all subcommands.
+// Configure installs the shared help, completion, check of output files and error handling on root. args
+// is the command line. Call it after setting root.Args and adding all subcommands.
 func Configure(root *cobra.Command, args []string) {
+	root.PersistentPreRunE = CheckCommandLine
 	root.SetVersionTemplate("{{.Version}}\n")
 	root.AddCommand(versionCommand())
 	root.SetHelpCommand(helpCommand())

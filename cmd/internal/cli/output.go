@@ -2,10 +2,8 @@ package cli
 
 import (
 	"errors"
-	"fmt"
 	"io"
 	"os"
-	"slices"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/outfile"
 )
@@ -31,12 +29,6 @@ func (o *OutputFiles) Add(path string, write func(io.Writer) error) {
 	}
 	if path == "-" {
 		o.files = append(o.files, outputFile{path: path, write: write})
-		return
-	}
-
-	isTaken := slices.ContainsFunc(o.files, func(other outputFile) bool { return other.path == path })
-	if isTaken {
-		o.err = fmt.Errorf("%s is used for two outputs; use different files", path)
 		return
 	}
 

@@ -29,6 +29,30 @@ func (p Program) CheckUsageErrors(t *testing.T, cases map[string]string) {
 	}
 }
 
+// CheckKeepsInput checks that each command line refuses to overwrite the file at path. In a line, IN stands
+// for path, DIR for its directory, and OUT for a link to it.
+func (p Program) CheckKeepsInput(t *testing.T, path string, lines ...string) {
+	before, err := os.ReadFile(path)
+	require.NoError(t, err)
+	link := filepath.Join(t.TempDir(), "link.svg")
+	require.NoError(t, os.Symlink(path, link))
+
+	expand := strings.NewReplacer("IN", path, "DIR", filepath.Dir(path), "OUT", link)
+	for _, line := range lines {
+		args := strings.Fields(line)
+		for i, arg := range args {
+			args[i] = expand.Replace(arg)
+		}
+		r := p.Run(t, args...)
+		assert.Equal(t, cli.Usage, r.Status, line)
+		assert.Contains(t, r.Stderr, "would overwrite the input", line)
+
+		after, err := os.ReadFile(path)
+		require.NoError(t, err)
+		require.Equal(t, before, after, line)
+	}
+}
+
 // CheckHelp checks that each command line, a key of cases, prints a help text that contains the key's
 // value and fits in 80 columns.
 func (p Program) CheckHelp(t *testing.T, cases map[string]string) {

@@ -23,7 +23,7 @@ type Options struct {
 // AddFlags registers --port and --export.
 func (o *Options) AddFlags(f *cli.Flags) {
 	f.Add("", "port", "N", "", "port on 127.0.0.1 (default any free port)", cli.Into(&o.Port, cli.Int), cli.NoCompletion)
-	f.Add("", "export", "FILE", "", "write one self-contained HTML file and exit", cli.Into(&o.Export, cli.String), cli.Files)
+	f.AddOutput("", "export", "write one self-contained HTML file and exit", &o.Export, cli.Files)
 }
 
 // Show fills a viewer with load. It then exports it, or serves it until the process is interrupted.
