@@ -18,11 +18,14 @@ import (
 // columns is the width of the text of a report.
 const columns = 80
 
+// NoFault stands in place of the findings of a healthy report.
+const NoFault = "Diagnosis: no fault found."
+
 // String returns the findings, the groups and a table of the processes, in lines of at most 80 columns.
 func (r *Report) String() string {
 	var b strings.Builder
 	if r.Healthy() {
-		b.WriteString("Diagnosis: no fault found.\n")
+		b.WriteString(NoFault + "\n")
 	} else {
 		b.WriteString("Diagnosis:\n")
 	}
@@ -34,7 +37,9 @@ func (r *Report) String() string {
 	b.WriteString("\n")
 	r.writeGroups(&b)
 	r.writeTable(&b)
-	r.writeNotes(&b)
+	for _, note := range r.Notes() {
+		writeWrapped(&b, "", "  ", note)
+	}
 
 	return strings.Map(func(c rune) rune { // records may come from anywhere
 		if c != '\n' && unicode.IsControl(c) {
@@ -253,11 +258,13 @@ func (r *Report) writeTable(b *strings.Builder) {
 	}
 }
 
-// writeNotes writes the processes that have no rank, and those whose CPUs are overloaded.
-func (r *Report) writeNotes(b *strings.Builder) {
+// Notes returns the sentences that belong beside the findings. They name the processes that have no rank,
+// those whose CPUs are overloaded, and the records that were ignored.
+func (r *Report) Notes() []string {
+	var notes []string
 	for _, g := range r.Groups {
-		g.writeWaiting(b, "Waiting as spares", true)
-		g.writeWaiting(b, "Waiting for Grow", false)
+		notes = g.appendWaiting(notes, "Waiting as spares", true)
+		notes = g.appendWaiting(notes, "Waiting for Grow", false)
 	}
 
 	var starved []int
@@ -267,16 +274,13 @@ func (r *Report) writeNotes(b *strings.Builder) {
 		}
 	}
 	if len(starved) > 0 {
-		writeWrapped(b, "", "  ", "Note: the CPUs of "+nameAll(starved)+" are overloaded, which can hide stragglers and slow links.")
+		notes = append(notes, "Note: the CPUs of "+nameAll(starved)+" are overloaded, which can hide stragglers and slow links.")
 	}
-
-	for _, text := range r.Ignored {
-		writeWrapped(b, "", "  ", text)
-	}
+	return append(notes, r.Ignored...)
 }
 
-// writeWaiting writes a line that lists either the spares or the other waiting processes, if there are any.
-func (g *Group) writeWaiting(b *strings.Builder, title string, spares bool) {
+// appendWaiting adds a note that lists either the spares or the other waiting processes, if there are any.
+func (g *Group) appendWaiting(notes []string, title string, spares bool) []string {
 	var launchRanks []int
 	var hosts []string
 	for _, p := range g.Waiting {
@@ -285,9 +289,10 @@ func (g *Group) writeWaiting(b *strings.Builder, title string, spares bool) {
 			hosts = append(hosts, p.Host)
 		}
 	}
-	if len(launchRanks) > 0 {
-		writeWrapped(b, "", "  ", fmt.Sprintf("%s: %s on %s", title, nameAll(launchRanks), abbreviate(hosts, 3)))
+	if len(launchRanks) == 0 {
+		return notes
 	}
+	return append(notes, fmt.Sprintf("%s: %s on %s", title, nameAll(launchRanks), abbreviate(hosts, 3)))
 }
 
 // writeWrapped writes text in lines that fit the width. The first begins with start, and the others with indent.
