@@ -267,9 +267,9 @@ func (l *Log) endTimed(seq uint64, err error) time.Duration {
 	if !c.isOnWorker() {
 		c.wait.Leave(now)
 
-		// Charge the untimed collectives with the time of this sample. Ignore a sample of minStall or more, which
+		// Charge the untimed collectives with the time of this sample. Ignore a sample of MinStall or more, which
 		// is not typical: the scheduler has interrupted it, or it included the setup of a first call.
-		if c.isSample && running < minStall {
+		if c.isSample && running < MinStall {
 			l.ledger.addUntimed((sampleInterval - 1) * running)
 		}
 	}

@@ -30,7 +30,7 @@ const (
 //	charged to  computing  | waiting  |      transferring      | computing
 //
 // In this example, the first stall counts as waiting only from the time at which the caller blocks. The
-// second is shorter than minStall, so it counts as transferring.
+// second is shorter than MinStall, so it counts as transferring.
 type Ledger struct {
 	anyBlocked atomic.Bool // blocked is not empty
 

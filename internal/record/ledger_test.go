@@ -97,7 +97,7 @@ func TestBlockingCall(t *testing.T) {
 	c.BeginStall(1, at(11*ms))
 	assert.Equal(t, observe.Stall{Peer: 1, Start: at(11 * ms), End: at(16 * ms)}, c.EndStall(at(16*ms)))
 	c.BeginStall(1, at(17*ms))
-	assert.Zero(t, c.EndStall(at(17*ms+minStall-1)), "too short")
+	assert.Zero(t, c.EndStall(at(17*ms+MinStall-1)), "too short")
 	c.BeginStall(2, at(20*ms))
 	c.EndStall(at(27 * ms))
 	c.Leave(at(30 * ms))

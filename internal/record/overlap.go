@@ -83,7 +83,7 @@ func (l *Log) EndOverlap(s Started, now observe.Time) {
 
 	slack := computing - s.computing
 	o.longest = max(slack, o.longest-o.longest/negligibleSlack)
-	if slack >= max(minStall, o.longest/negligibleSlack) {
+	if slack >= max(MinStall, o.longest/negligibleSlack) {
 		t.Overlapped += int64(s.bytes)
 	}
 }

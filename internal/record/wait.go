@@ -7,9 +7,9 @@ import (
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-// minStall is the shortest stall that counts as waiting. Shorter ones are the latency of the network, or the
+// MinStall is the shortest stall that counts as waiting. Shorter ones are the latency of the network, or the
 // time that a peer needs for its part of the transfer.
-const minStall = 100 * time.Microsecond
+const MinStall = 100 * time.Microsecond
 
 // A Wait stands for something in which the application's goroutines block: the collectives of a group, a
 // control operation, or one transfer of messages. Its callers are the goroutines between Enter and Leave.
@@ -22,7 +22,7 @@ type Wait struct {
 	// These fields describe the current stall. Most stalls are too short to count, and take no lock.
 	stallStart atomic.Int64 // an observe.Time, or 0 if there is no stall
 	stallPeer  atomic.Int32
-	extraStall atomic.Int64 // a time.Duration, in addition to minStall
+	extraStall atomic.Int64 // a time.Duration, in addition to MinStall
 
 	// The Ledger's lock guards these fields.
 	callers        int // including the watches that count as blocked
@@ -106,7 +106,7 @@ func (w *Wait) leave(now observe.Time) {
 
 // expectNetwork raises the threshold from which a stall counts as waiting. Between hosts, a message of n
 // bytes takes time to arrive even if no rank is late. expectNetwork adds that time, at an assumed 1 Gbit/s,
-// to minStall. An n of 0 restores the normal threshold.
+// to MinStall. An n of 0 restores the normal threshold.
 func (w *Wait) expectNetwork(n int) {
 	const (
 		perByte  = 8 * time.Nanosecond // 1 Gbit/s
@@ -164,7 +164,7 @@ func (w *Wait) EndStall(now observe.Time) observe.Stall {
 // zero.
 func (w *Wait) stall(now observe.Time) observe.Stall {
 	start := observe.Time(w.stallStart.Load())
-	if start == 0 || now.Sub(start) < minStall+time.Duration(w.extraStall.Load()) {
+	if start == 0 || now.Sub(start) < MinStall+time.Duration(w.extraStall.Load()) {
 		return observe.Stall{}
 	}
 	return observe.Stall{Peer: int(w.stallPeer.Load()), Start: start, End: now}
