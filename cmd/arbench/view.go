@@ -35,10 +35,11 @@ of 4 MiB on four ranks. To inspect your own job, use ringo view.`
 func viewCommand() *cobra.Command {
 	var o viewer.Options
 	c := &cobra.Command{
-		Use:     "view [PATH...] [flags]",
-		Short:   "run and inspect collectives in a web browser",
-		Long:    viewHelp,
-		Example: "arbench view\narbench view result.json --export run.html",
+		Use:         "view [PATH...] [flags]",
+		Short:       "run and inspect collectives in a web browser",
+		Long:        viewHelp,
+		Example:     "arbench view\narbench view result.json --export run.html",
+		Annotations: map[string]string{cli.InputSuffix: observe.Extension},
 	}
 	c.RunE = func(c *cobra.Command, paths []string) error {
 		return o.Show(c.OutOrStdout(), func(ctx context.Context, v *view.Viewer) error {
@@ -62,7 +63,9 @@ func newRunner() *view.Runner {
 		Algorithms: tuner.SingleHostAlgorithms(),
 		Types:      types.Available,
 		Transports: transports.Available,
-		Run:        runTraced,
+		// These transports share no memory between the ranks.
+		Unavailable: map[string][]string{"tcp": {tuner.Direct}, "verbs": {tuner.Direct}},
+		Run:         runTraced,
 	}
 }
 

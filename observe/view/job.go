@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/diagnose"
+	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
@@ -26,11 +27,12 @@ type activity int
 
 // The activities. web/src/processes.ts lists them in the same order.
 const (
-	unknown      activity = iota // the records do not cover the time
-	computing                    // outside all operations
-	transferring                 // in an operation, except for its stall
-	waiting                      // for another process
-	stuck                        // in an operation that is not going to complete
+	unknown               activity = iota // the records do not cover the time
+	computing                             // outside all operations
+	transferring                          // in an operation, except for its stalls
+	transferringOrWaiting                 // in a collective of which only the longest stall is known
+	waiting                               // for another process
+	stuck                                 // in an operation that is not going to complete
 	activities
 )
 
@@ -87,7 +89,7 @@ type jobOperation struct {
 	Wait       *jobWait     `json:"wait,omitempty"`
 }
 
-// A jobWait is the stall of an operation.
+// A jobWait is the longest stall of an operation.
 type jobWait struct {
 	Row   int          `json:"row"` // of the awaited process, or noRow
 	Start observe.Time `json:"start"`
@@ -205,11 +207,13 @@ func (b *jobBuilder) addGroup(t *trace) {
 	}
 
 	for _, r := range t.records {
+		stalls := tracedStalls(r)
 		for _, o := range timedOperations(r) {
 			if cmp.Or(o.End, r.Time) < b.origin {
 				continue
 			}
 			added := b.addOperation(t, r, &o)
+			b.addShorterStalls(b.Rows[b.row(t, r.Group.Rank)], &o, stalls[o.Seq])
 
 			a := arrow{From: noRow, To: b.row(t, r.Group.Rank)}
 			if w := added.Wait; w != nil {
@@ -273,6 +277,49 @@ func (b *jobBuilder) addOperation(t *trace, r *observe.Record, o *observe.Operat
 
 	row.Operations = append(row.Operations, added)
 	return added
+}
+
+// tracedStalls returns the stalls that the spans of r show, by collective. It omits a collective for which they may
+// be incomplete. Only a wait in shared memory has a span, so the group must use no other transport.
+func tracedStalls(r *observe.Record) map[uint64][]observe.Span {
+	if r.Group.Transport != "shm" {
+		return nil
+	}
+
+	stalls := map[uint64][]observe.Span{}
+	for _, s := range r.Spans {
+		if s.Stage == observe.Waiting && s.End.Sub(s.Start) >= record.MinStall {
+			stalls[s.Seq] = append(stalls[s.Seq], s)
+		}
+	}
+	if r.SpansDropped && len(r.Spans) > 0 {
+		delete(stalls, r.Spans[0].Seq)
+	}
+	return stalls
+}
+
+// addShorterStalls accounts for the stalls of a completed collective other than o.Stall, which is only the longest.
+// A rank often waits for several peers in turn, and the shares beside its row count all those waits. Without
+// spans that show them, any part of the call that is long enough may be a stall.
+func (b *jobBuilder) addShorterStalls(row *jobRow, o *observe.Operation, traced []observe.Span) {
+	if !isCollective(o) || o.End == 0 || o.Stall.End == 0 {
+		return
+	}
+
+	for _, s := range traced {
+		b.addActivity(row, waiting, s.Start, s.End)
+	}
+	if len(traced) > 0 {
+		return
+	}
+
+	addRest := func(start, end observe.Time) {
+		if end.Sub(start) >= record.MinStall {
+			b.addActivity(row, transferringOrWaiting, start, end)
+		}
+	}
+	addRest(o.Start, o.Stall.Start)
+	addRest(o.Stall.End, o.End)
 }
 
 // flatten turns overlapping activities into consecutive periods from 0 to end.

@@ -36,7 +36,7 @@ func timelineOf(records ...*observe.Record) *jobTimeline {
 
 // describePeriods lists the periods of a row, as in "0-10 computing".
 func describePeriods(row *jobRow) (list []string) {
-	names := [activities]string{"unknown", "computing", "transferring", "waiting", "stuck"}
+	names := [activities]string{"unknown", "computing", "transferring", "either", "waiting", "stuck"}
 	for _, p := range row.Periods {
 		list = append(list, fmt.Sprintf("%d-%d %s", p.Start, p.End, names[p.Activity]))
 	}
@@ -93,6 +93,32 @@ func TestJobTimelineMarksMissingData(t *testing.T) {
 	assert.Equal(t, []string{"0-50 unknown", "50-60 transferring", "60-100 computing"}, describePeriods(job.Rows[1]))
 	assert.Equal(t, []string{"0-70 unknown", "70-80 transferring", "80-100 computing"}, describePeriods(job.Rows[2]))
 	assert.Equal(t, []string{"0-100 unknown"}, describePeriods(job.Rows[3]))
+}
+
+func TestJobTimelineShowsAllStalls(t *testing.T) {
+	const ms = observe.Time(time.Millisecond)
+	r := newRecord("world", []int{0, 1, 2}, 0, 11*ms)
+	longest := observe.Stall{Peer: 1, Start: 2 * ms, End: 6 * ms}
+	r.Operations = []observe.Operation{{Name: "allreduce", Seq: 1, Start: ms, End: 11 * ms, Stall: longest}}
+	timeIn := func() (total [activities]observe.Time) {
+		for _, p := range timelineOf(r).Rows[0].Periods {
+			total[p.Activity] += p.End - p.Start
+		}
+		return total
+	}
+
+	// A dump has only the longest stall.
+	assert.Equal(t, [activities]observe.Time{waiting: 4 * ms, transferringOrWaiting: 6 * ms}, timeIn())
+
+	r.Spans = observe.Spans{
+		{Seq: 1, Stage: observe.Waiting, Peer: 1, Start: 2 * ms, End: 6 * ms},
+		{Seq: 1, Stage: observe.Waiting, Peer: 2, Start: 7 * ms, End: 10 * ms},
+		{Seq: 1, Stage: observe.Waiting, Peer: 1, Start: 10*ms + 1, End: 10*ms + 2}, // too short to be a stall
+	}
+	assert.Equal(t, [activities]observe.Time{waiting: 7 * ms, transferring: 3 * ms}, timeIn())
+
+	r.SpansDropped = true
+	assert.Equal(t, [activities]observe.Time{waiting: 4 * ms, transferringOrWaiting: 6 * ms}, timeIn())
 }
 
 func TestListenerIsNotWaiting(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -218,6 +219,12 @@ func (s *source) truncated() *source {
 		end := min(first+maxExported, len(t.Collectives))
 		t.Collectives = t.Collectives[first:end]
 		t.Typical -= first
+		if total := len(original.Collectives); total > maxExported {
+			const format = "This export has the stages of only %d of this group's %d collectives, from #%d to #%d. " +
+				"To see the others, run the view command without --export."
+			note := fmt.Sprintf(format, maxExported, total, t.Collectives[0].Seq, t.Collectives[maxExported-1].Seq)
+			t.Omitted = append(slices.Clip(t.Omitted), note)
+		}
 		short.Traces = append(short.Traces, &t)
 	}
 	return &short

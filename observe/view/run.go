@@ -24,6 +24,8 @@ type Runner struct {
 	Algorithms []string `json:"algorithms"`
 	Types      []string `json:"types"`
 	Transports []string `json:"transports"`
+	// Unavailable lists, by transport, the algorithms that cannot run on it.
+	Unavailable map[string][]string `json:"unavailable,omitempty"`
 	// Run executes a valid request, or fails if the result is wrong. It returns arbench's JSON report and
 	// the ranks' traces. It must not call progress concurrently or after it returns.
 	Run func(ctx context.Context, r RunRequest, progress func(Progress)) ([]byte, []*observe.Record, error) `json:"-"`
@@ -59,6 +61,8 @@ func (r *Runner) validate(req RunRequest) error {
 		return fmt.Errorf("unknown type %q, want one of %v", req.Type, r.Types)
 	case !slices.Contains(r.Transports, req.Transport):
 		return fmt.Errorf("unknown transport %q, want one of %v", req.Transport, r.Transports)
+	case slices.Contains(r.Unavailable[req.Transport], req.Algorithm):
+		return fmt.Errorf("algorithm %q cannot run on transport %q; choose auto for either", req.Algorithm, req.Transport)
 	case req.Ranks < 2 || req.Ranks > maxRanks:
 		return fmt.Errorf("cannot run %d ranks, want 2 to %d", req.Ranks, maxRanks)
 	}
@@ -84,18 +88,17 @@ func (v *Viewer) Run(ctx context.Context, req RunRequest, progress func(Progress
 		return err
 	}
 
-	results, err := parseResults(report)
+	parsed, err := parseResults(report)
 	if err != nil {
 		return fmt.Errorf("read the results: %w", err)
 	}
 
-	// Omit the collectives that coordinate the benchmark.
 	traces := newTraces(records)
 	for _, t := range traces {
 		t.setCollectives(slices.DeleteFunc(t.Collectives, func(c *collective) bool {
-			_, measured := results[0].Times[c.Bytes]
-			return c.Name != req.Collective || !measured
+			return c.Name != req.Collective || !parsed.hasSize(c.Bytes)
 		}))
+		t.Omitted = []string{"A run omits the stages of the collectives that only coordinate the benchmark."}
 	}
 
 	v.mu.Lock()
@@ -104,7 +107,7 @@ func (v *Viewer) Run(ctx context.Context, req RunRequest, progress func(Progress
 	v.mu.Unlock()
 
 	s := newSource(name, traces)
-	s.Series = results
+	s.Results = parsed
 	v.add(s)
 	return nil
 }

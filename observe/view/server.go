@@ -13,7 +13,6 @@ import (
 	"net/url"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/diagnose"
@@ -37,8 +36,6 @@ type Server struct {
 	cancel  context.CancelFunc // cancels all requests
 	served  func() error       // waits for http.Serve
 	running sync.Mutex         // held during a run
-
-	snapshots atomic.Int64 // number taken
 }
 
 // Listen serves v in the background on a port of 127.0.0.1, or on any free port if port is 0. The caller
@@ -202,8 +199,7 @@ func (s *Server) snapshot(_ http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 
-	// The number keeps two snapshots within a second from replacing each other while the page loads the first.
-	name := fmt.Sprintf("Snapshot %d at %s", s.snapshots.Add(1), time.Now().Format(time.TimeOnly))
+	name := "Snapshot at " + time.Now().Format(time.TimeOnly)
 	s.viewer.add(newDiagnosedSource(name, report))
 	return nil
 }

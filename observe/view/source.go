@@ -13,9 +13,9 @@ import (
 
 // A source is the data from one file, run or snapshot. It is immutable once added.
 type source struct {
-	Name   string   `json:"name"`
-	Traces []*trace `json:"traces,omitempty"`
-	Series []series `json:"series,omitempty"`
+	Name    string   `json:"name"`
+	Traces  []*trace `json:"traces,omitempty"`
+	Results *results `json:"results,omitempty"`
 	// First is the index of the trace to show first. If Unselected is set, none of its collectives is selected,
 	// because the job is stuck in another kind of operation.
 	First      int  `json:"first"`
@@ -23,7 +23,7 @@ type source struct {
 
 	// These come from the diagnosis. The maps are by launch rank.
 	Findings  []diagnose.Finding       `json:"findings,omitempty"`
-	Ignored   []string                 `json:"ignored,omitempty"`
+	Notes     []string                 `json:"notes,omitempty"`
 	Shares    map[int]*diagnose.Shares `json:"shares,omitempty"`
 	Locations map[int]string           `json:"locations,omitempty"` // the line of code of a blamed process
 
@@ -46,7 +46,10 @@ func newSource(name string, traces []*trace) *source {
 func newDiagnosedSource(name string, report *diagnose.Report) *source {
 	s := newSource(name, newTraces(report.Records))
 	s.Findings = report.Findings
-	s.Ignored = report.Ignored
+	s.Notes = report.Notes()
+	if report.Healthy() {
+		s.Notes = slices.Insert(s.Notes, 0, diagnose.NoFault)
+	}
 
 	s.Shares = map[int]*diagnose.Shares{}
 	hostOf := map[int]string{}
@@ -77,13 +80,13 @@ func newDiagnosedSource(name string, report *diagnose.Report) *source {
 		s.selectWaitFor(s.Findings[0].Ranks)
 	}
 	if len(report.Unaligned) > 0 {
-		s.Findings = append(slices.Clip(s.Findings), clockWarning(report))
+		s.Notes = append(s.Notes, clockWarning(report))
 	}
 	return s
 }
 
-// clockWarning names the unaligned hosts of report. The page shows it like a finding that blames nobody.
-func clockWarning(report *diagnose.Report) diagnose.Finding {
+// clockWarning names the unaligned hosts of report.
+func clockWarning(report *diagnose.Report) string {
 	const maxNamed = 8
 	hosts := strings.Join(report.Unaligned[:min(len(report.Unaligned), maxNamed)], ", ")
 	if more := len(report.Unaligned) - maxNamed; more > 0 {
@@ -92,7 +95,7 @@ func clockWarning(report *diagnose.Report) diagnose.Finding {
 
 	const format = "The times of %s could not be aligned with those of %s: no timed message or synchronizing collective " +
 		"connects them. Unless the clocks are synchronized, their rows are shifted. To align them, add a Barrier."
-	return diagnose.Finding{Text: fmt.Sprintf(format, hosts, report.Records[0].Group.Host)}
+	return fmt.Sprintf(format, hosts, report.Records[0].Group.Host)
 }
 
 // locationOf returns the innermost frame of the program in the first stack that has one, or "".

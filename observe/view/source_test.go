@@ -1,6 +1,8 @@
 package view
 
 import (
+	"os"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -21,10 +23,55 @@ func TestSourceWarnsOfUnalignedHosts(t *testing.T) {
 	records[1].Operations = []observe.Operation{{Name: observe.Recv, Seq: 1, Peer: 0, Start: 500, End: 510}}
 
 	s := newDiagnosedSource("test", diagnose.FromRecords(records))
-	require.Len(t, s.Findings, 1)
-	assert.Contains(t, s.Findings[0].Text, "The times of node2 could not be aligned with those of node0")
+	require.Len(t, s.Notes, 2)
+	assert.Contains(t, s.Notes[1], "The times of node2 could not be aligned with those of node0")
 
 	arrows := newJobTimeline(s).Arrows
 	require.Len(t, arrows, 1)
 	assert.LessOrEqual(t, arrows[0].Start, arrows[0].End)
+}
+
+func TestSourceHasNotesOfStatus(t *testing.T) {
+	r := newRecord("world", []int{0}, 0, 2000)
+	r.CPUWait = 10
+	report := diagnose.FromRecords([]*observe.Record{r})
+
+	notes := newDiagnosedSource("test", report).Notes
+	require.Len(t, notes, 2)
+	assert.Equal(t, diagnose.NoFault, notes[0])
+	assert.Contains(t, notes[1], "overloaded")
+
+	status := strings.Join(strings.Fields(report.String()), " ")
+	for _, note := range notes {
+		assert.Contains(t, status, note)
+	}
+}
+
+func TestFilesWithOneNameStayOpen(t *testing.T) {
+	results, err := os.ReadFile("testdata/vs.json")
+	require.NoError(t, err)
+
+	var v Viewer
+	for _, data := range [][]byte{results, encode(t, hungGrid()), encode(t, hungGrid())} {
+		require.NoError(t, v.addFile("a.json", data))
+	}
+	var names []string
+	for _, s := range v.state().Sources {
+		names = append(names, s.Name)
+	}
+	assert.Equal(t, []string{"a.json (3)", "a.json (2)", "a.json"}, names)
+
+	for range maxSources {
+		require.NoError(t, v.addFile("b.json", results))
+	}
+	assert.Len(t, v.state().Sources, maxSources)
+	assert.Equal(t, 3, v.state().Closed)
+}
+
+func TestAddRecordsReplaces(t *testing.T) {
+	var v Viewer
+	v.AddRecords("job", hungGrid())
+	v.AddRecords("job", hungGrid())
+	require.Len(t, v.state().Sources, 1)
+	assert.Equal(t, "job", v.state().Sources[0].Name)
 }

@@ -15,11 +15,21 @@ func TestStoredVersus(t *testing.T) {
 	require.NoError(t, v.Open(storedtest.Path("vs-1.json")))
 
 	const job = ", 2 ranks, tcp, unregistered, unchanged, single"
-	want := []series{
-		{"allreduce", "Ringo" + job, map[int]float64{1 << 10: 57.166000000000004, 64 << 10: 124.04650000000001}, 1},
-		{"allreduce", "forced ring" + job, map[int]float64{1 << 10: 130.2005, 64 << 10: 146.4495}, 1},
+	want := map[string]map[int]float64{
+		"Ringo" + job:       {1 << 10: 57.166000000000004, 64 << 10: 124.04650000000001},
+		"forced ring" + job: {1 << 10: 130.2005, 64 << 10: 146.4495},
 	}
-	assert.Equal(t, want, v.allSources()[0].Series)
+
+	got := map[string]map[int]float64{}
+	for _, s := range v.allSources()[0].Results.Series {
+		assert.Equal(t, "allreduce", s.Collective)
+		got[s.Label] = map[int]float64{}
+		for _, p := range s.Points {
+			got[s.Label][p.Size] = p.Time
+			assert.Equal(t, p.AlgBW, p.BusBW, "the factor for two ranks is 1")
+		}
+	}
+	assert.Equal(t, want, got)
 }
 
 func TestNewerFiles(t *testing.T) {

@@ -19,6 +19,8 @@ type trace struct {
 	Members     []process     `json:"members"` // by rank
 	Collectives []*collective `json:"collectives,omitempty"`
 	Typical     int           `json:"typical"` // index of the collective to show first
+	// Omitted has a sentence for each reason why Collectives lacks some that the job timeline shows.
+	Omitted []string `json:"omitted,omitempty"`
 
 	records []*observe.Record // by ascending rank; some may be missing
 }

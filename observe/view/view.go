@@ -30,6 +30,7 @@ type Viewer struct {
 
 	mu      sync.Mutex
 	sources []*source // newest first
+	closed  int       // number of sources dropped because of maxSources
 	lastID  int       // of a trace
 	runs    int
 }
@@ -82,14 +83,19 @@ func (v *Viewer) openOne(path string) error {
 // AddRecords adds records, such as those of an [observe.Trace], and takes ownership of them. They
 // replace earlier data with the same name.
 func (v *Viewer) AddRecords(name string, records []*observe.Record) {
-	v.add(newDiagnosedSource(name, diagnose.FromRecords(records)))
+	s := newDiagnosedSource(name, diagnose.FromRecords(records))
+
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.sources = slices.DeleteFunc(v.sources, named(name))
+	v.insert(s)
 }
 
 // addFile adds the contents of a trace or of a result file.
 func (v *Viewer) addFile(name string, data []byte) error {
 	records, traceErr := observe.Read(bytes.NewReader(data))
 	if len(records) > 0 {
-		v.AddRecords(name, records)
+		v.add(newDiagnosedSource(name, diagnose.FromRecords(records)))
 		return nil
 	}
 	if traceErr == nil {
@@ -99,7 +105,7 @@ func (v *Viewer) addFile(name string, data []byte) error {
 		return fmt.Errorf("%s: %w", name, traceErr)
 	}
 
-	all, err := parseResults(data)
+	parsed, err := parseResults(data)
 	switch {
 	case errors.Is(err, fileversion.ErrNewer):
 		return fmt.Errorf("%s: %w", name, err)
@@ -108,23 +114,39 @@ func (v *Viewer) addFile(name string, data []byte) error {
 	case err != nil:
 		return fmt.Errorf("%s is neither a trace (%w) nor benchmark results (%w)", name, traceErr, err)
 	}
-	v.add(&source{Name: name, Series: all})
+	v.add(&source{Name: name, Results: parsed})
 	return nil
 }
 
-// add numbers the traces of s and makes it the newest source, in place of any with the same name.
+// add makes s the newest source. If its name is taken, it gets a number. A browser does not tell the directory
+// of a file, so different files often have the same name.
 func (v *Viewer) add(s *source) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
+	name := s.Name
+	for n := 2; slices.ContainsFunc(v.sources, named(s.Name)); n++ {
+		s.Name = fmt.Sprintf("%s (%d)", name, n)
+	}
+	v.insert(s)
+}
+
+func named(name string) func(*source) bool {
+	return func(s *source) bool { return s.Name == name }
+}
+
+// insert numbers the traces of s and makes it the newest source. The caller holds v.mu.
+func (v *Viewer) insert(s *source) {
 	for _, t := range s.Traces {
 		v.lastID++
 		t.ID = v.lastID
 	}
 
-	older := slices.DeleteFunc(v.sources, func(old *source) bool { return old.Name == s.Name })
-	older = older[:min(len(older), maxSources-1)]
-	v.sources = append([]*source{s}, older...)
+	v.sources = slices.Insert(v.sources, 0, s)
+	if len(v.sources) > maxSources {
+		v.sources = slices.Delete(v.sources, maxSources, len(v.sources))
+		v.closed++
+	}
 }
 
 // allSources returns a copy of the list, which is not nil.
@@ -138,15 +160,21 @@ func (v *Viewer) allSources() []*source {
 type state struct {
 	Algorithms []algorithms `json:"algorithms"`
 	Sources    []*source    `json:"sources"`
+	Closed     int          `json:"closed,omitempty"`
 	Runner     *Runner      `json:"runner,omitempty"`
 	Cluster    *Cluster     `json:"cluster,omitempty"`
 	Live       bool         `json:"live"`
 }
 
 func (v *Viewer) state() state {
+	v.mu.Lock()
+	closed := v.closed
+	v.mu.Unlock()
+
 	return state{
 		Algorithms: listAlgorithms(),
 		Sources:    v.allSources(),
+		Closed:     closed,
 		Runner:     v.Runner,
 		Cluster:    v.Cluster,
 		Live:       v.snapshot != nil,

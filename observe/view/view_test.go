@@ -135,13 +135,19 @@ func TestAuthorization(t *testing.T) {
 }
 
 func TestRunLimits(t *testing.T) {
-	v := Viewer{Runner: &Runner{Algorithms: []string{"ring"}, Types: []string{"int8"}, Transports: []string{"tcp"}}}
+	v := Viewer{Runner: &Runner{
+		Algorithms:  []string{"ring"},
+		Types:       []string{"int8"},
+		Transports:  []string{"tcp", "verbs"},
+		Unavailable: map[string][]string{"verbs": {"ring"}},
+	}}
 	tests := map[string]func(*RunRequest){
 		"unknown collective": func(r *RunRequest) { r.Collective = "all" },
 		"unknown algorithm":  func(r *RunRequest) { r.Algorithm = "--csv=x" },
 		"one of [ring]":      func(r *RunRequest) { r.Collective, r.Algorithm = "allgather", "bruck" },
 		"unknown type":       func(r *RunRequest) { r.Type = "all" },
 		"unknown transport":  func(r *RunRequest) { r.Transport = "9" },
+		"cannot run on":      func(r *RunRequest) { r.Transport = "verbs" },
 		"0 ranks":            func(r *RunRequest) { r.Ranks = 0 },
 		"65 ranks":           func(r *RunRequest) { r.Ranks = 65 },
 		"-1 bytes":           func(r *RunRequest) { r.Bytes = -1 },
@@ -160,6 +166,7 @@ func FuzzOpen(f *testing.F) {
 	require.NoError(f, err)
 	f.Add(results)
 	f.Add([]byte(`{"group":{"id":"a","size":1},"operations":[{"name":"scan","seq":9223372036854775808,"start":1,"end":2}]}`))
+	f.Add([]byte(`{"schema_version":2,"results":[{"size":8,"in_place":{"time":1,"bus_bw":null}}],"errors":["x"]}`))
 	f.Add(encode(f, ringTrace(2, 2, resource{})))
 	f.Add(encode(f, ringTrace(3, 2, resource{})[1:]))
 	f.Add(encode(f, hungGrid()))

@@ -18,11 +18,13 @@ import (
 const warmSteps = 5
 
 func main() {
-	scenarios := map[string]func(context.Context) error{"straggler": trainWithStraggler, "hang": hang}
+	scenarios := map[string]func(context.Context) error{"straggler": trainWithStraggler, "hang": hang, "late": arriveLate}
 	if len(os.Args) != 2 || scenarios[os.Args[1]] == nil {
-		log.Fatal("usage: job straggler|hang")
+		log.Fatal("usage: job straggler|hang|late")
 	}
-	log.Fatal(scenarios[os.Args[1]](context.Background()))
+	if err := scenarios[os.Args[1]](context.Background()); err != nil {
+		log.Fatal(err)
+	}
 }
 
 func attach(ctx context.Context) error {
@@ -68,6 +70,25 @@ func trainWithStraggler(ctx context.Context) error {
 			return err
 		}
 	}
+}
+
+// arriveLate runs 200 AllReduces of 1 MiB and exits, without a viewer. Rank 2 sleeps before each.
+func arriveLate(ctx context.Context) error {
+	g, err := allreduce.Join(ctx, allreduce.Config{})
+	if err != nil {
+		return err
+	}
+
+	x := make([]float32, 1<<18)
+	for range 200 {
+		if g.Rank() == 2 {
+			time.Sleep(20 * time.Millisecond)
+		}
+		if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
+			return err
+		}
+	}
+	return g.Close()
 }
 
 // hang runs AllReduce until rank 3 stops calling it.

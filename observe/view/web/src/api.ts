@@ -3,26 +3,40 @@
 export interface State {
   algorithms: Algorithms[];
   sources: Source[];
+  closed?: number;
   runner?: Runner;
   cluster?: Cluster;
   live: boolean;
 }
 export type Algorithms = { collective: string; names: string[] };
-export type Runner = { algorithms: string[]; types: string[]; transports: string[] };
+export type Runner = {
+  algorithms: string[];
+  types: string[];
+  transports: string[];
+  unavailable?: Record<string, string[]>;
+};
 export interface Source {
   name: string;
   traces?: Trace[];
-  series?: Series[];
+  results?: Results;
   first: number;
   unselected?: boolean;
   findings?: Finding[];
-  ignored?: string[];
+  notes?: string[];
   shares?: Record<number, Shares>;
   locations?: Record<number, string>;
 }
 export type Finding = { text: string; ranks: number[] | null };
 export type Shares = { seconds: number; computing: number; transferring: number; waiting: number };
-export type Series = { collective: string; label: string; times: Record<number, number>; busFactor: number };
+export type Results = { series: Series[]; errors?: string[]; notes?: string[] };
+export type Series = { collective: string; label: string; buffers?: string; points: Measurement[] };
+export interface Measurement {
+  size: number;
+  time: number;
+  alg_bw: number | null;
+  bus_bw: number | null;
+  nwrong: number | null;
+}
 
 export type Group = { name: string; generation: number; size: number; transport?: string };
 export type Process = { rank: number; host?: string };
@@ -33,6 +47,7 @@ export type Trace = {
   members: Process[];
   collectives?: Collective[];
   typical: number;
+  omitted?: string[];
 };
 export interface Collective {
   seq: number;
@@ -75,7 +90,15 @@ export type RunRequest = PlanKey & { bytes: number; type: string; transport: str
 export type Progress = { line: string; done: number };
 
 export type Cluster = { nodes: { name: string; gpus: number }[]; schedules: Schedule[] };
-export type Schedule = { policy: string; end: number; meanJCT: number; utilization: number; jobs: Job[] };
+export type Schedule = {
+  policy: string;
+  end: number;
+  meanJCT: number;
+  meanWait: number;
+  meanTotalWait: number;
+  utilization: number;
+  jobs: Job[];
+};
 export interface Job {
   name: string;
   model: string;
@@ -83,6 +106,8 @@ export interface Job {
   bytes: number;
   submit: number;
   end: number;
+  wait: number;
+  totalWait: number;
   slowdown: number;
   allocations?: { start: number; end: number; gpus: number[] }[];
 }
@@ -140,7 +165,9 @@ async function loadFromServer(path: string, signal?: AbortSignal): Promise<Array
 export async function load(path: string, signal?: AbortSignal): Promise<ArrayBuffer> {
   if (!embedded) return loadFromServer(path, signal);
   if (!embedded[path])
-    throw new Error("This exported file does not include that. Use arbench view to see it.");
+    throw new Error(
+      "This exported file does not include that. To see it, run the view command without --export.",
+    );
   const text = atob(embedded[path]);
   return new Uint8Array(text.length).map((_, i) => text.charCodeAt(i)).buffer;
 }

@@ -2,7 +2,8 @@ import { render } from "preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { connection, exported, openFiles, post, unreachable, url, type State } from "./api";
 import { ClusterView } from "./cluster";
-import { Alert, Pending } from "./controls";
+import { Alert, Notes, Pending } from "./controls";
+import { count } from "./format";
 import { useKeys } from "./hooks";
 import { ResultsView } from "./results";
 import { RunView } from "./run";
@@ -18,14 +19,14 @@ function tabsOf({ sources, runner, cluster }: State) {
     timeline: sources.some(describesJob),
     cluster,
     step: true,
-    results: sources.some((s) => s.series),
+    results: sources.some((s) => s.results),
   };
   return Object.entries(available).flatMap(([tab, contents]) => (contents ? [tab] : []));
 }
 
 /** Returns the tab that shows the newest data. */
 function defaultTab({ sources: [newest], cluster, runner }: State) {
-  if (newest) return newest.series && !newest.traces ? "results" : "timeline";
+  if (newest) return newest.results && !newest.traces ? "results" : "timeline";
   return cluster ? "cluster" : runner ? "run" : "step";
 }
 
@@ -54,9 +55,11 @@ function useTheme() {
 }
 
 function Views({ tab, session }: { tab: string; session: Session }) {
-  const { algorithms, sources, runner, cluster } = session.state!;
+  const { algorithms, sources, runner, cluster, closed } = session.state!;
+  const limit = `The viewer keeps the latest ${sources.length} files, runs and snapshots.`;
   return (
     <>
+      {closed && <Notes texts={[`${limit} It has closed ${count(closed, "older one")}.`]} />}
       {/* A run continues while another tab is shown. */}
       {runner && (
         <div class="stack" hidden={tab !== "run"}>
@@ -65,7 +68,7 @@ function Views({ tab, session }: { tab: string; session: Session }) {
       )}
       {tab === "timeline" && <TimelineView session={session} />}
       {tab === "step" && <StepView session={session} />}
-      {tab === "results" && <ResultsView key={sources.find((s) => s.series)!.name} sources={sources} />}
+      {tab === "results" && <ResultsView key={sources.find((s) => s.results)!.name} sources={sources} />}
       {tab === "cluster" && <ClusterView cluster={cluster!} />}
     </>
   );

@@ -101,7 +101,7 @@ export function drawText(
   color: string,
 ) {
   const padding = 6;
-  const text = choices.find((text) => ctx.measureText(text).width + padding <= right - left);
+  const text = choices.find((choice) => ctx.measureText(choice).width + padding <= right - left);
   if (!text) return;
   ctx.fillStyle = color;
   ctx.textAlign = "center";

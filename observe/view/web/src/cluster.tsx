@@ -13,13 +13,12 @@ export function ClusterView({ cluster }: { cluster: Cluster }) {
   useZoomKeys(zoom);
   const queueScale = Math.max(...charts.map((c) => c.longestQueue));
   const [name, setName] = useState("");
-  const { jobs } = cluster.schedules[0];
-  const move = (by: number) =>
-    setName(jobs[clamp(jobs.findIndex((j) => j.name === name) + by, 0, jobs.length - 1)]?.name ?? "");
+  const names = cluster.schedules[0].jobs.map((job) => job.name);
+  const move = (by: number) => setName(names[clamp(names.indexOf(name) + by, 0, names.length - 1)] ?? "");
   useKeys({ "[": () => move(-1), "]": () => move(1), Escape: () => setName("") });
 
   const side = (chart: Gantt, index: number) => {
-    const { policy, meanJCT, utilization, jobs } = chart.schedule;
+    const { policy, meanJCT, meanWait, meanTotalWait, utilization, jobs } = chart.schedule;
     const selected = jobs.find((job) => job.name === name);
     const describe = (p: Point) => {
       const time = zoom.time(p);
@@ -27,8 +26,9 @@ export function ClusterView({ cluster }: { cluster: Cluster }) {
       const queued = chart.load.findLast((l) => l.start <= time)?.queued ?? 0;
       return job ? titleOf(job) : `${count(queued, "job")} queued`;
     };
+    const means = `mean JCT ${seconds(meanJCT)}, wait ${seconds(meanWait)}, total wait ${seconds(meanTotalWait)}`;
     return (
-      <Card title={policy} note={`mean JCT ${seconds(meanJCT)}, utilization ${percent(utilization)}`}>
+      <Card title={policy} note={`${means}; utilization ${percent(utilization)}`}>
         <Canvas
           label={`GPUs and queue under ${policy}`}
           height={ganttHeight}
@@ -45,6 +45,7 @@ export function ClusterView({ cluster }: { cluster: Cluster }) {
           </small>
         )}
         {selected && !exported && <SchedulerLog path={`explain/${index}/${encodeURIComponent(name)}`} />}
+        {selected && exported && <small>An export omits the scheduler's log. Use ringsim run --why.</small>}
       </Card>
     );
   };
@@ -68,8 +69,7 @@ const total = (intervals: { start: number; end: number }[]) =>
   intervals.reduce((sum, i) => sum + i.end - i.start, 0);
 
 function JobDetails({ chart, job }: { chart: Gantt; job: Job }) {
-  const waits = chart.waitsOf(job);
-  const forGPUs = waits.filter((l) => chart.nodeOf.length - l.allocated < job.gpus);
+  const forGPUs = chart.waitsOf(job).filter((l) => chart.nodeOf.length - l.allocated < job.gpus);
   const allocations = job.allocations ?? [];
   const nodes = allocations.reduce(
     (most, a) => Math.max(most, new Set(a.gpus.map((g) => chart.nodeOf[g])).size),
@@ -80,10 +80,11 @@ function JobDetails({ chart, job }: { chart: Gantt; job: Job }) {
       <h3>{titleOf(job)}</h3>
       <dl>
         <dt>Wait</dt>
+        <dd>{seconds(job.wait)} before the first start</dd>
+        <dt>Total wait</dt>
         <dd>
-          {waits.length > 0
-            ? `${seconds(total(waits))}, including ${seconds(total(forGPUs))} with too few idle GPUs`
-            : "none"}
+          {seconds(job.totalWait)}, also after preemptions
+          {job.totalWait > 0 && `; ${seconds(total(forGPUs))} of it with too few idle GPUs`}
         </dd>
         <dt>Run</dt>
         <dd>

@@ -1,4 +1,4 @@
-import type { ComponentChildren } from "preact";
+import type { ComponentChildren, VNode } from "preact";
 import { unreachable, type Algorithms, type PlanKey } from "./api";
 
 export function Select<T>(props: {
@@ -81,6 +81,15 @@ export function Card(props: { title: string; note?: string; children: ComponentC
 /** Shows an error, except the one that App shows for the whole page. */
 export const Alert = ({ text }: { text?: string }) =>
   text && text !== unreachable ? <p role="alert">{text}</p> : null;
+
+/** Shows what a reader must know about the data, such as what the page leaves out. */
+export const Notes = ({ texts = [] }: { texts?: string[] }): VNode => (
+  <>
+    {texts.map((text) => (
+      <p role="note">{text}</p>
+    ))}
+  </>
+);
 
 /** Stands in for a resource that is loading or has failed. */
 export function Pending({ error }: { error?: string }) {

@@ -17,13 +17,21 @@ export const secondUnits: Units = [
 
 export const unitOf = (x: number, units: Units) => units.findLast(([size]) => size <= x) ?? units[0];
 
-const formatter = (units: Units) => (x: number) => {
-  const [size, name] = unitOf(x, units);
-  return `${round(x / size)} ${name}`;
-};
+const formatter =
+  (units: Units) =>
+  (x: number, digits?: number): string => {
+    const [size, name] = unitOf(x, units);
+    return `${round(x / size, digits)} ${name}`;
+  };
 export const bytes = formatter(byteUnits);
 export const nanoseconds = formatter(nanosecondUnits);
 export const seconds = formatter(secondUnits);
+
+/** Formats a size without rounding it, so that different sizes get different labels. */
+export function exactBytes(n: number): string {
+  const [size, name] = byteUnits.findLast(([unit]) => n >= unit && n % unit === 0) ?? byteUnits[0];
+  return `${(n / size).toLocaleString("en-US")} ${name}`;
+}
 
 /** Formats the half-open range [lo, hi). */
 export const range = (lo: number, hi: number) => (hi - lo > 1 ? `${lo}–${hi - 1}` : `${lo}`);

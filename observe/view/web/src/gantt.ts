@@ -61,7 +61,7 @@ export class Gantt {
     readonly schedule: Schedule,
   ) {
     this.load = loadOf(schedule);
-    this.nodeOf = nodes.flatMap((node) => new Array<string>(node.gpus).fill(node.name));
+    this.nodeOf = nodes.flatMap((node) => Array.from({ length: node.gpus }, () => node.name));
     this.longestQueue = this.load.reduce((most, l) => Math.max(most, l.queued), 1);
   }
 
@@ -98,7 +98,6 @@ export class Gantt {
       for (const a of job.allocations ?? []) {
         for (const gpu of a.gpus) bar(a, margin.top + gpu * pitch, pitch > 5 ? pitch - 1 : pitch);
       }
-      labelBlocks(s, zoom, job, pitch, job === selected ? s.theme.card : themes.light.text);
     };
     const drawQueue = (intervals: Load[], color: string) => {
       s.ctx.fillStyle = color;
@@ -106,10 +105,16 @@ export class Gantt {
     };
     this.schedule.jobs.forEach((job, i) => drawJob(job, categoryColor(i)));
     drawQueue(this.load, s.theme.muted);
-    if (!selected) return;
-    s.ctx.fillStyle = `${s.theme.card}80`;
-    s.ctx.fillRect(0, margin.top, s.width, s.height);
-    drawJob(selected, s.theme.text);
-    drawQueue(this.waitsOf(selected), s.theme.alert);
+    if (selected) {
+      s.ctx.fillStyle = `${s.theme.card}a8`;
+      s.ctx.fillRect(0, margin.top, s.width, s.height);
+      drawJob(selected, s.theme.text);
+      drawQueue(this.waitsOf(selected), s.theme.alert);
+    }
+
+    // The blocks are light in both themes, until a selection fades them toward the background.
+    const color = selected ? s.theme.text : themes.light.text;
+    for (const job of this.schedule.jobs)
+      labelBlocks(s, zoom, job, pitch, job === selected ? s.theme.card : color);
   }
 }

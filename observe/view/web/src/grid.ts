@@ -9,7 +9,7 @@ type Cells = (Update | undefined)[];
 
 /** Returns the contents of the cells after a step. */
 export function cellsAfter(plan: Plan, step: number) {
-  const cells: Cells = new Array(plan.ranks * plan.chunks);
+  const cells: Cells = Array.from({ length: plan.ranks * plan.chunks });
   for (const round of plan.rounds.slice(0, step + 1)) {
     for (const update of round.updates) cells[update.cell] = update;
   }

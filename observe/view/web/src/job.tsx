@@ -1,10 +1,10 @@
 import type { Finding, JobTimeline, Source } from "./api";
 import { Canvas, labelWidth, type Point } from "./canvas";
-import { Card, Pending, Swatch } from "./controls";
+import { Card, Notes, Pending, Swatch } from "./controls";
 import { nanoseconds } from "./format";
 import { useResource } from "./hooks";
 import { processName } from "./identity";
-import { activities, Processes, type Marks } from "./processes";
+import { activities, nameOf, Processes, type Marks } from "./processes";
 import { collectiveOf, type Session } from "./session";
 import { activityColors } from "./theme";
 import { useZoom, useZoomKeys, ZoomButtons } from "./zoom";
@@ -14,9 +14,6 @@ export function Findings({ source }: { source: Source }) {
   const locationsOf = (f: Finding) => (f.ranks ?? []).filter((rank) => source.locations?.[rank]);
   return (
     <>
-      {source.ignored?.map((text) => (
-        <div class="finding">{text}</div>
-      ))}
       {source.findings?.map((f) => (
         <div class="finding">
           {f.text}
@@ -27,6 +24,7 @@ export function Findings({ source }: { source: Source }) {
           ))}
         </div>
       ))}
+      <Notes texts={source.notes} />
     </>
   );
 }
@@ -60,18 +58,19 @@ function JobChart({ session, job }: { session: Session; job: JobTimeline }) {
   function selectAt(p: Point) {
     const o = chart.operationAt(p, zoom);
     if (!o?.collective) return;
-    const trace = traceWithID(source, o.trace);
-    const index = trace.collectives?.findIndex((c) => c.seq === o.seq) ?? -1;
-    if (index < 0) return; // a run or an export omits some
+    const clicked = traceWithID(source, o.trace);
+    const index = clicked.collectives?.findIndex((c) => c.seq === o.seq) ?? -1;
+    const selection = { source, trace: clicked, index };
+    if (index < 0) return session.select({ ...selection, omitted: nameOf(o) });
 
-    const selection = { source, trace, index };
     session.select(selection, zoom.time(p) - collectiveOf(selection)!.offset);
   }
 
   const present = new Set(
     job.rows.flatMap((row) => row.periods.map((period) => activities[period.activity])),
   );
-  const legend = activities.filter((activity) => activity !== "stuck" || present.has(activity));
+  const rare = ["transferring or waiting", "stuck"];
+  const legend = activities.filter((activity) => !rare.includes(activity) || present.has(activity));
   const processes = job.rows.length === 1 ? "1 process" : `${job.rows.length} processes`;
   return (
     <Card title="Job" note={`${processes}, the last ${nanoseconds(job.duration)}`}>
@@ -90,6 +89,11 @@ function JobChart({ session, job }: { session: Session; job: JobTimeline }) {
         onClick={selectAt}
         {...zoom.gestures}
       />
+      <small>
+        The share beside a row covers the whole time since Join, as in <code>ringo status</code>.
+        {present.has("transferring or waiting") &&
+          " For some collectives, the records have only the longest wait, and the rest of the call may include others."}
+      </small>
     </Card>
   );
 }

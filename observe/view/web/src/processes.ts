@@ -1,13 +1,20 @@
 // Draws a job timeline: a row per process, colored by activity.
 import type { Arrow, Interval, JobOperation, JobRow, JobTimeline, Shares } from "./api";
 import { drawLabel, drawText, hatching, margin, type Point, type Surface } from "./canvas";
-import { bytes, clamp, nanoseconds, nanosecondUnits, percent, seconds } from "./format";
+import { clamp, exactBytes, nanoseconds, nanosecondUnits, percent, seconds } from "./format";
 import { processName } from "./identity";
 import { activityColors, font, themes } from "./theme";
 import { drawCursor, drawTimeAxis, type Zoom } from "./zoom";
 
 /** The values of type activity in job.go. */
-export const activities = ["unknown", "computing", "transferring", "waiting", "stuck"] as const;
+export const activities = [
+  "unknown",
+  "computing",
+  "transferring",
+  "transferring or waiting",
+  "waiting",
+  "stuck",
+] as const;
 
 /** More arrows than this would hide the rows. */
 const maxArrows = 400;
@@ -159,8 +166,8 @@ export class Processes {
       const duration = nanoseconds(period.end - period.start);
       const choices = [`${activity} for ${duration}`, activity];
       const time = (period.start + period.end) / 2;
-      const o = row.operations.find((o) =>
-        activity === "stuck" ? o.stuck : o.wait && contains(o.wait, time),
+      const o = row.operations.find(({ stuck, wait }) =>
+        activity === "stuck" ? stuck : wait && contains(wait, time),
       );
       const awaited = o?.wait && this.job.rows[o.wait.row];
       if (activity === "waiting" && awaited) {
@@ -188,7 +195,7 @@ export class Processes {
 
     const minWait = zoom.timeOf(minWaitWidth, width);
     const waits = all.filter((a) => (a.waited ?? 0) >= minWait);
-    return waits.sort((a, b) => b.waited! - a.waited!).slice(0, maxArrows);
+    return waits.toSorted((a, b) => b.waited! - a.waited!).slice(0, maxArrows);
   }
 
   private drawArrow({ ctx, theme, width }: Surface, zoom: Zoom, a: Arrow) {
@@ -242,7 +249,7 @@ export class Processes {
     if (row && p.x < zoom.left) return describeShares(row, this.shares[row.rank]);
 
     const time = zoom.time(p);
-    const period = row?.periods.find((period) => contains(period, time));
+    const period = row?.periods.find((candidate) => contains(candidate, time));
     if (!row || !period) return;
 
     const lines = [
@@ -250,11 +257,13 @@ export class Processes {
     ];
     const o = this.operationAt(p, zoom);
     if (o)
-      lines.push(`${nameOf(o)} in ${groupName(o.trace)}, ${bytes(o.bytes)}, ${nanoseconds(o.end - o.start)}`);
+      lines.push(
+        `${nameOf(o)} in ${groupName(o.trace)}, ${exactBytes(o.bytes)}, ${nanoseconds(o.end - o.start)}`,
+      );
     if (o?.wait) {
       const awaited = this.job.rows[o.wait.row];
       const name = awaited ? processName(awaited) : "an unknown process";
-      lines.push(`waited ${nanoseconds(o.wait.end - o.wait.start)} for ${name}`);
+      lines.push(`longest wait: ${nanoseconds(o.wait.end - o.wait.start)} for ${name}`);
     }
     return lines.join("\n");
   }
@@ -267,4 +276,4 @@ function describeShares(row: JobRow, shares?: Shares) {
 }
 
 const contains = (i: Interval, time: number) => i.start <= time && time < i.end;
-const nameOf = (o: JobOperation) => (o.seq > 0 ? `${o.name} #${o.seq}` : o.name);
+export const nameOf = (o: JobOperation) => (o.seq > 0 ? `${o.name} #${o.seq}` : o.name);

@@ -1,7 +1,7 @@
 import { useState } from "preact/hooks";
 import { run, type Algorithms, type Progress, type Runner, type RunRequest } from "./api";
 import { Alert, Card, PlanFields, Select } from "./controls";
-import { bytes } from "./format";
+import { exactBytes } from "./format";
 
 const sizes = Array.from({ length: 19 }, (_, i) => 1024 << i);
 const defaults: RunRequest = {
@@ -15,11 +15,19 @@ const defaults: RunRequest = {
 
 type Status = { running?: AbortController; verified?: boolean; canceled?: boolean; error?: string };
 
+const canRun = (runner: Runner, algorithm: string, transport: string): boolean =>
+  runner.algorithms.includes(algorithm) && !runner.unavailable?.[transport]?.includes(algorithm);
+
 export function RunView(props: { runner: Runner; algorithms: Algorithms[]; onDone: () => Promise<unknown> }) {
   const [request, setRequest] = useState(defaults);
   const [status, setStatus] = useState<Status>({});
   const [output, setOutput] = useState<Progress[]>([]);
-  const change = (fields: Partial<RunRequest>) => setRequest({ ...request, ...fields });
+
+  function change(fields: Partial<RunRequest>): void {
+    const next = { ...request, ...fields };
+    if (!canRun(props.runner, next.algorithm, next.transport)) next.algorithm = "auto";
+    setRequest(next);
+  }
 
   async function start() {
     const running = new AbortController();
@@ -34,7 +42,7 @@ export function RunView(props: { runner: Runner; algorithms: Algorithms[]; onDon
     }
   }
 
-  const runnable = (name: string) => props.runner.algorithms.includes(name);
+  const runnable = (name: string) => canRun(props.runner, name, request.transport);
   const algorithms = props.algorithms.map((a) => ({ ...a, names: ["auto", ...a.names.filter(runnable)] }));
   return (
     <>
@@ -44,7 +52,7 @@ export function RunView(props: { runner: Runner; algorithms: Algorithms[]; onDon
           label="Size"
           value={request.bytes}
           options={sizes}
-          format={bytes}
+          format={exactBytes}
           onChange={(bytes) => change({ bytes })}
         />
         <Select
@@ -59,9 +67,11 @@ export function RunView(props: { runner: Runner; algorithms: Algorithms[]; onDon
           options={props.runner.transports}
           onChange={(transport) => change({ transport })}
         />
-        <button class="primary" onClick={() => (status.running ? status.running.abort() : start())}>
-          {status.running ? "Cancel" : "Run"}
+        {/* With one button for both, a double click would cancel the run that it has started. */}
+        <button class="primary" disabled={Boolean(status.running)} onClick={start}>
+          Run
         </button>
+        {status.running && <button onClick={() => status.running!.abort()}>Cancel</button>}
       </div>
       <Alert text={status.error} />
       <Card title="Output" note="Tracing is on, which adds to the times.">

@@ -21,7 +21,7 @@ export function Sensitivity({
   const nameOf = (g: Gain) =>
     g.from === g.to ? `rank ${number(g.from)}` : `link ${number(g.from)} → ${number(g.to)}`;
   const byGain = [...new Set([...gains.flatMap((g) => [g.from, g.to]), ...members.keys()])];
-  const shown = byGain.slice(0, maxRanks).sort((a, b) => a - b);
+  const shown = byGain.slice(0, maxRanks).toSorted((a, b) => a - b);
   const [arrival, firstRank] = path[0];
   const cell = (from: number, to: number) => {
     const gain = gains.find((g) => g.from === from && g.to === to);

@@ -3,8 +3,11 @@ import { useState } from "preact/hooks";
 import { load, parseJSON, type PlanKey, type Source, type State, type Trace } from "./api";
 import { clamp } from "./format";
 
-/** One collective of a trace. The index is -1 if none is selected. */
-export type Selection = { source: Source; trace: Trace; index: number };
+/**
+ * One collective of a trace. The index is -1 if none is selected. omitted then names the one that the user
+ * has clicked, if the trace lacks it.
+ */
+export type Selection = { source: Source; trace: Trace; index: number; omitted?: string };
 
 export const collectiveOf = (s?: Selection) => s?.trace.collectives?.[s.index];
 
@@ -15,7 +18,7 @@ export function firstSelection(source: Source): Selection {
 }
 
 /** Reports whether the timeline can show a source. A job that is still joining has only findings. */
-export const describesJob = (s: Source) => Boolean(s.traces || s.findings);
+export const describesJob = (s: Source) => Boolean(s.traces || s.findings || s.notes);
 
 export type Session = ReturnType<typeof useSession>;
 

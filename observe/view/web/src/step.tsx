@@ -1,7 +1,7 @@
 import { useEffect, useState } from "preact/hooks";
 import type { Collective, Plan, PlanKey, Process, StepTimes, Transfer } from "./api";
 import { Canvas, margin, type Point } from "./canvas";
-import { Card, Pending, PlanFields, Swatch } from "./controls";
+import { Card, Notes, Pending, PlanFields, Swatch } from "./controls";
 import { clamp, count, range, runsOf } from "./format";
 import { cellAt, cellsAfter, drawGrid, gridHeight, hostsWidth } from "./grid";
 import { useKeys, useResource } from "./hooks";
@@ -10,6 +10,9 @@ import { collectiveOf, type Session } from "./session";
 import { OperationFields, Stages } from "./timeline";
 
 const defaultExample: PlanKey = { collective: "allreduce", algorithm: "ring", ranks: 4 };
+
+const planTitle = (c: Collective): string =>
+  c.incomplete ? "The plan that was started" : "The plan that ran";
 
 /** Replays the plan of the selected collective, or any algorithm. */
 export function StepView({ session }: { session: Session }) {
@@ -21,6 +24,7 @@ export function StepView({ session }: { session: Session }) {
   return (
     <>
       <OperationFields session={session} />
+      <Notes texts={session.selection!.trace.omitted} />
       <Replay key={`replay/${path}`} session={session} collective={collective} />
       <Stages key={path} session={session} collective={collective} />
     </>
@@ -51,9 +55,15 @@ function Replay({ session, collective }: { session: Session; collective: Collect
   const { name, reordered, bruck } = collective.plan!;
   return (
     <>
+      {collective.incomplete && (
+        <p class="finding">
+          {collective.name} #{collective.seq} has not finished. The steps show what its plan would do, not how
+          far the ranks have come.
+        </p>
+      )}
       <div class="row">
         <small>
-          The plan that ran: <b>{name}</b>
+          {planTitle(collective)}: <b>{name}</b>
           {reordered && ", with the ranks in the order of the network"}.
           {bruck && " Its inputs were relayed by a Bruck allgather, which is drawn as direct transfers."}
           {!measured && " The times of the steps are unknown, so they are spaced evenly."}
@@ -63,6 +73,7 @@ function Replay({ session, collective }: { session: Session; collective: Collect
       <Player
         plan={plan.value}
         members={trace.members}
+        unfinished={collective.incomplete}
         step={current < 0 ? ends.length - 1 : current}
         setStep={(step) => session.setCursor(ends[step])}
       />
@@ -73,14 +84,13 @@ function Replay({ session, collective }: { session: Session; collective: Collect
 function Example({ session, value }: { session: Session; value: PlanKey }) {
   const path = `plan/${value.collective}/${value.algorithm}/${value.ranks}`;
   const plan = useResource<Plan>(path);
+  const selected = collectiveOf(session.selection);
   return (
     <>
       <div class="toolbar">
         <PlanFields algorithms={session.state!.algorithms} value={value} onChange={session.setExample} />
         <small class="end">An example with the default rank order, root 0 and two ranks per host</small>
-        {collectiveOf(session.selection) && (
-          <button onClick={() => session.setExample(undefined)}>The plan that ran</button>
-        )}
+        {selected && <button onClick={() => session.setExample(undefined)}>{planTitle(selected)}</button>}
       </div>
       {plan.value ? <ExamplePlayer key={path} plan={plan.value} /> : <Pending error={plan.error} />}
     </>
@@ -93,8 +103,16 @@ function ExamplePlayer({ plan }: { plan: Plan }) {
   return <Player plan={plan} members={members} step={step} setStep={setStep} />;
 }
 
-function Player(props: { plan: Plan; members: Process[]; step: number; setStep: (step: number) => void }) {
-  const { plan, members, step, setStep } = props;
+interface PlayerProps {
+  plan: Plan;
+  members: Process[];
+  /** The collective has not finished, so the steps may not have happened. */
+  unfinished?: boolean;
+  step: number;
+  setStep: (step: number) => void;
+}
+
+function Player({ plan, members, unfinished, step, setStep }: PlayerProps) {
   const last = plan.rounds.length - 1;
   const [playing, setPlaying] = useState(false);
   const seek = (to: number) => {
@@ -127,7 +145,7 @@ function Player(props: { plan: Plan; members: Process[]; step: number; setStep: 
     const at = cellAt(plan, p);
     if (!at) return;
     const cell = cells[at.rank * plan.chunks + at.chunk];
-    const inputs = cell?.inputs.flatMap(([lo, hi]) => members.slice(lo, hi).map((p) => p.rank));
+    const inputs = cell?.inputs.flatMap(([lo, hi]) => members.slice(lo, hi).map((member) => member.rank));
     const contents = inputs
       ? `Inputs: ${runsOf(inputs)
           .map((r) => range(...r))
@@ -135,7 +153,8 @@ function Player(props: { plan: Plan; members: Process[]; step: number; setStep: 
       : "Empty";
     return `${memberName(members, at.rank)}, chunk ${at.chunk}\n${contents}${cell?.final ? " (result)" : ""}`;
   };
-  const note = `${count(transfers.length, "transfer")}, ${count(cells.filter((c) => c?.final).length, "result chunk")} complete`;
+  const results = count(cells.filter((c) => c?.final).length, "result chunk");
+  const note = `${count(transfers.length, "transfer")}, ${results} ${unfinished ? "planned" : "complete"}`;
   return (
     <Card title={`Step ${step} of ${last}`} note={note}>
       <div class="row">

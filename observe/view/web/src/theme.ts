@@ -40,6 +40,7 @@ export const activityColors = {
   unknown: "repeating-linear-gradient(135deg, var(--muted) 0 1px, transparent 1px 3px)", // only for swatches
   computing: "#b4e0cf",
   transferring: stageColor("send"),
+  "transferring or waiting": "#c5b3f0",
   waiting: stageColor("wait"),
   stuck: "#ff8198",
 };

@@ -1,13 +1,13 @@
 import { useState } from "preact/hooks";
 import type { Analysis, Collective, Trace } from "./api";
 import { Canvas, labelWidth, margin } from "./canvas";
-import { Card, Pending, Select, Swatch } from "./controls";
-import { bytes, clamp, count, nanoseconds } from "./format";
+import { Card, Notes, Pending, Select, Swatch } from "./controls";
+import { clamp, count, exactBytes, nanoseconds } from "./format";
 import { useKeys, useResource } from "./hooks";
 import { memberName } from "./identity";
 import { Findings, JobView } from "./job";
 import { Sensitivity } from "./sensitivity";
-import { collectiveOf, describesJob, firstSelection, type Session } from "./session";
+import { collectiveOf, describesJob, firstSelection, type Selection, type Session } from "./session";
 import { Spans } from "./spans";
 import { activityColors, stageColor } from "./theme";
 import { drawCursor, useZoom, ZoomButtons } from "./zoom";
@@ -22,21 +22,23 @@ export function TimelineView({ session }: { session: Session }) {
       <Findings source={source} />
       <JobView session={session} />
       <OperationFields session={session} />
+      <Notes texts={trace.omitted} />
       {collective ? (
         <Operation key={`${trace.id}/${collective.seq}`} session={session} collective={collective} />
       ) : (
-        <p class="empty">
-          {trace.collectives
-            ? "Click a collective to see its stages."
-            : "This group has no timed collectives."}
-        </p>
+        <p class="empty">{explainNoStages(session.selection)}</p>
       )}
     </>
   );
 }
 
+function explainNoStages({ trace, omitted }: Selection): string {
+  if (omitted) return `This page omits the stages of ${omitted}.`;
+  return trace.collectives ? "Click a collective to see its stages." : "This group has no timed collectives.";
+}
+
 function describeCollective(c: Collective) {
-  const parts = [`#${c.seq} ${c.name} ${c.algorithm}`.trim(), bytes(c.bytes), nanoseconds(c.duration)];
+  const parts = [`#${c.seq} ${c.name} ${c.algorithm}`.trim(), exactBytes(c.bytes), nanoseconds(c.duration)];
   if (c.incomplete) parts.push(c.stuck ? "stuck" : "incomplete");
   return parts.join(", ");
 }

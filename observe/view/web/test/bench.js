@@ -4,7 +4,7 @@ import { existsSync } from "node:fs";
 import { choose, openBrowser, out, serve } from "./harness.js";
 
 function report(name, times, target = Infinity) {
-  const sorted = times.map(Math.round).sort((a, b) => a - b);
+  const sorted = times.map(Math.round).toSorted((a, b) => a - b);
   const median = sorted[sorted.length >> 1];
   console.log(
     `${name}: median ${median} ms, range ${sorted[0]} to ${sorted.at(-1)}, ${times.length} samples`,

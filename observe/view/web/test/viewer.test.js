@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
+import { execFileSync, spawnSync } from "node:child_process";
 import { createHash } from "node:crypto";
-import { readdirSync, rmSync, truncateSync } from "node:fs";
+import { mkdirSync, readdirSync, readFileSync, rmSync, truncateSync } from "node:fs";
 import { after, afterEach, test } from "node:test";
 import { choose, openBrowser, out, serve, startJob } from "./harness.js";
 
@@ -24,9 +24,71 @@ const stages = page.getByRole("img", { name: "Stages by rank over time" });
 const slider = page.getByRole("slider", { name: "Step", exact: true });
 const openTab = (name) => page.locator(`nav a[href="#${name}"]`).click();
 const tabs = () => page.locator("nav a").evaluateAll((links) => links.map((a) => a.hash.slice(1)));
-const selectedOperation = () => page.getByLabel("Operation").locator(":checked").textContent();
+const selectedOperation = () => page.getByLabel("Operation").evaluate((s) => s.selectedOptions[0]?.text);
 const arbench = (args, env) =>
   execFileSync(`${out}/arbench`, args.split(" "), { cwd: out, env: { ...process.env, ...env } });
+
+const field = (name) => page.getByRole("combobox", { name, exact: true });
+const optionsOf = (name) => field(name).locator("option").allTextContents();
+const readJSON = (name) => JSON.parse(readFileSync(`${out}/${name}`, "utf8"));
+
+/** Runs a command whose exit status does not matter, and returns its output. */
+const outputOf = (command, args, env) =>
+  spawnSync(`${out}/${command}`, args.split(" "), {
+    cwd: out,
+    env: { ...process.env, ...env },
+    encoding: "utf8",
+  }).stdout;
+
+/** Exports the page of a view command, and opens it. */
+async function openExport(command, args) {
+  execFileSync(`${out}/${command}`, ["view", ...args.split(" "), "--export", "export.html"], { cwd: out });
+  await page.goto("about:blank");
+  await page.goto(`file://${out}/export.html`);
+  await page.waitForURL(/#/);
+}
+
+/** Returns the texts of the cells in each row of the results. */
+const resultRows = () =>
+  page
+    .locator(".list tr:has(td)")
+    .evaluateAll((rows) => rows.map((row) => [...row.cells].map((c) => c.textContent)));
+
+const units = { "GB/s": 1, ns: 1e-9, µs: 1e-6, ms: 1e-3, s: 1, min: 60, h: 3600, d: 86400 };
+
+/** Checks that the first figure in text is want, rounded to some digits. Times are in seconds. */
+function assertFigure(text, want, digits, what) {
+  const [, number, unit] = text.match(/([\d.e+-]+) (GB\/s|min|[nµm]?s|h|d)\b/) ?? [];
+  const error = Math.abs(number * units[unit] - want);
+  assert.ok(error <= 0.51 * want * 10 ** (1 - digits), `${what}: the page shows "${text}", want ${want}`);
+}
+
+/** Checks that the table has exactly the given rows of arbench's file, in their order. */
+async function assertResults(results) {
+  const rows = await resultRows();
+  const halves = results.flatMap((r) => [
+    { ...r, ...r.out_of_place, buffers: "out-of-place" },
+    { ...r, ...r.in_place, buffers: "in-place" },
+  ]);
+  assert.equal(rows.length, halves.length, rows.join("\n"));
+
+  halves.forEach((want, i) => {
+    const [, buffers, size, time, algorithm, bus, wrong] = rows[i];
+    const what = `${want.collective}, ${want.buffers}`;
+    const [amount, unit] = size.replaceAll(",", "").split(" ");
+    assert.equal(buffers, want.buffers, what);
+    assert.equal(amount * 1024 ** ["B", "KiB", "MiB", "GiB"].indexOf(unit), want.size, what);
+    assert.equal(wrong, String(want.nwrong ?? "–"), what);
+    assertFigure(time, want.time / 1e6, 4, what);
+    for (const [text, bandwidth] of [
+      [algorithm, want.alg_bw],
+      [bus, want.bus_bw],
+    ]) {
+      if (bandwidth === null) assert.equal(text, "–", what);
+      else assertFigure(text, bandwidth, 4, what);
+    }
+  });
+}
 
 async function press(key) {
   await page.evaluate(() => document.activeElement.blur());
@@ -57,10 +119,12 @@ await page.addInitScript(() => {
   const { fillText, scale } = CanvasRenderingContext2D.prototype;
   CanvasRenderingContext2D.prototype.scale = function (...args) {
     this.canvas.captions = [];
+    this.canvas.inks = [];
     scale.apply(this, args);
   };
   CanvasRenderingContext2D.prototype.fillText = function (text, ...args) {
     this.canvas.captions?.push(text);
+    this.canvas.inks?.push({ text, color: this.fillStyle, x: args[0], y: args[1] });
     fillText.call(this, text, ...args);
   };
 });
@@ -93,6 +157,18 @@ test("rejects requests without the token or from another origin", async () => {
   assert.equal(await status(server.url, { Origin: "http://example.com" }), 403);
 });
 
+test("offers only the algorithms that the transport can run", async () => {
+  await page.goto(server.url);
+  await see("Press Run");
+  assert.ok(!(await optionsOf("Algorithm")).includes("direct"));
+
+  await choose(page, "Transport", "shm");
+  await choose(page, "Algorithm", "direct");
+  await choose(page, "Transport", "tcp");
+  assert.equal(await field("Algorithm").locator(":checked").textContent(), "auto");
+  await page.goto("about:blank");
+});
+
 test("bounds, cancels and verifies runs", async () => {
   await page.goto(server.url);
   await see("Press Run");
@@ -105,12 +181,12 @@ test("bounds, cancels and verifies runs", async () => {
   await click("Run");
   await page.waitForFunction(() => {
     const started = document.querySelector("pre") !== null;
-    if (started) document.querySelector(".primary").click(); // without a round trip, so that the run is still going
+    if (started) document.querySelector(".primary + button").click(); // at once, so that the run is still going
     return started;
   });
   await see("The run was canceled.");
   await choose(page, "Size", "4 MiB");
-  await click("Run");
+  await page.getByRole("button", { name: "Run", exact: true }).dblclick();
   await see("Verified");
   assert.deepEqual(await tabs(), ["run", "timeline", "step", "results"]);
   await screenshots("run");
@@ -170,10 +246,10 @@ test("shows and zooms the timeline", async () => {
   assert.equal(await picture(), whole);
   await screenshots("timeline");
 
-  // The job has many operations, so one of a few clicks hits another collective.
+  // The job has many operations, so one of a few clicks hits another collective that the run has kept.
   const first = await selectedOperation();
   const { width } = await canvas.boundingBox();
-  for (let x = width - 1; (await selectedOperation()) === first; x -= 6) {
+  for (let x = width - 1; [first, undefined].includes(await selectedOperation()); x -= 6) {
     assert.ok(x > 0, "no click selects a collective");
     await canvas.click({ position: { x, y: 45 } });
   }
@@ -188,8 +264,8 @@ test("opens results and traces", async () => {
   await picture();
 
   // The factor of an AllReduce on four ranks is 1.5.
-  const cells = await page.getByRole("row", { name: "Run 1" }).getByRole("cell").allTextContents();
-  assert.ok(Math.abs(parseFloat(cells[1]) / parseFloat(cells[2]) - 1.5) < 0.03, cells.join());
+  const cells = await page.getByRole("row", { name: "Run 1" }).first().getByRole("cell").allTextContents();
+  assert.ok(Math.abs(parseFloat(cells[5]) / parseFloat(cells[4]) - 1.5) < 0.03, cells.join());
   await screenshots("results");
   await upload(readdirSync(`${out}/trace`).map((name) => `${out}/trace/${name}`));
   await see("3 of 3 ranks, shm");
@@ -214,6 +290,22 @@ test("shows the latest run in a directory, without its truncated file", async ()
   await see(/Ignored an unreadable file.*rank0.ringo.json/);
 });
 
+test("keeps files that have the same name", async () => {
+  for (const [dir, ranks] of Object.entries({ a: 3, b: 4 })) {
+    mkdirSync(`${out}/${dir}`, { recursive: true });
+    arbench(`-np ${ranks} -C allgather -b 1M -e 1M -n 1 -w 0 --repeats 0 -J ${dir}/result.json`);
+    await upload(`${out}/${dir}/result.json`);
+    await see(new RegExp(`result.json.*: auto, ${ranks} ranks`));
+  }
+  await see("result.json: auto, 3 ranks");
+  await see("result.json (2): auto, 4 ranks");
+
+  // Three ranks cannot divide 1 MiB. Both runs are in one table, each with its own size.
+  assert.deepEqual(await optionsOf("Size"), ["1,048,572 B", "1 MiB"]);
+  await assertResults(["b", "a"].flatMap((dir) => readJSON(`${dir}/result.json`).results));
+  await screenshots("sizes");
+});
+
 test("reports a malformed file", async () => {
   const logged = page.waitForEvent("console");
   await upload({ name: "bad.json", mimeType: "application/json", buffer: Buffer.from('{"group":') });
@@ -235,6 +327,149 @@ test("an exported file needs no server", async () => {
     await press(key);
     await see(text);
     await picture();
+  }
+});
+
+test("shows arbench's figures for every operation", async () => {
+  // The help lists the operations, so that a new one is tested too.
+  const help = outputOf("arbench", "-h").replaceAll(/\s+/g, " ");
+  const [, plain, scenarios] = help.match(
+    /operations: (.*?), or all of these; and scenarios: ([\w-]+(?:, [\w-]+)*)/,
+  );
+  const operations = `${plain}, ${scenarios}`.split(", ");
+  arbench(`-np 4 -C ${operations.join()} -b 64K -e 64K -n 1 -w 0 --repeats 0 -J all.json`);
+  const { results } = readJSON("all.json");
+
+  await openExport("arbench", "all.json");
+  assert.deepEqual(await optionsOf("Collective"), operations);
+  for (const operation of operations) {
+    await choose(page, "Collective", operation);
+    await settle();
+    await assertResults(results.filter((r) => r.collective === operation));
+  }
+});
+
+test("shows every cycle, and tells close sizes apart", async () => {
+  arbench("-np 2 -b 1M -e 1028K -i 2K -N 3 -n 1 -w 0 --repeats 0 -J cycles.json");
+  await openExport("arbench", "cycles.json");
+  assert.deepEqual(await optionsOf("Size"), ["1 MiB", "1,026 KiB", "1,028 KiB"]);
+
+  await choose(page, "Size", "1,026 KiB");
+  await see("At 1,026 KiB");
+  await see("cycle 3");
+  const file = readJSON("cycles.json");
+  await assertResults([...file.earlier_cycles.flat(), ...file.results].filter((r) => r.size === 1026 << 10));
+  await screenshots("cycles");
+});
+
+test("shows a barrier alone, and the error of a run without results", async () => {
+  arbench("-np 2 -C barrier -n 1 -w 0 --repeats 0 -J barrier.json");
+  await openExport("arbench", "barrier.json");
+  await see("only the table shows it");
+  await assertResults(readJSON("barrier.json").results);
+
+  rmSync(`${out}/failed.json`, { force: true });
+  outputOf("arbench", "-np 2 -t tcp -a direct -b 1K -e 1K -J failed.json");
+  await openExport("arbench", "failed.json");
+  await see(`failed.json: ${readJSON("failed.json").errors[0]}`);
+  await see("before its first measurement");
+});
+
+test("agrees with ringo status about a trace", async () => {
+  rmSync(`${out}/late`, { recursive: true, force: true });
+  outputOf("ringo", `run -np 4 -- ${out}/job late`, { RINGO_TRACE_DIR: `${out}/late` });
+  await openExport("ringo", "late");
+  const texts = await captions(canvas);
+
+  // The page has the findings and the notes of the command, which follow its table.
+  const oneLine = (text) => text.replaceAll(/\s+/g, " ").trim();
+  const shown = oneLine(await page.locator("main").innerText());
+  const status = outputOf("ringo", "status late").replaceAll(/\n +/g, " ");
+  for (const line of status.split("\n").filter((l) => /^(- |Note:|Diagnosis: no)/.test(l)))
+    assert.ok(shown.includes(oneLine(line.replace(/^- /, ""))), line);
+
+  // The label of a row is the share of the command. No wait is painted as transferring.
+  const { processes } = JSON.parse(outputOf("ringo", "status late --json"));
+  const labels = processes.map((p) => `waits ${Math.round(100 * p.time.waiting)}%`);
+  assert.deepEqual(
+    texts.filter((text) => text.startsWith("waits ")),
+    labels,
+  );
+
+  const { rows } = await page.evaluate(() =>
+    JSON.parse(atob(JSON.parse(document.getElementById("resources").textContent)["job/1"])),
+  );
+  const transferring = 2; // the index in activities
+  processes.forEach(({ time }, rank) => {
+    const periods = rows[rank].periods.filter((p) => p.activity === transferring);
+    const painted = periods.reduce((sum, p) => sum + p.end - p.start, 0) / 1e9 / time.seconds;
+    assert.ok(
+      Math.abs(painted - time.transferring) < 0.03,
+      `rank ${rank}: ${painted}, want ${time.transferring}`,
+    );
+  });
+});
+
+test("an export says which collectives it omits", async () => {
+  await see("only 64 of this group's 200 collectives");
+
+  // Two thirds of the row are omitted.
+  const omitted = page.getByText(/^This page omits the stages of allreduce #\d+\.$/);
+  const { width } = await canvas.boundingBox();
+  for (let x = width - 1; (await omitted.count()) === 0; x -= 25) {
+    assert.ok(x > 0, "no click hits an omitted collective");
+    await canvas.click({ position: { x, y: 45 } });
+  }
+  assert.equal(await stages.count(), 0);
+  await screenshots("omitted");
+});
+
+/** Returns the lowest contrast between the label of a job and its block, as WCAG defines it. */
+const lowestContrast = () =>
+  canvas.evaluate((c) => {
+    const linear = (v) => ((v / 255 + 0.055) / 1.055) ** 2.4;
+    const luminance = ([r, g, b]) => 0.2126 * linear(r) + 0.7152 * linear(g) + 0.0722 * linear(b) + 0.05;
+    const ctx = c.getContext("2d");
+    const contrasts = c.inks
+      .filter(({ text, y }) => y > 24 && /^\d+ [a-z]/i.test(text))
+      .map(({ text, color, x, y }) => {
+        const ink = luminance(color.match(/\w\w/g).map((hex) => parseInt(hex, 16)));
+        const block = luminance(ctx.getImageData(x - ctx.measureText(text).width / 2 - 2, y + 2, 1, 1).data);
+        return Math.max(ink / block, block / ink);
+      });
+    return Math.min(...contrasts);
+  });
+
+test("shows the waits of ringsim run", async () => {
+  const workload = "--cluster 8x4 --generate multi,jobs=120 --policy tiresias";
+  outputOf("ringsim", `run ${workload} --jobs jobs.csv --summary summary.json`);
+  await openExport("ringsim", workload);
+
+  const summary = readJSON("summary.json");
+  const [, wait, totalWait] = (await page.locator("h2 small").textContent()).split(", ");
+  assertFigure(wait, summary.avg_wait_s, 3, "mean wait");
+  assertFigure(totalWait, summary.avg_total_wait_s, 3, "mean total wait");
+
+  const [header, ...rows] = readFileSync(`${out}/jobs.csv`, "utf8")
+    .trim()
+    .split("\n")
+    .map((line) => line.split(","));
+  const jobs = rows.map((row) => Object.fromEntries(header.map((name, i) => [name, row[i]])));
+  const preempted = jobs.filter((job) => job.total_wait_s !== job.wait_s);
+  assert.ok(preempted.length > 0);
+  for (const job of [jobs[0], ...preempted.slice(0, 10)]) {
+    await page.getByLabel("Job").fill(job.job);
+    await see(`Job ${job.job},`);
+    const [first, total] = await page.locator("dd").allTextContents();
+    assertFigure(first, Number(job.wait_s), 3, `wait of job ${job.job}`);
+    assertFigure(total, Number(job.total_wait_s), 3, `total wait of job ${job.job}`);
+  }
+
+  for (const theme of ["dark", "light"]) {
+    await press("t");
+    await settle();
+    const contrast = await lowestContrast();
+    assert.ok(Number.isFinite(contrast) && contrast >= 4.5, `${theme} theme: the contrast is ${contrast}`);
   }
 });
 
@@ -296,7 +531,7 @@ test("a live ddp job opens on its straggler", async (t) => {
   }
 
   await openTab("step");
-  await see("The plan that ran: direct");
+  await see(/The plan that (ran|was started): direct/);
 });
 
 test("a hung job opens on the stuck operation", async (t) => {
@@ -306,6 +541,13 @@ test("a hung job opens on the stuck operation", async (t) => {
   assert.equal(countMatches(await captions(stages), /^has not called it$/), 1);
   await see(/^main\.readDataset \(main\.go:\d+\)$/);
   await screenshots("hang");
+
+  await openTab("step");
+  await see("allreduce #6 has not finished");
+  await press("End");
+  await see(/[1-9]\d* result chunks? planned/);
+  assert.equal(await page.getByText("The plan that ran").count(), 0);
+  await screenshots("unfinished");
 });
 
 test("the charts outlive the job", async (t) => {
