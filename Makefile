@@ -127,9 +127,9 @@ generate-cuda: ## compile the GPU kernels to PTX (downloads the CUDA compiler)
 	cuda/kernels/build.sh
 
 .PHONY: web
-web: ## format the viewer's TypeScript and rebuild its bundle (needs Node.js 20)
+web: ## format and check the viewer's TypeScript, and rebuild its bundle (needs micromamba)
 	.ci/setup npm
-	cd observe/view/web && npm run -s build
+	.ci/env npm --prefix observe/view/web run -s build
 
 .PHONY: ringsim-kube
 ringsim-kube: ## build bin/ringsim-kube for ringsim --policy kube (first build 10 min)

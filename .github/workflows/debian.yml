@@ -37,9 +37,6 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - uses: actions/setup-node@v5
-        with:
-          node-version: 22
       # The checkout belongs to the runner's user.
       - run: git config --system --add safe.directory '*'
       - run: ${{ inputs.command }}
