@@ -372,6 +372,60 @@ func TestSurvivorsJoinAgain(t *testing.T) {
 	})
 }
 
+// cutOff makes the workers lose the store for long enough that their leases end.
+func (f *fleet) cutOff(workers ...int) {
+	for _, w := range workers {
+		f.clients[w].Pause()
+	}
+	<-time.After(3 * transport.DefaultPeerTimeout)
+}
+
+func TestSurplusWorkerLeavesCutOffJobAlone(t *testing.T) {
+	for name, timesOut := range map[string]bool{"waits": false, "times out": true} {
+		t.Run(name, func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+				cfg.MinSize = 1
+				f := newFleet(t, 3, cfg)
+				f.run(0, 1, 2)
+				f.start(3)
+				<-time.After(time.Second)
+
+				f.cutOff(0, 1, 2)
+				require.Empty(t, f.results[3])
+				if timesOut {
+					require.ErrorIs(t, <-f.results[3], allreduce.ErrTimeout)
+				}
+
+				for w := range 3 {
+					f.clients[w].Resume()
+				}
+				<-time.After(3 * transport.DefaultPeerTimeout)
+				f.requireGroup(0, 1, 2)
+
+				f.close()
+				if !timesOut {
+					assert.ErrorIs(t, <-f.results[3], allreduce.ErrFinished)
+				}
+			})
+		})
+	}
+}
+
+func TestSurplusWorkerStartsWhenCutOffJobHasDied(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		cfg.MinSize = 1
+		f := newFleet(t, 2, cfg)
+		f.run(0, 1)
+		f.start(2)
+		f.cutOff(0, 1)
+
+		f.crash(0)
+		f.crash(1)
+		f.await(2)
+		f.requireGroup(2)
+	})
+}
+
 func TestInspectNumbersWaitingWorkers(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
 		f := newFleet(t, 2, cfg)

@@ -90,7 +90,7 @@ func (v *view) workers() (fresh, waiting []Member) {
 func (r *reviewer) numberWorkers(t *tally) []Member {
 	fresh, waiting := t.workers()
 	workers := slices.Concat(fresh, waiting)
-	if len(workers) == 0 || t.areTooLate(r.family.spares) {
+	if len(workers) == 0 || t.areTooLate(r.family.spares) || r.awaitsMembers(t) {
 		r.startAt = time.Time{}
 		return nil
 	}
@@ -111,6 +111,35 @@ func (r *reviewer) numberWorkers(t *tally) []Member {
 		workers[rank] = workers[rank].withRank(rank)
 	}
 	return workers
+}
+
+// awaitsMembers reports whether a missing member of the abandoned run in t may still be running. Its group may only
+// have lost the store, and a new run would evict it. A member counts as gone by the same evidence as in a review.
+func (r *reviewer) awaitsMembers(t *tally) bool {
+	if r.abandonedAt.IsZero() {
+		r.abandonedAt = r.alarm.now
+	}
+
+	awaits := false
+	for _, rank := range t.missing { // no early return, so that the pings run in parallel
+		m := &t.record.value.Members[rank]
+		if !r.family.reaches(m) || (r.family.auto.PerProcess && t.hasRequestFrom(m)) {
+			continue
+		}
+
+		s := &suspicion{member: m, since: r.abandonedAt, missingSince: r.abandonedAt}
+		s.exited = r.consult(m, s).result == refused
+		if r.verdict(m, s, false, false) == "" {
+			awaits = true
+		}
+	}
+	return awaits
+}
+
+// hasRequestFrom reports whether the process of m asks to join. It has then given up its group, even if it has yet to
+// close it.
+func (v *view) hasRequestFrom(m *Member) bool {
+	return slices.ContainsFunc(v.candidates(), func(p *presence) bool { return p.self.sharesProcess(m) })
 }
 
 // areTooLate reports whether the run in v has finished, and all workers may have been started for that run. They

@@ -29,6 +29,7 @@ func (m *machine) coordinate(timers timers) *txn {
 	}
 
 	timers.reviewer.replaceableAt = time.Time{}
+	timers.reviewer.abandonedAt = time.Time{}
 	timers.reviewer.startAt = time.Time{}
 	if !t.hasMember(m.self.ID) {
 		// This coordinator is not a member of the running group. A member will take over; see shouldClaim.

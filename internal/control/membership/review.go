@@ -70,6 +70,7 @@ type reviewer struct {
 	poll       *hangUpPoll        // nil unless a member is waiting for a recovery
 
 	replaceableAt time.Time // the deadline of awaitsSpare, or zero
+	abandonedAt   time.Time // the first call of awaitsMembers since a group was running, or zero
 	startAt       time.Time // the deadline of hasWaitedForMore, or zero
 }
 
