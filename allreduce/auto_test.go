@@ -368,7 +368,7 @@ func TestSurvivorsJoinAgain(t *testing.T) {
 		f.requireGroup(1, 2, admitted)
 
 		f.close()
-		assert.Error(t, <-f.results[3+4-admitted])
+		assert.ErrorIs(t, <-f.results[3+4-admitted], allreduce.ErrFinished)
 	})
 }
 
@@ -426,6 +426,61 @@ func TestSurplusWorkerStartsWhenCutOffJobHasDied(t *testing.T) {
 	})
 }
 
+func TestLateWorkerDoesNotReviveWaitingOnes(t *testing.T) {
+	for _, waiting := range [][]int{{3}, {3, 4}} {
+		inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+			f := newFleet(t, 3, cfg)
+			f.run(0, 1, 2)
+			f.start(waiting...)
+			<-time.After(time.Second)
+
+			f.close()
+			end := time.Now()
+			<-time.After(time.Second)
+			f.start(5)
+			for _, w := range waiting {
+				assert.ErrorIs(t, <-f.results[w], allreduce.ErrFinished)
+			}
+			assert.Less(t, time.Since(end), 5*time.Second)
+			assert.ErrorContains(t, <-f.results[5], "1 of 3 workers have arrived")
+		})
+	}
+}
+
+// The store cannot tell the replacement from the survivor, which must be able to join again.
+func TestOneWorkerFollowsSoleSurvivor(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		cfg.MinSize = 1
+		f := newFleet(t, 2, cfg)
+		f.run(0, 1)
+		f.crash(1)
+		f.requireOn(f.shrink, 0)
+		f.close()
+		f.run(2)
+	})
+}
+
+func TestOnlyWaitingWorkersOfSameSizeFillNextRun(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		cfg.MinSize = 2
+		f := newFleet(t, 4, cfg)
+		f.run(0, 1)
+		f.cfg.WorldSize = 5
+		f.start(2)
+		f.cfg.WorldSize = 4
+		f.start(3)
+		<-time.After(time.Second)
+
+		f.rejoin(0, 1)
+		f.await(0, 1, 3)
+		f.requireGroup(0, 1, 3)
+
+		f.requireOn(f.grow, 0, 1, 3)
+		f.await(2)
+		f.requireGroup(0, 1, 2, 3)
+	})
+}
+
 func TestInspectNumbersWaitingWorkers(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
 		f := newFleet(t, 2, cfg)
@@ -438,7 +493,7 @@ func TestInspectNumbersWaitingWorkers(t *testing.T) {
 		assert.Equal(t, 2, lineages[0].Joining[0].LaunchRank)
 
 		f.close()
-		assert.Error(t, <-f.results[2])
+		assert.ErrorIs(t, <-f.results[2], allreduce.ErrFinished)
 	})
 }
 

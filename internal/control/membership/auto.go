@@ -85,24 +85,83 @@ func (v *view) workers() (fresh, waiting []Member) {
 	return fresh, waiting
 }
 
+// contenders returns those of v.workers that may take part in the next run. All others are too late: they have been
+// started for a run that has finished, and must not run the job again.
+//
+// A fresh worker may replace a lost member or a spare, or be the first of a new run. Only their number tells: a new
+// run has more workers than the old one lacked, or as many as have finished it.
+func (v *view) contenders(f *family) (fresh, waiting []Member) {
+	fresh, waiting = v.workers()
+	last := &v.record.value
+	mayBeMembers := len(fresh) >= len(last.Closed)
+
+	switch {
+	case !last.Finished:
+		return fresh, waiting
+	case mayBeMembers && f.auto.suffices(fresh):
+		// The members may have called Join again. The run starts in any case, so the waiting workers may fill it up.
+		return fresh, waiting
+	case mayBeMembers || len(fresh) > len(last.Lost)+f.spares:
+		return fresh, nil
+	default:
+		return nil, nil
+	}
+}
+
+// isTooLate reports whether the run in v has finished, and the worker of f is no contender for the next.
+func (v *view) isTooLate(f *family) bool {
+	fresh, waiting := v.contenders(f)
+	isSelf := func(m Member) bool { return m.ID == f.self.ID }
+	return v.record.value.Finished && !slices.ContainsFunc(slices.Concat(fresh, waiting), isSelf)
+}
+
+// lineup returns the contenders that would form a run now. The first one sets the size of the run.
+func (v *view) lineup(f *family) []Member {
+	workers, waiting := v.contenders(f)
+	for _, m := range waiting {
+		// A worker with another size was started to enlarge a running group. It waits for Grow again, because in a
+		// first generation it would make Join fail on all workers.
+		if len(workers) == 0 || m.WorldSize == workers[0].WorldSize {
+			workers = append(workers, m)
+		}
+	}
+	if len(workers) == 0 {
+		return nil
+	}
+	return workers[:min(len(workers), workers[0].WorldSize)]
+}
+
+// suffices reports whether a run can start with the given workers.
+func (c *AutoConfig) suffices(workers []Member) bool {
+	if len(workers) == 0 {
+		return false
+	}
+	return len(workers) >= workers[0].WorldSize || (c.StartSize > 0 && len(workers) >= c.StartSize)
+}
+
 // numberWorkers returns the first generation of a run of workers, or nil if that run cannot start yet. t must be
 // abandoned.
+//
+// For example, the world size is 4, the start size 2 and the start delay 5 s. A arrives at 0 s, and B at 10 s:
+//
+//   - If nobody else comes, A and B start at 15 s. If C comes at 12 s, the three still start at 15 s.
+//   - If C and D come at 12 s, the run is complete and starts at once.
+//   - If C and D are instead left waiting from a run whose three members have left, the four start only at 15 s.
+//     Should the third member return at 12 s, the run starts then, and D keeps waiting.
 func (r *reviewer) numberWorkers(t *tally) []Member {
-	fresh, waiting := t.workers()
-	workers := slices.Concat(fresh, waiting)
-	if len(workers) == 0 || t.areTooLate(r.family.spares) || r.awaitsMembers(t) {
+	workers := t.lineup(r.family)
+	if len(workers) == 0 || r.awaitsMembers(t) {
 		r.startAt = time.Time{}
 		return nil
 	}
 
 	size := workers[0].WorldSize
-	workers = workers[:min(len(workers), size)]
+	fresh, _ := t.workers()
+	complete := len(workers) == size && len(fresh) >= min(t.expectedBack(), size)
 
 	// As in firstGeneration, workers that disagree on the size form a group in order to report that.
 	mismatch := slices.ContainsFunc(workers, func(m Member) bool { return m.WorldSize != size })
-	complete := len(workers) == size && len(fresh) >= min(t.expectedBack(), size)
-	enough := len(workers) == size || (r.family.auto.StartSize > 0 && len(workers) >= r.family.auto.StartSize)
-	if !mismatch && !complete && !r.hasWaitedForMore(enough) {
+	if !mismatch && !complete && !r.hasWaitedForMore(r.family.auto.suffices(workers)) {
 		return nil
 	}
 
@@ -140,18 +199,6 @@ func (r *reviewer) awaitsMembers(t *tally) bool {
 // close it.
 func (v *view) hasRequestFrom(m *Member) bool {
 	return slices.ContainsFunc(v.candidates(), func(p *presence) bool { return p.self.sharesProcess(m) })
-}
-
-// areTooLate reports whether the run in v has finished, and all workers may have been started for that run. They
-// must not run the job again, even if they are enough.
-//
-// That is certain of the waiting workers. A fresh one may replace a lost member or one of the given number of spares,
-// or be the first of a new run. Only their number tells: a new run has more workers than the old one lacked, or as
-// many as have finished it.
-func (v *view) areTooLate(spares int) bool {
-	last := &v.record.value
-	fresh, _ := v.workers()
-	return last.Finished && len(fresh) <= len(last.Lost)+spares && len(fresh) < len(last.Closed)
 }
 
 // expectedBack returns how many members of the abandoned run in t may be about to return. Until as many fresh
@@ -208,7 +255,7 @@ func (a *applicant) hasPredecessor(r *Record) bool {
 // diagnoseStart returns the error of a worker whose wait for a new run has timed out with err. v has all keys.
 func (n *Node) diagnoseStart(v *view, err error) error {
 	arrivals := v.describeArrivals(&n.m.self, n.family.auto.StartSize)
-	if v.areTooLate(n.family.spares) {
+	if v.isTooLate(n.family) {
 		return fmt.Errorf("%w: %s; a new run needs more of them, or a new job ID (RINGO_JOB)", ErrFinished, arrivals)
 	}
 	return fmt.Errorf("%s: %w", arrivals, err)

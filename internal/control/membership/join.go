@@ -146,7 +146,11 @@ func (j *joiner) enter(n *Node) (retry bool, err error) {
 
 // awaitAdmission returns the first generation that includes n.
 func (j *joiner) awaitAdmission(n *Node) (*Generation, error) {
-	a := &applicant{Node: n, plane: j.plane, rejoining: n.process.hasJoined(j.seat(n))}
+	a := &applicant{Node: n, plane: j.plane}
+	if !n.m.self.isWorker() { // all workers of a process have the same seat
+		a.rejoining = n.process.hasJoined(j.seat(n))
+	}
+
 	ctx, stop := context.WithCancel(j.caller)
 	background := taskGroup{sys: n.sys}
 	background.start(func() {
@@ -195,7 +199,7 @@ func (j *joiner) waitsForGroup(n *Node, err error) bool {
 type applicant struct {
 	*Node
 	plane     DataPlane
-	rejoining bool // this process has had the same rank before, so it was not started as a replacement
+	rejoining bool // this process has had the same rank before, so it is no replacement; never set for a worker
 
 	// Only standBy uses these fields.
 	prepared      bool
@@ -428,8 +432,9 @@ const finishChecksPerTimeout = 5
 func (a *applicant) checkFinished(ctx context.Context, r *Record) error {
 	a.mu.Lock()
 	sawGroup := !a.sawGroupAt.IsZero()
+	isSurplus := a.isSurplus(r, sawGroup)
 	a.mu.Unlock()
-	if !a.isSurplus(r, sawGroup) {
+	if !isSurplus {
 		return nil
 	}
 	if sawGroup && a.m.self.isSpare() {
@@ -448,6 +453,13 @@ func (a *applicant) checkFinished(ctx context.Context, r *Record) error {
 	if err != nil || v.record.value.ID != r.ID {
 		return nil //nolint:nilerr // the next check tries again
 	}
+	if a.m.self.isWorker() {
+		if v.isTooLate(a.family) {
+			return ErrFinished // once restarted, it can take part in a new run
+		}
+		return nil
+	}
+
 	startsNewRun := func(p *presence) bool {
 		mayBeSurplus := p.self.ID == a.m.self.ID || p.ready || p.self.isSpare() || slices.Contains(r.Lost, p.self.LaunchRank)
 		return !mayBeSurplus
@@ -455,16 +467,17 @@ func (a *applicant) checkFinished(ctx context.Context, r *Record) error {
 	if slices.ContainsFunc(v.candidates(), startsNewRun) {
 		return nil
 	}
-	if a.m.self.isWorker() { // once restarted, it can take part in a new run
-		return ErrFinished
-	}
 	return fmt.Errorf("%w; a new run needs a new job ID (RINGO_JOB)", ErrFinished)
 }
 
-// isSurplus reports whether the applicant may have been started for the finished run that r describes.
+// isSurplus reports whether the applicant may have been started for the finished run that r describes. The caller
+// holds the node's lock.
 func (a *applicant) isSurplus(r *Record, sawGroup bool) bool {
 	self := &a.m.self
 	switch {
+	case self.isWorker():
+		// A fresh worker waits until its join timeout, because further workers may make it a contender.
+		return a.m.request.ready
 	case slices.Contains(r.Closed, self.LaunchRank):
 		// The previous process with this launch rank finished the run, so nobody would have started a replacement.
 		return false

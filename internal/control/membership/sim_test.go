@@ -857,7 +857,7 @@ func (s *simulation) finishJob() {
 	waiting := s.waitingSpares()
 	s.finishing = true
 	s.check(s.runUntil(simStep+slack+simTimeout/2, func() bool { return len(s.live()) == 0 }), "processes remain after the end: %v", s.live())
-	mayStartNewRun := s.auto && s.size == 2 // as many workers would arrive as have finished; see areTooLate
+	mayStartNewRun := s.auto && s.size == 2 // as many workers would arrive as have finished; see contenders
 	if losesRank && !s.embedded && !mayStartNewRun {
 		waiting = append(waiting, s.start(victim.rank, victim.host))
 		limit := simTimeout
