@@ -151,6 +151,18 @@ func TestStartDelayFitsInJoinTimeout(t *testing.T) {
 	})
 }
 
+func TestWorkersStartIfEnoughArriveJustInTime(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
+		cfg.MinSize = 2
+		f := newFleet(t, 4, cfg)
+		f.start(0)
+		<-time.After(defaultJoinTimeout - startDelay/2)
+		f.start(1)
+		f.await(0, 1)
+		f.requireGroup(0, 1)
+	})
+}
+
 func TestJoinTimeoutCountsWorkers(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, cfg allreduce.Config) {
 		cfg.MinSize = 3

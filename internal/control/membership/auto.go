@@ -226,6 +226,21 @@ func (r *reviewer) hasWaitedForMore(enough bool) bool {
 	return r.alarm.passed(r.startAt)
 }
 
+// isAboutToStart reports whether the applicant is a worker whose run has enough workers, or has just started.
+func (a *applicant) isAboutToStart(ctx context.Context) bool {
+	if !a.m.self.isWorker() {
+		return false
+	}
+
+	ctx, cancel := a.sys.withTimeout(ctx, diagnosisTimeout)
+	defer cancel()
+	v, err := a.read(ctx, a.lineage)
+	if err != nil {
+		return false
+	}
+	return v.hasMember(a.m.self.ID) || a.family.auto.suffices(v.lineup(a.family))
+}
+
 // adoptRank gives a worker the launch rank that it has in gen, its first generation. Its slot stays
 // launcher.AutoRank, just as a spare keeps the slot that it has requested.
 func (n *Node) adoptRank(gen *Generation) {

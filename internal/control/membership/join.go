@@ -59,7 +59,8 @@ type joiner struct {
 	limited context.Context // derived from caller
 	cancel  context.CancelFunc
 
-	evictions int // from running groups
+	evictions  int  // from running groups
+	isExtended bool // see extendLimit
 }
 
 func (p *process) join(ctx context.Context, c *Config, limit Limit, plane DataPlane) (*Node, error) {
@@ -107,6 +108,15 @@ func (j *joiner) seat(n *Node) seat {
 func (j *joiner) restartLimit() {
 	j.cancel()
 	j.limited, j.cancel = j.limit(j.caller)
+}
+
+// extendLimit restarts the join timeout of a worker, because the start delay must not use up the time of a run that
+// has had enough workers within the limit. It does so once at most, so that Join ends even if no run follows.
+func (j *joiner) extendLimit() {
+	if !j.isExtended {
+		j.isExtended = true
+		j.restartLimit()
+	}
 }
 
 // enter is one attempt of Join.
@@ -170,15 +180,21 @@ func (j *joiner) awaitAdmission(n *Node) (*Generation, error) {
 			if standsBy {
 				// Connecting gets the full join timeout, however much of it the wait has used.
 				j.restartLimit()
+			} else if n.m.self.isWorker() && len(gen.Members) < n.m.self.WorldSize {
+				j.extendLimit()
 			}
 			return gen, nil
 		}
 
 		timedOut := j.limited.Err() != nil && j.caller.Err() == nil
-		if !timedOut || !standsBy {
+		if timedOut && standsBy {
+			j.restartLimit()
+			continue
+		}
+		if !timedOut || j.isExtended || !a.isAboutToStart(j.caller) {
 			return nil, a.explain(err)
 		}
-		j.restartLimit()
+		j.extendLimit()
 	}
 }
 
