@@ -17,7 +17,6 @@ package membership
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 	"time"
 
@@ -34,17 +33,6 @@ type AutoConfig struct {
 	// freeLineage. Otherwise each node is a worker of its own.
 	PerProcess bool
 }
-
-type minSizeKey struct{}
-
-// WithMinSizeOnlyAtStart returns a context with which allreduce.Join applies Config.MinSize only to the start of a
-// job whose workers have no ranks. It is for callers that enforce the minimum themselves afterward.
-func WithMinSizeOnlyAtStart(ctx context.Context) context.Context {
-	return context.WithValue(ctx, minSizeKey{}, true)
-}
-
-// IsMinSizeOnlyAtStart reports whether ctx derives from WithMinSizeOnlyAtStart.
-func IsMinSizeOnlyAtStart(ctx context.Context) bool { return ctx.Value(minSizeKey{}) != nil }
 
 // isWorker reports whether m asks to join without a rank. That is never so for a member of a record.
 func (m *Member) isWorker() bool { return m.Slot == launcher.AutoRank }
@@ -206,10 +194,19 @@ func (v *view) hasRequestFrom(m *Member) bool {
 //
 // Suppose that the four members of a run close their group and call Join again, while a fifth worker is waiting.
 // When the last member has left, the other three and the fifth worker would be enough. But the last member has
-// the program's state, and asks to join a moment later. If no member has left, all may only have been cut off from
-// the store.
+// the program's state, and asks to join a moment later.
 func (t *tally) expectedBack() int {
-	return cmp.Or(len(t.departed), len(t.record.value.Closed), len(t.missing))
+	switch {
+	case t.record.value.Finished:
+		// The record has no members anymore, but lists those that have closed the group.
+		return len(t.record.value.Closed)
+	case len(t.departed) > 0:
+		// The members that have left may call Join again. The missing ones have probably made them leave by crashing.
+		return len(t.departed)
+	default:
+		// Nobody has left, so all may be restarting, or may only have been cut off.
+		return len(t.missing)
+	}
 }
 
 // hasWaitedForMore reports whether there have been enough workers for the whole start delay. enough says whether
@@ -251,7 +248,7 @@ func (n *Node) adoptRank(gen *Generation) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.m.self.LaunchRank = gen.Members[gen.Self].LaunchRank
-	n.family.detector.self.LaunchRank = n.m.self.LaunchRank
+	n.family.self.LaunchRank = n.m.self.LaunchRank
 }
 
 // hasPredecessor reports whether r has a member that must be gone before the group can admit the applicant. That is
@@ -265,50 +262,4 @@ func (a *applicant) hasPredecessor(r *Record) bool {
 
 	isClosed := func(m Member) bool { return self.sharesProcess(&m) && a.process.family(m.ID) == nil }
 	return slices.ContainsFunc(r.Members, isClosed)
-}
-
-// diagnoseStart returns the error of a worker whose wait for a new run has timed out with err. v has all keys.
-func (n *Node) diagnoseStart(v *view, err error) error {
-	arrivals := v.describeArrivals(&n.m.self, n.family.auto.StartSize)
-	if v.isTooLate(n.family) {
-		return fmt.Errorf("%w: %s; a new run needs more of them, or a new job ID (RINGO_JOB)", ErrFinished, arrivals)
-	}
-	return fmt.Errorf("%s: %w", arrivals, err)
-}
-
-// describeArrivals says how far a run of workers is from starting. self is one of them.
-func (v *view) describeArrivals(self *Member, startSize int) string {
-	fresh, waiting := v.workers()
-	arrived := len(fresh) + len(waiting)
-
-	text := fmt.Sprintf("%d of %d workers have arrived", arrived, self.WorldSize)
-	if startSize > 0 {
-		text += fmt.Sprintf(", and MinSize (RINGO_MIN_SIZE) is %d", startSize)
-	}
-	if numbered := len(v.candidates()) - arrived; numbered > 0 {
-		text += fmt.Sprintf(" (not counting %d with a rank; set RINGO_RANK=auto on all workers or on none)", numbered)
-	}
-	return text
-}
-
-// numberProvisionally gives each worker in l.Joining a launch rank that nobody else in l has, so that a report can
-// list it like other processes. The worker may get another rank when it is admitted.
-func (l *Lineage) numberProvisionally() {
-	taken := map[int]bool{}
-	for _, m := range slices.Concat(l.Members, l.Joining) {
-		taken[m.LaunchRank] = true
-	}
-
-	sortByHost(l.Joining)
-	rank := 0
-	for i, m := range l.Joining {
-		if !m.isWorker() {
-			continue
-		}
-		for taken[rank] {
-			rank++
-		}
-		l.Joining[i] = m.withRank(rank)
-		taken[rank] = true
-	}
 }

@@ -81,7 +81,7 @@ type evidence struct {
 // quadratic.
 type detector struct {
 	sys     system
-	self    Member        // mu guards its LaunchRank; see adoptRank
+	self    *Member       // that of the family; mu guards its LaunchRank; see adoptRank
 	timeout time.Duration // the peer timeout
 	log     *slog.Logger
 	// send pings m, and returns the value for evidence.ended.

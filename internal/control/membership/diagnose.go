@@ -252,3 +252,27 @@ func (r *progressReporter) describe(waited time.Duration) (lines []logLine) {
 	}
 	return lines
 }
+
+// diagnoseStart returns the error of a worker whose wait for a new run has timed out with err. v has all keys.
+func (n *Node) diagnoseStart(v *view, err error) error {
+	arrivals := v.describeArrivals(&n.m.self, n.family.auto.StartSize)
+	if v.isTooLate(n.family) {
+		return fmt.Errorf("%w: %s; a new run needs more of them, or a new job ID (RINGO_JOB)", ErrFinished, arrivals)
+	}
+	return fmt.Errorf("%s: %w", arrivals, err)
+}
+
+// describeArrivals says how far a run of workers is from starting. self is one of them.
+func (v *view) describeArrivals(self *Member, startSize int) string {
+	fresh, waiting := v.workers()
+	arrived := len(fresh) + len(waiting)
+
+	text := fmt.Sprintf("%d of %d workers have arrived", arrived, self.WorldSize)
+	if startSize > 0 {
+		text += fmt.Sprintf(", and MinSize (RINGO_MIN_SIZE) is %d", startSize)
+	}
+	if numbered := len(v.candidates()) - arrived; numbered > 0 {
+		text += fmt.Sprintf(" (not counting %d with a rank; set RINGO_RANK=auto on all workers or on none)", numbered)
+	}
+	return text
+}

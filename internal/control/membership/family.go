@@ -41,7 +41,7 @@ func newFamily(ctx context.Context, s *session, c *Config, self Member) *family 
 		f.self.Beacon = f.beacon.Addr()
 	}
 
-	f.detector = detector{sys: s.sys, self: f.self, timeout: f.ttl, log: f.log, send: f.ping, changed: f.wake, mu: &s.mu}
+	f.detector = detector{sys: s.sys, self: &f.self, timeout: f.ttl, log: f.log, send: f.ping, changed: f.wake, mu: &s.mu}
 	f.detector.start()
 	f.detector.tasks.start(f.watchDebuggers)
 	s.process.addFamily(f)

@@ -285,3 +285,25 @@ func newLineage(name lineage, v *view) *Lineage {
 	l.numberProvisionally()
 	return l
 }
+
+// numberProvisionally gives each worker in l.Joining a launch rank that nobody else in l has, so that a report can
+// list it like other processes. The worker may get another rank when it is admitted.
+func (l *Lineage) numberProvisionally() {
+	taken := map[int]bool{}
+	for _, m := range slices.Concat(l.Members, l.Joining) {
+		taken[m.LaunchRank] = true
+	}
+
+	sortByHost(l.Joining)
+	rank := 0
+	for i, m := range l.Joining {
+		if !m.isWorker() {
+			continue
+		}
+		for taken[rank] {
+			rank++
+		}
+		l.Joining[i] = m.withRank(rank)
+		taken[rank] = true
+	}
+}

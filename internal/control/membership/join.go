@@ -45,6 +45,17 @@ func WaitWhileRunning(ctx context.Context) context.Context {
 
 type waitWhileRunningKey struct{}
 
+type minSizeKey struct{}
+
+// WithMinSizeOnlyAtStart returns a context with which allreduce.Join applies Config.MinSize only to the start of a
+// job whose workers have no ranks. It is for callers that enforce the minimum themselves afterward.
+func WithMinSizeOnlyAtStart(ctx context.Context) context.Context {
+	return context.WithValue(ctx, minSizeKey{}, true)
+}
+
+// IsMinSizeOnlyAtStart reports whether ctx derives from WithMinSizeOnlyAtStart.
+func IsMinSizeOnlyAtStart(ctx context.Context) bool { return ctx.Value(minSizeKey{}) != nil }
+
 // maxEvictions is the number of times that a running group may admit and then evict a joining rank before
 // Join gives up. Each such attempt interrupts the work of the group.
 const maxEvictions = 2
