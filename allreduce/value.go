@@ -25,9 +25,10 @@ const MaxValueSize = 1 << 30
 //
 // If any rank passes an invalid root, or cannot encode or decode the value, all ranks get an [ErrInvalid] that names
 // that rank, and the group remains usable. That includes a nil pointer, a value that contains itself, one that is
-// nested more than 100,000 levels deep, an encoding of more than [MaxValueSize] bytes, and a panic in a method such as
-// GobEncode. If the ranks differ in T or root, the group is aborted with [ErrMismatch]. Types are the same if they
-// have the same name and structure, so the ranks may run different programs.
+// nested more than 100,000 levels deep (an interface counts as ten), an encoding of more than [MaxValueSize] bytes,
+// and a panic in a method such as GobEncode. If the ranks differ in T or root, the group is aborted with
+// [ErrMismatch]. Types are the same if they have the same name and structure, so the ranks may run different
+// programs.
 //
 // BroadcastValue waits for all ranks, even on root. It runs three collectives, so no other goroutine may issue
 // operations on g meanwhile. If ctx ends during the call, the group is aborted on all ranks. Do not pass the context

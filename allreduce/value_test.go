@@ -282,6 +282,52 @@ func TestDeepValue(t *testing.T) {
 	assert.ErrorContains(t, err, "nested more than 100000 levels deep")
 }
 
+// A boxedPair can be deep, and can share its parts, without any pointer.
+type boxedPair struct{ Left, Right any }
+
+func TestDeepInterfaces(t *testing.T) {
+	gob.Register(boxedPair{})
+	wrap := func(inner any, times int) any {
+		for range times {
+			inner = boxedPair{Left: inner}
+		}
+		return inner
+	}
+	const want = "nested more than 100000 levels deep"
+
+	checkBadValue(t, wrap(1, 100), wrap(1, 10_000), want)
+
+	// The walk first meets the shared part on a path that is short enough.
+	shared := wrap(1, 6000)
+	checkBadValue[any](t, 1, boxedPair{shared, wrap(shared, 6000)}, want)
+}
+
+func TestValueWithSharedParts(t *testing.T) {
+	gob.Register(boxedPair{})
+	type node struct {
+		Left, Right *node
+		Data        []byte
+	}
+	chain := func(length, bytes int) *node {
+		n := &node{Data: make([]byte, bytes)}
+		for range length {
+			n = &node{Left: n, Right: n}
+		}
+		return n
+	}
+	var boxes any
+	for range 50 {
+		boxes = boxedPair{boxes, boxes}
+	}
+	cube := slices.Repeat([][][]byte{slices.Repeat([][]byte{make([]byte, 1<<12)}, 1<<12)}, 1<<12)
+
+	const want = "MaxValueSize"
+	checkBadValue(t, chain(5, 1), chain(50, 1), want)
+	checkBadValue(t, chain(5, 1), chain(20, 1<<20), want)
+	checkBadValue[any](t, 1, boxes, want)
+	checkBadValue(t, [][][]byte{{{1}}}, cube, want)
+}
+
 func TestValueWithBadRoot(t *testing.T) {
 	requireNoErrors(t, runGroup(t, 3, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		roots := []int{0, -1, 0}

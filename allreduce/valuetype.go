@@ -21,6 +21,8 @@ type valueType struct {
 	// isUnbounded reports whether the type allows values of any depth, because it contains itself or an interface.
 	// Only such a value can have a cycle.
 	isUnbounded bool
+	// encodesItself reports whether gob calls a method of the type instead of looking into it.
+	encodesItself bool
 	// fields holds the indexes of the exported fields of a struct.
 	fields []int
 }
@@ -43,7 +45,7 @@ func describeType(t reflect.Type) *valueType {
 	walk := typeWalk{out: hash, isOpen: map[reflect.Type]bool{}}
 	walk.visit(t)
 
-	typ := &valueType{id: hash.Sum64(), isUnbounded: walk.isUnbounded, fields: exportedFields(t)}
+	typ := &valueType{id: hash.Sum64(), isUnbounded: walk.isUnbounded, encodesItself: encodesItself(t), fields: exportedFields(t)}
 	typ.label = fmt.Sprintf("%.*s (hash %016x)", maxTypeName, t, typ.id)
 	valueTypes.Store(t, typ)
 	return typ
