@@ -18,7 +18,8 @@ import (
 //
 //  1. The ranks gather their announcements. That of rank 2 has lengthOfFailure.
 //  2. Instead of gathering the values, all ranks run a broadcast, in which rank 2 sends the text of its error.
-//  3. All ranks return that error. They have run the same collectives, so the group remains usable.
+//  3. All ranks return that error, or their own problem if they have one. They have run the same collectives, so
+//     the group remains usable.
 //
 // Decoding can fail on some ranks only, so a call that decodes ends with a second round of announcements.
 type valueCall struct {
@@ -94,15 +95,16 @@ func (c valueCall) judge(ctx context.Context, all []announcement, problem error)
 	return nil
 }
 
-// reportProblem returns the problem of rank on all ranks. own is this rank's problem, if it has one.
+// reportProblem returns the problem of rank on all ranks that have none themselves. own is this rank's problem, if
+// it has one.
 func (c valueCall) reportProblem(ctx context.Context, rank int, own error) error {
 	text, err := c.broadcast(ctx, problemText(own), rank)
 	if err != nil {
 		return err
 	}
 
-	if rank == c.g.rank {
-		return c.g.problemError(c.name(), rank, own)
+	if own != nil {
+		return c.g.problemError(c.name(), c.g.rank, own)
 	}
 	return c.g.problemError(c.name(), rank, errors.New(string(text)))
 }

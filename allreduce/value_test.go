@@ -265,6 +265,20 @@ func TestValueErrorWrapsOwnCause(t *testing.T) {
 	assert.ErrorIs(t, err, errFragile)
 }
 
+func TestEachRankReturnsItsOwnProblem(t *testing.T) {
+	values := []fragileValue{"good", "panic in encode", "encode"}
+	errs := runGroup(t, 3, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+		_, err := allreduce.AllGatherValue(ctx, g, values[g.Rank()])
+		assert.NoError(t, g.Barrier(ctx))
+		return err
+	})
+
+	assert.ErrorContains(t, errs[0], "rank 1: ")
+	assert.ErrorContains(t, errs[1], "rank 1: ")
+	assert.ErrorContains(t, errs[2], "rank 2: ")
+	assert.ErrorIs(t, errs[2], errFragile)
+}
+
 func TestDeepValue(t *testing.T) {
 	testenv.Long(t)
 	g := joinSingle(t, inprocDriver())
