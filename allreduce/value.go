@@ -20,6 +20,8 @@ const MaxValueSize = 1 << 30
 //   - Fields that are unexported, or are channels or functions, arrive as zero values.
 //   - An empty slice, and a field that points to a zero number, bool or string, arrive as nil.
 //   - Two pointers to one variable arrive as pointers to two variables.
+//   - A struct that embeds a type with its own encoding, such as [time.Time], inherits that encoding. Its other
+//     fields arrive as zero values, unless you give the embedded field a name.
 //
 // All ranks must pass the types that an interface holds to [encoding/gob.Register].
 //

@@ -279,6 +279,20 @@ func TestEachRankReturnsItsOwnProblem(t *testing.T) {
 	assert.ErrorIs(t, errs[2], errFragile)
 }
 
+func TestEmbeddedEncodingHidesOtherFields(t *testing.T) {
+	g := joinSingle(t, inprocDriver())
+	defer g.Close()
+
+	type event struct {
+		time.Time
+		Name string
+	}
+	got, err := allreduce.BroadcastValue(t.Context(), g, event{time.Unix(1, 0), "start"}, 0)
+	require.NoError(t, err)
+	assert.EqualValues(t, 1, got.Unix())
+	assert.Empty(t, got.Name)
+}
+
 func TestDeepValue(t *testing.T) {
 	testenv.Long(t)
 	g := joinSingle(t, inprocDriver())
