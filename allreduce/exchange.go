@@ -90,21 +90,16 @@ func exchangeMemory[T any](ctx context.Context, c valueCall, parts [][]T, proble
 	for rank, part := range parts {
 		sendCounts[rank] = len(part)
 	}
-	src, isJoined := joinParts(parts, sendCounts)
 
-	// Packing would copy this rank's own part twice. That part goes straight to the end of dst instead, and the
-	// collective moves only the others. With two ranks, nothing is then left to pack.
+	// Packing would copy this rank's own part twice. With two ranks, nothing is left to pack without it.
 	var own []T
-	if !isJoined {
-		others := total - recvCounts[self]
-		own = dst[others:]
-		dst = dst[:others]
-		mem.Copy(own, parts[self])
-
+	if _, isContiguous := joinParts(parts, sendCounts); !isContiguous {
+		dst, own = setOwnPartAside(dst, parts[self])
 		sendCounts[self] = 0
 		recvCounts[self] = 0
-		src, isJoined = joinParts(parts, sendCounts)
 	}
+
+	src, isJoined := joinParts(parts, sendCounts)
 	if !isJoined {
 		buffer := packBuffers.Get().(*packBuffer)
 		defer packBuffers.Put(buffer)
@@ -120,6 +115,14 @@ func exchangeMemory[T any](ctx context.Context, c valueCall, parts [][]T, proble
 		results[self] = own
 	}
 	return results, nil
+}
+
+// setOwnPartAside copies the part that this rank sends to itself to the end of dst. It returns the rest of dst, for
+// the parts of the other ranks, and the copy.
+func setOwnPartAside[T any](dst, part []T) (rest, own []T) {
+	others := len(dst) - len(part)
+	mem.Copy(dst[others:], part)
+	return dst[:others], dst[others:]
 }
 
 // announceParts tells each rank the length of its part, or tells all ranks that this one has a problem. It stores in
