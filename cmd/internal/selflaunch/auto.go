@@ -84,7 +84,8 @@ func (rollCall) Connect(ctx context.Context, gen *membership.Generation) error {
 	return nil
 }
 
-// exportRank sets the variables that a launcher would have set for the member gen.Self.
+// exportRank sets the variables that a launcher would have set for the member gen.Self. It cannot ask
+// Group.LocalRank, because the commands select their GPU by the local rank before they have a group.
 func exportRank(gen *membership.Generation) error {
 	localRank, localSize := 0, 0
 	for rank, m := range gen.Members {
