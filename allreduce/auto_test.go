@@ -405,7 +405,9 @@ func TestSurplusWorkerLeavesCutOffJobAlone(t *testing.T) {
 				f.cutOff(0, 1, 2)
 				require.Empty(t, f.results[3])
 				if timesOut {
-					require.ErrorIs(t, <-f.results[3], allreduce.ErrTimeout)
+					err := <-f.results[3]
+					assert.ErrorIs(t, err, allreduce.ErrTimeout)
+					assert.ErrorContains(t, err, "3 members of the previous run have lost the store")
 				}
 
 				for w := range 3 {

@@ -259,6 +259,10 @@ func (n *Node) diagnoseStart(v *view, err error) error {
 	if v.isTooLate(n.family) {
 		return fmt.Errorf("%w: %s; a new run needs more of them, or a new job ID (RINGO_JOB)", ErrFinished, arrivals)
 	}
+	if missing := len(v.tally().missing); missing > 0 && n.family.auto.suffices(v.lineup(n.family)) {
+		return fmt.Errorf("%s, but %d members of the previous run have lost the store and may still be running; "+
+			"stop them, or use a new job ID (RINGO_JOB): %w", arrivals, missing, err)
+	}
 	return fmt.Errorf("%s: %w", arrivals, err)
 }
 

@@ -735,6 +735,15 @@ func (s *simulation) runRequeue() {
 	s.clock = s.clock.Add(-time.Hour)
 	s.restartMissing()
 	s.clock = s.clock.Add(time.Hour)
+	if s.auto && s.beacons { // workers leave a run alone while its members answer
+		s.runFor(3 * simTimeout)
+		s.check(s.latest() == old, "workers have replaced a run whose members answer")
+		for _, p := range s.live() {
+			if p.unwanted {
+				s.kill(p)
+			}
+		}
+	}
 	started := s.runUntil(4*simTimeout, func() bool { return s.latest() != old && s.isWorking() })
 	s.check(started, "the new run does not start")
 	s.check(s.latest().Generation > old.Generation, "two runs work with the same generation")
