@@ -1,8 +1,10 @@
 package allreduce
 
 import (
+	"cmp"
 	"context"
 	"math"
+	"slices"
 	"strconv"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
@@ -332,7 +334,41 @@ func (g *Group) messagesOf(r *Request, buf []p2p.Message) ([]p2p.Message, error)
 			return nil, err
 		}
 	}
-	return buf, nil
+	return buf, checkBatchBuffers(buf)
+}
+
+// checkBatchBuffers returns an error if a receive buffer overlaps another buffer. The messages of a batch run
+// concurrently, so only those that read a buffer may share it.
+func checkBatchBuffers(batch []p2p.Message) error {
+	order := make([]int, 0, inlineMessages)
+	for i := range batch {
+		if batch[i].Data.Len() > 0 {
+			order = append(order, i)
+		}
+	}
+	slices.SortFunc(order, func(a, b int) int { return cmp.Compare(batch[a].Data.Address(), batch[b].Data.Address()) })
+
+	// If a buffer overlaps any that starts before it, it overlaps the one of those that ends last.
+	end := func(i int) uintptr { return batch[i].Data.Address() + uintptr(batch[i].Data.Len()) }
+	last, lastReceive := -1, -1
+	for _, i := range order {
+		isSend := batch[i].Kind == p2p.Send
+		other := last
+		if isSend {
+			other = lastReceive
+		}
+		if other >= 0 && mem.Overlap(batch[i].Data, batch[other].Data) {
+			return errs.Invalidf("batch: the buffers of requests %d and %d overlap, and one is a receive buffer", min(i, other), max(i, other))
+		}
+
+		if last < 0 || end(i) > end(last) {
+			last = i
+		}
+		if !isSend { // it overlaps no earlier buffer, so it ends after all of them
+			lastReceive = i
+		}
+	}
+	return nil
 }
 
 // appendMessage validates r and appends it to the earlier messages of its batch.
@@ -352,14 +388,6 @@ func (g *Group) appendMessage(batch []p2p.Message, r *Request) ([]p2p.Message, e
 	}
 	if err := r.checkEvents(m.Data.Device()); err != nil {
 		return nil, err
-	}
-
-	// The messages of a batch run concurrently, so only those that read a buffer may share it.
-	for i := range batch {
-		bothSend := m.Kind == p2p.Send && batch[i].Kind == p2p.Send
-		if !bothSend && mem.Overlap(m.Data, batch[i].Data) {
-			return nil, errs.Invalidf("batch: the buffers of requests %d and %d overlap, and one is a receive buffer", i, len(batch))
-		}
 	}
 	return append(batch, m), nil
 }

@@ -67,7 +67,7 @@ type Manager struct {
 	closed        bool
 	frees         uint64 // Heap.frees at the last sweep
 	views         []*view
-	registrations []*Registration
+	registrations index
 	closing       []*Registration // no longer in registrations, but collect has not returned
 	pins          map[*Pins]struct{}
 	domains       []*Domain
@@ -134,7 +134,7 @@ func (m *Manager) Close() error {
 	}
 
 	var err error
-	for _, r := range m.registrations {
+	for _, r := range m.registrations.all() {
 		err = errors.Join(err, r.closeRegions())
 	}
 	for _, v := range m.views {
@@ -145,7 +145,7 @@ func (m *Manager) Close() error {
 	}
 
 	clear(m.pins)
-	m.registrations = nil
+	m.registrations = index{}
 	m.views = nil
 	m.domains = nil
 	return err

@@ -61,7 +61,7 @@ func (m *Manager) register(buf mem.Memory) (*Registration, error) {
 
 	r.refs++
 	if isNew {
-		m.registrations = append(m.registrations, r)
+		m.registrations.add(r)
 	}
 	return r, nil
 }
@@ -69,10 +69,8 @@ func (m *Manager) register(buf mem.Memory) (*Registration, error) {
 // registrationFor returns the Registration of exactly buf, or else a new one that is not yet in
 // m.registrations. The caller holds m.mu.
 func (m *Manager) registrationFor(buf mem.Memory) (r *Registration, isNew bool) {
-	for _, r := range m.registrations {
-		if sameRange(r.memory, buf) {
-			return r, false
-		}
+	if r := m.registrations.find(buf); r != nil {
+		return r, false
 	}
 	return &Registration{entry: entry{memory: buf}, allocation: AllocationOf(buf)}, true
 }
@@ -100,7 +98,7 @@ func (m *Manager) registerRegion(buf mem.Memory) (transport.MemoryRegion, error)
 // enclosing returns an open Registration that contains buf and the offset of buf in it, or nil. If
 // forCollective is set, the Registration has a region for collectives. The caller holds m.mu.
 func (m *Manager) enclosing(buf mem.Memory, forCollective bool) (*Registration, int) {
-	for _, r := range m.registrations {
+	for r := range m.registrations.near(buf) {
 		usable := r.refs > 0 && (r.region != nil || !forCollective)
 		if off, ok := mem.Contains(r.memory, buf); ok && usable {
 			return r, off
@@ -135,14 +133,13 @@ func (m *Manager) collect(r *Registration) error {
 	if r == nil || r.refs > 0 {
 		return nil
 	}
-	i := slices.Index(m.registrations, r)
-	if i < 0 { // closed already
+	if m.registrations.find(r.memory) != r { // closed already
 		return nil
 	}
 	if running := m.invalidate(); running.uses(&r.entry) || r.messages > 0 {
 		return nil
 	}
-	m.registrations = slices.Delete(m.registrations, i, i+1)
+	m.registrations.remove(r)
 
 	// Release m.mu for the rest. Unexport waits for a background goroutine of each local rank, which can take long
 	// if that rank's process is suspended.
@@ -228,7 +225,7 @@ func (m *Manager) retainForMessages(buf mem.Memory) *Registration {
 	r, isNew := m.registrationFor(buf)
 	r.refs++
 	if isNew {
-		m.registrations = append(m.registrations, r)
+		m.registrations.add(r)
 	}
 	return r
 }
