@@ -340,7 +340,7 @@ func (c *Config) fill() error {
 	var err error
 	c.algorithms, err = tuner.ParseSelection(c.Tuning.Algorithm)
 	if err != nil && c.preference != nil {
-		return fmt.Errorf("RINGO_ALGORITHM=%s: %w", c.Tuning.Algorithm, err)
+		return fmt.Errorf("RINGO_ALGORITHM=%q: %w", c.Tuning.Algorithm, err)
 	}
 	return err
 }
@@ -481,7 +481,7 @@ func (c *Config) readReductionOrder() error {
 		}
 		return nil
 	default:
-		return fmt.Errorf("RINGO_REDUCTION_ORDER=%s: want algorithm or rank", text)
+		return fmt.Errorf("RINGO_REDUCTION_ORDER=%q: want algorithm or rank", text)
 	}
 }
 
@@ -492,7 +492,7 @@ func (c *Config) readConns() error {
 	}
 	conns, err := strconv.Atoi(text)
 	if err != nil || conns < 0 || conns > maxConns {
-		return fmt.Errorf("RINGO_CONNS=%s: want 1 to %d, or 0 for the default", text, maxConns)
+		return fmt.Errorf("RINGO_CONNS=%q: want 1 to %d, or 0 for the default", text, maxConns)
 	}
 	c.Tuning.Conns = conns
 	return nil
@@ -534,12 +534,10 @@ func (c *Config) readProfile() error {
 		return nil
 	}
 
-	data, err := os.ReadFile(file)
-	if err == nil {
-		c.profile, err = calibration.Parse(data)
-	}
+	var err error
+	c.profile, err = calibration.Load(file)
 	if err != nil {
-		return fmt.Errorf("%s=%s: %w", setting, file, err)
+		return fmt.Errorf("%s=%q: %w", setting, file, err)
 	}
 	return nil
 }
@@ -562,7 +560,7 @@ func (c *Config) readInt(name string, field *int, least int) error {
 	}
 	value, err := strconv.Atoi(text)
 	if err != nil || value < least {
-		return fmt.Errorf("%s=%s: want an integer of at least %d", name, text, least)
+		return fmt.Errorf("%s=%q: want an integer of at least %d", name, text, least)
 	}
 	*field = value
 	return nil
@@ -576,7 +574,7 @@ func (c *Config) readBool(name string, field *bool) error {
 	}
 	value, err := strconv.ParseBool(text)
 	if err != nil {
-		return fmt.Errorf("%s=%s: want true or false", name, text)
+		return fmt.Errorf("%s=%q: want true or false", name, text)
 	}
 	*field = value
 	return nil
@@ -617,7 +615,7 @@ func (c *Config) validate() error {
 	case c.ReductionOrder > RankOrder:
 		return fmt.Errorf("Config.ReductionOrder is %d, want AlgorithmOrder or RankOrder", c.ReductionOrder)
 	case needsRankOrder && reorderingAlgorithm != "" && c.preference != nil:
-		return fmt.Errorf("RINGO_ALGORITHM=%s: algorithm %q cannot reduce in rank order, which this job requires; "+
+		return fmt.Errorf("RINGO_ALGORITHM=%q: algorithm %q cannot reduce in rank order, which this job requires; "+
 			"unset the variable, or choose one such as pairwise", c.Tuning.Algorithm, reorderingAlgorithm)
 	case needsRankOrder && reorderingAlgorithm != "":
 		return fmt.Errorf("algorithm %q cannot reduce in rank order; set ReductionOrder to AlgorithmOrder", reorderingAlgorithm)

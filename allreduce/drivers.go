@@ -46,7 +46,7 @@ func selectDrivers(drivers []transport.Driver, list string) ([]transport.Driver,
 		}
 		i := slices.Index(names, name)
 		if i < 0 {
-			return nil, errs.Invalidf("RINGO_TRANSPORT=%s: this program has no transport %q; "+
+			return nil, errs.Invalidf("RINGO_TRANSPORT=%q: this program has no transport %q; "+
 				"want auto or a comma-separated list of %s",
 				list, name, strings.Join(names, ", "))
 		}

@@ -1,9 +1,8 @@
 package allreduce
 
 import (
-	"os"
-
 	"github.com/ringo-ccl/ringo/allreduce/internal/testhook"
+	"github.com/ringo-ccl/ringo/internal/control/env"
 )
 
 // hookHolder lets Config embed a testhook.Holder under an unexported name.
@@ -20,12 +19,12 @@ func (c *Config) getenv(name string) string {
 	return c.getenvUnscoped(name)
 }
 
-// getenvUnscoped is os.Getenv, except that a test does not inherit the settings of the shell that runs it.
+// getenvUnscoped is env.Get, except that a test does not inherit the settings of the shell that runs it.
 func (c *Config) getenvUnscoped(name string) string {
 	if c.underTest() {
 		return ""
 	}
-	return os.Getenv(name)
+	return env.Get(name)
 }
 
 // announce tells the test hooks, if there are any, about a call. An error ends the call.

@@ -2,6 +2,7 @@ package allreduce
 
 import (
 	"log/slog"
+	"strconv"
 	"testing"
 	"time"
 
@@ -38,7 +39,7 @@ func TestEnvironmentDefaults(t *testing.T) {
 			t.Setenv(name, value)
 			_, err := Config{}.complete()
 			assert.ErrorIs(t, err, ErrInvalid)
-			assert.ErrorContains(t, err, name+"="+value)
+			assert.ErrorContains(t, err, name+"="+strconv.Quote(value))
 		})
 	}
 }

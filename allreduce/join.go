@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/bootstrap"
+	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/flight"
 	"github.com/ringo-ccl/ringo/allreduce/internal/locality"
 	"github.com/ringo-ccl/ringo/allreduce/internal/progress"
@@ -65,6 +66,10 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 
 	if membership.IsMinSizeOnlyAtStart(ctx) {
 		c.MinSize = 1
+	}
+
+	if err := locality.CheckPlace(c.getenv("RINGO_PLACE")); err != nil {
+		return nil, errs.Invalidf("%w", err)
 	}
 
 	// The location only improves the ring order and the choice of algorithms, so Join continues without it.

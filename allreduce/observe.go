@@ -3,9 +3,9 @@ package allreduce
 import (
 	"cmp"
 	"fmt"
-	"os"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/flight"
+	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/record"
 	"github.com/ringo-ccl/ringo/observe"
 )
@@ -31,7 +31,7 @@ func (g *Group) startRecorder() {
 		Pending:    g.p2p.Pending,
 		Conns:      g.conns.NetworkConns,
 		DumpDir:    g.cfg.dumpDir(),
-		TraceDir:   os.Getenv("RINGO_TRACE_DIR"),
+		TraceDir:   env.Get("RINGO_TRACE_DIR"),
 		Logger:     g.cfg.Logger,
 	})
 }

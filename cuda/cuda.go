@@ -14,8 +14,8 @@ package cuda
 
 import (
 	"fmt"
-	"os"
 
+	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -49,7 +49,7 @@ func Open(ordinal int) (Device, error) { return open(ordinal) }
 // LocalRank returns the index by which this rank selects its GPU: the local rank that the launcher
 // provides, or else the rank, or without a launcher 0. It returns an error if the launcher's variables
 // are invalid, or if they do not tell which GPU a worker with RINGO_RANK=auto should use; see docs/guides/launching.md.
-func LocalRank() (int, error) { return launcher.LocalRank(os.Getenv) }
+func LocalRank() (int, error) { return launcher.LocalRank(env.Get) }
 
 // OpenLocal opens the GPU of this rank. It calls [OpenForRank] with the result of [LocalRank].
 func OpenLocal() (Device, error) {

@@ -26,6 +26,8 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+
+	"github.com/ringo-ccl/ringo/internal/control/env"
 )
 
 // Claim returns [ErrSuperseded] if another job has taken over the checkpoint directory dir. It is for adapters that
@@ -72,7 +74,7 @@ func (j *Job) Claim(dir string, latest uint64) error {
 
 // launchID returns the job ID that the launcher has given to this process, or "".
 func (j *Job) launchID() string {
-	launch, err := launcherGroupOf(&j.cfg.Group).Launch(os.Getenv)
+	launch, err := launcherGroupOf(&j.cfg.Group).Launch(env.Get)
 	if err != nil { // Join has read the same variables
 		return ""
 	}

@@ -28,7 +28,7 @@ func (j *Job) isRefused(cause error) bool {
 func (j *Job) reportRefusal() {
 	path := os.Getenv(notify.Variable)
 	group := launcherGroupOf(&j.cfg.Group)
-	scope := group.Scope(os.Getenv)
+	scope := group.Scope(env.Get)
 	if path == "" || scope < env.Ranks {
 		return
 	}

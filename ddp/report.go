@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
-	"os"
 	"sync"
 	"time"
 
@@ -66,7 +65,7 @@ var firstGroups sync.Map
 // this process to ask, because the program may have no Job with the launcher's group.
 func speaksForJob(c *allreduce.Config, dir leasedir.Dir) bool {
 	group := launcherGroupOf(c)
-	scope := group.Scope(os.Getenv)
+	scope := group.Scope(env.Get)
 	if scope < env.Ranks {
 		return false
 	}
@@ -77,7 +76,7 @@ func speaksForJob(c *allreduce.Config, dir leasedir.Dir) bool {
 
 // newSchedulerClient returns the client that the environment describes for a job with the group c, or nil.
 func newSchedulerClient(c *allreduce.Config, logger *slog.Logger) (*schedulerClient, error) {
-	dir := leasedir.Dir(os.Getenv(leasedir.Variable))
+	dir := leasedir.Dir(env.Get(leasedir.Variable))
 	if dir == "" || !speaksForJob(c, dir) {
 		return nil, nil
 	}

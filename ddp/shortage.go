@@ -36,7 +36,7 @@ func (j *Job) reportShortage() (end func()) {
 // waitsFile returns the launcher's file, and whether it accepts the waits of this member of g.
 func (j *Job) waitsFile(g *allreduce.Group) (path string, accepted bool) {
 	path = os.Getenv(notify.Variable)
-	hasJobRanks := launcherGroupOf(&j.cfg.Group).Scope(os.Getenv) >= env.Ranks
+	hasJobRanks := launcherGroupOf(&j.cfg.Group).Scope(env.Get) >= env.Ranks
 	self := g.Members()[g.Rank()]
 	return path, hasJobRanks && notify.AcceptsWaits(path, self.LaunchRank)
 }

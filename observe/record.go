@@ -1,6 +1,7 @@
 package observe
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/base64"
 	"encoding/binary"
@@ -15,6 +16,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/input"
 	"github.com/ringo-ccl/ringo/internal/report/fileversion"
 )
 
@@ -286,10 +288,18 @@ func (p *present) UnmarshalJSON([]byte) error {
 }
 
 // Read reads and validates the output of [Write] of this or an earlier release. A record in a newer format is an
-// error.
+// error, and so is more than 384 MiB of input.
 func Read(r io.Reader) ([]*Record, error) {
+	data, err := input.Data.Read(r)
+	if err != nil {
+		return nil, err
+	}
+	return decodeRecords(data)
+}
+
+func decodeRecords(data []byte) ([]*Record, error) {
 	var records []*Record
-	decoder := json.NewDecoder(r)
+	decoder := json.NewDecoder(bytes.NewReader(input.TrimMark(data)))
 	for {
 		var line struct {
 			storedRecord
@@ -360,13 +370,12 @@ func recordFiles(path string) []string {
 }
 
 func readFile(name string) ([]*Record, error) {
-	f, err := os.Open(name)
+	data, err := input.Data.ReadFile(name)
 	if err != nil {
 		return nil, err
 	}
-	defer f.Close()
 
-	records, err := Read(f)
+	records, err := decodeRecords(data)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", name, err)
 	}

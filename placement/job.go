@@ -1,13 +1,12 @@
 package placement
 
 import (
-	"bytes"
 	"cmp"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"math"
 
+	"github.com/ringo-ccl/ringo/internal/input"
 	"github.com/ringo-ccl/ringo/internal/report/fileversion"
 )
 
@@ -54,17 +53,15 @@ type Job struct {
 	SegmentIn string `json:"segment_in,omitempty"`
 }
 
-// ParseJob decodes and validates a JSON-encoded Job. It rejects unknown fields and a version above
-// [Version].
+// ParseJob decodes and validates a JSON-encoded Job. It rejects unknown fields, further documents and a
+// version above [Version].
 func ParseJob(b []byte) (*Job, error) {
 	if err := fileversion.CheckJSON("placement: job", b, Version); err != nil {
 		return nil, err
 	}
 
 	j := &Job{}
-	d := json.NewDecoder(bytes.NewReader(b))
-	d.DisallowUnknownFields() // do not silently ignore a misspelled constraint
-	if err := d.Decode(j); err != nil {
+	if err := input.DecodeJSON(b, j); err != nil {
 		return nil, fmt.Errorf("placement: parse job: %w", err)
 	}
 

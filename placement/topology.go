@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/ringo-ccl/ringo/internal/input"
 	"github.com/ringo-ccl/ringo/internal/report/fileversion"
 )
 
@@ -294,15 +295,16 @@ func (t *Topology) MarshalJSON() ([]byte, error) {
 	return json.Marshal(topologyJSON[Node]{Version, t.levels, t.nodes})
 }
 
-// UnmarshalJSON implements json.Unmarshaler. It validates the topology like [NewTopology].
+// UnmarshalJSON implements json.Unmarshaler. It rejects unknown keys, and validates the topology like
+// [NewTopology].
 func (t *Topology) UnmarshalJSON(b []byte) error {
 	if err := fileversion.CheckJSON("placement: topology", b, Version); err != nil {
 		return err
 	}
 
 	var stored topologyJSON[storedNode]
-	if err := json.Unmarshal(b, &stored); err != nil {
-		return err
+	if err := input.DecodeJSON(b, &stored); err != nil {
+		return fmt.Errorf("placement: parse topology: %w", err)
 	}
 
 	parsed, err := NewTopology(stored.Levels, currentNodes(stored.Nodes))

@@ -1,6 +1,7 @@
 package verbs
 
 import (
+	"strconv"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -53,7 +54,7 @@ func TestInvalidVariables(t *testing.T) {
 			t.Setenv(name, value)
 			err := New(Config{}).Check()
 			assert.ErrorIs(t, err, transport.ErrInvalid)
-			assert.ErrorContains(t, err, name+"="+value)
+			assert.ErrorContains(t, err, name+"="+strconv.Quote(value))
 		})
 	}
 }

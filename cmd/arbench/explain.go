@@ -66,7 +66,7 @@ func (e *explainOptions) declare(f *cli.Flags) {
 	f.Add("", "reduction-order", "ORDER", "algorithm", "algorithm, or rank to match a serial loop",
 		cli.Into(&e.reductionOrder, parseReductionOrder), orders.Complete)
 	f.Add("", "profile", "FILE", "", "cost model from arbench tune (default built-in)",
-		cli.Into(&e.profile, cli.Profile), cli.Files)
+		cli.Into(&e.profile, calibration.Load), cli.Files)
 }
 
 // complete validates the flags and derives the remaining options.

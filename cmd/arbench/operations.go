@@ -4,11 +4,11 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 
 	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -66,7 +66,7 @@ func (o *options) requestedAlgorithm() string {
 	if o.hasAlgorithm {
 		return o.algorithm
 	}
-	return cmp.Or(os.Getenv("RINGO_ALGORITHM"), tuner.Auto)
+	return cmp.Or(env.Get("RINGO_ALGORITHM"), tuner.Auto)
 }
 
 // algorithmSelection applies -a to the measured collectives only, since arbench itself uses others to

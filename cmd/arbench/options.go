@@ -1,7 +1,6 @@
 package main
 
 import (
-	"os"
 	"slices"
 	"strconv"
 	"time"
@@ -11,6 +10,7 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/gpuflag"
+	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport/tcp"
@@ -247,10 +247,10 @@ func (o *options) complete(isSet func(name string) bool) error {
 
 	// A variable overrides the default of a flag: allreduce.Join reads it if the timeout is 0. This
 	// must follow validate, which rejects 0.
-	if !isSet("timeout") && os.Getenv("RINGO_OP_TIMEOUT") != "" {
+	if !isSet("timeout") && env.Get("RINGO_OP_TIMEOUT") != "" {
 		o.timeout = 0
 	}
-	if !isSet("join-timeout") && os.Getenv("RINGO_JOIN_TIMEOUT") != "" {
+	if !isSet("join-timeout") && env.Get("RINGO_JOIN_TIMEOUT") != "" {
 		o.joinTimeout = 0
 	}
 	return nil

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
@@ -14,6 +13,7 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/selflaunch"
 	"github.com/ringo-ccl/ringo/cuda"
+	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/shm"
 	"github.com/ringo-ccl/ringo/transport/tcp"
@@ -42,7 +42,7 @@ func (o *options) config() allreduce.Config {
 		},
 		JoinTimeout: o.joinTimeout,
 		OpTimeout:   o.timeout,
-		DumpDir:     cmp.Or(os.Getenv("RINGO_DUMP_DIR"), "none"), // arbench reports failures itself
+		DumpDir:     cmp.Or(env.Get("RINGO_DUMP_DIR"), "none"), // arbench reports failures itself
 	}
 	if o.bench.Stages != nil {
 		config.Observer = o.bench.Stages

@@ -21,6 +21,8 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
 	"github.com/ringo-ccl/ringo/cmd/internal/selflaunch"
+	"github.com/ringo-ccl/ringo/internal/input"
+	"github.com/ringo-ccl/ringo/internal/input/text"
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/internal/report/fileversion"
@@ -157,13 +159,13 @@ func tuneLocalLink(link *tuner.Link, name string, args []string, log io.Writer) 
 
 // readNetworkReport reads the file of --network.
 func readNetworkReport(path string) (*bench.Report, error) {
-	text, err := os.ReadFile(path)
+	content, err := text.ReadFile(path, input.Data)
 	if err != nil {
 		return nil, err
 	}
 
 	var report bench.Report
-	decodeErr := json.Unmarshal(text, &report)
+	decodeErr := json.Unmarshal(content, &report)
 	if err := fileversion.Check("report "+path, report.SchemaVersion, bench.SchemaVersion); err != nil {
 		return nil, err
 	}
@@ -195,13 +197,13 @@ func measureLocal(args []string) (*bench.Report, error) {
 		cmd.Env = append(cmd.Env, name+"="+os.Getenv(name))
 	}
 
-	text, err := cmd.Output()
+	output, err := cmd.Output()
 	if err != nil {
 		return nil, fmt.Errorf("%w: %s", err, lastLine(stderr.Bytes()))
 	}
 
 	var report bench.Report
-	if err := json.Unmarshal(text, &report); err != nil {
+	if err := json.Unmarshal(output, &report); err != nil {
 		return nil, err
 	}
 	if len(report.Results) != 2 {

@@ -11,6 +11,7 @@ import (
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/internal/net/topo"
+	"github.com/ringo-ccl/ringo/internal/plan/calibration"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -153,6 +154,6 @@ func completeRDMA(*cobra.Command, []string, string) ([]string, cobra.ShellCompDi
 
 // checkProfile returns file if it holds a valid profile, so that a mistake is reported before any rank starts.
 func checkProfile(file string) (string, error) {
-	_, err := cli.Profile(file)
+	_, err := calibration.Load(file)
 	return file, err
 }

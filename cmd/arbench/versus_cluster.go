@@ -22,6 +22,7 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/gpuflag"
 	"github.com/ringo-ccl/ringo/cuda"
+	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -293,7 +294,7 @@ func (o *versusOptions) compareEmulated(ctx context.Context, out io.Writer) erro
 
 	// The store's packets wait behind the data, which on a very slow link resembles an outage.
 	timeout := 10 * o.network.QueueDelay()
-	if timeout > transport.DefaultPeerTimeout && os.Getenv("RINGO_PEER_TIMEOUT") == "" {
+	if timeout > transport.DefaultPeerTimeout && env.Get("RINGO_PEER_TIMEOUT") == "" {
 		os.Setenv("RINGO_PEER_TIMEOUT", timeout.String())
 	}
 

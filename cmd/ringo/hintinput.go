@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"os"
 	"regexp"
 	"strconv"
 
@@ -13,6 +12,8 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/jobspec"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/kubectl"
+	"github.com/ringo-ccl/ringo/internal/input"
+	"github.com/ringo-ccl/ringo/internal/input/text"
 	"github.com/ringo-ccl/ringo/internal/report/fileversion"
 	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/placement/inventory"
@@ -32,11 +33,11 @@ func parseFile(flag, name string, parse func([]byte) error) error {
 	if name == "" {
 		return nil
 	}
-	text, err := os.ReadFile(name)
+	content, err := text.ReadFile(name, input.Description)
 	if err != nil {
 		return fmt.Errorf("--%s: %w", flag, err)
 	}
-	if err := parse(text); err != nil {
+	if err := parse(content); err != nil {
 		return fmt.Errorf("--%s %s: %w", flag, name, err)
 	}
 	return nil
@@ -99,7 +100,7 @@ func (j *hintJob) parseScript(text []byte) (err error) {
 }
 
 func (j *hintJob) parseDescription(text []byte) error {
-	if err := json.Unmarshal(text, &j.given); err != nil {
+	if err := input.DecodeJSON(text, &j.given); err != nil {
 		return fmt.Errorf("parse job: %w", err)
 	}
 	return fileversion.CheckJSON("job", text, placement.Version)
@@ -194,6 +195,7 @@ func (o *hintOptions) loadCluster(c *cobra.Command, client *kubectl.Client, j *h
 	if j.script != nil {
 		opts.Partition = j.script.Options["partition"]
 		opts.DefaultPartition = true
+		opts.Reservation = j.script.Has("reservation")
 	}
 
 	files, err := inventory.Read(o.topology, c.InOrStdin())

@@ -19,6 +19,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/diagnose"
@@ -233,13 +234,13 @@ func findJob(pid int) (launcher.Launch, error) {
 		return localJob{Launch: l, pid: pid}.withUserKey()
 	}
 
-	store := os.Getenv("RINGO_STORE")
-	job := os.Getenv("RINGO_JOB")
+	store := env.Get("RINGO_STORE")
+	job := env.Get("RINGO_JOB")
 	jobs, skipped := localJobs(store, job)
 	useEnvironment := store != "" && (job != "" || len(jobs) == 0)
 	switch {
 	case useEnvironment:
-		return launcher.StoreFromEnv(os.Getenv, 0, 1) // as rank 0 of 1; connectToJob removes the rank
+		return launcher.StoreFromEnv(env.Get, 0, 1) // as rank 0 of 1; connectToJob removes the rank
 	case len(jobs) == 1:
 		return jobs[0].withUserKey()
 	case len(jobs) == 0:

@@ -15,6 +15,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/statedir"
+	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/net/netif"
@@ -81,7 +82,7 @@ func parseStateDir(dir string) (string, error) {
 
 func serveStore(listen, stateDir string) error {
 	// The credentials and the network do not depend on the rank or the size.
-	settings, err := launcher.StoreFromEnv(os.Getenv, 0, 1)
+	settings, err := launcher.StoreFromEnv(env.Get, 0, 1)
 	if err != nil {
 		return cli.Usagef("%v", err)
 	}

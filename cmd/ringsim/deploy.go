@@ -11,6 +11,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/launch"
+	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/control/hostlist"
 	"github.com/ringo-ccl/ringo/sim"
 	"github.com/ringo-ccl/ringo/sim/deploy"
@@ -116,7 +117,7 @@ func (o *deployOptions) newLauncher(c *sim.Cluster) (deploy.Launcher, error) {
 
 // newSlurmLauncher maps the nodes of c to hosts of the current Slurm allocation.
 func (o *deployOptions) newSlurmLauncher(c *sim.Cluster) (deploy.Launcher, error) {
-	list := os.Getenv("SLURM_JOB_NODELIST")
+	list := env.Get("SLURM_JOB_NODELIST")
 	if list == "" {
 		return deploy.Launcher{}, errors.New("SLURM_JOB_NODELIST is not set; run ringsim under salloc or sbatch")
 	}

@@ -2,12 +2,13 @@ package main
 
 import (
 	"fmt"
-	"os"
 	"path/filepath"
 	"strings"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/internal/diagnose"
+	"github.com/ringo-ccl/ringo/internal/input"
+	"github.com/ringo-ccl/ringo/internal/input/text"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/sim/workload"
@@ -51,11 +52,11 @@ func (sc *scenario) readTraffic(path string) (*placement.Job, error) {
 
 	isDescription := filepath.Ext(path) == ".json" && !strings.HasSuffix(path, observe.Extension)
 	if isDescription {
-		text, err := os.ReadFile(path)
+		content, err := text.ReadFile(path, input.Description)
 		if err != nil {
 			return nil, err
 		}
-		return placement.ParseJob(text)
+		return placement.ParseJob(content)
 	}
 
 	report, err := diagnose.Load(path)

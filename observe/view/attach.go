@@ -4,9 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/diagnose"
@@ -55,7 +55,7 @@ func queryJob(ctx context.Context, store rendezvous.Store) (*diagnose.Report, er
 }
 
 func openJobStore(ctx context.Context) (*rdzv.Handle, error) {
-	launch, found, err := launcher.FromEnv(os.Getenv)
+	launch, found, err := launcher.FromEnv(env.Get)
 	if err != nil {
 		return nil, fmt.Errorf("find the job's store: %w", err)
 	}

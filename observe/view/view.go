@@ -14,6 +14,7 @@ import (
 	"sync"
 
 	"github.com/ringo-ccl/ringo/internal/diagnose"
+	"github.com/ringo-ccl/ringo/internal/input"
 	"github.com/ringo-ccl/ringo/internal/report/fileversion"
 	"github.com/ringo-ccl/ringo/observe"
 )
@@ -73,7 +74,7 @@ func (v *Viewer) openOne(path string) error {
 		return v.load(path, path)
 	}
 
-	data, err := os.ReadFile(path)
+	data, err := input.Data.ReadFile(path)
 	if err != nil {
 		return err
 	}
@@ -93,6 +94,7 @@ func (v *Viewer) AddRecords(name string, records []*observe.Record) {
 
 // addFile adds the contents of a trace or of a result file.
 func (v *Viewer) addFile(name string, data []byte) error {
+	data = input.TrimMark(data)
 	records, traceErr := observe.Read(bytes.NewReader(data))
 	if len(records) > 0 {
 		v.add(newDiagnosedSource(name, diagnose.FromRecords(records)))

@@ -11,6 +11,8 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/ringo-ccl/ringo/internal/input"
+	"github.com/ringo-ccl/ringo/internal/input/text"
 	"github.com/ringo-ccl/ringo/placement"
 )
 
@@ -73,6 +75,8 @@ type Cluster struct {
 	Partitions []string
 	// Minor is the highest minor version of the kubelets, such as 34, or 0 if it is unknown.
 	Minor int
+	// BlockSize is the number of nodes with which Slurm plans in each base block, or 0 if the files do not state it.
+	BlockSize int
 	// Warnings describes problems in the input that did not prevent loading it.
 	Warnings []string
 	// Ignored names the parameters in the files that affect Slurm's decisions but not those of this
@@ -96,6 +100,9 @@ type Options struct {
 	Partition string
 	// DefaultPartition makes an empty Partition mean the one with Default=YES, as it does for sbatch.
 	DefaultPartition bool
+	// Reservation says that the job runs in a Slurm reservation. Otherwise the nodes that are reserved or under
+	// maintenance are unavailable.
+	Reservation bool
 	// Topology names an entry of topology.yaml. The default is the partition's or the cluster's.
 	Topology string
 	// Network gives the link costs of each [Selection].
@@ -117,24 +124,24 @@ func Load(opts Options, names ...string) (*Cluster, error) {
 	return Parse(opts, files...)
 }
 
-// Read reads the named files for [Parse]. The name "-" means stdin.
+// Read reads the named files for [Parse]. The name "-" means stdin. Each may have up to 384 MiB.
 func Read(names []string, stdin io.Reader) ([]File, error) {
 	files := make([]File, len(names))
 	for i, name := range names {
-		text, err := readFile(name, stdin)
+		content, err := readFile(name, stdin)
 		if err != nil {
 			return nil, err
 		}
-		files[i] = File{Name: name, Text: text}
+		files[i] = File{Name: name, Text: content}
 	}
 	return files, nil
 }
 
 func readFile(name string, stdin io.Reader) ([]byte, error) {
 	if name == "-" {
-		return io.ReadAll(stdin)
+		return text.Read(stdin, input.Data)
 	}
-	return os.ReadFile(name)
+	return text.ReadFile(name, input.Data)
 }
 
 // Parse detects the format of each file and combines them into one cluster. It reads further files
@@ -147,7 +154,7 @@ func Parse(opts Options, files ...File) (*Cluster, error) {
 		return nil, errors.New("no files; want a Kubernetes node list, or Slurm's topology.conf or slurm.conf")
 	}
 
-	var in input
+	var in contents
 	for _, f := range files {
 		if err := in.add(f); err != nil {
 			return nil, fmt.Errorf("%s: %w", f.Name, err)
@@ -196,14 +203,14 @@ func (c *Cluster) checkNames() error {
 	return nil
 }
 
-// input accumulates the contents of files.
-type input struct {
+// contents accumulates what the files describe.
+type contents struct {
 	native *placement.Topology
 	kube   []kubeObject
 	slurm  *slurmConfig
 }
 
-func (in *input) cluster(opts Options) (*Cluster, error) {
+func (in *contents) cluster(opts Options) (*Cluster, error) {
 	switch {
 	case in.native != nil:
 		return fromNative(in.native), nil
@@ -213,16 +220,15 @@ func (in *input) cluster(opts Options) (*Cluster, error) {
 	return fromKubernetes(in.kube, opts.Levels)
 }
 
-func (in *input) slurmConfig() *slurmConfig {
+func (in *contents) slurmConfig() *slurmConfig {
 	if in.slurm == nil {
 		in.slurm = newSlurmConfig()
 	}
 	return in.slurm
 }
 
-func (in *input) add(f File) error {
-	const byteOrderMark = "\uFEFF"
-	f.Text = bytes.TrimPrefix(f.Text, []byte(byteOrderMark))
+func (in *contents) add(f File) error {
+	f.Text = input.TrimMark(f.Text) // the caller of Parse may have read the file itself
 	if slurmSyntax.Match(f.Text) {
 		return in.slurmConfig().parseConf(f, 0)
 	}
@@ -243,7 +249,7 @@ func (in *input) add(f File) error {
 }
 
 // addDocument adds a JSON document, whose format it infers from the keys.
-func (in *input) addDocument(doc []byte) error {
+func (in *contents) addDocument(doc []byte) error {
 	if doc[0] == '[' {
 		return in.addArray(doc)
 	}
@@ -260,6 +266,9 @@ func (in *input) addDocument(doc []byte) error {
 	case keys.Metadata != nil: // a single Kubernetes object
 		return in.addKubernetes(slices.Concat([]byte("["), doc, []byte("]")))
 	case keys.Version != nil || hasSlots(keys.Nodes): // the version is optional
+		if in.native != nil {
+			return input.ErrFurtherDocument
+		}
 		return json.Unmarshal(doc, &in.native)
 	}
 	return ErrUnknownFormat
@@ -275,7 +284,7 @@ func hasSlots(nodes json.RawMessage) bool {
 }
 
 // addArray adds a JSON array of Kubernetes objects, which have metadata, or of Slurm topologies.
-func (in *input) addArray(doc []byte) error {
+func (in *contents) addArray(doc []byte) error {
 	var entries []struct{ Metadata json.RawMessage }
 	if err := json.Unmarshal(doc, &entries); err != nil || len(entries) == 0 {
 		return ErrUnknownFormat

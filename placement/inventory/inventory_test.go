@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/test/resave"
 	"github.com/ringo-ccl/ringo/placement"
 )
 
@@ -70,6 +71,8 @@ NodeSet=quick Feature=fast
 PartitionName=cpu Nodes=n2 Default=YES
 PartitionName=gpu Nodes=quick Topology=nvl
 `
+	native = `{"levels": [{"name": "node", "gb_per_s": 2}, {"name": "cluster", "gb_per_s": 1}],
+  "nodes": [{"name": "n", "slots": 1}]}`
 	nodeList = `kind: List
 items:
 - metadata: {name: a, labels: {pool: x, gen: "3"}}
@@ -129,25 +132,29 @@ func TestSlurmTopology(t *testing.T) {
 
 func TestInvalidInput(t *testing.T) {
 	for text, want := range map[string]string{
-		"":                                          "unknown format",
-		"Nodes=n1":                                  "want SwitchName or BlockName",
-		"SwitchName=a Nodes=n[1":                    "unbalanced",
-		"SwitchName=a Nodes=n[1-9999999999]":        "invalid range",
-		"SwitchName=a Nodes=n1, n2":                 `unexpected "n2"`,
-		"SwitchName=a Switches=a":                   "cycle",
-		"SwitchName=a Switches=b":                   "undefined child b",
-		"SwitchName=a Switches=b Nodes=n":           "both nodes and child switches",
-		twoLeaves + "NodeName=d Topology=default:c": "names no block or leaf switch",
-		"SwitchName=a Nodes=feature{x}":             "host list functions",
-		"NodeName=a\nNodeName=a":                    "node a is defined twice",
-		"NodeName=a AllocTRES=cpu=x":                "invalid item cpu=x",
-		"NodeName=a CPUs=many":                      "cpus=many",
-		twoLeaves + "SwitchName=c Node=n3":          "file: line 3: unknown parameter node",
-		twoLeaves + twoLeaves:                       "a is defined twice",
-		twoLeaves + threeBlocks:                     "both switches and blocks",
-		threeBlocks + "BlockSizes=2,6":              "power of two",
-		"- {topology: t, tree: {swtchz: []}}":       `unknown field "swtchz"`,
-		`{"kind": "List", "items": []}`:             "kubectl get nodes",
+		"":                       "unknown format",
+		"Nodes=n1":               "want SwitchName or BlockName",
+		"SwitchName=a Nodes=n[1": `invalid entry "n[1"`,
+		"NodeName=" + strings.Repeat("n", 300) + "[0-999][0-999]": "32 MiB of names",
+		"NodeName=n[0-999][0-999]":                                "more than 262144 nodes",
+		`{"version": 1, "nodes": [{"nic": 4}]}`:                   `unknown field "nic"`,
+		native + "\n---\n" + native:                               "after its first document",
+		"SwitchName=a Nodes=n[1-9999999999]":                      "invalid range",
+		"SwitchName=a Nodes=n1, n2":                               `unexpected "n2"`,
+		"SwitchName=a Switches=a":                                 "cycle",
+		"SwitchName=a Switches=b":                                 "undefined child b",
+		"SwitchName=a Switches=b Nodes=n":                         "both nodes and child switches",
+		twoLeaves + "NodeName=d Topology=default:c":               "names no block or leaf switch",
+		"SwitchName=a Nodes=feature{x}":                           "host list functions",
+		"NodeName=a\nNodeName=a":                                  "node a is defined twice",
+		"NodeName=a AllocTRES=cpu=x":                              "invalid item cpu=x",
+		"NodeName=a CPUs=many":                                    "cpus=many",
+		twoLeaves + "SwitchName=c Node=n3":                        "file: line 3: unknown parameter node",
+		twoLeaves + twoLeaves:                                     "a is defined twice",
+		twoLeaves + threeBlocks:                                   "both switches and blocks",
+		threeBlocks + "BlockSizes=2,6":                            "power of two",
+		"- {topology: t, tree: {swtchz: []}}":                     `unknown field "swtchz"`,
+		`{"kind": "List", "items": []}`:                           "kubectl get nodes",
 	} {
 		assert.Contains(t, summary(Options{}, Demand{}, text), want)
 	}
@@ -276,4 +283,31 @@ func FuzzParse(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {
 		assert.NotEmpty(t, summary(Options{DefaultPartition: true}, Demand{Resources: Resources{CPU: 1}}, text))
 	})
+}
+
+func TestSavedDifferently(t *testing.T) {
+	const scontrol = "NodeName=n1 Arch=x86_64\n   CPUAlloc=0 CPUTot=4\n   State=IDLE\n\nNodeName=n2\n   CPUTot=4\n   State=DOWN\n"
+	for _, clean := range []string{threeBlocks, topologyYAML, slurmConf, nodeList, native, scontrol} {
+		resave.Check(t, clean, func(text []byte) (*Cluster, error) { return Parse(Options{}, File{Text: text}) })
+	}
+}
+
+func TestSlurmKeywordsIgnoreCase(t *testing.T) {
+	const conf = "NodeName=n[1-3]\nNodeSet=every Nodes=All\nPartitionName=one Nodes=n1 Default=true\n" +
+		"PartitionName=p Nodes=all\nPartitionName=q Nodes=every"
+	assert.Equal(t, "n1", summary(Options{DefaultPartition: true}, Demand{}, conf))
+	assert.Equal(t, "n1 n2 n3", summary(Options{Partition: "p"}, Demand{}, conf))
+	assert.Equal(t, "n1 n2 n3", summary(Options{Partition: "q"}, Demand{}, conf))
+}
+
+func TestBlockSize(t *testing.T) {
+	for text, want := range map[string]int{
+		threeBlocks + "BlockSizes=16,32":                    16,
+		"BlockName=a BlockIndex=0 Nodes=n[1-9] BlockSize=8": 8,
+		threeBlocks: 0,
+	} {
+		c, err := Parse(Options{}, File{Text: []byte(text)})
+		require.NoError(t, err)
+		assert.Equal(t, want, c.BlockSize, text)
+	}
 }

@@ -74,7 +74,7 @@ func (o *kubeObject) node() *Node {
 }
 
 // addKubernetes adds a JSON array of objects.
-func (in *input) addKubernetes(list []byte) error {
+func (in *contents) addKubernetes(list []byte) error {
 	var items []json.RawMessage
 	if err := json.Unmarshal(list, &items); err != nil {
 		return fmt.Errorf("want a list of nodes: %w", err)

@@ -13,10 +13,14 @@ import (
 	"strings"
 
 	"github.com/ringo-ccl/ringo/internal/control/hostlist"
+	"github.com/ringo-ccl/ringo/internal/input"
+	"github.com/ringo-ccl/ringo/internal/input/text"
 )
 
 const (
+	maxNodes        = 1 << 18
 	maxNames        = 1 << 22 // in all host lists together
+	maxNameBytes    = 1 << 26 // likewise
 	maxIncludeDepth = 4
 
 	// Limits on the numbers in a NodeName statement, far above those of any real node.
@@ -31,7 +35,6 @@ var (
 	slurmField     = regexp.MustCompile(`(?:^|\s)(\w+)=("[^"]*"|\S*)`)
 	spacedName     = regexp.MustCompile(`\s+=`)
 	spacedValue    = regexp.MustCompile(`=\s+([^\s=]+)(\s|$)`) // as opposed to an empty value
-	slurmDown      = regexp.MustCompile(`(?i)\b(DOWN|DRAIN|FAIL|FUTURE)`)
 	scontrolOutput = regexp.MustCompile(`(?m)^[^#\n]* (CPUTot|TotalCPUs)=`)
 	parenthesized  = regexp.MustCompile(`\([^)]*\)`)
 )
@@ -44,7 +47,7 @@ type record map[string]string
 type slurmConfig struct {
 	nodes       []*Node
 	memberOf    map[string][]string // partitions by node, from scontrol
-	downStates  map[string]string   // by node
+	states      map[string][]string // by node, from NodeName and DownNodes
 	partitions  []record
 	nodeSets    map[string]record
 	defaults    map[string]record // by statement
@@ -56,17 +59,19 @@ type slurmConfig struct {
 	spanFabrics bool
 	ignored     map[string]bool // see Cluster.Ignored
 	warnings    []string
-	names       int // expanded so far
+	unknownGPUs []string // the nodes whose jobs may use any of their GPUs
+	names       int      // expanded so far
+	nameBytes   int      // their total length
 }
 
 func newSlurmConfig() *slurmConfig {
 	return &slurmConfig{
-		global:     record{},
-		ignored:    map[string]bool{},
-		memberOf:   map[string][]string{},
-		downStates: map[string]string{},
-		nodeSets:   map[string]record{},
-		defaults:   map[string]record{},
+		global:   record{},
+		ignored:  map[string]bool{},
+		memberOf: map[string][]string{},
+		states:   map[string][]string{},
+		nodeSets: map[string]record{},
+		defaults: map[string]record{},
 	}
 }
 
@@ -82,8 +87,11 @@ func (s *slurmConfig) expand(list string) ([]string, error) {
 
 	names, err := hostlist.Expand(strings.Join(parts, ","))
 	s.names += len(names)
-	if s.names > maxNames {
-		return nil, fmt.Errorf("the host lists have more than %d names", maxNames)
+	for _, name := range names {
+		s.nameBytes += len(name)
+	}
+	if s.names > maxNames || s.nameBytes > maxNameBytes {
+		return nil, fmt.Errorf("the host lists have more than %d names, or more than %d MiB of names", maxNames, maxNameBytes>>20)
 	}
 	return names, err
 }
@@ -148,11 +156,11 @@ func (s *slurmConfig) include(dir, name string, depth int) error {
 		return nil
 	}
 
-	text, err := os.ReadFile(name)
+	content, err := text.ReadFile(name, input.Data)
 	if err != nil {
 		return err
 	}
-	if err := s.parseConf(File{name, text}, depth+1); err != nil {
+	if err := s.parseConf(File{name, content}, depth+1); err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
 	return nil
@@ -224,13 +232,21 @@ func (s *slurmConfig) addNodes(r record) error {
 		return err
 	}
 
+	if len(s.nodes)+len(names) > maxNodes {
+		return fmt.Errorf("the cluster has more than %d nodes", maxNodes)
+	}
+
 	s.threads = max(s.threads, cpusPerCore(r, resources[CPU]))
 	gpus, gpuType := ParseGRES(r["gres"])
 	maps.Copy(resources, gpus)
 	features := splitList(cmp.Or(r["features"], r["feature"], r["availablefeatures"]))
-	used, err := parseTRES(r["alloctres"])
+	used, knowsGPUs, err := usedResources(r)
 	if err != nil {
 		return err
+	}
+
+	if !knowsGPUs && gpus[GPU] > 0 {
+		s.unknownGPUs = append(s.unknownGPUs, names...)
 	}
 
 	for _, name := range names {
@@ -242,11 +258,16 @@ func (s *slurmConfig) addNodes(r record) error {
 			Features:  features,
 			units:     r["topology"],
 		}
-		n.setState(r["state"])
+		s.states[name] = append(s.states[name], r["state"])
 		s.memberOf[name] = splitList(r["partitions"])
 		s.nodes = append(s.nodes, n)
 	}
 	return nil
+}
+
+// isTrue reports whether Slurm reads a value as true.
+func isTrue(value string) bool {
+	return slices.Contains([]string{"YES", "UP", "TRUE", "1"}, strings.ToUpper(value))
 }
 
 // splitList splits a comma-separated list. The result is not nil.
@@ -255,41 +276,6 @@ func splitList(list string) []string {
 		return []string{}
 	}
 	return strings.Split(list, ",")
-}
-
-// parseTRES returns the CPUs, memory and GPUs in a list of trackable resources, such as
-// "cpu=8,mem=64G,gres/gpu=2,gres/gpu:a100=2".
-func parseTRES(list string) (Resources, error) {
-	r := Resources{}
-	typedGPUs := 0.0
-	for _, item := range splitList(list) {
-		name, text, _ := strings.Cut(strings.TrimPrefix(item, "gres/"), "=")
-		isTypedGPU := isGPUType(name)
-		isModeled := name == CPU || name == "mem" || name == GPU || isTypedGPU
-		if !isModeled {
-			continue
-		}
-		if name == "mem" {
-			name = Memory
-		}
-
-		if strings.ContainsAny(text, "KMGTP") { // Slurm's prefixes are binary
-			text += "i"
-		}
-		amount, ok := parseQuantity(text)
-		if !ok {
-			return nil, fmt.Errorf("AllocTRES has the invalid item %s; want one such as cpu=8 or mem=64G", item)
-		}
-		r[strings.ToLower(name)] = amount
-		if isTypedGPU {
-			typedGPUs += amount
-		}
-	}
-
-	if typedGPUs > r[GPU] { // Slurm may be configured to track the types, but not their total
-		r[GPU] = typedGPUs
-	}
-	return r, nil
 }
 
 // cpusAndMemory returns these resources of a NodeName statement. If it does not give the number of
@@ -367,7 +353,7 @@ func ParseGRES(list string) (gpus Resources, firstType string) {
 		}
 		gpus[GPU] += count
 
-		if len(parts) > 1 && parts[1] != "no_consume" {
+		if len(parts) > 1 && parts[1] != "no_consume" && parts[1] != "" { // scontrol prints a missing type as (null)
 			gpuType := parts[1]
 			gpus[GPU+":"+strings.ToLower(gpuType)] += count
 			if firstType == "" {
@@ -378,13 +364,6 @@ func ParseGRES(list string) (gpus Resources, firstType string) {
 	return gpus, firstType
 }
 
-// setState makes n unavailable if a node in the given Slurm state accepts no jobs.
-func (n *Node) setState(state string) {
-	if slurmDown.MatchString(state) {
-		n.Unavailable = "state " + state
-	}
-}
-
 // addDownNodes adds a DownNodes statement.
 func (s *slurmConfig) addDownNodes(r record) error {
 	names, err := s.expand(r["downnodes"])
@@ -392,7 +371,7 @@ func (s *slurmConfig) addDownNodes(r record) error {
 		return err
 	}
 	for _, name := range names {
-		s.downStates[name] = cmp.Or(r["state"], "DOWN")
+		s.states[name] = append(s.states[name], cmp.Or(r["state"], "DOWN"))
 	}
 	return nil
 }
@@ -423,10 +402,12 @@ func (s *slurmConfig) cluster(opts Options) (*Cluster, error) {
 		return nil, errors.New("the Slurm configuration lists no nodes; add slurm.conf or the output of scontrol show nodes")
 	}
 
-	for _, n := range c.Nodes {
-		n.setState(s.downStates[n.Name])
-	}
+	s.applyStates(c, opts.Reservation)
 	s.checkPlugin(c)
+	if len(s.unknownGPUs) > 0 {
+		c.warnf("the files do not tell which GPUs are in use on nodes with jobs, such as %s, so those GPUs count as free; "+
+			"use the output of scontrol -d show nodes", s.unknownGPUs[0])
+	}
 
 	if err := s.assignPartitions(c); err != nil {
 		return nil, err
@@ -440,7 +421,7 @@ func (s *slurmConfig) choosePartition(opts Options) (partition, topology string)
 	topology = opts.Topology
 	useDefault := opts.Partition == "" && opts.DefaultPartition
 	for _, p := range s.partitions {
-		if useDefault && strings.EqualFold(p["default"], "YES") {
+		if useDefault && isTrue(p["default"]) {
 			partition = p["partitionname"]
 		}
 		if topology == "" && p["partitionname"] == partition {
@@ -460,7 +441,7 @@ func (s *slurmConfig) assignPartitions(c *Cluster) error {
 			return fmt.Errorf("partition %s: %w", name, err)
 		}
 		for _, n := range c.Nodes {
-			if members["ALL"] || members[n.Name] {
+			if members[allNodes] || members[n.Name] {
 				n.Partitions = append(n.Partitions, name)
 			}
 		}
@@ -520,6 +501,17 @@ func (s *slurmConfig) partitionNames() []string {
 	return slices.Compact(names)
 }
 
+// allNodes stands for every node in a list of members.
+const allNodes = "ALL"
+
+// memberName returns allNodes for that keyword in any case, and otherwise name.
+func memberName(name string) string {
+	if strings.EqualFold(name, allNodes) {
+		return allNodes
+	}
+	return name
+}
+
 // addMembers adds a list of nodes and node sets to members.
 func (s *slurmConfig) addMembers(members map[string]bool, list string) error {
 	names, err := s.expand(list)
@@ -528,7 +520,7 @@ func (s *slurmConfig) addMembers(members map[string]bool, list string) error {
 	}
 
 	for _, name := range names {
-		members[name] = true
+		members[memberName(name)] = true
 		if set, isSet := s.nodeSets[name]; isSet {
 			if err := s.addNodeSet(members, set); err != nil {
 				return err
@@ -545,7 +537,7 @@ func (s *slurmConfig) addNodeSet(members map[string]bool, set record) error {
 		return err
 	}
 	for _, name := range names {
-		members[name] = true
+		members[memberName(name)] = true
 	}
 
 	feature := set["feature"]

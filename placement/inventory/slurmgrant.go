@@ -79,6 +79,7 @@ func (g grantRules) selection(partition record) string {
 // cpuSetting returns the setting that rounds a job's CPUs on each node up to a core, a socket or the node.
 func (g grantRules) cpuSetting(partition record, r SlurmRequest) string {
 	selection := g.selection(partition)
+	exclusive := strings.ToUpper(partition["exclusive"])
 	splitsCores := g.threads > 1 && max(r.CPUsPerTask, 1)%g.threads != 0
 
 	switch {
@@ -88,6 +89,8 @@ func (g grantRules) cpuSetting(partition record, r SlurmRequest) string {
 		return "OverSubscribe=EXCLUSIVE"
 	case partition.has("ExclusiveTopo"):
 		return "ExclusiveTopo"
+	case slices.Contains([]string{"NODE", "TOPO"}, exclusive): // the form of both in Slurm 26.05
+		return "Exclusive=" + exclusive
 	case strings.Contains(selection, "CR_SOCKET"):
 		return "CR_Socket"
 	case selection != "" && splitsCores:

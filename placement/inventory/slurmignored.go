@@ -19,8 +19,8 @@ var ignorable = map[string][]string{
 	"nodename":   {"CoreSpecCount", "CpuSpecList", "MemSpecLimit", "Weight"},
 	"switchname": {"LinkSpeed"},
 	"partitionname": {
-		"AllowAccounts", "AllowGroups", "AllowQos", "DefaultTime", "DenyAccounts", "DenyQos", "ExclusiveTopo", "ExclusiveUser",
-		"LLN", "MaxCPUsPerNode", "MaxMemPerCPU", "MaxMemPerNode", "MaxNodes", "MaxTime", "MinNodes", "OverSubscribe",
+		"AllowAccounts", "AllowGroups", "AllowQos", "DefaultTime", "DenyAccounts", "DenyQos", "Exclusive", "ExclusiveTopo",
+		"ExclusiveUser", "LLN", "MaxCPUsPerNode", "MaxMemPerCPU", "MaxMemPerNode", "MaxNodes", "MaxTime", "MinNodes", "OverSubscribe",
 		"PreemptMode", "PriorityJobFactor", "PriorityTier", "QOS", "Shared", "State",
 		"AllocNodes", "DefCpuPerGPU", "DefMemPerCPU", "DefMemPerGPU", "DefMemPerNode", "MaxCPUsPerSocket", "OverTimeLimit",
 		"ReqResv", "RootOnly", "SelectTypeParameters",
@@ -48,7 +48,7 @@ func (s *slurmConfig) noteIgnored(kind string, r record) {
 
 // restricts reports whether a parameter's value differs from those that scontrol prints if it is not set.
 func restricts(name, value string) bool {
-	neutral := []string{"", "(NULL)", "0", "ALL", "INFINITE", "N/A", "NO", "NONE", "OFF", "UNLIMITED", "UP"}
+	neutral := []string{"", "(NULL)", "0", "ALL", "FALSE", "INFINITE", "N/A", "NO", "NONE", "OFF", "UNLIMITED", "UP"}
 	defaultsToOne := []string{"FairShareDampeningFactor", "LinkSpeed", "MinNodes", "PriorityJobFactor", "PriorityTier", "Weight"}
 	if value == "1" && slices.Contains(defaultsToOne, name) {
 		return false

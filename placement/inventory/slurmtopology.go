@@ -1,7 +1,6 @@
 package inventory
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/json"
 	"errors"
@@ -12,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/ringo-ccl/ringo/internal/control/hostlist"
+	"github.com/ringo-ccl/ringo/internal/input"
 	"github.com/ringo-ccl/ringo/placement"
 )
 
@@ -25,6 +25,7 @@ type slurmTopology struct {
 	unsupported      bool // neither tree, block nor flat
 	switches, blocks []*group
 	blockSizes       []int
+	baseSize         int // the first of blockSizes, if only scontrol states it
 }
 
 // group is a switch or a block.
@@ -83,6 +84,9 @@ func (s *slurmConfig) addTopology(kind string, r record) error {
 		}
 		return s.addGroup(&s.conf.switches, r[kind], r["nodes"], r["switches"])
 	case "blockname":
+		if size, err := strconv.Atoi(r["blocksize"]); err == nil { // scontrol prints it instead of BlockSizes
+			s.conf.baseSize = size
+		}
 		return s.addGroup(&s.conf.blocks, r[kind], r["nodes"], "")
 	default: // "blocksizes"
 		return s.addBlockSizes(r[kind])
@@ -142,9 +146,7 @@ func (s *slurmConfig) parseDefinition(t *slurmTopology, text []byte) error {
 		Blocks   []struct{ Block, Nodes string }
 		Sizes    []int `json:"block_sizes"`
 	}
-	d := json.NewDecoder(bytes.NewReader(text))
-	d.DisallowUnknownFields()
-	if err := d.Decode(&def); err != nil {
+	if err := input.DecodeJSON(text, &def); err != nil {
 		return err
 	}
 
@@ -271,6 +273,11 @@ func (s *slurmConfig) applyTopology(c *Cluster, name string) error {
 	c.Format = l.format
 	if c.Format == SlurmFlat {
 		return nil
+	}
+
+	c.BlockSize = t.baseSize
+	if len(t.blockSizes) > 0 {
+		c.BlockSize = t.blockSizes[0]
 	}
 
 	for height := range l.levels {

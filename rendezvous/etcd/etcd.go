@@ -28,12 +28,14 @@
 package etcd
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/url"
 	"os"
@@ -127,7 +129,7 @@ func (cfg *Config) applyOptions(options url.Values) error {
 		case "tls", "cacert", "cert", "key":
 			useTLS = true
 		case "password-file":
-			text, err := os.ReadFile(options.Get(name))
+			text, err := readSecret(options.Get(name))
 			if err != nil {
 				return fmt.Errorf("password-file: %w", err)
 			}
@@ -145,6 +147,23 @@ func (cfg *Config) applyOptions(options url.Values) error {
 	return err
 }
 
+// readSecret returns the contents of a file with a password, a key or certificates. It has the limit of the library,
+// whose reader is internal to another module.
+func readSecret(path string) ([]byte, error) {
+	const maxBytes = 4 << 20
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+
+	data, err := io.ReadAll(io.LimitReader(f, maxBytes+1))
+	if len(data) > maxBytes {
+		return nil, fmt.Errorf("%s has more than %d MiB; check that this is the right file", path, maxBytes>>20)
+	}
+	return bytes.TrimPrefix(data, []byte("\uFEFF")), err
+}
+
 func loadTLS(options url.Values) (*tls.Config, error) {
 	if options.Has("tls") && options.Get("tls") != "true" {
 		return nil, errors.New("want tls=true; omit the option to disable TLS")
@@ -153,7 +172,7 @@ func loadTLS(options url.Values) (*tls.Config, error) {
 
 	if options.Has("cacert") {
 		file := options.Get("cacert")
-		pem, err := os.ReadFile(file)
+		pem, err := readSecret(file)
 		if err != nil {
 			return nil, fmt.Errorf("cacert: %w", err)
 		}
@@ -167,7 +186,13 @@ func loadTLS(options url.Values) (*tls.Config, error) {
 		// Load the files for each connection, since a job may outlive its certificate. Load them
 		// once now to report a mistake early.
 		cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			cert, err := tls.LoadX509KeyPair(options.Get("cert"), options.Get("key"))
+			chain, chainErr := readSecret(options.Get("cert"))
+			key, keyErr := readSecret(options.Get("key"))
+			if err := cmp.Or(chainErr, keyErr); err != nil {
+				return nil, err
+			}
+
+			cert, err := tls.X509KeyPair(chain, key)
 			return &cert, err
 		}
 		if _, err := cfg.GetClientCertificate(nil); err != nil {

@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"net"
 	"net/url"
-	"os"
 	"path/filepath"
 
+	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 )
@@ -26,7 +26,7 @@ func newStore(l Launcher, dir string) (*store, error) {
 		Rank:  -1, // never the one that serves
 		Job:   rand.Text(),
 		Token: []byte(launcher.GenerateToken()),
-		TLS:   launcher.TLSFiles(os.Getenv),
+		TLS:   launcher.TLSFiles(env.Get),
 	}}
 	if l.Remote {
 		address := url.URL{Scheme: "file", Path: filepath.Join(dir, "rendezvous")}

@@ -2,18 +2,15 @@
 package describe
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
-	"go.yaml.in/yaml/v3"
-
+	"github.com/ringo-ccl/ringo/internal/input/text"
 	"github.com/ringo-ccl/ringo/internal/report/fileversion"
 	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/sim"
@@ -52,7 +49,7 @@ type level struct {
 // nodeGroup describes Count identical nodes. If Count exceeds 1, an index is appended to Name.
 type nodeGroup struct {
 	Name     string      `yaml:"name"`
-	Count    int         `yaml:"count"`
+	Count    *int        `yaml:"count"` // nil means 1
 	Location string      `yaml:"location"`
 	GPUs     int         `yaml:"gpus"`
 	Type     string      `yaml:"type"`
@@ -99,16 +96,13 @@ func Parse(text []byte, gbitPerS float64) (*sim.Cluster, []sim.Change, error) {
 }
 
 // Decode parses a YAML description. [Description.Cluster] validates its levels and nodes.
-func Decode(text []byte) (*Description, error) {
-	decoder := yaml.NewDecoder(bytes.NewReader(text))
-	decoder.KnownFields(true)
+func Decode(description []byte) (*Description, error) {
 	var f file
-	err := decoder.Decode(&f) // continues after unknown fields and wrong types
+	err := text.DecodeYAML(description, &f)
 	if err := fileversion.Check("describe: cluster", f.Version, version); err != nil {
 		return nil, err
 	}
-	// An empty description gives io.EOF. It is rejected later for having no nodes.
-	if err != nil && !errors.Is(err, io.EOF) {
+	if err != nil {
 		return nil, fmt.Errorf("describe: %s", errorRewriter.Replace(err.Error()))
 	}
 
@@ -196,21 +190,29 @@ func (f *file) topologyLevels() ([]placement.Level, error) {
 func (f *file) expandNodes() ([]sim.Node, error) {
 	var nodes []sim.Node
 	for _, group := range f.Nodes {
-		if group.Count < 0 || group.Count > sim.MaxNodes-len(nodes) {
+		count := group.count()
+		if count < 0 || count > sim.MaxNodes-len(nodes) {
 			return nil, fmt.Errorf("describe: node %q: count %d is negative or gives the cluster more than %d nodes",
-				group.Name, group.Count, sim.MaxNodes)
+				group.Name, count, sim.MaxNodes)
 		}
-		for i := range max(group.Count, 1) {
+		for i := range count {
 			nodes = append(nodes, group.node(i))
 		}
 	}
 	return nodes, nil
 }
 
+func (g *nodeGroup) count() int {
+	if g.Count == nil {
+		return 1
+	}
+	return *g.Count
+}
+
 // node returns the group's node with the given index.
 func (g *nodeGroup) node(index int) sim.Node {
 	name := g.Name
-	if g.Count > 1 {
+	if g.count() > 1 {
 		name += strconv.Itoa(index)
 	}
 	return sim.Node{

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/test/resave"
 	"github.com/ringo-ccl/ringo/sim"
 	"github.com/ringo-ccl/ringo/sim/describe"
 )
@@ -60,6 +61,8 @@ func TestParseErrors(t *testing.T) {
 		{"nodes: [{name: a, gpus: 2, links: [[1], [1]]}]", "links must be a 2x2 matrix"},
 		{"nodes: [{name: a, gpus: 2}, {name: a, gpus: 2}]", "duplicate node a"},
 		{"nodes: []", "no nodes"},
+		{"nodes: [{name: a, count: 0, gpus: 2}]", "no nodes"},
+		{"nodes: [{name: a, gpus: 2}]\n---\nnodes: [{name: b, gpus: 2}]", "after its first document"},
 		{"levels: [{name: node}]\nnodes: [{name: a, gpus: 2}]", "level"},
 	}
 	for _, test := range tests {
@@ -85,3 +88,5 @@ func FuzzParse(f *testing.F) {
 type idle struct{}
 
 func (idle) Schedule(*sim.View) ([]sim.Decision, sim.Time) { return nil, sim.Never }
+
+func TestSavedDifferently(t *testing.T) { resave.Check(t, racks, describe.Decode) }

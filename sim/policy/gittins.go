@@ -2,13 +2,14 @@ package policy
 
 import (
 	"math"
-	"os"
 	"slices"
 	"sort"
 	"strconv"
 	"strings"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/input"
+	"github.com/ringo-ccl/ringo/internal/input/text"
 	"github.com/ringo-ccl/ringo/sim"
 )
 
@@ -60,13 +61,13 @@ func logUniformSizes() jobSizes {
 
 // readSizes reads a file of numbers, which may start with a one-word header.
 func readSizes(file string) (jobSizes, error) {
-	text, err := os.ReadFile(file)
+	content, err := text.ReadFile(file, input.Description)
 	if err != nil {
 		return nil, err
 	}
 
 	var sizes jobSizes
-	for i, word := range strings.Fields(string(text)) {
+	for i, word := range strings.Fields(string(content)) {
 		size, err := strconv.ParseFloat(word, 64)
 		if isHeader := i == 0 && err != nil; isHeader {
 			continue

@@ -5,10 +5,11 @@ import (
 	"fmt"
 	"io/fs"
 	"math"
-	"os"
 	"slices"
 	"strings"
 
+	"github.com/ringo-ccl/ringo/internal/input"
+	"github.com/ringo-ccl/ringo/internal/input/text"
 	"github.com/ringo-ccl/ringo/sim"
 )
 
@@ -110,11 +111,10 @@ func (t *Trace) joinJobTable(path string) error {
 
 // readJobTable updates the tasks of each job that the table lists.
 func (t *Trace) readJobTable(path string) error {
-	f, err := os.Open(path)
+	content, err := text.ReadFile(path, input.Data)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
 
 	tasksOf := map[string][]*Arrival{} // by job name
 	for i, a := range t.Jobs {
@@ -122,7 +122,7 @@ func (t *Trace) readJobTable(path string) error {
 		tasksOf[job] = append(tasksOf[job], &t.Jobs[i])
 	}
 
-	_, err = alibabaJobs.scan(f, func(r *record) {
+	_, err = alibabaJobs.scan(content, func(r *record) {
 		for _, task := range tasksOf[r.text("job_name")] {
 			task.User = r.name("user")
 
@@ -134,6 +134,6 @@ func (t *Trace) readJobTable(path string) error {
 				task.Submit = submit
 			}
 		}
-	})
+	}, func(int) {})
 	return err
 }

@@ -1,16 +1,17 @@
 package workload
 
 import (
-	"bufio"
+	"bytes"
+	"cmp"
 	"encoding/csv"
 	"errors"
 	"fmt"
-	"io"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/ringo-ccl/ringo/internal/input"
 	"github.com/ringo-ccl/ringo/sim"
 )
 
@@ -26,7 +27,7 @@ type format struct {
 
 	// columns names the fields of a format that needs no header.
 	columns []string
-	comment string // prefix of comment lines
+	comment string // prefix of comment lines; the default is defaultComment
 
 	// detect reports whether a file with this first line has the format. By default, the line must
 	// be a header with the required columns.
@@ -40,8 +41,10 @@ type format struct {
 	// job converts a row. It leaves an error, or a reason to skip the row, in r.
 	job func(r *record) sim.Job
 	// read adds all jobs of a file that is not a table to t.
-	read func(in io.Reader, t *Trace) error
+	read func(content []byte, t *Trace) error
 }
+
+const defaultComment = "#"
 
 // formats lists the supported formats. Detection picks the first match.
 var formats = []*format{
@@ -79,6 +82,8 @@ func findFormat(head, name string) (*format, error) {
 		return nil, errors.New("line 1: Alibaba's job table lists no resources; use pai_task_table.csv from the same directory")
 	case sacctRow.MatchString(line):
 		return nil, errors.New("line 1: the output of sacct --noheader does not name its columns; " + sacctAdvice)
+	case matchesWithCommas(line):
+		return nil, errors.New("line 1: the separator is a semicolon or a tab; save the file with commas")
 	case strings.Contains(line, "Submit") && strings.Contains(line, "TRES"):
 		return nil, errors.New("line 1: column JobID is missing; " + sacctAdvice)
 	}
@@ -86,10 +91,26 @@ func findFormat(head, name string) (*format, error) {
 		"a custom trace needs the header job_id,submit_s,duration_s,gpus", line, available)
 }
 
-// firstLine returns the first line of head that is not empty.
+// matchesWithCommas reports whether a header would have a known format if its separator were the comma.
+func matchesWithCommas(line string) bool {
+	line = strings.NewReplacer(";", ",", "\t", ",").Replace(line)
+	return slices.ContainsFunc(formats, func(f *format) bool { return f.signature == nil && f.matches(line) })
+}
+
+// cutLine returns the first line of head that carries data, and the text after it.
+func cutLine(head string) (line, rest string) {
+	for head != "" {
+		line, head, _ = strings.Cut(head, "\n")
+		if !isBlank(line) && !strings.HasPrefix(strings.TrimSpace(line), defaultComment) {
+			return strings.TrimSuffix(line, "\r"), head
+		}
+	}
+	return "", ""
+}
+
 func firstLine(head string) string {
-	line, _, _ := strings.Cut(strings.TrimLeft(head, "\r\n"), "\n")
-	return strings.TrimSuffix(line, "\r")
+	line, _ := cutLine(head)
+	return line
 }
 
 // matches reports whether a file that starts with head has the format.
@@ -121,6 +142,9 @@ func (f *format) checkHeader(names []string) error {
 
 	known := slices.Concat(f.required, f.optional)
 	for i, name := range names {
+		if isUnnamed(name) {
+			continue
+		}
 		if !slices.Contains(known, name) && !strings.HasPrefix(name, "x_") {
 			return fmt.Errorf("column %q is unknown; use one of %s, or the prefix x_ to have it ignored",
 				name, strings.Join(known, ", "))
@@ -132,47 +156,61 @@ func (f *format) checkHeader(names []string) error {
 	return nil
 }
 
-// scan calls visit for each row. It stops at the first error that visit leaves in a record. It
-// returns the columns that have values but that visit never read.
-func (f *format) scan(in io.Reader, visit func(*record)) (unread []string, err error) {
-	scanner := bufio.NewScanner(in)
-	scanner.Buffer(nil, maxLine)
+// isUnnamed reports whether a column has no name. pandas writes its index in such a column, and names it when it
+// reads the file again. Spreadsheets add empty ones.
+func isUnnamed(name string) bool { return name == "" || strings.HasPrefix(name, "Unnamed: ") }
 
+// scan calls visit for each row, and noteComment for each comment among the rows. It stops at the first error that
+// visit leaves in a record. It returns the columns that have values but that visit never read.
+func (f *format) scan(content []byte, visit func(*record), noteComment func(line int)) (unread []string, err error) {
 	var table *layout // nil until the first line with content
-	line := 0
-	for scanner.Scan() {
-		line++
-		text := scanner.Text()
-		if f.isBlankOrComment(text) {
-			continue
+	err = forEachLine(content, func(text string, line int) (err error) {
+		isComment := f.isComment(text)
+		if isComment && table != nil {
+			noteComment(line)
+		}
+		if isComment || isBlank(text) {
+			return nil
 		}
 
 		if table == nil {
-			table, err = f.layout(text)
-			if err != nil {
-				return nil, fmt.Errorf("line %d: %w", line, err)
+			if table, err = f.layout(text); err != nil {
+				return err
 			}
 		}
-		if err := table.visitRow(text, line, visit); err != nil {
-			return nil, fmt.Errorf("line %d: %w", line, err)
-		}
-	}
-
-	if err := scanner.Err(); err != nil {
-		return nil, fmt.Errorf("line %d: %w", line+1, err) // the line that could not be read
-	}
-	if table == nil {
-		return nil, nil
+		return table.visitRow(text, line, visit)
+	})
+	if err != nil || table == nil {
+		return nil, err
 	}
 	return table.unread(), nil
 }
 
-func (f *format) isBlankOrComment(line string) bool {
-	line = strings.TrimSpace(line)
-	if line == "" {
-		return true
+// forEachLine calls visit for each line of a table, without its end or trailing spaces, and with its number.
+// It stops at the first error, to which it adds that number.
+func forEachLine(content []byte, visit func(text string, line int) error) error {
+	if bytes.Count(content, []byte("\n")) > maxLines {
+		return fmt.Errorf("%w: the table has more than %d lines; pass a part of it", input.ErrTooLarge, maxLines)
 	}
-	return f.comment != "" && strings.HasPrefix(line, f.comment)
+
+	line := 0
+	for text := range bytes.Lines(content) {
+		line++
+		if len(text) > maxLine {
+			return fmt.Errorf("line %d: too long; the limit is %d bytes", line, maxLine)
+		}
+		if err := visit(string(bytes.TrimRight(text, " \r\n")), line); err != nil {
+			return fmt.Errorf("line %d: %w", line, err)
+		}
+	}
+	return nil
+}
+
+// isBlank reports whether a line has no values. A spreadsheet writes an empty row as its separators.
+func isBlank(line string) bool { return strings.Trim(line, " \t\r,;") == "" }
+
+func (f *format) isComment(line string) bool {
+	return strings.HasPrefix(strings.TrimSpace(line), cmp.Or(f.comment, defaultComment))
 }
 
 // layout returns the layout of a file with this first line, which must be a valid header unless the
@@ -228,11 +266,13 @@ func (l *layout) noteValues(values []string) {
 	}
 }
 
-// unread returns the columns whose values were never read, except those that the prefix x_ marks.
+// unread returns the columns whose values were never read, except for an index of pandas and those that the prefix
+// x_ marks.
 func (l *layout) unread() (names []string) {
 	for i, name := range l.names {
-		if l.filled[i] && !l.read[i] && !strings.HasPrefix(name, "x_") {
-			names = append(names, name)
+		isIndex := isUnnamed(name) && (i == 0 || name != "")
+		if l.filled[i] && !l.read[i] && !strings.HasPrefix(name, "x_") && !isIndex {
+			names = append(names, cmp.Or(name, fmt.Sprint("column ", i+1)))
 		}
 	}
 	return names
@@ -259,11 +299,24 @@ func (l *layout) visitRow(text string, line int, visit func(*record)) error {
 
 // splitCSV returns the fields of a line of CSV without surrounding spaces. Quotes that violate the
 // format are taken literally.
-func splitCSV(line string) []string {
-	fields := strings.Split(line, ",")
+func splitCSV(line string) []string { return splitQuoted(line, ',') }
+
+// spreadsheetSplitter is a splitter for CSV with the separator of its header. Spreadsheets write semicolons where the
+// comma is the decimal mark, and copy cells with tabs.
+func spreadsheetSplitter(header string) func(string) []string {
+	separator := ','
+	if i := strings.IndexAny(header, ",;\t"); i >= 0 {
+		separator = rune(header[i])
+	}
+	return func(line string) []string { return splitQuoted(line, separator) }
+}
+
+func splitQuoted(line string, separator rune) []string {
+	fields := strings.Split(line, string(separator))
 	if strings.Contains(line, `"`) {
-		unquoted, err := csv.NewReader(strings.NewReader(line)).Read()
-		if err == nil {
+		r := csv.NewReader(strings.NewReader(line))
+		r.Comma = separator
+		if unquoted, err := r.Read(); err == nil {
 			fields = unquoted
 		}
 	}

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
-	"io"
 	"strings"
 
 	"github.com/ringo-ccl/ringo/sim"
@@ -98,11 +97,7 @@ func (e *phillyEntry) job(r *record) sim.Job {
 }
 
 // readPhilly reads an array or a sequence of entries. Errors name the line on which an entry starts.
-func readPhilly(in io.Reader, t *Trace) error {
-	text, err := io.ReadAll(in)
-	if err != nil {
-		return err
-	}
+func readPhilly(text []byte, t *Trace) error {
 	decoder := json.NewDecoder(bytes.NewReader(text))
 	lines := lineCounter{text: text}
 

@@ -14,10 +14,13 @@ import (
 	"strings"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/input"
+	"github.com/ringo-ccl/ringo/internal/input/text"
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// Read parses an optionally gzipped trace in one of [Formats]. If format is empty, it is detected.
+// Read parses an optionally gzipped trace in one of [Formats]. If format is empty, it is detected. The
+// text may have up to 384 MiB, and a table up to 2²³ lines.
 //
 // A malformed row is an error that names the line and the field. Rows that cannot be replayed, such as
 // jobs that never ran and rows of sacct that cannot be divided into fields, are counted in
@@ -85,46 +88,39 @@ func (t *Trace) keepPartitions(partitions []string) {
 // maxLine is the longest line of a trace, in bytes.
 const maxLine = 1 << 18
 
-// decompress returns the text of r, without gzip compression and without a byte order mark.
-func decompress(r io.Reader) (*bufio.Reader, error) {
-	const (
-		gzipMagic     = "\x1f\x8b"
-		byteOrderMark = '\ufeff'
-	)
+// maxLines is the largest number of lines in a trace that has one job on each.
+const maxLines = 1 << 23
 
-	b := bufio.NewReaderSize(r, maxLine)
+// readText returns the text of r, which may be compressed with gzip. The limit applies to the text.
+func readText(r io.Reader) ([]byte, error) {
+	const gzipMagic = "\x1f\x8b"
+
+	b := bufio.NewReader(r)
+	r = b
 	magic, _ := b.Peek(len(gzipMagic)) // input that is too short is not compressed
 	if string(magic) == gzipMagic {
 		z, err := gzip.NewReader(b)
 		if err != nil {
 			return nil, err
 		}
-		b = bufio.NewReaderSize(z, maxLine)
+		r = z
 	}
 
-	first, _, err := b.ReadRune()
-	switch {
-	case errors.Is(err, io.EOF):
-		return nil, errors.New("empty file")
-	case err != nil:
-		return nil, err
-	case first == byteOrderMark:
-		return b, nil
+	content, err := text.Read(r, input.Data)
+	if err == nil && len(content) == 0 {
+		err = errors.New("empty file")
 	}
-	err = b.UnreadRune()
-	return b, err
+	return content, err
 }
 
 // parse returns the jobs of a trace in file order, with its own times and identifiers.
 func parse(in io.Reader, name string) (*Trace, error) {
-	b, err := decompress(in)
+	content, err := readText(in)
 	if err != nil {
 		return nil, err
 	}
-	head, err := b.Peek(maxLine)
-	if err != nil && !errors.Is(err, io.EOF) {
-		return nil, err
-	}
+
+	head := content[:min(len(content), maxLine)]
 	f, err := findFormat(string(head), name)
 	if err != nil {
 		return nil, err
@@ -137,9 +133,10 @@ func parse(in io.Reader, name string) (*Trace, error) {
 
 	t := &Trace{Format: f.name}
 	if f.read != nil {
-		err = f.read(b, t)
+		err = f.read(content, t)
 	} else {
-		t.Ignored, err = f.scan(b, func(r *record) { t.add(r, f.job(r)) })
+		noteComment := func(line int) { t.noteSkipped("the row is a comment", line) }
+		t.Ignored, err = f.scan(content, func(r *record) { t.add(r, f.job(r)) }, noteComment)
 	}
 	return t, err
 }

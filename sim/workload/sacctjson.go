@@ -113,12 +113,7 @@ func formatTRES(entries []tresEntry) string {
 }
 
 // readSacctJSON reads one or more documents. Errors name the line on which a job starts.
-func readSacctJSON(in io.Reader, t *Trace) error {
-	text, err := io.ReadAll(in)
-	if err != nil {
-		return err
-	}
-
+func readSacctJSON(text []byte, t *Trace) (err error) {
 	table := newLayout(sacctEntryColumns, nil)
 	addJob := func(entry []byte, line int) error {
 		var e sacctEntry

@@ -1,9 +1,7 @@
 package workload
 
 import (
-	"bufio"
 	"fmt"
-	"io"
 	"regexp"
 	"slices"
 	"strings"
@@ -78,20 +76,10 @@ type sacctReader struct {
 	aligned   bool
 }
 
-func readSacct(in io.Reader, t *Trace) error {
+func readSacct(content []byte, t *Trace) error {
 	s := &sacctReader{trace: t}
-	scanner := bufio.NewScanner(in)
-	scanner.Buffer(nil, maxLine)
-
-	line := 0
-	for scanner.Scan() {
-		line++
-		if err := s.readLine(scanner.Text(), line); err != nil {
-			return fmt.Errorf("line %d: %w", line, err)
-		}
-	}
-	if err := scanner.Err(); err != nil {
-		return fmt.Errorf("line %d: %w", line+1, err) // the line that could not be read
+	if err := forEachLine(content, s.readLine); err != nil {
+		return err
 	}
 
 	s.endTable()

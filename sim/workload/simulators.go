@@ -23,10 +23,11 @@ var ringo = format{
 	},
 	// One of these columns suffices, so that the error for a faulty header names the column at fault.
 	detect: func(line string) bool {
-		names := splitCSV(line)
+		names := spreadsheetSplitter(line)(line)
 		return slices.Contains(names, "submit_s") || slices.Contains(names, "duration_s")
 	},
-	job: ringoJob,
+	splitter: spreadsheetSplitter,
+	job:      ringoJob,
 }
 
 // ringoVersion is the version of the format ringo.
@@ -43,8 +44,9 @@ func checkRingoVersion(r *record) {
 // checkFirstRingoVersion checks the first row of a file that starts with head. A newer format may have columns
 // that are unknown, so this has to precede the check of the header. It leaves all other faults to that check.
 func checkFirstRingoVersion(head string) error {
-	header, rows, _ := strings.Cut(strings.TrimLeft(head, "\r\n"), "\n")
-	err := newLayout(splitCSV(header), splitCSV).visitRow(firstLine(rows), 0, checkRingoVersion)
+	header, rows := cutLine(head)
+	split := spreadsheetSplitter(header)
+	err := newLayout(split(header), split).visitRow(firstLine(rows), 0, checkRingoVersion)
 	if errors.Is(err, fileversion.ErrNewer) {
 		return err
 	}

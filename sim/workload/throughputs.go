@@ -21,12 +21,12 @@ type modelThroughputs map[string]struct {
 type throughputTable map[string]modelThroughputs
 
 func readThroughputs(r io.Reader) (throughputTable, error) {
-	text, err := decompress(r)
+	content, err := readText(r)
 	if err != nil {
 		return nil, err
 	}
 	var table throughputTable
-	if err := json.NewDecoder(text).Decode(&table); err != nil {
+	if err := json.Unmarshal(content, &table); err != nil {
 		return nil, err
 	}
 

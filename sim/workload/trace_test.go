@@ -12,6 +12,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/input"
+	"github.com/ringo-ccl/ringo/internal/test/resave"
 	"github.com/ringo-ccl/ringo/sim"
 )
 
@@ -213,6 +215,7 @@ func TestMalformed(t *testing.T) {
 		{sacctHeader + "1|u|0|noon|9||", `line 2: Start is "noon"`},
 		{sacctHeader + "1|u|0|1|9|long|", "line 2: Timelimit"},
 		{sacctHeader + "1|u|0|1|9||gres/gpu=x", "line 2: AllocTRES"},
+		{"job_id;gpu_milli;num_gpu\n", "the separator is a semicolon"},
 		{"JobID|State\n", "line 1: column Submit is missing"},
 		{"JobID    JobName\n-------- -------\n", "column Submit is missing"},
 		{"JobID Submit Start End AllocTRES\n----- ------ ----- --- ---------\n1     0      0     9   cpu=8,gr+", "AllocTRES is truncated"},
@@ -280,4 +283,40 @@ func FuzzRead(f *testing.F) {
 			last = a.At
 		}
 	})
+}
+
+func readJobs(data []byte) (string, error) {
+	trace, err := Read(bytes.NewReader(data), "")
+	if err != nil {
+		return "", err
+	}
+	return describe(trace), nil
+}
+
+func TestSavedDifferently(t *testing.T) {
+	for _, s := range samples {
+		t.Run(s.format, func(t *testing.T) { resave.Check(t, s.text, readJobs) })
+	}
+}
+
+func TestSpreadsheetsAndPandas(t *testing.T) {
+	for _, text := range []string{
+		"," + ringoHeader + "\n0,1,0,10,1\n1,2,5,20,4\n",
+		"Unnamed: 0," + ringoHeader + "\n0,1,0.0,10.0,1.0\n1,2,5.0,20.0,4.0\n",
+		ringoHeader + ",,\n1,0,10,1,,\n,,,,,\n2,5,20,4,,\n",
+		"job_id;submit_s;duration_s;gpus\n\"1\";0;10;1\n;;;\n2;5;20;4\n",
+		"job_id\tsubmit_s\tduration_s\tgpus\n1\t0\t10\t1\n2\t5\t20\t4\n",
+		"# my jobs\n" + ringoHeader + "\n1,0,10,1\n#3,0,10,1\n2,5,20,4\n",
+	} {
+		trace, err := Read(strings.NewReader(text), "")
+		require.NoError(t, err, text)
+		assert.Equal(t, "1  0s+10s 1; 2  5s+20s 4", describe(trace), text)
+		assert.Empty(t, trace.Ignored, text)
+		assert.Len(t, trace.Notes, strings.Count(text, "#3"), text)
+	}
+}
+
+func TestTooManyLines(t *testing.T) {
+	_, err := Read(strings.NewReader(ringoHeader+strings.Repeat("\n", maxLines+1)), "")
+	assert.ErrorIs(t, err, input.ErrTooLarge)
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
-	"os"
 
 	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/net/netif"
@@ -39,10 +38,10 @@ type Config struct {
 // withEnvDefaults fills unset fields from the environment and validates the result.
 func (c Config) withEnvDefaults() (Config, error) {
 	if c.Listen == "" && c.Network == "" {
-		c.Network = os.Getenv("RINGO_NETWORK")
+		c.Network = env.Get("RINGO_NETWORK")
 	}
 	if c.Advertise == "" {
-		c.Advertise = os.Getenv("RINGO_ADVERTISE")
+		c.Advertise = env.Get("RINGO_ADVERTISE")
 	}
 	if c.Ports == (PortRange{}) {
 		first, last, err := env.Ports()

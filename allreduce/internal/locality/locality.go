@@ -14,6 +14,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"time"
@@ -32,11 +33,12 @@ import (
 // If RINGO_PLACE names no levels, it is read like Slurm's variable, so its last or only name is the node.
 //
 // If h is not nil, its levels select the node labels. If the labels cannot be read, Detect returns
-// that error together with the location from the remaining sources.
+// that error together with the location from the remaining sources. It also returns an error together with the
+// location if RINGO_PLACE is a single name, which users often mean as a zone. [CheckPlace] must have accepted it.
 func Detect(ctx context.Context, getenv func(string) string, h *placement.Hint) (string, error) {
 	node := getenv("RINGO_NODE")
 	if node == "" {
-		return fromVariables(getenv), nil
+		return fromVariables(getenv), checkBareName(getenv("RINGO_PLACE"))
 	}
 
 	labels, err := cachedLabels.get(ctx, getenv, node)
@@ -46,12 +48,40 @@ func Detect(ctx context.Context, getenv func(string) string, h *placement.Hint) 
 	return placement.LocationFromLabels(node, labels, h), nil
 }
 
+// levelAndName matches an element of RINGO_PLACE. The name may be empty, as that of a missing label is in Kubernetes.
+var levelAndName = regexp.MustCompile(`^([\w.-]+)=[^=,]*$`)
+
+// CheckPlace returns an error if a value of RINGO_PLACE names levels, but not as LEVEL=NAME/LEVEL=NAME.
+func CheckPlace(place string) error {
+	if !strings.Contains(place, "=") {
+		return nil
+	}
+
+	seen := map[string]bool{}
+	for element := range strings.SplitSeq(strings.Trim(place, "/"), "/") {
+		m := levelAndName.FindStringSubmatch(element)
+		if m == nil || seen[m[1]] {
+			return fmt.Errorf("RINGO_PLACE=%q: want LEVEL=NAME once for each level, with slashes between them, as in zone=a/rack=r7", place)
+		}
+		seen[m[1]] = true
+	}
+	return nil
+}
+
+func checkBareName(place string) error {
+	if place == "" || strings.ContainsAny(place, "=/") {
+		return nil
+	}
+	return fmt.Errorf("RINGO_PLACE=%q names a node; write zone=%[2]s or rack=%[2]s if you mean a zone or a rack, "+
+		"and otherwise node=%[2]s", place, place)
+}
+
 // fromVariables returns the location from the sources that need no request, or "".
 func fromVariables(getenv func(string) string) string {
 	if place := getenv("RINGO_PLACE"); place != "" {
 		hasLevelNames := strings.Contains(place, "=")
 		if hasLevelNames {
-			return place
+			return strings.Trim(place, "/")
 		}
 		return placement.LocationFromSwitches(strings.Split(place, "/")...)
 	}

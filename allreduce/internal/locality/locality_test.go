@@ -7,6 +7,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -53,7 +54,6 @@ func TestDetect(t *testing.T) {
 		{"unset", "", nil},
 		{"variable before Slurm", "block=b1/rack=r7/node=n3", variables{"RINGO_PLACE": "block=b1/rack=r7/node=n3", "SLURM_TOPOLOGY_ADDR": "s.n"}},
 		{"without level names", "block=b1/rack=r7/node=n3", variables{"RINGO_PLACE": "b1/r7/n3"}},
-		{"a single name", "node=us-east-1a", variables{"RINGO_PLACE": "us-east-1a"}},
 		{"slurm", "block=spine/rack=leafA/node=n1",
 			variables{"SLURM_TOPOLOGY_ADDR": "spine.leafA.n1", "SLURM_TOPOLOGY_ADDR_PATTERN": "switch.switch.node"}},
 		{"slurm, names with dots", "rack=leaf/node=n1.example.com",
@@ -109,4 +109,19 @@ func TestNodeLabels(t *testing.T) {
 	noAccount := t.TempDir()
 	_, err = nodeLabels(t.Context(), env.get, noAccount, "n3")
 	assert.ErrorIs(t, err, os.ErrNotExist)
+}
+
+func TestBareNameIsNodeWithWarning(t *testing.T) {
+	got, err := Detect(t.Context(), variables{"RINGO_PLACE": "us-east-1a"}.get, nil)
+	assert.Equal(t, "node=us-east-1a", got)
+	assert.ErrorContains(t, err, "names a node; write zone=us-east-1a")
+}
+
+func TestCheckPlace(t *testing.T) {
+	for _, place := range []string{"", "n3", "b1/r7/n3", "zone=a/rack=r7", "zone=/node=n3", "zone=a/"} {
+		assert.NoError(t, CheckPlace(place), place)
+	}
+	for _, place := range []string{"zone=a,rack=r7", "zone=a rack=r7", "zone=a;rack=r7", "zone=a/r7", "=a", "zone=a//rack=r", "zone=a/zone=b"} {
+		assert.ErrorContains(t, CheckPlace(place), "RINGO_PLACE="+strconv.Quote(place))
+	}
 }

@@ -3,12 +3,9 @@ package cli
 import (
 	"errors"
 	"math"
-	"os"
 	"strconv"
 	"strings"
 	"time"
-
-	"github.com/ringo-ccl/ringo/internal/plan/calibration"
 )
 
 // Into returns a flag setter that parses its argument and stores the result in *to.
@@ -70,15 +67,6 @@ func Duration(text string) (time.Duration, error) {
 
 // Strings parses a comma-separated list.
 func Strings(text string) ([]string, error) { return strings.Split(text, ","), nil }
-
-// Profile reads the named file, which "arbench tune" has written.
-func Profile(file string) (*calibration.Profile, error) {
-	text, err := os.ReadFile(file)
-	if err != nil {
-		return nil, err
-	}
-	return calibration.Parse(text)
-}
 
 // OneOf returns a parser for one of c's names.
 func OneOf[T ~string](c Choice) func(string) (T, error) {

@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"net"
 	"net/url"
-	"os"
 	"slices"
 	"strconv"
 	"unicode/utf8"
@@ -40,7 +39,7 @@ func Open(program string) (*Store, error) { return open(program, listenOnLoopbac
 // RINGO_PORTS and RINGO_ADVERTISE. The content of RINGO_TOKEN_FILE becomes one of the Variables, since only
 // this host may have the file.
 func OpenForHosts(program string) (*Store, error) {
-	token, err := launcher.ConfiguredToken(os.Getenv)
+	token, err := launcher.ConfiguredToken(env.Get)
 	if err != nil {
 		return nil, cli.Usagef("%w", err)
 	}
@@ -69,7 +68,7 @@ func listenOnNetwork() (net.Listener, []string, error) {
 		return nil, nil, err
 	}
 
-	network := os.Getenv("RINGO_NETWORK")
+	network := env.Get("RINGO_NETWORK")
 	addrs, err := netif.All()
 	if network != "" {
 		addrs, err = netif.On(network)
@@ -96,7 +95,7 @@ func listenOnNetwork() (net.Listener, []string, error) {
 
 	// Search the ports from the top, because the transports of local ranks search them from the bottom.
 	listener, err := connlimit.Listen(context.Background(), listenOn, last, first)
-	if advertised := launcher.AdvertisedHost(os.Getenv); advertised != "" {
+	if advertised := launcher.AdvertisedHost(env.Get); advertised != "" {
 		hosts = slices.Insert(hosts, 0, advertised)
 	}
 	return listener, hosts, err
@@ -108,7 +107,7 @@ func open(program string, listen listenFunc) (*Store, error) {
 		return nil, err
 	}
 
-	job := os.Getenv("RINGO_JOB")
+	job := env.Get("RINGO_JOB")
 	if job == "" {
 		job = program + " " + rand.Text()[:8]
 	}
@@ -121,7 +120,7 @@ func open(program string, listen listenFunc) (*Store, error) {
 	}
 	// In etcd, only the ranks have to agree on the token, so a new one will do if there is none.
 	if address.URL != nil {
-		if os.Getenv("RINGO_TOKEN") == "" && os.Getenv("RINGO_TOKEN_FILE") == "" {
+		if env.Get("RINGO_TOKEN") == "" && env.Get("RINGO_TOKEN_FILE") == "" {
 			s.setToken(launcher.GenerateToken())
 		}
 		return s, nil
@@ -139,7 +138,7 @@ func open(program string, listen listenFunc) (*Store, error) {
 	}
 	s.server = rdzv.ServeListener(listener, rdzv.ServerConfig{
 		Token: []byte(token),
-		TLS:   launcher.TLSFiles(os.Getenv),
+		TLS:   launcher.TLSFiles(env.Get),
 		Job:   job,
 		Name:  program,
 	})
@@ -154,13 +153,13 @@ func open(program string, listen listenFunc) (*Store, error) {
 
 // configuredAddress parses RINGO_STORE. It returns the zero Address if the variable is not set.
 func configuredAddress() (launcher.Address, error) {
-	text := os.Getenv("RINGO_STORE")
+	text := env.Get("RINGO_STORE")
 	if text == "" {
 		return launcher.Address{}, nil
 	}
 	address, err := launcher.ParseAddress(text)
 	if err != nil {
-		return launcher.Address{}, cli.Usagef("RINGO_STORE=%s: %v", launcher.Redact(text), err)
+		return launcher.Address{}, cli.Usagef("RINGO_STORE=%q: %v", launcher.Redact(text), err)
 	}
 	return address, nil
 }
@@ -168,7 +167,7 @@ func configuredAddress() (launcher.Address, error) {
 // chooseToken returns the token of a new store. The ranks inherit one that the user has configured, which they
 // may need for other groups.
 func (s *Store) chooseToken() (string, error) {
-	configured, err := launcher.ConfiguredToken(os.Getenv)
+	configured, err := launcher.ConfiguredToken(env.Get)
 	if err != nil {
 		return "", err
 	}

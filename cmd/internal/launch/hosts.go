@@ -16,6 +16,8 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/remote"
 	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/control/notify"
+	"github.com/ringo-ccl/ringo/internal/input"
+	"github.com/ringo-ccl/ringo/internal/input/text"
 )
 
 // hostOptions holds the flags of "ringo run" that concern other hosts.
@@ -66,11 +68,11 @@ func (o *hostOptions) setSlots(n int) {
 }
 
 func readHostfile(path string) (remote.Layout, error) {
-	text, err := os.ReadFile(path)
+	content, err := text.ReadFile(path, input.Description)
 	if err != nil {
 		return nil, err
 	}
-	return remote.ParseHostfile(string(text))
+	return remote.ParseHostfile(string(content))
 }
 
 // export handles one -x flag.
@@ -275,7 +277,7 @@ func (c *cluster) environmentOn(host *remote.Host, rank int) []string {
 	if storeAddr != "" {
 		variables = append(variables, jobstore.AddressVariable(storeAddr))
 	}
-	if c.spares > 0 || os.Getenv("RINGO_SPARES") != "" {
+	if c.spares > 0 || env.Get("RINGO_SPARES") != "" {
 		variables = append(variables, "RINGO_SPARES="+strconv.Itoa(c.spares))
 	}
 	return slices.Concat(variables, position.Variables(), c.torchrunVariables(position))

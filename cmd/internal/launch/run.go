@@ -21,6 +21,7 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
 	"github.com/ringo-ccl/ringo/cmd/internal/remote"
+	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 )
 
@@ -215,13 +216,13 @@ func (o *runOptions) complete(isSet func(flag string) bool) error {
 
 // readSparesVariable applies RINGO_SPARES, which counts the spares among the launched processes.
 func (o *runOptions) readSparesVariable() error {
-	text := os.Getenv("RINGO_SPARES")
+	text := env.Get("RINGO_SPARES")
 	if text == "" {
 		return nil
 	}
 	spares, err := strconv.Atoi(text)
 	if err != nil || spares < 0 || spares >= o.ranks {
-		return cli.Usagef("RINGO_SPARES=%s: want 0 or more, and fewer than the %d processes (-np)", text, o.ranks)
+		return cli.Usagef("RINGO_SPARES=%q: want 0 or more, and fewer than the %d processes (-np)", text, o.ranks)
 	}
 
 	o.spares = spares

@@ -48,7 +48,7 @@ func (n *Flags) Add(f *cli.Flags) {
 }
 
 func (n *Flags) setProfile(file string) error {
-	profile, err := cli.Profile(file)
+	profile, err := calibration.Load(file)
 	if err != nil {
 		return err
 	}

@@ -15,6 +15,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/internal/net/netif"
@@ -126,7 +127,7 @@ const minConnectTimeout = 5 * time.Second
 // findStore returns the first of s.StoreAddrs at which the store admits this host, and the IP address from
 // which the host has connected. It prefers the address from which the launcher has logged in.
 func findStore(s *setup, connectTimeout time.Duration) (storeAddr, ownAddress string, err error) {
-	launch, err := launcher.StoreFromEnv(os.Getenv, 0, 1) // any rank has the same credentials and advertised address
+	launch, err := launcher.StoreFromEnv(env.Get, 0, 1) // any rank has the same credentials and advertised address
 	if err != nil {
 		return "", "", err
 	}
@@ -191,8 +192,14 @@ func storeAdvice(s *setup, sshClient string) string {
 	seen, err := netip.ParseAddr(sshClient)
 	isOwn := slices.Contains(s.LauncherIPs, seen.WithZone(""))
 	isAdvertised := slices.ContainsFunc(s.StoreAddrs, func(addr string) bool { return hostOf(addr) == sshClient })
-	if err != nil || seen.IsLoopback() || isOwn || isAdvertised {
-		return "open its port on the launcher's host, which RINGO_PORTS restricts, " + alternative
+	const openPort = "open its port on the launcher's host, which RINGO_PORTS restricts"
+	switch {
+	case isAdvertised && !isOwn:
+		return openPort + ", " + alternative
+	case err != nil || seen.IsLoopback() || isOwn:
+		// The login shows no NAT, but it may have taken another way than the connections of the ranks.
+		return openPort + "; if a host is behind NAT, set RINGO_ADVERTISE on each host, including the launcher's, " +
+			"to that host's public address, " + alternative
 	}
 
 	// A jump host has the same effect as NAT.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
@@ -41,7 +42,7 @@ func (l *Launcher) AwaitRank(ctx context.Context, timeout time.Duration) error {
 
 // meetWorkers forms a group of all workers, and leaves it again.
 func meetWorkers(ctx context.Context, c *allreduce.Config) (*membership.Generation, error) {
-	launch, _, err := launcher.FromEnv(os.Getenv)
+	launch, _, err := launcher.FromEnv(env.Get)
 	if err != nil {
 		return nil, err
 	}
@@ -99,7 +100,7 @@ func exportRank(gen *membership.Generation) error {
 	}
 
 	setDefault := func(name string, value int) error {
-		return os.Setenv(name, cmp.Or(os.Getenv(name), strconv.Itoa(value)))
+		return os.Setenv(name, cmp.Or(env.Get(name), strconv.Itoa(value)))
 	}
 	return errors.Join(
 		os.Setenv("RINGO_RANK", strconv.Itoa(gen.Self)),

@@ -7,6 +7,7 @@ import (
 	"syscall"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/control/launcher"
 )
 
@@ -20,7 +21,7 @@ type Launcher struct {
 
 // Detect finds the launcher from the environment.
 func Detect() (Launcher, error) {
-	launch, found, err := launcher.FromEnv(os.Getenv)
+	launch, found, err := launcher.FromEnv(env.Get)
 	if err != nil {
 		return Launcher{}, cli.Usagef("%w", err)
 	}

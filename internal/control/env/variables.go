@@ -93,10 +93,14 @@ var Variables = []Variable{
 	{"RINGO_LOG", Process, "info", "minimum log level: debug, info, warn or error"},
 }
 
+// Get returns the value of the named variable without surrounding white space. A file of variables that was saved on
+// Windows leaves a carriage return in each value.
+func Get(name string) string { return strings.TrimSpace(os.Getenv(name)) }
+
 // Duration parses the named variable. It returns 0 if the variable is not set and -1 (no limit) for
 // "none".
 func Duration(name string) (time.Duration, error) {
-	text := os.Getenv(name)
+	text := Get(name)
 	switch text {
 	case "":
 		return 0, nil
@@ -105,20 +109,20 @@ func Duration(name string) (time.Duration, error) {
 	}
 	d, err := time.ParseDuration(text)
 	if err != nil || d <= 0 {
-		return 0, fmt.Errorf("%s=%s: want a duration with a unit, such as 90s or 5m", name, text)
+		return 0, fmt.Errorf("%s=%q: want a duration with a unit, such as 90s or 5m", name, text)
 	}
 	return d, nil
 }
 
 // Logger returns log with the minimum level set by RINGO_LOG, if any.
 func Logger(log *slog.Logger) (*slog.Logger, error) {
-	text := os.Getenv("RINGO_LOG")
+	text := Get("RINGO_LOG")
 	if text == "" {
 		return log, nil
 	}
 	h := levelHandler{Handler: log.Handler()}
 	if err := h.level.UnmarshalText([]byte(text)); err != nil {
-		return log, fmt.Errorf("RINGO_LOG=%s: want debug, info, warn or error", text)
+		return log, fmt.Errorf("RINGO_LOG=%q: want debug, info, warn or error", text)
 	}
 	return slog.New(h), nil
 }
@@ -215,7 +219,7 @@ func (h levelHandler) WithGroup(name string) slog.Handler {
 
 // Ports returns the inclusive range in RINGO_PORTS, or 0, 0 if it is not set.
 func Ports() (first, last int, err error) {
-	text := os.Getenv("RINGO_PORTS")
+	text := Get("RINGO_PORTS")
 	if text == "" {
 		return 0, 0, nil
 	}

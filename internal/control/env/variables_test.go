@@ -8,6 +8,7 @@ import (
 	"os"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -75,7 +76,7 @@ func TestDuration(t *testing.T) {
 	for _, text := range []string{"90", "0s", "-5s", "soon"} {
 		t.Setenv("RINGO_OP_TIMEOUT", text)
 		_, err := Duration("RINGO_OP_TIMEOUT")
-		assert.ErrorContains(t, err, "RINGO_OP_TIMEOUT="+text)
+		assert.ErrorContains(t, err, "RINGO_OP_TIMEOUT="+strconv.Quote(text))
 	}
 }
 
@@ -107,7 +108,7 @@ func TestLogger(t *testing.T) {
 
 	t.Setenv("RINGO_LOG", "loud")
 	_, err := Logger(slog.Default())
-	assert.ErrorContains(t, err, "RINGO_LOG=loud")
+	assert.ErrorContains(t, err, `RINGO_LOG="loud"`)
 }
 
 func TestUnknown(t *testing.T) {
@@ -132,4 +133,11 @@ func TestUnknown(t *testing.T) {
 
 	fromKubernetes := []string{"RINGO_PORT=tcp://10.0.0.1:80", "RINGO_SERVICE_HOST=10.0.0.1", "RINGO_SERVICE_PORT=80"}
 	assert.Empty(t, Unknown(fromKubernetes))
+}
+
+func TestValuesAreTrimmed(t *testing.T) {
+	t.Setenv("RINGO_OP_TIMEOUT", " 30s\r")
+	got, err := Duration("RINGO_OP_TIMEOUT")
+	assert.NoError(t, err)
+	assert.Equal(t, 30*time.Second, got)
 }

@@ -3,37 +3,48 @@
 package hostlist
 
 import (
-	"errors"
 	"fmt"
+	"iter"
 	"regexp"
 	"strconv"
 	"strings"
 )
 
-// maxHosts limits the size of an expanded list.
-const maxHosts = 1 << 20
+// Limits on an expanded list. Expand checks them before it allocates any name.
+const (
+	maxHosts = 1 << 20
+	maxBytes = 32 << 20 // of all names together
+)
 
 var (
-	// bracketGroup splits an entry at its leftmost brackets into a prefix, the ranges and a suffix.
-	bracketGroup = regexp.MustCompile(`^([^\[\]]*)\[([0-9,-]+)\](.*)$`)
+	// bracketGroup matches the text up to the end of the leftmost brackets, as a prefix and the ranges.
+	bracketGroup = regexp.MustCompile(`^([^\[\]]*)\[([0-9,-]+)\]`)
 	hostName     = regexp.MustCompile(`^[\w.-]+$`)
-
-	errStop = errors.New("stop walking")
 )
 
 // Expand returns all names in list, in order. The names need not be valid host names, since Slurm
-// uses the same syntax for switches. Lists of more than 2^20 names are rejected.
+// uses the same syntax for switches. It rejects a list of more than 2^20 names or 32 MiB of names.
 func Expand(list string) ([]string, error) {
-	var names []string
-	err := walk(list, func(name string) error {
-		if len(names) == maxHosts {
-			return fmt.Errorf("more than %d names", maxHosts)
+	var parsed []entry
+	count, size := 0.0, 0.0 // a product of ranges can exceed any integer
+	for text := range split(list) {
+		e, err := parseEntry(text)
+		if err != nil {
+			return nil, listError(list, err)
 		}
-		names = append(names, name)
-		return nil
-	})
-	if err != nil {
-		return nil, fmt.Errorf("hostlist %q: %w", list, err)
+
+		n, longest := e.measure()
+		count += n
+		size += n * float64(longest)
+		if count > maxHosts || size > maxBytes {
+			return nil, listError(list, fmt.Errorf("more than %d names, or more than %d MiB of names", maxHosts, maxBytes>>20))
+		}
+		parsed = append(parsed, e)
+	}
+
+	names := make([]string, 0, int(count))
+	for _, e := range parsed {
+		names = e.appendNames(names, nil)
 	}
 	return names, nil
 }
@@ -41,68 +52,125 @@ func Expand(list string) ([]string, error) {
 // First returns the first name in list, which must be a valid host name. It does not parse the
 // remaining entries.
 func First(list string) (string, error) {
-	var first string
-	err := walk(list, func(name string) error {
-		if !hostName.MatchString(name) {
-			return fmt.Errorf("invalid host name %q", name)
-		}
-		first = name
-		return errStop
-	})
-	if !errors.Is(err, errStop) {
-		return "", fmt.Errorf("hostlist %q: %w", list, err)
+	var e entry
+	var err error
+	for text := range split(list) {
+		e, err = parseEntry(text)
+		break
 	}
-	return first, nil
+	if err != nil {
+		return "", listError(list, err)
+	}
+
+	var name []byte
+	for _, g := range e.groups {
+		name = g.appendNumber(name, g.ranges[0], g.ranges[0].first)
+	}
+	name = append(name, e.suffix...)
+
+	if !hostName.Match(name) {
+		return "", listError(list, fmt.Errorf("invalid host name %.200q", name))
+	}
+	return string(name), nil
 }
 
-// walk calls visit for each name in list and stops at the first error. An empty list is an error.
-func walk(list string, visit func(string) error) error {
-	// Entries end at the commas outside brackets. The added comma ends the last one.
-	depth := 0
-	start := 0 // of the current entry
-	for i, c := range list + "," {
-		switch {
-		case c == '[':
-			depth++
-		case c == ']':
-			depth--
-		case c == ',' && depth == 0:
-			if err := walkEntry(list[start:i], visit); err != nil {
-				return err
+func listError(list string, cause error) error { return fmt.Errorf("hostlist %.200q: %w", list, cause) }
+
+// split returns the entries of list, which end at the commas outside brackets. There is at least one.
+func split(list string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		inBrackets := false
+		start := 0
+		for i, c := range list {
+			switch {
+			case c == '[' || c == ']':
+				inBrackets = c == '['
+			case c == ',' && !inBrackets:
+				if !yield(list[start:i]) {
+					return
+				}
+				start = i + 1
 			}
-			start = i + 1
 		}
+		yield(list[start:])
 	}
-	if depth != 0 {
-		return errors.New("unbalanced brackets")
-	}
-	return nil
 }
 
-// walkEntry expands the leftmost bracket group of entry and recurses for the others.
-func walkEntry(entry string, visit func(string) error) error {
-	m := bracketGroup.FindStringSubmatch(entry)
-	if m == nil {
-		if entry == "" || strings.ContainsAny(entry, "[]") {
-			return fmt.Errorf("invalid entry %q: want a name such as login1 or node[01-16]", entry)
+// An entry stands for one name for each combination of its numbers. "r[1-2]n[3,5]-ib" has two groups and a suffix.
+type entry struct {
+	groups []group
+	suffix string
+}
+
+// A group is a pair of brackets with the text before it.
+type group struct {
+	prefix string
+	ranges []numberRange
+}
+
+func parseEntry(text string) (entry, error) {
+	const maxGroups = 64 // appendNames recurses for each
+
+	e := entry{suffix: text}
+	for len(e.groups) < maxGroups {
+		m := bracketGroup.FindStringSubmatch(e.suffix)
+		if m == nil {
+			break
 		}
-		return visit(entry)
+
+		g := group{prefix: m[1]}
+		for item := range strings.SplitSeq(m[2], ",") {
+			r, err := parseRange(item)
+			if err != nil {
+				return entry{}, err
+			}
+			g.ranges = append(g.ranges, r)
+		}
+		e.groups = append(e.groups, g)
+		e.suffix = e.suffix[len(m[0]):]
 	}
 
-	prefix, ranges, suffix := m[1], m[2], m[3]
-	for text := range strings.SplitSeq(ranges, ",") {
-		r, err := parseRange(text)
-		if err != nil {
-			return err
+	if text == "" || strings.ContainsAny(e.suffix, "[]") {
+		return entry{}, fmt.Errorf("invalid entry %.200q: want a name such as login1 or node[01-16]", text)
+	}
+	return e, nil
+}
+
+// measure returns the number of names of e, and the length of the longest one.
+func (e entry) measure() (count float64, longest int) {
+	count = 1
+	longest = len(e.suffix)
+	for _, g := range e.groups {
+		numbers, digits := 0.0, 0
+		for _, r := range g.ranges {
+			numbers += float64(r.last-r.first) + 1
+			digits = max(digits, r.width, len(strconv.FormatUint(r.last, 10)))
 		}
+		count *= numbers
+		longest += len(g.prefix) + digits
+	}
+	return count, longest
+}
+
+// appendNames appends the names of e to names, with start before each.
+func (e entry) appendNames(names []string, start []byte) []string {
+	if len(e.groups) == 0 {
+		return append(names, string(start)+e.suffix)
+	}
+
+	g := e.groups[0]
+	rest := entry{groups: e.groups[1:], suffix: e.suffix}
+	for _, r := range g.ranges {
 		for n := r.first; n <= r.last; n++ {
-			expanded := fmt.Sprintf("%s%0*d%s", prefix, r.width, n, suffix)
-			if err := walkEntry(expanded, visit); err != nil {
-				return err
-			}
+			names = rest.appendNames(names, g.appendNumber(start, r, n))
 		}
 	}
-	return nil
+	return names
+}
+
+// appendNumber appends the prefix and the number n of the range r to name.
+func (g group) appendNumber(name []byte, r numberRange, n uint64) []byte {
+	return fmt.Appendf(name, "%s%0*d", g.prefix, r.width, n)
 }
 
 // A numberRange is an inclusive range of numbers that are padded with zeros to width digits.
@@ -122,7 +190,7 @@ func parseRange(text string) (numberRange, error) {
 	first, firstErr := strconv.ParseUint(lo, 10, 63)
 	last, lastErr := strconv.ParseUint(hi, 10, 63)
 	if firstErr != nil || lastErr != nil || first > last || last-first >= maxHosts {
-		return numberRange{}, fmt.Errorf("invalid range %q: want a range such as 01-16 with at most %d values", text, maxHosts)
+		return numberRange{}, fmt.Errorf("invalid range %.200q: want a range such as 01-16 with at most %d values", text, maxHosts)
 	}
 	return numberRange{first: first, last: last, width: len(lo)}, nil
 }

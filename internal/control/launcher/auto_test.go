@@ -25,7 +25,7 @@ func TestAutoRankErrors(t *testing.T) {
 		worker + "RINGO_RANK=Auto":    "want a number from 0 to 1048576, or auto",
 		worker + "RINGO_RANK=-2":      "want a number from 0 to 1048576, or auto",
 		worker + "RINGO_WORLD_SIZE=0": "want a world size of at least 1",
-		"RANK=auto WORLD_SIZE=2":      "RANK=auto: want a number",
+		"RANK=auto WORLD_SIZE=2":      `RANK="auto": want a number`,
 
 		// These lack a rank.
 		"RINGO_WORLD_SIZE=8":          "RINGO_RANK=auto",

@@ -48,9 +48,9 @@ func parseIntVar(name, text string) (intVar, error) {
 	case err == nil && value >= 0 && value <= maxRanks:
 		return intVar{name: name, value: value}, nil
 	case name != rankVariable:
-		return intVar{}, fmt.Errorf("%s=%s: want a number from 0 to %d", name, text, maxRanks)
+		return intVar{}, fmt.Errorf("%s=%q: want a number from 0 to %d", name, text, maxRanks)
 	case text != auto:
-		return intVar{}, fmt.Errorf("%s=%s: want a number from 0 to %d, or auto", name, text, maxRanks)
+		return intVar{}, fmt.Errorf("%s=%q: want a number from 0 to %d, or auto", name, text, maxRanks)
 	}
 	return intVar{name: name, value: AutoRank}, nil
 }

@@ -10,6 +10,7 @@ import (
 	"os"
 	"strconv"
 
+	"github.com/ringo-ccl/ringo/internal/input"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -91,7 +92,7 @@ func (l Launch) OwnsStore() bool {
 }
 
 // FromEnv detects the launcher that started this process and returns its settings. getenv is
-// usually os.Getenv. If there is no launcher, FromEnv returns false and a nil error. It returns an
+// usually env.Get. If there is no launcher, FromEnv returns false and a nil error. It returns an
 // error for invalid, incomplete or conflicting variables.
 //
 //	launcher    rank                  world size            store address
@@ -351,7 +352,7 @@ func (e environment) explicitStore() (string, error) {
 		return "", nil
 	}
 	if _, err := ParseAddress(address); err != nil {
-		return "", fmt.Errorf("RINGO_STORE=%s: %w", Redact(address), err)
+		return "", fmt.Errorf("RINGO_STORE=%q: %w", Redact(address), err)
 	}
 	return address, nil
 }
@@ -364,7 +365,7 @@ func (e environment) boolean(name string, fallback bool) (bool, error) {
 	}
 	value, err := strconv.ParseBool(text)
 	if err != nil {
-		return false, fmt.Errorf("%s=%s: want true or false", name, text)
+		return false, fmt.Errorf("%s=%q: want true or false", name, text)
 	}
 	return value, nil
 }
@@ -389,11 +390,11 @@ func (e environment) token() ([]byte, error) {
 	case token != "":
 		return trimToken([]byte(token), "RINGO_TOKEN")
 	case file != "":
-		text, err := os.ReadFile(file)
+		text, err := input.Secret.ReadFile(file)
 		if err != nil {
 			return nil, fmt.Errorf("RINGO_TOKEN_FILE: %w", err)
 		}
-		return trimToken(text, "RINGO_TOKEN_FILE="+file)
+		return trimToken(input.TrimMark(text), "RINGO_TOKEN_FILE="+file)
 	}
 	return nil, nil
 }

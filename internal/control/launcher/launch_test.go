@@ -161,9 +161,9 @@ func TestFromEnvErrors(t *testing.T) {
 		name, env string
 		words     []string // that the error must contain
 	}{
-		{"not a number", torchrun + "RANK=five", []string{"RANK=five"}},
-		{"negative", torchrun + "RANK=-1", []string{"RANK=-1"}},
-		{"huge", torchrun + "WORLD_SIZE=99999999999", []string{"WORLD_SIZE=99999999999"}},
+		{"not a number", torchrun + "RANK=five", []string{`RANK="five"`}},
+		{"negative", torchrun + "RANK=-1", []string{`RANK="-1"`}},
+		{"huge", torchrun + "WORLD_SIZE=99999999999", []string{`WORLD_SIZE="99999999999"`}},
 		{"rank too high", torchrun + "RANK=8", []string{"RANK=8", "WORLD_SIZE=8"}},
 		{"no ranks", torchrun + "WORLD_SIZE=0", []string{"RANK=5", "WORLD_SIZE=0"}},
 		{"local rank too high", torchrun + "LOCAL_RANK=4", []string{"LOCAL_RANK=4", "LOCAL_WORLD_SIZE=4"}},
@@ -187,9 +187,9 @@ func TestFromEnvErrors(t *testing.T) {
 		{"explicit rank too high", "RINGO_RANK=4 RINGO_WORLD_SIZE=4", []string{"RINGO_RANK=4", "RINGO_WORLD_SIZE=4"}},
 		{"explicit without a store", "RINGO_RANK=1 RINGO_WORLD_SIZE=4", []string{"RINGO_RANK=1", "RINGO_STORE"}},
 		{"override but has no store", torchrun + "RINGO_RANK=1 RINGO_WORLD_SIZE=8", []string{"RINGO_RANK=1", "RINGO_STORE"}},
-		{"store without scheme", torchrun + "RINGO_STORE=10.0.0.1:1", []string{"RINGO_STORE=10.0.0.1:1", "tcp://HOST:PORT"}},
-		{"bad store", torchrun + "RINGO_STORE=h:1", []string{"RINGO_STORE=h:1", "tcp://HOST:PORT"}},
-		{"bad serve", torchrun + "RINGO_STORE=tcp://h:1 RINGO_SERVE=maybe", []string{"RINGO_SERVE=maybe"}},
+		{"store without scheme", torchrun + "RINGO_STORE=10.0.0.1:1", []string{`RINGO_STORE="10.0.0.1:1"`, "tcp://HOST:PORT"}},
+		{"bad store", torchrun + "RINGO_STORE=h:1", []string{`RINGO_STORE="h:1"`, "tcp://HOST:PORT"}},
+		{"bad serve", torchrun + "RINGO_STORE=tcp://h:1 RINGO_SERVE=maybe", []string{`RINGO_SERVE="maybe"`}},
 		{"two tokens", torchrun + "RINGO_TOKEN=a RINGO_TOKEN_FILE=b", []string{"RINGO_TOKEN", "RINGO_TOKEN_FILE"}},
 		{"no job ID", mpich + "IN_A_CONTAINER=1", []string{"RINGO_JOB", "RINGO_STORE"}},
 		{"explicit local rank without size", openmpi + "RINGO_LOCAL_RANK=1",
@@ -198,7 +198,7 @@ func TestFromEnvErrors(t *testing.T) {
 		{"bad job id", step + "SLURM_JOB_ID=x", []string{"SLURM_JOB_ID=x"}},
 		{"pod without size", "JOB_COMPLETION_INDEX=1", []string{"JOB_COMPLETION_INDEX=1", "RINGO_WORLD_SIZE"}},
 		{"pod without service", pod + "RINGO_SERVICE=", []string{"RINGO_SERVICE", "RINGO_STORE"}},
-		{"pod with bad service", pod + "RINGO_SERVICE=ring:0", []string{"RINGO_SERVICE=ring:0"}},
+		{"pod with bad service", pod + "RINGO_SERVICE=ring:0", []string{`RINGO_SERVICE="ring:0"`}},
 		{"pod with another name", pod + "JOB_COMPLETION_INDEX=1", []string{"train-2", "JOB_NAME"}},
 	} {
 		t.Run(test.name, func(t *testing.T) {

@@ -160,7 +160,7 @@ func kubernetesService(e environment) (name string, port int, err error) {
 	}
 	n, err := strconv.ParseUint(portText, 10, 16)
 	if err != nil || n == 0 {
-		return "", 0, fmt.Errorf("RINGO_SERVICE=%s: want a name, or name:port", service)
+		return "", 0, fmt.Errorf("RINGO_SERVICE=%q: want a name, or name:port", service)
 	}
 	return name, int(n), nil
 }

@@ -1,6 +1,7 @@
 package auth
 
 import (
+	"cmp"
 	"crypto/ed25519"
 	"crypto/hkdf"
 	"crypto/rand"
@@ -10,9 +11,10 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"sync/atomic"
+
+	"github.com/ringo-ccl/ringo/internal/input"
 )
 
 // TLSFiles names the PEM files of an operator's certificates. It is an unnamed type so that the
@@ -24,20 +26,30 @@ func loadFiles(f TLSFiles) (own tls.Certificate, authorities *x509.CertPool, err
 	if f.Cert == "" || f.Key == "" || f.CA == "" {
 		return own, nil, errors.New("incomplete TLS settings; set all of RINGO_TLS_CERT, RINGO_TLS_KEY and RINGO_TLS_CA")
 	}
-	own, err = tls.LoadX509KeyPair(f.Cert, f.Key)
+	own, err = loadKeyPair(f)
 	if err != nil {
 		return own, nil, fmt.Errorf("load RINGO_TLS_CERT and RINGO_TLS_KEY: %w", err)
 	}
 
-	text, err := os.ReadFile(f.CA)
+	text, err := input.Secret.ReadFile(f.CA)
 	if err != nil {
 		return own, nil, fmt.Errorf("load RINGO_TLS_CA: %w", err)
 	}
 	authorities = x509.NewCertPool()
-	if found := authorities.AppendCertsFromPEM(text); !found {
+	if found := authorities.AppendCertsFromPEM(input.TrimMark(text)); !found {
 		return own, nil, fmt.Errorf("load RINGO_TLS_CA: %s has no PEM certificate", f.CA)
 	}
 	return own, authorities, nil
+}
+
+// loadKeyPair is [tls.LoadX509KeyPair] with a limit on the size of the files.
+func loadKeyPair(f TLSFiles) (tls.Certificate, error) {
+	certificate, certErr := input.Secret.ReadFile(f.Cert)
+	key, keyErr := input.Secret.ReadFile(f.Key)
+	if err := cmp.Or(certErr, keyErr); err != nil {
+		return tls.Certificate{}, err
+	}
+	return tls.X509KeyPair(input.TrimMark(certificate), input.TrimMark(key))
 }
 
 // checkFiles verifies the certificate of this process as its peers will.

@@ -5,10 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"os"
 	"strconv"
 	"strings"
 
+	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -56,46 +56,46 @@ func (s Settings) Complete() (Settings, error) {
 }
 
 // completePortSettings applies the variables that start with RINGO_IB_.
-func (s *Settings) completePortSettings(env *envReader) {
-	devices := os.Getenv("RINGO_IB_HCA")
+func (s *Settings) completePortSettings(variables *envReader) {
+	devices := env.Get("RINGO_IB_HCA")
 	if len(s.Devices) == 0 && devices != "" {
 		s.Devices = strings.Split(devices, ",")
 	}
 
 	const automatic = -1
-	gidIndex := env.integer(intVariable{name: "RINGO_IB_GID_INDEX", min: automatic, max: maxGIDIndex, fallback: automatic})
+	gidIndex := variables.integer(intVariable{name: "RINGO_IB_GID_INDEX", min: automatic, max: maxGIDIndex, fallback: automatic})
 	if s.GIDIndex == nil && gidIndex != automatic {
 		s.GIDIndex = &gidIndex
 	}
 
-	trafficClass := env.integer(intVariable{name: "RINGO_IB_TC", max: math.MaxUint8})
-	serviceLevel := env.integer(intVariable{name: "RINGO_IB_SL", max: maxServiceLevel})
+	trafficClass := variables.integer(intVariable{name: "RINGO_IB_TC", max: math.MaxUint8})
+	serviceLevel := variables.integer(intVariable{name: "RINGO_IB_SL", max: maxServiceLevel})
 	s.TrafficClass = cmp.Or(s.TrafficClass, uint8(trafficClass))
 	s.ServiceLevel = cmp.Or(s.ServiceLevel, uint8(serviceLevel))
 
-	pkeyIndex := env.integer(intVariable{name: "RINGO_IB_PKEY", max: math.MaxUint16, fallback: automatic})
+	pkeyIndex := variables.integer(intVariable{name: "RINGO_IB_PKEY", max: math.MaxUint16, fallback: automatic})
 	if s.PKeyIndex == nil && pkeyIndex != automatic {
 		s.PKeyIndex = new(uint16(pkeyIndex))
 	}
 
 	if !s.StrictOrdering {
 		// Both 1 and 2 turn it on if it is supported, so that values for NCCL work.
-		relaxed := env.integer(intVariable{name: "RINGO_IB_PCI_RELAXED_ORDERING", max: 2, fallback: 1})
+		relaxed := variables.integer(intVariable{name: "RINGO_IB_PCI_RELAXED_ORDERING", max: 2, fallback: 1})
 		s.StrictOrdering = relaxed == 0
 	}
 }
 
 // completeTopologySettings applies the variables that describe the host and the network.
-func (s *Settings) completeTopologySettings(env *envReader) {
+func (s *Settings) completeTopologySettings(variables *envReader) {
 	policyByValue := []CrossNIC{0: CrossNICNever, 1: CrossNICAlways, 2: CrossNICSubnet}
-	value := env.integer(intVariable{name: "RINGO_CROSS_NIC", max: 2, fallback: 2})
+	value := variables.integer(intVariable{name: "RINGO_CROSS_NIC", max: 2, fallback: 2})
 	s.CrossNIC = cmp.Or(s.CrossNIC, policyByValue[value])
 
 	if s.GPUDirectLevel == DistanceUnknown {
-		s.GPUDirectLevel = env.distance("RINGO_NET_GDR_LEVEL")
+		s.GPUDirectLevel = variables.distance("RINGO_NET_GDR_LEVEL")
 	}
 
-	s.TopologyFile = cmp.Or(s.TopologyFile, os.Getenv("RINGO_TOPO_FILE"))
+	s.TopologyFile = cmp.Or(s.TopologyFile, env.Get("RINGO_TOPO_FILE"))
 }
 
 func (s Settings) validate() error {
@@ -124,14 +124,14 @@ type envReader struct {
 
 // integer returns the value of v.
 func (e *envReader) integer(v intVariable) int {
-	text := os.Getenv(v.name)
+	text := env.Get(v.name)
 	if text == "" {
 		return v.fallback
 	}
 
 	n, err := strconv.ParseInt(text, 0, 32)
 	if err != nil || int(n) < v.min || int(n) > v.max {
-		e.errs = append(e.errs, fmt.Errorf("%s=%s: want an integer from %d to %d", v.name, text, v.min, v.max))
+		e.errs = append(e.errs, fmt.Errorf("%s=%q: want an integer from %d to %d", v.name, text, v.min, v.max))
 		return v.fallback
 	}
 	return int(n)
@@ -139,14 +139,14 @@ func (e *envReader) integer(v intVariable) int {
 
 // distance returns the value of a variable, or DistanceUnknown if it is unset or invalid.
 func (e *envReader) distance(name string) Distance {
-	text := os.Getenv(name)
+	text := env.Get(name)
 	if text == "" {
 		return DistanceUnknown
 	}
 
 	var d Distance
 	if err := d.UnmarshalText([]byte(text)); err != nil {
-		e.errs = append(e.errs, fmt.Errorf("%s=%s: %w", name, text, err))
+		e.errs = append(e.errs, fmt.Errorf("%s=%q: %w", name, text, err))
 		return DistanceUnknown
 	}
 	return d

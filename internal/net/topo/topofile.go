@@ -6,10 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"slices"
 	"strings"
 
+	"github.com/ringo-ccl/ringo/internal/control/env"
+	"github.com/ringo-ccl/ringo/internal/input"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -27,7 +28,7 @@ func (t *Topology) applyConfiguredFile(name string) error {
 		return nil
 	}
 
-	ofNCCL := os.Getenv("NCCL_TOPO_FILE")
+	ofNCCL := env.Get("NCCL_TOPO_FILE")
 	err := t.applyFile(cmp.Or(ofNCCL, defaultTopologyFile))
 	unavailable := errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission)
 	if ofNCCL != "" || !unavailable { // most hosts lack the default file
@@ -69,7 +70,7 @@ func (d *PCIDevice) relocate(listed map[string]PCIDevice) {
 }
 
 func readTopologyFile(file string) (map[string]PCIDevice, error) {
-	data, err := os.ReadFile(file)
+	data, err := input.Description.ReadFile(file)
 	if err != nil {
 		return nil, err
 	}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/ringo-ccl/ringo/internal/input"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/internal/report/fileversion"
 	"github.com/ringo-ccl/ringo/placement"
@@ -38,8 +39,18 @@ func (p *Profile) Validate() error {
 	return p.Costs.Validate()
 }
 
+// Load reads the named file, which "arbench tune" has written.
+func Load(path string) (*Profile, error) {
+	data, err := input.Description.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+	return Parse(data)
+}
+
 // Parse decodes and validates the JSON form of a Profile.
 func Parse(b []byte) (*Profile, error) {
+	b = input.TrimMark(b)
 	if err := fileversion.CheckJSON("profile", b, tuner.ProfileVersion); err != nil {
 		return nil, err
 	}

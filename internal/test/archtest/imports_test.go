@@ -18,7 +18,7 @@ const root = "github.com/ringo-ccl/ringo"
 // "transport/tcp" in the fifth.
 var layers = []layer{
 	{"foundations", []string{
-		"mem", "internal/sys/...", "internal/report/...",
+		"mem", "internal/sys/...", "internal/report/...", "internal/input/...",
 		"internal/control/env", "internal/control/hostlist", "internal/control/notify", "internal/control/leasedir",
 		"internal/control/ranklist",
 	}},

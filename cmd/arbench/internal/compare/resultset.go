@@ -1,6 +1,7 @@
 package compare
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -9,6 +10,8 @@ import (
 	"path/filepath"
 
 	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/internal/input"
+	"github.com/ringo-ccl/ringo/internal/input/text"
 	"github.com/ringo-ccl/ringo/internal/report/fileversion"
 )
 
@@ -47,18 +50,26 @@ func reportFiles(path string) ([]string, error) {
 	if !info.IsDir() {
 		return []string{path}, nil
 	}
-	return filepath.Glob(filepath.Join(path, "*.json"))
+
+	// The path may contain characters that a pattern would interpret.
+	entries, err := os.ReadDir(path)
+	var files []string
+	for _, e := range entries {
+		if filepath.Ext(e.Name()) == ".json" {
+			files = append(files, filepath.Join(path, e.Name()))
+		}
+	}
+	return files, err
 }
 
 // read appends the reports in file to s.
 func (s *ResultSet) read(file string) error {
-	f, err := os.Open(file)
+	content, err := text.ReadFile(file, input.Data)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
 
-	decoder := json.NewDecoder(f)
+	decoder := json.NewDecoder(bytes.NewReader(content))
 	for {
 		r := new(bench.Report)
 		err := decoder.Decode(r)

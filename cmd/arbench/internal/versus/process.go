@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
+	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 )
@@ -48,7 +49,7 @@ func launch(ctx context.Context, c Command) (*process, error) {
 	if len(c.hosts) > 0 {
 		host, listenAddress = c.hosts[0], ":0"
 	}
-	if os.Getenv("RINGO_NETWORK") != "" { // accept connections only at the address that the ranks dial
+	if env.Get("RINGO_NETWORK") != "" { // accept connections only at the address that the ranks dial
 		listenAddress = net.JoinHostPort(host, "0")
 	}
 	listener, err := net.Listen("tcp", listenAddress)
@@ -140,7 +141,7 @@ func serveStore(ctx, running context.Context, host, listenAddress string) ([]str
 	jobToken := rand.Text() // not the control token, which the control connections send in the clear
 	store, err := rdzv.Serve(ctx, listenAddress, rdzv.ServerConfig{
 		Token: []byte(jobToken),
-		TLS:   launcher.TLSFiles(os.Getenv),
+		TLS:   launcher.TLSFiles(env.Get),
 		Job:   "vs",
 		Name:  "arbench",
 	})

@@ -5,12 +5,12 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
+	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/report/csvtext"
 	"github.com/ringo-ccl/ringo/internal/report/fileversion"
 )
@@ -34,7 +34,7 @@ func describeType(o workload.Options) string {
 
 // describeEncryption says which libraries encrypt their traffic between hosts.
 func describeEncryption() string {
-	if plaintext, _ := strconv.ParseBool(os.Getenv(plaintextVariable)); plaintext {
+	if plaintext, _ := strconv.ParseBool(env.Get(plaintextVariable)); plaintext {
 		return "none"
 	}
 	return "only Ringo encrypts TCP between hosts; " + plaintextVariable + "=true measures without that"

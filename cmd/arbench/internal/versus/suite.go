@@ -16,6 +16,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
+	"github.com/ringo-ccl/ringo/internal/control/env"
 )
 
 // Peers returns the names of the supported libraries. "mpich" includes derivatives such as MVAPICH,
@@ -243,13 +244,13 @@ func (s *Suite) ringoCommand(program, memory, forcedSetting string, j Job) Comma
 	}
 
 	// The report truncates a failed command's output, so log messages must not precede the error.
-	c.env = append(c.env, "RINGO_LOG="+cmp.Or(os.Getenv("RINGO_LOG"), "error"))
+	c.env = append(c.env, "RINGO_LOG="+cmp.Or(env.Get("RINGO_LOG"), "error"))
 
 	if len(s.Hosts) > 0 {
 		// place forwards only the variables that it sees, so name those of the store here; launch sets
 		// their values later. The other empty ones override the user's credentials.
 		c.env = append(c.env, "RINGO_STORE=", "RINGO_JOB=", "RINGO_TOKEN=", "RINGO_TOKEN_FILE=",
-			"RINGO_TLS_CERT=", "RINGO_TLS_KEY=", "RINGO_TLS_CA=", plaintextVariable+"="+os.Getenv(plaintextVariable))
+			"RINGO_TLS_CERT=", "RINGO_TLS_KEY=", "RINGO_TLS_CA=", plaintextVariable+"="+env.Get(plaintextVariable))
 		s.place(&c, s.installed["openmpi"][0].launcher, program, "vs")
 	}
 	return c

@@ -18,6 +18,7 @@ const (
 	eventOrder       cause.Code = "event-order"
 	ncclFailed       cause.Code = "nccl-failed"
 	ncclDiffers      cause.Code = "nccl-differs"
+	ncclOmitted      cause.Code = "nccl-omitted"
 
 	versionMismatch cause.Code = "version-mismatch"
 	softwareDiffers cause.Code = "software-differs"
@@ -39,6 +40,7 @@ const (
 	pcieWidth cause.Code = "pcie-width"
 	pcieSpeed cause.Code = "pcie-speed"
 	pcieSlot  cause.Code = "pcie-slot"
+	pcieIdle  cause.Code = "pcie-idle"
 	acs       cause.Code = "acs"
 	iommu     cause.Code = "iommu"
 
@@ -104,6 +106,7 @@ var isProblem = map[cause.Code]bool{
 	ncclVariable:            false,
 	ncclFailed:              false,
 	ncclDiffers:             false,
+	ncclOmitted:             false,
 	limitFinite:             false,
 	noHugePages:             false,
 	noProfile:               false,
@@ -115,6 +118,7 @@ var isProblem = map[cause.Code]bool{
 	pastPortErrors:          false,
 	congestion:              false,
 	pcieSlot:                false,
+	pcieIdle:                false,
 	gpuHidden:               false,
 	noPeerAccess:            false,
 	nvlinkInactive:          false,

@@ -247,6 +247,10 @@ func (r *Report) checkComparison() {
 	if c.path == hostPath {
 		r.add(ncclDiffers, "NCCL ran on GPU memory, but Ringo on host memory", fix, 0)
 	}
+	if len(c.log.Omitted) > 0 {
+		text := fmt.Sprintf("the comparison of %s leaves out a part of the log: %s", c.log.Operation, strings.Join(c.log.Omitted, "; "))
+		r.add(ncclOmitted, text, "to compare with another part, put it into a file of its own", 0)
+	}
 	if c.log.Failed {
 		r.add(ncclFailed, "nccl-tests has found wrong results", "check the GPUs and the network on which it ran", 0)
 	}

@@ -18,6 +18,8 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/nccltests"
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/pcie"
 	"github.com/ringo-ccl/ringo/cuda"
+	"github.com/ringo-ccl/ringo/internal/input"
+	"github.com/ringo-ccl/ringo/internal/input/text"
 	"github.com/ringo-ccl/ringo/internal/net/topo"
 	"github.com/ringo-ccl/ringo/internal/report/cause"
 	"github.com/ringo-ccl/ringo/internal/report/fileversion"
@@ -136,8 +138,13 @@ type Failure struct {
 // Load reads a report that [Report.WriteJSON] wrote, and derives its findings again.
 func Load(in io.Reader) (*Report, error) {
 	const maxWorldSize = 1 << 20
+	content, err := text.Read(in, input.Data)
+	if err != nil {
+		return nil, err
+	}
+
 	var r Report
-	decodeErr := json.NewDecoder(in).Decode(&r)
+	decodeErr := json.Unmarshal(content, &r)
 
 	var version int
 	_, _ = fmt.Sscanf(r.Format, formatPattern, &version) // any other format is reported below

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"os"
 	"slices"
 	"strconv"
 	"sync"
@@ -12,6 +11,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/cmd/internal/counters"
 	"github.com/ringo-ccl/ringo/cuda"
+	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/internal/control/rdzv"
 	"github.com/ringo-ccl/ringo/rendezvous"
@@ -66,7 +66,7 @@ const (
 // all ranks if there is a problem. Launchers stop a job when a rank fails, so no rank that reaches the
 // store returns before the report is written. If ctx is canceled, Run reports what is known.
 func Run(ctx context.Context, c Config) error {
-	launch, _, launchErr := launcher.FromEnv(os.Getenv)
+	launch, _, launchErr := launcher.FromEnv(env.Get)
 	p := &probe{Config: c, launch: launch, rank: Rank{Rank: launch.Rank, System: inspectSystem()}}
 	if c.Full {
 		p.rank.Names = append(localNames(launch), c.NCCL.program)

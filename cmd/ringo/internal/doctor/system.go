@@ -14,6 +14,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/internal/net/netif"
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -108,7 +109,7 @@ func limit(resource int) int64 {
 
 func interfaces() (list []Interface) {
 	all, _ := net.Interfaces()
-	selected, _ := netif.On(os.Getenv("RINGO_NETWORK")) // Join reports the error
+	selected, _ := netif.On(env.Get("RINGO_NETWORK")) // Join reports the error
 	for _, i := range all {
 		if i.Flags&net.FlagUp == 0 {
 			continue

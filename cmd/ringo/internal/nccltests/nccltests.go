@@ -4,7 +4,7 @@
 package nccltests
 
 import (
-	"bufio"
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -16,6 +16,8 @@ import (
 	"strings"
 
 	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/internal/input"
+	"github.com/ringo-ccl/ringo/internal/input/text"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -28,6 +30,9 @@ type Log struct {
 	Hosts     int             `json:"hosts,omitempty"`  // likewise
 	Failed    bool            `json:"failed,omitempty"` // the test has found wrong results
 	Points    []Point         `json:"points"`           // by increasing size
+
+	// Omitted describes the results in the file that are not in Points, such as those of other tests.
+	Omitted []string `json:"omitted,omitempty"`
 }
 
 // A Point is the result for one message size.
@@ -38,8 +43,6 @@ type Point struct {
 }
 
 var (
-	programName = regexp.MustCompile(
-		`(all_reduce|all_gather|reduce_scatter|alltoallv?|broadcast|reduce|gather|scatter|sendrecv|hypercube)_perf`)
 	// announcement matches the banner of newer releases or a command line, but not the output of a build.
 	announcement = regexp.MustCompile(`Collective test starting: |_perf\w* +(-[bgen] ?\d|--(minbytes|ngpus))`)
 	// rankLabel matches the prefixes of srun --label, mpirun --tag-output and mpiexec -prepend-rank.
@@ -65,48 +68,70 @@ var types = map[string]reduce.Type{
 	"half": reduce.F16, "bfloat16": reduce.BF16, "float": reduce.Float32, "double": reduce.Float64,
 }
 
-// OperationOf returns the operation of the program that text names, such as all_reduce_perf, or "".
-func OperationOf(text string) bench.Operation {
-	match := programName.FindStringSubmatch(text)
-	if match == nil {
-		return ""
-	}
-	return bench.Operation(strings.ReplaceAll(match[1], "_", ""))
-}
-
-// Parse reads the first test in a log. It keeps the sums of float32, or else of the first type. Older releases
-// do not print which test they are, so name, the name of the file, must say that unless it is all_reduce_perf.
+// Parse reads one test in a log, from all of its runs. It keeps the sums of float32, or else of the first type. Older
+// releases do not print which test they are, so name, the name of the file, must say that unless it is all_reduce_perf.
 func Parse(in io.Reader, name string) (*Log, error) {
-	const maxLine = 1 << 20
-	lines := bufio.NewScanner(in)
-	lines.Buffer(nil, maxLine)
-
-	p := parser{hosts: map[string]bool{}}
-	for !p.ended && lines.Scan() {
-		p.readLine(rankLabel.ReplaceAllString(lines.Text(), ""))
-	}
-	if err := lines.Err(); err != nil {
+	content, err := text.Read(in, input.Data)
+	if err != nil {
 		return nil, err
 	}
-	return p.finish(name)
+
+	p := parser{run: newRun("")}
+	for line := range bytes.Lines(content) {
+		p.readLine(rankLabel.ReplaceAllString(strings.TrimRight(string(line), "\r\n"), ""))
+	}
+	last := p.run
+	p.endRun()
+
+	if len(p.runs) == 0 {
+		return nil, cmp.Or(last.check(), errNoResults)
+	}
+	return combine(p.runs, OperationOf(name))
 }
 
+var errNoResults = errors.New("found no results; want the text output of nccl-tests with its headings, for sums of a type such as float")
+
 type parser struct {
+	*run           // the current one
+	runs    []*run // the earlier ones that have rows
+	partial string // the start of a row that a debug message has interrupted
+}
+
+// A run is the output of one start of a program.
+type run struct {
 	log      Log
 	hosts    map[string]bool
 	headings []string
-	partial  string // the start of a row that a debug message has interrupted
 	rows     []row
 	split    bool // the ranks form several communicators
-	ended    bool
+}
+
+func newRun(version string) *run { return &run{log: Log{Version: version}, hosts: map[string]bool{}} }
+
+// check returns an error if the options of the run rule out a comparison.
+func (r *run) check() error {
+	switch {
+	case slices.Contains(r.headings, "cputime"):
+		return errors.New("the log has CPU times instead of the times of the calls; run nccl-tests without -C")
+	case r.split:
+		return errors.New("the ranks of the log form several groups, but Ringo measures one; run nccl-tests without NCCL_TESTS_SPLIT")
+	}
+	return nil
 }
 
 type row struct {
 	Point
 	typ   reduce.Type
 	algBW float64
-	// likeAllReduce is set if the row has an operator, no root, and no block per rank.
-	likeAllReduce bool
+	shape shape
+}
+
+// endRun begins the next run, unless the current one has no rows yet.
+func (p *parser) endRun() {
+	if len(p.rows) > 0 {
+		p.runs = append(p.runs, p.run)
+		p.run = newRun(p.log.Version)
+	}
 }
 
 func (p *parser) readLine(line string) {
@@ -122,13 +147,14 @@ func (p *parser) readLine(line string) {
 	p.partial = ""
 
 	line = strings.TrimSpace(line)
-	if len(p.rows) == 0 && announcement.MatchString(line) {
-		p.log.Operation = cmp.Or(OperationOf(line), p.log.Operation)
+	if announcement.MatchString(line) {
+		p.endRun()
+		p.log.Operation = cmp.Or(OperationOf(programName.FindString(line)), p.log.Operation)
 	}
 	switch {
 	case strings.Contains(line, "Out of bounds values"):
 		p.log.Failed = p.log.Failed || strings.Contains(line, "FAILED")
-		p.ended = len(p.rows) > 0
+		p.endRun()
 	case strings.HasPrefix(line, "#"):
 		p.readComment(line)
 	default:
@@ -151,9 +177,11 @@ func (p *parser) readComment(line string) {
 	isHeading := slices.Contains(words, "algbw") && slices.Contains(words, "busbw")
 	device := deviceLine.FindStringSubmatch(line)
 
+	if isHeading || device != nil { // a run that was killed has no last line
+		p.endRun()
+	}
+
 	switch {
-	case len(p.rows) > 0:
-		p.ended = isHeading || device != nil // of the next test
 	case isHeading:
 		p.headings = words
 	case device != nil:
@@ -208,60 +236,11 @@ func (p *parser) readRow(cells []string) {
 		return
 	}
 
-	isOneBlock := p.number(cells, "count", "N") == float64(size/typ.Size())
-	r.likeAllReduce = op == "sum" && p.number(cells, "root") < 0 && isOneBlock
+	r.shape = shape{
+		sums:       op == "sum",
+		hasRoot:    p.number(cells, "root") >= 0,
+		isOneBlock: p.number(cells, "count", "N") == float64(size/typ.Size()),
+	}
 	p.rows = append(p.rows, r)
 	p.log.Failed = p.log.Failed || p.number(cells, "#wrong") > 0
-}
-
-func (p *parser) finish(name string) (*Log, error) {
-	if slices.Contains(p.headings, "cputime") {
-		return nil, errors.New("the log has CPU times instead of the times of the calls; run nccl-tests without -C")
-	}
-	if p.split {
-		return nil, errors.New("the ranks of the log form several groups, but Ringo measures one; run nccl-tests without NCCL_TESTS_SPLIT")
-	}
-	if len(p.rows) == 0 {
-		return nil, errors.New("found no results; want the text output of nccl-tests with its headings, for sums of a type such as float")
-	}
-
-	typ := p.rows[0].typ
-	if slices.ContainsFunc(p.rows, func(r row) bool { return r.typ == reduce.Float32 }) {
-		typ = reduce.Float32
-	}
-	rows := slices.DeleteFunc(p.rows, func(r row) bool { return r.typ != typ })
-	slices.SortStableFunc(rows, func(a, b row) int { return cmp.Compare(a.Bytes, b.Bytes) })
-	rows = slices.CompactFunc(rows, func(a, b row) bool { return a.Bytes == b.Bytes })
-
-	log := &p.log
-	log.Type = typ.String()
-	log.Hosts = len(p.hosts)
-	for _, r := range rows {
-		log.Points = append(log.Points, r.Point)
-	}
-
-	log.Operation = cmp.Or(log.Operation, OperationOf(name))
-	if log.Operation == "" {
-		if !rows[len(rows)-1].fitsAllReduce(log.Ranks) {
-			return nil, errors.New("the log does not say which test it is; name the file after the program, as in all_gather_perf.log")
-		}
-		log.Operation = bench.AllReduce
-	}
-	return log, CheckOperation(log.Operation)
-}
-
-// CheckOperation returns an error unless package bench does the same work for o as nccl-tests.
-func CheckOperation(o bench.Operation) error {
-	if o != "sendrecv" && !slices.Contains(bench.Collectives(), o) {
-		return fmt.Errorf("cannot compare with %s_perf; use a test such as all_reduce_perf", o)
-	}
-	return nil
-}
-
-// fitsAllReduce reports whether r can be from all_reduce_perf. sendrecv_perf prints the same columns, but its
-// two bandwidths are equal for any number of ranks.
-func (r row) fitsAllReduce(ranks int) bool {
-	const significant = 0.1 // GB/s; the bandwidths have two decimals
-	isSendRecv := ranks > 2 && r.algBW >= significant && r.algBW == r.BusBW
-	return r.likeAllReduce && !isSendRecv
 }

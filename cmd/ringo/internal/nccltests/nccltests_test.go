@@ -1,6 +1,7 @@
 package nccltests
 
 import (
+	"bytes"
 	"encoding/json"
 	"os"
 	"path/filepath"
@@ -11,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/internal/test/resave"
 )
 
 // The logs in testdata have the layouts of five generations of nccl-tests, all with these invented figures.
@@ -62,7 +64,8 @@ func TestOtherTests(t *testing.T) {
 
 	log, err := Parse(strings.NewReader(allGather+allReduce), "all_gather_perf.txt")
 	require.NoError(t, err)
-	assert.Equal(t, &Log{Operation: "allgather", Type: "float16", Ranks: 4, Hosts: 2, Points: points}, log)
+	omitted := []string{"another test of float32 with 4 ranks on 2 hosts"}
+	assert.Equal(t, &Log{Operation: "allgather", Type: "float16", Ranks: 4, Hosts: 2, Points: points, Omitted: omitted}, log)
 
 	withoutOperator := strings.ReplaceAll(readLogs(t)["2019-largest-error.log"], "sum", "   ")
 	log, err = Parse(strings.NewReader(withoutOperator), "alltoall_perf.txt")
@@ -106,4 +109,60 @@ func FuzzParse(f *testing.F) {
 		_, err = json.Marshal(log)
 		assert.NoError(t, err)
 	})
+}
+
+func TestOperationOf(t *testing.T) {
+	for name, want := range map[string]bench.Operation{
+		"allreduce_perf.log":      "allreduce",
+		"nccl-AllReduce-8.out":    "allreduce",
+		"all_gather_2gpus.out":    "allgather",
+		"Reduce Scatter.txt":      "reducescatter",
+		"reduce_perf":             "reduce",
+		"all-to-all_v100.log":     "alltoall",
+		"alltoallv_perf":          "alltoallv",
+		"allreduce_allgather.txt": "",
+		"slurm-123.out":           "",
+	} {
+		assert.Equal(t, want, OperationOf(name), name)
+	}
+}
+
+func TestSeveralRuns(t *testing.T) {
+	clean := readLogs(t)["2022-count-of-errors.log"]
+	only := func(size string) string {
+		var kept strings.Builder
+		for line := range strings.Lines(clean) {
+			if fields := strings.Fields(line); len(fields) == 0 || line[0] == '#' || fields[0] == size {
+				kept.WriteString(line)
+			}
+		}
+		return kept.String()
+	}
+	announced := func(program, text string) string { return "# Collective test starting: " + program + "\n" + text }
+	killed, _, _ := strings.Cut(only("8"), "# Out of bounds")
+
+	for _, test := range []struct {
+		name, text string
+		omitted    []string
+	}{
+		{"sweep.log", only("1024") + only("8") + only("1048576"), nil},
+		{"sweep.log", killed + only("1024") + only("1048576"), nil},
+		{"twice.log", clean + strings.ReplaceAll(clean, "31.46", "99.99"), []string{"all but the first result for each size"}},
+		{"allreduce.log", announced("broadcast_perf", clean) + announced("all_reduce_perf", clean),
+			[]string{"broadcast of float32 with 4 ranks on 2 hosts"}},
+		{"sizes.log", clean + strings.ReplaceAll(clean, "node2", "node1"), []string{"allreduce of float32 with 4 ranks on 1 host"}},
+	} {
+		log, err := Parse(strings.NewReader(test.text), test.name)
+		require.NoError(t, err)
+		assert.Equal(t, &Log{Operation: bench.AllReduce, Type: "float32", Ranks: 4, Hosts: 2, Points: points, Omitted: test.omitted}, log)
+	}
+
+	_, err := Parse(strings.NewReader(clean), "reduced-precision.log")
+	assert.ErrorContains(t, err, "the file's name says reduce")
+}
+
+func TestSavedDifferently(t *testing.T) {
+	for name, clean := range readLogs(t) {
+		resave.Check(t, clean, func(data []byte) (*Log, error) { return Parse(bytes.NewReader(data), name) })
+	}
 }

@@ -1,0 +1,35 @@
+package text
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/input"
+)
+
+func TestDecode(t *testing.T) {
+	for data, want := range map[string]string{
+		"aé":                     "aé",
+		"\uFEFFaé":               "aé",
+		"\xff\xfea\x00\xe9\x00":  "aé",
+		"\xfe\xff\x00a\x00\xe9":  "aé",
+		"not UTF-8, kept: \xe9!": "not UTF-8, kept: \xe9!",
+		"":                       "",
+	} {
+		got, err := Decode([]byte(data))
+		require.NoError(t, err)
+		assert.Equal(t, want, string(got))
+	}
+}
+
+func TestDecodeYAML(t *testing.T) {
+	var v struct{ A int }
+	require.NoError(t, DecodeYAML([]byte("---\na: 1\n---\n"), &v))
+	require.NoError(t, DecodeYAML(nil, &v))
+	assert.Equal(t, 1, v.A)
+
+	assert.ErrorContains(t, DecodeYAML([]byte("b: 1"), &v), "field b")
+	assert.ErrorIs(t, DecodeYAML([]byte("a: 1\n---\n---\na: 2"), &v), input.ErrFurtherDocument)
+}

@@ -1,0 +1,103 @@
+package inventory
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// These are the states and flags in which a node starts no job; see NODE STATE CODES in sinfo(1). A node that is
+// powered down is not among them, because Slurm starts it for a job.
+var (
+	closedStates = []string{
+		"BLOCKED", "DOWN", "DRAIN", "DRAINED", "DRAINING", "ERROR", "FAIL", "FAILING", "FUTURE", "INVAL", "INVALID", "INVALID_REG",
+		"NO_RESPOND", "NOT_RESPONDING", "NPC", "PERFCTRS", "POWERING_DOWN", "REBOOT", "REBOOT_ISSUED", "REBOOT_REQUESTED",
+	}
+	reservedStates = []string{"MAINT", "MAINTENANCE", "RESERVED"} // only the jobs of the reservation start
+)
+
+// Older releases abbreviate flags as one character after the state, as in "IDLE*".
+const (
+	closedSuffixes   = "*%@^"
+	reservedSuffixes = "$"
+	otherSuffixes    = "~#!-"
+)
+
+// acceptsJobs reports whether a node in a Slurm state such as "IDLE+DRAIN" can start a job.
+func acceptsJobs(state string, inReservation bool) bool {
+	for word := range strings.SplitSeq(strings.ToUpper(state), "+") {
+		name := strings.TrimRight(word, closedSuffixes+reservedSuffixes+otherSuffixes)
+		isClosed := slices.Contains(closedStates, name) || strings.ContainsAny(word, closedSuffixes)
+		isReserved := slices.Contains(reservedStates, name) || strings.ContainsAny(word, reservedSuffixes)
+		if isClosed || (isReserved && !inReservation) {
+			return false
+		}
+	}
+	return true
+}
+
+// applyStates makes the nodes unavailable whose states accept no jobs.
+func (s *slurmConfig) applyStates(c *Cluster, inReservation bool) {
+	for _, n := range c.Nodes {
+		for _, state := range s.states[n.Name] {
+			if !acceptsJobs(state, inReservation) {
+				n.Unavailable = "state " + state
+			}
+		}
+	}
+}
+
+// usedResources returns what the jobs on a node have allocated, according to a NodeName statement from scontrol.
+// knowsGPUs is false if the node has jobs, and the statement cannot tell whether they use GPUs.
+func usedResources(r record) (used Resources, knowsGPUs bool, err error) {
+	if used, err = parseTRES(r["alloctres"]); err != nil {
+		return nil, false, err
+	}
+
+	// AllocTRES has GPUs only if the site lists them in AccountingStorageTRES, and CfgTRES then has them too.
+	gres, hasGRES := r["gresused"]
+	gpus, _ := ParseGRES(gres)
+	for name, count := range gpus {
+		if count > used[name] {
+			used[name] = count
+		}
+	}
+
+	tracksGPUs := used[GPU] > 0 || strings.Contains(r["cfgtres"], "gres/gpu")
+	return used, hasGRES || tracksGPUs || used[CPU] == 0, nil
+}
+
+// parseTRES returns the CPUs, memory and GPUs in a list of trackable resources, such as
+// "cpu=8,mem=64G,gres/gpu=2,gres/gpu:a100=2".
+func parseTRES(list string) (Resources, error) {
+	r := Resources{}
+	typedGPUs := 0.0
+	for _, item := range splitList(list) {
+		name, text, _ := strings.Cut(strings.TrimPrefix(item, "gres/"), "=")
+		isTypedGPU := isGPUType(name)
+		isModeled := name == CPU || name == "mem" || name == GPU || isTypedGPU
+		if !isModeled {
+			continue
+		}
+		if name == "mem" {
+			name = Memory
+		}
+
+		if strings.ContainsAny(text, "KMGTP") { // Slurm's prefixes are binary
+			text += "i"
+		}
+		amount, ok := parseQuantity(text)
+		if !ok {
+			return nil, fmt.Errorf("AllocTRES has the invalid item %s; want one such as cpu=8 or mem=64G", item)
+		}
+		r[strings.ToLower(name)] = amount
+		if isTypedGPU {
+			typedGPUs += amount
+		}
+	}
+
+	if typedGPUs > r[GPU] { // Slurm may be configured to track the types, but not their total
+		r[GPU] = typedGPUs
+	}
+	return r, nil
+}
