@@ -18,10 +18,11 @@ func TestStoreAdvice(t *testing.T) {
 	}
 	assert.Contains(t, storeAdvice(served, "198.51.100.1"), "RINGO_ADVERTISE")
 
-	// The launcher has logged in from the store's address, another network, the advertised address, a tunnel, or not with ssh.
-	for _, sshClient := range []string{"10.1.0.2", "10.2.0.2", "203.0.113.7", "127.0.0.1", ""} {
-		assert.NotContains(t, storeAdvice(served, sshClient), "RINGO_ADVERTISE", sshClient)
+	// The launcher has logged in from the store's address, another network, a tunnel, or not with ssh.
+	for _, sshClient := range []string{"10.1.0.2", "10.2.0.2", "127.0.0.1", ""} {
+		assert.Regexp(t, "open its port.*if a host is behind NAT, set RINGO_ADVERTISE", storeAdvice(served, sshClient), sshClient)
 	}
+	assert.NotContains(t, storeAdvice(served, "203.0.113.7"), "RINGO_ADVERTISE", "it is already set")
 
 	external := &setup{StoreAddrs: []string{"store:29000"}}
 	assert.NotContains(t, storeAdvice(external, "198.51.100.1"), "RINGO_ADVERTISE")

@@ -22,6 +22,7 @@ func probePort(p *Port) error {
 	if queryErr == nil {
 		p.MTU = attr.MTUBytes()
 		p.MaxMessage = attr.MaxMessage
+		queryErr = p.checkMessageSize()
 	}
 
 	closeErr := device.Close()

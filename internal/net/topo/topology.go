@@ -1,6 +1,7 @@
 package topo
 
 import (
+	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -76,6 +77,14 @@ func (p Port) String() string { return fmt.Sprintf("%s:%d", p.Device, p.Number) 
 
 // Usable reports whether p can be used.
 func (p Port) Usable() bool { return p.Unusable == "" }
+
+// checkMessageSize returns an error if the driver allows no messages, as older drivers of Azure's MANA NICs do.
+func (p Port) checkMessageSize() error {
+	if p.MaxMessage == 0 {
+		return errors.New("its driver reports a largest message of 0 bytes; update the driver, or use TCP on this NIC")
+	}
+	return nil
+}
 
 // down reports whether p is unusable because it has no link.
 func (p Port) down() bool { return !p.Usable() && p.State != stateActive }

@@ -88,11 +88,15 @@ func TestPCIe(t *testing.T) {
 		change func(*path)
 		want   []cause.Code
 	}{
-		"healthy":       {func(*path) {}, nil},
-		"unreadable":    {func(p *path) { p.nic.Links[0] = pcie.Link{MaxWidth: 16} }, nil},
-		"narrow NIC":    {func(p *path) { p.nic.Links[0].Width = 4 }, causes(pcieWidth)},
-		"narrow GPU":    {func(p *path) { p.gpu.Links[0].Width = 8 }, causes(pcieWidth)},
-		"idle GPU":      {func(p *path) { p.gpu.Links[0].Speed = 2.5 }, nil},
+		"healthy":    {func(*path) {}, nil},
+		"unreadable": {func(p *path) { p.nic.Links[0] = pcie.Link{MaxWidth: 16} }, nil},
+		"narrow NIC": {func(p *path) { p.nic.Links[0].Width = 4 }, causes(pcieWidth)},
+		"narrow GPU": {func(p *path) { p.gpu.Links[0].Width = 8 }, causes(pcieWidth)},
+		"idle GPU":   {func(p *path) { p.gpu.Links[0].Speed = 2.5 }, nil},
+		"narrow idle GPU": {func(p *path) {
+			p.gpu.Links[0].Speed = 2.5
+			p.gpu.Links[0].Width = 8
+		}, causes(pcieIdle)},
 		"slow NIC":      {func(p *path) { p.nic.Links[0].Speed = 8 }, causes(pcieSpeed)},
 		"ACS":           {func(p *path) { p.nic.Bridges[2].Redirects = true }, causes(acs)},
 		"root port ACS": {func(p *path) { p.nic.Bridges[0].Redirects = true }, nil},

@@ -22,17 +22,35 @@ func (r *Report) checkLinks(k *Rank) {
 		}
 	}
 
-	// An idle GPU lowers the speed of its link, but not the width.
+	// An idle GPU lowers the speed of its link, so only the width is checked.
 	for _, gpu := range k.GPUs {
 		device := k.PCIe[gpu.PCI]
 		if k.Topology.OnGrace(gpu.PCI) {
 			continue // the link carries no data
 		}
 		for i, link := range device.Links {
-			r.checkWidth(k, linkName("GPU", i, link), device, link)
+			if name := linkName("GPU", i, link); i == 0 && isSavingPower(link) {
+				r.noteIdleWidth(k, name, link)
+			} else {
+				r.checkWidth(k, name, device, link)
+			}
 		}
 	}
 }
+
+// isSavingPower reports whether the link of a GPU is slower than it could be. nvidia-smi(1) says that a GPU may also
+// reduce the width while it is not in use.
+func isSavingPower(link pcie.Link) bool { return link.Speed < link.PossibleSpeed() }
+
+// noteIdleWidth reports a narrow link of an idle GPU, which is no evidence of a fault.
+func (r *Report) noteIdleWidth(k *Rank, name string, link pcie.Link) {
+	if isNarrow(link) {
+		text := fmt.Sprintf("%s has width x%d instead of x%d, perhaps because the GPU is idle", name, link.Width, link.PossibleWidth())
+		r.add(pcieIdle, text, "check the width with nvidia-smi -q while the GPU is busy", k.Rank)
+	}
+}
+
+func isNarrow(link pcie.Link) bool { return link.Width > 0 && link.Width < link.PossibleWidth() }
 
 // linkName describes link i of a device. A switch has the same name for all devices below it, so that
 // they share one finding.
@@ -45,7 +63,7 @@ func linkName(device string, i int, link pcie.Link) string {
 
 // checkWidth reports a link of device that has fewer lanes than it could have.
 func (r *Report) checkWidth(k *Rank, name string, device pcie.Device, link pcie.Link) {
-	if link.Width == 0 || link.Width >= link.PossibleWidth() {
+	if !isNarrow(link) {
 		return
 	}
 

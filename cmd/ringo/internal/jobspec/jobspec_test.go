@@ -10,6 +10,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/input/text"
+	"github.com/ringo-ccl/ringo/internal/test/resave"
 	"github.com/ringo-ccl/ringo/placement/inventory"
 )
 
@@ -192,7 +194,8 @@ func TestInvalidManifests(t *testing.T) {
 
 	textByError := map[string]string{
 		"second workload":             job + "\n---\n" + job,
-		"has no workload":             strings.Replace(job, "batch/", "batch.volcano.sh/", 1),
+		"has no workload":             strings.Replace(job, "batch/", "example.com/", 1),
+		`a Job of "example.com/v1"`:   strings.Replace(job, "batch/", "example.com/", 1),
 		`line 2: parallelism is "$N"`: strings.Replace(job, "3", "$N", 1),
 		"has no pods":                 strings.Replace(job, "3", "0", 1),
 		"has no containers":           strings.Replace(job, "{}", "", 1),
@@ -242,4 +245,31 @@ func FuzzScript(f *testing.F) {
 		assert.Positive(t, d.Ranks)
 		d.Reject(&inventory.Node{Features: []string{"a"}}) // must not panic
 	})
+}
+
+func TestSavedDifferently(t *testing.T) {
+	const manifest = "apiVersion: batch/v1\nkind: Job\nmetadata:\n  name: x\nspec:\n  parallelism: 3\n" +
+		"  template: {spec: {containers: [{}]}}\n"
+	resave.Check(t, manifest, func(data []byte) (int, error) {
+		m, err := ParseManifest(decoded(t, data))
+		if err != nil {
+			return 0, err
+		}
+		return m.Pods(), nil
+	})
+
+	resave.Check(t, "#!/bin/sh\n#SBATCH -N 2\n#SBATCH --partition=train\nsrun x\n", func(data []byte) (map[string]string, error) {
+		s, err := ParseScript(string(decoded(t, data)))
+		if err != nil {
+			return nil, err
+		}
+		return s.Options, nil
+	})
+}
+
+// decoded returns the text that the command passes on for a file.
+func decoded(t *testing.T, data []byte) []byte {
+	content, err := text.Decode(data)
+	require.NoError(t, err)
+	return content
 }

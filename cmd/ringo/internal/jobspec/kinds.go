@@ -92,6 +92,10 @@ var kinds = []kind{
 		name: "StatefulSet", apiGroup: "apps", mayServe: true,
 		roles: []role{{path: "spec", template: "template", replicas: "replicas"}},
 	},
+	{
+		name: "Job", apiGroup: volcanoAPIGroup, nameLabel: "volcano.sh/job-name",
+		roles: []role{{path: "spec.tasks.*", template: "template", replicas: "replicas", zeroByDefault: true}},
+	},
 	trainingJob("PyTorchJob", "pytorchReplicaSpecs", "spec.nprocPerNode", "spec.elasticPolicy.nProcPerNode"),
 	trainingJob("JAXJob", "jaxReplicaSpecs"),
 	trainingJob("PaddleJob", "paddleReplicaSpecs"),
@@ -101,6 +105,8 @@ var kinds = []kind{
 	rayCluster("RayJob", "spec.rayClusterSpec", "spec.suspend"),
 	rayCluster("RayService", "spec.rayClusterConfig", ""),
 }
+
+const volcanoAPIGroup = "batch.volcano.sh"
 
 // trainingJob returns a kind of Kubeflow's training operator.
 func trainingJob(name, roles string, ranksPerPod ...string) kind {
@@ -158,7 +164,9 @@ func kindOf(o Object) *kind {
 func kindNames() string {
 	var names []string
 	for _, k := range kinds {
-		names = append(names, k.name)
+		if !slices.Contains(names, k.name) {
+			names = append(names, k.name)
+		}
 	}
 	return strings.Join(names, ", ") + ", or an " + wrapperKind + " with one of them"
 }

@@ -171,7 +171,7 @@ func (m *Manifest) findWorkload() error {
 	}
 	switch {
 	case len(found) == 0:
-		return fmt.Errorf("the manifest has no workload; want one of these kinds: %s", kindNames())
+		return fmt.Errorf("the manifest has no workload; want one of these kinds: %s%s", kindNames(), m.describeObjects())
 	case len(found) > 1:
 		return fmt.Errorf("line %d: the manifest has a second workload; put each in its own file", found[1].inner.node.Line)
 	}
@@ -183,6 +183,14 @@ func (m *Manifest) findWorkload() error {
 	m.inner = found[0].inner
 	m.kind = kindOf(m.inner)
 	return nil
+}
+
+// describeObjects names the first object of a manifest without a workload. Its API group may be all that is wrong.
+func (m *Manifest) describeObjects() string {
+	if len(m.Others) == 0 || m.Others[0].Text("kind") == "" {
+		return ""
+	}
+	return fmt.Sprintf("; it begins with a %s of %q", m.Others[0].Text("kind"), m.Others[0].Text("apiVersion"))
 }
 
 // findPodSets fills in Sets, Auxiliary and the groups.
@@ -419,6 +427,9 @@ func (m *Manifest) CheckGang() error {
 	}
 	return nil
 }
+
+// IsVolcanoJob reports whether the workload is Volcano's own kind of Job, which only Volcano schedules.
+func (m *Manifest) IsVolcanoJob() bool { return m.Workload.hasKind(volcanoAPIGroup, "Job") }
 
 // InheritsEnvironment reports whether the ranks get the variables of their containers.
 func (m *Manifest) InheritsEnvironment() bool { return !m.kind.usesSSH }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/jobspec"
@@ -361,11 +362,26 @@ func (r *request) kueueAnnotations() ([]annotation, error) {
 	}
 
 	sliceAnnotations, err := r.kueueSlices()
-	if err != nil {
-		return nil, err
+	if err != nil || sliceAnnotations == nil {
+		return list, err
 	}
+
+	// Kueue never admits a pod set whose slices are at a higher level than its own.
+	sliceLabel := r.Levels[r.levelIndex(r.SegmentIn)].Label
+	ownLevel := slices.IndexFunc(r.Levels, func(pref placement.Preference) bool { return pref.Label == topology.value })
+	if r.levelIndex(r.SegmentIn) > ownLevel {
+		if topology.key == requiredTopology { // it keeps each segment together too
+			return list, nil
+		}
+		r.unsupported("Preference for one %s. Kueue accepts no preferred level below that of the segments.", r.Levels[ownLevel].Name)
+		list[0].value = sliceLabel
+		r.out.Labels = nil
+	}
+	r.out.Labels = append(r.out.Labels, sliceLabel)
 	return append(list, sliceAnnotations...), nil
 }
+
+const requiredTopology = "required-topology"
 
 // kueueTopology returns the annotation for the required level, or else for the preferred one, and records it.
 func (r *request) kueueTopology() (annotation, error) {
@@ -391,7 +407,7 @@ func (r *request) kueueTopology() (annotation, error) {
 			r.unsupported("Preference for one %s within one %s. Kueue accepts a required or a preferred level, but not both.",
 				best.Name, last.Name)
 		}
-		return annotation{"required-topology", last.Label}, nil
+		return annotation{requiredTopology, last.Label}, nil
 	case label != "":
 		return annotation{"preferred-topology", label}, nil
 	default:
@@ -400,8 +416,7 @@ func (r *request) kueueTopology() (annotation, error) {
 	}
 }
 
-// kueueSlices returns the annotations that express the segments as slices of a pod set, and records
-// their level.
+// kueueSlices returns the annotations that express the segments as slices of a pod set.
 func (r *request) kueueSlices() ([]annotation, error) {
 	ranksPerPod := max(r.Ranks/r.Manifest.Pods(), 1)
 	if r.Segment <= 1 || ranksPerPod%r.Segment == 0 {
@@ -417,7 +432,6 @@ func (r *request) kueueSlices() ([]annotation, error) {
 	if label == "" {
 		return nil, errNoLabel(r.SegmentIn)
 	}
-	r.out.Labels = append(r.out.Labels, label)
 	return []annotation{
 		{"slice-required-topology", label},
 		{"slice-size", fmt.Sprint(r.Segment / ranksPerPod)},
@@ -454,6 +468,11 @@ func volcano(r *request) error {
 	r.unsupportedMinAndSegments()
 	r.unsupportedWait()
 	return r.patch(func(m *jobspec.Manifest) {
+		if m.IsVolcanoJob() {
+			r.patchVolcanoJob(m, topology)
+			return
+		}
+
 		group := m.Add("scheduling.volcano.sh/v1beta1", "PodGroup")
 		group.At("spec").Set(fields{"minMember": m.Pods(), "queue": r.out.Queue, "networkTopology": topology})
 		copyPriority(m, group)
@@ -465,10 +484,26 @@ func volcano(r *request) error {
 	})
 }
 
+// patchVolcanoJob sets the topology of Volcano's own Job, whose controller creates the PodGroup.
+func (r *request) patchVolcanoJob(m *jobspec.Manifest, topology fields) {
+	spec := m.Workload.At("spec")
+	if spec.Get("networkTopology").Keys() != nil {
+		r.conflict = errors.New("the manifest already sets networkTopology; remove it to use the hint")
+	}
+	spec.At("networkTopology").Set(topology)
+
+	if available, err := strconv.Atoi(spec.Text("minAvailable")); err == nil && available < m.Pods() {
+		r.unsupported("Starting all %d pods together, because the manifest sets minAvailable to %d.", m.Pods(), available)
+	}
+}
+
 // volcanoQueue returns the first queue that the manifest names.
 func (r *request) volcanoQueue() string {
 	const key = "scheduling.volcano.sh/queue-name"
 	workload := r.Manifest.Workload
+	if r.Manifest.IsVolcanoJob() {
+		return cmp.Or(workload.Text("spec", "queue"), "default")
+	}
 	return cmp.Or(
 		r.Manifest.Sets[0].Pod.Metadata.Annotations[key],
 		workload.Text("metadata", "annotations", key),

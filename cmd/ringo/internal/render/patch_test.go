@@ -255,6 +255,9 @@ func TestSlurmConfigurationAffectsGrant(t *testing.T) {
 		{"DefMemPerCPU=10\n" + partition + "DefMemPerNode=1000", tasks, false},
 		{partition + "DefMemPerNode=UNLIMITED OverSubscribe=NO", tasks, true},
 		{partition + "OverSubscribe=EXCLUSIVE", tasks, false},
+		{partition + "Exclusive=NODE", tasks, false},
+		{partition + "Exclusive=topo", tasks, false},
+		{partition + "Exclusive=USER", tasks, true},
 		{partition + "Default=YES\nPartitionName=q OverSubscribe=EXCLUSIVE", tasks, true},
 		{"SelectType=select/linear", tasks + " --mem-per-cpu=1G", false},
 		{"SelectType=select/cons_tres", tasks, false},
@@ -340,4 +343,48 @@ func FuzzPatch(f *testing.F) {
 		require.NoError(t, err)
 		assert.Equal(t, m.CountRanks(), patched.CountRanks())
 	})
+}
+
+func TestKueueSlicesAreNotAboveTheirPodSet(t *testing.T) {
+	annotations := func(required string) string {
+		h := hint(t, cluster(t, true), func(j *placement.Job) {
+			j.Segment = 8
+			j.SegmentIn = "block"
+			j.Require = required
+		})
+		s, err := renderJob(t, "kueue", h)
+		require.NoError(t, err)
+		return strings.Join(regexp.MustCompile(`podset-.*`).FindAllString(s.Text, -1), ", ")
+	}
+
+	assert.Equal(t, "podset-required-topology: example.com/rack", annotations("rack"))
+	assert.Equal(t, `podset-preferred-topology: example.com/block, podset-slice-required-topology: example.com/block, podset-slice-size: "8"`,
+		annotations(""))
+}
+
+func TestSegmentFitsBaseBlock(t *testing.T) {
+	h := hint(t, cluster(t, false), func(j *placement.Job) {
+		j.Ranks = 32
+		j.Segment = 16
+		j.SegmentIn = "rack"
+	})
+	for blockSize, want := range []string{"-N4 --segment=2", "-N4", "-N4 --segment=2"} {
+		in := render.Input{Cluster: &inventory.Cluster{Format: inventory.SlurmBlock, BlockSize: blockSize}, Hint: h}
+		assert.Equal(t, want, sbatchOptions(patchScript(t, in, "#!/bin/sh\n#SBATCH -N4\n")), blockSize)
+	}
+}
+
+func TestVolcanoJob(t *testing.T) {
+	h := hint(t, cluster(t, true), func(j *placement.Job) { j.Require = "rack" })
+	in := input(t, h, "volcanojob.yaml")
+	assert.Equal(t, 16, in.Manifest.CountRanks().Ranks)
+
+	s, err := render.Lookup("volcano").Render(in)
+	require.NoError(t, err)
+	assert.Equal(t, "research", s.Queue)
+	assert.Subset(t, leaves(t, s.Text), []string{`Job.spec.networkTopology.mode="hard"`, "Job.spec.networkTopology.highestTierAllowed=1"})
+	assert.NotContains(t, s.Text, "PodGroup")
+
+	_, err = render.Lookup("kubernetes").Render(in)
+	assert.ErrorContains(t, err, "use --for volcano")
 }

@@ -1,6 +1,7 @@
 package render
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -102,6 +103,10 @@ func Targets() []Target {
 // Render renders a hint. It returns an error if information that the target requires is missing or
 // contradicts the manifest.
 func (t Target) Render(in Input) (*Submission, error) {
+	if t.Kubernetes && t.Name != "volcano" && in.Manifest.IsVolcanoJob() {
+		return nil, errors.New("only Volcano schedules a Job of batch.volcano.sh; use --for volcano")
+	}
+
 	r := &request{Input: in, out: Submission{Target: t.Name}}
 	if err := t.write(r); err != nil {
 		return nil, err

@@ -145,9 +145,16 @@ func (r *request) slurmSegment() string {
 	// The option counts nodes, and must divide the job's number of them.
 	nodes := r.Script.FixedNodes()
 	wholeNodes := r.Segment > 0 && r.Segment%perNode == 0
-	if inBaseBlock && wholeNodes && nodes*perNode == r.Ranks && !r.Script.Has("segment") {
-		return fmt.Sprintf("--segment=%d", r.Segment/perNode)
+	if !inBaseBlock || !wholeNodes || nodes*perNode != r.Ranks || r.Script.Has("segment") {
+		r.unsupportedSegments()
+		return ""
 	}
-	r.unsupportedSegments()
-	return ""
+
+	// Slurm cannot place a larger segment, or else spreads it over two base blocks.
+	segmentNodes := r.Segment / perNode
+	if limit := r.Cluster.BlockSize; limit > 0 && segmentNodes > limit {
+		r.unsupported("Segments of %d nodes, because Slurm's base block size is %d. Use a smaller segment.", segmentNodes, limit)
+		return ""
+	}
+	return fmt.Sprintf("--segment=%d", segmentNodes)
 }
