@@ -165,7 +165,7 @@ func (j *Job) closeSubgroup() {
 func (j *Job) closeGroups() {
 	j.closeSubgroup()
 	if j.whole != nil {
-		_ = j.whole.Close()
+		_ = j.whole.CloseContext(j.departureContext(context.Background()))
 	}
 }
 

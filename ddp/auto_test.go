@@ -11,6 +11,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // Three workers without ranks arrive 10 s apart, and train until all are in the job.
@@ -48,4 +49,32 @@ func TestWorkersWithoutRanks(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The only member is preempted while another worker waits. That one must not report that the job has finished.
+func TestWaitingWorkerContinuesStoppedJob(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		withoutRank := allreducetest.Configure(func(c *allreduce.Config) { c.Rank = allreduce.AutoRank })
+		c := newVirtualCluster(t, Config{}, withoutRank)
+		dir := testenv.TempDir(t)
+
+		resumedAt := -1
+		c.run(1, func(ctx context.Context, j *Job) {
+			require.NoError(t, j.Resume(ctx, dir, Tensors{}))
+			c.start(0, 1, func(ctx context.Context, j *Job) {
+				require.NoError(t, j.Resume(ctx, dir, Tensors{}))
+				resumedAt = j.Step()
+			})
+
+			for range 100 {
+				require.NoError(t, j.Next(ctx, Tensors{}))
+				j.EndStep()
+				compute()
+			}
+			j.Leave()
+			require.ErrorIs(t, j.Next(ctx, Tensors{}), ErrStopped)
+			require.NoError(t, j.Checkpoint(ctx, Tensors{}))
+		})
+		assert.Equal(t, 100, resumedAt)
+	})
 }

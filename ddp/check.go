@@ -11,8 +11,9 @@ import (
 )
 
 // divergenceAdvice ends the errors that wrap ErrDiverged.
-const divergenceAdvice = "look for an update that depends on local data, random numbers or the CPU model; " +
-	"if each rank holds its own part of a larger tensor, declare that with Tensor.Part"
+const divergenceAdvice = "look for an update that depends on local data, random numbers or the CPU model; " + partAdvice
+
+const partAdvice = "if each rank holds its own part of a larger tensor, declare that with Tensor.Part"
 
 // Check compares checksums of state now, whatever Config.CheckEvery is, and returns [ErrDiverged] with
 // the rank and the tensor if they differ. All ranks must call it.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/control/membership"
 )
 
 // closeTimeout limits the wait in Close. It is longer than the default time to detect a failed rank, so that
@@ -22,6 +23,8 @@ const closeTimeout = 25 * time.Second
 //
 // Ranks that close together at the same step compare the state of their latest [Job.Next], and return
 // [ErrDiverged] if it differs. They skip this if Config.CheckEvery is negative or State.Tensors fails.
+//
+// Close returns [ErrRanksChanged] again if the program has not called [Job.Resume] since it got that error.
 func (j *Job) Close() error {
 	defer signal.Stop(j.stop.signals)
 	defer signal.Stop(j.leave.signals)
@@ -47,6 +50,7 @@ func (j *Job) Close() error {
 	if j.err != nil {  // fail or an earlier Close has closed the group
 		return nil
 	}
+	ctx = j.departureContext(ctx)
 	j.err = fmt.Errorf("ddp: %w", allreduce.ErrClosed)
 
 	if j.whole == nil { // a spare that has not joined
@@ -59,10 +63,25 @@ func (j *Job) Close() error {
 	if divergence != nil {
 		return fmt.Errorf("ddp: step %d: %w", j.step, divergence)
 	}
+	if j.mustResume {
+		return fmt.Errorf("ddp: training is incomplete, because the program has not called Resume after this error: %w", ErrRanksChanged)
+	}
 	if recoverable(err) {
 		return nil
 	}
 	return err
+}
+
+// departureContext returns the context with which this rank closes the whole group.
+//
+// Workers that wait to join would exit with status 0 if the job counted as finished. After a stop or a failure, they
+// continue it instead. Ranks with numbers need no such care, because their launcher sees the status of the members.
+func (j *Job) departureContext(ctx context.Context) context.Context {
+	hasWorkLeft := j.stopped || j.mustResume || j.err != nil
+	if j.isWorker && hasWorkLeft {
+		return membership.Unfinished(ctx)
+	}
+	return ctx
 }
 
 // finalExchange takes part in one more exchange of statuses, which tells the other ranks that this one is

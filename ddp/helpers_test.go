@@ -57,7 +57,13 @@ func (c *cluster) start(rank, size int, f func(context.Context, *Job)) {
 		if err != nil {
 			return err
 		}
-		defer func() { assert.NoError(c.t, j.Close()) }()
+		defer func() {
+			if err := j.Close(); j.mustResume && err != nil {
+				assert.ErrorIs(c.t, err, ErrRanksChanged)
+			} else {
+				assert.NoError(c.t, err)
+			}
+		}()
 
 		f(ctx, j)
 		return nil

@@ -102,10 +102,12 @@ type Job struct {
 
 	// isolated means that the job has stopped with a valid state, but can no longer communicate.
 	isolated bool
+	stopped  bool // Next has returned ErrStopped
 
 	// These are from cfg.Group, or else from the environment.
 	minSize     int
 	joinTimeout time.Duration // not positive if there is no limit
+	isWorker    bool          // the rank is allreduce.AutoRank
 
 	whole    *allreduce.Group // all ranks, with or without the state (admission.go); nil on a spare until it joins
 	joiners  *joiners         // of whole
@@ -192,6 +194,7 @@ func Join(ctx context.Context, c Config) (*Job, error) {
 		cfg:         c,
 		minSize:     resolved.MinSize,
 		joinTimeout: resolved.JoinTimeout,
+		isWorker:    resolved.Rank == allreduce.AutoRank,
 		barrier:     (*allreduce.Group).Barrier,
 		origin:      initial,
 	}

@@ -109,8 +109,8 @@ func (m manifest) validate() error {
 // compareManifests returns an error with the first difference between this rank's manifest and root's.
 func (j *Job) compareManifests(own, other manifest, root int) error {
 	if got, want, differ := firstDifference(own, other); differ {
-		return fmt.Errorf("%w: rank %d has %s, but rank %d has %s; use the same model and settings on all ranks",
-			allreduce.ErrMismatch, j.launchRank, got, j.launchRankOf(root), want)
+		return fmt.Errorf("%w: rank %d has %s, but rank %d has %s; use the same model and settings on all ranks; %s",
+			allreduce.ErrMismatch, j.launchRank, got, j.launchRankOf(root), want, partAdvice)
 	}
 	return nil
 }

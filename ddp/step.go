@@ -72,6 +72,7 @@ func (j *Job) Next(ctx context.Context, state State) error {
 		err = j.watchViews()
 	}
 	if err == nil && stop != nil {
+		j.stopped = true
 		err = fmt.Errorf("ddp: step %d: %w", j.step, stop)
 	}
 

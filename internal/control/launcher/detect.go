@@ -110,7 +110,7 @@ func (l launcher) read(e environment) (*detection, error) {
 		return nil, err
 	}
 	if !d.worldSize.isSet() {
-		return nil, fmt.Errorf("%v is set but %s is not; set both or neither", d.rank, l.worldSize[0])
+		return nil, fmt.Errorf("%v is set but %s is not; set it to the number of ranks, or unset both", d.rank, l.worldSize[0])
 	}
 
 	if l.countLocal != nil && !d.localSize.isSet() {

@@ -334,13 +334,21 @@ func (n *Node) LeaveContext(ctx context.Context, collectives uint64) {
 	n.depart(ctx, collectives)
 }
 
+// Unfinished returns a context with which LeaveContext does not finish the run. It is for a program that has work
+// left. The processes that wait to join may then start another run, instead of getting [ErrFinished].
+func Unfinished(ctx context.Context) context.Context {
+	return context.WithValue(ctx, unfinishedKey{}, true)
+}
+
+type unfinishedKey struct{}
+
 func (n *Node) depart(ctx context.Context, collectives uint64) {
 	timeout := n.ttl
 	paused := n.waitsForLiveProcess()
 	var cleansUpLater bool
 	n.update(func() {
 		cleansUpLater = n.hasOpenRoot()
-		orderly := n.m.isWorking() && !n.lineage.isChild()
+		orderly := n.m.isWorking() && !n.lineage.isChild() && ctx.Value(unfinishedKey{}) == nil
 		n.m.leaving = &Departure{Collectives: collectives, Orderly: orderly}
 		if n.knowsOfAbort() || !n.m.inRecord() {
 			// The departure normally keeps the peers from aborting operations that this member has completed. There
