@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -148,24 +149,30 @@ func allGather(r *rank) {
 		func(ctx context.Context) error { return allreduce.AllGather(ctx, r.g, dst.values, src.values) })
 }
 
-func allGatherBytes(r *rank) {
-	counts := r.counts(0)
-	src := r.input(0, counts[r.g.Rank()])
-	dst := r.output(gathered(counts)...)
+// allGatherOf returns an operation that gathers the bytes of all ranks with f.
+func allGatherOf(f func(context.Context, *allreduce.Group, []byte) ([][]byte, error)) func(*rank) {
+	return func(r *rank) {
+		counts := r.counts(0)
+		src := r.input(0, counts[r.g.Rank()])
+		dst := r.output(gathered(counts)...)
 
-	r.script.then(func(ctx context.Context) error {
-		values, err := allreduce.AllGatherBytes(ctx, r.g, src.memory.Bytes())
-		if err != nil {
-			return err
-		}
+		r.script.then(func(ctx context.Context) error {
+			values, err := f(ctx, r.g, src.memory.Bytes())
+			if err != nil {
+				return err
+			}
+			return dst.store(slices.Concat(values...))
+		})
+	}
+}
 
-		data := slices.Concat(values...)
-		if len(data) != dst.memory.Len() {
-			return fmt.Errorf("got %d bytes, want %d", len(data), dst.memory.Len())
-		}
-		copy(dst.memory.Bytes(), data)
-		return nil
-	})
+// store copies the result of a call that has allocated it to b.
+func (b *buffer) store(data []byte) error {
+	if len(data) != b.memory.Len() {
+		return fmt.Errorf("got %d bytes, want %d", len(data), b.memory.Len())
+	}
+	copy(b.memory.Bytes(), data)
+	return nil
 }
 
 func gather(r *rank) {
@@ -203,22 +210,42 @@ func scatter(r *rank) {
 		func(ctx context.Context) error { return allreduce.Scatter(ctx, r.g, dst.values, src.values, root) })
 }
 
-func allToAll(r *rank) {
+// allToAllBuffers returns the buffers of an exchange between all ranks, and the lengths of their blocks.
+func allToAllBuffers(r *rank) (dst, src *buffer, sendCounts, recvCounts []int) {
 	// With the factor, two ranks send each other different lengths.
 	sentBy := func(rank int) []int { return r.counts(2 * rank) }
 	self := r.g.Rank()
-	sendCounts := sentBy(self)
+	sendCounts = sentBy(self)
 
-	var recvCounts []int
 	var parts []part
 	for peer := range r.g.Size() {
 		sent := sentBy(peer)
 		recvCounts = append(recvCounts, sent[self])
 		parts = append(parts, copyOf(peer, total(sent[:self]), sent[self]))
 	}
-	src := r.input(0, total(sendCounts))
-	dst := r.output(parts...)
+	src = r.input(0, total(sendCounts))
+	dst = r.output(parts...)
+	return dst, src, sendCounts, recvCounts
+}
 
+func exchange(r *rank) {
+	dst, src, sendCounts, _ := allToAllBuffers(r)
+	var parts [][]float32
+	for peer, n := range sendCounts {
+		parts = append(parts, src.values[total(sendCounts[:peer]):][:n])
+	}
+
+	r.script.then(func(ctx context.Context) error {
+		received, err := allreduce.Exchange(ctx, r.g, parts)
+		if err != nil {
+			return err
+		}
+		return dst.store(mem.Of(slices.Concat(received...)).Bytes())
+	})
+}
+
+func allToAll(r *rank) {
+	dst, src, sendCounts, recvCounts := allToAllBuffers(r)
 	if r.traits.has(uneven) {
 		r.collective(dst, src, allreduce.AllToAllVRequest(dst.values, src.values, sendCounts, recvCounts),
 			func(ctx context.Context) error {
@@ -238,22 +265,21 @@ func broadcast(r *rank) {
 		func(ctx context.Context) error { return allreduce.Broadcast(ctx, r.g, x.values, root) })
 }
 
-func broadcastBytes(r *rank) {
-	root := r.root.in(r.g)
-	src := r.input(0, onRoot(r, r.elements))
-	dst := r.output(copyOf(root, 0, r.elements))
+// broadcastOf returns an operation that broadcasts the root's bytes with f.
+func broadcastOf(f func(context.Context, *allreduce.Group, []byte, int) ([]byte, error)) func(*rank) {
+	return func(r *rank) {
+		root := r.root.in(r.g)
+		src := r.input(0, onRoot(r, r.elements))
+		dst := r.output(copyOf(root, 0, r.elements))
 
-	r.script.then(func(ctx context.Context) error {
-		data, err := allreduce.BroadcastBytes(ctx, r.g, src.memory.Bytes(), root)
-		if err != nil {
-			return err
-		}
-		if len(data) != dst.memory.Len() {
-			return fmt.Errorf("got %d bytes, want %d", len(data), dst.memory.Len())
-		}
-		copy(dst.memory.Bytes(), data)
-		return nil
-	})
+		r.script.then(func(ctx context.Context) error {
+			data, err := f(ctx, r.g, src.memory.Bytes(), root)
+			if err != nil {
+				return err
+			}
+			return dst.store(data)
+		})
+	}
 }
 
 func barrier(r *rank) { r.script.add(r.barrierCall()) }
