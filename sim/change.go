@@ -73,7 +73,7 @@ func (s *simulation) applyChange(change *Change) {
 
 // applyJobChange cancels or fails the jobs with the label change.Job. A queued job has no rank to lose.
 func (s *simulation) applyJobChange(change *Change) {
-	unfinished := slices.Concat(s.running, s.waiting) // a copy, since cancel and fail modify the lists
+	unfinished := slices.Concat(s.running.All(), s.waiting.All()) // a copy, since cancel and fail modify the lists
 	for _, j := range unfinished {
 		if j.Label() != change.Job {
 			continue
@@ -104,7 +104,7 @@ func (s *simulation) gpusOf(change *Change) []GPU {
 // failJobsOn requeues the jobs that run on any of gpus.
 func (s *simulation) failJobsOn(gpus []GPU) {
 	isAffected := func(g GPU) bool { return slices.Contains(gpus, g) }
-	for _, j := range slices.Clone(s.running) { // fail modifies the list
+	for _, j := range slices.Clone(s.running.All()) { // fail modifies the list
 		if slices.ContainsFunc(j.Alloc, isAffected) {
 			s.fail(j)
 		}

@@ -112,6 +112,7 @@ func (s *simulation) recordTraffic(j *JobState, traffic *placement.Job) {
 // recordProgress replaces the cost model's estimate of j's progress with the reported one.
 func (s *simulation) recordProgress(j *JobState, r *Report) {
 	if r.Done > 0 {
+		s.noteUpdate(j)
 		s.updateProgress(j) // first, or the time since the last update would count on top of the report
 		reported := Time(min(r.Done, 1) * float64(j.Duration))
 		j.done = min(j.target, reported)

@@ -32,9 +32,8 @@ func (s *simulation) submit(job *Job) {
 		s.cpus = make([]cpuLoad, len(s.config.Cluster.Nodes))
 	}
 
-	// The newest job sorts last, so appending keeps the lists in submission order.
 	s.jobs[job.ID] = j
-	s.waiting = append(s.waiting, j)
+	s.waiting.Insert(s.waiting.Len(), j) // the newest job sorts last
 	s.arrived = append(s.arrived, j)
 	s.publish(Event{Type: "submit", Job: j})
 }
@@ -151,8 +150,8 @@ func (s *simulation) start(d Decision) error {
 		j.Started = s.now
 	}
 
-	s.waiting = remove(s.waiting, j)
-	s.running = insert(s.running, j)
+	s.waiting.remove(j)
+	s.running.add(j)
 	s.moved = append(s.moved, j)
 	s.publish(Event{Type: "start", Job: j, GPUs: d.Alloc})
 	return nil
@@ -226,18 +225,28 @@ func (s *simulation) end(j *JobState, at Time, timedOut bool) {
 func (s *simulation) cancel(j *JobState) {
 	s.publish(Event{Type: "cancel", Job: j, GPUs: j.Alloc})
 	s.result.Canceled++
-	s.arrived = remove(s.arrived, j) // the scheduler may not have seen the job yet
+	if i, unseen := slices.BinarySearchFunc(s.arrived, j, bySubmission); unseen {
+		s.arrived = slices.Delete(s.arrived, i, i+1)
+	}
 	s.retire(j)
 }
 
 // retire removes a queued or running job from the simulation.
 func (s *simulation) retire(j *JobState) {
+	s.noteUpdate(j)
 	s.release(j)
 	j.Ended = true
-	s.running = remove(s.running, j)
-	s.waiting = remove(s.waiting, j)
+	s.running.remove(j)
+	s.waiting.remove(j)
 	delete(s.jobs, j.ID)
 	s.updateRates([]*JobState{j}) // its neighbors may speed up
+}
+
+// noteUpdate adds j to the result of [View.Updated] if it is queued.
+func (s *simulation) noteUpdate(j *JobState) {
+	if j.Waiting() {
+		s.updated = append(s.updated, j)
+	}
 }
 
 // release frees j's GPUs and invalidates its queued event.
@@ -255,8 +264,8 @@ func (s *simulation) release(j *JobState) {
 
 // requeue moves j, whose GPUs have been released, to its original position in the queue.
 func (s *simulation) requeue(j *JobState) {
-	s.running = remove(s.running, j)
-	s.waiting = insert(s.waiting, j)
+	s.running.remove(j)
+	s.waiting.add(j)
 }
 
 // updateProgress credits j with the work done since j.rateSince. It must precede any change of j's rate.
@@ -330,20 +339,3 @@ func (s *simulation) nextPoll(j *JobState) Time {
 	}
 	return end
 }
-
-// insert adds j to jobs, which is sorted in submission order.
-func insert(jobs []*JobState, j *JobState) []*JobState {
-	i, _ := slices.BinarySearchFunc(jobs, j, bySubmission)
-	return slices.Insert(jobs, i, j)
-}
-
-// remove deletes j, if it is present, from jobs, which is sorted in submission order.
-func remove(jobs []*JobState, j *JobState) []*JobState {
-	i, found := slices.BinarySearchFunc(jobs, j, bySubmission)
-	if !found {
-		return jobs
-	}
-	return slices.Delete(jobs, i, i+1)
-}
-
-func bySubmission(a, b *JobState) int { return a.seq - b.seq }

@@ -203,7 +203,7 @@ func (s *simulation) shareCPUs() (changed []*JobState) {
 	}
 
 	clear(s.cpus)
-	for _, j := range s.running {
+	for _, j := range s.running.All() {
 		for rank := range j.Alloc {
 			n, granted := s.granted(j, rank)
 			usage := cmp.Or(j.CPUUsage, granted.CPUs)
@@ -212,7 +212,7 @@ func (s *simulation) shareCPUs() (changed []*JobState) {
 		}
 	}
 
-	for _, j := range s.running {
+	for _, j := range s.running.All() {
 		if j.CPUUsage > 0 && s.nodeSpeed(j) != j.nodeSpeed {
 			changed = append(changed, j)
 		}

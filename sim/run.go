@@ -91,9 +91,10 @@ type simulation struct {
 	// Every unfinished job is in jobs and in either waiting or running. The lists are sorted in
 	// submission order.
 	jobs    map[int]*JobState // by ID
-	waiting []*JobState
-	running []*JobState
+	waiting jobList
+	running jobList
 	arrived []*JobState // submitted since the last View.Arrived
+	updated []*JobState // queued jobs that changed since the last View.Updated
 	moved   []*JobState // changed by the decisions that are being applied; a migration adds its job twice
 
 	submitted        int // number of jobs submitted
@@ -189,7 +190,7 @@ func (s *simulation) run(ctx context.Context) error {
 		}
 	}
 
-	if len(s.waiting) > 0 {
+	if s.waiting.Len() > 0 {
 		return s.stuckError()
 	}
 	return nil
@@ -206,18 +207,18 @@ func (s *simulation) canContinue() bool {
 
 // hasJobs reports whether any job is queued or running.
 func (s *simulation) hasJobs() bool {
-	return len(s.waiting) > 0 || len(s.running) > 0
+	return s.waiting.Len() > 0 || s.running.Len() > 0
 }
 
 // expectsEvents reports whether anything can happen without a decision of the scheduler.
 func (s *simulation) expectsEvents() bool {
-	expectsReports := s.config.Executor != nil && len(s.running) > 0
+	expectsReports := s.config.Executor != nil && s.running.Len() > 0
 	return s.events.nextTime() < Never || expectsReports
 }
 
 // setClock moves the clock forward to at, and accounts for the GPUs that were allocated meanwhile.
 func (s *simulation) setClock(at Time) {
-	if len(s.running) > 0 {
+	if s.running.Len() > 0 {
 		busy := s.online.total - s.free.total
 		s.result.GPUSeconds += (at - s.now).Seconds() * float64(busy)
 	}
@@ -298,12 +299,12 @@ func (s *simulation) schedule() (decided bool, err error) {
 
 // stuckError explains why the first queued job cannot start.
 func (s *simulation) stuckError() error {
-	j := s.waiting[0]
+	j := s.waiting.All()[0]
 	cause := "it fits on the online nodes, but the policy does not start it"
 	if usable := s.online.Clone().For(j.Job).Usable(); usable < j.GPUs {
 		cause = fmt.Sprintf("only %d GPUs are online and have the type, CPUs and memory it requires", usable)
 	}
-	return fmt.Errorf("sim: %w: %d queued, starting with job %s (%d GPUs): %s", ErrStuck, len(s.waiting), j.Label(), j.GPUs, cause)
+	return fmt.Errorf("sim: %w: %d queued, starting with job %s (%d GPUs): %s", ErrStuck, s.waiting.Len(), j.Label(), j.GPUs, cause)
 }
 
 // publish stamps e with the current time and passes it to the observers.

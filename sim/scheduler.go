@@ -78,12 +78,21 @@ func (v *View) Arrived() []*JobState {
 	return v.arrived
 }
 
+// Updated returns the jobs that have ended or reported progress while they were queued, since the previous
+// call. With it, a scheduler that keeps its own queue need not check every job in every call. Like
+// [View.Arrived], it serves only one caller.
+func (v *View) Updated() []*JobState {
+	updated := v.s.updated
+	v.s.updated = nil
+	return updated
+}
+
 // Waiting returns the queued jobs in submission order. The slice is valid until the calling
 // scheduler or submitter returns.
-func (v *View) Waiting() []*JobState { return v.s.waiting }
+func (v *View) Waiting() []*JobState { return v.s.waiting.All() }
 
 // Running is like [View.Waiting] but returns the running jobs.
-func (v *View) Running() []*JobState { return v.s.running }
+func (v *View) Running() []*JobState { return v.s.running.All() }
 
 // Free returns a copy of the pool of free GPUs. The caller may modify it; the next call overwrites
 // it.
@@ -159,13 +168,14 @@ func (s *simulation) fork(scheduler Scheduler) *simulation {
 		result:    &Result{GPUs: s.result.GPUs},
 	}
 	fork.view.s = fork
-	fork.waiting = fork.adopt(s.waiting)
-	fork.running = fork.adopt(s.running)
+	fork.waiting = fork.adopt(s.waiting.All())
+	fork.running = fork.adopt(s.running.All())
 
 	// The new scheduler has seen no job yet, so all of them count as arrivals.
-	fork.arrived = append(fork.arrived, fork.waiting...)
-	for _, j := range fork.running {
-		fork.arrived = insert(fork.arrived, j)
+	fork.arrived = slices.Concat(fork.waiting.All(), fork.running.All())
+	slices.SortFunc(fork.arrived, bySubmission)
+
+	for _, j := range fork.running.All() {
 		if j.endTime() < fork.now { // a real job has overrun its estimate
 			fork.updateProgress(j)
 		}
@@ -175,8 +185,8 @@ func (s *simulation) fork(scheduler Scheduler) *simulation {
 }
 
 // adopt adds copies of another simulation's jobs to s.jobs and returns them.
-func (s *simulation) adopt(jobs []*JobState) []*JobState {
-	var copies []*JobState
+func (s *simulation) adopt(jobs []*JobState) jobList {
+	var copies jobList
 	for _, original := range jobs {
 		j := *original
 		j.now = &s.now
@@ -184,7 +194,7 @@ func (s *simulation) adopt(jobs []*JobState) []*JobState {
 			j.useEstimate(original.Remaining(), s.config.Costs)
 		}
 		s.jobs[j.ID] = &j
-		copies = append(copies, &j)
+		copies.Insert(copies.Len(), &j)
 	}
 	return copies
 }
