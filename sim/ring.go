@@ -49,7 +49,13 @@ func NewRing(c *Cluster) *Ring {
 // Hint returns the description of j on the given number of GPUs for package placement. It reveals
 // nothing about the job's duration.
 func (j *Job) Hint(gpus int) *placement.Job {
-	hint := &placement.Job{Ranks: gpus, StepS: j.Step.Seconds(), RanksPerPod: j.GPUsPerPod}
+	hint := j.hint(gpus)
+	return &hint
+}
+
+// hint is like Hint but does not allocate.
+func (j *Job) hint(gpus int) placement.Job {
+	hint := placement.Job{Ranks: gpus, StepS: j.Step.Seconds(), RanksPerPod: j.GPUsPerPod}
 	if j.hasGroups(gpus) {
 		hint.Groups = j.traffic.Groups
 		hint.Mesh = j.traffic.Mesh

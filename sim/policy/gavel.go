@@ -236,24 +236,28 @@ func (g *gavelState) demand(v *sim.View, j *sim.JobState, gpus []float64) alloca
 
 // claims assigns each GPU type, fastest first, to the jobs furthest below their target shares.
 func (g *gavelState) claims(jobs []*sim.JobState, gpus []float64) []Claim {
-	var claims []Claim
-	chosen := map[*sim.JobState]bool{}
-	for _, t := range g.typesBySpeed(jobs) {
+	claims := make([]Claim, 0, len(jobs))
+	states := make([]*gavelJob, len(jobs))
+	for i, j := range jobs {
+		states[i] = g.jobs[j]
+	}
+
+	chosen := make([]bool, len(jobs))
+	for _, t := range g.typesBySpeed(states) {
 		requiredType := g.types[t]
 		if len(g.types) == 1 {
 			requiredType = "" // any
 		}
 
-		byPriority := slices.Clone(jobs)
-		slices.SortStableFunc(byPriority, func(a, b *sim.JobState) int { return neediestFirst(g.jobs[a], g.jobs[b], t) })
 		left := int(gpus[t])
-		for _, j := range byPriority {
-			if chosen[j] || j.GPUs > left {
+		for _, i := range byNeed(states, t) {
+			j := jobs[i]
+			if chosen[i] || j.GPUs > left {
 				continue
 			}
-			if canUseType := g.jobs[j].speeds[t] > 0; canUseType {
+			if canUseType := states[i].speeds[t] > 0; canUseType {
 				left -= j.GPUs
-				chosen[j] = true
+				chosen[i] = true
 				claims = append(claims, Claim{JobState: j, GPUs: j.GPUs, Type: requiredType})
 			}
 		}
@@ -262,8 +266,8 @@ func (g *gavelState) claims(jobs []*sim.JobState, gpus []float64) []Claim {
 	// Large jobs are the hardest to place, so they go first. The jobs that were not chosen claim
 	// no GPUs, which preempts them.
 	slices.SortStableFunc(claims, func(a, b Claim) int { return descending.compare(a.GPUs, b.GPUs) })
-	for _, j := range jobs {
-		if !chosen[j] {
+	for i, j := range jobs {
+		if !chosen[i] {
 			claims = append(claims, Claim{JobState: j})
 		}
 	}
@@ -271,10 +275,10 @@ func (g *gavelState) claims(jobs []*sim.JobState, gpus []float64) []Claim {
 }
 
 // typesBySpeed returns the GPU types sorted by descending total speed of jobs.
-func (g *gavelState) typesBySpeed(jobs []*sim.JobState) []int {
+func (g *gavelState) typesBySpeed(jobs []*gavelJob) []int {
 	speeds := make([]float64, len(g.types))
 	for _, j := range jobs {
-		floats.Add(speeds, g.jobs[j].speeds)
+		floats.Add(speeds, j.speeds)
 	}
 
 	types := make([]int, len(g.types))
@@ -296,15 +300,27 @@ type gavelJob struct {
 	isolatedTime float64   // time the completed work would have taken at equalRate
 }
 
-// neediestFirst returns a negative number if a has priority over b for GPU type t. Jobs that have no
-// share yet come last, so they get only the GPUs that would otherwise be idle.
-func neediestFirst(a, b *gavelJob, t int) int {
-	if a.share == nil || b.share == nil {
-		return trueFirst(a.share != nil, b.share != nil)
+// byNeed returns the indexes of jobs in order of their priority for GPU type t. Jobs that have no share
+// yet come last, so they get only the GPUs that would otherwise be idle. Ties go to the earlier job.
+func byNeed(jobs []*gavelJob, t int) []int {
+	indexes := make([]int, 0, len(jobs))
+	ratios := make([]float64, len(jobs)) // of share to run time
+	var withoutShare []int
+	for i, j := range jobs {
+		if j.share == nil {
+			withoutShare = append(withoutShare, i)
+			continue
+		}
+		indexes = append(indexes, i)
+		ratios[i] = j.share[t] / j.ran[t]
 	}
-	return cmp.Or(
-		cmp.Compare(b.share[t]/b.ran[t], a.share[t]/a.ran[t]),
-		cmp.Compare(b.deficit[t], a.deficit[t]),
-		cmp.Compare(b.share[t], a.share[t]),
-	)
+
+	slices.SortFunc(indexes, func(a, b int) int {
+		if order := cmp.Compare(ratios[b], ratios[a]); order != 0 {
+			return order
+		}
+		x, y := jobs[a], jobs[b]
+		return cmp.Or(cmp.Compare(y.deficit[t], x.deficit[t]), cmp.Compare(y.share[t], x.share[t]), a-b)
+	})
+	return append(indexes, withoutShare...)
 }

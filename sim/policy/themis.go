@@ -56,13 +56,13 @@ type themisOrder struct {
 //  2. The worst-off fraction of the other jobs, but at least one.
 //  3. The rest, with running jobs before queued ones to avoid preemptions.
 //
-// The sorts are stable, so rho decides all that is left open.
+// Rho decides all that is left open.
 func (o *themisOrder) sort(v *sim.View, jobs []*sim.JobState) []Claim {
 	o.byRho.Sort(v, jobs)
 
 	unleased := jobs
 	if leasesExpire := v.Now()%o.lease == 0; !leasesExpire {
-		slices.SortStableFunc(jobs, runningFirst)
+		moveRunningFirst(jobs)
 		for len(unleased) > 0 && !unleased[0].Waiting() {
 			unleased = unleased[1:]
 		}
@@ -71,11 +71,23 @@ func (o *themisOrder) sort(v *sim.View, jobs []*sim.JobState) []Claim {
 	const epsilon = 1e-9 // keeps floating-point error from rounding an integer up
 	worstOff := int(math.Ceil((1-o.fairness)*float64(len(unleased)) - epsilon))
 	worstOff = min(len(unleased), max(1, worstOff))
-	slices.SortStableFunc(unleased[worstOff:], runningFirst)
+	moveRunningFirst(unleased[worstOff:])
 	return nil
 }
 
-// runningFirst is a comparison function that sorts running jobs before queued ones.
-func runningFirst(a, b *sim.JobState) int {
-	return trueFirst(!a.Waiting(), !b.Waiting())
+// moveRunningFirst moves the running jobs ahead of the queued ones. Both keep their order.
+func moveRunningFirst(jobs []*sim.JobState) {
+	var running []*sim.JobState
+	end := len(jobs) // the queued jobs so far are jobs[end:]
+	for _, j := range slices.Backward(jobs) {
+		if j.Waiting() {
+			end--
+			jobs[end] = j
+		} else {
+			running = append(running, j)
+		}
+	}
+
+	slices.Reverse(running)
+	copy(jobs, running)
 }
